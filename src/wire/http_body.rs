@@ -24,7 +24,7 @@ pub enum BodyError {
     TooLarge,
     BadChunkLength,
     ChunkLengthTooLarge,
-    /// CRLF is missing after the data of a chunk, or a line ends with a bare LF.
+    /// CRLF is missing after the data of a chunk, a CR has no LF, or an extension or a trailer line ends with a bare LF.
     Malformed,
     /// See [`CHUNK_LINE_BYTES_MAX`] and [`TRAILER_BYTES_MAX`].
     LineTooLong,

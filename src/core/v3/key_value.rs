@@ -78,7 +78,7 @@ impl KeyValue {
         format!("key \"{}\" at {position} {mod_revision}", key.escape_ascii())
     }
 
-    /// The value of vacant slots.
+    /// An empty placeholder for the free slots in the table of versions (`versions.rs`).
     pub(super) fn vacant() -> Self {
         Self(Rc::from([]))
     }

@@ -20,10 +20,10 @@ use crate::wire::http_reply::TOO_MANY_CONNECTIONS;
 
 /// Maximum of [`ConnectionLimits::rejected`].
 const REJECTING_MAX: usize = 256;
-/// One of this number of descriptors is for rejected clients.
+/// A listener reserves `1 / REJECTING_PART` of its file descriptors for rejected clients.
 const REJECTING_PART: usize = 16;
-/// Time limit for the first byte at a peer URL with http and https. Until then, [`close_idle_peer`] doesn't know the
-/// connection.
+/// Time limit for the first byte at a peer port that accepts both TLS and plain text. Such a connection counts for
+/// the connection limit, but [`close_idle_peer`] can't close it before its protocol is known.
 const QUIET_PEER_LIMIT: Duration = Duration::from_secs(10);
 
 /// How many connections a listener may have at the same time.
