@@ -78,7 +78,7 @@ pub struct GrpcProxy {
     /// TLS for connections to members.
     pub member_tls: TlsSettings,
     pub debug: bool,
-    /// Messages about given flags that have no effect.
+    /// Warnings about given flags that have no effect, and about durations without a unit.
     pub notices: Vec<String>,
 }
 
@@ -109,7 +109,7 @@ struct CommandFlag {
     name: &'static str,
     kind: CommandFlagKind,
     default: &'static str,
-    /// etcd's text, except where ringd differs.
+    /// Mostly etcd's text, even for flags that ringd ignores or rejects.
     help: &'static str,
 }
 

@@ -16,7 +16,7 @@ use crate::{output, top};
 /// Queries the members at the given endpoints, not at the URLs that they publish.
 pub async fn top(call: &AsyncInvocation) -> V3Result {
     call.no_arguments("top command accepts no arguments")?;
-    // The pages about a member need no login.
+    // `top` reads HTTP paths such as `/metrics` and `/debug/vars`, which need no login.
     let settings = RpcSettings { login: None, ..call.settings()? };
     let shown = top::show(&call.flags, true, || Ok(settings.http_client()));
     shown.map_err(|_| V3Error::printed(V3Exit::Error))
