@@ -13,7 +13,7 @@ pub enum Mutation {
     DropHardState,
     /// All segments have the same epoch, so that old frames in a recycled segment are valid.
     AcceptStaleFrame,
-    /// The leader answers a linearizable read without asking a quorum whether it still leads.
+    /// A member answers a linearizable read from its own state, without asking a quorum.
     ReadWithoutRound,
     /// Nodes that were changed after their creation lose their deadlines when a snapshot is loaded.
     ForgetRefresh,

@@ -221,7 +221,7 @@ impl PageRun {
         };
         for (mut program, output) in started {
             wait_for("commands of the manual", || {
-                // Read before the status, because a ready server may exit soon afterwards.
+                // Read before the exit status, so that the status also shows a failure just after the ready message.
                 let is_ready = READY.iter().any(|text| read(&output).contains(text));
                 if let Some(status) = program.0.try_wait().expect("a child") {
                     assert!(status.success(), "{status} after:\n{commands}\n{}", self.outputs(&output));

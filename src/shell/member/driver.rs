@@ -53,7 +53,7 @@ pub struct Leadership {
 pub struct Signals {
     /// The cluster knows the name and the client URLs of this member.
     pub published: Notify,
-    /// Leadership was handed over, or this member was not the leader.
+    /// The handover of leadership before a stop has succeeded, has timed out, or wasn't needed.
     pub not_leading: Notify,
     /// This member was removed from the cluster, and the other members don't need it any more.
     pub may_leave: Notify,
@@ -355,8 +355,8 @@ impl LocalMember {
             }
             Notice::SnapshotInstalled { index } => {
                 tracing::info!(%index, "installed a snapshot from the leader");
-                // The log already refers to this snapshot, and to no other one with the same index, so any term can be
-                // used.
+                // The notice has no term. The marker is only an upper bound for the snapshots that count as stored, so
+                // the highest term includes this snapshot.
                 let marker = SnapshotMarker { index: *index, term: Term::new(u64::MAX) };
                 self.disk.change(|log| log.snapshot_installed(marker));
             }

@@ -47,7 +47,7 @@ async fn perform(
     mut session: TlsSession,
     mut bytes: Vec<u8>,
 ) -> Result<TlsSession, HandshakeFailure> {
-    // The client sends the first message.
+    // Only an accepted connection begins with received bytes, which are the client's hello.
     let mut is_hello = !bytes.is_empty();
     loop {
         let mut digested = Ok(());
