@@ -37,7 +37,7 @@ pub enum LoopStep {
     Turn = 0,
     /// Passes results and events to their connections.
     Settle = 1,
-    /// Reads requests from the input of one connection, and answers plain reads.
+    /// Reads requests from the input of one connection, and answers plain reads (v2 GETs without `quorum=true`).
     Request = 2,
     /// Copies a part of the state for a snapshot.
     Capture = 3,
@@ -100,7 +100,7 @@ pub struct Metrics {
     pub snapshot: Histogram,
     /// Duration of the sync of a snapshot file.
     pub snapshot_sync: Histogram,
-    /// When the last snapshot was saved, or zero if this process has saved none.
+    /// When the last snapshot was saved, in nanoseconds since 1970, or zero if this process has saved none.
     pub snapshot_saved: Cell<u64>,
     /// Time from the start of the process until clients are served.
     pub ready_after: Cell<u64>,
@@ -117,7 +117,7 @@ pub struct Metrics {
     pub learner_promotions: Cell<u64>,
     /// Turns that took longer than etcd's limit for an apply.
     pub slow_applies: Cell<u64>,
-    /// Proposals without a result.
+    /// Proposals that timed out or couldn't be proposed.
     pub proposals_failed: Cell<u64>,
     /// Linearizable reads that no quorum confirmed in time. Simultaneous reads of a connection count once.
     pub reads_failed: Cell<u64>,
@@ -148,7 +148,7 @@ pub struct Metrics {
     pub refused_overload: Cell<u64>,
     /// Requests that were rejected because too many large bodies were being received.
     pub bodies_refused: Cell<u64>,
-    /// Reads that were rejected because too many large responses were waiting for their clients.
+    /// Reads that were rejected because the response was too large, or too many large ones were waiting for their clients.
     pub answers_refused: Cell<u64>,
     /// The most requested prefixes of the v2 API.
     pub hot: HotPrefixes,

@@ -23,7 +23,8 @@ use crate::wire::peer_frame::PROTOCOL_VERSION;
 use crate::wire::peer_handshake::HandshakeVerdict;
 use crate::wire::peer_proof::PeerSecret;
 
-/// Maximum number of members in the address book that are not in the member list.
+/// Maximum number of members in the address book that are not in the member list. Also limits the rejected members and
+/// the other clusters that are remembered and logged.
 pub const UNCONFIRMED_MAX: usize = 16;
 
 /// A stream for messages that another member has opened.
@@ -58,7 +59,8 @@ pub struct PeerStreams {
     foreign: RefCell<BTreeSet<ClusterId>>,
     /// The last reason why a stream of a member was rejected.
     refused: RefCell<BTreeMap<MemberId, HandshakeVerdict>>,
-    /// A member has connected that is neither in the member list nor in the address book.
+    /// Notified when an unconfirmed member is rejected: one that has no certificate or secret, and is neither in the member
+    /// list nor in the address book.
     pub unconfirmed_connected: Notify,
     /// Whether unconfirmed members are accepted, because no known member answers.
     pub accepts_unconfirmed: Cell<bool>,
@@ -88,7 +90,8 @@ impl PeerStreams {
         })
     }
 
-    /// Records the decision about a member's stream. Returns whether it differs from the last one for this member.
+    /// Records the decision about a member's stream. Returns whether to log it: a rejection for a new reason, or an
+    /// acceptance after a rejection. Returns false for further members while [`UNCONFIRMED_MAX`] rejections are recorded.
     pub fn is_news(&self, from: MemberId, verdict: &HandshakeVerdict) -> bool {
         let mut refused = self.refused.borrow_mut();
         if *verdict == HandshakeVerdict::Accepted {
