@@ -23,7 +23,7 @@ const SPIN_US_MAX: u64 = 50;
 const GRPC_HEAD: &[u8] = b"\x88\xbf\xbe";
 const GRPC_TRAILERS: &[u8] = b"\xbf\xbe";
 
-/// `argument` is `PORT:` or `PORT:BYTES`. `BYTES` is the size of each answer, including its head.
+/// `argument` is `PORT:` or `PORT:BYTES`. `BYTES` is the size of each HTTP/1 answer with its head, and of each gRPC message.
 pub fn serve(argument: &str) -> ExitCode {
     let (port, bytes) = argument.split_once(':').unwrap_or((argument, ""));
     let reply: Rc<[u8]> = constant_answer(bytes.parse().ok()).into();

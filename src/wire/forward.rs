@@ -7,7 +7,7 @@ use super::http_answer::{AnswerFraming, AnswerHead, parse_headers};
 use super::http_reply::StreamFraming;
 use super::http_request::{HEADERS_CAPACITY, RequestHead};
 
-/// Headers that apply only to one connection. This is etcd's list, including `Trailers`.
+/// Headers that apply only to one connection. This is etcd's list, which has `Trailers` instead of HTTP's `Trailer`.
 const SINGLE_HOP: [&str; 8] = [
     "connection",
     "keep-alive",
@@ -122,7 +122,8 @@ pub fn append_answer(
     head: &AnswerHead,
     client: &ForwardClient<'_>,
 ) -> Result<BodyForwarding, NotForwardable> {
-    // `head` already has the framing. `true` prevents a second check, which would need the method of the request.
+    // `head` already has the framing. `true` parses `raw` as a response to HEAD, which may have both `Content-Length` and
+    // `Transfer-Encoding`, so the method of the request isn't needed.
     let forwarding = parse_headers(raw, true, |_, response| append_head(out, response, head, client));
     forwarding.ok().flatten().ok_or(NotForwardable)
 }

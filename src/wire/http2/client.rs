@@ -11,7 +11,8 @@ use super::send::push_headers;
 use super::stream::Http2Stream;
 
 impl<T: Default> Http2Connection<T> {
-    /// Creates the client's side of a connection, and appends the preface and settings to `out`.
+    /// Creates the client's side of a connection, and appends the preface and settings to `out`. `second` is the current
+    /// time in seconds since any fixed moment.
     #[must_use]
     pub fn to_server(second: u32, out: &mut Vec<u8>) -> Self {
         Self::to_server_within(WINDOW, second, out)
