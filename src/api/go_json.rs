@@ -1,6 +1,7 @@
 //! A JSON parser that accepts what Go's `encoding/json` accepts, and reports errors in the same words.
 //!
 //! As in Go, names of members match in any case. Of several equal names, the last one whose value is not null counts.
+//! Go differs for lists and pointers, which a later null resets.
 
 /// No request needs more than four levels. Go allows 10,000.
 const DEPTH_MAX: usize = 64;
@@ -8,7 +9,7 @@ const DEPTH_MAX: usize = 64;
 /// A JSON value. No request uses numbers or booleans, so their values aren't kept.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum JsonValue {
-    /// `null`. Go leaves the destination unchanged.
+    /// Lookups treat a member with this value as missing.
     Null,
     Bool,
     Number,

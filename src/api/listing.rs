@@ -146,7 +146,7 @@ pub struct GetBody {
     next: GetPart,
     /// The directories from the requested one to the one whose children are being written.
     path: Vec<OpenDirectory>,
-    /// The values that the last part lacks, and their size.
+    /// The values that the most recent part lacks, and their size.
     missing: Vec<MissingValue>,
     missing_bytes: usize,
 }
@@ -195,7 +195,7 @@ impl GetBody {
         Self { options, now, next: GetPart::Begin(node), path: Vec::new(), missing: Vec::new(), missing_bytes: 0 }
     }
 
-    /// The values that the caller has to insert into the last part.
+    /// The values that the caller has to insert into the most recent part. Call this after each [`GetBody::go_on`].
     pub fn take_missing(&mut self) -> Vec<MissingValue> {
         self.missing_bytes = 0;
         std::mem::take(&mut self.missing)
@@ -263,7 +263,7 @@ impl GetBody {
         let key = node.key();
         let view = node.view(&key);
         if let Some(version) = node.version_in_file() {
-            // The value was moved to a file after the last part was written.
+            // The value was moved to a file after the previous part was written.
             self.leave_out(out, version, from, ValueForm::RestOfJsonString);
         } else if let Some(from) = push_value_part(out, &view, from) {
             self.next = GetPart::Value(node.id(), from);

@@ -488,7 +488,7 @@ fn offer_snapshot(target: &mut FuzzedMember, message: &mut PeerMessage, rng: &mu
     codec::encode_into(&empty, &mut value);
     let items = BTreeMap::from([(vec![ItemClass::Store as u8], value)]);
     assert!(Install::offered_by(message).is_some());
-    // The member refuses other offers. A newer snapshot with the same index and term replaces the older one.
+    // The member refuses unsound offers, so they must not replace an earlier one with the same index and term.
     if !is_sound_snapshot(message) {
         return;
     }
@@ -499,7 +499,7 @@ fn offer_snapshot(target: &mut FuzzedMember, message: &mut PeerMessage, rng: &mu
     }
 }
 
-/// The response of a correct member.
+/// The response of a member that agrees. One in 20 responses is a rejection with a random hint instead.
 fn response(target: &FuzzedMember, request: &PeerMessage, rng: &mut Rng) -> Option<PeerMessage> {
     let kind = match request.get_msg_type() {
         MessageType::MsgRequestVote => MessageType::MsgRequestVoteResponse,
