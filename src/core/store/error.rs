@@ -20,7 +20,7 @@ pub enum StoreErrorCode {
     RootReadOnly = 107,
     /// A directory with children can only be deleted with `recursive`.
     DirectoryNotEmpty = 108,
-    /// The path is not clean or too long.
+    /// The path is relative or too long, or has an empty component.
     InvalidPath = 209,
     /// The history no longer contains the requested index.
     IndexCleared = 401,

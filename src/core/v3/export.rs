@@ -89,7 +89,7 @@ pub struct Export {
     unordered: BinaryHeap<Reverse<(Revision, u32, u32)>>,
     /// The slots of the versions from `unordered`, sorted by revision.
     remaining: Vec<u32>,
-    /// Position of the first later version in the log of versions.
+    /// Position of the first version after the revision `compacted` in the log of versions.
     log_from: u64,
     buckets: Vec<(&'static str, BucketContent)>,
     stage: ExportStage,

@@ -274,8 +274,8 @@ impl Credentials {
         }
     }
 
-    /// Verifies a password, after which [`Credentials::sender`] knows the result. A wrong password is returned, for
-    /// [`Caller::refuse`].
+    /// Verifies a password. If it is wrong, returns a refusal, which the caller must pass to [`Caller::refuse`]. Then
+    /// [`Credentials::sender`] knows the result, unless the client has left or the user has changed in the meantime.
     ///
     /// # Errors
     /// Too many passwords are waiting.

@@ -90,7 +90,7 @@ pub enum ClientError {
 }
 
 impl ClientError {
-    /// Whether the connection to each endpoint failed or was reset, or the total timeout has passed.
+    /// Whether each endpoint was unreachable or lost the connection during a read, or the total timeout has passed.
     #[must_use]
     pub fn is_connection_error(&self) -> bool {
         let unconnected = |f: &Failure| {
