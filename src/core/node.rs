@@ -77,7 +77,8 @@ pub struct NodeConfig {
     pub client_urls: Vec<String>,
     /// The URLs that the member announces to other members.
     pub peer_urls: Vec<String>,
-    /// Whether `peer_urls` replace the URLs in the log if this is the only member. Set with `--force-new-cluster`.
+    /// Whether `peer_urls` replace the URLs in the log if this is the only member. Set if both `--force-new-cluster` and
+    /// `--initial-advertise-peer-urls` are given.
     pub replace_peer_urls: bool,
     /// The election timeout as a number of heartbeat intervals.
     pub election_ticks: usize,
@@ -492,6 +493,7 @@ impl Node {
         }
     }
 
+    /// Why a request that needs the format level `level` is rejected, if a member may not support that level.
     fn refusal_below(&self, level: FormatLevel) -> Option<ProposalFailure> {
         self.format_levels.refusal(level, &self.machine, &self.replica)
     }
@@ -534,7 +536,7 @@ impl Node {
         if self.replica.propose(self.machine.proposals.take_queued()).is_err() {
             let mut refused = Vec::new();
             self.machine.proposals.refuse_from(from, &mut refused);
-            // An earlier entry can still change leases.
+            // If the awaited entry about leases precedes the refused proposals, it may still be applied, so keep waiting.
             if self.machine.awaited_lease_entry.take_if(|id| id.seq >= from).is_some() {
                 self.machine.mvcc.leases_decided();
             }

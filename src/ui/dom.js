@@ -47,7 +47,7 @@ export function toText(bytes) {
 	}
 }
 
-/** Bytes in a URL or a form. */
+/** Percent-encodes bytes for a URL or a form. `kept` matches the bytes that are encoded. */
 export const toUrl = (bytes, kept = /[^\w.~/:@,-]/g) =>
 	bytes.replace(kept, byte => `%${byte.charCodeAt(0).toString(16).padStart(2, '0').toUpperCase()}`);
 

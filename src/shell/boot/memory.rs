@@ -8,7 +8,7 @@ use crate::shell::host::memory;
 
 /// The assumed memory on systems without `/proc`, where it can't be determined.
 const UNKNOWN_BYTES: u64 = 8 << 30;
-/// Minimum size of the log between two snapshots.
+/// Lower bound for [`MemoryBudget::snapshot`]. Other limits can cause an earlier snapshot.
 const SNAPSHOT_BYTES_MIN: u64 = 4 << 20;
 
 /// See the module documentation.

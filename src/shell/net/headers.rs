@@ -146,8 +146,9 @@ impl CorsLayer {
         if self.any && self.hosts.is_none() { None } else { self.check(head, is_secure) }
     }
 
-    /// Like [`CorsLayer::bars`], for paths that must also be protected from DNS rebinding without `--host-whitelist`. They
-    /// accept only IP addresses, `localhost`, and the names for which `is_own` returns true.
+    /// A check in addition to [`CorsLayer::bars`], for paths that must be protected from DNS rebinding even without
+    /// `--host-whitelist`. Without TLS and without that flag, they accept only IP addresses, `localhost`, the names in
+    /// this member's client URLs, and the names for which `is_own` returns true.
     #[must_use]
     pub fn bars_name<'a>(
         &self,
