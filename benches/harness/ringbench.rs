@@ -21,7 +21,11 @@ pub struct Ringbench {
 
 impl Ringbench {
     pub fn build(programs: &Programs) -> Result<Ringbench, Error> {
-        Ok(Ringbench { path: build_tool("ringbench")?, cores: programs.other_cores() })
+        Ok(Ringbench::at(build_tool("ringbench")?, programs))
+    }
+
+    pub fn at(path: PathBuf, programs: &Programs) -> Ringbench {
+        Ringbench { path, cores: programs.other_cores() }
     }
 
     /// Runs `ringbench` with these arguments and `--json`.

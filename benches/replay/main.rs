@@ -1,7 +1,7 @@
-//! Measures how fast `ringwal` reads a long log, and how much it slows down a server whose log it reads. The log is in
-//! the page cache, so the speed of the disk doesn't matter.
+//! Measures how fast `ringwal` reads a long log, and how much `ringwal` and searches in the key history slow down a
+//! server. The log is in the page cache, so the speed of the disk doesn't matter.
 //!
-//! `cargo bench --bench replay` takes about two minutes and prints Markdown for `RESULTS.md`. `-- --help` lists the
+//! `cargo bench --bench replay` takes about four minutes and prints Markdown for `RESULTS.md`. `-- --help` lists the
 //! options.
 
 #![allow(clippy::disallowed_methods, reason = "a benchmark reads the clock")]
@@ -9,6 +9,9 @@
 #[path = "../harness/mod.rs"]
 mod harness;
 mod log;
+mod searches;
+#[path = "../../tests/support/mod.rs"]
+mod support;
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitCode, Stdio};
@@ -16,11 +19,11 @@ use std::time::{Duration, Instant};
 use std::{fs, thread};
 
 use clap::Parser;
-use harness::servers::{Programs, Server, pin};
+use harness::ringbench::{Ringbench, figure};
+use harness::servers::{Programs, Server};
 use harness::table::{Goal, Table, median, number, ratio};
 use harness::{Error, build_tool};
 use log::LogPlan;
-use serde_json::Value;
 
 /// How often the memory usage of a process is read.
 const POLL: Duration = Duration::from_millis(20);
@@ -36,7 +39,7 @@ struct Options {
     /// Number of runs of each command. The median time and the highest memory usage are reported
     #[arg(long, default_value_t = 3)]
     runs: usize,
-    /// Number of comparisons of a server with and without `ringwal` reading its log
+    /// Number of comparisons of a server with and without readers of its log
     #[arg(long, default_value_t = 6)]
     pairs: usize,
     /// Seconds per load
@@ -106,7 +109,14 @@ fn measure(options: &Options) -> Result<String, Error> {
     }
     let mut out = format!("# Reading a log\n\n{}", table.markdown());
     if options.pairs > 0 {
-        out.push_str(&measure_reading_beside_load(options, &ringwal, &dir.path().join("live"))?);
+        let programs = Programs::find(options.core)?;
+        let ringbench = match &options.ringbench {
+            Some(path) => Ringbench::at(path.clone(), &programs),
+            None => Ringbench::build(&programs)?,
+        };
+        let live = dir.path().join("live");
+        out.push_str(&measure_reading_beside_load(options, &programs, &ringbench, &ringwal, &live)?);
+        out.push_str(&searches::measure(options, &programs, &ringbench, &live)?);
     }
     Ok(out)
 }
@@ -140,19 +150,20 @@ fn start(ringwal: &Path, command: &str, log: &Path, args: &[&str]) -> Result<Chi
 }
 
 /// Compares the throughput of a server with and without a `ringwal` that reads its log all the time.
-fn measure_reading_beside_load(options: &Options, ringwal: &Path, dir: &Path) -> Result<String, Error> {
-    let programs = Programs::find(options.core)?;
-    let load = options.ringbench.clone().map_or_else(|| build_tool("ringbench"), Ok)?;
+fn measure_reading_beside_load(
+    options: &Options,
+    programs: &Programs,
+    ringbench: &Ringbench,
+    ringwal: &Path,
+    dir: &Path,
+) -> Result<String, Error> {
     let server = Server::start(&programs.ringd, dir)?;
     let put = || -> Result<f64, Error> {
-        let mut command = Command::new(&load);
-        command.args(["put", "--target", &format!("http://{}", server.address), "--key-space", "50000", "--json"]);
-        command.args(["--warmup", "500ms", "--duration", &format!("{}s", options.seconds), "--clients", "64"]);
-        let child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
-        pin(child.id(), &programs.other_cores())?;
-        let output = child.wait_with_output()?;
-        let report: Value = serde_json::from_slice(&output.stdout)?;
-        Ok(report["requests_per_second"].as_f64().ok_or("the output of ringbench lacks the rate")?)
+        let report = ringbench.report(server.pinned, |command| {
+            command.args(["put", "--target", &format!("http://{}", server.address), "--key-space", "50000"]);
+            command.args(["--warmup", "500ms", "--duration", &format!("{}s", options.seconds), "--clients", "64"]);
+        })?;
+        figure(&report["requests_per_second"])
     };
     put()?;
     let (mut alone, mut with_reader, mut ratios) = (Vec::new(), Vec::new(), Vec::new());
