@@ -154,7 +154,7 @@ fn auto_compaction(mode: &str, retention: &str) -> Result<Option<AutoCompaction>
 fn tokens(text: &str, simple_ttl: u64) -> Result<TokenSettings, String> {
     let mut parts = text.split(',');
     match parts.next().unwrap_or_default() {
-        "simple" | "" if text.len() <= "simple".len() => return Ok(TokenSettings::Simple { ttl: simple_ttl }),
+        "simple" | "" if !text.contains(',') => return Ok(TokenSettings::Simple { ttl: simple_ttl }),
         "jwt" => {}
         _ => return Err(format!("unknown type {text:?}: use simple or jwt,sign-method=...")),
     }
@@ -206,6 +206,7 @@ mod tests {
             "jwt,sign-method=RS256,priv-key=/k,tll=5m",
             "jwt,x",
             "simple,x",
+            ",jwt",
             "other",
         ] {
             assert!(tokens(text, 7).is_err(), "{text}");
