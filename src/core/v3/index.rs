@@ -198,7 +198,8 @@ impl Index {
     /// The group and the leaf that contain `key`, if the key exists.
     #[inline]
     fn leaf_of(&self, key: &[u8]) -> (usize, usize) {
-        let group = self.groups.partition_point(|group| *group.from <= *key).saturating_sub(1);
+        // The bound of the first group doesn't count: after the group before it was removed, smaller keys belong to it, too.
+        let group = self.groups[1..].partition_point(|group| *group.from <= *key);
         (group, self.groups[group].leaf_of(key))
     }
 
