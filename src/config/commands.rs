@@ -109,12 +109,18 @@ struct CommandFlag {
     name: &'static str,
     kind: CommandFlagKind,
     default: &'static str,
-    /// Mostly etcd's text, even for flags that ringd ignores or rejects.
+    /// For a flag without an effect, the reason why ringd ignores the flag.
     help: &'static str,
+    has_effect: bool,
 }
 
 const fn flag(name: &'static str, kind: CommandFlagKind, default: &'static str, help: &'static str) -> CommandFlag {
-    CommandFlag { name, kind, default, help }
+    CommandFlag { name, kind, default, help, has_effect: true }
+}
+
+/// A flag of etcd that ringd accepts with a warning.
+const fn ignored(name: &'static str, kind: CommandFlagKind, reason: &'static str) -> CommandFlag {
+    CommandFlag { name, kind, default: "", help: reason, has_effect: false }
 }
 
 use CommandFlagKind as Kind;
@@ -130,73 +136,58 @@ const GROUP: &[CommandFlag] = &[flag("help", Kind::Bool, "", "")];
 
 #[rustfmt::skip]
 const GATEWAY: &[CommandFlag] = &[
-    flag("discovery-srv", Kind::Text, "", "domain name to query for SRV records describing cluster endpoints"),
-    flag("discovery-srv-name", Kind::Text, "", "with --discovery-srv: the cluster, if the domain has several"),
-    flag("endpoints", Kind::Texts, "127.0.0.1:2379", "comma separated etcd cluster endpoints"),
-    flag("help", Kind::Bool, "", "help for start"),
-    flag("insecure-discovery", Kind::Bool, "", "with --discovery-srv: also use endpoints without TLS"),
-    flag("listen-addr", Kind::Text, "127.0.0.1:23790", "listen address"),
-    flag("retry-delay", Kind::Time, "1m0s", "duration of delay before retrying failed endpoints"),
-    flag("trusted-ca-file", Kind::Text, "", "path to the client server TLS CA file for verifying the discovered endpoints when discovery-srv is provided."),
+    flag("discovery-srv", Kind::Text, "", "DNS domain whose SRV records list the members; the records replace --endpoints"),
+    flag("discovery-srv-name", Kind::Text, "", "with --discovery-srv: the name of the cluster, if the domain has several clusters"),
+    flag("endpoints", Kind::Texts, "127.0.0.1:2379", "client addresses of the members, separated by commas"),
+    flag("help", Kind::Bool, "", "print this help"),
+    flag("insecure-discovery", Kind::Bool, "", "with --discovery-srv: also use members without TLS"),
+    flag("listen-addr", Kind::Text, "127.0.0.1:23790", "HOST:PORT on which clients connect"),
+    flag("retry-delay", Kind::Time, "1m0s", "time after which a member that did not answer is tried again"),
+    flag("trusted-ca-file", Kind::Text, "", "with --discovery-srv: file with the CA certificates that verify the discovered members"),
 ];
 
 #[rustfmt::skip]
 const GRPC_PROXY: &[CommandFlag] = &[
-    flag("advertise-client-url", Kind::Text, "127.0.0.1:23790", "advertise address to register (must be reachable by client)"),
-    flag("auto-tls", Kind::Bool, "", "proxy TLS using generated certificates"),
-    flag("cacert", Kind::Text, "", "verify certificates of TLS-enabled secure etcd servers using this CA bundle"),
-    flag("cert", Kind::Text, "", "identify secure connections with etcd servers using this TLS certificate file"),
-    flag("cert-file", Kind::Text, "", "identify secure connections to the proxy using this TLS certificate file"),
-    flag("client-crl-file", Kind::Text, "", "proxy client certificate revocation list file."),
-    flag("data-dir", Kind::Text, "default.proxy", "Data directory for persistent data"),
-    flag("debug", Kind::Bool, "", "Enable debug-level logging for grpc-proxy."),
-    flag("dial-keepalive-time", Kind::Time, "0s", "keepalive time for client(grpc-proxy) connections (default 0, disable)."),
-    flag("dial-keepalive-timeout", Kind::Time, "20s", "keepalive timeout for client(grpc-proxy) connections (default 20s)."),
-    flag("discovery-srv", Kind::Text, "", "domain name to query for SRV records describing cluster endpoints"),
-    flag("discovery-srv-name", Kind::Text, "", "with --discovery-srv: the cluster, if the domain has several"),
-    flag("enable-pprof", Kind::Bool, "", "Enable runtime profiling data via HTTP server. Address is at client URL + \"/debug/pprof/\""),
-    flag("endpoints", Kind::Texts, "127.0.0.1:2379", "comma separated etcd cluster endpoints"),
-    flag("endpoints-auto-sync-interval", Kind::Time, "0s", "etcd endpoints auto sync interval (disabled by default)"),
-    flag("experimental-enable-grpc-logging", Kind::Bool, "", "logging all grpc requests and responses"),
-    flag("experimental-leasing-prefix", Kind::Text, "", "leasing metadata prefix for disconnected linearized reads."),
-    flag("experimental-serializable-ordering", Kind::Bool, "", "Ensure serializable reads have monotonically increasing store revisions across endpoints."),
-    flag("help", Kind::Bool, "", "help for start"),
-    flag("grpc-keepalive-interval", Kind::Time, "2h0m0s", "Frequency duration of server-to-client ping to check if a connection is alive (0 to disable)."),
-    flag("grpc-keepalive-min-time", Kind::Time, "5s", "Minimum interval duration that a client should wait before pinging proxy."),
-    flag("grpc-keepalive-timeout", Kind::Time, "20s", "Additional duration of wait before closing a non-responsive connection (0 to disable)."),
-    flag("insecure-discovery", Kind::Bool, "", "with --discovery-srv: also use endpoints without TLS"),
-    flag("insecure-skip-tls-verify", Kind::Bool, "", "skip authentication of etcd server TLS certificates (CAUTION: this option should be enabled only for testing purposes)"),
-    flag("key", Kind::Text, "", "identify secure connections with etcd servers using this TLS key file"),
-    flag("key-file", Kind::Text, "", "identify secure connections to the proxy using this TLS key file"),
-    flag("listen-addr", Kind::Text, "127.0.0.1:23790", "listen address"),
-    flag("listen-cipher-suites", Kind::Texts, "", "Comma-separated list of supported TLS cipher suites between client/proxy (empty means all that ringd supports)."),
-    flag("max-concurrent-streams", Kind::Uint32, "4294967295", "Maximum concurrent streams that each client can open at a time."),
-    flag("max-recv-bytes", Kind::Int, "2147483647", "message receive limits in bytes (default value is math.MaxInt32)"),
-    flag("max-send-bytes", Kind::Int, "1572864", "message send limits in bytes (default value is 1.5 MiB)"),
-    flag("metrics-addr", Kind::Text, "", "listen for endpoint /metrics requests on an additional interface"),
-    flag("namespace", Kind::Text, "", "string to prefix to all keys for namespacing requests"),
-    flag("permit-without-stream", Kind::Bool, "", "Enable client(grpc-proxy) to send keepalive pings even with no active RPCs."),
-    flag("resolver-prefix", Kind::Text, "", "prefix to use for registering proxy (must be shared with other grpc-proxy members)"),
-    flag("resolver-ttl", Kind::Int, "", "specify TTL, in seconds, when registering proxy endpoints"),
-    flag("self-signed-cert-validity", Kind::Uint32, "0", "The validity period of the proxy certificates, unit is year (0: they don't expire)"),
-    flag("tls-max-version", Kind::Text, "", "Maximum TLS version supported by grpc proxy. Possible values: TLS1.2, TLS1.3 (empty defers to ringd)."),
-    flag("tls-min-version", Kind::Text, "TLS1.2", "Minimum TLS version supported by grpc proxy. Possible values: TLS1.2, TLS1.3."),
-    flag("trusted-ca-file", Kind::Text, "", "verify certificates of TLS-enabled secure proxy using this CA bundle"),
-];
-
-/// Flags of [`GRPC_PROXY`] without an effect, and the reasons.
-const WITHOUT_EFFECT: &[(&str, &str)] = &[
-    ("dial-keepalive-time", "the proxy always checks its connections to members"),
-    ("dial-keepalive-timeout", "the proxy always checks its connections to members"),
-    ("endpoints-auto-sync-interval", "the list of members does not change while the proxy runs"),
-    ("experimental-enable-grpc-logging", "the proxy does not log requests"),
-    ("grpc-keepalive-interval", "the kernel checks connections of silent clients"),
-    ("grpc-keepalive-timeout", "the kernel checks connections of silent clients"),
-    ("permit-without-stream", "the proxy always checks its connections to members"),
-    ("enable-pprof", "only members serve profiles"),
-    ("experimental-leasing-prefix", "the proxy forwards all reads to members"),
-    ("experimental-serializable-ordering", "the proxy forwards all reads to members"),
-    ("max-recv-bytes", "the proxy forwards responses of any size"),
+    flag("advertise-client-url", Kind::Text, "127.0.0.1:23790", "HOST:PORT of this proxy that clients get as the list of members; if empty, clients get the members' URLs"),
+    flag("auto-tls", Kind::Bool, "", "serve clients over TLS with a self-signed certificate"),
+    flag("cacert", Kind::Text, "", "file with the CA certificates that verify the members"),
+    flag("cert", Kind::Text, "", "file with the client certificate for connections to members"),
+    flag("cert-file", Kind::Text, "", "file with the server certificate for connections from clients"),
+    flag("client-crl-file", Kind::Text, "", "file with the list of revoked client certificates"),
+    flag("data-dir", Kind::Text, "default.proxy", "directory for the certificate of --auto-tls"),
+    flag("debug", Kind::Bool, "", "also log messages of the level debug"),
+    ignored("dial-keepalive-time", Kind::Time, "the proxy always checks its connections to members"),
+    ignored("dial-keepalive-timeout", Kind::Time, "the proxy always checks its connections to members"),
+    flag("discovery-srv", Kind::Text, "", "DNS domain whose SRV records list the members; the records replace --endpoints"),
+    flag("discovery-srv-name", Kind::Text, "", "with --discovery-srv: the name of the cluster, if the domain has several clusters"),
+    ignored("enable-pprof", Kind::Bool, "only members serve profiles"),
+    flag("endpoints", Kind::Texts, "127.0.0.1:2379", "client addresses of the members, separated by commas"),
+    ignored("endpoints-auto-sync-interval", Kind::Time, "the list of members does not change while the proxy runs"),
+    ignored("experimental-enable-grpc-logging", Kind::Bool, "the proxy does not log requests"),
+    ignored("experimental-leasing-prefix", Kind::Text, "the proxy forwards all reads to members"),
+    ignored("experimental-serializable-ordering", Kind::Bool, "the proxy forwards all reads to members"),
+    flag("help", Kind::Bool, "", "print this help"),
+    ignored("grpc-keepalive-interval", Kind::Time, "the kernel checks connections of silent clients"),
+    flag("grpc-keepalive-min-time", Kind::Time, "5s", "minimum interval between two keepalive pings of a client"),
+    ignored("grpc-keepalive-timeout", Kind::Time, "the kernel checks connections of silent clients"),
+    flag("insecure-discovery", Kind::Bool, "", "with --discovery-srv: also use members without TLS"),
+    flag("insecure-skip-tls-verify", Kind::Bool, "", "not supported: give the CA certificates of the members with --cacert"),
+    flag("key", Kind::Text, "", "file with the private key for --cert"),
+    flag("key-file", Kind::Text, "", "file with the private key for --cert-file"),
+    flag("listen-addr", Kind::Text, "127.0.0.1:23790", "HOST:PORT on which clients connect"),
+    flag("listen-cipher-suites", Kind::Texts, "", "TLS cipher suites for connections from clients, separated by commas; if empty, all that ringd supports"),
+    flag("max-concurrent-streams", Kind::Uint32, "4294967295", "maximum number of open calls on each connection of a client"),
+    ignored("max-recv-bytes", Kind::Int, "the proxy forwards responses of any size"),
+    flag("max-send-bytes", Kind::Int, "1572864", "maximum size in bytes of a request that the proxy forwards to a member; 0 means 2 MiB"),
+    flag("metrics-addr", Kind::Text, "", "URL of an additional listener for /metrics and /health"),
+    flag("namespace", Kind::Text, "", "prefix that the proxy adds to all keys of its clients"),
+    ignored("permit-without-stream", Kind::Bool, "the proxy always checks its connections to members"),
+    flag("resolver-prefix", Kind::Text, "", "prefix of the keys under which proxies register, so that clients learn about all proxies with this prefix"),
+    flag("resolver-ttl", Kind::Int, "", "with --resolver-prefix: time to live of the registration in seconds"),
+    flag("self-signed-cert-validity", Kind::Uint32, "0", "years for which the certificate of --auto-tls is valid; 0 means that the certificate does not expire"),
+    flag("tls-max-version", Kind::Text, "", "newest TLS version for connections from clients: TLS1.2 or TLS1.3; if empty, TLS1.3"),
+    flag("tls-min-version", Kind::Text, "TLS1.2", "oldest TLS version for connections from clients: TLS1.2 or TLS1.3"),
+    flag("trusted-ca-file", Kind::Text, "", "file with the CA certificates that verify the certificates of clients"),
 ];
 
 /// Parses a command line without the program's name. Returns `None` if it doesn't start with one of these commands.
@@ -233,7 +224,7 @@ fn find_start(args: &[String]) -> Option<usize> {
 
 /// The help of a command.
 struct HelpPage {
-    about: String,
+    about: &'static str,
     usage: String,
 }
 
@@ -243,14 +234,21 @@ impl HelpPage {
         let name = group.replace('-', " ");
         let usage = format!(
             "Usage:\n  ringd {group} [command]\n\nAvailable Commands:\n  start       start the {name}\n\n\
-             Flags:\n  -h, --help   help for {group}\n\nUse \"ringd {group} [command] --help\" for more information about a \
+             Flags:\n  -h, --help   print this help\n\nUse \"ringd {group} [command] --help\" for more information about a \
              command.\n"
         );
-        Self { about: format!("{group} related command"), usage }
+        Self { about: Self::about(group), usage }
     }
 
     fn of_start(group: &str, flags: &[CommandFlag]) -> Self {
-        Self { about: format!("start the {}", group.replace('-', " ")), usage: usage(group, flags) }
+        Self { about: Self::about(group), usage: usage(group, flags) }
+    }
+
+    fn about(group: &str) -> &'static str {
+        match group {
+            "gateway" => "Forwards the TCP connections of clients to the members of a cluster",
+            _ => "Forwards calls of the v3 API to the members of a cluster, and combines watches and lease renewals",
+        }
     }
 
     fn help(&self) -> ConfigError {
@@ -284,7 +282,8 @@ fn usage(group: &str, flags: &[CommandFlag]) -> String {
             Kind::Texts => format!(" (default [{}])", flag.default),
             _ => format!(" (default {})", flag.default),
         };
-        let _ = writeln!(text, "{:width$}   {}{default}", left_column(flag), flag.help);
+        let effect = if flag.has_effect { "" } else { "has no effect: " };
+        let _ = writeln!(text, "{:width$}   {effect}{}{default}", left_column(flag), flag.help);
     }
     text
 }
@@ -434,8 +433,8 @@ impl CommandFlags {
         if let Some(address) = needs_tls.filter(|_| !client_tls.has_certificate()) {
             return fail(format!("cannot listen on TLS for {address}: KeyFile and CertFile are not presented"));
         }
-        let without_effect = WITHOUT_EFFECT.iter().filter(|(name, _)| self.given.contains_key(name));
-        let without_effect = without_effect.map(|(name, reason)| format!("--{name} has no effect: {reason}"));
+        let without_effect = self.known.iter().filter(|flag| !flag.has_effect && self.given.contains_key(flag.name));
+        let without_effect = without_effect.map(|flag| format!("--{} has no effect: {}", flag.name, flag.help));
         Ok(ProxyCommand::GrpcProxy(Box::new(GrpcProxy {
             listen,
             metrics,
@@ -557,7 +556,7 @@ mod tests {
     #[test]
     fn errors_are_those_of_etcd() {
         let start = "Error: unknown flag: --nope\nUsage:\n  ringd gateway start [flags]\n\nFlags:\n      \
-                     --discovery-srv string        domain name to query for SRV records describing cluster endpoints\n";
+                     --discovery-srv string        DNS domain whose SRV records list the members; the records replace --endpoints\n";
         let error = gateway("gateway start --nope").unwrap_err();
         assert!(
             error.to_string().starts_with(start) && error.to_string().ends_with("\n\nunknown flag: --nope\n"),
@@ -629,7 +628,7 @@ mod tests {
         }
         let unknown = read("grpc-proxy start --listen-cipher-suites=TLS_NOPE").unwrap_err();
         assert!(unknown.contains("unexpected TLS cipher suite \"TLS_NOPE\"") && unknown.ends_with(".\n"), "{unknown}");
-        assert!(read("grpc-proxy").unwrap_err().contains("start the grpc proxy\n"));
+        assert!(read("grpc-proxy").unwrap_err().contains("start       start the grpc proxy\n"));
     }
 
     #[test]
@@ -663,10 +662,9 @@ mod tests {
             assert!(error.is_for_stdout() && error.to_string().contains("ringd gateway [command]"));
         }
         let error = gateway("gateway start -h").unwrap_err().to_string();
-        let line =
-            "      --retry-delay duration        duration of delay before retrying failed endpoints (default 1m0s)\n";
-        assert!(error.starts_with("start the gateway\n\nUsage:\n") && error.contains(line), "{error}");
-        assert!(error.contains("  -h, --help                        help for start\n"), "{error}");
+        let line = "      --retry-delay duration        time after which a member that did not answer is tried again (default 1m0s)\n";
+        assert!(error.starts_with("Forwards the TCP connections") && error.contains(line), "{error}");
+        assert!(error.contains("  -h, --help                        print this help\n"), "{error}");
         assert!(error.contains("(default \"127.0.0.1:23790\")\n") && error.contains("(default [127.0.0.1:2379])\n"));
     }
 }

@@ -473,7 +473,7 @@ impl Node {
 
     /// Proposes a client's command, or rejects it.
     fn propose(&mut self, token: ClientToken, command: Command<'_>, now: UnixNanos) {
-        if let Some(failure) = self.refusal_below(command.format_level()) {
+        if let Some(failure) = self.format_refusal(command.format_level()) {
             self.machine.proposals.next_is_from(Bytes::new());
             return self.fail(token, failure);
         }
@@ -494,7 +494,7 @@ impl Node {
     }
 
     /// Why a request that needs the format level `level` is rejected, if a member may not support that level.
-    fn refusal_below(&self, level: FormatLevel) -> Option<ProposalFailure> {
+    fn format_refusal(&self, level: FormatLevel) -> Option<ProposalFailure> {
         self.format_levels.refusal(level, &self.machine, &self.replica)
     }
 
@@ -557,7 +557,7 @@ impl Node {
             let peer_urls = peer_urls.iter().map(String::as_str).collect();
             let record = MemberRecord { id: *id, name: "", peer_urls, client_urls: Vec::new() };
             self.propose(token, Command::UpdateMember(record), now);
-        } else if let Some(failure) = self.refusal_below(level_of_change(&change)) {
+        } else if let Some(failure) = self.format_refusal(level_of_change(&change)) {
             self.fail(token, failure);
         } else if !self.reconfig.push(token, change, self.tick) {
             self.fail(token, ProposalFailure::NotProposed);

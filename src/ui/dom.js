@@ -47,9 +47,9 @@ export function toText(bytes) {
 	}
 }
 
-/** Percent-encodes bytes for a URL or a form. `kept` matches the bytes that are encoded. */
-export const toUrl = (bytes, kept = /[^\w.~/:@,-]/g) =>
-	bytes.replace(kept, byte => `%${byte.charCodeAt(0).toString(16).padStart(2, '0').toUpperCase()}`);
+/** Percent-encodes bytes for a URL or a form. */
+export const toUrl = (bytes, encoded = /[^\w.~/:@,-]/g) =>
+	bytes.replace(encoded, byte => `%${byte.charCodeAt(0).toString(16).padStart(2, '0').toUpperCase()}`);
 
 /** The query of a URL, without empty parameters. */
 export const toQuery = parameters =>

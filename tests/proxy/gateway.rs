@@ -108,5 +108,5 @@ fn an_unknown_endpoint_ends_the_start() {
     assert!(error.contains("failed to resolve endpoint host: no.such.host.invalid"), "{error}");
     let (code, output, error) = run(&["gateway", "start", "--help"]);
     assert_eq!((code, error.as_str()), (Some(0), ""));
-    assert!(output.starts_with("start the gateway\n"), "{output}");
+    assert!(output.starts_with("Forwards the TCP connections"), "{output}");
 }

@@ -244,7 +244,7 @@ fn ringctl_reads_and_restores_files_like_etcdctl() {
     };
     assert_eq!(defrag(), (Some(0), String::new()));
     let server = new.start();
-    assert!(defrag().1.contains("a running server uses it"));
+    assert!(defrag().1.contains("stop the server first"));
     etcdctl(&new, "", &["put", "a", "1"]);
     save(&new, "", Path::new(&path("after")));
     drop(server);

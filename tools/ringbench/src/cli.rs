@@ -150,7 +150,8 @@ pub struct KubernetesOptions {
     /// Find the largest number of nodes with a p99 below 100 ms and no errors, for requests and for watches
     #[arg(long)]
     pub find: bool,
-    /// Duration of the measurement in seconds, or with a unit: 500ms, 10s, 5m; with --find, of the last one
+    /// Duration of the measurement in seconds, or with a unit: 500ms, 10s, 5m; with --find, of the measurement that
+    /// confirms the result
     #[arg(long, default_value = "5m", value_parser = duration)]
     pub duration: Duration,
     /// Duration of the load before each measurement, in seconds or with a unit: 500ms, 10s, 1m
@@ -162,7 +163,7 @@ pub struct KubernetesOptions {
     /// Time after which a pod is replaced by a new one
     #[arg(long, value_name = "TIME", default_value = "60m", value_parser = pod_lifetime)]
     pub pod_lifetime: Duration,
-    /// Time between two compactions, which remove the history before the last one
+    /// Time between two compactions; each compaction removes the history up to the time of the previous one
     #[arg(long, value_name = "TIME", default_value = "5m", value_parser = interval)]
     pub compaction_interval: Duration,
     /// Restart a kube-apiserver in the middle of the measurement, so that it lists all leases, nodes and pods

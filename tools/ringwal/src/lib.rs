@@ -28,7 +28,7 @@ use clap::{Args, CommandFactory, Parser, Subcommand};
 /// Inspects ringd's log and snapshots, without changing them
 ///
 /// Works while the member is running. DIR and PATH are a data directory, or its member or wal directory. PATH can also be
-/// a .wal file, a spare segment or a .snap file.
+/// a .wal file, an unused log segment (spare-N) or a .snap file.
 ///
 /// dump, verify and stat also work with damaged files. The other commands end with an error at the first damage in the
 /// log.

@@ -43,7 +43,8 @@ pub struct LogArgs {
     /// Show complete values, and the values before the change
     #[arg(short, long)]
     patch: bool,
-    /// Show only these actions, separated by commas: set, create, update, refresh, delete, expire, put, …
+    /// Show only these actions, separated by commas. Keys of the v2 API: set, create, update, compareAndSwap, refresh,
+    /// delete, compareAndDelete, expire. Keys of the v3 API: put, delete, expire. Other actions are named as in the output
     #[arg(long, value_delimiter = ',', value_name = "ACTION")]
     action: Vec<String>,
     /// Also show refused requests that are in the log, such as failed comparisons

@@ -15,7 +15,9 @@ const TARGET_MIN: (u32, u32) = (3, 5);
 /// Checks that the directory belongs to ringd and isn't in use.
 fn check_directory(data_dir: &str) -> Result<(), String> {
     match ReadOnlyDirs::find(&Path::new(data_dir).join("member/wal")) {
-        Ok(directories) if directories.live => Err("a running server uses it: omit --data-dir".to_owned()),
+        Ok(directories) if directories.live => {
+            Err("a running server uses the directory: stop the server first".to_owned())
+        }
         Ok(_) => Ok(()),
         Err(error) => Err(ringd_client::plain(&error)),
     }
