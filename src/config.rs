@@ -1,9 +1,9 @@
 //! The settings of the server: reads flags, variables or a configuration file, checks them, and builds a [`Config`].
 //!
-//! The environment and the text of files are passed in, so that equal input gives equal results. For etcd's settings,
-//! the rules and error messages are those of etcd 3.4.23, with `ringd` in place of `etcd`. It is an error to give a
-//! setting both as a flag and as a variable. A configuration file replaces all flags and variables, except for
-//! `--check-config` and the variables of `container.rs`. Unknown variables cause a warning.
+//! The environment and the text of files are passed in, so that equal input gives equal results. For etcd's settings, the rules
+//! and error messages are those of etcd 3.4.23, with `ringd` in place of `etcd`. It is an error to give a setting both as a
+//! flag and as a variable. A configuration file replaces all flags and variables, except for `--check-config` and the variables
+//! of `container.rs`. Unknown variables that start with `ETCD_` or `RINGD_` cause a warning.
 
 pub mod commands;
 pub mod container;
@@ -46,8 +46,8 @@ use crate::wire::http_request::Limits;
 /// kube-apiserver needs 3.7 for RangeStream.
 pub const ETCD_LEVEL: &str = "3.7.1";
 pub const DEFAULT_NAME: &str = "default";
-/// The maximum size of any request. A segment of the log and a frame between members can hold 64 MiB, which also contain
-/// metadata.
+/// The maximum size of any request. A request and its metadata must fit into 64 MiB, the default size of a segment of the log
+/// and the size that a frame between members can hold.
 pub const REQUEST_BYTES_MAX: u64 = 60 << 20;
 /// Minimum of `--ringd-memory`.
 const MEMORY_BYTES_MIN: u64 = 64 << 20;
@@ -170,7 +170,7 @@ pub struct Config {
     /// `None` keeps all revisions until a client compacts them.
     pub auto_compaction: Option<AutoCompaction>,
     pub tokens: TokenSettings,
-    /// bcrypt hashes a password in 2 to the power of this number rounds.
+    /// The base-2 logarithm of the number of rounds with which bcrypt hashes a password.
     pub bcrypt_cost: u32,
     /// The memory that ringd may use, in bytes. `None` means all that the machine or the control group has.
     pub memory: Option<u64>,
@@ -191,8 +191,8 @@ pub struct Config {
     /// Messages to log when the log is open.
     pub notices: Vec<StartupNotice>,
     /// Problems of names, paths and similar values that are used as they are, but are probably wrong: a value with a carriage
-    /// return, quotes or a placeholder. The first start of a member rejects them. A member that has data was started with them
-    /// before, and needs them to find its data.
+    /// return, quotes or a placeholder. The first start of a member rejects them. A member that has data accepts them,
+    /// because it may need the same values to find its data.
     pub flaws: Vec<String>,
 }
 

@@ -23,7 +23,7 @@ const DEFAULT_HOST: &str = "RINGD_DEFAULT_HOST";
 const HOSTNAME: &str = "HOSTNAME";
 const PASSWORD: &str = "ETCD_ROOT_PASSWORD";
 const PASSWORD_FILE: &str = "ETCD_ROOT_PASSWORD_FILE";
-/// Other etcd images require this variable if the password is empty.
+/// Permits an empty password, which then counts as no password. Other etcd images have the same variable.
 const ALLOW_NONE: &str = "ALLOW_NONE_AUTHENTICATION";
 
 pub const PROXY_HAS_NO_USERS: &str =
@@ -111,9 +111,10 @@ impl ContainerSettings {
         Ok(Self { default_host, host_name, root_password, warning })
     }
 
-    /// Sets the URLs that weren't given to those of the default host, if there is one. The advertised peer URLs are
-    /// those of this member in `--initial-cluster`, if it is listed there. Other advertised URLs are those of the
-    /// listeners, with the name of this machine in place of `0.0.0.0` or `[::]`.
+    /// Adds the messages about the password to `values`. If there is a default host, also sets each URL setting that wasn't
+    /// given. Listeners use the default host. The advertised peer URLs are those of this member in `--initial-cluster`, if it
+    /// is listed there. Other advertised URLs are those of the listeners, with the name of this machine in place of `0.0.0.0`
+    /// or `[::]`.
     pub(super) fn fill(&self, values: &mut SettingValues) -> Result<(), ConfigError> {
         if self.root_password.is_some() {
             values.notices.push(StartupNotice::Info(format!("recognized and used environment variable {PASSWORD}")));

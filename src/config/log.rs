@@ -1,4 +1,4 @@
-//! Settings of the log: format, outputs, levels, and the modules of ringd that correspond to etcd's packages.
+//! Settings of the operator's log: format, outputs, levels, and the modules of ringd that correspond to etcd's packages.
 
 use std::path::PathBuf;
 
@@ -44,7 +44,7 @@ pub struct LogSettings {
     pub rotation: Option<LogRotation>,
     /// The lowest level that is logged.
     pub level: LogLevel,
-    /// Module paths with another level.
+    /// Module paths with their own level, which replaces `level`.
     pub modules: Vec<(String, LogLevel)>,
 }
 
@@ -62,7 +62,7 @@ pub struct LogRotation {
 }
 
 impl LogRotation {
-    /// Parses a JSON object with the fields of etcd, whose names can be in upper case.
+    /// Parses a JSON object with the fields of etcd, whose names are case-insensitive. An empty text gives the defaults.
     pub fn parse(text: &str) -> Result<Self, String> {
         let mut rotation = Self { bytes_max: DEFAULT_MEGABYTES << 20, backups_max: 0, days_max: 0, compress: false };
         let fields: serde_json::Map<String, serde_json::Value> = match text {
@@ -163,11 +163,11 @@ pub struct PackageLevels {
     pub all: Option<LogLevel>,
     /// The levels of module paths.
     pub modules: Vec<(String, LogLevel)>,
-    /// Packages without a module.
+    /// Names that are neither in [`PACKAGES`] nor module paths.
     pub unknown: Vec<String>,
 }
 
-/// Parses `PACKAGE=LEVEL,...`. The errors are etcd's, which ignores an invalid list.
+/// Parses `PACKAGE=LEVEL,...`. The error messages are those of etcd, which ignores an invalid list.
 pub fn parse_packages(text: &str) -> Result<PackageLevels, String> {
     let mut packages = PackageLevels::default();
     for pair in text.split(',').map(str::trim).filter(|pair| !pair.is_empty()) {

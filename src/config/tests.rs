@@ -1,5 +1,5 @@
-//! Checks flags, variables and errors. Unless they are about flags that only ringd has, the expected results are those of etcd
-//! 3.4.23.
+//! Checks flags, variables and errors. Unless they are about settings or checks that etcd 3.4 doesn't have, the expected
+//! results are those of etcd 3.4.23.
 
 use std::os::unix::ffi::OsStringExt as _;
 

@@ -1,4 +1,4 @@
-//! Settings of TLS, which exist for clients and for members.
+//! Settings of TLS. Connections with clients, with members and with a discovery service each have their own.
 
 use std::path::PathBuf;
 
@@ -103,7 +103,7 @@ impl SettingValues {
     /// The names of `--cipher-suites`. Weak suites are accepted with a warning, but never used.
     pub(super) fn cipher_suites(&mut self, side: &str) -> Result<Vec<String>, ConfigError> {
         let (names, weak) = check_cipher_suites(self.text("cipher-suites"))?;
-        // The settings for peers have the same list.
+        // Clients and peers share the list, so the warnings are only added for one side.
         if side == "client" {
             let warning = |name| StartupNotice::Warn(format!("--cipher-suites: {name} is weak and is not offered"));
             self.notices.extend(weak.into_iter().map(warning));

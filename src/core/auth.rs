@@ -17,10 +17,10 @@ pub const ROOT: &str = "root";
 pub const GUEST: &str = "guest";
 /// The pattern that covers every key.
 const EVERYTHING: &str = "/*";
-/// Number of indexes that etcd's first auth change takes in addition to its own, because it creates three directories and a
-/// key.
+/// The amount by which the first auth change advances the index of the v2 key space, in addition to the change itself. etcd
+/// stores users and roles in that key space, and first creates three directories and a key for them.
 const PREPARE_STEPS: u32 = 4;
-/// Memory for a user or role without its texts, and for a text without its bytes.
+/// Memory for a user or role without its texts. `TEXT_BYTES` is the overhead of each text.
 const ENTRY_BYTES: u64 = 128;
 const TEXT_BYTES: u64 = 32;
 
@@ -29,8 +29,8 @@ pub(super) fn entry_bytes(texts: impl IntoIterator<Item = usize>) -> u64 {
     texts.into_iter().fold(ENTRY_BYTES, |sum, length| sum + TEXT_BYTES + length as u64)
 }
 
-/// The permissions of a role, as patterns for paths. A pattern is an exact path, or a prefix followed by `*`. `None` is shown
-/// as `null`, as in the request that has created the role.
+/// The permissions of a role, as patterns for paths. A pattern is an exact path, or a prefix followed by `*`. A list is `None`
+/// if the request that created the role had none and no update has followed. Responses show `None` as `null`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RolePermissions {
     pub read: Option<Vec<String>>,
@@ -185,7 +185,7 @@ impl V2Auth {
         self.enabled
     }
 
-    /// Increases with every change, so that cached permissions can be invalidated. Not replicated.
+    /// Increases with every change, even a rejected one, so that cached permissions can be invalidated. Not replicated.
     #[must_use]
     pub const fn version(&self) -> u64 {
         self.version
@@ -230,7 +230,7 @@ impl V2Auth {
         }
     }
 
-    /// Whether a change may need more memory.
+    /// Whether a change may add a user, a role or a grant. False for `Enable`, although it may add the role `guest`.
     #[must_use]
     pub fn can_grow(&self, write: &AuthWrite<'_>) -> bool {
         match write {
@@ -258,7 +258,7 @@ impl V2Auth {
         Applied { outcome, steps }
     }
 
-    /// Counts the indexes of etcd's first change.
+    /// Adds [`PREPARE_STEPS`] to `steps`, unless an earlier change has taken them.
     fn prepare(&mut self, steps: &mut u32) {
         if !self.prepared {
             self.prepared = true;
@@ -293,8 +293,8 @@ impl V2Auth {
         Ok(V2AuthResponse::Empty)
     }
 
-    /// Creates or updates a user. As in etcd, a request with roles creates a user, and a request that grants or revokes roles
-    /// updates one. Other requests create the user or, if it exists, update it.
+    /// Creates or updates a user. As in etcd, a request that grants or revokes roles updates a user. Otherwise, a request with
+    /// roles creates one. Other requests create the user or, if it exists, update it.
     fn put_user(&mut self, change: &UserChange<'_>, steps: &mut u32) -> Result<V2AuthResponse, V2AuthRefusal> {
         let changes_roles = !change.grant.is_empty() || !change.revoke.is_empty();
         let has_roles = change.roles.as_ref().is_some_and(|roles| !roles.is_empty());

@@ -56,7 +56,8 @@ pub enum WaitReason {
 ///    election in it. No member can have lost data in this case.
 /// 2. If a cluster that includes this member has elected a leader, or the member's identity there isn't `founding`, the member
 ///    joins with this identity and an empty log.
-/// 3. Contradicting reports, or a cluster without this member, lead to no decision.
+/// 3. Contradicting reports, or a cluster without this member, lead to no decision. Reports of members without a log don't
+///    prevent a join.
 #[must_use]
 pub fn decide(founding: Identity, reports: &[ClusterReport]) -> Decision {
     let mut clusters = reports.iter().filter_map(|report| match *report {

@@ -6,7 +6,8 @@
 //! with a mark, so that leaders don't raise the version again. Members of older releases can read the mark, and end the
 //! downgrade when they become leader.
 
-/// Marks a version to which the cluster was downgraded. Versions with and without such a suffix have the same precedence.
+/// Marks a version to which the cluster was downgraded. In semantic versioning, a suffix with `+` is build metadata, which
+/// doesn't affect the order of versions.
 const DOWNGRADED: &str = "+downgrade";
 
 /// The version in the stored text, and whether the cluster was downgraded to it.

@@ -8,20 +8,22 @@ use ringd_storage::usage::Usage;
 
 use super::message::MESSAGE_BYTES_MAX;
 
-/// Maximum space of a segment that is reserved for internal entries.
+/// Maximum of [`reserve_bytes`].
 const RESERVE_BYTES_MAX: u64 = 1 << 20;
-/// Minimum number of segments that fit on the disk. Small disks therefore have smaller segments.
+/// Segments are made so small that this many fit on the disk, unless large writes or [`SEGMENT_BYTES_LEAST`] need larger ones.
 const SEGMENTS_PER_DISK: u64 = 32;
-/// Minimum number of segments that fit on the disk if large writes need larger segments.
+/// Large writes enlarge segments only as far as this many still fit on the disk.
 const LARGEST_SEGMENTS_PER_DISK: u64 = 8;
 /// Minimum segment size. A segment must have room for a message of another member.
 const SEGMENT_BYTES_LEAST: u64 = 2 * MESSAGE_BYTES_MAX;
-/// A snapshot starts when the log since the last one has reached this fraction of the disk.
+/// A snapshot starts when the log since the last one has reached the size of the disk divided by this number, but at least one
+/// segment and at most [`SNAPSHOT_BYTES`].
 const LOGS_PER_DISK: u64 = 8;
 /// Maximum size of the log between two snapshots. Four segments, which a restart replays in seconds, or 100,000 entries of 2.6
 /// KiB.
 const SNAPSHOT_BYTES: u64 = 256 << 20;
-/// The event history gets this fraction of the disk. The disk may contain three snapshots, each with the history.
+/// The event history gets the space for snapshots divided by this number. The disk may contain three snapshots, each with the
+/// history.
 const HISTORIES_PER_DISK: u64 = 16;
 /// Minimum number of log segments: the one in use, and the one before or after it.
 const SEGMENTS_KEPT: u64 = 2;
@@ -55,7 +57,8 @@ impl DiskBudget {
     }
 }
 
-/// The space of a segment that is reserved for internal entries.
+/// The space of a segment that is reserved for elections, membership changes and snapshot markers. Deletions, expiry and
+/// entries from the leader may use a part of it.
 #[must_use]
 pub const fn reserve_bytes(segment_bytes: u64) -> u64 {
     let share = segment_bytes / 8;

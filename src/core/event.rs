@@ -107,7 +107,8 @@ pub enum Input<'a> {
         needs_snapshot: bool,
         snapshot_limit: SnapshotLimit,
     },
-    /// The key versions in [`Effects::needed_values`]. Each pair contains a version without and with its value.
+    /// The key versions in [`Effects::needed_values`]. Each pair contains the requested version, and the same version with its
+    /// value.
     Values { found: Vec<(v3::KeyValue, v3::KeyValue)> },
     /// The value of this key version can't be read from its snapshot file. The node requests the value from other members.
     ValueDamaged { kv: v3::KeyValue },

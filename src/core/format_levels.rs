@@ -98,8 +98,8 @@ impl FormatLevels {
     }
 
     /// The highest level that this node may write, according to the log and the announcements. Only a leader uses the
-    /// announcements before the log records the level. Other members may know more than the leader, which would then drop the
-    /// commands that they forward.
+    /// announcements before the log records the level. A follower may have received announcements that the leader hasn't, and
+    /// the leader would then drop the commands that the follower forwards.
     fn writable_level(&self, machine: &Machine, replica: &Replica) -> FormatLevel {
         // Versions without announcements write everything that they can read.
         if self.own_level < FormatLevel::LEVEL_3

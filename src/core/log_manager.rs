@@ -7,8 +7,9 @@
 //! Invariants:
 //! 1. Admitted writes can be appended. Neither clients nor other members can fill the log so far that an append fails.
 //! 2. A new segment leaves enough space for the next snapshot, so that old segments can be deleted at any time.
-//! 3. If space is short, writes wait while a snapshot may free some, and are rejected otherwise. Deletions are accepted longest.
-//! 4. A part of the log's space is reserved for elections, membership changes and snapshot markers.
+//! 3. If space is short, writes wait while a snapshot may free some, and are rejected otherwise. Deletions may use half of the
+//!    reserve, so they are still accepted after other writes are rejected.
+//! 4. A part of the log's space, the reserve, is kept for elections, membership changes and snapshot markers.
 //! 5. If the disk was full at the start, even the reserved space may be missing. Appends then wait for space in their order,
 //!    and no append counts as persisted before all earlier ones.
 
@@ -387,8 +388,8 @@ impl<M: Medium> LogManager<M> {
         self.wal.oldest_sealed_end().is_some_and(|end| end <= self.applied)
     }
 
-    /// The kinds of snapshots for which the disk has space. A full snapshot of keys with small values is half as large as the
-    /// state in memory.
+    /// The kinds of snapshots for which the disk has space. A full snapshot is tried if half of `state_bytes` is free, because
+    /// keys with small values need only half as much space in a snapshot as in memory.
     fn snapshot_limit(&self) -> SnapshotLimit {
         if self.is_narrow() && self.retention.is_merging() {
             SnapshotLimit::NoSnapshot
@@ -468,8 +469,8 @@ impl<M: Medium> LogManager<M> {
         !self.is_short() && self.usage.snapshots_free / 2 > bytes + self.state_bytes
     }
 
-    /// Reports that a snapshot from the leader doesn't fit on the disk. All unneeded files are deleted before the leader sends
-    /// the snapshot again.
+    /// Reports that a snapshot from the leader doesn't fit on the disk. The next jobs delete unneeded files, to make room for
+    /// the leader's next attempt.
     pub fn make_room(&mut self) {
         (self.shortage.lacks_snapshot_space, self.shortage.is_freeing_space) = (true, true);
         if !self.retention.keep_newest_only() {
@@ -584,7 +585,7 @@ impl<M: Medium> LogManager<M> {
     /// `applied` the last applied entry.
     ///
     /// Returns whether all requests that wait for space must be checked again, because there is space for one of them, or
-    /// because they are rejected from now on.
+    /// because [`Self::is_full`] has changed.
     #[must_use]
     pub fn turn_is_over(&mut self, queued_bytes: u64, state_bytes: u64, applied: RaftIndex) -> bool {
         if !self.waiting.is_empty() {
@@ -832,8 +833,9 @@ impl<M: Medium> LogManager<M> {
         false
     }
 
-    /// The space that must remain free after the creation of a segment: enough for the next snapshot of any kind. If nothing
-    /// else can free space, enough for an incremental snapshot, which makes older segments obsolete.
+    /// The space that must remain free after the creation of a segment: enough for the next snapshot of any kind. If there is
+    /// no spare segment and nothing else can free space, only enough for an incremental snapshot, which makes older segments
+    /// obsolete.
     fn leave_bytes(&self) -> u64 {
         let can_free_space =
             self.has_applied_segments() || self.retention.merges() || self.stage != SnapshotStage::NotStarted;
@@ -844,13 +846,13 @@ impl<M: Medium> LogManager<M> {
         }
     }
 
-    /// Whether the disk has space for little more than the current data.
+    /// Whether space is short, or the free space is less than twice [`Self::snapshot_needs`].
     fn is_narrow(&self) -> bool {
         self.is_short() || self.usage.snapshots_free < 2 * self.snapshot_needs()
     }
 
-    /// On small disks: the maximum size of incremental layers, as a percentage of the full snapshot below them. Larger layers
-    /// are merged while there is still space for it.
+    /// If [`Self::is_narrow`]: the maximum size of incremental layers, as a percentage of the full snapshot below them. Larger
+    /// layers are merged while there is still space for it.
     fn bearable_percent(&self) -> Option<u64> {
         self.is_narrow().then_some(if self.is_short() { 25 } else { 50 })
     }

@@ -57,7 +57,7 @@ pub struct Machine {
     /// Whether the entry of `awaited_lease_entry` was applied. Reset by the node.
     pub lease_entry_applied: bool,
     unfinished: Option<UnfinishedEntry>,
-    /// The value that a write of the v2 API compares, if the value is in a snapshot file.
+    /// The stored value that a conditional write of the v2 API has to compare, if the value is in a snapshot file.
     compared: NeededValues,
 }
 

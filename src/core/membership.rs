@@ -86,7 +86,7 @@ pub enum MemberRefusal {
 pub struct Membership {
     members: BTreeMap<MemberId, Member>,
     removed: BTreeSet<MemberId>,
-    /// Manually promoted learners, which are only promoted at a client's request.
+    /// The learners that only a client can promote. Learners that are promoted automatically are not included.
     learners: BTreeSet<MemberId>,
 }
 
@@ -104,7 +104,7 @@ impl Membership {
         }
     }
 
-    /// Marks a member as a manually promoted learner, until [`Membership::promote`].
+    /// Marks a member as a learner that only a client can promote, until [`Membership::promote`].
     pub fn keep_learner(&mut self, id: MemberId) {
         self.learners.insert(id);
     }
@@ -179,7 +179,7 @@ impl Membership {
         Ok(())
     }
 
-    /// Checks that another manually promoted learner can join. `max` is the maximum number of such learners.
+    /// Checks that another learner that only a client can promote may join. `max` is the maximum number of such learners.
     ///
     /// # Errors
     /// [`MemberRefusal::TooManyLearners`].
@@ -188,7 +188,7 @@ impl Membership {
     }
 
     /// Checks that the started members are a quorum after the change (`--strict-reconfig-check`). Adding a second member to a
-    /// cluster of one is always allowed. Manually promoted learners don't count.
+    /// cluster of one is always allowed. Learners that only a client can promote don't count.
     ///
     /// # Errors
     /// [`MemberRefusal::NotEnoughStarted`].

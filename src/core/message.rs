@@ -58,7 +58,8 @@ impl Refusals {
         }
     }
 
-    /// Returns the sender and the reason of a rejection to log, at most once per [`LOG_EVERY_TICKS`].
+    /// Returns the sender and the reason of a rejection to log, at most once per [`LOG_EVERY_TICKS`]. A call before that time
+    /// drops the stored rejection.
     pub fn take(&mut self, tick: u64) -> Option<(MemberId, MessageRefusal)> {
         let is_early = self.logged_at.is_some_and(|at| tick.saturating_sub(at) < LOG_EVERY_TICKS);
         let refusal = self.next.take().filter(|_| !is_early)?;

@@ -73,9 +73,9 @@ struct TestCluster {
     messages: VecDeque<PeerMessage>,
     effects: Vec<Effects>,
     now: UnixNanos,
-    /// Members whose syncs don't complete.
+    /// Indexes of the nodes whose syncs don't complete.
     stalled: Vec<usize>,
-    /// Members that neither send nor receive messages.
+    /// Indexes of the nodes that neither send nor receive messages.
     isolated: Vec<usize>,
     /// Number of snapshots that leaders have offered. They are not delivered.
     snapshots: usize,

@@ -102,7 +102,8 @@ impl Node {
         }
         let due = self.machine.mvcc.due_leases(now);
         let (write, at) = if !due.over.is_empty() {
-            // The entry only ends leases with the deadline zero, which no renewal has changed since their last checkpoint.
+            // An earlier checkpoint has set the deadlines of these leases to zero. The entry ends leases whose deadline is not
+            // after its own time, so with the time zero it spares those that were renewed in between.
             (Write::LeaseExpire { term, ids: due.over }, UnixNanos::ZERO)
         } else if !due.checkpoints.is_empty() {
             let deadline = |left: Duration| match u64::try_from(left.as_nanos()).unwrap_or(u64::MAX) {

@@ -68,7 +68,7 @@ pub(super) struct Snapshots {
     has_restored_values: bool,
     /// The tick of the last failure, until the next snapshot starts.
     failed_at: Option<u64>,
-    /// Whether the last snapshot contains the event history.
+    /// Whether the last started snapshot contains the event history.
     has_history: bool,
     /// [`Machine::applied_bytes`] when the last snapshot was started or installed.
     bytes_from: u64,
@@ -130,7 +130,7 @@ impl Snapshots {
         // If the state is larger than the new entries, a full snapshot would mostly repeat the previous one.
         let is_worthwhile = base.is_some() || new_bytes >= machine.bytes().min(self.policy.bytes);
         let for_memory = self.log_is_full(replica) && can_retry_now;
-        // A failed snapshot that contained the event history is repeated immediately without it.
+        // If disk space is short, a failed snapshot that contained the event history is repeated immediately without it.
         let may_fit = |failed| can_retry(failed) || self.has_history;
         let for_space = self.needs_space && self.failed_at.map_or(new_entries > 0, may_fit);
         // A restart and other members need a readable snapshot.
@@ -224,7 +224,7 @@ impl Snapshots {
         }
         self.index = index;
         self.base = Some(SnapshotMarker { index, term: summary.term });
-        // An incremental snapshot may be based on the one that can't be read.
+        // Only a full snapshot ends the loss, because an incremental one may be based on the one that can't be read.
         self.is_base_lost &= summary.base.is_some();
         machine.store.snapshot_stored();
         machine.mvcc.snapshot_stored();
