@@ -90,8 +90,8 @@ impl PathIndex {
 
 impl PathHash {
     /// The shard of a hash. The shards have different shares of the hash space, from 3/4 to 3/2 of the average, so that they
-    /// grow at different sizes of the index. With equal shares, all of them would grow at about the same number of keys. The
-    /// share is calculated, because each lookup in a table would need another access to memory.
+    /// grow at different sizes of the index. With equal shares, all of them would grow at about the same number of keys. A
+    /// formula selects the shard, because a table of shares would cost each lookup another memory access.
     #[inline]
     fn shard(self) -> usize {
         let position = self.0 >> 32;
@@ -147,7 +147,7 @@ impl Shard {
         }
     }
 
-    /// Removes an entry, and moves later entries forward that couldn't be found otherwise.
+    /// Removes an entry, and moves later entries into the hole if their probe sequence would otherwise end there.
     fn remove(&mut self, mut hole: usize) {
         let len = self.slots.len();
         let mut at = hole;

@@ -66,7 +66,7 @@ pub struct Proposals {
     scratch: Vec<u8>,
     /// The data and the context of the log entries to propose. They wait while there is no leader.
     queued: Vec<(Bytes, Bytes)>,
-    /// The context of the next log entry.
+    /// The encoded client that the next log entry records as its context.
     client: Bytes,
     /// Size of the existing values that the next proposal copies to new key versions (`ignore_value`).
     copied_bytes: u64,
@@ -213,7 +213,7 @@ impl Proposals {
         }
     }
 
-    /// Creates the identifier of a proposal that is sent separately, for which the client waits.
+    /// Creates the identifier of a proposal that bypasses the queue, such as a membership change. The client waits for it.
     ///
     /// # Panics
     /// Other proposals are queued.
@@ -240,7 +240,7 @@ impl Proposals {
         self.queued.len()
     }
 
-    /// Maximum size of the queued proposals in the log.
+    /// Upper bound for the space that the queued proposals need in the log.
     #[must_use]
     pub fn queued_bytes(&self) -> u64 {
         self.queued_bytes
@@ -306,8 +306,8 @@ impl Proposals {
         Some(waiter.token)
     }
 
-    /// Stops waiting for proposals from before `tick`, and adds their clients to `expired`. Proposals that are still queued are
-    /// removed, because the clients may have repeated them at other members.
+    /// Stops waiting for proposals from before `tick`, and adds their clients to `expired`. If their proposals are still
+    /// queued, these are removed, because the clients may have repeated them at other members.
     pub fn expire(&mut self, tick: u64, expired: &mut Vec<ClientToken>) {
         let mut unsent = BTreeSet::new();
         for (element, seq) in self.window.iter_mut().zip(self.first_seq..) {
@@ -349,8 +349,9 @@ impl Proposals {
         self.outstanding
     }
 
-    /// The size of the proposals for which clients wait, including forwarded ones. Each counts with [`PROPOSAL_OVERHEAD_BYTES`]
-    /// and with its possible growth of the state ([`growth_max`]).
+    /// The size of the proposals for which clients wait, including those already sent to the leader. Proposals from
+    /// [`Proposals::reserve`] count as zero. Each other one counts with [`PROPOSAL_OVERHEAD_BYTES`] and with its possible
+    /// growth of the state ([`growth_max`]).
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.bytes

@@ -46,7 +46,7 @@ pub struct RaftLog {
     bytes: u64,
     /// The newest snapshot on disk, for followers that need compacted entries.
     snapshot: Option<Snapshot>,
-    /// Whether a follower needed a snapshot that didn't exist.
+    /// Whether a follower needed a snapshot, and there was none that was recent enough and had the follower as a member.
     snapshot_missed: Cell<bool>,
 }
 
@@ -151,8 +151,8 @@ impl RaftLog {
         self.base_index = index;
     }
 
-    /// The index up to which the log can be compacted if slow followers keep access to the last entries up to
-    /// `covered`: at most `entries` entries with `bytes` bytes.
+    /// The index up to which the log can be compacted if a snapshot covers it up to `covered`. The last covered entries stay
+    /// for slow followers: at most `entries` entries with at most `bytes` bytes in total.
     #[must_use]
     pub fn catch_up_from(&self, covered: u64, entries: u64, bytes: u64) -> u64 {
         let in_memory = covered.saturating_sub(self.base_index).min(self.entries.len() as u64);
@@ -193,7 +193,7 @@ impl RaftLog {
         self.snapshot_missed.take()
     }
 
-    /// Sets the newest snapshot on disk. Ignores snapshots that are older than the current one.
+    /// Sets the newest snapshot on disk. Ignores snapshots that are not newer than the current one.
     pub fn set_snapshot(&mut self, index: u64, term: u64, conf_state: ConfState) {
         if self.snapshot.as_ref().is_some_and(|known| known.get_metadata().index >= index) {
             return;

@@ -4,7 +4,8 @@
 //! Invariants:
 //! 1. A read only takes part in a round that starts after its arrival (raft paper, section 8).
 //! 2. At most one round is in progress. A round may be lost with a message or with the leader, and is then repeated after
-//!    [`RETRY_TICKS`]. Each further repetition waits twice as long, because the response to an earlier one is ignored.
+//!    [`RETRY_TICKS`]. Each further repetition waits twice as long: only the response to the latest attempt counts, so with a
+//!    fixed delay, a slow round might never complete.
 //! 3. Each read leaves exactly once, either ready or failed.
 
 use std::collections::VecDeque;

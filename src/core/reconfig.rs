@@ -1,7 +1,8 @@
 //! Membership changes: the queue of clients' requests, automatic promotions of learners, and the shutdown of a removed member.
 //!
 //! Invariants:
-//! 1. At most one change proposed by this member is in the log and not applied. raft silently drops a second one.
+//! 1. This member proposes a client's change only after the previous one was applied or has timed out, or the term has changed.
+//!    raft silently drops a change while another one is not applied.
 //! 2. Each client receives one answer: from this module if the change is rejected or waits too long, otherwise when the change
 //!    is applied or the proposal times out.
 
@@ -77,8 +78,8 @@ impl Reconfig {
     }
 
     /// Proposes the next valid change, if there is a leader and no other change in progress. `strict` enables the check of
-    /// `--strict-reconfig-check`, and `learners_max` is the maximum number of manually promoted learners. `proposals`
-    /// must not have queued entries.
+    /// `--strict-reconfig-check`, and `learners_max` is the maximum number of learners that are only promoted at a client's
+    /// request. `proposals` must not have queued entries.
     pub fn advance(
         &mut self,
         replica: &mut Replica,
@@ -129,7 +130,7 @@ impl Reconfig {
         }
     }
 
-    /// On the leader: promotes a learner that has caught up, except for manually promoted learners. Called once per tick, so a
+    /// On the leader: promotes a learner that has caught up, unless only a client may promote it. Called once per tick, so a
     /// lost proposal is repeated, also by the next leader.
     pub fn promote(&self, replica: &mut Replica, members: &Membership) {
         if replica.change_is_pending() {
@@ -169,8 +170,8 @@ fn bare_record(id: MemberId) -> MemberRecord<'static> {
 /// Decides when the process of a removed member may end.
 ///
 /// Other members may still need a removed member. Until they know that the removal is committed, they count its vote, and a
-/// member that has lost the tail of its log waits for a report from each voter. A removed member therefore continues to serve
-/// raft messages, but no clients.
+/// member that has lost the tail of its log waits until each voter has reported the end of its log. A removed member therefore
+/// continues to serve raft messages, but no clients.
 ///
 /// Each notice is sent once, and [`Notice::CanStop`] always follows within a limited time.
 #[derive(Debug, Default)]

@@ -35,8 +35,8 @@ const ELECTION_TICKS: usize = 10;
 /// The event history is unlimited, because each event is removed after it was read.
 const OPTIONS: StoreOptions =
     StoreOptions { history_events_max: usize::MAX, history_bytes_max: usize::MAX, hash_seed: 0 };
-/// The difference between the last known index or revision of a cluster and the first one of its copy. The source may be an
-/// archive, which ends before the member did, or a cluster that continues until its clients use the copy.
+/// The number of indexes and revisions that the copy of a cluster skips after the last known ones of its source. The source may
+/// be an archive, which ends before the member did, or a cluster that continues until its clients use the copy.
 const GAP: u64 = 1_000_000_000;
 /// Longer values stay in the snapshot files if a history is read in the background ([`LogHistory::open_in_background`]).
 const VALUE_BYTES_MAX: usize = 128;
@@ -194,7 +194,8 @@ impl Replay {
 
     /// Prepares this state for a copy of the cluster. `index` and `revision` are the last known ones of the source. The copy
     /// continues far above them, so that clients which have used the source never see an index or revision with different
-    /// content. Earlier ones can't be read or watched, so the clients read the current state again.
+    /// content. Earlier ones can't be read or watched, so the clients read the current state again. If the source has no v3
+    /// writes (revision 1), the revision stays.
     pub fn go_on_above(&mut self, index: EtcdIndex, revision: Revision) {
         self.machine.store.go_on_above(EtcdIndex::new(index.get() + GAP));
         if revision > Revision::new(1) {

@@ -58,8 +58,8 @@ const TRANSFER_PROPOSALS_MAX: usize = 64;
 const ELECTION_SPREAD_PERCENT: usize = 40;
 /// Maximum number of election timeouts for which a candidate waits for the disks of other members.
 const VOTE_TIMEOUTS_MAX: usize = 4;
-/// A learner has caught up if it lacks at most this number of entries. At full rate, as many are in transit during a round
-/// trip.
+/// A learner has caught up if it lacks at most this number of entries. At full write rate, this many entries are in transit
+/// during a round trip.
 const CAUGHT_UP_LAG_MAX: u64 = 1000;
 
 /// The initial state of a replica.
@@ -268,9 +268,10 @@ impl Replica {
             && (!is_only_voter || raft.raft_log.persisted == raft.raft_log.last_index())
     }
 
-    /// Shortens the first election timeout of a new cluster, because no leader can return and clients are waiting. The voters
-    /// start two ticks apart, so that they don't compete. The pre-vote can be repeated at no cost. As soon as a member requests
-    /// votes, the term increases and the usual timeout applies, so that the votes of members with slow disks are not late.
+    /// Shortens the first election timeout of a new cluster, because there is no earlier leader to wait for, and clients are
+    /// waiting. The voters start two ticks apart, so that they don't compete. The pre-vote can be repeated at no cost. As soon
+    /// as a member requests votes, the term increases and the usual timeout applies, so that the votes of members with slow
+    /// disks are not late.
     fn hasten_first_election(&mut self) {
         let raft = &mut self.raw.raft;
         if raft.term > BOOTSTRAP_TERM.get() || raft.leader_id != 0 || !raft.promotable() {
@@ -318,7 +319,8 @@ impl Replica {
         self.set_election_timeout();
     }
 
-    /// Sets the lowest term of the leaders that this member may follow while its votes are restricted. `None` means no leader.
+    /// Sets the lowest term of the leaders that this member may follow while its votes are restricted. With `None`, the member
+    /// follows no leader during that time.
     pub fn set_leader_floor(&mut self, floor: Option<Term>) {
         self.leader_floor = floor;
     }

@@ -1,7 +1,9 @@
 //! Decides which snapshots are deleted, and when the layers of an incremental snapshot are merged.
 //!
+//! An incremental snapshot consists of layers: a file with a complete snapshot, and files with later changes.
 //! [`super::log_manager`] executes the decisions. Snapshots that recovery may need are kept together with the layers on which
-//! they are based. The size of all layers stays within a small multiple of the state, and their number within [`LAYERS_MAX`].
+//! they are based. Layers are merged when their size exceeds a small multiple of the state or their number exceeds
+//! [`LAYERS_MAX`], if the disk has space for the merge.
 
 use ringd_storage::format::SnapshotMarker;
 use ringd_storage::ids::RaftIndex;
@@ -16,7 +18,7 @@ pub const LAYERS_MAX: usize = 256;
 /// Limits for the number of files.
 #[derive(Clone, Copy, Debug)]
 pub struct KeepPolicy {
-    /// Maximum number of snapshots (`--max-snapshots`). `usize::MAX` keeps all.
+    /// Maximum number of snapshots (`--max-snapshots`). `usize::MAX` keeps all, unless space is short when a snapshot is saved.
     pub snapshots: usize,
     /// Approximate maximum number of layers, usually [`LAYERS_MAX`].
     pub layers: usize,

@@ -1,7 +1,7 @@
 //! A slab allocator with `u32` identifiers and a growth that never copies elements.
 //!
 //! Identifiers are below [`ID_LIMIT`], so callers can use higher values as markers. The identifier of a new element depends
-//! only on the previous calls, so members that apply the same entries assign the same identifiers.
+//! only on the previous calls.
 
 /// Slots per chunk. Small enough for a quick allocation, and large enough to keep the list of chunks in the CPU cache.
 const CHUNK_SLOTS: usize = 1 << CHUNK_BITS;

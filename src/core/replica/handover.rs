@@ -1,7 +1,7 @@
 //! Leadership transfers: before the process stops, at a client's request, and when the disk of the leader stalls.
 //!
-//! Each stop request results in exactly one [`Notice::NotLeading`], even if no other member can lead. A stalled disk only leads
-//! to a transfer if a follower's disk is demonstrably faster.
+//! A stop request always results in a [`Notice::NotLeading`], even if no other member can lead. A stalled disk only leads to a
+//! transfer if a follower's disk is demonstrably faster.
 //!
 //! raft drops proposals during a transfer. The leader therefore stores the proposals from other members, and passes each of
 //! them to the next leader or proposes it itself, at most once.
@@ -60,8 +60,8 @@ impl Handover {
         self.stalled_ms = for_ms;
     }
 
-    /// Starts transfers and reports their results. raft gives up on a transfer after an election timeout. In that case this
-    /// method starts another one.
+    /// Starts transfers and reports their results. If a transfer ends without a new leader, this method starts another one,
+    /// until an election timeout has passed since the stop request or the client's request.
     pub fn advance(&mut self, replica: &mut Replica, tick: u64, election_ticks: u64, effects: &mut Effects) {
         self.advance_request(replica, tick, election_ticks, &mut effects.answers);
         let notices = &mut effects.notices;

@@ -42,7 +42,8 @@ impl Replica {
             return Err(MessageRefusal::Malformed);
         }
         let require = |condition: bool, refusal| if condition { Ok(()) } else { Err(refusal) };
-        // A member that may have lost entries ignores leaders that a newer one may have replaced; see `vote_guard.rs`.
+        // A member that may have lost entries ignores all leaders for two election timeouts after its start, and afterwards
+        // those that a newer leader may have replaced; see `vote_guard.rs`.
         let from_leader = matches!(kind, MessageType::MsgAppend | MessageType::MsgHeartbeat | MessageType::MsgSnapshot);
         if from_leader && self.vote_floor.is_some() {
             let is_early = self.ticks <= 2 * self.election_ticks as u64;

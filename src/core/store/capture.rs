@@ -1,8 +1,8 @@
 //! Writes snapshots of the store in slices while the store continues to change.
 //!
 //! A snapshot contains the state at the time of [`Store::capture_begin`]. The tree (`tree/states.rs`) and the history keep
-//! what later changes replace. A snapshot is either complete or a layer, which contains only the changes since the previous
-//! snapshot. The root is never written, because it is the same in all stores.
+//! what later changes replace. A snapshot is either complete or a layer, which contains only the nodes that were changed or
+//! removed since the previous snapshot. The root is never written, because it is the same in all stores.
 //!
 //! An item is `u32 key length | u32 value length | key | value`, little-endian. Keys start with an [`ItemClass`] byte.
 //! The storage crate sorts the items by key, and adds the values that are only in earlier files.

@@ -17,7 +17,7 @@
 //!    snapshots and equal responses, except for the order of unsorted listings.
 //! 2. A successful change increases the index by one and adds one event to the history. A failed change only
 //!    increases counters.
-//! 3. A lookup is one hash probe, regardless of the number of keys.
+//! 3. Finding an existing node takes one hash lookup, regardless of the number of keys.
 //! 4. No operation is recursive, and no growing table copies more than a few thousand entries at once.
 
 mod capture;
@@ -319,8 +319,9 @@ impl Store {
         self.watchers.set_undelivered(events);
     }
 
-    /// Moves all events after `index` to `out`, including those that watchers don't receive. For replaying a log into a
-    /// store whose history has no limits. Incremental snapshots are impossible afterwards, because removed paths are forgotten.
+    /// Appends all events after `index` to `out`, including those that watchers don't receive, and then keeps only the newest
+    /// event in the history. For replaying a log into a store whose history has no limits. Incremental snapshots are impossible
+    /// afterwards, because removed paths are forgotten.
     ///
     /// # Panics
     /// A snapshot is being written.

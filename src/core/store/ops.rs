@@ -30,8 +30,8 @@ struct NewNode<'a> {
 }
 
 impl Store {
-    /// Whether a write doesn't enlarge the store: a deletion, a refresh, a new value that is not longer than the old
-    /// one, or a change of an existing directory.
+    /// Whether a write adds no node and lengthens no value: a deletion, a refresh, a new value that is not longer than the old
+    /// one, or a change of an existing directory. The node may still grow by a deadline and a `createdIndex`.
     #[must_use]
     pub fn holds_room_for(&self, write: &KeyWrite<'_>) -> bool {
         match write.method {
@@ -52,7 +52,7 @@ impl Store {
     /// The error that etcd returns. The store is unchanged, and no parent directories were created.
     ///
     /// # Panics
-    /// The write compares a value in a file ([`Store::needed_for`]).
+    /// The write compares a value that is in a snapshot file ([`Store::needed_for`]).
     pub fn apply(
         &mut self,
         write: &KeyWrite<'_>,
@@ -62,7 +62,7 @@ impl Store {
         self.apply_with(write, None, at, fired)
     }
 
-    /// Like [`Store::apply`], for a write that compares a value in a file. `found` is the value.
+    /// Like [`Store::apply`], for a write that compares a value in a snapshot file. `found` is the value from that file.
     ///
     /// # Errors
     /// See [`Store::apply`].
@@ -277,7 +277,7 @@ impl Store {
         Ok(self.remove(id, Action::CompareAndDelete, at, fired))
     }
 
-    /// Checks `prevValue` and `prevIndex`. The node must be a file. `found` is the value if it is in a file.
+    /// Checks `prevValue` and `prevIndex`. Fails for a directory. `found` is the node's value if that is in a snapshot file.
     fn compare(&self, id: u32, write: &KeyWrite<'_>, found: Option<&[u8]>) -> Result<(), StoreError> {
         let image = self.tree.image(id);
         if image.is_dir() {

@@ -1,7 +1,7 @@
 //! Moves values of nodes between memory and snapshot files, like `v3/placement.rs` for the v3 API.
 //!
-//! The path and the `modifiedIndex` of a node identify its value. Outside of the store, a node whose value is in a file has the
-//! same type as a version of a v3 key.
+//! The path and the `modifiedIndex` of a node identify its value. Outside of the store, a node whose value is in a file is a
+//! [`KeyValue`], like a version of a v3 key.
 //!
 //! An event shares the values of its nodes with the tree at the time of the change. If a value moves from the tree to a file
 //! later, the event keeps the value in memory. The limit for the history's size bounds this memory.
@@ -77,7 +77,7 @@ impl Store {
         self.keep(whole);
     }
 
-    /// Returns the node of the tree whose value was in a file.
+    /// Puts a value into memory in the history and the tree. Returns the node of the tree, if its value was in a file.
     fn keep(&mut self, whole: &KeyValue) -> Option<u32> {
         self.history.keep_value(whole);
         let (path, modified, value) = whole.node_parts();

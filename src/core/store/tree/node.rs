@@ -7,7 +7,7 @@ use super::super::image::Image;
 pub(in super::super) const ROOT: u32 = 0;
 /// A link that points to no node.
 pub(super) const NONE: u32 = u32::MAX;
-/// The value of `first_child` in files.
+/// The value of `first_child` in files, which is etcd's term for nodes that aren't directories.
 pub(super) const FILE: u32 = u32::MAX - 1;
 const _: () = assert!(FILE > ID_LIMIT && NONE > ID_LIMIT);
 

@@ -1,8 +1,9 @@
 //! Removal of subtrees in bounded time.
 //!
 //! A removal detaches the subtree from its parent. From then on no path leads to its nodes. Small subtrees are freed
-//! immediately, large ones in slices: first each node is removed from the path index, the statistics and the set of deadlines,
-//! and then the slots are freed, as soon as no frozen state can read them. Links and images stay unchanged until then.
+//! immediately, large ones in slices: first each node is removed from the path index, the tree's count and size, and the set of
+//! deadlines, and then the slots are freed, as soon as no frozen state can read them. Links and images stay unchanged until
+//! then.
 
 use ringd_storage::payload::ItemClass;
 use ringd_storage::snapshot::Removal;
@@ -152,7 +153,8 @@ impl Tree {
         self.nodes[top].parent = NONE;
     }
 
-    /// Removes nodes of a detached subtree from the index and the statistics. Returns false if `budget` ran out.
+    /// Removes nodes of a detached subtree from the path index and from the tree's count and size. Returns false if `budget`
+    /// ran out.
     fn unindex(
         &mut self,
         subtree: &mut IndexedSubtree,
