@@ -91,13 +91,14 @@ impl ContainerSettings {
             }
             (given, None) => given,
         };
+        let variable = if is_file { PASSWORD_FILE } else { PASSWORD };
         if password.as_ref().is_some_and(String::is_empty) && !matches!(allow.as_str(), "yes" | "true" | "1") {
+            let subject = if is_file { format!("the file in {variable}") } else { variable.to_owned() };
             return Err(invalid(&format!(
-                "{PASSWORD} is empty, which would leave the server open to all clients: set a password, or unset the variable, or \
+                "{subject} is empty, which would leave the server open to all clients: set a password, or unset the variable, or \
                  set {ALLOW_NONE}=yes"
             )));
         }
-        let variable = if is_file { PASSWORD_FILE } else { PASSWORD };
         let describe = |flaw| format!("{variable}: the password {flaw}");
         let (mut warning, mut error) = (None, None);
         match password.as_deref().and_then(flaw) {

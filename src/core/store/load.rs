@@ -138,7 +138,7 @@ impl Loader {
         // All loaded nodes are part of the snapshot, so the next layer doesn't have to contain them.
         store.tree.unsaved = Default::default();
         if store.history.newest().unwrap_or_default() != store.index {
-            return Err(inconsistent(b"", "the newest event has the store's index"));
+            return Err(inconsistent(b"(history)", "the newest event has the store's index"));
         }
         Ok(store)
     }
