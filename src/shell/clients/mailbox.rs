@@ -19,7 +19,7 @@ use crate::shell::auth::credentials::Caller;
 /// Maximum number of events. etcd allows 100, but its goroutine can read them on another core at any time. A session
 /// that isn't served for some milliseconds must keep its watch, and thousands of small events can arrive in this time.
 pub const MAILBOX_MAX: usize = 4096;
-/// Maximum size of several events. The fan-out delivers less at once.
+/// Maximum size of the events in one mailbox, unless it has only one. A slice of `fan_out.rs` is smaller.
 pub const MAILBOX_BYTES_MAX: u64 = 16 << 20;
 /// Maximum size of the events in all mailboxes. An event counts for each watcher.
 pub const MAILBOXES_BYTES_MAX: u64 = 256 << 20;

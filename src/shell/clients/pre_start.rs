@@ -1,5 +1,5 @@
-//! Serves connections before there is a node: answers health checks, and keeps other connections until the node has
-//! started.
+//! Serves connections before there is a node: answers health checks and `/version`, and keeps other connections until
+//! the node has started.
 
 use std::cell::{Cell, OnceCell};
 use std::future::poll_fn;
@@ -67,7 +67,8 @@ impl PreStart {
         self.opening.close();
     }
 
-    /// Sets the cluster that this member would bootstrap. The response to other members then shows that this member has no log.
+    /// Sets the cluster that this member would bootstrap. Other members that request `/members` then get status 503
+    /// with this cluster's ID, which shows that this member has no log.
     pub fn set_founding(&self, cluster: Option<ClusterId>) {
         self.founding.set(cluster);
     }

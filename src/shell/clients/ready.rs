@@ -64,7 +64,7 @@ impl Wake for ReadySignal {
     }
 }
 
-/// Waits until the list isn't empty.
+/// Waits until a connection was added since the last wait ended. The list may be empty again by then.
 pub async fn wait() {
     // Thread-local values can't be borrowed across an `await`.
     std::future::poll_fn(|context| READY.with(|ready| ready.added.poll(context))).await;

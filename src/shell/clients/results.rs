@@ -1,7 +1,8 @@
 //! Results for the calls of a connection, until its session processes them (`session.rs`).
 //!
-//! Their number is limited by what the connection has requested: one result for each write, round and task. Events
-//! aren't stored here, but in the key space or in mailboxes.
+//! Their number is limited by what the connection has requested: one result for each write, task and round (a request
+//! for a quorum's confirmation that this member's state is current). Events aren't stored here, but in the key space or
+//! in mailboxes.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -18,7 +19,7 @@ use crate::core::v3::{KeyValue, WatcherId};
 use crate::shell::auth::passwords::PasswordResult;
 use crate::shell::searches::{SearchPart, SearchParts};
 
-/// Versions without and with their values.
+/// Values that were read from the disk: pairs of a version of a key without its value, and the same version with it.
 pub type FoundValues = Vec<(KeyValue, KeyValue)>;
 
 /// The result of a task that ran for a call.
@@ -50,7 +51,7 @@ pub struct Results {
     pub signal: Arc<ReadySignal>,
     /// A result was added since the session has set this to false.
     pub has_news: Cell<bool>,
-    /// Results of writes, by the numbers of their tokens.
+    /// Results of writes, with the numbers that the writes have in `writers.rs`.
     pub outcomes: RefCell<Vec<(u32, ProposalOutcome)>>,
     /// Rounds that have ended, and whether a quorum has confirmed that this member's state is current.
     pub rounds: RefCell<Vec<(u32, bool)>>,

@@ -45,8 +45,8 @@ const SLICE: Duration = Duration::from_micros(500);
 const PER_CHECK: u32 = 8;
 /// Longer JSON texts are converted on another thread.
 const CONVERTED_AT_ONCE_BYTES: usize = 16 << 10;
-/// If more response data than this waits for the client's windows, the client's requests wait, too. Events of watches
-/// don't count, because a client that reads them slowly may use other streams of the connection.
+/// If more response data than this waits for the client's HTTP/2 flow-control windows, the client's requests wait, too.
+/// Events of watches don't count, because a client that reads them slowly may use other streams of the connection.
 const UNREAD_BYTES_MAX: usize = 1 << 20;
 /// Number of requests on long-lived streams that are accepted while more than [`UNREAD_BYTES_MAX`] waits, including
 /// events. Their responses have less than 100 bytes.
@@ -230,8 +230,8 @@ impl Session {
             let conn = Rc::downgrade(&self.calls.conn);
             self.calls.start_work(id, async move {
                 let message = unpacked.await.and_then(|message| {
-                    // The message counts until the session processes it, which has to wait while the client doesn't
-                    // read.
+                    // The message counts towards the memory limit for bodies until the session processes it, which has
+                    // to wait while the client doesn't read.
                     let has_room =
                         conn.upgrade().is_none_or(|conn| conn.input.hold(conn.input.counted() + message.len()));
                     if has_room { Ok(message) } else { Err(status::TOO_MANY_REQUESTS) }
@@ -372,7 +372,8 @@ impl Session {
                 }
                 ReaderAction::Request(request) => {
                     let call = HttpCall::new(front, &conn, id, &request, attempt);
-                    // The length of the response is that of the HTTP/2 stream, so it needs no chunks.
+                    // The end of the HTTP/2 stream ends the response, so it is written as HTTP/1.0, which has no
+                    // chunks.
                     let reply = Reply { http_minor: 0, keep_alive: false, ..call.reply };
                     break routes::serve(calls, &HttpCall { reply, ..call }, &mut response);
                 }
@@ -519,7 +520,7 @@ impl Session {
         if self.untried == 0 {
             self.untried = self.stalled.len();
         }
-        // The slice of the step remains for other calls.
+        // Stalled calls have their own time slice, so that they don't use up that of the other calls.
         let mut slice = Slice::default();
         while self.untried > 0 && !self.is_unread && out.len() < OUT_HIGH_BYTES && !slice.is_over() {
             self.untried -= 1;
@@ -622,7 +623,7 @@ impl Session {
     fn work_ended(&mut self, id: CallId, result: WorkResult, out: &mut Vec<u8>) {
         if let WorkResult::Unpacked(_) = result {
             self.unpacking -= 1;
-            // Only the shares of the calls remain.
+            // Removes the decompressed message from the memory limit for bodies. What the calls hold still counts.
             self.calls.hold(0, 0);
             self.unpack_next();
         }

@@ -72,8 +72,8 @@ fn free_memory(front: &Frontend, refused: &mut u64) {
     }
 }
 
-/// Selects the connection whose data has waited for the longest time. The connection must belong to an address that
-/// uses more than half of the memory, and there must be other addresses.
+/// Selects the connection whose data has waited for the longest time. The connection must belong to an address that has
+/// more than half of all bytes in `unsent`, and there must be other addresses.
 fn choose(unsent: &[UnsentData]) -> Option<usize> {
     let mut sums = BTreeMap::<ClientNetwork, usize>::new();
     unsent.iter().for_each(|one| *sums.entry(one.network).or_default() += one.bytes);

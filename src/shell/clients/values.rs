@@ -28,8 +28,8 @@ impl Calls {
         self.get(id).is_some_and(|call| call.is_reading)
     }
 
-    /// Adds the values to versions whose values are on the disk. Returns false if the call has to wait for some of them,
-    /// and an error if a value is damaged.
+    /// Fills in the values of those versions of keys whose values are only on the disk. Returns false if the call has
+    /// to wait for some of them, and an error if a value is damaged.
     pub fn read_values<'a>(
         &mut self,
         id: CallId,

@@ -27,12 +27,13 @@ pub struct Writer {
     pub purpose: WritePurpose,
 }
 
-/// The writes of a connection whose results are expected, by the numbers of their tokens.
+/// The writes of a connection whose results are expected, numbered consecutively. The node returns a write's number in
+/// the token of its result.
 #[derive(Default)]
 pub struct Writers {
     next: u32,
-    /// An entry for each of the last numbers. `None` stands for a write whose result was processed or is ignored. The
-    /// first entry is never `None`.
+    /// An entry for each number from [`Self::first`] to the one before `next`. `None` stands for a write whose result
+    /// was processed or is ignored. The first entry is never `None`.
     entries: VecDeque<Option<Writer>>,
 }
 

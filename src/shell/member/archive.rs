@@ -1,7 +1,8 @@
 //! Copies finished log segments and snapshots to the archive (`--ringd-archive-dir`).
 //!
 //! A separate thread writes to the archive, so the node never waits for the archive's disk. Before the node removes a
-//! file, the file gets a second hard link in the data directory until it is archived.
+//! file, the file gets a second hard link in the data directory until it is archived, or until the waiting files exceed
+//! [`WAITING_BYTES_MAX`].
 
 use std::io;
 use std::path::Path;

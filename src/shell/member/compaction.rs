@@ -1,6 +1,7 @@
 //! Automatic compaction of the v3 key space: `--auto-compaction-mode` and `--auto-compaction-retention`.
 //!
-//! All members record which revision was the newest at which time. The leader proposes the compactions.
+//! In periodic mode, all members record which revision was the newest at which time. The leader proposes the
+//! compactions.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -36,7 +37,8 @@ struct Schedule {
     keep: AutoCompaction,
     /// The newest revision at the time of each check, oldest first.
     samples: VecDeque<(Duration, Revision)>,
-    /// The time of the last compaction.
+    /// When a due compaction was last proposed, or skipped because it was unnecessary or this member may not propose
+    /// it.
     last: Duration,
 }
 

@@ -1,4 +1,4 @@
-//! Loads a snapshot from the leader into the node, in slices between turns.
+//! Loads a snapshot from the leader into the node, in slices between the node's turns (`driver.rs`).
 //!
 //! A newer snapshot replaces one that is being loaded. An unreadable item ends the process, because the log already
 //! refers to the snapshot.

@@ -1,4 +1,6 @@
 //! The member that runs in this process: its node, log, snapshots and limits.
+//!
+//! In a turn (`driver.rs`), the node processes the input that has arrived since the last turn.
 
 pub mod archive;
 pub mod client_outbox;

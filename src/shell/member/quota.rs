@@ -8,10 +8,10 @@
 //! 2. The quota doesn't apply to deletions, refreshes and writes that don't enlarge the key space.
 //! 3. The alarm ends automatically when the size falls below [`CLEAR_PERCENT`] of the quota.
 //! 4. A single write may exceed the limit for writes in progress, and a single response the limit for responses, so
-//!    that large requests are possible even if these limits are low. Only the response for a v2 directory must fit into
-//!    the limit.
-//! 5. Responses exceed their limit by at most one response. At the limit, requests for large responses fail, and small
-//!    responses are always sent, so that clients which don't read their responses can't block others.
+//!    that large requests are possible even if these limits are low. Only the response for a v2 directory, and the
+//!    values that a v3 range copies to sort them, must fit into the limit for responses.
+//! 5. At the limit for responses, requests for large responses fail. Small responses are always sent, so that clients
+//!    which don't read their responses can't block others. The response to an applied write isn't rejected either.
 //!
 //! These limits don't apply to changes of members, nor of users and roles until these take [`AUTH_FREE_BYTES`]. Such
 //! changes are small, and operators may need them to resolve an overload.
@@ -29,7 +29,8 @@ use crate::shell::net::budget::{Bodies, OUT_HIGH_BYTES};
 const CLEAR_PERCENT: u64 = 95;
 /// If users and roles take more than this, the quota limits them, too.
 pub const AUTH_FREE_BYTES: u64 = 16 << 20;
-/// Responses up to this size don't count, because each connection has an output buffer of this size anyway.
+/// This many bytes of a connection's responses don't count, because each connection has an output buffer of this size
+/// anyway.
 const ANSWER_FREE_BYTES: usize = OUT_HIGH_BYTES;
 
 /// A change of the alarm.

@@ -76,7 +76,7 @@ async fn read(member: &LocalMember, kv: &KeyValue, patience: Option<Duration>) -
     Err(damaged)
 }
 
-/// Reads values from the disk concurrently. Returns the versions without and with their values.
+/// Reads values from the disk concurrently. Returns pairs of a version without its value and the same version with it.
 async fn read_all(
     member: Rc<LocalMember>,
     kvs: Vec<KeyValue>,
@@ -94,7 +94,8 @@ async fn read_all(
     Ok(found)
 }
 
-/// Reads the values that a client's call needs. Returns the versions without and with their values.
+/// Reads the values that a client's call needs. Returns pairs of a version without its value and the same version with
+/// it.
 ///
 /// # Errors
 /// A value is damaged and was not restored in time.

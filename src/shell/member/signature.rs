@@ -1,8 +1,8 @@
 //! The description of a client that is stored in the log entries of its writes.
 //!
-//! A connection keeps the last description, which is valid as long as the user and the program are the same. The trace,
-//! which is different for each request, is added to a copy. Only users with a verified password, token or certificate
-//! are named.
+//! A connection keeps the last description, which is valid as long as the user and the `User-Agent` are the same. The
+//! trace ID, which is different for each request, is added to a copy. Only users with a verified password, token or
+//! certificate are named.
 
 use std::cell::RefCell;
 use std::net::IpAddr;

@@ -1,8 +1,8 @@
 //! Creates snapshots and merges their layers.
 //!
-//! The state is captured in slices between turns. A blocking thread sorts the items and writes the file. The marker is
-//! appended to the log after the file has its final name, and older snapshots are removed after the marker is durable.
-//! A failed snapshot has no effect.
+//! The state is captured in slices between turns. A blocking thread sorts the items and writes the file. The marker, a
+//! record that names the snapshot, is appended to the log after the file has its final name, and older snapshots are
+//! removed after the marker is durable. A failed snapshot loses no data, because the log still contains the entries.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -37,7 +37,7 @@ const CAPTURE_PAUSE: Duration = Duration::from_millis(1);
 const BLOCK_PAUSE: Duration = Duration::from_micros(500);
 /// Pause between steps of freeing a file, which limits freeing to 100 MB/s. Twice this rate delayed the log.
 pub(super) const GIVE_BACK_PAUSE: Duration = Duration::from_millis(40);
-/// Interval for checking whether a marker is durable. Only the removal of older snapshots waits for this.
+/// Interval for checking whether a marker is durable, and whether the names of merged layers were removed.
 const MARKER_POLL: Duration = Duration::from_millis(5);
 /// How often to look whether the log has room for a marker, on a disk that was full at the start.
 const ROOM_POLL: Duration = Duration::from_secs(1);

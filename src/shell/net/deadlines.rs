@@ -1,10 +1,10 @@
 //! Time limits of connections.
 //!
 //! 1. A limit counts in full seconds, so that requests need neither timers nor clocks. A connection is closed up to two
-//!    seconds after its limit, but never before.
+//!    seconds after its limit, but not before, unless [`Deadline::hurry`] or [`Deadline::end`] is called.
 //! 2. There is no limit while a request is being served, or while a watch waits for events.
-//! 3. A client that reads less than [`READ_PER_SECOND_MIN`] counts as one that reads nothing. The kernel accepts a few
-//!    bytes even if the client reads nothing.
+//! 3. A client that reads less than [`READ_PER_SECOND_MIN`] counts as one that reads nothing, because the kernel
+//!    accepts a few bytes even if the client reads nothing.
 
 use std::cell::Cell;
 

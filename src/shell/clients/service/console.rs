@@ -187,9 +187,10 @@ fn check_range(calls: &mut Calls, call: &HttpCall<'_>, request: &PageRequest) ->
     node.mvcc().judge(login.as_deref().map(Login::by), range).map_err(Status::from)
 }
 
-/// Answers with the metrics or variables of a member. Behind a load balancer, the page doesn't know which member it reaches, so
-/// the ID can be that of this member. Only other members that are connected are asked, because anyone can add
-/// members to a cluster without authentication, and this server must not send requests to other addresses for them.
+/// Answers with the metrics or variables of a member. Behind a load balancer, the page doesn't know which member it
+/// reaches, so the ID can be that of this member. Other members are asked only while they are connected: if
+/// authentication is disabled, any client can add a member with any URL, and could otherwise make this server send
+/// requests to that URL.
 fn ask_member(
     calls: &mut Calls,
     call: &HttpCall<'_>,

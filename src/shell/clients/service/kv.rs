@@ -32,7 +32,7 @@ use crate::shell::clients::writers::WritePurpose;
 pub const KEYS_AT_ONCE: usize = 1000;
 /// Longer responses are sent in parts of about this size.
 const PART_BYTES: usize = 32 << 10;
-/// The log entries of longer transactions are measured, because they can be twice as long as the message.
+/// Longer transactions are encoded to measure their log entry, which can be twice as long as the message.
 const MEASURED_BYTES_MIN: usize = 1 << 20;
 /// Maximum size of a message of `RangeStream`, unless a single key is larger. Most clients accept 4 MiB.
 const STREAM_PART_BYTES: usize = 512 << 10;
@@ -54,7 +54,7 @@ pub fn origin(front: &Frontend) -> Origin {
 
 /// Counts a request for the list of frequently used prefixes.
 fn count_prefix(calls: &Calls, key: &[u8]) {
-    // This key is the start of a range of all keys.
+    // A range of all keys starts with the key `\0`, which is not a real prefix.
     if key != b"\0" {
         calls.front.member.metrics.hot_v3.see(key);
     }
@@ -141,7 +141,8 @@ pub fn continue_read(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) {
     }
 }
 
-/// Continues a call whose state is complete except for values from the disk.
+/// Schedules the next step of a call, unless it waits for values from the disk or a value is damaged. `provided` is the
+/// result of [`Calls::provide_values`].
 pub fn continue_with(calls: &mut Calls, id: CallId, provided: Result<bool, Status>, out: &mut Vec<u8>) {
     match provided {
         Ok(true) => calls.gathering.push_back(id),
@@ -402,7 +403,7 @@ pub fn admit(
     }
 }
 
-/// Checks the alarms that were raised by requests. `grows` tells whether the write needs space.
+/// Checks the alarms that were raised with the `Alarm` call. `grows` tells whether the write needs space.
 fn check_alarms(node: &Node, grows: bool) -> Result<(), Status> {
     if node.alarms().is_on(AlarmKind::Corrupt) {
         Err(status::CORRUPT)

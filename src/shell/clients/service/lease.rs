@@ -32,7 +32,7 @@ pub fn new_lease_id() -> Result<LeaseId, Status> {
 /// `LeaseGrant` and `LeaseRevoke`.
 pub fn write(calls: &mut Calls, id: CallId, method: Method, message: &[u8]) -> CallResult {
     let write = if method == Method::LeaseGrant {
-        // As in etcd, a lease lasts longer than an election.
+        // As in etcd, a lease lasts at least one and a half election timeouts.
         let election = calls.front.member.leadership.election_timeout;
         let ttl_min = (election * 3 / 2).as_millis().div_ceil(1000) as u64;
         lease::grant(message, ttl_min, new_lease_id()?)
@@ -159,7 +159,7 @@ fn check_renewal(calls: &mut Calls, id: CallId, lease: LeaseId) -> Result<(), St
 /// Processes the renewals that have waited until this member's state was current.
 pub fn confirmed(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) {
     let Some(State::KeepingAlive(renewals)) = calls.state(id) else { return };
-    // The renewals that become log entries are counted again.
+    // `renew` adds the renewals that become log entries to `in_progress` again.
     let unconfirmed = std::mem::take(&mut renewals.unconfirmed);
     renewals.in_progress -= unconfirmed.len();
     for lease in unconfirmed {

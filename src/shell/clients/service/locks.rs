@@ -123,13 +123,14 @@ fn watch(mvcc: &mut Mvcc, range: KeyRange<'_>, start_revision: i64, token: u64) 
     let request = WatchRequest { range, start_revision, no_put: false, no_delete: false, prev_kv: false };
     let watcher = mvcc.watch(&request, token).ok()?;
     if start_revision == 0 {
-        // Only watchers without unread events are notified.
+        // A watcher is woken only after it has read all events, so the new one reads once.
         mvcc.read_watch(watcher, 1, &mut Vec::new());
     }
     Some(watcher)
 }
 
-/// A round has confirmed that this member's state is current. The client has the lock if its key still exists.
+/// A round has confirmed that this member's state is current. The client has the lock if its key still exists, and
+/// wasn't deleted and created again.
 pub fn confirmed(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) {
     let front = calls.front;
     let Some(State::WaitingForLock(waiter)) = calls.state(id) else { return };
@@ -239,7 +240,8 @@ fn send_events(calls: &mut Calls, id: CallId, watcher: WatcherId, out: &mut Vec<
         member.poison.during(|| member.node.borrow_mut().mvcc_mut().read_watch(watcher, PART_BYTES, &mut events));
     let versions = events.iter_mut().map(|event| &mut event.kv);
     if !matches!(calls.read_values(id, versions), Ok(true)) {
-        // The events are old, so the current leader is sent instead.
+        // The values of the events aren't available without waiting for the disk, so the current leader is sent
+        // instead.
         calls.stop_watching(watcher);
         return send_current_leader(calls, id, out);
     }

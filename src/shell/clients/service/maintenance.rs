@@ -27,7 +27,7 @@ const AT_ONCE_MAX: usize = 4;
 /// Size of the parts of a snapshot, as in etcd.
 const BLOB_BYTES: usize = 32 << 10;
 
-/// The alarms that were raised by requests, and this member's own alarm.
+/// The alarms that were raised with the `Alarm` call, and NOSPACE if this member exceeds its quota or its disk is full.
 fn alarms(front: &Frontend, node: &Node) -> BTreeSet<AlarmRecord> {
     let own = AlarmRecord { member: node.config().id, kind: AlarmKind::NoSpace };
     node.alarms().iter().chain(has_no_space(front).then_some(own)).collect()
@@ -82,7 +82,7 @@ pub fn defragment(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) -> Next {
     Next::Served
 }
 
-/// Whether `is_one` returns true for [`AT_ONCE_MAX`] calls of the connection.
+/// Whether `is_one` returns true for at least [`AT_ONCE_MAX`] calls of the connection.
 fn are_too_many(calls: &Calls, is_one: impl Fn(&Call) -> bool) -> bool {
     calls.calls_where(is_one).len() >= AT_ONCE_MAX
 }

@@ -1,5 +1,8 @@
 //! The services of both APIs. Each API call is a function, which answers at once or tells what the request has to wait
 //! for.
+//!
+//! The parameter `is_current` tells that a quorum has confirmed, since the request arrived, that this member's state is
+//! current. A request for this confirmation is called a round.
 
 pub(super) mod auth;
 pub(super) mod cluster;

@@ -39,14 +39,14 @@ fn identify(calls: &mut Calls, id: CallId) -> Result<(), Status> {
     let node = front.member.node.borrow();
     let auth = node.mvcc().auth();
     let Some(call) = calls.get(id) else { return Ok(()) };
-    // The TTL of a token counts only when a long-lived stream begins.
+    // A long-lived stream keeps its login when the TTL of the token ends.
     if call.state.is_long_lived() && call.login.as_ref().is_some_and(|login| auth.knows(login.by())) {
         return Ok(());
     }
     call.login =
         match &call.token {
             Some(token) => Some(front.tokens.find(token, auth, now).ok_or(status::INVALID_TOKEN)?),
-            // See `json.rs`.
+            // Calls in JSON can't use the user of a client certificate (`json.rs`).
             None if call.is_json() => None,
             None => conn.caller.certificate_user().map(|user| &**user).filter(|user| !user.is_empty()).map(|user| {
                 Rc::new(Login::new(By { user, revision: auth.revision() }, UnixNanos::new(u64::MAX), None))

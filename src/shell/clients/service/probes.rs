@@ -38,7 +38,7 @@ struct Check {
 const CHECKS: &[Check] = &[
     Check { name: "NOSPACE", probes: &[Probe::Health], run: has_space },
     Check { name: "CORRUPT", probes: &[Probe::Health], run: has_no_corruption_alarm },
-    // ringd doesn't start with damaged data, and ends when it detects damage later, so only the alarm is checked.
+    // Only the alarm is checked. Damaged values in snapshot files are handled by `member/restore.rs`.
     Check { name: "data_corruption", probes: &[Probe::Ready], run: has_no_corruption_alarm },
     Check { name: "serializable_read", probes: &[Probe::Live], run: |_| Ok(()) },
     Check { name: "serializable_read", probes: &[Probe::Ready], run: serves_clients },

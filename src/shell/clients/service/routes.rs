@@ -111,7 +111,8 @@ pub fn body_limit(front: &Frontend, conn: &Conn, head: &RequestHead<'_>) -> Body
         // The permission for a v3 call depends on the body.
         Route::Gateway(_) => return BodyLimit::OwnLimit(bytes_max),
         Route::Keys(_) if !node.auth().is_enabled() => PermissionCheck::Granted(None),
-        // The permission for the key alone is necessary in any case.
+        // The body may ask for a recursive operation, but each request needs at least the permission for the key
+        // itself.
         Route::Keys(path) => front.access.to_key(&node, &conn.caller, head, path, PermissionRequest::alone(method)),
         _ => front.access.to_administration(&node, &conn.caller, head, (method, &route)),
     };

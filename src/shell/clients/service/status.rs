@@ -112,7 +112,7 @@ pub fn set_log_level(front: &Frontend, call: &HttpCall<'_>, out: &mut Vec<u8>) -
     Next::Served
 }
 
-/// The nearest level that includes all requested messages.
+/// The nearest of ringd's log levels.
 fn log_level(level: admin::LogLevel) -> LogLevel {
     match level {
         admin::LogLevel::Critical | admin::LogLevel::Error => LogLevel::Error,

@@ -236,7 +236,7 @@ impl AdminCall<'_> {
         })
     }
 
-    /// Proposes a change. Other requests of the connection must wait for the result, which may concern their
+    /// Proposes a change. Later requests of an HTTP/1 connection wait for the result, which may concern their
     /// permissions.
     fn propose<'w>(&mut self, form: Form, admission: Admission, input: impl FnOnce(ClientToken) -> Input<'w>) -> Next {
         match admission {

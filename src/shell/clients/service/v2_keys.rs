@@ -155,8 +155,8 @@ fn propose(
 ) -> Next {
     let (front, reply) = (calls.front, call.reply);
     let old_value_bytes = old_value_bytes(front.member.node.borrow().store(), &write);
-    // The requests of an HTTP/2 connection don't wait for each other, and many large responses would exceed the limit
-    // for them.
+    // The requests of an HTTP/2 connection don't wait for each other, so many writes with large responses could exceed
+    // the memory limit for responses.
     if old_value_bytes > OUT_HIGH_BYTES && matches!(calls.transport, Transport::Http2(_)) && !calls.writers.is_empty() {
         return Next::AfterRoom;
     }
@@ -285,7 +285,7 @@ pub fn write_ended(
             calls.write_text(id, out, |out| v2_admin::render_outcome(&front.responder, out, &form, &outcome, reply));
         }
     }
-    // On HTTP/1, a write isn't a call, so this has no effect there.
+    // On HTTP/1, a write isn't a call, so `end_text` has no effect there.
     calls.end_text(id, true, out);
 }
 
@@ -388,9 +388,9 @@ fn kind(method: Method, request: &KeysRequest<'_>) -> RequestKind {
     }
 }
 
-/// Approximate size of the existing value in the response to a write that keeps this value. Many small requests of this
-/// kind could cause responses of any size. Other writes return the old value only once, because they replace it, so the value
-/// only counts if it isn't in memory yet.
+/// Approximate memory that the existing value needs in the response to a write. A refresh or a failed comparison keeps
+/// the value, so many small requests of this kind could cause responses of any total size. Other writes return the old
+/// value only once, because they replace it, so the value only counts if it isn't in memory yet.
 #[inline]
 fn old_value_bytes(store: &Store, write: &KeyWrite<'_>) -> usize {
     if write.refresh || write.prev_value.is_some() {

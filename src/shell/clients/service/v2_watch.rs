@@ -2,7 +2,7 @@
 //!
 //! 1. The store removes a watcher as soon as its call ends.
 //! 2. While too much memory is used for responses (`member/quota.rs`), watches that start with a large event are
-//!    rejected, and other large events wait in the mailboxes, which share them.
+//!    rejected, and other large events wait in the mailboxes, which share one copy of each event.
 //! 3. A watch ends without an error when its client loses the permission, because the head of the response was sent
 //!    before. The client gets the error when it repeats the request.
 

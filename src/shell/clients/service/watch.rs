@@ -219,8 +219,8 @@ pub fn feed(calls: &mut Calls, watcher: WatcherId, out: &mut Vec<u8>) {
     if let Some(last) = events.last() {
         watch.last_revision = last.kv.parts().mod_revision;
     }
-    // Some clients resume after the revision in the header, so that it must not be higher than that of the sent events.
-    // All fragments of a response have the same revision in their headers.
+    // Some clients resume after the revision in the header, so it must not be higher than that of the sent events while
+    // the watcher has unread ones. All fragments of a response have the same revision in their headers.
     let is_current = read == WatchRead::CaughtUp && fragmented.is_none();
     let revision = if is_current { current } else { watch.last_revision };
     match read {

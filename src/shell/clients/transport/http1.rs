@@ -24,8 +24,8 @@ use crate::wire::websocket::{Websocket, WebsocketEvent};
 
 /// Maximum number of a connection's writes in progress. Further requests wait in the input buffer.
 const WRITES_PENDING_MAX: usize = 256;
-/// Maximum input behind a request in progress. The rest stays in the socket, or resets the connection if the call could
-/// otherwise not notice that its client has left.
+/// Maximum input behind a request in progress. The rest stays in the socket. If the call must keep reading to notice
+/// that its client has left, the connection is reset at this limit instead.
 const INPUT_BEHIND_MAX: usize = 64 << 10;
 
 /// Processes results and input.
@@ -72,7 +72,7 @@ fn take_requests(
         if let Some(id) = http.current() {
             let ends_with_client = http.ends_with_client;
             if calls.conn.input.counted() > 0 {
-                // Only the share of the call remains.
+                // The input buffer no longer counts towards the memory limit for bodies, only what the call holds.
                 calls.hold(0, 0);
             }
             return match calls.state(id) {

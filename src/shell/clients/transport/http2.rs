@@ -24,6 +24,7 @@ use crate::wire::http2::frame::{ErrorCode, StreamId};
 /// Maximum input before this member serves clients. The rest stays in the socket.
 const EARLY_BYTES_MAX: usize = 64 << 10;
 /// A stream is reset if its client sends no more data of a request, or receives no data of a response, for this time.
+/// The limit doesn't apply to long-lived streams.
 const STREAM_TIMEOUT_SECONDS: u32 = 60;
 
 /// A gRPC call as described by its head. Most calls of a client have the same head.
@@ -45,7 +46,7 @@ pub struct Http2State {
     pinged_in: Option<u32>,
     /// A call has arrived before this member serves clients. Further frames have to wait.
     is_early: bool,
-    /// The client has compressed requests.
+    /// A call of the connection has announced that its messages may be compressed.
     has_gzip: bool,
     must_close: bool,
 }
@@ -178,7 +179,7 @@ fn take_frames(
             Http2Event::Head { stream, is_over } => begin_stream(session, state, stream, is_over, out),
             Http2Event::Data { stream, bytes, is_over } => {
                 receive(session, stream, bytes, is_over, out);
-                // Decompression can take as long as many other frames.
+                // Small messages are decompressed on this thread, which can take as long as many other frames.
                 if state.has_gzip && slice.has_elapsed() {
                     input.advance(used);
                     return false;

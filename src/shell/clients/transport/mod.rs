@@ -15,7 +15,7 @@ pub enum Progress {
     Wait { reads: bool },
     /// There is more to do after the output was sent and other connections were served. `reads` is false while the
     /// input contains requests that can be processed. Otherwise, a client that sends without a pause would enlarge the
-    /// input forever, and the end of its data would close the connection before they were processed.
+    /// input forever, and the end of its data would close the connection before its requests were processed.
     Continue { reads: bool },
     /// Close the connection after the output was sent.
     Close,

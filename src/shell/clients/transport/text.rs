@@ -24,7 +24,7 @@ pub struct TextStream {
     /// The service has the request, and doesn't need data that arrives later, such as an empty frame that ends the
     /// stream.
     pub is_started: bool,
-    /// The share of `request` in the memory limit.
+    /// Number of bytes of `request` that count towards the memory limit for bodies.
     pub held: usize,
 }
 
