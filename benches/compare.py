@@ -75,7 +75,7 @@ def fill(ringbench, loads, server, url, cores):
     kernel acknowledges each longer segment at once, which costs up to a quarter more packets."""
     while int(urllib.request.urlopen(f"{url}/v2/keys", timeout=60).headers["X-Etcd-Index"]) < 100_000:
         measure(ringbench, "put256", 0.5, server, url, cores)
-    # Without --no-fill, ringbench first writes every key.
+    # Without --no-fill, `v3 get` first writes every v3 key. `put` only writes random keys.
     uses_v3 = any(load.startswith("v3") for load in loads)
     for command in (["put"], ["v3", "get"]) if uses_v3 else (["put"],):
         subprocess.run(["taskset", "-c", cores, ringbench, *command, f"--target={url}", "--duration=1s", "--json"],
@@ -125,7 +125,7 @@ def in_turn(names, turn):
 
 
 def spread(ratios):
-    """The mean and its standard error."""
+    """Formats the mean of the ratios and, if there are several, its standard error in percent."""
     if len(ratios) < 2:
         return f"{ratios[0]:.3f}"
     return f"{statistics.mean(ratios):.3f}±{100 * statistics.stdev(ratios) / len(ratios) ** 0.5:.1f}%"

@@ -146,7 +146,7 @@ fn measure(options: &Options) -> Result<String, Error> {
 }
 
 /// Runs a scenario on a new server. Returns how long another client waited at most, and the longest stall of ringd's
-/// event loop since the start of the server, in milliseconds.
+/// event loop since the start of the server (`None` for etcd), in milliseconds.
 fn run_scenario(
     programs: &Programs,
     program: &Program,
@@ -230,7 +230,7 @@ fn expire(client: &mut Client) -> Result<(), Error> {
     while client.try_request("GET", "/v2/keys/large", "")?.status != 404 {
         thread::sleep(Duration::from_millis(20));
     }
-    // The expired tree is cleared in steps afterwards.
+    // ringd frees the nodes of the expired tree in steps afterwards. The measurement includes this time.
     thread::sleep(Duration::from_millis(500));
     Ok(())
 }

@@ -29,7 +29,7 @@ const ELECTION_MS: f64 = 1000.0;
 /// The time between two attempts to write while there is no leader.
 const ATTEMPT_PERIOD: Duration = Duration::from_millis(10);
 const FAILOVER_LIMIT: Duration = Duration::from_secs(30);
-/// How many entries the follower misses while it is down.
+/// The minimum number of entries that the follower misses while it is down.
 const MISSED: u64 = 1_000_000;
 const MISSED_QUICK: u64 = 20_000;
 /// The p99 latency is measured in periods of this length, and the worst periods are compared.
@@ -53,10 +53,10 @@ struct Options {
     /// Seconds per measurement
     #[arg(long, default_value_t = 2.0)]
     seconds: f64,
-    /// How often a leader is killed
+    /// Number of times that the leader of each cluster is killed
     #[arg(long, default_value_t = 20)]
     kills: usize,
-    /// Measure briefly, to see whether everything works
+    /// Measure briefly, to see whether everything works. Overrides --rounds, --seconds and --kills
     #[arg(long)]
     quick: bool,
     /// Also write the result to this file

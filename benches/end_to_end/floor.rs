@@ -19,7 +19,7 @@ const FIRST_WRITES: u64 = 100_000;
 /// One of the keys that `ringbench` writes.
 const KEY: &str = "/ringbench/k00000000";
 
-/// The longest time to wait for a response that the minimal server will send.
+/// The longest time to wait for ringd while its responses are recorded.
 const RESPONSE_LIMIT: Duration = Duration::from_secs(10);
 
 /// Each load has a name, the command of `ringbench`, the number of connections, and for the v3 API the number of streams
@@ -129,7 +129,7 @@ fn call_response(server: &Server, path: &str, message: &[u8]) -> Result<Vec<u8>,
     stream.set_read_timeout(Some(RESPONSE_LIMIT))?;
     let mut connection = GrpcConnection::new(None);
     let mut response = Vec::new();
-    // The first response of a connection is longer than all others, which refer to its headers.
+    // The second response is recorded. The first one is longer, because later ones refer to its headers (HPACK).
     for _ in 0..2 {
         let call = connection.start_call(path, "x");
         connection.send_message(call, message, true);

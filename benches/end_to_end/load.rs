@@ -69,7 +69,7 @@ impl Load {
         self.measure(server, &command, clients, keys, self.seconds, self.seconds * WARMUP_SHARE)
     }
 
-    /// Like [`Load::run_awake`], as the user `NAME:PASSWORD`.
+    /// Measures `get` like [`Load::run_awake`], as `user`, which has the form `NAME:PASSWORD`.
     pub fn run_as(&self, server: &Server, user: &str, clients: u64, keys: u64) -> Result<Sample, Error> {
         let command = ["get", "--no-fill", "--spin", "--user", user];
         self.measure(server, &command, clients, keys, self.seconds, self.seconds * WARMUP_SHARE)

@@ -19,7 +19,7 @@ mod harness;
 mod load;
 mod machine;
 mod minimal;
-/// The constant server must set up its rings as ringd does.
+/// The server in `constant` must set up its `io_uring` instances as ringd does.
 #[path = "../../src/ring/mod.rs"]
 #[allow(dead_code, unused_imports, reason = "the ring's tests are compiled here, where nothing runs them")]
 mod ring;
@@ -39,19 +39,19 @@ use load::{Load, Sample};
 pub const VALUE_SIZE: u64 = 128;
 const CONNECTIONS: [u64; 3] = [1, 64, 256];
 const KEY_SPACES: [u64; 2] = [1, 10_000];
-/// The number of keys for the cold start.
+/// The number of keys with which the part `cold` restarts the servers.
 const COLD_KEYS: u64 = 1_000_000;
 const COLD_KEYS_QUICK: u64 = 50_000;
 const PARTS: [&str; 10] = ["get", "put", "v3", "v3-auth", "constant", "floor", "auth", "flushes", "sync", "cold"];
-/// The hidden argument that makes this program the constant server.
+/// The hidden argument that makes this program the server in [`constant`], which always sends the same answer.
 const CONSTANT_SERVER: &str = "--constant-server";
-/// The hidden argument that makes this program the minimal server.
+/// The hidden argument that makes this program the server in [`minimal`], which sends recorded responses.
 const MINIMAL_SERVER: &str = "--minimal-server";
 
 #[derive(Clone, Debug, Parser)]
 #[command(name = "end_to_end")]
 struct Options {
-    /// Measure one short round with fewer keys, to see whether everything works
+    /// Measure one short round, and restart with fewer keys, to see whether everything works
     #[arg(long)]
     quick: bool,
     /// Number of rounds. The medians are reported
@@ -72,7 +72,7 @@ struct Options {
     /// Core to which ringd is pinned [default: the last one]
     #[arg(long)]
     core: Option<usize>,
-    /// How ringd syncs its log [default: ringd's choice]. With epoll, the part `constant` is left out
+    /// How ringd executes disk operations [default: ringd's choice]. With epoll, the part `constant` is left out
     #[arg(long, value_parser = ["io_uring", "epoll"])]
     ring: Option<String>,
     /// Set by cargo

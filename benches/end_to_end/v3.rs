@@ -92,7 +92,7 @@ impl Bench<'_> {
         ))
     }
 
-    /// Requests per second and CPU time per request. Watches count events.
+    /// Requests per second and CPU time per request. For watches, both figures count events instead of requests.
     pub fn v3(&self) -> Result<String, Error> {
         let mut pairs: Vec<Pair> = ROWS.iter().map(|_| Pair::default()).collect();
         let mut stall = f64::NAN;

@@ -141,7 +141,8 @@ impl Cluster {
         self.members[number].child.is_some()
     }
 
-    /// Waits for a leader that accepts writes, and returns its number.
+    /// Waits for a leader that accepts a write to `/ready`, and returns its number. The cluster must have [`MEMBERS`]
+    /// members.
     pub fn leader(&self) -> Result<usize, Error> {
         let start = Instant::now();
         while start.elapsed() < START_LIMIT {
@@ -180,7 +181,7 @@ impl Cluster {
         body["node"]["modifiedIndex"].as_u64()
     }
 
-    /// The user and system time of all members.
+    /// The user and system time of all running members. The cluster must have [`MEMBERS`] members.
     pub fn cpu(&self) -> Result<Duration, Error> {
         (0..MEMBERS).filter(|number| self.is_running(*number)).map(|number| cpu_time(self.pid(number)?)).sum()
     }

@@ -95,7 +95,7 @@ pub struct Server {
     pub address: SocketAddr,
     /// The time from the start of the process to its first answer.
     pub answered_after: Duration,
-    /// The server has its own core, which the load shouldn't use.
+    /// The server is pinned to one core, which the load shouldn't use.
     pub pinned: bool,
 }
 
@@ -104,7 +104,7 @@ fn free_ports() -> Result<[u16; 2], Error> {
     Ok([a.local_addr()?.port(), b.local_addr()?.port()])
 }
 
-/// Restricts the process to these cores.
+/// Restricts the main thread of the process to these cores. Threads and processes that it starts later inherit them.
 pub fn pin(pid: u32, cores: &[usize]) -> Result<(), Error> {
     let mut set = CpuSet::new();
     cores.iter().for_each(|core| set.set(*core));

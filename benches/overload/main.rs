@@ -26,11 +26,12 @@ use harness::table::{Goal, Table, number};
 use load::{LoadThread, WriteLoad, overload, quantile};
 
 const RECOVERY_PATIENCE: Duration = Duration::from_secs(10);
-/// The number of connections that wait for responses. More connections wouldn't increase the throughput.
+/// The number of connections that measure the highest load. They wait for responses before they send more requests.
+/// More connections wouldn't increase the throughput.
 const WAITING_CONNECTIONS: usize = 64;
 /// The number of unanswered requests on each of these connections.
 const WAITING_DEPTH: usize = 32;
-/// The number of connections that send requests at a constant rate, without waiting for responses.
+/// The number of connections that cause the overload. They send at a constant rate, without waiting for responses.
 const CONSTANT_CONNECTIONS: usize = 256;
 const MIB: f64 = 1024.0 * 1024.0;
 

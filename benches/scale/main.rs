@@ -36,8 +36,8 @@ pub const SLOW_CLIENTS: usize = 1000;
 /// File descriptors that are not for the clients of a measurement. ringd reserves up to 384 for files, the executor and
 /// rejected clients. The rest is for probes and the connections of [`load`].
 const OTHER_DESCRIPTORS: usize = 512;
-/// ringd reserves one in this number of file descriptors for other members and for metrics. Clients that exceed the others
-/// get status 503.
+/// ringd reserves `1 / PEERS_SHARE` of its file descriptors for other members and for metrics. Clients for which the
+/// remaining descriptors don't suffice get status 503.
 const PEERS_SHARE: usize = 8;
 /// The number of connections whose throughput is compared. Each one has one request at a time.
 const LOAD: usize = 32;
@@ -87,7 +87,7 @@ fn measure(options: &Options) -> Result<String, Error> {
     Ok(format!("## Scale\n\nOne ringd on core {}, clients on the others.\n\n{}", programs.core, table.markdown()))
 }
 
-/// Raises the limit of file descriptors, which ringd inherits. Returns the number of connections that ringd then accepts.
+/// Raises the limit of file descriptors, which ringd inherits. Returns how many clients a measurement may connect.
 fn raise_descriptor_limit() -> usize {
     let limit = getrlimit(Resource::Nofile);
     let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, maximum: limit.maximum });
@@ -213,7 +213,7 @@ fn watched(watcher: usize) -> String {
 
 /// Measures the effect of many keys that expire in the same second.
 fn expiry(programs: &Programs, table: &mut Table) -> Result<(), Error> {
-    // Less than the maximum number of a connection's writes in progress.
+    // The number of pipelined requests. ringd processes up to 256 writes of a connection at the same time.
     const BATCH: usize = 250;
     // The number of connections that write at the same time, and share syncs.
     const WRITERS: usize = 16;

@@ -34,8 +34,8 @@ const CONNECTIONS: &str = "16";
 const STREAMS: &str = "4";
 /// By default, etcd keeps 100,000 log entries in memory, which need more than the memory limit.
 const ETCD_SNAPSHOTS: &str = "--snapshot-count=5000";
-/// The duration of the reads after the load, because `ringbench` writes all keys only before a test that reads them. Even a
-/// slow server answers a read in this time.
+/// `ringbench` writes all keys only before a test that reads them, so the data is loaded by a read test of this
+/// duration. Even a slow server answers a read in this time.
 const READS_AFTER_LOAD: Duration = Duration::from_secs(2);
 /// The duration of the warm-up before reads, as a share of the measured time. Writes have none, so that all are
 /// counted.
@@ -64,10 +64,10 @@ struct Options {
     /// Servers to measure, separated by commas
     #[arg(long, value_delimiter = ',', default_value = "ringd,etcd", value_parser = ["ringd", "etcd"])]
     servers: Vec<String>,
-    /// Time limit for loading the data in seconds. Larger data isn't loaded after that
+    /// Time limit for loading the data in seconds. A server that exceeds it isn't measured with larger data
     #[arg(long, default_value = "600", value_parser = positive)]
     load_limit: f64,
-    /// Time limit for a restart in seconds
+    /// Time limit for the first start and for the restart of a server in seconds
     #[arg(long, default_value = "60", value_parser = positive)]
     restart_limit: f64,
     /// File for the plot [default: benches/small_memory.svg, or a temporary file with --quick]
@@ -158,7 +158,7 @@ fn measure(options: &Options) -> Result<String, Error> {
     let mut rows: Vec<Row> = Vec::new();
     for size in sizes {
         for (name, program) in &servers {
-            // Larger data would fail at the same point.
+            // A server that has failed to load smaller data would fail again.
             if rows.iter().any(|row| row.server == *name && row.load_seconds.is_none()) {
                 continue;
             }

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use crate::harness::Error;
 
-/// How often the removal of a group is tried.
 const REMOVAL_ATTEMPTS: usize = 50;
 const REMOVAL_PAUSE: Duration = Duration::from_millis(20);
 
@@ -85,7 +84,8 @@ fn parent_group() -> Result<(PathBuf, bool), Error> {
         (None, None) => return Err("the kernel has no control groups, which limit the memory of the servers".into()),
     };
     // In a container, the path may be that on the host, and `root` is the group itself. In version 2, a group with
-    // processes, such as that of this process, can't limit the memory of the groups below it. The group above is used.
+    // processes, such as that of this process, can't limit the memory of the groups below it.
+    // So the nearest ancestor that exists (version 1) or enables the memory controller (version 2) is used.
     let group = root.join(path.trim_start_matches('/'));
     let can_limit = |group: &&Path| {
         let controllers = fs::read_to_string(group.join("cgroup.subtree_control")).unwrap_or_default();

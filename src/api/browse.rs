@@ -33,7 +33,7 @@ const SEEK_STEPS: usize = if cfg!(test) { 1 } else { 8 };
 /// A page of the v3 API also ends when the total length of the keys that were read exceeds this.
 const KEYS_BYTES_MAX: usize = 1 << 20;
 
-/// The content of a page.
+/// The content of a page. A request with the parameter `find` always gets [`PageKind::All`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PageKind {
     /// The direct children of a directory. A v3 key belongs to the directory up to its last slash.
@@ -41,8 +41,8 @@ pub enum PageKind {
     /// All keys and directories below the directory.
     All,
     /// For each child directory, the number and the size of all keys below it. An empty name stands for the keys
-    /// outside of child directories. The v2 API has one page, with the largest directories first. In the v3 API, a name
-    /// can have several entries, which the client adds up.
+    /// outside of child directories. The v2 API has one page, with the largest directories that fit, in descending
+    /// order. In the v3 API, a name can have several entries, which the client adds up.
     Sizes,
 }
 
@@ -120,10 +120,10 @@ fn parse_limit(text: &[u8]) -> Option<usize> {
     std::str::from_utf8(text).ok()?.parse().ok().filter(|limit| (1..=ENTRIES_MAX).contains(limit))
 }
 
-/// An entry of a page. The fields at the start determine the order.
+/// An entry of a page. Entries are ordered by `rank`, and then by `name`.
 #[derive(Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Entry {
-    /// Zero, or a number that is lower for larger directories.
+    /// `u64::MAX - bytes` in a v2 page of [`PageKind::Sizes`], so that larger directories come first. Otherwise zero.
     rank: u64,
     name: Vec<u8>,
     is_dir: bool,
@@ -137,7 +137,7 @@ struct Entry {
 }
 
 impl Entry {
-    /// Counts a key of a group.
+    /// Adds a key to the totals of this entry. `bytes` is the length of the key and its value.
     fn count(&mut self, bytes: usize) {
         self.keys = Some(self.keys.unwrap_or(0) + 1);
         self.bytes += bytes as u64;
@@ -213,7 +213,7 @@ pub struct TreePage {
     dir: NodeId,
     /// The path of the current node, relative to the requested directory.
     path: Vec<u8>,
-    /// The first entries of the page so far.
+    /// The lowest entries among the visited nodes, as many as fit into the page. The top of the heap is the last one.
     found: BinaryHeap<Entry>,
     names_bytes: usize,
     has_more: bool,
@@ -233,8 +233,8 @@ impl TreePage {
         Self { request, levels, is_begun, dir, path, found, names_bytes, has_more, group, direct, total }
     }
 
-    /// Visits further nodes, and appends the body after the last one. Returns whether the body is complete. `any` is any node
-    /// of the frozen state.
+    /// Visits further nodes, and appends the body after the last one. Returns whether the body is complete. `any` is
+    /// any node of the frozen state. Each step costs `NODE_COST_BYTES` of `budget`.
     pub fn go_on(&mut self, out: &mut Vec<u8>, any: &NodeRef<'_>, budget: usize) -> bool {
         if !std::mem::replace(&mut self.is_begun, true) {
             self.open(any.other(self.dir));
@@ -331,7 +331,8 @@ impl TreePage {
     }
 }
 
-/// Writes the bytes of a v2 key's value. The v2 API replaces bytes that aren't UTF-8.
+/// The body of `/ui/value`: the unchanged bytes of a v2 key's value. The console can't get them from the v2 API, which
+/// replaces bytes that aren't UTF-8.
 #[derive(Debug)]
 pub struct RawValue {
     node: NodeId,
@@ -346,7 +347,7 @@ impl RawValue {
         Self { node, written: 0, missing: Vec::new() }
     }
 
-    /// Returns an element if the caller has to insert the value.
+    /// Returns one element if the rest of the value is in a file. The caller must read it and insert it into the body.
     pub fn take_missing(&mut self) -> Vec<MissingValue> {
         std::mem::take(&mut self.missing)
     }

@@ -87,13 +87,14 @@ impl ApiError {
         Self { code, cause: cause.into(), index: EtcdIndex::ZERO, is_overload: false }
     }
 
-    /// The member has too many requests in progress. These are etcd's words for a large gap between commit and apply.
+    /// The member has too many requests in progress. etcd sends this text if too many committed entries aren't
+    /// applied yet.
     #[must_use]
     pub fn too_many_requests() -> Self {
         Self { is_overload: true, ..Self::request(ErrorCode::RaftInternal, "etcdserver: too many requests") }
     }
 
-    /// The quota is used up. These are etcd's words for a v3 write, because v2 has no code for it.
+    /// The quota is used up. etcd's v2 API has no such error, so the text is that of its v3 API.
     #[must_use]
     pub fn space_exceeded() -> Self {
         Self::request(ErrorCode::RaftInternal, "etcdserver: mvcc: database space exceeded")

@@ -86,7 +86,7 @@ pub fn new_member(peer_urls: Vec<String>, now: UnixNanos) -> Member {
     Member { id, name: String::new(), peer_urls, client_urls: Vec::new() }
 }
 
-/// The status for a successful change.
+/// The status for a successful change through the v2 API, which can't add learners.
 #[must_use]
 pub const fn change_status(change: &MemberChange) -> u16 {
     if matches!(change, MemberChange::Add(_)) { 201 } else { 204 }
@@ -140,13 +140,13 @@ pub fn render_list(out: &mut Vec<u8>, members: &Membership) {
     out.extend_from_slice(b"]}\n");
 }
 
-/// The body of `GET /v2/members/leader`.
+/// The body of `GET /v2/members/leader`, and of a successful `POST /v2/members`.
 pub fn render_one(out: &mut Vec<u8>, member: &Member) {
     push_member(out, member);
     out.push(b'\n');
 }
 
-/// The body of `GET /v2/machines`: all client URLs in order, without a newline.
+/// The body of `GET /v2/machines`: all client URLs, sorted and separated by `, `, without a newline.
 pub fn render_machines(out: &mut Vec<u8>, members: &Membership) {
     let mut urls: Vec<&str> = members.iter().flat_map(|member| &member.client_urls).map(String::as_str).collect();
     urls.sort_unstable();

@@ -5,7 +5,8 @@ use super::error::{ApiError, ErrorCode};
 use super::go_json::escaped;
 use super::scan::plain_prefix;
 
-/// The limit for parameters of a content type. Clients send one at most, and each is compared with those before it.
+/// The maximum number of parameters in a content type, because the check for duplicates takes quadratic time. Usual
+/// clients send one at most.
 const PARAMETERS_MAX: usize = 16;
 const FORM_TYPE: &[u8] = b"application/x-www-form-urlencoded";
 

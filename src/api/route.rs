@@ -39,7 +39,7 @@ pub enum Route<'a> {
     /// The key's absolute path without a trailing slash; `/` for the root.
     Keys(&'a [u8]),
     Members,
-    /// `/v2/members/leader`. Methods other than GET take `leader` for an id.
+    /// `/v2/members/leader`. Methods other than GET treat `leader` as a member id.
     MembersLeader,
     /// `/v2/members/ID`, with the text of the id.
     Member(&'a [u8]),
@@ -97,7 +97,7 @@ pub enum MethodVerdict {
     },
 }
 
-/// Enough for endpoints that need tens of bytes.
+/// The body limit for changes of the log level or of members, whose usual bodies have tens of bytes.
 const SMALL_BODY_BYTES: u64 = 4 << 10;
 /// Enough for a role with a thousand patterns, or a user with as many roles.
 const AUTH_BODY_BYTES: u64 = 64 << 10;

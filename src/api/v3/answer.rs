@@ -135,7 +135,7 @@ pub fn fits(response: &Response, bytes_max: usize) -> bool {
     room_after(&response.body, bytes_max).is_some()
 }
 
-/// The limit for the header, counts and flags of a response in bytes.
+/// An upper bound for the bytes that the header, counts and flags of a response take.
 const REST_BYTES: usize = 64;
 
 /// Number of bytes that remain of `bytes_max` after a body. `None` if the body may be longer.
@@ -217,8 +217,8 @@ struct UncountedResponse {
     at: usize,
 }
 
-/// A long response that is written in pieces while its client has room. It shares the keys with the store instead of copying
-/// them, so that a client that doesn't read takes little memory.
+/// A long response that is written in pieces, as fast as its client reads. It shares the keys with the store instead
+/// of copying them, so that a client that doesn't read takes little memory.
 ///
 /// The pieces of [`ResponsePieces::new`] together equal the output of [`push_response`].
 #[derive(Debug)]
@@ -242,8 +242,8 @@ impl ResponsePieces {
         Self { uncounted, lists: VecDeque::new(), piece: Vec::new(), current: None, length: 0, is_on_disk: false }
     }
 
-    /// A message of the response to `RangeStream` with these keys, whose values must be in memory. Its length is already known.
-    /// The last message contains the rest of the response.
+    /// A message of the response to `RangeStream` with these keys, whose values must be in memory. It needs no call of
+    /// [`ResponsePieces::count`]. Only the last message has `last`, which provides the header, `more` and `count`.
     #[must_use]
     pub fn range_part(kvs: Vec<KeyValue>, keys_only: bool, last: Option<(Origin, &Response)>) -> Self {
         let (mut start, mut tail) = (Vec::new(), Vec::new());
@@ -262,7 +262,8 @@ impl ResponsePieces {
         Self { uncounted: None, lists, piece: Vec::new(), current: None, length, is_on_disk: false }
     }
 
-    /// Counts the bytes of up to `keys_max` more keys. Returns whether all are counted. Then there are a length and pieces.
+    /// Counts the bytes of up to `keys_max` more keys. Returns whether all are counted. Only then are the length and
+    /// the pieces available.
     pub fn count(&mut self, mut keys_max: usize) -> bool {
         let Some(mut uncounted) = self.uncounted.take() else { return true };
         while let Some(keys) = uncounted.keys.get_mut(uncounted.at) {
@@ -301,8 +302,8 @@ impl ResponsePieces {
         self.length
     }
 
-    /// Of the next pieces with about `bytes_max` bytes, the versions whose values aren't in memory. They must be replaced by
-    /// versions with values before [`ResponsePieces::next_piece`] is called.
+    /// The key versions in about the next `bytes_max` bytes whose values aren't in memory. The caller must replace them
+    /// by versions with values before [`ResponsePieces::next_piece`] is called.
     pub fn versions_on_disk(&mut self, bytes_max: usize) -> Vec<&mut KeyValue> {
         let (mut found, mut bytes) = (Vec::new(), 0);
         if self.is_on_disk {

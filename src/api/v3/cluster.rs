@@ -25,7 +25,7 @@ pub fn is_linearizable(message: &[u8]) -> Result<bool, Status> {
 /// The message is malformed, or a URL is missing or invalid.
 ///
 /// # Panics
-/// The method is another one.
+/// `method` is none of these four.
 pub fn change(
     method: Method,
     message: &[u8],
@@ -90,7 +90,7 @@ pub fn push_members(
     let header = origin.header(Revision::ZERO);
     let all = members.iter().map(|one| member(one, learners.contains(&one.id))).collect();
     match change {
-        // The new member is a learner at first, but the client asked for a voting member.
+        // The new member is a learner at first. `member` shows it as the voting member that the client asked for.
         Some(MemberChange::Add(added)) => {
             encode(out, &MemberAddResponse { header, member: Some(member(added, false)), members: all });
         }

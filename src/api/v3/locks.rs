@@ -1,7 +1,7 @@
 //! The Lock and Election services. Each client that wants a lock, or wants to lead, creates a key below the name of the lock or
 //! election. The client with the oldest key has the lock, or leads.
 //!
-//! The keys and transactions equal those of etcd's client library, so that its users and those of this service can share locks.
+//! The keys equal those of etcd's client library, so that its users and those of this service can share locks.
 
 use ringd_storage::ids::{LeaseId, Revision};
 use ringd_storage::payload::v3::{
@@ -119,7 +119,7 @@ impl LockEntry {
         Write::Txn(Txn { compares: vec![created_at(&self.key, 0)], success, failure })
     }
 
-    /// Reads the result of [`LockEntry::take`]. `None` if it is the result of another write.
+    /// Reads the result of [`LockEntry::take`]. `None` if the response doesn't have the form of such a result.
     #[must_use]
     pub fn taken(response: &Response) -> Option<LockPosition> {
         let Body::Txn { succeeded, responses } = &response.body else { return None };
@@ -141,7 +141,8 @@ impl LockEntry {
         Write::Txn(Txn { compares, success: vec![Op::DeleteRange(delete)], failure: Vec::new() })
     }
 
-    /// Appends the answer for the first client in the queue. `now` is the current revision.
+    /// Appends the response to `Lock` or `Campaign`, once this entry is first in the queue. `now` is the current
+    /// revision.
     pub fn push_won(&self, out: &mut Vec<u8>, origin: Origin, position: &LockPosition, now: Revision) {
         let Some(name) = &self.election else {
             origin.push(out, now);
@@ -221,7 +222,7 @@ pub fn write(method: Method, message: &[u8]) -> Result<Write<'_>, Status> {
     Ok(Write::Txn(Txn { compares: vec![created_at(key, created)], success: vec![op], failure: Vec::new() }))
 }
 
-/// The error for a write that was refused. etcd gives these errors no code.
+/// The error for a write that was refused. As in etcd, its code is always `Unknown`.
 #[must_use]
 pub fn refused(refusal: Refusal) -> Status {
     Status { code: Code::Unknown, ..Status::from(refusal) }

@@ -27,7 +27,7 @@ pub enum AlarmCall {
 /// Reads a request of `Alarm`.
 ///
 /// # Errors
-/// The message is malformed, or has an unknown action or kind.
+/// The message is malformed, has an unknown action or kind, or activates an alarm without a kind.
 pub fn alarm(message: &[u8]) -> Result<AlarmCall, Status> {
     let request = AlarmRequest::decode(message)?;
     let unknown = || Status::new(Code::InvalidArgument, "etcdserver: unknown alarm or action".to_owned());
@@ -142,7 +142,7 @@ pub enum DowngradeCall {
 /// Reads a request of `Downgrade`.
 ///
 /// # Errors
-/// The message is malformed, or has an unknown action or no version.
+/// The message is malformed, has an unknown action, or has no valid version for an action other than `Cancel`.
 pub fn downgrade(message: &[u8]) -> Result<DowngradeCall, Status> {
     let request = DowngradeRequest::decode(message)?;
     let version = || minor_version(&request.version).ok_or(status::MALFORMED_DOWNGRADE_VERSION);

@@ -39,7 +39,7 @@ impl Namespace {
         Self { prefix, end }
     }
 
-    /// Whether the messages of a call have keys to change. Permissions always name the keys of the whole key space.
+    /// Whether the messages of a call have keys to change. The keys in the permissions of roles get no prefix.
     #[must_use]
     pub fn is_for(method: Method) -> bool {
         const SERVICES: [&str; 4] = ["etcdserverpb.KV", "etcdserverpb.Watch", "v3lockpb.Lock", "v3electionpb.Election"];

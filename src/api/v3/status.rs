@@ -80,8 +80,8 @@ impl Status {
         Self { code, message: Cow::Borrowed(message) }
     }
 
-    /// Whether the error is about a missing or invalid login, or a missing permission. A member that is behind may be
-    /// wrong about that.
+    /// Whether the error is about a missing or invalid login, or a missing permission. A member that hasn't applied the
+    /// latest changes of users and roles may return such an error by mistake.
     #[must_use]
     pub fn is_about_rights(&self) -> bool {
         matches!(self.code, Code::PermissionDenied | Code::Unauthenticated)
@@ -207,7 +207,7 @@ refusals! {
     ROLE_NOT_FOUND = FailedPrecondition "etcdserver: role name not found";
     ROLE_NOT_GRANTED = FailedPrecondition "etcdserver: role is not granted to the user";
     PERMISSION_NOT_GRANTED = FailedPrecondition "etcdserver: permission is not granted to the role";
-    // etcd 3.4 crashes instead. Later releases answer with this error.
+    // For a `RoleGrantPermission` without a permission. etcd 3.4 crashes then, and later releases return this error.
     PERMISSION_MISSING = InvalidArgument "etcdserver: permission not given";
     MALFORMED_DOWNGRADE_VERSION = InvalidArgument "etcdserver: wrong downgrade target version format";
     BAD_DOWNGRADE_VERSION = InvalidArgument "etcdserver: invalid downgrade target version";

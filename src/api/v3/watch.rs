@@ -12,10 +12,10 @@ use crate::core::v3::{Event, WatchRequest};
 
 /// The `cancel_reason` if a watch can't be created because its id is taken.
 pub const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
-/// Clients that accept fragments get longer lists of events in several responses. The limit lets other streams take turns, and
-/// stays below gRPC's usual limit of 4 MiB.
+/// If a client accepts fragments, events are split into responses of about this size. The limit lets other streams take
+/// turns, and stays below gRPC's usual limit of 4 MiB.
 pub const FRAGMENT_BYTES: usize = 512 << 10;
-/// The id in responses that concern no watch.
+/// The id in responses that concern no single watch: a refused creation, or the progress of the whole stream.
 pub const NO_WATCH: i64 = -1;
 
 /// A message that a client sends on its stream.
@@ -24,7 +24,7 @@ pub enum WatchCommand<'a> {
     Create(CreateWatch<'a>),
     /// Cancel the watch with this id.
     Cancel(i64),
-    /// Report how far the watches have come.
+    /// Report the revision up to which all watches of the stream have received their events.
     Progress,
 }
 
@@ -34,7 +34,7 @@ pub struct CreateWatch<'a> {
     pub request: WatchRequest<'a>,
     /// The id that the client wants, or zero for any.
     pub id: i64,
-    /// The client wants regular reports of how far the watch has come, even without events.
+    /// The client wants regular progress reports: responses without events that tell the revision of the watch.
     pub progress_notify: bool,
     /// The client accepts the events of a revision in several responses.
     pub fragment: bool,
@@ -223,7 +223,7 @@ pub fn push_cancel(out: &mut Vec<u8>, id: i64) {
     push_nested(out, 2, 8, |out| push_number(out, 1, id.cast_unsigned()));
 }
 
-/// Appends the `WatchRequest` that asks how far the watches of the stream have come.
+/// Appends the `WatchRequest` for [`WatchCommand::Progress`].
 pub fn push_progress(out: &mut Vec<u8>) {
     push_message(out, 3, &[]);
 }
