@@ -75,9 +75,9 @@ def fill(ringbench, loads, server, url, cores):
     kernel acknowledges each longer segment at once, which costs up to a quarter more packets."""
     while int(urllib.request.urlopen(f"{url}/v2/keys", timeout=60).headers["X-Etcd-Index"]) < 100_000:
         measure(ringbench, "put256", 0.5, server, url, cores)
-    # Without --no-fill, `v3 get` first writes every v3 key. `put` only writes random keys.
+    # Without --no-fill, `get` and `v3 get` first write every key.
     uses_v3 = any(load.startswith("v3") for load in loads)
-    for command in (["put"], ["v3", "get"]) if uses_v3 else (["put"],):
+    for command in (["get"], ["v3", "get"]) if uses_v3 else (["get"],):
         subprocess.run(["taskset", "-c", cores, ringbench, *command, f"--target={url}", "--duration=1s", "--json"],
                        check=True, stdout=subprocess.DEVNULL)
 

@@ -186,7 +186,7 @@ fn a_lost_quorum_is_logged_once_with_the_missing_members() {
     cluster.kill(2);
     let warning = line(&cluster, 0, "no leader: ");
     let (m1, m2) = (cluster.nodes[1].peer_url.clone(), cluster.nodes[2].peer_url.clone());
-    assert!(warning.contains(" WARN ") && warning.contains("1 of 3 members are connected, 2 are needed"), "{warning}");
+    assert!(warning.contains(" WARN ") && warning.contains("1 of 3 voters are connected, 2 are needed"), "{warning}");
     assert!(warning.contains(&format!("m1 ({m1})")) && warning.contains(&format!("m2 ({m2})")), "{warning}");
     std::thread::sleep(LONG);
     assert_eq!(count(&cluster, 0, "no leader: "), 1, "{}", cluster.log(0));

@@ -104,7 +104,9 @@ impl Namespace {
                     push_tag(out, number, 0);
                     push_varint(out, value);
                 }
-                (_, FieldValue::Fixed) => return Err(Malformed("a field of a kind that no message has")),
+                (_, FieldValue::Fixed) => {
+                    return Err(Malformed("a fixed-width field, which no message of the v3 API has"));
+                }
             }
             Ok(())
         })?;

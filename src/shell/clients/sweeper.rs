@@ -66,7 +66,7 @@ fn free_memory(front: &Frontend, refused: &mut u64) {
         unread: conn.deadline.unread_for(front.second.get()),
     });
     if let Some(index) = choose(&unsent.collect::<Vec<_>>()) {
-        tracing::warn!("closed a connection with unread responses: its address uses most of --ringd-answers-bytes");
+        tracing::warn!("closed a connection with unread responses: its address has most of the unsent responses");
         all[index].deadline.end();
         all[index].poke();
     }

@@ -24,7 +24,7 @@ pub fn why_nobody_leads(member: &LocalMember) -> String {
     if voters.is_empty() {
         return "this member has not received a list of members yet".to_owned();
     }
-    let mut why = format!("{connected} of {} members are connected, {needed} are needed", voters.len());
+    let mut why = format!("{connected} of {} voters are connected, {needed} are needed", voters.len());
     if connected >= needed {
         why.push_str(", and no leader has been elected yet");
     }

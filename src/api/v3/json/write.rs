@@ -10,7 +10,7 @@ use super::schema::{FieldKind, FieldSchema, MessageSchema};
 use crate::api::json::{push_i64, push_string, push_u64};
 use crate::api::v3::proto::{Malformed, take_varint};
 
-const WRONG_TYPE: Malformed = Malformed("a field of another type than its message says");
+const WRONG_TYPE: Malformed = Malformed("a field that doesn't match the schema or the length of its message");
 
 /// A value whose JSON text has begun, but isn't complete.
 enum OpenValue {

@@ -52,7 +52,7 @@ fn has_space(front: &Frontend) -> Result<(), &'static str> {
     if has_no_space(front) {
         Err("the key space exceeds its quota, or the log's disk is full")
     } else if front.member.node.borrow().alarms().is_on(AlarmKind::NoSpace) {
-        Err("the alarm was raised by a request")
+        Err("the alarm was raised with the Alarm call")
     } else {
         Ok(())
     }
@@ -60,7 +60,7 @@ fn has_space(front: &Frontend) -> Result<(), &'static str> {
 
 fn has_no_corruption_alarm(front: &Frontend) -> Result<(), &'static str> {
     let is_raised = front.member.node.borrow().alarms().is_on(AlarmKind::Corrupt);
-    if is_raised { Err("the alarm was raised by a request") } else { Ok(()) }
+    if is_raised { Err("the alarm was raised with the Alarm call") } else { Ok(()) }
 }
 
 fn serves_clients(front: &Frontend) -> Result<(), &'static str> {
