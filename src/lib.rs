@@ -1,7 +1,8 @@
 //! The library of the server. `core` decides what a member does, `wire` parses and formats bytes, `api` gives requests their
 //! meaning, and `shell` does all I/O.
 //!
-//! Without the feature `server`, the library contains only `core` and `history`, for programs that read the raft log.
+//! Without the feature `server`, the library contains only `core`. The feature `history` adds the module `history`, for
+//! programs that read the raft log.
 
 #[cfg(feature = "server")]
 pub mod api;

@@ -21,7 +21,7 @@ use outputs::Outputs;
 static OUTPUTS: OnceLock<Outputs> = OnceLock::new();
 
 pub struct LogHandle {
-    /// Sets the level of all modules.
+    /// Sets one level for all modules, which also replaces the levels of single modules.
     pub set_level: Box<dyn Fn(LogLevel)>,
 }
 

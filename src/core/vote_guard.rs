@@ -2,7 +2,8 @@
 //!
 //! A member with a truncated log tail, or with an empty data directory in an existing cluster, could vote for a candidate that
 //! lacks an entry which this member has acknowledged earlier. The entry would be lost ("Protocol-Aware Recovery for
-//! Consensus-Based Storage", FAST '18). Such a member has the file `tail-cut` on disk, and this guard restricts its votes.
+//! Consensus-Based Storage", FAST '18). Such a member has the file `tail-cut` on disk, and this guard restricts its votes,
+//! based on the reports of other members about their logs ([`Standing`]).
 //!
 //! # When the restriction ends
 //!
@@ -38,7 +39,7 @@
 //!
 //! This member may also have lost the commit index, and with it the removal of a member that has left since then. In this case,
 //! the pre-vote requests of other members contain the index and term of a committed entry (`replica/validation.rs`). If this
-//! log has the entry, it also has all entries before it.
+//! log has the entry, it also has all entries before it, so this member can commit them and apply the removal.
 //!
 //! # Promises to newer leaders
 //!
@@ -52,8 +53,8 @@
 //!
 //! This member may have lost a vote, too, and must not vote again in the same term, not even for itself. The candidate of the
 //! lost vote reports its term with the end of its log. Therefore this member begins with the highest reported term and a vote
-//! for itself in that term ([`VoteFloor::From`]). (Known gap: early versions don't report their term. For them, this member
-//! assumes the term after the one of their last entry.)
+//! for itself in that term ([`VoteFloor::From`]). (Known gap: early versions of ringd don't report their term. For them, this
+//! member assumes the term after the one of their last entry.)
 
 use std::collections::BTreeMap;
 
@@ -98,7 +99,7 @@ impl VoteGuard {
     }
 
     /// Whether the cluster seems to be new: this member has only the initial log (`is_fresh`), and no other member has reported
-    /// further entries or earlier contact with this member.
+    /// further entries, earlier contact with this member, or the removal of this member.
     #[must_use]
     pub fn is_founding(&self, is_fresh: bool) -> bool {
         is_fresh && self.heard.values().all(|report| !report.past_bootstrap && !report.knows_you && !report.removed_you)
@@ -122,8 +123,8 @@ impl VoteGuard {
         (reports + quorum > voters.len()).then(|| terms.fold(furthest.0, Term::max))
     }
 
-    /// The furthest position of a log, and the voters in the configuration of its member. Older configurations may contain
-    /// members that have left and will never report.
+    /// The end of the furthest log of any voter or of this member, and the voters in the configuration of the member with that
+    /// log. Older configurations may contain members that have left and will never report.
     fn furthest<'a>(&'a self, position: LogPosition, voters: &'a [MemberId]) -> (LogPosition, &'a [MemberId]) {
         let counts = |member: &MemberId| {
             voters.contains(member) || self.heard.values().any(|report| report.voters.contains(member))

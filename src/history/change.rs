@@ -43,6 +43,7 @@ pub enum HistoryPosition {
 /// The log entry of a change, with its client.
 #[derive(Clone, Copy, Debug)]
 pub struct EntryContext<'s> {
+    /// The raft index of the entry.
     pub raft: u64,
     pub term: u64,
     /// `None` for raft's own entries and membership changes.
@@ -52,7 +53,7 @@ pub struct EntryContext<'s> {
     pub user: &'s str,
     pub client: Client<'s>,
     pub is_committed: bool,
-    /// The size of the entry in the log.
+    /// The size of the entry's data and context.
     pub bytes: usize,
 }
 
@@ -65,7 +66,7 @@ pub struct LoggedChange<'s> {
     pub action: Cow<'s, str>,
     /// Empty if the change affects no key.
     pub key: Cow<'s, [u8]>,
-    /// `None` for directories and deleted keys.
+    /// The new value. `None` for directories, deleted keys, refused v3 requests, and changes that affect no key.
     pub value: Option<&'s [u8]>,
     /// The previous value.
     pub before: Option<Cow<'s, [u8]>>,
@@ -76,7 +77,7 @@ pub struct LoggedChange<'s> {
     pub lease: Option<LeaseId>,
     /// The directory whose deletion also deleted this key.
     pub removed_directory: Option<&'s [u8]>,
-    /// The error code, if there is one, and the reason.
+    /// For a refused request: the error code of the v2 API, if there is one, and the reason.
     pub refused: Option<(Option<u16>, String)>,
     /// Details of changes that affect no key.
     pub details: Map<String, Value>,
@@ -190,7 +191,7 @@ pub fn entry_context(step: &ReplayedEntry) -> EntryContext<'_> {
     }
 }
 
-/// The changes of an entry. A rejected request also counts as a change.
+/// The changes of an entry. A refused request also counts as a change.
 pub fn changes(step: &ReplayedEntry) -> Vec<LoggedChange<'_>> {
     let proposal = step.proposal();
     let command = proposal.as_ref().map(|proposal| &proposal.command);

@@ -58,7 +58,8 @@ pub struct PastKeysQuery {
     pub key: Vec<u8>,
     pub apis: ApiSet,
     pub at: PointInTime,
-    /// A page of all v3 keys that begin with `key`, the v2 path `key`, and everything below this path. `None` selects only `key`.
+    /// A page of all v3 keys that begin with `key`, the v2 path `key`, and everything below this path. If `key` ends with a
+    /// slash, the page omits the v2 path itself. `None` selects only `key`.
     pub page: Option<PageQuery>,
 }
 
@@ -95,7 +96,7 @@ pub fn read_past_keys(
     Ok(lines)
 }
 
-/// The history with the state at a point.
+/// Opens the history, and replays its entries up to `at`.
 fn state_at(
     dirs: &ReadOnlyDirs,
     newest: RaftIndex,
@@ -172,7 +173,7 @@ fn read_page(
     query: &PastKeysQuery,
     page: &PageQuery,
 ) -> Result<(Vec<Vec<u8>>, Option<KeyCursor>), HistoryError> {
-    // One more key than the page has shows whether there is another page.
+    // An additional key shows whether there is another page.
     let limit = page.limit + 1;
     let mut found: BTreeMap<KeyCursor, KeyEntry<'_>> = BTreeMap::new();
     if query.apis.v2 {

@@ -19,7 +19,7 @@ use crate::core::replay::{HistoryError, HistoryStart, IsWanted, LogHistory, Poin
 
 /// Lines contain only the first bytes of longer values.
 const VALUE_BYTES_MAX: usize = 256;
-/// Maximum size of a response, except for its last line. Only long keys or values lead to so much.
+/// Approximate limit for the size of a response. Only long keys or values reach it.
 pub const RESPONSE_BYTES_MAX: usize = 2 << 20;
 /// Number of entries between two checks whether a search is still wanted.
 const ENTRIES_PER_CHECK: u32 = 64;
@@ -118,7 +118,7 @@ pub struct ChangeSearch {
     end: Option<PointInTime>,
     /// Only changes before this position are wanted.
     cursor: Option<ChangeCursor>,
-    /// An entry at or after `from` was read.
+    /// An entry at or after `query.from` was read.
     has_begun: bool,
     /// The newest changes of the section, the oldest one first.
     kept: VecDeque<KeptLine>,
@@ -154,13 +154,14 @@ impl ChangeSearch {
         }
     }
 
-    /// Searches with the same value can share the next call of [`read_section`].
+    /// The end of the next section, or `None` for the newest entry. Searches with the same end can share the next call of
+    /// [`read_section`].
     #[must_use]
     pub const fn next_section(&self) -> Option<PointInTime> {
         self.end
     }
 
-    /// Whether everything was found that the client wants to see.
+    /// Whether the response is complete: no older changes can match, or the limit for their number or size was reached.
     #[must_use]
     pub const fn is_complete(&self) -> bool {
         self.is_at_beginning || self.has_dropped || self.query.limit == 0
@@ -207,7 +208,7 @@ impl ChangeSearch {
                 let Some(api) = change.api.filter(|api| self.query.apis.has(*api) && change.refused.is_none()) else {
                     continue;
                 };
-                // `/a/` selects only what is below a directory.
+                // `/a/` selects the directory `/a`, but not a key `/a` with a value.
                 if api == ApiVersion::V2
                     && self.query.key.ends_with(b"/")
                     && !change.is_dir
@@ -258,7 +259,7 @@ impl ChangeSearch {
         }
     }
 
-    /// Continues with the changes after `shown`, when the search is complete.
+    /// Turns a complete search into a follower, which returns the changes after the entry `shown`.
     #[must_use]
     pub fn follow(mut self: Box<Self>, shown: RaftIndex) -> ChangeFollower {
         (self.has_begun, self.query.from) = (true, None);
@@ -306,7 +307,7 @@ pub(super) fn is_itself(directory: &[u8], key: &[u8]) -> bool {
     directory.strip_suffix(b"/") == Some(key)
 }
 
-/// Returns new changes, the oldest one first.
+/// Follows the log after a search, and returns new changes, the oldest one first.
 pub struct ChangeFollower {
     search: Box<ChangeSearch>,
     /// The last entry whose changes were returned.
@@ -322,7 +323,7 @@ impl ChangeFollower {
         self.shown
     }
 
-    /// Prepares for a history that begins with another state.
+    /// Prepares for reading from `history`, beginning at its current state.
     ///
     /// # Errors
     /// A value can't be read.

@@ -32,7 +32,7 @@ fn is_below(key: &[u8], dir: &[u8]) -> bool {
 }
 
 impl KeySelection {
-    /// Without `keys`, everything is selected.
+    /// Selects `keys`, or everything if there are none. A key that ends with a slash also selects all keys below it.
     pub fn new(keys: &[String], api: Option<ApiVersion>) -> Self {
         let pattern = |key: &String| {
             // `/` selects all keys.
@@ -67,7 +67,7 @@ impl KeySelection {
         })
     }
 
-    /// Whether a single key is selected, which then isn't repeated in each line.
+    /// Whether exactly one key is selected, and no keys below it.
     pub fn is_single_key(&self) -> bool {
         matches!(self.patterns.as_slice(), [only] if !only.is_prefix)
     }

@@ -41,7 +41,7 @@ pub fn escape(bytes: &[u8], quoted: bool) -> String {
     out
 }
 
-/// Formats a value, in quotes unless it is a single word.
+/// Formats a value, in quotes if it is empty, contains a space, or needs escaping.
 #[must_use]
 pub fn shown_value(bytes: &[u8]) -> String {
     let text = escape(bytes, true);

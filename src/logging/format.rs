@@ -1,4 +1,4 @@
-//! The line formats of etcd, for programs that parse its log. The default format is that of the crate `tracing`.
+//! The line formats of etcd, for programs that parse its log. The default format is that of the crate `tracing-subscriber`.
 
 use std::fmt::{self, Write as _};
 
@@ -19,7 +19,8 @@ pub struct Capnslog;
 
 /// Outputs truncate longer lines, which usually contain text from clients.
 pub const LINE_BYTES_MAX: usize = 16 << 10;
-/// Length to which the texts of a JSON line are shortened if the line is too long. JSON can need six bytes for a character.
+/// Length to which the texts of a JSON line are shortened if the line is too long. Escaping can turn each of these bytes
+/// into six.
 const SHORTENED_BYTES: usize = 1 << 10;
 /// Length of `2026-01-02T03:04:05.678`. zap's timestamps have no microseconds.
 const MILLISECOND_STAMP_LEN: usize = 23;

@@ -1,4 +1,5 @@
-//! Read access to nodes, in the current state or in a frozen state of the tree, without copying.
+//! Read access to nodes, in the current state or in a frozen state of the tree, without copying. A frozen state shows
+//! the tree as it was at the call of [`super::Store::freeze`].
 
 use std::borrow::Cow;
 
@@ -54,7 +55,7 @@ impl<'s> NodeRef<'s> {
         self.image().name()
     }
 
-    /// The value; `None` for a directory, and if the value is in a file.
+    /// The value; `None` for a directory, and if the value is in a snapshot file instead of in memory.
     #[must_use]
     pub fn value(&self) -> Option<&'s [u8]> {
         self.image().value()
@@ -66,7 +67,8 @@ impl<'s> NodeRef<'s> {
         self.image().value_len()
     }
 
-    /// This node, if its value is in a file. The caller reads the value.
+    /// This node as a [`KeyValue`] with the location of its value, or `None` unless the value is in a snapshot file. The file
+    /// stays in use until the caller drops the result.
     #[must_use]
     pub fn version_in_file(&self) -> Option<KeyValue> {
         self.image().in_file()?;
@@ -118,7 +120,7 @@ impl<'s> NodeRef<'s> {
         NodeView { key, ..NodeView::of(self.image()) }
     }
 
-    /// The children, including hidden ones, in no particular order. Empty for a file.
+    /// The children, including hidden ones, in no particular order. Empty unless this node is a directory.
     #[must_use]
     pub fn children(&self) -> Children<'s> {
         Children { nodes: self.nodes, next: self.nodes.first_child(self.id) }

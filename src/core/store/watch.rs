@@ -148,7 +148,7 @@ impl PathWatchers {
     }
 
     /// Notifies the watchers of `path`. If `removed` is set, the event has removed the node at `path`, possibly together with
-    /// a parent directory, and all watchers of `path` are notified.
+    /// a parent directory, and watchers that aren't recursive are notified, too.
     pub(super) fn notify_at(&mut self, path: &[u8], event: &Rc<Event>, removed: bool, fired: &mut Vec<Fired>) {
         if self.is_empty() {
             return;
@@ -183,7 +183,7 @@ impl PathWatchers {
         self.watched.live()
     }
 
-    /// The watched paths at and below `top`. Each path comes before its ancestors.
+    /// The watched paths at and below `top`, which must not be the root. Each path comes before its ancestors.
     pub(super) fn watched_from(&self, top: &[u8]) -> Vec<Box<[u8]>> {
         let slots = (0..self.watched.slots()).map(|slot| &self.watched[slot].path);
         let below = |path: &[u8]| path.strip_prefix(top).is_some_and(|rest| rest.is_empty() || rest.starts_with(b"/"));

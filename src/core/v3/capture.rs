@@ -2,9 +2,10 @@
 //!
 //! A snapshot is either complete or a layer, which contains the changes since the previous snapshot. Loading a snapshot with its
 //! layers restores exactly the data that was readable at [`Mvcc::capture_begin`]. Versions of keys never change and are not freed
-//! in the meantime, so only leases have to be preserved. A layer may contain compacted versions, which the reader of the layers
-//! skips. Therefore a compaction only adds the removals of deleted keys to the next layer. Versions whose values are in an
-//! earlier file have the location of the value, and the writer of the snapshot reads the value.
+//! in the meantime, and users and roles are encoded at the start, so only the old state of leases has to be kept. A layer may
+//! contain compacted versions, which the reader of the layers skips. Therefore a compaction only adds the removals of deleted
+//! keys to the next layer. If a value is in an earlier snapshot file, its item contains the location of the value, and the writer
+//! of the snapshot reads the value from there.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +18,8 @@ use ringd_storage::snapshot::{Removal, push_item, push_removal};
 use super::versions::{NONE, Version};
 use super::{FIRST_REVISION, Mvcc, MvccCapture, MvccCaptureStage};
 
-/// Overhead of an item's key compared to the key of the version, if the latter contains no zeros.
+/// Number of bytes that the key of a version's snapshot item adds to the client's key. Each zero byte in the client's key adds
+/// another one.
 const VERSION_KEY_BYTES: usize = 15;
 /// Checking a version takes about as long as writing this many bytes.
 const LOOK_BYTES: usize = 64;

@@ -54,7 +54,7 @@ pub struct HashReader {
     asked: i64,
     found: KeySpaceHash,
     era: u64,
-    /// Whether any key exists at the requested revision.
+    /// Whether [`HashStage::Keys`] has found a key that exists at the requested revision.
     has_keys: bool,
     remaining: BinaryHeap<Reverse<Remaining>>,
     stage: HashStage,
@@ -62,7 +62,7 @@ pub struct HashReader {
 }
 
 impl Mvcc {
-    /// Starts computing the hash at a revision. Zero stands for the current revision.
+    /// Starts computing the hash at a revision. Zero and negative numbers stand for the current revision.
     ///
     /// # Errors
     /// The revision is in the future, or before the last compaction.

@@ -1,7 +1,7 @@
 //! An interval tree: finds all ranges that contain a key.
 //!
-//! The tree is a treap, sorted by the start of the ranges, so its depth is logarithmic regardless of the order of insertions.
-//! Each node refers to the range with the furthest end in its subtree. Each range occurs once.
+//! The tree is a treap, sorted by the start of the ranges, so its expected depth is logarithmic regardless of the order of
+//! insertions. Each node refers to the range with the furthest end in its subtree. Each range occurs once.
 
 use std::cmp::Ordering;
 

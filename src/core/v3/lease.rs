@@ -3,7 +3,7 @@
 //! Every member measures each lease by its own monotonic clock, starting when it applies the last entry that grants,
 //! renews or checkpoints the lease. Differences between wall clocks don't matter: the remaining time in a checkpoint is
 //! the deadline minus the time of the same entry. Other deadlines in the log and in snapshots, except for zero, are for
-//! members with older versions, and for people who read the log. Only the leader acts on its measurements:
+//! members that run older versions of ringd, and for people who read the log. Only the leader acts on its measurements:
 //!
 //! - Once an entry has marked a lease as open (`LeaseRenew`), the leader renews the lease in memory, without further entries. A
 //!   new leader therefore gives every open lease its full TTL again.
@@ -98,11 +98,11 @@ pub(super) struct Leases {
     unsaved: BTreeSet<LeaseId>,
     /// Leases whose changes the last snapshot contains, until the snapshot is durable.
     saving: BTreeSet<LeaseId>,
-    /// Records leases that end while clones of this pointer exist. Exports have one.
+    /// Records leases that end while clones of this pointer exist. Each export in progress has a clone.
     pub(super) ended: EndedLeases,
 }
 
-/// The leader's decisions about leases. Only one of the lists has elements, because each list is an entry of its own.
+/// The leader's decisions about leases. At most one of the lists has elements, because each list is an entry of its own.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct DueLeases {
     /// The leases for a `LeaseExpire`.
@@ -149,8 +149,8 @@ impl Leases {
         self.saving.range(id..).next().copied()
     }
 
-    /// Adds a new lease, which lasts for its full TTL from now on. This also applies to leases of a snapshot, because it only
-    /// has deadlines by the wall clock of another member.
+    /// Adds a new lease, which lasts for its full TTL from now on. This also applies to leases of a snapshot, because the
+    /// deadlines there are by a wall clock, possibly that of another member.
     pub(super) fn insert(&mut self, id: LeaseId, written: LeaseRecord) {
         let end = self.clock + full_ttl(&written);
         self.all.insert(id, LeaseState { written, end, check_at: end, keys: BTreeSet::new() });
@@ -345,7 +345,7 @@ impl Leases {
         self.pending.clear();
     }
 
-    /// Continues with the settings of the replaced leases.
+    /// Takes over `tick_max` from the leases of a replaced key space.
     pub(super) const fn succeed(&mut self, old: &Self) {
         self.tick_max = old.tick_max;
     }

@@ -20,7 +20,7 @@ pub struct MvccLoader {
     has_revisions: bool,
     /// The last loaded version. More versions of the same key may follow.
     last: u32,
-    /// Versions for the log of versions, grouped by revision: revision, position in the revision, and slot.
+    /// Versions for the log of versions, in groups of [`BUCKET`] revisions: revision, position in the revision, and slot.
     log: BTreeMap<u64, Vec<(Revision, u32, u32)>>,
     item_key: Vec<u8>,
 }

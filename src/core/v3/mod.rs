@@ -9,6 +9,7 @@
 //! | `placement`, `files_in_use`, `needed` | values in snapshot files |
 //! | `lease`, `watch`, `intervals` | leases and watchers |
 //! | `auth` | users, roles and permissions |
+//! | `counts` | counters of operations for metrics |
 //! | `capture`, `load` | writing and reading snapshots |
 //! | `export`, `hash` | snapshot files for etcd, and etcd's hash of the key space |
 //!
@@ -118,7 +119,7 @@ struct MvccCapture {
     revision: Revision,
     compacted: Revision,
     stage: MvccCaptureStage,
-    /// Whether the snapshot contains only the changes since the previous one.
+    /// Whether the snapshot is a layer, which contains only the changes since the previous snapshot.
     is_layer: bool,
     /// The old state of leases that have changed since the start and are not written yet. `None` for leases that didn't exist.
     changed: BTreeMap<LeaseId, Option<LeaseRecord>>,
@@ -148,8 +149,8 @@ pub struct ApplyContext {
     /// The time in the entry: the proposer's clock, or zero for a [`Write::LeaseExpire`].
     pub at: UnixNanos,
     pub term: Term,
-    /// Whether a client of this member waits for the response. Otherwise reads are skipped, because they don't affect the key
-    /// space.
+    /// Whether a client of this member waits for the response. Otherwise the reads in a transaction are skipped, because they
+    /// don't affect the key space.
     pub is_awaited: bool,
 }
 
@@ -329,18 +330,18 @@ impl Mvcc {
     }
 
     /// A lease and its remaining time. Only the leader knows the remaining time of a lease that it renews in memory.
-    /// For such a lease, other members return at least half of the TTL.
+    /// For such a lease, other members return at least half of the TTL, rounded down.
     #[must_use]
     pub fn lease(&self, id: LeaseId) -> Option<LeaseView> {
         self.leases.view(id)
     }
 
-    /// The keys of a lease in order, from this one on. An empty key stands for the first one.
+    /// The keys of a lease in order, starting at `from`. An empty `from` stands for the first one.
     pub fn lease_keys(&self, id: LeaseId, from: &[u8]) -> impl Iterator<Item = &[u8]> {
         self.leases.keys(id, from)
     }
 
-    /// All leases from this identifier on, in order.
+    /// All leases in the order of their IDs, starting at `from`.
     pub fn leases(&self, from: LeaseId) -> impl Iterator<Item = LeaseId> {
         self.leases.written_from(from).map(|(id, _)| id)
     }

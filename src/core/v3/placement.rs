@@ -1,7 +1,7 @@
 //! Moves values between memory and snapshot files.
 //!
-//! After a snapshot is durable, the file contains the same values as the memory. If these need too much memory, the
-//! caller passes all versions in the file to [`Mvcc::place`], which replaces the values in memory by their locations.
+//! After a snapshot is durable, the file contains the same values as the memory. If the values need too much memory,
+//! the caller passes all versions in the file to [`Mvcc::place`], which replaces the values in memory by their locations.
 //! After a merge of snapshot files, locations in the old files are replaced in the same way, because the old files are
 //! deleted.
 //!
@@ -58,8 +58,8 @@ impl Mvcc {
         self.version_at(key, revision).map(|id| &self.versions[id].kv)
     }
 
-    /// Puts a value into memory that was damaged in its file, and that another member has sent. The next snapshot contains the
-    /// value again.
+    /// Replaces a value that is damaged in its file by `kv`, a copy from another member, which stays in memory. The next
+    /// snapshot contains the value again.
     pub fn restore(&mut self, kv: KeyValue) {
         let found = self.version_at(kv.key(), kv.parts().mod_revision);
         if let Some(id) = found.filter(|id| !self.versions[*id].kv.is_in_memory()) {

@@ -98,7 +98,7 @@ pub(super) struct Reading {
     /// Sum of [`Sorted::copied_bytes`]. Other values share the memory of the key space.
     pub(super) copied_bytes: usize,
     pub(super) result: RangeResult,
-    /// Number of keys that were removed from the result while the read was in progress.
+    /// Number of keys that [`super::RangeReader::take_found`] has removed from the result.
     pub(super) taken: usize,
 }
 
@@ -273,7 +273,7 @@ impl RunningTxn {
 
 /// A command that needs further steps.
 pub(super) enum UnfinishedCommand {
-    /// A put as encoded in the log, which keeps a value that has to be read first.
+    /// A put with `ignore_value`, as encoded in the log. The key's current value has to be read from a snapshot file first.
     Put(Vec<u8>, NeededValues),
     /// The deletion of a range.
     Delete {
@@ -284,7 +284,7 @@ pub(super) enum UnfinishedCommand {
     },
     /// A transaction as encoded in the log. Decoding it for each step costs less than an owned copy of the decoded transaction.
     Txn(Vec<u8>, Box<RunningTxn>),
-    /// The end of leases. Each lease ends in a revision of its own, starting with the last element of `ids`.
+    /// The end of leases. Starts with the last element of `ids`. The keys of each lease are deleted in a revision of their own.
     EndLeases {
         changes: Changes,
         ids: Vec<LeaseId>,

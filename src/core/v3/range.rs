@@ -72,15 +72,15 @@ impl RangeReader {
 }
 
 impl Mvcc {
-    /// The value of a key at `revision`.
+    /// The version of a key at `revision`, or `None` if the key didn't exist then.
     #[inline]
     pub(super) fn get(&self, key: &[u8], revision: Revision) -> Option<&KeyValue> {
         let position = self.index.find(&self.versions, key)?;
         self.versions.visible(self.index.head(position), revision).map(|version| &version.kv)
     }
 
-    /// Passes the newest version of each key in a range to `takes`, including deleted keys, until `takes` returns false.
-    /// Returns the key at which to continue in this case.
+    /// Passes the slot of the newest version of each key in a range to `takes`, including deleted keys, until `takes` returns
+    /// false. Returns the key at which to continue in this case.
     pub(super) fn walk(&self, range: &KeyRange<'_>, mut takes: impl FnMut(u32) -> bool) -> Option<&[u8]> {
         let mut at = self.index.seek(&self.versions, range.key);
         while let Some(position) = at {
@@ -98,7 +98,8 @@ impl Mvcc {
     }
 
     /// Passes the existing keys of a range to `takes` in order, until `takes` returns false or `steps` is zero. Each key has a
-    /// cost of one step, including deleted ones. Returns the key at which to continue, if there may be more.
+    /// cost of one step, including deleted ones. Returns the key at which to continue, if there may be more. Unlike range
+    /// requests, this method also sees the changes of an unfinished command.
     pub fn visit(
         &self,
         range: &KeyRange<'_>,

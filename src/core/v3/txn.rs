@@ -71,7 +71,7 @@ impl Mvcc {
         self.run(txn, &mut reader.0, &mut { keys_max })
     }
 
-    /// Continues a transaction until `budget` is used up.
+    /// Continues a transaction. Returns `None` if `budget` is used up before the end, or if a value has to be read first.
     pub(super) fn run(
         &mut self,
         txn: &Txn<'_>,
@@ -102,7 +102,7 @@ impl Mvcc {
 
     /// Evaluates the comparisons of the transaction and of the nested transactions in the selected branches, and
     /// appends the resulting steps to `steps`. `evaluated` is the number of transactions before this one. Returns
-    /// `None` if the budget ran out.
+    /// `None` if the budget ran out, or if a value has to be read first.
     fn plan<'t, 'a>(
         &self,
         txn: &'t Txn<'a>,

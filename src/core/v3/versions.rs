@@ -24,7 +24,7 @@ pub(super) const NONE: u32 = u32::MAX;
 /// Number of log entries per chunk.
 const CHUNK: usize = 4096;
 const DELETED: u32 = 1 << 31;
-/// Memory of a version in addition to its message: its slot, and its entries in the index and the log.
+/// Memory of a version in addition to its [`KeyValue`]: its slot, and its entries in the index and the log.
 pub(super) const VERSION_OVERHEAD_BYTES: u64 = 48;
 
 /// A version of a key.

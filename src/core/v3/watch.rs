@@ -6,7 +6,7 @@
 //!
 //! Invariants:
 //! 1. A watcher receives each event of its keys from its first revision on, once and in order.
-//! 2. A watcher is woken once, and again only after it has read all events.
+//! 2. A watcher with new events is woken once ([`Woken`]), and again only after it has read all events of complete revisions.
 //! 3. The cost of a write depends on the number of watchers of its key, not on the number of other watchers.
 
 use ringd_storage::ids::Revision;

@@ -302,7 +302,7 @@ impl Mvcc {
         self.end_leases(ids, self.begin(), false, budget)
     }
 
-    /// Ends leases, starting with the last element of `ids`. The keys of each lease are deleted in a revision of its own.
+    /// Ends leases, starting with the last element of `ids`. The keys of each lease are deleted in a revision of their own.
     fn end_leases(
         &mut self,
         mut ids: Vec<LeaseId>,

@@ -1,5 +1,5 @@
 //! Logins by token. They arrive with log entries, so that all members know them, but they are not part of snapshots. Each
-//! member removes expired logins independently, a few at a time.
+//! member removes expired logins independently, a few with each new login.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -9,9 +9,10 @@ use std::rc::Rc;
 use ringd_storage::ids::{AuthRevision, UnixNanos};
 use ringd_storage::payload::v3_auth::{By, TokenDigest};
 
-/// Maximum number of logins, which take about 20 MB. At this limit, each new login ends an older one.
+/// Maximum number of logins, which take about 20 MB. At this limit, each new login ends an arbitrary other one.
 const LOGINS_MAX: usize = 1 << 17;
-/// Number of old logins that are checked when a login is added. With two, at most half of the stored logins are expired.
+/// Number of old logins that are checked when a login is added. With two, at most about half of the stored logins are
+/// expired while logins arrive at a steady rate.
 const CHECKED_PER_LOGIN: usize = 2;
 
 /// The user and the validity of a token.
@@ -31,7 +32,7 @@ impl Login {
         Self { user: by.user.into(), revision: by.revision, ends: Cell::new(ends), ttl }
     }
 
-    /// The user, and the revision in which the user was authenticated.
+    /// The user, and the auth revision (`AuthStore::revision`) at which the user was authenticated.
     #[must_use]
     pub fn by(&self) -> By<'_> {
         By { user: &self.user, revision: self.revision }
@@ -52,7 +53,7 @@ impl Login {
 #[derive(Debug, Default)]
 pub(super) struct Logins {
     all: BTreeMap<TokenDigest, Rc<Login>>,
-    /// The last checked login.
+    /// The token after which [`Logins::add`] continues to check for expired logins.
     last_checked: TokenDigest,
 }
 

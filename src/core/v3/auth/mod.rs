@@ -122,8 +122,8 @@ pub enum AuthStoreRefusal {
     NoRootUser,
     /// Authentication can't be enabled before the user `root` has the role `root`.
     RootWithoutRole,
-    /// While authentication is enabled, the user `root` and the role `root` must stay. Also the error for a permission whose
-    /// range can't contain any keys.
+    /// While authentication is enabled, neither the user `root` nor the role `root` can be deleted, and that user can't lose
+    /// that role. Also the error for a permission whose range can't contain any keys.
     InvalidManagement,
     UserExists,
     UserNotFound,
@@ -142,7 +142,7 @@ impl AuthStore {
         self.is_enabled
     }
 
-    /// The number of changes so far.
+    /// The auth revision: the number of changes so far, without logins.
     #[inline]
     #[must_use]
     pub const fn revision(&self) -> AuthRevision {
@@ -219,7 +219,8 @@ impl AuthStore {
         self.logins.get(token)
     }
 
-    /// Whether a login is still valid.
+    /// Whether the user of a login exists, and the login is older than neither the user's password nor the activation of
+    /// authentication. [`Login::use_at`] checks whether the login has expired.
     #[must_use]
     pub fn knows(&self, by: By<'_>) -> bool {
         self.users.get(by.user).is_some_and(|user| self.is_valid(user, by))
@@ -436,7 +437,7 @@ impl AuthStore {
         }
     }
 
-    /// Continues with the logins of the replaced state.
+    /// Takes over the logins of `old`, the state that a snapshot has replaced.
     pub(super) fn succeed(&mut self, old: &mut Self) {
         self.logins = std::mem::take(&mut old.logins);
     }

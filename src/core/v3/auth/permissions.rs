@@ -251,7 +251,7 @@ mod tests {
             let ranges = KeyRanges::join(given.iter().map(|&given| range(given)));
             let is_allowed = |key: &[u8]| given.iter().any(|&given| range(given).contains(key));
             let asked = range((from, to));
-            // There are other keys between two of these.
+            // Also tests a key between each two neighbors in `keys`.
             let all = keys.iter().flat_map(|key| [key.to_vec(), [&key[..], b"\0"].concat()]);
             let wanted: Vec<Vec<u8>> = all.filter(|key| asked.contains(key)).collect();
             let is_covered = wanted.iter().all(|key| is_allowed(key));

@@ -1,4 +1,4 @@
-//! Permissions like in etcd, and in cases where etcd is too permissive.
+//! Tests of permissions. The rules are those of etcd, but stricter where etcd is too permissive.
 
 use ringd_storage::ids::{LeaseId, Term, UnixNanos};
 use ringd_storage::payload::ItemClass;
@@ -79,7 +79,7 @@ fn reads_and_watches_need_permission_for_the_whole_range() {
     for (key, end) in [("b", ""), ("b", "d"), ("c", "cc"), ("e", "")] {
         assert_eq!(may(read(key, end)), Ok(()), "{key} {end}");
     }
-    // The end `\0` stands for a range without an end, although it is less than any key.
+    // The end `\0` stands for a range without an end, although no key sorts before it.
     for (key, end) in [("a", ""), ("b", "e"), ("b", "\0"), ("\0", "\0"), ("a", "c"), ("w", "")] {
         assert_eq!(may(read(key, end)), DENIED, "{key} {end}");
     }

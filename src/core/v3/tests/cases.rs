@@ -96,7 +96,7 @@ fn nth_key(number: u32) -> Vec<u8> {
     format!("key{number:08}").into_bytes()
 }
 
-/// A key space with the lease 7 and this number of keys, which belong to `lease`.
+/// A key space with the lease 7 and `keys` keys, which belong to `lease`.
 fn filled(keys: u32, lease: LeaseId) -> Mvcc {
     let mut store = Mvcc::new(1);
     apply(&mut store, &Write::LeaseGrant { id: LeaseId::new(7), ttl: 60 }).unwrap();
@@ -239,7 +239,8 @@ fn long_reads_are_split_into_slices() {
     let now = Range::new(KeyRange { key: b"k", end: b"\0" });
     let old = Range { revision: then, ..now };
     let sorted = Range { target: SortTarget::Value, order: Some(SortOrder::Descend), ..old };
-    // A slice checks up to `SLICE` keys, including deleted ones. If keys are only counted, it ends with a leaf of the index.
+    // A slice checks up to `SLICE` keys, including deleted ones. A slice that only counts keys continues to the end of
+    // a leaf of the index.
     for (query, keys, slices_min) in [
         (now, 0, KEYS / SLICE),
         (old, KEYS, KEYS / SLICE),
