@@ -20,9 +20,9 @@ use crate::core::v3::auth::StoredUser;
 use crate::shell::host::clock;
 use crate::shell::host::ending::die;
 
-/// A token without a connection, because the results are visible in the applied state.
+/// A token that belongs to no connection. The writes need no response, because [`enable`] polls the applied state.
 const NO_CLIENT: ClientToken = ClientToken { slot: u32::MAX, generation: 0, seq: 0 };
-/// Maximum size of the writes.
+/// The size for which each write requests room in the log.
 const WRITE_BYTES: usize = 256;
 /// Interval between two checks of the applied state.
 const CHECK_INTERVAL: Duration = Duration::from_millis(5);

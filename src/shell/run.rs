@@ -243,7 +243,8 @@ async fn start_member(config: &Config, services: Services) -> Result<Rc<PeerStre
     }
     spawn_client_tasks(front, config.timeouts);
     spawn_peer_tasks(&streams);
-    // Applies the entries that were committed before the start. This takes several turns, and determines the voters.
+    // Applies the entries that were committed before the start. This may take several calls of `turn`, and determines
+    // the voters.
     member.turn();
     while member.node.borrow().has_more_to_do() {
         glommio::executor().yield_now().await;
@@ -252,8 +253,9 @@ async fn start_member(config: &Config, services: Services) -> Result<Rc<PeerStre
     log_recovered(&member, config, begun);
     let is_alone = member.node.borrow().is_only_voter();
     if is_alone {
-        // A single voter has no other member from which it could get entries that its log has lost. Otherwise the note
-        // about the lost entries stays until the node has caught up.
+        // A single voter has no other member from which it could get entries that its log has lost. So the note in the
+        // WAL directory that records such a loss is removed now. With other voters, the note stays until the node has
+        // caught up.
         clear_tail_cut(&wal_dir)?;
         member.input(Input::TailCutFileRemoved);
         member.input(Input::Campaign);
@@ -361,8 +363,8 @@ async fn serve_when_ready(
     quorum::watch(&front.member, || !front.is_stopping()).await;
 }
 
-/// Waits until this member can only serve reads: it is the only voter, and its disk is too full to write the entries
-/// with which a start usually ends.
+/// Waits until this member can only serve reads: it is the only voter, it has applied all committed entries, and its
+/// disk is full, so that it may be unable to publish its name and client URLs.
 async fn wait_for_read_only_service(member: &LocalMember) {
     while !(member.disk.is_full() && member.node.borrow().is_current_alone()) {
         Timer::new(ROOM_POLL).await;

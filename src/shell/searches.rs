@@ -1,7 +1,8 @@
-//! Searches in the history of keys, on a thread that runs while the event loop is idle.
+//! Searches in the history of keys, on a thread with the lowest priority (`SCHED_IDLE`).
 //!
 //! 1. The thread has at most one past state of the member in memory.
-//! 2. Each user runs one search at a time. Searches of different users share the reading of a section of the log.
+//! 2. Each user runs one search at a time. Searches of different users share the reading of a section of the log, which
+//!    is the part from one snapshot to the next.
 //! 3. A search ends when its client has left, and a client that reads slowly delays no one else.
 
 use std::cell::RefCell;
@@ -35,7 +36,7 @@ const SEARCHES_MAX: usize = 64;
 const SEARCHES_PER_USER_MAX: usize = 8;
 /// Size of the parts in which a response is passed on. The event loop copies each of them at once.
 const PART_BYTES: usize = 32 << 10;
-/// A client that follows new changes is disconnected if it hasn't read this much.
+/// A client that follows new changes is disconnected if more than this number of bytes wait for it.
 const UNREAD_BYTES_MAX: usize = 2 * RESPONSE_BYTES_MAX;
 /// How often new changes are read.
 const POLL: Duration = Duration::from_millis(200);
@@ -70,7 +71,7 @@ impl HistoryFiles {
 pub enum SearchPart {
     /// Complete lines.
     Lines(Vec<u8>),
-    /// The search has failed. Contains the HTTP status if nothing was sent before, and the message.
+    /// The search has failed. Contains the HTTP status, which only applies if nothing was sent before, and the message.
     Failed(u16, String),
 }
 
@@ -130,7 +131,7 @@ impl Searches {
     /// Starts a search. `state_bytes` is the memory that a past state may need.
     ///
     /// # Errors
-    /// The HTTP status and a message, if there are too many searches.
+    /// The HTTP status and a message, if there are too many searches, or the thread can't be started or has ended.
     pub fn begin(
         &self,
         request: HistoryRequest,
@@ -299,7 +300,7 @@ impl Worker {
             self.queue.retain(|job| job.output.is_wanted());
             self.followers.retain(|client| client.output.is_wanted());
             if !self.queue.is_empty() {
-                // Before another state is loaded.
+                // Frees the newest state before the search loads another one.
                 tail = None;
                 self.search();
             } else if self.followers.is_empty() {

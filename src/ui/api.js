@@ -1,6 +1,6 @@
 // Requests to this member. Keys and values are byte strings (see dom.js).
 //
-// All writes are conditional: they fail if the key has changed since it was read.
+// Writes fail if the key has changed since it was read. Only empty v2 directories are deleted.
 
 import { fromArray, toBytes, toQuery, toUrl } from './dom.js';
 
@@ -76,7 +76,7 @@ export async function request(path, options = {}) {
 	throw refusal;
 }
 
-/** Calls the v3 API without a login. */
+/** Calls the v3 API, by default without a login. */
 async function callAsGuest(path, message = {}, options = {}) {
 	const body = JSON.stringify(message);
 	return (await request(`/v3/${path}`, { method: 'POST', body, ...options })).json();
@@ -100,7 +100,7 @@ export async function permittedPrefixes() {
 	return found.flatMap(({ perm = [] }) => perm.filter(one => one.permType !== 'WRITE').map(one => atob(one.key)));
 }
 
-/** Logs in. Returns a message if no API accepts the password. */
+/** Logs in. Returns a message if the password is known to be wrong. */
 export async function logIn(name, password) {
 	const before = login;
 	[login, token] = [{ user: name, password }, null];

@@ -7,7 +7,7 @@ import { folder, hexOf, parentOf } from './keys.js';
 
 /** Keys that are deleted or copied at the same time. */
 const PARALLEL = 6;
-/** Larger prefixes are a task for ringctl. */
+/** Limit for changing keys one by one. */
 const KEYS_MAX = 100000;
 
 const reload = () => dispatchEvent(new Event('hashchange'));

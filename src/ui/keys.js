@@ -158,7 +158,6 @@ async function fillList(box, place, current, signal) {
 		box.querySelector(current ? '[aria-current]' : 'a')?.focus({ preventScroll: true });
 }
 
-/** Moves between the rows of a list with the arrow keys. */
 function moveFocus(event) {
 	const step = { ArrowDown: 'nextElementSibling', ArrowUp: 'previousElementSibling' }[event.key];
 	const row = step && event.target.closest('li')?.[step];

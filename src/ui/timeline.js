@@ -23,7 +23,7 @@ import {
 } from './dom.js';
 
 const LIMIT = 200;
-/** Keys of larger transactions and deletions can share a row. */
+/** If a log entry changes more keys, they can share a row. */
 const KEYS_MAX = 5;
 /** Changes that are closer than this part of the width share one mark. */
 const NEAR = 0.015;

@@ -24,7 +24,8 @@ pub const PREFIX_BYTES: usize = 5;
 const CONTENT_TYPE: &[u8] = b"application/grpc";
 /// Size of the fields of an error response without its message and content type, as HTTP/2 counts it for the client's limit.
 const ERROR_FIELDS_BYTES: usize = 256;
-/// Decompressing more than this at once would delay other clients. A frame can contain hundreds of compressed messages.
+/// Maximum size to which the event loop decompresses a message. It is small, because one frame can contain hundreds of
+/// compressed messages, and other clients wait meanwhile.
 const UNPACKED_AT_ONCE_BYTES: usize = 16 << 10;
 
 /// The options of a call. Its path and credentials are in the [`Http2Head`].
@@ -219,8 +220,8 @@ impl Inbox {
         }
     }
 
-    /// Whether a message is being decompressed on another thread. `is_over` tells that the client has ended the stream, which
-    /// [`Inbox::resume`] repeats.
+    /// Whether a message is being decompressed on another thread. `is_over` tells that the client has ended the stream,
+    /// which is recorded for [`Inbox::resume`] to return.
     pub const fn is_unpacking(&mut self, is_over: bool) -> bool {
         self.is_over |= is_over;
         self.is_unpacking

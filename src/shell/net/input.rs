@@ -16,7 +16,7 @@ pub struct Input {
     unread: Range<usize>,
     /// Whether `buffer` is the buffer that all connections share.
     is_shared: bool,
-    /// The expected size of the input.
+    /// The capacity that [`Input::return_buffer`] reserves for the unprocessed bytes and the rest of their request.
     expected: usize,
 }
 
@@ -32,7 +32,7 @@ impl Input {
         Self { buffer, unread: 0..length, is_shared: true, expected: 0 }
     }
 
-    /// Returns the shared buffer, if it is used.
+    /// Returns the shared buffer if it is in use, after copying the unprocessed bytes to a buffer of the connection.
     pub fn return_buffer(&mut self) -> Option<Vec<u8>> {
         if !self.is_shared {
             return None;
@@ -89,7 +89,7 @@ impl Input {
     }
 
     /// Prepares for the rest of an incomplete request, whose expected size is `total`. Returns false if the input
-    /// exceeds the connection's share in the limit for bodies.
+    /// doesn't fit into the memory limit for request bodies, which all connections share (`budget.rs`).
     pub fn expect_rest(&mut self, reader: &mut RequestReader, share: &BudgetShare, total: Option<usize>) -> bool {
         // Removes the framing of a chunked body.
         let slack = reader.slack();

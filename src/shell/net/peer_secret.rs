@@ -72,7 +72,8 @@ pub fn read(path: &Path) -> Result<PeerSecret, String> {
     }
 }
 
-/// Returns a probable mistake in a valid secret file. The mistake has no effect if all members use the same file.
+/// Describes a probable mistake in a valid secret file, such as UTF-16 encoding. The mistake has no effect if all
+/// members use the same file.
 #[must_use]
 pub fn flaw(path: &Path) -> Option<String> {
     let bytes = std::fs::read(path).ok()?;
@@ -93,8 +94,8 @@ pub fn draw_nonce() -> io::Result<Nonce> {
     random_bytes().map(Nonce)
 }
 
-/// Exchanges proofs with the member to which `stream` was opened. `arrived` contains the data after its response to the
-/// handshake.
+/// Exchanges proofs with the member to which `stream` was opened. `arrived` contains the data after that member's
+/// response to the handshake, and on success the data after its proof.
 ///
 /// # Errors
 /// The error of the connection, or `PermissionDenied` if the secrets differ.

@@ -30,8 +30,8 @@ const _: () = assert!(size_of::<Stream>() == size_of::<Socket>(), "a plain strea
 pub struct TlsStream {
     socket: Socket,
     session: TlsSession,
-    /// Length of the plaintext whose records were not completely sent yet. The write is reported as complete
-    /// afterwards.
+    /// Length of the plaintext whose records were not completely sent yet. `poll_write` returns this length when the
+    /// records are sent.
     accepted: usize,
     closing: bool,
     serves: bool,

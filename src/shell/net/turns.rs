@@ -109,7 +109,8 @@ impl Turns {
     /// Waits for permission to run an operation.
     ///
     /// # Errors
-    /// [`TooManyWaiting`] if too many tasks are waiting, either now or later.
+    /// [`TooManyWaiting`] if too many tasks are waiting. A waiting task is also rejected when a task of a shorter queue
+    /// needs its place.
     pub async fn take(&self, address: Option<IpAddr>) -> Result<TurnPermit<'_>, TooManyWaiting> {
         if self.free.get() > 0 {
             self.free.set(self.free.get() - 1);

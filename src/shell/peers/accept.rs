@@ -3,7 +3,7 @@
 //! 1. A message reaches the node only after its cluster, sender and addressee were checked. The sender must be in the
 //!    member list, be confirmed by other members (with exceptions, see `is_confirmed` in `book.rs`), or have proven that
 //!    it is a member by a certificate or the shared secret (`net/peer_secret.rs`).
-//! 2. The node processes the messages of a frame in one turn.
+//! 2. The messages of a frame are passed to the node together, and no other task runs between them.
 //! 3. The response to a member that was removed from the cluster says so ([`HandshakeVerdict::Removed`]). Its messages are
 //!    ignored.
 
@@ -124,8 +124,8 @@ async fn serve(
     if let Some(peer) = streams.member.peers.get(handshake.from) {
         peer.wake.notify();
     }
-    // Without a proof, any process could claim that this member was removed. If this is true, the members to which this
-    // member connects say so, too.
+    // Without a proof, any process could claim that this member was removed. A real removal is still noticed, because
+    // the members to which this member connects report it, too.
     let standing = Standing { removed_you: handshake.standing.removed_you && is_proven, ..handshake.standing };
     streams.member.input(Input::PeerStanding { member: handshake.from, standing });
     transfer::send(stream, &out).await?;
@@ -143,8 +143,8 @@ async fn serve(
     }
 }
 
-/// Receives the first frame, which must contain the caller's proof. Returns `None` for other data, or if the caller has
-/// rejected this member's secret.
+/// Receives the first frame, which must contain the caller's proof. Returns `None` for other data, including a proof
+/// frame without a proof.
 async fn receive_proof(
     wake: &Notify,
     stream: &mut Stream,
@@ -312,8 +312,8 @@ async fn receive_messages(
         if let Some(peer) = streams.member.peers.get(incoming.from) {
             metrics::add(&peer.metrics.received_bytes, (inbox.len() - before) as u64);
         }
-        // Messages of members have priority over clients, whose writes depend on them. A leader that sends its whole
-        // log must not block other tasks, however.
+        // Messages of members have priority over clients, whose writes depend on them. So this task doesn't yield after
+        // each read, but often enough that a leader that sends its whole log doesn't block other tasks.
         since_yield += inbox.len().saturating_sub(before);
         if since_yield >= BYTES_BETWEEN_YIELDS {
             since_yield = 0;

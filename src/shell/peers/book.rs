@@ -1,13 +1,14 @@
 //! The address book: the other members that this member connects to.
 //!
 //! The address book follows the member list. While a member is stopped, other members may join the cluster, and one of
-//! them may become the leader. Therefore this member asks all members that it knows for their member lists, and adds
-//! the members that these lists contain.
+//! them may become the leader. Therefore, when it rejects an unconfirmed member (see `is_confirmed`), this member asks
+//! all members that it knows for their member lists, and adds the members that these lists contain.
 //!
 //! 1. Removed members are never in the address book.
 //! 2. This member doesn't connect to URLs that an unconfirmed member announces, unless it knows no other member, or none
 //!    of them answers. Members with a valid certificate or the shared secret are confirmed.
-//! 3. Members that turn out not to belong to the cluster are removed.
+//! 3. Entries that are not in the member list are deleted when they have no stream to this member
+//!    ([`forget_strangers`]).
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -35,12 +36,12 @@ const ASK_LIMIT: Duration = Duration::from_secs(1);
 const ASK_PAUSE: Duration = Duration::from_secs(1);
 /// Interval between checks for members that don't belong to the cluster.
 const FORGET_EVERY: Duration = Duration::from_secs(60);
-/// Number of failed rounds of requests after which unconfirmed members are accepted. All members that this one knows
-/// may have been replaced while it was away.
+/// Number of consecutive rounds of requests for member lists without any answer, after which unconfirmed members are
+/// accepted. All members that this one knows may have been replaced while it was away.
 const FAILED_ROUNDS_MAX: u32 = 30;
 
 /// Adds a member that has announced itself or is in another member's list, unless it is already known or was removed,
-/// or there are [`UNCONFIRMED_MAX`] unconfirmed members.
+/// or the address book has [`UNCONFIRMED_MAX`] entries that are not in the member list.
 pub fn introduce(streams: &Rc<PeerStreams>, id: MemberId, urls: &[String]) {
     let may_add = {
         let (node, peers) = (streams.member.node.borrow(), &streams.member.peers);
@@ -164,7 +165,8 @@ impl Confirmation {
     }
 
     /// Whether to ask the known members again. `has_rejected` tells that an unconfirmed member was rejected since the
-    /// last round. While all are accepted, none is rejected, but the known members may answer again.
+    /// last round. While unconfirmed members are accepted, none is rejected, so the rounds continue without that
+    /// trigger until a known member answers.
     const fn must_ask(&self, has_rejected: bool) -> bool {
         has_rejected || self.accepts_unconfirmed()
     }
@@ -174,7 +176,8 @@ impl Confirmation {
     }
 }
 
-/// Asks for member lists when unconfirmed members have connected, and removes members that don't belong to the cluster.
+/// Asks for member lists when unconfirmed members have connected, and calls [`forget_strangers`] whenever none has
+/// connected for [`FORGET_EVERY`].
 pub(crate) async fn confirm_members(streams: Rc<PeerStreams>) {
     let mut confirmation = Confirmation::default();
     loop {

@@ -1,16 +1,19 @@
 //! Transfer of snapshots between members, each on a stream of its own.
 //!
-//! The sender merges all layers of its snapshot into one file.
+//! A snapshot on disk may consist of layers: a full snapshot and files with later changes. The sender merges them while
+//! it sends, so the receiver gets one file. The stream begins with the announcement, a raft message that describes the
+//! snapshot.
 //!
 //! 1. The sender keeps the files open, so that it can finish even if they are deleted in the meantime.
 //! 2. The receiver writes to a temporary file. The file gets its final name when all checksums are correct, the
 //!    cluster, the last entry and the members match the announcement, and the data is durable. The node receives the
 //!    announcement after the directory entry is durable, too.
 //! 3. The sender reads the snapshot in blocks, and pauses after each chunk ([`CHUNK_PAUSE`]).
-//! 4. The size is limited ([`bytes_max`]). A slow transfer ends only if another one waits ([`BYTES_PER_SECOND_MIN`]),
-//!    because the next attempt would begin from the start.
+//! 4. The size is limited ([`bytes_max`]). A slow transfer that doesn't stall ([`STALL_LIMIT`]) is aborted only if
+//!    another one was rejected in the meantime ([`BYTES_PER_SECOND_MIN`]), because the next attempt would begin from
+//!    the start.
 //! 5. If the sender hasn't proven that it is a member, the receiver also checks whether the items form a valid state,
-//!    because the log will refer to the snapshot.
+//!    because the log will refer to the snapshot, which must then be loadable.
 
 use std::io;
 use std::rc::Rc;
@@ -95,7 +98,8 @@ pub async fn send_all(streams: Rc<PeerStreams>) {
     }
 }
 
-/// Whether a snapshot file can't be read. A newer snapshot may also have replaced the file, which is no damage.
+/// Whether `error` means that a snapshot file can't be read. A missing file doesn't count, because a newer snapshot may
+/// have replaced it.
 fn is_damaged(error: &io::Error) -> bool {
     let source = error.get_ref().and_then(|source| source.downcast_ref::<SnapshotError>());
     source.is_some_and(
@@ -212,8 +216,8 @@ fn invalid(error: FrameError) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error)
 }
 
-/// Maximum size of a snapshot. It is usually smaller than the state that counts for the quota, but also contains the
-/// history, and the quota of the sender may be somewhat larger.
+/// Maximum size of a snapshot. A snapshot is usually smaller than the state that counts for the quota, but also
+/// contains the history, and the quota of the sender may be somewhat larger.
 const fn bytes_max(quota: u64) -> u64 {
     quota.saturating_mul(4).saturating_add(1 << 30)
 }

@@ -14,11 +14,11 @@ use crate::shell::net::dial;
 use crate::shell::net::resolve::look_up;
 use crate::shell::net::tls::files::{TlsContext, TlsPurpose};
 
-/// Looks up the client URLs, sorted by priority and weight. Unless `--insecure-discovery` is set, it omits URLs without
-/// TLS and members without a valid certificate.
+/// Looks up the client URLs: first those with TLS, then the others, each sorted by priority and weight. Unless
+/// `--insecure-discovery` is set, it omits URLs without TLS and members without a valid certificate.
 ///
 /// # Errors
-/// There are no SRV records, or the CA certificate can't be used.
+/// Both SRV lookups have failed. An unusable CA file is no error: all URLs are then omitted with a warning.
 pub async fn discover(discovery: &SrvEndpoints) -> Result<Vec<Url>, String> {
     let SrvEndpoints { domain, suffix, insecure, trusted_ca } = discovery;
     let suffix = if suffix.is_empty() { String::new() } else { format!("-{suffix}") };

@@ -70,7 +70,7 @@ impl ClientConnection {
         Self { stream, input, out, limits, reader, budget, timeout }
     }
 
-    /// Waits for the next request, and processes it. `body_limit` decides which part of a body is received.
+    /// Waits for the next request, and processes it. `body_limit` returns the size limit for the body of a request.
     ///
     /// # Errors
     /// The error of the stream.
@@ -113,7 +113,8 @@ impl ClientConnection {
         }
     }
 
-    /// Receives a part of a request. Returns the reason if there is none.
+    /// Receives a part of a request. Returns `None` if data has arrived, and otherwise the reason why the connection
+    /// ends.
     async fn receive<T>(&mut self) -> io::Result<Option<Arrival<T>>> {
         let awaited = match (self.reader.is_inside_body(), self.reader.is_inside_request(self.input.unread())) {
             (true, _) => Awaited::Body,

@@ -1,6 +1,7 @@
 //! `ringd gateway start`: passes TCP connections to members without looking at their content.
 //!
-//! 1. New connections are distributed evenly. A member that can't be reached is omitted until it can be reached again.
+//! 1. New connections go to the members in turn. While a member can't be reached, its turns go to the next member in
+//!    the list.
 //! 2. Each direction of a connection buffers at most one read.
 //! 3. The number of connections is limited, because a member would be considered unreachable if this process had no
 //!    free file descriptor.
@@ -50,7 +51,8 @@ struct TcpProxy {
 /// Starts the gateway. It accepts connections when this function returns.
 ///
 /// # Errors
-/// A host name can't be resolved, or a port is in use. The messages are etcd's.
+/// There are no endpoints, the SRV lookup fails, a host name can't be resolved, or a port is in use. The messages are
+/// etcd's.
 pub async fn start(gateway: &Gateway) -> Result<(), StartError> {
     gateway.notices.iter().for_each(|notice| tracing::warn!("{notice}"));
     let mut endpoints = match &gateway.srv {

@@ -5,8 +5,8 @@ use std::collections::VecDeque;
 /// [`ByteQueue::append`] extends the last piece while it is smaller than this.
 const PIECE_BYTES: usize = 64 << 10;
 
-/// A queue of bytes. It consists of pieces, so that bytes aren't moved when the queue grows, and memory is freed while the
-/// queue is emptied.
+/// A queue of bytes. It consists of pieces, so that at most the last piece is moved when the queue grows, and memory is
+/// freed while the queue is emptied.
 #[derive(Debug, Default)]
 pub struct ByteQueue {
     /// No piece is empty.

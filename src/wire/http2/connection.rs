@@ -4,8 +4,9 @@
 //! The events don't depend on how the received bytes are split into pieces. The memory for a peer is limited by
 //! [`STREAMS_MAX`], [`BLOCK_BYTES_MAX`], `head.rs` and `hpack.rs`, and unnecessary work by `budget.rs`.
 //!
-//! Received data is passed to the caller without a copy. Its window is opened without waiting for the caller, except on
-//! connections that [`Http2Connection::held_back`] creates. A caller that stores data has to limit its size.
+//! Received data is passed to the caller without a copy. The receive windows are opened without waiting for the caller,
+//! except for those of streams on connections that [`Http2Connection::held_back`] creates. A caller that stores data
+//! has to limit its size.
 
 use std::collections::VecDeque;
 
@@ -22,8 +23,8 @@ use super::stream::{ClosedStreams, Http2Stream, StreamTable};
 pub const STREAMS_MAX: usize = 10_000;
 /// Size of the receive windows of the connection and of each stream. It suffices for 1 Gbit/s with a round trip time of 8 ms.
 pub const WINDOW: u32 = 1 << 20;
-/// Maximum size of an encoded header block in all of its frames. The Huffman code makes only strings of rare bytes longer, by a
-/// factor of up to 3.75.
+/// Maximum size of an encoded header block in all of its frames. The limit for decoded fields suffices, because the
+/// Huffman code makes only strings of rare bytes longer (by a factor of up to 3.75).
 pub const BLOCK_BYTES_MAX: usize = HEADER_LIST_BYTES_MAX;
 /// Some frames don't reduce the budget if they have at least this size: CONTINUATION, because [`BLOCK_BYTES_MAX`]
 /// allows only a few of them, and DATA for a closed stream, because the rest of a rejected request can be long.
@@ -31,7 +32,7 @@ const FREE_BYTES: usize = 1 << 10;
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum Http2Event<'i, T> {
-    /// The remaining bytes are an incomplete frame.
+    /// The remaining bytes, if any, are an incomplete frame or preface.
     NeedMore,
     /// For a server, the start of a request. For a client, the head of a response or its trailers. [`Http2Connection::head`]
     /// has the fields until the next call of [`Http2Connection::take`].
@@ -208,9 +209,9 @@ impl<T: Default> Http2Connection<T> {
         self.streams.len()
     }
 
-    /// Processes frames at the start of `input` until there is an event. Returns the number of processed bytes, which the
-    /// caller removes. The caller repeats the call until the event is [`Http2Event::NeedMore`], but not while `out` is full.
-    /// Otherwise, a client that reads nothing could enlarge `out` without limit.
+    /// Processes frames at the start of `input` until there is an event. Returns the number of processed bytes, which
+    /// the caller removes. The caller repeats the call until the event is [`Http2Event::NeedMore`], but pauses while
+    /// `out` is too large. Without the pause, a client that reads nothing could enlarge `out` without limit.
     pub fn take<'i>(
         &mut self,
         input: &'i [u8],
@@ -463,8 +464,8 @@ impl<T: Default> Http2Connection<T> {
         Ok(Some(Http2Event::Data { stream: id, bytes, is_over }))
     }
 
-    /// Whether `head` already has the fields of an encoded block. Most calls of a client have the same few bytes, which refer
-    /// to the table.
+    /// Whether `head` already has the fields of an encoded block. Most calls of a client have the same few bytes, which
+    /// refer to the HPACK table.
     fn is_repeated(&self, block: &[u8]) -> bool {
         !block.is_empty() && self.last_block == block
     }
@@ -647,13 +648,14 @@ impl<T: Default> Http2Connection<T> {
         push(out, kind::PING, 0, StreamId::CONNECTION, &[0; 8]);
     }
 
-    /// The streams for whose data `predicate` returns true.
+    /// The streams for which `predicate` returns true. It receives the data of the caller ([`Http2Connection::kept`]).
     pub fn streams_where(&self, predicate: impl Fn(&T) -> bool) -> Vec<StreamId> {
         self.streams.iter().filter(|(_, stream)| predicate(&stream.kept)).map(|(id, _)| id).collect()
     }
 
-    /// The streams without progress for more than `timeout` seconds, because the client hasn't sent the rest of a request or
-    /// opened a window for a response. Streams for whose data `may_wait` returns true are omitted.
+    /// The streams without progress for more than `timeout` seconds, because the client hasn't sent the rest of a
+    /// request or opened a window for a response. A stream is omitted if `may_wait` returns true for the data of the
+    /// caller.
     pub fn overdue(&self, second: u32, timeout: u32, may_wait: impl Fn(&T) -> bool) -> Vec<StreamId> {
         let is_overdue = |stream: &Http2Stream<T>| {
             let has_no_window =

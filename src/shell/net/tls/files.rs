@@ -70,11 +70,14 @@ pub struct TlsContext {
     rejection_limit: LogLimit,
 }
 
-/// Attributes of the files. A difference means that a file has changed.
+/// The times, size and inode of each configured file, or `None` if they can't be read. A difference means that a file
+/// has changed.
 type Stamp = Vec<Option<[i64; 6]>>;
 
 impl TlsContext {
-    /// Loads the files, and creates the certificate for `--auto-tls` if necessary. Blocks the thread.
+    /// Loads the files for incoming connections if there is a certificate. With `--auto-tls`, first creates a
+    /// certificate for `hosts` if it is missing or has expired. [`Self::client`] loads the files for outgoing
+    /// connections. Blocks the thread.
     ///
     /// # Errors
     /// The name of an invalid file and the reason.
@@ -351,7 +354,7 @@ fn trust(settings: &TlsSettings, provider: &CryptoProvider) -> Result<Trust, Str
                 trust.add(certificate).map_err(|error| format!("{}: {error}", path.display()))?;
             }
         }
-        // Generated certificates are not verified.
+        // With a generated certificate, this process accepts any server, so it needs no authorities.
         None if settings.auto.is_some() => {}
         // Unreadable certificates of the operating system are skipped.
         None => {

@@ -1,7 +1,7 @@
 //! Verification of certificates: the rules of etcd in addition to those of TLS, and a cache for verified chains.
 //!
-//! The rules can reject certificates that TLS accepts, but not accept others. They also apply to cached chains, which
-//! are only valid as long as each of their certificates.
+//! The rules can only reject certificates that TLS accepts. They also apply to cached chains. A cached chain is used
+//! only while all of its certificates are valid.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -86,8 +86,8 @@ impl VerifiedChains {
         chains.get(key).is_some_and(|(from, until)| (*from..=*until).contains(&now.as_secs()))
     }
 
-    /// Adds a chain. The verifier doesn't tell which authority has signed it, so the chain is cached only as long as
-    /// all currently valid authorities.
+    /// Adds a chain. The verifier doesn't tell which authority has signed it, so the entry expires at the latest when
+    /// the first of the currently valid authorities does.
     fn add(&self, key: Vec<u8>, own: &CertificateDer<'_>, intermediates: &[CertificateDer<'_>], now: UnixTime) {
         let (mut from, mut until) = (0, u64::MAX);
         for &(first, last) in self.authorities.iter().filter(|(first, last)| (*first..=*last).contains(&now.as_secs()))
@@ -110,7 +110,8 @@ impl VerifiedChains {
 #[derive(Debug)]
 pub struct RuleVerifier<V: ?Sized> {
     pub inner: Arc<V>,
-    /// `None` if all certificates are accepted without verification, as with `--peer-auto-tls`.
+    /// `None` if any server certificate is accepted without verification, as with `--peer-auto-tls`. Client
+    /// certificates are always passed to `inner`.
     pub rules: Option<CertificateRules>,
 }
 

@@ -1,6 +1,7 @@
 //! The thread for the cryptographic operations of handshakes, which take 0.1 to 1 ms.
 //!
-//! Client addresses take turns ([`Turns`]). Operations for connections that were closed in the meantime are skipped.
+//! Client addresses take turns ([`Turns`]). An operation is skipped if its task was dropped in the meantime, or if it
+//! is for the first message of a client that has left.
 
 use std::cell::OnceCell;
 use std::io;

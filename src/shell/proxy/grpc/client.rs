@@ -35,7 +35,7 @@ const UNREAD_BYTES_MAX: usize = 4 << 20;
 /// Incoming messages may exceed `--max-send-bytes` by this size, as in members. [`GrpcClient::pass`] then rejects
 /// requests above `--max-send-bytes`.
 const MESSAGE_OVERHEAD_BYTES: usize = 512 << 10;
-/// Time limit for more data while a request is incomplete.
+/// Time limit for more data while a request is incomplete. It begins again whenever there is new output for the client.
 const PATIENCE: Duration = Duration::from_secs(60);
 /// Time limit for sending the rest of the output to a client that has violated the protocol.
 const GOAWAY_LIMIT: Duration = Duration::from_secs(5);
@@ -72,7 +72,7 @@ pub struct GrpcClient {
     number: u64,
     shared: Rc<GrpcProxyState>,
     link: Http2Link<CallState>,
-    /// Size of all incomplete requests, and their share in the limit.
+    /// Size of this client's incomplete requests. `budget` counts it toward the limit that all clients share.
     gathering: Cell<usize>,
     budget: BudgetShare,
     /// Whether watches are paused until the client has read more.
@@ -332,7 +332,8 @@ impl GrpcClient {
         }
     }
 
-    /// Answers `MemberList` with the addresses of the registered proxies, because clients can't reach the members.
+    /// Answers `MemberList` with the addresses of the registered proxies, or without `--resolver-prefix` with this
+    /// proxy's address, so that clients keep using proxies instead of members.
     fn list_proxies(self: &Rc<Self>, id: StreamId) {
         let client = Rc::clone(self);
         glommio::spawn_local(async move {

@@ -1,7 +1,7 @@
 //! Renewal of leases for clients of the gRPC proxy. Clients that renew the same lease share a renewal at a member.
 //!
 //! A response is reused for a tenth of the lease's TTL. Otherwise a lease is renewed whenever a client requests it. If
-//! a member doesn't respond, the renewal is repeated with another one.
+//! a member doesn't respond, the renewal is repeated on another connection.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -24,7 +24,8 @@ const FRESH_PART: u32 = 10;
 
 /// How often renewals without a response are checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// If a member doesn't respond within this time, it may be paused or unreachable, and another one is used.
+/// If a member doesn't respond within this time, it may be paused or unreachable, and its connection isn't used for new
+/// calls.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
 /// A renewal fails after this time, as in a member with default settings.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(7);
@@ -65,7 +66,8 @@ pub struct RenewalGroups {
     members: Rc<MemberConnections>,
 }
 
-/// The renewals of all clients that send the same metadata, so that a member treats them equally.
+/// The renewals of all clients that send the same metadata, such as the token. A member would treat these clients
+/// equally, so they can share a stream to it.
 pub struct RenewalGroup {
     members: Rc<MemberConnections>,
     metadata: Metadata,

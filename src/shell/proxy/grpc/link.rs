@@ -1,8 +1,8 @@
 //! An HTTP/2 connection of the gRPC proxy, to a client or to a member. Any task can write to it, and the task of the
 //! connection transfers the data.
 //!
-//! While a client doesn't read its responses, its requests are not read either. Connections to members are always read,
-//! because otherwise both sides could wait for each other.
+//! While [`OUT_HIGH_BYTES`] of output wait for a client, its requests are not read. Connections to members are always
+//! read, because otherwise both sides could wait for each other.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
@@ -56,7 +56,8 @@ impl<T: Default> Http2Link<T> {
         done
     }
 
-    /// Like [`Self::with`], but doesn't wake the task. For reading, and for the connection's own task.
+    /// Like [`Self::with`], but doesn't wake the task. For callers that add no output, and for the connection's own
+    /// task.
     pub fn access<R>(&self, act: impl FnOnce(&mut Http2Connection<T>, &mut Vec<u8>) -> R) -> R {
         act(&mut self.http.borrow_mut(), &mut self.out.borrow_mut())
     }

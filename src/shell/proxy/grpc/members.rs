@@ -1,7 +1,7 @@
 //! Connections to the members behind the gRPC proxy, which all clients share.
 //!
 //! [`ResponseHandler::ended`] is called once for each call that isn't cancelled, even if the connection fails. At most
-//! [`WINDOW`] bytes of a response are received before the client has read them.
+//! [`WINDOW`] bytes of a response are received until the handler calls [`MemberCall::resume`].
 
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -266,7 +266,7 @@ async fn process_events(
                     if let Some(handler) = handler {
                         handler.data(&MemberCall { member: Rc::clone(member), stream }, bytes);
                         if is_over {
-                            // A gRPC response ends with a head. This one is invalid.
+                            // This response is invalid, because a gRPC response must end with trailers.
                             member.access(|http, out| http.let_go(stream, out));
                             handler.ended(grpc_call::outcome(&Http2Head::default()));
                         }

@@ -118,7 +118,7 @@ pub async fn start(settings: &GrpcProxy) -> Result<(), StartError> {
             Err(_) => ListenAddress::Tcp(resolve_listener(&url.host_port()).await?),
         };
         let protocol = if url.is_secure() {
-            // This purpose excludes HTTP/2, which most clients would prefer.
+            // `Proxied` doesn't offer HTTP/2, which most clients would prefer, but this listener rejects.
             let context = open(&settings.client_tls, TlsPurpose::Proxied)?;
             contexts.push(Rc::clone(&context));
             ListenProtocol::Tls(context)

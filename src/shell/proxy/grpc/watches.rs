@@ -87,7 +87,8 @@ pub struct WatchGroups {
     namespace: Rc<Option<Namespace>>,
 }
 
-/// The watches of all clients that send the same metadata, so that a member treats them equally.
+/// The watches of all clients that send the same metadata, such as the token. A member would treat these clients
+/// equally, so they can share a stream to it.
 pub struct WatchGroup {
     members: Rc<MemberConnections>,
     namespace: Rc<Option<Namespace>>,
@@ -121,7 +122,8 @@ impl WatchGroups {
 }
 
 impl WatchGroup {
-    /// Processes a client's message. `next` is the next ID for a new watch on its stream. Returns the new value.
+    /// Processes a client's message. `next` is the next ID for a new watch on its stream. Returns the new value of
+    /// `next`.
     ///
     /// # Errors
     /// The message is invalid, and the stream must end.
@@ -517,7 +519,8 @@ impl WatchTable {
         let progress = |id: i64| self.all.get(&id).filter(|watch| watch.has_begun).map(|watch| (watch.from, id));
         let Some(other) = ids.iter().filter(|other| **other != id).find_map(|other| progress(*other)) else { return };
         let (behind, ahead) = if other <= (watch.from, id) { (other.1, id) } else { (id, other.1) };
-        // Clients that are up to date would have to wait for the replay, and lose their watch if its revision was compacted.
+        // No merge during a replay: clients that are up to date would have to wait for it, and lose their watch if its
+        // revision was compacted.
         let from = |id| self.all.get(&id).map(|watch| watch.from);
         if self.all.get(&behind).is_some_and(|watch| watch.is_replay) && from(behind) < from(ahead) {
             return;

@@ -125,7 +125,7 @@ async fn exchange(proxy: &Rc<HttpProxy>, connection: &mut ClientConnection) -> i
     }
 }
 
-/// The part of a large body that is received: no more than a member would accept.
+/// The size limit for the body of a request: that of the members, on paths where they read a body.
 fn body_limit_of_members(proxy: &HttpProxy, head: &RequestHead<'_>, is_secure: bool) -> BodyLimit {
     if proxy.cors.bars(head, is_secure).is_some() {
         return BodyLimit::Nothing;
