@@ -355,11 +355,10 @@ impl Leases {
         for _ in 0..CHECKED_MAX.min(self.schedule.len()) {
             self.schedule.pop_last();
         }
-        let Some(mut last) = self.all.last_entry() else { return false };
         for _ in 0..CHECKED_MAX {
+            let Some(mut last) = self.all.last_entry() else { return false };
             if last.get_mut().keys.pop_last().is_none() {
                 last.remove();
-                break;
             }
         }
         true

@@ -98,8 +98,7 @@ impl Mvcc {
     }
 
     /// Passes the existing keys of a range to `takes` in order, until `takes` returns false or `steps` is zero. Each key has a
-    /// cost of one step, including deleted ones. Returns the key at which to continue, if there may be more. Unlike range
-    /// requests, this method also sees the changes of an unfinished command.
+    /// cost of one step, including deleted ones. Returns the key at which to continue, if there may be more.
     pub fn visit(
         &self,
         range: &KeyRange<'_>,
@@ -107,10 +106,9 @@ impl Mvcc {
         mut takes: impl FnMut(&KeyValue) -> bool,
     ) -> Option<&[u8]> {
         self.walk(range, |head| {
-            let version = &self.versions[head];
             let has_step = *steps > 0;
             *steps = steps.saturating_sub(1);
-            has_step && (version.is_deleted() || takes(&version.kv))
+            has_step && self.versions.visible(head, self.revision).is_none_or(|version| takes(&version.kv))
         })
     }
 

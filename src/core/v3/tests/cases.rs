@@ -172,6 +172,29 @@ fn long_commands_are_split_into_steps() {
 }
 
 #[test]
+fn a_visit_shows_no_part_of_an_unfinished_command() {
+    let all = KeyRange { key: b"k", end: b"\0" };
+    let mut store = filled(100, LeaseId::NONE);
+    let context = ApplyContext { at: at(1), term: Term::new(1), is_awaited: true };
+    assert!(store.apply(&Write::DeleteRange(DeleteRange { range: all, prev_kv: false }), context).is_none());
+    let mut keys = 0;
+    store.visit(&all, &mut 1000, |_| {
+        keys += 1;
+        true
+    });
+    assert_eq!(keys, 100);
+}
+
+#[test]
+fn a_replaced_key_space_frees_many_leases_in_each_slice() {
+    let mut store = Mvcc::new(1);
+    for id in 1..=1000 {
+        apply(&mut store, &Write::LeaseGrant { id: LeaseId::new(id), ttl: 60 }).unwrap();
+    }
+    assert!((0..10).any(|_| !store.drop_slice()));
+}
+
+#[test]
 fn members_without_a_waiting_client_skip_reads_but_not_writes() {
     let (mut store, mut other) = (filled(10, LeaseId::NONE), filled(10, LeaseId::NONE));
     let all = KeyRange { key: b"k", end: b"\0" };
