@@ -2,8 +2,7 @@
 
 import { el, size, toText, visible } from './dom.js';
 
-/** Maximum number of shown lines. If the first and the last change span more lines than this, all lines
- * between them count as changed, because the comparison takes quadratic time. */
+/** Maximum number of shown lines. If changes span more lines, all lines between them count as changed. */
 const LINES_MAX = 1000;
 /** Unchanged lines around a change. */
 const CONTEXT = 3;

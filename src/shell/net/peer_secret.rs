@@ -65,7 +65,7 @@ pub fn read(path: &Path) -> Result<PeerSecret, String> {
         0 => Err(fail("it is empty: `openssl rand -hex 32` creates a secret".to_owned())),
         BYTES_MIN..=BYTES_MAX => Ok(PeerSecret::new(secret)),
         1..BYTES_MIN => Err(fail(format!(
-            "a secret has at least {BYTES_MIN} characters, this one {}: `openssl rand -hex 32` creates one",
+            "a secret has at least {BYTES_MIN} bytes, this one has {}: `openssl rand -hex 32` creates one",
             secret.len()
         ))),
         _ => Err(fail(format!("a secret has at most {BYTES_MAX} bytes"))),
@@ -153,7 +153,7 @@ mod tests {
             (good, 0o644, "(mode 0644): `chmod 600` it"),
             ("", 0o600, "it is empty"),
             (" \n", 0o600, "it is empty"),
-            ("short", 0o600, "at least 16 characters, this one 5"),
+            ("short", 0o600, "at least 16 bytes, this one has 5"),
             (&"x".repeat(5000), 0o600, "at most 4096 bytes"),
         ] {
             let error = attempt(text, mode).unwrap_err();
