@@ -114,7 +114,7 @@ pub fn cors_block(origin: &str) -> Vec<u8> {
 }
 
 /// Appends a response. `body` appends the body to the buffer. It is called for HEAD, too, because the response contains the
-/// length.
+/// length, but not for a status that allows no body.
 pub fn append_reply(out: &mut Vec<u8>, head: &ReplyHead<'_>, body: impl FnOnce(&mut Vec<u8>)) {
     append_common(out, head);
     append_framed(out, head, body);
@@ -252,8 +252,8 @@ impl StreamFraming {
     }
 }
 
-/// Converts Unix time to a date for HTTP headers (RFC 9110, section 5.6.7). Later times are replaced by the last second of the
-/// year 9999.
+/// Converts Unix time to a date for HTTP headers (RFC 9110, section 5.6.7). Times after the year 9999 are replaced by its last
+/// second.
 pub fn http_date(unix_seconds: u64, out: &mut HttpDate) {
     const DAYS: [&[u8; 3]; 7] = [b"Sun", b"Mon", b"Tue", b"Wed", b"Thu", b"Fri", b"Sat"];
     const MONTHS: [&[u8; 3]; 12] =

@@ -1,10 +1,10 @@
 //! Parses the heads of HTTP/1.1 requests.
 //!
 //! A head that arrives in pieces gives the same result as one that arrives at once. Heads are rejected if two HTTP
-//! implementations could disagree about the end of the request: with both kinds of length, repeated lengths, folded headers, or
-//! `Transfer-Encoding` in HTTP/1.0. Otherwise, results and error texts are those of Go's net/http, which etcd 3.4.23 uses. Go
-//! accepts folded headers, an empty `Content-Length`, equal repeated lengths, a length together with `chunked`, and bare line
-//! feeds.
+//! implementations could disagree about the end of the request: with both `Content-Length` and `Transfer-Encoding`, repeated
+//! lengths, folded headers, or `Transfer-Encoding` in HTTP/1.0. Otherwise, results and error texts are those of Go's net/http,
+//! which etcd 3.4.23 uses. Unlike this parser, Go accepts folded headers, an empty `Content-Length`, equal repeated lengths, a
+//! length together with `chunked`, and bare line feeds before a body.
 //!
 //! # Bare line feeds
 //!
@@ -20,8 +20,8 @@
 //! - A part of what such a proxy takes for a value can be a header here, for example `Host` or `Authorization`. The client
 //!   could have sent this header itself. A second `Host` is rejected, and `Upgrade` is ignored in such a head.
 //!
-//! A bare LF together with a length or a transfer coding is rejected, because the proxy and the server could disagree about
-//! where the next request starts.
+//! A bare LF together with a length above 0 or a transfer coding is rejected, because the proxy and the server could disagree
+//! about where the next request starts.
 
 use std::mem::MaybeUninit;
 
@@ -45,8 +45,8 @@ pub struct Limits {
 }
 
 impl Limits {
-    /// etcd accepts 1 MiB, but a v2 key with only 10 KiB would be unusual, and every connection can use this much memory before
-    /// its client is known.
+    /// etcd accepts 1 MiB. The limit is lower because every connection can use this much memory before its client is known. The
+    /// head contains the key of a v2 request, but even a key of 10 KiB would be unusual.
     pub const HEADER_BYTES_MAX: usize = 64 << 10;
     /// Clients of etcd send fewer than ten headers, and a chain of proxies can add twenty.
     pub const HEADERS_MAX: usize = 100;
@@ -228,8 +228,8 @@ impl RequestError {
     }
 }
 
-/// Whether the bytes after the first `seen` bytes can change the result of [`parse_head`], because they end a line or reach the
-/// limit. Without this check, the head of a client that sends single bytes would be parsed once per byte.
+/// Whether the bytes after the first `seen` bytes can change the result of [`parse_head`], because they are the first ones, end
+/// a line, or reach the limit. Without this check, the head of a client that sends single bytes would be parsed once per byte.
 #[must_use]
 #[inline]
 pub fn worth_parsing(buf: &[u8], seen: usize, limits: &Limits) -> bool {
@@ -237,7 +237,8 @@ pub fn worth_parsing(buf: &[u8], seen: usize, limits: &Limits) -> bool {
     seen == 0 || buf.len() >= limits.header_bytes_max || new.contains(&b'\n')
 }
 
-/// Parses the head at the start of `buf`. Errors are returned as soon as a complete line is invalid.
+/// Parses the head at the start of `buf`. A syntax error is returned as soon as its line is complete. The target and the
+/// meaning of the headers are checked when the head is complete.
 #[inline]
 pub fn parse_head<'a>(buf: &'a [u8], limits: &Limits) -> Result<ParsedHead<'a>, RequestError> {
     // Bytes after the limit are ignored, so that the result doesn't depend on how many bytes have arrived.

@@ -1,9 +1,8 @@
 //! The frames that members exchange, such as batches of raft messages, pings, and parts of a snapshot.
 //!
-//! A frame consists of a header of [`FRAME_HEADER_BYTES`] and a payload. The header contains, in little-endian order,
-//! the length of the payload (u32), the CRC-32 of everything after this field (u32), the kind (u8), and three zero
-//! bytes. The payload of a frame with messages is a sequence of lengths (u32) and messages (`eraftpb.Message` in
-//! protobuf).
+//! A frame consists of a header of [`FRAME_HEADER_BYTES`] and a payload. The header contains, in little-endian order, the
+//! length of the payload (u32), the CRC-32 of the rest of the frame (u32), the kind (u8), and three zero bytes. The
+//! payload of a frame with messages is a sequence of lengths (u32) and messages (`eraftpb.Message` in protobuf).
 //!
 //! The library protobuf 2.28 can overflow its stack on nested groups (RUSTSEC-2024-0437). It therefore only gets bytes
 //! with a valid checksum that contain no groups. Raft's messages have none.
@@ -192,7 +191,7 @@ impl Outbox {
         }
     }
 
-    /// Moves all frames to `out`, whose previous buffer is reused.
+    /// Replaces the content of `out` by all frames. The outbox reuses the previous buffer of `out`.
     pub fn take(&mut self, out: &mut Vec<u8>) {
         self.seal();
         out.clear();

@@ -72,8 +72,9 @@ pub enum HandshakeVerdict {
     ForeignCluster(ClusterId),
     /// The receiver is this other member.
     OtherMember(MemberId),
-    /// The receiver uses this other version of the protocol, or the sender can't read the log of the cluster, which needs this
-    /// format level. Senders that don't announce their format level take the number for a version of the protocol.
+    /// The number is the receiver's version of the protocol, if the versions differ. Otherwise, it is the [`FormatLevel`] that
+    /// the log of the cluster needs and that the sender doesn't support. Senders that don't announce their format level always
+    /// interpret the number as a version of the protocol.
     OtherProtocol(u32),
     /// The sender was removed from the cluster.
     Removed,

@@ -1,7 +1,8 @@
 //! TLS connections that work on bytes in memory, and etcd's texts for TLS errors.
 //!
-//! A session stores at most [`PLAIN_HIGH_BYTES`] and one record of plaintext, one piece of received bytes, and the records of
-//! one [`TlsSession::write`]. After an error, the outgoing bytes contain the alert for the peer.
+//! If the caller reads all plaintext before it adds more received bytes, a session stores at most [`PLAIN_HIGH_BYTES`] and one
+//! record of plaintext, one piece of received bytes, and the records of one [`TlsSession::write`]. After an error, the
+//! outgoing bytes contain the alert for the peer.
 
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::sync::Arc;
@@ -14,7 +15,8 @@ use rustls::{
 
 use super::certificate::CertificateRefusal;
 
-/// Received bytes aren't decrypted while this much plaintext is waiting. rustls returns an error from 16 KiB on.
+/// Received bytes aren't decrypted while this much plaintext is waiting. rustls returns an error if it gets more bytes while
+/// 16 KiB are waiting.
 const PLAIN_HIGH_BYTES: usize = 8 << 10;
 /// A larger output buffer is freed when it is empty.
 const KEEP_BYTES: usize = 4 << 10;
@@ -111,7 +113,7 @@ impl TlsSession {
         }
     }
 
-    /// Encrypts a part of `plain`, and returns its length.
+    /// Encrypts the start of `plain`, or all of it. Returns the number of bytes that were consumed.
     pub fn write(&mut self, plain: &[u8]) -> usize {
         self.tls.writer().write(plain).expect("writing into memory cannot fail")
     }

@@ -37,7 +37,7 @@ pub fn push_agreement(out: &mut Vec<u8>, key: &[u8], protocol: Option<&str>) {
     out.extend_from_slice(format!("Sec-WebSocket-Accept: {accept}\r\n\r\n").as_bytes());
 }
 
-/// Appends a frame with a part of a message.
+/// Appends a frame with a part of a text message.
 pub fn push_part(out: &mut Vec<u8>, text: &[u8], is_first: bool, is_last: bool) {
     let opcode = OpCode::Data(if is_first { Data::Text } else { Data::Continue });
     let header = FrameHeader { is_final: is_last, opcode, ..FrameHeader::default() };
@@ -96,7 +96,7 @@ impl Websocket {
         Self { context: WebSocketContext::new(Role::Server, Some(config)), held: 0 }
     }
 
-    /// Number of bytes of the incomplete message.
+    /// Number of received bytes of the incomplete message, including the headers of its frames.
     #[must_use]
     pub const fn held(&self) -> usize {
         self.held
@@ -126,7 +126,8 @@ impl Websocket {
             };
         };
         self.held = if event == WebsocketEvent::NeedMore {
-            // A control frame that has arrived together with the last message wasn't counted.
+            // The subtraction saturates, because a control frame that was read together with the last message wasn't
+            // added to `held`.
             (self.held + before - input.len()).saturating_sub(control_bytes)
         } else {
             0

@@ -1,9 +1,10 @@
 //! Copies finished files (sealed segments and snapshots) to an archive, which has the layout of a data directory.
 //!
-//! [`ArchiveQueue`] gives each finished file a second name in the directory `held`, and [`ArchiveCopier`] moves the files from
-//! there to the archive. Both block, but only the copier depends on the archive's disk.
+//! [`ArchiveQueue`] gives each finished file a second name (a hard link, or a copy if links are impossible) in the subdirectory
+//! `held`, and [`ArchiveCopier`] moves the files from there to the archive. Both block, but only the copier depends on the
+//! archive's disk.
 //!
-//! - A file in the archive is complete and synced.
+//! - A file in the archive is complete and synced, unless its name ends with [`TEMPORARY_SUFFIX`].
 //! - Hard links share their content, so a member never writes again to a file that has another name
 //!   ([`crate::medium::StoredFile::has_other_names`]).
 //! - Waiting files that only exist in `held` take a limited part of the disk. If they need more, the oldest are removed.
@@ -114,8 +115,8 @@ impl ArchiveQueue {
     }
 }
 
-/// Removes the oldest files that the member no longer has, until the rest fits into the limit. Returns the number of
-/// files that are left.
+/// Removes the oldest files that the member no longer has, until the rest takes no more than `bytes_max` and no more than the
+/// disk has free. Returns the number of files that are left.
 fn limit(dir: &SourceDir, bytes_max: u64, given_up: &mut Vec<String>) -> io::Result<u64> {
     let names = dir.names(&dir.held)?;
     // A file that the member has as well takes no additional space.
@@ -174,7 +175,7 @@ impl ArchiveCopier {
     pub fn carry(&self) -> io::Result<Option<Gap>> {
         let mut gap = None;
         match self.carry_until_second_gap(&mut gap) {
-            // Only this call knows the gap. If the error persists, the next call returns it.
+            // The next call wouldn't find the gap again, but it returns the error if the error persists.
             Err(_) if gap.is_some() => Ok(gap),
             result => result.map(|()| gap),
         }
@@ -233,7 +234,8 @@ fn copy(source: &Path, target: &Path) -> io::Result<bool> {
         io::copy(&mut from, &mut to)?;
         to.sync_all()
     });
-    // Without its name, the file may have become another segment, and the copy may have parts of both.
+    // If the source was removed during the copy, the member may have recycled the file for another segment, and the copy may
+    // have parts of both segments.
     if !source.exists() {
         drop(fs::remove_file(&partial));
         return Ok(false);

@@ -48,7 +48,8 @@ impl<F: StoredFile> BoltReader<F> {
     /// Finds the newest valid meta page. `bytes` is the length of the database in the file.
     pub fn open(file: F, bytes: u64) -> Result<Self, BoltFault> {
         let mut newest: Option<(u64, Self)> = None;
-        // The first meta page may be damaged. The offset of the second one must equal the page size in its fields.
+        // The offset of the second meta page is the page size. The first meta page, which contains this size, may be damaged,
+        // so all possible sizes are tried.
         for at in std::iter::once(0).chain((0..=PAGE_DOUBLINGS_MAX).map(|doublings| PAGE_BYTES_MIN << doublings)) {
             let meta = read_vec(&file, at + PAGE_HEAD_BYTES as u64, META_BYTES + 8)?;
             if meta.len() < META_BYTES + 8

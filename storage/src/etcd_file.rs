@@ -1,5 +1,5 @@
-//! Opens a file with etcd's v3 data: a snapshot by `etcdctl snapshot save`, or the database of a stopped etcd. Only a snapshot
-//! ends with the SHA-256 hash of its content, which is checked before anything of the file is used.
+//! Opens a file with etcd's v3 data: a snapshot written by `etcdctl snapshot save`, or the database of a stopped etcd. Only a
+//! snapshot ends with the SHA-256 hash of its content, which is checked before anything of the file is used.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -86,7 +86,7 @@ pub fn is_database(path: &Path) -> bool {
 pub fn open(path: &Path, is_hash_optional: bool) -> Result<EtcdFile<FsFile>, EtcdFileError> {
     let read = || {
         let file = File::open(path)?;
-        // If the file system doesn't support locks, etcd has none either.
+        // Other errors are ignored: if the file system doesn't support locks, etcd can't hold one either.
         if flock(&file, FlockOperation::NonBlockingLockShared) == Err(Errno::WOULDBLOCK) {
             return Err(EtcdFault::InUse);
         }
@@ -117,7 +117,7 @@ impl<F: StoredFile> EtcdFile<F> {
                 return Err(EtcdFault::OtherHash { expected: hex(&expected), found: hex(&digest) });
             }
         }
-        // For a file of another type, this error is more helpful than the missing hash.
+        // This comes before the check for a missing hash, so that a file that is no bbolt file is reported as such.
         let bolt = BoltReader::open(file, bytes)?;
         if !has_hash && !is_hash_optional {
             return Err(EtcdFault::NoHash);
@@ -132,7 +132,8 @@ impl<F: StoredFile> EtcdFile<F> {
         Ok(Self { bolt, buckets, digest })
     }
 
-    /// The token for a new cluster that begins with this file. It depends on the content, so that the cluster gets unique ids.
+    /// Appends the hash of the content to `token`, the `--initial-cluster-token` of a new cluster that begins with this file.
+    /// The ids of the cluster and its members are derived from the result, so they differ for different files.
     #[must_use]
     pub fn token(&self, token: &str) -> String {
         format!("{token} {}", hex(&self.digest))

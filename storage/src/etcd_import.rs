@@ -133,7 +133,7 @@ impl Import<'_> {
         }
     }
 
-    /// Adds the members, and an empty key space of the v2 API.
+    /// Adds the members without their names and client URLs, and an empty key space of the v2 API.
     fn members(&mut self, members: &[MemberRecord<'_>]) {
         let record = StoreRecord { index: EtcdIndex::ZERO, cluster_version: "", stats: Vec::new(), expiry_seq: 0 };
         self.item(ItemClass::Store, &[], |out| codec::encode_into(&record, out));
@@ -143,14 +143,14 @@ impl Import<'_> {
         }
     }
 
-    /// Adds users and roles. Signed tokens of etcd stay valid if they have the current auth revision.
+    /// Adds users and roles. The auth revision is kept, so that etcd's signed tokens with this revision stay valid.
     fn auth<F: StoredFile>(&mut self, file: &EtcdFile<F>) -> Result<(), EtcdFault> {
         let is_enabled = file.value(bucket::AUTH, name::AUTH_ENABLED)?.is_some_and(|value| value == [1]);
         let revision = match file.value(bucket::AUTH, name::AUTH_REVISION)? {
             None => 0,
             Some(bytes) => read_number(&bytes).ok_or(invalid(bucket::AUTH, "the revision is not a number"))?,
         };
-        // The first revision of etcd is 1.
+        // The first auth revision of etcd is 1.
         let revision = AuthRevision::new(revision.max(1));
         let (mut users, mut roles) = (0, 0);
         if let Some(mut items) = file.items(bucket::AUTH_USERS)? {
@@ -196,7 +196,7 @@ impl Import<'_> {
             if last.replace(at).is_some_and(|last| last >= at) {
                 return Err(invalid(bucket::KEY, "two versions have the same revision and number"));
             }
-            // An item without a key only contains the revision.
+            // An empty item only raises the revision (see `read_version`).
             if record.key.is_empty() {
                 continue;
             }
@@ -261,7 +261,7 @@ pub(crate) fn compacted<F: StoredFile>(file: &EtcdFile<F>) -> Result<(Revision, 
     Ok((revision_of(name::FINISHED_COMPACTION)?, revision_of(name::SCHEDULED_COMPACTION)?))
 }
 
-/// Decodes a version. If the version is a deletion, the revision is added, because etcd's message doesn't contain it.
+/// Decodes a version. For a deletion, `mod_revision` is taken from `key`, because etcd's message doesn't contain it.
 pub(crate) fn read_version<'a>(key: &[u8], value: &'a [u8]) -> Result<(VersionKey, KeyValueRecord<'a>), EtcdFault> {
     let version =
         VersionKey::decode(key).filter(|version| version.revision > Revision::ZERO && version.sub < i32::MAX as u64);

@@ -1,5 +1,5 @@
-//! The content of etcd's database, from etcd 3.3 to 3.6: the names of the buckets, and their keys and values. Everything that is
-//! read is untrusted.
+//! The content of etcd's database, from etcd 3.3 to 3.6: the names of the buckets, and their keys and values. Everything that
+//! is read is untrusted. Each line below has a bucket and its items in the form `key: value`.
 //!
 //! ```text
 //! alarm            etcdserverpb.AlarmMember: nothing
@@ -91,7 +91,7 @@ impl VersionKey {
     }
 }
 
-/// Decodes a number. Those of etcd never have the highest bit.
+/// Decodes a big-endian number of 8 bytes. Numbers above `i64::MAX` are rejected, because etcd never writes them.
 #[must_use]
 pub fn read_number(bytes: &[u8]) -> Option<u64> {
     bytes.try_into().ok().map(u64::from_be_bytes).filter(|number| *number <= i64::MAX as u64)
@@ -103,7 +103,7 @@ pub fn push_lease(id: LeaseId, ttl: u64, out: &mut Vec<u8>) {
     push_number(out, 2, ttl);
 }
 
-/// Decodes the TTL of a lease in seconds. Returns `None` if the lease has another id.
+/// Decodes the TTL of a lease in seconds. Returns `None` if the lease is malformed or has another id.
 #[must_use]
 pub fn read_lease(id: LeaseId, bytes: &[u8]) -> Option<u64> {
     let (mut found, mut ttl) = (0, 0);
@@ -123,7 +123,8 @@ pub fn push_user(name: &str, user: &UserRecord<'_>, out: &mut Vec<u8>) {
     push_nested(out, 4, 0, |out| push_number(out, 1, user.password_hash.is_none().into()));
 }
 
-/// Decodes a user. `changed` is the auth revision of the last change. Returns `None` if the user has another name.
+/// Decodes a user. `changed` is the auth revision of the last change. Returns `None` if the user is malformed or has another
+/// name.
 #[must_use]
 pub fn read_user<'a>(name: &[u8], changed: AuthRevision, bytes: &'a [u8]) -> Option<UserRecord<'a>> {
     let (mut found_name, mut password, mut roles) = (&b""[..], &b""[..], Vec::new());
@@ -151,7 +152,7 @@ pub fn push_role(name: &str, role: &RoleRecord<'_>, out: &mut Vec<u8>) {
     }
 }
 
-/// Decodes a role. Returns `None` if the role has another name.
+/// Decodes a role. Returns `None` if the role is malformed or has another name.
 #[must_use]
 pub fn read_role<'a>(name: &[u8], bytes: &'a [u8]) -> Option<RoleRecord<'a>> {
     let (mut found_name, mut permissions) = (&b""[..], Vec::new());

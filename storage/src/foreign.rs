@@ -36,7 +36,7 @@ pub struct EtcdData {
     pub file: PathBuf,
 }
 
-/// The data directory of a file, quoted for a shell.
+/// The data directory of a file, quoted for a shell, or a placeholder if the file isn't in a subdirectory of `member`.
 fn data_dir(file: &Path) -> String {
     let member = file.parent().and_then(Path::parent).filter(|folder| folder.ends_with("member"));
     let data_dir = member.and_then(Path::parent).map(|path| path.to_string_lossy());
@@ -64,7 +64,7 @@ fn begins_snapshot(bytes: &[u8]) -> bool {
     data.is_some_and(|data| data.first() == Some(&10))
 }
 
-/// Checks whether etcd has written a file.
+/// Returns an error if the file begins like one that etcd has written.
 pub fn check_file(medium: &FsMedium, name: &str) -> Result<(), EtcdData> {
     let start = medium.open(name, Access::Read).and_then(|file| read_vec(&file, 0, START_BYTES));
     match start {
@@ -103,7 +103,7 @@ fn has_keys(snap: &FsMedium) -> bool {
     read().unwrap_or(true)
 }
 
-/// Checks whether a WAL or snapshot directory has files of etcd.
+/// Returns an error if a WAL or snapshot directory has files of etcd.
 pub fn check_directory(path: &Path) -> Result<(), EtcdData> {
     let Ok(medium) = FsMedium::open(path) else { return Ok(()) };
     let names = medium.list().unwrap_or_default();

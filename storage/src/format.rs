@@ -4,8 +4,8 @@
 //! - All integers are little-endian.
 //! - No valid magic number, epoch or frame length is zero, so bytes that were never written can't be mistaken for a frame.
 //! - Decoding accepts untrusted bytes, and never panics.
-//! - The checksum of a frame is seeded with the epoch of its segment and with its own offset. So a frame of another segment, an
-//!   old frame in a recycled file, and a copy of a frame inside a client's value are all invalid.
+//! - The checksum of a frame is seeded with the epoch of its segment (a random number) and with the frame's offset. So a frame
+//!   of another segment, an old frame in a recycled file, and a copy of a frame inside a client's value are all invalid.
 
 use crate::ids::{ClusterId, MemberId, RaftIndex, SegmentSeq, Term, WalIndex};
 
@@ -168,7 +168,7 @@ pub struct SegmentHeader {
     pub prev_end: u64,
     /// The checksum of the last frame before this segment. If the previous segment has no frame, the checksum of its header.
     pub prev_crc: u32,
-    /// The hard state at the start of the segment. Because of it, older segments can be removed.
+    /// The hard state at the start of the segment. It is repeated here, so that it isn't lost when older segments are removed.
     pub hard_state: HardState,
     /// The newest snapshot marker at the start of the segment.
     pub snapshot: Option<SnapshotMarker>,

@@ -164,8 +164,8 @@ impl Medium for FsMedium {
 ///
 /// A store to a mapped file ends the process if the file system needs a new block for it and the disk is full. This can't
 /// happen on ext4 and tmpfs, where a file never shares its blocks. On XFS and btrfs, a copy or a snapshot may share them at any
-/// time, and other file systems write each block to a new location. There, frames are stored with writes, which return an error
-/// instead.
+/// time, and other file systems write each block to a new location. On those file systems, and for a file whose blocks couldn't
+/// be reserved, frames are stored with writes, which return an error instead.
 #[derive(Debug)]
 pub enum FsRegion {
     /// Frames are copied to the map.
@@ -234,7 +234,8 @@ impl FsFile {
         Ok(rustix::fs::fstatfs(&*self.file)?.f_type as i64)
     }
 
-    /// Reads a part of the file if it is in the page cache. Returns false if the disk would have to be read, which would block.
+    /// Reads a part of the file if it is in the page cache. Returns false if the disk would have to be read, which would block,
+    /// and also after an error or a short read.
     #[must_use]
     pub fn read_cached_at(&self, buffer: &mut [u8], offset: u64) -> bool {
         let length = buffer.len();
@@ -327,7 +328,7 @@ impl StoredFile for FsFile {
             return Ok(false);
         }
         let has_own_blocks = || region::has_own_blocks(&self.file, from, to);
-        // If the file system doesn't support this query, a new file would be no better.
+        // A failed query counts as success: if the file system doesn't support it, replacing the file wouldn't help.
         if has_own_blocks().unwrap_or(true) {
             return Ok(true);
         }
@@ -369,7 +370,7 @@ impl StoredFile for FsFile {
     }
 
     fn hold(&self) {
-        // If files can't be locked, `give_back` does nothing.
+        // An error is ignored: if the file system doesn't support locks, `give_back` does nothing.
         let _ = flock(&*self.file, FlockOperation::NonBlockingLockShared);
     }
 

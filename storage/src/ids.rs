@@ -26,7 +26,7 @@ macro_rules! position {
                 self.0
             }
 
-            /// The next position. No node reaches the highest one.
+            /// The next position. Overflow isn't handled, because no node reaches `u64::MAX`.
             #[must_use]
             pub const fn next(self) -> Self {
                 Self(self.0 + 1)
@@ -105,7 +105,7 @@ macro_rules! identity {
 }
 
 identity! {
-    /// The id of a member, and of its raft node. Never 0.
+    /// The id of a member, and of its raft node. No member has the id 0, which stands for none.
     MemberId,
     ClusterId,
 }

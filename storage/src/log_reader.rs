@@ -55,14 +55,14 @@ impl<M: Medium> LogReader<M> {
     /// Calls `visit` for each record of the next frame. Returns false if there is no further frame yet.
     ///
     /// # Errors
-    /// `NotFound` if the node has retired the segment, or the next one, while the log was read.
+    /// `NotFound` if the node has removed or recycled the segment, or the next one, while the log was read.
     pub fn next(&mut self, visit: &mut dyn FnMut(Record<'_>)) -> Result<bool, WalkError> {
         loop {
             if self.take_frame(visit)? {
                 return Ok(true);
             }
-            // A frame of this segment may have been appended after the first attempt, but not after the next segment was
-            // published.
+            // A frame may have been appended to this segment since the first attempt, but none is appended once the next
+            // segment exists. So a second attempt after the search for that segment misses no frame.
             let successor = self.successor()?;
             self.segment.refresh();
             if self.take_frame(visit)? {
@@ -123,8 +123,8 @@ impl<M: Medium> LogReader<M> {
         Ok(true)
     }
 
-    /// The name of the next segment, if it is published. Returns `NotFound` if only later segments exist, because the
-    /// node has retired it.
+    /// The name of the next segment, if it is published. Returns `NotFound` if only later segments exist, because the node has
+    /// removed or recycled it.
     fn successor(&self) -> Result<Option<String>, WalkError> {
         let wanted = self.segment.header().seq.next();
         let names = self.medium.list().map_err(|error| self.io("list the directory of", error))?;

@@ -11,7 +11,7 @@ use crate::ids::{ClusterId, MemberId, Term};
 use crate::payload::{Command, ItemClass, MemberRecord, Proposal};
 use crate::record::{Entry, EntryKind};
 
-/// The term of the entries with which a cluster begins. Every election increases the term.
+/// The term of the entries with which a cluster begins. Entries of elected leaders have higher terms.
 pub const BOOTSTRAP_TERM: Term = Term::new(1);
 /// The [`conf_change::Change::kind`] of a removal.
 pub const REMOVE: u64 = 1;

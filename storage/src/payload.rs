@@ -20,7 +20,7 @@ pub mod v3_auth;
 
 pub use format_level::FormatLevel;
 
-/// The first byte of payloads of the format levels 1 and 2.
+/// The first byte of payloads of the format levels 1 and 2 (see [`FormatLevel`]).
 ///
 /// A payload of a later level begins with the number of its level instead. The error of an older member then names that level.
 pub const PAYLOAD_VERSION: u8 = 1;
@@ -109,7 +109,7 @@ pub enum Command<'a> {
     /// A write to the v2 key space.
     #[serde(borrow)]
     Keys(KeyWrite<'a>),
-    /// Removes the nodes whose deadlines are not later than the proposal's time.
+    /// Removes the v2 nodes whose deadlines are not later than the proposal's time.
     Expire {
         /// The most nodes that one entry removes, which limits the time to apply it. The leader proposes further entries.
         limit: u32,
@@ -142,7 +142,8 @@ pub enum Command<'a> {
     RaiseFormatLevel(FormatLevel),
     /// Removes v2 nodes whose TTLs have passed, as the leader has measured with its monotonic clock.
     ExpireNodes {
-        /// The deadline and the expiry tie-breaker of each node. A refresh changes them, so they never name a refreshed node.
+        /// The deadline and the [`NodeRecord::expiry_seq`] of each node. A refresh changes the pair, so a node that was
+        /// refreshed in the meantime isn't removed.
         deadlines: Vec<(UnixNanos, u64)>,
     },
 }
@@ -168,7 +169,7 @@ impl Command<'_> {
     /// The command that records that all members support `level`. It has no other effect.
     ///
     /// An applied command proves that all members can read its level. Level 2 is therefore recorded by a command that members
-    /// of that level know: the end of an alarm that doesn't exist.
+    /// of that level know: one that clears an alarm that doesn't exist.
     #[must_use]
     pub const fn raise_format_level(level: FormatLevel) -> Self {
         if level.get() <= FormatLevel::LEVEL_2.get() {
@@ -268,7 +269,7 @@ pub struct UserRecord<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuthRecord {
     pub enabled: bool,
-    /// The first auth write has increased the index for the directories that etcd creates at that time.
+    /// Whether the v2 index was increased for the directories that etcd creates with the first auth write.
     pub prepared: bool,
 }
 

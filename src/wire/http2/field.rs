@@ -46,7 +46,7 @@ pub enum HeaderField {
 }
 
 impl HeaderField {
-    /// Number of kinds whose values are stored.
+    /// Number of kinds whose values `Http2Head` stores: those before [`Self::Other`].
     pub const KEPT: usize = Self::Other as usize;
 
     /// Determines the kind of a field.

@@ -25,13 +25,13 @@ pub struct Http2Head {
     count: usize,
     bytes: usize,
     is_malformed: bool,
-    /// A field without a colon was received, after which pseudo-header fields aren't allowed.
+    /// A regular field was received, after which pseudo-header fields (`:name`) aren't allowed.
     has_regular: bool,
     generation: u64,
 }
 
 impl Http2Head {
-    /// The first value of a field.
+    /// The first value of a field. A repeated `traceparent` has an empty value.
     #[must_use]
     pub fn get(&self, field: HeaderField) -> Option<&[u8]> {
         let (start, end) = (*self.values.get(field as usize)?)?;
@@ -78,7 +78,7 @@ impl Http2Head {
                     self.text.extend_from_slice(value);
                     *slot = Some((start, self.text.len() as u32));
                 } else if field == HeaderField::Traceparent {
-                    // A repeated header is invalid, and so is an empty value.
+                    // A repeated `traceparent` is invalid, so it is replaced by an empty value, which is invalid, too.
                     *slot = Some((0, 0));
                 }
             }

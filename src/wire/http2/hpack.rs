@@ -12,7 +12,8 @@ use super::huffman;
 pub const TABLE_BYTES_MAX: usize = 4096;
 /// Number of bytes that each field counts in addition to its name and value.
 pub const FIELD_EXTRA_BYTES: usize = 32;
-/// A shorter entry of the dynamic table may have a buffer of this size, so that most entries can use the buffer of a removed one.
+/// The capacity that the buffer of a short entry of the dynamic table may keep, so that most new entries fit into the buffer of
+/// a removed one.
 const ENTRY_BUFFER_BYTES: usize = 256;
 
 /// The static table. The first field has the index 1.
@@ -60,7 +61,7 @@ pub struct HpackDecoder {
     entries: VecDeque<Entry>,
     /// Size of the table as defined by the RFC.
     bytes: usize,
-    /// Maximum size of the table that the peer has set.
+    /// The peer's limit for the size of the table. `None` means [`TABLE_BYTES_MAX`].
     size_max: Option<usize>,
     /// The buffer of a removed entry. Most clients add an entry with each request, for which the oldest entry is removed.
     spare: Vec<u8>,
@@ -229,7 +230,7 @@ pub struct HpackEncoder {
 }
 
 impl HpackEncoder {
-    /// Sets the maximum size of the table of the peer.
+    /// Applies the peer's limit for its table. After a limit below [`TABLE_BYTES_MAX`], the table is never used again.
     pub fn resize(&mut self, bytes: u32) {
         if (bytes as usize) < TABLE_BYTES_MAX && !self.is_off {
             *self = Self { is_off: true, must_send_size: true, ..Self::default() };

@@ -19,7 +19,7 @@ pub enum BodyForm {
     Chunked,
 }
 
-/// Appends the head of a request. `is_over` tells that there is no body.
+/// Appends the head of a request, with only the headers that are listed below. `is_over` tells that there is no body.
 pub fn push_head(out: &mut Vec<u8>, head: &Http2Head, is_over: bool) -> BodyForm {
     let mut line = |name: &str, value: &[u8]| {
         out.extend_from_slice(name.as_bytes());

@@ -15,8 +15,8 @@ use super::hpack::FIELD_EXTRA_BYTES;
 use super::hpack::{FieldWriter, HpackEncoder};
 use super::stream::Http2Stream;
 
-/// Smaller frames don't count as progress for [`Http2Connection::overdue`], so that a client can't keep a response by reading
-/// single bytes.
+/// Smaller frames don't count as progress for [`Http2Connection::overdue`], so that a client can't keep a response in memory
+/// forever by reading single bytes.
 const TINY_FRAME_BYTES: usize = 256;
 
 impl<T: Default> Http2Connection<T> {
@@ -133,7 +133,7 @@ impl<T: Default> Http2Connection<T> {
         }
     }
 
-    /// Resets a stream, and returns the data of the caller.
+    /// Resets a stream, and returns the caller's state for it. Returns `None` if the stream isn't open.
     pub fn reset(&mut self, id: StreamId, code: ErrorCode, out: &mut Vec<u8>) -> Option<T> {
         let kept = *self.forget(id, true)?;
         push_reset(out, id, code);
@@ -207,7 +207,7 @@ impl<T: Default> Http2Connection<T> {
         self.pending_bytes
     }
 
-    /// Number of bytes that wait for windows on the streams for whose data `predicate` returns true.
+    /// Number of bytes that wait for windows on the streams for whose state `T` the predicate returns true.
     pub fn waiting_bytes_where(&self, predicate: impl Fn(&T) -> bool) -> usize {
         let waiting = |stream: &Http2Stream<T>| stream.pending.as_ref().map_or(0, |pending| pending.data.len());
         self.streams.iter().filter(|(_, stream)| predicate(&stream.kept)).map(|(_, stream)| waiting(stream)).sum()

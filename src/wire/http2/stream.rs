@@ -11,13 +11,13 @@ use super::frame::StreamId;
 
 #[derive(Debug)]
 pub(super) struct Http2Stream<T> {
-    /// Data of the caller. The box makes streams so small that adding and removing them is cheap.
+    /// The caller's state for this stream. The box makes streams so small that adding and removing them is cheap.
     pub kept: Box<T>,
     /// Number of bytes that can be sent. It is negative if the peer has reduced its initial window after they were sent.
     pub window: i64,
     /// Number of received bytes for which no WINDOW_UPDATE was sent.
     pub window_used: u32,
-    /// Number of bytes that are missing, if a client has sent `content-length`.
+    /// Number of bytes of the body that haven't arrived, if a client has sent `content-length`.
     pub content_left: Option<u64>,
     /// The second in which the stream was opened, or made progress for the last time.
     pub last_progress: u32,
@@ -52,8 +52,9 @@ impl<T: Default> Http2Stream<T> {
 
     /// The data that waits for a window. The caller adds data in this `second`.
     pub fn waiting(&mut self, second: u32) -> &mut PendingData {
-        // The time in which the peer opens no window starts here, unless `pump` has just requested this data, in this
-        // second or the previous one. Otherwise, a client could keep a long response by reading single bytes.
+        // The timeout for opening a window starts when data begins to wait. It doesn't restart for data that `pump` has
+        // requested in this second or the previous one, because a client could then keep a long response in memory forever
+        // by reading single bytes.
         if self.pending.is_none() && second.wrapping_sub(self.continued_in) > 1 {
             self.last_progress = second;
         }

@@ -477,7 +477,7 @@ fn limits_resets_of_incomplete_requests() {
     };
     let part = flag::END_HEADERS;
     assert_eq!(resets(&mut Conversation::new(), part, &|_, _| {}), LIMIT, "the settings have a cost, too");
-    // There is no limit for resets of complete requests, a second later, or after the response.
+    // A reset isn't limited if the request is complete, if it comes a second later, or if it follows the response.
     assert_eq!(resets(&mut Conversation::new(), WHOLE, &|_, _| {}), None);
     assert_eq!(resets(&mut Conversation::new(), part, &|conversation, _| conversation.second += 1), None);
     assert_eq!(resets(&mut Conversation::new(), part, &|conversation, stream| answer(conversation, stream, 1)), None);
