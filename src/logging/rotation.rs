@@ -59,7 +59,7 @@ impl Rotation {
     }
 }
 
-/// The names of old files consist of these parts and the time between them.
+/// The parts of an old file's name before and after the time, such as `ringd-` and `.log`.
 fn name_parts(path: &Path) -> (String, String) {
     let text = |part: Option<&OsStr>| part.unwrap_or_default().to_string_lossy().into_owned();
     let after = text(path.extension());
@@ -84,7 +84,7 @@ fn old_files(path: &Path) -> io::Result<Vec<PathBuf>> {
 }
 
 fn clean_up(path: &Path, settings: &LogRotation) -> io::Result<()> {
-    // The oldest files first, because a full disk has no space for compressed ones.
+    // Begins with the oldest files, so that their removal frees space on a full disk before others are compressed.
     for (newer_count, old) in old_files(path)?.into_iter().enumerate().rev() {
         let age = fs::metadata(&old)?.modified()?.elapsed().unwrap_or_default();
         let is_surplus = settings.backups_max > 0 && newer_count >= settings.backups_max;

@@ -61,7 +61,8 @@ pub struct CallCounts {
     ended: [Cell<u64>; CODES.len()],
     /// The durations of successful and failed calls.
     durations: [Histogram; 2],
-    /// The numbers of successful and failed calls that began and ended in the current step. Their duration is not known yet.
+    /// The numbers of successful and failed calls that began and ended in the current step of the event loop. Their
+    /// duration is that of the step, which is not known yet.
     in_step: [Cell<u64>; 2],
 }
 
@@ -73,7 +74,7 @@ pub(super) type LabeledHistogram = (Vec<(&'static str, String)>, Histogram);
 pub struct CallMetrics {
     /// [`CallMetrics::begin`] creates them.
     counts: OnceCell<Box<[CallCounts]>>,
-    /// The bits of the methods with calls in [`CallCounts::in_step`].
+    /// Bit `n` is set if the method with number `n` has calls in [`CallCounts::in_step`].
     in_step: Cell<u64>,
 }
 
@@ -118,7 +119,7 @@ impl CallMetrics {
         }
     }
 
-    /// Records the duration of the calls that began and ended in a step.
+    /// Records the duration of a step, in nanoseconds, for each call that began and ended in that step.
     #[inline]
     pub(super) fn step_ended(&self, took: u64) {
         let mut methods = self.in_step.take();

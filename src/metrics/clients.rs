@@ -8,7 +8,7 @@ use super::cells::{LabeledValue, get};
 /// Number of counters after which the calls of further versions are counted together, because clients can send any
 /// text. A version can have two counters: for unary and for streaming calls.
 const COUNTERS_MAX: usize = 100;
-/// Versions are shorter than this. Longer texts are counted together.
+/// Versions are shorter than this. Other texts are counted as the version `other`.
 const VERSION_BYTES_MAX: usize = 32;
 
 /// The number of unary or of streaming calls from clients of one version.

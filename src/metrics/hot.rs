@@ -5,8 +5,8 @@
 //! Data Streams", 2005). It finds every prefix with more than 1/[`SLOTS`] of all samples. A count is too high by at most the
 //! smallest count.
 //!
-//! Only one of [`SAMPLE_EVERY`] requests is counted. After [`HALVE_AFTER`] samples all counts are halved, so that old requests
-//! lose weight.
+//! Only one in [`SAMPLE_EVERY`] requests is counted. Whenever the number of samples reaches [`HALVE_AFTER`], this
+//! number and all counts are halved, so that old requests lose weight.
 
 use std::cell::{Cell, RefCell};
 

@@ -1,6 +1,6 @@
 //! Translates io_uring operations to system calls.
 //!
-//! Only [`SystemCall::run`] can block, and only for operations whose execution is [`Execution::Blocks`] or
+//! Only [`SystemCall::run`] is expected to block, and only for operations whose execution is [`Execution::Blocks`] or
 //! [`Execution::ReadyOrBlocks`].
 #![allow(unsafe_code, reason = "operations name their buffers by address; each block argues its safety")]
 
@@ -43,7 +43,7 @@ pub enum Execution {
     ReadyOrBlocks(EventFlags),
     /// May wait for a disk, so the operation never runs on the executor thread.
     Blocks,
-    /// Runs on the executor thread, because the operation never blocks.
+    /// Runs on the executor thread, because the operation (`close`) is expected to return at once.
     Quick,
 }
 
@@ -73,8 +73,8 @@ impl Operation {
         })
     }
 
-    /// Whether the operation syncs a file. All writes wait for the syncs of the log, so these operations precede others
-    /// that are still in a queue.
+    /// Whether the operation syncs a file. A sync overtakes other queued disk operations, because all writes of clients
+    /// wait for syncs of the write-ahead log.
     pub const fn is_sync(&self) -> bool {
         self.0.opcode == op::FSYNC
     }

@@ -47,7 +47,8 @@ const EVENTS: usize = 256;
 const BELL: u64 = u64::MAX;
 /// Events that epoll reports and that complete any operation, regardless of the requested events.
 const ALWAYS: EventFlags = EventFlags::ERR.union(EventFlags::HUP).union(EventFlags::RDHUP);
-/// While tasks are running, `epoll_wait` is called again if the last call is older than this.
+/// An `io_uring_enter` that neither waits nor submits a timeout with a deadline still calls `epoll_wait` if the last
+/// call is older than this, so that events are noticed while tasks are running.
 const POLL_EVERY: Duration = Duration::from_micros(500);
 /// Limit for the first sleep after an event. Works around a bug in glommio 0.9.0 (`LocalExecutor::run`): if the preemption
 /// timer fires before a scheduling round has run its first task, glommio goes to sleep although tasks are ready.
@@ -66,7 +67,8 @@ pub type Errno = i32;
 /// The event for which an operation waits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum WaitsFor {
-    /// The end of the preceding operation of its chain, or no event.
+    /// The end of the preceding operation of its chain. Also the value while an operation is being started or
+    /// completed.
     Predecessor,
     /// The readiness of a file.
     File(RawFd),
@@ -518,7 +520,8 @@ impl Rings {
         }
     }
 
-    /// Completes the operations that wait for a completion in this ring.
+    /// Completes the operations that wait for a completion in this ring. `counts` tells whether the new completion
+    /// increments [`Ring::count`].
     fn on_posted(&mut self, ring: usize, counts: bool) {
         self.rings[ring].count = self.rings[ring].count.wrapping_add(counts.into());
         while let Some(id) = self.rings[ring].watchers.pop() {
@@ -612,7 +615,7 @@ impl Rings {
         if waited.is_ok() {
             self.naps = 0;
         }
-        // A ready task is no completion, so glommio sees an interrupted wait.
+        // A ready task is no completion, so `EINTR` tells glommio that the wait has ended early.
         waited.and(if self.rings[ring].queues.ready() >= wanted { Ok(()) } else { Err(libc::EINTR) })
     }
 
@@ -657,7 +660,8 @@ impl Rings {
         }
     }
 
-    /// Arms an alarm for the earliest timeout of each ring, so that it is posted while this thread runs tasks.
+    /// Arms an alarm for the earliest timeout of each ring, except for `LINK_TIMEOUT`s, so that its completion is
+    /// posted while this thread runs tasks.
     fn set_alarms(&mut self) {
         for &(deadline, id) in &self.timers {
             let op = &self.ops[id];

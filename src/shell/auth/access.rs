@@ -17,7 +17,7 @@ use crate::wire::http_request::RequestHead;
 /// The result of a check.
 #[derive(Debug)]
 pub enum PermissionCheck {
-    /// Contains the user if the client has sent a password.
+    /// For access to a key, contains the user if the client has sent a password. Otherwise contains `None`.
     Granted(Option<Rc<Proven>>),
     Denied,
     /// The password must be verified first.
@@ -80,8 +80,8 @@ impl AccessControl {
         PermissionCheck::Granted(if let Sender::User(proven) = sender { Some(proven) } else { None })
     }
 
-    /// Checks the access to users, roles, members and the log level. Only root may see users and roles, or change
-    /// anything.
+    /// Checks the access to users, roles, members and the log level. If authentication is enabled, only root may see
+    /// users and roles, or change anything.
     #[must_use]
     pub fn to_administration(
         &self,

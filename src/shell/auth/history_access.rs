@@ -136,7 +136,7 @@ impl HistoryReader {
         Ok(reader)
     }
 
-    /// The user whose searches are counted together. Without authentication, this is the address.
+    /// The name under which the searches of this client are counted: its user, or its address if it has no user.
     pub fn name(&self, caller: &Caller, address: Option<IpAddr>) -> String {
         let v3 = || self.v3.as_ref().map(|login| login.by().user.to_owned());
         let certified = || caller.certificate_user().map(|user| user.to_string());
@@ -144,7 +144,8 @@ impl HistoryReader {
         user.or_else(|| address.map(|address| address.to_string())).unwrap_or_default()
     }
 
-    /// Whether the client still has all permissions.
+    /// Returns false if users or roles have changed since the last call, and the client now has fewer or more
+    /// permissions for the keys than at the start of the search. The caller must then end the search.
     pub fn is_permitted(&mut self, node: &Node, credentials: &Credentials, caller: &Caller) -> bool {
         if self.checked_in == versions(node) {
             return true;

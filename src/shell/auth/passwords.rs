@@ -54,7 +54,8 @@ pub struct TokenRequest {
     pub now: UnixNanos,
 }
 
-/// Fingerprints of correct passwords, in two generations like those of the v2 API.
+/// Fingerprints of correct passwords, in two generations. When `young` is full, it replaces `old`. A fingerprint in
+/// `old` moves to `young` when it is used.
 #[derive(Default)]
 struct KnownPasswords {
     young: BTreeSet<Fingerprint>,
@@ -92,7 +93,8 @@ impl Passwords {
         Self { credentials, cost, known: RefCell::default() }
     }
 
-    /// Runs a task when it is its turn. A password is verified only if the client hasn't left until then.
+    /// Waits for a turn to use bcrypt, unless the password is remembered, and runs the task. If the client has left by
+    /// then, its password isn't verified, and the result is `TooManyWaiting`.
     pub async fn run(
         &self,
         task: PasswordTask,
@@ -137,7 +139,8 @@ impl Passwords {
             return Some(true);
         }
         let _turn = turn?;
-        // No known password has this hash, whose verification takes as long as that of others.
+        // For a user that doesn't exist, a dummy hash with the configured cost is checked, so that the response takes
+        // as long as for a wrong password.
         let hash_to_check = hash.map_or_else(|| format!("$2a${:02}${}", self.cost, ".".repeat(53)), str::to_owned);
         let verify = move || bcrypt::verify(password, &hash_to_check).unwrap_or(false);
         let is_correct = glommio::executor().spawn_blocking(verify).await && hash.is_some();

@@ -21,7 +21,7 @@ use crate::config::v3::{SignedTokens, TokenSettings};
 use crate::core::v3::auth::{AuthStore, Login};
 use crate::shell::host::random::random_u64;
 
-/// The alphabet of random tokens, which have as many letters as etcd's: 91 bits.
+/// The alphabet of random tokens, which have 16 letters as in etcd (91 bits).
 const LETTERS: &[u8; 52] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
 /// Number of letters that are created from 64 random bits.
 const LETTERS_PER_NUMBER: usize = 8;
@@ -48,9 +48,9 @@ impl ShownToken {
 
 /// The kind of tokens (`--auth-token`).
 pub enum Tokens {
-    /// Random tokens, whose digests are in the log.
+    /// Random tokens, whose digests are in the raft log.
     Simple {
-        /// Number of seconds after the last use.
+        /// A token expires this many seconds after its last use.
         ttl: u64,
     },
     /// JSON web tokens.
@@ -134,7 +134,7 @@ pub fn random(number: u64) -> io::Result<String> {
     Ok(format!("{token}.{number}"))
 }
 
-/// The form in which the log contains a token.
+/// The form in which the raft log contains a token.
 #[must_use]
 pub fn digest(token: &[u8]) -> TokenDigest {
     Sha256::digest(token).into()
@@ -168,7 +168,7 @@ impl Keys {
             }
         };
         let verifying = match (&settings.public_key, &settings.private_key, &signing) {
-            // A secret is used for both purposes.
+            // An HMAC secret both signs and verifies.
             (_, Some(path), Some(_)) if algorithm.family() == AlgorithmFamily::Hmac => {
                 DecodingKey::from_secret(&read(path)?).map_err(wrong(path))?
             }
@@ -206,7 +206,7 @@ impl Keys {
     /// Creates a token.
     ///
     /// # Errors
-    /// This member has no private key.
+    /// This member has no private key, or signing fails.
     pub fn sign(&self, by: By<'_>, now: UnixNanos) -> Result<String, String> {
         let key = self.signing.as_ref().ok_or("this member has no priv-key")?;
         let exp = now.plus_seconds(self.ttl).get() / 1_000_000_000;

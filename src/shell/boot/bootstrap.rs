@@ -285,7 +285,7 @@ fn explain(config: &Config, reason: WaitReason, answers: &Answers) -> (String, S
         }
         WaitReason::NotMember(cluster) => {
             let urls = url::join(&config.initial_cluster[&config.name]);
-            // The v2 API accepts one URL. With the option of the v3 API, `ringctl` uses that API.
+            // The v2 API accepts one URL. `--peer-urls` makes `ringctl` use the v3 API, which accepts several.
             let argument = if urls.contains(',') { format!("--peer-urls={urls}") } else { urls.clone() };
             let what = format!(
                 "cluster {cluster} has no member with the peer URL {urls}: add this member with `ringctl member add {} \

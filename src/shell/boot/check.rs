@@ -196,7 +196,8 @@ fn usable_directory(dir: &Path) -> Result<(), String> {
     }
 }
 
-/// Whether there is a log. Errors count as no. [`usable_directory`] and [`examine`] report most of their causes.
+/// Whether there is a write-ahead log. Returns false after an error. [`usable_directory`] and [`examine`] report the
+/// causes of most errors.
 fn has_log(config: &Config) -> bool {
     let dir = role::wal_dir(config);
     dir.is_dir()

@@ -2,7 +2,7 @@
 //! protocol is in `api::discovery`.
 //!
 //! All requests have a time limit, except for watches, which end with their connections. Servers are verified with the
-//! authorities of the operating system, and don't receive a client certificate, as in etcd.
+//! certificate authorities of the operating system, and don't receive a client certificate, as in etcd.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -90,7 +90,7 @@ async fn ask(
     question: &DiscoveryRequest,
 ) -> io::Result<http_client::HttpResponse> {
     let host = service.endpoint.host_port();
-    // Requests through a proxy contain the whole URL (RFC 9112, section 3.2.2).
+    // Requests that a proxy forwards without a tunnel contain the whole URL (RFC 9112, section 3.2.2).
     let needs_url = proxy.is_some() && !service.endpoint.is_secure();
     let before = if needs_url { format!("http://{host}") } else { String::new() };
     let mut request = format!("{} {before}{} HTTP/1.1\r\nHost: {host}\r\n", question.method, question.target);
@@ -119,7 +119,8 @@ async fn tunnel(tls: &TlsContext, service: &ServiceUrl, proxy: &ServiceUrl) -> i
     transfer::send(&mut socket, format!("CONNECT {host} HTTP/1.1\r\nHost: {host}\r\n\r\n").as_bytes()).await?;
     let mut bytes = Vec::new();
     let answer = http_client::receive_head(&mut socket, &mut bytes, |bytes| parse_head(bytes, false)).await?;
-    // The service sends nothing before it receives a request.
+    // No data may follow the proxy's response, because the service sends nothing before the client begins the TLS
+    // handshake.
     if answer.status != 200 || bytes.len() > answer.head_bytes {
         return Err(io::Error::other(format!("the proxy answered with status {}", answer.status)));
     }

@@ -49,7 +49,7 @@ pub async fn run(
     let own = own.map(|(id, contents)| (format!("{directory}/members/{id}"), contents));
     let (mut is_registered, mut known) = (false, None);
     loop {
-        // `0` follows `/`, so that the range has all keys of the directory.
+        // `0` follows `/` in ASCII, so that the range has all keys of the directory.
         let mut members = service.range(&format!("{directory}/members/"), &format!("{directory}/members0")).await?;
         members.sort_by_key(|member| member.created);
         if let Some((key, contents)) = &own {
@@ -85,7 +85,7 @@ struct RegistryEntry {
 struct DiscoveryService<'s> {
     settings: &'s V3Discovery,
     tls: TlsContext,
-    /// The token of the last login.
+    /// The authentication token from the last login.
     token: Option<String>,
 }
 
@@ -103,7 +103,8 @@ impl DiscoveryService<'_> {
         entries.collect::<Option<Vec<_>>>().ok_or(DiscoveryError::BadEndpoint)
     }
 
-    /// Calls a method at the first endpoint that responds.
+    /// Calls a method. Tries the endpoints in turn, without a limit, after network errors, a status of 500 or above, or
+    /// an expired token.
     async fn call(&mut self, path: &str, request: &Value) -> Result<Value, DiscoveryError> {
         loop {
             for endpoint in &self.settings.endpoints {
@@ -115,7 +116,7 @@ impl DiscoveryService<'_> {
                         let error: Value = serde_json::from_slice(&response.body).unwrap_or_default();
                         let status = response.head.status;
                         let error = error["message"].as_str().map_or_else(|| format!("status {status}"), str::to_owned);
-                        // The token has expired.
+                        // Status 401 for a request with a token is taken as its expiry. The next attempt logs in again.
                         let has_expired = status == 401 && self.token.take().is_some();
                         if status < 500 && !has_expired {
                             return Err(DiscoveryError::Refused(error));

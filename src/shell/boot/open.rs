@@ -57,8 +57,8 @@ pub struct Opened {
     /// Members of the cluster, from the settings or other members. Empty at later starts, because the log contains
     /// them.
     pub initial_members: Vec<Member>,
-    /// Why the end of the log may be missing: the content of the note in the WAL directory. Empty if nothing is
-    /// missing.
+    /// Why the end of the log may be missing: the text of the file [`TAIL_CUT_NAME`] in the WAL directory. Empty if
+    /// nothing is missing, or if the file is empty.
     pub tail_cut_reason: String,
 }
 
@@ -97,7 +97,7 @@ pub async fn open_node(
     let founding = identity::founding_identity(config);
     let (mut initial_members, mut founds) = (Vec::new(), None);
     if holds_wal(&wal_dir)? {
-        // A member that has data can still serve them when its disk has become full.
+        // Only a warning, because a member can still serve its existing data from a disk that is too small.
         too_small.iter().for_each(|why| tracing::warn!("{why}"));
     } else {
         if let Some(why) = too_small {
@@ -128,8 +128,9 @@ pub async fn open_node(
         false => String::new(),
     };
     if recovered.entries.is_empty() && recovered.snapshot.is_none() {
-        // The log is new, or the first start was interrupted before it wrote anything, even a vote. A member that joins
-        // a cluster begins with an empty log and receives all entries from the leader.
+        // The log is new, or no entry was written before the last stop. Only a member that bootstraps a cluster writes
+        // the first entries, and after a restart only if it has stored no term or vote. A member that joins a cluster
+        // begins with an empty log and receives all entries from the leader.
         let is_own = |founding: Identity| {
             // The only member of a cluster has chosen a random cluster ID.
             let is_alone = bootstrap::is_only_member(config) && !recovered.must_catch_up;
@@ -189,7 +190,8 @@ fn build_node(
         name: config.name.clone(),
         client_urls: config.advertise_client_urls.iter().map(ToString::to_string).collect(),
         peer_urls: config.initial_advertise_peer_urls.iter().map(ToString::to_string).collect(),
-        // The default is a local address, which other members can't use.
+        // Only URLs that were set explicitly replace the stored ones. The default is a local address, which other
+        // members can't use.
         replace_peer_urls: config.force_new_cluster
             && config.settings.iter().any(|setting| setting.name == "initial-advertise-peer-urls"),
         election_ticks: ticks(config.election_timeout),

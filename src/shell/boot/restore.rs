@@ -3,7 +3,8 @@
 //! 1. All initial members must restore the same file. The hash of the file is a part of the cluster token, so members
 //!    with different files have different IDs and reject each other. Otherwise they would replicate the same log on top
 //!    of different states.
-//! 2. An interrupted start begins again: the data directory has no owner until the log contains the state.
+//! 2. An interrupted start begins again: the data directory counts as new ([`DataDir::has_owner`]) until the log refers
+//!    to the restored state.
 
 use std::sync::Arc;
 
@@ -18,9 +19,9 @@ use super::identity;
 use crate::config::{ClusterState, Config};
 use crate::shell::host::clock;
 
-/// An open file of etcd.
+/// An open snapshot or database file of etcd that is to be restored.
 pub struct EtcdRestore {
-    /// The settings with the changed cluster token.
+    /// The settings, with a cluster token that includes the hash of the file.
     pub config: Config,
     file: Arc<EtcdFile<FsFile>>,
 }

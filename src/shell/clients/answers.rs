@@ -17,8 +17,8 @@ use crate::wire::http2::connection::Http2Connection;
 use crate::wire::http2::frame::ErrorCode;
 
 impl Calls {
-    /// The HTTP/2 connection and the options of a gRPC call, which the caller returns with [`Calls::put_back`] if the
-    /// call continues. `None` for other calls.
+    /// Takes the options out of a gRPC call, and returns them with the HTTP/2 connection. If the call continues, the
+    /// caller must restore the options with [`Calls::put_back`]. `None` for other calls.
     #[inline]
     fn take_grpc(&mut self, id: CallId) -> Option<(&mut Http2Connection<Call>, GrpcCall)> {
         let Transport::Http2(http) = &mut self.transport else { return None };
@@ -94,7 +94,7 @@ impl Calls {
         }
     }
 
-    /// Sends the length prefix of a message, which [`Calls::send_pieces`] sends.
+    /// Sends the length prefix of a message. [`Calls::send_pieces`] sends the message itself.
     pub fn begin_message(&mut self, id: CallId, out: &mut Vec<u8>, length: usize) {
         self.count_message(id);
         let prefix = grpc::prefix(length);
@@ -110,8 +110,8 @@ impl Calls {
         }
     }
 
-    /// Sends up to about `bytes_max` bytes of a long message, as far as the client can receive them. Returns whether
-    /// the message is complete.
+    /// Sends up to about `bytes_max` bytes of a long message, as far as the client can receive them. Returns true if
+    /// the message is complete, or if the gRPC stream is closed.
     pub fn send_pieces(
         &mut self,
         id: CallId,

@@ -36,7 +36,7 @@ use crate::wire::http_body::HttpRequest;
 use crate::wire::http_reply::StreamFraming;
 use crate::wire::http2::byte_queue::ByteQueue;
 
-/// An attempt to serve an HTTP request. The first one can end with the result that the request has to wait.
+/// An attempt to serve an HTTP request. A request that has to wait is attempted again later.
 #[derive(Clone, Copy)]
 pub struct Attempt {
     /// When the request arrived.
@@ -93,12 +93,13 @@ pub struct Call {
     pub login: Option<Rc<Login>>,
     /// The result of the last task that ran for the call.
     pub work: Option<Box<WorkResult>>,
-    /// Size of a JSON text or a compressed message that another thread converts, or of an HTTP/1 request that waits in
-    /// the input buffer.
+    /// The share in the memory limit for requests: the size of a JSON text or a compressed message that another thread
+    /// converts, or of an HTTP/1 request that waits in the input buffer.
     pub held: usize,
     /// Converts an HTTP/2 stream to and from HTTP/1.1, unless it is a gRPC call.
     pub text: Option<Box<TextStream>>,
-    /// Versions of v3 keys whose values were read from the disk, without and with their values.
+    /// Versions of v3 keys whose values were read from the disk. Each pair is a version without its value, and the same
+    /// version with it.
     pub values: Vec<(KeyValue, KeyValue)>,
     /// Values are being read from the disk for the call.
     pub is_reading: bool,
@@ -143,13 +144,13 @@ impl Default for ReplyFormat {
 /// The progress of a call.
 #[derive(Default)]
 pub enum State {
-    /// The response is complete, or a write is in progress.
+    /// The response is complete, or a write is in progress. Also the placeholder while the state is taken out.
     #[default]
     Served,
     /// The request isn't complete.
     Receiving(Method),
-    /// The request waits for room, for a task, or until a quorum has confirmed this member's state. Then it is served
-    /// again.
+    /// The request waits for room for its write or response, for a task, or until a quorum has confirmed this member's
+    /// state. Then it is served again.
     Waiting(Method, Box<[u8]>),
     /// Like `Waiting`, for an HTTP request, which stays in the input buffer or in [`Call::text`].
     WaitingText(Attempt),
@@ -193,7 +194,8 @@ pub enum State {
 }
 
 impl State {
-    /// Drops up to `keys_max` keys of the state. Returns whether that was all.
+    /// Drops up to `keys_max` keys of the state, or one piece of a large v2 response, so that no drop blocks the event
+    /// loop for long. Returns whether the rest can be dropped at once.
     pub fn drop_part(&mut self, keys_max: usize) -> bool {
         match self {
             Self::ReadingRange(reader) => reader.let_go(keys_max),
@@ -279,8 +281,8 @@ pub struct ElectionObserver {
     pub held: usize,
 }
 
-/// A list of leases, or of the keys of a lease, that is being created. Items that are added or removed meanwhile may be
-/// missing or contained.
+/// A list of leases, or of the keys of a lease, that is being created. Items that are added or removed meanwhile may or
+/// may not be listed.
 pub struct LeaseList {
     /// The response up to now.
     pub parts: ByteQueue,
@@ -352,7 +354,8 @@ pub struct Watch {
     pub pending: Option<Box<PendingEvents>>,
     /// Encoded events of a revision that has more events.
     pub partial: ByteQueue,
-    /// The second of the last response.
+    /// The value of [`Frontend::second`] at the last response or at the creation of the watch. Determines when a
+    /// progress notification is due.
     pub sent_in: u32,
 }
 

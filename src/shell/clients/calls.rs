@@ -178,7 +178,8 @@ pub struct Calls {
     /// Large states of calls that have ended. They are dropped in parts.
     pub leftovers: Vec<State>,
     pub watching: Watching,
-    /// Calls that wait until a quorum has confirmed this member's state. The next round is for all of them.
+    /// Calls that wait until a quorum has confirmed this member's state. They share the next round
+    /// ([`Next::AfterRound`]).
     pub readers: Vec<CallId>,
     /// `User-Agent` of the last call.
     pub agent: Box<[u8]>,
@@ -222,7 +223,8 @@ impl Calls {
         self.front.member.clock.wall(self.front.now.get())
     }
 
-    /// Whether this member's state is current without a round, because it is the only voter.
+    /// Whether this member's state is current without asking a quorum: it is the only voter, and has applied all
+    /// acknowledged entries.
     pub fn is_current_alone(&self) -> bool {
         self.front.member.node.borrow().is_current_alone()
     }
@@ -290,7 +292,8 @@ impl Calls {
         }
     }
 
-    /// Number of bytes that the client can receive now.
+    /// Number of bytes that may be written for the call now: the room in the output buffer for HTTP/1, and what flow
+    /// control permits for HTTP/2.
     pub fn room(&self, id: CallId, out: &[u8]) -> usize {
         match &self.transport {
             Transport::Http1(_) => OUT_HIGH_BYTES.saturating_sub(out.len()),
@@ -393,7 +396,7 @@ impl Calls {
 
     /// `is_anonymous` tells that the user in the client certificate doesn't count. See `json.rs`.
     fn propose_with(&self, token: ClientToken, is_anonymous: bool, trace: Option<TraceId>, command: Command<'_>) {
-        // `None` stands for the user of the certificate. The command contains the user of a token.
+        // With `None`, `sign` records the user of the certificate. The user of a token is already in the command.
         let user = is_anonymous.then_some("");
         let client = self.conn.sign(user, Some(&self.agent), trace, self.front.log_clients);
         self.front.member.propose(token, command, client, self.now());

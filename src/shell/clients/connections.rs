@@ -34,7 +34,7 @@ pub struct Conn {
     pub(super) unsent_bytes: Cell<usize>,
     /// The connection's share in the same limit: responses in progress.
     pub(super) response_bytes: Cell<usize>,
-    /// The connection is in the list of those that wait for a slot (`large.rs`).
+    /// The connection is in the list of those that wait to create a large response (`LargeSlots` in `large.rs`).
     pub(super) waits_for_slot: Cell<bool>,
     pub(super) caller: Caller,
     pub(super) address: Cell<Option<IpAddr>>,
@@ -100,7 +100,8 @@ impl Conn {
         u64::from(self.slot) | u64::from(self.generation) << 32
     }
 
-    /// The description of the client for the log. The user is the given one, or the one in the client's certificate.
+    /// The description of the client that is stored with its raft log entries. The user is the given one, or the one in
+    /// the client's certificate.
     #[inline]
     pub(super) fn sign(
         &self,

@@ -1,5 +1,5 @@
 //! Passes results of the node to connections, which send the responses while the disk syncs the log entries of the same
-//! turn.
+//! turn (one pass in which the node processes its input).
 //!
 //! The response to a write of the v2 API contains the previous value, which may have to be read from a snapshot file first.
 
@@ -21,14 +21,14 @@ pub async fn run(front: &'static Frontend) {
     loop {
         front.member.outbox.due.wait().await;
         if front.member.disk.sync_awaits_submission() {
-            // The executor submits the sync before the timer ends.
+            // Lets the executor submit the sync first, so that the disk works while the responses are sent.
             Timer::new(Duration::ZERO).await;
         }
         deliver(front);
     }
 }
 
-/// Delivers further events until the process ends. See [`FanOut`](super::fan_out::FanOut).
+/// Delivers queued watch events until the process ends. See [`FanOut`](super::fan_out::FanOut).
 pub async fn fan_out(front: &'static Frontend) {
     front.fan_out.run(&front.connections, &front.member).await;
 }

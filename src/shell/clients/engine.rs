@@ -4,8 +4,9 @@
 //! result has arrived, the connection is added to a list (`ready.rs`), and this task processes the list. Tasks of their
 //! own exist only for unusual work, such as password checks, closing connections, and streams between members.
 //!
-//! 1. After [`ITERATION_MAX`], other tasks run before the next connection is served.
-//! 2. While a client doesn't read, nothing is read from it, and no responses are created for it.
+//! 1. Other tasks run after connections were served for [`ITERATION_MAX`]. The time is checked after every
+//!    [`PER_CHECK`] connections.
+//! 2. While a socket doesn't accept all output, nothing is read from it, and no responses are created for it.
 //! 3. A panic ends one connection. A panic that may have left the node in an inconsistent state ends the process.
 //! 4. Connections without unprocessed data have no buffers.
 
@@ -45,7 +46,7 @@ use crate::wire::peer_handshake::Handshake;
 const ITERATION_MAX: Duration = Duration::from_micros(500);
 /// Number of connections that are served between two checks of the time. Connections with much output count more.
 const PER_CHECK: usize = 8;
-/// Output of this size counts like a connection.
+/// For [`PER_CHECK`], output of this size counts like one more connection.
 const OUTPUT_PER_CHECK: usize = 4 << 10;
 /// Number of reads from a connection before others are served.
 const READS_MAX: usize = 4;
@@ -385,7 +386,7 @@ impl Engine {
         self.close(connection, false);
     }
 
-    /// Closes a connection. With `lingers`, the client can read the last response before that.
+    /// Closes a connection. With `lingers`, the client first gets time to read the last response.
     fn close(&self, mut connection: Connection, lingers: bool) {
         let is_released = connection.session.close();
         if is_released && !lingers {

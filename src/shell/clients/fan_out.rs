@@ -1,15 +1,15 @@
 //! Passes events to the connections of their watchers, in slices.
 //!
 //! 1. A watcher receives its events in the order in which they were applied.
-//! 2. Each event must be written and sent. At most [`SLICE`] connections receive events before others are served, so
-//!    that a write to a key with thousands of watchers doesn't delay other clients.
-//! 3. A slice is smaller than a mailbox, and its connections are served before the next slice, so that a client which
-//!    reads keeps its watch.
+//! 2. Encoding and sending an event takes time for each watcher. At most [`SLICE`] connections receive events before
+//!    others are served, so that a write to a key with thousands of watchers doesn't delay other clients.
+//! 3. A slice of v2 events fits into a watcher's queue (`mailbox.rs`), and its connections are served before the next
+//!    slice, so that a client which reads keeps its watch.
 //! 4. The store limits the number of waiting events (`core/store/watch.rs`), and [`QUEUE_BYTES_MAX`] limits their size.
 //!    At the latter limit, the oldest events are delivered at once, and watches whose mailboxes overflow end as in
 //!    etcd.
-//! 5. Values in snapshot files are read before their events are delivered. A watch ends instead if a value is damaged, or
-//!    if an event must be delivered at once.
+//! 5. Values in snapshot files are read before their events are delivered. A watch ends instead if a value is damaged,
+//!    or if [`QUEUE_BYTES_MAX`] forces the delivery of an event whose values aren't in the page cache.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -46,7 +46,7 @@ const QUEUE_KEPT: usize = 1 << 12;
 #[derive(Default)]
 pub struct FanOut {
     queue: RefCell<VecDeque<WatchEvent>>,
-    /// Size of the events in the queue. Equal events count once if they are adjacent.
+    /// Size of the events in the queue. An event for several watchers counts once if its entries are adjacent.
     bytes: Cell<u64>,
     /// Number of events of the v2 API in the queue.
     v2_events: Cell<usize>,
@@ -58,7 +58,8 @@ pub struct FanOut {
 }
 
 impl FanOut {
-    /// Adds the events of a turn. The first slice is delivered at once if there are no earlier events.
+    /// Queues events. The first slice is delivered at once if all earlier events were delivered, their connections were
+    /// served, and no value must be read from the disk.
     pub fn add(&self, connections: &Connections, member: &LocalMember, fired: Vec<WatchEvent>) {
         if fired.is_empty() {
             return;
@@ -204,7 +205,8 @@ impl FanOut {
         loop {
             self.more.wait().await;
             loop {
-                // Otherwise, other clients would wait behind all connections with events.
+                // Waits until the connections of the last slice were served. Otherwise, other clients would wait behind
+                // all connections with events.
                 glommio::executor().yield_now().await;
                 while !ready::are_served(self.last.get()) {
                     glommio::executor().yield_now().await;

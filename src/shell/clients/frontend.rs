@@ -27,7 +27,7 @@ use crate::wire::http_request::Limits;
 /// Parts of the process that `main.rs` creates before the start of the shell.
 pub struct Services {
     pub set_log_level: Box<dyn Fn(LogLevel)>,
-    /// Number of log messages that were lost, because the output was too slow.
+    /// Number of log messages that were lost, because an output was too slow or failed.
     pub lost_log_lines: Box<dyn Fn() -> u64>,
     pub ring: RingKind,
 }
@@ -55,7 +55,7 @@ pub struct Frontend {
     pub access: AccessControl,
     pub passwords: Rc<Passwords>,
     pub tokens: Tokens,
-    /// The selected details about the client that log entries contain.
+    /// Which details about the client are stored with raft log entries.
     pub log_clients: LogClients,
     /// The version of etcd in responses to clients.
     pub etcd_version: String,
@@ -75,7 +75,7 @@ pub struct Frontend {
     pub second: Cell<u32>,
     /// Number of bytes that were sent to clients.
     pub sent_bytes: Cell<u64>,
-    /// Size of the events in all mailboxes.
+    /// Size of the v2 events that wait in the queues of all watchers (`mailbox.rs`).
     pub mailbox_bytes: Rc<Cell<u64>>,
     pub fan_out: FanOut,
     /// Limits the number of large responses to GETs.

@@ -1,9 +1,9 @@
 //! Large responses of the v2 API, which are created in parts, so that other connections are served in between.
 //!
 //! 1. The response to a GET shows the store at one moment.
-//! 2. The number of such responses is limited by [`LargeSlots`], the changes that the store keeps for one of them by
-//!    [`CHANGES_BYTES_MAX`], and their size by the limit for all responses (`member/quota.rs`). At the latter limit,
-//!    all but the oldest response fail.
+//! 2. The number of responses to GETs is limited by [`LargeSlots`], the changes that the store keeps for one of them by
+//!    [`CHANGES_BYTES_MAX`], and their size by the limit for all responses (`member/quota.rs`). At the last limit, all
+//!    but the oldest response fail. The oldest one fails if it lists a directory and alone exceeds that limit.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -200,7 +200,7 @@ impl LargeReply {
         matches!(self.source, Source::Complete)
     }
 
-    /// Size of the existing part.
+    /// Size of the pieces that were created and not yet removed.
     pub fn len(&self) -> usize {
         self.pieces.iter().map(Vec::len).sum()
     }
@@ -246,7 +246,7 @@ impl LargeReply {
         self.pieces.pop_front()
     }
 
-    /// Drops a part of a response that won't be completed. Returns whether that was all.
+    /// Drops one piece of a response that won't be completed. Returns true if no piece was left.
     pub fn drop_part(&mut self) -> bool {
         self.source = Source::Complete;
         self.next_piece().is_none()
