@@ -118,8 +118,10 @@ fn exit_with(error: &ConfigError) -> ExitCode {
 /// errors, as in etcd.
 fn read_file(path: &Path) -> Result<String, String> {
     let mut bytes = Vec::new();
-    // One more byte than allowed, because the parser of configuration files rejects text that exceeds the limit.
     let read = std::fs::File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
     read.map_err(|error| format!("open {}: {}", path.display(), messages::why(&error)))?;
+    if bytes.len() as u64 > FILE_BYTES_MAX {
+        return Err(format!("{}: is larger than {FILE_BYTES_MAX} bytes: check the path", path.display()));
+    }
     ringd_input::decode(&bytes).map(Cow::into_owned).map_err(|error| format!("{} {error}", path.display()))
 }

@@ -96,6 +96,18 @@ fn configuration_files_may_be_utf8_or_have_a_byte_order_mark() {
 }
 
 #[test]
+fn oversized_files_with_a_byte_order_mark_are_refused() {
+    let text = format!("name: a\n#{}\nname: b\n", "x".repeat(1 << 20));
+    for bytes in [format!("\u{feff}{text}").into_bytes(), utf16(&text)] {
+        let scratch = tempfile::tempdir().expect("a directory");
+        std::fs::write(scratch.path().join("f.yml"), bytes).expect("a file");
+        let result = ringd(scratch.path(), &["--check-config", "--config-file=f.yml"], &[]);
+        let output = result.out + &result.err;
+        assert!(result.code == Some(1) && output.contains("is larger than 1048576 bytes"), "{output}");
+    }
+}
+
+#[test]
 fn certificates_may_have_a_byte_order_mark_other_line_ends_and_indentation() {
     let (files, scratch) = (CertificateFiles::new(), tempfile::tempdir().expect("a directory"));
     let dir = scratch.path();
