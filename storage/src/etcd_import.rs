@@ -284,7 +284,7 @@ pub(crate) fn read_version<'a>(key: &[u8], value: &'a [u8]) -> Result<(VersionKe
     if is_consistent {
         Ok((version, record))
     } else {
-        Err(invalid(bucket::KEY, "a version has another revision than its key"))
+        Err(invalid(bucket::KEY, "a version has an invalid mod_revision, create_revision or version"))
     }
 }
 

@@ -26,7 +26,7 @@ const START_BYTES: usize = 32;
 /// There are files of etcd in the data directory.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{file} was written by etcd. It isn't damaged data of ringd, but whole data of etcd, and was left as it is. ringd can't \
+    "{file} was written by etcd. It is data of etcd, not damaged data of ringd, and was left unchanged. ringd can't \
      use it in place. To move its v3 data, stop etcd, and start ringd with another --data-dir and with \
      --ringd-restore-from, which takes the path of etcd's member/snap/db. To move its v2 keys, start ringd with another \
      --data-dir, and run `ringctl import --dirs --hidden / --data-dir {}`.",

@@ -132,7 +132,7 @@ fn data_of_etcd_is_recognized_and_imported_with_the_printed_command() {
             output(&format!("ringctl backup --salvage --data-dir {dir} --backup-dir copy")),
         ];
         for output in outputs.iter().chain([&log]) {
-            assert!(output.contains("was written by etcd") && output.contains("whole data of etcd"), "{output}");
+            assert!(output.contains("was written by etcd") && output.contains("not damaged data"), "{output}");
             assert!(!output.contains("emove") && !output.contains("damage:"), "{output}");
         }
         assert_eq!(shell.run(&format!("ringd --check-config --data-dir {dir}"), "").status.code(), Some(1));

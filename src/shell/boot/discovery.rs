@@ -119,10 +119,12 @@ async fn tunnel(tls: &TlsContext, service: &ServiceUrl, proxy: &ServiceUrl) -> i
     transfer::send(&mut socket, format!("CONNECT {host} HTTP/1.1\r\nHost: {host}\r\n\r\n").as_bytes()).await?;
     let mut bytes = Vec::new();
     let answer = http_client::receive_head(&mut socket, &mut bytes, |bytes| parse_head(bytes, false)).await?;
-    // No data may follow the proxy's response, because the service sends nothing before the client begins the TLS
-    // handshake.
-    if answer.status != 200 || bytes.len() > answer.head_bytes {
+    if answer.status != 200 {
         return Err(io::Error::other(format!("the proxy answered with status {}", answer.status)));
+    }
+    // The service sends nothing before the client begins the TLS handshake.
+    if bytes.len() > answer.head_bytes {
+        return Err(io::Error::other("the proxy sent unexpected data after its response to CONNECT"));
     }
     tls::handshake::dial(tls, &service.endpoint, socket).await
 }

@@ -106,7 +106,7 @@ pub async fn recover(
                 on_progress(progress);
                 if last_report.elapsed() > REPORT_EVERY {
                     last_report = clock::monotonic();
-                    tracing::info!("reading the snapshot: {} of {} MB", progress.read >> 20, progress.total >> 20);
+                    tracing::info!("reading the snapshot: {} of {} MiB", progress.read >> 20, progress.total >> 20);
                     supervisor::recovering().await;
                 }
             }
