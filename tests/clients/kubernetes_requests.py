@@ -3,7 +3,8 @@
     kubernetes_requests.py KUBE_APISERVER RINGD RINGBENCH
 
 Both send their requests through a recorder, which needs the Python package grpcio. Two requests have the same form if
-they have the same fields, the same kinds of keys, and values of similar sizes."""
+they have the same method, the same fields and the same kinds of keys. Each form of the benchmark must also be a form of
+the kube-apiserver, with objects of a similar size."""
 
 import re
 import socket
@@ -31,7 +32,7 @@ MESSAGES = {
     "/etcdserverpb.KV/Txn": {1: {2: EXACT}, 2: OPERATION, 3: OPERATION},
     "/etcdserverpb.Watch/Watch": {1: {}, 2: {}, 3: {}},
 }
-# The recorded Kubernetes doesn't call this method, which is new in etcd 3.7.
+# The kube-apiserver of this test doesn't call this method, which is new in etcd 3.7, so its calls aren't compared.
 STREAM = "/etcdserverpb.KV/RangeStream"
 
 
@@ -160,7 +161,7 @@ def use(api):
     event = {"involvedObject": about, "reason": "Pulled", "message": "Container image is already present on the node", "type": "Normal"}
     api.call("POST", kube.EVENTS, {"metadata": {"name": "a.1"}, "source": {"component": "kubelet", "host": "node-1"}, **event})
     version = api.call("GET", kube.PODS)["metadata"]["resourceVersion"]
-    # The cache of the kube-apiserver doesn't serve lists of a certain version.
+    # With ListFromCacheSnapshot=false, lists of an exact resource version are read from the store, not from the cache.
     page = api.call("GET", f"{kube.PODS}?limit=1&resourceVersion={version}&resourceVersionMatch=Exact")
     api.call("GET", f"{kube.PODS}?limit=1&continue={page['metadata']['continue']}")
     api.call("PATCH", f"{kube.PODS}/a/status", {"status": {"phase": "Running"}}, **MERGE)
@@ -187,6 +188,7 @@ def main(apiserver, ringd, ringbench):
             target = f"--target=http://127.0.0.1:{cluster.client}"
             subprocess.run([ringbench, "kubernetes", target, *load, "--restart-apiserver"], check=True)
             # Unlike a kube-apiserver, the benchmark first counts all objects, and then creates several in each transaction.
+            # These requests aren't compared.
             sent = forms(request for request in cluster.recorder.requests[1:] if not creates_several(*request))
             for recorder in cluster.recorders:
                 recorder.server.stop(None)
@@ -196,7 +198,7 @@ def main(apiserver, ringd, ringbench):
     sizes = {name: (size, recorded[name]) for name, size in sent.items() if size}
     wrong = {name: pair for name, pair in sizes.items() if not 1 / SIMILAR < pair[0] / pair[1] < SIMILAR}
     assert not wrong, f"sizes of objects, and those of a kube-apiserver: {wrong}"
-    # Leases, nodes and pods are changed, and pods and events created.
+    # Five forms contain objects: updates of leases, nodes and pods, and creations of pods and events.
     assert len(sizes) == 5, sizes
     print(f"ok: ringbench sends requests of {len(sent)} forms like a kube-apiserver")
 

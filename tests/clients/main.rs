@@ -1,5 +1,5 @@
-//! Runs scripts that use client libraries for etcd. They also run with a real etcd, to prove that they test etcd's
-//! behavior.
+//! Runs scripts that use client libraries for etcd against ringd. If etcd 3.4 is on PATH, the scripts also run against
+//! it, to prove that they test etcd's behavior.
 //!
 //! `install.sh` installs the libraries. The tests download nothing, and skip missing libraries.
 #![allow(clippy::disallowed_methods, reason = "a test of real processes measures real time")]

@@ -21,7 +21,7 @@ require.cache[require.resolve('deasync')] = {
 };
 const Etcd = require('node-etcd');
 
-// The time limit of each wait, in milliseconds.
+// The time limit of each check, in milliseconds.
 const LIMIT = 60_000;
 // The number of events that a server keeps for watchers. Older indexes cause error 401.
 const HISTORY = 1000;

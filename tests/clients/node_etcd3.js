@@ -10,7 +10,7 @@ const assert = require('node:assert/strict');
 const { once } = require('node:events');
 const { Etcd3 } = require('etcd3');
 
-// The time limit of each wait, in milliseconds.
+// The time limit of each check, in milliseconds.
 const LIMIT = 60_000;
 // A TTL longer than any check, in seconds.
 const LONG = 600;

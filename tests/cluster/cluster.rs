@@ -85,7 +85,8 @@ impl Cluster {
         members.iter().for_each(|&member| self.wait_until_served(member));
     }
 
-    /// Starts a member that has run before. The member must ignore the flags for new members.
+    /// Starts a member that has run before. `--initial-cluster` names only this member, because a member with data must
+    /// ignore that flag.
     pub fn restart(&mut self, member: usize) {
         let initial = self.initial(&[member]);
         self.spawn(member, &initial, &[]);
@@ -116,8 +117,8 @@ impl Cluster {
         Client::connect(self.nodes[member].client, PATIENCE).ok()?.post_json(path, body).ok()
     }
 
-    /// Adds `member` to the cluster through `asked`. The cluster refuses this until its members have been connected for
-    /// some seconds.
+    /// Adds `member` to the cluster with a request to the member `asked`. Retries, because by default the cluster
+    /// refuses the request until its members have been connected for some seconds.
     pub fn add(&self, asked: usize, member: usize) {
         let body = format!("{{\"peerURLs\":[\"{}\"]}}", self.nodes[member].peer_url);
         wait_until("the member to be added", || {
@@ -126,7 +127,7 @@ impl Cluster {
         });
     }
 
-    /// Removes a member through `asked`.
+    /// Removes `member` from the cluster with a request to the member `asked`.
     pub fn remove(&self, asked: usize, member: usize) {
         let id = self.member_id(asked, &self.nodes[member].name).expect("a member");
         wait_until("the member to be removed", || {
@@ -206,7 +207,7 @@ impl Cluster {
         self.nodes[member].server.as_ref().expect("the member is running").signal(signal);
     }
 
-    /// Waits until all running members have the same keys at the same index.
+    /// Waits until all running members have the same v2 keys at the same `X-Etcd-Index`.
     pub fn wait_until_equal(&self) {
         let tree = |member| {
             let response = self.try_request(member, "GET", "/v2/keys/?recursive=true&sorted=true", "")?;

@@ -186,7 +186,7 @@ fn messages_from_unknown_members_are_refused() {
     let cluster = three(&[]);
     let load = Load::start(clients(&cluster));
     let target = Target::of(&cluster);
-    // No member connects to the URL that the handshake names.
+    // The member must not connect to the peer URL in the handshake of an unknown sender.
     let own = TcpListener::bind("127.0.0.1:0").expect("a port");
     let own_url = format!("http://{}", own.local_addr().expect("an address"));
     let handshake = Handshake { peer_urls: vec![own_url], ..target.handshake(STRANGER, 0) };
@@ -207,7 +207,7 @@ fn a_member_with_another_version_of_the_protocol_is_refused_with_the_remedy() {
     let mut cluster = Cluster::new(1, &[]);
     cluster.bootstrap(&[0]);
     let target = Target::of(&cluster);
-    // A member logs the same reason only once for each peer.
+    // The senders differ, because a member logs the same reason only once for each peer.
     for (from, protocol, outdated) in
         [(1, PROTOCOL_VERSION + 1, "this member"), (2, PROTOCOL_VERSION - 1, "the other member")]
     {

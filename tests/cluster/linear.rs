@@ -12,11 +12,11 @@ use std::collections::BTreeMap;
 /// An operation of a client. Times are nanoseconds of the same clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Operation {
-    /// The value that was written or read. `None`: the register was never written.
+    /// The value that was written or read. `None` for a read that found no value.
     pub value: Option<u64>,
     pub is_write: bool,
     pub begin: u64,
-    /// `u64::MAX` for a write without a response, which may be applied at any later time or never.
+    /// `u64::MAX` for a write that wasn't acknowledged, which may be applied at any later time or never.
     pub end: u64,
 }
 
@@ -116,7 +116,7 @@ mod tests {
             vec![write(1, 1, 10), write(2, 2, 9), read(1, 11, 12)],
             // Two writes without a response: the first was applied late, and the second was never applied.
             vec![write(1, 1, 2), write(2, 3, NEVER), read(1, 4, 5), read(2, 6, 7), write(3, 8, NEVER)],
-            // A read that began before the next write ended.
+            // Reads that return the value of a write before that write ends.
             vec![write(1, 1, 2), write(2, 3, 8), read(2, 4, 5), read(2, 6, 7)],
         ] {
             assert_eq!(check(&history), Ok(()), "{history:?}");

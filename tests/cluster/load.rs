@@ -17,7 +17,7 @@ use crate::transactions::Transactions;
 const CLIENTS: usize = 6;
 /// Few, so that their operations overlap.
 const REGISTERS: usize = 3;
-/// Longer than the 7 s after which a member fails a request.
+/// Longer than the 7 s after which a member with the default election timeout fails a request.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause of a client after a failure.
 const PAUSE: Duration = Duration::from_millis(20);
@@ -40,7 +40,8 @@ pub struct Load {
 }
 
 impl Load {
-    /// Starts clients at different members. They continue with another member when one doesn't respond.
+    /// Starts clients at different members. A v2 client continues with the next member after a server error or a
+    /// request without a response.
     pub fn start(servers: Vec<SocketAddr>) -> Self {
         let (stop, acknowledged) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
         let (observations, begun) = (Arc::new(Mutex::new(Observations::default())), Instant::now());
@@ -54,7 +55,7 @@ impl Load {
         Self { threads, stop, acknowledged, observations, begun, transactions }
     }
 
-    /// Waits until this number of further writes is acknowledged.
+    /// Waits until `count` further writes of the v2 clients are acknowledged.
     pub fn wait_for_writes(&self, count: u64) {
         let target = self.acknowledged.load(Ordering::Relaxed) + count;
         wait_until("writes to be acknowledged", || self.acknowledged.load(Ordering::Relaxed) >= target);
@@ -130,7 +131,7 @@ fn run(
             0 if succeeded => observations.created.push(format!("/created/{client}-{step}")),
             0 => {}
             1 => {
-                // A write without a response may be applied at any later time.
+                // A write that failed or got no response may still be applied at any later time.
                 let end = if succeeded { end } else { u64::MAX };
                 let write = Operation { value: Some(unique), is_write: true, begin, end };
                 observations.registers[register].push(write);

@@ -29,7 +29,8 @@ fn members_with_little_memory_have_equal_hashes() {
 #[test]
 fn a_member_restores_a_damaged_value_from_another_one() {
     let mut cluster = three(&[LOW_MEMORY]);
-    // Member 2 has the values in snapshots when the last write is complete.
+    // The writes go through member 2, so that it has applied them, and has some of the values in snapshots, when it
+    // stops.
     v3_client(&cluster, 2).put_long_values(0..LONG_VALUES, 1);
     cluster.stop(2);
     let (number, value) = (0..LONG_VALUES)

@@ -119,7 +119,7 @@ fn a_paused_follower_catches_up_with_a_snapshot() {
     std::thread::sleep(Duration::from_secs(3));
     let leader = cluster.leader();
     let follower_index_max = snapshot_indexes(&cluster.log(leader)).last().unwrap_or_default() + 2 * INTERVAL;
-    // Waits for a few writes at a time, because each wait has a limit.
+    // Waits for a few writes at a time, because each call of `wait_for_writes` has a time limit.
     let mut written = 0;
     while snapshots_beyond(&cluster.log(leader), follower_index_max + KEPT) < 2 {
         load.wait_for_writes(SOME);

@@ -256,7 +256,8 @@ fn watches_that_require_a_leader_end_after_three_election_timeouts() {
     cluster.kill(1);
     cluster.kill(2);
     assert_eq!([watch, observed].map(|call| call.status().to_string()), [NO_LEADER; 2]);
-    // The member notices after one timeout, less a heartbeat, that it has no leader. The three timeouts begin then.
+    // The three election timeouts begin when the member notices that it has no leader, which takes at least one
+    // election timeout less a heartbeat interval.
     let waited = begun.elapsed();
     assert!(waited > 4 * ELECTION_TIMEOUT - Duration::from_secs(1), "{waited:?}");
 }

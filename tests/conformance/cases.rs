@@ -70,7 +70,7 @@ impl Case {
         !transport.has_tls || !ONLY_WITHOUT_TLS.contains(&&*self.name)
     }
 
-    /// Whether the case depends on the time, so that a slow machine can fail it.
+    /// Whether the case may depend on timing, so that it can fail on a slow machine. Guessed from words in its steps.
     pub fn is_timed(&self) -> bool {
         const WORDS: [&str; 5] =
             [r#""do":"start""#, r#""do":"ctl_start""#, r#""do":"sleep""#, r#""interrupt_after":"#, "ttl"];

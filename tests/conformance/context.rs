@@ -30,7 +30,7 @@ pub struct Target {
     pub ctl: PathBuf,
     /// How many members `GET /v2/members` lists. `None` if there is no such list.
     pub members: Option<usize>,
-    /// False if the case makes the server unable to respond.
+    /// False for a `disposable` server, because its case may make it unable to respond.
     pub always_responds: bool,
 }
 
@@ -43,7 +43,7 @@ pub struct Context {
     pub base: i64,
     /// The values of `{L0}` to `{L9}`: lease ids that no other case uses, in ascending order.
     pub leases: [i64; 10],
-    /// The ids of the cluster and of the member that responds.
+    /// The ids of the cluster and of the member that responds. Zero in cases of the v2 API.
     pub server: (u64, u64),
     /// Values that `save` has stored.
     pub vars: HashMap<String, String>,

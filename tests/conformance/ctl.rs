@@ -15,8 +15,8 @@ use crate::is_named;
 use crate::matching::Mismatch;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
-/// Time limits for servers on a busy machine, because the client's defaults are short. They don't apply to commands with a
-/// timeout of their own, nor to cases that make the server unable to respond.
+/// Time limits for commands of the v2 API, because the client's defaults are too short for a busy machine. They don't
+/// apply to commands with a timeout of their own, nor to `disposable` servers, which a case may make unable to respond.
 const TIMEOUTS: [&str; 4] = ["--timeout", "30s", "--total-timeout", "60s"];
 /// The time limit for commands of the v3 API that have no timeout of their own.
 const TIMEOUT_V3: &str = "--command-timeout=60s";
@@ -39,7 +39,7 @@ pub struct CtlOutput {
     pub stderr: String,
 }
 
-/// The program of a step: the client, or with `utl` the offline tool, which needs no server.
+/// The program of a step: the offline tool, which needs no server, if `tool` is `utl`, and otherwise the client.
 pub fn program(ctx: &Context, tool: &str) -> Command {
     let client = &ctx.target.ctl;
     if tool != "utl" {
@@ -53,7 +53,7 @@ pub fn program(ctx: &Context, tool: &str) -> Command {
     command
 }
 
-/// The arguments of a step. They include time limits and the server's endpoint, unless the step is `raw`.
+/// The arguments of a step. Unless `raw` is set, they include time limits and the server's endpoint.
 ///
 /// In clusters, `--no-sync` prevents that a v2 client also uses the other members, which can lag behind. Servers without a
 /// member list need the flag, too.

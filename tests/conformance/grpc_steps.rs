@@ -198,7 +198,7 @@ impl GrpcCaseRun {
                 let (service, method) = method();
                 let method = proto::method(service, method)?;
                 let call = self.client.begin(method.path(), &metadata(&self.ctx, step)).map_err(call_failed)?;
-                // A stream sends its requests in later steps.
+                // An `open` step without `server_only` leaves the requests to later `send` steps.
                 if text(step, "do") == "start" || step["server_only"] == true {
                     call.send(&encode_request(method, &self.ctx, &step["request"])?, true).map_err(call_failed)?;
                 }

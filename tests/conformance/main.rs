@@ -28,8 +28,8 @@ use cases::{Case, GROUPS};
 use server::{MEMBERS, Profile, Programs, Servers};
 use support::transport::{self, Transport};
 
-/// The default number of servers that share a group. Most cases wait for disks, TTLs or watches, and need little processor
-/// time.
+/// The default number of servers that share the [`Profile::Plain`] cases of a group. Most cases wait for disks, TTLs or
+/// watches, and need little processor time.
 const SERVERS: usize = 4;
 /// How often a case that depends on the time is run at most. A busy machine can fail it by chance, but a defect fails it each
 /// time.

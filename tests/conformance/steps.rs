@@ -303,7 +303,7 @@ impl CaseRun {
     fn command(&self, step: &Value) -> Result<CtlProcess, Mismatch> {
         let env: Vec<(String, String)> =
             members(&step["env"]).map(|(k, v)| (k.clone(), v.as_str().unwrap_or("").to_owned())).collect();
-        // Commands in the background expect a terminal, whose input doesn't end.
+        // Background commands of the v3 API expect a terminal, whose input doesn't end.
         let stays_open = self.ctx.api == "3" && text(step, "do") == "ctl_start";
         let stdin = self.ctx.expand(text(step, "stdin"));
         let program = ctl::program(&self.ctx, text(step, "tool"));

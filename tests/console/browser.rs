@@ -141,7 +141,7 @@ impl Browser {
         self.try_evaluate(expression).unwrap_or_else(|error| panic!("{expression}: {error}"))
     }
 
-    /// Waits until a JavaScript expression is true. The expression may fail while the page is loaded.
+    /// Waits until a JavaScript expression is true. Errors count as false, because the page may still be loading.
     pub fn wait_for(&mut self, expression: &str) {
         let (condition, begun) = (format!("Boolean({expression})"), Instant::now());
         while !self.try_evaluate(&condition).is_ok_and(|value| value == true) {

@@ -66,7 +66,7 @@ fn start_cluster(names: [&str; 3], scratch: &Path) -> ([Instance; 3], Vec<Server
     (members, servers)
 }
 
-/// Adds users of the v3 API. The password of each is its name. Users in `with_root` may do everything.
+/// Adds users of the v3 API and enables auth. The password of each user is its name. Users in `with_root` may do everything.
 fn add_users(client: &mut Client, with_root: &[&str], without_roles: &[&str]) {
     for user in with_root.iter().chain(without_roles) {
         call(client, "auth/user/add", &json!({"name": user, "password": user}));
@@ -86,7 +86,7 @@ fn log_in(browser: &mut Browser, user: &str) {
     browser.wait_for("!document.querySelector('dialog')");
 }
 
-/// Opens each view at both widths, and checks that nothing is wider than the page.
+/// Opens each view at a desktop's width and at [`NARROW`], and checks that the page isn't wider than the window.
 fn open_all_views(browser: &mut Browser, url: &str) {
     for width in [1280, NARROW] {
         browser.resize(width, width == NARROW);
@@ -125,7 +125,7 @@ fn a_large_prefix_can_be_browsed_and_searched() {
     open_all_views(&mut browser, &url);
     browser.open(&format!("{url}#/overview"));
     browser.wait_for_text("10,000 keys with");
-    // Only the keyboard, from the list of directories to a value.
+    // Navigates from the list of directories to a value with only the keyboard.
     browser.open(&format!("{url}#/keys"));
     browser.wait_for("document.activeElement.closest('.list')");
     browser.press("Enter");
@@ -369,7 +369,7 @@ fn prefixes_can_be_copied_and_deleted() {
     browser.wait_for_text("This deletes 0 keys");
     browser.click("Delete all");
     browser.wait_for("!document.querySelector('dialog')");
-    // The deletions of one transaction share a mark. The back button closes the list of them.
+    // The deletions of one transaction share a mark on the timeline. A click lists them, and the back button closes the list.
     browser.open(&format!("{url}#/timeline?api=3&key=/from/&prefix=1"));
     browser.wait_for_text("200 keys: /from/a/");
     browser.evaluate("document.querySelector('.track .mark.gone').click()");
@@ -448,7 +448,7 @@ fn an_earlier_value_can_be_restored() {
         browser.open(&format!("{url}#/timeline?key=/restored&api={api}"));
         browser.wait_for("document.querySelector('.track .mark')");
         browser.evaluate("[...document.querySelectorAll('.track .mark')].at(-1).click()");
-        // Changes at almost the same time share a mark.
+        // Changes at almost the same time share a mark on the timeline. Then the click has opened a list of these changes.
         browser.evaluate("document.querySelector('.changes button')?.click()");
         browser.wait_for(&format!("document.querySelector('.details h2')?.innerText.endsWith('was {mark}')"));
         browser.click(action);

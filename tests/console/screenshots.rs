@@ -1,5 +1,5 @@
-//! Takes the screenshots of the manual from a running cluster. `SCREENSHOTS=DIR` selects their directory, and adds pictures of
-//! all views at two widths, in light and dark mode:
+//! Takes the screenshots of the manual from a running cluster, and checks their size. Only `SCREENSHOTS=DIR` saves them. It
+//! also adds pictures of all views at two widths, in light and dark mode:
 //!
 //! ```sh
 //! SCREENSHOTS=tools/manual/src/console cargo test --test console screenshots
@@ -39,7 +39,7 @@ fn write_as(client: &mut Client, user: &str, pairs: &[(&str, &str)]) {
     }
 }
 
-/// Fills a cluster with the data of a small shop.
+/// Fills a cluster with the data and the users of a small shop, and enables auth.
 fn prepare(client: &mut Client) {
     put(client, "/config/shop.json", CONFIG);
     fill(client, "/sessions/", 1200);

@@ -101,7 +101,7 @@ fn a_failed_sync_ends_the_process_without_acknowledging_the_write() {
     let mut server = instance.start();
     let mut client = instance.connect();
     assert_eq!(client.request("PUT", "/v2/keys/before", "value=1").status, 201);
-    // Waits until the server has prepared its spare segment, so that the next failure is that of a sync.
+    // Gives the server time to prepare its spare log segment, so that the next failure is that of a sync.
     std::thread::sleep(Duration::from_secs(3));
     // Shortens the device to one megabyte. Writes beyond that fail, and so does the sync of the log.
     let image = std::fs::File::options().write(true).open(&disk.image).expect("the image");

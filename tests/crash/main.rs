@@ -102,7 +102,7 @@ fn kills_lose_no_acknowledged_write_and_never_decrease_the_index() {
         assert!(index >= before, "round {round}: index {index} is below {before}");
         last = check(&instance, last);
         last = write_during(&instance, last, &highest, || {
-            // A different time in each round, from the first writes to the middle of a snapshot.
+            // The delay varies between 5 and 154 ms, so that the kills interrupt the server at different points.
             std::thread::sleep(Duration::from_millis(5 + (round * 37) % 150));
             server.kill();
         });
@@ -165,7 +165,7 @@ fn a_server_that_is_paused_repeatedly_answers_every_request() {
                 if done.load(Ordering::Relaxed) {
                     return;
                 }
-                // Neither factor has a common divisor with `PAUSE_MAX`, so pauses and runs have all lengths below it.
+                // Both factors are coprime to `PAUSE_MAX`, so the lengths of pauses and runs spread over the range below it.
                 server.signal(SIGSTOP);
                 std::thread::sleep(Duration::from_micros(step * 701 % PAUSE_MAX));
                 server.signal(SIGCONT);

@@ -137,7 +137,7 @@ fn requests_parse_alike_however_their_bytes_arrive() {
         assert_eq!(read_all(&split(input, rng), false), whole);
         let bytes: Vec<&[u8]> = input.chunks(1).collect();
         assert_eq!(read_all(&bytes, false), whole);
-        // Without the framing of chunks, only the number of unused bytes differs.
+        // Removing the framing of decoded chunks from the buffer may change only the number of unused bytes.
         assert_eq!(read_all(&bytes, true).0, whole.0);
     });
 }

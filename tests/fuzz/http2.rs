@@ -1,5 +1,6 @@
-//! Checks HTTP/2 connections, header blocks, gRPC messages and v3 messages. The result never depends on how the bytes arrive,
-//! memory stays bounded, and the server sends only complete frames that fit the client's flow-control windows.
+//! Checks HTTP/2 connections, header blocks, gRPC messages and v3 messages. Parsed requests and messages never depend on how
+//! the bytes arrive, memory stays bounded, and the server sends only complete frames that fit the client's flow-control
+//! windows.
 
 use std::collections::BTreeMap;
 

@@ -42,7 +42,7 @@ fn the_gateway_answers_large_and_pipelined_requests_on_one_connection() {
     client.send(put + &post_request("/v3/kv/range", "", READ_A));
     assert_eq!(client.receive().status, 200);
     assert_eq!(client.receive().json()["kvs"][0]["value"], "MQ==");
-    // Larger than --max-request-bytes allows, and larger than the gateway reads.
+    // The first request is larger than `--max-request-bytes` allows. The second is also larger than the gateway reads.
     for (size, expected) in
         [(2_100_000, "grpc: received message larger than max"), (5_000_000, "too large for the gateway")]
     {
@@ -163,7 +163,7 @@ fn calls_work_over_websockets() {
     assert!(open_websocket(&instance, "/v3/nothing", "").is_err_and(|head| head.starts_with("HTTP/1.1 404 ")));
 }
 
-/// Browsers open websockets without asking the server for permission first.
+/// Browsers open websockets without a CORS preflight request, so the server itself must check the origin.
 #[test]
 fn websockets_from_an_unlisted_origin_are_refused() {
     if is_skipped_over_http2("websockets_from_an_unlisted_origin_are_refused") {

@@ -128,7 +128,7 @@ fn the_v2_api_is_served_over_http2() {
     let has_leader = compressed.contains("etcd_server_has_leader 1\n");
     assert!(compressed.contains("content-encoding: gzip") && has_leader, "{compressed}");
 
-    // Large requests and responses, one of them without a length.
+    // Large requests and responses. The request for `b` has no `Content-Length`.
     let value = "v".repeat(VALUE_BYTES);
     let form = instance.data_dir.with_extension("form");
     std::fs::write(&form, format!("value={value}")).expect("a file");
@@ -162,12 +162,12 @@ fn the_v2_api_is_served_over_http2() {
     client.put("v3", "still works");
 }
 
-/// Kubernetes and load balancers have no user.
+/// Kubernetes and load balancers send health checks without a login.
 #[test]
 fn grpc_health_checks_need_no_login() {
     let (instance, mut server, client) = start(&[]);
     client.enable_auth(&[]);
-    // A request for a user and the status of a lease have the same fields as the messages of health checks.
+    // `AuthUserGetRequest` and `LeaseStatus` stand in for the messages of health checks, which have the same encoding.
     let begin = |method: Method, service: &str| {
         client.start(method, &[], &AuthUserGetRequest { name: service.to_owned() }, true)
     };

@@ -188,7 +188,7 @@ fn writes_watches_and_elections_use_values_that_are_not_in_memory() {
     let request = DeleteRangeRequest { prev_kv: true, ..delete_request(&long_key(600), &long_key(620)) };
     assert_kvs(&client.call(&request).expect("a deletion").prev_kvs, 600..620, current);
 
-    // The end of the lease deletes the key and the leader.
+    // Revoking the lease deletes both of its keys: key 300 and that of the election's leader.
     let deleted = client.watch(&[], WatchCreateRequest { prev_kv: true, ..watch_request(&long_key(300), "") });
     client.call(&LeaseRevokeRequest { id: LEASE }).expect("a lease");
     let event = deleted.response::<WatchResponse>(1).events.remove(0);

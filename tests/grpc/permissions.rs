@@ -1,4 +1,4 @@
-//! Checks every row of the tables in `tools/manual/src/permissions.md` against a running server.
+//! Checks the tables of v3 calls and v2 routes in `tools/manual/src/permissions.md` against a running server.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;

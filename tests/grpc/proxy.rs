@@ -39,7 +39,7 @@ fn the_proxy_forwards_calls_errors_and_large_responses() {
     let client = open(&address);
     client.put("a", "1");
     assert_eq!(direct.range("a", "").kvs[0].value, b"1");
-    // Larger than the proxy's buffer, while another client reads nothing.
+    // A response that is larger than the proxy's buffer arrives while another client reads nothing.
     let keys: Vec<String> = (0..3000).map(|number| format!("long/{number:06}")).collect();
     direct.put_all(&keys, &"v".repeat(1000));
     let reader = open(&address);

@@ -296,7 +296,8 @@ fn max_request_bytes_applies_to_grpc_json_websockets_and_the_v2_api() {
     }
 }
 
-/// Clients resume a watch after the revision of the last notification.
+/// Clients resume a watch after the revision of the last progress notification. With an earlier revision, they would
+/// receive events from before the watch's start revision.
 #[test]
 fn a_watch_of_a_later_revision_gets_no_notification_of_earlier_ones() {
     let (_instance, _server, client) = start(&["--experimental-watch-progress-notify-interval=1s"]);
@@ -318,7 +319,7 @@ fn a_watch_of_a_later_revision_gets_no_notification_of_earlier_ones() {
     assert_eq!(revision(&later.response::<WatchResponse>(2).header), now + 3);
 }
 
-/// The escaped message is larger than an HTTP/2 frame.
+/// The percent-encoded error message is larger than an HTTP/2 frame.
 #[test]
 fn long_error_messages_arrive_completely() {
     let (_instance, _server, client) = start(&[]);
