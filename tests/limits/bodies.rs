@@ -83,7 +83,8 @@ fn limits_for_bodies_apply_to_http2_with_tls() {
     transport::repeat("http2-tls", &tests);
 }
 
-/// Begins large bodies from one address until one is refused. Then another address sends a complete one.
+/// Sends incomplete large bodies from one address until the server refuses one. Then asserts that the server accepts a
+/// complete body from another address.
 fn assert_other_addresses_can_send_bodies(port: u16) {
     const PART_BYTES: usize = 400_000;
     const VALUE_BYTES: usize = 1_000_000;
@@ -216,7 +217,7 @@ fn requests_without_permission_are_refused_before_their_body() {
     for (framing, body) in [(&length[..], &form), ("Transfer-Encoding: chunked", &chunked)] {
         let head = ["PUT /v2/keys/a HTTP/1.1", "Host: x", FORM, ROOT, framing];
         assert_eq!(send(instance.client_port, &head, body.as_bytes()).status / 100, 2, "{framing}");
-        // After this change, the server has to verify the password again, although it is the same one.
+        // Setting the same password changes its hash, so the server has to verify the password again.
         let change = r#"{"user":"root","password":"pw"}"#;
         let head = ["PUT /v2/auth/users/root HTTP/1.1", "Host: x", ROOT, &format!("Content-Length: {}", change.len())];
         assert_eq!(send(instance.client_port, &head, change.as_bytes()).status, 200);

@@ -29,7 +29,7 @@ pub fn pipeline(instance: &Instance, requests: &[String]) -> Vec<u16> {
     statuses
 }
 
-/// Creates a tree of [`DIRECTORIES`] with [`KEYS`] each, whose names begin with `prefix`.
+/// Creates [`DIRECTORIES`] directories below `top`, with [`KEYS`] keys each. The names of the keys begin with `prefix`.
 fn create_tree(instance: &Instance, top: &str, prefix: &str) {
     let keys = (0..DIRECTORIES * KEYS).map(|key| {
         let (directory, key) = (key / KEYS, key % KEYS);

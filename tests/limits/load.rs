@@ -204,12 +204,13 @@ pub struct OverloadReport {
     pub gets: Vec<f64>,
     /// The median duration of PUTs before the load.
     pub put_before: f64,
-    /// The time from the end of the load to the first PUT that took at most twice `put_before`.
+    /// The time from the end of the load to the first successful PUT that took at most twice `put_before`. `None` if
+    /// there was no such PUT within the `patience` of [`overload`].
     pub recovered_after: Option<Duration>,
 }
 
-/// Sends the load to a leader for `time`. `members` are the client addresses of all members, and `patience` limits the
-/// wait for the recovery.
+/// Sends the load to a leader for `time`. `pid` is the leader's process, `members` are the client addresses of all
+/// members, and `patience` limits the wait for the recovery.
 pub fn overload(
     load: WriteLoad,
     pid: u32,

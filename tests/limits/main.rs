@@ -50,7 +50,8 @@ fn proxy_of(member: &Instance, flags: &[&str]) -> (Instance, Server) {
     (proxy, server)
 }
 
-/// Sends a request with these lines and this body on a new connection. `Content-Length` may announce another length.
+/// Sends a request on a new connection. `head` has the request line and the headers. Its `Content-Length` may differ
+/// from the length of `body`.
 fn send(port: u16, head: &[&str], body: &[u8]) -> HttpResponse {
     let mut client = Client::open(port).expect("a connection");
     client.send(format!("{}\r\n\r\n", head.join("\r\n")));

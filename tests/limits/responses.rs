@@ -99,7 +99,7 @@ fn unread_responses_of_one_address_do_not_block_other_addresses() {
     });
     let mut reader = instance.connect();
     assert_eq!(status(&mut reader, TREE), 503);
-    // The server disconnects clients of the address that uses most, before their write timeout.
+    // The server disconnects clients of the address that uses the most memory, before their write timeout ends.
     let begun = Instant::now();
     wait_until("the tree to be served", || status(&mut reader, TREE) == 200);
     assert!(begun.elapsed() < WRITE_TIMEOUT);

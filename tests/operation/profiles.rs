@@ -4,7 +4,7 @@ use std::io::Read as _;
 
 use crate::support::{Instance, wait_until};
 
-/// The error of Go programs for a second profile.
+/// The error of Go programs if a CPU profile is already being taken.
 const BUSY: &[u8] = b"Could not enable CPU profiling: cpu profiling already in use\n";
 /// On a busy machine, a profile may have too few samples.
 const TRIES: usize = 5;

@@ -79,7 +79,7 @@ fn ring_epoll_uses_epoll_where_io_uring_exists() {
     assert!(!stop(server).contains("no io_uring here"));
 }
 
-/// The limit of containers in older versions of Docker.
+/// 64 KiB is the limit of containers in older versions of Docker.
 #[test]
 fn the_server_starts_with_64_kib_of_lockable_memory() {
     if !rustix::process::geteuid().is_root() {

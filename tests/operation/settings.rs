@@ -364,8 +364,8 @@ fn files_with_repeated_keys_and_several_documents_are_accepted() {
     });
 }
 
-/// systemd doesn't support comments behind values: it makes `a # b` of `ETCD_INITIAL_CLUSTER_TOKEN=a # b`, and the
-/// directory `x# c` of `ETCD_WAL_DIR="x" # c`.
+/// systemd doesn't support comments after values: it reads `ETCD_INITIAL_CLUSTER_TOKEN=a # b` as `a # b`, and
+/// `ETCD_WAL_DIR="x" # c` as `x# c`.
 #[test]
 fn variables_with_comments_or_without_values_are_accepted() {
     check_start(|command, scratch| {

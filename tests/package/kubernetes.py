@@ -189,7 +189,8 @@ class Load:
                 time.sleep(0.01)
 
     def put(self, key, value, turn):
-        """Sends a write to the pod of this turn. Returns whether the client can continue with the next write."""
+        """Sends a write to a ready pod, chosen round-robin by `turn`. Returns whether the write was acknowledged and the
+        load is not stopping."""
         ready = list(self.cluster.serving.values())
         try:
             status, _ = ready[turn % len(ready)].request("PUT", f"/v2/keys{key}", f"value={value}", limit=CLIENT_TIMEOUT)

@@ -81,7 +81,7 @@ fn check_requests(upstream: &Upstream, scratch: &Path) {
     let metrics_url = format!("http://127.0.0.1:{metrics_port}");
     let (instance, server) = proxy("proxy", scratch, &upstream.initial(), &["--listen-metrics-urls", &metrics_url]);
     assert!(server.stderr().contains("proxy: this proxy supports v2 API only!"));
-    // The proxy of etcd 3.4.23 doesn't open the port either, but has no warning.
+    // The proxy of etcd 3.4.23 doesn't open the metrics port either, but logs no warning.
     server.wait_for_log("proxy: ignored --listen-metrics-urls");
     assert!(TcpStream::connect(("127.0.0.1", metrics_port)).is_err());
     assert!(!instance.data_dir.join("member").exists());
@@ -418,7 +418,7 @@ fn an_incomplete_response_is_incomplete_for_the_client() {
     let fake = FakeMember::start(Behavior::Respond(b"HTTP/1.1 200 OK\r\n\r\nall of it"), &[]);
     let (instance, _server) = proxy("endless", scratch.path(), &format!("x={}", fake.url()), &[]);
     assert_eq!(instance.request("GET", "/v2/keys/", "").body, b"all of it");
-    // Other protocols count as no response.
+    // A response that is not HTTP counts as no response.
     let fake = FakeMember::start(Behavior::Respond(b"SSH-2.0-x\r\n\r\n"), &[]);
     let (instance, _server) = proxy("nohttp", scratch.path(), &format!("x={}", fake.url()), &[]);
     assert_eq!(instance.request("GET", "/v2/keys/", "").status, 502);

@@ -1,8 +1,10 @@
 #!/bin/sh
 # Lets workers react to a changed setting, and wait for each other at a barrier.
 #
-#   coordination.sh on-change KEY COMMAND...      runs COMMAND now and after each change, with the value in VALUE
+#   coordination.sh on-change KEY COMMAND...      runs COMMAND now and after changes, with the value in VALUE
 #   coordination.sh barrier NAME COUNT WORKER     ends when COUNT workers have arrived
+#
+# `on-change` reads the current value, so it can skip values. It doesn't run COMMAND while KEY doesn't exist.
 #
 # Setting:
 #   RINGCTL    the path of ringctl

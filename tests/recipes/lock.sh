@@ -47,7 +47,7 @@ done
 FENCING_TOKEN=$(printf '%s\n' "$answer" | sed -n 's/^Created-Index: //p')
 export FENCING_TOKEN
 
-# A process can miss a signal that is sent immediately after its start.
+# Stops COMMAND. Waits first, because a process can miss a signal that is sent immediately after its start.
 stop() {
     stopping=yes
     sleep 0.1

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Publishes messages as in-order keys with a TTL, and receives them.
+# Publishes messages as in-order keys with a TTL, and receives them. A message must be a single line.
 #
 #   pubsub.sh publish TOPIC MESSAGE
 #   pubsub.sh position TOPIC             prints the current index, for a later `subscribe`

@@ -1,5 +1,5 @@
 #!/bin/sh
-# A queue of in-order keys: first in, first out. Each item goes to one consumer.
+# A queue of in-order keys: first in, first out. Each item goes to at most one consumer.
 #
 #   queue.sh push QUEUE ITEM
 #   queue.sh pop QUEUE          waits for an item, removes it and prints it

@@ -15,7 +15,8 @@ export ETCDCTL_API=3
 
 election=elections/$1 candidate=$2
 shift 2
-# Lets ringctl stop COMMAND and resign. A process can miss a signal that is sent immediately after its start.
+# Lets ringctl stop COMMAND and resign. Waits first, because a process can miss a signal that is sent immediately after
+# its start.
 stop() {
     # Before the first campaign, `$!` has no value.
     set +u

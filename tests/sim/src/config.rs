@@ -110,7 +110,8 @@ impl FaultKind {
         FAULT_KINDS.into_iter().find(|kind| kind.name() == name)
     }
 
-    /// The mean time between two faults of this kind. `None` for kinds that are drawn per message, or once per run.
+    /// The mean time between two faults of this kind. `None` for kinds that are drawn per message, snapshot step or
+    /// read, or once per run.
     const fn mean_interval(self) -> Option<Nanos> {
         Some(match self {
             Self::Loss | Self::Delay | Self::Duplicate | Self::ClockSkew | Self::SnapshotBreak | Self::BadRead => {
@@ -157,8 +158,8 @@ pub struct RunConfig {
     pub latency: (Nanos, Nanos),
     /// The usual duration of one step of a sync.
     pub sync_time: Nanos,
-    /// A turn starts up to this long after its first input, so that it handles several. With 0, each input gets its own
-    /// turn.
+    /// A turn, in which a host performs the effects of its node (`turn.rs`), starts up to this long after an input, so
+    /// that it can cover several inputs. With 0, each input gets its own turn.
     pub max_turn_delay: Nanos,
     /// `--snapshot-count`
     pub snapshot_entries: u64,

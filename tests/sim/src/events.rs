@@ -48,13 +48,13 @@ pub enum SimEvent {
     ReadValue(HostId, Incarnation, Box<KeyValue>),
     /// The disk has read a value that another member needs.
     SendValue(HostId, Incarnation, Box<(MemberId, KeyValue)>),
-    /// A message about a damaged value arrives from the host.
+    /// A message about a damaged value that the host has sent arrives at its receiver.
     DeliverValue(HostId, Box<ValueMessage>),
     /// The host reads all its values, after its disk was damaged.
     CheckValues(HostId, Incarnation),
     /// The next slice of a leader's snapshot is loaded.
     InstallStep(HostId, Incarnation),
-    /// A message arrives from the host.
+    /// A message that the host has sent arrives at its receiver.
     Deliver(HostId, Box<PeerMessage>),
     /// A snapshot arrives at the host.
     DeliverSnapshot(HostId, Box<SnapshotTransfer>),
@@ -78,7 +78,8 @@ pub enum SimEvent {
     /// The next fault of a kind, given by its index in [`FAULT_KINDS`](crate::config::FAULT_KINDS).
     Fault(u8),
     Start(HostId),
-    /// The link from the first host to the second one works again, if this cut still interrupts it.
+    /// The link from the first host to the second one works again, unless another cut has replaced the cut with this
+    /// number.
     HealLink(HostId, HostId, u32),
     /// The process of a removed member ends.
     Leave(HostId, Incarnation),

@@ -1,7 +1,8 @@
 //! Injects faults: when each one happens, what it does, and how long it lasts.
 //!
 //! The simulator never injects faults that no cluster can survive. Only one member at a time may lose data that it has
-//! acknowledged. Members are added and removed one at a time, and not while a member lacks such data.
+//! acknowledged. Members are added and removed one at a time. While a member lacks such data, the only membership
+//! change is its replacement.
 
 use ringd::core::bootstrap::Decision;
 use ringd_storage::ids::MemberId;
@@ -20,7 +21,7 @@ const ISOLATED_LEADER_PPM: u32 = 600_000;
 /// How many jumps of a clock in a million may be longer than any TTL.
 const LONG_JUMP_PPM: u32 = 300_000;
 
-/// How many pauses in a million certainly affect the leader.
+/// How many pauses in a million are aimed at the leader. The others affect a random host, which may be the leader, too.
 const PAUSED_LEADER_PPM: u32 = 500_000;
 /// After how many pauses in a million the network of the host returns later than its process.
 const LATE_NETWORK_PPM: u32 = 500_000;
@@ -35,7 +36,7 @@ pub struct DiskDamage {
 /// The current faults of a host, and its state as the operator sees it.
 #[derive(Default)]
 pub struct HostFaults {
-    /// The host dies after this many effects. `true` if it also loses power.
+    /// The host dies after it has performed this many effects of its node (`turn.rs`). `true` if it also loses power.
     pub crash_after: Option<(u32, bool)>,
     /// Until then, syncs take `slow_by` times as long.
     pub slow_until: Nanos,
@@ -210,8 +211,8 @@ impl Simulation {
 
     /// Whether the cluster tolerates that a member loses data now.
     ///
-    /// All members must serve clients. Before that, a member with an empty disk may not be distinguishable from one of
-    /// a new cluster (case 2 in `src/core/vote_guard.rs`).
+    /// All members must serve clients. Until they do, a member with an empty disk may not be distinguishable from one
+    /// of a new cluster (case 2 in `src/core/vote_guard.rs`).
     ///
     /// All members must run. A stopped one may lose the end of its log, and then waits for an answer of every other
     /// member, which a member with a refused disk can't give.
@@ -306,7 +307,7 @@ impl Simulation {
         self.end_process(host, if power { "loses power" } else { "is killed" });
     }
 
-    /// Ends the process after a disk error, as the shell does, and plans its restart.
+    /// Ends the process after a disk error, as the real server does, and plans its restart.
     pub(crate) fn stop_after_disk_error(&mut self, host: HostId, why: &str) {
         let at = usize::from(host);
         self.note(host, format_args!("ends because of its disk: {why}"));
@@ -331,7 +332,8 @@ impl Simulation {
         self.queue.plan(self.now + down, SimEvent::Start(host));
     }
 
-    /// Ends all faults except pauses, which last up to 12 seconds longer, and starts the hosts that are down.
+    /// Ends the faults, and starts the hosts that are down. Pauses last up to 12 seconds longer. Differences between
+    /// clocks and damage to disks remain.
     pub fn heal(&mut self) {
         self.healed_at = Some(self.now);
         self.note(0, format_args!("all faults end"));

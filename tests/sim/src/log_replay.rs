@@ -85,7 +85,7 @@ impl Simulation {
     pub(crate) fn check_log_replay(&mut self, at: usize) -> CheckResult {
         let disk = &self.hosts[at].disk;
         let ignore_damage = |error: HistoryError| match error {
-            // The disk was damaged, and the replay reports that. This is correct.
+            // A damaged disk can cause these errors. They are accepted without a check that this disk was damaged.
             HistoryError::Log(_) | HistoryError::Snapshot(_) | HistoryError::NoBeginning(_) => Ok(()),
             error => Err(format!("the log of host {at} can't be replayed: {error}")),
         };
@@ -133,9 +133,8 @@ mod tests {
     const SECONDS: u64 = 60;
     const RESTORES: usize = 200;
 
-    /// A minute in which members join, leave and are killed, keys and leases expire, and users of both APIs
-    /// change. With this seed, one member has a log without a gap, which the installation of a leader's snapshot would
-    /// cause.
+    /// A minute in which members join, leave and are killed, keys and leases expire, and users of both APIs change.
+    /// With this seed, one member has a log without a gap. Installing a leader's snapshot would leave a gap.
     fn eventful_minute() -> Simulation {
         let mut config = RunConfig {
             v2_clients: 5,

@@ -32,7 +32,7 @@ pub struct RunOutcome {
     pub operations: u64,
     /// The number of acknowledged writes.
     pub acknowledged: u64,
-    /// The hash of everything that has happened.
+    /// See [`Simulation::trace_hash`].
     pub trace_hash: u64,
     /// Empty unless the run was traced.
     pub trace: Vec<String>,
@@ -244,7 +244,8 @@ pub fn fault_names(disabled: DisabledFaults) -> String {
     names.join(",")
 }
 
-/// The exit code of the process. Correctness comes before crashes, and crashes before liveness.
+/// The exit code for the worst class in `failed`: 1 for correctness, otherwise 3 for a crash, otherwise 2 for liveness.
+/// 0 without failures.
 pub fn exit_code(failed: &[FailureClass]) -> u8 {
     let code = |class: &FailureClass| match class {
         FailureClass::Correctness => 1,

@@ -456,8 +456,8 @@ impl Simulation {
         self.plan_file_work(host);
     }
 
-    /// Exchanges the format levels between the host and all other hosts before any message arrives. Older versions don't
-    /// announce their level, so the shell detects it.
+    /// Exchanges the format levels between the host and all other hosts before any message arrives. Older versions
+    /// don't announce their level, so the real server detects it.
     fn exchange_format_levels(&mut self, host: HostId) {
         let others = (0..self.hosts.len() as HostId).filter(|other| *other != host);
         for (from, to) in others.flat_map(|other| [(host, other), (other, host)]) {
@@ -475,7 +475,8 @@ impl Simulation {
         host.incarnation == incarnation && host.process.is_some()
     }
 
-    /// Gives the node an input and plans the turn that handles it.
+    /// Gives the node an input and plans the turn that performs the resulting effects. Without a `max_turn_delay`, the
+    /// turn runs at once.
     pub fn input(&mut self, host: HostId, input: Input<'_>) {
         let at = usize::from(host);
         let wall = self.hosts[at].clock(self.now);
@@ -505,7 +506,7 @@ impl Simulation {
             return;
         }
         let at = usize::from(host);
-        // A clock that gains a nanosecond per millisecond has shorter ticks.
+        // A fast clock has shorter ticks. `clock_rate` is its gain in nanoseconds per millisecond.
         let interval = TICK.saturating_add_signed(-self.hosts[at].clock_rate * (TICK / MILLI) as i64);
         self.queue.plan(self.now + interval, SimEvent::Tick(host, incarnation));
         let late = self.now.saturating_sub(self.host_faults[at].last_tick + interval);
@@ -526,8 +527,8 @@ impl Simulation {
         }
         let process = self.hosts[at].process.as_ref().expect("the process is running");
         self.host_faults[at].ticks += 1;
-        // Connections are renewed about once per second. Members that may have forgotten something, and removed
-        // members, learn from the handshakes.
+        // Members that may have lost acknowledged entries, and removed members, repeat their handshakes about once per
+        // second to get the other members' reports (`Standing`).
         let reconnects = process.node.may_have_forgotten() || self.host_faults[at].removed;
         if reconnects && self.host_faults[at].ticks.is_multiple_of(10) {
             for other in (0..self.hosts.len() as HostId).filter(|other| *other != host) {
@@ -565,7 +566,8 @@ impl Simulation {
         self.trace_hash = mixed.rotate_left(23).wrapping_mul(0xd134_2543_de82_ef95);
     }
 
-    /// The hash of everything that has happened. Equal hashes mean equal runs.
+    /// A hash of the run's events, for detecting runs that differ. Tracing adds notes about replies, so a traced and an
+    /// untraced run of the same seed have different hashes.
     pub fn trace_hash(&self) -> u64 {
         self.trace_hash
     }

@@ -1,8 +1,8 @@
 //! Clients of the v2 API: they write and read keys, change users and roles, and watch.
 //!
 //! A client sends one request at a time to one host, and moves to the next host when a request fails. Hosts handle
-//! requests as the shell does. The keys `/k/<n>` have no TTL and are checked for linearizability, the keys `/t/<n>`
-//! have a TTL, and `/q` receives in-order keys. Every value begins with a unique number.
+//! requests as the real server (`src/shell`) does. The keys `/k/<n>` have no TTL and are checked for linearizability,
+//! the keys `/t/<n>` have a TTL, and `/q` receives in-order keys. Every value begins with a unique number.
 
 use ringd::core::auth::{V2AuthRefusal, V2AuthResponse};
 use ringd::core::event::{ClientToken, Input};
@@ -97,7 +97,7 @@ pub struct V2PendingRequest {
     pub value: u64,
     pub begun: Nanos,
     pub host: HostId,
-    /// The request has reached the host.
+    /// The request was passed to the host's node, so the client notices at once if the process ends.
     pub arrived: bool,
 }
 
@@ -109,7 +109,7 @@ pub struct V2Client {
     pending: Option<V2PendingRequest>,
     /// The last known value and modified index of each key `/k/<n>`.
     known: Vec<Option<(u64, u64)>>,
-    /// The number of writes that were acknowledged after the faults had ended.
+    /// The number of writes of keys that were acknowledged after the faults had ended.
     pub healed_writes: u64,
 }
 

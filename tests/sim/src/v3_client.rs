@@ -343,7 +343,7 @@ impl Simulation {
         true
     }
 
-    /// Adds the values to an answer.
+    /// Adds the values that are on the host's disk to an answer. The reply is `Unknown` if one of them can't be read.
     fn v3_reply(&mut self, host: HostId, answer: Result<Response, Refusal>) -> V3Reply {
         match answer {
             Ok(response) => {
@@ -594,7 +594,7 @@ impl Simulation {
         }
     }
 
-    /// Handles that a watcher has new events to read.
+    /// Lets a watcher read its new events.
     pub(crate) fn wake_v3_watcher(&mut self, host: HostId, woken: Woken) {
         if woken.token == OBSERVER {
             return self.record_v3_events(host, woken.watcher);
@@ -637,7 +637,7 @@ impl Simulation {
         let all = Range::new(KeyRange { key: b"\0", end: b"\0" });
         let mut verdicts = Vec::new();
         for client in &mut self.v3_clients {
-            // A removed member may not have the latest revisions.
+            // Use the revision of the watched host, because a removed member may not have the latest revisions.
             let watched = client.watching.and_then(|(host, _)| self.hosts[usize::from(host)].process.as_ref());
             let revision = watched.map_or(0, |process| process.node.mvcc().revision().get());
             client.session.iter_mut().for_each(|session| session.complete_until = revision);

@@ -1,7 +1,8 @@
 //! Checks that all responses, events and states of the v2 API are consistent with a single history.
 //!
-//! Each index has one event, before and after any crash. Every acknowledged write is one of these events, and at the end each
-//! member has exactly the keys that result from them. The index in a host's responses to a client never decreases.
+//! Each index has one event, before and after any crash. Every acknowledged write except a refresh is one of these
+//! events. At the end, the keys without a TTL on each member are exactly those that result from the events. The index
+//! in a host's responses to a client never decreases, unless the host gets a new disk.
 
 use std::collections::BTreeMap;
 
@@ -56,12 +57,12 @@ impl EventChecker {
         Ok(())
     }
 
-    /// Reports that a host has a new disk. Its next index may be lower.
+    /// Records that a host has a new disk, so its next response may have a lower index.
     pub fn reset_host(&mut self, host: u8) {
         self.shown.retain(|(of, _), _| *of != host);
     }
 
-    /// Checks the value and the modified index that a local read has returned. Fails if the event with this index differs.
+    /// Checks the value and the modified index that a read has returned. Fails if the event with this index differs.
     pub fn check_read(&self, key: &[u8], modified: u64, value: &[u8]) -> CheckResult {
         match self.events.get(&modified) {
             Some(event) if *event.key != *key || event.value != digest(&[value]) || event.removes => {

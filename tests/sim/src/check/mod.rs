@@ -9,7 +9,7 @@ pub mod ttl;
 pub mod votes;
 pub mod watch;
 
-/// Identifies a value. Every request that writes a key writes another value.
+/// Identifies a value. Every request that writes a key writes a unique value.
 pub type ValueId = u64;
 /// An error describes the violated property in a sentence.
 pub type CheckResult = Result<(), String>;

@@ -1,10 +1,11 @@
 //! Checks that all responses, events and states of the v3 API are consistent with a single history of revisions.
 //!
-//! - Each revision has one content. A response never has an older revision than the responses that the client could know
-//!   before its request.
+//! - Each revision has one content. Except for serializable reads and lease renewals, a response never has an older
+//!   revision than one that any client had received before the request began.
 //! - Every response follows from a replay of all revisions, in which transactions are atomic.
 //! - Watchers receive every change once and in order.
-//! - No lease ends before its TTL has passed since the last renewal, and only one client holds the lock.
+//! - Unless it is revoked, no lease ends before its TTL has passed since the last renewal.
+//! - At most one client holds the lock.
 //!
 //! All times are true times, independent of the clocks of members.
 

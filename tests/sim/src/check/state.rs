@@ -1,5 +1,5 @@
-//! Checks that members have equal states after the same entry, that each term has one leader, and that the positions of
-//! a running member never go back.
+//! Checks that members have equal states after the same entry, that each term has one leader, and that the applied
+//! entry, the committed entry and the store index of a running member never go back.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ pub struct StateChecker {
     leaders: BTreeMap<u64, u64>,
     /// How many states that were rebuilt from logs have been compared.
     pub replayed: u64,
-    /// For each host: its incarnation, applied entry, committed entry, and store index.
+    /// For each host: its number of starts, applied entry, committed entry, and store index.
     positions: BTreeMap<u8, (u32, [u64; 3])>,
 }
 

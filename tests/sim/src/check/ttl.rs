@@ -1,7 +1,8 @@
 //! Checks that no v2 key expires before its TTL has passed since the last acknowledged write or refresh.
 //!
 //! Times are true times, independent of the clocks of members. There is one exception: a snapshot contains expiration
-//! dates, so for keys from snapshots, the difference between clocks counts.
+//! dates, which another clock may interpret. So a key may expire early by the difference between clocks if any member
+//! has started or installed a snapshot since the write was requested.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +22,7 @@ pub struct TtlChecker {
     promises: BTreeMap<Vec<u8>, Vec<TtlPromise>>,
     /// Requests without an answer that may have set a TTL: their IDs, and the time from which the key may then expire.
     unanswered: BTreeMap<Vec<u8>, Vec<(u64, u64)>>,
-    /// When a member last loaded a snapshot.
+    /// When any member last started or installed a snapshot.
     snapshot_loaded: u64,
 }
 
