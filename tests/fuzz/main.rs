@@ -25,7 +25,7 @@ const SEED: u64 = 0x5249_4e47_4401;
 const MUTATIONS_MAX: u64 = 6;
 
 fn setting(name: &str, default: u64) -> u64 {
-    std::env::var(name).map_or(default, |text| text.parse().unwrap_or_else(|_| panic!("{name}={text} is no number")))
+    std::env::var(name).map_or(default, |text| text.parse().unwrap_or_else(|_| panic!("{name}={text} is not a number")))
 }
 
 /// A seed, and the number of values that were generated.

@@ -511,10 +511,12 @@ fn large_bodies_share_a_memory_limit() {
         Some(&form["value=".len()..])
     );
     // The memory is free after the member has received the body, although the client is still connected.
-    let (third, status) = begin();
-    assert_eq!(status, 100);
+    let is_accepted = || instance.try_request("PUT", "/v2/keys/big", &form).is_some_and(|put| put.status == 200);
+    assert!(is_accepted());
+    let (mut third, _) = begin();
+    third.send(most);
     drop(third);
-    wait_until("the memory of a disconnected client", || begin().1 == 100);
+    wait_until("the memory of a disconnected client to be free", is_accepted);
     assert_eq!(first.request("GET", "/v2/keys/small", "").status, 200);
 
     // A chunked body, followed by a pipelined request.

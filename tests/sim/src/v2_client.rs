@@ -434,8 +434,13 @@ impl Simulation {
                 }
                 Some(RegisterOp::Swap(*required, value))
             }
-            (V2Request::Delete(_) | V2Request::DeleteIfValue(..), V2Reply::Applied { previous, .. }) => {
-                value_of(previous).map(RegisterOp::Delete)
+            (V2Request::Delete(_), V2Reply::Applied { previous, .. }) => value_of(previous).map(RegisterOp::Delete),
+            (V2Request::DeleteIfValue(_, required), V2Reply::Applied { previous, .. }) => {
+                if value_of(previous) != Some(*required) {
+                    let what = format!("a deletion that required value {required} removed {:?}", value_of(previous));
+                    self.fail(FailureClass::Correctness, what);
+                }
+                Some(RegisterOp::Delete(*required))
             }
             (V2Request::Set(_), V2Reply::Unknown) => Some(RegisterOp::MaybeSet(value)),
             (V2Request::Create(_), V2Reply::Unknown) => Some(RegisterOp::MaybeCreate(value)),

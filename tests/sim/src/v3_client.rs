@@ -650,7 +650,7 @@ impl Simulation {
             };
             let is_complete = read.kvs.iter_mut().all(|kv| process.with_value(kv).map(|whole| *kv = whole).is_some());
             if !is_complete {
-                verdicts.push(Err(format!("host {}: a damaged value was not restored", process.node.config().id)));
+                verdicts.push(Err(format!("member {}: a damaged value was not restored", process.node.config().id)));
                 continue;
             }
             let parts = read.kvs.iter().map(ringd::core::v3::KeyValue::parts);
