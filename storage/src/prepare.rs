@@ -2,11 +2,12 @@
 //! helper thread, with at most one call at a time per directory.
 //!
 //! A new file is filled with zeros, because a sync after writing to allocated blocks that were never written takes 2.4 to 2.6
-//! times as long. A recycled file keeps its old frames. They are invalid, because the next header has another epoch.
+//! times as long as after overwriting. A recycled file, which was a segment before, keeps its old frames. They are invalid in
+//! the new segment, because each frame must repeat the epoch, a random number in the segment's header.
 //!
 //! - Zeros are written in steps of 4 KiB. Larger writes make ext4 use large folios in the page cache, and then storing a single
 //!   byte makes the next sync write up to 1 MiB.
-//! - They are sent to the device in small parts, and synced several times, because the log's own syncs have to wait for the
+//! - The zeros are sent to the device in small parts, and synced several times, because the log's own syncs have to wait for the
 //!   device's queue and cache. A whole segment would delay them by a tenth of a second or more.
 
 use std::io;
@@ -146,7 +147,8 @@ pub fn prepare_spare<M: Medium>(
         // Otherwise, the file could have its old name and a new header after a crash.
         medium.sync_dir().map_err(|e| io("sync the directory of", &name, e))?;
         let file = medium.open(&name, Access::ReadWrite).map_err(|e| io("open", &name, e))?;
-        // The archive links files by their segment names, so no further name can be added after this check.
+        // A file with a hard link in the archive must not be overwritten. The archive links files by their segment names, so no
+        // link can be added after the rename above.
         if !file.has_other_names() && file.reserve(0, segment_bytes).is_ok_and(|is_reserved| is_reserved) {
             return adopt(medium, name, file, (segment_bytes, false), true);
         }

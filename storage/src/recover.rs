@@ -1,5 +1,7 @@
 //! Opens the log of a data directory at the start of a node: selects a snapshot, reads the log after it, and cuts a torn end.
 //!
+//! A torn end consists of incomplete frames after the last valid frame of the log.
+//!
 //! Everything here blocks. The caller must hold the lock of the directory, except for [`inspect`] and [`contents`].
 //!
 //! - Nothing is changed on the disk before the whole log was read and accepted.
@@ -7,7 +9,7 @@
 //!   data that never reached the disk.
 //! - A torn end is overwritten with zeros and synced before anything is appended, so that old frames can't reappear.
 //! - A member with a torn end may have lost an acknowledged frame, and must not vote before it has caught up with a leader. The
-//!   file `tail-cut` records this until [`clear_tail_cut`], so that a crash doesn't matter.
+//!   file `tail-cut` records this until [`clear_tail_cut`], so that the restriction survives a restart.
 //! - If the disk is full, the log is opened nevertheless. Then appends may return [`AppendError::NoSpace`] until there is a
 //!   spare.
 
@@ -53,7 +55,7 @@ pub struct RecoveryStats {
     pub records: u64,
     /// The size of all frames.
     pub bytes: u64,
-    /// Snapshots that are damaged, or have no marker in the log.
+    /// Newer snapshots that were not used: unreadable ones, those without a marker in the log, and those of another cluster.
     pub snapshots_passed_over: u64,
 }
 
@@ -61,7 +63,8 @@ pub struct RecoveryStats {
 pub struct Recovered<M: Medium> {
     pub wal: Wal<M>,
     pub identity: Identity,
-    /// The newest usable snapshot, and its file name. All of its checksums are correct.
+    /// The newest usable snapshot, and its file name. [`recover`] has verified all of its checksums. With [`recover_reading`],
+    /// the caller decides what is verified.
     pub snapshot: Option<(SnapshotMeta, String)>,
     /// All entries after the snapshot.
     pub entries: Vec<Entry>,
@@ -69,7 +72,7 @@ pub struct Recovered<M: Medium> {
     pub hard_state: HardState,
     /// The torn end that was cut.
     pub tail: Option<TailCut>,
-    /// A torn end was cut now or earlier, or the log began in an empty directory. This member must not vote before it has
+    /// A torn end was cut now or earlier, or [`note_empty_start`] was called. This member must not vote before it has
     /// caught up with a leader. When it has, or at once if it is the only voter, the caller must call [`clear_tail_cut`].
     pub must_catch_up: bool,
     pub stats: RecoveryStats,
@@ -87,7 +90,8 @@ pub enum WriteError {
 }
 
 impl<M: Medium> Recovered<M> {
-    /// Appends records durably, as if they had been in the log at the start.
+    /// Appends records durably, as if they had been in the log at the start. New entries must follow the last one, because
+    /// [`Recovered::entries`] isn't truncated.
     ///
     /// # Panics
     /// If there is a snapshot marker.
@@ -243,7 +247,7 @@ pub fn recover<M: Medium>(wal_dir: M, snap_dir: &M, options: WalOptions) -> Resu
     recover_reading(wal_dir, snap_dir, options, &mut |name| snapshot::verify(snap_dir, name))
 }
 
-/// Reads the whole snapshot with this file name, and returns its description or the reason why it can't be used.
+/// Reads the snapshot with this file name, and returns its description or the reason why it can't be used.
 pub type ReadSnapshot<'r> = &'r mut dyn FnMut(&str) -> Result<SnapshotMeta, SnapshotError>;
 
 /// Like [`recover`], but the caller reads the snapshots, so that it can load the state at the same time. `read` is called for
@@ -360,7 +364,7 @@ pub fn inspect<M: Medium>(wal_dir: &M, snap_dir: &M) -> Result<Inspection, WalkE
 }
 
 /// Reads the log and its entries, without changing anything. If a node uses the directory at the same time, the log ends with
-/// the last complete frame. The node may remove segments and snapshots meanwhile; then another attempt succeeds.
+/// the last complete frame. If the node removes a needed segment or snapshot meanwhile, this fails, and can be retried.
 pub fn contents<M: Medium>(wal_dir: &M, snap_dir: &M) -> Result<Contents, WalkError> {
     let mut read = |name: &str| snapshot::verify(snap_dir, name);
     let (walk, log, snapshot) = read_log(wal_dir, snap_dir, true, &mut Vec::new(), &mut read)?;
@@ -382,7 +386,7 @@ fn read_log<M: Medium>(
     let mut candidates = snapshot::list(snap_dir).map_err(list)?;
     let must_catch_up = walk::names(wal_dir)?.must_catch_up;
     loop {
-        // The newest snapshot first, and no snapshot at last.
+        // Tries the snapshots from the newest to the oldest, and finally the log without a snapshot.
         let candidate = candidates.pop();
         let meta = match &candidate {
             None => None,
@@ -407,7 +411,8 @@ fn read_log<M: Medium>(
         };
         if let (Some((marker, name)), Some(meta)) = (&candidate, &meta) {
             let last = log.log.last;
-            // A member that has lost a part of its log may get its own old snapshot from another member.
+            // A snapshot of this member after the end of the log proves that entries were lost. With `tail-cut`, such a loss is
+            // known, and the member may have got its own old snapshot from another member.
             if meta.identity == tail.header.identity && marker.index > last && !must_catch_up {
                 let reason = Reason::EndsBeforeSnapshot { last, snapshot: marker.index };
                 return Err(refuse(&log, reason));
@@ -451,7 +456,8 @@ fn write_note<M: Medium>(wal_dir: &M, text: &str) -> io::Result<()> {
         Ok(file) => drop(unless_full(file.write_at(text.as_bytes(), 0).and_then(|()| file.sync_data()))?),
         // An earlier start has created the file.
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-        // The disk may have no room for another file name either. The marker of the newest segment is less important.
+        // The disk may have no room for another file name either. The file that marks the newest segment is less
+        // important, so it is renamed.
         Err(error) if is_no_space(&error) => {
             match wal_dir.list()?.iter().find(|name| parse_newest_name(name).is_some()) {
                 Some(other) => wal_dir.rename(other, TAIL_CUT_NAME)?,

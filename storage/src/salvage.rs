@@ -46,7 +46,7 @@ impl Salvage {
         self.contents.entries.last().map_or(of_snapshot, |entry| entry.index)
     }
 
-    /// The time of the last entry that can be saved, or the time of the snapshot. 0 if it is unknown.
+    /// The time of the last proposal that can be saved, or else the time of the snapshot. 0 if it is unknown.
     #[must_use]
     pub fn until(&self) -> UnixNanos {
         let of_snapshot = self.contents.snapshot.as_ref().map_or(UnixNanos::ZERO, |(meta, _)| meta.created);
@@ -137,10 +137,10 @@ fn read_runs<M: Medium>(wal_dir: &M) -> Result<(Option<Identity>, Vec<EntryRun>)
     Ok((owner, runs))
 }
 
-/// Finds the longest state that can be restored from a directory.
+/// Finds the state with the highest raft index that can be restored from a directory.
 ///
 /// # Errors
-/// [`WalkError::Empty`] if there is neither a log nor a snapshot.
+/// [`WalkError::Empty`] if there is neither a segment with a valid header nor an undamaged snapshot.
 pub fn salvage<M: Medium>(wal_dir: &M, snap_dir: &M) -> Result<Salvage, WalkError> {
     let (owner, mut runs) = read_runs(wal_dir)?;
     let list = |source| WalkError::Io { what: "list", file: snap_dir.path_of(""), source };
@@ -179,7 +179,7 @@ pub fn salvage<M: Medium>(wal_dir: &M, snap_dir: &M) -> Result<Salvage, WalkErro
     Ok(Salvage { contents: Contents { identity, snapshot, entries, hard_state }, known_last, known_until, members })
 }
 
-/// The members according to the newest snapshot and all readable entries.
+/// The members according to the newest snapshot and all readable entries after it.
 fn read_members<M: Medium>(snap_dir: &M, newest: Option<&str>, runs: &[EntryRun]) -> Members {
     let mut members = Members::default();
     if let Some(reader) = newest.and_then(|name| SnapshotReader::open(snap_dir, name).ok()) {

@@ -1,7 +1,7 @@
 //! Reads the frames of a segment file, including those after damage. The callers decide how to treat damage.
 //!
-//! Every byte is untrusted: a frame is valid only if its epoch, length and checksum are correct at its offset. Memory is
-//! limited to one window, or to a larger frame, and time is linear in the size of the file.
+//! Every byte is untrusted: a frame is valid only if its epoch, length and checksum are correct at its offset. The read
+//! buffer has 1 MiB, or the size of a larger frame, and time is linear in the size of the file.
 
 use std::io;
 use std::ops::ControlFlow;
@@ -16,8 +16,8 @@ use crate::record::Records;
 
 /// How much is read at a time.
 const WINDOW_BYTES: usize = 1 << 20;
-/// The limit for the checksums of a scan, as a multiple of the segment size. In a log, valid frames don't overlap, and few are
-/// torn, so only a manipulated file exceeds this.
+/// The most bytes whose checksums a scan computes, as a multiple of the segment size. In a log, valid frames don't overlap, and
+/// few are torn, so only a manipulated file exceeds this.
 const CHECKS_PER_SEGMENT: u64 = 8;
 
 /// The content of a segment at an offset.
@@ -53,7 +53,7 @@ pub type Next = NextFrame;
 pub struct Rest {
     /// There is a frame header with the epoch of this segment. The frame may be invalid.
     pub this_epoch: bool,
-    /// The end of the last 8 bytes that aren't all zero.
+    /// The end of the last 8 bytes that aren't all zero, or the starting offset if there are only zeros.
     pub nonzero_end: u64,
     /// The valid frame with the highest `durable` field, and its offset.
     pub voucher: Option<(u64, FrameHeader)>,
@@ -174,7 +174,7 @@ impl<F: StoredFile> SegmentReader<F> {
         if let Probe::Frame(frame) = here {
             return Ok(if follows(&frame) { NextFrame::Frame(cursor, frame) } else { NextFrame::Other(cursor, frame) });
         }
-        // A frame that was appended during a sync begins on the next page.
+        // The first frame that was appended during a sync begins on the next page.
         let page = align_page(cursor);
         let there = if page == cursor { Probe::Nothing } else { self.probe(page)? };
         Ok(match there {

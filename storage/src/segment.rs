@@ -3,8 +3,8 @@
 //! - Frames are stored one after the other, and never overwritten. `synced <= offset <= capacity`.
 //! - The kernel may write modified pages to the disk at any time and in any order. After a crash, recovery therefore believes a
 //!   frame after `synced` only if its checksum, epoch, WAL index and `prev_crc` are correct.
-//! - A file gets its `.wal` name when its header and the whole previous segment are durable. Until then, the tail has the name
-//!   of a spare, which recovery ignores.
+//! - A file is published (gets its `.wal` name) when its header and the whole previous segment are durable. Until then, the tail
+//!   has the name of a spare (a prepared file), whose frames recovery ignores.
 //! - Only the pages around `offset` are in memory: those that are not synced, and about 1 MiB before and after them.
 
 use std::io;
@@ -114,13 +114,13 @@ impl<M: Medium> Tail<M> {
         self.header.seq
     }
 
-    /// Stores a frame of less than [`PREFAULT_AHEAD_BYTES`] at `at`. Returns false if a step of the next ticket has to write
-    /// it.
+    /// Stores a frame of less than [`PREFAULT_AHEAD_BYTES`] at `at`. Returns false if storing would block. Then the next
+    /// sync has to write the frame.
     pub fn store(&mut self, at: u64, frame: &[u8]) -> io::Result<bool> {
         let end = at + frame.len() as u64;
         assert!(at >= self.offset && end <= self.capacity, "a frame outside the free part of the tail");
         if self.present_to < (end + PREFAULT_AHEAD_BYTES - PREFAULT_STEP_BYTES).min(self.capacity) {
-            // Usually one step. More after a staged frame, whose pages were not made present.
+            // Usually one step. More after `skip`, which doesn't make pages present.
             let from = self.present_to.max(at);
             let to = (end + PREFAULT_AHEAD_BYTES).next_multiple_of(PREFAULT_STEP_BYTES);
             self.region.prefault(from, to)?;
@@ -138,7 +138,7 @@ impl<M: Medium> Tail<M> {
         }
     }
 
-    /// Reserves the space of a frame that a step of the next ticket will write.
+    /// Reserves the space of a frame that the next sync will write.
     pub fn skip(&mut self, at: u64, bytes: u64) {
         assert!(at >= self.offset && at + bytes <= self.capacity, "a frame outside the free part of the tail");
         self.offset = at + bytes;

@@ -39,7 +39,7 @@ const fn level_of_version(version: u32) -> FormatLevel {
     FormatLevel::new(FormatLevel::LEVEL_2.get() + version.saturating_sub(SNAPSHOT_VERSION) / 2)
 }
 
-/// Whether files with this version have a layer.
+/// Whether files with this version are layers instead of whole states.
 const fn is_layer(version: u32) -> bool {
     version.is_multiple_of(2)
 }
@@ -227,7 +227,7 @@ pub enum SnapshotFault {
     Version(u32),
     #[error("the checksum of the {0} does not match")]
     Crc(&'static str),
-    /// The checksum is correct, but a length or the order of keys is invalid.
+    /// A length, an offset, the encoding of an item, the order of keys, or the marker of a base is invalid.
     #[error("the {0} has an invalid length or order of keys")]
     Layout(&'static str),
     #[error(transparent)]

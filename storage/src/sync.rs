@@ -78,7 +78,7 @@ impl<M: Medium> SyncStep<M> {
 }
 
 /// Renames or creates the empty file that marks the newest segment. Recovery then notices if that segment gets lost. The file
-/// name becomes durable with the next sync of the directory, at the latest for the next spare.
+/// name becomes durable with the next sync of the directory, at the latest when the next spare is prepared.
 pub(crate) fn note_newest<M: Medium>(medium: &M, seq: SegmentSeq) {
     let (previous, newest) = (newest_name(SegmentSeq::new(seq.get() - 1)), newest_name(seq));
     if medium.rename(&previous, &newest).is_err() {

@@ -34,7 +34,7 @@ pub enum Verdict {
     Keep,
     /// Fail with a [`Refusal`], because acknowledged entries may be missing.
     Refuse,
-    /// The log ends here. Everything after this offset is overwritten with zeros.
+    /// The log ends here. If incomplete frames follow, recovery overwrites them with zeros.
     EndHere,
 }
 
@@ -99,7 +99,7 @@ pub enum Reason {
     /// A file name (see [`crate::format::newest_name`]) proves that there was a newer segment.
     #[error("segment {newest}, the newest one, is missing")]
     NewestMissing { newest: SegmentSeq },
-    /// Members only take snapshots of synced entries.
+    /// The log ends before a snapshot of this member. Members only take snapshots of synced entries, so some of these are lost.
     #[error(
         "the log ends at raft index {last}, but this member took a snapshot at {snapshot}: synced entries are missing"
     )]

@@ -4,16 +4,17 @@
 //! When the tail is full, a spare (a prepared file) becomes the new tail. A segment is retired when a snapshot contains its
 //! entries.
 //!
-//! No method blocks, except [`Wal::create`]. To sync the log, the caller takes a [`SyncTicket`], performs its steps, and
-//! returns it.
+//! No method of [`Wal`] blocks, except [`Wal::create`]. To sync the log, the caller takes a [`SyncTicket`], performs its steps,
+//! and returns it.
 //!
 //! - `durable <= appended`. Only [`Wal::finish_sync`] advances `durable`, and there is at most one ticket at a time.
 //! - After a crash, recovery finds all records of a frame or none of them.
-//! - A frame that is appended during a sync begins on a new page, because a store into a page under writeback has to wait.
+//! - The first frame that is appended during a sync begins on a new page, because a store into a page under writeback has to
+//!   wait.
 //! - After a failed sync, nothing is appended or synced again. The kernel marks the pages as clean though the disk may not have
 //!   them, so a second fsync would report success.
-//! - Segments are retired in their order, and only when the next segment is published.
-//! - Appending small frames doesn't allocate memory.
+//! - Segments are retired in their order, and only when the next segment is published: renamed from a spare to a `.wal` name.
+//! - Frames that are copied into the tail reuse one buffer, so appending small frames usually doesn't allocate memory.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -47,8 +48,9 @@ pub struct WalOptions {
     pub segment_bytes: u64,
     /// How many spares should be ready.
     pub spares: usize,
-    /// Determines the epochs of segments. It must be a new random number at each start, because a segment number can be used
-    /// again after a crash, and then only the epoch distinguishes the frames of the two segments.
+    /// Determines the epoch of each segment, a number that all its frames repeat. The seed must be a new random number at each
+    /// start, because a segment number can be used again after a crash, and then only the epoch distinguishes the frames of the
+    /// two segments.
     pub epoch_seed: u64,
 }
 
@@ -210,7 +212,7 @@ pub struct Wal<M: Medium> {
 }
 
 impl<M: Medium> Wal<M> {
-    /// Creates a log in an empty directory, with one published segment. This blocks.
+    /// Creates a log with one published segment, in a directory without segments. This blocks.
     pub fn create(medium: M, identity: Identity, options: WalOptions) -> Result<Self, CreateError> {
         options.check();
         let io = |source| PrepareError::Io { what: "list the directory of", file: medium.path_of(""), source };
@@ -455,7 +457,8 @@ impl<M: Medium> Wal<M> {
         self.spares.pop_back().map(|Spare { name, bytes, .. }| Retired { name, bytes })
     }
 
-    /// The parts of files that have to be checked regularly. Empty on file systems where unshared blocks stay unshared.
+    /// The parts of files for which the caller has to call [`Guarded::check`] regularly. Empty on file systems where unshared
+    /// blocks stay unshared.
     #[must_use]
     pub fn guarded(&self) -> Vec<Guarded<M>> {
         let tail = Some(&self.tail).filter(|tail| tail.region.may_lack_blocks() && tail.space != TailSpace::Closed);

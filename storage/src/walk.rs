@@ -3,9 +3,9 @@
 //! The visitor gets all frames in their order. Each of them is valid, and repeats the checksum of the previous one. [`verdict`]
 //! decides what happens at the first missing or damaged frame.
 //!
-//! If a number is missing in the sequence of segments, the segments with lower numbers are leftovers: retired segments are
-//! removed one by one, and a crash may interrupt this. If the missing segment was lost instead, entries are missing between the
-//! snapshot and the log.
+//! If a number is missing in the sequence of segments, the segments with lower numbers count as leftovers, which aren't read:
+//! retired segments that still exist although a later one was removed. If the missing segment was lost instead, and no snapshot
+//! has its entries, recovery refuses the log with [`Reason::Gap`].
 
 use std::io;
 
@@ -36,7 +36,8 @@ pub struct TailEnd {
     pub torn: Option<TailCut>,
 }
 
-/// Incomplete frames at the end of the log. They are normal after a crash, and were never acknowledged.
+/// Incomplete frames at the end of the log. They are normal after a crash, and were never acknowledged, unless the disk has lost
+/// synced data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TailCut {
     /// The path of the segment.
@@ -80,7 +81,7 @@ pub struct Walk {
 /// The reason why a log can't be read.
 #[derive(Debug, thiserror::Error)]
 pub enum WalkError {
-    /// The directory has no segment, and never had one.
+    /// The directory has no segment, and no file that marks the newest one.
     #[error("{0} holds no WAL segment")]
     Empty(String),
     #[error(transparent)]
@@ -102,7 +103,7 @@ pub(crate) struct Names {
     pub leftovers: Vec<String>,
     /// The names of the other published segments.
     pub segments: Vec<String>,
-    /// The newest segment that was ever published, according to its marker.
+    /// The newest segment that was ever published, according to the name of the file `newest-<n>`.
     pub newest: Option<SegmentSeq>,
     /// The file [`TAIL_CUT_NAME`] exists.
     pub must_catch_up: bool,

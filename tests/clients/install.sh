@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # Installs client libraries, Patroni, Kubernetes and etcd 3.5 for the tests into tmp/clients of cargo's target
-# directory, in exactly the versions of requirements*.txt and package-lock.json. Installed versions are kept. A library
-# that can't be installed is left out, and its tests report why they are skipped. npm runs no install scripts, because
-# the tests don't need the only native dependency of node-etcd.
+# directory, in exactly the versions of requirements*.txt and package-lock.json. A library is only installed again
+# if its file of versions has changed. A library that can't be installed is left out, and its tests report why they are
+# skipped. npm runs no install scripts, because the tests don't need the only native dependency of node-etcd.
 set -euo pipefail
 cd "$(dirname "$0")"
 

@@ -36,8 +36,9 @@ DEFINITIONS = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"
 PROTOBUF = "application/vnd.kubernetes.protobuf"
 # The number of concurrent clients in measurements.
 WRITERS = 8
-# How often a measurement alternates between the stores, so that both get the same conditions.
+# How often a measurement alternates between the stores, so that all get the same conditions.
 TURNS = 10
+# How often a measurement lists all Pods of each store.
 LISTS = 100
 # Processes that must not exit by themselves.
 RUNNING = set()

@@ -1,4 +1,4 @@
-//! Writes of the v3 API in the log, with the fields of the requests. The rules of [`super`] apply.
+//! Writes of the v3 API in the log, with the fields of the requests. The format rules in [`super`] apply.
 //!
 //! The nesting of transactions is limited to [`TXN_DEPTH_MAX`], so that decoding untrusted bytes can't overflow the stack.
 
@@ -20,7 +20,7 @@ pub enum Write<'a> {
     Put(Put<'a>),
     #[serde(borrow)]
     DeleteRange(DeleteRange<'a>),
-    /// Several operations in one revision, which depend on the current state.
+    /// Several operations in one revision. Comparisons with the current state select the operations.
     #[serde(borrow)]
     Txn(Txn<'a>),
     /// Removes the versions that can only be read at revisions before this one.

@@ -13,7 +13,8 @@ pub type TokenDigest = [u8; 32];
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct By<'a> {
     pub user: &'a str,
-    /// The auth revision in which the user was authenticated. The write is refused if the user's password has changed since.
+    /// The auth revision in which the user was authenticated. With auth enabled, the write is refused if this is before
+    /// [`UserRecord::changed`] or [`AuthRecord::since`].
     pub revision: AuthRevision,
 }
 

@@ -132,7 +132,7 @@ impl<F: StoredFile> LayerReader<F> {
         self.bytes
     }
 
-    /// Whether both files are copies of one file: the same member wrote them at the same time, and their indexes are equal.
+    /// Whether both files are copies of one file: the same member wrote them at the same time, and their block indexes are equal.
     #[must_use]
     pub fn is_copy_of(&self, other: &Self) -> bool {
         (&self.meta, &self.blocks, self.bytes) == (&other.meta, &other.blocks, other.bytes)
@@ -301,7 +301,8 @@ pub(super) struct ValueWindow {
 }
 
 impl ValueWindow {
-    /// Reads a value, and as many of the next ones as fit. `end` is the offset after the last value.
+    /// Returns a value, and reads ahead for the next ones. Nothing at or after the offset `end` is read, and a value that
+    /// reaches past `end` is an error.
     pub(super) fn read<F: StoredFile>(&mut self, file: &F, location: &ValueLocation, end: u64) -> io::Result<&[u8]> {
         let (offset, length) = (location.offset, u64::from(location.length));
         if offset.checked_add(length).is_none_or(|value_end| value_end > end) {
@@ -667,8 +668,8 @@ pub struct Merged<F: StoredFile> {
     heads: BinaryHeap<HeapEntry>,
     /// The last key that was taken from the heap.
     last: Option<Vec<u8>>,
-    /// The removed prefixes of the current key. Each of them begins with the previous one. The number is the rank of the newest
-    /// layer that has removed this or a shorter prefix.
+    /// The removed prefixes of the current key. Each of them begins with the previous one. The number is the rank (the index
+    /// in `cursors`) of the newest layer that has removed this or a shorter prefix.
     removed: Vec<(Vec<u8>, usize)>,
     /// The first entry of the heap has been processed.
     is_spent: bool,
@@ -702,7 +703,7 @@ impl<F: StoredFile> Merged<F> {
         }
     }
 
-    /// The number of bytes that were read so far.
+    /// The progress through all files in bytes: the sum of the offsets of their next blocks. This includes skipped long values.
     #[must_use]
     pub fn bytes_read(&self) -> u64 {
         self.cursors.iter().map(|cursor| cursor.layer.block_offset(cursor.next_block)).sum()

@@ -20,8 +20,8 @@ use crate::payload::{FormatLevel, ItemClass};
 /// to wait for a whole snapshot.
 pub const PUSH_BYTES: u64 = 1 << 20;
 
-/// Appends an item to a chunk for [`SnapshotWriter::push_chunk`]. The key is the concatenation of `key_parts`, and `value`
-/// appends the value.
+/// Appends an item to a chunk, a buffer of unsorted items for [`SnapshotWriter::push_chunk`]. The key is the concatenation of
+/// `key_parts`, and `value` appends the value.
 ///
 /// # Panics
 /// If the key or the value is longer than 4 GiB.
@@ -143,7 +143,7 @@ impl SnapshotWriter {
         Publish::new(medium, self.meta, ItemSource::Chunks { chunks: self.chunks, locations })
     }
 
-    /// Sorts the items, and writes and publishes the file. Calls `pace` after each block. Returns the name and the size of the
+    /// Sorts the items, and writes and publishes the file. Calls `pace` after each write. Returns the name and the size of the
     /// file.
     ///
     /// # Panics
@@ -256,7 +256,7 @@ impl<M: Medium> Publish<M> {
         &self.name
     }
 
-    /// Performs all steps. Calls `pace` after each block, and `after` after each step. Returns the name and the size of the
+    /// Performs all steps. Calls `pace` after each write, and `after` after each step. Returns the name and the size of the
     /// file. After an error, the temporary file is removed.
     pub fn run(
         mut self,
@@ -483,7 +483,8 @@ impl SnapshotEncoder {
         self.offset
     }
 
-    /// Adds the next item. Calls `out` with each complete block. Removals are ignored in a file with a whole state.
+    /// Adds the next item. Calls `out` with each complete block or batch of long values. Removals are ignored in a file with a
+    /// whole state.
     fn push<E>(
         &mut self,
         key: &[u8],
@@ -562,7 +563,8 @@ impl SnapshotEncoder {
         if self.values.len() >= BLOCK_BYTES { self.write_values(out) } else { Ok(()) }
     }
 
-    /// If an item has long values, takes them, and replaces `item` by the references to them and the rest of the record.
+    /// If `record` has long values, moves them out of the block, replaces `item` by the references to them and the rest of the
+    /// record, and returns true.
     fn take_long_values(&mut self, class: u8, record: &[u8], item: &mut Vec<u8>) -> bool {
         if !self.has_references() || values_in(class) == 0 || record.len() < LONG_VALUE_BYTES {
             return false;
@@ -647,8 +649,8 @@ fn length_word(length: usize) -> [u8; 4] {
     u32::try_from(length).expect("keys, values and blocks are far below 4 GiB").to_le_bytes()
 }
 
-/// Encodes a snapshot as a single file for another member, without writing it to the disk. Only one block per layer and the
-/// index are kept in memory.
+/// Encodes a snapshot as a single file for another member, without writing it to the disk. Only the block indexes, and one
+/// block and a few long values per file, are kept in memory.
 #[derive(Debug)]
 pub struct SnapshotStream<F: StoredFile> {
     items: Merged<F>,
@@ -679,7 +681,8 @@ impl<F: StoredFile> SnapshotStream<F> {
         self.total
     }
 
-    /// Appends the next block to `out`, or the rest of the file. Returns false if nothing was left. This blocks.
+    /// Appends the next piece of the file to `out`: a block, long values, or the rest. Returns false if nothing was left. This
+    /// blocks.
     pub fn read(&mut self, out: &mut Vec<u8>) -> Result<bool, SnapshotError> {
         let Some(encoder) = &mut self.encoder else { return Ok(false) };
         let before = out.len();
@@ -707,7 +710,7 @@ pub struct Kept {
     /// The oldest snapshot that is kept. The log must keep the entries after it.
     pub oldest: SnapshotMarker,
     /// The snapshot whose layers can be merged into one file: the oldest one, because the files that it is based on can be
-    /// removed after the merge, or the newest one if all snapshots are kept.
+    /// removed after the merge, or the newest one if `max_snapshots` is `usize::MAX`.
     pub mergeable: SnapshotMarker,
     /// The number of files of the mergeable snapshot.
     pub layers: usize,
@@ -720,9 +723,9 @@ pub struct Kept {
 /// Removes old snapshots. The newest `max_snapshots` (at least one) are kept, and the files that they are based on. `newest` is
 /// the newest snapshot with a durable marker in the log.
 ///
-/// Later snapshots don't count, because recovery can't use them without a marker. Those that end before the entry `passed` are
-/// obsolete and removed, but others may be about to be installed. Callers pass the last applied entry, or 0 while this member
-/// writes a snapshot of its own. This blocks.
+/// Snapshots after `newest` don't count, because recovery can't use them without a marker. Those that end before the entry
+/// `passed` are obsolete and removed, but others may be about to be installed. Callers pass the last applied entry, or 0 while
+/// this member writes a snapshot of its own. Returns `None` if there is no snapshot up to `newest`. This blocks.
 pub fn retain<M: Medium>(
     medium: &M,
     max_snapshots: usize,

@@ -32,7 +32,7 @@ impl Dice {
 #[derive(Clone, Debug)]
 enum LogAction {
     /// Append a frame with this number of entries. `bytes` is their total size, and `back` the number of old entries that they
-    /// replace.
+    /// replace, as far as these are uncommitted.
     Append {
         entries: u8,
         bytes: u32,
@@ -104,9 +104,10 @@ impl State {
     }
 }
 
-/// A sync in progress. Each tuple has the number of a step, its file, and the number of writes that the step makes durable.
+/// A sync in progress.
 struct PendingSync {
     ticket: SyncTicket<MemoryMedium>,
+    /// For each step that syncs a file: the number of the step, the file, and the number of writes that become durable.
     covered: Vec<(usize, MemoryFile, usize)>,
     done: usize,
 }
@@ -495,7 +496,7 @@ fn random_operations_recycle_segments_and_tear_frames() {
     );
 }
 
-/// The number of cases for each property. `PROPTEST_CASES` can increase it.
+/// The number of cases for each property. `PROPTEST_CASES` overrides it.
 fn cases() -> u32 {
     std::env::var("PROPTEST_CASES").ok().and_then(|cases| cases.parse().ok()).unwrap_or(300)
 }

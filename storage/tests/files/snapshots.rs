@@ -65,7 +65,7 @@ proptest! {
     fn items_are_read_as_written_in_ascending_order(
         items in proptest::collection::btree_map(
             proptest::collection::vec(any::<u8>(), 0..40),
-            // No item begins with the byte 255, which marks values in other files.
+            // No value begins with the byte 255, which marks items whose values are in other files.
             (0..u8::MAX, prop_oneof![0usize..300, Just(BLOCK_BYTES), Just(3 * BLOCK_BYTES)])
                 .prop_map(|(byte, count)| vec![byte; count]),
             0..60,

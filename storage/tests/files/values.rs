@@ -146,7 +146,8 @@ fn readable(versions: &[Version], oldest: u64) -> &[Version] {
 proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(150) })]
 
-    /// The cluster reaches format level 4 before the layer `upgraded`, so long values are in blocks and outside of them.
+    /// Files from the index `upgraded` on have format level 4, and long values outside of the blocks. Earlier files have them
+    /// inside.
     #[test]
     fn layers_and_merged_files_have_the_values_of_their_time(
         layers in proptest::collection::vec(changes(), 1..5),
