@@ -9,8 +9,9 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-/// Each layer with the prefix of its files, and the paths of this project that it may use besides its own. The first matching
-/// prefix counts. The entry of a layer in another one, such as `shell::net`, applies only to paths in the outer layer.
+/// Each layer with the prefix of its files, and the paths of this project that it may use besides its own. The first
+/// matching prefix counts. The entry of a nested layer, such as `shell::net`, only restricts the use of paths in
+/// `ringd::shell`. For all other paths, the entry of `shell` applies.
 const LAYERS: &[(&str, &str, &[&str])] = &[
     ("shell::host", "src/shell/host/", &[]),
     ("shell::net", "src/shell/net/", &["ringd::shell::host"]),
@@ -526,7 +527,7 @@ fn imports<'f>(files: &[(&'f str, &str)]) -> BTreeMap<&'f str, BTreeSet<&'f str>
         }
     }
     let defined_in = |mut path: Vec<String>| {
-        // Far more than the re-exports of any item.
+        // Follows a chain of re-exports. No item is re-exported nearly this often.
         for _ in 0..8 {
             let len = (1..=path.len()).rev().find(|&len| modules.contains_key(&path[..len]))?;
             let next = path.get(len).and_then(|name| reexports.get(&(path[..len].to_vec(), name.clone())));
@@ -825,8 +826,8 @@ fn valid_code_has_no_violations() {
     }
 }
 
-/// Otherwise cargo would compile a dependency again for the other programs after `cargo run`. If another package needs a
-/// feature, add it to the dependencies of the workspace or of ringd.
+/// If the features differed, cargo would compile a dependency once for `cargo run`, and again for the other programs.
+/// If another package needs a feature, add it to the dependencies of the workspace or of ringd.
 #[test]
 fn dependencies_have_the_same_features_in_all_programs() {
     let features = |selection: &[&str]| {

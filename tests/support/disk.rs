@@ -22,7 +22,7 @@ use fuser::{
 
 /// The unit that a disk writes atomically.
 const SECTOR: usize = 512;
-/// Two WAL segments of 64 MiB, snapshots, and the data of the file system.
+/// Room for two WAL segments of 64 MiB, snapshots, and the metadata of the file system.
 const IMAGE_BYTES: usize = 208 << 20;
 /// How long the kernel caches file attributes, which never change.
 const ATTRIBUTE_TTL: Duration = Duration::from_secs(3600);
@@ -241,7 +241,7 @@ impl Filesystem for ImageFileSystem {
         reply.ok();
     }
 
-    /// Called when a file is closed, which flushes no disk.
+    /// FUSE calls this when a file is closed. Unlike `fsync`, it makes nothing durable.
     fn flush(&self, _: &Request, _: INodeNo, _: FileHandle, _: LockOwner, reply: ReplyEmpty) {
         reply.ok();
     }

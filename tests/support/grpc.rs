@@ -90,7 +90,8 @@ struct State {
     /// The bytes that the connection may still send.
     window: i64,
     initial_window: i64,
-    /// Window updates that are sent after [`GrpcClient::resume_reading`], or `None` if updates are sent immediately.
+    /// Window updates that are held back until [`GrpcClient::resume_reading`], or `None` if updates are sent
+    /// immediately.
     held_back: Option<Vec<u8>>,
     /// Why the connection has ended.
     closed: Option<String>,
@@ -253,7 +254,8 @@ impl GrpcCall {
         self.connection.send(&frame(DATA, END_STREAM, self.stream, &[]))
     }
 
-    /// Waits until up to `wanted` bytes may be sent, and returns their number. Zero if the call has ended.
+    /// Waits until the flow-control windows are open, and reserves up to `wanted` bytes of them. Returns the number of
+    /// reserved bytes, or zero if the call has ended.
     fn wait_for_window(&self, wanted: usize) -> io::Result<usize> {
         let until = Instant::now() + SEND_TIMEOUT;
         let mut state = self.connection.state();

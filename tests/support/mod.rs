@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use transport::Transport;
 
-/// The time limit of every wait, far above what a slow machine needs.
+/// The time limit for waiting for a condition, far above what a slow machine needs.
 pub const PATIENCE: Duration = Duration::from_secs(90);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
@@ -120,7 +120,8 @@ pub fn build_program(package: &str) -> PathBuf {
     dir.join(package)
 }
 
-/// Changes one byte of a value in all snapshot files of a stopped member. Returns the number of changed files.
+/// Flips one bit in the first occurrence of `value` in each snapshot file of a stopped member. `value` must be longer
+/// than 20 bytes. Returns the number of changed files.
 pub fn damage_value(data_dir: &Path, value: &str) -> usize {
     let files = std::fs::read_dir(data_dir.join("member/snap")).expect("a directory with snapshots");
     let mut damaged = 0;
@@ -163,7 +164,7 @@ pub fn last_used_byte(file: &Path) -> u64 {
     bytes.iter().rposition(|byte| *byte != 0).expect("the file has content") as u64
 }
 
-/// Removes the variables from the environment of `command` that would configure a server.
+/// Keeps `command` from inheriting `ETCD_*` variables, which would configure a server.
 pub fn without_settings(mut command: Command) -> Command {
     for name in std::env::vars().map(|(name, _)| name).filter(|name| name.starts_with("ETCD_")) {
         command.env_remove(name);
@@ -328,7 +329,8 @@ impl Server {
         Self { child: child.expect("the server starts"), log }
     }
 
-    /// The log up to now. A thread of the server writes it with a delay, so this waits until the log stops growing.
+    /// The log up to now. A thread of the server writes it with a delay, so this waits briefly for the log to stop
+    /// growing.
     pub fn stderr(&self) -> String {
         let read = || std::fs::read_to_string(self.log.path()).unwrap_or_default();
         let mut log = read();

@@ -8,7 +8,7 @@ use std::process::Command;
 pub struct Recipe<'a> {
     /// Arguments of `openssl genpkey`, or a single element with the key as PEM.
     pub key: &'a [&'a str],
-    /// The lines of `-extfile`. Without them, openssl makes a certificate of version 1.
+    /// The lines of `-extfile`. Without them, OpenSSL before 3.2 makes an X.509 version 1 certificate.
     pub extensions: &'a [&'a str],
     /// The name of the issuer's certificate, or `None` for a self-signed one.
     pub issuer: Option<&'a str>,

@@ -55,7 +55,8 @@ impl Transport {
         if self.has_tls { "https" } else { "http" }
     }
 
-    /// Returns the port on which the server has to listen, so that clients can connect to `port`.
+    /// Returns the port on which the server has to listen, so that clients can connect to `port`. Unless the transport
+    /// is plain HTTP/1.1, starts a forwarder on `port`.
     pub fn server_port(self, port: u16) -> u16 {
         if self == (Self { has_tls: false, is_http2: false }) {
             return port;
@@ -297,8 +298,8 @@ fn translate(client: &TcpStream, server: &GrpcClient) -> io::Result<()> {
     }
 }
 
-/// Like an HTTP/1.1 server, closes the connection after the response if the request is incomplete then, or if the client has
-/// asked for that.
+/// Sends the response of `call` to `client` as HTTP/1.1. Like an HTTP/1.1 server, then closes the connection if the
+/// request's body was incomplete when the response began, or if the client sent `Connection: close`.
 fn send_response(
     call: &GrpcCall,
     mut client: &TcpStream,

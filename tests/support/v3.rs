@@ -90,7 +90,7 @@ pub fn revision(header: &Option<ResponseHeader>) -> i64 {
 
 /// The lowest value of `--ringd-memory`.
 pub const LOW_MEMORY: &str = "--ringd-memory=67108864";
-/// Number of keys that [`GrpcClient::put_long_values`] writes. Their values are three times larger than [`LOW_MEMORY`].
+/// Number of keys that [`GrpcClient::put_long_values`] writes. Their values add up to about three times [`LOW_MEMORY`].
 pub const LONG_VALUES: usize = 800;
 const LONG_VALUE_BYTES: usize = 250_000;
 
@@ -190,8 +190,8 @@ impl GrpcClient {
         Ok(self.call(&request)?.token)
     }
 
-    /// Adds users whose passwords are their names, and enables auth. A permission consists of the user, the type, the first
-    /// key, and the exclusive end of the keys.
+    /// Adds `root` and the users in `permissions`, with their names as passwords, and enables auth. A permission
+    /// consists of the user, the type, the first key, and the exclusive end of the keys.
     pub fn enable_auth(&self, permissions: &[(&str, PermissionType, &str, &str)]) {
         let grant = |user: &str, role: &str| {
             let request = AuthUserGrantRoleRequest { user: user.to_owned(), role: role.to_owned() };
@@ -249,7 +249,8 @@ impl GrpcCall {
         (0..).map(|number| self.response(number)).find(|response| condition(response)).expect("endless numbers")
     }
 
-    /// Waits until a watch has received `count` events, and returns the values of all events.
+    /// Waits until a watch has received `count` events, and returns their values. The result also has any further
+    /// events of the last response.
     pub fn event_values(&self, count: usize) -> Vec<String> {
         let mut values = Vec::new();
         for number in 0.. {
@@ -268,7 +269,7 @@ fn decode<A: Message + Default>(bytes: &[u8]) -> A {
     A::decode(bytes).expect("a message of this type")
 }
 
-/// A client that uses another member after a call without a response.
+/// A client that uses the next member after a failed call.
 pub struct FailoverClient {
     servers: Vec<SocketAddr>,
     server: usize,
@@ -303,7 +304,8 @@ impl FailoverClient {
         sleep(Self::PAUSE);
     }
 
-    /// Returns `None` if there was no response. In this case, the call may have had an effect, or may have one later.
+    /// Returns `None` if the call failed or timed out. In this case, the call may have had an effect, or may have one
+    /// later.
     pub fn call<R: ApiRequest>(&mut self, request: &R) -> Option<R::Response> {
         let response = self.begin(request, true).and_then(|call| {
             call.wait(Self::TIMEOUT, |now| !now.responses.is_empty(), |now| now.responses.first().cloned())

@@ -14,7 +14,8 @@ use crate::refusals::MutualTlsMember;
 use crate::support::{self, free_port, wait_until};
 use crate::{certificate_flags, client, client_of, start_member, tls};
 
-/// The files of [`CertificateFiles::new`], and certificates of all [`KINDS`]. `ca.crt` also contains the authorities of these.
+/// The files of [`CertificateFiles::new`], and certificates of all [`KINDS`]. `ca.crt` also has the certificates that
+/// are needed to trust all kinds.
 pub fn all_kinds() -> CertificateFiles {
     let files = CertificateFiles::new();
     Openssl(&files.path("")).make_all_kinds();

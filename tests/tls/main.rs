@@ -139,7 +139,8 @@ fn a_port_for_http_and_https_waits_for_the_first_request() {
     instance.flags.push(format!("--listen-client-urls=http://127.0.0.1:{port},https://127.0.0.1:{port}"));
     let _server = instance.start();
     let mut quiet = instance.connect();
-    // This handshake stops after the first byte and times out. The same time limit would have closed `quiet` earlier.
+    // This handshake stops after the first byte and times out. `quiet` is older, so it would be closed by then if the
+    // handshake timeout also applied to connections that have sent nothing.
     let mut incomplete = instance.connect();
     incomplete.send([0x16]);
     assert!(incomplete.is_closed());

@@ -7,14 +7,14 @@ use crate::kinds::all_kinds;
 use crate::support::{self, Instance, Server, snapshots_beyond, wait_until};
 use crate::{https_peer_url, mutual_flags, use_https_for_peers};
 
-/// The number of entries that a leader keeps for slow followers.
+/// The number of entries that a leader keeps for slow followers: the default of `--snapshot-catchup-entries`.
 const CATCH_UP_ENTRIES: u64 = 5_000;
 /// Requests that are sent without waiting for the responses.
 const BATCH: usize = 200;
 /// Far more batches than two snapshots take on a busy machine.
 const BATCHES_MAX: usize = 1_000;
 
-/// Starts three members that use HTTPS. `flags` returns those of each member.
+/// Starts three members with HTTPS peer URLs. `flags` returns the flags for the member with the given number.
 pub fn start_cluster(flags: impl Fn(usize) -> Vec<String>) -> Vec<(Instance, Server)> {
     let mut instances: Vec<Instance> = (0..3).map(|_| Instance::new()).collect();
     for (i, instance) in instances.iter_mut().enumerate() {

@@ -113,7 +113,7 @@ fn check_refusals(program: Option<&Path>) {
         if flags.is_empty() {
             let mut client = client(member.https_port, tls(&files, Some("good"), "other-ca.crt"));
             assert!(client.get("/a", GetOptions::default()).is_err());
-            // etcd logs another message, because Go expects the alert of this client in another encryption.
+            // etcd logs another message, because this client doesn't encrypt its TLS alert in the way that Go expects.
             if program.is_none() {
                 wait_for_refusal(&member.server, BAD_SERVER);
             }

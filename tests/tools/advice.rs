@@ -180,8 +180,8 @@ fn the_printed_commands_save_the_data_of_a_damaged_single_member() {
 const ALREADY_CHANGED: [&str; 2] =
     ["Couldn't find a member in the cluster with an ID of", "membership: peerURL exists"];
 
-/// Repeats a command that changes members until it succeeds. For some seconds after a loss, the cluster refuses such
-/// changes. A change that times out can still be made later, so that the next attempt fails.
+/// Repeats a command that changes members until it succeeds. For some seconds after the loss of a member, the cluster
+/// refuses such changes. A change that times out can still be made later, so that the next attempt fails.
 fn change_members(shell: &Shell, command: &str) {
     let mut attempts = 0;
     wait_until(command, || {
@@ -222,7 +222,7 @@ fn the_printed_commands_replace_a_damaged_member() {
         cluster.wait_until_equal();
         cluster.kill(0);
         let data_dir = cluster.nodes[0].data_dir.clone();
-        // The members are in the first frames, which stay intact.
+        // The list of members is in the first frames of the log, which stay intact.
         let segment = tail_segment(&data_dir);
         flip_bit(&segment, 4096 + (last_used_byte(&segment) - 4096) / 2);
         cluster.restart(0);

@@ -104,7 +104,7 @@ fn check_load(target: &Path, least: u64, old_ids: &(String, String)) {
     assert_eq!(found, expected);
     let response = client.request("PUT", "/v2/keys/after", "value=1");
     assert_eq!(response.status, 201);
-    // The member's first two entries are its new client URLs and its new peer URLs.
+    // Before this write, the member has used two indexes to store its new client URLs and peer URLs.
     assert_eq!(response.etcd_index(), found.last().expect("not empty").1 + 3, "indexes continue");
 }
 
@@ -389,7 +389,7 @@ fn import_restores_keys_of_the_v3_api_with_their_leases() {
     assert!(values().ends_with("other 1 "));
 }
 
-/// Otherwise, a lease with a short TTL could end before its keys are written.
+/// If all leases were granted first, a lease with a short TTL could end before its keys are written.
 #[test]
 fn import_writes_the_keys_of_a_lease_directly_after_its_grant() {
     let instance = Instance::new();

@@ -15,7 +15,7 @@ use crate::cluster::Cluster;
 use crate::support::{Instance, Server, etcd_program, skip, without_ring_advice};
 use crate::{all_text, is_installed, ringctl, text};
 
-/// The default number of keys in the larger test. `RESTORED_KEYS` changes it.
+/// The default number of keys in `etcd_and_ringd_restore_many_keys_from_each_other`. `RESTORED_KEYS` changes it.
 const KEYS: u64 = 100_000;
 
 fn try_etcdctl(endpoint: &str, user: &str, args: &[&str]) -> Output {
@@ -227,7 +227,7 @@ fn ringctl_reads_and_restores_files_like_etcdctl() {
     let (code, error) = restore("file", &[]);
     assert!(code == Some(0) && error.contains("restored"), "{error}");
     assert_eq!(restore("file", &[]), (Some(1), format!("Error: data-dir {:?} exists\n", path("new"))));
-    // Until ringd starts, etcd's tools can read the restored database at its path in etcd.
+    // Until ringd starts, etcd's tools can read the restored database at the path that etcd uses.
     let copy = new.data_dir.join("member/snap/db");
     let status = |file: &str| try_etcdctl("127.0.0.1:1", "", &["snapshot", "status", file]).stdout;
     assert_eq!(status(&copy.display().to_string()), status(&path("file")));
@@ -457,8 +457,9 @@ fn etcd_and_ringd_restore_many_keys_from_each_other() {
     assert_eq!(hashes(&instance, "", &revisions), expected);
 }
 
-/// During a compaction, etcd merges pages, and panics if a branch page has only one child. The last branch page has few
-/// children with these numbers of leaf pages. `storage/tests/files/bolt_rules.rs` tests many others without etcd.
+/// During a compaction, etcd merges pages, and panics if a branch page has only one child. The test uses numbers of
+/// leaf pages that leave few children for the last branch page. `storage/tests/files/bolt_rules.rs` tests many other
+/// numbers without etcd.
 #[test]
 fn etcd_compacts_files_whose_last_branch_page_has_few_children() {
     let Some(etcd) = installed_etcd("etcd_compacts_files_whose_last_branch_page_has_few_children") else { return };

@@ -274,8 +274,8 @@ fn json_lines(data_dir: &Path, command: &str, args: &[&str]) -> Vec<Value> {
     text(&output.stdout).lines().map(|line| serde_json::from_str(line).expect("JSON")).collect()
 }
 
-/// A value in the output of ringwal. The only value of these tests that isn't UTF-8 appears as clients receive it in
-/// JSON.
+/// A value in the output of ringwal. ringwal prints values that aren't UTF-8 in base64. These tests write only one such
+/// value, so this returns it in the form that clients receive in JSON.
 fn logged_value(line: &Value, name: &str) -> Option<String> {
     let is_binary = line[format!("{name}Base64")].is_string();
     if is_binary { Some("\u{fffd}\0x".to_owned()) } else { optional(&line[name]) }

@@ -502,7 +502,7 @@ fn only_permitted_users_see_changes_and_only_root_sees_who_made_them() {
             }
         }
     }
-    // A follower that loses its permission gets no further changes.
+    // A client with `follow=true` that loses its permission gets no further changes.
     let mut follower = Lines::begin(address(&instance), "/history?key=/app/a&follow=true", &basic("ann:pw"));
     (0..2).for_each(|_| drop(follower.next().expect("a line")));
     ringctl_with(&instance, "2", &["--username", "root:pw", "user", "revoke", "ann", "--roles", "reader"]);

@@ -71,7 +71,7 @@ fn backups_snapshots_and_ringwal_have_all_values() {
     assert!(last.contains(&long_key(9)), "{last}");
     server.kill();
 
-    // A file that begins with a long value, of which one bit changes.
+    // Flips one bit of a long value at the start of a snapshot file.
     let begins_with_value = |file: &PathBuf| {
         let mut start = [0; 7];
         std::fs::File::open(file).and_then(|file| file.read_exact_at(&mut start, 0)).expect("a snapshot");

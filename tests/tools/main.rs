@@ -104,7 +104,7 @@ impl ToolTest {
         command
     }
 
-    /// Runs ringctl with the v2 API.
+    /// Runs ringctl without `ETCDCTL_API`, so it uses the v2 API unless the command or an option exists only in v3.
     fn ringctl(&self, args: &[&str]) -> Output {
         self.command(PATIENT_RINGCTL, args, &[]).output().expect("ringctl runs")
     }

@@ -150,8 +150,8 @@ fn write(control: &WriterControl, writer: usize) -> Vec<AcknowledgedWrite> {
     written
 }
 
-/// Lets `new` follow `old` for this time, or the reverse, with processes that are killed at different points. Then
-/// pauses the writers, and checks that both servers have the same data.
+/// Runs `ringctl migrate` from `old` to `new` (with `reverse`, from `new` to `old`) for at least `time`, and kills and
+/// restarts it at different points. Then pauses the writers, and checks that both servers have the same data.
 fn migrate(control: &WriterControl, old: &Instance, new: &Instance, reverse: bool, time: Duration) {
     let (from, to) = (old.client_url(), new.client_url());
     let mut args = vec!["--endpoints", &from, "--user", ROOT, "migrate", &to];
@@ -281,7 +281,7 @@ fn check_migration(etcd: &Path) {
     });
 }
 
-/// All nodes of the v2 API with their values, and those below the `hidden` directories.
+/// A sorted line for each node of the v2 API that isn't hidden, and for the nodes in the `hidden` directories.
 fn nodes(instance: &Instance, hidden: &[&str]) -> Vec<String> {
     let mut client = instance.connect();
     let mut lines = Vec::new();

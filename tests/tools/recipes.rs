@@ -18,7 +18,7 @@ fn discovery_lists_only_backends_with_a_heartbeat() {
     let test = ToolTest::new();
     let (file, list) = (test.path("backends.cfg"), test.path("used.cfg"));
     let null = test.path("null");
-    // The command uses each list only when it runs for the second time, because its first run fails.
+    // The reload command fails the first time that it sees a list, so a list reaches `used.cfg` only after a retry.
     let reload = "cmp -s backends.cfg seen.cfg || { cp backends.cfg seen.cfg; exit 1; }; cp seen.cfg used.cfg";
     let follow = ["follow", "web", file.to_str().expect("a plain path"), "sh", "-c", reload];
     let _follower = test.start_recipe("discovery.sh", &follow, &[], &null);
@@ -417,7 +417,7 @@ fn check_leaders(script: &str, leader: impl Fn(&ToolTest) -> String) {
     };
     let leader = || leader(&test);
     let one = campaign("one", "600");
-    // A leader that is stopped before its command has started would leave no line.
+    // A leader that is stopped before its command has started would leave no line in the file `led`.
     let has_worked = |name: &str| read(&test.path("led")).contains(name);
     wait_until("the first leader", || leader() == "one" && has_worked("one"));
     let two = campaign("two", "3");

@@ -41,8 +41,8 @@ fn kubernetes_requests_succeed_and_leave_the_objects_of_all_nodes() {
     let output = command.args(["--compaction-interval=1s", "--restart-apiserver"]).output().expect("ringbench runs");
     let report: Value = serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"));
     assert_eq!((&report["nodes"], &report["pods"]), (&json!(60), &json!(120)));
-    // On a busy machine, requests may time out, or read a revision that was compacted meanwhile. But each write expects
-    // the right revision.
+    // On a busy machine, requests may time out, or read a revision that was compacted meanwhile. But no write may fail
+    // with a revision conflict (409).
     assert_eq!(report["errors"]["by_status"]["409"], Value::Null, "{report}");
     let groups = report["groups"].as_object().expect("groups");
     assert_eq!(groups.len(), 7);
@@ -53,7 +53,7 @@ fn kubernetes_requests_succeed_and_leave_the_objects_of_all_nodes() {
         let keys = client.range(&format!("/registry/{directory}/"), &format!("/registry/{directory}0"));
         assert_eq!(keys.count, objects, "{directory}");
     }
-    // The data of another cluster would be overwritten.
+    // A second run is refused, because existing keys could be the data of a real cluster.
     let output = command.output().expect("ringbench runs");
     let message = String::from_utf8_lossy(&output.stderr).into_owned();
     assert!(!output.status.success() && message.contains("the test needs a new server without data"), "{message}");

@@ -1,5 +1,5 @@
-//! The values that are in snapshot files: reads that are delayed, overtake each other or fail, and the restoration of
-//! damaged values.
+//! Simulates reads of values that are only in snapshot files, and the restoration of damaged values from other members.
+//! Reads can be delayed, overtake each other or fail.
 //!
 //! `src/shell/member/restore.rs` does the same in production.
 
@@ -20,7 +20,7 @@ use crate::simulation::Simulation;
 const CHECK_INTERVAL: u64 = 300 * MILLI;
 
 impl Simulation {
-    /// Starts the reads that a turn has requested, and sends its requests to other members.
+    /// Schedules the reads in `effects`, and sends the node's requests for damaged values to other members.
     pub(crate) fn read_values(&mut self, host: HostId, effects: &mut Effects) {
         let incarnation = self.hosts[usize::from(host)].incarnation;
         for kv in effects.needed_values.drain(..) {
@@ -113,7 +113,8 @@ impl Simulation {
         event.complete(|version| self.read_value(host, version).ok_or(())).ok()
     }
 
-    /// Requests all damaged values from the other members. When all values are on the disk again, another host may lose data.
+    /// If `host` is the `data_loss_host`, requests all its damaged values from the other members. Once its snapshot
+    /// files are intact again, clears `data_loss_host`, so that the next fault may destroy the data of another host.
     pub(crate) fn check_values(&mut self, host: HostId, incarnation: u32) {
         if !self.is_running(host, incarnation) || self.data_loss_host != Some(host) {
             return;

@@ -1,8 +1,8 @@
 //! Proves that the simulator finds known bugs. Each test run breaks ringd in 16 ways (`storage/src/mutation.rs`), one at a
 //! time, and expects that a scenario or one of a limited number of seeds fails.
 //!
-//! The limits are higher than the number of seeds that is currently needed, because changes to ringd also change the run of
-//! each seed. If a bug is found much later than usual, a checker has become weaker.
+//! For each mutation, more seeds are searched than are currently needed, because changes to ringd also change the run
+//! of each seed. If a bug is found much later than usual, a checker has become weaker.
 
 use std::io::{self, Write};
 use std::ops::Range;

@@ -1,4 +1,4 @@
-//! Runs a few fixed seeds. `.ci/run` also tries new seeds with the program.
+//! Runs a few fixed seeds. `.ci/run` also tries new seeds with `ringsim`.
 
 use ringsim::config::FAULT_KINDS;
 use ringsim::run::{catch_panics, run};
@@ -30,7 +30,7 @@ fn members_are_upgraded_under_faults() {
 fn same_seed_gives_the_same_run() {
     catch_panics();
     for seed in [3, 4] {
-        // The lines of a trace change the hash, but must change nothing else.
+        // Tracing changes `trace_hash`, but must change nothing else.
         let (first, second, traced) = (run(seed, 0, false), run(seed, 0, false), run(seed, 0, true));
         assert_eq!(first.trace_hash, second.trace_hash, "seed {seed}");
         assert_eq!((first.steps, first.operations, first.counts), (second.steps, second.operations, second.counts));

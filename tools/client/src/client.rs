@@ -3,8 +3,9 @@
 //!
 //! - Endpoints are tried in order, beginning with the one that answered last.
 //! - Deletions of keys, in-order writes and conditional writes aren't sent to another endpoint if a server may have
-//!   received them. The exception is a conditional write that replaces a value with the same value.
-//! - If one of the given endpoints uses TLS or a Unix socket, the password is only sent to such endpoints.
+//!   received them. The exception is a write whose only condition is that the key already has the new value.
+//! - If one of the given endpoints uses TLS or a Unix socket, the password and the token are only sent to such
+//!   endpoints.
 
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
@@ -20,7 +21,7 @@ use crate::http::{ExchangeError, HttpAnswer, HttpConnection, PartReader, TimeLim
 use crate::tls::Tls;
 use crate::types::Response;
 
-/// ringd can log which program sent a write.
+/// Identifies the program, because ringd can log which program sent a write.
 const AGENT: &str = concat!("User-Agent: ringctl/", env!("CARGO_PKG_VERSION"), "\r\n");
 
 /// Time limit for connecting if no request timeout is set. The system's own limit is about two minutes.
@@ -30,8 +31,9 @@ const REDIRECTS_MAX: usize = 10;
 
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Time limit for connecting to one address, and for each system call that sends a request or receives the head of
-    /// an answer. Zero: a fixed limit for connecting, and otherwise only `total_timeout`.
+    /// Time limit for connecting to one address, for each step of a TLS handshake, and for each system call that sends
+    /// a request or receives the head of an answer. For watches and searches in the history, it only limits connecting
+    /// and the handshake. Zero: 30 seconds for these two, and otherwise only `total_timeout`.
     pub request_timeout: Duration,
     /// Time limit for one call with all its attempts. Watches and searches in the history have no limit.
     pub total_timeout: Option<Duration>,
@@ -85,7 +87,7 @@ pub(crate) struct ApiCall<'a> {
     pub target: String,
     /// Media type and content.
     pub body: Option<(&'a str, String)>,
-    /// Whether sending the request twice has the same effect as sending it once.
+    /// Whether the request may be sent again although a server may have processed it.
     pub repeatable: bool,
     /// Whether the server may take any time to answer, so that the call has no time limit.
     pub waits: bool,
@@ -148,8 +150,8 @@ impl Client {
         Client { endpoints, current, options, secure, depth_max, prepare_socket, connection: None, trace: None, token }
     }
 
-    /// A client for another cluster with the same settings. If one of the original endpoints of this client is secure,
-    /// the new one also sends the password only to secure endpoints.
+    /// A client for another cluster with the same settings, but without the token and the trace. If one of the original
+    /// endpoints of this client is secure, the new one also sends the password only to secure endpoints.
     #[must_use]
     pub fn sibling_at(&self, endpoints: Vec<Endpoint>) -> Client {
         let client = Client::new(endpoints, self.options.clone());
@@ -181,8 +183,8 @@ impl Client {
         self.trace = Some(trace);
     }
 
-    /// Replaces the endpoints with the client URLs of all members, and keeps the endpoint that answered. If the
-    /// password may not be sent to any of these URLs, the endpoints stay as they are.
+    /// Replaces the endpoints with the client URLs of all members, and keeps the endpoint that answered. Omits URLs to
+    /// which the password or token may not be sent. If that leaves no URL, the endpoints stay as they are.
     pub fn sync(&mut self) -> Result<(), ClientError> {
         let urls = self.members()?.into_iter().flat_map(|m| m.client_urls);
         // URLs that can't be parsed are skipped. The remaining ones are sufficient.
@@ -194,8 +196,8 @@ impl Client {
         if endpoints.is_empty() {
             return Ok(());
         }
-        // The URLs of the members may only work inside their own network. The client may use a published port or a load
-        // balancer.
+        // The endpoint that answered stays, because it may be a published port or a load balancer, and the URLs of the
+        // members may only work inside their own network.
         let used = self.endpoints.swap_remove(self.current);
         self.current = endpoints.iter().position(|endpoint| *endpoint == used).unwrap_or_else(|| {
             endpoints.push(used);
@@ -504,7 +506,7 @@ pub struct Watch<'a> {
     client: &'a mut Client,
     key: Vec<u8>,
     recursive: bool,
-    /// The lowest index of interest. 0: the next event.
+    /// The `waitIndex` of the next request. 0: none, so that the server waits for a new event.
     next: u64,
 }
 

@@ -31,12 +31,13 @@ impl Client {
         }
     }
 
-    /// Sends a request to `/history` that also asks for new changes. Passes each object of the response to `found` as soon as
-    /// it arrives. Returns when the server ends the response, or when `found` returns false.
+    /// Sends a request to `/history`. `query` must contain `follow=true` to receive new changes. Passes each object of
+    /// the chunked response to `found` as soon as it arrives. Returns when the server ends the response, or when
+    /// `found` returns false.
     ///
     /// # Errors
-    /// The server has refused the request, or the connection was lost. After the first object, the request isn't repeated,
-    /// because `found` would receive the same changes again.
+    /// The server has refused the request, or the connection was lost. After the first chunk, the request isn't
+    /// repeated, because `found` would receive the same changes again.
     pub fn follow_history(
         &mut self,
         query: &[(&str, Vec<u8>)],

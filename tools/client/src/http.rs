@@ -1,5 +1,5 @@
-//! An HTTP/1.1 connection over TCP or a Unix socket, with or without TLS. Reads and writes have time limits, except for
-//! watches, and the size of an answer is limited.
+//! An HTTP/1.1 connection over TCP or a Unix socket, with or without TLS. The caller sets the time limits of reads and
+//! writes. The size of an answer is limited.
 
 use std::cell::Cell;
 use std::io::{self, Read, Write};
@@ -84,7 +84,7 @@ impl Socket {
         set_timeout(socket, timeout)
     }
 
-    /// Whether accepted bytes were encrypted, but not sent.
+    /// Whether TLS has buffered data that isn't sent yet.
     fn wants_write(&self) -> bool {
         matches!(self, Socket::Secure(stream) if stream.conn.wants_write())
     }
@@ -99,7 +99,8 @@ impl Socket {
         }
     }
 
-    /// Performs one step of receiving, also with at most one system call. Returns `None` if a TLS record is incomplete.
+    /// Performs one step of receiving, also with at most one system call. Returns `None` if the step only processed TLS
+    /// records, so that the caller must try again.
     fn receive_step(&mut self, buffer: &mut [u8]) -> io::Result<Option<usize>> {
         match self {
             Socket::Plain(socket) => socket.read(buffer).map(Some),
@@ -304,8 +305,8 @@ impl HttpConnection {
         self.reused
     }
 
-    /// Sends a complete request and reads the answer. The flag tells whether the connection can be used again. `reader`
-    /// receives the chunks of an answer with status 200.
+    /// Sends a complete request and reads the answer. The returned flag tells whether the connection can be used again.
+    /// `reader` receives the chunks of an answer with status 200.
     pub fn exchange(
         &mut self,
         request: &[u8],

@@ -138,7 +138,7 @@ impl LoadedCertificates {
     }
 }
 
-/// Accepts every certificate if the server has its key.
+/// Accepts any certificate, and only verifies that the server has the certificate's private key.
 #[derive(Debug)]
 struct AcceptAll(Arc<CryptoProvider>);
 
