@@ -3,7 +3,8 @@
 #
 #   tools/local-cluster.sh [FLAGS FOR EVERY MEMBER]
 #
-# Clients: 127.0.0.1:2379, 22379, 32379; peers: 2380, 22380, 32380. Each log line begins with its member. Variables:
+# Clients: 127.0.0.1:2379, 22379, 32379; peers: 2380, 22380, 32380. Each log line begins with the member's name.
+# Variables:
 #   RINGD_LOCAL_DIR    directory for data and logs [default: local-cluster]
 #   RINGD              path of ringd [default: the script builds ringd with --release]
 set -eu

@@ -1,4 +1,5 @@
-//! Parses a moment on the command line. Shared by `ringwal` and `ringctl`.
+//! Parses a point in the history (an index, a revision, a time or an age) on the command line. Shared by `ringwal` and
+//! `ringctl`.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds the programs, and packs them as .deb and .rpm files in TARGET/packages.
+# Builds the programs, and packs them as .deb and .rpm files in TARGET/packages (TARGET: Cargo's target directory).
 # `build.sh image` only builds the program for container images.
 # Needs dpkg-deb and rpmbuild (Debian: the packages dpkg and rpm). If one is missing, its package is left out.
 # PACKAGE_PROFILE is the Cargo profile [default: dist]. dist takes minutes; release and dev reuse what `cargo build` has
@@ -16,7 +16,7 @@ packages=$target/packages
 files=$target/package
 
 build=(cargo build --profile "$profile" --workspace --locked)
-# Leaves out AES code for AVX-512. It takes a tenth of each program, and doesn't speed up messages of a few kilobytes.
+# Leaves out AES code for AVX-512, which is a tenth of each program's size and doesn't speed up messages of a few kB.
 if [ "$profile" = dist ]; then export AWS_LC_SYS_CFLAGS=-DMY_ASSEMBLER_IS_TOO_OLD_FOR_512AVX; fi
 # The workspace has no examples, but `--examples` enables the features of dev-dependencies, so that Cargo reuses the libraries
 # of the tests.
@@ -27,7 +27,7 @@ if [ "${1:-}" = image ]; then
 fi
 "${build[@]}" --bins
 
-# `put DIRECTORY FILE...`
+# `put DIRECTORY FILE...` copies the files to DIRECTORY in the package, with the permissions in $mode [default: 644].
 put() { install -D -m "${mode:-644}" -t "$files/$1" "${@:2}"; }
 
 # The names of the manual's files, of the other pages for users, and of all files to which the manual and the README

@@ -1,7 +1,8 @@
 //! A blocking DNS client for SRV, A and AAAA records.
 //!
-//! Queries go to the servers in `/etc/resolv.conf` over UDP, and over TCP for truncated answers. Each wait has a time limit,
-//! so a lookup can block its caller for some seconds. The `simple-dns` crate encodes and decodes the messages.
+//! Queries go to the given server or to those in `/etc/resolv.conf`, over UDP, and again over TCP if the answer is
+//! truncated. Each wait has a time limit, so a lookup can block its caller for some seconds. The `simple-dns` crate
+//! encodes and decodes the messages.
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::io::{self, Read, Write};
@@ -63,7 +64,8 @@ impl NameServers {
         if listed.is_empty() { Self::one(SocketAddr::from((Ipv4Addr::LOCALHOST, PORT))) } else { Self(listed) }
     }
 
-    /// The targets of the service `name`, such as `_etcd-server._tcp.example.org`, sorted by priority and weight.
+    /// The targets of the service `name`, such as `_etcd-server._tcp.example.org`, sorted by ascending priority value,
+    /// then by descending weight.
     ///
     /// # Errors
     /// [`LookupError`], also if there are no targets.

@@ -70,7 +70,7 @@ impl fmt::Display for Flaw {
 /// The text of a file: UTF-8, or UTF-16 with a byte order mark. The mark is not part of the text.
 ///
 /// # Errors
-/// The reason why the bytes aren't text, and the remedy.
+/// The reason why the bytes aren't text, and the remedy. In messages, this text follows the name of the file.
 pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, String> {
     let wide = |order: fn([u8; 2]) -> u16| {
         let (pairs, rest) = bytes[2..].as_chunks::<2>();
@@ -159,9 +159,9 @@ pub fn may_be_secret(variable: &str) -> bool {
     SECRET_NAMES.iter().any(|part| name.contains(part))
 }
 
-/// PEM text without indentation, empty lines, quotes and a byte order mark. Parsers skip lines that they don't recognize, so
-/// that indentation or a mark would remove a certificate from a bundle without an error. Files that aren't text are returned
-/// unchanged.
+/// PEM text without indentation, empty lines, quotes and a byte order mark. Parsers skip lines that they don't
+/// recognize, so indentation or a byte order mark would remove a certificate from a bundle without an error. Files that
+/// aren't text are returned unchanged.
 #[must_use]
 pub fn pem(bytes: &[u8]) -> Cow<'_, [u8]> {
     let Ok(text) = decode(bytes) else { return Cow::Borrowed(bytes) };
@@ -175,7 +175,8 @@ pub fn pem(bytes: &[u8]) -> Cow<'_, [u8]> {
     Cow::Owned(lines.into_bytes())
 }
 
-/// The reason why a file has no PEM section of the expected kind, and the remedy. Empty if the reason isn't known.
+/// The reason why a file has no PEM section of the expected kind, and the remedy. The text begins with a colon, so that
+/// it can be appended to a message. Empty if the reason isn't known.
 #[must_use]
 pub fn why_no_pem(bytes: &[u8]) -> &'static str {
     let has = |part: &str| bytes.windows(part.len()).any(|window| window == part.as_bytes());
@@ -197,8 +198,8 @@ fn unquoted(value: &str) -> Option<&str> {
     QUOTES.iter().find_map(|&(open, close)| value.strip_prefix(open)?.strip_suffix(close))
 }
 
-/// Control characters, white space other than a plain space, and characters without a width. Those that join letters and emoji
-/// are part of ordinary text.
+/// Control characters, white space other than a plain space, and characters without a width. The zero-width joiner and
+/// non-joiner don't count, because ordinary text and emoji contain them.
 fn is_invisible(character: char) -> bool {
     character.is_control()
         || (character.is_whitespace() && character != ' ')

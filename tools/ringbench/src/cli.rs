@@ -19,7 +19,7 @@ const MAX_KEYS: u64 = 100_000_000;
 /// By default, ringd accepts request bodies of up to 10 MiB in the v2 API.
 const MAX_VALUE_BYTES: u64 = 8 * 1024 * 1024;
 pub const MAX_NODES: u64 = 5_000_000;
-/// The default limit of kubelets.
+/// The default limit for the pods of a kubelet.
 const MAX_PODS_PER_NODE: u64 = 110;
 const MAX_SAMPLES: u64 = 125;
 /// Maximum number of samples with `--quick`.
@@ -50,10 +50,10 @@ pub enum Command {
     Kubernetes(KubernetesOptions),
     /// Measure how long a disk needs to make appends to a write-ahead log durable
     ///
-    /// The test creates a directory in DIR and removes it at the end. The files in it need about 400 MB by default, and
-    /// 1 GB at most. The "floor" is the minimum time of a durable write: 4 KiB with O_DIRECT and fdatasync. All other
-    /// times are those of appends with several record sizes, group sizes and methods, to files that are zero-filled,
-    /// recycled or only allocated.
+    /// The test creates a directory in DIR and removes it at the end. The files in it need about 450 MB by default, and
+    /// 1.1 GB at most. The "floor" is the minimum time of a durable write: 4 KiB with O_DIRECT (if the file system
+    /// supports it) and fdatasync. All other times are those of appends with several record sizes, numbers of records
+    /// per sync, and write methods, to files that are zero-filled, recycled or only allocated.
     Wal(WalBenchOptions),
     /// Print the manual page in roff format
     Man,
@@ -63,10 +63,10 @@ pub enum Command {
 pub struct WalBenchOptions {
     /// Existing directory on the disk to measure
     pub dir: PathBuf,
-    /// Number of samples for each combination of sizes, method and file, from 1 to 125
+    /// Number of samples for each combination of append size, write method and kind of file, from 1 to 125
     #[arg(long, default_value_t = 50, value_parser = count(MAX_SAMPLES))]
     pub samples: usize,
-    /// Measure only the method that ringd uses, with at most 30 samples
+    /// Measure only the way in which ringd writes (mmap and fdatasync in a zero-filled file), with at most 30 samples
     #[arg(long)]
     pub quick: bool,
     /// Print the results as one JSON object instead of text
@@ -91,10 +91,10 @@ pub struct LoadOptions {
     /// Size of each written value in bytes
     #[arg(long, default_value_t = 128, value_parser = count(MAX_VALUE_BYTES))]
     pub value_size: usize,
-    /// Number of different keys
+    /// Number of different keys; ignored by `v3 watch`, `v3 prefixes` and `v3 lease`
     #[arg(long, default_value_t = 10_000, value_parser = count(MAX_KEYS))]
     pub key_space: usize,
-    /// Directory of all keys
+    /// Path below which the test writes and reads its keys
     #[arg(long, default_value = "/ringbench", value_parser = prefix)]
     pub prefix: String,
     /// Seed for the random choice of keys; the same seed chooses the same keys
@@ -105,14 +105,14 @@ pub struct LoadOptions {
     pub user: Option<String>,
     #[command(flatten)]
     pub tls: TlsFiles,
-    /// Open a new connection for each request, with a full TLS handshake for https targets (only for `put` and `get`)
+    /// Open a new connection for each request, with a full TLS handshake for https targets (not with `v3`)
     #[arg(long)]
     pub new_connections: bool,
-    /// Limit the requests per second of all connections together; without it, each response is followed by the next request
-    /// (only for `put` and `get`)
+    /// Limit the requests per second of all connections together (not with `v3`); by default, each connection sends its
+    /// next request as soon as it has a response
     #[arg(long, value_name = "N", value_parser = rate)]
     pub rate: Option<f64>,
-    /// Don't write the keys before a test that reads them
+    /// Don't write the keys before a test that reads them: `get`, `v3 get`, `v3 list` or `v3 txn`
     #[arg(long)]
     pub no_fill: bool,
     /// Poll for responses without sleeping; this occupies a CPU core, but the server spends no time on waking up ringbench
@@ -141,16 +141,18 @@ pub struct TlsFiles {
 
 #[derive(Clone, Debug, Args)]
 pub struct KubernetesOptions {
-    /// URLs of the members, separated by commas; the three kube-apiservers are distributed among them
+    /// URLs of the servers, separated by commas; the three simulated kube-apiservers are distributed among them
     #[arg(long, value_name = "URL,...", default_value = "http://127.0.0.1:2379", value_delimiter = ',')]
     pub target: Vec<TargetUrl>,
-    /// Number of nodes; with --find, the first number to try
+    /// Number of simulated Kubernetes nodes; with --find, the first number to try
     #[arg(long, value_name = "N", default_value_t = 5000, value_parser = count(MAX_NODES))]
     pub nodes: usize,
-    /// Find the largest number of nodes with a p99 below 100 ms and no errors, for requests and for watches
+    /// Find the largest number of nodes, to within 10 %, at which no request fails, and the 99th percentiles of request
+    /// latency and watch delay are below 100 ms
     #[arg(long)]
     pub find: bool,
-    /// Duration of the measurement in seconds, or with a unit: 500ms, 10s, 5m; with --find, of the last one
+    /// Duration of the measurement in seconds, or with a unit: 500ms, 10s, 5m; with --find, each step of the search
+    /// takes at most 20s, and only the confirmation of the result takes this long
     #[arg(long, default_value = "5m", value_parser = duration)]
     pub duration: Duration,
     /// Duration of the load before each measurement, in seconds or with a unit: 500ms, 10s, 1m
@@ -162,7 +164,7 @@ pub struct KubernetesOptions {
     /// Time after which a pod is replaced by a new one
     #[arg(long, value_name = "TIME", default_value = "60m", value_parser = pod_lifetime)]
     pub pod_lifetime: Duration,
-    /// Time between two compactions, which remove the history before the last one
+    /// Time between two compactions; each removes the revisions from before the previous compaction
     #[arg(long, value_name = "TIME", default_value = "5m", value_parser = interval)]
     pub compaction_interval: Duration,
     /// Restart a kube-apiserver in the middle of the measurement, so that it lists all leases, nodes and pods
@@ -252,7 +254,7 @@ fn count(max: u64) -> impl Fn(&str) -> Result<usize, String> + Clone + Send + Sy
     }
 }
 
-/// The maximum is more than one thread can send.
+/// Parses requests per second. The upper limit is more than ringbench's single thread can send.
 fn rate(text: &str) -> Result<f64, String> {
     match text.parse::<f64>() {
         Ok(rate) if (0.1..=1e6).contains(&rate) => Ok(rate),
@@ -292,7 +294,7 @@ fn interval(text: &str) -> Result<Duration, String> {
     duration(text).and_then(|time| if time.is_zero() { Err("must not be zero".into()) } else { Ok(time) })
 }
 
-/// A pod that is replaced has several changes, one after the other.
+/// Requires at least one second, because the writes that replace a pod must fit into its lifetime one after the other.
 fn pod_lifetime(text: &str) -> Result<Duration, String> {
     let is_long = |time: &Duration| *time >= Duration::from_secs(1);
     duration(text).and_then(|time| Some(time).filter(is_long).ok_or_else(|| "must be at least one second".into()))

@@ -14,7 +14,7 @@ use rustls::{ClientConfig, ClientConnection};
 use crate::results::BenchError;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// rustls reads at least this many bytes at once, so that a shorter read has emptied the socket.
+/// rustls asks the socket for at least this many bytes at once, so a shorter read means that the socket is empty.
 const MIN_TLS_READ_BYTES: usize = 4096;
 
 /// The TLS settings for an https target.

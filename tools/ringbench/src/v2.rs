@@ -20,7 +20,7 @@ use crate::stream::{ServerStream, TlsTarget};
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time between two searches for requests that timed out.
 const TIMEOUT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Maximum time to wait for events. It limits the delay of the progress bar and of the end.
+/// Maximum time to wait for events. It limits how late the progress bar is updated and the test ends.
 const MAX_POLL_TIME: Duration = Duration::from_millis(50);
 /// Initial size of the buffer for a response. Larger responses make it grow.
 const INITIAL_BUFFER_BYTES: usize = 4096;
@@ -29,7 +29,7 @@ const MAX_RECONNECTS: u64 = 10_000;
 
 #[derive(Clone, Copy, Debug)]
 pub enum StopCondition {
-    /// Send requests for random keys during both times, and measure during `duration`.
+    /// Send requests for random keys during `warmup` and then during `duration`. Only `duration` is measured.
     Time { warmup: Duration, duration: Duration },
     /// Send one request for each key, in order.
     EachKeyOnce,

@@ -69,11 +69,11 @@ pub struct FlagSpec {
     pub names: &'static [&'static str],
     pub kind: FlagKind,
     pub help: &'static str,
-    /// Help shows this instead of a value.
+    /// The word that stands for the flag's value in help texts.
     pub placeholder: &'static str,
     /// The default in help texts. Empty: none.
     pub default: &'static str,
-    /// The environment variable that replaces a missing flag. Empty: none.
+    /// The environment variable that is used if the flag is missing. Empty: none.
     pub variable: &'static str,
 }
 
@@ -228,8 +228,9 @@ pub fn flag_name(arg: &str) -> Option<&str> {
     (!name.is_empty()).then_some(name)
 }
 
-/// Parses the arguments of a command, whose flags can also follow other arguments: known flags, each with the argument after
-/// it, are moved to the front. Everything after `--` is an argument, even if it looks like a flag.
+/// Parses the arguments of a command, whose flags can also follow other arguments: known flags, each with the argument
+/// after it, are moved to the front. This includes the argument after a Boolean flag, and parsing stops at that
+/// argument, so later flags become arguments. Everything after `--` is an argument, even if it looks like a flag.
 pub fn parse_reordered(flags: &'static [FlagSpec], args: &[Arg]) -> Result<(FlagValues, Vec<Arg>), FlagError> {
     let (mut first, rest, plain) = split_flags(flags, args, true);
     first.extend(rest);

@@ -41,7 +41,7 @@ fn escape(out: &mut String, c: char) {
 
 /// Whether Go prints a character without an escape.
 fn is_printable(c: char) -> bool {
-    // `escape_debug` also escapes accents at the beginning of a text, so they follow a letter.
+    // `escape_debug` escapes a combining accent at the beginning of a text, but Go doesn't. The `a` prevents this.
     c == '\'' || !format!("a{c}").escape_debug().any(|c| c == '\\')
 }
 
@@ -111,7 +111,8 @@ fn unescape<'a>(text: &'a str, out: &mut Vec<u8>) -> Option<&'a str> {
     Some(rest)
 }
 
-/// Splits a line into words, and removes the quotes around them.
+/// Splits a line into words, and removes the quotes around them. Like in etcdctl 3.4, words in single quotes are
+/// truncated.
 ///
 /// # Errors
 /// A quoted word has an invalid escape sequence.
@@ -139,7 +140,8 @@ pub fn split_words(line: &str) -> Result<Vec<Vec<u8>>, &'static str> {
     found.into_iter().map(word).collect()
 }
 
-/// etcdctl 3.4 cuts a word in single quotes after a number of bytes that depends on the number of words in the line.
+/// The text between single quotes. Like etcdctl 3.4, keeps only its first `count - 2` bytes, where `count` is the
+/// number of words in the line.
 fn single_quoted(text: &str, count: usize) -> Vec<u8> {
     let inner = &text.as_bytes()[1..text.len() - 1];
     inner[..count.saturating_sub(2).min(inner.len())].to_vec()

@@ -37,9 +37,9 @@ pub const LOG_FLAGS: &[FlagSpec] = &[
     flag(
         &["since"],
         FlagKind::Text,
-        "start at this moment: an index of API 2 (4711), rev:N, raft:N, a UTC time or an age (2h)",
+        "show changes from this moment on: an index of API 2 (4711), rev:N, raft:N, a UTC time (17:48) or an age (2h)",
     ),
-    flag(&["until"], FlagKind::Text, "end at this moment, in the same formats"),
+    flag(&["until"], FlagKind::Text, "show changes up to this moment, in the formats of --since; not with --follow"),
 ];
 pub const AT: FlagSpec = flag(
     &["at"],
@@ -227,11 +227,11 @@ fn follow(
             }
             failure.is_none()
         });
-        // A connection that is lost later only ends the response.
+        // A connection that is lost after the past changes have arrived isn't a failure: the loop reconnects.
         if let Some(error) = failure.or(ended.err().filter(|_| is_past)) {
-            // Without a response, the call has tried all endpoints, so there is no other attempt. Otherwise the server
-            // is stopping, or has ended the response for a reason that may not concern the next server, such as a slow
-            // client.
+            // If no response has begun, the call has already tried all endpoints, so the command fails. Otherwise the
+            // server is stopping, or has ended the response for a reason that may not concern the next server, such as
+            // a slow client.
             early_failures = if is_past || begun.elapsed() < EARLY { early_failures + 1 } else { 0 };
             if !has_begun || early_failures > EARLY_FAILURES_MAX {
                 return Err(error.into());
@@ -247,7 +247,7 @@ fn follow(
     }
 }
 
-/// The bytes of a text field, which has another name if they are not UTF-8.
+/// The bytes of the field `name`. If they aren't UTF-8, the server sends them in a field with the suffix `Base64`.
 fn bytes(object: &Value, name: &str) -> Option<Vec<u8>> {
     let decoded = || STANDARD.decode(object[format!("{name}Base64")].as_str()?).ok();
     object[name].as_str().map(|text| text.as_bytes().to_vec()).or_else(decoded)
@@ -295,7 +295,7 @@ fn position(at: &Value) -> String {
     format!("index {}, raft:{}", at["index"], at["raft"])
 }
 
-/// The changes that the member lacks.
+/// A note for each gap in the history of the member that has answered.
 fn gap_notes(object: &Value) -> Vec<String> {
     let gaps = object["gaps"].as_array().into_iter().flatten();
     let note = |gap: &Value| {
@@ -359,7 +359,7 @@ pub fn show(
     Ok(())
 }
 
-/// The error if a key has changed between the two steps of `restore`.
+/// The error if a key has changed between the read and the write of `restore`.
 pub fn conflict(key: &HistoryKey<'_>) -> String {
     let name = key.name();
     format!("{name} has changed since it was read, and was not restored: see `ringctl log {name}`, and try again")

@@ -1,4 +1,5 @@
-//! Calls the library, which the single program of the container image also contains.
+//! The `ringctl` program. Its code is in the library, so that the combined program of the container image can also call
+//! it.
 
 use std::process::ExitCode;
 

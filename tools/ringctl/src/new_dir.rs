@@ -11,7 +11,7 @@ use ringd_storage::snapshot::SnapshotError;
 use ringd_storage::wal::{AppendError, CreateError, SyncError};
 use ringd_storage::walk::WalkError;
 
-/// Suffix of an incomplete directory. The next attempt replaces it.
+/// Suffix of the name of an incomplete directory. The next attempt replaces such a directory.
 const PARTIAL_SUFFIX: &str = ".partial";
 
 /// Why a backup or a restore failed.

@@ -25,7 +25,7 @@ pub enum V2Exit {
     NotHealthy = 5,
 }
 
-/// The error was already printed.
+/// The result of a command. An `Err` has only the exit code, because the message was already printed.
 pub type V2Result = Result<(), V2Exit>;
 
 pub fn print(text: &str) {

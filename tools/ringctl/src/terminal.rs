@@ -26,7 +26,7 @@ fn colored(text: &str, highlight: Highlight, has_colors: bool) -> String {
         Highlight::Good => 32,
         Highlight::Bad => 31,
     };
-    // Line breaks at the end follow the colour codes.
+    // Trailing white space stays outside of the colour codes.
     let line = text.trim_end();
     let rest = &text[line.len()..];
     if has_colors { format!("\x1b[{code}m{line}\x1b[0m{rest}") } else { text.to_owned() }

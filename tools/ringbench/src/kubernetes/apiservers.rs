@@ -1,4 +1,5 @@
-//! Three kube-apiservers: their connections, calls and watches.
+//! Three simulated kube-apiservers: their connections, calls and watches. A *directory* is the key prefix of one kind
+//! of Kubernetes object, such as `/registry/pods/`.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -22,15 +23,17 @@ pub const APISERVERS: usize = 3;
 /// Maximum number of open calls per connection. Further calls wait in the client, as in Go's gRPC client. ringd accepts
 /// 10,000 open calls per connection.
 const MAX_CALLS: usize = 8000;
-/// Contains the header of a response, and an event up to the time in its value.
+/// How much of each response is kept: enough for its header, and for the first watch event up to the write time that is
+/// stored in the event's value.
 const HEAD_BYTES: usize = 256;
-/// Bytes of new objects in one transaction, less than the window with which etcd's streams start.
+/// Bytes of new objects in one transaction of [`Apiservers::load`]. This is less than the initial HTTP/2 flow-control
+/// window of etcd's streams.
 const LOAD_BYTES: usize = 48 << 10;
-/// Number of these transactions at once on each connection.
+/// Number of concurrent transactions of [`Apiservers::load`] on each connection.
 const LOAD_CALLS: usize = 16;
 /// etcd's default for `--max-txn-ops`.
 const MAX_OPERATIONS: usize = 128;
-/// The limits of pages in requests of `kubectl`, and of a kube-apiserver that fills its cache.
+/// Objects per page in the list requests of `kubectl`, and of a kube-apiserver that fills its cache.
 const CLIENT_PAGE: u32 = 500;
 const CACHE_PAGE: u32 = 10_000;
 /// Maximum number of events for which a kube-apiserver uses the same lease.
@@ -52,10 +55,11 @@ const CONFLICT: u16 = 409;
 const GONE: u16 = 410;
 const FAILED: u16 = 500;
 
-/// States of an object that aren't its modification revision.
+/// Special values in the field `Apiservers::objects`, which otherwise has modification revisions.
 const MISSING: u64 = 0;
 const BEING_WRITTEN: u64 = u64::MAX;
-/// No object has this revision, so the next write fails and returns the object.
+/// The state after a failed write. No object has this revision, so the comparison of the next write fails, and its
+/// response has the actual revision.
 const UNKNOWN: u64 = u64::MAX / 4;
 
 /// A list of the objects in a directory, or of the pods in a namespace.
@@ -64,11 +68,12 @@ struct List {
     kind: Kind,
     /// `None` for the whole directory.
     namespace: Option<u32>,
-    /// The first object of the next page, and the end of the last one.
+    /// The objects with the numbers `next..end` remain to be listed.
     next: u32,
     end: u32,
     page: u32,
-    /// The revision of all pages. 0 means that the first page has the latest one.
+    /// The revision at which all pages are read. If it is 0, the first page reads the latest revision, and the other
+    /// pages use that revision.
     revision: u64,
 }
 
@@ -81,7 +86,7 @@ impl List {
 
 #[derive(Clone, Copy, Debug)]
 enum Request {
-    /// Whether the server has any objects.
+    /// Counts the keys below `/registry/`.
     Count,
     /// Creates objects in one transaction.
     Load {
@@ -143,7 +148,7 @@ struct Call {
 struct Client {
     connection: Connection,
     calls: StreamMap<Call>,
-    /// Calls above [`MAX_CALLS`].
+    /// Calls that wait because [`MAX_CALLS`] calls are open.
     waiting: VecDeque<Call>,
     watch: Option<u32>,
 }
@@ -159,7 +164,7 @@ pub struct Apiservers {
     targets: Vec<Target>,
     poll: Poll,
     sockets: Events,
-    /// [`DIRECTORIES`] of the first kube-apiserver, then those of the others.
+    /// One connection for each kube-apiserver and each of the [`DIRECTORIES`], ordered by kube-apiserver.
     clients: Vec<Client>,
     /// Connections that may have more data than was read.
     readable: Vec<usize>,
@@ -173,15 +178,17 @@ pub struct Apiservers {
     active_calls: usize,
     /// The latest revision that a response had.
     revision: u64,
-    /// The version of the key that begins a compaction, and the revision that the next one removes.
+    /// The version of [`COMPACTION_KEY`], and the revision up to which the next compaction removes the history.
     compaction: (u64, u64),
     /// The number of objects that the server had at first.
     existing_objects: u64,
-    /// For each kube-apiserver, the lease of events, and how many use it.
+    /// For each kube-apiserver, the ID of the etcd lease for new Kubernetes events, and the number of events that use
+    /// the lease.
     event_leases: [(u64, u32); APISERVERS],
     /// Whether the server has `RangeStream`, which is new in etcd 3.7.
     has_streams: bool,
-    /// Calls planned earlier aren't measured, and lists don't continue later.
+    /// Calls that are planned before `measured_from` aren't measured. After `measured_until`, lists request no further
+    /// pages.
     measured_from: Duration,
     measured_until: Duration,
     pub results: Results,
@@ -239,7 +246,7 @@ impl Apiservers {
         self.started.elapsed()
     }
 
-    /// Starts new results, with the calls that are planned in this time.
+    /// Resets the results, and sets the period of the measurement.
     pub fn measure(&mut self, time: Range<Duration>) {
         (self.measured_from, self.measured_until) = (time.start, time.end);
         self.results = Results::new();
@@ -249,7 +256,8 @@ impl Apiservers {
         self.objects[kind.index()].len() as u32
     }
 
-    /// Creates objects until there are this many leases, nodes and pods. `progress` receives the finished part.
+    /// Creates objects until there are this many leases, nodes and pods. `progress` receives the fraction of the
+    /// missing objects that has been sent.
     pub fn load(&mut self, counts: [u32; 3], mut progress: impl FnMut(f64)) -> Result<(), BenchError> {
         let mut missing = 0;
         for (kind, count) in counts.into_iter().enumerate() {
@@ -309,7 +317,7 @@ impl Apiservers {
         }
     }
 
-    /// Waits for the responses to all calls. Returns the number of calls that have none after this time.
+    /// Waits for the responses to all calls. Returns the number of calls that still have no response after `limit`.
     pub fn finish_calls(&mut self, limit: Duration) -> Result<usize, BenchError> {
         let end = self.now() + limit;
         while self.active_calls > 0 && self.now() < end {
@@ -324,8 +332,8 @@ impl Apiservers {
         number as usize % APISERVERS * DIRECTORIES.len() + kind.index()
     }
 
-    /// Takes the object for a write, unless it is in the wrong state. If its last write has no response yet, the write
-    /// that is due counts as a timeout.
+    /// Marks the object as being written and returns its previous state, if `is_wanted` accepts that state. If the
+    /// object's last write has no response yet, returns `None` and counts the skipped write as a timeout.
     fn take(&mut self, kind: Kind, number: u32, is_wanted: impl Fn(u64) -> bool, planned_at: Duration) -> Option<u64> {
         let state = &mut self.objects[kind.index()][number as usize];
         if *state == BEING_WRITTEN {
@@ -360,7 +368,7 @@ impl Apiservers {
         self.call(Self::client_of(kind, number), Request::Get { kind, number }, planned_at);
     }
 
-    /// Creates an event of a pod, with a lease that is renewed after some events.
+    /// Creates a Kubernetes event of a pod. Requests a new lease after every [`EVENTS_PER_LEASE`] events.
     pub fn create_event(&mut self, pod: u32, planned_at: Duration) {
         let client = Self::client_of(Kind::Event, pod);
         let uses = &mut self.event_leases[client / DIRECTORIES.len()].1;
@@ -372,7 +380,8 @@ impl Apiservers {
         self.call(client, Request::Put { kind: Kind::Event, number: pod, revision: MISSING }, planned_at);
     }
 
-    /// Asks whether the cache of a directory is current, as before each consistent read of a client.
+    /// Reads the latest revision and requests a progress notification of the directory's watch. A kube-apiserver does
+    /// this to check that its cache is current before it serves a consistent read.
     pub fn read_from_cache(&mut self, apiserver: usize, kind: Kind, planned_at: Duration) {
         let index = apiserver * DIRECTORIES.len() + kind.index();
         self.call(index, Request::Revision { starts_watch: false }, planned_at);
@@ -395,8 +404,8 @@ impl Apiservers {
         self.call(apiserver * DIRECTORIES.len() + Kind::Pod.index(), request, planned_at);
     }
 
-    /// Lists this many leases, nodes and pods, as a kube-apiserver does when it starts. At that time, a kube-apiserver
-    /// has no other requests, so the lists use connections of idle directories.
+    /// Lists the leases, nodes and pods, whose numbers are in `counts`, as a kube-apiserver does when it starts. At
+    /// that time, a kube-apiserver has no other requests, so the lists use connections of idle directories.
     pub fn list_all(&mut self, apiserver: usize, counts: [u32; 3], planned_at: Duration) {
         for (kind, end) in [Kind::Lease, Kind::Node, Kind::Pod].into_iter().zip(counts) {
             let list = List { kind, namespace: None, next: 0, end, page: CACHE_PAGE, revision: 0 };
@@ -510,7 +519,7 @@ impl Apiservers {
         TXN
     }
 
-    /// Sends all requests, and handles responses. Waits for sockets until this time at most.
+    /// Sends all requests, and handles responses. Waits for sockets until `end` at the latest.
     pub fn turn(&mut self, end: Duration) -> Result<(), BenchError> {
         for index in 0..self.clients.len() {
             self.flush(index)?;
@@ -575,7 +584,8 @@ impl Apiservers {
                 if let Some(written_at) = written_at.filter(|at| *at >= self.measured_from) {
                     self.results.count_event(now.saturating_sub(written_at));
                 }
-                // A compaction ends the watch if the kube-apiserver hasn't received earlier events.
+                // The server has canceled the watch, as it does if a compaction removes events that the watch hasn't
+                // received.
                 if number_at(head, &[4]) != 0 {
                     client.calls.remove(&stream);
                     client.watch = None;

@@ -4,7 +4,8 @@ use ringd_storage::payload::protobuf::{push_message, push_nested, push_number, p
 
 /// A compaction of the kube-apiservers begins with a write to this key, which only one of them can make.
 pub const COMPACTION_KEY: &[u8] = b"compact_rev_key";
-/// Events end after an hour. The kube-apiserver adds a minute, in which further events can use the same lease.
+/// Kubernetes events expire after an hour. The kube-apiserver adds a minute, in which further events can use the same
+/// lease.
 const EVENT_TTL_SECONDS: u64 = 3660;
 
 // Fields of `TxnRequest`.
@@ -46,7 +47,7 @@ pub fn push_delete(txn: &mut Vec<u8>, key: &[u8]) {
     });
 }
 
-/// Appends to a transaction that it returns the key if a condition isn't met.
+/// Appends a read of the key to the failure branch of a transaction.
 pub fn push_get_otherwise(txn: &mut Vec<u8>, key: &[u8]) {
     push_nested(txn, FAILURE, key.len() + 4, |out| {
         push_nested(out, RANGE, key.len() + 2, |out| push_message(out, 1, key));
@@ -111,8 +112,8 @@ pub fn push_grant(out: &mut Vec<u8>) {
     push_number(out, 1, EVENT_TTL_SECONDS);
 }
 
-/// Removes the first field of a message whose end may be missing. Returns the field's number and its integer or its
-/// bytes.
+/// Removes the first field from a message, which may be truncated. Returns the field's number, its integer (the length,
+/// for a length-delimited field), and its bytes.
 fn take_field<'a>(message: &mut &'a [u8]) -> Option<(u64, u64, &'a [u8])> {
     let tag = take_varint(message).ok()??;
     let number = take_varint(message).ok()??;
@@ -124,7 +125,7 @@ fn take_field<'a>(message: &mut &'a [u8]) -> Option<(u64, u64, &'a [u8])> {
     Some((tag >> 3, number, bytes))
 }
 
-/// Follows the numbers of fields through nested messages, of which the first with this number counts.
+/// Follows a path of field numbers through nested messages. If a field is repeated, uses its first occurrence.
 fn find<'a>(mut message: &'a [u8], path: &[u64]) -> Option<(u64, &'a [u8])> {
     let (first, rest) = path.split_first()?;
     loop {

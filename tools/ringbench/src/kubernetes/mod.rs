@@ -21,8 +21,8 @@ use objects::{Kind, NAMESPACE_PODS};
 use results::{Report, Results};
 use schedule::{Schedule, TICK};
 
-/// kubelets renew the leases of their nodes at this interval. A renewal fails if the next one is due before the
-/// response arrives.
+/// kubelets renew the leases of their nodes at this interval. If the next renewal is due before the response arrives,
+/// that renewal is skipped and counts as a timeout.
 const LEASE_INTERVAL: Duration = Duration::from_secs(10);
 /// kubelets update the status of their nodes at this interval if nothing has changed.
 const STATUS_INTERVAL: Duration = Duration::from_secs(300);
@@ -36,7 +36,8 @@ const POD_STEPS: [PodStep; 7] = [
     PodStep::Update,
     PodStep::Update,
 ];
-/// Events such as `Killing`, `Scheduled`, `Pulled`, `Created` and `Started`.
+/// Number of Kubernetes events for each replacement of a pod, such as `Killing`, `Scheduled`, `Pulled`, `Created` and
+/// `Started`.
 const POD_EVENTS: u32 = 5;
 /// While clients read from the caches, kube-apiservers ask for the progress of watches at this interval.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
@@ -96,8 +97,8 @@ pub fn run(options: &KubernetesOptions) -> Result<(), BenchError> {
     Ok(())
 }
 
-/// Searches for the largest supported number up to `max`: doubles the first number until a number isn't supported, and
-/// then divides the interval. Returns 0 if no number is supported.
+/// Searches for the largest supported number up to `max`: starts at `first`, doubles the number until it isn't
+/// supported, and then bisects to within [`PRECISION`]. Returns 0 if no number is supported.
 fn largest(
     first: u32,
     max: u32,
@@ -161,7 +162,7 @@ impl Cluster<'_> {
             let schedule = Schedule::new(start + delay, namespaces, 2 * LIST_INTERVAL * namespaces);
             tasks.push((Task::ListPods { is_stream }, schedule));
         }
-        // As with leases, a write fails if the next one is due before the response arrives.
+        // As with leases, a step counts as a timeout if the pod's previous write has no response yet.
         let step_interval = LEASE_INTERVAL.min(lifetime / POD_STEPS.len() as u32);
         for (number, step) in POD_STEPS.into_iter().enumerate() {
             let schedule = Schedule::new(start + step_interval * number as u32, pods, lifetime);
@@ -194,7 +195,7 @@ impl Cluster<'_> {
     }
 
     /// Creates missing objects, and measures the load of this many nodes. If `is_attempt`, the measurement ends as soon
-    /// as the p99 must be above the limit.
+    /// as more than 1 % of all planned requests were slow, because the p99 then exceeds [`results::MAX_P99`].
     fn measure(&mut self, nodes: u32, duration: Duration, is_attempt: bool) -> Result<Report, BenchError> {
         let options = self.options;
         let pods = nodes * options.pods_per_node as u32;
@@ -232,7 +233,7 @@ impl Cluster<'_> {
                     self.begin(*task, number, planned_at);
                 }
             }
-            // Several compactions can be due after objects were created for a larger number of nodes.
+            // No compactions run while objects are created, so several can be due. Only the last one runs.
             if let Some((_, planned_at)) = std::iter::from_fn(|| self.compaction.take_due(now)).last() {
                 self.apiservers.compact(planned_at);
             }

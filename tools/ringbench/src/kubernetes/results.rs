@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use crate::report::latency_json;
 use crate::results::{Measurement, histogram, record};
 
-/// The largest p99 with which a number of nodes is supported.
+/// A number of nodes is only supported if the 99th percentiles of latency and watch delay are below this limit.
 pub const MAX_P99: Duration = Duration::from_millis(100);
 
 /// Groups of requests that are also reported separately.
@@ -30,8 +30,8 @@ pub struct Results {
     /// All requests.
     pub total: Measurement,
     groups: [Histogram<u64>; GROUPS.len()],
-    /// The times from the planned write to the arrival of its event in the watch caches. Of each message, the first
-    /// event counts.
+    /// The delays from the planned time of a write to the arrival of its watch event at a kube-apiserver. Only the
+    /// first event of each watch response is measured.
     pub watch_delay: Histogram<u64>,
     /// Requests that took longer than [`MAX_P99`] or had no response.
     pub slow: u64,
@@ -84,7 +84,7 @@ fn millis(nanos: u64) -> f64 {
 }
 
 impl Report {
-    /// Parts of a core that the server and the load generator have used.
+    /// The average numbers of CPU cores that the server and the load generator have used.
     fn cores(&self) -> (Option<f64>, f64) {
         let part = |cpu: Duration| cpu.as_secs_f64() / self.results.total.elapsed.as_secs_f64().max(f64::MIN_POSITIVE);
         (self.results.total.server_cpu.map(part), part(self.results.own_cpu))

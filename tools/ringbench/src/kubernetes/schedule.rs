@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-/// Larger than all numbers of objects, and a prime, so that it has no common divisor with them.
+/// A prime that is larger than any number of objects, so multiplying by it modulo that number permutes the objects.
 const STRIDE: u64 = 4_294_967_291;
-/// Operations begin at multiples of this time, so that the load doesn't wake up for each.
+/// Operations begin at multiples of this time, so that the load generator doesn't wake up for each operation.
 pub const TICK: Duration = Duration::from_millis(1);
 
 /// An operation on each of several objects, evenly distributed over a period that repeats.
@@ -39,7 +39,7 @@ impl Schedule {
             return None;
         }
         self.begun += 1;
-        // Neighbouring keys aren't written one after the other.
+        // The permutation spreads consecutive operations over the keys.
         Some(((u128::from(place) * u128::from(STRIDE) % u128::from(objects)) as u32, planned_at))
     }
 }

@@ -42,7 +42,8 @@ impl Connection {
         self.stream.handle_event().map_err(|_| Closed)
     }
 
-    /// Reads from the socket once, and appends the events. Returns whether the socket may have more data.
+    /// Reads from the socket once, and appends the resulting gRPC events to `events`. Returns whether the socket may
+    /// have more data.
     pub fn receive(&mut self, buffer: &mut [u8], events: &mut Vec<GrpcEvent>) -> Result<bool, Closed> {
         let read = match self.stream.read(buffer) {
             Ok(0) => return Err(Closed),

@@ -1,7 +1,7 @@
 //! A minimal gRPC client connection over HTTP/2.
 //!
-//! Request headers equal those of etcd's Go client without TLS. Response headers aren't decoded: a call succeeded if its
-//! response has a message.
+//! Request headers equal those of etcd's Go client without TLS. Response headers aren't decoded: a call succeeded if
+//! its response has a message. The server's flow-control windows and its limit of concurrent streams are ignored.
 
 use std::collections::HashMap;
 use std::rc::Rc;
@@ -80,7 +80,8 @@ fn push_frame(out: &mut Vec<u8>, frame_type: u8, flags: u8, stream: u32, payload
     out.extend_from_slice(payload);
 }
 
-/// Counts received bytes, and confirms them when they fill half of the window. Stream 0 is the connection.
+/// Counts received bytes, and sends a `WINDOW_UPDATE` when they exceed half of the flow-control window. Stream 0 is the
+/// connection.
 fn renew_window(out: &mut Vec<u8>, stream: u32, unconfirmed_bytes: &mut u32, received: usize) {
     *unconfirmed_bytes += received as u32;
     if *unconfirmed_bytes > WINDOW_BYTES / 2 {
@@ -203,7 +204,7 @@ impl GrpcConnection {
         renew_window(&mut self.output, stream, &mut response.unconfirmed_bytes, payload.len());
         while !payload.is_empty() {
             if response.missing_bytes == 0 {
-                // Servers don't split the prefix of a message between two frames.
+                // This assumes that the server doesn't split the prefix of a message between two frames.
                 let Some((prefix, rest)) = payload.split_at_checked(MESSAGE_PREFIX_BYTES) else { return };
                 response.missing_bytes = u32::from_be_bytes([prefix[1], prefix[2], prefix[3], prefix[4]]) as usize;
                 payload = rest;

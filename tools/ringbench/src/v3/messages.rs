@@ -16,15 +16,15 @@ const LEASE_TTL_SECONDS: u64 = 3600;
 pub enum V3Operation {
     /// Read random keys
     Get,
-    /// Read all keys with one request
+    /// Read all keys below --prefix with each request
     List,
     /// Write random keys
     Put,
-    /// Write random keys in transactions, as Kubernetes does: put if the key exists, otherwise get
+    /// Write random keys in transactions like those of Kubernetes: put if the key exists, otherwise get
     Txn,
     /// Write one key that all streams watch, and count each event
     Watch,
-    /// Write random keys, while each stream watches the prefix of one key, and count each event
+    /// Let each stream watch its own key range, write to a random one of these ranges, and count each event
     Prefixes,
     /// Renew leases, one on each stream
     Lease,

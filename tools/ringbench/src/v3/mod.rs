@@ -26,9 +26,9 @@ use messages::{FIRST_LEASE, MessageTemplate, authenticate, authentication_token,
 
 /// The test ends when no connection has received anything for this time.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Maximum time to wait for events. It limits the delay of the progress bar and of the end.
+/// Maximum time to wait for events. It limits how late the progress bar is updated and the test ends.
 const MAX_POLL_TIME: Duration = Duration::from_millis(50);
-/// In this time, etcd commits its database, which it does every 100 ms by default.
+/// Long enough for etcd to commit its database, which it does every 100 ms by default.
 const ETCD_COMMIT_WAIT: Duration = Duration::from_millis(500);
 
 const PUT: &str = "/etcdserverpb.KV/Put";

@@ -14,7 +14,7 @@ use ringd_storage::wal::STAGED_BYTES;
 use rustix::io::{Errno, ReadWriteFlags};
 
 const PAGE: usize = PAGE_BYTES as usize;
-/// Maximum size of a group with the unfinished page before it.
+/// Maximum size of the frames between two syncs, plus the partly filled page that the previous sync has left.
 const BUFFER_BYTES: usize = 1 << 20;
 /// Mapped pages are loaded ahead of the appends in steps of this size, as in the log of ringd.
 const PREFAULT_BYTES: u64 = 256 << 10;
@@ -153,7 +153,7 @@ impl LogAppender {
     /// Makes all appended frames durable.
     pub fn sync(&mut self) -> io::Result<()> {
         let filled = self.filled;
-        // Direct I/O writes whole pages, so that an unfinished page is written again by the next sync.
+        // Direct I/O writes whole pages, so a partly filled page is written again by the next sync.
         let (start, end) =
             if self.method.is_direct() { (0, filled.next_multiple_of(PAGE)) } else { (self.synced, filled) };
         let buffer = self.buffer.bytes();

@@ -1,7 +1,8 @@
 //! `ringbench wal`: measures how long a disk needs to make appends to a write-ahead log durable.
 //!
-//! Each round measures all files in turn, so that a change in the disk's speed affects all of them. The results are
-//! compared with the *floor*, the time of the smallest durable write.
+//! There is one file for each combination of initial content and append method. A *group* is a set of records that are
+//! appended together and then synced. Each round measures one group in all files in turn, so that a change in the
+//! disk's speed affects all of them. The results are compared with the *floor*, the time of the smallest durable write.
 
 mod append;
 mod measure;
@@ -81,8 +82,9 @@ pub fn run(options: &WalBenchOptions) -> Result<(), WalBenchError> {
                 }
                 // Each round starts with another file, so that no file always follows the same one.
                 let next = (step + round) % files.len();
-                // The first write to each file isn't recorded: disk arrays and disk images of virtual machines are faster where
-                // they were written last, and this would favor the floor's file, which is written more often than the others.
+                // Each sample is taken twice, and only the second one is recorded. Disk arrays and disk images of
+                // virtual machines are faster where they were written last, which would otherwise favor the floor's
+                // file, which is written more often than the others.
                 for is_recorded in [false, true] {
                     floor.sample(group_index, is_recorded).map_err(io("measure the floor"))?;
                     files[next].sample(group_index, is_recorded).map_err(io("append"))?;

@@ -10,7 +10,8 @@ use serde_json::{Value, json};
 use super::append::AppendMethod;
 use super::measure::{AppendGroup, DiskFloor, GROUPS, InitialContent, Samples, WalMeasurement};
 
-/// If a durable write takes less time, the data is only in a volatile cache.
+/// If the floor (the time of the smallest durable write) is below this, the report warns that the disk only writes to a
+/// volatile cache.
 const MIN_PLAUSIBLE_MICROS: f64 = 8.0;
 /// A 99th percentile above this multiple of the median causes a warning.
 const UNSTEADY_FACTOR: f64 = 10.0;
@@ -56,7 +57,7 @@ impl WalReport<'_> {
         }
     }
 
-    /// Returns the median of the floor in the same rounds.
+    /// Returns the median of the floor samples that were taken in the same rounds as `measurement`.
     fn floor_p50(&self, measurement: &WalMeasurement) -> f64 {
         let group = GROUPS.iter().position(|group| *group == measurement.group).expect("all groups are in GROUPS");
         p50(&self.floor.samples[group]).max(f64::MIN_POSITIVE)

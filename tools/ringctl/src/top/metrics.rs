@@ -19,7 +19,7 @@ pub struct ClusterSample {
 #[derive(Clone, Debug)]
 pub struct MemberSample {
     pub member: Member,
-    /// Whether an unreachable member is known to have no vote. The metrics of other members contain their role.
+    /// Whether the member is unreachable and known to be a learner. The role of a reachable member is in its metrics.
     pub is_lost_learner: bool,
     /// The metrics, or why they can't be read.
     pub metrics: Result<MemberMetrics, String>,
@@ -188,7 +188,7 @@ fn query<'a>(mut client: Client, urls: impl Iterator<Item = &'a String>) -> Resu
             };
             let metrics = fetch("/metrics")?;
             let at = Instant::now();
-            // Without this page, only the hot prefixes are unknown.
+            // If `/debug/vars` can't be read, only the hot prefixes are unknown.
             let vars = fetch("/debug/vars").unwrap_or_default();
             Ok(MemberMetrics::parse(at, &String::from_utf8_lossy(&metrics), &vars))
         });

@@ -34,7 +34,8 @@ const PERIOD: Duration = Duration::from_secs(1);
 /// How long to wait for a key before checking for signals and new results.
 const KEY_WAIT: Duration = Duration::from_millis(100);
 
-/// Shows the members of the cluster. [`ClusterSampler`] explains `as_given`.
+/// Shows the members of the cluster. With `as_given`, the endpoints that the user gave are tried before the URLs that
+/// the members publish.
 pub fn show(flags: &FlagValues, as_given: bool, client: impl FnOnce() -> Result<Client, V2Exit>) -> V2Result {
     let once = flags.is_set("once");
     if flags.is_set("json") && !once {

@@ -12,7 +12,7 @@ pub struct MemberRow {
     pub term: Option<f64>,
     pub raft_index: Option<f64>,
     pub applied_index: Option<f64>,
-    /// Number of committed entries that the member has not applied yet.
+    /// The highest commit index of all reachable members, minus this member's applied index.
     pub behind: Option<f64>,
     pub etcd_index: Option<f64>,
     /// The current revision of the v3 API.
@@ -33,7 +33,7 @@ pub struct MemberRow {
     pub quota_bytes: Option<f64>,
     pub no_space: Option<bool>,
     pub disk_full: Option<bool>,
-    /// In seconds since 1970, or 0.
+    /// In seconds since 1970. 0 if the member has saved no snapshot since its start.
     pub snapshot_saved_at: Option<f64>,
 }
 

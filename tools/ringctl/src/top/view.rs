@@ -265,7 +265,7 @@ fn member_row(before: Option<&MemberMetrics>, sample: &MemberSample) -> MemberRo
     row.disk_full = is_set("ringd_disk_full");
     row.snapshot_saved_at = now.get("ringd_snapshot_time_seconds");
     let Some(before) = before else { return row };
-    // A counter that has become smaller belongs to a new process.
+    // If a counter has become smaller, the member has restarted, and the increase is unknown.
     let grown = |of: &dyn Fn(&MemberMetrics) -> Option<f64>| {
         let more = of(now)? - of(before).unwrap_or(0.0);
         Some(more).filter(|more| *more >= 0.0)

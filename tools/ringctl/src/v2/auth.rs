@@ -121,7 +121,7 @@ pub fn role_add(call: &Invocation) -> V2Result {
     let name = role(call)?;
     check_new("the role name", name)?;
     let mut client = call.client()?;
-    // The read can also fail for an existing role. The server then rejects the new one.
+    // If this read fails although the role exists, the server rejects the request that adds the role.
     if client.role(name).is_ok() {
         return Err(output::plain_error(&format!("Role {name} already exists")));
     }

@@ -32,9 +32,9 @@ use crate::{history, terminal};
 
 pub const FLAGS: &[FlagSpec] = &[
     flag(&["data-dir"], FlagKind::Text, "Path to the data directory of ringd"),
-    flag(&["wal-dir"], FlagKind::Text, "Path to the WAL directory, if there is a separate one"),
-    flag(&["backup-dir"], FlagKind::Text, "Path to the backup dir"),
-    flag(&["backup-wal-dir"], FlagKind::Text, "Path to the backup wal dir"),
+    flag(&["wal-dir"], FlagKind::Text, "Path to the WAL directory of ringd, if it is outside of --data-dir"),
+    flag(&["backup-dir"], FlagKind::Text, "Path to a new or empty directory for the backup (required)"),
+    flag(&["backup-wal-dir"], FlagKind::Text, "Path to a new or empty directory, if the backup needs a separate WAL"),
     flag(&["with-v3"], FlagKind::Bool, "no effect: a backup always has the keys of both APIs"),
     flag(
         &["at"],
@@ -42,7 +42,7 @@ pub const FLAGS: &[FlagSpec] = &[
         "state to back up: an index of API 2 (4711), rev:N, raft:N, a UTC time (17:48) or an age (2h)",
     )
     .with_default("the newest state"),
-    flag(&["salvage"], FlagKind::Bool, "back up the intact part of a damaged directory"),
+    flag(&["salvage"], FlagKind::Bool, "back up the intact part of a damaged data directory; not with --at"),
 ];
 
 /// The state to copy.
@@ -56,7 +56,7 @@ struct BackupOptions {
     source_snap: PathBuf,
     target: PathBuf,
     target_wal: Option<PathBuf>,
-    /// Whether to copy the intact part of a damaged source.
+    /// Whether to copy the intact part of a damaged source. Only the newest state can be salvaged, not one at `at`.
     damaged: bool,
     /// The moment whose state is copied. `None`: now.
     at: Option<PointInTime>,
@@ -166,8 +166,8 @@ fn check_free(target: &Path) -> Result<(), NewDirError> {
     }
 }
 
-/// A running member may remove a file while it is read. This happens once in thousands of writes, so this many failures
-/// mean that the directory is damaged.
+/// Maximum number of attempts to read the directory of a running member, which may remove a file while it is read. A
+/// member does that only once in thousands of writes, so the directory counts as damaged if all attempts fail.
 const ATTEMPTS: usize = 10;
 const PAUSE: Duration = Duration::from_millis(50);
 
@@ -228,7 +228,7 @@ fn open_state(contents: Contents, known_last: RaftIndex, snap_dir: &FsMedium) ->
 const FRAME_BYTES: u64 = 256 << 10;
 /// Approximate size of a chunk of a snapshot.
 const CHUNK_BYTES: usize = 1 << 20;
-/// Space for headers and padding, if the log has one segment.
+/// Added to the size of the entries when the segment size is chosen, as space for headers and padding.
 const SLACK_BYTES: u64 = 1 << 20;
 
 /// The result of a backup.
@@ -239,8 +239,9 @@ struct BackupResult {
     entries: usize,
 }
 
-/// Writes `state` into the empty directory `target`, for a new cluster with one member. The entries keep their indexes, so that
-/// the keys keep theirs. The new member has the name of the source's member, and no peer URL until it starts.
+/// Writes `state` into the empty directory `target`, for a new cluster with one member. The entries keep their raft
+/// indexes, and the keys keep their indexes and revisions. The new member has the name of the source's member, and no
+/// peer URL until it starts.
 fn write_state(state: &SourceState, target: &DataDir) -> Result<BackupResult, NewDirError> {
     let identity = Identity { cluster: ClusterId::new(random_id()?), member: MemberId::new(random_id()?) };
     let own = own_member(state)?;
@@ -258,7 +259,8 @@ fn write_state(state: &SourceState, target: &DataDir) -> Result<BackupResult, Ne
     Ok(BackupResult { identity, last, entries: entries.len() })
 }
 
-/// Reads the target like a starting member, and compares it with what was written. Also verifies all values.
+/// Reads the target like a starting member, and compares its last index, number of entries and commit index with
+/// `written`. Also verifies all values.
 fn verify_copy(written: &BackupResult, target: &DataDir) -> Result<(), NewDirError> {
     let read = recover::inspect(target.wal(), target.snap())?;
     if let Some((_, name)) = &read.snapshot {
@@ -294,8 +296,8 @@ fn entry_error(entry: &Entry, why: &str) -> NewDirError {
 }
 
 /// Converts an entry for the target. Changes of keys stay. The first entry of the log makes the new member the only
-/// voter. Other changes of members become entries that publish the new member or remove a member that doesn't exist,
-/// so that the index increases by the same number.
+/// voter. Other changes of members become entries that publish the new member or remove a member that doesn't exist, so
+/// that the index of the v2 API increases as in the source.
 fn convert_entry(entry: &Entry, new: MemberId, own: &KnownMember) -> Result<Entry, NewDirError> {
     let with = |kind, data| Entry { kind, data, context: Vec::new(), ..entry.clone() };
     let publish = || {
@@ -312,7 +314,7 @@ fn convert_entry(entry: &Entry, new: MemberId, own: &KnownMember) -> Result<Entr
     match Meaning::of(entry).map_err(|why| entry_error(entry, &why))? {
         Meaning::Change(_) if first => {
             let mut context = Vec::new();
-            // Like in a new cluster, the name follows with the first publication.
+            // Like in a new cluster, the member has no name until an entry publishes it.
             let unstarted = MemberRecord { name: "", client_urls: Vec::new(), ..own.record(new) };
             codec::encode_into(&unstarted, &mut context);
             Ok(with(EntryKind::ConfChange, conf_change::encode_add(new.get(), &context)))
@@ -320,7 +322,7 @@ fn convert_entry(entry: &Entry, new: MemberId, own: &KnownMember) -> Result<Entr
         _ if first => {
             Err(NewDirError::Entry { index: entry.index.get(), why: "is not the first entry of a cluster".to_owned() })
         }
-        // A removal increments the index twice. In the new cluster, the removed member doesn't exist.
+        // A removal increments the index of the v2 API twice. In the new cluster, the removed member doesn't exist.
         Meaning::Change(change) if change.changes.iter().all(|c| c.kind == REMOVE) => {
             Ok(with(entry.kind, entry.data.clone()))
         }
@@ -330,7 +332,8 @@ fn convert_entry(entry: &Entry, new: MemberId, own: &KnownMember) -> Result<Entr
     }
 }
 
-/// Writes the newest layer for the new member, and links the layers below it.
+/// Copies the snapshot, which consists of one or more layer files. Rewrites the newest layer with the new member as the
+/// only member, and adds the older layers unchanged.
 fn copy_snapshot(
     state: &SourceState,
     identity: Identity,
@@ -381,7 +384,7 @@ fn in_other_backups(layer: &LayerReader<FsFile>, directory: &FsMedium) -> impl I
     })
 }
 
-/// Whether an item describes the members of the old cluster.
+/// Whether a snapshot item describes a member, a learner or an alarm of the old cluster.
 fn describes_members(key: &[u8]) -> bool {
     [ItemClass::Member, ItemClass::Learner, ItemClass::Alarm].iter().any(|&class| key.first() == Some(&(class as u8)))
 }

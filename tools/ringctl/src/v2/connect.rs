@@ -1,5 +1,5 @@
 //! Creates the client from the global flags and the environment. A flag takes precedence over its environment variable,
-//! and the newest name of a setting over older ones.
+//! and `--endpoints` or its variable over the older names `--endpoint` and `--peers`.
 
 use std::net::TcpStream;
 use std::path::PathBuf;
@@ -83,7 +83,7 @@ impl Invocation {
 
     fn client_with(&self, endpoints: Vec<Endpoint>, credentials: Option<String>, tls: Tls) -> Client {
         let options = Options {
-            // No limit if the duration is zero or negative. A total timeout of zero expires at once.
+            // A `--timeout` of zero or less means no limit, but a `--total-timeout` of zero or less expires at once.
             request_timeout: self.globals.time("timeout", DEFAULT_TIMEOUT),
             total_timeout: Some(self.globals.time("total-timeout", DEFAULT_TOTAL_TIMEOUT)),
             credentials,

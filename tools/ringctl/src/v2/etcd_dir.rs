@@ -89,8 +89,9 @@ struct V2Request {
     prev_exist: Option<bool>,
     #[prost(int64, tag = "9")]
     expiration: i64,
-    /// Unused, but its type makes the bytes `POST` an invalid message. So a request that isn't wrapped can't be taken
-    /// for a wrapped one.
+    /// Unused, but needed to tell the two forms of requests apart. [`WrappedRequest`] decodes field 2 as a `V2Request`,
+    /// and in a request that isn't wrapped, field 2 is the method. The bytes `POST` would be a valid message if field
+    /// 10 were unknown.
     #[prost(bool, tag = "10")]
     wait: bool,
     #[prost(bool, tag = "12")]
@@ -172,7 +173,7 @@ pub fn read(member: &Path) -> Result<Store, EtcdDirError> {
     for (_, effect) in entries(&member.join("wal"), covered)? {
         match effect {
             EntryEffect::None => {}
-            // The removal of a member increments the index twice.
+            // The removal of a member increments the store's index twice.
             EntryEffect::Members(change) => {
                 (0..if change.kind == REMOVAL { 2 } else { 1 }).for_each(|_| store.bump(UnixNanos::ZERO));
             }
@@ -183,7 +184,8 @@ pub fn read(member: &Path) -> Result<Store, EtcdDirError> {
     Ok(store)
 }
 
-/// The newest intact snapshot, and the index of its last entry.
+/// The store in the newest intact snapshot, and the raft index of the snapshot's last entry. Without such a snapshot,
+/// an empty store and 0.
 fn newest_snapshot(folder: &Path) -> Result<(Store, u64), EtcdDirError> {
     for path in numbered_files(folder, "snap")?.into_values().rev() {
         let file = SnapshotFile::decode(&*read_file(&path)?).unwrap_or_default();
@@ -242,13 +244,14 @@ fn restore_store(json: &[u8]) -> Result<Store, EtcdDirError> {
     Ok(Store::load(&StoreOptions::default(), items.iter().map(|(key, value)| (&**key, &**value)))?)
 }
 
-/// `None` for year 1, which means that there is no deadline.
+/// Parses a time in RFC 3339 format. `None` for invalid times and those up to 1970, such as Go's zero time, with which
+/// etcd marks keys that don't expire.
 fn nanos_since_1970(time: &str) -> Option<UnixNanos> {
     let nanos = OffsetDateTime::parse(time, &Rfc3339).ok()?.unix_timestamp_nanos();
     u64::try_from(nanos).ok().filter(|nanos| *nanos > 0).map(UnixNanos::new)
 }
 
-/// The entries after `covered`, in order.
+/// The raft indexes and effects of the entries after `covered`, the last index in the snapshot, in order.
 fn entries(folder: &Path, covered: u64) -> Result<Vec<(u64, EntryEffect)>, EtcdDirError> {
     let files = numbered_files(folder, "wal")?;
     let (mut entries, mut sum, mut left) = (Vec::<(u64, EntryEffect)>::new(), 0, files.len());
@@ -280,7 +283,7 @@ fn entries(folder: &Path, covered: u64) -> Result<Vec<(u64, EntryEffect)>, EtcdD
             }
             let entry = RaftEntry::decode(&*record.data).map_err(|_| damaged())?;
             if entry.index > covered {
-                // A new leader has replaced the entries from this index on.
+                // If an index occurs again, a new leader has replaced the entries from that index on.
                 entries.truncate(entries.partition_point(|(index, _)| *index < entry.index));
                 let wanted = entries.last().map_or(covered, |(index, _)| *index) + 1;
                 if entry.index != wanted {
@@ -384,7 +387,7 @@ fn apply_request(store: &mut Store, request: &V2Request, events: &mut Vec<ringd:
         expires_at: (request.expiration > 0).then(|| UnixNanos::new(request.expiration.cast_unsigned())),
         ..KeyWrite::new(method, &request.path)
     };
-    // etcd has rejected the same requests, which then change nothing.
+    // An error means that etcd has also rejected the request, which then changed nothing.
     store.apply(&write, at, events).ok();
 }
 
