@@ -176,13 +176,18 @@ def a_lock_has_one_holder_at_a_time(client, prefix):
     held, most, lock = [], [], threading.Lock()
 
     def work(name):
-        with connect() as own, own.lock(prefix, ttl=30):
+        with connect() as own:
+            # The library misses a release between its attempt and its watch, and its `with` ignores the timeout that follows.
+            shared = own.lock(prefix, ttl=LIMIT)
+            while not shared.acquire(timeout=1):
+                pass
             with lock:
                 held.append(name)
                 most.append(len(held))
             time.sleep(0.05)
             with lock:
                 held.remove(name)
+            shared.release()
 
     threads = [threading.Thread(target=work, args=(name,)) for name in range(4)]
     for thread in threads:
