@@ -228,7 +228,7 @@ pub enum SnapshotFault {
     #[error("the checksum of the {0} does not match")]
     Crc(&'static str),
     /// A length, an offset, the encoding of an item, the order of keys, or the marker of a base is invalid.
-    #[error("the {0} has an invalid length or order of keys")]
+    #[error("the {0} is invalid")]
     Layout(&'static str),
     #[error(transparent)]
     Io(#[from] io::Error),

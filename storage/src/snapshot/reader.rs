@@ -417,7 +417,7 @@ impl<F: StoredFile> SnapshotReader<F> {
             // A base is older than its layer, so the loop ends. The members may differ: a copied cluster uses files of the
             // original one.
             if layer.meta().marker != base || base >= marker {
-                return Err(layer.fault(0, "base of another snapshot"));
+                return Err(layer.fault(0, "marker of the base snapshot"));
             }
             layers.push(Arc::new(layer));
         }

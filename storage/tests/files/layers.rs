@@ -215,7 +215,7 @@ fn a_file_of_another_snapshot_is_refused_as_a_base() {
     let disk = three_layers().0;
     disk.put_file(&name(11), disk.contents(&name(12)).unwrap());
     let error = SnapshotReader::open(&disk, &name(12)).unwrap_err();
-    assert!(matches!(error.fault, SnapshotFault::Layout("base of another snapshot")), "{error}");
+    assert!(matches!(error.fault, SnapshotFault::Layout("marker of the base snapshot")), "{error}");
     assert!(error.to_string().contains(&name(11)), "{error}");
 }
 

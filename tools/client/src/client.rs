@@ -528,7 +528,7 @@ impl Watch<'_> {
                 continue; // The server has a time limit for watches.
             }
             let response = self.client.parse_keys_answer(&answer)?;
-            self.next = response.node.as_ref().map_or(0, |n| n.modified_index) + 1;
+            self.next = response.node.as_ref().map_or(0, |n| n.modified_index).saturating_add(1);
             return Ok(response);
         }
     }

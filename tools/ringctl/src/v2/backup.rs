@@ -282,7 +282,7 @@ fn entry_bytes(entry: &Entry) -> u64 {
 fn own_member(state: &SourceState) -> Result<KnownMember, NewDirError> {
     let mut members = Members::default();
     if let Some(snapshot) = &state.snapshot {
-        snapshot.for_each(|key, value| members.restore(key, value).map_err(NewDirError::Differs))?;
+        snapshot.for_each(|key, value| members.restore(key, value).map_err(NewDirError::Other))?;
     }
     for entry in &state.entries {
         members.apply(entry).map_err(|why| entry_error(entry, &why))?;
@@ -498,7 +498,7 @@ struct PastState {
 
 impl From<HistoryError> for NewDirError {
     fn from(error: HistoryError) -> Self {
-        Self::Log(error.to_string())
+        Self::Other(error.to_string())
     }
 }
 
