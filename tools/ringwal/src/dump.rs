@@ -16,7 +16,8 @@ use serde_json::{Map, Value};
 use crate::source::{InspectedPath, is_retired, segment_files};
 use crate::{CommandError, ExitStatus, PathArgs};
 
-/// The raft indexes of the entries that are printed. Both ends are inclusive.
+/// The raft indexes of the entries that are printed. Both ends are inclusive. If an end is given, records other than
+/// entries are left out.
 #[derive(Debug)]
 pub struct Filter {
     pub from: Option<u64>,
@@ -131,7 +132,7 @@ fn segment(medium: &FsMedium, name: &str, filter: &Filter, printer: &mut Printer
                         format!("frame {expect} is incomplete: the write is still in progress, or was interrupted");
                     printer.note("torn", &path, at, &what)?;
                 }
-                // If this is the end of the log, frames that exist by now were written after the dump began.
+                // No valid frame follows in this segment. A search could only find frames that were written since.
                 if rest.voucher.is_none() {
                     return Ok(());
                 }

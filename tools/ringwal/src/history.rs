@@ -17,7 +17,8 @@ use ringd_storage::ids::{RaftIndex, UnixNanos};
 use crate::source::InspectedPath;
 use crate::{CommandError, DirArgs, point};
 
-/// A member removes segments only once in thousands of writes, so a few attempts are enough.
+/// Maximum number of retries after a running member has removed a file. A member removes segments only once in
+/// thousands of writes, so a few retries are enough.
 const TRIES: u32 = 20;
 
 /// The part of the history to read.
@@ -42,7 +43,7 @@ pub struct HistoryReader {
     pub holds_back: bool,
     /// The last entry that was returned. When `history` is opened again, the entries up to this one are skipped.
     shown: RaftIndex,
-    /// The time of the first entry.
+    /// The time of the first returned entry that has one.
     first_at: Option<UnixNanos>,
 }
 
@@ -111,17 +112,17 @@ impl HistoryReader {
         }
     }
 
-    /// Selects the current keys for [`KeySelection::filter`].
+    /// Loads the current values of the selected v2 keys for [`KeySelection::filter`]. Call this before the first entry.
     pub fn load_current(&mut self, selection: &mut KeySelection) -> Result<(), CommandError> {
         selection.load_current(self.history.replay()).map_err(CommandError::Message)
     }
 
-    /// The state after the last entry.
+    /// The state after the last entry that was replayed.
     pub fn machine(&mut self) -> &mut Machine {
         &mut self.history.replay().machine
     }
 
-    /// Whether this entry is in the span.
+    /// Whether `step`, or an entry that was passed earlier, is at or after the start of the span.
     pub fn has_begun(&mut self, step: &ReplayedEntry) -> bool {
         self.has_begun = self.has_begun || self.span.since.is_none_or(|since| self.history.is_at(since, step));
         self.has_begun
@@ -150,7 +151,7 @@ impl HistoryReader {
         text
     }
 
-    /// Prints [`HistoryReader::note`] after the output, or adds the note to `notes` if programs read the output.
+    /// Prints [`HistoryReader::note`] after the output, or adds the note to `notes` if the output is JSON.
     pub fn print_note(
         &self,
         json: bool,

@@ -21,7 +21,7 @@ use crate::{CommandError, DirArgs, ExitStatus, api};
 const REVERSED_LINES_MAX: usize = 10_000;
 /// How often `--follow` reads the log.
 const POLL: Duration = Duration::from_millis(200);
-/// After this many reads without new entries, entries that may be uncommitted are shown and marked.
+/// After this many reads without new entries, `--follow` also shows and marks entries that may be uncommitted.
 const IDLE_POLLS: u32 = 5;
 
 #[derive(Debug, Args)]
@@ -37,7 +37,7 @@ pub struct LogArgs {
     /// Show only the latest N changes
     #[arg(short = 'n', long = "lines", value_name = "N")]
     number: Option<usize>,
-    /// Show the latest change first
+    /// Show the latest change first. Without --lines, shows only the latest 10000 changes
     #[arg(short, long)]
     reverse: bool,
     /// Show complete values, and the values before the change
@@ -80,7 +80,7 @@ pub fn run(args: &LogArgs, notes: &mut Vec<String>, out: &mut dyn Write) -> Resu
     };
     // With `--lines` or `--reverse`, past changes are printed when the latest ones are known.
     let mut kept_max = args.number.or(args.reverse.then_some(REVERSED_LINES_MAX));
-    // Changes that are printed in another order have the day on each line.
+    // Kept lines may be dropped or reversed, so each has its own date instead of a heading per day.
     let is_dated = kept_max.is_some();
     let mut kept = VecDeque::new();
     let (mut left_out, mut idle) = (0u64, 0);

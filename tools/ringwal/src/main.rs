@@ -1,4 +1,4 @@
-//! The program. All code is in `lib.rs`, because container images combine several programs in one file.
+//! The program. All code is in `lib.rs`, because container images combine several programs in one executable.
 
 use std::process::ExitCode;
 

@@ -40,7 +40,7 @@ pub struct PlotArgs {
 struct PlotBar {
     writes: u64,
     refused: u64,
-    /// The number of changes of the leader.
+    /// The number of times that the Raft term changed between entries, which counts as a change of the leader.
     leaders: u64,
 }
 

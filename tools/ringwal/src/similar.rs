@@ -23,7 +23,7 @@ const COMPARED_BYTES_MAX: usize = 256;
 /// Explains why there are no changes of `key`. Reads the whole log again, because the key may have existed at another time.
 pub fn explain_missing_key(common: &DirArgs, key: &str) -> String {
     let mut names = SimilarNames::new(key);
-    // The first reading has already reported damage. The part before the damage is still useful.
+    // The command itself reports damage. The names before the damage are still useful.
     let _ = read_all(common, &mut names);
     let shown = escape(key.as_bytes(), false);
     let similar = names.similar();

@@ -1,4 +1,5 @@
-//! Finds the log or the snapshot at a path from the command line, and reads the files without slowing down a running member.
+//! Finds the log or the snapshot at a path from the command line. For the directory of a running member, this lowers the
+//! priority of the process and adds pauses between reads, to slow down the member less.
 
 use std::path::Path;
 

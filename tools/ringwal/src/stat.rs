@@ -71,7 +71,7 @@ pub fn run(args: &PathArgs, out: &mut dyn Write) -> Result<ExitStatus, CommandEr
         }
     }
     let highest = |values: &Value| values.as_array()?.iter().filter_map(|value| value.get("version")?.as_u64()).max();
-    // A reader must support the highest version.
+    // Only the highest format version is reported, because a program that reads all files must support that one.
     let version = json!({"wal": counts.version, "snapshot": object.get("snapshots").and_then(highest)});
     let fields = [
         ("segments", counts.segments.into()),
@@ -182,8 +182,8 @@ fn count(mut reader: SegmentReader<FsFile>, counts: &mut LogCounts) -> Result<()
     }
 }
 
-/// The size of the newest snapshot with all its layers, and how much of that newer layers replace. Returns `None` if a
-/// layer can't be read. [`snapshot_value`] reports damaged files.
+/// The size of the snapshot `name` with all its layers, and how many of these bytes newer layers have made obsolete.
+/// Returns `None` if a layer can't be read. [`snapshot_value`] reports damaged files.
 fn layers(medium: &FsMedium, name: &str) -> Option<Value> {
     let reader = SnapshotReader::open(medium, name).ok()?;
     let bytes = reader.bytes();

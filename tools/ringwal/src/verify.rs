@@ -188,7 +188,7 @@ fn summary(inspection: &Inspection) -> String {
 
 /// Checks the footer, all blocks and long values, and the order of the items.
 fn snapshot_file(medium: &FsMedium, name: &str) -> Result<(), SnapshotError> {
-    // The layers below are not checked here, because the check of a directory includes each file.
+    // The older snapshot files that this one builds on aren't read. The check of a directory visits each file anyway.
     SnapshotReader::alone(LayerReader::open(medium, name)?).for_each(|_, _| Ok::<_, SnapshotError>(()))
 }
 

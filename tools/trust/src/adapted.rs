@@ -1,7 +1,7 @@
 //! Certificates in a form that webpki accepts.
 //!
 //! An adapted certificate claims nothing that the original doesn't claim. The two differ in one place:
-//! - If the original has version 1, the adapted certificate has version 3, but also no extensions.
+//! - If the original has version 1, the adapted certificate has version 3. Neither has extensions.
 //! - If the original has `CA:TRUE`, the adapted certificate has `CA:FALSE`.
 
 use rustls::pki_types::{AlgorithmIdentifier, CertificateDer, InvalidSignature, SignatureVerificationAlgorithm};

@@ -58,7 +58,7 @@ pub enum CertificateUse {
 
 impl CertificateUse {
     /// Checks a certificate from the CA file: its dates, its extended key usage, and whether it permits `below`
-    /// authorities between it and the peer's certificate. webpki doesn't check this for trust anchors.
+    /// authorities between it and the peer's certificate. webpki checks none of these for trust anchors.
     pub fn check_trusted(self, certificate: &CertificateDer<'_>, now: UnixTime, below: usize) -> Result<(), Error> {
         let (first, last) = validity(certificate).ok_or(Error::BadDerTime)?;
         let at = |seconds| UnixTime::since_unix_epoch(Duration::from_secs(seconds));

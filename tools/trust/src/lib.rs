@@ -163,7 +163,8 @@ impl Trust {
         result
     }
 
-    /// If the CA file has an authority with the issuer's name, explains in Go's words why that didn't sign `end_entity`.
+    /// If the CA file has a certificate with the name of `end_entity`'s issuer, explains in Go's words why that certificate
+    /// isn't accepted as the signer. `None` if `why` is about something else.
     fn issuer_error(&self, end_entity: &CertificateDer<'_>, why: &webpki::Error) -> Option<Error> {
         let end_entity = parse(end_entity).ok()?;
         let is_issuer = |one: &&CertificateDer<'_>| {

@@ -7,7 +7,7 @@ use crate::command::Invocation;
 use crate::key_history::{self, HistoryFailure, HistoryKey};
 use crate::output::{self, V2Exit, V2Result};
 
-/// The codes of the v2 API for a condition that isn't met.
+/// The error codes of the v2 API for a condition that isn't met: key not found, compare failed, key already exists.
 const CONFLICTS: [u32; 3] = [KEY_NOT_FOUND, 101, 105];
 
 fn exit(failure: &HistoryFailure) -> V2Exit {
@@ -46,7 +46,7 @@ pub fn show(call: &Invocation) -> V2Result {
 pub fn restore(call: &Invocation) -> V2Result {
     let (mut client, path, _) = prepare(call)?;
     let key = HistoryKey { api: "2", key: &path };
-    // The current state is read first, so that each change from now on is noticed.
+    // The current state is read before the history, so that the write fails if the key changes in the meantime.
     let current = match client.get(&path, GetOptions { quorum: true, ..GetOptions::default() }) {
         Ok(response) => response.node,
         Err(ClientError::Api(error)) if error.error_code == KEY_NOT_FOUND => None,

@@ -25,7 +25,7 @@ use crate::command::Invocation;
 use crate::output::{self, V2Exit, V2Result, list_names};
 use crate::{history, terminal};
 
-/// The shortest TTL in seconds. Like in etcdctl, keys with a shorter one get this TTL.
+/// The shortest TTL in seconds. Like in etcdctl, keys with a shorter one, including expired keys, get this TTL.
 const TTL_MIN: i64 = 300;
 /// etcd's error code for a key that already exists.
 const KEY_EXISTS: u32 = 105;
@@ -115,8 +115,8 @@ pub fn run(call: &Invocation) -> V2Result {
     let mut clients: Vec<Client> = (1..clients).map(|_| first.sibling()).collect();
     clients.push(first);
     let first = clients.last_mut().expect("the first client was added");
-    // A data directory of ringd probably belongs to this cluster, so keys that are newer than the imported state are reported.
-    // Other sources may belong to another cluster, whose keys are added.
+    // A data directory of ringd probably belongs to this cluster, so keys that the imported state lacks are reported.
+    // Other sources may come from another cluster, where such differences are expected.
     let deletes = call.flags.is_set("delete");
     let is_ringds = |directory| !etcd_dir::is_etcd_dir(&Path::new(directory).join("member"));
     if deletes || call.flags.text("data-dir").is_some_and(is_ringds) {
@@ -253,7 +253,7 @@ pub fn make_directory(client: &mut Client, item: &ImportedNode, removes_ttl: boo
     let result = match client.set(&item.key, "", &options(Some(false))) {
         Err(ClientError::Api(error)) if error.error_code == KEY_EXISTS => match item.ttl {
             None if !removes_ttl => return Ok(()),
-            // The request would replace the value by an empty one.
+            // The key is a file. Setting its TTL would replace its value by an empty one.
             _ if client
                 .get(&item.key, GetOptions::default())
                 .is_ok_and(|found| found.node.is_some_and(|node| !node.dir)) =>

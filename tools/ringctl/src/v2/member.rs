@@ -191,8 +191,8 @@ pub fn is_endpoint_health(args: &[Arg]) -> bool {
     args.windows(2).any(|two| &*two[0] == "endpoint" && &*two[1] == "health")
 }
 
-/// `endpoint health` of the v3 API, which compose files and probes call with any `ETCDCTL_API`. Checks the endpoints as they
-/// are given, and needs no password.
+/// `endpoint health` as in the v3 API, because health checks of containers call it regardless of `ETCDCTL_API`. Checks the
+/// given endpoints instead of the URLs that the members publish, and needs no password.
 pub fn endpoint_health(call: &Invocation) -> V2Result {
     let mut client = call.anonymous_client()?;
     let names = match call.flags.text("endpoints") {

@@ -1,8 +1,8 @@
 //! `migrate` of the v2 API: copies the keys of one cluster to another, and keeps them equal while clients change them.
 //!
 //! The command compares the trees of both clusters instead of watching for changes, because watchers aren't notified of
-//! renewed TTLs. So it doesn't matter where an earlier run has stopped. Nodes that may not come from the source are
-//! only removed with `--prune`.
+//! renewed TTLs. So it doesn't matter where an earlier run has stopped. Without `--prune`, a node that only the target
+//! has is an error, unless the source had it in the previous comparison.
 
 use std::collections::{BTreeMap, HashSet};
 use std::thread;
@@ -60,7 +60,8 @@ struct Difference {
     /// Directories and files that are missing in the target or have other contents.
     directories: Vec<ImportedNode>,
     files: Vec<ImportedNode>,
-    /// The topmost nodes that the source doesn't have, and whether each is a directory.
+    /// The topmost nodes of the target that the source lacks, or has as the other kind (file or directory), and whether
+    /// each is a directory.
     surplus: Vec<(String, bool)>,
 }
 
@@ -106,7 +107,7 @@ struct MigratedCluster {
 }
 
 impl MigratedCluster {
-    /// All nodes, and the index of the cluster when they were read.
+    /// The visible nodes and those in `hidden`, and the index of the cluster at the last successful read.
     fn read(&mut self) -> Result<(NodeTree, u64), V2Exit> {
         let (mut tree, mut index) = (NodeTree::new(), 0);
         let options = GetOptions { recursive: true, sorted: false, quorum: true };

@@ -8,10 +8,13 @@ use crate::key_history::{AT, LOG_DESCRIPTION, LOG_FLAGS, RESTORE_KEY_DESCRIPTION
 use crate::{completion, top};
 
 const TTL: FlagSpec = flag(&["ttl"], FlagKind::Int, "key time-to-live in seconds").with_default("0");
-const SORT: FlagSpec = flag(&["sort"], FlagKind::Bool, "returns result in sorted order");
+const SORT: FlagSpec = flag(&["sort"], FlagKind::Bool, "sort the keys of a directory by name");
 /// etcd's tutorials call this flag `--consistent`.
-const QUORUM: FlagSpec = flag(&["quorum", "q", "consistent"], FlagKind::Bool, "require quorum for get request");
-const AFTER_INDEX: FlagSpec = flag(&["after-index"], FlagKind::Uint, "watch after the given index").with_default("0");
+const QUORUM: FlagSpec =
+    flag(&["quorum", "q", "consistent"], FlagKind::Bool, "confirm with a quorum that the result is up to date");
+const AFTER_INDEX: FlagSpec =
+    flag(&["after-index"], FlagKind::Uint, "begin with the first change after this index (0: only new changes)")
+        .with_default("0");
 
 pub const GLOBAL_FLAGS: &[FlagSpec] = &[
     flag(&["debug"], FlagKind::Bool, "output cURL commands which can be used to reproduce the request"),
@@ -31,13 +34,12 @@ pub const GLOBAL_FLAGS: &[FlagSpec] = &[
         .with_variable("ETCDCTL_PEERS"),
     flag(&["endpoint"], FlagKind::Text, "DEPRECATED - \"--endpoints\" should be used instead")
         .with_variable("ETCDCTL_ENDPOINT"),
-    flag(&["endpoints"], FlagKind::Text, "a comma-delimited list of machine addresses in the cluster")
+    flag(&["endpoints"], FlagKind::Text, "comma-separated client URLs of members of the cluster")
         .with_default("\"http://127.0.0.1:2379,http://127.0.0.1:4001\"")
         .with_variable("ETCDCTL_ENDPOINTS"),
-    flag(&["cert-file"], FlagKind::Text, "identify HTTPS client using this SSL certificate file")
+    flag(&["cert-file"], FlagKind::Text, "file with the client certificate for HTTPS")
         .with_variable("ETCDCTL_CERT_FILE"),
-    flag(&["key-file"], FlagKind::Text, "identify HTTPS client using this SSL key file")
-        .with_variable("ETCDCTL_KEY_FILE"),
+    flag(&["key-file"], FlagKind::Text, "file with the private key of --cert-file").with_variable("ETCDCTL_KEY_FILE"),
     flag(&["ca-file"], FlagKind::Text, "verify certificates of HTTPS-enabled servers using this CA bundle")
         .with_variable("ETCDCTL_CA_FILE"),
     flag(&["username", "u"], FlagKind::Text, "provide username[:password] and prompt if password is not supplied.")
@@ -104,10 +106,11 @@ pub const COMMANDS: &[CommandSpec] = &[
     command("backup", "copy a data directory of ringd", "", Blocking(backup::run)).with_flags(backup::FLAGS),
     command("cluster-health", "check the health of the etcd cluster", "", Blocking(member::health))
         .with_flags(&[flag(&["forever", "f"], FlagKind::Bool, "check the health every 10 seconds until Ctrl-C")]),
-    command("mk", "make a new key with a given value", "<key> <value>", Blocking(keys::mk)).with_flags(&[
-        flag(&["in-order"], FlagKind::Bool, "create a key with a generated, ascending name in the directory <key>"),
-        TTL,
-    ]),
+    command("mk", "create a key with a value; fails if the key exists", "<key> <value>", Blocking(keys::mk))
+        .with_flags(&[
+            flag(&["in-order"], FlagKind::Bool, "create a key with a generated, ascending name in the directory <key>"),
+            TTL,
+        ]),
     command("mkdir", "make a new directory", "<key>", Blocking(keys::mkdir)).with_flags(&[TTL]),
     command("rm", "remove a key or a directory", "<key>", Blocking(keys::rm)).with_flags(&[
         flag(&["dir"], FlagKind::Bool, "removes the key if it is an empty directory or a key-value pair"),
@@ -118,9 +121,9 @@ pub const COMMANDS: &[CommandSpec] = &[
     ]),
     command("rmdir", "removes the key if it is an empty directory or a key-value pair", "<key>", Blocking(keys::rmdir)),
     command("get", "retrieve the value of a key", "<key>", Blocking(keys::get)).with_flags(&[SORT, QUORUM]),
-    command("ls", "retrieve a directory", "[key]", Blocking(keys::ls)).with_flags(&[
+    command("ls", "list the keys in a directory", "[key]", Blocking(keys::ls)).with_flags(&[
         SORT,
-        flag(&["recursive", "r"], FlagKind::Bool, "returns all key names recursively for the given path"),
+        flag(&["recursive", "r"], FlagKind::Bool, "also list the contents of all subdirectories"),
         flag(&["p"], FlagKind::Bool, "append slash (/) to directories"),
         QUORUM,
     ]),
@@ -132,8 +135,13 @@ pub const COMMANDS: &[CommandSpec] = &[
                 .with_default("0: any index"),
         ])
         .with_description(SET_DESCRIPTION),
-    command("setdir", "create a new directory or update an existing directory TTL", "<key>", Blocking(keys::setdir))
-        .with_flags(&[TTL]),
+    command(
+        "setdir",
+        "create a directory, or replace a key-value pair by one; fails if the directory exists",
+        "<key>",
+        Blocking(keys::setdir),
+    )
+    .with_flags(&[TTL]),
     command("update", "update an existing key with a given value", "<key> <value>", Blocking(keys::update))
         .with_flags(&[TTL]),
     command("updatedir", "update the TTL of an existing directory", "<key>", Blocking(keys::updatedir))
@@ -163,10 +171,10 @@ pub const COMMANDS: &[CommandSpec] = &[
         .with_flags(top::FLAGS)
         .with_globals()
         .with_description(TOP_DESCRIPTION),
-    command("endpoint", "endpoint health as in API 3, for compose files and probes", "", Group(ENDPOINT)),
-    command("member", "member add, remove and list subcommands", "", Group(MEMBER)),
-    command("user", "user add, grant and revoke subcommands", "", Group(USER)),
-    command("role", "role add, grant and revoke subcommands", "", Group(ROLE)),
+    command("endpoint", "check the health of endpoints, like the command of API 3", "", Group(ENDPOINT)),
+    command("member", "list, add, update and remove members", "", Group(MEMBER)),
+    command("user", "manage the users of API 2, and their roles", "", Group(USER)),
+    command("role", "manage the roles of API 2, and their permissions", "", Group(ROLE)),
     command("auth", "enable or disable authentication", "", Group(AUTH)),
     command("import", "import keys from a snapshot or data directory", "[key]", Blocking(import::run))
         .with_flags(&[
@@ -179,7 +187,11 @@ pub const COMMANDS: &[CommandSpec] = &[
             )
             .with_default("the newest state"),
             flag(&["delete"], FlagKind::Bool, "Also delete keys of the cluster that the imported state does not have"),
-            flag(&["hidden"], FlagKind::List, "A hidden node to import as well; may be repeated"),
+            flag(
+                &["hidden"],
+                FlagKind::List,
+                "Also import hidden nodes (names that begin with _) at this path and below; may be repeated",
+            ),
             flag(&["dirs"], FlagKind::Bool, "Also create empty directories, and set the TTLs of directories"),
             flag(&["c"], FlagKind::Int, "Number of concurrent clients to import the data").with_default("10"),
         ])
@@ -189,7 +201,11 @@ pub const COMMANDS: &[CommandSpec] = &[
             flag(&["once"], FlagKind::Bool, "exit as soon as both clusters are equal"),
             flag(&["reverse"], FlagKind::Bool, "copy from the new cluster to the old one"),
             flag(&["prune"], FlagKind::Bool, "delete keys that only the target cluster has"),
-            flag(&["hidden"], FlagKind::List, "a hidden node to copy as well; may be repeated"),
+            flag(
+                &["hidden"],
+                FlagKind::List,
+                "also copy the hidden node (name that begins with _) at this path; may be repeated",
+            ),
             flag(&["dry-run"], FlagKind::Bool, "only print what would be copied, and what would not"),
         ])
         .with_description(MIGRATE_DESCRIPTION),
@@ -216,12 +232,7 @@ const MEMBER: &[CommandSpec] = &[
     command("list", "enumerate existing cluster members", "", Blocking(member::list)),
     command("add", "add a new member to the etcd cluster", "<name> <peerURL>", Blocking(member::add)),
     command("remove", "remove an existing member from the etcd cluster", "<memberID>", Blocking(member::remove)),
-    command(
-        "update",
-        "update an existing member in the etcd cluster",
-        "<memberID> <peerURLs>",
-        Blocking(member::update),
-    ),
+    command("update", "change the peer URLs of a member", "<memberID> <peerURLs>", Blocking(member::update)),
 ];
 
 const ROLES: FlagSpec = flag(&["roles"], FlagKind::List, "A role to grant or revoke; may be repeated");
@@ -229,7 +240,7 @@ const ROLES: FlagSpec = flag(&["roles"], FlagKind::List, "A role to grant or rev
 const USER: &[CommandSpec] = &[
     command("add", "add a new user for the etcd cluster", "<user>", Blocking(auth::user_add))
         .with_description(USER_ADD_DESCRIPTION),
-    command("get", "get details for a user", "<user>", Blocking(auth::user_get)),
+    command("get", "print the roles of a user", "<user>", Blocking(auth::user_get)),
     command("list", "list all current users", "", Blocking(auth::user_list)),
     command("remove", "remove a user for the etcd cluster", "<user>", Blocking(auth::user_remove)),
     command("grant", "grant roles to an etcd user", "<user>", Blocking(auth::user_grant)).with_flags(&[ROLES]),
@@ -246,7 +257,7 @@ const PERMISSIONS: &[FlagSpec] = &[
 
 const ROLE: &[CommandSpec] = &[
     command("add", "add a new role for the etcd cluster", "<role>", Blocking(auth::role_add)),
-    command("get", "get details for a role", "<role>", Blocking(auth::role_get)),
+    command("get", "print the permissions of a role", "<role>", Blocking(auth::role_get)),
     command("list", "list all roles", "", Blocking(auth::role_list)),
     command("remove", "remove a role from the etcd cluster", "<role>", Blocking(auth::role_remove)),
     command("grant", "permit a role to read or write the keys at a path", "<role>", Blocking(auth::role_grant))

@@ -19,13 +19,13 @@ use super::rpc::{RpcClient, revision_of};
 use crate::command::AsyncInvocation;
 use crate::{output, terminal};
 
-/// Time limit for deleting the keys, and for compaction and defragmentation afterwards.
+/// Time limit for each call after the check: deleting the keys, compaction and defragmentation.
 const CLEANING_LIMIT: Duration = Duration::from_secs(30);
 const PERF_SECONDS: u64 = 60;
-/// Maximum duration of a write, and maximum standard deviation, in seconds.
+/// `check perf` fails if the slowest write, or the standard deviation of the durations, exceeds these seconds.
 const SLOWEST_MAX: f64 = 0.5;
 const DEVIATION_MAX: f64 = 0.1;
-/// Minimum share of the requested writes.
+/// The throughput of `check perf` must exceed this share of the load's writes per second.
 const SHARE_MIN: f64 = 0.9;
 
 /// The loads `s`, `m`, `l` and `xl`. [`PERF`] has writes per second and clients, [`DATA_SCALE`] has keys and clients.

@@ -66,8 +66,8 @@ pub fn apply_environment(apis: &Apis, flags: &mut FlagValues) -> V3Result {
     Ok(())
 }
 
-/// The client certificate and the trusted authorities, and whether any of them are given. If so, endpoints without a
-/// scheme use TLS.
+/// Loads the client certificate, its key and the CA file from the flags `names`. Also returns whether any of these
+/// flags is given, in which case endpoints without a scheme use TLS.
 fn certificates(flags: &FlagValues, names: [&str; 3]) -> Result<(Tls, bool), V3Error> {
     let paths = names.map(|name| flags.text(name).map(PathBuf::from));
     let [cert, key, ca] = paths.each_ref().map(|path| path.as_deref().map(Path::new));

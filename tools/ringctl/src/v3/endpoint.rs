@@ -16,7 +16,7 @@ use crate::command::AsyncInvocation;
 use crate::go::{format_size, quoted};
 use crate::output;
 
-/// Reading any key requires a quorum, even if the key doesn't exist.
+/// The key that the health check reads. The read is linearizable, so it needs a quorum even if the key doesn't exist.
 const HEALTH_KEY: &[u8] = b"health";
 
 /// A client for each endpoint, or with `--cluster` for each published URL of all members.
@@ -39,7 +39,7 @@ pub async fn published_endpoints(client: &RpcClient) -> Result<Vec<GrpcEndpoint>
     members.members.iter().flat_map(|member| &member.client_urls).map(|url| parse_endpoint(url, false)).collect()
 }
 
-/// Calls each endpoint. Prints a message about each failure, with the missing `information`, and also returns the last error.
+/// Calls each endpoint, and returns the answers and the last error. Each failure prints "Failed to get the `information`".
 async fn call_each<A: prost::Message + Default>(
     call: &AsyncInvocation,
     method: Method,
@@ -150,7 +150,7 @@ async fn check_health(endpoint: GrpcEndpoint, client: RpcClient) -> EndpointHeal
     EndpointHealth { endpoint: endpoint.name, took: begin.elapsed(), error }
 }
 
-/// The health that the endpoint reports without a login, because probes have no password.
+/// Asks `/health`, which needs no login, so that probes without a password work. Returns `None` if the endpoint is healthy.
 fn health_without_login(endpoint: &GrpcEndpoint, client: &RpcClient) -> Option<String> {
     let tls = client.settings().certificates.clone();
     let options = ringd_client::Options { tls, ..ringd_client::Options::default() };

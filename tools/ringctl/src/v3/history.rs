@@ -74,7 +74,7 @@ pub async fn show(call: &AsyncInvocation) -> V3Result {
 pub async fn restore(call: &AsyncInvocation) -> V3Result {
     let key: &[u8] = key_of(call)?.as_ref();
     let client = call.client().await?;
-    // The current state is read first, so that each change from now on is noticed.
+    // The current state is read before the history, so that the write fails if the key changes in the meantime.
     let request = RangeRequest { key: key.to_vec(), ..RangeRequest::default() };
     let current: RangeResponse = client.call(Method::Range, &request).await?;
     let (revision, lease) = current.kvs.first().map_or((0, 0), |kv| (kv.mod_revision, kv.lease));

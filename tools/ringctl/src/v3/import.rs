@@ -1,6 +1,6 @@
 //! `import`: restores keys of a cluster to their state at an earlier moment. Keys that haven't changed since then aren't
 //! written, so their watchers get no events. Newer keys stay unless `--delete` is given, and leases that have ended are granted
-//! again unless `--no-leases` is given. Messages list both.
+//! again unless `--no-leases` is given. Messages list the keys that stay, and the leases that are granted again.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -139,7 +139,7 @@ async fn grant_lease(client: &RpcClient, id: i64, ttl: i64, keys: &[&Vec<u8>]) -
              --no-leases restores keys without leases",
             names(keys)
         )),
-        // The lease still exists, so its owner renews it.
+        // The lease hasn't ended, so the keys can be attached to it.
         Err(error) if error.has_message("lease already exists") => {}
         Err(error) => return Err(error.into()),
     }

@@ -18,7 +18,7 @@ pub enum JsonKind {
     Choice(&'static str, JsonShape),
 }
 
-/// The number, the name, whether the field is repeated, and what it contains.
+/// A protobuf field: its number, its name in JSON, whether it is repeated, and what it contains.
 pub type JsonField = (u32, &'static str, bool, JsonKind);
 pub type JsonShape = &'static [JsonField];
 

@@ -17,7 +17,7 @@ use crate::flags::{Arg, FlagValues};
 use crate::go::parse_int;
 use crate::{other_api, output};
 
-/// The end of a range that includes all keys after the first one.
+/// As the end of a range, this means that the range has no upper bound.
 pub const OPEN_END: &[u8] = b"\0";
 
 /// The end of the range of all keys that begin with `prefix`.

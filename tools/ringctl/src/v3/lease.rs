@@ -114,7 +114,7 @@ pub async fn keep_alive(call: &AsyncInvocation) -> V3Result {
     let id = parse_lease_id(call.only_argument("lease keep-alive command needs lease ID as argument")?)?;
     let client = call.client().await?;
     if call.flags.is_set("once") {
-        // Only a permanent renewal has no time limit.
+        // `renew` has no time limit of its own, but a single renewal must end within `--command-timeout`.
         let renewed = timeout(client.settings().call_timeout, renew(&client, id)).await;
         let failed = |text: &str| V3Error::new(V3Exit::BadConnection, text);
         let answer = renewed.map_err(|_| failed("context deadline exceeded"))?.map_err(connection_error)?;

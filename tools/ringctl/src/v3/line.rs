@@ -1,5 +1,5 @@
 //! Parses a command line like cobra, the library of etcdctl: flags can be anywhere, and short flags can be combined.
-//! If a Boolean flag precedes the name of its command, `=true` is required. Everything after `--` is an argument.
+//! A command's own Boolean flag needs `=true` if it precedes the command's name. Everything after `--` is an argument.
 
 use std::mem;
 
@@ -80,7 +80,7 @@ impl CommandLine {
         self.path.last().is_some_and(|command| !matches!(command.action, CommandAction::Group(_)))
     }
 
-    /// Whether `arg` is a flag that neither all commands have nor those in `path`.
+    /// Whether `arg` is a flag that is neither global nor defined by a command in `path`.
     fn is_unknown(&self, globals: &'static [FlagSpec], arg: &str) -> bool {
         let name = match arg.strip_prefix("--") {
             Some(body) => body.split('=').next(),

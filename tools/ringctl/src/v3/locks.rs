@@ -23,7 +23,7 @@ use crate::command::AsyncInvocation;
 use crate::flags::Arg;
 use crate::output;
 
-/// The TTL of the lease in seconds. If a client dies, others wait for this time.
+/// The default TTL of the lease in seconds. If a client dies, others wait up to this long.
 const LOCK_TTL: i64 = 10;
 const ELECTION_TTL: i64 = 60;
 /// The message of etcdctl if the lease ends while the client waits.
@@ -100,7 +100,7 @@ async fn acquire(client: &RpcClient, name: &[u8], lease: i64, value: &[u8]) -> R
         _ => None,
     };
     let revision = revision_of(&answer.header);
-    // An earlier attempt may have created the key without an answer.
+    // If the key exists, an earlier attempt has created it, and the answer to that attempt hasn't arrived.
     let since = if answer.succeeded { revision } else { created(0).unwrap_or_default() };
     if created(1) == Some(since) {
         return Ok(HeldKey { key, revision });
@@ -228,7 +228,7 @@ async fn run(
                 let exit = V3Exit::Program(status.code().map_or(u8::MAX, |code| code as u8));
                 return if status.success() { Ok(()) } else { Err(V3Error::new(exit, describe_exit(status))) };
             }
-            // A terminal also interrupts the command. A service manager only knows this process.
+            // Only SIGTERM is forwarded: a terminal sends SIGINT to the command as well as to this process.
             _ = signals.terminate.recv() => stop(&child),
             _ = signals.interrupt.recv() => {}
             () = session.ended(), if !is_lost => {
@@ -270,8 +270,8 @@ async fn print_leaders(call: &AsyncInvocation, client: &RpcClient, name: Vec<u8>
     let (mut last, mut backoff) = (KeyValue::default(), Backoff::default());
     loop {
         let ended = async {
-            // With this metadata, a member without a leader ends the stream. Otherwise, the stream would stay open
-            // without news.
+            // With this metadata, a member whose cluster has no Raft leader ends the stream. Otherwise, the stream would
+            // stay open without reporting changes.
             let mut stream = client.open_stream(Method::Observe, &[("hasleader", "true")]).await?;
             let request = LeaderRequest { name: name.clone() };
             stream.send(&prost::Message::encode_to_vec(&request), true).await?;

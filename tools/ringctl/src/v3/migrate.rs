@@ -30,8 +30,8 @@ use crate::output;
 
 /// How often to compare the clusters and check the leases.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(1);
-/// Maximum number of revisions that are sent at the same time. A server that processes them out of order rejects most
-/// of them, and then gets fewer.
+/// Maximum number of revisions that are sent at the same time. If the target applies only some of them, because it
+/// processes them out of order, fewer are sent the next time.
 const REVISIONS_MAX: usize = 64;
 /// When this many revisions were read from the watch, they are sent before others are read.
 const READ_REVISIONS_MAX: usize = 1024;
@@ -125,12 +125,13 @@ pub async fn migrate(call: &AsyncInvocation) -> V3Result {
 }
 
 impl Migration {
-    /// Checks that both clusters have the same hash at the target's revision, and returns it.
+    /// Checks that both clusters have the same hash at the target's revision, and returns the hash. If the source is
+    /// compacted further than the target, compacts the target first.
     async fn compare(&self) -> Result<u32, V3Error> {
         let source = hash(&self.source, self.revision).await?;
         let mut target = hash(&self.target, self.revision).await?;
         if source.compact_revision > target.compact_revision {
-            // Hashes begin after the last compaction.
+            // A hash only covers the history since the last compaction, so both clusters must be compacted equally.
             let request = CompactionRequest { revision: source.compact_revision, physical: false };
             let _: HeadOnly = self.target.call(Method::Compact, &request).await?;
             target = hash(&self.target, self.revision).await?;
@@ -287,7 +288,8 @@ impl Migration {
     async fn grant(&mut self, id: i64) -> V3Result {
         let request = LeaseTimeToLiveRequest { id, keys: false };
         let lease: LeaseTimeToLiveResponse = call_any(&self.source, Method::LeaseTimeToLive, &request).await?;
-        // If the lease has ended since, the deletion of its keys follows in a moment.
+        // If the lease has ended in the source, its TTL is unknown. It only has to last until a later revision deletes
+        // its keys.
         let ttl = if lease.granted_ttl > 0 { lease.granted_ttl } else { 60 };
         match call_any::<LeaseGrantResponse>(&self.target, Method::LeaseGrant, &LeaseGrantRequest { ttl, id }).await {
             Err(error) if !error.has_message("lease already exists") => return Err(error.into()),
@@ -297,7 +299,7 @@ impl Migration {
         Ok(())
     }
 
-    /// Creates and renews the leases in the target. [`CopiedLease::ended`] explains when this ends.
+    /// Creates and renews the source's leases in the target. [`CopiedLease::ended`] explains when a renewal stops.
     async fn keep_leases(&mut self) -> V3Result {
         let found: LeaseLeasesResponse = call_any(&self.source, Method::LeaseLeases, &()).await?;
         let now = newest(&self.source).await?;
@@ -318,7 +320,7 @@ impl Migration {
                 let due = Instant::now() + Duration::from_secs(renewed.ttl.cast_unsigned() / 3);
                 self.leases.entry(id).and_modify(|lease| lease.due = due);
             } else {
-                // The lease has expired. It is created again the next time.
+                // The lease has expired in the target. The next call grants it again if the source still has it.
                 self.leases.remove(&id);
             }
         }

@@ -47,7 +47,7 @@ impl Format {
             Format::Protobuf => WITHOUT_PROTOBUF.contains(&command),
             _ => false,
         };
-        // These commands print the same line in every format.
+        // These commands ignore the format, so they accept each one.
         let is_plain = ["defrag", "compaction", "auth enable", "auth disable"].contains(&command);
         if is_unsupported && !is_plain {
             return Err(V3Error::new(V3Exit::BadFeature, format!("{name} not supported as output format")));
@@ -129,7 +129,7 @@ impl AnswerPrinter {
         self.print_as(answer, || Value::Object(json::object(shape, answer)), simple, fields)
     }
 
-    /// [`AnswerPrinter::print`] for an answer with another form of JSON.
+    /// Like [`AnswerPrinter::print`], but `json` creates the JSON instead of a [`JsonShape`].
     pub fn print_as(
         self,
         answer: &impl Message,

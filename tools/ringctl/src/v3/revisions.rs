@@ -1,7 +1,7 @@
 //! Converts the revisions of one cluster into transactions for another.
 //!
-//! 1. A transaction only changes something if its revision is the next one. If it arrives twice or too early, it
-//!    changes nothing. So several can be sent at the same time, and the server can process them in any order.
+//! 1. Among the revisions that [`at_once`] groups, a transaction only changes something if its revision is the next
+//!    one. If it arrives twice or too early, it changes nothing. So the server can process the group in any order.
 //!    Large revisions are an exception: see [`LARGE_BYTES`].
 //! 2. A revision stays one transaction, so that it gets the same number. More than [`ALL_OPS_MAX`] changes are only
 //!    possible as the deletion of a range.
@@ -21,7 +21,7 @@ const NESTED_OPS: usize = OPS_MAX / 2;
 /// Maximum number of operations in all nested transactions. ringd accepts 4096, including the nested transactions
 /// themselves and two comparisons.
 const ALL_OPS_MAX: usize = (NESTED_OPS - 2) * NESTED_OPS;
-/// Maximum size of revisions that are sent at the same time. A single one can be larger.
+/// Maximum total size of the revisions that are sent at the same time. A revision that is sent alone can be larger.
 const BYTES_MAX: usize = 4 << 20;
 /// Larger revisions become transactions without conditions, because the original transaction may have had the 1.5 MiB
 /// that a server accepts, and conditions would need more.
@@ -139,7 +139,7 @@ impl RevisionChanges {
         };
         let is_next = previous.map(|previous| match previous.changes.iter().find(|change| is_put(change)) {
             Some(put) => compare_revision(key(put), CompareResult::Equal, previous.number),
-            // [`at_once`] makes sure that the key existed before. It doesn't exist after `previous`.
+            // `previous` deletes this key, and `at_once` makes sure that no revision sent with it puts the key.
             None => compare_revision(key(&previous.changes[0]), CompareResult::Equal, 0),
         });
         TxnRequest { compare: is_next.into_iter().chain([is_new]).collect(), ..request }
@@ -151,7 +151,8 @@ pub fn at_once(revisions: &[RevisionChanges], most: usize) -> usize {
     let (mut put, mut deleted, mut sum) = (BTreeSet::new(), BTreeSet::new(), 0);
     for (count, revision) in revisions.iter().enumerate() {
         sum += revision.bytes();
-        // The existence of a key can only show the progress if these revisions don't both create and delete it.
+        // The conditions in `transaction` infer from a key's existence which revisions were applied. This is ambiguous
+        // if the revisions that are sent together both put and delete the key.
         let is_blind = revision.changes.iter().any(|change| {
             let others = if is_put(change) { &deleted } else { &put };
             others.contains(key(change))

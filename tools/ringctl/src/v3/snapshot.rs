@@ -265,7 +265,7 @@ pub async fn etcdutl_restore(call: &AsyncInvocation) -> V3Result {
 
 const RESTORE_NEEDS: &str = "snapshot restore requires exactly one argument";
 
-/// Creates the data directory that the flags describe. `occupied` is the error if the directory isn't empty.
+/// Creates the data directory that the flags describe. `occupied` ends the error message if the directory isn't empty.
 pub fn restore_from(call: &AsyncInvocation, file: &Path, leaves_copy: bool, occupied: &str) -> V3Result {
     let bump_revision = call.flags.uint("bump-revision");
     if (bump_revision > 0) != call.flags.is_set("mark-compacted") {
@@ -292,7 +292,7 @@ pub fn restore_from(call: &AsyncInvocation, file: &Path, leaves_copy: bool, occu
 /// Size of the log's first segment. The member creates others.
 const SEGMENT_BYTES: u64 = 1024 * PAGE_BYTES;
 
-/// Opens a snapshot file. If it can't be read, `step` begins the error message, like in etcdctl.
+/// Opens a snapshot file. Like in etcdctl, the message for an I/O error begins with `step`, such as `open`.
 fn open_file(step: &str, path: &Path, may_lack_hash: bool) -> Result<EtcdFile<FsFile>, String> {
     etcd_file::open(path, may_lack_hash).map_err(|EtcdFileError { path, fault }| match fault {
         EtcdFault::Io(source) => format!("{step} {path}: {}", ringd_client::plain(&source)),
@@ -309,7 +309,7 @@ struct RestoreOptions<'a> {
     leaves_copy: bool,
     /// How much the revision increases.
     bump_revision: u64,
-    /// The error if the data directory isn't empty.
+    /// The end of the error message if the data directory isn't empty.
     occupied: &'a str,
     name: &'a str,
     /// `NAME=URL,...`.

@@ -117,7 +117,7 @@ fn parse_operation(commands: &'static [CommandSpec], line: &str) -> Result<Reque
     parsed.parse(commands, &[], "txn", &words).map_err(|_| invalid())?;
     let kind = match parsed.path.last().map(|command| command.name) {
         Some("get") => RequestOpKind::RequestRange(keys::get_request(&parsed.flags, &parsed.args)?),
-        // Standard input has the transaction, so it can't have a value.
+        // Standard input has the transaction, so `put` can't read its value from there.
         Some("put") => RequestOpKind::RequestPut(keys::put_request(&parsed.flags, &parsed.args, || None)?),
         Some("del") => RequestOpKind::RequestDeleteRange(keys::del_request(&parsed.flags, &parsed.args)?),
         _ => return Err(invalid()),

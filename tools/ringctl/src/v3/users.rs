@@ -316,7 +316,8 @@ pub async fn auth_status(call: &AsyncInvocation) -> V3Result {
 
 const NO_ARGUMENTS: &str = "auth enable and auth disable take no arguments";
 
-/// Enables authentication. If the user `root` exists without the role `root`, creates and grants the role first.
+/// Enables authentication. If the user `root` exists without the role `root`, creates and grants the role first. This
+/// fails if the role exists already.
 pub async fn auth_enable(call: &AsyncInvocation) -> V3Result {
     call.no_arguments(NO_ARGUMENTS)?;
     let client = call.client().await?;

@@ -23,7 +23,7 @@ const WINDOW_BYTES: u32 = 8 << 20;
 const MESSAGE_HEADER_BYTES: usize = 5;
 /// The default limit for answers, which is that of etcdctl.
 const ANSWER_BYTES_MAX: usize = i32::MAX as usize;
-/// The minimum of gRPC for Go. Servers close connections whose clients send pings too often.
+/// The shortest time between pings, as in gRPC for Go. Servers close connections whose clients ping too often.
 const PING_INTERVAL_MIN: Duration = Duration::from_secs(10);
 
 /// When to ping the server.

@@ -49,7 +49,8 @@ pub struct RpcSettings {
     pub endpoints: Vec<GrpcEndpoint>,
     /// Time limit for one connection attempt.
     pub dial_timeout: Duration,
-    /// Time limit for one call with all attempts, except calls that wait for a lock or renew a lease.
+    /// Time limit for one call with all attempts. It doesn't apply to watches, snapshots, waiting for a lock, or the
+    /// repeated renewal of a lease.
     pub call_timeout: Duration,
     pub keep_alive_time: Duration,
     pub keep_alive_timeout: Duration,
@@ -124,8 +125,8 @@ impl RpcClient {
         RpcClient::new(RpcSettings { endpoints, ..self.0.settings.clone() }).with_token_of(self)
     }
 
-    /// A client for an endpoint that a member has published. If one of this client's endpoints is secure, only secure
-    /// endpoints get the login.
+    /// A client for an endpoint that a member has published. If one of this client's endpoints is secure and `endpoint`
+    /// isn't, the new client has no login and no token, so that neither is sent in plain text.
     #[must_use]
     pub fn at_published(&self, endpoint: GrpcEndpoint) -> RpcClient {
         let settings = &self.0.settings;
@@ -173,7 +174,7 @@ impl RpcClient {
         self.call_with(method, request, can_repeat(method)).await
     }
 
-    /// [`RpcClient::call`] for a write that can be repeated.
+    /// Like [`RpcClient::call`], but repeats the call after temporary errors, whatever its method is.
     pub async fn call_repeatable<A: Message + Default>(
         &self,
         method: Method,
@@ -321,7 +322,7 @@ impl RpcClient {
         }
     }
 
-    /// The next call goes to the endpoint after this one. Another call may have changed the endpoint already.
+    /// Switches to the endpoint after `endpoint`, unless another call has switched away from `endpoint` already.
     fn use_next_endpoint(&self, endpoint: usize) {
         if self.0.current.get() == endpoint {
             self.0.channel.take();

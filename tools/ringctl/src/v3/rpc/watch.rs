@@ -26,7 +26,8 @@ fn message(kind: WatchRequestKind) -> Vec<u8> {
 impl WatchStream {
     /// A watch that begins with the first call of [`WatchStream::next`].
     pub fn new(client: &RpcClient, request: WatchCreateRequest, progress: Receiver<()>) -> WatchStream {
-        // Progress notifications advance the start revision of a quiet watch. Otherwise, that revision could be compacted.
+        // Progress notifications advance the start revision of a watch without events. Otherwise, that revision could
+        // be compacted by the time of a reconnect.
         let request = WatchCreateRequest { progress_notify: true, ..request };
         WatchStream { client: client.clone(), request, stream: None, backoff: Backoff::default(), progress }
     }
