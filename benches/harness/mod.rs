@@ -37,15 +37,19 @@ pub fn run(
     }
 }
 
-/// Builds a tool, such as `ringbench`, in the release profile. Returns its path.
+/// Builds a tool, such as `ringbench`, in the release profile, unless `PROGRAMS_ARE_BUILT` is set. Returns its path.
 pub fn build_tool(name: &str) -> Result<PathBuf, Error> {
     let ringd = Path::new(env!("CARGO_BIN_EXE_ringd"));
     let target_dir = ringd.parent().and_then(Path::parent).ok_or("cargo's layout is TARGET_DIR/PROFILE/ringd")?;
+    let path = target_dir.join("release").join(name);
+    if std::env::var_os("PROGRAMS_ARE_BUILT").is_some() {
+        return Ok(path);
+    }
     let mut cargo = Command::new(env!("CARGO"));
     cargo.args(["build", "--release", "--quiet", "--package", name, "--target-dir"]).arg(target_dir);
     let status = cargo.current_dir(env!("CARGO_MANIFEST_DIR")).status()?;
     if !status.success() {
         return Err(format!("building {name} failed: {status}").into());
     }
-    Ok(target_dir.join("release").join(name))
+    Ok(path)
 }
