@@ -53,7 +53,7 @@ impl fmt::Display for RingRefusal {
 /// An io_uring instance of the kernel.
 pub struct Kernel {
     ring: IoUring,
-    /// Operations that wait for a free ring entry, oldest first.
+    /// Operations that wait for a free ring entry: syncs first, then the others from oldest to newest.
     queue: VecDeque<Entry>,
     in_progress: u32,
 }

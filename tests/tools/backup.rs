@@ -357,7 +357,7 @@ fn import_restores_keys_of_the_v3_api_with_their_leases() {
     run(&["put", "app/same", "x"]);
     run(&["put", "app/leased", "3", "--lease", &lease]);
     run(&["put", "other", "1"]);
-    // Later imports restore this revision, 6.
+    // The imports below restore revision 6, the state before the following changes.
     run(&["put", "app/a", "new"]);
     run(&["del", "app/b"]);
     run(&["lease", "revoke", &lease]);

@@ -38,7 +38,7 @@ pub fn peer_urls(list: &str) -> Result<Vec<String>, String> {
     Ok(urls)
 }
 
-/// Rejects the same URLs as etcdctl, with the same errors.
+/// Checks that `url` has the form `SCHEME://HOST:PORT`. The errors have the texts of etcdctl.
 pub fn check_peer_url(url: &str) -> Result<(), String> {
     let url = url.trim();
     let scheme = url.split_once("://").filter(|(s, _)| matches!(*s, "http" | "https" | "unix" | "unixs"));
