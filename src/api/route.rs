@@ -72,6 +72,7 @@ pub enum Route<'a> {
     History,
     /// `/history/at`: keys at an earlier moment.
     PastKeys,
+    /// `/config/local/log`: sets the log level of this member.
     LocalLog,
     /// 301 with this `Location`, whatever the method.
     Redirect(Vec<u8>),
