@@ -8,7 +8,7 @@ use crate::support::Instance;
 
 /// How many times longer a login may take after abandoned ones than before.
 const SLOWDOWN_MAX: u32 = 40;
-/// Bounds for the number of timed refusals per user name. A busy machine may need more than the lower bound.
+/// Each user name is timed more than `TRIES` times, and up to `TRIES_MAX` times on a busy machine.
 const TRIES: u32 = 4;
 const TRIES_MAX: u32 = 60;
 

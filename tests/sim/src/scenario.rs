@@ -394,7 +394,7 @@ impl ScenarioRunner {
         Ok(token.seq)
     }
 
-    /// Waits for the reply, and compares it. Without an expected reply, the request must succeed.
+    /// Waits for the reply, and compares it. The default for `expected` is `ok`, the reply to a successful change.
     fn expect_reply(&mut self, request: u32, expected: Option<&str>) -> Result<(), String> {
         self.wait(|sim| sim.scenario_inbox.replies.contains_key(&request));
         let found = match self.sim.scenario_inbox.replies.get(&request) {
