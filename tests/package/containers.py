@@ -105,7 +105,8 @@ class Image:
     """An unpacked image."""
 
     def __init__(self, archive, scratch):
-        layout, store = scratch / "layout", scratch / "store"
+        # /run is in memory. On a disk that other tests keep busy, buildah can exceed the time limit.
+        layout, store = Path("/run/layout"), Path("/run/store")
         buildah = ["buildah", "--root", store / "root", "--runroot", store / "run", "--storage-driver", "vfs"]
         name = run(*buildah, "pull", "--quiet", f"docker-archive:{archive}").strip()
         run(*buildah, "push", "--quiet", name, f"oci:{layout}:image")
