@@ -219,7 +219,7 @@ fn an_invalid_block_of_a_snapshot_is_reported_with_its_offset() {
     };
     let block = end_of_block(&bytes, 0);
     let end = end_of_block(&bytes, block);
-    // The value of the first item is one byte shorter, so the second item begins in the wrong place.
+    // The length of the value of `b` becomes one less, so `c` begins in the wrong place.
     bytes[block + HEADER_BYTES + 4] -= 1;
     let crc = crc32(block as u32, &bytes[block + 4..end]);
     bytes[block..block + 4].copy_from_slice(&crc.to_le_bytes());
