@@ -70,7 +70,7 @@ impl PageBuilder {
         out.extend_from_slice(&kind_of_page.to_le_bytes());
         out.extend_from_slice(&count.to_le_bytes());
         out.extend_from_slice(&further.to_le_bytes());
-        // Relative to the element.
+        // The offset of an element's key from the start of that element.
         let mut position = (self.elements.len() * ELEMENT_BYTES) as u32;
         for &PageElement { flags, child, key_length, value_length } in &self.elements {
             if kind_of_page == kind::LEAF {

@@ -94,7 +94,7 @@ pub(super) fn push_body(out: &mut Vec<u8>, body: &Body) {
     }
 }
 
-/// Appends the message `ResponseOp`.
+/// Appends the message `ResponseOp`. `expected` is an estimate of its length.
 fn push_operation(out: &mut Vec<u8>, response: &Response, expected: usize) {
     let (field, revision) = operation_field(response);
     push_nested(out, field, expected, |out| {

@@ -76,7 +76,8 @@ fn reap(running: &mut Vec<Child>) {
 const VALUE: &str = "ETCD_WATCH_VALUE";
 
 /// Starts the program for one event. A value of 128 KiB or more, or with a NUL byte, doesn't fit into the environment.
-/// The program gets such a value on standard input, which is empty otherwise.
+/// The program gets such a value on standard input, which is empty otherwise. If the key has a NUL byte, the key's
+/// variable isn't set, and the value is on standard input, too.
 fn start(program: &Arg, arguments: &[Arg], response: &Response) -> io::Result<Child> {
     let command = |environment: &[(&str, String)]| {
         let mut command = Command::new(program);
