@@ -1,7 +1,7 @@
 //! Measures how the cost of a write changes while the data grows. Compares ringd and etcd.
 //!
-//! The same load is applied to both servers, one after the other. Every write creates a new key, so that the data grows
-//! with each write.
+//! The same load is applied to both servers, one after the other. Keys are random and hardly ever repeat, so each
+//! write counts as new data.
 //!
 //! `cargo bench --bench growth` takes about ten minutes, prints Markdown for `RESULTS.md` and draws `growth.svg`.
 //! `-- --help` lists the options.

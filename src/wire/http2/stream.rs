@@ -13,7 +13,7 @@ use super::frame::StreamId;
 pub(super) struct Http2Stream<T> {
     /// The caller's state for this stream. The box makes streams so small that adding and removing them is cheap.
     pub kept: Box<T>,
-    /// Number of bytes that can be sent. It is negative if the peer has reduced its initial window after they were sent.
+    /// Number of bytes that can be sent. It can become negative when the peer reduces its initial window.
     pub window: i64,
     /// Number of received bytes for which no WINDOW_UPDATE was sent.
     pub window_used: u32,
@@ -27,7 +27,7 @@ pub(super) struct Http2Stream<T> {
     pub is_over: bool,
     /// The head of the response was sent by a server, or received by a client.
     pub has_head: bool,
-    /// A client has sent its whole request.
+    /// This side is a client, and has sent its whole request.
     pub is_request_sent: bool,
     /// Data that waits for a window. It is boxed because few streams have any.
     pub pending: Option<Box<PendingData>>,
@@ -61,7 +61,7 @@ impl<T: Default> Http2Stream<T> {
         self.pending.get_or_insert_default()
     }
 
-    /// Whether a client has sent the whole request and received the whole response.
+    /// Whether this side is a client that has sent the whole request and received the whole response.
     pub const fn is_done(&self) -> bool {
         self.is_over && self.is_request_sent
     }

@@ -25,7 +25,7 @@ struct LogCounts {
     records: u64,
     entries: u64,
     version: Option<u32>,
-    /// The highest format level that an entry or a snapshot requires.
+    /// The highest format level that an entry or the newest snapshot requires.
     level: Option<FormatLevel>,
     raft: Option<(u64, u64)>,
     wal: Option<(u64, u64)>,
@@ -191,7 +191,8 @@ fn layers(medium: &FsMedium, name: &str) -> Option<Value> {
     Some(json!({"layers": reader.layers().count(), "bytes": bytes, "garbageBytes": garbage}))
 }
 
-/// The format level that the snapshot requires, if the snapshot can be read. The last item has the highest level.
+/// The format level that the snapshot requires, if the snapshot can be read. The file's version doesn't distinguish
+/// levels 1 and 2, so the class of the last item decides: items are sorted by class, and level 2 has the higher classes.
 fn snapshot_level(medium: &FsMedium, name: &str) -> Option<FormatLevel> {
     let reader = LayerReader::open(medium, name).ok()?;
     if reader.format_level() >= FormatLevel::LEVEL_3 {

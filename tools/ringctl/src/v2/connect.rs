@@ -83,7 +83,8 @@ impl Invocation {
 
     fn client_with(&self, endpoints: Vec<Endpoint>, credentials: Option<String>, tls: Tls) -> Client {
         let options = Options {
-            // A `--timeout` of zero or less means no limit, but a `--total-timeout` of zero or less expires at once.
+            // A `--timeout` of zero or less means no limit for responses, and 30 seconds for connecting. A
+            // `--total-timeout` of zero or less expires at once.
             request_timeout: self.globals.time("timeout", DEFAULT_TIMEOUT),
             total_timeout: Some(self.globals.time("total-timeout", DEFAULT_TOTAL_TIMEOUT)),
             credentials,
