@@ -157,7 +157,7 @@ pub async fn lock(call: &AsyncInvocation) -> V3Result {
     while_held(call, LOCK_TTL, (name, b""), command, WhenLost::Continue).await
 }
 
-/// Acquires the key `name`. Then runs the command, or waits for a signal if there is none.
+/// Acquires the lock, or wins the election, `name`. Then runs the command, or waits for a signal if there is none.
 async fn while_held(
     call: &AsyncInvocation,
     default_ttl: i64,
