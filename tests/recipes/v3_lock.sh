@@ -4,7 +4,7 @@
 #   v3_lock.sh NAME COMMAND...    waits for the lock, runs COMMAND, and releases the lock
 #
 # COMMAND gets a token in FENCING_TOKEN that increases with each new holder, and the key of the lock in ETCD_LOCK_KEY.
-# Settings:
+# Unlike in lock.sh, COMMAND continues if the lock is lost. Settings:
 #   RINGCTL    the path of ringctl
 #   TTL        the time after which the lock of a holder that has died is free, in seconds (9)
 set -u
