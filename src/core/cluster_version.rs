@@ -3,8 +3,8 @@
 //!
 //! Stored data doesn't depend on this version. A downgrade only lowers the version that clients see, because the programs that
 //! replace the members of an etcd cluster wait until the cluster reports the lower version. The log stores the lower version
-//! with a mark, so that leaders don't raise the version again. Members of older releases can read the mark, and end the
-//! downgrade when they become leader.
+//! with a mark, so that leaders don't raise the version again. Older releases of ringd take the mark for a part of the version,
+//! and end the downgrade when they become leader.
 
 /// Marks a version to which the cluster was downgraded. In semantic versioning, a suffix with `+` is build metadata, which
 /// doesn't affect the order of versions.

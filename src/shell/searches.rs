@@ -34,14 +34,14 @@ const NICENESS: i32 = 19;
 const SEARCHES_MAX: usize = 64;
 /// Maximum number of searches of one user. All but one of them wait, or follow new changes.
 const SEARCHES_PER_USER_MAX: usize = 8;
-/// Size of the parts in which a response is passed on. The event loop copies each of them at once.
+/// Size of the parts in which a response is passed on. The event loop copies each part without yielding.
 const PART_BYTES: usize = 32 << 10;
 /// A client that follows new changes is disconnected if more than this number of bytes wait for it.
 const UNREAD_BYTES_MAX: usize = 2 * RESPONSE_BYTES_MAX;
-/// How often new changes are read.
+/// How often new changes are read while no search is queued. Queued searches delay the clients that follow changes.
 const POLL: Duration = Duration::from_millis(200);
-/// Maximum number of attempts to read files, which fail if the member removes the files in the meantime. This happens only once
-/// in thousands of writes.
+/// Maximum number of attempts to read files, which fail if the member removes the files in the meantime. The member removes
+/// files only once in thousands of writes.
 const ATTEMPTS: u32 = 10;
 
 /// The files that contain the history of a member.
@@ -244,7 +244,7 @@ struct FollowingClient {
 struct Worker {
     files: HistoryFiles,
     applied: Arc<AtomicU64>,
-    /// The oldest search comes first.
+    /// Searches in the order of their turns. After each section, an unfinished search moves behind those of other users.
     queue: Vec<Job>,
     followers: Vec<FollowingClient>,
 }
