@@ -44,7 +44,7 @@ pub const LOG_FLAGS: &[FlagSpec] = &[
 pub const AT: FlagSpec = flag(
     &["at"],
     FlagKind::Text,
-    "use the value at this moment: an index of API 2 (4711), rev:N, raft:N, a UTC time (17:48) or an age (2h)",
+    "the moment (required): an index of API 2 (4711), rev:N, raft:N, a UTC time (17:48) or an age (2h)",
 );
 
 pub const LOG_DESCRIPTION: &str = "\
