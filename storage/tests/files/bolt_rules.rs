@@ -160,8 +160,8 @@ fn trees_with_any_number_of_leaf_pages_follow_the_rules() {
     for leaves in 2..=400 {
         assert_eq!(check(&write(leaves, KEY_BYTES)), leaves);
     }
-    // A full branch page leaves one child to the next one, and keeps 122. With this number of leaf pages, the tree gets another
-    // level.
+    // A full branch page leaves one child to the next one, and keeps 122. Two levels of branch pages hold this many leaf pages.
+    // One more needs a third level.
     const TWO_LEVELS: usize = 122 * 123 + 1;
     for leaves in TWO_LEVELS..=TWO_LEVELS + 2 {
         assert_eq!(check(&write(leaves, KEY_BYTES)), leaves);
