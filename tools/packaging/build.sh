@@ -2,8 +2,8 @@
 # Builds the programs, and packs them as .deb and .rpm files in TARGET/packages (TARGET: Cargo's target directory).
 # `build.sh image` only builds the program for container images.
 # Needs dpkg-deb and rpmbuild (Debian: the packages dpkg and rpm). If one is missing, its package is left out.
-# PACKAGE_PROFILE is the Cargo profile [default: dist]. dist takes minutes; release and dev reuse what `cargo build` has
-# built.
+# PACKAGE_PROFILE is the Cargo profile [default: dist]. dist takes minutes; release reuses what `cargo build --release`
+# has built, and dev the libraries that `cargo test` has built.
 set -euo pipefail
 umask 022
 cd "$(dirname "$0")/../.."

@@ -285,8 +285,8 @@ fn traces_are_recorded_when_all_members_can_read_them() {
     }
 }
 
-/// While an older member is present, keys expire with `Command::Expire`. This command removes the keys with the earliest dates,
-/// so it must not follow a write with an earlier date.
+/// While an older member is present, keys expire with `Command::Expire`. This command names no keys, and removes those with the
+/// earliest deadlines. So the leader must not propose it while a pending write gives another key an earlier deadline.
 #[test]
 fn keys_do_not_expire_in_place_of_others_while_an_older_member_is_present() {
     let mut cluster = TestCluster::new(1);
