@@ -1,6 +1,6 @@
 //! Errors and log messages that result from reading the settings, with etcd's texts and exit codes.
 
-/// A message that is logged when the log is open.
+/// A message about the settings, which is kept until logging is set up.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StartupNotice {
     Info(String),
