@@ -2,6 +2,7 @@
 //!
 //! When the memory of the keys and values exceeds `ValueFiles::memory_max`, values that snapshot files contain are removed
 //! from memory, until three quarters of this limit are used. The files are processed one after the other, in slices.
+//! The next file is only opened if the memory still exceeds the whole limit.
 
 use std::io;
 use std::rc::Rc;

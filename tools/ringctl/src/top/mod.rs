@@ -1,5 +1,5 @@
 //! `top`: shows the state and the load of each member, once or every second. A separate thread queries the members, so that a
-//! slow member doesn't delay the display. The terminal is restored at the end, even after a signal or an error.
+//! slow member doesn't delay the display. The terminal is restored at the end, even after SIGTERM, SIGHUP or an error.
 
 mod metrics;
 mod row;
