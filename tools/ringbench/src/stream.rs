@@ -14,7 +14,8 @@ use rustls::{ClientConfig, ClientConnection};
 use crate::results::BenchError;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// rustls asks the socket for at least this many bytes at once, so a shorter read means that the socket is empty.
+/// After a shorter read, the socket is assumed to be empty. rustls asks the socket for at least this many bytes, except
+/// when its buffer is almost full, near the end of a record of more than 14 KiB.
 const MIN_TLS_READ_BYTES: usize = 4096;
 
 /// The TLS settings for an https target.

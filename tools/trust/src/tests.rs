@@ -234,7 +234,7 @@ fn invalid_certificates_of_all_kinds_are_rejected() {
     for_each_side_and_version(|side, version| {
         for (name, recipe) in KINDS {
             for (fault, make, words) in faults {
-                // A certificate without a matching name is rejected before its signature is verified.
+                // A certificate without a matching name is rejected before the handshake's signature is verified.
                 let is_nameless = matches!(side, VerifiedSide::Server) && !recipe.extensions.contains(&LOCAL);
                 let words = if is_nameless && *fault == KEY_OF_ANOTHER { &NAMELESS } else { words };
                 let mut wrong = files.valid(name);

@@ -79,7 +79,7 @@ fn reads_and_watches_need_permission_for_the_whole_range() {
     for (key, end) in [("b", ""), ("b", "d"), ("c", "cc"), ("e", "")] {
         assert_eq!(may(read(key, end)), Ok(()), "{key} {end}");
     }
-    // The end `\0` stands for a range without an end, although no key sorts before it.
+    // As the end of a range, `\0` means that there is no upper bound. It must not be compared as the smallest key.
     for (key, end) in [("a", ""), ("b", "e"), ("b", "\0"), ("\0", "\0"), ("a", "c"), ("w", "")] {
         assert_eq!(may(read(key, end)), DENIED, "{key} {end}");
     }
