@@ -19,7 +19,7 @@ pub struct Latency {
     pub deviation: f64,
     pub minimum: f64,
     pub maximum: f64,
-    /// Number of acknowledged appends.
+    /// Number of acknowledged appends whose latency was measured.
     pub success: u64,
     /// Number of messages that could not be sent.
     pub fail: u64,

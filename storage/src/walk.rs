@@ -1,7 +1,7 @@
 //! Reads a log from its oldest segment to its end, without changing anything. Recovery and `ringwal` use it.
 //!
-//! The visitor gets all frames in their order. Each of them is valid, and repeats the checksum of the previous one. [`verdict`]
-//! decides what happens at the first missing or damaged frame.
+//! The visitor gets all frames in their order. Each of them is valid, and repeats the checksum of the previous one, or of the
+//! header if it is the first frame of its segment. [`verdict`] decides what happens at the first missing or damaged frame.
 //!
 //! If a number is missing in the sequence of segments, the segments with lower numbers count as leftovers, which aren't read:
 //! retired segments that still exist although a later one was removed. If the missing segment was lost instead, and no snapshot

@@ -22,9 +22,9 @@ fn processor_times() -> (Duration, Duration) {
     (time(ClockId::ThreadCPUTime), time(ClockId::ProcessCPUTime))
 }
 
-/// Pauses in proportion to the work of this thread and of the others since the last pause. Even at the lowest priority,
-/// constant reading costs a busy event loop more than a twentieth of its throughput, because both threads share caches
-/// and memory bandwidth.
+/// Pauses in proportion to the processor time since the last pause: that of this thread or that of all other threads,
+/// whichever is less. Even at the lowest priority, constant reading costs a busy event loop more than a twentieth of
+/// its throughput, because both threads share caches and memory bandwidth.
 pub fn pause_for_others() {
     let (own, all) = processor_times();
     let (own_before, all_before) = LAST.get();
