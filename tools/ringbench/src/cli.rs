@@ -161,10 +161,11 @@ pub struct KubernetesOptions {
     /// Number of pods on each node
     #[arg(long, value_name = "N", default_value_t = 10, value_parser = count(MAX_PODS_PER_NODE))]
     pub pods_per_node: usize,
-    /// Time after which a pod is replaced by a new one
+    /// Time after which a pod is replaced by a new one, in seconds or with a unit: 10s, 60m
     #[arg(long, value_name = "TIME", default_value = "60m", value_parser = pod_lifetime)]
     pub pod_lifetime: Duration,
-    /// Time between two compactions; each removes the revisions from before the previous compaction
+    /// Time between two compactions, in seconds or with a unit: 10s, 5m; each removes the revisions from before the
+    /// previous compaction
     #[arg(long, value_name = "TIME", default_value = "5m", value_parser = interval)]
     pub compaction_interval: Duration,
     /// Restart a kube-apiserver in the middle of the measurement, so that it lists all leases, nodes and pods

@@ -236,6 +236,8 @@ fn follow(
             if !has_begun || early_failures > EARLY_FAILURES_MAX {
                 return Err(error.into());
             }
+        } else {
+            early_failures = 0;
         }
         thread::sleep(RECONNECT_PAUSE);
         is_first = is_first && is_past;

@@ -183,5 +183,9 @@ fn run_without_pager(command: &Command, notes: &mut Vec<String>) -> Result<ExitS
         Command::Man => Ok(out.write_all(man::page(&Cli::command()).as_bytes()).map(|()| ExitStatus::Fine)?),
     };
     let flushed = out.flush();
-    result.and_then(|outcome| Ok(flushed.map(|()| outcome)?))
+    match result? {
+        // A closed pipe counts as success, and must not hide the damage.
+        ExitStatus::Damaged => Ok(ExitStatus::Damaged),
+        status => Ok(flushed.map(|()| status)?),
+    }
 }

@@ -144,6 +144,7 @@ impl RenewalGroup {
         let mut idle = None;
         if state.streams.is_empty() {
             idle = state.call.take();
+            state.gathered = MessageAssembler::default();
             state.unanswered.clear();
             state.leases.clear();
         }

@@ -104,7 +104,7 @@ fn is_labelled(key: &str, name: &str) -> bool {
 pub struct ClusterSampler {
     client: Client,
     members: Vec<Member>,
-    /// Whether to use the endpoints that were given, instead of the URLs that the members publish.
+    /// Whether to try the endpoints that were given before the URLs that the members publish.
     as_given: bool,
 }
 

@@ -1,5 +1,5 @@
 //! `top`: shows the state and the load of each member, once or every second. A separate thread queries the members, so that a
-//! slow member doesn't delay the display. The terminal is restored at the end, even after SIGTERM, SIGHUP or an error.
+//! slow member doesn't delay the display. The terminal is restored at the end, even after SIGTERM, SIGINT, SIGHUP or an error.
 
 mod metrics;
 mod row;
@@ -17,7 +17,7 @@ use std::time::Duration;
 use ratatui::DefaultTerminal;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyEvent, KeyEventKind, KeyModifiers};
 use ringd_client::Client;
-use signal_hook::consts::{SIGHUP, SIGTERM};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
 use self::metrics::{ClusterSample, ClusterSampler};
 use self::view::ClusterView;
@@ -54,7 +54,7 @@ pub fn show(flags: &FlagValues, as_given: bool, client: impl FnOnce() -> Result<
         return Ok(());
     }
     let stop = Arc::new(AtomicBool::new(false));
-    for signal in [SIGTERM, SIGHUP] {
+    for signal in [SIGTERM, SIGINT, SIGHUP] {
         let registered = signal_hook::flag::register(signal, Arc::clone(&stop));
         registered.map_err(|error| output::plain_error(&format!("cannot handle signals: {error}")))?;
     }

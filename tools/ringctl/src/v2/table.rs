@@ -93,7 +93,7 @@ const TOP_DESCRIPTION: &str = "\
 The display has the role, requests, sync times, watchers, memory and more of each member, the key
 prefixes with the most requests, and problems, for both APIs. Press q or Ctrl-C to exit, up and down
 to select a member. Global options such as --endpoints can also follow the command.
-With --no-sync, members are queried at the given endpoints instead of the URLs that they publish.";
+With --no-sync, members are queried at the given endpoints first, then at the URLs that they publish.";
 
 const AUTH_DESCRIPTION: &str = "\
 The command only affects API 2. API 3 has its own users and its own setting:

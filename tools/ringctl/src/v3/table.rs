@@ -236,35 +236,40 @@ const USER_ADD_DESCRIPTION: &str = "\
 The user exists only in API 3. API 2 has its own users: ETCDCTL_API=2 ringctl user add.";
 
 pub const COMMANDS: &[CommandSpec] = &[
-    command("get", "Prints a key or a range of keys, with their values", "<key> [range_end]", run!(keys::get))
-        .with_flags(&[
-            flag(
-                &["consistency"],
-                FlagKind::Text,
-                "l: linearizable, which needs a quorum; s: serializable, which may return stale data",
-            )
-            .with_default("l"),
-            flag(&["count-only"], FlagKind::Bool, "Print only the number of matching keys"),
-            FROM_KEY,
-            flag(&["keys-only"], FlagKind::Bool, "Print the keys without their values"),
-            flag(&["limit"], FlagKind::Int, "Print at most this many keys (0: no limit)").with_default("0"),
-            flag(&["max-create-rev"], FlagKind::Int, "Skip keys created after this revision (0: no limit)")
-                .with_default("0"),
-            flag(&["max-mod-rev"], FlagKind::Int, "Skip keys last changed after this revision (0: no limit)")
-                .with_default("0"),
-            flag(&["min-create-rev"], FlagKind::Int, "Skip keys created before this revision").with_default("0"),
-            flag(&["min-mod-rev"], FlagKind::Int, "Skip keys last changed before this revision").with_default("0"),
-            flag(&["order"], FlagKind::Text, "Order of results; ASCEND or DESCEND (ASCEND by default)"),
-            PREFIX,
-            flag(&["print-value-only"], FlagKind::Bool, "Print only the values; requires the output format simple"),
-            flag(&["rev"], FlagKind::Int, "Get the keys as they were at this revision").with_default("0: the newest"),
-            flag(
-                &["sort-by"],
-                FlagKind::Text,
-                "Sort by KEY (default), VALUE, VERSION, CREATE (revision) or MODIFY (revision)",
-            ),
-            flag(&["stream"], FlagKind::Bool, "request the result in parts, for long lists (etcd 3.7)"),
-        ]),
+    command(
+        "get",
+        "Prints a key or the keys in [key, range_end), with their values",
+        "<key> [range_end]",
+        run!(keys::get),
+    )
+    .with_flags(&[
+        flag(
+            &["consistency"],
+            FlagKind::Text,
+            "l: linearizable, which needs a quorum; s: serializable, which may return stale data",
+        )
+        .with_default("l"),
+        flag(&["count-only"], FlagKind::Bool, "Print only the number of matching keys"),
+        FROM_KEY,
+        flag(&["keys-only"], FlagKind::Bool, "Print the keys without their values"),
+        flag(&["limit"], FlagKind::Int, "Print at most this many keys (0: no limit)").with_default("0"),
+        flag(&["max-create-rev"], FlagKind::Int, "Skip keys created after this revision (0: no limit)")
+            .with_default("0"),
+        flag(&["max-mod-rev"], FlagKind::Int, "Skip keys last changed after this revision (0: no limit)")
+            .with_default("0"),
+        flag(&["min-create-rev"], FlagKind::Int, "Skip keys created before this revision").with_default("0"),
+        flag(&["min-mod-rev"], FlagKind::Int, "Skip keys last changed before this revision").with_default("0"),
+        flag(&["order"], FlagKind::Text, "Order of results; ASCEND or DESCEND (ASCEND by default)"),
+        PREFIX,
+        flag(&["print-value-only"], FlagKind::Bool, "Print only the values; requires the output format simple"),
+        flag(&["rev"], FlagKind::Int, "Get the keys as they were at this revision").with_default("0: the newest"),
+        flag(
+            &["sort-by"],
+            FlagKind::Text,
+            "Sort by KEY (default), VALUE, VERSION, CREATE (revision) or MODIFY (revision)",
+        ),
+        flag(&["stream"], FlagKind::Bool, "request the result in parts, for long lists (etcd 3.7)"),
+    ]),
     command("put", "Sets the value of a key", "<key> [value]", run!(keys::put))
         .with_flags(&[
             flag(&["ignore-lease"], FlagKind::Bool, "keep the current lease of the key, which must exist"),
