@@ -178,6 +178,9 @@ fn damage_is_reported_with_file_offset_verdict_and_remedy() {
     assert_eq!(lines[1]["index"], 5, "what follows the damage is still shown");
     let output = ringwal(&["stat"], &path);
     assert_eq!(output.status.code(), Some(1), "{}", text(&output));
+    let (_, without_reader) = std::io::pipe().unwrap();
+    let verified = Command::new(env!("CARGO_BIN_EXE_ringwal")).arg("verify").arg(&path).stdout(without_reader).status();
+    assert_eq!(verified.unwrap().code(), Some(1), "a closed output doesn't hide the damage");
 }
 
 #[test]
