@@ -53,7 +53,7 @@ impl Files {
         store.snapshot_stored();
     }
 
-    /// Moves values to the newest file.
+    /// Points values in older files to the newest file. With `frees_memory`, also moves values from memory to that file.
     fn place(&mut self, store: &mut Mvcc, frees_memory: bool) {
         self.snapshots.open_newest(|_, value, older| store.place(value, older, frees_memory));
         self.snapshots.open.retain(|number, _| store.uses_file(*number));
