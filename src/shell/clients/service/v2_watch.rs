@@ -28,8 +28,8 @@ use crate::shell::net::budget::OUT_HIGH_BYTES;
 /// How long a large event waits before the limit for responses is checked again.
 const ROOM_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Starts a watch, and writes the head of the response or an error. [`feed`] writes the events. `found` are the values that were
-/// read for this request.
+/// Starts a watch, and writes the head of the response or an error. [`feed`] writes the events. If the first event needs values
+/// from the disk, this function is called again with these values in `found`.
 pub fn begin(
     calls: &mut Calls,
     (id, reply): (CallId, Reply),
