@@ -179,12 +179,12 @@ impl Queues {
         }
     }
 
-    /// Writes a completion behind the tail without posting it, and returns the tail. Requires [`Self::has_room`].
+    /// Writes a completion to the next free slot without posting it, and returns the tail. Requires [`Self::has_room`].
     pub fn lay_out(&mut self, completion: Completion) -> u32 {
         let at = self.memory.tail().load(Ordering::Relaxed);
         let slot = at & (self.cq_entries - 1);
         // SAFETY: `slot` is below the number of completion entries mapped at `COMPLETIONS`, and readers don't access
-        // entries behind the tail.
+        // the entry until the tail has advanced past it.
         unsafe {
             let first = self.memory.words.as_ptr().add(COMPLETIONS as usize).cast::<Completion>();
             first.add(slot as usize).write(completion);
