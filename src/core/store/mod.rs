@@ -18,7 +18,7 @@
 //! 2. A successful change increases the index by one and adds one event to the history. A failed change only
 //!    increases counters.
 //! 3. Finding an existing node takes one hash lookup, regardless of the number of keys.
-//! 4. No operation is recursive, and no growing table copies more than a few thousand entries at once.
+//! 4. No function calls itself recursively, and no growing table copies more than a few thousand entries at once.
 
 mod capture;
 mod error;
@@ -246,8 +246,8 @@ impl Store {
         self.expiry.due().take(limit).filter(in_place).map(|deadline| (deadline.at, deadline.seq)).collect()
     }
 
-    /// The arguments for [`Store::expire`]: the date up to which nodes may expire, and the number of these nodes. A node whose
-    /// TTL has passed waits for nodes with an earlier date whose TTL hasn't passed.
+    /// The arguments for [`Store::expire`]: the wall-clock deadline up to which nodes may expire, and the number of these
+    /// nodes. TTLs are measured by the monotonic clock, so an expired node may wait for one with an earlier deadline.
     #[must_use]
     pub fn due_by_date(&self, limit: usize) -> Option<(UnixNanos, u32)> {
         let due: Vec<NodeDeadline> = self.expiry.due_by_date().take(limit).collect();

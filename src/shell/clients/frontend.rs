@@ -69,7 +69,7 @@ pub struct Frontend {
     pub searches: Searches,
     /// Number of file descriptors that were open when this value was created.
     pub fds_at_start: u64,
-    /// When the engine has started to serve the current connections.
+    /// When the current iteration of the loop in `engine.rs` began, by the monotonic clock.
     pub now: Cell<Instant>,
     /// Seconds since the start, for time limits.
     pub second: Cell<u32>,
