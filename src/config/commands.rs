@@ -183,7 +183,7 @@ const GRPC_PROXY: &[CommandFlag] = &[
     flag("namespace", Kind::Text, "", "prefix that the proxy adds to all keys of its clients"),
     ignored("permit-without-stream", Kind::Bool, "the proxy always checks its connections to members"),
     flag("resolver-prefix", Kind::Text, "", "prefix of the keys under which proxies register, so that clients learn about all proxies with this prefix"),
-    flag("resolver-ttl", Kind::Int, "", "with --resolver-prefix: time to live of the registration in seconds"),
+    flag("resolver-ttl", Kind::Int, "", "time to live of the registration in seconds; required with --resolver-prefix"),
     flag("self-signed-cert-validity", Kind::Uint32, "0", "years for which the certificate of --auto-tls is valid; 0 means that the certificate does not expire"),
     flag("tls-max-version", Kind::Text, "", "newest TLS version for connections from clients: TLS1.2 or TLS1.3; if empty, TLS1.3"),
     flag("tls-min-version", Kind::Text, "TLS1.2", "oldest TLS version for connections from clients: TLS1.2 or TLS1.3"),

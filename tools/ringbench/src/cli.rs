@@ -151,7 +151,7 @@ pub struct KubernetesOptions {
     /// latency and watch delay are below 100 ms
     #[arg(long)]
     pub find: bool,
-    /// Duration of the measurement in seconds, or with a unit: 500ms, 10s, 5m; with --find, each step of the search
+    /// Duration of the measurement in seconds, or with a unit: 500ms, 10s, 5m; with --find, each measurement of the search
     /// takes at most 20s, and only the confirmation of the result takes this long
     #[arg(long, default_value = "5m", value_parser = duration)]
     pub duration: Duration,
