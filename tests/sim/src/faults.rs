@@ -332,8 +332,8 @@ impl Simulation {
         self.queue.plan(self.now + down, SimEvent::Start(host));
     }
 
-    /// Ends the faults, and starts the hosts that are down. Pauses last up to 12 seconds longer. Differences between
-    /// clocks and damage to disks remain.
+    /// Ends the faults, and starts the hosts that are down. A pause in progress runs to its planned end, within 12
+    /// seconds. Differences between clocks and damage to disks remain.
     pub fn heal(&mut self) {
         self.healed_at = Some(self.now);
         self.note(0, format_args!("all faults end"));

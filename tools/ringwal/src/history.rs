@@ -1,7 +1,8 @@
 //! Reads the history of a data directory entry by entry, also while a member runs on it.
 //!
 //! A running member may remove files that are being read. Reading then starts again, without repeating an entry. If an entry is
-//! lost that way, reading fails.
+//! lost that way, reading fails. If the log replaces entries that were already returned, reading continues with the
+//! replacements, so raft indexes can repeat.
 
 use std::path::Path;
 
@@ -17,8 +18,8 @@ use ringd_storage::ids::{RaftIndex, UnixNanos};
 use crate::source::InspectedPath;
 use crate::{CommandError, DirArgs, point};
 
-/// Maximum number of retries after a running member has removed a file. A member removes segments only once in
-/// thousands of writes, so a few retries are enough.
+/// Maximum number of retries after a running member has removed a file, or after entries were replaced. A member
+/// removes segments only once in thousands of writes, so a few retries are enough.
 const TRIES: u32 = 20;
 
 /// The part of the history to read.
@@ -104,7 +105,7 @@ impl HistoryReader {
         }
     }
 
-    /// Fails if the end of the log can't be read.
+    /// Fails if frames are missing or damaged where reading has stopped. An incomplete, unsynced end is no error.
     pub fn check_end(&mut self) -> Result<(), CommandError> {
         match self.history.check_end() {
             Err(error) if self.dirs.live && error.is_retired() => Ok(()),

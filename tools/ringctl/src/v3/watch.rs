@@ -178,7 +178,7 @@ async fn run_program(program: &Arg, arguments: &[Arg], event: &Event, revision: 
     Err(V3Error::printed(V3Exit::Error))
 }
 
-/// How a program ended, in Go's words.
+/// How a program ended, in Go's words, but with the number of a signal instead of its description.
 pub fn describe_exit(status: ExitStatus) -> String {
     match status.code() {
         Some(code) => format!("exit status {code}"),
