@@ -47,7 +47,8 @@ struct MemberWatch {
     from: i64,
     /// Whether the member has confirmed the watch.
     has_begun: bool,
-    /// Whether the watch began at an earlier revision than the current one, so that the member first sends old events.
+    /// Whether the watch was requested from the member with a start revision, so that the member may first send old
+    /// events. Stays set after the watch has caught up.
     is_replay: bool,
     watchers: BTreeMap<WatchKey, ClientWatch>,
     /// The received parts of a fragmented response.
