@@ -29,7 +29,11 @@ on_change() { # KEY COMMAND...
             # The value follows an empty line.
             index=$(printf '%s\n' "$answer" | sed -n '/^$/q; s/^Index: //p')
             modified=$(printf '%s\n' "$answer" | sed -n '/^$/q; s/^Modified-Index: //p')
-            [ "$modified" = "$seen" ] || VALUE=$("$RINGCTL" get "$key") "$@" || true
+            if [ "$modified" != "$seen" ]; then
+                # The key may have been deleted since the first read.
+                value=$("$RINGCTL" get "$key") || continue
+                VALUE=$value "$@" || true
+            fi
             seen=$modified
         else
             # The error `100: Key not found (KEY) [INDEX]` contains the index, too.
