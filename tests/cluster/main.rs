@@ -284,7 +284,7 @@ fn a_follower_whose_disk_is_too_small_keeps_running_and_catches_up() {
         let previous = std::mem::replace(&mut last, index(2));
         previous == last && previous > before + WRITES_STORED
     });
-    assert!(last < leader_index, "{DISK_MIB} MiB hold {WRITES} MiB");
+    assert!(last < leader_index, "the follower stored all {WRITES} MiB on a disk of {DISK_MIB} MiB");
     // The follower reports that the log or the data doesn't fit, after it has tried to free space with a snapshot.
     let reasons = ["writes are rejected before the log runs out of space", "writes that enlarge it are rejected until"];
     wait_until("the follower to report the full disk", || reasons.iter().any(|reason| cluster.log(2).contains(reason)));
@@ -296,12 +296,13 @@ fn a_follower_whose_disk_is_too_small_keeps_running_and_catches_up() {
         .sum();
     // The leader must not send the same entries again and again.
     let sent = (OVERWRITES + WRITES) * WRITE_BYTES;
-    assert!(received < (10 * sent) as f64, "{sent} bytes took {received}");
+    assert!(received < (10 * sent) as f64, "the follower received {received} bytes for {sent} bytes of writes");
     let pid = cluster.nodes[2].server.as_ref().expect("the member is running").pid().to_string();
     let grow = ["-t", &pid, "-m", "mount", "-o", &format!("remount,size={}m", 4 * DISK_MIB), &dir];
     disk::run("nsenter", &grow).expect("a larger disk");
     wait_until("the follower to catch up", || index(2) >= leader_index);
-    assert!(cluster.log(2).contains("there is space for the log again"), "{}", cluster.log(2));
+    // Both reports of the full disk are followed by these words.
+    wait_until("the follower to report the free space", || cluster.log(2).contains("again; writes are accepted"));
     cluster.wait_until_served(2);
 }
 
