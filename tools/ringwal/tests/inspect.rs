@@ -232,7 +232,7 @@ fn an_invalid_block_of_a_snapshot_is_reported_with_its_offset() {
     let damage: Vec<_> = lines.iter().filter(|line| line["type"] == "damage").collect();
     assert_eq!((output.status.code(), damage.len()), (Some(1), 1));
     assert_eq!(damage[0]["offset"].as_u64(), Some(block as u64), "{}", damage[0]);
-    assert!(damage[0]["error"].as_str().unwrap().contains("order of keys"), "{}", damage[0]);
+    assert!(damage[0]["error"].as_str().unwrap().contains("the block is invalid"), "{}", damage[0]);
 }
 
 #[test]
