@@ -145,6 +145,10 @@ fn test_with_ringd(name: &str, library: &Library) {
 }
 
 fn test_with_etcd(name: &str, library: &Library) {
+    let transport = Transport::selected();
+    if transport.is_http2 && !transport.has_tls {
+        return skip(name, "etcd serves only gRPC over HTTP/2 without TLS");
+    }
     test_with(name, library, |instance| {
         let cluster = format!("default={}", instance.peer_url());
         Some(instance.started(instance.etcd(&etcd_program()?, &["--initial-cluster", &cluster])))
