@@ -263,10 +263,9 @@ impl Machine {
         }
         let outcome = match &proposal.command {
             Command::Keys(write) => {
-                let found = self.compared.take_found();
-                if found.is_none()
-                    && let Some(version) = self.store.needed_for(write)
-                {
+                let needed = self.store.needed_for(write);
+                let found = self.compared.take_found(needed.as_ref());
+                if let (None, Some(version)) = (&found, needed) {
                     self.compared.request(&version);
                     self.unfinished = Some(UnfinishedEntry::new(proposal.id, entry, Some(entry.clone())));
                     return Ok(());

@@ -38,9 +38,11 @@ impl NeededValues {
         }
     }
 
-    /// One of the versions with their values, for an operation outside of the v3 API.
-    pub(crate) fn take_found(&mut self) -> Option<KeyValue> {
-        self.found.pop().map(|(_, whole)| whole)
+    /// The version `needed` with its value, for an operation outside of the v3 API. Drops all other values: a read can end
+    /// after a snapshot from the leader has replaced the operation that requested the value.
+    pub(crate) fn take_found(&mut self, needed: Option<&KeyValue>) -> Option<KeyValue> {
+        let is_needed = |without: &KeyValue| needed.is_some_and(|needed| needed.is_same_version(without));
+        self.found.drain(..).find(|(without, _)| is_needed(without)).map(|(_, whole)| whole)
     }
 
     /// Removes the missing versions. The caller passes them to [`NeededValues::provide`] with their values.
@@ -60,5 +62,24 @@ impl NeededValues {
     #[must_use]
     pub fn is_waiting(&self) -> bool {
         self.awaited > 0 || !self.missing.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ringd_storage::ids::EtcdIndex;
+
+    use super::*;
+
+    #[test]
+    fn a_value_of_another_version_is_never_taken() {
+        let node = |path: &[u8], index| KeyValue::of_whole_node(path, EtcdIndex::new(index), b"value");
+        let (needed, mut values) = (node(b"/a", 5), NeededValues::default());
+        for late in [node(b"/a", 4), node(b"/b", 5)] {
+            values.provide([(late.clone(), late)]);
+            assert_eq!(values.take_found(Some(&needed)), None);
+        }
+        values.provide([(needed.clone(), needed.clone()), (node(b"/b", 1), node(b"/b", 1))]);
+        assert_eq!(values.take_found(Some(&needed)), Some(needed));
     }
 }
