@@ -57,6 +57,14 @@ impl Simulation {
         read
     }
 
+    /// The version that a delayed read can use. A snapshot from the leader may have replaced the state since the read was
+    /// planned, and closed the file of `kv`. The result is then the same version of the new state, if there is one.
+    fn still_readable(&self, host: HostId, kv: &KeyValue) -> Option<KeyValue> {
+        let process = self.hosts[usize::from(host)].process.as_ref()?;
+        let is_open = kv.location().is_none_or(|location| process.value_files().contains_key(&location.file));
+        if is_open { Some(kv.clone()) } else { process.node.version(kv) }
+    }
+
     /// Reads a value that the node needs to apply an entry.
     pub(crate) fn read_needed_value(&mut self, host: HostId, incarnation: u32, kv: KeyValue) {
         if !self.is_running(host, incarnation) {
@@ -65,7 +73,8 @@ impl Simulation {
         let process = self.hosts[usize::from(host)].process.as_ref().expect("the process is running");
         let current = process.node.version(&kv);
         let restored = current.filter(KeyValue::is_in_memory);
-        match restored.or_else(|| self.read_value(host, &kv)) {
+        let Some(readable) = self.still_readable(host, &kv) else { return };
+        match restored.or_else(|| self.read_value(host, &readable)) {
             Some(whole) => self.input(host, Input::Values { found: vec![(kv, whole)] }),
             None => self.plan_read(SimEvent::ReadValue(host, incarnation, Box::new(kv))),
         }
@@ -76,7 +85,7 @@ impl Simulation {
         if !self.is_running(host, incarnation) {
             return;
         }
-        if let Some(whole) = self.read_value(host, &kv) {
+        if let Some(whole) = self.still_readable(host, &kv).and_then(|kv| self.read_value(host, &kv)) {
             let value = Some(whole.parts().value.to_vec().into());
             self.send_value_message(host, ValueMessage { value, ..ValueMessage::about(&whole, peer) });
         }

@@ -26,6 +26,16 @@ fn members_are_upgraded_under_faults() {
     }
 }
 
+/// With these seeds, the read of a value ends after a snapshot from the leader has replaced the state.
+#[test]
+fn late_reads_of_values_change_no_result() {
+    catch_panics();
+    for seed in [202_612_252_006_262, 202_612_252_008_295, 202_612_251_006_384] {
+        let outcome = run(seed, 0, false);
+        assert!(outcome.failure.is_none(), "ringsim --seed {seed} --trace: {:?}", outcome.failure);
+    }
+}
+
 #[test]
 fn same_seed_gives_the_same_run() {
     catch_panics();

@@ -38,7 +38,10 @@ impl V2WatchSession {
                 std::iter::repeat_n(index, times)
             })
             .collect();
-        if expected == self.received {
+        // A watch that was interrupted can end between the two copies of a removal.
+        let lacks_copy = self.complete_until == 0
+            && expected.split_last().is_some_and(|(last, rest)| rest == self.received && rest.last() == Some(last));
+        if expected == self.received || lacks_copy {
             return Ok(());
         }
         let at = expected.iter().zip(&self.received).take_while(|(a, b)| a == b).count();
@@ -99,6 +102,17 @@ mod tests {
             good.check(&events()).unwrap();
         }
         check_cleared(5, 15, 10).unwrap();
+    }
+
+    #[test]
+    fn only_an_interrupted_stream_may_lack_the_second_copy_of_a_removal() {
+        let mut events = events();
+        let removal = EventSummary { key: b"/x"[..].into(), action: "delete", value: 0, removes: true, created: 9 };
+        events.record(10, removal).unwrap();
+        let stream =
+            |complete_until| V2WatchSession { stream: true, ..session("/x", false, 1, &[9, 10], complete_until) };
+        stream(0).check(&events).unwrap();
+        assert!(stream(10).check(&events).is_err());
     }
 
     #[test]
