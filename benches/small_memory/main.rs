@@ -20,7 +20,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use clap::Parser;
-use clap::builder::ArgPredicate;
 use harness::Error;
 use harness::plot::{self, Axis, Line, Plot};
 use harness::ringbench::{Ringbench, figure};
@@ -51,15 +50,15 @@ struct Options {
     #[arg(long)]
     quick: bool,
     /// Memory limit of a server in MiB
-    #[arg(long, default_value_t = 256, default_value_if("quick", ArgPredicate::IsPresent, "128"),
+    #[arg(long, default_value_t = 256, default_value_if("quick", "true", "128"),
         value_parser = clap::value_parser!(u32).range(16..))]
     memory_mib: u32,
     /// Sizes of the data as multiples of the memory limit, separated by commas
     #[arg(long, value_delimiter = ',', default_value = "0.5,1,2,4,8,16", value_parser = positive,
-        default_value_if("quick", ArgPredicate::IsPresent, "0.5,2"))]
+        default_value_if("quick", "true", "0.5,2"))]
     sizes: Vec<f64>,
     /// Seconds of reads, and then of writes, for each size
-    #[arg(long, default_value = "10", value_parser = positive, default_value_if("quick", ArgPredicate::IsPresent, "3"))]
+    #[arg(long, default_value = "10", value_parser = positive, default_value_if("quick", "true", "3"))]
     seconds: f64,
     /// Servers to measure, separated by commas
     #[arg(long, value_delimiter = ',', default_value = "ringd,etcd", value_parser = ["ringd", "etcd"])]
@@ -73,7 +72,7 @@ struct Options {
     /// File for the plot [default: benches/small_memory.svg, or a temporary file with --quick]
     #[arg(long, hide_default_value = true,
         default_value = concat!(env!("CARGO_MANIFEST_DIR"), "/benches/small_memory.svg"),
-        default_value_if("quick", ArgPredicate::IsPresent, concat!(env!("CARGO_TARGET_TMPDIR"), "/small_memory.svg")))]
+        default_value_if("quick", "true", concat!(env!("CARGO_TARGET_TMPDIR"), "/small_memory.svg")))]
     plot: PathBuf,
     /// Directory for the data of the servers [default: cargo's directory for temporary files]
     #[arg(long)]
