@@ -76,26 +76,8 @@ async fn read(member: &LocalMember, kv: &KeyValue, patience: Option<Duration>) -
     Err(damaged)
 }
 
-/// Reads values from the disk concurrently. Returns pairs of a version without its value and the same version with it.
-async fn read_all(
-    member: Rc<LocalMember>,
-    kvs: Vec<KeyValue>,
-    patience: Option<Duration>,
-) -> Result<Vec<(KeyValue, KeyValue)>, DamagedValue> {
-    let read = |kv: KeyValue| {
-        let member = Rc::clone(&member);
-        glommio::spawn_local(async move { read(&member, &kv, patience).await.map(|whole| (kv, whole)) })
-    };
-    let reading: Vec<_> = kvs.into_iter().map(read).collect();
-    let mut found = Vec::with_capacity(reading.len());
-    for one in reading {
-        found.push(one.await?);
-    }
-    Ok(found)
-}
-
-/// Reads the values that a client's call needs. Returns pairs of a version without its value and the same version with
-/// it.
+/// Reads the values that a client's call needs concurrently. Returns pairs of a version without its value and the same
+/// version with its value.
 ///
 /// # Errors
 /// A value is damaged and was not restored in time.
@@ -103,7 +85,16 @@ pub async fn read_for_client(
     member: Rc<LocalMember>,
     kvs: Vec<KeyValue>,
 ) -> Result<Vec<(KeyValue, KeyValue)>, DamagedValue> {
-    read_all(member, kvs, Some(CLIENT_PATIENCE)).await
+    let read = |kv: KeyValue| {
+        let member = Rc::clone(&member);
+        glommio::spawn_local(async move { read(&member, &kv, Some(CLIENT_PATIENCE)).await.map(|whole| (kv, whole)) })
+    };
+    let reading: Vec<_> = kvs.into_iter().map(read).collect();
+    let mut found = Vec::with_capacity(reading.len());
+    for one in reading {
+        found.push(one.await?);
+    }
+    Ok(found)
 }
 
 /// Reads the values of an event of the v2 API.
@@ -118,18 +109,24 @@ pub async fn read_event(member: Rc<LocalMember>, event: Rc<Event>) -> Result<Rc<
     })
 }
 
-/// Reads the values that the node needs to apply entries.
+/// Reads the values that the node needs to apply entries. Each value has its own task, because a value of a replaced state
+/// may never become readable, and must not hold back the values of later entries.
 pub async fn serve_node(member: Rc<LocalMember>) {
     loop {
         member.values.is_needed.wait().await;
-        let needed = member.values.needed.take();
-        match read_all(Rc::clone(&member), needed, None).await {
-            Ok(found) => member.input(Input::Values { found }),
-            // A snapshot from the leader has replaced the state, and contains the entry.
-            Err(damaged) if member.node.borrow().version(&damaged.version).is_none() => {}
-            // Members that skip an entry would have different states.
-            Err(damaged) => die(&format!("a log entry can't be applied: {}; restore a backup", damaged.fault())),
+        for kv in member.values.needed.take() {
+            glommio::spawn_local(read_for_node(Rc::clone(&member), kv)).detach();
         }
+    }
+}
+
+async fn read_for_node(member: Rc<LocalMember>, kv: KeyValue) {
+    match read(&member, &kv, None).await {
+        Ok(whole) => member.input(Input::Values { found: vec![(kv, whole)] }),
+        // A snapshot from the leader has replaced the state, and contains the entry.
+        Err(damaged) if member.node.borrow().version(&damaged.version).is_none() => {}
+        // Members that skip an entry would have different states.
+        Err(damaged) => die(&format!("a log entry can't be applied: {}; restore a backup", damaged.fault())),
     }
 }
 
