@@ -412,6 +412,11 @@ impl<M: Medium> LogManager<M> {
         self.stage = SnapshotStage::Writing;
     }
 
+    #[must_use]
+    pub fn is_writing_snapshot(&self) -> bool {
+        self.stage == SnapshotStage::Writing
+    }
+
     /// Reports that the started snapshot and its marker are durable.
     pub fn snapshot_stored(&mut self, marker: SnapshotMarker) {
         self.stage = SnapshotStage::DeletingOld;

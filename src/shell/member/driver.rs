@@ -36,6 +36,8 @@ use crate::shell::host::notify::Notify;
 
 /// Turns that apply entries and take longer than this are logged, as in etcd.
 const SLOW_APPLY: Duration = Duration::from_millis(100);
+/// Snapshots have precedence over writes when the log in memory exceeds this size, or half of its limit.
+const LONG_LOG_BYTES: u64 = 512 << 20;
 
 /// This member's information about the leader.
 pub struct Leadership {
@@ -233,7 +235,7 @@ impl LocalMember {
         let newly_applied = node.applied().get() - applied_before.get();
         self.memory.look_at(node.state_bytes());
         self.memory.look_at_log(node.log_is_full(), node.log_memory());
-        self.disk.is_log_long.set(node.log_memory() > self.memory.ceilings().log / 2);
+        self.disk.is_log_long.set(node.log_memory() > LONG_LOG_BYTES.min(self.memory.ceilings().log / 2));
         let (queued_bytes, state_bytes, applied) = (node.queued_bytes(), node.state_bytes(), node.applied());
         let recheck = self.memory.take_waiting(&node);
         self.outbox.look_at(&node);

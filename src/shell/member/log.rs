@@ -37,7 +37,7 @@ pub struct Disk {
     unsubmitted: Cell<bool>,
     /// Writes wait for room, or may have to wait soon, so snapshots are written without pauses.
     pub(super) hurry: Arc<AtomicBool>,
-    /// The log in memory exceeds half of its limit.
+    /// The log in memory is so long that snapshots have precedence over writes.
     pub(super) is_log_long: Cell<bool>,
     /// The part of the next spare segment that should be filled already, in thousandths.
     pub(super) spare_due_per_mille: Arc<AtomicU64>,

@@ -35,6 +35,11 @@ const FILL_PAUSE: Duration = Duration::from_millis(1);
 /// Interval between checks for free space while the disk is full. On file systems where files can share blocks, the
 /// check is always repeated, because a copy of the log can make new blocks necessary at any time.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// While a snapshot lags behind the log, each sync is followed by a pause of this multiple of its duration. The snapshot
+/// then gets most of the disk's time, and bulk writes slow down before the log reaches its memory limit and rejects them.
+const SNAPSHOT_PAUSE_PER_SYNC: u32 = 2;
+/// Upper limit of the pause after a sync, so that a single slow sync doesn't delay further writes for long.
+const SNAPSHOT_PAUSE_MAX: Duration = Duration::from_millis(50);
 /// Longer syncs are logged, as in etcd.
 const SLOW_SYNC: Duration = Duration::from_secs(1);
 
@@ -59,6 +64,9 @@ pub async fn sync(member: Rc<LocalMember>) {
             member.input(Input::Persisted { upto });
             // This turn applies the durable entries and appends the next ones, so that their sync begins immediately.
             member.turn();
+            if disk.is_log_long.get() && disk.log.borrow().is_writing_snapshot() {
+                Timer::new((took * SNAPSHOT_PAUSE_PER_SYNC).min(SNAPSHOT_PAUSE_MAX)).await;
+            }
         }
     }
 }
