@@ -5,7 +5,7 @@
 //! own exist only for unusual work, such as password checks, closing connections, and streams between members.
 //!
 //! 1. Other tasks run after connections were served for [`ITERATION_MAX`]. The time is checked after every
-//!    [`PER_CHECK`] connections.
+//!    [`PER_CHECK`] connections. Queued watch events extend this time to [`CATCH_UP_MAX`].
 //! 2. While a socket doesn't accept all output, nothing is read from it, and no responses are created for it.
 //! 3. A panic ends one connection. A panic that may have left the node in an inconsistent state ends the process.
 //! 4. Connections without unprocessed data have no buffers.
@@ -44,6 +44,9 @@ use crate::wire::peer_handshake::Handshake;
 
 /// How long connections are served before other tasks run.
 const ITERATION_MAX: Duration = Duration::from_micros(500);
+/// How long an iteration may last while a connection sends queued watch events. The writes of all connections cause
+/// these events, so watchers would fall behind if their connection had the same share as each writer.
+const CATCH_UP_MAX: Duration = Duration::from_millis(2);
 /// Number of connections that are served between two checks of the time. Connections with much output count more.
 const PER_CHECK: usize = 8;
 /// For [`PER_CHECK`], output of this size counts like one more connection.
@@ -345,10 +348,17 @@ impl Engine {
         let Some(mut connection) = connection else { return 0 };
         connection.open.conn.results.signal.clear();
         let served = catch_unwind(AssertUnwindSafe(|| {
-            let next = connection.process(self.front, buffers);
-            let length = connection.out.len();
-            let next = next.and_then(|next| Ok((next, connection.send(self.front)?)));
-            (connection, next, length)
+            let mut length = 0;
+            loop {
+                let next = connection.process(self.front, buffers);
+                length += connection.out.len();
+                let next = next.and_then(|next| Ok((next, connection.send(self.front)?)));
+                let has_events =
+                    matches!(next, Ok((Next::Continue, true))) && !connection.session.calls.watching.ready.is_empty();
+                if !has_events || self.front.now.get().elapsed() > CATCH_UP_MAX {
+                    return (connection, next, length);
+                }
+            }
         }));
         let Ok((mut connection, next, length)) = served else {
             has_panicked(&self.front.member);
