@@ -91,12 +91,17 @@ impl FromStr for Endpoint {
     /// Accepts `scheme://[user[:password]@]host[:port][/path]`. A host name alone means `http://HOST`.
     fn from_str(text: &str) -> Result<Endpoint, BadEndpoint> {
         let bad = |url: &str, why: &str| BadEndpoint { url: url.to_owned(), why: why.to_owned() };
+        // Without a valid scheme, the login can't be parsed, but messages must not contain the password either.
+        let without_login = text.rsplit_once('@').map_or(text, |(_, rest)| rest);
         let (scheme, rest, url) = match text.split_once("://") {
             Some((scheme, rest)) if is_scheme(scheme) => {
                 (scheme.to_ascii_lowercase(), rest.to_owned(), text.to_owned())
             }
-            Some(_) => return Err(bad(text, "first path segment in URL cannot contain colon")),
+            Some(_) => return Err(bad(without_login, "first path segment in URL cannot contain colon")),
             None => match text.split('/').next().unwrap_or("").split_once(':') {
+                Some(_) if without_login != text => {
+                    return Err(bad(without_login, "a URL with a password must begin with http:// or https://"));
+                }
                 // `localhost:2379` is a URL with the scheme `localhost`. Connecting to it fails.
                 Some((scheme, _)) if is_scheme(scheme) => (scheme.to_ascii_lowercase(), String::new(), text.to_owned()),
                 Some(_) => return Err(bad(text, "first path segment in URL cannot contain colon")),
@@ -202,6 +207,10 @@ mod tests {
         }
         let error = "http://joe:secret@h:x".parse::<Endpoint>().expect_err("a bad port").to_string();
         assert_eq!(error, "parse \"http://h:x\": invalid port \":x\" after host");
+        for text in ["joe:secret@h:1", "1oe:secret@h", "joe:sec/ret@h", "://joe:secret@h"] {
+            let error = text.parse::<Endpoint>().expect_err(text).to_string();
+            assert!(error.starts_with("parse \"h") && !error.contains("sec"), "{error}");
+        }
         assert_eq!("http://h/a@b".parse::<Endpoint>().expect("a path").login(), None);
     }
 
