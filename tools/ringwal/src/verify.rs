@@ -71,7 +71,6 @@ impl From<SnapshotError> for Finding {
 
 /// Prints whether the files at `path` are damaged, and how to repair them.
 pub fn run(args: &PathArgs, out: &mut dyn Write) -> Result<ExitStatus, CommandError> {
-    let json = args.json;
     let mut findings = Vec::new();
     let mut notes = Vec::new();
     match InspectedPath::find(&args.path, args.wal_dir.as_deref())? {
@@ -81,6 +80,12 @@ pub fn run(args: &PathArgs, out: &mut dyn Write) -> Result<ExitStatus, CommandEr
             findings.extend(snapshot_file(&medium, &name).err().map(Finding::from))
         }
     }
+    let printed = print_report(&findings, &notes, args.json, out);
+    // A closed pipe counts as success, and must not hide the damage.
+    if findings.is_empty() { Ok(printed.map(|()| ExitStatus::Fine)?) } else { Ok(ExitStatus::Damaged) }
+}
+
+fn print_report(findings: &[Finding], notes: &[String], json: bool, out: &mut dyn Write) -> std::io::Result<()> {
     if json {
         let finding = |f: &Finding| {
             let Finding { file, offset, verdict, remedy } = f;
@@ -89,14 +94,14 @@ pub fn run(args: &PathArgs, out: &mut dyn Write) -> Result<ExitStatus, CommandEr
         let findings: Vec<Value> = findings.iter().map(finding).collect();
         writeln!(out, "{}", json!({"ok": findings.is_empty(), "findings": findings, "notes": notes}))?;
     } else {
-        for finding in &findings {
+        for finding in findings {
             writeln!(
                 out,
                 "file:    {}\noffset:  {}\nverdict: {}\nremedy:  {}\n",
                 finding.file, finding.offset, finding.verdict, finding.remedy
             )?;
         }
-        for note in &notes {
+        for note in notes {
             writeln!(out, "note: {note}")?;
         }
         let commands: Vec<&str> = findings.iter().flat_map(Finding::commands).collect();
@@ -107,7 +112,7 @@ pub fn run(args: &PathArgs, out: &mut dyn Write) -> Result<ExitStatus, CommandEr
             writeln!(out, "ok")?;
         }
     }
-    Ok(if findings.is_empty() { ExitStatus::Fine } else { ExitStatus::Damaged })
+    Ok(())
 }
 
 /// Checks the directory as recovery does, if necessary several times.

@@ -184,6 +184,19 @@ fn damage_is_reported_with_file_offset_verdict_and_remedy() {
 }
 
 #[test]
+fn a_closed_output_does_not_hide_damage_with_a_long_report() {
+    let log = log_with_every_record();
+    for index in 100..200 {
+        std::fs::write(log.path().join(format!("member/snap/{:016x}-{index:016x}.snap", 9)), "damaged").unwrap();
+    }
+    let report = text(&ringwal(&["verify"], log.path()));
+    assert!(report.len() > 16 << 10, "the report exceeds the output buffer: {report}");
+    let (_, without_reader) = std::io::pipe().unwrap();
+    let mut verify = Command::new(env!("CARGO_BIN_EXE_ringwal"));
+    assert_eq!(verify.arg("verify").arg(log.path()).stdout(without_reader).status().unwrap().code(), Some(1));
+}
+
+#[test]
 fn damaged_snapshot_is_reported_even_if_recovery_does_not_need_it() {
     let log = log_with_every_record();
     let snapshot = std::fs::read_dir(log.path().join("member/snap")).unwrap().next().unwrap().unwrap().path();
