@@ -132,7 +132,14 @@ fn measure(options: &Options) -> Result<String, Error> {
             for (side, program) in [Some(&programs.ringd), programs.etcd.as_ref()].into_iter().enumerate() {
                 let Some(program) = program else { continue };
                 let data_dir = dir.path().join(format!("{side}-{round}"));
-                let (wait, stall) = run_scenario(&programs, program, scenario, data_dir)?;
+                let (wait, stall) = match run_scenario(&programs, program, scenario, data_dir) {
+                    // etcd answers some of these requests with an error, after its own time limit.
+                    Err(error) if side == 1 => {
+                        eprintln!("abuse: etcd has failed: {error}");
+                        continue;
+                    }
+                    result => result?,
+                };
                 waits[side].push(wait);
                 stalls.extend(stall.filter(|_| side == 0));
             }
