@@ -55,7 +55,7 @@ pub struct Frontend {
     pub access: AccessControl,
     pub passwords: Rc<Passwords>,
     pub tokens: Tokens,
-    /// Which details about the client are stored with raft log entries.
+    /// The details about a client that are stored with raft log entries.
     pub log_clients: LogClients,
     /// The version of etcd in responses to clients.
     pub etcd_version: String,

@@ -209,7 +209,7 @@ impl<'de> Visitor<'de> for ValueSeed<'_> {
                         })
                     };
                     // Line breaks are allowed everywhere.
-                    is_valid = if value.contains(['\r', '\n']) {
+                    is_valid = if memchr::memchr2(b'\r', b'\n', value.as_bytes()).is_some() {
                         decode(&value.replace(['\r', '\n'], ""))
                     } else {
                         decode(value)
