@@ -39,6 +39,8 @@ const TOO_MANY: &str = "etcdserver: too many requests";
 fn proxy_of(member: &Instance, flags: &[&str]) -> (Instance, Server) {
     let proxy = Instance::new();
     let mut command = proxy.command_of(env!("CARGO_BIN_EXE_ringd").as_ref());
+    // On a busy machine, a TLS handshake with the member can take longer than the default of one second.
+    command.arg("--proxy-dial-timeout=30000");
     command.args(["--proxy", "on", "--initial-cluster", &format!("x={}", member.peer_url())]).args(flags);
     if Transport::selected().has_tls {
         // A proxy with `--cert-file` doesn't use `--peer-trusted-ca-file` for the client URLs of members. With

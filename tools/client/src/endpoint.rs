@@ -99,12 +99,11 @@ impl FromStr for Endpoint {
             }
             Some(_) => return Err(bad(without_login, "first path segment in URL cannot contain colon")),
             None => match text.split('/').next().unwrap_or("").split_once(':') {
-                Some(_) if without_login != text => {
-                    return Err(bad(without_login, "a URL with a password must begin with http:// or https://"));
-                }
                 // `localhost:2379` is a URL with the scheme `localhost`. Connecting to it fails.
-                Some((scheme, _)) if is_scheme(scheme) => (scheme.to_ascii_lowercase(), String::new(), text.to_owned()),
-                Some(_) => return Err(bad(text, "first path segment in URL cannot contain colon")),
+                Some((scheme, _)) if is_scheme(scheme) => {
+                    (scheme.to_ascii_lowercase(), String::new(), without_login.to_owned())
+                }
+                Some(_) => return Err(bad(without_login, "first path segment in URL cannot contain colon")),
                 None => {
                     let escaped = text.replace(' ', "%20");
                     ("http".to_owned(), escaped.clone(), format!("http://{escaped}"))
@@ -208,8 +207,8 @@ mod tests {
         let error = "http://joe:secret@h:x".parse::<Endpoint>().expect_err("a bad port").to_string();
         assert_eq!(error, "parse \"http://h:x\": invalid port \":x\" after host");
         for text in ["joe:secret@h:1", "1oe:secret@h", "joe:sec/ret@h", "://joe:secret@h"] {
-            let error = text.parse::<Endpoint>().expect_err(text).to_string();
-            assert!(error.starts_with("parse \"h") && !error.contains("sec"), "{error}");
+            let shown = text.parse::<Endpoint>().map_or_else(|error| error.url, |endpoint| endpoint.to_string());
+            assert_eq!(shown, text[text.find('@').expect("a login") + 1..], "{text}");
         }
         assert_eq!("http://h/a@b".parse::<Endpoint>().expect("a path").login(), None);
     }
