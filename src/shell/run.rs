@@ -39,7 +39,7 @@ use super::member::archive::Archive;
 use super::member::driver::{self, LocalMember};
 use super::member::log::Disk;
 use super::member::values::ValueFiles;
-use super::member::{compaction, install, place, quorum, restore, snapshot, sync};
+use super::member::{compaction, install, memory_guard, place, quorum, restore, snapshot, sync};
 use super::net::headers::CorsLayer;
 use super::net::listen::{Audience, Listener, open_all, spoken_at};
 use super::net::tls::files::{TlsContext, TlsPurpose};
@@ -238,6 +238,7 @@ async fn start_member(config: &Config, services: Services) -> Result<Rc<PeerStre
     glommio::spawn_local(tls::files::watch(Rc::clone(&client_tls))).detach();
     glommio::spawn_local(tls::files::watch(peer_tls)).detach();
     spawn_member_tasks(&member, identity, &wal_dir);
+    glommio::spawn_local(memory_guard::run(Rc::clone(&member), memory.process)).detach();
     if let Some(keep) = config.auto_compaction {
         glommio::spawn_local(compaction::run(Rc::clone(&member), keep)).detach();
     }

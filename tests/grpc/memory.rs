@@ -8,7 +8,7 @@ use ringd_messages::*;
 use serde_json::{Value, json};
 
 use crate::grpc::GrpcClient;
-use crate::support::{Client, Instance, Server, damage_value, wait_until};
+use crate::support::{Client, Instance, Server, damage_value, wait_for, wait_until};
 use crate::v3::{
     LONG_VALUES, LOW_MEMORY, delete_request, long_key, long_value, put_request, range_request, revision, txn_request,
     watch_request,
@@ -289,6 +289,30 @@ fn the_v2_api_has_more_data_than_memory() {
     let server = instance.start();
     check(&mut instance.connect());
     assert!(used_memory(&server) < MEMORY_BYTES_MAX, "{}", used_memory(&server));
+}
+
+#[test]
+fn keys_that_do_not_fit_into_the_memory_are_rejected_until_others_are_deleted() {
+    let (_instance, server, client) = start(&[LOW_MEMORY]);
+    let status = std::fs::read_to_string(format!("/proc/{}/status", server.pid())).expect("the status of the process");
+    assert!(!status.contains("THP_enabled:\t1"), "huge pages would waste memory");
+    let put = |number: usize| client.call(&put_request(&format!("{number:05}{}", "k".repeat(100_000)), ""));
+    let mut number = 0;
+    while !server.stderr().contains("the memory is full; writes that add data are rejected") {
+        match put(number) {
+            Ok(_) => number += 1,
+            Err(error) => assert!(error.to_string().contains("too many requests"), "{error}"),
+        }
+        assert!(number < 2600, "the keys exceed 256 MiB");
+    }
+    assert_eq!(
+        client.call(&RangeRequest { count_only: true, ..range_request("0", "1") }).expect("a range").count,
+        number as i64
+    );
+    let deleted = wait_for("the deletion", || client.call(&delete_request("0", "1")).ok());
+    let last = deleted.header.expect("a header").revision;
+    wait_until("the compaction", || client.call(&CompactionRequest { revision: last, physical: true }).is_ok());
+    wait_until("writes to be accepted", || put(0).is_ok());
 }
 
 #[test]

@@ -8,6 +8,13 @@ use crate::shell::host::memory;
 
 /// The assumed memory on systems without `/proc`, where it can't be determined.
 const UNKNOWN_BYTES: u64 = 8 << 30;
+/// Up to this amount of memory, the process uses no huge pages. The allocator's partly used huge pages take about 50 MiB.
+const SMALL_BYTES: u64 = 2 << 30;
+/// Share of the memory for [`MemoryBudget::process`], in percent. The rest is for a snapshot or a merge that starts then.
+const PROCESS_PERCENT: u64 = 80;
+/// Lower bound for [`MemoryBudget::process`] if the user has given a size, because the process needs more than a very
+/// small `--ringd-memory` in normal operation.
+const PROCESS_BYTES_MIN: u64 = 200 << 20;
 /// Lower bound for [`MemoryBudget::snapshot`]. Other limits can cause an earlier snapshot.
 const SNAPSHOT_BYTES_MIN: u64 = 4 << 20;
 
@@ -21,15 +28,25 @@ pub struct MemoryBudget {
     pub history: u64,
     /// Size of the log after which a snapshot is due, because values can only leave the memory when a snapshot contains them.
     pub snapshot: u64,
+    /// Memory of the process above which writes that add data are held back.
+    pub process: u64,
     pub ceilings: Ceilings,
 }
 
 impl MemoryBudget {
+    /// Also disables huge pages for the process if the memory is small.
     #[must_use]
     pub fn new(config: &Config) -> Self {
         let total = config.memory.or_else(memory::available).unwrap_or(UNKNOWN_BYTES);
+        if total <= SMALL_BYTES {
+            // A sandbox may forbid the call, which only costs memory.
+            let _ = rustix::thread::disable_transparent_huge_pages(true);
+        }
         let is_set = |name: &str| config.settings.iter().any(|given| given.name == name);
-        let budget = Self::of(total, &config.ceilings, config.history_bytes as u64, is_set);
+        let mut budget = Self::of(total, &config.ceilings, config.history_bytes as u64, is_set);
+        if config.memory.is_some() {
+            budget.process = budget.process.max(PROCESS_BYTES_MIN);
+        }
         tracing::info!(
             "ringd may use {} MiB of memory, {} MiB of them for keys and values",
             total >> 20,
@@ -43,7 +60,10 @@ impl MemoryBudget {
             if is_set(name) { setting } else { setting.min((total / part).max(1)) }
         };
         Self {
-            values: total / 5 * 2,
+            process: total / 100 * PROCESS_PERCENT,
+            // While a snapshot is written, each new value is in memory up to three times: in the log, in the key space
+            // and in the captured state. The log's quarter therefore stands for three quarters.
+            values: total / 4,
             history: share("ringd-history-bytes", history, 8),
             snapshot: (total / 32).max(SNAPSHOT_BYTES_MIN),
             ceilings: Ceilings {
@@ -70,5 +90,6 @@ mod tests {
         assert_eq!(MemoryBudget::of(64 << 20, &ceilings, 64 << 20, |_| false).history, 8 << 20);
         let expected = Ceilings { writes_pending: 64 << 20, log: 256 << 20, bodies: 128 << 20, ..ceilings };
         assert_eq!((small.ceilings, small.snapshot, small.history), (expected, 32 << 20, 64 << 20));
+        assert!(small.values + 3 * small.ceilings.log <= 1 << 30, "the values and three copies of a full log fit");
     }
 }

@@ -12,6 +12,15 @@ pub fn available() -> Option<u64> {
     limits.chain(machine).min()
 }
 
+/// The memory of this process without the pages of files, which the kernel can free at any time.
+#[must_use]
+pub fn used() -> Option<u64> {
+    let statm = read_to_string("/proc/self/statm").ok()?;
+    let mut pages = statm.split(' ').skip(1).map(str::parse::<u64>);
+    let (resident, of_files) = (pages.next()?.ok()?, pages.next()?.ok()?);
+    Some(resident.saturating_sub(of_files) * rustix::param::page_size() as u64)
+}
+
 /// The value of `MemTotal` in `/proc/meminfo`.
 fn total_bytes(meminfo: &str) -> Option<u64> {
     let line = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;

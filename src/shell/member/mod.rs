@@ -8,6 +8,7 @@ pub mod compaction;
 pub mod driver;
 pub mod install;
 pub mod log;
+pub mod memory_guard;
 pub mod outboxes;
 pub mod place;
 pub mod poison;

@@ -46,6 +46,8 @@ pub struct MemoryLimits {
     ceilings: Ceilings,
     over_quota: Cell<bool>,
     log_is_full: Cell<bool>,
+    /// The decision of `memory_guard.rs` about writes that enlarge the state.
+    pub(super) growth: Cell<Admission>,
     /// Limits for request bodies.
     pub bodies: Rc<Bodies>,
     answers: Cell<u64>,
@@ -65,6 +67,7 @@ impl MemoryLimits {
             ceilings,
             over_quota: Cell::new(false),
             log_is_full: Cell::new(false),
+            growth: Cell::new(Admission::Yes),
             answers: Cell::new(0),
             might_not_fit: Cell::new(0),
             waiting: RefCell::new(Vec::new()),
@@ -131,7 +134,10 @@ impl MemoryLimits {
     /// if necessary.
     #[inline]
     #[must_use]
-    pub fn judge(&self, node: &Node, cost: u64, keeps_size: impl FnOnce() -> bool) -> Admission {
+    pub fn judge(&self, node: &Node, cost: u64, keeps_size: impl Fn() -> bool) -> Admission {
+        if self.growth.get() != Admission::Yes && !keeps_size() {
+            return self.growth.get();
+        }
         let under_way = node.write_bytes_outstanding();
         // The other members may accept writes of the same size at the same time.
         let members = node.members().len().max(1) as u64;
