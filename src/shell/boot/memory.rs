@@ -39,8 +39,7 @@ impl MemoryBudget {
     pub fn new(config: &Config) -> Self {
         let total = config.memory.or_else(memory::available).unwrap_or(UNKNOWN_BYTES);
         if total <= SMALL_BYTES {
-            // A sandbox may forbid the call, which only costs memory.
-            let _ = rustix::thread::disable_transparent_huge_pages(true);
+            memory::disable_huge_pages();
         }
         let is_set = |name: &str| config.settings.iter().any(|given| given.name == name);
         let mut budget = Self::of(total, &config.ceilings, config.history_bytes as u64, is_set);

@@ -21,6 +21,12 @@ pub fn used() -> Option<u64> {
     Some(resident.saturating_sub(of_files) * rustix::param::page_size() as u64)
 }
 
+/// Makes the kernel use only small pages for this process.
+pub fn disable_huge_pages() {
+    // A sandbox may forbid the call, which only costs memory.
+    let _ = rustix::thread::disable_transparent_huge_pages(true);
+}
+
 /// The value of `MemTotal` in `/proc/meminfo`.
 fn total_bytes(meminfo: &str) -> Option<u64> {
     let line = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;

@@ -48,6 +48,8 @@ pub struct MemoryLimits {
     log_is_full: Cell<bool>,
     /// The decision of `memory_guard.rs` about writes that enlarge the state.
     pub(super) growth: Cell<Admission>,
+    /// The limit of `memory_guard.rs` for the memory of the process.
+    pub(super) process_bytes_max: Cell<u64>,
     /// Limits for request bodies.
     pub bodies: Rc<Bodies>,
     answers: Cell<u64>,
@@ -68,6 +70,7 @@ impl MemoryLimits {
             over_quota: Cell::new(false),
             log_is_full: Cell::new(false),
             growth: Cell::new(Admission::Yes),
+            process_bytes_max: Cell::new(u64::MAX),
             answers: Cell::new(0),
             might_not_fit: Cell::new(0),
             waiting: RefCell::new(Vec::new()),
