@@ -109,6 +109,8 @@ impl Bench<'_> {
             .map(|program| Line { name: program.name, points: Vec::new(), failures: Vec::new() })
             .collect();
         let mut too_slow = vec![false; programs.len()];
+        // `--find` starts at the largest supported number, which saves attempts.
+        let mut supported = vec![self.options.nodes[0]; programs.len()];
         for &nodes in &self.options.nodes {
             for (at, program) in programs.iter().enumerate().filter(|(at, _)| !too_slow[*at]).collect::<Vec<_>>() {
                 let report = match self.run(program, nodes, false) {
@@ -121,13 +123,16 @@ impl Bench<'_> {
                     }
                 };
                 too_slow[at] = report["is_supported"] != true;
+                if !too_slow[at] {
+                    supported[at] = nodes;
+                }
                 lines[at].points.push((f64::from(nodes), millis(&report["latency_us"]["p99"]).unwrap_or(f64::NAN)));
                 table.row(row(nodes.to_string(), program.name, &report));
             }
         }
         if self.options.find {
-            for program in programs {
-                let report = self.run(program, self.options.nodes[0], true)?;
+            for (program, first) in programs.iter().zip(supported) {
+                let report = self.run(program, first, true)?;
                 table.row(row(format!("{} (largest)", report["nodes"]), program.name, &report));
             }
         }
@@ -152,6 +157,8 @@ impl Bench<'_> {
         if !output.status.success() {
             return Err(format!("{command:?}: {}", String::from_utf8_lossy(&output.stderr).trim()).into());
         }
+        // The attempts of `--find`.
+        eprint!("{}", String::from_utf8_lossy(&output.stderr));
         let report: Value = serde_json::from_slice(&output.stdout)?;
         let p99 = millis(&report["latency_us"]["p99"]);
         eprintln!(
