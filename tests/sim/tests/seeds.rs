@@ -36,6 +36,14 @@ fn late_reads_of_values_change_no_result() {
     }
 }
 
+/// With this seed, a candidate whose requests were all lost gets a new disk, and then votes in the same term.
+#[test]
+fn a_forgotten_candidacy_without_support_is_harmless() {
+    catch_panics();
+    let outcome = run(202_612_260_145_009_428, 0, false);
+    assert!(outcome.failure.is_none(), "{:?}", outcome.failure);
+}
+
 #[test]
 fn same_seed_gives_the_same_run() {
     catch_panics();

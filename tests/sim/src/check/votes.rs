@@ -58,6 +58,15 @@ impl VoteChecker {
         Ok(())
     }
 
+    /// A member has lost data, and with it the candidacies for which no other member has voted. Such a candidacy has
+    /// ended with the process and can't win, so the member may give its vote of that term to another candidate.
+    pub fn loses_data(&mut self, member: u64) {
+        let of_others = self.votes_given.iter().filter(|((voter, _), vote)| *voter != member && **vote == member);
+        let supported_terms: Vec<u64> = of_others.map(|((_, term), _)| *term).collect();
+        self.votes_given
+            .retain(|(voter, term), vote| (*voter, *vote) != (member, member) || supported_terms.contains(term));
+    }
+
     /// The leader of the term `leader_term` has sent or mentioned this entry.
     pub fn leader_has_entry(&mut self, leader_term: u64, entry_term: u64, index: u64) {
         let first = self.term_starts.entry(leader_term).or_default().entry(entry_term).or_insert(index);
@@ -112,6 +121,19 @@ mod tests {
         votes.receives_from_leader(1, 4);
         votes.receives_from_leader(1, 6);
         votes.votes(1, 7, 2).unwrap();
+    }
+
+    #[test]
+    fn a_loss_of_data_only_frees_votes_for_candidacies_without_support() {
+        let mut votes = VoteChecker::default();
+        votes.votes(1, 4, 2).unwrap();
+        votes.requests_vote(1, 5, (3, 9)).unwrap();
+        votes.votes(2, 5, 1).unwrap();
+        votes.requests_vote(1, 6, (3, 9)).unwrap();
+        votes.loses_data(1);
+        assert!(votes.votes(1, 4, 3).is_err(), "the vote for another member is binding");
+        assert!(votes.votes(1, 5, 3).is_err(), "the member may have been the leader of term 5");
+        votes.votes(1, 6, 3).unwrap();
     }
 
     #[test]
