@@ -29,7 +29,8 @@ fn log_in(instance: &Instance) -> Duration {
 
 #[test]
 fn abandoned_logins_do_not_delay_others() {
-    const LOGINS: u32 = 300;
+    // Over TLS, the server closes connections if more than 256 handshakes wait.
+    const LOGINS: u32 = 250;
     let instance = Instance::new();
     let server = instance.start();
     let mut client = instance.connect();
