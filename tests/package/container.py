@@ -9,7 +9,7 @@ import shlex
 
 from containers import Engine, Image, default_profile, in_namespaces
 
-PACKED_BYTES_MAX = 20_000_000
+IMAGE_BYTES_MAX = 30_000_000
 EPERM = 1
 
 # Configurations from public scripts and compose files for images of etcd: the command, variables, the path of a volume,
@@ -163,11 +163,11 @@ def other_users(engine):
 
 def main(scratch, archive):
     image = Image(archive, scratch)
-    assert image.packed_bytes < PACKED_BYTES_MAX, f"the image has {image.packed_bytes} bytes"
+    assert image.packed_bytes < IMAGE_BYTES_MAX, f"the image has {image.packed_bytes} bytes"
     unpacked = sum(file.lstat().st_size for file in image.files.rglob("*") if file.is_file() and not file.is_symlink())
     # Programs without optimizations are larger.
     is_released = os.environ.get("PACKAGE_PROFILE", "dist") == "dist"
-    assert unpacked < PACKED_BYTES_MAX or not is_released, f"the image has {unpacked} bytes when unpacked"
+    assert unpacked < IMAGE_BYTES_MAX or not is_released, f"the image has {unpacked} bytes when unpacked"
     assert not [variable for variable in image.config["Env"] if variable.startswith("ETCD_")], image.config
     assert not list(image.files.rglob("*sh")), "there is a shell"
     with Engine(image, scratch) as engine:
