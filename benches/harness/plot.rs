@@ -9,7 +9,7 @@ const HEIGHT: f64 = 260.0;
 const LEFT: f64 = 64.0;
 const BELOW: f64 = 40.0;
 const ABOVE: f64 = 30.0;
-const RIGHT: f64 = 16.0;
+const RIGHT: f64 = 32.0;
 /// The height of a line of text for failures.
 const FAILURE_HEIGHT: f64 = 14.0;
 const COLOURS: [&str; 2] = ["#0a7f78", "#d1495b"];
