@@ -866,7 +866,7 @@ impl<M: Medium> LogManager<M> {
 /// The space for entries from other members, on the disk and in memory.
 pub struct EntrySpace<'a, M: Medium> {
     pub log: &'a mut LogManager<M>,
-    /// Whether the log exceeds its memory limit ([`super::node::Node::log_is_full`]).
+    /// Whether the log ([`super::node::Node::log_is_full`]) or the process exceeds its memory limit.
     pub memory_is_full: bool,
 }
 

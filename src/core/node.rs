@@ -1132,6 +1132,11 @@ impl Node {
         self.snapshots.log_is_full(&self.replica)
     }
 
+    /// Reports whether the process is short of memory. The log is then full at the size at which a snapshot is due.
+    pub const fn set_memory_short(&mut self, is_short: bool) {
+        self.snapshots.is_memory_short = is_short;
+    }
+
     /// Whether this node can answer linearizable reads without other members: it is the only voter, and has applied all
     /// acknowledged entries.
     #[inline]

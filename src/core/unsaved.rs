@@ -18,6 +18,10 @@ struct ChangeSet {
     slots: Vec<Option<Box<SlotBits>>>,
     /// Encoded snapshot items ([`push_removal`]).
     removed: Vec<Vec<u8>>,
+    /// The size of `removed`.
+    removed_bytes: u64,
+    /// Whether [`UnsavedChanges::limit_removed`] has dropped items.
+    lacks_removed: bool,
 }
 
 /// See the module documentation.
@@ -59,13 +63,30 @@ impl UnsavedChanges {
         if chunks.last().is_none_or(|chunk| chunk.len() >= CHUNK_BYTES) {
             chunks.push(Vec::new());
         }
-        push_removal(chunks.last_mut().expect("a chunk was added"), key_parts, what);
+        let chunk = chunks.last_mut().expect("a chunk was added");
+        let before = chunk.len();
+        push_removal(chunk, key_parts, what);
+        self.now.removed_bytes += (chunk.len() - before) as u64;
     }
 
     /// Drops the removed items. Called if no incremental snapshot will follow.
     #[inline]
     pub(super) fn forget_removed(&mut self) {
         self.now.removed.clear();
+        self.now.removed_bytes = 0;
+    }
+
+    /// Drops the removed items if they exceed `bytes_max`. The next snapshot then can't be incremental.
+    pub(super) fn limit_removed(&mut self, bytes_max: u64) {
+        if self.now.lacks_removed || self.now.removed_bytes > bytes_max {
+            self.forget_removed();
+            self.now.lacks_removed = true;
+        }
+    }
+
+    /// Whether all changes since the start of the last snapshot are known.
+    pub(super) const fn is_complete(&self) -> bool {
+        !self.now.lacks_removed
     }
 
     /// Starts a snapshot that contains all changes up to now.
@@ -81,8 +102,10 @@ impl UnsavedChanges {
 
     /// Reports that the snapshot in progress has failed. The next snapshot then contains its changes.
     pub(super) fn snapshot_failed(&mut self) {
-        let Some(ChangeSet { slots, mut removed }) = self.begun.take() else { return };
+        let Some(ChangeSet { slots, mut removed, removed_bytes, lacks_removed }) = self.begun.take() else { return };
         let now = &mut self.now;
+        now.removed_bytes += removed_bytes;
+        now.lacks_removed |= lacks_removed;
         if now.slots.len() < slots.len() {
             now.slots.resize_with(slots.len(), || None);
         }
@@ -128,6 +151,26 @@ mod tests {
     fn begun_slots(unsaved: &UnsavedChanges) -> Vec<u32> {
         let next = |id: u32| unsaved.begun_changed(id);
         std::iter::successors(next(0), |&id| next(id + 1)).collect()
+    }
+
+    #[test]
+    fn dropped_removals_are_missing_until_a_later_snapshot_is_durable() {
+        let mut unsaved = UnsavedChanges::default();
+        unsaved.begin_snapshot();
+        unsaved.removed(&[&[7; 50]], Removal::Key);
+        unsaved.limit_removed(100);
+        assert!(unsaved.is_complete());
+        unsaved.removed(&[&[8; 50]], Removal::Key);
+        unsaved.limit_removed(100);
+        unsaved.snapshot_stored();
+        assert!(!unsaved.is_complete(), "the snapshot has begun before the removals");
+        unsaved.begin_snapshot();
+        assert_eq!(unsaved.begun_removed(0), None);
+        unsaved.snapshot_failed();
+        assert!(!unsaved.is_complete());
+        unsaved.begin_snapshot();
+        unsaved.snapshot_stored();
+        assert!(unsaved.is_complete());
     }
 
     #[test]

@@ -38,6 +38,7 @@ use super::host::{clock, executor, process, raw, supervisor};
 use super::member::archive::Archive;
 use super::member::driver::{self, LocalMember};
 use super::member::log::Disk;
+use super::member::quota::MemoryLimits;
 use super::member::values::ValueFiles;
 use super::member::{compaction, install, memory_guard, place, quorum, restore, snapshot, sync};
 use super::net::headers::CorsLayer;
@@ -213,7 +214,8 @@ async fn start_member(config: &Config, services: Services) -> Result<Rc<PeerStre
         HistoryFiles { wal: wal_dir.clone(), snap: directory.snap().clone(), archive: config.archive_dir.clone() };
     let values = ValueFiles::new(values, memory.values)?;
     let disk = Disk::new(log, directory, archive)?;
-    let member = LocalMember::new(node, disk, values, memory.ceilings, config.election_timeout);
+    let limits = MemoryLimits::new(memory.ceilings, memory.process);
+    let member = LocalMember::new(node, disk, values, limits, config.election_timeout);
     if config.metrics_extensive {
         member.metrics.extend();
     }
@@ -238,7 +240,7 @@ async fn start_member(config: &Config, services: Services) -> Result<Rc<PeerStre
     glommio::spawn_local(tls::files::watch(Rc::clone(&client_tls))).detach();
     glommio::spawn_local(tls::files::watch(peer_tls)).detach();
     spawn_member_tasks(&member, identity, &wal_dir);
-    glommio::spawn_local(memory_guard::run(Rc::clone(&member), memory.process)).detach();
+    glommio::spawn_local(install::run(Rc::clone(&member), !config.force_new_cluster)).detach();
     if let Some(keep) = config.auto_compaction {
         glommio::spawn_local(compaction::run(Rc::clone(&member), keep)).detach();
     }
@@ -296,7 +298,7 @@ fn spawn_member_tasks(member: &Rc<LocalMember>, identity: Identity, wal_dir: &Fs
     glommio::spawn_local(sync::work_on_files(Rc::clone(member))).detach();
     glommio::spawn_local(snapshot::run(Rc::clone(member), identity)).detach();
     glommio::spawn_local(snapshot::merge(Rc::clone(member))).detach();
-    glommio::spawn_local(install::run(Rc::clone(member))).detach();
+    glommio::spawn_local(memory_guard::run(Rc::clone(member))).detach();
     glommio::spawn_local(restore::serve_node(Rc::clone(member))).detach();
     glommio::spawn_local(place::place(Rc::clone(member))).detach();
     glommio::spawn_local(restore::serve_members(Rc::clone(member))).detach();
@@ -517,7 +519,8 @@ mod tests {
             let wal_dir = directory.wal().clone();
             let disk = Disk::new(log, directory, None).unwrap();
             let values = ValueFiles::new(opened.values, memory.values).unwrap();
-            let member = LocalMember::new(opened.node, disk, values, memory.ceilings, config.election_timeout);
+            let limits = MemoryLimits::new(memory.ceilings, memory.process);
+            let member = LocalMember::new(opened.node, disk, values, limits, config.election_timeout);
             spawn_member_tasks(&member, opened.identity, &wal_dir);
             member.turn();
             while member.node.borrow().has_more_to_do() {

@@ -9,7 +9,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::rc::Rc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -26,7 +26,7 @@ use crate::core::replay::{HistoryError, IsWanted, LogHistory, PointInTime};
 use crate::history::past_keys::{PastKeysQuery, read_past_keys};
 use crate::history::search::{ChangeFollower, ChangeSearch, RESPONSE_BYTES_MAX, open_before, read_section};
 use crate::shell::host::pace::pause_for_others;
-use crate::shell::host::{memory, process, raw};
+use crate::shell::host::{memory, raw};
 
 /// The lowest priority for the scheduler.
 const NICENESS: i32 = 19;
@@ -43,6 +43,10 @@ const POLL: Duration = Duration::from_millis(200);
 /// Maximum number of attempts to read files, which fail if the member removes the files in the meantime. The member removes
 /// files only once in thousands of writes.
 const ATTEMPTS: u32 = 10;
+/// A search only begins if the process then uses at most this share of the memory, in percent. A larger share would stop writes.
+const MEMORY_PERCENT: u64 = 75;
+/// The advice for a search that fails for lack of memory.
+const ALTERNATIVES: &str = "ask another member, or read a copy of the data with `ringwal log`";
 
 /// The files that contain the history of a member.
 pub struct HistoryFiles {
@@ -119,13 +123,20 @@ pub struct Searches {
     /// The number of searches of each user.
     open: Rc<RefCell<BTreeMap<String, usize>>>,
     applied: Arc<AtomicU64>,
+    is_memory_short: Arc<AtomicBool>,
 }
 
 impl Searches {
-    /// `applied` is the last entry that the member has applied.
+    /// `applied` is the last entry that the member has applied. All searches fail while `is_memory_short` is set.
     #[must_use]
-    pub fn new(files: HistoryFiles, applied: Arc<AtomicU64>) -> Self {
-        Self { files: RefCell::new(Some(files)), jobs: RefCell::default(), open: Rc::default(), applied }
+    pub fn new(files: HistoryFiles, applied: Arc<AtomicU64>, is_memory_short: Arc<AtomicBool>) -> Self {
+        Self {
+            files: RefCell::new(Some(files)),
+            jobs: RefCell::default(),
+            open: Rc::default(),
+            applied,
+            is_memory_short,
+        }
     }
 
     /// Starts a search. `state_bytes` is the memory that a past state may need.
@@ -149,7 +160,8 @@ impl Searches {
         let mut jobs = self.jobs.borrow_mut();
         if let Some(files) = self.files.take() {
             let (sender, receiver) = channel();
-            let worker = Worker { files, applied: Arc::clone(&self.applied), queue: Vec::new(), followers: Vec::new() };
+            let (applied, is_memory_short) = (Arc::clone(&self.applied), Arc::clone(&self.is_memory_short));
+            let worker = Worker { files, applied, is_memory_short, queue: Vec::new(), followers: Vec::new() };
             let started = thread::Builder::new().name("history".to_owned()).spawn(move || worker.run(&receiver));
             started.map_err(|error| (503, format!("cannot start a thread for searches: {error}")))?;
             *jobs = Some(sender);
@@ -244,20 +256,24 @@ struct FollowingClient {
 struct Worker {
     files: HistoryFiles,
     applied: Arc<AtomicU64>,
+    is_memory_short: Arc<AtomicBool>,
     /// Searches in the order of their turns. After each section, an unfinished search moves behind those of other users.
     queue: Vec<Job>,
     followers: Vec<FollowingClient>,
 }
 
-/// Whether any of the clients is still connected.
-fn any_wanted<'o>(outputs: impl Iterator<Item = &'o Output>) -> IsWanted {
+/// Whether any of the clients is still connected, and the process has memory for their search.
+fn any_wanted<'o>(outputs: impl Iterator<Item = &'o Output>, is_memory_short: &Arc<AtomicBool>) -> IsWanted {
+    let is_memory_short = Arc::clone(is_memory_short);
     let clients: Vec<Weak<()>> = outputs.map(|output| Weak::clone(&output.client)).collect();
-    Rc::new(move || clients.iter().any(|client| client.strong_count() > 0))
+    Rc::new(move || !is_memory_short.load(Ordering::Relaxed) && clients.iter().any(|client| client.strong_count() > 0))
 }
 
 /// The HTTP status and the message for an error.
 fn describe(error: &HistoryError) -> (u16, String) {
     let status = match error {
+        // The other reason for this error is that all clients have left.
+        HistoryError::Unwanted => return (503, format!("this member is short of memory: {ALTERNATIVES}")),
         HistoryError::Missed(_) | HistoryError::Before(_) | HistoryError::NotYet(..) => 400,
         error if error.is_retired() => 503,
         _ => 500,
@@ -341,11 +357,10 @@ impl Worker {
     fn search(&mut self) {
         let mut group = self.take_group();
         let needed = group.iter().map(|job| job.state_bytes).max().unwrap_or(0);
-        let used = process::read(0).resident_bytes;
-        if let Some(total) = memory::available().filter(|total| used + needed > *total) {
+        let used = memory::used().unwrap_or(0);
+        if let Some(total) = memory::available().filter(|total| used + needed > total / 100 * MEMORY_PERCENT) {
             let message = format!(
-                "the search needs up to {} MiB of memory, but this member uses {} of {} MiB: ask another member, or read \
-                 a copy of the data with `ringwal log`",
+                "the search needs up to {} MiB of memory, but this member uses {} of {} MiB: {ALTERNATIVES}",
                 needed >> 20,
                 used >> 20,
                 total >> 20
@@ -353,7 +368,7 @@ impl Worker {
             group.iter_mut().for_each(|job| job.output.fail(503, message.clone()));
             return;
         }
-        let is_wanted = any_wanted(group.iter().map(|job| &job.output));
+        let is_wanted = any_wanted(group.iter().map(|job| &job.output), &self.is_memory_short);
         let newest = self.newest();
         for job in &mut group {
             job.begun_at.get_or_insert(newest);
@@ -380,8 +395,6 @@ impl Worker {
             retry(|| read_section(&dirs, newest, &mut searches, &is_wanted))
         };
         match result {
-            // All clients have left.
-            Err(HistoryError::Unwanted) => {}
             Err(error) => {
                 let (status, message) = describe(&error);
                 group.iter_mut().for_each(|job| job.output.fail(status, message.clone()));
@@ -419,13 +432,13 @@ impl Worker {
 
     /// Reads the entries that were applied since the last call.
     fn follow(&mut self, tail: &mut Option<LogHistory<FsMedium>>) {
-        let is_wanted = any_wanted(self.followers.iter().map(|client| &client.output));
+        let is_wanted = any_wanted(self.followers.iter().map(|client| &client.output), &self.is_memory_short);
         let result = self.read_new_entries(tail, &is_wanted);
         for client in &mut self.followers {
             client.output.flush();
         }
         match result {
-            Ok(()) | Err(HistoryError::Unwanted) => {}
+            Ok(()) => {}
             // The next call opens the history again.
             Err(HistoryError::Replaced(_) | HistoryError::Missed(_)) => *tail = None,
             Err(error) if error.is_retired() => *tail = None,

@@ -42,6 +42,7 @@ const KIND_CHUNK: u8 = 4;
 const KIND_STORED: u8 = 5;
 const KIND_PROOF: u8 = 6;
 const KIND_VALUE: u8 = 7;
+const KIND_MEMORY: u8 = 8;
 
 /// Invalid data from another member. The connection has to be closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -79,6 +80,8 @@ pub enum PeerFrame {
     /// A request for a value that is damaged on the sender's disk, or the answer. Members below format level 4 don't
     /// know this frame.
     Value(ValueMessage),
+    /// Whether the memory of the sender is full. Members below format level 4 don't know this frame.
+    MemoryIsFull(bool),
     /// The proof that the sender has the shared secret (see [`super::peer_proof`]). `None` means that the proof of the
     /// receiver was wrong.
     Proof(Option<[u8; PROOF_BYTES]>),
@@ -178,6 +181,12 @@ impl Outbox {
         Ok(())
     }
 
+    /// Adds a [`PeerFrame::MemoryIsFull`].
+    pub fn push_memory_report(&mut self, is_full: bool) {
+        self.seal();
+        append_flag(&mut self.bytes, KIND_MEMORY, is_full);
+    }
+
     /// Adds a ping, which the receiver answers with the same number.
     pub fn ping(&mut self, number: u64) {
         self.seal();
@@ -221,10 +230,7 @@ pub fn append_pong(out: &mut Vec<u8>, number: u64) {
 
 /// Appends the result of a snapshot transfer. See [`PeerFrame::Stored`].
 pub fn append_stored(out: &mut Vec<u8>, ok: bool) {
-    let start = out.len();
-    begin_frame(out, KIND_STORED);
-    out.push(u8::from(ok));
-    end_frame(out, start);
+    append_flag(out, KIND_STORED, ok);
 }
 
 /// Appends a proof. See [`PeerFrame::Proof`].
@@ -245,6 +251,13 @@ pub fn append_chunk<E>(out: &mut Vec<u8>, fill: impl FnOnce(&mut Vec<u8>) -> Res
     fill(out)?;
     end_frame(out, start);
     Ok(())
+}
+
+fn append_flag(out: &mut Vec<u8>, kind: u8, flag: bool) {
+    let start = out.len();
+    begin_frame(out, kind);
+    out.push(u8::from(flag));
+    end_frame(out, start);
 }
 
 fn append_number(out: &mut Vec<u8>, kind: u8, number: u64) {
@@ -289,16 +302,18 @@ pub fn next_frame(buffer: &mut BytesMut) -> Result<Option<PeerFrame>, FrameError
     let number = |payload: &Bytes| {
         <[u8; 8]>::try_from(payload.as_ref()).map(u64::from_le_bytes).map_err(|_| FrameError::Layout("number"))
     };
+    let flag = |meaning| match payload.as_ref() {
+        [0] => Ok(false),
+        [1] => Ok(true),
+        _ => Err(FrameError::Layout(meaning)),
+    };
     let frame = match kind {
         KIND_MESSAGES => PeerFrame::Messages(messages(payload)?),
         KIND_PING => PeerFrame::Ping(number(&payload)?),
         KIND_PONG => PeerFrame::Pong(number(&payload)?),
         KIND_CHUNK => PeerFrame::Chunk(payload),
-        KIND_STORED => match payload.as_ref() {
-            [0] => PeerFrame::Stored(false),
-            [1] => PeerFrame::Stored(true),
-            _ => return Err(FrameError::Layout("result of a snapshot transfer")),
-        },
+        KIND_STORED => PeerFrame::Stored(flag("result of a snapshot transfer")?),
+        KIND_MEMORY => PeerFrame::MemoryIsFull(flag("report about memory")?),
         KIND_VALUE => PeerFrame::Value(value_message(payload)?),
         KIND_PROOF if payload.is_empty() => PeerFrame::Proof(None),
         KIND_PROOF => {
@@ -417,6 +432,15 @@ mod tests {
         (0..3).for_each(|_| outbox.push(&large).unwrap());
         outbox.take(&mut bytes);
         assert_eq!(read_all(&bytes).unwrap().len(), 3);
+    }
+
+    #[test]
+    fn parses_reports_about_memory() {
+        let (mut outbox, mut bytes) = (Outbox::default(), Vec::new());
+        outbox.push_memory_report(true);
+        outbox.push_memory_report(false);
+        outbox.take(&mut bytes);
+        assert_eq!(read_all(&bytes).unwrap(), [true, false].map(PeerFrame::MemoryIsFull));
     }
 
     #[test]

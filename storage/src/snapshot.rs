@@ -14,13 +14,16 @@ use crate::ids::{ClusterId, EtcdIndex, MemberId, RaftIndex, Term, UnixNanos};
 use crate::medium::Medium;
 use crate::payload::FormatLevel;
 
+mod chunks;
+mod footer;
 mod reader;
+mod runs;
 mod writer;
 
+pub use chunks::{Removal, push_item, push_removal};
 pub use reader::{LayerReader, Merged, SnapshotReader, verify, verify_blocks};
-pub use writer::{
-    Kept, PUBLISH_STEPS, Publish, PublishStep, Removal, SnapshotStream, SnapshotWriter, push_item, push_removal, retain,
-};
+pub use runs::SortedRuns;
+pub use writer::{Kept, PUBLISH_STEPS, Publish, PublishStep, SnapshotStream, SnapshotWriter, retain};
 
 /// The version of files with a whole state of format level 1 or 2.
 pub const SNAPSHOT_VERSION: u32 = 1;
@@ -43,6 +46,10 @@ const fn level_of_version(version: u32) -> FormatLevel {
 const fn is_layer(version: u32) -> bool {
     version.is_multiple_of(2)
 }
+
+/// Whenever this number of bytes was written, these bytes are sent to the device, so that a sync of the log doesn't have
+/// to wait for a whole snapshot.
+const PUSH_BYTES: u64 = 1 << 20;
 
 /// The last bytes of a file.
 pub const SNAPSHOT_MAGIC: [u8; 8] = *b"RINGDSNP";
@@ -272,6 +279,14 @@ pub fn remove_leftovers<M: Medium>(medium: &M) -> io::Result<()> {
         }
     }
     if removed { medium.sync_dir() } else { Ok(()) }
+}
+
+/// The average memory that a writer needs for an item's share in the index of the blocks, with half as much again for the
+/// allocator. `item_bytes` includes the key. The result is 0 for short keys, whose index is negligible.
+#[inline]
+#[must_use]
+pub fn index_bytes_per_item(key_bytes: usize, item_bytes: usize) -> u64 {
+    if key_bytes < 256 { 0 } else { (key_bytes * 3 / 2 / (BLOCK_BYTES / item_bytes).max(1)) as u64 }
 }
 
 /// The checksum of a block with its header. The first four bytes, which hold the checksum, are ignored.

@@ -203,6 +203,27 @@ fn messages_from_unknown_members_are_refused() {
 }
 
 #[test]
+fn writes_that_add_data_are_rejected_while_another_member_reports_a_full_memory() {
+    let mut cluster = three(&[]);
+    let target = Target::of(&cluster);
+    // The real member would replace the stream of the test.
+    cluster.stop(2);
+    wait_until("a write", || cluster.request(0, "PUT", "/v2/keys/old", "value=1").status < 300);
+    let (mut outbox, mut report) = (Outbox::default(), Vec::new());
+    outbox.push_memory_report(true);
+    outbox.take(&mut report);
+    let (mut stream, ..) = target.connect(0, &target.handshake(target.members[2], 0), &report).expect("an answer");
+    let rejected = "the memory is full; writes that add data are rejected";
+    wait_until(rejected, || stream.write_all(&report).is_ok() && cluster.log(0).contains(rejected));
+    assert!(cluster.log(0).contains(&format!("member={}", target.members[2])), "{}", cluster.log(0));
+    stream.write_all(&report).expect("a report");
+    assert_eq!(cluster.request(0, "PUT", "/v2/keys/new", "value=1").status, 503);
+    assert_eq!(cluster.request(0, "DELETE", "/v2/keys/old", "").status, 200);
+    drop(stream);
+    wait_until("the end of the report", || cluster.request(0, "PUT", "/v2/keys/new", "value=1").status < 300);
+}
+
+#[test]
 fn a_member_with_another_version_of_the_protocol_is_refused_with_the_remedy() {
     let mut cluster = Cluster::new(1, &[]);
     cluster.bootstrap(&[0]);

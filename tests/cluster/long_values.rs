@@ -15,6 +15,10 @@ fn members_with_little_memory_have_equal_hashes() {
     cluster.wait_until_served(2);
     let log = cluster.log(2);
     assert!(log.contains("read the snapshot from the leader"), "{log}");
+    let pid = cluster.nodes[2].server.as_ref().expect("the member runs").pid();
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("the status of the process");
+    let peak_kib = status.split("VmHWM:").nth(1).and_then(|rest| rest.split_whitespace().next()?.parse::<u64>().ok());
+    assert!(peak_kib.is_some_and(|kib| kib < 150 << 10), "the values of the snapshot were in memory: {peak_kib:?} KiB");
     let written = v3_client(&cluster, 2).put_long_values(0..20, 2).max(written);
     let hashes = [0, 1, 2].map(|member| {
         let client = v3_client(&cluster, member);

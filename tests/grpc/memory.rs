@@ -309,14 +309,17 @@ fn keys_that_do_not_fit_into_the_memory_are_rejected_until_others_are_deleted() 
         client.call(&RangeRequest { count_only: true, ..range_request("0", "1") }).expect("a range").count,
         number as i64
     );
-    let error = client.call(&delete_request("0", "1")).expect_err("the deletion would double the memory");
-    assert!(error.to_string().contains("delete smaller ranges"), "{error}");
-    for end in (50..number + 50).step_by(50) {
-        let portion = delete_request(&format!("{:05}", end - 50), &format!("{end:05}"));
-        let last = wait_for("a deletion", || client.call(&portion).ok()).header.expect("a header").revision;
-        wait_until("a compaction", || client.call(&CompactionRequest { revision: last, physical: true }).is_ok());
+    let compact = |header| {
+        let request = CompactionRequest { revision: revision(&header), physical: true };
+        client.call(&request).expect("a compaction");
+    };
+    let deleted = client.call(&delete_request("0", "1")).expect("a full member accepts deletions");
+    compact(deleted.header);
+    // The deletions of the compacted revision still contain the keys.
+    compact(wait_for("one more write", || put(0).ok()).header);
+    for number in 1..3 {
+        wait_until("writes to be accepted", || put(number).is_ok());
     }
-    wait_until("writes to be accepted", || put(0).is_ok());
 }
 
 #[test]

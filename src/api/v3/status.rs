@@ -217,7 +217,6 @@ refusals! {
     NO_SUCH_PATH = NotFound "Not Found";
     NO_SPACE = ResourceExhausted "etcdserver: mvcc: database space exceeded";
     TOO_MANY_REQUESTS = ResourceExhausted "etcdserver: too many requests";
-    DELETION_TOO_LARGE = ResourceExhausted "etcdserver: not enough memory to delete so many keys: delete smaller ranges, and compact after each one";
     NO_LEADER = Unavailable "etcdserver: no leader";
     LEADER_CHANGED = Unavailable "etcdserver: leader changed";
     STATE_REPLACED = Unavailable "etcdserver: the leader replaced this member's state during the snapshot: try again";

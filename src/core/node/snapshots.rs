@@ -24,6 +24,11 @@ const CATCH_UP_BYTES_MAX: u64 = 64 << 20;
 /// Maximum number of entries that a turn removes from memory after a snapshot, which limits the duration of a turn. If
 /// a turn appends many entries, the maximum is twice their number, so that the log doesn't grow under load.
 const COMPACT_STEP: u64 = 1024;
+/// The keys that compactions have removed since the last snapshot may take this much memory, or [`SnapshotPolicy::bytes`] if
+/// that is more. Beyond the limit, the keys are dropped, and the next snapshot is a full one.
+const REMOVED_BYTES_MIN: u64 = 4 << 20;
+/// The same limit while the process is short of memory.
+const REMOVED_BYTES_SHORT: u64 = 1 << 20;
 
 /// When a node creates snapshots, and how much of the log remains in memory.
 #[derive(Clone, Debug)]
@@ -64,6 +69,8 @@ pub(super) struct Snapshots {
     base: Option<SnapshotMarker>,
     /// Whether `base` or one of its layers can't be read, so that the next snapshot must be a full one.
     is_base_lost: bool,
+    /// Whether the changes since `base` were dropped, so that the next snapshot must be a full one.
+    lacks_changes: bool,
     /// Whether values that are damaged in the last snapshot were restored.
     has_restored_values: bool,
     /// The tick of the last failure, until the next snapshot starts.
@@ -82,6 +89,8 @@ pub(super) struct Snapshots {
     /// See [`crate::core::event::Input::DiskSpace`].
     needs_space: bool,
     limit: SnapshotLimit,
+    /// See [`super::Node::set_memory_short`].
+    pub(super) is_memory_short: bool,
 }
 
 impl Snapshots {
@@ -98,6 +107,7 @@ impl Snapshots {
             index: base.unwrap_or_default().index,
             base,
             is_base_lost: false,
+            lacks_changes: false,
             has_restored_values: false,
             failed_at: None,
             has_history: false,
@@ -108,6 +118,7 @@ impl Snapshots {
             log_end,
             needs_space: false,
             limit: SnapshotLimit::Any,
+            is_memory_short: false,
         }
     }
 
@@ -123,7 +134,12 @@ impl Snapshots {
         let can_retry = |failed: u64| tick.saturating_sub(failed) >= self.retry_ticks;
         let can_retry_now = self.failed_at.is_some_and(can_retry);
         let usable_base = self.base.filter(|_| !self.is_base_lost);
-        let base = usable_base.filter(|_| self.limit != SnapshotLimit::FullOnly);
+        if matches!(self.limit, SnapshotLimit::Any | SnapshotLimit::FullOnly) {
+            let usual_bytes = self.policy.bytes.max(REMOVED_BYTES_MIN);
+            machine.mvcc.limit_removals(if self.is_memory_short { REMOVED_BYTES_SHORT } else { usual_bytes });
+        }
+        self.lacks_changes = !machine.mvcc.can_write_layer();
+        let base = usable_base.filter(|_| self.limit != SnapshotLimit::FullOnly && !self.lacks_changes);
 
         let for_follower = replica.take_snapshot_missed() && (new_entries > 0 || can_retry_now);
         let is_log_long = new_entries >= self.policy.entries.max(1) || new_bytes >= self.policy.bytes;
@@ -149,7 +165,7 @@ impl Snapshots {
     fn lacks_space(&self) -> bool {
         match self.limit {
             SnapshotLimit::NoSnapshot => true,
-            SnapshotLimit::IncrementalOnly => self.base.is_none() || self.is_base_lost,
+            SnapshotLimit::IncrementalOnly => self.base.is_none() || self.is_base_lost || self.lacks_changes,
             SnapshotLimit::Any | SnapshotLimit::FullOnly => false,
         }
     }
@@ -266,8 +282,9 @@ impl Snapshots {
     /// disk.
     pub(super) fn log_is_full(&self, replica: &Replica) -> bool {
         let is_in_progress = self.capture.is_some() || self.in_flight.is_some();
-        (is_in_progress || self.failed_at.is_some() || self.lacks_space())
-            && replica.log_memory() > self.policy.log_bytes
+        let SnapshotPolicy { bytes, log_bytes, .. } = self.policy;
+        let bytes_max = if self.is_memory_short { log_bytes.min(bytes) } else { log_bytes };
+        (is_in_progress || self.failed_at.is_some() || self.lacks_space()) && replica.log_memory() > bytes_max
     }
 
     /// Removes entries from memory that the last snapshot contains. Entries that active followers lack are kept within

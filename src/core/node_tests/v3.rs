@@ -83,6 +83,36 @@ fn a_write_is_refused_if_its_permission_is_revoked_before_it_is_applied() {
 }
 
 #[test]
+fn a_full_snapshot_replaces_a_long_list_of_compacted_keys() {
+    let mut cluster = TestCluster::with_leader(1);
+    let mut next_seq = 0..;
+    // Returns whether the snapshots after the write are incremental.
+    let mut run = |cluster: &mut TestCluster, command: Write<'_>| {
+        write(cluster, 0, next_seq.next().unwrap(), command).unwrap();
+        let mut are_incremental = Vec::new();
+        while cluster.nodes[0].capturing() {
+            let (_, done) = read_snapshot(&mut cluster.nodes[0]);
+            are_incremental.push(done.base.is_some());
+            cluster.input(0, Input::SnapshotStored { index: done.index });
+            cluster.run();
+        }
+        are_incremental
+    };
+    for (keys, is_incremental) in [(20, true), (50, false), (20, true)] {
+        for number in 0..keys {
+            run(&mut cluster, Write::Put(Put::new(&vec![b'A' + number; 100_000], b"")));
+        }
+        run(&mut cluster, Write::DeleteRange(DeleteRange { range: ALL, prev_kv: false }));
+        let large = vec![b'v'; 1 << 20];
+        run(&mut cluster, Write::Put(Put::new(b"large", &large)));
+        let revision = cluster.nodes[0].mvcc().revision().get().cast_signed();
+        run(&mut cluster, Write::Compact { revision });
+        assert!(!cluster.nodes[0].mvcc().has_compacted());
+        assert_eq!(run(&mut cluster, Write::Put(Put::new(b"large", &large))), [is_incremental], "{keys} keys");
+    }
+}
+
+#[test]
 fn a_long_deletion_is_applied_in_steps_before_the_next_entry() {
     let mut cluster = TestCluster::with_leader(1);
     for seq in 0..20 {

@@ -295,8 +295,17 @@ impl Image {
         if !self.is_name_only() {
             return self.len();
         }
+        self.len() - self.path().len() - WHOLE_BYTES + self.whole_path_len()
+    }
+
+    /// The length of the whole path, also if the image contains only the last component.
+    #[inline]
+    pub(super) fn whole_path_len(&self) -> usize {
+        if !self.is_name_only() {
+            return self.path().len();
+        }
         let (bytes, at) = (self.bytes(), self.body_at() - WHOLE_BYTES);
-        self.len() - self.path().len() - WHOLE_BYTES + usize::from(u16::from_le_bytes([bytes[at], bytes[at + 1]]))
+        usize::from(u16::from_le_bytes([bytes[at], bytes[at + 1]]))
     }
 
     /// Whether two images share their allocation.

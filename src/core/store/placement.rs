@@ -29,6 +29,12 @@ impl Store {
         self.tree.memory() + self.history.memory() as u64
     }
 
+    /// The additional memory that a full snapshot would need.
+    #[must_use]
+    pub const fn reserved_memory(&self) -> u64 {
+        self.tree.index_bytes
+    }
+
     /// Processes a node in a snapshot file, as returned by `SnapshotReader::items_with_locations`. If the value is in one of
     /// the `older` files, the new location replaces the old one. If the value is in memory, the location replaces the value only
     /// if `frees_memory` is set, and if the next snapshot doesn't have to contain the value.

@@ -30,7 +30,7 @@ mod removal;
 mod states;
 
 pub(super) use frozen::Reader;
-use node::{FILE, NONE, TreeNode, cost};
+use node::{FILE, NONE, TreeNode, cost, index_bytes};
 pub(super) use node::{NODE_OVERHEAD_BYTES, ROOT};
 use states::FrozenStates;
 
@@ -83,6 +83,8 @@ pub(super) struct Tree {
     bytes: u64,
     /// The part of `bytes` that isn't in memory.
     saved_bytes: u64,
+    /// The size of the index of a snapshot with all nodes.
+    pub(super) index_bytes: u64,
     /// The snapshot files that contain values.
     pub(super) files: FilesInUse,
     states: FrozenStates,
@@ -100,6 +102,7 @@ impl Tree {
             len: 0,
             bytes: 0,
             saved_bytes: 0,
+            index_bytes: 0,
             files: FilesInUse::default(),
             states: FrozenStates::default(),
             removed: Removed::default(),
@@ -219,6 +222,7 @@ impl Tree {
         self.preserve(parent);
         self.len += 1;
         self.bytes += cost(&image);
+        self.index_bytes += index_bytes(&image);
         self.saved_bytes += image.saved_bytes();
         let next = self.nodes[parent].first_child;
         let id = self.nodes.insert(TreeNode { image, parent, first_child, next, prev: NONE });

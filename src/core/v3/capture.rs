@@ -15,7 +15,7 @@ use ringd_storage::payload::ItemClass;
 use ringd_storage::payload::v3::{KeyRange, LeaseRecord, RevisionsRecord, version_key};
 use ringd_storage::snapshot::{Removal, push_item, push_removal};
 
-use super::versions::{NONE, Version};
+use super::versions::{NONE, Versions};
 use super::{FIRST_REVISION, Mvcc, MvccCapture, MvccCaptureStage};
 
 /// Number of bytes that the key of a version's snapshot item adds to the client's key. Each zero byte in the client's key adds
@@ -66,6 +66,18 @@ impl Mvcc {
             // Even if no leases exist any more, earlier layers may contain some that the new layer has to remove.
             capture.stage = MvccCaptureStage::Revisions;
         }
+    }
+
+    /// Drops the list of removed keys for the next layer if the list exceeds `bytes_max`. A compaction of many deleted keys
+    /// would otherwise need memory for a copy of each key.
+    pub fn limit_removals(&mut self, bytes_max: u64) {
+        self.unsaved.limit_removed(bytes_max);
+    }
+
+    /// Whether the next snapshot can be a layer. That is impossible after [`Mvcc::limit_removals`] has dropped keys.
+    #[must_use]
+    pub const fn can_write_layer(&self) -> bool {
+        self.unsaved.is_complete()
     }
 
     /// Reports that the last snapshot is durable.
@@ -120,7 +132,7 @@ impl Mvcc {
                         let version = &self.versions[id];
                         // The slot may be free, or contain a later version.
                         if version.revision > Revision::ZERO && version.revision <= capture.revision {
-                            push_version(version, out);
+                            push_version(&self.versions, id, out);
                         }
                         limit = limit.saturating_sub(LOOK_BYTES);
                         MvccCaptureStage::Changed(id + 1)
@@ -190,12 +202,12 @@ impl Mvcc {
             while id != NONE {
                 let version = &self.versions[id];
                 if out.len() + looked >= limit {
-                    rest = MvccCaptureStage::Keys(version.kv.key().to_vec(), if id == head { NONE } else { id });
+                    rest = MvccCaptureStage::Keys(self.versions.key(id).to_vec(), if id == head { NONE } else { id });
                     return false;
                 }
                 let is_forgotten = version.is_deleted() && version.revision < capture.compacted;
                 if version.revision <= capture.revision && !is_forgotten {
-                    push_version(version, out);
+                    push_version(&self.versions, id, out);
                 } else {
                     looked += LOOK_BYTES;
                 }
@@ -213,9 +225,10 @@ impl MvccCapture {
     }
 }
 
-fn push_version(version: &Version, out: &mut Vec<u8>) {
-    let mut key = Vec::with_capacity(version.kv.key().len() + VERSION_KEY_BYTES);
+fn push_version(versions: &Versions, id: u32, out: &mut Vec<u8>) {
+    let (version, kv) = (&versions[id], versions.message(id));
+    let mut key = Vec::with_capacity(kv.key().len() + VERSION_KEY_BYTES);
     key.push(ItemClass::KeyVersion as u8);
-    version_key(version.kv.key(), version.revision, version.sub(), &mut key);
-    push_item(out, &[&key], |out| out.extend_from_slice(version.kv.stored()));
+    version_key(kv.key(), version.revision, version.sub(), &mut key);
+    push_item(out, &[&key], |out| out.extend_from_slice(kv.stored()));
 }

@@ -10,7 +10,6 @@ use ringd_storage::snapshot::Removal;
 
 use super::Mvcc;
 use super::answer::{Body, Refusal, Response};
-use super::versions::NONE;
 
 /// Number of versions per slice, which takes about half a millisecond.
 const COMPACT_STEP: usize = if cfg!(test) { 2 } else { 1024 };
@@ -38,6 +37,16 @@ impl Mvcc {
         (self.compacted, self.swept) = (self.revision, self.versions.log_first());
     }
 
+    /// Whether the newest revision is compacted and ends with a deletion. The deletions of that revision can only be freed
+    /// by a compaction after another write.
+    #[must_use]
+    pub fn keeps_compacted_deletions(&self) -> bool {
+        let Self { versions, .. } = self;
+        self.compacted == self.revision
+            && versions.log_first() < versions.log_end()
+            && versions[versions.logged(versions.log_end() - 1)].is_deleted()
+    }
+
     /// Whether [`Mvcc::compact_some`] can free memory now. Snapshots and exports in progress prevent that.
     #[must_use]
     pub fn has_compacted(&self) -> bool {
@@ -59,23 +68,20 @@ impl Mvcc {
                 break;
             }
             let id = self.versions.logged(self.swept);
-            let older = self.versions.cut(id);
-            if older != NONE {
-                self.versions.remove(older);
-            }
+            self.versions.remove_older(id);
             self.swept += 1;
             let version = &self.versions[id];
             if version.revision == self.compacted {
                 continue;
             }
             if version.is_deleted()
-                && let Some(position) = self.index.find(&self.versions, version.kv.key())
+                && let Some(position) = self.index.find(&self.versions, self.versions.key(id))
                 && self.index.head(position) == id
             {
                 // The last version of a deleted key is freed, so the next layer has to remove the versions in older layers. For
                 // other keys, a newer version hides them.
                 let mut prefix = vec![ItemClass::KeyVersion as u8];
-                versions_prefix(version.kv.key(), &mut prefix);
+                versions_prefix(self.versions.key(id), &mut prefix);
                 self.unsaved.removed(&[&prefix], Removal::Prefix);
                 self.index.remove(position);
                 self.versions.remove(id);

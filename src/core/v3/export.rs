@@ -27,7 +27,7 @@ use super::auth::{AuthStore, Permission};
 use super::key_value::Parts;
 use super::lease::EndedLeases;
 use super::needed::NeededValues;
-use super::versions::Version;
+use super::versions::Versions;
 
 /// Number of versions per slice, which takes a few tenths of a millisecond.
 const SLICE: usize = if cfg!(test) { 3 } else { 512 };
@@ -259,7 +259,7 @@ impl Export {
         let (mut steps, mut next) = (SLICE, None);
         store.walk(&KeyRange { key: from, end: b"\0" }, |head| {
             if steps == 0 {
-                next = Some(store.versions[head].kv.key().to_vec());
+                next = Some(store.versions.key(head).to_vec());
                 return false;
             }
             steps -= 1;
@@ -307,9 +307,9 @@ impl Export {
                         None => None,
                         Some(id) => {
                             let needed = writes.then_some(&mut self.needed);
-                            let Some(bytes) = put_version(&store.versions[id], needed, &mut writer, out) else {
+                            let Some(bytes) = put_version(&store.versions, id, needed, &mut writer, out) else {
                                 for later in (*passed + 1..*passed + AHEAD).map_while(nth) {
-                                    self.needed.request(&store.versions[later].kv);
+                                    self.needed.request(&store.versions.message(later));
                                 }
                                 break;
                             };
@@ -333,22 +333,24 @@ impl Export {
 /// Writes a version in etcd's format. Returns its size, or `None` if its value has to be read first. Without `needed`, only the
 /// size matters, and the value can be missing.
 fn put_version(
-    version: &Version,
+    versions: &Versions,
+    id: u32,
     needed: Option<&mut NeededValues>,
     writer: &mut BoltWriter,
     out: &mut Vec<u8>,
 ) -> Option<usize> {
+    let (version, kv) = (&versions[id], versions.message(id));
     let (mut buffer, is_deletion) = ([0; VERSION_KEY_BYTES_MAX], version.is_deleted());
     let key = VersionKey { revision: version.revision, sub: version.sub().into(), is_deletion }.encode(&mut buffer);
-    let length = version.kv.encoded_len();
+    let length = kv.encoded_len();
     if is_deletion {
         let mut only_key = Vec::new();
-        Parts { key: version.kv.key(), ..Parts::default() }.encode_into(&mut only_key);
+        Parts { key: kv.key(), ..Parts::default() }.encode_into(&mut only_key);
         writer.put(key, &only_key, out);
     } else if let Some(needed) = needed {
-        writer.put(key, needed.get(&version.kv)?.bytes(), out);
-    } else if version.kv.is_in_memory() {
-        writer.put(key, version.kv.bytes(), out);
+        writer.put(key, needed.get(&kv)?.bytes(), out);
+    } else if kv.is_in_memory() {
+        writer.put(key, kv.bytes(), out);
     } else {
         writer.put(key, &vec![0; length], out);
     }

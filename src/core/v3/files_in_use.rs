@@ -20,7 +20,7 @@ impl FilesInUse {
         }
     }
 
-    pub(super) fn remove(&mut self, kv: KeyValue) {
+    pub(super) fn remove(&mut self, kv: &KeyValue) {
         let Some(location) = kv.location() else { return };
         if let Some(count) = self.versions.get_mut(&location.file) {
             *count -= 1;
@@ -29,7 +29,7 @@ impl FilesInUse {
             }
         }
         if kv.is_shared() {
-            self.shared.push(kv);
+            self.shared.push(kv.clone());
         }
     }
 

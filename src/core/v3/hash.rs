@@ -134,7 +134,7 @@ impl HashReader {
                     let next = *at + 1;
                     let Some(cost) = self.add(store, id) else {
                         for later in next..(next + AHEAD).min(store.versions.log_end()) {
-                            self.needed.request(&store.versions[store.versions.logged(later)].kv);
+                            self.needed.request(&store.versions.message(store.versions.logged(later)));
                         }
                         break;
                     };
@@ -151,7 +151,7 @@ impl HashReader {
         let mut next = None;
         store.walk(&KeyRange { key: from, end: b"\0" }, |head| {
             if *steps == 0 {
-                next = Some(versions[head].kv.key().to_vec());
+                next = Some(versions.key(head).to_vec());
                 return false;
             }
             *steps -= 1;
@@ -168,13 +168,13 @@ impl HashReader {
     /// Hashes a version in etcd's format. Returns the cost, or `None` if the value has to be read first.
     fn add(&mut self, store: &Mvcc, id: u32) -> Option<usize> {
         let version = &store.versions[id];
-        let kv = self.needed.get(&version.kv)?;
+        let kv = self.needed.get(&store.versions.message(id))?;
         let (mut buffer, is_deletion) = ([0; VERSION_KEY_BYTES_MAX], version.is_deleted());
         let key = VersionKey { revision: version.revision, sub: version.sub().into(), is_deletion }.encode(&mut buffer);
         let hash = &mut self.found.hash;
         if is_deletion {
             let mut only_key = Vec::new();
-            Parts { key: version.kv.key(), ..Parts::default() }.encode_into(&mut only_key);
+            Parts { key: kv.key(), ..Parts::default() }.encode_into(&mut only_key);
             *hash = crc32c::crc32c_append(crc32c::crc32c_append(*hash, key), &only_key);
         } else {
             *hash = crc32c::crc32c_append(crc32c::crc32c_append(*hash, key), kv.bytes());

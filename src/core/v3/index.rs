@@ -170,7 +170,7 @@ impl Leaf {
 
     /// Position of the first key that is not less than `key`.
     fn lower_bound(&self, versions: &Versions, key: &[u8]) -> usize {
-        self.heads[..self.len].partition_point(|&head| versions[head].kv.key() < key)
+        self.heads[..self.len].partition_point(|&head| versions.key(head) < key)
     }
 
     fn count_live(&mut self, versions: &Versions) {
@@ -207,9 +207,7 @@ impl Index {
     #[inline]
     fn is_behind_all(&self, versions: &Versions, key: &[u8]) -> bool {
         let last = self.groups.last().and_then(|group| group.leaves.last());
-        last.is_none_or(|last| {
-            last.leaf.heads[..last.leaf.len].last().is_none_or(|&head| versions[head].kv.key() < key)
-        })
+        last.is_none_or(|last| last.leaf.heads[..last.leaf.len].last().is_none_or(|&head| versions.key(head) < key))
     }
 
     /// The position of `key`.
@@ -221,7 +219,7 @@ impl Index {
         let entries = &self.groups[group].leaves[leaf].leaf;
         let mark = self.mark(key);
         let mut marked = memchr::memchr_iter(mark, &entries.marks[..entries.len]);
-        let at = marked.find(|&at| versions[entries.heads[at]].kv.key() == key)?;
+        let at = marked.find(|&at| versions.key(entries.heads[at]) == key)?;
         Some(KeyPosition { group, leaf, at })
     }
 
@@ -246,7 +244,8 @@ impl Index {
     /// Adds a new key. `head` is its newest version.
     pub(super) fn insert(&mut self, versions: &Versions, head: u32) {
         let version = &versions[head];
-        let (key, mark) = (version.kv.key(), self.mark(version.kv.key()));
+        let key = versions.key(head);
+        let mark = self.mark(key);
         if self.groups.is_empty() {
             let first = BoundedLeaf { from: Box::default(), leaf: Leaf::empty() };
             self.groups.push(LeafGroup::new(Box::default(), vec![first], Summary::default()));
@@ -260,8 +259,8 @@ impl Index {
         if entries.len == LEAF_MAX {
             // If keys are added in order, leaves stay full instead of being split in the middle.
             let cut = if is_last { LEAF_MAX } else { LEAF_MAX / 2 };
-            let first = if cut == LEAF_MAX { key } else { versions[entries.heads[cut]].kv.key() };
-            let from = separator(versions[entries.heads[cut - 1]].kv.key(), first);
+            let first = if cut == LEAF_MAX { key } else { versions.key(entries.heads[cut]) };
+            let from = separator(versions.key(entries.heads[cut - 1]), first);
             let goes_right = *key >= *from;
             (group, leaf) = self.split(versions, (group, leaf), cut, from, goes_right);
             at -= if goes_right { cut } else { 0 };
@@ -393,7 +392,7 @@ impl Index {
                 break;
             }
             if *budget == 0 {
-                return (count, Some(versions[self.head(position)].kv.key()));
+                return (count, Some(versions.key(self.head(position))));
             }
             let mut cost = 1;
             if (position.leaf, position.at) == (0, 0)

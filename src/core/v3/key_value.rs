@@ -26,6 +26,11 @@ fn node_record<'a>(path: &'a [u8], modified: EtcdIndex, value: &'a [u8]) -> Part
     Parts { key: path, mod_revision: Revision::new(modified.get()), value, ..Parts::default() }
 }
 
+/// The length of a message with only these two fields, each of which has a tag of one byte.
+const fn deletion_len(key: &[u8], revision: Revision) -> usize {
+    2 + varint_len(key.len() as u64) + key.len() + varint_len(revision.get())
+}
+
 /// See the module documentation. Clones share the same bytes.
 #[derive(Clone, PartialEq, Eq)]
 pub struct KeyValue(Rc<[u8]>);
@@ -78,7 +83,18 @@ impl KeyValue {
         format!("key \"{}\" at {position} {mod_revision}", key.escape_ascii())
     }
 
-    /// An empty placeholder for the free slots in the table of versions (`versions.rs`).
+    /// The message for the deletion of a key.
+    pub(super) fn of_deletion(key: &[u8], revision: Revision) -> Self {
+        let parts = Parts { key, mod_revision: revision, ..Parts::default() };
+        Self::build(&parts, &mut Vec::with_capacity(deletion_len(key, revision)))
+    }
+
+    /// The [`KeyValue::weight`] of [`KeyValue::of_deletion`].
+    pub(super) const fn deletion_weight(key: &[u8], revision: Revision) -> u64 {
+        (deletion_len(key, revision) + ALLOCATION_BYTES) as u64
+    }
+
+    /// An empty placeholder for free slots and for deletions in the table of versions (`versions.rs`).
     pub(super) fn vacant() -> Self {
         Self(Rc::from([]))
     }
@@ -182,7 +198,7 @@ impl KeyValue {
 
     /// The memory that the version uses now.
     pub(super) fn memory(&self) -> u64 {
-        (self.0.len() + ALLOCATION_BYTES) as u64
+        if self.0.is_empty() { 0 } else { (self.0.len() + ALLOCATION_BYTES) as u64 }
     }
 }
 
@@ -206,6 +222,14 @@ mod tests {
             [&b""[..], b"\x18\x03", out_of_order, b"\x0a\x02a", padded, b"\x0a\x01a\x3a\x00", b"\x0a", &[0xff; 30]]
         {
             assert!(!read(wrong), "{wrong:?}");
+        }
+    }
+
+    #[test]
+    fn the_weight_of_a_deletion_is_known_without_its_message() {
+        for (length, revision) in [(1, 1), (127, 127), (128, 128), (20_000, 1 << 40)] {
+            let (key, revision) = (vec![b'k'; length], Revision::new(revision));
+            assert_eq!(KeyValue::deletion_weight(&key, revision), KeyValue::of_deletion(&key, revision).weight());
         }
     }
 

@@ -12,7 +12,9 @@ use super::key_value::KeyValue;
 use super::versions::{NONE, Version};
 
 /// Number of revisions whose versions are sorted together.
-const BUCKET: u64 = 4096;
+const BUCKET: u64 = 1024;
+/// Larger groups are sorted in place, which is slower, because a start must not need more memory than the running member.
+const COPIED_VERSIONS_MAX: usize = 1 << 18;
 
 /// Builds a key space from snapshot items, which arrive one by one in the order of their keys.
 pub struct MvccLoader {
@@ -20,8 +22,8 @@ pub struct MvccLoader {
     has_revisions: bool,
     /// The last loaded version. More versions of the same key may follow.
     last: u32,
-    /// Versions for the log of versions, in groups of [`BUCKET`] revisions: revision, position in the revision, and slot.
-    log: BTreeMap<u64, Vec<(Revision, u32, u32)>>,
+    /// The slots for the log of versions, in groups of [`BUCKET`] revisions.
+    log: BTreeMap<u64, Vec<u32>>,
     item_key: Vec<u8>,
 }
 
@@ -96,7 +98,7 @@ impl MvccLoader {
             return Err("the version has invalid fields, or is newer than the snapshot".to_owned());
         }
         let revision = parts.mod_revision;
-        let is_same_key = self.last != NONE && store.versions[self.last].kv.key() == parts.key;
+        let is_same_key = self.last != NONE && store.versions.key(self.last) == parts.key;
         let older = if is_same_key { self.last } else { NONE };
         if older != NONE && store.versions[older].revision >= revision {
             return Err("the versions of the key aren't sorted by revision".to_owned());
@@ -105,9 +107,13 @@ impl MvccLoader {
             self.end_key()?;
         }
         let store = &mut self.store;
-        self.last = store.versions.insert(Version::new(kv, revision, sub, older, is_deleted));
+        self.last = if is_deleted && older != NONE && !store.versions[older].is_deleted() {
+            store.versions.insert_deletion(revision, sub, older)
+        } else {
+            store.versions.insert(Version::new(kv, revision, sub, older, is_deleted))
+        };
         if revision >= store.compacted {
-            self.log.entry(revision.get() / BUCKET).or_default().push((revision, sub, self.last));
+            self.log.entry(revision.get() / BUCKET).or_default().push(self.last);
         }
         Ok(())
     }
@@ -119,7 +125,8 @@ impl MvccLoader {
             return Ok(());
         }
         store.index.insert(&store.versions, self.last);
-        let parts = store.versions[self.last].kv.parts();
+        let Some(version) = store.versions.visible(self.last, store.revision) else { return Ok(()) };
+        let parts = version.kv.parts();
         if parts.lease != LeaseId::NONE {
             if !store.leases.contains(parts.lease) {
                 return Err("the lease of the last loaded key doesn't exist".to_owned());
@@ -137,11 +144,16 @@ impl MvccLoader {
         self.end_key()?;
         let mut store = self.store;
         for (_, mut bucket) in self.log {
-            bucket.sort_unstable();
-            if bucket.windows(2).any(|pair| (pair[0].0, pair[0].1) == (pair[1].0, pair[1].1)) {
+            let position = |id: &u32| (store.versions[*id].revision, store.versions[*id].sub());
+            if bucket.len() <= COPIED_VERSIONS_MAX {
+                bucket.sort_by_cached_key(position);
+            } else {
+                bucket.sort_unstable_by_key(position);
+            }
+            if bucket.windows(2).any(|pair| position(&pair[0]) == position(&pair[1])) {
                 return Err("two versions have the same position in a revision".to_owned());
             }
-            for (_, _, id) in bucket {
+            for id in bucket {
                 store.versions.log(id);
             }
         }

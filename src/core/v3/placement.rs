@@ -13,16 +13,22 @@ use ringd_storage::ids::Revision;
 
 use super::Mvcc;
 use super::key_value::KeyValue;
-use super::versions::NONE;
+use super::versions::DELETION_BYTES;
 
 /// Maximum number of slots that [`Mvcc::versions_on_disk`] visits, which takes less than 100 µs.
 const SLOTS_MAX: u32 = 4096;
 
 impl Mvcc {
-    /// The memory of all versions, without the values that are in snapshot files.
+    /// The memory of all versions and leases, without the values that are in snapshot files.
     #[must_use]
     pub const fn memory(&self) -> u64 {
-        self.versions.memory()
+        self.versions.memory() + self.leases.bytes()
+    }
+
+    /// The additional memory that the deletion of all keys and a full snapshot after the deletion would need.
+    #[must_use]
+    pub fn reserved_memory(&self) -> u64 {
+        self.keys() * DELETION_BYTES + 2 * self.versions.index_bytes
     }
 
     /// Processes a version in a snapshot file, as returned by `SnapshotReader::items_with_locations`. If the value is in
@@ -43,16 +49,13 @@ impl Mvcc {
         }
     }
 
-    /// The slot of a key's version with exactly this revision.
+    /// The slot of a key's version with exactly this revision, unless that version is a deletion.
     fn version_at(&self, key: &[u8], revision: Revision) -> Option<u32> {
-        let mut id = self.index.head(self.index.find(&self.versions, key)?);
-        while id != NONE && self.versions[id].revision > revision {
-            id = self.versions[id].older;
-        }
-        (id != NONE && self.versions[id].revision == revision).then_some(id)
+        let head = self.index.head(self.index.find(&self.versions, key)?);
+        self.versions.visible_id(head, revision).filter(|id| self.versions[*id].revision == revision)
     }
 
-    /// A key's version with exactly this revision.
+    /// A key's version with exactly this revision, unless that version is a deletion.
     #[must_use]
     pub fn version(&self, key: &[u8], revision: Revision) -> Option<&KeyValue> {
         self.version_at(key, revision).map(|id| &self.versions[id].kv)
@@ -78,7 +81,7 @@ impl Mvcc {
                 return (found, Some(id));
             }
             let kv = &self.versions[id].kv;
-            if !kv.is_in_memory() {
+            if !kv.is_in_memory() && !self.versions[id].is_deleted() {
                 bytes += kv.value_len();
                 found.push(kv.clone());
             }

@@ -85,7 +85,7 @@ impl Mvcc {
         let mut at = self.index.seek(&self.versions, range.key);
         while let Some(position) = at {
             let head = self.index.head(position);
-            let key = self.versions[head].kv.key();
+            let key = self.versions.key(head);
             if !range.contains(key) {
                 break;
             }

@@ -9,11 +9,14 @@
 //! 2. The log contains the versions of all revisions since the last compaction, sorted by revision and position. It may also
 //!    contain compacted versions that have not been freed yet.
 //! 3. Growth never copies existing entries, because versions and log consist of chunks.
+//! 4. A deletion has no copy of its key, so that a member whose memory is full can delete all keys. The deletion uses the key
+//!    of the previous version.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
 
 use ringd_storage::ids::Revision;
+use ringd_storage::snapshot::index_bytes_per_item;
 
 use super::super::slab::Slab;
 use super::files_in_use::FilesInUse;
@@ -26,9 +29,14 @@ const CHUNK: usize = 4096;
 const DELETED: u32 = 1 << 31;
 /// Memory of a version in addition to its [`KeyValue`]: its slot, and its entries in the index and the log.
 pub(super) const VERSION_OVERHEAD_BYTES: u64 = 48;
+/// Memory that the deletion of a key allocates: a slot, and an entry in the log.
+pub(super) const DELETION_BYTES: u64 = (size_of::<Version>() + size_of::<u32>()) as u64;
+/// A deletion takes over the bytes of a compacted version if these bytes exceed twice the key by at most this size.
+const REUSED_BYTES_MAX: usize = 200;
 
 /// A version of a key.
 pub(super) struct Version {
+    /// For a deletion, this field is empty or contains any version of the key: use [`Versions::key`] and [`Versions::message`].
     pub(super) kv: KeyValue,
     pub(super) revision: Revision,
     /// The previous version of the same key, or [`NONE`].
@@ -54,10 +62,17 @@ impl Version {
         self.sub & !DELETED
     }
 
-    /// The size for quotas.
-    pub(super) fn weight(&self) -> u64 {
-        self.kv.weight() + VERSION_OVERHEAD_BYTES
+    /// Whether this version is a deletion whose key is stored in the previous version.
+    #[inline]
+    fn borrows_key(&self) -> bool {
+        self.kv.stored().is_empty()
     }
+}
+
+/// The share of a version in the index of a snapshot. The item of a version contains the key twice.
+fn index_bytes(kv: &KeyValue) -> u64 {
+    let key_bytes = kv.key().len();
+    index_bytes_per_item(key_bytes, 2 * key_bytes)
 }
 
 /// See the module documentation.
@@ -73,6 +88,8 @@ pub(super) struct Versions {
     end: u64,
     bytes: u64,
     memory: u64,
+    /// The size of the index of a snapshot with all versions that aren't deletions.
+    pub(super) index_bytes: u64,
     pub(super) files: FilesInUse,
     /// Each export in progress has a clone of this pointer, and no version is freed while clones exist.
     pub(super) exports: Rc<()>,
@@ -90,6 +107,7 @@ impl Versions {
             end: 0,
             bytes: 0,
             memory: 0,
+            index_bytes: 0,
             files: FilesInUse::default(),
             exports: Rc::default(),
         }
@@ -119,12 +137,44 @@ impl Versions {
         self.all.live()
     }
 
+    #[inline]
+    pub(super) fn key(&self, id: u32) -> &[u8] {
+        let version = &self.all[id];
+        if version.borrows_key() { self.all[version.older].kv.key() } else { version.kv.key() }
+    }
+
+    /// The version as it appears in events and snapshots.
+    #[inline]
+    pub(super) fn message(&self, id: u32) -> KeyValue {
+        let version = &self.all[id];
+        if version.is_deleted() { KeyValue::of_deletion(self.key(id), version.revision) } else { version.kv.clone() }
+    }
+
+    /// The size of a version for quotas.
+    fn weight(&self, id: u32) -> u64 {
+        let version = &self.all[id];
+        let message = match version.is_deleted() {
+            true => KeyValue::deletion_weight(self.key(id), version.revision),
+            false => version.kv.weight(),
+        };
+        message + VERSION_OVERHEAD_BYTES
+    }
+
     /// Adds a version without a log entry.
     pub(super) fn insert(&mut self, version: Version) -> u32 {
-        self.bytes += version.weight();
         self.memory += version.kv.memory() + VERSION_OVERHEAD_BYTES;
-        self.files.add(&version.kv);
-        self.all.insert(version)
+        if !version.is_deleted() {
+            self.files.add(&version.kv);
+            self.index_bytes += index_bytes(&version.kv);
+        }
+        let id = self.all.insert(version);
+        self.bytes += self.weight(id);
+        id
+    }
+
+    /// Adds a deletion without a log entry. `older` is the last version of the key, and must not be a deletion.
+    pub(super) fn insert_deletion(&mut self, revision: Revision, sub: u32, older: u32) -> u32 {
+        self.insert(Version::new(self.vacant.clone(), revision, sub, older, true))
     }
 
     /// Replaces a version by the same version, whose value has another location.
@@ -133,21 +183,37 @@ impl Versions {
         self.files.add(&kv);
         let old = std::mem::replace(&mut self.all[id].kv, kv);
         self.memory -= old.memory();
-        self.files.remove(old);
+        self.files.remove(&old);
     }
 
-    /// Removes a version. A later version can get the same slot.
-    pub(super) fn remove(&mut self, id: u32) {
+    /// Removes a version, and returns its [`Version::kv`]. A later version can get the same slot.
+    pub(super) fn remove(&mut self, id: u32) -> KeyValue {
         let vacant = Version { kv: self.vacant.clone(), revision: Revision::ZERO, older: NONE, sub: 0 };
+        self.bytes -= self.weight(id);
         let old = self.all.remove(id, vacant);
-        self.bytes -= old.weight();
         self.memory -= old.kv.memory() + VERSION_OVERHEAD_BYTES;
-        self.files.remove(old.kv);
+        if !old.is_deleted() {
+            self.files.remove(&old.kv);
+            self.index_bytes -= index_bytes(&old.kv);
+        }
+        old.kv
     }
 
-    /// Cuts the link to the previous version. Returns the previous version.
-    pub(super) fn cut(&mut self, id: u32) -> u32 {
-        std::mem::replace(&mut self.all[id].older, NONE)
+    /// Removes the previous version, if there is one.
+    pub(super) fn remove_older(&mut self, id: u32) {
+        let older = std::mem::replace(&mut self.all[id].older, NONE);
+        if older == NONE {
+            return;
+        }
+        let old = self.remove(older);
+        let version = &mut self.all[id];
+        if version.borrows_key() {
+            // New messages for many deletions could double the memory, because the allocator reuses freed bytes only for
+            // allocations of the same size.
+            let is_reusable = !old.is_shared() && old.stored().len() <= 2 * old.key().len() + REUSED_BYTES_MAX;
+            version.kv = if is_reusable { old } else { KeyValue::of_deletion(old.key(), version.revision) };
+            self.memory += version.kv.memory();
+        }
     }
 
     /// The newest version at `revision` of a key whose newest version is `head`, unless the key was deleted by then.

@@ -278,7 +278,8 @@ impl KeyWatchers {
         let stop = at.saturating_add(LOOKED_AT_MAX);
         let mut read = WatchRead::CaughtUp;
         while at < end {
-            let version = &versions[versions.logged(at)];
+            let slot = versions.logged(at);
+            let version = &versions[slot];
             if version.revision > revision {
                 // This revision is unfinished. The watcher is woken when it is complete.
                 break;
@@ -292,14 +293,15 @@ impl KeyWatchers {
                 break;
             }
             at += 1;
-            if !watcher.wants(version) || !self.is_watched_by(watcher, version.kv.key()) {
+            if !watcher.wants(version) || !self.is_watched_by(watcher, versions.key(slot)) {
                 continue;
             }
             let prev = (watcher.prev_kv && version.older != NONE).then(|| &versions[version.older]);
             let prev = prev.filter(|prev| !prev.is_deleted()).map(|prev| prev.kv.clone());
-            bytes += version.kv.encoded_len() + prev.as_ref().map_or(0, KeyValue::encoded_len);
+            let kv = versions.message(slot);
+            bytes += kv.encoded_len() + prev.as_ref().map_or(0, KeyValue::encoded_len);
             last = Some(version.revision);
-            out.push(Event { deleted: version.is_deleted(), kv: version.kv.clone(), prev });
+            out.push(Event { deleted: version.is_deleted(), kv, prev });
         }
         let watcher = &mut self.watchers[id.slot];
         watcher.unread.0 = at;
@@ -394,8 +396,8 @@ impl KeyWatchers {
     }
 
     /// Wakes the watchers of a new version. `number` is the number of its log entry. Returns the number of watchers of its key.
-    pub(super) fn notify(&mut self, version: &Version, number: u64) -> usize {
-        let key = version.kv.key();
+    pub(super) fn notify(&mut self, versions: &Versions, id: u32, number: u64) -> usize {
+        let (version, key) = (&versions[id], versions.key(id));
         let Self { watchers, watched, by_key, ranges, by_range, woken, .. } = self;
         let mut count = 0;
         let mut notify_all = |watched: &WatchedKeys| {

@@ -167,7 +167,7 @@ impl Mvcc {
     fn publish(&mut self, id: u32, changes: &mut Changes) {
         self.unsaved.changed(id);
         let number = self.versions.log(id);
-        changes.add(if self.watchers.is_empty() { 0 } else { self.watchers.notify(&self.versions[id], number) });
+        changes.add(if self.watchers.is_empty() { 0 } else { self.watchers.notify(&self.versions, id, number) });
     }
 
     /// Deletes the key at `position`. Returns its last version, or `None` if it was already deleted.
@@ -179,9 +179,7 @@ impl Mvcc {
         }
         let Parts { key, lease, .. } = old.kv.parts();
         self.leases.detach(lease, key);
-        let parts = Parts { key, mod_revision: changes.revision, ..Parts::default() };
-        let kv = KeyValue::build(&parts, &mut self.scratch);
-        let id = self.versions.insert(Version::new(kv, changes.revision, changes.count, head, true));
+        let id = self.versions.insert_deletion(changes.revision, changes.count, head);
         self.index.set_head(position, id, changes.revision, -1);
         self.publish(id, changes);
         Some(&self.versions[head].kv)
@@ -202,7 +200,7 @@ impl Mvcc {
             self.index.seek(&self.versions, from)
         };
         while let Some(position) = at {
-            let key = self.versions[self.index.head(position)].kv.key();
+            let key = self.versions.key(self.index.head(position));
             if !range.contains(key) {
                 break;
             }

@@ -15,7 +15,7 @@ use ringd_storage::wal::WalOptions;
 use super::{LoadSnapshotError, StartError};
 use crate::core::install::{State, StateLoader};
 use crate::core::store::StoreOptions;
-use crate::shell::host::{clock, supervisor};
+use crate::shell::host::{clock, memory, supervisor};
 
 /// Approximate size of a batch. Processing a batch takes much longer than passing it on.
 const BATCH_BYTES: usize = 256 << 10;
@@ -71,12 +71,12 @@ impl ItemBatch {
 /// `on_progress` is called after each batch. Also returns the files that contain the long values of the state.
 ///
 /// # Errors
-/// The errors of [`recover_reading`], or a snapshot with invalid items.
+/// The errors of [`recover_reading`], a snapshot with invalid items, or a process that needs more than `memory_max` bytes.
 pub async fn recover(
     wal_dir: FsMedium,
     snap_dir: &FsMedium,
     options: WalOptions,
-    store_options: &StoreOptions,
+    (store_options, memory_max): (&StoreOptions, u64),
     on_progress: impl Fn(LoadProgress),
 ) -> Result<(Recovered<FsMedium>, State, ValueFileList), StartError> {
     let (sender, mut messages) = sync_channel(BATCHES_MAX);
@@ -102,6 +102,10 @@ pub async fn recover(
                     && let Err(reason) = load(loader, &items).await
                 {
                     loading = Err(reason);
+                }
+                if let Some(used) = memory::used_above(memory_max) {
+                    let loaded_percent = progress.read * 100 / progress.total.max(1);
+                    return Err(StartError::Memory { loaded_percent, used_mib: used >> 20 });
                 }
                 on_progress(progress);
                 if last_report.elapsed() > REPORT_EVERY {
@@ -239,7 +243,7 @@ mod tests {
             });
             let on_progress = |progress| reports.borrow_mut().push(progress);
             let (recovered, state, _) =
-                recover(wal_dir, &snap_dir, options, &StoreOptions::default(), on_progress).await.unwrap();
+                recover(wal_dir, &snap_dir, options, (&StoreOptions::default(), u64::MAX), on_progress).await.unwrap();
             other.cancel().await;
             (recovered, state)
         });

@@ -4,17 +4,22 @@
 //! memory, unless the user has set them.
 
 use crate::config::{Ceilings, Config};
-use crate::shell::host::memory;
+use crate::shell::host::memory::{self, MemoryThresholds};
 
 /// The assumed memory on systems without `/proc`, where it can't be determined.
 const UNKNOWN_BYTES: u64 = 8 << 30;
 /// Up to this amount of memory, the process uses no huge pages. The allocator's partly used huge pages take about 50 MiB.
 const SMALL_BYTES: u64 = 2 << 30;
-/// Share of the memory for [`MemoryBudget::process`], in percent. The rest is for a snapshot or a merge that starts then.
-const PROCESS_PERCENT: u64 = 80;
-/// Lower bound for [`MemoryBudget::process`] if the user has given a size, because the process needs more than a very
+/// Share of the memory for [`MemoryThresholds::full`], in percent. The rest is for writes in progress and for clients.
+const FULL_PERCENT: u64 = 80;
+/// Share of the memory for [`MemoryThresholds::short`], in percent.
+const SHORT_PERCENT: u64 = 86;
+/// Share of the memory for [`MemoryThresholds::exhausted`], in percent. The rest is for the kernel, the program's code, and the
+/// growth until the next measurement.
+const EXHAUSTED_PERCENT: u64 = 92;
+/// Lower bound for [`MemoryThresholds::full`] if the user has given a size, because the process needs more than a very
 /// small `--ringd-memory` in normal operation.
-const PROCESS_BYTES_MIN: u64 = 200 << 20;
+const FULL_BYTES_MIN: u64 = 200 << 20;
 /// Lower bound for [`MemoryBudget::snapshot`]. Other limits can cause an earlier snapshot.
 const SNAPSHOT_BYTES_MIN: u64 = 4 << 20;
 
@@ -28,8 +33,7 @@ pub struct MemoryBudget {
     pub history: u64,
     /// Size of the log after which a snapshot is due, because values can only leave the memory when a snapshot contains them.
     pub snapshot: u64,
-    /// Memory of the process above which writes that add data are held back.
-    pub process: u64,
+    pub process: MemoryThresholds,
     pub ceilings: Ceilings,
 }
 
@@ -37,14 +41,17 @@ impl MemoryBudget {
     /// Also disables huge pages for the process if the memory is small.
     #[must_use]
     pub fn new(config: &Config) -> Self {
-        let total = config.memory.or_else(memory::available).unwrap_or(UNKNOWN_BYTES);
+        let available = memory::available().unwrap_or(UNKNOWN_BYTES);
+        let total = config.memory.unwrap_or(available);
         if total <= SMALL_BYTES {
             memory::disable_huge_pages();
         }
         let is_set = |name: &str| config.settings.iter().any(|given| given.name == name);
         let mut budget = Self::of(total, &config.ceilings, config.history_bytes as u64, is_set);
         if config.memory.is_some() {
-            budget.process = budget.process.max(PROCESS_BYTES_MIN);
+            // The measures above the first threshold disturb clients, so only the danger of a kill justifies them.
+            let full = budget.process.full.max(FULL_BYTES_MIN);
+            budget.process = MemoryThresholds { full, ..thresholds(total.max(available)) };
         }
         tracing::info!(
             "ringd may use {} MiB of memory, {} MiB of them for keys and values",
@@ -59,7 +66,7 @@ impl MemoryBudget {
             if is_set(name) { setting } else { setting.min((total / part).max(1)) }
         };
         Self {
-            process: total / 100 * PROCESS_PERCENT,
+            process: thresholds(total),
             // While a snapshot is written, each new value is in memory up to three times: in the log, in the key space
             // and in the captured state. The log's quarter therefore stands for three quarters.
             values: total / 4,
@@ -73,6 +80,15 @@ impl MemoryBudget {
                 answers: share("ringd-answers-bytes", ceilings.answers, 8),
             },
         }
+    }
+}
+
+const fn thresholds(total: u64) -> MemoryThresholds {
+    let percent = total / 100;
+    MemoryThresholds {
+        full: percent * FULL_PERCENT,
+        short: percent * SHORT_PERCENT,
+        exhausted: percent * EXHAUSTED_PERCENT,
     }
 }
 

@@ -34,6 +34,11 @@ pub enum StartError {
     Restore(String),
     #[error(transparent)]
     Load(#[from] LoadSnapshotError),
+    #[error(
+        "the keys of this member don't fit into its memory: {loaded_percent} % of the snapshot take {used_mib} MiB. Give the \
+         member more memory, or raise --ringd-memory if the system has swap space"
+    )]
+    Memory { loaded_percent: u64, used_mib: u64 },
     #[error("{0}")]
     Config(String),
     #[error(transparent)]

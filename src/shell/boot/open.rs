@@ -110,8 +110,9 @@ pub async fn open_node(
         Wal::create(wal_dir.clone(), first_start.identity, first)?;
         (initial_members, founds) = (first_start.members, Some(first_start.founds));
     }
+    let loading = (&store_options, memory.process.exhausted);
     let (mut recovered, mut state, mut values) =
-        load::recover(wal_dir.clone(), directory.snap(), options, &store_options, &on_progress).await?;
+        load::recover(wal_dir.clone(), directory.snap(), options, loading, &on_progress).await?;
     for reason in &recovered.passed_over {
         tracing::warn!("a snapshot cannot be used, so an older one or the whole log is read: {reason}");
     }
@@ -146,7 +147,7 @@ pub async fn open_node(
             (true, Some(restoring)) => {
                 restoring.begin(directory.snap(), &mut recovered).await?;
                 drop(recovered);
-                let read = load::recover(wal_dir, directory.snap(), options, &store_options, on_progress);
+                let read = load::recover(wal_dir, directory.snap(), options, loading, on_progress);
                 (recovered, state, values) = read.await?;
             }
             (false, _) => {}

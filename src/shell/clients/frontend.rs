@@ -120,7 +120,11 @@ impl Frontend {
             services: options.services,
             profiler: options.profiler,
             console: options.console,
-            searches: Searches::new(options.history, Arc::clone(&member.applied)),
+            searches: Searches::new(
+                options.history,
+                Arc::clone(&member.applied),
+                Arc::clone(&member.memory.process.is_short),
+            ),
             fds_at_start: process::list_fds(),
             now: Cell::new(member.clock.begun.0),
             second: Cell::new(0),

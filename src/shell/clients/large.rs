@@ -258,6 +258,7 @@ mod tests {
     use super::*;
     use crate::config::Ceilings;
     use crate::shell::clients::connections::{Connections, OpenConnection};
+    use crate::shell::host::memory::MemoryThresholds;
     use crate::shell::member::quota::MemoryLimits;
     use crate::shell::net::listen::Audience;
     use crate::shell::net::turns::ClientNetwork;
@@ -266,7 +267,8 @@ mod tests {
     fn a_connection_waits_once_for_a_slot() {
         let slots: &'static LargeSlots = Box::leak(Box::<LargeSlots>::default());
         let connections = RefCell::<Connections>::default();
-        let memory = MemoryLimits::new(Ceilings { quota: 1, writes_pending: 1, log: 1, bodies: 1, answers: 1 });
+        let ceilings = Ceilings { quota: 1, writes_pending: 1, log: 1, bodies: 1, answers: 1 };
+        let memory = MemoryLimits::new(ceilings, MemoryThresholds::NONE);
         let open = OpenConnection::new(&connections, &memory, Audience::Clients, ClientNetwork::default());
         let mut taken: Vec<LargeSlot> = (0..SLOTS).filter_map(|_| slots.take(&open.conn)).collect();
         assert_eq!(taken.len(), SLOTS);

@@ -25,6 +25,8 @@ const REJECTING_PART: usize = 16;
 /// Time limit for the first byte at a peer port that accepts both TLS and plain text. Such a connection counts for
 /// the connection limit, but [`close_idle_peer`] can't close it before its protocol is known.
 const QUIET_PEER_LIMIT: Duration = Duration::from_secs(10);
+/// Number of connections that a listener for clients accepts while memory is short, so that an operator can connect.
+const SHORT_OF_MEMORY_MAX: usize = 64;
 
 /// How many connections a listener may have at the same time.
 #[derive(Clone, Copy, Debug)]
@@ -66,7 +68,10 @@ pub async fn accept(
         if front.is_some_and(|front| front.is_closing(audience)) {
             continue;
         }
-        if Rc::weak_count(&open) >= limits.open && !front.is_some_and(|front| close_idle_peer(front, audience)) {
+        let is_short =
+            audience != Audience::Members && front.is_some_and(|front| front.member.memory.process.is_short());
+        let open_max = if is_short { limits.open.min(SHORT_OF_MEMORY_MAX) } else { limits.open };
+        if Rc::weak_count(&open) >= open_max && !front.is_some_and(|front| close_idle_peer(front, audience)) {
             if let Some(front) = front {
                 metrics::add(&front.member.metrics.turned_away, 1);
                 if Rc::weak_count(&rejected) < limits.rejected {

@@ -23,6 +23,8 @@ pub const MAILBOX_MAX: usize = 4096;
 pub const MAILBOX_BYTES_MAX: u64 = 16 << 20;
 /// Maximum size of the events in all mailboxes. An event counts for each watcher.
 pub const MAILBOXES_BYTES_MAX: u64 = 256 << 20;
+/// Replaces [`MAILBOX_BYTES_MAX`] while the process is short of memory.
+pub const SHORT_OF_MEMORY_BYTES_MAX: u64 = 64 << 10;
 
 /// See the module documentation.
 pub struct Mailbox {
@@ -87,12 +89,12 @@ impl Mailbox {
         }
     }
 
-    /// Adds an event. Returns false if the client is too slow, so that the watcher must be removed.
-    pub fn put(&self, event: Rc<Event>, is_last: bool) -> bool {
+    /// Adds an event. Returns false if the client is too slow, so that the watcher must be removed. `bytes_max` limits the
+    /// size of several events in this mailbox.
+    pub fn put(&self, event: Rc<Event>, is_last: bool, bytes_max: u64) -> bool {
         let mut events = self.events.borrow_mut();
         let weight = event.weight() as u64;
-        let has_room =
-            self.bytes.get() + weight <= MAILBOX_BYTES_MAX && self.all_bytes.get() + weight <= MAILBOXES_BYTES_MAX;
+        let has_room = self.bytes.get() + weight <= bytes_max && self.all_bytes.get() + weight <= MAILBOXES_BYTES_MAX;
         let is_added = events.is_empty() || (events.len() < MAILBOX_MAX && has_room);
         if is_added {
             events.push_back(event);

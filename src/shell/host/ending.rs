@@ -1,8 +1,10 @@
-//! The end of the process: by SIGTERM and SIGINT, or after a fatal error. Log messages are flushed first.
+//! The end of the process: by SIGTERM and SIGINT, after a fatal error, or by a restart. Log messages are flushed first.
 //!
 //! The first signal requests a clean stop, and the second one ends the process immediately.
 
 use std::io;
+use std::os::unix::process::CommandExt as _;
+use std::process::Command;
 use std::sync::OnceLock;
 
 use signal_hook::consts::{SIGINT, SIGTERM};
@@ -26,6 +28,16 @@ pub fn die(message: &str) -> ! {
     tracing::error!("{message}");
     flush_log();
     std::process::exit(1)
+}
+
+/// Logs a warning, and runs the program again with the same process ID and arguments. For the data directory and for clients,
+/// this has the effect of a crash and a restart.
+pub fn restart(message: &str) -> ! {
+    tracing::warn!("{message}");
+    flush_log();
+    let (Ok(error) | Err(error)) =
+        std::env::current_exe().map(|program| Command::new(program).args(std::env::args_os().skip(1)).exec());
+    die(&format!("cannot restart the process: {error}; start ringd again"))
 }
 
 /// Returns a future that completes with the number of the first signal.

@@ -3,6 +3,22 @@
 use std::fs::read_to_string;
 use std::path::Path;
 
+/// Amounts of [`used`] memory in bytes at which a member protects itself (`member/memory_guard.rs`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MemoryThresholds {
+    /// The data may not grow any further.
+    pub full: u64,
+    /// Clients get no further memory.
+    pub short: u64,
+    /// The kernel is about to kill the process.
+    pub exhausted: u64,
+}
+
+#[cfg(test)]
+impl MemoryThresholds {
+    pub const NONE: Self = Self { full: u64::MAX, short: u64::MAX, exhausted: u64::MAX };
+}
+
 /// The limit of the process's control groups, or the memory of the machine if that is less. `None` if it can't be determined.
 #[must_use]
 pub fn available() -> Option<u64> {
@@ -19,6 +35,15 @@ pub fn used() -> Option<u64> {
     let mut pages = statm.split(' ').skip(1).map(str::parse::<u64>);
     let (resident, of_files) = (pages.next()?.ok()?, pages.next()?.ok()?);
     Some(resident.saturating_sub(of_files) * rustix::param::page_size() as u64)
+}
+
+/// The [`used`] memory, if it exceeds `limit_bytes` even after the release of free memory.
+#[must_use]
+pub fn used_above(limit_bytes: u64) -> Option<u64> {
+    let exceeding = || used().filter(|used| *used > limit_bytes);
+    exceeding()?;
+    super::raw::release_free_memory();
+    exceeding()
 }
 
 /// Makes the kernel use only small pages for this process.

@@ -1,11 +1,23 @@
-//! The `unsafe` code of the shell: a file descriptor that is passed to the executor, the handler for SIGBUS, and the scheduling
-//! policy of a thread.
+//! The `unsafe` code of the shell: a file descriptor that is passed to the executor, the handler for SIGBUS, the scheduling
+//! policy of a thread, and a call of the allocator.
 #![allow(unsafe_code, reason = "these calls have no safe interface; each block argues its safety")]
 
 use std::io;
 use std::os::fd::{BorrowedFd, FromRawFd, IntoRawFd};
 
 use glommio::io::BufferedFile;
+// Links the library that contains `mi_collect`.
+use mimalloc as _;
+
+// SAFETY: the declaration matches `mimalloc.h`, and any thread may call the function at any time.
+unsafe extern "C" {
+    safe fn mi_collect(force: bool);
+}
+
+/// Returns free memory to the kernel. The allocator does that by itself only during later allocations.
+pub fn release_free_memory() {
+    mi_collect(true);
+}
 
 /// Creates the executor's handle for a file. The handle has its own descriptor.
 ///

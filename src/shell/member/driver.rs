@@ -22,7 +22,6 @@ use super::outboxes::Peers;
 use super::poison::Poison;
 use super::quota::MemoryLimits;
 use super::values::ValueFiles;
-use crate::config::Ceilings;
 use crate::core::cluster_version;
 use crate::core::event::{ClientToken, Effects, Input, Install, Notice};
 use crate::core::log_manager::{Admission, EntrySpace, ForwardedProposals, SizeChange};
@@ -107,7 +106,7 @@ impl LocalMember {
         node: Node,
         disk: Disk,
         values: Rc<ValueFiles>,
-        ceilings: Ceilings,
+        memory: MemoryLimits,
         election_timeout: Duration,
     ) -> Rc<Self> {
         let clock = Anchor::default();
@@ -118,7 +117,7 @@ impl LocalMember {
             poison: Poison::default(),
             disk,
             peers: Peers::default(),
-            memory: MemoryLimits::new(ceilings),
+            memory,
             values,
             metrics: Rc::default(),
             clock,
@@ -139,7 +138,7 @@ impl LocalMember {
         let now = clock::now();
         let mut node = self.node.borrow_mut();
         let mut forwarded = self.forwarded.borrow_mut();
-        let memory_is_full = self.memory.log_is_full();
+        let memory_is_full = self.memory.rejects_entries();
         self.disk.change(|log| {
             let mut space = EntrySpace { log, memory_is_full };
             for message in messages.filter_map(|message| forwarded.arrived(message, &mut space)) {
@@ -156,7 +155,7 @@ impl LocalMember {
         if forwarded.is_empty() {
             return;
         }
-        let memory_is_full = self.memory.log_is_full();
+        let memory_is_full = self.memory.rejects_entries();
         self.disk.change(|log| {
             let mut space = EntrySpace { log, memory_is_full };
             while let Some(message) = forwarded.next(&mut space) {

@@ -1,7 +1,8 @@
 //! Loads a snapshot from the leader into the node, in slices between the node's turns (`driver.rs`).
 //!
 //! A newer snapshot replaces one that is being loaded. An unreadable item ends the process, because the log already
-//! refers to the snapshot.
+//! refers to the snapshot. If the memory can't hold both the old and the new state, the process restarts, and recovery
+//! loads only the new state.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -16,8 +17,8 @@ use super::driver::LocalMember;
 use super::values::VALUE_BYTES_MIN;
 use crate::core::event::Install;
 use crate::metrics::LoopStep;
-use crate::shell::host::clock;
-use crate::shell::host::ending::die;
+use crate::shell::host::ending::{die, restart};
+use crate::shell::host::{clock, memory};
 
 /// Pause between slices when the replaced state is freed.
 const DISCARD_PAUSE: Duration = Duration::from_millis(1);
@@ -30,19 +31,20 @@ const SLICE_ITEMS: usize = 128;
 /// no effect.
 const PAUSE_FACTOR: u32 = 4;
 
-/// Loads the snapshots that the node requests.
-pub async fn run(member: Rc<LocalMember>) {
+/// Loads the snapshots that the node requests. `may_restart` is false if a start with the same settings would change the
+/// cluster.
+pub async fn run(member: Rc<LocalMember>, may_restart: bool) {
     loop {
         member.snapshots.install_wanted.wait().await;
         while let Some(install) = member.snapshots.install.take() {
-            if let Err(message) = load(&member, install).await {
+            if let Err(message) = load(&member, install, may_restart).await {
                 die(&message);
             }
         }
     }
 }
 
-async fn load(member: &LocalMember, install: Install) -> Result<(), String> {
+async fn load(member: &LocalMember, install: Install, may_restart: bool) -> Result<(), String> {
     let begun = clock::monotonic();
     let name = snapshot_name(SnapshotMarker { index: install.index, term: install.term });
     let medium = member.disk.snapshots();
@@ -58,6 +60,13 @@ async fn load(member: &LocalMember, install: Install) -> Result<(), String> {
         (rest, batch) = read.map_err(|error| error.to_string())?;
         if batch.is_empty() {
             break;
+        }
+        if memory::used_above(member.memory.process.thresholds.exhausted).is_some() {
+            let problem = "the memory can't hold the snapshot from the leader beside the current keys";
+            if may_restart {
+                restart(&format!("{problem}; the process restarts and loads only the snapshot"));
+            }
+            return Err(format!("{problem}; start this member again without --force-new-cluster"));
         }
         let mut items = batch.into_iter();
         while items.len() > 0 {

@@ -1,59 +1,156 @@
-//! Holds back writes that add data before the kernel kills the process for lack of memory.
+//! Measures the memory of the process, and stops its growth before the kernel kills the process.
 //!
-//! Keys and short values can't move to disk, and the allocator needs more memory than their size. The guard therefore
-//! measures the memory of the process. Writes first wait, because a snapshot usually frees memory within seconds.
+//! Keys and short values can't move to disk, and the allocator needs more memory than their size. The measures depend on the
+//! [`MemoryThresholds`](crate::shell::host::memory::MemoryThresholds) that the process exceeds:
 //!
-//! A deletion of v3 keys also needs memory, because each deleted key gets a new version until the next compaction. A
-//! deletion that doesn't fit must not reach the log, because each restart would apply the deletion again.
+//! 1. *Full*: writes that add data wait, because a snapshot usually frees memory within seconds, and are rejected later. Each
+//!    member must apply all writes, so the other members are told to do the same. Deletions and snapshots must remain
+//!    possible, so the memory that they would need counts as used.
+//! 2. *Short*: large requests, large responses, searches and further client connections are rejected, and the log may grow
+//!    only a little during a snapshot.
+//! 3. *Exhausted*: entries from the leader are dropped, and the leader sends them again later.
 
 use std::rc::Rc;
-use std::time::Duration;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
 
+use futures_lite::future::or;
 use glommio::timer::Timer;
-use ringd_storage::payload::v3::{KeyRange, Op, Range, Txn, Write};
+use ringd_storage::ids::MemberId;
+use ringd_storage::payload::FormatLevel;
 
 use super::driver::LocalMember;
 use crate::core::log_manager::{Admission, WriteRefusal};
-use crate::core::v3::{Body, Mvcc, Response};
-use crate::shell::host::{clock, memory};
+use crate::shell::host::{clock, memory, raw};
 
-/// Interval between two measurements. Writes add a few MiB in this time.
-const INTERVAL: Duration = Duration::from_millis(50);
-/// Writes are rejected if the memory stays above the limit for this time.
+/// The fastest growth of the process in bytes per second. The next measurement comes before a threshold can be reached.
+const GROWTH_MAX: f64 = 2e9;
+const INTERVAL_MIN: Duration = Duration::from_millis(10);
+const INTERVAL_MAX: Duration = Duration::from_secs(1);
+/// Writes are rejected if the memory stays full for this time.
 const PATIENCE: Duration = Duration::from_secs(3);
-/// Memory of the version that records a deletion, without the key.
-const DELETION_OVERHEAD_BYTES: u64 = 100;
-/// A deleted key is in its new version, and once more in the next snapshot while that snapshot is written.
-const DELETION_COPIES: u64 = 2;
-/// Deletions that need at most this fraction of the limit are always accepted, so that clients can free a full memory.
-const SMALL_DELETION_DIVISOR: u64 = 16;
-/// Number of keys among which the first key of a range is searched. Deleted keys are skipped.
-const SAMPLE_KEYS: usize = 100;
+/// Memory counts as short for at least this time, so that a process near the threshold logs few changes.
+const SHORT_FOR: Duration = Duration::from_secs(2);
+/// Interval between the reports to other members while the memory is full.
+const REPORT_EVERY: Duration = Duration::from_millis(500);
+/// The report of another member ends after this time, so that a stopped member blocks no writes.
+const REPORT_LIFETIME: Duration = Duration::from_secs(3);
+/// Minimum time between two releases of free memory, each of which visits all pages of the allocator.
+const RELEASE_EVERY: Duration = Duration::from_secs(1);
 
-/// Keeps the memory of the process near `limit_bytes`.
-pub async fn run(member: Rc<LocalMember>, limit_bytes: u64) {
-    member.memory.process_bytes_max.set(limit_bytes);
-    let mut exceeded_since = None;
+/// The state of the task.
+struct Guard {
+    member: Rc<LocalMember>,
+    /// Since when the memory of any member is full.
+    full_since: Option<Instant>,
+    /// The time of the last report, while the other members know that this member is full.
+    reported_at: Option<Instant>,
+    released_at: Option<Instant>,
+    /// The last time at which memory was short.
+    short_at: Option<Instant>,
+}
+
+/// See the module documentation.
+pub async fn run(member: Rc<LocalMember>) {
+    let mut guard = Guard { member, full_since: None, reported_at: None, released_at: None, short_at: None };
     loop {
-        Timer::new(INTERVAL).await;
-        // Requests and responses have their own limits, so the process is only measured if the data is large.
-        let is_data_large = member.node.borrow().memory() > member.values.memory_max;
-        let used_bytes = is_data_large.then(memory::used).flatten().filter(|used| *used > limit_bytes);
-        exceeded_since = used_bytes.map(|_| exceeded_since.unwrap_or_else(clock::monotonic));
-        let admission = match exceeded_since {
+        let pause = guard.check();
+        let timeout = async {
+            Timer::new(pause).await;
+        };
+        or(timeout, guard.member.memory.process.peer_reported.wait()).await;
+    }
+}
+
+impl Guard {
+    /// Updates all measures. Returns the time until the next check.
+    fn check(&mut self) -> Duration {
+        let member = Rc::clone(&self.member);
+        let thresholds = member.memory.process.thresholds;
+        let (own, data_bytes, reserved_bytes, is_installing) = {
+            let node = member.node.borrow();
+            let reserved_bytes = node.mvcc().reserved_memory() + node.store().reserved_memory();
+            (node.config().id, node.memory(), reserved_bytes, node.is_installing())
+        };
+        let full_bytes = thresholds.full.saturating_sub(reserved_bytes);
+        // With little data, requests and responses take the memory, and rejecting writes wouldn't help.
+        let limit_bytes =
+            if data_bytes + reserved_bytes > member.values.memory_max { full_bytes } else { thresholds.exhausted };
+        let used_bytes = self.measure(limit_bytes.min(thresholds.short));
+        self.limit_clients_and_entries(used_bytes);
+        // The log must not take the memory that a snapshot in progress still needs.
+        let is_short = member.memory.process.is_short() || used_bytes + reserved_bytes > thresholds.short;
+        member.node.borrow_mut().set_memory_short(is_short);
+        let is_full = used_bytes > limit_bytes;
+        // A member that loads a snapshot from the leader has two states for a while, and applies no writes.
+        self.report(is_full && !is_installing);
+        self.limit_writes(is_full.then_some(own).or_else(|| member.peers.with_full_memory(REPORT_LIFETIME)));
+        let headroom = full_bytes.min(thresholds.short).saturating_sub(used_bytes);
+        Duration::from_secs_f64(headroom as f64 / GROWTH_MAX).clamp(INTERVAL_MIN, INTERVAL_MAX)
+    }
+
+    /// The memory of the process. Above `limit_bytes`, free memory is released first.
+    fn measure(&mut self, limit_bytes: u64) -> u64 {
+        let used_bytes = memory::used().unwrap_or(0);
+        if used_bytes <= limit_bytes || self.released_at.is_some_and(|at| at.elapsed() < RELEASE_EVERY) {
+            return used_bytes;
+        }
+        self.released_at = Some(clock::monotonic());
+        raw::release_free_memory();
+        memory::used().unwrap_or(used_bytes)
+    }
+
+    fn limit_clients_and_entries(&mut self, used_bytes: u64) {
+        let (limits, process) = (&self.member.memory, &self.member.memory.process);
+        if used_bytes > process.thresholds.short {
+            self.short_at = Some(clock::monotonic());
+        }
+        let is_short = self.short_at.is_some_and(|at| at.elapsed() < SHORT_FOR);
+        limits.bodies.is_closed.set(is_short);
+        match (process.is_short.swap(is_short, Ordering::Relaxed), is_short) {
+            (false, true) => tracing::warn!(
+                used_bytes,
+                "memory is short; large requests, large responses and further connections are rejected"
+            ),
+            (true, false) => tracing::info!(used_bytes, "memory is no longer short"),
+            _ => {}
+        }
+        let is_exhausted = used_bytes > process.thresholds.exhausted;
+        match (process.is_exhausted.replace(is_exhausted), is_exhausted) {
+            (false, true) => tracing::warn!(
+                used_bytes,
+                "the memory is exhausted; this member accepts no entries from other members: provide more memory"
+            ),
+            (true, false) => self.member.look_for_room(),
+            _ => {}
+        }
+    }
+
+    /// Tells the other members whether the memory of this member is full. Older versions don't know the report.
+    fn report(&mut self, is_full: bool) {
+        let is_due = self.reported_at.map_or(is_full, |at| !is_full || at.elapsed() >= REPORT_EVERY);
+        if is_due && self.member.node.borrow().format_level() >= FormatLevel::LEVEL_4 {
+            self.member.peers.report_memory(is_full);
+            self.reported_at = is_full.then(clock::monotonic);
+        }
+    }
+
+    /// `full_member` is a member whose memory is full.
+    fn limit_writes(&mut self, full_member: Option<MemberId>) {
+        self.full_since = full_member.map(|_| self.full_since.unwrap_or_else(clock::monotonic));
+        let admission = match self.full_since {
             None => Admission::Yes,
             Some(since) if since.elapsed() < PATIENCE => Admission::Later,
             Some(_) => Admission::Refused(WriteRefusal::Overload),
         };
-        let before = member.memory.growth.replace(admission);
+        let before = self.member.memory.process.growth.replace(admission);
         if before == admission {
-            continue;
+            return;
         }
-        member.look_for_room();
-        if let Admission::Refused(_) = admission {
+        self.member.look_for_room();
+        if let (Admission::Refused(_), Some(member)) = (admission, full_member) {
             tracing::warn!(
-                used_bytes,
-                limit_bytes,
+                %member,
                 "the memory is full; writes that add data are rejected: delete keys and compact their history, or \
                  provide more memory (--ringd-memory)"
             );
@@ -61,44 +158,4 @@ pub async fn run(member: Rc<LocalMember>, limit_bytes: u64) {
             tracing::info!("there is free memory; writes are accepted again");
         }
     }
-}
-
-/// Whether the process has enough free memory for the deletions of key ranges in `write`.
-#[must_use]
-pub fn has_room_for_deletions(member: &LocalMember, write: &Write<'_>) -> bool {
-    let node = member.node.borrow();
-    let needed = match write {
-        Write::DeleteRange(delete) => deletion_bytes(node.mvcc(), delete.range),
-        Write::Txn(txn) => txn_deletion_bytes(node.mvcc(), txn),
-        _ => return true,
-    };
-    let limit = member.memory.process_bytes_max.get();
-    needed <= limit / SMALL_DELETION_DIVISOR || memory::used().is_none_or(|used| used.saturating_add(needed) <= limit)
-}
-
-/// The sum of [`deletion_bytes`] for the branch of the transaction that needs more memory.
-fn txn_deletion_bytes(store: &Mvcc, txn: &Txn<'_>) -> u64 {
-    let of_op = |op: &Op<'_>| match op {
-        Op::DeleteRange(delete) => deletion_bytes(store, delete.range),
-        Op::Txn(nested) => txn_deletion_bytes(store, nested),
-        Op::Put(_) | Op::Range(_) => 0,
-    };
-    txn.success.iter().map(of_op).sum::<u64>().max(txn.failure.iter().map(of_op).sum())
-}
-
-/// Estimates the memory for the deletion of a range. Assumes that all keys are as long as the first one, because a
-/// visit of all keys would block the event loop.
-fn deletion_bytes(store: &Mvcc, range: KeyRange<'_>) -> u64 {
-    if range.is_one() {
-        return 0;
-    }
-    let count = match store.range(&Range { count_only: true, ..Range::new(range) }) {
-        Ok(Response { body: Body::Range(all), .. }) if all.count > 0 => all.count,
-        _ => return 0,
-    };
-    let first = store.begin_stream(&Range::new(range)).ok().and_then(|mut reader| {
-        reader.slice(store, SAMPLE_KEYS).ok()?;
-        reader.take_found().first().map(|kv| kv.key().len())
-    });
-    count * (first.unwrap_or(range.key.len()) as u64 + DELETION_OVERHEAD_BYTES) * DELETION_COPIES
 }

@@ -49,6 +49,8 @@ pub struct Peer {
     pub silent: Cell<bool>,
     /// Whether the member has left the cluster, so that its tasks end.
     pub gone: Cell<bool>,
+    /// When the member last reported that its memory is full. `None` after a report of free memory.
+    pub memory_full_at: Cell<Option<Instant>>,
     pub metrics: Rc<PeerMetrics>,
     /// Appends in flight with the time of sending, oldest first.
     timed: RefCell<VecDeque<(RaftIndex, Instant)>>,
@@ -67,6 +69,7 @@ impl Peer {
             unanswered: Cell::default(),
             silent: Cell::default(),
             gone: Cell::default(),
+            memory_full_at: Cell::default(),
             metrics: Rc::new(PeerMetrics::new(id.to_string())),
             timed: RefCell::default(),
         }
@@ -267,6 +270,21 @@ impl Peers {
                 }
             }
         }
+    }
+
+    /// Tells all connected members whether the memory of this member is full.
+    pub fn report_memory(&self, is_full: bool) {
+        for peer in self.book.borrow().values().filter(|peer| peer.is_connected()) {
+            peer.outbox.borrow_mut().push_memory_report(is_full);
+            peer.wake.notify();
+        }
+    }
+
+    /// A member that has reported within `lifetime` that its memory is full.
+    #[must_use]
+    pub fn with_full_memory(&self, lifetime: Duration) -> Option<MemberId> {
+        let is_full = |peer: &&Rc<Peer>| peer.memory_full_at.get().is_some_and(|at| at.elapsed() < lifetime);
+        self.book.borrow().values().find(is_full).map(|peer| peer.id)
     }
 
     /// Calls `report` for each member that could not receive a message since the last call.

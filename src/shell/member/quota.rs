@@ -18,10 +18,14 @@
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::config::Ceilings;
 use crate::core::log_manager::{Admission, WriteRefusal};
 use crate::core::node::Node;
+use crate::shell::host::memory::MemoryThresholds;
+use crate::shell::host::notify::Notify;
 use crate::shell::net::budget::{Bodies, OUT_HIGH_BYTES};
 
 /// The alarm ends below this percentage of the quota. The difference prevents that alternating writes and deletions at
@@ -40,16 +44,46 @@ enum AlarmChange {
     Cleared,
 }
 
+/// The decisions of `memory_guard.rs`, which measures the memory of the process.
+pub struct ProcessMemory {
+    pub thresholds: MemoryThresholds,
+    /// The decision about writes that enlarge the state.
+    pub(super) growth: Cell<Admission>,
+    /// Whether [`MemoryThresholds::short`] is exceeded. Shared with the thread for searches.
+    pub is_short: Arc<AtomicBool>,
+    /// Whether [`MemoryThresholds::exhausted`] is exceeded.
+    pub(super) is_exhausted: Cell<bool>,
+    /// Another member has reported the state of its memory.
+    pub peer_reported: Notify,
+}
+
+impl ProcessMemory {
+    fn new(thresholds: MemoryThresholds) -> Self {
+        let (is_short, is_exhausted, peer_reported) = Default::default();
+        Self { thresholds, growth: Cell::new(Admission::Yes), is_short, is_exhausted, peer_reported }
+    }
+
+    /// Whether clients get no further memory.
+    #[inline]
+    #[must_use]
+    pub fn is_short(&self) -> bool {
+        self.is_short.load(Ordering::Relaxed)
+    }
+
+    /// Whether a write is accepted although the memory is full. After the deletion of keys and a compaction of the newest
+    /// revision, only a write creates the revision whose compaction frees these keys.
+    #[cold]
+    fn permits_one_write(&self, node: &Node) -> bool {
+        node.mvcc().keeps_compacted_deletions() && node.write_bytes_outstanding() == 0 && !self.is_exhausted.get()
+    }
+}
+
 /// See the module documentation.
-#[derive(Debug)]
 pub struct MemoryLimits {
     ceilings: Ceilings,
     over_quota: Cell<bool>,
     log_is_full: Cell<bool>,
-    /// The decision of `memory_guard.rs` about writes that enlarge the state.
-    pub(super) growth: Cell<Admission>,
-    /// The limit of `memory_guard.rs` for the memory of the process.
-    pub(super) process_bytes_max: Cell<u64>,
+    pub process: ProcessMemory,
     /// Limits for request bodies.
     pub bodies: Rc<Bodies>,
     answers: Cell<u64>,
@@ -63,14 +97,13 @@ pub struct MemoryLimits {
 impl MemoryLimits {
     /// Creates the limits without an active alarm.
     #[must_use]
-    pub fn new(ceilings: Ceilings) -> Self {
+    pub fn new(ceilings: Ceilings, thresholds: MemoryThresholds) -> Self {
         Self {
             bodies: Bodies::new(ceilings.bodies),
             ceilings,
             over_quota: Cell::new(false),
             log_is_full: Cell::new(false),
-            growth: Cell::new(Admission::Yes),
-            process_bytes_max: Cell::new(u64::MAX),
+            process: ProcessMemory::new(thresholds),
             answers: Cell::new(0),
             might_not_fit: Cell::new(0),
             waiting: RefCell::new(Vec::new()),
@@ -104,17 +137,17 @@ impl MemoryLimits {
             tracing::warn!(
                 log_bytes,
                 limit,
-                "the log in memory exceeds --ringd-log-bytes; writes are rejected until a snapshot replaces a part of it"
+                "the log in memory exceeds --ringd-log-bytes or the free memory; writes are rejected until a snapshot replaces a part of it"
             );
         } else {
             tracing::info!(log_bytes, limit, "a snapshot has replaced a part of the log; writes are accepted again");
         }
     }
 
-    /// Whether the log in memory is full, so that entries from the leader are rejected, too.
+    /// Whether entries and proposals from other members are rejected, because the log or the process has no more memory.
     #[must_use]
-    pub const fn log_is_full(&self) -> bool {
-        self.log_is_full.get()
+    pub const fn rejects_entries(&self) -> bool {
+        self.log_is_full.get() || self.process.is_exhausted.get()
     }
 
     fn update(&self, store_bytes: u64) -> Option<AlarmChange> {
@@ -138,8 +171,9 @@ impl MemoryLimits {
     #[inline]
     #[must_use]
     pub fn judge(&self, node: &Node, cost: u64, keeps_size: impl Fn() -> bool) -> Admission {
-        if self.growth.get() != Admission::Yes && !keeps_size() {
-            return self.growth.get();
+        let growth = self.process.growth.get();
+        if growth != Admission::Yes && !keeps_size() && !self.process.permits_one_write(node) {
+            return growth;
         }
         let under_way = node.write_bytes_outstanding();
         // The other members may accept writes of the same size at the same time.
@@ -201,7 +235,8 @@ impl MemoryLimits {
     #[inline]
     #[must_use]
     pub fn answer_bytes_max(&self) -> usize {
-        if self.answers.get() < self.ceilings.answers { usize::MAX } else { ANSWER_FREE_BYTES }
+        let has_room = self.answers.get() < self.ceilings.answers && !self.process.is_short();
+        if has_room { usize::MAX } else { ANSWER_FREE_BYTES }
     }
 
     /// Whether a response of `bytes` exceeds the limit for all responses together.
@@ -247,7 +282,8 @@ mod tests {
     use super::*;
 
     fn memory(quota: u64, large: u64) -> MemoryLimits {
-        MemoryLimits::new(Ceilings { quota, writes_pending: 1, log: large, bodies: large, answers: large })
+        let ceilings = Ceilings { quota, writes_pending: 1, log: large, bodies: large, answers: large };
+        MemoryLimits::new(ceilings, MemoryThresholds::NONE)
     }
 
     #[test]

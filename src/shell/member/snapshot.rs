@@ -1,10 +1,12 @@
 //! Creates snapshots and merges their layers.
 //!
-//! The state is captured in slices between turns. A blocking thread sorts the items and writes the file. The marker, a
-//! record that names the snapshot, is appended to the log after the file has its final name, and older snapshots are
-//! removed after the marker is durable. A failed snapshot loses no data, because the log still contains the entries.
+//! The state is captured in slices between turns. A blocking thread sorts the items and writes the file. Items that
+//! don't fit into memory are sorted in a temporary file. The marker, a record that names the snapshot, is appended to
+//! the log after the file has its final name, and older snapshots are removed after the marker is durable. A failed
+//! snapshot loses no data, because the log still contains the entries.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,9 +15,10 @@ use std::time::Duration;
 use glommio::timer::Timer;
 use ringd_storage::format::{Identity, SnapshotMarker};
 use ringd_storage::fs::{FsFile, FsMedium};
+use ringd_storage::medium::Medium as _;
 use ringd_storage::prepare::is_no_space;
 use ringd_storage::snapshot::{
-    Publish, PublishStep, SnapshotError, SnapshotFault, SnapshotMeta, SnapshotReader, SnapshotWriter,
+    Publish, PublishStep, SnapshotError, SnapshotFault, SnapshotMeta, SnapshotReader, SnapshotWriter, SortedRuns,
 };
 use ringd_storage::wal::AppendError;
 
@@ -23,8 +26,8 @@ use super::driver::LocalMember;
 use crate::core::event::{Input, SnapshotSummary};
 use crate::core::log_manager::LogManager;
 use crate::metrics::{LoopStep, nanos};
-use crate::shell::host::clock;
 use crate::shell::host::ending::die;
+use crate::shell::host::{clock, memory};
 
 /// Size of a slice, which takes much less than 100 µs.
 const SLICE_BYTES: usize = 32 << 10;
@@ -41,6 +44,26 @@ pub(super) const GIVE_BACK_PAUSE: Duration = Duration::from_millis(40);
 const MARKER_POLL: Duration = Duration::from_millis(5);
 /// How often to look whether the log has room for a marker, on a disk that was full at the start.
 const ROOM_POLL: Duration = Duration::from_secs(1);
+/// Captured items move to the temporary file in parts of at least this fraction of the memory.
+const RUN_DIVISOR: u64 = 128;
+
+/// The captured items of a snapshot.
+#[derive(Default)]
+struct CapturedItems {
+    chunks: Vec<Vec<u8>>,
+    /// The size of `chunks`.
+    bytes: u64,
+    /// The items that have left the memory. After an error, the snapshot fails, and further items are dropped.
+    runs: Option<io::Result<SortedRuns<FsFile>>>,
+}
+
+impl CapturedItems {
+    /// Moves the chunks to the temporary file. Blocks the thread.
+    fn spill(self, medium: &FsMedium) -> io::Result<SortedRuns<FsFile>> {
+        let mut runs = self.runs.unwrap_or_else(|| SortedRuns::create(medium))?;
+        runs.add(self.chunks).map(|()| runs)
+    }
+}
 
 /// Creates snapshots when the node requests them.
 pub async fn run(member: Rc<LocalMember>, identity: Identity) {
@@ -50,7 +73,7 @@ pub async fn run(member: Rc<LocalMember>, identity: Identity) {
             continue;
         }
         let begun = clock::monotonic();
-        let (chunks, done) = capture(&member).await;
+        let (items, done) = capture(&member).await;
         let meta = SnapshotMeta {
             identity,
             marker: SnapshotMarker { index: done.index, term: done.term },
@@ -63,8 +86,7 @@ pub async fn run(member: Rc<LocalMember>, identity: Identity) {
         };
         let medium = member.disk.snapshots();
         let (values, mut pace) = (member.values.all(), pace(Arc::clone(&member.disk.hurry)));
-        let written =
-            glommio::executor().spawn_blocking(move || write(meta, chunks, (medium, values), &mut pace)).await;
+        let written = glommio::executor().spawn_blocking(move || write(meta, items, (medium, values), &mut pace)).await;
         match written {
             Ok((name, bytes, synced_in)) => {
                 member.metrics.snapshot_sync.observe(nanos(synced_in));
@@ -173,19 +195,30 @@ fn pace(hurry: Arc<AtomicBool>) -> impl FnMut() + Send {
 
 /// Captures the state in slices, between which other tasks run. Pauses limit the share of the event loop, unless the log needs
 /// the snapshot soon.
-async fn capture(member: &Rc<LocalMember>) -> (Vec<Vec<u8>>, SnapshotSummary) {
-    let mut chunks = Vec::new();
+async fn capture(member: &Rc<LocalMember>) -> (CapturedItems, SnapshotSummary) {
+    let memory_max = member.memory.process.thresholds.full;
+    let (mut items, mut slices) = (CapturedItems::default(), 0_usize);
     loop {
         let mut chunk = Vec::with_capacity(SLICE_BYTES + (SLICE_BYTES >> 2));
         let begun = clock::monotonic();
         let done = member.node.borrow_mut().capture_slice(&mut chunk, SLICE_BYTES);
         chunk.shrink_to_fit();
         member.metrics.step(LoopStep::Capture, begun.elapsed());
-        chunks.push(chunk);
+        items.bytes += chunk.len() as u64;
+        items.chunks.push(chunk);
         if let Some(done) = done {
-            return (chunks, done);
+            return (items, done);
         }
-        if chunks.len().is_multiple_of(SLICES_PER_PAUSE) && !member.disk.hurry.load(Ordering::Relaxed) {
+        slices += 1;
+        let may_pause = slices.is_multiple_of(SLICES_PER_PAUSE);
+        // Sorting small items needs almost their size again.
+        let lacks_memory =
+            || items.runs.is_some() || memory::used().is_some_and(|used| used + items.bytes > memory_max);
+        if may_pause && items.bytes >= memory_max / RUN_DIVISOR && lacks_memory() {
+            let medium = member.disk.snapshots();
+            let runs = glommio::executor().spawn_blocking(move || items.spill(&medium)).await;
+            items = CapturedItems { runs: Some(runs), ..CapturedItems::default() };
+        } else if may_pause && !member.disk.hurry.load(Ordering::Relaxed) {
             Timer::new(CAPTURE_PAUSE).await;
         } else {
             glommio::executor().yield_now().await;
@@ -197,16 +230,21 @@ async fn capture(member: &Rc<LocalMember>) -> (Vec<Vec<u8>>, SnapshotSummary) {
 /// duration of the sync.
 fn write(
     meta: SnapshotMeta,
-    chunks: Vec<Vec<u8>>,
+    items: CapturedItems,
     (medium, values): (FsMedium, BTreeMap<u32, FsFile>),
     pace: &mut dyn FnMut(),
 ) -> Result<(String, u64, Duration), SnapshotError> {
-    let mut writer = SnapshotWriter::new(meta);
-    for chunk in chunks {
-        writer.push_chunk(chunk);
-    }
+    let publish = if items.runs.is_some() {
+        let file = medium.path_of(&meta.file_name());
+        let runs = items.spill(&medium).map_err(|source| SnapshotError { file, offset: 0, fault: source.into() })?;
+        Publish::from_runs(medium, meta, runs)
+    } else {
+        let mut writer = SnapshotWriter::new(meta);
+        items.chunks.into_iter().for_each(|chunk| writer.push_chunk(chunk));
+        writer.into_publish(medium)
+    };
     let (mut last, mut synced_in) = (clock::monotonic(), Duration::ZERO);
-    let (name, bytes) = writer.into_publish(medium).with_value_files(values).run(pace, &mut |step| {
+    let (name, bytes) = publish.with_value_files(values).run(pace, &mut |step| {
         let took = std::mem::replace(&mut last, clock::monotonic()).elapsed();
         if step == PublishStep::SyncFile {
             synced_in = took;

@@ -25,6 +25,8 @@ const FREE_BYTES: usize = 64 << 10;
 #[derive(Debug)]
 pub struct Bodies {
     bytes_max: u64,
+    /// Whether the process is short of memory, so that no large body may grow.
+    pub is_closed: Cell<bool>,
     bytes: Cell<u64>,
     /// Bodies that count, oldest first.
     large: RefCell<Vec<Rc<CountedBody>>>,
@@ -43,7 +45,7 @@ impl Bodies {
     /// Creates the budget with a limit of `bytes_max`.
     #[must_use]
     pub fn new(bytes_max: u64) -> Rc<Self> {
-        Rc::new(Self { bytes_max, bytes: Cell::new(0), large: RefCell::default() })
+        Rc::new(Self { bytes_max, is_closed: Cell::new(false), bytes: Cell::new(0), large: RefCell::default() })
     }
 
     /// Current size of all bodies that count.
@@ -116,7 +118,7 @@ impl BudgetShare {
             return true;
         }
         let before = self.counted();
-        if now > before && !self.bodies.admit(self.whose, before, now) {
+        if now > before && (self.bodies.is_closed.get() || !self.bodies.admit(self.whose, before, now)) {
             return false;
         }
         let mut large = self.large.borrow_mut();

@@ -282,6 +282,12 @@ async fn receive_messages(
                     let message = ValueMessage { peer: incoming.from, ..message };
                     streams.member.input(Input::ValueMessage(message));
                 }
+                Ok(Some(PeerFrame::MemoryIsFull(is_full))) => {
+                    if let Some(peer) = streams.member.peers.get(incoming.from) {
+                        peer.memory_full_at.set(is_full.then(clock::monotonic));
+                        streams.member.memory.process.peer_reported.notify();
+                    }
+                }
                 Ok(Some(PeerFrame::Ping(number))) => ping = Some(number),
                 Ok(Some(_)) => return Err(io::Error::new(io::ErrorKind::InvalidData, "an unexpected frame")),
                 Err(error) => {

@@ -13,7 +13,7 @@
 //!    another one was rejected in the meantime ([`BYTES_PER_SECOND_MIN`]), because the next attempt would begin from
 //!    the start.
 //! 5. If the sender hasn't proven that it is a member, the receiver also checks whether the items form a valid state,
-//!    because the log will refer to the snapshot, which must then be loadable.
+//!    because the log will refer to the snapshot, which must then be loadable. This check needs memory for all keys.
 
 use std::io;
 use std::rc::Rc;
@@ -21,15 +21,15 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use glommio::timer::Timer;
-use ringd_storage::codec::{self, CodecError};
+use ringd_storage::codec;
 use ringd_storage::format::{SnapshotMarker, TEMPORARY_SUFFIX};
 use ringd_storage::fs::{FsFile, FsMedium};
 use ringd_storage::ids::{ClusterId, MemberId};
 use ringd_storage::medium::{Medium as _, StoredFile as _};
-use ringd_storage::payload::{ItemClass, NodeRecord, StoreRecord};
+use ringd_storage::payload::{ItemClass, StoreRecord};
 use ringd_storage::prepare::is_no_space;
 use ringd_storage::snapshot::{
-    LayerReader, SnapshotError, SnapshotFault, SnapshotReader, SnapshotStream, snapshot_name,
+    LONG_VALUE_BYTES, LayerReader, SnapshotError, SnapshotFault, SnapshotReader, SnapshotStream, snapshot_name,
 };
 
 use super::send;
@@ -39,9 +39,9 @@ use crate::core::install::StateLoader;
 use crate::core::log_manager::LogManager;
 use crate::core::message::{PeerMessage, is_sound_snapshot, snapshot_members};
 use crate::core::store::StoreOptions;
-use crate::shell::host::clock;
 use crate::shell::host::notify::Notify;
 use crate::shell::host::random::random_u64;
+use crate::shell::host::{clock, memory, raw};
 use crate::shell::member::outboxes::Peer;
 use crate::shell::net::stream::Stream;
 use crate::shell::net::transfer;
@@ -62,6 +62,8 @@ const SLOW_START: Duration = Duration::from_secs(30);
 /// Maximum value of counters in a snapshot. No real store reaches it, and the node could not continue to count close to
 /// `u64::MAX`.
 const COUNTER_MAX: u64 = 1 << 60;
+/// Size of the items after which [`check_state`] measures the memory again.
+const MEASURE_EVERY_BYTES: usize = 256 << 10;
 /// Time limit for the receiver's response. The receiver checks a few gigabytes per second.
 const VERDICT_LIMIT: Duration = Duration::from_secs(120);
 /// Pause before a failure is reported to raft, which requests the next attempt immediately.
@@ -296,6 +298,7 @@ async fn store(
         cluster: streams.member.node.borrow().config().cluster,
         members: snapshot_members(&message),
         is_proven,
+        memory_max: streams.member.memory.process.thresholds.full,
     };
     let marker = announced.marker;
     let directory = streams.member.disk.snapshots();
@@ -382,7 +385,7 @@ async fn next(
     transfer::limited(STALL_LIMIT, arrives).await
 }
 
-/// The sender's description of the file.
+/// The sender's description of the file, and how the file is checked.
 struct Announcement {
     marker: SnapshotMarker,
     cluster: ClusterId,
@@ -390,6 +393,8 @@ struct Announcement {
     members: (Vec<MemberId>, Vec<MemberId>),
     /// Whether the sender has proven that it is a member.
     is_proven: bool,
+    /// See [`check_state`].
+    memory_max: u64,
 }
 
 /// Why a snapshot is rejected.
@@ -401,28 +406,30 @@ enum InvalidSnapshot {
     Item(String),
 }
 
-/// Checks whether the items form a valid state. Values are not kept, so this takes less memory than the state. Blocks
-/// the thread.
-fn check_state(reader: &SnapshotReader<FsFile>) -> Result<(), InvalidSnapshot> {
+/// Checks whether the items form a valid state. Long values stay in the file. The check ends early if the process exceeds
+/// `memory_max`, because a member with little free memory could otherwise never catch up. Blocks the thread.
+fn check_state(reader: &SnapshotReader<FsFile>, memory_max: u64) -> Result<(), InvalidSnapshot> {
     let hash_seed = random_u64().map_err(|error| InvalidSnapshot::Item(error.to_string()))?;
     let mut loader = StateLoader::new(&StoreOptions { hash_seed, ..StoreOptions::default() });
-    let mut record = Vec::new();
-    reader.for_each(|key, value| {
-        let malformed = |error: CodecError| InvalidSnapshot::Item(error.to_string());
-        let mut value = value;
-        if key.first() == Some(&(ItemClass::Node as u8)) {
-            let node: NodeRecord<'_> = codec::decode(value).map_err(malformed)?;
-            record.clear();
-            codec::encode_into(&NodeRecord { value: node.value.map(|_| &b""[..]), ..node }, &mut record);
-            value = &record;
-        } else if key.first() == Some(&(ItemClass::Store as u8)) {
-            let store: StoreRecord<'_> = codec::decode(value).map_err(malformed)?;
+    let (mut items, mut unmeasured_bytes) = (reader.items_with_locations(0, LONG_VALUE_BYTES)?, 0);
+    while let Some((key, value)) = items.next()? {
+        if key.first() == Some(&(ItemClass::Store as u8)) {
+            let store: StoreRecord<'_> =
+                codec::decode(value).map_err(|error| InvalidSnapshot::Item(error.to_string()))?;
             if store.index.get().max(store.expiry_seq) > COUNTER_MAX {
                 return Err(InvalidSnapshot::Item("the index of the v2 store is too high to be real".to_owned()));
             }
         }
-        loader.item(key, value).map_err(InvalidSnapshot::Item)
-    })?;
+        loader.item(key, value).map_err(InvalidSnapshot::Item)?;
+        unmeasured_bytes += key.len() + value.len();
+        if unmeasured_bytes >= MEASURE_EVERY_BYTES {
+            unmeasured_bytes = 0;
+            if memory::used().is_some_and(|used| used > memory_max) {
+                tracing::warn!("memory is short, so only the checksums of the received snapshot are checked");
+                return Ok(());
+            }
+        }
+    }
     loader.finish().map(drop).map_err(InvalidSnapshot::Item)
 }
 
@@ -445,11 +452,12 @@ fn publish(medium: &FsMedium, temporary: &str, announced: &Announcement, receive
         if !is_announced || (voters, learners) != announced.members {
             return Err(bad("its content doesn't match its description".to_owned()));
         }
-        let checked = match announced.is_proven {
-            true => reader.for_each(|_, _| Ok::<(), InvalidSnapshot>(())),
-            false => check_state(&reader),
-        };
-        checked.map_err(|error| bad(error.to_string()))?;
+        reader.for_each(|_, _| Ok::<(), SnapshotError>(())).map_err(|error| bad(error.to_string()))?;
+        if !announced.is_proven {
+            let checked = check_state(&reader, announced.memory_max);
+            raw::release_free_memory();
+            checked.map_err(|error| bad(error.to_string()))?;
+        }
         received.sync_data()
     };
     if let Err(error) = check() {
@@ -516,7 +524,12 @@ mod tests {
         let file = medium.create(TEMPORARY)?;
         file.write_at(bytes, 0)?;
         let members = (vec![MemberId::new(1)], Vec::new());
-        publish(medium, TEMPORARY, &Announcement { marker, cluster, members, is_proven: true }, &file)
+        publish(
+            medium,
+            TEMPORARY,
+            &Announcement { marker, cluster, members, is_proven: true, memory_max: u64::MAX },
+            &file,
+        )
     }
 
     #[test]

@@ -28,8 +28,8 @@ impl FormatLevel {
     /// that grant, renew or revoke leases need a user, and compactions need root.
     pub const LEVEL_3: Self = Self(3);
     /// Adds traces to the contexts of entries ([`super::client`]), `--max-learners` above 1, long values outside of the blocks of
-    /// snapshots, nested transactions that put a key in the branch `failure` and delete the same key in `success`, and messages
-    /// with which members replace damaged values.
+    /// snapshots, nested transactions that put a key in the branch `failure` and delete the same key in `success`, messages
+    /// with which members replace damaged values, and reports that the memory of a member is full.
     pub const LEVEL_4: Self = Self(4);
     /// The highest level that this version can read.
     pub const CURRENT: Self = Self::LEVEL_4;

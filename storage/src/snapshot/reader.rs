@@ -7,10 +7,11 @@ use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
+use super::footer::{self, BlockEntry, META_BYTES_MAX};
 use super::{
-    BLOCK_HEADER_BYTES, Change, INDEX_ENTRY_BYTES, IS_OUTSIDE, ITEM_HEADER_BYTES, LONG_VALUE_BYTES, REFERENCE_BYTES,
-    SNAPSHOT_MAGIC, SNAPSHOT_VERSION, SNAPSHOT_VERSION_MAX, SnapshotError, SnapshotFault, SnapshotMeta, TRAILER_BYTES,
-    block_crc, level_of_version, snapshot_name,
+    BLOCK_HEADER_BYTES, Change, IS_OUTSIDE, ITEM_HEADER_BYTES, LONG_VALUE_BYTES, REFERENCE_BYTES, SNAPSHOT_MAGIC,
+    SNAPSHOT_VERSION, SNAPSHOT_VERSION_MAX, SnapshotError, SnapshotFault, SnapshotMeta, TRAILER_BYTES, block_crc,
+    level_of_version, snapshot_name,
 };
 use crate::codec;
 use crate::ids::Revision;
@@ -20,21 +21,10 @@ use crate::payload::key_value::KeyValueRecord;
 use crate::payload::v3::{RevisionsRecord, split_version_key};
 use crate::payload::{FormatLevel, ItemClass};
 
-/// The limit for the metadata in the footer, which consists of a few numbers and the ids of members.
-const META_BYTES_MAX: u64 = 64 << 10;
 /// How many bytes of long values are read at once.
 const WINDOW_BYTES: u64 = 256 << 10;
 /// Number of blocks that the device reads ahead if the values between them aren't read.
 const BLOCKS_AHEAD: usize = 16;
-
-/// An entry of the footer's index.
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct BlockEntry {
-    offset: u64,
-    length: u32,
-    items: u32,
-    first_key: Vec<u8>,
-}
 
 /// An open snapshot file, which has a whole state or a layer. The checksum of its footer is correct.
 #[derive(Debug)]
@@ -82,20 +72,14 @@ impl<F: StoredFile> LayerReader<F> {
             return Err(SnapshotFault::Version(version));
         }
         let (footer_at, footer_length) = (word64(&trailer, 0), word64(&trailer, 8));
-        // The footer is read into memory, so its length must be plausible. A sparse file can have any length. The index entry of
-        // a block is shorter than the block, which contains the same key.
+        // The length must be plausible, because a sparse file can have any length. The index entry of a block is shorter than
+        // the block, which contains the same key.
         let is_plausible = footer_length <= footer_at.saturating_add(META_BYTES_MAX);
         if footer_at.checked_add(footer_length) != Some(*at) || !is_plausible {
             return Err(SnapshotFault::Layout("trailer"));
         }
         *at = footer_at;
-        let mut footer = read_vec(&file, footer_at, footer_length as usize)?;
-        footer.extend_from_slice(&trailer[..16]);
-        if crc32fast::hash(&footer) != word32(&trailer, 16) {
-            return Err(SnapshotFault::Crc("footer"));
-        }
-        footer.truncate(footer.len() - 16);
-        let (meta, blocks) = decode_footer(version, &footer, footer_at).ok_or(SnapshotFault::Layout("footer"))?;
+        let (meta, blocks) = footer::read(&file, version, footer_at..footer_at + footer_length, &trailer)?;
         Ok(Self { file, path: path.to_owned(), version, meta, blocks, bytes })
     }
 
@@ -166,7 +150,7 @@ impl<F: StoredFile> LayerReader<F> {
             return Err(fail(SnapshotFault::Layout("block header")));
         }
         let items = Items { rest: &buffer[BLOCK_HEADER_BYTES..], left: entry.items };
-        if items.clone().next().is_none_or(|first| first.is_none_or(|(key, ..)| key != entry.first_key)) {
+        if items.clone().next().is_none_or(|first| first.is_none_or(|(key, ..)| !entry.begins_with(key))) {
             return Err(fail(SnapshotFault::Layout("block's first key")));
         }
         Ok(items)
@@ -318,34 +302,6 @@ impl ValueWindow {
         let start = (offset - self.offset) as usize;
         self.bytes.get(start..start + length as usize).ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
     }
-}
-
-/// Decodes the footer. The blocks must fill the file from its start to the footer. Only long values can be between them.
-fn decode_footer(version: u32, footer: &[u8], footer_at: u64) -> Option<(SnapshotMeta, Vec<BlockEntry>)> {
-    let (meta, count, mut rest) = SnapshotMeta::decode(version, footer)?;
-    // The count is untrusted, so the bytes of the footer limit the allocation.
-    let mut blocks = Vec::with_capacity((count as usize).min(rest.len() / INDEX_ENTRY_BYTES));
-    let (mut offset, mut items) = (0u64, 0u64);
-    for _ in 0..count {
-        let (fixed, after) = rest.split_at_checked(INDEX_ENTRY_BYTES)?;
-        let (first_key, after) = after.split_at_checked(word32(fixed, 16) as usize)?;
-        let entry = BlockEntry {
-            offset: word64(fixed, 0),
-            length: word32(fixed, 8),
-            items: word32(fixed, 12),
-            first_key: first_key.to_vec(),
-        };
-        let is_next =
-            entry.offset == offset || level_of_version(version) >= FormatLevel::LEVEL_4 && entry.offset > offset;
-        if !is_next || (entry.length as usize) < BLOCK_HEADER_BYTES || entry.items == 0 {
-            return None;
-        }
-        offset = entry.offset.checked_add(u64::from(entry.length)).filter(|end| *end <= footer_at)?;
-        items += u64::from(entry.items);
-        blocks.push(entry);
-        rest = after;
-    }
-    (rest.is_empty() && offset == footer_at && items == meta.items).then_some((meta, blocks))
 }
 
 /// The items of a block, as keys and encoded values (see [`LayerReader::change`]), and whether the value is outside of the block.

@@ -3,91 +3,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
+use super::chunks::SortedChunks;
 use super::reader::{LayerReader, Merged, SnapshotReader, ValueWindow, join};
+use super::runs::SortedRuns;
 use super::{
-    BLOCK_BYTES, BLOCK_HEADER_BYTES, Change, IS_OUTSIDE, ITEM_HEADER_BYTES, LONG_VALUE_BYTES, SNAPSHOT_MAGIC,
-    SnapshotError, SnapshotFault, SnapshotMeta, TRAILER_BYTES, block_crc, list, snapshot_name, version,
+    BLOCK_BYTES, BLOCK_HEADER_BYTES, Change, IS_OUTSIDE, ITEM_HEADER_BYTES, LONG_VALUE_BYTES, PUSH_BYTES,
+    SNAPSHOT_MAGIC, SnapshotError, SnapshotFault, SnapshotMeta, TRAILER_BYTES, block_crc, list, snapshot_name, version,
 };
-use crate::codec;
 use crate::format::{SnapshotMarker, TEMPORARY_SUFFIX};
 use crate::ids::RaftIndex;
 use crate::medium::{Access, Medium, StoredFile};
 use crate::mutation::{self, Mutation};
+use crate::payload::FormatLevel;
 use crate::payload::detached::{Locations, ValueLocation, ValueRecord, is_detached, split, values_in};
-use crate::payload::{FormatLevel, ItemClass};
-
-/// Whenever this number of bytes was written, these bytes are sent to the device, so that a sync of the log doesn't have
-/// to wait for a whole snapshot.
-pub const PUSH_BYTES: u64 = 1 << 20;
-
-/// Appends an item to a chunk, a buffer of unsorted items for [`SnapshotWriter::push_chunk`]. The key is the concatenation of
-/// `key_parts`, and `value` appends the value.
-///
-/// # Panics
-/// If the key or the value is longer than 4 GiB.
-pub fn push_item(chunk: &mut Vec<u8>, key_parts: &[&[u8]], value: impl FnOnce(&mut Vec<u8>)) {
-    let start = chunk.len();
-    chunk.extend_from_slice(&[0; ITEM_HEADER_BYTES]);
-    key_parts.iter().for_each(|part| chunk.extend_from_slice(part));
-    let key_end = chunk.len();
-    value(chunk);
-    assert!(chunk.len() >= key_end, "a value only appends");
-    let lengths = [key_end - start - ITEM_HEADER_BYTES, chunk.len() - key_end];
-    for (at, length) in lengths.into_iter().enumerate() {
-        let length = u32::try_from(length).expect("keys and values are far below 4 GiB");
-        chunk[start + 4 * at..start + 4 * at + 4].copy_from_slice(&length.to_le_bytes());
-    }
-}
-
-/// A removal of keys that are in older layers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Removal {
-    Key,
-    /// Removes all keys that begin with this key. The file must not have an item with exactly this key.
-    Prefix,
-}
-
-/// Lengths of values in a chunk that mark a [`Removal`].
-const REMOVED_KEY: u32 = u32::MAX;
-const REMOVED_PREFIX: u32 = u32::MAX - 1;
-
-/// Appends a removal to a chunk. The removal doesn't affect other items of the same file, and is ignored in a whole state.
-pub fn push_removal(chunk: &mut Vec<u8>, key_parts: &[&[u8]], what: Removal) {
-    let start = chunk.len();
-    push_item(chunk, key_parts, |_| {});
-    let mark = if what == Removal::Key { REMOVED_KEY } else { REMOVED_PREFIX };
-    chunk[start + 4..start + 8].copy_from_slice(&mark.to_le_bytes());
-}
-
-/// The location of an item in the chunks.
-#[derive(Clone, Copy, Debug)]
-struct ItemLocation {
-    chunk: u32,
-    key_length: u32,
-    offset: u64,
-    value_length: u32,
-}
-
-impl ItemLocation {
-    const fn is_removal(&self) -> bool {
-        self.value_length >= REMOVED_PREFIX
-    }
-
-    fn key<'a>(&self, chunks: &'a [Vec<u8>]) -> &'a [u8] {
-        &chunks[self.chunk as usize][self.offset as usize + ITEM_HEADER_BYTES..][..self.key_length as usize]
-    }
-
-    fn change<'a>(&self, chunks: &'a [Vec<u8>]) -> Change<'a> {
-        match self.value_length {
-            REMOVED_KEY => Change::Removed,
-            REMOVED_PREFIX => Change::AllRemoved,
-            length => {
-                let start = self.offset as usize + ITEM_HEADER_BYTES + self.key_length as usize;
-                Change::Put(&chunks[self.chunk as usize][start..start + length as usize])
-            }
-        }
-    }
-}
 
 /// Collects the items of a snapshot.
 #[derive(Debug)]
@@ -103,7 +31,7 @@ impl SnapshotWriter {
         Self { meta, chunks: Vec::new() }
     }
 
-    /// Adds items that were encoded by [`push_item`] and [`push_removal`], in any order.
+    /// Adds items that were encoded by [`super::push_item`] and [`super::push_removal`], in any order.
     pub fn push_chunk(&mut self, chunk: Vec<u8>) {
         self.chunks.push(chunk);
     }
@@ -114,33 +42,8 @@ impl SnapshotWriter {
     /// If two items have the same key.
     #[must_use]
     pub fn into_publish<M: Medium>(self, medium: M) -> Publish<M> {
-        let mut locations = Vec::new();
-        for (number, chunk) in self.chunks.iter().enumerate() {
-            let chunk_number = u32::try_from(number).expect("chunks are large");
-            let mut offset = 0;
-            while offset < chunk.len() {
-                let length = |at: usize| u32::from_le_bytes(chunk[at..at + 4].try_into().expect("four bytes"));
-                let (key_length, value_length) = (length(offset), length(offset + 4));
-                let location = ItemLocation { chunk: chunk_number, key_length, offset: offset as u64, value_length };
-                offset += ITEM_HEADER_BYTES + key_length as usize;
-                offset += if location.is_removal() { 0 } else { value_length as usize };
-                assert!(offset <= chunk.len(), "a chunk that push_item didn't create");
-                locations.push(location);
-            }
-        }
-        let chunks = &self.chunks;
-        if self.meta.base.is_none() || mutation::is_on(Mutation::ForgetRemoval) {
-            locations.retain(|location| !location.is_removal());
-        }
-        // If a key was removed and put again, the put comes first, and the removal is dropped.
-        locations.sort_unstable_by(|a, b| a.key(chunks).cmp(b.key(chunks)).then(a.is_removal().cmp(&b.is_removal())));
-        locations.dedup_by(|later, first| {
-            let is_redundant = later.is_removal() && later.key(chunks) == first.key(chunks);
-            assert!(!is_redundant || later.value_length == REMOVED_KEY || first.is_removal(), "a prefix that is a key");
-            is_redundant
-        });
-        assert!(locations.is_sorted_by(|a, b| a.key(chunks) < b.key(chunks)), "two snapshot items with one key");
-        Publish::new(medium, self.meta, ItemSource::Chunks { chunks: self.chunks, locations })
+        let keeps_removals = self.meta.base.is_some() && !mutation::is_on(Mutation::ForgetRemoval);
+        Publish::new(medium, self.meta, ItemSource::Chunks(SortedChunks::new(self.chunks, keeps_removals)))
     }
 
     /// Sorts the items, and writes and publishes the file. Calls `pace` after each write. Returns the name and the size of the
@@ -184,11 +87,8 @@ pub const PUBLISH_STEPS: [PublishStep; 5] =
 /// The origin of a file's items.
 #[derive(Debug)]
 enum ItemSource<F: StoredFile> {
-    Chunks {
-        chunks: Vec<Vec<u8>>,
-        /// Sorted by key.
-        locations: Vec<ItemLocation>,
-    },
+    Chunks(SortedChunks),
+    Runs(SortedRuns<F>),
     Layers(SnapshotReader<F>),
     /// All items are in the file.
     Written,
@@ -198,14 +98,8 @@ impl<F: StoredFile> ItemSource<F> {
     /// The format level of the state. Level 2 may also mean level 1.
     fn level(&self) -> FormatLevel {
         let level = match self {
-            Self::Chunks { chunks, locations } => {
-                let found =
-                    locations.binary_search_by(|location| location.key(chunks).cmp(&[ItemClass::FormatLevel as u8]));
-                found.ok().and_then(|at| match locations[at].change(chunks) {
-                    Change::Put(value) => codec::decode(value).ok(),
-                    _ => None,
-                })
-            }
+            Self::Chunks(chunks) => chunks.level(),
+            Self::Runs(runs) => runs.level(),
             Self::Layers(layers) => layers.layers().map(LayerReader::format_level).max(),
             Self::Written => None,
         };
@@ -233,6 +127,12 @@ impl<M: Medium> Publish<M> {
     fn new(medium: M, meta: SnapshotMeta, source: ItemSource<M::File>) -> Self {
         let value_files = BTreeMap::new();
         Self { medium, name: meta.file_name(), meta, source, value_files, file: None, bytes: 0, done: 0 }
+    }
+
+    /// Writes a file with the items of `runs`. The result is the same as with a [`SnapshotWriter`] that gets the same chunks.
+    #[must_use]
+    pub fn from_runs(medium: M, meta: SnapshotMeta, runs: SortedRuns<M::File>) -> Self {
+        Self::new(medium, meta, ItemSource::Runs(runs))
     }
 
     /// Sets the files with the values to which items refer by location ([`crate::payload::detached`]).
@@ -355,9 +255,8 @@ impl<M: Medium> Publish<M> {
             encoder.push(key, Change::Put(&whole), &mut out)
         };
         let written = match &source {
-            ItemSource::Chunks { chunks, locations } => {
-                locations.iter().try_for_each(|location| push(location.key(chunks), location.change(chunks)))
-            }
+            ItemSource::Chunks(chunks) => chunks.items().try_for_each(|item| push(item.key, item.change)),
+            ItemSource::Runs(runs) => runs.for_each(&mut push),
             ItemSource::Layers(layers) => {
                 // Only the values outside of the blocks are replaced by their locations, because all others are read anyway.
                 let mut items = layers.items_with_locations(0, usize::MAX)?;
@@ -449,7 +348,8 @@ struct SnapshotEncoder {
     block_items: u32,
     /// The length of the block's first key.
     first_key: usize,
-    index: Vec<u8>,
+    /// In parts of about [`BLOCK_BYTES`], so that growth copies little.
+    index: Vec<Vec<u8>>,
     blocks: u64,
     offset: u64,
     level: FormatLevel,
@@ -612,11 +512,16 @@ impl SnapshotEncoder {
         let crc = block_crc(self.offset, block);
         block[..4].copy_from_slice(&crc.to_le_bytes());
         out(block)?;
-        self.index.extend_from_slice(&self.offset.to_le_bytes());
-        for word in [length, self.block_items.to_le_bytes(), length_word(self.first_key)] {
-            self.index.extend_from_slice(&word);
+        if self.index.last().is_none_or(|part| part.len() >= BLOCK_BYTES) {
+            self.index.last_mut().into_iter().for_each(Vec::shrink_to_fit);
+            self.index.push(Vec::new());
         }
-        self.index.extend_from_slice(&block[BLOCK_HEADER_BYTES + ITEM_HEADER_BYTES..][..self.first_key]);
+        let index = self.index.last_mut().expect("a part was added");
+        index.extend_from_slice(&self.offset.to_le_bytes());
+        for word in [length, self.block_items.to_le_bytes(), length_word(self.first_key)] {
+            index.extend_from_slice(&word);
+        }
+        index.extend_from_slice(&block[BLOCK_HEADER_BYTES + ITEM_HEADER_BYTES..][..self.first_key]);
         self.offset += block.len() as u64;
         self.blocks += 1;
         self.meta.items += u64::from(std::mem::take(&mut self.block_items));
@@ -628,19 +533,28 @@ impl SnapshotEncoder {
         if self.block_items > 0 {
             self.end_block(out)?;
         }
-        let mut footer = Vec::with_capacity(self.index.len() + 256);
+        let (mut footer, mut hasher, mut written) = (Vec::new(), crc32fast::Hasher::new(), 0);
         self.meta.encode_into(self.blocks, &mut footer);
-        footer.extend_from_slice(&self.index);
-        let length = footer.len() as u64;
+        for part in std::mem::take(&mut self.index) {
+            if footer.len() >= BLOCK_BYTES {
+                out(&footer)?;
+                hasher.update(&footer);
+                written += footer.len() as u64;
+                footer.clear();
+            }
+            footer.extend_from_slice(&part);
+        }
+        let length = written + footer.len() as u64;
         footer.extend_from_slice(&self.offset.to_le_bytes());
         footer.extend_from_slice(&length.to_le_bytes());
-        let crc = crc32fast::hash(&footer);
-        footer.extend_from_slice(&crc.to_le_bytes());
+        hasher.update(&footer);
+        footer.extend_from_slice(&hasher.finalize().to_le_bytes());
         footer.extend_from_slice(&version(self.level, self.meta.base.is_some()).to_le_bytes());
         footer.extend_from_slice(&SNAPSHOT_MAGIC);
-        assert_eq!(footer.len() as u64, length + TRAILER_BYTES as u64, "the trailer has its documented size");
+        written += footer.len() as u64;
+        assert_eq!(written, length + TRAILER_BYTES as u64, "the trailer has its documented size");
         out(&footer)?;
-        self.offset += footer.len() as u64;
+        self.offset += written;
         Ok(())
     }
 }

@@ -12,7 +12,7 @@ use ringd_storage::medium::{Access, Medium, StoredFile};
 use ringd_storage::memory::{MemoryMedium, Surviving};
 use ringd_storage::snapshot::{
     self, Kept, PUBLISH_STEPS, Publish, Removal, SnapshotError, SnapshotFault, SnapshotMeta, SnapshotReader,
-    SnapshotStream, SnapshotWriter, push_item, push_removal, retain,
+    SnapshotStream, SnapshotWriter, SortedRuns, push_item, push_removal, retain,
 };
 
 type State = BTreeMap<Vec<u8>, Vec<u8>>;
@@ -107,8 +107,48 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
+#[test]
+fn an_index_of_many_long_keys_is_written_and_read_in_parts() {
+    let (disk, mut state) = (MemoryMedium::new(), State::new());
+    let steps: Vec<Step> = (0..20).map(|number| Step::Put(vec![number; 40_000], 3)).collect();
+    write(&disk, 1, None, change(&mut state, &steps));
+    assert!(read(&disk, 1).unwrap() == state);
+    let file = disk.open(&name(1), Access::ReadWrite).unwrap();
+    file.write_at(b"x", file.len_bytes().unwrap() - 300_000).unwrap();
+    assert!(matches!(read(&disk, 1).unwrap_err().fault, SnapshotFault::Crc("footer")));
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(300) })]
+
+    #[test]
+    fn sorting_on_the_disk_results_in_the_same_file(
+        steps in proptest::collection::vec(step(), 0..60),
+        run_items in 1usize..20,
+        is_layer: bool,
+    ) {
+        let mut chunks = Vec::new();
+        let mut put = std::collections::BTreeSet::new();
+        // Each chunk has one item, so that a put and a removal of the same key can be in different runs.
+        for step in steps {
+            if !matches!(&step, Step::Put(key, _) if !put.insert(key.clone())) {
+                chunks.push(change(&mut State::new(), &[step]));
+            }
+        }
+        let (base, disks) = (is_layer.then_some(9), [MemoryMedium::new(), MemoryMedium::new()]);
+        disks.iter().for_each(|disk| write(disk, 9, None, Vec::new()));
+        write(&disks[0], 10, base, chunks.concat());
+        let mut runs = SortedRuns::create(&disks[1]).unwrap();
+        chunks.chunks(run_items).for_each(|run| runs.add(run.to_vec()).unwrap());
+        Publish::from_runs(disks[1].clone(), meta(10, base), runs).run(&mut || {}, &mut |_| {}).unwrap();
+        let [expected, found] = disks.map(|disk| {
+            let file = disk.open(&name(10), Access::Read).unwrap();
+            let mut bytes = vec![0; file.len_bytes().unwrap() as usize];
+            file.read_at(&mut bytes, 0).unwrap();
+            bytes
+        });
+        prop_assert!(found == expected);
+    }
 
     #[test]
     fn every_snapshot_has_the_state_of_its_time(

@@ -1,5 +1,7 @@
 //! The content of a tree slot: the image of a node and its links.
 
+use ringd_storage::snapshot::index_bytes_per_item;
+
 use super::super::super::slab::ID_LIMIT;
 use super::super::image::Image;
 
@@ -37,4 +39,10 @@ pub(super) const VALUE_BYTES_PER_NODE: usize = 8192;
 /// The size of a node for quotas: an upper bound for both its memory and its size in a snapshot, which has whole paths.
 pub(super) fn cost(image: &Image) -> u64 {
     image.whole_len() as u64 + NODE_OVERHEAD_BYTES
+}
+
+/// The share of a node in the index of a snapshot.
+pub(super) fn index_bytes(image: &Image) -> u64 {
+    let path_bytes = image.whole_path_len();
+    index_bytes_per_item(path_bytes, path_bytes)
 }

@@ -9,7 +9,7 @@ use ringd_storage::payload::ItemClass;
 use ringd_storage::snapshot::Removal;
 
 use super::super::image::Image;
-use super::node::{FILE, NONE, ROOT, TreeNode, VALUE_BYTES_PER_NODE, cost};
+use super::node::{FILE, NONE, ROOT, TreeNode, VALUE_BYTES_PER_NODE, cost, index_bytes};
 use super::{IndexedSubtree, Tree, UnindexedSubtree};
 
 /// Number of nodes that the removals in one turn of the event loop free immediately, which takes about half a millisecond.
@@ -169,6 +169,7 @@ impl Tree {
             self.index.remove(hash, subtree.at);
             self.len -= 1;
             self.bytes -= cost(image);
+            self.index_bytes -= index_bytes(image);
             self.saved_bytes -= image.saved_bytes();
             forgotten(image);
             if !self.advance(subtree) {

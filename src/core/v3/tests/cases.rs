@@ -107,6 +107,37 @@ fn filled(keys: u32, lease: LeaseId) -> Mvcc {
 }
 
 #[test]
+fn deletions_have_no_copies_of_their_keys() {
+    const KEYS: u64 = 50;
+    let mut store = Mvcc::new(1);
+    for at in 0..KEYS {
+        let value = vec![b'v'; if at == 0 { 100_000 } else { 1 }];
+        apply(&mut store, &Write::Put(Put::new(&nth_key(at as u32).repeat(100), &value))).unwrap();
+    }
+    let (memory, bytes) = (store.memory(), store.bytes());
+    apply(&mut store, &success(vec![delete(b"k", b"l")])).unwrap();
+    assert!(store.memory() <= memory + 50 * KEYS && store.bytes() > bytes + 1000 * KEYS);
+    let loaded = load(&capture(&mut store, &mut |_| {}));
+    assert_eq!((loaded.memory(), loaded.bytes()), (store.memory(), store.bytes()));
+
+    let compact = |store: &mut Mvcc| {
+        let revision = store.revision().get().cast_signed();
+        apply(store, &Write::Compact { revision }).unwrap();
+        while store.has_compacted() {
+            store.compact_some();
+        }
+    };
+    assert!(!store.keeps_compacted_deletions());
+    compact(&mut store);
+    assert!(store.keeps_compacted_deletions() && store.memory() < memory - 90_000, "the long value is freed");
+    let items = capture(&mut store, &mut |_| {});
+    assert_eq!((load(&items).versions(), load(&items).bytes()), (KEYS as usize, store.bytes()));
+    apply(&mut store, &Write::Put(Put::new(b"a", b""))).unwrap();
+    compact(&mut store);
+    assert!(!store.keeps_compacted_deletions() && store.memory() < 100, "{}", store.memory());
+}
+
+#[test]
 fn a_long_read_shows_a_single_revision() {
     let mut store = filled(100, LeaseId::NONE);
     let query = Range::new(KeyRange { key: b"k", end: b"\0" });

@@ -27,7 +27,6 @@ use crate::shell::clients::call::{LongResponse, RangeStream, State};
 use crate::shell::clients::calls::{CallResult, Calls, Next, in_name_of};
 use crate::shell::clients::frontend::Frontend;
 use crate::shell::clients::writers::WritePurpose;
-use crate::shell::member::memory_guard;
 
 /// Number of keys that are processed at once, which takes about a tenth of a millisecond.
 pub const KEYS_AT_ONCE: usize = 1000;
@@ -393,9 +392,6 @@ pub fn admit(
     } else {
         let growth = growth_max(write) + front.member.node.borrow().mvcc().kept_bytes(write);
         check_alarms(&front.member.node.borrow(), growth > 0)?;
-        if !memory_guard::has_room_for_deletions(&front.member, write) {
-            return Err(status::DELETION_TOO_LARGE);
-        }
         let change = if growth == 0 { SizeChange::Shrinks } else { SizeChange::Grows };
         calls.admit(bytes, growth, |_| change)
     };

@@ -66,7 +66,7 @@ pub fn begin(
     let mailbox = Rc::new(Mailbox::new(id, watcher, grant, node.auth().version(), all_bytes));
     let has_event = event.is_some();
     if let Some(event) = event {
-        mailbox.put(event, !stream);
+        mailbox.put(event, !stream, u64::MAX);
     }
     calls.conn.results.mailboxes.borrow_mut().insert(mailbox.key(), Rc::clone(&mailbox));
     let framing = front.responder.watch_begins(out, &node, reply);
