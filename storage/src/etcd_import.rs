@@ -4,9 +4,11 @@
 //! - An item that ringd can't load is an error that names its bucket.
 //! - The history of keys is kept, so that hashes of earlier revisions equal those of etcd. Members and alarms are omitted,
 //!   because they belong to the cluster that has written the file.
+//! - A large state is sorted in a temporary file, so that the values don't have to fit into memory.
 //! - The snapshot is published before the log refers to it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 
 use crate::codec;
 use crate::etcd_file::{EtcdFault, EtcdFile};
@@ -20,11 +22,13 @@ use crate::payload::v3::{LeaseRecord, RevisionsRecord, version_key};
 use crate::payload::v3_auth::AuthRecord;
 use crate::payload::{ItemClass, MemberRecord, StoreRecord};
 use crate::recover::WriteError;
-use crate::snapshot::{SnapshotError, SnapshotMeta, SnapshotWriter, push_item};
+use crate::snapshot::{Publish, SnapshotError, SnapshotMeta, SnapshotWriter, SortedRuns, push_item};
 use crate::wal::Wal;
 
 /// Items are passed to the writer in chunks of about this size.
 const CHUNK_BYTES: usize = 1 << 20;
+/// Size of the items that are sorted in memory at once.
+const RUN_BYTES: usize = 64 << 20;
 /// If keys refer to a lease that the file doesn't contain, the lease is created with this TTL in seconds. It is the longest TTL
 /// that etcd allows, so that the keys aren't deleted.
 const LOST_LEASE_SECONDS: u64 = 9_000_000_000;
@@ -76,11 +80,21 @@ pub fn write_state<F: StoredFile, M: Medium>(
     initial: &InitialMember<'_>,
     directory: M,
 ) -> Result<(SnapshotMarker, ImportSummary), ImportError> {
+    write_state_in_runs(file, initial, directory, RUN_BYTES)
+}
+
+/// Like [`write_state`], but sorts about `run_bytes` in memory at once. The result doesn't depend on this size.
+pub fn write_state_in_runs<F: StoredFile, M: Medium>(
+    file: &EtcdFile<F>,
+    initial: &InitialMember<'_>,
+    directory: M,
+    run_bytes: usize,
+) -> Result<(SnapshotMarker, ImportSummary), ImportError> {
     // Every cluster begins with one entry per member, and this state counts as if these entries were applied.
     let marker = SnapshotMarker { index: RaftIndex::new(initial.members.len() as u64), term: BOOTSTRAP_TERM };
     let mut voters: Vec<MemberId> = initial.members.iter().map(|member| member.id).collect();
     voters.sort_unstable();
-    let mut writer = SnapshotWriter::new(SnapshotMeta {
+    let meta = SnapshotMeta {
         identity: initial.identity,
         marker,
         etcd_index: EtcdIndex::ZERO,
@@ -89,15 +103,36 @@ pub fn write_state<F: StoredFile, M: Medium>(
         items: 0,
         base: None,
         created: initial.now,
-    });
-    let mut import =
-        Import { chunk: Vec::new(), push: &mut |chunk| writer.push_chunk(chunk), summary: ImportSummary::default() };
+    };
+    // After an error of the temporary file, further items are dropped.
+    let (mut chunks, mut runs) = (Vec::new(), None::<io::Result<SortedRuns<M::File>>>);
+    let add_run = |runs: Option<_>, chunks| {
+        let mut runs: SortedRuns<_> = runs.unwrap_or_else(|| SortedRuns::create(&directory))?;
+        runs.add(chunks).map(|()| runs)
+    };
+    let mut push = |mut chunk: Vec<u8>| {
+        chunk.shrink_to_fit();
+        chunks.push(chunk);
+        if chunks.iter().map(Vec::len).sum::<usize>() >= run_bytes {
+            runs = Some(add_run(runs.take(), std::mem::take(&mut chunks)));
+        }
+    };
+    let mut import = Import { chunk: Vec::new(), push: &mut push, summary: ImportSummary::default() };
     import.members(initial.members);
     import.auth(file)?;
     import.keys(file)?;
     let (chunk, summary) = (import.chunk, import.summary);
-    writer.push_chunk(chunk);
-    writer.publish(directory, &mut || {})?;
+    chunks.push(chunk);
+    let publish = if runs.is_some() {
+        let file = directory.path_of(&meta.file_name());
+        let runs = add_run(runs, chunks).map_err(|source| SnapshotError { file, offset: 0, fault: source.into() })?;
+        Publish::from_runs(directory, meta, runs)
+    } else {
+        let mut writer = SnapshotWriter::new(meta);
+        chunks.into_iter().for_each(|chunk| writer.push_chunk(chunk));
+        writer.into_publish(directory)
+    };
+    publish.run(&mut || {}, &mut |_| {})?;
     Ok((marker, summary))
 }
 

@@ -7,7 +7,9 @@ use ringd_storage::bolt::Shape;
 use ringd_storage::bolt_reader::BoltReader;
 use ringd_storage::bolt_writer::BoltWriter;
 use ringd_storage::etcd_file::{EtcdFault, EtcdFile};
-use ringd_storage::etcd_import::{ImportError, ImportSummary, InitialMember, begin_log, write_state};
+use ringd_storage::etcd_import::{
+    ImportError, ImportSummary, InitialMember, begin_log, write_state, write_state_in_runs,
+};
 use ringd_storage::etcd_schema::{VERSION_KEY_BYTES_MAX, VersionKey, bucket, name, push_lease};
 use ringd_storage::format::{HardState, Identity};
 use ringd_storage::ids::{ClusterId, LeaseId, MemberId, RaftIndex, Revision, UnixNanos};
@@ -150,6 +152,29 @@ fn keys(disk: &MemoryMedium) -> Vec<(String, u64)> {
     });
     read.unwrap();
     keys
+}
+
+#[test]
+fn a_large_state_is_sorted_on_disk_with_the_same_result() {
+    let value = "v".repeat(50_000);
+    let all: Vec<_> = (2..100).map(|at| version(at, 0, &format!("k{}", at * 7 % 31), Some(&value), 5)).collect();
+    let file = EtcdFile::read(file(write(&etcd(&all, &[], &[5]))), true).unwrap();
+    let member =
+        MemberRecord { id: IDENTITY.member, name: "a", peer_urls: vec!["http://a:1"], client_urls: Vec::new() };
+    let initial = InitialMember { identity: IDENTITY, members: &[member], now: UnixNanos::ZERO };
+    let import = |run_bytes, capacity| {
+        let disk = MemoryMedium::new();
+        disk.set_capacity(capacity);
+        let name =
+            write_state_in_runs(&file, &initial, disk.clone(), run_bytes).map(|(marker, _)| snapshot_name(marker));
+        assert_eq!(disk.list().unwrap(), Vec::from_iter(name.as_ref().ok().cloned()), "no temporary file remains");
+        name.map(|name| disk.contents(&name).unwrap())
+    };
+    let in_memory = import(usize::MAX, None).unwrap();
+    for run_bytes in [1, 2 << 20] {
+        assert!(import(run_bytes, None).unwrap() == in_memory, "runs of {run_bytes} bytes");
+    }
+    assert!(matches!(import(1, Some(2 << 20)), Err(ImportError::Snapshot(_))), "the disk is full");
 }
 
 #[test]
