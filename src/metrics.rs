@@ -110,6 +110,8 @@ pub struct Metrics {
     pub accepted: Cell<u64>,
     /// Connections that were rejected because there were too many.
     pub turned_away: Cell<u64>,
+    /// Connections that were closed for lack of memory.
+    pub evicted: Cell<u64>,
     /// Bytes received from clients.
     pub received_bytes: Cell<u64>,
     pub leader_changes: Cell<u64>,
@@ -181,6 +183,7 @@ impl Default for Metrics {
             recovery: Cell::default(),
             accepted: Cell::default(),
             turned_away: Cell::default(),
+            evicted: Cell::default(),
             received_bytes: Cell::default(),
             leader_changes: Cell::default(),
             learner_promotions: Cell::default(),

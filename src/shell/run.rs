@@ -161,7 +161,8 @@ async fn start_member(config: &Config, services: Services) -> Result<Rc<PeerStre
     let client_urls = [&config.listen_client_urls[..], &config.listen_metrics_urls[..]].concat();
     let client_tls = open_tls(&config.client_tls, &client_urls, TlsPurpose::Clients)?;
     let peer_tls = open_tls(&config.peer_tls, &config.listen_peer_urls, TlsPurpose::Members)?;
-    let pre_start = Rc::new(PreStart::new(config.etcd_version.clone()));
+    let memory = MemoryBudget::new(config);
+    let pre_start = Rc::new(PreStart::new(config.etcd_version.clone(), memory.process.full));
     let listeners = [&client_listeners, &peer_listeners, &monitor_listeners].map(Vec::len);
     let [of_clients, of_peers, of_monitors] = connection_limits(config.connections_max, process::max_fds(), listeners);
     if config.connections_max > of_clients.open as u64 {
@@ -195,7 +196,6 @@ async fn start_member(config: &Config, services: Services) -> Result<Rc<PeerStre
     let usage = Usage::measure(directory.wal(), directory.snap())?;
     let on_founding = |cluster| pre_start.set_founding(cluster);
     let on_progress = |progress: LoadProgress| pre_start.set_progress((progress.read, progress.total));
-    let memory = MemoryBudget::new(config);
     let Opened { node, values, wal, snapshot, identity, initial_members, tail_cut_reason } =
         open_node(config, &peer_tls, on_founding, on_progress, &directory, (&usage, &memory)).await?;
     let recovered_in = recovery_begun.elapsed();

@@ -8,7 +8,9 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustix::fs::{Advice, AtFlags, CWD, FallocateFlags, FlockOperation, IFlags, Mode, OFlags, flock};
+use rustix::fs::{
+    Advice, AtFlags, CWD, FallocateFlags, FlockOperation, IFlags, Mode, OFlags, fcntl_getfl, fcntl_setfl, flock,
+};
 use rustix::io::{Errno, ReadWriteFlags};
 
 use crate::medium::{Access, Medium, StoredFile};
@@ -300,6 +302,20 @@ impl StoredFile for FsFile {
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         self.file.write_all_at(bytes, offset)
+    }
+
+    fn write_uncached_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        let flags = fcntl_getfl(&*self.file)?;
+        if fcntl_setfl(&*self.file, flags | OFlags::DIRECT).is_err() {
+            return self.write_at(bytes, offset);
+        }
+        let written = self.write_at(bytes, offset);
+        fcntl_setfl(&*self.file, flags)?;
+        match written {
+            // The device needs another alignment, or a limit for the file's size has shortened the write.
+            Err(error) if error.kind() == io::ErrorKind::InvalidInput => self.write_at(bytes, offset),
+            written => written,
+        }
     }
 
     fn allocate(&self, bytes: u64) -> io::Result<()> {

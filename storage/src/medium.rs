@@ -57,6 +57,9 @@ pub trait Medium: Clone + Send + std::fmt::Debug + 'static {
     fn sync_dir(&self) -> io::Result<()>;
 }
 
+/// See [`StoredFile::write_uncached_at`].
+pub const UNCACHED_ALIGNMENT: usize = 4 << 10;
+
 /// An open file. Clones share it.
 pub trait StoredFile: Clone + Send + std::fmt::Debug + 'static {
     fn len_bytes(&self) -> io::Result<u64>;
@@ -66,6 +69,12 @@ pub trait StoredFile: Clone + Send + std::fmt::Debug + 'static {
 
     /// Writes all of `bytes`.
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
+
+    /// Like [`Self::write_at`], but bypasses the page cache if the file system can. That requires multiples of
+    /// [`UNCACHED_ALIGNMENT`] as the address and the length of `bytes`, and as `offset`. No other thread may use the file.
+    fn write_uncached_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        self.write_at(bytes, offset)
+    }
 
     /// Makes the file at least `bytes` long, with allocated blocks. New bytes are 0. After an error, the file may be
     /// partly extended.

@@ -16,6 +16,7 @@ use crate::payload::FormatLevel;
 
 mod chunks;
 mod footer;
+mod output;
 mod reader;
 mod runs;
 mod writer;

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Tests that the kernel doesn't kill a member that runs with the default `--ringd-memory` in a small control group.
 
-    control_groups.py RINGD [--memory-mib N] [SCENARIO...]
+    control_groups.py RINGD [--memory-mib N] [--if-permitted] [SCENARIO...]
 
 Each scenario fills the memory of a member, and then does something that needs more memory. Without names, all scenarios run.
 The script needs the permission to create control groups, and an optimized build of ringd to finish within minutes."""
@@ -12,8 +12,10 @@ import http.client
 import itertools
 import json
 import os
+import re
 import resource
 import socket
+import ssl
 import subprocess
 import sys
 import tempfile
@@ -23,6 +25,9 @@ import traceback
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from pathlib import Path
+
+sys.dont_write_bytecode = True
+from floods import VALUES, floods  # noqa: E402
 
 # The time limit of each wait, in seconds.
 PATIENCE = 120
@@ -64,7 +69,14 @@ def parent_group():
     for group in (own, *own.parents):
         if group.is_dir() and (not is_v2 or "memory" in (group / "cgroup.subtree_control").read_text()):
             return group, is_v2
-    sys.exit("the memory controller of the control groups is off")
+    raise OSError("the memory controller of the control groups is off")
+
+
+def check_permission():
+    """Raises `OSError` if this process can't create control groups."""
+    group = parent_group()[0] / f"ringd-test-{os.getpid()}"
+    group.mkdir()
+    group.rmdir()
 
 
 class Rejected(Exception):
@@ -77,7 +89,7 @@ class Member:
     def __init__(self, test, name):
         self.test, self.name, self.port, self.peer_port = test, name, free_port(), free_port()
         self.data, self.log = test.directory / name, test.directory / f"{name}.log"
-        self.process, self.flags = None, []
+        self.process, self.flags, self.tls_port = None, [], free_port()
         parent, self.is_v2 = parent_group()
         self.group = parent / f"ringd-test-{os.getpid()}-{name}"
         self.group.mkdir()
@@ -91,7 +103,8 @@ class Member:
         url, peer_url = f"http://127.0.0.1:{self.port}", f"http://127.0.0.1:{self.peer_port}"
         command = [
             *("sh", "-c", 'echo $$ > "$0" && exec "$@"', self.group / "cgroup.procs", self.test.ringd),
-            *("--name", self.name, "--data-dir", self.data, "--listen-client-urls", url, "--advertise-client-urls", url),
+            *("--name", self.name, "--data-dir", self.data, "--advertise-client-urls", url),
+            *("--listen-client-urls", f"{url},https://127.0.0.1:{self.tls_port}", "--auto-tls"),
             *("--listen-peer-urls", peer_url, "--initial-advertise-peer-urls", peer_url, "--enable-v2"),
             *("--max-txn-ops", "10000", "--quota-backend-bytes", str(64 << 30), *self.flags),
         ]
@@ -118,6 +131,16 @@ class Member:
         with suppress(OSError, AttributeError, IndexError):
             return int(Path(f"/proc/{self.process.pid}/status").read_text().split("RssAnon:")[1].split()[0]) >> 10
         return 0
+
+    def wait_until_idle(self):
+        """Waits until the process uses less than a fifth of a processor."""
+        before = None
+        for _ in range(PATIENCE):
+            ticks = sum(map(int, Path(f"/proc/{self.process.pid}/stat").read_text().split()[13:15]))
+            if before is not None and ticks - before < 0.1 * os.sysconf("SC_CLK_TCK"):
+                return
+            before = ticks
+            time.sleep(0.5)
 
     def logged(self, text):
         return self.log.read_text().count(text)
@@ -339,6 +362,21 @@ def backup_and_hash(test):
 
 
 @scenario
+def etcd_file_with_more_values_than_memory_is_restored(test):
+    (member,) = test.start(1)
+    member.load(20, 10_000, lambda: member.count()[0] > 200 * test.memory_mib)
+    keys, file = member.count(), test.directory / "backup.db"
+    with file.open("wb") as out:
+        for line in member.request("POST", "/v3/maintenance/snapshot", "{}").splitlines():
+            out.write(base64.b64decode(json.loads(line)["result"]["blob"]))
+    member.stop()
+    member.data = test.directory / "restored"
+    member.flags += ["--ringd-restore-from", file]
+    member.restart()
+    assert member.count() == keys
+
+
+@scenario
 def history_is_searched(test):
     (member,) = test.start(1)
     member.load(60, 100)
@@ -378,6 +416,79 @@ def clients_hold_requests_and_responses(test):
                     connection = connections.enter_context(socket.create_connection(("127.0.0.1", member.port), 1))
                     connection.sendall(request.encode())
     test.wait_for("a read", lambda: member.call("kv/range", key=encode("large")))
+
+
+def connect(member, transport):
+    connection = socket.create_connection(("127.0.0.1", member.port if transport == "plain" else member.tls_port), 5)
+    if transport != "tls":
+        return connection
+    # The member has created its own certificate.
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    return context.wrap_socket(connection)
+
+
+def send_floods(test, member, names=None):
+    for name, flood in floods().items():
+        if names and name not in names:
+            continue
+        with ExitStack() as cleanup:
+            connections = []
+            for _ in range(flood.connections):
+                with suppress(OSError):
+                    connections.append(cleanup.enter_context(connect(member, flood.transport)))
+            member.wait_until_idle()
+            for connection in connections:
+                with suppress(OSError):
+                    connection.sendall(flood.request)
+            member.wait_until_idle()
+            assert not member.was_killed(), f"the kernel has killed the member after {name}"
+        test.wait_for(f"a large response after {name}", lambda: member.call("kv/range", key=encode("large")))
+
+
+def start_for_floods(test):
+    (member,) = test.start(1)
+    for key, size in VALUES.items():
+        member.call("kv/put", key=encode(key), value=encode("v" * size))
+    return member
+
+
+@scenario
+def connections_flood_an_empty_member(test):
+    send_floods(test, start_for_floods(test))
+
+
+@scenario
+def connections_flood_a_full_member(test):
+    member = start_for_floods(test)
+    member.load(60, 100)
+    send_floods(test, member)
+
+
+@scenario
+def small_client_outlasts_a_flood(test):
+    member = start_for_floods(test)
+    client = http.client.HTTPConnection("127.0.0.1", member.port, timeout=PATIENCE)
+    client.connect()
+    send_floods(test, member, ["incomplete bodies"])
+    client.request("GET", "/metrics")
+    assert re.search(rb"(?m)^ringd_connections_evicted_total [1-9]", client.getresponse().read())
+    assert member.logged("closed the largest connections")
+
+
+@scenario
+def clients_connect_during_the_start(test):
+    (member,) = test.start(1)
+    member.load(60, 100)
+    keys = member.count()
+    member.stop()
+    member.start(test.memory_mib)
+    test.wait_for("the listener", lambda: connect(member, "plain")).close()
+    with ExitStack() as cleanup:
+        for _ in range(15_000):
+            with suppress(OSError):
+                cleanup.enter_context(connect(member, "plain")).sendall(b"GET /" + b"k" * 8000)
+    assert test.wait_for("the start", lambda: member.process.poll() or member.count()) == keys
 
 
 def fill_unequal_members(test, small_one_leads):
@@ -464,10 +575,16 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("ringd")
     parser.add_argument("--memory-mib", type=int, default=256)
+    parser.add_argument("--if-permitted", action="store_true", help="succeed if no control group can be created")
     parser.add_argument("scenarios", nargs="*", help=", ".join(SCENARIOS))
     arguments = parser.parse_intermixed_args()
     if unknown := set(arguments.scenarios) - set(SCENARIOS):
         parser.error(f"unknown scenarios {sorted(unknown)}: --help lists the names")
+    try:
+        check_permission()
+    except OSError as error:
+        print(f"skipped: cannot create a control group: {error}")
+        sys.exit(0 if arguments.if_permitted else 1)
     _, descriptors = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (descriptors, descriptors))
     results = [run(name, arguments) for name in arguments.scenarios or SCENARIOS]

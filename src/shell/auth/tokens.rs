@@ -44,6 +44,12 @@ impl ShownToken {
             _ => Rc::clone(last.insert(Rc::new(Self { text: text.into(), login: RefCell::default() }))),
         }
     }
+
+    /// The share of one owner in the memory of the text.
+    #[must_use]
+    pub fn memory(self: &Rc<Self>) -> usize {
+        self.text.len() / Rc::strong_count(self)
+    }
 }
 
 /// The kind of tokens (`--auth-token`).

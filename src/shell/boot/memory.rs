@@ -5,6 +5,7 @@
 
 use crate::config::{Ceilings, Config};
 use crate::shell::host::memory::{self, MemoryThresholds};
+use crate::shell::member::values::VALUES_PART;
 
 /// The assumed memory on systems without `/proc`, where it can't be determined.
 const UNKNOWN_BYTES: u64 = 8 << 30;
@@ -14,9 +15,13 @@ const SMALL_BYTES: u64 = 2 << 30;
 const FULL_PERCENT: u64 = 80;
 /// Share of the memory for [`MemoryThresholds::short`], in percent.
 const SHORT_PERCENT: u64 = 86;
-/// Share of the memory for [`MemoryThresholds::exhausted`], in percent. The rest is for the kernel, the program's code, and the
-/// growth until the next measurement.
+/// Share of the memory for [`MemoryThresholds::evict`], in percent.
+const EVICT_PERCENT: u64 = 88;
+/// Share of the memory for [`MemoryThresholds::exhausted`], in percent.
 const EXHAUSTED_PERCENT: u64 = 92;
+/// Share of the memory for [`MemoryThresholds::evict_all`], in percent. The rest is for the kernel, the program's code, and the
+/// growth until the next measurement.
+const EVICT_ALL_PERCENT: u64 = 94;
 /// Lower bound for [`MemoryThresholds::full`] if the user has given a size, because the process needs more than a very
 /// small `--ringd-memory` in normal operation.
 const FULL_BYTES_MIN: u64 = 200 << 20;
@@ -69,7 +74,7 @@ impl MemoryBudget {
             process: thresholds(total),
             // While a snapshot is written, each new value is in memory up to three times: in the log, in the key space
             // and in the captured state. The log's quarter therefore stands for three quarters.
-            values: total / 4,
+            values: total / VALUES_PART,
             history: share("ringd-history-bytes", history, 8),
             snapshot: (total / 32).max(SNAPSHOT_BYTES_MIN),
             ceilings: Ceilings {
@@ -88,7 +93,9 @@ const fn thresholds(total: u64) -> MemoryThresholds {
     MemoryThresholds {
         full: percent * FULL_PERCENT,
         short: percent * SHORT_PERCENT,
+        evict: percent * EVICT_PERCENT,
         exhausted: percent * EXHAUSTED_PERCENT,
+        evict_all: percent * EVICT_ALL_PERCENT,
     }
 }
 

@@ -103,6 +103,8 @@ pub struct Call {
     pub values: Vec<(KeyValue, KeyValue)>,
     /// Values are being read from the disk for the call.
     pub is_reading: bool,
+    /// The call has needed values from snapshot files before.
+    pub has_read: bool,
     pub state: State,
 }
 
@@ -119,6 +121,12 @@ impl Call {
             ReplyFormat::Json(reply) => reply.trace,
             ReplyFormat::Http(_) => None,
         }
+    }
+
+    /// Approximate memory of the parts that count neither as a request nor as a response.
+    pub fn memory(&self) -> usize {
+        let watch = if let State::WatchingPath(watch) = &self.state { watch.mailbox.memory() } else { 0 };
+        watch + self.token.as_ref().map_or(0, ShownToken::memory)
     }
 
     /// Whether the response contains v3 messages as JSON.

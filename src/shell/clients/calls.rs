@@ -292,6 +292,16 @@ impl Calls {
         }
     }
 
+    /// Approximate memory of all calls.
+    pub fn memory(&self) -> usize {
+        let calls = match &self.transport {
+            Transport::Http1(http) => http.current.as_ref().map_or(0, |current| current.1.memory()),
+            Transport::Http2(http) => http.memory(Call::memory),
+        };
+        let head = self.agent.len() + self.last_token.as_ref().map_or(0, ShownToken::memory);
+        calls + head + self.held + self.held_responses
+    }
+
     /// Number of bytes that may be written for the call now: the room in the output buffer for HTTP/1, and what flow
     /// control permits for HTTP/2.
     pub fn room(&self, id: CallId, out: &[u8]) -> usize {

@@ -9,8 +9,10 @@
 //! 2. While a socket doesn't accept all output, nothing is read from it, and no responses are created for it.
 //! 3. A panic ends one connection. A panic that may have left the node in an inconsistent state ends the process.
 //! 4. Connections without unprocessed data have no buffers.
+//! 5. While connections are closed for lack of memory, none is served, because serving can take memory faster.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
+use std::future::poll_fn;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
@@ -37,8 +39,8 @@ use crate::shell::net::deadlines::Phase;
 use crate::shell::net::input::Input;
 use crate::shell::net::listen::Audience;
 use crate::shell::net::stream::Stream;
-use crate::shell::net::transfer;
 use crate::shell::net::turns::ClientNetwork;
+use crate::shell::net::{eviction, transfer};
 use crate::wire::http_reply::REQUEST_TIMEOUT;
 use crate::wire::peer_handshake::Handshake;
 
@@ -57,6 +59,10 @@ const READS_MAX: usize = 4;
 const READ_BYTES: usize = 64 << 10;
 /// A larger output buffer is freed after use.
 const OUTPUT_KEPT: usize = 256 << 10;
+/// Approximate memory of a connection without buffers and calls.
+const CONNECTION_BYTES: usize = 2 << 10;
+/// While connections are evicted, a connection that ends with more data in its socket is reset.
+const CLOSING_BYTES_MAX: usize = 4 << 10;
 
 /// Serves a connection on which another member has opened a stream. The last argument is the data after the handshake.
 pub type ServeMember = Box<dyn Fn(Rc<Conn>, Stream, Handshake, Vec<u8>) -> Serving>;
@@ -100,6 +106,11 @@ struct Connection {
 }
 
 impl Connection {
+    fn memory(&self) -> usize {
+        let buffers = self.input.capacity() + self.out.capacity();
+        CONNECTION_BYTES + buffers + self.stream.memory() + self.session.calls.memory()
+    }
+
     /// Reads and processes input, and processes results. The output must be sent after that.
     fn process(&mut self, front: &'static Frontend, buffers: &mut Buffers) -> io::Result<Next> {
         if !self.out.is_empty() && !self.send(front)? {
@@ -271,12 +282,14 @@ pub struct Engine {
     /// By the slots of [`Connections`](super::connections::Connections). A connection is missing while it is being
     /// served.
     connections: RefCell<Vec<Option<Box<Connection>>>>,
+    /// The second of the last message about connections that were closed for lack of memory.
+    evicted_in: Cell<Option<u32>>,
 }
 
 impl Engine {
     #[must_use]
     pub fn new(front: &'static Frontend, serve_member: ServeMember) -> Rc<Self> {
-        Rc::new(Self { front, serve_member, connections: RefCell::default() })
+        Rc::new(Self { front, serve_member, connections: RefCell::default(), evicted_in: Cell::new(None) })
     }
 
     /// Adds a connection, on which `received` has arrived already. Its listener counts the references to `counted`.
@@ -313,9 +326,15 @@ impl Engine {
 
     /// Serves connections until the process ends.
     pub async fn run(self: Rc<Self>) {
-        let mut buffers = Buffers::default();
+        let (mut buffers, eviction_due) = (Buffers::default(), &self.front.member.memory.process.eviction_due);
         loop {
-            ready::wait().await;
+            let must_evict = poll_fn(|context| match eviction_due.poll(context) {
+                Poll::Ready(()) => Poll::Ready(true),
+                Poll::Pending => ready::poll(context).map(|()| false),
+            });
+            if must_evict.await {
+                self.evict().await;
+            }
             let (mut begun, mut cost) = (self.begin_iteration(), 0);
             // Connections that are added meanwhile are served in the next iteration.
             for _ in 0..ready::len() {
@@ -325,6 +344,9 @@ impl Engine {
                     if begun.elapsed() > ITERATION_MAX {
                         self.front.member.metrics.step(LoopStep::Request, begun.elapsed());
                         glommio::executor().yield_now().await;
+                        if eviction_due.take() {
+                            self.evict().await;
+                        }
                         begun = self.begin_iteration();
                     }
                 }
@@ -332,6 +354,25 @@ impl Engine {
             self.front.member.metrics.step(LoopStep::Request, begun.elapsed());
             // The node processes the new requests before connections are served again.
             glommio::executor().yield_now().await;
+        }
+    }
+
+    /// Resets the largest connections, if the connections take more than the remaining memory permits.
+    async fn evict(&self) {
+        let member = &self.front.member;
+        let Some(bytes_max) = member.memory.process.connection_bytes_max.get() else { return };
+        let slots = self.connections.borrow().len();
+        let memory_of = |slot: usize| self.connections.borrow()[slot].as_deref().map(Connection::memory);
+        let close = |slot: usize| {
+            let Some(connection) = self.connections.borrow_mut()[slot].take() else { return };
+            connection.stream.reset_on_close();
+            self.close(*connection, false);
+        };
+        let closed = eviction::evict(slots, bytes_max, memory_of, close).await;
+        metrics::add(&member.metrics.evicted, closed);
+        let second = Some(self.front.second.get());
+        if closed > 0 && self.evicted_in.replace(second) != second {
+            tracing::warn!(closed, "closed the largest connections for lack of memory: provide more memory");
         }
     }
 
@@ -397,19 +438,28 @@ impl Engine {
     }
 
     /// Closes a connection. With `lingers`, the client first gets time to read the last response.
-    fn close(&self, mut connection: Connection, lingers: bool) {
-        let is_released = connection.session.close();
-        if is_released && !lingers {
+    fn close(&self, connection: Connection, mut lingers: bool) {
+        let Connection { mut session, mut stream, open, _counted, .. } = connection;
+        let front = self.front;
+        let process = &front.member.memory.process;
+        if process.connection_bytes_max.get().is_some() && stream.queued_bytes() > CLOSING_BYTES_MAX {
+            // Otherwise, the kernel would keep the unread data for minutes.
+            stream.reset_on_close();
+            lingers = false;
+        }
+        if session.close() && !lingers {
             return;
         }
-        let front = self.front;
         glommio::spawn_local(async move {
+            let (_counted, open) = (_counted, open);
             let closing = async {
-                while !connection.session.close() {
+                while !session.close() {
                     glommio::executor().yield_now().await;
                 }
+                drop(session);
+                open.conn.input.let_go();
                 if lingers {
-                    let _ = transfer::linger(&mut connection.stream).await;
+                    let _ = transfer::linger(&mut stream).await;
                 }
             };
             survive(&front.member, closing).await;

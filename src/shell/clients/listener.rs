@@ -5,9 +5,11 @@
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::rc::{Rc, Weak};
+use std::task::Poll;
 use std::time::Duration;
 
 use futures_lite::AsyncWrite as _;
+use futures_lite::future::or;
 
 use super::frontend::Frontend;
 use super::pre_start::PreStart;
@@ -25,7 +27,8 @@ const REJECTING_PART: usize = 16;
 /// Time limit for the first byte at a peer port that accepts both TLS and plain text. Such a connection counts for
 /// the connection limit, but [`close_idle_peer`] can't close it before its protocol is known.
 const QUIET_PEER_LIMIT: Duration = Duration::from_secs(10);
-/// Number of connections that a listener for clients accepts while memory is short, so that an operator can connect.
+/// Number of connections that a listener for clients accepts while memory is short, so that an operator can connect. As many
+/// TLS handshakes of each listener continue.
 const SHORT_OF_MEMORY_MAX: usize = 64;
 
 /// How many connections a listener may have at the same time.
@@ -56,7 +59,7 @@ pub async fn accept(
     idle_limit: Option<Duration>,
 ) {
     // Each connection has a weak reference until it is closed, so `weak_count` returns the number of connections.
-    let (open, rejected) = (Rc::new(()), Rc::new(()));
+    let (open, rejected, handshakes) = (Rc::new(()), Rc::new(()), Rc::new(()));
     let idle_limit = if audience == Audience::Members { Some(QUIET_PEER_LIMIT) } else { idle_limit };
     loop {
         if Rc::weak_count(&open) > limits.open {
@@ -68,9 +71,11 @@ pub async fn accept(
         if front.is_some_and(|front| front.is_closing(audience)) {
             continue;
         }
-        let is_short =
-            audience != Audience::Members && front.is_some_and(|front| front.member.memory.process.is_short());
-        let open_max = if is_short { limits.open.min(SHORT_OF_MEMORY_MAX) } else { limits.open };
+        let open_max = match front {
+            None => limits.open.min(pre_start.connections_max),
+            Some(_) if audience != Audience::Members && is_short(&pre_start) => limits.open.min(SHORT_OF_MEMORY_MAX),
+            Some(_) => limits.open,
+        };
         if Rc::weak_count(&open) >= open_max && !front.is_some_and(|front| close_idle_peer(front, audience)) {
             if let Some(front) = front {
                 metrics::add(&front.member.metrics.turned_away, 1);
@@ -87,10 +92,16 @@ pub async fn accept(
         match &listener.protocol {
             ListenProtocol::Plain => serve(Rc::clone(&pre_start), Stream::Plain(socket), audience, counted),
             protocol => {
-                let (protocol, pre_start) = (protocol.clone(), Rc::clone(&pre_start));
+                let (protocol, pre_start, handshake) =
+                    (protocol.clone(), Rc::clone(&pre_start), Rc::downgrade(&handshakes));
                 glommio::spawn_local(async move {
                     socket.send_at_once();
-                    if let Some(stream) = tls::handshake::accept(&protocol, socket, idle_limit).await {
+                    // Needs no waker, because a handshake takes more memory only when its task is woken.
+                    let evicted = poll_fn(|_| {
+                        let is_evicted = handshake.weak_count() > SHORT_OF_MEMORY_MAX && is_short(&pre_start);
+                        if is_evicted { Poll::Ready(None) } else { Poll::Pending }
+                    });
+                    if let Some(stream) = or(evicted, tls::handshake::accept(&protocol, socket, idle_limit)).await {
                         serve(pre_start, stream, audience, counted);
                     }
                 })
@@ -98,6 +109,10 @@ pub async fn accept(
             }
         }
     }
+}
+
+fn is_short(pre_start: &PreStart) -> bool {
+    pre_start.engine().is_some_and(|engine| engine.front.member.memory.process.is_short())
 }
 
 /// Closes a connection at a peer URL that waits for a request, so that another member can connect.

@@ -109,6 +109,11 @@ impl Mailbox {
         self.events.borrow().front().is_none_or(|event| event.weight() <= bytes_max)
     }
 
+    /// Approximate memory of the events, and of the path here and in the store.
+    pub fn memory(&self) -> usize {
+        self.bytes.get() as usize + 2 * self.grant.path().len()
+    }
+
     pub fn is_empty(&self) -> bool {
         self.events.borrow().is_empty()
     }

@@ -32,6 +32,8 @@ use crate::wire::http2::plain::{push_head, put_head};
 const READ_BYTES: usize = 4 << 10;
 /// Nothing more is read after this number of bytes. The rest stays in the socket.
 const HELD_BYTES_MAX: usize = READ_BYTES;
+/// A listener keeps one connection for this much memory of the process. With TLS, the connections take up to a tenth.
+const MEMORY_PER_CONNECTION: u64 = 512 << 10;
 
 /// See the module documentation.
 pub struct PreStart {
@@ -43,14 +45,17 @@ pub struct PreStart {
     /// Number of bytes of the snapshot that were read, and its size.
     progress: Cell<Option<(u64, u64)>>,
     etcd_version: String,
+    /// The limit of each listener before the start, which leaves the memory for the data.
+    pub(super) connections_max: usize,
 }
 
 impl PreStart {
-    /// `etcd_version` is the version in responses to clients.
+    /// `etcd_version` is the version in responses to clients. The process may use `memory_bytes`.
     #[must_use]
-    pub fn new(etcd_version: String) -> Self {
+    pub fn new(etcd_version: String, memory_bytes: u64) -> Self {
+        let connections_max = (memory_bytes / MEMORY_PER_CONNECTION) as usize;
         let (engine, founding, progress) = Default::default();
-        Self { engine, opening: Semaphore::new(0), founding, progress, etcd_version }
+        Self { engine, opening: Semaphore::new(0), founding, progress, etcd_version, connections_max }
     }
 
     /// The engine, if the node has started.
@@ -210,7 +215,7 @@ mod tests {
 
     #[test]
     fn only_requests_that_need_no_node_are_answered() {
-        let pre_start = PreStart::new("3.7.1".to_owned());
+        let pre_start = PreStart::new("3.7.1".to_owned(), 1 << 30);
         let ask = |path: &str, audience| {
             let reply = pre_start.reply(format!("GET {path} HTTP/1.1\r\nHost: x\r\n\r\n").as_bytes(), audience)?;
             Some(String::from_utf8(reply).expect("text"))

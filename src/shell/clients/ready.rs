@@ -7,7 +7,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::task::Wake;
+use std::task::{Context, Poll, Wake};
 
 use crate::shell::host::notify::Notify;
 
@@ -64,10 +64,9 @@ impl Wake for ReadySignal {
     }
 }
 
-/// Waits until a connection was added since the last wait ended. The list may be empty again by then.
-pub async fn wait() {
-    // Thread-local values can't be borrowed across an `await`.
-    std::future::poll_fn(|context| READY.with(|ready| ready.added.poll(context))).await;
+/// Ready if a connection was added since the last ready result. The list may be empty again by then.
+pub fn poll(context: &Context<'_>) -> Poll<()> {
+    READY.with(|ready| ready.added.poll(context))
 }
 
 /// Length of the list.

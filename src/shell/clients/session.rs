@@ -10,6 +10,8 @@
 
 use std::collections::VecDeque;
 use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use glommio::timer::Timer;
@@ -226,7 +228,15 @@ impl Session {
                 continue;
             }
             self.unpacking += 1;
-            let unpacked = glommio::executor().spawn_blocking(move || unpack(&message, message_bytes_max));
+            // The thread begins the work later, and also if the connection has been closed by then.
+            let is_short = Arc::clone(&self.calls.front.member.memory.process.is_short);
+            let unpacked = glommio::executor().spawn_blocking(move || {
+                if is_short.load(Ordering::Relaxed) {
+                    Err(status::TOO_MANY_REQUESTS)
+                } else {
+                    unpack(&message, message_bytes_max)
+                }
+            });
             let conn = Rc::downgrade(&self.calls.conn);
             self.calls.start_work(id, async move {
                 let message = unpacked.await.and_then(|message| {

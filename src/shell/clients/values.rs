@@ -41,11 +41,14 @@ impl Calls {
         }
         let member = Rc::clone(&self.front.member);
         let mut found = self.get(id).map(|call| std::mem::take(&mut call.values)).unwrap_or_default();
+        // Later reads try the page cache, because a request that is served again may need its earlier values there.
+        let is_first = self.get(id).is_some_and(|call| !std::mem::replace(&mut call.has_read, true));
+        let skips_cache = is_first && member.values.skips_cache();
         let (mut missing, mut buffer) = (Vec::new(), Vec::new());
         for kv in versions {
             if let Some(at) = found.iter().position(|(without, _)| without.is_same(kv)) {
                 *kv = found.swap_remove(at).1;
-            } else if let Some(whole) = member.values.read_cached(kv, &mut buffer) {
+            } else if !skips_cache && let Some(whole) = member.values.read_cached(kv, &mut buffer) {
                 *kv = whole;
             } else {
                 missing.push(kv.clone());

@@ -1,7 +1,7 @@
 //! The memory that this process can use.
 
 use std::fs::read_to_string;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// Amounts of [`used`] memory in bytes at which a member protects itself (`member/memory_guard.rs`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -10,22 +10,62 @@ pub struct MemoryThresholds {
     pub full: u64,
     /// Clients get no further memory.
     pub short: u64,
+    /// The largest connections are closed.
+    pub evict: u64,
     /// The kernel is about to kill the process.
     pub exhausted: u64,
+    /// All connections of clients are closed.
+    pub evict_all: u64,
+}
+
+impl MemoryThresholds {
+    /// The memory that all connections may keep if the process uses `used_bytes`. `None` below [`Self::evict`].
+    ///
+    /// The sizes of connections are estimates, so the result falls to zero while the process continues to grow.
+    #[must_use]
+    pub fn connection_bytes_max(&self, used_bytes: u64) -> Option<u64> {
+        (used_bytes > self.evict).then(|| self.evict_all.saturating_sub(used_bytes) / 3)
+    }
 }
 
 #[cfg(test)]
 impl MemoryThresholds {
-    pub const NONE: Self = Self { full: u64::MAX, short: u64::MAX, exhausted: u64::MAX };
+    pub const NONE: Self =
+        Self { full: u64::MAX, short: u64::MAX, evict: u64::MAX, exhausted: u64::MAX, evict_all: u64::MAX };
 }
 
 /// The limit of the process's control groups, or the memory of the machine if that is less. `None` if it can't be determined.
 #[must_use]
 pub fn available() -> Option<u64> {
     let machine = read_to_string("/proc/meminfo").ok().and_then(|text| total_bytes(&text));
-    let groups = read_to_string("/proc/self/cgroup").unwrap_or_default();
-    let limits = groups.lines().filter_map(|line| limit_of(line, Path::new("/sys/fs/cgroup")));
-    limits.chain(machine).min()
+    lowest_limit().map(|(limit, _)| limit).into_iter().chain(machine).min()
+}
+
+/// The lowest memory limit of the process's control groups, and the directory of the group with this limit.
+fn lowest_limit() -> Option<(u64, PathBuf)> {
+    let groups = read_to_string("/proc/self/cgroup").ok()?;
+    groups.lines().filter_map(|line| limit_of(line, Path::new("/sys/fs/cgroup"))).min()
+}
+
+/// The kernel's buffers for sockets, which count towards the limit of a control group of version 2.
+pub struct SocketBuffers {
+    /// The statistics of the group. `None` if no limit includes the buffers.
+    statistics: Option<PathBuf>,
+}
+
+impl SocketBuffers {
+    #[must_use]
+    pub fn find() -> Self {
+        let group = lowest_limit().map(|(_, group)| group).filter(|group| group.join("memory.max").exists());
+        Self { statistics: group.map(|group| group.join("memory.stat")) }
+    }
+
+    /// The current size of the buffers of all processes in the group.
+    #[must_use]
+    pub fn bytes(&self) -> u64 {
+        let text = self.statistics.as_ref().and_then(|path| read_to_string(path).ok()).unwrap_or_default();
+        text.lines().find_map(|line| line.strip_prefix("sock ")?.parse().ok()).unwrap_or(0)
+    }
 }
 
 /// The memory of this process without the pages of files, which the kernel can free at any time.
@@ -58,10 +98,10 @@ fn total_bytes(meminfo: &str) -> Option<u64> {
     line.trim().strip_suffix("kB")?.trim().parse::<u64>().ok().map(|kib| kib << 10)
 }
 
-/// The lowest memory limit of the control group in a line of `/proc/self/cgroup`, and of the groups that contain it. `root` is
-/// where the groups are mounted. In a container, the line may contain the path on the host, which doesn't exist there, and
+/// Like [`lowest_limit`], for the control group in a line of `/proc/self/cgroup` and the groups that contain that group. `root`
+/// is where the groups are mounted. In a container, the line may contain the path on the host, which doesn't exist there, and
 /// `root` is the directory of the container's own group.
-fn limit_of(line: &str, root: &Path) -> Option<u64> {
+fn limit_of(line: &str, root: &Path) -> Option<(u64, PathBuf)> {
     let mut fields = line.splitn(3, ':');
     let (_, controllers, path) = (fields.next()?, fields.next()?, fields.next()?);
     let (root, file) = if controllers.is_empty() {
@@ -74,7 +114,9 @@ fn limit_of(line: &str, root: &Path) -> Option<u64> {
     let group = root.join(path.trim_start_matches('/'));
     let groups = group.ancestors().take_while(|group| group.starts_with(&root));
     // Groups without a limit have the text `max`, or a number above the size of any memory.
-    groups.filter_map(|group| read_to_string(group.join(file)).ok()?.trim().parse().ok()).min()
+    groups
+        .filter_map(|group| Some((read_to_string(group.join(file)).ok()?.trim().parse().ok()?, group.to_owned())))
+        .min()
 }
 
 #[cfg(test)]
@@ -92,10 +134,25 @@ mod tests {
         write(root.path().join("a/b/memory.max"), "max\n").unwrap();
         write(root.path().join("memory/memory.limit_in_bytes"), "4096\n").unwrap();
         let limit = |line| limit_of(line, root.path());
-        assert_eq!(limit("0::/a/b"), Some(1 << 20));
+        assert_eq!(limit("0::/a/b"), Some((1 << 20, root.path().join("a"))));
         assert_eq!(limit("0::/../../other"), None);
-        assert_eq!(limit("5:cpu,memory:/a"), Some(4096));
+        assert_eq!(limit("5:cpu,memory:/a"), Some((4096, root.path().join("memory"))));
         assert_eq!((limit("6:cpu:/a"), limit("")), (None, None));
+    }
+
+    #[test]
+    fn socket_buffers_are_read_from_the_statistics_of_the_group() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        write(&file, "anon 4096\nsock_throttled 7\nsock 8192\nshmem 0\n").unwrap();
+        assert_eq!(SocketBuffers { statistics: Some(file.path().to_owned()) }.bytes(), 8192);
+        assert_eq!(SocketBuffers { statistics: None }.bytes(), 0);
+    }
+
+    #[test]
+    fn connections_may_keep_less_while_the_process_grows() {
+        let thresholds = MemoryThresholds { full: 800, short: 860, evict: 880, exhausted: 920, evict_all: 940 };
+        let limits = [880, 883, 910, 940, 990].map(|used| thresholds.connection_bytes_max(used));
+        assert_eq!(limits, [None, Some(19), Some(10), Some(0), Some(0)]);
     }
 
     #[test]

@@ -1,9 +1,9 @@
 //! The `unsafe` code of the shell: a file descriptor that is passed to the executor, the handler for SIGBUS, the scheduling
-//! policy of a thread, and a call of the allocator.
+//! policy of a thread, the send queue of a socket, and a call of the allocator.
 #![allow(unsafe_code, reason = "these calls have no safe interface; each block argues its safety")]
 
 use std::io;
-use std::os::fd::{BorrowedFd, FromRawFd, IntoRawFd};
+use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, IntoRawFd};
 
 use glommio::io::BufferedFile;
 // Links the library that contains `mi_collect`.
@@ -27,6 +27,15 @@ pub fn adopt_file(file: BorrowedFd<'_>) -> io::Result<BufferedFile> {
     let duplicate = file.try_clone_to_owned()?;
     // SAFETY: `into_raw_fd` gives up the ownership of the new descriptor, and the handle closes it.
     Ok(unsafe { BufferedFile::from_raw_fd(duplicate.into_raw_fd()) })
+}
+
+/// Number of bytes that the kernel keeps until the peer of a socket has received them.
+#[must_use]
+pub fn send_queue_bytes(socket: BorrowedFd<'_>) -> usize {
+    let mut bytes: libc::c_int = 0;
+    // SAFETY: this request writes one `int`, which lives until the call returns. After an error, the value stays 0.
+    unsafe { libc::ioctl(socket.as_raw_fd(), libc::TIOCOUTQ, &raw mut bytes) };
+    usize::try_from(bytes).unwrap_or(0)
 }
 
 /// Makes SIGBUS end the process with a message. The kernel sends SIGBUS when a mapped file was truncated or can't be

@@ -184,7 +184,6 @@ impl Poller {
     }
 
     /// Number of registered descriptors.
-    #[cfg(test)]
     pub fn watched(&self) -> usize {
         self.registered.borrow().len()
     }

@@ -8,7 +8,10 @@
 //!    possible, so the memory that they would need counts as used.
 //! 2. *Short*: large requests, large responses, searches and further client connections are rejected, and the log may grow
 //!    only a little during a snapshot.
-//! 3. *Exhausted*: entries from the leader are dropped, and the leader sends them again later.
+//! 3. *Evict*: the largest connections are closed (`net/eviction.rs`).
+//! 4. *Exhausted*: entries from the leader are dropped, and the leader sends them again later.
+//!
+//! The measurement includes the kernel's memory for sockets, which the kernel can't free either.
 
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
@@ -21,10 +24,14 @@ use ringd_storage::payload::FormatLevel;
 
 use super::driver::LocalMember;
 use crate::core::log_manager::{Admission, WriteRefusal};
+use crate::shell::host::memory::SocketBuffers;
+use crate::shell::host::readiness::Poller;
 use crate::shell::host::{clock, memory, raw};
+use crate::shell::net::socket::SOCKET_BYTES;
 
 /// The fastest growth of the process in bytes per second. The next measurement comes before a threshold can be reached.
 const GROWTH_MAX: f64 = 2e9;
+/// The shortest interval, unless connections could fill the memory in this time.
 const INTERVAL_MIN: Duration = Duration::from_millis(10);
 const INTERVAL_MAX: Duration = Duration::from_secs(1);
 /// Writes are rejected if the memory stays full for this time.
@@ -41,6 +48,7 @@ const RELEASE_EVERY: Duration = Duration::from_secs(1);
 /// The state of the task.
 struct Guard {
     member: Rc<LocalMember>,
+    socket_buffers: SocketBuffers,
     /// Since when the memory of any member is full.
     full_since: Option<Instant>,
     /// The time of the last report, while the other members know that this member is full.
@@ -52,7 +60,9 @@ struct Guard {
 
 /// See the module documentation.
 pub async fn run(member: Rc<LocalMember>) {
-    let mut guard = Guard { member, full_since: None, reported_at: None, released_at: None, short_at: None };
+    let socket_buffers = SocketBuffers::find();
+    let mut guard =
+        Guard { member, socket_buffers, full_since: None, reported_at: None, released_at: None, short_at: None };
     loop {
         let pause = guard.check();
         let timeout = async {
@@ -76,7 +86,9 @@ impl Guard {
         // With little data, requests and responses take the memory, and rejecting writes wouldn't help.
         let limit_bytes =
             if data_bytes + reserved_bytes > member.values.memory_max { full_bytes } else { thresholds.exhausted };
-        let used_bytes = self.measure(limit_bytes.min(thresholds.short));
+        let sockets = Poller::here().map_or(0, |poller| poller.watched());
+        let socket_bytes = (sockets * SOCKET_BYTES) as u64 + self.socket_buffers.bytes();
+        let used_bytes = self.measure(limit_bytes.min(thresholds.short).saturating_sub(socket_bytes)) + socket_bytes;
         self.limit_clients_and_entries(used_bytes);
         // The log must not take the memory that a snapshot in progress still needs.
         let is_short = member.memory.process.is_short() || used_bytes + reserved_bytes > thresholds.short;
@@ -85,8 +97,11 @@ impl Guard {
         // A member that loads a snapshot from the leader has two states for a while, and applies no writes.
         self.report(is_full && !is_installing);
         self.limit_writes(is_full.then_some(own).or_else(|| member.peers.with_full_memory(REPORT_LIFETIME)));
-        let headroom = full_bytes.min(thresholds.short).saturating_sub(used_bytes);
-        Duration::from_secs_f64(headroom as f64 / GROWTH_MAX).clamp(INTERVAL_MIN, INTERVAL_MAX)
+        let time_for = |bytes: u64| Duration::from_secs_f64(bytes as f64 / GROWTH_MAX);
+        let until_full = time_for(full_bytes.min(thresholds.short).saturating_sub(used_bytes));
+        let until_eviction =
+            time_for(thresholds.evict.saturating_sub(used_bytes).max(thresholds.evict - thresholds.short));
+        until_full.clamp(INTERVAL_MIN, INTERVAL_MAX).min(until_eviction)
     }
 
     /// The memory of the process. Above `limit_bytes`, free memory is released first.
@@ -114,6 +129,10 @@ impl Guard {
             ),
             (true, false) => tracing::info!(used_bytes, "memory is no longer short"),
             _ => {}
+        }
+        process.connection_bytes_max.set(process.thresholds.connection_bytes_max(used_bytes));
+        if process.connection_bytes_max.get().is_some() {
+            process.eviction_due.notify();
         }
         let is_exhausted = used_bytes > process.thresholds.exhausted;
         match (process.is_exhausted.replace(is_exhausted), is_exhausted) {

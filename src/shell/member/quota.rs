@@ -53,14 +53,19 @@ pub struct ProcessMemory {
     pub is_short: Arc<AtomicBool>,
     /// Whether [`MemoryThresholds::exhausted`] is exceeded.
     pub(super) is_exhausted: Cell<bool>,
+    /// The result of [`MemoryThresholds::connection_bytes_max`] for the last measurement.
+    pub connection_bytes_max: Cell<Option<u64>>,
+    /// A measurement has exceeded [`MemoryThresholds::evict`].
+    pub eviction_due: Notify,
     /// Another member has reported the state of its memory.
     pub peer_reported: Notify,
 }
 
 impl ProcessMemory {
     fn new(thresholds: MemoryThresholds) -> Self {
-        let (is_short, is_exhausted, peer_reported) = Default::default();
-        Self { thresholds, growth: Cell::new(Admission::Yes), is_short, is_exhausted, peer_reported }
+        let (is_short, is_exhausted, connection_bytes_max, eviction_due, peer_reported) = Default::default();
+        let growth = Cell::new(Admission::Yes);
+        Self { thresholds, growth, is_short, is_exhausted, connection_bytes_max, eviction_due, peer_reported }
     }
 
     /// Whether clients get no further memory.

@@ -23,6 +23,7 @@ use ringd_storage::snapshot::{
 use ringd_storage::wal::AppendError;
 
 use super::driver::LocalMember;
+use super::values::VALUES_PART;
 use crate::core::event::{Input, SnapshotSummary};
 use crate::core::log_manager::LogManager;
 use crate::metrics::{LoopStep, nanos};
@@ -86,7 +87,10 @@ pub async fn run(member: Rc<LocalMember>, identity: Identity) {
         };
         let medium = member.disk.snapshots();
         let (values, mut pace) = (member.values.all(), pace(Arc::clone(&member.disk.hurry)));
-        let written = glommio::executor().spawn_blocking(move || write(meta, items, (medium, values), &mut pace)).await;
+        let is_uncached = exceeds_memory(&member);
+        let written = glommio::executor()
+            .spawn_blocking(move || write(meta, items, (medium, values), is_uncached, &mut pace))
+            .await;
         match written {
             Ok((name, bytes, synced_in)) => {
                 member.metrics.snapshot_sync.observe(nanos(synced_in));
@@ -134,11 +138,12 @@ pub async fn merge(member: Rc<LocalMember>) {
         let Some(name) = member.disk.change(LogManager::next_merge) else { continue };
         let begun = clock::monotonic();
         let medium = member.disk.snapshots();
-        let mut pace = pace(Arc::clone(&member.disk.hurry));
+        let (mut pace, is_uncached) = (pace(Arc::clone(&member.disk.hurry)), exceeds_memory(&member));
         let merged = glommio::executor()
             .spawn_blocking(move || {
                 let layers = SnapshotReader::open(&medium, &name)?;
-                let (file, bytes) = Publish::merging(medium, &layers).run(&mut pace, &mut |_| {})?;
+                let (file, bytes) =
+                    Publish::merging(medium, &layers).uncached(is_uncached).run(&mut pace, &mut |_| {})?;
                 Ok::<_, SnapshotError>((file, bytes, layers))
             })
             .await;
@@ -182,6 +187,11 @@ async fn give_back(member: &LocalMember, layers: SnapshotReader<FsFile>) {
     if let Err(error) = given.await {
         tracing::warn!("cannot free the space of old layers in small parts: {error}");
     }
+}
+
+/// Whether the data is larger than `--ringd-memory`. A new file in the page cache would then only displace values that clients read.
+fn exceeds_memory(member: &LocalMember) -> bool {
+    member.node.borrow().state_bytes() / VALUES_PART > member.values.memory_max
 }
 
 /// Creates the function that pauses after each block.
@@ -232,6 +242,7 @@ fn write(
     meta: SnapshotMeta,
     items: CapturedItems,
     (medium, values): (FsMedium, BTreeMap<u32, FsFile>),
+    is_uncached: bool,
     pace: &mut dyn FnMut(),
 ) -> Result<(String, u64, Duration), SnapshotError> {
     let publish = if items.runs.is_some() {
@@ -244,7 +255,7 @@ fn write(
         writer.into_publish(medium)
     };
     let (mut last, mut synced_in) = (clock::monotonic(), Duration::ZERO);
-    let (name, bytes) = publish.with_value_files(values).run(pace, &mut |step| {
+    let (name, bytes) = publish.with_value_files(values).uncached(is_uncached).run(pace, &mut |step| {
         let took = std::mem::replace(&mut last, clock::monotonic()).elapsed();
         if step == PublishStep::SyncFile {
             synced_in = took;

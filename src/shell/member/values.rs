@@ -1,6 +1,7 @@
 //! Values that are in snapshot files and not in memory.
 //!
-//! Values in the page cache are read immediately. All others are read with io_uring, while other clients are served.
+//! Values in the page cache are read immediately. All others are read with io_uring, while other clients are served. If
+//! values are often missing from the page cache, most requests use io_uring without trying the page cache first.
 //!
 //! `place.rs` decides which values are in memory.
 
@@ -23,8 +24,13 @@ use crate::shell::host::raw;
 
 /// Shorter values always stay in memory. Removing them would free little, because their location has to be in memory.
 pub const VALUE_BYTES_MIN: usize = 128;
+/// Keys and values may use `1 / VALUES_PART` of `--ringd-memory`.
+pub const VALUES_PART: u64 = 4;
 /// Maximum number of values that wait to be sent to other members.
 const REQUESTED_MAX: usize = 256;
+/// Number of requests that don't try the page cache after a miss. A miss sends its own request to the disk, which takes several
+/// times the processor time of a read in a batch of io_uring. io_uring also finds values in the page cache.
+const SKIPS_AFTER_MISS: u32 = 16;
 
 /// A value can't be read from its file.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -62,6 +68,8 @@ struct ValueFile {
 pub struct ValueFiles {
     files: RefCell<BTreeMap<u32, ValueFile>>,
     next_number: Cell<u32>,
+    /// The remaining part of [`SKIPS_AFTER_MISS`].
+    skips: Cell<u32>,
     pub(super) memory_max: u64,
     /// The names of snapshot files whose values may be in memory.
     pub(super) unplaced: RefCell<BTreeSet<String>>,
@@ -87,6 +95,7 @@ impl ValueFiles {
         let values = Rc::new(Self {
             files: RefCell::default(),
             next_number: Cell::new(0),
+            skips: Cell::new(0),
             memory_max,
             unplaced: RefCell::default(),
             merged: RefCell::default(),
@@ -131,12 +140,21 @@ impl ValueFiles {
         }
     }
 
+    /// Whether a new request should read all its values asynchronously, without [`Self::read_cached`].
+    pub fn skips_cache(&self) -> bool {
+        self.skips.replace(self.skips.get().saturating_sub(1)) > 0
+    }
+
     /// Reads a value if it is in the page cache and intact.
     pub fn read_cached(&self, kv: &KeyValue, buffer: &mut Vec<u8>) -> Option<KeyValue> {
         let location = kv.location()?;
         buffer.resize(location.length as usize, 0);
         let is_read = self.files.borrow().get(&location.file)?.file.read_cached_at(buffer, location.offset);
-        if is_read { kv.with_value(buffer) } else { None }
+        if !is_read {
+            self.skips.set(SKIPS_AFTER_MISS);
+            return None;
+        }
+        kv.with_value(buffer)
     }
 
     /// The version with its value, if the value is in the page cache or in `found`. `found` contains pairs of a version without

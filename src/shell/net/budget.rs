@@ -18,7 +18,8 @@ use super::turns::ClientNetwork;
 
 /// Buffered responses are sent when they reach this size, even if more requests are available.
 pub const OUT_HIGH_BYTES: usize = 64 << 10;
-/// Input buffers up to this size don't count, because the limit for connections already bounds their total size.
+/// Input buffers up to this size don't count, so that large bodies can't block small requests. If small buffers take too much
+/// memory, `eviction.rs` closes connections.
 const FREE_BYTES: usize = 64 << 10;
 
 /// See the module documentation.

@@ -57,6 +57,11 @@ impl Input {
         self.unread.len()
     }
 
+    /// Size of the buffer.
+    pub fn capacity(&self) -> usize {
+        self.buffer.capacity()
+    }
+
     pub fn is_empty(&self) -> bool {
         self.unread.is_empty()
     }

@@ -3,6 +3,7 @@
 pub mod budget;
 pub mod deadlines;
 pub mod dial;
+pub mod eviction;
 pub mod gzip;
 pub mod headers;
 pub(crate) mod http_client;

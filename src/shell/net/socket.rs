@@ -7,7 +7,7 @@
 use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -21,7 +21,11 @@ use rustix::net::{
 };
 
 use super::transfer::limited;
+use crate::shell::host::raw;
 use crate::shell::host::readiness::{Poller, Registration};
+
+/// The kernel's memory for a socket with empty buffers, which counts towards the limit of a control group.
+pub const SOCKET_BYTES: usize = 4 << 10;
 
 /// A socket of any family.
 pub struct Socket {
@@ -162,6 +166,12 @@ impl Socket {
         poll(&mut polled, Some(&Timespec::default())).is_ok_and(|ready| ready > 0)
     }
 
+    /// Number of bytes in the kernel's buffers for both directions.
+    #[must_use]
+    pub fn queued_bytes(&self) -> usize {
+        rustix::io::ioctl_fionread(&self.socket).unwrap_or(0) as usize + raw::send_queue_bytes(self.socket.as_fd())
+    }
+
     /// Makes closing the socket reset the connection, which discards unsent data.
     pub fn reset_on_close(&self) {
         let _ = sockopt::set_socket_linger(&self.socket, Some(Duration::ZERO));
@@ -256,6 +266,18 @@ mod tests {
             };
             let (got_first, got_second) = zip(echo, ask).await;
             assert!(got_first == first && got_second == second);
+        });
+    }
+
+    #[test]
+    fn data_that_the_peer_has_not_read_is_queued() {
+        run(async {
+            let (mut one, other) = pair().await;
+            assert_eq!((one.queued_bytes(), other.queued_bytes()), (0, 0));
+            let sent = poll_fn(|context| Pin::new(&mut one).poll_write(context, &vec![0; 16 << 20])).await.unwrap();
+            other.peek(&mut [0]).await.unwrap();
+            let (unsent, unread) = (one.queued_bytes(), other.queued_bytes());
+            assert!(unsent > 0 && unread > 0 && unsent + unread >= sent, "{unsent} + {unread} of {sent}");
         });
     }
 

@@ -12,11 +12,13 @@ use std::time::Duration;
 
 use futures_lite::{AsyncRead, AsyncWrite};
 
-use super::socket::Socket;
+use super::socket::{SOCKET_BYTES, Socket};
 use crate::wire::tls::{TlsRead, TlsSession, words};
 
 /// Maximum number of bytes per read from a socket with TLS. About the size of the largest TLS record.
 const RECEIVE_BYTES: usize = 16 << 10;
+/// Approximate size of a TLS session with its keys and an incomplete record.
+const TLS_SESSION_BYTES: usize = 24 << 10;
 
 /// A connection to a client or to another member.
 pub enum Stream {
@@ -133,6 +135,19 @@ impl Stream {
     #[must_use]
     pub fn address(&self) -> Option<IpAddr> {
         self.socket().remote().map(|remote| remote.ip())
+    }
+
+    /// Approximate memory of the stream, in the kernel and in the process. Needs two system calls.
+    #[must_use]
+    pub fn memory(&self) -> usize {
+        let session_bytes = if let Self::Tls(secured) = self { TLS_SESSION_BYTES + secured.accepted } else { 0 };
+        SOCKET_BYTES + self.queued_bytes() + session_bytes
+    }
+
+    /// See [`Socket::queued_bytes`].
+    #[must_use]
+    pub fn queued_bytes(&self) -> usize {
+        self.socket().queued_bytes()
     }
 
     /// See [`Socket::send_at_once`].

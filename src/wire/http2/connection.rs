@@ -209,6 +209,15 @@ impl<T: Default> Http2Connection<T> {
         self.streams.len()
     }
 
+    /// Approximate memory of the connection. `memory_of` returns the memory to which the caller's data for a stream refers.
+    #[must_use]
+    pub fn memory(&self, memory_of: impl Fn(&T) -> usize) -> usize {
+        let stream_bytes = size_of::<Http2Stream<T>>() + size_of::<T>();
+        let streams: usize = self.streams.iter().map(|(_, stream)| stream_bytes + memory_of(&stream.kept)).sum();
+        let blocks = self.last_block.capacity() + self.block.as_ref().map_or(0, |block| block.bytes.capacity());
+        size_of::<Self>() + streams + blocks + self.head.memory() + self.pending_bytes
+    }
+
     /// Processes frames at the start of `input` until there is an event. Returns the number of processed bytes, which
     /// the caller removes. The caller repeats the call until the event is [`Http2Event::NeedMore`], but pauses while
     /// `out` is too large. Without the pause, a client that reads nothing could enlarge `out` without limit.

@@ -31,6 +31,11 @@ pub struct Http2Head {
 }
 
 impl Http2Head {
+    /// Size of the buffer for the values.
+    pub(super) const fn memory(&self) -> usize {
+        self.text.capacity()
+    }
+
     /// The first value of a field. A repeated `traceparent` has an empty value.
     #[must_use]
     pub fn get(&self, field: HeaderField) -> Option<&[u8]> {

@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use super::chunks::SortedChunks;
+use super::output::Output;
 use super::reader::{LayerReader, Merged, SnapshotReader, ValueWindow, join};
 use super::runs::SortedRuns;
 use super::{
-    BLOCK_BYTES, BLOCK_HEADER_BYTES, Change, IS_OUTSIDE, ITEM_HEADER_BYTES, LONG_VALUE_BYTES, PUSH_BYTES,
-    SNAPSHOT_MAGIC, SnapshotError, SnapshotFault, SnapshotMeta, TRAILER_BYTES, block_crc, list, snapshot_name, version,
+    BLOCK_BYTES, BLOCK_HEADER_BYTES, Change, IS_OUTSIDE, ITEM_HEADER_BYTES, LONG_VALUE_BYTES, SNAPSHOT_MAGIC,
+    SnapshotError, SnapshotFault, SnapshotMeta, TRAILER_BYTES, block_crc, list, snapshot_name, version,
 };
 use crate::format::{SnapshotMarker, TEMPORARY_SUFFIX};
 use crate::ids::RaftIndex;
@@ -118,6 +119,7 @@ pub struct Publish<M: Medium> {
     /// The files with values that aren't in memory, by their numbers.
     value_files: BTreeMap<u32, M::File>,
     file: Option<M::File>,
+    is_uncached: bool,
     bytes: u64,
     /// The number of completed steps.
     done: usize,
@@ -126,7 +128,17 @@ pub struct Publish<M: Medium> {
 impl<M: Medium> Publish<M> {
     fn new(medium: M, meta: SnapshotMeta, source: ItemSource<M::File>) -> Self {
         let value_files = BTreeMap::new();
-        Self { medium, name: meta.file_name(), meta, source, value_files, file: None, bytes: 0, done: 0 }
+        Self {
+            medium,
+            name: meta.file_name(),
+            meta,
+            source,
+            value_files,
+            file: None,
+            is_uncached: false,
+            bytes: 0,
+            done: 0,
+        }
     }
 
     /// Writes a file with the items of `runs`. The result is the same as with a [`SnapshotWriter`] that gets the same chunks.
@@ -139,6 +151,12 @@ impl<M: Medium> Publish<M> {
     #[must_use]
     pub fn with_value_files(self, value_files: BTreeMap<u32, M::File>) -> Self {
         Self { value_files, ..self }
+    }
+
+    /// Sets whether the writes bypass the page cache, which saves processor time if the page cache can't keep the file anyway.
+    #[must_use]
+    pub fn uncached(self, is_uncached: bool) -> Self {
+        Self { is_uncached, ..self }
     }
 
     /// Merges all layers of a snapshot into a file with the whole state, which replaces the newest layer. The other files are
@@ -224,21 +242,11 @@ impl<M: Medium> Publish<M> {
     }
 
     fn write(&mut self, pace: &mut dyn FnMut()) -> Result<(), SnapshotError> {
-        let file = self.file().clone();
+        let mut output = Output::new(self.file().clone(), self.is_uncached);
         // Replacing the source frees the memory of the items at the end of this step.
         let source = std::mem::replace(&mut self.source, ItemSource::Written);
         let mut encoder = SnapshotEncoder::new(self.meta.clone(), source.level());
-        let (mut bytes, mut pushed) = (0, 0);
-        let mut out = |piece: &[u8]| -> io::Result<()> {
-            file.write_at(piece, bytes)?;
-            bytes += piece.len() as u64;
-            if bytes - pushed >= PUSH_BYTES {
-                file.push_out(pushed, bytes - pushed)?;
-                pushed = bytes;
-            }
-            pace();
-            Ok(())
-        };
+        let mut out = |piece: &[u8]| output.append(piece).map(|()| pace());
         let (mut values, mut whole) = (ValueReader::new(&self.value_files), Vec::new());
         let mut push = |key: &[u8], change: Change<'_>| {
             let Some((class, item)) = detached_item(key, change) else { return encoder.push(key, change, &mut out) };
@@ -269,8 +277,8 @@ impl<M: Medium> Publish<M> {
             }
             ItemSource::Written => unreachable!("there is one write step"),
         };
-        let written = written.and_then(|()| encoder.finish(&mut out));
-        self.bytes = bytes;
+        let written = written.and_then(|()| encoder.finish(&mut out)).and_then(|()| output.finish());
+        self.bytes = output.written();
         written.map_err(|source| self.failed(source))
     }
 

@@ -254,6 +254,10 @@ fn insert_values(
     read: &FoundValues,
     unread: &mut Vec<KeyValue>,
 ) -> bool {
+    if read.is_empty() && front.member.values.skips_cache() {
+        unread.extend(missing.into_iter().map(|missing| missing.version));
+        return false;
+    }
     let mut values = Vec::with_capacity(missing.len());
     for MissingValue { version, .. } in &missing {
         match front.member.values.find(read, version) {
