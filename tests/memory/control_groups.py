@@ -232,12 +232,12 @@ class Test:
         self.members, self.batches, self.highest_mib, self.is_over = [], itertools.count(), 0, threading.Event()
         cleanup.callback(self.is_over.set)
 
-    def start(self, *factors):
+    def start(self, *factors, flags=()):
         """Starts a cluster. Each member has a multiple of `--memory-mib`, and the memory of the first one is reported."""
         self.members = [Member(self, f"m{number}") for number in range(len(factors))]
         cluster = ",".join(f"{member.name}=http://127.0.0.1:{member.peer_port}" for member in self.members)
         for member, factor in zip(self.members, factors):
-            member.flags = ["--initial-cluster", cluster]
+            member.flags = ["--initial-cluster", cluster, *flags]
             member.start(self.memory_mib * factor)
         for member in self.members:
             self.wait_for("the start", member.count)
@@ -446,8 +446,8 @@ def send_floods(test, member, names=None):
         test.wait_for(f"a large response after {name}", lambda: member.call("kv/range", key=encode("large")))
 
 
-def start_for_floods(test):
-    (member,) = test.start(1)
+def start_for_floods(test, factor=1, flags=()):
+    (member,) = test.start(factor, flags=flags)
     for key, size in VALUES.items():
         member.call("kv/put", key=encode(key), value=encode("v" * size))
     return member
@@ -474,6 +474,13 @@ def small_client_outlasts_a_flood(test):
     client.request("GET", "/metrics")
     assert re.search(rb"(?m)^ringd_connections_evicted_total [1-9]", client.getresponse().read())
     assert member.logged("closed the largest connections")
+
+
+@scenario
+def flag_limits_a_flood_in_a_larger_group(test):
+    member = start_for_floods(test, 8, ["--ringd-memory", str(test.memory_mib << 20)])
+    send_floods(test, member, ["incomplete bodies", "HTTP/2 streams"])
+    assert test.highest_mib < 1.1 * test.memory_mib, f"the member has used {test.highest_mib} MiB"
 
 
 @scenario

@@ -68,7 +68,9 @@ def call(stream, method, message=None, **more):
     """A gRPC call, which stays incomplete without a message. The message must fit into one frame."""
     is_compressed = "grpc_encoding" in more
     frames = head(stream, "POST", f"/etcdserverpb.{method}", content_type="application/grpc", **more)
-    return frames if message is None else frames + frame(DATA, 0, stream, struct.pack(">BI", is_compressed, len(message)) + message)
+    if message is None:
+        return frames
+    return frames + frame(DATA, 0, stream, struct.pack(">BI", is_compressed, len(message)) + message)
 
 
 def http2(streams, frames_of):
@@ -93,6 +95,9 @@ def floods():
     def v2_watch(stream):
         return head(stream, "GET", f"/v2/keys/{stream}{long}?wait=true", first_flags=END_STREAM)
 
+    def compressed_read(stream):
+        return call(stream, "KV/Range", compressed, grpc_encoding="gzip")
+
     def v3_watch(stream):
         return call(stream, "Watch/Watch", field(1, field(1, b"%d" % stream + bytes(10_000))))
 
@@ -112,7 +117,7 @@ def floods():
         "HTTP/2 unread responses": Flood(3000, http2(3, lambda stream: call(stream, "KV/Range", field(1, b"medium")))),
         "HTTP/2 lists": Flood(30, http2(10, lambda stream: call(stream, "KV/Range", all_keys))),
         "HTTP/2 sorted lists": Flood(30, http2(10, lambda stream: call(stream, "KV/Range", sorted_by_value))),
-        "HTTP/2 compressed requests": Flood(200, http2(10, lambda stream: call(stream, "KV/Range", compressed, grpc_encoding="gzip"))),
+        "HTTP/2 compressed requests": Flood(200, http2(10, compressed_read)),
         "HTTP/2 v2 watches": Flood(30, http2(100, v2_watch)),
         "HTTP/2 v3 watches": Flood(4000, http2(6, v3_watch)),
         "TLS incomplete bodies": Flood(3000, body, "tls"),

@@ -22,9 +22,11 @@ const EXHAUSTED_PERCENT: u64 = 92;
 /// Share of the memory for [`MemoryThresholds::evict_all`], in percent. The rest is for the kernel, the program's code, and the
 /// growth until the next measurement.
 const EVICT_ALL_PERCENT: u64 = 94;
-/// Lower bound for [`MemoryThresholds::full`] if the user has given a size, because the process needs more than a very
-/// small `--ringd-memory` in normal operation.
-const FULL_BYTES_MIN: u64 = 200 << 20;
+/// Share of the memory for [`MemoryThresholds::connections`], in percent.
+const CONNECTIONS_PERCENT: u64 = 2;
+/// The thresholds for a smaller `--ringd-memory` are those for this size, because the process needs more than a very small
+/// setting in normal operation.
+const SETTING_BYTES_MIN: u64 = 250 << 20;
 /// Lower bound for [`MemoryBudget::snapshot`]. Other limits can cause an earlier snapshot.
 const SNAPSHOT_BYTES_MIN: u64 = 4 << 20;
 
@@ -54,9 +56,7 @@ impl MemoryBudget {
         let is_set = |name: &str| config.settings.iter().any(|given| given.name == name);
         let mut budget = Self::of(total, &config.ceilings, config.history_bytes as u64, is_set);
         if config.memory.is_some() {
-            // The measures above the first threshold disturb clients, so only the danger of a kill justifies them.
-            let full = budget.process.full.max(FULL_BYTES_MIN);
-            budget.process = MemoryThresholds { full, ..thresholds(total.max(available)) };
+            budget.process = thresholds_of_setting(total, available);
         }
         tracing::info!(
             "ringd may use {} MiB of memory, {} MiB of them for keys and values",
@@ -88,6 +88,14 @@ impl MemoryBudget {
     }
 }
 
+/// The thresholds if the user has given a size. The measures that disturb all clients or other members begin only at the limit of
+/// the kernel, `available`, because only the danger of a kill justifies them.
+fn thresholds_of_setting(setting: u64, available: u64) -> MemoryThresholds {
+    let total = setting.max(SETTING_BYTES_MIN);
+    let (own, kernel) = (thresholds(total), thresholds(setting.max(available)));
+    MemoryThresholds { full: own.full, evict: kernel.evict.min(total), connections: own.connections, ..kernel }
+}
+
 const fn thresholds(total: u64) -> MemoryThresholds {
     let percent = total / 100;
     MemoryThresholds {
@@ -96,12 +104,21 @@ const fn thresholds(total: u64) -> MemoryThresholds {
         evict: percent * EVICT_PERCENT,
         exhausted: percent * EXHAUSTED_PERCENT,
         evict_all: percent * EVICT_ALL_PERCENT,
+        connections: percent * CONNECTIONS_PERCENT,
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_setting_limits_the_data_and_the_connections() {
+        assert_eq!(thresholds_of_setting(1 << 30, 1 << 30), thresholds(1 << 30));
+        let small = thresholds_of_setting(64 << 20, 16 << 30);
+        assert_eq!((small.full, small.short), (200 << 20, thresholds(16 << 30).short));
+        assert_eq!([250 << 20, 251 << 20].map(|used| small.connection_bytes_max(used)), [None, Some(5 << 20)]);
+    }
 
     #[test]
     fn limits_fit_the_memory_unless_the_user_has_set_them() {

@@ -16,6 +16,8 @@ pub struct MemoryThresholds {
     pub exhausted: u64,
     /// All connections of clients are closed.
     pub evict_all: u64,
+    /// Not a threshold, but the highest result of [`Self::connection_bytes_max`].
+    pub connections: u64,
 }
 
 impl MemoryThresholds {
@@ -24,14 +26,20 @@ impl MemoryThresholds {
     /// The sizes of connections are estimates, so the result falls to zero while the process continues to grow.
     #[must_use]
     pub fn connection_bytes_max(&self, used_bytes: u64) -> Option<u64> {
-        (used_bytes > self.evict).then(|| self.evict_all.saturating_sub(used_bytes) / 3)
+        (used_bytes > self.evict).then(|| self.connections.min(self.evict_all.saturating_sub(used_bytes) / 3))
     }
 }
 
 #[cfg(test)]
 impl MemoryThresholds {
-    pub const NONE: Self =
-        Self { full: u64::MAX, short: u64::MAX, evict: u64::MAX, exhausted: u64::MAX, evict_all: u64::MAX };
+    pub const NONE: Self = Self {
+        full: u64::MAX,
+        short: u64::MAX,
+        evict: u64::MAX,
+        exhausted: u64::MAX,
+        evict_all: u64::MAX,
+        connections: u64::MAX,
+    };
 }
 
 /// The limit of the process's control groups, or the memory of the machine if that is less. `None` if it can't be determined.
@@ -150,9 +158,10 @@ mod tests {
 
     #[test]
     fn connections_may_keep_less_while_the_process_grows() {
-        let thresholds = MemoryThresholds { full: 800, short: 860, evict: 880, exhausted: 920, evict_all: 940 };
+        let thresholds =
+            MemoryThresholds { full: 800, short: 860, evict: 880, exhausted: 920, evict_all: 940, connections: 15 };
         let limits = [880, 883, 910, 940, 990].map(|used| thresholds.connection_bytes_max(used));
-        assert_eq!(limits, [None, Some(19), Some(10), Some(0), Some(0)]);
+        assert_eq!(limits, [None, Some(15), Some(10), Some(0), Some(0)]);
     }
 
     #[test]

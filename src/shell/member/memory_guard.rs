@@ -88,7 +88,8 @@ impl Guard {
             if data_bytes + reserved_bytes > member.values.memory_max { full_bytes } else { thresholds.exhausted };
         let sockets = Poller::here().map_or(0, |poller| poller.watched());
         let socket_bytes = (sockets * SOCKET_BYTES) as u64 + self.socket_buffers.bytes();
-        let used_bytes = self.measure(limit_bytes.min(thresholds.short).saturating_sub(socket_bytes)) + socket_bytes;
+        let lowest_threshold = limit_bytes.min(thresholds.short).min(thresholds.evict);
+        let used_bytes = self.measure(lowest_threshold.saturating_sub(socket_bytes)) + socket_bytes;
         self.limit_clients_and_entries(used_bytes);
         // The log must not take the memory that a snapshot in progress still needs.
         let is_short = member.memory.process.is_short() || used_bytes + reserved_bytes > thresholds.short;
@@ -99,8 +100,7 @@ impl Guard {
         self.limit_writes(is_full.then_some(own).or_else(|| member.peers.with_full_memory(REPORT_LIFETIME)));
         let time_for = |bytes: u64| Duration::from_secs_f64(bytes as f64 / GROWTH_MAX);
         let until_full = time_for(full_bytes.min(thresholds.short).saturating_sub(used_bytes));
-        let until_eviction =
-            time_for(thresholds.evict.saturating_sub(used_bytes).max(thresholds.evict - thresholds.short));
+        let until_eviction = time_for(thresholds.evict.saturating_sub(used_bytes).max(thresholds.connections));
         until_full.clamp(INTERVAL_MIN, INTERVAL_MAX).min(until_eviction)
     }
 
