@@ -451,12 +451,12 @@ const TABLE: &[MetricRow] = &[
     ),
     ("ringd_connections", "Open connections.", Gauge(|_, s| float(s.connections))),
     ("ringd_connections_accepted_total", "Connections accepted.", Counter(|m, _| get(&m.accepted))),
+    ("ringd_connections_evicted_total", "Connections closed for lack of memory.", Counter(|m, _| get(&m.evicted))),
     (
         "ringd_connections_refused_total",
         "Connections rejected because there were too many.",
         Counter(|m, _| get(&m.turned_away)),
     ),
-    ("ringd_connections_evicted_total", "Connections closed for lack of memory.", Counter(|m, _| get(&m.evicted))),
     ("ringd_disk_full", "1 while the disk is too full for writes, else 0.", Gauge(|_, s| flag(s.disk_full))),
     (
         "ringd_format_level",

@@ -49,10 +49,10 @@ const ITERATION_MAX: Duration = Duration::from_micros(500);
 /// How long an iteration may last while a connection sends queued watch events. The writes of all connections cause
 /// these events, so watchers would fall behind if their connection had the same share as each writer.
 const CATCH_UP_MAX: Duration = Duration::from_millis(2);
-/// Number of connections that are served between two checks of the time. Connections with much output count more.
+/// Number of connections that are served between two checks of the time. Connections with much data count more.
 const PER_CHECK: usize = 8;
-/// For [`PER_CHECK`], output of this size counts like one more connection.
-const OUTPUT_PER_CHECK: usize = 4 << 10;
+/// For [`PER_CHECK`], output and buffered input of this size count like one more connection.
+const BYTES_PER_CHECK: usize = 4 << 10;
 /// Number of reads from a connection before others are served.
 const READS_MAX: usize = 4;
 /// Size of the buffer for received data. It can contain many pipelined requests.
@@ -342,8 +342,7 @@ impl Engine {
                 if cost >= PER_CHECK {
                     cost = 0;
                     if begun.elapsed() > ITERATION_MAX {
-                        self.front.member.metrics.step(LoopStep::Request, begun.elapsed());
-                        glommio::executor().yield_now().await;
+                        self.end_iteration(begun).await;
                         if eviction_due.take() {
                             self.evict().await;
                         }
@@ -351,9 +350,8 @@ impl Engine {
                     }
                 }
             }
-            self.front.member.metrics.step(LoopStep::Request, begun.elapsed());
             // The node processes the new requests before connections are served again.
-            glommio::executor().yield_now().await;
+            self.end_iteration(begun).await;
         }
     }
 
@@ -382,6 +380,14 @@ impl Engine {
         now
     }
 
+    /// Lets other tasks run.
+    async fn end_iteration(&self, begun: Instant) {
+        let now = clock::monotonic();
+        self.front.member.metrics.step(LoopStep::Request, now - begun);
+        self.front.member.memory.process.check_if_due(now);
+        glommio::executor().yield_now().await;
+    }
+
     /// Serves the connection in a slot. Returns the cost as described for [`PER_CHECK`].
     fn serve(&self, slot: u32, buffers: &mut Buffers) -> usize {
         let connection = self.connections.borrow_mut().get_mut(slot as usize).and_then(Option::take);
@@ -389,7 +395,7 @@ impl Engine {
         let Some(mut connection) = connection else { return 0 };
         connection.open.conn.results.signal.clear();
         let served = catch_unwind(AssertUnwindSafe(|| {
-            let mut length = 0;
+            let mut length = connection.input.len();
             loop {
                 let next = connection.process(self.front, buffers);
                 length += connection.out.len();
@@ -424,7 +430,7 @@ impl Engine {
                 self.connections.borrow_mut()[slot as usize] = Some(connection);
             }
         }
-        1 + length / OUTPUT_PER_CHECK
+        1 + length / BYTES_PER_CHECK
     }
 
     /// Closes a connection after an error.

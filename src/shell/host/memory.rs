@@ -3,6 +3,9 @@
 use std::fs::read_to_string;
 use std::path::{Path, PathBuf};
 
+/// Keys and values may use `1 / VALUES_PART` of `--ringd-memory`.
+pub const VALUES_PART: u64 = 4;
+
 /// Amounts of [`used`] memory in bytes at which a member protects itself (`member/memory_guard.rs`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemoryThresholds {

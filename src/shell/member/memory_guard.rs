@@ -65,10 +65,11 @@ pub async fn run(member: Rc<LocalMember>) {
         Guard { member, socket_buffers, full_since: None, reported_at: None, released_at: None, short_at: None };
     loop {
         let pause = guard.check();
+        guard.member.memory.process.next_check.set(Some(clock::monotonic() + pause));
         let timeout = async {
             Timer::new(pause).await;
         };
-        or(timeout, guard.member.memory.process.peer_reported.wait()).await;
+        or(timeout, guard.member.memory.process.check_wanted.wait()).await;
     }
 }
 
@@ -130,6 +131,7 @@ impl Guard {
             (true, false) => tracing::info!(used_bytes, "memory is no longer short"),
             _ => {}
         }
+        process.headroom_bytes.set(process.thresholds.exhausted.saturating_sub(used_bytes));
         process.connection_bytes_max.set(process.thresholds.connection_bytes_max(used_bytes));
         if process.connection_bytes_max.get().is_some() {
             process.eviction_due.notify();

@@ -20,6 +20,7 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Instant;
 
 use crate::config::Ceilings;
 use crate::core::log_manager::{Admission, WriteRefusal};
@@ -36,6 +37,11 @@ pub const AUTH_FREE_BYTES: u64 = 16 << 20;
 /// This many bytes of a connection's responses don't count, because each connection has an output buffer of this size
 /// anyway.
 const ANSWER_FREE_BYTES: usize = OUT_HIGH_BYTES;
+
+/// Writes with a higher cost ([`MemoryLimits::judge`]) need free memory.
+const LARGE_WRITE_COST: u64 = 4 << 20;
+/// The cost counts a value twice. The entry, the frame of the log, the store and the response together have about six copies.
+const MEMORY_PER_COST: u64 = 3;
 
 /// A change of the alarm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,15 +63,42 @@ pub struct ProcessMemory {
     pub connection_bytes_max: Cell<Option<u64>>,
     /// A measurement has exceeded [`MemoryThresholds::evict`].
     pub eviction_due: Notify,
-    /// Another member has reported the state of its memory.
-    pub peer_reported: Notify,
+    /// The distance to [`MemoryThresholds::exhausted`] at the last measurement.
+    pub(super) headroom_bytes: Cell<u64>,
+    /// The time of the next measurement.
+    pub(super) next_check: Cell<Option<Instant>>,
+    /// Starts the next measurement, for example because another member has reported the state of its memory.
+    pub check_wanted: Notify,
 }
 
 impl ProcessMemory {
     fn new(thresholds: MemoryThresholds) -> Self {
-        let (is_short, is_exhausted, connection_bytes_max, eviction_due, peer_reported) = Default::default();
-        let growth = Cell::new(Admission::Yes);
-        Self { thresholds, growth, is_short, is_exhausted, connection_bytes_max, eviction_due, peer_reported }
+        Self {
+            thresholds,
+            growth: Cell::new(Admission::Yes),
+            is_short: Arc::default(),
+            is_exhausted: Cell::new(false),
+            connection_bytes_max: Cell::new(None),
+            eviction_due: Notify::default(),
+            headroom_bytes: Cell::new(thresholds.exhausted),
+            next_check: Cell::new(None),
+            check_wanted: Notify::default(),
+        }
+    }
+
+    /// Starts the next measurement if it is due. A task that can run for long calls this function, because timers are late
+    /// while the event loop and the processors are busy.
+    #[inline]
+    pub fn check_if_due(&self, now: Instant) {
+        if self.next_check.get().is_some_and(|due| now >= due) {
+            self.check_wanted.notify();
+        }
+    }
+
+    /// Whether the copies of a write with this `cost` could exhaust the memory before the next measurement.
+    #[inline]
+    fn lacks_room_for(&self, cost: u64) -> bool {
+        cost > LARGE_WRITE_COST && cost.saturating_mul(MEMORY_PER_COST) > self.headroom_bytes.get()
     }
 
     /// Whether clients get no further memory.
@@ -189,7 +222,8 @@ impl MemoryLimits {
         {
             return admission;
         }
-        if self.log_is_full.get() || under_way > 0 && under_way + cost > self.ceilings.writes_pending {
+        let is_too_much = under_way > 0 && under_way + cost > self.ceilings.writes_pending;
+        if self.log_is_full.get() || is_too_much || self.process.lacks_room_for(cost) {
             Admission::Refused(WriteRefusal::Overload)
         } else {
             Admission::Yes
@@ -303,6 +337,15 @@ mod tests {
         assert_eq!(memory.update(949), Some(AlarmChange::Cleared));
         assert_eq!(memory.update(1000), None);
         assert!(!memory.is_over_quota());
+    }
+
+    #[test]
+    fn only_a_large_write_needs_free_memory() {
+        let process = ProcessMemory::new(MemoryThresholds::NONE);
+        process.headroom_bytes.set(30 << 20);
+        assert_eq!([10 << 20, 11 << 20].map(|cost| process.lacks_room_for(cost)), [false, true]);
+        process.headroom_bytes.set(0);
+        assert!(!process.lacks_room_for(LARGE_WRITE_COST));
     }
 
     #[test]

@@ -23,7 +23,6 @@ use ringd_storage::snapshot::{
 use ringd_storage::wal::AppendError;
 
 use super::driver::LocalMember;
-use super::values::VALUES_PART;
 use crate::core::event::{Input, SnapshotSummary};
 use crate::core::log_manager::LogManager;
 use crate::metrics::{LoopStep, nanos};
@@ -191,7 +190,7 @@ async fn give_back(member: &LocalMember, layers: SnapshotReader<FsFile>) {
 
 /// Whether the data is larger than `--ringd-memory`. A new file in the page cache would then only displace values that clients read.
 fn exceeds_memory(member: &LocalMember) -> bool {
-    member.node.borrow().state_bytes() / VALUES_PART > member.values.memory_max
+    member.node.borrow().state_bytes() / memory::VALUES_PART > member.values.memory_max
 }
 
 /// Creates the function that pauses after each block.

@@ -24,8 +24,6 @@ use crate::shell::host::raw;
 
 /// Shorter values always stay in memory. Removing them would free little, because their location has to be in memory.
 pub const VALUE_BYTES_MIN: usize = 128;
-/// Keys and values may use `1 / VALUES_PART` of `--ringd-memory`.
-pub const VALUES_PART: u64 = 4;
 /// Maximum number of values that wait to be sent to other members.
 const REQUESTED_MAX: usize = 256;
 /// Number of requests that don't try the page cache after a miss. A miss sends its own request to the disk, which takes several

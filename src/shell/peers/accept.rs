@@ -285,7 +285,7 @@ async fn receive_messages(
                 Ok(Some(PeerFrame::MemoryIsFull(is_full))) => {
                     if let Some(peer) = streams.member.peers.get(incoming.from) {
                         peer.memory_full_at.set(is_full.then(clock::monotonic));
-                        streams.member.memory.process.peer_reported.notify();
+                        streams.member.memory.process.check_wanted.notify();
                     }
                 }
                 Ok(Some(PeerFrame::Ping(number))) => ping = Some(number),
