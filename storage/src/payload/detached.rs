@@ -142,12 +142,17 @@ impl ValueLocation {
         value.len() == self.length as usize && crc(self.offset, value) == self.crc
     }
 
+    /// The CRC-32 of the value, which is the same at every offset. This doesn't read the value.
+    #[must_use]
+    pub fn checksum(&self) -> u32 {
+        self.crc ^ crc_of_offset(self.offset, self.length)
+    }
+
     /// The location of a copy of the value at another offset. The checksum is that of the original value, even if the
     /// copy is damaged.
     #[must_use]
     pub(crate) fn moved_to(self, file: u32, offset: u64) -> Self {
-        let of_offsets = crc_of_offset(self.offset, self.length) ^ crc_of_offset(offset, self.length);
-        Self { file, offset, crc: self.crc ^ of_offsets, ..self }
+        Self { file, offset, crc: self.checksum() ^ crc_of_offset(offset, self.length), ..self }
     }
 
     /// Reads the value from its file.
@@ -230,6 +235,16 @@ mod tests {
     use crate::ids::{LeaseId, Revision};
     use crate::medium::Medium as _;
     use crate::memory::MemoryMedium;
+
+    #[test]
+    fn the_checksum_of_a_value_does_not_depend_on_its_offset() {
+        for length in [0, 1, 128, 4095, 1 << 20] {
+            let value: Vec<u8> = (0..length).map(|at| (at % 251) as u8).collect();
+            for offset in [0, 1, 77_777, 5 << 32, u64::MAX] {
+                assert_eq!(ValueLocation::new(3, offset, &value).checksum(), crc32fast::hash(&value));
+            }
+        }
+    }
 
     #[test]
     fn values_return_from_their_file_unless_they_are_damaged() {
