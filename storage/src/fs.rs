@@ -256,7 +256,7 @@ impl FsFile {
     /// freed when the file is closed.
     pub fn give_back(&self, rest: &mut dyn FnMut()) -> io::Result<()> {
         if Arc::strong_count(&self.file) > 1
-            || self.file.metadata()?.nlink() > 0
+            || !self.is_removed()
             || flock(&*self.file, FlockOperation::NonBlockingLockExclusive).is_err()
         {
             return Ok(());
@@ -392,6 +392,10 @@ impl StoredFile for FsFile {
 
     fn has_other_names(&self) -> bool {
         self.file.metadata().is_ok_and(|metadata| metadata.nlink() > 1)
+    }
+
+    fn is_removed(&self) -> bool {
+        self.file.metadata().is_ok_and(|metadata| metadata.nlink() == 0)
     }
 
     fn forget_cache(&self) {

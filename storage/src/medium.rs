@@ -119,6 +119,11 @@ pub trait StoredFile: Clone + Send + std::fmt::Debug + 'static {
         false
     }
 
+    /// Whether the file has no name left. Its space is freed when it is closed.
+    fn is_removed(&self) -> bool {
+        false
+    }
+
     /// Removes the file from the page cache, so that the next read returns what is on the disk. After a failed sync, the page
     /// cache has data that never reached the disk.
     fn forget_cache(&self);

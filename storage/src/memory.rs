@@ -1,12 +1,15 @@
 //! A [`Medium`] in memory that can simulate a crash, for tests and the simulator. Its possible faults are:
 //! - After a crash, each 512-byte sector has any of the states that it had since the last sync, independently of other sectors.
 //! - Of the names that were created, renamed or removed since the last `sync_dir`, any subset is changed after a crash.
-//! - Syncs can fail, the disk can be full, and single bits can flip.
+//! - Syncs can fail, the disk can be full, single bits can flip, and parts of files can be unreadable.
+//!
+//! As on a file system, a removed file keeps its space while it is open.
 //!
 //! In contrast to a real disk, the length of a file is durable at once. This crate never relies on a length that isn't synced.
 
 use std::collections::BTreeMap;
 use std::io;
+use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use crate::format::SECTOR_BYTES;
@@ -22,7 +25,7 @@ pub struct MemoryMedium {
 #[derive(Debug, Default)]
 struct Directory {
     names: BTreeMap<String, MemoryFile>,
-    durable: BTreeMap<String, MemoryFile>,
+    durable: BTreeMap<String, SharedInode>,
     changes: Vec<NameChange>,
     faults: Arc<Mutex<Faults>>,
 }
@@ -42,8 +45,8 @@ struct Space {
 
 #[derive(Clone, Debug)]
 enum NameChange {
-    Create(String, MemoryFile),
-    Rename(String, String, MemoryFile),
+    Create(String, SharedInode),
+    Rename(String, String, SharedInode),
     Remove(String),
 }
 
@@ -95,12 +98,14 @@ impl MemoryMedium {
         let faults = Arc::new(Mutex::new(Faults::default()));
         let survivors: BTreeMap<_, _> = names
             .into_iter()
-            .map(|(name, file)| {
-                let image = file.surviving_image(&name, survive);
-                (name, MemoryFile::holding(image, &faults))
+            .map(|(name, inode)| {
+                let inode = lock(&inode);
+                let file = MemoryFile::holding(inode.surviving_image(&name, survive), &faults);
+                lock(&file.inode).unreadable.clone_from(&inode.unreadable);
+                (name, file)
             })
             .collect();
-        let after = Directory { names: survivors.clone(), durable: survivors, changes: Vec::new(), faults };
+        let after = Directory { durable: inodes(&survivors), names: survivors, changes: Vec::new(), faults };
         Self { dir: Arc::new(Mutex::new(after)) }
     }
 
@@ -126,7 +131,7 @@ impl MemoryMedium {
         }
     }
 
-    /// The total size of all files on the disk.
+    /// The total size of all files on the disk, including removed ones that are open.
     #[must_use]
     pub fn used_bytes(&self) -> u64 {
         lock(&lock(&lock(&self.dir).faults).space).used_bytes
@@ -147,6 +152,15 @@ impl MemoryMedium {
         true
     }
 
+    /// Makes all reads of a file that touch these bytes fail with `EIO`, also after a crash. Returns false if there is no such
+    /// file.
+    pub fn fail_reads(&self, name: &str, bytes: Range<u64>) -> bool {
+        let dir = lock(&self.dir);
+        let Some(file) = dir.names.get(name) else { return false };
+        lock(&file.inode).unreadable.push(bytes);
+        true
+    }
+
     /// The content of a file, including unsynced changes.
     #[must_use]
     pub fn contents(&self, name: &str) -> Option<Vec<u8>> {
@@ -158,10 +172,13 @@ impl MemoryMedium {
     pub fn put_file(&self, name: &str, bytes: Vec<u8>) {
         let mut dir = lock(&self.dir);
         let file = MemoryFile::holding(bytes, &dir.faults);
-        let replaced = dir.names.insert(name.to_owned(), file.clone());
-        dir.durable.insert(name.to_owned(), file);
-        dir.free(replaced);
+        dir.durable.insert(name.to_owned(), Arc::clone(&file.inode));
+        dir.link(name, file);
     }
+}
+
+fn inodes(names: &BTreeMap<String, MemoryFile>) -> BTreeMap<String, SharedInode> {
+    names.iter().map(|(name, file)| (name.clone(), Arc::clone(&file.inode))).collect()
 }
 
 fn missing(name: &str) -> io::Error {
@@ -194,8 +211,8 @@ impl Medium for MemoryMedium {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
         let file = MemoryFile::holding(Vec::new(), &dir.faults);
-        dir.names.insert(name.to_owned(), file.clone());
-        dir.changes.push(NameChange::Create(name.to_owned(), file.clone()));
+        dir.link(name, file.clone());
+        dir.changes.push(NameChange::Create(name.to_owned(), Arc::clone(&file.inode)));
         Ok(file)
     }
 
@@ -209,16 +226,15 @@ impl Medium for MemoryMedium {
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         let mut dir = lock(&self.dir);
         let file = dir.names.remove(from).ok_or_else(|| missing(from))?;
-        let replaced = dir.names.insert(to.to_owned(), file.clone());
-        dir.changes.push(NameChange::Rename(from.to_owned(), to.to_owned(), file));
-        dir.free(replaced);
+        dir.changes.push(NameChange::Rename(from.to_owned(), to.to_owned(), Arc::clone(&file.inode)));
+        dir.link(to, file);
         Ok(())
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
         let mut dir = lock(&self.dir);
         let file = dir.names.remove(name).ok_or_else(|| missing(name))?;
-        dir.free(Some(file));
+        lock(&file.inode).is_removed = true;
         dir.changes.push(NameChange::Remove(name.to_owned()));
         Ok(())
     }
@@ -246,18 +262,17 @@ impl Medium for MemoryMedium {
         if lock(&dir.faults).sync_fails() {
             return Err(device_error());
         }
-        dir.durable = dir.names.clone();
+        dir.durable = inodes(&dir.names);
         dir.changes.clear();
         Ok(())
     }
 }
 
 impl Directory {
-    /// Frees the space of a file that was removed or replaced.
-    fn free(&self, file: Option<MemoryFile>) {
-        if let Some(file) = file {
-            let bytes = lock(&file.inode).cached.len() as u64;
-            lock(&self.faults).give_space(bytes);
+    /// Gives a name to a file. Another file with this name is removed.
+    fn link(&mut self, name: &str, file: MemoryFile) {
+        if let Some(replaced) = self.names.insert(name.to_owned(), file) {
+            lock(&replaced.inode).is_removed = true;
         }
     }
 }
@@ -292,11 +307,28 @@ impl Faults {
 /// A file. Clones share it.
 #[derive(Clone, Debug)]
 pub struct MemoryFile {
-    inode: Arc<Mutex<Inode>>,
+    inode: SharedInode,
+    allocation: Arc<Allocation>,
+}
+
+/// The content of a file. The directory keeps it for a crash until the removal is durable, which takes no space.
+type SharedInode = Arc<Mutex<Inode>>;
+
+/// The space of a file, which is freed when the file has no name and isn't open.
+#[derive(Debug)]
+struct Allocation {
+    inode: SharedInode,
     faults: Arc<Mutex<Faults>>,
 }
 
-#[derive(Debug)]
+impl Drop for Allocation {
+    fn drop(&mut self) {
+        let bytes = lock(&self.inode).cached.len() as u64;
+        lock(&self.faults).give_space(bytes);
+    }
+}
+
+#[derive(Debug, Default)]
 struct Inode {
     /// The content including unsynced changes.
     cached: Vec<u8>,
@@ -304,6 +336,9 @@ struct Inode {
     durable: Vec<u8>,
     /// All writes since the last sync, in their order.
     writes: Vec<UnsyncedWrite>,
+    /// See [`MemoryMedium::fail_reads`].
+    unreadable: Vec<Range<u64>>,
+    is_removed: bool,
 }
 
 #[derive(Debug)]
@@ -315,8 +350,9 @@ struct UnsyncedWrite {
 impl MemoryFile {
     fn holding(bytes: Vec<u8>, faults: &Arc<Mutex<Faults>>) -> Self {
         lock(&lock(faults).space).used_bytes += bytes.len() as u64;
-        let inode = Inode { durable: bytes.clone(), cached: bytes, writes: Vec::new() };
-        Self { inode: Arc::new(Mutex::new(inode)), faults: Arc::clone(faults) }
+        let inode = Arc::new(Mutex::new(Inode { durable: bytes.clone(), cached: bytes, ..Inode::default() }));
+        let allocation = Arc::new(Allocation { inode: Arc::clone(&inode), faults: Arc::clone(faults) });
+        Self { inode, allocation }
     }
 
     /// The number of unsynced writes. When the simulator begins a sync, it reads this number, and passes it to
@@ -341,19 +377,20 @@ impl MemoryFile {
             return Ok(());
         }
         let wanted = bytes - inode.cached.len();
-        let taken = lock(&self.faults).take_space(wanted as u64) as usize;
+        let taken = lock(&self.allocation.faults).take_space(wanted as u64) as usize;
         let len = inode.cached.len() + taken;
         inode.cached.resize(len, 0);
         inode.durable.resize(len, 0);
         if taken < wanted { Err(io::Error::from(rustix::io::Errno::NOSPC)) } else { Ok(()) }
     }
+}
 
+impl Inode {
     fn surviving_image(&self, name: &str, survive: &mut dyn FnMut(Surviving<'_>) -> u32) -> Vec<u8> {
-        let inode = lock(&self.inode);
-        let mut image = inode.durable.clone();
+        let mut image = self.durable.clone();
         let sector = SECTOR_BYTES as usize;
         let mut touched: BTreeMap<usize, Vec<&UnsyncedWrite>> = BTreeMap::new();
-        for write in inode.writes.iter().filter(|write| !write.bytes.is_empty()) {
+        for write in self.writes.iter().filter(|write| !write.bytes.is_empty()) {
             for at in write.offset / sector..=(write.offset + write.bytes.len() - 1) / sector {
                 touched.entry(at).or_default().push(write);
             }
@@ -380,6 +417,9 @@ impl StoredFile for MemoryFile {
         let inode = lock(&self.inode);
         let start = usize::try_from(offset).unwrap_or(usize::MAX).min(inode.cached.len());
         let count = buffer.len().min(inode.cached.len() - start);
+        if inode.unreadable.iter().any(|bad| bad.start.max(start as u64) < bad.end.min((start + count) as u64)) {
+            return Err(device_error());
+        }
         buffer[..count].copy_from_slice(&inode.cached[start..start + count]);
         Ok(count)
     }
@@ -399,8 +439,8 @@ impl StoredFile for MemoryFile {
 
     fn truncate(&self) -> io::Result<()> {
         let mut inode = lock(&self.inode);
-        lock(&self.faults).give_space(inode.cached.len() as u64);
-        *inode = Inode { cached: Vec::new(), durable: Vec::new(), writes: Vec::new() };
+        lock(&self.allocation.faults).give_space(inode.cached.len() as u64);
+        (inode.cached, inode.durable, inode.writes) = Default::default();
         Ok(())
     }
 
@@ -409,7 +449,7 @@ impl StoredFile for MemoryFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        if lock(&self.faults).sync_fails() {
+        if lock(&self.allocation.faults).sync_fails() {
             return Err(device_error());
         }
         self.sync_writes(usize::MAX);
@@ -417,6 +457,10 @@ impl StoredFile for MemoryFile {
     }
 
     fn expect_random_reads(&self) {}
+
+    fn is_removed(&self) -> bool {
+        lock(&self.inode).is_removed
+    }
 
     fn forget_cache(&self) {}
 }
@@ -487,6 +531,39 @@ mod tests {
         assert_eq!(file.len_bytes().unwrap(), 1000);
         file.truncate().unwrap();
         file.allocate(1000).unwrap();
+    }
+
+    #[test]
+    fn a_removed_or_replaced_file_keeps_its_space_while_it_is_open() {
+        let medium = MemoryMedium::new();
+        for (name, bytes) in [("a", 1), ("b", 10), ("c", 100)] {
+            medium.put_file(name, vec![0; bytes]);
+        }
+        let [a, b, c] = ["a", "b", "c"].map(|name| medium.open(name, Access::Read).unwrap());
+        medium.remove("a").unwrap();
+        medium.rename("c", "b").unwrap();
+        assert_eq!([&a, &b, &c].map(StoredFile::is_removed), [true, true, false]);
+
+        let clone = a.clone();
+        drop((a, c));
+        assert_eq!(medium.used_bytes(), 111);
+        drop(clone);
+        assert_eq!(medium.used_bytes(), 110);
+        drop(b);
+        assert_eq!(medium.used_bytes(), 100);
+        assert_eq!(medium.crash(&mut |_| 0).used_bytes(), 111, "the removals weren't durable");
+    }
+
+    #[test]
+    fn unreadable_bytes_fail_the_reads_that_touch_them() {
+        let medium = MemoryMedium::new();
+        medium.put_file("a", vec![7; 100]);
+        assert!(medium.fail_reads("a", 40..50) && !medium.fail_reads("b", 0..1));
+        for medium in [medium.crash(&mut |_| 0), medium] {
+            let file = medium.open("a", Access::Read).unwrap();
+            let errors = [30, 31, 49, 50].map(|at| file.read_at(&mut [0; 10], at).err()?.raw_os_error());
+            assert_eq!(errors, [None, Some(5), Some(5), None]);
+        }
     }
 
     #[test]
