@@ -19,6 +19,7 @@ mod footer;
 mod output;
 mod reader;
 mod runs;
+mod values;
 mod writer;
 
 pub use chunks::{Removal, push_item, push_removal};

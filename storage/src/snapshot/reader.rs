@@ -1,28 +1,27 @@
 //! Reads single snapshot files, and the state of a snapshot that consists of several. All files are untrusted.
 
 use std::cmp::Ordering;
-use std::collections::BinaryHeap;
 use std::collections::binary_heap::PeekMut;
+use std::collections::{BTreeMap, BinaryHeap};
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
 use super::footer::{self, BlockEntry, META_BYTES_MAX};
+use super::values::{OnDamage, ValueError, ValueReader, detached_class};
 use super::{
-    BLOCK_HEADER_BYTES, Change, IS_OUTSIDE, ITEM_HEADER_BYTES, LONG_VALUE_BYTES, REFERENCE_BYTES, SNAPSHOT_MAGIC,
-    SNAPSHOT_VERSION, SNAPSHOT_VERSION_MAX, SnapshotError, SnapshotFault, SnapshotMeta, TRAILER_BYTES, block_crc,
-    level_of_version, snapshot_name,
+    BLOCK_HEADER_BYTES, Change, IS_OUTSIDE, ITEM_HEADER_BYTES, REFERENCE_BYTES, SNAPSHOT_MAGIC, SNAPSHOT_VERSION,
+    SNAPSHOT_VERSION_MAX, SnapshotError, SnapshotFault, SnapshotMeta, TRAILER_BYTES, block_crc, level_of_version,
+    snapshot_name,
 };
 use crate::codec;
 use crate::ids::Revision;
 use crate::medium::{Access, Medium, StoredFile, read_vec};
-use crate::payload::detached::{Locations, ValueLocation, ValueRecord, is_detached, push_locations, values_in};
+use crate::payload::detached::{Locations, ValueLocation, ValueRecord, push_locations, split, values_in};
 use crate::payload::key_value::KeyValueRecord;
 use crate::payload::v3::{RevisionsRecord, split_version_key};
 use crate::payload::{FormatLevel, ItemClass};
 
-/// How many bytes of long values are read at once.
-const WINDOW_BYTES: u64 = 256 << 10;
 /// Number of blocks that the device reads ahead if the values between them aren't read.
 const BLOCKS_AHEAD: usize = 16;
 
@@ -173,15 +172,29 @@ impl<F: StoredFile> LayerReader<F> {
         SnapshotError { file: self.path.clone(), offset, fault: SnapshotFault::Layout(what) }
     }
 
+    fn value_error(&self, ValueError { location, fault }: ValueError) -> SnapshotError {
+        SnapshotError { file: self.path.clone(), offset: location.offset, fault }
+    }
+
     /// Calls `visit` for each item of the file.
     pub fn for_each<E: From<SnapshotError>>(
         &self,
         mut visit: impl FnMut(&[u8], Change<'_>) -> Result<(), E>,
     ) -> Result<(), E> {
-        (0..self.blocks.len()).try_for_each(|number| self.for_each_in_block(number, &mut visit))
+        self.visit_blocks(0..self.blocks.len(), Some(OnDamage::Fail), &mut visit)
     }
 
-    /// Calls `visit` for each item of a block. A damaged block doesn't affect others.
+    /// Like [`LayerReader::for_each`], but doesn't read the values outside of the blocks. Items have the locations of these
+    /// values instead ([`crate::payload::detached`]), in which the file has the number 0.
+    pub fn for_each_with_locations<E: From<SnapshotError>>(
+        &self,
+        mut visit: impl FnMut(&[u8], Change<'_>) -> Result<(), E>,
+    ) -> Result<(), E> {
+        self.visit_blocks(0..self.blocks.len(), None, &mut visit)
+    }
+
+    /// Calls `visit` for each item of a block. A damaged block doesn't affect others, and a damaged value only affects its
+    /// item: the error follows after the other items.
     ///
     /// # Panics
     /// If there is no such block.
@@ -190,46 +203,75 @@ impl<F: StoredFile> LayerReader<F> {
         number: usize,
         visit: &mut impl FnMut(&[u8], Change<'_>) -> Result<(), E>,
     ) -> Result<(), E> {
-        let (mut buffer, mut window, mut whole) = (Vec::new(), ValueWindow::default(), Vec::new());
-        for item in self.read_block(number, &mut buffer)? {
-            let change = item.and_then(|(key, value, is_outside)| Some((key, self.change(value)?, is_outside)));
-            let (key, mut change, is_outside) = change.ok_or_else(|| self.fault(number, "block"))?;
-            match change {
-                Change::Put(item) if is_outside => {
-                    self.read_outside(number, (key, item), &mut window, &mut whole)?;
-                    change = Change::Put(&whole);
+        let (mut values, mut first_error) = (ValueReader::new([(0, self.file.clone())], OnDamage::Fail), None);
+        self.visit_blocks(number..number + 1, None, &mut |key, change| {
+            let Change::Put(item) = change else { return visit(key, change) };
+            match values.fill(key, item) {
+                Ok(item) => visit(key, Change::Put(item)),
+                Err(error) => {
+                    first_error.get_or_insert(error);
+                    Ok(())
                 }
-                Change::Put(item) if looks_detached(key, item) => return Err(self.fault(number, "item").into()),
-                _ => {}
             }
-            visit(key, change)?;
+        })?;
+        first_error.map_or(Ok(()), |error| Err(self.value_error(error).into()))
+    }
+
+    /// Calls `visit` for each item of some blocks. Reads the values outside of the blocks unless `on_damage` is `None`.
+    fn visit_blocks<E: From<SnapshotError>>(
+        &self,
+        numbers: Range<usize>,
+        on_damage: Option<OnDamage>,
+        visit: &mut impl FnMut(&[u8], Change<'_>) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let mut values = on_damage.map(|on_damage| ValueReader::new([(0, self.file.clone())], on_damage));
+        let (mut buffer, mut located) = (Vec::new(), Vec::new());
+        for number in numbers {
+            for item in self.read_block(number, &mut buffer)? {
+                let change = item.and_then(|(key, value, is_outside)| Some((key, self.change(value)?, is_outside)));
+                let (key, mut change, is_outside) = change.ok_or_else(|| self.fault(number, "block"))?;
+                if self.locate(number, (key, change, is_outside), 0, &mut located)? {
+                    change = Change::Put(match &mut values {
+                        Some(values) => values.fill(key, &located).map_err(|error| self.value_error(error))?,
+                        None => &located,
+                    });
+                }
+                visit(key, change)?;
+            }
         }
         Ok(())
     }
 
-    /// Replaces `out` by the record of an item with values outside of block `number`.
-    fn read_outside(
+    /// If an item of block `number` has values outside of the block, replaces `out` by the item with their locations, and
+    /// returns true. Otherwise, clears `out`. `file` is the number of this file in the locations.
+    fn locate(
         &self,
         number: usize,
-        (key, item): KeyAndValue<'_>,
-        window: &mut ValueWindow,
+        (key, change, is_outside): (&[u8], Change<'_>, bool),
+        file: u32,
         out: &mut Vec<u8>,
-    ) -> Result<(), SnapshotError> {
+    ) -> Result<bool, SnapshotError> {
+        out.clear();
+        let item = match change {
+            Change::Put(item) if is_outside => item,
+            // The form with locations only exists in memory. In a file, they could refer to any bytes.
+            Change::Put(item) if detached_class(key, item).is_some() => return Err(self.fault(number, "item")),
+            _ if is_outside => return Err(self.fault(number, "item")),
+            _ => return Ok(false),
+        };
+
         let class = key.first().copied().unwrap_or_default();
-        let split = split_references(class, item, 0);
+        let split = split_references(class, item, file);
         let (locations, record) = split.ok_or_else(|| self.fault(number, "reference to a value"))?;
-        let mut values: [Vec<u8>; 2] = Default::default();
-        for (location, value) in locations.iter().zip(&mut values) {
-            let Some(location) = location else { continue };
-            let fail = |fault| SnapshotError { file: self.path.clone(), offset: location.offset, fault };
-            let read = window.read(&self.file, location, self.block_offset(number));
-            value.extend_from_slice(read.map_err(|error| fail(error.into()))?);
-            if !location.is_of(value) {
-                return Err(fail(SnapshotFault::Crc("value")));
+        for location in locations.into_iter().flatten() {
+            if location.offset.saturating_add(location.length.into()) > self.block_offset(number) {
+                let fault = io::Error::from(io::ErrorKind::InvalidData).into();
+                return Err(self.value_error(ValueError { location, fault }));
             }
         }
-        out.clear();
-        join(class, record, &locations, &values, out).ok_or_else(|| self.fault(number, "item with a long value"))
+        push_locations(class, &locations, out);
+        out.extend_from_slice(record);
+        Ok(true)
     }
 
     /// Decodes the value of an item.
@@ -241,12 +283,26 @@ impl<F: StoredFile> LayerReader<F> {
     pub fn verify(&self) -> Result<(), SnapshotError> {
         self.for_each(|_, _| Ok(()))
     }
-}
 
-/// Whether an item in a block has the form of [`crate::payload::detached`]. This form only exists in memory. In a file,
-/// such an item is malformed, and its locations could refer to any bytes.
-fn looks_detached(key: &[u8], item: &[u8]) -> bool {
-    is_detached(item) && key.first().is_some_and(|&class| values_in(class) > 0)
+    /// Verifies the checksums of all blocks and values and the order of the keys, but accepts lost values, and returns their
+    /// number. A value is lost if it was already damaged when the file was written: the file has zeros in its place, and the
+    /// checksum of the original value.
+    pub fn verify_except_lost(&self) -> Result<u64, SnapshotError> {
+        let (mut lost, mut last) = (0, None::<Vec<u8>>);
+        self.visit_blocks(0..self.blocks.len(), Some(OnDamage::KeepLost), &mut |key, change| {
+            if last.as_deref().is_some_and(|last| key <= last) {
+                return Err(self.fault(self.blocks.len(), "order of keys"));
+            }
+            key.clone_into(last.get_or_insert_default());
+            if let Change::Put(item) = change
+                && let Some((locations, _)) = detached_class(key, item).and_then(|class| split(class, item))
+            {
+                lost += locations.iter().flatten().count() as u64;
+            }
+            Ok(())
+        })?;
+        Ok(lost)
+    }
 }
 
 /// Splits an item with values outside of the block into the locations of these values and the rest of the record.
@@ -259,49 +315,6 @@ fn split_references(class: u8, item: &[u8], file: u32) -> Option<(Locations, &[u
         rest = after;
     }
     locations.iter().any(Option::is_some).then_some((locations, rest))
-}
-
-/// Appends a record to `out`, with the values that have a location.
-pub(super) fn join(
-    class: u8,
-    record: &[u8],
-    locations: &Locations,
-    values: &[Vec<u8>; 2],
-    out: &mut Vec<u8>,
-) -> Option<()> {
-    let mut record = ValueRecord::decode(class, record)?;
-    for (position, value) in values.iter().enumerate().filter(|(position, _)| locations[*position].is_some()) {
-        record.set_value(position, value);
-    }
-    record.encode_into(out);
-    Some(())
-}
-
-/// A part of a file with long values, which are read in their order.
-#[derive(Debug, Default)]
-pub(super) struct ValueWindow {
-    bytes: Vec<u8>,
-    offset: u64,
-}
-
-impl ValueWindow {
-    /// Returns a value, and reads ahead for the next ones. Nothing at or after the offset `end` is read, and a value that
-    /// reaches past `end` is an error.
-    pub(super) fn read<F: StoredFile>(&mut self, file: &F, location: &ValueLocation, end: u64) -> io::Result<&[u8]> {
-        let (offset, length) = (location.offset, u64::from(location.length));
-        if offset.checked_add(length).is_none_or(|value_end| value_end > end) {
-            return Err(io::ErrorKind::InvalidData.into());
-        }
-        if offset < self.offset || offset + length > self.offset + self.bytes.len() as u64 {
-            let bytes = WINDOW_BYTES.max(length).min(end - offset);
-            self.bytes.resize(bytes as usize, 0);
-            let read = file.read_at(&mut self.bytes, offset)?;
-            self.bytes.truncate(read);
-            self.offset = offset;
-        }
-        let start = (offset - self.offset) as usize;
-        self.bytes.get(start..start + length as usize).ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
-    }
 }
 
 /// The items of a block, as keys and encoded values (see [`LayerReader::change`]), and whether the value is outside of the block.
@@ -401,27 +414,39 @@ impl<F: StoredFile> SnapshotReader<F> {
         self.layers.iter().map(|layer| layer.bytes()).sum()
     }
 
-    /// Iterates over the items in ascending order of keys.
+    /// Iterates over the items in ascending order of keys. A damaged value is an error, unless it was replaced or removed.
     pub fn items(&self) -> Result<Merged<F>, SnapshotError> {
-        self.items_from(|layer, _| LayerCursor::new(layer))
+        self.items_from(0, None, Some(OnDamage::Fail))
+    }
+
+    /// Like [`SnapshotReader::items`], but returns the locations of damaged values ([`crate::payload::detached`]). The newest
+    /// file has the number 0, and the others have the following numbers.
+    pub fn items_despite_damage(&self) -> Result<Merged<F>, SnapshotError> {
+        self.items_from(0, None, Some(OnDamage::KeepLocation))
     }
 
     /// Like [`SnapshotReader::items`], but returns the locations of the clients' values that have at least `bytes_min` bytes
     /// ([`crate::payload::detached`]). The newest file gets the number `file`, and the others get the following numbers.
     pub fn items_with_locations(&self, file: u32, bytes_min: usize) -> Result<Merged<F>, SnapshotError> {
-        self.items_from(|layer, rank| {
-            let detaching = Some(Detaching { file: file + rank, bytes_min: bytes_min.max(1) });
-            LayerCursor { detaching, ..LayerCursor::new(layer) }
-        })
+        self.items_from(file, Some(bytes_min.max(1)), None)
+    }
+
+    /// The files by their numbers in the locations of [`SnapshotReader::items_despite_damage`].
+    #[must_use]
+    pub fn value_files(&self) -> BTreeMap<u32, F> {
+        (0..).zip(self.layers().map(|layer| layer.file().clone())).collect()
     }
 
     fn items_from(
         &self,
-        cursor: impl Fn(Arc<LayerReader<F>>, u32) -> LayerCursor<F>,
+        first_file: u32,
+        bytes_min: Option<usize>,
+        on_damage: Option<OnDamage>,
     ) -> Result<Merged<F>, SnapshotError> {
-        let cursors = (0..).zip(&self.layers).map(|(rank, layer)| cursor(Arc::clone(layer), rank)).collect();
+        let cursor = |(file, layer)| LayerCursor::new(Arc::clone(layer), file, bytes_min);
         let mut merged = Merged {
-            cursors,
+            cursors: (first_file..).zip(&self.layers).map(cursor).collect(),
+            values: on_damage.map(|on_damage| ValueReader::new(self.value_files(), on_damage)),
             heads: BinaryHeap::new(),
             last: None,
             removed: Vec::new(),
@@ -449,6 +474,19 @@ impl<F: StoredFile> SnapshotReader<F> {
         }
         Ok(())
     }
+
+    /// Like [`SnapshotReader::for_each`], but doesn't read the values outside of the blocks. Items have the locations of these
+    /// values instead.
+    pub fn for_each_with_locations<E: From<SnapshotError>>(
+        &self,
+        mut visit: impl FnMut(&[u8], &[u8]) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let mut items = self.items_with_locations(0, usize::MAX)?;
+        while let Some((key, value)) = items.next()? {
+            visit(key, value)?;
+        }
+        Ok(())
+    }
 }
 
 /// Verifies all checksums of a snapshot, including those of its base.
@@ -461,21 +499,11 @@ pub fn verify<M: Medium>(medium: &M, name: &str) -> Result<SnapshotMeta, Snapsho
 /// Verifies what a member reads at its start: like [`verify`], but without the values outside of blocks.
 pub fn verify_blocks<M: Medium>(medium: &M, name: &str) -> Result<SnapshotMeta, SnapshotError> {
     let reader = SnapshotReader::open(medium, name)?;
-    let mut items = reader.items_with_locations(0, LONG_VALUE_BYTES)?;
-    while items.next()?.is_some() {}
+    reader.for_each_with_locations(|_, _| Ok::<_, SnapshotError>(()))?;
     Ok(reader.meta().clone())
 }
 
-/// Selects the values that a [`LayerCursor`] returns as locations in the file instead of bytes.
-#[derive(Clone, Copy, Debug)]
-struct Detaching {
-    /// The number of the file.
-    file: u32,
-    /// The length of the shortest of these values.
-    bytes_min: usize,
-}
-
-/// A position in a layer.
+/// A position in a layer. It never reads the values outside of the blocks, because a newer layer may have replaced them.
 #[derive(Debug)]
 struct LayerCursor<F: StoredFile> {
     layer: Arc<LayerReader<F>>,
@@ -485,17 +513,18 @@ struct LayerCursor<F: StoredFile> {
     left: u32,
     key: Range<usize>,
     value: Range<usize>,
-    detaching: Option<Detaching>,
-    window: ValueWindow,
-    /// The current value, if it differs from the bytes in the block: with its location, or with a value from outside of the
-    /// block. Otherwise empty.
+    /// The number of the file in locations.
+    file: u32,
+    /// Values inside of the blocks are replaced by their locations from this length on. `None` if the caller reads all values.
+    bytes_min: Option<usize>,
+    /// The current value with locations, if it has any. Otherwise empty.
     replaced: Vec<u8>,
 }
 
 impl<F: StoredFile> LayerCursor<F> {
-    fn new(layer: Arc<LayerReader<F>>) -> Self {
-        let (block, window, replaced) = Default::default();
-        Self { layer, next_block: 0, block, left: 0, key: 0..0, value: 0..0, detaching: None, window, replaced }
+    fn new(layer: Arc<LayerReader<F>>, file: u32, bytes_min: Option<usize>) -> Self {
+        let (block, replaced) = Default::default();
+        Self { layer, next_block: 0, block, left: 0, key: 0..0, value: 0..0, file, bytes_min, replaced }
     }
 
     /// Moves to the next item. Returns false at the end.
@@ -507,7 +536,7 @@ impl<F: StoredFile> LayerCursor<F> {
             if self.next_block == self.layer.blocks() {
                 return Ok(false);
             }
-            if self.detaching.is_some() {
+            if self.bytes_min.is_some() {
                 self.layer.expect_blocks(self.next_block);
             }
             self.left = self.layer.read_block(self.next_block, &mut self.block)?.count_left();
@@ -525,36 +554,19 @@ impl<F: StoredFile> LayerCursor<F> {
             return Err(self.broken("block"));
         }
         (self.key, self.value) = (key_at..value_at, value_at..end);
-        self.replaced.clear();
-        if length & IS_OUTSIDE != 0 {
-            self.replace_reference()?;
-        } else if matches!(self.change(), Some(Change::Put(item)) if looks_detached(self.key(), item)) {
-            return Err(self.broken("item"));
-        } else if let Some(detaching) = self.detaching.filter(|detaching| end - value_at >= detaching.bytes_min) {
-            self.detach(detaching);
+
+        let change = self.layer.change(&self.block[value_at..end]).ok_or_else(|| self.broken("item"))?;
+        let item = (&self.block[key_at..value_at], change, length & IS_OUTSIDE != 0);
+        if !self.layer.locate(self.next_block - 1, item, self.file, &mut self.replaced)?
+            && let Some(bytes_min) = self.bytes_min.filter(|&bytes_min| end - value_at >= bytes_min)
+        {
+            self.detach(bytes_min);
         }
         Ok(true)
     }
 
-    /// Replaces the references to values outside of the block by the values, or by their locations in this process.
-    fn replace_reference(&mut self) -> Result<(), SnapshotError> {
-        let Some(Change::Put(item)) = self.layer.change(&self.block[self.value.clone()]) else {
-            return Err(self.broken("item"));
-        };
-        let key = &self.block[self.key.clone()];
-        if let Some(Detaching { file, .. }) = self.detaching {
-            let class = key.first().copied().unwrap_or_default();
-            let split = split_references(class, item, file);
-            let (locations, record) = split.ok_or_else(|| self.broken("reference to a value"))?;
-            push_locations(class, &locations, &mut self.replaced);
-            self.replaced.extend_from_slice(record);
-            return Ok(());
-        }
-        self.layer.read_outside(self.next_block - 1, (key, item), &mut self.window, &mut self.replaced)
-    }
-
     /// Replaces the long values of the current item by their locations.
-    fn detach(&mut self, Detaching { file, bytes_min }: Detaching) {
+    fn detach(&mut self, bytes_min: usize) {
         let class = self.key().first().copied().unwrap_or_default();
         if values_in(class) == 0 {
             return;
@@ -566,7 +578,7 @@ impl<F: StoredFile> LayerCursor<F> {
             if value.len() >= bytes_min {
                 let offset_in_block = value.as_ptr().addr() - self.block.as_ptr().addr();
                 let offset = self.layer.block_offset(self.next_block - 1) + offset_in_block as u64;
-                locations[position] = Some(ValueLocation::new(file, offset, value));
+                locations[position] = Some(ValueLocation::new(self.file, offset, value));
                 record.set_value(position, b"");
             }
         }
@@ -621,6 +633,8 @@ impl PartialOrd for HeapEntry {
 pub struct Merged<F: StoredFile> {
     /// The newest layer first.
     cursors: Vec<LayerCursor<F>>,
+    /// `None` if items keep their locations.
+    values: Option<ValueReader<F>>,
     heads: BinaryHeap<HeapEntry>,
     /// The last key that was taken from the heap.
     last: Option<Vec<u8>>,
@@ -638,9 +652,23 @@ impl<F: StoredFile> Merged<F> {
     /// The key and the value of the next item. After an error, the iterator must not be used any longer.
     #[expect(clippy::should_implement_trait, reason = "items borrow from the iterator")]
     pub fn next(&mut self) -> Result<Option<KeyAndValue<'_>>, SnapshotError> {
+        let (key, item) = match self.next_kept()? {
+            None => return Ok(None),
+            Some(KeptItem::Current(rank)) => self.cursors[rank].item(),
+            Some(KeptItem::Released) => self.compaction.released(),
+        };
+        let Some(values) = &mut self.values else { return Ok(Some((key, item))) };
+        match values.fill(key, item) {
+            Ok(item) => Ok(Some((key, item))),
+            Err(error) => Err(self.cursors[error.location.file as usize].layer.value_error(error)),
+        }
+    }
+
+    /// Moves to the next item that was neither replaced, removed nor compacted.
+    fn next_kept(&mut self) -> Result<Option<KeptItem>, SnapshotError> {
         // A whole state has no compacted versions.
         if self.cursors.len() == 1 {
-            return Ok(self.newest()?.map(|rank| self.cursors[rank].item()));
+            return Ok(self.newest()?.map(KeptItem::Current));
         }
         loop {
             let found = match self.pending.take() {
@@ -649,11 +677,11 @@ impl<F: StoredFile> Merged<F> {
             };
             let item = found.map(|rank| self.cursors[rank].item());
             match self.compaction.filter(item) {
-                Filtered::Keep => return Ok(found.map(|rank| self.cursors[rank].item())),
+                Filtered::Keep => return Ok(found.map(KeptItem::Current)),
                 Filtered::Hold => {}
                 Filtered::ReleaseHeld => {
                     self.pending = Some(found);
-                    return Ok(Some(self.compaction.released()));
+                    return Ok(Some(KeptItem::Released));
                 }
             }
         }
@@ -706,6 +734,14 @@ impl<F: StoredFile> Merged<F> {
         head.key.extend_from_slice(cursor.key());
         Ok(())
     }
+}
+
+/// Where the item is that [`Merged::next`] returns.
+enum KeptItem {
+    /// At the cursor with this rank.
+    Current(usize),
+    /// In [`Compaction::released`].
+    Released,
 }
 
 /// Omits the versions of v3 keys that were removed by a compaction, when the layers of a snapshot are read together.
@@ -772,7 +808,7 @@ impl Compaction {
     }
 }
 
-/// What [`Merged::next`] has to do with an item.
+/// What [`Merged::next_kept`] has to do with an item.
 enum Filtered {
     /// Return the item.
     Keep,

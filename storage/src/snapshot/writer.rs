@@ -5,8 +5,9 @@ use std::io;
 
 use super::chunks::SortedChunks;
 use super::output::Output;
-use super::reader::{LayerReader, Merged, SnapshotReader, ValueWindow, join};
+use super::reader::{LayerReader, Merged, SnapshotReader};
 use super::runs::SortedRuns;
+use super::values::{OnDamage, ValueError, ValueReader, detached_class};
 use super::{
     BLOCK_BYTES, BLOCK_HEADER_BYTES, Change, IS_OUTSIDE, ITEM_HEADER_BYTES, LONG_VALUE_BYTES, SNAPSHOT_MAGIC,
     SnapshotError, SnapshotFault, SnapshotMeta, TRAILER_BYTES, block_crc, list, snapshot_name, version,
@@ -16,7 +17,7 @@ use crate::ids::RaftIndex;
 use crate::medium::{Access, Medium, StoredFile};
 use crate::mutation::{self, Mutation};
 use crate::payload::FormatLevel;
-use crate::payload::detached::{Locations, ValueLocation, ValueRecord, is_detached, split, values_in};
+use crate::payload::detached::{Locations, ValueLocation, ValueRecord, split, values_in};
 
 /// Collects the items of a snapshot.
 #[derive(Debug)]
@@ -147,7 +148,9 @@ impl<M: Medium> Publish<M> {
         Self::new(medium, meta, ItemSource::Runs(runs))
     }
 
-    /// Sets the files with the values to which items refer by location ([`crate::payload::detached`]).
+    /// Sets the files with the values to which items refer by location ([`crate::payload::detached`]). In place of a
+    /// damaged value, the new file gets zeros and the checksum of the original value, so that the damage remains known until
+    /// another member restores the value.
     #[must_use]
     pub fn with_value_files(self, value_files: BTreeMap<u32, M::File>) -> Self {
         Self { value_files, ..self }
@@ -164,8 +167,7 @@ impl<M: Medium> Publish<M> {
     #[must_use]
     pub fn merging(medium: M, layers: &SnapshotReader<M::File>) -> Self {
         let meta = SnapshotMeta { base: None, ..layers.meta().clone() };
-        let value_files = (0..).zip(layers.layers().map(|layer| layer.file().clone())).collect();
-        Self::new(medium, meta, ItemSource::Layers(layers.clone())).with_value_files(value_files)
+        Self::new(medium, meta, ItemSource::Layers(layers.clone()))
     }
 
     /// The name of the published file.
@@ -247,30 +249,19 @@ impl<M: Medium> Publish<M> {
         let source = std::mem::replace(&mut self.source, ItemSource::Written);
         let mut encoder = SnapshotEncoder::new(self.meta.clone(), source.level());
         let mut out = |piece: &[u8]| output.append(piece).map(|()| pace());
-        let (mut values, mut whole) = (ValueReader::new(&self.value_files), Vec::new());
+        let mut values = ValueReader::new(std::mem::take(&mut self.value_files), OnDamage::KeepLocation);
         let mut push = |key: &[u8], change: Change<'_>| {
-            let Some((class, item)) = detached_item(key, change) else { return encoder.push(key, change, &mut out) };
-            let (locations, record) = split(class, item).ok_or(io::ErrorKind::InvalidInput)?;
-            values.read(&locations)?;
-            if values.damaged.contains(&true) {
-                if !encoder.has_references() {
-                    return Err(io::ErrorKind::InvalidData.into());
-                }
-                return encoder.push_damaged(key, (&locations, record), &values, &mut out);
-            }
-            whole.clear();
-            join(class, record, &locations, &values.found, &mut whole).ok_or(io::ErrorKind::InvalidInput)?;
-            encoder.push(key, Change::Put(&whole), &mut out)
+            let Change::Put(item) = change else { return encoder.push(key, change, &mut out) };
+            encoder.push(key, Change::Put(values.fill(key, item).map_err(unreadable)?), &mut out)
         };
         let written = match &source {
             ItemSource::Chunks(chunks) => chunks.items().try_for_each(|item| push(item.key, item.change)),
             ItemSource::Runs(runs) => runs.for_each(&mut push),
             ItemSource::Layers(layers) => {
-                // Only the values outside of the blocks are replaced by their locations, because all others are read anyway.
-                let mut items = layers.items_with_locations(0, usize::MAX)?;
+                let mut items = layers.items_despite_damage()?;
                 loop {
                     let Some((key, value)) = items.next()? else { break Ok(()) };
-                    if let Err(error) = push(key, Change::Put(value)) {
+                    if let Err(error) = encoder.push(key, Change::Put(value), &mut out) {
                         break Err(error);
                     }
                 }
@@ -288,53 +279,9 @@ impl<M: Medium> Publish<M> {
     }
 }
 
-/// The class and the value of an item that has values in other files.
-fn detached_item<'a>(key: &[u8], change: Change<'a>) -> Option<(u8, &'a [u8])> {
-    let (Change::Put(item), Some(&class)) = (change, key.first()) else { return None };
-    (values_in(class) > 0 && is_detached(item)).then_some((class, item))
-}
-
-/// Reads values from other files. The items are sorted like those in the files, so several values are read at once.
-struct ValueReader<'a, F: StoredFile> {
-    files: BTreeMap<u32, (&'a F, ValueWindow)>,
-    /// The values of the last item.
-    found: [Vec<u8>; 2],
-    /// Whether these values are damaged.
-    damaged: [bool; 2],
-}
-
-impl<'a, F: StoredFile> ValueReader<'a, F> {
-    fn new(files: &'a BTreeMap<u32, F>) -> Self {
-        let files = files.iter().map(|(number, file)| (*number, (file, ValueWindow::default()))).collect();
-        Self { files, found: Default::default(), damaged: Default::default() }
-    }
-
-    /// Reads the values of an item.
-    fn read(&mut self, locations: &Locations) -> io::Result<()> {
-        self.damaged = Default::default();
-        for (position, location) in locations.iter().enumerate() {
-            let Some(location) = location else { continue };
-            let (file, window) = self.files.get_mut(&location.file).ok_or(io::ErrorKind::NotFound)?;
-            let read = window.read(*file, location, u64::MAX).map_err(|error| {
-                let offset = location.offset;
-                let what = format!("the value at offset {offset} of an earlier snapshot can't be read: {error}");
-                io::Error::new(error.kind(), what)
-            })?;
-            let found = &mut self.found[position];
-            found.clear();
-            found.extend_from_slice(read);
-            if location.is_of(found) {
-                continue;
-            }
-            // The earlier file may be deleted after this copy, so a value only counts as damaged after a second read.
-            match location.read(*file) {
-                Ok(value) => *found = value,
-                Err(error) if error.kind() == io::ErrorKind::InvalidData => self.damaged[position] = true,
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(())
-    }
+fn unreadable(ValueError { location: ValueLocation { offset, .. }, fault }: ValueError) -> io::Error {
+    let kind = if let SnapshotFault::Io(error) = &fault { error.kind() } else { io::ErrorKind::InvalidInput };
+    io::Error::new(kind, format!("the value at offset {offset} of an earlier snapshot can't be read: {fault}"))
 }
 
 /// Appends the references to an item's values outside of the block. A reference without a value has only zeros.
@@ -346,6 +293,12 @@ fn push_references(class: u8, references: &Locations, item: &mut Vec<u8>) {
         item.extend_from_slice(&crc.to_le_bytes());
     }
 }
+
+/// Receives the next bytes of a file.
+type Sink<'a> = &'a mut dyn FnMut(&[u8]) -> io::Result<()>;
+
+const DAMAGE_NEEDS_LEVEL: &str =
+    "a value is damaged, which files of this format level can't record; write its key again, or upgrade all members";
 
 /// Encodes sorted items as a snapshot file. Equal metadata and items result in equal bytes. Only one block, a few long values and
 /// the index are kept in memory.
@@ -392,20 +345,21 @@ impl SnapshotEncoder {
     }
 
     /// Adds the next item. Calls `out` with each complete block or batch of long values. Removals are ignored in a file with a
-    /// whole state.
-    fn push<E>(
-        &mut self,
-        key: &[u8],
-        change: Change<'_>,
-        out: &mut dyn FnMut(&[u8]) -> Result<(), E>,
-    ) -> Result<(), E> {
+    /// whole state. A location in the item stands for a damaged value.
+    fn push(&mut self, key: &[u8], change: Change<'_>, out: Sink<'_>) -> io::Result<()> {
         let (tag, value) = change.parts();
         let tag: &[u8] = if self.meta.base.is_some() { &[tag] } else { &[] };
         if tag.is_empty() && !matches!(change, Change::Put(_)) {
             return Ok(());
         }
-        let mut scratch = std::mem::take(&mut self.scratch);
-        let is_outside = self.take_long_values(key.first().copied().unwrap_or_default(), value, &mut scratch);
+
+        let (damaged, record) = match detached_class(key, value) {
+            None => (Locations::default(), value),
+            Some(class) if self.has_references() => split(class, value).ok_or(io::ErrorKind::InvalidInput)?,
+            Some(_) => return Err(io::Error::new(io::ErrorKind::InvalidData, DAMAGE_NEEDS_LEVEL)),
+        };
+        let (class, mut scratch) = (key.first().copied().unwrap_or_default(), std::mem::take(&mut self.scratch));
+        let is_outside = self.take_long_values(class, (&damaged, record), &mut scratch);
         let pushed = self.push_encoded(key, tag, (if is_outside { &scratch } else { value }, is_outside), out);
         self.scratch = scratch;
         pushed
@@ -416,42 +370,14 @@ impl SnapshotEncoder {
         self.level >= FormatLevel::LEVEL_4
     }
 
-    /// Adds an item with damaged values. The file gets zeros in place of such a value, and the checksum of the original value,
-    /// so that the damage remains known until another member restores the value.
-    fn push_damaged<E, F: StoredFile>(
-        &mut self,
-        key: &[u8],
-        (locations, record): (&Locations, &[u8]),
-        values: &ValueReader<'_, F>,
-        out: &mut dyn FnMut(&[u8]) -> Result<(), E>,
-    ) -> Result<(), E> {
-        let mut references = Locations::default();
-        for (position, location) in locations.iter().enumerate() {
-            let Some(location) = location else { continue };
-            references[position] = Some(if values.damaged[position] {
-                let location = location.moved_to(0, self.offset + self.values.len() as u64);
-                self.values.resize(self.values.len() + location.length as usize, 0);
-                location
-            } else {
-                self.add_value(&values.found[position])
-            });
-        }
-        let mut item = Vec::new();
-        push_references(key[0], &references, &mut item);
-        item.extend_from_slice(record);
-        let (tag, _) = Change::Put(&item).parts();
-        let tag: &[u8] = if self.meta.base.is_some() { &[tag] } else { &[] };
-        self.push_encoded(key, tag, (&item, true), out)
-    }
-
     /// Adds an item to the current block, or to the next one. `tag` and `value` are the encoded change.
-    fn push_encoded<E>(
+    fn push_encoded(
         &mut self,
         key: &[u8],
         tag: &[u8],
         (value, is_outside): (&[u8], bool),
-        out: &mut dyn FnMut(&[u8]) -> Result<(), E>,
-    ) -> Result<(), E> {
+        out: Sink<'_>,
+    ) -> io::Result<()> {
         let bytes = ITEM_HEADER_BYTES + key.len() + tag.len() + value.len();
         if self.block_items > 0 && self.block.len() + bytes > BLOCK_BYTES {
             self.end_block(out)?;
@@ -471,16 +397,19 @@ impl SnapshotEncoder {
         if self.values.len() >= BLOCK_BYTES { self.write_values(out) } else { Ok(()) }
     }
 
-    /// If `record` has long values, moves them out of the block, replaces `item` by the references to them and the rest of the
-    /// record, and returns true.
-    fn take_long_values(&mut self, class: u8, record: &[u8], item: &mut Vec<u8>) -> bool {
-        if !self.has_references() || values_in(class) == 0 || record.len() < LONG_VALUE_BYTES {
+    /// If `record` has long or damaged values, moves them out of the block, replaces `item` by the references to them and the
+    /// rest of the record, and returns true.
+    fn take_long_values(&mut self, class: u8, (damaged, record): (&Locations, &[u8]), item: &mut Vec<u8>) -> bool {
+        let is_short = record.len() < LONG_VALUE_BYTES && damaged.iter().all(Option::is_none);
+        if !self.has_references() || values_in(class) == 0 || is_short {
             return false;
         }
         let Some(mut record) = ValueRecord::decode(class, record) else { return false };
         let mut references = Locations::default();
         for (position, value) in record.values().into_iter().enumerate() {
-            if value.len() >= LONG_VALUE_BYTES {
+            if let Some(location) = damaged[position] {
+                references[position] = Some(self.add_lost_value(location));
+            } else if value.len() >= LONG_VALUE_BYTES {
                 references[position] = Some(self.add_value(value));
                 record.set_value(position, b"");
             }
@@ -501,7 +430,14 @@ impl SnapshotEncoder {
         location
     }
 
-    fn write_values<E>(&mut self, out: &mut dyn FnMut(&[u8]) -> Result<(), E>) -> Result<(), E> {
+    /// Adds zeros in place of a damaged value. The result has the checksum of the original value.
+    fn add_lost_value(&mut self, original: ValueLocation) -> ValueLocation {
+        let location = original.moved_to(0, self.offset + self.values.len() as u64);
+        self.values.resize(self.values.len() + location.length as usize, 0);
+        location
+    }
+
+    fn write_values(&mut self, out: Sink<'_>) -> io::Result<()> {
         if !self.values.is_empty() {
             out(&self.values)?;
             self.offset += self.values.len() as u64;
@@ -510,7 +446,7 @@ impl SnapshotEncoder {
         Ok(())
     }
 
-    fn end_block<E>(&mut self, out: &mut dyn FnMut(&[u8]) -> Result<(), E>) -> Result<(), E> {
+    fn end_block(&mut self, out: Sink<'_>) -> io::Result<()> {
         self.write_values(out)?;
         let block = &mut self.block;
         let length = length_word(block.len());
@@ -537,7 +473,7 @@ impl SnapshotEncoder {
     }
 
     /// Calls `out` with the rest of the file.
-    fn finish<E>(&mut self, out: &mut dyn FnMut(&[u8]) -> Result<(), E>) -> Result<(), E> {
+    fn finish(&mut self, out: Sink<'_>) -> io::Result<()> {
         if self.block_items > 0 {
             self.end_block(out)?;
         }
@@ -579,15 +515,31 @@ pub struct SnapshotStream<F: StoredFile> {
     /// `None` after the last byte.
     encoder: Option<SnapshotEncoder>,
     total: u64,
+    /// The path of the newest file.
+    path: String,
 }
 
 impl<F: StoredFile> SnapshotStream<F> {
-    /// Reads the whole snapshot once to determine the length of the encoded file. This blocks.
+    /// Reads the whole snapshot once to determine the length of the encoded file. This blocks. A damaged value is an error.
     pub fn new(snapshot: &SnapshotReader<F>) -> Result<Self, SnapshotError> {
+        Self::of_items(snapshot, SnapshotReader::items)
+    }
+
+    /// Like [`SnapshotStream::new`], but the file gets zeros and the original checksum in place of a damaged value (see
+    /// [`LayerReader::verify_except_lost`]). This doesn't change its length, so a value may also get damaged later.
+    pub fn with_lost_values(snapshot: &SnapshotReader<F>) -> Result<Self, SnapshotError> {
+        Self::of_items(snapshot, SnapshotReader::items_despite_damage)
+    }
+
+    fn of_items(
+        snapshot: &SnapshotReader<F>,
+        items: impl Fn(&SnapshotReader<F>) -> Result<Merged<F>, SnapshotError>,
+    ) -> Result<Self, SnapshotError> {
         let begin = || -> Result<Self, SnapshotError> {
             let level = ItemSource::Layers(snapshot.clone()).level();
             let encoder = SnapshotEncoder::new(SnapshotMeta { base: None, ..snapshot.meta().clone() }, level);
-            Ok(Self { items: snapshot.items()?, encoder: Some(encoder), total: 0 })
+            let path = snapshot.layers().next().map(LayerReader::path).unwrap_or_default().to_owned();
+            Ok(Self { items: items(snapshot)?, encoder: Some(encoder), total: 0, path })
         };
         let (mut counting, mut total, mut piece) = (begin()?, 0, Vec::new());
         while counting.read(&mut piece)? {
@@ -608,18 +560,19 @@ impl<F: StoredFile> SnapshotStream<F> {
     pub fn read(&mut self, out: &mut Vec<u8>) -> Result<bool, SnapshotError> {
         let Some(encoder) = &mut self.encoder else { return Ok(false) };
         let before = out.len();
-        let mut append = |bytes: &[u8]| -> Result<(), SnapshotError> {
+        let mut append = |bytes: &[u8]| {
             out.extend_from_slice(bytes);
             Ok(())
         };
+        let failed = |error: io::Error| SnapshotError { file: self.path.clone(), offset: 0, fault: error.into() };
         let begun = encoder.bytes();
         while encoder.bytes() == begun {
             let Some((key, value)) = self.items.next()? else {
-                encoder.finish(&mut append)?;
+                encoder.finish(&mut append).map_err(failed)?;
                 self.encoder = None;
                 break;
             };
-            encoder.push(key, Change::Put(value), &mut append)?;
+            encoder.push(key, Change::Put(value), &mut append).map_err(failed)?;
         }
         debug_assert!(out.len() > before, "a piece is never empty");
         Ok(true)

@@ -8,10 +8,11 @@ use std::ops::Range;
 use crate::layers::{marker, meta, name};
 use proptest::prelude::*;
 use ringd_storage::codec;
+use ringd_storage::fs::{FsFile, FsMedium};
 use ringd_storage::ids::{EtcdIndex, RaftIndex, Revision, UnixNanos};
 use ringd_storage::medium::{Access, Medium};
 use ringd_storage::memory::MemoryMedium;
-use ringd_storage::payload::detached::{ValueLocation, ValueRecord, attach, location_of, split};
+use ringd_storage::payload::detached::{ValueLocation, ValueRecord, attach, detach, location_of, split};
 use ringd_storage::payload::key_value::KeyValueRecord;
 use ringd_storage::payload::{EventNode, EventRecord, FormatLevel, ItemClass, NodeRecord, v3};
 use ringd_storage::snapshot::{
@@ -400,6 +401,124 @@ fn a_snapshot_contains_values_that_are_only_in_earlier_files() {
     for (key, location) in locations(&disk, 12).unwrap().0 {
         assert_eq!(location.read(&file).is_err(), key == item_key(500), "{}", key.escape_ascii());
     }
+}
+
+/// The ways to damage the value at a location of the file at 10.
+const DAMAGES: [fn(&MemoryMedium, ValueLocation) -> bool; 2] = [
+    |disk, location| disk.flip_bit(&name(10), location.offset + 9, 0),
+    |disk, location| disk.fail_reads(&name(10), location.offset + 9..location.offset + 10),
+];
+
+/// Checks that a whole state is that of [`sample`], with zeros and the original checksum in place of the value of key 500.
+fn assert_only_one_value_is_lost(disk: &MemoryMedium, index: u64) {
+    let file = LayerReader::open(disk, &name(index)).unwrap();
+    assert_eq!(file.verify_except_lost().unwrap(), 1);
+    assert!(matches!(file.verify().unwrap_err().fault, SnapshotFault::Crc("value")));
+
+    let (mut items, mut state) = (open(disk, index).items_despite_damage().unwrap(), State::new());
+    while let Some((key, value)) = items.next().unwrap() {
+        state.insert(key.to_vec(), value.to_vec());
+    }
+    let (lost, original, mut restored) = (&state[&item_key(500)], [500_u64 as u8; 3000], Vec::new());
+    assert!(location_of(lost).unwrap().is_of(&original));
+    attach(lost, &original, &mut restored);
+    state.insert(item_key(500), restored);
+    assert!(state == read(&sample(), 10));
+}
+
+/// Adds a layer at 11 to [`sample`].
+fn add_layer(disk: &MemoryMedium, mut chunk: Vec<u8>) {
+    push_level(&mut chunk);
+    write(disk, 11, Some(10), chunk);
+}
+
+#[test]
+fn snapshots_and_merges_lose_only_the_damaged_value() {
+    for damage in DAMAGES {
+        let disk = sample();
+        add_layer(&disk, Vec::new());
+        assert!(damage(&disk, locations(&disk, 10).unwrap().0[&item_key(500)]));
+
+        let (layers, mut chunk) = (open(&disk, 11), Vec::new());
+        let copied = layers.for_each_with_locations(|key, value| {
+            push(&mut chunk, key, value);
+            Ok::<_, SnapshotError>(())
+        });
+        copied.unwrap();
+        let mut writer = SnapshotWriter::new(meta(12, None));
+        writer.push_chunk(chunk);
+        writer.into_publish(disk.clone()).with_value_files(layers.value_files()).run(&mut || {}, &mut |_| {}).unwrap();
+        assert_only_one_value_is_lost(&disk, 12);
+
+        Publish::merging(disk.clone(), &layers).run(&mut || {}, &mut |_| {}).unwrap();
+        assert_only_one_value_is_lost(&disk, 11);
+    }
+}
+
+#[test]
+fn a_stream_has_its_announced_length_if_a_value_is_lost() {
+    for (damage, is_late) in DAMAGES.into_iter().flat_map(|damage| [(damage, false), (damage, true)]) {
+        let disk = sample();
+        let (location, snapshot) = (locations(&disk, 10).unwrap().0[&item_key(500)], open(&disk, 10));
+        let early = is_late.then(|| SnapshotStream::with_lost_values(&snapshot).unwrap());
+        assert!(damage(&disk, location));
+        assert_eq!(SnapshotStream::new(&snapshot).unwrap_err().offset, location.offset);
+        let unexpected = LayerReader::open(&disk, &name(10)).unwrap().verify_except_lost();
+        assert_eq!(unexpected.unwrap_err().offset, location.offset);
+
+        let mut stream = early.unwrap_or_else(|| SnapshotStream::with_lost_values(&snapshot).unwrap());
+        let (mut sent, receiver) = (Vec::new(), MemoryMedium::new());
+        while stream.read(&mut sent).unwrap() {}
+        assert_eq!(sent.len() as u64, stream.bytes());
+        receiver.put_file(&name(10), sent);
+        assert_only_one_value_is_lost(&receiver, 10);
+    }
+}
+
+#[test]
+fn damaged_values_that_were_replaced_removed_or_compacted_are_not_read() {
+    for damage in DAMAGES {
+        let (disk, mut chunk, mut revisions) = (sample(), Vec::new(), Vec::new());
+        push_version(&mut chunk, &key(0), 2, Some(&[1; 4000]));
+        push_removal(&mut chunk, &[&item_key(500)], Removal::Key);
+        push_version(&mut chunk, &key(900), 3, Some(&[2; 4000]));
+        let revision = Revision::new(3);
+        codec::encode_into(&v3::RevisionsRecord { revision, compacted: revision }, &mut revisions);
+        push(&mut chunk, &[ItemClass::Revisions as u8], &revisions);
+        add_layer(&disk, chunk);
+        let (intact, located) = (read(&disk, 11), locations(&disk, 10).unwrap().0);
+
+        assert!([0, 500, 900].into_iter().all(|number| damage(&disk, located[&item_key(number)])));
+        assert!(read(&disk, 11) == intact);
+        SnapshotStream::new(&open(&disk, 11)).unwrap();
+        Publish::merging(disk.clone(), &open(&disk, 11)).run(&mut || {}, &mut |_| {}).unwrap();
+        assert_eq!(snapshot::verify(&disk, &name(11)).unwrap().items, intact.len() as u64);
+    }
+}
+
+/// Writes a snapshot whose only long value is at a location in `file`. Returns the number of lost values.
+fn copy_from(file: &std::path::Path) -> Result<u64, SnapshotError> {
+    let (disk, mut chunk) = (tempfile::tempdir().unwrap(), Vec::new());
+    let record = KeyValueRecord { key: b"k", version: 1, ..KeyValueRecord::default() };
+    push_level(&mut chunk);
+    push_item(&mut chunk, &[&item_key(0)], |out| detach(&record, ValueLocation::new(FILE, 0, &[7; 500]), out));
+    let mut writer = SnapshotWriter::new(meta(10, None));
+    writer.push_chunk(chunk);
+    let (medium, file) = (FsMedium::open(disk.path()).unwrap(), FsFile::new(std::fs::File::open(file).unwrap()));
+    writer.into_publish(medium.clone()).with_value_files([(FILE, file)].into()).run(&mut || {}, &mut |_| {})?;
+    LayerReader::open(&medium, &name(10))?.verify_except_lost()
+}
+
+#[test]
+fn a_short_read_loses_a_value_and_other_errors_fail_the_snapshot() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("values");
+    for (length, lost) in [(500, 0), (499, 1), (0, 1)] {
+        std::fs::write(&file, vec![7; length]).unwrap();
+        assert_eq!(copy_from(&file).unwrap(), lost);
+    }
+    let error = copy_from(folder.path()).unwrap_err();
+    assert!(matches!(&error.fault, SnapshotFault::Io(e) if e.kind() == io::ErrorKind::IsADirectory), "{error}");
 }
 
 /// A compaction that removes all versions of a key is recorded as the removal of their common prefix.
