@@ -1,5 +1,8 @@
 //! Opens a file with etcd's v3 data: a snapshot written by `etcdctl snapshot save`, or the database of a stopped etcd. Only a
-//! snapshot ends with the SHA-256 hash of its content, which is checked before anything of the file is used.
+//! snapshot ends with the SHA-256 hash of its content, which is checked before anything of the file is used. A database may
+//! lack acknowledged writes, so it is compared with etcd's log.
+
+mod log;
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -10,8 +13,10 @@ use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 use sha2::{Digest, Sha256};
 
+pub use self::log::MissingWrites;
 use crate::bolt_reader::{BoltFault, BoltReader, Items};
-use crate::etcd_schema::{VersionKey, bucket};
+use crate::etcd_schema::{VersionKey, bucket, name, read_number};
+use crate::foreign::COPY_END;
 use crate::fs::FsFile;
 use crate::medium::{StoredFile, read_vec};
 
@@ -61,6 +66,8 @@ pub struct EtcdFile<F> {
     buckets: BTreeMap<Vec<u8>, Vec<u8>>,
     /// The SHA-256 hash of the pages.
     digest: [u8; 32],
+    /// Whether etcd may have written to a log after this file: false for snapshots, and for ringctl's copies of them.
+    may_have_log: bool,
 }
 
 /// The information that `etcdctl snapshot status` shows.
@@ -82,8 +89,20 @@ pub fn is_database(path: &Path) -> bool {
     path.ends_with("snap/db")
 }
 
-/// Opens the file at `path`. With `is_hash_optional`, a file without a hash is accepted.
+/// Opens the file at `path` for a restore. With `is_hash_optional`, a file without a hash is accepted. A database in etcd's
+/// data directory must pass [`EtcdFile::check_log`].
 pub fn open(path: &Path, is_hash_optional: bool) -> Result<EtcdFile<FsFile>, EtcdFileError> {
+    let file = inspect(path, is_hash_optional)?;
+    if is_database(path)
+        && let Err(missing) = file.check_log(path)
+    {
+        return Err(EtcdFileError { path: path.display().to_string(), fault: io::Error::other(missing).into() });
+    }
+    Ok(file)
+}
+
+/// Like [`open`], but also accepts a database that lacks writes.
+pub fn inspect(path: &Path, is_hash_optional: bool) -> Result<EtcdFile<FsFile>, EtcdFileError> {
     let read = || {
         let file = File::open(path)?;
         // Other errors are ignored: if the file system doesn't support locks, etcd can't hold one either.
@@ -117,6 +136,8 @@ impl<F: StoredFile> EtcdFile<F> {
                 return Err(EtcdFault::OtherHash { expected: hex(&expected), found: hex(&digest) });
             }
         }
+        let end = read_vec(&file, length.saturating_sub(COPY_END.len() as u64), COPY_END.len())?;
+        let may_have_log = !has_hash && end != COPY_END;
         // This comes before the check for a missing hash, so that a file that is no bbolt file is reported as such.
         let bolt = BoltReader::open(file, bytes)?;
         if !has_hash && !is_hash_optional {
@@ -129,7 +150,17 @@ impl<F: StoredFile> EtcdFile<F> {
                 buckets.insert(item.key.to_vec(), item.value.to_vec());
             }
         }
-        Ok(Self { bolt, buckets, digest })
+        Ok(Self { bolt, buckets, digest, may_have_log })
+    }
+
+    /// Checks that the file at `path` is a snapshot, or a database with all writes of the log in its data directory.
+    pub fn check_log(&self, path: &Path) -> Result<(), MissingWrites> {
+        if !self.may_have_log {
+            return Ok(());
+        }
+        let applied = self.value(bucket::META, name::CONSISTENT_INDEX);
+        let applied = applied.map_err(|fault| MissingWrites::Unknown(fault.to_string()))?;
+        log::check(path, applied.and_then(|bytes| read_number(&bytes)).unwrap_or(0))
     }
 
     /// Appends the hash of the content to `token`, the `--initial-cluster-token` of a new cluster that begins with this file.

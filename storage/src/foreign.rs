@@ -27,9 +27,9 @@ const START_BYTES: usize = 32;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{file} was written by etcd. It is data of etcd, not damaged data of ringd, and was left unchanged. ringd can't \
-     use it in place. To move its v3 data, stop etcd, and start ringd with another --data-dir and with \
-     --ringd-restore-from, which takes the path of etcd's member/snap/db. To move its v2 keys, start ringd with another \
-     --data-dir, and run `ringctl import --dirs --hidden / --data-dir {}`.",
+     use it in place. To move its v3 data, save a snapshot of the running etcd with etcdctl, and start ringd with \
+     another --data-dir and with --ringd-restore-from, which takes the path of the snapshot. To move its v2 keys, start \
+     ringd with another --data-dir, and run `ringctl import --dirs --hidden / --data-dir {}`.",
     data_dir(file)
 )]
 pub struct EtcdData {

@@ -10,6 +10,7 @@ use ringd_storage::etcd_schema::{VERSION_KEY_BYTES_MAX, VersionKey, bucket, name
 use ringd_storage::ids::{LeaseId, Revision};
 use ringd_storage::payload::key_value::KeyValueRecord;
 use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
 
 use crate::cluster::Cluster;
 use crate::support::{Instance, Server, etcd_program, skip, without_ring_advice};
@@ -193,10 +194,9 @@ fn ringctl_reads_and_restores_files_like_etcdctl() {
     let Some(etcd) = installed_etcd("ringctl_reads_and_restores_files_like_etcdctl") else { return };
     let dir = tempfile::tempdir().expect("a directory");
     let path = |name: &str| dir.path().join(name).display().to_string();
-    let database = dir.path().join("snap/db");
-    std::fs::create_dir(dir.path().join("snap")).expect("a directory");
-    write_history(500, &database);
-    let (instance, server) = ringd_from(&database);
+    std::fs::write(path("db"), database(500)).expect("a file");
+    write_history(500, Path::new(&path("first")));
+    let (instance, server) = ringd_from(Path::new(&path("first")));
     etcdctl(&instance, "", &["compact", "50"]);
     let expected = hashes(&instance, "", &["0", "100"]);
     save(&instance, "", Path::new(&path("file")));
@@ -219,9 +219,9 @@ fn ringctl_reads_and_restores_files_like_etcdctl() {
         let output = ringctl("3", &[&args[..], &cluster, more].concat());
         (output.status.code(), text(&output.stderr))
     };
-    let (code, error) = restore("snap/db", &[]);
+    let (code, error) = restore("db", &[]);
     assert!(code == Some(1) && error.contains("snapshot missing hash but --skip-hash-check=false"), "{error}");
-    let (code, error) = restore("snap/db", &["--name", "other"]);
+    let (code, error) = restore("db", &["--name", "other"]);
     assert!(code == Some(1) && error.contains("couldn't find local name \"other\""), "{error}");
     assert!(!new.data_dir.exists());
     let (code, error) = restore("file", &[]);
@@ -339,8 +339,14 @@ fn migrate_copies_changes_of_etcd_with_equal_revisions() {
     assert!(code == Some(1) && output.contains("with a new snapshot"), "{output}");
 }
 
-/// Writes a database file of etcd with this number of keys. Some have two versions, and some are deleted.
+/// Writes a snapshot of etcd with the keys of [`database`].
 pub fn write_history(keys: u64, file: &Path) {
+    let database = database(keys);
+    std::fs::write(file, [&database[..], &Sha256::digest(&database)[..]].concat()).expect("a file");
+}
+
+/// A database of etcd with this number of keys. Some have two versions, and some are deleted.
+fn database(keys: u64) -> Vec<u8> {
     let (mut shape, mut bytes) = (Shape::default(), Vec::new());
     // The first pass measures the pages, and the second one writes them.
     for _ in 0..2 {
@@ -388,7 +394,55 @@ pub fn write_history(keys: u64, file: &Path) {
         writer.end_bucket(bucket::META.as_bytes(), &mut bytes);
         shape = writer.finish(&mut bytes);
     }
-    std::fs::write(file, bytes).expect("a file");
+    bytes
+}
+
+#[test]
+fn a_database_is_only_restored_with_all_acknowledged_writes() {
+    const TEST: &str = "a_database_is_only_restored_with_all_acknowledged_writes";
+    let Some(etcd) = installed_etcd(TEST) else { return };
+    let refusal = |file: &Path| {
+        let instance = Instance::with_flags(&["--ringd-restore-from", &file.display().to_string()]);
+        let mut server = instance.spawn();
+        assert_eq!(server.wait_for_exit().code(), Some(1));
+        server.stderr()
+    };
+    let restore = |file: &Path| {
+        let dir = tempfile::tempdir().expect("a directory");
+        let (file, target) = (file.display().to_string(), dir.path().join("new").display().to_string());
+        let output = ringctl("3", &["snapshot", "restore", &file, "--skip-hash-check", "--data-dir", &target]);
+        (output.status.success(), text(&output.stderr))
+    };
+
+    for etcd in [etcd].into_iter().chain(other_etcds(TEST)) {
+        let old = Instance::new();
+        let cluster = format!("{}={}", old.name, old.peer_url());
+        let server = old.started(old.etcd(&etcd, &["--initial-cluster", &cluster, "--backend-batch-interval=1h"]));
+        etcdctl(&old, "", &["put", "a", "acknowledged"]);
+        server.kill();
+
+        let file = old.data_dir.join("member/snap/db");
+        let log = refusal(&file);
+        assert!(log.contains("etcd's log has later writes") && log.contains("etcdctl snapshot save"), "{log}");
+        let (is_restored, error) = restore(&file);
+        assert!(!is_restored && error.contains("etcd's log has later writes"), "{error}");
+
+        let dir = tempfile::tempdir().expect("a directory");
+        let copy = dir.path().join("snap/db");
+        std::fs::create_dir(dir.path().join("snap")).expect("a directory");
+        std::fs::copy(&file, &copy).expect("a copy");
+        assert!(refusal(&copy).contains("may have later writes"));
+        let (is_restored, warning) = restore(&copy);
+        assert!(is_restored && warning.contains("may have later writes"), "{warning}");
+
+        // After a regular stop, the database has all writes.
+        let mut server = start_etcd(&etcd, &old);
+        etcdctl(&old, "", &["alarm", "list"]);
+        server.signal(15);
+        server.wait_for_exit();
+        let (new, _server) = ringd_from(&file);
+        assert_eq!(etcdctl(&new, "", &["get", "a", "--print-value-only"]), "acknowledged\n");
+    }
 }
 
 #[test]
@@ -398,7 +452,7 @@ fn a_restored_cluster_can_begin_with_a_higher_revision() {
     std::fs::create_dir(&directory).expect("a directory");
     // The newest revision is 73.
     let file = directory.join("db");
-    write_history(50, &file);
+    std::fs::write(&file, database(50)).expect("a file");
     let instance = Instance::at(&dir.path().join("new"));
     let (peer, cluster) = (instance.peer_url(), format!("default={}", instance.peer_url()));
     // The name is similar to that of the data directory, next to which ringctl creates a temporary file.
@@ -438,9 +492,7 @@ fn etcd_and_ringd_restore_many_keys_from_each_other() {
     let Some(etcd) = installed_etcd("etcd_and_ringd_restore_many_keys_from_each_other") else { return };
     let keys = std::env::var("RESTORED_KEYS").map_or(KEYS, |text| text.parse().expect("a number"));
     let dir = tempfile::tempdir().expect("a directory");
-    // A database from a data directory has no hash.
-    let first = dir.path().join("snap/db");
-    std::fs::create_dir(dir.path().join("snap")).expect("a directory");
+    let first = dir.path().join("first");
     write_history(keys, &first);
     let (instance, server) = ringd_from(&first);
     let revisions = ["0", "2", &(keys / 2).to_string()];
@@ -464,8 +516,7 @@ fn etcd_and_ringd_restore_many_keys_from_each_other() {
 fn etcd_compacts_files_whose_last_branch_page_has_few_children() {
     let Some(etcd) = installed_etcd("etcd_compacts_files_whose_last_branch_page_has_few_children") else { return };
     let dir = tempfile::tempdir().expect("a directory");
-    let (first, second) = (dir.path().join("snap/db"), dir.path().join("second"));
-    std::fs::create_dir(dir.path().join("snap")).expect("a directory");
+    let (first, second) = (dir.path().join("first"), dir.path().join("second"));
     // 124 leaf pages with two branch pages, or 247 with three. The other four are the branch page above them, the page
     // with the buckets, and two meta pages.
     for pages in [124 + 2 + 4, 247 + 3 + 4] {
@@ -501,10 +552,7 @@ fn members_that_restore_different_files_form_no_cluster() {
         return;
     }
     let mut cluster = Cluster::new(3, &[]);
-    let directory = cluster.scratch.path().join("snap");
-    std::fs::create_dir(&directory).expect("a directory");
-    let (file, other) = (directory.join("db"), cluster.scratch.path().join("other/snap/db"));
-    std::fs::create_dir_all(other.parent().expect("a parent")).expect("a directory");
+    let (file, other) = (cluster.scratch.path().join("file"), cluster.scratch.path().join("other"));
     write_history(50, &file);
     write_history(51, &other);
     let initial = cluster.initial(&[0, 1, 2]);
@@ -532,7 +580,7 @@ fn members_that_restore_different_files_form_no_cluster() {
 fn a_start_with_an_invalid_file_fails_and_can_be_repeated() {
     let dir = tempfile::tempdir().expect("a directory");
     let without_hash = dir.path().join("db");
-    write_history(50, &without_hash);
+    std::fs::write(&without_hash, database(50)).expect("a file");
     let damaged = dir.path().join("damaged");
     let mut bytes = std::fs::read(&without_hash).expect("a file");
     bytes.extend_from_slice(&[7; 32]);

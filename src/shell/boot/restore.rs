@@ -45,7 +45,10 @@ pub async fn open_file(config: &Config, directory: &DataDir) -> Result<Option<Et
     let read = move || etcd_file::open(&path, etcd_file::is_database(&path));
     let file = glommio::executor().spawn_blocking(read).await.map_err(|error| {
         let hint = match error.fault {
-            EtcdFault::NoHash => ". A database file must have the path member/snap/db, as in etcd's data directory",
+            EtcdFault::NoHash => {
+                ". A database may lack writes that are only in etcd's log: save a snapshot of the running etcd with \
+                 `etcdctl snapshot save FILE`, and restore that file"
+            }
             _ => "",
         };
         StartError::Restore(format!("{error}{hint}"))

@@ -10,7 +10,7 @@ use indicatif::ProgressBar;
 use ringd_messages::{Method, SnapshotResponse};
 use ringd_storage::bolt_reader::BoltFault;
 use ringd_storage::datadir::DataDir;
-use ringd_storage::etcd_file::{self, EtcdFault, EtcdFile, EtcdFileError, Status};
+use ringd_storage::etcd_file::{self, EtcdFault, EtcdFile, EtcdFileError, MissingWrites, Status};
 use ringd_storage::etcd_hash::hash_keys;
 use ringd_storage::etcd_import::{self, ImportSummary, InitialMember};
 use ringd_storage::etcd_schema::{VersionKey, bucket, name};
@@ -294,7 +294,7 @@ const SEGMENT_BYTES: u64 = 1024 * PAGE_BYTES;
 
 /// Opens a snapshot file. Like in etcdctl, the message for an I/O error begins with `step`, such as `open`.
 fn open_file(step: &str, path: &Path, may_lack_hash: bool) -> Result<EtcdFile<FsFile>, String> {
-    etcd_file::open(path, may_lack_hash).map_err(|EtcdFileError { path, fault }| match fault {
+    etcd_file::inspect(path, may_lack_hash).map_err(|EtcdFileError { path, fault }| match fault {
         EtcdFault::Io(source) => format!("{step} {path}: {}", ringd_client::plain(&source)),
         EtcdFault::NoHash => "snapshot missing hash but --skip-hash-check=false".to_owned(),
         other => format!("{path}: {other}"),
@@ -374,6 +374,19 @@ impl RestoreOptions<'_> {
             return Err(format!("wal-dir {:?} exists", dir.display().to_string()));
         }
         let file = open_file("open", self.file, self.skip_hash_check)?;
+        match file.check_log(self.file) {
+            Ok(()) => {}
+            // `--skip-hash-check` exists for copies of a database, which have no log.
+            Err(unknown @ MissingWrites::Unknown(_)) => {
+                output::eprintln(&format!("Warning: {}: {unknown}", self.file.display()));
+            }
+            Err(missing) => {
+                return Err(format!(
+                    "{}: {missing}. To restore the database without these writes, copy it to another directory first",
+                    self.file.display()
+                ));
+            }
+        }
         let bumped = match self.bump_revision {
             0 => None,
             amount => Some(BumpedCopy::create(&file, amount, &data_dir)?),
