@@ -16,11 +16,11 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use crate::format::{TEMPORARY_SUFFIX, parse_segment_name};
-use crate::fs::FsMedium;
+use crate::fs::{FsFile, FsMedium};
 use crate::ids::SegmentSeq;
 use crate::medium::Medium;
 use crate::private;
-use crate::snapshot::parse_snapshot_name;
+use crate::snapshot::{self, parse_snapshot_name};
 
 /// The most bytes of segments in `held` that the member itself no longer has. The same limit applies to snapshots.
 pub const WAITING_BYTES_MAX: u64 = 1 << 30;
@@ -229,10 +229,16 @@ fn copy(source: &Path, target: &Path) -> io::Result<bool> {
     let mut partial = target.as_os_str().to_owned();
     partial.push(TEMPORARY_SUFFIX);
     let partial = PathBuf::from(partial);
+    let is_snapshot = source.file_name().and_then(|name| parse_snapshot_name(name.to_str()?)).is_some();
     let copied = File::open(source).and_then(|mut from| {
         let mut to = private::create(&partial)?;
-        io::copy(&mut from, &mut to)?;
-        to.sync_all()
+        match io::copy(&mut from, &mut to) {
+            // A damaged value must not keep this snapshot and all later ones out of the archive.
+            Err(error) if is_snapshot && snapshot::is_bad_sector(&error) => {
+                snapshot::copy_file(&FsFile::new(from), &FsFile::new(private::create(&partial)?))
+            }
+            copied => copied.and_then(|_| to.sync_all()),
+        }
     });
     // If the source was removed during the copy, the member may have recycled the file for another segment, and the copy may
     // have parts of both segments.

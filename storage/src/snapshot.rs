@@ -15,6 +15,7 @@ use crate::medium::Medium;
 use crate::payload::FormatLevel;
 
 mod chunks;
+mod copy;
 mod footer;
 mod output;
 mod reader;
@@ -23,8 +24,10 @@ mod values;
 mod writer;
 
 pub use chunks::{Removal, push_item, push_removal};
-pub use reader::{LayerReader, Merged, SnapshotReader, verify, verify_blocks};
+pub use copy::copy_file;
+pub use reader::{LayerReader, Merged, SnapshotReader, verify, verify_blocks, verify_state};
 pub use runs::SortedRuns;
+pub(crate) use values::is_bad_sector;
 pub use writer::{Kept, PUBLISH_STEPS, Publish, PublishStep, SnapshotStream, SnapshotWriter, retain};
 
 /// The version of files with a whole state of format level 1 or 2.

@@ -496,6 +496,13 @@ pub fn verify<M: Medium>(medium: &M, name: &str) -> Result<SnapshotMeta, Snapsho
     Ok(reader.meta().clone())
 }
 
+/// Like [`verify`], but without the values that were replaced, removed or compacted in later layers.
+pub fn verify_state<M: Medium>(medium: &M, name: &str) -> Result<SnapshotMeta, SnapshotError> {
+    let reader = SnapshotReader::open(medium, name)?;
+    reader.for_each(|_, _| Ok::<_, SnapshotError>(()))?;
+    Ok(reader.meta().clone())
+}
+
 /// Verifies what a member reads at its start: like [`verify`], but without the values outside of blocks.
 pub fn verify_blocks<M: Medium>(medium: &M, name: &str) -> Result<SnapshotMeta, SnapshotError> {
     let reader = SnapshotReader::open(medium, name)?;

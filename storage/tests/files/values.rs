@@ -496,6 +496,18 @@ fn damaged_values_that_were_replaced_removed_or_compacted_are_not_read() {
     }
 }
 
+#[test]
+fn a_copy_of_a_file_has_zeros_in_place_of_an_unreadable_page() {
+    let (disk, mut expected) = (MemoryMedium::new(), vec![7; (2 << 20) + 5000]);
+    disk.put_file("source", expected.clone());
+    for (bad, page) in [(5000, 4096..8192), ((2 << 20) + 4999, (2 << 20) + 4096..(2 << 20) + 5000)] {
+        assert!(disk.fail_reads("source", bad..bad + 1));
+        expected[page].fill(0);
+    }
+    snapshot::copy_file(&disk.open("source", Access::Read).unwrap(), &disk.create("copy").unwrap()).unwrap();
+    assert!(disk.contents("copy").unwrap() == expected);
+}
+
 /// Writes a snapshot whose only long value is at a location in `file`. Returns the number of lost values.
 fn copy_from(file: &std::path::Path) -> Result<u64, SnapshotError> {
     let (disk, mut chunk) = (tempfile::tempdir().unwrap(), Vec::new());
