@@ -4,7 +4,7 @@
 //! member may use at the same time. The memory contains one state and the changes of one entry, however long the log is.
 
 use std::borrow::Cow;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
 use ringd_storage::codec;
@@ -13,7 +13,7 @@ use ringd_storage::ids::{EtcdIndex, MemberId, RaftIndex, Revision, UnixNanos};
 use ringd_storage::log_reader::LogReader;
 use ringd_storage::medium::{Medium, StoredFile};
 use ringd_storage::payload::v3::KeyRange;
-use ringd_storage::payload::{ItemClass, MemberRecord, Proposal, ProposalId};
+use ringd_storage::payload::{FormatLevel, ItemClass, MemberRecord, Proposal, ProposalId};
 use ringd_storage::record::{EntryRef, Record};
 use ringd_storage::snapshot::{self, SnapshotError, SnapshotMeta, SnapshotReader, SnapshotWriter, push_item};
 use ringd_storage::walk::WalkError;
@@ -63,6 +63,8 @@ type ReadValue = Box<dyn Fn(&v3::KeyValue) -> Option<v3::KeyValue>>;
 pub type IsWanted = Rc<dyn Fn() -> bool>;
 
 /// A state to which entries are applied. It always equals the state that the members had after the same entries.
+///
+/// Values that are damaged in the snapshot aren't in memory, and [`Replay::with_value`] fails for them.
 pub struct Replay {
     pub machine: Machine,
     own: MemberId,
@@ -72,7 +74,7 @@ pub struct Replay {
     effects: Effects,
     /// The index and the revision after the last entry.
     seen: (EtcdIndex, Revision),
-    /// Set if some values are not in memory.
+    /// Set if the state was loaded from a snapshot.
     read_value: Option<ReadValue>,
 }
 
@@ -166,7 +168,12 @@ impl Replay {
             return Ok(kv.clone());
         }
         let whole = self.read_value.as_ref().and_then(|read| read(kv));
-        whole.ok_or_else(|| format!("the value of {} can't be read from its snapshot", kv.name()))
+        whole.ok_or_else(|| {
+            format!(
+                "the value of {} can't be read from its snapshot; use the data of another member, or a backup",
+                kv.name()
+            )
+        })
     }
 
     /// The value of a node of the v2 API. `None` for a directory.
@@ -206,11 +213,21 @@ impl Replay {
     /// Writes a snapshot of this state for a new cluster with a single member. Returns its metadata.
     ///
     /// # Errors
-    /// [`SnapshotError`].
+    /// [`SnapshotError`], also if a value isn't in memory. [`LogHistory::write_copy`] handles such values.
     pub fn write_copy<M: Medium>(
         &mut self,
         identity: Identity,
         name: &str,
+        now: UnixNanos,
+        snap: M,
+    ) -> Result<SnapshotMeta, SnapshotError> {
+        self.write_copy_with(BTreeMap::new(), (identity, name), now, snap)
+    }
+
+    fn write_copy_with<M: Medium>(
+        &mut self,
+        value_files: BTreeMap<u32, M::File>,
+        (identity, name): (Identity, &str),
         now: UnixNanos,
         snap: M,
     ) -> Result<SnapshotMeta, SnapshotError> {
@@ -231,6 +248,12 @@ impl Replay {
         let id = own.id.get().to_be_bytes();
         push_item(&mut piece, &[&[ItemClass::Member as u8], &id], |out| codec::encode_into(&own, out));
         machine.auth.write_items(&mut piece);
+        // Files of lower levels can't record that a value is damaged.
+        if machine.format_level >= FormatLevel::LEVEL_4 {
+            push_item(&mut piece, &[&[ItemClass::FormatLevel as u8]], |out| {
+                codec::encode_into(&machine.format_level, out)
+            });
+        }
         machine.store.capture_begin(0);
         while machine.store.capture_slice(&mut piece, PIECE_BYTES) {
             writer.push_chunk(std::mem::take(&mut piece));
@@ -240,7 +263,7 @@ impl Replay {
             writer.push_chunk(std::mem::take(&mut piece));
         }
         writer.push_chunk(piece);
-        writer.publish(snap, &mut || {})?;
+        writer.into_publish(snap).with_value_files(value_files).run(&mut || {}, &mut |_| {})?;
         Ok(meta)
     }
 }
@@ -408,6 +431,8 @@ pub struct LogHistory<M: Medium> {
     snap: M,
     log: LogReader<M>,
     replay: Replay,
+    /// The files of the snapshot from which `replay` was loaded.
+    value_files: BTreeMap<u32, M::File>,
     waiting: VecDeque<PendingRecord>,
     /// The last entry that is known to be committed.
     commit: RaftIndex,
@@ -495,6 +520,7 @@ impl<M: Medium> LogHistory<M> {
             last_at: UnixNanos::ZERO,
             is_wanted,
             replay,
+            value_files: start.map(|reader| reader.value_files()).unwrap_or_default(),
         })
     }
 
@@ -525,6 +551,20 @@ impl<M: Medium> LogHistory<M> {
     /// The state after the last returned entry.
     pub const fn replay(&mut self) -> &mut Replay {
         &mut self.replay
+    }
+
+    /// Like [`Replay::write_copy`], but also copies the values that aren't in memory. Damaged ones stay damaged in the copy.
+    ///
+    /// # Errors
+    /// [`SnapshotError`].
+    pub fn write_copy(
+        &mut self,
+        identity: Identity,
+        name: &str,
+        now: UnixNanos,
+        snap: M,
+    ) -> Result<SnapshotMeta, SnapshotError> {
+        self.replay.write_copy_with(self.value_files.clone(), (identity, name), now, snap)
     }
 
     /// The start of the whole log, independent of the requested point. Its revision is unknown.
@@ -665,6 +705,7 @@ impl<M: Medium> LogHistory<M> {
         let reader = readable.next().ok_or_else(|| HistoryError::NoBeginning(self.snap.path_of("")))?;
         let beginning = HistoryStart::of(reader.meta());
         self.replay = load(self.replay.own, &reader, self.is_wanted.as_ref())?;
+        self.value_files = reader.value_files();
         self.commit = self.commit.max(self.replay.machine.applied);
         let beginning = HistoryStart { revision: self.replay.machine.mvcc.revision(), ..beginning };
         if !std::mem::take(&mut self.has_entries) {
@@ -711,7 +752,7 @@ fn load<F: StoredFile>(
 ) -> Result<Replay, HistoryError> {
     let mut loader = StateLoader::new(&OPTIONS);
     let mut items = match is_wanted {
-        None => reader.items()?,
+        None => reader.items_despite_damage()?,
         Some(_) => reader.items_with_locations(0, VALUE_BYTES_MAX)?,
     };
     let mut count = 0_usize;
@@ -724,12 +765,10 @@ fn load<F: StoredFile>(
     }
     let state = loader.finish().map_err(HistoryError::State)?;
     let mut replay = Replay::new(own, state, Some(reader.meta())).map_err(HistoryError::State)?;
-    if is_wanted.is_some() {
-        let files: Vec<F> = reader.layers().map(|layer| layer.file().clone()).collect();
-        replay.read_value = Some(Box::new(move |kv| {
-            let location = kv.location()?;
-            kv.with_value(&location.read(files.get(location.file as usize)?).ok()?)
-        }));
-    }
+    let files = reader.value_files();
+    replay.read_value = Some(Box::new(move |kv| {
+        let location = kv.location()?;
+        kv.with_value(&location.read(files.get(&location.file)?).ok()?)
+    }));
     Ok(replay)
 }

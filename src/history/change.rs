@@ -6,7 +6,7 @@ use std::borrow::Cow;
 use crate::core::event::ProposalOutcome;
 use crate::core::membership::Membership;
 use crate::core::replay::ReplayedEntry;
-use crate::core::store::Action;
+use crate::core::store::{Action, NodeView};
 use crate::core::v3::Body;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -79,7 +79,7 @@ pub struct LoggedChange<'s> {
     pub removed_directory: Option<&'s [u8]>,
     /// For a refused request: the error code of the v2 API, if there is one, and the reason.
     pub refused: Option<(Option<u16>, String)>,
-    /// Details of changes that affect no key.
+    /// Details of changes that affect no key, and the marks of values that are missing because they are damaged.
     pub details: Map<String, Value>,
 }
 
@@ -200,11 +200,13 @@ pub fn changes(step: &ReplayedEntry) -> Vec<LoggedChange<'_>> {
         let (node, prev) = (event.node(), event.prev());
         let action = if event.silent { "refresh" } else { event.action.name() };
         let removes = event.action.removes();
+        let is_missing = |node: NodeView<'_>| !node.dir && node.value.is_none();
         changes.push(LoggedChange {
             value: node.value.filter(|_| !removes),
             before: prev.and_then(|prev| prev.value).map(Cow::from),
             is_dir: node.dir,
             removes,
+            details: damage(!removes && is_missing(node), prev.is_some_and(is_missing)),
             ttl: node.expires_at.filter(|_| !removes).map(|end| {
                 // Whole seconds, rounded up, as etcd reports a TTL.
                 end.nanos_since(event.at).div_ceil(1_000_000_000)
@@ -217,15 +219,16 @@ pub fn changes(step: &ReplayedEntry) -> Vec<LoggedChange<'_>> {
         _ => None,
     };
     for event in &step.done.changes {
-        let (now, prev) = (event.kv.parts(), event.prev.as_ref().map(|prev| prev.parts()));
+        let (now, prev) = (event.kv.parts(), event.prev.as_ref());
         let action = match write {
             Some(Write::LeaseExpire { .. }) => "expire",
             _ if event.deleted => "delete",
             _ => "put",
         };
         changes.push(LoggedChange {
-            value: (!event.deleted).then_some(now.value),
-            before: prev.map(|prev| prev.value.into()),
+            value: (!event.deleted && event.kv.is_in_memory()).then_some(now.value),
+            before: prev.filter(|prev| prev.is_in_memory()).map(|prev| prev.parts().value.into()),
+            details: damage(!event.kv.is_in_memory(), prev.is_some_and(|prev| !prev.is_in_memory())),
             removes: event.deleted,
             lease: Some(now.lease).filter(|lease| *lease != LeaseId::NONE),
             ..LoggedChange::new(
@@ -256,6 +259,12 @@ pub fn changes(step: &ReplayedEntry) -> Vec<LoggedChange<'_>> {
         (_, refused) => changes.extend(change_without_key(step, command, refused)),
     }
     changes
+}
+
+/// The details of a change whose new or previous value couldn't be read from its snapshot.
+fn damage(is_damaged: bool, was_damaged: bool) -> Map<String, Value> {
+    let marks = [("valueDamaged", is_damaged), ("prevValueDamaged", was_damaged)].into_iter();
+    marks.filter(|(_, is_set)| *is_set).map(|(name, _)| (name.to_owned(), true.into())).collect()
 }
 
 /// The action of the event that this write would have caused.

@@ -15,13 +15,13 @@ use super::text::{escape, instant};
 
 /// A key of either API, or a directory of the v2 API.
 pub enum KeyEntry<'m> {
-    /// A node with its path and its value, which is `None` for a directory.
+    /// A node with its path and its value, which is `None` for a directory and for a damaged value.
     V2(NodeRef<'m>, Cow<'m, [u8]>, Option<Cow<'m, [u8]>>),
     V3(KeyValue),
 }
 
 impl<'m> KeyEntry<'m> {
-    /// An entry for a directory, or for a v2 key whose value is in memory.
+    /// An entry for a directory, or for a v2 key whose value is in memory unless it is damaged.
     pub fn of_node(node: NodeRef<'m>) -> Self {
         Self::V2(node, node.key(), node.value().map(Cow::from))
     }
@@ -39,11 +39,20 @@ impl KeyEntry<'_> {
         }
     }
 
-    /// `None` for a directory.
+    pub fn is_dir(&self) -> bool {
+        matches!(self, Self::V2(node, ..) if node.is_dir())
+    }
+
+    /// Whether this is a key whose value couldn't be read from its snapshot.
+    pub fn is_damaged(&self) -> bool {
+        !self.is_dir() && self.value().is_none()
+    }
+
+    /// `None` for a directory, and if the value is damaged.
     pub fn value(&self) -> Option<&[u8]> {
         match self {
             Self::V2(.., value) => value.as_deref(),
-            Self::V3(kv) => Some(kv.parts().value),
+            Self::V3(kv) => kv.is_in_memory().then(|| kv.parts().value),
         }
     }
 
@@ -55,7 +64,7 @@ impl KeyEntry<'_> {
     }
 
     pub fn name(&self) -> String {
-        escape(self.key(), false) + if self.value().is_none() { "/" } else { "" }
+        escape(self.key(), false) + if self.is_dir() { "/" } else { "" }
     }
 
     pub fn object(&self) -> Map<String, Value> {
@@ -68,7 +77,8 @@ impl KeyEntry<'_> {
         put_text(&mut object, "key", self.key());
         match self.value() {
             Some(value) => put_value(&mut object, value),
-            None => drop(object.insert("dir".to_owned(), true.into())),
+            None if self.is_dir() => drop(object.insert("dir".to_owned(), true.into())),
+            None => drop(object.insert("valueDamaged".to_owned(), true.into())),
         }
         let mut put = |name: &str, value: Value| drop(object.insert(name.to_owned(), value));
         match self {
@@ -89,6 +99,11 @@ impl KeyEntry<'_> {
         }
         object
     }
+}
+
+/// The error for a command that needs the value of an entry that [`KeyEntry::is_damaged`].
+pub fn damage_message(entry: &KeyEntry<'_>) -> String {
+    format!("the value of {} is damaged in its snapshot; use the data of another member, or a backup", entry.name())
 }
 
 /// The path without trailing slashes, or `/` for the root.

@@ -86,7 +86,7 @@ pub fn read_past_keys(
     let at = position(&current_position(&mut history, UnixNanos::ZERO));
     let replay = history.replay();
     let (mut lines, next) = match &query.page {
-        Some(page) => read_page(replay, query, page)?,
+        Some(page) => read_page(replay, query, page),
         None => (read_key(replay, query)?, None),
     };
     let mut end = Map::from_iter([("end".to_owned(), true.into()), ("at".to_owned(), at)]);
@@ -142,7 +142,8 @@ fn read_key(replay: &Replay, query: &PastKeysQuery) -> Result<Vec<Vec<u8>>, Hist
         lines.push(line(&KeyEntry::V2(node, node.key(), value), whole));
     }
     if query.apis.v3 && !query.key.is_empty() {
-        for kv in range(replay, KeyRange::one(&query.key), 1)? {
+        for kv in range(replay, KeyRange::one(&query.key), 1) {
+            let kv = replay.with_value(&kv).map_err(HistoryError::State)?;
             lines.push(line(&KeyEntry::V3(kv), whole));
         }
     }
@@ -158,21 +159,17 @@ fn find_path<'m>(machine: &'m Machine, path: &[u8]) -> Option<NodeRef<'m>> {
     machine.store.look(path).ok()
 }
 
-/// v3 keys with their values.
-fn range(replay: &Replay, range: KeyRange<'_>, limit: usize) -> Result<Vec<KeyValue>, HistoryError> {
+/// v3 keys, whose values may be in files.
+fn range(replay: &Replay, range: KeyRange<'_>, limit: usize) -> Vec<KeyValue> {
     let request = Range { limit: i64::try_from(limit).unwrap_or(i64::MAX), ..Range::new(range) };
     let Ok(Body::Range(result)) = replay.machine.mvcc.range(&request).map(|response| response.body) else {
-        return Ok(Vec::new());
+        return Vec::new();
     };
-    result.kvs.iter().map(|kv| replay.with_value(kv).map_err(HistoryError::State)).collect()
+    result.kvs
 }
 
 /// The lines of a page, and its last key if there are more keys.
-fn read_page(
-    replay: &Replay,
-    query: &PastKeysQuery,
-    page: &PageQuery,
-) -> Result<(Vec<Vec<u8>>, Option<KeyCursor>), HistoryError> {
+fn read_page(replay: &Replay, query: &PastKeysQuery, page: &PageQuery) -> (Vec<Vec<u8>>, Option<KeyCursor>) {
     // An additional key shows whether there is another page.
     let limit = page.limit + 1;
     let mut found: BTreeMap<KeyCursor, KeyEntry<'_>> = BTreeMap::new();
@@ -203,7 +200,7 @@ fn read_page(
                 range(replay, KeyRange { key: &next, end: all.end }, limit)
             }
             _ => range(replay, all, limit),
-        })?;
+        });
         for kv in kvs {
             found.insert(KeyCursor { key: kv.key().to_vec(), api: ApiVersion::V3 }, KeyEntry::V3(kv));
         }
@@ -211,15 +208,17 @@ fn read_page(
     let (mut lines, mut bytes, mut last) = (Vec::new(), 0, None);
     for (at, entry) in &mut found {
         if lines.len() == page.limit || bytes > RESPONSE_BYTES_MAX {
-            return Ok((lines, last));
+            return (lines, last);
         }
-        if let KeyEntry::V2(node, _, value) = entry {
-            *value = replay.value_of(node).map_err(HistoryError::State)?;
+        // A key is also listed if its value is damaged.
+        match entry {
+            KeyEntry::V2(node, _, value) => *value = replay.value_of(node).unwrap_or_default(),
+            KeyEntry::V3(kv) => *kv = replay.with_value(kv).unwrap_or_else(|_| kv.clone()),
         }
         let line = line(entry, |object, value| put_beginning(object, "value", value));
         bytes += line.len();
         lines.push(line);
         last = Some(at.clone());
     }
-    Ok((lines, None))
+    (lines, None)
 }

@@ -188,18 +188,24 @@ impl ChangeSearch {
         history: &mut LogHistory<FsMedium>,
         step: &mut ReplayedEntry,
         found: &mut dyn FnMut(&mut Self, ChangeCursor, Vec<u8>),
-    ) -> Result<(), HistoryError> {
+    ) {
         self.has_begun = self.has_begun || self.query.from.is_none_or(|from| history.is_at(from, step));
         if !self.selection.may_match(step) {
-            return Ok(());
+            return;
         }
         let replay = history.replay();
+        // A change is also shown if a value is damaged.
         for event in step.done.changes.iter_mut().filter(|event| self.selection.has_v3_key(event.kv.key())) {
-            event.kv = replay.with_value(&event.kv).map_err(HistoryError::State)?;
-            event.prev = event.prev.take().map(|kv| replay.with_value(&kv)).transpose().map_err(HistoryError::State)?;
+            for kv in std::iter::once(&mut event.kv).chain(&mut event.prev) {
+                if let Ok(whole) = replay.with_value(kv) {
+                    *kv = whole;
+                }
+            }
         }
         for event in &mut step.done.events {
-            *event = event.complete(|version| replay.with_value(version)).map_err(HistoryError::State)?;
+            if let Ok(whole) = event.complete(|version| replay.with_value(version)) {
+                *event = whole;
+            }
         }
         let context = entry_context(step);
         let mut number = 0;
@@ -224,7 +230,6 @@ impl ChangeSearch {
                 number += 1;
             }
         }
-        Ok(())
     }
 
     fn line(
@@ -356,7 +361,7 @@ impl ChangeFollower {
             if is_new {
                 found(&line);
             }
-        })?;
+        });
         self.shown = self.shown.max(step.index());
         self.last = current_position(history, step.asked_at().unwrap_or(self.last.at));
         Ok(())
@@ -475,7 +480,7 @@ pub fn read_section(
             oldest.at = at;
         }
         for search in &mut *searches {
-            search.read_entry(&mut history, &mut step, &mut ChangeSearch::keep)?;
+            search.read_entry(&mut history, &mut step, &mut ChangeSearch::keep);
         }
         last = current_position(&mut history, at);
     }

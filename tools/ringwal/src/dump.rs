@@ -194,7 +194,7 @@ fn snapshot(medium: &FsMedium, name: &str, printer: &mut Printer<'_>) -> Result<
         };
         match reader.for_each_in_block(number, &mut print) {
             Ok(()) => {}
-            // Damage affects only the rest of the block.
+            // Damage affects at most the rest of the block.
             Err(BlockError::Damage(error)) => printer.damage(&error.file, error.offset, &error.fault.to_string())?,
             Err(BlockError::Output(error)) => return Err(error),
         }

@@ -8,7 +8,7 @@ use ringd::core::machine::Machine;
 use ringd::core::replay::PointInTime;
 use ringd::core::v3::Body;
 use ringd::history::change::{self, ApiVersion, HistoryPosition, put_text};
-use ringd::history::entries::{KeyEntry, below, path_of};
+use ringd::history::entries::{KeyEntry, below, damage_message, path_of};
 use ringd::history::text::{escape, seconds};
 use ringd_storage::ids::UnixNanos;
 use ringd_storage::payload::v3::Range;
@@ -86,6 +86,7 @@ pub fn show(args: &AtArgs, out: &mut dyn Write) -> Result<ExitStatus, CommandErr
             let why = explain_missing_key(&args.common, &args.key);
             Err(CommandError::Message(format!("there was no key {key}; {note}; {why}")))
         }
+        [only] if only.is_damaged() => Err(CommandError::Message(damage_message(only))),
         [only] if args.common.json => Ok(writeln!(out, "{}", Value::Object(only.object()))?),
         [only] => match only.value() {
             Some(value) => Ok(out.write_all(value).and_then(|()| writeln!(out))?),
@@ -153,7 +154,7 @@ pub fn blame(args: &AtArgs, notes: &mut Vec<String>, out: &mut dyn Write) -> Res
         notes.push(explain_missing_key(&args.common, &args.key));
     }
     for node in found {
-        if node.value().is_none() {
+        if node.is_dir() {
             continue;
         }
         let known = blamed.get(&(node.api(), node.key().to_vec()));
@@ -175,6 +176,15 @@ pub fn blame(args: &AtArgs, notes: &mut Vec<String>, out: &mut dyn Write) -> Res
     history.check_end()?;
     history.print_note(args.common.json, notes, out)?;
     Ok(ExitStatus::Fine)
+}
+
+/// Whether a key has the same value at two moments. A damaged value only equals the same version of the key.
+fn is_unchanged(before: &KeyEntry<'_>, after: &KeyEntry<'_>) -> bool {
+    if before.is_damaged() || after.is_damaged() {
+        before.position() == after.position()
+    } else {
+        before.value() == after.value()
+    }
 }
 
 pub fn diff(args: &DiffArgs, notes: &mut Vec<String>, out: &mut dyn Write) -> Result<ExitStatus, CommandError> {
@@ -199,7 +209,7 @@ pub fn diff(args: &DiffArgs, notes: &mut Vec<String>, out: &mut dyn Write) -> Re
         let before = if order.is_le() { old.next() } else { None };
         let after = if order.is_ge() { new.next() } else { None };
         let (sign, word, paint) = match (before, after) {
-            (Some(before), Some(after)) if before.value() == after.value() => continue,
+            (Some(before), Some(after)) if is_unchanged(before, after) => continue,
             (Some(_), Some(_)) => ('~', "changed", Color::Odd),
             (Some(_), None) => ('-', "gone", Color::Bad),
             (None, _) => ('+', "new", Color::Good),
@@ -217,8 +227,11 @@ pub fn diff(args: &DiffArgs, notes: &mut Vec<String>, out: &mut dyn Write) -> Re
         }
         let mut line = format!("{sign} {}", node.name());
         if args.patch {
-            let shown = |node: Option<&KeyEntry<'_>>| node.and_then(KeyEntry::value).map(|value| escape(value, true));
-            let values = [shown(before), shown(after)].into_iter().flatten().collect::<Vec<_>>();
+            let shown = |node: &KeyEntry<'_>| {
+                let damaged = || node.is_damaged().then(|| "(damaged)".to_owned());
+                node.value().map(|value| escape(value, true)).or_else(damaged)
+            };
+            let values = [before, after].into_iter().flatten().filter_map(shown).collect::<Vec<_>>();
             line += &format!("  {}", values.join(" → "));
         }
         writeln!(out, "{}", painter.paint(line.trim_end(), paint))?;

@@ -39,7 +39,7 @@ pub fn explain_missing_key(common: &DirArgs, key: &str) -> String {
 
 fn read_all(common: &DirArgs, names: &mut SimilarNames) -> Result<(), crate::CommandError> {
     let mut history = HistoryReader::open(common, TimeSpan::default())?;
-    for node in below(history.machine(), "/", None, true).iter().filter(|node| node.value().is_some()) {
+    for node in below(history.machine(), "/", None, true).iter().filter(|node| !node.is_dir()) {
         names.compare(node.api(), node.key());
     }
     while let Some(step) = history.next()? {

@@ -187,7 +187,7 @@ fn count(mut reader: SegmentReader<FsFile>, counts: &mut LogCounts) -> Result<()
 fn layers(medium: &FsMedium, name: &str) -> Option<Value> {
     let reader = SnapshotReader::open(medium, name).ok()?;
     let bytes = reader.bytes();
-    let garbage = bytes.saturating_sub(SnapshotStream::new(&reader).ok()?.bytes());
+    let garbage = bytes.saturating_sub(SnapshotStream::with_lost_values(&reader).ok()?.bytes());
     Some(json!({"layers": reader.layers().count(), "bytes": bytes, "garbageBytes": garbage}))
 }
 

@@ -10,6 +10,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
 use ringd::core::store::Store;
+use ringd::history::change::ApiVersion;
+use ringd::history::entries::{KeyEntry, below, damage_message};
 use ringd_client::{Client, ClientError, Condition, GO_DEPTH_MAX, GetOptions, SetOptions, read_deep_json};
 use ringd_storage::fs::FsMedium;
 use ringd_storage::ids::UnixNanos;
@@ -59,8 +61,9 @@ enum SnapshotFileError {
     Item(String),
 }
 
-/// Reads the snapshot or the data directory in the flags. The result is that of [`read`].
-fn read_source(call: &Invocation) -> Result<(Vec<ImportedNode>, bool), V2Exit> {
+/// Reads the snapshot or the data directory in the flags. The result is that of [`read`]. Only the nodes at `key` and below
+/// are needed.
+fn read_source(call: &Invocation, key: &str) -> Result<(Vec<ImportedNode>, bool), V2Exit> {
     if let Some(directory) = call.flags.text("data-dir") {
         let at = call.flags.given("at").map(history::parse_moment).transpose();
         let at = at.map_err(|why| output::plain_error(&format!("--at: {why}")))?;
@@ -75,7 +78,12 @@ fn read_source(call: &Invocation) -> Result<(Vec<ImportedNode>, bool), V2Exit> {
         }
         let mut history = history::state_at(&member.join("wal"), &member.join("snap"), at)
             .map_err(|error| output::plain_error(&format!("cannot read {directory}: {error}")))?;
-        return Ok((nodes_below(&history.replay().machine.store, ""), false));
+        let machine = &history.replay().machine;
+        let is_lost = |node: &KeyEntry<'_>| node.is_damaged() && is_below(&String::from_utf8_lossy(node.key()), key);
+        if let Some(node) = below(machine, "/", Some(ApiVersion::V2), true).into_iter().find(is_lost) {
+            return Err(output::plain_error(&format!("cannot read {directory}: {}", damage_message(&node))));
+        }
+        return Ok((nodes_below(&machine.store, ""), false));
     }
     let Some(path) = call.flags.text("snap") else {
         return Err(output::plain_error("no snapshot file provided (use --snap)"));
@@ -89,9 +97,9 @@ fn read_source(call: &Invocation) -> Result<(Vec<ImportedNode>, bool), V2Exit> {
 }
 
 pub fn run(call: &Invocation) -> V2Result {
-    let (mut all, is_answer) = read_source(call)?;
     let key =
         call.args.first().map_or_else(|| "/".to_owned(), |key| String::from_utf8_lossy(key.as_ref()).into_owned());
+    let (mut all, is_answer) = read_source(call, &key)?;
     all.retain(|item| is_below(&String::from_utf8_lossy(&item.key), &key));
     if all.is_empty() {
         output::eprintln(&format!("the source has no keys at {key}"));

@@ -96,13 +96,15 @@ fn past_keys(directory: &str, at: Option<&str>, (key, end): (&[u8], &[u8])) -> R
         |why: &dyn std::fmt::Display| V3Error::new(V3Exit::InvalidInput, format!("cannot read {directory}: {why}"));
     let mut history =
         history::state_at(&member.join("wal"), &member.join("snap"), at).map_err(|error| unreadable(&error))?;
-    let mvcc = &history.replay().machine.mvcc;
+    let replay = history.replay();
+    let mvcc = &replay.machine.mvcc;
     let found = match mvcc.range(&Range::new(KeyRange { key, end })).map(|answer| answer.body) {
         Ok(Body::Range(found)) => found.kvs,
         other => return Err(unreadable(&format!("{:?}", other.err()))),
     };
     let mut past = PastKeys::default();
     for kv in &found {
+        let kv = replay.with_value(kv).map_err(|why| unreadable(&why))?;
         let parts = kv.parts();
         if parts.lease != LeaseId::NONE
             && let Some(lease) = mvcc.lease(parts.lease)
