@@ -365,9 +365,12 @@ pub fn inspect<M: Medium>(wal_dir: &M, snap_dir: &M) -> Result<Inspection, WalkE
 
 /// Reads the log and its entries, without changing anything. If a node uses the directory at the same time, the log ends with
 /// the last complete frame. If the node removes a needed segment or snapshot meanwhile, this fails, and can be retried.
+///
+/// The snapshot only has damaged values if the log doesn't continue an older one that is intact.
 pub fn contents<M: Medium>(wal_dir: &M, snap_dir: &M) -> Result<Contents, WalkError> {
-    let mut read = |name: &str| snapshot::verify(snap_dir, name);
-    let (walk, log, snapshot) = read_log(wal_dir, snap_dir, true, &mut Vec::new(), &mut read)?;
+    let read_with = |read: ReadSnapshot<'_>| read_log(wal_dir, snap_dir, true, &mut Vec::new(), read);
+    let (walk, log, snapshot) = read_with(&mut |name| snapshot::verify_state(snap_dir, name))
+        .or_else(|_| read_with(&mut |name| snapshot::verify_blocks(snap_dir, name)))?;
     let identity = walk.segments.last().expect("a walk has a tail").header.identity;
     Ok(Contents { identity, snapshot, entries: log.entries.unwrap_or_default(), hard_state: log.log.hard_state })
 }

@@ -146,22 +146,23 @@ pub fn salvage<M: Medium>(wal_dir: &M, snap_dir: &M) -> Result<Salvage, WalkErro
     let list = |source| WalkError::Io { what: "list", file: snap_dir.path_of(""), source };
     let named = snapshot::list(snap_dir).map_err(list)?;
     let is_ours = |meta: &SnapshotMeta| owner.is_none_or(|owner| owner.cluster == meta.identity.cluster);
-    let usable = named.into_iter().filter_map(|(_, name)| Some((snapshot::verify(snap_dir, &name).ok()?, name)));
+    let usable = named.into_iter().filter_map(|(_, name)| Some((snapshot::verify_blocks(snap_dir, &name).ok()?, name)));
     let snapshots: Vec<(SnapshotMeta, String)> = usable.filter(|(meta, _)| is_ours(meta)).collect();
     let Some(identity) = owner.or_else(|| snapshots.last().map(|(meta, _)| meta.identity)) else {
         return Err(WalkError::Empty(wal_dir.path_of("").trim_end_matches('/').to_owned()));
     };
     // Combines each snapshot with each run. The best state has the latest entry. Among states with the same latest entry, it is
-    // the one with the newest snapshot.
+    // the one with the newest snapshot that has no damaged values, or else with the newest snapshot.
     let bases = std::iter::once(None).chain(snapshots.iter().map(Some));
-    let (mut best, mut best_reach) = ((None, None), (RaftIndex::ZERO, RaftIndex::ZERO));
+    let (mut best, mut best_reach) = ((None, None), (RaftIndex::ZERO, true, RaftIndex::ZERO));
     for base in bases {
         let marker = base.map_or_else(SnapshotMarker::default, |(meta, _)| meta.marker);
+        let is_intact = base.is_none_or(|(_, name)| snapshot::verify_state(snap_dir, name).is_ok());
         let fitting = runs.iter().enumerate().filter(|(_, run)| run.continues(marker));
         let fitting = fitting.map(|(at, run)| (run.last(), Some(at)));
         for (last, run) in fitting.chain([(marker.index, None)]) {
-            if (last, marker.index) > best_reach {
-                (best, best_reach) = ((base.cloned(), run), (last, marker.index));
+            if (last, is_intact, marker.index) > best_reach {
+                (best, best_reach) = ((base.cloned(), run), (last, is_intact, marker.index));
             }
         }
     }
@@ -172,7 +173,7 @@ pub fn salvage<M: Medium>(wal_dir: &M, snap_dir: &M) -> Result<Salvage, WalkErro
     let known_until = newest.map_or(UnixNanos::ZERO, proposed_at);
     let (snapshot, run) = best;
     let mut entries = run.map_or_else(Vec::new, |at| std::mem::take(&mut runs[at].entries));
-    entries.retain(|entry| entry.index > best_reach.1);
+    entries.retain(|entry| entry.index > best_reach.2);
     let of_snapshot = snapshot.as_ref().map_or(Term::ZERO, |(meta, _)| meta.marker.term);
     let term = entries.last().map_or(of_snapshot, |entry| entry.term);
     let hard_state = HardState { term, vote: MemberId::default(), commit: best_reach.0 };
@@ -184,7 +185,7 @@ fn read_members<M: Medium>(snap_dir: &M, newest: Option<&str>, runs: &[EntryRun]
     let mut members = Members::default();
     if let Some(reader) = newest.and_then(|name| SnapshotReader::open(snap_dir, name).ok()) {
         // The checksums have just been verified. Items that can't be decoded are ignored.
-        let read = reader.for_each(|key, value| {
+        let read = reader.for_each_with_locations(|key, value| {
             drop(members.restore(key, value));
             Ok::<(), snapshot::SnapshotError>(())
         });

@@ -1,6 +1,7 @@
 //! `backup`: copies a data directory to a new one, which can start as a separate cluster. The source is only read and
 //! not locked, so its member may be running.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use std::{fs, io, thread};
@@ -11,8 +12,9 @@ use ringd_storage::datadir::{DataDir, ReadOnlyDirs};
 use ringd_storage::format::{HardState, Identity, PAGE_BYTES, SEGMENT_BYTES, align_page};
 use ringd_storage::fs::{FsFile, FsMedium};
 use ringd_storage::ids::{ClusterId, EtcdIndex, MemberId, RaftIndex, Revision, Term, UnixNanos};
-use ringd_storage::medium::{Medium as _, StoredFile as _};
+use ringd_storage::medium::Medium as _;
 use ringd_storage::members::{KnownMember, Meaning, Members, REMOVE};
+use ringd_storage::payload::detached::{is_detached, values_in};
 use ringd_storage::payload::{Command, ItemClass, MemberRecord, Proposal, ProposalId};
 use ringd_storage::record::{Entry, EntryKind, EntryRef};
 use ringd_storage::remedy::advise;
@@ -24,6 +26,7 @@ use ringd_storage::wal::{AppendError, Wal, WalOptions};
 use ringd_storage::{ENTRY_OVERHEAD_BYTES, codec, conf_change, prepare, recover};
 use time::OffsetDateTime;
 
+use super::damage;
 use crate::command::Invocation;
 use crate::flags::{FlagKind, FlagSpec, flag};
 use crate::new_dir::{self, NewDirError, path_error, random_id};
@@ -123,14 +126,15 @@ fn backup(options: &BackupOptions) -> Result<String, NewDirError> {
         Some(point) => BackupSource::Past(Box::new(read_past_state(source_wal, source_snap, *point)?)),
         None => BackupSource::Current(read_state(source_wal, source_snap, *damaged)?),
     };
-    let written = new_dir::create(target, target_wal.as_deref(), |directory| {
+    let (written, warning) = new_dir::create(target, target_wal.as_deref(), |directory| {
         let written = match &mut source {
             BackupSource::Current(state) => write_state(state, directory)?,
             BackupSource::Past(past) => past.write(directory)?,
         };
-        verify_copy(&written, directory)?;
-        Ok(written)
+        let is_intact = verify_copy(&written, &source, directory)?;
+        Ok((written, if is_intact { None } else { damage::warning(directory) }))
     })?;
+    warning.into_iter().for_each(|warning| log(&warning));
     let lost = match &mut source {
         BackupSource::Past(past) => {
             format!(". {} later entries are left out: `ringwal log` shows them", past.left_out())
@@ -260,18 +264,38 @@ fn write_state(state: &SourceState, target: &DataDir) -> Result<BackupResult, Ne
 }
 
 /// Reads the target like a starting member, and compares its last index, number of entries and commit index with
-/// `written`. Also verifies all values.
-fn verify_copy(written: &BackupResult, target: &DataDir) -> Result<(), NewDirError> {
+/// `written`. Also verifies all values, which may only be damaged if they are in the source. Returns whether all are intact.
+fn verify_copy(written: &BackupResult, source: &BackupSource, target: &DataDir) -> Result<bool, NewDirError> {
     let read = recover::inspect(target.wal(), target.snap())?;
-    if let Some((_, name)) = &read.snapshot {
-        snapshot::verify(target.snap(), name)?;
-    }
     let found = (read.last, read.entries, read.hard_state.commit);
     let wanted = (written.last, written.entries, written.last);
-    if found == wanted {
-        return Ok(());
+    if found != wanted {
+        let why = format!("last entry, number of entries and commit are {found:?} instead of {wanted:?}");
+        return Err(NewDirError::Differs(why));
     }
-    Err(NewDirError::Differs(format!("last entry, number of entries and commit are {found:?} instead of {wanted:?}")))
+
+    let Some((_, name)) = &read.snapshot else { return Ok(true) };
+    let copy = SnapshotReader::open(target.snap(), name)?;
+    let damaged = damaged_items(&copy)?;
+    if damaged.is_empty() {
+        return Ok(true);
+    }
+    let is_inherited = match source {
+        BackupSource::Current(SourceState { snapshot: Some(source), .. }) => damaged.is_subset(&damaged_items(source)?),
+        _ => copy.layers().all(|layer| layer.verify_except_lost().is_ok()),
+    };
+    if is_inherited { Ok(false) } else { Err(NewDirError::Differs("values were damaged during the copy".to_owned())) }
+}
+
+/// The keys of the items that have damaged values.
+fn damaged_items(snapshot: &SnapshotReader<FsFile>) -> Result<BTreeSet<Vec<u8>>, NewDirError> {
+    let (mut items, mut damaged) = (snapshot.items_despite_damage()?, BTreeSet::new());
+    while let Some((key, item)) = items.next()? {
+        if is_detached(item) && key.first().is_some_and(|&class| values_in(class) > 0) {
+            damaged.insert(key.to_vec());
+        }
+    }
+    Ok(damaged)
 }
 
 fn entry_bytes(entry: &Entry) -> u64 {
@@ -282,7 +306,7 @@ fn entry_bytes(entry: &Entry) -> u64 {
 fn own_member(state: &SourceState) -> Result<KnownMember, NewDirError> {
     let mut members = Members::default();
     if let Some(snapshot) = &state.snapshot {
-        snapshot.for_each(|key, value| members.restore(key, value).map_err(NewDirError::Other))?;
+        snapshot.for_each_with_locations(|key, value| members.restore(key, value).map_err(NewDirError::Other))?;
     }
     for entry in &state.entries {
         members.apply(entry).map_err(|why| entry_error(entry, &why))?;
@@ -352,13 +376,10 @@ fn copy_snapshot(
     push_item(&mut chunk, &[&[ItemClass::Member as u8], &id], |out| {
         codec::encode_into(&own.record(identity.member), out);
     });
-    newest.for_each(|key, change| -> Result<(), NewDirError> {
+    newest.for_each_with_locations(|key, change| -> Result<(), NewDirError> {
         match change {
             Change::Put(_) if describes_members(key) => {}
-            Change::Put(value) => {
-                bar.inc((key.len() + value.len()) as u64);
-                push_item(&mut chunk, &[key], |out| out.extend_from_slice(value));
-            }
+            Change::Put(value) => push_item(&mut chunk, &[key], |out| out.extend_from_slice(value)),
             Change::Removed => push_removal(&mut chunk, &[key], Removal::Key),
             Change::AllRemoved => push_removal(&mut chunk, &[key], Removal::Prefix),
         }
@@ -368,11 +389,12 @@ fn copy_snapshot(
         Ok(())
     })?;
     writer.push_chunk(chunk);
-    writer.publish(directory.clone(), &mut || {})?;
+    writer.into_publish(directory.clone()).with_value_files(source.value_files()).run(&mut || {}, &mut |_| {})?;
+    bar.inc(newest.bytes());
     Ok(meta)
 }
 
-/// Paths of intact copies of a layer in other backups in the same folder.
+/// Paths of copies of a layer in other backups in the same folder, except for those that were damaged since.
 fn in_other_backups(layer: &LayerReader<FsFile>, directory: &FsMedium) -> impl Iterator<Item = PathBuf> {
     let name = layer.meta().file_name();
     // The directory is FOLDER/BACKUP/member/snap.
@@ -380,7 +402,7 @@ fn in_other_backups(layer: &LayerReader<FsFile>, directory: &FsMedium) -> impl I
     let others = folder.into_iter().flatten().flatten().flatten().map(|backup| backup.path().join("member/snap"));
     others.filter(|snap| snap != directory.path()).filter_map(move |snap| {
         let other = LayerReader::open(&FsMedium::open(&snap).ok()?, &name).ok()?;
-        (other.is_copy_of(layer) && other.verify().is_ok()).then(|| snap.join(&name))
+        (other.is_copy_of(layer) && other.verify_except_lost().is_ok()).then(|| snap.join(&name))
     })
 }
 
@@ -397,16 +419,7 @@ fn add_layer(layer: &LayerReader<FsFile>, directory: &FsMedium, bar: &ProgressBa
     if !has_linked(Path::new(layer.path())) && !in_other_backups(layer, directory).any(|file| has_linked(&file)) {
         let failed = |error| path_error("copy to", &target)(error);
         let copy = directory.create(&layer.meta().file_name()).map_err(failed)?;
-        let (mut buffer, mut offset) = (vec![0; CHUNK_BYTES], 0);
-        loop {
-            let read = layer.file().read_at(&mut buffer, offset).map_err(failed)?;
-            if read == 0 {
-                break;
-            }
-            copy.write_at(&buffer[..read], offset).map_err(failed)?;
-            offset += read as u64;
-        }
-        copy.sync_data().map_err(failed)?;
+        snapshot::copy_file(layer.file(), &copy).map_err(failed)?;
     }
     bar.inc(layer.bytes());
     Ok(())
@@ -504,11 +517,19 @@ impl From<HistoryError> for NewDirError {
 
 /// Reads the state of a directory at `point`.
 fn read_past_state(wal: &Path, snap: &Path, point: PointInTime) -> Result<PastState, NewDirError> {
-    let mut newest = history::state_at(wal, snap, None)?;
+    let (mut newest, last) = match history::state_at(wal, snap, None) {
+        Ok(newest) => (newest, None),
+        // A later entry needs a damaged value. The copy skips far more indexes and revisions than a log has entries.
+        Err(HistoryError::State(_)) => {
+            let open = |path| FsMedium::open(path).map_err(path_error("open", path));
+            (history::state_at(wal, snap, Some(point))?, Some(recover::inspect(&open(wal)?, &open(snap)?)?.last))
+        }
+        Err(error) => return Err(error.into()),
+    };
     let own = newest.identity().member;
     let machine = &newest.replay().machine;
     let end = LogEnd {
-        last: machine.applied,
+        last: last.unwrap_or(machine.applied),
         index: machine.store.index(),
         revision: machine.mvcc.revision(),
         name: machine.members.get(own).map(|member| member.name.clone()).unwrap_or_default(),
@@ -528,10 +549,9 @@ impl PastState {
         let identity = Identity { cluster: ClusterId::new(random_id()?), member: MemberId::new(random_id()?) };
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let now = UnixNanos::new(u64::try_from(now.as_nanos()).unwrap_or(u64::MAX));
-        let replay = self.history.replay();
         let LogEnd { index, revision, name, .. } = &self.end;
-        replay.go_on_above(*index, *revision);
-        let meta = replay.write_copy(identity, name, now, target.snap().clone())?;
+        self.history.replay().go_on_above(*index, *revision);
+        let meta = self.history.write_copy(identity, name, now, target.snap().clone())?;
         let last = write_log(&[], Some(&meta), meta.marker.term, identity, target.wal(), &ProgressBar::hidden())?;
         Ok(BackupResult { identity, last, entries: 0 })
     }

@@ -3,6 +3,7 @@
 mod auth;
 pub mod backup;
 pub mod connect;
+mod damage;
 mod etcd_dir;
 mod history;
 mod import;
