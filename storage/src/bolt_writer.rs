@@ -4,7 +4,8 @@
 //! The first two pages contain the root and the number of pages, which are only known at the end. So the caller writes the same
 //! items twice, and passes the [`Shape`] that the first writer returns to the second one.
 //!
-//! Equal items result in equal bytes.
+//! Equal items result in equal bytes. The shape also stays the same if an item's key of odd length takes one byte from its value,
+//! so the second writer may get one of etcd's deletions in place of a version.
 //!
 //! When bbolt changes the file, it relies on these rules:
 //! - Every branch page has at least [`CHILDREN_MIN`] children, even the last one of its level.
@@ -46,6 +47,12 @@ impl PageBuilder {
     /// Whether an item of this length should be added to the page. An item that is longer than a page gets its own pages.
     const fn has_room(&self, more: usize) -> bool {
         self.elements.is_empty() || self.length() + ELEMENT_BYTES + more <= PAGE_BYTES
+    }
+
+    /// Like [`PageBuilder::has_room`] for a child of a branch page, but the lengths of keys count as even.
+    fn has_room_for_child(&self, key: &[u8]) -> bool {
+        let odd_keys = self.elements.iter().filter(|element| element.key_length % 2 == 1).count();
+        self.has_room(odd_keys + key.len().next_multiple_of(2))
     }
 
     fn push(&mut self, flags: u32, child: u64, key: &[u8], value: &[&[u8]]) {
@@ -151,7 +158,7 @@ impl BoltWriter {
     /// children even if no more follow. With very long keys, a page may become longer than [`PAGE_BYTES`] for the same reason.
     fn add_child(&mut self, level: usize, child: u64, key: &[u8], out: &mut Vec<u8>) {
         let node = &mut self.levels[level];
-        if node.elements.len() > CHILDREN_MIN && !node.has_room(key.len()) {
+        if node.elements.len() > CHILDREN_MIN && !node.has_room_for_child(key) {
             let (last, last_key) = node.pop_child();
             self.end_page(level, out);
             self.levels[level].push(0, last, &last_key, &[]);

@@ -9,6 +9,8 @@
 //! 2. The file contains all leases of its keys, and possibly leases that were granted or revoked during the export.
 //! 3. Compacted versions are kept until the export ends. If there are any, no other export starts until then, because
 //!    overlapping exports could keep them forever.
+//! 4. A version with a damaged value becomes a deletion of its key, so that a restored cluster has no wrong value. The size of
+//!    the file is known before the damage is found, so the deletion has the size of the version.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -39,6 +41,9 @@ const SLICE_BYTES: usize = 32 << 10;
 const AHEAD: u64 = 64;
 /// The cluster version in the file.
 const CLUSTER_VERSION: &[u8] = b"3.4.0";
+
+/// The tag of the field `value` in the message `KeyValue`, and the length 0.
+const EMPTY_VALUE: [u8; 2] = [0x2a, 0];
 
 /// The content of a bucket.
 enum BucketContent {
@@ -194,7 +199,8 @@ impl Export {
         matches!(self.stage, ExportStage::Write)
     }
 
-    /// The values that must be provided before the export can continue.
+    /// The values that must be provided before the export can continue. In place of a damaged value, the caller provides the
+    /// version without its value.
     pub const fn needed(&mut self) -> &mut NeededValues {
         &mut self.needed
     }
@@ -341,18 +347,40 @@ fn put_version(
 ) -> Option<usize> {
     let (version, kv) = (&versions[id], versions.message(id));
     let (mut buffer, is_deletion) = ([0; VERSION_KEY_BYTES_MAX], version.is_deleted());
-    let key = VersionKey { revision: version.revision, sub: version.sub().into(), is_deletion }.encode(&mut buffer);
+    let position = VersionKey { revision: version.revision, sub: version.sub().into(), is_deletion };
+    let key = position.encode(&mut buffer);
     let length = kv.encoded_len();
     if is_deletion {
         let mut only_key = Vec::new();
         Parts { key: kv.key(), ..Parts::default() }.encode_into(&mut only_key);
         writer.put(key, &only_key, out);
     } else if let Some(needed) = needed {
-        writer.put(key, needed.get(&kv)?.bytes(), out);
+        let found = needed.get(&kv)?;
+        if found.is_in_memory() {
+            writer.put(key, found.bytes(), out);
+        } else {
+            let item_bytes = key.len() + length;
+            let key = VersionKey { is_deletion: true, ..position }.encode(&mut buffer);
+            writer.put(key, &padded_deletion(kv.key(), item_bytes - key.len()), out);
+        }
     } else if kv.is_in_memory() {
         writer.put(key, kv.bytes(), out);
     } else {
         writer.put(key, &vec![0; length], out);
     }
     Some(length)
+}
+
+/// The message of a deletion with exactly this length. The padding repeats the field `value`, of which decoders only keep the
+/// last, empty occurrence.
+fn padded_deletion(key: &[u8], length: usize) -> Vec<u8> {
+    let mut message = Vec::with_capacity(length);
+    Parts { key, ..Parts::default() }.encode_into(&mut message);
+    if !(length - message.len()).is_multiple_of(EMPTY_VALUE.len()) {
+        Parts { value: &[0], ..Parts::default() }.encode_into(&mut message);
+    }
+    while message.len() < length {
+        message.extend_from_slice(&EMPTY_VALUE);
+    }
+    message
 }

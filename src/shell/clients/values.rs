@@ -3,16 +3,21 @@
 //! A call that needs a value from the disk waits while other calls are served. It then continues in its state, and finds the
 //! value in [`Call::values`](super::call::Call::values). A small request of the v2 API is served again instead, and finds its
 //! values in [`Calls::text_values`].
+//!
+//! A damaged value fails the call, unless this would affect other keys: watches and exports continue without it.
 
 use std::rc::Rc;
+
+use ringd_storage::payload::v3::{KeyRange, Range};
 
 use super::CallId;
 use super::call::{ReplyFormat, State};
 use super::calls::{Calls, Next};
-use super::results::WorkResult;
+use super::results::{FoundValues, WorkResult};
 use super::service::{kv, locks};
 use crate::api::v3::status::{Code, Status};
-use crate::core::v3::{KeyValue, NeededValues};
+use crate::core::v3::{Body, KeyValue, NeededValues};
+use crate::shell::member::driver::LocalMember;
 use crate::shell::member::restore::read_for_client;
 use crate::shell::member::values::DamagedValue;
 
@@ -20,6 +25,46 @@ impl From<DamagedValue> for Status {
     fn from(damaged: DamagedValue) -> Self {
         Self::new(Code::DataLoss, damaged.to_string())
     }
+}
+
+/// What a call does about a damaged value.
+#[derive(Clone, Copy)]
+pub enum OnDamage {
+    Fail,
+    /// The version stays without its value. The text tells the operator what follows from this.
+    Skip(&'static str),
+}
+
+/// Reads values from the disk.
+async fn read(member: Rc<LocalMember>, versions: Vec<KeyValue>, on_damage: OnDamage) -> WorkResult {
+    let OnDamage::Skip(consequence) = on_damage else {
+        let read = read_for_client(Rc::clone(&member), versions).await;
+        return WorkResult::Values(read.map_err(|damaged| status_of(&member, damaged)));
+    };
+    let start = |kv| glommio::spawn_local(read_for_client(Rc::clone(&member), vec![kv]));
+    let reading: Vec<_> = versions.iter().cloned().map(start).collect();
+    let mut found = FoundValues::with_capacity(versions.len());
+    for (kv, one) in versions.into_iter().zip(reading) {
+        found.extend(one.await.unwrap_or_else(|damaged| {
+            tracing::error!("{}; {consequence}", damaged.fault());
+            vec![(kv.clone(), kv)]
+        }));
+    }
+    WorkResult::Values(Ok(found))
+}
+
+/// The error for a damaged value. The response to a write with `prev_kv` can fail after the write was applied.
+fn status_of(member: &LocalMember, damaged: DamagedValue) -> Status {
+    let current = member.node.borrow().mvcc().range(&Range::new(KeyRange::one(damaged.version.key())));
+    let is_replaced = matches!(
+        current.map(|response| response.body),
+        Ok(Body::Range(found)) if !found.kvs.iter().any(|kv| kv.is_same_version(&damaged.version))
+    );
+    if damaged.version.is_node() || !is_replaced {
+        return damaged.into();
+    }
+    let note = "the key was written or deleted successfully since then, so only this earlier value is lost";
+    Status::new(Code::DataLoss, format!("{}; {note}", damaged.fault()))
 }
 
 impl Calls {
@@ -35,9 +80,19 @@ impl Calls {
         id: CallId,
         versions: impl IntoIterator<Item = &'a mut KeyValue>,
     ) -> Result<bool, Status> {
+        Ok(self.read_values_or(OnDamage::Fail, id, versions))
+    }
+
+    /// Like [`Calls::read_values`], with another reaction to damaged values.
+    pub fn read_values_or<'a>(
+        &mut self,
+        on_damage: OnDamage,
+        id: CallId,
+        versions: impl IntoIterator<Item = &'a mut KeyValue>,
+    ) -> bool {
         let mut versions = versions.into_iter().filter(|kv| !kv.is_in_memory()).peekable();
         if versions.peek().is_none() {
-            return Ok(true);
+            return true;
         }
         let member = Rc::clone(&self.front.member);
         let mut found = self.get(id).map(|call| std::mem::take(&mut call.values)).unwrap_or_default();
@@ -55,34 +110,38 @@ impl Calls {
             }
         }
         if missing.is_empty() {
-            return Ok(true);
+            return true;
         }
         if let Some(call) = self.get(id) {
             call.is_reading = true;
         }
-        self.start_work(
-            id,
-            async move { WorkResult::Values(read_for_client(member, missing).await.map_err(Status::from)) },
-        );
-        Ok(false)
+        self.start_work(id, read(member, missing, on_damage));
+        false
     }
 
     /// Reads values for an HTTP request, which is then served again.
     pub fn read_for_text(&self, id: CallId, versions: Vec<KeyValue>) -> Next {
-        let member = Rc::clone(&self.front.member);
-        self.start_work(id, async move {
-            WorkResult::Values(read_for_client(member, versions).await.map_err(Status::from))
-        });
+        self.read_for_text_or(OnDamage::Fail, id, versions)
+    }
+
+    /// Like [`Calls::read_for_text`], with another reaction to damaged values.
+    pub fn read_for_text_or(&self, on_damage: OnDamage, id: CallId, versions: Vec<KeyValue>) -> Next {
+        self.start_work(id, read(Rc::clone(&self.front.member), versions, on_damage));
         Next::AfterWork
     }
 
     /// Like [`Calls::read_values`], for the values that an operation of the key space needs.
     pub fn provide_values(&mut self, id: CallId, needed: &mut NeededValues) -> Result<bool, Status> {
+        Ok(self.provide_values_or(OnDamage::Fail, id, needed))
+    }
+
+    /// Like [`Calls::provide_values`], with another reaction to damaged values.
+    pub fn provide_values_or(&mut self, on_damage: OnDamage, id: CallId, needed: &mut NeededValues) -> bool {
         let without = needed.take_missing();
         let mut versions = without.clone();
-        let is_complete = self.read_values(id, &mut versions)?;
-        needed.provide(without.into_iter().zip(versions).filter(|(_, whole)| whole.is_in_memory()));
-        Ok(is_complete)
+        let is_complete = self.read_values_or(on_damage, id, &mut versions);
+        needed.provide(without.into_iter().zip(versions).filter(|(_, whole)| is_complete || whole.is_in_memory()));
+        is_complete
     }
 
     /// Continues a call after [`WorkResult::Values`]. Returns false if its request has to be served again.

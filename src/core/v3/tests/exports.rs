@@ -10,13 +10,14 @@ use ringd_storage::ids::{ClusterId, LeaseId, MemberId, RaftIndex, Revision, Term
 use ringd_storage::medium::{Access, Medium};
 use ringd_storage::memory::MemoryMedium;
 use ringd_storage::payload::key_value::KeyValueRecord;
-use ringd_storage::payload::v3::{Put, Write};
+use ringd_storage::payload::v3::{KeyRange, Put, Range, Write};
 use ringd_storage::payload::v3_auth::{Access as Allowed, Change, PermissionRecord};
 use ringd_storage::payload::{ItemClass, MemberRecord};
 use ringd_storage::snapshot::{SnapshotError, SnapshotReader, snapshot_name};
 
 use super::super::auth::Permission;
-use super::super::{Export, Mvcc, MvccLoader, Replaced, check};
+use super::super::snapshot_files::SnapshotFiles;
+use super::super::{Body, Export, Mvcc, MvccLoader, Replaced, check};
 use super::hashes::hash;
 use super::model::{Draw, apply, capture, write};
 
@@ -107,6 +108,54 @@ proptest! {
         }
         prop_assert!(!store.has_versions_to_free());
     }
+}
+
+#[test]
+fn versions_with_damaged_values_are_exported_as_deletions() {
+    const KEYS: usize = 120;
+    const ROUNDS: usize = 3;
+    // Each version fills a page, so that there are several branch pages.
+    let value = |number: usize, round: usize| vec![round as u8; 3000 + number];
+    let revision = |number: usize, round: usize| (2 + round * KEYS + number) as i64;
+    // All combinations of a version that a compaction has kept, an old one and the current one.
+    let is_damaged = |number: usize, round: usize| number >> round & 1 == 1;
+    let (mut original, mut files) = (Mvcc::new(1), SnapshotFiles::default());
+    for (round, number) in (0..ROUNDS).flat_map(|round| (0..KEYS).map(move |number| (round, number))) {
+        apply(&mut original, &Write::Put(Put::new(&[number as u8], &value(number, round)))).unwrap();
+    }
+    apply(&mut original, &Write::Compact { revision: revision(KEYS - 1, 0) }).unwrap();
+    let (mut items, mut loader) = (Vec::new(), MvccLoader::new(1));
+    original.capture_begin();
+    while original.capture_slice(&mut items, usize::MAX) {}
+    files.save(items);
+    files.restart(|key, item| assert_eq!(loader.item(key, item), Ok(true)));
+    let store = loader.finish().unwrap();
+
+    let (mut export, mut file) = (begin(&store).unwrap(), Vec::new());
+    while export.slice(&store, &mut file).unwrap() {
+        let found = export.needed().take_missing().into_iter().map(|kv| {
+            let is_damaged = is_damaged(kv.key()[0].into(), kv.parts().version as usize - 1);
+            (kv.clone(), if is_damaged { kv } else { files.with_value(&kv) })
+        });
+        export.needed().provide(found);
+    }
+    assert_eq!(file.len() as u64, export.bytes());
+
+    let mut imported = import(file);
+    let check_round = |store: &Mvcc, round: usize| {
+        let all = Range { revision: revision(KEYS - 1, round), ..Range::new(KeyRange { key: b"\0", end: b"\0" }) };
+        let Body::Range(found) = store.range(&all).unwrap().body else { panic!("no range") };
+        let found = found.kvs.iter().map(|kv| (usize::from(kv.key()[0]), kv.parts().value.to_vec()));
+        let intact = (0..KEYS).filter(|&number| !is_damaged(number, round));
+        assert!(found.eq(intact.map(|number| (number, value(number, round)))), "round {round}");
+    };
+    (0..ROUNDS).for_each(|round| check_round(&imported, round));
+    apply(&mut imported, &Write::Put(Put::new(&[0], b"new"))).unwrap();
+    apply(&mut imported, &Write::Compact { revision: revision(KEYS - 1, ROUNDS - 1) }).unwrap();
+    while imported.has_compacted() {
+        imported.compact_some();
+    }
+    check_round(&imported, ROUNDS - 1);
 }
 
 #[test]

@@ -19,6 +19,7 @@ use crate::shell::clients::call::{Call, Exporting, Hashing, State};
 use crate::shell::clients::calls::{CallResult, Calls, Next};
 use crate::shell::clients::frontend::Frontend;
 use crate::shell::clients::observe::has_no_space;
+use crate::shell::clients::values::OnDamage;
 use crate::shell::clients::writers::WritePurpose;
 
 /// Maximum number of hashes, and of snapshots, that a connection can create at the same time. Each needs memory for
@@ -153,11 +154,15 @@ pub fn continue_snapshot(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) {
         calls.send(id, out, |out| push_snapshot(out, 0, hash.to_vec(), &version));
         return calls.finish(id, out);
     }
-    let provided = calls.provide_values(id, export.needed());
+    let on_damage = OnDamage::Skip(
+        "the snapshot that a client is saving has a deletion of the key instead; if this is the current value, write the key \
+         again, and save another snapshot",
+    );
+    let is_provided = calls.provide_values_or(on_damage, id, export.needed());
     let can_continue = !export.is_measured() || calls.room(id, out) > 0;
     calls.set_state(id, State::Exporting(exporting));
-    if can_continue || provided.is_err() {
-        continue_with(calls, id, provided, out);
+    if can_continue {
+        continue_with(calls, id, Ok(is_provided), out);
     } else {
         calls.continue_with_room(id);
     }
