@@ -188,6 +188,13 @@ impl Event {
         })
     }
 
+    /// The event for responses if the previous value is in a file and can't be read. Its `prevNode` has no value.
+    #[must_use]
+    pub fn without_previous_value(&self) -> Rc<Self> {
+        let node = if self.action.removes() { self.node.without_value_in_file() } else { self.node.clone() };
+        Rc::new(Self { node, prev: self.prev.as_ref().map(Image::without_value_in_file), ..*self })
+    }
+
     /// The event with the value of one node in memory.
     pub(super) fn with_value(&self, whole: &KeyValue) -> Rc<Self> {
         let is_wanted =

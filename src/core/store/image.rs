@@ -24,6 +24,7 @@ const FLAG_DIR: u8 = 1;
 const FLAG_DEADLINE: u8 = 2;
 const FLAG_CREATED: u8 = 4;
 const FLAG_NAME_ONLY: u8 = 8;
+const FLAG_VALUE_OMITTED: u8 = 16;
 const PATH_LEN_AT: usize = 1;
 const MODIFIED_AT: usize = 3;
 const OPTIONAL_AT: usize = 11;
@@ -194,6 +195,14 @@ impl Image {
         }
     }
 
+    /// An image in memory that omits the value if the value is in a file. It is only for responses.
+    pub(super) fn without_value_in_file(&self) -> Self {
+        let Self::InFile(placed) = self else { return self.clone() };
+        let mut head = placed.head.to_vec();
+        head[0] |= FLAG_VALUE_OMITTED;
+        Self::InMemory(head.into())
+    }
+
     /// The value, if it is in a file.
     #[inline]
     pub(super) fn in_file(&self) -> Option<&FileValue> {
@@ -251,11 +260,11 @@ impl Image {
         name_of(self.path())
     }
 
-    /// `None` for a directory, and for a value in a file.
+    /// `None` for a directory, and for a value that is in a file or omitted.
     #[inline]
     pub(super) fn value(&self) -> Option<&[u8]> {
         let Self::InMemory(bytes) = self else { return None };
-        if self.is_dir() {
+        if self.has(FLAG_DIR | FLAG_VALUE_OMITTED) {
             return None;
         }
         let len = usize::from(u16::from_le_bytes([bytes[PATH_LEN_AT], bytes[PATH_LEN_AT + 1]]));

@@ -8,8 +8,8 @@
 //! 4. The store limits the number of waiting events (`core/store/watch.rs`), and [`QUEUE_BYTES_MAX`] limits their size.
 //!    At the latter limit, the oldest events are delivered at once, and watches whose mailboxes overflow end as in
 //!    etcd.
-//! 5. Values in snapshot files are read before their events are delivered. A watch ends instead if a value is damaged,
-//!    or if [`QUEUE_BYTES_MAX`] forces the delivery of an event whose values aren't in the page cache.
+//! 5. Values in snapshot files are read before their events are delivered. A watch ends instead if a new value is
+//!    damaged, or if [`QUEUE_BYTES_MAX`] forces the delivery of an event whose values aren't in the page cache.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -18,6 +18,7 @@ use std::rc::Rc;
 use super::connections::Connections;
 use super::mailbox::{MAILBOX_BYTES_MAX, MAILBOX_MAX, SHORT_OF_MEMORY_BYTES_MAX};
 use super::ready;
+use super::values::read_event;
 use crate::core::event::WatchEvent;
 use crate::core::store::{Event, Fired};
 use crate::core::v3::Woken;
@@ -25,7 +26,6 @@ use crate::metrics::LoopStep;
 use crate::shell::host::clock;
 use crate::shell::host::notify::Notify;
 use crate::shell::member::driver::LocalMember;
-use crate::shell::member::restore::read_event;
 
 /// Maximum number of connections that receive events at once, and of v2 events that are delivered at once. Sending them
 /// takes about half a millisecond.

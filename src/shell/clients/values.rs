@@ -16,9 +16,10 @@ use super::calls::{Calls, Next};
 use super::results::{FoundValues, WorkResult};
 use super::service::{kv, locks};
 use crate::api::v3::status::{Code, Status};
+use crate::core::store::Event;
 use crate::core::v3::{Body, KeyValue, NeededValues};
 use crate::shell::member::driver::LocalMember;
-use crate::shell::member::restore::read_for_client;
+use crate::shell::member::restore::{self, read_for_client};
 use crate::shell::member::values::DamagedValue;
 
 impl From<DamagedValue> for Status {
@@ -51,6 +52,22 @@ async fn read(member: Rc<LocalMember>, versions: Vec<KeyValue>, on_damage: OnDam
         }));
     }
     WorkResult::Values(Ok(found))
+}
+
+/// Reads the values of an event of the v2 API. A damaged previous value is omitted, because writing the key again is the remedy
+/// for the damage.
+///
+/// # Errors
+/// The new value is damaged.
+pub async fn read_event(member: Rc<LocalMember>, event: Rc<Event>) -> Result<Rc<Event>, DamagedValue> {
+    let shorter = event.without_previous_value();
+    match restore::read_event(Rc::clone(&member), event).await {
+        Err(damaged) if !shorter.versions_in_files().any(|version| version.is_same_version(&damaged.version)) => {
+            tracing::error!("{}; the prevNode of the change that replaces it has no value", damaged.fault());
+            restore::read_event(member, shorter).await
+        }
+        read => read,
+    }
 }
 
 /// The error for a damaged value. The response to a write with `prev_kv` can fail after the write was applied.

@@ -14,7 +14,7 @@ use ringd_storage::ids::EtcdIndex;
 
 use crate::api::keys::render_event;
 use crate::api::listing::EventBody;
-use crate::core::store::{PathWatchRequest, WatchStart};
+use crate::core::store::{Event, PathWatchRequest, StoreError, StoreErrorCode, WatchStart};
 use crate::metrics;
 use crate::shell::auth::access::PermissionGrant;
 use crate::shell::clients::CallId;
@@ -23,6 +23,7 @@ use crate::shell::clients::calls::{Calls, Next};
 use crate::shell::clients::mailbox::Mailbox;
 use crate::shell::clients::replies::{Reply, is_large};
 use crate::shell::clients::results::FoundValues;
+use crate::shell::clients::values::OnDamage;
 use crate::shell::net::budget::OUT_HIGH_BYTES;
 
 /// How long a large event waits before the limit for responses is checked again.
@@ -54,9 +55,23 @@ pub fn begin(
         }
         Ok(WatchStart::Now(event)) => {
             let found = found.unwrap_or_default();
+            let Some(event) = without_damage(event, &found) else {
+                // Clients know this error, and read the current state instead of repeating the watch.
+                let (cause, index) =
+                    (b"the next event has a damaged value".to_vec(), member.node.borrow().store().index());
+                front.responder.store_error(
+                    out,
+                    &StoreError { code: StoreErrorCode::IndexCleared, cause, index },
+                    reply,
+                );
+                return Next::Served;
+            };
             match event.complete(|version| member.values.find(&found, version).ok_or(())) {
                 Ok(event) => (None, Some(event)),
-                Err(()) => return calls.read_for_text(id, event.versions_in_files().collect()),
+                Err(()) => {
+                    let on_damage = OnDamage::Skip("a watch doesn't get this value");
+                    return calls.read_for_text_or(on_damage, id, event.versions_in_files().collect());
+                }
             }
         }
         Ok(WatchStart::Parked(watcher)) => (Some(watcher), None),
@@ -78,6 +93,13 @@ pub fn begin(
         calls.continue_with_room(id);
     }
     Next::Served
+}
+
+/// The event without its previous value if that is damaged, or `None` if its new value is damaged.
+fn without_damage(event: Rc<Event>, found: &FoundValues) -> Option<Rc<Event>> {
+    let is_intact =
+        |event: &Rc<Event>| event.versions_in_files().all(|version| found.iter().all(|(_, read)| *read != version));
+    if is_intact(&event) { Some(event) } else { Some(event.without_previous_value()).filter(is_intact) }
 }
 
 /// Sends the events in the mailbox of a watch.

@@ -20,6 +20,7 @@ use crate::shell::clients::CallId;
 use crate::shell::clients::call::{PendingEvents, State, Watch};
 use crate::shell::clients::calls::Calls;
 use crate::shell::clients::frontend::Frontend;
+use crate::shell::clients::values::OnDamage;
 use crate::wire::http2::byte_queue::ByteQueue;
 
 /// Size of the events that are read for a watcher before other watchers continue.
@@ -199,19 +200,16 @@ pub fn feed(calls: &mut Calls, watcher: WatcherId, out: &mut Vec<u8>) {
         Box::new(PendingEvents { read, events, revision: current_revision(calls.front) })
     });
     let versions = pending.events.iter_mut().flat_map(|event| std::iter::once(&mut event.kv).chain(&mut event.prev));
-    match calls.read_values(id, versions) {
-        Ok(true) => {}
-        Ok(false) => {
-            if let Some(State::Watching(watches)) = calls.state(id)
-                && let Some(watch) = watches.all.get_mut(&watch_id)
-            {
-                watch.pending = Some(pending);
-                watches.behind_reads.push(watcher);
-            }
-            return;
+    if !calls.read_values_or(OnDamage::Skip("a watch doesn't get this value"), id, versions) {
+        if let Some(State::Watching(watches)) = calls.state(id)
+            && let Some(watch) = watches.all.get_mut(&watch_id)
+        {
+            watch.pending = Some(pending);
+            watches.behind_reads.push(watcher);
         }
-        Err(status) => return calls.fail(id, &status, out),
+        return;
     }
+    treat_damage_as_compacted(&mut pending);
     let PendingEvents { read, mut events, revision: current } = *pending;
     let origin = origin(calls.front);
     let Some(State::Watching(watches)) = calls.state(id) else { return };
@@ -274,6 +272,18 @@ pub fn feed(calls: &mut Calls, watcher: WatcherId, out: &mut Vec<u8>) {
         }
     } else if let Some(State::Watching(watches)) = calls.state(id) {
         watches.fragmented = Some(watcher);
+    }
+}
+
+/// Handles the values that couldn't be read like compacted ones, from which clients can recover: an event has no `prev_kv`, or
+/// the watch is cancelled with the revision at which it can continue. Other watches of the stream aren't affected.
+fn treat_damage_as_compacted(PendingEvents { read, events, .. }: &mut PendingEvents) {
+    for event in &mut *events {
+        event.prev.take_if(|prev| !prev.is_in_memory());
+    }
+    if let Some(last) = events.iter().rfind(|event| !event.kv.is_in_memory()) {
+        *read = WatchRead::Compacted(last.kv.parts().mod_revision.next());
+        events.clear();
     }
 }
 
