@@ -8,6 +8,7 @@ mod backup;
 #[path = "../cluster/cluster.rs"]
 #[allow(dead_code, reason = "the cluster's own tests use all of it")]
 mod cluster;
+mod damaged_values;
 mod errors;
 mod etcd_files;
 mod history;

@@ -1,0 +1,271 @@
+//! A damaged value of a single member affects only its own key: in backups, saved snapshots, the history and watches.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use ringd_messages::{PutRequest, RangeRequest, WatchCreateRequest, WatchResponse};
+use tempfile::TempDir;
+
+use crate::etcd_files::{etcdctl, installed_etcd};
+use crate::grpc::GrpcClient;
+use crate::history::ringwal;
+use crate::key_history::history;
+use crate::support::{Instance, Server, damage_value, snapshots_beyond};
+use crate::v3::{put_request, range_request, watch_request};
+use crate::{RINGWAL, all_text, ringctl, ringctl_with, text};
+
+/// The keys of both APIs. The values of the first one are in the oldest layer, and those of the last one in the newest.
+const KEYS: [&str; 4] = ["/k/a", "/k/b", "/k/c", "/k/d"];
+/// The keys whose values are damaged in both APIs.
+const DAMAGED: [&str; 2] = ["/k/a", "/k/d"];
+
+fn value(api: u8, key: &str) -> String {
+    format!("{api}{key}.").repeat(100)
+}
+
+fn grpc(instance: &Instance) -> GrpcClient {
+    GrpcClient::open(&format!("127.0.0.1:{}", instance.client_port)).expect("a server")
+}
+
+fn set(instance: &Instance, key: &str, value: &str) -> serde_json::Value {
+    let response = instance.request("PUT", &format!("/v2/keys{key}"), &format!("value={value}"));
+    assert!(response.status < 300, "{}", response.text());
+    response.json()
+}
+
+/// Writes until a snapshot contains all earlier writes.
+fn wait_for_snapshot(instance: &Instance, server: &Server) {
+    let position = instance.request("GET", "/v2/keys/", "");
+    let last = position.header("X-Raft-Index").expect("a header").parse().expect("a number");
+    while snapshots_beyond(&server.stderr(), last) == 0 {
+        set(instance, "/other", "x");
+    }
+}
+
+/// Backs up a data directory. Returns a member for the copy, and the output.
+fn back_up(from: &Path, to: &Path, flags: &[&str]) -> (Instance, String) {
+    let (source, target) = (from.display().to_string(), to.display().to_string());
+    let output = ringctl("2", &[&["backup", "--data-dir", &source, "--backup-dir", &target], flags].concat());
+    assert!(output.status.success(), "{flags:?}: {}", all_text(&output));
+    let mut copy = Instance::at(to);
+    copy.flags = vec!["--force-new-cluster".to_owned(), "--snapshot-count=20".to_owned()];
+    (copy, all_text(&output))
+}
+
+/// Checks that reads of the keys in `damaged` fail, and that the others of [`KEYS`] have their values.
+fn assert_only_damaged(instance: &Instance, damaged: &[&str]) {
+    let client = grpc(instance);
+    for key in KEYS {
+        let (v2, v3) = (instance.request("GET", &format!("/v2/keys{key}"), ""), client.call(&range_request(key, "")));
+        if damaged.contains(&key) {
+            assert_eq!((v2.status, &*v3.expect_err("the value is damaged").code), (500, "DATA_LOSS"), "{key}");
+        } else {
+            assert_eq!(v2.json()["node"]["value"], value(2, key));
+            assert_eq!(text(&v3.expect("an intact value").kvs[0].value), value(3, key));
+        }
+    }
+}
+
+/// Data directories with [`KEYS`].
+struct Fixture {
+    dir: TempDir,
+    /// Its log still begins with the first entry.
+    original: Instance,
+    /// Has the values only in snapshots.
+    member: Instance,
+}
+
+impl Fixture {
+    fn new() -> Self {
+        let original = Instance::with_flags(&["--snapshot-count=20"]);
+        let server = original.start();
+        for key in KEYS {
+            wait_for_snapshot(&original, &server);
+            set(&original, key, &value(2, key));
+            grpc(&original).put(key, &value(3, key));
+        }
+        wait_for_snapshot(&original, &server);
+        server.kill();
+
+        let dir = tempfile::tempdir().expect("a scratch directory");
+        let (member, _) = back_up(&original.data_dir, &dir.path().join("member"), &[]);
+        for data_dir in [&member.data_dir, &original.data_dir] {
+            for value in DAMAGED.iter().flat_map(|key| [value(2, key), value(3, key)]) {
+                // Events of the v2 API have further copies. Each call damages the first 64 bytes that are intact.
+                while damage_value(data_dir, &value) > 0 {}
+            }
+        }
+        Self { dir, original, member }
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.dir.path().join(name)
+    }
+
+    /// Writes the damaged keys again.
+    fn repair(&self) {
+        for key in DAMAGED {
+            set(&self.member, key, &value(2, key));
+            grpc(&self.member).put(key, &value(3, key));
+        }
+    }
+}
+
+#[test]
+fn backups_name_the_damaged_keys_until_they_are_written_again() {
+    let fixture = Fixture::new();
+    let _server = fixture.member.start();
+    let check = |stage: &str, damaged: &[&str]| {
+        let at = format!("rev:{}", grpc(&fixture.member).put("last", ""));
+        for (number, flags) in [&[][..], &["--salvage"], &["--at", &at]].into_iter().enumerate() {
+            let (copy, output) = back_up(&fixture.member.data_dir, &fixture.path(&format!("{stage}{number}")), flags);
+            let warning = "4 keys have damaged values in the source: /k/a, /k/a, /k/d, /k/d. In the backup, reads";
+            assert!(
+                if damaged.is_empty() { !output.contains("warning") } else { output.contains(warning) },
+                "{output}"
+            );
+            let _server = copy.start();
+            assert_only_damaged(&copy, damaged);
+        }
+    };
+    check("damaged", &DAMAGED);
+    fixture.repair();
+    check("repaired", &[]);
+}
+
+#[test]
+fn backups_take_damaged_values_from_the_log_if_it_has_them() {
+    let fixture = Fixture::new();
+    for (name, flags) in [("plain", &[][..]), ("salvaged", &["--salvage"])] {
+        let (copy, output) = back_up(&fixture.original.data_dir, &fixture.path(name), flags);
+        assert!(!output.contains("warning"), "{output}");
+        let _server = copy.start();
+        assert_only_damaged(&copy, &[]);
+    }
+}
+
+#[test]
+fn saved_snapshots_have_deletions_in_place_of_damaged_values() {
+    let fixture = Fixture::new();
+    let server = fixture.member.start();
+    let before = grpc(&fixture.member).put("last", "");
+    grpc(&fixture.member).put("/k/a", "again");
+    let file = fixture.path("file").display().to_string();
+    ringctl_with(&fixture.member, "3", &["snapshot", "save", &file]);
+    for key in DAMAGED {
+        let is_reported = |line: &str| line.contains(key) && line.contains("has a deletion of the key instead");
+        assert!(server.stderr().lines().any(is_reported), "{}", server.stderr());
+    }
+
+    let restore = |name: &str, run: &dyn Fn(&[&str])| {
+        let restored = Instance::at(&fixture.path(name));
+        let (peer, target) = (restored.peer_url(), restored.data_dir.display().to_string());
+        let cluster = format!("default={peer}");
+        let flags = ["--data-dir", &target, "--initial-cluster", &cluster, "--initial-advertise-peer-urls", &peer];
+        run(&[&["snapshot", "restore", &file], &flags[..]].concat());
+        restored
+    };
+    let check = |restored: &Instance| {
+        let values = |revision| {
+            let found = grpc(restored).call(&RangeRequest { revision, ..range_request("/k/", "/k0") });
+            found.expect("a range").kvs.iter().map(|kv| text(&kv.value)).collect::<Vec<_>>()
+        };
+        assert_eq!(values(before), [value(3, "/k/b"), value(3, "/k/c")]);
+        assert_eq!(values(0), ["again".to_owned(), value(3, "/k/b"), value(3, "/k/c")]);
+    };
+    let restored = restore("ringd", &|args| assert!(ringctl("3", args).status.success()));
+    let _server = restored.start();
+    check(&restored);
+
+    let Some(etcd) = installed_etcd("saved_snapshots_have_deletions_in_place_of_damaged_values") else { return };
+    let restored = restore("etcd", &|args| drop(etcdctl(&fixture.member, "", args)));
+    let _server =
+        restored.started(restored.etcd(&etcd, &["--initial-cluster", &format!("default={}", restored.peer_url())]));
+    check(&restored);
+}
+
+#[test]
+fn the_history_marks_damaged_values_and_has_all_others() {
+    let fixture = Fixture::new();
+    let (member, data_dir) = (&fixture.member, &fixture.member.data_dir);
+    let _server = member.start();
+    let at = format!("rev:{}", grpc(member).put("last", ""));
+    let failure = |args: &[&str]| {
+        let output = Command::new(&*RINGWAL).arg(args[0]).arg(data_dir).args(&args[1..]).output();
+        let output = output.expect("ringwal runs");
+        assert!(!output.status.success(), "{args:?}");
+        all_text(&output)
+    };
+    assert!(failure(&["verify"]).contains("the checksum of the value"));
+    for api in [2, 3] {
+        let flag = format!("--api={api}");
+        assert_eq!(text(&ringwal(data_dir, "show", &["/k/b", &flag]).stdout).trim_end(), value(api, "/k/b"));
+        assert!(failure(&["show", "/k/a", &flag]).contains("the value of /k/a is damaged"));
+        assert_eq!(text(&ringwal(data_dir, "ls", &["/k", &flag]).stdout).lines().collect::<Vec<_>>(), KEYS);
+    }
+    assert!(text(&ringwal(data_dir, "stat", &["--json"]).stdout).contains("garbageBytes"));
+    let source = data_dir.display().to_string();
+    for api in ["2", "3"] {
+        let import = |key| ringctl(api, &["--endpoints", &member.client_url(), "import", "--data-dir", &source, key]);
+        assert!(import("/k/b").status.success(), "{}", all_text(&import("/k/b")));
+        let refused = import("/k/a");
+        assert!(!refused.status.success() && all_text(&refused).contains("/k/a"), "{}", all_text(&refused));
+    }
+
+    fixture.repair();
+    let (keys, _) = history(member, &format!("/history/at?key=/k/&prefix=true&at={at}"));
+    let marks = keys.iter().map(|key| (key["valueDamaged"] == true, key["value"].is_string()));
+    assert!(marks.eq(KEYS.iter().flat_map(|key| [(DAMAGED.contains(key), !DAMAGED.contains(key)); 2])), "{keys:?}");
+    let (changes, _) = history(member, "/history?key=/k/&prefix=true");
+    let marked = changes.iter().filter(|change| change["prevValueDamaged"] == true && change["prevValue"].is_null());
+    assert_eq!(marked.count(), 4, "{changes:?}");
+    assert_eq!(text(&ringwal(data_dir, "log", &["--json"]).stdout).matches("prevValueDamaged").count(), 4);
+}
+
+#[test]
+fn v2_writes_and_watches_omit_a_damaged_previous_value() {
+    let fixture = Fixture::new();
+    let member = &fixture.member;
+    let _server = member.start();
+    let watch = |index: u64| format!("/v2/keys/k?wait=true&recursive=true&waitIndex={index}");
+    let next = member.request("GET", "/v2/keys/", "").etcd_index() + 1;
+    let mut watcher = member.connect();
+    watcher.begin_get(&watch(next));
+    let head = watcher.receive_head().expect("the watch begins");
+
+    let (replaced, deleted) = (set(member, "/k/a", "again"), member.request("DELETE", "/v2/keys/k/d", "").json());
+    for (event, key) in [(&replaced, "/k/a"), (&deleted, "/k/d")] {
+        assert!(event["prevNode"]["key"] == key && event["prevNode"]["value"].is_null(), "{event}");
+        let index = event["node"]["modifiedIndex"].as_u64().expect("an index");
+        assert_eq!(&member.request("GET", &watch(index), "").json(), event);
+    }
+    let mut body = Vec::new();
+    watcher.receive_body(&head, |part| body.extend_from_slice(part)).expect("an event");
+    assert_eq!(serde_json::from_slice::<serde_json::Value>(&body).expect("JSON"), replaced);
+
+    let damaged = deleted["prevNode"]["modifiedIndex"].as_u64().expect("an index");
+    assert_eq!(member.request("GET", &watch(damaged), "").json()["errorCode"], 401);
+}
+
+#[test]
+fn v3_watches_treat_damaged_values_as_compacted() {
+    let fixture = Fixture::new();
+    let _server = fixture.member.start();
+    let client = grpc(&fixture.member);
+    let request = WatchCreateRequest { prev_kv: true, ..watch_request("/k/", "/k0") };
+    let watch = client.watch(&[], request.clone());
+
+    let put = PutRequest { prev_kv: true, ..put_request("/k/a", "again") };
+    let refused = client.call(&put).expect_err("the previous value is damaged");
+    assert!(refused.code == "DATA_LOSS" && refused.message.contains("written or deleted successfully"), "{refused}");
+    assert_eq!(watch.event_values(1), ["again"]);
+    assert_eq!(watch.response::<WatchResponse>(1).events[0].prev_kv, None);
+    client.put("/k/b", "next");
+    assert_eq!(watch.event_values(2), ["again", "next"]);
+
+    // The keys were first written at the revisions 2 to 5.
+    let old = client.watch(&[], WatchCreateRequest { start_revision: 3, ..request.clone() });
+    let start_revision = old.find_response(|response| response.canceled).compact_revision;
+    assert_eq!(start_revision, 6);
+    assert_eq!(client.watch(&[], WatchCreateRequest { start_revision, ..request }).event_values(2), ["again", "next"]);
+}
