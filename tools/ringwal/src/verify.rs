@@ -12,7 +12,7 @@ use ringd_storage::recover::{Inspection, TORN_END, inspect};
 use ringd_storage::remedy::advise;
 use ringd_storage::salvage::salvage;
 use ringd_storage::scan::{NextFrame, SegmentReader};
-use ringd_storage::snapshot::{self, LayerReader, SnapshotError, SnapshotFault, SnapshotReader};
+use ringd_storage::snapshot::{self, LayerReader, SnapshotError, SnapshotReader};
 use ringd_storage::verdict::Refusal;
 use ringd_storage::walk::WalkError;
 use serde_json::{Value, json};
@@ -40,6 +40,10 @@ const VALUE_REMEDY: &str = "leave the file: the member starts, and gets this val
 const SEGMENT_REMEDY: &str = "verify the whole directory, which shows whether recovery needs this part of the log";
 
 impl Finding {
+    fn of_snapshot(error: SnapshotError, remedy: &str) -> Self {
+        Self { verdict: error.fault.to_string(), file: error.file, offset: error.offset, remedy: remedy.to_owned() }
+    }
+
     /// The commands in the remedy, in order.
     fn commands(&self) -> Vec<&str> {
         let is_command = |text: &&str| PROGRAMS.iter().any(|name| text.split(' ').next() == Some(name));
@@ -61,14 +65,6 @@ impl From<&Refusal> for Finding {
     }
 }
 
-impl From<SnapshotError> for Finding {
-    fn from(error: SnapshotError) -> Self {
-        let verdict = error.fault.to_string();
-        let remedy = if matches!(error.fault, SnapshotFault::Crc("value")) { VALUE_REMEDY } else { SNAPSHOT_REMEDY };
-        Self { file: error.file, offset: error.offset, verdict, remedy: remedy.to_owned() }
-    }
-}
-
 /// Prints whether the files at `path` are damaged, and how to repair them.
 pub fn run(args: &PathArgs, out: &mut dyn Write) -> Result<ExitStatus, CommandError> {
     let mut findings = Vec::new();
@@ -76,9 +72,8 @@ pub fn run(args: &PathArgs, out: &mut dyn Write) -> Result<ExitStatus, CommandEr
     match InspectedPath::find(&args.path, args.wal_dir.as_deref())? {
         InspectedPath::Directory(found) => directory(&found, &mut findings, &mut notes)?,
         InspectedPath::Segment(medium, name) => segment(&medium, &name, &mut findings, &mut notes),
-        InspectedPath::Snapshot(medium, name) => {
-            findings.extend(snapshot_file(&medium, &name).err().map(Finding::from))
-        }
+        InspectedPath::Snapshot(medium, name) => findings
+            .extend(snapshot_file(&medium, &name).err().map(|(error, remedy)| Finding::of_snapshot(error, remedy))),
     }
     let printed = print_report(&findings, &notes, args.json, out);
     // A closed pipe counts as success, and must not hide the damage.
@@ -161,7 +156,8 @@ fn directory(found: &ReadOnlyDirs, findings: &mut Vec<Finding>, notes: &mut Vec<
         let listed = snapshot::list(snap)
             .map_err(|error| CommandError::Message(format!("{}: {error}", snap.path().display())))?;
         for (_, name) in listed {
-            findings.extend(snapshot_file(snap, &name).err().filter(|error| !is_removed(error)).map(Finding::from));
+            let damage = snapshot_file(snap, &name).err().filter(|(error, _)| !is_removed(error));
+            findings.extend(damage.map(|(error, remedy)| Finding::of_snapshot(error, remedy)));
         }
     }
     if found.live {
@@ -191,10 +187,13 @@ fn summary(inspection: &Inspection) -> String {
     )
 }
 
-/// Checks the footer, all blocks and long values, and the order of the items.
-fn snapshot_file(medium: &FsMedium, name: &str) -> Result<(), SnapshotError> {
+/// Checks the footer, all blocks and long values, and the order of the items. An error comes with its remedy.
+fn snapshot_file(medium: &FsMedium, name: &str) -> Result<(), (SnapshotError, &'static str)> {
     // The older snapshot files that this one builds on aren't read. The check of a directory visits each file anyway.
-    SnapshotReader::alone(LayerReader::open(medium, name)?).for_each(|_, _| Ok::<_, SnapshotError>(()))
+    let file = SnapshotReader::alone(LayerReader::open(medium, name).map_err(|error| (error, SNAPSHOT_REMEDY))?);
+    // A damaged value affects only its key, so it must not hide damage that makes the whole file unusable.
+    file.for_each_with_locations(|_, _| Ok(())).map_err(|error| (error, SNAPSHOT_REMEDY))?;
+    file.for_each(|_, _| Ok(())).map_err(|error| (error, VALUE_REMEDY))
 }
 
 /// Checks a single segment, without the rest of the log.
