@@ -27,10 +27,10 @@ fn grpc(instance: &Instance) -> GrpcClient {
     GrpcClient::open(&format!("127.0.0.1:{}", instance.client_port)).expect("a server")
 }
 
-fn set(instance: &Instance, key: &str, value: &str) -> serde_json::Value {
+/// Writes a key of the v2 API. If its previous value is damaged, the response is an error that confirms the write.
+fn set(instance: &Instance, key: &str, value: &str) {
     let response = instance.request("PUT", &format!("/v2/keys{key}"), &format!("value={value}"));
-    assert!(response.status < 300, "{}", response.text());
-    response.json()
+    assert!(response.status < 300 || response.text().contains("the write was successful"), "{}", response.text());
 }
 
 /// Writes until a snapshot contains all earlier writes.
@@ -223,7 +223,7 @@ fn the_history_marks_damaged_values_and_has_all_others() {
 }
 
 #[test]
-fn v2_writes_and_watches_omit_a_damaged_previous_value() {
+fn v2_watches_omit_a_damaged_previous_value() {
     let fixture = Fixture::new();
     let member = &fixture.member;
     let _server = member.start();
@@ -233,11 +233,12 @@ fn v2_writes_and_watches_omit_a_damaged_previous_value() {
     watcher.begin_get(&watch(next));
     let head = watcher.receive_head().expect("the watch begins");
 
-    let (replaced, deleted) = (set(member, "/k/a", "again"), member.request("DELETE", "/v2/keys/k/d", "").json());
+    set(member, "/k/a", "again");
+    assert!(member.request("DELETE", "/v2/keys/k/d", "").text().contains("the write was successful"));
+    let [replaced, deleted] = [next, next + 1].map(|index| member.request("GET", &watch(index), "").json());
+    assert!(replaced["node"]["value"] == "again" && deleted["action"] == "delete", "{replaced} {deleted}");
     for (event, key) in [(&replaced, "/k/a"), (&deleted, "/k/d")] {
         assert!(event["prevNode"]["key"] == key && event["prevNode"]["value"].is_null(), "{event}");
-        let index = event["node"]["modifiedIndex"].as_u64().expect("an index");
-        assert_eq!(&member.request("GET", &watch(index), "").json(), event);
     }
     let mut body = Vec::new();
     watcher.receive_body(&head, |part| body.extend_from_slice(part)).expect("an event");

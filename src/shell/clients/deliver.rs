@@ -9,12 +9,12 @@ use std::time::Duration;
 use glommio::timer::Timer;
 
 use super::frontend::Frontend;
-use super::values::read_event;
 use crate::core::event::{ClientToken, LostWatcher, ProposalAnswer, ProposalFailure, ProposalOutcome};
 use crate::core::store::Event;
 use crate::metrics::{self, LoopStep};
 use crate::shell::host::clock;
 use crate::shell::member::client_outbox::Deliveries;
+use crate::shell::member::restore::read_event;
 
 /// Delivers results until the process ends.
 pub async fn run(front: &'static Frontend) {

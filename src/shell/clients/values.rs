@@ -54,8 +54,8 @@ async fn read(member: Rc<LocalMember>, versions: Vec<KeyValue>, on_damage: OnDam
     WorkResult::Values(Ok(found))
 }
 
-/// Reads the values of an event of the v2 API. A damaged previous value is omitted, because writing the key again is the remedy
-/// for the damage.
+/// Reads the values of an event of the v2 API for its watchers. A damaged previous value is omitted, because they couldn't
+/// continue after the event otherwise.
 ///
 /// # Errors
 /// The new value is damaged.
@@ -63,7 +63,7 @@ pub async fn read_event(member: Rc<LocalMember>, event: Rc<Event>) -> Result<Rc<
     let shorter = event.without_previous_value();
     match restore::read_event(Rc::clone(&member), event).await {
         Err(damaged) if !shorter.versions_in_files().any(|version| version.is_same_version(&damaged.version)) => {
-            tracing::error!("{}; the prevNode of the change that replaces it has no value", damaged.fault());
+            tracing::error!("{}; watches get a prevNode without this value", damaged.fault());
             restore::read_event(member, shorter).await
         }
         read => read,
