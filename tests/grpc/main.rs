@@ -4,6 +4,7 @@
 
 mod advisories;
 mod auth;
+mod compaction;
 mod gateway;
 mod memory;
 mod permissions;
@@ -272,11 +273,8 @@ fn a_slow_watcher_receives_all_events() {
 #[test]
 fn compaction_cancels_a_watch_that_has_not_read_the_events() {
     let (instance, _server, client) = start(&[]);
-    let slow = open(&instance);
-    let watch = slow.watch(&[], watch_request("gone/", "gone0"));
-    slow.stop_reading();
-    let last = (0..300).fold(0, |_, _| client.put("gone/key", &"x".repeat(1000)));
-    client.call(&CompactionRequest { revision: last, physical: false }).expect("a compaction");
+    let (slow, watch, last) = compaction::stall_watch(&instance, &client);
+    wait_until("the events to be freed", || instance.metric(compaction::SIZE) < 100_000.0);
     slow.resume_reading().expect("a connection");
     let end = watch.find_response(|response| response.canceled);
     assert_eq!((end.compact_revision, revision(&end.header)), (last, 0));

@@ -75,6 +75,14 @@ fn join(fragments: &[Fragment]) -> BTreeMap<i64, Vec<(i64, Vec<u8>)>> {
     watches
 }
 
+/// The keys in all messages of a `RangeStream` that must succeed.
+pub fn streamed_keys(stream: &GrpcCall) -> Vec<KeyValue> {
+    assert_eq!(stream.status().code, "OK");
+    let count = stream.wait(PATIENCE, |_| true, |progress| progress.responses.len());
+    let part = |number| stream.response::<RangeStreamResponse>(number).range_response.expect("a part");
+    (0..count).flat_map(|number| part(number).kvs).collect()
+}
+
 fn put_keys(client: &GrpcClient) {
     client.put_all(&(0..KEYS).map(key).collect::<Vec<_>>(), &"v".repeat(100));
 }

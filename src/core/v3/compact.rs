@@ -1,7 +1,8 @@
 //! Compaction: removes versions that can't be read any more.
 //!
-//! A compaction takes effect immediately. The memory is freed in slices, in the order of revisions. Deletions of the compacted
-//! revision itself are kept, because a watch may start there.
+//! A compaction takes effect immediately. The memory is freed in slices, in the order of revisions, up to the
+//! oldest revision that is held (`holds.rs`). Deletions of the compacted revision itself are kept, because a watch may start
+//! there.
 
 use ringd_storage::ids::Revision;
 use ringd_storage::payload::ItemClass;
@@ -10,6 +11,7 @@ use ringd_storage::snapshot::Removal;
 
 use super::Mvcc;
 use super::answer::{Body, Refusal, Response};
+use super::holds::Hold;
 
 /// Number of versions per slice, which takes about half a millisecond.
 const COMPACT_STEP: usize = if cfg!(test) { 2 } else { 1024 };
@@ -47,16 +49,45 @@ impl Mvcc {
             && versions[versions.logged(versions.log_end() - 1)].is_deleted()
     }
 
-    /// Whether [`Mvcc::compact_some`] can free memory now. Snapshots and exports in progress prevent that.
+    /// Whether [`Mvcc::compact_some`] can free memory now. Snapshots, exports, reads and watchers can prevent that.
     #[must_use]
     pub fn has_compacted(&self) -> bool {
+        self.will_free_versions() && self.versions.holds.oldest().is_none_or(|held| self.can_sweep_to(held))
+    }
+
+    /// Reports that a write lacks room, so that slow clients keep compacted versions only for a short time. Returns whether
+    /// the write should wait, because versions are about to be freed.
+    pub fn urge_compaction(&self) -> bool {
+        self.versions.holds.urge();
+        self.will_free_versions()
+    }
+
+    /// Whether there are compacted versions that no snapshot or export needs.
+    fn will_free_versions(&self) -> bool {
         self.capture.is_none() && !self.versions.has_exports() && self.has_versions_to_free()
     }
 
     /// Whether compacted versions still occupy memory.
     pub(super) fn has_versions_to_free(&self) -> bool {
-        self.swept < self.versions.log_end()
-            && self.versions[self.versions.logged(self.swept)].revision <= self.compacted
+        self.can_sweep_to(self.compacted)
+    }
+
+    /// Whether the next step of the compaction only frees a version that `revision` and later ones don't need.
+    fn can_sweep_to(&self, revision: Revision) -> bool {
+        self.swept < self.versions.log_end() && self.versions[self.versions.logged(self.swept)].revision <= revision
+    }
+
+    /// Whether the revision of a hold can still be read. A hold of a replaced key space moves to this one if possible.
+    pub(super) fn keeps(&self, hold: &mut Hold) -> bool {
+        if self.versions.holds.has_created(hold) {
+            return hold.revision >= self.intact;
+        }
+
+        let is_readable = hold.revision >= self.compacted;
+        if is_readable {
+            *hold = self.versions.holds.hold(hold.revision, hold.holder);
+        }
+        is_readable
     }
 
     /// Frees some compacted versions, and resets the cost for [`Mvcc::has_done_enough`]. This has no effect on the results
@@ -71,6 +102,7 @@ impl Mvcc {
             self.versions.remove_older(id);
             self.swept += 1;
             let version = &self.versions[id];
+            self.intact = self.intact.max(version.revision);
             if version.revision == self.compacted {
                 continue;
             }

@@ -13,6 +13,7 @@ use ringd_storage::payload::v3::KeyRange;
 
 use super::Mvcc;
 use super::answer::Refusal;
+use super::holds::{Hold, Holder};
 use super::key_value::Parts;
 use super::needed::NeededValues;
 
@@ -54,6 +55,8 @@ pub struct HashReader {
     asked: i64,
     found: KeySpaceHash,
     era: u64,
+    /// Holds the revision of the last compaction before the start.
+    hold: Hold,
     /// Whether [`HashStage::Keys`] has found a key that exists at the requested revision.
     has_keys: bool,
     remaining: BinaryHeap<Reverse<Remaining>>,
@@ -86,6 +89,7 @@ impl Mvcc {
                 compacted: self.compacted,
             },
             era: self.era,
+            hold: self.versions.holds.hold(self.compacted, Holder::Read),
             has_keys: false,
             // Allocated at once, to avoid copying during growth.
             remaining: BinaryHeap::with_capacity(if was_compacted { self.index.live() as usize } else { 0 }),
@@ -104,10 +108,10 @@ impl HashReader {
     /// Processes the next slice. Returns `None` until the hash is complete. Values may have to be provided in between.
     ///
     /// # Errors
-    /// [`Refusal::Compacted`] if the revision was compacted in the meantime.
+    /// [`Refusal::Compacted`] if the computation has to start again, and the revision was compacted in the meantime.
     pub fn slice(&mut self, store: &Mvcc) -> Result<Option<KeySpaceHash>, Refusal> {
-        if (self.era, self.found.compacted) != (store.era, store.compacted) {
-            // Versions may have been freed since the last slice, so the computation starts again.
+        if self.era != store.era || !store.keeps(&mut self.hold) {
+            // The versions that were found so far may not exist any more.
             *self = store.begin_hash(self.asked)?;
         }
         let mut steps = SLICE;

@@ -5,7 +5,7 @@
 //! | `check`, `answer` | validation of requests, results and errors |
 //! | `write`, `txn`, `range`, `progress` | execution of commands and reads, also in several steps |
 //! | `index`, `versions`, `key_value` | sorted keys, and their versions in memory |
-//! | `compact` | removal of old versions |
+//! | `compact`, `holds` | removal of old versions that no reader or watcher needs any more |
 //! | `placement`, `files_in_use`, `needed` | values in snapshot files |
 //! | `lease`, `watch`, `intervals` | leases and watchers |
 //! | `auth` | users, roles and permissions |
@@ -24,6 +24,7 @@
 //! 3. A revision becomes visible when it is complete: reads end at [`Mvcc::revision`], even during a long command.
 //! 4. Long work is split into steps, and no growing table of keys or versions copies more than a few thousand entries
 //!    at once.
+//! 5. A compaction only affects requests that arrive later, and clients that read too slowly (`holds.rs`).
 
 mod answer;
 pub mod auth;
@@ -34,6 +35,7 @@ mod counts;
 mod export;
 mod files_in_use;
 mod hash;
+mod holds;
 mod index;
 mod intervals;
 mod key_value;
@@ -96,6 +98,8 @@ pub struct Mvcc {
     compacted: Revision,
     /// The first entry in the log of versions that the last compaction has not processed yet.
     swept: u64,
+    /// The oldest revision of which no version was freed since the key space was loaded.
+    intact: Revision,
     index: Index,
     versions: Versions,
     leases: Leases,
@@ -162,6 +166,7 @@ impl Mvcc {
             revision: FIRST_REVISION,
             compacted: Revision::ZERO,
             swept: 0,
+            intact: Revision::ZERO,
             index: Index::new(hash_seed),
             versions: Versions::new(),
             leases: Leases::default(),
@@ -297,9 +302,10 @@ impl Mvcc {
         Response { revision, body }
     }
 
-    /// Advances the clock of the leases by the monotonic time since the last tick, but by `tick_max` at most.
+    /// Advances the clock of leases and holds by the monotonic time since the last tick, but by `tick_max` at most.
     pub(crate) fn tick_leases(&mut self, passed: Duration, tick_max: Duration) {
         self.leases.tick(passed, tick_max);
+        self.versions.holds.tick(passed.min(tick_max), self.compacted);
     }
 
     /// Reports that this member leads in `term` and has applied all entries of earlier terms, or with `None` that it doesn't

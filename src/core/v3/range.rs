@@ -1,13 +1,15 @@
 //! Range requests at the current or an earlier revision.
 //!
 //! A long read finds, sorts and counts keys in slices, and can be interrupted after any key. It shows a single revision,
-//! regardless of writes in the meantime.
+//! regardless of writes and compactions in the meantime. If that revision is lost, because its hold has ended or a snapshot
+//! has replaced the key space, a read of the current state starts again.
 
 use ringd_storage::ids::Revision;
 use ringd_storage::payload::v3::{KeyRange, Range, SortOrder, SortTarget};
 
 use super::Mvcc;
 use super::answer::{Body, Refusal, Response};
+use super::holds::{Hold, Holder};
 use super::key_value::KeyValue;
 use super::needed::NeededValues;
 use super::progress::{ReadStage, Reading, Sorted};
@@ -21,6 +23,8 @@ pub struct RangeReader {
     query: Range<'static>,
     reading: Reading,
     needed: NeededValues,
+    /// `None` when all keys are found and counted.
+    hold: Option<Hold>,
 }
 
 impl RangeReader {
@@ -28,13 +32,26 @@ impl RangeReader {
     /// called.
     ///
     /// # Errors
-    /// [`Refusal::Compacted`] if the revision was compacted in the meantime.
+    /// [`Refusal::Compacted`] if the revision is lost, and either the request names it or the caller has taken keys of it.
     pub fn slice(&mut self, store: &Mvcc, keys_max: usize) -> Result<bool, Refusal> {
-        if self.reading.revision < store.compacted {
-            return Err(Refusal::Compacted);
-        }
         let query = Range { range: KeyRange { key: &self.key, end: &self.end }, ..self.query };
-        Ok(!store.read_some(&query, &mut self.reading, &mut self.needed, &mut { keys_max }))
+        if let Some(hold) = &mut self.hold
+            && !store.keeps(hold)
+        {
+            if query.revision > 0 || self.reading.taken > 0 {
+                return Err(Refusal::Compacted);
+            }
+            if self.reading.let_go(keys_max) {
+                *self = store.begin_reader(&query, hold.holder)?;
+            }
+            return Ok(true);
+        }
+
+        let is_complete = store.read_some(&query, &mut self.reading, &mut self.needed, &mut { keys_max });
+        if is_complete || self.reading.stage == ReadStage::Arrange {
+            self.hold = None;
+        }
+        Ok(!is_complete)
     }
 
     /// The values that must be provided before the read can continue, because they determine the order of the keys.
@@ -61,6 +78,7 @@ impl RangeReader {
     /// Frees up to `keys_max` keys of an abandoned read, because freeing many keys at once takes too long. Returns true when
     /// none are left.
     pub fn let_go(&mut self, keys_max: usize) -> bool {
+        self.hold = None;
         self.reading.let_go(keys_max)
     }
 
@@ -117,7 +135,7 @@ impl Mvcc {
     /// # Errors
     /// The revision is compacted or in the future.
     pub fn range(&self, query: &Range<'_>) -> Result<Response, Refusal> {
-        self.check_revision(query)?;
+        self.check_revision(query, self.revision)?;
         let mut reading = Reading::new(query, self.revision);
         self.read_some(query, &mut reading, &mut NeededValues::default(), &mut { usize::MAX });
         Ok(self.answer(reading.now, Body::Range(reading.result)))
@@ -128,14 +146,7 @@ impl Mvcc {
     /// # Errors
     /// See [`Mvcc::range`].
     pub fn begin_range(&self, query: &Range<'_>) -> Result<RangeReader, Refusal> {
-        self.check_revision(query)?;
-        Ok(RangeReader {
-            key: query.range.key.to_vec(),
-            end: query.range.end.to_vec(),
-            query: Range { range: KeyRange::one(b""), ..*query },
-            reading: Reading::new(query, self.revision),
-            needed: NeededValues::default(),
-        })
+        self.begin_reader(query, Holder::Read)
     }
 
     /// Like [`Mvcc::begin_range`], for a caller that calls [`RangeReader::take_found`] after each slice.
@@ -143,10 +154,25 @@ impl Mvcc {
     /// # Errors
     /// See [`Mvcc::range`].
     pub fn begin_stream(&self, query: &Range<'_>) -> Result<RangeReader, Refusal> {
-        let mut reader = self.begin_range(query)?;
-        // `find_some` reserves memory for all keys only if `from` is empty. The caller takes the keys in small parts.
-        reader.reading.from = reader.key.clone();
-        Ok(reader)
+        self.begin_reader(query, Holder::Stream)
+    }
+
+    fn begin_reader(&self, query: &Range<'_>, holder: Holder) -> Result<RangeReader, Refusal> {
+        self.check_revision(query, self.revision)?;
+
+        let mut reading = Reading::new(query, self.revision);
+        if holder == Holder::Stream {
+            // `find_some` reserves memory for all keys only if `from` is empty. The caller takes the keys in small parts.
+            reading.from = query.range.key.to_vec();
+        }
+        Ok(RangeReader {
+            key: query.range.key.to_vec(),
+            end: query.range.end.to_vec(),
+            query: Range { range: KeyRange::one(b""), ..*query },
+            hold: Some(self.versions.holds.hold(reading.revision, holder)),
+            reading,
+            needed: NeededValues::default(),
+        })
     }
 
     /// Continues a read until `budget` is used up, or until a value has to be read first. Returns true when the read is complete.

@@ -3,6 +3,7 @@
 mod cases;
 mod exports;
 mod hashes;
+mod holds;
 mod layers;
 mod model;
 mod placement;

@@ -9,6 +9,7 @@ use ringd_storage::payload::v3::{Compare, KeyRange, Op, Operand, Range, Relation
 use super::Mvcc;
 use super::answer::{Body, RangeResult, Refusal, Response};
 use super::check::is_read_only;
+use super::holds::{Hold, Holder};
 use super::key_value::{KeyValue, Parts};
 use super::needed::NeededValues;
 use super::progress::{Comparing, Deleting, OpenTxn, PartialOperation, Reading, RunningTxn};
@@ -23,24 +24,28 @@ enum TxnStep<'t, 'a> {
 
 /// A read-only transaction that is executed in slices by [`Mvcc::read_txn`].
 #[derive(Debug)]
-pub struct TxnReader(RunningTxn);
+pub struct TxnReader {
+    running: RunningTxn,
+    /// Holds the revision at the start. Each slice checks the revisions that operations name.
+    hold: Hold,
+}
 
 impl TxnReader {
     /// The values that must be provided before the transaction can continue.
     pub const fn needed(&mut self) -> &mut NeededValues {
-        &mut self.0.needed
+        &mut self.running.needed
     }
 
     /// Frees up to `keys_max` keys of an abandoned transaction. Returns true when none are left.
     pub fn let_go(&mut self, keys_max: usize) -> bool {
-        if let PartialOperation::Range(reading) = &mut self.0.operation
+        if let PartialOperation::Range(reading) = &mut self.running.operation
             && !reading.let_go(keys_max)
         {
             return false;
         }
-        self.0.operation = PartialOperation::None;
+        self.running.operation = PartialOperation::None;
         let mut left = keys_max;
-        self.0.open.iter_mut().flat_map(|open| &mut open.responses).all(|response| response.let_go(&mut left))
+        self.running.open.iter_mut().flat_map(|open| &mut open.responses).all(|response| response.let_go(&mut left))
     }
 }
 
@@ -48,13 +53,15 @@ impl Mvcc {
     /// Starts a read-only transaction.
     #[must_use]
     pub fn begin_read_txn(&self) -> TxnReader {
-        TxnReader(RunningTxn::new(self.begin(), self.revision, true))
+        let hold = self.versions.holds.hold(self.revision, Holder::Read);
+        TxnReader { running: RunningTxn::new(self.begin(), self.revision, true), hold }
     }
 
     /// Processes about `keys_max` more keys of a read-only transaction. Returns `None` until the transaction is complete.
+    /// Like a range request, the transaction starts again if its revision is lost.
     ///
     /// # Errors
-    /// The error of an operation, or [`Refusal::Compacted`] if the revision was compacted in the meantime.
+    /// The error of an operation.
     ///
     /// # Panics
     /// The transaction contains a write.
@@ -65,10 +72,13 @@ impl Mvcc {
         keys_max: usize,
     ) -> Option<Result<Response, Refusal>> {
         assert!(is_read_only(txn), "only log entries may write");
-        if reader.0.now < self.compacted {
-            return Some(Err(Refusal::Compacted));
+        if !self.keeps(&mut reader.hold) {
+            if reader.let_go(keys_max) {
+                *reader = self.begin_read_txn();
+            }
+            return None;
         }
-        self.run(txn, &mut reader.0, &mut { keys_max })
+        self.run(txn, &mut reader.running, &mut { keys_max })
     }
 
     /// Continues a transaction. Returns `None` if `budget` is used up before the end, or if a value has to be read first.
@@ -150,7 +160,7 @@ impl Mvcc {
             running.checked += 1;
         }
         Some(steps.iter().try_for_each(|step| match step {
-            TxnStep::Do(Op::Range(range)) => self.check_revision(range),
+            TxnStep::Do(Op::Range(range)) => self.check_revision(range, running.now),
             _ => Ok(()),
         }))
     }
@@ -192,9 +202,9 @@ impl Mvcc {
         None
     }
 
-    /// Checks that the revision of a read is neither compacted nor in the future.
-    pub(super) fn check_revision(&self, range: &Range<'_>) -> Result<(), Refusal> {
-        if range.revision > self.revision.get() as i64 {
+    /// Checks that the revision of a read is neither compacted nor after `now`, the newest revision that the request sees.
+    pub(super) fn check_revision(&self, range: &Range<'_>, now: Revision) -> Result<(), Refusal> {
+        if range.revision > now.get() as i64 {
             Err(Refusal::FutureRevision)
         } else if range.revision > 0 && Revision::new(range.revision as u64) < self.compacted {
             Err(Refusal::Compacted)

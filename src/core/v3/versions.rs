@@ -20,6 +20,7 @@ use ringd_storage::snapshot::index_bytes_per_item;
 
 use super::super::slab::Slab;
 use super::files_in_use::FilesInUse;
+use super::holds::Holds;
 use super::key_value::KeyValue;
 
 /// The value of links that point to no version.
@@ -93,6 +94,7 @@ pub(super) struct Versions {
     pub(super) files: FilesInUse,
     /// Each export in progress has a clone of this pointer, and no version is freed while clones exist.
     pub(super) exports: Rc<()>,
+    pub(super) holds: Holds,
 }
 
 impl Versions {
@@ -110,6 +112,7 @@ impl Versions {
             index_bytes: 0,
             files: FilesInUse::default(),
             exports: Rc::default(),
+            holds: Holds::default(),
         }
     }
 

@@ -1,13 +1,15 @@
 //! Watchers of the v3 key space.
 //!
 //! A watcher doesn't queue events. It has a position in the log of versions (`versions.rs`), and reads the events from there
-//! when its client has room. A slow client therefore needs no memory, but its watch ends when a compaction removes versions
-//! that it hasn't read.
+//! when its client has room. A watcher with unread events holds them for a limited time (`holds.rs`). If its client needs
+//! longer, the watch ends when a compaction removes versions that it hasn't read.
 //!
 //! Invariants:
 //! 1. A watcher receives each event of its keys from its first revision on, once and in order.
 //! 2. A watcher with new events is woken once ([`Woken`]), and again only after it has read all events of complete revisions.
 //! 3. The cost of a write depends on the number of watchers of its key, not on the number of other watchers.
+
+use std::rc::Rc;
 
 use ringd_storage::ids::Revision;
 use ringd_storage::payload::v3::KeyRange;
@@ -15,6 +17,7 @@ use ringd_storage::payload::v3::KeyRange;
 use super::super::path_index::PathIndex;
 use super::super::slab::Slab;
 use super::answer::Refusal;
+use super::holds::{Hold, Holder};
 use super::intervals::Intervals;
 use super::key_value::KeyValue;
 use super::versions::{NONE, Version, Versions};
@@ -89,6 +92,10 @@ struct Watcher {
     since: Revision,
     /// The entries of the log of versions that may concern the watcher and are unread: the first one, and the exclusive end.
     unread: (u64, u64),
+    /// Keeps the unread events, and the previous versions of their keys. Shared by the watchers that one write wakes.
+    hold: Option<Rc<Hold>>,
+    /// The end of `unread` when the hold began. A watcher that gets there has kept up, and gets a new hold.
+    renews_at: u64,
     /// The last read revision, if some of its events are unread.
     partly_read: Option<Revision>,
     /// Whether the watcher was woken and has not read all events since. Initially true.
@@ -174,6 +181,8 @@ impl KeyWatchers {
             prev,
             since,
             unread,
+            hold: None,
+            renews_at: 0,
             partly_read: None,
             is_woken: true,
             is_too_late: since < compacted,
@@ -181,6 +190,7 @@ impl KeyWatchers {
             no_delete,
             prev_kv,
         });
+        self.watchers[slot].renew_hold(versions);
         if prev == NONE {
             self.watched[watched].head = slot;
         } else {
@@ -305,6 +315,9 @@ impl KeyWatchers {
         }
         let watcher = &mut self.watchers[id.slot];
         watcher.unread.0 = at;
+        if at >= watcher.renews_at {
+            watcher.renew_hold(versions);
+        }
         watcher.partly_read = last.filter(|_| read == WatchRead::MidRevision);
         if read == WatchRead::CaughtUp {
             watcher.is_woken = at < end;
@@ -349,6 +362,7 @@ impl KeyWatchers {
                 versions.log_find(next)
             };
             watcher.unread = (first.min(end), end);
+            watcher.renew_hold(versions);
             if !std::mem::replace(&mut watcher.is_woken, true) {
                 let id = WatcherId { slot, generation: watcher.generation };
                 self.woken.push(Woken { token: watcher.token, watcher: id });
@@ -365,6 +379,8 @@ impl KeyWatchers {
             prev: NONE,
             since: Revision::ZERO,
             unread: (0, 0),
+            hold: None,
+            renews_at: 0,
             partly_read: None,
             is_woken: true,
             is_too_late: false,
@@ -399,7 +415,7 @@ impl KeyWatchers {
     pub(super) fn notify(&mut self, versions: &Versions, id: u32, number: u64) -> usize {
         let (version, key) = (&versions[id], versions.key(id));
         let Self { watchers, watched, by_key, ranges, by_range, woken, .. } = self;
-        let mut count = 0;
+        let (mut count, mut hold) = (0, None);
         let mut notify_all = |watched: &WatchedKeys| {
             let mut at = watched.head;
             while at != NONE {
@@ -408,6 +424,8 @@ impl KeyWatchers {
                 if watcher.wants(version) {
                     if watcher.unread.0 == watcher.unread.1 {
                         watcher.unread.0 = number;
+                        watcher.hold = Some(Rc::clone(hold.get_or_insert_with(|| hold_events(versions, id))));
+                        watcher.renews_at = number + 1;
                     }
                     watcher.unread.1 = number + 1;
                     if !std::mem::replace(&mut watcher.is_woken, true) {
@@ -426,7 +444,20 @@ impl KeyWatchers {
     }
 }
 
+/// Holds the events from version `id` on.
+fn hold_events(versions: &Versions, id: u32) -> Rc<Hold> {
+    let before = Revision::new(versions[id].revision.get() - 1);
+    Rc::new(versions.holds.hold(before, Holder::Watcher))
+}
+
 impl Watcher {
+    /// Holds the events that are unread now, instead of earlier ones.
+    fn renew_hold(&mut self, versions: &Versions) {
+        let (from, to) = self.unread;
+        self.hold = (from < to && !self.is_too_late).then(|| hold_events(versions, versions.logged(from)));
+        self.renews_at = to;
+    }
+
     /// Whether the watcher reports this version, if it watches the key.
     fn wants(&self, version: &Version) -> bool {
         let is_filtered = if version.is_deleted() { self.no_delete } else { self.no_put };

@@ -239,6 +239,8 @@ pub struct RangeStream {
     /// The message that is being sent. Its length counts for the memory limit for responses.
     pub part: Option<ResponsePieces>,
     pub keys_only: bool,
+    /// Whether the request names a revision.
+    pub has_revision: bool,
     /// The reader has found all keys.
     pub is_complete: bool,
 }

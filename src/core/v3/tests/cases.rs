@@ -92,12 +92,12 @@ fn writes_add_at_most_growth_max() {
     }
 }
 
-fn nth_key(number: u32) -> Vec<u8> {
+pub(super) fn nth_key(number: u32) -> Vec<u8> {
     format!("key{number:08}").into_bytes()
 }
 
 /// A key space with the lease 7 and `keys` keys, which belong to `lease`.
-fn filled(keys: u32, lease: LeaseId) -> Mvcc {
+pub(super) fn filled(keys: u32, lease: LeaseId) -> Mvcc {
     let mut store = Mvcc::new(1);
     apply(&mut store, &Write::LeaseGrant { id: LeaseId::new(7), ttl: 60 }).unwrap();
     for at in 0..keys {
@@ -153,9 +153,6 @@ fn a_long_read_shows_a_single_revision() {
     let Response { revision, body } = reader.finish(&store);
     // The response has the revision at which the read began, so that a watch from this revision on misses no event.
     assert_eq!((body, revision), (expected.body, expected.revision));
-    let mut late = store.begin_range(&Range { revision: 50, ..query }).unwrap();
-    apply(&mut store, &Write::Compact { revision: 60 }).unwrap();
-    assert_eq!(late.slice(&store, 7), Err(Refusal::Compacted));
 }
 
 /// Applies a command, and checks that no step changes more than a few keys. Returns the number of steps.
@@ -341,8 +338,10 @@ fn a_long_read_only_transaction_shows_a_single_revision() {
     let compacted = read(&mut store, 7, &mut |store| {
         apply(store, &Write::Put(Put::new(b"k", b"new"))).unwrap();
         apply(store, &Write::Compact { revision: store.revision().get() as i64 }).unwrap();
+        store.compact_some();
     });
-    assert_eq!(compacted, Err(Refusal::Compacted));
+    assert_eq!(compacted, expected);
+    let mut store = filled(100, LeaseId::NONE);
     let mut abandoned = store.begin_read_txn();
     assert_eq!(store.read_txn(&txn, &mut abandoned, 250), None);
     let parts = (0..).take_while(|_| !abandoned.let_go(10)).count();
@@ -385,8 +384,8 @@ fn apply_at(store: &mut Mvcc, write: &Write<'_>, now: UnixNanos, term: Term) -> 
     result.unwrap()
 }
 
-/// Advances the monotonic clock of the leases.
-fn pass(store: &mut Mvcc, seconds: u64) {
+/// Advances the monotonic clock of leases and holds.
+pub(super) fn pass(store: &mut Mvcc, seconds: u64) {
     (0..seconds).for_each(|_| store.tick_leases(Duration::from_secs(1), Duration::from_secs(1)));
 }
 

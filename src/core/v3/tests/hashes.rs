@@ -91,7 +91,9 @@ fn writes_and_compactions_do_not_change_a_hash_in_progress() {
     for (revision, expected) in [41, 70, 100].into_iter().zip(before) {
         assert_eq!(hash(&mut store, revision, &mut change), Ok(expected));
     }
-    let mut compactions = vec![60, 50];
+
+    let expected = hashes(&mut store, &[70]);
+    let mut compactions = vec![80, 60, 50];
     let mut compact = |store: &mut Mvcc| {
         if let Some(revision) = compactions.pop() {
             apply(store, &Write::Compact { revision }).unwrap();
@@ -100,11 +102,6 @@ fn writes_and_compactions_do_not_change_a_hash_in_progress() {
             }
         }
     };
-    let found = hash(&mut store, 70, &mut compact).unwrap();
-    assert_eq!(hashes(&mut store, &[70]), [found], "the computation has started again");
-    compactions.push(80);
-    let mut compact = |store: &mut Mvcc| {
-        compactions.pop().map(|revision| apply(store, &Write::Compact { revision }));
-    };
+    assert_eq!(hash(&mut store, 70, &mut compact), Ok(expected[0]));
     assert_eq!(hash(&mut store, 70, &mut compact), Err(Refusal::Compacted));
 }

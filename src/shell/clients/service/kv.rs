@@ -45,6 +45,12 @@ const SORTS_TOO_MUCH: Status = Status::fixed(
     "the values to sort exceed --ringd-answers-bytes: set a limit, or sort the keys in the client",
 );
 
+/// The end of a stream of the current state whose revision is lost. Its keys can't be combined with those of a later one.
+const STREAM_OUTDATED: Status = Status::fixed(
+    Code::Unavailable,
+    "the revision of this stream is no longer available, because the client or the member fell too far behind: try again",
+);
+
 /// The header fields that all responses have in common.
 pub fn origin(front: &Frontend) -> Origin {
     let node = front.member.node.borrow();
@@ -158,8 +164,9 @@ pub fn range_stream(calls: &mut Calls, id: CallId, message: &[u8], is_current: b
         return Ok(Next::AfterRound(None));
     }
     let reader = calls.front.member.node.borrow().mvcc().begin_stream(&request.range)?;
-    let keys_only = request.range.keys_only;
-    let stream = RangeStream { reader, found: VecDeque::new(), part: None, keys_only, is_complete: false };
+    let (keys_only, has_revision) = (request.range.keys_only, request.range.revision > 0);
+    let stream =
+        RangeStream { reader, found: VecDeque::new(), part: None, keys_only, has_revision, is_complete: false };
     calls.set_state(id, State::StreamingRange(Box::new(stream)));
     calls.gathering.push_back(id);
     Ok(Next::Served)
@@ -184,8 +191,9 @@ pub fn continue_stream(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) {
         match read {
             Ok(has_more) => stream.is_complete = !has_more,
             Err(refusal) => {
+                let status = if stream.has_revision { refusal.into() } else { STREAM_OUTDATED };
                 calls.leftovers.push(State::StreamingRange(stream));
-                return calls.refuse(id, &refusal.into(), out);
+                return calls.refuse(id, &status, out);
             }
         }
         stream.found = stream.reader.take_found().into();
@@ -395,9 +403,12 @@ pub fn admit(
         let change = if growth == 0 { SizeChange::Shrinks } else { SizeChange::Grows };
         calls.admit(bytes, growth, |_| change)
     };
+    let frees_memory = admission != Admission::Yes && front.member.node.borrow().mvcc().urge_compaction();
     match admission {
         Admission::Yes => Ok(true),
         Admission::Later => Ok(false),
+        // Compacted versions count for the quota, but other clients that still read them must not make this write fail.
+        Admission::Refused(WriteRefusal::OverQuota) if frees_memory => Ok(false),
         Admission::Refused(WriteRefusal::DiskFull | WriteRefusal::OverQuota) => Err(status::NO_SPACE),
         Admission::Refused(WriteRefusal::Overload) => Err(status::TOO_MANY_REQUESTS),
     }

@@ -1,0 +1,61 @@
+//! Reads and watches of slow clients during compactions.
+
+use ringd_messages::*;
+
+use crate::grpc::{GrpcCall, GrpcClient};
+use crate::streams::streamed_keys;
+use crate::support::Instance;
+use crate::v3::{put_request, range_request, watch_request};
+use crate::{open, start, wait_until};
+
+pub const SIZE: &str = "etcd_mvcc_db_total_size_in_bytes";
+const EVENTS: usize = 300;
+
+fn compact(client: &GrpcClient, revision: i64) {
+    client.call(&CompactionRequest { revision, physical: false }).expect("a compaction");
+}
+
+/// Starts a watch whose client doesn't read, writes more events than its connection can take, and compacts them. Returns the
+/// connection, the watch and the last revision.
+pub fn stall_watch(instance: &Instance, client: &GrpcClient) -> (GrpcClient, GrpcCall, i64) {
+    let slow = open(instance);
+    let watch = slow.watch(&[], watch_request("key", ""));
+    slow.stop_reading();
+    let last = (0..EVENTS).fold(0, |_, _| client.put("key", &"x".repeat(1000)));
+    compact(client, last);
+    (slow, watch, last)
+}
+
+#[test]
+fn a_watch_that_reads_its_events_soon_survives_their_compaction() {
+    let (instance, _server, client) = start(&[]);
+    let (slow, watch, _) = stall_watch(&instance, &client);
+    slow.resume_reading().expect("a connection");
+    assert_eq!(watch.event_values(EVENTS).len(), EVENTS);
+    wait_until("the events to be freed", || instance.metric(SIZE) < 100_000.0);
+}
+
+#[test]
+fn a_stalled_watch_makes_no_write_exceed_the_quota() {
+    let (instance, _server, client) = start(&["--quota-backend-bytes=400000"]);
+    let _stalled = stall_watch(&instance, &client);
+    for number in 0..6 {
+        client.call(&put_request(&format!("other/{number}"), &"x".repeat(50_000))).expect("the quota has room");
+    }
+}
+
+#[test]
+fn a_stream_of_the_current_state_survives_a_compaction() {
+    let (instance, _server, client) = start(&[]);
+    let keys: Vec<String> = (0..5000).map(|number| format!("long/{number:06}")).collect();
+    client.put_all(&keys, &"v".repeat(300));
+    let reader = open(&instance);
+    reader.stop_reading();
+    let stream = reader.start(Method::RangeStream, &[], &range_request("long/", "long0"), true);
+    wait_until("a message to be created", || instance.metric("ringd_answers_bytes") > 0.0);
+
+    compact(&client, client.put(&keys[4999], "new"));
+    reader.resume_reading().expect("a connection");
+    let kvs = streamed_keys(&stream);
+    assert!(kvs.len() == keys.len() && kvs.iter().all(|kv| kv.value == [b'v'; 300]));
+}
