@@ -332,6 +332,12 @@ fn migrate_copies_changes_of_etcd_with_equal_revisions() {
             etcdctl(&old, "", &["compact", "5"]);
         }
     }
+    let status: Value = serde_json::from_str(&etcdctl(&old, "", &["get", "a", "-w", "json"])).expect("JSON");
+    etcdctl(&old, "", &["compact", &status["header"]["revision"].to_string()]);
+    for _ in 0..2 {
+        let (code, output) = migrate(&old, &new);
+        assert!(code == Some(0) && output.contains("equal at revision"), "{output}");
+    }
     // Without a common history, changes can't be copied.
     etcdctl(&new, "", &["put", "from", "elsewhere"]);
     etcdctl(&old, "", &["put", "from", "here"]);

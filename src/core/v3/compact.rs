@@ -26,6 +26,7 @@ impl Mvcc {
             return Err(Refusal::FutureRevision);
         }
         self.compacted = revision;
+        self.hashes.get_mut().compact(revision);
         // Starts at the first log entry again, to free versions that the last compaction kept because they belonged to its
         // revision.
         self.swept = self.versions.log_first();

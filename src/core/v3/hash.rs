@@ -15,6 +15,7 @@ use super::Mvcc;
 use super::answer::Refusal;
 use super::holds::{Hold, Holder};
 use super::key_value::Parts;
+use super::known_hashes::KeySpaceHash;
 use super::needed::NeededValues;
 
 /// Number of versions per slice, which takes a few tenths of a millisecond.
@@ -24,20 +25,10 @@ const STEP_BYTES: usize = 4096;
 /// Number of versions whose values are requested together.
 const AHEAD: u64 = 64;
 
-/// The result of a hash computation.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct KeySpaceHash {
-    pub hash: u32,
-    /// The newest revision at the start of the computation.
-    pub revision: Revision,
-    /// The revision of the hash.
-    pub upto: Revision,
-    /// The revision of the last compaction, or zero.
-    pub compacted: Revision,
-}
-
 /// The next step of the computation.
 enum HashStage {
+    /// Return the hash, which is known.
+    Done,
     /// Find the versions that a compaction has kept, starting with this key.
     Keys(Vec<u8>),
     /// Hash the versions that a compaction has kept.
@@ -68,31 +59,38 @@ impl Mvcc {
     /// Starts computing the hash at a revision. Zero and negative numbers stand for the current revision.
     ///
     /// # Errors
-    /// The revision is in the future, or before the last compaction.
+    /// The revision is in the future, or before the last compaction and its hash is unknown.
     pub fn begin_hash(&self, revision: i64) -> Result<HashReader, Refusal> {
         let asked = u64::try_from(revision).ok().filter(|revision| *revision > 0).map(Revision::new);
-        if asked.is_some_and(|revision| revision < self.compacted) {
+        let known = asked.and_then(|revision| self.hashes.borrow().of_compaction(revision));
+        if known.is_none() && asked.is_some_and(|revision| revision < self.compacted) {
             return Err(Refusal::Compacted);
         }
         if asked.is_some_and(|revision| revision > self.revision) {
             return Err(Refusal::FutureRevision);
         }
-        let was_compacted = self.compacted != Revision::ZERO;
-        let stage = if was_compacted { HashStage::Keys(vec![0]) } else { HashStage::Remaining };
-        let upto = asked.unwrap_or(self.revision);
+
+        let (found, stage, keys) = match known {
+            Some(known) => (KeySpaceHash { revision: self.revision, ..known }, HashStage::Done, 0),
+            None => {
+                let (revision, compacted) = (self.revision, self.compacted);
+                let start =
+                    KeySpaceHash { hash: crc32c::crc32c(b"key"), revision, upto: asked.unwrap_or(revision), compacted };
+                if compacted == Revision::ZERO {
+                    (start, HashStage::Remaining, 0)
+                } else {
+                    (start, HashStage::Keys(vec![0]), self.index.live() as usize)
+                }
+            }
+        };
         Ok(HashReader {
             asked: revision,
-            found: KeySpaceHash {
-                hash: crc32c::crc32c(b"key"),
-                revision: self.revision,
-                upto,
-                compacted: self.compacted,
-            },
+            found,
             era: self.era,
             hold: self.versions.holds.hold(self.compacted, Holder::Read),
             has_keys: false,
             // Allocated at once, to avoid copying during growth.
-            remaining: BinaryHeap::with_capacity(if was_compacted { self.index.live() as usize } else { 0 }),
+            remaining: BinaryHeap::with_capacity(keys),
             stage,
             needed: NeededValues::default(),
         })
@@ -117,6 +115,7 @@ impl HashReader {
         let mut steps = SLICE;
         while steps > 0 {
             match &mut self.stage {
+                HashStage::Done => return Ok(Some(self.found)),
                 HashStage::Keys(from) => {
                     let from = std::mem::take(from);
                     self.find_remaining(store, &from, &mut steps);
@@ -133,6 +132,9 @@ impl HashReader {
                 HashStage::Log(at) => {
                     let id = (*at < store.versions.log_end()).then(|| store.versions.logged(*at));
                     let Some(id) = id.filter(|id| store.versions[*id].revision <= self.found.upto) else {
+                        if self.found.compacted == store.compacted {
+                            store.hashes.borrow_mut().add(self.found);
+                        }
                         return Ok(Some(self.found));
                     };
                     let next = *at + 1;

@@ -11,7 +11,7 @@
 //! | `auth` | users, roles and permissions |
 //! | `counts` | counters of operations for metrics |
 //! | `capture`, `load` | writing and reading snapshots |
-//! | `export`, `hash` | snapshot files for etcd, and etcd's hash of the key space |
+//! | `export`, `hash`, `known_hashes` | snapshot files for etcd, and etcd's hash of the key space |
 //!
 //! The key space has no randomness or I/O, and reads no clock: each command carries its time, and callers report how
 //! much time has passed for the leases.
@@ -39,6 +39,7 @@ mod holds;
 mod index;
 mod intervals;
 mod key_value;
+mod known_hashes;
 mod lease;
 mod load;
 mod needed;
@@ -54,6 +55,7 @@ mod versions;
 mod watch;
 mod write;
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -65,8 +67,9 @@ pub use answer::{Body, RangeResult, Refusal, Response};
 pub use check::{check, is_read_only};
 pub use counts::OperationCounts;
 pub use export::{Export, Replaced};
-pub use hash::{HashReader, KeySpaceHash};
+pub use hash::HashReader;
 pub use key_value::{KeyValue, Parts};
+pub use known_hashes::KeySpaceHash;
 pub use lease::{LEASE_TTL_MAX, LeaseRenewal, LeaseView};
 pub use load::MvccLoader;
 pub use needed::NeededValues;
@@ -79,6 +82,7 @@ use super::unsaved::UnsavedChanges;
 use auth::{AccessRequest, AuthStore};
 use counts::OperationCounter;
 use index::Index;
+use known_hashes::KnownHashes;
 use lease::{DueLeases, Leases};
 use progress::{STEP, UnfinishedCommand};
 use versions::Versions;
@@ -116,6 +120,7 @@ pub struct Mvcc {
     /// Reused buffer for encoding versions.
     scratch: Vec<u8>,
     counter: OperationCounter,
+    hashes: RefCell<KnownHashes>,
 }
 
 /// A snapshot that is being written.
@@ -179,6 +184,7 @@ impl Mvcc {
             era: 0,
             scratch: Vec::new(),
             counter: OperationCounter::default(),
+            hashes: RefCell::default(),
         }
     }
 

@@ -105,3 +105,25 @@ fn writes_and_compactions_do_not_change_a_hash_in_progress() {
     assert_eq!(hash(&mut store, 70, &mut compact), Ok(expected[0]));
     assert_eq!(hash(&mut store, 70, &mut compact), Err(Refusal::Compacted));
 }
+
+#[test]
+fn a_requested_hash_stays_the_same_when_its_revision_is_compacted() {
+    let mut store = Mvcc::new(1);
+    let mut known = Vec::new();
+    for _ in 0..11 {
+        (0..3).for_each(|_| drop(apply(&mut store, &Write::Put(Put::new(b"a", b"1")))));
+        let revision = store.revision().get().cast_signed();
+        let before = hashes(&mut store, &[revision - 1, revision])[1];
+        known.push((revision, before));
+
+        apply(&mut store, &Write::Compact { revision }).unwrap();
+        assert_eq!(hashes(&mut store, &[revision]), [before]);
+        assert_ne!(hashes(&mut store, &[0]), [before], "as in etcd, the current hash is always computed");
+        assert_eq!(hash(&mut store, revision - 1, &mut |_| {}), Err(Refusal::Compacted));
+    }
+
+    assert_eq!(hash(&mut store, known[0].0, &mut |_| {}), Err(Refusal::Compacted));
+    for (revision, before) in &known[1..] {
+        assert_eq!(hashes(&mut store, &[*revision]), [*before]);
+    }
+}

@@ -129,12 +129,15 @@ impl Migration {
     /// compacted further than the target, compacts the target first.
     async fn compare(&self) -> Result<u32, V3Error> {
         let source = hash(&self.source, self.revision).await?;
-        let mut target = hash(&self.target, self.revision).await?;
+        // For the revision of a compaction, a server may return the hash from before the compaction, unless it is asked for
+        // its current hash.
+        let asked = if source.compact_revision == self.revision { 0 } else { self.revision };
+        let mut target = hash(&self.target, asked).await?;
         if source.compact_revision > target.compact_revision {
             // A hash only covers the history since the last compaction, so both clusters must be compacted equally.
             let request = CompactionRequest { revision: source.compact_revision, physical: false };
             let _: HeadOnly = self.target.call(Method::Compact, &request).await?;
-            target = hash(&self.target, self.revision).await?;
+            target = hash(&self.target, asked).await?;
         }
         if source.compact_revision < target.compact_revision {
             return Err(V3Error::general(format!(
