@@ -4,9 +4,15 @@
 
 mod advisories;
 mod auth;
+#[path = "../cluster/cluster.rs"]
+#[allow(dead_code, reason = "the suite `cluster` uses all of it")]
+mod cluster;
 mod compaction;
 mod gateway;
 mod memory;
+#[path = "../cluster/net.rs"]
+#[allow(dead_code, reason = "the suite `cluster` uses all of it")]
+mod net;
 mod permissions;
 mod proxy;
 mod streams;
@@ -91,6 +97,25 @@ fn the_messages_of_a_stream_show_one_revision() {
     begin();
     reader.close();
     wait_until("the memory to be released", || instance.metric(ANSWERS) == 0.0);
+}
+
+#[test]
+fn only_transactions_of_serializable_reads_are_answered_without_a_quorum() {
+    let mut cluster = cluster::Cluster::new(2, &[]);
+    cluster.bootstrap(&[0, 1]);
+    let client = GrpcClient::open(&cluster.nodes[0].client.to_string()).expect("a connection");
+    wait_until("a write", || client.call(&put_request("a", "1")).is_ok());
+    cluster.kill(1);
+
+    let read = |serializable| RequestOpKind::RequestRange(RangeRequest { serializable, ..range_request("a", "") });
+    let response = client.call(&txn_request([read(true), read(true)])).expect("no quorum is needed");
+    assert_eq!(response.responses.len(), 2);
+
+    let in_failure = TxnRequest { failure: txn_request([read(false)]).success, ..txn_request([read(true)]) };
+    let nested = txn_request([RequestOpKind::RequestTxn(txn_request([read(false)]))]);
+    let calls = [txn_request([read(true), read(false)]), in_failure, nested, txn_request([])]
+        .map(|txn| client.start(Method::Txn, &[], &txn, true));
+    assert!(calls.iter().all(|call| call.status().code == "UNAVAILABLE"));
 }
 
 /// The server also checks each connection once a second. The rest of a large response must not wait for that.

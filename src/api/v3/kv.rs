@@ -67,6 +67,27 @@ pub fn txn(message: &[u8], ops_max: usize) -> Result<Txn<'_>, Status> {
     }
 }
 
+/// Whether a request of `KV.Txn` has operations, and all of them are serializable reads. As in etcd, a nested transaction
+/// doesn't count as one.
+pub fn is_serializable_txn(message: &[u8]) -> Result<bool, Status> {
+    let (mut has_operations, mut are_serializable) = (false, true);
+    read::<Status>(message, |field, operation| {
+        if matches!(field, 2 | 3) {
+            has_operations = true;
+            read::<Status>(operation.bytes()?, |kind, request| {
+                match kind {
+                    1 => are_serializable &= read_range(request.bytes()?)?.is_serializable,
+                    2..=4 => are_serializable = false,
+                    _ => {}
+                }
+                Ok(())
+            })?;
+        }
+        Ok(())
+    })?;
+    Ok(has_operations && are_serializable)
+}
+
 /// Reads a request of `KV.Compact`. The field `physical` makes no difference here.
 pub fn compact(message: &[u8]) -> Result<Write<'_>, Status> {
     let mut revision = 0;

@@ -310,7 +310,7 @@ pub fn txn(calls: &mut Calls, id: CallId, message: &[u8], is_current: bool, out:
         first_key(&txn).into_iter().for_each(|key| count_prefix(calls, key));
     }
     let mut node = calls.front.member.node.borrow_mut();
-    if !(is_current || node.is_current_alone()) {
+    if !(is_current || node.is_current_alone() || kv::is_serializable_txn(message)?) {
         return Ok(Next::AfterRound(None));
     }
     let mut reader = node.mvcc().begin_read_txn();
