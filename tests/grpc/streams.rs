@@ -87,6 +87,23 @@ fn put_keys(client: &GrpcClient) {
     client.put_all(&(0..KEYS).map(key).collect::<Vec<_>>(), &"v".repeat(100));
 }
 
+#[test]
+fn a_stream_with_a_sort_target_has_the_order_of_a_range() {
+    let (instance, _server, client) = start(&[]);
+    put_keys(&client);
+    for number in [7000, 5, 3000, 5] {
+        client.put(&key(number), &number.to_string());
+    }
+
+    // The targets are the version, the two revisions, and the value.
+    for (sort_target, limit) in (1..=4).flat_map(|target| [(target, 0), (target, 2500)]) {
+        let request = RangeRequest { sort_target, limit, ..range_request(&key(0), &key(KEYS)) };
+        let streamed = streamed_keys(&client.start(Method::RangeStream, &[], &request, true));
+        assert!(streamed == client.call(&request).expect("a response").kvs, "target {sort_target}, limit {limit}");
+    }
+    wait_until("the memory to be released", || instance.metric("ringd_answers_bytes") == 0.0);
+}
+
 /// Deletes all keys and returns the revision.
 fn delete_keys(client: &GrpcClient) -> i64 {
     revision(&client.call(&delete_request(&key(0), &key(KEYS))).expect("a deletion").header)

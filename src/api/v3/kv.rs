@@ -32,14 +32,14 @@ pub fn range(message: &[u8]) -> Result<RangeQuery<'_>, Status> {
     if request.range.range.key.is_empty() { Err(status::KEY_MISSING) } else { Ok(request) }
 }
 
-/// Reads a request of `KV.RangeStream`, which supports fewer options than `KV.Range`.
+/// Reads a request of `KV.RangeStream`, which supports fewer options than `KV.Range`. As in etcd, a sort target without
+/// an order is accepted, and stands for ascending order.
 pub fn range_stream(message: &[u8]) -> Result<RangeQuery<'_>, Status> {
-    let mut request = range(message)?;
-    let range = &mut request.range;
+    let request = range(message)?;
+    let range = &request.range;
     if range.order.is_some() && (range.order, range.target) != (Some(SortOrder::Ascend), SortTarget::Key) {
         return Err(Status::fixed(Code::Unimplemented, "RangeStream does not support custom sort orders"));
     }
-    range.target = SortTarget::Key;
     let filters =
         [range.min_mod_revision, range.max_mod_revision, range.min_create_revision, range.max_create_revision];
     if filters != [0; 4] {

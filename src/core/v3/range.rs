@@ -65,7 +65,13 @@ impl RangeReader {
         self.reading.copied_bytes
     }
 
-    /// Removes the keys that were found so far, which are then missing in the response. Only for reads in key order.
+    /// The memory of the keys that a read keeps for sorting.
+    #[must_use]
+    pub fn sorting_bytes(&self) -> usize {
+        self.reading.sorted.len() * size_of::<Sorted>() + self.reading.copied_bytes
+    }
+
+    /// Removes the keys whose position in the response is known, which are then missing in the response.
     pub fn take_found(&mut self) -> Vec<KeyValue> {
         let Reading { result, taken, .. } = &mut self.reading;
         // The key beyond the limit isn't a part of the response.
@@ -272,7 +278,7 @@ const fn rest<'a>(query: &Range<'a>, from: &'a [u8]) -> KeyRange<'a> {
 /// Moves sorted keys to the result. Returns false if more are left.
 fn arrange_some(query: &Range<'_>, reading: &mut Reading, budget: &mut usize) -> bool {
     let Reading { sorted, result, taken, .. } = reading;
-    if result.kvs.is_empty() {
+    if result.kvs.is_empty() && *taken == 0 {
         result.kvs.reserve_exact(sorted.len());
     }
     while *budget > 0

@@ -238,6 +238,8 @@ pub struct RangeStream {
     pub found: VecDeque<KeyValue>,
     /// The message that is being sent. Its length counts for the memory limit for responses.
     pub part: Option<ResponsePieces>,
+    /// The share of the keys that the reader sorts in the memory limit for responses.
+    pub sorting_bytes: usize,
     pub keys_only: bool,
     /// Whether the request names a revision.
     pub has_revision: bool,

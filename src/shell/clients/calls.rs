@@ -508,7 +508,7 @@ impl Calls {
                 self.leftovers.push(State::Sending(response));
             }
             State::StreamingRange(stream) => {
-                self.hold_response(stream.part.as_ref().map_or(0, ResponsePieces::length), 0);
+                self.hold_response(stream.sorting_bytes + stream.part.as_ref().map_or(0, ResponsePieces::length), 0);
                 self.leftovers.push(State::StreamingRange(stream));
             }
             State::ReadingTxn(message, reader) => {

@@ -165,8 +165,15 @@ pub fn range_stream(calls: &mut Calls, id: CallId, message: &[u8], is_current: b
     }
     let reader = calls.front.member.node.borrow().mvcc().begin_stream(&request.range)?;
     let (keys_only, has_revision) = (request.range.keys_only, request.range.revision > 0);
-    let stream =
-        RangeStream { reader, found: VecDeque::new(), part: None, keys_only, has_revision, is_complete: false };
+    let stream = RangeStream {
+        reader,
+        found: VecDeque::new(),
+        part: None,
+        sorting_bytes: 0,
+        keys_only,
+        has_revision,
+        is_complete: false,
+    };
     calls.set_state(id, State::StreamingRange(Box::new(stream)));
     calls.gathering.push_back(id);
     Ok(Next::Served)
@@ -187,16 +194,14 @@ pub fn continue_stream(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) {
         return calls.gathering.push_back(id);
     }
     if stream.found.is_empty() && !stream.is_complete {
-        let read = stream.reader.slice(calls.front.member.node.borrow().mvcc(), KEYS_AT_ONCE);
-        match read {
-            Ok(has_more) => stream.is_complete = !has_more,
-            Err(refusal) => {
-                let status = if stream.has_revision { refusal.into() } else { STREAM_OUTDATED };
-                calls.leftovers.push(State::StreamingRange(stream));
+        match find_for_stream(calls, id, &mut stream) {
+            Ok(true) => {}
+            Ok(false) => return calls.set_state(id, State::StreamingRange(stream)),
+            Err(status) => {
+                calls.set_state(id, State::StreamingRange(stream));
                 return calls.refuse(id, &status, out);
             }
         }
-        stream.found = stream.reader.take_found().into();
     }
     let (keys_only, mut bytes) = (stream.keys_only, 0);
     let fits = |kv: &&KeyValue| {
@@ -208,7 +213,7 @@ pub fn continue_stream(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) {
     // Many streams whose clients don't read would otherwise keep a part each, regardless of the limit for responses.
     if bytes > calls.front.member.memory.answer_bytes_max() {
         metrics::add(&calls.front.member.metrics.answers_refused, 1);
-        calls.leftovers.push(State::StreamingRange(stream));
+        calls.set_state(id, State::StreamingRange(stream));
         return calls.refuse(id, &status::TOO_MANY_REQUESTS, out);
     }
     if !keys_only {
@@ -216,13 +221,14 @@ pub fn continue_stream(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) {
             Ok(true) => {}
             Ok(false) => return calls.set_state(id, State::StreamingRange(stream)),
             Err(status) => {
-                calls.leftovers.push(State::StreamingRange(stream));
+                calls.set_state(id, State::StreamingRange(stream));
                 return calls.fail(id, &status, out);
             }
         }
     }
     let part: Vec<KeyValue> = stream.found.drain(..count).collect();
     if stream.is_complete && stream.found.is_empty() {
+        calls.hold_response(stream.sorting_bytes, 0);
         let (front, reader) = (calls.front, stream.reader);
         let (origin, response) = (origin(front), reader.finish(front.member.node.borrow().mvcc()));
         return begin_sending(calls, id, ResponsePieces::range_part(part, keys_only, Some((origin, &response))), out);
@@ -235,6 +241,24 @@ pub fn continue_stream(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) {
     }
     calls.set_state(id, State::StreamingRange(stream));
     calls.gathering.push_back(id);
+}
+
+/// Reads the next keys of a stream. Returns false if the call waits for values from the disk.
+fn find_for_stream(calls: &mut Calls, id: CallId, stream: &mut RangeStream) -> Result<bool, Status> {
+    let member = &calls.front.member;
+    let read = stream.reader.slice(member.node.borrow().mvcc(), KEYS_AT_ONCE);
+    stream.is_complete = !read.map_err(|refusal| if stream.has_revision { refusal.into() } else { STREAM_OUTDATED })?;
+    stream.found = stream.reader.take_found().into();
+
+    // Sorted keys stay in memory until the client has read them.
+    let bytes = stream.reader.sorting_bytes();
+    if bytes > stream.sorting_bytes && bytes > member.memory.answer_bytes_max() {
+        metrics::add(&member.metrics.answers_refused, 1);
+        return Err(if member.memory.is_too_large(bytes as u64) { SORTS_TOO_MUCH } else { status::TOO_MANY_REQUESTS });
+    }
+    calls.hold_response(std::mem::replace(&mut stream.sorting_bytes, bytes), bytes);
+
+    calls.provide_values(id, stream.reader.needed())
 }
 
 /// Sends a response at once if it is short and the client can receive it.
