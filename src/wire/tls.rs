@@ -113,9 +113,10 @@ impl TlsSession {
         }
     }
 
-    /// Encrypts the start of `plain`, or all of it. Returns the number of bytes that were consumed.
+    /// Encrypts the start of `plain`, or all of it. Returns the number of bytes that were consumed, which is zero after an
+    /// error of the session.
     pub fn write(&mut self, plain: &[u8]) -> usize {
-        self.tls.writer().write(plain).expect("writing into memory cannot fail")
+        self.tls.writer().write(plain).unwrap_or(0)
     }
 
     /// Tells the peer that this side sends nothing more.
@@ -215,6 +216,19 @@ mod tests {
     use rustls::pki_types::UnixTime;
 
     use super::*;
+
+    #[test]
+    fn a_session_accepts_no_data_after_an_error() {
+        let builder = ClientConfig::builder_with_provider(Arc::new(ringd_trust::provider()));
+        let builder = builder.with_safe_default_protocol_versions().unwrap();
+        let config = builder.with_root_certificates(rustls::RootCertStore::empty()).with_no_client_auth();
+        let mut session = TlsSession::dial(Arc::new(config), "localhost").unwrap();
+        assert!(session.digest(PLAIN_HTTP).is_err());
+
+        assert_eq!(session.write(b"response"), 0);
+        session.close();
+        assert!(!session.outgoing().is_empty());
+    }
 
     #[test]
     fn errors_have_the_texts_of_go() {

@@ -98,6 +98,10 @@ impl TlsStream {
         ready!(self.poll_drain(context))?;
         if self.accepted == 0 {
             self.accepted = self.session.write(bytes);
+            if self.accepted == 0 && !bytes.is_empty() {
+                let why = "tls: the connection has ended after an error";
+                return Poll::Ready(Err(io::Error::new(io::ErrorKind::BrokenPipe, why)));
+            }
             ready!(self.poll_drain(context))?;
         }
         Poll::Ready(Ok(std::mem::take(&mut self.accepted)))
