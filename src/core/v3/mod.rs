@@ -201,6 +201,12 @@ impl Mvcc {
         self.compacted
     }
 
+    /// The number of times that a leader's snapshot has replaced the key space since the start.
+    #[must_use]
+    pub const fn era(&self) -> u64 {
+        self.era
+    }
+
     /// Number of existing keys.
     #[must_use]
     pub fn keys(&self) -> u64 {

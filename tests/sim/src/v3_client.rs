@@ -3,17 +3,22 @@
 //! A client sends one request at a time to one host, and moves to the next host when a request fails. The keys `/a/<n>`
 //! and `/b/<n>` form a pair. The key `/l/<client>` has the lease of that client. The key `/l/lock` is a lock that one client at
 //! a time may hold, and has the lease of its holder.
+//!
+//! Reads take several slices of a few keys, between which the host applies writes and compactions.
 
 use std::collections::BTreeMap;
 
 use ringd::core::event::{ClientToken, Input, ProposalFailure, ProposalOutcome};
 use ringd::core::log_manager::{Admission, SizeChange};
 use ringd::core::v3::{
-    Body, Event as V3Event, LeaseRenewal, Refusal, Response, WatchRead, WatchRequest, WatcherId, Woken,
+    Body, Event as V3Event, KeyValue, LeaseRenewal, Mvcc, NeededValues, RangeReader, Refusal, Response, TxnReader,
+    WatchRead, WatchRequest, WatcherId, Woken,
 };
 use ringd_storage::ids::LeaseId;
 use ringd_storage::payload::Command;
-use ringd_storage::payload::v3::{Compare, DeleteRange, KeyRange, Op, Operand, Put, Range, Relation, Txn, Write};
+use ringd_storage::payload::v3::{
+    Compare, DeleteRange, KeyRange, Op, Operand, Put, Range, Relation, SortTarget, Txn, Write,
+};
 
 use crate::check::ValueId;
 use crate::check::revisions::{Claim, KeyChange, KeySpan, V3WatchSession};
@@ -30,11 +35,13 @@ const LOCK: &str = "/l/lock";
 const PAIRS: u64 = 5;
 /// Small, so that most watchers need several reads.
 const WATCH_BYTES: usize = 200;
+/// A watcher is up to date if its unread events have waited at most this long.
+const WATCH_DELAY_MAX: Nanos = 5 * SECOND;
 
 pub enum V3ClientEvent {
     /// Starts the next request.
     Act,
-    /// The request with this number arrives at its host.
+    /// The request with this number arrives at its host, or its read continues there.
     Arrive(u32),
     Reply(u32, V3Reply),
     Timeout(u32),
@@ -81,6 +88,74 @@ struct V3PendingRequest {
     arrived: bool,
     /// The latest revision that any client knew when this request began.
     min_revision: u64,
+    read: Option<SlicedRead>,
+}
+
+/// A read that a host has begun.
+struct SlicedRead {
+    token: ClientToken,
+    /// See [`Mvcc::era`].
+    era: u64,
+    reader: Reader,
+}
+
+enum Reader {
+    Range(RangeReader),
+    /// With the keys that were taken so far.
+    Stream(RangeReader, Vec<KeyValue>),
+    /// A transaction that reads the range twice.
+    Txn(TxnReader),
+}
+
+impl Reader {
+    fn begin(mvcc: &Mvcc, query: &Range<'_>, rng: &mut Rng) -> Result<Self, Refusal> {
+        Ok(match rng.below(4) {
+            0 => Self::Range(mvcc.begin_range(query)?),
+            1 => Self::Range(mvcc.begin_range(&Range { target: SortTarget::Value, ..*query })?),
+            2 => Self::Stream(mvcc.begin_stream(query)?, Vec::new()),
+            _ => Self::Txn(mvcc.begin_read_txn()),
+        })
+    }
+
+    const fn needed(&mut self) -> &mut NeededValues {
+        match self {
+            Self::Range(reader) | Self::Stream(reader, _) => reader.needed(),
+            Self::Txn(reader) => reader.needed(),
+        }
+    }
+
+    /// Processes about `keys_max` keys. Takes the reader out of `read` when it has a response.
+    fn slice(
+        read: &mut Option<SlicedRead>,
+        mvcc: &mut Mvcc,
+        query: Range<'_>,
+        keys_max: usize,
+    ) -> Result<Option<Response>, Refusal> {
+        let has_more = match &mut read.as_mut().expect("a read has begun").reader {
+            Self::Range(reader) => reader.slice(mvcc, keys_max)?,
+            Self::Stream(reader, taken) => {
+                let has_more = reader.slice(mvcc, keys_max)?;
+                taken.extend(reader.take_found());
+                has_more
+            }
+            Self::Txn(reader) => {
+                let txn = Txn { success: vec![Op::Range(query), Op::Range(query)], ..Txn::default() };
+                return mvcc.read_txn(&txn, reader, keys_max).transpose();
+            }
+        };
+
+        let (reader, taken) = match read.take_if(|_| !has_more).map(|read| read.reader) {
+            Some(Self::Range(reader)) => (reader, Vec::new()),
+            Some(Self::Stream(reader, taken)) => (reader, taken),
+            Some(Self::Txn(_)) | None => return Ok(None),
+        };
+        let mut response = reader.finish(mvcc);
+        if let Body::Range(result) = &mut response.body {
+            result.kvs.extend(taken);
+            result.kvs.sort_by(|one, other| one.key().cmp(other.key()));
+        }
+        Ok(Some(response))
+    }
 }
 
 /// A client that sends requests, and watches at the same time.
@@ -100,6 +175,9 @@ pub struct V3Client {
     finished: Vec<V3WatchSession>,
     /// The watcher has read all events.
     is_caught_up: bool,
+    /// When the watcher was started or woken, and the host's [`Mvcc::era`] when it was started or had read all events. `None`
+    /// if it has started at a compacted revision.
+    current_at: Option<(Nanos, u64)>,
 }
 
 impl V3Client {
@@ -121,6 +199,7 @@ impl V3Client {
             session: None,
             finished: Vec::new(),
             is_caught_up: false,
+            current_at: None,
         }
     }
 
@@ -164,6 +243,8 @@ impl V3Client {
             (67..74, Some((id, _))) => V3Request::Lock(id),
             (74..95, Some((id, _))) => V3Request::Renew(id),
             (95..97, Some((id, _))) => V3Request::Revoke(id),
+            // A compaction of the latest revision overtakes reads and watchers.
+            _ if self.rng.chance(500_000) => V3Request::Compact(0),
             _ => V3Request::Compact(self.rng.below(40)),
         }
     }
@@ -202,6 +283,10 @@ fn write_for<'a>(request: &'a V3Request, keys: &'a [Vec<u8>], value: &'a [u8], l
     })
 }
 
+fn range_for((from, to): &KeySpan, revision: u64) -> Range<'_> {
+    Range { revision: revision as i64, ..Range::new(KeyRange { key: from, end: to }) }
+}
+
 /// The keys that the request writes by name.
 fn named_keys(request: &V3Request, number: u16) -> Vec<Vec<u8>> {
     match request {
@@ -210,6 +295,17 @@ fn named_keys(request: &V3Request, number: u16) -> Vec<Vec<u8>> {
         V3Request::PutWithLease(_) => vec![format!("/l/{number}").into()],
         V3Request::Lock(_) => vec![LOCK.into()],
         _ => Vec::new(),
+    }
+}
+
+/// The keys of each range in the response to a read. `None` for other responses.
+fn range_results(body: &Body) -> Option<Vec<&[KeyValue]>> {
+    match body {
+        Body::Range(result) => Some(vec![&result.kvs]),
+        Body::Txn { responses, .. } if let [first, second] = &responses[..] => {
+            Some([range_results(&first.body)?, range_results(&second.body)?].concat())
+        }
+        _ => None,
     }
 }
 
@@ -263,7 +359,8 @@ impl Simulation {
         // Clients with even numbers send renewals through any member.
         let uses_any_member = matches!(request, V3Request::Renew(_)) && number.is_multiple_of(2);
         let host = if uses_any_member { client.rng.below(hosts) as HostId } else { client.host };
-        client.pending = Some(V3PendingRequest { request, value, begun: self.now, host, arrived: false, min_revision });
+        client.pending =
+            Some(V3PendingRequest { request, value, begun: self.now, host, arrived: false, min_revision, read: None });
         let seq = client.last_seq;
         let (latency, timeout) = (client.rng.range(50 * MICRO, MILLI), client.rng.range(7 * SECOND, 12 * SECOND));
         self.checkers.operations += 1;
@@ -274,6 +371,9 @@ impl Simulation {
     fn v3_request_arrives(&mut self, number: u16, seq: u32) {
         let client = &mut self.v3_clients[usize::from(number)];
         let Some(pending) = client.pending.as_mut().filter(|_| client.last_seq == seq) else { return };
+        if pending.read.is_some() {
+            return self.continue_v3_read(number);
+        }
         let (host, request, value) = (pending.host, pending.request.clone(), pending.value);
         let (at, latest) = (usize::from(host), self.checkers.revisions.latest());
         let incarnation = self.hosts.get(at).map_or(0, |host| host.incarnation);
@@ -327,20 +427,61 @@ impl Simulation {
         }
     }
 
-    /// Answers a read from the current state of the host, if the token belongs to a v3 client. Returns whether it does.
+    /// Begins a read at the current state of the host, if the token belongs to a v3 client. Returns whether it does.
     pub(crate) fn answer_v3_read(&mut self, host: HostId, token: ClientToken) -> bool {
         let Some(number) = v3_client_of(token) else { return false };
-        let client = &self.v3_clients[usize::from(number)];
-        let pending = client.pending.as_ref().filter(|_| client.last_seq == token.seq);
-        if let Some(V3PendingRequest { request: V3Request::Read((from, to), revision, _), .. }) = pending
+        let client = &mut self.v3_clients[usize::from(number)];
+        let pending = client.pending.as_mut().filter(|_| client.last_seq == token.seq);
+        if let Some(V3PendingRequest { request: V3Request::Read(span, revision, _), read, .. }) = pending
             && let Some(process) = &self.hosts[usize::from(host)].process
         {
-            let read = Range { revision: *revision as i64, ..Range::new(KeyRange { key: from, end: to }) };
-            let answer = process.node.mvcc().range(&read);
-            let reply = self.v3_reply(host, answer);
-            self.send_v3_reply(token, reply);
+            let mvcc = process.node.mvcc();
+            match Reader::begin(mvcc, &range_for(span, *revision), &mut client.rng) {
+                Ok(reader) => {
+                    *read = Some(SlicedRead { token, era: mvcc.era(), reader });
+                    self.plan_v3_client_event(number, 0, V3ClientEvent::Arrive(token.seq));
+                }
+                Err(refusal) => self.send_v3_reply(token, V3Reply::Answer(Err(refusal))),
+            }
         }
         true
+    }
+
+    /// Processes the next slice of a read.
+    fn continue_v3_read(&mut self, number: u16) {
+        let client = &mut self.v3_clients[usize::from(number)];
+        let Some(V3PendingRequest { request: V3Request::Read(span, revision, _), host, read, .. }) =
+            &mut client.pending
+        else {
+            return;
+        };
+        let Some(SlicedRead { token, era, .. }) = *read else { return };
+        let (host, state) = (*host, &mut self.hosts[usize::from(*host)]);
+        let Some(process) = state.process.as_mut().filter(|_| state.incarnation == token.generation) else { return };
+
+        let keys_max = 1 + client.rng.below(4) as usize;
+        let reply = match Reader::slice(read, process.node.mvcc_mut(), range_for(span, *revision), keys_max) {
+            Ok(Some(response)) => self.v3_reply(host, Ok(response)),
+            Ok(None) => {
+                let needed = read.as_mut().expect("the read continues").reader.needed();
+                let missing = needed.take_missing().into_iter();
+                needed.provide(missing.filter_map(|kv| process.with_value(&kv).map(|whole| (kv, whole))));
+                if !needed.is_waiting() {
+                    let wait = client.rng.wait(10 * MILLI);
+                    return self.plan_v3_client_event(number, wait, V3ClientEvent::Arrive(token.seq));
+                }
+                V3Reply::Unknown
+            }
+            // A stream can't start again after a snapshot, so the server tells the client to do that.
+            Err(Refusal::Compacted)
+                if process.node.mvcc().era() != era
+                    && matches!(read, Some(SlicedRead { reader: Reader::Stream(..), .. })) =>
+            {
+                V3Reply::NotDone
+            }
+            Err(refusal) => V3Reply::Answer(Err(refusal)),
+        };
+        self.send_v3_reply(token, reply);
     }
 
     /// Adds the values that are on the host's disk to an answer. The reply is `Unknown` if one of them can't be read.
@@ -413,8 +554,8 @@ impl Simulation {
         let client = &mut self.v3_clients[usize::from(number)];
         let revisions = &mut self.checkers.revisions;
         let (mut writes, mut lock) = (true, Ok(()));
-        let contents = |kvs: &[ringd::core::v3::KeyValue]| -> Vec<(Vec<u8>, ValueId, u64)> {
-            let parts = kvs.iter().map(ringd::core::v3::KeyValue::parts);
+        let contents = |kvs: &[KeyValue]| -> Vec<(Vec<u8>, ValueId, u64)> {
+            let parts = kvs.iter().map(KeyValue::parts);
             parts.map(|kv| (kv.key.to_vec(), number_of(kv.value), kv.mod_revision.get())).collect()
         };
         match (request, &response.body) {
@@ -449,9 +590,11 @@ impl Simulation {
                 writes = *deleted > 0;
                 revisions.add_claim(revision, Claim::Deleted(span.clone(), *deleted));
             }
-            (V3Request::Read(span, at, linear), Body::Range(read)) => {
+            (V3Request::Read(span, at, linear), body) if let Some(results) = range_results(body) => {
                 let as_of = if *at > 0 { *at } else { revision };
-                revisions.add_claim(as_of, Claim::Found(span.clone(), contents(&read.kvs)));
+                for kvs in results {
+                    revisions.add_claim(as_of, Claim::Found(span.clone(), contents(kvs)));
+                }
                 if !linear {
                     return;
                 }
@@ -511,6 +654,7 @@ impl Simulation {
             WatchRequest { range, start_revision: start as i64, no_put: false, no_delete: false, prev_kv: false };
         let watcher = mvcc.watch(&request, u64::from(number)).expect("the range is not empty");
         client.watching = Some((host, watcher));
+        client.current_at = (start >= mvcc.compacted().get()).then_some((self.now, mvcc.era()));
         self.continue_v3_watch(number, host, watcher);
     }
 
@@ -529,14 +673,19 @@ impl Simulation {
         let session = client.session.as_mut().expect("a watch was started");
         session.received.extend(events.iter().map(key_change));
         client.is_caught_up = read == WatchRead::CaughtUp;
+        let era = process.node.mvcc().era();
         match read {
-            WatchRead::CaughtUp => {}
+            WatchRead::CaughtUp => client.current_at = Some((self.now, era)),
             WatchRead::Compacted(revision) => {
                 let next = session.received.last().map_or(session.from, |(last, _)| last + 1);
                 client.watching = None;
                 client.finished.extend(client.session.take());
                 if revision.get() <= next {
                     let what = format!("a watcher at {next} ended because of a compaction at {revision}");
+                    return self.fail(FailureClass::Correctness, what);
+                }
+                if client.current_at.is_some_and(|(since, then)| then == era && self.now - since <= WATCH_DELAY_MAX) {
+                    let what = format!("a compaction at {revision} ended a watcher at {next} that was up to date");
                     return self.fail(FailureClass::Correctness, what);
                 }
                 self.plan_v3_client_event(number, MILLI, V3ClientEvent::Watch);
@@ -602,7 +751,11 @@ impl Simulation {
         let number = woken.token as u16;
         let client = &mut self.v3_clients[usize::from(number)];
         if client.watching == Some((host, woken.watcher)) {
-            client.is_caught_up = false;
+            if std::mem::take(&mut client.is_caught_up)
+                && let Some((since, _)) = &mut client.current_at
+            {
+                *since = self.now;
+            }
             let wait = client.rng.wait(MILLI);
             self.plan_v3_client_event(number, wait, V3ClientEvent::Watch);
         }
@@ -653,7 +806,7 @@ impl Simulation {
                 verdicts.push(Err(format!("member {}: a damaged value was not restored", process.node.config().id)));
                 continue;
             }
-            let parts = read.kvs.iter().map(ringd::core::v3::KeyValue::parts);
+            let parts = read.kvs.iter().map(KeyValue::parts);
             let state = parts.map(|kv| (kv.key.to_vec(), number_of(kv.value))).collect();
             verdicts.push(self.checkers.revisions.check(revision.get(), &state));
         }
