@@ -13,7 +13,7 @@ use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 use sha2::{Digest, Sha256};
 
-pub use self::log::MissingWrites;
+pub use self::log::{MissingWrites, is_database};
 use crate::bolt_reader::{BoltFault, BoltReader, Items};
 use crate::etcd_schema::{VersionKey, bucket, name, read_number};
 use crate::foreign::COPY_END;
@@ -81,12 +81,6 @@ pub struct Status {
     pub keys: u64,
     /// The size of all pages.
     pub bytes: u64,
-}
-
-/// Whether the path is that of a database in etcd's data directory.
-#[must_use]
-pub fn is_database(path: &Path) -> bool {
-    path.ends_with("snap/db")
 }
 
 /// Opens the file at `path` for a restore. With `is_hash_optional`, a file without a hash is accepted. A database in etcd's

@@ -31,10 +31,16 @@ pub enum MissingWrites {
     Unknown(String),
 }
 
+/// Whether the path is that of a database in etcd's data directory.
+#[must_use]
+pub fn is_database(path: &Path) -> bool {
+    path.ends_with("snap/db")
+}
+
 /// Checks that etcd's directory has no writes after `applied`, the last entry in the database at `path`.
 pub(super) fn check(path: &Path, applied: u64) -> Result<(), MissingWrites> {
     let path = std::path::absolute(path).map_err(|error| unreadable(path, &error))?;
-    let Some(member) = path.ancestors().nth(2).filter(|_| super::is_database(&path)) else {
+    let Some(member) = path.ancestors().nth(2).filter(|_| is_database(&path)) else {
         return Err(MissingWrites::Unknown("the file isn't in etcd's data directory".to_owned()));
     };
 
