@@ -8,6 +8,7 @@ use ringd_messages::*;
 use serde_json::{Value, json};
 
 use crate::grpc::GrpcClient;
+use crate::streams::streamed_keys;
 use crate::support::{Client, Instance, Server, damage_value, wait_for, wait_until};
 use crate::v3::{
     LONG_VALUES, LOW_MEMORY, delete_request, long_key, long_value, put_request, range_request, revision, txn_request,
@@ -62,9 +63,14 @@ fn check_reads(client: &GrpcClient, before: i64) {
     assert_kvs(&newest.kvs, REWRITTEN.rev().take(5), current);
     let by_value = RangeRequest { limit: 3, sort_target: SortTarget::Value.into(), ..all.clone() };
     assert_kvs(&read(by_value.clone()).kvs, REWRITTEN.end..REWRITTEN.end + 3, current);
+    let streamed = streamed_keys(&client.start(Method::RangeStream, &[], &by_value, true));
+    assert_kvs(&streamed, REWRITTEN.end..REWRITTEN.end + 3, current);
     // Without a limit, sorting by value needs all values in memory.
-    let refused = client.call(&RangeRequest { limit: 0, ..by_value }).expect_err("a refusal");
-    assert!(refused.message.contains("--ringd-answers-bytes"), "{refused}");
+    let unlimited = RangeRequest { limit: 0, ..by_value };
+    let stream = client.start(Method::RangeStream, &[], &unlimited, true);
+    for refused in [stream.status(), client.call(&unlimited).expect_err("a refusal")] {
+        assert!(refused.message.contains("--ringd-answers-bytes"), "{refused}");
+    }
 
     let stream = client.start(Method::RangeStream, &[], &all, true);
     assert_eq!(stream.status().code, "OK");
