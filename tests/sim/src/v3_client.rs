@@ -163,6 +163,9 @@ pub struct V3Client {
     number: u16,
     rng: Rng,
     host: HostId,
+    /// Whether clients often compact the latest revision, and are slow enough that this overtakes their reads and watchers.
+    /// Other runs keep more history for resumed watches and reads of old revisions.
+    is_overtaken: bool,
     last_seq: u32,
     pending: Option<V3PendingRequest>,
     /// The last known modified revision of the first key of each pair.
@@ -190,6 +193,7 @@ impl V3Client {
             number,
             rng,
             host,
+            is_overtaken: seed.is_multiple_of(3),
             last_seq: 0,
             pending: None,
             known: BTreeMap::new(),
@@ -212,7 +216,15 @@ impl V3Client {
         self.pending.as_ref().map(|pending| pending.host)
     }
 
+    /// The time until the next slice of a read, or until a woken watcher reads.
+    fn read_delay(&mut self) -> Nanos {
+        self.rng.wait(if self.is_overtaken { 200 * MILLI } else { MILLI })
+    }
+
     fn choose(&mut self, latest: u64) -> V3Request {
+        if self.is_overtaken && self.rng.chance(250_000) {
+            return V3Request::Compact(0);
+        }
         // Clients with even numbers mostly renew their leases.
         if let Some((id, _)) = self.lease
             && self.number.is_multiple_of(2)
@@ -243,8 +255,6 @@ impl V3Client {
             (67..74, Some((id, _))) => V3Request::Lock(id),
             (74..95, Some((id, _))) => V3Request::Renew(id),
             (95..97, Some((id, _))) => V3Request::Revoke(id),
-            // A compaction of the latest revision overtakes reads and watchers.
-            _ if self.rng.chance(500_000) => V3Request::Compact(0),
             _ => V3Request::Compact(self.rng.below(40)),
         }
     }
@@ -467,7 +477,7 @@ impl Simulation {
                 let missing = needed.take_missing().into_iter();
                 needed.provide(missing.filter_map(|kv| process.with_value(&kv).map(|whole| (kv, whole))));
                 if !needed.is_waiting() {
-                    let wait = client.rng.wait(10 * MILLI);
+                    let wait = client.read_delay();
                     return self.plan_v3_client_event(number, wait, V3ClientEvent::Arrive(token.seq));
                 }
                 V3Reply::Unknown
@@ -756,7 +766,7 @@ impl Simulation {
             {
                 *since = self.now;
             }
-            let wait = client.rng.wait(MILLI);
+            let wait = client.read_delay();
             self.plan_v3_client_event(number, wait, V3ClientEvent::Watch);
         }
     }
