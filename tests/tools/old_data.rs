@@ -7,6 +7,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::process::Command;
 
+use ringd_storage::payload::FormatLevel;
 use serde_json::{Value, json};
 
 use crate::RINGWAL;
@@ -101,7 +102,7 @@ fn ringwal(command: &str, data: &Path) -> Value {
 #[test]
 fn data_of_released_versions_can_be_read_and_extended() {
     // The format level with the versions of the log and of the newest snapshot.
-    for (level, wal, snapshot) in [(1, 1, 1), (2, 2, 2), (3, 2, 4)] {
+    for (level, wal, snapshot) in [(1, 1, 1), (2, 2, 2), (3, 2, 4), (4, 2, 6)] {
         let scratch = tempfile::tempdir().expect("a scratch directory");
         let name = format!("storage/testdata/stored/format_level_{level}.tar.gz");
         unpack(&Path::new(env!("CARGO_MANIFEST_DIR")).join(name), scratch.path());
@@ -129,6 +130,6 @@ fn data_of_released_versions_can_be_read_and_extended() {
             server.kill();
         }
         ringwal("verify", &data);
-        assert_eq!(ringwal("stat", &data)["formatLevel"], json!(4));
+        assert_eq!(ringwal("stat", &data)["formatLevel"], json!(FormatLevel::CURRENT.get()));
     }
 }
