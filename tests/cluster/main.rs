@@ -19,6 +19,7 @@ mod membership;
 mod net;
 mod permissions;
 mod reports;
+mod revisions;
 mod startup;
 #[path = "../support/mod.rs"]
 mod support;

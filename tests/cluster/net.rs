@@ -2,9 +2,12 @@
 //! namespaces aren't permitted. The names of namespaces and links contain the id of this process, so that concurrent
 //! test runs don't collide.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, TcpListener};
+use std::os::fd::AsFd as _;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU8, Ordering};
+
+use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use crate::support;
 
@@ -83,6 +86,20 @@ impl TestNetwork {
         }
         command.arg(program);
         command
+    }
+
+    /// Listens on a free port of a member's address. Disconnecting the member also affects this port.
+    pub fn listen(&self, member: usize) -> TcpListener {
+        let port = support::free_port();
+        let listen = || {
+            if let Some(namespaces) = &self.namespaces {
+                let file = std::fs::File::open(format!("/run/netns/{}", namespaces.name(member))).expect("a namespace");
+                move_into_link_name_space(file.as_fd(), Some(LinkNameSpaceType::Network)).expect("a namespace");
+            }
+            TcpListener::bind((self.address(member), port)).expect("a free port")
+        };
+        // Only this thread enters the namespace. The socket stays there.
+        std::thread::scope(|scope| scope.spawn(listen).join().expect("a listener"))
     }
 
     /// Gives a member a second address and returns it.

@@ -194,6 +194,13 @@ impl GrpcClient {
         Ok(GrpcCall { connection: Arc::clone(&self.0), stream })
     }
 
+    /// Lets the server send a gigabyte without waiting for window updates.
+    pub fn widen_windows(&self) -> io::Result<()> {
+        let bytes = (1_u32 << 30).to_be_bytes();
+        let setting = [&INITIAL_WINDOW_SIZE[..], &bytes].concat();
+        self.0.send(&[frame(SETTINGS, 0, 0, &setting), frame(WINDOW_UPDATE, 0, 0, &bytes)].concat())
+    }
+
     /// Stops sending window updates. To the server, the client seems to read nothing.
     pub fn stop_reading(&self) {
         self.0.state().held_back.get_or_insert_default();

@@ -1,0 +1,92 @@
+//! Converts log entries to writes of the model.
+
+use ringd_messages::*;
+use ringd_storage::payload::{Command, Proposal, v3 as logged};
+use ringd_storage::record::{Entry, EntryKind};
+
+use super::history::Request;
+use super::model::Write;
+use super::workload::compare;
+
+/// Returns `None` for entries without an effect on the v3 key space.
+pub fn write_of(entry: &Entry) -> Option<Write> {
+    if entry.kind != EntryKind::Normal || entry.data.is_empty() {
+        return None;
+    }
+    let proposal = Proposal::decode(&entry.data).expect("a proposal");
+    let (Command::V3(write) | Command::V3By { write, .. }) = &proposal.command else { return None };
+    let at = proposal.at.get();
+
+    let request = match write {
+        logged::Write::Put(put) => Request::Put(put_of(put)),
+        logged::Write::DeleteRange(delete) => Request::DeleteRange(delete_of(delete)),
+        logged::Write::Txn(txn) => Request::Txn(txn_of(txn)),
+        &logged::Write::Compact { revision } => Request::Compact(CompactionRequest { revision, physical: false }),
+        logged::Write::LeaseGrant { id, ttl } => {
+            Request::LeaseGrant(LeaseGrantRequest { id: id.get(), ttl: ttl.cast_signed() })
+        }
+        logged::Write::LeaseRevoke { id } => Request::LeaseRevoke(LeaseRevokeRequest { id: id.get() }),
+        // Decisions about leases only count in the term of the leader that has made them.
+        logged::Write::LeaseCheckpoint { term, leases } => {
+            let deadlines = leases.iter().map(|(id, deadline)| (id.get(), deadline.get())).collect();
+            return (*term == entry.term).then_some(Write::SetDeadlines(deadlines));
+        }
+        logged::Write::LeaseExpire { term, ids } => {
+            let leases = ids.iter().map(|id| id.get()).collect();
+            return (*term == entry.term).then_some(Write::Expire { leases, at });
+        }
+        other => panic!("entry {} has a write that no client sends: {other:?}", entry.index),
+    };
+    Some(Write::Request { request, at })
+}
+
+fn put_of(put: &logged::Put<'_>) -> PutRequest {
+    let &logged::Put { key, value, lease, prev_kv, ignore_value, ignore_lease } = put;
+    PutRequest { key: key.into(), value: value.into(), lease: lease.get(), prev_kv, ignore_value, ignore_lease }
+}
+
+fn delete_of(delete: &logged::DeleteRange<'_>) -> DeleteRangeRequest {
+    DeleteRangeRequest { key: delete.range.key.into(), range_end: delete.range.end.into(), prev_kv: delete.prev_kv }
+}
+
+/// Leaves out sort orders and filters, which the clients don't use.
+fn range_of(read: &logged::Range<'_>) -> RangeRequest {
+    let &logged::Range { range, revision, limit, keys_only, count_only, .. } = read;
+    let (key, range_end) = (range.key.into(), range.end.into());
+    RangeRequest { key, range_end, revision, limit, keys_only, count_only, ..RangeRequest::default() }
+}
+
+fn txn_of(txn: &logged::Txn<'_>) -> TxnRequest {
+    TxnRequest {
+        compare: txn.compares.iter().map(compare_of).collect(),
+        success: txn.success.iter().map(operation_of).collect(),
+        failure: txn.failure.iter().map(operation_of).collect(),
+    }
+}
+
+fn operation_of(operation: &logged::Op<'_>) -> RequestOp {
+    let request = match operation {
+        logged::Op::Range(range) => RequestOpKind::RequestRange(range_of(range)),
+        logged::Op::Put(put) => RequestOpKind::RequestPut(put_of(put)),
+        logged::Op::DeleteRange(delete) => RequestOpKind::RequestDeleteRange(delete_of(delete)),
+        logged::Op::Txn(txn) => RequestOpKind::RequestTxn(txn_of(txn)),
+    };
+    RequestOp { request: Some(request) }
+}
+
+fn compare_of(logged: &logged::Compare<'_>) -> Compare {
+    let result = match logged.relation {
+        logged::Relation::Equal => CompareResult::Equal,
+        logged::Relation::NotEqual => CompareResult::NotEqual,
+        logged::Relation::Greater => CompareResult::Greater,
+        logged::Relation::Less => CompareResult::Less,
+    };
+    let operand = match logged.operand {
+        logged::Operand::Version(version) => CompareTargetUnion::Version(version),
+        logged::Operand::CreateRevision(revision) => CompareTargetUnion::CreateRevision(revision),
+        logged::Operand::ModRevision(revision) => CompareTargetUnion::ModRevision(revision),
+        logged::Operand::Value(value) => CompareTargetUnion::Value(value.into()),
+        logged::Operand::Lease(lease) => CompareTargetUnion::Lease(lease),
+    };
+    Compare { range_end: logged.range.end.into(), ..compare(logged.range.key, result, operand) }
+}
