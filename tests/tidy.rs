@@ -845,39 +845,30 @@ fn dependencies_have_the_same_features_in_all_programs() {
     assert!(only_here.is_empty(), "these have other features in the workspace: {only_here:#?}");
 }
 
-/// Whether `run_tests` of `.ci/run` succeeds if the first `cargo test` fails with this output, and repeated tests pass.
-fn ci_succeeds_after(output: &str) -> bool {
-    let script = r#"
+/// Runs `with_retry` of `.ci/run` for a script that fails this often. Returns whether it succeeded, and the number of attempts.
+fn ci_attempts(script: &str, failures: usize) -> (bool, usize) {
+    let commands = r#"
         set -euo pipefail
         logs=$(mktemp -d)
         trap 'rm -r "$logs"' EXIT
-        wrapper=()
-        cargo() {
-            if [[ $* == *--exact* ]]; then echo 'test some::flaky ... ok'; else printf %s "$OUTPUT" && return 101; fi
-        }
-        source <(sed -n '/^[a-z_]*() {$/,/^}$/p' .ci/run)
-        run_tests"#;
+        attempt() { echo attempt && ((FAILURES-- <= 0)); }
+        source <(sed -n '/^with_retry() {$/,/^}$/p' .ci/run)
+        with_retry attempt "$0""#;
     let mut bash = Command::new("bash");
-    bash.args(["-c", script]).env("OUTPUT", output).current_dir(root());
-    bash.output().expect("bash runs").status.success()
+    bash.args(["-c", commands, script]).env("FAILURES", failures.to_string()).current_dir(root());
+    let output = bash.output().expect("bash runs");
+    (output.status.success(), String::from_utf8_lossy(&output.stdout).lines().filter(|line| *line == "attempt").count())
 }
 
 #[test]
-fn ci_repeats_failed_tests_but_no_crashed_programs() {
-    const FLAKY: &str = "test some::flaky ... FAILED\ntest some::good ... ok\n";
-    const RESULT: &str = "\ntest result: FAILED. 1 passed; 1 failed; 0 ignored; 0 measured; 0 filtered out\n\n";
-    const UNNAMED: &str = "test some::bad - should panic ... FAILED\n";
-    let ended = |name: &str| format!("error: test failed, to rerun pass `-p ringd --test {name}`\n");
-    let end = "error: some targets failed:\n    `-p ringd --test first`\n    `-p ringd --test second`\n";
-    let first = format!("{FLAKY}{RESULT}{}", ended("first"));
-    assert!(ci_succeeds_after(&format!("{first}{FLAKY}{RESULT}{}{end}", ended("second"))));
-    for (output, why) in [
-        (format!("{first}test other::good ... ok\n{}{end}", ended("second")), "the second program crashed"),
-        (format!("{first}{FLAKY}{}{end}", ended("second")), "the second program crashed after a failure"),
-        (format!("{first}{UNNAMED}{RESULT}{}{end}", ended("second")), "a test has no name that selects it"),
-    ] {
-        assert!(!ci_succeeds_after(&output), "{why}");
+fn ci_repeats_only_listed_tests_and_only_once() {
+    let list = fs::read_to_string(root().join(".ci/retries")).unwrap();
+    for line in list.lines().filter(|line| !line.starts_with('#')) {
+        let (script, _cause) = line.split_once(' ').expect("a path and a cause");
+        assert!(root().join(script).exists(), ".ci/retries names {script}");
+        assert_eq!([0, 1, 2].map(|failures| ci_attempts(script, failures)), [(true, 1), (true, 2), (false, 2)]);
     }
+    assert_eq!(ci_attempts("tests/memory/control_groups.py", 0), (false, 0));
 }
 
 #[test]
