@@ -70,14 +70,6 @@ impl Case {
         !transport.has_tls || !ONLY_WITHOUT_TLS.contains(&&*self.name)
     }
 
-    /// Whether the case may depend on timing, so that it can fail on a slow machine. Guessed from words in its steps.
-    pub fn is_timed(&self) -> bool {
-        const WORDS: [&str; 5] =
-            [r#""do":"start""#, r#""do":"ctl_start""#, r#""do":"sleep""#, r#""interrupt_after":"#, "ttl"];
-        let steps = self.content["steps"].to_string();
-        WORDS.iter().any(|word| steps.contains(word))
-    }
-
     /// The servers that the case needs.
     pub fn profile(&self) -> Profile {
         self.needs().fold(Profile::Plain, |profile, need| match need {
@@ -136,13 +128,6 @@ fn names_are_unique_and_needs_are_known() {
         case.profile();
         assert!(names.insert(case.name.clone()), "{}", case.name);
     }
-}
-
-#[test]
-fn few_cases_depend_on_the_time() {
-    let cases = all_cases();
-    let timed = cases.iter().filter(|case| case.is_timed()).count();
-    assert!(timed > 0 && timed < cases.len() / 3, "{timed} of {}", cases.len());
 }
 
 #[test]

@@ -31,9 +31,6 @@ use support::transport::{self, Transport};
 /// The default number of servers that share the [`Profile::Plain`] cases of a group. Most cases wait for disks, TTLs or
 /// watches, and need little processor time.
 const SERVERS: usize = 4;
-/// How often a case that depends on the time is run at most. A busy machine can fail it by chance, but a defect fails it each
-/// time.
-const RUNS_MAX: usize = 3;
 
 /// Writes a line to the terminal. `eprintln!` would be captured by the test harness.
 fn report(line: &str) {
@@ -89,12 +86,6 @@ struct Results {
     passed: usize,
     /// By the position in the report.
     failures: BTreeMap<usize, String>,
-}
-
-enum Failure {
-    ServerExited(String),
-    /// A response or an output differs from what the step expects.
-    Step(String),
 }
 
 fn run_group(name: &str) {
@@ -168,16 +159,7 @@ impl Batch {
         let mut servers = None;
         while let Some((position, case)) = self.cases.get(next.fetch_add(1, Ordering::Relaxed)) {
             let begun = Instant::now();
-            let mut runs = 1;
-            let result = loop {
-                match self.run_once(programs, &mut servers, case) {
-                    Err(Failure::Step(failure)) if case.is_timed() && runs < RUNS_MAX => {
-                        report(&format!("{} failed in run {runs} of {RUNS_MAX} and runs again\n{failure}", case.name));
-                        runs += 1;
-                    }
-                    result => break result,
-                }
-            };
+            let result = self.run_case(programs, &mut servers, case);
             if setting("VERBOSE").is_some() {
                 let word = if result.is_ok() { "ok  " } else { "FAIL" };
                 report(&format!("{word} {} ({:.1} s)", case.name, begun.elapsed().as_secs_f64()));
@@ -185,7 +167,7 @@ impl Batch {
             let mut results = results.lock().expect("no thread has panicked with the lock");
             match result {
                 Ok(()) => results.passed += 1,
-                Err(Failure::ServerExited(failure) | Failure::Step(failure)) => {
+                Err(failure) => {
                     results.failures.insert(*position, format!("FAIL {}\n{failure}", case.name));
                 }
             }
@@ -194,7 +176,7 @@ impl Batch {
 
     /// Runs a case on the servers in `running`, or on new ones if it is `None`. Afterwards, `running` has the servers that the
     /// next case can use.
-    fn run_once(&self, programs: &Programs, running: &mut Option<Servers>, case: &Case) -> Result<(), Failure> {
+    fn run_case(&self, programs: &Programs, running: &mut Option<Servers>, case: &Case) -> Result<(), String> {
         let servers = running.take().unwrap_or_else(|| Servers::start(programs, self.profile, self.member));
         let run_case = match case.name.split('/').next() {
             Some("v3_grpc" | "v3_gateway") => grpc_steps::run_case,
@@ -203,15 +185,12 @@ impl Batch {
         };
         let result = run_case(&servers.target, &case.content);
         if let Some(log) = servers.log_of_exited() {
-            return Err(Failure::ServerExited(format!(
-                "{}\n  the server exited\n{log}",
-                result.err().unwrap_or_default()
-            )));
+            return Err(format!("{}\n  the server exited\n{log}", result.err().unwrap_or_default()));
         }
         if self.profile != Profile::Disposable {
             *running = Some(servers);
         }
-        result.map_err(Failure::Step)
+        result
     }
 }
 
