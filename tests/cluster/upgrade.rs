@@ -1,10 +1,11 @@
 //! A rolling upgrade under load, in which members of both versions lead.
 //!
-//! `UPGRADE_FROM` is the path of an older `ringd` with a lower format level, which the members run at first. Without
-//! it, they run this version, so the test is a rolling restart. To test an upgrade: `UPGRADE_FROM=/path/to/ringd cargo
-//! test --test cluster upgrade`.
+//! `UPGRADE_FROM` is the path of an older `ringd`, which the members run at first. Without it, they run this version, so the
+//! test is a rolling restart. To test an upgrade: `UPGRADE_FROM=/path/to/ringd cargo test --test cluster upgrade`.
 
 use std::path::PathBuf;
+
+use ringd_storage::payload::FormatLevel;
 
 use crate::cluster::{Cluster, wait_for, wait_until};
 use crate::load::Load;
@@ -16,10 +17,13 @@ fn put_v3(cluster: &Cluster, member: usize) -> Option<(u16, String)> {
     Some((response.status, response.text()))
 }
 
+/// Checks that no member has exited or logged an error.
 fn assert_all_run(cluster: &Cluster) {
     for member in cluster.running() {
         let has_exited = cluster.nodes[member].server.as_ref().expect("the member is running").has_exited();
-        assert!(!has_exited, "m{member} has exited: {}", cluster.log(member));
+        let log = cluster.log(member);
+        assert!(!has_exited, "m{member} has exited: {log}");
+        assert!(!log.contains(" ERROR "), "m{member} has logged an error: {log}");
     }
 }
 
@@ -50,8 +54,13 @@ fn a_rolling_upgrade_loses_no_writes() {
     cluster.bootstrap(&[0, 1, 2]);
     let has_v3 = put_v3(&cluster, 0).is_some_and(|(status, _)| status == 200);
     let load = Load::start(clients(&cluster));
+    let level = |cluster: &Cluster| cluster.metric(2, "ringd_format_level");
+    let current = f64::from(FormatLevel::CURRENT.get());
+    let mut old_level = current;
     for member in 0..3 {
         load.wait_for_writes(SOME);
+        assert_all_run(&cluster);
+        old_level = level(&cluster);
         cluster.stop(member);
         // Writes that the member must receive after its restart.
         load.wait_for_writes(5 * SOME);
@@ -74,8 +83,9 @@ fn a_rolling_upgrade_loses_no_writes() {
     }
     load.finish_and_check(&cluster);
     assert_all_run(&cluster);
-    if let Some(old) = old {
-        // After all members are upgraded, none can return to the old version.
+    wait_until("the current format level", || level(&cluster) == current);
+    if let Some(old) = old.filter(|_| old_level != current) {
+        // After all members are upgraded, none can return to a version with a lower level.
         cluster.stop(2);
         cluster.nodes[2].program = old;
         cluster.restart(2);
