@@ -1,9 +1,9 @@
-//! Raft messages between members: their size, splitting of large messages, and rejected messages.
+//! Raft messages between members: their size, joining and splitting of appends, and rejected messages.
 //!
-//! raft-rs limits the size of each append, but then merges all appends of a turn for the same follower. A follower that is far
-//! behind would receive tens of megabytes in one message, which may exceed a peer frame or the free space of a log segment.
-//! Therefore large messages are split. The parts have the same effect as the original, and exceed the limit only if they
-//! contain a single entry.
+//! The consecutive appends of a turn for the same follower are joined, because the cost of raft is per message. A follower that
+//! is far behind would then receive tens of megabytes in one message, which may exceed a peer frame or the free space of a log
+//! segment. Therefore large messages are split. The parts have the same effect as the original, and exceed the limit only if
+//! they contain a single entry.
 //!
 //! `replica/validation.rs` decides which messages are passed to raft.
 
@@ -39,8 +39,11 @@ pub enum MessageRefusal {
     /// A request to the leader from a member that the leader doesn't know.
     #[error("the sender is not a member of this cluster")]
     Stranger,
-    #[error("its fields contradict its type")]
+    #[error("its sender or its recipient is wrong")]
     Malformed,
+    /// The fields of the message contradict its type.
+    #[error("it is a {kind:?}, and {fault}")]
+    Invalid { kind: MessageType, fault: &'static str },
 }
 
 /// The next rejection to log.
@@ -108,8 +111,35 @@ pub fn is_sound_snapshot(message: &PeerMessage) -> bool {
     is_in_range && !state.voters.is_empty() && is_unique && is_simple
 }
 
-/// Moves `messages` to the end of `out`, and splits large ones.
+/// Joins each append with the previous one for the same follower, if it begins where that one ends.
+fn join_appends(messages: &mut Vec<PeerMessage>) {
+    let is_append = |message: &PeerMessage| message.get_msg_type() == MessageType::MsgAppend;
+    let mut kept = 0;
+    for position in 0..messages.len() {
+        let (earlier, rest) = messages.split_at_mut(position);
+        let next = &mut rest[0];
+        let previous = earlier[..kept].iter_mut().rfind(|other| is_append(next) && other.to == next.to);
+        match previous {
+            Some(previous)
+                if is_append(previous)
+                    && previous.term == next.term
+                    && previous.index + previous.entries.len() as u64 == next.index =>
+            {
+                previous.commit = next.commit;
+                next.take_entries().into_iter().for_each(|entry| previous.entries.push(entry));
+            }
+            _ => {
+                messages.swap(kept, position);
+                kept += 1;
+            }
+        }
+    }
+    messages.truncate(kept);
+}
+
+/// Moves `messages` to the end of `out`. Joins consecutive appends, and splits large messages.
 pub fn pack(messages: &mut Vec<PeerMessage>, out: &mut Vec<PeerMessage>) {
+    join_appends(messages);
     for message in messages.drain(..) {
         if room_for(&message) <= MESSAGE_BYTES_MAX {
             out.push(message);
@@ -172,6 +202,24 @@ mod tests {
         message.set_msg_type(kind);
         message.set_entries(entries.into());
         message
+    }
+
+    #[test]
+    fn only_consecutive_appends_for_one_follower_are_joined() {
+        let append =
+            |to, index, entries| PeerMessage { to, index, commit: index, ..message(MessageType::MsgAppend, entries) };
+        let mut messages = vec![
+            append(8, 4, Vec::new()),
+            append(9, 4, Vec::new()),
+            append(8, 4, vec![entry(5, 3, 1)]),
+            // The follower has rejected an earlier append, so the leader continues at another position.
+            append(9, 2, vec![entry(3, 2, 1)]),
+            append(8, 5, vec![entry(6, 3, 1)]),
+        ];
+        let mut out = Vec::new();
+        pack(&mut messages, &mut out);
+        let shapes: Vec<_> = out.iter().map(|sent| (sent.to, sent.index, sent.entries.len(), sent.commit)).collect();
+        assert_eq!(shapes, [(8, 4, 2, 5), (9, 4, 0, 4), (9, 2, 1, 2)]);
     }
 
     #[test]

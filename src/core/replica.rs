@@ -173,7 +173,8 @@ impl Replica {
             max_inflight_msgs: MESSAGES_INFLIGHT_MAX,
             check_quorum: true,
             pre_vote: true,
-            batch_append: true,
+            // raft-rs would add entries to an empty append for another position. `message::pack` joins appends instead.
+            batch_append: false,
             max_uncommitted_size: UNCOMMITTED_BYTES_MAX,
             max_committed_size_per_ready: COMMITTED_BYTES_PER_READY_MAX,
             ..raft::Config::default()

@@ -36,12 +36,11 @@ impl Replica {
         // Requests to the leader have no term, and raft-rs panics if one has a term and is forwarded. All other messages have a
         // term. In raft-rs, missing entries have the term 0, so a message without a term would match them.
         let is_request = matches!(kind, MessageType::MsgPropose | MessageType::MsgReadIndex);
-        // ringd uses neither priorities nor requests for snapshots.
-        let is_plain = message.priority == 0 && message.deprecated_priority == 0 && message.request_snapshot == 0;
-        if is_request != (message.term == 0) || !is_plain {
-            return Err(MessageRefusal::Malformed);
-        }
         let require = |condition: bool, refusal| if condition { Ok(()) } else { Err(refusal) };
+        let invalid = |fault| MessageRefusal::Invalid { kind, fault };
+        require(is_request == (message.term == 0), invalid("its term is missing or unexpected"))?;
+        require(message.priority == 0 && message.deprecated_priority == 0, invalid("it has a priority"))?;
+        require(message.request_snapshot == 0, invalid("it requests a snapshot"))?;
         // A member that may have lost entries ignores all leaders for two election timeouts after its start, and afterwards
         // those that a newer leader may have replaced; see `vote_guard.rs`.
         let from_leader = matches!(kind, MessageType::MsgAppend | MessageType::MsgHeartbeat | MessageType::MsgSnapshot);
@@ -59,18 +58,20 @@ impl Replica {
             MessageType::MsgPropose => {
                 // An unapplied membership change may add the sender.
                 require(self.knows(message.from) || self.change_is_pending(), MessageRefusal::Stranger)?;
-                require(!message.entries.is_empty(), MessageRefusal::Malformed)?;
+                require(!message.entries.is_empty(), invalid("it has no entries"))?;
                 require(message.entries.iter().all(is_proposal), MessageRefusal::Unreadable)
             }
             MessageType::MsgReadIndex => {
                 require(self.knows(message.from) || self.change_is_pending(), MessageRefusal::Stranger)?;
-                require(has_valid_context(message), MessageRefusal::Malformed)
+                require(has_valid_context(message), invalid("its context is missing or too long"))
             }
             MessageType::MsgReadIndexResp => {
-                require(has_valid_context(message), MessageRefusal::Malformed)?;
+                require(has_valid_context(message), invalid("its context is missing or too long"))?;
                 require(message.from == raft.leader_id, MessageRefusal::Untimely)
             }
-            MessageType::MsgSnapshot => require(is_sound_snapshot(message), MessageRefusal::Malformed),
+            MessageType::MsgSnapshot => {
+                require(is_sound_snapshot(message), invalid("its members or its last entry are impossible"))
+            }
             MessageType::MsgHeartbeat => {
                 // If this member has lost entries, the commit index of the leader may exceed the end of this log, or refer to
                 // other entries. The following appends contain the commit index, too, and raft compares their terms.
@@ -103,7 +104,7 @@ impl Replica {
             MessageType::MsgHeartbeatResponse => Ok(()),
             // Members don't send the other types. ringd doesn't forward requests for leadership transfers, and the rest is
             // internal to raft-rs.
-            _ => Err(MessageRefusal::Malformed),
+            _ => Err(invalid("members don't send this type")),
         }
     }
 
@@ -118,14 +119,18 @@ impl Replica {
 
 /// Checks that a leader's entries are contiguous and can be applied, and that their terms don't decrease.
 fn validate_entries(message: &PeerMessage) -> Result<(), MessageRefusal> {
+    let invalid = |fault| Err(MessageRefusal::Invalid { kind: MessageType::MsgAppend, fault });
     if message.index > 0 && message.log_term == 0 {
-        return Err(MessageRefusal::Malformed);
+        return invalid("the entry before its entries has no term");
     }
     let (mut index, mut term) = (message.index, message.log_term.max(1));
     for entry in &message.entries {
         index += 1;
-        if entry.index != index || entry.term < term || entry.term > message.term {
-            return Err(MessageRefusal::Malformed);
+        if entry.index != index {
+            return invalid("its entries don't follow its index without a gap");
+        }
+        if entry.term < term || entry.term > message.term {
+            return invalid("the terms of its entries are out of order");
         }
         term = entry.term;
         if !is_readable(entry) {

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use ringd::core::event::{Input, Notice, ProposalAnswer, ProposalOutcome, WatchEvent};
 use ringd::core::machine::Machine;
 use ringd::core::membership::Membership;
+use ringd::core::message::MessageRefusal;
 use ringd::core::store::{Event as StoreEvent, Fired, PathWatchRequest, Store, WatchStart};
 use ringd::core::v3::Mvcc;
 use ringd_storage::format::SnapshotMarker;
@@ -242,6 +243,10 @@ impl Simulation {
                 process.removed = true;
                 self.host_faults[at].removed = true;
                 self.break_watches(host);
+            }
+            // A removed member may not know of its removal yet.
+            Notice::MessageRefused { from, why } if *why != MessageRefusal::Stranger => {
+                self.fail(FailureClass::Correctness, format!("host {host} refuses a message of member {from}: {why}"));
             }
             Notice::CanStop => self.queue.plan(self.now, SimEvent::Leave(host, incarnation)),
             Notice::SnapshotInstalled { index } => {
