@@ -114,7 +114,7 @@ pub enum Input<'a> {
     ValueDamaged { kv: v3::KeyValue },
     /// A message from another member about a damaged value.
     ValueMessage(ValueMessage),
-    /// Start an election immediately instead of waiting for a timeout. Used when the only voter of a cluster starts.
+    /// Start an election immediately instead of waiting for a timeout. The only voter of a cluster does that by itself.
     Campaign,
 }
 
@@ -208,7 +208,7 @@ pub struct Standing {
     pub term: Option<Term>,
     /// Whether the log contains more than the initial entries of a cluster.
     pub past_bootstrap: bool,
-    /// The voters after the last applied membership change. Empty if the member doesn't know any yet.
+    /// The result of [`super::node::Node::known_voters`]. Empty if the member doesn't know any yet.
     pub voters: Vec<MemberId>,
     /// Whether the sender knows the name of the receiver, which has therefore run before. If the receiver then has only the
     /// initial log of a cluster, the receiver has lost its disk, and its votes stay restricted.

@@ -6,17 +6,17 @@
 //!    clock.
 //! 3. An entry that can't be decoded stops the node, because skipping it would make the states of the members different.
 
-use ringd_storage::codec;
 use ringd_storage::ids::{RaftIndex, Term, UnixNanos};
 use ringd_storage::mutation::{self, Mutation};
 use ringd_storage::payload::{Command, FormatLevel, MemberRecord, Proposal, ProposalId};
 
 use super::alarms::Alarms;
 use super::auth::V2Auth;
-use super::entries::{ChangeAction, ConfChangeEntry, Entry, EntryType, room_for_entry};
+use super::entries::{ChangeAction, Entry, EntryType, room_for_entry};
 use super::event::{Effects, LostWatcher, Notice, ProposalAnswer, ProposalOutcome, WatchEvent};
 use super::install::State;
-use super::membership::{Member, MemberChange, MemberRefusal, Membership};
+use super::member_entry::{MemberEntry, update_member};
+use super::membership::{MemberRefusal, Membership};
 use super::proposals::Proposals;
 use super::replica::Replica;
 use super::store::{Fired, Store};
@@ -299,10 +299,8 @@ impl Machine {
                 Some(ProposalOutcome::Auth(applied.outcome))
             }
             Command::UpdateMember(record) => {
-                let peer_urls = record.peer_urls.iter().map(|&url| url.to_owned()).collect();
-                let verdict = self.members.validate(&MemberChange::Update { id: record.id, peer_urls });
+                let verdict = update_member(&mut self.members, record);
                 if verdict.is_ok() {
-                    self.members.set_peer_urls(record.id, &record.peer_urls);
                     self.store.bump(proposal.at);
                     effects.notices.push(Notice::MembershipChanged);
                 }
@@ -360,64 +358,33 @@ impl Machine {
     }
 
     fn apply_conf_change(&mut self, replica: &mut Replica, entry: &Entry, effects: &mut Effects) -> Result<(), String> {
-        let change = ConfChangeEntry::decode(entry)?;
-        let record = match change.context.as_ref() {
-            [] => None,
-            bytes => Some(codec::decode::<MemberRecord<'_>>(bytes).map_err(|error| error.to_string())?),
-        };
-        // No client waits for the initial entries of a cluster and for automatic promotions.
-        let waiter = match entry.context.as_ref() {
-            [] => None,
-            bytes => Some(codec::decode::<ProposalId>(bytes).map_err(|error| error.to_string())?),
-        };
-        let mut verdict = match (&record, waiter) {
-            (None, None) if change.action == ChangeAction::Voter && self.members.get(change.member).is_none() => {
-                Err(MemberRefusal::IdNotFound)
-            }
-            (_, None) => Ok(()),
-            (_, Some(_)) if change.action == ChangeAction::Remove => {
-                self.members.validate(&MemberChange::Remove(change.member))
-            }
-            // The leader has replaced a promotion by this change, because the learner has not caught up.
-            (None, Some(_)) if change.action == ChangeAction::Learner => Err(MemberRefusal::NotInSync),
-            (None, Some(_)) => self.members.validate(&MemberChange::Promote(change.member)),
-            (Some(record), Some(_)) => {
-                let added = self.members.validate(&MemberChange::Add(Member::from(record.clone())));
-                match change.action {
-                    ChangeAction::LastingLearner { max } => added.and_then(|()| self.members.check_learners(max)),
-                    _ => added,
-                }
-            }
-        };
+        let entry = MemberEntry::decode(entry)?;
+
         // Rejected changes don't reach raft's configuration. (etcd passes them to raft with the member ID 0.) raft itself rejects
         // the removal of the last voter, with the same result on all members.
-        if verdict.is_ok() && replica.apply_conf_change(&change).is_err() {
+        let mut verdict = entry.check(&self.members);
+        if verdict.is_ok() && replica.apply_conf_change(&entry.change).is_err() {
             verdict = Err(MemberRefusal::NotEnoughStarted);
         }
+
         if verdict.is_ok() {
-            if change.action == ChangeAction::Remove {
-                self.members.remove(change.member);
+            entry.apply(&mut self.members);
+            if entry.change.action == ChangeAction::Remove {
                 // etcd deletes the key of the member and creates another one for the removed identifier, which takes two
                 // indexes.
                 self.store.bump(UnixNanos::ZERO);
                 self.store.bump(UnixNanos::ZERO);
-            } else if let Some(record) = record {
-                self.members.put(Member::from(record));
-                if let ChangeAction::LastingLearner { .. } = change.action {
-                    self.members.keep_learner(change.member);
-                }
+            } else if entry.member.is_some() {
                 // etcd stores members in the v2 key space, so a new member takes an index there. A promotion takes none,
                 // because etcd's v2 API has no learners.
                 self.store.bump(UnixNanos::ZERO);
-            } else {
-                self.members.promote(change.member);
-                if waiter.is_some() {
-                    effects.notices.push(Notice::LearnerPromoted);
-                }
+            } else if entry.waiter.is_some() {
+                effects.notices.push(Notice::LearnerPromoted);
             }
             effects.notices.push(Notice::MembershipChanged);
         }
-        if let Some(id) = waiter {
+
+        if let Some(id) = entry.waiter {
             if id.origin == self.proposals.origin() {
                 self.changed = Some(id);
             }

@@ -21,6 +21,7 @@ pub mod log_manager;
 #[cfg(test)]
 mod log_manager_tests;
 pub mod machine;
+mod member_entry;
 pub mod membership;
 pub mod message;
 pub mod node;

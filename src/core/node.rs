@@ -41,13 +41,15 @@ use super::replica::{RaftStatus, Replica, ReplicaStart, VoteFloor};
 use super::restoration::{Restoration, ValueMessage};
 use super::store::{Store, StoreOptions};
 use super::v3::{KeyValue, Mvcc};
-use super::vote_guard::{VoteGuard, VoteRestriction};
+use super::vote_guard::VoteGuard;
 
 mod leases;
 mod snapshots;
+mod start;
 
 pub use snapshots::SnapshotPolicy;
 use snapshots::Snapshots;
+use start::StartPhase;
 
 /// Maximum size of the entries that a turn applies, which takes a few milliseconds. Only members that start or were far behind
 /// have more.
@@ -177,6 +179,10 @@ pub struct Node {
     config: NodeConfig,
     replica: Replica,
     machine: Machine,
+    /// `None` after the start phase.
+    start: Option<StartPhase>,
+    /// Maximum size of the entries that a turn applies.
+    applied_per_turn: usize,
     format_levels: FormatLevels,
     reads: Reads,
     reconfig: Reconfig,
@@ -241,6 +247,8 @@ impl Node {
         machine.store.start_clock(start.now);
         let (policy, retry_ticks) = (config.snapshots.clone(), config.request_timeout_ticks);
         Ok(Self {
+            start: Some(StartPhase::new(config.id, &machine.members, &mut replica)),
+            applied_per_turn: APPLIED_PER_TURN,
             snapshots: Snapshots::new(policy, retry_ticks, base, replica.last_index()),
             replica,
             machine,
@@ -306,11 +314,7 @@ impl Node {
                 self.can_expire = can_expire;
                 self.snapshots.set_disk_space(needs_snapshot, snapshot_limit);
             }
-            Input::Campaign => {
-                let is_complete = self.is_only_voter() && self.replica.commit_alone();
-                self.replica.campaign();
-                self.complete_in = Some(self.replica.term()).filter(|_| is_complete && self.replica.is_leader());
-            }
+            Input::Campaign => self.replica.campaign(),
             Input::PeerUnreachable { member } => self.replica.unreachable(member),
             Input::SnapshotSent { to, ok } => self.replica.snapshot_sent(to, ok),
             Input::PeerStanding { member, standing } => {
@@ -361,7 +365,7 @@ impl Node {
         if std::mem::take(&mut self.expiry_is_due) {
             self.propose_expiry(now);
         }
-        let mut apply_budget = APPLIED_PER_TURN;
+        let mut apply_budget = self.applied_per_turn;
         // Applied entries may permit further proposals and reads, which belong to the same turn.
         loop {
             self.flush_proposals(effects);
@@ -400,6 +404,10 @@ impl Node {
             if let Some(id) = self.machine.changed.take() {
                 self.reconfig.applied(id);
             }
+            self.update_vote_guard(effects);
+            if self.end_start() {
+                continue;
+            }
             let has_more = if self.machine.proposals.has_queued() {
                 self.may_propose()
             } else {
@@ -417,7 +425,6 @@ impl Node {
         self.machine.tell_watchers(effects);
         self.installer.update(self.replica.installing(), effects.install);
         self.reads.applied(self.machine.applied, &mut effects.reads_ready);
-        self.update_vote_guard(effects);
         self.handover.advance(&mut self.replica, self.tick, self.config.election_ticks as u64, effects);
         self.check_removal(effects);
         self.report_changes(effects);
@@ -762,26 +769,6 @@ impl Node {
         }
     }
 
-    fn update_vote_guard(&mut self, effects: &mut Effects) {
-        let Some(guard) = self.vote_guard.as_mut().filter(|guard| !guard.is_free) else { return };
-        if self.machine.own_was_applied {
-            guard.prove();
-        }
-        let position = self.replica.position();
-        let voters = self.replica.configuration().0;
-        match guard.verdict(self.config.id, position, position.0 <= BOOTSTRAP_TERM, &voters) {
-            VoteRestriction::Free => {
-                guard.is_free = true;
-                self.replica.set_leader_floor(Some(Term::ZERO));
-                effects.notices.push(Notice::TailCutFileObsolete);
-            }
-            VoteRestriction::Limited(floor) => {
-                self.replica.set_vote_floor(Some(floor));
-                self.replica.set_leader_floor(guard.leader_floor(self.config.id, position, &voters));
-            }
-        }
-    }
-
     fn check_removal(&mut self, effects: &mut Effects) {
         let own = self.config.id;
         let is_removed = self.machine.members.is_removed(own);
@@ -804,7 +791,7 @@ impl Node {
             last_term,
             term: Some(self.replica.term()),
             past_bootstrap: end_term > BOOTSTRAP_TERM,
-            voters: self.replica.configuration().0,
+            voters: self.known_voters(),
             knows_you: self.machine.members.get(peer).is_some_and(|member| !member.name.is_empty()),
             removed_you: self.machine.members.is_removed(peer),
             format_level: Some(self.config.format_level).filter(|level| *level >= FormatLevel::LEVEL_3),
@@ -1130,6 +1117,12 @@ impl Node {
     #[must_use]
     pub fn log_is_full(&self) -> bool {
         self.snapshots.log_is_full(&self.replica)
+    }
+
+    /// Sets the size of the entries that a turn applies. With a small size, tests reach the states in which a member with a long
+    /// log is between two turns.
+    pub const fn set_applied_per_turn(&mut self, bytes: usize) {
+        self.applied_per_turn = bytes;
     }
 
     /// Reports whether the process is short of memory. The log is then full at the size at which a snapshot is due.

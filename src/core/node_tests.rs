@@ -31,6 +31,7 @@ mod leadership;
 mod members;
 mod messages;
 mod snapshots;
+mod start;
 mod upgrades;
 mod v3;
 
@@ -566,11 +567,9 @@ fn a_restarted_member_serves_clients_after_it_has_applied_all_acknowledged_write
     // After a crash, the log doesn't contain the commit index of the last write.
     let mut again = start(config(1), &cluster.disks[0], cluster.now);
     let mut effects = Effects::default();
-    again.poll(cluster.now, &mut effects);
-    assert!(again.store().get(b"/a").is_err(), "the write is not known to be committed");
-    assert!(!effects.notices.contains(&Notice::Published), "published too early");
-    again.handle(Input::Campaign, cluster.now);
+    assert!(again.committed() < cluster.nodes[0].committed(), "the write is not known to be committed");
     (0..3).for_each(|_| again.poll(cluster.now, &mut effects));
+    assert!(!effects.notices.contains(&Notice::Published), "published too early");
     assert!(again.store().get(b"/a").is_ok(), "the disk of the only voter is the quorum");
     assert!(
         again.is_current_alone(),

@@ -206,6 +206,11 @@ impl RaftLog {
         self.snapshot = Some(snapshot);
     }
 
+    /// The entries, oldest first.
+    pub(super) fn iter(&self) -> impl DoubleEndedIterator<Item = &Entry> + Clone {
+        (0..self.entries.len()).map(|position| &self.entries[position])
+    }
+
     #[must_use]
     pub fn len(&self) -> usize {
         self.entries.len()

@@ -420,6 +420,16 @@ impl Replica {
         may_commit
     }
 
+    /// Commits the entries up to `index`, which the caller knows to be durable on a quorum.
+    pub(super) fn commit_to(&mut self, index: RaftIndex) {
+        self.raw.raft.raft_log.commit_to(index.get());
+    }
+
+    /// The entries in memory, without those that [`Replica::pump`] hasn't returned for the log yet.
+    pub(super) fn stored_entries(&self) -> impl DoubleEndedIterator<Item = &Entry> + Clone {
+        self.raw.store().iter()
+    }
+
     /// Starts an election if [`Replica::may_campaign`] permits it.
     pub fn campaign(&mut self) {
         if !self.may_campaign() {

@@ -13,7 +13,7 @@
 //! 2. This member and enough voters for a quorum have only the initial log of the cluster, and no other member reports more.
 //!    There are no entries to lose yet. (Known gap, as in etcd: a member loses its disk within the first moments of a cluster,
 //!    while the only member with further entries is unavailable.)
-//! 3. This member is the only voter.
+//! 3. This member is the only voter at the end of its log (`node/start.rs`).
 //!
 //! Until then, if all other voters have reported the end of their logs, this member votes for candidates whose log
 //! reaches the furthest of these positions and the end of its own log. Otherwise no leader could be elected after a
@@ -21,7 +21,7 @@
 //!
 //! # Which members count
 //!
-//! The voters are those of the applied configuration of the member with the furthest log. (Known gap: two consecutive
+//! The voters are those of the committed configuration of the member with the furthest log. (Known gap: two consecutive
 //! membership changes were committed but not applied there, and the only other member with the acknowledged entry was
 //! added by the second one.)
 //!

@@ -246,26 +246,15 @@ async fn start_member(config: &Config, services: Services) -> Result<Rc<PeerStre
     }
     spawn_client_tasks(front, config.timeouts);
     spawn_peer_tasks(&streams);
-    // Applies the entries that were committed before the start. This may take several calls of `turn`, and determines
-    // the voters.
+    // The log line describes the state after the replay, unless an entry waits for a value from the disk.
     member.turn();
     while member.node.borrow().has_more_to_do() {
         glommio::executor().yield_now().await;
         member.turn();
     }
     log_recovered(&member, config, begun);
-    let is_alone = member.node.borrow().is_only_voter();
-    if is_alone {
-        // A single voter has no other member from which it could get entries that its log has lost. So the note in the
-        // WAL directory that records such a loss is removed now. With other voters, the note stays until the node has
-        // caught up.
-        clear_tail_cut(&wal_dir)?;
-        member.input(Input::TailCutFileRemoved);
-        member.input(Input::Campaign);
-    } else {
-        peers::book::update(&streams);
-        initial_members.iter().for_each(|member| peers::book::introduce(&streams, member.id, &member.peer_urls));
-    }
+    peers::book::update(&streams);
+    initial_members.iter().for_each(|member| peers::book::introduce(&streams, member.id, &member.peer_urls));
     glommio::spawn_local(driver::tick(Rc::clone(&member), config.heartbeat_interval)).detach();
     let engine = Engine::new(front, accept::server(&streams));
     glommio::spawn_local(Rc::clone(&engine).run()).detach();
@@ -526,7 +515,6 @@ mod tests {
             while member.node.borrow().has_more_to_do() {
                 member.turn();
             }
-            member.input(Input::Campaign);
             let revision = || member.node.borrow().mvcc().revision().get();
             let first = revision();
             let writes = async {

@@ -37,6 +37,10 @@ pub enum Mutation {
     ExpireLeaseByWallClock,
     /// The leader renews leases without asking a quorum whether it still leads.
     RenewWithoutRound,
+    /// A starting member whose replay waits for a value elects itself if it is the only voter among the applied members.
+    CampaignDuringReplay,
+    /// A starting member that may have forgotten entries votes freely if it is the only voter among the applied members.
+    FreeGuardDuringReplay,
 }
 
 pub const MUTATIONS: [Mutation; 16] = [

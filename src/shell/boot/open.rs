@@ -9,10 +9,9 @@ use std::time::Duration;
 use ringd_storage::datadir::DataDir;
 use ringd_storage::format::{HardState, Identity, SEGMENT_BYTES, SnapshotMarker, TAIL_CUT_NAME};
 use ringd_storage::fs::FsMedium;
-use ringd_storage::ids::{ClusterId, RaftIndex, Term};
+use ringd_storage::ids::ClusterId;
 use ringd_storage::payload::FormatLevel;
-use ringd_storage::recover::{TORN_END, holds_wal};
-use ringd_storage::snapshot::SnapshotMeta;
+use ringd_storage::recover::{TORN_END, clear_tail_cut, holds_wal};
 use ringd_storage::usage::Usage;
 use ringd_storage::wal::{Wal, WalOptions};
 
@@ -22,11 +21,9 @@ use super::memory::MemoryBudget;
 use super::{bootstrap, identity, restore};
 use crate::config::{ClusterState, Config, REQUEST_BYTES_MAX};
 use crate::core::disk_budget::{DiskBudget, reserve_bytes};
-use crate::core::entries::entry_from_record;
 use crate::core::install::State;
 use crate::core::membership::Member;
 use crate::core::node::{Node, NodeConfig, NodeStart, SnapshotPolicy};
-use crate::core::raft_log::RaftLog;
 use crate::core::store::StoreOptions;
 use crate::shell::host::clock;
 use crate::shell::host::random::random_u64;
@@ -154,16 +151,17 @@ pub async fn open_node(
         }
     } else if config.force_new_cluster {
         bootstrap::go_on_alone(&mut recovered)?;
+        // No member is left that could send lost entries.
+        clear_tail_cut(&wal_dir)?;
+        recovered.must_catch_up = false;
     }
     directory.note_owner(&recovered.identity)?;
-    let base = recovered.snapshot.as_ref().map(|(meta, _)| meta.clone());
-    let node = build_node(config, &recovered, state, (&store_options, &budget, memory), base.as_ref())
-        .map_err(StartError::Config)?;
+    let node = build_node(config, &recovered, state, (&store_options, &budget, memory)).map_err(StartError::Config)?;
     Ok(Opened {
         node,
         values,
         wal: recovered.wal,
-        snapshot: base.map(|meta| meta.marker),
+        snapshot: recovered.snapshot.map(|(meta, _)| meta.marker),
         identity: recovered.identity,
         initial_members,
         tail_cut_reason,
@@ -175,13 +173,7 @@ fn build_node(
     recovered: &ringd_storage::recover::Recovered<FsMedium>,
     state: State,
     (store_options, budget, memory): (&StoreOptions, &DiskBudget, &MemoryBudget),
-    base: Option<&SnapshotMeta>,
 ) -> Result<Node, String> {
-    let (applied, applied_term) =
-        base.map_or((RaftIndex::ZERO, Term::ZERO), |meta| (meta.marker.index, meta.marker.term));
-    let (voters, learners) = base.map_or((&[][..], &[][..]), |meta| (&meta.voters, &meta.learners));
-    let entries = recovered.entries.iter().map(|entry| entry_from_record(entry.as_ref())).collect();
-    let log = RaftLog::recovered(&recovered.hard_state, voters, learners, applied, applied_term, entries);
     let heartbeat = config.heartbeat_interval.as_millis().max(1);
     let ticks = |duration: Duration| usize::try_from(duration.as_millis().div_ceil(heartbeat)).unwrap_or(usize::MAX);
     let now = clock::now();
@@ -212,18 +204,7 @@ fn build_node(
         format_level: FormatLevel::CURRENT,
         seed: now.get(),
     };
-    Node::new(
-        node_config,
-        NodeStart {
-            log,
-            applied,
-            applied_term,
-            state,
-            store_options: store_options.clone(),
-            now,
-            may_have_forgotten: recovered.must_catch_up,
-        },
-    )
+    Node::new(node_config, NodeStart::recovered(recovered, state, store_options.clone(), now))
 }
 
 /// The cluster version for a version of etcd. A process opens its data only once, so little memory is leaked.

@@ -18,7 +18,7 @@ const TIMEOUTS_MIN: u32 = 3;
 #[must_use]
 pub fn why_nobody_leads(member: &LocalMember) -> String {
     let node = member.node.borrow();
-    let voters = node.configuration().0;
+    let voters = node.known_voters();
     let missing: Vec<_> = member.peers.missing().into_iter().filter(|id| voters.contains(id)).collect();
     let (connected, needed) = (voters.len() - missing.len(), voters.len() / 2 + 1);
     if voters.is_empty() {
@@ -30,7 +30,7 @@ pub fn why_nobody_leads(member: &LocalMember) -> String {
     }
     for (position, id) in missing.iter().enumerate() {
         why.push_str(if position == 0 { "; missing: " } else { ", " });
-        let member = node.members().get(*id);
+        let member = node.known_members().get(*id);
         let name = member.map(|member| member.name.as_str()).filter(|name| !name.is_empty());
         let urls = member.map(|member| member.peer_urls.join(" ")).unwrap_or_default();
         // Writing to a string never fails.

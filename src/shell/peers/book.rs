@@ -45,8 +45,8 @@ const FAILED_ROUNDS_MAX: u32 = 30;
 pub fn introduce(streams: &Rc<PeerStreams>, id: MemberId, urls: &[String]) {
     let may_add = {
         let (node, peers) = (streams.member.node.borrow(), &streams.member.peers);
-        let is_known = peers.get(id).is_some() || id == node.config().id || node.members().is_removed(id);
-        let unconfirmed = peers.all().iter().filter(|peer| node.members().get(peer.id).is_none()).count();
+        let is_known = peers.get(id).is_some() || id == node.config().id || node.known_members().is_removed(id);
+        let unconfirmed = peers.all().iter().filter(|peer| node.known_members().get(peer.id).is_none()).count();
         !is_known && unconfirmed < UNCONFIRMED_MAX
     };
     let urls: Vec<Url> = urls.iter().filter_map(|url| Url::parse(url).ok()).collect();
@@ -72,8 +72,8 @@ fn publish_metrics(streams: &PeerStreams) {
 pub fn update(streams: &Rc<PeerStreams>) {
     let (own, members, removed) = {
         let node = streams.member.node.borrow();
-        let members: Vec<Member> = node.members().iter().cloned().collect();
-        (node.config().id, members, node.members().removed().collect::<Vec<_>>())
+        let members: Vec<Member> = node.known_members().iter().cloned().collect();
+        (node.config().id, members, node.known_members().removed().collect::<Vec<_>>())
     };
     removed.into_iter().for_each(|id| remove(streams, id));
     for member in members.into_iter().filter(|member| member.id != own) {
@@ -103,7 +103,8 @@ fn remove(streams: &PeerStreams, id: MemberId) {
 pub fn forget_strangers(streams: &PeerStreams) {
     let has_stream = |id: MemberId| streams.incoming.borrow().iter().any(|stream| stream.from == id);
     let mut unconfirmed = streams.member.peers.all();
-    unconfirmed.retain(|peer| streams.member.node.borrow().members().get(peer.id).is_none() && !has_stream(peer.id));
+    unconfirmed
+        .retain(|peer| streams.member.node.borrow().known_members().get(peer.id).is_none() && !has_stream(peer.id));
     if streams.front.is_ready() {
         unconfirmed.iter().for_each(|peer| remove(streams, peer.id));
         publish_metrics(streams);
@@ -145,7 +146,7 @@ pub async fn probe(streams: Rc<PeerStreams>) {
 /// first start, or if none of them has answered for some time.
 pub(super) fn is_confirmed(streams: &PeerStreams, from: MemberId) -> bool {
     let node = streams.member.node.borrow();
-    let members = node.members();
+    let members = node.known_members();
     let knows_members = members.get(node.config().id).is_some() || streams.member.peers.reached().1 > 0;
     members.get(from).is_some()
         || streams.member.peers.get(from).is_some()

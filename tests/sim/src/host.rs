@@ -15,19 +15,18 @@
 use std::collections::BTreeMap;
 
 use ringd::core::bootstrap::bootstrap_log;
-use ringd::core::entries::{ReadyNumber, entry_from_record};
+use ringd::core::entries::ReadyNumber;
 use ringd::core::event::{Input, Install, SnapshotSummary};
 use ringd::core::install::{State, StateLoader};
 use ringd::core::log_manager::{Admission, EntrySpace, ForwardedProposals, LogManager, SizeChange, WriteRefusal};
 use ringd::core::membership::Member;
 use ringd::core::message::PeerMessage;
 use ringd::core::node::{Node, NodeConfig, NodeStart, SnapshotPolicy};
-use ringd::core::raft_log::RaftLog;
 use ringd::core::retention::KeepPolicy;
 use ringd::core::store::{NodeRef, StoreOptions};
 use ringd::core::v3::KeyValue;
 use ringd_storage::format::{HardState, Identity, SnapshotMarker};
-use ringd_storage::ids::{ClusterId, MemberId, RaftIndex, Term, UnixNanos, WalIndex};
+use ringd_storage::ids::{ClusterId, MemberId, UnixNanos, WalIndex};
 use ringd_storage::medium::Medium as _;
 use ringd_storage::memory::{MemoryFile, MemoryMedium};
 use ringd_storage::payload::FormatLevel;
@@ -219,12 +218,7 @@ impl Host {
                 load(&snap_dir, name, &store_options, self.config.values_on_disk).map_err(|error| refused(&error))?
             }
         };
-        let (applied, applied_term) =
-            meta.as_ref().map_or((RaftIndex::ZERO, Term::ZERO), |meta| (meta.marker.index, meta.marker.term));
-        let (voters, learners) = meta.as_ref().map_or((&[][..], &[][..]), |meta| (&meta.voters, &meta.learners));
         let is_fresh = meta.is_none() && recovered.entries.iter().all(|entry| entry.term.get() <= 1);
-        let entries = recovered.entries.iter().map(|entry| entry_from_record(entry.as_ref())).collect();
-        let log = RaftLog::recovered(&recovered.hard_state, voters, learners, applied, applied_term, entries);
         let config = NodeConfig {
             id: recovered.identity.member,
             cluster,
@@ -249,15 +243,7 @@ impl Host {
             format_level: self.config.format_level,
             seed,
         };
-        let start = NodeStart {
-            log,
-            applied,
-            applied_term,
-            state,
-            store_options,
-            now: self.clock(now),
-            may_have_forgotten: recovered.must_catch_up,
-        };
+        let start = NodeStart::recovered(&recovered, state, store_options, self.clock(now));
         let node = Node::new(config, start).map_err(StartFailure::Refused)?;
         self.incarnation += 1;
         self.process = Some(MemberProcess {

@@ -448,11 +448,6 @@ impl Simulation {
             self.exchange_format_levels(host);
         }
         self.turn(host);
-        if self.hosts[at].process.as_ref().is_some_and(|process| process.node.is_only_voter()) {
-            drop(ringd_storage::recover::clear_tail_cut(&self.hosts[at].disk.wal));
-            self.input(host, Input::TailCutFileRemoved);
-            self.input(host, Input::Campaign);
-        }
         self.plan_file_work(host);
     }
 

@@ -39,7 +39,7 @@ fn seeds(mutation: Mutation) -> (Range<u64>, DisabledFaults) {
         Mutation::LoseHistoryEvent => return (71..571, 0),
         Mutation::VoteAfterForgetting => return (114..514, 0),
         // Almost no seed finds these. A scenario does.
-        Mutation::AcceptStaleFrame | Mutation::ServeEarly => 0,
+        _ => 0,
     };
     (1..1 + count, 0)
 }

@@ -1,0 +1,186 @@
+//! The start of a node: the phase in which it applies the entries that were committed before.
+//!
+//! raft's configuration and the member list follow the applied entries, so during this phase they describe the past: a cluster
+//! of three may seem to have one voter. The phase can last for any time, because an entry may wait for a value from another
+//! member. Therefore the node follows the membership changes of the whole log before it applies anything, and uses the result
+//! for all decisions until it has applied these changes.
+
+use std::collections::BTreeSet;
+
+use ringd_storage::ids::{MemberId, RaftIndex, Term, UnixNanos};
+use ringd_storage::medium::Medium;
+use ringd_storage::mutation::{self, Mutation};
+use ringd_storage::payload::{Command, Proposal};
+use ringd_storage::recover::Recovered;
+
+use super::{Node, NodeStart};
+use crate::core::entries::{ChangeAction, EntryType, entry_from_record};
+use crate::core::event::{Effects, Notice};
+use crate::core::install::State;
+use crate::core::member_entry::{MemberEntry, update_member};
+use crate::core::membership::{BOOTSTRAP_TERM, Membership};
+use crate::core::raft_log::RaftLog;
+use crate::core::replica::Replica;
+use crate::core::store::StoreOptions;
+use crate::core::vote_guard::VoteRestriction;
+
+impl NodeStart {
+    /// The start after a recovery. `state` is the content of the snapshot that the recovery has chosen.
+    #[must_use]
+    pub fn recovered(
+        recovered: &Recovered<impl Medium>,
+        state: State,
+        store_options: StoreOptions,
+        now: UnixNanos,
+    ) -> Self {
+        let base = recovered.snapshot.as_ref().map(|(meta, _)| meta);
+        let marker = base.map(|meta| meta.marker).unwrap_or_default();
+        let (voters, learners) = base.map_or((&[][..], &[][..]), |meta| (&meta.voters, &meta.learners));
+        let entries = recovered.entries.iter().map(|entry| entry_from_record(entry.as_ref())).collect();
+        Self {
+            log: RaftLog::recovered(&recovered.hard_state, voters, learners, marker.index, marker.term, entries),
+            applied: marker.index,
+            applied_term: marker.term,
+            state,
+            store_options,
+            now,
+            may_have_forgotten: recovered.must_catch_up,
+        }
+    }
+}
+
+/// See the module documentation.
+pub(super) struct StartPhase {
+    /// The phase ends when this entry is applied.
+    committed: RaftIndex,
+    /// The members after that entry.
+    members: Membership,
+    voters: BTreeSet<MemberId>,
+}
+
+impl StartPhase {
+    /// Follows the committed membership changes in the log. `members` are those of the snapshot.
+    ///
+    /// While `own` is the only voter, its disk is the quorum, so the next change is committed even if the log doesn't say so.
+    /// A member is therefore alone only if it is alone at the end of its log.
+    pub(super) fn new(own: MemberId, members: &Membership, replica: &mut Replica) -> Self {
+        let mut phase =
+            Self { committed: replica.committed(), members: members.clone(), voters: replica.voters().collect() };
+        let log = replica.stored_entries();
+        let last_change = log.clone().rfind(|entry| entry.get_entry_type() != EntryType::EntryNormal);
+        let last_change = last_change.map_or(0, |entry| entry.index);
+
+        for entry in log.take_while(|entry| entry.index <= last_change) {
+            if entry.index > phase.committed.get() && !phase.is_only_voter(own) {
+                break;
+            }
+            phase.committed = phase.committed.max(RaftIndex::new(entry.index));
+            // An entry that can't be decoded stops the node when it is applied.
+            if entry.get_entry_type() != EntryType::EntryNormal {
+                MemberEntry::decode(entry).iter().for_each(|change| phase.follow(change));
+            } else if let Ok(Proposal { command: Command::UpdateMember(record), .. }) = Proposal::decode(&entry.data) {
+                // The URLs decide whether later members are accepted.
+                let _ = update_member(&mut phase.members, &record);
+            }
+        }
+
+        replica.commit_to(phase.committed);
+        phase
+    }
+
+    fn follow(&mut self, entry: &MemberEntry) {
+        let (id, is_voter) = (entry.change.member, entry.change.action == ChangeAction::Voter);
+        let removes_last_voter = !is_voter && self.voters.iter().all(|voter| *voter == id);
+        if entry.check(&self.members).is_err() || removes_last_voter {
+            return;
+        }
+        entry.apply(&mut self.members);
+        if is_voter {
+            self.voters.insert(id);
+        } else {
+            self.voters.remove(&id);
+        }
+    }
+
+    fn is_only_voter(&self, member: MemberId) -> bool {
+        self.voters.iter().eq([&member])
+    }
+}
+
+impl Node {
+    /// The start phase, unless the applied entries describe the present.
+    fn replaying(&self) -> Option<&StartPhase> {
+        self.start.as_ref().filter(|start| self.machine.applied < start.committed)
+    }
+
+    /// The members with which this member communicates. After a start, these include members whose entries are in the log but
+    /// not applied yet.
+    #[must_use]
+    pub fn known_members(&self) -> &Membership {
+        self.replaying().map_or(&self.machine.members, |start| &start.members)
+    }
+
+    /// The voters among the [`Node::known_members`].
+    #[must_use]
+    pub fn known_voters(&self) -> Vec<MemberId> {
+        match self.replaying() {
+            Some(start) => start.voters.iter().copied().collect(),
+            None => self.replica.voters().collect(),
+        }
+    }
+
+    /// Ends the start phase when its entries are applied. The only voter then elects itself without waiting for a timeout.
+    /// Returns whether it has done so.
+    pub(super) fn end_start(&mut self) -> bool {
+        let is_early = mutation::is_on(Mutation::CampaignDuringReplay) && self.machine.needs_values();
+        if self.start.is_none() || self.replaying().is_some() && !is_early {
+            return false;
+        }
+        // The file `tail-cut` is removed before the election.
+        if self.vote_guard.as_ref().is_some_and(|guard| guard.is_free) {
+            return false;
+        }
+
+        self.start = None;
+        if !self.is_only_voter() || self.has_leader() || !self.replica.may_campaign() {
+            return false;
+        }
+        let is_complete = self.replica.commit_alone();
+        self.replica.campaign();
+        self.complete_in = Some(self.replica.term()).filter(|_| is_complete && self.replica.is_leader());
+        true
+    }
+
+    /// Restricts the votes of a member that may have lost entries, or ends the restriction.
+    pub(super) fn update_vote_guard(&mut self, effects: &mut Effects) {
+        if self.vote_guard.as_ref().is_none_or(|guard| guard.is_free) {
+            return;
+        }
+        let (own, position) = (self.config.id, self.replica.position());
+        let mut voters = self.known_voters();
+        if mutation::is_on(Mutation::FreeGuardDuringReplay) {
+            voters = self.replica.voters().collect();
+        }
+        // An only voter begins each term with an entry. So a later term without one belongs to another member: this member
+        // has lost its disk, and has so far received only the entries from the time when it was alone.
+        if voters == [own] && self.replica.term() > position.0 {
+            voters.clear();
+        }
+
+        let Some(guard) = &mut self.vote_guard else { return };
+        if self.machine.own_was_applied {
+            guard.prove();
+        }
+        match guard.verdict(own, position, position.0 <= BOOTSTRAP_TERM, &voters) {
+            VoteRestriction::Free => {
+                guard.is_free = true;
+                self.replica.set_leader_floor(Some(Term::ZERO));
+                effects.notices.push(Notice::TailCutFileObsolete);
+            }
+            VoteRestriction::Limited(floor) => {
+                self.replica.set_vote_floor(Some(floor));
+                self.replica.set_leader_floor(guard.leader_floor(own, position, &voters));
+            }
+        }
+    }
+}
