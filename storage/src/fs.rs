@@ -1,12 +1,13 @@
 //! A [`Medium`] on a directory of a file system. Files are opened relative to the directory's descriptor, so that renaming or
 //! replacing a parent directory can't redirect a write.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
 use rustix::fs::{
     Advice, AtFlags, CWD, FallocateFlags, FlockOperation, IFlags, Mode, OFlags, fcntl_getfl, fcntl_setfl, flock,
@@ -40,27 +41,35 @@ struct OpenDir {
     other: Option<FsMedium>,
     /// Called before each read of a file: see [`FsMedium::resting`].
     rest: Option<fn()>,
+    /// The files that were opened for reading: see [`Medium::removed_bytes`].
+    readers: Arc<Mutex<Vec<Weak<File>>>>,
 }
 
 impl FsMedium {
     pub fn open(path: &Path) -> io::Result<Self> {
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let fd = rustix::fs::openat(CWD, path, flags, Mode::empty())?;
-        Ok(Self { inner: Arc::new(OpenDir { path: path.to_path_buf(), fd, other: None, rest: None }) })
+        Ok(Self {
+            inner: Arc::new(OpenDir { path: path.to_path_buf(), fd, other: None, rest: None, readers: Arc::default() }),
+        })
     }
 
     /// The same directory for background work: `rest` is called before each read of a file, and may sleep.
     pub fn resting(&self, rest: fn()) -> io::Result<Self> {
         let OpenDir { path, fd, other, .. } = &*self.inner;
         let (path, fd, other) = (path.clone(), fd.try_clone()?, other.clone());
-        Ok(Self { inner: Arc::new(OpenDir { path, fd, other, rest: Some(rest) }) })
+        Ok(Self {
+            inner: Arc::new(OpenDir { path, fd, other, rest: Some(rest), readers: Arc::clone(&self.inner.readers) }),
+        })
     }
 
     /// The same directory with the files of another one, except for those with equal names. Creating, renaming and removing
     /// files only affects this directory.
     pub fn with(&self, other: Self) -> io::Result<Self> {
         let (path, fd, rest) = (self.inner.path.clone(), self.inner.fd.try_clone()?, self.inner.rest);
-        Ok(Self { inner: Arc::new(OpenDir { path, fd, other: Some(other), rest }) })
+        Ok(Self {
+            inner: Arc::new(OpenDir { path, fd, other: Some(other), rest, readers: Arc::clone(&self.inner.readers) }),
+        })
     }
 
     #[must_use]
@@ -72,9 +81,20 @@ impl FsMedium {
         self.inner.fd.as_fd()
     }
 
+    /// The files that were opened for reading and are still open.
+    fn readers(&self) -> MutexGuard<'_, Vec<Weak<File>>> {
+        let mut readers = self.inner.readers.lock().expect("no holder of this lock panics");
+        readers.retain(|file| file.strong_count() > 0);
+        readers
+    }
+
     fn open_flags(&self, name: &str, flags: OFlags) -> io::Result<FsFile> {
         let fd = rustix::fs::openat(self.dir(), name, flags | OFlags::CLOEXEC | OFlags::NOFOLLOW, Mode::from(0o600))?;
-        Ok(FsFile { file: Arc::new(File::from(fd)), rest: self.inner.rest })
+        let file = Arc::new(File::from(fd));
+        if flags == OFlags::RDONLY {
+            self.readers().push(Arc::downgrade(&file));
+        }
+        Ok(FsFile { file, rest: self.inner.rest })
     }
 }
 
@@ -145,6 +165,15 @@ impl Medium for FsMedium {
     fn free_bytes(&self) -> io::Result<u64> {
         let found = rustix::fs::fstatvfs(self.dir())?;
         Ok(found.f_bavail.saturating_mul(found.f_frsize))
+    }
+
+    fn removed_bytes(&self) -> u64 {
+        let readers = self.readers().clone();
+        let files = readers.iter().filter_map(|file| file.upgrade()?.metadata().ok());
+        // A file may be open several times.
+        let removed: BTreeMap<_, _> =
+            files.filter(|file| file.nlink() == 0).map(|file| (file.ino(), file.len())).collect();
+        removed.values().sum()
     }
 
     fn shares_disk(&self, other: &Self) -> io::Result<bool> {

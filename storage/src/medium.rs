@@ -45,6 +45,12 @@ pub trait Medium: Clone + Send + std::fmt::Debug + 'static {
     /// The free space that this process can use.
     fn free_bytes(&self) -> io::Result<u64>;
 
+    /// The size of the files that were opened for reading through this value or its clones, and are removed but still open.
+    /// Their space becomes free when they are closed.
+    fn removed_bytes(&self) -> u64 {
+        0
+    }
+
     /// Whether both directories are on the same file system.
     fn shares_disk(&self, other: &Self) -> io::Result<bool>;
 

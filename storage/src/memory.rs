@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
 use crate::format::SECTOR_BYTES;
 use crate::medium::{Access, Medium, StoredFile};
@@ -27,6 +27,8 @@ struct Directory {
     names: BTreeMap<String, MemoryFile>,
     durable: BTreeMap<String, SharedInode>,
     changes: Vec<NameChange>,
+    /// The files that have lost their names.
+    removed: Vec<Weak<Allocation>>,
     faults: Arc<Mutex<Faults>>,
 }
 
@@ -105,7 +107,7 @@ impl MemoryMedium {
                 (name, file)
             })
             .collect();
-        let after = Directory { durable: inodes(&survivors), names: survivors, changes: Vec::new(), faults };
+        let after = Directory { durable: inodes(&survivors), names: survivors, faults, ..Directory::default() };
         Self { dir: Arc::new(Mutex::new(after)) }
     }
 
@@ -234,7 +236,7 @@ impl Medium for MemoryMedium {
     fn remove(&self, name: &str) -> io::Result<()> {
         let mut dir = lock(&self.dir);
         let file = dir.names.remove(name).ok_or_else(|| missing(name))?;
-        lock(&file.inode).is_removed = true;
+        dir.unlinked(&file);
         dir.changes.push(NameChange::Remove(name.to_owned()));
         Ok(())
     }
@@ -244,6 +246,11 @@ impl Medium for MemoryMedium {
         let faults = lock(&dir.faults);
         let free = lock(&faults.space).free_bytes();
         Ok(free)
+    }
+
+    fn removed_bytes(&self) -> u64 {
+        let open: Vec<_> = lock(&self.dir).removed.iter().filter_map(Weak::upgrade).collect();
+        open.iter().map(|allocation| lock(&allocation.inode).cached.len() as u64).sum()
     }
 
     fn shares_disk(&self, other: &Self) -> io::Result<bool> {
@@ -272,8 +279,14 @@ impl Directory {
     /// Gives a name to a file. Another file with this name is removed.
     fn link(&mut self, name: &str, file: MemoryFile) {
         if let Some(replaced) = self.names.insert(name.to_owned(), file) {
-            lock(&replaced.inode).is_removed = true;
+            self.unlinked(&replaced);
         }
+    }
+
+    fn unlinked(&mut self, file: &MemoryFile) {
+        lock(&file.inode).is_removed = true;
+        self.removed.retain(|allocation| allocation.strong_count() > 0);
+        self.removed.push(Arc::downgrade(&file.allocation));
     }
 }
 

@@ -9,7 +9,7 @@ use crate::medium::{Access, Medium, StoredFile};
 pub struct Usage {
     /// All files in the WAL directory.
     pub log: u64,
-    /// All files in the snapshot directory.
+    /// All files in the snapshot directory, and those that were removed from it but are still open.
     pub snapshots: u64,
     /// The free space on the disk of the log.
     pub log_free: u64,
@@ -24,7 +24,7 @@ impl Usage {
     pub fn measure<M: Medium>(wal: &M, snapshots: &M) -> io::Result<Self> {
         Ok(Self {
             log: bytes_in(wal)?,
-            snapshots: bytes_in(snapshots)?,
+            snapshots: bytes_in(snapshots)? + snapshots.removed_bytes(),
             log_free: wal.free_bytes()?,
             snapshots_free: snapshots.free_bytes()?,
             is_shared: wal.shares_disk(snapshots)?,
