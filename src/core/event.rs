@@ -95,6 +95,14 @@ pub enum Input<'a> {
     SnapshotUnreadable,
     /// The snapshot from [`super::node::Node::capture_slice`] with this last entry is durable.
     SnapshotStored { index: RaftIndex },
+    /// The marker from [`Effects::adopted`] is durable.
+    SnapshotAdopted { index: RaftIndex },
+    /// A client requests a full snapshot that replaces all older ones. Each request receives one [`ProposalAnswer`].
+    Defragment { token: ClientToken },
+    /// The snapshots before the one of [`Input::Defragment`] were deleted.
+    OldSnapshotsDeleted,
+    /// The files of this member were kept for inspection, as far as possible, after [`Notice::StateDiffers`].
+    FilesKept,
     /// The snapshot couldn't be written. The log keeps its entries, and the node starts another snapshot later.
     SnapshotFailed,
     /// The state of the disk that contains the log and the snapshots.
@@ -107,8 +115,8 @@ pub enum Input<'a> {
         needs_snapshot: bool,
         snapshot_limit: SnapshotLimit,
     },
-    /// The key versions in [`Effects::needed_values`]. Each pair contains the requested version, and the same version with its
-    /// value.
+    /// Key versions that were read from their files, such as those in [`Effects::needed_values`]. Each pair contains the
+    /// requested version, and the same version with its value.
     Values { found: Vec<(v3::KeyValue, v3::KeyValue)> },
     /// The value of this key version can't be read from its snapshot file. The node requests the value from other members.
     ValueDamaged { kv: v3::KeyValue },
@@ -135,6 +143,8 @@ pub enum ProposalOutcome {
     LeaderMoved,
     /// The cluster version was set.
     ClusterVersion,
+    /// The snapshot of [`Input::Defragment`] has replaced the older ones.
+    Defragmented,
 }
 
 /// A notification for a watcher.
@@ -180,6 +190,10 @@ pub enum ProposalFailure {
     NotProposed,
     /// Nothing was proposed, because a member can't read the command. The text for the client names this member and the remedy.
     Unsupported(Rc<str>),
+    /// The request needs a damaged value. The text for the client names the key, and says whether the write has had an effect.
+    DamagedValue(Rc<str>),
+    /// The requested snapshot wasn't written. The text for the client names the cause.
+    NoSnapshot(&'static str),
 }
 
 pub struct ProposalAnswer {
@@ -300,6 +314,37 @@ pub enum Notice {
     MessageRefused { from: MemberId, why: MessageRefusal },
     /// The node has started a snapshot that ends with this entry.
     SnapshotStarted { index: RaftIndex },
+    /// The entry with this index needs the damaged value of `version`, which is the result of [`v3::KeyValue::name`].
+    ValueLost { index: RaftIndex, version: String, consequence: LostValueConsequence },
+    /// The members have compared their states after the entry with this index.
+    StatesCompared { index: RaftIndex, result: ComparisonResult },
+    /// The state of this member after the entry with this index differs from that of the majority. The member must serve no
+    /// clients until [`Notice::SnapshotInstalled`]. The shell keeps the member's files and reports [`Input::FilesKept`].
+    StateDiffers { index: RaftIndex },
+}
+
+/// What a node does with an entry that needs a value which neither its disk nor another member supplies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LostValueConsequence {
+    /// The entry is applied without the value.
+    Applied,
+    /// The entry has no effect.
+    Skipped,
+    /// The node applies no further entries, doesn't lead, and requests a snapshot.
+    Blocked,
+}
+
+/// The result of a comparison of the members' states.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ComparisonResult {
+    /// A majority of the voters has reported the same hash, and no member another one.
+    Equal,
+    /// These members differ from the majority of the voters.
+    Minority(Vec<MemberId>),
+    /// Voters differ, and no hash has a majority. The leader raises the alarm CORRUPT.
+    NoMajority,
+    /// Too few members have reported a hash.
+    Incomplete,
 }
 
 /// The metadata of a snapshot that a node has captured.
@@ -339,8 +384,11 @@ pub struct Effects {
     /// The node has started a snapshot. The shell calls [`super::node::Node::capture_slice`] until it returns the summary.
     pub snapshot_begun: bool,
     pub install: Option<Install>,
+    /// A snapshot that this node has requested from the leader, and whose entries its log contains, too. The log stays as it is,
+    /// and gets the marker of the snapshot. The shell reports [`Input::SnapshotAdopted`].
+    pub adopted: Option<SnapshotMarker>,
     /// Key versions whose values are in a snapshot file and decide about the result of an entry. The shell reads the values and
-    /// reports [`Input::Values`]. No further entries are applied until then.
+    /// reports [`Input::Values`] or [`Input::ValueDamaged`]. No further entries are applied until then.
     pub needed_values: Vec<v3::KeyValue>,
     /// Requests to other members for values that are damaged on the disk of this member.
     pub value_requests: Vec<ValueMessage>,
@@ -364,6 +412,7 @@ impl Effects {
         self.notices.clear();
         self.snapshot_begun = false;
         self.install = None;
+        self.adopted = None;
         self.needed_values.clear();
         self.value_requests.clear();
         self.requested_values.clear();

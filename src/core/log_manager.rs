@@ -188,6 +188,26 @@ enum SnapshotStage {
     DeletingOld,
 }
 
+/// The kind of a snapshot file that needs a marker in the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum SnapshotOrigin {
+    /// This member has written its whole state.
+    Whole,
+    /// This member has written a layer.
+    Layer,
+    /// See [`super::event::Effects::adopted`].
+    Adopted,
+}
+
+/// The marker of a snapshot, until it is durable. Recovery only uses snapshots with a marker, so older ones are kept until then.
+#[derive(Debug)]
+struct PendingMarker {
+    marker: SnapshotMarker,
+    origin: SnapshotOrigin,
+    /// `None` while the log has no space.
+    appended: Option<WalIndex>,
+}
+
 /// The space in the log that was requested.
 #[derive(Debug, Default)]
 struct SpaceRequests {
@@ -228,6 +248,11 @@ pub struct LogManager<M: Medium> {
     /// The first entry that the retained snapshots need.
     keep_from: RaftIndex,
     stage: SnapshotStage,
+    /// Whether the snapshot in progress has the name of the newest one, to which a merge could write, too.
+    rewrites_newest: bool,
+    markers: VecDeque<PendingMarker>,
+    /// Whether the node applies no entries until it gets a snapshot from the leader.
+    awaits_snapshot: bool,
     /// The last append with [`Append::must_sync`] that was written completely.
     appended: ReadyNumber,
     appended_bytes: u64,
@@ -281,6 +306,9 @@ impl<M: Medium> LogManager<M> {
             retention: SnapshotRetention::new(policy, newest),
             keep_from: RaftIndex::ZERO,
             stage: SnapshotStage::NotStarted,
+            rewrites_newest: false,
+            markers: VecDeque::new(),
+            awaits_snapshot: false,
             appended: ReadyNumber(0),
             appended_bytes: 0,
             waiting: VecDeque::new(),
@@ -412,6 +440,51 @@ impl<M: Medium> LogManager<M> {
         self.stage = SnapshotStage::Writing;
     }
 
+    /// Like [`Self::snapshot_begins`], for a snapshot that ends with this entry.
+    pub(super) fn snapshot_begins_at(&mut self, index: RaftIndex) {
+        self.snapshot_begins();
+        self.rewrites_newest = self.retention.newest().is_some_and(|newest| newest.index == index);
+    }
+
+    /// Records in the log that a snapshot has its final name, as soon as there is space.
+    pub(super) fn mark_snapshot(&mut self, marker: SnapshotMarker, origin: SnapshotOrigin) {
+        self.markers.push_back(PendingMarker { marker, origin, appended: None });
+    }
+
+    fn append_markers(&mut self) {
+        for position in 0..self.markers.len() {
+            if self.markers[position].appended.is_none() {
+                // Other errors than a lack of space are returned again when the next sync starts.
+                self.markers[position].appended = self.append_snapshot_marker(self.markers[position].marker).ok();
+            }
+        }
+    }
+
+    /// The next marker from [`Self::mark_snapshot`] that has become durable.
+    pub(super) fn take_durable_marker(&mut self) -> Option<(SnapshotMarker, SnapshotOrigin)> {
+        let durable = self.wal.durable();
+        let pending = self.markers.pop_front_if(|pending| pending.appended.is_some_and(|frame| frame <= durable))?;
+        Some((pending.marker, pending.origin))
+    }
+
+    /// Requests the deletion of all snapshots but the newest, unless the policy keeps all.
+    pub(super) fn keep_newest_snapshot_only(&mut self) {
+        self.retention.keep_newest_only();
+    }
+
+    pub(super) const fn keep_policy(&self) -> KeepPolicy {
+        self.retention.policy()
+    }
+
+    /// Whether a merge runs or is due.
+    pub(super) const fn is_merging(&self) -> bool {
+        self.retention.is_merging()
+    }
+
+    pub(super) const fn set_awaits_snapshot(&mut self, awaits: bool) {
+        self.awaits_snapshot = awaits;
+    }
+
     #[must_use]
     pub fn is_writing_snapshot(&self) -> bool {
         self.stage == SnapshotStage::Writing
@@ -448,13 +521,13 @@ impl<M: Medium> LogManager<M> {
     /// Whether [`Self::next_merge`] will return a snapshot.
     #[must_use]
     pub const fn has_merge(&self) -> bool {
-        self.retention.has_merge()
+        self.retention.has_merge() && !(self.rewrites_newest && matches!(self.stage, SnapshotStage::Writing))
     }
 
     /// The name of a snapshot whose layers have to be merged ([`ringd_storage::snapshot::Publish::merging`]).
     /// [`Self::merge_is_over`] must follow. Snapshots may be created in the meantime.
     pub fn next_merge(&mut self) -> Option<String> {
-        self.retention.take_merge()
+        if self.has_merge() { self.retention.take_merge() } else { None }
     }
 
     /// Reports the end of a merge.
@@ -596,6 +669,7 @@ impl<M: Medium> LogManager<M> {
         if !self.waiting.is_empty() {
             self.append_waiting();
         }
+        self.append_markers();
         self.requests.peer_bytes = 0;
         self.requests.admitted_bytes = queued_bytes;
         (self.state_bytes, self.applied) = (state_bytes, applied);
@@ -844,7 +918,7 @@ impl<M: Medium> LogManager<M> {
     fn leave_bytes(&self) -> u64 {
         let can_free_space =
             self.has_applied_segments() || self.retention.merges() || self.stage != SnapshotStage::NotStarted;
-        if self.wal.spares_ready() > 0 || can_free_space {
+        if self.wal.spares_ready() > 0 || can_free_space || self.awaits_snapshot {
             self.snapshot_needs()
         } else {
             self.wal.options().segment_bytes

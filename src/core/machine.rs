@@ -6,14 +6,16 @@
 //!    clock.
 //! 3. An entry that can't be decoded stops the node, because skipping it would make the states of the members different.
 
-use ringd_storage::ids::{RaftIndex, Term, UnixNanos};
+use ringd_storage::ids::{MemberId, RaftIndex, Term, UnixNanos};
 use ringd_storage::mutation::{self, Mutation};
-use ringd_storage::payload::{Command, FormatLevel, MemberRecord, Proposal, ProposalId};
+use ringd_storage::payload::{Command, ComparisonRecord, FormatLevel, MemberRecord, Proposal, ProposalId};
 
 use super::alarms::Alarms;
 use super::auth::V2Auth;
 use super::entries::{ChangeAction, Entry, EntryType, room_for_entry};
-use super::event::{Effects, LostWatcher, Notice, ProposalAnswer, ProposalOutcome, WatchEvent};
+use super::event::{
+    ClientToken, Effects, LostWatcher, Notice, ProposalAnswer, ProposalFailure, ProposalOutcome, WatchEvent,
+};
 use super::install::State;
 use super::member_entry::{MemberEntry, update_member};
 use super::membership::{MemberRefusal, Membership};
@@ -21,7 +23,7 @@ use super::proposals::Proposals;
 use super::replica::Replica;
 use super::store::{Fired, Store};
 use super::v3::auth::AccessRequest;
-use super::v3::{ApplyContext, KeyValue, Mvcc, NeededValues};
+use super::v3::{ApplyContext, KeyValue, Mvcc, NeededValues, WithoutValue};
 
 /// The state as of the last applied entry.
 pub struct Machine {
@@ -56,6 +58,8 @@ pub struct Machine {
     pub awaited_lease_entry: Option<ProposalId>,
     /// Whether the entry of `awaited_lease_entry` was applied. Reset by the node.
     pub lease_entry_applied: bool,
+    /// The proposer and the content of the last applied entry, if it belongs to a comparison of states. Taken by the node.
+    pub(super) comparison: Option<(MemberId, ComparisonRecord)>,
     unfinished: Option<UnfinishedEntry>,
     /// The stored value that a conditional write of the v2 API has to compare, if the value is in a snapshot file.
     compared: NeededValues,
@@ -68,12 +72,14 @@ struct UnfinishedEntry {
     log_bytes: u64,
     /// The entry, if it is a write of the v2 API that waits for [`Machine::compared`].
     write: Option<Entry>,
+    /// Replaces the result for the client, if the response would need a damaged value.
+    failure: Option<ProposalFailure>,
 }
 
 impl UnfinishedEntry {
     fn new(id: ProposalId, entry: &Entry, write: Option<Entry>) -> Self {
         let position = (RaftIndex::new(entry.index), Term::new(entry.term));
-        Self { id, position, log_bytes: room_for_entry(entry), write }
+        Self { id, position, log_bytes: room_for_entry(entry), write, failure: None }
     }
 }
 
@@ -99,6 +105,7 @@ impl Machine {
             own_was_applied: false,
             awaited_lease_entry: None,
             lease_entry_applied: false,
+            comparison: None,
             unfinished: None,
             compared: NeededValues::default(),
         }
@@ -180,6 +187,46 @@ impl Machine {
         if version.is_node() { self.store.restore(&version) } else { self.mvcc.restore(version) }
     }
 
+    /// Lets the unfinished entry continue without the damaged value of `kv`, if its effect is certain without that value: it
+    /// tests for equality, which the checksum decides, or only its response needs the value. Returns false otherwise.
+    pub(super) fn continue_without(&mut self, kv: &KeyValue) -> bool {
+        let Some(unfinished) = &mut self.unfinished else { return false };
+        if let Some(entry) = &unfinished.write {
+            let Ok(Proposal { command: Command::Keys(write), .. }) = Proposal::decode(&entry.data) else {
+                return false;
+            };
+            let (path, modified, _) = kv.node_parts();
+            // `prevValue` is never empty, so the comparison with an empty value fails.
+            let whole = write.prev_value.and_then(|value| kv.with_value(value));
+            self.compared
+                .provide([(kv.clone(), whole.unwrap_or_else(|| KeyValue::of_whole_node(path, modified, b"")))]);
+            return true;
+        }
+
+        let way = self.mvcc.continue_without(kv);
+        if way == Some(WithoutValue::NoResponse) {
+            let text =
+                format!("the transaction was applied, but its response needs the damaged value of {}", kv.name());
+            unfinished.failure = Some(ProposalFailure::DamagedValue(text.into()));
+        }
+        way.is_some()
+    }
+
+    /// Whether this member has proposed the unfinished entry since its start.
+    pub(super) fn unfinished_is_own(&self) -> bool {
+        self.unfinished.as_ref().is_some_and(|unfinished| self.proposals.is_own(unfinished.id))
+    }
+
+    /// Ends the unfinished entry without an effect, after [`Machine::continue_without`] has returned false. Returns the client
+    /// that waits for the entry.
+    pub(super) fn skip_unfinished(&mut self) -> Option<ClientToken> {
+        let unfinished = self.unfinished.take().expect("an entry is unfinished");
+        self.mvcc.skip_unfinished();
+        (self.applied, self.applied_term) = unfinished.position;
+        self.applied_bytes += unfinished.log_bytes;
+        self.proposals.applied(unfinished.id)
+    }
+
     /// Continues with the unfinished entry.
     ///
     /// # Panics
@@ -199,7 +246,8 @@ impl Machine {
                 self.unfinished = Some(unfinished);
                 return;
             };
-            self.complete(unfinished.id, Some(ProposalOutcome::V3(result)), effects);
+            let outcome = unfinished.failure.map_or(ProposalOutcome::V3(result), ProposalOutcome::Failed);
+            self.complete(unfinished.id, Some(outcome), effects);
         }
         (self.applied, self.applied_term) = unfinished.position;
         self.applied_bytes += unfinished.log_bytes;
@@ -336,6 +384,10 @@ impl Machine {
                 Some(ProposalOutcome::Alarm(None))
             }
             Command::Alarm { alarm, is_on } => Some(ProposalOutcome::Alarm(self.alarms.set(*alarm, *is_on))),
+            Command::Comparison(record) => {
+                self.comparison = Some((proposal.id.origin, *record));
+                None
+            }
             // The code above has already raised the level.
             Command::RaiseFormatLevel(_) => None,
         };

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ringd_storage::format::SnapshotMarker;
-use ringd_storage::ids::{AuthRevision, ClusterId, EtcdIndex, LeaseId, MemberId, RaftIndex, Term, UnixNanos};
+use ringd_storage::ids::{AuthRevision, ClusterId, LeaseId, MemberId, RaftIndex, Term, UnixNanos};
 use ringd_storage::mutation::{self, Mutation};
 use ringd_storage::payload::client::without_trace;
 use ringd_storage::payload::{Command, FormatLevel, ItemClass, MemberRecord, Proposal};
@@ -37,19 +37,25 @@ use super::raft_log::RaftLog;
 use super::reads::Reads;
 use super::reconfig::{OwnRemoval, Reconfig};
 use super::replica::handover::Handover;
-use super::replica::{RaftStatus, Replica, ReplicaStart, VoteFloor};
-use super::restoration::{Restoration, ValueMessage};
+use super::replica::{Applying, RaftStatus, Replica, ReplicaStart, VoteFloor};
+use super::restoration::Restoration;
 use super::store::{Store, StoreOptions};
 use super::v3::{KeyValue, Mvcc};
 use super::vote_guard::VoteGuard;
 
+mod comparison;
+mod defragmentation;
 mod leases;
 mod snapshots;
 mod start;
+mod values;
 
+pub use comparison::ComparisonPolicy;
+use comparison::{Comparison, Difference};
 pub use snapshots::SnapshotPolicy;
-use snapshots::Snapshots;
+use snapshots::{SnapshotKind, Snapshots};
 use start::StartPhase;
+use values::EntryValues;
 
 /// Maximum size of the entries that a turn applies, which takes a few milliseconds. Only members that start or were far behind
 /// have more.
@@ -216,6 +222,8 @@ pub struct Node {
     handover: Handover,
     removal: OwnRemoval,
     restoration: Restoration,
+    values: EntryValues,
+    comparison: Comparison,
     /// The term in which this node became the leader as the only voter, with a completely committed log. In this term,
     /// the node answers reads before the first entry is durable, because a full disk may delay that entry indefinitely.
     complete_in: Option<Term>,
@@ -273,6 +281,8 @@ impl Node {
             handover: Handover::default(),
             removal: OwnRemoval::default(),
             restoration: Restoration::default(),
+            values: EntryValues::default(),
+            comparison: Comparison::default(),
             complete_in: None,
             config,
         })
@@ -289,6 +299,8 @@ impl Node {
                 self.expiry_is_due = true;
                 self.propose_lease_changes(now);
                 self.reconfig.promote(&mut self.replica, &self.machine.members);
+                self.comparison.tick(self.config.heartbeat);
+                self.begin_comparison_if_due(now);
             }
             Input::TickDelayed { by } => self.tick_delay = by,
             Input::Peer(message) => {
@@ -308,8 +320,16 @@ impl Node {
             Input::SnapshotStored { index } => {
                 self.snapshots.stored(index, &mut self.machine, &mut self.replica);
             }
+            Input::SnapshotAdopted { index } => self.replica.snapshot_adopted(index),
+            Input::Defragment { token } => self.snapshots.defragmentation.request(token),
+            Input::OldSnapshotsDeleted => self.snapshots.defragmentation.end(&mut self.early_effects.answers),
+            Input::FilesKept => {
+                self.comparison.difference = self.comparison.difference.and(Some(Difference::AwaitingSnapshot));
+            }
             Input::SnapshotUnreadable => self.snapshots.lose_base(),
-            Input::SnapshotFailed => self.snapshots.failed(self.tick, &mut self.machine),
+            Input::SnapshotFailed => {
+                self.snapshots.failed(self.tick, &mut self.machine, &mut self.early_effects.answers);
+            }
             Input::DiskSpace { can_expire, needs_snapshot, snapshot_limit } => {
                 self.can_expire = can_expire;
                 self.snapshots.set_disk_space(needs_snapshot, snapshot_limit);
@@ -327,12 +347,8 @@ impl Node {
                     guard.hear(member, standing);
                 }
             }
-            Input::Values { found } => {
-                if let Some(needed) = self.machine.needed() {
-                    needed.provide(found);
-                }
-            }
-            Input::ValueDamaged { kv } => self.restoration.add(kv),
+            Input::Values { found } => found.iter().for_each(|(_, whole)| self.value_found(whole)),
+            Input::ValueDamaged { kv } => self.value_damaged(kv),
             Input::ValueMessage(message) => self.receive_value_message(&message),
             Input::TransferLeadership => self.handover.stop(self.tick),
             Input::MoveLeader { token, to } => {
@@ -354,9 +370,15 @@ impl Node {
         effects.lost_watchers.append(&mut self.early_effects.lost_watchers);
         effects.notices.append(&mut self.early_effects.notices);
         effects.requested_values.append(&mut self.early_effects.requested_values);
+        effects.value_requests.append(&mut self.early_effects.value_requests);
+        self.advance_values(effects);
+        if effects.fatal.is_some() {
+            return;
+        }
         self.machine.store.clear_some();
         self.machine.mvcc.compact_some();
         self.machine.go_on(effects);
+        self.advance_comparison(now, effects);
         self.announce(now);
         self.start_startup_read();
         self.repeat_renewals(now);
@@ -371,10 +393,17 @@ impl Node {
             self.flush_proposals(effects);
             self.advance_reconfig(effects);
             self.start_read_rounds();
-            let may_apply = !self.removal.is_outdated && self.machine.may_apply_more() && apply_budget > 0;
+            self.replica.set_applying(self.applying());
+            let may_apply = self.may_apply() && self.machine.may_apply_more() && apply_budget > 0;
+            let context = self.round_context();
             let pumped = self.replica.pump(effects, may_apply, |replica, entry, effects| {
                 apply_budget = apply_budget.saturating_sub(entry.data.len() + ENTRY_COST_BYTES);
-                self.machine.apply(replica, &entry, effects).map(|()| self.machine.may_apply_more() && apply_budget > 0)
+                self.machine.apply(replica, &entry, effects)?;
+                if let Some(step) = self.machine.comparison.take() {
+                    self.comparison.applied(step, context, (&mut self.machine, replica), effects);
+                    apply_budget = if self.comparison.difference.is_some() { 0 } else { apply_budget };
+                }
+                Ok(self.machine.may_apply_more() && apply_budget > 0)
             });
             match pumped {
                 Ok(read_states) => {
@@ -418,46 +447,51 @@ impl Node {
                 break;
             }
         }
-        if let Some(needed) = self.machine.needed() {
-            effects.needed_values.append(&mut needed.take_missing());
-        }
-        self.request_damaged_values(effects);
+        self.request_needed_values(effects);
         self.machine.tell_watchers(effects);
         self.installer.update(self.replica.installing(), effects.install);
         self.reads.applied(self.machine.applied, &mut effects.reads_ready);
         self.handover.advance(&mut self.replica, self.tick, self.config.election_ticks as u64, effects);
         self.check_removal(effects);
-        self.report_changes(effects);
-        self.snapshots.start_if_due(self.tick, &mut self.machine, &self.replica, effects);
+        self.report_changes(now, effects);
+        self.start_snapshot_if_due(effects);
         self.snapshots.compact_log(&mut self.replica);
     }
 
-    /// Requests damaged values from the other members, which must run a version that knows these requests.
-    fn request_damaged_values(&mut self, effects: &mut Effects) {
-        if self.restoration.is_idle() || self.format_level() < FormatLevel::LEVEL_4 {
-            return;
-        }
-        let own = self.config.id;
-        let others: Vec<_> = self.machine.members.iter().map(|member| member.id).filter(|id| *id != own).collect();
-        let time = (self.tick, self.config.election_ticks as u64);
-        let is_in_file = |kv: &KeyValue| self.machine.version(kv).is_some_and(|current| !current.is_in_memory());
-        self.restoration.request(is_in_file, &others, time, &mut effects.value_requests);
+    /// Whether this member applies no entries until it gets a damaged value or a snapshot from other members.
+    #[must_use]
+    pub const fn is_blocked(&self) -> bool {
+        self.values.is_blocked || self.state_differs()
     }
 
-    fn receive_value_message(&mut self, message: &ValueMessage) {
-        let ValueMessage { peer, is_node, key, revision, value } = message;
-        if value.is_none() {
-            let Machine { store, mvcc, .. } = &self.machine;
-            let requested = if *is_node {
-                store.version(key, EtcdIndex::new(revision.get()))
-            } else {
-                mvcc.version(key, *revision).cloned()
-            };
-            self.early_effects.requested_values.extend(requested.map(|kv| (*peer, kv)));
-        } else if let Some(version) = self.restoration.receive(message) {
-            self.early_effects.notices.push(Notice::ValueRestored { version: version.name(), from: *peer });
-            self.machine.restore(version);
-            self.snapshots.value_restored();
+    fn may_apply(&self) -> bool {
+        !self.removal.is_outdated && !self.state_differs() && !self.values.awaits_snapshot()
+    }
+
+    fn applying(&self) -> Applying {
+        if !self.is_blocked() {
+            return Applying::Possible;
+        }
+        let keeps_files = self.comparison.difference == Some(Difference::KeepingFiles);
+        let may_request = !keeps_files && self.member_reads(self.replica.leader(), FormatLevel::LEVEL_5);
+        if may_request { Applying::NeedsSnapshot } else { Applying::Blocked }
+    }
+
+    /// Whether another member can read messages of a format level. A blocked member may not have applied the entry that has
+    /// raised the level of the cluster.
+    fn member_reads(&self, member: MemberId, level: FormatLevel) -> bool {
+        let announced = self.format_levels.get(member).unwrap_or(FormatLevel::LEVEL_1);
+        level <= announced.max(self.format_level()).min(self.config.format_level)
+    }
+
+    fn start_snapshot_if_due(&mut self, effects: &mut Effects) {
+        self.snapshots.is_blocked = self.is_blocked();
+        let due = self.snapshots.due(self.tick, &mut self.machine, &self.replica, &mut effects.answers);
+        let can_wait = self.comparison.is_hashing() && !self.snapshots.is_urgent(&self.replica);
+        self.comparison.delays_snapshot = due.is_some() && can_wait;
+        if let Some(kind) = due.filter(|_| !can_wait) {
+            self.comparison.give_way(self.config.id, &mut self.machine);
+            self.snapshots.start(kind, &mut self.machine, &self.replica, effects);
         }
     }
 
@@ -480,7 +514,8 @@ impl Node {
 
     /// Proposes a client's command, or rejects it.
     fn propose(&mut self, token: ClientToken, command: Command<'_>, now: UnixNanos) {
-        if let Some(failure) = self.format_refusal(command.format_level()) {
+        let refusal = self.format_refusal(command.format_level()).or_else(|| self.lost_value_refusal(&command));
+        if let Some(failure) = refusal {
             self.machine.proposals.next_is_from(Bytes::new());
             return self.fail(token, failure);
         }
@@ -737,7 +772,7 @@ impl Node {
     }
 
     /// Reports changes since the last turn, and reads that have waited for too long.
-    fn report_changes(&mut self, effects: &mut Effects) {
+    fn report_changes(&mut self, now: UnixNanos, effects: &mut Effects) {
         if let Some((from, why)) = self.replica.take_refused() {
             effects.notices.push(Notice::MessageRefused { from, why });
         }
@@ -748,6 +783,7 @@ impl Node {
             && (self.is_up_to_date() || mutation::is_on(Mutation::ServeEarly))
             && self.has_leader()
             && self.machine.members.get(self.config.id).is_some_and(|own| self.is_named(own) && !self.has_moved(own))
+            && self.check_state_at_start(now)
         {
             self.is_published = true;
             effects.notices.push(Notice::Published);
@@ -803,7 +839,8 @@ impl Node {
     /// # Panics
     /// Another snapshot is in progress.
     pub fn force_snapshot(&mut self, effects: &mut Effects) {
-        self.snapshots.start(None, &mut self.machine, &self.replica, effects);
+        self.comparison.give_way(self.config.id, &mut self.machine);
+        self.snapshots.start(SnapshotKind::Full, &mut self.machine, &self.replica, effects);
     }
 
     /// Appends about `budget_bytes` of the snapshot in progress to `out`. Called between turns until it returns the summary,
@@ -838,6 +875,9 @@ impl Node {
     /// A message if the items are not a complete state. The node must stop.
     pub fn install_done(&mut self, install: Install) -> Result<bool, String> {
         let Some(state) = self.installer.finish(install)? else { return Ok(false) };
+        self.comparison.replace_state(self.config.id, &mut self.machine);
+        self.values.clear();
+        self.restoration = Restoration::default();
         let effects = &mut self.early_effects;
         let old = self.machine.replace(state, (install.index, install.term), &mut effects.lost_watchers);
         self.installer.retire(old, self.snapshots.retire());
@@ -957,8 +997,9 @@ impl Node {
     #[must_use]
     pub fn has_more_to_do(&self) -> bool {
         let machine = &self.machine;
-        let can_apply = !machine.needs_values() && !self.removal.is_outdated;
+        let can_apply = !machine.needs_values() && self.may_apply();
         can_apply && (machine.is_unfinished() || self.replica.has_deferred())
+            || self.comparison.has_more_to_do()
             || machine.store.has_removed()
             || machine.mvcc.has_compacted()
     }
@@ -1123,6 +1164,16 @@ impl Node {
     /// log is between two turns.
     pub const fn set_applied_per_turn(&mut self, bytes: usize) {
         self.applied_per_turn = bytes;
+    }
+
+    /// Whether the snapshot of an [`Input::Defragment`] is stored, and its clients wait for [`Input::OldSnapshotsDeleted`].
+    pub(super) const fn is_defragmenting(&self) -> bool {
+        self.snapshots.defragmentation.is_stored()
+    }
+
+    /// Reports whether layers are being merged.
+    pub(super) const fn set_merging(&mut self, is_merging: bool) {
+        self.snapshots.is_merging = is_merging;
     }
 
     /// Reports whether the process is short of memory. The log is then full at the size at which a snapshot is due.

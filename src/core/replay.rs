@@ -151,8 +151,14 @@ impl Replay {
     /// Reads the values that the unfinished entry needs.
     fn provide_values(&mut self) -> Result<(), String> {
         let missing = self.machine.needed().map(NeededValues::take_missing).unwrap_or_default();
-        let found = missing.into_iter().map(|kv| self.with_value(&kv).map(|whole| (kv, whole)));
-        let found = found.collect::<Result<Vec<_>, _>>()?;
+        let mut found = Vec::new();
+        for kv in missing {
+            match self.with_value(&kv) {
+                Ok(whole) => found.push((kv, whole)),
+                Err(_) if self.machine.continue_without(&kv) => return Ok(()),
+                Err(error) => return Err(error),
+            }
+        }
         if let Some(needed) = self.machine.needed() {
             needed.provide(found);
         }

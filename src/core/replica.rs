@@ -18,6 +18,7 @@
 
 use std::collections::VecDeque;
 
+mod blocked;
 pub mod handover;
 mod validation;
 
@@ -28,6 +29,8 @@ use ringd_storage::ids::{MemberId, RaftIndex, Term};
 use ringd_storage::mix::splitmix;
 use ringd_storage::mutation::{self, Mutation};
 
+pub(super) use self::blocked::Applying;
+use self::blocked::Blocking;
 use super::entries::{
     Append, ChangeAction, ConfChangeEntry, Entry, EntryType, ProposedChange, ReadyNumber, proposed_change, set_change,
 };
@@ -130,6 +133,7 @@ pub struct Replica {
     vote_floor: Option<VoteFloor>,
     /// See [`Replica::set_leader_floor`].
     leader_floor: Option<Term>,
+    blocking: Blocking,
     refused: Refusals,
     seed: u64,
     election_ticks: usize,
@@ -198,6 +202,7 @@ impl Replica {
             conf_change_unwritten: false,
             vote_floor: None,
             leader_floor: None,
+            blocking: Blocking::default(),
             refused: Refusals::default(),
             seed: start.seed,
             election_ticks: start.election_ticks,
@@ -248,7 +253,7 @@ impl Replica {
     }
 
     /// Whether this member may start an election. It must not do so
-    /// - while it installs a snapshot,
+    /// - while it installs a snapshot, or can't apply entries (`replica/blocked.rs`),
     /// - if its votes are restricted and its log doesn't reach the required position,
     /// - before raft has applied all compacted entries, because raft reads the entries after the last applied one,
     /// - as the only voter before its whole log is durable, because it becomes the leader immediately, and raft-rs expects a
@@ -263,6 +268,7 @@ impl Replica {
         };
         let is_only_voter = raft.prs().conf().voters().ids().len() == 1;
         reaches_floor
+            && !self.stands_back()
             && self.installing.is_none()
             && raft.snap().is_none()
             && raft.raft_log.applied >= self.raw.store().base_index()
@@ -358,9 +364,9 @@ impl Replica {
             }
             MessageType::MsgPropose => self.reject_early_promotions(&mut message),
             MessageType::MsgAppend => message::skip(&mut message, self.raw.raft.raft_log.committed),
-            MessageType::MsgAppendResponse
-                if message.reject && message.term == self.raw.raft.term && message.request_snapshot == 0 =>
-            {
+            MessageType::MsgHeartbeatResponse => self.answer_snapshot_request(&message),
+            MessageType::MsgSnapshot => self.note_offered_snapshot(&message),
+            MessageType::MsgAppendResponse if message.reject && message.term == self.raw.raft.term => {
                 self.log_ends_at(MemberId::new(message.from), RaftIndex::new(message.reject_hint));
             }
             _ => {}
@@ -401,6 +407,7 @@ impl Replica {
 
     /// Reports the end of a snapshot transfer.
     pub fn snapshot_sent(&mut self, to: MemberId, ok: bool) {
+        self.requested_snapshot_sent(to);
         self.raw.report_snapshot(to.get(), if ok { SnapshotStatus::Finish } else { SnapshotStatus::Failure });
     }
 
@@ -587,6 +594,8 @@ impl Replica {
         if std::mem::take(&mut self.conf_change_unwritten) {
             effects.appends.extend(self.take_pending_hard_state());
         }
+        self.adopt_snapshot(effects);
+        self.request_snapshot();
         message::pack(&mut self.outbox, &mut effects.messages);
         effects.install = self.durable_install.take_if(|install| self.installing == Some(*install)).or(effects.install);
         self.set_election_timeout();

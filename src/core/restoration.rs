@@ -2,7 +2,10 @@
 //!
 //! All members have the same key versions, so another member can send a lost value. The checksum of the lost value decides
 //! whether the received one is right. Members with later entries may have replaced a node of the v2 API. They can send its
-//! earlier value as long as an event in their history contains that value.
+//! earlier value as long as an event in their history contains that value. A member that doesn't have the value answers with
+//! an empty one, so that the requesting member knows when the value is lost.
+
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use ringd_storage::ids::{MemberId, Revision};
@@ -23,7 +26,7 @@ pub struct ValueMessage {
     pub key: Bytes,
     /// The revision that has created the version, or the `modifiedIndex` of the node.
     pub revision: Revision,
-    /// The value, or `None` to request the value.
+    /// The value, or `None` to request the value. Empty if the sender doesn't have the value.
     pub value: Option<Bytes>,
 }
 
@@ -42,6 +45,8 @@ struct DamagedVersion {
     kv: KeyValue,
     /// The tick of the last request.
     requested: Option<u64>,
+    /// The members that have answered that they don't have the value.
+    declined: BTreeSet<MemberId>,
 }
 
 /// The damaged values of this member.
@@ -55,32 +60,54 @@ impl Restoration {
         self.damaged.is_empty()
     }
 
-    /// Adds a version whose value can't be read.
-    pub(super) fn add(&mut self, kv: KeyValue) {
-        let is_known = self.damaged.iter().any(|known| known.kv.is_same_version(&kv));
-        if !is_known && self.damaged.len() < DAMAGED_MAX {
-            self.damaged.push(DamagedVersion { kv, requested: None });
-        }
+    /// The versions whose values can't be read.
+    pub(super) fn versions(&self) -> impl Iterator<Item = &KeyValue> {
+        self.damaged.iter().map(|damaged| &damaged.kv)
     }
 
-    /// Requests the damaged values from `others`, and repeats each request after `interval` ticks. `is_in_file` returns whether a
-    /// version still exists and has its value in a file.
+    /// Adds a version whose value can't be read.
+    pub(super) fn add(&mut self, kv: KeyValue) {
+        if self.versions().any(|known| known.is_same_version(&kv)) {
+            return;
+        }
+        // Values that were requested in vain must not keep others from being restored.
+        if self.damaged.len() == DAMAGED_MAX {
+            let Some(oldest) = self.damaged.iter().position(|damaged| damaged.requested.is_some()) else { return };
+            self.damaged.remove(oldest);
+        }
+        self.damaged.push(DamagedVersion { kv, requested: None, declined: BTreeSet::new() });
+    }
+
+    /// Reports that a value can be read.
+    pub(super) fn remove(&mut self, kv: &KeyValue) {
+        self.damaged.retain(|damaged| !damaged.kv.is_same_version(kv));
+    }
+
+    /// Whether the value is damaged, and none of `others` has it.
+    pub(super) fn is_lost(&self, kv: &KeyValue, mut others: impl Iterator<Item = MemberId>) -> bool {
+        let found = self.damaged.iter().find(|damaged| damaged.kv.is_same_version(kv));
+        found.is_some_and(|damaged| others.all(|other| damaged.declined.contains(&other)))
+    }
+
+    /// Requests the damaged values from `others`, and repeats each request after `interval` ticks. `in_file` returns the current
+    /// form of a version, if it still exists and has its value in a file.
     pub(super) fn request(
         &mut self,
-        is_in_file: impl Fn(&KeyValue) -> bool,
-        others: &[MemberId],
+        in_file: impl Fn(&KeyValue) -> Option<KeyValue>,
+        others: impl Iterator<Item = MemberId> + Clone,
         (tick, interval): (u64, u64),
         messages: &mut Vec<ValueMessage>,
     ) {
-        // Removes versions that were compacted or restored.
-        self.damaged.retain(|damaged| is_in_file(&damaged.kv));
-        for damaged in &mut self.damaged {
+        self.damaged.retain_mut(|damaged| {
             if damaged.requested.is_some_and(|at| tick < at + interval) {
-                continue;
+                return true;
             }
-            damaged.requested = Some(tick);
-            messages.extend(others.iter().map(|&peer| ValueMessage::about(&damaged.kv, peer)));
-        }
+            // The old location would keep its file open.
+            let Some(current) = in_file(&damaged.kv) else { return false };
+            (damaged.kv, damaged.requested) = (current, Some(tick));
+            messages.extend(others.clone().map(|peer| ValueMessage::about(&damaged.kv, peer)));
+            true
+        });
     }
 
     /// Processes the answer to a request. Returns the version with its value, unless the value was already restored or
@@ -90,8 +117,11 @@ impl Restoration {
             (kv.is_node(), kv.key(), kv.parts().mod_revision) == (message.is_node, &*message.key, message.revision)
         };
         let at = self.damaged.iter().position(is_meant)?;
-        let restored = self.damaged[at].kv.with_value(message.value.as_ref()?)?;
-        self.damaged.swap_remove(at);
+        let Some(restored) = self.damaged[at].kv.with_value(message.value.as_ref()?) else {
+            self.damaged[at].declined.insert(message.peer);
+            return None;
+        };
+        self.damaged.remove(at);
         Some(restored)
     }
 }

@@ -12,7 +12,8 @@ use ringd_storage::snapshot::{Kept, snapshot_name};
 /// Layers are merged when their size exceeds this multiple of the state. With this value, each byte is written about twice if
 /// clients overwrite all keys, and once if they only add keys.
 const LAYERS_PER_STATE: u64 = 2;
-/// Layers are also merged when there are more than this, because recovery opens all of them.
+/// Layers are also merged when there are more than this, because recovery opens all of them. A process with few descriptors
+/// merges them earlier ([`super::snapshot_files::layers_for`]).
 pub const LAYERS_MAX: usize = 256;
 
 /// Limits for the number of files.
@@ -69,6 +70,14 @@ impl SnapshotRetention {
             merging: Merging::Not,
             has_looked: false,
         }
+    }
+
+    pub(super) const fn policy(&self) -> KeepPolicy {
+        self.policy
+    }
+
+    pub(super) const fn newest(&self) -> Option<SnapshotMarker> {
+        self.newest
     }
 
     pub(super) const fn keeps_all(&self) -> bool {

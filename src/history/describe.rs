@@ -5,8 +5,9 @@ use ringd_storage::codec::{self, CodecError};
 use ringd_storage::conf_change::{self, ConfChange};
 use ringd_storage::ids::{EtcdIndex, UnixNanos};
 use ringd_storage::payload::{
-    AlarmKind, AlarmRecord, AuthRecord, AuthWrite, Command, EventNode, EventRecord, FormatLevel, ItemClass, KeyWrite,
-    MemberRecord, NodeRecord, PermissionRecord, Proposal, RoleRecord, StoreRecord, UserRecord, WriteMethod,
+    AlarmKind, AlarmRecord, AuthRecord, AuthWrite, Command, ComparisonRecord, EventNode, EventRecord, FormatLevel,
+    ItemClass, KeyWrite, MemberRecord, NodeRecord, PermissionRecord, Proposal, RoleRecord, StoreRecord, UserRecord,
+    WriteMethod,
 };
 use ringd_storage::record::{EntryKind, EntryRef, Record};
 use serde_json::{Map, Value, json};
@@ -96,6 +97,12 @@ fn proposal(object: &mut Object, proposal: &Proposal<'_>) {
         Command::Expire { limit } => {
             put(object, "command", "expire");
             put(object, "limit", *limit);
+        }
+        Command::Comparison(ComparisonRecord::Begin) => put(object, "command", "compare-states"),
+        Command::Comparison(ComparisonRecord::Hash { index, hash }) => {
+            put(object, "command", "state-hash");
+            put(object, "of_index", index.get());
+            put(object, "hash", hash.map(|hash| format!("{hash:016x}")));
         }
         Command::ExpireNodes { deadlines } => {
             put(object, "command", "expire-nodes");

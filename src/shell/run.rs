@@ -55,7 +55,8 @@ use crate::config::url::Url;
 use crate::config::{Config, Timeouts};
 use crate::core::event::Input;
 use crate::core::log_manager::LogManager;
-use crate::core::retention::{KeepPolicy, LAYERS_MAX};
+use crate::core::retention::KeepPolicy;
+use crate::core::snapshot_files::{descriptors_needed, layers_for};
 use crate::metrics::nanos;
 
 /// Time limit for connections to end when the process stops. The remaining ones are closed.
@@ -68,8 +69,6 @@ const REPORT_WAITING_EVERY: Duration = Duration::from_secs(5);
 const ROOM_POLL: Duration = Duration::from_millis(200);
 /// Time limit for handing over leadership when the process stops. This takes one or two round trips.
 const HAND_OVER_PATIENCE: Duration = Duration::from_secs(1);
-/// Number of file descriptors that are reserved for files and the executor.
-const DESCRIPTORS_KEPT: u64 = 128;
 /// Interval between checks whether a stop can continue.
 const STOP_STEP: Duration = Duration::from_millis(5);
 
@@ -196,7 +195,7 @@ async fn start_member(config: &Config, services: Services) -> Result<Rc<PeerStre
     let usage = Usage::measure(directory.wal(), directory.snap())?;
     let on_founding = |cluster| pre_start.set_founding(cluster);
     let on_progress = |progress: LoadProgress| pre_start.set_progress((progress.read, progress.total));
-    let Opened { node, values, wal, snapshot, identity, initial_members, tail_cut_reason } =
+    let Opened { node, files, wal, snapshot, identity, initial_members, tail_cut_reason } =
         open_node(config, &peer_tls, on_founding, on_progress, &directory, (&usage, &memory)).await?;
     let recovered_in = recovery_begun.elapsed();
     // Without a version in the data, the version is logged when the cluster has agreed on one.
@@ -206,13 +205,13 @@ async fn start_member(config: &Config, services: Services) -> Result<Rc<PeerStre
         tracing::info!("enabled capabilities for version {version}");
     }
     let snapshots = config.max_snapshots.map_or(usize::MAX, |keep| usize::try_from(keep).unwrap_or(usize::MAX));
-    let keep = KeepPolicy { snapshots, layers: LAYERS_MAX };
+    let keep = KeepPolicy { snapshots, layers: layers_for(process::max_fds()) };
     let log = LogManager::new(wal, (directory.snap().clone(), keep), snapshot, usage);
     let archive = config.archive_dir.as_ref().map(|target| Archive::begin(&directory, target)).transpose()?;
     let wal_dir = directory.wal().clone();
     let history =
         HistoryFiles { wal: wal_dir.clone(), snap: directory.snap().clone(), archive: config.archive_dir.clone() };
-    let values = ValueFiles::new(values, memory.values)?;
+    let values = ValueFiles::new(files);
     let disk = Disk::new(log, directory, archive)?;
     let limits = MemoryLimits::new(memory.ceilings, memory.process);
     let member = LocalMember::new(node, disk, values, limits, config.election_timeout);
@@ -308,7 +307,7 @@ fn spawn_peer_tasks(streams: &Rc<PeerStreams>) {
     glommio::spawn_local(peers::snapshots::send_all(Rc::clone(streams))).detach();
 }
 
-/// Divides the descriptors that the process may open, except for [`DESCRIPTORS_KEPT`], among the listeners for clients,
+/// Divides the descriptors that the process may open, except for those of its files, among the listeners for clients,
 /// members and metrics. Members and metrics get far more than they need. `setting` is `--ringd-connections-max`.
 fn connection_limits(
     setting: u64,
@@ -317,7 +316,7 @@ fn connection_limits(
 ) -> [ConnectionLimits; 3] {
     let for_others = descriptors / 8;
     let for_monitors = if monitors > 0 { (for_others / 2).min((MONITORS_MAX * monitors) as u64) } else { 0 };
-    let for_clients = descriptors.saturating_sub(DESCRIPTORS_KEPT + for_others);
+    let for_clients = descriptors.saturating_sub(descriptors_needed(layers_for(descriptors)) + for_others);
     let limits = |all, listeners| ConnectionLimits::of(setting, all, listeners);
     [limits(for_clients, clients), limits(for_others - for_monitors, members), limits(for_monitors, monitors)]
 }
@@ -479,7 +478,11 @@ mod tests {
                 let limits = connection_limits(u64::MAX, descriptors, listeners);
                 let all = limits.iter().zip(listeners).map(|(limits, count)| (limits.open + limits.rejected) * count);
                 let used = all.sum::<usize>() as u64;
-                assert!(used + DESCRIPTORS_KEPT <= descriptors, "{used} of {descriptors} for {listeners:?}");
+                let for_files = descriptors_needed(layers_for(descriptors));
+                assert!(
+                    for_files >= 128 && used + for_files <= descriptors,
+                    "{used} of {descriptors} for {listeners:?}"
+                );
                 assert!(2 * used > descriptors, "{used} of {descriptors} for {listeners:?}");
             }
         }
@@ -503,11 +506,11 @@ mod tests {
             let opened =
                 open_node(&config, &Rc::new(tls.unwrap()), |_| (), |_| (), &directory, (&usage, &memory)).await;
             let opened = opened.unwrap();
-            let keep = KeepPolicy { snapshots: 1, layers: LAYERS_MAX };
+            let keep = KeepPolicy { snapshots: 1, layers: 1 };
             let log = LogManager::new(opened.wal, (directory.snap().clone(), keep), None, usage);
             let wal_dir = directory.wal().clone();
             let disk = Disk::new(log, directory, None).unwrap();
-            let values = ValueFiles::new(opened.values, memory.values).unwrap();
+            let values = ValueFiles::new(opened.files);
             let limits = MemoryLimits::new(memory.ceilings, memory.process);
             let member = LocalMember::new(opened.node, disk, values, limits, config.election_timeout);
             spawn_member_tasks(&member, opened.identity, &wal_dir);

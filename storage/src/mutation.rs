@@ -41,6 +41,12 @@ pub enum Mutation {
     CampaignDuringReplay,
     /// A starting member that may have forgotten entries votes freely if it is the only voter among the applied members.
     FreeGuardDuringReplay,
+    /// A member without others stops if an entry needs a damaged value.
+    StopAtDamagedValue,
+    /// A member of a cluster waits without a limit for a damaged value that an entry needs.
+    WaitForDamagedValue,
+    /// References to values stay in snapshot files that a whole state has replaced.
+    KeepReplacedFiles,
 }
 
 pub const MUTATIONS: [Mutation; 16] = [

@@ -8,7 +8,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::codec::{self, CodecError};
-use crate::ids::{EtcdIndex, MemberId, UnixNanos};
+use crate::ids::{EtcdIndex, MemberId, RaftIndex, UnixNanos};
 
 pub mod client;
 pub mod detached;
@@ -146,6 +146,22 @@ pub enum Command<'a> {
         /// refreshed in the meantime isn't removed.
         deadlines: Vec<(UnixNanos, u64)>,
     },
+    /// A step in a comparison of the members' states. It doesn't change the state.
+    Comparison(ComparisonRecord),
+}
+
+/// See [`Command::Comparison`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ComparisonRecord {
+    /// Each member calculates the hash of its state after this entry.
+    Begin,
+    /// The result of the member that has proposed this entry.
+    Hash {
+        /// The index of the entry with [`ComparisonRecord::Begin`].
+        index: RaftIndex,
+        /// `None` if a snapshot has kept the member from calculating the hash.
+        hash: Option<u64>,
+    },
 }
 
 impl Command<'_> {
@@ -162,6 +178,7 @@ impl Command<'_> {
             Self::V3(write) | Self::V3By { write, .. } => write.format_level(),
             Self::Alarm { .. } => FormatLevel::LEVEL_2,
             Self::ExpireNodes { .. } => FormatLevel::LEVEL_3,
+            Self::Comparison(_) => FormatLevel::LEVEL_5,
             Self::RaiseFormatLevel(level) => FormatLevel::LEVEL_3.max(*level),
         }
     }

@@ -27,7 +27,7 @@ pub use chunks::{Removal, push_item, push_removal};
 pub use copy::copy_file;
 pub use reader::{LayerReader, Merged, SnapshotReader, verify, verify_blocks, verify_state};
 pub use runs::SortedRuns;
-pub(crate) use values::is_bad_sector;
+pub use values::is_bad_sector;
 pub use writer::{Kept, PUBLISH_STEPS, Publish, PublishStep, SnapshotStream, SnapshotWriter, retain};
 
 /// The version of files with a whole state of format level 1 or 2.

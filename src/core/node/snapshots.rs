@@ -10,7 +10,8 @@ use ringd_storage::ids::RaftIndex;
 use ringd_storage::payload::{FormatLevel, ItemClass};
 use ringd_storage::snapshot::{Removal, push_item, push_removal};
 
-use crate::core::event::{Effects, Notice, SnapshotLimit, SnapshotSummary};
+use super::defragmentation::Defragmentation;
+use crate::core::event::{Effects, Notice, ProposalAnswer, SnapshotLimit, SnapshotSummary};
 use crate::core::machine::Machine;
 use crate::core::replica::Replica;
 use crate::core::store::Store;
@@ -45,6 +46,13 @@ pub struct SnapshotPolicy {
     pub lagging_bytes: u64,
     /// The log accepts no more entries at this size if a snapshot fails or takes too long.
     pub log_bytes: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum SnapshotKind {
+    Full,
+    /// The changes since this snapshot.
+    Incremental(SnapshotMarker),
 }
 
 /// A snapshot while the state is being captured.
@@ -91,6 +99,12 @@ pub(super) struct Snapshots {
     limit: SnapshotLimit,
     /// See [`super::Node::set_memory_short`].
     pub(super) is_memory_short: bool,
+    /// See [`super::Node::is_blocked`].
+    pub(super) is_blocked: bool,
+    pub(super) is_merging: bool,
+    /// Whether the next snapshot has to start at once, and no member may get the entries before it.
+    replaces_log: bool,
+    pub(super) defragmentation: Defragmentation,
 }
 
 impl Snapshots {
@@ -119,6 +133,10 @@ impl Snapshots {
             needs_space: false,
             limit: SnapshotLimit::Any,
             is_memory_short: false,
+            is_blocked: false,
+            is_merging: false,
+            replaces_log: false,
+            defragmentation: Defragmentation::default(),
         }
     }
 
@@ -127,19 +145,38 @@ impl Snapshots {
         (self.needs_space, self.limit) = (needs_snapshot, limit);
     }
 
-    /// Starts a snapshot if one is due and possible.
-    pub(super) fn start_if_due(&mut self, tick: u64, machine: &mut Machine, replica: &Replica, effects: &mut Effects) {
+    /// The snapshot that is due and possible, if there is one.
+    pub(super) fn due(
+        &mut self,
+        tick: u64,
+        machine: &mut Machine,
+        replica: &Replica,
+        answers: &mut Vec<ProposalAnswer>,
+    ) -> Option<SnapshotKind> {
+        if self.is_blocked {
+            self.defragmentation
+                .refuse("this member waits for a snapshot from the leader; its log names the cause", answers);
+            return None;
+        }
+        if self.limit == SnapshotLimit::IncrementalOnly {
+            let why = "the disk has no space for a full snapshot; delete and compact keys first, or enlarge the disk";
+            self.defragmentation.refuse(why, answers);
+        }
+
         let new_entries = machine.applied.steps_since(self.index.min(machine.applied));
         let new_bytes = machine.applied_bytes - self.bytes_from;
         let can_retry = |failed: u64| tick.saturating_sub(failed) >= self.retry_ticks;
         let can_retry_now = self.failed_at.is_some_and(can_retry);
-        let usable_base = self.base.filter(|_| !self.is_base_lost);
+        let has_news = self.base.is_none_or(|base| base.index < machine.applied);
+        // An incremental snapshot without new entries would have the same file name as its base and replace it.
+        let must_be_full =
+            self.is_base_lost || self.defragmentation.is_requested() || self.has_restored_values && !has_news;
         if matches!(self.limit, SnapshotLimit::Any | SnapshotLimit::FullOnly) {
             let usual_bytes = self.policy.bytes.max(REMOVED_BYTES_MIN);
             machine.mvcc.limit_removals(if self.is_memory_short { REMOVED_BYTES_SHORT } else { usual_bytes });
         }
         self.lacks_changes = !machine.mvcc.can_write_layer();
-        let base = usable_base.filter(|_| self.limit != SnapshotLimit::FullOnly && !self.lacks_changes);
+        let base = self.base.filter(|_| !must_be_full && self.limit != SnapshotLimit::FullOnly && !self.lacks_changes);
 
         let for_follower = replica.take_snapshot_missed() && (new_entries > 0 || can_retry_now);
         let is_log_long = new_entries >= self.policy.entries.max(1) || new_bytes >= self.policy.bytes;
@@ -150,15 +187,31 @@ impl Snapshots {
         let may_fit = |failed| can_retry(failed) || self.has_history;
         let for_space = self.needs_space && self.failed_at.map_or(new_entries > 0, may_fit);
         // A restart and other members need a readable snapshot.
-        let for_repair = (self.is_base_lost || self.has_restored_values) && self.failed_at.is_none_or(can_retry);
+        let is_unsaved = self.is_base_lost || self.has_restored_values || self.replaces_log && has_news;
+        let for_repair = is_unsaved && self.failed_at.is_none_or(can_retry) || self.defragmentation.is_requested();
         let is_due = for_follower || is_log_long && is_worthwhile || for_memory || for_space || for_repair;
 
-        // An incremental snapshot without new entries would have the same file name as its base and replace it.
-        let has_news = usable_base.is_none_or(|base| base.index < machine.applied);
-        let is_possible = has_news && !self.lacks_space() && replica.installing().is_none() && !machine.is_unfinished();
-        if is_due && is_possible && self.capture.is_none() && self.in_flight.is_none() {
-            self.start(base, machine, replica, effects);
-        }
+        // A merge may write a file with the name of the base, too.
+        let has_name = has_news || must_be_full && !self.is_merging && self.limit != SnapshotLimit::IncrementalOnly;
+        let is_possible = has_name && !self.lacks_space() && replica.installing().is_none() && !machine.is_unfinished();
+        let is_idle = self.capture.is_none() && self.in_flight.is_none();
+        (is_due && is_possible && is_idle).then(|| base.map_or(SnapshotKind::Full, SnapshotKind::Incremental))
+    }
+
+    /// Whether writes will be rejected or wait if the snapshot that is due doesn't start.
+    pub(super) fn is_urgent(&self, replica: &Replica) -> bool {
+        self.needs_space || self.replaces_log || replica.log_memory() > self.log_bytes_max() / 2
+    }
+
+    /// Requests a snapshot that replaces the whole log in memory. The caller applies no entries until
+    /// [`Self::has_replaced_log`].
+    pub(super) const fn replace_log(&mut self) {
+        self.replaces_log = true;
+    }
+
+    /// Whether the snapshot from [`Self::replace_log`] is durable, and the entries up to `index` have left the memory.
+    pub(super) fn has_replaced_log(&self, index: RaftIndex) -> bool {
+        self.base.is_some_and(|base| base.index >= index) && self.compact_to.is_none()
     }
 
     /// Whether the next snapshot doesn't fit on the disk.
@@ -170,19 +223,23 @@ impl Snapshots {
         }
     }
 
-    /// Starts an incremental snapshot based on `base`, or a full one.
+    /// Starts a snapshot.
     ///
     /// # Panics
     /// Another snapshot is in progress.
     pub(super) fn start(
         &mut self,
-        base: Option<SnapshotMarker>,
+        kind: SnapshotKind,
         machine: &mut Machine,
         replica: &Replica,
         effects: &mut Effects,
     ) {
+        let base = if let SnapshotKind::Incremental(base) = kind { Some(base) } else { None };
         assert!(self.capture.is_none() && self.in_flight.is_none(), "one snapshot at a time");
         assert!(base.is_none_or(|base| base.index < machine.applied), "a layer has something to add to its base");
+        if kind == SnapshotKind::Full {
+            self.defragmentation.started();
+        }
         self.has_history = !self.needs_space && self.failed_at.is_none();
         (self.failed_at, self.has_restored_values) = (None, false);
         machine.store.snapshot_begin(if self.has_history { HISTORY_BYTES_MAX } else { 0 }, base.is_some());
@@ -234,6 +291,7 @@ impl Snapshots {
     pub(super) fn stored(&mut self, index: RaftIndex, machine: &mut Machine, replica: &mut Replica) {
         let summary = self.in_flight.take().expect("a stored snapshot was in flight");
         assert_eq!(summary.index, index, "the stored snapshot is the one in flight");
+        self.defragmentation.stored();
         if index < self.index {
             // A newer snapshot from the leader was installed in the meantime.
             return;
@@ -247,6 +305,9 @@ impl Snapshots {
         replica.set_snapshot(&summary);
         let catch_up_bytes = CATCH_UP_BYTES_MAX.min(self.policy.lagging_bytes / 4);
         self.compact_to = Some(replica.catch_up_from(index, self.policy.catch_up_entries, catch_up_bytes));
+        if self.replaces_log && index == machine.applied {
+            (self.compact_to, self.replaces_log) = (Some(index), false);
+        }
     }
 
     /// Reports that the base of the next snapshot can't be read. A full snapshot follows as soon as possible.
@@ -262,7 +323,8 @@ impl Snapshots {
     /// Reports that the captured snapshot could not be written. The next snapshot starts after the usual number of
     /// entries, because a full disk is rarely free again immediately. If a follower needs a snapshot, or memory or disk
     /// space is short, another attempt follows after `retry_ticks` at the latest.
-    pub(super) fn failed(&mut self, tick: u64, machine: &mut Machine) {
+    pub(super) fn failed(&mut self, tick: u64, machine: &mut Machine, answers: &mut Vec<ProposalAnswer>) {
+        self.defragmentation.failed(answers);
         self.in_flight = None;
         machine.store.snapshot_failed();
         machine.mvcc.snapshot_failed();
@@ -275,16 +337,21 @@ impl Snapshots {
         self.index = marker.index;
         (self.base, self.is_base_lost, self.failed_at) = (Some(marker), false, None);
         self.bytes_from = applied_bytes;
-        self.compact_to = None;
+        // The log still contains the entries of an adopted snapshot.
+        self.compact_to = Some(marker.index);
     }
 
-    /// Whether the log in memory exceeds its limit while a snapshot is in progress, has failed or doesn't fit on the
-    /// disk.
+    /// Whether the log in memory exceeds its limit while a snapshot is in progress, has failed, doesn't fit on the disk, or has
+    /// to come from the leader.
     pub(super) fn log_is_full(&self, replica: &Replica) -> bool {
-        let is_in_progress = self.capture.is_some() || self.in_flight.is_some();
+        let is_in_progress = self.capture.is_some() || self.in_flight.is_some() || self.is_blocked;
+        (is_in_progress || self.failed_at.is_some() || self.lacks_space())
+            && replica.log_memory() > self.log_bytes_max()
+    }
+
+    fn log_bytes_max(&self) -> u64 {
         let SnapshotPolicy { bytes, log_bytes, .. } = self.policy;
-        let bytes_max = if self.is_memory_short { log_bytes.min(bytes) } else { log_bytes };
-        (is_in_progress || self.failed_at.is_some() || self.lacks_space()) && replica.log_memory() > bytes_max
+        if self.is_memory_short { log_bytes.min(bytes) } else { log_bytes }
     }
 
     /// Removes entries from memory that the last snapshot contains. Entries that active followers lack are kept within

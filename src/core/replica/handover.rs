@@ -149,7 +149,8 @@ impl Replica {
         let voters = raft.prs().conf().voters();
         let candidates = raft.prs().iter().filter(|(id, progress)| {
             let is_beyond = floor.is_none_or(|floor| progress.matched > floor);
-            **id != raft.id && voters.contains(**id) && progress.recent_active && is_beyond
+            let can_lead = voters.contains(**id) && !self.has_requested_snapshot(**id);
+            **id != raft.id && can_lead && progress.recent_active && is_beyond
         });
         let (&furthest, _) = candidates.max_by_key(|(id, progress)| (progress.matched, **id))?;
         Some(MemberId::new(furthest))

@@ -40,7 +40,8 @@ impl Replica {
         let invalid = |fault| MessageRefusal::Invalid { kind, fault };
         require(is_request == (message.term == 0), invalid("its term is missing or unexpected"))?;
         require(message.priority == 0 && message.deprecated_priority == 0, invalid("it has a priority"))?;
-        require(message.request_snapshot == 0, invalid("it requests a snapshot"))?;
+        let may_request = kind == MessageType::MsgHeartbeatResponse;
+        require(message.request_snapshot == 0 || may_request, invalid("it requests a snapshot"))?;
         // A member that may have lost entries ignores all leaders for two election timeouts after its start, and afterwards
         // those that a newer leader may have replaced; see `vote_guard.rs`.
         let from_leader = matches!(kind, MessageType::MsgAppend | MessageType::MsgHeartbeat | MessageType::MsgSnapshot);

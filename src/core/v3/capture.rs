@@ -68,6 +68,11 @@ impl Mvcc {
         }
     }
 
+    /// Ends a capture before its last slice.
+    pub(crate) fn capture_end(&mut self) {
+        self.capture = None;
+    }
+
     /// Drops the list of removed keys for the next layer if the list exceeds `bytes_max`. A compaction of many deleted keys
     /// would otherwise need memory for a copy of each key.
     pub fn limit_removals(&mut self, bytes_max: u64) {

@@ -43,11 +43,16 @@ impl KeyValue {
         Self(scratch.as_slice().into())
     }
 
+    /// A version whose value is in a file. Ignores `parts.value`.
+    pub(super) fn in_file(parts: &Parts<'_>, location: ValueLocation) -> Self {
+        let mut bytes = Vec::with_capacity(parts.key.len() + NODE_HEAD_BYTES);
+        detached::detach(parts, location, &mut bytes);
+        Self(bytes.into())
+    }
+
     /// A node of the v2 API whose value is in a file.
     pub(crate) fn of_node(path: &[u8], modified: EtcdIndex, location: ValueLocation) -> Self {
-        let mut bytes = Vec::with_capacity(path.len() + NODE_HEAD_BYTES);
-        detached::detach(&node_record(path, modified, b""), location, &mut bytes);
-        Self(bytes.into())
+        Self::in_file(&node_record(path, modified, b""), location)
     }
 
     /// A node of the v2 API with its value.

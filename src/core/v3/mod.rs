@@ -6,7 +6,7 @@
 //! | `write`, `txn`, `range`, `progress` | execution of commands and reads, also in several steps |
 //! | `index`, `versions`, `key_value` | sorted keys, and their versions in memory |
 //! | `compact`, `holds` | removal of old versions that no reader or watcher needs any more |
-//! | `placement`, `files_in_use`, `needed` | values in snapshot files |
+//! | `placement`, `files_in_use`, `needed`, `lost_value` | values in snapshot files |
 //! | `lease`, `watch`, `intervals` | leases and watchers |
 //! | `auth` | users, roles and permissions |
 //! | `counts` | counters of operations for metrics |
@@ -42,6 +42,7 @@ mod key_value;
 mod known_hashes;
 mod lease;
 mod load;
+mod lost_value;
 mod needed;
 mod placement;
 mod progress;
@@ -72,6 +73,7 @@ pub use key_value::{KeyValue, Parts};
 pub use known_hashes::KeySpaceHash;
 pub use lease::{LEASE_TTL_MAX, LeaseRenewal, LeaseView};
 pub use load::MvccLoader;
+pub(crate) use lost_value::{WithoutValue, orders_by_value};
 pub use needed::NeededValues;
 pub use range::RangeReader;
 pub use txn::TxnReader;
@@ -272,7 +274,7 @@ impl Mvcc {
         budget: &mut usize,
     ) -> Option<Result<Response, Refusal>> {
         let result = match write {
-            Write::Put(put) => return self.put_alone(put, NeededValues::default(), budget),
+            Write::Put(put) => self.put_alone(put, budget),
             Write::Txn(txn) => return self.txn(txn, context, budget),
             Write::DeleteRange(delete) => return self.delete_alone(delete, context, budget),
             Write::Compact { revision } => self.compact(*revision),

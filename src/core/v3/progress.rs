@@ -273,8 +273,6 @@ impl RunningTxn {
 
 /// A command that needs further steps.
 pub(super) enum UnfinishedCommand {
-    /// A put with `ignore_value`, as encoded in the log. The key's current value has to be read from a snapshot file first.
-    Put(Vec<u8>, NeededValues),
     /// The deletion of a range.
     Delete {
         changes: Changes,

@@ -182,7 +182,7 @@ impl Mvcc {
             }
             Op::Put(put) => {
                 // `check_steps` has already refused invalid puts.
-                let prev = self.put(put, &mut running.changes, &mut running.needed)?.unwrap_or_default();
+                let prev = self.put(put, &mut running.changes).unwrap_or_default();
                 running.changes.pay(budget);
                 return Some(Body::Put { prev });
             }
@@ -223,12 +223,11 @@ impl Mvcc {
         budget: &mut usize,
     ) -> Option<bool> {
         let is_value = matches!(compare.operand, Operand::Value(_));
-        let mut read = |kv: &KeyValue| if is_value { needed.get(kv) } else { Some(kv.clone()) };
         let mut all = true;
         if compare.range.is_one() {
             *budget = budget.checked_sub(1)?;
             if let Some(kv) = self.get(compare.range.key, now) {
-                return read(kv).map(|kv| compares(compare, &kv.parts()));
+                return compares_version(compare, kv, needed);
             }
         } else {
             let key = if from.is_empty() { compare.range.key } else { from.as_slice() };
@@ -238,9 +237,8 @@ impl Mvcc {
                 }
                 *budget -= 1;
                 if let Some(version) = self.versions.visible(head, now) {
-                    let Some(kv) = read(&version.kv) else { return false };
-                    *found = true;
-                    all = compares(compare, &kv.parts());
+                    let Some(holds) = compares_version(compare, &version.kv, needed) else { return false };
+                    (*found, all) = (true, holds);
                 }
                 true
             });
@@ -252,6 +250,18 @@ impl Mvcc {
         }
         Some(if std::mem::take(found) { all } else { !is_value && compares(compare, &Parts::default()) })
     }
+}
+
+/// Evaluates a comparison for one key. Returns `None` if its value has to be read first.
+fn compares_version(compare: &Compare<'_>, kv: &KeyValue, needed: &mut NeededValues) -> Option<bool> {
+    let (Operand::Value(operand), Some(location)) = (compare.operand, kv.location()) else {
+        return Some(compares(compare, &kv.parts()));
+    };
+    // A different checksum proves that the values differ. With an equal one, the bytes decide.
+    if matches!(compare.relation, Relation::Equal | Relation::NotEqual) && !location.is_of(operand) {
+        return Some(compare.relation == Relation::NotEqual);
+    }
+    needed.get(kv).map(|whole| compares(compare, &whole.parts()))
 }
 
 fn compares(compare: &Compare<'_>, parts: &Parts<'_>) -> bool {

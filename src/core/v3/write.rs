@@ -95,59 +95,43 @@ impl Mvcc {
         if put.lease == LeaseId::NONE || self.leases.contains(put.lease) { Ok(()) } else { Err(Refusal::LeaseNotFound) }
     }
 
-    pub(super) fn put_alone(
-        &mut self,
-        put: &Put<'_>,
-        mut needed: NeededValues,
-        budget: &mut usize,
-    ) -> Option<Result<Response, Refusal>> {
+    pub(super) fn put_alone(&mut self, put: &Put<'_>, budget: &mut usize) -> Result<Response, Refusal> {
         if put.lease != LeaseId::NONE && !self.leases.contains(put.lease) {
-            return Some(Err(Refusal::LeaseNotFound));
+            return Err(Refusal::LeaseNotFound);
         }
         let mut changes = self.begin();
-        let Some(prev) = self.put(put, &mut changes, &mut needed) else {
-            let mut bytes = Vec::new();
-            codec::encode_into(put, &mut bytes);
-            self.unfinished = Some(UnfinishedCommand::Put(bytes, needed));
-            return None;
-        };
+        let prev = self.put(put, &mut changes)?;
         changes.pay(budget);
         self.commit(changes);
-        Some(prev.map(|prev| self.response(Body::Put { prev })))
+        Ok(self.response(Body::Put { prev }))
     }
 
-    /// Puts a key. Returns the previous version if it was requested, or `None` if the put keeps a value that has to be read
-    /// first.
+    /// Puts a key. Returns the previous version if it was requested.
     ///
     /// # Errors
     /// [`Refusal::KeyNotFound`] if the put keeps the value or lease of a key that doesn't exist.
-    pub(super) fn put(
-        &mut self,
-        put: &Put<'_>,
-        changes: &mut Changes,
-        needed: &mut NeededValues,
-    ) -> Option<Result<Option<KeyValue>, Refusal>> {
+    pub(super) fn put(&mut self, put: &Put<'_>, changes: &mut Changes) -> Result<Option<KeyValue>, Refusal> {
         let position = self.index.find(&self.versions, put.key);
         let head = position.map_or(NONE, |position| self.index.head(position));
         let old = (head != NONE).then(|| &self.versions[head]).filter(|old| !old.is_deleted());
         if (put.ignore_value || put.ignore_lease) && old.is_none() {
-            return Some(Err(Refusal::KeyNotFound));
+            return Err(Refusal::KeyNotFound);
         }
-        let kept = match old.filter(|_| put.ignore_value) {
-            Some(old) => Some(needed.get(&old.kv)?),
-            None => None,
-        };
         let before = old.map(|old| old.kv.parts()).unwrap_or_default();
         let parts = Parts {
             key: put.key,
             create_revision: if old.is_some() { before.create_revision } else { changes.revision },
             mod_revision: changes.revision,
             version: before.version + 1,
-            value: kept.as_ref().map_or(put.value, |kept| kept.parts().value),
+            value: if put.ignore_value { before.value } else { put.value },
             lease: if put.ignore_lease { before.lease } else { put.lease },
         };
         let (was_there, old_lease, lease) = (old.is_some(), before.lease, parts.lease);
-        let kv = KeyValue::build(&parts, &mut self.scratch);
+        // A value that stays in its file isn't read, so the put doesn't depend on the disk.
+        let kv = match old.filter(|_| put.ignore_value).and_then(|old| old.kv.location()) {
+            Some(location) => KeyValue::in_file(&parts, location),
+            None => KeyValue::build(&parts, &mut self.scratch),
+        };
         let prev = old.filter(|_| put.prev_kv).map(|old| old.kv.clone());
         changes.add_value(parts.value.len());
         let id = self.versions.insert(Version::new(kv, changes.revision, changes.count, head, false));
@@ -160,7 +144,7 @@ impl Mvcc {
             self.leases.attach(lease, put.key);
         }
         self.publish(id, changes);
-        Some(Ok(prev))
+        Ok(prev)
     }
 
     /// Adds a new version to the log of versions, and notifies its watchers.
@@ -332,7 +316,6 @@ impl Mvcc {
     /// The values that the unfinished command needs, if there is one.
     pub fn needed(&mut self) -> Option<&mut NeededValues> {
         match &mut self.unfinished {
-            Some(UnfinishedCommand::Put(_, needed)) => Some(needed),
             Some(UnfinishedCommand::Txn(_, running)) => Some(&mut running.needed),
             _ => None,
         }
@@ -342,7 +325,6 @@ impl Mvcc {
     #[must_use]
     pub fn needs_values(&self) -> bool {
         match &self.unfinished {
-            Some(UnfinishedCommand::Put(_, needed)) => needed.is_waiting(),
             Some(UnfinishedCommand::Txn(_, running)) => running.needed.is_waiting(),
             _ => false,
         }
@@ -355,10 +337,6 @@ impl Mvcc {
     pub fn go_on(&mut self) -> Option<Result<Response, Refusal>> {
         let mut budget = STEP;
         let result = match self.unfinished.take().expect("a command is unfinished") {
-            UnfinishedCommand::Put(bytes, needed) => {
-                let put = codec::decode(&bytes).expect("this module has encoded the put");
-                self.put_alone(&put, needed, &mut budget)
-            }
             UnfinishedCommand::Delete { changes, end, deleting } => {
                 // The rest of the range starts at the next key.
                 let from = deleting.from.clone();

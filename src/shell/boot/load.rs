@@ -7,7 +7,7 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::Duration;
 
 use ringd_storage::fs::{FsFile, FsMedium};
-use ringd_storage::medium::{Medium as _, StoredFile as _};
+use ringd_storage::medium::Medium as _;
 use ringd_storage::recover::{Recovered, recover_reading};
 use ringd_storage::snapshot::{LONG_VALUE_BYTES, SnapshotError, SnapshotMeta, SnapshotReader};
 use ringd_storage::wal::WalOptions;
@@ -33,13 +33,13 @@ pub struct LoadProgress {
     pub total: u64,
 }
 
-/// The files of a snapshot with their paths. Long values aren't loaded into memory, but read from these files when needed.
-pub type ValueFileList = Vec<(FsFile, String)>;
+/// The snapshot of a recovered state. Long values aren't loaded into memory, but read from its files when needed.
+pub type LoadedSnapshot = Option<SnapshotReader<FsFile>>;
 
 /// A message from the reading thread.
 enum FromReader {
     /// A snapshot with these files begins. The items before it are discarded.
-    Begin(ValueFileList),
+    Begin(SnapshotReader<FsFile>),
     Items(ItemBatch, LoadProgress),
 }
 
@@ -78,7 +78,7 @@ pub async fn recover(
     options: WalOptions,
     (store_options, memory_max): (&StoreOptions, u64),
     on_progress: impl Fn(LoadProgress),
-) -> Result<(Recovered<FsMedium>, State, ValueFileList), StartError> {
+) -> Result<(Recovered<FsMedium>, State, LoadedSnapshot), StartError> {
     let (sender, mut messages) = sync_channel(BATCHES_MAX);
     let medium = snap_dir.clone();
     // Spawned, because the thread must start before the result is awaited.
@@ -86,7 +86,7 @@ pub async fn recover(
         let mut read = |name: &str| read(&medium, name, &sender);
         recover_reading(wal_dir, &medium, options, &mut read)
     }));
-    let (mut loading, mut files) = (Ok(StateLoader::new(store_options)), Vec::new());
+    let (mut loading, mut files) = (Ok(StateLoader::new(store_options)), None);
     let mut last_report = clock::monotonic();
     loop {
         let (receiver, message) = glommio::executor().spawn_blocking(move || next(messages)).await;
@@ -94,7 +94,7 @@ pub async fn recover(
         match message {
             None => break,
             Some(FromReader::Begin(of_snapshot)) => {
-                (loading, files) = (Ok(StateLoader::new(store_options)), of_snapshot);
+                (loading, files) = (Ok(StateLoader::new(store_options)), Some(of_snapshot));
             }
             Some(FromReader::Items(items, progress)) => {
                 // After an invalid item, the rest of the snapshot is ignored.
@@ -123,7 +123,7 @@ pub async fn recover(
             .and_then(StateLoader::finish)
             .map_err(|reason| StartError::Load(LoadSnapshotError { file: snap_dir.path_of(name), reason }))?,
     };
-    files.iter().for_each(|(file, _)| file.expect_random_reads());
+    let files = files.filter(|_| recovered.snapshot.is_some());
     Ok((recovered, state, files))
 }
 
@@ -152,8 +152,7 @@ fn read(medium: &FsMedium, name: &str, messages: &SyncSender<FromReader>) -> Res
     let total = snapshot.bytes();
     // Sending fails only if the start was aborted, and the process ends then.
     let send = |message| drop(messages.send(message));
-    let files = snapshot.layers().map(|layer| (layer.file().clone(), layer.path().to_owned())).collect();
-    send(FromReader::Begin(files));
+    send(FromReader::Begin(snapshot.clone()));
     let (mut items, mut batch) = (snapshot.items_with_locations(0, LONG_VALUE_BYTES)?, ItemBatch::default());
     while let Some((key, value)) = items.next()? {
         batch.push(key, value);

@@ -12,11 +12,12 @@ use ringd_storage::fs::FsMedium;
 use ringd_storage::ids::ClusterId;
 use ringd_storage::payload::FormatLevel;
 use ringd_storage::recover::{TORN_END, clear_tail_cut, holds_wal};
+use ringd_storage::snapshot::LONG_VALUE_BYTES;
 use ringd_storage::usage::Usage;
 use ringd_storage::wal::{Wal, WalOptions};
 
 use super::StartError;
-use super::load::{self, LoadProgress, ValueFileList};
+use super::load::{self, LoadProgress};
 use super::memory::MemoryBudget;
 use super::{bootstrap, identity, restore};
 use crate::config::{ClusterState, Config, REQUEST_BYTES_MAX};
@@ -24,6 +25,7 @@ use crate::core::disk_budget::{DiskBudget, reserve_bytes};
 use crate::core::install::State;
 use crate::core::membership::Member;
 use crate::core::node::{Node, NodeConfig, NodeStart, SnapshotPolicy};
+use crate::core::snapshot_files::{PlacementPolicy, SnapshotFiles};
 use crate::core::store::StoreOptions;
 use crate::shell::host::clock;
 use crate::shell::host::random::random_u64;
@@ -46,7 +48,7 @@ const _: () =
 pub struct Opened {
     pub node: Node,
     /// The files that contain the long values of the node's state.
-    pub values: ValueFileList,
+    pub files: SnapshotFiles<FsMedium>,
     pub wal: Wal<FsMedium>,
     /// The snapshot from which the node was recovered.
     pub snapshot: Option<SnapshotMarker>,
@@ -156,10 +158,11 @@ pub async fn open_node(
         recovered.must_catch_up = false;
     }
     directory.note_owner(&recovered.identity)?;
+    let placement = PlacementPolicy { memory_max: memory.values, value_bytes_min: LONG_VALUE_BYTES };
     let node = build_node(config, &recovered, state, (&store_options, &budget, memory)).map_err(StartError::Config)?;
     Ok(Opened {
         node,
-        values,
+        files: SnapshotFiles::new(directory.snap().clone(), placement, values.as_ref()),
         wal: recovered.wal,
         snapshot: recovered.snapshot.map(|(meta, _)| meta.marker),
         identity: recovered.identity,

@@ -18,7 +18,6 @@ use std::rc::Rc;
 use super::connections::Connections;
 use super::mailbox::{MAILBOX_BYTES_MAX, MAILBOX_MAX, SHORT_OF_MEMORY_BYTES_MAX};
 use super::ready;
-use super::values::read_event;
 use crate::core::event::WatchEvent;
 use crate::core::store::{Event, Fired};
 use crate::core::v3::Woken;
@@ -26,6 +25,7 @@ use crate::metrics::LoopStep;
 use crate::shell::host::clock;
 use crate::shell::host::notify::Notify;
 use crate::shell::member::driver::LocalMember;
+use crate::shell::member::restore::read_watched_event;
 
 /// Maximum number of connections that receive events at once, and of v2 events that are delivered at once. Sending them
 /// takes about half a millisecond.
@@ -149,7 +149,7 @@ impl FanOut {
     async fn read_values(&self, member: &Rc<LocalMember>) {
         let read = |event: Rc<Event>| {
             let member = Rc::clone(member);
-            glommio::spawn_local(async move { (Rc::clone(&event), read_event(member, event).await) })
+            glommio::spawn_local(async move { (Rc::clone(&event), read_watched_event(member, event).await) })
         };
         let reading: Vec<_> = self.complete_cached(member).into_iter().map(read).collect();
         for one in reading {

@@ -292,7 +292,7 @@ impl Session {
             Method::LeaseLeases => lease::leases(calls, id, is_current, out),
             Method::Status => maintenance::status(calls, id, out),
             Method::Alarm => maintenance::alarm(calls, id, message, is_current, out),
-            Method::Defragment => Ok(maintenance::defragment(calls, id, out)),
+            Method::Defragment => Ok(maintenance::defragment(calls, id)),
             Method::Hash | Method::HashKv => maintenance::hash(calls, id, method, message),
             Method::Snapshot => maintenance::snapshot(calls, id),
             Method::MoveLeader => maintenance::move_leader(calls, id, message),
@@ -607,7 +607,9 @@ impl Session {
             (WritePurpose::Call, ProposalOutcome::Members(result)) => cluster::change_ended(calls, id, result, out),
             (WritePurpose::Call, ProposalOutcome::Alarm(alarm)) => maintenance::answer_alarms(calls, id, alarm, out),
             (WritePurpose::Call, ProposalOutcome::ClusterVersion) => maintenance::answer_downgrade(calls, id, out),
-            (WritePurpose::Call, ProposalOutcome::LeaderMoved) => calls.answer(id, out, |_| {}),
+            (WritePurpose::Call, ProposalOutcome::LeaderMoved | ProposalOutcome::Defragmented) => {
+                calls.answer(id, out, |_| {})
+            }
             (WritePurpose::Call, outcome) => kv::write_ended(calls, id, writer.begun, outcome, out),
         }
     }

@@ -16,10 +16,9 @@ use super::calls::{Calls, Next};
 use super::results::{FoundValues, WorkResult};
 use super::service::{kv, locks};
 use crate::api::v3::status::{Code, Status};
-use crate::core::store::Event;
 use crate::core::v3::{Body, KeyValue, NeededValues};
 use crate::shell::member::driver::LocalMember;
-use crate::shell::member::restore::{self, read_for_client};
+use crate::shell::member::restore::read_for_client;
 use crate::shell::member::values::DamagedValue;
 
 impl From<DamagedValue> for Status {
@@ -46,28 +45,16 @@ async fn read(member: Rc<LocalMember>, versions: Vec<KeyValue>, on_damage: OnDam
     let reading: Vec<_> = versions.iter().cloned().map(start).collect();
     let mut found = FoundValues::with_capacity(versions.len());
     for (kv, one) in versions.into_iter().zip(reading) {
-        found.extend(one.await.unwrap_or_else(|damaged| {
-            tracing::error!("{}; {consequence}", damaged.fault());
-            vec![(kv.clone(), kv)]
-        }));
+        match one.await {
+            Ok(pair) => found.extend(pair),
+            Err(damaged) if damaged.is_lasting => {
+                tracing::error!("{}; {consequence}", damaged.fault());
+                found.push((kv.clone(), kv));
+            }
+            Err(failed) => return WorkResult::Values(Err(failed.into())),
+        }
     }
     WorkResult::Values(Ok(found))
-}
-
-/// Reads the values of an event of the v2 API for its watchers. A damaged previous value is omitted, because they couldn't
-/// continue after the event otherwise.
-///
-/// # Errors
-/// The new value is damaged.
-pub async fn read_event(member: Rc<LocalMember>, event: Rc<Event>) -> Result<Rc<Event>, DamagedValue> {
-    let shorter = event.without_previous_value();
-    match restore::read_event(Rc::clone(&member), event).await {
-        Err(damaged) if !shorter.versions_in_files().any(|version| version.is_same_version(&damaged.version)) => {
-            tracing::error!("{}; watches get a prevNode without this value", damaged.fault());
-            restore::read_event(member, shorter).await
-        }
-        read => read,
-    }
 }
 
 /// The error for a damaged value. The response to a write with `prev_kv` can fail after the write was applied.

@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use glommio::timer::Timer;
-use ringd_storage::format::SnapshotMarker;
-use ringd_storage::ids::{MemberId, Term, UnixNanos};
+use ringd_storage::fs::FsMedium;
+use ringd_storage::ids::{MemberId, UnixNanos};
 use ringd_storage::payload::Command;
 
 use super::client_outbox::ClientOutbox;
@@ -23,11 +23,12 @@ use super::poison::Poison;
 use super::quota::MemoryLimits;
 use super::values::ValueFiles;
 use crate::core::cluster_version;
-use crate::core::event::{ClientToken, Effects, Input, Install, Notice};
-use crate::core::log_manager::{Admission, EntrySpace, ForwardedProposals, SizeChange};
+use crate::core::event::{ClientToken, Effects, Input, Install, LostValueConsequence, Notice};
+use crate::core::log_manager::{Admission, EntrySpace, ForwardedProposals, LogManager, SizeChange};
 use crate::core::message::PeerMessage;
 use crate::core::node::Node;
 use crate::core::proposals::PROPOSAL_OVERHEAD_BYTES;
+use crate::core::turn::MemberCore;
 use crate::metrics::{self, LoopStep, Metrics, nanos};
 use crate::shell::host::clock::{self, Anchor};
 use crate::shell::host::ending::die;
@@ -220,22 +221,38 @@ impl LocalMember {
         self.node.borrow_mut().handle(Input::PeerUnreachable { member }, clock::now());
     }
 
+    fn with_core<T>(&self, log: &mut LogManager<FsMedium>, work: impl FnOnce(&mut MemberCore<'_, FsMedium>) -> T) -> T {
+        let (node, files) = (&mut *self.node.borrow_mut(), &mut *self.values.files.borrow_mut());
+        let result = work(&mut MemberCore { node, log, files, now: clock::now() });
+        if files.has_work() {
+            self.values.place_wanted.notify();
+        }
+        result
+    }
+
+    /// Reports an event to the node and the managers of the disk, and requests a turn.
+    pub(super) fn change<T>(&self, change: impl FnOnce(&mut MemberCore<'_, FsMedium>) -> T) -> T {
+        self.wake.notify();
+        self.disk.change(|log| self.with_core(log, change))
+    }
+
     /// Runs a turn of the node. Never waits.
     pub fn turn(&self) {
         let begun = clock::monotonic();
         let mut effects = self.effects.borrow_mut();
         effects.clear();
         self.process_forwarded();
-        let mut node = self.node.borrow_mut();
-        node.handle(self.disk.room(), clock::now());
-        node.store_mut().set_owed(self.outbox.events());
-        let applied_before = node.applied();
-        node.poll(clock::now(), &mut effects);
+        let applied_before = self.node.borrow().applied();
+        self.with_core(&mut self.disk.log.borrow_mut(), |core| {
+            core.node.store_mut().set_owed(self.outbox.events());
+            core.begin_turn(&mut effects);
+        });
+        let node = self.node.borrow();
         let newly_applied = node.applied().get() - applied_before.get();
         self.memory.look_at(node.state_bytes());
         self.memory.look_at_log(node.log_is_full(), node.log_memory());
         self.disk.is_log_long.set(node.log_memory() > LONG_LOG_BYTES.min(self.memory.ceilings().log / 2));
-        let (queued_bytes, state_bytes, applied) = (node.queued_bytes(), node.state_bytes(), node.applied());
+        let applied = node.applied();
         let recheck = self.memory.take_waiting(&node);
         self.outbox.look_at(&node);
         drop(node);
@@ -260,13 +277,7 @@ impl LocalMember {
         }
         // After the append, so that other threads find all entries up to `applied` in the log.
         self.applied.store(applied.get(), Ordering::Release);
-        let has_room_again = self.disk.change(|log| {
-            if effects.snapshot_begun {
-                log.snapshot_begins();
-            }
-            log.turn_is_over(queued_bytes, state_bytes, applied)
-        });
-        if has_room_again {
+        if self.disk.change(|log| self.with_core(log, |core| core.end_turn(&effects))) {
             self.look_for_room();
         }
         self.disk.kick();
@@ -354,12 +365,24 @@ impl LocalMember {
             Notice::TransferringLeadership { to, stalled_ms } => {
                 tracing::warn!(%to, stalled_ms, "the disk stalls; handing leadership over");
             }
-            Notice::SnapshotInstalled { index } => {
-                tracing::info!(%index, "installed a snapshot from the leader");
-                // The notice has no term. The marker is only an upper bound for the snapshots that count as stored, so
-                // the highest term includes this snapshot.
-                let marker = SnapshotMarker { index: *index, term: Term::new(u64::MAX) };
-                self.disk.change(|log| log.snapshot_installed(marker));
+            Notice::SnapshotInstalled { index } => tracing::info!(%index, "installed a snapshot from the leader"),
+            Notice::ValueLost { index, version, consequence } => {
+                let consequence = match consequence {
+                    LostValueConsequence::Applied => "the entry was applied without it",
+                    LostValueConsequence::Skipped => "the entry has no effect",
+                    LostValueConsequence::Blocked => {
+                        "this member applies no further entries until it gets the value or a snapshot from the other members. \
+                         operating.md in the manual describes what to do if they are lost for good"
+                    }
+                };
+                tracing::error!("the entry at raft index {index} needs the damaged value of {version}; {consequence}");
+            }
+            Notice::StatesCompared { index, result } => {
+                tracing::info!(%index, ?result, "compared the states of the members")
+            }
+            Notice::StateDiffers { index } => {
+                tracing::error!(%index, "the state of this member differs from that of the majority");
+                self.input(Input::FilesKept);
             }
             Notice::ValueRestored { version, from } => {
                 tracing::warn!("restored the damaged value of {version} from member {from}");
@@ -408,6 +431,9 @@ pub async fn tick(member: Rc<LocalMember>, interval: Duration) {
         }
         if !late.is_zero() {
             member.node.borrow_mut().handle(Input::TickDelayed { by: late }, clock::now());
+        }
+        if member.values.files.borrow().has_replaced() {
+            member.values.place_wanted.notify();
         }
         member.input(Input::Tick);
     }

@@ -10,11 +10,9 @@ use std::time::Duration;
 use glommio::timer::Timer;
 use ringd_storage::format::SnapshotMarker;
 use ringd_storage::fs::FsFile;
-use ringd_storage::medium::StoredFile as _;
-use ringd_storage::snapshot::{LayerReader, Merged, SnapshotError, SnapshotReader, snapshot_name};
+use ringd_storage::snapshot::{LayerReader, Merged, SnapshotError, snapshot_name};
 
 use super::driver::LocalMember;
-use super::values::VALUE_BYTES_MIN;
 use crate::core::event::Install;
 use crate::metrics::LoopStep;
 use crate::shell::host::ending::{die, restart};
@@ -50,10 +48,9 @@ async fn load(member: &LocalMember, install: Install, may_restart: bool) -> Resu
     let medium = member.disk.snapshots();
     let opened = glommio::executor().spawn_blocking(move || LayerReader::open(&medium, &name)).await;
     let opened = opened.map_err(|error| error.to_string())?;
-    let file = opened.file().clone();
-    let number = member.values.add(file.clone(), opened.path().to_owned()).map_err(|error| error.to_string())?;
-    let reader = SnapshotReader::alone(opened);
-    let mut rest = reader.items_with_locations(number, VALUE_BYTES_MIN).map_err(|error| error.to_string())?;
+    // Reading the first block may wait for the disk.
+    let start = member.values.files.borrow_mut().begin_install(opened);
+    let mut rest = glommio::executor().spawn_blocking(start).await.map_err(|error| error.to_string())?;
     loop {
         let read = glommio::executor().spawn_blocking(move || next_items(rest)).await;
         let batch;
@@ -84,7 +81,6 @@ async fn load(member: &LocalMember, install: Install, may_restart: bool) -> Resu
             Timer::new(spent * PAUSE_FACTOR).await;
         }
     }
-    file.expect_random_reads();
     if member.node.borrow_mut().install_done(install)? {
         let milliseconds = begun.elapsed().as_millis();
         tracing::info!(index = %install.index, milliseconds, "read the snapshot from the leader");

@@ -11,14 +11,11 @@ use std::time::Instant;
 
 use glommio::io::BufferedFile;
 use ringd_storage::datadir::DataDir;
-use ringd_storage::format::SnapshotMarker;
 use ringd_storage::fs::{FsFile, FsMedium};
-use ringd_storage::ids::WalIndex;
 use ringd_storage::wal::{AppendError, SyncTicket};
 
 use super::archive::Archive;
 use crate::core::entries::{Append, ReadyNumber};
-use crate::core::event::Input;
 use crate::core::log_manager::{Admission, DiskNotice, LogManager, SizeChange};
 use crate::shell::host::ending::die;
 use crate::shell::host::notify::Notify;
@@ -115,12 +112,6 @@ impl Disk {
         self.change(|log| log.admit(bytes, || change))
     }
 
-    /// The free space, as an input for the node at the beginning of a turn.
-    #[must_use]
-    pub fn room(&self) -> Input<'static> {
-        self.log.borrow().room()
-    }
-
     /// Whether writes, or at least those that enlarge the key space, are rejected until there is more space.
     #[must_use]
     pub fn is_full(&self) -> bool {
@@ -141,16 +132,6 @@ impl Disk {
         self.log.borrow_mut().append(append)
     }
 
-    /// Records in the log that a snapshot has its final name. The record is durable after the next sync.
-    ///
-    /// # Errors
-    /// See [`Disk::append`].
-    pub fn append_snapshot_marker(&self, marker: SnapshotMarker) -> Result<WalIndex, AppendError> {
-        let appended = self.change(|log| log.append_snapshot_marker(marker))?;
-        self.kick();
-        Ok(appended)
-    }
-
     /// Requests a sync if there is data that isn't durable, and no sync is in progress.
     pub fn kick(&self) {
         let log = self.log.borrow();
@@ -164,12 +145,6 @@ impl Disk {
     /// Whether a sync was requested that the executor hasn't submitted yet. Resets the flag.
     pub fn sync_awaits_submission(&self) -> bool {
         self.unsubmitted.take()
-    }
-
-    /// The last durable frame.
-    #[must_use]
-    pub fn durable(&self) -> WalIndex {
-        self.log.borrow().wal().durable()
     }
 
     /// The size of a segment, except for the first one.

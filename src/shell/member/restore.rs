@@ -1,4 +1,4 @@
-//! Reads values from snapshot files, and restores damaged ones from other members (`src/core/restoration.rs`).
+//! Reads values from snapshot files, and reports damaged ones to the node, which decides what follows (`src/core/node/values.rs`).
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -14,12 +14,9 @@ use crate::core::restoration::ValueMessage;
 use crate::core::store::Event;
 use crate::core::v3::KeyValue;
 use crate::shell::host::clock;
-use crate::shell::host::ending::die;
 
 /// Maximum time for which a client waits until a damaged value is restored.
 const CLIENT_PATIENCE: Duration = Duration::from_secs(5);
-/// Interval for reminding the operator that log entries wait for a damaged value.
-const REMINDER_INTERVAL: Duration = Duration::from_secs(60);
 /// Interval for checking whether a value was restored.
 const RESTORED_POLL: Duration = Duration::from_millis(20);
 /// Size of the values that [`check`] reads at once.
@@ -29,48 +26,52 @@ const CHECK_PAUSE: Duration = Duration::from_secs(1);
 /// Pause between these reads while a snapshot file may be damaged.
 const URGENT_CHECK_PAUSE: Duration = Duration::from_millis(20);
 
-/// Reads a value. If the value is damaged and there are other members, waits for at most `patience` until the value is
-/// restored, or without a limit if `patience` is `None`.
-async fn read(member: &LocalMember, kv: &KeyValue, patience: Option<Duration>) -> Result<KeyValue, DamagedValue> {
-    let damaged = match member.values.read(kv).await {
-        Ok(whole) => return Ok(whole),
-        Err(damaged) => damaged,
-    };
+/// Reads a value, and tells the node if its knowledge about the value is outdated.
+async fn read_once(member: &LocalMember, kv: &KeyValue) -> Result<KeyValue, DamagedValue> {
+    let mut read = member.values.read(kv).await;
     // The value may have moved to another file in the meantime.
-    let current = member.node.borrow().version(kv).filter(|current| current.location() != kv.location());
-    if let Some(current) = current
-        && let Ok(whole) = member.values.read(&current).await
+    let moved = || member.node.borrow().version(kv).filter(|current| current.location() != kv.location());
+    if read.is_err()
+        && let Some(current) = moved()
     {
-        return Ok(whole);
+        read = member.values.read(&current).await;
     }
-    let has_others = || member.node.borrow().members().len() > 1;
-    if has_others() {
-        tracing::error!("{}; requesting the value from the other members", damaged.fault());
-        member.input(Input::ValueDamaged { kv: kv.clone() });
-    }
-    let (since, mut tried, mut reminder) = (clock::monotonic(), kv.location(), REMINDER_INTERVAL);
-    while has_others() && patience.is_none_or(|patience| since.elapsed() < patience) {
-        Timer::new(RESTORED_POLL).await;
-        if since.elapsed() > reminder {
-            reminder += REMINDER_INTERVAL;
-            tracing::error!(
-                "this member can't apply further log entries: {}, and no other member has sent the value; start the other \
-                 members, or replace this one",
-                damaged.fault()
-            );
-        }
-        let current = member.node.borrow().version(&damaged.version);
-        // The version was compacted or replaced, or a snapshot from the leader has replaced the state.
-        let Some(current) = current else { break };
-        if current.is_in_memory() {
-            return Ok(current);
-        }
-        // A restored value may already be in a new snapshot file.
-        if current.location() != tried {
-            tried = current.location();
-            if let Ok(whole) = member.values.read(&current).await {
-                return Ok(whole);
+
+    let was_damaged = member.node.borrow().is_damaged(kv);
+    match &read {
+        Ok(whole) if was_damaged => member.input(Input::Values { found: vec![(kv.clone(), whole.clone())] }),
+        Ok(_) => {}
+        Err(damaged) => {
+            if !was_damaged && member.node.borrow().known_members().len() > 1 {
+                tracing::error!("{}; requesting the value from the other members", damaged.fault());
+            } else if !was_damaged {
+                tracing::error!("{damaged}");
             }
+            if damaged.is_lasting {
+                member.input(Input::ValueDamaged { kv: kv.clone() });
+            }
+        }
+    }
+    read
+}
+
+/// Reads a value for a client. If the value is damaged, waits for at most [`CLIENT_PATIENCE`] until it is restored.
+async fn read(member: &LocalMember, kv: &KeyValue) -> Result<KeyValue, DamagedValue> {
+    let damaged = match read_once(member, kv).await {
+        Err(damaged) if damaged.is_lasting => damaged,
+        read => return read,
+    };
+
+    let (since, mut tried) = (clock::monotonic(), kv.location());
+    while since.elapsed() < CLIENT_PATIENCE && !member.node.borrow().is_lost(kv) {
+        Timer::new(RESTORED_POLL).await;
+        // The version may have been compacted or replaced, or a snapshot from the leader may have replaced the state.
+        let Some(current) = member.node.borrow().version(kv) else { break };
+        // A restored value is in memory, or already in a new snapshot file.
+        if std::mem::replace(&mut tried, current.location()) != current.location()
+            && let Ok(whole) = member.values.read(&current).await
+        {
+            return Ok(whole);
         }
     }
     Err(damaged)
@@ -87,7 +88,7 @@ pub async fn read_for_client(
 ) -> Result<Vec<(KeyValue, KeyValue)>, DamagedValue> {
     let read = |kv: KeyValue| {
         let member = Rc::clone(&member);
-        glommio::spawn_local(async move { read(&member, &kv, Some(CLIENT_PATIENCE)).await.map(|whole| (kv, whole)) })
+        glommio::spawn_local(async move { read(&member, &kv).await.map(|whole| (kv, whole)) })
     };
     let reading: Vec<_> = kvs.into_iter().map(read).collect();
     let mut found = Vec::with_capacity(reading.len());
@@ -109,8 +110,24 @@ pub async fn read_event(member: Rc<LocalMember>, event: Rc<Event>) -> Result<Rc<
     })
 }
 
-/// Reads the values that the node needs to apply entries. Each value has its own task, because a value of a replaced state
-/// may never become readable, and must not hold back the values of later entries.
+/// Reads the values of an event of the v2 API for its watchers. A damaged previous value is omitted, because they couldn't
+/// continue after the event otherwise.
+///
+/// # Errors
+/// The new value is damaged.
+pub async fn read_watched_event(member: Rc<LocalMember>, event: Rc<Event>) -> Result<Rc<Event>, DamagedValue> {
+    let shorter = event.without_previous_value();
+    match read_event(Rc::clone(&member), event).await {
+        Err(damaged) if !shorter.versions_in_files().any(|version| version.is_same_version(&damaged.version)) => {
+            tracing::error!("{}; watches get a prevNode without this value", damaged.fault());
+            read_event(member, shorter).await
+        }
+        read => read,
+    }
+}
+
+/// Reads the values that the node needs to apply entries. Each value has its own task, because the read of a bad sector can
+/// take long, and must not hold back the values of later entries.
 pub async fn serve_node(member: Rc<LocalMember>) {
     loop {
         member.values.is_needed.wait().await;
@@ -121,12 +138,13 @@ pub async fn serve_node(member: Rc<LocalMember>) {
 }
 
 async fn read_for_node(member: Rc<LocalMember>, kv: KeyValue) {
-    match read(&member, &kv, None).await {
-        Ok(whole) => member.input(Input::Values { found: vec![(kv, whole)] }),
-        // A snapshot from the leader has replaced the state, and contains the entry.
-        Err(damaged) if member.node.borrow().version(&damaged.version).is_none() => {}
-        // Members that skip an entry would have different states.
-        Err(damaged) => die(&format!("a log entry can't be applied: {}; restore a backup", damaged.fault())),
+    loop {
+        match read_once(&member, &kv).await {
+            Ok(whole) => return member.input(Input::Values { found: vec![(kv, whole)] }),
+            // The node decides about damage, and doesn't need values that a snapshot from the leader has replaced.
+            Err(damaged) if damaged.is_lasting || member.node.borrow().version(&kv).is_none() => return,
+            Err(_) => drop(Timer::new(CHECK_PAUSE).await),
+        }
     }
 }
 
@@ -136,16 +154,9 @@ pub async fn serve_members(member: Rc<LocalMember>) {
         member.values.is_requested.wait().await;
         loop {
             let Some((peer, kv)) = member.values.requested.borrow_mut().pop_front() else { break };
-            match member.values.read(&kv).await {
-                Ok(whole) => {
-                    let value = Some(Bytes::copy_from_slice(whole.parts().value));
-                    let message = ValueMessage { value, ..ValueMessage::about(&whole, peer) };
-                    member.peers.send_values(std::iter::once(message));
-                }
-                Err(damaged) => {
-                    tracing::error!("{}; the value is also damaged on member {peer}", damaged.fault());
-                    member.input(Input::ValueDamaged { kv });
-                }
+            if let Ok(whole) = read_once(&member, &kv).await {
+                let value = Some(Bytes::copy_from_slice(whole.parts().value));
+                member.peers.send_values(std::iter::once(ValueMessage { value, ..ValueMessage::about(&whole, peer) }));
             }
         }
     }
@@ -155,15 +166,14 @@ pub async fn serve_members(member: Rc<LocalMember>) {
 pub async fn check(member: Rc<LocalMember>) {
     let (mut next, mut is_urgent) = (DiskPosition::default(), false);
     loop {
-        if member.values.is_suspicious.take() {
+        if !is_urgent && member.values.is_suspicious.take() {
             (next, is_urgent) = (DiskPosition::default(), true);
         }
         Timer::new(if is_urgent { URGENT_CHECK_PAUSE } else { CHECK_PAUSE }).await;
         let (kvs, after) = member.node.borrow().versions_on_disk(next, CHECK_BYTES);
         for kv in kvs {
-            if let Err(damaged) = read(&member, &kv, Some(CLIENT_PATIENCE)).await {
-                tracing::error!("{damaged}");
-            }
+            // The error is logged when the damage is found.
+            drop(read(&member, &kv).await);
         }
         is_urgent &= after.is_some();
         next = after.unwrap_or_default();

@@ -20,13 +20,11 @@ use ringd_storage::prepare::is_no_space;
 use ringd_storage::snapshot::{
     Publish, PublishStep, SnapshotError, SnapshotFault, SnapshotMeta, SnapshotReader, SnapshotWriter, SortedRuns,
 };
-use ringd_storage::wal::AppendError;
 
 use super::driver::LocalMember;
-use crate::core::event::{Input, SnapshotSummary};
+use crate::core::event::SnapshotSummary;
 use crate::core::log_manager::LogManager;
 use crate::metrics::{LoopStep, nanos};
-use crate::shell::host::ending::die;
 use crate::shell::host::{clock, memory};
 
 /// Size of a slice, which takes much less than 100 µs.
@@ -40,10 +38,8 @@ const CAPTURE_PAUSE: Duration = Duration::from_millis(1);
 const BLOCK_PAUSE: Duration = Duration::from_micros(500);
 /// Pause between steps of freeing a file, which limits freeing to 100 MB/s. Twice this rate delayed the log.
 pub(super) const GIVE_BACK_PAUSE: Duration = Duration::from_millis(40);
-/// Interval for checking whether a marker is durable, and whether the names of merged layers were removed.
-const MARKER_POLL: Duration = Duration::from_millis(5);
-/// How often to look whether the log has room for a marker, on a disk that was full at the start.
-const ROOM_POLL: Duration = Duration::from_secs(1);
+/// Interval for checking whether the names of merged layers were removed.
+const REMOVAL_POLL: Duration = Duration::from_millis(5);
 /// Captured items move to the temporary file in parts of at least this fraction of the memory.
 const RUN_DIVISOR: u64 = 128;
 
@@ -85,47 +81,27 @@ pub async fn run(member: Rc<LocalMember>, identity: Identity) {
             created: clock::now(),
         };
         let medium = member.disk.snapshots();
-        let (values, mut pace) = (member.values.all(), pace(Arc::clone(&member.disk.hurry)));
+        let (values, mut pace) = (member.values.files.borrow().all(), pace(Arc::clone(&member.disk.hurry)));
         let is_uncached = exceeds_memory(&member);
         let written = glommio::executor()
             .spawn_blocking(move || write(meta, items, (medium, values), is_uncached, &mut pace))
             .await;
-        match written {
+        match &written {
             Ok((name, bytes, synced_in)) => {
-                member.metrics.snapshot_sync.observe(nanos(synced_in));
+                member.metrics.snapshot_sync.observe(nanos(*synced_in));
                 member.metrics.snapshot.observe(nanos(begun.elapsed()));
                 member.metrics.snapshot_saved.set(clock::now().get());
                 let milliseconds = begun.elapsed().as_millis();
                 tracing::info!(file = name, bytes, milliseconds, "saved snapshot at index {}", done.index);
-                // Recovery only uses snapshots with a marker in the log, so older snapshots are kept until the marker
-                // is durable.
-                let marker = SnapshotMarker { index: done.index, term: done.term };
-                let appended = loop {
-                    match member.disk.append_snapshot_marker(marker) {
-                        Ok(appended) => break appended,
-                        Err(AppendError::NoSpace { .. }) => drop(Timer::new(ROOM_POLL).await),
-                        Err(error) => die(&error.to_string()),
-                    }
-                };
-                while member.disk.durable() < appended {
-                    Timer::new(MARKER_POLL).await;
-                }
-                member.input(Input::SnapshotStored { index: done.index });
-                member.disk.change(|log| log.snapshot_stored(marker));
-                member.values.file_written(&name, false);
             }
             Err(error) => {
                 tracing::error!(
                     "{error}; no data is lost, because the log contains it, and a later snapshot will be tried"
                 );
-                member.values.is_suspicious.set(true);
-                // The file with the earlier layers may be missing.
-                if done.base.is_some() && !matches!(&error.fault, SnapshotFault::Io(source) if is_no_space(source)) {
-                    member.input(Input::SnapshotUnreadable);
-                }
-                member.disk.change(LogManager::snapshot_failed);
-                member.input(Input::SnapshotFailed);
             }
+        }
+        if member.change(|core| core.snapshot_ended(&done, written.as_ref().err())) {
+            member.values.is_suspicious.set(true);
         }
     }
 }
@@ -146,12 +122,10 @@ pub async fn merge(member: Rc<LocalMember>) {
                 Ok::<_, SnapshotError>((file, bytes, layers))
             })
             .await;
-        let is_merged = merged.is_ok();
         match &merged {
             Ok((file, bytes, _)) => {
                 let milliseconds = begun.elapsed().as_millis();
                 tracing::info!(file, bytes, milliseconds, "merged the layers of a snapshot");
-                member.values.file_written(file, true);
             }
             Err(SnapshotError { fault: SnapshotFault::Io(source), .. }) if is_no_space(source) => {
                 tracing::warn!("there is no space to merge the layers of a snapshot, so they remain separate");
@@ -160,14 +134,15 @@ pub async fn merge(member: Rc<LocalMember>) {
                 tracing::error!(
                     "{error}; a new snapshot with the whole state follows, so that it doesn't depend on these layers"
                 );
-                member.values.is_suspicious.set(true);
-                member.input(Input::SnapshotUnreadable);
             }
         }
+        if member.change(|core| core.merge_ended(merged.as_ref().map(|(_, _, layers)| layers.meta().marker))) {
+            member.values.is_suspicious.set(true);
+        }
+
         let layers = merged.ok().map(|(_, _, layers)| layers);
         // If space is short, the old layers are freed at once.
         let layers = layers.filter(|layers| member.disk.log.borrow().is_ample(layers.bytes()));
-        member.disk.change(|log| log.merge_is_over(is_merged));
         if let Some(layers) = layers {
             give_back(&member, layers).await;
         }
@@ -177,7 +152,7 @@ pub async fn merge(member: Rc<LocalMember>) {
 /// Frees the space of merged layers slowly, after their names were removed.
 async fn give_back(member: &LocalMember, layers: SnapshotReader<FsFile>) {
     while member.disk.log.borrow().retains() {
-        Timer::new(MARKER_POLL).await;
+        Timer::new(REMOVAL_POLL).await;
     }
     let given = glommio::executor().spawn_blocking(move || {
         let mut rest = || std::thread::sleep(GIVE_BACK_PAUSE);

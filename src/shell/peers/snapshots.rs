@@ -7,7 +7,7 @@
 //! 1. The sender keeps the files open, so that it can finish even if they are deleted in the meantime.
 //! 2. The receiver writes to a temporary file. The file gets its final name when all checksums are correct, the
 //!    cluster, the last entry and the members match the announcement, and the data is durable. The node receives the
-//!    announcement after the directory entry is durable, too.
+//!    announcement after the directory entry is durable, too. Only values that are damaged on the sender may be missing.
 //! 3. The sender reads the snapshot in blocks, and pauses after each chunk ([`CHUNK_PAUSE`]).
 //! 4. The size is limited ([`bytes_max`]). A slow transfer that doesn't stall ([`STALL_LIMIT`]) is aborted only if
 //!    another one was rejected in the meantime ([`BYTES_PER_SECOND_MIN`]), because the next attempt would begin from
@@ -118,8 +118,9 @@ async fn send(streams: &Rc<PeerStreams>, message: &PeerMessage) -> io::Result<u6
     let peer = streams.member.peers.get(to).ok_or(io::ErrorKind::NotFound)?;
     tracing::info!("start to send database snapshot {name} to member {to}");
     let medium = streams.member.disk.snapshots();
-    let opened =
-        glommio::executor().spawn_blocking(move || SnapshotStream::new(&SnapshotReader::open(&medium, &name)?)).await;
+    let may_lack_values = streams.member.node.borrow().may_send_without_values(to);
+    let stream = if may_lack_values { SnapshotStream::with_lost_values } else { SnapshotStream::new };
+    let opened = glommio::executor().spawn_blocking(move || stream(&SnapshotReader::open(&medium, &name)?)).await;
     let snapshot = opened.map_err(io::Error::other)?;
     let total = snapshot.bytes();
     let (mut stream, rest) = open_any(streams, &peer, total).await?;
@@ -436,13 +437,14 @@ fn check_state(reader: &SnapshotReader<FsFile>, memory_max: u64) -> Result<(), I
 /// Checks the received file, makes it durable and gives it its final name. Deletes an invalid file. Blocks the thread.
 fn publish(medium: &FsMedium, temporary: &str, announced: &Announcement, received: &FsFile) -> io::Result<()> {
     let marker = announced.marker;
-    let check = || -> io::Result<()> {
+    let check = || -> io::Result<u64> {
         let bad = |what: String| io::Error::new(io::ErrorKind::InvalidData, what);
         // Opens only this file, because a layer that is based on another one is rejected.
         let file = LayerReader::open(medium, temporary).map_err(|error| bad(error.to_string()))?;
         if file.meta().base.is_some() {
             return Err(bad("it only contains changes since an earlier snapshot".to_owned()));
         }
+        let lost_values = file.verify_except_lost().map_err(|error| bad(error.to_string()))?;
         let reader = SnapshotReader::alone(file);
         let meta = reader.meta();
         let (mut voters, mut learners) = (meta.voters.clone(), meta.learners.clone());
@@ -452,17 +454,16 @@ fn publish(medium: &FsMedium, temporary: &str, announced: &Announcement, receive
         if !is_announced || (voters, learners) != announced.members {
             return Err(bad("its content doesn't match its description".to_owned()));
         }
-        reader.for_each(|_, _| Ok::<(), SnapshotError>(())).map_err(|error| bad(error.to_string()))?;
         if !announced.is_proven {
             let checked = check_state(&reader, announced.memory_max);
             raw::release_free_memory();
             checked.map_err(|error| bad(error.to_string()))?;
         }
-        received.sync_data()
+        received.sync_data().map(|()| lost_values)
     };
-    if let Err(error) = check() {
-        let _ = medium.remove(temporary);
-        return Err(error);
+    let lost_values = check().inspect_err(|_| drop(medium.remove(temporary)))?;
+    if lost_values > 0 {
+        tracing::warn!("the received snapshot lacks {lost_values} values that are damaged on the leader");
     }
     medium.rename(temporary, &snapshot_name(marker))?;
     medium.sync_dir()

@@ -19,7 +19,8 @@ pub(super) fn detached_class(key: &[u8], item: &[u8]) -> Option<u8> {
 
 /// Whether a read has failed because of the bytes on the disk, and not because of the state of the process or the machine.
 /// Drivers and file systems have several codes for bad sectors and wrong checksums.
-pub(crate) fn is_bad_sector(error: &io::Error) -> bool {
+#[must_use]
+pub fn is_bad_sector(error: &io::Error) -> bool {
     matches!(
         Errno::from_io_error(error),
         Some(Errno::IO | Errno::NODATA | Errno::ILSEQ | Errno::BADMSG | Errno::UCLEAN | Errno::BADE)

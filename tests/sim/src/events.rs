@@ -44,6 +44,8 @@ pub enum SimEvent {
     SnapshotStep(HostId, Incarnation),
     /// The next step of merging snapshot layers.
     MergeStep(HostId, Incarnation),
+    /// The next step of moving values to snapshot files.
+    PlaceStep(HostId, Incarnation),
     /// The disk has read a value that the node needs.
     ReadValue(HostId, Incarnation, Box<KeyValue>),
     /// The disk has read a value that another member needs.

@@ -11,8 +11,7 @@
 //! | [`MemberProcess::do_file_work`] | `src/shell/member/sync.rs` |
 //! | [`MemberProcess::snapshot_step`], [`MemberProcess::merge_step`] | `src/shell/member/snapshot.rs` |
 //! | [`MemberProcess::begin_install`], [`MemberProcess::install_step`] | `src/shell/member/install.rs` |
-
-use std::collections::BTreeMap;
+//! | [`MemberProcess::place_step`] | `src/shell/member/place.rs` |
 
 use ringd::core::bootstrap::bootstrap_log;
 use ringd::core::entries::ReadyNumber;
@@ -23,17 +22,19 @@ use ringd::core::membership::Member;
 use ringd::core::message::PeerMessage;
 use ringd::core::node::{Node, NodeConfig, NodeStart, SnapshotPolicy};
 use ringd::core::retention::KeepPolicy;
+use ringd::core::snapshot_files::{PlacementPolicy, ReadResult, SnapshotFiles, Step};
 use ringd::core::store::{NodeRef, StoreOptions};
+use ringd::core::turn::MemberCore;
 use ringd::core::v3::KeyValue;
 use ringd_storage::format::{HardState, Identity, SnapshotMarker};
-use ringd_storage::ids::{ClusterId, MemberId, UnixNanos, WalIndex};
+use ringd_storage::ids::{ClusterId, MemberId, UnixNanos};
 use ringd_storage::medium::Medium as _;
 use ringd_storage::memory::{MemoryFile, MemoryMedium};
 use ringd_storage::payload::FormatLevel;
 use ringd_storage::prepare::is_no_space;
 use ringd_storage::recover::{holds_wal, note_empty_start, recover};
 use ringd_storage::snapshot::{
-    LayerReader, Merged, Publish, SnapshotFault, SnapshotMeta, SnapshotReader, SnapshotStream, SnapshotWriter,
+    LONG_VALUE_BYTES, LayerReader, Merged, Publish, SnapshotMeta, SnapshotReader, SnapshotStream, SnapshotWriter,
     parse_snapshot_name, snapshot_name,
 };
 use ringd_storage::usage::Usage;
@@ -105,8 +106,7 @@ struct SyncInFlight {
 /// The state of a snapshot that this process writes.
 enum OwnSnapshot {
     Capturing(Vec<Vec<u8>>),
-    Publishing(Box<Publish<MemoryMedium>>, SnapshotMarker),
-    AwaitingMarkerSync(SnapshotMarker, WalIndex),
+    Publishing(Box<Publish<MemoryMedium>>, SnapshotSummary),
 }
 
 struct SnapshotInstall {
@@ -137,15 +137,13 @@ pub struct MemberProcess {
     /// A snapshot of this process has failed.
     pub snapshot_failed: bool,
     own_snapshot: Option<OwnSnapshot>,
-    merge: Option<Box<Publish<MemoryMedium>>>,
+    merge: Option<(Box<Publish<MemoryMedium>>, SnapshotMarker)>,
     pub merge_planned: bool,
     installation: Option<SnapshotInstall>,
-    /// Whether values leave the memory as soon as a snapshot contains them.
-    values_on_disk: bool,
-    /// The open snapshot files that contain values, by their numbers.
-    value_files: BTreeMap<u32, MemoryFile>,
-    /// The names of all files that were added to `value_files` since the start, in the order of their numbers.
-    value_file_names: Vec<String>,
+    pub files: SnapshotFiles<MemoryMedium>,
+    /// The result of a read for `files`, until the next step.
+    placement_read: Option<ReadResult<MemoryFile>>,
+    pub placement_planned: bool,
     pub serves_clients: bool,
     /// The member was removed from the cluster.
     pub removed: bool,
@@ -212,11 +210,15 @@ impl Host {
             hash_seed: random,
         };
         let meta = recovered.snapshot.as_ref().map(|(meta, _)| meta.clone());
-        let (state, opened) = match &recovered.snapshot {
-            None => (State::empty(&store_options), Vec::new()),
-            Some((_, name)) => {
-                load(&snap_dir, name, &store_options, self.config.values_on_disk).map_err(|error| refused(&error))?
-            }
+        let placement = match self.config.values_on_disk {
+            true => PlacementPolicy { memory_max: 0, value_bytes_min: 1 },
+            false => PlacementPolicy { memory_max: u64::MAX, value_bytes_min: LONG_VALUE_BYTES },
+        };
+        let loaded = recovered.snapshot.as_ref().map(|(_, name)| SnapshotReader::open(&snap_dir, name));
+        let loaded = loaded.transpose().map_err(|error| refused(&error))?;
+        let state = match &loaded {
+            None => State::empty(&store_options),
+            Some(reader) => load(reader, &store_options, placement).map_err(|error| refused(&error))?,
         };
         let is_fresh = meta.is_none() && recovered.entries.iter().all(|entry| entry.term.get() <= 1);
         let config = NodeConfig {
@@ -255,6 +257,7 @@ impl Host {
                 meta.as_ref().map(|meta| meta.marker),
                 usage,
             ),
+            files: SnapshotFiles::new(snap_dir.clone(), placement, loaded.as_ref()),
             snap: snap_dir,
             forwarded: ForwardedProposals::default(),
             sync: None,
@@ -265,9 +268,8 @@ impl Host {
             merge: None,
             merge_planned: false,
             installation: None,
-            values_on_disk: self.config.values_on_disk,
-            value_file_names: opened.iter().map(|(_, name)| name.clone()).collect(),
-            value_files: (0..).zip(opened.into_iter().map(|(file, _)| file)).collect(),
+            placement_read: None,
+            placement_planned: false,
             serves_clients: false,
             removed: false,
             is_fresh,
@@ -320,32 +322,25 @@ impl Host {
     }
 }
 
-/// Loads a snapshot. With `values_on_disk`, also returns the files in which the values stay.
+/// Loads a snapshot, whose long values stay in its files.
 fn load(
-    snap: &MemoryMedium,
-    name: &str,
+    reader: &SnapshotReader<MemoryFile>,
     options: &StoreOptions,
-    values_on_disk: bool,
-) -> Result<(State, Vec<(MemoryFile, String)>), String> {
-    let reader = SnapshotReader::open(snap, name).map_err(|error| error.to_string())?;
-    let items = if values_on_disk { reader.items_with_locations(0, 1) } else { reader.items() };
-    let mut items = items.map_err(|error| error.to_string())?;
-    let (mut loader, mut damaged) = (StateLoader::new(options), None);
+    placement: PlacementPolicy,
+) -> Result<State, String> {
+    let mut items = reader.items_with_locations(0, placement.value_bytes_min).map_err(|error| error.to_string())?;
+    let mut loader = StateLoader::new(options);
     while let Some((key, value)) = items.next().map_err(|error| error.to_string())? {
-        if damaged.is_none() {
-            damaged = loader.item(key, value).err();
-        }
+        loader.item(key, value)?;
     }
-    let files = reader.layers().map(|layer| (layer.file().clone(), layer.path().to_owned()));
-    let files = if values_on_disk { files.collect() } else { Vec::new() };
-    damaged.map_or_else(|| loader.finish(), Err).map(|state| (state, files))
+    loader.finish()
 }
 
 impl MemberProcess {
     /// The version `kv` with its value in memory. Returns `None` if the value is damaged.
     pub fn with_value(&self, kv: &KeyValue) -> Option<KeyValue> {
         let Some(location) = kv.location() else { return Some(kv.clone()) };
-        kv.with_value(&location.read(&self.value_files[&location.file]).ok()?)
+        kv.with_value(&location.read(&self.files.get(location.file).expect("the file is open").file).ok()?)
     }
 
     /// The value of a v2 node. `None` for a directory, or if the value is damaged.
@@ -366,50 +361,24 @@ impl MemberProcess {
         })
     }
 
-    /// The snapshot files that contain values, by their numbers.
-    pub const fn value_files(&self) -> &BTreeMap<u32, MemoryFile> {
-        &self.value_files
+    /// The parts of the member, for a call of the code that connects them.
+    pub const fn core(&mut self, now: UnixNanos) -> MemberCore<'_, MemoryMedium> {
+        MemberCore { node: &mut self.node, log: &mut self.log, files: &mut self.files, now }
     }
 
-    /// The items of a snapshot file, whose values stay there if this process has values on the disk.
-    fn items_of(&mut self, file: LayerReader<MemoryFile>) -> Result<Merged<MemoryFile>, String> {
-        let number = self.value_file_names.len() as u32;
-        if self.values_on_disk {
-            self.value_files.insert(number, file.file().clone());
-            self.value_file_names.push(file.path().to_owned());
+    /// Takes the next step of moving values to snapshot files and of closing files. Returns whether more steps follow.
+    pub fn place_step(&mut self) -> bool {
+        if let Some(result) = self.placement_read.take() {
+            // After an error, the values stay where they are.
+            drop(self.files.finish(result, &mut self.node));
         }
-        let reader = SnapshotReader::alone(file);
-        let items = if self.values_on_disk { reader.items_with_locations(number, 1) } else { reader.items() };
-        items.map_err(|error| error.to_string())
-    }
-
-    /// Removes the values in a new snapshot file from memory, and closes the files without current values.
-    fn place_values(&mut self, name: &str, is_merged: bool) {
-        if !self.values_on_disk {
-            return;
+        match self.files.step(&mut self.node) {
+            Step::Idle => return false,
+            Step::Again => {}
+            Step::Read(job) => self.placement_read = Some(job.run()),
+            Step::Close(..) => self.log.look_again(),
         }
-        // A merge or a newer snapshot may have replaced the file.
-        let Ok(file) = LayerReader::open(&self.snap, name) else { return };
-        let Ok(mut items) = self.items_of(file) else { return };
-        let new = self.value_file_names.last().expect("the file was just added");
-        let names = (0..).zip(&self.value_file_names[..self.value_file_names.len() - 1]);
-        let older: Vec<u32> = names.filter(|(_, name)| *name <= new).map(|(number, _)| number).collect();
-        while let Ok(Some((key, item))) = items.next() {
-            self.node.place_value(key, item, &older, true);
-        }
-        // After a merge, v2 values that are only in the replaced files return to memory, so that these files can be closed.
-        let mut position = is_merged.then_some(0);
-        while let Some(from) = position {
-            let versions;
-            (versions, position) = self.node.store().left_in_files(&older, from);
-            for whole in versions.iter().filter_map(|version| self.with_value(version)).collect::<Vec<_>>() {
-                self.node.store_mut().keep_value(&whole);
-            }
-        }
-        if !self.is_installing() {
-            let node = &mut self.node;
-            self.value_files.retain(|number, _| node.uses_value_file(*number));
-        }
+        true
     }
 
     /// Whether a write of this size is accepted. The shell checks the same before it proposes a write.
@@ -438,16 +407,6 @@ impl MemberProcess {
             some = true;
         }
         some
-    }
-
-    /// Updates the log manager after a turn has appended its entries.
-    pub fn finish_turn(&mut self, snapshot_begun: bool) {
-        if snapshot_begun {
-            self.log.snapshot_begins();
-        }
-        let node = &self.node;
-        // The result, whether waiting clients can try again, isn't needed, because simulated clients repeat their requests.
-        let _ = self.log.turn_is_over(node.queued_bytes(), node.state_bytes(), node.applied());
     }
 
     /// Starts a sync, unless all appends are durable or another sync is running. Returns whether a sync was started. After an
@@ -529,48 +488,43 @@ impl MemberProcess {
         self.own_snapshot = Some(OwnSnapshot::Capturing(Vec::new()));
     }
 
-    /// Whether [`Self::snapshot_step`] has work to do. That isn't the case while the snapshot waits for a sync of the log.
-    pub fn snapshot_busy(&self) -> bool {
-        matches!(self.own_snapshot, Some(OwnSnapshot::Capturing(_) | OwnSnapshot::Publishing(..)))
+    /// Whether [`Self::snapshot_step`] has work to do.
+    pub const fn snapshot_busy(&self) -> bool {
+        self.own_snapshot.is_some()
     }
 
-    /// Captures the next slice of the state, or takes the next step of writing the file. After an error, the process
-    /// must end.
-    pub fn snapshot_step(&mut self, wall: UnixNanos) -> Result<(), String> {
+    /// Captures the next slice of the state, or takes the next step of writing the file.
+    pub fn snapshot_step(&mut self, wall: UnixNanos) {
         match self.own_snapshot.take() {
             Some(OwnSnapshot::Capturing(mut chunks)) => {
                 let mut chunk = Vec::new();
                 let done = self.node.capture_slice(&mut chunk, SLICE_BYTES);
                 chunks.push(chunk);
-                let Some(SnapshotSummary { index, term, voters, learners, etcd_index, base }) = done else {
+                let Some(summary) = done else {
                     self.own_snapshot = Some(OwnSnapshot::Capturing(chunks));
-                    return Ok(());
+                    return;
                 };
-                let marker = SnapshotMarker { index, term };
-                let identity = self.identity;
+                let SnapshotSummary { index, term, voters, learners, etcd_index, base } = summary.clone();
+                let (identity, marker) = (self.identity, SnapshotMarker { index, term });
                 let meta =
                     SnapshotMeta { identity, marker, etcd_index, voters, learners, items: 0, base, created: wall };
                 let mut writer = SnapshotWriter::new(meta);
                 chunks.into_iter().for_each(|chunk| writer.push_chunk(chunk));
-                let publish = writer.into_publish(self.snap.clone()).with_value_files(self.value_files.clone());
-                self.own_snapshot = Some(OwnSnapshot::Publishing(Box::new(publish), marker));
+                let publish = writer.into_publish(self.snap.clone()).with_value_files(self.files.all());
+                self.own_snapshot = Some(OwnSnapshot::Publishing(Box::new(publish), summary));
             }
-            Some(OwnSnapshot::Publishing(mut publish, marker)) => match publish.step(&mut || {}) {
-                Ok(Some(_)) => self.own_snapshot = Some(OwnSnapshot::Publishing(publish, marker)),
-                Ok(None) => {
-                    let appended = self.log.append_snapshot_marker(marker).map_err(|error| error.to_string())?;
-                    self.own_snapshot = Some(OwnSnapshot::AwaitingMarkerSync(marker, appended));
-                }
-                Err(_) => {
-                    publish.abandon();
-                    self.log.snapshot_failed();
-                    self.snapshot_failed = true;
-                    self.node.handle(Input::SnapshotFailed, wall);
+            Some(OwnSnapshot::Publishing(mut publish, summary)) => match publish.step(&mut || {}) {
+                Ok(Some(_)) => self.own_snapshot = Some(OwnSnapshot::Publishing(publish, summary)),
+                ended => {
+                    if ended.is_err() {
+                        publish.abandon();
+                        self.snapshot_failed = true;
+                    }
+                    self.core(wall).snapshot_ended(&summary, ended.as_ref().err());
                 }
             },
-            other => self.own_snapshot = other,
+            None => {}
         }
-        Ok(())
     }
 
     /// Whether layers of snapshots are being merged or should be.
@@ -580,56 +534,33 @@ impl MemberProcess {
 
     /// Starts a merge, or takes its next step. Returns `true` when the merged snapshot is complete.
     pub fn merge_step(&mut self, wall: UnixNanos) -> bool {
-        let Some(merge) = &mut self.merge else {
+        let Some((merge, marker)) = &mut self.merge else {
             match self.log.next_merge().map(|name| SnapshotReader::open(&self.snap, &name)) {
-                Some(Ok(layers)) => self.merge = Some(Box::new(Publish::merging(self.snap.clone(), &layers))),
-                Some(Err(_)) => self.merge_failed(wall),
+                Some(Ok(layers)) => {
+                    self.merge = Some((Box::new(Publish::merging(self.snap.clone(), &layers)), layers.meta().marker));
+                }
+                Some(Err(error)) => drop(self.core(wall).merge_ended(Err(&error))),
                 None => {}
             }
             return false;
         };
-        let step = merge.step(&mut || {});
+        let (step, marker) = (merge.step(&mut || {}), *marker);
         if matches!(step, Ok(Some(_))) {
             return false;
         }
-        if let Err(error) = &step {
+        if step.is_err() {
             merge.abandon();
-            match &error.fault {
-                SnapshotFault::Io(source) if is_no_space(source) => self.log.merge_is_over(false),
-                _ => self.merge_failed(wall),
-            }
-        } else {
-            self.log.merge_is_over(true);
-            let name = merge.name().to_owned();
-            self.place_values(&name, true);
         }
         self.merge = None;
+        self.core(wall).merge_ended(step.as_ref().map(|_| marker));
         step.is_ok()
-    }
-
-    fn merge_failed(&mut self, wall: UnixNanos) {
-        self.node.handle(Input::SnapshotUnreadable, wall);
-        self.log.merge_is_over(false);
-    }
-
-    /// If the sync has made the marker of a snapshot durable, reports the snapshot to the node, and requests the deletion of
-    /// older ones.
-    pub fn after_sync(&mut self, wall: UnixNanos) {
-        if let Some(OwnSnapshot::AwaitingMarkerSync(marker, appended)) = self.own_snapshot
-            && self.log.wal().durable() >= appended
-        {
-            self.own_snapshot = None;
-            self.node.handle(Input::SnapshotStored { index: marker.index }, wall);
-            self.log.snapshot_stored(marker);
-            self.place_values(&snapshot_name(marker), false);
-        }
     }
 
     /// Starts to load a snapshot of the leader. After an error, the process must end.
     pub fn begin_install(&mut self, install: Install) -> Result<(), String> {
         let name = snapshot_name(SnapshotMarker { index: install.index, term: install.term });
         let reader = LayerReader::open(&self.snap, &name).map_err(|error| error.to_string())?;
-        let items = self.items_of(reader)?;
+        let items = self.files.begin_install(reader)().map_err(|error| error.to_string())?;
         self.installation = Some(SnapshotInstall { install, items });
         Ok(())
     }

@@ -7,6 +7,7 @@ use ringd::core::membership::{Member, Membership};
 #[cfg(test)]
 use ringd::core::replay::Replay;
 use ringd::core::replay::{HistoryError, LogHistory};
+use ringd::core::state_hash::items_of;
 use ringd::core::store::Store;
 use ringd::core::v3::{Body, Mvcc};
 use ringd_storage::ids::{EtcdIndex, Revision};
@@ -17,7 +18,7 @@ use ringd_storage::payload::v3::{KeyRange, Range};
 use crate::check::CheckResult;
 use crate::host::MemberProcess;
 use crate::simulation::Simulation;
-use crate::turn::{items_of, machine_digest, write_mvcc, write_store};
+use crate::turn::{machine_digest, write_mvcc, write_store};
 
 /// The current state as clients see it, without old events and old revisions of keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,7 +32,7 @@ pub(crate) struct VisibleState {
 
 impl VisibleState {
     pub(crate) fn from_process(process: &mut MemberProcess) -> Self {
-        let (files, mut bytes) = (process.value_files().clone(), Vec::new());
+        let (files, mut bytes) = (process.files.all(), Vec::new());
         let node = &mut process.node;
         write_store(node.store_mut(), &files, &mut bytes);
         write_mvcc(node.mvcc_mut(), &files, &mut bytes);

@@ -248,6 +248,7 @@ impl Simulation {
             | SimEvent::CheckDisk(host, _)
             | SimEvent::SnapshotStep(host, _)
             | SimEvent::MergeStep(host, _)
+            | SimEvent::PlaceStep(host, _)
             | SimEvent::ReadValue(host, ..)
             | SimEvent::SendValue(host, ..)
             | SimEvent::CheckValues(host, _)
@@ -283,6 +284,7 @@ impl Simulation {
             SimEvent::CheckDisk(host, incarnation) => self.check_disk_again(host, incarnation),
             SimEvent::SnapshotStep(host, incarnation) => self.snapshot_step(host, incarnation),
             SimEvent::MergeStep(host, incarnation) => self.merge_step(host, incarnation),
+            SimEvent::PlaceStep(host, incarnation) => self.place_step(host, incarnation),
             SimEvent::ReadValue(host, incarnation, kv) => self.read_needed_value(host, incarnation, *kv),
             SimEvent::SendValue(host, incarnation, requested) => self.send_value(host, incarnation, *requested),
             SimEvent::DeliverValue(from, message) => self.deliver_value(from, *message),
@@ -529,6 +531,9 @@ impl Simulation {
             for other in (0..self.hosts.len() as HostId).filter(|other| *other != host) {
                 self.queue.plan(self.now + MILLI, SimEvent::Handshake(host, other));
             }
+        }
+        if self.hosts[at].process.as_ref().is_some_and(|process| process.files.has_replaced()) {
+            self.plan_placement(host);
         }
         self.input(host, Input::Tick);
     }

@@ -5,14 +5,14 @@
 
 use std::collections::BTreeMap;
 
-use ringd::core::event::{Input, Notice, ProposalAnswer, ProposalOutcome, WatchEvent};
+use ringd::core::event::{Input, Notice, ProposalAnswer, ProposalFailure, ProposalOutcome, WatchEvent};
 use ringd::core::machine::Machine;
 use ringd::core::membership::Membership;
 use ringd::core::message::MessageRefusal;
+use ringd::core::state_hash::items_of;
 use ringd::core::store::{Event as StoreEvent, Fired, PathWatchRequest, Store, WatchStart};
 use ringd::core::v3::Mvcc;
-use ringd_storage::format::SnapshotMarker;
-use ringd_storage::ids::{EtcdIndex, Term};
+use ringd_storage::ids::EtcdIndex;
 use ringd_storage::memory::MemoryFile;
 use ringd_storage::payload::ItemClass;
 use ringd_storage::payload::detached::{ValueRecord, split};
@@ -97,8 +97,7 @@ impl Simulation {
         let room = process.log.room();
         self.short_histories |=
             process.snapshot_failed || matches!(room, Input::DiskSpace { needs_snapshot: true, .. });
-        process.node.handle(room, wall);
-        process.node.poll(wall, effects);
+        process.core(wall).begin_turn(effects);
         let positions =
             [process.node.applied().get(), process.node.committed().get(), process.node.store().index().get()];
         self.hash_event(positions[0] ^ positions[2] << 20 ^ u64::from(host) << 60);
@@ -125,7 +124,8 @@ impl Simulation {
             }
         }
         if let Some(process) = &mut self.hosts[at].process {
-            process.finish_turn(effects.snapshot_begun);
+            // The result, whether waiting clients can try again, isn't needed, because simulated clients repeat their requests.
+            let _ = process.core(wall).end_turn(effects);
         }
         if let Some(install) = effects.install {
             self.note(host, format_args!("installs the snapshot of entry {}", install.index));
@@ -249,11 +249,7 @@ impl Simulation {
                 self.fail(FailureClass::Correctness, format!("host {host} refuses a message of member {from}: {why}"));
             }
             Notice::CanStop => self.queue.plan(self.now, SimEvent::Leave(host, incarnation)),
-            Notice::SnapshotInstalled { index } => {
-                self.checkers.deadlines.snapshot_loaded(self.now);
-                // The log refers to no other snapshot with this index, so any term can be used.
-                process.log.snapshot_installed(SnapshotMarker { index: *index, term: Term::new(u64::MAX) });
-            }
+            Notice::SnapshotInstalled { .. } => self.checkers.deadlines.snapshot_loaded(self.now),
             _ => {}
         }
     }
@@ -311,7 +307,6 @@ impl Simulation {
                     return;
                 }
                 let process = self.hosts[at].process.as_mut().expect("the process is running");
-                process.after_sync(wall);
                 process.node.handle(Input::Persisted { upto }, wall);
                 // This turn applies the durable entries, and appends the next batch, whose sync starts at once.
                 self.turn(host);
@@ -334,6 +329,31 @@ impl Simulation {
             self.queue.plan(self.now + SECOND, SimEvent::CheckDisk(host, incarnation));
         }
         self.plan_merge(host);
+        if self.hosts[at].process.as_ref().is_some_and(|process| process.files.has_work()) {
+            self.plan_placement(host);
+        }
+    }
+
+    pub(crate) fn plan_placement(&mut self, host: HostId) {
+        let at = usize::from(host);
+        let incarnation = self.hosts[at].incarnation;
+        let Some(process) = &mut self.hosts[at].process else { return };
+        if !std::mem::replace(&mut process.placement_planned, true) {
+            let takes = self.rng.range(20 * MICRO, 5 * MILLI);
+            self.queue.plan(self.now + takes, SimEvent::PlaceStep(host, incarnation));
+        }
+    }
+
+    pub(crate) fn place_step(&mut self, host: HostId, incarnation: u32) {
+        if !self.is_running(host, incarnation) {
+            return;
+        }
+        let process = self.hosts[usize::from(host)].process.as_mut().expect("the process is running");
+        process.placement_planned = false;
+        if process.place_step() {
+            self.plan_placement(host);
+        }
+        self.plan_file_work(host);
     }
 
     fn plan_merge(&mut self, host: HostId) {
@@ -396,10 +416,7 @@ impl Simulation {
         let at = usize::from(host);
         let wall = self.hosts[at].clock(self.now);
         let process = self.hosts[at].process.as_mut().expect("the process is running");
-        if let Err(error) = process.snapshot_step(wall) {
-            self.stop_after_disk_error(host, &error);
-            return;
-        }
+        process.snapshot_step(wall);
         if self.crash_if_due(host) {
             return;
         }
@@ -414,8 +431,7 @@ impl Simulation {
             let takes = self.rng.range(50 * MICRO, 30 * MILLI);
             self.queue.plan(self.now + takes, SimEvent::SnapshotStep(host, incarnation));
         } else {
-            self.begin_sync(host);
-            self.plan_file_work(host);
+            self.plan_turn(host);
         }
     }
 
@@ -497,11 +513,13 @@ impl Simulation {
             ProposalOutcome::V3(_)
             | ProposalOutcome::Alarm(_)
             | ProposalOutcome::LeaderMoved
+            | ProposalOutcome::Defragmented
             | ProposalOutcome::ClusterVersion => V2Reply::Unknown,
             ProposalOutcome::Failed(failure) => match failure {
-                ringd::core::event::ProposalFailure::Timeout => V2Reply::Unknown,
-                ringd::core::event::ProposalFailure::NotProposed
-                | ringd::core::event::ProposalFailure::Unsupported(_) => V2Reply::NotDone,
+                ProposalFailure::Timeout | ProposalFailure::DamagedValue(_) => V2Reply::Unknown,
+                ProposalFailure::NotProposed | ProposalFailure::Unsupported(_) | ProposalFailure::NoSnapshot(_) => {
+                    V2Reply::NotDone
+                }
             },
         }
     }
@@ -511,7 +529,7 @@ impl Simulation {
 /// is excluded, because its counters depend on local reads. The second value has the digests of the first event that is
 /// kept for watchers, and of all these events.
 fn state_digests(process: &mut MemberProcess) -> Option<(u64, (u64, u64))> {
-    let (files, mut bytes) = (process.value_files().clone(), Vec::new());
+    let (files, mut bytes) = (process.files.all(), Vec::new());
     let node = &mut process.node;
     let is_complete =
         write_store(node.store_mut(), &files, &mut bytes) && write_mvcc(node.mvcc_mut(), &files, &mut bytes);
@@ -562,18 +580,6 @@ fn write_whole_items(items: &[u8], files: &BTreeMap<u32, MemoryFile>, bytes: &mu
         push_item(bytes, &[key], |out| out.extend_from_slice(&whole));
     }
     Some(())
-}
-
-/// Iterates over the keys and values that a capture has written.
-pub(crate) fn items_of(mut rest: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
-    std::iter::from_fn(move || {
-        let (head, tail) = rest.split_at_checked(8)?;
-        let word = |at: usize| u32::from_le_bytes(head[at..at + 4].try_into().expect("four bytes")) as usize;
-        let (key, after) = tail.split_at(word(0));
-        let (value, next) = after.split_at(word(4));
-        rest = next;
-        Some((key, value))
-    })
 }
 
 fn digest_state(bytes: &[u8], index: u64, members: &Membership) -> (u64, (u64, u64)) {

@@ -61,7 +61,7 @@ impl Simulation {
     /// planned, and closed the file of `kv`. The result is then the same version of the new state, if there is one.
     fn still_readable(&self, host: HostId, kv: &KeyValue) -> Option<KeyValue> {
         let process = self.hosts[usize::from(host)].process.as_ref()?;
-        let is_open = kv.location().is_none_or(|location| process.value_files().contains_key(&location.file));
+        let is_open = kv.location().is_none_or(|location| process.files.get(location.file).is_some());
         if is_open { Some(kv.clone()) } else { process.node.version(kv) }
     }
 
@@ -70,13 +70,8 @@ impl Simulation {
         if !self.is_running(host, incarnation) {
             return;
         }
-        let process = self.hosts[usize::from(host)].process.as_ref().expect("the process is running");
-        let current = process.node.version(&kv);
-        let restored = current.filter(KeyValue::is_in_memory);
-        let Some(readable) = self.still_readable(host, &kv) else { return };
-        match restored.or_else(|| self.read_value(host, &readable)) {
-            Some(whole) => self.input(host, Input::Values { found: vec![(kv, whole)] }),
-            None => self.plan_read(SimEvent::ReadValue(host, incarnation, Box::new(kv))),
+        if let Some(whole) = self.still_readable(host, &kv).and_then(|readable| self.read_value(host, &readable)) {
+            self.input(host, Input::Values { found: vec![(kv, whole)] });
         }
     }
 
@@ -135,7 +130,7 @@ impl Simulation {
             damaged.extend(found.into_iter().filter(|kv| process.with_value(kv).is_none()));
             position = next;
         }
-        if damaged.is_empty() && (process.value_files().is_empty() || process.snapshot_is_intact()) {
+        if damaged.is_empty() && (process.files.all().is_empty() || process.snapshot_is_intact()) {
             self.data_loss_host = None;
             return;
         }

@@ -465,6 +465,12 @@ pub fn failure(front: &Frontend, outcome: &ProposalOutcome, begun: Instant) -> S
         ProposalOutcome::Failed(ProposalFailure::Unsupported(why)) => {
             Status::new(Code::Unavailable, why.as_ref().to_owned())
         }
+        ProposalOutcome::Failed(ProposalFailure::DamagedValue(why)) => {
+            Status::new(Code::DataLoss, why.as_ref().to_owned())
+        }
+        ProposalOutcome::Failed(ProposalFailure::NoSnapshot(why)) => {
+            Status::new(Code::FailedPrecondition, (*why).to_owned())
+        }
         // Other results than a timeout are impossible, unless another member has forged the token of this write.
         _ => timed_out(front, begun),
     }

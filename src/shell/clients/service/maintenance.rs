@@ -77,9 +77,10 @@ pub fn answer_alarms(calls: &mut Calls, id: CallId, alarms: impl IntoIterator<It
     calls.answer(id, out, |out| maintenance::push_alarms(out, origin, revision, alarms));
 }
 
-/// `Defragment`, which has no effect, because ringd frees space by itself.
-pub fn defragment(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) -> Next {
-    calls.answer(id, out, |_| {});
+/// `Defragment`: a full snapshot that replaces the older ones.
+pub fn defragment(calls: &mut Calls, id: CallId) -> Next {
+    let token = calls.expect_result(id, WritePurpose::Call);
+    calls.front.member.input(Input::Defragment { token });
     Next::Served
 }
 

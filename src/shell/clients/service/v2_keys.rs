@@ -87,8 +87,7 @@ pub fn serve(calls: &mut Calls, call: &HttpCall<'_>, path: &[u8], query: &[u8], 
                 && let Some(needed) = needed
                 && front.member.values.read_cached(&needed, &mut Vec::new()).is_none()
             {
-                // A damaged value must be noticed before the write is in the log, because applying it would stop the
-                // member.
+                // The response contains the value, so damage is reported before the write has an effect.
                 return calls.read_for_text(call.id, vec![needed]);
             }
             front.member.metrics.hot.see(path);

@@ -1,0 +1,58 @@
+//! The clients that have requested a full snapshot ([`Input::Defragment`](crate::core::event::Input::Defragment)).
+//!
+//! A request is answered by a snapshot that has started after it, when the older snapshots are deleted.
+
+use crate::core::event::{ClientToken, ProposalAnswer, ProposalFailure, ProposalOutcome};
+
+/// The waiting clients, by the progress of their snapshot.
+#[derive(Debug, Default)]
+pub(super) struct Defragmentation {
+    requested: Vec<ClientToken>,
+    started: Vec<ClientToken>,
+    stored: Vec<ClientToken>,
+}
+
+impl Defragmentation {
+    pub(super) fn request(&mut self, token: ClientToken) {
+        self.requested.push(token);
+    }
+
+    pub(super) const fn is_requested(&self) -> bool {
+        !self.requested.is_empty()
+    }
+
+    pub(super) const fn is_stored(&self) -> bool {
+        !self.stored.is_empty()
+    }
+
+    /// Reports that a full snapshot has started.
+    pub(super) fn started(&mut self) {
+        self.started.append(&mut self.requested);
+    }
+
+    /// Reports that the started snapshot is durable.
+    pub(super) fn stored(&mut self) {
+        self.stored.append(&mut self.started);
+    }
+
+    /// Answers the clients whose snapshot is stored.
+    pub(super) fn end(&mut self, answers: &mut Vec<ProposalAnswer>) {
+        answers.extend(
+            self.stored.drain(..).map(|token| ProposalAnswer { token, outcome: ProposalOutcome::Defragmented }),
+        );
+    }
+
+    /// Answers the clients whose snapshot can't start.
+    pub(super) fn refuse(&mut self, why: &'static str, answers: &mut Vec<ProposalAnswer>) {
+        fail(&mut self.requested, why, answers);
+    }
+
+    /// Answers the clients whose snapshot has failed.
+    pub(super) fn failed(&mut self, answers: &mut Vec<ProposalAnswer>) {
+        fail(&mut self.started, "the snapshot has failed; the log of the member names the cause", answers);
+    }
+}
+
+fn fail(tokens: &mut Vec<ClientToken>, why: &'static str, answers: &mut Vec<ProposalAnswer>) {
+    answers.extend(tokens.drain(..).map(|token| ProposalAnswer::failed(token, ProposalFailure::NoSnapshot(why))));
+}

@@ -1,0 +1,98 @@
+//! The hash by which members compare their states. `storage/FORMAT.md` defines it, because all versions must agree on it.
+//!
+//! The hash is calculated from the items of a snapshot, so the state can continue to change in the meantime. Values in files
+//! aren't read, because their checksums are in memory. The hash omits what may differ between correct members: the events of the
+//! v2 API, its counters, and the deadlines of leases, which each member sets by its own clock when it restores a backup.
+
+use ringd_storage::codec;
+use ringd_storage::mix::splitmix;
+use ringd_storage::payload::ItemClass;
+use ringd_storage::payload::detached::{ValueLocation, ValueRecord, split, values_in};
+use ringd_storage::payload::v3::LeaseRecord;
+use ringd_storage::snapshot::ITEM_HEADER_BYTES;
+
+use super::machine::Machine;
+
+/// Iterates over the keys and values that the capture of a whole state has written.
+pub fn items_of(mut rest: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
+    std::iter::from_fn(move || {
+        let (head, tail) = rest.split_at_checked(ITEM_HEADER_BYTES)?;
+        let word = |at: usize| u32::from_le_bytes(head[at..at + 4].try_into().expect("four bytes")) as usize;
+        let (key, after) = tail.split_at(word(0));
+        let (value, next) = after.split_at(word(4));
+        rest = next;
+        Some((key, value))
+    })
+}
+
+/// A hash in progress. The key spaces can't be captured for a snapshot in the meantime.
+#[derive(Debug)]
+pub(super) struct StateHasher {
+    /// The sum of the hashes of the items, whose order differs between members.
+    sum: u64,
+    /// Whether the v3 key space has more items.
+    has_versions: bool,
+    items: Vec<u8>,
+}
+
+impl StateHasher {
+    /// Starts the hash of the current state.
+    pub(super) fn begin(machine: &mut Machine) -> Self {
+        machine.store.capture_begin(0);
+        machine.mvcc.capture_begin();
+        let mut items = Vec::new();
+        machine.auth.write_items(&mut items);
+        Self { sum: splitmix(machine.store.index().get(), 1), has_versions: true, items }
+    }
+
+    /// Processes about `budget_bytes` of the state. Returns the hash after the last slice.
+    pub(super) fn slice(&mut self, machine: &mut Machine, budget_bytes: usize) -> Option<u64> {
+        let mut has_more = true;
+        if self.has_versions {
+            self.has_versions = machine.mvcc.capture_slice(&mut self.items, budget_bytes);
+        } else {
+            has_more = machine.store.capture_slice(&mut self.items, budget_bytes);
+        }
+
+        let mut scratch = Vec::new();
+        let hashes = items_of(&self.items).filter_map(|(key, item)| hash_item(key, item, &mut scratch));
+        self.sum = hashes.fold(self.sum, u64::wrapping_add);
+        self.items.clear();
+        (!has_more).then_some(self.sum)
+    }
+
+    pub(super) fn abandon(self, machine: &mut Machine) {
+        machine.mvcc.capture_end();
+        machine.store.capture_end();
+    }
+}
+
+/// The hash of an item, or `None` if the item isn't compared.
+fn hash_item(key: &[u8], item: &[u8], record: &mut Vec<u8>) -> Option<u64> {
+    let class = key[0];
+    if class == ItemClass::Store as u8 || class == ItemClass::Event as u8 {
+        return None;
+    }
+
+    record.clear();
+    let (mut value_checksum, mut value_length) = (0, 0);
+    if class == ItemClass::Lease as u8 {
+        let lease: LeaseRecord = codec::decode(item).expect("the capture has encoded the lease");
+        record.extend_from_slice(&lease.ttl.to_le_bytes());
+    } else if values_in(class) > 0 {
+        let ([location, _], encoded) = split(class, item).expect("the capture has encoded the location");
+        let mut decoded = ValueRecord::decode(class, encoded).expect("the capture has encoded the record");
+        let [value, _] = decoded.values();
+        let location = location.unwrap_or_else(|| ValueLocation::new(0, 0, value));
+        (value_checksum, value_length) = (location.checksum(), location.length);
+        if !value.is_empty() {
+            decoded.set_value(0, b"");
+        }
+        decoded.encode_into(record);
+    } else {
+        record.extend_from_slice(item);
+    }
+
+    let checksum = crc32c::crc32c_append(crc32c::crc32c(key), record);
+    Some(splitmix(u64::from(checksum) << 32 | u64::from(value_checksum), u64::from(value_length) + 1))
+}
