@@ -6,6 +6,7 @@
 //! of `container.rs`. Unknown variables that start with `ETCD_` or `RINGD_` cause a warning.
 
 pub mod commands;
+pub mod comparison;
 pub mod container;
 mod error;
 pub mod file;
@@ -27,6 +28,7 @@ use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use comparison::ComparisonSettings;
 use container::{ContainerSettings, RootPassword};
 pub use error::{ConfigError, StartupNotice};
 use error::{invalid, usage, verifying};
@@ -134,6 +136,9 @@ pub struct Config {
     pub proxy: ProxySettings,
     /// Start a new cluster that has only this member and its data.
     pub force_new_cluster: bool,
+    /// `--ringd-skip-unreadable-entries`.
+    pub skip_unreadable_entries: bool,
+    pub comparison: ComparisonSettings,
     /// Reject membership changes that would lose the quorum.
     pub strict_reconfig_check: bool,
     /// `--max-learners`
@@ -470,6 +475,8 @@ impl SettingValues {
             joining,
             proxy,
             force_new_cluster: self.bool("force-new-cluster"),
+            skip_unreadable_entries: self.bool("ringd-skip-unreadable-entries"),
+            comparison: self.comparison(),
             strict_reconfig_check: self.bool("strict-reconfig-check"),
             learners_max: self.uint("max-learners"),
             // 0 means the default, as in etcd.

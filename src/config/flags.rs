@@ -217,11 +217,9 @@ const fn renamed(name: &'static str, kind: FlagKind, default: &'static str, new:
 }
 
 const NO_BBOLT: FlagStatus = NoEffect("ringd doesn't store data in bbolt");
-const NO_DEFRAGMENTATION: FlagStatus = NoEffect("ringd's storage needs no defragmentation");
+const NO_DEFRAGMENTATION: FlagStatus = NoEffect("ringd frees space in the background, and serves clients meanwhile");
 const NO_TRACES: FlagStatus =
     NoEffect("ringd doesn't export traces, but records the trace IDs of writes for `ringwal log`");
-const ALWAYS_CHECKED: FlagStatus =
-    NoEffect("ringd verifies a checksum of all data that it reads from the disk or from other members");
 const ONE_REQUEST: FlagStatus = NoEffect("each request to the discovery service has its own connection");
 
 /// Every flag, in the order of the help.
@@ -335,7 +333,7 @@ pub const FLAGS: &[Flag] = &[
     flag("proxy-write-timeout", Uint, "5000", Proxy, Effective, "Time in which a member must accept further data of a request from the v2 proxy, in milliseconds. 0 means no limit."),
     flag("proxy-read-timeout", Uint, "0", Proxy, Effective, "Time in which a member must send further data of a response to the v2 proxy, in milliseconds. 0 means no limit, which watches need."),
 
-    flag("feature-gates", Text, "", Tuning, NoEffect("ringd has none of etcd's experimental features"), "Experimental features of etcd 3.6 and later, in the form NAME=true,NAME=false."),
+    flag("feature-gates", Text, "", Tuning, Effective, "Features of etcd 3.6 and later, in the form NAME=true,NAME=false. InitialCorruptCheck and CompactHashCheck take precedence over --experimental-initial-corrupt-check and --experimental-compact-hash-check-enabled. Other features have no effect."),
     flag("watch-progress-notify-interval", Duration, "10m", Tuning, Effective, "Interval at which a v3 watch without events receives progress notifications, if its client has asked for them."),
     flag("backend-bbolt-freelist-type", Text, "map", Tuning, NO_BBOLT, "Type of the free list in etcd's database."),
     flag("backend-batch-interval", Text, "", Tuning, NO_BBOLT, "Maximum time between two commits of etcd's database."),
@@ -344,13 +342,13 @@ pub const FLAGS: &[Flag] = &[
     flag("memory-mlock", Bool, "false", Tuning, NoEffect("MemorySwapMax=0 in the systemd unit keeps ringd's memory out of the swap space"), "Keep etcd's database in memory."),
     flag("compaction-batch-limit", Int, "1000", Tuning, NoEffect("a compaction always runs in short steps"), "Number of revisions that a compaction removes in one step."),
     flag("compaction-sleep-interval", Duration, "10ms", Tuning, NoEffect("a compaction always runs in short steps"), "Pause between two steps of a compaction."),
-    flag("corrupt-check-time", Duration, "0s", Tuning, ALWAYS_CHECKED, "Interval at which members compare their data."),
-    flag("compact-hash-check-time", Duration, "1m", Tuning, ALWAYS_CHECKED, "Interval at which the leader compares hashes of compacted data."),
+    flag("corrupt-check-time", Duration, "1h", Tuning, Effective, "Interval at which the members compare their states while this member is the leader. 0 turns these comparisons off."),
+    flag("compact-hash-check-time", Duration, "1m", Tuning, Effective, "Minimum time between the last comparison of the states and one that follows a compaction. Needs the feature CompactHashCheck."),
     flag("downgrade-check-time", Duration, "5s", Tuning, NoEffect("a downgrade only changes the version that the cluster reports"), "Interval of checks for a downgrade."),
     flag("warning-apply-duration", Duration, "100ms", Tuning, NoEffect("ringd always uses 100 ms"), "Minimum duration of a request that is logged as slow."),
     flag("warning-unary-request-duration", Duration, "300ms", Tuning, NoEffect("the metrics grpc_server_handling_seconds have the durations of gRPC calls"), "Minimum duration of a gRPC call that is logged as slow."),
-    flag("experimental-initial-corrupt-check", Bool, "false", Tuning, ALWAYS_CHECKED, "Check the data before clients are served."),
-    flag("experimental-compact-hash-check-enabled", Bool, "false", Tuning, ALWAYS_CHECKED, "Compare hashes of compacted data between members."),
+    flag("experimental-initial-corrupt-check", Bool, "false", Tuning, Effective, "Compare the state of this member with those of the others before clients are served."),
+    flag("experimental-compact-hash-check-enabled", Bool, "false", Tuning, Effective, "Compare the states of the members after compactions. This is the feature CompactHashCheck."),
     flag("experimental-enable-lease-checkpoint", Bool, "false", Tuning, NoEffect("leases always keep their remaining time when the leader changes"), "Keep the remaining time of leases when the leader changes."),
     flag("experimental-enable-lease-checkpoint-persist", Bool, "false", Tuning, NoEffect("leases always keep their remaining time when the leader changes"), "Store the remaining time of leases."),
     flag("experimental-stop-grpc-service-on-defrag", Bool, "false", Tuning, NO_DEFRAGMENTATION, "Reject gRPC calls during a defragmentation."),
@@ -363,7 +361,7 @@ pub const FLAGS: &[Flag] = &[
     flag("distributed-tracing-instance-id", Text, "", Tracing, NO_TRACES, "Instance ID in traces."),
     flag("distributed-tracing-sampling-rate", Int, "0", Tracing, NO_TRACES, "Number of traces to send per million requests."),
 
-    renamed("experimental-corrupt-check-time", Duration, "0s", "corrupt-check-time"),
+    renamed("experimental-corrupt-check-time", Duration, "1h", "corrupt-check-time"),
     renamed("experimental-compact-hash-check-time", Duration, "1m", "compact-hash-check-time"),
     renamed("experimental-backend-bbolt-freelist-type", Text, "array", "backend-bbolt-freelist-type"),
     renamed("experimental-compaction-batch-limit", Int, "1000", "compaction-batch-limit"),
@@ -390,7 +388,8 @@ pub const FLAGS: &[Flag] = &[
     flag("log-package-levels", Text, "", Unsafe, Effective, "Log levels of single packages of etcd or modules of ringd, in the form PACKAGE=LEVEL,PACKAGE=LEVEL."),
 
     flag("ringd-peer-secret-file", Exact, "", Ringd, Effective, "File with a secret of at least 16 characters, which must be the same on all members. The secret keeps other processes out of a cluster without certificates between members."),
-    flag("ringd-restore-from", Exact, "", Ringd, Effective, "Snapshot file of etcd, or member/snap/db of a stopped etcd, whose v3 data a new cluster starts with. Give this flag to all founding members. A member that already has data ignores the flag."),
+    flag("ringd-restore-from", Exact, "", Ringd, Effective, "Snapshot file of etcd whose v3 data a new cluster starts with. Give this flag to all founding members. A member that already has data ignores the flag."),
+    flag("ringd-skip-unreadable-entries", Bool, "false", Ringd, Effective, "Let the only voter of a cluster drop log entries whose result depends on a damaged value. Such an entry may be an acknowledged write. Copy the data directory first, and give this flag for one start only."),
     flag("ringd-strict-permissions", Bool, "false", Ringd, Effective, "Let a v2 permission without '*' cover only its key. By default, as in etcd, a permission for a directory also allows clients to list the directory and to create keys in it. If the role guest has the permission, clients without a login can read, watch and remove everything below the directory. Use the same setting on all members."),
     flag("ringd-log-clients", Choice(&["all", "user", "none"]), "all", Ringd, Effective, "What the write-ahead log stores about the client of each write, for `ringwal log`: 'all' (user, address, program, trace ID), 'user' or 'none'."),
     flag("ringd-etcd-version", Text, "3.7.1", Ringd, Effective, "Version of etcd that ringd reports to clients: MAJOR.MINOR.PATCH. Programs use this version to decide which features they can use."),

@@ -849,3 +849,25 @@ fn the_root_password_is_validated_and_never_shown() {
     });
     assert_eq!(ignored, Some("ignored beside \"f.yml\": ETCD_NAME"));
 }
+
+#[test]
+fn flags_and_feature_gates_control_the_comparison_of_states() {
+    let settings = |args: &[&str]| {
+        let found = valid(args).comparison;
+        let seconds = |time: Option<Duration>| time.map(|time| time.as_secs());
+        (seconds(found.interval), seconds(found.interval_after_compaction), found.at_start)
+    };
+    assert_eq!(settings(&["--compact-hash-check-time=5s"]), (Some(3600), None, false));
+    assert_eq!(settings(&["--corrupt-check-time=0"]), (None, None, false));
+    assert_eq!(settings(&["--experimental-corrupt-check-time=7s"]), (Some(7), None, false));
+
+    let old = ["--experimental-initial-corrupt-check", "--experimental-compact-hash-check-enabled"];
+    assert_eq!(settings(&old), (Some(3600), Some(60), true));
+    assert_eq!(settings(&[old[0], "--feature-gates=InitialCorruptCheck=false"]), (Some(3600), None, false));
+    let gates = "--feature-gates=Other=true, CompactHashCheck=true,InitialCorruptCheck=true,CompactHashCheck=x,y";
+    assert_eq!(settings(&[gates, "--compact-hash-check-time=5s"]), (Some(3600), Some(5), true));
+
+    let ignored = "no effect for \"Other=true,CompactHashCheck=x,y\"";
+    let notices = valid(&[gates]).notices;
+    assert!(notices.iter().any(|notice| matches!(notice, StartupNotice::Warn(text) if text.contains(ignored))));
+}

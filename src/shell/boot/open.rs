@@ -20,11 +20,12 @@ use super::StartError;
 use super::load::{self, LoadProgress};
 use super::memory::MemoryBudget;
 use super::{bootstrap, identity, restore};
+use crate::config::comparison::ComparisonSettings;
 use crate::config::{ClusterState, Config, REQUEST_BYTES_MAX};
 use crate::core::disk_budget::{DiskBudget, reserve_bytes};
 use crate::core::install::State;
 use crate::core::membership::Member;
-use crate::core::node::{Node, NodeConfig, NodeStart, SnapshotPolicy};
+use crate::core::node::{ComparisonPolicy, Node, NodeConfig, NodeStart, SnapshotPolicy};
 use crate::core::snapshot_files::{PlacementPolicy, SnapshotFiles};
 use crate::core::store::StoreOptions;
 use crate::shell::host::clock;
@@ -207,7 +208,14 @@ fn build_node(
         format_level: FormatLevel::CURRENT,
         seed: now.get(),
     };
-    Node::new(node_config, NodeStart::recovered(recovered, state, store_options.clone(), now))
+    let mut node = Node::new(node_config, NodeStart::recovered(recovered, state, store_options.clone(), now))?;
+
+    let ComparisonSettings { interval, interval_after_compaction, at_start } = config.comparison;
+    node.set_comparison_policy(ComparisonPolicy { interval, interval_after_compaction, at_start });
+    if config.skip_unreadable_entries {
+        node.permit_skipping();
+    }
+    Ok(node)
 }
 
 /// The cluster version for a version of etcd. A process opens its data only once, so little memory is leaked.
