@@ -66,6 +66,19 @@ pub enum RequestKind {
 /// Label values of [`RequestKind`].
 pub const KIND_NAMES: [&str; 6] = ["GET", "HEAD", "QGET", "PUT", "POST", "DELETE"];
 
+/// The results of a comparison of the members' states.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(usize)]
+pub enum ComparisonKind {
+    Equal = 0,
+    Incomplete = 1,
+    Minority = 2,
+    NoMajority = 3,
+}
+
+/// Label values of [`ComparisonKind`].
+const COMPARISON_NAMES: [&str; 4] = ["equal", "incomplete", "minority", "no_majority"];
+
 /// etcd's buckets for disk durations: 1 ms to 8.192 s.
 const DISK_BOUNDS: [u64; 14] = doubling(1_000_000);
 /// etcd's buckets for HTTP durations: 0.5 ms to 2.048 s.
@@ -163,6 +176,10 @@ pub struct Metrics {
     pub appends_received: Cell<u64>,
     /// Append messages to followers.
     pub appends_sent: Cell<u64>,
+    /// Comparisons of the members' states by [`ComparisonKind`].
+    pub comparisons: [Cell<u64>; COMPARISON_NAMES.len()],
+    /// How often the state of this member has differed from that of the majority.
+    pub state_differences: Cell<u64>,
 }
 
 impl Default for Metrics {
@@ -213,6 +230,8 @@ impl Default for Metrics {
             client_versions: ClientVersions::default(),
             appends_received: Cell::default(),
             appends_sent: Cell::default(),
+            comparisons: Default::default(),
+            state_differences: Cell::default(),
         }
     }
 }

@@ -7,7 +7,7 @@ use prometheus::{Encoder, TextEncoder};
 
 use super::calls::LabeledHistogram;
 use super::cells::{LabeledValue, float, get};
-use super::{CallMetrics, DISK_BOUNDS, Histogram, KIND_NAMES, Metrics, PeerMetrics, STEP_NAMES};
+use super::{COMPARISON_NAMES, CallMetrics, DISK_BOUNDS, Histogram, KIND_NAMES, Metrics, PeerMetrics, STEP_NAMES};
 
 /// Numbers of successful and failed operations of the v2 API.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -102,6 +102,10 @@ pub struct Scrape {
     pub disk_full: bool,
     /// Number of files that are not yet in the archive.
     pub archive_pending: u64,
+    /// Number of values that are known to be damaged and aren't restored yet.
+    pub damaged_values: u64,
+    /// Whether the state of this member differs from that of the majority.
+    pub state_differs: bool,
     /// Size of all keys and values, as the quota counts them.
     pub store_bytes: u64,
     /// `u64::MAX` means no quota.
@@ -457,6 +461,11 @@ const TABLE: &[MetricRow] = &[
         "Connections rejected because there were too many.",
         Counter(|m, _| get(&m.turned_away)),
     ),
+    (
+        "ringd_damaged_values",
+        "Values that are known to be damaged and are not restored yet.",
+        Gauge(|_, s| float(s.damaged_values)),
+    ),
     ("ringd_disk_full", "1 while the disk is too full for writes, else 0.", Gauge(|_, s| flag(s.disk_full))),
     (
         "ringd_format_level",
@@ -519,6 +528,24 @@ const TABLE: &[MetricRow] = &[
         "ringd_snapshot_time_seconds",
         "When this process last saved a snapshot, in seconds since 1970, or 0.",
         Gauge(|m, _| get(&m.snapshot_saved) / NANOS_PER_SECOND),
+    ),
+    (
+        "ringd_state_comparisons_total",
+        "Comparisons of the states of the members, by result.",
+        LabeledCounters(|m, _| {
+            let results = COMPARISON_NAMES.iter().zip(&m.comparisons);
+            results.map(|(name, count)| (vec![("result", (*name).to_owned())], get(count))).collect()
+        }),
+    ),
+    (
+        "ringd_state_differences_total",
+        "Times that the state of this member differed from that of the majority.",
+        Counter(|m, _| get(&m.state_differences)),
+    ),
+    (
+        "ringd_state_differs",
+        "1 while the state of this member differs from that of the majority, else 0.",
+        Gauge(|_, s| flag(s.state_differs)),
     ),
     ("ringd_store_index", "The value of X-Etcd-Index.", Gauge(|_, s| float(s.etcd_index))),
     ("ringd_store_nodes", "Keys and directories of the v2 API.", Gauge(|_, s| float(s.nodes))),

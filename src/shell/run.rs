@@ -40,7 +40,7 @@ use super::member::driver::{self, LocalMember};
 use super::member::log::Disk;
 use super::member::quota::MemoryLimits;
 use super::member::values::ValueFiles;
-use super::member::{compaction, install, memory_guard, place, quorum, restore, snapshot, sync};
+use super::member::{compaction, differing, install, memory_guard, place, quorum, restore, snapshot, sync};
 use super::net::headers::CorsLayer;
 use super::net::listen::{Audience, Listener, open_all, spoken_at};
 use super::net::tls::files::{TlsContext, TlsPurpose};
@@ -291,6 +291,7 @@ fn spawn_member_tasks(member: &Rc<LocalMember>, identity: Identity, wal_dir: &Fs
     glommio::spawn_local(place::place(Rc::clone(member))).detach();
     glommio::spawn_local(restore::serve_members(Rc::clone(member))).detach();
     glommio::spawn_local(restore::check(Rc::clone(member))).detach();
+    glommio::spawn_local(differing::run(Rc::clone(member))).detach();
     glommio::spawn_local(remove_tail_cut_note(Rc::clone(member), wal_dir.clone())).detach();
 }
 
@@ -376,6 +377,8 @@ async fn report_waiting(member: &LocalMember, tail_cut_reason: &str) {
         };
         let why = if leader == MemberId::default() {
             quorum::why_nobody_leads(member)
+        } else if member.node.borrow().state_differs() {
+            format!("the state of this member differs, and leader {leader} has not sent a snapshot yet")
         } else {
             format!("leader {leader} has not sent all entries to this member yet")
         };

@@ -219,6 +219,7 @@ refusals! {
     TOO_MANY_REQUESTS = ResourceExhausted "etcdserver: too many requests";
     NO_LEADER = Unavailable "etcdserver: no leader";
     LEADER_CHANGED = Unavailable "etcdserver: leader changed";
+    STATE_DIFFERS = Unavailable "etcdserver: this member's state differs from that of the majority: use another member";
     STATE_REPLACED = Unavailable "etcdserver: the leader replaced this member's state during the snapshot: try again";
     STOPPED = Unavailable "etcdserver: server stopped";
     TIMEOUT = Unavailable "etcdserver: request timed out";

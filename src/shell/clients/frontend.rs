@@ -145,6 +145,13 @@ impl Frontend {
         self.is_ready.get()
     }
 
+    /// Whether clients are refused, because the state of this member differs from that of the majority.
+    #[inline]
+    #[must_use]
+    pub fn state_differs(&self) -> bool {
+        self.member.node.borrow().state_differs()
+    }
+
     /// Starts to serve clients.
     pub fn begin_service(&self) {
         self.is_ready.set(true);

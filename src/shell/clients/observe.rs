@@ -45,6 +45,8 @@ pub fn scrape(front: &Frontend) -> Scrape {
         wal_bytes: front.member.disk.appended_bytes(),
         disk_full: front.member.disk.is_full(),
         archive_pending: front.member.disk.archive.as_ref().map_or(0, |archive| archive.pending()),
+        damaged_values: node.damaged_values() as u64,
+        state_differs: node.state_differs(),
         store_bytes: node.state_bytes(),
         quota_bytes: front.member.memory.ceilings().quota,
         over_quota: front.member.memory.is_over_quota(),

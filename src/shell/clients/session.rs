@@ -24,8 +24,8 @@ use super::replies::Reply;
 use super::results::WorkResult;
 use super::service::routes;
 use super::service::{
-    auth, cluster, console, health, history, kv, lease, locks, maintenance, permissions, profile, v2_keys, v2_watch,
-    watch,
+    auth, cluster, console, differing, health, history, kv, lease, locks, maintenance, permissions, profile, v2_keys,
+    v2_watch, watch,
 };
 use super::writers::{WritePurpose, Writer};
 use crate::api::v3::auth::worded;
@@ -114,12 +114,15 @@ pub struct Session {
     needs_leader: bool,
     /// The version of the v2 users and roles with which the permissions of watches were checked.
     auth_version: u64,
+    /// The value of `Metrics::state_differences` when the calls in progress began.
+    differences: u64,
 }
 
 impl Session {
     pub fn new(calls: Calls) -> Self {
         Self {
             checked_in: calls.front.second.get(),
+            differences: calls.front.member.metrics.state_differences.get(),
             calls,
             rounds: VecDeque::new(),
             last_round: 0,
@@ -150,7 +153,9 @@ impl Session {
         let needs_leader = call.needs_leader;
         let has_no_end = call.has_no_end();
         calls.endless += usize::from(has_no_end);
-        if needs_leader {
+        if calls.front.state_differs() && differing::refuses_call(method) {
+            calls.refuse(id, &status::STATE_DIFFERS, out);
+        } else if needs_leader {
             self.needs_leader |= method::kind(method) != "unary";
             if !calls.front.member.node.borrow().has_leader() {
                 calls.refuse(id, &status::NO_LEADER, out);
@@ -499,6 +504,12 @@ impl Session {
     /// Processes the results that have arrived, and continues calls that have waited for them.
     pub fn process_results(&mut self, out: &mut Vec<u8>) {
         let calls = &mut self.calls;
+        // A count also ends the calls if a snapshot has repaired the state since the last step.
+        let differences = calls.front.member.metrics.state_differences.get();
+        if std::mem::replace(&mut self.differences, differences) != differences {
+            differing::end_calls(calls, out);
+        }
+
         calls.check_permissions();
         let conn = Rc::clone(&calls.conn);
         if conn.results.has_news.replace(false) || !self.outcomes.is_empty() {

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use glommio::timer::Timer;
 use ringd_storage::fs::FsMedium;
-use ringd_storage::ids::{MemberId, UnixNanos};
+use ringd_storage::ids::{MemberId, RaftIndex, UnixNanos};
 use ringd_storage::payload::Command;
 
 use super::client_outbox::ClientOutbox;
@@ -23,13 +23,13 @@ use super::poison::Poison;
 use super::quota::MemoryLimits;
 use super::values::ValueFiles;
 use crate::core::cluster_version;
-use crate::core::event::{ClientToken, Effects, Input, Install, LostValueConsequence, Notice};
+use crate::core::event::{ClientToken, ComparisonResult, Effects, Input, Install, LostValueConsequence, Notice};
 use crate::core::log_manager::{Admission, EntrySpace, ForwardedProposals, LogManager, SizeChange};
 use crate::core::message::PeerMessage;
 use crate::core::node::Node;
 use crate::core::proposals::PROPOSAL_OVERHEAD_BYTES;
 use crate::core::turn::MemberCore;
-use crate::metrics::{self, LoopStep, Metrics, nanos};
+use crate::metrics::{self, ComparisonKind, LoopStep, Metrics, nanos};
 use crate::shell::host::clock::{self, Anchor};
 use crate::shell::host::ending::die;
 use crate::shell::host::notify::Notify;
@@ -61,6 +61,8 @@ pub struct Signals {
     pub may_leave: Notify,
     /// The file `tail-cut`, which notes that the log may lack entries, is obsolete.
     pub note_obsolete: Notify,
+    /// The state of this member differs from that of the majority.
+    pub state_differs: Notify,
 }
 
 /// Snapshots that the node wants to be written or installed.
@@ -93,6 +95,8 @@ pub struct LocalMember {
     /// Whether this member was removed from the cluster. It then serves no clients, but takes part in raft while other
     /// members need it.
     pub is_removed: Cell<bool>,
+    /// The entry after which the state of this member last differed from that of the majority, or zero.
+    pub differed_at: Cell<RaftIndex>,
     /// The last applied entry, for other threads.
     pub applied: Arc<AtomicU64>,
     wake: Notify,
@@ -126,6 +130,7 @@ impl LocalMember {
             signals: Signals::default(),
             snapshots: SnapshotWork::default(),
             is_removed: Cell::new(false),
+            differed_at: Cell::new(RaftIndex::ZERO),
             applied: Arc::default(),
             wake: Notify::default(),
             forwarded: RefCell::default(),
@@ -377,12 +382,16 @@ impl LocalMember {
                 };
                 tracing::error!("the entry at raft index {index} needs the damaged value of {version}; {consequence}");
             }
-            Notice::StatesCompared { index, result } => {
-                tracing::info!(%index, ?result, "compared the states of the members")
-            }
+            Notice::StatesCompared { index, result } => self.report_comparison(*index, result),
             Notice::StateDiffers { index } => {
-                tracing::error!(%index, "the state of this member differs from that of the majority");
-                self.input(Input::FilesKept);
+                tracing::error!(
+                    "the state of this member differs from that of the majority at raft index {index}; the member serves no \
+                     clients until it has kept its files for inspection and loaded a snapshot from the leader"
+                );
+                metrics::add(&self.metrics.state_differences, 1);
+                self.differed_at.set(*index);
+                self.outbox.let_all_look_again();
+                self.signals.state_differs.notify();
             }
             Notice::ValueRestored { version, from } => {
                 tracing::warn!("restored the damaged value of {version} from member {from}");
@@ -392,6 +401,39 @@ impl LocalMember {
             }
             Notice::SnapshotStarted { index } => tracing::info!(%index, "snapshot begins"),
         }
+    }
+
+    fn report_comparison(&self, index: RaftIndex, result: &ComparisonResult) {
+        let list = |ids: &[MemberId]| ids.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+        let kind = match result {
+            ComparisonResult::Equal => {
+                tracing::info!("the compared members have equal states at raft index {index}");
+                ComparisonKind::Equal
+            }
+            ComparisonResult::Minority(members) => {
+                tracing::error!(
+                    "these members differ from the majority at raft index {index}, and load a snapshot from the leader: {}",
+                    list(members)
+                );
+                ComparisonKind::Minority
+            }
+            ComparisonResult::NoMajority => {
+                let node = self.node.borrow();
+                let is_voter = |id: &MemberId| node.members().learners().all(|learner| learner != *id);
+                let voters: Vec<_> = node.members().iter().map(|member| member.id).filter(is_voter).collect();
+                tracing::error!(
+                    "the states of the members {} differ at raft index {index}, and none has a majority; the leader raises the \
+                     alarm CORRUPT. operating.md in the manual describes what to do",
+                    list(&voters)
+                );
+                ComparisonKind::NoMajority
+            }
+            ComparisonResult::Incomplete => {
+                tracing::info!("too few members took part in the comparison of their states at raft index {index}");
+                ComparisonKind::Incomplete
+            }
+        };
+        metrics::add(&self.metrics.comparisons[kind as usize], 1);
     }
 }
 

@@ -83,6 +83,11 @@ impl Disk {
         Ok(disk)
     }
 
+    /// The directory of the log.
+    pub(super) fn segments(&self) -> FsMedium {
+        self.directory.wal().clone()
+    }
+
     /// The directory of the snapshots.
     #[must_use]
     pub fn snapshots(&self) -> FsMedium {

@@ -5,6 +5,7 @@
 pub mod archive;
 pub mod client_outbox;
 pub mod compaction;
+pub mod differing;
 pub mod driver;
 pub mod install;
 pub mod log;

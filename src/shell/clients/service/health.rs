@@ -11,6 +11,7 @@ use crate::shell::clients::call::State;
 use crate::shell::clients::calls::{CallResult, Calls, Next};
 
 const SERVING: u64 = 1;
+const NOT_SERVING: u64 = 2;
 const SERVICE_UNKNOWN: u64 = 3;
 
 /// `Check` and `Watch`.
@@ -22,7 +23,11 @@ pub fn serve(calls: &mut Calls, id: CallId, method: Method, message: &[u8], out:
         }
         Ok(())
     })?;
-    let status = if is_known { SERVING } else { SERVICE_UNKNOWN };
+    let status = match () {
+        () if !is_known => SERVICE_UNKNOWN,
+        () if calls.front.state_differs() => NOT_SERVING,
+        () => SERVING,
+    };
     if method == Method::HealthWatch {
         calls.set_long_lived(id, State::WatchingHealth);
         calls.send(id, out, |out| push_number(out, 1, status));

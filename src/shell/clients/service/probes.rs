@@ -15,6 +15,7 @@ use crate::wire::http_reply::{ReplyHead, TEXT, append_reply_bytes};
 
 /// How long a check waits for a quorum, as in etcd 3.4.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(1);
+const STATE_DIFFERS: &str = "the state of this member differs from that of the majority";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Probe {
@@ -38,8 +39,8 @@ struct Check {
 const CHECKS: &[Check] = &[
     Check { name: "NOSPACE", probes: &[Probe::Health], run: has_space },
     Check { name: "CORRUPT", probes: &[Probe::Health], run: has_no_corruption_alarm },
-    // Only the alarm is checked. Damaged values in snapshot files are handled by `member/restore.rs`.
-    Check { name: "data_corruption", probes: &[Probe::Ready], run: has_no_corruption_alarm },
+    // Damaged values in snapshot files are handled by `member/restore.rs`.
+    Check { name: "data_corruption", probes: &[Probe::Ready], run: has_correct_state },
     Check { name: "serializable_read", probes: &[Probe::Live], run: |_| Ok(()) },
     Check { name: "serializable_read", probes: &[Probe::Ready], run: serves_clients },
     Check { name: "non_learner", probes: &[Probe::Ready], run: is_voter },
@@ -60,13 +61,18 @@ fn has_space(front: &Frontend) -> Result<(), &'static str> {
 
 fn has_no_corruption_alarm(front: &Frontend) -> Result<(), &'static str> {
     let is_raised = front.member.node.borrow().alarms().is_on(AlarmKind::Corrupt);
-    if is_raised { Err("the alarm was raised with the Alarm call") } else { Ok(()) }
+    if is_raised { Err("the alarm was raised with the Alarm call, or because the members differ") } else { Ok(()) }
+}
+
+fn has_correct_state(front: &Frontend) -> Result<(), &'static str> {
+    if front.state_differs() { Err(STATE_DIFFERS) } else { has_no_corruption_alarm(front) }
 }
 
 fn serves_clients(front: &Frontend) -> Result<(), &'static str> {
     match () {
         () if front.is_stopping() => Err("the server is stopping"),
         () if !front.is_ready() => Err("clients are not served yet"),
+        () if front.state_differs() => Err(STATE_DIFFERS),
         () => Ok(()),
     }
 }
@@ -88,6 +94,7 @@ pub fn health(front: &Frontend, call: &HttpCall<'_>, query: &[u8], out: &mut Vec
     let alarm = results.iter().find(|(_, result)| result.is_err()).map(|(name, _)| format!("ALARM {name}"));
     // The words are etcd's.
     let reason = match call.attempt.is_confirmed {
+        _ if front.state_differs() => Some(STATE_DIFFERS),
         _ if alarm.is_some() => alarm.as_deref(),
         _ if query.is_serializable() => None,
         Some(true) => None,

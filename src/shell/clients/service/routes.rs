@@ -1,6 +1,6 @@
 //! Passes HTTP requests to the functions that serve them.
 
-use super::{console, history, pages, status, v2_admin, v2_keys};
+use super::{console, differing, history, pages, status, v2_admin, v2_keys};
 use crate::api::route::{Method, MethodVerdict, Route, Routed, route};
 use crate::api::v3;
 use crate::api::v3::status::{Code, NO_SUCH_PATH, Status};
@@ -53,6 +53,13 @@ pub fn serve(calls: &mut Calls, call: &HttpCall<'_>, out: &mut Vec<u8>) -> Next 
         _ => route,
     };
     match route {
+        _ if front.state_differs() && method != Method::Options && differing::refuses_route(&route) => {
+            if call.is_behind_writes {
+                return Next::AfterWrites;
+            }
+            differing::refuse(front, &route, call.reply, out);
+            Next::Served
+        }
         Route::Keys(path) if route.check_method(method) == MethodVerdict::Allowed => {
             v2_keys::serve(calls, call, path, query, out)
         }

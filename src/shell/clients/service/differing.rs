@@ -1,0 +1,62 @@
+//! Refuses clients while the state of this member differs from that of the majority.
+//!
+//! New requests are checked where they begin: in `routes.rs` and in `Session::start_call`. Monitoring continues to work.
+
+use super::{history, v2_watch};
+use crate::api::error::{ApiError, ErrorCode};
+use crate::api::members;
+use crate::api::route::Route;
+use crate::api::v3::method::Method;
+use crate::api::v3::status::STATE_DIFFERS;
+use crate::shell::clients::call::State;
+use crate::shell::clients::calls::Calls;
+use crate::shell::clients::frontend::Frontend;
+use crate::shell::clients::replies::Reply;
+use crate::wire::http_reply::JSON;
+
+/// Whether a call of the v3 API is refused.
+pub const fn refuses_call(method: Method) -> bool {
+    !matches!(method, Method::Status | Method::HealthCheck)
+}
+
+/// Whether an HTTP request is refused. Calls of the v3 API in JSON get their error from [`refuses_call`].
+pub fn refuses_route(route: &Route<'_>) -> bool {
+    match route {
+        Route::Console(path) => matches!(*path, b"/ui/ls" | b"/ui/value"),
+        Route::Health | Route::Livez(_) | Route::Readyz(_) | Route::Metrics | Route::DebugVars | Route::Pprof(_) => {
+            false
+        }
+        Route::Version | Route::StatsSelf | Route::StatsLeader | Route::LocalLog | Route::PeerMembers => false,
+        Route::Gateway(_) | Route::Redirect(_) | Route::NotFound | Route::BadTarget => false,
+        _ => true,
+    }
+}
+
+/// Answers an HTTP request with status 503.
+#[cold]
+pub fn refuse(front: &Frontend, route: &Route<'_>, reply: Reply, out: &mut Vec<u8>) {
+    let text = STATE_DIFFERS.message;
+    if let Route::Keys(_) = route {
+        let error = ApiError { is_overload: true, ..ApiError::request(ErrorCode::RaftInternal, &*text) };
+        return front.responder.error(out, &error, reply);
+    }
+
+    let mut body = Vec::new();
+    members::render_message(&mut body, &text);
+    front.responder.page(out, (503, JSON), &body, reply);
+}
+
+/// Ends the calls and streams of a connection that are in progress.
+#[cold]
+pub fn end_calls(calls: &mut Calls, out: &mut Vec<u8>) {
+    for id in calls.calls_where(|_| true) {
+        let Some(call) = calls.get(id) else { continue };
+        match call.state {
+            State::WatchingPath(_) => v2_watch::end(calls, id, out),
+            State::SearchingHistory(_) => history::fail(calls, id, (503, &STATE_DIFFERS.message), out),
+            State::SendingLarge(_) => calls.abort(id, out),
+            _ if call.counted.is_some_and(|(method, _)| refuses_call(method)) => calls.refuse(id, &STATE_DIFFERS, out),
+            _ => {}
+        }
+    }
+}
