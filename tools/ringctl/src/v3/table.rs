@@ -164,8 +164,9 @@ the target cluster. An interrupted command can be started again, unless a lease 
 target cluster. Later changes of users and roles are not copied.";
 
 const DEFRAG_DESCRIPTION: &str = "\
-ringd frees unused space by itself. For ringd, the command has no effect, and only exists so that
-scripts for etcd continue to work.";
+A running member of ringd writes a full snapshot and deletes the older ones, and with them the older
+history of keys. This fails if the disk has no space for the snapshot. With --data-dir, the command
+only checks the directory.";
 
 const IMPORT_DESCRIPTION: &str = "\
 The command only writes keys that differ in the cluster. If the lease of a key has ended, the lease
