@@ -23,6 +23,7 @@ const DIFFERENT_DEFAULTS: &[(&str, &str)] = &[
     ("max-snapshots", "one more than the newest protects against damage, and each one takes disk space"),
     ("logger", "etcd's formats can be chosen by their names"),
     ("max-concurrent-streams", "the same default, written as a number"),
+    ("experimental-corrupt-check-time", "members compare their states by default"),
 ];
 
 /// The exit code and output of a program.
