@@ -6,6 +6,7 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests of real processes measure real time")]
 
 mod cluster;
+mod comparison;
 mod discovery;
 #[path = "../support/disk.rs"]
 mod disk;
@@ -20,6 +21,7 @@ mod net;
 mod permissions;
 mod reports;
 mod revisions;
+mod single;
 mod startup;
 #[path = "../support/mod.rs"]
 mod support;
