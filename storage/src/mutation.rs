@@ -49,7 +49,7 @@ pub enum Mutation {
     KeepReplacedFiles,
 }
 
-pub const MUTATIONS: [Mutation; 16] = [
+pub const MUTATIONS: [Mutation; 21] = [
     Mutation::AnswerBeforeSync,
     Mutation::SkipFollowerSync,
     Mutation::DropHardState,
@@ -66,6 +66,11 @@ pub const MUTATIONS: [Mutation; 16] = [
     Mutation::ForgetBase,
     Mutation::ExpireLeaseByWallClock,
     Mutation::RenewWithoutRound,
+    Mutation::CampaignDuringReplay,
+    Mutation::FreeGuardDuringReplay,
+    Mutation::StopAtDamagedValue,
+    Mutation::WaitForDamagedValue,
+    Mutation::KeepReplacedFiles,
 ];
 
 /// Whether defects can be turned on in this build.

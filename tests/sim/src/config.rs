@@ -3,6 +3,9 @@
 //! Each seed disables some kinds of faults and makes others frequent (swarm testing). Disabling a further kind with a flag does
 //! not change the random numbers for the other kinds.
 
+use std::time::Duration;
+
+use ringd::core::node::ComparisonPolicy;
 use ringd_storage::payload::FormatLevel;
 
 use crate::events::{MICRO, MILLI, Nanos, SECOND};
@@ -48,9 +51,11 @@ pub enum FaultKind {
     Pause,
     /// A value can't be read from a snapshot file at the first attempt.
     BadRead,
+    /// A value in a snapshot file of a running host gets a wrong bit, or can never be read again.
+    DamagedValue,
 }
 
-pub const FAULT_KINDS: [FaultKind; 21] = [
+pub const FAULT_KINDS: [FaultKind; 22] = [
     FaultKind::Loss,
     FaultKind::Delay,
     FaultKind::Duplicate,
@@ -72,6 +77,7 @@ pub const FAULT_KINDS: [FaultKind; 21] = [
     FaultKind::DiskReplaced,
     FaultKind::Pause,
     FaultKind::BadRead,
+    FaultKind::DamagedValue,
 ];
 
 impl FaultKind {
@@ -103,6 +109,7 @@ impl FaultKind {
             Self::DiskReplaced => "disk-replaced",
             Self::Pause => "pause",
             Self::BadRead => "bad-read",
+            Self::DamagedValue => "damaged-value",
         }
     }
 
@@ -117,7 +124,7 @@ impl FaultKind {
             Self::Loss | Self::Delay | Self::Duplicate | Self::ClockSkew | Self::SnapshotBreak | Self::BadRead => {
                 return None;
             }
-            Self::Reorder => 6 * SECOND,
+            Self::Reorder | Self::DamagedValue => 6 * SECOND,
             Self::OneWay | Self::Partition | Self::Pause => 8 * SECOND,
             Self::Kill | Self::PowerCut => 7 * SECOND,
             Self::SlowSync | Self::StuckSync => 8 * SECOND,
@@ -135,6 +142,8 @@ pub type DisabledFaults = u32;
 pub struct RunConfig {
     /// The number of founding members: 1, 3 or 5.
     pub members: u8,
+    /// Whether the operator adds two members to the only founder, as soon as the founder has a snapshot.
+    pub grows: bool,
     pub v2_clients: u16,
     pub v2_watchers: u16,
     pub v3_clients: u16,
@@ -186,6 +195,12 @@ pub struct RunConfig {
     pub disk_bytes: Option<u64>,
     /// The format level of the version that members run at first. A restart upgrades a member.
     pub format_level: FormatLevel,
+    /// The size of the entries that a turn applies. `None` for the size of the server, which no run reaches.
+    pub applied_per_turn: Option<usize>,
+    /// When the members compare their states.
+    pub comparisons: ComparisonPolicy,
+    /// Whether the operator requests full snapshots from time to time.
+    pub defragments: bool,
 }
 
 impl RunConfig {
@@ -204,6 +219,7 @@ impl RunConfig {
         }
         let is_enabled = |kind: FaultKind| enabled[kind.index()];
         let members = *rng.pick(&[1, 3, 3, 3, 3, 3, 5, 5]);
+        let grows = members == 3 && Rng::new(seed, 1008).chance(200_000);
         let v2_clients = rng.range(2, 7) as u16;
         let v2_watchers = rng.range(1, 4) as u16;
         let think_time = rng.range(100 * MILLI, 500 * MILLI);
@@ -219,7 +235,8 @@ impl RunConfig {
         let max_entries = segment_bytes * 2 / 5 / (value_bytes + 150);
         let min_latency = rng.range(50 * MICRO, 500 * MICRO);
         Self {
-            members,
+            members: if grows { 1 } else { members },
+            grows,
             v2_clients,
             v2_watchers,
             v3_clients: Rng::new(seed, 1005).range(0, 5) as u16,
@@ -253,6 +270,9 @@ impl RunConfig {
                 13 => FormatLevel::LEVEL_2,
                 _ => FormatLevel::CURRENT,
             },
+            applied_per_turn: *Rng::new(seed, 1009).pick(&[None, None, Some(1), Some(8 << 10)]),
+            comparisons: draw_comparisons(&mut Rng::new(seed, 1010)),
+            defragments: Rng::new(seed, 1011).chance(250_000),
         }
     }
 
@@ -260,6 +280,7 @@ impl RunConfig {
     pub fn without_faults(members: u8) -> Self {
         Self {
             members,
+            grows: false,
             v2_clients: 0,
             v2_watchers: 0,
             v3_clients: 0,
@@ -287,12 +308,21 @@ impl RunConfig {
             auto_bootstrap: false,
             disk_bytes: None,
             format_level: FormatLevel::CURRENT,
+            applied_per_turn: None,
+            comparisons: ComparisonPolicy::default(),
+            defragments: false,
         }
     }
 
     pub fn fault_interval(&self, kind: FaultKind) -> Nanos {
         self.fault_intervals[kind.index()]
     }
+}
+
+fn draw_comparisons(rng: &mut Rng) -> ComparisonPolicy {
+    let interval = Duration::from_nanos(rng.range(SECOND, 10 * SECOND));
+    let (interval, at_start) = (rng.chance(500_000).then_some(interval), rng.chance(200_000));
+    ComparisonPolicy { interval, interval_after_compaction: None, at_start }
 }
 
 #[cfg(test)]

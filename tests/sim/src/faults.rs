@@ -6,6 +6,7 @@
 
 use ringd::core::bootstrap::Decision;
 use ringd_storage::ids::MemberId;
+use ringd_storage::payload::FormatLevel;
 
 use crate::config::FaultKind;
 use crate::events::{HOUR, HostId, MILLI, Nanos, SECOND, SimEvent};
@@ -64,6 +65,8 @@ pub struct HostFaults {
     pub ticks: u64,
     /// The last applied entry at which the state was compared with other members.
     pub last_digest: u64,
+    /// A scenario has changed the state, and no snapshot has replaced it since.
+    pub is_diverged: bool,
 }
 
 impl HostFaults {
@@ -179,6 +182,7 @@ impl Simulation {
                 self.count(kind);
             }
             FaultKind::BitFlip | FaultKind::LostWrite | FaultKind::DiskReplaced => self.damage(host, kind),
+            FaultKind::DamagedValue => self.damage_running_host(host),
             FaultKind::Membership => {
                 let adds = self.fault_rng(kind).chance(500_000);
                 if self.change_members(host, adds) {
@@ -229,6 +233,30 @@ impl Simulation {
             && self.data_loss_host.is_none()
             && self.operator.is_idle()
             && (0..self.hosts.len()).all(is_undamaged)
+            && !self.has_damaged_values()
+    }
+
+    /// Damages a value. A cluster must restore it, and a single member must continue without it.
+    fn damage_running_host(&mut self, host: HostId) {
+        let at = usize::from(host);
+        // Older versions can neither restore values nor keep them outside of blocks.
+        if self.config.format_level < FormatLevel::CURRENT {
+            return;
+        }
+
+        if self.hosts.len() == 1 && !self.config.grows {
+            let Some(original) = self.damage_random_value(host) else { return };
+            let Host { process, config, .. } = &mut self.hosts[at];
+            process.as_mut().expect("the process is running").lost_values.push(original.clone());
+            config.lost_values.push(original);
+        } else if self.tolerates_data_loss()
+            && !self.host_faults[at].removed
+            && self.cluster_is_healthy()
+            && self.damage_random_value(host).is_some()
+        {
+            self.data_loss_host = Some(host);
+            self.queue.plan(self.now, SimEvent::CheckValues(host, self.hosts[at].incarnation));
+        }
     }
 
     fn damage(&mut self, host: HostId, kind: FaultKind) {
@@ -246,6 +274,10 @@ impl Simulation {
             _ => {
                 disk.replace();
                 self.checkers.events.reset_host(host);
+                // With its first flags, an only founder would found a second cluster.
+                if self.config.members == 1 {
+                    self.hosts[at].config.initial.clear();
+                }
                 Some("a new disk".to_owned())
             }
         };
@@ -265,6 +297,7 @@ impl Simulation {
         }
         // A changed bit may be where recovery doesn't look: after the end of the log, or in an old snapshot.
         self.host_faults[at].damage = Some(DiskDamage { text, must_be_detected: kind == FaultKind::LostWrite });
+        self.scans_values |= kind == FaultKind::BitFlip;
         self.data_loss_host = Some(host);
     }
 

@@ -20,7 +20,7 @@ use ringd::core::install::{State, StateLoader};
 use ringd::core::log_manager::{Admission, EntrySpace, ForwardedProposals, LogManager, SizeChange, WriteRefusal};
 use ringd::core::membership::Member;
 use ringd::core::message::PeerMessage;
-use ringd::core::node::{Node, NodeConfig, NodeStart, SnapshotPolicy};
+use ringd::core::node::{ComparisonPolicy, DiskPosition, Node, NodeConfig, NodeStart, SnapshotPolicy};
 use ringd::core::retention::KeepPolicy;
 use ringd::core::snapshot_files::{PlacementPolicy, ReadResult, SnapshotFiles, Step};
 use ringd::core::store::{NodeRef, StoreOptions};
@@ -32,10 +32,10 @@ use ringd_storage::medium::Medium as _;
 use ringd_storage::memory::{MemoryFile, MemoryMedium};
 use ringd_storage::payload::FormatLevel;
 use ringd_storage::prepare::is_no_space;
-use ringd_storage::recover::{holds_wal, note_empty_start, recover};
+use ringd_storage::recover::{holds_wal, note_empty_start, recover_reading};
 use ringd_storage::snapshot::{
-    LONG_VALUE_BYTES, LayerReader, Merged, Publish, SnapshotMeta, SnapshotReader, SnapshotStream, SnapshotWriter,
-    parse_snapshot_name, snapshot_name,
+    LONG_VALUE_BYTES, LayerReader, Merged, Publish, SnapshotError, SnapshotMeta, SnapshotReader, SnapshotStream,
+    SnapshotWriter, parse_snapshot_name, snapshot_name, verify_blocks,
 };
 use ringd_storage::usage::Usage;
 use ringd_storage::wal::{SyncStep, SyncTicket, Wal, WalOptions};
@@ -76,6 +76,14 @@ pub struct HostConfig {
     pub format_level: FormatLevel,
     /// Whether values leave the memory as soon as a snapshot contains them.
     pub values_on_disk: bool,
+    /// See [`Node::set_applied_per_turn`].
+    pub applied_per_turn: Option<usize>,
+    pub comparisons: ComparisonPolicy,
+    /// `--ringd-skip-unreadable-entries`
+    pub may_skip_entries: bool,
+    /// The original bytes of the values that were damaged on the only member. The node never gets them, but the checkers need
+    /// them to follow the history.
+    pub lost_values: Vec<Vec<u8>>,
 }
 
 pub struct Host {
@@ -144,6 +152,11 @@ pub struct MemberProcess {
     /// The result of a read for `files`, until the next step.
     placement_read: Option<ReadResult<MemoryFile>>,
     pub placement_planned: bool,
+    /// See [`HostConfig::lost_values`].
+    pub lost_values: Vec<Vec<u8>>,
+    /// A snapshot file may be damaged, so all values are read at the next tick.
+    pub suspects_damage: bool,
+    pub is_published: bool,
     pub serves_clients: bool,
     /// The member was removed from the cluster.
     pub removed: bool,
@@ -194,7 +207,9 @@ impl Host {
             let identity = Identity { cluster, member: self.id };
             Wal::create(wal_dir.clone(), identity, options).map_err(|error| later(&error))?;
         }
-        let mut recovered = recover(wal_dir, &snap_dir, options).map_err(|error| match error {
+        // The server doesn't read long values at its start, so their damage doesn't make a snapshot unusable.
+        let mut read = |name: &str| verify_blocks(&snap_dir, name);
+        let mut recovered = recover_reading(wal_dir, &snap_dir, options, &mut read).map_err(|error| match error {
             WalkError::Io { .. } => later(&error),
             WalkError::Refused(_) | WalkError::Empty(_) => refused(&error),
         })?;
@@ -246,7 +261,15 @@ impl Host {
             seed,
         };
         let start = NodeStart::recovered(&recovered, state, store_options, self.clock(now));
-        let node = Node::new(config, start).map_err(StartFailure::Refused)?;
+        let mut node = Node::new(config, start).map_err(StartFailure::Refused)?;
+        node.set_comparison_policy(self.config.comparisons);
+        if let Some(bytes) = self.config.applied_per_turn {
+            node.set_applied_per_turn(bytes);
+        }
+        if self.config.may_skip_entries {
+            node.permit_skipping();
+        }
+
         self.incarnation += 1;
         self.process = Some(MemberProcess {
             node,
@@ -270,6 +293,9 @@ impl Host {
             installation: None,
             placement_read: None,
             placement_planned: false,
+            lost_values: self.config.lost_values.clone(),
+            suspects_damage: false,
+            is_published: false,
             serves_clients: false,
             removed: false,
             is_fresh,
@@ -280,13 +306,15 @@ impl Host {
         Ok(())
     }
 
-    /// Reads a snapshot to send it to another member. Returns `None` if the snapshot was removed or is damaged.
-    pub fn read_snapshot(&self, marker: SnapshotMarker) -> Option<(String, Vec<u8>)> {
-        let name = snapshot_name(marker);
-        let mut stream = SnapshotStream::new(&SnapshotReader::open(&self.disk.snap, &name).ok()?).ok()?;
-        let mut bytes = Vec::new();
-        while stream.read(&mut bytes).ok()? {}
-        Some((name, bytes))
+    /// Reads a snapshot to send it to the member `to`. Fails if the snapshot was removed or is damaged.
+    pub fn read_snapshot(&self, marker: SnapshotMarker, to: MemberId) -> Result<(String, Vec<u8>), SnapshotError> {
+        let may_lack_values = self.process.as_ref().is_some_and(|process| process.node.may_send_without_values(to));
+        let open = if may_lack_values { SnapshotStream::with_lost_values } else { SnapshotStream::new };
+
+        let (name, mut bytes) = (snapshot_name(marker), Vec::new());
+        let mut stream = open(&SnapshotReader::open(&self.disk.snap, &name)?)?;
+        while stream.read(&mut bytes)? {}
+        Ok((name, bytes))
     }
 
     /// Stores a snapshot that another member has sent. The file gets its final name when its content is durable.
@@ -301,10 +329,15 @@ impl Host {
         stored
     }
 
+    /// Whether all checksums of a snapshot file are correct, apart from those of values that its sender had lost.
+    pub fn has_readable_snapshot(&self, name: &str) -> bool {
+        LayerReader::open(&self.disk.snap, name).and_then(|file| file.verify_except_lost()).is_ok()
+    }
+
     fn store_received(&self, name: &str, bytes: &[u8]) -> std::io::Result<()> {
         use ringd_storage::medium::StoredFile as _;
         let snap = &self.disk.snap;
-        if snap.contents(name).is_some_and(|known| known == bytes) {
+        if snap.contents(name).is_some_and(|known| known == bytes) && self.has_readable_snapshot(name) {
             return snap.sync_dir();
         }
         let temporary = format!("{name}.tmp");
@@ -337,8 +370,35 @@ fn load(
 }
 
 impl MemberProcess {
-    /// The version `kv` with its value in memory. Returns `None` if the value is damaged.
+    /// The version `kv` with its value in memory, for the checkers. Returns `None` if the value is damaged, and isn't one of
+    /// [`HostConfig::lost_values`].
     pub fn with_value(&self, kv: &KeyValue) -> Option<KeyValue> {
+        self.read(kv).or_else(|| self.lost_value(kv))
+    }
+
+    /// The version `kv` with its value, if that is one of [`HostConfig::lost_values`].
+    pub fn lost_value(&self, kv: &KeyValue) -> Option<KeyValue> {
+        self.lost_values.iter().find_map(|value| kv.with_value(value))
+    }
+
+    /// All versions whose values are only in snapshot files.
+    pub fn versions_on_disk(&self) -> Vec<KeyValue> {
+        let (mut versions, mut position) = (Vec::new(), Some(DiskPosition::default()));
+        while let Some(from) = position {
+            let (found, next) = self.node.versions_on_disk(from, usize::MAX);
+            versions.extend(found);
+            position = next;
+        }
+        versions
+    }
+
+    /// The versions whose values can't be read.
+    pub fn damaged_versions(&self) -> Vec<KeyValue> {
+        self.versions_on_disk().into_iter().filter(|kv| self.read(kv).is_none()).collect()
+    }
+
+    /// Reads the value of `kv` as the server does. Returns `None` if the value is damaged.
+    pub fn read(&self, kv: &KeyValue) -> Option<KeyValue> {
         let Some(location) = kv.location() else { return Some(kv.clone()) };
         kv.with_value(&location.read(&self.files.get(location.file).expect("the file is open").file).ok()?)
     }
@@ -504,6 +564,8 @@ impl MemberProcess {
                     self.own_snapshot = Some(OwnSnapshot::Capturing(chunks));
                     return;
                 };
+                self.discard_replaced_state();
+
                 let SnapshotSummary { index, term, voters, learners, etcd_index, base } = summary.clone();
                 let (identity, marker) = (self.identity, SnapshotMarker { index, term });
                 let meta =
@@ -520,7 +582,7 @@ impl MemberProcess {
                         publish.abandon();
                         self.snapshot_failed = true;
                     }
-                    self.core(wall).snapshot_ended(&summary, ended.as_ref().err());
+                    self.suspects_damage |= self.core(wall).snapshot_ended(&summary, ended.as_ref().err());
                 }
             },
             None => {}
@@ -539,7 +601,7 @@ impl MemberProcess {
                 Some(Ok(layers)) => {
                     self.merge = Some((Box::new(Publish::merging(self.snap.clone(), &layers)), layers.meta().marker));
                 }
-                Some(Err(error)) => drop(self.core(wall).merge_ended(Err(&error))),
+                Some(Err(error)) => self.suspects_damage |= self.core(wall).merge_ended(Err(&error)),
                 None => {}
             }
             return false;
@@ -552,7 +614,7 @@ impl MemberProcess {
             merge.abandon();
         }
         self.merge = None;
-        self.core(wall).merge_ended(step.as_ref().map(|_| marker));
+        self.suspects_damage |= self.core(wall).merge_ended(step.as_ref().map(|_| marker));
         step.is_ok()
     }
 
@@ -586,8 +648,13 @@ impl MemberProcess {
     fn end_installation(&mut self) -> Result<(), String> {
         let Some(installation) = self.installation.take() else { return Ok(()) };
         self.node.install_done(installation.install)?;
-        while self.node.discard_slice() && !self.node.capturing() {}
+        self.discard_replaced_state();
         Ok(())
+    }
+
+    /// Frees the state that a snapshot from the leader has replaced, unless it may still be captured.
+    fn discard_replaced_state(&mut self) {
+        while self.node.discard_slice() && !self.node.capturing() {}
     }
 
     /// Completes the running sync, and stores the last hard state, as the shell does when a signal stops the process.

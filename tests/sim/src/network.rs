@@ -4,6 +4,7 @@
 //! lost message doesn't affect the following ones. Forwarded proposals are never duplicated: streams don't duplicate,
 //! and members don't send them again.
 
+use std::io::ErrorKind;
 use std::rc::Rc;
 
 use ringd::core::bootstrap::{ClusterReport, Decision, decide};
@@ -12,6 +13,7 @@ use ringd::core::membership::BOOTSTRAP_TERM;
 use ringd::core::message::{MessageType, PeerMessage, cut, is_forwarded_proposal, room_for};
 use ringd_storage::format::{Identity, SnapshotMarker};
 use ringd_storage::ids::{MemberId, RaftIndex};
+use ringd_storage::snapshot::{SnapshotError, SnapshotFault};
 
 use crate::config::FaultKind;
 use crate::events::{HostId, MILLI, Nanos, SECOND, SimEvent, SnapshotTransfer};
@@ -80,6 +82,11 @@ impl Network {
     pub fn reorder(&mut self, host: HostId, until: Nanos) {
         self.links[usize::from(host)].iter_mut().for_each(|link| link.reordered_until = until);
     }
+}
+
+/// Whether a snapshot file can't be read. A missing file doesn't count, because a newer snapshot may have replaced it.
+fn is_damage(error: &SnapshotError) -> bool {
+    !matches!(&error.fault, SnapshotFault::Io(source) if source.kind() == ErrorKind::NotFound)
 }
 
 impl Simulation {
@@ -206,12 +213,20 @@ impl Simulation {
         let incarnation = self.hosts[at].incarnation;
         let member = MemberId::new(message.to);
         let marker = SnapshotMarker { index: install.index, term: install.term };
-        let file = self.hosts[at].read_snapshot(marker);
+        let file = self.hosts[at].read_snapshot(marker, member);
+        let wall = self.hosts[at].clock(self.now);
+        if file.as_ref().is_err_and(is_damage)
+            && let Some(process) = &mut self.hosts[at].process
+        {
+            process.suspects_damage = true;
+            process.node.handle(Input::SnapshotUnreadable, wall);
+        }
+
         let break_ppm = self.config.snapshot_break_ppm;
         let breaks = self.healed_at.is_none() && self.fault_rng(FaultKind::SnapshotBreak).chance(break_ppm);
         self.note(from, format_args!("sends snapshot {} to host {to} (breaks off: {breaks})", marker.index));
         match file {
-            Some((file_name, bytes)) if !breaks && !self.network.is_cut(from, to) => {
+            Ok((file_name, bytes)) if !breaks && !self.network.is_cut(from, to) => {
                 // The file is sent on its own stream, which takes longer.
                 let arrives = self.arrival(from, to) + self.network.rng.range(MILLI, 300 * MILLI);
                 let transfer =
@@ -235,7 +250,7 @@ impl Simulation {
         let arrives = !self.network.is_cut(from, to) && self.hosts[at].id == member && self.hosts[at].process.is_some();
         let ok = arrives
             && self.hosts[at].receive_snapshot(&file_name, &bytes).is_ok()
-            && ringd_storage::snapshot::verify(&self.hosts[at].disk.snap, &file_name).is_ok();
+            && self.hosts[at].has_readable_snapshot(&file_name);
         if ok {
             self.checkers.votes.receives_from_leader(message.to, message.term);
             self.input(to, Input::Peer(message));

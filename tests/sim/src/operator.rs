@@ -1,4 +1,5 @@
-//! The operator, who adds, removes and replaces members one at a time, through any member that serves clients.
+//! The operator, who adds, removes and replaces members one at a time, through any member that serves clients, and requests
+//! full snapshots.
 //!
 //! If a member has lost its disk, or recovery refuses it, the operator removes the member and adds a new one with an
 //! empty disk on the same host, as the manual says. Processes of other removed members end by themselves.
@@ -13,6 +14,11 @@ use crate::simulation::{HOSTS_MAX, Simulation, member};
 
 /// The `slot` in the tokens of the operator's requests.
 pub(crate) const OPERATOR_SLOT: u32 = u32::MAX;
+
+/// How many of the operator's checks in a million request a full snapshot, in runs with such requests.
+const DEFRAGMENT_PPM: u32 = 50_000;
+/// The number of members that a growing cluster reaches.
+const GROWN_MEMBERS: usize = 3;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum MembershipStep {
@@ -52,6 +58,11 @@ impl Simulation {
         {
             return false;
         }
+        // The checkers know lost values only on the member that has lost them.
+        if !self.hosts[0].config.lost_values.is_empty() || self.has_damaged_values() {
+            return false;
+        }
+
         let at = usize::from(host);
         let members = self.host_faults.iter().filter(|host_faults| !host_faults.removed).count();
         if adds {
@@ -102,10 +113,36 @@ impl Simulation {
         (host_faults.removed, host_faults.unused) = (false, false);
     }
 
+    /// Adds the next member to a growing cluster. The founder first needs a snapshot in which it is the only voter.
+    fn grow(&mut self) {
+        let has_snapshot = self.hosts[0].process.as_ref().is_some_and(|process| process.files.layers() > 0);
+        if self.config.grows && self.hosts.len() < GROWN_MEMBERS && has_snapshot {
+            self.change_members(0, true);
+        }
+    }
+
+    fn maybe_defragment(&mut self) {
+        if !self.config.defragments || !self.rng.chance(DEFRAGMENT_PPM) {
+            return;
+        }
+        let serving = self.serving();
+        if !serving.is_empty() {
+            let host = *self.rng.pick(&serving);
+            self.note(host, format_args!("the operator requests a full snapshot"));
+            // No task has a request with the number 0, so the answer is ignored.
+            self.input(host, Input::Defragment { token: ClientToken { slot: OPERATOR_SLOT, generation: 0, seq: 0 } });
+        }
+    }
+
     /// Starts to replace a member whose disk was refused, if there is no other task. Sends the request of the task, and
     /// repeats the request if there is no answer.
     pub(crate) fn operate(&mut self) {
         self.queue.plan(self.now + 300 * MILLI, SimEvent::Operate);
+        if self.healed_at.is_none() {
+            self.grow();
+            self.maybe_defragment();
+        }
+
         if self.operator.task.is_none() {
             let refused = (0..self.hosts.len()).find(|at| self.host_faults[*at].start_refused);
             let Some(at) = refused.filter(|_| self.host_faults.len() > 1) else { return };

@@ -8,6 +8,8 @@ use std::collections::BTreeMap;
 use std::panic::{self, AssertUnwindSafe};
 use std::sync::Once;
 
+use ringd_storage::medium::Medium as _;
+
 use crate::check::digest;
 use crate::config::{DisabledFaults, FAULT_KINDS, FaultKind, RunConfig};
 use crate::events::{HostId, MILLI, Nanos, SECOND};
@@ -170,7 +172,28 @@ impl Simulation {
         if !self.v3_clients.iter().all(crate::v3_client::V3Client::is_idle) {
             return Some("a v3 client waits for an answer or for events".to_owned());
         }
-        index.is_none().then(|| "all members were removed".to_owned())
+        if index.is_none() {
+            return Some("all members were removed".to_owned());
+        }
+        (0..self.hosts.len()).filter(|at| !self.host_faults[*at].removed).find_map(|at| self.why_files_unsettled(at))
+    }
+
+    /// Describes what a host has yet to do with its snapshot files.
+    fn why_files_unsettled(&self, at: usize) -> Option<String> {
+        let (process, removed_bytes) = (self.hosts[at].process.as_ref()?, self.hosts[at].disk.snap.removed_bytes());
+        if !self.scans_values && removed_bytes == 0 {
+            return None;
+        }
+
+        let damaged = process.damaged_versions();
+        if let Some(kv) =
+            damaged.iter().find(|kv| self.scans_values && self.hosts.len() > 1 && !process.node.is_lost(kv))
+        {
+            return Some(format!("host {at} has not restored the value of {}", kv.name()));
+        }
+        // A lost value keeps its file open.
+        let is_wasted = removed_bytes > 0 && damaged.is_empty();
+        is_wasted.then(|| format!("host {at} keeps {removed_bytes} bytes of removed snapshot files open"))
     }
 
     /// Runs the checks that need complete histories.

@@ -1,6 +1,10 @@
 //! Runs scenario files: steps and expectations for a cluster without random faults. `README.md` describes the language.
 
+mod states;
+mod v3;
+
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use ringd::core::event::{ClientToken, Input};
 use ringd::core::log_manager::{Admission, SizeChange};
@@ -9,7 +13,7 @@ use ringd::core::store::{Event as StoreEvent, PathWatchRequest, WatchStart};
 use ringd_storage::ids::{EtcdIndex, MemberId, UnixNanos};
 use ringd_storage::medium::Medium as _;
 use ringd_storage::memory::Surviving;
-use ringd_storage::payload::{Command, KeyWrite, WriteMethod};
+use ringd_storage::payload::{AlarmKind, Command, KeyWrite, WriteMethod};
 
 use crate::config::RunConfig;
 use crate::events::{HostId, MILLI, Nanos, SECOND, SimEvent};
@@ -29,8 +33,19 @@ const FILL_UP_VALUE_BYTES: usize = 1000;
 const FILL_UP_WRITES_MAX: u32 = 1000;
 const SEED: u64 = 7;
 /// The states for which `expect` waits.
-const HOST_STATES: [&str; 9] =
-    ["leads", "serves", "down", "disk-refused", "removed", "may-have-forgotten", "learner", "log-cut", "snapshot"];
+const HOST_STATES: [&str; 11] = [
+    "blocked",
+    "corrupt",
+    "leads",
+    "serves",
+    "down",
+    "disk-refused",
+    "removed",
+    "may-have-forgotten",
+    "learner",
+    "log-cut",
+    "snapshot",
+];
 
 /// Replies and events that the running scenario has received.
 #[derive(Default)]
@@ -39,6 +54,8 @@ pub struct ScenarioInbox {
     /// The keys of requested reads.
     read_paths: BTreeMap<u32, Vec<u8>>,
     replies: BTreeMap<u32, V2Reply>,
+    /// The answers that aren't part of the v2 API, as the words that a scenario uses for them.
+    answers: BTreeMap<u32, String>,
     events: BTreeMap<u64, Vec<String>>,
 }
 
@@ -102,10 +119,9 @@ impl<'a> Scenario<'a> {
                 (None, _) => Err("a scenario begins with `cluster` or `nodes`".to_owned()),
                 (Some(runner), _) => runner.step(&words),
             };
-            let result = result.and_then(|()| match runner.as_ref().and_then(|runner| runner.sim.failure.as_ref()) {
-                Some(failure) => Err(failure.what.clone()),
-                None => Ok(()),
-            });
+            // A failed run ends all waiting, so its failure is the cause of any other error.
+            let failure = runner.as_ref().and_then(|runner| runner.sim.failure.as_ref());
+            let result = failure.map_or(result, |failure| Err(failure.what.clone()));
             result.map_err(|why| format!("line {}: {line}\n  {why}", self.lines_before + number + 1))?;
         }
         Ok(())
@@ -165,12 +181,16 @@ impl ScenarioRunner {
             return Err(format!("a scenario begins with 1 to {HOSTS_MAX} hosts"));
         }
         let mut config = RunConfig::without_faults(members as u8);
+        let compare_every = option(words, "compare");
         let option = |name, default| option(words, name).map_or(Ok(default), number);
         config.snapshot_entries = option("snapshot", config.snapshot_entries)?;
         config.catch_up_entries = option("catch-up", config.catch_up_entries)?;
+        config.lagging_bytes = option("lagging", config.lagging_bytes)?;
         config.history_events = option("history", config.history_events as u64)? as usize;
         config.segment_bytes = option("segment", config.segment_bytes)?;
         config.auto_bootstrap = words.iter().any(|word| word == "auto");
+        config.values_on_disk = words.iter().any(|word| word == "values-on-disk");
+        config.comparisons.interval = compare_every.map(duration).transpose()?.map(Duration::from_nanos);
         let mut runner = Self {
             sim: Simulation::new(SEED, config, false),
             host_names: BTreeMap::new(),
@@ -232,7 +252,8 @@ impl ScenarioRunner {
                 self.host_names.insert(word(words, 1)?.to_owned(), host);
                 Ok(())
             }
-            "put" | "delete" | "post" | "refresh" | "get" | "quorum-get" => {
+            "put" | "delete" | "post" | "refresh" | "get" | "quorum-get" | "v3-put" | "v3-get" | "compact"
+            | "defragment" => {
                 let request = self.send(words)?;
                 self.expect_reply(request, expected)
             }
@@ -246,10 +267,7 @@ impl ScenarioRunner {
                 if expected != Some("none") {
                     return self.expect_reply(request, expected);
                 }
-                match self.sim.scenario_inbox.replies.get(&request) {
-                    None => Ok(()),
-                    Some(reply) => Err(format!("it was answered: {reply:?}")),
-                }
+                self.answer(request).map_or(Ok(()), |answer| Err(format!("it was answered: {answer}")))
             }
             "fill" => (0..number(word(words, 2)?)?).try_for_each(|at| {
                 let request = self.put(word(words, 1)?, &format!("/fill/{}", at % 10), &format!("f{at}"))?;
@@ -302,6 +320,9 @@ impl ScenarioRunner {
                 self.change_members(MemberChange::Remove(id), expected)
             }
             "expect" => self.expect(words),
+            "damage-value" => self.damage_value(words),
+            "diverge" => self.diverge(self.host(word(words, 1)?)?),
+            "equal" => self.expect_equal_states(),
             "cut" | "isolate" => {
                 let from = self.host(word(words, 1)?)?;
                 let others = match words.get(2) {
@@ -344,7 +365,6 @@ impl ScenarioRunner {
     /// Sends a request, and returns its number.
     fn send(&mut self, words: &[String]) -> Result<u32, String> {
         let host = self.host(word(words, 1)?)?;
-        let path = word(words, 2)?.as_bytes();
         let token = self.next_token();
         let at = usize::from(host);
         let wall = self.sim.hosts[at].clock(self.sim.now);
@@ -353,6 +373,11 @@ impl ScenarioRunner {
             self.sim.scenario_inbox.replies.insert(token.seq, V2Reply::NotDone);
             return Ok(token.seq);
         }
+        if matches!(words[0].as_str(), "v3-put" | "v3-get" | "compact" | "defragment") {
+            return self.send_v3(host, token, words).map(|()| token.seq);
+        }
+
+        let path = word(words, 2)?.as_bytes();
         match words[0].as_str() {
             method @ ("get" | "quorum-get") => {
                 self.sim.scenario_inbox.read_paths.insert(token.seq, path.to_vec());
@@ -396,9 +421,16 @@ impl ScenarioRunner {
 
     /// Waits for the reply, and compares it. The default for `expected` is `ok`, the reply to a successful change.
     fn expect_reply(&mut self, request: u32, expected: Option<&str>) -> Result<(), String> {
-        self.wait(|sim| sim.scenario_inbox.replies.contains_key(&request));
-        let found = match self.sim.scenario_inbox.replies.get(&request) {
-            None => "nothing".to_owned(),
+        self.wait(|Simulation { scenario_inbox: inbox, .. }| {
+            inbox.replies.contains_key(&request) || inbox.answers.contains_key(&request)
+        });
+        expect_equal(self.answer(request).as_deref().unwrap_or("nothing"), expected)
+    }
+
+    /// The answer to a request, if it has arrived.
+    fn answer(&self, request: u32) -> Option<String> {
+        Some(match self.sim.scenario_inbox.replies.get(&request) {
+            None => return self.sim.scenario_inbox.answers.get(&request).cloned(),
             Some(V2Reply::Unknown) => "unknown".to_owned(),
             Some(V2Reply::NotDone) => "not-done".to_owned(),
             Some(V2Reply::Refused { code, .. }) => code.to_string(),
@@ -407,8 +439,7 @@ impl ScenarioRunner {
             Some(V2Reply::Applied { .. } | V2Reply::Members(true)) => "ok".to_owned(),
             Some(V2Reply::Members(false)) => "refused".to_owned(),
             Some(reply @ (V2Reply::Auth(_) | V2Reply::AuthRead(..))) => format!("{reply:?}"),
-        };
-        expect_equal(&found, expected)
+        })
     }
 
     fn watch(&mut self, words: &[String], expected: Option<&str>) -> Result<(), String> {
@@ -461,6 +492,7 @@ impl ScenarioRunner {
             "start" => {
                 sim.host_faults[at].manual_start = false;
                 sim.host_faults[at].start_refused = false;
+                sim.hosts[at].config.may_skip_entries = words.iter().any(|word| word == "skipping");
                 sim.start(host);
             }
             "hold-syncs" => sim.host_faults[at].stuck_until = Nanos::MAX / 2,
@@ -544,6 +576,8 @@ fn is_in_state(sim: &Simulation, host: usize, state: &str) -> bool {
         "leads" => process.node.is_leader(),
         "serves" => process.serves_clients,
         "may-have-forgotten" => process.node.may_have_forgotten(),
+        "blocked" => process.node.is_blocked(),
+        "corrupt" => process.node.alarms().is_on(AlarmKind::Corrupt),
         "learner" => process.node.is_learner(),
         "log-cut" => process.cut,
         "snapshot" => {

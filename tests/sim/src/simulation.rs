@@ -37,6 +37,8 @@ use crate::v3_client::{V3Client, V3ClientEvent};
 pub const TICK: Nanos = 100 * MILLI;
 /// The maximum number of hosts of founding members and members that are added later.
 pub const HOSTS_MAX: usize = 8;
+/// The number of ticks between two scans of all values, after a disk was damaged.
+const SCAN_TICKS: u64 = 20;
 /// How many clocks in a million are an hour off, if clocks differ at all.
 const HOUR_OFF_PPM: u32 = 250_000;
 /// How long a host with an empty disk may rely on the information of the other members.
@@ -97,6 +99,11 @@ pub struct Simulation {
     /// The host whose member may have forgotten something that it acknowledged, because its disk was damaged or
     /// replaced. There is at most one at a time, because raft tolerates no more.
     pub(crate) data_loss_host: Option<HostId>,
+    /// Whether members read all their values at intervals, as the server always does. Set by the first random damage, because
+    /// scans find nothing before.
+    pub(crate) scans_values: bool,
+    /// Whether a scenario has changed the state of a member, so that comparisons of states may find differences.
+    pub(crate) has_diverged: bool,
     /// A disk was full or a snapshot has failed, so some member may keep fewer events for watchers than configured.
     pub(crate) short_histories: bool,
     /// If set, collects the state of the members by the last entry they had applied.
@@ -150,6 +157,8 @@ impl Simulation {
             counts: [0; FAULT_KINDS.len()],
             healed_at: None,
             data_loss_host: None,
+            scans_values: false,
+            has_diverged: false,
             recorded_states: None,
             failure: None,
             no_new_requests: false,
@@ -199,6 +208,10 @@ impl Simulation {
             layers: self.config.layers,
             lagging_bytes: self.config.lagging_bytes,
             values_on_disk: self.config.values_on_disk,
+            applied_per_turn: self.config.applied_per_turn,
+            comparisons: self.config.comparisons,
+            may_skip_entries: false,
+            lost_values: Vec::new(),
             log_bytes: self.config.log_bytes,
             history_events: self.config.history_events,
             segment_bytes: self.config.segment_bytes,
@@ -524,6 +537,7 @@ impl Simulation {
         }
         let process = self.hosts[at].process.as_ref().expect("the process is running");
         self.host_faults[at].ticks += 1;
+        let must_scan = process.suspects_damage || self.scans_values && self.host_faults[at].ticks % SCAN_TICKS == 1;
         // Members that may have lost acknowledged entries, and removed members, repeat their handshakes about once per
         // second to get the other members' reports (`Standing`).
         let reconnects = process.node.may_have_forgotten() || self.host_faults[at].removed;
@@ -534,6 +548,9 @@ impl Simulation {
         }
         if self.hosts[at].process.as_ref().is_some_and(|process| process.files.has_replaced()) {
             self.plan_placement(host);
+        }
+        if must_scan {
+            self.scan_values(host);
         }
         self.input(host, Input::Tick);
     }

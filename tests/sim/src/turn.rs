@@ -5,7 +5,9 @@
 
 use std::collections::BTreeMap;
 
-use ringd::core::event::{Input, Notice, ProposalAnswer, ProposalFailure, ProposalOutcome, WatchEvent};
+use ringd::core::event::{
+    ComparisonResult, Input, Notice, ProposalAnswer, ProposalFailure, ProposalOutcome, WatchEvent,
+};
 use ringd::core::machine::Machine;
 use ringd::core::membership::Membership;
 use ringd::core::message::MessageRefusal;
@@ -146,7 +148,7 @@ impl Simulation {
         for ProposalAnswer { token, outcome } in effects.answers.drain(..) {
             if token.slot == OPERATOR_SLOT {
                 self.operator_reply_arrives(token.seq, outcome);
-            } else if !self.v3_outcome(host, token, &outcome) {
+            } else if !self.receive_scenario_outcome(token, &outcome) && !self.v3_outcome(host, token, &outcome) {
                 let reply = self.reply_for(host, &outcome);
                 self.send_v2_reply(token, reply);
             }
@@ -213,7 +215,7 @@ impl Simulation {
 
     fn handle_notice(&mut self, host: HostId, notice: &Notice) {
         let at = usize::from(host);
-        let (id, incarnation) = (self.hosts[at].id, self.hosts[at].incarnation);
+        let (id, incarnation, wall) = (self.hosts[at].id, self.hosts[at].incarnation, self.hosts[at].clock(self.now));
         if !matches!(notice, Notice::MembershipChanged) {
             self.note(host, format_args!("{notice:?}"));
         }
@@ -223,11 +225,25 @@ impl Simulation {
                 let verdict = self.checkers.states.record_leader(id.get(), term.get());
                 self.fail_on_error(verdict);
             }
-            Notice::Published => {
-                process.serves_clients = true;
+            Notice::Published => (process.is_published, process.serves_clients) = (true, true),
+            Notice::StateDiffers { index } if !self.host_faults[at].is_diverged => {
+                let what =
+                    format!("host {host} finds that its state after entry {index} differs, but nothing has changed it");
+                self.fail(FailureClass::Correctness, what);
+            }
+            Notice::StateDiffers { .. } => {
+                process.serves_clients = false;
+                process.node.handle(Input::FilesKept, wall);
+                self.break_watches(host);
+            }
+            Notice::StatesCompared {
+                index,
+                result: result @ (ComparisonResult::Minority(_) | ComparisonResult::NoMajority),
+            } if !self.has_diverged => {
+                let what = format!("host {host} finds that the states after entry {index} differ: {result:?}");
+                self.fail(FailureClass::Correctness, what);
             }
             Notice::TailCutFileObsolete => {
-                let wall = self.hosts[at].clock(self.now);
                 if ringd_storage::recover::clear_tail_cut(&self.hosts[at].disk.wal).is_err() {
                     self.stop_after_disk_error(host, "the file `tail-cut` can't be removed");
                     return;
@@ -249,7 +265,11 @@ impl Simulation {
                 self.fail(FailureClass::Correctness, format!("host {host} refuses a message of member {from}: {why}"));
             }
             Notice::CanStop => self.queue.plan(self.now, SimEvent::Leave(host, incarnation)),
-            Notice::SnapshotInstalled { .. } => self.checkers.deadlines.snapshot_loaded(self.now),
+            Notice::SnapshotInstalled { .. } => {
+                process.serves_clients = process.is_published;
+                self.host_faults[at].is_diverged = false;
+                self.checkers.deadlines.snapshot_loaded(self.now);
+            }
             _ => {}
         }
     }
@@ -469,12 +489,7 @@ impl Simulation {
         let at = usize::from(host);
         let Some(process) = &mut self.hosts[at].process else { return };
         let applied = process.node.applied().get();
-        if applied == self.host_faults[at].last_digest
-            || process.node.capturing()
-            || process.node.store().is_capturing()
-            || process.node.is_installing()
-            || process.node.mvcc().is_unfinished()
-        {
+        if applied == self.host_faults[at].last_digest || self.host_faults[at].is_diverged || is_state_busy(process) {
             return;
         }
         if let Some(recorded_states) = &mut self.recorded_states {
@@ -525,10 +540,16 @@ impl Simulation {
     }
 }
 
+/// Whether the state is being captured, replaced or changed, so that [`state_digests`] must wait.
+pub(crate) fn is_state_busy(process: &MemberProcess) -> bool {
+    let node = &process.node;
+    node.capturing() || node.store().is_capturing() || node.is_installing() || node.mvcc().is_unfinished()
+}
+
 /// Computes a digest of the replicated state: keys, leases, members, users and roles. The record of the v2 store itself
 /// is excluded, because its counters depend on local reads. The second value has the digests of the first event that is
 /// kept for watchers, and of all these events.
-fn state_digests(process: &mut MemberProcess) -> Option<(u64, (u64, u64))> {
+pub(crate) fn state_digests(process: &mut MemberProcess) -> Option<(u64, (u64, u64))> {
     let (files, mut bytes) = (process.files.all(), Vec::new());
     let node = &mut process.node;
     let is_complete =
@@ -537,13 +558,14 @@ fn state_digests(process: &mut MemberProcess) -> Option<(u64, (u64, u64))> {
     is_complete.then(|| digest_state(&bytes, node.store().index().get(), node.members()))
 }
 
-/// The same digest as the first one of [`state_digests`], for a state that was rebuilt from a log.
-pub(crate) fn machine_digest(machine: &mut Machine) -> u64 {
-    let mut bytes = Vec::new();
-    write_store(&mut machine.store, &BTreeMap::new(), &mut bytes);
-    write_mvcc(&mut machine.mvcc, &BTreeMap::new(), &mut bytes);
+/// The same digest as the first one of [`state_digests`], for a state that was rebuilt from a log. `None` if the state has a
+/// value that is damaged in the snapshot from which the replay has started.
+pub(crate) fn machine_digest(machine: &mut Machine) -> Option<u64> {
+    let (files, mut bytes) = (BTreeMap::new(), Vec::new());
+    let is_complete =
+        write_store(&mut machine.store, &files, &mut bytes) && write_mvcc(&mut machine.mvcc, &files, &mut bytes);
     machine.auth.write_items(&mut bytes);
-    digest_state(&bytes, machine.store.index().get(), &machine.members).0
+    is_complete.then(|| digest_state(&bytes, machine.store.index().get(), &machine.members).0)
 }
 
 /// Appends the items of the v2 store to `bytes`. `files` contain the values that aren't in memory. Returns false if one of these
@@ -570,7 +592,7 @@ fn write_whole_items(items: &[u8], files: &BTreeMap<u32, MemoryFile>, bytes: &mu
         let mut whole = record.to_vec();
         for (position, location) in locations.iter().enumerate() {
             let Some(location) = location else { continue };
-            let value = location.read(&files[&location.file]).ok()?;
+            let value = location.read(files.get(&location.file)?).ok()?;
             let mut record = ValueRecord::decode(key[0], &whole)?;
             record.set_value(position, &value);
             let mut with_value = Vec::new();

@@ -6,6 +6,7 @@
 //!
 //! Reads take several slices of a few keys, between which the host applies writes and compactions.
 
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 use ringd::core::event::{ClientToken, Input, ProposalFailure, ProposalOutcome};
@@ -65,6 +66,10 @@ enum V3Request {
     PutPair(u64, u64),
     /// Writes the first key of a pair.
     Put(u64),
+    /// Writes the first key of a pair if its value has this order relative to the given one.
+    PutIfValue(u64, Ordering, ValueId),
+    /// Writes the first key of a pair with `ignore_value`, if the key exists.
+    Touch(u64),
     /// Reads a range at a revision, or at the latest one if it is 0. The flag asks for a linearizable read.
     Read(KeySpan, u64, bool),
     Delete(KeySpan),
@@ -170,6 +175,8 @@ pub struct V3Client {
     pending: Option<V3PendingRequest>,
     /// The last known modified revision of the first key of each pair.
     known: BTreeMap<u64, u64>,
+    /// The last known value of the first key of each pair.
+    known_values: BTreeMap<u64, ValueId>,
     /// The ID, and the TTL in seconds.
     lease: Option<(i64, u64)>,
     watched_span: KeySpan,
@@ -197,6 +204,7 @@ impl V3Client {
             last_seq: 0,
             pending: None,
             known: BTreeMap::new(),
+            known_values: BTreeMap::new(),
             lease: None,
             watched_span: (from.into(), to.into()),
             watching: None,
@@ -221,7 +229,8 @@ impl V3Client {
         self.rng.wait(if self.is_overtaken { 200 * MILLI } else { MILLI })
     }
 
-    fn choose(&mut self, latest: u64) -> V3Request {
+    /// `orders` are the possible conditions for values.
+    fn choose(&mut self, latest: u64, orders: &[Ordering]) -> V3Request {
         if self.is_overtaken && self.rng.chance(250_000) {
             return V3Request::Compact(0);
         }
@@ -239,7 +248,12 @@ impl V3Client {
         let pair = self.rng.below(PAIRS);
         let known = self.known.get(&pair).copied().unwrap_or_default();
         match (self.rng.below(100), self.lease) {
-            (0..25, _) => V3Request::PutPair(pair, known),
+            (0..17, _) => V3Request::PutPair(pair, known),
+            (17..23, _) => {
+                let operand = self.known_values.get(&pair).copied().unwrap_or_default();
+                V3Request::PutIfValue(pair, *self.rng.pick(orders), operand)
+            }
+            (23..25, _) => V3Request::Touch(pair),
             (25..32, _) => V3Request::Put(pair),
             (32..46, _) => V3Request::Read(("/a/".into(), "/b0".into()), 0, true),
             (46..51, _) => V3Request::Read((format!("/b/{pair}").into(), "/b0".into()), 0, false),
@@ -260,7 +274,23 @@ impl V3Client {
     }
 }
 
-fn write_for<'a>(request: &'a V3Request, keys: &'a [Vec<u8>], value: &'a [u8], latest: u64) -> Option<Write<'a>> {
+/// A transaction that writes the key if its value has the order `wanted` relative to `operand`.
+pub(crate) fn put_if_value<'a>(key: &'a [u8], value: &'a [u8], wanted: Ordering, operand: &'a [u8]) -> Write<'a> {
+    let relation = match wanted {
+        Ordering::Less => Relation::Less,
+        Ordering::Equal => Relation::Equal,
+        Ordering::Greater => Relation::Greater,
+    };
+    let compares = vec![Compare { range: KeyRange::one(key), relation, operand: Operand::Value(operand) }];
+    Write::Txn(Txn { compares, success: vec![Op::Put(Put::new(key, value))], failure: vec![] })
+}
+
+fn write_for<'a>(
+    request: &'a V3Request,
+    keys: &'a [Vec<u8>],
+    (value, operand): (&'a [u8], &'a [u8]),
+    latest: u64,
+) -> Option<Write<'a>> {
     let put = |key: &'a [u8]| Op::Put(Put::new(key, value));
     let read = |key: &'a [u8]| Op::Range(Range::new(KeyRange::one(key)));
     Some(match request {
@@ -275,6 +305,13 @@ fn write_for<'a>(request: &'a V3Request, keys: &'a [Vec<u8>], value: &'a [u8], l
             Write::Txn(Txn { compares, success: vec![put(&keys[0]), Op::Txn(nested)], failure: vec![read(&keys[0])] })
         }
         V3Request::Put(_) => Write::Put(Put::new(&keys[0], value)),
+        V3Request::PutIfValue(_, wanted, _) => put_if_value(&keys[0], value, *wanted, operand),
+        V3Request::Touch(_) => {
+            let operand = Operand::Version(0);
+            let compares = vec![Compare { range: KeyRange::one(&keys[0]), relation: Relation::Greater, operand }];
+            let put = Op::Put(Put { ignore_value: true, ..Put::new(&keys[0], b"") });
+            Write::Txn(Txn { compares, success: vec![put], failure: vec![] })
+        }
         V3Request::Delete((from, to)) => {
             Write::DeleteRange(DeleteRange { range: KeyRange { key: from, end: to }, prev_kv: false })
         }
@@ -301,7 +338,9 @@ fn range_for((from, to): &KeySpan, revision: u64) -> Range<'_> {
 fn named_keys(request: &V3Request, number: u16) -> Vec<Vec<u8>> {
     match request {
         V3Request::PutPair(pair, _) => vec![format!("/a/{pair}").into(), format!("/b/{pair}").into()],
-        V3Request::Put(pair) => vec![format!("/a/{pair}").into()],
+        V3Request::Put(pair) | V3Request::PutIfValue(pair, ..) | V3Request::Touch(pair) => {
+            vec![format!("/a/{pair}").into()]
+        }
         V3Request::PutWithLease(_) => vec![format!("/l/{number}").into()],
         V3Request::Lock(_) => vec![LOCK.into()],
         _ => Vec::new(),
@@ -360,7 +399,11 @@ impl Simulation {
             client.host = client.rng.below(hosts) as HostId;
         }
         client.last_seq += 1;
-        let request = client.choose(min_revision);
+        // A single member stops if its replay needs the order of a value that it can't read. Only an operator can help then.
+        let has_others = self.config.members > 1;
+        let orders: &[_] =
+            if has_others { &[Ordering::Less, Ordering::Equal, Ordering::Greater] } else { &[Ordering::Equal] };
+        let request = client.choose(min_revision, orders);
         if let V3Request::Revoke(id) = request {
             self.checkers.revisions.may_end(id);
         }
@@ -406,7 +449,11 @@ impl Simulation {
             }
         }
         let (keys, value) = (named_keys(&request, number), value_text(value, self.config.value_bytes));
-        let Some(write) = write_for(&request, &keys, &value, latest) else {
+        let operand = match request {
+            V3Request::PutIfValue(_, _, operand) => value_text(operand, self.config.value_bytes),
+            _ => Vec::new(),
+        };
+        let Some(write) = write_for(&request, &keys, (&value, &operand), latest) else {
             let V3Request::Read(_, _, linear) = request else { return };
             pending.arrived = true;
             if linear {
@@ -416,14 +463,7 @@ impl Simulation {
             }
             return;
         };
-        let effect = if matches!(
-            request,
-            V3Request::PutPair(..) | V3Request::Put(_) | V3Request::PutWithLease(_) | V3Request::Lock(_)
-        ) {
-            SizeChange::Grows
-        } else {
-            SizeChange::Shrinks
-        };
+        let effect = if keys.is_empty() { SizeChange::Shrinks } else { SizeChange::Grows };
         match process.admit(2 * value.len() + 200, effect) {
             Admission::Yes => {
                 pending.arrived = true;
@@ -573,6 +613,24 @@ impl Simulation {
                 revisions.add_claim(revision, Claim::ConditionHeld(keys[0].clone(), *known));
                 revisions.add_claim(revision, Claim::Wrote(keys, *value));
                 client.known.insert(*pair, revision);
+                client.known_values.insert(*pair, *value);
+            }
+            (V3Request::PutIfValue(pair, wanted, operand), Body::Txn { succeeded: true, .. }) => {
+                revisions.add_claim(revision, Claim::OrderHeld(keys[0].clone(), *wanted, *operand));
+                revisions.add_claim(revision, Claim::Wrote(keys, *value));
+                client.known_values.insert(*pair, *value);
+            }
+            (V3Request::PutIfValue(_, wanted, operand), Body::Txn { succeeded: false, .. }) => {
+                writes = false;
+                revisions.add_claim(revision, Claim::OrderFailed(keys[0].clone(), *wanted, *operand));
+            }
+            (V3Request::Touch(_), Body::Txn { succeeded: true, .. }) => {
+                revisions.add_claim(revision, Claim::KeptValue(keys[0].clone()));
+            }
+            (V3Request::Touch(_), Body::Txn { succeeded: false, .. }) => {
+                writes = false;
+                let end = [&keys[0][..], b"\0"].concat();
+                revisions.add_claim(revision, Claim::Found((keys[0].clone(), end), Vec::new()));
             }
             (V3Request::PutPair(pair, known), Body::Txn { succeeded: false, responses }) => {
                 writes = false;
@@ -580,6 +638,7 @@ impl Simulation {
                 if let [Response { body: Body::Range(read), .. }] = &responses[..] {
                     let found = contents(&read.kvs);
                     client.known.insert(*pair, found.first().map_or(0, |(_, _, at)| *at));
+                    client.known_values.extend(found.first().map(|(_, value, _)| (*pair, *value)));
                     let end = [&keys[0][..], b"\0"].concat();
                     revisions.add_claim(revision, Claim::Found((keys[0].clone(), end), found));
                 }

@@ -3,14 +3,17 @@
 //!
 //! `src/shell/member/restore.rs` does the same in production.
 
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use ringd::core::event::{Effects, Input};
-use ringd::core::node::DiskPosition;
 use ringd::core::restoration::ValueMessage;
 use ringd::core::store::Event as StoreEvent;
 use ringd::core::v3::{KeyValue, Response};
 use ringd_storage::ids::MemberId;
+use ringd_storage::medium::{Access, Medium as _};
+use ringd_storage::snapshot::LONG_VALUE_BYTES;
 
 use crate::config::FaultKind;
 use crate::events::{HostId, MICRO, MILLI, SimEvent};
@@ -18,6 +21,14 @@ use crate::simulation::Simulation;
 
 /// Interval for checking whether damaged values were restored.
 const CHECK_INTERVAL: u64 = 300 * MILLI;
+
+/// Lasting damage to a value.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum ValueDamage {
+    WrongBit,
+    /// Reads fail with `EIO`.
+    Unreadable,
+}
 
 impl Simulation {
     /// Schedules the reads in `effects`, and sends the node's requests for damaged values to other members.
@@ -50,7 +61,7 @@ impl Simulation {
             self.count(FaultKind::BadRead);
         }
         let process = self.hosts[usize::from(host)].process.as_ref()?;
-        let read = process.with_value(kv).filter(|_| !is_bad);
+        let read = process.read(kv).filter(|_| !is_bad);
         if read.is_none() {
             self.input(host, Input::ValueDamaged { kv: kv.clone() });
         }
@@ -104,39 +115,98 @@ impl Simulation {
         }
     }
 
+    /// Like [`Self::read_value`], but also returns values that the only member has lost, so that the history has no gaps.
+    fn read_for_checkers(&mut self, host: HostId, kv: &KeyValue) -> Option<KeyValue> {
+        self.read_value(host, kv).or_else(|| self.hosts[usize::from(host)].process.as_ref()?.lost_value(kv))
+    }
+
     /// Adds the values to a response. Returns `None` if one of them can't be read.
     pub(crate) fn complete(&mut self, host: HostId, mut response: Response) -> Option<Response> {
         for kv in response.versions_on_disk() {
-            *kv = self.read_value(host, kv)?;
+            *kv = self.read_for_checkers(host, kv)?;
         }
         Some(response)
     }
 
     /// The event with its values. Returns `None` if one of them can't be read.
     pub(crate) fn complete_event(&mut self, host: HostId, event: &Rc<StoreEvent>) -> Option<Rc<StoreEvent>> {
-        event.complete(|version| self.read_value(host, version).ok_or(())).ok()
+        event.complete(|version| self.read_for_checkers(host, version).ok_or(())).ok()
     }
 
-    /// If `host` is the `data_loss_host`, requests all its damaged values from the other members. Once its snapshot
-    /// files are intact again, clears `data_loss_host`, so that the next fault may destroy the data of another host.
+    /// If `host` is the `data_loss_host`, waits until its snapshot files are intact again. Then clears `data_loss_host`, so that
+    /// the next fault may destroy the data of another host.
     pub(crate) fn check_values(&mut self, host: HostId, incarnation: u32) {
         if !self.is_running(host, incarnation) || self.data_loss_host != Some(host) {
             return;
         }
         let process = self.hosts[usize::from(host)].process.as_ref().expect("the process is running");
-        let (mut damaged, mut position) = (Vec::new(), Some(DiskPosition::default()));
-        while let Some(from) = position {
-            let (found, next) = process.node.versions_on_disk(from, usize::MAX);
-            damaged.extend(found.into_iter().filter(|kv| process.with_value(kv).is_none()));
-            position = next;
-        }
-        if damaged.is_empty() && (process.files.all().is_empty() || process.snapshot_is_intact()) {
+        if process.damaged_versions().is_empty() && (process.files.all().is_empty() || process.snapshot_is_intact()) {
             self.data_loss_host = None;
             return;
         }
-        for kv in damaged {
-            self.input(host, Input::ValueDamaged { kv });
-        }
         self.queue.plan(self.now + CHECK_INTERVAL, SimEvent::CheckValues(host, incarnation));
+    }
+
+    /// Reads all values of the host, and reports the damaged ones to its node.
+    pub(crate) fn scan_values(&mut self, host: HostId) {
+        let at = usize::from(host);
+        let wall = self.hosts[at].clock(self.now);
+        let Some(process) = &mut self.hosts[at].process else { return };
+        process.suspects_damage = false;
+        for kv in process.damaged_versions() {
+            process.node.handle(Input::ValueDamaged { kv }, wall);
+        }
+    }
+
+    /// Whether a running member has a value that it can't read.
+    pub(crate) fn has_damaged_values(&self) -> bool {
+        let members = self.hosts.iter().zip(&self.host_faults).filter(|(_, host_faults)| !host_faults.removed);
+        let mut processes = members.filter_map(|(host, _)| host.process.as_ref());
+        self.scans_values && processes.any(|process| !process.damaged_versions().is_empty())
+    }
+
+    /// Damages the value of `kv` in its snapshot file. Returns false if the file has no name any more.
+    pub(crate) fn damage_value(&self, host: HostId, kv: &KeyValue, damage: ValueDamage) -> bool {
+        let host = &self.hosts[usize::from(host)];
+        let (Some(process), Some(location)) = (&host.process, kv.location()) else { return false };
+        let path = &process.files.get(location.file).expect("the file is open").path;
+        let (snap, name) = (&host.disk.snap, path.rsplit('/').next().unwrap_or(path));
+
+        // A merge may have given the name to another file.
+        if snap.open(name, Access::Read).and_then(|file| location.read(&file)).is_err() {
+            return false;
+        }
+        let middle = location.offset + u64::from(location.length / 2);
+        match damage {
+            ValueDamage::WrongBit => snap.flip_bit(name, middle, 0),
+            ValueDamage::Unreadable => snap.fail_reads(name, middle..middle + 1),
+        }
+    }
+
+    /// Damages one of the host's values that are outside of the blocks of their files. Returns its original bytes.
+    pub(crate) fn damage_random_value(&mut self, host: HostId) -> Option<Vec<u8>> {
+        let process = self.hosts[usize::from(host)].process.as_ref()?;
+        let mut versions = process.versions_on_disk();
+        versions.retain(|kv| kv.location().is_some_and(|location| location.length as usize >= LONG_VALUE_BYTES));
+        // Entries only need the values of current versions, so most of the damage is aimed at those.
+        let rng = &mut self.fault_rngs[FaultKind::DamagedValue.index()];
+        if rng.chance(700_000) {
+            versions.sort_by_key(|kv| Reverse(kv.parts().mod_revision));
+            let mut keys = BTreeSet::new();
+            versions.retain(|kv| keys.insert(kv.key().to_vec()));
+        }
+        if versions.is_empty() {
+            return None;
+        }
+
+        let (kv, damage) = (rng.pick(&versions), *rng.pick(&[ValueDamage::WrongBit, ValueDamage::Unreadable]));
+        let original = process.read(kv)?.parts().value.to_vec();
+        if !self.damage_value(host, kv, damage) {
+            return None;
+        }
+        self.note(host, format_args!("the value of {} is damaged: {damage:?}", kv.name()));
+        self.count(FaultKind::DamagedValue);
+        self.scans_values = true;
+        Some(original)
     }
 }

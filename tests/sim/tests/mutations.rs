@@ -1,4 +1,4 @@
-//! Proves that the simulator finds known bugs. Each test run breaks ringd in 16 ways (`storage/src/mutation.rs`), one at a
+//! Proves that the simulator finds known bugs. Each test run breaks ringd in 21 ways (`storage/src/mutation.rs`), one at a
 //! time, and expects that a scenario or one of a limited number of seeds fails.
 //!
 //! For each mutation, more seeds are searched than are currently needed, because changes to ringd also change the run
@@ -19,6 +19,8 @@ const THREADS: usize = 2;
 
 const DURABILITY: &str = include_str!("../scenarios/durability.scenario");
 const DAMAGED_DISKS: &str = include_str!("../scenarios/damaged_disks.scenario");
+const DAMAGED_VALUES: &str = include_str!("../scenarios/damaged_values.scenario");
+const GROWN_CLUSTERS: &str = include_str!("../scenarios/grown_clusters.scenario");
 
 /// Part of the message that the checker of votes reports.
 const VOTE_ERROR: &str = " votes ";
@@ -38,8 +40,13 @@ fn seeds(mutation: Mutation) -> (Range<u64>, DisabledFaults) {
         Mutation::SkipFollowerSync => return (106..506, 0),
         Mutation::LoseHistoryEvent => return (71..571, 0),
         Mutation::VoteAfterForgetting => return (114..514, 0),
-        // Almost no seed finds these. A scenario does.
-        _ => 0,
+        Mutation::AcceptStaleFrame
+        | Mutation::ServeEarly
+        | Mutation::CampaignDuringReplay
+        | Mutation::FreeGuardDuringReplay
+        | Mutation::StopAtDamagedValue
+        | Mutation::WaitForDamagedValue
+        | Mutation::KeepReplacedFiles => unreachable!("a scenario finds {mutation:?}"),
     };
     (1..1 + count, 0)
 }
@@ -71,6 +78,23 @@ fn find(mutation: Mutation) -> Option<String> {
             })
         }
         Mutation::ServeEarly => scenario(DURABILITY, "restarted_follower_serves_only_when_current").run().err(),
+        Mutation::CampaignDuringReplay => {
+            scenario(GROWN_CLUSTERS, "founder_does_not_elect_itself_during_its_replay").run().err()
+        }
+        Mutation::FreeGuardDuringReplay => {
+            scenario(GROWN_CLUSTERS, "founder_with_a_cut_log_does_not_vote_freely_during_its_replay").run().err()
+        }
+        Mutation::StopAtDamagedValue => {
+            let scenario = scenario(DAMAGED_VALUES, "single_member_tests_a_damaged_value_for_equality");
+            scenario.run().err().filter(|error| error.contains("had to stop"))
+        }
+        Mutation::WaitForDamagedValue => {
+            scenario(DAMAGED_VALUES, "replay_that_needs_a_compacted_value_ends_with_a_snapshot").run().err()
+        }
+        Mutation::KeepReplacedFiles => {
+            let scenario = scenario(DAMAGED_VALUES, "full_snapshot_frees_the_files_from_before_a_restart");
+            scenario.run().err().filter(|error| error.contains("removed snapshot files"))
+        }
         Mutation::VoteAfterForgetting => {
             // With this mutation, the member doesn't report that it may have forgotten something. So the checker of votes
             // must find the wrong vote, by the messages on the network.

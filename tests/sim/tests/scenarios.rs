@@ -36,6 +36,8 @@ fn wrong_scenarios_fail() {
         ("cluster 1\nput a /k/1 x -> 101", "the answer is ok"),
         ("cluster 3\nget l /k/1 -> x", "the answer is missing"),
         ("cluster 3\nisolate l\nquorum-get l /k/1 -> missing", "the answer is"),
+        ("cluster 3\ndiverge f\nequal", "the states differ"),
+        ("cluster 1\ndamage-value a k", "no snapshot file"),
         ("cluster 3\nfly l", "no step"),
         ("cluster 3\nexpect l flying", "no state"),
         ("cluster 3\nexpect l down", "another state"),

@@ -9,6 +9,7 @@
 //!
 //! All times are true times, independent of the clocks of members.
 
+use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{CheckResult, ValueId};
@@ -34,6 +35,12 @@ pub enum Claim {
     ConditionHeld(Vec<u8>, u64),
     /// The key had another modified revision.
     ConditionFailed(Vec<u8>, u64),
+    /// Before the operation, the key existed, and its value had this order relative to the given one.
+    OrderHeld(Vec<u8>, Ordering, ValueId),
+    /// The key didn't exist, or its value had another order.
+    OrderFailed(Vec<u8>, Ordering, ValueId),
+    /// The operation has created the revision, and has written the key with the value that it had before.
+    KeptValue(Vec<u8>),
 }
 
 /// From the first key up to, but not including, the second one.
@@ -41,6 +48,11 @@ pub type KeySpan = (Vec<u8>, Vec<u8>);
 
 fn is_in((from, to): &KeySpan, key: &[u8]) -> bool {
     from.as_slice() <= key && key < to.as_slice()
+}
+
+/// The order of the bytes of two values. They begin with their number and a hyphen.
+fn order(one: ValueId, other: ValueId) -> Ordering {
+    format!("{one}-").cmp(&format!("{other}-"))
 }
 
 /// The changes that a watcher has received without interruption.
@@ -168,7 +180,7 @@ impl RevisionChecker {
             return Err(format!("the cluster is at revision {last}, but {} was acknowledged", self.latest));
         }
         self.claims.sort_by_key(|(revision, _)| *revision);
-        let (mut now, mut before) = (BTreeMap::<Vec<u8>, (ValueId, u64)>::new(), BTreeMap::new());
+        let (mut now, mut before) = (BTreeMap::<Vec<u8>, (ValueId, u64)>::new(), BTreeMap::<_, (ValueId, u64)>::new());
         let mut claims = self.claims.iter().peekable();
         let revisions: BTreeSet<u64> =
             self.revisions.keys().copied().chain(self.claims.iter().map(|(revision, _)| *revision)).collect();
@@ -201,6 +213,15 @@ impl RevisionChecker {
                     }
                     Claim::ConditionHeld(key, at) => changed(&before, key) == *at,
                     Claim::ConditionFailed(key, at) => changed(&now, key) != *at,
+                    Claim::OrderHeld(key, wanted, operand) => {
+                        before.get(key).is_some_and(|(value, _)| order(*value, *operand) == *wanted)
+                    }
+                    Claim::OrderFailed(key, wanted, operand) => {
+                        now.get(key).is_none_or(|(value, _)| order(*value, *operand) != *wanted)
+                    }
+                    Claim::KeptValue(key) => before
+                        .get(key)
+                        .is_some_and(|(value, _)| changes == [KeyChange { key: key.clone(), value: Some(*value) }]),
                 };
                 if !fits {
                     return Err(format!(
@@ -260,6 +281,9 @@ mod tests {
             (3, found(&[("a", 2, 3), ("b", 1, 2)])),
             (3, Claim::ConditionHeld("a".into(), 2)),
             (3, Claim::ConditionFailed("a".into(), 2)),
+            (3, Claim::OrderHeld("a".into(), Ordering::Less, 10)),
+            (3, Claim::OrderFailed("a".into(), Ordering::Less, 10)),
+            (4, Claim::OrderFailed("b".into(), Ordering::Equal, 1)),
             (4, Claim::Deleted(span("b", "c"), 1)),
             (4, Claim::Deleted(span("x", "y"), 0)),
         ];
@@ -275,6 +299,9 @@ mod tests {
             (4, found(&[("a", 2, 3), ("b", 1, 2)])),
             (3, Claim::ConditionHeld("a".into(), 3)),
             (3, Claim::ConditionFailed("a".into(), 3)),
+            (3, Claim::OrderHeld("a".into(), Ordering::Equal, 2)),
+            (3, Claim::OrderFailed("a".into(), Ordering::Greater, 10)),
+            (3, Claim::KeptValue("a".into())),
             (4, Claim::Deleted(span("a", "c"), 2)),
         ];
         for (revision, claim) in bad {

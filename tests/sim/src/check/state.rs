@@ -36,11 +36,12 @@ impl StateChecker {
         Ok(())
     }
 
-    /// Compares a state that was rebuilt from the host's log, if the digest after that entry is known.
-    pub fn check_replay(&mut self, host: u8, applied: u64, digest: impl FnOnce() -> u64) -> CheckResult {
+    /// Compares a state that was rebuilt from the host's log, if it has a digest, and the one after that entry is known.
+    pub fn check_replay(&mut self, host: u8, applied: u64, digest: impl FnOnce() -> Option<u64>) -> CheckResult {
         let Some((known, _)) = self.digests.get(&applied) else { return Ok(()) };
+        let Some(digest) = digest() else { return Ok(()) };
         self.replayed += 1;
-        if digest() == *known {
+        if digest == *known {
             return Ok(());
         }
         Err(format!("the replayed log of host {host} gives another state after entry {applied} than the members had"))
@@ -93,9 +94,9 @@ mod tests {
         states.check_digest(1, 10, 77).unwrap();
         states.check_digest(2, 10, 77).unwrap();
         assert!(states.check_digest(3, 10, 78).is_err(), "another state");
-        states.check_replay(1, 10, || 77).unwrap();
-        states.check_replay(1, 11, || 78).unwrap();
-        assert!(states.check_replay(1, 10, || 78).is_err() && states.replayed == 2, "another replayed state");
+        states.check_replay(1, 10, || Some(77)).unwrap();
+        states.check_replay(1, 11, || Some(78)).unwrap();
+        assert!(states.check_replay(1, 10, || Some(78)).is_err() && states.replayed == 2, "another replayed state");
         states.check_history(1, 10, (4, 77)).unwrap();
         states.check_history(2, 10, (5, 78)).unwrap();
         assert!(states.check_history(3, 10, (4, 78)).is_err(), "another history");

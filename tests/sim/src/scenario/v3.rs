@@ -1,0 +1,69 @@
+//! The requests of scenarios that use the v3 API.
+
+use std::cmp::Ordering;
+
+use ringd::core::event::{ClientToken, Input, ProposalFailure, ProposalOutcome};
+use ringd::core::v3::{Body, Response};
+use ringd_storage::payload::Command;
+use ringd_storage::payload::v3::{KeyRange, Put, Range, Write};
+
+use super::{SCENARIO_SLOT, ScenarioRunner, number, option, text, word};
+use crate::events::HostId;
+use crate::simulation::Simulation;
+use crate::v3_client::put_if_value;
+
+const CONDITIONS: [(&str, Ordering); 3] =
+    [("if-less", Ordering::Less), ("if-equal", Ordering::Equal), ("if-greater", Ordering::Greater)];
+
+impl Simulation {
+    /// Stores an outcome, if it belongs to the scenario and isn't a reply of the v2 API. Returns whether it was stored.
+    pub(crate) fn receive_scenario_outcome(&mut self, token: ClientToken, outcome: &ProposalOutcome) -> bool {
+        let answer = match outcome {
+            _ if token.slot != SCENARIO_SLOT => return false,
+            ProposalOutcome::V3(Ok(Response { body: Body::Txn { succeeded: false, .. }, .. })) => "false".to_owned(),
+            ProposalOutcome::V3(Ok(_)) | ProposalOutcome::Defragmented => "ok".to_owned(),
+            ProposalOutcome::V3(Err(refusal)) => format!("{refusal:?}"),
+            ProposalOutcome::Failed(ProposalFailure::DamagedValue(_)) => "damaged".to_owned(),
+            _ => return false,
+        };
+        self.scenario_inbox.answers.insert(token.seq, answer);
+        true
+    }
+}
+
+impl ScenarioRunner {
+    /// Sends a request to a host that serves clients.
+    pub(super) fn send_v3(&mut self, host: HostId, token: ClientToken, words: &[String]) -> Result<(), String> {
+        let propose = |write| Input::Propose { token, command: Command::V3(write) };
+        let input = match words[0].as_str() {
+            "v3-get" => {
+                let answer = self.read_v3(host, word(words, 2)?.as_bytes())?;
+                self.sim.scenario_inbox.answers.insert(token.seq, answer);
+                return Ok(());
+            }
+            "defragment" => Input::Defragment { token },
+            "compact" => propose(Write::Compact { revision: number(word(words, 2)?)? as i64 }),
+            _ => {
+                let (key, value) = (word(words, 2)?.as_bytes(), word(words, 3)?.as_bytes());
+                match CONDITIONS.iter().find_map(|(name, wanted)| Some((*wanted, option(words, name)?))) {
+                    Some((wanted, operand)) => propose(put_if_value(key, value, wanted, operand.as_bytes())),
+                    None => propose(Write::Put(Put::new(key, value))),
+                }
+            }
+        };
+        self.sim.input(host, input);
+        Ok(())
+    }
+
+    /// Reads a key from the host's own state.
+    fn read_v3(&mut self, host: HostId, key: &[u8]) -> Result<String, String> {
+        let process = self.sim.hosts[usize::from(host)].process.as_ref().ok_or("the host is down")?;
+        let found = match process.node.mvcc().range(&Range::new(KeyRange::one(key))) {
+            Ok(Response { body: Body::Range(found), .. }) => found,
+            other => return Err(format!("the read was answered with {other:?}")),
+        };
+
+        let Some(kv) = found.kvs.first() else { return Ok("missing".to_owned()) };
+        Ok(self.sim.read_value(host, kv).map_or_else(|| "damaged".to_owned(), |whole| text(whole.parts().value)))
+    }
+}
