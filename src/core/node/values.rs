@@ -160,7 +160,15 @@ impl Node {
             let pause = if awaited.failures < FAILURES_MAX { 1 } else { self.config.election_ticks as u64 };
             awaited.read_at = Some(self.tick + pause);
         }
-        self.restoration.add(kv);
+
+        // Events of the v2 API may refer to a file for a value that the tree or another event has in memory.
+        match self.machine.version(&kv).filter(|copy| copy.is_node() && copy.is_in_memory()) {
+            Some(copy) => {
+                self.machine.restore(copy);
+                self.snapshots.value_restored();
+            }
+            None => self.restoration.add(kv),
+        }
     }
 
     /// Repeats reads and requests of damaged values, and decides about an entry that has waited long enough.
