@@ -7,7 +7,8 @@ use ringsim::run::{catch_panics, run};
 fn fixed_seeds_succeed_and_have_every_kind_of_fault() {
     catch_panics();
     let mut counts = [0; FAULT_KINDS.len()];
-    for seed in 1..=12 {
+    // Few seeds damage a value.
+    for seed in (1..=12).chain([129]) {
         let outcome = run(seed, 0, false);
         assert!(outcome.failure.is_none(), "ringsim --seed {seed} --trace: {:?}", outcome.failure);
         counts.iter_mut().zip(outcome.counts).for_each(|(sum, count)| *sum += count);
