@@ -512,6 +512,7 @@ impl<M: Medium> LogManager<M> {
     /// the leader's log entries first.
     pub fn snapshot_received(&mut self, marker: SnapshotMarker) {
         self.retention.received(marker);
+        (self.shortage.lacks_snapshot_space, self.shortage.is_freeing_space) = (false, false);
     }
 
     const fn is_short(&self) -> bool {
@@ -785,9 +786,17 @@ impl<M: Medium> LogManager<M> {
             || self.is_check_due
     }
 
-    /// Whether to delete spare segments beyond the usual number, because space is short.
+    /// The number of spare segments to keep. A follower that needs a snapshot appends almost nothing before it has the snapshot,
+    /// so it gives up all spares if the snapshot doesn't fit, as long as the current segment has room for the marker.
+    fn spares_needed(&self) -> usize {
+        let is_idle = !self.requests.in_hurry && self.waiting.is_empty();
+        let can_do_without = is_idle && self.wal.tail_room_bytes() >= self.reserve_bytes() / 2;
+        if self.shortage.lacks_snapshot_space && can_do_without { 0 } else { self.wal.options().spares }
+    }
+
+    /// Whether to delete spare segments, because space is short.
     fn has_surplus(&self) -> bool {
-        self.shortage.is_freeing_space && self.wal.spares_ready() > self.wal.options().spares
+        self.shortage.is_freeing_space && self.wal.spares_ready() > self.spares_needed()
     }
 
     fn wants_spare(&self) -> bool {
@@ -795,7 +804,7 @@ impl<M: Medium> LogManager<M> {
         let has_all = self.wal.spares_ready() == self.wal.options().spares;
         let needs_additional = self.requests.in_hurry && has_all && !self.shortage.is_freeing_space;
         let is_possible = self.shortage.segment_error.is_none() || !self.retired.is_empty();
-        (self.wal.spares_wanted() > 0 || needs_additional) && is_possible
+        (self.wal.spares_ready() < self.spares_needed() || needs_additional) && is_possible
     }
 
     /// Whether to keep the next obsolete segment as an additional spare.
@@ -905,6 +914,8 @@ impl<M: Medium> LogManager<M> {
                 let text = format!("cannot remove a segment that is no longer needed: {error}");
                 self.notices.push(DiskNotice::DeletionFailed(text));
             }
+            // A merge that had no space may fit now.
+            FileTaskResult::DeleteSegment(Ok(())) if self.shortage.lacks_snapshot_space => self.retention.look_again(),
             FileTaskResult::DeleteSegment(Ok(())) => {}
             FileTaskResult::Check(found) => self.retired.extend(self.wal.note_checked(&found)),
         }
@@ -921,7 +932,7 @@ impl<M: Medium> LogManager<M> {
         if self.wal.spares_ready() > 0 || can_free_space || self.awaits_snapshot {
             self.snapshot_needs()
         } else {
-            self.wal.options().segment_bytes
+            self.wal.options().segment_bytes.min(self.state_bytes + self.reserve_bytes())
         }
     }
 

@@ -380,6 +380,25 @@ fn old_snapshots_and_segments_are_deleted_for_a_snapshot_from_the_leader() {
 }
 
 #[test]
+fn the_spare_segment_gives_way_to_a_snapshot_from_the_leader() {
+    let mut member = LogHarness::new(Some(6 * SEGMENT_BYTES));
+    member.turn(Some(1000));
+    member.work();
+    assert_eq!(member.log.wal().spares_ready(), 1);
+
+    member.log.make_room();
+    for _ in 0..3 {
+        member.work();
+        member.turn(None);
+    }
+    assert_eq!(member.snapshots.free_bytes().unwrap(), 5 * SEGMENT_BYTES);
+
+    member.log.snapshot_received(SnapshotMarker { index: RaftIndex::new(30), term: TERM });
+    member.work();
+    assert_eq!(member.log.wal().spares_ready(), 1);
+}
+
+#[test]
 fn a_received_snapshot_that_was_not_installed_is_deleted() {
     let mut member = LogHarness::new(None);
     member.turn(Some(1000));
