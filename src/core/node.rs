@@ -487,8 +487,9 @@ impl Node {
     fn start_snapshot_if_due(&mut self, effects: &mut Effects) {
         self.snapshots.is_blocked = self.is_blocked();
         let due = self.snapshots.due(self.tick, &mut self.machine, &self.replica, &mut effects.answers);
-        let can_wait = self.comparison.is_hashing() && !self.snapshots.is_urgent(&self.replica);
-        self.comparison.delays_snapshot = due.is_some() && can_wait;
+        let can_wait =
+            due.is_some() && self.comparison.is_undecided(&self.replica) && !self.snapshots.is_urgent(&self.replica);
+        self.comparison.delays_snapshot = can_wait;
         if let Some(kind) = due.filter(|_| !can_wait) {
             self.comparison.give_way(self.config.id, &mut self.machine);
             self.snapshots.start(kind, &mut self.machine, &self.replica, effects);

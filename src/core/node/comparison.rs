@@ -125,6 +125,13 @@ impl Comparison {
         self.round.as_ref().is_some_and(|round| round.hasher.is_some())
     }
 
+    /// Whether this member doesn't know yet if its state is right. A snapshot would take the round out of the replay, so that a
+    /// restart would forget a difference.
+    pub(super) fn is_undecided(&self, replica: &Replica) -> bool {
+        self.is_hashing()
+            || self.round.as_ref().is_some_and(|round| round.deadline.is_some() && round.majority(replica).is_none())
+    }
+
     /// Whether the hash continues in the next turn, without waiting for a tick.
     pub(super) fn has_more_to_do(&self) -> bool {
         self.is_hashing() && (self.slices > 0 || self.delays_snapshot || self.awaits_start_check())
