@@ -23,7 +23,10 @@ use crate::shell::member::values::DamagedValue;
 
 impl From<DamagedValue> for Status {
     fn from(damaged: DamagedValue) -> Self {
-        Self::new(Code::DataLoss, damaged.to_string())
+        match damaged.is_lasting {
+            true => Self::new(Code::DataLoss, damaged.to_string()),
+            false => Self::new(Code::Unavailable, format!("{}; try again", damaged.fault())),
+        }
     }
 }
 
