@@ -118,7 +118,13 @@ const CRATES: &[(&str, &[&str], &str)] = &[
     ("h2", &["tools/ringctl/src/v3/rpc/"], "the server has its own HTTP/2 code"),
     (
         "raft",
-        &["src/core/entries.rs", "src/core/message.rs", "src/core/raft_log.rs", "src/core/replica.rs"],
+        &[
+            "src/core/entries.rs",
+            "src/core/message.rs",
+            "src/core/raft_log.rs",
+            "src/core/replica.rs",
+            "src/core/replica/blocked.rs",
+        ],
         "raft-rs must be easy to replace",
     ),
     ("protobuf", &["src/core/entries.rs", "src/wire/peer_frame.rs"], "only checked bytes reach protobuf"),

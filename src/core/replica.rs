@@ -22,6 +22,9 @@ mod blocked;
 pub mod handover;
 mod validation;
 
+pub(super) use blocked::Applying;
+use blocked::Blocking;
+
 use raft::eraftpb::HardState;
 use raft::{GetEntriesContext, ProgressState, RawNode, SnapshotStatus, StateRole};
 use ringd_storage::format::SnapshotMarker;
@@ -29,8 +32,6 @@ use ringd_storage::ids::{MemberId, RaftIndex, Term};
 use ringd_storage::mix::splitmix;
 use ringd_storage::mutation::{self, Mutation};
 
-pub(super) use self::blocked::Applying;
-use self::blocked::Blocking;
 use super::entries::{
     Append, ChangeAction, ConfChangeEntry, Entry, EntryType, ProposedChange, ReadyNumber, proposed_change, set_change,
 };
