@@ -96,3 +96,55 @@ fn hash_item(key: &[u8], item: &[u8], record: &mut Vec<u8>) -> Option<u64> {
     let checksum = crc32c::crc32c_append(crc32c::crc32c(key), record);
     Some(splitmix(u64::from(checksum) << 32 | u64::from(value_checksum), u64::from(value_length) + 1))
 }
+
+#[cfg(test)]
+mod tests {
+    use ringd_storage::ids::{LeaseId, MemberId, RaftIndex, Term, UnixNanos};
+    use ringd_storage::payload::v3::{Put, Write};
+    use ringd_storage::payload::{KeyWrite, WriteMethod};
+
+    use super::*;
+    use crate::core::install::State;
+    use crate::core::proposals::Proposals;
+    use crate::core::store::StoreOptions;
+    use crate::core::v3::ApplyContext;
+
+    /// A state with a node, a key and a lease, which a member has granted at `at`.
+    fn machine(v2_value: &[u8], v3_value: &[u8], (ttl, at): (u64, u64)) -> Machine {
+        let state = State::empty(&StoreOptions { hash_seed: at, ..StoreOptions::default() });
+        let proposals = Proposals::new(MemberId::new(1), UnixNanos::ZERO);
+        let mut machine = Machine::new(state, proposals, (RaftIndex::ZERO, Term::ZERO));
+
+        let write = KeyWrite { value: v2_value, ..KeyWrite::new(WriteMethod::Put, b"/dir/a") };
+        machine.store.apply(&write, UnixNanos::new(at), &mut Vec::new()).unwrap();
+        apply(&mut machine, &Write::Put(Put::new(b"a", v3_value)), at);
+        apply(&mut machine, &Write::LeaseGrant { id: LeaseId::new(7), ttl }, at);
+        machine
+    }
+
+    fn apply(machine: &mut Machine, write: &Write<'_>, at: u64) {
+        let context = ApplyContext { at: UnixNanos::new(at), term: Term::new(1), is_awaited: false };
+        machine.mvcc.apply(write, context).unwrap().unwrap();
+    }
+
+    /// The hash of the current state, while each slice is followed by a write.
+    fn hash(mut machine: Machine) -> u64 {
+        let mut hasher = StateHasher::begin(&mut machine);
+        loop {
+            apply(&mut machine, &Write::Put(Put::new(b"a", b"later")), 1);
+            if let Some(hash) = hasher.slice(&mut machine, 1) {
+                return hash;
+            }
+        }
+    }
+
+    #[test]
+    fn the_hash_depends_on_keys_and_leases_but_not_on_clocks() {
+        let usual = hash(machine(b"x", b"y", (60, 1)));
+        assert_eq!(usual, 1_448_529_141_647_428_334, "members of all versions must calculate the same hash");
+        assert_eq!(hash(machine(b"x", b"y", (60, 2))), usual);
+        for other in [machine(b"X", b"y", (60, 1)), machine(b"x", b"Y", (60, 1)), machine(b"x", b"y", (61, 1))] {
+            assert_ne!(hash(other), usual);
+        }
+    }
+}

@@ -8,6 +8,7 @@ mod disk;
 mod full_disk;
 mod power;
 mod small_disk;
+mod snapshot_files;
 #[path = "../support/mod.rs"]
 mod support;
 #[path = "../support/v3.rs"]

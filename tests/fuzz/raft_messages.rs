@@ -20,8 +20,8 @@ use ringd_storage::codec;
 use ringd_storage::format::HardState;
 use ringd_storage::ids::{AuthRevision, ClusterId, EtcdIndex, LeaseId, MemberId, RaftIndex, Term, UnixNanos};
 use ringd_storage::payload::{
-    AuthWrite, Command, FormatLevel, ItemClass, KeyWrite, MemberRecord, Proposal, ProposalId, StoreRecord, UserChange,
-    WriteMethod, v3, v3_auth,
+    AuthWrite, Command, ComparisonRecord, FormatLevel, ItemClass, KeyWrite, MemberRecord, Proposal, ProposalId,
+    StoreRecord, UserChange, WriteMethod, v3, v3_auth,
 };
 use ringd_storage::record::{Entry as StoredEntry, Record};
 
@@ -330,6 +330,10 @@ fn data(target: &FuzzedMember, rng: &mut Rng) -> Vec<u8> {
         }),
         3 if rng.below(2) == 0 => {
             Command::ExpireNodes { deadlines: (0..5).map(|seq| (UnixNanos::new(rng.below(3) as u64), seq)).collect() }
+        }
+        3 if rng.below(2) == 0 => {
+            let hash = ComparisonRecord::Hash { index: RaftIndex::new(rng.next() % 32), hash: Some(rng.next() % 2) };
+            Command::Comparison([ComparisonRecord::Begin, hash][rng.below(2)])
         }
         3 => Command::Expire { limit: u32::MAX },
         4 => Command::Publish(record(rng.next() % 5)),

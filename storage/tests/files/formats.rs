@@ -16,9 +16,9 @@ use ringd_storage::memory::MemoryMedium;
 use ringd_storage::payload::client::{CLIENT_VERSION, TRACED_CLIENT_VERSION};
 use ringd_storage::payload::key_value::KeyValueRecord;
 use ringd_storage::payload::{
-    AlarmKind, AlarmRecord, AuthRecord, AuthWrite, Command, EventNode, EventRecord, FormatLevel, ItemClass, KeyWrite,
-    MemberRecord, NodeRecord, PermissionRecord, Proposal, ProposalId, RoleChange, RoleRecord, StoreRecord, UserChange,
-    UserRecord, WriteMethod, v3, v3_auth,
+    AlarmKind, AlarmRecord, AuthRecord, AuthWrite, Command, ComparisonRecord, EventNode, EventRecord, FormatLevel,
+    ItemClass, KeyWrite, MemberRecord, NodeRecord, PermissionRecord, Proposal, ProposalId, RoleChange, RoleRecord,
+    StoreRecord, UserChange, UserRecord, WriteMethod, v3, v3_auth,
 };
 use ringd_storage::prepare::prepare_spare;
 use ringd_storage::record::{self, EntryKind, EntryRef};
@@ -122,13 +122,15 @@ fn the_numbers_of_enums_are_documented() {
         ("V3By", Command::V3By { by: BY, write: v3::Write::Compact { revision: 1 } }),
         ("RaiseFormatLevel", Command::RaiseFormatLevel(FormatLevel::LEVEL_3)),
         ("ExpireNodes", Command::ExpireNodes { deadlines: vec![(UnixNanos::new(5), 1)] }),
+        ("Comparison", Command::Comparison(ComparisonRecord::Begin)),
     ];
     let encoded: Vec<(String, u8)> = commands
         .into_iter()
         .map(|(name, command)| {
             let id = ProposalId { origin: MemberId::new(0), seq: 0 };
             let mut bytes = Vec::new();
-            let version = if command.format_level() < FormatLevel::LEVEL_3 { 1 } else { 3 };
+            let level = command.format_level();
+            let version = if level < FormatLevel::LEVEL_3 { 1 } else { level.get() as u8 };
             Proposal { id, at: UnixNanos::ZERO, command }.encode_into(&mut bytes);
             assert_eq!(bytes[..4], [version, 0, 0, 0]);
             (name.to_owned(), bytes[4])
@@ -452,11 +454,11 @@ fn layers_of_version_2_are_read() {
     assert_eq!(keys, [&b"\x01"[..], b"\x03/c"]);
 }
 
-/// The items of the golden files of format level 4: the level, versions of two v3 keys with a short and a long value, and a v2
+/// The items of the golden files from format level 4 on: the level, versions of two v3 keys with a short and a long value, and a v2
 /// node and an event with long values.
-fn golden_versions(revision: u64) -> Vec<(Vec<u8>, Vec<u8>)> {
+fn golden_versions(format_level: FormatLevel, revision: u64) -> Vec<(Vec<u8>, Vec<u8>)> {
     let (mut level, long) = (Vec::new(), [b'v'; 200]);
-    codec::encode_into(&FormatLevel::LEVEL_4, &mut level);
+    codec::encode_into(&format_level, &mut level);
     let version = |(key, value): (&[u8], &[u8])| {
         let (mut item, mut message) = (vec![ItemClass::KeyVersion as u8], Vec::new());
         let (mod_revision, create_revision) = (Revision::new(revision), Revision::new(2));
@@ -487,8 +489,11 @@ fn golden_versions(revision: u64) -> Vec<(Vec<u8>, Vec<u8>)> {
     versions.into_iter().chain(others).collect()
 }
 
-/// A whole state of format level 4 and a layer.
-fn golden_level_4() -> (MemoryMedium, [String; 2]) {
+/// The format levels with long values, each with the versions of its whole states and layers.
+const LEVELS: [(FormatLevel, [u32; 2]); 2] = [(FormatLevel::LEVEL_4, [5, 6]), (FormatLevel::LEVEL_5, [7, 8])];
+
+/// A whole state and a layer.
+fn golden_level(level: FormatLevel) -> (MemoryMedium, [String; 2]) {
     let disk = MemoryMedium::new();
     let names = [(2, None), (3, Some(MARKER))].map(|(index, base)| {
         let meta = SnapshotMeta {
@@ -502,7 +507,7 @@ fn golden_level_4() -> (MemoryMedium, [String; 2]) {
             created: UnixNanos::new(1_700_000_000_000_000_000),
         };
         let (mut writer, mut chunk) = (SnapshotWriter::new(meta), Vec::new());
-        for (key, value) in golden_versions(index) {
+        for (key, value) in golden_versions(level, index) {
             push_item(&mut chunk, &[&key], |out| out.extend_from_slice(&value));
         }
         writer.push_chunk(chunk);
@@ -512,27 +517,32 @@ fn golden_level_4() -> (MemoryMedium, [String; 2]) {
 }
 
 #[test]
-fn snapshots_of_format_level_4_are_written_in_versions_5_and_6() {
-    let (disk, [whole, layer]) = golden_level_4();
-    assert_golden("snapshot_v5.snap", &disk.contents(&whole).unwrap());
-    assert_golden("snapshot_v6.snap", &disk.contents(&layer).unwrap());
+fn snapshots_with_long_values_are_written_in_the_versions_of_their_format_level() {
+    for (level, versions) in LEVELS {
+        let (disk, names) = golden_level(level);
+        for (name, version) in names.iter().zip(versions) {
+            assert_golden(&format!("snapshot_v{version}.snap"), &disk.contents(name).unwrap());
+        }
+    }
 }
 
 #[test]
-fn snapshots_of_versions_5_and_6_are_read() {
-    let (disk, names) = golden_level_4();
-    for (name, version) in names.iter().zip([5, 6]) {
-        disk.put_file(name, read(&package_dir().join(format!("testdata/snapshot_v{version}.snap"))));
+fn snapshots_of_versions_5_to_8_are_read() {
+    for (level, [whole, layer]) in LEVELS {
+        let (disk, names) = golden_level(level);
+        for (name, version) in names.iter().zip([whole, layer]) {
+            disk.put_file(name, read(&package_dir().join(format!("testdata/snapshot_v{version}.snap"))));
+        }
+        let mut items = BTreeMap::new();
+        let reader = SnapshotReader::open(&disk, &names[1]).unwrap();
+        assert_eq!(reader.layers().map(LayerReader::version).collect::<Vec<_>>(), [layer, whole]);
+        let read = reader.for_each(|key, value| {
+            items.insert(key.to_vec(), value.to_vec());
+            Ok::<_, SnapshotError>(())
+        });
+        read.unwrap();
+        assert_eq!(items, golden_versions(level, 2).into_iter().chain(golden_versions(level, 3)).collect());
     }
-    let mut items = BTreeMap::new();
-    let reader = SnapshotReader::open(&disk, &names[1]).unwrap();
-    assert_eq!(reader.layers().map(LayerReader::version).collect::<Vec<_>>(), [6, 5]);
-    let read = reader.for_each(|key, value| {
-        items.insert(key.to_vec(), value.to_vec());
-        Ok::<_, SnapshotError>(())
-    });
-    read.unwrap();
-    assert_eq!(items, golden_versions(2).into_iter().chain(golden_versions(3)).collect());
 }
 
 #[test]
@@ -587,7 +597,7 @@ proptest! {
         };
         disk.put_file(&name, damage(disk.contents(&name).unwrap()));
         let _ = snapshot::verify(&disk, &name).is_ok();
-        let (disk, [_, layer]) = golden_level_4();
+        let (disk, [_, layer]) = golden_level(FormatLevel::LEVEL_4);
         disk.put_file(&layer, damage(disk.contents(&layer).unwrap()));
         let _ = snapshot::verify(&disk, &layer).is_ok();
         let disk = golden_wal();

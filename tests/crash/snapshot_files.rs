@@ -1,0 +1,65 @@
+//! The snapshot files that a running member keeps open: their disk space and their descriptors.
+
+use std::process::Command;
+
+use crate::support::{Instance, Server, snapshot_indexes, wait_until, without_settings};
+
+/// The paths of the snapshot files that the server has open, once for each descriptor.
+fn open_snapshots(server: &Server) -> Vec<String> {
+    let links = std::fs::read_dir(format!("/proc/{}/fd", server.pid())).expect("the server runs").flatten();
+    let paths = links.filter_map(|link| std::fs::read_link(link.path()).ok());
+    paths.map(|path| path.display().to_string()).filter(|path| path.contains(".snap")).collect()
+}
+
+/// Writes new keys with long values until the server has saved `snapshots` snapshots.
+fn write_until(instance: &Instance, server: &Server, snapshots: usize) {
+    let mut client = instance.connect();
+    let form = format!("value={}", "v".repeat(2000));
+    for number in 0.. {
+        assert_eq!(client.request("PUT", &format!("/v2/keys/{}-{number}", server.pid()), &form).status, 201);
+        if number % 10 == 0 && snapshot_indexes(&server.stderr()).count() >= snapshots {
+            return;
+        }
+    }
+}
+
+#[test]
+fn files_from_before_a_restart_are_closed_after_a_full_snapshot() {
+    let instance = Instance::with_flags(&["--snapshot-count", "10"]);
+    let server = instance.start();
+    write_until(&instance, &server, 3);
+    server.kill();
+
+    let server = instance.start();
+    assert!(open_snapshots(&server).len() > 1, "the values stay in the layers");
+    let response = instance.connect().post_json("/v3/maintenance/defragment", "{}").unwrap();
+    assert_eq!(response.status, 200, "{}", response.text());
+
+    wait_until("only the new file is open", || {
+        let open = open_snapshots(&server);
+        open.iter().all(|path| !path.ends_with("(deleted)") && *path == open[0])
+    });
+    let listing = instance.request("GET", "/v2/keys/", "").json();
+    let nodes = listing["node"]["nodes"].as_array().unwrap();
+    assert!(nodes.len() >= 20 && nodes.iter().all(|node| node["value"] == "v".repeat(2000)));
+}
+
+#[test]
+fn layers_take_no_more_descriptors_than_are_reserved_for_files() {
+    let instance = Instance::with_flags(&["--snapshot-count", "10"]);
+    let start = || {
+        let (command, mut limited) = (instance.command(), without_settings(Command::new("sh")));
+        limited
+            .args(["-c", "ulimit -n 1024 && exec \"$0\" \"$@\""])
+            .arg(command.get_program())
+            .args(command.get_args());
+        instance.started(Server::spawn(limited))
+    };
+    let server = start();
+    write_until(&instance, &server, 70);
+    server.kill();
+
+    let server = start();
+    let open = open_snapshots(&server);
+    assert!((1..=64).contains(&open.len()), "{} descriptors", open.len());
+}
