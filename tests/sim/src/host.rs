@@ -400,7 +400,11 @@ impl MemberProcess {
     /// Reads the value of `kv` as the server does. Returns `None` if the value is damaged.
     pub fn read(&self, kv: &KeyValue) -> Option<KeyValue> {
         let Some(location) = kv.location() else { return Some(kv.clone()) };
-        kv.with_value(&location.read(&self.files.get(location.file).expect("the file is open").file).ok()?)
+        let Some(open) = self.files.get(location.file) else {
+            assert!(self.node.mvcc().era() > 0, "only a snapshot from the leader closes files that readers refer to");
+            return self.read(&self.node.version(kv)?);
+        };
+        kv.with_value(&location.read(&open.file).ok()?)
     }
 
     /// The value of a v2 node. `None` for a directory, or if the value is damaged.
