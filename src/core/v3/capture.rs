@@ -32,7 +32,7 @@ impl Mvcc {
     pub fn capture_begin(&mut self) {
         assert!(self.capture.is_none() && self.unfinished.is_none(), "one capture at a time, between commands");
         let has_no_keys = self.revision == FIRST_REVISION && self.leases(LeaseId::LEAST).next().is_none();
-        let is_untouched = has_no_keys && self.auth.is_untouched();
+        let is_untouched = has_no_keys && self.compacted == Revision::ZERO && self.auth.is_untouched();
         let stage = if is_untouched { MvccCaptureStage::Auth } else { MvccCaptureStage::Revisions };
         let (revision, compacted) = (self.revision, self.compacted);
         let mut auth = Vec::new();
