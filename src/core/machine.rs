@@ -195,9 +195,13 @@ impl Machine {
             let Ok(Proposal { command: Command::Keys(write), .. }) = Proposal::decode(&entry.data) else {
                 return false;
             };
-            let (path, modified, _) = kv.node_parts();
-            // `prevValue` is never empty, so the comparison with an empty value fails.
             let whole = write.prev_value.and_then(|value| kv.with_value(value));
+            if whole.is_none() {
+                let text = format!("the comparison has failed, and the value of {} is damaged", kv.name());
+                unfinished.failure = Some(ProposalFailure::DamagedValue(text.into()));
+            }
+            // `prevValue` is never empty, so the comparison with an empty value fails.
+            let (path, modified, _) = kv.node_parts();
             self.compared
                 .provide([(kv.clone(), whole.unwrap_or_else(|| KeyValue::of_whole_node(path, modified, b"")))]);
             return true;
@@ -237,6 +241,9 @@ impl Machine {
         }
         let Some(unfinished) = self.unfinished.take() else { return };
         if let Some(entry) = &unfinished.write {
+            if let Some(failure) = unfinished.failure.clone() {
+                self.complete(unfinished.id, Some(ProposalOutcome::Failed(failure)), effects);
+            }
             self.apply_proposal(entry, effects).expect("the entry was decoded before");
             if self.unfinished.is_some() {
                 return;

@@ -303,7 +303,7 @@ fn render_outcome(front: &Frontend, out: &mut Vec<u8>, outcome: &ProposalOutcome
         ProposalOutcome::Failed(ProposalFailure::NotProposed) => {
             ApiError::request(ErrorCode::RaftInternal, "etcdserver: no leader")
         }
-        ProposalOutcome::Failed(ProposalFailure::Unsupported(why)) => {
+        ProposalOutcome::Failed(ProposalFailure::Unsupported(why) | ProposalFailure::DamagedValue(why)) => {
             ApiError::request(ErrorCode::RaftInternal, why.as_ref())
         }
         // Other results than a timeout are impossible, unless another member has forged the token of this write.
