@@ -63,7 +63,11 @@ impl Simulation {
         let process = self.hosts[usize::from(host)].process.as_ref()?;
         let read = process.read(kv).filter(|_| !is_bad);
         if read.is_none() {
-            self.input(host, Input::ValueDamaged { kv: kv.clone() });
+            // The caller may be performing the effects of a turn, which the next turn must not overtake.
+            let at = usize::from(host);
+            let (wall, incarnation) = (self.hosts[at].clock(self.now), self.hosts[at].incarnation);
+            self.hosts[at].process.as_mut()?.node.handle(Input::ValueDamaged { kv: kv.clone() }, wall);
+            self.queue.plan(self.now, SimEvent::Turn(host, incarnation));
         }
         read
     }
