@@ -21,7 +21,7 @@ use ringd_storage::payload::ItemClass;
 use ringd_storage::payload::detached::{ValueLocation, is_detached};
 use ringd_storage::snapshot::{LayerReader, Merged, SnapshotError, SnapshotFault, SnapshotReader, snapshot_name};
 
-use super::node::Node;
+use super::node::{DiskPosition, Node};
 use super::retention::LAYERS_MAX;
 use super::v3::KeyValue;
 
@@ -98,10 +98,9 @@ enum Stage<F: StoredFile> {
         /// `None` while a job reads the next batch, and at the end of the file.
         rest: Option<Box<Merged<F>>>,
     },
-    /// Values of the v2 API that only replaced files contain return to the memory.
+    /// Values that only replaced files contain return to the memory.
     Keeping {
-        /// See [`super::store::Store::left_in_files`].
-        position: Option<u32>,
+        position: Option<DiskPosition>,
         reading: Vec<KeyValue>,
     },
 }
@@ -267,6 +266,13 @@ impl<M: Medium> SnapshotFiles<M> {
         (self.must_keep_values, self.has_work) = (true, true);
     }
 
+    /// Reports a file from the leader. Even if the node doesn't install it, the file replaces a layer with the same name.
+    pub(super) fn received(&mut self, marker: SnapshotMarker) {
+        if self.layers.contains_key(&marker) {
+            self.written(marker, true);
+        }
+    }
+
     fn replace_up_to(&mut self, whole: SnapshotMarker) {
         self.layers.retain(|marker, _| *marker > whole);
         self.open.values_mut().for_each(|open| open.is_replaced |= open.marker <= whole);
@@ -337,7 +343,7 @@ impl<M: Medium> SnapshotFiles<M> {
         }
 
         if must_move && std::mem::take(&mut self.must_keep_values) {
-            self.stage = Stage::Keeping { position: Some(0), reading: Vec::new() };
+            self.stage = Stage::Keeping { position: Some(DiskPosition::default()), reading: Vec::new() };
             return Step::Again;
         }
         self.has_work = false;
@@ -367,7 +373,16 @@ impl<M: Medium> SnapshotFiles<M> {
             return Step::Again;
         };
         let replaced: Vec<u32> = self.open.iter().filter(|(_, open)| open.is_replaced).map(|(n, _)| *n).collect();
-        let (reading, position) = node.store().left_in_files(&replaced, from);
+        let (reading, position) = match from {
+            DiskPosition::V3(slot) => {
+                let (found, next) = node.mvcc().left_in_files(&replaced, slot);
+                (found, Some(next.map_or(DiskPosition::V2(0), DiskPosition::V3)))
+            }
+            DiskPosition::V2(slot) => {
+                let (found, next) = node.store().left_in_files(&replaced, slot);
+                (found, next.map(DiskPosition::V2))
+            }
+        };
 
         let locations = reading.iter().map(|kv| kv.location().expect("the value is in a file"));
         let values: Vec<_> = locations.map(|location| (self.open[&location.file].file.clone(), location)).collect();
@@ -390,8 +405,11 @@ impl<M: Medium> SnapshotFiles<M> {
             }
             (Ok(Found::Values(values)), Stage::Keeping { reading, .. }) => {
                 // The file of a damaged value stays open until the value is restored or no longer needed.
-                let whole = reading.drain(..).zip(values).filter_map(|(kv, value)| kv.with_value(&value?));
-                whole.for_each(|whole| node.store_mut().keep_value(&whole));
+                for whole in reading.drain(..).zip(values).filter_map(|(kv, value)| kv.with_value(&value?)) {
+                    // During the read, a write may have passed the location on to a later version.
+                    self.must_keep_values = true;
+                    if whole.is_node() { node.store_mut().keep_value(&whole) } else { node.mvcc_mut().restore(whole) }
+                }
             }
             (Err(error), &mut Stage::Placing { marker, .. }) => {
                 self.layers.insert(marker, LayerState::Failed);

@@ -94,6 +94,12 @@ impl<M: Medium> MemberCore<'_, M> {
         !lacks_space(error)
     }
 
+    /// Reports that a snapshot from the leader has its final name.
+    pub fn snapshot_received(&mut self, marker: SnapshotMarker) {
+        self.log.snapshot_received(marker);
+        self.files.received(marker);
+    }
+
     /// Reports the snapshot whose layers were merged, or the error. A turn must follow. Returns whether the error may mean that
     /// files are damaged.
     pub fn merge_ended(&mut self, result: Result<SnapshotMarker, &SnapshotError>) -> bool {

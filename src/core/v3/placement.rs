@@ -89,6 +89,16 @@ impl Mvcc {
         (found, None)
     }
 
+    /// Some versions that no snapshot contains yet and whose values are in these files, beginning with slot `from`. A put with
+    /// `ignore_value` creates such versions. Also returns the slot to continue with, or `None` at the end.
+    pub(crate) fn left_in_files(&self, files: &[u32], from: u32) -> (Vec<KeyValue>, Option<u32>) {
+        let end = self.versions.slots().min(from.saturating_add(SLOTS_MAX));
+        let unsaved = (from..end).filter(|id| self.unsaved.contains(*id)).map(|id| &self.versions[id]);
+        let is_in_files = |kv: &&KeyValue| kv.location().is_some_and(|location| files.contains(&location.file));
+        let found = unsaved.filter(|version| !version.is_deleted()).map(|version| &version.kv).filter(is_in_files);
+        (found.cloned().collect(), (end < self.versions.slots()).then_some(end))
+    }
+
     /// Whether values in a file are still needed.
     pub fn uses_file(&mut self, file: u32) -> bool {
         self.versions.files.contains(file)

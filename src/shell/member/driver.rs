@@ -236,7 +236,7 @@ impl LocalMember {
     }
 
     /// Reports an event to the node and the managers of the disk, and requests a turn.
-    pub(super) fn change<T>(&self, change: impl FnOnce(&mut MemberCore<'_, FsMedium>) -> T) -> T {
+    pub fn change<T>(&self, change: impl FnOnce(&mut MemberCore<'_, FsMedium>) -> T) -> T {
         self.wake.notify();
         self.disk.change(|log| self.with_core(log, change))
     }

@@ -250,7 +250,7 @@ pub async fn receive(
             let MessageClass::Snapshot { index, term } = classify(&message) else {
                 unreachable!("`store` only accepts snapshots")
             };
-            streams.member.disk.change(|log| log.snapshot_received(SnapshotMarker { index, term }));
+            streams.member.change(|core| core.snapshot_received(SnapshotMarker { index, term }));
             streams.member.hear(std::iter::once(message));
         }
         Err(error) => {

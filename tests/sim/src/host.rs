@@ -318,11 +318,11 @@ impl Host {
     }
 
     /// Stores a snapshot that another member has sent. The file gets its final name when its content is durable.
-    pub fn receive_snapshot(&mut self, name: &str, bytes: &[u8]) -> std::io::Result<()> {
+    pub fn receive_snapshot(&mut self, name: &str, bytes: &[u8], wall: UnixNanos) -> std::io::Result<()> {
         let stored = self.store_received(name, bytes);
         let Some(process) = &mut self.process else { return stored };
         match &stored {
-            Ok(()) => process.log.snapshot_received(parse_snapshot_name(name).expect("a snapshot's name")),
+            Ok(()) => process.core(wall).snapshot_received(parse_snapshot_name(name).expect("a snapshot's name")),
             Err(error) if is_no_space(error) => process.log.make_room(),
             Err(_) => {}
         }

@@ -247,9 +247,10 @@ impl Simulation {
         let SnapshotTransfer { from: (from, incarnation), message, file_name, bytes } = transfer;
         let member = MemberId::new(message.to);
         let at = usize::from(to);
+        let wall = self.hosts[at].clock(self.now);
         let arrives = !self.network.is_cut(from, to) && self.hosts[at].id == member && self.hosts[at].process.is_some();
         let ok = arrives
-            && self.hosts[at].receive_snapshot(&file_name, &bytes).is_ok()
+            && self.hosts[at].receive_snapshot(&file_name, &bytes, wall).is_ok()
             && self.hosts[at].has_readable_snapshot(&file_name);
         if ok {
             self.checkers.votes.receives_from_leader(message.to, message.term);

@@ -45,6 +45,17 @@ fn a_forgotten_candidacy_without_support_is_harmless() {
     assert!(outcome.failure.is_none(), "{:?}", outcome.failure);
 }
 
+/// With these seeds, an empty key space is compacted before a snapshot, a v2 comparison fails with a lost value, and a put with
+/// `ignore_value` or a snapshot from the leader leaves references in a replaced file.
+#[test]
+fn rare_states_of_snapshots_and_values_are_handled() {
+    catch_panics();
+    for seed in [202_612_261_530_000_162, 202_612_261_530_000_603, 3032, 202_612_261_530_000_410] {
+        let outcome = run(seed, 0, false);
+        assert!(outcome.failure.is_none(), "ringsim --seed {seed} --trace: {:?}", outcome.failure);
+    }
+}
+
 #[test]
 fn same_seed_gives_the_same_run() {
     catch_panics();
