@@ -43,19 +43,24 @@ use super::store::{Store, StoreOptions};
 use super::v3::{KeyValue, Mvcc};
 use super::vote_guard::VoteGuard;
 
+mod compare;
 mod comparison;
 mod defragmentation;
+mod entry_values;
 mod leases;
+mod own_proposal;
 mod snapshots;
 mod start;
+mod start_phase;
 mod values;
 
 pub use comparison::ComparisonPolicy;
 use comparison::{Comparison, Difference};
+use entry_values::EntryValues;
+use own_proposal::OwnProposal;
 pub use snapshots::SnapshotPolicy;
 use snapshots::{SnapshotKind, Snapshots};
-use start::StartPhase;
-use values::EntryValues;
+use start_phase::StartPhase;
 
 /// Maximum size of the entries that a turn applies, which takes a few milliseconds. Only members that start or were far behind
 /// have more.
@@ -129,13 +134,6 @@ pub struct NodeStart {
     /// directory was empty and the cluster may have existed before. Its votes are then restricted until
     /// [`Input::TailCutFileRemoved`].
     pub may_have_forgotten: bool,
-}
-
-/// The time of a proposal of this node itself. The proposal may be lost with its leader, or time out.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct OwnProposal {
-    term: Term,
-    tick: u64,
 }
 
 /// The proposals with which this member announces itself.

@@ -16,16 +16,13 @@
 //!    marker is durable, and the entries after the snapshot are applied after [`Replica::installed`].
 //! 7. This member starts no election while that could be harmful ([`Replica::may_campaign`]).
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 mod blocked;
 pub mod handover;
 mod validation;
 
-pub(super) use blocked::Applying;
-use blocked::Blocking;
-
-use raft::eraftpb::HardState;
+use raft::eraftpb::{HardState, SnapshotMetadata};
 use raft::{GetEntriesContext, ProgressState, RawNode, SnapshotStatus, StateRole};
 use ringd_storage::format::SnapshotMarker;
 use ringd_storage::ids::{MemberId, RaftIndex, Term};
@@ -98,6 +95,28 @@ struct UnpersistedReady {
 
 /// The term and the index of a log's last entry. Candidates with a higher position have a more complete log.
 pub type LogPosition = (Term, RaftIndex);
+
+/// Whether this member can apply entries.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Applying {
+    #[default]
+    Possible,
+    Blocked,
+    /// Blocked, and the leader should send a snapshot.
+    NeedsSnapshot,
+}
+
+/// The state for `replica/blocked.rs`.
+#[derive(Debug, Default)]
+struct Blocking {
+    applying: Applying,
+    /// The last tick at which there was a leader, or this member wasn't blocked.
+    led_at: u64,
+    /// A snapshot from the leader whose entries aren't durable here yet.
+    offered: Option<SnapshotMetadata>,
+    /// On the leader: the blocked members, each with the tick from which it may get a snapshot. `None` during a transfer.
+    requesters: BTreeMap<u64, Option<u64>>,
+}
 
 /// The raft state machine of a member.
 pub struct Replica {

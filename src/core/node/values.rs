@@ -11,13 +11,14 @@
 //! 4. The entry may have been applied and acknowledged before the start, with an unknown result. The node stops.
 
 use bytes::Bytes;
-use ringd_storage::ids::{EtcdIndex, MemberId, RaftIndex};
+use ringd_storage::ids::{EtcdIndex, MemberId};
 use ringd_storage::mutation::{self, Mutation};
 use ringd_storage::payload::v3::Write;
 use ringd_storage::payload::{Command, FormatLevel};
 
 use super::Node;
-use crate::core::event::{ClientToken, Effects, LostValueConsequence, Notice, ProposalAnswer, ProposalFailure};
+use super::entry_values::{AwaitedValue, SkippedEntry};
+use crate::core::event::{Effects, LostValueConsequence, Notice, ProposalAnswer, ProposalFailure};
 use crate::core::machine::Machine;
 use crate::core::restoration::ValueMessage;
 use crate::core::v3::{KeyValue, orders_by_value};
@@ -25,48 +26,6 @@ use crate::core::v3::{KeyValue, orders_by_value};
 /// Number of failed reads, one tick apart, after which the node doesn't expect the disk to supply a value. It continues to
 /// read once per election timeout.
 const FAILURES_MAX: u32 = 3;
-
-/// A value that the unfinished entry waits for.
-#[derive(Debug)]
-struct AwaitedValue {
-    kv: KeyValue,
-    failures: u32,
-    /// The tick of the first failure.
-    failed_at: u64,
-    /// The tick of the next read. `None` while a read is in progress.
-    read_at: Option<u64>,
-}
-
-/// An entry that had no effect, until a snapshot contains it.
-#[derive(Debug)]
-struct SkippedEntry {
-    index: RaftIndex,
-    waiting: Option<(ClientToken, ProposalFailure)>,
-}
-
-/// The state of [`Node`] for this module.
-#[derive(Debug, Default)]
-pub(super) struct EntryValues {
-    awaited: Vec<AwaitedValue>,
-    /// Case 2 of the module documentation.
-    pub(super) is_blocked: bool,
-    skipped: Option<SkippedEntry>,
-    /// See [`Node::permit_skipping`].
-    may_skip: bool,
-}
-
-impl EntryValues {
-    /// Whether the entries after a skipped one have to wait.
-    pub(super) const fn awaits_snapshot(&self) -> bool {
-        self.skipped.is_some()
-    }
-
-    /// Reports that the unfinished entry needs no more values.
-    pub(super) fn clear(&mut self) {
-        self.awaited.clear();
-        self.is_blocked = false;
-    }
-}
 
 fn refusal(kv: &KeyValue) -> ProposalFailure {
     let version = kv.name();

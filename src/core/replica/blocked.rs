@@ -5,14 +5,12 @@
 //! entries of that snapshot. Instead, the member adds its request to the responses to heartbeats. If its log already contains
 //! the last entry of the snapshot, it *adopts* the snapshot: the log stays, and only the entries up to there aren't applied.
 
-use std::collections::BTreeMap;
-
-use raft::eraftpb::{ConfState, SnapshotMetadata};
+use raft::eraftpb::ConfState;
 use raft::{ProgressState, Storage as _};
 use ringd_storage::format::SnapshotMarker;
 use ringd_storage::ids::{MemberId, RaftIndex, Term};
 
-use super::Replica;
+use super::{Applying, Replica};
 use crate::core::entries::{ChangeAction, proposed_change};
 use crate::core::event::{Effects, Install};
 use crate::core::message::{MessageType, PeerMessage};
@@ -20,28 +18,6 @@ use crate::core::message::{MessageType, PeerMessage};
 /// Number of election timeouts without a leader after which a blocked member starts elections. Its log may be the only one
 /// that can win. As the leader, it replicates the log and then hands over.
 const LEADERLESS_TIMEOUTS_MAX: u64 = 5;
-
-/// Whether this member can apply entries.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(in crate::core) enum Applying {
-    #[default]
-    Possible,
-    Blocked,
-    /// Blocked, and the leader should send a snapshot.
-    NeedsSnapshot,
-}
-
-/// The state of [`Replica`] for this module.
-#[derive(Debug, Default)]
-pub(super) struct Blocking {
-    applying: Applying,
-    /// The last tick at which there was a leader, or this member wasn't blocked.
-    led_at: u64,
-    /// A snapshot from the leader whose entries aren't durable here yet.
-    offered: Option<SnapshotMetadata>,
-    /// On the leader: the blocked members, each with the tick from which it may get a snapshot. `None` during a transfer.
-    requesters: BTreeMap<u64, Option<u64>>,
-}
 
 impl Replica {
     pub(in crate::core) fn set_applying(&mut self, applying: Applying) {
