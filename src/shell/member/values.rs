@@ -12,6 +12,7 @@ use std::io;
 use std::os::fd::AsFd;
 use std::rc::Rc;
 
+use glommio::GlommioError;
 use glommio::io::BufferedFile;
 use ringd_storage::fs::FsMedium;
 use ringd_storage::ids::MemberId;
@@ -156,7 +157,7 @@ impl ValueFiles {
             match ring.read_at(at, left).await {
                 Ok(read) if !read.is_empty() => value.extend_from_slice(&read),
                 Ok(_) => break,
-                Err(error) => return Err(self.damaged(kv, Some(error.into()))),
+                Err(error) => return Err(self.damaged(kv, Some(os_error(error)))),
             }
         }
         kv.with_value(&value).ok_or_else(|| self.damaged(kv, None))
@@ -176,5 +177,21 @@ impl ValueFiles {
             requested.truncate(REQUESTED_MAX);
             self.is_requested.notify();
         }
+    }
+}
+
+/// Converts an error of the executor. `From` would drop the error number, which shows whether a sector is bad.
+fn os_error(error: GlommioError<()>) -> io::Error {
+    error.raw_os_error().map_or_else(|| error.into(), io::Error::from_raw_os_error)
+}
+
+#[test]
+fn bad_sectors_are_recognized_in_errors_of_the_executor() {
+    use rustix::io::Errno;
+
+    for (code, is_bad) in [(Errno::IO, true), (Errno::NOMEM, false)] {
+        let source = io::Error::from(code);
+        let error = GlommioError::EnhancedIoError { source, op: "Reading", path: None, fd: Some(3) };
+        assert_eq!(is_bad_sector(&os_error(error)), is_bad, "{code}");
     }
 }
