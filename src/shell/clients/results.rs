@@ -19,6 +19,14 @@ use crate::core::v3::{KeyValue, WatcherId};
 use crate::shell::auth::passwords::PasswordResult;
 use crate::shell::searches::{SearchPart, SearchParts};
 
+/// What a call does about a damaged value.
+#[derive(Clone, Copy)]
+pub enum OnDamage {
+    Fail,
+    /// The version stays without its value. The text tells the operator what follows from this.
+    Skip(&'static str),
+}
+
 /// Values that were read from the disk: pairs of a version of a key without its value, and the same version with it.
 pub type FoundValues = Vec<(KeyValue, KeyValue)>;
 

@@ -13,7 +13,7 @@ use ringd_storage::payload::v3::{KeyRange, Range};
 use super::CallId;
 use super::call::{ReplyFormat, State};
 use super::calls::{Calls, Next};
-use super::results::{FoundValues, WorkResult};
+use super::results::{FoundValues, OnDamage, WorkResult};
 use super::service::{kv, locks};
 use crate::api::v3::status::{Code, Status};
 use crate::core::v3::{Body, KeyValue, NeededValues};
@@ -28,14 +28,6 @@ impl From<DamagedValue> for Status {
             false => Self::new(Code::Unavailable, format!("{}; try again", damaged.fault())),
         }
     }
-}
-
-/// What a call does about a damaged value.
-#[derive(Clone, Copy)]
-pub enum OnDamage {
-    Fail,
-    /// The version stays without its value. The text tells the operator what follows from this.
-    Skip(&'static str),
 }
 
 /// Reads values from the disk.

@@ -19,7 +19,7 @@ use crate::shell::clients::call::{Call, Exporting, Hashing, State};
 use crate::shell::clients::calls::{CallResult, Calls, Next};
 use crate::shell::clients::frontend::Frontend;
 use crate::shell::clients::observe::has_no_space;
-use crate::shell::clients::values::OnDamage;
+use crate::shell::clients::results::OnDamage;
 use crate::shell::clients::writers::WritePurpose;
 
 /// Maximum number of hashes, and of snapshots, that a connection can create at the same time. Each needs memory for

@@ -23,7 +23,7 @@ use crate::shell::clients::calls::{Calls, Next};
 use crate::shell::clients::mailbox::Mailbox;
 use crate::shell::clients::replies::{Reply, is_large};
 use crate::shell::clients::results::FoundValues;
-use crate::shell::clients::values::OnDamage;
+use crate::shell::clients::results::OnDamage;
 use crate::shell::net::budget::OUT_HIGH_BYTES;
 
 /// How long a large event waits before the limit for responses is checked again.

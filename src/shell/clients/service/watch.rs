@@ -20,7 +20,7 @@ use crate::shell::clients::CallId;
 use crate::shell::clients::call::{PendingEvents, State, Watch};
 use crate::shell::clients::calls::Calls;
 use crate::shell::clients::frontend::Frontend;
-use crate::shell::clients::values::OnDamage;
+use crate::shell::clients::results::OnDamage;
 use crate::wire::http2::byte_queue::ByteQueue;
 
 /// Size of the events that are read for a watcher before other watchers continue.
