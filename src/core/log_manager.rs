@@ -63,7 +63,7 @@ pub enum WriteRefusal {
     DiskFull,
     /// The state would exceed its quota.
     OverQuota,
-    /// The writes in progress or the log need too much memory. The client can try again.
+    /// The writes in progress or the log need too much memory, or the disk is too slow. The client can try again.
     Overload,
 }
 
@@ -217,6 +217,10 @@ struct SpaceRequests {
     peer_bytes: u64,
     /// The size of the smallest request that has to wait for space, or zero if there is none.
     awaited_bytes: u64,
+    /// The tick since which requests wait for space.
+    awaited_since: Option<u64>,
+    /// Whether they have waited so long that clients' writes are rejected instead.
+    is_overdue: bool,
     /// Whether a request waits for a spare segment. The segment is then created without pauses, and an additional one if all
     /// usual ones are ready.
     in_hurry: bool,
@@ -347,6 +351,8 @@ impl<M: Medium> LogManager<M> {
             Admission::Yes
         } else if is_log_full || own + reserve > self.wal.frame_limit_bytes() {
             Admission::Refused(WriteRefusal::DiskFull)
+        } else if self.requests.is_overdue {
+            Admission::Refused(WriteRefusal::Overload)
         } else {
             self.await_room(own);
             Admission::Later
@@ -385,6 +391,18 @@ impl<M: Medium> LogManager<M> {
         let awaited = &mut self.requests.awaited_bytes;
         *awaited = if *awaited == 0 { bytes } else { bytes.min(*awaited) };
         self.requests.in_hurry = true;
+    }
+
+    /// Limits the wait for space to `ticks_max`, because the creation of a segment can take any time: a busy btrfs needs
+    /// many seconds to report that it is full. Returns whether the waiting requests have to be checked again.
+    pub(super) fn limit_wait(&mut self, tick: u64, ticks_max: u64) -> bool {
+        let is_waiting = self.requests.awaited_bytes > 0 && !self.shortage.is_log_full;
+        let SpaceRequests { awaited_since, is_overdue, .. } = &mut self.requests;
+        *awaited_since = is_waiting.then(|| awaited_since.unwrap_or(tick));
+
+        let was_overdue = *is_overdue;
+        *is_overdue = awaited_since.is_some_and(|since| tick - since > ticks_max);
+        *is_overdue && !was_overdue
     }
 
     /// The size of the records that one turn can always append. They fit either into the current segment or into a spare one.

@@ -453,6 +453,26 @@ fn proposals_that_wait_for_a_leader_keep_their_space() {
 }
 
 #[test]
+fn writes_wait_for_a_slow_disk_only_for_a_limited_time() {
+    let mut member = LogHarness::new(None);
+    let (keeps, half) = (|| SizeChange::Unchanged, SEGMENT_BYTES as usize / 2);
+    assert!(member.append_until_refused(8 << 10) > 0);
+
+    // The job that creates the next segment doesn't end.
+    assert_eq!(member.log.admit(half, keeps), Admission::Later);
+    assert!(!member.log.limit_wait(10, 70) && !member.log.limit_wait(80, 70));
+    assert_eq!(member.log.admit(half, keeps), Admission::Later);
+    assert!(member.log.limit_wait(81, 70), "waiting requests are checked again");
+    assert!(!member.log.limit_wait(82, 70), "but only once");
+    assert_eq!(member.log.admit(half, keeps), Admission::Refused(WriteRefusal::Overload));
+
+    member.work();
+    assert!(member.log.turn_is_over(0, 0, RaftIndex::ZERO) && !member.log.limit_wait(83, 70));
+    assert_eq!(member.log.admit(half, keeps), Admission::Yes);
+    assert_eq!(member.log.admit(half, keeps), Admission::Later, "the next write may wait again");
+}
+
+#[test]
 fn appends_wait_for_space_in_their_order() {
     let mut member = LogHarness::new(Some(SEGMENT_BYTES));
     let mut next = 1;

@@ -1115,6 +1115,11 @@ impl Node {
         self.replica.configuration().1.contains(&self.config.id)
     }
 
+    /// The number of ticks since the start.
+    pub(super) const fn ticks(&self) -> u64 {
+        self.tick
+    }
+
     #[must_use]
     pub fn config(&self) -> &NodeConfig {
         &self.config

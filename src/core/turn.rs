@@ -53,7 +53,7 @@ impl<M: Medium> MemberCore<'_, M> {
         node.poll(*now, effects);
     }
 
-    /// Tells the disk's managers about a turn. Returns the result of [`LogManager::turn_is_over`].
+    /// Tells the disk's managers about a turn. Returns whether requests that wait for space have to be checked again.
     #[must_use]
     pub fn end_turn(&mut self, effects: &Effects) -> bool {
         let Self { node, log, files, .. } = self;
@@ -73,7 +73,8 @@ impl<M: Medium> MemberCore<'_, M> {
         }
 
         log.set_awaits_snapshot(node.is_blocked());
-        log.turn_is_over(node.queued_bytes(), node.state_bytes(), node.applied())
+        let has_changed = log.turn_is_over(node.queued_bytes(), node.state_bytes(), node.applied());
+        log.limit_wait(node.ticks(), node.config().request_timeout_ticks) || has_changed
     }
 
     /// Reports that the file of the captured snapshot was published, or why not. A turn must follow. Returns whether the error

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{FallocateFlags, fallocate};
 
 use crate::disk::{run, text, unmount};
-use crate::support::{Instance, Server, skip, wait_until};
+use crate::support::{Instance, Server, skip, wait_for, wait_until};
 
 /// A file system on a loop device, removed when dropped.
 pub struct LoopDisk {
@@ -130,8 +130,12 @@ fn write_until_refused(instance: &Instance, server: &Server) {
     let mut timeouts = 0;
     for number in 0..5000 {
         let path = format!("/v2/keys/fill/{}?noValueOnSuccess=true", number % 100);
-        let response = client.try_request("PUT", &path, &form);
-        let response = response.unwrap_or_else(|error| panic!("write {number}: {error}: {}", server.stderr()));
+        // Until the file system has reported that it is full, which btrfs does late, the server can only tell that it is slow.
+        let response = wait_for("the result of creating a segment", || {
+            let response = client.try_request("PUT", &path, &form);
+            let response = response.unwrap_or_else(|error| panic!("write {number}: {error}: {}", server.stderr()));
+            (response.status != 503).then_some(response)
+        });
         if matches!(response.status, 200 | 201) {
             continue;
         }

@@ -379,6 +379,7 @@ impl Calls {
         match self.admit_administration(bytes) {
             Admission::Yes => propose(self),
             Admission::Later => return Ok(Next::AfterRoom),
+            Admission::Refused(WriteRefusal::Overload) => return Err(status::TOO_MANY_REQUESTS),
             Admission::Refused(_) => return Err(status::NO_SPACE),
         }
         Ok(Next::Served)
