@@ -529,6 +529,10 @@ impl<M: Medium> LogManager<M> {
     /// Reports that a snapshot from the leader is on disk. The snapshot will be installed, unless this member receives
     /// the leader's log entries first.
     pub fn snapshot_received(&mut self, marker: SnapshotMarker) {
+        // The file has replaced a layer that this member has just written for the same entry.
+        let replaced = |own: &&mut PendingMarker| own.marker == marker && own.origin == SnapshotOrigin::Layer;
+        self.markers.iter_mut().filter(replaced).for_each(|own| own.origin = SnapshotOrigin::Whole);
+
         self.retention.received(marker);
         (self.shortage.lacks_snapshot_space, self.shortage.is_freeing_space) = (false, false);
     }

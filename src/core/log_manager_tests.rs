@@ -473,6 +473,19 @@ fn writes_wait_for_a_slow_disk_only_for_a_limited_time() {
 }
 
 #[test]
+fn a_snapshot_from_the_leader_replaces_a_layer_whose_marker_is_not_durable() {
+    let mut member = LogHarness::new(None);
+    member.turn(Some(100));
+    let marker = SnapshotMarker { index: member.last, term: TERM };
+    member.log.mark_snapshot(marker, SnapshotOrigin::Layer);
+    member.log.snapshot_received(marker);
+
+    member.turn(Some(100));
+    member.turn(Some(100));
+    assert_eq!(member.log.take_durable_marker(), Some((marker, SnapshotOrigin::Whole)));
+}
+
+#[test]
 fn appends_wait_for_space_in_their_order() {
     let mut member = LogHarness::new(Some(SEGMENT_BYTES));
     let mut next = 1;
