@@ -5,6 +5,7 @@
 //! flag and as a variable. A configuration file replaces all flags and variables, except for `--check-config` and the variables
 //! of `container.rs`. Unknown variables that start with `ETCD_` or `RINGD_` cause a warning.
 
+pub mod access;
 pub mod commands;
 pub mod comparison;
 pub mod container;
@@ -28,6 +29,7 @@ use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use access::AccessSettings;
 use comparison::ComparisonSettings;
 use container::{ContainerSettings, RootPassword};
 pub use error::{ConfigError, StartupNotice};
@@ -152,6 +154,7 @@ pub struct Config {
     pub heartbeat_interval: Duration,
     /// At least five heartbeat intervals.
     pub election_timeout: Duration,
+    pub access: AccessSettings,
     /// `--ringd-strict-permissions`.
     pub strict_permissions: bool,
     pub log_clients: LogClients,
@@ -251,8 +254,13 @@ pub enum ClusterState {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Cors {
     Any,
-    /// Only pages with exactly these origins. Responses name the origin of the request.
+    /// Only pages with exactly these origins. Responses name the origin of the request. The list may contain [`Cors::SELF`].
     Only(Vec<String>),
+}
+
+impl Cors {
+    /// Stands for the origin that a request is sent to, and for all origins on loopback.
+    pub const SELF: &str = "self";
 }
 
 impl Config {
@@ -485,6 +493,7 @@ impl SettingValues {
             max_snapshots: Some(self.uint("max-snapshots")).filter(|&count| count > 0),
             heartbeat_interval,
             election_timeout,
+            access: self.access(),
             strict_permissions: self.bool("ringd-strict-permissions"),
             archive_dir: self.path("ringd-archive-dir"),
             log_clients: match self.text("ringd-log-clients") {
@@ -727,9 +736,12 @@ impl SettingValues {
             return Ok(Cors::Any);
         }
         // `Url::parse_list` accepts an empty text, but etcd rejects an empty --cors.
-        let urls = text.split(',').map(Url::parse).collect::<Result<Vec<_>, _>>();
-        let urls = urls.map_err(|error| usage(&format!("invalid value {text:?} for flag -cors: {error}")))?;
-        Ok(Cors::Only(urls.iter().map(|url| url.as_str().to_owned()).collect()))
+        let parse = |origin| match origin {
+            Cors::SELF => Ok(origin.to_owned()),
+            _ => Url::parse(origin).map(|url| url.as_str().to_owned()),
+        };
+        let origins = text.split(',').map(parse).collect::<Result<Vec<_>, _>>();
+        origins.map(Cors::Only).map_err(|error| usage(&format!("invalid value {text:?} for flag -cors: {error}")))
     }
 
     /// The names of `--host-whitelist`. As in etcd, spaces are part of a name.

@@ -1,5 +1,6 @@
 //! Translates requests into commands for `core`, and results into the bodies of responses. Nothing here does I/O.
 
+pub mod access;
 pub mod admin;
 pub mod auth;
 pub mod browse;

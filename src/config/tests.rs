@@ -308,7 +308,7 @@ fn warns_of_flags_without_an_effect() {
         notices.into_iter().filter(|n| matches!(n, StartupNotice::Warn(text) if text.contains("has no effect"))).count()
     };
     assert_eq!(warnings(&["--enable-v2"]), 0);
-    assert_eq!(warnings(&["--enable-v2=false", "--experimental-compaction-batch-limit=5"]), 2);
+    assert_eq!(warnings(&["--enable-v2=false", "--experimental-compaction-batch-limit=5"]), 1);
     assert_eq!(warnings(&["--log-outputs=stderr", "--proxy=off", "--auto-tls=false", "--host-whitelist=*"]), 0);
     assert_eq!(warnings(&["--unsafe-no-fsync", "--experimental-enable-v2v3=/x"]), 2);
 }
@@ -712,6 +712,7 @@ fn the_reported_version_has_three_numbers() {
 fn cors_allows_all_or_the_listed_origins() {
     let origins = valid(&["--cors", "http://b.example:8080,http://a.example:8080"]).cors;
     assert_eq!(origins, Cors::Only(vec!["http://b.example:8080".into(), "http://a.example:8080".into()]));
+    assert_eq!(valid(&["--cors", "self"]).cors, Cors::Only(vec![Cors::SELF.into()]));
     assert_eq!(valid(&["--cors", "*"]).cors, Cors::Any);
 }
 

@@ -30,6 +30,7 @@ use super::boot::role::{self, ProcessRole};
 use super::clients::engine::Engine;
 use super::clients::frontend::{Console, Frontend, FrontendOptions, RequestLimits, Services};
 use super::clients::listener::ConnectionLimits;
+use super::clients::open_api;
 use super::clients::pre_start::PreStart;
 use super::clients::{deliver, listener, sweeper};
 use super::host::ending::{self, die};
@@ -222,8 +223,13 @@ async fn start_member(config: &Config, services: Services) -> Result<Rc<PeerStre
     let credentials = Rc::new(Credentials::new()?);
     let options = FrontendOptions {
         passwords: Rc::new(Passwords::new(Rc::clone(&credentials), config.bcrypt_cost)),
-        tokens: Tokens::new(&config.tokens)?,
-        access: AccessControl { credentials, is_strict: config.strict_permissions },
+        access: AccessControl {
+            credentials,
+            tokens: Tokens::new(&config.tokens)?,
+            settings: config.access,
+            has_peer_secret: secret.is_some(),
+            is_strict: config.strict_permissions,
+        },
         log_clients: config.log_clients,
         etcd_version: config.etcd_version.clone(),
         limits: RequestLimits { http1: config.limits, v3: config.v3_limits },
@@ -346,6 +352,7 @@ async fn serve_when_ready(
     };
     or(or(published, serves_reads_only), report_waiting(&front.member, &tail_cut_reason)).await;
     front.begin_service();
+    glommio::spawn_local(open_api::warn(Rc::clone(&front.member), front.access.settings.has_v2)).detach();
     for url in urls {
         tracing::info!("serving client requests on {url}");
     }

@@ -2,6 +2,7 @@
 //! shutdown.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests of real processes measure real time")]
 
+mod access;
 mod advisories;
 mod auth;
 #[path = "../cluster/cluster.rs"]

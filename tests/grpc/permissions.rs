@@ -1,4 +1,4 @@
-//! Checks the tables of v3 calls and v2 routes in `tools/manual/src/permissions.md` against a running server.
+//! Checks the table of v3 calls in `tools/manual/src/permissions.md` against a running server.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -29,14 +29,14 @@ fn is_allowed(requires: &str, user: &str) -> bool {
         "read access" => &["reader", "both", "root"],
         "write access" => &["writer", "both", "root"],
         "read and write access" => &["both", "root"],
-        "root" => &["root"],
+        "root" | "root of either API" => &["root"],
         other => panic!("an unknown requirement: {other:?}"),
     };
     users.contains(&user)
 }
 
 /// The cells of all table rows whose first cell begins with a backquote.
-fn rows() -> Vec<Vec<String>> {
+pub fn rows() -> Vec<Vec<String>> {
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("tools/manual/src/permissions.md");
     let text = std::fs::read_to_string(page).expect("the manual");
     let rows = text.lines().filter(|line| line.starts_with("| `"));
@@ -44,12 +44,12 @@ fn rows() -> Vec<Vec<String>> {
 }
 
 /// The texts between backquotes in a cell.
-fn codes(cell: &str) -> impl Iterator<Item = &str> {
+pub fn codes(cell: &str) -> impl Iterator<Item = &str> {
     cell.split('`').skip(1).step_by(2)
 }
 
 /// A request for a row of the v3 table. `unique` gives locks and elections different names.
-fn request(row: &str, unique: &str) -> (Method, Value) {
+pub fn request(row: &str, unique: &str) -> (Method, Value) {
     let key = |name: &str| STANDARD.encode(format!("k/{name}"));
     let leader = json!({"name": key("e"), "key": key("e/1"), "rev": "1"});
     match row {
@@ -115,7 +115,7 @@ fn request(row: &str, unique: &str) -> (Method, Value) {
 }
 
 /// Makes a call over gRPC. Returns its status and first response as text.
-fn call_over_grpc(client: &GrpcClient, method: Method, token: &str, request: &Value) -> String {
+pub fn call_over_grpc(client: &GrpcClient, method: Method, token: &str, request: &Value) -> String {
     let mut message = Vec::new();
     read(method.messages().0, request.to_string().as_bytes(), &mut message).expect("a request");
     let metadata: Vec<_> =
@@ -150,7 +150,7 @@ fn call_over_http(instance: &Instance, route: &str, authorization: &str, body: &
 }
 
 /// The part of the response that says that a permission is missing.
-fn refusal(response: &str) -> Option<&'static str> {
+pub fn refusal(response: &str) -> Option<&'static str> {
     ["user name is empty", "permission denied"].into_iter().find(|text| response.contains(text))
 }
 
@@ -213,56 +213,4 @@ fn every_v3_call_requires_the_permission_in_the_manual() {
     assert!(failures.is_empty(), "{}", failures.join("\n"));
     let missing: Vec<_> = Method::ALL.iter().filter(|method| !checked.contains(method)).collect();
     assert!(missing.is_empty(), "the manual has no row for {missing:?}");
-}
-
-#[test]
-fn every_v2_route_requires_the_permission_in_the_manual() {
-    let instance = Instance::with_flags(&["--enable-pprof"]);
-    let _server = instance.start();
-    let authorization = |user: &str| match user {
-        "" => String::new(),
-        user => format!("Basic {}", STANDARD.encode(format!("{user}:{user}"))),
-    };
-    let send_as_root = |route: &str, body: Value| {
-        let response = call_over_http(&instance, route, &authorization("root"), &body.to_string());
-        assert!(response.starts_with("HTTP/1.1 20"), "{route}: {response}");
-    };
-    send_as_root("PUT /v2/auth/users/root", json!({"user": "root", "password": "root"}));
-    for (user, rights) in [
-        ("plain", None),
-        ("reader", Some(&["read"][..])),
-        ("writer", Some(&["write"])),
-        ("both", Some(&["read", "write"])),
-    ] {
-        let roles: Vec<&str> = rights.map(|_| user).into_iter().collect();
-        if let Some(rights) = rights {
-            let keys: serde_json::Map<_, _> =
-                rights.iter().map(|right| ((*right).to_owned(), json!(["/k/*"]))).collect();
-            send_as_root(&format!("PUT /v2/auth/roles/{user}"), json!({"role": user, "permissions": {"kv": keys}}));
-        }
-        send_as_root(&format!("PUT /v2/auth/users/{user}"), json!({"user": user, "password": user, "roles": roles}));
-    }
-    send_as_root("PUT /v2/auth/enable", json!({}));
-    send_as_root(
-        "PUT /v2/auth/roles/guest",
-        json!({"role": "guest", "revoke": {"kv": {"read": ["/*"], "write": ["/*"]}}}),
-    );
-
-    let mut failures = Vec::new();
-    for row in rows().iter().filter(|row| row.len() == 2) {
-        for route in codes(&row[0]) {
-            let target = route.replace("KEY", "k/a").replace("ID", "1").replace("NAME", "none");
-            for user in USERS {
-                let response = call_over_http(&instance, &target, &authorization(user), "");
-                let status = response.split(' ').nth(1).unwrap_or_default();
-                if (status == "401") == is_allowed(&row[1], user) {
-                    failures.push(format!("{target} by {user:?}: {response}"));
-                }
-                if target == "DELETE /v2/auth/enable" && status == "200" {
-                    send_as_root("PUT /v2/auth/enable", json!({}));
-                }
-            }
-        }
-    }
-    assert!(failures.is_empty(), "{}", failures.join("\n"));
 }

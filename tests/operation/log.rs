@@ -275,11 +275,11 @@ fn lines_for_journald_begin_with_their_priority() {
     let metadata = stream.metadata().expect("metadata");
     let mut command = instance.command();
     command.env("JOURNAL_STREAM", format!("{}:{}", metadata.dev(), metadata.ino())).stderr(stream);
-    command.arg("--enable-v2=false");
+    command.arg("--unsafe-no-fsync");
     let _server = KillOnDrop(command.spawn().expect("ringd starts"));
     let log = || std::fs::read_to_string(&path).unwrap_or_default();
     wait_until("the start", || log().contains("ready to serve"));
     assert!(log().lines().all(|line| line.starts_with("<6>") || line.starts_with("<4>")), "{}", log());
-    let warning = "--enable-v2 has no effect";
+    let warning = "--unsafe-no-fsync has no effect";
     assert!(log().lines().any(|line| line.starts_with("<4>") && line.contains(warning)), "{}", log());
 }

@@ -19,7 +19,7 @@ const LATER_FLAGS: &str = include_str!("etcd-flags-later.txt");
 const DIFFERENT_DEFAULTS: &[(&str, &str)] = &[
     ("data-dir", "etcd shows the template of the same default"),
     ("initial-cluster", "the same default, made of the name and the advertised URL"),
-    ("enable-v2", "the v2 API is always enabled"),
+    ("enable-v2", "earlier releases always served the v2 API"),
     ("max-snapshots", "one more than the newest protects against damage, and each one takes disk space"),
     ("logger", "etcd's formats can be chosen by their names"),
     ("max-concurrent-streams", "the same default, written as a number"),

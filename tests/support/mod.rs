@@ -280,11 +280,12 @@ impl Instance {
         Server::spawn(command)
     }
 
-    /// Waits until a linearizable read succeeds.
+    /// Waits until a linearizable read succeeds, or is refused by a member without the v2 API.
     pub fn wait_until_served(&self, server: &Server) {
+        let status = if self.flags.iter().any(|flag| flag == "--enable-v2=false") { 404 } else { 200 };
         wait_until(&format!("{} to serve", self.name), || {
             let is_served =
-                self.try_request("GET", "/v2/keys/?quorum=true", "").is_some_and(|answer| answer.status == 200);
+                self.try_request("GET", "/v2/keys/?quorum=true", "").is_some_and(|answer| answer.status == status);
             assert!(is_served || !server.has_exited(), "{} exited: {}", self.name, server.stderr());
             is_served
         });

@@ -66,6 +66,37 @@ fn proxies_use_tls_with_clients_and_members() {
 }
 
 #[test]
+fn the_certificate_of_a_proxy_opens_nothing_of_the_v3_api() {
+    let files = CertificateFiles::new();
+    let backend = start_backend(&files);
+    let mut plain = backend.instance.connect();
+    for (path, body) in [
+        ("kv/put", r#"{"key":"YQ==","value":"c2VjcmV0"}"#),
+        ("auth/user/add", r#"{"name":"root","password":"pw"}"#),
+        ("auth/user/grant", r#"{"user":"root","role":"root"}"#),
+        // The common name of the proxy's certificate.
+        ("auth/user/add", r#"{"name":"ringd","password":"pw"}"#),
+        ("auth/user/grant", r#"{"user":"ringd","role":"root"}"#),
+        ("auth/enable", "{}"),
+    ] {
+        assert_eq!(plain.post_json(&format!("/v3/{path}"), body).expect("a response").status, 200, "{path}");
+    }
+
+    let mut proxy = Instance::new();
+    proxy.flags = [proxy_flags(&backend), mutual_flags(&files, "peer-", "good")].concat();
+    let server = proxy.spawn();
+    server.wait_for_log("v2 proxy started listening");
+    wait_until("the proxy to find the member", || proxy.request("GET", "/version", "").status == 200);
+    let mut client = proxy.connect();
+    for path in ["/history?key=a", "/history/at?key=a&at=rev:2", "/ui/ls?api=3", "/debug/vars"] {
+        client.send(format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n"));
+        let response = client.receive();
+        assert!(matches!(response.status, 400 | 401), "{path}: {} {}", response.status, response.text());
+    }
+    assert_eq!(proxy.request("DELETE", "/v2/members/1", "").status, 401);
+}
+
+#[test]
 fn proxies_without_a_client_certificate_use_their_peer_certificate() {
     let files = all_kinds();
     let backend = start_backend(&files);

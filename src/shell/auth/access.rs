@@ -1,4 +1,4 @@
-//! Permissions in the v2 API.
+//! Permissions in the v2 API, and for what both APIs share. `api/access.rs` says which of them a request needs.
 //!
 //! 1. If authentication is enabled, nothing is read or proposed before the permission was checked.
 //! 2. The permission of a request that has waited is checked again before the request is served, and that of a watch
@@ -6,10 +6,13 @@
 
 use std::rc::Rc;
 
-use super::credentials::{Caller, Credentials, Proven, Sender, VerifyPlan};
+use super::credentials::{Api, Caller, Credentials, Sender, VerifyPlan};
+use super::identity::{Proofs, identify};
+use super::tokens::Tokens;
 use crate::api::auth::permission_key;
 use crate::api::keys::KeysRequest;
-use crate::api::route::{Method, Route};
+use crate::api::route::Method;
+use crate::config::access::AccessSettings;
 use crate::core::auth::KeyAccess;
 use crate::core::node::Node;
 use crate::wire::http_request::RequestHead;
@@ -17,8 +20,7 @@ use crate::wire::http_request::RequestHead;
 /// The result of a check.
 #[derive(Debug)]
 pub enum PermissionCheck {
-    /// For access to a key, contains the user if the client has sent a password. Otherwise contains `None`.
-    Granted(Option<Rc<Proven>>),
+    Granted(Sender),
     Denied,
     /// The password must be verified first.
     Ask(VerifyPlan),
@@ -55,11 +57,22 @@ impl PermissionRequest {
 /// See the module documentation.
 pub struct AccessControl {
     pub credentials: Rc<Credentials>,
+    pub tokens: Tokens,
+    pub settings: AccessSettings,
+    /// Whether members prove to each other that they know `--ringd-peer-secret-file`.
+    pub has_peer_secret: bool,
     /// Whether a permission without `*` only covers its key, even if this is a directory (`--ringd-strict-permissions`).
     pub is_strict: bool,
 }
 
 impl AccessControl {
+    /// The user that the proofs name in an API.
+    #[inline]
+    #[must_use]
+    pub fn identify(&self, node: &Node, api: Api, proofs: &Proofs<'_>) -> Sender {
+        identify(&self.credentials, &self.tokens, node, api, proofs)
+    }
+
     /// Checks the access to a key. Must only be called if authentication is enabled.
     #[must_use]
     pub fn to_key(
@@ -70,35 +83,40 @@ impl AccessControl {
         path: &[u8],
         request: PermissionRequest,
     ) -> PermissionCheck {
-        let sender = self.credentials.sender(node.auth(), caller, head.authorization);
+        let sender = self.identify(node, Api::V2, &Proofs::of_v2_request(caller, head));
         if let Sender::Unknown(plan) = sender {
             return PermissionCheck::Ask(plan);
         }
         if !self.allows(node, &sender, &permission_key(head.path, path), request) {
             return PermissionCheck::Denied;
         }
-        PermissionCheck::Granted(if let Sender::User(proven) = sender { Some(proven) } else { None })
+        PermissionCheck::Granted(sender)
     }
 
-    /// Checks the access to users, roles, members and the log level. If authentication is enabled, only root may see
-    /// users and roles, or change anything.
+    /// The APIs whose root may change what both APIs share. Users of a v2 API that is turned off only count if nothing else
+    /// protects the cluster, because nobody can change their passwords.
     #[must_use]
-    pub fn to_administration(
-        &self,
-        node: &Node,
-        caller: &Caller,
-        head: &RequestHead<'_>,
-        (method, route): (Method, &Route<'_>),
-    ) -> PermissionCheck {
-        let is_secret = matches!(route, Route::AuthUsers | Route::AuthUser(_) | Route::AuthRoles | Route::AuthRole(_));
-        if !node.auth().is_enabled() || (!is_secret && matches!(method, Method::Get | Method::Head)) {
-            return PermissionCheck::Granted(None);
+    pub fn root_apis(&self, node: &Node) -> &'static [Api] {
+        match (Api::V2.has_auth(node), Api::V3.has_auth(node)) {
+            (true, true) if self.settings.has_v2 => &[Api::V3, Api::V2],
+            (_, true) => &[Api::V3],
+            (true, false) => &[Api::V2],
+            (false, false) => &[],
         }
-        match self.credentials.sender(node.auth(), caller, head.authorization) {
-            Sender::Unknown(plan) => PermissionCheck::Ask(plan),
-            sender if sender.user().is_some_and(|user| node.auth().is_root(user)) => PermissionCheck::Granted(None),
-            _ => PermissionCheck::Denied,
+    }
+
+    /// Checks that the client is root in one of `apis`, unless none of them has auth.
+    #[must_use]
+    pub fn to_root(&self, node: &Node, apis: &[Api], proofs: &Proofs<'_>) -> PermissionCheck {
+        let mut check = PermissionCheck::Granted(Sender::Guest);
+        for &api in apis.iter().filter(|api| api.has_auth(node)) {
+            check = match (self.identify(node, api, proofs), check) {
+                (sender, _) if sender.is_root(api, node) => return PermissionCheck::Granted(sender),
+                (_, PermissionCheck::Ask(plan)) | (Sender::Unknown(plan), _) => PermissionCheck::Ask(plan),
+                _ => PermissionCheck::Denied,
+            };
         }
+        check
     }
 
     fn allows(&self, node: &Node, sender: &Sender, key: &[u8], request: PermissionRequest) -> bool {
@@ -130,14 +148,14 @@ fn path_of(key: &[u8]) -> &[u8] {
 pub struct PermissionGrant {
     key: Box<[u8]>,
     request: PermissionRequest,
-    login: Option<Rc<Proven>>,
+    sender: Sender,
 }
 
 impl PermissionGrant {
-    /// `login` is the content of [`PermissionCheck::Granted`].
+    /// `sender` is the content of [`PermissionCheck::Granted`].
     #[must_use]
-    pub fn new(head: &RequestHead<'_>, path: &[u8], request: PermissionRequest, login: Option<Rc<Proven>>) -> Self {
-        Self { key: permission_key(head.path, path).into(), request, login }
+    pub fn new(head: &RequestHead<'_>, path: &[u8], request: PermissionRequest, sender: Sender) -> Self {
+        Self { key: permission_key(head.path, path).into(), request, sender }
     }
 
     /// The path in the store.
@@ -148,9 +166,8 @@ impl PermissionGrant {
 
     /// Whether the permission would still be granted.
     #[must_use]
-    pub fn is_valid(&self, access: &AccessControl, node: &Node, caller: &Caller) -> bool {
-        let sender = || access.credentials.sender_again(node.auth(), caller, self.login.as_ref());
-        !node.auth().is_enabled() || access.allows(node, &sender(), &self.key, self.request)
+    pub fn is_valid(&self, access: &AccessControl, node: &Node) -> bool {
+        !Api::V2.has_auth(node) || access.allows(node, &self.sender.again(Api::V2, node), &self.key, self.request)
     }
 }
 

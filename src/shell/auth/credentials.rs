@@ -1,9 +1,9 @@
-//! Verifies passwords of the v2 API, and remembers the result.
+//! Verifies passwords that come with a request, and remembers the result.
 //!
 //! 1. A verified password is valid as long as its user has the same hash. Other changes of users and roles have no
 //!    effect.
-//! 2. The number of remembered passwords is limited. Of the wrong passwords, only the last one of each connection is
-//!    remembered, so that attackers can't displace verified passwords. Passwords are stored as keyed hashes with a random
+//! 2. The number of remembered passwords is limited. Of the wrong passwords, only the last one of each connection and
+//!    API is remembered, so that attackers can't displace verified passwords. Passwords are stored as keyed hashes with a random
 //!    key of this process.
 //! 3. Only one bcrypt operation runs at a time, so that attackers can't occupy all threads for blocking work. Client
 //!    addresses take turns. Passwords of clients that have left aren't verified, and clients that may have left wait
@@ -21,8 +21,8 @@ use bcrypt::{Version, hash_with_salt};
 use sha2::{Digest as _, Sha256};
 
 use crate::api::auth::basic_credentials;
-use crate::core::auth::V2Auth;
 use crate::core::node::Node;
+use crate::core::v3::auth::{Login, StoredUser};
 use crate::shell::host::random::random_bytes;
 use crate::shell::net::turns::{TooManyWaiting, TurnPermit, Turns};
 
@@ -40,8 +40,43 @@ const KEY_BYTES: usize = 64;
 /// A keyed hash of credentials.
 pub type Fingerprint = [u8; 32];
 
-/// Credentials that were refused, with the version of users and roles.
-pub type Refusal = (Fingerprint, u64);
+/// Credentials that an API has refused, with the version of its users and roles.
+pub type Refusal = (Api, Fingerprint, u64);
+
+/// Each API has its own users and roles.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Api {
+    V2,
+    V3,
+}
+
+impl Api {
+    #[inline]
+    #[must_use]
+    pub fn has_auth(self, node: &Node) -> bool {
+        match self {
+            Self::V2 => node.auth().is_enabled(),
+            Self::V3 => node.mvcc().auth().is_enabled(),
+        }
+    }
+
+    /// A number that changes with the users and roles.
+    #[inline]
+    #[must_use]
+    pub fn version(self, node: &Node) -> u64 {
+        match self {
+            Self::V2 => node.auth().version(),
+            Self::V3 => node.mvcc().auth().revision().get(),
+        }
+    }
+
+    pub(super) fn password_hash<'a>(self, node: &'a Node, user: &str) -> Option<&'a str> {
+        match self {
+            Self::V2 => node.auth().password_hash(user),
+            Self::V3 => node.mvcc().auth().user(user).and_then(StoredUser::password_hash),
+        }
+    }
+}
 
 /// Whether a client waits for the verification of its password.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,7 +92,7 @@ pub enum Presence {
 /// [`Credentials::late_turns`].
 pub type BcryptPermit<'a> = (TurnPermit<'a>, Option<TurnPermit<'a>>);
 
-/// The sender of a request.
+/// The sender of a request, as one API sees it.
 #[derive(Debug)]
 pub enum Sender {
     /// The request has no credentials.
@@ -66,6 +101,8 @@ pub enum Sender {
     User(Rc<Proven>),
     /// The user in the client certificate.
     Certified(Rc<str>),
+    /// A user with a valid token of the v3 API.
+    Token(Rc<Login>),
     /// The credentials are wrong or invalid.
     Refused,
     /// The password must be verified first.
@@ -80,9 +117,9 @@ pub struct Proven {
 }
 
 impl Proven {
-    #[must_use]
-    pub fn user(&self) -> &str {
-        &self.user
+    /// Whether the user still has this password.
+    pub(super) fn is_current(&self, api: Api, node: &Node) -> bool {
+        api.password_hash(node, &self.user) == Some(&self.hash)
     }
 }
 
@@ -92,6 +129,7 @@ impl Sender {
         match self {
             Self::User(proven) => Some(&proven.user),
             Self::Certified(user) => Some(user),
+            Self::Token(login) => Some(login.by().user),
             Self::Guest | Self::Refused | Self::Unknown(_) => None,
         }
     }
@@ -99,6 +137,7 @@ impl Sender {
 
 /// A password to verify.
 pub struct VerifyPlan {
+    api: Api,
     fingerprint: Fingerprint,
     version: u64,
     user: String,
@@ -124,7 +163,7 @@ pub struct HashPlan {
 pub struct Caller {
     /// The user in the client certificate, who may not exist. Boxed, because few connections have one.
     certificate_user: OnceCell<Box<Rc<str>>>,
-    refused: RefCell<Option<Refusal>>,
+    refused: RefCell<Vec<Refusal>>,
     /// The hash of a new password that is about to be stored.
     hashed: RefCell<Option<(Fingerprint, String)>>,
 }
@@ -199,36 +238,28 @@ impl Credentials {
         self.keyed.clone().chain_update(secret).finalize().into()
     }
 
-    /// Determines the sender of a request with this `Authorization` header.
-    pub fn sender(&self, auth: &V2Auth, caller: &Caller, header: Option<&[u8]>) -> Sender {
-        let Some(header) = header.filter(|header| !header.is_empty()) else {
-            let named = caller.certificate_user.get().filter(|user| auth.password_hash(user).is_some());
-            return named.map_or(Sender::Guest, |user| Sender::Certified(Rc::clone(user)));
-        };
-        let (fingerprint, version) = (self.fingerprint(header), auth.version());
-        if let Some(proven) = self.verified.borrow_mut().find(&fingerprint, version, |user| auth.password_hash(user)) {
+    /// Checks the user and password in the value of an `Authorization` header.
+    pub(super) fn check(&self, api: Api, node: &Node, caller: &Caller, header: &[u8]) -> Sender {
+        let fingerprint = self.keyed.clone().chain_update([api as u8]).chain_update(header).finalize().into();
+        let version = api.version(node);
+        if let Some(proven) =
+            self.verified.borrow_mut().find(&fingerprint, version, |user| api.password_hash(node, user))
+        {
             return Sender::User(proven);
         }
-        if *caller.refused.borrow() == Some((fingerprint, version)) {
+        if caller.refused.borrow().contains(&(api, fingerprint, version)) {
             return Sender::Refused;
         }
+
         let Some(credentials) = basic_credentials(header) else { return Sender::Refused };
         Sender::Unknown(VerifyPlan {
+            api,
             fingerprint,
             version,
-            hash: auth.password_hash(&credentials.user).map(str::to_owned),
+            hash: api.password_hash(node, &credentials.user).map(str::to_owned),
             user: credentials.user,
             password: credentials.password,
         })
-    }
-
-    /// Determines the sender of an earlier request again. `proven` is the user whose password was verified then.
-    pub fn sender_again(&self, auth: &V2Auth, caller: &Caller, proven: Option<&Rc<Proven>>) -> Sender {
-        match proven {
-            None => self.sender(auth, caller, None),
-            Some(by) if auth.password_hash(&by.user) == Some(&by.hash) => Sender::User(Rc::clone(by)),
-            Some(_) => Sender::Refused,
-        }
     }
 
     /// Waits for permission to use bcrypt. Returns `None` if the client has left.
@@ -275,7 +306,7 @@ impl Credentials {
     }
 
     /// Verifies a password. If it is wrong, returns a refusal, which the caller must pass to [`Caller::refuse`]. Then
-    /// [`Credentials::sender`] knows the result, unless the client has left or the user has changed in the meantime.
+    /// the sender of the request is known, unless the client has left or the user has changed in the meantime.
     ///
     /// # Errors
     /// Too many passwords are waiting.
@@ -287,13 +318,13 @@ impl Credentials {
         plan: VerifyPlan,
     ) -> Result<Option<Refusal>, TooManyWaiting> {
         let Some(turn) = self.turn(address, presence).await? else { return Ok(None) };
-        let VerifyPlan { fingerprint, version, user, password, hash } = plan;
+        let VerifyPlan { api, fingerprint, version, user, password, hash } = plan;
         {
             // A request before this one may have had the same credentials, or the user was changed.
             let node = node.borrow();
-            let (auth, mut verified) = (node.auth(), self.verified.borrow_mut());
-            let is_known = verified.find(&fingerprint, auth.version(), |user| auth.password_hash(user)).is_some();
-            if is_known || auth.password_hash(&user) != hash.as_deref() {
+            let hash_of = |user: &str| api.password_hash(&node, user);
+            let is_known = self.verified.borrow_mut().find(&fingerprint, api.version(&node), hash_of).is_some();
+            if is_known || hash_of(&user) != hash.as_deref() {
                 return Ok(None);
             }
         }
@@ -303,7 +334,7 @@ impl Credentials {
         });
         let verified = verifying.await;
         drop(turn);
-        let Some(hash) = verified else { return Ok(Some((fingerprint, version))) };
+        let Some(hash) = verified else { return Ok(Some((api, fingerprint, version))) };
         let verified = VerifiedPassword { by: Rc::new(Proven { user, hash }), version };
         self.verified.borrow_mut().insert(fingerprint, verified);
         Ok(None)
@@ -330,7 +361,9 @@ impl Caller {
 
     /// Remembers that credentials are wrong.
     pub fn refuse(&self, refusal: Refusal) {
-        *self.refused.borrow_mut() = Some(refusal);
+        let mut refused = self.refused.borrow_mut();
+        refused.retain(|(api, ..)| *api != refusal.0);
+        refused.push(refusal);
     }
 
     /// Remembers the hash of a new password, for [`Credentials::hash_of`].

@@ -3,5 +3,6 @@
 pub mod access;
 pub mod credentials;
 pub mod history_access;
+pub mod identity;
 pub mod passwords;
 pub mod tokens;

@@ -45,6 +45,11 @@ impl ShownToken {
         }
     }
 
+    #[must_use]
+    pub fn text(&self) -> &[u8] {
+        &self.text
+    }
+
     /// The share of one owner in the memory of the text.
     #[must_use]
     pub fn memory(self: &Rc<Self>) -> usize {

@@ -14,7 +14,6 @@ use crate::config::{LogClients, LogLevel, RingKind, V3Limits};
 use crate::metrics::CallName;
 use crate::shell::auth::access::AccessControl;
 use crate::shell::auth::passwords::Passwords;
-use crate::shell::auth::tokens::Tokens;
 use crate::shell::host::process;
 use crate::shell::host::profiler::Profiler;
 use crate::shell::member::driver::LocalMember;
@@ -51,10 +50,9 @@ pub struct Frontend {
     /// The member that serves the connections.
     pub member: Rc<LocalMember>,
     pub connections: RefCell<Connections>,
-    /// Permissions in the v2 API.
+    /// Identifies clients, and checks their permissions.
     pub access: AccessControl,
     pub passwords: Rc<Passwords>,
-    pub tokens: Tokens,
     /// The details about a client that are stored with raft log entries.
     pub log_clients: LogClients,
     /// The version of etcd in responses to clients.
@@ -88,7 +86,6 @@ pub struct Frontend {
 pub struct FrontendOptions {
     pub access: AccessControl,
     pub passwords: Rc<Passwords>,
-    pub tokens: Tokens,
     pub log_clients: LogClients,
     pub etcd_version: String,
     pub limits: RequestLimits,
@@ -112,7 +109,6 @@ impl Frontend {
             connections: RefCell::default(),
             access: options.access,
             passwords: options.passwords,
-            tokens: options.tokens,
             log_clients: options.log_clients,
             etcd_version: options.etcd_version,
             responder: Responder::new(cluster, options.cors, Rc::clone(&member.metrics)),

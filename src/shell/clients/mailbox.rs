@@ -14,7 +14,6 @@ use super::CallId;
 use crate::core::node::Node;
 use crate::core::store::{Event, PathWatcherId};
 use crate::shell::auth::access::{AccessControl, PermissionGrant};
-use crate::shell::auth::credentials::Caller;
 
 /// Maximum number of events. etcd allows 100, but its goroutine can read them on another core at any time. A session
 /// that isn't served for some milliseconds must keep its watch, and thousands of small events can arrive in this time.
@@ -80,9 +79,9 @@ impl Mailbox {
     }
 
     /// Drops all events and ends the watch if the client has lost its permission.
-    pub fn end_if_denied(&self, access: &AccessControl, node: &Node, caller: &Caller) {
+    pub fn end_if_denied(&self, access: &AccessControl, node: &Node) {
         let version = node.auth().version();
-        if self.checked_in.replace(version) != version && !self.grant.is_valid(access, node, caller) {
+        if self.checked_in.replace(version) != version && !self.grant.is_valid(access, node) {
             self.events.take();
             self.discount(self.bytes.get());
             self.is_ended.set(true);

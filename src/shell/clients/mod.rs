@@ -9,6 +9,7 @@ pub mod engine;
 pub mod fan_out;
 pub mod frontend;
 pub mod listener;
+pub mod open_api;
 pub mod pre_start;
 pub mod replies;
 pub mod sweeper;

@@ -177,7 +177,6 @@ impl Responder {
         reply: Reply,
         date: &'a HttpDate,
     ) -> ReplyHead<'a> {
-        let reply = Reply { cors: CorsChoice::NONE, ..reply };
         ReplyHead { content_type, nosniff: true, lines: CONSOLE_LINES, ..self.head(status, reply, date) }
     }
 

@@ -34,6 +34,7 @@ use crate::api::v3::status::{self, Code, Status};
 use crate::core::event::{Input as NodeInput, ProposalOutcome};
 use crate::core::v3::{Body, Response};
 use crate::metrics;
+use crate::shell::auth::history_access::{self, Versions};
 use crate::shell::auth::tokens::ShownToken;
 use crate::shell::host::clock;
 use crate::shell::net::budget::OUT_HIGH_BYTES;
@@ -112,8 +113,8 @@ pub struct Session {
     checked_in: u32,
     /// The connection has had a long-lived call that requires a leader.
     needs_leader: bool,
-    /// The version of the v2 users and roles with which the permissions of watches were checked.
-    auth_version: u64,
+    /// The users and roles with which the permissions of v2 watches and of searches were checked.
+    auth_versions: Versions,
     /// The value of `Metrics::state_differences` when the calls in progress began.
     differences: u64,
 }
@@ -134,7 +135,7 @@ impl Session {
             unpacking: 0,
             outcomes: Vec::new(),
             needs_leader: false,
-            auth_version: 0,
+            auth_versions: Versions::default(),
         }
     }
 
@@ -281,9 +282,9 @@ impl Session {
     /// arrived.
     fn serve(&mut self, id: CallId, method: Method, message: &[u8], is_current: bool, out: &mut Vec<u8>) {
         let calls = &mut self.calls;
-        let permitted = permissions::check_call(calls, id, method, message);
+        let obstacle = permissions::check_call(calls, id, method, message).transpose();
         let next = match method {
-            _ if let Err(refusal) = permitted => Err(refusal),
+            _ if let Some(obstacle) = obstacle => obstacle,
             _ if self.is_unread || has_unread_responses(calls) => {
                 self.is_unread = true;
                 Ok(Next::AfterRoom)
@@ -531,9 +532,7 @@ impl Session {
             }
         }
         self.resume_stalled(out);
-        if !conn.results.mailboxes.borrow().is_empty() {
-            self.check_v2_permissions(out);
-        }
+        self.check_http_permissions(out);
     }
 
     /// Serves each stalled call again. If there are too many for a time slice, the next step continues with the others.
@@ -691,10 +690,18 @@ impl Session {
         }
     }
 
-    /// Ends watches of the v2 API whose clients have lost their permission.
-    fn check_v2_permissions(&mut self, out: &mut Vec<u8>) {
-        let version = self.calls.front.member.node.borrow().auth().version();
-        if std::mem::replace(&mut self.auth_version, version) != version {
+    /// Ends watches of the v2 API, and searches in the history, whose clients have lost their permission.
+    fn check_http_permissions(&mut self, out: &mut Vec<u8>) {
+        let versions = history_access::versions(&self.calls.front.member.node.borrow());
+        let before = std::mem::replace(&mut self.auth_versions, versions);
+        if before == versions {
+            return;
+        }
+
+        for id in self.calls.calls_where(|call| matches!(call.state, State::SearchingHistory(_))) {
+            history::check_permission(&mut self.calls, id, out);
+        }
+        if before[0] != versions[0] {
             for id in self.calls.calls_where(|call| matches!(call.state, State::WatchingPath(_))) {
                 v2_watch::feed(&mut self.calls, id, out);
             }

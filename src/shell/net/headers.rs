@@ -6,11 +6,11 @@
 //! for this server's address, so that the browser considers both as one origin. Such requests are recognized by their
 //! `Host` header.
 //!
-//! Origins are compared byte by byte, and only configured ones are sent back, so clients can't inject text into
-//! headers. Without restrictions, the checks cost one branch per request.
+//! Origins are compared byte by byte, and only configured ones and valid ones on loopback are sent back, so clients can't inject
+//! text into headers. Without restrictions, the checks cost one branch per request.
 
 use std::borrow::Cow;
-use std::cell::Cell;
+use std::cell::{Cell, OnceCell};
 use std::net::IpAddr;
 
 use ringd_storage::ids::UnixNanos;
@@ -21,6 +21,9 @@ use crate::shell::host::messages::LogLimit;
 use crate::wire::http_reply::{HttpDate, cors_block, http_date};
 use crate::wire::http_request::RequestHead;
 
+/// Number of origins on loopback that get their own header lines. Further ones get those for all origins.
+const LOOPBACK_ORIGINS_MAX: usize = 64;
+
 /// Selects the CORS headers of a response: an index in the [`CorsLayer`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CorsChoice(usize);
@@ -29,8 +32,11 @@ pub struct CorsChoice(usize);
 #[derive(Debug)]
 pub struct CorsLayer {
     any: bool,
-    /// Origins with their header lines. The first entry has no lines, and is used for origins that are not allowed.
-    blocks: Vec<(String, Vec<u8>)>,
+    /// Whether `--cors` contains `self`.
+    has_self: bool,
+    /// Origins with their header lines: [`CorsChoice::NONE`], [`CorsChoice::ANY`], the listed origins, and room for those on
+    /// loopback.
+    blocks: Vec<OnceCell<(String, Vec<u8>)>>,
     /// The accepted host names. `None` if they aren't restricted.
     hosts: Option<Vec<String>>,
     /// The host names of the client URLs.
@@ -49,6 +55,8 @@ pub enum HeaderRejection<'a> {
     Foreign(Cow<'a, str>),
     /// The request could change something, and its origin is not in `--cors`.
     Origin(Cow<'a, str>),
+    /// `--cors` contains `self`, and doesn't allow the origin.
+    Stranger(Cow<'a, str>),
 }
 
 impl HeaderRejection<'_> {
@@ -76,6 +84,9 @@ impl HeaderRejection<'_> {
             Self::Origin(origin) => {
                 (403, format!("pages of {origin:?} may not change anything here; --cors lists the allowed origins\n"))
             }
+            Self::Stranger(origin) => {
+                (403, format!("pages of {origin:?} may not use this server; --cors lists the allowed origins\n"))
+            }
         }
     }
 
@@ -86,6 +97,9 @@ impl HeaderRejection<'_> {
                 format!("rejecting HTTP request from {host:?} to prevent DNS rebinding attacks")
             }
             Self::Origin(origin) => format!("rejecting a write from a web page of {origin:?}, which is not in --cors"),
+            Self::Stranger(origin) => {
+                format!("rejecting a request from a web page of {origin:?}, which is not in --cors")
+            }
         }
     }
 }
@@ -94,6 +108,25 @@ impl HeaderRejection<'_> {
 fn without_default_port(origin: &str) -> Option<&str> {
     let port = if origin.starts_with("http://") { ":80" } else { ":443" };
     origin.strip_suffix(port)
+}
+
+/// The host and port of an origin.
+fn authority(origin: &[u8]) -> Option<&[u8]> {
+    origin.strip_prefix(b"http://").or_else(|| origin.strip_prefix(b"https://"))
+}
+
+/// The IP address that a host name consists of.
+fn address(host: &str) -> Option<IpAddr> {
+    host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host).parse().ok()
+}
+
+/// The origin as text, if its host is `localhost` or a loopback address.
+fn on_loopback(origin: &[u8]) -> Option<&str> {
+    let text = std::str::from_utf8(authority(origin)?).ok()?;
+    let is_port = |port: &str| port.bytes().all(|byte| byte.is_ascii_digit()) && port.parse::<u16>().is_ok();
+    let host = text.rsplit_once(':').filter(|(_, port)| is_port(port)).map_or(text, |(host, _)| host);
+    let is_loopback = host == "localhost" || address(host).is_some_and(|address| address.is_loopback());
+    std::str::from_utf8(origin).ok().filter(|_| is_loopback)
 }
 
 /// The host name to which a request was sent.
@@ -107,6 +140,8 @@ fn host_name<'a>(head: &RequestHead<'a>) -> Cow<'a, str> {
 impl CorsChoice {
     /// The response gets no CORS headers.
     pub const NONE: Self = Self(0);
+    /// The headers allow all origins.
+    const ANY: Self = Self(1);
 }
 
 impl CorsLayer {
@@ -119,16 +154,21 @@ impl CorsLayer {
     }
 
     fn of(cors: &Cors, hosts: Option<Vec<String>>, own_hosts: Vec<String>) -> Self {
-        let mut blocks = vec![(String::new(), Vec::new())];
-        match cors {
-            Cors::Any => blocks.push(("*".to_owned(), cors_block("*"))),
-            Cors::Only(origins) => {
-                let accepted = origins.iter().flat_map(|origin| [Some(origin.as_str()), without_default_port(origin)]);
-                blocks.extend(accepted.flatten().map(|origin| (origin.to_owned(), cors_block(origin))));
-            }
+        let mut blocks =
+            vec![OnceCell::from((String::new(), Vec::new())), OnceCell::from(("*".to_owned(), cors_block("*")))];
+        let mut has_self = false;
+        if let Cors::Only(origins) = cors {
+            has_self = origins.iter().any(|origin| origin == Cors::SELF);
+            let listed = origins.iter().filter(|origin| *origin != Cors::SELF);
+            let accepted = listed.flat_map(|origin| [Some(origin.as_str()), without_default_port(origin)]);
+            blocks.extend(accepted.flatten().map(|origin| OnceCell::from((origin.to_owned(), cors_block(origin)))));
         }
+        if has_self {
+            blocks.resize(blocks.len() + LOOPBACK_ORIGINS_MAX, OnceCell::new());
+        }
+
         let (allows_all_hosts, log_limit) = (false, LogLimit::default());
-        Self { any: *cors == Cors::Any, blocks, hosts, own_hosts, allows_all_hosts, log_limit }
+        Self { any: *cors == Cors::Any, has_self, blocks, hosts, own_hosts, allows_all_hosts, log_limit }
     }
 
     /// Logs a rejected request, unless there were too many in this second. `second` can be based on any clock.
@@ -165,8 +205,7 @@ impl CorsLayer {
 
     /// Whether a host name surely belongs to this server: an IP address, `localhost`, or the name in a client URL.
     fn is_own(&self, host: &str) -> bool {
-        let address = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
-        address.parse::<IpAddr>().is_ok()
+        address(host).is_some()
             || host.eq_ignore_ascii_case("localhost")
             || self.own_hosts.iter().any(|own| own.eq_ignore_ascii_case(host))
     }
@@ -178,35 +217,49 @@ impl CorsLayer {
                 return Some(HeaderRejection::Host(host));
             }
         }
+
+        let origin = head.origin.filter(|origin| self.choose(Some(origin)) == CorsChoice::NONE)?;
+        let is_same_host = authority(origin).is_some_and(|host| host.eq_ignore_ascii_case(head.addressee()));
+        if self.has_self {
+            return (!is_same_host).then(|| HeaderRejection::Stranger(String::from_utf8_lossy(origin)));
+        }
+
         // Requests over a websocket may change something, too.
         let may_change = !matches!(head.method, b"GET" | b"HEAD" | b"OPTIONS") || head.upgrade.is_some();
-        let origin = head.origin.filter(|_| may_change)?;
-        let is_listed = self.choose(Some(origin)) != CorsChoice::NONE;
         // With DNS rebinding, the page of an attacker has the same host as the request, but not a name of this server.
-        let is_own_page = || {
-            let host = origin.strip_prefix(b"http://").or_else(|| origin.strip_prefix(b"https://"));
-            host == Some(head.addressee()) && (is_secure || self.hosts.is_some() || self.is_own(&host_name(head)))
-        };
-        (!is_listed && !is_own_page()).then(|| HeaderRejection::Origin(String::from_utf8_lossy(origin)))
+        let is_own_page = is_same_host && (is_secure || self.hosts.is_some() || self.is_own(&host_name(head)));
+        (may_change && !is_own_page).then(|| HeaderRejection::Origin(String::from_utf8_lossy(origin)))
     }
 
     /// Selects the headers for a request with this `Origin`.
     #[inline]
     #[must_use]
     pub fn choose(&self, origin: Option<&[u8]>) -> CorsChoice {
-        if self.any {
-            return CorsChoice(1);
-        }
+        if self.any { CorsChoice::ANY } else { self.choose_listed(origin) }
+    }
+
+    /// Like [`Self::choose`], for a route that `--cors '*'` doesn't open.
+    #[must_use]
+    pub fn choose_listed(&self, origin: Option<&[u8]>) -> CorsChoice {
         let Some(origin) = origin else { return CorsChoice::NONE };
-        let listed = self.blocks[1..].iter().position(|(known, _)| known.as_bytes() == origin);
-        listed.map_or(CorsChoice::NONE, |index| CorsChoice(index + 1))
+        let loopback = on_loopback(origin).filter(|_| self.has_self);
+        for (index, block) in self.blocks.iter().enumerate().skip(CorsChoice::ANY.0 + 1) {
+            let known = match loopback {
+                Some(origin) => Some(block.get_or_init(|| (origin.to_owned(), cors_block(origin)))),
+                None => block.get(),
+            };
+            if known.is_some_and(|(known, _)| known.as_bytes() == origin) {
+                return CorsChoice(index);
+            }
+        }
+        if loopback.is_some() { CorsChoice::ANY } else { CorsChoice::NONE }
     }
 
     /// Complete header lines, or nothing.
     #[inline]
     #[must_use]
     pub fn lines(&self, choice: CorsChoice) -> &[u8] {
-        &self.blocks[choice.0].1
+        self.blocks[choice.0].get().map_or(&[], |(_, lines)| lines)
     }
 }
 
@@ -293,6 +346,45 @@ mod tests {
             assert!(bars(&layer, host, false) && !bars(&layer, host, true), "{host}");
         }
         assert!(!bars(&CorsLayer { allows_all_hosts: true, ..layer }, "evil.example", false));
+    }
+
+    #[test]
+    fn self_allows_the_own_origin_and_loopback() {
+        let layer = CorsLayer::of(&Cors::Only(vec!["self".into(), "https://ui.example:443".into()]), None, Vec::new());
+        let status = |method: &str, origin: &str| {
+            answer(&layer, &format!("{method} / HTTP/1.1\r\nHost: ringd.example:2379\r\nOrigin: {origin}"), false)
+        };
+        assert_eq!(answer(&layer, "PUT / HTTP/1.1\r\nHost: ringd.example:2379", false), 200);
+        assert_eq!(status("PUT", "http://ringd.example:2379"), 200);
+        for origin in [
+            "https://ui.example",
+            "http://localhost",
+            "https://localhost:1",
+            "http://127.1.2.3:80",
+            "http://[::1]:8080",
+            "http://[::1]",
+        ] {
+            assert_eq!(status("PUT", origin), 200, "{origin}");
+            assert!(header_lines(&layer, Some(origin)).ends_with(&format!("Origin: {origin}\r\n")), "{origin}");
+        }
+        for origin in [
+            "null",
+            "self",
+            "*",
+            "http://ringd.example",
+            "http://localhost.evil.example",
+            "http://127.0.0.1.evil.example:80",
+            "http://localhost:1@evil.example",
+            "http://localhost:+1",
+            "ftp://localhost",
+        ] {
+            assert_eq!(["GET", "PUT", "OPTIONS"].map(|method| status(method, origin)), [403; 3], "{origin}");
+            assert_eq!(header_lines(&layer, Some(origin)), "", "{origin}");
+        }
+
+        for port in 1..2 * LOOPBACK_ORIGINS_MAX {
+            assert!(header_lines(&layer, Some(&format!("http://localhost:{port}"))).contains("Allow-Origin"), "{port}");
+        }
     }
 
     #[test]

@@ -76,7 +76,13 @@ fn authenticate(
     }
     let auth = node.mvcc().auth();
     if !auth.is_enabled() {
-        return Err(status::AUTH_NOT_ENABLED);
+        let (origin, revision) = (kv::origin(front), node.mvcc().revision());
+        drop(node);
+        match permissions::log_in_as_v2_root(calls, id, (user, password), work)? {
+            Ok(token) => calls.answer(id, out, |out| auth::push_token(out, origin, revision, &token)),
+            Err(next) => return Ok(next),
+        }
+        return Ok(Next::Served);
     }
     let found = auth.user(user);
     let hash = found.and_then(StoredUser::password_hash);
@@ -95,7 +101,7 @@ fn authenticate(
         }
         // The first attempt, or the password was changed during the verification.
         _ => {
-            let token = match &front.tokens {
+            let token = match &front.access.tokens {
                 Tokens::Simple { .. } => None,
                 Tokens::Signed(keys) => {
                     Some(TokenRequest { keys: keys.clone(), user: user.to_owned(), revision: by.revision, now })
@@ -108,7 +114,7 @@ fn authenticate(
     };
     let (origin, revision, applied) = (kv::origin(front), node.mvcc().revision(), node.applied());
     drop(node);
-    match (token, &front.tokens) {
+    match (token, &front.access.tokens) {
         (Some(token), _) => calls.answer(id, out, |out| auth::push_token(out, origin, revision, token)),
         (None, Tokens::Simple { ttl }) => {
             let token =

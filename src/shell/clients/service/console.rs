@@ -3,12 +3,14 @@
 //! | path | response |
 //! |---|---|
 //! | `/ui/`, `/ui/app.js`, … | the files in `src/ui` |
+//! | `/ui/apis` | the APIs that are served, and those of them that have auth |
 //! | `/ui/ls` | a page of keys or sizes (`api/browse.rs`) |
 //! | `/ui/value?path=` | the bytes of a v2 key, which the v2 API changes unless they are text |
 //! | `/ui/metrics?member=ID` | `/metrics` of any member, because pages can't ask other hosts. Status 204 if it doesn't answer |
 //! | `/ui/vars?member=ID` | the same for `/debug/vars` |
 //! | `/ui/learners` | the IDs of the learners, because the v2 API lists all members alike |
 
+use std::rc::Rc;
 use std::time::Duration;
 
 use ringd_storage::ids::MemberId;
@@ -16,14 +18,16 @@ use ringd_storage::payload::v3::KeyRange;
 
 use super::v2_keys::begin_large;
 use super::{pages, permissions, status};
+use crate::api::access::ConsolePath;
 use crate::api::browse::{PageKind, PageRequest, RawValue, TreePage, push_key_page};
 use crate::api::route::{Method, Route};
-use crate::api::v3::status::{INVALID_TOKEN, Status};
+use crate::api::v3::status::INVALID_TOKEN;
 use crate::api::{members, vars};
-use crate::core::v3::auth::{AccessRequest, Login};
+use crate::core::v3::auth::AccessRequest;
 use crate::metrics;
 use crate::shell::auth::access::{PermissionCheck, PermissionRequest};
-use crate::shell::auth::tokens::ShownToken;
+use crate::shell::auth::credentials::{Api, Sender};
+use crate::shell::auth::identity::Proofs;
 use crate::shell::clients::CallId;
 use crate::shell::clients::call::{HttpCall, ReplyFormat, State};
 use crate::shell::clients::calls::{Calls, Next};
@@ -82,8 +86,8 @@ pub fn serve(
 ) -> Next {
     let front = calls.front;
     let file = FILES.iter().find(|(name, ..)| name.as_bytes() == path);
-    match (call.method, path) {
-        (Method::Get | Method::Head, b"/" | b"/ui") => {
+    match (call.method, ConsolePath::of(path)) {
+        (Method::Get | Method::Head, _) if matches!(path, b"/" | b"/ui") => {
             let date = front.responder.date(clock::now());
             let head = front.responder.console_head(307, "", call.reply, &date);
             append_reply_bytes(out, &ReplyHead { location: Some(b"/ui/"), ..head }, b"");
@@ -92,19 +96,23 @@ pub fn serve(
             let date = front.responder.date(clock::now());
             append_reply_bytes(out, &front.responder.console_head(200, content_type, call.reply, &date), bytes);
         }
-        (Method::Get, b"/ui/ls" | b"/ui/value" | b"/ui/metrics" | b"/ui/vars" | b"/ui/learners")
-            if !front.is_ready() =>
-        {
-            return Next::AfterStart;
-        }
-        (Method::Get, b"/ui/ls" | b"/ui/value") => match PageRequest::parse(query) {
-            Ok(request) if request.is_v3 => keys(calls, call, &request, out),
-            Ok(request) => return tree(calls, call, request, path == b"/ui/value", out),
+        (Method::Get, kind @ (ConsolePath::List | ConsolePath::Value)) => match PageRequest::parse(query) {
+            Ok(request) if request.is_v3 => return keys(calls, call, &request, out),
+            Ok(_) if !front.access.settings.has_v2 => refuse(front, out, (404, "the v2 API is turned off"), call.reply),
+            Ok(request) => return tree(calls, call, request, kind == ConsolePath::Value, out),
             Err(why) => refuse(front, out, (400, &why), call.reply),
         },
-        (Method::Get, b"/ui/metrics") => return ask_member(calls, call, console, (&Route::Metrics, query), out),
-        (Method::Get, b"/ui/vars") => return ask_member(calls, call, console, (&Route::DebugVars, query), out),
-        (Method::Get, b"/ui/learners") => {
+        (Method::Get, ConsolePath::Metrics) => return ask_member(calls, call, console, (&Route::Metrics, query), out),
+        (Method::Get, ConsolePath::Vars) => return ask_member(calls, call, console, (&Route::DebugVars, query), out),
+        (Method::Get, ConsolePath::Apis) => {
+            let served: &[u8] = if front.access.settings.has_v2 { &[2, 3] } else { &[3] };
+            let has_auth = |api: &u8| if *api == 2 { Api::V2 } else { Api::V3 }.has_auth(&front.member.node.borrow());
+            let locked: Vec<u8> = served.iter().copied().filter(has_auth).collect();
+            let date = front.responder.date(clock::now());
+            let head = front.responder.console_head(200, JSON, call.reply, &date);
+            append_reply_bytes(out, &head, format!(r#"{{"served":{served:?},"locked":{locked:?}}}"#).as_bytes());
+        }
+        (Method::Get, ConsolePath::Learners) => {
             let ids: Vec<String> =
                 front.member.node.borrow().members().learners().map(|id| format!("\"{id}\"")).collect();
             let date = front.responder.date(clock::now());
@@ -157,34 +165,29 @@ fn tree(calls: &mut Calls, call: &HttpCall<'_>, request: PageRequest, is_value: 
     Next::Served
 }
 
-/// Answers with a page of the v3 API.
-fn keys(calls: &mut Calls, call: &HttpCall<'_>, request: &PageRequest, out: &mut Vec<u8>) {
-    let front = calls.front;
-    if let Err(status) = check_range(calls, call, request) {
-        return json::refuse(&front.responder, out, &status, call.reply);
+/// Answers with a page of the v3 API, if the client may read all of its keys.
+fn keys(calls: &mut Calls, call: &HttpCall<'_>, request: &PageRequest, out: &mut Vec<u8>) -> Next {
+    let (front, conn, now) = (calls.front, Rc::clone(&calls.conn), calls.now());
+    let node = front.member.node.borrow();
+    if Api::V3.has_auth(&node) {
+        let proofs = Proofs::of_request(&conn.caller, &call.request.head, &mut calls.last_token, now);
+        let (key, end) = request.range();
+        let range = AccessRequest::Read(KeyRange { key: &key, end: &end });
+        let permitted = match front.access.identify(&node, Api::V3, &proofs) {
+            Sender::Unknown(plan) => return permissions::verify_password(calls, call.id, plan),
+            Sender::Refused => Err(INVALID_TOKEN),
+            sender => node.mvcc().judge(sender.by(&node), range).map_err(Into::into),
+        };
+        if let Err(status) = permitted {
+            json::refuse(&front.responder, out, &status, call.reply);
+            return Next::Served;
+        }
     }
+
     let date = front.responder.date(clock::now());
     let head = front.responder.console_head(200, JSON, call.reply, &date);
-    append_reply(out, &head, |out| push_key_page(out, front.member.node.borrow().mvcc(), request));
-}
-
-/// Checks whether the user of the token in a request may read all keys of a page.
-fn check_range(calls: &mut Calls, call: &HttpCall<'_>, request: &PageRequest) -> Result<(), Status> {
-    let (front, now) = (calls.front, calls.now());
-    let node = front.member.node.borrow();
-    let auth = node.mvcc().auth();
-    if !auth.is_enabled() {
-        return Ok(());
-    }
-    let token = json::metadata(&call.request.head)?.token;
-    let token = token.map(|text| ShownToken::again(&mut calls.last_token, &text));
-    let login = match &token {
-        Some(token) => Some(front.tokens.find(token, auth, now).ok_or(INVALID_TOKEN)?),
-        None => None,
-    };
-    let (key, end) = request.range();
-    let range = AccessRequest::Read(KeyRange { key: &key, end: &end });
-    node.mvcc().judge(login.as_deref().map(Login::by), range).map_err(Status::from)
+    append_reply(out, &head, |out| push_key_page(out, node.mvcc(), request));
+    Next::Served
 }
 
 /// Answers with the metrics or variables of a member. Behind a load balancer, the page doesn't know which member it
@@ -217,13 +220,13 @@ fn ask_member(
     }
     console.asking.set(console.asking.get() + 1);
     let (path, content_type) = match route {
-        Route::Metrics => ("/metrics", metrics::CONTENT_TYPE),
-        _ => ("/debug/vars", vars::CONTENT_TYPE),
+        Route::Metrics => ("/metrics".to_owned(), metrics::CONTENT_TYPE),
+        _ => (format!("/debug/vars?{}", status::member_query(front)), vars::CONTENT_TYPE),
     };
     let accepts_gzip = gzip::is_accepted(&call.request.head);
     calls.start(call.id, ReplyFormat::Http(call.reply), State::AskingMember { content_type, accepts_gzip });
     calls.start_work(call.id, async move {
-        let answer = transfer::limited(MEMBER_LIMIT, http_client::get(&console.peer_tls, &url, path)).await;
+        let answer = transfer::limited(MEMBER_LIMIT, http_client::get(&console.peer_tls, &url, &path)).await;
         console.asking.set(console.asking.get() - 1);
         WorkResult::MemberMetrics(answer.ok().filter(|answer| answer.head.status == 200).map(|answer| answer.body))
     });
@@ -262,7 +265,7 @@ mod tests {
 
     #[test]
     fn the_files_are_small_and_load_nothing_from_other_hosts() {
-        assert!(FILES.iter().map(|(.., bytes)| bytes.len()).sum::<usize>() < 80 << 10);
+        assert!(FILES.iter().map(|(.., bytes)| bytes.len()).sum::<usize>() < 84 << 10);
         for (name, _, bytes) in FILES {
             let text = std::str::from_utf8(bytes).expect("text");
             for forbidden in ["innerHTML", "outerHTML", "insertAdjacentHTML", "document.write", "eval(", "https://"] {

@@ -8,9 +8,8 @@ use std::rc::Rc;
 
 use super::permissions;
 use crate::api::history::{error_line, parse};
-use crate::config::url::Url;
-use crate::core::node::Node;
 use crate::shell::auth::history_access::{HistoryReader, Obstacle};
+use crate::shell::auth::identity::Proofs;
 use crate::shell::clients::CallId;
 use crate::shell::clients::call::{HistoryResponse, HttpCall, ReplyFormat, State};
 use crate::shell::clients::calls::{Calls, Next};
@@ -23,32 +22,20 @@ use crate::wire::http_reply::{JSON, JSON_LINES, ReplyHead, begin_stream};
 
 const LOST_PERMISSION: &str = "the permission to read these keys has ended";
 
-/// Whether a client URL of a member has this host name.
-pub fn is_member_host(node: &Node, name: &str) -> bool {
-    let urls = node.members().iter().flat_map(|member| &member.client_urls);
-    urls.filter_map(|url| Url::parse(url).ok()).any(|url| url.host().eq_ignore_ascii_case(name))
-}
-
 /// Serves `/history/at` if `is_past` is set, and `/history` otherwise.
 pub fn serve(calls: &mut Calls, call: &HttpCall<'_>, is_past: bool, query: &[u8], out: &mut Vec<u8>) -> Next {
     let (front, head, reply) = (calls.front, &call.request.head, call.reply);
-    let is_own = |name: &str| is_member_host(&front.member.node.borrow(), name);
-    if let Some(rejection) = front.responder.cors.bars_name(head, calls.conn.is_secure.get(), is_own) {
-        front.responder.cors.complain(&rejection, front.second.get().into());
-        let (status, text) = rejection.answer();
-        return refuse(front, (status, text.trim_end()), reply, out);
-    }
     let mut request = match parse(query, is_past, calls.now()) {
         Ok(request) => request,
         Err(message) => return refuse(front, (400, &message), reply, out),
     };
     let (now, conn) = (calls.now(), Rc::clone(&calls.conn));
-    let logins = (&*front.access.credentials, &front.tokens, &mut calls.last_token);
-    let identified =
-        HistoryReader::identify(&front.member.node.borrow(), logins, &conn.caller, (head, now), &mut request);
+    let proofs = Proofs::of_request(&conn.caller, head, &mut calls.last_token, now);
+    let identified = HistoryReader::identify(&front.access, &front.member.node.borrow(), &proofs, &mut request);
     let reader = match identified {
         Ok(reader) => reader,
         Err(Obstacle::Verify(plan)) => return permissions::verify_password(calls, call.id, plan),
+        Err(Obstacle::TurnedOff(message)) => return refuse(front, (404, message), reply, out),
         // This member may not know the latest permissions.
         Err(Obstacle::Refused(..)) if call.attempt.is_confirmed.is_none() && !calls.is_current_alone() => {
             return Next::AfterRound(None);
@@ -56,7 +43,8 @@ pub fn serve(calls: &mut Calls, call: &HttpCall<'_>, is_past: bool, query: &[u8]
         Err(Obstacle::Refused(status, message)) => return refuse(front, (status, message), reply, out),
     };
     let state_bytes = front.member.node.borrow().memory();
-    match front.searches.begin(request, &reader.name(&conn.caller, conn.address.get()), state_bytes) {
+    let name = reader.name(conn.caller.certificate_user().map(|user| &**user), conn.address.get());
+    match front.searches.begin(request, &name, state_bytes) {
         Err((status, message)) => refuse(front, (status, &message), reply, out),
         Ok((parts, client)) => {
             let response = HistoryResponse { reader, _client: client, parts: None, framing: None };
@@ -87,6 +75,15 @@ pub fn go_on(calls: &mut Calls, id: CallId) {
     }
 }
 
+/// Ends a search whose client has lost the permission, also while no part arrives.
+pub fn check_permission(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) {
+    let front = calls.front;
+    let Some(State::SearchingHistory(response)) = calls.state(id) else { return };
+    if !response.reader.is_permitted(&front.access, &front.member.node.borrow()) {
+        fail(calls, id, (403, LOST_PERMISSION), out);
+    }
+}
+
 /// Sends a part of the response. `None` is the end.
 pub fn part_arrived(
     calls: &mut Calls,
@@ -94,11 +91,10 @@ pub fn part_arrived(
     (parts, part): (SearchParts, Option<SearchPart>),
     out: &mut Vec<u8>,
 ) {
-    let (front, conn) = (calls.front, Rc::clone(&calls.conn));
+    let front = calls.front;
     let Some(&ReplyFormat::Http(reply)) = calls.get(id).map(|call| &call.format) else { return };
     let Some(State::SearchingHistory(response)) = calls.state(id) else { return };
-    let is_permitted =
-        response.reader.is_permitted(&front.member.node.borrow(), &front.access.credentials, &conn.caller);
+    let is_permitted = response.reader.is_permitted(&front.access, &front.member.node.borrow());
     let mut framing = response.framing;
     let lines = match part {
         Some(SearchPart::Lines(lines)) if is_permitted => lines,

@@ -1,57 +1,133 @@
-//! Permissions in the v3 API, and password tasks of both APIs.
+//! Enforces the requirements of `api/access.rs`, and starts the password tasks of both APIs.
 //!
 //! 1. If authentication is enabled, nothing is read or proposed for a call before its permission was checked.
 //! 2. A member that may lack the latest permissions confirms its state before it rejects a call (`session.rs`).
 
 use std::rc::Rc;
 
-use ringd_storage::ids::UnixNanos;
-use ringd_storage::payload::v3_auth::By;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 
-use crate::api::v3::auth;
+use crate::api::access::{self, Requirement};
 use crate::api::v3::method::Method;
 use crate::api::v3::status::{self, Status};
 use crate::core::v3::WatcherId;
 use crate::core::v3::auth::{AccessRequest, Login};
-use crate::shell::auth::credentials::{HashPlan, VerifyPlan};
+use crate::shell::auth::access::PermissionCheck;
+use crate::shell::auth::credentials::{Api, HashPlan, Sender, VerifyPlan};
+use crate::shell::auth::identity::Proofs;
 use crate::shell::auth::passwords::PasswordTask;
+use crate::shell::auth::tokens::ShownToken;
 use crate::shell::clients::CallId;
 use crate::shell::clients::calls::{Calls, Next};
 use crate::shell::clients::connections::Conn;
+use crate::shell::clients::frontend::Frontend;
 use crate::shell::clients::results::WorkResult;
+use crate::wire::http_request::RequestHead;
 
-/// Checks a call, as far as its permissions depend only on the method and the message. Also determines the user.
-pub fn check_call(calls: &mut Calls, id: CallId, method: Method, message: &[u8]) -> Result<(), Status> {
-    if !calls.front.member.node.borrow().mvcc().auth().is_enabled() {
-        return Ok(());
+/// Checks an HTTP request, as far as its permissions depend only on the route.
+pub fn check_route(
+    front: &Frontend,
+    conn: &Conn,
+    head: &RequestHead<'_>,
+    requires: Requirement<'_>,
+) -> PermissionCheck {
+    let (access, node) = (&front.access, front.member.node.borrow());
+    match requires {
+        Requirement::Nothing | Requirement::Keys | Requirement::Call => PermissionCheck::Granted(Sender::Guest),
+        Requirement::V2Root => access.to_root(&node, &[Api::V2], &Proofs::of_v2_request(&conn.caller, head)),
+        Requirement::Root => {
+            let proofs = Proofs::of_request(&conn.caller, head, &mut None, front.member.clock.wall(front.now.get()));
+            access.to_root(&node, access.root_apis(&node), &proofs)
+        }
+        Requirement::V3(_) => unreachable!("only calls need permissions of the v3 API"),
     }
-    let request = auth::needs(method, message)?;
-    if matches!(request, Some(AccessRequest::Public)) {
-        return Ok(());
-    }
-    identify(calls, id)?;
-    request.map_or(Ok(()), |request| check(calls, id, request))
 }
 
-/// Determines the user of a call: that of its token, or that of the client certificate.
+/// Checks a call, as far as its permissions depend only on the method and the message. Also determines the user. Returns what
+/// the call has to wait for, if the result isn't known yet.
+pub fn check_call(calls: &mut Calls, id: CallId, method: Method, message: &[u8]) -> Result<Option<Next>, Status> {
+    let front = calls.front;
+    if front.access.root_apis(&front.member.node.borrow()).is_empty() {
+        return Ok(None);
+    }
+
+    match access::of_call(method, message)? {
+        Requirement::Nothing => {}
+        Requirement::Keys => identify(calls, id)?,
+        Requirement::V3(request) => {
+            identify(calls, id)?;
+            check(calls, id, request)?;
+        }
+        Requirement::Root => return check_root(calls, id),
+        Requirement::V2Root | Requirement::Call => unreachable!("only routes have this requirement"),
+    }
+    Ok(None)
+}
+
+/// Checks a call that affects both APIs.
+fn check_root(calls: &mut Calls, id: CallId) -> Result<Option<Next>, Status> {
+    let (front, conn, now) = (calls.front, Rc::clone(&calls.conn), calls.now());
+    let identified = identify(calls, id);
+    let Some(call) = calls.get(id) else { return Ok(None) };
+    let is_verification = |work: &mut Box<_>| matches!(**work, WorkResult::Prepared | WorkResult::TooManyWaiting);
+    if let Some(WorkResult::TooManyWaiting) = call.work.take_if(is_verification).as_deref() {
+        return Err(status::TOO_MANY_REQUESTS);
+    }
+
+    let node = front.member.node.borrow();
+    let has_token = call.token.is_some();
+    let proofs = Proofs::of_call(&conn.caller, call.token.clone(), call.is_json(), now);
+    match front.access.to_root(&node, front.access.root_apis(&node), &proofs) {
+        PermissionCheck::Granted(_) => Ok(None),
+        PermissionCheck::Ask(plan) => Ok(Some(verify_password(calls, id, plan))),
+        PermissionCheck::Denied => {
+            // If the v3 API has auth, the error is that of etcd.
+            identified?;
+            check(calls, id, AccessRequest::Root)?;
+            Err(if has_token { status::PERMISSION_DENIED } else { status::USER_NAME_EMPTY })
+        }
+    }
+}
+
+/// Serves `Authenticate` while the v3 API has no auth. Root of the v2 API gets a token for the calls that affect both APIs, because
+/// clients of the v3 API have no other way to send a password. The token contains the password, so every member can verify it.
+/// Returns the token, or what the call has to wait for.
+pub fn log_in_as_v2_root(
+    calls: &Calls,
+    id: CallId,
+    (user, password): (&str, &str),
+    work: Option<&WorkResult>,
+) -> Result<Result<String, Next>, Status> {
+    if let Some(WorkResult::TooManyWaiting) = work {
+        return Err(status::TOO_MANY_REQUESTS);
+    }
+
+    let (front, token) = (calls.front, format!("Basic {}", STANDARD.encode(format!("{user}:{password}"))));
+    let shown = ShownToken::again(&mut None, token.as_bytes());
+    let proofs = Proofs::of_call(&calls.conn.caller, Some(shown), false, calls.now());
+    match front.access.to_root(&front.member.node.borrow(), &[Api::V2], &proofs) {
+        PermissionCheck::Granted(Sender::User(_)) => Ok(Ok(token)),
+        PermissionCheck::Ask(plan) => Ok(Err(verify_password(calls, id, plan))),
+        PermissionCheck::Granted(_) | PermissionCheck::Denied => Err(status::AUTH_NOT_ENABLED),
+    }
+}
+
+/// Determines the user of a call in the v3 API, if that has auth.
 fn identify(calls: &mut Calls, id: CallId) -> Result<(), Status> {
     let (front, conn, now) = (calls.front, Rc::clone(&calls.conn), calls.now());
     let node = front.member.node.borrow();
-    let auth = node.mvcc().auth();
-    let Some(call) = calls.get(id) else { return Ok(()) };
+    let Some(call) = calls.get(id).filter(|_| Api::V3.has_auth(&node)) else { return Ok(()) };
     // A long-lived stream keeps its login when the TTL of the token ends.
-    if call.state.is_long_lived() && call.login.as_ref().is_some_and(|login| auth.knows(login.by())) {
+    if call.state.is_long_lived() && call.login.as_ref().is_some_and(|login| node.mvcc().auth().knows(login.by())) {
         return Ok(());
     }
-    call.login =
-        match &call.token {
-            Some(token) => Some(front.tokens.find(token, auth, now).ok_or(status::INVALID_TOKEN)?),
-            // Calls in JSON can't use the user of a client certificate (`json.rs`).
-            None if call.is_json() => None,
-            None => conn.caller.certificate_user().map(|user| &**user).filter(|user| !user.is_empty()).map(|user| {
-                Rc::new(Login::new(By { user, revision: auth.revision() }, UnixNanos::new(u64::MAX), None))
-            }),
-        };
+
+    let proofs = Proofs::of_call(&conn.caller, call.token.clone(), call.is_json(), now);
+    call.login = match front.access.identify(&node, Api::V3, &proofs) {
+        Sender::Refused => return Err(status::INVALID_TOKEN),
+        sender => sender.into_login(&node),
+    };
     Ok(())
 }
 
@@ -86,7 +162,7 @@ pub fn start_password_task(calls: &Calls, id: CallId, task: PasswordTask) -> Nex
     Next::AfterWork
 }
 
-/// Starts to verify the password of a request to the v2 API, which is then served again.
+/// Starts to verify the password that comes with a request, which is then served again.
 pub fn verify_password(calls: &Calls, id: CallId, plan: VerifyPlan) -> Next {
     let (front, from) = (calls.front, calls.conn.address.get());
     let conn = Rc::downgrade(&calls.conn);

@@ -1,10 +1,14 @@
-//! Passes HTTP requests to the functions that serve them.
+//! Checks HTTP requests against their rows in `api/access.rs`, and passes them to the functions that serve them.
 
-use super::{console, differing, history, pages, status, v2_admin, v2_keys};
+use super::{console, differing, history, pages, permissions, status, v2_admin, v2_keys};
+use crate::api::access::{self, ConsolePath, Listeners, Requirement, RouteAccess, RouteGroup};
+use crate::api::history::error_line;
 use crate::api::route::{Method, MethodVerdict, Route, Routed, route};
 use crate::api::v3;
 use crate::api::v3::status::{Code, NO_SUCH_PATH, Status};
+use crate::config::url::Url;
 use crate::shell::auth::access::{PermissionCheck, PermissionRequest};
+use crate::shell::auth::identity::Proofs;
 use crate::shell::clients::call::HttpCall;
 use crate::shell::clients::calls::{Calls, Next};
 use crate::shell::clients::connections::Conn;
@@ -14,7 +18,7 @@ use crate::shell::clients::replies::Reply;
 use crate::shell::net::headers::{CorsChoice, HeaderRejection};
 use crate::shell::net::listen::Audience;
 use crate::wire::http_body::{BodyError, BodyLimit};
-use crate::wire::http_reply::TEXT;
+use crate::wire::http_reply::{JSON, TEXT};
 use crate::wire::http_request::{RequestError, RequestHead};
 use crate::wire::peer_handshake::is_handshake;
 use crate::wire::websocket::{Websocket, key, push_agreement};
@@ -24,7 +28,7 @@ const TOKEN_PROTOCOL: &str = "Bearer";
 
 /// Serves a request. `out` receives the response.
 pub fn serve(calls: &mut Calls, call: &HttpCall<'_>, out: &mut Vec<u8>) -> Next {
-    let (front, head, method) = (calls.front, &call.request.head, call.method);
+    let (front, head) = (calls.front, &call.request.head);
     let (audience, is_peer) = (calls.conn.audience, calls.conn.is_peer());
     if is_peer && is_handshake(head.path, head.upgrade) {
         return Next::MemberStream;
@@ -37,21 +41,86 @@ pub fn serve(calls: &mut Calls, call: &HttpCall<'_>, out: &mut Vec<u8>) -> Next 
     let mut decoded = front.responder.path_scratch.borrow_mut();
     let Routed { route, query } = route(head.target, &mut decoded);
     let route = match route {
-        Route::Health | Route::Livez(_) | Route::Readyz(_) | Route::Metrics => route,
-        // For the consoles of the other members.
-        Route::DebugVars if is_peer => route,
-        Route::BadTarget | Route::Redirect(_) => route,
-        _ if audience == Audience::Monitors => Route::NotFound,
-        Route::Version => route,
-        Route::NotFound if is_peer && head.path == b"/members" => Route::PeerMembers,
-        _ if is_peer => Route::NotFound,
-        Route::Console(path) if front.console.is_none() || !console::has(call, path) => Route::NotFound,
-        // Profiles and the console are also useful while the start takes long.
-        Route::Pprof(_) | Route::Console(_) => route,
-        _ if !front.is_ready() => return Next::AfterStart,
-        Route::Gateway(_) if !front.limits.v3.has_gateway => Route::NotFound,
-        _ => route,
+        Route::Console(path) if !console::has(call, path) => Route::NotFound,
+        route => route,
     };
+    let (route, row) = offered(front, &calls.conn, head, route);
+    if !front.is_ready() && needs_state(&route, audience) {
+        return Next::AfterStart;
+    }
+    if row.group != RouteGroup::Ringd {
+        return check_and_serve(calls, call, (route, row.requires), query, out);
+    }
+
+    let reply = Reply { cors: front.responder.cors.choose_listed(head.origin), ..call.reply };
+    let is_own = |name: &str| is_member_host(front, name);
+    match front.responder.cors.bars_name(head, calls.conn.is_secure.get(), is_own) {
+        Some(_) if call.is_behind_writes => Next::AfterWrites,
+        Some(rejection) if matches!(route, Route::Console(_)) => reject(front, call, &rejection, out),
+        Some(rejection) => {
+            front.responder.cors.complain(&rejection, front.second.get().into());
+            let (status, text) = rejection.answer();
+            front.responder.page(out, (status, JSON), &error_line(text.trim_end()), reply);
+            Next::Served
+        }
+        None => check_and_serve(calls, &HttpCall { reply, ..*call }, (route, row.requires), query, out),
+    }
+}
+
+/// The route with its row, or [`Route::NotFound`] if the listener or the settings exclude it.
+#[inline]
+fn offered<'a>(front: &Frontend, conn: &Conn, head: &RequestHead<'_>, route: Route<'a>) -> (Route<'a>, RouteAccess) {
+    let method = Method::from_bytes(head.method);
+    let route = if conn.is_peer() && head.path == b"/members" { Route::PeerMembers } else { route };
+    let row = access::of_route(&route, method);
+
+    let is_listening = match row.listeners {
+        Listeners::All => true,
+        Listeners::ClientsAndPeers => conn.audience != Audience::Monitors,
+        Listeners::Clients => conn.audience == Audience::Clients,
+        Listeners::Peers => conn.is_peer(),
+    };
+    let is_enabled = match (row.group, &route) {
+        (RouteGroup::V2, _) => front.access.settings.has_v2,
+        (RouteGroup::Gateway, _) => front.limits.v3.has_gateway,
+        (_, Route::Console(_)) => front.console.is_some(),
+        (_, Route::Pprof(_)) => front.profiler.is_enabled(),
+        _ => true,
+    };
+    if is_listening && is_enabled {
+        (route, row)
+    } else {
+        (Route::NotFound, access::of_route(&Route::NotFound, method))
+    }
+}
+
+/// Whether a request waits for the end of the start. Before that, a member doesn't know whether auth is enabled.
+fn needs_state(route: &Route<'_>, audience: Audience) -> bool {
+    match route {
+        Route::Health | Route::Livez(_) | Route::Readyz(_) | Route::Metrics | Route::Version => false,
+        Route::PeerMembers | Route::BadTarget | Route::Redirect(_) => false,
+        Route::NotFound => audience == Audience::Clients,
+        Route::Console(path) => ConsolePath::of(path) != ConsolePath::File,
+        _ => true,
+    }
+}
+
+/// Whether a client URL of a member has this host name.
+fn is_member_host(front: &Frontend, name: &str) -> bool {
+    let node = front.member.node.borrow();
+    let urls = node.members().iter().flat_map(|member| &member.client_urls);
+    urls.filter_map(|url| Url::parse(url).ok()).any(|url| url.host().eq_ignore_ascii_case(name))
+}
+
+/// Serves a request for a route that is offered, if the client has what the route requires.
+fn check_and_serve(
+    calls: &mut Calls,
+    call: &HttpCall<'_>,
+    (route, requires): (Route<'_>, Requirement<'_>),
+    query: &[u8],
+    out: &mut Vec<u8>,
+) -> Next {
+    let (front, head, method) = (calls.front, &call.request.head, call.method);
     match route {
         _ if front.state_differs() && method != Method::Options && differing::refuses_route(&route) => {
             if call.is_behind_writes {
@@ -64,12 +133,9 @@ pub fn serve(calls: &mut Calls, call: &HttpCall<'_>, out: &mut Vec<u8>) -> Next 
             v2_keys::serve(calls, call, path, query, out)
         }
         _ if call.is_behind_writes => Next::AfterWrites,
+        _ if let Some(next) = check_permission(calls, call, &route, requires, out) => next,
         Route::Console(path) if let Some(console) = front.console.as_ref().filter(|_| method != Method::Options) => {
-            let is_own = |name: &str| history::is_member_host(&front.member.node.borrow(), name);
-            match front.responder.cors.bars_name(head, calls.conn.is_secure.get(), is_own) {
-                Some(rejection) => reject(front, call, &rejection, out),
-                None => console::serve(calls, call, console, (path, query), out),
-            }
+            console::serve(calls, call, console, (path, query), out)
         }
         Route::BadTarget if method != Method::Options => {
             out.extend_from_slice(RequestError::Malformed("target").reply());
@@ -99,6 +165,34 @@ pub fn serve(calls: &mut Calls, call: &HttpCall<'_>, out: &mut Vec<u8>) -> Next 
     }
 }
 
+/// Returns how a request continues, unless its client has what the route requires.
+fn check_permission(
+    calls: &Calls,
+    call: &HttpCall<'_>,
+    route: &Route<'_>,
+    requires: Requirement<'_>,
+    out: &mut Vec<u8>,
+) -> Option<Next> {
+    let (front, head) = (calls.front, &call.request.head);
+    match permissions::check_route(front, &calls.conn, head, requires) {
+        PermissionCheck::Granted(_) => None,
+        PermissionCheck::Ask(plan) => Some(permissions::verify_password(calls, call.id, plan)),
+        // This member may not know a token that another member has just created.
+        PermissionCheck::Denied
+            if matches!(requires, Requirement::Root)
+                && call.attempt.is_confirmed.is_none()
+                && Proofs::of_request(&calls.conn.caller, head, &mut None, calls.now()).has_token()
+                && !calls.is_current_alone() =>
+        {
+            Some(Next::AfterRound(None))
+        }
+        PermissionCheck::Denied => {
+            v2_admin::deny(front, route, call.reply, out);
+            Some(Next::Served)
+        }
+    }
+}
+
 /// The part of a large body that is read: no more than the service accepts, and nothing before the client's permission
 /// is known, unless the permission depends on the body.
 pub fn body_limit(front: &Frontend, conn: &Conn, head: &RequestHead<'_>) -> BodyLimit {
@@ -110,18 +204,18 @@ pub fn body_limit(front: &Frontend, conn: &Conn, head: &RequestHead<'_>) -> Body
     }
     let method = Method::from_bytes(head.method);
     let mut decoded = front.responder.path_scratch.borrow_mut();
-    let route = route(head.target, &mut decoded).route;
+    let (route, row) = offered(front, conn, head, route(head.target, &mut decoded).route);
     let bytes_max = route.body_bytes_max(method, front.limits.v3.json_bytes_max() as u64);
     let node = front.member.node.borrow();
     let permission = match &route {
-        _ if bytes_max == 0 => PermissionCheck::Granted(None),
+        _ if bytes_max == 0 => return BodyLimit::Bytes(0),
         // The permission for a v3 call depends on the body.
         Route::Gateway(_) => return BodyLimit::OwnLimit(bytes_max),
-        Route::Keys(_) if !node.auth().is_enabled() => PermissionCheck::Granted(None),
+        Route::Keys(_) if !node.auth().is_enabled() => return BodyLimit::Bytes(bytes_max),
         // The body may ask for a recursive operation, but each request needs at least the permission for the key
         // itself.
         Route::Keys(path) => front.access.to_key(&node, &conn.caller, head, path, PermissionRequest::alone(method)),
-        _ => front.access.to_administration(&node, &conn.caller, head, (method, &route)),
+        _ => permissions::check_route(front, conn, head, row.requires),
     };
     if matches!(permission, PermissionCheck::Granted(_)) { BodyLimit::Bytes(bytes_max) } else { BodyLimit::Nothing }
 }

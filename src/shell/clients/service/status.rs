@@ -8,6 +8,7 @@ use crate::api::{members, stats, vars};
 use crate::config::LogLevel;
 use crate::config::flags::shown_command_line;
 use crate::metrics::{self, HotPrefixes, SAMPLE_EVERY};
+use crate::shell::auth::credentials::Api;
 use crate::shell::clients::call::HttpCall;
 use crate::shell::clients::calls::{Calls, Next};
 use crate::shell::clients::frontend::Frontend;
@@ -60,7 +61,7 @@ pub fn serve(
         Route::Health => return Some(probes::health(front, call, query, out)),
         Route::Livez(name) => return probes::serve(front, call, (Probe::Live, name), query, out),
         Route::Readyz(name) => return probes::serve(front, call, (Probe::Ready, name), query, out),
-        Route::Pprof(rest) if front.profiler.is_enabled() => return profile::serve(calls, call, rest, query, out),
+        Route::Pprof(rest) => return profile::serve(calls, call, rest, query, out),
         Route::Metrics => {
             let head = ReplyHead { content_type: metrics::CONTENT_TYPE, ..head };
             let mut text = Vec::new();
@@ -68,29 +69,45 @@ pub fn serve(
             gzip::append_text(out, &head, gzip::is_accepted(&call.request.head), &text);
         }
         Route::DebugVars => {
-            let now = process::read(0);
-            let process = vars::ProcessVars {
-                command_line: shown_command_line(std::env::args_os()),
-                max_fds: now.max_fds,
-                resident_bytes: now.resident_bytes,
-                virtual_bytes: now.virtual_bytes,
-            };
             let head = ReplyHead { content_type: vars::CONTENT_TYPE, ..head };
-            // With authentication, key names are omitted, because this endpoint needs no password.
-            let (v2, v3) = (&front.member.metrics.hot, &front.member.metrics.hot_v3);
-            let ranking = |hot: &HotPrefixes, is_secret| if is_secret { Vec::new() } else { hot.ranking() };
-            let v2_ranking = ranking(v2, node.auth().is_enabled());
-            let ranking = metrics::merge_hot(v2_ranking, ranking(v3, node.mvcc().auth().is_enabled()));
-            let hot = vars::HotPrefixVars {
-                sampled: v2.samples() + v3.samples(),
-                sample_every: SAMPLE_EVERY,
-                prefixes: ranking.iter().map(|hot| (hot.prefix.as_slice(), hot.count)).collect(),
-            };
-            append_reply(out, &head, |out| vars::render(out, &process, &hot, &node.raft_status()));
+            append_reply(out, &head, |out| render_vars(calls, query, out));
         }
         _ => return None,
     }
     Some(Next::Served)
+}
+
+/// The query with which a member asks for the variables of another one.
+pub fn member_query(front: &Frontend) -> String {
+    format!("cluster={}", front.responder.cluster_id())
+}
+
+/// Appends the body of `/debug/vars`. A peer URL doesn't show the command line, and shows key prefixes only to callers that
+/// could also open the stream of a member.
+fn render_vars(calls: &Calls, query: &[u8], out: &mut Vec<u8>) {
+    let (front, is_peer) = (calls.front, calls.conn.is_peer());
+    let now = process::read(0);
+    let process = vars::ProcessVars {
+        command_line: if is_peer { Vec::new() } else { shown_command_line(std::env::args_os()) },
+        max_fds: now.max_fds,
+        resident_bytes: now.resident_bytes,
+        virtual_bytes: now.virtual_bytes,
+    };
+
+    let node = front.member.node.borrow();
+    let is_member = !front.access.has_peer_secret && query == member_query(front).as_bytes();
+    // Root of one API may not read the keys of the other.
+    let ranking = |hot: &HotPrefixes, api: Api| {
+        if api.has_auth(&node) || is_peer && !is_member { Vec::new() } else { hot.ranking() }
+    };
+    let (v2, v3) = (&front.member.metrics.hot, &front.member.metrics.hot_v3);
+    let ranking = metrics::merge_hot(ranking(v2, Api::V2), ranking(v3, Api::V3));
+    let hot = vars::HotPrefixVars {
+        sampled: v2.samples() + v3.samples(),
+        sample_every: SAMPLE_EVERY,
+        prefixes: ranking.iter().map(|hot| (hot.prefix.as_slice(), hot.count)).collect(),
+    };
+    vars::render(out, &process, &hot, &node.raft_status());
 }
 
 /// `PUT /config/local/log`. The permission was checked.

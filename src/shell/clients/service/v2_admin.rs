@@ -11,7 +11,8 @@ use crate::core::auth::V2AuthRefusal;
 use crate::core::event::{ClientToken, Input, ProposalFailure, ProposalOutcome};
 use crate::core::log_manager::{Admission, WriteRefusal};
 use crate::core::membership::{MemberChange, MemberRefusal};
-use crate::shell::auth::access::PermissionCheck;
+use crate::shell::auth::credentials::Api;
+use crate::shell::auth::identity::Proofs;
 use crate::shell::clients::call::HttpCall;
 use crate::shell::clients::calls::{Calls, Next};
 use crate::shell::clients::frontend::Frontend;
@@ -62,27 +63,31 @@ struct AdminCall<'a> {
     out: &'a mut Vec<u8>,
 }
 
-/// Serves a request for which [`has`] returns true.
+/// The name in the path of a user or role. One slash at the end is ignored.
+fn name_in(path: &[u8]) -> &[u8] {
+    path.strip_suffix(b"/").unwrap_or(path)
+}
+
+fn has_invalid_name(route: &Route<'_>) -> bool {
+    matches!(route, Route::AuthUser(path) | Route::AuthRole(path) if name_in(path).contains(&b'/'))
+}
+
+/// Answers a request that needs root. As in etcd, an invalid path is reported first.
+pub fn deny(front: &Frontend, route: &Route<'_>, reply: Reply, out: &mut Vec<u8>) {
+    let message = if has_invalid_name(route) { (400, INVALID_PATH) } else { (401, INSUFFICIENT) };
+    append_message(&front.responder, out, message, None, reply);
+}
+
+/// Serves a request for which [`has`] returns true. The permission was checked.
 pub fn serve(calls: &mut Calls, call: &HttpCall<'_>, route: &Route<'_>, out: &mut Vec<u8>) -> Next {
-    let (front, method, head) = (calls.front, call.method, &call.request.head);
-    // One slash at the end is ignored.
-    let length = |name: &[u8]| name.len() - usize::from(name.ends_with(b"/"));
+    let (front, method) = (calls.front, call.method);
     let mut admin = AdminCall { calls, call, out };
-    if let Route::AuthUser(path) | Route::AuthRole(path) = route
-        && path[..length(path)].contains(&b'/')
-    {
+    if has_invalid_name(route) {
         return admin.message(400, INVALID_PATH, None);
     }
     if matches!(route.check_method(method), MethodVerdict::NotAllowed { allow: Some(_) }) {
         pages::serve(front, call, route, admin.out);
         return Next::Served;
-    }
-    let permission =
-        front.access.to_administration(&front.member.node.borrow(), &admin.calls.conn.caller, head, (method, route));
-    match permission {
-        PermissionCheck::Granted(_) => {}
-        PermissionCheck::Denied => return admin.message(401, INSUFFICIENT, None),
-        PermissionCheck::Ask(plan) => return permissions::verify_password(admin.calls, call.id, plan),
     }
     let bytes_max = route.body_bytes_max(method, 0).min(front.limits.http1.body_bytes_max);
     if call.request.body == Err(BodyError::TooLarge) && bytes_max > 0 {
@@ -91,8 +96,8 @@ pub fn serve(calls: &mut Calls, call: &HttpCall<'_>, route: &Route<'_>, out: &mu
     }
     match route {
         Route::LocalLog => status::set_log_level(front, call, admin.out),
-        Route::AuthUser(path) => admin.user(&path[..length(path)]),
-        Route::AuthRole(path) => admin.role(&path[..length(path)]),
+        Route::AuthUser(path) => admin.user(name_in(path)),
+        Route::AuthRole(path) => admin.role(name_in(path)),
         Route::AuthEnable | Route::AuthUsers | Route::AuthRoles => admin.auth(route),
         Route::Member(id) => admin.members(id),
         Route::MembersLeader => admin.members(b"leader"),
@@ -225,7 +230,7 @@ impl AdminCall<'_> {
         let (front, conn, head) = (self.calls.front, &self.calls.conn, &self.call.request.head);
         let client = {
             let node = front.member.node.borrow();
-            let sender = front.access.credentials.sender(node.auth(), &conn.caller, head.authorization);
+            let sender = front.access.identify(&node, Api::V2, &Proofs::of_v2_request(&conn.caller, head));
             conn.sign(sender.user(), head.user_agent, head.trace(), front.log_clients)
         };
         let can_grow = front.member.node.borrow().auth().can_grow(&write);

@@ -19,6 +19,7 @@ use crate::core::store::{Event, Store, growth_max};
 use crate::core::v3::KeyValue;
 use crate::metrics::{self, RequestKind};
 use crate::shell::auth::access::{PermissionCheck, PermissionGrant, PermissionRequest};
+use crate::shell::auth::credentials::Sender;
 use crate::shell::clients::CallId;
 use crate::shell::clients::call::{HttpCall, ReplyFormat, State};
 use crate::shell::clients::calls::{Calls, Next, Transport};
@@ -58,11 +59,11 @@ pub fn serve(calls: &mut Calls, call: &HttpCall<'_>, path: &[u8], query: &[u8], 
         parsed.as_ref().map_or(PermissionRequest::alone(method), |parsed| PermissionRequest::of(method, parsed));
     // An error in a body that wasn't read is reported only to clients with the permission.
     let needs_permission = parsed.is_ok() || request.body.is_err();
-    let mut login = None;
+    let mut sender = Sender::Guest;
     if needs_permission && front.member.node.borrow().auth().is_enabled() {
         let check = front.access.to_key(&front.member.node.borrow(), &calls.conn.caller, head, path, permission);
         match check {
-            PermissionCheck::Granted(proven) => login = proven,
+            PermissionCheck::Granted(permitted) => sender = permitted,
             _ if is_behind_writes => return Next::AfterWrites,
             PermissionCheck::Denied => {
                 front.responder.deny(out, reply);
@@ -92,8 +93,7 @@ pub fn serve(calls: &mut Calls, call: &HttpCall<'_>, path: &[u8], query: &[u8], 
             }
             front.member.metrics.hot.see(path);
             let form = Form::Keys { no_value: no_value_on_success };
-            let user = login.as_ref().map(|login| login.user());
-            propose(calls, &HttpCall { reply, ..*call }, form, write, user, now, out)
+            propose(calls, &HttpCall { reply, ..*call }, form, write, sender.user(), now, out)
         }
         _ if is_behind_writes => Next::AfterWrites,
         Ok(KeysRequest::Get { path, recursive, sorted, quorum }) => {
@@ -132,7 +132,7 @@ pub fn serve(calls: &mut Calls, call: &HttpCall<'_>, path: &[u8], query: &[u8], 
                 front.member.metrics.hot.see(path);
                 front.responder.count_received(reply);
             }
-            let grant = PermissionGrant::new(head, path, permission, login);
+            let grant = PermissionGrant::new(head, path, permission, sender);
             v2_watch::begin(calls, (call.id, reply), grant, (recursive, stream, wait_index), found, out)
         }
         Err(error) => {

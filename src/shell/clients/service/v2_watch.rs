@@ -110,7 +110,7 @@ pub fn feed(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) {
     let Some(State::WatchingPath(watch)) = calls.state(id) else { return };
     let (mailbox, framing) = (Rc::clone(&watch.mailbox), watch.framing);
     let mut large = watch.event.take();
-    mailbox.end_if_denied(&front.access, &front.member.node.borrow(), &calls.conn.caller);
+    mailbox.end_if_denied(&front.access, &front.member.node.borrow());
     if room == 0 {
         if let Some(State::WatchingPath(watch)) = calls.state(id) {
             watch.event = large;

@@ -83,7 +83,7 @@ fn process(calls: &mut Calls, id: CallId, message: &[u8], is_current: bool, out:
     match watch::wish(message) {
         Ok(Some(WatchCommand::Create(wanted))) => {
             let permitted = permissions::check_call(calls, id, Method::Watch, message)
-                .and_then(|()| permissions::check(calls, id, AccessRequest::Read(wanted.request.range)));
+                .and_then(|_| permissions::check(calls, id, AccessRequest::Read(wanted.request.range)));
             match permitted {
                 Ok(()) => create(calls, id, &wanted, out),
                 Err(_) if !(is_current || calls.is_current_alone()) => return false,

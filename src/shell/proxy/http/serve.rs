@@ -11,6 +11,7 @@ use std::rc::Rc;
 use std::time::Instant;
 
 use super::upstream::{self, HttpProxy, Received, Upstream};
+use crate::api::access::{self, RouteGroup};
 use crate::api::route::{Method, Route, route};
 use crate::config::joining::ProxyMode;
 use crate::metrics::{self, DropReason};
@@ -150,7 +151,10 @@ fn plan(
 ) -> RequestPlan {
     let head = &request.head;
     let date = proxy.date.at(clock::now());
-    let cors = proxy.cors.choose(head.origin);
+    let group = access::of_route(&route(head.target, &mut Vec::new()).route, Method::from_bytes(head.method)).group;
+    // `/` is the console only for browsers, and status 404 of etcd otherwise. Neither response has any data.
+    let is_private = group == RouteGroup::Ringd && head.path != b"/";
+    let cors = if is_private { proxy.cors.choose_listed(head.origin) } else { proxy.cors.choose(head.origin) };
     let bare = ReplyHead {
         http_minor: head.http_minor,
         keep_alive: request.keep_alive,

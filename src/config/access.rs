@@ -1,0 +1,31 @@
+//! Settings that decide which clients get which data.
+
+use super::settings::SettingValues;
+
+/// Who may read the history of keys (`--ringd-key-history`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KeyHistory {
+    /// Clients that may read the keys now.
+    Readers,
+    Root,
+    Off,
+}
+
+/// See the module documentation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct AccessSettings {
+    /// `--enable-v2`.
+    pub has_v2: bool,
+    pub key_history: KeyHistory,
+}
+
+impl SettingValues {
+    pub(super) fn access(&self) -> AccessSettings {
+        let key_history = match self.text("ringd-key-history") {
+            "root" => KeyHistory::Root,
+            "off" => KeyHistory::Off,
+            _ => KeyHistory::Readers,
+        };
+        AccessSettings { has_v2: self.bool("enable-v2"), key_history }
+    }
+}
