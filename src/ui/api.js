@@ -12,6 +12,9 @@ let token = null;
 /** The APIs that require a login, as a promise. */
 let locked = null;
 
+/** The APIs that this member serves, and those of them that have auth, as of the last `lockedApis`. */
+export const setup = { served: [2, 3], locked: [] };
+
 export const user = () => login?.user;
 
 /** An error response. `status` is 0 if there was no response. */
@@ -85,13 +88,20 @@ async function callAsGuest(path, message = {}, options = {}) {
 export const call = (path, message, signal) => callAsGuest(path, message, { api: 3, signal });
 
 async function askLocked() {
-	const v2 = request('/v2/auth/enable').then(response => response.json());
-	const answers = await Promise.allSettled([v2, callAsGuest('auth/status')]);
-	return [2, 3].filter((_, index) => answers[index].value?.enabled);
+	const asked = request('/ui/apis').then(response => response.json());
+	return Object.assign(setup, await asked.catch(() => ({}))).locked;
 }
 
 /** Which APIs require a login now. */
 export const lockedApis = () => (locked = askLocked());
+
+/** The members, each with its `id` in hexadecimal. */
+export async function listMembers() {
+	await lockedApis();
+	if (setup.served.includes(2)) return (await (await request('/v2/members')).json()).members;
+	const { members } = await call('cluster/member/list');
+	return members.map(({ ID, name = '', clientURLs = [] }) => ({ id: BigInt(ID).toString(16), name, clientURLs }));
+}
 
 /** The v3 keys and prefixes that the user may read. */
 export async function permittedPrefixes() {

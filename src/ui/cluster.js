@@ -1,7 +1,7 @@
 // Reads the metrics of all members every few seconds, and keeps those of the last ten minutes. The server keeps no
 // history, so charts begin when the page is opened.
 
-import { request } from './api.js';
+import { listMembers, request, setup } from './api.js';
 import { duration, pause, plural } from './dom.js';
 
 const EVERY = 5000;
@@ -78,7 +78,7 @@ async function refresh() {
 		state.own = /server_id="(\w+)"/.exec(own.etcd_server_id?.[0]?.[0])?.[1];
 		if (!state.own) throw new Error('This address belongs to a proxy: open the console of a member to see its state.');
 	}
-	const list = (await (await request('/v2/members')).json()).members;
+	const list = await listMembers();
 	const learners = await (await request('/ui/learners')).json();
 	list.sort((one, other) => one.name.localeCompare(other.name));
 	for (const id of members.keys()) if (!list.some(member => member.id === id)) members.delete(id);
@@ -124,6 +124,10 @@ export function summary() {
 	}
 	if (highest('ringd_alarm_nospace')) {
 		problems.push('The quota is used up, so writes fail: delete keys and compact, or raise --quota-backend-bytes.');
+	}
+	if (setup.locked.length === 1 && setup.served.length === 2) {
+		const remedy = setup.locked[0] === 2 ? 'v3 API is open: enable auth there, too' : 'v2 API is open: set --enable-v2=false';
+		problems.push(`Only the v${setup.locked[0]} API has auth, so the ${remedy}.`);
 	}
 	const facts = [`${plural(all.length, 'member')}, tolerates ${spare > 0 ? plural(spare, 'failure') : 'no failure'}`];
 	const quota = highest('etcd_server_quota_backend_bytes');

@@ -1,6 +1,6 @@
 // Live changes of both APIs. The connections are open only while this view is visible.
 
-import { Failure, below, lines, request } from './api.js';
+import { Failure, below, lines, request, setup } from './api.js';
 import { bars, button, count, el, field, go, linkTo, pause, plain, shown, size, toBytes, toUrl } from './dom.js';
 
 const KEPT = 200;
@@ -60,7 +60,7 @@ export function events(main, parameters, signal) {
 	}, 1000);
 	signal.addEventListener('abort', () => clearInterval(timer));
 	connect(3, followKeys, path, add, signal, status);
-	connect(2, followTree, path, add, signal, status);
+	if (setup.served.includes(2)) connect(2, followTree, path, add, signal, status);
 }
 
 const busiest = (counts, all) =>

@@ -1,6 +1,6 @@
 // The key browser: a list of keys, and the value of one of them.
 
-import { call, list, permittedPrefixes, read, user } from './api.js';
+import { call, list, permittedPrefixes, read, setup, user } from './api.js';
 import { last, members, state } from './cluster.js';
 import {
 	button,
@@ -31,7 +31,8 @@ const SHOWN_BYTES = 64 * 1024;
 /** The API with keys: v3 if both or none have keys. */
 function usedApi() {
 	const metrics = last(members.get(state.own));
-	return !metrics.etcd_debugging_mvcc_keys_total && metrics.ringd_store_nodes > 0 ? 2 : 3;
+	const hasTree = setup.served.includes(2) && metrics.ringd_store_nodes > 0;
+	return hasTree && !metrics.etcd_debugging_mvcc_keys_total ? 2 : 3;
 }
 
 /** The directory of a key, with a slash at the end. */
@@ -53,7 +54,7 @@ export async function keys(main, parameters, signal) {
 			el(
 				'div.choice',
 				{ role: 'group', 'aria-label': 'API' },
-				[3, 2].map(other =>
+				[...setup.served].reverse().map(other =>
 					el('a', { href: link('keys', { api: other }), 'aria-current': other === api }, `v${other} API`)
 				)
 			),

@@ -1,6 +1,6 @@
 // The first view: members, charts, and what uses the storage.
 
-import { request, sizes } from './api.js';
+import { request, setup, sizes } from './api.js';
 import { last, latest, members, quantile, rate, requestRate, role, state } from './cluster.js';
 import { bars, button, count, duration, el, link, plain, size, svg, toBytes } from './dom.js';
 
@@ -23,7 +23,7 @@ export function overview(main, _, signal) {
 		charts,
 		el(
 			'div.columns',
-			el('section', el('h2', 'Storage by prefix'), storage(3, signal), storage(2, signal)),
+			el('section', el('h2', 'Storage by prefix'), ...[...setup.served].reverse().map(api => storage(api, signal))),
 			el('section', el('h2', 'Most active prefixes'), active)
 		)
 	);
@@ -127,7 +127,8 @@ function chart([title, valueOf, format], samples) {
 async function showActive(box, signal) {
 	const counts = new Map();
 	let all = 0;
-	for (const { id } of members.values()) {
+	// With auth, the variables need root.
+	for (const { id } of setup.locked.length ? [] : members.values()) {
 		const vars = await request(`/ui/vars?member=${id}`, { signal })
 			.then(response => response.json())
 			.catch(() => ({}));

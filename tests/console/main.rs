@@ -160,6 +160,7 @@ fn the_login_lasts_as_long_as_the_tab_and_uses_no_cookies() {
     open_all_views(&mut browser, &url);
     browser.open(&format!("{url}#/keys?api=3"));
     browser.wait_for_text("Log in");
+    browser.wait_for_text("Only the v3 API has auth, so the v2 API is open");
     assert_eq!(browser.evaluate("document.body.innerText.includes('secret')"), false);
     browser.assert_clean(&instance.server_url());
     browser.click("Log in");
@@ -376,6 +377,28 @@ fn prefixes_can_be_copied_and_deleted() {
     browser.wait_for("document.querySelectorAll('dialog .changes button').length === 200");
     browser.evaluate("history.back()");
     browser.wait_for("!document.querySelector('dialog') && !location.hash.startsWith('#/timeline')");
+    browser.assert_clean(&instance.server_url());
+}
+
+#[test]
+fn the_console_works_without_the_v2_api() {
+    let Some(mut browser) = Browser::start("the_console_works_without_the_v2_api") else { return };
+    let instance = Instance::with_flags(&["--enable-v2=false", "--cors=self"]);
+    let _server = instance.start();
+    let mut client = instance.connect();
+    put(&mut client, "/secret", b"of root");
+    let url = console_url(&instance);
+    open_all_views(&mut browser, &url);
+    browser.wait_for_text("1 member");
+
+    add_users(&mut client, &["root"], &[]);
+    browser.wait_for_text("The v3 API requires a login");
+    browser.open(&format!("{url}#/keys"));
+    log_in(&mut browser, "root");
+    browser.click("/secret");
+    browser.wait_for_text("of root");
+    browser.wait_for_text("1 member");
+    assert_eq!(browser.evaluate("document.body.innerText.includes('v2 API')"), false);
     browser.assert_clean(&instance.server_url());
 }
 
