@@ -5,7 +5,7 @@ mod ring;
 
 use std::borrow::Cow;
 use std::ffi::{OsStr, OsString};
-use std::io::Read as _;
+use std::io::{Read as _, Write as _};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 use std::process::ExitCode;
@@ -19,6 +19,7 @@ use ringd::shell::boot::check;
 use ringd::shell::clients::frontend::Services;
 use ringd::shell::host::{ending, messages};
 use ringd::shell::{proxy, run};
+use ringd_input::terminal;
 
 /// The allocations of a request take less than half as many instructions as with the allocator of the C library.
 #[global_allocator]
@@ -38,8 +39,8 @@ pub fn main() -> ExitCode {
     if config.check_only {
         let token_error = Tokens::new(&config.tokens).err().map(|error| error.to_string());
         let (report, is_good) = check::report(&config, token_error.into_iter().collect());
-        print!("{report}");
-        return if is_good { ExitCode::SUCCESS } else { ExitCode::FAILURE };
+        let is_printed = write!(terminal::stdout(), "{report}").is_ok();
+        return if is_good && is_printed { ExitCode::SUCCESS } else { ExitCode::FAILURE };
     }
     let log = match logging::begin(&config.log) {
         Ok(log) => log,
@@ -106,10 +107,13 @@ fn variables() -> impl Iterator<Item = (OsString, OsString)> {
 }
 
 fn exit_with(error: &ConfigError) -> ExitCode {
-    if error.is_for_stdout() {
-        print!("{error}");
+    let printed = if error.is_for_stdout() {
+        write!(terminal::stdout(), "{error}")
     } else {
-        eprint!("{error}");
+        write!(terminal::stderr(), "{error}")
+    };
+    if printed.is_err() && error.exit_code() == 0 {
+        return ExitCode::FAILURE;
     }
     ExitCode::from(error.exit_code())
 }

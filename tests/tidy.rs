@@ -376,6 +376,9 @@ fn violations(file: &str, text: &str) -> Vec<String> {
             report(*line, format!("{word}!"));
         }
     }
+    for line in direct_prints(file, &tokens) {
+        report(line, "print with ringd_input::terminal, which escapes text for terminals".to_owned());
+    }
     for (line, segments) in paths(&tokens) {
         let path = absolute(file, &segments);
         let shown = path.join("::");
@@ -408,6 +411,24 @@ fn violations(file: &str, text: &str) -> Vec<String> {
         }
     }
     found
+}
+
+/// The lines in which the code of a program prints without `ringd_input::terminal`.
+fn direct_prints(file: &str, tokens: &[(usize, Token)]) -> Vec<usize> {
+    let is_program = ["src/", "storage/src/", "tools/"].iter().any(|prefix| file.starts_with(prefix));
+    if !is_program || is_test(file) || file.ends_with("/build.rs") || file == "tools/input/src/terminal.rs" {
+        return Vec::new();
+    }
+    let code = without_tests(tokens);
+    let macros = code.windows(2).filter_map(|window| match window {
+        [(line, Token::Word(word)), (_, Token::Mark('!'))] => {
+            matches!(word.as_str(), "print" | "println" | "eprint" | "eprintln").then_some(*line)
+        }
+        _ => None,
+    });
+    let is_stream =
+        |path: &[String]| matches!(path, [.., io, name] if io == "io" && ["stdout", "stderr"].contains(&name.as_str()));
+    macros.chain(paths(&code).into_iter().filter(|(_, path)| is_stream(path)).map(|(line, _)| line)).collect()
 }
 
 /// Whether a file contains only tests.
@@ -798,6 +819,8 @@ fn violations_are_reported() {
         ("src/shell/member/driver.rs", "fn f() { unsafe { g() } }", "unsafe outside"),
         ("tools/ringwal/src/main.rs", "unsafe impl Send for X {}", "unsafe outside"),
         ("src/api/keys.rs", "fn f() { todo!() }", "todo!"),
+        ("tools/ringwal/src/keys.rs", "fn f() { println!() }", "escapes text for terminals"),
+        ("src/main.rs", "fn f() { std::io::stderr() }", "escapes text for terminals"),
     ] {
         let wrong = violations(file, &format!("//! Header.\n{code}\n"));
         assert!(wrong.iter().any(|text| text.contains(why)), "{file}: {code}: {wrong:?}");

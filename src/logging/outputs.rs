@@ -4,7 +4,7 @@
 //! line is either written or counted as lost.
 
 use std::fs::{File, OpenOptions};
-use std::io::{self, Write};
+use std::io::{self, IsTerminal as _, Write};
 use std::os::fd::AsFd;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::os::unix::net::UnixDatagram;
@@ -14,6 +14,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use ringd::config::log::{LogFormat, LogOutput, LogRotation, LogSettings};
+use ringd_input::terminal;
 use tracing::{Level, Metadata};
 use tracing_appender::non_blocking::{ErrorCounter, NonBlocking, NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::fmt::MakeWriter;
@@ -73,11 +74,17 @@ impl Outputs {
     pub fn open(settings: &LogSettings) -> io::Result<Self> {
         let open = |output: &LogOutput| -> io::Result<Output> {
             Ok(match output {
-                LogOutput::Stderr => Output::of_stream(io::stderr(), settings.format),
-                LogOutput::Stdout => Output::of_stream(io::stdout(), settings.format),
+                LogOutput::Stderr => Output::of_stream(terminal::stderr(), settings.format),
+                LogOutput::Stdout => Output::of_stream(terminal::stdout(), settings.format),
                 LogOutput::Journal => Output::new(Journal::open()?, settings.format, true),
                 LogOutput::File(path) => {
-                    Output::new(LogFile::open(path.clone(), settings.rotation)?, settings.format, false)
+                    let file = LogFile::open(path.clone(), settings.rotation)?;
+                    // The path can be that of a terminal, such as /dev/tty.
+                    if file.file.is_terminal() {
+                        Output::of_stream(terminal::Output::new(file.file), settings.format)
+                    } else {
+                        Output::new(file, settings.format, false)
+                    }
                 }
             })
         };
@@ -106,11 +113,13 @@ impl Outputs {
 
 impl Output {
     /// Standard output or standard error. Lines have priorities if journald reads them.
-    fn of_stream(stream: impl Write + AsFd + Send + 'static, format: LogFormat) -> Self {
-        if leads_to_journal(&stream) {
-            Self::new(JournalStream(stream), format, true)
+    fn of_stream(stream: terminal::Output<impl Write + AsFd + Send + 'static>, format: LogFormat) -> Self {
+        if stream.is_terminal() {
+            Self::new(Terminal(stream), format, false)
+        } else if leads_to_journal(stream.target()) {
+            Self::new(JournalStream(stream.into_target()), format, true)
         } else {
-            Self::new(stream, format, false)
+            Self::new(stream.into_target(), format, false)
         }
     }
 
@@ -227,6 +236,19 @@ impl<W: Write> Write for QueueWriter<W> {
         self.report_losses();
         let _ = self.target.flush();
         Ok(())
+    }
+}
+
+/// Shows each event as one line, so that text from clients can't look like another event.
+struct Terminal<W>(terminal::Output<W>);
+
+impl<W: Write> Write for Terminal<W> {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        self.0.line(line.strip_suffix(b"\n").unwrap_or(line)).map(|()| line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
     }
 }
 

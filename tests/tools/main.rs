@@ -26,6 +26,7 @@ mod ringbench;
 mod ringctl;
 #[path = "../support/mod.rs"]
 mod support;
+mod terminal;
 mod top;
 #[path = "../support/v3.rs"]
 mod v3;

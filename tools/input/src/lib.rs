@@ -9,8 +9,12 @@
 //!   the value or logs a warning.
 //! - [`pem`] prepares the text of certificates and keys for a parser.
 //!
+//! The module [`terminal`] is for the other direction: text that people read.
+//!
 //! Messages never contain the value itself, because it may be a password. A caller may add the value of a variable unless
 //! [`may_be_secret`] returns true for the variable's name.
+
+pub mod terminal;
 
 use std::borrow::Cow;
 use std::fmt;
@@ -136,7 +140,8 @@ pub fn has_placeholder(value: &str) -> bool {
     is_variable || encloses("${", "}") || encloses("$(", ")") || encloses("{{", "}}") || value.contains("<no value>")
 }
 
-/// The text with invisible characters escaped, for messages. Other text stays as it is.
+/// Shows the invisible characters of a setting in a message about it, also in log files. To protect a terminal, use
+/// [`terminal`].
 #[must_use]
 pub fn visible(text: &str) -> Cow<'_, str> {
     if !text.contains(is_invisible) {

@@ -2,11 +2,14 @@
 //!
 //! Results go to standard output, errors and the progress bar to standard error.
 
+#[path = "../../arguments.rs"]
+mod arguments;
 mod cli;
 mod http;
 mod kubernetes;
 #[path = "../../man.rs"]
 mod man;
+mod output;
 mod process;
 mod progress;
 mod report;
@@ -21,7 +24,8 @@ mod wal;
 use std::net::SocketAddr;
 use std::process::ExitCode;
 
-use clap::{CommandFactory, Parser};
+use clap::CommandFactory;
+use ringd_input::terminal;
 
 use cli::{Cli, Command, LoadOptions, V3Options};
 use http::{RequestOptions, RequestTemplate, V2Operation};
@@ -33,21 +37,21 @@ use v2::{StopCondition, V2Plan};
 use v3::V3Plan;
 
 fn main() -> ExitCode {
-    let result = match Cli::parse().command {
+    let result = match arguments::parse::<Cli>().command {
         Command::Put(options) => run_v2(V2Operation::Put, &options).map_err(|e| e.to_string()),
         Command::Get(options) => run_v2(V2Operation::Get, &options).map_err(|e| e.to_string()),
         Command::V3(options) => run_v3(&options).map_err(|e| e.to_string()),
         Command::Kubernetes(options) => kubernetes::run(&options).map_err(|e| e.to_string()),
         Command::Wal(options) => wal::run(&options).map_err(|e| e.to_string()),
         Command::Man => {
-            print!("{}", man::page(&Cli::command()));
+            output::print(&man::page(&Cli::command()));
             Ok(())
         }
     };
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("ringbench: {error}");
+            terminal::report(&format!("ringbench: {error}"));
             ExitCode::FAILURE
         }
     }
@@ -109,9 +113,9 @@ fn print_results(
 ) -> Result<(), BenchError> {
     let report = LoadReport { name, streams, options, measurement };
     if options.json {
-        println!("{}", report.json())
+        output::print(&format!("{}\n", report.json()));
     } else {
-        print!("{}", report.text())
+        output::print(&report.text());
     }
     if measurement.completed == 0 {
         return Err(BenchError::NothingCompleted { errors: measurement.errors.summary() });

@@ -1,6 +1,5 @@
 //! A progress bar on standard error, shown only if that is a terminal.
 
-use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressStyle};
@@ -16,7 +15,7 @@ pub struct Progress {
 
 impl Progress {
     pub fn new(label: &str, now: Instant) -> Progress {
-        let bar = std::io::stderr().is_terminal().then(|| {
+        let bar = ringd_input::terminal::stderr().is_terminal().then(|| {
             let bar = ProgressBar::new(STEPS);
             let style = ProgressStyle::with_template("{prefix:5} [{bar:40}] {msg}").expect("constant template");
             bar.set_style(style.progress_chars("=> "));

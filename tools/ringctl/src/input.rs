@@ -6,7 +6,7 @@
 
 use std::io::{self, Read};
 
-use ringd_input::{Flaw, bare, decode, flaw};
+use ringd_input::{Flaw, bare, decode, flaw, terminal};
 use rustix::process::{Signal, kill_current_process_group};
 use rustix::termios::{LocalModes, OptionalActions, SpecialCodeIndex, tcgetattr, tcsetattr};
 
@@ -96,7 +96,7 @@ pub fn password(prompt: &str) -> Result<String, V2Exit> {
             .map_err(|e| output::usage_error(&format!("cannot hide the password: {e}")))?;
     }
     // The prompt follows after the input is hidden, so that the beginning of the password can't be visible.
-    output::print(prompt);
+    output::print(&terminal::item(prompt));
     let line = line_bytes(interrupt);
     if let Some(shown) = &shown {
         // An error means that the terminal is gone.

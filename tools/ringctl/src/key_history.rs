@@ -8,6 +8,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use ringd::history::text::{escape, short_value};
 use ringd_client::{Client, ClientError};
+use ringd_input::terminal::item;
 use serde_json::Value;
 
 use crate::flags::{FlagKind, FlagSpec, FlagValues, flag};
@@ -280,7 +281,7 @@ fn line(change: &Value, has_key: bool) -> String {
     words.extend(author(change));
     words.extend(change["trace"].as_str().map(|trace| format!("trace {trace}")));
     let line = format!("{number:>8}  {time:<12}  {:<8}  {}", text("action"), words.join("  "));
-    format!("{}\n", line.trim_end())
+    format!("{}\n", item(line.trim_end()))
 }
 
 /// The client, as far as it is known, and the member that received its request.

@@ -1,6 +1,6 @@
 //! Messages about the other API, which has its own keys and users. Only people at a terminal get them.
 
-use std::io::{self, IsTerminal};
+use ringd_input::terminal::stdout;
 
 use crate::command::API_VARIABLE;
 use crate::help::NAME;
@@ -13,7 +13,7 @@ fn other(api: &str) -> &'static str {
 
 /// After a command of API `api` has found no `what`, names the `command` that searches in the other API.
 pub fn print_if_nothing_found(api: &str, what: &str, command: &str) {
-    if io::stdout().is_terminal() && stderr_is_terminal() {
+    if stdout().is_terminal() && stderr_is_terminal() {
         let other = other(api);
         eprintln(&format!("API {other} has its own {what}: {API_VARIABLE}={other} {NAME} {command}"));
     }

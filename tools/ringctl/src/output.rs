@@ -1,14 +1,15 @@
-//! Writes to standard output and standard error. On a terminal, control characters in the text are escaped.
+//! Writes to standard output and standard error. [`ringd_input::terminal`] escapes the text for a terminal.
 //!
 //! The functions that return a [`V2Exit`] print an error first, in the format of etcdctl's commands of the v2 API.
 
 use std::fmt::Display;
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, Stdout, Write};
 
 use ringd_client::ClientError;
+use ringd_input::terminal::{Color, Output, report, stderr, stdout};
 
 use crate::hints::{login_flaw, v2_hint};
-use crate::terminal::{Highlight, escape_controls, highlight, highlight_error, stderr_is_terminal};
+use crate::terminal::stderr_is_terminal;
 
 /// The exit codes of the v2 API, which are those of etcdctl.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,25 +29,30 @@ pub enum V2Exit {
 /// The result of a command. An `Err` has only the exit code, because the message was already printed.
 pub type V2Result = Result<(), V2Exit>;
 
+/// Prints a value or a text with several lines. Names in the text need [`ringd_input::terminal::item`].
 pub fn print(text: &str) {
-    write_bytes(escape_controls(text, io::stdout().is_terminal()).as_bytes());
+    print_bytes(text.as_bytes());
 }
 
-/// Prints bytes without a conversion, except to a terminal.
+/// [`print()`] for bytes that may not be text.
 pub fn print_bytes(bytes: &[u8]) {
-    if io::stdout().is_terminal() { print(&String::from_utf8_lossy(bytes)) } else { write_bytes(bytes) }
+    write(|out| out.write_all(bytes));
+}
+
+/// Prints exactly one line.
+pub fn println(line: &str) {
+    write(|out| out.line(line.as_bytes()));
 }
 
 /// Prints a line, in colour if standard output supports colours.
-pub fn print_highlighted(line: &str, color: Highlight) {
-    let line = escape_controls(line, io::stdout().is_terminal());
-    write_bytes(format!("{}\n", highlight(&line, color)).as_bytes());
+pub fn print_highlighted(line: &str, color: Color) {
+    write(|out| out.colored_line(&[(line, Some(color))]));
 }
 
 /// If the reader of a pipe has closed it, the program ends successfully, like other filters.
-fn write_bytes(bytes: &[u8]) {
-    let mut out = io::stdout().lock();
-    if let Err(e) = out.write_all(bytes).and_then(|()| out.flush()) {
+fn write(write: impl FnOnce(&mut Output<Stdout>) -> io::Result<()>) {
+    let mut out = stdout();
+    if let Err(e) = write(&mut out).and_then(|()| out.flush()) {
         if e.kind() == io::ErrorKind::BrokenPipe {
             std::process::exit(0);
         }
@@ -55,16 +61,26 @@ fn write_bytes(bytes: &[u8]) {
     }
 }
 
-/// Writes a line to standard error. If standard error is closed, the command continues without its messages.
+/// Writes exactly one line to standard error.
 pub fn eprintln(line: &(impl Display + ?Sized)) {
-    writeln!(io::stderr().lock(), "{}", escape_controls(&line.to_string(), stderr_is_terminal())).ok();
+    report(&line.to_string());
+}
+
+/// Writes a text with several lines to standard error.
+pub fn eprint_lines(text: &str) {
+    stderr().write_all(format!("{text}\n").as_bytes()).ok();
 }
 
 /// Writes a line to standard error, in colour if standard error supports colours. The colour codes surround the line, because
 /// programs that control a terminal, such as `expect`, search for its complete text.
 pub fn eprintln_error(line: &str) {
-    let line = highlight_error(&escape_controls(line, stderr_is_terminal()), Highlight::Bad);
-    writeln!(io::stderr().lock(), "{line}").ok();
+    stderr().colored_line(&[(line, Some(Color::Bad))]).ok();
+}
+
+/// The lines of `text`, which describes `error`. Only the failures of several endpoints have a line each. Other line breaks
+/// come from a server.
+pub fn lines_of<'a>(text: &'a str, error: &ClientError) -> Vec<&'a str> {
+    if matches!(error, ClientError::Unavailable(_)) { text.split('\n').collect() } else { vec![text] }
 }
 
 /// The first names, separated by commas, for a message.
@@ -76,9 +92,9 @@ pub fn list_names<T: Display>(names: impl ExactSizeIterator<Item = T>) -> String
 
 /// Prints a failed call after `Error:`, with all details.
 pub fn call_error(error: &ClientError, exit: V2Exit) -> V2Exit {
-    eprintln_error(&format!("Error:  {error}"));
+    lines_of(&format!("Error:  {error}"), error).into_iter().for_each(eprintln_error);
     if let Some(detail) = error.detail() {
-        eprintln(&detail);
+        eprint_lines(&detail);
     }
     print_answers_and_hint(error);
     exit
@@ -91,7 +107,7 @@ fn print_answers_and_hint(error: &ClientError) {
         eprintln(flaw);
     }
     if let Some(hint) = v2_hint(error).filter(|_| stderr_is_terminal()) {
-        eprintln(hint);
+        eprint_lines(hint);
     }
 }
 
@@ -102,7 +118,7 @@ pub fn plain_call_error(error: &ClientError) -> V2Exit {
 
 /// [`plain_call_error`] with another text.
 pub fn plain_call_error_as(text: &(impl Display + ?Sized), error: &ClientError) -> V2Exit {
-    eprintln(text);
+    lines_of(&text.to_string(), error).into_iter().for_each(eprintln);
     print_answers_and_hint(error);
     V2Exit::BadArguments
 }

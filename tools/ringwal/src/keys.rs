@@ -10,13 +10,14 @@ use ringd::core::v3::Body;
 use ringd::history::change::{self, ApiVersion, HistoryPosition, put_text};
 use ringd::history::entries::{KeyEntry, below, damage_message, path_of};
 use ringd::history::text::{escape, seconds};
+use ringd_input::terminal::Color;
 use ringd_storage::ids::UnixNanos;
 use ringd_storage::payload::v3::Range;
 use serde_json::{Map, Value};
 
 use crate::history::{HistoryReader, TimeSpan};
 use crate::log::author;
-use crate::output::{Color, Painter};
+use crate::output::Out;
 use crate::similar::explain_missing_key;
 use crate::{CommandError, DirArgs, ExitStatus, api, point};
 
@@ -122,7 +123,7 @@ struct LastChange {
     object: Map<String, Value>,
 }
 
-pub fn blame(args: &AtArgs, notes: &mut Vec<String>, out: &mut dyn Write) -> Result<ExitStatus, CommandError> {
+pub fn blame(args: &AtArgs, notes: &mut Vec<String>, out: &mut Out) -> Result<ExitStatus, CommandError> {
     let mut history = HistoryReader::open(&args.common, TimeSpan { since: None, until: args.at })?;
     let mut blamed: BTreeMap<(ApiVersion, Vec<u8>), LastChange> = BTreeMap::new();
     while let Some(step) = history.next()? {
@@ -147,7 +148,6 @@ pub fn blame(args: &AtArgs, notes: &mut Vec<String>, out: &mut dyn Write) -> Res
             }
         }
     }
-    let painter = Painter::new();
     let is_directory = is_directory(history.machine(), &args.key);
     let found = below(history.machine(), &args.key, args.api, true);
     if found.is_empty() && !is_directory {
@@ -171,7 +171,11 @@ pub fn blame(args: &AtArgs, notes: &mut Vec<String>, out: &mut dyn Write) -> Res
         };
         let at = known.and_then(|known| known.at).map_or_else(|| "before the log".to_owned(), seconds);
         let who = known.map_or("", |known| &known.who);
-        writeln!(out, "{number:>8}  {at:<19}  {}  {}", painter.paint(&format!("{who:<24}"), Color::Dim), node.name())?;
+        out.colored_line(&[
+            (format!("{number:>8}  {at:<19}  "), None),
+            (format!("{who:<24}"), Some(Color::Dim)),
+            (format!("  {}", node.name()), None),
+        ])?;
     }
     history.check_end()?;
     history.print_note(args.common.json, notes, out)?;
@@ -187,7 +191,7 @@ fn is_unchanged(before: &KeyEntry<'_>, after: &KeyEntry<'_>) -> bool {
     }
 }
 
-pub fn diff(args: &DiffArgs, notes: &mut Vec<String>, out: &mut dyn Write) -> Result<ExitStatus, CommandError> {
+pub fn diff(args: &DiffArgs, notes: &mut Vec<String>, out: &mut Out) -> Result<ExitStatus, CommandError> {
     let (mut from, mut to) =
         (HistoryReader::at(&args.common, Some(args.from))?, HistoryReader::at(&args.common, Some(args.to))?);
     [&mut from, &mut to].into_iter().try_for_each(HistoryReader::check_end)?;
@@ -198,7 +202,6 @@ pub fn diff(args: &DiffArgs, notes: &mut Vec<String>, out: &mut dyn Write) -> Re
         notes.push(explain_missing_key(&args.common, &args.key));
     }
     let (mut old, mut new) = (old.iter().peekable(), new.iter().peekable());
-    let painter = Painter::new();
     loop {
         let order = match (old.peek(), new.peek()) {
             (None, None) => break,
@@ -234,7 +237,7 @@ pub fn diff(args: &DiffArgs, notes: &mut Vec<String>, out: &mut dyn Write) -> Re
             let values = [before, after].into_iter().flatten().filter_map(shown).collect::<Vec<_>>();
             line += &format!("  {}", values.join(" → "));
         }
-        writeln!(out, "{}", painter.paint(line.trim_end(), paint))?;
+        out.colored_line(&[(line.trim_end(), Some(paint))])?;
     }
     notes.push(to.note());
     Ok(ExitStatus::Fine)

@@ -3,6 +3,8 @@
 //! `ringwal` can read the log of a running member, whose last frame may be incomplete. No content of the files causes a panic.
 
 mod api;
+#[path = "../../arguments.rs"]
+mod arguments;
 mod dump;
 mod history;
 mod keys;
@@ -19,11 +21,12 @@ mod stat;
 mod top;
 mod verify;
 
-use std::io::{self, BufWriter, Write};
+use std::io::{self, Write};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Args, CommandFactory, Parser, Subcommand};
+use ringd_input::terminal::report;
 
 /// Inspects ringd's log and snapshots, without changing them
 ///
@@ -135,7 +138,7 @@ impl From<io::Error> for CommandError {
 }
 
 pub fn main() -> ExitCode {
-    let cli = Cli::parse();
+    let cli = arguments::parse::<Cli>();
     let mut notes = Vec::new();
     let result = match &cli.command {
         Command::Log(args) if !args.follow => output::through_pager(|out| log::run(args, &mut notes, out)),
@@ -149,11 +152,11 @@ pub fn main() -> ExitCode {
         Ok(ExitStatus::Fine) | Err(CommandError::OutputClosed) => ExitCode::SUCCESS,
         Ok(ExitStatus::Damaged) => ExitCode::from(1),
         Err(CommandError::Damage(message)) => {
-            let _ = writeln!(io::stderr(), "ringwal: {message}");
+            report(&format!("ringwal: {message}"));
             ExitCode::from(1)
         }
         Err(CommandError::Message(message)) => {
-            let _ = writeln!(io::stderr(), "ringwal: {message}");
+            report(&format!("ringwal: {message}"));
             ExitCode::from(2)
         }
     }
@@ -162,13 +165,12 @@ pub fn main() -> ExitCode {
 /// Prints notes for people to standard error, so that scripts don't read them.
 fn print_notes(notes: &mut Vec<String>) {
     for note in notes.drain(..) {
-        let _ = writeln!(io::stderr(), "note: {note}");
+        report(&format!("note: {note}"));
     }
 }
 
 fn run_without_pager(command: &Command, notes: &mut Vec<String>) -> Result<ExitStatus, CommandError> {
-    let mut out = BufWriter::new(io::stdout().lock());
-    let out: &mut dyn Write = &mut out;
+    let out = &mut output::buffered();
     let result = match command {
         Command::Log(args) => log::run(args, notes, out),
         Command::Blame(args) => keys::blame(args, notes, out),

@@ -11,9 +11,10 @@ use ringd::history::change::{ApiVersion, EntryContext, HistoryPosition, LoggedCh
 use ringd::history::select::KeySelection;
 use ringd::history::text::{escape, instant, short_value, shown_value, time_of_day};
 use ringd::history::{change, describe};
+use ringd_input::terminal::Color;
 
 use crate::history::{HistoryReader, TimeSpan};
-use crate::output::{Color, Painter};
+use crate::output::Out;
 use crate::similar::explain_missing_key;
 use crate::{CommandError, DirArgs, ExitStatus, api};
 
@@ -58,27 +59,23 @@ pub struct LogArgs {
     api: Option<ApiVersion>,
 }
 
+/// The parts of a line, with their colours.
+type Line = Vec<(String, Option<Color>)>;
+
 struct LineFormat {
     json: bool,
     patch: bool,
     with_key: bool,
-    painter: Painter,
     day: String,
 }
 
 /// Prints the changes. Keys without changes are explained in `notes`.
-pub fn run(args: &LogArgs, notes: &mut Vec<String>, out: &mut dyn Write) -> Result<ExitStatus, CommandError> {
+pub fn run(args: &LogArgs, notes: &mut Vec<String>, out: &mut Out) -> Result<ExitStatus, CommandError> {
     let mut history = HistoryReader::open(&args.common, args.span)?;
     let mut selection = KeySelection::new(&args.keys, args.api);
     history.load_current(&mut selection)?;
     let json = args.common.json;
-    let mut lines = LineFormat {
-        json,
-        patch: args.patch,
-        with_key: !selection.is_single_key(),
-        painter: Painter::new(),
-        day: String::new(),
-    };
+    let mut lines = LineFormat { json, patch: args.patch, with_key: !selection.is_single_key(), day: String::new() };
     // With `--lines` or `--reverse`, past changes are printed when the latest ones are known.
     let mut kept_max = args.number.or(args.reverse.then_some(REVERSED_LINES_MAX));
     // Kept lines may be dropped or reversed, so each has its own date instead of a heading per day.
@@ -92,8 +89,8 @@ pub fn run(args: &LogArgs, notes: &mut Vec<String>, out: &mut dyn Write) -> Resu
         let Ok(Some(step)) = next else {
             // The changes before damaged data are printed, too.
             let text = kept.drain(..);
-            let text: Vec<String> = if args.reverse { text.rev().collect() } else { text.collect() };
-            text.iter().try_for_each(|line: &String| out.write_all(line.as_bytes()))?;
+            let text: Vec<Line> = if args.reverse { text.rev().collect() } else { text.collect() };
+            text.iter().try_for_each(|line| out.colored_line(line))?;
             next?;
             if is_past {
                 notes.extend(selection.unchanged().map(|key| explain_missing_key(&args.common, &key)));
@@ -130,7 +127,10 @@ pub fn run(args: &LogArgs, notes: &mut Vec<String>, out: &mut dyn Write) -> Resu
             }
             let line = lines.line(&change, &cause, &history.machine().members, is_dated);
             let Some(max) = kept_max else {
-                out.write_all(line.as_bytes())?;
+                if !is_dated && let Some(heading) = lines.heading(&cause) {
+                    out.colored_line(&[(heading, Some(Color::Dim))])?;
+                }
+                out.colored_line(&line)?;
                 continue;
             };
             kept.push_back(line);
@@ -146,21 +146,15 @@ pub fn run(args: &LogArgs, notes: &mut Vec<String>, out: &mut dyn Write) -> Resu
 }
 
 impl LineFormat {
-    fn line(
-        &mut self,
-        change: &LoggedChange<'_>,
-        cause: &EntryContext<'_>,
-        members: &Membership,
-        is_dated: bool,
-    ) -> String {
+    /// The heading that precedes the first change of a day.
+    fn heading(&mut self, cause: &EntryContext<'_>) -> Option<String> {
+        self.day = day(cause).filter(|day| !self.json && *day != self.day)?;
+        Some(format!("-- {} --", self.day))
+    }
+
+    fn line(&self, change: &LoggedChange<'_>, cause: &EntryContext<'_>, members: &Membership, is_dated: bool) -> Line {
         if self.json {
-            return format!("{}\n", serde_json::Value::Object(change.object(cause, members)));
-        }
-        let mut line = String::new();
-        let day = cause.at.map_or_else(String::new, |at| instant(at)[..10].to_owned());
-        if !is_dated && !day.is_empty() && day != self.day {
-            line = format!("{}\n", self.painter.paint(&format!("-- {day} --"), Color::Dim));
-            self.day.clone_from(&day);
+            return vec![(serde_json::Value::Object(change.object(cause, members)).to_string(), None)];
         }
         let number = match change.position {
             HistoryPosition::Index(index) => index.to_string(),
@@ -168,14 +162,14 @@ impl LineFormat {
             HistoryPosition::Nowhere => "-".to_owned(),
         };
         let time = cause.at.map_or_else(String::new, time_of_day);
-        let time = if is_dated { format!("{day} {time}") } else { time };
+        let time = if is_dated { format!("{} {time}", day(cause).unwrap_or_default()) } else { time };
         let paint = match () {
             () if change.refused.is_some() => Color::Odd,
             () if change.removes => Color::Bad,
             () => Color::Good,
         };
-        let action = self.painter.paint(&format!("{:<8}", change.action), paint);
-        line += &format!("{number:>8}  {time:<12}  {action}");
+        let mut line =
+            vec![(format!("{number:>8}  {time:<12}  "), None), (format!("{:<8}", change.action), Some(paint))];
         let mut words = Vec::new();
         if self.with_key && !change.key.is_empty() {
             words.push(escape(&change.key, false) + if change.is_dir { "/" } else { "" });
@@ -185,21 +179,18 @@ impl LineFormat {
         words.extend(change.ttl.map(|ttl| format!("ttl {ttl}s")));
         words.extend(change.lease.map(|lease| format!("lease {:016x}", lease.get())));
         words.extend((!change.details.is_empty()).then(|| describe::line(&change.details)));
+        let mut words: Line = words.into_iter().map(|word| (word, None)).collect();
         if let Some((code, why)) = &change.refused {
             let code = code.map_or_else(String::new, |code| format!("{code} "));
             let why = escape(why.as_bytes(), false).replace("\\x20", " ");
-            words.push(self.painter.paint(&format!("refused: {code}{why}"), Color::Odd));
+            words.push((format!("refused: {code}{why}"), Some(Color::Odd)));
         }
-        words.extend(author(cause, members).map(|who| self.painter.paint(&who, Color::Dim)));
-        words.extend(cause.client.trace.map(|trace| self.painter.paint(&format!("trace {trace}"), Color::Dim)));
+        words.extend(author(cause, members).map(|who| (who, Some(Color::Dim))));
+        words.extend(cause.client.trace.map(|trace| (format!("trace {trace}"), Some(Color::Dim))));
         if !cause.is_committed {
-            words.push("(not known to be committed)".to_owned());
+            words.push(("(not known to be committed)".to_owned(), None));
         }
-        for word in words {
-            line += "  ";
-            line += &word;
-        }
-        line.push('\n');
+        line.extend(words.into_iter().flat_map(|word| [("  ".to_owned(), None), word]));
         line
     }
 
@@ -212,6 +203,10 @@ impl LineFormat {
             (_, value) => value.filter(|_| change.action != "refresh"),
         }
     }
+}
+
+fn day(cause: &EntryContext<'_>) -> Option<String> {
+    cause.at.map(|at| instant(at)[..10].to_owned())
 }
 
 /// The user, the address and the program of the client, as far as they are known.

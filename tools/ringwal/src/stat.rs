@@ -4,6 +4,7 @@
 use std::io::{ErrorKind, Write};
 
 use ringd::history::text::instant;
+use ringd_input::terminal;
 use ringd_storage::format::PAGE_BYTES;
 use ringd_storage::fs::{FsFile, FsMedium};
 use ringd_storage::medium::{Access, Medium};
@@ -103,7 +104,8 @@ fn text(object: &Map<String, Value>, out: &mut dyn Write) -> std::io::Result<()>
             Value::Array(items) if items.iter().any(|item| item.is_object() || item.is_string()) => {
                 writeln!(out, "{name:width$} {}", items.len())?;
                 for item in items {
-                    writeln!(out, "{:width$} {}", "", item.as_str().map_or_else(|| item.to_string(), str::to_owned))?;
+                    let item = item.as_str().map_or_else(|| item.to_string(), str::to_owned);
+                    writeln!(out, "{:width$} {}", "", terminal::item(&item))?;
                 }
             }
             Value::Array(items) if name == "snapshots" || name == "damaged" => {

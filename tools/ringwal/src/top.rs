@@ -6,6 +6,7 @@ use std::io::Write;
 use clap::{Args, ValueEnum};
 use ringd::history::change::{self, EntryContext, LoggedChange};
 use ringd::history::text::escape;
+use ringd_input::terminal;
 use ringd_storage::ids::UnixNanos;
 use serde_json::json;
 
@@ -124,6 +125,7 @@ pub fn run(args: &TopArgs, notes: &mut Vec<String>, out: &mut dyn Write) -> Resu
             writeln!(out, "{object}")?;
         } else {
             let WriteTotals { writes, refused, bytes } = totals;
+            let name = terminal::item(name);
             writeln!(out, "{writes:>10} {rate:>9.1} {refused:>8} {bytes:>12} {:>6.1}%  {name}", 100.0 * share)?;
         }
     }

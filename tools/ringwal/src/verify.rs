@@ -3,6 +3,7 @@
 use std::io::{ErrorKind, Write};
 
 use ringd::history::text::seconds;
+use ringd_input::terminal::item;
 use ringd_storage::datadir::ReadOnlyDirs;
 use ringd_storage::format::PAGE_BYTES;
 use ringd_storage::fs::FsMedium;
@@ -90,14 +91,11 @@ fn print_report(findings: &[Finding], notes: &[String], json: bool, out: &mut dy
         writeln!(out, "{}", json!({"ok": findings.is_empty(), "findings": findings, "notes": notes}))?;
     } else {
         for finding in findings {
-            writeln!(
-                out,
-                "file:    {}\noffset:  {}\nverdict: {}\nremedy:  {}\n",
-                finding.file, finding.offset, finding.verdict, finding.remedy
-            )?;
+            let [file, verdict, remedy] = [&finding.file, &finding.verdict, &finding.remedy].map(|text| item(text));
+            writeln!(out, "file:    {file}\noffset:  {}\nverdict: {verdict}\nremedy:  {remedy}\n", finding.offset)?;
         }
         for note in notes {
-            writeln!(out, "note: {note}")?;
+            writeln!(out, "note: {}", item(note))?;
         }
         let commands: Vec<&str> = findings.iter().flat_map(Finding::commands).collect();
         if !commands.is_empty() {

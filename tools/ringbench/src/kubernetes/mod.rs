@@ -11,7 +11,10 @@ mod schedule;
 
 use std::time::Duration;
 
+use ringd_input::terminal;
+
 use crate::cli::{KubernetesOptions, MAX_NODES};
+use crate::output;
 use crate::process;
 use crate::progress::Progress;
 use crate::results::BenchError;
@@ -87,9 +90,9 @@ pub fn run(options: &KubernetesOptions) -> Result<(), BenchError> {
     let nodes = options.nodes as u32;
     let report = if options.find { cluster.find(nodes)? } else { cluster.measure(nodes, options.duration, false)? };
     if options.json {
-        println!("{}", report.json());
+        output::print(&format!("{}\n", report.json()));
     } else {
-        print!("{}", report.text());
+        output::print(&report.text());
     }
     if report.results.total.completed == 0 {
         return Err(BenchError::NothingCompleted { errors: report.results.total.errors.summary() });
@@ -145,7 +148,7 @@ impl Cluster<'_> {
         let Results { total, watch_delay, .. } = &report.results;
         let [requests, events] = [&total.latency, watch_delay].map(|times| times.value_at_quantile(0.99) as f64 / 1e6);
         let errors = total.errors.summary();
-        eprintln!("{nodes} nodes: p99 {requests:.1} ms, watch delay {events:.1} ms, errors: {errors}");
+        terminal::report(&format!("{nodes} nodes: p99 {requests:.1} ms, watch delay {events:.1} ms, errors: {errors}"));
         Ok(report)
     }
 

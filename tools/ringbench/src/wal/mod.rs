@@ -15,10 +15,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
+use ringd_input::terminal;
 use ringd_storage::fs::FsMedium;
 use signal_hook::consts::{SIGINT, SIGTERM};
 
 use crate::cli::{QUICK_SAMPLES, WalBenchOptions};
+use crate::output;
 use crate::progress::Progress;
 use append::AppendMethod;
 use measure::{DiskFloor, GROUPS, INITIAL_CONTENTS, InitialContent, MeasuredFile, WalBenchError, WalMeasurement};
@@ -36,7 +38,7 @@ struct TemporaryDirectory {
 impl Drop for TemporaryDirectory {
     fn drop(&mut self) {
         if let Err(error) = std::fs::remove_dir_all(&self.path) {
-            eprintln!("ringbench: cannot remove {}: {error}", self.path.display());
+            terminal::report(&format!("ringbench: cannot remove {}: {error}", self.path.display()));
         }
     }
 }
@@ -96,9 +98,9 @@ pub fn run(options: &WalBenchOptions) -> Result<(), WalBenchError> {
     let measurements: Vec<WalMeasurement> = files.into_iter().flat_map(MeasuredFile::measurements).collect();
     let report = report::WalReport { dir: &options.dir, rounds: samples, floor: &floor, measurements: &measurements };
     if options.json {
-        println!("{}", report.json())
+        output::print(&format!("{}\n", report.json()));
     } else {
-        print!("{}", report.text())
+        output::print(&report.text());
     }
     Ok(())
 }

@@ -46,7 +46,7 @@ impl MemberMetrics {
         let details = &vars["ringd.hot_prefixes"];
         let prefixes = details["prefixes"].as_array().map(Vec::as_slice).unwrap_or_default();
         let hot = prefixes.iter().filter_map(|one| {
-            // Clients choose the names of keys, which can contain commands for the terminal.
+            // Each prefix has one line of the table, also in a pipe.
             let name = one["prefix"].as_str()?.chars().take(PREFIX_CHARS_MAX);
             let shown = name.map(|c| if c.is_control() { '\u{fffd}' } else { c }).collect();
             Some((shown, one["count"].as_f64()?))

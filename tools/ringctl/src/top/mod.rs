@@ -7,7 +7,7 @@ mod screen;
 mod status;
 mod view;
 
-use std::io::{self, IsTerminal};
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, TryRecvError, sync_channel};
@@ -17,6 +17,7 @@ use std::time::Duration;
 use ratatui::DefaultTerminal;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyEvent, KeyEventKind, KeyModifiers};
 use ringd_client::Client;
+use ringd_input::terminal::stdout;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
 use self::metrics::{ClusterSample, ClusterSampler};
@@ -41,7 +42,7 @@ pub fn show(flags: &FlagValues, as_given: bool, client: impl FnOnce() -> Result<
     if flags.is_set("json") && !once {
         return Err(output::plain_error("--json requires --once"));
     }
-    if !once && !io::stdout().is_terminal() {
+    if !once && !stdout().is_terminal() {
         return Err(output::plain_error("standard output is not a terminal: use --once"));
     }
     let mut sampler = ClusterSampler::new(client()?, as_given);
@@ -68,7 +69,7 @@ pub fn show(flags: &FlagValues, as_given: bool, client: impl FnOnce() -> Result<
 
 /// The width of standard output in characters. It is unlimited if standard output isn't a terminal.
 fn width() -> usize {
-    rustix::termios::tcgetwinsize(io::stdout()).map_or(usize::MAX, |size| match size.ws_col {
+    rustix::termios::tcgetwinsize(stdout().target()).map_or(usize::MAX, |size| match size.ws_col {
         0 => usize::MAX,
         columns => usize::from(columns),
     })

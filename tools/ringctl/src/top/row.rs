@@ -1,5 +1,9 @@
 //! The figures of one member. Unknown figures are `None`.
 
+use std::borrow::Cow;
+
+use ringd_input::terminal::item;
+
 #[derive(Clone, Debug, Default)]
 pub struct MemberRow {
     pub id: String,
@@ -39,7 +43,7 @@ pub struct MemberRow {
 
 impl MemberRow {
     /// The name, or the ID of a member without a name.
-    pub fn label(&self) -> &str {
-        if self.name.is_empty() { &self.id } else { &self.name }
+    pub fn label(&self) -> Cow<'_, str> {
+        item(if self.name.is_empty() { &self.id } else { &self.name })
     }
 }

@@ -5,6 +5,7 @@ use ratatui::layout::{Constraint, Layout};
 use ratatui::style::{Color, Modifier, Style};
 use ratatui::text::Line;
 use ratatui::widgets::{Block, Paragraph, Row, Table, TableState};
+use ringd_input::terminal::{Layout::OneLine, escape, item};
 
 use super::view::{COLUMN_GAP, ClusterView, TITLES, percent, size};
 
@@ -55,7 +56,7 @@ pub fn draw(frame: &mut Frame<'_>, view: &ClusterView, selected: usize, error: O
     let details = view.members.get(selected).map_or_else(Vec::new, |row| {
         let number = |value: Option<f64>| value.map_or_else(|| "-".to_owned(), |value| format!("{value:.0}"));
         vec![
-            Line::from(format!("{} {} {}", row.label(), row.id, row.client_urls.join(","))),
+            Line::from(format!("{} {} {}", row.label(), row.id, item(&row.client_urls.join(",")))),
             Line::from(format!(
                 "{} connections, {} writes wait, applied {}, quota {}",
                 number(row.connections),
@@ -64,17 +65,25 @@ pub fn draw(frame: &mut Frame<'_>, view: &ClusterView, selected: usize, error: O
                 size(row.quota_bytes)
             )),
             Line::from(omitted_cells(&columns, &row.cells())),
-            Line::from(row.error.clone().unwrap_or_default()),
+            Line::from(item(row.error.as_deref().unwrap_or_default())),
         ]
     });
     frame.render_widget(Paragraph::new(details).block(Block::bordered().title("member")), detail);
 
-    let prefixes = view.hot.iter().map(|(prefix, share)| Line::from(format!("{:>8}  {prefix}", percent(*share))));
+    let prefixes =
+        view.hot.iter().map(|(prefix, share)| Line::from(format!("{:>8}  {}", percent(*share), item(prefix))));
     let title = Block::bordered().title("hottest prefixes, share of requests");
     frame.render_widget(Paragraph::new(prefixes.collect::<Vec<_>>()).block(title), hot);
 
-    let foot_line = error.map_or_else(|| Line::from(KEYS), |why| Line::styled(why.to_owned(), Color::Red));
+    let foot_line = error.map_or_else(|| Line::from(KEYS), |why| Line::styled(item(why), Color::Red));
     frame.render_widget(foot_line, foot);
+
+    // ratatui writes to the terminal by itself, so text that wasn't escaped above must not stay.
+    for cell in &mut frame.buffer_mut().content {
+        if escape(cell.symbol(), OneLine) != cell.symbol() {
+            cell.set_symbol("\u{fffd}");
+        }
+    }
 }
 
 /// Divides a sentence into lines of at most `width` characters. A longer word has its own line.

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use ringd_input::terminal::item;
 use serde_json::{Value, json};
 
 use super::metrics::{ClusterSample, MemberMetrics, MemberSample};
@@ -67,7 +68,7 @@ impl ClusterView {
     /// A summary of the cluster in one line.
     pub fn headline(&self) -> String {
         let reachable = self.members.iter().filter(|row| row.error.is_none()).count();
-        let leader = self.leader().map_or("none", |row| row.label());
+        let leader = self.leader().map_or("none".into(), MemberRow::label);
         let [raft, etcd] = self.indexes();
         format!(
             "leader {leader} | {reachable} of {} members reached | raft index {} | etcd index {} | {} ops/s",
@@ -119,7 +120,7 @@ impl ClusterView {
         }
         for row in &self.members {
             if let Some(error) = &row.error {
-                text.push_str(&format!("{}: {error}\n", row.label()));
+                text.push_str(&format!("{}: {}\n", row.label(), item(error)));
             }
         }
         if !self.hot.is_empty() {
@@ -174,7 +175,7 @@ impl MemberRow {
             _ => self.role.unwrap_or("-").to_owned(),
         };
         [
-            self.label().to_owned(),
+            self.label().into_owned(),
             role,
             integer(self.term),
             integer(self.raft_index),

@@ -2,10 +2,11 @@
 //! exit code 1, except those of the request for the list of members, which precedes each command.
 
 use ringd_client::{Permissions, User};
+use ringd_input::terminal::item;
 
 use crate::command::Invocation;
 use crate::output::{self, V2Exit, V2Result};
-use crate::{input, other_api, terminal};
+use crate::{input, other_api};
 
 const NEW_PASSWORD: &str = "New password: ";
 
@@ -31,12 +32,12 @@ fn check_new(what: &str, text: &str) -> V2Result {
 }
 
 fn print_line(text: &str) -> V2Result {
-    output::print(&format!("{text}\n"));
+    output::println(text);
     Ok(())
 }
 
 fn print_names(list: &[String]) -> V2Result {
-    output::print(&list.iter().map(|name| format!("{}\n", terminal::escape_name(name))).collect::<String>());
+    output::print(&list.iter().map(|name| format!("{}\n", item(name))).collect::<String>());
     Ok(())
 }
 
@@ -58,13 +59,14 @@ pub fn user_add(call: &Invocation) -> V2Result {
 pub fn user_get(call: &Invocation) -> V2Result {
     let name = user(call)?;
     let found = call.client()?.user(name).map_err(|e| output::plain_call_error(&e))?;
-    print_line(&user_text(&found))
+    output::print(&user_text(&found));
+    Ok(())
 }
 
 /// Like etcdctl, prints as many additional spaces before the roles as there are roles.
 fn user_text(user: &User) -> String {
     let blanks = " ".repeat(user.roles.len());
-    format!("User: {}\nRoles: {blanks}{}", user.name, user.roles.join(" "))
+    format!("User: {}\nRoles: {blanks}{}\n", item(&user.name), item(&user.roles.join(" ")))
 }
 
 pub fn user_list(call: &Invocation) -> V2Result {
@@ -132,11 +134,11 @@ pub fn role_add(call: &Invocation) -> V2Result {
 pub fn role_get(call: &Invocation) -> V2Result {
     let name = role(call)?;
     let found = call.client()?.role(name).map_err(|e| output::plain_call_error(&e))?;
-    let mut text = format!("Role: {}\n", found.name);
+    let mut text = format!("Role: {}\n", item(&found.name));
     for (title, patterns) in [("KV Read:", &found.permissions.read), ("KV Write:", &found.permissions.write)] {
         text.push_str(title);
         text.push('\n');
-        patterns.iter().flatten().for_each(|pattern| text.push_str(&format!("\t{}\n", terminal::escape_name(pattern))));
+        patterns.iter().flatten().for_each(|pattern| text.push_str(&format!("\t{}\n", item(pattern))));
     }
     output::print(&text);
     Ok(())

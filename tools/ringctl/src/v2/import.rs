@@ -132,7 +132,7 @@ pub fn run(call: &Invocation) -> V2Result {
     }
     selection.directories.iter().try_for_each(|item| make_directory(first, item, false))?;
     let written = write_nodes(clients, &selection.files)?;
-    output::print(&format!("finished importing {written} keys\n"));
+    output::println(&format!("finished importing {written} keys"));
     Ok(())
 }
 
@@ -161,7 +161,7 @@ fn handle_newer_nodes(client: &mut Client, key: &str, kinds: &HashMap<String, bo
                 output::call_error(&error, V2Exit::Server)
             },
         )?;
-        output::print(&format!("removed {} keys and directories that did not exist then\n", newer.len()));
+        output::println(&format!("removed {} keys and directories that did not exist then", newer.len()));
     } else if !newer.is_empty() {
         let count = newer.len();
         output::eprintln(&format!(

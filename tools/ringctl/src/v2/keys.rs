@@ -4,11 +4,12 @@
 use std::io::Read;
 
 use ringd_client::{ClientError, Condition, GetOptions, Node, Response, SetOptions};
+use ringd_input::terminal::item;
 
 use crate::command::Invocation;
 use crate::flags::Arg;
 use crate::output::{self, V2Exit, V2Result};
-use crate::{go, other_api, terminal};
+use crate::{go, other_api};
 
 const SIMPLE: &str = "simple";
 /// The code of the v2 API for a missing key.
@@ -157,7 +158,7 @@ pub fn ls(call: &Invocation) -> V2Result {
     let mut text = String::new();
     if let Some(node) = &response.node {
         if !node.dir {
-            text.push_str(&format!("{}\n", terminal::escape_name(&node.key)));
+            text.push_str(&format!("{}\n", item(&node.key)));
         }
         node.nodes.iter().for_each(|child| list(child, call.flags.is_set("p"), &mut text));
     }
@@ -170,7 +171,7 @@ pub fn ls(call: &Invocation) -> V2Result {
 
 /// Adds the keys of a node and of everything below it, parents first.
 fn list(node: &Node, mark_directories: bool, text: &mut String) {
-    text.push_str(&terminal::escape_name(&node.key));
+    text.push_str(&item(&node.key));
     if node.dir && mark_directories {
         text.push('/');
     }
@@ -190,7 +191,9 @@ pub fn print_response(response: &Response, format: &str) {
         "extended" => {
             let mut text = format!(
                 "Key: {}\nCreated-Index: {}\nModified-Index: {}\n",
-                node.key, node.created_index, node.modified_index
+                item(&node.key),
+                node.created_index,
+                node.modified_index
             );
             if let Some(prev) = &response.prev_node {
                 text.push_str(&format!("PrevNode.Value: {}\n", prev.value));
@@ -201,7 +204,7 @@ pub fn print_response(response: &Response, format: &str) {
             }
             output::print(&text);
         }
-        "json" => output::print(&format!("{}\n", go::json(response))),
+        "json" => output::println(&go::json(response)),
         other => output::eprintln(&format!("Unsupported output format: {other}")),
     }
 }

@@ -4,13 +4,13 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use ringd_client::{BadEndpoint, Client, Endpoint, Member};
+use ringd_input::terminal::Color;
 
 use super::connect::split_endpoints;
 use crate::command::Invocation;
 use crate::flags::Arg;
 use crate::output::{self, V2Exit, V2Result};
-use crate::terminal::{self, Highlight};
-use crate::{endpoints, top};
+use crate::{endpoints, terminal, top};
 
 /// Pause between two checks of `cluster-health --forever`.
 const HEALTH_PAUSE: Duration = Duration::from_secs(10);
@@ -25,19 +25,18 @@ pub fn list(call: &Invocation) -> V2Result {
     let members = client.members().map_err(|e| output::plain_call_error(&e))?;
     let leader =
         client.leader().map_err(|e| output::plain_call_error_as(&format!("Failed to get leader:  {e}"), &e))?;
-    let lines: String = members.iter().map(|member| format_member(member, &leader)).collect();
-    output::print(&lines);
+    members.iter().for_each(|member| output::println(&format_member(member, &leader)));
     Ok(())
 }
 
 fn format_member(member: &Member, leader: &Member) -> String {
-    let (id, name) = (&member.id, terminal::escape_name(&member.name));
+    let (id, name) = (&member.id, &member.name);
     let (peers, clients) = (member.peer_urls.join(","), member.client_urls.join(","));
     if name.is_empty() {
-        format!("{id}[unstarted]: peerURLs={peers}\n")
+        format!("{id}[unstarted]: peerURLs={peers}")
     } else {
         let leads = *id == leader.id;
-        format!("{id}: name={name} peerURLs={peers} clientURLs={clients} isLeader={leads}\n")
+        format!("{id}: name={name} peerURLs={peers} clientURLs={clients} isLeader={leads}")
     }
 }
 
@@ -48,7 +47,7 @@ pub fn add(call: &Invocation) -> V2Result {
     let mut client = call.client()?;
     endpoints::check_peer_url(url).map_err(|why| output::plain_error(&why))?;
     let added = client.add_member(url.trim()).map_err(|e| output::plain_call_error(&e))?;
-    output::print(&format!("Added member named {name} with ID {} to cluster\n", added.id));
+    output::println(&format!("Added member named {name} with ID {} to cluster", added.id));
     let members = client.members().map_err(|e| output::plain_call_error(&e))?;
     let mut cluster = Vec::new();
     for member in &members {
@@ -73,10 +72,9 @@ pub fn remove(call: &Invocation) -> V2Result {
     })?;
     for namesake in members.iter().filter(|member| member.name == id) {
         let (name, id) = (&namesake.name, &namesake.id);
-        output::eprintln(&format!(
-            "Found a member named {name}; if this is correct, please use its ID, eg:\n\tringctl member remove {id}"
-        ));
-        output::eprintln(&format!("For more details, read the documentation at {REMOVAL_PAGE}\n"));
+        output::eprintln(&format!("Found a member named {name}; if this is correct, please use its ID, eg:"));
+        output::eprint_lines(&format!("\tringctl member remove {id}"));
+        output::eprint_lines(&format!("For more details, read the documentation at {REMOVAL_PAGE}\n"));
     }
     if !members.iter().any(|member| member.id == id) {
         return Err(output::plain_error(&format!("Couldn't find a member in the cluster with an ID of {id}.")));
@@ -86,7 +84,7 @@ pub fn remove(call: &Invocation) -> V2Result {
         let text = format!("Received an error trying to remove member {id}: {e}");
         output::plain_call_error_as(text.trim_end(), &e)
     })?;
-    output::print(&format!("Removed member {id} from cluster\n"));
+    output::println(&format!("Removed member {id} from cluster"));
     Ok(())
 }
 
@@ -99,7 +97,7 @@ pub fn update(call: &Invocation) -> V2Result {
     let mut client = call.client()?;
     let urls = endpoints::peer_urls(urls).map_err(|why| output::plain_error(&why))?;
     client.update_member(id, &urls).map_err(|e| output::plain_call_error(&e))?;
-    output::print(&format!("Updated member with ID {id} in cluster\n"));
+    output::println(&format!("Updated member with ID {id} in cluster"));
     Ok(())
 }
 
@@ -117,9 +115,9 @@ pub fn health(call: &Invocation) -> V2Result {
     loop {
         let healthy = members.iter().filter(|member| check_health(&mut client, member)).count();
         let (verdict, color) = match healthy {
-            n if n == members.len() => ("cluster is healthy", Highlight::Good),
-            0 => ("cluster is unavailable", Highlight::Bad),
-            _ => ("cluster is degraded", Highlight::Bad),
+            n if n == members.len() => ("cluster is healthy", Color::Good),
+            0 => ("cluster is unavailable", Color::Bad),
+            _ => ("cluster is degraded", Color::Bad),
         };
         output::print_highlighted(verdict, color);
         if !forever {
@@ -135,12 +133,12 @@ fn check_health(client: &mut Client, member: &Member) -> bool {
     let id = &member.id;
     if member.client_urls.is_empty() {
         let text = format!("member {id} is unreachable: no available published client urls");
-        output::print_highlighted(&text, Highlight::Bad);
+        output::print_highlighted(&text, Color::Bad);
         return false;
     }
     for url in &member.client_urls {
         let print_failure = |why: &dyn std::fmt::Display| {
-            output::print(&format!("failed to check the health of member {id} on {url}: {why}\n"));
+            output::println(&format!("failed to check the health of member {id} on {url}: {why}"));
         };
         let endpoint: Endpoint = match url.parse() {
             Ok(endpoint) => endpoint,
@@ -152,12 +150,12 @@ fn check_health(client: &mut Client, member: &Member) -> bool {
         match client.health(&endpoint) {
             Ok(true) => {
                 let text = format!("member {id} is healthy: got healthy result from {url}");
-                output::print_highlighted(&text, Highlight::Good);
+                output::print_highlighted(&text, Color::Good);
                 return true;
             }
             Ok(false) => {
                 let text = format!("member {id} is unhealthy: got unhealthy result from {url}");
-                output::print_highlighted(&text, Highlight::Bad);
+                output::print_highlighted(&text, Color::Bad);
                 if terminal::stderr_is_terminal() {
                     health_problems(client, &endpoint).iter().for_each(output::eprintln);
                 }
@@ -167,7 +165,7 @@ fn check_health(client: &mut Client, member: &Member) -> bool {
         }
     }
     let text = format!("member {id} is unreachable: [{}] are all unreachable", member.client_urls.join(" "));
-    output::print_highlighted(&text, Highlight::Bad);
+    output::print_highlighted(&text, Color::Bad);
     false
 }
 
@@ -237,7 +235,7 @@ mod tests {
     fn new_members_have_no_name_and_no_client_urls() {
         let leader = Member { id: "a".into(), name: "n".into(), ..Member::default() };
         let fresh = Member { id: "b".into(), peer_urls: vec!["http://h:1".into()], ..Member::default() };
-        assert_eq!(format_member(&fresh, &leader), "b[unstarted]: peerURLs=http://h:1\n");
-        assert_eq!(format_member(&leader, &leader), "a: name=n peerURLs= clientURLs= isLeader=true\n");
+        assert_eq!(format_member(&fresh, &leader), "b[unstarted]: peerURLs=http://h:1");
+        assert_eq!(format_member(&leader, &leader), "a: name=n peerURLs= clientURLs= isLeader=true");
     }
 }

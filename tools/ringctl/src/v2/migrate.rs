@@ -173,13 +173,13 @@ pub fn run(call: &Invocation) -> V2Result {
             )));
         }
         if difference == Difference::default() {
-            output::print(&format!("equal at index {index}, {} nodes\n", wanted.len()));
+            output::println(&format!("equal at index {index}, {} nodes", wanted.len()));
             if call.flags.is_set("once") {
                 return Ok(());
             }
         } else {
             let (writes, removals) = (difference.writes(), difference.surplus.len());
-            output::print(&format!("at index {index}, {writes} nodes behind, {removals} to remove\n"));
+            output::println(&format!("at index {index}, {writes} nodes behind, {removals} to remove"));
             target.apply(&difference)?;
         }
         earlier = Some(wanted);

@@ -13,7 +13,6 @@ use super::keys::print_response;
 use crate::command::Invocation;
 use crate::flags::Arg;
 use crate::output::{self, V2Exit, V2Result};
-use crate::terminal;
 
 /// Maximum number of running programs, so that a burst of events can't overload the machine.
 const RUNNING_MAX: usize = 64;
@@ -29,7 +28,7 @@ pub fn watch(call: &Invocation) -> V2Result {
         let response = watch.next_event().map_err(|e| output::call_error(&e, V2Exit::Server))?;
         let Some(node) = response.node.as_ref().filter(|n| !n.dir) else { continue };
         if recursive {
-            output::print(&format!("[{}] {}\n", response.action, terminal::escape_name(&node.key)));
+            output::println(&format!("[{}] {}", response.action, node.key));
         }
         print_response(&response, call.format());
         if !call.flags.is_set("forever") {

@@ -124,15 +124,15 @@ impl LoadTest {
         let deleted: DeleteRangeResponse = client.call(Method::DeleteRange, &request).await?;
         if call.flags.is_set("auto-compact") {
             let revision = revision_of(&deleted.header);
-            output::print(&format!("Compacting with revision {revision}\n"));
+            output::println(&format!("Compacting with revision {revision}"));
             let _: HeadOnly = client.call(Method::Compact, &CompactionRequest { revision, physical: true }).await?;
-            output::print(&format!("Compacted with revision {revision}\n"));
+            output::println(&format!("Compacted with revision {revision}"));
         }
         if call.flags.is_set("auto-defrag") {
             for endpoint in &client.settings().endpoints {
-                output::print(&format!("Defragmenting {:?}\n", endpoint.name));
+                output::println(&format!("Defragmenting {:?}", endpoint.name));
                 let _: HeadOnly = client.with_endpoints(vec![endpoint.clone()]).call(Method::Defragment, &()).await?;
-                output::print(&format!("Defragmented {:?}\n", endpoint.name));
+                output::println(&format!("Defragmented {:?}", endpoint.name));
             }
         }
         Ok(())
@@ -147,7 +147,7 @@ fn print_errors(result: &LoadResult) -> bool {
         output::print("FAIL: too many errors\n");
     }
     for same in errors.chunk_by(|one, next| one == next) {
-        output::print(&format!("FAIL: ERROR({}) -> {}\n", same[0], same.len()));
+        output::println(&format!("FAIL: ERROR({}) -> {}", same[0], same.len()));
     }
     !errors.is_empty()
 }
@@ -189,7 +189,7 @@ pub async fn perf(call: &AsyncInvocation) -> V3Result {
         ),
     ];
     for (is_good, good, bad) in &verdicts {
-        output::print(&format!("{}\n", if *is_good { good } else { bad }));
+        output::println(if *is_good { good } else { bad });
     }
     let is_good = !has_errors && verdicts.iter().all(|verdict| verdict.0);
     output::print(if is_good { "PASS\n" } else { "FAIL\n" });
@@ -226,6 +226,6 @@ pub async fn data_scale(call: &AsyncInvocation) -> V3Result {
         return Err(V3Error::printed(V3Exit::Error));
     }
     let used = (after? - before) / f64::from(1 << 20);
-    output::print(&format!("PASS: Approximate system memory used : {used:.2} MB.\n"));
+    output::println(&format!("PASS: Approximate system memory used : {used:.2} MB."));
     Ok(())
 }

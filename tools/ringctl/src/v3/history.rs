@@ -14,13 +14,18 @@ use super::rpc::RpcClient;
 use crate::command::AsyncInvocation;
 use crate::flags::Arg;
 use crate::key_history::{self, HistoryFailure, HistoryKey};
+use crate::output::lines_of;
 use crate::v2::connect::keep_alive;
 
 impl From<HistoryFailure> for V3Error {
     fn from(failure: HistoryFailure) -> Self {
         match failure {
             HistoryFailure::Call(error) => {
-                let mut failed = V3Error::general(&error);
+                // The failures of several endpoints have a line each.
+                let text = error.to_string();
+                let mut lines = lines_of(&text, &error).into_iter();
+                let mut failed = V3Error::general(lines.next().unwrap_or_default());
+                failed.details.extend(lines.map(str::to_owned));
                 failed.details.extend(error.said().into_iter().map(ToString::to_string));
                 failed
             }

@@ -72,7 +72,7 @@ pub async fn import(call: &AsyncInvocation) -> V3Result {
     }
     let written: usize = changed.values().map(Vec::len).sum();
     let same = past.keys.len() - written;
-    output::print(&format!("finished importing {written} keys; {same} already had this state, {deleted} deleted\n"));
+    output::println(&format!("finished importing {written} keys; {same} already had this state, {deleted} deleted"));
     Ok(())
 }
 

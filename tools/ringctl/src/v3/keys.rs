@@ -156,7 +156,7 @@ pub async fn get(call: &AsyncInvocation) -> V3Result {
         client.call(Method::Range, &request).await?
     };
     if call.flags.is_set("count-only") && call.printer.is_simple() {
-        output::print(&format!("{}\n", answer.count));
+        output::println(&answer.count.to_string());
     } else {
         print_range(call, &answer)?;
     }
@@ -220,7 +220,7 @@ pub async fn compaction(call: &AsyncInvocation) -> V3Result {
     let revision = parse_int(revision, 10).map_err(V3Error::general)?;
     let request = CompactionRequest { revision, physical: call.flags.is_set("physical") };
     let _: HeadOnly = call.client().await?.call(Method::Compact, &request).await?;
-    output::print(&format!("compacted revision {revision}\n"));
+    output::println(&format!("compacted revision {revision}"));
     Ok(())
 }
 

@@ -128,7 +128,7 @@ pub async fn keep_alive(call: &AsyncInvocation) -> V3Result {
         let answer = renew(&client, id).await.map_err(connection_error)?;
         if answer.ttl <= 0 {
             if call.printer.is_simple() {
-                output::print(&format!("lease {id:016x} expired or revoked.\n"));
+                output::println(&format!("lease {id:016x} expired or revoked."));
             }
             return Ok(());
         }

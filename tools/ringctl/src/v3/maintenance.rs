@@ -78,7 +78,7 @@ pub async fn defrag(call: &AsyncInvocation) -> V3Result {
     let mut has_failed = false;
     for (endpoint, client) in each_endpoint(call).await? {
         match client.call::<HeadOnly>(Method::Defragment, &()).await {
-            Ok(_) => output::print(&format!("Finished defragmenting etcd member[{}]\n", endpoint.name)),
+            Ok(_) => output::println(&format!("Finished defragmenting etcd member[{}]", endpoint.name)),
             Err(error) => {
                 output::eprintln(&format!("Failed to defragment etcd member[{}] ({error})", endpoint.name));
                 has_failed = true;

@@ -92,7 +92,8 @@ pub async fn add(call: &AsyncInvocation) -> V3Result {
             members.extend(member.peer_urls.iter().map(|url| format!("{shown}={url}")));
         }
         let shown = |text: &str| quoted(text.as_bytes());
-        out.line(format!("\nETCD_NAME={}", shown(name)));
+        out.line("");
+        out.line(format!("ETCD_NAME={}", shown(name)));
         out.line(format!("ETCD_INITIAL_CLUSTER={}", shown(&members.join(","))));
         out.line(format!("ETCD_INITIAL_ADVERTISE_PEER_URLS={}", shown(&peer_urls.join(","))));
         out.line("ETCD_INITIAL_CLUSTER_STATE=\"existing\"");

@@ -185,10 +185,10 @@ impl Migration {
                     self.keep_leases().await?;
                     let behind = newest(&self.source).await? - self.revision;
                     if behind > 0 {
-                        output::print(&format!("at revision {}, {behind} behind\n", self.revision));
+                        output::println(&format!("at revision {}, {behind} behind", self.revision));
                     } else if reported != self.revision {
                         let hash = self.compare().await?;
-                        output::print(&format!("equal at revision {}, hash {hash}\n", self.revision));
+                        output::println(&format!("equal at revision {}, hash {hash}", self.revision));
                         reported = self.revision;
                         if once {
                             return Ok(());
@@ -383,7 +383,7 @@ async fn print_survey(call: &AsyncInvocation) -> V3Result {
         }
         Err(Some(why)) => left.push(format!("keys of API 2, if there are any: they cannot be read ({why})")),
     }
-    left.iter().for_each(|line| output::print(&format!("- {line}\n")));
+    left.iter().for_each(|line| output::println(&format!("- {line}")));
     Ok(())
 }
 

@@ -99,7 +99,7 @@ impl Mirror {
             let answer = tokio::select! {
                 answer = watch.next() => answer?,
                 _ = self.clock.tick() => {
-                    output::print(&format!("{}\n", self.copied));
+                    output::println(&self.copied.to_string());
                     continue;
                 }
             };

@@ -38,7 +38,7 @@ use crate::command::{
 };
 use crate::flags::Arg;
 use crate::hints::v3_hint;
-use crate::output::{eprintln, eprintln_error, print};
+use crate::output::{eprint_lines, eprintln, eprintln_error, print};
 use crate::{help, terminal};
 
 /// Whether the first word requests help about the command that follows.
@@ -134,10 +134,10 @@ fn print_line_error(apis: &Apis, line: &CommandLine, error: &LineError) {
         LineError::Value(_) => Vec::new(),
     };
     if !similar.is_empty() {
-        eprintln(&format!("\nDid you mean this?\n\t{}", similar.join("\n\t")));
+        eprint_lines(&format!("\nDid you mean this?\n\t{}", similar.join("\n\t")));
     }
     let path = [&[help::NAME], path.as_slice()].concat().join(" ");
-    eprintln(&format!("\nRun '{path} --help' for usage."));
+    eprint_lines(&format!("\nRun '{path} --help' for usage."));
 }
 
 fn print_error(error: &V3Error) {

@@ -1,9 +1,11 @@
 //! The output formats of the v3 API: `simple`, `json`, `fields`, `table` and `protobuf`. Without `--hex`, `simple`
 //! prints keys and values unchanged, even if they are not text, unless standard output is a terminal.
 
+use std::borrow::Cow;
 use std::fmt::Display;
 
 use prost::Message;
+use ringd_input::terminal::item;
 use ringd_messages::{KeyValue, ResponseHeader};
 use serde_json::Value;
 
@@ -61,8 +63,24 @@ impl Format {
 pub struct AnswerText(Vec<u8>);
 
 impl AnswerText {
+    /// Adds exactly one line.
     pub fn line(&mut self, line: impl AsRef<[u8]>) {
-        self.0.extend_from_slice(line.as_ref());
+        let line = line.as_ref();
+        match item(&String::from_utf8_lossy(line)) {
+            Cow::Owned(escaped) => self.value(escaped.as_bytes()),
+            Cow::Borrowed(_) => self.value(line),
+        }
+    }
+
+    /// Adds a line after a tab.
+    pub fn indented(&mut self, line: &[u8]) {
+        self.0.push(b'\t');
+        self.line(line);
+    }
+
+    /// Adds the value of a key, which can have several lines.
+    fn value(&mut self, value: &[u8]) {
+        self.0.extend_from_slice(value);
         self.0.push(b'\n');
     }
 
@@ -111,11 +129,10 @@ impl AnswerPrinter {
 
     /// Adds a key and its value in the simple format.
     pub fn add_key_value(self, out: &mut AnswerText, kv: &KeyValue) {
-        let mut add = |bytes: &[u8]| if self.is_hex { out.line(hex(bytes)) } else { out.line(bytes) };
         if !self.value_only {
-            add(&kv.key);
+            if self.is_hex { out.line(hex(&kv.key)) } else { out.line(&kv.key) }
         }
-        add(&kv.value);
+        if self.is_hex { out.line(hex(&kv.value)) } else { out.value(&kv.value) }
     }
 
     /// Prints an answer. The result is always `Ok`, so that a command can end with this call.
@@ -140,7 +157,7 @@ impl AnswerPrinter {
         let mut out = AnswerText::default();
         match self.format {
             Format::Simple => simple(&mut out),
-            Format::Json => out.line(go::json(&json())),
+            Format::Json => out.value(go::json(&json()).as_bytes()),
             Format::Fields => fields(&mut out),
             Format::Protobuf => out.0 = answer.encode_to_vec(),
             Format::Table => {}
@@ -188,7 +205,8 @@ fn wrapped(cell: &str) -> Vec<String> {
 
 /// A table with borders, like in etcdctl.
 fn table(names: &[&str], rows: &[Vec<String>]) -> String {
-    let rows: Vec<Vec<Vec<String>>> = rows.iter().map(|row| row.iter().map(|cell| wrapped(cell)).collect()).collect();
+    let rows: Vec<Vec<Vec<String>>> =
+        rows.iter().map(|row| row.iter().map(|cell| wrapped(&item(cell))).collect()).collect();
     let width = |at: usize| {
         let cells = rows.iter().flat_map(|row| &row[at]).map(|line| line.chars().count());
         cells.chain([names[at].chars().count()]).max().unwrap_or(0)

@@ -42,7 +42,7 @@ const HASH_BYTES: usize = 32;
 pub async fn save(call: &AsyncInvocation) -> V3Result {
     let path = PathBuf::from(call.only_argument("snapshot save expects one argument")?);
     save_to(&call.client().await?, &path).await?;
-    output::print(&format!("Snapshot saved at {}\n", path.display()));
+    output::println(&format!("Snapshot saved at {}", path.display()));
     Ok(())
 }
 

@@ -23,7 +23,7 @@ pub async fn txn(call: &AsyncInvocation) -> V3Result {
     call.no_arguments("txn command does not accept argument")?;
     let prompt = |text: &str| {
         if call.flags.is_set("interactive") {
-            output::print(&format!("{text}\n"));
+            output::println(text);
         }
     };
     let mut input = std::io::stdin().lock();

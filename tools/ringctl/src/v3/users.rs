@@ -91,7 +91,7 @@ pub async fn user_get(call: &AsyncInvocation) -> V3Result {
     let client = call.client().await?;
     let answer: AuthUserGetResponse = client.call(Method::UserGet, &AuthUserGetRequest { name: name.clone() }).await?;
     if call.flags.is_set("detail") {
-        output::print(&format!("User: {name}\n"));
+        output::println(&format!("User: {name}"));
         for role in &answer.roles {
             output::print("\n");
             let found = client.call(Method::RoleGet, &AuthRoleGetRequest { role: role.clone() }).await?;
@@ -187,7 +187,7 @@ fn show_role(call: &AsyncInvocation, role: &str, answer: &AuthRoleGetResponse) -
         for (title, other) in [("KV Read:", PermissionType::Write), ("KV Write:", PermissionType::Read)] {
             out.line(title);
             let allowed = answer.perm.iter().filter(|permission| permission.perm_type != i32::from(other));
-            allowed.for_each(|permission| out.line(permission_line(permission)));
+            allowed.for_each(|permission| out.indented(&permission_line(permission)));
         }
     };
     call.printer.print(answer, ROLE, simple, |out| {
@@ -209,9 +209,9 @@ fn show_role(call: &AsyncInvocation, role: &str, answer: &AuthRoleGetResponse) -
 fn permission_line(permission: &Permission) -> Vec<u8> {
     let Permission { key, range_end, .. } = permission;
     if range_end.is_empty() {
-        return [b"\t", key.as_slice()].concat();
+        return key.clone();
     }
-    let mut line = [b"\t", format_range(key, range_end).as_slice()].concat();
+    let mut line = format_range(key, range_end);
     if prefix_end(key) == *range_end && !key.is_empty() {
         line.extend([b" (prefix ", key.as_slice(), b")"].concat());
     }

@@ -113,7 +113,7 @@ async fn follow(
         }
         let revision = revision_of(&answer.header);
         if answer.watch_id == NO_WATCH || command.prints_progress && answer.events.is_empty() {
-            output::print(&format!("progress notify: {revision}\n"));
+            output::println(&format!("progress notify: {revision}"));
         }
         if answer.events.is_empty() {
             continue;

@@ -1,0 +1,13 @@
+//! Standard output.
+
+use std::io::Write as _;
+
+use ringd_input::terminal::{report, stdout};
+
+/// Prints results. If that fails, the program ends.
+pub fn print(text: &str) {
+    if let Err(error) = stdout().write_all(text.as_bytes()) {
+        report(&format!("ringbench: cannot write the output: {error}"));
+        std::process::exit(1);
+    }
+}
