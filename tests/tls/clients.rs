@@ -363,6 +363,22 @@ fn unix_sockets_can_use_tls() {
         let output = ringctl.args(["--endpoints", URL]).args(line.split(' ')).output().expect("ringctl runs");
         assert_eq!(String::from_utf8_lossy(&output.stdout), printed, "{output:?}");
     }
+
+    // Without ETCDCTL_API, `get` finds a key of the v3 API with the certificates of either API.
+    let get = |line: &str, names: [&str; 3]| {
+        let mut ringctl = Command::new(build_program("ringctl"));
+        ringctl.env_clear().envs(names.into_iter().zip([&ca, &cert, &key])).current_dir(scratch.path());
+        let output = ringctl.args(["--endpoints", URL]).args(line.split(' ')).output().expect("ringctl runs");
+        String::from_utf8_lossy(&output.stdout).into_owned()
+    };
+    let [v2, v3] = [
+        ["ETCDCTL_CA_FILE", "ETCDCTL_CERT_FILE", "ETCDCTL_KEY_FILE"],
+        ["ETCDCTL_CACERT", "ETCDCTL_CERT", "ETCDCTL_KEY"],
+    ];
+    assert_eq!(get("--command-timeout=60s put b 2", v3), "OK\n");
+    for names in [v2, v3] {
+        assert_eq!(get("--timeout=60s --total-timeout=60s get b", names), "b\n2\n", "{names:?}");
+    }
 }
 
 #[test]

@@ -1,16 +1,38 @@
 //! The choice of the API by `ringctl`, and its hints about the other API.
 
+use std::process::Command;
+
+use crate::etcd_files::installed_etcd;
 use crate::ringctl::at_terminal;
+use crate::support::{Instance, Server, build_program, without_settings};
 use crate::{RINGCTL, ToolTest, all_text, is_installed, text};
+
+const V2: &[(&str, &str)] = &[("ETCDCTL_API", "2")];
+const V3: &[(&str, &str)] = &[("ETCDCTL_API", "3")];
+const ROOT: &[(&str, &str)] = &[("ETCDCTL_USER", "root:pw")];
+/// The usual commands that enable authentication.
+const RECIPE: [&str; 4] = ["user add root:pw", "role add root", "user grant-role root root", "auth enable"];
 
 /// Time limits for a busy machine. Only commands of the v3 API use them.
 const LIMITS: [(&str, &str); 2] = [("ETCDCTL_COMMAND_TIMEOUT", "60s"), ("ETCDCTL_DIAL_TIMEOUT", "60s")];
 
 /// Runs ringctl without `ETCDCTL_API`. Returns the exit code, standard output and standard error.
 fn run(test: &ToolTest, line: &str) -> (Option<i32>, String, String) {
-    let args: Vec<&str> = line.split(' ').collect();
-    let output = test.command(&*RINGCTL, &args, &LIMITS).output().expect("ringctl runs");
+    run_at(&test.instance, line, &[])
+}
+
+fn run_at(instance: &Instance, line: &str, env: &[(&str, &str)]) -> (Option<i32>, String, String) {
+    let mut command = without_settings(Command::new(&*RINGCTL));
+    command.env_remove("ETCDCTL_API").env("ETCDCTL_ENDPOINTS", instance.client_url()).envs(LIMITS);
+    let output = command.envs(env.iter().copied()).args(line.split(' ')).output().expect("ringctl runs");
     (output.status.code(), text(&output.stdout), text(&output.stderr))
+}
+
+/// Runs a command that must succeed. Returns standard output followed by standard error.
+fn succeed(instance: &Instance, line: &str, env: &[(&str, &str)]) -> String {
+    let (code, output, errors) = run_at(instance, line, env);
+    assert_eq!(code, Some(0), "{line} {env:?}: {output}{errors}");
+    output + &errors
 }
 
 #[test]
@@ -74,15 +96,17 @@ fn hints_at_a_terminal_mention_the_other_api() {
         return;
     }
     let test = ToolTest::new();
-    const V3: &[(&str, &str)] = &[("ETCDCTL_API", "3")];
     for (line, env, expected) in [
-        ("get none", &[][..], "API 3 has its own keys: ETCDCTL_API=3 ringctl get"),
+        ("get none", V2, "API 3 has its own keys: ETCDCTL_API=3 ringctl get"),
         ("get none", V3, "API 2 has its own keys: ETCDCTL_API=2 ringctl get"),
         ("user list", V3, "API 2 has its own users: ETCDCTL_API=2 ringctl user list"),
         ("user add root:pw", &[], "This applies to API 2. API 3 is unchanged"),
         ("user add root:pw", V3, "This applies to API 3. API 2 is unchanged"),
-        ("auth enable", V3, "ETCDCTL_API=2 ringctl auth enable"),
-        ("auth enable", &[], "ETCDCTL_API=3 ringctl auth enable"),
+        ("auth enable", V3, "Warning: API 2 (v2) is still open"),
+        ("get none", &[], "API 3 may have this key"),
+        ("log none", V3, "Log in with --user"),
+        ("auth enable", &[], "Log in with --username"),
+        ("-u root:pw auth enable", &[], "Authentication Enabled"),
         ("member list --endpoints x", &[("ETCDCTL_API", "2")], "ringctl --endpoints ... member list"),
     ] {
         let output = at_terminal(&test, line, env);
@@ -91,4 +115,207 @@ fn hints_at_a_terminal_mention_the_other_api() {
     // Scripts get the output of etcdctl.
     assert_eq!(all_text(&test.ringctl(&["--username", "root:pw", "user", "add", "al:pw"])), "User al created\n");
     assert!(!all_text(&test.ringctl(&["--username", "root:pw", "get", "none"])).contains("API 3"));
+}
+
+#[test]
+fn scripts_for_v2_need_no_further_requests() {
+    let test = ToolTest::new();
+    for line in ["set /a 1", "get /a", "--no-sync get /a", "member list", "cluster-health", "ls"] {
+        let line = format!("--debug {line}");
+        assert_eq!(run(&test, &line), run_at(&test.instance, &line, V2), "{line}");
+    }
+    for line in ["get /none", "get /a/b", "get /", "get", "user add", "member remove"] {
+        assert_eq!(run(&test, line), run_at(&test.instance, line, V2), "{line}");
+    }
+    let nowhere = "--endpoints http://127.0.0.1:1";
+    for line in ["get /a", "user add", "user list", "--no-sync user list"].map(|line| format!("{nowhere} {line}")) {
+        assert_eq!(run(&test, &line), run_at(&test.instance, &line, V2), "{line}");
+    }
+}
+
+#[test]
+fn endpoints_without_a_scheme_select_v3() {
+    let test = ToolTest::new();
+    let (url, address) = (test.instance.client_url(), format!("127.0.0.1:{}", test.instance.client_port));
+    succeed(&test.instance, "set k v2", &[]);
+    succeed(&test.instance, "put k v3", &[]);
+    for line in [
+        format!("--endpoints={address} get k"),
+        format!("get k --endpoints {address}"),
+        format!("--timeout 60s --endpoints {url},localhost:1 get k"),
+        format!("--endpoints 127.0.0.1:1,{address} get k"),
+    ] {
+        assert_eq!(succeed(&test.instance, &line, &[]), "k\nv3\n", "{line}");
+    }
+    assert!(succeed(&test.instance, "member list", &[("ETCDCTL_ENDPOINTS", &address)]).contains(", started, "));
+
+    // The v2 API ignores an option after the key, and can't reach its endpoint.
+    let line = format!("get k --endpoints {url}");
+    assert_eq!(succeed(&test.instance, &line, &[("ETCDCTL_ENDPOINTS", "http://127.0.0.1:1")]), "k\nv3\n");
+}
+
+#[test]
+fn get_prints_the_v3_key_if_v2_has_none() {
+    let test = ToolTest::new();
+    let server = &test.instance;
+    for line in ["put k v3", "put /file/k v3", "set /file v2"] {
+        succeed(server, line, &[]);
+    }
+    assert_eq!(succeed(server, "get /file/k", &[]), "/file/k\nv3\n");
+    for flags in ["--no-sync".to_owned(), format!("--endpoints http://127.0.0.1:1,{}", server.client_url())] {
+        assert_eq!(succeed(server, &format!("{flags} get k"), &[]), "k\nv3\n");
+    }
+    for (line, env) in [("get k", V2), ("get --quorum k", &[]), ("-o json get k", &[])] {
+        assert_eq!(run_at(server, line, env).0, Some(4), "{line}");
+    }
+
+    for line in RECIPE.into_iter().chain(["--user root:pw user add al:pw"]) {
+        succeed(server, line, V3);
+    }
+    let missing = run_at(server, "get k", V2);
+    for user in ["", "root", "root:wrong", "al:pw"] {
+        assert_eq!(run_at(server, "get k", &[("ETCDCTL_USER", user)]), missing, "{user}");
+    }
+    assert_eq!(succeed(server, "get k", ROOT), "k\nv3\n");
+    assert_eq!(succeed(server, "-u root:pw get k", &[]), "k\nv3\n");
+}
+
+#[test]
+fn the_usual_commands_protect_the_keys_of_v3_and_then_of_v2() {
+    let test = ToolTest::new();
+    let server = &test.instance;
+    let link = test.path("etcdctl");
+    std::os::unix::fs::symlink(&*RINGCTL, &link).expect("a link");
+    let mut last = String::new();
+    for line in ["put salary 1"].into_iter().chain(RECIPE) {
+        let output = test.command(&link, &line.split(' ').collect::<Vec<_>>(), &LIMITS).output().expect("it runs");
+        assert!(output.status.success(), "{line}: {output:?}");
+        last = text(&output.stderr);
+    }
+    assert!(last.starts_with("Warning: API 2 (v2) is still open"), "{last}");
+    assert!(run(&test, "put salary 2").2.contains("user name is empty"));
+
+    // Without a login, the keys can't be counted.
+    assert!(run(&test, "user add eve:pw").2.contains("user name is empty"));
+    assert_eq!(succeed(server, "user list", ROOT), "root\n");
+    assert_eq!(succeed(server, "-u root:pw user list", &[]), "root\n");
+
+    // The remedy in the warning.
+    for line in ["user add root:pw", "--username root:pw auth enable", "--username root:pw role remove guest"] {
+        assert!(!succeed(server, line, V2).contains("open"), "{line}");
+    }
+    assert_eq!(run(&test, "set salary 2").0, Some(4));
+    assert_eq!(succeed(server, "get salary", ROOT), "salary\n1\n");
+    assert_eq!(succeed(server, "role list", ROOT), "root\n");
+}
+
+#[test]
+fn the_usual_commands_say_that_they_used_v2_in_a_new_cluster() {
+    let test = ToolTest::new();
+    let [add, _, grant, enable] = RECIPE.map(|line| run(&test, line));
+    assert_eq!(add, (Some(0), "User root created\n".to_owned(), String::new()));
+    assert!(grant.0 == Some(1) && grant.2.contains("Set ETCDCTL_API=3, and repeat all commands"), "{grant:?}");
+    assert!(enable.0 == Some(0) && enable.2.starts_with("Warning: API 3 (v3) is still open"), "{enable:?}");
+
+    // Keys of the v3 API don't change the choice while v2 has users.
+    succeed(&test.instance, "put k v", &[]);
+    assert!(succeed(&test.instance, "-u root:pw user get root", &[]).starts_with("User: root\n"));
+
+    // The remedy in the warning.
+    for line in ["user add root:pw", "--user root:pw auth enable"] {
+        assert!(!succeed(&test.instance, line, V3).contains("open"), "{line}");
+    }
+    assert_eq!(run(&test, "put k v").0, Some(1));
+}
+
+#[test]
+fn scripts_that_select_the_api_are_warned_about_the_other_one() {
+    let test = ToolTest::new();
+    let server = &test.instance;
+    succeed(server, "user add root:pw", V2);
+    assert_eq!(succeed(server, "auth enable", V2), "Authentication Enabled\n");
+    succeed(server, "-u root:pw auth disable", V2);
+    succeed(server, "user add root:pw", V3);
+    assert!(succeed(server, "auth enable", V2).contains("Warning: API 3 (v3) is still open"));
+    succeed(server, "-u root:pw auth disable", V2);
+    assert!(succeed(server, "auth enable", V3).contains(r#"{"level":"warn","msg":"API 2 (v2) is still open"#));
+}
+
+/// Checks the commands that ringd and etcd support without the v2 API.
+fn check_without_v2(server: &Instance) {
+    succeed(server, "put k v", &[]);
+    let skipping = format!("--endpoints http://127.0.0.1:1,{} get k", server.client_url());
+    for line in ["get k", "--no-sync get k", &skipping] {
+        assert_eq!(succeed(server, line, &[]), "k\nv\n", "{line}");
+    }
+    assert_eq!(succeed(server, "get none", &[]), "");
+    for (line, expected) in [
+        ("member list", ", started, "),
+        ("--no-sync member list", ", started, "),
+        ("cluster-health", "cluster is healthy"),
+        ("endpoint health", "is healthy"),
+        ("top --once", "1 of 1 members reached"),
+        ("migrate http://127.0.0.1:1 --dry-run", "What would be copied: 1 keys"),
+    ] {
+        assert!(succeed(server, line, &[]).contains(expected), "{line}");
+    }
+    let id = succeed(server, "member list", &[]).split(',').next().expect("an ID").to_owned();
+    assert!(succeed(server, &format!("member update {id} {}", server.peer_url()), &[]).contains("updated in cluster"));
+    for (line, env) in [("set k v", &[][..]), ("ls", &[]), ("role remove r", &[]), ("get k", V2), ("member list", V2)] {
+        let (code, _, errors) = run_at(server, line, env);
+        assert!(code != Some(0) && errors.contains("The v2 API is off"), "{line}: {errors}");
+    }
+
+    let printed = RECIPE.map(|line| succeed(server, line, &[]));
+    assert_eq!(printed[3], "Authentication Enabled\n");
+    assert!(succeed(server, "-u root:pw cluster-health", &[]).contains("cluster is healthy"));
+    assert!(succeed(server, "top --once", ROOT).contains("1 of 1 members reached"));
+}
+
+#[test]
+fn commands_work_if_ringd_has_no_v2_api() {
+    let test = ToolTest::with_flags(&["--enable-v2=false"]);
+    check_without_v2(&test.instance);
+    assert!(succeed(&test.instance, "log k", ROOT).contains("put"));
+    assert_eq!(succeed(&test.instance, "show k --at 0s", ROOT), "v\n");
+
+    for command in ["put", "get"] {
+        let arguments = [command, "--target", &test.instance.client_url(), "--duration", "1s", "--warmup", "0s"];
+        let output = test.command(build_program("ringbench"), &arguments, &[]).output().expect("ringbench runs");
+        assert!(!output.status.success() && text(&output.stderr).contains("v2 API is off"), "{output:?}");
+    }
+}
+
+#[test]
+fn commands_work_if_etcd_has_no_v2_api() {
+    let Some(etcd) = installed_etcd("commands_work_if_etcd_has_no_v2_api") else { return };
+    let instance = Instance::with_flags(&["--enable-v2=false"]);
+    let mut command = instance.command_of(&etcd);
+    command.arg(format!("--initial-cluster={}={}", instance.name, instance.peer_url()));
+    let _server = instance.started(Server::spawn(command));
+    check_without_v2(&instance);
+}
+
+#[test]
+fn top_sends_its_login_for_the_hot_prefixes() {
+    let test = ToolTest::new();
+    succeed(&test.instance, "user add root:pw", V3);
+    succeed(&test.instance, "auth enable", V3);
+    let mut client = test.instance.connect();
+    for n in 0..256 {
+        assert_eq!(client.request("PUT", &format!("/v2/keys/jobs/{n}"), "value=1").status, 201);
+    }
+    assert!(succeed(&test.instance, "top --once", &[]).contains("1 of 1 members reached"));
+    for line in ["-u root:pw top --once", "top --once --user root:pw"] {
+        assert!(succeed(&test.instance, line, &[]).contains("/jobs"), "{line}");
+    }
+}
+
+#[test]
+fn log_shows_why_the_server_has_no_history() {
+    let test = ToolTest::with_flags(&["--ringd-key-history=off"]);
+    for env in [V2, V3] {
+        let (code, _, errors) = run_at(&test.instance, "log k", env);
+        assert!(code != Some(0) && errors.contains("--ringd-key-history"), "{errors}");
+    }
 }

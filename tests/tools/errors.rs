@@ -76,7 +76,13 @@ const ERRORS: &[(&str, &[&str], &str, &str)] = &[
         "*client: etcd member {EP} returns server error [Bad Gateway]",
         "{EP} answered 502: 502 Bad Gateway\n",
     ),
-    ("HTTP/1.1 404 X\r\n\r\n404 page not found\n", GET, INVALID, "{EP} answered 404: 404 page not found\n"),
+    (
+        "HTTP/1.1 404 X\r\n\r\n404 page not found\n",
+        GET,
+        INVALID,
+        "{EP} answered 404: 404 page not found\nThe v2 API is off at this endpoint (--enable-v2=false), and this command needs it. \
+         The commands of API 3 for keys are put, get, del and watch.\n",
+    ),
     (
         "HTTP/1.0 400 X\r\n\r\nClient sent an HTTP request to an HTTPS server.\n",
         GET,

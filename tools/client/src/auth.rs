@@ -94,6 +94,14 @@ impl Client {
         done(self.call(&ApiCall { method, body, ..ApiCall::get(&target) })?)
     }
 
+    pub fn is_auth_enabled(&mut self) -> Result<bool, ClientError> {
+        #[derive(Deserialize)]
+        struct Status {
+            enabled: bool,
+        }
+        read::<Status>(&self.auth("GET", ENABLE.into(), None)?).map(|status| status.enabled)
+    }
+
     pub fn enable_auth(&mut self) -> Result<(), ClientError> {
         self.auth("PUT", ENABLE.into(), None).map(drop)
     }

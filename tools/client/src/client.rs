@@ -24,6 +24,9 @@ use crate::types::Response;
 /// Identifies the program, because ringd can log which program sent a write.
 const AGENT: &str = concat!("User-Agent: ringctl/", env!("CARGO_PKG_VERSION"), "\r\n");
 
+/// The login of the v3 API.
+pub(crate) const AUTHENTICATE: &str = "/v3/auth/authenticate";
+
 /// Time limit for connecting if no request timeout is set. The system's own limit is about two minutes.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum number of redirects after a call to one endpoint, like in etcd's client.
@@ -91,13 +94,23 @@ pub(crate) struct ApiCall<'a> {
     pub repeatable: bool,
     /// Whether the server may take any time to answer, so that the call has no time limit.
     pub waits: bool,
+    /// Whether the request has the password, if there is one.
+    pub has_basic_auth: bool,
     /// Receives the body of a successful answer in parts. After the first part, the request isn't repeated.
     pub reader: Option<&'a PartReader<'a>>,
 }
 
 impl ApiCall<'_> {
     pub fn get(target: &str) -> ApiCall<'static> {
-        ApiCall { method: "GET", target: target.to_owned(), body: None, repeatable: true, waits: false, reader: None }
+        ApiCall {
+            method: "GET",
+            target: target.to_owned(),
+            body: None,
+            repeatable: true,
+            waits: false,
+            has_basic_auth: true,
+            reader: None,
+        }
     }
 
     fn may_repeat(&self) -> bool {
@@ -113,7 +126,7 @@ pub struct Client {
     endpoints: Vec<Endpoint>,
     /// Index of the endpoint that answered last.
     current: usize,
-    options: Options,
+    pub(crate) options: Options,
     /// Whether one of the original endpoints uses TLS or a Unix socket.
     secure: bool,
     depth_max: usize,
@@ -177,6 +190,16 @@ impl Client {
 
     pub fn endpoints(&self) -> &[Endpoint] {
         &self.endpoints
+    }
+
+    /// The endpoint that answered last, or else the first one.
+    pub fn endpoint_in_use(&self) -> Option<&Endpoint> {
+        self.endpoints.get(self.current)
+    }
+
+    /// A [sibling](Client::sibling) that only uses `endpoint`.
+    pub(crate) fn only_at(&self, endpoint: &Endpoint) -> Client {
+        Client { endpoints: vec![endpoint.clone()], current: 0, ..self.sibling() }
     }
 
     pub fn set_trace(&mut self, trace: Trace) {
@@ -288,7 +311,7 @@ impl Client {
         repeatable: bool,
     ) -> Result<Response, ClientError> {
         let body = form.map(|form| ("application/x-www-form-urlencoded", form));
-        let call = ApiCall { method, target: target(key, query), body, repeatable, waits: false, reader: None };
+        let call = ApiCall { method, body, repeatable, ..ApiCall::get(&target(key, query)) };
         let answer = self.call(&call)?;
         self.parse_keys_answer(&answer)
     }
@@ -374,6 +397,15 @@ impl Client {
         self.ask_one(endpoint, path).map(|answer| (answer.status, answer.body))
     }
 
+    /// The page `path` of `endpoint`. The login is only sent if the server asks for one.
+    pub fn fetch_with_login(&mut self, endpoint: &Endpoint, path: &str) -> Option<Vec<u8>> {
+        let mut answer = self.ask_one(endpoint, path).ok()?;
+        if answer.status == 401 && self.has_login() {
+            answer = self.only_at(endpoint).call(&ApiCall::get(path)).ok()?;
+        }
+        (answer.status == 200).then_some(answer.body)
+    }
+
     /// Sends a call to one endpoint and follows redirects.
     fn attempt(
         &mut self,
@@ -415,7 +447,9 @@ impl Client {
     ) -> Result<HttpAnswer, ExchangeError> {
         let request = self.request(endpoint, target, call);
         if let Some(trace) = &mut self.trace {
-            let body = call.body.as_ref().map_or_else(String::new, |(_, body)| format!(" -d {body:?}"));
+            // The body of a login has the password.
+            let body = call.body.as_ref().filter(|_| call.target != AUTHENTICATE);
+            let body = body.map_or_else(String::new, |(_, body)| format!(" -d {body:?}"));
             let origin = endpoint.to_string();
             let origin = origin.strip_suffix(endpoint.base()).unwrap_or(&origin);
             trace(&format!("curl -X {} {origin}{target}{body}", call.method));
@@ -442,7 +476,7 @@ impl Client {
 
     fn request(&self, endpoint: &Endpoint, target: &str, call: &ApiCall<'_>) -> Vec<u8> {
         let mut head = format!("{} {target} HTTP/1.1\r\nHost: {}\r\n{AGENT}", call.method, endpoint.authority());
-        if let Some(credentials) = &self.options.credentials {
+        if let Some(credentials) = self.options.credentials.as_ref().filter(|_| call.has_basic_auth) {
             head.push_str(&format!("Authorization: Basic {}\r\n", STANDARD.encode(credentials)));
         }
         if let Some(token) = &self.token {

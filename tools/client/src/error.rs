@@ -102,6 +102,13 @@ impl ClientError {
         }
     }
 
+    /// Whether the server doesn't know the path of a call of the v2 API, like ringd and etcd with `--enable-v2=false`.
+    #[must_use]
+    pub fn is_v2_off(&self) -> bool {
+        let (ClientError::UnexpectedStatus(said) | ClientError::InvalidJson(said)) = self else { return false };
+        said.status == 404 && said.reason == "404 page not found"
+    }
+
     /// Whether the server rejected the login, or requires one.
     #[must_use]
     pub fn is_about_login(&self) -> bool {

@@ -64,6 +64,7 @@ fn read_objects(answer: &HttpAnswer) -> Result<Vec<Value>, ClientError> {
     let lines = answer.body.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
     let read: Result<Vec<Value>, _> = lines.map(serde_json::from_slice).collect();
     let objects = match (answer.status, read) {
+        (_, Ok(objects)) if objects.last().is_some_and(|last| last["error"].is_string()) => objects,
         (404, _) => {
             let why = "this server has no history of keys: it is etcd, or an older version of ringd";
             return Err(ClientError::Refused(why.to_owned()));

@@ -1,9 +1,10 @@
-//! Calls of the v2 members API, and the health check of a member. Errors have the server's message where etcd's client
+//! Calls about members, and the health check of a member. Errors have the server's message where etcd's client
 //! shows it, and otherwise the status.
 
 use serde::Deserialize;
+use serde_json::{Value, json};
 
-use crate::client::{ApiCall, Client};
+use crate::client::{AUTHENTICATE, ApiCall, Client};
 use crate::endpoint::Endpoint;
 use crate::error::{ClientError, Failure};
 use crate::http::HttpAnswer;
@@ -16,6 +17,38 @@ const JSON: &str = "application/json";
 #[derive(Deserialize)]
 struct ErrorBody {
     message: String,
+}
+
+#[derive(Deserialize)]
+struct V3Members {
+    #[serde(default)]
+    header: V3Header,
+    members: Vec<V3Member>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct V3Header {
+    member_id: String,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct V3Member {
+    #[serde(rename = "ID")]
+    id: String,
+    name: String,
+    #[serde(rename = "peerURLs")]
+    peer_urls: Vec<String>,
+    #[serde(rename = "clientURLs")]
+    client_urls: Vec<String>,
+    #[serde(rename = "isLearner")]
+    is_learner: bool,
+}
+
+/// Converts a decimal ID of the v3 API to the format of the v2 API.
+fn hex_id(id: &str) -> Option<String> {
+    Some(format!("{:x}", id.parse::<u64>().ok()?))
 }
 
 /// The server's error message, or the status if there is no message.
@@ -31,7 +64,7 @@ pub(crate) fn read<T: for<'de> Deserialize<'de>>(answer: &HttpAnswer) -> Result<
 }
 
 fn peer_urls(urls: &[String]) -> Option<(&'static str, String)> {
-    Some((JSON, serde_json::json!({ "peerURLs": urls }).to_string()))
+    Some((JSON, json!({ "peerURLs": urls }).to_string()))
 }
 
 impl Client {
@@ -47,27 +80,63 @@ impl Client {
         }
     }
 
+    /// Like [`Client::members`], but asks the v3 API if the v2 API is off.
+    pub fn members_of_either_api(&mut self) -> Result<Vec<Member>, ClientError> {
+        match self.members() {
+            Err(error) if error.is_v2_off() => {
+                let members = self.v3_members()?.members.into_iter();
+                let convert = |V3Member { id, name, peer_urls, client_urls, .. }| {
+                    Some(Member { id: hex_id(&id)?, name, peer_urls, client_urls })
+                };
+                Ok(members.filter_map(convert).collect())
+            }
+            members => members,
+        }
+    }
+
+    /// The ID of the member that answers at `endpoint`.
+    pub fn member_id_at(&self, endpoint: &Endpoint) -> Option<String> {
+        let mut client = self.only_at(endpoint);
+        match client.fetch(endpoint, "/v2/stats/self").ok()? {
+            (404, _) => hex_id(&client.v3_members().ok()?.header.member_id),
+            (_, body) => Some(serde_json::from_slice::<Value>(&body).ok()?["id"].as_str()?.to_owned()),
+        }
+    }
+
     /// The IDs of the members without a vote, from the v3 API.
     pub fn learners(&mut self) -> Result<Vec<String>, ClientError> {
-        #[derive(Deserialize)]
-        struct List {
-            members: Vec<V3Member>,
+        let learners = self.v3_members()?.members.into_iter().filter(|member| member.is_learner);
+        Ok(learners.filter_map(|member| hex_id(&member.id)).collect())
+    }
+
+    /// The members in the v3 API. If that needs a login, the password is exchanged for a token, which later calls use as well.
+    fn v3_members(&mut self) -> Result<V3Members, ClientError> {
+        const LIST: &str = "/v3/cluster/member/list";
+        let mut answer = self.call_v3(LIST, &json!({}))?;
+        let login = self.options.credentials.as_ref().and_then(|login| login.split_once(':'));
+        if let (400 | 401, Some((name, password))) = (answer.status, login) {
+            let login = json!({"name": name, "password": password});
+            self.token = None;
+            answer = self.call_v3(AUTHENTICATE, &login)?;
+            if answer.status == 200 {
+                self.token = read::<Value>(&answer)?["token"].as_str().map(str::to_owned);
+                answer = self.call_v3(LIST, &json!({}))?;
+            }
         }
-        #[derive(Deserialize)]
-        struct V3Member {
-            #[serde(rename = "ID")]
-            id: String,
-            #[serde(rename = "isLearner", default)]
-            is_learner: bool,
+        match answer.status {
+            200 => read(&answer),
+            404 => Err(ClientError::Refused(
+                "the members are unknown, because the server has --enable-v2=false and --enable-grpc-gateway=false"
+                    .to_owned(),
+            )),
+            _ => Err(refusal(&answer)),
         }
-        let body = Some((JSON, "{}".to_owned()));
-        let answer = self.call(&ApiCall { method: "POST", body, ..ApiCall::get("/v3/cluster/member/list") })?;
-        if answer.status != 200 {
-            return Err(ClientError::UnexpectedStatus((&answer).into()));
-        }
-        let learners = read::<List>(&answer)?.members.into_iter().filter(|member| member.is_learner);
-        // Only the v2 API has hexadecimal IDs.
-        Ok(learners.filter_map(|member| Some(format!("{:x}", member.id.parse::<u64>().ok()?))).collect())
+    }
+
+    /// Sends a call of the v3 API as JSON. That API would take the header with the password for a token.
+    fn call_v3(&mut self, path: &str, request: &Value) -> Result<HttpAnswer, ClientError> {
+        let body = Some((JSON, request.to_string()));
+        self.call(&ApiCall { method: "POST", body, has_basic_auth: false, ..ApiCall::get(path) })
     }
 
     pub fn leader(&mut self) -> Result<Member, ClientError> {

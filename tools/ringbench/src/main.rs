@@ -76,7 +76,16 @@ fn run_v2(operation: V2Operation, options: &LoadOptions) -> Result<(), BenchErro
         server_pid: options.server_pid,
         label: operation.name(),
     };
-    print_results(operation.name(), None, options, &v2::run(&plan)?)
+    let measurement = v2::run(&plan)?;
+    if operation == V2Operation::Put {
+        check_v2_is_on(&measurement)?;
+    }
+    print_results(operation.name(), None, options, &measurement)
+}
+
+/// Writes of the v2 API have no other reason for the status 404.
+fn check_v2_is_on(writes: &Measurement) -> Result<(), BenchError> {
+    if writes.completed == 0 && writes.errors.by_status.contains_key(&404) { Err(BenchError::V2IsOff) } else { Ok(()) }
 }
 
 fn run_v3(options: &V3Options) -> Result<(), BenchError> {
@@ -138,7 +147,9 @@ fn fill(options: &LoadOptions, address: SocketAddr, tls: Option<TlsTarget>) -> R
         server_pid: None,
         label: "fill",
     };
-    let errors = v2::run(&plan)?.errors;
+    let measurement = v2::run(&plan)?;
+    check_v2_is_on(&measurement)?;
+    let errors = measurement.errors;
     if errors.total() == 0 { Ok(()) } else { Err(BenchError::FillFailed { errors: errors.summary() }) }
 }
 

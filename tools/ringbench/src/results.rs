@@ -27,6 +27,8 @@ pub enum BenchError {
     FillFailed { errors: String },
     #[error("no request succeeded ({errors})")]
     NothingCompleted { errors: String },
+    #[error("the server answers writes with status 404, so its v2 API is off (--enable-v2=false): use `ringbench v3`")]
+    V2IsOff,
     #[error("the server rejected the name or the password of --user")]
     LoginFailed,
     #[error("the server has {objects} keys below /registry/, but the test needs a new server without data")]

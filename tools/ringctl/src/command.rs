@@ -1,6 +1,9 @@
 //! The entries in the tables of commands, and the arguments, flags and other values that a running command receives.
 
+use std::cell::Cell;
 use std::pin::Pin;
+
+use ringd_client::{Client, ClientError, Endpoint};
 
 use crate::flags::{Arg, FlagSpec, FlagValues};
 use crate::output::{V2Result, plain_error, usage_error};
@@ -99,9 +102,26 @@ pub struct Invocation {
     pub globals: FlagValues,
     pub flags: FlagValues,
     pub args: Vec<Arg>,
+    /// The connection with which the API was chosen. The command continues with it.
+    pub connection: Cell<Option<Connection>>,
+}
+
+/// A client of the v2 API after the request that precedes each command.
+pub struct Connection {
+    pub client: Client,
+    /// The result of the request for the list of members. `Ok` with `--no-sync`.
+    pub synced: Result<(), ClientError>,
+    /// The endpoints that the user has given, beginning with the one that has answered.
+    pub endpoints: Vec<Endpoint>,
+    /// `USER:PASSWORD`.
+    pub login: Option<String>,
 }
 
 impl Invocation {
+    pub fn new(apis: &'static Apis, globals: FlagValues, flags: FlagValues, args: Vec<Arg>) -> Invocation {
+        Invocation { apis, globals, flags, args, connection: Cell::new(None) }
+    }
+
     pub fn no_arguments(&self) -> V2Result {
         if self.args.is_empty() { Ok(()) } else { Err(plain_error("No arguments accepted")) }
     }

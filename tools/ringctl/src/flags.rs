@@ -207,6 +207,12 @@ impl FlagValues {
         Ok(())
     }
 
+    /// Replaces the value of the flag `name`, which must be in `flags` and accept `text`.
+    pub fn set(&mut self, flags: &'static [FlagSpec], name: &str, text: &str) {
+        let flag = find(flags, name).expect("the flag exists");
+        self.0.insert(flag.names[0], parse_value(flag.kind, name, text).expect("a valid value"));
+    }
+
     /// Adds other values, which override existing ones.
     pub fn extend(&mut self, more: FlagValues) {
         self.0.extend(more.0);

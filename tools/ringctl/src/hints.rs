@@ -5,6 +5,10 @@ use std::sync::OnceLock;
 use ringd_client::ClientError;
 use ringd_input::flaw;
 
+/// Follows the error in scripts as well.
+pub const V2_IS_OFF: &str = "The v2 API is off at this endpoint (--enable-v2=false), and this command needs it. The commands \
+    of API 3 for keys are put, get, del and watch.";
+
 /// Texts in errors of the v2 API, and the hint for each. The first match counts, so the reasons of servers precede texts of the
 /// client.
 const V2_HINTS: &[(&[&str], &str)] = &[
@@ -16,9 +20,15 @@ const V2_HINTS: &[(&[&str], &str)] = &[
     (&["no space left"], "The disk of the member is full. Free some space outside of its data directory."),
     (&["too many requests"], "The member is overloaded: try again in a moment."),
     (
-        &["requires user authentication", "nsufficient credentials", "answered 401"],
+        &[
+            "requires user authentication",
+            "nsufficient credentials",
+            "answered 401",
+            "a login is required",
+            "user name is empty",
+        ],
         "Log in with --username USER (or ETCDCTL_USERNAME). If you did, the password is wrong, or no role of the user permits \
-         the request.",
+         the request. If one API has authentication, only its root can change members or enable authentication in the other API.",
     ),
     (
         &["HTTP request to an HTTPS server", "malformed HTTP response \"\\x15\\x03"],
@@ -56,9 +66,8 @@ const V2_HINTS: &[(&[&str], &str)] = &[
     ),
     (&["answered 413", "answered 431", "too large"], "The request is larger than the server accepts."),
     (
-        &["404 page not found", "invalid json", "response body is empty", "malformed HTTP response"],
-        "The endpoint doesn't support API 2. Check that it is the client URL of a member. etcd 3.4 and 3.5 need --enable-v2, and \
-         etcd 3.6 only supports API 3 (ETCDCTL_API=3).",
+        &["invalid json", "response body is empty", "malformed HTTP response"],
+        "The endpoint doesn't support API 2. Check that it is the client URL of a member.",
     ),
     (
         &["answered 502", "answered 504"],
@@ -85,6 +94,7 @@ const V2_HINTS: &[(&[&str], &str)] = &[
 /// The hint about `error`, if there is one.
 pub fn v2_hint(error: &ClientError) -> Option<&'static str> {
     let mut text = match error {
+        _ if error.is_v2_off() => return None,
         // Errors of the store contain keys and values, which could match any text.
         ClientError::Api(error) if (100..200).contains(&error.error_code) => error.message.clone(),
         other => other.to_string(),
@@ -106,7 +116,14 @@ const V3_HINTS: &[(&[&str], &str)] = &[
         "The keys have reached the quota. Delete keys that aren't needed (`ringctl del`) and compact the history (`ringctl \
          compaction REVISION`), or restart the members with a larger --quota-backend-bytes.",
     ),
-    (&["user name is empty"], "Log in with --user NAME (or ETCDCTL_USER)."),
+    (
+        &["user name is empty"],
+        "Log in with --user NAME (or ETCDCTL_USER). If only API 2 has authentication, its root can log in to manage the cluster.",
+    ),
+    (
+        &["a login is required"],
+        "Log in with --user NAME (or ETCDCTL_USER). For the history of keys, a client certificate is no login.",
+    ),
     (
         &["etcdserver: permission denied"],
         "No role of the user permits the request. `ringctl user get NAME --detail` prints the permissions.",

@@ -2,8 +2,9 @@
 //! either. Results go to standard output, and everything else to standard error. If etcdctl's error text omits the reason that
 //! the server gave, an additional line contains the reason.
 //!
-//! `ETCDCTL_API` selects the API. The default is the v2 API, unless only the v3 API has the command or one of its options.
+//! `ETCDCTL_API` selects the API. Without it, the module `choice` does.
 
+mod choice;
 mod command;
 mod completion;
 mod endpoints;
@@ -17,6 +18,7 @@ mod key_history;
 #[path = "../../man.rs"]
 mod man;
 mod new_dir;
+mod open_api;
 mod other_api;
 mod output;
 mod terminal;
@@ -28,11 +30,11 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::thread;
 
-use command::{API_VARIABLE, ApiSpec, Apis, CommandSpec, Invocation, find};
-use flags::{Arg, FlagError};
+use choice::Outcome;
+use command::{API_VARIABLE, ApiSpec, Apis};
+use flags::Arg;
 use output::{V2Exit, eprintln};
 use v2::Request;
-use v3::line::LineError;
 
 static APIS: Apis = Apis {
     v2: ApiSpec { program: help::NAME, number: "2", commands: v2::table::COMMANDS, globals: v2::table::GLOBAL_FLAGS },
@@ -49,33 +51,6 @@ static ETCDUTL: Apis = Apis {
         globals: v3::table::ETCDUTL_GLOBAL_FLAGS,
     },
 };
-
-/// Whether a command line is meant for the v3 API, because only that API has the command or one of its options. `parsed` is the
-/// command line as parsed for the v2 API.
-fn is_for_v3(args: &[Arg], parsed: &Result<Request, v2::LineError>) -> bool {
-    let (line, in_v3) = v3::parse(&APIS, args);
-    let is_known_in_v3 = !line.path.is_empty() && matches!(in_v3, Ok(()) | Err(LineError::Value(_)));
-    match parsed {
-        Ok(Request::Run(_, call)) => is_known_in_v3 && has_ignored_option(args, call),
-        Ok(Request::Print(_)) => false,
-        // The v3 API accepts abbreviated commands. Only complete names select it, because a misspelled command of the v2 API
-        // could be an abbreviation of another command.
-        Err(v2::LineError::Command(name)) => line.path.iter().any(|command| command.name == name),
-        Err(v2::LineError::Flag { error: FlagError::NotDefined(_), .. }) => {
-            let is_new = |command: &&CommandSpec| find(APIS.v2.commands, command.name).is_none();
-            is_known_in_v3 || line.path.first().is_some_and(is_new)
-        }
-        Err(v2::LineError::Flag { .. }) => false,
-    }
-}
-
-/// Whether the arguments contain an option that the v2 API doesn't have. Like in etcdctl, commands of the v2 API ignore such an
-/// option after a key.
-fn has_ignored_option(args: &[Arg], call: &Invocation) -> bool {
-    let given = args.split(|arg| &**arg == "--").next().unwrap_or_default();
-    let is_known = |name: &str| APIS.v2.globals.iter().any(|flag| flag.names.contains(&name));
-    call.args.iter().any(|arg| given.contains(arg) && flags::flag_name(arg).is_some_and(|name| !is_known(name)))
-}
 
 pub fn main() -> ExitCode {
     let mut args = std::env::args_os();
@@ -95,15 +70,20 @@ pub fn main() -> ExitCode {
         }
     }
     let parsed = v2::parse(&APIS, &args);
-    if api.is_empty() && is_for_v3(&args, &parsed) {
+    if api.is_empty() && choice::is_only_for_v3(&APIS, &args, &parsed) {
         return ExitCode::from(v3::run(&APIS, &args));
     }
+
+    let run = move || match parsed {
+        Ok(Request::Run(function, call)) if api.is_empty() => choice::run(&args, function, &call),
+        parsed => Outcome::Ended(v2::run(&APIS, parsed)),
+    };
     // A deep tree of keys needs a large stack. The system only allocates the part that is used.
-    let thread =
-        thread::Builder::new().stack_size(ringd_client::DEEP_STACK_BYTES).spawn(move || v2::run(&APIS, parsed));
+    let thread = thread::Builder::new().stack_size(ringd_client::DEEP_STACK_BYTES).spawn(run);
     match thread.map(thread::JoinHandle::join) {
-        Ok(Ok(Ok(()))) => ExitCode::SUCCESS,
-        Ok(Ok(Err(exit))) => ExitCode::from(exit as u8),
+        Ok(Ok(Outcome::Ended(Ok(())))) => ExitCode::SUCCESS,
+        Ok(Ok(Outcome::Ended(Err(exit)))) => ExitCode::from(exit as u8),
+        Ok(Ok(Outcome::V3(line))) => ExitCode::from(v3::run_chosen(&APIS, line)),
         // The thread has panicked and printed a message. 101 is the exit code of every panic.
         Ok(Err(_)) => ExitCode::from(101),
         Err(error) => {

@@ -8,7 +8,7 @@ use std::io::{self, Stdout, Write};
 use ringd_client::ClientError;
 use ringd_input::terminal::{Color, Output, report, stderr, stdout};
 
-use crate::hints::{login_flaw, v2_hint};
+use crate::hints::{V2_IS_OFF, login_flaw, v2_hint};
 use crate::terminal::stderr_is_terminal;
 
 /// The exit codes of the v2 API, which are those of etcdctl.
@@ -103,6 +103,9 @@ pub fn call_error(error: &ClientError, exit: V2Exit) -> V2Exit {
 /// Prints the answers of servers that the text of `error` omits, and a hint for people.
 fn print_answers_and_hint(error: &ClientError) {
     error.said().into_iter().for_each(eprintln);
+    if error.is_v2_off() {
+        eprintln(V2_IS_OFF);
+    }
     if let Some(flaw) = login_flaw().filter(|_| error.is_about_login()) {
         eprintln(flaw);
     }

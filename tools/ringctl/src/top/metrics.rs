@@ -118,7 +118,7 @@ impl ClusterSampler {
     /// # Errors
     /// The list of members can't be read, and there is no previous one.
     pub fn sample(&mut self) -> Result<ClusterSample, ClientError> {
-        match self.client.members() {
+        match self.client.members_of_either_api() {
             Ok(mut members) => {
                 members.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
                 self.members = members;
@@ -158,11 +158,8 @@ impl ClusterSampler {
     /// The given endpoints by the IDs of the members that answer at them.
     fn given_urls(&self) -> BTreeMap<String, String> {
         // If an endpoint doesn't answer, its member is queried at the URLs that the member publishes.
-        let identify = |mut client: Client, endpoint: &Endpoint| {
-            let (_, body) = client.fetch(endpoint, "/v2/stats/self").ok()?;
-            let details: serde_json::Value = serde_json::from_slice(&body).ok()?;
-            Some((details["id"].as_str()?.to_owned(), endpoint.to_string()))
-        };
+        let identify =
+            |client: Client, endpoint: &Endpoint| Some((client.member_id_at(endpoint)?, endpoint.to_string()));
         thread::scope(|scope| {
             let endpoints = self.client.endpoints().iter();
             let queries: Vec<_> = endpoints
@@ -181,15 +178,13 @@ fn query<'a>(mut client: Client, urls: impl Iterator<Item = &'a String>) -> Resu
     let mut why = "the member has published no client URL".to_owned();
     for url in urls {
         let result = url.parse::<Endpoint>().map_err(|error| error.to_string()).and_then(|endpoint| {
-            let mut fetch = |path| match client.fetch(&endpoint, path) {
-                Ok((200, body)) => Ok(body),
-                Ok((status, _)) => Err(format!("{path}: status {status}")),
-                Err(failure) => Err(failure.to_string()),
+            let metrics = match client.fetch(&endpoint, "/metrics").map_err(|failure| failure.to_string())? {
+                (200, body) => body,
+                (status, _) => return Err(format!("/metrics: status {status}")),
             };
-            let metrics = fetch("/metrics")?;
             let at = Instant::now();
-            // If `/debug/vars` can't be read, only the hot prefixes are unknown.
-            let vars = fetch("/debug/vars").unwrap_or_default();
+            // If `/debug/vars` can't be read, such as without the login of root, only the hot prefixes are unknown.
+            let vars = client.fetch_with_login(&endpoint, "/debug/vars").unwrap_or_default();
             Ok(MemberMetrics::parse(at, &String::from_utf8_lossy(&metrics), &vars))
         });
         match result {

@@ -5,8 +5,9 @@ use ringd_client::{Permissions, User};
 use ringd_input::terminal::item;
 
 use crate::command::Invocation;
+use crate::flags::FlagValues;
 use crate::output::{self, V2Exit, V2Result};
-use crate::{input, other_api};
+use crate::{input, open_api, other_api};
 
 const NEW_PASSWORD: &str = "New password: ";
 
@@ -195,9 +196,11 @@ pub fn role_revoke(call: &Invocation) -> V2Result {
 
 pub fn enable(call: &Invocation) -> V2Result {
     call.no_arguments()?;
-    call.client()?.enable_auth().map_err(|e| output::plain_call_error(&e))?;
+    let (connection, mut v3_flags) = (call.connect()?, FlagValues::default());
+    call.copy_to_v3(Some(&connection), &mut v3_flags);
+    call.client_of(connection)?.enable_auth().map_err(|e| output::plain_call_error(&e))?;
     print_line("Authentication Enabled")?;
-    other_api::print_unchanged("2", "auth enable");
+    open_api::warn_about_v3(call.apis, &v3_flags);
     Ok(())
 }
 

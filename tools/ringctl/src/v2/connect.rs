@@ -8,11 +8,12 @@ use std::time::Duration;
 use ringd_client::{BadEndpoint, Client, ClientError, Endpoint, Options, Tls};
 use rustix::net::sockopt::{set_socket_keepalive, set_tcp_keepidle, set_tcp_keepintvl};
 
-use crate::command::Invocation;
+use crate::command::{Connection, Invocation};
 use crate::endpoints::discover;
+use crate::flags::FlagValues;
 use crate::hints;
 use crate::input::{self, list_items};
-use crate::output::{self, V2Exit, V2Result};
+use crate::output::{self, V2Exit};
 
 const DEFAULT_ENDPOINTS: &str = "http://127.0.0.1:2379,http://127.0.0.1:4001";
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -37,8 +38,16 @@ impl Invocation {
                 return Ok(found);
             }
         }
-        let named = ["endpoints", "endpoint", "peers"].iter().find_map(|name| self.setting(name, input::list_variable));
-        split_endpoints(named.as_deref().unwrap_or(default))
+        split_endpoints(self.endpoint_list().as_deref().unwrap_or(default))
+    }
+
+    fn endpoint_list(&self) -> Option<String> {
+        ["endpoints", "endpoint", "peers"].iter().find_map(|name| self.setting(name, input::list_variable))
+    }
+
+    /// The list of endpoints in flags or variables, unless `--discovery-srv` replaces it.
+    pub fn listed_endpoints(&self) -> Option<String> {
+        self.endpoint_list().filter(|_| self.setting("discovery-srv", input::variable).is_none())
     }
 
     fn endpoints(&self) -> Result<Vec<Endpoint>, V2Exit> {
@@ -61,11 +70,16 @@ impl Invocation {
 
     /// A client that uses the endpoints as they are given.
     pub fn unsynced_client(&self) -> Result<Client, V2Exit> {
+        Ok(self.unsynced()?.client)
+    }
+
+    fn unsynced(&self) -> Result<Connection, V2Exit> {
         // Like in etcdctl, invalid TLS settings are reported before other errors.
         let tls = self.tls()?;
         let endpoints = self.endpoints()?;
-        let credentials = self.credentials(&endpoints)?;
-        Ok(self.client_with(endpoints, credentials, tls))
+        let login = self.credentials(&endpoints)?;
+        let client = self.client_with(endpoints.clone(), login.clone(), tls);
+        Ok(Connection { client, synced: Ok(()), endpoints, login })
     }
 
     /// A client without endpoints and login, for requests to single endpoints.
@@ -102,12 +116,91 @@ impl Invocation {
 
     /// A client for the cluster. Without `--no-sync`, it uses the client URLs that the members publish.
     pub fn client(&self) -> Result<Client, V2Exit> {
-        let mut client = self.unsynced_client()?;
-        if !self.globals.is_set("no-sync") {
-            sync(&mut client, self.globals.is_set("debug"))?;
+        self.client_of(self.connect()?)
+    }
+
+    /// Asks for the list of members, unless that has happened already. A failed request is no error yet.
+    pub fn connect(&self) -> Result<Connection, V2Exit> {
+        if let Some(connection) = self.connection.take() {
+            return Ok(connection);
+        }
+        let mut connection = self.unsynced()?;
+        if self.globals.is_set("no-sync") {
+            return Ok(connection);
+        }
+
+        let Connection { client, synced, endpoints, .. } = &mut connection;
+        if self.globals.is_set("debug") {
+            output::eprintln(&format!("start to sync cluster using endpoints({})", list_endpoints(client, ",")));
+        }
+        *synced = client.sync();
+        let answered = endpoints.iter().position(|endpoint| Some(endpoint) == client.endpoint_in_use());
+        endpoints.rotate_left(answered.unwrap_or(0));
+        Ok(connection)
+    }
+
+    /// The client of a connection. Fails if the cluster can't be used.
+    pub fn client_of(&self, Connection { client, synced, .. }: Connection) -> Result<Client, V2Exit> {
+        match synced {
+            Err(error) if error.is_connection_error() => return Err(output::call_error(&error, V2Exit::NoConnection)),
+            Err(error @ ClientError::NoEndpoints) => {
+                output::eprintln("etcd cluster has no published client endpoints.");
+                let endpoints = list_endpoints(&client, ",");
+                output::eprintln(&format!(
+                    "Try '--no-sync' if you want to access non-published client endpoints({endpoints})."
+                ));
+                return Err(output::call_error(&error, V2Exit::Server));
+            }
+            // If a server can be reached but doesn't return its members, its endpoint is used as it was given.
+            Ok(()) | Err(_) => {}
+        }
+        if self.globals.is_set("debug") && !self.globals.is_set("no-sync") {
+            output::eprintln(&format!("got endpoints({}) after sync", list_endpoints(&client, ",")));
         }
         self.debug_endpoints(&client);
         Ok(client)
+    }
+
+    /// Adds the settings for the connection to `flags` of the v3 API. A variable of the v3 API takes precedence over one of the
+    /// v2 API. `connection` has the discovered endpoints, and the password that was typed.
+    pub fn copy_to_v3(&self, connection: Option<&Connection>, flags: &mut FlagValues) {
+        let globals = self.apis.v3.globals;
+        let endpoints = match connection {
+            Some(connection) => {
+                Some(connection.endpoints.iter().map(ToString::to_string).collect::<Vec<_>>().join(","))
+            }
+            None => self.listed_endpoints(),
+        };
+        let login = match connection {
+            Some(connection) => connection.login.clone(),
+            None => self.setting("username", input::exact_variable),
+        };
+        // In the v2 API, zero means that there is no limit.
+        let limit = |name| self.globals.shown(name).filter(|_| !self.globals.time(name, Duration::ZERO).is_zero());
+        for (name, v3_name, value) in [
+            ("endpoints", "endpoints", endpoints),
+            ("username", "user", login),
+            ("ca-file", "cacert", self.setting("ca-file", input::variable)),
+            ("cert-file", "cert", self.setting("cert-file", input::variable)),
+            ("key-file", "key", self.setting("key-file", input::variable)),
+            ("timeout", "dial-timeout", limit("timeout")),
+            ("total-timeout", "command-timeout", limit("total-timeout")),
+            ("debug", "debug", self.globals.shown("debug")),
+        ] {
+            let has_variable =
+                globals.iter().any(|flag| flag.names[0] == v3_name && input::variable(flag.variable).is_some());
+            let wins = name == "endpoints" || self.globals.has(name) || !has_variable;
+            if let Some(value) = value.filter(|_| wins && !flags.has(v3_name)) {
+                flags.set(globals, v3_name, &value);
+                // ETCDCTL_PASSWORD belongs to another user.
+                if let ("user", Some((user, password))) = (v3_name, value.split_once(':')) {
+                    flags.set(globals, "user", user);
+                    flags.set(globals, "password", password);
+                }
+            }
+        }
+        // The endpoints are known already.
+        flags.set(globals, "discovery-srv", "");
     }
 
     /// Prints the endpoints in use if `--debug` is given.
@@ -145,30 +238,6 @@ pub fn keep_alive(socket: &TcpStream) {
 
 fn list_endpoints(client: &Client, separator: &str) -> String {
     client.endpoints().iter().map(ToString::to_string).collect::<Vec<_>>().join(separator)
-}
-
-fn sync(client: &mut Client, debug: bool) -> V2Result {
-    if debug {
-        output::eprintln(&format!("start to sync cluster using endpoints({})", list_endpoints(client, ",")));
-    }
-    match client.sync() {
-        Ok(()) => {}
-        Err(error) if error.is_connection_error() => return Err(output::call_error(&error, V2Exit::NoConnection)),
-        Err(error @ ClientError::NoEndpoints) => {
-            output::eprintln("etcd cluster has no published client endpoints.");
-            let endpoints = list_endpoints(client, ",");
-            output::eprintln(&format!(
-                "Try '--no-sync' if you want to access non-published client endpoints({endpoints})."
-            ));
-            return Err(output::call_error(&error, V2Exit::Server));
-        }
-        // If a server can be reached but doesn't return its members, its endpoint is used as it was given.
-        Err(_) => {}
-    }
-    if debug {
-        output::eprintln(&format!("got endpoints({}) after sync", list_endpoints(client, ",")));
-    }
-    Ok(())
 }
 
 #[cfg(test)]

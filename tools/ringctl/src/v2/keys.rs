@@ -124,16 +124,26 @@ pub fn rmdir(call: &Invocation) -> V2Result {
 }
 
 pub fn get(call: &Invocation) -> V2Result {
+    let answer = read(call)?;
+    let is_missing = matches!(&answer, Err(ClientError::Api(error)) if error.error_code == KEY_NOT_FOUND);
+    let printed = print_value(call, answer);
+    if is_missing {
+        other_api::print_if_nothing_found("2", "keys", "get ...");
+    }
+    printed
+}
+
+/// Sends the request of `get`.
+pub fn read(call: &Invocation) -> Result<Result<Response, ClientError>, V2Exit> {
     let mut client = call.client()?;
     let options =
         GetOptions { recursive: false, sorted: call.flags.is_set("sort"), quorum: call.flags.is_set("quorum") };
-    let response = client.get(call.key()?, options).map_err(|error| {
-        let exit = output::call_error(&error, V2Exit::Server);
-        if matches!(&error, ClientError::Api(error) if error.error_code == KEY_NOT_FOUND) {
-            other_api::print_if_nothing_found("2", "keys", "get ...");
-        }
-        exit
-    })?;
+    Ok(client.get(call.key()?, options))
+}
+
+/// Prints the result of `get`.
+pub fn print_value(call: &Invocation, answer: Result<Response, ClientError>) -> V2Result {
+    let response = answer.map_err(|error| output::call_error(&error, V2Exit::Server))?;
     if let Some(node) = response.node.as_ref().filter(|n| n.dir) {
         output::eprintln(&format!("{}: is a directory", node.key));
         return Err(V2Exit::BadArguments);

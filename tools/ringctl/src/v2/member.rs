@@ -108,7 +108,7 @@ pub fn health(call: &Invocation) -> V2Result {
     }
     let mut client = call.unsynced_client()?;
     call.debug_endpoints(&client);
-    let members = client.members().map_err(|e| {
+    let members = client.members_of_either_api().map_err(|e| {
         output::print("cluster may be unhealthy: failed to list members\n");
         output::call_error(&e, V2Exit::Server)
     })?;

@@ -7,7 +7,7 @@ mod damage;
 mod etcd_dir;
 mod history;
 mod import;
-mod keys;
+pub mod keys;
 pub mod member;
 mod migrate;
 pub mod table;
@@ -21,7 +21,7 @@ use crate::{help, terminal};
 /// What a command line requests.
 pub enum Request {
     Print(String),
-    Run(fn(&Invocation) -> V2Result, Invocation),
+    Run(fn(&Invocation) -> V2Result, Box<Invocation>),
 }
 
 /// Why a command line is invalid.
@@ -88,7 +88,7 @@ fn parse_command(
     }
     let commands = match command.action {
         CommandAction::Blocking(function) => {
-            return Ok(Request::Run(function, Invocation { apis, globals, flags, args }));
+            return Ok(Request::Run(function, Box::new(Invocation::new(apis, globals, flags, args))));
         }
         CommandAction::Async(_) => unreachable!("API 2 has no asynchronous commands"),
         CommandAction::Group(commands) => commands,

@@ -96,11 +96,12 @@ to select a member. Global options such as --endpoints can also follow the comma
 With --no-sync, members are queried at the given endpoints first, then at the URLs that they publish.";
 
 const AUTH_DESCRIPTION: &str = "\
-The command only affects API 2. API 3 has its own users and its own setting:
-ETCDCTL_API=3 ringctl auth.";
+The command only affects one API, because each has its own users and its own setting. Without
+ETCDCTL_API, this is API 3 if only that API has keys or users, or if API 2 is off.";
 
 const USER_ADD_DESCRIPTION: &str = "\
-The user exists only in API 2. API 3 has its own users: ETCDCTL_API=3 ringctl user add.";
+The user exists only in one API. Without ETCDCTL_API, this is API 3 if only that API has keys or
+users, or if API 2 is off.";
 
 pub const COMMANDS: &[CommandSpec] = &[
     command("backup", "copy a data directory of ringd", "", Blocking(backup::run)).with_flags(backup::FLAGS),

@@ -6,12 +6,14 @@ use std::time::Duration;
 
 use ringd_client::{BadEndpoint, Endpoint, Options, Tls};
 use ringd_input::may_be_secret;
+use tokio::runtime::Builder;
+use tokio::task::LocalSet;
 
 use super::error::{V3Error, V3Exit, V3Result};
 use super::rpc::{GrpcEndpoint, MessageLimits, RpcClient, RpcSettings, tls_connector};
 use crate::command::{API_VARIABLE, Apis, AsyncInvocation};
 use crate::endpoints::discover;
-use crate::flags::{FlagKind, FlagValues};
+use crate::flags::{FlagKind, FlagSpec, FlagValues};
 use crate::input::{self, list_items};
 use crate::{hints, output};
 
@@ -24,30 +26,52 @@ const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(6);
 pub const WATCH_KEY: &str = "ETCDCTL_WATCH_KEY";
 pub const WATCH_RANGE_END: &str = "ETCDCTL_WATCH_RANGE_END";
 
+/// Runs `task` on a new runtime.
+pub fn block_on<T>(task: impl Future<Output = T>) -> Result<T, V3Error> {
+    let runtime = Builder::new_current_thread().enable_all().build();
+    let runtime = runtime.map_err(|error| V3Error::general(format!("cannot start: {error}")))?;
+    let result = LocalSet::new().block_on(&runtime, task);
+    // Dropping the runtime would wait for unfinished lookups of host names, which can take long.
+    runtime.shutdown_background();
+    Ok(result)
+}
+
+/// The value of the environment variable of a global flag.
+fn variable_of(flag: &FlagSpec) -> Option<String> {
+    match flag.kind {
+        _ if flag.variable.is_empty() => None,
+        FlagKind::List => input::list_variable(flag.variable),
+        _ if matches!(flag.names[0], "auth-jwt-token" | "user" | "password") => input::exact_variable(flag.variable),
+        _ => input::variable(flag.variable),
+    }
+}
+
 /// Sets missing flags from their environment variables.
+pub fn fill_from_environment(apis: &Apis, flags: &mut FlagValues) -> V3Result {
+    for flag in apis.v3.globals {
+        if let Some(text) = variable_of(flag).filter(|_| !flags.has(flag.names[0])) {
+            let put = flags.put(flag, flag.names[0], &text);
+            put.map_err(|error| V3Error::general(format!("{}: {error}", flag.variable)))?;
+        }
+    }
+    Ok(())
+}
+
+/// Like [`fill_from_environment`], but rejects flags that also have a variable, and reports unknown variables.
 pub fn apply_environment(apis: &Apis, flags: &mut FlagValues) -> V3Result {
     // etcdutl reads no variables, so it doesn't report those of etcdctl as unrecognized.
     if apis.v3.globals.iter().all(|flag| flag.variable.is_empty()) {
         return Ok(());
     }
-    for flag in apis.v3.globals.iter().filter(|flag| !flag.variable.is_empty()) {
-        let (name, variable) = (flag.names[0], flag.variable);
-        let text = match flag.kind {
-            FlagKind::List => input::list_variable(variable),
-            _ if matches!(name, "auth-jwt-token" | "user" | "password") => input::exact_variable(variable),
-            _ => input::variable(variable),
-        };
-        let Some(text) = text else { continue };
-        if flags.has(name) {
-            let why = format!(
-                "conflicting environment variable {variable:?} is shadowed by corresponding command-line flag (either \
-                 unset environment variable or disable flag)"
-            );
-            return Err(V3Error::general(why));
-        }
-        let put = flags.put(flag, name, &text);
-        put.map_err(|error| V3Error::general(format!("{variable}: {error}")))?;
+    if let Some(flag) = apis.v3.globals.iter().find(|flag| flags.has(flag.names[0]) && variable_of(flag).is_some()) {
+        return Err(V3Error::general(format!(
+            "conflicting environment variable {:?} is shadowed by corresponding command-line flag (either unset environment \
+             variable or disable flag)",
+            flag.variable
+        )));
     }
+    fill_from_environment(apis, flags)?;
+
     let known = |name: &str| {
         [API_VARIABLE, WATCH_KEY, WATCH_RANGE_END].contains(&name)
             || apis.v3.globals.iter().any(|flag| flag.variable == name)
@@ -92,7 +116,11 @@ impl RpcSettings {
         let endpoints = self.endpoints.iter().map(|endpoint| endpoint.url.clone()).collect();
         let credentials = self.login.as_ref().map(|(name, password)| format!("{name}:{password}"));
         let tls = self.certificates.clone();
-        ringd_client::Client::new(endpoints, Options { credentials, tls, ..Options::default() })
+        let (request_timeout, total_timeout) = (self.dial_timeout, Some(self.call_timeout));
+        let mut client =
+            ringd_client::Client::new(endpoints, Options { request_timeout, total_timeout, credentials, tls });
+        client.set_token(self.token.clone());
+        client
     }
 }
 

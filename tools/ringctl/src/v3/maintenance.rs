@@ -8,7 +8,7 @@ use super::endpoint::{each_endpoint, published_endpoints};
 use super::error::{V3Error, V3Exit, V3Result};
 use super::json::{ALARMS, HEAD_ONLY};
 use super::offline;
-use super::rpc::{RpcClient, RpcSettings};
+use super::rpc::RpcClient;
 use crate::command::AsyncInvocation;
 use crate::go::parse_id;
 use crate::{output, top};
@@ -16,8 +16,7 @@ use crate::{output, top};
 /// Queries the members at the given endpoints, not at the URLs that they publish.
 pub async fn top(call: &AsyncInvocation) -> V3Result {
     call.no_arguments("top command accepts no arguments")?;
-    // `top` reads HTTP paths such as `/metrics` and `/debug/vars`, which need no login.
-    let settings = RpcSettings { login: None, ..call.settings()? };
+    let settings = call.settings()?;
     let shown = top::show(&call.flags, true, || Ok(settings.http_client()));
     shown.map_err(|_| V3Error::printed(V3Exit::Error))
 }

@@ -19,6 +19,7 @@ mod migrate;
 mod mirror;
 mod offline;
 pub mod print;
+pub mod probe;
 mod revisions;
 mod rpc;
 mod snapshot;
@@ -27,19 +28,14 @@ mod txn;
 mod users;
 mod watch;
 
-use tokio::runtime::Builder;
-use tokio::task::LocalSet;
-
 use self::error::{V3Error, V3Exit, V3Result};
 use self::line::{CommandLine, LineError};
 use self::print::AnswerPrinter;
-use crate::command::{
-    API_VARIABLE, Apis, AsyncInvocation, CommandAction, CommandSpec, Invocation, find, similar_names,
-};
-use crate::flags::Arg;
+use crate::command::{API_VARIABLE, Apis, AsyncInvocation, CommandAction, Invocation, find, similar_names};
+use crate::flags::{Arg, FlagValues};
 use crate::hints::v3_hint;
 use crate::output::{eprint_lines, eprintln, eprintln_error, print};
-use crate::{help, terminal};
+use crate::{help, other_api, terminal};
 
 /// Whether the first word requests help about the command that follows.
 fn asks_for_help(args: &[Arg]) -> bool {
@@ -70,34 +66,38 @@ pub fn run(apis: &'static Apis, args: &[Arg]) -> u8 {
         print(&help::command(&apis.v3, &parents, command));
         return 0;
     }
-    match run_command(apis, command, &parents, line) {
-        Ok(()) => 0,
-        Err(error) => {
-            print_error(&error);
-            error.exit.code()
-        }
+    let result = run_command(apis, line, connect::apply_environment).inspect_err(print_error);
+    if let Err(V3Error { text: Some(text), .. }) = &result {
+        other_api::print_if_account_is_missing(text);
     }
+    result.map_or_else(|error| error.exit.code(), |()| 0)
 }
 
-fn run_command(apis: &'static Apis, command: &CommandSpec, parents: &[&str], line: CommandLine) -> V3Result {
-    let CommandLine { mut flags, args, before_dashes, .. } = line;
-    let run = match command.action {
-        CommandAction::Async(run) => run,
-        CommandAction::Blocking(run) => {
-            let call = Invocation { apis, globals: flags.clone(), flags, args };
+/// Runs a command line that is also valid for the v2 API. As in that API, flags take precedence over variables. Returns the exit
+/// code.
+pub fn run_chosen(apis: &'static Apis, line: CommandLine) -> u8 {
+    let result = run_command(apis, line, connect::fill_from_environment).inspect_err(print_error);
+    result.map_or_else(|error| error.exit.code(), |()| 0)
+}
+
+fn run_command(
+    apis: &'static Apis,
+    line: CommandLine,
+    read_environment: fn(&Apis, &mut FlagValues) -> V3Result,
+) -> V3Result {
+    let CommandLine { path, mut flags, args, before_dashes } = line;
+    let run = match path.last().map(|command| &command.action) {
+        Some(CommandAction::Async(run)) => run,
+        Some(CommandAction::Blocking(run)) => {
+            let call = Invocation::new(apis, flags.clone(), flags, args);
             return run(&call).map_err(|_| V3Error::printed(V3Exit::Error));
         }
-        CommandAction::Group(_) => return Ok(()),
+        Some(CommandAction::Group(_)) | None => return Ok(()),
     };
-    connect::apply_environment(apis, &mut flags)?;
-    let printer = AnswerPrinter::new(&flags, &[parents, &[command.name]].concat().join(" "))?;
-    let call = AsyncInvocation { apis, flags, args, before_dashes, printer };
-    let runtime = Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|error| V3Error::general(format!("cannot start: {error}")))?;
-    let result = LocalSet::new().block_on(&runtime, run(&call));
-    // Dropping the runtime would wait for unfinished lookups of host names, which can take long.
-    runtime.shutdown_background();
-    result
+    read_environment(apis, &mut flags)?;
+    let names: Vec<&str> = path.iter().map(|command| command.name).collect();
+    let printer = AnswerPrinter::new(&flags, &names.join(" "))?;
+    connect::block_on(run(&AsyncInvocation { apis, flags, args, before_dashes, printer }))?
 }
 
 /// Prints why a command line is invalid, and suggests similar names.

@@ -15,7 +15,7 @@ use super::print::AnswerText;
 use crate::command::AsyncInvocation;
 use crate::flags::Arg;
 use crate::go::quoted;
-use crate::{input, other_api, output};
+use crate::{input, open_api, other_api, output};
 
 /// Sends a change, and prints `message` when it is done.
 async fn change(
@@ -331,7 +331,7 @@ pub async fn auth_enable(call: &AsyncInvocation) -> V3Result {
     }
     enabled?;
     output::print("Authentication Enabled\n");
-    other_api::print_unchanged("3", "auth enable");
+    open_api::warn_about_v2(client.settings().http_client());
     Ok(())
 }
 

@@ -157,10 +157,22 @@ impl RpcClient {
 
     /// Logs in if a user is given and authentication is enabled.
     pub async fn log_in(&self) -> Result<(), RpcError> {
+        let limit = Some(self.0.settings.call_timeout);
+        self.log_in_with(async |request| self.call_any(Method::Authenticate, request, limit).await).await
+    }
+
+    /// Like [`RpcClient::log_in`], with one attempt.
+    pub async fn log_in_once(&self) -> Result<(), RpcError> {
+        self.log_in_with(async |request| self.call_once(Method::Authenticate, request).await).await
+    }
+
+    async fn log_in_with(
+        &self,
+        send: impl AsyncFnOnce(&AuthenticateRequest) -> Result<AuthenticateResponse, RpcError>,
+    ) -> Result<(), RpcError> {
         let Some((name, password)) = self.0.settings.login.clone() else { return Ok(()) };
-        let (request, limit) = (AuthenticateRequest { name, password }, Some(self.0.settings.call_timeout));
         // Until there is a new token, other calls use the old one.
-        let token = match self.call_any::<AuthenticateResponse>(Method::Authenticate, &request, limit).await {
+        let token = match send(&AuthenticateRequest { name, password }).await {
             Ok(answer) => Some(answer.token),
             Err(error) if error.has_message("authentication is not enabled") => None,
             Err(error) => return Err(error),
@@ -172,6 +184,12 @@ impl RpcClient {
     /// Sends a call with one answer.
     pub async fn call<A: Message + Default>(&self, method: Method, request: &impl Message) -> Result<A, RpcError> {
         self.call_with(method, request, can_repeat(method)).await
+    }
+
+    /// Like [`RpcClient::call`], but fails as soon as no endpoint can be reached, or one has failed.
+    pub async fn call_once<A: Message + Default>(&self, method: Method, request: &impl Message) -> Result<A, RpcError> {
+        let (message, limit) = (request.encode_to_vec(), Some(self.0.settings.call_timeout));
+        decode(with_limit(limit, self.exchange(method, &message), &RefCell::default()).await?)
     }
 
     /// Like [`RpcClient::call`], but repeats the call after temporary errors, whatever its method is.

@@ -1,0 +1,90 @@
+//! Asks the v3 API during a command of the v2 API. The server may have no v3 API, so each call has one attempt. Nothing asks for
+//! a password.
+
+use ringd_messages::{
+    AuthRoleListResponse, AuthStatusResponse, AuthUserListResponse, Method, RangeRequest, RangeResponse,
+};
+
+use super::connect::{block_on, fill_from_environment};
+use super::keys::{OPEN_END, get_request, print_range};
+use super::line::CommandLine;
+use super::print::AnswerPrinter;
+use super::rpc::{RpcClient, RpcError};
+use crate::command::{Apis, AsyncInvocation};
+use crate::flags::{Arg, FlagValues};
+
+/// Errors of a server that has authentication enabled.
+const ABOUT_LOGIN: [&str; 5] =
+    ["user name is empty", "user name not found", "permission denied", "authentication failed", "invalid auth token"];
+
+fn is_about_login(error: &RpcError) -> bool {
+    ABOUT_LOGIN.iter().any(|words| error.has_message(words))
+}
+
+/// A call and its client, which hasn't logged in. `None` if the settings are invalid.
+fn prepare(apis: &'static Apis, mut flags: FlagValues, args: Vec<Arg>) -> Option<(AsyncInvocation, RpcClient)> {
+    fill_from_environment(apis, &mut flags).ok()?;
+    if !flags.has("password") && !flags.text("user").is_some_and(|user| user.contains(':')) {
+        flags.set(apis.v3.globals, "user", "");
+    }
+    let printer = AnswerPrinter::new(&flags, "get").ok()?;
+    let call = AsyncInvocation { apis, flags, args, before_dashes: None, printer };
+    let client = RpcClient::new(call.settings().ok()?);
+    Some((call, client))
+}
+
+/// Runs `question` with a client without a login. `None` if there is no answer.
+fn ask<T>(apis: &'static Apis, flags: &FlagValues, question: impl AsyncFnOnce(&RpcClient) -> T) -> Option<T> {
+    let mut flags = flags.clone();
+    flags.set(apis.v3.globals, "auth-jwt-token", "");
+    flags.set(apis.v3.globals, "write-out", "simple");
+    let (_, client) = prepare(apis, flags, Vec::new())?;
+    block_on(question(&client)).ok()
+}
+
+/// Whether the v3 API has keys, users or roles. With authentication, it has at least the user root.
+pub fn is_in_use(apis: &'static Apis, flags: &FlagValues) -> bool {
+    let answer = ask(apis, flags, async |client| {
+        let (key, range_end) = (vec![0], OPEN_END.to_vec());
+        let first = RangeRequest { key, range_end, limit: 1, keys_only: true, ..RangeRequest::default() };
+        Ok(!client.call_once::<AuthUserListResponse>(Method::UserList, &()).await?.users.is_empty()
+            || !client.call_once::<RangeResponse>(Method::Range, &first).await?.kvs.is_empty()
+            || !client.call_once::<AuthRoleListResponse>(Method::RoleList, &()).await?.roles.is_empty())
+    });
+    answer.is_some_and(|answer| answer.unwrap_or_else(|error| is_about_login(&error)))
+}
+
+/// Whether the server has the v3 API, without authentication.
+pub fn is_open(apis: &'static Apis, flags: &FlagValues) -> bool {
+    let answer = ask(apis, flags, async |client| {
+        match client.call_once::<AuthStatusResponse>(Method::AuthStatus, &()).await {
+            Ok(status) => !status.enabled,
+            // etcd 3.4 lacks this call.
+            Err(RpcError::Refused { .. }) => {
+                client.call_once::<AuthUserListResponse>(Method::UserList, &()).await.is_ok()
+            }
+            Err(_) => false,
+        }
+    });
+    answer == Some(true)
+}
+
+/// Runs the `get` in `line`, but prints nothing unless it finds a key. Returns whether it has.
+///
+/// # Errors
+/// The server needs another login.
+pub fn print_key(apis: &'static Apis, line: CommandLine) -> Result<bool, RpcError> {
+    let Some((call, client)) = prepare(apis, line.flags, line.args) else { return Ok(false) };
+    let Ok(request) = get_request(&call.flags, &call.args) else { return Ok(false) };
+    let answer = block_on(async {
+        // A user of the v2 API may be unknown in the v3 API, which may not need a login either.
+        let login = client.log_in_once().await;
+        let answer = client.call_once::<RangeResponse>(Method::Range, &request).await;
+        answer.map_err(|error| login.err().unwrap_or(error))
+    });
+    match answer {
+        Ok(Ok(answer)) => Ok(!answer.kvs.is_empty() && print_range(&call, &answer).is_ok()),
+        Ok(Err(error)) if is_about_login(&error) => Err(error),
+        _ => Ok(false),
+    }
+}
