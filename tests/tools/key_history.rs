@@ -164,7 +164,9 @@ fn values_can_have_any_bytes_and_sizes() {
     assert_eq!(response.status, 421, "the host name is x: {response:?}");
     let error = response.json()["error"].as_str().expect("an error").to_owned();
     assert!(error.contains("instead of \"x\", or add the name to --advertise-client-urls"), "{error}");
-    assert_eq!(instance.request("PUT", "/history?key=a", "").status, 405);
+    let mut client = instance.connect();
+    client.send("PUT /history?key=a HTTP/1.1\r\nHost: 127.0.0.1\r\nContent-Length: 0\r\n\r\n");
+    assert_eq!(client.receive().status, 405);
 }
 
 /// Receives lines of a response that doesn't end.
@@ -453,7 +455,7 @@ fn only_permitted_users_see_changes_and_only_root_sees_who_made_them() {
         &["user", "grant-role", "cid", "reader"],
         &["put", "/app/a", "3"],
         &["put", "/secret", "4"],
-        &["auth", "enable"],
+        &["--user", "root:pw", "auth", "enable"],
     ] {
         ringctl_with(&instance, "3", args);
     }
@@ -530,9 +532,8 @@ fn a_deleted_key_is_explained_and_restored() {
             ringctl_with(&instance, "2", &["user", "grant", name, "--roles", "root"]);
         }
     }
-    for api in ["2", "3"] {
-        ringctl_with(&instance, api, &["auth", "enable"]);
-    }
+    ringctl_with(&instance, "2", &["auth", "enable"]);
+    ringctl_with(&instance, "3", &["--user", "root:pw", "auth", "enable"]);
     for (api, write, delete) in [("2", "set", "rm"), ("3", "put", "del")] {
         run(api, "ann:pw", &[write, "/svc/db", "10.0.0.7:5432"]);
         run(api, "bob:pw", &[delete, "/svc/db"]);

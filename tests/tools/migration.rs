@@ -308,7 +308,14 @@ fn migrate_uses_the_login_in_the_url_of_the_new_cluster() {
             "2",
             &[&["user", "add", "root:pw"][..], &["auth", "enable"], &["-u", "root:pw", "role", "remove", "guest"]][..],
         ),
-        ("3", &[&["user", "add", "root:pw"], &["user", "grant-role", "root", "root"], &["auth", "enable"]]),
+        (
+            "3",
+            &[
+                &["user", "add", "root:pw"],
+                &["user", "grant-role", "root", "root"],
+                &["--user", "root:pw", "auth", "enable"],
+            ],
+        ),
     ] {
         commands.iter().for_each(|command| drop(ringctl_with(&new, api, command)));
         let migrate = |url: &str| ringctl(api, &["--endpoints", &old.client_url(), "migrate", url, "--once"]);
