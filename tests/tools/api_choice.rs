@@ -105,6 +105,7 @@ fn hints_at_a_terminal_mention_the_other_api() {
         ("auth enable", V3, "Warning: API 2 (v2) is still open"),
         ("get none", &[], "API 3 may have this key"),
         ("log none", V3, "Log in with --user"),
+        ("defrag", V3, "Log in with --user"),
         ("auth enable", &[], "Log in with --username"),
         ("-u root:pw auth enable", &[], "Authentication Enabled"),
         ("member list --endpoints x", &[("ETCDCTL_API", "2")], "ringctl --endpoints ... member list"),
@@ -199,6 +200,10 @@ fn the_usual_commands_protect_the_keys_of_v3_and_then_of_v2() {
     assert!(run(&test, "user add eve:pw").2.contains("user name is empty"));
     assert_eq!(succeed(server, "user list", ROOT), "root\n");
     assert_eq!(succeed(server, "-u root:pw user list", &[]), "root\n");
+    let members = succeed(server, "member list", ROOT);
+    let update = format!("member update {} {}", members.split(':').next().expect("an ID"), server.peer_url());
+    assert_eq!(run(&test, &update).0, Some(1));
+    assert!(succeed(server, &update, ROOT).contains("updated in cluster"));
 
     // The remedy in the warning.
     for line in ["user add root:pw", "--username root:pw auth enable", "--username root:pw role remove guest"] {

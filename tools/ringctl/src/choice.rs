@@ -4,7 +4,8 @@
 //! 2. An endpoint of the form `HOST:PORT` selects v3, and so does a server whose v2 API is off or can't be used.
 //! 3. `get` prints the v3 key if v2 has no such key.
 //! 4. `user`, `role` and `auth` use v3 if only v3 has keys, users or roles.
-//! 5. Everything else uses v2, because scripts for v2 don't set the variable.
+//! 5. A command that needs a login uses v3 if only the variables of v3 have one.
+//! 6. Everything else uses v2, because scripts for v2 don't set the variable.
 //!
 //! The request for the list of members, which precedes each command of the v2 API, also tells whether that API is on.
 
@@ -128,6 +129,10 @@ fn run_shared(
                 Err(_) => false,
             };
             is_v2_excluded && probe::is_in_use(call.apis, &line.flags)
+        }
+        // With authentication in either API, the v2 API would refuse the change.
+        Ok(()) if name == "member" && line.path[1].name != "list" && lacks_only_v2_login => {
+            connection.client.is_auth_enabled() == Ok(true) || probe::has_auth(call.apis, &line.flags) == Some(true)
         }
         Ok(()) => false,
     };

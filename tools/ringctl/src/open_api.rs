@@ -37,7 +37,7 @@ pub fn warn_about_v2(mut client: Client) {
 /// Warns if the v3 API has no authentication. `flags` are those of the v3 API.
 pub fn warn_about_v3(apis: &'static Apis, flags: &FlagValues) {
     // In the v2 API, etcdctl has no warnings, so scripts only get one if there is something to protect.
-    if probe::is_open(apis, flags) && (!expects_etcdctl() || probe::is_in_use(apis, flags)) {
+    if probe::has_auth(apis, flags) == Some(false) && (!expects_etcdctl() || probe::is_in_use(apis, flags)) {
         eprintln(&format!("Warning: {V3_IS_OPEN}"));
     }
 }

@@ -11,6 +11,8 @@ use super::offline;
 use super::rpc::RpcClient;
 use crate::command::AsyncInvocation;
 use crate::go::parse_id;
+use crate::hints::v3_hint;
+use crate::terminal::stderr_is_terminal;
 use crate::{output, top};
 
 /// Queries the members at the given endpoints, not at the URLs that they publish.
@@ -74,17 +76,20 @@ pub async fn defrag(call: &AsyncInvocation) -> V3Result {
     if let Some(data_dir) = call.flags.text("data-dir") {
         return offline::defrag(data_dir);
     }
-    let mut has_failed = false;
+    let mut failures = Vec::new();
     for (endpoint, client) in each_endpoint(call).await? {
         match client.call::<HeadOnly>(Method::Defragment, &()).await {
             Ok(_) => output::println(&format!("Finished defragmenting etcd member[{}]", endpoint.name)),
             Err(error) => {
                 output::eprintln(&format!("Failed to defragment etcd member[{}] ({error})", endpoint.name));
-                has_failed = true;
+                failures.push(error.to_string());
             }
         }
     }
-    if has_failed { Err(V3Error::printed(V3Exit::Error)) } else { Ok(()) }
+    if let Some(hint) = v3_hint("", &failures).filter(|_| stderr_is_terminal()) {
+        output::eprintln(hint);
+    }
+    if failures.is_empty() { Ok(()) } else { Err(V3Error::printed(V3Exit::Error)) }
 }
 
 /// The client of the leader among `clients`, and the leader's ID.

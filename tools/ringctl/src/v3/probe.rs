@@ -54,19 +54,18 @@ pub fn is_in_use(apis: &'static Apis, flags: &FlagValues) -> bool {
     answer.is_some_and(|answer| answer.unwrap_or_else(|error| is_about_login(&error)))
 }
 
-/// Whether the server has the v3 API, without authentication.
-pub fn is_open(apis: &'static Apis, flags: &FlagValues) -> bool {
+/// Whether the v3 API has authentication enabled. `None` if the server has no v3 API, or doesn't answer.
+pub fn has_auth(apis: &'static Apis, flags: &FlagValues) -> Option<bool> {
     let answer = ask(apis, flags, async |client| {
         match client.call_once::<AuthStatusResponse>(Method::AuthStatus, &()).await {
-            Ok(status) => !status.enabled,
             // etcd 3.4 lacks this call.
             Err(RpcError::Refused { .. }) => {
-                client.call_once::<AuthUserListResponse>(Method::UserList, &()).await.is_ok()
+                client.call_once::<AuthUserListResponse>(Method::UserList, &()).await.map(|_| false)
             }
-            Err(_) => false,
+            status => status.map(|status| status.enabled),
         }
     });
-    answer == Some(true)
+    answer?.map_or_else(|error| is_about_login(&error).then_some(true), Some)
 }
 
 /// Runs the `get` in `line`, but prints nothing unless it finds a key. Returns whether it has.
