@@ -24,6 +24,12 @@ fn run(test: &ToolTest, line: &str) -> (Option<i32>, String, String) {
 fn run_at(instance: &Instance, line: &str, env: &[(&str, &str)]) -> (Option<i32>, String, String) {
     let mut command = without_settings(Command::new(&*RINGCTL));
     command.env_remove("ETCDCTL_API").env("ETCDCTL_ENDPOINTS", instance.client_url()).envs(LIMITS);
+    // The time limits of the v2 API are options, which commands that only the v3 API has would reject.
+    let is_for_v3 = |word: &str| ["put", "del", "delete", "grant-role", "version", "--user", "-w"].contains(&word);
+    let has_option = line.split(' ').skip(1).any(|word| word.starts_with('-')) || line.starts_with("--limit");
+    if env != V3 && !line.split(' ').any(is_for_v3) && !has_option {
+        command.args(["--timeout=60s", "--total-timeout=120s"]);
+    }
     let output = command.envs(env.iter().copied()).args(line.split(' ')).output().expect("ringctl runs");
     (output.status.code(), text(&output.stdout), text(&output.stderr))
 }
