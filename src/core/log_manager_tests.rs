@@ -13,7 +13,9 @@ use ringd_storage::wal::{Wal, WalOptions};
 
 use super::entries::{ChangeAction, Entry, change_entry, first_append};
 use super::event::{Input, SnapshotLimit};
-use super::log_manager::{Admission, DiskNotice, EntrySpace, ForwardedProposals, LogManager, SizeChange, WriteRefusal};
+use super::log_manager::{
+    Admission, DiskNotice, EntrySpace, ForwardedProposals, LogManager, SizeChange, SnapshotOrigin, WriteRefusal,
+};
 use super::message::{MessageType, PeerMessage};
 use super::retention::{KeepPolicy, SnapshotRetention};
 
