@@ -28,6 +28,8 @@ use ringd_storage::ids::{LeaseId, Term, UnixNanos};
 use ringd_storage::mutation::{self, Mutation};
 use ringd_storage::payload::v3::LeaseRecord;
 
+use super::coverage::KeySet;
+
 /// The longest TTL in seconds, as in etcd.
 pub const LEASE_TTL_MAX: u64 = 9_000_000_000;
 /// Leases with a shorter TTL in seconds get no checkpoint before they end, because an election extends them only a little.
@@ -77,7 +79,7 @@ struct LeaseState {
     end: Duration,
     /// The time of the next check, which is also the position in [`Leases::schedule`].
     check_at: Duration,
-    keys: BTreeSet<Box<[u8]>>,
+    keys: KeySet,
 }
 
 #[derive(Default)]
@@ -153,7 +155,7 @@ impl Leases {
     /// deadlines there are by a wall clock, possibly that of another member.
     pub(super) fn insert(&mut self, id: LeaseId, written: LeaseRecord) {
         let end = self.clock + full_ttl(&written);
-        self.all.insert(id, LeaseState { written, end, check_at: end, keys: BTreeSet::new() });
+        self.all.insert(id, LeaseState { written, end, check_at: end, keys: KeySet::default() });
         self.schedule.insert((end, id));
         self.bytes += LEASE_BYTES;
     }
@@ -161,7 +163,7 @@ impl Leases {
     /// Removes a lease that has no keys.
     pub(super) fn end(&mut self, id: LeaseId) {
         let Some(lease) = self.all.remove(&id) else { return };
-        assert!(lease.keys.is_empty(), "leases: the keys of a lease are deleted first");
+        assert!(lease.keys.keys().is_empty(), "leases: the keys of a lease are deleted first");
         self.schedule.remove(&(lease.check_at, id));
         self.bytes -= LEASE_BYTES;
         let mut ended = self.ended.borrow_mut();
@@ -174,7 +176,7 @@ impl Leases {
 
     pub(super) fn attach(&mut self, id: LeaseId, key: &[u8]) {
         if let Some(lease) = self.all.get_mut(&id)
-            && lease.keys.insert(key.into())
+            && lease.keys.insert(key)
         {
             self.bytes += key.len() as u64 + LEASED_KEY_BYTES;
         }
@@ -191,7 +193,7 @@ impl Leases {
 
     /// The first key of a lease.
     pub(super) fn first_key(&self, id: LeaseId) -> Option<Box<[u8]>> {
-        self.all.get(&id)?.keys.first().cloned()
+        self.all.get(&id)?.keys.keys().first().cloned()
     }
 
     /// Whether a `LeaseExpire` entry with the time `at` ends a lease.
@@ -279,14 +281,14 @@ impl Leases {
     }
 
     /// The keys of a lease, or `None` if the lease doesn't exist.
-    pub(super) fn key_set(&self, id: LeaseId) -> Option<&BTreeSet<Box<[u8]>>> {
+    pub(super) fn key_set(&self, id: LeaseId) -> Option<&KeySet> {
         self.all.get(&id).map(|lease| &lease.keys)
     }
 
     /// See [`super::Mvcc::lease_keys`].
     pub(super) fn keys(&self, id: LeaseId, from: &[u8]) -> impl Iterator<Item = &[u8]> {
         let from = (Bound::Included(from), Bound::Unbounded);
-        self.all.get(&id).into_iter().flat_map(move |lease| lease.keys.range::<[u8], _>(from).map(|key| &**key))
+        self.all.get(&id).into_iter().flat_map(move |lease| lease.keys.keys().range::<[u8], _>(from).map(|key| &**key))
     }
 
     /// See [`super::Mvcc::due_leases`].
@@ -357,7 +359,7 @@ impl Leases {
         }
         for _ in 0..CHECKED_MAX {
             let Some(mut last) = self.all.last_entry() else { return false };
-            if last.get_mut().keys.pop_last().is_none() {
+            if last.get_mut().keys.pop().is_none() {
                 last.remove();
             }
         }

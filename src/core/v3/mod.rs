@@ -8,7 +8,7 @@
 //! | `compact`, `holds` | removal of old versions that no reader or watcher needs any more |
 //! | `placement`, `files_in_use`, `needed`, `lost_value` | values in snapshot files |
 //! | `lease`, `watch`, `intervals` | leases and watchers |
-//! | `auth` | users, roles and permissions |
+//! | `auth`, `coverage` | users, roles and permissions |
 //! | `counts` | counters of operations for metrics |
 //! | `capture`, `load` | writing and reading snapshots |
 //! | `export`, `hash`, `known_hashes` | snapshot files for etcd, and etcd's hash of the key space |
@@ -32,6 +32,7 @@ mod capture;
 mod check;
 mod compact;
 mod counts;
+mod coverage;
 mod export;
 mod files_in_use;
 mod hash;

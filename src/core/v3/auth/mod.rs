@@ -29,10 +29,11 @@ use ringd_storage::snapshot::push_item;
 pub use logins::Login;
 pub use permissions::AccessRequest;
 
+use super::coverage::KeyRanges;
 use super::lease::Leases;
 use crate::core::auth::entry_bytes;
 use logins::Logins;
-use permissions::{KeyRanges, NeededPermission};
+use permissions::NeededPermission;
 
 /// The name of the user and of the role with all permissions.
 pub const ROOT: &str = "root";
@@ -51,10 +52,21 @@ impl Permission {
     pub fn record(&self) -> PermissionRecord<'_> {
         PermissionRecord { access: self.access, key: &self.key, end: &self.end }
     }
+}
 
-    fn is_for(&self, key: &[u8], end: &[u8]) -> bool {
-        (&*self.key, &*self.end) == (key, end)
-    }
+/// The positions of the permissions of a role whose ranges start at `key`.
+fn with_key(permissions: &[Permission], key: &[u8]) -> std::ops::Range<usize> {
+    permissions.partition_point(|other| *other.key < *key)..permissions.partition_point(|other| *other.key <= *key)
+}
+
+/// The position of the permission of a role for a range.
+fn find_permission(permissions: &[Permission], key: &[u8], end: &[u8]) -> Option<usize> {
+    with_key(permissions, key).find(|&at| *permissions[at].end == *end)
+}
+
+/// The size that texts of these lengths add to a user or role.
+fn text_bytes(lengths: impl IntoIterator<Item = usize>) -> u64 {
+    entry_bytes(lengths) - entry_bytes([])
 }
 
 impl From<&PermissionRecord<'_>> for Permission {
@@ -69,7 +81,9 @@ pub struct StoredUser {
     roles: BTreeSet<Box<str>>,
     /// The revision in which the user was created or got the current password.
     changed: AuthRevision,
-    /// Calculated on first use, and dropped when the user's roles or their permissions change.
+    /// The last revision in which the user may have lost a permission. Not replicated.
+    restricted: AuthRevision,
+    /// Calculated on first use, extended by grants, and dropped when the user may have lost a permission.
     permissions: OnceCell<EffectivePermissions>,
 }
 
@@ -84,15 +98,32 @@ impl StoredUser {
     pub fn roles(&self) -> impl Iterator<Item = &str> {
         self.roles.iter().map(|role| &**role)
     }
+
+    fn restrict(&mut self, revision: AuthRevision) {
+        self.restricted = revision;
+        self.permissions.take();
+    }
 }
 
 /// The permissions that a user has through all roles together.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 struct EffectivePermissions {
     /// Whether the user has the role `root`, which grants everything.
     is_root: bool,
-    read: KeyRanges,
-    write: KeyRanges,
+    read: Rc<KeyRanges>,
+    write: Rc<KeyRanges>,
+}
+
+impl EffectivePermissions {
+    fn grant(&self, permission: &Permission) {
+        let range = KeyRange { key: &permission.key, end: &permission.end };
+        if permission.access != Access::Write {
+            self.read.add(&range);
+        }
+        if permission.access != Access::Read {
+            self.write.add(&range);
+        }
+    }
 }
 
 /// Users, roles and logins. See the module documentation.
@@ -104,6 +135,10 @@ pub struct AuthStore {
     since: AuthRevision,
     users: BTreeMap<Box<str>, StoredUser>,
     roles: BTreeMap<Box<str>, Vec<Permission>>,
+    /// The users that have each role.
+    holders: BTreeMap<Box<str>, BTreeSet<Box<str>>>,
+    /// The last revision in which any client may have lost a permission. Not replicated.
+    restricted: AuthRevision,
     /// Size of all users and roles.
     bytes: u64,
     logins: Logins,
@@ -171,18 +206,28 @@ impl AuthStore {
         self.roles.get(name).map_or(0, bytes)
     }
 
-    /// Size of the users and roles that a change affects.
+    /// Size of the parts of users and roles that a change affects.
     fn affected_bytes(&self, change: &Change<'_>) -> u64 {
-        match change {
+        match *change {
             Change::AddUser { name, .. } | Change::DeleteUser { name } | Change::ChangePassword { name, .. } => {
                 self.user_bytes(name)
             }
-            Change::GrantRole { user, .. } | Change::RevokeRole { user, .. } => self.user_bytes(user),
+            Change::GrantRole { user, role } | Change::RevokeRole { user, role } => {
+                let has_role = self.users.get(user).is_some_and(|user| user.roles.contains(role));
+                u64::from(has_role) * text_bytes([role.len()])
+            }
             Change::AddRole { name } => self.role_bytes(name),
             Change::DeleteRole { name } => {
-                self.role_bytes(name) + self.users.keys().map(|user| self.user_bytes(user)).sum::<u64>()
+                let holders = self.holders.get(name).map_or(0, BTreeSet::len) as u64;
+                self.role_bytes(name) + holders * text_bytes([name.len()])
             }
-            Change::GrantPermission { role, .. } | Change::RevokePermission { role, .. } => self.role_bytes(role),
+            Change::GrantPermission { role, permission: PermissionRecord { key, end, .. } }
+            | Change::RevokePermission { role, key, end } => {
+                // A role from etcd can have several permissions for one range.
+                let all = self.role(role).unwrap_or_default();
+                let count = all[with_key(all, key)].iter().filter(|other| *other.end == *end).count() as u64;
+                count * text_bytes([key.len(), end.len()])
+            }
             Change::Enable | Change::Disable | Change::Login { .. } => 0,
         }
     }
@@ -230,6 +275,20 @@ impl AuthStore {
         by.revision >= self.since.max(user.changed)
     }
 
+    /// The last revision in which any client may have lost a permission or a login.
+    #[inline]
+    #[must_use]
+    pub fn restricted_in(&self) -> AuthRevision {
+        self.restricted.max(self.since)
+    }
+
+    /// Whether a client may have lost a permission or its login after `revision`.
+    #[must_use]
+    pub fn has_restricted(&self, by: Option<By<'_>>, revision: AuthRevision) -> bool {
+        let user = by.and_then(|by| self.users.get(by.user));
+        self.is_enabled && user.is_none_or(|user| self.since.max(user.changed).max(user.restricted) > revision)
+    }
+
     /// See [`super::Mvcc::judge`].
     pub(super) fn judge(
         &self,
@@ -252,7 +311,7 @@ impl AuthStore {
         permissions::check(request, &mut |needed| {
             // A lease without keys needs no permission.
             if let NeededPermission::ReadLease(id) | NeededPermission::WriteLease(id) = needed
-                && leases.key_set(id).is_none_or(BTreeSet::is_empty)
+                && leases.key_set(id).is_none_or(|set| set.keys().is_empty())
             {
                 return Ok(());
             }
@@ -267,10 +326,10 @@ impl AuthStore {
                     NeededPermission::Read(range) => permissions.read.cover(&range),
                     NeededPermission::Write(range) => permissions.write.cover(&range),
                     NeededPermission::ReadLease(id) => {
-                        leases.key_set(id).is_none_or(|keys| permissions.read.cover_all(keys))
+                        leases.key_set(id).is_none_or(|keys| keys.is_covered_by(&permissions.read))
                     }
                     NeededPermission::WriteLease(id) => {
-                        leases.key_set(id).is_none_or(|keys| permissions.write.cover_all(keys))
+                        leases.key_set(id).is_none_or(|keys| keys.is_covered_by(&permissions.write))
                     }
                 };
             if is_granted { Ok(()) } else { Err(AuthStoreRefusal::PermissionDenied) }
@@ -279,16 +338,11 @@ impl AuthStore {
 
     fn permissions_of<'a>(&'a self, user: &'a StoredUser) -> &'a EffectivePermissions {
         user.permissions.get_or_init(|| {
-            let granted = || user.roles.iter().filter_map(|role| self.roles.get(role)).flatten();
-            let join_all_but = |other: Access| {
-                let permissions = granted().filter(|permission| permission.access != other);
-                KeyRanges::join(permissions.map(|permission| KeyRange { key: &permission.key, end: &permission.end }))
-            };
-            EffectivePermissions {
-                is_root: user.roles.contains(ROOT),
-                read: join_all_but(Access::Write),
-                write: join_all_but(Access::Read),
+            let all = EffectivePermissions { is_root: user.roles.contains(ROOT), ..EffectivePermissions::default() };
+            for permission in user.roles.iter().filter_map(|role| self.roles.get(role)).flatten() {
+                all.grant(permission);
             }
+            all
         })
     }
 
@@ -325,14 +379,18 @@ impl AuthStore {
                     return Err(AuthStoreRefusal::UserExists);
                 }
                 let (roles, password_hash) = (BTreeSet::new(), password_hash.map(Into::into));
-                let user = StoredUser { password_hash, roles, changed: next, permissions: OnceCell::new() };
+                let user =
+                    StoredUser { password_hash, roles, changed: next, restricted: next, permissions: OnceCell::new() };
                 self.users.insert(name.into(), user);
             }
             Change::DeleteUser { name } => {
                 if self.is_enabled && name == ROOT {
                     return Err(AuthStoreRefusal::InvalidManagement);
                 }
-                self.users.remove(name).ok_or(AuthStoreRefusal::UserNotFound)?;
+                for role in self.users.remove(name).ok_or(AuthStoreRefusal::UserNotFound)?.roles {
+                    self.remove_holder(&role, name);
+                }
+                self.restricted = next;
             }
             Change::ChangePassword { name, password_hash } => {
                 let user = self.users.get_mut(name).ok_or(AuthStoreRefusal::UserNotFound)?;
@@ -340,27 +398,33 @@ impl AuthStore {
                 if let Some(old) = &mut user.password_hash {
                     *old = password_hash.into();
                 }
-                user.changed = next;
+                (user.changed, self.restricted) = (next, next);
             }
-            Change::GrantRole { user, role } => {
-                let user = self.users.get_mut(user).ok_or(AuthStoreRefusal::UserNotFound)?;
+            Change::GrantRole { user: name, role } => {
+                let user = self.users.get_mut(name).ok_or(AuthStoreRefusal::UserNotFound)?;
                 if role != ROOT && !self.roles.contains_key(role) {
                     return Err(AuthStoreRefusal::RoleNotFound);
                 }
                 if !user.roles.insert(role.into()) {
                     return Ok(());
                 }
-                user.permissions.take();
+                if let Some(all) = user.permissions.get_mut() {
+                    all.is_root |= role == ROOT;
+                    self.roles.get(role).into_iter().flatten().for_each(|permission| all.grant(permission));
+                }
+                self.holders.entry(role.into()).or_default().insert(name.into());
             }
-            Change::RevokeRole { user, role } => {
-                if self.is_enabled && (user, role) == (ROOT, ROOT) {
+            Change::RevokeRole { user: name, role } => {
+                if self.is_enabled && (name, role) == (ROOT, ROOT) {
                     return Err(AuthStoreRefusal::InvalidManagement);
                 }
-                let user = self.users.get_mut(user).ok_or(AuthStoreRefusal::UserNotFound)?;
+                let user = self.users.get_mut(name).ok_or(AuthStoreRefusal::UserNotFound)?;
                 if !user.roles.remove(role) {
                     return Err(AuthStoreRefusal::RoleNotGranted);
                 }
-                user.permissions.take();
+                user.restrict(next);
+                self.restricted = next;
+                self.remove_holder(role, name);
             }
             Change::AddRole { name } => {
                 if name.is_empty() {
@@ -376,10 +440,9 @@ impl AuthStore {
                     return Err(AuthStoreRefusal::InvalidManagement);
                 }
                 self.roles.remove(name).ok_or(AuthStoreRefusal::RoleNotFound)?;
-                for user in self.users.values_mut() {
-                    if user.roles.remove(name) {
-                        user.permissions.take();
-                    }
+                self.restrict_holders(name, next);
+                for user in self.holders.remove(name).unwrap_or_default() {
+                    self.users.get_mut(&user).expect("the holders of roles exist").roles.remove(name);
                 }
             }
             Change::GrantPermission { role, permission } => {
@@ -388,20 +451,25 @@ impl AuthStore {
                     return Err(AuthStoreRefusal::InvalidManagement);
                 }
                 let permissions = self.roles.get_mut(role).ok_or(AuthStoreRefusal::RoleNotFound)?;
-                match permissions.iter_mut().find(|old| old.is_for(range.key, range.end)) {
-                    Some(old) => old.access = permission.access,
-                    None => {
-                        let position = permissions.partition_point(|old| *old.key <= *range.key);
-                        permissions.insert(position, Permission::from(&permission));
-                    }
+                let new = Permission::from(&permission);
+                let replaced = if let Some(at) = find_permission(permissions, range.key, range.end) {
+                    Some(std::mem::replace(&mut permissions[at].access, new.access))
+                } else {
+                    permissions.insert(with_key(permissions, range.key).end, new.clone());
+                    None
+                };
+                if replaced.is_some_and(|old| old != new.access) {
+                    self.restrict_holders(role, next);
+                } else {
+                    let holders = self.holders.get(role).into_iter().flatten();
+                    holders.filter_map(|user| self.users[user].permissions.get()).for_each(|all| all.grant(&new));
                 }
-                self.forget_permissions(role);
             }
             Change::RevokePermission { role, key, end } => {
                 let permissions = self.roles.get_mut(role).ok_or(AuthStoreRefusal::RoleNotFound)?;
-                let position = permissions.iter().position(|old| old.is_for(key, end));
+                let position = find_permission(permissions, key, end);
                 permissions.remove(position.ok_or(AuthStoreRefusal::PermissionNotGranted)?);
-                self.forget_permissions(role);
+                self.restrict_holders(role, next);
             }
             Change::Login { by, token, ttl } => {
                 if !self.is_enabled {
@@ -419,9 +487,19 @@ impl AuthStore {
         Ok(())
     }
 
-    fn forget_permissions(&mut self, role: &str) {
-        for user in self.users.values_mut().filter(|user| user.roles.contains(role)) {
-            user.permissions.take();
+    /// Records that the users with a role may have lost a permission.
+    fn restrict_holders(&mut self, role: &str, revision: AuthRevision) {
+        for user in self.holders.get(role).into_iter().flatten() {
+            self.users.get_mut(user).expect("the holders of roles exist").restrict(revision);
+            self.restricted = revision;
+        }
+    }
+
+    fn remove_holder(&mut self, role: &str, user: &str) {
+        let holders = self.holders.get_mut(role).expect("the user had the role");
+        holders.remove(user);
+        if holders.is_empty() {
+            self.holders.remove(role);
         }
     }
 
@@ -478,6 +556,7 @@ impl AuthStore {
                 return Err("the record of the auth revision is invalid or repeated".to_owned());
             }
             (self.is_enabled, self.revision, self.since) = (record.is_enabled, record.revision, record.since);
+            self.restricted = record.revision;
             return Ok(true);
         }
         let is_user = class == ItemClass::V3User as u8;
@@ -495,8 +574,15 @@ impl AuthStore {
                 password_hash: record.password_hash.map(Into::into),
                 roles: record.roles.into_iter().map(Into::into).collect(),
                 changed: record.changed,
+                restricted: self.revision,
                 permissions: OnceCell::new(),
             };
+            for role in self.users.remove(name).into_iter().flat_map(|old| old.roles) {
+                self.remove_holder(&role, name);
+            }
+            for role in &user.roles {
+                self.holders.entry(role.clone()).or_default().insert(name.into());
+            }
             self.users.insert(name.into(), user);
             self.bytes = self.bytes - before + self.user_bytes(name);
         } else {

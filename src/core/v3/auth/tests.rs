@@ -369,3 +369,67 @@ fn a_role_larger_than_a_request_can_be_loaded() {
     let mut loader = MvccLoader::new(2);
     items(&mut store).iter().for_each(|(key, value)| assert_eq!(loader.item(key, value), Ok(true)));
 }
+
+/// A loaded store calculates permissions and sizes anew, so it is the model for the store that updates them with each change.
+#[test]
+fn updated_permissions_equal_calculated_ones() {
+    const KEYS: [&str; 5] = ["a", "b", "c", "d", "e"];
+    let (lease, mut seed) = (LeaseId::new(7), 1_u64);
+    let mut below = |limit: usize| {
+        seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        (seed >> 33) as usize % limit
+    };
+    let mut store = guarded();
+    apply(&mut store, &Write::LeaseGrant { id: lease, ttl: 60 }).unwrap();
+    let decisions = |store: &Mvcc, user| {
+        let keys = KEYS.map(|key| store.judge(login(store, user), read(key, "")));
+        let requests = [AccessRequest::LeaseKeys(lease), AccessRequest::RenewLease(lease), read("a", "d")];
+        [&keys[..], &requests.map(|request| store.judge(login(store, user), request))].concat()
+    };
+
+    for _ in 0..2000 {
+        let (user, role) = (["al", "bo"][below(2)], ["some", "other"][below(2)]);
+        let (name, end) = (KEYS[below(5)], ["", "", "c", "e"][below(4)].as_bytes());
+        let (key, access) = (name.as_bytes(), [Access::Read, Access::Write, Access::ReadWrite][below(3)]);
+        let (before, revision) = (decisions(&store, user), store.auth().revision());
+        let write = match below(40) {
+            0 => Write::Auth(Change::DeleteUser { name: user }),
+            1 => Write::Auth(Change::DeleteRole { name: role }),
+            2..4 => Write::Auth(Change::RevokeRole { user, role }),
+            4..8 => Write::Auth(Change::AddUser { name: user, password_hash: HASH }),
+            8..12 => Write::Auth(Change::AddRole { name: role }),
+            12..18 => Write::Auth(Change::GrantRole { user, role }),
+            18..22 => Write::Auth(Change::RevokePermission { role, key, end }),
+            22..34 => Write::Auth(Change::GrantPermission { role, permission: PermissionRecord { access, key, end } }),
+            34..37 => Write::Put(Put { lease, ..put(name, "") }),
+            _ => Write::Put(put(name, "")),
+        };
+        apply(&mut store, &write).ok();
+
+        let (mut loader, mut items) = (MvccLoader::new(2), items(&mut store));
+        items.sort();
+        items.iter().for_each(|(key, value)| assert_eq!(loader.item(key, value), Ok(true)));
+        let (model, after) = (loader.finish().unwrap(), decisions(&store, user));
+        assert_eq!((&after, store.auth().bytes()), (&decisions(&model, user), model.auth().bytes()), "{write:?}");
+        assert_eq!(store.auth().holders, model.auth().holders);
+        if matches!(write, Write::Auth(_)) && before[..5].iter().zip(&after).any(|(was, is)| was.is_ok() && is.is_err())
+        {
+            assert!(store.auth().restricted_in() > revision, "{write:?}");
+            assert!(store.auth().has_restricted(login(&store, user), revision), "{write:?}");
+        }
+    }
+}
+
+#[test]
+fn grants_and_changes_of_other_users_restrict_nobody() {
+    let mut store = guarded();
+    let revision = store.auth().revision();
+    change(&mut store, Change::AddRole { name: "other" }).unwrap();
+    change(&mut store, Change::GrantRole { user: "al", role: "other" }).unwrap();
+    permit(&mut store, "other", Access::Read, "x", "");
+    assert!(store.auth().restricted_in() <= revision);
+
+    change(&mut store, Change::DeleteRole { name: "other" }).unwrap();
+    let is_restricted = |user| store.auth().has_restricted(login(&store, user), revision);
+    assert!(is_restricted("al") && !is_restricted("root"));
+}
