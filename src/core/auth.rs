@@ -3,6 +3,8 @@
 //! The rules and error messages equal those of etcd 3.4 (`tests/conformance/cases/v2_http/z_auth.json`). `src/shell/auth`
 //! verifies passwords, and only their hashes are stored here. A rejected change has no effect on users and roles.
 
+mod patterns;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringd_storage::codec::{self, CodecError};
@@ -10,6 +12,8 @@ use ringd_storage::payload::{
     AuthRecord, AuthWrite, ItemClass, PermissionRecord, RoleChange, RoleRecord, UserChange, UserRecord,
 };
 use ringd_storage::snapshot::push_item;
+
+use patterns::PatternIndex;
 
 /// The name of the user and of the role that have all permissions.
 pub const ROOT: &str = "root";
@@ -94,6 +98,27 @@ pub fn covers_below(pattern: &[u8], key: &[u8]) -> bool {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
+struct V2Role {
+    permissions: RolePermissions,
+    read: PatternIndex,
+    write: PatternIndex,
+}
+
+impl V2Role {
+    fn new(permissions: RolePermissions) -> Self {
+        let index = |list: &Option<Vec<String>>| PatternIndex::new(list.as_deref().unwrap_or_default());
+        Self { read: index(&permissions.read), write: index(&permissions.write), permissions }
+    }
+
+    /// Like [`RolePermissions::allow`], in logarithmic time.
+    fn allow(&self, key: &[u8], access: KeyAccess) -> bool {
+        let (index, list) =
+            if access.write { (&self.write, &self.permissions.write) } else { (&self.read, &self.permissions.read) };
+        index.matches(list.as_deref().unwrap_or_default(), key, access.recursive)
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
 struct V2User {
     password_hash: String,
     roles: Option<Vec<String>>,
@@ -172,7 +197,7 @@ pub struct V2Auth {
     /// Whether a change has taken [`PREPARE_STEPS`].
     prepared: bool,
     users: BTreeMap<String, V2User>,
-    roles: BTreeMap<String, RolePermissions>,
+    roles: BTreeMap<String, V2Role>,
     /// Size of all users and roles.
     bytes: u64,
     version: u64,
@@ -211,7 +236,7 @@ impl V2Auth {
     }
 
     fn role_bytes(&self, name: &str) -> u64 {
-        let bytes = |role: &RolePermissions| {
+        let bytes = |V2Role { permissions: role, .. }: &V2Role| {
             let patterns = role.read.iter().chain(&role.write).flatten().map(String::len);
             entry_bytes([name.len()].into_iter().chain(patterns))
         };
@@ -275,7 +300,7 @@ impl V2Auth {
         }
         self.prepare(steps);
         if !self.roles.contains_key(GUEST) {
-            self.roles.insert(GUEST.to_owned(), RolePermissions::everything());
+            self.roles.insert(GUEST.to_owned(), V2Role::new(RolePermissions::everything()));
             *steps += 1;
         }
         self.enabled = true;
@@ -368,7 +393,7 @@ impl V2Auth {
             return Err(V2AuthRefusal::RoleExists(name));
         }
         let permissions = RolePermissions::from(&role.permissions);
-        self.roles.insert(name.clone(), permissions.clone());
+        self.roles.insert(name.clone(), V2Role::new(permissions.clone()));
         *steps += 1;
         Ok(V2AuthResponse::Role { name, permissions, created: true })
     }
@@ -378,7 +403,9 @@ impl V2Auth {
         if name == ROOT {
             return Err(V2AuthRefusal::RootRole);
         }
-        let Some(old) = self.roles.get(&name) else { return Err(V2AuthRefusal::NoRole(name)) };
+        let Some(V2Role { permissions: old, .. }) = self.roles.get(&name) else {
+            return Err(V2AuthRefusal::NoRole(name));
+        };
         let mut new = old.clone();
         if let Some(grant) = &change.grant {
             new.read = Some(granted("read", old.read.as_deref(), grant.read.as_deref())?);
@@ -392,7 +419,7 @@ impl V2Auth {
             return Err(V2AuthRefusal::RoleUnchanged);
         }
         self.prepare(steps);
-        self.roles.insert(name.clone(), new.clone());
+        self.roles.insert(name.clone(), V2Role::new(new.clone()));
         *steps += 1;
         Ok(V2AuthResponse::Role { name, permissions: new, created: false })
     }
@@ -415,7 +442,7 @@ impl V2Auth {
         if name == ROOT {
             return Ok(RolePermissions::everything());
         }
-        self.roles.get(name).cloned().ok_or_else(|| V2AuthRefusal::NoRole(name.to_owned()))
+        self.roles.get(name).map(|role| role.permissions.clone()).ok_or_else(|| V2AuthRefusal::NoRole(name.to_owned()))
     }
 
     /// The roles of a user. The user `root` always has the role `root`.
@@ -512,7 +539,7 @@ impl V2Auth {
                 codec::encode_into(&UserRecord { name, password_hash: &user.password_hash, roles }, out);
             });
         }
-        for (name, permissions) in &self.roles {
+        for (name, V2Role { permissions, .. }) in &self.roles {
             push_item(out, &[&[ItemClass::Role as u8], name.as_bytes()], |out| {
                 codec::encode_into(&RoleRecord { name, permissions: permissions.record() }, out);
             });
@@ -537,7 +564,7 @@ impl V2Auth {
         } else if class == ItemClass::Role as u8 {
             let record: RoleRecord<'_> = codec::decode(value)?;
             let before = self.role_bytes(record.name);
-            self.roles.insert(record.name.to_owned(), RolePermissions::from(&record.permissions));
+            self.roles.insert(record.name.to_owned(), V2Role::new(RolePermissions::from(&record.permissions)));
             self.bytes = self.bytes - before + self.role_bytes(record.name);
         } else {
             return Ok(false);

@@ -363,3 +363,18 @@ fn several_members_can_enable_auth_at_the_same_time() {
     auth.apply(&AuthWrite::Disable).outcome.unwrap();
     assert!(matches!(auth.next_to_close("other"), Some(AuthWrite::Enable)));
 }
+
+proptest::proptest! {
+    #[test]
+    fn the_index_of_a_role_matches_the_same_keys_as_its_patterns(
+        patterns in proptest::collection::vec("[ab*]{0,4}", 0..8),
+        key in "[ab*]{0,4}",
+        recursive: bool,
+    ) {
+        let permissions = RolePermissions { read: Some(patterns), write: None };
+        let role = V2Role::new(permissions.clone());
+        for access in [false, true].map(|write| KeyAccess { write, recursive }) {
+            proptest::prop_assert_eq!(role.allow(key.as_bytes(), access), permissions.allow(key.as_bytes(), access));
+        }
+    }
+}
