@@ -122,8 +122,9 @@ impl<'a> Touched<'a> {
     }
 
     /// Adds the deletions of a nested transaction.
-    fn join_deletes(&mut self, mut other: Self) {
-        self.deletes.append(&mut other.deletes);
+    fn join_deletes(&mut self, other: Self) {
+        // `append` would rebuild the whole set for each nested transaction.
+        self.deletes.extend(other.deletes);
         other.ranges.into_iter().for_each(|(from, to)| self.delete_between(from, to));
     }
 }

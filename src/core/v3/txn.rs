@@ -14,6 +14,9 @@ use super::key_value::{KeyValue, Parts};
 use super::needed::NeededValues;
 use super::progress::{Comparing, Deleting, OpenTxn, PartialOperation, Reading, RunningTxn};
 
+/// Number of comparisons and operations that a transaction without nested ones has at most by default.
+const USUAL_PARTS_MAX: usize = 3 * 128;
+
 /// A step of a transaction, after nested transactions were flattened.
 enum TxnStep<'t, 'a> {
     /// The start of a transaction, whose response has `ops` parts.
@@ -78,7 +81,7 @@ impl Mvcc {
             }
             return None;
         }
-        self.run(txn, &mut reader.running, &mut { keys_max })
+        self.run(txn, &mut reader.running, &mut keys_max.saturating_add(decoding_cost(txn)))
     }
 
     /// Continues a transaction. Returns `None` if `budget` is used up before the end, or if a value has to be read first.
@@ -250,6 +253,16 @@ impl Mvcc {
         }
         Some(if std::mem::take(found) { all } else { !is_value && compares(compare, &Parts::default()) })
     }
+}
+
+/// The cost of decoding and planning a transaction, which each step repeats. It is added to the budget of a step, because the
+/// repetitions would otherwise take quadratic time. Zero for transactions of usual sizes.
+pub(super) fn decoding_cost(txn: &Txn<'_>) -> usize {
+    fn parts(txn: &Txn<'_>) -> usize {
+        let ops = txn.success.iter().chain(&txn.failure);
+        txn.compares.len() + ops.map(|op| if let Op::Txn(nested) = op { 1 + parts(nested) } else { 1 }).sum::<usize>()
+    }
+    parts(txn).saturating_sub(USUAL_PARTS_MAX)
 }
 
 /// Evaluates a comparison for one key. Returns `None` if its value has to be read first.

@@ -11,6 +11,7 @@ use super::key_value::{KeyValue, Parts};
 use super::lease::{LEASE_TTL_MAX, LEASED_KEY_BYTES};
 use super::needed::NeededValues;
 use super::progress::{Changes, Deleting, RunningTxn, STEP, UnfinishedCommand};
+use super::txn::decoding_cost;
 use super::versions::{NONE, VERSION_OVERHEAD_BYTES, Version};
 use super::{ApplyContext, Mvcc};
 
@@ -344,6 +345,7 @@ impl Mvcc {
             }
             UnfinishedCommand::Txn(bytes, mut running) => {
                 let txn = codec::decode(&bytes).expect("this module has encoded the transaction");
+                budget += decoding_cost(&txn);
                 let result = self.run(&txn, &mut running, &mut budget);
                 if result.is_none() {
                     self.unfinished = Some(UnfinishedCommand::Txn(bytes, running));
@@ -354,7 +356,7 @@ impl Mvcc {
                 self.end_leases(ids, changes, is_revoke, &mut budget)
             }
         };
-        self.spent += STEP - budget;
+        self.spent += STEP.saturating_sub(budget);
         result
     }
 }
