@@ -348,6 +348,18 @@ impl Index {
         self.skip_leaf_end(KeyPosition { at: position.at + 1, ..position })
     }
 
+    /// Like [`Index::next`], but skips the rest of a leaf or a group that has no change from `revision` on.
+    pub(super) fn next_changed(&self, position: KeyPosition, revision: Revision) -> Option<KeyPosition> {
+        let group = &self.groups[position.group];
+        if group.summary.newest < revision {
+            self.next_group(position.group)
+        } else if group.leaves[position.leaf].leaf.summary.newest < revision {
+            self.next_leaf(position)
+        } else {
+            self.next(position)
+        }
+    }
+
     /// Converts a position after the end of a leaf to the start of the next one.
     #[inline]
     fn skip_leaf_end(&self, position: KeyPosition) -> Option<KeyPosition> {

@@ -87,7 +87,8 @@ impl Intervals {
         self.nodes[id].end.as_deref().is_none_or(|end| key < end)
     }
 
-    fn find(&self, begin: &[u8], end: Option<&[u8]>) -> Option<u32> {
+    /// The identifier of a range, if it was added.
+    pub(super) fn find(&self, begin: &[u8], end: Option<&[u8]>) -> Option<u32> {
         let mut at = self.root;
         while at != NONE {
             let node = &self.nodes[at];

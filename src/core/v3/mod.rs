@@ -4,10 +4,11 @@
 //! |---|---|
 //! | `check`, `answer` | validation of requests, results and errors |
 //! | `write`, `txn`, `range`, `progress` | execution of commands and reads, also in several steps |
+//! | `queues` | the keys of locks and elections in the order of their creation |
 //! | `index`, `versions`, `key_value` | sorted keys, and their versions in memory |
 //! | `compact`, `holds` | removal of old versions that no reader or watcher needs any more |
 //! | `placement`, `files_in_use`, `needed`, `lost_value` | values in snapshot files |
-//! | `lease`, `watch`, `intervals` | leases and watchers |
+//! | `lease`, `watch`, `backlog`, `intervals` | leases and watchers |
 //! | `auth`, `coverage` | users, roles and permissions |
 //! | `counts` | counters of operations for metrics |
 //! | `capture`, `load` | writing and reading snapshots |
@@ -28,6 +29,7 @@
 
 mod answer;
 pub mod auth;
+mod backlog;
 mod capture;
 mod check;
 mod compact;
@@ -47,6 +49,7 @@ mod lost_value;
 mod needed;
 mod placement;
 mod progress;
+mod queues;
 mod range;
 #[cfg(test)]
 pub(super) mod snapshot_files;
@@ -88,6 +91,7 @@ use index::Index;
 use known_hashes::KnownHashes;
 use lease::{DueLeases, Leases};
 use progress::{STEP, UnfinishedCommand};
+use queues::Queues;
 use versions::Versions;
 use watch::KeyWatchers;
 
@@ -124,6 +128,7 @@ pub struct Mvcc {
     scratch: Vec<u8>,
     counter: OperationCounter,
     hashes: RefCell<KnownHashes>,
+    queues: RefCell<Queues>,
 }
 
 /// A snapshot that is being written.
@@ -188,6 +193,7 @@ impl Mvcc {
             scratch: Vec::new(),
             counter: OperationCounter::default(),
             hashes: RefCell::default(),
+            queues: RefCell::new(Queues::new(hash_seed)),
         }
     }
 
@@ -317,10 +323,11 @@ impl Mvcc {
         Response { revision, body }
     }
 
-    /// Advances the clock of leases and holds by the monotonic time since the last tick, but by `tick_max` at most.
+    /// Advances the clock of leases, holds and queues by the monotonic time since the last tick, but by `tick_max` at most.
     pub(crate) fn tick_leases(&mut self, passed: Duration, tick_max: Duration) {
         self.leases.tick(passed, tick_max);
         self.versions.holds.tick(passed.min(tick_max), self.compacted);
+        self.queues.get_mut().tick(passed.min(tick_max));
     }
 
     /// Reports that this member leads in `term` and has applied all entries of earlier terms, or with `None` that it doesn't
@@ -418,7 +425,7 @@ impl Mvcc {
     /// Appends the next events of a watcher to `out`, about `bytes_max` bytes. The result may be [`WatchRead::More`] without
     /// any events, after many changes of other keys.
     pub fn read_watch(&mut self, watcher: WatcherId, bytes_max: usize, out: &mut Vec<Event>) -> WatchRead {
-        self.watchers.read(watcher, &self.versions, (self.revision, self.compacted), bytes_max, out)
+        self.watchers.read(watcher, (&self.index, &self.versions), (self.revision, self.compacted), bytes_max, out)
     }
 
     /// Appends all unread events of a watcher to `out`. For replaying a log without writing snapshot layers, so the

@@ -43,6 +43,11 @@ impl Changes {
         self.cost += CHANGE + watchers / WATCHERS_PER_KEY;
     }
 
+    /// Records the update of queues (`queues.rs`).
+    pub(super) const fn add_queues(&mut self, queues: usize) {
+        self.cost += queues;
+    }
+
     /// Records the copy of a value.
     pub(super) const fn add_value(&mut self, bytes: usize) {
         self.cost += bytes / BYTES_PER_KEY;

@@ -8,11 +8,12 @@ use ringd_storage::ids::Revision;
 use ringd_storage::payload::v3::{KeyRange, Range, SortOrder, SortTarget};
 
 use super::Mvcc;
-use super::answer::{Body, Refusal, Response};
+use super::answer::{Body, RangeResult, Refusal, Response};
 use super::holds::{Hold, Holder};
 use super::key_value::KeyValue;
 use super::needed::NeededValues;
 use super::progress::{ReadStage, Reading, Sorted};
+use super::queues::{Lookup, SCANNED_KEYS_MIN, is_queue_query};
 
 /// A range request that is executed in slices.
 #[derive(Debug)]
@@ -197,6 +198,19 @@ impl Mvcc {
             reading.result.keys_only = query.keys_only && !query.count_only;
             return true;
         }
+        if is_queue_query(query) && reading.stage == ReadStage::Find && reading.from.is_empty() {
+            match self.queues.borrow_mut().find(query, reading.revision, (&self.index, &self.versions), budget) {
+                Lookup::Unfinished => return false,
+                Lookup::Scan => {}
+                Lookup::Found { key, more, count } => {
+                    *budget = budget.saturating_sub(1);
+                    let found = key.map(|key| self.get(key, reading.revision).expect("the keys of a queue exist"));
+                    let kvs = found.into_iter().cloned().collect();
+                    reading.result = RangeResult { kvs, more, count, keys_only: query.keys_only };
+                    return true;
+                }
+            }
+        }
         (reading.stage != ReadStage::Find || self.find_some(query, reading, needed, budget))
             && (reading.stage != ReadStage::Count || self.count_some(query, reading, budget))
             && arrange_some(query, reading, budget)
@@ -211,6 +225,7 @@ impl Mvcc {
     ) -> bool {
         let Reading { revision, from, sorted, copied_bytes, result, taken, .. } = reading;
         let (limit, is_in_order) = (limit(query) - *taken, is_in_order(query));
+        let budget_before = *budget;
         let next = self.walk(&rest(query, from), |head| {
             // Reads one key beyond the limit, to find out if there are more.
             if *budget == 0 || result.kvs.len() > limit {
@@ -242,6 +257,9 @@ impl Mvcc {
         });
         let is_enough = result.kvs.len() > limit;
         let Some(next) = next else {
+            if is_queue_query(query) && (!from.is_empty() || budget_before - *budget >= SCANNED_KEYS_MIN) {
+                self.queues.borrow_mut().add(&query.range, result.count);
+            }
             reading.stage = ReadStage::Arrange;
             return true;
         };

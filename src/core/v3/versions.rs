@@ -63,6 +63,11 @@ impl Version {
         self.sub & !DELETED
     }
 
+    /// The order of versions in the log.
+    pub(super) const fn position(&self) -> (Revision, u32) {
+        (self.revision, self.sub())
+    }
+
     /// Whether this version is a deletion whose key is stored in the previous version.
     #[inline]
     fn borrows_key(&self) -> bool {
@@ -279,10 +284,15 @@ impl Versions {
 
     /// The number of the first log entry with at least this revision.
     pub(super) fn log_find(&self, revision: Revision) -> u64 {
+        self.log_number((revision, 0))
+    }
+
+    /// The number of the first log entry with at least this [`Version::position`].
+    pub(super) fn log_number(&self, position: (Revision, u32)) -> u64 {
         let (mut low, mut high) = (self.first, self.end);
         while low < high {
             let middle = low + (high - low) / 2;
-            if self.all[self.logged(middle)].revision < revision { low = middle + 1 } else { high = middle }
+            if self.all[self.logged(middle)].position() < position { low = middle + 1 } else { high = middle }
         }
         low
     }

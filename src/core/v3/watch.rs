@@ -8,6 +8,7 @@
 //! 1. A watcher receives each event of its keys from its first revision on, once and in order.
 //! 2. A watcher with new events is woken once ([`Woken`]), and again only after it has read all events of complete revisions.
 //! 3. The cost of a write depends on the number of watchers of its key, not on the number of other watchers.
+//! 4. The cost of reading old events depends on the watched keys and their changes, not on other changes (`backlog.rs`).
 
 use std::rc::Rc;
 
@@ -17,13 +18,17 @@ use ringd_storage::payload::v3::KeyRange;
 use super::super::path_index::PathIndex;
 use super::super::slab::Slab;
 use super::answer::Refusal;
+use super::backlog::{Backlog, ListedEvents};
 use super::holds::{Hold, Holder};
+use super::index::Index;
 use super::intervals::Intervals;
 use super::key_value::KeyValue;
 use super::versions::{NONE, Version, Versions};
 
 /// The maximum number of log entries that one read checks, which takes well under a millisecond.
 const LOOKED_AT_MAX: u64 = if cfg!(test) { 3 } else { 4096 };
+/// After this many consecutive log entries of other keys, a watcher searches for its events if as many entries are left.
+const MISSES_MAX: u64 = if cfg!(test) { 1 } else { 128 };
 
 /// The parameters of a watch.
 #[derive(Clone, Copy, Debug)]
@@ -92,6 +97,8 @@ struct Watcher {
     since: Revision,
     /// The entries of the log of versions that may concern the watcher and are unread: the first one, and the exclusive end.
     unread: (u64, u64),
+    /// A search that lets the watcher skip unread entries of other keys.
+    backlog: Option<Box<Backlog>>,
     /// Keeps the unread events, and the previous versions of their keys. Shared by the watchers that one write wakes.
     hold: Option<Rc<Hold>>,
     /// The end of `unread` when the hold began. A watcher that gets there has kept up, and gets a new hold.
@@ -127,6 +134,7 @@ pub(super) struct KeyWatchers {
     by_range: Vec<u32>,
     next_generation: u64,
     woken: Vec<Woken>,
+    listed: ListedEvents,
 }
 
 impl KeyWatchers {
@@ -139,6 +147,7 @@ impl KeyWatchers {
             by_range: Vec::new(),
             next_generation: 1,
             woken: Vec::new(),
+            listed: ListedEvents::default(),
         }
     }
 
@@ -181,6 +190,7 @@ impl KeyWatchers {
             prev,
             since,
             unread,
+            backlog: None,
             hold: None,
             renews_at: 0,
             partly_read: None,
@@ -238,23 +248,17 @@ impl KeyWatchers {
 
     /// The keys that a watcher watches.
     pub(super) fn range_of(&self, id: WatcherId) -> Option<KeyRange<'_>> {
-        let watched = &self.watched[self.get(id)?.watched];
-        if watched.interval == NONE {
-            return Some(KeyRange::one(&watched.key));
-        }
-        let (key, end) = self.ranges.bounds(watched.interval);
-        Some(KeyRange { key, end: end.unwrap_or(b"\0") })
+        self.get(id).map(|watcher| self.range(watcher))
     }
 
-    /// Whether a watcher watches a key.
     #[inline]
-    fn is_watched_by(&self, watcher: &Watcher, key: &[u8]) -> bool {
+    fn range(&self, watcher: &Watcher) -> KeyRange<'_> {
         let watched = &self.watched[watcher.watched];
         if watched.interval == NONE {
-            return *watched.key == *key;
+            return KeyRange::one(&watched.key);
         }
-        let (begin, end) = self.ranges.bounds(watched.interval);
-        key >= begin && end.is_none_or(|end| key < end)
+        let (key, end) = self.ranges.bounds(watched.interval);
+        KeyRange { key, end: end.unwrap_or(b"\0") }
     }
 
     /// Whether a watcher has read all log entries that may concern it. True if the watcher doesn't exist.
@@ -271,7 +275,7 @@ impl KeyWatchers {
     pub(super) fn read(
         &mut self,
         id: WatcherId,
-        versions: &Versions,
+        (index, versions): (&Index, &Versions),
         (revision, compacted): (Revision, Revision),
         bytes_max: usize,
         out: &mut Vec<Event>,
@@ -282,28 +286,47 @@ impl KeyWatchers {
             self.remove(id);
             return WatchRead::Compacted(compacted);
         }
+
+        let mut backlog = self.watchers[id.slot].backlog.take();
+        let watcher = &self.watchers[id.slot];
+        let range = self.range(watcher);
         // The rest of a partly read revision is read alone, so that the caller learns where the revision ends.
         let partly_read = watcher.partly_read;
         let (mut bytes, mut last) = (0, partly_read);
-        let stop = at.saturating_add(LOOKED_AT_MAX);
+        let (mut budget, mut misses) = (LOOKED_AT_MAX, 0);
         let mut read = WatchRead::CaughtUp;
         while at < end {
+            if let Some(search) = &mut backlog {
+                at = search.skip(at, &range, (index, versions), &mut budget);
+                if search.ends_before(at) {
+                    (backlog, misses) = (None, 0);
+                    continue;
+                }
+            }
             let slot = versions.logged(at);
             let version = &versions[slot];
             if version.revision > revision {
                 // This revision is unfinished. The watcher is woken when it is complete.
                 break;
             }
-            if last != Some(version.revision) && (bytes >= bytes_max || at >= stop || partly_read.is_some()) {
+            if last != Some(version.revision) && (bytes >= bytes_max || budget == 0 || partly_read.is_some()) {
                 read = WatchRead::More;
                 break;
             }
-            if at >= stop || bytes >= 2 * bytes_max.max(1) {
+            if budget == 0 || bytes >= 2 * bytes_max.max(1) {
                 read = WatchRead::MidRevision;
                 break;
             }
-            at += 1;
-            if !watcher.wants(version) || !self.is_watched_by(watcher, versions.key(slot)) {
+            (at, budget) = (at + 1, budget - 1);
+            if !range.contains(versions.key(slot)) {
+                misses += 1;
+                if misses >= MISSES_MAX && end - at >= MISSES_MAX && backlog.is_none() {
+                    backlog = Some(Box::new(Backlog::new(&range, (at, end), &self.listed)));
+                }
+                continue;
+            }
+            misses = 0;
+            if !watcher.wants(version) {
                 continue;
             }
             let prev = (watcher.prev_kv && version.older != NONE).then(|| &versions[version.older]);
@@ -313,8 +336,10 @@ impl KeyWatchers {
             last = Some(version.revision);
             out.push(Event { deleted: version.is_deleted(), kv, prev });
         }
+
         let watcher = &mut self.watchers[id.slot];
         watcher.unread.0 = at;
+        watcher.backlog = backlog.filter(|search| !search.ends_before(at));
         if at >= watcher.renews_at {
             watcher.renew_hold(versions);
         }
@@ -361,7 +386,7 @@ impl KeyWatchers {
                 watcher.is_too_late |= from < to || next < compacted;
                 versions.log_find(next)
             };
-            watcher.unread = (first.min(end), end);
+            (watcher.unread, watcher.backlog) = ((first.min(end), end), None);
             watcher.renew_hold(versions);
             if !std::mem::replace(&mut watcher.is_woken, true) {
                 let id = WatcherId { slot, generation: watcher.generation };
@@ -379,6 +404,7 @@ impl KeyWatchers {
             prev: NONE,
             since: Revision::ZERO,
             unread: (0, 0),
+            backlog: None,
             hold: None,
             renews_at: 0,
             partly_read: None,

@@ -152,6 +152,9 @@ impl Mvcc {
     fn publish(&mut self, id: u32, changes: &mut Changes) {
         self.unsaved.changed(id);
         let number = self.versions.log(id);
+        if !self.queues.get_mut().is_empty() {
+            changes.add_queues(self.queues.get_mut().update(&self.versions, id));
+        }
         changes.add(if self.watchers.is_empty() { 0 } else { self.watchers.notify(&self.versions, id, number) });
     }
 

@@ -571,10 +571,11 @@ fn damaged_items_never_cause_a_panic() {
     assert_eq!(load(&items).revision(), Revision::new(6));
 }
 
-/// The revision has two events for the watcher, with more log entries between them than one read checks.
+/// The revision has two events for the watcher, with more log entries between them, and more watched keys, than one read checks.
 #[test]
 fn a_watcher_learns_where_a_revision_ends() {
     let mut store = Mvcc::new(5);
+    apply(&mut store, &success([b"a4", b"a5", b"a6"].map(|key| put(key, b"1")).into())).unwrap();
     let range = KeyRange { key: b"a", end: b"b" };
     let request = WatchRequest { range, start_revision: 0, no_put: false, no_delete: false, prev_kv: false };
     let watcher = store.watch(&request, 0).unwrap();
