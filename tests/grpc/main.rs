@@ -10,6 +10,7 @@ mod auth;
 mod cluster;
 mod compaction;
 mod gateway;
+mod lists;
 mod memory;
 #[path = "../cluster/net.rs"]
 #[allow(dead_code, reason = "the suite `cluster` uses all of it")]

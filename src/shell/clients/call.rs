@@ -175,6 +175,7 @@ pub enum State {
     /// An etcd snapshot file is being created.
     Exporting(Box<Exporting>),
     WaitingForLock(Box<LockWaiter>),
+    FindingLeader(Box<QueueSearch>),
     ObservingElection(Box<ElectionObserver>),
     ChangingMembers(Box<MemberChange>),
     /// The client has left before the response was sent.
@@ -270,6 +271,13 @@ pub struct Exporting {
     pub blob: Vec<u8>,
 }
 
+/// The search for one key in the queue of a lock or election. It runs in slices, because any prefix can be named as a queue.
+pub enum QueueSearch {
+    Running(RangeReader),
+    /// The revision that was searched, and the key.
+    Complete(Revision, Option<KeyValue>),
+}
+
 /// A client that waits for a lock or an election.
 pub struct LockWaiter {
     pub entry: LockEntry,
@@ -277,6 +285,8 @@ pub struct LockWaiter {
     pub is_json: bool,
     /// The position in the queue. `None` until the entry is created.
     pub position: Option<LockPosition>,
+    /// The search for the key of the previous waiter.
+    pub search: Option<QueueSearch>,
     /// Watches the key of the previous waiter.
     pub watcher: Option<WatcherId>,
     /// The share in the memory limit for requests.
@@ -286,9 +296,13 @@ pub struct LockWaiter {
 /// A client that receives the new leader after each election, with `Observe`.
 pub struct ElectionObserver {
     pub election: LockQueue,
+    /// The search for the key of the leader.
+    pub search: Option<QueueSearch>,
     /// Watches the key of the leader. If there is no leader, it watches all keys of the election.
     pub watcher: Option<WatcherId>,
     pub has_leader: bool,
+    /// The call waits for a check of its permission.
+    pub is_unchecked: bool,
     /// The share in the memory limit for requests.
     pub held: usize,
 }
@@ -337,6 +351,8 @@ pub struct Watches {
     pub behind_fragments: Vec<WatcherId>,
     /// Watchers that must wait until values were read from the disk.
     pub behind_reads: Vec<WatcherId>,
+    /// The ID of the next watch whose permission has to be checked, because the client may have lost it.
+    pub unchecked_from: Option<i64>,
     /// The client has sent a progress request.
     pub wants_progress: bool,
     /// Requests that wait for the end of a fragmented response, or until this member's state is current.

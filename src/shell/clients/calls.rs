@@ -90,8 +90,10 @@ pub struct Watching {
     pub ready: VecDeque<WatcherId>,
     /// Calls with a progress request.
     pub want_progress: Vec<CallId>,
-    /// The revision of users and roles with which the permissions of all watches were checked.
-    checked_in: AuthRevision,
+    /// Calls whose permissions have to be checked again.
+    pub unchecked: VecDeque<CallId>,
+    /// The last restriction of permissions for which calls were added to `unchecked`.
+    restricted_in: AuthRevision,
 }
 
 /// A websocket, through which the client sends the requests of a call.
@@ -439,15 +441,27 @@ impl Calls {
         .detach();
     }
 
-    /// Schedules all watchers after a change of users or roles, so that the permissions of their clients are checked
-    /// again.
+    /// Schedules a check of the watches and observers whose clients may have lost a permission.
     pub fn check_permissions(&mut self) {
         if self.watching.all.is_empty() {
             return;
         }
-        let revision = self.front.member.node.borrow().mvcc().auth().revision();
-        if std::mem::replace(&mut self.watching.checked_in, revision) != revision {
-            self.watching.ready.extend(self.watching.all.keys());
+        let node = self.front.member.node.borrow();
+        let auth = node.mvcc().auth();
+        let before = std::mem::replace(&mut self.watching.restricted_in, auth.restricted_in());
+        if before == auth.restricted_in() {
+            return;
+        }
+
+        // The revision can decrease if a snapshot repairs the state.
+        let before = if before < auth.restricted_in() { before } else { AuthRevision::default() };
+        for id in self.calls_where(|call| auth.has_restricted(call.login.as_deref().map(Login::by), before)) {
+            let is_new = match self.state(id) {
+                Some(State::Watching(watches)) => watches.unchecked_from.replace(i64::MIN).is_none(),
+                Some(State::ObservingElection(observer)) => !std::mem::replace(&mut observer.is_unchecked, true),
+                _ => false,
+            };
+            self.watching.unchecked.extend(is_new.then_some(id));
         }
     }
 

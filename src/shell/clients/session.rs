@@ -427,7 +427,7 @@ impl Session {
             Next::Json(call) => self.start_json(id, *call, out),
             // A write has a result later, and other calls have a state in which they continue.
             Next::Served | Next::ServedAlone | Next::Close => {
-                let is_writing = calls.writers.calls().any(|writing| writing == id);
+                let is_writing = calls.writers.calls().next_back() == Some(id);
                 if !is_writing && matches!(calls.state(id), Some(State::Served)) {
                     calls.end_text(id, true, out);
                 }
@@ -762,6 +762,9 @@ impl Session {
                 Some(State::ListingLeases(_)) => lease::continue_list(calls, id, out),
                 Some(State::SendingLarge(_)) => v2_keys::continue_large(calls, id, out),
                 Some(State::StreamingRange(_)) => kv::continue_stream(calls, id, out),
+                Some(State::FindingLeader(_) | State::WaitingForLock(_) | State::ObservingElection(_)) => {
+                    locks::continue_search(calls, id, out);
+                }
                 _ => kv::continue_read(calls, id, out),
             }
         }
@@ -798,6 +801,14 @@ impl Session {
                 return false;
             }
             watch::feed(calls, watcher, out);
+        }
+        while let Some(&id) = calls.watching.unchecked.front() {
+            if out.len() >= OUT_HIGH_BYTES || slice.is_over() {
+                return false;
+            }
+            if !watch::check_next(calls, id, out) {
+                calls.watching.unchecked.pop_front();
+            }
         }
         for id in std::mem::take(&mut calls.watching.want_progress) {
             watch::answer_progress(calls, id, out);

@@ -75,7 +75,8 @@ impl Writers {
         self.entries.is_empty()
     }
 
-    pub fn calls(&self) -> impl Iterator<Item = CallId> {
+    /// The calls of the writes, oldest first.
+    pub fn calls(&self) -> impl DoubleEndedIterator<Item = CallId> {
         self.entries.iter().flatten().map(|writer| writer.call)
     }
 }

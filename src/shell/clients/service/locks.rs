@@ -10,7 +10,7 @@ use std::time::Instant;
 use ringd_storage::ids::Revision;
 use ringd_storage::payload::v3::{KeyRange, Range, Write};
 
-use super::kv::{admit, failure, origin, propose, timed_out};
+use super::kv::{KEYS_AT_ONCE, admit, failure, origin, propose, timed_out};
 use super::lease::new_lease_id;
 use super::permissions;
 use crate::api::v3::locks::{self, LockEntry};
@@ -18,9 +18,9 @@ use crate::api::v3::method::Method;
 use crate::api::v3::status;
 use crate::core::event::ProposalOutcome;
 use crate::core::v3::auth::AccessRequest;
-use crate::core::v3::{Body, KeyValue, Mvcc, WatchRead, WatchRequest, WatcherId};
+use crate::core::v3::{Body, KeyValue, Mvcc, Response, WatchRead, WatchRequest, WatcherId};
 use crate::shell::clients::CallId;
-use crate::shell::clients::call::{ElectionObserver, LockWaiter, State};
+use crate::shell::clients::call::{ElectionObserver, LockWaiter, QueueSearch, State};
 use crate::shell::clients::calls::{CallResult, Calls, Next, in_name_of};
 use crate::shell::clients::writers::WritePurpose;
 
@@ -54,7 +54,7 @@ pub fn enter(calls: &mut Calls, id: CallId, method: Method, message: &[u8]) -> C
         calls.propose_without_result(is_json, in_name_of(login.as_deref(), grant));
     }
     calls.propose(id, WritePurpose::Lock, in_name_of(login.as_deref(), write));
-    let waiter = LockWaiter { entry, is_json, position: None, watcher: None, held };
+    let waiter = LockWaiter { entry, is_json, position: None, search: None, watcher: None, held };
     calls.set_state(id, State::WaitingForLock(Box::new(waiter)));
     Ok(Next::Served)
 }
@@ -96,33 +96,75 @@ fn win(calls: &mut Calls, id: CallId, revision: Revision, out: &mut Vec<u8>) {
     calls.answer(id, out, |out| waiter.entry.push_won(out, origin, &position, revision));
 }
 
-fn read_one(mvcc: &Mvcc, query: &Range<'_>) -> Option<KeyValue> {
-    match mvcc.range(query).ok()?.body {
-        Body::Range(mut found) => found.kvs.pop(),
-        _ => None,
+/// The current version of a key, if it was created at this revision.
+fn current_version(mvcc: &Mvcc, key: &[u8], created: Revision) -> Option<KeyValue> {
+    let Body::Range(mut found) = mvcc.range(&Range::new(KeyRange::one(key))).ok()?.body else { return None };
+    found.kvs.pop().filter(|kv| kv.parts().create_revision == created)
+}
+
+fn begin_search(mvcc: &Mvcc, query: &Range<'_>) -> QueueSearch {
+    QueueSearch::Running(mvcc.begin_range(query).expect("the current revision can be read"))
+}
+
+/// Runs a slice of a search. Returns the searched revision and the key when the search is complete.
+fn search_some<'a>(mvcc: &Mvcc, search: &'a mut QueueSearch) -> Option<(Revision, &'a mut Option<KeyValue>)> {
+    if let QueueSearch::Running(reader) = search
+        && !reader.slice(mvcc, KEYS_AT_ONCE).expect("a read of the current revision starts again if that is lost")
+        && let QueueSearch::Running(reader) = std::mem::replace(search, QueueSearch::Complete(Revision::ZERO, None))
+        && let Response { revision, body: Body::Range(mut found) } = reader.finish(mvcc)
+    {
+        *search = QueueSearch::Complete(revision, found.kvs.pop());
+    }
+    match search {
+        QueueSearch::Running(_) => None,
+        QueueSearch::Complete(revision, found) => Some((*revision, found)),
     }
 }
 
-/// Waits until the previous key in the queue is deleted. If there is none, a round confirms this member's state.
+/// Continues a call that searches a queue.
+pub fn continue_search(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) {
+    match calls.state(id) {
+        Some(State::FindingLeader(_)) => answer_leader(calls, id, out),
+        Some(State::WaitingForLock(waiter)) if waiter.search.is_some() => wait(calls, id),
+        Some(State::ObservingElection(observer)) if observer.search.is_some() => send_current_leader(calls, id, out),
+        _ => {}
+    }
+}
+
+/// Searches the previous key in the queue, and waits until it is deleted. If there is none, a round confirms this member's state.
 fn wait(calls: &mut Calls, id: CallId) {
     let (front, token) = (calls.front, calls.conn.watch_token());
     let Some(State::WaitingForLock(waiter)) = calls.state(id) else { return };
     let Some(position) = waiter.position else { return };
     let mut node = front.member.node.borrow_mut();
-    let Some(previous) = read_one(node.mvcc(), &waiter.entry.queue.last_before(position.created)) else {
+
+    let query = waiter.entry.queue.last_before(position.created);
+    let search = waiter.search.get_or_insert_with(|| begin_search(node.mvcc(), &query));
+    let Some((_, previous)) = search_some(node.mvcc(), search) else { return calls.gathering.push_back(id) };
+    let Some(previous) = previous.take() else {
+        waiter.search = None;
         return calls.readers.push(id);
     };
-    let range = KeyRange::one(previous.key());
-    let watcher = front.member.poison.during(|| watch(node.mvcc_mut(), range, 0, token));
-    waiter.watcher = watcher;
+    if current_version(node.mvcc(), previous.key(), previous.parts().create_revision).is_none() {
+        // The key was deleted during the search.
+        *search = begin_search(node.mvcc(), &query);
+        return calls.gathering.push_back(id);
+    }
+
+    let request = WatchRequest { no_put: true, ..all_events(KeyRange::one(previous.key()), 0) };
+    let watcher = front.member.poison.during(|| watch(node.mvcc_mut(), &request, token));
+    (waiter.search, waiter.watcher) = (None, watcher);
     calls.watching.all.extend(watcher.map(|watcher| (watcher, (id, 0))));
 }
 
-/// Starts to watch a range. With `start_revision` 0, only future events count.
-fn watch(mvcc: &mut Mvcc, range: KeyRange<'_>, start_revision: i64, token: u64) -> Option<WatcherId> {
-    let request = WatchRequest { range, start_revision, no_put: false, no_delete: false, prev_kv: false };
-    let watcher = mvcc.watch(&request, token).ok()?;
-    if start_revision == 0 {
+/// With `start_revision` 0, only future events count.
+const fn all_events(range: KeyRange<'_>, start_revision: i64) -> WatchRequest<'_> {
+    WatchRequest { range, start_revision, no_put: false, no_delete: false, prev_kv: false }
+}
+
+fn watch(mvcc: &mut Mvcc, request: &WatchRequest<'_>, token: u64) -> Option<WatcherId> {
+    let watcher = mvcc.watch(request, token).ok()?;
+    if request.start_revision == 0 {
         // A watcher is woken only after it has read all events, so the new one reads once.
         mvcc.read_watch(watcher, 1, &mut Vec::new());
     }
@@ -136,10 +178,10 @@ pub fn confirmed(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) {
     let Some(State::WaitingForLock(waiter)) = calls.state(id) else { return };
     let (lost, created) = (waiter.entry.lost(), waiter.position.map(|position| position.created));
     let node = front.member.node.borrow();
-    let own = read_one(node.mvcc(), &Range::new(KeyRange::one(&waiter.entry.key)));
+    let own = created.and_then(|created| current_version(node.mvcc(), &waiter.entry.key, created));
     let revision = node.mvcc().revision();
     drop(node);
-    if own.map(|own| own.parts().create_revision) == created {
+    if own.is_some() {
         win(calls, id, revision, out);
     } else {
         calls.refuse(id, &lost, out);
@@ -165,19 +207,32 @@ pub fn watcher_ready(calls: &mut Calls, id: CallId, watcher: WatcherId, out: &mu
 pub fn leader(calls: &mut Calls, id: CallId, message: &[u8], is_current: bool, out: &mut Vec<u8>) -> CallResult {
     let election = locks::election(message)?;
     permissions::check(calls, id, AccessRequest::Read(election.keys()))?;
-    let origin = origin(calls.front);
-    let node = calls.front.member.node.borrow();
-    if !(is_current || node.is_current_alone()) {
+    if !(is_current || calls.is_current_alone()) {
         return Ok(Next::AfterRound(None));
     }
-    let mut leader = read_one(node.mvcc(), &election.first()).ok_or(status::ELECTION_NO_LEADER)?;
-    let revision = node.mvcc().revision();
-    drop(node);
-    if !calls.read_values(id, [&mut leader])? {
-        return Ok(Next::AfterWork);
-    }
-    calls.answer(id, out, |out| locks::push_leader(out, origin, revision, &leader));
+    let search = begin_search(calls.front.member.node.borrow().mvcc(), &election.first());
+    calls.set_state(id, State::FindingLeader(Box::new(search)));
+    answer_leader(calls, id, out);
     Ok(Next::Served)
+}
+
+/// Continues the search for the leader, and answers when the leader's value is in memory.
+fn answer_leader(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) {
+    let front = calls.front;
+    let Some(State::FindingLeader(search)) = calls.state(id) else { return };
+    let found = search_some(front.member.node.borrow().mvcc(), search);
+    let Some((revision, leader)) = found else { return calls.gathering.push_back(id) };
+    let Some(mut leader) = leader.clone() else { return calls.refuse(id, &status::ELECTION_NO_LEADER, out) };
+
+    match calls.read_values(id, [&mut leader]) {
+        Ok(true) => {
+            calls.set_state(id, State::Served);
+            let origin = origin(front);
+            calls.answer(id, out, |out| locks::push_leader(out, origin, revision, &leader));
+        }
+        Ok(false) => {}
+        Err(status) => calls.fail(id, &status, out),
+    }
 }
 
 /// `Observe`.
@@ -191,34 +246,58 @@ pub fn observe(calls: &mut Calls, id: CallId, message: &[u8], is_current: bool, 
     if !calls.hold(0, held) {
         return Err(status::TOO_MANY_REQUESTS);
     }
-    let observer = ElectionObserver { election, watcher: None, has_leader: false, held };
+    let observer =
+        ElectionObserver { election, search: None, watcher: None, has_leader: false, is_unchecked: false, held };
     calls.set_long_lived(id, State::ObservingElection(Box::new(observer)));
     send_current_leader(calls, id, out);
     Ok(Next::Served)
 }
 
-/// Sends the current leader, and watches its key. If there is no leader, watches the keys of the election. If the value of the
-/// leader's key is on the disk, [`continue_observing`] calls this function again.
+/// Searches and sends the current leader, and watches its key. If there is no leader, watches the keys of the election. If the
+/// search takes longer, or the value of the leader's key is on the disk, this function is called again.
 fn send_current_leader(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) {
-    let (front, token) = (calls.front, calls.conn.watch_token());
+    let front = calls.front;
     let Some(State::ObservingElection(observer)) = calls.state(id) else { return };
     observer.watcher = None;
-    let mut leader = read_one(front.member.node.borrow().mvcc(), &observer.election.first());
-    match calls.read_values(id, &mut leader) {
+    let node = front.member.node.borrow();
+
+    let search = observer.search.get_or_insert_with(|| begin_search(node.mvcc(), &observer.election.first()));
+    let Some((searched, found)) = search_some(node.mvcc(), search) else { return calls.gathering.push_back(id) };
+    let Some(found) = found else {
+        drop(node);
+        return follow(calls, id, None, searched);
+    };
+    let Some(mut leader) = current_version(node.mvcc(), found.key(), found.parts().create_revision) else {
+        // The leader has resigned during the search.
+        *search = begin_search(node.mvcc(), &observer.election.first());
+        return calls.gathering.push_back(id);
+    };
+    let revision = node.mvcc().revision();
+    drop(node);
+
+    match calls.read_values(id, [&mut leader]) {
         Ok(true) => {}
         Ok(false) => return,
         Err(status) => return calls.fail(id, &status, out),
     }
-    let Some(State::ObservingElection(observer)) = calls.state(id) else { return };
-    let mut node = front.member.node.borrow_mut();
-    let revision = node.mvcc().revision();
-    let range = leader.as_ref().map_or_else(|| observer.election.keys(), |leader| KeyRange::one(leader.key()));
-    let watcher = front.member.poison.during(|| watch(node.mvcc_mut(), range, 0, token));
-    drop(node);
-    (observer.watcher, observer.has_leader) = (watcher, leader.is_some());
-    calls.watching.all.extend(watcher.map(|watcher| (watcher, (id, 0))));
-    if let Some(leader) = leader {
+    follow(calls, id, Some(&leader), revision);
+    if is_permitted(calls, id, out) {
         send_leader(calls, id, revision, &leader, out);
+    }
+}
+
+/// Checks whether an observer may still see the key that it watches. Otherwise, ends the call.
+fn is_permitted(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) -> bool {
+    let Some(State::ObservingElection(observer)) = calls.state(id) else { return false };
+    let checked = observer.watcher.map_or(Ok(()), |watcher| permissions::check_watcher(calls, id, watcher));
+    checked.inspect_err(|refusal| calls.refuse(id, refusal, out)).is_ok()
+}
+
+/// Checks an observer whose client may have lost a permission. An observer without a watcher is checked when it gets one.
+pub fn check_observer(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) {
+    if let Some(State::ObservingElection(observer)) = calls.state(id) {
+        observer.is_unchecked = false;
+        is_permitted(calls, id, out);
     }
 }
 
@@ -229,8 +308,8 @@ fn send_leader(calls: &mut Calls, id: CallId, revision: Revision, leader: &KeyVa
 
 /// Sends the events of an election to an observer.
 fn send_events(calls: &mut Calls, id: CallId, watcher: WatcherId, out: &mut Vec<u8>) {
-    if let Err(refusal) = permissions::check_watcher(calls, id, watcher) {
-        return calls.refuse(id, &refusal, out);
+    if !is_permitted(calls, id, out) {
+        return;
     }
     if calls.room(id, out) == 0 {
         return calls.continue_with_room(id);
@@ -257,7 +336,7 @@ fn send_events(calls: &mut Calls, id: CallId, watcher: WatcherId, out: &mut Vec<
         send_leader(calls, id, revision, &event.kv, out);
         if !has_leader {
             calls.stop_watching(watcher);
-            return follow(calls, id, &event.kv, revision);
+            return follow(calls, id, Some(&event.kv), revision);
         }
     }
     match read {
@@ -270,13 +349,14 @@ fn send_events(calls: &mut Calls, id: CallId, watcher: WatcherId, out: &mut Vec<
     }
 }
 
-/// Watches the key of a new leader, starting after the revision that was sent.
-fn follow(calls: &mut Calls, id: CallId, leader: &KeyValue, sent: Revision) {
+/// Watches the key of the leader, or all keys of an election without a leader, starting after the revision that was read.
+fn follow(calls: &mut Calls, id: CallId, leader: Option<&KeyValue>, read: Revision) {
     let (front, token) = (calls.front, calls.conn.watch_token());
     let Some(State::ObservingElection(observer)) = calls.state(id) else { return };
-    let (range, start) = (KeyRange::one(leader.key()), sent.next().get().cast_signed());
-    let watcher = front.member.poison.during(|| watch(front.member.node.borrow_mut().mvcc_mut(), range, start, token));
-    (observer.watcher, observer.has_leader) = (watcher, true);
+    let range = leader.map_or_else(|| observer.election.keys(), |leader| KeyRange::one(leader.key()));
+    let request = all_events(range, read.next().get().cast_signed());
+    let watcher = front.member.poison.during(|| watch(front.member.node.borrow_mut().mvcc_mut(), &request, token));
+    (observer.search, observer.watcher, observer.has_leader) = (None, watcher, leader.is_some());
     calls.watching.all.extend(watcher.map(|watcher| (watcher, (id, 0))));
     calls.watching.ready.extend(watcher);
 }

@@ -64,7 +64,9 @@ fn end_fragments(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) {
     let Some(State::Watching(watches)) = calls.state(id) else { return };
     watches.fragmented = None;
     let behind = std::mem::take(&mut watches.behind_fragments);
+    let is_unchecked = watches.unchecked_from.is_some();
     calls.watching.ready.extend(behind);
+    calls.watching.unchecked.extend(is_unchecked.then_some(id));
     while let Some(State::Watching(watches)) = calls.state(id)
         && let Some(message) = watches.waiting_requests.pop_front()
     {
@@ -285,6 +287,23 @@ fn treat_damage_as_compacted(PendingEvents { read, events, .. }: &mut PendingEve
         *read = WatchRead::Compacted(last.kv.parts().mod_revision.next());
         events.clear();
     }
+}
+
+/// Checks the next watch of a call whose client may have lost a permission, so that idle watches end, too. Returns false if the
+/// call has nothing to check now.
+pub fn check_next(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) -> bool {
+    let Some(State::Watching(watches)) = calls.state(id) else {
+        locks::check_observer(calls, id, out);
+        return false;
+    };
+    // `end_fragments` schedules the check again.
+    let (Some(from), None) = (watches.unchecked_from, watches.fragmented) else { return false };
+
+    let next = watches.all.range(from..).next().map(|(watch_id, watch)| (*watch_id, watch.watcher));
+    watches.unchecked_from = next.and_then(|(watch_id, _)| watch_id.checked_add(1));
+    let Some((watch_id, watcher)) = next else { return false };
+    is_permitted(calls, watcher, (id, watch_id), out);
+    true
 }
 
 /// Checks whether the client may still see the keys of a watch. Otherwise, cancels the watch.
