@@ -107,7 +107,7 @@ const LAYERS: &[(&str, &str, &[&str])] = &[
             "ringd_messages",
         ],
     ),
-    ("", "benches/", &["ringd", "ringd_storage", "ringd_client"]),
+    ("", "benches/", &["ringd", "ringd_storage", "ringd_client", "ringd_messages"]),
     ("", "tests/", &["ringd", "ringd_storage", "ringd_client", "ringd_messages", "ringd_trust"]),
 ];
 
@@ -128,7 +128,7 @@ const CRATES: &[(&str, &[&str], &str)] = &[
         "raft-rs must be easy to replace",
     ),
     ("protobuf", &["src/core/entries.rs", "src/wire/peer_frame.rs"], "only checked bytes reach protobuf"),
-    ("prost", &["src/api/v3/", "tools/", "tests/"], "v3 messages are parsed in one place"),
+    ("prost", &["src/api/v3/", "tools/", "tests/", "benches/"], "v3 messages are parsed in one place"),
     ("httparse", &["src/wire/", "tests/", "benches/", "tools/"], "HTTP is parsed in wire"),
     ("webpki", &["tools/trust/"], "certificates are checked in one place"),
     ("simple_dns", &["tools/dns/"], "DNS requests are sent in one place"),

@@ -132,6 +132,15 @@ impl Server {
         Server::launch(command, client, program.core, &log, program.start_limit)
     }
 
+    /// Starts the program as a gRPC proxy for `member`, with its output in the file `log`.
+    pub fn start_grpc_proxy(program: &Program, member: &Server, log: &Path) -> Result<Server, Error> {
+        let [port, _] = free_ports()?;
+        let mut command = program.command();
+        command.args(["grpc-proxy", "start", "--listen-addr", &format!("127.0.0.1:{port}")]);
+        command.args(["--endpoints", &member.address.to_string()]);
+        Server::launch(command, port, program.core, log, program.start_limit)
+    }
+
     /// Starts this program as a server on ringd's core, with the arguments `flag` and `PORT:details`.
     pub fn start_self(programs: &Programs, flag: &str, details: impl Display) -> Result<Server, Error> {
         let [port, _] = free_ports()?;
@@ -234,6 +243,17 @@ impl Server {
 
     pub fn pid(&self) -> u32 {
         self.child.id()
+    }
+
+    /// The processor time that the running threads of the process have used.
+    pub fn processor_time(&self) -> Result<Duration, Error> {
+        let mut nanos = 0;
+        for thread in fs::read_dir(format!("/proc/{}/task", self.pid()))? {
+            // The thread may have ended.
+            let Ok(text) = fs::read_to_string(thread?.path().join("schedstat")) else { continue };
+            nanos += text.split(' ').next().unwrap_or_default().parse::<u64>()?;
+        }
+        Ok(Duration::from_nanos(nanos))
     }
 
     pub fn resident_bytes(&self) -> Result<f64, Error> {
