@@ -403,7 +403,7 @@ pub mod tests {
         let (p50, p99) = (row.sync_p50.expect("syncs"), row.sync_p99.expect("syncs"));
         assert!((p50 - 0.00015).abs() < 1e-9 && (p99 - 0.000199).abs() < 1e-9, "{p50} {p99}");
         assert_eq!(view.hot, [("/jobs".to_owned(), 0.75)]);
-        assert_eq!(view.leader().map(MemberRow::label), Some("m-a"));
+        assert_eq!(view.leader().map(MemberRow::label).as_deref(), Some("m-a"));
         assert_eq!(view.members[1].cells()[1], "unreachable");
     }
 
