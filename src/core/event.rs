@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use ringd_storage::format::SnapshotMarker;
 use ringd_storage::ids::{EtcdIndex, MemberId, RaftIndex, Term};
+use ringd_storage::payload::erasure::ErasureReport;
 use ringd_storage::payload::{AlarmRecord, Command, FormatLevel};
 
 use super::auth::{V2AuthRefusal, V2AuthResponse};
@@ -124,6 +125,10 @@ pub enum Input<'a> {
     ValueMessage(ValueMessage),
     /// Start an election immediately instead of waiting for a timeout. The only voter of a cluster does that by itself.
     Campaign,
+    /// [`ErasureTask::KeepLaterHistory`] has ended, with or without success.
+    LaterHistoryKept { entry: RaftIndex },
+    /// The result of [`ErasureTask::Report`].
+    ErasureReported { entry: RaftIndex, report: ErasureReport },
 }
 
 pub enum ProposalOutcome {
@@ -145,6 +150,8 @@ pub enum ProposalOutcome {
     ClusterVersion,
     /// The snapshot of [`Input::Defragment`] has replaced the older ones.
     Defragmented,
+    /// The state no longer has the erased history, and the members remove it from their files.
+    ErasureBegun,
 }
 
 /// A notification for a watcher.
@@ -321,6 +328,19 @@ pub enum Notice {
     /// The state of this member after the entry with this index differs from that of the majority. The member must serve no
     /// clients until [`Notice::SnapshotInstalled`]. The shell keeps the member's files and reports [`Input::FilesKept`].
     StateDiffers { index: RaftIndex },
+    /// The erasure that this entry has begun waits for the shell.
+    Erasure { entry: RaftIndex, task: ErasureTask },
+}
+
+/// The part of the shell in an erasure of the history. Recovery doesn't depend on it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ErasureTask {
+    /// The log up to this entry is about to be deleted. The shell copies the part that isn't erased, and reports
+    /// [`Input::LaterHistoryKept`].
+    KeepLaterHistory { until: RaftIndex },
+    /// The log and the snapshots are free of the erased history. The shell looks for other copies, and reports
+    /// [`Input::ErasureReported`].
+    Report,
 }
 
 /// What a node does with an entry that needs a value which neither its disk nor another member supplies.

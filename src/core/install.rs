@@ -6,6 +6,7 @@ use ringd_storage::payload::{FormatLevel, ItemClass, MemberRecord};
 
 use super::alarms::Alarms;
 use super::auth::V2Auth;
+use super::erasure::Erasure;
 use super::event::Install;
 use super::membership::{Member, Membership};
 use super::store::{Loader, Store, StoreOptions};
@@ -21,6 +22,7 @@ pub struct State {
     /// Users and roles of the v2 API.
     pub auth: V2Auth,
     pub alarms: Alarms,
+    pub erasure: Erasure,
     /// The format level that all members support.
     pub format_level: FormatLevel,
 }
@@ -35,6 +37,7 @@ impl State {
             members: Membership::default(),
             auth: V2Auth::default(),
             alarms: Alarms::default(),
+            erasure: Erasure::default(),
             format_level: FormatLevel::LEVEL_1,
         }
     }
@@ -48,6 +51,7 @@ pub struct StateLoader {
     members: Membership,
     auth: V2Auth,
     alarms: Alarms,
+    erasure: Erasure,
     format_level: FormatLevel,
 }
 
@@ -60,6 +64,7 @@ impl StateLoader {
             members: Membership::default(),
             auth: V2Auth::default(),
             alarms: Alarms::default(),
+            erasure: Erasure::default(),
             format_level: FormatLevel::LEVEL_1,
         }
     }
@@ -95,6 +100,8 @@ impl StateLoader {
             self.members.keep_learner(member_id(key, "a learner")?);
         } else if class == ItemClass::Alarm as u8 {
             self.alarms.read_item(value)?;
+        } else if class == ItemClass::Erasure as u8 {
+            self.erasure = Erasure::read_item(value)?;
         } else {
             self.auth.read_item(key, value).map_err(|error| error.to_string())?;
         }
@@ -113,6 +120,7 @@ impl StateLoader {
             members: self.members,
             auth: self.auth,
             alarms: self.alarms,
+            erasure: self.erasure,
             format_level: self.format_level,
         })
     }

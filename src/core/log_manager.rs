@@ -116,13 +116,15 @@ pub struct FileJob<M: Medium> {
 #[derive(Debug)]
 enum FileTask<M: Medium> {
     /// Create a spare segment of `bytes`, possibly from a segment that is no longer needed. Fails if a new file would leave
-    /// less than `leave_bytes` free.
-    CreateSpare { bytes: u64, recycle: Option<Retired>, leave_bytes: u64 },
+    /// less than `leave_bytes` free. With `wipes`, the spare only has zeros.
+    CreateSpare { bytes: u64, recycle: Option<Retired>, leave_bytes: u64, wipes: bool },
     /// Delete a segment that is no longer needed.
     DeleteSegment(Retired),
     /// Delete the snapshots up to `newest`, except for the last `keep` and their layers. Also delete later snapshots
     /// that end before `applied`, because they are obsolete.
     DeleteSnapshots { keep: usize, newest: SnapshotMarker, applied: RaftIndex },
+    /// Delete the snapshots that end before this entry, because they contain erased history.
+    EraseSnapshots(RaftIndex),
     /// Measure the free space, and check whether the log still owns the blocks of these segments.
     Check(Vec<Guarded<M>>),
 }
@@ -138,6 +140,7 @@ enum FileTaskResult<M: Medium> {
     CreateSpare(Result<Spare<M>, PrepareError>),
     DeleteSegment(Result<(), PrepareError>),
     DeleteSnapshots(io::Result<Option<snapshot::Kept>>),
+    EraseSnapshots(RaftIndex, io::Result<()>),
     Check(Vec<Checked>),
 }
 
@@ -146,12 +149,16 @@ impl<M: Medium> FileJob<M> {
     pub fn run(self, pace: &mut dyn FnMut()) -> FileJobResult<M> {
         let Self { wal, snapshots, task } = self;
         let result = match task {
-            FileTask::CreateSpare { bytes, recycle, leave_bytes } => {
-                FileTaskResult::CreateSpare(create_spare(&wal, bytes, recycle, leave_bytes, pace))
+            FileTask::CreateSpare { bytes, recycle, leave_bytes, wipes } => {
+                let spare = create_spare(&wal, bytes, recycle, leave_bytes, pace);
+                FileTaskResult::CreateSpare(if wipes { spare.and_then(|spare| spare.wipe(&wal, pace)) } else { spare })
             }
             FileTask::DeleteSegment(retired) => FileTaskResult::DeleteSegment(discard(&wal, &retired)),
             FileTask::DeleteSnapshots { keep, newest, applied } => {
                 FileTaskResult::DeleteSnapshots(retain(&snapshots, keep, newest, applied))
+            }
+            FileTask::EraseSnapshots(before) => {
+                FileTaskResult::EraseSnapshots(before, snapshot::remove_before(&snapshots, before))
             }
             FileTask::Check(guarded) => FileTaskResult::Check(guarded.into_iter().map(Guarded::check).collect()),
         };
@@ -243,6 +250,18 @@ struct SpaceShortage {
     lacks_blocks: bool,
 }
 
+/// The removal of erased history from the files. In all stages, reused segments are wiped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Erasing {
+    /// The spares are wiped, so that the log can continue in an empty one.
+    WipingSpares,
+    Sealed,
+    /// The snapshots that end before this entry have to be deleted.
+    SnapshotsDue(RaftIndex),
+    /// The segments that end with this entry or earlier have to be deleted or wiped.
+    SegmentsDue(RaftIndex),
+}
+
 /// See the module documentation.
 pub struct LogManager<M: Medium> {
     wal: Wal<M>,
@@ -274,6 +293,11 @@ pub struct LogManager<M: Medium> {
     /// Whether [`DiskNotice::EntryTooLarge`] was sent.
     has_reported_large_entry: bool,
     notices: Vec<DiskNotice>,
+    erasing: Option<Erasing>,
+    /// Whether a job runs.
+    is_busy: bool,
+    /// Whether a file that is no longer needed may still exist, because a job has failed.
+    has_stray_files: bool,
 }
 
 impl<M: Medium> fmt::Debug for LogManager<M> {
@@ -325,6 +349,9 @@ impl<M: Medium> LogManager<M> {
             applied: RaftIndex::ZERO,
             has_reported_large_entry: false,
             notices: Vec::new(),
+            erasing: None,
+            is_busy: false,
+            has_stray_files: false,
         }
     }
 
@@ -488,6 +515,79 @@ impl<M: Medium> LogManager<M> {
     /// Requests the deletion of all snapshots but the newest, unless the policy keeps all.
     pub(super) fn keep_newest_snapshot_only(&mut self) {
         self.retention.keep_newest_only();
+    }
+
+    /// Begins or ends the removal of erased history. It continues with [`Self::seal_for_erasure`] and [`Self::erase_before`].
+    pub(super) fn set_erasing(&mut self, is_on: bool) {
+        self.erasing = is_on.then_some(Erasing::WipingSpares);
+    }
+
+    /// Continues the log in an empty segment as soon as all spares are wiped. Then returns the last entry that a snapshot must
+    /// contain to replace the other segments.
+    pub(super) fn seal_for_erasure(&mut self) -> Option<RaftIndex> {
+        // A job from before the erasure may return a spare that isn't wiped.
+        if self.is_busy {
+            return None;
+        }
+        if self.wal.has_used_spare() {
+            if !self.can_give_up_spare() {
+                // A used spare provides the room until the next one is ready. Errors are returned again when the next sync starts.
+                let _ = self.wal.seal();
+            }
+            return None;
+        }
+
+        let end = self.wal.seal().ok()?;
+        self.erasing = Some(Erasing::Sealed);
+        Some(end)
+    }
+
+    /// Whether the admitted writes can be appended without one of the spares.
+    fn can_give_up_spare(&self) -> bool {
+        let admitted = self.requests.admitted_bytes + self.requests.peer_bytes + self.reserve_bytes();
+        self.wal.tail_room_bytes() >= admitted
+    }
+
+    /// Deletes the files that the durable, full snapshot with the last entry `snapshot` replaces, whatever the policy keeps.
+    /// Returns true when they are gone.
+    pub(super) fn erase_before(&mut self, snapshot: RaftIndex) -> bool {
+        if self.erasing == Some(Erasing::Sealed) {
+            self.erasing = Some(Erasing::SnapshotsDue(snapshot));
+        }
+        if self.erasing != Some(Erasing::SegmentsDue(snapshot)) {
+            return false;
+        }
+
+        self.retire();
+        let has_segments = self.wal.oldest_sealed_end().is_some_and(|end| end <= snapshot);
+        !has_segments && self.retired.is_empty() && !self.is_busy
+    }
+
+    /// The next job of an erasure, if there is one.
+    fn erasing_task(&mut self) -> Option<FileTask<M>> {
+        match self.erasing? {
+            Erasing::WipingSpares if self.can_give_up_spare() => {
+                // The usual jobs wipe or delete it.
+                self.retired.extend(self.wal.take_used_spare());
+                None
+            }
+            Erasing::SnapshotsDue(before) => self.retention.cancel_merge().then_some(FileTask::EraseSnapshots(before)),
+            _ => None,
+        }
+    }
+
+    fn has_erasing_task(&self) -> bool {
+        match self.erasing {
+            Some(Erasing::WipingSpares) => self.wal.has_used_spare() && self.can_give_up_spare(),
+            Some(Erasing::SnapshotsDue(_)) => !self.retention.is_merging(),
+            _ => false,
+        }
+    }
+
+    /// Whether the directories may contain old segments or snapshots that couldn't be deleted.
+    #[must_use]
+    pub const fn has_stray_files(&self) -> bool {
+        self.has_stray_files
     }
 
     pub(super) const fn keep_policy(&self) -> KeepPolicy {
@@ -806,6 +906,7 @@ impl<M: Medium> LogManager<M> {
             || self.retention.lacked_bytes().is_some()
             || self.has_surplus()
             || self.is_check_due
+            || self.has_erasing_task()
     }
 
     /// The number of spare segments to keep. A follower that needs a snapshot appends almost nothing before it has the snapshot,
@@ -833,7 +934,8 @@ impl<M: Medium> LogManager<M> {
     fn keeps_retired(&self) -> bool {
         let segment_bytes = self.wal.options().segment_bytes;
         let fits = self.retired.front().is_some_and(|retired| retired.bytes() == segment_bytes);
-        let takes_more = self.wal.spares_ready() < SPARES_MAX && !self.shortage.is_freeing_space;
+        let takes_more =
+            self.wal.spares_ready() < SPARES_MAX && !self.shortage.is_freeing_space && self.erasing.is_none();
         fits && takes_more && self.is_ample(SPARES_MAX as u64 * segment_bytes)
     }
 
@@ -843,8 +945,7 @@ impl<M: Medium> LogManager<M> {
     fn make_room_to_merge(&mut self) -> Option<FileTask<M>> {
         let needed = self.retention.lacked_bytes()?;
         let (wal, free) = (&self.wal, self.usage.snapshots_free);
-        let admitted = self.requests.admitted_bytes + self.requests.peer_bytes + self.reserve_bytes();
-        let spares = if wal.tail_room_bytes() >= admitted { wal.spares_ready() } else { 0 };
+        let spares = if self.can_give_up_spare() { wal.spares_ready() } else { 0 };
         let unneeded_bytes = (self.retired.len() + spares) as u64 * wal.options().segment_bytes;
         if self.usage.is_shared && free + unneeded_bytes >= needed {
             let unneeded = self.retired.pop_front().or_else(|| self.wal.take_spare());
@@ -862,7 +963,9 @@ impl<M: Medium> LogManager<M> {
     pub fn next_job(&mut self) -> Option<FileJob<M>> {
         // A segment can only be retired after a sync has published its successor, which may have happened since the last call.
         self.retire();
-        let task = if let Some((keep, newest)) = self.retention.take_due() {
+        let task = if let Some(task) = self.erasing_task() {
+            task
+        } else if let Some((keep, newest)) = self.retention.take_due() {
             // While a snapshot is being written, it has no marker yet and must not be mistaken for an obsolete one.
             let applied = if self.stage == SnapshotStage::Writing { RaftIndex::ZERO } else { self.applied };
             FileTask::DeleteSnapshots { keep, newest, applied }
@@ -873,7 +976,12 @@ impl<M: Medium> LogManager<M> {
         } else if self.wants_spare() || self.keeps_retired() {
             let leave_bytes = if self.usage.is_shared { self.leave_bytes() } else { 0 };
             let bytes = self.wal.options().segment_bytes;
-            FileTask::CreateSpare { bytes, recycle: self.retired.pop_front(), leave_bytes }
+            FileTask::CreateSpare {
+                bytes,
+                recycle: self.retired.pop_front(),
+                leave_bytes,
+                wipes: self.erasing.is_some(),
+            }
         } else if let Some(retired) = self.retired.pop_front() {
             FileTask::DeleteSegment(retired)
         } else if std::mem::take(&mut self.is_check_due) {
@@ -882,6 +990,7 @@ impl<M: Medium> LogManager<M> {
             self.requests.in_hurry = false;
             return None;
         };
+        self.is_busy = true;
         Some(FileJob { wal: self.wal.medium().clone(), snapshots: self.snapshots.clone(), task })
     }
 
@@ -892,6 +1001,13 @@ impl<M: Medium> LogManager<M> {
         if let Ok(usage) = done.usage {
             self.usage = usage;
         }
+        self.is_busy = false;
+        self.has_stray_files |= matches!(
+            done.result,
+            FileTaskResult::CreateSpare(Err(PrepareError::Io { .. }))
+                | FileTaskResult::DeleteSegment(Err(_))
+                | FileTaskResult::EraseSnapshots(_, Err(_))
+        );
         match done.result {
             FileTaskResult::CreateSpare(Ok(spare)) => {
                 self.wal.add_spare(spare);
@@ -919,7 +1035,7 @@ impl<M: Medium> LogManager<M> {
                 self.retention.done(kept, sizes, self.usage.snapshots_free, self.bearable_percent());
                 match result {
                     Ok(Some(kept)) => {
-                        self.keep_from = kept.oldest.index.next();
+                        self.keep_from = self.keep_from.max(kept.oldest.index.next());
                         self.retire();
                     }
                     Ok(None) => {}
@@ -931,6 +1047,16 @@ impl<M: Medium> LogManager<M> {
                     (self.stage, self.shortage.lacks_snapshot_space) = (SnapshotStage::NotStarted, false);
                 }
                 self.shortage.segment_error = None;
+            }
+            FileTaskResult::EraseSnapshots(before, result) => {
+                if let Err(error) = result {
+                    self.notices.push(DiskNotice::DeletionFailed(format!("cannot remove old snapshots: {error}")));
+                }
+                if self.erasing == Some(Erasing::SnapshotsDue(before)) {
+                    self.erasing = Some(Erasing::SegmentsDue(before));
+                }
+                self.keep_from = self.keep_from.max(before.next());
+                self.retention.look_again();
             }
             FileTaskResult::DeleteSegment(Err(error)) => {
                 let text = format!("cannot remove a segment that is no longer needed: {error}");

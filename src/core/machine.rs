@@ -6,13 +6,17 @@
 //!    clock.
 //! 3. An entry that can't be decoded stops the node, because skipping it would make the states of the members different.
 
+use ringd_storage::codec;
 use ringd_storage::ids::{MemberId, RaftIndex, Term, UnixNanos};
 use ringd_storage::mutation::{self, Mutation};
-use ringd_storage::payload::{Command, ComparisonRecord, FormatLevel, MemberRecord, Proposal, ProposalId};
+use ringd_storage::payload::erasure::{ErasedUntil, ErasureStep};
+use ringd_storage::payload::{Command, ComparisonRecord, FormatLevel, ItemClass, MemberRecord, Proposal, ProposalId};
+use ringd_storage::snapshot::push_item;
 
 use super::alarms::Alarms;
 use super::auth::V2Auth;
 use super::entries::{ChangeAction, Entry, EntryType, room_for_entry};
+use super::erasure::Erasure;
 use super::event::{
     ClientToken, Effects, LostWatcher, Notice, ProposalAnswer, ProposalFailure, ProposalOutcome, WatchEvent,
 };
@@ -37,6 +41,7 @@ pub struct Machine {
     /// The users and roles of the v2 API.
     pub auth: V2Auth,
     pub alarms: Alarms,
+    pub erasure: Erasure,
     /// The format level that all members support. It never falls.
     pub format_level: FormatLevel,
     /// The highest format level that this member can read.
@@ -94,6 +99,7 @@ impl Machine {
             members: state.members,
             auth: state.auth,
             alarms: state.alarms,
+            erasure: state.erasure,
             format_level: state.format_level,
             readable_level: FormatLevel::CURRENT,
             changed: None,
@@ -127,6 +133,7 @@ impl Machine {
         let mut old_mvcc = std::mem::replace(&mut self.mvcc, state.mvcc);
         self.mvcc.succeed(&mut old_mvcc);
         (self.members, self.auth, self.alarms) = (state.members, state.auth, state.alarms);
+        self.erasure = state.erasure;
         self.format_level = self.format_level.max(state.format_level);
         (self.applied, self.applied_term) = position;
         // The snapshot contains the unfinished entry.
@@ -395,6 +402,14 @@ impl Machine {
                 self.comparison = Some((proposal.id.origin, *record));
                 None
             }
+            Command::Erasure(ErasureStep::Begin(until)) => {
+                self.erase(RaftIndex::new(entry.index), *until, proposal.at);
+                Some(ProposalOutcome::ErasureBegun)
+            }
+            Command::Erasure(ErasureStep::Finished { entry, report }) => {
+                self.erasure.finish(*entry, proposal.id.origin, report, &self.members);
+                None
+            }
             // The code above has already raised the level.
             Command::RaiseFormatLevel(_) => None,
         };
@@ -407,6 +422,42 @@ impl Machine {
         self.own_was_applied |= self.proposals.is_own(id);
         if let (Some(token), Some(outcome)) = (self.proposals.applied(id), outcome) {
             effects.answers.push(ProposalAnswer { token, outcome });
+        }
+    }
+
+    /// Removes the history up to a moment from both key spaces. A moment after the entry means the entry.
+    fn erase(&mut self, entry: RaftIndex, until: ErasedUntil, at: UnixNanos) {
+        let until = ErasedUntil {
+            raft: until.raft.min(self.applied),
+            index: until.index.min(self.store.index()),
+            revision: until.revision.min(self.mvcc.revision()),
+            at: until.at.min(at),
+        };
+        self.erasure.begin(entry, until);
+        self.mvcc.erase_versions(until.revision);
+
+        // With a newer event, a watch from the last erased index fails instead of missing its event.
+        self.store.bump(at);
+        self.store.erase_events(until.index);
+    }
+
+    /// Appends the items of a snapshot that don't belong to the key spaces.
+    pub(super) fn write_head_items(&self, out: &mut Vec<u8>) {
+        for member in self.members.iter() {
+            let id = member.id.get().to_be_bytes();
+            push_item(out, &[&[ItemClass::Member as u8], &id], |out| codec::encode_into(&member.record(), out));
+        }
+        for id in self.members.removed() {
+            push_item(out, &[&[ItemClass::RemovedMember as u8], &id.get().to_be_bytes()], |_| {});
+        }
+        for id in self.members.learners() {
+            push_item(out, &[&[ItemClass::Learner as u8], &id.get().to_be_bytes()], |_| {});
+        }
+        self.auth.write_items(out);
+        self.alarms.write_items(out);
+        self.erasure.write_item(out);
+        if self.format_level >= FormatLevel::LEVEL_3 {
+            push_item(out, &[&[ItemClass::FormatLevel as u8]], |out| codec::encode_into(&self.format_level, out));
         }
     }
 

@@ -14,6 +14,7 @@ mod chunked_queue;
 pub mod cluster_version;
 pub mod disk_budget;
 pub mod entries;
+pub mod erasure;
 pub mod event;
 pub mod format_levels;
 pub mod install;

@@ -47,6 +47,8 @@ mod compare;
 mod comparison;
 mod defragmentation;
 mod entry_values;
+mod erase;
+mod erasure_stage;
 mod leases;
 mod own_proposal;
 mod snapshots;
@@ -57,6 +59,7 @@ mod values;
 pub use comparison::ComparisonPolicy;
 use comparison::{Comparison, Difference};
 use entry_values::EntryValues;
+use erasure_stage::OwnErasure;
 use own_proposal::OwnProposal;
 pub use snapshots::SnapshotPolicy;
 use snapshots::{SnapshotKind, Snapshots};
@@ -222,6 +225,8 @@ pub struct Node {
     restoration: Restoration,
     values: EntryValues,
     comparison: Comparison,
+    /// Set while this member removes the erased history from its files.
+    own_erasure: Option<OwnErasure>,
     /// The term in which this node became the leader as the only voter, with a completely committed log. In this term,
     /// the node answers reads before the first entry is durable, because a full disk may delay that entry indefinitely.
     complete_in: Option<Term>,
@@ -281,6 +286,7 @@ impl Node {
             restoration: Restoration::default(),
             values: EntryValues::default(),
             comparison: Comparison::default(),
+            own_erasure: None,
             complete_in: None,
             config,
         })
@@ -324,6 +330,8 @@ impl Node {
             Input::FilesKept => {
                 self.comparison.difference = self.comparison.difference.and(Some(Difference::AwaitingSnapshot));
             }
+            Input::LaterHistoryKept { entry } => self.later_history_kept(entry),
+            Input::ErasureReported { entry, report } => self.erasure_reported(entry, report),
             Input::SnapshotUnreadable => self.snapshots.lose_base(),
             Input::SnapshotFailed => {
                 self.snapshots.failed(self.tick, &mut self.machine, &mut self.early_effects.answers);

@@ -12,6 +12,7 @@ use ringd_storage::format::{HardState, Identity, SnapshotMarker};
 use ringd_storage::ids::{EtcdIndex, MemberId, RaftIndex, Revision, UnixNanos};
 use ringd_storage::log_reader::LogReader;
 use ringd_storage::medium::{Medium, StoredFile};
+use ringd_storage::payload::erasure::ErasedUntil;
 use ringd_storage::payload::v3::KeyRange;
 use ringd_storage::payload::{FormatLevel, ItemClass, MemberRecord, Proposal, ProposalId};
 use ringd_storage::record::{EntryRef, Record};
@@ -248,7 +249,6 @@ impl Replay {
             base: None,
             created: now,
         };
-        let mut writer = SnapshotWriter::new(meta.clone());
         let mut piece = Vec::new();
         let own = MemberRecord { id: identity.member, name, peer_urls: Vec::new(), client_urls: Vec::new() };
         let id = own.id.get().to_be_bytes();
@@ -260,11 +260,24 @@ impl Replay {
                 codec::encode_into(&machine.format_level, out)
             });
         }
+        machine.mvcc.capture_begin();
+        self.write_snapshot(meta, piece, value_files, snap)
+    }
+
+    /// Writes a snapshot of the items in `piece` and both key spaces, with only the newest event. The capture of the v3 key space
+    /// must have begun.
+    fn write_snapshot<M: Medium>(
+        &mut self,
+        meta: SnapshotMeta,
+        mut piece: Vec<u8>,
+        value_files: BTreeMap<u32, M::File>,
+        snap: M,
+    ) -> Result<SnapshotMeta, SnapshotError> {
+        let (machine, mut writer) = (&mut self.machine, SnapshotWriter::new(meta.clone()));
         machine.store.capture_begin(0);
         while machine.store.capture_slice(&mut piece, PIECE_BYTES) {
             writer.push_chunk(std::mem::take(&mut piece));
         }
-        machine.mvcc.capture_begin();
         while machine.mvcc.capture_slice(&mut piece, PIECE_BYTES) {
             writer.push_chunk(std::mem::take(&mut piece));
         }
@@ -310,7 +323,7 @@ pub struct HistoryStart {
 }
 
 impl HistoryStart {
-    fn of(meta: &SnapshotMeta) -> Self {
+    pub(crate) fn of(meta: &SnapshotMeta) -> Self {
         Self { after: meta.marker.index, index: meta.etcd_index, revision: Revision::ZERO, at: meta.created }
     }
 
@@ -333,6 +346,12 @@ impl HistoryStart {
             PointInTime::Raft(index) => self.after <= index,
             PointInTime::Time(time) => self.at <= time,
         }
+    }
+}
+
+impl From<ErasedUntil> for HistoryStart {
+    fn from(ErasedUntil { raft, index, revision, at }: ErasedUntil) -> Self {
+        Self { after: raft, index, revision, at }
     }
 }
 
@@ -571,6 +590,26 @@ impl<M: Medium> LogHistory<M> {
         snap: M,
     ) -> Result<SnapshotMeta, SnapshotError> {
         self.replay.write_copy_with(self.value_files.clone(), (identity, name), now, snap)
+    }
+
+    /// Writes a snapshot of the current state without the `erased` history, from which the later entries can be replayed.
+    ///
+    /// # Errors
+    /// [`SnapshotError`].
+    pub(crate) fn write_start(&mut self, erased: ErasedUntil, snap: M) -> Result<SnapshotMarker, SnapshotError> {
+        let (identity, (voters, learners)) = (self.identity(), self.replay.replica.configuration());
+        let machine = &mut self.replay.machine;
+        let marker = SnapshotMarker { index: machine.applied, term: machine.applied_term };
+        let loaded = self.beginnings.last().filter(|_| marker.index > erased.raft);
+        let created = loaded.map_or(erased.at, |loaded| loaded.at);
+        let etcd_index = machine.store.index();
+        let meta = SnapshotMeta { identity, marker, etcd_index, voters, learners, items: 0, base: None, created };
+
+        let mut head = Vec::new();
+        machine.write_head_items(&mut head);
+        machine.store.erase_all_events();
+        machine.mvcc.capture_begin_from(erased.revision);
+        self.replay.write_snapshot(meta, head, self.value_files.clone(), snap).map(|meta| meta.marker)
     }
 
     /// The start of the whole log, independent of the requested point. Its revision is unknown.

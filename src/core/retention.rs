@@ -211,6 +211,14 @@ impl SnapshotRetention {
         matches!(self.merging, Merging::Due(_) | Merging::Runs)
     }
 
+    /// Gives up a merge that hasn't started, because its layers are about to be deleted. Returns false if a merge runs.
+    pub(super) fn cancel_merge(&mut self) -> bool {
+        if self.merging != Merging::Runs {
+            self.merging = Merging::Not;
+        }
+        self.merging == Merging::Not
+    }
+
     /// Starts a merge. Returns the name of the snapshot whose layers have to be merged. The caller reports the result with
     /// [`Self::merged`].
     pub(super) fn take_merge(&mut self) -> Option<String> {

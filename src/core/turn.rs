@@ -41,6 +41,7 @@ impl<M: Medium> MemberCore<'_, M> {
         if node.is_defragmenting() && !log.retains() {
             node.handle(Input::OldSnapshotsDeleted, *now);
         }
+        node.advance_erasure(log, || files.has_replaced(), *now);
 
         let mut room = log.room();
         if let Input::DiskSpace { snapshot_limit: limit @ SnapshotLimit::Any, .. } = &mut room

@@ -4,6 +4,7 @@
 use ringd_storage::codec::{self, CodecError};
 use ringd_storage::conf_change::{self, ConfChange};
 use ringd_storage::ids::{EtcdIndex, UnixNanos};
+use ringd_storage::payload::erasure::{ErasedUntil, ErasureRecord, ErasureStep};
 use ringd_storage::payload::{
     AlarmKind, AlarmRecord, AuthRecord, AuthWrite, Command, ComparisonRecord, EventNode, EventRecord, FormatLevel,
     ItemClass, KeyWrite, MemberRecord, NodeRecord, PermissionRecord, Proposal, RoleRecord, StoreRecord, UserRecord,
@@ -91,6 +92,13 @@ fn member(object: &mut Object, record: &MemberRecord<'_>) {
     put(object, "clientURLs", record.client_urls.clone());
 }
 
+fn erased_until(object: &mut Object, until: &ErasedUntil) {
+    put(object, "until_raft", until.raft.get());
+    put(object, "until_index", until.index.get());
+    put(object, "until_revision", until.revision.get());
+    put(object, "until_time", instant(until.at));
+}
+
 fn proposal(object: &mut Object, proposal: &Proposal<'_>) {
     match &proposal.command {
         Command::Keys(write) => keys(object, write, proposal.at),
@@ -103,6 +111,16 @@ fn proposal(object: &mut Object, proposal: &Proposal<'_>) {
             put(object, "command", "state-hash");
             put(object, "of_index", index.get());
             put(object, "hash", hash.map(|hash| format!("{hash:016x}")));
+        }
+        Command::Erasure(ErasureStep::Begin(until)) => {
+            put(object, "command", "erase-history");
+            erased_until(object, until);
+        }
+        Command::Erasure(ErasureStep::Finished { entry, report }) => {
+            put(object, "command", "history-erased");
+            put(object, "of_index", entry.get());
+            put(object, "remaining", report.remaining.clone());
+            put(object, "later_history_lost", report.later_history_lost.clone());
         }
         Command::ExpireNodes { deadlines } => {
             put(object, "command", "expire-nodes");
@@ -286,6 +304,13 @@ pub fn item(key: &[u8], value: &[u8]) -> Object {
         codec::decode(value).map(|level: FormatLevel| {
             put(&mut object, "type", "format-level");
             put(&mut object, "level", level.get());
+        })
+    } else if class == ItemClass::Erasure as u8 {
+        codec::decode(value).map(|record: ErasureRecord| {
+            put(&mut object, "type", "erasure");
+            put(&mut object, "of_index", record.entry.get());
+            erased_until(&mut object, &record.until);
+            put(&mut object, "finished", record.finished.iter().map(|(id, _)| id.to_string()).collect::<Vec<_>>());
         })
     } else if class == ItemClass::Revisions as u8 {
         describe_v3::revisions(&mut object, value)

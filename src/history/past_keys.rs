@@ -17,7 +17,7 @@ use super::search::{
 };
 use super::select::with_prefix_range;
 use crate::core::machine::Machine;
-use crate::core::replay::{HistoryError, IsWanted, LogHistory, PointInTime, Replay};
+use crate::core::replay::{HistoryError, HistoryStart, IsWanted, LogHistory, PointInTime, Replay};
 use crate::core::store::NodeRef;
 use crate::core::v3::{Body, KeyValue};
 
@@ -82,7 +82,20 @@ pub fn read_past_keys(
     query: &PastKeysQuery,
     is_wanted: &IsWanted,
 ) -> Result<Vec<Vec<u8>>, HistoryError> {
-    let mut history = state_at(dirs, newest, query.at, is_wanted)?;
+    read_past_keys_after(dirs, (HistoryStart::default(), newest), query, is_wanted)
+}
+
+/// Like [`read_past_keys`], but `bounds` also has the end of the erased history, which an archive may still contain.
+///
+/// # Errors
+/// [`HistoryError`].
+pub fn read_past_keys_after(
+    dirs: &ReadOnlyDirs,
+    bounds: (HistoryStart, RaftIndex),
+    query: &PastKeysQuery,
+    is_wanted: &IsWanted,
+) -> Result<Vec<Vec<u8>>, HistoryError> {
+    let (mut history, _) = state_at(dirs, bounds, query.at, is_wanted)?;
     let at = position(&current_position(&mut history, UnixNanos::ZERO));
     let replay = history.replay();
     let (mut lines, next) = match &query.page {
@@ -96,30 +109,59 @@ pub fn read_past_keys(
     Ok(lines)
 }
 
-/// Opens the history, and replays its entries up to `at`.
-fn state_at(
+/// Finds a moment in all notations. `bounds` are the end of the erased history and the last entry that is known to be committed.
+///
+/// # Errors
+/// [`HistoryError`].
+pub fn locate(
     dirs: &ReadOnlyDirs,
-    newest: RaftIndex,
+    bounds: (HistoryStart, RaftIndex),
     at: PointInTime,
     is_wanted: &IsWanted,
-) -> Result<LogHistory<FsMedium>, HistoryError> {
+) -> Result<HistoryStart, HistoryError> {
+    let (mut history, time) = state_at(dirs, bounds, at, is_wanted)?;
+    Ok(current_position(&mut history, time))
+}
+
+/// Opens the history, and replays its entries up to `at`. Also returns the time of the last one.
+fn state_at(
+    dirs: &ReadOnlyDirs,
+    (erased, newest): (HistoryStart, RaftIndex),
+    at: PointInTime,
+    is_wanted: &IsWanted,
+) -> Result<(LogHistory<FsMedium>, UnixNanos), HistoryError> {
+    if !erased.knows(at) {
+        return Err(HistoryError::Before(erased));
+    }
     let mut history = open_before(dirs, at, is_wanted)?;
     let start = history.beginnings()[0];
     if !start.knows(at) {
         return Err(HistoryError::Before(start));
     }
-    let mut count = 0_u32;
-    while !history.has_reached(PointInTime::Raft(newest)) && history.next(Some(at))?.is_some() {
-        count += 1;
-        if count.is_multiple_of(ENTRIES_PER_CHECK) && !is_wanted() {
-            return Err(HistoryError::Unwanted);
+
+    // Several states have the same index or revision, and some of them may be erased.
+    let (mut count, mut time) = (0_u32, start.at);
+    for until in [PointInTime::Raft(erased.after), at] {
+        while !history.has_reached(PointInTime::Raft(newest)) {
+            let step = match history.next(Some(until)) {
+                Err(HistoryError::Missed(_)) if until != at => None,
+                step => step?,
+            };
+            let Some(step) = step else { break };
+            (count, time) = (count + 1, step.asked_at().unwrap_or(time));
+            if count.is_multiple_of(ENTRIES_PER_CHECK) && !is_wanted() {
+                return Err(HistoryError::Unwanted);
+            }
         }
+    }
+    if let Some(later) = history.beginnings().last().filter(|later| !later.knows(at)) {
+        return Err(HistoryError::Missed(later.after));
     }
     if !matches!(at, PointInTime::Time(_)) && !history.has_reached(at) {
         let machine = &history.replay().machine;
         return Err(HistoryError::NotYet(machine.store.index(), machine.mvcc.revision(), machine.applied));
     }
-    Ok(history)
+    Ok((history, time))
 }
 
 fn line(entry: &KeyEntry<'_>, put_value: impl FnOnce(&mut Map<String, Value>, &[u8])) -> Vec<u8> {

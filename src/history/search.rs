@@ -13,6 +13,7 @@ use ringd_storage::payload::client::Client;
 use serde_json::{Map, Value, json};
 
 use super::change::{ApiVersion, EntryContext, LoggedChange, changes, entry_context, put_base64, put_text};
+use super::kept;
 use super::select::KeySelection;
 use super::text::instant;
 use crate::core::replay::{HistoryError, HistoryStart, IsWanted, LogHistory, PointInTime, ReplayedEntry};
@@ -132,6 +133,8 @@ pub struct ChangeSearch {
     oldest: HistoryStart,
     /// There are no older entries in the log, or they precede `from`.
     is_at_beginning: bool,
+    /// The end of the erased history.
+    erased: HistoryStart,
 }
 
 impl ChangeSearch {
@@ -151,7 +154,13 @@ impl ChangeSearch {
             gaps: Vec::new(),
             oldest: HistoryStart::default(),
             is_at_beginning: false,
+            erased: HistoryStart::default(),
         }
+    }
+
+    /// Hides the erased changes, which an archive may still contain, or the log until the member has deleted it.
+    pub const fn hide_until(&mut self, erased: HistoryStart) {
+        self.erased = erased;
     }
 
     /// The end of the next section, or `None` for the newest entry. Searches with the same end can share the next call of
@@ -176,7 +185,9 @@ impl ChangeSearch {
 
     /// Ends a section that has begun with the state `start`.
     fn end_section(&mut self, start: HistoryStart, oldest: HistoryStart, gaps: &[Gap]) {
-        self.gaps.extend(gaps);
+        let erased = self.erased;
+        let oldest = if erased.after > RaftIndex::ZERO && erased.after >= oldest.after { erased } else { oldest };
+        self.gaps.extend(gaps.iter().filter(|gap| gap.until.after > erased.after));
         self.oldest = oldest;
         self.end = Some(PointInTime::Raft(start.after));
         self.is_at_beginning = start.after <= oldest.after || self.query.from.is_some_and(|from| start.knows(from));
@@ -222,7 +233,8 @@ impl ChangeSearch {
                 {
                     continue;
                 }
-                if !self.has_begun || self.query.user.as_ref().is_some_and(|user| *user != context.user) {
+                let is_shown = self.has_begun && step.index() > self.erased.after;
+                if !is_shown || self.query.user.as_ref().is_some_and(|user| *user != context.user) {
                     continue;
                 }
                 let line = self.line(api, &change, context, &history.replay().machine.members);
@@ -328,6 +340,11 @@ impl ChangeFollower {
         self.shown
     }
 
+    /// See [`ChangeSearch::hide_until`].
+    pub const fn hide_until(&mut self, erased: HistoryStart) {
+        self.search.hide_until(erased);
+    }
+
     /// Prepares for reading from `history`, beginning at its current state.
     ///
     /// # Errors
@@ -392,7 +409,7 @@ pub(super) fn put_beginning(object: &mut Map<String, Value>, name: &str, value: 
     object.insert(format!("{name}Bytes"), value.len().into());
 }
 
-pub(super) fn position(start: &HistoryStart) -> Value {
+pub(crate) fn position(start: &HistoryStart) -> Value {
     let mut object = Map::new();
     object.insert("raft".to_owned(), start.after.get().into());
     object.insert("index".to_owned(), start.index.get().into());
@@ -405,11 +422,29 @@ pub(super) fn position(start: &HistoryStart) -> Value {
     Value::Object(object)
 }
 
-/// Opens the history at the newest snapshot that is known to precede `point`.
+/// Opens the history at the newest snapshot that is known to precede `point`, in the log or in the changes that an erasure has
+/// kept. These end where the log begins.
 ///
 /// # Errors
 /// [`HistoryError`].
 pub fn open_before(
+    dirs: &ReadOnlyDirs,
+    point: PointInTime,
+    is_wanted: &IsWanted,
+) -> Result<LogHistory<FsMedium>, HistoryError> {
+    let history = open_log_before(dirs, point, is_wanted)?;
+    let start = history.beginnings()[0];
+    let is_earlier = !start.knows(point) || point == PointInTime::Raft(start.after);
+    match is_earlier.then(|| kept::before(dirs, &history)).flatten() {
+        Some((kept, _)) => {
+            drop(history);
+            open_log_before(&kept, point, is_wanted)
+        }
+        None => Ok(history),
+    }
+}
+
+fn open_log_before(
     dirs: &ReadOnlyDirs,
     point: PointInTime,
     is_wanted: &IsWanted,
@@ -450,7 +485,8 @@ pub fn read_section(
     let newest = PointInTime::Raft(newest);
     let end = searches.first().and_then(|search| search.next_section()).unwrap_or(newest);
     let mut history = open_before(dirs, end, is_wanted)?;
-    let (start, mut oldest) = (history.beginnings()[0], history.oldest());
+    let start = history.beginnings()[0];
+    let mut oldest = kept::before(dirs, &history).map_or(history.oldest(), |(_, start)| start);
     searches.iter_mut().try_for_each(|search| search.begin_section(&mut history))?;
     let (mut last, mut gaps, mut count) = (start, Vec::new(), 0_u32);
     loop {

@@ -41,7 +41,7 @@ use super::member::driver::{self, LocalMember};
 use super::member::log::Disk;
 use super::member::quota::MemoryLimits;
 use super::member::values::ValueFiles;
-use super::member::{compaction, differing, install, memory_guard, place, quorum, restore, snapshot, sync};
+use super::member::{compaction, differing, erasure, install, memory_guard, place, quorum, restore, snapshot, sync};
 use super::net::headers::CorsLayer;
 use super::net::listen::{Audience, Listener, open_all, spoken_at};
 use super::net::tls::files::{TlsContext, TlsPurpose};
@@ -298,6 +298,7 @@ fn spawn_member_tasks(member: &Rc<LocalMember>, identity: Identity, wal_dir: &Fs
     glommio::spawn_local(restore::serve_members(Rc::clone(member))).detach();
     glommio::spawn_local(restore::check(Rc::clone(member))).detach();
     glommio::spawn_local(differing::run(Rc::clone(member))).detach();
+    glommio::spawn_local(erasure::run(Rc::clone(member))).detach();
     glommio::spawn_local(remove_tail_cut_note(Rc::clone(member), wal_dir.clone())).detach();
 }
 

@@ -9,9 +9,9 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::rc::Rc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use std::{io, thread};
 
@@ -22,8 +22,9 @@ use ringd_storage::fs::FsMedium;
 use ringd_storage::ids::RaftIndex;
 
 use crate::api::history::HistoryRequest;
-use crate::core::replay::{HistoryError, IsWanted, LogHistory, PointInTime};
-use crate::history::past_keys::{PastKeysQuery, read_past_keys};
+use crate::core::replay::{HistoryError, HistoryStart, IsWanted, LogHistory, PointInTime};
+use crate::history::past_keys::{PastKeysQuery, locate, read_past_keys_after};
+use crate::history::progress::LogProgress;
 use crate::history::search::{ChangeFollower, ChangeSearch, RESPONSE_BYTES_MAX, open_before, read_section};
 use crate::shell::host::pace::pause_for_others;
 use crate::shell::host::{memory, raw};
@@ -122,14 +123,14 @@ pub struct Searches {
     jobs: RefCell<Option<Sender<Job>>>,
     /// The number of searches of each user.
     open: Rc<RefCell<BTreeMap<String, usize>>>,
-    applied: Arc<AtomicU64>,
+    applied: Arc<LogProgress>,
     is_memory_short: Arc<AtomicBool>,
 }
 
 impl Searches {
-    /// `applied` is the last entry that the member has applied. All searches fail while `is_memory_short` is set.
+    /// `applied` has the entries that searches may read. All searches fail while `is_memory_short` is set.
     #[must_use]
-    pub fn new(files: HistoryFiles, applied: Arc<AtomicU64>, is_memory_short: Arc<AtomicBool>) -> Self {
+    pub fn new(files: HistoryFiles, applied: Arc<LogProgress>, is_memory_short: Arc<AtomicBool>) -> Self {
         Self {
             files: RefCell::new(Some(files)),
             jobs: RefCell::default(),
@@ -146,6 +147,28 @@ impl Searches {
     pub fn begin(
         &self,
         request: HistoryRequest,
+        user: &str,
+        state_bytes: u64,
+    ) -> Result<(SearchParts, SearchClient), (u16, String)> {
+        self.begin_task(Task::new(request), user, state_bytes)
+    }
+
+    /// Finds a moment in all notations.
+    ///
+    /// # Errors
+    /// The HTTP status and a message, if the log doesn't contain the moment, or the search fails.
+    pub async fn locate(&self, at: PointInTime, user: &str, state_bytes: u64) -> Result<HistoryStart, (u16, String)> {
+        let found = Arc::new(OnceLock::new());
+        let (mut parts, _client) = self.begin_task(Task::Locate(at, Arc::clone(&found)), user, state_bytes)?;
+        if let Some(SearchPart::Failed(status, message)) = parts.next().await {
+            return Err((status, message));
+        }
+        found.get().copied().ok_or_else(|| (500, "the search has ended without a result".to_owned()))
+    }
+
+    fn begin_task(
+        &self,
+        task: Task,
         user: &str,
         state_bytes: u64,
     ) -> Result<(SearchParts, SearchClient), (u16, String)> {
@@ -174,7 +197,7 @@ impl Searches {
             unread: Arc::clone(&unread),
             buffer: Vec::new(),
         };
-        let job = Job { task: Task::new(request), user: user.to_owned(), state_bytes, output, begun_at: None };
+        let job = Job { task, user: user.to_owned(), state_bytes, output, begun_at: None };
         let sent = jobs.as_ref().is_some_and(|jobs| jobs.send(job).is_ok());
         if !sent {
             return Err((503, "the thread for searches has ended: restart this member".to_owned()));
@@ -222,8 +245,13 @@ impl Output {
 }
 
 enum Task {
-    Changes { search: Box<ChangeSearch>, follow: bool },
+    Changes {
+        search: Box<ChangeSearch>,
+        follow: bool,
+    },
     PastKeys(PastKeysQuery),
+    /// See [`Searches::locate`].
+    Locate(PointInTime, Arc<OnceLock<HistoryStart>>),
 }
 
 impl Task {
@@ -255,7 +283,7 @@ struct FollowingClient {
 /// The state of the thread.
 struct Worker {
     files: HistoryFiles,
-    applied: Arc<AtomicU64>,
+    applied: Arc<LogProgress>,
     is_memory_short: Arc<AtomicBool>,
     /// Searches in the order of their turns. After each section, an unfinished search moves behind those of other users.
     queue: Vec<Job>,
@@ -298,7 +326,7 @@ impl Worker {
         let _ = rustix::process::nice(NICENESS);
         let _ = raw::run_when_idle();
         // The newest state, for the clients that follow changes.
-        let mut tail = None;
+        let (mut tail, mut erasure_version) = (None, 0);
         loop {
             if self.queue.is_empty() {
                 let next = if self.followers.is_empty() {
@@ -315,6 +343,10 @@ impl Worker {
             self.queue.extend(jobs.try_iter());
             self.queue.retain(|job| job.output.is_wanted());
             self.followers.retain(|client| client.output.is_wanted());
+            let version = self.applied.erasure_version();
+            if std::mem::replace(&mut erasure_version, version) != version {
+                tail = None;
+            }
             if !self.queue.is_empty() {
                 // Frees the newest state before the search loads another one.
                 tail = None;
@@ -327,8 +359,10 @@ impl Worker {
         }
     }
 
-    fn newest(&self) -> RaftIndex {
-        RaftIndex::new(self.applied.load(Ordering::Acquire))
+    /// The end of the erased history, and the last applied entry.
+    fn bounds(&self) -> (HistoryStart, RaftIndex) {
+        let newest = self.applied.applied();
+        (self.applied.erased().into(), newest)
     }
 
     /// Takes the search that has waited longest, and those that can share its next section. Only the first search of each
@@ -369,7 +403,7 @@ impl Worker {
             return;
         }
         let is_wanted = any_wanted(group.iter().map(|job| &job.output), &self.is_memory_short);
-        let newest = self.newest();
+        let bounds @ (erased, newest) = self.bounds();
         for job in &mut group {
             job.begun_at.get_or_insert(newest);
         }
@@ -381,9 +415,13 @@ impl Worker {
             }
         };
         let result = if let Some(Job { task: Task::PastKeys(query), output, .. }) = group.first_mut() {
-            retry(|| read_past_keys(&dirs, newest, query, &is_wanted)).map(|lines| {
+            retry(|| read_past_keys_after(&dirs, bounds, query, &is_wanted)).map(|lines| {
                 lines.iter().for_each(|line| output.push(line));
                 output.flush();
+            })
+        } else if let Some(Job { task: Task::Locate(at, found), .. }) = group.first() {
+            retry(|| locate(&dirs, bounds, *at, &is_wanted)).map(|position| {
+                found.get_or_init(|| position);
             })
         } else {
             let mut searches: Vec<&mut ChangeSearch> = group
@@ -392,6 +430,7 @@ impl Worker {
                     |job| if let Task::Changes { search, .. } = &mut job.task { Some(&mut **search) } else { None },
                 )
                 .collect();
+            searches.iter_mut().for_each(|search| search.hide_until(erased));
             retry(|| read_section(&dirs, newest, &mut searches, &is_wanted))
         };
         match result {
@@ -461,7 +500,9 @@ impl Worker {
         tail: &mut Option<LogHistory<FsMedium>>,
         is_wanted: &IsWanted,
     ) -> Result<(), HistoryError> {
-        let newest = PointInTime::Raft(self.newest());
+        let (erased, newest) = self.bounds();
+        let newest = PointInTime::Raft(newest);
+        self.followers.iter_mut().for_each(|client| client.follower.hide_until(erased));
         let history = match tail {
             Some(history) => history,
             None => {

@@ -24,7 +24,8 @@ use crate::snapshot::{self, parse_snapshot_name};
 
 /// The most bytes of segments in `held` that the member itself no longer has. The same limit applies to snapshots.
 pub const WAITING_BYTES_MAX: u64 = 1 << 30;
-const HELD_NAME: &str = "held";
+/// The subdirectory with the files that wait for the archive.
+pub const HELD_NAME: &str = "held";
 
 /// The WAL or the snapshot directory of a member.
 #[derive(Clone, Debug)]

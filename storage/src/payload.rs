@@ -12,6 +12,7 @@ use crate::ids::{EtcdIndex, MemberId, RaftIndex, UnixNanos};
 
 pub mod client;
 pub mod detached;
+pub mod erasure;
 mod format_level;
 pub mod key_value;
 pub mod protobuf;
@@ -148,6 +149,8 @@ pub enum Command<'a> {
     },
     /// A step in a comparison of the members' states. It doesn't change the state.
     Comparison(ComparisonRecord),
+    /// A step in the erasure of the history.
+    Erasure(erasure::ErasureStep),
 }
 
 /// See [`Command::Comparison`].
@@ -178,7 +181,7 @@ impl Command<'_> {
             Self::V3(write) | Self::V3By { write, .. } => write.format_level(),
             Self::Alarm { .. } => FormatLevel::LEVEL_2,
             Self::ExpireNodes { .. } => FormatLevel::LEVEL_3,
-            Self::Comparison(_) => FormatLevel::LEVEL_5,
+            Self::Comparison(_) | Self::Erasure(_) => FormatLevel::LEVEL_5,
             Self::RaiseFormatLevel(level) => FormatLevel::LEVEL_3.max(*level),
         }
     }
@@ -396,6 +399,8 @@ pub enum ItemClass {
     Alarm = 21,
     /// Empty: [`FormatLevel`]. Missing below level 3.
     FormatLevel = 22,
+    /// Empty: [`erasure::ErasureRecord`]. Missing until the history is erased.
+    Erasure = 23,
 }
 
 impl ItemClass {
@@ -406,6 +411,7 @@ impl ItemClass {
             1..=8 => Some(FormatLevel::LEVEL_1),
             9..=14 | 20 | 21 => Some(FormatLevel::LEVEL_2),
             22 => Some(FormatLevel::LEVEL_3),
+            23 => Some(FormatLevel::LEVEL_5),
             _ => None,
         }
     }

@@ -38,6 +38,16 @@ impl<M: Medium> Spare<M> {
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
+
+    /// Overwrites the frames of earlier segments with zeros, and syncs the file. Calls `pace` after each [`PACE_BYTES`].
+    pub fn wipe(mut self, medium: &M, pace: &mut dyn FnMut()) -> Result<Self, PrepareError> {
+        if !self.zeroed {
+            let failed = |(what, source)| PrepareError::Io { what, file: medium.path_of(&self.name), source };
+            fill(&self.file, self.bytes, pace).map_err(failed)?;
+            self.zeroed = true;
+        }
+        Ok(self)
+    }
 }
 
 /// The file of a segment or spare that was removed from the log. The caller recycles or deletes the file.

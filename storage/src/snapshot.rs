@@ -274,6 +274,14 @@ pub fn list<M: Medium>(medium: &M) -> io::Result<Vec<(SnapshotMarker, String)>> 
     Ok(found)
 }
 
+/// Removes the snapshots that end before the entry `index`. No later snapshot may be based on them. This blocks.
+pub fn remove_before<M: Medium>(medium: &M, index: RaftIndex) -> io::Result<()> {
+    // The newest one comes first, so that a base exists as long as its layer.
+    let mut older = list(medium)?.into_iter().rev().filter(|(marker, _)| marker.index < index);
+    older.try_for_each(|(_, name)| medium.remove(&name))?;
+    medium.sync_dir()
+}
+
 /// Removes the temporary files of interrupted publications. The caller must hold the lock of the directory.
 pub fn remove_leftovers<M: Medium>(medium: &M) -> io::Result<()> {
     let mut removed = false;

@@ -457,6 +457,34 @@ impl<M: Medium> Wal<M> {
         self.spares.pop_back().map(|Spare { name, bytes, .. }| Retired { name, bytes })
     }
 
+    /// Whether a spare may contain frames of earlier segments.
+    #[must_use]
+    pub fn has_used_spare(&self) -> bool {
+        self.spares.iter().any(|spare| !spare.zeroed)
+    }
+
+    /// Like [`Wal::take_spare`], for a spare that may contain frames of earlier segments.
+    pub fn take_used_spare(&mut self) -> Option<Retired> {
+        let position = self.spares.iter().position(|spare| !spare.zeroed)?;
+        self.spares.remove(position).map(|Spare { name, bytes, .. }| Retired { name, bytes })
+    }
+
+    /// Seals the tail although it has room, and continues in the next spare. Returns the last entry that a snapshot must contain
+    /// so that all sealed segments can be retired.
+    pub fn seal(&mut self) -> Result<RaftIndex, AppendError> {
+        if let Some(reason) = &self.poisoned {
+            return Err(AppendError::Poisoned(reason.clone()));
+        }
+        let spare = self.spares.pop_front().ok_or(AppendError::NoSpace { wanted_bytes: self.options.segment_bytes })?;
+        self.roll(spare)?;
+
+        // Only the sync of a frame publishes a segment.
+        let (hard_state, end) = (self.log.hard_state, self.log.max);
+        let mut frame = self.begin();
+        frame.push_hard_state(&hard_state);
+        frame.finish().map(|_| end)
+    }
+
     /// The parts of files for which the caller has to call [`Guarded::check`] regularly. Empty on file systems where unshared
     /// blocks stay unshared.
     #[must_use]

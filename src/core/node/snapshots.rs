@@ -4,11 +4,10 @@
 //! There is at most one snapshot at a time. An incremental snapshot only contains changes since the one on which it is
 //! based. Entries before a snapshot stay in memory for slow followers, within the limits of [`SnapshotPolicy`].
 
-use ringd_storage::codec;
 use ringd_storage::format::SnapshotMarker;
 use ringd_storage::ids::RaftIndex;
-use ringd_storage::payload::{FormatLevel, ItemClass};
-use ringd_storage::snapshot::{Removal, push_item, push_removal};
+use ringd_storage::payload::ItemClass;
+use ringd_storage::snapshot::{Removal, push_removal};
 
 use super::defragmentation::Defragmentation;
 use crate::core::event::{Effects, Notice, ProposalAnswer, SnapshotLimit, SnapshotSummary};
@@ -53,6 +52,16 @@ pub(super) enum SnapshotKind {
     Full,
     /// The changes since this snapshot.
     Incremental(SnapshotMarker),
+}
+
+/// The progress of the full snapshot that an erasure of the history needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ErasingSnapshot {
+    NotNeeded,
+    Needed,
+    Started,
+    /// The snapshot with this last entry is durable.
+    Stored(RaftIndex),
 }
 
 /// A snapshot while the state is being captured.
@@ -105,6 +114,7 @@ pub(super) struct Snapshots {
     /// Whether the next snapshot has to start at once, and no member may get the entries before it.
     replaces_log: bool,
     pub(super) defragmentation: Defragmentation,
+    pub(super) erasing: ErasingSnapshot,
 }
 
 impl Snapshots {
@@ -137,6 +147,7 @@ impl Snapshots {
             is_merging: false,
             replaces_log: false,
             defragmentation: Defragmentation::default(),
+            erasing: ErasingSnapshot::NotNeeded,
         }
     }
 
@@ -168,10 +179,13 @@ impl Snapshots {
         let can_retry = |failed: u64| tick.saturating_sub(failed) >= self.retry_ticks;
         let can_retry_now = self.failed_at.is_some_and(can_retry);
         let has_news = self.base.is_none_or(|base| base.index < machine.applied);
+        // While a full snapshot is impossible, incremental ones continue.
+        let fits_whole = matches!(self.limit, SnapshotLimit::Any | SnapshotLimit::FullOnly);
+        let for_erasure = self.erasing == ErasingSnapshot::Needed && fits_whole && self.failed_at.is_none_or(can_retry);
+        let is_requested = for_erasure || self.defragmentation.is_requested();
         // An incremental snapshot without new entries would have the same file name as its base and replace it.
-        let must_be_full =
-            self.is_base_lost || self.defragmentation.is_requested() || self.has_restored_values && !has_news;
-        if matches!(self.limit, SnapshotLimit::Any | SnapshotLimit::FullOnly) {
+        let must_be_full = self.is_base_lost || is_requested || self.has_restored_values && !has_news;
+        if fits_whole {
             let usual_bytes = self.policy.bytes.max(REMOVED_BYTES_MIN);
             machine.mvcc.limit_removals(if self.is_memory_short { REMOVED_BYTES_SHORT } else { usual_bytes });
         }
@@ -188,7 +202,7 @@ impl Snapshots {
         let for_space = self.needs_space && self.failed_at.map_or(new_entries > 0, may_fit);
         // A restart and other members need a readable snapshot.
         let is_unsaved = self.is_base_lost || self.has_restored_values || self.replaces_log && has_news;
-        let for_repair = is_unsaved && self.failed_at.is_none_or(can_retry) || self.defragmentation.is_requested();
+        let for_repair = is_unsaved && self.failed_at.is_none_or(can_retry) || is_requested;
         let is_due = for_follower || is_log_long && is_worthwhile || for_memory || for_space || for_repair;
 
         // A merge may write a file with the name of the base, too.
@@ -239,6 +253,9 @@ impl Snapshots {
         assert!(base.is_none_or(|base| base.index < machine.applied), "a layer has something to add to its base");
         if kind == SnapshotKind::Full {
             self.defragmentation.started();
+            if self.erasing == ErasingSnapshot::Needed {
+                self.erasing = ErasingSnapshot::Started;
+            }
         }
         self.has_history = !self.needs_space && self.failed_at.is_none();
         (self.failed_at, self.has_restored_values) = (None, false);
@@ -292,6 +309,9 @@ impl Snapshots {
         let summary = self.in_flight.take().expect("a stored snapshot was in flight");
         assert_eq!(summary.index, index, "the stored snapshot is the one in flight");
         self.defragmentation.stored();
+        if self.erasing == ErasingSnapshot::Started {
+            self.erasing = ErasingSnapshot::Stored(index);
+        }
         if index < self.index {
             // A newer snapshot from the leader was installed in the meantime.
             return;
@@ -325,6 +345,9 @@ impl Snapshots {
     /// space is short, another attempt follows after `retry_ticks` at the latest.
     pub(super) fn failed(&mut self, tick: u64, machine: &mut Machine, answers: &mut Vec<ProposalAnswer>) {
         self.defragmentation.failed(answers);
+        if self.erasing == ErasingSnapshot::Started {
+            self.erasing = ErasingSnapshot::Needed;
+        }
         self.in_flight = None;
         machine.store.snapshot_failed();
         machine.mvcc.snapshot_failed();
@@ -387,20 +410,6 @@ fn head_items(machine: &Machine, is_incremental: bool) -> Vec<u8> {
         classes.iter().for_each(|&class| push_removal(&mut head, &[&[class as u8]], Removal::Prefix));
         push_removal(&mut head, &[&[ItemClass::Auth as u8]], Removal::Key);
     }
-    for member in machine.members.iter() {
-        let id = member.id.get().to_be_bytes();
-        push_item(&mut head, &[&[ItemClass::Member as u8], &id], |out| codec::encode_into(&member.record(), out));
-    }
-    for id in machine.members.removed() {
-        push_item(&mut head, &[&[ItemClass::RemovedMember as u8], &id.get().to_be_bytes()], |_| {});
-    }
-    for id in machine.members.learners() {
-        push_item(&mut head, &[&[ItemClass::Learner as u8], &id.get().to_be_bytes()], |_| {});
-    }
-    machine.auth.write_items(&mut head);
-    machine.alarms.write_items(&mut head);
-    if machine.format_level >= FormatLevel::LEVEL_3 {
-        push_item(&mut head, &[&[ItemClass::FormatLevel as u8]], |out| codec::encode_into(&machine.format_level, out));
-    }
+    machine.write_head_items(&mut head);
     head
 }

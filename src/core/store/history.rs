@@ -55,15 +55,26 @@ impl EventHistory {
         self.ring.push_back(event);
         let events_max = self.events_max - usize::from(mutation::is_on(Mutation::LoseHistoryEvent));
         while self.ring.len() > events_max.max(1) || (self.bytes > self.bytes_max && self.ring.len() > 1) {
-            let oldest = self.ring.pop_front().expect("more than one event");
-            self.bytes -= oldest.weight();
-            self.saved_bytes -= oldest.saved_bytes();
-            if let Some(capture) = &mut self.capture
-                && oldest.index.get() >= capture.next
-                && oldest.index.get() <= capture.last
-            {
-                capture.events.push_back(oldest);
-            }
+            self.remove_oldest();
+        }
+    }
+
+    fn remove_oldest(&mut self) {
+        let oldest = self.ring.pop_front().expect("the history isn't empty");
+        self.bytes -= oldest.weight();
+        self.saved_bytes -= oldest.saved_bytes();
+        if let Some(capture) = &mut self.capture
+            && oldest.index.get() >= capture.next
+            && oldest.index.get() <= capture.last
+        {
+            capture.events.push_back(oldest);
+        }
+    }
+
+    /// Removes the events up to `index`, except for the newest event.
+    pub(super) fn remove_until(&mut self, index: EtcdIndex) {
+        while self.ring.len() > 1 && self.oldest().is_some_and(|oldest| oldest <= index) {
+            self.remove_oldest();
         }
     }
 
@@ -101,11 +112,7 @@ impl EventHistory {
     /// Appends all events after `index` to `out`, oldest first. Then removes all events except the newest one.
     pub(super) fn take(&mut self, index: EtcdIndex, out: &mut Vec<Rc<Event>>) {
         out.extend(self.since(index.next()).cloned());
-        while self.ring.len() > 1 {
-            let oldest = self.ring.pop_front().expect("the history isn't empty");
-            self.bytes -= oldest.weight();
-            self.saved_bytes -= oldest.saved_bytes();
-        }
+        self.remove_until(EtcdIndex::new(u64::MAX));
     }
 
     /// Removes all events. The next event may have any index.

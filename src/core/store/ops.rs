@@ -157,6 +157,19 @@ impl Store {
         self.commit(Action::Bookkeeping, true, at, node, None, &mut Vec::new());
     }
 
+    /// Removes the events up to `index` from the history, except for the newest event.
+    pub(crate) fn erase_events(&mut self, index: EtcdIndex) {
+        self.history.remove_until(index);
+    }
+
+    /// Replaces all events by one without content, because a snapshot needs an event with the store's index.
+    pub(crate) fn erase_all_events(&mut self) {
+        if let Some(previous) = self.index.get().checked_sub(1) {
+            self.index = EtcdIndex::new(previous);
+            self.go_on_above(self.index);
+        }
+    }
+
     /// Continues with an index above `index`, and clears the history. Watches from an earlier index fail with
     /// [`StoreErrorCode::IndexCleared`].
     pub fn go_on_above(&mut self, index: EtcdIndex) {

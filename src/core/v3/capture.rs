@@ -37,8 +37,23 @@ impl Mvcc {
         let (revision, compacted) = (self.revision, self.compacted);
         let mut auth = Vec::new();
         self.auth.write_items(&mut auth);
-        self.capture =
-            Some(MvccCapture { revision, compacted, stage, is_layer: false, changed: BTreeMap::new(), auth });
+        self.capture = Some(MvccCapture {
+            revision,
+            compacted,
+            oldest: compacted,
+            stage,
+            is_layer: false,
+            changed: BTreeMap::new(),
+            auth,
+        });
+    }
+
+    /// Like [`Mvcc::capture_begin`], but omits the versions that only revisions before `oldest` need. These revisions don't count
+    /// as compacted, because replayed transactions that read them would fail. So the snapshot is only suitable for replays.
+    pub(crate) fn capture_begin_from(&mut self, oldest: Revision) {
+        self.capture_begin();
+        let capture = self.capture.as_mut().expect("a capture has begun");
+        capture.oldest = capture.oldest.max(oldest);
     }
 
     /// Starts a snapshot on which later layers can be based. If `is_layer` is set, the snapshot is a layer itself: it contains
@@ -210,13 +225,13 @@ impl Mvcc {
                     rest = MvccCaptureStage::Keys(self.versions.key(id).to_vec(), if id == head { NONE } else { id });
                     return false;
                 }
-                let is_forgotten = version.is_deleted() && version.revision < capture.compacted;
+                let is_forgotten = version.is_deleted() && version.revision < capture.oldest;
                 if version.revision <= capture.revision && !is_forgotten {
                     push_version(&self.versions, id, out);
                 } else {
                     looked += LOOK_BYTES;
                 }
-                id = if version.revision <= capture.compacted { NONE } else { version.older };
+                id = if version.revision <= capture.oldest { NONE } else { version.older };
             }
             true
         });

@@ -9,9 +9,9 @@ use ringd_storage::payload::ItemClass;
 use ringd_storage::payload::v3::versions_prefix;
 use ringd_storage::snapshot::Removal;
 
-use super::Mvcc;
 use super::answer::{Body, Refusal, Response};
 use super::holds::Hold;
+use super::{FIRST_REVISION, Mvcc};
 
 /// Number of versions per slice, which takes about half a millisecond.
 const COMPACT_STEP: usize = if cfg!(test) { 2 } else { 1024 };
@@ -31,6 +31,19 @@ impl Mvcc {
         // revision.
         self.swept = self.versions.log_first();
         Ok(self.response(Body::Compact))
+    }
+
+    /// Compacts up to `revision`, unless there is nothing to compact.
+    pub(crate) fn erase_versions(&mut self, revision: Revision) {
+        if revision > FIRST_REVISION.max(self.compacted) {
+            let compacted = self.compact(revision.get().cast_signed());
+            assert!(compacted.is_ok(), "an erased revision exists");
+        }
+    }
+
+    /// Whether the versions that a compaction at `revision` removes have left the memory, so that no read or watcher has them.
+    pub(crate) fn has_freed(&self, revision: Revision) -> bool {
+        !self.can_sweep_to(revision.min(self.compacted))
     }
 
     /// Continues with revisions above `revision`, and compacts all earlier ones. Used for restored copies, so that clients

@@ -135,6 +135,8 @@ pub struct Mvcc {
 struct MvccCapture {
     revision: Revision,
     compacted: Revision,
+    /// The versions that only earlier revisions need are omitted. Usually equals `compacted`.
+    oldest: Revision,
     stage: MvccCaptureStage,
     /// Whether the snapshot is a layer, which contains only the changes since the previous snapshot.
     is_layer: bool,

@@ -70,6 +70,12 @@ impl Archive {
         Ok(archive)
     }
 
+    /// The directory of the archive.
+    #[must_use]
+    pub fn path(&self) -> &str {
+        &self.path
+    }
+
     /// Number of files that are not archived yet.
     #[must_use]
     pub fn pending(&self) -> u64 {

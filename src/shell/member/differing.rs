@@ -21,7 +21,8 @@ use ringd_storage::usage::Usage;
 use super::driver::LocalMember;
 use crate::core::event::Input;
 
-const PREFIX: &str = "differing-";
+/// The beginning of the names of all directories with kept files, including incomplete ones.
+pub(super) const STEM: &str = "differing";
 
 /// Keeps the files whenever the member differs, and then lets the node request a snapshot.
 pub async fn run(member: Rc<LocalMember>) {
@@ -44,12 +45,12 @@ pub async fn run(member: Rc<LocalMember>) {
 
 /// Returns the directory with the files, which may be from before a restart. Blocks.
 fn keep(wal: &FsMedium, snap: &FsMedium, index: RaftIndex, state_bytes: u64) -> io::Result<PathBuf> {
-    let target = snap.path().with_file_name(format!("{PREFIX}{index}"));
+    let target = snap.path().with_file_name(format!("{STEM}-{index}"));
     if target.exists() {
         return Ok(target);
     }
 
-    let partial = snap.path().with_file_name(format!("differing{TEMPORARY_SUFFIX}"));
+    let partial = snap.path().with_file_name(format!("{STEM}{TEMPORARY_SUFFIX}"));
     if partial.exists() {
         fs::remove_dir_all(&partial)?;
     }

@@ -7,7 +7,6 @@
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -23,12 +22,15 @@ use super::poison::Poison;
 use super::quota::MemoryLimits;
 use super::values::ValueFiles;
 use crate::core::cluster_version;
-use crate::core::event::{ClientToken, ComparisonResult, Effects, Input, Install, LostValueConsequence, Notice};
+use crate::core::event::{
+    ClientToken, ComparisonResult, Effects, ErasureTask, Input, Install, LostValueConsequence, Notice,
+};
 use crate::core::log_manager::{Admission, EntrySpace, ForwardedProposals, LogManager, SizeChange};
 use crate::core::message::PeerMessage;
 use crate::core::node::Node;
 use crate::core::proposals::PROPOSAL_OVERHEAD_BYTES;
 use crate::core::turn::MemberCore;
+use crate::history::progress::LogProgress;
 use crate::metrics::{self, ComparisonKind, LoopStep, Metrics, nanos};
 use crate::shell::host::clock::{self, Anchor};
 use crate::shell::host::ending::die;
@@ -63,6 +65,8 @@ pub struct Signals {
     pub note_obsolete: Notify,
     /// The state of this member differs from that of the majority.
     pub state_differs: Notify,
+    /// [`LocalMember::erasure_task`] was set.
+    pub erasure_task: Notify,
 }
 
 /// Snapshots that the node wants to be written or installed.
@@ -97,8 +101,10 @@ pub struct LocalMember {
     pub is_removed: Cell<bool>,
     /// The entry after which the state of this member last differed from that of the majority, or zero.
     pub differed_at: Cell<RaftIndex>,
-    /// The last applied entry, for other threads.
-    pub applied: Arc<AtomicU64>,
+    /// The applied entries, for other threads.
+    pub applied: Arc<LogProgress>,
+    /// The next task in the erasure that this entry has begun.
+    pub erasure_task: Cell<Option<(RaftIndex, ErasureTask)>>,
     wake: Notify,
     /// Proposals from other members that wait for room in the log.
     forwarded: RefCell<ForwardedProposals>,
@@ -132,6 +138,7 @@ impl LocalMember {
             is_removed: Cell::new(false),
             differed_at: Cell::new(RaftIndex::ZERO),
             applied: Arc::default(),
+            erasure_task: Cell::default(),
             wake: Notify::default(),
             forwarded: RefCell::default(),
             effects: RefCell::default(),
@@ -257,7 +264,8 @@ impl LocalMember {
         self.memory.look_at(node.state_bytes());
         self.memory.look_at_log(node.log_is_full(), node.log_memory());
         self.disk.is_log_long.set(node.log_memory() > LONG_LOG_BYTES.min(self.memory.ceilings().log / 2));
-        let applied = node.applied();
+        let (applied, erasure) = (node.applied(), node.erasure());
+        self.applied.set_erased(erasure.until(), erasure.entry(), erasure.is_pending_on(node.config().id));
         let recheck = self.memory.take_waiting(&node);
         self.outbox.look_at(&node);
         drop(node);
@@ -281,7 +289,7 @@ impl LocalMember {
             self.metrics.wal_write.observe(nanos(writing.elapsed()));
         }
         // After the append, so that other threads find all entries up to `applied` in the log.
-        self.applied.store(applied.get(), Ordering::Release);
+        self.applied.set_applied(applied);
         if self.disk.change(|log| self.with_core(log, |core| core.end_turn(&effects))) {
             self.look_for_room();
         }
@@ -392,6 +400,10 @@ impl LocalMember {
                 self.differed_at.set(*index);
                 self.outbox.let_all_look_again();
                 self.signals.state_differs.notify();
+            }
+            Notice::Erasure { entry, task } => {
+                self.erasure_task.set(Some((*entry, *task)));
+                self.signals.erasure_task.notify();
             }
             Notice::ValueRestored { version, from } => {
                 tracing::warn!("restored the damaged value of {version} from member {from}");

@@ -7,6 +7,7 @@ pub mod client_outbox;
 pub mod compaction;
 pub mod differing;
 pub mod driver;
+pub mod erasure;
 pub mod install;
 pub mod log;
 pub mod memory_guard;

@@ -31,8 +31,8 @@ impl FormatLevel {
     /// snapshots, nested transactions that put a key in the branch `failure` and delete the same key in `success`, messages
     /// with which members replace damaged values, and reports that the memory of a member is full.
     pub const LEVEL_4: Self = Self(4);
-    /// Adds [`super::Command::Comparison`], requests for a snapshot in the responses to heartbeats, and snapshots for other
-    /// members that lack damaged values.
+    /// Adds [`super::Command::Comparison`], [`super::Command::Erasure`], requests for a snapshot in the responses to heartbeats,
+    /// and snapshots for other members that lack damaged values.
     pub const LEVEL_5: Self = Self(5);
     /// The highest level that this version can read.
     pub const CURRENT: Self = Self::LEVEL_5;

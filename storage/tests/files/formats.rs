@@ -14,6 +14,7 @@ use ringd_storage::ids::{AuthRevision, EtcdIndex, LeaseId, MemberId, RaftIndex, 
 use ringd_storage::medium::{Access, Medium};
 use ringd_storage::memory::MemoryMedium;
 use ringd_storage::payload::client::{CLIENT_VERSION, TRACED_CLIENT_VERSION};
+use ringd_storage::payload::erasure::{ErasedUntil, ErasureStep};
 use ringd_storage::payload::key_value::KeyValueRecord;
 use ringd_storage::payload::{
     AlarmKind, AlarmRecord, AuthRecord, AuthWrite, Command, ComparisonRecord, EventNode, EventRecord, FormatLevel,
@@ -102,6 +103,7 @@ fn the_numbers_of_enums_are_documented() {
         ItemClass::Learner,
         ItemClass::Alarm,
         ItemClass::FormatLevel,
+        ItemClass::Erasure,
     ];
     assert_eq!(numbers("item_classes"), classes.map(|class| (format!("{class:?}"), class as u8)));
     // The number of the command follows the version byte and three zeros: two numbers of the id, and the time.
@@ -123,6 +125,7 @@ fn the_numbers_of_enums_are_documented() {
         ("RaiseFormatLevel", Command::RaiseFormatLevel(FormatLevel::LEVEL_3)),
         ("ExpireNodes", Command::ExpireNodes { deadlines: vec![(UnixNanos::new(5), 1)] }),
         ("Comparison", Command::Comparison(ComparisonRecord::Begin)),
+        ("Erasure", Command::Erasure(ErasureStep::Begin(ErasedUntil::default()))),
     ];
     let encoded: Vec<(String, u8)> = commands
         .into_iter()

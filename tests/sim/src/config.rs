@@ -201,6 +201,8 @@ pub struct RunConfig {
     pub comparisons: ComparisonPolicy,
     /// Whether the operator requests full snapshots from time to time.
     pub defragments: bool,
+    /// Whether the operator erases the history from time to time.
+    pub erases: bool,
 }
 
 impl RunConfig {
@@ -273,6 +275,7 @@ impl RunConfig {
             applied_per_turn: *Rng::new(seed, 1009).pick(&[None, None, Some(1), Some(8 << 10)]),
             comparisons: draw_comparisons(&mut Rng::new(seed, 1010)),
             defragments: Rng::new(seed, 1011).chance(250_000),
+            erases: seed % 16 >= 14,
         }
     }
 
@@ -311,6 +314,7 @@ impl RunConfig {
             applied_per_turn: None,
             comparisons: ComparisonPolicy::default(),
             defragments: false,
+            erases: false,
         }
     }
 

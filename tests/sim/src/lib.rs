@@ -5,6 +5,7 @@
 pub mod check;
 pub mod config;
 pub mod disk;
+mod erasure;
 pub mod events;
 pub mod faults;
 pub mod host;

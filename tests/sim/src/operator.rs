@@ -141,6 +141,7 @@ impl Simulation {
         if self.healed_at.is_none() {
             self.grow();
             self.maybe_defragment();
+            self.maybe_erase();
         }
 
         if self.operator.task.is_none() {

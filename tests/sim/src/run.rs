@@ -148,6 +148,9 @@ impl Simulation {
             if process.node.may_have_forgotten() {
                 return Some(format!("host {at} still abstains from votes"));
             }
+            if process.node.erasure().is_pending_on(host.id) {
+                return Some(format!("host {at} has not erased its history"));
+            }
             if process.node.is_learner() {
                 let leader = self.leader().and_then(|leader| self.hosts[usize::from(leader)].process.as_ref());
                 let status = leader.map(|leader| leader.node.raft_status());

@@ -22,6 +22,7 @@ use crate::check::ttl::TtlChecker;
 use crate::check::votes::VoteChecker;
 use crate::config::{FAULT_KINDS, FaultKind, RunConfig};
 use crate::disk::SimDisk;
+use crate::erasure::Secrets;
 use crate::events::{EventQueue, HOUR, HostId, MILLI, Nanos, SECOND, SimEvent};
 use crate::faults::HostFaults;
 use crate::host::{Host, HostConfig, StartFailure};
@@ -90,6 +91,7 @@ pub struct Simulation {
     pub(crate) v2_watchers: Vec<V2Watcher>,
     pub(crate) v3_clients: Vec<V3Client>,
     pub(crate) operator: Operator,
+    pub(crate) secrets: Secrets,
     pub(crate) scenario_inbox: ScenarioInbox,
     pub checkers: Checkers,
     /// How often each kind of fault has happened.
@@ -104,7 +106,8 @@ pub struct Simulation {
     pub(crate) scans_values: bool,
     /// Whether a scenario has changed the state of a member, so that comparisons of states may find differences.
     pub(crate) has_diverged: bool,
-    /// A disk was full or a snapshot has failed, so some member may keep fewer events for watchers than configured.
+    /// A disk was full, a snapshot has failed or the history was erased, so some member may keep fewer events for watchers than
+    /// configured.
     pub(crate) short_histories: bool,
     /// If set, collects the state of the members by the last entry they had applied.
     pub(crate) recorded_states: Option<BTreeMap<u64, VisibleState>>,
@@ -152,6 +155,7 @@ impl Simulation {
             v2_watchers: (0..config.v2_watchers).map(|number| V2Watcher::new(seed, number)).collect(),
             v3_clients: (0..config.v3_clients).map(|number| V3Client::new(seed, number)).collect(),
             operator: Operator::default(),
+            secrets: Secrets::default(),
             scenario_inbox: ScenarioInbox::default(),
             checkers: Checkers::default(),
             counts: [0; FAULT_KINDS.len()],

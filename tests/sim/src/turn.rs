@@ -264,6 +264,7 @@ impl Simulation {
             Notice::MessageRefused { from, why } if *why != MessageRefusal::Stranger => {
                 self.fail(FailureClass::Correctness, format!("host {host} refuses a message of member {from}: {why}"));
             }
+            Notice::Erasure { entry, task } => self.perform_erasure_task(host, *entry, *task),
             Notice::CanStop => self.queue.plan(self.now, SimEvent::Leave(host, incarnation)),
             Notice::SnapshotInstalled { .. } => {
                 process.serves_clients = process.is_published;
@@ -529,6 +530,7 @@ impl Simulation {
             | ProposalOutcome::Alarm(_)
             | ProposalOutcome::LeaderMoved
             | ProposalOutcome::Defragmented
+            | ProposalOutcome::ErasureBegun
             | ProposalOutcome::ClusterVersion => V2Reply::Unknown,
             ProposalOutcome::Failed(failure) => match failure {
                 ProposalFailure::Timeout | ProposalFailure::DamagedValue(_) => V2Reply::Unknown,

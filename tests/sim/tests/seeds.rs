@@ -27,6 +27,16 @@ fn members_are_upgraded_under_faults() {
     }
 }
 
+/// With these seeds, the operator erases the history (`RunConfig::erases`).
+#[test]
+fn the_history_is_erased_under_faults() {
+    catch_panics();
+    for seed in [14, 15, 30, 31] {
+        let outcome = run(seed, 0, false);
+        assert!(outcome.failure.is_none(), "ringsim --seed {seed} --trace: {:?}", outcome.failure);
+    }
+}
+
 /// With these seeds, the read of a value ends after a snapshot from the leader has replaced the state.
 #[test]
 fn late_reads_of_values_change_no_result() {
