@@ -5,6 +5,7 @@ pub mod admin;
 pub mod auth;
 pub mod browse;
 pub mod discovery;
+pub mod erasure;
 pub mod error;
 pub mod go_json;
 pub mod health;

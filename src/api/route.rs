@@ -68,7 +68,7 @@ pub enum Route<'a> {
     DebugVars,
     /// `/`, `/ui` or a path below `/ui/`. On `/`, only browsers get a response other than 404.
     Console(&'a [u8]),
-    /// `/history`: the changes of keys.
+    /// `/history`: shows or erases the changes of keys.
     History,
     /// `/history/at`: keys at an earlier moment.
     PastKeys,
@@ -133,12 +133,12 @@ impl Route<'_> {
             }
             Self::MembersLeader | Self::Member(_) => (&[Get, Post, Delete, Put], "GET,POST,DELETE,PUT"),
             Self::Machines => (&[Get, Head], "GET,HEAD"),
+            Self::History => (&[Get, Delete], "GET,DELETE"),
             Self::PeerMembers
             | Self::StatsSelf
             | Self::StatsStore
             | Self::StatsLeader
             | Self::DebugVars
-            | Self::History
             | Self::PastKeys
             | Self::Version
             | Self::Health

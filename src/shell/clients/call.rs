@@ -200,6 +200,8 @@ pub enum State {
     },
     /// A search in the history of keys.
     SearchingHistory(Box<HistoryResponse>),
+    /// The members erase the history.
+    Erasing,
 }
 
 impl State {

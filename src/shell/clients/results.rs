@@ -51,6 +51,8 @@ pub enum WorkResult {
     MemberMetrics(Option<Vec<u8>>),
     /// The next part of the response to a search, or `None` at its end.
     History(Box<(SearchParts, Option<SearchPart>)>),
+    /// The report about an erasure of the history, or the HTTP status and the message of an error.
+    Erasure(Result<Vec<u8>, (u16, String)>),
 }
 
 /// See the module documentation.

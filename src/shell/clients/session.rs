@@ -24,8 +24,8 @@ use super::replies::Reply;
 use super::results::WorkResult;
 use super::service::routes;
 use super::service::{
-    auth, cluster, console, differing, health, history, kv, lease, locks, maintenance, permissions, profile, v2_keys,
-    v2_watch, watch,
+    auth, cluster, console, differing, erase, health, history, kv, lease, locks, maintenance, permissions, profile,
+    v2_keys, v2_watch, watch,
 };
 use super::writers::{WritePurpose, Writer};
 use crate::api::v3::auth::worded;
@@ -676,6 +676,7 @@ impl Session {
             }
             WorkResult::Profile(profile) => profile::ended(calls, id, profile, out),
             WorkResult::MemberMetrics(answer) => console::member_answered(calls, id, answer, out),
+            WorkResult::Erasure(result) => erase::ended(calls, id, result, out),
             WorkResult::History(part) => history::part_arrived(calls, id, *part, out),
             WorkResult::TooManyWaiting if matches!(call.state, State::WaitingText(_)) => {
                 calls.write_text(id, out, |out| out.extend_from_slice(TOO_MANY_PASSWORDS));

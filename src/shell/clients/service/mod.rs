@@ -8,6 +8,7 @@ pub(super) mod auth;
 pub(super) mod cluster;
 pub(super) mod console;
 pub(super) mod differing;
+pub(super) mod erase;
 pub(super) mod health;
 pub(super) mod history;
 pub(super) mod kv;

@@ -1,6 +1,6 @@
 //! Checks HTTP requests against their rows in `api/access.rs`, and passes them to the functions that serve them.
 
-use super::{console, differing, history, pages, permissions, status, v2_admin, v2_keys};
+use super::{console, differing, erase, history, pages, permissions, status, v2_admin, v2_keys};
 use crate::api::access::{self, ConsolePath, Listeners, Requirement, RouteAccess, RouteGroup};
 use crate::api::history::error_line;
 use crate::api::route::{Method, MethodVerdict, Route, Routed, route};
@@ -148,6 +148,7 @@ fn check_and_serve(
         }
         Route::Gateway(Some(called)) if method == Method::Post => json_call(front, call, called, out),
         Route::Gateway(Some(called)) if key(head).is_some() => websocket(call, called, out),
+        Route::History if method == Method::Delete => erase::serve(calls, call, query, out),
         Route::History | Route::PastKeys if method == Method::Get => {
             history::serve(calls, call, route == Route::PastKeys, query, out)
         }

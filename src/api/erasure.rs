@@ -1,0 +1,95 @@
+//! The parameter and the response of `DELETE /history`.
+
+use ringd_storage::ids::{MemberId, UnixNanos};
+use serde_json::{Value, json};
+
+use super::params::walk_pairs;
+use crate::core::erasure::Erasure;
+use crate::core::membership::{Member, Membership};
+use crate::core::replay::PointInTime;
+use crate::history::moment;
+use crate::history::search::position;
+
+/// The copies that no member knows.
+const OUT_OF_REACH: [&str; 3] = [
+    "backups, saved snapshots and other copies of data directories",
+    "the data directories and archives of removed members",
+    "blocks that file systems and disks have freed but not overwritten",
+];
+
+/// Parses the query. Returns the moment up to which the history is erased, or `None` for `now`.
+///
+/// # Errors
+/// A message that names the parameter.
+pub fn parse(query: &[u8], now: UnixNanos) -> Result<Option<PointInTime>, String> {
+    let (mut pairs, mut decoded) = (Vec::new(), Vec::new());
+    let walked = walk_pairs(query, &mut decoded, |name, value| pairs.push((name.to_vec(), value)));
+    walked.map_err(|error| String::from_utf8_lossy(&error).into_owned())?;
+
+    let mut before = None;
+    for (name, value) in pairs {
+        if name != b"before" {
+            let name = String::from_utf8_lossy(&name);
+            return Err(format!(
+                "unknown parameter {name:?}: the history of all keys is erased, and only `before` limits it"
+            ));
+        }
+        if before.replace(String::from_utf8_lossy(value.text(&decoded)).into_owned()).is_some() {
+            return Err("before is given twice".to_owned());
+        }
+    }
+
+    match before.ok_or("before is missing: give a moment, or now")?.as_str() {
+        "now" => Ok(None),
+        text => moment::parse(text, now)
+            .map(Some)
+            .map_err(|expected| format!("before: {expected}, or now, but got {text:?}")),
+    }
+}
+
+/// The body of the response: the erased history, and the state of each member.
+#[must_use]
+pub fn render(erasure: &Erasure, members: &Membership, is_reachable: impl Fn(MemberId) -> bool) -> Vec<u8> {
+    let describe = |member: &Member| {
+        let state = match erasure.is_pending_on(member.id) {
+            false => "done",
+            true if is_reachable(member.id) => "erasing",
+            true => "unreachable",
+        };
+        let mut object = json!({"id": member.id.to_string(), "name": member.name, "state": state});
+        if let Some(report) = erasure.report_of(member.id) {
+            object["remaining"] = report.remaining.clone().into();
+            if let Some(why) = &report.later_history_lost {
+                object["laterHistoryLost"] = why.as_str().into();
+            }
+        }
+        object
+    };
+
+    let members: Vec<Value> = members.iter().map(describe).collect();
+    let body = json!({"before": position(&erasure.until().into()), "members": members, "outOfReach": OUT_OF_REACH});
+    format!("{body}\n").into_bytes()
+}
+
+#[cfg(test)]
+mod tests {
+    use ringd_storage::ids::Revision;
+
+    use super::*;
+
+    #[test]
+    fn only_one_valid_moment_is_accepted() {
+        let parsed = |query: &str| parse(query.as_bytes(), UnixNanos::ZERO);
+        assert_eq!(parsed("before=now"), Ok(None));
+        assert_eq!(parsed("before=rev%3A7"), Ok(Some(PointInTime::Revision(Revision::new(7)))));
+        for (query, expected) in [
+            ("", "before is missing"),
+            ("before=", "before: expected an index"),
+            ("before=yesterday", "or now, but got \"yesterday\""),
+            ("before=1&before=now", "before is given twice"),
+            ("before=now&key=/a", "unknown parameter \"key\""),
+        ] {
+            assert!(parsed(query).unwrap_err().contains(expected), "{query}: {:?}", parsed(query));
+        }
+    }
+}
