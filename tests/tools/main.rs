@@ -9,6 +9,7 @@ mod backup;
 #[allow(dead_code, reason = "the cluster's own tests use all of it")]
 mod cluster;
 mod damaged_values;
+mod erase_history;
 mod errors;
 mod etcd_files;
 mod history;

@@ -31,6 +31,25 @@ impl Client {
         }
     }
 
+    /// Erases the history before a moment, or `now`, on all members. Returns the report of the server. There is no time limit,
+    /// because the server waits for the members.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`] contains the message of the server.
+    pub fn erase_history(&mut self, before: &str) -> Result<Value, ClientError> {
+        let target = format!("/history?{}", encode_form(&[("before", before.as_bytes().to_vec())]));
+        // A repetition with an age or with `now` would erase more.
+        let answer =
+            self.call(&ApiCall { method: "DELETE", repeatable: false, waits: true, ..ApiCall::get(&target) })?;
+        if answer.status == 405 {
+            return Err(ClientError::Refused(
+                "this server can't erase its history: it is an older version of ringd".to_owned(),
+            ));
+        }
+        let report = read_objects(&answer)?.pop().filter(|report| report["members"].is_array());
+        report.ok_or_else(|| ClientError::UnexpectedStatus((&answer).into()))
+    }
+
     /// Sends a request to `/history`. `query` must contain `follow=true` to receive new changes. Passes each object of
     /// the chunked response to `found` as soon as it arrives. Returns when the server ends the response, or when
     /// `found` returns false.

@@ -8,6 +8,7 @@ mod choice;
 mod command;
 mod completion;
 mod endpoints;
+mod erase_history;
 mod flags;
 mod go;
 mod help;

@@ -1,9 +1,10 @@
-//! `log`, `show` and `restore` for keys of the v2 API.
+//! `log`, `show`, `restore` and `erase-history` with the v2 API.
 
 use ringd_client::{Client, ClientError, Condition, GetOptions, SetOptions, clean_path};
 
 use super::keys::{KEY_NOT_FOUND, print_response};
 use crate::command::Invocation;
+use crate::erase_history;
 use crate::key_history::{self, HistoryFailure, HistoryKey};
 use crate::output::{self, V2Exit, V2Result};
 
@@ -17,13 +18,18 @@ fn exit(failure: &HistoryFailure) -> V2Exit {
     }
 }
 
+/// Whether the output is JSON.
+fn is_json(call: &Invocation) -> Result<bool, V2Exit> {
+    match call.format() {
+        "json" => Ok(true),
+        "simple" | "extended" => Ok(false),
+        other => Err(output::usage_error(&format!("Unsupported output format: {other}"))),
+    }
+}
+
 /// The client, the path of the key, and whether the output is JSON.
 fn prepare(call: &Invocation) -> Result<(Client, Vec<u8>, bool), V2Exit> {
-    let is_json = match call.format() {
-        "json" => true,
-        "simple" | "extended" => false,
-        other => return Err(output::usage_error(&format!("Unsupported output format: {other}"))),
-    };
+    let is_json = is_json(call)?;
     let client = call.client()?;
     Ok((client, clean_path(call.key()?.as_ref()), is_json))
 }
@@ -68,4 +74,12 @@ pub fn restore(call: &Invocation) -> V2Result {
         }
         Err(error) => Err(output::call_error(&error, V2Exit::Server)),
     }
+}
+
+pub fn erase(call: &Invocation) -> V2Result {
+    let is_json = is_json(call)?;
+    let before =
+        erase_history::confirmed_moment(&call.flags, !call.args.is_empty()).map_err(|failure| exit(&failure))?;
+    let unfinished = erase_history::run(&mut call.client()?, before, is_json).map_err(|failure| exit(&failure))?;
+    unfinished.map_or(Ok(()), |why| Err(output::plain_error(&why)))
 }

@@ -5,7 +5,7 @@ use crate::command::CommandAction::{Blocking, Group};
 use crate::command::{CommandSpec, command};
 use crate::flags::{FlagKind, FlagSpec, flag};
 use crate::key_history::{AT, LOG_DESCRIPTION, LOG_FLAGS, RESTORE_KEY_DESCRIPTION};
-use crate::{completion, top};
+use crate::{completion, erase_history, top};
 
 const TTL: FlagSpec = flag(&["ttl"], FlagKind::Int, "key time-to-live in seconds").with_default("0");
 const SORT: FlagSpec = flag(&["sort"], FlagKind::Bool, "sort the keys of a directory by name");
@@ -168,6 +168,14 @@ pub const COMMANDS: &[CommandSpec] = &[
     command("restore", "set a key to its value at an earlier moment", "<key>", Blocking(history::restore))
         .with_flags(&[AT])
         .with_description(RESTORE_KEY_DESCRIPTION),
+    command(
+        "erase-history",
+        "erase the history of all keys before a moment, on all members",
+        "",
+        Blocking(history::erase),
+    )
+    .with_flags(erase_history::FLAGS)
+    .with_description(erase_history::DESCRIPTION),
     command("top", "show the load of each member, updated every second", "", Blocking(member::top))
         .with_flags(top::FLAGS)
         .with_globals()

@@ -1,4 +1,4 @@
-//! `log`, `show` and `restore` for keys of the v3 API.
+//! `log`, `show`, `restore` and `erase-history` with the v3 API.
 
 use ringd_client::{Client, Options};
 use ringd_messages::{
@@ -12,6 +12,7 @@ use super::keys::{put_fields, put_simple};
 use super::revisions::compare_revision;
 use super::rpc::RpcClient;
 use crate::command::AsyncInvocation;
+use crate::erase_history;
 use crate::flags::Arg;
 use crate::key_history::{self, HistoryFailure, HistoryKey};
 use crate::output::lines_of;
@@ -101,4 +102,10 @@ pub async fn restore(call: &AsyncInvocation) -> V3Result {
     });
     let answer = PutResponse { header: answer.header, ..put.unwrap_or_default() };
     call.printer.print(&answer, json::PUT, |out| put_simple(out, call.printer, &answer), |out| put_fields(out, &answer))
+}
+
+pub async fn erase(call: &AsyncInvocation) -> V3Result {
+    let (before, is_json) = (erase_history::confirmed_moment(&call.flags, !call.args.is_empty())?, is_json(call)?);
+    let unfinished = erase_history::run(&mut http_client(&call.client().await?), before, is_json)?;
+    unfinished.map_or(Ok(()), |why| Err(V3Error::general(why)))
 }

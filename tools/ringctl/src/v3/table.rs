@@ -9,7 +9,7 @@ use crate::command::{CommandSpec, command};
 use crate::flags::{FlagKind, FlagSpec, flag};
 use crate::key_history::{AT, LOG_DESCRIPTION, LOG_FLAGS, RESTORE_KEY_DESCRIPTION};
 use crate::v2::backup;
-use crate::{completion, help, top};
+use crate::{completion, erase_history, help, top};
 
 /// A command that is an async function.
 macro_rules! run {
@@ -298,6 +298,14 @@ pub const COMMANDS: &[CommandSpec] = &[
     command("restore", "Sets a key to its value at an earlier moment", "<key>", run!(history::restore))
         .with_flags(&[AT])
         .with_description(RESTORE_KEY_DESCRIPTION),
+    command(
+        "erase-history",
+        "Erases the history of all keys before a moment, on all members",
+        "",
+        run!(history::erase),
+    )
+    .with_flags(erase_history::FLAGS)
+    .with_description(erase_history::DESCRIPTION),
     command("txn", "Runs a transaction that is read from standard input", "", run!(txn::txn))
         .with_flags(&[flag(&["interactive", "i"], FlagKind::Bool, "print a prompt before each block of the input")])
         .with_description(TXN_DESCRIPTION),
