@@ -455,7 +455,8 @@ impl Calls {
 
         // The revision can decrease if a snapshot repairs the state.
         let before = if before < auth.restricted_in() { before } else { AuthRevision::default() };
-        for id in self.calls_where(|call| auth.has_restricted(call.login.as_deref().map(Login::by), before)) {
+        let is_restricted = |call: &Call| auth.has_restricted(call.login.as_deref().map(Login::by), before);
+        for id in self.calls_where(|call| call.state.is_long_lived() && is_restricted(call)) {
             let is_new = match self.state(id) {
                 Some(State::Watching(watches)) => watches.unchecked_from.replace(i64::MIN).is_none(),
                 Some(State::ObservingElection(observer)) => !std::mem::replace(&mut observer.is_unchecked, true),
