@@ -8,6 +8,9 @@ use super::http2::head::Http2Head;
 use super::http2::hpack::FieldWriter;
 use crate::api::v3::status::{Code, Status};
 
+/// The capacity that [`MessageAssembler`] keeps between messages.
+const KEPT_BYTES: usize = 32 << 10;
+
 /// The metadata that members read from a call.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Metadata {
@@ -71,6 +74,10 @@ impl MessageAssembler {
             start += PREFIX_BYTES + message.len();
         }
         self.0.drain(..start);
+        // A stream can stay open for long after a large message.
+        if start > 0 {
+            self.0.shrink_to(KEPT_BYTES.max(2 * self.0.len()));
+        }
     }
 }
 

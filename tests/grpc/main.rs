@@ -17,6 +17,7 @@ mod memory;
 mod net;
 mod permissions;
 mod proxy;
+mod proxy_limits;
 mod streams;
 #[path = "../support/mod.rs"]
 mod support;

@@ -3,6 +3,7 @@
 use std::io::Read as _;
 use std::process::Command;
 
+use prost::Message as _;
 use ringd_messages::*;
 
 use crate::grpc::{GrpcCall, GrpcClient};
@@ -10,7 +11,7 @@ use crate::start;
 use crate::support::{Client, Instance, PATIENCE, Server, free_port, wait_until};
 use crate::v3::{put_request, range_request, txn_request, watch_request};
 
-const WATCHERS: &str = "etcd_debugging_mvcc_watcher_total";
+pub const WATCHERS: &str = "etcd_debugging_mvcc_watcher_total";
 
 /// Starts a gRPC proxy for these members. Returns the process and the proxy's address.
 pub fn proxy(members: &[&Instance], flags: &[&str]) -> (Server, String) {
@@ -23,7 +24,7 @@ pub fn proxy(members: &[&Instance], flags: &[&str]) -> (Server, String) {
     (server, address)
 }
 
-fn open(address: &str) -> GrpcClient {
+pub fn open(address: &str) -> GrpcClient {
     GrpcClient::open(address).expect("a connection")
 }
 
@@ -214,4 +215,62 @@ fn a_watch_of_a_compacted_revision_ends_no_other_watch_of_the_key() {
     assert!(refusal.canceled && refusal.compact_revision == revision, "{refusal:?}");
     direct.put("w", "3");
     assert_eq!(watch.event_values(3), ["1", "2", "3"]);
+}
+
+#[test]
+fn clients_share_a_watch_only_while_their_token_is_valid() {
+    let secret = tempfile::NamedTempFile::new().expect("a file");
+    std::fs::write(secret.path(), "a secret that members share").expect("a file");
+    let flag = format!("--auth-token=jwt,sign-method=HS256,priv-key={},ttl=8s", secret.path().display());
+    let (instance, _server, direct) = start(&[&flag, "--bcrypt-cost=4"]);
+    let (_proxy, address) = proxy(&[&instance], &[]);
+    direct.call(&LeaseGrantRequest { ttl: 600, id: 7 }).expect("a lease");
+    direct.enable_auth(&[("al", PermissionType::Read, "w", "")]);
+
+    let token = direct.log_in("al", "al").expect("a token");
+    let al = [("token", token.as_str())];
+    let (early, late) = (open(&address), open(&address));
+    let watches = [(); 2].map(|()| early.watch(&al, watch_request("w", "")));
+    let renewals = early.start(Method::LeaseKeepAlive, &al, &LeaseKeepAliveRequest { id: 7 }, false);
+    assert_eq!(renewals.response::<LeaseKeepAliveResponse>(0).ttl, 600);
+    let unused = late.start(Method::Watch, &al, &(), false);
+    wait_until("one watch for both", || instance.metric(WATCHERS) == 1.0);
+    wait_until("the token to expire", || direct.call_with(&al, &range_request("w", "")).is_err());
+
+    unused.send_watch(WatchRequestKind::CreateRequest(watch_request("w", "")));
+    let refusal: WatchResponse = unused.response(0);
+    assert!(refusal.canceled && refusal.cancel_reason.ends_with("invalid auth token"), "{refusal:?}");
+    let refusal = late.call_with(&al, &LeaseKeepAliveRequest { id: 7 }).expect_err("the token has expired");
+    assert_eq!(refusal.code, "UNAUTHENTICATED");
+
+    // As at a member, the streams that began in time continue.
+    let root = direct.log_in("root", "root").expect("a token");
+    direct.call_with(&[("token", &root)], &put_request("w", "1")).expect("a put");
+    watches.iter().for_each(|watch| assert_eq!(watch.event_values(1), ["1"]));
+}
+
+#[test]
+fn the_proxy_answers_nothing_that_a_member_would_refuse() {
+    let (instance, _server, direct) = start(&["--bcrypt-cost=4"]);
+    let (_proxy, address) = proxy(&[&instance], &["--advertise-client-url", "http://proxy:1"]);
+    let (client, renewal) = (open(&address), LeaseKeepAliveRequest { id: 7 });
+    direct.call(&LeaseGrantRequest { ttl: 6000, id: 7 }).expect("a lease");
+    direct.call(&PutRequest { lease: 7, ..put_request("k", "1") }).expect("a put");
+    let anonymous = client.start(Method::LeaseKeepAlive, &[], &renewal, false);
+    anonymous.response::<LeaseKeepAliveResponse>(0);
+    direct.enable_auth(&[("al", PermissionType::Write, "k", "")]);
+
+    let no_user = "INVALID_ARGUMENT etcdserver: user name is empty";
+    assert_eq!(client.call(&renewal).expect_err("no login").to_string(), no_user);
+    let members = |metadata: &[(&str, &str)]| client.call_empty::<MemberListResponse>(Method::MemberList, metadata);
+    assert_eq!(members(&[]).expect_err("no login").to_string(), no_user);
+    let [root, al] = ["root", "al"].map(|user| client.log_in(user, user).expect("a token"));
+    assert_eq!(members(&[("token", &al)]).expect("a list").members[0].client_urls, ["http://proxy:1"]);
+
+    let renewals = client.start(Method::LeaseKeepAlive, &[("token", &al)], &renewal, false);
+    renewals.response::<LeaseKeepAliveResponse>(0);
+    let revoke = AuthUserRevokeRoleRequest { name: "al".to_owned(), role: "al".to_owned() };
+    direct.call_with(&[("token", &root)], &revoke).expect("the role is revoked");
+    renewals.send(&renewal.encode_to_vec(), true).expect("the request is sent");
+    assert_eq!(renewals.status().code, "PERMISSION_DENIED");
 }

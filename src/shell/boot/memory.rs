@@ -28,6 +28,9 @@ const CONNECTIONS_PERCENT: u64 = 2;
 const SETTING_BYTES_MIN: u64 = 250 << 20;
 /// Lower bound for [`MemoryBudget::snapshot`]. Other limits can cause an earlier snapshot.
 const SNAPSHOT_BYTES_MIN: u64 = 4 << 20;
+/// The limits of proxies without flags for them, which are the defaults of members. A proxy has no data, writes or log.
+const PROXY_CEILINGS: Ceilings =
+    Ceilings { quota: 0, writes_pending: 0, bodies: 256 << 20, log: 0, answers: 256 << 20 };
 
 /// See the module documentation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,25 +47,41 @@ pub struct MemoryBudget {
 }
 
 impl MemoryBudget {
-    /// Also disables huge pages for the process if the memory is small.
+    /// The budget of a member. Also disables huge pages for the process if the memory is small.
     #[must_use]
     pub fn new(config: &Config) -> Self {
-        let available = memory::available().unwrap_or(UNKNOWN_BYTES);
-        let total = config.memory.unwrap_or(available);
-        if total <= SMALL_BYTES {
-            memory::disable_huge_pages();
-        }
-        let is_set = |name: &str| config.settings.iter().any(|given| given.name == name);
-        let mut budget = Self::of(total, &config.ceilings, config.history_bytes as u64, is_set);
-        if config.memory.is_some() {
-            budget.process = thresholds_of_setting(total, available);
-        }
+        let (total, budget) = Self::of_process(Some(config));
         tracing::info!(
             "ringd may use {} MiB of memory, {} MiB of them for keys and values",
             total >> 20,
             budget.values >> 20
         );
         budget
+    }
+
+    /// Like [`Self::new`], for a proxy. Only the v2 proxy has the flags of a member.
+    #[must_use]
+    pub fn of_proxy(config: Option<&Config>) -> Self {
+        Self::of_process(config).1
+    }
+
+    /// Also returns the memory that the process may use.
+    fn of_process(config: Option<&Config>) -> (u64, Self) {
+        let available = memory::available().unwrap_or(UNKNOWN_BYTES);
+        let setting = config.and_then(|config| config.memory);
+        let total = setting.unwrap_or(available);
+        if total <= SMALL_BYTES {
+            memory::disable_huge_pages();
+        }
+
+        let is_set = |name: &str| config.is_some_and(|config| config.settings.iter().any(|given| given.name == name));
+        let (ceilings, history) =
+            config.map_or((PROXY_CEILINGS, 0), |config| (config.ceilings, config.history_bytes as u64));
+        let mut budget = Self::of(total, &ceilings, history, is_set);
+        if setting.is_some() {
+            budget.process = thresholds_of_setting(total, available);
+        }
+        (total, budget)
     }
 
     fn of(total: u64, ceilings: &Ceilings, history: u64, is_set: impl Fn(&str) -> bool) -> Self {

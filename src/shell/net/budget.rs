@@ -20,7 +20,7 @@ use super::turns::ClientNetwork;
 pub const OUT_HIGH_BYTES: usize = 64 << 10;
 /// Input buffers up to this size don't count, so that large bodies can't block small requests. If small buffers take too much
 /// memory, `eviction.rs` closes connections.
-const FREE_BYTES: usize = 64 << 10;
+pub const FREE_BYTES: usize = 64 << 10;
 
 /// See the module documentation.
 #[derive(Debug)]
@@ -53,6 +53,12 @@ impl Bodies {
     #[must_use]
     pub const fn bytes(&self) -> u64 {
         self.bytes.get()
+    }
+
+    /// The limit for all bodies that count.
+    #[must_use]
+    pub const fn bytes_max(&self) -> u64 {
+        self.bytes_max
     }
 
     /// Whether a body may grow from `before` to `now` bytes. Discards bodies of other addresses if necessary.

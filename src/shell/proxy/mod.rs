@@ -4,6 +4,7 @@
 mod endpoints;
 mod grpc;
 pub mod http;
+mod memory;
 mod requests;
 mod tcp;
 

@@ -18,9 +18,11 @@ use futures_lite::AsyncWrite as _;
 use glommio::timer::Timer;
 
 use super::endpoints::{self, resolve, resolve_listener};
+use super::memory::{ConnectionMemory, ProxyMemory};
 use crate::config::commands::Gateway;
 use crate::config::url::{ListenAddress, Url};
 use crate::shell::boot::StartError;
+use crate::shell::boot::memory::MemoryBudget;
 use crate::shell::host::notify::Notify;
 use crate::shell::host::process;
 use crate::shell::net::dial::{CONNECT_LIMIT, connect_socket};
@@ -46,6 +48,7 @@ struct TcpProxy {
     open: Cell<u64>,
     /// A connection has ended.
     ended: Notify,
+    memory: Rc<ProxyMemory>,
 }
 
 /// Starts the gateway. It accepts connections when this function returns.
@@ -76,6 +79,7 @@ pub async fn start(gateway: &Gateway) -> Result<(), StartError> {
         retry_delay: gateway.retry_delay,
         open: Cell::new(0),
         ended: Notify::default(),
+        memory: ProxyMemory::start(&MemoryBudget::of_proxy(None)),
     });
     for socket in open_all(&[ListenAddress::Tcp(listen)], false).await? {
         glommio::spawn_local(accept(Rc::clone(&proxy), Listener::new(socket, ListenProtocol::Plain))).detach();
@@ -96,12 +100,14 @@ async fn accept(proxy: Rc<TcpProxy>, mut listener: Listener) {
         proxy.open.set(proxy.open.get() + 1);
         let proxy = Rc::clone(&proxy);
         glommio::spawn_local(async move {
-            if let Some(member) = proxy.connect().await {
+            let serving = async |memory: &ConnectionMemory| {
+                let Some(member) = proxy.connect().await else { return };
                 client.send_at_once();
-                if let Err(error) = join(client, member).await {
+                if let Err(error) = join(client, member, memory).await {
                     tracing::debug!(%error, "a connection ended");
                 }
-            }
+            };
+            proxy.memory.serve(serving).await;
             proxy.open.set(proxy.open.get() - 1);
             proxy.ended.notify();
         })
@@ -186,7 +192,7 @@ impl Direction {
 }
 
 /// Passes data in both directions until the member has closed its side.
-async fn join(mut client: Socket, mut member: Socket) -> io::Result<()> {
+async fn join(mut client: Socket, mut member: Socket, memory: &ConnectionMemory) -> io::Result<()> {
     let [mut up, mut down] = <[Direction; 2]>::default();
     let passed = poll_fn(|context| {
         // The response is passed on first, because a member may close its socket after a response to an incomplete request.
@@ -196,6 +202,7 @@ async fn join(mut client: Socket, mut member: Socket) -> io::Result<()> {
         }
         // A client may close its side and still wait for the response.
         let _ = up.poll((&mut client, &mut member), context)?;
+        memory.bytes.set(up.buffer.capacity() + down.buffer.capacity());
         Poll::Pending
     })
     .await;

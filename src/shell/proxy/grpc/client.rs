@@ -1,42 +1,61 @@
 //! Serves a client of the gRPC proxy: passes its calls to members, and their responses to the client.
 //!
-//! 1. A request is received completely before it is sent to a member. The size of incomplete requests is limited
-//!    (`net/budget.rs`).
+//! 1. A request is received completely before it is sent to a member. While too many requests of a client wait for members,
+//!    its connection isn't read.
 //! 2. While a client doesn't read, its responses wait at the member, and its watches are paused.
+//! 3. All memory for a client is in one of its [`Accounts`].
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::io;
+use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
+use futures_lite::future::or;
+
+use super::account::{Account, Held};
 use super::leases::RenewalGroup;
 use super::link::{ClientHandle, Http2Link};
-use super::members::{MemberCall, ResponseHandler};
+use super::members::{MemberCall, ResponseHandler, WINDOW};
 use super::state::GrpcProxyState;
 use super::watches::WatchGroup;
 use crate::api::v3::method::{Method, of_proxy};
 use crate::api::v3::namespace::Namespace;
 use crate::api::v3::registry::push_list;
 use crate::api::v3::status::{self, Code, Status};
-use crate::shell::net::budget::BudgetShare;
+use crate::api::v3::watch::{WatchCommand, wish};
+use crate::shell::net::budget::{Bodies, FREE_BYTES};
 use crate::shell::net::stream::Stream;
 use crate::shell::net::transfer;
 use crate::shell::net::turns::ClientNetwork;
-use crate::wire::grpc::{self, GrpcCall, GrpcCallError, Inbox, Received};
+use crate::shell::proxy::memory::ConnectionMemory;
+use crate::wire::grpc::{self, GrpcCall, GrpcCallError, Inbox, PREFIX_BYTES, Received};
 use crate::wire::grpc_call::{MessageAssembler, Metadata};
 use crate::wire::http2::connection::{Http2Connection, Http2Error, Http2Event};
 use crate::wire::http2::field::HeaderField;
 use crate::wire::http2::frame::{ErrorCode, StreamId};
 
-/// Maximum size of the data that is buffered for a client beyond its flow-control windows before its watches are
-/// paused. Also the limit for other messages on a stream that the client doesn't read.
+/// Maximum size of the output that a client hasn't read before its watches are paused. Also the limit for other messages on
+/// a stream that the client doesn't read.
 const UNREAD_BYTES_MAX: usize = 4 << 20;
+/// Responses wait at the members while this much output waits for the client's socket.
+const SOCKET_OUTPUT_BYTES_MAX: usize = 1 << 20;
+/// Maximum size of a client's complete requests that members haven't received.
+const QUEUED_BYTES_MAX: usize = 8 << 20;
+/// One client may use the limit for all responses divided by this number.
+const RESPONSES_PART: usize = 4;
+/// Size of a call in memory without its metadata and messages.
+const CALL_BYTES: usize = 1 << 10;
+/// Requests, and the metadata of calls, up to this size are never rejected for lack of memory.
+const SMALL_BYTES: usize = 4 << 10;
 
 /// Incoming messages may exceed `--max-send-bytes` by this size, as in members. [`GrpcClient::pass`] then rejects
 /// requests above `--max-send-bytes`.
 const MESSAGE_OVERHEAD_BYTES: usize = 512 << 10;
-/// Time limit for more data while a request is incomplete. It begins again whenever there is new output for the client.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// A call ends if the client neither continues its request nor reads the response for this number of seconds.
+const PATIENCE_SECONDS: u32 = 60;
+/// Interval between two searches for such calls.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Time limit for sending the rest of the output to a client that has violated the protocol.
 const GOAWAY_LIMIT: Duration = Duration::from_secs(5);
 
@@ -45,7 +64,11 @@ const GOAWAY_LIMIT: Duration = Duration::from_secs(5);
 pub struct CallState {
     call: GrpcCall,
     metadata: Metadata,
+    /// The memory of large metadata.
+    metadata_held: Option<Held>,
     inbox: Inbox,
+    /// The memory of `inbox`, while it contains an incomplete message.
+    inbox_held: Option<Held>,
     /// Size of the messages that were sent since the flow-control window of this stream was last open.
     unread: usize,
     state: CallStage,
@@ -61,10 +84,50 @@ enum CallStage {
     Receiving(Method),
     /// A member sends the response. The flag is set while the client must read before the member may continue.
     Passing(MemberCall, bool),
+    /// A stream of watches that has no group yet, and its messages from the first creation on.
+    Joining(Vec<(Vec<u8>, Held)>),
     /// A stream of watches, and the next ID for a new watch.
     Watching(Rc<WatchGroup>, i64),
     /// A stream of lease renewals, the number of renewals in progress, and whether the client has closed its side.
     Renewing(Rc<RenewalGroup>, usize, bool),
+}
+
+/// The memory of a client.
+struct Accounts {
+    /// Incomplete requests.
+    incomplete: Rc<Account>,
+    /// Complete requests that no member has received yet.
+    queued: Rc<Account>,
+    /// Watches, renewals and large metadata.
+    lasting: Rc<Account>,
+    /// Output that the client hasn't read, and the data that members may send for large responses.
+    responses: Rc<Account>,
+}
+
+impl Accounts {
+    fn new(shared: &GrpcProxyState, whose: ClientNetwork) -> Self {
+        let (bodies, answers) = (&shared.memory.bodies, &shared.memory.answers);
+        // The capacity of a buffer can be twice its length.
+        let largest_buffer = shared.settings.send_bytes_max.saturating_add(MESSAGE_OVERHEAD_BYTES).saturating_mul(2);
+        Self {
+            incomplete: Account::new(bodies, whose, limit_of(bodies).max(largest_buffer)),
+            queued: Account::new(bodies, whose, QUEUED_BYTES_MAX),
+            lasting: Account::new(bodies, whose, limit_of(bodies)),
+            responses: Account::new(answers, whose, limit_of(answers) / RESPONSES_PART),
+        }
+    }
+
+    fn bytes(&self) -> usize {
+        self.incomplete.bytes() + self.queued.bytes() + self.lasting.bytes() + self.responses.bytes()
+    }
+}
+
+fn limit_of(budget: &Bodies) -> usize {
+    usize::try_from(budget.bytes_max()).unwrap_or(usize::MAX)
+}
+
+fn metadata_bytes(metadata: &Metadata) -> usize {
+    [&metadata.token, &metadata.timeout, &metadata.traceparent].into_iter().flatten().map(|value| value.len()).sum()
 }
 
 /// See the module documentation.
@@ -72,35 +135,45 @@ pub struct GrpcClient {
     number: u64,
     shared: Rc<GrpcProxyState>,
     link: Http2Link<CallState>,
-    /// Size of this client's incomplete requests. `budget` counts it toward the limit that all clients share.
-    gathering: Cell<usize>,
-    budget: BudgetShare,
+    accounts: Accounts,
+    /// The output of `link` in [`Accounts::responses`].
+    unread: RefCell<Held>,
     /// Whether watches are paused until the client has read more.
     has_paused: Cell<bool>,
 }
 
+/// Ends all calls of a client, also if its task is dropped for lack of memory.
+struct EndCallsOnDrop(Rc<GrpcClient>);
+
+impl Drop for EndCallsOnDrop {
+    fn drop(&mut self) {
+        // A second panic would end the process.
+        if !std::thread::panicking() {
+            self.0.link.access(|http, _| http.streams_where(|_| true)).into_iter().for_each(|id| self.0.reset(id));
+        }
+    }
+}
+
 /// Serves a client with HTTP/2 until it leaves. `arrived` contains the data that was already received.
-pub async fn serve(shared: &Rc<GrpcProxyState>, mut stream: Stream, arrived: Vec<u8>) {
+pub async fn serve(shared: &Rc<GrpcProxyState>, mut stream: Stream, arrived: Vec<u8>, memory: &ConnectionMemory) {
     let streams_max = shared.settings.streams_max;
+    let accounts = Accounts::new(shared, ClientNetwork::of(stream.address()));
     shared.last_client.set(shared.last_client.get() + 1);
-    let client = Rc::new(GrpcClient {
+    let client = EndCallsOnDrop(Rc::new(GrpcClient {
         number: shared.last_client.get(),
         shared: Rc::clone(shared),
         link: Http2Link::new(true, |out| {
             Http2Connection::with_streams(streams_max, 0, out).with_ping_pause(shared.settings.ping_pause)
         }),
-        gathering: Cell::new(0),
-        budget: BudgetShare::new(&shared.bodies, ClientNetwork::of(stream.address())),
+        unread: RefCell::new(accounts.responses.hold(0)),
+        accounts,
         has_paused: Cell::new(false),
-    });
-    let ended = client.exchange(&mut stream, arrived).await;
-    // Nothing may follow a GOAWAY frame, but the resets below add frames.
-    let rest = client.link.take_output();
-    for id in client.link.access(|http, _| http.streams_where(|_| true)) {
-        if let Some(kept) = client.link.access(|http, out| http.reset(id, ErrorCode::Cancel, out)) {
-            client.forget(id, kept);
-        }
-    }
+    }));
+    let ended = client.0.exchange(&mut stream, arrived, memory).await;
+
+    // Nothing may follow a GOAWAY frame, but the end of the calls adds frames.
+    let rest = client.0.link.take_output();
+    drop(client);
     let Err(error) = ended else { return };
     tracing::debug!(%error, "a client's connection ended");
     // The GOAWAY frame tells the client the reason.
@@ -112,42 +185,110 @@ pub async fn serve(shared: &Rc<GrpcProxyState>, mut stream: Stream, arrived: Vec
 }
 
 impl GrpcClient {
-    async fn exchange(self: &Rc<Self>, stream: &mut Stream, mut input: Vec<u8>) -> io::Result<()> {
+    async fn exchange(
+        self: &Rc<Self>,
+        stream: &mut Stream,
+        mut input: Vec<u8>,
+        memory: &ConnectionMemory,
+    ) -> io::Result<()> {
+        let mut checked_in = 0;
         loop {
-            let mut at = 0;
-            loop {
-                let (used, event) = self.link.take(&input[at..])?;
-                at += used;
-                match event {
-                    Http2Event::NeedMore => break,
-                    Http2Event::Head { stream, is_over } => self.request(stream, is_over),
-                    Http2Event::Data { stream, bytes, is_over } => self.data(stream, bytes, is_over),
-                    Http2Event::Reset { stream, kept } => self.forget(stream, *kept),
-                }
-            }
-            input.drain(..at);
-            while let Some(id) = self.link.access(|http, out| http.pump(out, usize::MAX)) {
+            let is_processed = self.process(&mut input).await?;
+            while let Some(id) = self.link.access(|http, out| http.pump(out, SOCKET_OUTPUT_BYTES_MAX)) {
                 let member_call = self.link.access(|http, _| match http.kept(id).map(|kept| &mut kept.state) {
                     Some(CallStage::Passing(member_call, waits)) => std::mem::take(waits).then(|| member_call.clone()),
                     _ => None,
                 });
                 member_call.iter().for_each(MemberCall::resume);
             }
+            self.count_unread();
             self.resume_watches();
-            let exchange = self.link.exchange(stream, &mut input);
-            // A client that doesn't complete its request would occupy a part of the limit for requests.
-            let is_there =
-                if self.gathering.get() > 0 { transfer::limited(PATIENCE, exchange).await? } else { exchange.await? };
-            if !is_there {
-                return Ok(());
+
+            let (streams, waiting_bytes) = self.link.access(|http, _| (http.open_streams(), http.waiting_bytes()));
+            memory.bytes.set(self.accounts.bytes() + streams * CALL_BYTES);
+            let needs_check = self.accounts.incomplete.bytes() > 0 || waiting_bytes > 0 || !is_processed;
+            if needs_check && is_processed && std::mem::replace(&mut checked_in, self.link.second()) != checked_in {
+                self.end_overdue_calls();
+            }
+
+            let released = async {
+                if is_processed {
+                    std::future::pending::<()>().await;
+                }
+                self.accounts.queued.released.wait().await;
+                Ok(true)
+            };
+            let exchange = or(self.link.exchange(stream, is_processed.then_some(&mut input)), released);
+            let exchange = async { Ok(exchange.await) };
+            let exchange = pin!(transfer::within(needs_check.then_some(CHECK_INTERVAL), exchange));
+            match self.accounts.incomplete.share.await_more(exchange).await {
+                // Another address needs the memory.
+                None => self.end_incomplete_calls(),
+                Some(Ok(Ok(false))) => return Ok(()),
+                Some(Ok(Err(error))) => return Err(error),
+                Some(Ok(Ok(true)) | Err(_)) => {}
             }
             glommio::yield_if_needed().await;
         }
     }
 
+    /// Processes and removes the complete frames of `input`. Returns false if some may be left, because members have to receive
+    /// earlier requests first.
+    async fn process(self: &Rc<Self>, input: &mut Vec<u8>) -> io::Result<bool> {
+        let mut at = 0;
+        let is_processed = loop {
+            if !self.accounts.queued.has_room() {
+                break false;
+            }
+            let (used, event) = self.link.take(&input[at..])?;
+            at += used;
+            match event {
+                Http2Event::NeedMore => break true,
+                Http2Event::Head { stream, is_over } => {
+                    self.request(stream);
+                    if is_over {
+                        self.data(stream, &[], true).await;
+                    }
+                }
+                Http2Event::Data { stream, bytes, is_over } => self.data(stream, bytes, is_over).await,
+                Http2Event::Reset { stream, kept } => self.forget(stream, *kept),
+            }
+        };
+        input.drain(..at);
+        Ok(is_processed)
+    }
+
+    /// Ends the calls that occupy memory while their client does nothing. Long-lived streams have limits of their own.
+    fn end_overdue_calls(&self) {
+        let may_wait = |kept: &CallState| {
+            kept.inbox_held.is_none() && !matches!(kept.state, CallStage::Passing(_, true) | CallStage::Served)
+        };
+        let overdue = self.link.access(|http, _| http.overdue(self.link.second(), PATIENCE_SECONDS, may_wait));
+        overdue.into_iter().for_each(|id| self.reset(id));
+    }
+
+    fn end_incomplete_calls(&self) {
+        self.accounts.incomplete.share.let_go();
+        let incomplete = self.link.access(|http, _| http.streams_where(|kept| kept.inbox_held.is_some()));
+        incomplete.into_iter().for_each(|id| self.end(id, Err(status::TOO_MANY_REQUESTS)));
+    }
+
+    /// Updates the size of the output in the account, and returns it.
+    fn count_unread(&self) -> usize {
+        let bytes = self.link.unsent_bytes();
+        self.unread.borrow_mut().resize(bytes);
+        bytes
+    }
+
+    /// Whether the client has left so much output unread that even small messages and results of writes end their calls.
+    fn is_flooded(&self) -> bool {
+        self.count_unread() > limit_of(&self.shared.memory.answers)
+    }
+
     /// Resumes paused watches when the client has read enough.
-    fn resume_watches(self: &Rc<Self>) {
-        if !self.has_paused.get() || !self.has_room_for_events() {
+    fn resume_watches(&self) {
+        // With a lower limit than for the pause, the member sends fewer events that have to be dropped.
+        if !self.has_paused.get() || !self.has_room_for_events(UNREAD_BYTES_MAX / 2) {
             return;
         }
         self.has_paused.set(false);
@@ -159,24 +300,30 @@ impl GrpcClient {
             };
             streams.into_iter().filter_map(group).collect::<Vec<_>>()
         });
-        groups.into_iter().for_each(|(group, id)| group.resume(&self.as_handle(), id));
+        groups.into_iter().for_each(|(group, id)| group.resume(self.number, id));
     }
 
-    fn has_room_for_events(&self) -> bool {
-        self.link.access(|http, _| http.waiting_bytes()) <= UNREAD_BYTES_MAX
+    fn has_room_for_events(&self, unread_bytes_max: usize) -> bool {
+        let unread = self.count_unread();
+        unread < FREE_BYTES || (unread <= unread_bytes_max && self.accounts.responses.has_room())
     }
 
     /// Processes the head of a request.
-    fn request(self: &Rc<Self>, id: StreamId, is_over: bool) {
+    fn request(&self, id: StreamId) {
         let refused = self.link.access(|http, out| {
             let head = http.head();
             let (read, method) = (GrpcCall::read(head), of_proxy(head.path()));
+            // Clients share long-lived streams, which therefore can't belong to the deadline or trace of one of them.
+            let is_shared = matches!(method, Ok(Method::Watch | Method::LeaseKeepAlive));
+            let own_field = |field| head.get(field).filter(|_| !is_shared).map(Box::from);
             let metadata = Metadata {
                 token: GrpcCall::token(head).map(Box::from),
-                timeout: head.get(HeaderField::GrpcTimeout).map(Box::from),
-                traceparent: head.get(HeaderField::Traceparent).map(Box::from),
+                timeout: own_field(HeaderField::GrpcTimeout),
+                traceparent: own_field(HeaderField::Traceparent),
                 needs_leader: read.as_ref().is_ok_and(|call| call.needs_leader),
             };
+            let head_bytes = metadata_bytes(&metadata) + head.get(HeaderField::ContentType).map_or(0, <[u8]>::len);
+
             let kept = http.kept(id)?;
             match read {
                 Ok(call) => {
@@ -189,35 +336,23 @@ impl GrpcClient {
                     return None;
                 }
             }
-            match method {
-                Ok(method) => kept.state = CallStage::Receiving(method),
-                Err(status) => return Some(status),
+            if head_bytes > SMALL_BYTES {
+                match self.hold(head_bytes) {
+                    Ok(held) => kept.metadata_held = Some(held),
+                    Err(status) => return Some(status),
+                }
             }
+
+            kept.state = match method {
+                Ok(Method::Watch) => CallStage::Joining(Vec::new()),
+                Ok(Method::LeaseKeepAlive) => CallStage::Renewing(self.shared.renewals.of(&kept.metadata), 0, false),
+                Ok(method) => CallStage::Receiving(method),
+                Err(status) => return Some(status),
+            };
             None
         });
         if let Some(status) = refused {
-            return self.end(id, Err(status));
-        }
-        let state = self.link.access(|http, _| {
-            let kept = http.kept(id)?;
-            match kept.state {
-                CallStage::Receiving(Method::Watch) => Some((true, kept.metadata.clone())),
-                CallStage::Receiving(Method::LeaseKeepAlive) => Some((false, kept.metadata.clone())),
-                _ => None,
-            }
-        });
-        if let Some((is_watch, metadata)) = state {
-            // Clients share these streams, which therefore can't belong to the trace of one of them.
-            let metadata = Metadata { timeout: None, traceparent: None, ..metadata };
-            let state = if is_watch {
-                CallStage::Watching(self.shared.watches.of(metadata), 0)
-            } else {
-                CallStage::Renewing(self.shared.renewals.of(metadata), 0, false)
-            };
-            self.set_state(id, state);
-        }
-        if is_over {
-            self.data(id, &[], true);
+            self.end(id, Err(status));
         }
     }
 
@@ -233,32 +368,43 @@ impl GrpcClient {
         });
     }
 
-    /// Processes data of a request.
-    fn data(self: &Rc<Self>, id: StreamId, mut bytes: &[u8], is_over: bool) {
-        let Some(mut inbox) = self.link.access(|http, _| http.kept(id).map(|kept| std::mem::take(&mut kept.inbox)))
-        else {
-            return;
-        };
-        let before = inbox.held_bytes();
-        let message_bytes_max = self.shared.settings.send_bytes_max.saturating_add(MESSAGE_OVERHEAD_BYTES);
+    /// Processes data of a request. A large message is decompressed on another thread while the connection waits, so that a
+    /// client has only one such message whose size isn't known yet.
+    async fn data(self: &Rc<Self>, id: StreamId, mut bytes: &[u8], is_over: bool) {
+        let take_inbox = |kept: &mut CallState| (std::mem::take(&mut kept.inbox), kept.inbox_held.take());
+        let Some((mut inbox, mut held)) = self.link.access(|http, _| http.kept(id).map(take_inbox)) else { return };
+        let mut held_bytes = inbox.held_bytes();
+
+        let bytes_max = self.shared.settings.send_bytes_max.saturating_add(MESSAGE_OVERHEAD_BYTES);
         loop {
-            match inbox.next(&mut bytes, message_bytes_max) {
-                Ok(Some(Received::Message(message))) => self.message(id, message),
-                Ok(Some(Received::Packed(message))) => self.unpack(id, message, message_bytes_max),
-                Ok(None) => break,
-                Err(status) => {
-                    self.release(before);
-                    return self.end(id, Err(status));
+            let processed = match inbox.next(&mut bytes, bytes_max) {
+                Ok(Some(Received::Message(message))) => {
+                    (held, held_bytes) = (None, 0);
+                    self.message(id, message)
                 }
+                Ok(Some(Received::Packed(packed))) => {
+                    let unpacked = glommio::executor().spawn_blocking(move || grpc::unpack(&packed, bytes_max)).await;
+                    inbox.resume();
+                    (held, held_bytes) = (None, 0);
+                    unpacked.and_then(|message| self.message(id, &message[PREFIX_BYTES..]))
+                }
+                Ok(None) => break,
+                Err(status) => Err(status),
+            };
+            if let Err(status) = processed {
+                return self.end(id, Err(status));
             }
         }
-        let is_over = !inbox.is_unpacking(is_over) && is_over;
+
         let (ended, now) = (inbox.ended(), inbox.held_bytes());
-        let is_open = self.link.access(|http, _| http.kept(id).map(|kept| kept.inbox = inbox).is_some());
-        self.gathering.set(self.gathering.get() + if is_open { now } else { 0 } - before);
-        if !self.budget.hold(self.gathering.get()) {
+        if now > held_bytes && !self.accounts.incomplete.permits(now - held_bytes) {
             return self.end(id, Err(status::TOO_MANY_REQUESTS));
         }
+        if now > 0 {
+            held.get_or_insert_with(|| self.accounts.incomplete.hold(0)).resize(now);
+        }
+        self.link.access(|http, _| http.kept(id).map(|kept| (kept.inbox, kept.inbox_held) = (inbox, held)));
+
         if !is_over {
             return;
         }
@@ -276,34 +422,17 @@ impl GrpcClient {
         }
     }
 
-    /// Decompresses a message on another thread, and then processes the message and the data that has arrived in the meantime.
-    fn unpack(self: &Rc<Self>, id: StreamId, message: Vec<u8>, bytes_max: usize) {
-        let client = Rc::clone(self);
-        glommio::spawn_local(async move {
-            let unpacked = glommio::executor().spawn_blocking(move || grpc::unpack(&message, bytes_max)).await;
-            let later = client.link.access(|http, _| {
-                let inbox = &mut http.kept(id)?.inbox;
-                client.gathering.set(client.gathering.get() - inbox.held_bytes());
-                Some(inbox.resume())
-            });
-            let Some((later, is_over)) = later else { return };
-            match unpacked {
-                Ok(message) => {
-                    client.data(id, &message, false);
-                    client.data(id, &later, is_over);
-                }
-                Err(status) => client.end(id, Err(status)),
-            }
-        })
-        .detach();
-    }
-
-    fn message(self: &Rc<Self>, id: StreamId, message: &[u8]) {
+    /// Processes a message of a request.
+    ///
+    /// # Errors
+    /// The call must end with this status.
+    fn message(self: &Rc<Self>, id: StreamId, message: &[u8]) -> Result<(), Status> {
         /// Where a message is processed.
         enum Destination {
             Request(Method, Metadata),
+            NoGroup,
             WatchGroup(Rc<WatchGroup>, i64),
-            RenewalGroup(Rc<RenewalGroup>),
+            RenewalGroup(Rc<RenewalGroup>, usize),
         }
         let destination = self.link.access(|http, _| {
             let kept = http.kept(id)?;
@@ -311,89 +440,165 @@ impl GrpcClient {
                 CallStage::Receiving(method) => {
                     let method = *method;
                     kept.state = CallStage::Served;
-                    Some(Destination::Request(method, kept.metadata.clone()))
+                    Some(Destination::Request(method, std::mem::take(&mut kept.metadata)))
                 }
+                CallStage::Joining(_) => Some(Destination::NoGroup),
                 CallStage::Watching(group, next) => Some(Destination::WatchGroup(Rc::clone(group), *next)),
                 CallStage::Renewing(renewals, in_progress, _) => {
                     *in_progress += 1;
-                    Some(Destination::RenewalGroup(Rc::clone(renewals)))
+                    Some(Destination::RenewalGroup(Rc::clone(renewals), *in_progress))
                 }
                 CallStage::Served | CallStage::Passing(..) => None,
             }
         });
         match destination {
-            None => {}
-            Some(Destination::Request(method, metadata)) => self.pass(id, method, &metadata, message),
-            Some(Destination::RenewalGroup(renewals)) => renewals.renew(&self.as_handle(), id, message),
-            Some(Destination::WatchGroup(group, next)) => match group.message(&self.as_handle(), id, next, message) {
-                Ok(next) => self.set_state(id, CallStage::Watching(group, next)),
-                Err(status) => self.end(id, Err(status)),
-            },
+            None => Ok(()),
+            Some(Destination::Request(method, metadata)) => self.pass(id, method, metadata, message),
+            Some(Destination::NoGroup) => self.join_group(id, message),
+            Some(Destination::RenewalGroup(renewals, in_progress)) => {
+                renewals.renew(&self.as_handle(), id, in_progress, message)
+            }
+            Some(Destination::WatchGroup(group, next)) => {
+                // A message above the member's limit would end the stream of all clients.
+                self.check_size(message)?;
+                let next = group.message(&self.as_handle(), id, next, message)?;
+                self.link.access(|http, _| {
+                    // A response may have ended the stream.
+                    if let Some(CallStage::Watching(_, stored)) = http.kept(id).map(|kept| &mut kept.state) {
+                        *stored = next;
+                    }
+                });
+                Ok(())
+            }
         }
+    }
+
+    /// Processes a message on a stream of watches without a group. The token counts when the first watch is created, as in members.
+    fn join_group(self: &Rc<Self>, id: StreamId, message: &[u8]) -> Result<(), Status> {
+        let first = self.link.access(|http, _| {
+            let kept = http.kept(id)?;
+            matches!(&kept.state, CallStage::Joining(waiting) if waiting.is_empty()).then(|| kept.metadata.clone())
+        });
+        if let Some(metadata) = &first {
+            // Other requests have no effect on a stream without watches.
+            if !matches!(wish(message)?, Some(WatchCommand::Create(_))) {
+                return Ok(());
+            }
+            if let Some(group) = self.shared.watches.without_check(metadata) {
+                self.set_state(id, CallStage::Watching(group, 0));
+                return self.message(id, message);
+            }
+        }
+
+        let held = self.hold_request(message.len())?;
+        self.link.access(|http, _| {
+            if let Some(CallStage::Joining(waiting)) = http.kept(id).map(|kept| &mut kept.state) {
+                waiting.push((message.to_vec(), held));
+            }
+        });
+
+        let Some(metadata) = first else { return Ok(()) };
+        // The task can last longer than the stream.
+        let (client, held) = (Rc::clone(self), self.hold_request(metadata_bytes(&metadata))?);
+        glommio::spawn_local(async move {
+            let state = CallStage::Watching(client.shared.watches.after_check(&metadata).await, 0);
+            drop(held);
+            let before = client.link.access(|http, _| {
+                let kept = http.kept(id).filter(|kept| matches!(kept.state, CallStage::Joining(_)))?;
+                Some(std::mem::replace(&mut kept.state, state))
+            });
+            if let Some(CallStage::Joining(waiting)) = before
+                && let Err(status) = waiting.into_iter().try_for_each(|(message, _)| client.message(id, &message))
+            {
+                client.end(id, Err(status));
+            }
+        })
+        .detach();
+        Ok(())
+    }
+
+    /// Counts a request that waits for a member. After small requests, only the connection isn't read any further.
+    fn hold_request(&self, bytes: usize) -> Result<Held, Status> {
+        let queued = &self.accounts.queued;
+        let held = if bytes > SMALL_BYTES {
+            queued.try_hold(CALL_BYTES + bytes)
+        } else {
+            Some(queued.hold(CALL_BYTES + bytes))
+        };
+        held.ok_or(status::TOO_MANY_REQUESTS)
+    }
+
+    fn check_size(&self, message: &[u8]) -> Result<(), Status> {
+        let (bytes, bytes_max) = (message.len(), self.shared.settings.send_bytes_max);
+        if bytes <= bytes_max {
+            return Ok(());
+        }
+        Err(Status::new(
+            Code::ResourceExhausted,
+            format!("trying to send message larger than max ({bytes} vs. {bytes_max})"),
+        ))
     }
 
     /// Answers `MemberList` with the addresses of the registered proxies, or without `--resolver-prefix` with this
-    /// proxy's address, so that clients keep using proxies instead of members.
-    fn list_proxies(self: &Rc<Self>, id: StreamId) {
-        let client = Rc::clone(self);
-        glommio::spawn_local(async move {
-            let shared = &client.shared;
-            let all =
-                if shared.settings.resolver_prefix.is_empty() { vec![shared.own()] } else { shared.registered().await };
-            let mut list = Vec::new();
-            push_list(&mut list, &all);
-            client.send(id, &list);
-            client.end(id, Ok(()));
-        })
-        .detach();
+    /// proxy's address, so that clients keep using proxies instead of members. A member decides whether the client may ask.
+    async fn list_proxies(&self, id: StreamId, metadata: &Metadata) {
+        let shared = &self.shared;
+        let all = match shared.members.ask_for(metadata, Method::MemberList, &[]).await {
+            Err(status) if status.is_about_rights() => return self.end(id, Err(status)),
+            Ok(_) if !shared.settings.resolver_prefix.is_empty() => shared.registered().await,
+            // The client already knows this proxy.
+            _ => vec![shared.own()],
+        };
+
+        let mut list = Vec::new();
+        push_list(&mut list, &all);
+        self.send(id, &list);
+        self.end(id, Ok(()));
     }
 
     /// Sends a request to a member.
-    fn pass(self: &Rc<Self>, id: StreamId, method: Method, metadata: &Metadata, message: &[u8]) {
-        let settings = &self.shared.settings;
-        if method == Method::MemberList && !settings.advertised.is_empty() {
-            return self.list_proxies(id);
-        }
+    fn pass(self: &Rc<Self>, id: StreamId, method: Method, metadata: Metadata, message: &[u8]) -> Result<(), Status> {
         let namespace = (*self.shared.namespace).as_ref().filter(|_| Namespace::is_for(method));
         let mut inside = Vec::new();
-        let entered = match namespace {
-            Some(namespace) => namespace.enter(method.messages().0, message, &mut inside),
-            None => {
-                inside.extend_from_slice(message);
-                Ok(())
-            }
-        };
-        if let Err(error) = entered {
-            return self.end(id, Err(error.into()));
+        match namespace {
+            Some(namespace) => namespace.enter(method.messages().0, message, &mut inside)?,
+            None => inside.extend_from_slice(message),
         }
-        if inside.len() > settings.send_bytes_max {
-            let words =
-                format!("trying to send message larger than max ({} vs. {})", inside.len(), settings.send_bytes_max);
-            return self.end(id, Err(Status::new(Code::ResourceExhausted, words)));
+        self.check_size(&inside)?;
+        let (client, held) = (Rc::clone(self), self.hold_request(inside.len() + metadata_bytes(&metadata))?);
+
+        if method == Method::MemberList && !self.shared.settings.advertised.is_empty() {
+            glommio::spawn_local(async move {
+                client.list_proxies(id, &metadata).await;
+                drop(held);
+            })
+            .detach();
+            return Ok(());
         }
-        let gathered = namespace.map(|_| RefCell::default());
+
+        let (gathered, reserved) = (namespace.map(|_| RefCell::default()), OnceCell::new());
         let handler: Rc<dyn ResponseHandler> =
-            Rc::new(ResponseForwarder { client: Rc::clone(self), id, method, gathered });
-        let members = &self.shared.members;
-        if let Some(member_call) = members.call_if_connected(method, metadata, &handler) {
-            return self.ask(id, member_call, &inside);
+            Rc::new(ResponseForwarder { client: Rc::clone(self), id, method, gathered, reserved });
+        if let Some(member_call) = self.shared.members.call_if_connected(method, &metadata, &handler) {
+            self.ask(id, member_call, &inside, held);
+            return Ok(());
         }
-        let (client, members, metadata) = (Rc::clone(self), Rc::clone(members), metadata.clone());
         glommio::spawn_local(async move {
-            match members.call(method, &metadata, &handler).await {
-                Ok(member_call) => client.ask(id, member_call, &inside),
+            match client.shared.members.call(method, &metadata, &handler).await {
+                Ok(member_call) => client.ask(id, member_call, &inside, held),
                 Err(status) => client.end(id, Err(status)),
             }
         })
         .detach();
+        Ok(())
     }
 
     /// Sends a request on a call that was started for it, or cancels the call if the client has left.
-    fn ask(&self, id: StreamId, member_call: MemberCall, message: &[u8]) {
+    fn ask(&self, id: StreamId, member_call: MemberCall, message: &[u8], held: Held) {
         let is_wanted = self.link.access(|http, _| {
             http.kept(id).map(|kept| kept.state = CallStage::Passing(member_call.clone(), false)).is_some()
         });
-        if is_wanted { member_call.send_last(message) } else { member_call.cancel() }
+        if is_wanted { member_call.send_last(message, Some(held)) } else { member_call.cancel() }
     }
 
     fn with_call<R>(
@@ -411,21 +616,20 @@ impl GrpcClient {
         })
     }
 
-    /// Subtracts a buffer that isn't needed any longer from the size of incomplete requests.
-    fn release(&self, bytes: usize) {
-        self.gathering.set(self.gathering.get() - bytes);
-        // The limit always allows a smaller size.
-        self.budget.hold(self.gathering.get());
+    /// Ends a call, and drops the output that waits for it.
+    fn reset(&self, id: StreamId) {
+        if let Some(kept) = self.link.access(|http, out| http.reset(id, ErrorCode::Cancel, out)) {
+            self.forget(id, kept);
+        }
     }
 
     /// Releases the resources of an ended stream.
     fn forget(&self, id: StreamId, kept: CallState) {
-        self.release(kept.inbox.held_bytes());
         match kept.state {
             CallStage::Passing(member_call, _) => member_call.cancel(),
             CallStage::Watching(group, _) => group.leave_all(self.number, id),
             CallStage::Renewing(renewals, ..) => renewals.leave(self.number, id),
-            CallStage::Served | CallStage::Receiving(_) => {}
+            CallStage::Served | CallStage::Receiving(_) | CallStage::Joining(_) => {}
         }
     }
 }
@@ -435,26 +639,31 @@ impl ClientHandle for GrpcClient {
         self.number
     }
 
+    fn hold(&self, bytes: usize) -> Result<Held, Status> {
+        self.accounts.lasting.try_hold(bytes).ok_or(status::TOO_MANY_REQUESTS)
+    }
+
     fn send(&self, id: StreamId, message: &[u8]) -> bool {
+        let is_flooded = self.is_flooded();
         let is_read = self.link.access(|http, _| {
             let is_read = http.room(id) > 0;
             let kept = http.kept(id)?;
             let before = if is_read { 0 } else { kept.unread };
             kept.unread = before + message.len();
-            Some(before <= UNREAD_BYTES_MAX)
+            Some(before <= UNREAD_BYTES_MAX && !is_flooded)
         });
         if is_read == Some(true) {
             self.with_call(id, |http, out, call| {
                 grpc::send(http, id, call, out, |out| out.extend_from_slice(message));
             });
         } else if is_read == Some(false) {
-            self.end(id, Err(Status::fixed(Code::Unavailable, "the client does not read its answers")));
+            self.end(id, Err(not_reading()));
         }
         is_read == Some(true)
     }
 
     fn takes_events(&self) -> bool {
-        let has_room = self.has_room_for_events();
+        let has_room = self.has_room_for_events(UNREAD_BYTES_MAX);
         self.has_paused.set(self.has_paused.get() || !has_room);
         has_room
     }
@@ -493,6 +702,10 @@ impl ClientHandle for GrpcClient {
     }
 }
 
+fn not_reading() -> Status {
+    Status::fixed(Code::Unavailable, "the client does not read its answers")
+}
+
 /// Passes the response of a member to the client.
 struct ResponseForwarder {
     client: Rc<GrpcClient>,
@@ -500,10 +713,47 @@ struct ResponseForwarder {
     method: Method,
     /// Incomplete messages, if a namespace requires changes of the keys in them.
     gathered: Option<RefCell<MessageAssembler>>,
+    /// The memory for the data that the member may send, from the start of the response on.
+    reserved: OnceCell<Held>,
+}
+
+impl ResponseForwarder {
+    /// Reserves memory for a response that begins with `bytes`. The member's data can't be held back within its window.
+    fn reserve(&self, bytes: &[u8]) -> Result<Held, Status> {
+        let (client, window) = (&self.client, WINDOW as usize);
+        let length = bytes.first_chunk::<PREFIX_BYTES>().map(|[_, length @ ..]| u32::from_be_bytes(*length) as usize);
+        let length = length.unwrap_or(window);
+        let is_stream = matches!(self.method, Method::RangeStream | Method::Snapshot);
+        let needed = match self.gathered {
+            Some(_) if !is_stream => length,
+            _ if is_stream => window,
+            _ => length.min(window),
+        };
+        if client.is_flooded() {
+            return Err(not_reading());
+        }
+
+        // The result of a write isn't dropped, and clients that don't read block no client that does.
+        let responses = &client.accounts.responses;
+        let is_read_only = is_stream || self.method == Method::Range;
+        if !is_read_only || (responses.bytes() <= FREE_BYTES && needed <= window) {
+            return Ok(responses.hold(needed));
+        }
+        responses.try_hold(needed).ok_or(status::TOO_MANY_REQUESTS)
+    }
 }
 
 impl ResponseHandler for ResponseForwarder {
     fn data(&self, member_call: &MemberCall, bytes: &[u8]) {
+        if self.reserved.get().is_none() {
+            match self.reserve(bytes) {
+                Ok(held) => drop(self.reserved.set(held)),
+                Err(status) => return self.client.end(self.id, Err(status)),
+            }
+        } else if self.client.is_flooded() {
+            return self.client.end(self.id, Err(not_reading()));
+        }
+
         if let (Some(gathered), Some(namespace)) = (&self.gathered, &*self.client.shared.namespace) {
             gathered.borrow_mut().add(bytes, |message| {
                 let mut outside = Vec::new();
@@ -521,8 +771,9 @@ impl ResponseHandler for ResponseForwarder {
                 }
             });
         }
-        let waits = self.client.link.with(|http, _| {
-            let waits = http.room(self.id) == 0;
+        let waits = self.client.link.with(|http, out| {
+            // A client can have large windows, and still not read its socket.
+            let waits = http.room(self.id) == 0 || out.len() > SOCKET_OUTPUT_BYTES_MAX;
             if waits && let Some(CallStage::Passing(_, waiting)) = http.kept(self.id).map(|kept| &mut kept.state) {
                 *waiting = true;
                 http.more(self.id);

@@ -1,17 +1,22 @@
-//! Renewal of leases for clients of the gRPC proxy. Clients that renew the same lease share a renewal at a member.
+//! Renewal of leases for clients of the gRPC proxy. Clients without a token that renew the same lease share a renewal at a
+//! member.
 //!
-//! A response is reused for a tenth of the lease's TTL. Otherwise a lease is renewed whenever a client requests it. If
-//! a member doesn't respond, the renewal is repeated on another connection.
+//! 1. A response is reused for a tenth of the lease's TTL, but only for streams that a member has accepted without a token.
+//!    Otherwise a lease is renewed whenever a client requests it.
+//! 2. A stream with a token shares nothing. The member checks the permission for each renewal, and ends the whole stream if
+//!    it is missing.
+//! 3. If a member doesn't respond, the renewal is repeated on another connection.
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::rc::{Rc, Weak};
 use std::time::{Duration, Instant};
 
 use glommio::timer::Timer;
 
+use super::account::Held;
 use super::link::ClientHandle;
-use super::members::{MemberCall, MemberConnections, ResponseHandler};
+use super::members::{MEMBER_TIMEOUT, MemberCall, MemberConnections, ResponseHandler};
 use crate::api::v3::method::Method;
 use crate::api::v3::proto::{number_in, push_number};
 use crate::api::v3::status::{self, Code, Status};
@@ -24,15 +29,34 @@ const FRESH_PART: u32 = 10;
 
 /// How often renewals without a response are checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// If a member doesn't respond within this time, it may be paused or unreachable, and its connection isn't used for new
-/// calls.
-const MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
 /// A renewal fails after this time, as in a member with default settings.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(7);
+/// Maximum number of renewals on a stream that the member hasn't answered. With 1,000, it would end the stream of all clients.
+const UNANSWERED_MAX: usize = 900;
+/// Renewals of a stream beyond this number wait for those of other streams.
+const PROMPT_RENEWALS_MAX: usize = 100;
+/// Size of a renewal in memory.
+const RENEWAL_BYTES: usize = 256;
+
+/// A renewal that a client has requested.
+struct Renewal {
+    client: Rc<dyn ClientHandle>,
+    stream: StreamId,
+    /// Whether the stream has more than [`PROMPT_RENEWALS_MAX`] renewals in progress.
+    is_bulk: bool,
+    _held: Held,
+}
+
+impl Renewal {
+    fn answer(self, message: &[u8]) {
+        self.client.send(self.stream, message);
+        self.client.renewed(self.stream);
+    }
+}
 
 struct LeaseRenewals {
     /// The clients that wait for a response.
-    waiting: Vec<(Rc<dyn ClientHandle>, StreamId)>,
+    waiting: Vec<Renewal>,
     /// When the first client in `waiting` has started to wait.
     since: Instant,
     /// The last response, and until when it can be reused.
@@ -45,14 +69,20 @@ struct RenewalState {
     leases: BTreeMap<i64, LeaseRenewals>,
     /// Number of leases at which unused ones are removed.
     prune_at: usize,
-    /// The open streams of clients, with the numbers of the clients.
-    streams: BTreeSet<(u64, StreamId)>,
+    /// The open streams of clients, with the numbers of the clients, and whether a member has accepted them.
+    streams: BTreeMap<(u64, StreamId), bool>,
     /// Leases with waiting clients, oldest first, as [`LeaseRenewals::since`] and the ID. May contain leases that were
     /// renewed in the meantime.
     unanswered: VecDeque<(Instant, i64)>,
+    /// The entries of `unanswered` that weren't sent on `call` yet, by [`Renewal::is_bulk`].
+    unsent: [VecDeque<(Instant, i64)>; 2],
+    /// The last response while renewals were unsent. Waiting for a member that makes progress causes no timeout.
+    busy_at: Option<Instant>,
+    /// Number of renewals on `call` without a response.
+    in_progress: usize,
     /// Whether a task checks `unanswered`.
     is_checking: bool,
-    /// The stream to a member, and when it was opened.
+    /// The stream to a member, and when it was opened or last had a response.
     call: Option<(MemberCall, Instant)>,
     is_connecting: bool,
     /// Why the last member did not respond.
@@ -60,14 +90,14 @@ struct RenewalState {
     gathered: MessageAssembler,
 }
 
-/// All groups, by the metadata that their clients send.
+/// Finds the group for a client's stream.
 pub struct RenewalGroups {
-    all: RefCell<BTreeMap<Metadata, Weak<RenewalGroup>>>,
+    /// The groups for streams without a token, by [`Metadata::needs_leader`].
+    shared: [Rc<RenewalGroup>; 2],
     members: Rc<MemberConnections>,
 }
 
-/// The renewals of all clients that send the same metadata, such as the token. A member would treat these clients
-/// equally, so they can share a stream to it.
+/// The renewals on one stream to a member.
 pub struct RenewalGroup {
     members: Rc<MemberConnections>,
     metadata: Metadata,
@@ -77,59 +107,91 @@ pub struct RenewalGroup {
 
 impl RenewalGroups {
     pub fn new(members: &Rc<MemberConnections>) -> Self {
-        Self { all: RefCell::default(), members: Rc::clone(members) }
+        let group = |needs_leader| RenewalGroup::new(members, Metadata { needs_leader, ..Metadata::default() });
+        Self { shared: [false, true].map(group), members: Rc::clone(members) }
     }
 
-    /// Returns the group for this metadata.
-    pub fn of(&self, metadata: Metadata) -> Rc<RenewalGroup> {
-        let mut all = self.all.borrow_mut();
-        if let Some(renewals) = all.get(&metadata).and_then(Weak::upgrade) {
-            return renewals;
+    /// Returns the group for a stream with this metadata.
+    pub fn of(&self, metadata: &Metadata) -> Rc<RenewalGroup> {
+        match metadata.token {
+            None => Rc::clone(&self.shared[usize::from(metadata.needs_leader)]),
+            Some(_) => RenewalGroup::new(&self.members, metadata.clone()),
         }
-        all.retain(|_, renewals| renewals.strong_count() > 0);
-        let renewals = Rc::new_cyclic(|me| RenewalGroup {
-            members: Rc::clone(&self.members),
-            metadata: metadata.clone(),
-            me: Weak::clone(me),
-            state: RefCell::default(),
-        });
-        all.insert(metadata, Rc::downgrade(&renewals));
-        renewals
     }
 }
 
 impl RenewalGroup {
-    /// Renews a lease for a client.
-    pub fn renew(&self, client: &Rc<dyn ClientHandle>, stream: StreamId, message: &[u8]) {
-        let id = match number_in(message, 1) {
-            Ok(id) => id,
-            Err(error) => return client.end(stream, Err(error.into())),
-        };
+    fn new(members: &Rc<MemberConnections>, metadata: Metadata) -> Rc<Self> {
+        let members = Rc::clone(members);
+        Rc::new_cyclic(|me| Self { members, metadata, me: Weak::clone(me), state: RefCell::default() })
+    }
+
+    /// Renews a lease for a client, whose stream has `in_progress` renewals with this one.
+    ///
+    /// # Errors
+    /// The message is invalid or there are too many renewals, and the stream must end.
+    pub fn renew(
+        self: &Rc<Self>,
+        client: &Rc<dyn ClientHandle>,
+        stream: StreamId,
+        in_progress: usize,
+        message: &[u8],
+    ) -> Result<(), Status> {
+        let (id, key) = (number_in(message, 1)?, (client.number(), stream));
+        let is_bulk = in_progress > PROMPT_RENEWALS_MAX;
+        let renewal = Renewal { client: Rc::clone(client), stream, is_bulk, _held: client.hold(RENEWAL_BYTES)? };
+
+        let is_accepted = *self.state.borrow_mut().streams.entry(key).or_default();
+        match self.fresh_answer(id) {
+            None => self.request(id, renewal),
+            Some(answer) if is_accepted => renewal.answer(&answer),
+            Some(_) => {
+                let me = Rc::clone(self);
+                glommio::spawn_local(async move {
+                    let is_accepted = me.members.accepts(&me.metadata).await;
+                    if !me.state.borrow_mut().set_accepted(&renewal, is_accepted) {
+                        return;
+                    }
+                    match me.fresh_answer(id).filter(|_| is_accepted) {
+                        Some(answer) => renewal.answer(&answer),
+                        None => me.request(id, renewal),
+                    }
+                })
+                .detach();
+            }
+        }
+        Ok(())
+    }
+
+    /// The last response for a lease, if it can be reused.
+    fn fresh_answer(&self, id: i64) -> Option<Vec<u8>> {
+        let state = self.state.borrow();
+        state.leases.get(&id).filter(|lease| lease.fresh_until > clock::monotonic()).map(|lease| lease.answer.clone())
+    }
+
+    /// Lets a client wait for the member's next response for a lease.
+    fn request(&self, id: i64, renewal: Renewal) {
         let now = clock::monotonic();
         let mut state = self.state.borrow_mut();
-        state.streams.insert((client.number(), stream));
         if state.leases.len() >= state.prune_at {
             state.leases.retain(|_, lease| !lease.waiting.is_empty() || lease.fresh_until > now);
             state.prune_at = 2 * state.leases.len() + 100;
         }
-        if let Some(lease) = state.leases.get(&id).filter(|lease| lease.fresh_until > now) {
-            let answer = lease.answer.clone();
-            drop(state);
-            client.send(stream, &answer);
-            return client.renewed(stream);
-        }
+
         let lease = state.leases.entry(id).or_insert_with(|| LeaseRenewals {
             waiting: Vec::new(),
             since: now,
             answer: Vec::new(),
             fresh_until: now,
         });
-        lease.waiting.push((Rc::clone(client), stream));
+        let queue = usize::from(renewal.is_bulk);
+        lease.waiting.push(renewal);
         if lease.waiting.len() == 1 {
             lease.since = now;
             state.unanswered.push_back((now, id));
-            if let Some((call, _)) = &state.call {
-                call.send(|out| push_number(out, 1, id.cast_unsigned()));
+            if state.call.is_some() {
+                state.unsent[queue].push_back((now, id));
+                state.send_requests();
             }
             drop(state);
             self.connect_if_needed();
@@ -146,6 +208,7 @@ impl RenewalGroup {
             idle = state.call.take();
             state.gathered = MessageAssembler::default();
             state.unanswered.clear();
+            state.unsent = Default::default();
             state.leases.clear();
         }
         drop(state);
@@ -171,10 +234,9 @@ impl RenewalGroup {
                     call.cancel();
                 }
                 Ok(call) => {
-                    for (_, id) in state.unanswered.iter().filter(|entry| state.is_unanswered(**entry)) {
-                        call.send(|out| push_number(out, 1, id.cast_unsigned()));
-                    }
+                    (state.unsent, state.in_progress) = ([VecDeque::new(), state.unanswered.clone()], 0);
                     state.call = Some((call, clock::monotonic()));
+                    state.send_requests();
                 }
                 Err(status) => state.failure = Some(status),
             }
@@ -193,7 +255,9 @@ impl RenewalGroup {
                 Timer::new(CHECK_INTERVAL).await;
                 let now = clock::monotonic();
                 let mut state = me.state.borrow_mut();
-                let late = state.take_unanswered(now.checked_sub(RENEWAL_TIMEOUT));
+                let until =
+                    now.checked_sub(RENEWAL_TIMEOUT).filter(|until| state.busy_at.is_none_or(|at| at <= *until));
+                let late = state.take_unanswered(until);
                 let failure = state.failure.clone().unwrap_or(status::TIMEOUT);
                 let oldest = state.unanswered.front().map(|(since, _)| *since);
                 state.is_checking = oldest.is_some();
@@ -203,7 +267,7 @@ impl RenewalGroup {
                     state.gathered = MessageAssembler::default();
                 }
                 drop(state);
-                for (client, stream) in late {
+                for Renewal { client, stream, .. } in late {
                     client.end(stream, Err(failure.clone()));
                 }
                 if let Some((call, _)) = silent {
@@ -223,17 +287,24 @@ impl RenewalGroup {
     fn receive(&self, message: &[u8]) {
         let (Ok(id), Ok(seconds)) = (number_in(message, 2), number_in(message, 3)) else { return };
         let mut state = self.state.borrow_mut();
+        let now = clock::monotonic();
+        state.in_progress = state.in_progress.saturating_sub(1);
+        state.call.iter_mut().for_each(|(_, heard)| *heard = now);
+        if state.unsent.iter().any(|queue| !queue.is_empty()) {
+            state.busy_at = Some(now);
+        }
+        state.send_requests();
+
         let Some(lease) = state.leases.get_mut(&id) else { return };
-        message.clone_into(&mut lease.answer);
-        let ttl = Duration::from_secs(u64::try_from(seconds).unwrap_or(0));
-        lease.fresh_until = clock::monotonic() + ttl / FRESH_PART;
-        let waiting = std::mem::take(&mut lease.waiting);
+        if self.metadata.token.is_none() {
+            message.clone_into(&mut lease.answer);
+            lease.fresh_until = now + Duration::from_secs(u64::try_from(seconds).unwrap_or(0)) / FRESH_PART;
+        }
+        let mut waiting = std::mem::take(&mut lease.waiting);
+        waiting.retain(|renewal| state.set_accepted(renewal, true));
         state.failure = None;
         drop(state);
-        for (client, stream) in waiting {
-            client.send(stream, message);
-            client.renewed(stream);
-        }
+        waiting.into_iter().for_each(|renewal| renewal.answer(message));
     }
 }
 
@@ -261,13 +332,31 @@ impl ResponseHandler for RenewalGroup {
         }
         let waiting = state.take_unanswered(Some(clock::monotonic()));
         drop(state);
-        for (client, stream) in waiting {
+        for Renewal { client, stream, .. } in waiting {
             client.end(stream, Err(status.clone()));
         }
     }
 }
 
 impl RenewalState {
+    /// Records whether a member has accepted the stream of a renewal. Returns false if the stream has ended.
+    fn set_accepted(&mut self, renewal: &Renewal, is_accepted: bool) -> bool {
+        self.streams.get_mut(&(renewal.client.number(), renewal.stream)).map(|known| *known = is_accepted).is_some()
+    }
+
+    /// Sends waiting renewals to the member, as far as [`UNANSWERED_MAX`] allows.
+    fn send_requests(&mut self) {
+        let Some((call, _)) = &self.call else { return };
+        while self.in_progress < UNANSWERED_MAX
+            && let Some(entry @ (_, id)) = self.unsent.iter_mut().find_map(VecDeque::pop_front)
+        {
+            if self.is_unanswered(entry) {
+                call.send(|out| push_number(out, 1, id.cast_unsigned()));
+                self.in_progress += 1;
+            }
+        }
+    }
+
     /// Whether clients still wait for the response to an entry of [`RenewalState::unanswered`].
     fn is_unanswered(&self, (since, id): (Instant, i64)) -> bool {
         self.leases.get(&id).is_some_and(|lease| lease.since == since && !lease.waiting.is_empty())
@@ -275,7 +364,7 @@ impl RenewalState {
 
     /// Removes the leases whose clients have waited since `until` or longer, and returns these clients. Also removes
     /// outdated entries from the start of `unanswered`.
-    fn take_unanswered(&mut self, until: Option<Instant>) -> Vec<(Rc<dyn ClientHandle>, StreamId)> {
+    fn take_unanswered(&mut self, until: Option<Instant>) -> Vec<Renewal> {
         let mut taken = Vec::new();
         while let Some(&(since, id)) = self.unanswered.front() {
             if self.is_unanswered((since, id)) {

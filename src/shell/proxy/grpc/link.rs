@@ -13,6 +13,7 @@ use std::time::Instant;
 
 use futures_lite::AsyncWrite as _;
 
+use super::account::Held;
 use crate::api::v3::status::Status;
 use crate::shell::host::clock;
 use crate::shell::host::notify::Notify;
@@ -62,6 +63,16 @@ impl<T: Default> Http2Link<T> {
         act(&mut self.http.borrow_mut(), &mut self.out.borrow_mut())
     }
 
+    /// Size of the output that waits for the socket or for flow-control windows.
+    pub fn unsent_bytes(&self) -> usize {
+        self.out.borrow().len() - self.sent.get() + self.http.borrow().waiting_bytes()
+    }
+
+    /// Seconds since the start of the connection, which is the time of [`Http2Connection`].
+    pub fn second(&self) -> u32 {
+        self.begun.elapsed().as_secs() as u32
+    }
+
     /// Removes the output that wasn't sent yet.
     pub fn take_output(&self) -> Vec<u8> {
         let mut out = self.out.take();
@@ -75,20 +86,20 @@ impl<T: Default> Http2Link<T> {
     /// The peer has violated the protocol. The error contains an
     /// [`Http2Error`](crate::wire::http2::connection::Http2Error), and the output ends with a GOAWAY frame.
     pub fn take<'i>(&self, input: &'i [u8]) -> io::Result<(usize, Http2Event<'i, T>)> {
-        let second = self.begun.elapsed().as_secs() as u32;
-        let taken = self.http.borrow_mut().take(input, second, &mut self.out.borrow_mut());
+        let taken = self.http.borrow_mut().take(input, self.second(), &mut self.out.borrow_mut());
         taken.map_err(|broken| io::Error::new(io::ErrorKind::InvalidData, broken))
     }
 
-    /// Sends the output until data was received and added to `input`, or the task was woken. Returns false at the end of
-    /// the stream.
+    /// Sends the output until data was received and added to `input`, a large output was sent, or the task was woken. Without
+    /// `input`, nothing is received. Returns false at the end of the stream.
     ///
     /// # Errors
     /// The error of the stream.
-    pub async fn exchange(&self, stream: &mut Stream, input: &mut Vec<u8>) -> io::Result<bool> {
+    pub async fn exchange(&self, stream: &mut Stream, mut input: Option<&mut Vec<u8>>) -> io::Result<bool> {
         let mut woken = pin!(self.wake.wait());
         poll_fn(|context| {
             let mut out = self.out.borrow_mut();
+            let was_high = out.len() - self.sent.get() >= OUT_HIGH_BYTES;
             while self.sent.get() < out.len() {
                 match Pin::new(&mut *stream).poll_write(context, &out[self.sent.get()..]) {
                     Poll::Ready(Ok(0)) => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
@@ -103,11 +114,16 @@ impl<T: Default> Http2Link<T> {
                     *out = Vec::new();
                 }
             }
-            let is_read = !self.serves || out.len() - self.sent.get() < OUT_HIGH_BYTES;
+            let is_high = out.len() - self.sent.get() >= OUT_HIGH_BYTES;
             drop(out);
-            if is_read && let Poll::Ready(read) = poll_receive(stream, context, |bytes| input.extend_from_slice(bytes))
+
+            if let Some(input) = input.as_mut().filter(|_| !(self.serves && is_high))
+                && let Poll::Ready(read) = poll_receive(stream, context, |bytes| input.extend_from_slice(bytes))
             {
                 return Poll::Ready(read.map(|bytes| bytes > 0));
+            }
+            if was_high && !is_high {
+                return Poll::Ready(Ok(true));
             }
             woken.as_mut().poll(context).map(|()| Ok(true))
         })
@@ -119,13 +135,18 @@ impl<T: Default> Http2Link<T> {
 pub trait ClientHandle {
     /// The number that identifies the client in this process.
     fn number(&self) -> u64;
+    /// Counts the memory of a watch or a renewal.
+    ///
+    /// # Errors
+    /// The client, or all clients together, have too many.
+    fn hold(&self, bytes: usize) -> Result<Held, Status>;
     /// Sends a message on a stream. Returns false if the client doesn't read its messages or has left. The stream has
     /// ended in this case.
     fn send(&self, id: StreamId, message: &[u8]) -> bool;
     /// Whether the client can receive events. If not, [`WatchGroup::resume`](super::watches::WatchGroup::resume) is
     /// called later.
     fn takes_events(&self) -> bool;
-    /// Sends the events of a watch, in one or more messages.
+    /// Sends the events of a watch, in one or more messages. Never ends the stream.
     fn send_events(&self, id: StreamId, parts: &[Vec<u8>]);
     fn end(&self, id: StreamId, outcome: Result<(), Status>);
     /// Reports that a lease renewal on a stream is complete.

@@ -11,8 +11,10 @@ use std::time::Duration;
 use futures_channel::oneshot::Sender;
 use glommio::sync::Semaphore;
 
+use super::account::Held;
 use super::link::Http2Link;
 use crate::api::v3::method::Method;
+use crate::api::v3::proto::{push_bytes, push_number};
 use crate::api::v3::status::{Code, Status};
 use crate::config::url::Url;
 use crate::shell::host::clock;
@@ -27,7 +29,9 @@ use crate::wire::http2::frame::StreamId;
 use crate::wire::http2::head::Http2Head;
 
 /// Flow-control window for a response.
-const WINDOW: u32 = 256 << 10;
+pub const WINDOW: u32 = 256 << 10;
+/// If a member doesn't answer a small request within this time, it may be paused or unreachable.
+pub const MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
 /// If a member with open calls sends nothing for this time, it receives a ping. The connection is closed if the member
 /// then sends nothing for the same time again.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
@@ -39,7 +43,23 @@ pub trait ResponseHandler {
     fn ended(&self, outcome: Result<(), Status>);
 }
 
-type MemberConnection = Http2Link<Option<Rc<dyn ResponseHandler>>>;
+/// The state of a stream to a member.
+#[derive(Default)]
+struct MemberStream {
+    handler: Option<Rc<dyn ResponseHandler>>,
+    /// The memory of a request that waits for a flow-control window.
+    request: Option<Held>,
+}
+
+impl MemberStream {
+    fn end(self, outcome: Result<(), Status>) {
+        if let Some(handler) = self.handler {
+            handler.ended(outcome);
+        }
+    }
+}
+
+type MemberConnection = Http2Link<MemberStream>;
 
 /// A call in progress.
 #[derive(Clone)]
@@ -53,11 +73,22 @@ impl MemberCall {
         self.member.with(|http, out| http.send(self.stream, out, |out| push_message(out, encode)));
     }
 
-    /// Sends the only message of a request and closes this side.
-    pub fn send_last(&self, message: &[u8]) {
+    /// Whether a message would be sent without waiting for a flow-control window.
+    pub fn has_room(&self) -> bool {
+        self.member.access(|http, _| http.room(self.stream) > 0)
+    }
+
+    /// Sends the only message of a request and closes this side. `held` is dropped when the member has accepted the data.
+    pub fn send_last(&self, message: &[u8], held: Option<Held>) {
         self.member.with(|http, out| {
             http.send(self.stream, out, |out| push_message(out, |out| out.extend_from_slice(message)));
-            http.finish(self.stream, out);
+            if http.room(self.stream) > 0 {
+                http.finish(self.stream, out);
+            } else if let Some(kept) = http.kept(self.stream) {
+                // `process_events` closes this side.
+                kept.request = held;
+                http.more(self.stream);
+            }
         });
     }
 
@@ -104,7 +135,7 @@ impl MemberConnections {
         let (member, is_secure) = self.connections.borrow().iter().find(has_room).cloned()?;
         let put_head = if is_secure { grpc_call::put_secure_head } else { grpc_call::put_head };
         let stream = member.with(|http, out| {
-            http.ask(Some(Rc::clone(handler)), out, |fields| {
+            http.ask(MemberStream { handler: Some(Rc::clone(handler)), request: None }, out, |fields| {
                 put_head(fields, method.path().as_bytes(), b"etcd", metadata)
             })
         });
@@ -147,10 +178,39 @@ impl MemberConnections {
     /// # Errors
     /// The error status of the response.
     pub async fn ask(self: &Rc<Self>, method: Method, message: &[u8]) -> Result<Vec<u8>, Status> {
+        self.ask_with(&Metadata::default(), method, message).await
+    }
+
+    /// Performs a call with the metadata of a client.
+    ///
+    /// # Errors
+    /// The error status of the response, or `Unavailable` after [`MEMBER_TIMEOUT`].
+    pub async fn ask_for(self: &Rc<Self>, metadata: &Metadata, method: Method, message: &[u8]) -> CallResult {
+        let answer = async { Ok(self.ask_with(metadata, method, message).await) };
+        let timeout = |_| Err(Status::fixed(Code::Unavailable, "no member answers"));
+        transfer::limited(MEMBER_TIMEOUT, answer).await.unwrap_or_else(timeout)
+    }
+
+    /// Whether a member accepts the token in `metadata` now, or needs none. A stream to a member keeps the login with which it
+    /// began, so it proves nothing about a client that joins it later.
+    pub async fn accepts(self: &Rc<Self>, metadata: &Metadata) -> bool {
+        // All versions of etcd check the token of a `RangeRequest`. This one is `serializable` and `count_only`.
+        let mut range = Vec::new();
+        push_bytes(&mut range, 1, b"\0");
+        push_number(&mut range, 7, 1);
+        push_number(&mut range, 9, 1);
+        match self.ask_for(metadata, Method::Range, &range).await {
+            Ok(_) => true,
+            Err(status) => status.code == Code::PermissionDenied && metadata.token.is_some(),
+        }
+    }
+
+    async fn ask_with(self: &Rc<Self>, metadata: &Metadata, method: Method, message: &[u8]) -> CallResult {
         let (sender, receiver) = futures_channel::oneshot::channel();
         let own: Rc<dyn ResponseHandler> =
             Rc::new(OwnCall { sender: Cell::new(Some(sender)), answer: RefCell::default() });
-        self.call(method, &Metadata::default(), &own).await?.send_last(message);
+        let call = CancelOnDrop(self.call(method, metadata, &own).await?);
+        call.0.send_last(message, None);
         receiver.await.unwrap_or_else(|_| Err(closed()))
     }
 
@@ -185,13 +245,22 @@ impl MemberConnections {
         self.connections.borrow_mut().retain(|(other, _)| !Rc::ptr_eq(other, &member));
         let open = member.access(|http, _| http.streams_where(|_| true));
         for stream in open {
-            let kept = member.access(|http, out| http.let_go(stream, out)).flatten();
-            kept.into_iter().for_each(|handler| handler.ended(Err(closed())));
+            let kept = member.access(|http, out| http.let_go(stream, out));
+            kept.into_iter().for_each(|kept| kept.end(Err(closed())));
         }
     }
 }
 
 type CallResult = Result<Vec<u8>, Status>;
+
+/// Cancels a call whose caller has given up.
+struct CancelOnDrop(MemberCall);
+
+impl Drop for CancelOnDrop {
+    fn drop(&mut self) {
+        self.0.cancel();
+    }
+}
 
 /// Collects the response to a call of the proxy itself.
 struct OwnCall {
@@ -230,7 +299,7 @@ async fn process_events(
         let left = SILENCE_MAX.saturating_sub(heard.elapsed());
         let exchanged = match left.is_zero() {
             true => Err(io::ErrorKind::TimedOut.into()),
-            false => transfer::limited(left, member.exchange(stream, &mut input)).await,
+            false => transfer::limited(left, member.exchange(stream, Some(&mut input))).await,
         };
         if exchanged.is_err() || input.len() > before {
             heard = clock::monotonic();
@@ -258,11 +327,11 @@ async fn process_events(
                 Http2Event::Head { stream, is_over: true } => {
                     let (outcome, kept) =
                         member.access(|http, out| (grpc_call::outcome(http.head()), http.let_go(stream, out)));
-                    kept.flatten().into_iter().for_each(|handler| handler.ended(outcome.clone()));
+                    kept.into_iter().for_each(|kept| kept.end(outcome.clone()));
                 }
                 Http2Event::Head { .. } => {}
                 Http2Event::Data { stream, bytes, is_over } => {
-                    let handler = member.access(|http, _| http.kept(stream).and_then(|kept| kept.clone()));
+                    let handler = member.access(|http, _| http.kept(stream).and_then(|kept| kept.handler.clone()));
                     if let Some(handler) = handler {
                         handler.data(&MemberCall { member: Rc::clone(member), stream }, bytes);
                         if is_over {
@@ -272,11 +341,16 @@ async fn process_events(
                         }
                     }
                 }
-                Http2Event::Reset { kept, .. } => (*kept).into_iter().for_each(|handler| handler.ended(Err(closed()))),
+                Http2Event::Reset { kept, .. } => kept.end(Err(closed())),
             }
         }
         input.drain(..at);
-        member.access(|http, out| http.pump(out, usize::MAX));
+        member.access(|http, out| {
+            while let Some(sent) = http.pump(out, usize::MAX) {
+                http.kept(sent).into_iter().for_each(|kept| kept.request = None);
+                http.finish(sent, out);
+            }
+        });
         glommio::yield_if_needed().await;
     }
 }

@@ -1,6 +1,7 @@
 //! `ringd grpc-proxy start`: passes calls of the v3 API to members. Equal watches and lease renewals of different
 //! clients share a request.
 
+mod account;
 mod client;
 mod leases;
 mod link;
@@ -17,6 +18,7 @@ use std::time::Duration;
 use futures_lite::FutureExt as _;
 
 use super::endpoints::{self, resolve_listener};
+use super::memory::{ConnectionMemory, ProxyMemory};
 use crate::api::health;
 use crate::api::v3::namespace::Namespace;
 use crate::config::Timeouts;
@@ -24,9 +26,9 @@ use crate::config::commands::{GrpcProxy, split};
 use crate::config::url::ListenAddress;
 use crate::metrics;
 use crate::shell::boot::StartError;
+use crate::shell::boot::memory::MemoryBudget;
 use crate::shell::host::clock;
 use crate::shell::host::process;
-use crate::shell::net::budget::Bodies;
 use crate::shell::net::headers::DateHeader;
 use crate::shell::net::listen::{Audience, ListenProtocol, Listener, open_all};
 use crate::shell::net::stream::Stream;
@@ -41,8 +43,6 @@ use members::MemberConnections;
 use state::GrpcProxyState;
 use watches::WatchGroups;
 
-/// Maximum size of all incomplete requests together.
-const BODIES_BYTES_MAX: u64 = 256 << 20;
 /// A client that acknowledges nothing for this time is disconnected.
 const SILENCE_LIMIT: Duration = Duration::from_secs(60);
 /// Timeouts for requests with HTTP/1.1, as in members.
@@ -100,7 +100,7 @@ pub async fn start(settings: &GrpcProxy) -> Result<(), StartError> {
         namespace,
         members,
         http_tls,
-        bodies: Bodies::new(BODIES_BYTES_MAX),
+        memory: ProxyMemory::start(&MemoryBudget::of_proxy(None)),
         date: DateHeader::default(),
         last_client: Cell::new(0),
         clients: Cell::new(0),
@@ -152,15 +152,15 @@ async fn accept(shared: Rc<GrpcProxyState>, mut listener: Listener, audience: Au
         shared.clients.set(shared.clients.get() + 1);
         glommio::spawn_local(async move {
             socket.watch_peer(SILENCE_LIMIT);
-            let serving = async {
+            let serving = async |memory: &ConnectionMemory| {
                 if let Some(stream) = tls::handshake::accept(&protocol, socket, TIMEOUTS.idle_limit()).await {
                     stream.send_at_once();
-                    if let Err(error) = serve(&shared, stream, audience).await {
+                    if let Err(error) = serve(&shared, stream, audience, memory).await {
                         tracing::debug!(%error, "a connection ended");
                     }
                 }
             };
-            if std::panic::AssertUnwindSafe(serving).catch_unwind().await.is_err() {
+            if std::panic::AssertUnwindSafe(shared.memory.serve(serving)).catch_unwind().await.is_err() {
                 tracing::error!("a connection's task panicked; the connection was dropped");
             }
             shared.clients.set(shared.clients.get() - 1);
@@ -195,9 +195,14 @@ impl TextRequest {
 
 /// Serves a connection. HTTP/1.1 is only available for health checks and metrics, and HTTP/2 only for calls, which listeners for
 /// monitors don't accept.
-async fn serve(shared: &Rc<GrpcProxyState>, stream: Stream, audience: Audience) -> io::Result<()> {
+async fn serve(
+    shared: &Rc<GrpcProxyState>,
+    stream: Stream,
+    audience: Audience,
+    memory: &ConnectionMemory,
+) -> io::Result<()> {
     let limits = RequestLimits { heads: Limits::default(), timeouts: TIMEOUTS };
-    let mut connection = ClientConnection::new(stream, limits, &shared.bodies);
+    let mut connection = ClientConnection::new(stream, limits, &shared.memory.bodies);
     loop {
         let arrival = connection.next(|_| BodyLimit::Nothing, |request, _| TextRequest::new(request)).await?;
         let keep_alive = match arrival {
@@ -211,7 +216,7 @@ async fn serve(shared: &Rc<GrpcProxyState>, stream: Stream, audience: Audience) 
                 false
             }
             Arrival::Http2 => {
-                client::serve(shared, connection.stream, connection.input.unread().to_vec()).await;
+                client::serve(shared, connection.stream, connection.input.unread().to_vec(), memory).await;
                 return Ok(());
             }
             Arrival::Refused | Arrival::TooManyBodies => false,

@@ -29,15 +29,16 @@ use crate::config::url::Url;
 use crate::core::membership::Member;
 use crate::metrics::ProxyMetrics;
 use crate::shell::boot::StartError;
+use crate::shell::boot::memory::MemoryBudget;
 use crate::shell::boot::role;
 use crate::shell::host::clock;
 use crate::shell::host::random::random_u64;
-use crate::shell::net::budget::Bodies;
 use crate::shell::net::headers::{CorsLayer, DateHeader};
 use crate::shell::net::listen::{ListenProtocol, Listener, open_all, spoken_at};
 use crate::shell::net::tls::files::{TlsContext, TlsPurpose};
 use crate::shell::net::tls::worker::HandshakeWorker;
 use crate::shell::net::{http_client, tls, transfer};
+use crate::shell::proxy::memory::{ConnectionMemory, ProxyMemory};
 use crate::shell::proxy::requests::RequestLimits;
 use upstream::{HttpProxy, Pool};
 
@@ -91,7 +92,7 @@ pub async fn start(config: &Config) -> Result<(), StartError> {
         limits: RequestLimits { heads: config.limits, timeouts: config.timeouts },
         call_bytes_max: config.v3_limits.json_bytes_max() as u64,
         connections_max: usize::try_from(config.connections_max).unwrap_or(usize::MAX),
-        bodies: Bodies::new(config.ceilings.bodies),
+        memory: ProxyMemory::start(&MemoryBudget::of_proxy(Some(config))),
         cors: CorsLayer::new(config),
         date: DateHeader::default(),
         director: RefCell::new(Director::new(config.proxy.failure_wait)),
@@ -248,7 +249,7 @@ async fn accept(proxy: Rc<HttpProxy>, mut listener: Listener) {
         let (proxy, protocol) = (Rc::clone(&proxy), listener.protocol.clone());
         proxy.connections.set(open + 1);
         glommio::spawn_local(async move {
-            let serving = async {
+            let serving = async |_: &ConnectionMemory| {
                 // Refused clients receive a plain response, because a TLS handshake would be as expensive as a request.
                 let protocol = if refuse { &ListenProtocol::Plain } else { &protocol };
                 let idle_limit = proxy.limits.timeouts.idle_limit();
@@ -256,7 +257,7 @@ async fn accept(proxy: Rc<HttpProxy>, mut listener: Listener) {
                     serve::serve(&proxy, stream, refuse).await;
                 }
             };
-            let served = AssertUnwindSafe(serving).catch_unwind().await;
+            let served = AssertUnwindSafe(proxy.memory.serve(serving)).catch_unwind().await;
             if served.is_err() {
                 tracing::error!("a connection's task panicked; the connection was dropped");
             }

@@ -73,7 +73,7 @@ enum Sent {
 /// Serves a client until one side closes the connection. `refuse` is set if there are too many clients.
 pub async fn serve(proxy: &Rc<HttpProxy>, stream: Stream, refuse: bool) {
     stream.send_at_once();
-    let mut connection = ClientConnection::new(stream, proxy.limits, &proxy.bodies);
+    let mut connection = ClientConnection::new(stream, proxy.limits, &proxy.memory.bodies);
     let ended = if refuse {
         connection.out.extend_from_slice(TOO_MANY_CONNECTIONS);
         connection.finish().await

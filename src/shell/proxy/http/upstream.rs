@@ -17,13 +17,13 @@ use crate::api::proxy::Director;
 use crate::config::joining::ProxySettings;
 use crate::config::url::Url;
 use crate::metrics::ProxyMetrics;
-use crate::shell::net::budget::Bodies;
 use crate::shell::net::dial;
 use crate::shell::net::headers::{CorsLayer, DateHeader};
 use crate::shell::net::input::Input;
 use crate::shell::net::stream::Stream;
 use crate::shell::net::tls::files::TlsContext;
 use crate::shell::net::transfer::{limited, poll_receive, within};
+use crate::shell::proxy::memory::ProxyMemory;
 use crate::shell::proxy::requests::RequestLimits;
 
 /// Minimum time between log messages about requests that can't be passed on.
@@ -47,7 +47,7 @@ pub struct HttpProxy {
     /// Maximum size of a request to the JSON API for v3.
     pub call_bytes_max: u64,
     pub connections_max: usize,
-    pub bodies: Rc<Bodies>,
+    pub memory: Rc<ProxyMemory>,
     pub cors: CorsLayer,
     pub date: DateHeader,
     pub director: RefCell<Director>,
