@@ -128,16 +128,21 @@ pub fn push_user(name: &str, user: &UserRecord<'_>, out: &mut Vec<u8>) {
 #[must_use]
 pub fn read_user<'a>(name: &[u8], changed: AuthRevision, bytes: &'a [u8]) -> Option<UserRecord<'a>> {
     let (mut found_name, mut password, mut roles) = (&b""[..], &b""[..], Vec::new());
+    let mut options = &b""[..];
     for_each_field(bytes, |field, value| match (field, value) {
         (1, FieldValue::Bytes(bytes)) => found_name = bytes,
         (2, FieldValue::Bytes(bytes)) => password = bytes,
+        (4, FieldValue::Bytes(bytes)) => options = bytes,
         (3, FieldValue::Bytes(bytes)) => roles.push(std::str::from_utf8(bytes)),
         _ => {}
     })?;
     let mut roles = roles.into_iter().collect::<Result<Vec<_>, _>>().ok()?;
     roles.sort_unstable();
     roles.dedup();
-    let password_hash = Some(std::str::from_utf8(password).ok()?).filter(|hash| !hash.is_empty());
+    // Without `no_password`, the only option, a user with an empty hash is locked until the next change of the password.
+    // Clients can store any bytes as a hash.
+    let hash = std::str::from_utf8(password).unwrap_or_default();
+    let password_hash = Some(hash).filter(|hash| !hash.is_empty() || options.is_empty());
     (found_name == name).then_some(UserRecord { password_hash, changed, roles })
 }
 
@@ -210,6 +215,10 @@ mod tests {
         push_user("cy", &by_certificate, &mut out);
         assert_eq!(out, b"\x0a\x02cy\x22\x02\x08\x01");
         assert_eq!(read_user(b"cy", changed, &out), Some(by_certificate));
+        let locked = UserRecord { password_hash: Some(""), changed, roles: Vec::new() };
+        out.clear();
+        push_user("di", &locked, &mut out);
+        assert_eq!(read_user(b"di", changed, &out), Some(locked));
         let all = [(Access::Read, &b"a"[..], &b""[..]), (Access::Write, b"b", b"c"), (Access::ReadWrite, b"d", b"\0")];
         let permissions = all.map(|(access, key, end)| PermissionRecord { access, key, end }).to_vec();
         let role = RoleRecord { permissions };

@@ -15,6 +15,7 @@ mod memory;
 #[path = "../cluster/net.rs"]
 #[allow(dead_code, reason = "the suite `cluster` uses all of it")]
 mod net;
+mod passwords;
 mod permissions;
 mod proxy;
 mod proxy_limits;

@@ -22,6 +22,9 @@ const RENAMED: [(&str, &str); 7] = [
     ("NOSPACE", "NO_SPACE"),
 ];
 
+/// A field that only the schema has. Programs construct the released Rust types with all their fields.
+const ONLY_IN_SCHEMA: &str = "hashedPassword";
+
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed=proto");
     let out = PathBuf::from(env::var_os("OUT_DIR").ok_or("cargo sets OUT_DIR")?);
@@ -36,6 +39,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         }
     };
     for message in files.file.iter_mut().flat_map(|file| &mut file.message_type) {
+        message.field.retain(|field| field.name() != ONLY_IN_SCHEMA);
         message.field.iter_mut().for_each(|field| rename(&mut field.name));
         message.enum_type.iter_mut().flat_map(|kind| &mut kind.value).for_each(|value| rename(&mut value.name));
     }

@@ -1,6 +1,9 @@
 //! Messages of the Auth service, and the permissions that the calls of all services need. `core/v3/auth/permissions.rs` checks
 //! them.
 
+use base64::Engine as _;
+use base64::alphabet::STANDARD;
+use base64::engine::{GeneralPurpose, GeneralPurposeConfig};
 use ringd_storage::ids::{AuthRevision, Revision};
 use ringd_storage::payload::v3_auth::{Access, Change, PermissionRecord};
 
@@ -10,12 +13,16 @@ use super::proto::{push_bytes, push_message, push_nested, push_number, read};
 use super::status::{self, Code, Status};
 use crate::core::v3::auth::{AccessRequest, Permission};
 
+/// Like Go, ignores the unused bits of the last character.
+const BASE64: GeneralPurpose =
+    GeneralPurpose::new(&STANDARD, GeneralPurposeConfig::new().with_decode_allow_trailing_bits(true));
+
 /// A call of the Auth service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AuthCall<'a> {
     /// Exchange a plain password for a token.
     Authenticate { user: &'a str, password: &'a str },
-    /// Set a user's password, which is given in plain text. `is_new` creates the user.
+    /// Set a user's password, which is given in plain text unless the request has a [`given_hash`]. `is_new` creates the user.
     SetPassword { user: &'a str, password: &'a str, is_new: bool },
     /// Any other change of users and roles.
     Change(Change<'a>),
@@ -31,11 +38,11 @@ pub enum AuthCall<'a> {
     Status,
 }
 
-/// The first three fields of a request. No request of this service has more than one number among them.
+/// The first four fields of a request. No request of this service has more than one number among them.
 #[derive(Default)]
 struct RequestFields<'a> {
     /// Strings, bytes or nested messages.
-    parts: [Option<&'a [u8]>; 3],
+    parts: [Option<&'a [u8]>; 4],
     /// The first field if it is a number, else 0.
     number: i64,
 }
@@ -45,7 +52,7 @@ impl<'a> RequestFields<'a> {
         let mut fields = Self::default();
         read::<Status>(message, |field, value| {
             match (field, value.bytes()) {
-                (1..=3, Ok(bytes)) => fields.parts[field as usize - 1] = Some(bytes),
+                (1..=4, Ok(bytes)) => fields.parts[field as usize - 1] = Some(bytes),
                 (1, Err(_)) => fields.number = value.int()?,
                 (2 | 3, Err(error)) => return Err(error.into()),
                 _ => {}
@@ -109,6 +116,26 @@ pub fn wish(method: Method, message: &[u8]) -> Result<AuthCall<'_>, Status> {
         _ => return Err(Status::fixed(Code::Unimplemented, "the Auth service has no such method")),
     };
     Ok(AuthCall::Change(change))
+}
+
+/// The hash that a request of [`AuthCall::SetPassword`] stores instead of a hash of its password, which has priority.
+///
+/// As in etcd, a change without any password stores the empty hash, which no password matches, and a new user without any
+/// password gets the empty one. etcd also gives the empty password to a new user with only a hash, which no client intends.
+///
+/// # Errors
+/// The message is malformed, or `hashedPassword` isn't base64.
+pub fn given_hash(method: Method, message: &[u8]) -> Result<Option<String>, Status> {
+    let (fields, is_new) = (RequestFields::read(message)?, method == Method::UserAdd);
+    let encoded = fields.text(if is_new { 4 } else { 3 })?;
+    if !fields.bytes(2).is_empty() || (is_new && encoded.is_empty()) {
+        return Ok(None);
+    }
+
+    // Go skips line breaks, which the program `base64` inserts.
+    let hash = BASE64.decode(encoded.replace(['\r', '\n'], "")).map_err(|_| status::NO_PASSWORD_USER)?;
+    // Go also ignores a line break after the hash. Other bytes than text are no hash.
+    Ok(Some(std::str::from_utf8(hash.trim_ascii_end()).unwrap_or_default().to_owned()))
 }
 
 /// Reads a `Permission`.

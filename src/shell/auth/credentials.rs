@@ -7,17 +7,17 @@
 //!    key of this process.
 //! 3. Only one bcrypt operation runs at a time, so that attackers can't occupy all threads for blocking work. Client
 //!    addresses take turns. Passwords of clients that have left aren't verified, and clients that may have left wait
-//!    longer.
+//!    longer. Clients can store hashes with any cost, so expensive ones have a second queue, and absurd ones match no password.
 //! 4. The password of a user that doesn't exist takes as long as a wrong one, so that attackers can't find out user
 //!    names.
 
-use std::cell::{OnceCell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
 use std::rc::Rc;
 
-use bcrypt::{Version, hash_with_salt};
+use bcrypt::{HashParts, Version, hash_with_salt};
 use sha2::{Digest as _, Sha256};
 
 use crate::api::auth::basic_credentials;
@@ -28,6 +28,10 @@ use crate::shell::net::turns::{TooManyWaiting, TurnPermit, Turns};
 
 /// The cost of bcrypt in etcd's v2 API. A hash takes about 50 ms.
 pub const BCRYPT_COST: u32 = 10;
+/// Hashes with a higher cost than this and than `--bcrypt-cost` have their own queue.
+const ORDINARY_COST_MAX: u32 = 12;
+/// Hashes with a higher cost than this and than `--bcrypt-cost` aren't verified. This cost takes longer than clients wait.
+const COST_MAX: u32 = 17;
 /// Maximum number of passwords in each of the two generations of [`VerifiedPasswords`].
 const GENERATION_MAX: usize = 2048;
 /// The hash for users that don't exist. No known password has this hash.
@@ -89,7 +93,7 @@ pub enum Presence {
 }
 
 /// Permission to use bcrypt, until this value is dropped. Clients that may have left need a second permit, of
-/// [`Credentials::late_turns`].
+/// [`BcryptQueue::late_turns`].
 pub type BcryptPermit<'a> = (TurnPermit<'a>, Option<TurnPermit<'a>>);
 
 /// The sender of a request, as one API sees it.
@@ -214,14 +218,22 @@ impl VerifiedPasswords {
     }
 }
 
+/// The passwords that wait for bcrypt.
+struct BcryptQueue {
+    turns: Turns,
+    /// The turns of clients that may have left. Only one of them at a time takes part in `turns`.
+    late_turns: Turns,
+}
+
 /// See the module documentation.
 pub struct Credentials {
     /// A hasher that has processed the random key.
     keyed: Sha256,
     verified: RefCell<VerifiedPasswords>,
-    turns: Turns,
-    /// The turns of clients that may have left. Only one of them at a time takes part in `turns`.
-    late_turns: Turns,
+    ordinary: BcryptQueue,
+    expensive: BcryptQueue,
+    /// `--bcrypt-cost`.
+    pub(super) configured_cost: Cell<u32>,
 }
 
 impl Credentials {
@@ -230,8 +242,9 @@ impl Credentials {
     pub fn new() -> io::Result<Self> {
         let key: [u8; KEY_BYTES] = random_bytes()?;
         let keyed = Sha256::new_with_prefix(key);
-        let turns = || Turns::new(1, WAITING_MAX);
-        Ok(Self { keyed, verified: RefCell::default(), turns: turns(), late_turns: turns() })
+        let queue = || BcryptQueue { turns: Turns::new(1, WAITING_MAX), late_turns: Turns::new(1, WAITING_MAX) };
+        let (verified, configured_cost) = (RefCell::default(), Cell::new(BCRYPT_COST));
+        Ok(Self { keyed, verified, ordinary: queue(), expensive: queue(), configured_cost })
     }
 
     pub(super) fn fingerprint(&self, secret: &[u8]) -> Fingerprint {
@@ -262,17 +275,28 @@ impl Credentials {
         })
     }
 
-    /// Waits for permission to use bcrypt. Returns `None` if the client has left.
+    /// The cost of a hash. `None` if the hash is invalid or too expensive, so that no password matches it.
+    pub(super) fn cost_of(&self, hash: &str) -> Option<u32> {
+        Some(hash.parse::<HashParts>().ok()?.get_cost())
+            .filter(|cost| *cost <= COST_MAX.max(self.configured_cost.get()))
+    }
+
+    /// Waits for permission to verify a hash. Returns `None` if the client has left.
     pub(super) async fn turn(
         &self,
+        hash: Option<&str>,
         address: Option<IpAddr>,
         presence: impl Fn() -> Presence,
     ) -> Result<Option<BcryptPermit<'_>>, TooManyWaiting> {
-        let mut permit = (self.turns.take(address).await?, None);
+        let is_expensive =
+            hash.and_then(|hash| self.cost_of(hash)) > Some(ORDINARY_COST_MAX.max(self.configured_cost.get()));
+        let BcryptQueue { turns, late_turns } = if is_expensive { &self.expensive } else { &self.ordinary };
+
+        let mut permit = (turns.take(address).await?, None);
         if presence() == Presence::Unknown {
             drop(permit);
-            let late = self.late_turns.take(address).await?;
-            permit = (self.turns.take(address).await?, Some(late));
+            let late = late_turns.take(address).await?;
+            permit = (turns.take(address).await?, Some(late));
         }
         Ok(Some(permit).filter(|_| presence() != Presence::Gone))
     }
@@ -283,7 +307,7 @@ impl Credentials {
     /// Too many passwords are waiting, or bcrypt rejects the password.
     pub async fn hash(&self, password: String, cost: u32, address: Option<IpAddr>) -> io::Result<String> {
         let salt = random_bytes()?;
-        let turn = self.turns.take(address).await.map_err(|_| io::Error::other("too many passwords wait"))?;
+        let turn = self.ordinary.turns.take(address).await.map_err(|_| io::Error::other("too many passwords wait"))?;
         let hashed = glommio::executor().spawn_blocking(move || hash_with_salt(password, cost, salt)).await;
         drop(turn);
         Ok(hashed.map_err(io::Error::other)?.format_for_version(Version::TwoA))
@@ -291,8 +315,12 @@ impl Credentials {
 
     /// Whether a hash belongs to this password.
     pub async fn is_password(&self, password: &str, hash: String) -> bool {
+        if self.cost_of(&hash).is_none() {
+            return false;
+        }
+
         let password = password.to_owned();
-        let _turn = self.turns.take(None).await;
+        let _turn = self.turn(Some(&hash), None, || Presence::Waiting).await;
         glommio::executor().spawn_blocking(move || bcrypt::verify(password, &hash).unwrap_or(false)).await
     }
 
@@ -317,7 +345,7 @@ impl Credentials {
         presence: impl Fn() -> Presence,
         plan: VerifyPlan,
     ) -> Result<Option<Refusal>, TooManyWaiting> {
-        let Some(turn) = self.turn(address, presence).await? else { return Ok(None) };
+        let Some(turn) = self.turn(plan.hash.as_deref(), address, presence).await? else { return Ok(None) };
         let VerifyPlan { api, fingerprint, version, user, password, hash } = plan;
         {
             // A request before this one may have had the same credentials, or the user was changed.
@@ -328,6 +356,7 @@ impl Credentials {
                 return Ok(None);
             }
         }
+        let hash = hash.filter(|hash| self.cost_of(hash).is_some());
         let verifying = glommio::executor().spawn_blocking(move || {
             let is_correct = bcrypt::verify(password, hash.as_deref().unwrap_or(UNKNOWN_USER_HASH)).unwrap_or(false);
             hash.filter(|_| is_correct)

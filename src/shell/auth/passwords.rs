@@ -90,6 +90,7 @@ impl Passwords {
     /// `cost` is the binary logarithm of the number of bcrypt rounds.
     #[must_use]
     pub fn new(credentials: Rc<Credentials>, cost: u32) -> Self {
+        credentials.configured_cost.set(cost);
         Self { credentials, cost, known: RefCell::default() }
     }
 
@@ -128,18 +129,19 @@ impl Passwords {
         from: Option<IpAddr>,
         presence: impl Fn() -> Presence,
     ) -> Option<bool> {
+        let hash = hash.filter(|hash| self.credentials.cost_of(hash).is_some());
         let fingerprint = hash.map(|hash| self.credentials.fingerprint(format!("{hash}\0{password}").as_bytes()));
         let is_known = || fingerprint.as_ref().is_some_and(|fingerprint| self.known.borrow_mut().has(fingerprint));
         if is_known() {
             return Some(true);
         }
-        let turn = self.credentials.turn(from, presence).await.ok()?;
+        let turn = self.credentials.turn(hash, from, presence).await.ok()?;
         if is_known() {
             // A task before this one had the same password.
             return Some(true);
         }
         let _turn = turn?;
-        // For a user that doesn't exist, a dummy hash with the configured cost is checked, so that the response takes
+        // For a user that doesn't exist or is locked, a dummy hash with the configured cost is checked, so that the response takes
         // as long as for a wrong password.
         let hash_to_check = hash.map_or_else(|| format!("$2a${:02}${}", self.cost, ".".repeat(53)), str::to_owned);
         let verify = move || bcrypt::verify(password, &hash_to_check).unwrap_or(false);

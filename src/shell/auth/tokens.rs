@@ -10,11 +10,14 @@ use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jsonwebtoken::jwk::Jwk;
-use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, EncodingKey, Header, Validation, decode, encode};
+use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, EncodingKey, Header, crypto, encode};
 use ringd_storage::ids::{AuthRevision, UnixNanos};
 use ringd_storage::payload::v3_auth::{By, TokenDigest};
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
+use serde_json::{Map, Value};
 use sha2::{Digest as _, Sha256};
 
 use crate::config::v3::{SignedTokens, TokenSettings};
@@ -68,8 +71,8 @@ pub enum Tokens {
     Signed(Arc<Keys>),
 }
 
-/// The content of a JSON web token, as in etcd.
-#[derive(Debug, Serialize, Deserialize)]
+/// The claims of a JSON web token that members write, as in etcd.
+#[derive(Debug, Serialize)]
 struct Claims {
     username: String,
     revision: u64,
@@ -82,7 +85,6 @@ pub struct Keys {
     header: Header,
     signing: Option<EncodingKey>,
     verifying: DecodingKey,
-    validation: Validation,
     ttl: u64,
 }
 
@@ -120,7 +122,11 @@ impl Tokens {
         let login = last.take().map(|(login, _)| login).filter(is_valid).or_else(|| {
             let found = match self {
                 Self::Simple { .. } => auth.login(&digest(&token.text)).map(Rc::clone),
-                Self::Signed(keys) => keys.verify(&token.text).map(Rc::new),
+                Self::Signed(keys) => keys.verify(&token.text, now).and_then(|claims| {
+                    let by =
+                        auth.signed_login(By { user: &claims.username, revision: AuthRevision::new(claims.revision) })?;
+                    Some(Rc::new(Login::new(by, UnixNanos::ZERO.plus_seconds(claims.exp), None)))
+                }),
             };
             found.filter(is_valid)
         })?;
@@ -199,17 +205,13 @@ impl Keys {
             }
             _ => return Err("a priv-key or a pub-key is needed".to_owned()),
         };
-        let mut validation = Validation::new(algorithm);
-        // `Tokens::find` checks the time.
-        validation.validate_exp = false;
-        validation.leeway = 0;
-        let keys = Self { header: Header::new(algorithm), signing, verifying, validation, ttl: settings.ttl };
+        let keys = Self { header: Header::new(algorithm), signing, verifying, ttl: settings.ttl };
         // Detects keys of another kind, and keys that don't belong together.
         if keys.signing.is_some() {
             let by = By { user: "", revision: AuthRevision::ZERO };
             let token =
                 keys.sign(by, UnixNanos::ZERO).map_err(|error| format!("cannot sign with {method}: {error}"))?;
-            keys.verify(token.as_bytes()).ok_or("priv-key and pub-key do not belong together")?;
+            keys.verify(token.as_bytes(), UnixNanos::ZERO).ok_or("priv-key and pub-key do not belong together")?;
         }
         Ok(keys)
     }
@@ -225,10 +227,37 @@ impl Keys {
         encode(&self.header, &claims, key).map_err(|error| error.to_string())
     }
 
-    fn verify(&self, token: &[u8]) -> Option<Login> {
-        let Claims { username, revision, exp } = decode(token, &self.verifying, &self.validation).ok()?.claims;
-        let by = By { user: &username, revision: AuthRevision::new(revision) };
-        Some(Login::new(by, UnixNanos::ZERO.plus_seconds(exp), None))
+    /// Returns the claims of a token that has a valid signature and may be used from `now` on. The caller checks its end.
+    ///
+    /// As in etcd, `exp` and `nbf` are optional, fractions are dropped, and other claims may have any value. The checks of
+    /// `jsonwebtoken::decode` are different.
+    fn verify(&self, token: &[u8], now: UnixNanos) -> Option<Claims> {
+        let (signed, signature) = std::str::from_utf8(token).ok()?.rsplit_once('.')?;
+        if !crypto::verify(signature, signed.as_bytes(), &self.verifying, self.header.alg).ok()? {
+            return None;
+        }
+
+        let object =
+            |part: &str| serde_json::from_slice::<Map<String, Value>>(&URL_SAFE_NO_PAD.decode(part).ok()?).ok();
+        let (header, claims) = signed.split_once('.')?;
+        let (header, claims) = (object(header)?, object(claims)?);
+        if header.get("alg")?.as_str()?.parse::<Algorithm>().ok()? != self.header.alg {
+            return None;
+        }
+
+        // For etcd, the time 0 is a missing one.
+        let seconds = |name: &str, default: u64| match claims.get(name).map_or(Some(0.0), Value::as_f64)? {
+            0.0 => Some(default),
+            seconds => Some(seconds as u64),
+        };
+        if now < UnixNanos::ZERO.plus_seconds(seconds("nbf", 0)?) {
+            return None;
+        }
+        Some(Claims {
+            username: claims.get("username")?.as_str()?.to_owned(),
+            revision: claims.get("revision")?.as_f64()? as u64,
+            exp: seconds("exp", u64::MAX)?,
+        })
     }
 }
 
@@ -267,13 +296,12 @@ mod tests {
         ] {
             let (signer, verifier) = (signer.expect("keys"), verifier.expect("keys"));
             let token = signer.sign(by, now).expect("a token");
-            let login = verifier.verify(token.as_bytes()).expect("the token is valid");
-            assert_eq!(login.by(), by);
-            assert!(login.use_at(now.plus_seconds(9)) && !login.use_at(now.plus_seconds(10)));
+            let claims = verifier.verify(token.as_bytes(), now).expect("the token is valid");
+            assert_eq!((&*claims.username, claims.revision, claims.exp), ("al", 7, 1010));
             let mut forged = token.into_bytes();
             let middle = forged.len() / 2;
             forged[middle] = if forged[middle] == b'A' { b'B' } else { b'A' };
-            assert!(verifier.verify(&forged).is_none());
+            assert!(verifier.verify(&forged, now).is_none());
         }
         let other = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key").public_key_pem();
         for (wrong, why) in [

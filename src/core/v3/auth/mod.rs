@@ -271,6 +271,21 @@ impl AuthStore {
         self.users.get(by.user).is_some_and(|user| self.is_valid(user, by))
     }
 
+    /// The login for the claims of a signed token, which a service outside the cluster may have chosen. `None` for a revision in
+    /// the future, with which the token would survive changes of the password. [`Self::knows`] checks the rest.
+    #[must_use]
+    pub fn signed_login<'a>(&self, claimed: By<'a>) -> Option<By<'a>> {
+        if claimed.revision > self.revision {
+            return None;
+        }
+
+        // In etcd, enabling authentication doesn't change the revision. The login gets the later one, because members of
+        // all versions compare it when they apply a write.
+        let has_same_password = self.users.get(claimed.user)?.changed <= claimed.revision;
+        let is_just_before = claimed.revision.next() == self.since && has_same_password;
+        Some(if is_just_before { By { revision: self.since, ..claimed } } else { claimed })
+    }
+
     fn is_valid(&self, user: &StoredUser, by: By<'_>) -> bool {
         by.revision >= self.since.max(user.changed)
     }

@@ -30,20 +30,22 @@ pub fn serve(
     out: &mut Vec<u8>,
 ) -> CallResult {
     let work = calls.get(id).and_then(|call| call.work.take());
+    let given_hash;
     let change = match auth::wish(method, message)? {
         AuthCall::Change(change) => change,
         AuthCall::SetPassword { user, password, is_new } => {
-            let hash = match work.as_deref() {
+            given_hash = auth::given_hash(method, message)?;
+            let hash = match (&given_hash, work.as_deref()) {
+                (Some(hash), _) | (None, Some(WorkResult::Password(PasswordResult::Hashed(hash)))) => hash,
                 // bcrypt would ignore the rest, so that other passwords with the same beginning would be accepted.
-                None if password.len() > BCRYPT_BYTES_MAX => {
+                (None, None) if password.len() > BCRYPT_BYTES_MAX => {
                     return Err(Status::fixed(Code::Unknown, "bcrypt: password length exceeds 72 bytes"));
                 }
-                None => {
+                (None, None) => {
                     let task = PasswordTask::Hash(password.to_owned());
                     return Ok(permissions::start_password_task(calls, id, task));
                 }
-                Some(WorkResult::Password(PasswordResult::Hashed(hash))) => hash,
-                Some(_) => return Err(status::TOO_MANY_REQUESTS),
+                (None, Some(_)) => return Err(status::TOO_MANY_REQUESTS),
             };
             if is_new {
                 Change::AddUser { name: user, password_hash: Some(hash) }
