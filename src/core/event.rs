@@ -330,6 +330,8 @@ pub enum Notice {
     StateDiffers { index: RaftIndex },
     /// The erasure that this entry has begun waits for the shell.
     Erasure { entry: RaftIndex, task: ErasureTask },
+    /// The users root of both APIs were one account, but only one of them has got a new password.
+    RootsSeparated,
 }
 
 /// The part of the shell in an erasure of the history. Recovery doesn't depend on it.

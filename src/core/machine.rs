@@ -25,6 +25,7 @@ use super::member_entry::{MemberEntry, update_member};
 use super::membership::{MemberRefusal, Membership};
 use super::proposals::Proposals;
 use super::replica::Replica;
+use super::root_account::{self, OtherApi};
 use super::store::{Fired, Store};
 use super::v3::auth::AccessRequest;
 use super::v3::{ApplyContext, KeyValue, Mvcc, NeededValues, WithoutValue};
@@ -323,6 +324,7 @@ impl Machine {
             self.format_level = level;
             effects.notices.push(Notice::FormatLevel(level));
         }
+        let other_api = root_account::follow_up(&proposal.command, &self.auth, self.mvcc.auth(), self.format_level);
         let outcome = match &proposal.command {
             Command::Keys(write) => {
                 let needed = self.store.needed_for(write);
@@ -413,8 +415,29 @@ impl Machine {
             // The code above has already raised the level.
             Command::RaiseFormatLevel(_) => None,
         };
+        if let Some(other_api) = other_api {
+            let context = ApplyContext { at: proposal.at, term: Term::new(entry.term), is_awaited: false };
+            self.share_root_password(&other_api, context, effects);
+        }
         self.complete(proposal.id, outcome, effects);
         Ok(())
+    }
+
+    /// Gives root's new password to the other API, unless the change has failed.
+    fn share_root_password(&mut self, other_api: &OtherApi<'_>, context: ApplyContext, effects: &mut Effects) {
+        if root_account::is_shared(&self.auth, self.mvcc.auth()) {
+            return;
+        }
+
+        match other_api {
+            OtherApi::V2(write) => (0..self.auth.apply(write).steps).for_each(|_| self.store.bump(context.at)),
+            OtherApi::V3(write) => {
+                let result = self.mvcc.apply(write, context);
+                assert!(matches!(result, Some(Ok(_))), "root exists, and the change takes one step");
+                effects.notices.push(Notice::PermissionsChanged);
+            }
+            OtherApi::Unchanged => effects.notices.push(Notice::RootsSeparated),
+        }
     }
 
     /// Answers the client that waits for an applied proposal, if this member has received the request.

@@ -37,6 +37,7 @@ pub mod replay;
 pub mod replica;
 pub mod restoration;
 pub mod retention;
+pub mod root_account;
 mod slab;
 pub mod snapshot_files;
 pub mod state_hash;

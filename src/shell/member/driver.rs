@@ -361,6 +361,10 @@ impl LocalMember {
             Notice::FormatLevel(level) => {
                 tracing::info!("all members support format level {level}, which older versions of ringd cannot read");
             }
+            Notice::RootsSeparated => tracing::warn!(
+                "the password of root has changed in only one API, because that API has no authentication or a member has an \
+                 older version; the old password is still valid in the other API: change it there, too"
+            ),
             Notice::LearnerPromoted => {
                 metrics::add(&self.metrics.learner_promotions, u64::from(self.node.borrow().is_leader()));
             }
