@@ -563,6 +563,12 @@ impl<M: Medium> LogManager<M> {
         !has_segments && self.retired.is_empty() && !self.is_busy
     }
 
+    /// Whether old segments and snapshots stay, because the changes after the erased ones have yet to be copied from them. If
+    /// space is scarce, there is no such copy.
+    fn keeps_later_history(&self) -> bool {
+        self.erasing == Some(Erasing::Sealed) && !self.is_narrow()
+    }
+
     /// The next job of an erasure, if there is one.
     fn erasing_task(&mut self) -> Option<FileTask<M>> {
         match self.erasing? {
@@ -893,6 +899,9 @@ impl<M: Medium> LogManager<M> {
 
     /// Removes the segments from the log that no snapshot needs.
     fn retire(&mut self) {
+        if self.keeps_later_history() {
+            return;
+        }
         let is_early = mutation::is_on(Mutation::RetireEarly) && self.keep_from > RaftIndex::ZERO;
         self.retired.extend(self.wal.retire(if is_early { self.applied.next() } else { self.keep_from }));
     }
@@ -902,7 +911,7 @@ impl<M: Medium> LogManager<M> {
     pub fn has_job(&self) -> bool {
         self.wants_spare()
             || !self.retired.is_empty()
-            || self.retention.is_due()
+            || self.retention.is_due() && !self.keeps_later_history()
             || self.retention.lacked_bytes().is_some()
             || self.has_surplus()
             || self.is_check_due
@@ -965,7 +974,9 @@ impl<M: Medium> LogManager<M> {
         self.retire();
         let task = if let Some(task) = self.erasing_task() {
             task
-        } else if let Some((keep, newest)) = self.retention.take_due() {
+        } else if !self.keeps_later_history()
+            && let Some((keep, newest)) = self.retention.take_due()
+        {
             // While a snapshot is being written, it has no marker yet and must not be mistaken for an obsolete one.
             let applied = if self.stage == SnapshotStage::Writing { RaftIndex::ZERO } else { self.applied };
             FileTask::DeleteSnapshots { keep, newest, applied }

@@ -205,6 +205,24 @@ fn spares_and_kept_changes_are_erased_too() {
 }
 
 #[test]
+fn later_changes_in_several_segments_outlast_the_snapshot_of_the_erasure() {
+    let instance = Instance::with_flags(&["--max-snapshots=1"]);
+    let (_server, member) = (instance.start(), Endpoint::of(&instance));
+    ["one", "two"].iter().for_each(|value| member.write_later(value));
+    let form = format!("value={}", "x".repeat(1 << 20));
+    for _ in 0..70 {
+        assert!(instance.request("PUT", "/v2/keys/large", &form).status < 300);
+    }
+    member.write_later("three");
+
+    member.run("3", &["erase-history", "--before=rev:2", "--yes"]);
+    let mut values = member.logged_values();
+    assert_eq!(values.len(), 74);
+    values.retain(|value| !value.starts_with('x'));
+    assert_eq!(values, ["three", "three", "two", "two"]);
+}
+
+#[test]
 fn the_kept_changes_end_with_the_log_that_continues_them() {
     let instance = Instance::new();
     let (_server, member) = (instance.start(), Endpoint::of(&instance));
