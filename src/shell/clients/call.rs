@@ -275,7 +275,7 @@ pub struct Exporting {
 
 /// The search for one key in the queue of a lock or election. It runs in slices, because any prefix can be named as a queue.
 pub enum QueueSearch {
-    Running(RangeReader),
+    Running(Box<RangeReader>),
     /// The revision that was searched, and the key.
     Complete(Revision, Option<KeyValue>),
 }

@@ -103,7 +103,7 @@ fn current_version(mvcc: &Mvcc, key: &[u8], created: Revision) -> Option<KeyValu
 }
 
 fn begin_search(mvcc: &Mvcc, query: &Range<'_>) -> QueueSearch {
-    QueueSearch::Running(mvcc.begin_range(query).expect("the current revision can be read"))
+    QueueSearch::Running(Box::new(mvcc.begin_range(query).expect("the current revision can be read")))
 }
 
 /// Runs a slice of a search. Returns the searched revision and the key when the search is complete.
