@@ -10,12 +10,15 @@ use ringd_storage::ids::{MemberId, RaftIndex};
 use ringd_storage::payload::Command;
 use ringd_storage::payload::erasure::{ErasedUntil, ErasureStep};
 
+use super::permissions;
+use crate::api::access::Requirement;
 use crate::api::erasure::{parse, render};
 use crate::api::history::error_line;
 use crate::core::event::ClientToken;
 use crate::core::log_manager::{Admission, SizeChange};
 use crate::core::node::Node;
 use crate::core::replay::{HistoryStart, PointInTime};
+use crate::shell::auth::access::PermissionCheck;
 use crate::shell::clients::CallId;
 use crate::shell::clients::call::{HttpCall, ReplyFormat, State};
 use crate::shell::clients::calls::{Calls, Next};
@@ -62,7 +65,9 @@ pub fn serve(calls: &mut Calls, call: &HttpCall<'_>, query: &[u8], out: &mut Vec
     }
 
     let head = &call.request.head;
-    let client = calls.conn.sign(None, head.user_agent, head.trace(), front.log_clients);
+    let check = permissions::check_route(front, &calls.conn, head, Requirement::Root);
+    let root = if let PermissionCheck::Granted(root) = &check { root.user() } else { None };
+    let client = calls.conn.sign(root, head.user_agent, head.trace(), front.log_clients);
     calls.start(call.id, ReplyFormat::Http(call.reply), State::Erasing);
     calls.start_work(call.id, async move { WorkResult::Erasure(erase(front, before, client).await) });
     Next::Served
