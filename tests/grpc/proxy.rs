@@ -235,6 +235,7 @@ fn clients_share_a_watch_only_while_their_token_is_valid() {
     assert_eq!(renewals.response::<LeaseKeepAliveResponse>(0).ttl, 600);
     let unused = late.start(Method::Watch, &al, &(), false);
     wait_until("one watch for both", || instance.metric(WATCHERS) == 1.0);
+    let of_member = direct.watch(&al, watch_request("w", ""));
     wait_until("the token to expire", || direct.call_with(&al, &range_request("w", "")).is_err());
 
     unused.send_watch(WatchRequestKind::CreateRequest(watch_request("w", "")));
@@ -243,10 +244,16 @@ fn clients_share_a_watch_only_while_their_token_is_valid() {
     let refusal = late.call_with(&al, &LeaseKeepAliveRequest { id: 7 }).expect_err("the token has expired");
     assert_eq!(refusal.code, "UNAUTHENTICATED");
 
-    // As at a member, the streams that began in time continue.
+    for stream in [&of_member, &watches[0]] {
+        stream.send_watch(WatchRequestKind::CreateRequest(watch_request("w", "")));
+        let refusal = stream.find_response(|response| response.canceled);
+        assert!(refusal.cancel_reason.ends_with("invalid auth token"), "{refusal:?}");
+    }
+
+    // As at a member, the watches that began in time continue.
     let root = direct.log_in("root", "root").expect("a token");
     direct.call_with(&[("token", &root)], &put_request("w", "1")).expect("a put");
-    watches.iter().for_each(|watch| assert_eq!(watch.event_values(1), ["1"]));
+    watches.iter().chain([&of_member]).for_each(|watch| assert_eq!(watch.event_values(1), ["1"]));
 }
 
 #[test]

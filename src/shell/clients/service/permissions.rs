@@ -7,6 +7,7 @@ use std::rc::Rc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use ringd_storage::payload::v3::KeyRange;
 
 use crate::api::access::{self, Requirement};
 use crate::api::v3::method::Method;
@@ -17,7 +18,7 @@ use crate::shell::auth::access::PermissionCheck;
 use crate::shell::auth::credentials::{Api, HashPlan, Sender, VerifyPlan};
 use crate::shell::auth::identity::Proofs;
 use crate::shell::auth::passwords::PasswordTask;
-use crate::shell::auth::tokens::ShownToken;
+use crate::shell::auth::tokens::{ShownToken, Tokens};
 use crate::shell::clients::CallId;
 use crate::shell::clients::calls::{Calls, Next};
 use crate::shell::clients::connections::Conn;
@@ -139,6 +140,18 @@ pub fn check(calls: &mut Calls, id: CallId, request: AccessRequest<'_>) -> Resul
     }
     let by = calls.get(id).and_then(|call| call.login.as_deref()).map(Login::by);
     node.mvcc().judge(by, request).map_err(Status::from)
+}
+
+/// Checks whether a stream may start a watch. As in etcd, a signed token allows none after its `exp`.
+pub fn check_new_watch(calls: &mut Calls, id: CallId, range: KeyRange<'_>) -> Result<(), Status> {
+    identify(calls, id)?;
+
+    let (front, now) = (calls.front, calls.now());
+    let is_checked = matches!(front.access.tokens, Tokens::Signed(_)) && Api::V3.has_auth(&front.member.node.borrow());
+    if is_checked && calls.get(id).and_then(|call| call.login.as_ref()).is_some_and(|login| !login.use_at(now)) {
+        return Err(status::INVALID_TOKEN);
+    }
+    check(calls, id, AccessRequest::Read(range))
 }
 
 /// Checks whether the user of a call may still see the keys of a watcher.

@@ -11,10 +11,8 @@ use ringd_storage::ids::Revision;
 
 use super::kv::origin;
 use super::{locks, permissions};
-use crate::api::v3::method::Method;
 use crate::api::v3::status::{self, Status};
 use crate::api::v3::watch::{self, CreateWatch, FRAGMENT_BYTES, WatchCommand, WatchStatus};
-use crate::core::v3::auth::AccessRequest;
 use crate::core::v3::{WatchRead, WatcherId};
 use crate::shell::clients::CallId;
 use crate::shell::clients::call::{PendingEvents, State, Watch};
@@ -83,15 +81,11 @@ fn end_fragments(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) {
 /// Processes a request. Returns false if it would be rejected, but this member may not know the latest permissions.
 fn process(calls: &mut Calls, id: CallId, message: &[u8], is_current: bool, out: &mut Vec<u8>) -> bool {
     match watch::wish(message) {
-        Ok(Some(WatchCommand::Create(wanted))) => {
-            let permitted = permissions::check_call(calls, id, Method::Watch, message)
-                .and_then(|_| permissions::check(calls, id, AccessRequest::Read(wanted.request.range)));
-            match permitted {
-                Ok(()) => create(calls, id, &wanted, out),
-                Err(_) if !(is_current || calls.is_current_alone()) => return false,
-                Err(status) => send_status(calls, id, &WatchStatus::refused(&status.as_text()), out),
-            }
-        }
+        Ok(Some(WatchCommand::Create(wanted))) => match permissions::check_new_watch(calls, id, wanted.request.range) {
+            Ok(()) => create(calls, id, &wanted, out),
+            Err(_) if !(is_current || calls.is_current_alone()) => return false,
+            Err(status) => send_status(calls, id, &WatchStatus::refused(&status.as_text()), out),
+        },
         Ok(Some(WatchCommand::Cancel(watch_id))) => {
             let Some(State::Watching(watches)) = calls.state(id) else { return true };
             if let Some(watch) = watches.all.remove(&watch_id) {
