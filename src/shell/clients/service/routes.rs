@@ -48,22 +48,29 @@ pub fn serve(calls: &mut Calls, call: &HttpCall<'_>, out: &mut Vec<u8>) -> Next 
     if !front.is_ready() && needs_state(&route, audience) {
         return Next::AfterStart;
     }
-    if row.group != RouteGroup::Ringd {
-        return check_and_serve(calls, call, (route, row.requires), query, out);
+
+    let is_private = row.group == RouteGroup::Ringd;
+    let cors = if is_private { front.responder.cors.choose_listed(head.origin) } else { call.reply.cors };
+    let call = &HttpCall { reply: Reply { cors, ..call.reply }, ..*call };
+    if front.state_differs() && call.method != Method::Options && differing::refuses_route(&route) {
+        if call.is_behind_writes {
+            return Next::AfterWrites;
+        }
+        differing::refuse(front, &route, call.reply, out);
+        return Next::Served;
     }
 
-    let reply = Reply { cors: front.responder.cors.choose_listed(head.origin), ..call.reply };
     let is_own = |name: &str| is_member_host(front, name);
-    match front.responder.cors.bars_name(head, calls.conn.is_secure.get(), is_own) {
+    match is_private.then(|| front.responder.cors.bars_name(head, calls.conn.is_secure.get(), is_own)).flatten() {
         Some(_) if call.is_behind_writes => Next::AfterWrites,
         Some(rejection) if matches!(route, Route::Console(_)) => reject(front, call, &rejection, out),
         Some(rejection) => {
             front.responder.cors.complain(&rejection, front.second.get().into());
             let (status, text) = rejection.answer();
-            front.responder.page(out, (status, JSON), &error_line(text.trim_end()), reply);
+            front.responder.page(out, (status, JSON), &error_line(text.trim_end()), call.reply);
             Next::Served
         }
-        None => check_and_serve(calls, &HttpCall { reply, ..*call }, (route, row.requires), query, out),
+        None => check_and_serve(calls, call, (route, row.requires), query, out),
     }
 }
 
@@ -122,13 +129,6 @@ fn check_and_serve(
 ) -> Next {
     let (front, head, method) = (calls.front, &call.request.head, call.method);
     match route {
-        _ if front.state_differs() && method != Method::Options && differing::refuses_route(&route) => {
-            if call.is_behind_writes {
-                return Next::AfterWrites;
-            }
-            differing::refuse(front, &route, call.reply, out);
-            Next::Served
-        }
         Route::Keys(path) if route.check_method(method) == MethodVerdict::Allowed => {
             v2_keys::serve(calls, call, path, query, out)
         }
