@@ -1,8 +1,8 @@
 //! Fair scheduling of expensive operations, such as TLS handshakes and password checks.
 //!
 //! Each client address has its own queue, and the queues take turns. An address with a thousand connections delays
-//! others no more than an address with one. The number of waiting tasks is limited. At the limit, the newest task of
-//! the longest queue is rejected.
+//! others no more than an address with one. The number of waiting tasks is limited. At the limit, the oldest task of
+//! the longest queue is rejected, because its client is the most likely to have left.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -109,14 +109,13 @@ impl Turns {
     /// Waits for permission to run an operation.
     ///
     /// # Errors
-    /// [`TooManyWaiting`] if too many tasks are waiting. A waiting task is also rejected when a task of a shorter queue
-    /// needs its place.
+    /// [`TooManyWaiting`] if a later task needs the place of this one, or if no queue is longer than one task.
     pub async fn take(&self, address: Option<IpAddr>) -> Result<TurnPermit<'_>, TooManyWaiting> {
         if self.free.get() > 0 {
             self.free.set(self.free.get() - 1);
             return Ok(TurnPermit(self));
         }
-        let position = QueuePosition { turns: self, ticket: self.join(ClientNetwork::of(address))? };
+        let position = QueuePosition { turns: self, ticket: self.join(ClientNetwork::of(address)) };
         let admitted = poll_fn(|context| match position.ticket.state.get() {
             TicketState::Waiting => {
                 *position.ticket.waker.borrow_mut() = Some(context.waker().clone());
@@ -131,25 +130,21 @@ impl Turns {
         Ok(TurnPermit(self))
     }
 
-    fn join(&self, from: ClientNetwork) -> Result<Rc<Ticket>, TooManyWaiting> {
+    fn join(&self, from: ClientNetwork) -> Rc<Ticket> {
         let is_full = self.waiting() >= self.most;
-        let mut queues = self.queues.borrow_mut();
-        let own = queues.iter().position(|(whose, _)| *whose == from);
-        if is_full {
-            let longest = (0..queues.len()).max_by_key(|&at| queues[at].1.len()).ok_or(TooManyWaiting)?;
-            let own_length = own.map_or(0, |at| queues[at].1.len());
-            if own_length + 1 >= queues[longest].1.len() {
-                return Err(TooManyWaiting);
-            }
-            let last = queues[longest].1.pop_back().expect("no queue is empty");
-            last.set(TicketState::Rejected);
-        }
-        let ticket = Rc::<Ticket>::default();
-        match own {
-            Some(at) => queues[at].1.push_back(Rc::clone(&ticket)),
+        let (ticket, mut queues) = (Rc::<Ticket>::default(), self.queues.borrow_mut());
+        match queues.iter_mut().find(|(whose, _)| *whose == from) {
+            Some((_, own)) => own.push_back(Rc::clone(&ticket)),
             None => queues.push_back((from, VecDeque::from([Rc::clone(&ticket)]))),
         }
-        Ok(ticket)
+
+        if is_full {
+            let longest = queues.iter_mut().max_by_key(|(whose, queue)| (queue.len(), *whose == from));
+            let oldest = longest.and_then(|(_, queue)| queue.pop_front()).expect("a task has just joined");
+            oldest.set(TicketState::Rejected);
+            queues.retain(|(_, queue)| !queue.is_empty());
+        }
+        ticket
     }
 
     fn leave(&self, ticket: &Rc<Ticket>) {
@@ -220,21 +215,18 @@ mod tests {
     }
 
     #[test]
-    fn at_the_limit_the_longest_queue_loses_its_last_task() {
+    fn at_the_limit_the_longest_queue_loses_its_oldest_task() {
         let turns = Turns::new(1, 4);
         let _working = poll(&mut (Box::pin(turns.take(None)) as Waiter<'_>)).unwrap().unwrap();
-        let mut many: Vec<Waiter<'_>> = (0..4).map(|_| wait(&turns, 1)).collect();
-        let mut refused: Waiter<'_> = Box::pin(turns.take(address(1)));
-        assert_eq!(poll(&mut refused).map(|turn| turn.err()), Some(Some(TooManyWaiting)));
-        let _others = [wait(&turns, 2), wait(&turns, 3)];
-        let sent_away = many.iter_mut().filter_map(poll).filter(Result::is_err).count();
-        assert_eq!((sent_away, turns.waiting()), (2, 4));
-        let mut refused: Waiter<'_> = Box::pin(turns.take(address(3)));
-        assert_eq!(
-            poll(&mut refused).map(|turn| turn.err()),
-            Some(Some(TooManyWaiting)),
-            "no other address would have more waiting tasks"
-        );
+        let mut many: Vec<Waiter<'_>> = (0..5).map(|_| wait(&turns, 1)).collect();
+        let mut others = [wait(&turns, 2), wait(&turns, 3), wait(&turns, 4)];
+        let rejected: Vec<bool> =
+            many.iter_mut().map(|waiter| poll(waiter).is_some_and(|turn| turn.is_err())).collect();
+        assert_eq!((rejected, turns.waiting()), (vec![true, true, true, true, false], 4));
+
+        let mut refused: Waiter<'_> = Box::pin(turns.take(address(5)));
+        assert_eq!(poll(&mut refused).map(|turn| turn.err()), Some(Some(TooManyWaiting)), "no other queue is longer");
+        assert!(others.iter_mut().all(|waiter| poll(waiter).is_none()));
     }
 
     #[test]
