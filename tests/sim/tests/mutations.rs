@@ -21,6 +21,7 @@ const DURABILITY: &str = include_str!("../scenarios/durability.scenario");
 const DAMAGED_DISKS: &str = include_str!("../scenarios/damaged_disks.scenario");
 const DAMAGED_VALUES: &str = include_str!("../scenarios/damaged_values.scenario");
 const GROWN_CLUSTERS: &str = include_str!("../scenarios/grown_clusters.scenario");
+const WATCHES: &str = include_str!("../scenarios/watches.scenario");
 
 /// Part of the message that the checker of votes reports.
 const VOTE_ERROR: &str = " votes ";
@@ -38,9 +39,9 @@ fn seeds(mutation: Mutation) -> (Range<u64>, DisabledFaults) {
         // Few seeds find these. The search starts shortly before one that does, which saves minutes.
         Mutation::RenewWithoutRound => return (76..376, !(1 << FaultKind::Pause.index())),
         Mutation::SkipFollowerSync => return (106..506, 0),
-        Mutation::LoseHistoryEvent => return (71..571, 0),
         Mutation::VoteAfterForgetting => return (114..514, 0),
         Mutation::AcceptStaleFrame
+        | Mutation::LoseHistoryEvent
         | Mutation::ServeEarly
         | Mutation::CampaignDuringReplay
         | Mutation::FreeGuardDuringReplay
@@ -77,6 +78,7 @@ fn find(mutation: Mutation) -> Option<String> {
                 Scenario { steps: &steps, ..ignored }.run().err()
             })
         }
+        Mutation::LoseHistoryEvent => scenario(WATCHES, "watch_starts_at_the_oldest_event").run().err(),
         Mutation::ServeEarly => scenario(DURABILITY, "restarted_follower_serves_only_when_current").run().err(),
         Mutation::CampaignDuringReplay => {
             scenario(GROWN_CLUSTERS, "founder_does_not_elect_itself_during_its_replay").run().err()
