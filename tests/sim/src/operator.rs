@@ -206,6 +206,15 @@ impl Simulation {
         let Some(task) = self.operator.task else { return };
         self.note(task.host, format_args!("the operator gets {result:?} for {:?}", task.step));
         let at = usize::from(task.host);
+
+        // If an earlier request has timed out and added the member, the quorum is checked before the ID.
+        let is_member = |id| {
+            self.hosts.iter().flat_map(|host| &host.process).any(|process| process.node.members().get(id).is_some())
+        };
+        let result = match (task.step, result) {
+            (MembershipStep::Add(id), Err(MemberRefusal::NotEnoughStarted)) if is_member(id) => Ok(()),
+            (_, result) => result,
+        };
         match (task.step, result) {
             (MembershipStep::Remove(_), Ok(()) | Err(MemberRefusal::IdNotFound | MemberRefusal::IdRemoved)) => {
                 self.operator.task = None;
