@@ -461,12 +461,16 @@ impl<M: Medium> LogManager<M> {
         self.wal.oldest_sealed_end().is_some_and(|end| end <= self.applied)
     }
 
-    /// The kinds of snapshots for which the disk has space. A full snapshot is tried if half of `state_bytes` is free, because
-    /// keys with small values need only half as much space in a snapshot as in memory.
+    /// Keys with small values need only half as much space in a snapshot as in memory.
+    const fn may_fit_full_snapshot(&self) -> bool {
+        self.usage.snapshots_free >= self.state_bytes / 2
+    }
+
+    /// The kinds of snapshots for which the disk has space.
     fn snapshot_limit(&self) -> SnapshotLimit {
         if self.is_narrow() && self.retention.is_merging() {
             SnapshotLimit::NoSnapshot
-        } else if self.usage.snapshots_free < self.state_bytes / 2 {
+        } else if !self.may_fit_full_snapshot() {
             SnapshotLimit::IncrementalOnly
         } else if self.is_narrow() && self.usage.snapshots_free >= self.state_bytes {
             SnapshotLimit::FullOnly
@@ -855,7 +859,7 @@ impl<M: Medium> LogManager<M> {
     /// Whether space is missing that other programs may free, so that [`Self::look_again`] should be called regularly.
     #[must_use]
     pub const fn lacks_room(&self) -> bool {
-        self.shortage.segment_error.is_some() || self.shortage.is_state_too_large
+        self.shortage.segment_error.is_some() || self.shortage.is_state_too_large || !self.may_fit_full_snapshot()
     }
 
     /// Whether copies of the log's files may share its blocks, so that [`Self::check_disk`] should be called regularly.

@@ -488,6 +488,28 @@ fn a_snapshot_from_the_leader_replaces_a_layer_whose_marker_is_not_durable() {
 }
 
 #[test]
+fn a_disk_without_space_for_a_full_snapshot_is_measured_again() {
+    let mut member = LogHarness::new(None);
+    member.state_bytes = 10_000;
+    member.turn(Some(100));
+    member.work();
+    member.turn(Some(100));
+    member.work();
+
+    // Another program fills the disk for a moment. No write of this member fails.
+    member.wal.set_capacity(Some(member.wal.used_bytes()));
+    member.log.check_disk();
+    member.work();
+    member.wal.set_capacity(None);
+    assert_eq!(member.room().1, SnapshotLimit::IncrementalOnly);
+    assert!(member.log.lacks_room());
+
+    member.log.look_again();
+    member.work();
+    assert!(member.room().1 == SnapshotLimit::Any && !member.log.lacks_room());
+}
+
+#[test]
 fn appends_wait_for_space_in_their_order() {
     let mut member = LogHarness::new(Some(SEGMENT_BYTES));
     let mut next = 1;
