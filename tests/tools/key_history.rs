@@ -164,9 +164,7 @@ fn values_can_have_any_bytes_and_sizes() {
     assert_eq!(response.status, 421, "the host name is x: {response:?}");
     let error = response.json()["error"].as_str().expect("an error").to_owned();
     assert!(error.contains("instead of \"x\", or add the name to --advertise-client-urls"), "{error}");
-    let mut client = instance.connect();
-    client.send("PUT /history?key=a HTTP/1.1\r\nHost: 127.0.0.1\r\nContent-Length: 0\r\n\r\n");
-    assert_eq!(client.receive().status, 405);
+    assert_eq!(instance.request("PUT", "/history?key=a", "").status, 405);
 }
 
 /// Receives lines of a response that doesn't end.

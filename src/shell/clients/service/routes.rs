@@ -61,7 +61,10 @@ pub fn serve(calls: &mut Calls, call: &HttpCall<'_>, out: &mut Vec<u8>) -> Next 
     }
 
     let is_own = |name: &str| is_member_host(front, name);
-    match is_private.then(|| front.responder.cors.bars_name(head, calls.conn.is_secure.get(), is_own)).flatten() {
+    // Other methods get a response without data.
+    let needs_own_name =
+        is_private && call.method != Method::Options && route.check_method(call.method) == MethodVerdict::Allowed;
+    match needs_own_name.then(|| front.responder.cors.bars_name(head, calls.conn.is_secure.get(), is_own)).flatten() {
         Some(_) if call.is_behind_writes => Next::AfterWrites,
         Some(rejection) if matches!(route, Route::Console(_)) => reject(front, call, &rejection, out),
         Some(rejection) => {
