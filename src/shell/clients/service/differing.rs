@@ -3,6 +3,7 @@
 //! New requests are checked where they begin: in `routes.rs` and in `Session::start_call`. Monitoring continues to work.
 
 use super::{history, v2_watch};
+use crate::api::access::ConsolePath;
 use crate::api::error::{ApiError, ErrorCode};
 use crate::api::members;
 use crate::api::route::Route;
@@ -22,7 +23,7 @@ pub const fn refuses_call(method: Method) -> bool {
 /// Whether an HTTP request is refused. Calls of the v3 API in JSON get their error from [`refuses_call`].
 pub fn refuses_route(route: &Route<'_>) -> bool {
     match route {
-        Route::Console(path) => matches!(*path, b"/ui/ls" | b"/ui/value"),
+        Route::Console(path) => matches!(ConsolePath::of(path), ConsolePath::List | ConsolePath::Value),
         Route::Health | Route::Livez(_) | Route::Readyz(_) | Route::Metrics | Route::DebugVars | Route::Pprof(_) => {
             false
         }
