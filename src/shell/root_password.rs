@@ -14,15 +14,14 @@ use super::auth::credentials::BCRYPT_COST;
 use super::clients::frontend::Frontend;
 use crate::config::container::RootPassword;
 use crate::core::auth::GUEST;
-use crate::core::event::{ClientToken, Input};
+use crate::core::event::Input;
 use crate::core::log_manager::{Admission, SizeChange};
 use crate::core::node::Node;
 use crate::core::root_account;
 use crate::shell::host::clock;
 use crate::shell::host::ending::die;
+use crate::shell::member::driver::NO_CLIENT;
 
-/// A token that belongs to no connection. The writes need no response, because [`enable`] polls the applied state.
-const NO_CLIENT: ClientToken = ClientToken { slot: u32::MAX, generation: 0, seq: 0 };
 /// The size for which each write requests room in the log.
 const WRITE_BYTES: usize = 256;
 /// Interval between two checks of the applied state.

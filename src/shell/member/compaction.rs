@@ -13,15 +13,13 @@ use ringd_storage::payload::v3::Write;
 use ringd_storage::payload::v3_auth::By;
 use ringd_storage::payload::{AlarmKind, Command};
 
-use super::driver::LocalMember;
+use super::driver::{LocalMember, NO_CLIENT};
 use crate::config::v3::AutoCompaction;
-use crate::core::event::{ClientToken, Input};
+use crate::core::event::Input;
 use crate::core::log_manager::{Admission, SizeChange};
 use crate::core::v3::auth::ROOT;
 use crate::shell::host::clock;
 
-/// A token for proposals without a waiting client.
-const NO_CLIENT: ClientToken = ClientToken { slot: u32::MAX, generation: 0, seq: 1 };
 /// Upper bound for the size of a compaction in the log.
 const WRITE_BYTES: usize = 64;
 /// Longest interval between compactions in periodic mode, as in etcd.

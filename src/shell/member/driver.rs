@@ -36,6 +36,9 @@ use crate::shell::host::clock::{self, Anchor};
 use crate::shell::host::ending::die;
 use crate::shell::host::notify::Notify;
 
+/// The token for a proposal whose answer isn't needed. It belongs to no connection.
+pub const NO_CLIENT: ClientToken = ClientToken { slot: u32::MAX, generation: 0, seq: 0 };
+
 /// Turns that apply entries and take longer than this are logged, as in etcd.
 const SLOW_APPLY: Duration = Duration::from_millis(100);
 /// Snapshots have precedence over writes when the log in memory exceeds this size, or half of its limit.

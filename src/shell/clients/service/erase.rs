@@ -14,7 +14,6 @@ use super::permissions;
 use crate::api::access::Requirement;
 use crate::api::erasure::{parse, render};
 use crate::api::history::error_line;
-use crate::core::event::ClientToken;
 use crate::core::log_manager::{Admission, SizeChange};
 use crate::core::node::Node;
 use crate::core::replay::{HistoryStart, PointInTime};
@@ -25,11 +24,9 @@ use crate::shell::clients::calls::{Calls, Next};
 use crate::shell::clients::frontend::Frontend;
 use crate::shell::clients::results::WorkResult;
 use crate::shell::host::clock;
-use crate::shell::member::driver::LocalMember;
+use crate::shell::member::driver::{LocalMember, NO_CLIENT};
 use crate::wire::http_reply::JSON;
 
-/// The state shows whether the proposal was applied, so its answer isn't needed.
-const NO_CLIENT: ClientToken = ClientToken { slot: u32::MAX, generation: 0, seq: 1 };
 /// Upper bound for the size of the entry in the log.
 const WRITE_BYTES: usize = 128;
 /// Interval between checks of the progress.
