@@ -7,9 +7,13 @@ pub mod transport;
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::ops::Range;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr as UnixAddress, UnixDatagram};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use transport::Transport;
@@ -22,19 +26,32 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 const LOG_PAUSE: Duration = Duration::from_millis(40);
 const LOG_READS_MAX: u32 = 5;
 /// The ports of test servers. The kernel takes the ports of outgoing connections from a higher range, so no such connection can
-/// occupy the port of a server that is restarted.
-const PORTS: std::ops::Range<u16> = 12_000..32_000;
+/// occupy the port of a server that is restarted. Recorded cases expect that nothing listens on some ports from 21,980 on.
+const PORTS: Range<u16> = 12_400..21_900;
+/// The number of ports that a process reserves at once.
+const PORTS_PER_BLOCK: u16 = 50;
 
-/// A port on which nothing listens. Later calls return all other ports of the range before they return this port again.
+/// A port on which nothing listens, and which no other call returns while this process runs, not even in another process.
 pub fn free_port() -> u16 {
-    static NEXT: AtomicU16 = AtomicU16::new(0);
-    let width = PORTS.end - PORTS.start;
-    // Test binaries that run at the same time start at different ports.
-    let offset = (std::process::id() * 257 % u32::from(width)) as u16;
-    (0..width)
-        .map(|_| PORTS.start + (NEXT.fetch_add(1, Ordering::Relaxed) % width + offset) % width)
-        .find(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok())
-        .expect("a free port on loopback")
+    static RESERVED: Mutex<Range<u16>> = Mutex::new(0..0);
+
+    let mut reserved = RESERVED.lock().unwrap_or_else(PoisonError::into_inner);
+    loop {
+        if let Some(port) = reserved.find(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok()) {
+            return port;
+        }
+        *reserved = reserve_ports();
+    }
+}
+
+/// Reserves a block of ports with an abstract socket, whose name the kernel frees when the process ends.
+fn reserve_ports() -> Range<u16> {
+    let reserve = |first: u16| {
+        let name = UnixAddress::from_abstract_name(format!("ringd-test-ports-{first}")).expect("a short name");
+        std::mem::forget(UnixDatagram::bind_addr(&name).ok()?);
+        Some(first..first + PORTS_PER_BLOCK)
+    };
+    PORTS.step_by(PORTS_PER_BLOCK.into()).find_map(reserve).expect("a free block of ports on loopback")
 }
 
 /// Calls `ready` until it returns a value. Panics after [`PATIENCE`].
