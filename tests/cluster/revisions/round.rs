@@ -55,7 +55,7 @@ pub fn run(variant: Variant, seed: u64) -> (History, Vec<Log>) {
     let (has_ended, reached) = (&AtomicBool::new(false), &MEMBERS.map(|_| AtomicI64::new(0)));
     let is_done = || has_ended.load(Ordering::Relaxed);
 
-    let applied = thread::scope(|scope| {
+    thread::scope(|scope| {
         let _end = StopOnDrop(has_ended);
         scope.spawn(|| {
             while !is_done() {
@@ -86,9 +86,10 @@ pub fn run(variant: Variant, seed: u64) -> (History, Vec<Log>) {
         for member in MEMBERS {
             wait_until(&format!("the watch at m{member}"), || reached[member].load(Ordering::Relaxed) >= last);
         }
-        has_ended.store(true, Ordering::Relaxed);
-        MEMBERS.map(|member| wait_for("a status", || applied_index(clients, member)))
     });
+
+    // Only now, because leases still expire, and the watches have recorded these events until they ended.
+    let applied = MEMBERS.map(|member| wait_for("a status", || applied_index(clients, member)));
     faults::kill_all(&mut cluster);
 
     let flipped: u32 = relays.iter().map(Relay::flipped).sum();
