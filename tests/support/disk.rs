@@ -275,7 +275,9 @@ impl TestDisk {
             .map_err(|error| format!("FUSE: {error}"))?;
         let mut disk = Self { image, image_dir, mount, device: None, session: Some(session), _scratch: scratch };
         disk.attach()?;
-        run("mkfs.ext4", &["-q", "-F", "-m", "0", disk.device.as_deref().unwrap_or_default()])?;
+        // The superblock has two sectors. If a power cut keeps only one of them, a checksum would prevent the next mount.
+        let device = disk.device.as_deref().unwrap_or_default();
+        run("mkfs.ext4", &["-q", "-F", "-m", "0", "-O", "^metadata_csum", device])?;
         disk.mount()?;
         Ok(disk)
     }
