@@ -37,6 +37,10 @@ use super::store::Store;
 /// Approximate maximum size of a frame. The records of a turn of the event loop are split into several frames if necessary, so
 /// that no frame needs a whole segment.
 const FRAME_BYTES_MAX: u64 = 4 << 20;
+/// The size of the spare that follows a smaller segment, such as the first one. Writes have to wait if they fill that segment
+/// before the spare is ready, and a busy disk needs many seconds for a spare of the usual size. This one has room for the largest
+/// write of the default settings.
+const EARLY_SPARE_BYTES: u64 = 16 << 20;
 /// Approximate maximum by which a log entry exceeds the size of the client's request. The entry also contains the time,
 /// and describes the client.
 const WRITE_OVERHEAD_BYTES: u64 = 256;
@@ -943,6 +947,13 @@ impl<M: Medium> LogManager<M> {
         (self.wal.spares_ready() < self.spares_needed() || needs_additional) && is_possible
     }
 
+    /// The size of the next spare segment.
+    fn spare_bytes(&self) -> u64 {
+        let segment_bytes = self.wal.options().segment_bytes;
+        let is_early = self.wal.tail_capacity_bytes() < EARLY_SPARE_BYTES && self.wal.spares_ready() == 0;
+        if is_early && self.retired.is_empty() { segment_bytes.min(EARLY_SPARE_BYTES) } else { segment_bytes }
+    }
+
     /// Whether to keep the next obsolete segment as an additional spare.
     fn keeps_retired(&self) -> bool {
         let segment_bytes = self.wal.options().segment_bytes;
@@ -990,9 +1001,8 @@ impl<M: Medium> LogManager<M> {
             FileTask::DeleteSegment(surplus)
         } else if self.wants_spare() || self.keeps_retired() {
             let leave_bytes = if self.usage.is_shared { self.leave_bytes() } else { 0 };
-            let bytes = self.wal.options().segment_bytes;
             FileTask::CreateSpare {
-                bytes,
+                bytes: self.spare_bytes(),
                 recycle: self.retired.pop_front(),
                 leave_bytes,
                 wipes: self.erasing.is_some(),

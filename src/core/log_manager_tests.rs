@@ -5,6 +5,7 @@ use ringd_storage::ids::{ClusterId, EtcdIndex, MemberId, RaftIndex, Term, UnixNa
 use ringd_storage::medium::Medium as _;
 use ringd_storage::memory::MemoryMedium;
 use ringd_storage::prepare::PACE_BYTES;
+use ringd_storage::recover::recover;
 use ringd_storage::snapshot::{
     Publish, Removal, SnapshotMeta, SnapshotReader, SnapshotWriter, push_item, push_removal, snapshot_name,
 };
@@ -179,6 +180,27 @@ impl LogHarness {
         }
         accepted
     }
+}
+
+/// On a busy disk, writes timed out while they waited for the zeros of a whole segment.
+#[test]
+fn the_segment_after_a_small_first_one_is_small_too() {
+    const MIB: u64 = 1 << 20;
+    let mut member = LogHarness::new(None);
+    let (wal, snapshots) = (MemoryMedium::new(), member.snapshots.clone());
+    Wal::create(wal.clone(), IDENTITY, WalOptions { segment_bytes: 4 * MIB, ..WalOptions::default() }).unwrap();
+    let log = recover(wal.clone(), &snapshots, WalOptions::default()).unwrap().wal;
+    let usage = Usage::measure(&wal, &snapshots).unwrap();
+    member.log = LogManager::new(log, (snapshots, KeepPolicy { snapshots: 2, layers: 10 }), None, usage);
+
+    assert_eq!(member.log.admit(10 << 20, || SizeChange::Grows), Admission::Later);
+    member.work();
+    assert_eq!(member.filled_bytes, 16 * MIB);
+    assert_eq!(member.log.admit(10 << 20, || SizeChange::Grows), Admission::Yes);
+
+    member.turn(Some(10 << 20));
+    member.work();
+    assert_eq!(member.filled_bytes, (16 + 64) * MIB, "the next one has the usual size");
 }
 
 /// A new snapshot could take the space that the merge needs, and the disk would remain full.

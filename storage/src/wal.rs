@@ -446,9 +446,9 @@ impl<M: Medium> Wal<M> {
     /// Adds a prepared spare.
     ///
     /// # Panics
-    /// If its size differs from [`WalOptions::segment_bytes`].
+    /// If it is larger than [`WalOptions::segment_bytes`].
     pub fn add_spare(&mut self, spare: Spare<M>) {
-        assert_eq!(spare.bytes, self.options.segment_bytes, "a spare of another size");
+        assert!(spare.bytes <= self.options.segment_bytes, "a spare is larger than a segment");
         self.spares.push_back(spare);
     }
 
@@ -528,6 +528,12 @@ impl<M: Medium> Wal<M> {
     #[must_use]
     pub fn spares_ready(&self) -> usize {
         self.spares.len()
+    }
+
+    /// The size of the tail's file.
+    #[must_use]
+    pub fn tail_capacity_bytes(&self) -> u64 {
+        self.tail.capacity
     }
 
     /// The used part of the tail, in thousandths.
