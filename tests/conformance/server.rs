@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::thread;
 use std::time::Duration;
 
+use ringd_storage::format::parse_spare_name;
 use tempfile::TempDir;
 
 use crate::context::Target;
@@ -74,6 +75,10 @@ impl Servers {
         if profile == Profile::Cluster {
             thread::sleep(CLUSTER_AGE);
         }
+        if is_named(&programs.server, "ringd") {
+            // Large writes would wait for it, and time out while all other servers of the tests keep the disk busy.
+            wait_until("a spare segment", || instances.iter().all(has_spare_segment));
+        }
         let instance = &instances[member];
         let host_port = format!("127.0.0.1:{}", instance.client_port);
         wait_until("an index that doesn't change", || {
@@ -100,4 +105,9 @@ impl Servers {
         let shown = &lines[lines.len().saturating_sub(LOG_LINES_SHOWN)..];
         Some(shown.iter().map(|line| format!("    | {line}\n")).collect())
     }
+}
+
+fn has_spare_segment(instance: &Instance) -> bool {
+    let files = std::fs::read_dir(instance.data_dir.join("member/wal")).expect("a running member has a log");
+    files.flatten().any(|file| parse_spare_name(&file.file_name().to_string_lossy()).is_some())
 }
