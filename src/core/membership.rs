@@ -81,6 +81,15 @@ pub enum MemberRefusal {
     NotInSync,
 }
 
+/// The state of the connection to a member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Connection {
+    Missing,
+    /// The connection is too new to count for a quorum.
+    Recent,
+    Steady,
+}
+
 /// The members as of the last applied entry.
 #[derive(Clone, Debug, Default)]
 pub struct Membership {
@@ -207,6 +216,32 @@ impl Membership {
         if from_one_to_two || started > members / 2 { Ok(()) } else { Err(MemberRefusal::NotEnoughStarted) }
     }
 
+    /// Checks that the members with a steady connection are a quorum after the change (`--strict-reconfig-check`). As in
+    /// etcd, a new member counts as a voter without a connection, even if it is a learner. A cluster of one can always
+    /// grow, and a member without a connection can always be removed. Existing learners that only a client can promote
+    /// don't count.
+    ///
+    /// # Errors
+    /// The members without a steady connection.
+    pub fn check_connections(
+        &self,
+        change: &MemberChange,
+        connection: impl Fn(MemberId) -> Connection,
+    ) -> Result<(), Vec<MemberId>> {
+        let voters = self.members.keys().copied().filter(|id| !self.stays_learner(*id));
+        let (steady, missing): (Vec<_>, Vec<_>) = voters.partition(|id| connection(*id) == Connection::Steady);
+        let (steady, voters) = (steady.len(), steady.len() + missing.len());
+        let quorum = |voters: usize| voters / 2 + 1;
+
+        let keeps_quorum = match change {
+            MemberChange::Add(_) | MemberChange::AddLearner(_) => missing.is_empty() || steady >= quorum(voters + 1),
+            MemberChange::Remove(id) if connection(*id) == Connection::Missing || self.stays_learner(*id) => true,
+            MemberChange::Remove(_) => steady > quorum(voters.saturating_sub(1)),
+            MemberChange::Promote(_) | MemberChange::Update { .. } => true,
+        };
+        if keeps_quorum { Ok(()) } else { Err(missing) }
+    }
+
     #[must_use]
     pub fn get(&self, id: MemberId) -> Option<&Member> {
         self.members.get(&id)
@@ -291,6 +326,25 @@ mod tests {
         members.keep_learner(MemberId::new(2));
         members.remove(MemberId::new(2));
         assert_eq!((members.learners().count(), members.check_learners(1)), (0, Ok(())));
+    }
+
+    #[test]
+    fn the_connected_members_must_be_a_quorum_after_a_change() {
+        let check = |size: u64, down: u64, change: &MemberChange| {
+            let members = members(&(1..=size).map(|id| (id, "name")).collect::<Vec<_>>());
+            let connection = |id: MemberId| if id.get() <= down { Connection::Missing } else { Connection::Steady };
+            members.check_connections(change, connection).map_err(|missing| missing.len() as u64)
+        };
+        for add in [MemberChange::Add(member(9, "")), MemberChange::AddLearner(member(9, ""))] {
+            for (size, down_max) in [(1, 0), (2, 0), (3, 0), (4, 1), (5, 1), (6, 2), (7, 2)] {
+                assert_eq!(check(size, down_max, &add), Ok(()), "{size} members");
+                assert_eq!(check(size, down_max + 1, &add), Err(down_max + 1), "{size} members");
+            }
+        }
+
+        let remove = |id| MemberChange::Remove(MemberId::new(id));
+        assert_eq!((check(3, 1, &remove(1)), check(3, 1, &remove(3))), (Ok(()), Err(1)));
+        assert_eq!((check(5, 1, &remove(5)), check(5, 2, &remove(5))), (Ok(()), Err(2)));
     }
 
     #[test]

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use ringd_storage::ids::{MemberId, RaftIndex};
 
 use crate::config::url::Url;
-use crate::core::membership::{MemberChange, Membership};
+use crate::core::membership::{Connection, MemberChange, Membership};
 use crate::core::message::PeerMessage;
 use crate::core::node::Node;
 use crate::core::restoration::ValueMessage;
@@ -150,6 +150,8 @@ pub struct Peers {
     pub snapshots: RefCell<Vec<PeerMessage>>,
     /// `snapshots` is not empty.
     pub snapshots_wanted: Notify,
+    /// Whether any other member has a stream to this one.
+    pub has_incoming: Cell<bool>,
     unreachable: RefCell<Vec<MemberId>>,
 }
 
@@ -182,9 +184,7 @@ impl Peers {
         (book.values().filter(|peer| peer.is_connected()).count(), book.len())
     }
 
-    /// The part of `--strict-reconfig-check` that depends on connections: a member can only be added while all others
-    /// have been connected for [`HEALTHY_AFTER`], and a connected member can only be removed if the rest has a quorum.
-    /// Learners that are only promoted at a client's request don't count.
+    /// Calls [`Membership::check_connections`] with the current connections.
     ///
     /// # Errors
     /// The members that haven't been connected for [`HEALTHY_AFTER`].
@@ -194,23 +194,12 @@ impl Peers {
         own: MemberId,
         change: &MemberChange,
     ) -> Result<(), Vec<MemberId>> {
-        let book = self.book.borrow();
-        let is_steady = |id: MemberId| {
-            let since = book.get(&id).and_then(|peer| peer.connected.get());
-            id == own || since.is_some_and(|since| since.elapsed() >= HEALTHY_AFTER)
-        };
-        let all: Vec<MemberId> =
-            members.iter().map(|member| member.id).filter(|id| !members.stays_learner(*id)).collect();
-        let missing: Vec<MemberId> = all.iter().copied().filter(|id| !is_steady(*id)).collect();
-        let steady = all.len() - missing.len();
-        let is_healthy = match change {
-            MemberChange::Add(_) | MemberChange::AddLearner(_) => missing.is_empty(),
-            MemberChange::Remove(id) if *id != own && !book.get(id).is_some_and(|peer| peer.is_connected()) => true,
-            MemberChange::Remove(id) if members.stays_learner(*id) => true,
-            MemberChange::Remove(_) => steady > 1 + all.len().saturating_sub(1) / 2,
-            MemberChange::Promote(_) | MemberChange::Update { .. } => true,
-        };
-        if is_healthy { Ok(()) } else { Err(missing) }
+        members.check_connections(change, |id| match self.get(id).and_then(|peer| peer.connected.get()) {
+            _ if id == own => Connection::Steady,
+            Some(since) if since.elapsed() >= HEALTHY_AFTER => Connection::Steady,
+            Some(_) => Connection::Recent,
+            None => Connection::Missing,
+        })
     }
 
     /// Whether the members that a write needs were connected all the time since `begun`: the leader, or enough members
