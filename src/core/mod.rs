@@ -21,6 +21,7 @@ pub mod install;
 pub mod log_manager;
 #[cfg(test)]
 mod log_manager_tests;
+pub mod logged_members;
 pub mod machine;
 mod member_entry;
 pub mod membership;

@@ -55,14 +55,14 @@ impl Node {
     /// not applied yet.
     #[must_use]
     pub fn known_members(&self) -> &Membership {
-        self.replaying().map_or(&self.machine.members, |start| &start.members)
+        self.replaying().map_or(&self.machine.members, |start| &start.logged.members)
     }
 
     /// The voters among the [`Node::known_members`].
     #[must_use]
     pub fn known_voters(&self) -> Vec<MemberId> {
         match self.replaying() {
-            Some(start) => start.voters.iter().copied().collect(),
+            Some(start) => start.logged.voters.iter().copied().collect(),
             None => self.replica.voters().collect(),
         }
     }

@@ -1,0 +1,72 @@
+//! The members and voters that follow from a recovered log, before any entry is applied.
+
+use std::collections::BTreeSet;
+
+use ringd_storage::ids::MemberId;
+use ringd_storage::payload::{Command, Proposal};
+use ringd_storage::record::{Entry as StoredEntry, EntryKind};
+
+use super::entries::{ChangeAction, Entry, EntryType, entry_from_record};
+use super::member_entry::{MemberEntry, update_member};
+use super::membership::Membership;
+
+/// See the module documentation. Entries that can't be decoded are skipped: they stop the node when it applies them.
+#[derive(Clone, Debug, Default)]
+pub struct LoggedMembers {
+    pub members: Membership,
+    pub voters: BTreeSet<MemberId>,
+}
+
+impl LoggedMembers {
+    /// The result of all `entries`, whether they are committed or not. `members` and `voters` are those of the snapshot.
+    #[must_use]
+    pub fn at_end_of_log(members: &Membership, voters: &[MemberId], entries: &[StoredEntry]) -> Self {
+        let mut logged = Self { members: members.clone(), voters: voters.iter().copied().collect() };
+        for entry in entries {
+            match entry.kind {
+                EntryKind::Normal => logged.follow_proposal(&entry.data),
+                _ => logged.follow_change(&entry_from_record(entry.as_ref())),
+            }
+        }
+        logged
+    }
+
+    /// Follows the next entry of the log.
+    pub(super) fn follow(&mut self, entry: &Entry) {
+        match entry.get_entry_type() {
+            EntryType::EntryNormal => self.follow_proposal(&entry.data),
+            _ => self.follow_change(entry),
+        }
+    }
+
+    fn follow_proposal(&mut self, data: &[u8]) {
+        match Proposal::decode(data).map(|proposal| proposal.command) {
+            // The URLs decide whether later members are accepted.
+            Ok(Command::UpdateMember(record)) => {
+                let _ = update_member(&mut self.members, &record);
+            }
+            Ok(Command::Publish(record)) => self.members.publish(record.id, record.name, &record.client_urls),
+            _ => {}
+        }
+    }
+
+    fn follow_change(&mut self, entry: &Entry) {
+        let Ok(entry) = MemberEntry::decode(entry) else { return };
+        let (id, is_voter) = (entry.change.member, entry.change.action == ChangeAction::Voter);
+        let removes_last_voter = !is_voter && self.voters.iter().all(|voter| *voter == id);
+        if entry.check(&self.members).is_err() || removes_last_voter {
+            return;
+        }
+
+        entry.apply(&mut self.members);
+        if is_voter {
+            self.voters.insert(id);
+        } else {
+            self.voters.remove(&id);
+        }
+    }
+
+    pub(super) fn is_only_voter(&self, member: MemberId) -> bool {
+        self.voters.iter().eq([&member])
+    }
+}
