@@ -93,8 +93,8 @@ pub struct NodeConfig {
     pub client_urls: Vec<String>,
     /// The URLs that the member announces to other members.
     pub peer_urls: Vec<String>,
-    /// Whether `peer_urls` replace the URLs in the log if this is the only member. Set if both `--force-new-cluster` and
-    /// `--initial-advertise-peer-urls` are given.
+    /// Whether `peer_urls` replace the URLs in the log if this is the only member. Set if `--initial-advertise-peer-urls` is
+    /// given with `--force-new-cluster`, or at the first start after `snapshot restore`.
     pub replace_peer_urls: bool,
     /// The election timeout as a number of heartbeat intervals.
     pub election_ticks: usize,
@@ -344,9 +344,7 @@ impl Node {
             Input::PeerUnreachable { member } => self.replica.unreachable(member),
             Input::SnapshotSent { to, ok } => self.replica.snapshot_sent(to, ok),
             Input::PeerStanding { member, standing } => {
-                if standing.removed_you {
-                    self.removal.told_by(member);
-                }
+                self.removal.hear(member, &standing, self.tick);
                 self.format_levels.connected(member, standing.format_level);
                 self.replica.log_ends_at(member, standing.last_index);
                 if let Some(guard) = &mut self.vote_guard {
@@ -750,8 +748,8 @@ impl Node {
     }
 
     /// Whether this member has to replace its own peer URLs in the log, so that new members can reach it. This is only
-    /// the case for the only member of a cluster, with `--force-new-cluster` or after the restore of a backup, which
-    /// contains no URLs. Otherwise, clients update the URLs.
+    /// the case for the only member of a cluster, with `--force-new-cluster` or after a restore. (A backup
+    /// contains no URLs.) Otherwise, clients update the URLs.
     fn has_moved(&self, own: &Member) -> bool {
         let may_replace = self.config.replace_peer_urls || own.peer_urls.is_empty();
         let is_alone = self.machine.members.len() == 1 && self.is_only_voter();
@@ -815,9 +813,20 @@ impl Node {
     fn check_removal(&mut self, effects: &mut Effects) {
         let own = self.config.id;
         let is_removed = self.machine.members.is_removed(own);
-        let others = self.replica.voters().filter(|voter| *voter != own);
         let now = (self.tick, self.config.election_ticks as u64);
+        if self.removal.is_reported() {
+            let voters = self.known_voters();
+            self.removal.weigh_reports(is_removed, &voters, self.replica.hears_leader(), now);
+        }
+
+        let others = self.replica.voters().filter(|voter| *voter != own);
         self.removal.advance(is_removed, now, others, &mut effects.notices);
+    }
+
+    /// Whether this member continues although others report its removal, because the remaining voters can be a quorum.
+    #[must_use]
+    pub fn doubts_removal(&self) -> bool {
+        !self.machine.members.is_removed(self.config.id) && self.removal.is_doubtful(&self.known_voters())
     }
 
     /// The report that this member sends to `peer` in the handshake of a connection.

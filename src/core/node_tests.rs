@@ -757,6 +757,31 @@ fn a_forced_new_cluster_keeps_the_data_and_removes_other_members() {
 }
 
 #[test]
+fn a_forced_member_stops_the_others_only_if_they_have_no_leader() {
+    let forced = MemberId::new(3);
+    let standing = Standing { removed_you: true, voters: vec![forced], ..Standing::default() };
+    let mut cluster = TestCluster::of_three();
+    let report_for_long = |cluster: &mut TestCluster| {
+        for _ in 0..32 {
+            (0..2).for_each(|at| cluster.input(at, Input::PeerStanding { member: forced, standing: standing.clone() }));
+            (0..config(1).election_ticks).for_each(|_| cluster.tick(1));
+        }
+    };
+
+    cluster.isolated = vec![2];
+    report_for_long(&mut cluster);
+    for at in 0..2 {
+        assert!(cluster.nodes[at].doubts_removal() && cluster.nodes[at].has_leader());
+        assert!(!cluster.effects[at].notices.contains(&Notice::Removed));
+    }
+
+    cluster.isolated = vec![0, 1, 2];
+    report_for_long(&mut cluster);
+    report_for_long(&mut cluster);
+    assert!(cluster.effects[..2].iter().all(|effects| effects.notices.contains(&Notice::CanStop)));
+}
+
+#[test]
 fn a_new_member_starts_as_a_learner() {
     let mut cluster = TestCluster::of_three();
     cluster.change(0, 1, MemberChange::Add(newcomer(4)));

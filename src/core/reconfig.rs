@@ -13,9 +13,10 @@ use ringd_storage::ids::{MemberId, Term};
 use ringd_storage::payload::{MemberRecord, ProposalId};
 
 use super::entries::{ChangeAction, proposed_change};
-use super::event::{ClientToken, Notice, ProposalAnswer, ProposalFailure, ProposalOutcome};
+use super::event::{ClientToken, Notice, ProposalAnswer, ProposalFailure, ProposalOutcome, Standing};
 use super::membership::{MemberChange, MemberRefusal, Membership};
 use super::proposals::Proposals;
+use super::removal_reports::RemovalReports;
 use super::replica::Replica;
 
 /// Maximum number of waiting changes. Further requests fail immediately.
@@ -177,7 +178,10 @@ fn bare_record(id: MemberId) -> MemberRecord<'static> {
 #[derive(Debug, Default)]
 pub struct OwnRemoval {
     since: Option<u64>,
+    reports: RemovalReports,
     confirmed_by: BTreeSet<MemberId>,
+    /// This member has already waited for [`PATIENCE_ELECTIONS`] before it believed the reports.
+    has_waited: bool,
     /// The remaining members have written an entry that this version can't read. This member must not apply further
     /// entries.
     pub is_outdated: bool,
@@ -185,6 +189,43 @@ pub struct OwnRemoval {
 }
 
 impl OwnRemoval {
+    /// Stores the newest report of another member for [`Self::weigh_reports`].
+    pub(super) fn hear(&mut self, member: MemberId, standing: &Standing, tick: u64) {
+        self.reports.hear(member, standing, tick);
+    }
+
+    pub(super) fn is_reported(&self) -> bool {
+        self.reports.reporters().next().is_some()
+    }
+
+    /// Whether the removal is reported, but not by enough of `voters`.
+    pub(super) fn is_doubtful(&self, voters: &[MemberId]) -> bool {
+        self.is_reported() && self.since.is_none() && !self.reports.leave_no_quorum(voters)
+    }
+
+    /// Turns the reports into confirmations if they are credible (`removal_reports.rs`). `is_removed` is set if this member
+    /// has applied the removal. `voters` are all voters that it knows.
+    pub(super) fn weigh_reports(
+        &mut self,
+        is_removed: bool,
+        voters: &[MemberId],
+        hears_leader: bool,
+        (tick, election_ticks): (u64, u64),
+    ) {
+        if hears_leader {
+            self.reports.leader_heard();
+        }
+        if !is_removed && self.is_doubtful(voters) {
+            if self.reports.leaderless_ticks(tick) < PATIENCE_ELECTIONS * election_ticks {
+                return;
+            }
+            self.has_waited = true;
+        }
+
+        let reporters: Vec<MemberId> = self.reports.reporters().collect();
+        reporters.into_iter().for_each(|member| self.told_by(member));
+    }
+
     /// Records that another member has applied the removal.
     pub fn told_by(&mut self, member: MemberId) {
         if self.confirmed_by.len() < CONFIRMATIONS_MAX {
@@ -214,7 +255,7 @@ impl OwnRemoval {
             know += usize::from(self.confirmed_by.contains(&voter));
         }
         // A quorum of the remaining members can elect a leader, which informs the others.
-        let is_late = tick.saturating_sub(since) >= PATIENCE_ELECTIONS * election_ticks;
+        let is_late = self.has_waited || tick.saturating_sub(since) >= PATIENCE_ELECTIONS * election_ticks;
         if 2 * know > others || is_late || self.is_outdated {
             self.is_over = true;
             notices.push(Notice::CanStop);

@@ -256,6 +256,13 @@ impl Replica {
         self.set_election_timeout();
     }
 
+    /// Whether this member leads, or has heard from the leader within an election timeout. A learner never starts an
+    /// election, so it keeps the identifier of a lost leader.
+    #[must_use]
+    pub fn hears_leader(&self) -> bool {
+        self.raw.raft.leader_id != 0 && self.raw.raft.election_elapsed <= self.raw.raft.election_timeout()
+    }
+
     /// Whether an election in progress waits for the local disk or, after this member has requested votes, for the disks of the
     /// other members, which may take as long as the local one. The election timeout doesn't advance in the meantime. Another
     /// election would need the same disks and invalidate the votes, so there would be no leader while syncs take longer than an

@@ -34,7 +34,8 @@ impl DataPaths {
 }
 
 /// Quotes a word for a shell if necessary.
-pub(crate) fn quoted(word: &str) -> Cow<'_, str> {
+#[must_use]
+pub fn quoted(word: &str) -> Cow<'_, str> {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "_-./:=,+@%".contains(c);
     if !word.is_empty() && word.chars().all(is_plain) {
         return word.into();

@@ -296,7 +296,7 @@ fn explain(config: &Config, reason: WaitReason, answers: &Answers) -> (String, S
         }
         WaitReason::Conflict => {
             let what = "the members of --initial-cluster do not agree on one cluster: --initial-cluster and \
-                        --initial-cluster-token must be the same on all members";
+                        --initial-cluster-token must be the same on all members, and after a restore also the snapshot file";
             let clusters = answers.iter().filter_map(|(name, answer)| Some((name, answer.as_ref().ok()?.cluster)));
             let clusters: Vec<String> = clusters.map(|(name, cluster)| format!("{name}: {cluster}")).collect();
             (what.to_owned(), format!(" ({})", clusters.join(", ")))

@@ -19,11 +19,13 @@ use ringd_storage::wal::{Wal, WalOptions};
 use super::StartError;
 use super::load::{self, LoadProgress};
 use super::memory::MemoryBudget;
-use super::{bootstrap, identity, restore};
+use super::{bootstrap, identity, restart, restore};
 use crate::config::comparison::ComparisonSettings;
+use crate::config::url::Url;
 use crate::config::{ClusterState, Config, REQUEST_BYTES_MAX};
 use crate::core::disk_budget::{DiskBudget, reserve_bytes};
 use crate::core::install::State;
+use crate::core::logged_members::LoggedMembers;
 use crate::core::membership::Member;
 use crate::core::node::{ComparisonPolicy, Node, NodeConfig, NodeStart, SnapshotPolicy};
 use crate::core::snapshot_files::{PlacementPolicy, SnapshotFiles};
@@ -63,7 +65,8 @@ pub struct Opened {
 }
 
 /// Opens the data directory. While a new member asks the other members about their cluster, `on_founding` gets the
-/// cluster that this member would bootstrap, and `None` afterwards. `on_progress` is called while a snapshot is read.
+/// cluster that this member would bootstrap, and `None` afterwards. A member that looks for copies of its data passes its
+/// cluster, too. `on_progress` is called while a snapshot is read.
 ///
 /// # Errors
 /// Any file that can't be read, and settings that don't allow a start.
@@ -128,6 +131,7 @@ pub async fn open_node(
         true => std::fs::read_to_string(directory.wal().path().join(TAIL_CUT_NAME))?.trim().to_owned(),
         false => String::new(),
     };
+    let mut is_restored = false;
     if recovered.entries.is_empty() && recovered.snapshot.is_none() {
         // The log is new, or no entry was written before the last stop. Only a member that bootstraps a cluster writes
         // the first entries, and after a restart only if it has stored no term or vote. A member that joins a cluster
@@ -152,15 +156,28 @@ pub async fn open_node(
             }
             (false, _) => {}
         }
-    } else if config.force_new_cluster {
-        bootstrap::go_on_alone(&mut recovered)?;
-        // No member is left that could send lost entries.
-        clear_tail_cut(&wal_dir)?;
-        recovered.must_catch_up = false;
+    } else {
+        let voters = recovered.snapshot.as_ref().map_or(&[][..], |(meta, _)| &meta.voters);
+        let logged = LoggedMembers::at_end_of_log(&state.members, voters, &recovered.entries);
+        let is_unstarted = logged.members.get(recovered.identity.member).is_some_and(|own| own.name.is_empty());
+        is_restored = is_unstarted && recovered.snapshot.is_some();
+
+        // An incomplete log may end at a time when this member was alone.
+        if !recovered.must_catch_up {
+            restart::check_copy(config, tls, recovered.identity, &logged, |cluster| on_founding(Some(cluster))).await?;
+        }
+        if config.force_new_cluster {
+            restart::check_forced_start(config, tls, recovered.identity, &logged).await?;
+            bootstrap::go_on_alone(&mut recovered)?;
+            // No member is left that could send lost entries.
+            clear_tail_cut(&wal_dir)?;
+            recovered.must_catch_up = false;
+        }
     }
     directory.note_owner(&recovered.identity)?;
     let placement = PlacementPolicy { memory_max: memory.values, value_bytes_min: LONG_VALUE_BYTES };
-    let node = build_node(config, &recovered, state, (&store_options, &budget, memory)).map_err(StartError::Config)?;
+    let node = build_node(config, &recovered, (state, is_restored), (&store_options, &budget, memory))
+        .map_err(StartError::Config)?;
     Ok(Opened {
         node,
         files: SnapshotFiles::new(directory.snap().clone(), placement, values.as_ref()),
@@ -172,10 +189,19 @@ pub async fn open_node(
     })
 }
 
+/// The value of `--initial-advertise-peer-urls`, if it is set. The default is a local address, which other members can't
+/// use.
+#[must_use]
+pub fn given_peer_urls(config: &Config) -> &[Url] {
+    let is_given = config.settings.iter().any(|setting| setting.name == "initial-advertise-peer-urls");
+    if is_given { &config.initial_advertise_peer_urls } else { &[] }
+}
+
+/// `is_restored` is set at the first start after `snapshot restore`.
 fn build_node(
     config: &Config,
     recovered: &ringd_storage::recover::Recovered<FsMedium>,
-    state: State,
+    (state, is_restored): (State, bool),
     (store_options, budget, memory): (&StoreOptions, &DiskBudget, &MemoryBudget),
 ) -> Result<Node, String> {
     let heartbeat = config.heartbeat_interval.as_millis().max(1);
@@ -187,10 +213,7 @@ fn build_node(
         name: config.name.clone(),
         client_urls: config.advertise_client_urls.iter().map(ToString::to_string).collect(),
         peer_urls: config.initial_advertise_peer_urls.iter().map(ToString::to_string).collect(),
-        // Only URLs that were set explicitly replace the stored ones. The default is a local address, which other
-        // members can't use.
-        replace_peer_urls: config.force_new_cluster
-            && config.settings.iter().any(|setting| setting.name == "initial-advertise-peer-urls"),
+        replace_peer_urls: (config.force_new_cluster || is_restored) && !given_peer_urls(config).is_empty(),
         election_ticks: ticks(config.election_timeout),
         heartbeat: config.heartbeat_interval,
         request_timeout_ticks: ticks(REQUEST_TIMEOUT + 2 * config.election_timeout) as u64,
