@@ -25,7 +25,7 @@ use super::boot::StartError;
 use super::boot::check;
 use super::boot::load::LoadProgress;
 use super::boot::memory::MemoryBudget;
-use super::boot::open::{Opened, open_node};
+use super::boot::open::{Opened, given_peer_urls, open_node};
 use super::boot::role::{self, ProcessRole};
 use super::clients::engine::Engine;
 use super::clients::frontend::{Console, Frontend, FrontendOptions, RequestLimits, Services};
@@ -267,7 +267,8 @@ async fn start_member(config: &Config, services: Services) -> Result<Rc<PeerStre
     for url in &config.listen_metrics_urls {
         tracing::info!("listening for metrics on {url}");
     }
-    let (urls, password) = (config.listen_client_urls.clone(), config.root_password.clone());
+    let urls = (config.listen_client_urls.clone(), given_peer_urls(config).to_vec());
+    let password = config.root_password.clone();
     glommio::spawn_local(serve_when_ready(front, tail_cut_reason, urls, password, begun)).detach();
     Ok(streams)
 }
@@ -334,7 +335,7 @@ fn connection_limits(
 async fn serve_when_ready(
     front: &'static Frontend,
     tail_cut_reason: String,
-    urls: Vec<Url>,
+    (client_urls, peer_urls): (Vec<Url>, Vec<Url>),
     password: Option<RootPassword>,
     begun: Instant,
 ) {
@@ -351,16 +352,17 @@ async fn serve_when_ready(
         }
         wait_for_read_only_service(&front.member).await;
     };
-    or(or(published, serves_reads_only), report_waiting(&front.member, &tail_cut_reason)).await;
+    or(or(published, serves_reads_only), report_waiting(&front.member, &tail_cut_reason, &peer_urls)).await;
     front.begin_service();
     glommio::spawn_local(open_api::warn(Rc::clone(&front.member), front.access.settings.has_v2)).detach();
-    for url in urls {
+    for url in client_urls {
         tracing::info!("serving client requests on {url}");
     }
     front.member.metrics.ready_after.set(nanos(begun.elapsed()));
     tracing::info!(milliseconds = begun.elapsed().as_millis(), "ready to serve client requests");
     supervisor::ready().await;
-    quorum::watch(&front.member, || !front.is_stopping()).await;
+    quorum::warn_if_moved_alone(&front.member, &peer_urls);
+    quorum::watch(&front.member, &peer_urls, || !front.is_stopping()).await;
 }
 
 /// Waits until this member can only serve reads: it is the only voter, it has applied all committed entries, and its
@@ -372,7 +374,7 @@ async fn wait_for_read_only_service(member: &LocalMember) {
 }
 
 /// Logs why clients are not served yet, whenever the reason changes. Never ends.
-async fn report_waiting(member: &LocalMember, tail_cut_reason: &str) {
+async fn report_waiting(member: &LocalMember, tail_cut_reason: &str, peer_urls: &[Url]) {
     let (mut logged, mut has_logged_note) = (String::new(), false);
     loop {
         Timer::new(REPORT_WAITING_EVERY).await;
@@ -384,7 +386,7 @@ async fn report_waiting(member: &LocalMember, tail_cut_reason: &str) {
             (node.leader(), node.may_have_forgotten() && !node.is_founding())
         };
         let why = if leader == MemberId::default() {
-            quorum::why_nobody_leads(member)
+            quorum::why_nobody_leads(member, peer_urls)
         } else if member.node.borrow().state_differs() {
             format!("the state of this member differs, and leader {leader} has not sent a snapshot yet")
         } else {

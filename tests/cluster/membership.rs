@@ -156,6 +156,17 @@ fn a_change_that_could_cost_the_quorum_is_refused_with_a_reason() {
 }
 
 #[test]
+fn a_member_is_added_while_one_of_five_is_down() {
+    let mut cluster = Cluster::new(6, &[]);
+    cluster.bootstrap(&[0, 1, 2, 3, 4]);
+    cluster.kill(4);
+    cluster.add(0, 5);
+    wait_until("six members", || {
+        cluster.request(0, "GET", "/v2/members", "").json()["members"].as_array().map(Vec::len) == Some(6)
+    });
+}
+
+#[test]
 fn a_new_member_without_state_existing_is_told_to_set_it() {
     let mut cluster = Cluster::new(4, &[]);
     cluster.bootstrap(&[0, 1, 2]);
@@ -163,10 +174,10 @@ fn a_new_member_without_state_existing_is_told_to_set_it() {
     let initial = cluster.initial(&[0, 1, 2, 3]);
     cluster.spawn(3, &initial, &[]);
     let warning = line(&cluster, 3, "cluster ID mismatch");
-    let advice = "remove its data directory, and start it with --initial-cluster-state existing";
+    let advice = "move its data directory aside, and start it with --initial-cluster-state existing";
     assert!(warning.contains(advice), "{warning}");
     let warning = line(&cluster, 0, "cluster ID mismatch");
-    let advice = "start it in an empty data directory with --initial-cluster-state existing";
+    let advice = "move its data directory aside, and start it with --initial-cluster-state existing";
     assert!(warning.contains(advice), "{warning}");
     std::thread::sleep(Duration::from_secs(8));
     for member in 0..4 {

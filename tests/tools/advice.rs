@@ -17,12 +17,12 @@ use crate::support::{
 use crate::{PATIENT_RINGCTL, RINGCTL, RINGWAL, all_text};
 
 /// A working directory for shell commands that use ringd, ringctl and ringwal.
-struct Shell {
+pub struct Shell {
     dir: tempfile::TempDir,
 }
 
 impl Shell {
-    fn new() -> Self {
+    pub fn new() -> Self {
         let dir = tempfile::tempdir().expect("a scratch directory");
         let programs = [
             ("ringctl", Path::new(PATIENT_RINGCTL)),
@@ -35,7 +35,7 @@ impl Shell {
         Self { dir }
     }
 
-    fn run(&self, command: &str, endpoint: &str) -> Output {
+    pub fn run(&self, command: &str, endpoint: &str) -> Output {
         let path = format!("{}:{}", self.dir.path().display(), std::env::var("PATH").expect("a path"));
         let mut shell = Command::new("sh");
         shell.args(["-c", command]).current_dir(self.dir.path()).env("PATH", path).env("RINGCTL_PROGRAM", &*RINGCTL);
@@ -43,7 +43,7 @@ impl Shell {
     }
 
     /// Runs a command that must succeed, and returns what it prints.
-    fn output(&self, command: &str, endpoint: &str) -> String {
+    pub fn output(&self, command: &str, endpoint: &str) -> String {
         let output = self.run(command, endpoint);
         assert!(output.status.success(), "{command}: {}", all_text(&output));
         all_text(&output)
@@ -51,11 +51,11 @@ impl Shell {
 }
 
 /// The commands and flags in a text, which are in backticks.
-fn commands(text: &str) -> Vec<String> {
+pub fn commands(text: &str) -> Vec<String> {
     text.split('`').skip(1).step_by(2).map(str::to_owned).collect()
 }
 
-fn find_command<'a>(commands: &'a [String], start: &str) -> &'a str {
+pub fn find_command<'a>(commands: &'a [String], start: &str) -> &'a str {
     commands.iter().find(|command| command.starts_with(start)).unwrap_or_else(|| panic!("no {start} in {commands:#?}"))
 }
 

@@ -17,6 +17,7 @@ mod key_history;
 mod long_values;
 mod manual;
 mod migration;
+mod mistakes;
 #[path = "../cluster/net.rs"]
 #[allow(dead_code, reason = "the cluster's own tests use all of it")]
 mod net;

@@ -377,7 +377,10 @@ impl LocalMember {
                 self.is_removed.set(true);
                 self.outbox.let_all_look_again();
                 tracing::error!("the member has been permanently removed from the cluster");
-                tracing::info!("the data-dir used by this member must be removed.");
+                tracing::info!(
+                    "the cause is `member remove`, or --force-new-cluster on another member, which may lack writes that this \
+                     one has. To join again, move the data directory aside, and add a new member"
+                );
             }
             Notice::CanStop => self.signals.may_leave.notify(),
             Notice::NotLeading => self.signals.not_leading.notify(),

@@ -222,7 +222,9 @@ fn log_verdict(streams: &PeerStreams, handshake: &Handshake, verdict: &Handshake
         HandshakeVerdict::ForeignCluster(_) => tell_foreign(streams, from, handshake.cluster),
         HandshakeVerdict::Removed => {
             tracing::warn!(
-                "rejected the stream from peer {from}: it was removed from the cluster; stop it and delete its data directory"
+                "rejected the stream from peer {from}: it was removed from this cluster, by `member remove` or by \
+                 --force-new-cluster. Stop it, and move its data directory aside. After --force-new-cluster, check first \
+                 whether the old members still serve clients: they then have writes that this cluster lacks"
             );
         }
         HandshakeVerdict::OtherMember(_) if from == own => {

@@ -180,6 +180,12 @@ pub async fn open(
         }
         Some(HandshakeVerdict::OtherMember(theirs)) => refused(format!("member ID mismatch: {url} is {theirs}")),
         Some(HandshakeVerdict::OtherProtocol(needed)) => refused(describe_needed_version(needed)),
+        Some(HandshakeVerdict::Removed) if streams.member.node.borrow().doubts_removal() => refused(
+            "it reports that this member was removed, but the other voters may still have a quorum, so this member \
+             continues while it has a leader. If the peer was started with --force-new-cluster, it is a separate cluster \
+             now: stop the one that clients should not use, and move its data aside"
+                .to_owned(),
+        ),
         Some(HandshakeVerdict::Removed) => {
             refused("the member has been permanently removed from the cluster".to_owned())
         }

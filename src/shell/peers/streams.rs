@@ -111,12 +111,15 @@ impl PeerStreams {
         let (wake, unanswered, over) = Default::default();
         let stream = Rc::new(IncomingStream { from, wake, unanswered, over });
         incoming.push(Rc::clone(&stream));
+        self.member.peers.has_incoming.set(true);
         stream
     }
 
     /// Removes a stream that has ended.
     pub fn left(&self, stream: &Rc<IncomingStream>) {
-        self.incoming.borrow_mut().retain(|other| !Rc::ptr_eq(other, stream));
+        let mut incoming = self.incoming.borrow_mut();
+        incoming.retain(|other| !Rc::ptr_eq(other, stream));
+        self.member.peers.has_incoming.set(!incoming.is_empty());
     }
 
     /// Closes all streams when the process stops.
@@ -141,12 +144,18 @@ pub fn tell_foreign(streams: &PeerStreams, member: MemberId, theirs: ClusterId) 
     }
     let node = streams.member.node.borrow();
     let advice = if node.standing(member).past_bootstrap {
-        "it was started as a member of another cluster. If it was added to this cluster, start it in an empty data directory \
-         with --initial-cluster-state existing"
+        "it was started as a member of another cluster, or restored from another snapshot or backup. If it was added to this \
+         cluster, move its data directory aside, and start it with --initial-cluster-state existing. If it was restored, \
+         restore it from the same snapshot as this member"
+    } else if node.mvcc().revision().get() > 1 {
+        "this member was restored from a snapshot, and the peer was not restored from the same file with the same \
+         --initial-cluster and --initial-cluster-token. Choose one snapshot (`ringctl snapshot status` prints the revision), \
+         move the data directories of the members that differ aside, and restore that file on them"
     } else {
-        "this member has founded a cluster of its own, which has no data yet. If it was added to the cluster of the peer, \
-         stop it, remove its data directory, and start it with --initial-cluster-state existing. If both should found a \
-         cluster together, --initial-cluster and --initial-cluster-token must be the same"
+        "this member has founded a cluster of its own, which has no keys yet. If it was added to the cluster of the peer, \
+         stop it, move its data directory aside, and start it with --initial-cluster-state existing. If both should found a \
+         cluster together, --initial-cluster and --initial-cluster-token must be the same, and after a restore also the \
+         snapshot file"
     };
     let own = node.config().cluster;
     tracing::warn!("cluster ID mismatch (got {theirs} want {own}) with peer {member}: {advice}");

@@ -74,7 +74,7 @@ pub async fn start(config: &Config) -> Result<(), StartError> {
                 ignored("DNS SRV discovery");
             }
             let urls = proxy::parse_cluster_file(&bytes).map_err(|why| {
-                StartError::Config(format!("{}: {why}; remove the file to start anew", file.display()))
+                StartError::Config(format!("{}: {why}; move the file aside to use the settings again", file.display()))
             })?;
             tracing::info!("proxy: using peer urls {urls:?} from cluster file {:?}", file.display());
             urls
