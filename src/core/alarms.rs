@@ -9,33 +9,43 @@ use ringd_storage::payload::{AlarmKind, AlarmRecord, ItemClass};
 use ringd_storage::snapshot::push_item;
 
 #[derive(Clone, Debug, Default)]
-pub struct Alarms(BTreeSet<AlarmRecord>);
+pub struct Alarms {
+    active: BTreeSet<AlarmRecord>,
+    disarm_count: u64,
+}
 
 impl Alarms {
     /// Activates or deactivates an alarm. Returns the alarm, or `None` if an alarm to be deactivated wasn't active.
     pub fn set(&mut self, alarm: AlarmRecord, is_on: bool) -> Option<AlarmRecord> {
         if is_on {
-            self.0.insert(alarm);
+            self.active.insert(alarm);
             Some(alarm)
         } else {
-            self.0.take(&alarm)
+            self.disarm_count += u64::from(alarm.kind == AlarmKind::NoSpace);
+            self.active.take(&alarm)
         }
+    }
+
+    /// The number of requests to deactivate NOSPACE since the state was loaded. Not part of the replicated state.
+    #[must_use]
+    pub const fn disarm_count(&self) -> u64 {
+        self.disarm_count
     }
 
     /// Whether an alarm of this kind is active on any member.
     #[must_use]
     pub fn is_on(&self, kind: AlarmKind) -> bool {
-        self.0.iter().any(|alarm| alarm.kind == kind)
+        self.active.iter().any(|alarm| alarm.kind == kind)
     }
 
     /// All active alarms, sorted by member.
     pub fn iter(&self) -> impl Iterator<Item = AlarmRecord> {
-        self.0.iter().copied()
+        self.active.iter().copied()
     }
 
     /// Appends all alarms to a snapshot.
     pub(super) fn write_items(&self, out: &mut Vec<u8>) {
-        for alarm in &self.0 {
+        for alarm in &self.active {
             let id = alarm.member.get().to_be_bytes();
             push_item(out, &[&[ItemClass::Alarm as u8], &id, &[alarm.kind as u8]], |out| {
                 codec::encode_into(alarm, out)
@@ -48,7 +58,7 @@ impl Alarms {
     /// # Errors
     /// The description of a decoding error.
     pub(super) fn read_item(&mut self, value: &[u8]) -> Result<(), String> {
-        self.0.insert(codec::decode(value).map_err(|error| error.to_string())?);
+        self.active.insert(codec::decode(value).map_err(|error| error.to_string())?);
         Ok(())
     }
 }

@@ -293,6 +293,8 @@ pub struct LogManager<M: Medium> {
     /// Whether to measure the free space again.
     is_check_due: bool,
     state_bytes: u64,
+    /// The part of `state_bytes` that doesn't count for the limit of the state.
+    compacted_deletion_bytes: u64,
     applied: RaftIndex,
     /// Whether [`DiskNotice::EntryTooLarge`] was sent.
     has_reported_large_entry: bool,
@@ -350,6 +352,7 @@ impl<M: Medium> LogManager<M> {
             usage,
             is_check_due: false,
             state_bytes: 0,
+            compacted_deletion_bytes: 0,
             applied: RaftIndex::ZERO,
             has_reported_large_entry: false,
             notices: Vec::new(),
@@ -833,9 +836,15 @@ impl<M: Medium> LogManager<M> {
         fits || was_full != self.is_full()
     }
 
+    /// Reports the part of the state that can't be freed before the next write. Snapshots need space for it, but it must not
+    /// prevent that write.
+    pub const fn set_compacted_deletion_bytes(&mut self, bytes: u64) {
+        self.compacted_deletion_bytes = bytes;
+    }
+
     fn check_state_size(&mut self) {
         let limit_bytes = state_bytes_max(&self.usage, self.wal.options().segment_bytes);
-        let state_bytes = self.state_bytes;
+        let state_bytes = self.state_bytes.saturating_sub(self.compacted_deletion_bytes);
         if !self.shortage.is_state_too_large && state_bytes > limit_bytes {
             (self.shortage.is_state_too_large, self.is_check_due) = (true, true);
             self.notices.push(DiskNotice::StateTooLarge { state_bytes, limit_bytes });

@@ -382,6 +382,16 @@ fn a_state_without_space_for_its_snapshots_cannot_grow() {
 }
 
 #[test]
+fn compacted_deletions_do_not_keep_a_state_from_growing() {
+    let mut member = LogHarness::new(Some(20 * SEGMENT_BYTES));
+    while member.write(20_000, SizeChange::Grows) {
+        member.state_bytes += 20_000;
+    }
+    member.log.set_compacted_deletion_bytes(member.state_bytes as u64);
+    assert!(member.write(10, SizeChange::Shrinks) && member.write(20_000, SizeChange::Grows));
+}
+
+#[test]
 fn old_snapshots_and_segments_are_deleted_for_a_snapshot_from_the_leader() {
     let mut member = LogHarness::new(Some(20 * SEGMENT_BYTES));
     member.state_bytes = 100_000;

@@ -142,7 +142,7 @@ impl Machine {
         (old, old_mvcc)
     }
 
-    /// The size of both key spaces with their users and roles, which the quota limits.
+    /// The size of both key spaces with their users and roles.
     #[inline]
     #[must_use]
     pub const fn bytes(&self) -> u64 {

@@ -995,11 +995,18 @@ impl Node {
         &mut self.machine.mvcc
     }
 
-    /// The size of both key spaces with their users and roles, which the quota limits.
+    /// The size of both key spaces with their users and roles.
     #[inline]
     #[must_use]
     pub const fn state_bytes(&self) -> u64 {
         self.machine.bytes()
+    }
+
+    /// The part of [`Node::state_bytes`] that the quota limits, which deleting and compacting can free.
+    #[inline]
+    #[must_use]
+    pub const fn quota_bytes(&self) -> u64 {
+        self.machine.bytes() - self.machine.mvcc.compacted_deletion_bytes()
     }
 
     /// The size of the users and roles of both APIs.

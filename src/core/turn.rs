@@ -74,6 +74,7 @@ impl<M: Medium> MemberCore<'_, M> {
         }
 
         log.set_awaits_snapshot(node.is_blocked());
+        log.set_compacted_deletion_bytes(node.mvcc().compacted_deletion_bytes());
         let has_changed = log.turn_is_over(node.queued_bytes(), node.state_bytes(), node.applied());
         log.limit_wait(node.ticks(), node.config().request_timeout_ticks) || has_changed
     }

@@ -54,6 +54,35 @@ fn writes_that_add_data_are_refused_above_the_quota_until_usage_is_below_95_perc
     assert_eq!((log.matches("alarm NOSPACE:").count(), log.matches(end).count()), (1, 1), "{log}");
 }
 
+/// The deletions of the compacted revision stay for watches. With long keys and short values, they are as large as the keys were.
+#[test]
+fn deleting_and_compacting_ends_the_alarm_for_all_sizes_of_keys_and_values() {
+    let instance = Instance::with_flags(&["--quota-backend-bytes", "100000"]);
+    let mut server = instance.start();
+    let call = |path: &str, body: &str| instance.connect().post_json(path, body).expect("a response");
+    let is_writable = || call("/v3/kv/put", r#"{"key":"AAAA"}"#).status == 200;
+    // The lengths are those of Base64.
+    for (key_length, value_length, restarts) in [(8000, 0, false), (400_000, 4, true), (0, 40_000, false)] {
+        let (key, value) = ("k".repeat(key_length), "v".repeat(value_length));
+        let put = |number: &u32| call("/v3/kv/put", &format!(r#"{{"key":"{number}{key}","value":"{value}"}}"#));
+        let refused = (1000..1100).find(|number| put(number).text().contains(SPACE_EXCEEDED));
+        assert!(refused.is_some(), "the quota is full");
+
+        let deleted = call("/v3/kv/deleterange", r#"{"key":"AA==","range_end":"AA=="}"#).json();
+        let compaction = format!(r#"{{"revision":{}}}"#, deleted["header"]["revision"]);
+        assert_eq!(call("/v3/kv/compaction", &compaction).status, 200);
+        if restarts {
+            assert_eq!(call("/v3/maintenance/defragment", "{}").status, 200);
+            drop(server);
+            server = instance.start();
+        }
+        wait_until("an empty key space", || instance.metric(STORED) == 0.0);
+        wait_until("the end of the alarm", || instance.metric("ringd_alarm_nospace") == 0.0);
+        assert!(is_writable());
+    }
+    drop(server);
+}
+
 #[test]
 fn users_and_roles_count_for_the_quota() {
     let instance = Instance::with_flags(&["--quota-backend-bytes", "1000000"]);

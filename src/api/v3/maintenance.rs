@@ -65,7 +65,7 @@ pub fn push_alarms(
 }
 
 /// Appends the response to `Status`. `alarms` are the active ones, `version` is the version of etcd that this member
-/// reports, and `quota` is the limit for [`Node::state_bytes`].
+/// reports, and `quota` is the limit for [`Node::quota_bytes`].
 pub fn push_status(
     out: &mut Vec<u8>,
     origin: Origin,
@@ -85,7 +85,7 @@ pub fn push_status(
         errors.push(status::STATE_DIFFERS.message.into_owned());
     }
     // A size of zero would be left out of the message. etcd always reports one.
-    let bytes = i64::try_from(node.state_bytes()).unwrap_or(i64::MAX).max(1);
+    let bytes = i64::try_from(node.quota_bytes()).unwrap_or(i64::MAX).max(1);
     let answer = StatusResponse {
         header: origin.header(node.mvcc().revision()),
         version: version.to_owned(),

@@ -63,6 +63,13 @@ impl Mvcc {
             && versions[versions.logged(versions.log_end() - 1)].is_deleted()
     }
 
+    /// The part of [`Mvcc::bytes`] that compacted deletions take. Limits must not count it: only the compaction of a later
+    /// revision frees these deletions, and without keys, only a put creates such a revision.
+    #[must_use]
+    pub const fn compacted_deletion_bytes(&self) -> u64 {
+        self.versions.compacted_deletion_bytes()
+    }
+
     /// Whether [`Mvcc::compact_some`] can free memory now. Snapshots, exports, reads and watchers can prevent that.
     #[must_use]
     pub fn has_compacted(&self) -> bool {

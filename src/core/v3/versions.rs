@@ -68,6 +68,11 @@ impl Version {
         (self.revision, self.sub())
     }
 
+    /// Whether this version is a deletion whose previous version was compacted.
+    const fn is_compacted_deletion(&self) -> bool {
+        self.is_deleted() && self.older == NONE
+    }
+
     /// Whether this version is a deletion whose key is stored in the previous version.
     #[inline]
     fn borrows_key(&self) -> bool {
@@ -93,6 +98,7 @@ pub(super) struct Versions {
     /// The number of the next log entry.
     end: u64,
     bytes: u64,
+    compacted_deletion_bytes: u64,
     memory: u64,
     /// The size of the index of a snapshot with all versions that aren't deletions.
     pub(super) index_bytes: u64,
@@ -113,6 +119,7 @@ impl Versions {
             skipped: 0,
             end: 0,
             bytes: 0,
+            compacted_deletion_bytes: 0,
             memory: 0,
             index_bytes: 0,
             files: FilesInUse::default(),
@@ -121,9 +128,14 @@ impl Versions {
         }
     }
 
-    /// Total size of all versions for quotas.
+    /// Total size of all versions.
     pub(super) const fn bytes(&self) -> u64 {
         self.bytes
+    }
+
+    /// The part of [`Versions::bytes`] that deletions take whose previous versions were compacted.
+    pub(super) const fn compacted_deletion_bytes(&self) -> u64 {
+        self.compacted_deletion_bytes
     }
 
     /// The memory of all versions, without the values that are in files.
@@ -177,6 +189,9 @@ impl Versions {
         }
         let id = self.all.insert(version);
         self.bytes += self.weight(id);
+        if self.all[id].is_compacted_deletion() {
+            self.compacted_deletion_bytes += self.weight(id);
+        }
         id
     }
 
@@ -198,6 +213,9 @@ impl Versions {
     pub(super) fn remove(&mut self, id: u32) -> KeyValue {
         let vacant = Version { kv: self.vacant.clone(), revision: Revision::ZERO, older: NONE, sub: 0 };
         self.bytes -= self.weight(id);
+        if self.all[id].is_compacted_deletion() {
+            self.compacted_deletion_bytes -= self.weight(id);
+        }
         let old = self.all.remove(id, vacant);
         self.memory -= old.kv.memory() + VERSION_OVERHEAD_BYTES;
         if !old.is_deleted() {
@@ -221,6 +239,9 @@ impl Versions {
             let is_reusable = !old.is_shared() && old.stored().len() <= 2 * old.key().len() + REUSED_BYTES_MAX;
             version.kv = if is_reusable { old } else { KeyValue::of_deletion(old.key(), version.revision) };
             self.memory += version.kv.memory();
+        }
+        if version.is_deleted() {
+            self.compacted_deletion_bytes += self.weight(id);
         }
     }
 

@@ -47,7 +47,7 @@ pub fn scrape(front: &Frontend) -> Scrape {
         archive_pending: front.member.disk.archive.as_ref().map_or(0, |archive| archive.pending()),
         damaged_values: node.damaged_values() as u64,
         state_differs: node.state_differs(),
-        store_bytes: node.state_bytes(),
+        store_bytes: node.quota_bytes(),
         quota_bytes: front.member.memory.ceilings().quota,
         over_quota: front.member.memory.is_over_quota(),
         writes_pending_bytes: node.write_bytes_outstanding(),

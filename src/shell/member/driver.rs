@@ -264,7 +264,8 @@ impl LocalMember {
         });
         let node = self.node.borrow();
         let newly_applied = node.applied().get() - applied_before.get();
-        self.memory.look_at(node.state_bytes());
+        self.memory.note_disarm_count(node.alarms().disarm_count());
+        self.memory.look_at(node.quota_bytes());
         self.memory.look_at_log(node.log_is_full(), node.log_memory());
         self.disk.is_log_long.set(node.log_memory() > LONG_LOG_BYTES.min(self.memory.ceilings().log / 2));
         let (applied, erasure) = (node.applied(), node.erasure());

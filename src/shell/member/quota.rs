@@ -6,7 +6,8 @@
 //!    progress counts, and writes that might exceed the quota are accepted one at a time. Each member therefore exceeds
 //!    the quota by at most one write.
 //! 2. The quota doesn't apply to deletions, refreshes and writes that don't enlarge the key space.
-//! 3. The alarm ends automatically when the size falls below [`CLEAR_PERCENT`] of the quota.
+//! 3. The alarm ends automatically when the size falls below [`CLEAR_PERCENT`] of the quota. As in etcd, `alarm disarm`
+//!    ends it at any size within the quota.
 //! 4. A single write may exceed the limit for writes in progress, and a single response the limit for responses, so
 //!    that large requests are possible even if these limits are low. Only the response for a v2 directory, and the
 //!    values that a v3 range copies to sort them, must fit into the limit for responses.
@@ -120,6 +121,10 @@ impl ProcessMemory {
 pub struct MemoryLimits {
     ceilings: Ceilings,
     over_quota: Cell<bool>,
+    /// The last argument of [`Self::note_disarm_count`].
+    disarm_count: Cell<u64>,
+    /// Whether `alarm disarm` was applied since the last update of the alarm.
+    is_disarmed: Cell<bool>,
     log_is_full: Cell<bool>,
     pub process: ProcessMemory,
     /// Limits for request bodies.
@@ -140,12 +145,19 @@ impl MemoryLimits {
             bodies: Bodies::new(ceilings.bodies),
             ceilings,
             over_quota: Cell::new(false),
+            disarm_count: Cell::new(0),
+            is_disarmed: Cell::new(false),
             log_is_full: Cell::new(false),
             process: ProcessMemory::new(thresholds),
             answers: Cell::new(0),
             might_not_fit: Cell::new(0),
             waiting: RefCell::new(Vec::new()),
         }
+    }
+
+    /// Records [`Alarms::disarm_count`](crate::core::alarms::Alarms::disarm_count) before [`Self::look_at`].
+    pub fn note_disarm_count(&self, count: u64) {
+        self.is_disarmed.set(self.disarm_count.replace(count) < count);
     }
 
     /// Updates the alarm after a turn, and logs its changes.
@@ -192,7 +204,7 @@ impl MemoryLimits {
         let quota = self.ceilings.quota;
         if self.over_quota.get() {
             let clear = u64::try_from(u128::from(quota) * u128::from(CLEAR_PERCENT) / 100).unwrap_or(u64::MAX);
-            if store_bytes < clear {
+            if store_bytes < clear || self.is_disarmed.get() && store_bytes <= quota {
                 self.over_quota.set(false);
                 return Some(AlarmChange::Cleared);
             }
@@ -216,7 +228,7 @@ impl MemoryLimits {
         let under_way = node.write_bytes_outstanding();
         // The other members may accept writes of the same size at the same time.
         let members = node.members().len().max(1) as u64;
-        let expected = members.saturating_mul(under_way + cost).saturating_add(node.state_bytes());
+        let expected = members.saturating_mul(under_way + cost).saturating_add(node.quota_bytes());
         if (self.over_quota.get() || expected > self.ceilings.quota)
             && let Some(admission) = self.check_at_quota(node, keeps_size)
         {
@@ -337,6 +349,17 @@ mod tests {
         assert_eq!(memory.update(949), Some(AlarmChange::Cleared));
         assert_eq!(memory.update(1000), None);
         assert!(!memory.is_over_quota());
+    }
+
+    #[test]
+    fn disarming_clears_the_alarm_within_the_quota() {
+        let memory = memory(1000, 1);
+        let turn = |disarm_count, bytes| {
+            memory.note_disarm_count(disarm_count);
+            memory.update(bytes)
+        };
+        assert_eq!(turn(0, 1001), Some(AlarmChange::Raised));
+        assert_eq!([turn(1, 1001), turn(1, 990), turn(2, 990)], [None, None, Some(AlarmChange::Cleared)]);
     }
 
     #[test]

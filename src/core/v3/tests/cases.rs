@@ -128,13 +128,16 @@ fn deletions_have_no_copies_of_their_keys() {
         }
     };
     assert!(!store.keeps_compacted_deletions());
+    assert_eq!(store.compacted_deletion_bytes(), 0);
     compact(&mut store);
     assert!(store.keeps_compacted_deletions() && store.memory() < memory - 90_000, "the long value is freed");
     let items = capture(&mut store, &mut |_| {});
     assert_eq!((load(&items).versions(), load(&items).bytes()), (KEYS as usize, store.bytes()));
+    assert_eq!([&store, &load(&items)].map(Mvcc::compacted_deletion_bytes), [store.bytes(); 2]);
     apply(&mut store, &Write::Put(Put::new(b"a", b""))).unwrap();
     compact(&mut store);
     assert!(!store.keeps_compacted_deletions() && store.memory() < 100, "{}", store.memory());
+    assert_eq!(store.compacted_deletion_bytes(), 0);
 }
 
 #[test]
