@@ -2,6 +2,10 @@
 //! because the directory may be the only copy.
 
 use std::borrow::Cow;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+
+use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags};
 
 use crate::medium::Medium;
 use crate::members::KnownMember;
@@ -26,11 +30,37 @@ impl DataPaths {
         }
     }
 
-    /// The commands that move or copy each directory to another name next to it.
-    fn commands(&self, command: &str, suffix: &str) -> String {
-        let on = |path: &String| format!("`{command} {} {}`", quoted(path), quoted(&format!("{path}{suffix}")));
-        std::iter::once(&self.data).chain(&self.wal).map(on).collect::<Vec<_>>().join(" and ")
+    /// The commands that copy each directory to another name next to it.
+    fn copy_commands(&self) -> String {
+        let copy = |path: &String| {
+            // `cp -a` would only copy a symbolic link itself.
+            let from = if Path::new(path).is_symlink() { format!("{path}/.") } else { path.clone() };
+            format!("`cp -a {} {}`", quoted(&from), quoted(&format!("{path}.copy")))
+        };
+        std::iter::once(&self.data).chain(&self.wal).map(copy).collect::<Vec<_>>().join(" and ")
     }
+
+    /// The steps that move the member's files away.
+    fn move_commands(&self) -> String {
+        let rename = |path: &str| format!("`mv {} {}`", quoted(path), quoted(&format!("{path}.damaged")));
+        let data = rename(&if must_stay(&self.data) { format!("{}/member", self.data) } else { self.data.clone() });
+        match &self.wal {
+            None => data,
+            Some(wal) if must_stay(wal) => format!("{data}, and the files in {} to another directory", quoted(wal)),
+            Some(wal) => format!("{data} and {}", rename(wal)),
+        }
+    }
+}
+
+/// Whether a directory is a mount point, which can't be renamed, or a symbolic link, without which the member would use another
+/// disk.
+fn must_stay(directory: &str) -> bool {
+    let path = Path::new(directory);
+    let device = |path: &Path| path.metadata().ok().map(|found| found.dev());
+    let found = rustix::fs::statx(CWD, path, AtFlags::empty(), StatxFlags::empty());
+    path.is_symlink()
+        || device(path) != device(&path.join(".."))
+        || found.is_ok_and(|found| found.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
 }
 
 /// Quotes a word for a shell if necessary.
@@ -63,7 +93,7 @@ fn for_directory(paths: &DataPaths, found: &Salvage) -> String {
     let others: Vec<&KnownMember> = found.members.iter().filter(|member| member.id != own).collect();
     match found.members.get(own) {
         Some(known) if !others.is_empty() => {
-            let moved = paths.commands("mv", ".damaged");
+            let moved = paths.move_commands();
             format!(
                 "the other members have the data: move this member's files away ({moved}), and {}",
                 replace(known, &others)
@@ -86,7 +116,7 @@ fn keep(paths: &DataPaths) -> String {
     format!(
         "this may be the only copy of the data, so remove nothing: copy it first ({}); `ringwal verify {data}{wal}` shows what \
          is damaged",
-        paths.commands("cp -a", ".copy")
+        paths.copy_commands()
     )
 }
 
@@ -131,4 +161,23 @@ pub fn replace(own: &KnownMember, others: &[&KnownMember]) -> String {
          `--initial-cluster-state existing --initial-cluster {}`",
         quoted(&cluster)
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_commands_keep_a_symbolic_link_and_act_on_its_files() {
+        let scratch = tempfile::tempdir().unwrap();
+        std::fs::create_dir_all(scratch.path().join("disk/member")).unwrap();
+        std::os::unix::fs::symlink("disk", scratch.path().join("link")).unwrap();
+        let commands = |name: &str| {
+            let paths = DataPaths { data: scratch.path().join(name).display().to_string(), wal: None };
+            let text = format!("{} {}", paths.copy_commands(), paths.move_commands());
+            text.replace(&format!("{}/", scratch.path().display()), "").replace('\'', "")
+        };
+        assert_eq!(commands("disk"), "`cp -a disk disk.copy` `mv disk disk.damaged`");
+        assert_eq!(commands("link"), "`cp -a link/. link.copy` `mv link/member link/member.damaged`");
+    }
 }

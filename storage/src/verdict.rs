@@ -131,6 +131,8 @@ impl Refusal {
     pub fn new(file: String, offset: u64, wal_index: WalIndex, raft_index: RaftIndex, reason: Reason) -> Self {
         let remedy = if reason.is_damage() {
             "keep the directory as it is; `ringwal verify` on it says what can be done"
+        } else if reason.lacks_permission() {
+            "nothing is known to be damaged: give the files to the user of this process (chown -R), or run it as their owner"
         } else {
             "start the newer ringd that wrote it; `ringwal stat` shows the versions"
         };
@@ -139,14 +141,21 @@ impl Refusal {
 }
 
 impl Reason {
-    /// Whether data is lost or damaged. Otherwise a newer version of ringd has written it.
+    /// Whether data is lost or damaged. Otherwise a newer version of ringd has written it, or it belongs to another user.
     #[must_use]
     pub fn is_damage(&self) -> bool {
         match self {
+            _ if self.lacks_permission() => false,
             Self::Header(HeaderError::Version(_)) | Self::Record(_) => false,
             Self::Gap { unusable, .. } => !unusable.iter().any(|why| why.contains(WRITTEN_BY_NEWER)),
             _ => true,
         }
+    }
+
+    /// Whether this process may not read a snapshot that the log needs.
+    fn lacks_permission(&self) -> bool {
+        let denied = std::io::Error::from(rustix::io::Errno::ACCESS).to_string();
+        matches!(self, Self::Gap { unusable, .. } if unusable.iter().any(|why| why.contains(&denied)))
     }
 }
 
@@ -157,6 +166,15 @@ fn passed_over(unusable: &[String]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_snapshot_of_another_user_is_no_damage() {
+        let fault = std::io::Error::from(rustix::io::Errno::ACCESS).into();
+        let unusable = vec![crate::snapshot::SnapshotError { file: "1.snap".into(), offset: 0, fault }.to_string()];
+        let reason = Reason::Gap { first: RaftIndex::new(9), snapshot: RaftIndex::ZERO, unusable };
+        let refusal = Refusal::new("1.wal".into(), 0, WalIndex::ZERO, RaftIndex::ZERO, reason);
+        assert!(!refusal.reason.is_damage() && refusal.remedy.contains("chown"), "{refusal}");
+    }
 
     #[test]
     fn a_refusal_names_file_offset_indexes_and_ringwal() {
