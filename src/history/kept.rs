@@ -5,9 +5,8 @@
 //! snapshot of the state at the end of the erased history, and a log with the later entries. Only searches read it. It is obsolete
 //! when the member's log no longer continues it.
 
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use ringd_storage::datadir::ReadOnlyDirs;
@@ -15,6 +14,7 @@ use ringd_storage::format::{HardState, SnapshotMarker, TEMPORARY_SUFFIX, parse_s
 use ringd_storage::fs::FsMedium;
 use ringd_storage::ids::RaftIndex;
 use ringd_storage::medium::Medium as _;
+use ringd_storage::ownership::create_subdirectory;
 use ringd_storage::payload::erasure::ErasedUntil;
 use ringd_storage::prepare::prepare_spare;
 use ringd_storage::snapshot::{self, LayerReader};
@@ -192,7 +192,7 @@ struct LogCopy {
 impl LogCopy {
     fn create(directory: &Path, source: &LogHistory<FsMedium>, options: WalOptions) -> Result<Self, HistoryError> {
         let create = |name| {
-            DirBuilder::new().recursive(true).mode(0o700).create(directory.join(name))?;
+            create_subdirectory(&directory.join(name))?;
             FsMedium::open(&directory.join(name))
         };
         let wal = Wal::create(create("wal").map_err(failed)?, source.identity(), options).map_err(failed)?;

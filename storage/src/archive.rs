@@ -19,6 +19,7 @@ use crate::format::{TEMPORARY_SUFFIX, parse_segment_name};
 use crate::fs::{FsFile, FsMedium};
 use crate::ids::SegmentSeq;
 use crate::medium::Medium;
+use crate::ownership::create_subdirectory;
 use crate::private;
 use crate::snapshot::{self, parse_snapshot_name};
 
@@ -89,7 +90,7 @@ impl ArchiveQueue {
     /// `bytes_max` is usually [`WAITING_BYTES_MAX`].
     pub fn open(wal: &Path, snap: &Path, bytes_max: u64) -> io::Result<Self> {
         let dirs = source_dirs(wal, snap);
-        dirs.iter().try_for_each(|dir| create_dir(&dir.held))?;
+        dirs.iter().try_for_each(|dir| create_subdirectory(&dir.held))?;
         Ok(Self { dirs, known: BTreeSet::new(), given_up: Vec::new(), bytes_max })
     }
 

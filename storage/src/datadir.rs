@@ -2,13 +2,13 @@
 //!
 //! - No existing file is changed before the directory is locked. The lock lasts until the [`DataDir`] is dropped.
 //! - A separate WAL directory (`--wal-dir`) has a lock of its own, so that two data directories can't share it.
-//! - New files and directories are only accessible for their owner. New directories have durable names before they are
-//!   used.
+//! - New files and directories are only accessible for their owner. Those that root creates belong to the owner of the data
+//!   directory. New directories have durable names before they are used.
 //! - If the directory has had a log, it doesn't get a new one, because the disk of the log may not be mounted.
 
-use std::fs::{DirBuilder, File, OpenOptions};
+use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Write};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -18,7 +18,9 @@ use crate::foreign::{self, COPY_END, DATABASE_NAME, EtcdData};
 use crate::format::{Identity, OWNER_NAME};
 use crate::fs::FsMedium;
 use crate::ids::{ClusterId, MemberId};
+use crate::incomplete;
 use crate::medium::{Access, Medium as _};
+use crate::ownership::{self, Ownership};
 use crate::private::{FILE_MODE, OTHERS};
 use crate::remedy::quoted;
 use crate::scan::SegmentReader;
@@ -32,8 +34,6 @@ const LOCK_FILE_BYTES_MAX: u64 = 64;
 /// A reader of the directory locks it for a moment to check whether it is in use, so a node tries several times.
 const LOCK_TRIES: u32 = 3;
 const LOCK_RETRY: Duration = Duration::from_millis(20);
-/// As in etcd.
-const DIRECTORY_MODE: u32 = 0o700;
 
 /// A locked data directory.
 #[derive(Debug)]
@@ -93,11 +93,15 @@ pub enum DataDirError {
     Io { what: &'static str, path: PathBuf, source: io::Error },
 }
 
+const INCOMPLETE: &str = "a restore or a backup into this directory has not finished. If it was interrupted, repeat it: the \
+                          same command of ringctl, or the start with --ringd-restore-from. To start without that data, move \
+                          the directory away";
+
 fn holder(pid: &Option<u32>) -> String {
     pid.map_or_else(String::new, |pid| format!(" (pid {pid})"))
 }
 
-fn io_error<'a>(what: &'static str, path: &'a Path) -> impl FnOnce(io::Error) -> DataDirError + 'a {
+pub(crate) fn io_error<'a>(what: &'static str, path: &'a Path) -> impl FnOnce(io::Error) -> DataDirError + 'a {
     move |source| DataDirError::Io { what, path: path.to_path_buf(), source }
 }
 
@@ -112,6 +116,10 @@ pub fn examine(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), DataDirErr
     let wal = wal_dir.map_or_else(|| member.join("wal"), Path::to_path_buf);
     foreign::check_directory(&wal)?;
     foreign::check_directory(&member.join("snap"))?;
+    if let Some(path) = incomplete::find(data_dir, &wal) {
+        return Err(io_error("use", &path)(io::Error::other(INCOMPLETE)));
+    }
+
     let owner = std::fs::read_to_string(member.join(OWNER_NAME)).ok().and_then(|text| parse_owner(&text));
     let Some(owner) = owner else { return Ok(()) };
     let names = FsMedium::open(&wal).ok().map(|medium| (walk::names(&medium).unwrap_or_default(), medium));
@@ -159,8 +167,13 @@ impl DataDir {
     /// Locks the directories, and creates them if necessary. If [`examine`] fails, nothing is changed.
     pub fn open(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Self, DataDirError> {
         examine(data_dir, wal_dir)?;
-        let member = data_dir.join("member");
-        let locked = create(&member).and_then(|()| lock(&member));
+        Self::open_member(data_dir, data_dir.join("member"), wal_dir)
+    }
+
+    /// Like [`Self::open`], without checks, and with any name for the directory `member`.
+    pub(crate) fn open_member(data_dir: &Path, member: PathBuf, wal_dir: Option<&Path>) -> Result<Self, DataDirError> {
+        let ownership = Ownership::inside_path(data_dir);
+        let locked = create(&member, ownership).and_then(|()| lock(&member));
         let user = rustix::process::geteuid().as_raw();
         let mut locks = vec![locked.map_err(|error| name_owner(error, data_dir, user))?];
         let wal_path = match wal_dir {
@@ -168,8 +181,9 @@ impl DataDir {
             Some(separate) => separate.to_path_buf(),
         };
         let snap_path = member.join("snap");
-        create(&wal_path)?;
-        create(&snap_path)?;
+        let ownership = Ownership::inside_path(&member);
+        create(&wal_path, ownership)?;
+        create(&snap_path, ownership)?;
         if wal_dir.is_some() {
             locks.push(lock(&wal_path)?);
         }
@@ -179,6 +193,45 @@ impl DataDir {
             snap.remove(DATABASE_NAME).map_err(io_error("remove", &snap_path.join(DATABASE_NAME)))?;
         }
         Ok(Self { wal, snap, member, _locks: locks })
+    }
+
+    /// Marks a directory without data as incomplete until [`Self::note_owner`], before a starting member restores data into it.
+    /// This blocks.
+    pub fn mark_incomplete(&self) -> Result<(), DataDirError> {
+        for directory in [&self.snap, &self.wal] {
+            let names = directory.list().map_err(io_error("list", directory.path()))?;
+            if names.iter().any(|name| incomplete::is_data(name)) {
+                return Ok(());
+            }
+        }
+        self.for_both(incomplete::mark)
+    }
+
+    /// Whether a member has called [`Self::mark_incomplete`], but not [`Self::note_owner`].
+    #[must_use]
+    pub fn is_marked_incomplete(data_dir: &Path) -> bool {
+        let member = data_dir.join("member");
+        incomplete::is_marked(&member.join("snap")) && !member.join(OWNER_NAME).exists()
+    }
+
+    /// Removes what was written after [`Self::mark_incomplete`], unless it was completed. This blocks.
+    pub fn discard_incomplete(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), DataDirError> {
+        if !Self::is_marked_incomplete(data_dir) {
+            return Ok(());
+        }
+
+        let directory = Self::open_member(data_dir, data_dir.join("member"), wal_dir)?;
+        // Another process may have completed the directory before it was locked.
+        if directory.has_owner() { Ok(()) } else { directory.for_both(incomplete::discard) }
+    }
+
+    pub(crate) fn unmark(&self) -> Result<(), DataDirError> {
+        self.for_both(incomplete::unmark)
+    }
+
+    /// The log comes first, so that an interrupted [`Self::discard_incomplete`] still finds the marker of the snapshots.
+    fn for_both(&self, change: fn(&FsMedium) -> io::Result<()>) -> Result<(), DataDirError> {
+        [&self.wal, &self.snap].into_iter().try_for_each(|one| change(one).map_err(io_error("write to", one.path())))
     }
 
     /// Copies etcd's database `file` to the path that it has in etcd's data directories, for scripts and tools that expect it
@@ -192,6 +245,7 @@ impl DataDir {
                 return Ok(());
             }
             let mut to = OpenOptions::new().write(true).create_new(true).mode(FILE_MODE).open(&path)?;
+            ownership::give(&to, Ownership::inside_path(self.snap.path()));
             io::copy(&mut from, &mut to)?;
             to.write_all(COPY_END)?;
             to.sync_all()
@@ -205,14 +259,20 @@ impl DataDir {
         self.member.join(OWNER_NAME).exists()
     }
 
-    /// Records the owner of the log, so that a missing log is noticed. This blocks.
+    /// Records the owner of the log, so that a missing log is noticed. The directory is then complete. This blocks.
     pub fn note_owner(&self, owner: &Identity) -> Result<(), DataDirError> {
+        self.write_owner(owner)?;
+        self.unmark()
+    }
+
+    pub(crate) fn write_owner(&self, owner: &Identity) -> Result<(), DataDirError> {
         let (path, line) = (self.member.join(OWNER_NAME), owner_line(owner));
         if std::fs::read_to_string(&path).is_ok_and(|noted| noted == line) {
             return Ok(());
         }
         let write = || {
-            let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(FILE_MODE).open(&path)?;
+            let mut file = open_or_create(&path)?;
+            file.set_len(0)?;
             file.write_all(line.as_bytes())?;
             file.sync_all()?;
             File::open(&self.member)?.sync_all()
@@ -232,7 +292,7 @@ impl DataDir {
 }
 
 /// Replaces an error by [`DataDirError::Foreign`] if it is caused by the owner of the directory or of its parent.
-fn name_owner(error: DataDirError, data_dir: &Path, user: u32) -> DataDirError {
+pub(crate) fn name_owner(error: DataDirError, data_dir: &Path, user: u32) -> DataDirError {
     let Ok(full) = std::path::absolute(data_dir) else { return error };
     let found = if full.exists() { Some(full.as_path()) } else { full.parent() };
     // The advice to change the owner would be harmful for the root directory.
@@ -248,29 +308,24 @@ fn name_owner(error: DataDirError, data_dir: &Path, user: u32) -> DataDirError {
 }
 
 /// Creates a directory and its parents, and makes their names durable.
-fn create(path: &Path) -> Result<(), DataDirError> {
-    if path.is_dir() {
-        return Ok(());
+pub(crate) fn create(path: &Path, ownership: Option<Ownership>) -> Result<(), DataDirError> {
+    ownership::create_directory(path, ownership).map_err(io_error("create", path))
+}
+
+/// Opens a file for reading and writing. Only a new file gets the owner of its directory, because an existing name may be a link
+/// to any file.
+fn open_or_create(path: &Path) -> io::Result<File> {
+    let mut options = OpenOptions::new();
+    options.read(true).write(true).mode(FILE_MODE);
+    match options.clone().create_new(true).open(path) {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => options.open(path),
+        created => created.inspect(|file| ownership::give(file, Ownership::inside_path(ownership::parent(path)))),
     }
-    let parent = match path.parent() {
-        Some(parent) if !parent.as_os_str().is_empty() => parent,
-        _ => Path::new("."),
-    };
-    create(parent)?;
-    match DirBuilder::new().mode(DIRECTORY_MODE).create(path) {
-        // Another process has created it at the same time.
-        Err(error) if error.kind() == io::ErrorKind::AlreadyExists && path.is_dir() => {}
-        result => result.map_err(io_error("create", path))?,
-    }
-    let opened = File::open(parent).map_err(io_error("open", parent))?;
-    opened.sync_all().map_err(io_error("sync", parent))
 }
 
 fn lock(directory: &Path) -> Result<File, DataDirError> {
     let path = directory.join(LOCK_NAME);
-    let mut options = OpenOptions::new();
-    options.read(true).write(true).create(true).truncate(false).mode(FILE_MODE);
-    let mut file = options.open(&path).map_err(io_error("open", &path))?;
+    let mut file = open_or_create(&path).map_err(io_error("open", &path))?;
     let mut tries = 1;
     while let Err(error) = flock(&file, FlockOperation::NonBlockingLockExclusive) {
         if error != rustix::io::Errno::WOULDBLOCK {
@@ -340,7 +395,7 @@ impl ReadOnlyDirs {
 }
 
 /// Whether another process holds the lock. To find out, a shared lock is requested, and released at once.
-fn is_locked(path: &Path) -> bool {
+pub(crate) fn is_locked(path: &Path) -> bool {
     File::open(path).is_ok_and(|file| {
         matches!(flock(&file, FlockOperation::NonBlockingLockShared), Err(rustix::io::Errno::WOULDBLOCK))
     })
@@ -429,6 +484,37 @@ mod tests {
         assert!(DataDir::open(&one, None).is_err(), "the log is in another directory");
         assert!(!one.join("member/wal").exists());
         drop(DataDir::open(&one, Some(&root.path().join("elsewhere"))).unwrap());
+    }
+
+    #[test]
+    fn an_interrupted_restore_of_a_member_is_rejected_until_it_is_discarded() {
+        let owner = Identity { cluster: ClusterId::new(1), member: MemberId::new(2) };
+        let options = crate::wal::WalOptions { segment_bytes: 16 << 10, spares: 0, epoch_seed: 1 };
+        for wal in [None, Some("wal")] {
+            let root = tempfile::tempdir().unwrap();
+            let (data, wal) = (root.path().join("data"), wal.map(|name| root.path().join(name)));
+            let open = || DataDir::open(&data, wal.as_deref());
+            let restore = || {
+                let directory = open().unwrap();
+                directory.mark_incomplete().unwrap();
+                drop(crate::wal::Wal::create(directory.wal().clone(), owner, options).unwrap());
+                directory
+            };
+            let discard_and_open = || DataDir::discard_incomplete(&data, wal.as_deref()).and_then(|()| open());
+            let has_log = |directory: DataDir| crate::recover::holds_wal(directory.wal()).unwrap();
+
+            let running = restore();
+            assert!(matches!(discard_and_open(), Err(DataDirError::Locked { .. })));
+            drop(running);
+            assert!(open().unwrap_err().to_string().contains(INCOMPLETE));
+            assert!(!has_log(discard_and_open().unwrap()));
+
+            restore().note_owner(&owner).unwrap();
+            // Backups of earlier versions have no owner file.
+            std::fs::remove_file(data.join("member").join(OWNER_NAME)).unwrap();
+            open().unwrap().mark_incomplete().unwrap();
+            assert!(has_log(discard_and_open().unwrap()));
+        }
     }
 
     #[test]

@@ -15,6 +15,7 @@ use rustix::fs::{
 use rustix::io::{Errno, ReadWriteFlags};
 
 use crate::medium::{Access, Medium, StoredFile};
+use crate::ownership::{self, Ownership};
 use crate::region::{self, MappedRegion, Region};
 
 /// How much of a removed file is freed at a time. Larger parts would delay other writers for longer.
@@ -141,7 +142,9 @@ impl Medium for FsMedium {
     }
 
     fn create(&self, name: &str) -> io::Result<FsFile> {
-        self.open_flags(name, OFlags::RDWR | OFlags::CREATE | OFlags::EXCL)
+        let created = self.open_flags(name, OFlags::RDWR | OFlags::CREATE | OFlags::EXCL)?;
+        ownership::give(&created.file, Ownership::inside(self.dir()));
+        Ok(created)
     }
 
     fn map(&self, file: &FsFile, bytes: u64, is_reserved: bool) -> io::Result<FsRegion> {

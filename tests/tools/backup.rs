@@ -11,7 +11,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use crate::history::ringwal;
-use crate::support::{Client, Instance, Server, StopOnDrop, wait_until};
+use crate::support::{Client, Instance, Server, StopOnDrop, flip_bit, tail_segment, wait_until};
 use crate::{RINGCTL, all_text, ringctl, ringctl_with, text};
 
 fn try_backup(args: &[&str], from: &Path, to: &Path) -> (bool, String) {
@@ -291,6 +291,96 @@ fn a_backup_of_an_earlier_state_continues_above_all_later_indexes() {
     let response: Value = serde_json::from_str(&ringctl_with(&copy, "3", &["get", "k", "-w", "json"])).expect("JSON");
     let revision = response["header"]["revision"].as_u64().expect("a revision");
     assert!(revision > 3 && response["kvs"][0]["value"] == "b2xk", "{response}");
+}
+
+/// The value of the key `k` of the v3 API, and the revision of the cluster.
+fn value_and_revision(instance: &Instance) -> (String, u64) {
+    let response: Value =
+        serde_json::from_str(&ringctl_with(instance, "3", &["get", "k", "-w", "json"])).expect("JSON");
+    let value = ringctl_with(instance, "3", &["get", "k", "--print-value-only"]);
+    (value.trim_end().to_owned(), response["header"]["revision"].as_u64().expect("a revision"))
+}
+
+#[test]
+fn a_backup_can_bump_the_revision() {
+    let instance = Instance::new();
+    let server = instance.start();
+    let long = "long".repeat(100);
+    ringctl_with(&instance, "3", &["put", "k", &long]);
+    ringctl_with(&instance, "3", &["defrag"]);
+    ringctl_with(&instance, "3", &["put", "other", "1"]);
+    assert_eq!(instance.request("PUT", "/v2/keys/a", "value=1").status, 201);
+    drop(server);
+
+    let scratch = tempfile::tempdir().expect("a scratch directory");
+    let target = scratch.path().join("copy");
+    for (args, expected) in [
+        (&["--bump-revision=1000"][..], "require each other"),
+        (&["--mark-compacted"], "require each other"),
+        (&["--bump-revision=9223372036854775807", "--mark-compacted"], "too large"),
+    ] {
+        let (succeeded, error) = try_backup(args, &instance.data_dir, &target);
+        assert!(!succeeded && error.contains(expected) && !target.exists(), "{error}");
+    }
+
+    backup(&["--bump-revision=1000", "--mark-compacted"], &instance.data_dir, &target);
+    let (copy, _server) = start_copy(&target);
+    assert_eq!(value_and_revision(&copy), (long, 1003));
+    assert_eq!(copy.request("GET", "/v2/keys/a", "").status, 200);
+    let old = all_text(&ringctl("3", &["--endpoints", &copy.client_url(), "get", "k", "--rev=1002"]));
+    assert!(old.contains("has been compacted"), "{old}");
+}
+
+#[test]
+fn an_earlier_state_can_be_salvaged() {
+    let instance = Instance::new();
+    let server = instance.start();
+    for revision in 2..=9 {
+        ringctl_with(&instance, "3", &["put", "k", &format!("value {revision}")]);
+    }
+    drop(server);
+    let segment = tail_segment(&instance.data_dir);
+    let bytes = std::fs::read(&segment).expect("a segment");
+    flip_bit(&segment, bytes.windows(7).position(|part| part == b"value 6").expect("the value") as u64);
+
+    let scratch = tempfile::tempdir().expect("a scratch directory");
+    let target = scratch.path().join("copy");
+    assert!(!try_backup(&["--at=rev:3"], &instance.data_dir, &target).0, "the log is damaged");
+    for lost in ["--at=rev:7", "--at=0s"] {
+        let (succeeded, error) = try_backup(&["--salvage", lost], &instance.data_dir, &target);
+        assert!(!succeeded && error.contains("not in the intact part") && error.contains("rev:5"), "{error}");
+    }
+
+    let bump = ["--salvage", "--bump-revision=100", "--mark-compacted"];
+    for (args, value, least) in [(&["--salvage", "--at=rev:3"][..], "value 3", 10), (&bump, "value 5", 105)] {
+        let target = scratch.path().join(value);
+        assert!(backup(args, &instance.data_dir, &target).contains("later entries are left out"));
+        let (copy, _server) = start_copy(&target);
+        let found = value_and_revision(&copy);
+        assert!(found.0 == value && found.1 >= least, "{found:?}");
+    }
+}
+
+#[test]
+fn a_state_before_the_newest_snapshot_can_be_salvaged() {
+    let instance = Instance::with_flags(&["--snapshot-count=5"]);
+    let server = instance.start();
+    let mut client = instance.connect();
+    let mut put = |value: &str| client.request("PUT", "/v2/keys/a", &format!("value={value}")).etcd_index();
+    let earlier = put("old").to_string();
+    wait_until("a snapshot after the first write", || put("new") > 20 && snapshots(&instance.data_dir).len() > 1);
+    for value in ["damaged", "lost", "lost"] {
+        put(value);
+    }
+    drop(server);
+    let segment = tail_segment(&instance.data_dir);
+    let bytes = std::fs::read(&segment).expect("a segment");
+    flip_bit(&segment, bytes.windows(7).position(|part| part == b"damaged").expect("the value") as u64);
+
+    let scratch = tempfile::tempdir().expect("a scratch directory");
+    backup(&["--salvage", "--at", &earlier], &instance.data_dir, scratch.path());
+    let (copy, _server) = start_copy(scratch.path());
+    assert_eq!(copy.request("GET", "/v2/keys/a", "").json()["node"]["value"], "old");
 }
 
 #[test]

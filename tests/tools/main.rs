@@ -32,6 +32,7 @@ mod terminal;
 mod top;
 #[path = "../support/v3.rs"]
 mod v3;
+mod volumes;
 
 use std::ffi::OsStr;
 use std::fs::File;

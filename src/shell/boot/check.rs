@@ -7,7 +7,7 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 
 use ringd_input::visible;
-use ringd_storage::datadir::{examine, warn_of_access};
+use ringd_storage::datadir::{DataDir, examine, warn_of_access};
 use ringd_storage::fs::FsMedium;
 use ringd_storage::recover::holds_wal;
 use ringd_storage::{etcd_file, foreign};
@@ -147,7 +147,9 @@ fn problems(config: &Config) -> Vec<String> {
     for dir in config.directories() {
         problems.extend(usable_directory(dir).err());
     }
-    problems.extend(examine(&config.data_dir, config.wal_dir.as_deref()).err().map(|error| error.to_string()));
+    let unusable = examine(&config.data_dir, config.wal_dir.as_deref()).err();
+    let is_restored_again = config.restore_from.is_some() && DataDir::is_marked_incomplete(&config.data_dir);
+    problems.extend(unusable.filter(|_| !is_restored_again).map(|error| error.to_string()));
     for settings in [&config.client_tls, &config.peer_tls] {
         problems.extend(tls::files::check(settings).err());
     }

@@ -3,12 +3,12 @@
 //! 1. All initial members must restore the same file. The hash of the file is a part of the cluster token, so members
 //!    with different files have different IDs and reject each other. Otherwise they would replicate the same log on top
 //!    of different states.
-//! 2. An interrupted start begins again: the data directory counts as new ([`DataDir::has_owner`]) until the log refers
-//!    to the restored state.
+//! 2. The data directory is marked as incomplete until the log refers to the restored state. After an interruption, a start
+//!    with the flag begins again, also with another file, and a start without the flag fails.
 
 use std::sync::Arc;
 
-use ringd_storage::datadir::DataDir;
+use ringd_storage::datadir::{DataDir, DataDirError};
 use ringd_storage::etcd_file::{self, EtcdFault, EtcdFile};
 use ringd_storage::etcd_import::{self, InitialMember};
 use ringd_storage::fs::{FsFile, FsMedium};
@@ -24,6 +24,17 @@ pub struct EtcdRestore {
     /// The settings, with a cluster token that includes the hash of the file.
     pub config: Config,
     file: Arc<EtcdFile<FsFile>>,
+}
+
+/// Removes the files of an interrupted restore, if this start repeats it.
+///
+/// # Errors
+/// The data directory is in use or can't be changed.
+pub fn discard_interrupted(config: &Config) -> Result<(), DataDirError> {
+    match config.restore_from {
+        Some(_) => DataDir::discard_incomplete(&config.data_dir, config.wal_dir.as_deref()),
+        None => Ok(()),
+    }
 }
 
 /// Opens the file, if one is configured and this member has no data yet.
@@ -53,6 +64,8 @@ pub async fn open_file(config: &Config, directory: &DataDir) -> Result<Option<Et
         };
         StartError::Restore(format!("{error}{hint}"))
     })?;
+    directory.mark_incomplete()?;
+
     let initial_cluster_token = file.token(&config.initial_cluster_token);
     Ok(Some(EtcdRestore { config: Config { initial_cluster_token, ..config.clone() }, file: Arc::new(file) }))
 }

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use ringd_storage::datadir;
 
-use super::{StartError, discovery, discovery_v3, identity, srv};
+use super::{StartError, discovery, discovery_v3, identity, restore, srv};
 use crate::api::discovery::{DiscoveryClient, DiscoveryError};
 use crate::config::joining::{Joining, ProxyMode};
 use crate::config::url::{self, Url};
@@ -61,6 +61,7 @@ pub fn log_start(config: &Config) -> Result<(), StartError> {
 /// [`StartError::DataDir`] or `Io` if the data directory can't be used, otherwise [`StartError::Config`] with etcd's
 /// message.
 pub async fn decide(config: &Config) -> Result<ProcessRole, StartError> {
+    restore::discard_interrupted(config)?;
     // Reports an unusable data directory before a port is opened, and before this member registers with a discovery
     // service.
     datadir::examine(&config.data_dir, config.wal_dir.as_deref())?;

@@ -1,9 +1,11 @@
 //! The state of a data directory at a moment in its history.
 
 use std::path::Path;
+use std::rc::Rc;
 
 use ringd::core::replay::{HistoryError, LogHistory, PointInTime};
 use ringd_storage::fs::FsMedium;
+use ringd_storage::ids::UnixNanos;
 use ringd_storage::walk::WalkError;
 
 #[path = "../../point.rs"]
@@ -16,6 +18,24 @@ const ATTEMPTS: usize = 10;
 
 /// The state at `point`, or the newest state. The member may be running.
 pub fn state_at(wal: &Path, snap: &Path, point: Option<PointInTime>) -> Result<LogHistory<FsMedium>, HistoryError> {
+    read(wal, snap, |wal, snap| LogHistory::at(wal, snap, point))
+}
+
+/// The newest state, whose long values stay in the snapshot files, because they may exceed the memory.
+pub fn newest_state_with_files(wal: &Path, snap: &Path) -> Result<LogHistory<FsMedium>, HistoryError> {
+    read(wal, snap, |wal, snap| {
+        let newest = Some(PointInTime::Time(UnixNanos::MAX));
+        let mut history = LogHistory::open_in_background(wal, snap, newest, Rc::new(|| true))?;
+        while history.next(None)?.is_some() {}
+        Ok(history)
+    })
+}
+
+fn read(
+    wal: &Path,
+    snap: &Path,
+    replay: impl Fn(&FsMedium, FsMedium) -> Result<LogHistory<FsMedium>, HistoryError>,
+) -> Result<LogHistory<FsMedium>, HistoryError> {
     let open = |path: &Path| {
         let file = path.display().to_string();
         FsMedium::open(path).map_err(|source| WalkError::Io { what: "open", file, source })
@@ -23,7 +43,7 @@ pub fn state_at(wal: &Path, snap: &Path, point: Option<PointInTime>) -> Result<L
     let (wal, snap) = (open(wal)?, open(snap)?);
     let mut attempt = 1;
     loop {
-        match LogHistory::at(&wal, snap.clone(), point) {
+        match replay(&wal, snap.clone()) {
             Err(error) if error.is_retired() && attempt < ATTEMPTS => attempt += 1,
             Ok(mut history) => {
                 history.check_end()?;

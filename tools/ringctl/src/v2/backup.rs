@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
-use std::{fs, io, thread};
+use std::{fs, thread};
 
 use indicatif::ProgressBar;
 use ringd::core::replay::{HistoryError, LogHistory, PointInTime};
@@ -14,6 +14,8 @@ use ringd_storage::fs::{FsFile, FsMedium};
 use ringd_storage::ids::{ClusterId, EtcdIndex, MemberId, RaftIndex, Revision, Term, UnixNanos};
 use ringd_storage::medium::Medium as _;
 use ringd_storage::members::{KnownMember, Meaning, Members, REMOVE};
+use ringd_storage::new_data_dir::NewDataDir;
+use ringd_storage::ownership::Ownership;
 use ringd_storage::payload::detached::{is_detached, values_in};
 use ringd_storage::payload::{Command, ItemClass, MemberRecord, Proposal, ProposalId};
 use ringd_storage::record::{Entry, EntryKind, EntryRef};
@@ -29,7 +31,7 @@ use time::OffsetDateTime;
 use super::damage;
 use crate::command::Invocation;
 use crate::flags::{FlagKind, FlagSpec, flag};
-use crate::new_dir::{self, NewDirError, path_error, random_id};
+use crate::new_dir::{NewDirError, bumped, path_error, random_id};
 use crate::output::{self, V2Exit, V2Result};
 use crate::{history, terminal};
 
@@ -45,13 +47,26 @@ pub const FLAGS: &[FlagSpec] = &[
         "state to back up: an index of API 2 (4711), rev:N, raft:N, a UTC time (17:48) or an age (2h)",
     )
     .with_default("the newest state"),
-    flag(&["salvage"], FlagKind::Bool, "back up the intact part of a damaged data directory; not with --at"),
+    flag(&["salvage"], FlagKind::Bool, "back up the intact part of a damaged data directory"),
+    flag(
+        &["bump-revision"],
+        FlagKind::Uint,
+        "increase the revision of API 3 by this number, so that it is higher than any that clients have seen",
+    )
+    .with_default("0"),
+    flag(
+        &["mark-compacted"],
+        FlagKind::Bool,
+        "compact the history at the new revision, so that clients read everything again; required with --bump-revision",
+    ),
 ];
 
 /// The state to copy.
 enum BackupSource {
+    /// The files are copied.
     Current(SourceState),
-    Past(Box<PastState>),
+    /// The log is applied, and the result is written as one snapshot.
+    Replayed(Box<ReplayedState>),
 }
 
 struct BackupOptions {
@@ -59,10 +74,12 @@ struct BackupOptions {
     source_snap: PathBuf,
     target: PathBuf,
     target_wal: Option<PathBuf>,
-    /// Whether to copy the intact part of a damaged source. Only the newest state can be salvaged, not one at `at`.
+    /// Whether to copy the intact part of a damaged source.
     damaged: bool,
     /// The moment whose state is copied. `None`: now.
     at: Option<PointInTime>,
+    /// How much the revision increases.
+    bump_revision: u64,
 }
 
 pub fn run(call: &Invocation) -> V2Result {
@@ -75,6 +92,12 @@ pub fn run(call: &Invocation) -> V2Result {
             return Err(V2Exit::BadArguments);
         }
     };
+    let bump_revision = call.flags.uint("bump-revision");
+    if (bump_revision > 0) != call.flags.is_set("mark-compacted") {
+        log("--bump-revision and --mark-compacted require each other");
+        return Err(V2Exit::BadArguments);
+    }
+
     let options = BackupOptions {
         source_wal: path("wal-dir").unwrap_or_else(|| source.join("wal")),
         source_snap: source.join("snap"),
@@ -82,6 +105,7 @@ pub fn run(call: &Invocation) -> V2Result {
         target_wal: path("backup-wal-dir"),
         damaged: call.flags.is_set("salvage"),
         at,
+        bump_revision,
     };
     match backup(&options) {
         Ok(done) => {
@@ -107,7 +131,7 @@ fn timestamp(at: OffsetDateTime) -> String {
 }
 
 fn backup(options: &BackupOptions) -> Result<String, NewDirError> {
-    let BackupOptions { source_wal, source_snap, target, target_wal, damaged, at } = options;
+    let BackupOptions { source_wal, source_snap, target, target_wal, damaged, at, bump_revision } = options;
     // A damaged source may have no log. The snapshot directory then serves as an empty log directory.
     let source_wal = if *damaged && !source_wal.exists() { source_snap } else { source_wal };
     // Without `--data-dir`, etcdctl creates the snapshot directory, and only reports that the log is missing.
@@ -119,26 +143,34 @@ fn backup(options: &BackupOptions) -> Result<String, NewDirError> {
     if target.as_os_str().is_empty() {
         return Err(NewDirError::Other("--backup-dir is required: the name of a new directory".to_owned()));
     }
-    for directory in [Some(target), target_wal.as_ref()].into_iter().flatten() {
-        check_free(directory)?;
-    }
-    let mut source = match at {
-        Some(point) => BackupSource::Past(Box::new(read_past_state(source_wal, source_snap, *point)?)),
-        None => BackupSource::Current(read_state(source_wal, source_snap, *damaged)?),
-    };
-    let (written, warning) = new_dir::create(target, target_wal.as_deref(), |directory| {
-        let written = match &mut source {
-            BackupSource::Current(state) => write_state(state, directory)?,
-            BackupSource::Past(past) => past.write(directory)?,
+
+    let target = NewDataDir::create(target, target_wal.as_deref())?;
+    let directory = target.directory();
+    let mut source = if at.is_none() && *bump_revision == 0 {
+        BackupSource::Current(read_state(source_wal, source_snap, *damaged)?)
+    } else {
+        let mut state = match damaged {
+            true => ReplayedState::salvage(source_wal, source_snap, *at, &target.scratch_path("intact"))?,
+            false => ReplayedState::read(source_wal, source_snap, *at)?,
         };
-        let is_intact = verify_copy(&written, &source, directory)?;
-        Ok((written, if is_intact { None } else { damage::warning(directory) }))
-    })?;
-    warning.into_iter().for_each(|warning| log(&warning));
+        state.advance(at.is_some(), *bump_revision)?;
+        BackupSource::Replayed(Box::new(state))
+    };
+
+    let written = match &mut source {
+        BackupSource::Current(state) => write_state(state, directory)?,
+        BackupSource::Replayed(state) => state.write(directory)?,
+    };
+    let warning = if verify_copy(&written, &source, directory)? { None } else { damage::warning(directory) };
     let lost = match &mut source {
-        BackupSource::Past(past) => {
-            format!(". {} later entries are left out: `ringwal log` shows them", past.left_out())
-        }
+        BackupSource::Replayed(state) => match state.left_out() {
+            0 if at.is_none() => String::new(),
+            left_out => {
+                let shown_by =
+                    if *damaged { "`ringwal dump` shows what can be read of them" } else { "`ringwal log` shows them" };
+                format!(". {left_out} later entries are left out: {shown_by}")
+            }
+        },
         BackupSource::Current(state) => match state.known_last.steps_since(written.last) {
             0 => String::new(),
             lost => format!(
@@ -146,6 +178,10 @@ fn backup(options: &BackupOptions) -> Result<String, NewDirError> {
             ),
         },
     };
+    drop(source);
+    target.publish(&written.identity)?;
+
+    warning.into_iter().for_each(|warning| log(&warning));
     Ok(format!(
         "backed up {} up to raft index {}: member {} of the new cluster {}; start it with --force-new-cluster{lost}",
         source_wal.parent().unwrap_or(source_wal).display(),
@@ -153,21 +189,6 @@ fn backup(options: &BackupOptions) -> Result<String, NewDirError> {
         written.identity.member,
         written.identity.cluster
     ))
-}
-
-/// Checks that the target doesn't exist or is empty.
-fn check_free(target: &Path) -> Result<(), NewDirError> {
-    match fs::read_dir(target) {
-        Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
-        Err(e) => Err(path_error("open", target)(e)),
-        Ok(mut entries) => match entries.next() {
-            None => Ok(()),
-            Some(_) => {
-                let why = "it is not empty".to_owned();
-                Err(NewDirError::Path { what: "cannot write to", path: target.to_owned(), why })
-            }
-        },
-    }
 }
 
 /// Maximum number of attempts to read the directory of a running member, which may remove a file while it is read. A
@@ -193,8 +214,7 @@ struct SourceState {
 /// With `damaged`, reads the intact part of a directory that can't be used otherwise.
 fn read_state(wal: &Path, snap: &Path, damaged: bool) -> Result<SourceState, NewDirError> {
     let live = ReadOnlyDirs::find(wal).map_err(path_error("open", wal))?.live;
-    let wal_dir = FsMedium::open(wal).map_err(path_error("open", wal))?;
-    let snap_dir = FsMedium::open(snap).map_err(path_error("open", snap))?;
+    let (wal_dir, snap_dir) = (open(wal)?, open(snap)?);
     if damaged {
         let saved = salvage(&wal_dir, &snap_dir)?;
         return open_state(saved.contents, saved.known_last, &snap_dir);
@@ -397,7 +417,7 @@ fn copy_snapshot(
 /// Paths of copies of a layer in other backups in the same folder, except for those that were damaged since.
 fn in_other_backups(layer: &LayerReader<FsFile>, directory: &FsMedium) -> impl Iterator<Item = PathBuf> {
     let name = layer.meta().file_name();
-    // The directory is FOLDER/BACKUP/member/snap.
+    // The directory is FOLDER/BACKUP/member.partial/snap.
     let folder = directory.path().ancestors().nth(3).map(std::fs::read_dir);
     let others = folder.into_iter().flatten().flatten().flatten().map(|backup| backup.path().join("member/snap"));
     others.filter(|snap| snap != directory.path()).filter_map(move |snap| {
@@ -415,7 +435,9 @@ fn describes_members(key: &[u8]) -> bool {
 /// file system, links the same file of an earlier backup. If neither is possible, copies the file.
 fn add_layer(layer: &LayerReader<FsFile>, directory: &FsMedium, bar: &ProgressBar) -> Result<(), NewDirError> {
     let target = directory.path().join(layer.meta().file_name());
-    let has_linked = |file: &Path| std::fs::hard_link(file, &target).is_ok();
+    // A link has the owner of its file, which must not change.
+    let ownership = Ownership::inside_path(directory.path());
+    let has_linked = |file: &Path| ownership.is_none_or(|it| it.owns(file)) && fs::hard_link(file, &target).is_ok();
     if !has_linked(Path::new(layer.path())) && !in_other_backups(layer, directory).any(|file| has_linked(&file)) {
         let failed = |error| path_error("copy to", &target)(error);
         let copy = directory.create(&layer.meta().file_name()).map_err(failed)?;
@@ -502,9 +524,8 @@ struct LogEnd {
     name: String,
 }
 
-/// An earlier state of a data directory. In the copy, indexes and revisions continue far above the last ones of the source, so
-/// that clients that have seen later states must read the keys again.
-struct PastState {
+/// The state of a data directory after some or all entries of its log.
+struct ReplayedState {
     history: LogHistory<FsMedium>,
     end: LogEnd,
 }
@@ -515,30 +536,98 @@ impl From<HistoryError> for NewDirError {
     }
 }
 
-/// Reads the state of a directory at `point`.
-fn read_past_state(wal: &Path, snap: &Path, point: PointInTime) -> Result<PastState, NewDirError> {
-    let (mut newest, last) = match history::state_at(wal, snap, None) {
-        Ok(newest) => (newest, None),
-        // A later entry needs a damaged value. The copy skips far more indexes and revisions than a log has entries.
-        Err(HistoryError::State(_)) => {
-            let open = |path| FsMedium::open(path).map_err(path_error("open", path));
-            (history::state_at(wal, snap, Some(point))?, Some(recover::inspect(&open(wal)?, &open(snap)?)?.last))
+impl LogEnd {
+    /// The end of a log that ends with the current state of `history`.
+    fn of(history: &mut LogHistory<FsMedium>) -> Self {
+        let own = history.identity().member;
+        let machine = &history.replay().machine;
+        Self {
+            last: machine.applied,
+            index: machine.store.index(),
+            revision: machine.mvcc.revision(),
+            name: machine.members.get(own).map(|member| member.name.clone()).unwrap_or_default(),
         }
-        Err(error) => return Err(error.into()),
-    };
-    let own = newest.identity().member;
-    let machine = &newest.replay().machine;
-    let end = LogEnd {
-        last: last.unwrap_or(machine.applied),
-        index: machine.store.index(),
-        revision: machine.mvcc.revision(),
-        name: machine.members.get(own).map(|member| member.name.clone()).unwrap_or_default(),
-    };
-    drop(newest);
-    Ok(PastState { history: history::state_at(wal, snap, Some(point))?, end })
+    }
+
+    /// The end of a log that can be applied at least up to `point`.
+    fn read(wal: &Path, snap: &Path, point: PointInTime) -> Result<Self, NewDirError> {
+        match history::state_at(wal, snap, None) {
+            Ok(mut newest) => Ok(Self::of(&mut newest)),
+            // A later entry needs a damaged value. The copy skips far more indexes and revisions than a log has entries.
+            Err(HistoryError::State(_)) => Ok(Self {
+                last: recover::inspect(&open(wal)?, &open(snap)?)?.last,
+                ..Self::of(&mut history::state_at(wal, snap, Some(point))?)
+            }),
+            Err(error) => Err(error.into()),
+        }
+    }
 }
 
-impl PastState {
+fn open(directory: &Path) -> Result<FsMedium, NewDirError> {
+    FsMedium::open(directory).map_err(path_error("open", directory))
+}
+
+impl ReplayedState {
+    /// Reads the state at `point`, or the newest state.
+    fn read(wal: &Path, snap: &Path, point: Option<PointInTime>) -> Result<Self, NewDirError> {
+        if let Some(point) = point {
+            let end = LogEnd::read(wal, snap, point)?;
+            return Ok(Self { history: history::state_at(wal, snap, Some(point))?, end });
+        }
+
+        // A replay alone wouldn't notice all damage, such as a missing last segment.
+        read_state(wal, snap, false)?;
+        let mut history = history::newest_state_with_files(wal, snap)?;
+        Ok(Self { end: LogEnd::of(&mut history), history })
+    }
+
+    /// Like [`Self::read`], for a damaged directory. Its intact part is first copied to `scratch`.
+    fn salvage(wal: &Path, snap: &Path, point: Option<PointInTime>, scratch: &Path) -> Result<Self, NewDirError> {
+        let (wal_dir, snap_dir) = (open(wal)?, open(snap)?);
+        let saved = salvage(&wal_dir, &snap_dir)?;
+        let (last, until, known_last) = (saved.last(), saved.until(), saved.known_last);
+        let intact = DataDir::open(scratch, None)?;
+        write_state(&open_state(saved.contents, known_last, &snap_dir)?, &intact)?;
+        let (intact_wal, intact_snap) = (intact.wal().path(), intact.snap().path());
+
+        let Some(point) = point else {
+            let state = Self::read(intact_wal, intact_snap, None)?;
+            return Ok(Self { end: LogEnd { last: known_last, ..state.end }, ..state });
+        };
+        let end = LogEnd { last: known_last, ..LogEnd::read(intact_wal, intact_snap, point)? };
+        let history = match history::state_at(intact_wal, intact_snap, Some(point)) {
+            // The copy begins with the newest snapshot, but the log of the source may begin earlier.
+            Err(HistoryError::Before(_)) => state_before_damage(&wal_dir, &snap_dir, point),
+            Ok(_) if known_last > last && matches!(point, PointInTime::Time(time) if time > until) => Ok(None),
+            found => found.map(Some),
+        };
+        match history {
+            Ok(Some(history)) => Ok(Self { history, end }),
+            Ok(None) | Err(HistoryError::NotYet(..)) => Err(NewDirError::Other(format!(
+                "the moment of --at is not in the intact part of the log: choose another one, or omit --at to save the state at \
+                 rev:{}, raft:{last}",
+                end.revision
+            ))),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Increases the revision by `bump_revision`, and compacts the history. After an earlier state, indexes and revisions also
+    /// continue far above the last ones of the source. In both cases, clients that have seen later states must read the keys
+    /// again.
+    fn advance(&mut self, is_earlier: bool, bump_revision: u64) -> Result<(), NewDirError> {
+        let replay = self.history.replay();
+        if is_earlier {
+            replay.go_on_above(self.end.index, self.end.revision);
+        }
+        if bump_revision > 0 {
+            let mvcc = &mut replay.machine.mvcc;
+            let revision = bumped(mvcc.revision(), bump_revision).map_err(|why| NewDirError::Other(why.to_owned()))?;
+            mvcc.go_on_above(Revision::new(revision.get() - 1));
+        }
+        Ok(())
+    }
+
     /// The number of entries after the copied state.
     fn left_out(&mut self) -> u64 {
         self.end.last.steps_since(self.history.replay().machine.applied)
@@ -549,12 +638,28 @@ impl PastState {
         let identity = Identity { cluster: ClusterId::new(random_id()?), member: MemberId::new(random_id()?) };
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let now = UnixNanos::new(u64::try_from(now.as_nanos()).unwrap_or(u64::MAX));
-        let LogEnd { index, revision, name, .. } = &self.end;
-        self.history.replay().go_on_above(*index, *revision);
-        let meta = self.history.write_copy(identity, name, now, target.snap().clone())?;
+        let meta = self.history.write_copy(identity, &self.end.name, now, target.snap().clone())?;
         let last = write_log(&[], Some(&meta), meta.marker.term, identity, target.wal(), &ProgressBar::hidden())?;
         Ok(BackupResult { identity, last, entries: 0 })
     }
+}
+
+/// The state at `point`, although the log is damaged at a later entry. `None` if the damage may precede `point`.
+fn state_before_damage(
+    wal: &FsMedium,
+    snap: &FsMedium,
+    point: PointInTime,
+) -> Result<Option<LogHistory<FsMedium>>, HistoryError> {
+    let read = |point| match LogHistory::at(wal, snap.clone(), Some(point)) {
+        Err(HistoryError::NotYet(..) | HistoryError::Log(_)) => Ok(None),
+        history => history.map(Some),
+    };
+    let Some(mut history) = read(point)? else { return Ok(None) };
+
+    // Only the next entry proves that no entry up to a time is missing.
+    let next = PointInTime::Raft(history.replay().machine.applied.next());
+    let is_complete = !matches!(point, PointInTime::Time(_)) || read(next)?.is_some();
+    Ok(is_complete.then_some(history))
 }
 
 #[cfg(test)]

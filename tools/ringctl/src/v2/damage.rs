@@ -1,11 +1,10 @@
 //! The warning about a backup that has damaged values.
 
-use std::rc::Rc;
-
-use ringd::core::replay::{HistoryError, LogHistory, PointInTime};
+use ringd::core::replay::HistoryError;
 use ringd::history::entries::{KeyEntry, below};
 use ringd_storage::datadir::DataDir;
-use ringd_storage::ids::UnixNanos;
+
+use crate::history::newest_state_with_files;
 
 /// Maximum number of keys that the warning names.
 const NAMES_MAX: usize = 10;
@@ -27,11 +26,7 @@ pub fn warning(backup: &DataDir) -> Option<String> {
 
 /// Applies the log, which may have replaced the damaged values of the snapshot.
 fn damaged_keys(backup: &DataDir) -> Result<Vec<String>, HistoryError> {
-    // Long values stay in their files, because they may exceed the memory.
-    let newest = Some(PointInTime::Time(UnixNanos::MAX));
-    let mut history = LogHistory::open_in_background(backup.wal(), backup.snap().clone(), newest, Rc::new(|| true))?;
-    while history.next(None)?.is_some() {}
-
+    let mut history = newest_state_with_files(backup.wal().path(), backup.snap().path())?;
     let replay = &*history.replay();
     let is_damaged = |entry: &&KeyEntry<'_>| match entry {
         KeyEntry::V2(node, ..) => replay.value_of(node).is_err(),

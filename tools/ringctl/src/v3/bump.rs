@@ -14,7 +14,7 @@ use ringd_storage::fs::FsFile;
 use ringd_storage::ids::Revision;
 use ringd_storage::private;
 
-use crate::new_dir::TemporaryFile;
+use crate::new_dir::bumped;
 
 /// All buckets of etcd, in the order that the file needs.
 const BUCKETS: [&str; 10] = [
@@ -32,29 +32,14 @@ const BUCKETS: [&str; 10] = [
 /// The file is written in parts of about this size.
 const PART_BYTES: usize = 1 << 20;
 
-/// A copy of a snapshot, which is deleted when this value is dropped.
-pub struct BumpedCopy {
-    pub temporary: TemporaryFile,
-    pub file: EtcdFile<FsFile>,
-}
-
-impl BumpedCopy {
-    /// Writes a copy of `original` next to `data_dir`. Its revision is higher by `amount`.
-    pub fn create(original: &EtcdFile<FsFile>, amount: u64, data_dir: &Path) -> Result<BumpedCopy, String> {
-        let temporary = TemporaryFile::create(data_dir).map_err(|error| error.to_string())?;
-        let write = || -> Result<EtcdFile<FsFile>, EtcdFault> {
-            let newest = hash_keys(original, None)?.revision.get();
-            let bumped = newest.checked_add(amount).filter(|revision| i64::try_from(*revision).is_ok());
-            let bumped = bumped.ok_or_else(|| io::Error::other("--bump-revision is too large"))?;
-            write_copy(original, Revision::new(bumped), &mut private::create(temporary.path())?)?;
-            etcd_file::open(temporary.path(), true).map_err(|error| error.fault)
-        };
-        let written = write();
-        match written {
-            Ok(file) => Ok(BumpedCopy { temporary, file }),
-            Err(fault) => Err(format!("cannot copy the snapshot to {}: {fault}", temporary.path().display())),
-        }
-    }
+/// Writes a copy of `original` whose revision is higher by `amount`, and opens the copy.
+pub fn copy(original: &EtcdFile<FsFile>, amount: u64, path: &Path) -> Result<EtcdFile<FsFile>, String> {
+    let write = || -> Result<EtcdFile<FsFile>, EtcdFault> {
+        let revision = bumped(hash_keys(original, None)?.revision, amount).map_err(io::Error::other)?;
+        write_copy(original, revision, &mut private::create(path)?)?;
+        etcd_file::open(path, true).map_err(|error| error.fault)
+    };
+    write().map_err(|fault| format!("cannot copy the snapshot to {}: {fault}", path.display()))
 }
 
 fn write_copy(original: &EtcdFile<FsFile>, revision: Revision, to: &mut File) -> Result<(), EtcdFault> {

@@ -8,7 +8,6 @@
 //! 2. The clusters are only reported as equal if they have the same hash of all keys and their history.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
 use std::time::Duration;
 
 use ringd_messages::{
@@ -20,12 +19,11 @@ use ringd_messages::{
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
-use super::error::{V3Error, V3Exit, V3Result};
+use super::error::{V3Error, V3Result};
 use super::revisions::{RevisionChanges, at_once};
 use super::rpc::{Backoff, RpcClient, RpcError, RpcSettings, WatchStream, renew, revision_of};
 use super::{offline, snapshot};
 use crate::command::AsyncInvocation;
-use crate::new_dir::TemporaryFile;
 use crate::output;
 
 /// How often to compare the clusters and check the leases.
@@ -400,13 +398,10 @@ fn nodes_of_api_2(client: &RpcClient) -> Result<usize, Option<String>> {
 
 /// Creates the data directory of a new cluster from a snapshot of the old one.
 async fn create_data_dir(call: &AsyncInvocation, data_dir: &str) -> V3Result {
-    if Path::new(data_dir).exists() {
-        return Err(V3Error::general(format!("data-dir {data_dir:?} exists")));
-    }
-    let client = call.client().await?;
-    let file = TemporaryFile::create(Path::new(data_dir)).map_err(|error| V3Error::new(V3Exit::Interrupted, error))?;
-    snapshot::save_to(&client, file.path()).await?;
-    snapshot::restore_from(call, file.path(), false, "exists")?;
+    let restore = snapshot::Restore::begin(call, "exists")?;
+    let file = restore.download_path();
+    snapshot::save_to(&call.client().await?, &file).await?;
+    restore.finish(&file, false)?;
     output::eprintln(&format!(
         "Start ringd --data-dir {data_dir}, then copy later changes: ringctl migrate <its endpoint>"
     ));

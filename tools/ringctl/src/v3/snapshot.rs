@@ -9,7 +9,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use indicatif::ProgressBar;
 use ringd_messages::{Method, SnapshotResponse};
 use ringd_storage::bolt_reader::BoltFault;
-use ringd_storage::datadir::DataDir;
+use ringd_storage::datadir::{DataDir, DataDirError};
 use ringd_storage::etcd_file::{self, EtcdFault, EtcdFile, EtcdFileError, MissingWrites, Status};
 use ringd_storage::etcd_hash::hash_keys;
 use ringd_storage::etcd_import::{self, ImportSummary, InitialMember};
@@ -18,6 +18,7 @@ use ringd_storage::format::{Identity, PAGE_BYTES};
 use ringd_storage::fs::FsFile;
 use ringd_storage::ids::{Revision, UnixNanos};
 use ringd_storage::members::{cluster_id, member_id};
+use ringd_storage::new_data_dir::NewDataDir;
 use ringd_storage::payload::MemberRecord;
 use ringd_storage::payload::key_value::KeyValueRecord;
 use ringd_storage::private;
@@ -26,7 +27,7 @@ use ringd_storage::wal::{Wal, WalOptions};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
-use super::bump::BumpedCopy;
+use super::bump;
 use super::error::{V3Error, V3Exit, V3Result};
 use super::print::AnswerText;
 use super::rpc::{RpcClient, RpcError};
@@ -255,39 +256,17 @@ pub async fn hashkv(call: &AsyncInvocation) -> V3Result {
 }
 
 pub async fn restore(call: &AsyncInvocation) -> V3Result {
-    restore_from(call, Path::new(call.only_argument(RESTORE_NEEDS)?), true, "exists")
+    let file = Path::new(call.only_argument(RESTORE_NEEDS)?);
+    Restore::begin(call, "exists")?.finish(file, true)
 }
 
 /// `snapshot restore` of etcdutl, which has another error message.
 pub async fn etcdutl_restore(call: &AsyncInvocation) -> V3Result {
-    restore_from(call, Path::new(call.only_argument(RESTORE_NEEDS)?), true, "not empty or could not be read")
+    let file = Path::new(call.only_argument(RESTORE_NEEDS)?);
+    Restore::begin(call, "not empty or could not be read")?.finish(file, true)
 }
 
 const RESTORE_NEEDS: &str = "snapshot restore requires exactly one argument";
-
-/// Creates the data directory that the flags describe. `occupied` ends the error message if the directory isn't empty.
-pub fn restore_from(call: &AsyncInvocation, file: &Path, leaves_copy: bool, occupied: &str) -> V3Result {
-    let bump_revision = call.flags.uint("bump-revision");
-    if (bump_revision > 0) != call.flags.is_set("mark-compacted") {
-        return Err(V3Error::arguments("--mark-compacted required if --revision-bump > 0"));
-    }
-    let (text, given) = (|name| call.flags.text(name), |name| call.flags.given(name));
-    let options = RestoreOptions {
-        file,
-        skip_hash_check: call.flags.is_set("skip-hash-check"),
-        leaves_copy,
-        bump_revision,
-        occupied,
-        name: given("name").unwrap_or(DEFAULT_NAME),
-        initial_cluster: given("initial-cluster").unwrap_or(DEFAULT_CLUSTER),
-        initial_cluster_token: given("initial-cluster-token").unwrap_or(DEFAULT_TOKEN),
-        initial_advertise_peer_urls: given("initial-advertise-peer-urls").unwrap_or(DEFAULT_PEER_URL),
-        data_dir: text("data-dir").map(PathBuf::from),
-        wal_dir: text("wal-dir").map(PathBuf::from),
-    };
-    output::eprintln(&options.run().map_err(V3Error::general)?);
-    Ok(())
-}
 
 /// Size of the log's first segment. The member creates others.
 const SEGMENT_BYTES: u64 = 1024 * PAGE_BYTES;
@@ -301,23 +280,16 @@ fn open_file(step: &str, path: &Path, may_lack_hash: bool) -> Result<EtcdFile<Fs
     })
 }
 
-/// The settings of `snapshot restore`.
-struct RestoreOptions<'a> {
-    file: &'a Path,
+/// A data directory that waits for its snapshot.
+pub struct Restore<'a> {
     skip_hash_check: bool,
-    /// Whether the data directory also gets a copy of the file, where etcd has its database.
-    leaves_copy: bool,
     /// How much the revision increases.
     bump_revision: u64,
-    /// The end of the error message if the data directory isn't empty.
-    occupied: &'a str,
     name: &'a str,
-    /// `NAME=URL,...`.
-    initial_cluster: &'a str,
+    cluster: InitialCluster,
     initial_cluster_token: &'a str,
-    initial_advertise_peer_urls: &'a str,
-    data_dir: Option<PathBuf>,
-    wal_dir: Option<PathBuf>,
+    data_dir: PathBuf,
+    target: NewDataDir,
 }
 
 /// The initial members of a cluster by name, with their peer URLs.
@@ -360,70 +332,109 @@ fn check_member(cluster: &InitialCluster, name: &str, advertised: &str) -> Resul
     Err(format!("--initial-cluster has {known} but missing from --initial-advertise-peer-urls={urls}"))
 }
 
-impl RestoreOptions<'_> {
-    /// Creates the directory. Returns a message about its contents.
-    fn run(&self) -> Result<String, String> {
-        let cluster = cluster(self.initial_cluster)?;
-        check_member(&cluster, self.name, self.initial_advertise_peer_urls)?;
-        let data_dir = self.data_dir.clone().unwrap_or_else(|| PathBuf::from(format!("{}.etcd", self.name)));
-        let is_empty = || fs::read_dir(&data_dir).is_ok_and(|mut entries| entries.next().is_none());
-        if data_dir.exists() && !is_empty() {
-            return Err(format!("data-dir {:?} {}", data_dir.display().to_string(), self.occupied));
+impl<'a> Restore<'a> {
+    /// Checks the flags, and begins the data directory. `occupied` ends the error message if the directory isn't empty.
+    pub fn begin(call: &'a AsyncInvocation, occupied: &str) -> Result<Self, V3Error> {
+        let bump_revision = call.flags.uint("bump-revision");
+        if (bump_revision > 0) != call.flags.is_set("mark-compacted") {
+            return Err(V3Error::arguments("--mark-compacted required if --revision-bump > 0"));
         }
-        if let Some(dir) = self.wal_dir.as_ref().filter(|dir| dir.exists()) {
-            return Err(format!("wal-dir {:?} exists", dir.display().to_string()));
-        }
-        let file = open_file("open", self.file, self.skip_hash_check)?;
-        match file.check_log(self.file) {
+        let given = |name, default| call.flags.given(name).unwrap_or(default);
+        let name = given("name", DEFAULT_NAME);
+        let cluster = cluster(given("initial-cluster", DEFAULT_CLUSTER)).map_err(V3Error::general)?;
+        check_member(&cluster, name, given("initial-advertise-peer-urls", DEFAULT_PEER_URL))
+            .map_err(V3Error::general)?;
+
+        let data_dir = call.flags.text("data-dir").map_or_else(|| format!("{name}.etcd").into(), PathBuf::from);
+        let wal_dir = call.flags.text("wal-dir").map(Path::new);
+        let is_occupied =
+            |error: &io::Error| matches!(error.kind(), io::ErrorKind::DirectoryNotEmpty | io::ErrorKind::NotADirectory);
+        let target = NewDataDir::create(&data_dir, wal_dir).map_err(|error| {
+            V3Error::general(match error {
+                DataDirError::Io { path, source, .. } if is_occupied(&source) && path == data_dir => {
+                    format!("data-dir {:?} {occupied}", path.display().to_string())
+                }
+                DataDirError::Io { path, source, .. } if is_occupied(&source) && Some(path.as_path()) == wal_dir => {
+                    format!("wal-dir {:?} exists", path.display().to_string())
+                }
+                other => other.to_string(),
+            })
+        })?;
+        Ok(Self {
+            skip_hash_check: call.flags.is_set("skip-hash-check"),
+            bump_revision,
+            name,
+            cluster,
+            initial_cluster_token: given("initial-cluster-token", DEFAULT_TOKEN),
+            data_dir,
+            target,
+        })
+    }
+
+    /// A path for a snapshot that is only needed for this restore.
+    pub fn download_path(&self) -> PathBuf {
+        self.target.scratch_path("snapshot")
+    }
+
+    /// Fills the directory from the snapshot at `path`. With `leaves_copy`, it also gets a copy of the file, where etcd has its
+    /// database.
+    pub fn finish(self, path: &Path, leaves_copy: bool) -> V3Result {
+        output::eprintln(&self.run(path, leaves_copy).map_err(V3Error::general)?);
+        Ok(())
+    }
+
+    /// Returns a message about the contents of the directory.
+    fn run(self, path: &Path, leaves_copy: bool) -> Result<String, String> {
+        let mut file = open_file("open", path, self.skip_hash_check)?;
+        match file.check_log(path) {
             Ok(()) => {}
             // `--skip-hash-check` exists for copies of a database, which have no log.
             Err(unknown @ MissingWrites::Unknown(_)) => {
-                output::eprintln(&format!("Warning: {}: {unknown}", self.file.display()));
+                output::eprintln(&format!("Warning: {}: {unknown}", path.display()));
             }
             Err(missing) => {
                 return Err(format!(
                     "{}: {missing}. To restore the database without these writes, copy it to another directory first",
-                    self.file.display()
+                    path.display()
                 ));
             }
         }
-        let bumped = match self.bump_revision {
-            0 => None,
-            amount => Some(BumpedCopy::create(&file, amount, &data_dir)?),
-        };
-        let (file, path) = bumped.as_ref().map_or((&file, self.file), |copy| (&copy.file, copy.temporary.path()));
-        let made = new_dir::create(&data_dir, self.wal_dir.as_deref(), |directory| {
-            self.write(file, path, &cluster, directory)
-        });
-        let (Identity { cluster, member }, found) = made.map_err(|error| error.to_string())?;
+
+        let mut restored = path.to_owned();
+        if self.bump_revision > 0 {
+            restored = self.target.scratch_path("bumped");
+            file = bump::copy(&file, self.bump_revision, &restored)?;
+        }
+        let (identity, found) = self.write(&file, self.target.directory()).map_err(|error| error.to_string())?;
+        drop(file);
+        if leaves_copy {
+            self.target.directory().leave_copy(&restored).map_err(|error| error.to_string())?;
+        }
+        self.target.publish(&identity).map_err(|error| error.to_string())?;
+
+        let Identity { cluster, member } = identity;
         Ok(format!(
             "restored {} at revision {} to {}: {} versions of keys, {} leases, {} users; added member {member} to the new cluster \
              {cluster}",
-            self.file.display(),
+            path.display(),
             found.revision,
-            data_dir.display(),
+            self.data_dir.display(),
             found.versions,
             found.leases,
             found.users,
         ))
     }
 
-    fn write(
-        &self,
-        file: &EtcdFile<FsFile>,
-        path: &Path,
-        cluster: &InitialCluster,
-        directory: &DataDir,
-    ) -> Result<(Identity, ImportSummary), NewDirError> {
+    fn write(&self, file: &EtcdFile<FsFile>, directory: &DataDir) -> Result<(Identity, ImportSummary), NewDirError> {
         let token = file.token(self.initial_cluster_token);
-        let members = cluster.values().map(|urls| MemberRecord {
+        let members = self.cluster.values().map(|urls| MemberRecord {
             id: member_id(urls, &token),
             name: "",
             peer_urls: urls.iter().map(String::as_str).collect(),
             client_urls: Vec::new(),
         });
         let members: Vec<MemberRecord<'_>> = members.collect();
-        let own = member_id(&cluster[self.name], &token);
+        let own = member_id(&self.cluster[self.name], &token);
         let identity = Identity { cluster: cluster_id(members.iter().map(|member| member.id)), member: own };
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
         let founder = InitialMember { identity, members: &members, now: UnixNanos::new(now as u64) };
@@ -436,10 +447,6 @@ impl RestoreOptions<'_> {
             WalOptions { segment_bytes: SEGMENT_BYTES, epoch_seed: new_dir::random_id()?, ..WalOptions::default() };
         let mut wal = Wal::create(directory.wal().clone(), identity, options)?;
         etcd_import::begin_log(&mut wal, marker).map_err(|error| NewDirError::Log(error.to_string()))?;
-        directory.note_owner(&identity)?;
-        if self.leaves_copy {
-            directory.leave_copy(path)?;
-        }
         Ok((identity, found))
     }
 }
