@@ -30,6 +30,14 @@ pub struct Endpoint {
 }
 
 impl Endpoint {
+    fn of_socket(url: &str, path: &str) -> Self {
+        let scheme = url.split(':').next().unwrap_or_default().to_ascii_lowercase();
+        let first = path.split('/').next().unwrap_or_default();
+        let (host, port) = first.rsplit_once(':').unwrap_or((first, ""));
+        let (host, port) = (host.trim_matches(['[', ']']).to_owned(), port.parse().unwrap_or(HTTP_PORT));
+        Self { url: format!("{scheme}://{path}"), scheme, host, port, path: String::new(), login: None }
+    }
+
     /// Precedes the path of every request. This is the path of the URL, or nothing for a socket file.
     pub fn base(&self) -> &str {
         if self.socket_path().is_some() { "" } else { &self.path }
@@ -88,9 +96,15 @@ impl fmt::Display for Endpoint {
 impl FromStr for Endpoint {
     type Err = BadEndpoint;
 
-    /// Accepts `scheme://[user[:password]@]host[:port][/path]`. A host name alone means `http://HOST`.
+    /// Accepts `scheme://[user[:password]@]host[:port][/path]`. A host name alone means `http://HOST`. See
+    /// [`ringd_input::socket_path`] for the URLs of Unix sockets.
     fn from_str(text: &str) -> Result<Endpoint, BadEndpoint> {
         let bad = |url: &str, why: &str| BadEndpoint { url: url.to_owned(), why: why.to_owned() };
+        let has_login = |path: &str| path.split('/').next().is_some_and(|first| first.contains('@'));
+        if let Some(path) = ringd_input::socket_path(text).filter(|path| !has_login(path)) {
+            return Ok(Endpoint::of_socket(text, path));
+        }
+
         // Without a valid scheme, the login can't be parsed, but messages must not contain the password either.
         let without_login = text.rsplit_once('@').map_or(text, |(_, rest)| rest);
         let (scheme, rest, url) = match text.split_once("://") {
@@ -182,6 +196,8 @@ mod tests {
         for (text, path, name) in [
             ("unix://here:1", "here:1", "here"),
             ("unix://a/b/here:1", "a/b/here:1", "here"),
+            ("unix:/run/my dir/a.sock", "/run/my dir/a.sock", "a.sock"),
+            ("unix:a.sock", "a.sock", "a.sock"),
             ("unixs:///run/ringd.sock/", "/run/ringd.sock", "ringd.sock"),
         ] {
             let endpoint: Endpoint = text.parse().expect(text);

@@ -8,16 +8,20 @@
 //! - [`flaw`] finds a probable mistake in a value that has to be used unchanged: names, paths, passwords. The caller rejects
 //!   the value or logs a warning.
 //! - [`pem`] prepares the text of certificates and keys for a parser.
+//! - [`parse_size`] reads a number of bytes with a unit, and [`socket_path`] the URL of a Unix socket.
 //!
 //! The module [`terminal`] is for the other direction: text that people read.
 //!
 //! Messages never contain the value itself, because it may be a password. A caller may add the value of a variable unless
 //! [`may_be_secret`] returns true for the variable's name.
 
+mod size;
 pub mod terminal;
 
 use std::borrow::Cow;
 use std::fmt;
+
+pub use size::{SizeError, parse_size};
 
 const BYTE_ORDER_MARK: char = '\u{feff}';
 
@@ -198,6 +202,17 @@ pub fn why_no_pem(bytes: &[u8]) -> &'static str {
     }
 }
 
+/// The socket file of a URL with the scheme `unix` or `unixs`: `unix:///PATH` and `unix:/PATH` are absolute, `unix://PATH` and
+/// `unix:PATH` are relative to the working directory. `None` for other URLs, for an empty path, and for `unix:PORT`, which is
+/// an address of the host `unix`.
+#[must_use]
+pub fn socket_path(url: &str) -> Option<&str> {
+    let (scheme, rest) = url.split_once(':')?;
+    let is_unix = scheme.eq_ignore_ascii_case("unix") || scheme.eq_ignore_ascii_case("unixs");
+    let path = rest.strip_prefix("//").unwrap_or(rest).trim_end_matches('/');
+    (is_unix && !path.is_empty() && rest.parse::<u16>().is_err()).then_some(path)
+}
+
 /// The text inside the quotes around a value.
 fn unquoted(value: &str) -> Option<&str> {
     QUOTES.iter().find_map(|&(open, close)| value.strip_prefix(open)?.strip_suffix(close))
@@ -277,6 +292,17 @@ mod tests {
             ["", "infra1", "my data", "a\"b", "pa$$word", "$ecret", "a # b", "\"", "ü", "👩\u{200d}🚀", "{a}", "x$(y"]
         {
             assert_eq!(super::flaw(value), None, "{value:?}");
+        }
+    }
+
+    #[test]
+    fn urls_of_unix_sockets_have_four_forms() {
+        for (url, path) in [("unix:///a/b", "/a/b"), ("UNIXS:/a/b", "/a/b"), ("unix://a:1", "a:1"), ("unix:a/b", "a/b")]
+        {
+            assert_eq!(socket_path(url), Some(path), "{url}");
+        }
+        for url in ["unix", "unix:", "unix://", "unix:///", "unix:2379", "http://a:1", "unixx://a"] {
+            assert_eq!(socket_path(url), None, "{url}");
         }
     }
 

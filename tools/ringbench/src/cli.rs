@@ -88,8 +88,8 @@ pub struct LoadOptions {
     /// Duration of the load before the measurement, in seconds or with a unit: 500ms, 10s, 1m
     #[arg(long, default_value = "1s", value_parser = duration)]
     pub warmup: Duration,
-    /// Size of each written value in bytes
-    #[arg(long, default_value_t = 128, value_parser = count(MAX_VALUE_BYTES))]
+    /// Size of each written value, in bytes or with a unit: 4KiB, 1MiB
+    #[arg(long, default_value_t = 128, value_parser = value_size)]
     pub value_size: usize,
     /// Number of different keys; ignored by `v3 watch`, `v3 prefixes` and `v3 lease`
     #[arg(long, default_value_t = 10_000, value_parser = count(MAX_KEYS))]
@@ -253,6 +253,11 @@ fn count(max: u64) -> impl Fn(&str) -> Result<usize, String> + Clone + Send + Sy
         Ok(n) if (1..=max).contains(&n) => Ok(n as usize),
         _ => Err(format!("must be a number from 1 to {max}")),
     }
+}
+
+fn value_size(text: &str) -> Result<usize, String> {
+    let bytes = ringd_input::parse_size(text).map_or_else(|_| text.to_owned(), |bytes| bytes.to_string());
+    count(MAX_VALUE_BYTES)(&bytes)
 }
 
 /// Parses requests per second. The upper limit is more than ringbench's single thread can send.

@@ -38,9 +38,13 @@ pub fn peer_urls(list: &str) -> Result<Vec<String>, String> {
     Ok(urls)
 }
 
-/// Checks that `url` has the form `SCHEME://HOST:PORT`. The errors have the texts of etcdctl.
+/// Checks that `url` has the form `SCHEME://HOST:PORT`, or names a socket file. The errors have the texts of etcdctl.
 pub fn check_peer_url(url: &str) -> Result<(), String> {
     let url = url.trim();
+    if ringd_input::socket_path(url).is_some() {
+        return Ok(());
+    }
+
     let scheme = url.split_once("://").filter(|(s, _)| matches!(*s, "http" | "https" | "unix" | "unixs"));
     let Some((_, rest)) = scheme else {
         return Err(format!("URL scheme must be http, https, unix, or unixs: {url}"));
@@ -72,6 +76,7 @@ mod tests {
         for (url, wanted) in [
             ("http://127.0.0.1:2380", None),
             ("https://[::1]:2380", None),
+            ("unix:///run/peer.sock", None),
             ("x", Some("URL scheme must be http, https, unix, or unixs: x")),
             ("http://h", Some("URL address does not have the form \"host:port\": http://h")),
             ("http://::1", Some("URL address does not have the form \"host:port\": http://::1")),

@@ -58,6 +58,8 @@ pub enum FlagKind {
     Text,
     Int,
     Uint,
+    /// Like `Int`, or a number of bytes with a unit.
+    Size,
     Time,
     /// A text. The flag can be repeated.
     List,
@@ -331,6 +333,10 @@ fn parse_value(kind: FlagKind, name: &str, text: &str) -> Result<FlagValue, Flag
             let signed = if negative { 0i64.checked_sub_unsigned(size) } else { 0i64.checked_add_unsigned(size) };
             signed.map(FlagValue::Int).ok_or_else(|| invalid(OUT_OF_RANGE))
         }
+        FlagKind::Size => parse_value(FlagKind::Int, name, text).or_else(|_| {
+            let bytes = ringd_input::parse_size(text).map_err(|error| invalid(error.text()))?;
+            i64::try_from(bytes).map(FlagValue::Int).map_err(|_| invalid(OUT_OF_RANGE))
+        }),
         FlagKind::Uint => parse_uint(text).map(FlagValue::Uint).map_err(invalid),
         FlagKind::Time => parse_duration(text).map(FlagValue::Time).ok_or_else(|| invalid(PARSE_ERROR)),
     }

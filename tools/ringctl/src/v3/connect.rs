@@ -102,7 +102,8 @@ fn certificates(flags: &FlagValues, names: [&str; 3]) -> Result<(Tls, bool), V3E
 /// `HOST:PORT`, or a URL.
 pub fn parse_endpoint(name: &str, is_secure_by_default: bool) -> Result<GrpcEndpoint, V3Error> {
     let scheme = if is_secure_by_default { "https" } else { "http" };
-    let url = if name.contains("://") { name.to_owned() } else { format!("{scheme}://{name}") };
+    let has_scheme = name.contains("://") || ringd_input::socket_path(name).is_some();
+    let url = if has_scheme { name.to_owned() } else { format!("{scheme}://{name}") };
     let url: Endpoint = url.parse().map_err(|error: BadEndpoint| V3Error::arguments(error))?;
     let is_secure = matches!(url.scheme.as_str(), "https" | "unixs");
     // The name is printed, so it must not contain a password.

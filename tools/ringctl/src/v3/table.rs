@@ -76,10 +76,10 @@ pub const GLOBAL_FLAGS: &[FlagSpec] = &[
         .with_default("6s")
         .with_variable("ETCDCTL_KEEPALIVE_TIMEOUT"),
     flag(&["key"], FlagKind::Text, "file with the private key of --cert").with_variable("ETCDCTL_KEY"),
-    flag(&["max-recv-bytes"], FlagKind::Int, "maximum size of a response in bytes (0: 2 GiB)")
+    flag(&["max-recv-bytes"], FlagKind::Size, "maximum size of a response in bytes (0: 2 GiB)")
         .with_default("0")
         .with_variable("ETCDCTL_MAX_RECV_BYTES"),
-    flag(&["max-request-bytes"], FlagKind::Int, "maximum size of a request in bytes (0: the limit of the server)")
+    flag(&["max-request-bytes"], FlagKind::Size, "maximum size of a request in bytes (0: the limit of the server)")
         .with_default("0")
         .with_variable("ETCDCTL_MAX_REQUEST_BYTES"),
     flag(&["password"], FlagKind::Text, "password for authentication; --user is then only the user name")
@@ -539,7 +539,7 @@ const RESTORE_FLAGS: &[FlagSpec] = &[
     ADVERTISED,
     CLUSTER_OF,
     CLUSTER_TOKEN,
-    flag(&["initial-memory-map-size"], FlagKind::Uint, "no effect"),
+    flag(&["initial-memory-map-size"], FlagKind::Size, "no effect"),
     flag(
         &["mark-compacted"],
         FlagKind::Bool,
