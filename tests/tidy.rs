@@ -90,7 +90,7 @@ const LAYERS: &[(&str, &str, &[&str])] = &[
     ("", "src/", &["ringd", "ringd_input", "ringd_storage"]),
     ("ringd_storage", "storage/", &[]),
     ("ringd_trust", "tools/trust/", &[]),
-    ("ringd_dns", "tools/dns/", &[]),
+    ("ringd_dns", "tools/dns/", &["ringd_input"]),
     ("ringd_input", "tools/input/", &[]),
     ("ringd_messages", "tools/messages/", &[]),
     ("ringd_client", "tools/client/", &["ringd_input", "ringd_trust"]),

@@ -1,8 +1,10 @@
-//! A blocking DNS client for SRV, A and AAAA records.
+//! A blocking DNS client for SRV, A, AAAA and PTR records, and the comparison of peer URLs ([`find_urls`]).
 //!
 //! Queries go to the given server or to those in `/etc/resolv.conf`, over UDP, and again over TCP if the answer is
 //! truncated. Each wait has a time limit, so a lookup can block its caller for some seconds. The `simple-dns` crate
 //! encodes and decodes the messages.
+
+mod urls;
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::io::{self, Read, Write};
@@ -12,6 +14,9 @@ use std::time::Duration;
 use simple_dns::rdata::RData;
 use simple_dns::{CLASS, Name, Packet, PacketFlag, QCLASS, QTYPE, Question, RCODE, TYPE};
 
+pub use urls::{UnknownHost, find_urls, same_urls};
+
+const HOSTS: &str = "/etc/hosts";
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 const PORT: u16 = 53;
 /// Time limit for each wait for a server. The C library waits 5 s.
@@ -98,6 +103,21 @@ impl NameServers {
         }
     }
 
+    /// The names in the PTR records of `address`.
+    fn names(&self, address: IpAddr) -> Result<Vec<String>, LookupError> {
+        let labels: String = match address {
+            IpAddr::V4(v4) => v4.octets().iter().rev().map(|byte| format!("{byte}.")).collect(),
+            IpAddr::V6(v6) => {
+                v6.octets().iter().rev().map(|byte| format!("{:x}.{:x}.", byte & 15, byte >> 4)).collect()
+            }
+        };
+        let zone = if address.is_ipv4() { "in-addr.arpa" } else { "ip6.arpa" };
+        self.query(&(labels + zone), TYPE::PTR, |data| match data {
+            RData::PTR(name) => Some(name.0.to_string().trim_end_matches('.').to_owned()),
+            _ => None,
+        })
+    }
+
     /// Queries the records of `name` and converts them with `pick`. The result is never empty.
     fn query<T>(&self, name: &str, kind: TYPE, pick: impl Fn(&RData<'_>) -> Option<T>) -> Result<Vec<T>, LookupError> {
         let failed = |why: String| LookupError::Failed { name: name.to_owned(), why };
@@ -124,6 +144,27 @@ impl NameServers {
         }
         Err(last)
     }
+}
+
+/// All names of `address` in `/etc/hosts`, or else in the DNS. The C library would return only the first name, but in
+/// Kubernetes, a pod has one for each of its services.
+///
+/// # Errors
+/// [`LookupError`], also if there are no names.
+pub fn names_of(address: IpAddr) -> Result<Vec<String>, LookupError> {
+    let listed = names_in_hosts(&String::from_utf8_lossy(&std::fs::read(HOSTS).unwrap_or_default()), address);
+    if listed.is_empty() { NameServers::of_system().names(address) } else { Ok(listed) }
+}
+
+fn names_in_hosts(text: &str, address: IpAddr) -> Vec<String> {
+    let mut names = Vec::new();
+    for line in text.lines() {
+        let mut words = line.split('#').next().unwrap_or_default().split_whitespace();
+        if words.next().and_then(|first| first.parse::<IpAddr>().ok()).is_some_and(|ip| ip.to_canonical() == address) {
+            names.extend(words.map(|name| name.trim_end_matches('.').to_owned()));
+        }
+    }
+    names
 }
 
 fn send(server: SocketAddr, message: &[u8]) -> io::Result<Vec<u8>> {
@@ -171,7 +212,7 @@ mod tests {
     use std::thread;
 
     use simple_dns::ResourceRecord;
-    use simple_dns::rdata::{A, AAAA, SRV};
+    use simple_dns::rdata::{A, AAAA, PTR, SRV};
 
     use super::*;
 
@@ -196,6 +237,11 @@ mod tests {
                     ("a.x", QTYPE::TYPE(TYPE::A)) => vec![RData::A(A { address: 0x0a00_0001 })],
                     ("a.x", QTYPE::TYPE(TYPE::AAAA)) => vec![RData::AAAA(AAAA { address: 1 })],
                     ("v4.x", QTYPE::TYPE(TYPE::A)) => vec![RData::A(A { address: 0x0a00_0002 })],
+                    (
+                        "1.0.0.10.in-addr.arpa"
+                        | "2.1.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.d.f.ip6.arpa",
+                        QTYPE::TYPE(TYPE::PTR),
+                    ) => ["a.x", "a.y"].map(|name| RData::PTR(PTR(Name::new_unchecked(name)))).into(),
                     ("v4.x", _) => Vec::new(),
                     _ => {
                         *answer.rcode_mut() = RCODE::NameError;
@@ -239,6 +285,18 @@ mod tests {
         assert_eq!(addresses("a.x.").expect("the name exists"), ["10.0.0.1", "::1"]);
         assert_eq!(addresses("v4.x").expect("the name exists"), ["10.0.0.2"]);
         assert!(addresses("b.x").is_err());
+    }
+
+    #[test]
+    fn all_names_of_an_address_are_found() {
+        let servers = NameServers::one(server(3));
+        for address in ["10.0.0.1", "fd00::12"] {
+            assert_eq!(servers.names(address.parse().expect("an address")).expect("it has names"), ["a.x", "a.y"]);
+        }
+        assert!(servers.names([10, 0, 0, 2].into()).is_err());
+
+        let hosts = "10.0.0.1 a\ta.x. # b\n# 10.0.0.1 c\n10.0.0.11 d\n\n10.0.0.1 e\n";
+        assert_eq!(names_in_hosts(hosts, [10, 0, 0, 1].into()), ["a", "a.x", "e"]);
     }
 
     #[test]

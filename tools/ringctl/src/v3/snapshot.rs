@@ -300,7 +300,7 @@ fn cluster(text: &str) -> Result<InitialCluster, String> {
     let mut cluster = InitialCluster::new();
     for pair in list_items(text).map_err(|why| format!("--initial-cluster: {why}"))? {
         let (name, url) = pair.split_once('=').ok_or_else(|| format!("--initial-cluster: {pair:?} is not NAME=URL"))?;
-        if !["http://", "https://", "unix://", "unixs://"].iter().any(|scheme| url.starts_with(scheme)) {
+        if !url.starts_with("http://") && !url.starts_with("https://") && ringd_input::socket_path(url).is_none() {
             return Err(format!("URL scheme must be http, https, unix, or unixs: {url}"));
         }
         if cluster.values().flatten().any(|known| known == url) {
@@ -311,25 +311,26 @@ fn cluster(text: &str) -> Result<InitialCluster, String> {
     Ok(cluster)
 }
 
-/// Checks that the cluster contains the member with exactly the advertised URLs.
+/// Checks that the cluster contains the member with the advertised URLs. Host names may be looked up.
 fn check_member(cluster: &InitialCluster, name: &str, advertised: &str) -> Result<(), String> {
     let own = cluster
         .get(name)
         .ok_or_else(|| format!("couldn't find local name {name:?} in the initial cluster configuration"))?;
-    let mut known: Vec<&str> = own.iter().map(String::as_str).collect();
-    let urls = list_items(advertised).map_err(|why| format!("--initial-advertise-peer-urls: {why}"))?;
+    let mut urls = list_items(advertised).map_err(|why| format!("--initial-advertise-peer-urls: {why}"))?;
     if urls.is_empty() {
         return Err(format!("URL scheme must be http, https, unix, or unixs: {advertised}"));
     }
-    let mut urls: Vec<&str> = urls.iter().map(String::as_str).collect();
+    let failure = match ringd_dns::same_urls(own, &urls) {
+        Ok(true) => return Ok(()),
+        Ok(false) => String::new(),
+        Err(error) => format!(" ({error})"),
+    };
+
+    let mut known: Vec<String> = own.iter().map(|url| format!("{name}={url}")).collect();
     known.sort_unstable();
     urls.sort_unstable();
-    if known == urls {
-        return Ok(());
-    }
-    let known: Vec<String> = known.iter().map(|url| format!("{name}={url}")).collect();
     let (known, urls) = (known.join(","), urls.join(","));
-    Err(format!("--initial-cluster has {known} but missing from --initial-advertise-peer-urls={urls}"))
+    Err(format!("--initial-cluster has {known} but missing from --initial-advertise-peer-urls={urls}{failure}"))
 }
 
 impl<'a> Restore<'a> {
