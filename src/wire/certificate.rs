@@ -3,17 +3,14 @@
 use std::sync::Arc;
 
 use ringd_trust::Hosts;
-use rustls::client::verify_server_name;
-use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::server::ParsedCertificate;
+use rustls::pki_types::CertificateDer;
 use rustls::{CertificateError, Error, OtherError};
 use x509_parser::prelude::{CertificateRevocationList, FromDer as _, X509Certificate};
 
 /// Whether a certificate is valid for `host`, which is a name or an IP address.
 #[must_use]
 pub fn is_for(certificate: &CertificateDer<'_>, host: &str) -> bool {
-    let Ok(name) = ServerName::try_from(host) else { return false };
-    ParsedCertificate::try_from(certificate).is_ok_and(|parsed| verify_server_name(&parsed, &name).is_ok())
+    Hosts::of(certificate).contains(host)
 }
 
 /// The reason why a certificate with a valid signature was rejected, with etcd's text.

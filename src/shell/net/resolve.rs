@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 use std::io;
-use std::net::{SocketAddr, ToSocketAddrs as _};
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -15,15 +15,36 @@ const RESOLVE_LIMIT: Duration = Duration::from_secs(5);
 /// Maximum number of simultaneous lookups. Further ones wait. After its time limit, a lookup continues to occupy a
 /// thread until the resolver gives up, which takes up to half a minute.
 const LOOK_UPS_MAX: u64 = 32;
+/// Time limit for a comparison of URLs, which can need several lookups.
+const COMPARE_LIMIT: Duration = Duration::from_secs(60);
+
+thread_local!(static LOOK_UPS: Rc<Semaphore> = Rc::new(Semaphore::new(LOOK_UPS_MAX)));
 
 /// Resolves a host name.
 ///
 /// # Errors
 /// The error of the resolver, or `TimedOut`.
 pub async fn look_up(host: String, port: u16) -> io::Result<Vec<SocketAddr>> {
-    thread_local!(static LOOK_UPS: Rc<Semaphore> = Rc::new(Semaphore::new(LOOK_UPS_MAX)));
     let ask = move || (host.as_str(), port).to_socket_addrs().map(Iterator::collect);
     ask_on_a_thread(&LOOK_UPS.with(Rc::clone), RESOLVE_LIMIT, ask).await
+}
+
+/// The host names of an address.
+///
+/// # Errors
+/// The error of the resolver, or `TimedOut`.
+pub async fn names_of(address: IpAddr) -> io::Result<Vec<String>> {
+    let ask = move || ringd_dns::names_of(address).map_err(io::Error::other);
+    ask_on_a_thread(&LOOK_UPS.with(Rc::clone), RESOLVE_LIMIT, ask).await
+}
+
+/// [`ringd_dns::find_urls`] without blocking.
+///
+/// # Errors
+/// The error of the resolver, or `TimedOut`.
+pub async fn find_urls(wanted: Vec<String>, candidates: Vec<Vec<String>>) -> io::Result<Option<usize>> {
+    let ask = move || ringd_dns::find_urls(&wanted, &candidates).map_err(io::Error::other);
+    ask_on_a_thread(&LOOK_UPS.with(Rc::clone), COMPARE_LIMIT, ask).await
 }
 
 /// Runs `ask` on a new thread as soon as `permits` allows. The permit is held until `ask` ends, even after the time

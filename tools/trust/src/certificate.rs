@@ -23,6 +23,12 @@ pub fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
     (!name.is_empty()).then(|| name.to_owned())
 }
 
+/// The subject, such as `O=example, CN=peer`.
+#[must_use]
+pub fn subject(certificate: &CertificateDer<'_>) -> Option<String> {
+    parse(certificate).ok().map(|parsed| parsed.subject().to_string())
+}
+
 /// The first and the last second in which the certificate is valid, in Unix time.
 #[must_use]
 pub fn validity(certificate: &CertificateDer<'_>) -> Option<(u64, u64)> {

@@ -15,6 +15,7 @@
 //!    trust anchors. Without these checks, the holder of any certificate in the CA file could issue further certificates.
 //! 4. Signatures of RSA keys below 2048 bits and signatures with SHA-1 are rejected, because the crypto provider supports
 //!    neither. The signatures of the certificates in the CA file aren't verified.
+//! 5. Host names are compared by [`Hosts::contains`].
 
 mod adapted;
 mod certificate;
@@ -25,7 +26,6 @@ mod words;
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::verify_server_name;
 use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{
     CertificateDer, PrivateKeyDer, ServerName, SignatureVerificationAlgorithm, TrustAnchor, UnixTime,
@@ -38,8 +38,8 @@ use webpki::{EndEntityCert, VerifiedPath};
 
 use adapted::AdaptedCertificate;
 use certificate::{CertificateUse, may_sign, parse, short_key};
-pub use certificate::{common_name, validity};
-pub use words::{Hosts, words};
+pub use certificate::{common_name, subject, validity};
+pub use words::{Hosts, rfc3339, words};
 
 /// The cipher suites, key exchanges and signature algorithms of all TLS connections.
 #[must_use]
@@ -297,8 +297,10 @@ impl ServerCertVerifier for Trust {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         self.verify(end_entity, intermediates, now, CertificateUse::Server)?;
-        with_adapted(end_entity, |certificate| verify_server_name(&ParsedCertificate::try_from(certificate)?, name))
-            .map_err(|_| other_error(Hosts::of(end_entity).not_for(&name.to_str())))?;
+        let (hosts, name) = (Hosts::of(end_entity), name.to_str());
+        if !hosts.contains(&name) {
+            return Err(other_error(hosts.not_for(&name)));
+        }
         Ok(ServerCertVerified::assertion())
     }
 }

@@ -50,6 +50,32 @@ impl Hosts {
         hosts
     }
 
+    /// Whether the certificate is valid for `host`, which is a name or an IP address. A `*` stands for exactly one label.
+    /// Unlike webpki, Go accepts it before a single label, as in `*.etcd` for the pods of a StatefulSet.
+    #[must_use]
+    pub fn contains(&self, host: &str) -> bool {
+        if let Ok(address) = host.parse::<IpAddr>() {
+            return self.addresses.iter().any(|own| own.to_canonical() == address.to_canonical());
+        }
+
+        let host = host.strip_suffix('.').unwrap_or(host);
+        let parent = host.split_once('.').filter(|(first, rest)| !first.is_empty() && !rest.is_empty());
+        self.names.iter().any(|name| match name.strip_prefix("*.") {
+            Some(domain) => parent.is_some_and(|(_, parent)| parent.eq_ignore_ascii_case(domain)),
+            None => !host.is_empty() && name.eq_ignore_ascii_case(host),
+        })
+    }
+
+    /// Whether the certificate covers a name from a reverse lookup. As in etcd, a `*` stands for any number of labels here.
+    #[must_use]
+    pub fn covers_reverse_name(&self, name: &str) -> bool {
+        let name = name.to_ascii_lowercase();
+        self.names.iter().map(|own| own.to_ascii_lowercase()).any(|own| match own.starts_with("*.") {
+            true => name.ends_with(&own[1..]),
+            false => name == own,
+        })
+    }
+
     /// Why the certificate isn't valid for `host`.
     #[must_use]
     pub fn not_for(&self, host: &str) -> String {
@@ -104,7 +130,8 @@ fn verdict(why: &CertificateError) -> String {
 }
 
 /// The time in RFC 3339, or `?` if it is out of range.
-fn rfc3339(seconds: u64) -> String {
+#[must_use]
+pub fn rfc3339(seconds: u64) -> String {
     let time = i64::try_from(seconds).ok().and_then(|seconds| ASN1Time::from_timestamp(seconds).ok());
     time.map_or_else(
         || "?".to_owned(),
@@ -139,6 +166,28 @@ mod tests {
             ("OLD", "x509: certificate relies on legacy Common Name field, use SANs instead"),
         ] {
             assert_eq!(nothing.not_for(host), words);
+        }
+    }
+
+    #[test]
+    fn wildcards_match_as_in_go_and_etcd() {
+        let names = ["*.etcd", "Exact.example", "*", "a*.example", "*.0.0.2"].map(str::to_owned).to_vec();
+        let hosts = Hosts { addresses: vec![[10, 0, 0, 1].into()], names, legacy: None };
+
+        for host in ["etcd-0.etcd", "A.ETCD.", "exact.example", "10.0.0.1", "::ffff:10.0.0.1"] {
+            assert!(hosts.contains(host), "{host}");
+        }
+        for host in ["", "etcd", ".etcd", "a.b.etcd", "a.xetcd", "a.exact.example", "ab.example", "10.0.0.2"] {
+            assert!(!hosts.contains(host), "{host}");
+        }
+        for (name, is_covered) in [
+            ("a.b.Etcd", true),
+            ("exact.example", true),
+            ("etcd", false),
+            ("a.xetcd", false),
+            ("a.exact.example", false),
+        ] {
+            assert_eq!(hosts.covers_reverse_name(name), is_covered, "{name}");
         }
     }
 

@@ -181,8 +181,8 @@ async fn limited<T>(work: impl Future<Output = Result<T, HandshakeFailure>>) -> 
     futures_lite::future::or(work, timeout).await
 }
 
-/// Checks whether the certificate of a member is valid for its address. As in etcd, certificates without hosts are
-/// always accepted.
+/// Checks whether the certificate of a member is valid for its address. As in etcd, this is the case if the
+/// certificate has no hosts, has the address, has a name that resolves to the address, or covers a name of the address.
 async fn comes_from_its_host(
     certificate: &rustls::pki_types::CertificateDer<'_>,
     remote: std::net::IpAddr,
@@ -195,11 +195,25 @@ async fn comes_from_its_host(
     if hosts.names.is_empty() {
         return Err(hosts.not_for(&remote.to_string()));
     }
-    for name in hosts.names.iter().filter(|name| !name.starts_with("*.")) {
-        let found = resolve::look_up(name.clone(), 0).await.unwrap_or_default();
-        if found.iter().any(|address| address.ip().to_canonical() == remote) {
+
+    let mut failure = String::new();
+    // A wildcard can only match a reverse lookup, which therefore comes first for such certificates.
+    let mut lookups: Vec<_> = hosts.names.iter().filter(|name| !name.starts_with("*.")).map(Some).collect();
+    lookups.insert(if lookups.len() < hosts.names.len() { 0 } else { lookups.len() }, None);
+    for lookup in lookups {
+        let matches = match lookup {
+            Some(name) => {
+                let found = resolve::look_up(name.clone(), 0).await.unwrap_or_default();
+                found.iter().any(|address| address.ip().to_canonical() == remote)
+            }
+            None => {
+                let found = resolve::names_of(remote).await.inspect_err(|error| failure = format!(" ({error})"));
+                found.is_ok_and(|names| names.iter().any(|name| hosts.covers_reverse_name(name)))
+            }
+        };
+        if matches {
             return Ok(());
         }
     }
-    Err(format!("tls: {:?} does not match any of DNSNames {:?}", remote.to_string(), hosts.names))
+    Err(format!("tls: {:?} does not match any of DNSNames {:?}{failure}", remote.to_string(), hosts.names))
 }
