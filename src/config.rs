@@ -1,11 +1,12 @@
 //! The settings of the server: reads flags, variables or a configuration file, checks them, and builds a [`Config`].
 //!
 //! The environment and the text of files are passed in, so that equal input gives equal results. For etcd's settings, the rules
-//! and error messages are those of etcd 3.4.23, with `ringd` in place of `etcd`. It is an error to give a setting both as a
+//! and error messages are those of etcd 3.4.23, with `ringd` in place of `etcd`, and values that later versions accept are accepted. It is an error to give a setting both as a
 //! flag and as a variable. A configuration file replaces all flags and variables, except for `--check-config` and the variables
 //! of `container.rs`. Unknown variables that start with `ETCD_` or `RINGD_` cause a warning.
 
 pub mod access;
+mod advertised;
 pub mod commands;
 pub mod comparison;
 pub mod container;
@@ -33,7 +34,7 @@ use access::AccessSettings;
 use comparison::ComparisonSettings;
 use container::{ContainerSettings, RootPassword};
 pub use error::{ConfigError, StartupNotice};
-use error::{invalid, usage, verifying};
+use error::{invalid, usage};
 use flags::Setting;
 use joining::{Joining, ProxyMode, ProxySettings};
 pub use log::LogLevel;
@@ -325,25 +326,37 @@ impl Config {
             let text = read(path).map_err(|error| invalid(&error))?;
             values.replace_by_file(path, &text, &variables)?;
         }
+        values.drop_placeholder_cluster();
         container.fill(&mut values)?;
         values.find_missing_units();
         values.rename();
         values.explain_ignored();
         values.find_flaws();
-        Ok(Self { root_password: container.root_password, ..values.build()? })
+        Ok(Self { root_password: container.root_password, ..values.build(&container.host_name)? })
     }
 
-    /// Checks for the first start of a member that `--initial-cluster` contains no URL twice, and lists this member
-    /// with the peer URLs that it advertises. etcd doesn't check this at later starts.
+    /// The peer URLs of this member in `--initial-cluster`, for its first start.
+    ///
+    /// # Errors
+    /// The list contains a URL twice, or doesn't contain this member.
+    pub fn listed_peer_urls(&self) -> Result<&[Url], ConfigError> {
+        if url::has_duplicates(&self.initial_cluster) {
+            let cluster = self.initial_cluster_text();
+            return Err(ConfigError::Invalid(format!("initial cluster {cluster} has duplicate url")));
+        }
+        self.initial_cluster.get(&self.name).map(Vec::as_slice).ok_or_else(|| {
+            ConfigError::Invalid(format!(
+                "couldn't find local name {:?} in the initial cluster configuration",
+                self.name
+            ))
+        })
+    }
+
+    /// Checks that [`Config::listed_peer_urls`] are the URLs that this member advertises. Doesn't look up host names, so
+    /// URLs that differ here can still lead to the same address.
     pub fn check_bootstrap(&self) -> Result<(), ConfigError> {
         let error = |text: String| Err(ConfigError::Invalid(text));
-        let all: Vec<&Url> = self.initial_cluster.values().flatten().collect();
-        if all.iter().enumerate().any(|(index, url)| all[..index].iter().any(|other| other.is_same_place(url))) {
-            return error(format!("initial cluster {} has duplicate url", self.initial_cluster_text()));
-        }
-        let Some(listed) = self.initial_cluster.get(&self.name) else {
-            return error(format!("couldn't find local name {:?} in the initial cluster configuration", self.name));
-        };
+        let listed = self.listed_peer_urls()?;
         let advertised = &self.initial_advertise_peer_urls;
         let difference = |urls: &[Url], others: &[Url]| {
             urls.iter().filter(|url| !others.iter().any(|other| other.is_same_place(url))).cloned().collect::<Vec<_>>()
@@ -407,9 +420,9 @@ impl SettingValues {
     }
 
     /// Checks the settings in the order of etcd's `Validate`, and then ringd's own rules.
-    fn build(mut self) -> Result<Config, ConfigError> {
-        let (listen_peer_urls, listen_peer_addresses) = self.listeners("listen-peer-urls")?;
-        let (mut listen_client_urls, mut listen_client_addresses) = self.listeners("listen-client-urls")?;
+    fn build(mut self, host_name: &str) -> Result<Config, ConfigError> {
+        let (listen_peer_urls, listen_peer_addresses) = self.addresses("listen-peer-urls")?;
+        let (mut listen_client_urls, mut listen_client_addresses) = self.addresses("listen-client-urls")?;
         let (http_urls, http_addresses) = self.addresses("listen-client-http-urls")?;
         listen_client_urls.extend(http_urls);
         for address in http_addresses {
@@ -418,19 +431,15 @@ impl SettingValues {
             }
         }
         let (listen_metrics_urls, listen_metrics_addresses) = self.addresses("listen-metrics-urls")?;
-        let initial_advertise_peer_urls = self.advertised("initial-advertise-peer-urls")?;
-        let advertise_client_urls = self.advertised("advertise-client-urls")?;
+        let initial_advertise_peer_urls = self.advertised_peer_urls()?;
+        let mut advertise_client_urls = self.advertised("advertise-client-urls")?;
         let joining = self.joining()?;
         let (heartbeat_interval, election_timeout) = self.timing()?;
-        let proxy = self.proxy()?;
+        let proxy = self.proxy();
         // A proxy doesn't advertise URLs.
         let may_be_proxy = proxy.mode != ProxyMode::Off || joining.may_fall_back();
         if self.is_set("listen-client-urls") && !self.is_set("advertise-client-urls") && !may_be_proxy {
-            let first = verifying("--advertise-client-urls is required when --listen-client-urls is set explicitly");
-            return Err(ConfigError::Invalid(format!(
-                "{first}\nWhen listening on specific address(es), this ringd process must advertise accessible url(s) \
-                 to each connected client."
-            )));
+            advertise_client_urls = self.implied_client_urls(host_name)?;
         }
         if self.text("name").is_empty() {
             return Err(invalid("--name must not be empty"));
@@ -445,7 +454,9 @@ impl SettingValues {
             path => PathBuf::from(path),
         };
         let initial_cluster = self.initial_cluster(&name, &initial_advertise_peer_urls)?;
-        let limits = self.limits()?;
+        let request_bytes_max = self.nonzero("max-request-bytes");
+        let request_bytes_max = self.limit_request("max-request-bytes", request_bytes_max);
+        let limits = self.limits(request_bytes_max)?;
         let log = self.log()?;
         let client_tls = self.tls("", &data_dir, "client", &listen_client_urls)?;
         let peer_tls = self.tls("peer-", &data_dir, "peer", &listen_peer_urls)?;
@@ -509,7 +520,7 @@ impl SettingValues {
             has_console: self.bool("ringd-ui"),
             connections_max: self.at_least("ringd-connections-max", 1)?,
             limits,
-            v3_limits: self.v3_limits(),
+            v3_limits: self.v3_limits(request_bytes_max),
             auto_compaction: self.auto_compaction()?,
             tokens: self.tokens()?,
             bcrypt_cost: self.bcrypt_cost(),
@@ -539,14 +550,6 @@ impl SettingValues {
         })
     }
 
-    fn listeners(&self, name: &str) -> Result<(Vec<Url>, Vec<ListenAddress>), ConfigError> {
-        let listeners = self.addresses(name)?;
-        if listeners.0.is_empty() {
-            return Err(invalid(&format!("--{name} must name at least one URL")));
-        }
-        Ok(listeners)
-    }
-
     /// The URLs of a flag, and their addresses without duplicates.
     fn addresses(&self, name: &str) -> Result<(Vec<Url>, Vec<ListenAddress>), ConfigError> {
         let urls = self.urls(name);
@@ -563,7 +566,12 @@ impl SettingValues {
     fn log(&mut self) -> Result<LogSettings, ConfigError> {
         let mut level = match self.text("log-level") {
             _ if self.bool("debug") => LogLevel::Debug,
-            name => log::parse_level(name).expect("the flag accepts only levels"),
+            "" => LogLevel::Info,
+            name => log::parse_level(name).ok_or_else(|| {
+                usage(&format!(
+                    "invalid value {name:?} for flag -log-level: use debug, info, warn, error, panic or fatal"
+                ))
+            })?,
         };
         let mut modules = Vec::new();
         match log::parse_packages(self.text("log-package-levels")) {
@@ -608,10 +616,17 @@ impl SettingValues {
         })
     }
 
-    fn log_rotation(&self) -> Result<Option<LogRotation>, ConfigError> {
-        let parse = || LogRotation::parse(self.text("log-rotation-config-json"));
-        let rotation = self.bool("enable-log-rotation").then(parse).transpose();
-        rotation.map_err(|error| invalid(&format!("--log-rotation-config-json: {error}")))
+    fn log_rotation(&mut self) -> Result<Option<LogRotation>, ConfigError> {
+        if !self.bool("enable-log-rotation") {
+            return Ok(None);
+        }
+
+        let mut unknown = Vec::new();
+        let rotation = LogRotation::parse_noting(self.text("log-rotation-config-json"), &mut unknown);
+        let warning =
+            |name| StartupNotice::Warn(format!("--log-rotation-config-json: unknown field {name:?} is ignored"));
+        self.notices.extend(unknown.into_iter().map(warning));
+        rotation.map(Some).map_err(|error| invalid(&format!("--log-rotation-config-json: {error}")))
     }
 
     /// The TLS settings for listeners with these URLs. `side` is `client` or `peer`, and the names of its flags start with
@@ -688,17 +703,6 @@ impl SettingValues {
         Ok(settings)
     }
 
-    fn advertised(&self, name: &str) -> Result<Vec<Url>, ConfigError> {
-        let urls = self.urls(name);
-        match urls.iter().find(|url| url.host().is_empty()) {
-            Some(url) => Err(invalid(&format!(
-                "--{name} {:?} must be \"host:port\" (unexpected empty host ({url}))",
-                url::join(&urls)
-            ))),
-            None => Ok(urls),
-        }
-    }
-
     fn timing(&self) -> Result<(Duration, Duration), ConfigError> {
         let (heartbeat, election) = (self.uint("heartbeat-interval"), self.uint("election-timeout"));
         for (name, value) in [("heartbeat-interval", heartbeat), ("election-timeout", election)] {
@@ -721,9 +725,7 @@ impl SettingValues {
     }
 
     fn initial_cluster(&self, name: &str, advertised: &[Url]) -> Result<BTreeMap<String, Vec<Url>>, ConfigError> {
-        let is_discovered =
-            ["discovery", "discovery-endpoints", "discovery-srv"].iter().any(|flag| !self.text(flag).is_empty());
-        if !self.is_set("initial-cluster") || is_discovered {
+        if !self.is_set("initial-cluster") || self.is_discovered() {
             return Ok(BTreeMap::from([(name.to_owned(), advertised.to_vec())]));
         }
         joining::parse_cluster(self.text("initial-cluster"))
@@ -763,32 +765,29 @@ impl SettingValues {
     fn memory(&self) -> Result<Option<u64>, ConfigError> {
         match self.text("ringd-memory") {
             "" | "auto" => Ok(None),
-            text => match text.parse() {
+            text => match ringd_input::parse_size(text).or_else(|_| text.parse()) {
                 Ok(bytes) if bytes >= MEMORY_BYTES_MIN => Ok(Some(bytes)),
                 _ => Err(invalid(&format!(
-                    "--ringd-memory must be 'auto', or a number of bytes of at least {MEMORY_BYTES_MIN} (set to {text:?})"
+                    "--ringd-memory must be 'auto', or a size of at least {}MiB (set to {text:?})",
+                    MEMORY_BYTES_MIN >> 20
                 ))),
             },
         }
     }
 
-    fn limits(&mut self) -> Result<Limits, ConfigError> {
-        let header = self.at_least("ringd-request-header-max", HEADER_BYTES_MIN)?;
-        let request = self.at_least("max-request-bytes", 1)?;
-        if request > REQUEST_BYTES_MAX {
-            return Err(invalid(&format!(
-                "--max-request-bytes must be at most {REQUEST_BYTES_MAX}, because requests must fit into a segment of the log (set \
-                 to {request})"
-            )));
-        }
-        let mut body = self.uint("ringd-request-body-max");
-        if body > REQUEST_BYTES_MAX {
-            let text = format!(
-                "--ringd-request-body-max is {body}, but no request can be larger than {REQUEST_BYTES_MAX} bytes"
-            );
+    /// Reduces the value of a flag to [`REQUEST_BYTES_MAX`].
+    fn limit_request(&mut self, name: &str, bytes: u64) -> u64 {
+        if bytes > REQUEST_BYTES_MAX {
+            let text = format!("--{name} is {bytes}, but no request can be larger than {REQUEST_BYTES_MAX} bytes");
             self.notices.push(StartupNotice::Warn(text));
-            body = REQUEST_BYTES_MAX;
         }
+        bytes.min(REQUEST_BYTES_MAX)
+    }
+
+    /// `request` is the limit for v3 requests.
+    fn limits(&mut self, request: u64) -> Result<Limits, ConfigError> {
+        let header = self.at_least("ringd-request-header-max", HEADER_BYTES_MIN)?;
+        let body = self.limit_request("ringd-request-body-max", self.uint("ringd-request-body-max"));
         Ok(Limits {
             header_bytes_max: usize::try_from(header).unwrap_or(usize::MAX),
             // In etcd, --max-request-bytes limits only v3 requests, and v2 bodies can have 10 MiB. Here, the flag also limits v2

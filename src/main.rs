@@ -13,7 +13,7 @@ use std::sync::atomic::Ordering;
 
 use ringd::config::commands::{self, ProxyCommand};
 use ringd::config::file::FILE_BYTES_MAX;
-use ringd::config::{Config, ConfigError, StartupNotice};
+use ringd::config::{Config, ConfigError, ETCD_LEVEL, StartupNotice, version_text};
 use ringd::shell::auth::tokens::Tokens;
 use ringd::shell::boot::check;
 use ringd::shell::clients::frontend::Services;
@@ -34,6 +34,10 @@ pub fn main() -> ExitCode {
     }
     let config = match Config::parse(std::env::args_os().skip(1), variables(), read_file) {
         Ok(config) => config,
+        // Scripts that call the program `etcd` read the version from etcd's first line.
+        Err(ConfigError::Output(text)) if text == version_text() && is_called_etcd() => {
+            return exit_with(&ConfigError::Output(format!("etcd Version: {ETCD_LEVEL}\n{text}")));
+        }
         Err(error) => return exit_with(&error),
     };
     if config.check_only {
@@ -97,6 +101,12 @@ fn run_command(command: &ProxyCommand) -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+/// Whether the program was started under a name such as `etcd` or `etcd-3.7`.
+fn is_called_etcd() -> bool {
+    let program = std::env::args_os().next().unwrap_or_default();
+    Path::new(&program).file_name().is_some_and(|name| name.as_bytes().starts_with(b"etcd"))
 }
 
 /// The environment variables. `HOSTNAME` is replaced by the kernel's host name, which in a container is that of the container.

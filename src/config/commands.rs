@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::error::ConfigError;
-use super::go_flags::{parse_bool, parse_duration, parse_int, parse_uint, unit_warning};
+use super::go_flags::{parse_bool, parse_duration, parse_int, parse_signed_size, parse_uint, unit_warning};
 use super::log::{LogLevel, LogOutput, LogSettings};
 use super::tls::check_cipher_suites;
 use super::tls::{TlsSettings, TlsVersions};
@@ -102,6 +102,8 @@ enum CommandFlagKind {
     Texts,
     Time,
     Int,
+    /// Like `Int`, or a number of bytes with a unit.
+    Size,
     Uint32,
 }
 
@@ -177,8 +179,8 @@ const GRPC_PROXY: &[CommandFlag] = &[
     flag("listen-addr", Kind::Text, "127.0.0.1:23790", "HOST:PORT on which clients connect"),
     flag("listen-cipher-suites", Kind::Texts, "", "TLS cipher suites for connections from clients, separated by commas; if empty, all that ringd supports"),
     flag("max-concurrent-streams", Kind::Uint32, "4294967295", "maximum number of open calls on each connection of a client"),
-    ignored("max-recv-bytes", Kind::Int, "the proxy forwards responses of any size"),
-    flag("max-send-bytes", Kind::Int, "1572864", "maximum size in bytes of a request that the proxy forwards to a member; 0 means 2 MiB"),
+    ignored("max-recv-bytes", Kind::Size, "the proxy forwards responses of any size"),
+    flag("max-send-bytes", Kind::Size, "1572864", "maximum size in bytes of a request that the proxy forwards to a member; 0 means 2 MiB"),
     flag("metrics-addr", Kind::Text, "", "URL of an additional listener for /metrics and /health"),
     flag("namespace", Kind::Text, "", "prefix that the proxy adds to all keys of its clients"),
     ignored("permit-without-stream", Kind::Bool, "the proxy always checks its connections to members"),
@@ -268,7 +270,7 @@ fn usage(group: &str, flags: &[CommandFlag]) -> String {
             Kind::Text => " string",
             Kind::Texts => " strings",
             Kind::Time => " duration",
-            Kind::Int => " int",
+            Kind::Int | Kind::Size => " int",
             Kind::Uint32 => " uint32",
         };
         format!("{short}--{}{value}", flag.name)
@@ -378,7 +380,7 @@ impl CommandFlags {
     }
 
     fn size(&self, name: &str) -> usize {
-        parse_int(self.text(name)).ok().and_then(|size| usize::try_from(size).ok()).unwrap_or(0)
+        parse_signed_size(self.text(name)).ok().and_then(|size| usize::try_from(size).ok()).unwrap_or(0)
     }
 
     fn grpc_proxy(self) -> Result<ProxyCommand, ConfigError> {
@@ -399,7 +401,7 @@ impl CommandFlags {
         let is_secure = self.path("cacert").is_some() || self.path("cert").is_some();
         let endpoints = self.texts("endpoints").into_iter().map(|endpoint| {
             let scheme = if is_secure { "https" } else { "http" };
-            url(&if endpoint.contains("://") { endpoint } else { format!("{scheme}://{endpoint}") })
+            Url::parse_endpoint(&endpoint, scheme).map_err(|text| ConfigError::Invalid(text + "\n"))
         });
         let (endpoints, srv) = (endpoints.collect::<Result<Vec<_>, _>>()?, self.srv_endpoints("cacert"));
         if endpoints.is_empty() && srv.is_none() {
@@ -484,6 +486,7 @@ fn check(kind: Kind, value: &str) -> Result<(), String> {
         Kind::Bool => parse_bool(value).map(drop).map_err(|error| go_error("Bool", value, &error)),
         Kind::Time => parse_duration(value).map(drop),
         Kind::Int => parse_int(value).map(drop).map_err(|error| go_error("Int", value, &error)),
+        Kind::Size => parse_signed_size(value).map(drop).map_err(|error| go_error("Int", value, &error)),
         Kind::Uint32 => match parse_uint(value) {
             Ok(number) if u32::try_from(number).is_err() => Err(go_error("Uint", value, "value out of range")),
             parsed => parsed.map(drop).map_err(|error| go_error("Uint", value, &error)),

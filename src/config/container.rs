@@ -58,7 +58,7 @@ impl fmt::Debug for RootPassword {
 
 pub(super) struct ContainerSettings {
     default_host: Option<String>,
-    host_name: String,
+    pub(super) host_name: String,
     pub(super) root_password: Option<RootPassword>,
     /// A warning about the password.
     warning: Option<String>,
@@ -136,23 +136,23 @@ impl ContainerSettings {
             }
             if !values.is_set(advertise) {
                 let initial = if listen == "listen-peer-urls" { initial_peer_urls(values) } else { None };
-                let urls = initial.unwrap_or_else(|| self.advertised(&values.urls(listen)));
+                let urls = initial.unwrap_or_else(|| reachable_urls(&values.urls(listen), &self.host_name));
                 values.put(advertise, urls, SettingSource::DefaultHost);
             }
         }
         Ok(())
     }
+}
 
-    /// The URLs under which other machines reach these listeners.
-    fn advertised(&self, listeners: &[Url]) -> String {
-        let urls = listeners.iter().map(|url| match (url.scheme(), url.address(), url.port()) {
-            (Scheme::Http | Scheme::Https, Some(ip), Some(port)) if ip.is_unspecified() => {
-                format!("{}://{}:{port}", if url.is_secure() { "https" } else { "http" }, self.host_name)
-            }
-            _ => url.to_string(),
-        });
-        urls.collect::<Vec<_>>().join(",")
-    }
+/// The URLs under which other machines reach these listeners of the machine `host_name`.
+pub(super) fn reachable_urls(listeners: &[Url], host_name: &str) -> String {
+    let urls = listeners.iter().map(|url| match (url.scheme(), url.address(), url.port()) {
+        (Scheme::Http | Scheme::Https, Some(ip), Some(port)) if ip.is_unspecified() => {
+            format!("{}://{host_name}:{port}", if url.is_secure() { "https" } else { "http" })
+        }
+        _ => url.to_string(),
+    });
+    urls.collect::<Vec<_>>().join(",")
 }
 
 /// The peer URLs of this member in `--initial-cluster`.

@@ -151,15 +151,44 @@ fn read_section(
                     }
                     go_flags::check(flag.kind, &value)
                         .map_err(|error| format!("{place}: invalid value {value:?}: {error}; {}", remedy(flag)))?;
-                    if let Some(other) = file.settings.iter().find(|other| other.name == flag.name) {
-                        let SettingSource::File(other) = other.source else { continue };
-                        return Err(format!("{place}: is set in line {other} already; remove one of the two"));
-                    }
-                    file.settings.push(Setting { name: flag.name, value, source: SettingSource::File(line) });
+                    let setting = Setting { name: flag.name, value, source: SettingSource::File(line) };
+                    let is_key_of_etcd = !key.contains('_');
+                    add_setting(file, (flag, setting), is_key_of_etcd, &place)?;
                 }
             },
         }
     }
+    Ok(())
+}
+
+/// Adds a setting. ringd reads some keys that etcd ignores, so a file for etcd can set a flag twice. A key with `_` then
+/// yields to the one that etcd reads.
+fn add_setting(
+    file: &mut FileSettings,
+    (flag, setting): (&Flag, Setting),
+    is_key_of_etcd: bool,
+    place: &str,
+) -> Result<(), String> {
+    let Some(other) = file.settings.iter_mut().find(|other| other.name == flag.name) else {
+        file.settings.push(setting);
+        return Ok(());
+    };
+    let SettingSource::File(line) = other.source else { unreachable!("all settings are from the file") };
+    if other.value == setting.value {
+        return Ok(());
+    }
+    // The other value may be the one that protects the member.
+    if flag.group == FlagGroup::Security {
+        return Err(format!("{place}: is set in line {line} already; remove one of the two"));
+    }
+
+    let text = if is_key_of_etcd {
+        *other = setting;
+        format!("{place}: replaces the value of line {line}")
+    } else {
+        format!("{place}: is ignored, because line {line} sets it too")
+    };
+    file.notices.push(StartupNotice::Warn(text));
     Ok(())
 }
 
@@ -183,6 +212,7 @@ fn find_flag(name: &str, parent: Option<usize>) -> Option<&'static Flag> {
 /// The text that the flag would have on a command line.
 fn flag_text(value: YamlValue, flag: &Flag) -> Result<String, String> {
     let is_text = matches!(flag.kind, FlagKind::Text | FlagKind::Exact | FlagKind::Urls | FlagKind::Choice(_));
+    let is_name = is_text && flag.name != "auto-compaction-retention";
     match value {
         YamlValue::Null => Ok(String::new()),
         // etcd's parser reads YAML 1.1, in which these are booleans.
@@ -192,10 +222,12 @@ fn flag_text(value: YamlValue, flag: &Flag) -> Result<String, String> {
             _ => text,
         }),
         YamlValue::Text(text) => Ok(text),
-        // In etcd's files, durations can be given as nanoseconds.
-        YamlValue::Number(text) if flag.kind == FlagKind::Duration => Ok(text),
-        // Some flags without an effect are numbers in etcd, but text in ringd.
-        YamlValue::Number(_) | YamlValue::Bool(_) if is_text && flag.status == FlagStatus::Effective => {
+        // YAML takes these words for booleans.
+        YamlValue::Bool(value) if matches!(flag.kind, FlagKind::Choice(choices) if choices.contains(&"off")) => {
+            Ok(if value { "on" } else { "off" }.to_owned())
+        }
+        // The spelling is lost, so that the name `007` would become `7`. etcd rejects such values, too.
+        YamlValue::Number(_) | YamlValue::Bool(_) if is_name && flag.status == FlagStatus::Effective => {
             Err("must be text, and YAML takes this for a number or a boolean; put it in quotes".to_owned())
         }
         YamlValue::Number(text) => Ok(text),
@@ -217,6 +249,7 @@ fn remedy(flag: &Flag) -> String {
         FlagKind::Bool => "write true or false".to_owned(),
         FlagKind::Uint if flag.default.is_empty() => "write a whole number".to_owned(),
         FlagKind::Uint | FlagKind::Int => format!("write a whole number, such as {}", flag.default),
+        FlagKind::Size | FlagKind::SignedSize => "write a number of bytes, or a size such as 512MiB".to_owned(),
         FlagKind::Urls => "write SCHEME://HOST:PORT, and commas between several URLs".to_owned(),
         FlagKind::Choice(choices) => format!("write one of {}", choices.join(", ")),
     }
@@ -355,7 +388,10 @@ mod tests {
             ("name:\n  a: b\n", &["\"name\"", "is a section of keys"]),
             ("max-wals: [1, 2]\n", &["f.yml:1: \"max-wals\"", "is a list"]),
             ("client-transport-security: yes\n", &["f.yml:1: \"client-transport-security\"", "indented"]),
-            ("wal-dir: /a\nname: b\nwal_dir: /c\n", &["f.yml:3: \"wal_dir\"", "in line 1"]),
+            (
+                "auto-tls: true\nclient-transport-security:\n  auto-tls: false\n",
+                &["f.yml:3: \"auto-tls\"", "in line 1"],
+            ),
             ("name: [\n", &["f.yml:", "is not proper YAML"]),
             ("a: b: c\n", &["f.yml:1", "is not proper YAML"]),
             ("just words\n", &["f.yml", "contains no keys"]),
@@ -375,6 +411,8 @@ mod tests {
             ("name: a\nname: b\n", Some("b"), 1),
             ("name: a\nName: b\n", Some("a"), 2),
             ("Name: b\nname: a\n", Some("a"), 1),
+            ("wal-dir: a\nwal_dir: b\n", Some("a"), 2),
+            ("wal_dir: b\nwal-dir: a\n", Some("a"), 2),
             ("name: a\nname:\n", None, 1),
             ("name: [\"x\"]\nname: b\n", Some("b"), 1),
             ("name: a\n---\nname: b\n", Some("a"), 3),

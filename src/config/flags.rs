@@ -22,9 +22,13 @@ pub enum FlagKind {
     Uint,
     /// Go's `ParseInt` with base 0.
     Int,
+    /// Like `Uint`, or a number of bytes with a unit. See [`ringd_input::parse_size`].
+    Size,
+    /// Like `Int`, or a number of bytes with a unit.
+    SignedSize,
     /// Go's `ParseDuration`.
     Duration,
-    /// URLs in the form `scheme://host:port`, separated by commas.
+    /// URLs in the form `scheme://host:port` or of socket files, separated by commas.
     Urls,
     Choice(&'static [&'static str]),
 }
@@ -209,7 +213,7 @@ const fn flag(
 }
 
 use FlagGroup::{About, Auth, Clustering, Member, Observing, Proxy, Ringd, Security, Tracing, Tuning, Unsafe};
-use FlagKind::{Bool, Choice, Duration, Exact, Int, Text, Uint, Urls};
+use FlagKind::{Bool, Choice, Duration, Exact, Int, SignedSize, Size, Text, Uint, Urls};
 use FlagStatus::{Effective, NoEffect, Renamed};
 
 const fn renamed(name: &'static str, kind: FlagKind, default: &'static str, new: &'static str) -> Flag {
@@ -238,9 +242,9 @@ pub const FLAGS: &[Flag] = &[
     flag("listen-client-http-urls", Urls, "", Member, Effective, "Further URLs on which this member accepts clients of the v2 and v3 APIs. Unlike etcd, ringd serves both HTTP and gRPC on all client URLs."),
     flag("max-snapshots", Uint, "2", Member, Effective, "Number of snapshots to keep. 0 keeps all snapshots, and all log entries since the first snapshot. A full disk reduces the number."),
     flag("max-wals", Uint, "5", Member, NoEffect("ringd reuses or removes a log file as soon as no snapshot needs it"), "Number of log files to keep."),
-    flag("quota-backend-bytes", Int, "0", Member, Effective, "Maximum size in bytes of all keys and values of the v2 and v3 APIs, including their overhead. Above this size, writes that add data are rejected. 0 means 2 GiB, and a negative number means no limit."),
+    flag("quota-backend-bytes", SignedSize, "0", Member, Effective, "Maximum size of all keys and values of the v2 and v3 APIs, including their overhead. Above this size, writes that add data are rejected. 0 means 2 GiB, and a negative number means no limit."),
     flag("max-txn-ops", Uint, "128", Member, Effective, "Maximum number of comparisons in a v3 transaction, and of operations in each of its branches."),
-    flag("max-request-bytes", Uint, "1572864", Member, Effective, "Maximum size of a v3 request in bytes, up to 62914560 (60 MiB). If this flag is given, the limit also applies to v2 requests."),
+    flag("max-request-bytes", Size, "1572864", Member, Effective, "Maximum size of a v3 request. Values above 60MiB mean 60MiB. If this flag is given, the limit also applies to v2 requests."),
     flag("max-concurrent-streams", Uint, "4294967295", Member, Effective, "Maximum number of open gRPC calls per connection. Values above 10000 mean 10000."),
     flag("grpc-keepalive-min-time", Duration, "5s", Member, Effective, "Minimum interval between two keepalive pings of a gRPC client. A client that sends them more often is disconnected."),
     flag("grpc-keepalive-interval", Duration, "2h", Member, Effective, "Send a keepalive ping to a gRPC client that was silent for this time."),
@@ -250,11 +254,11 @@ pub const FLAGS: &[Flag] = &[
     flag("raft-read-timeout", Duration, "5s", Member, NoEffect("ringd has its own timeouts for connections between members"), "Read timeout of connections between members."),
     flag("raft-write-timeout", Duration, "5s", Member, NoEffect("ringd has its own timeouts for connections between members"), "Write timeout of connections between members."),
 
-    flag("initial-advertise-peer-urls", Urls, "http://localhost:2380", Clustering, Effective, "URLs under which other members reach this member."),
+    flag("initial-advertise-peer-urls", Urls, "http://localhost:2380", Clustering, Effective, "URLs under which other members reach this member. A member that joins a cluster or listens on 0.0.0.0 uses its URLs in --initial-cluster instead of the default."),
     flag("initial-cluster", Text, "", Clustering, Effective, "Members of the cluster at the first start, in the form NAME=PEER-URL,NAME=PEER-URL. The default is this member alone."),
     flag("initial-cluster-state", Choice(&["new", "existing", "auto"]), "new", Clustering, Effective, "What the first start does: 'new' founds a cluster with the members of --initial-cluster, 'existing' joins a running cluster, and 'auto' asks the other members which of the two applies."),
     flag("initial-cluster-token", Exact, "etcd-cluster", Clustering, Effective, "Token that keeps clusters apart whose members have the same names and URLs. All members of a cluster need the same token."),
-    flag("advertise-client-urls", Urls, "http://localhost:2379", Clustering, Effective, "URLs under which clients reach this member. Required if --listen-client-urls is given."),
+    flag("advertise-client-urls", Urls, "http://localhost:2379", Clustering, Effective, "URLs under which clients reach this member. Required if --listen-client-urls is given as a flag or variable."),
     flag("discovery", Text, "", Clustering, Effective, "URL of the discovery token with which the members of a new cluster find each other: http://HOST[:PORT]/v2/keys/TOKEN on any server with etcd's v2 API."),
     flag("discovery-fallback", Choice(&["proxy", "exit"]), "proxy", Clustering, Effective, "What to do if --discovery finds a cluster that already has all of its members: 'proxy' starts a v2 proxy, 'exit' ends the process."),
     flag("discovery-proxy", Text, "", Clustering, Effective, "HTTP proxy for requests to the discovery service, as a URL or HOST:PORT."),
@@ -277,7 +281,7 @@ pub const FLAGS: &[Flag] = &[
     flag("pre-vote", Bool, "false", Clustering, NoEffect("pre-vote is always on"), "Ask the other members before an election, so that a member that was disconnected doesn't replace a healthy leader."),
     flag("max-learners", Uint, "1", Clustering, Effective, "Maximum number of learners that wait for `member promote`. The member that receives `member add --learner` applies its own limit, so use the same one on all members."),
     flag("auto-compaction-retention", Text, "0", Clustering, Effective, "History of the v3 API to keep: a number of hours, a duration such as 30m, or a number of revisions (see --auto-compaction-mode). 0 keeps the whole history until a client compacts it."),
-    flag("auto-compaction-mode", Choice(&["periodic", "revision"]), "periodic", Clustering, Effective, "Unit of --auto-compaction-retention: 'periodic' is a time, 'revision' is a number of revisions."),
+    flag("auto-compaction-mode", Choice(&["periodic", "revision", ""]), "periodic", Clustering, Effective, "Unit of --auto-compaction-retention: 'periodic' is a time, 'revision' is a number of revisions."),
     flag("enable-v2", Bool, "true", Clustering, Effective, "Serve the v2 API. If false, its routes get status 404, and its keys are kept but not shown."),
     flag("v2-deprecation", Choice(&["not-yet", "write-only", "write-only-skip-check", "write-only-drop-data", "gone"]), "not-yet", Clustering, NoEffect("ringd keeps the v2 API and its data"), "Phase of the removal of the v2 API from etcd: not-yet, write-only, write-only-skip-check, write-only-drop-data or gone."),
     flag("next-cluster-version-compatible", Bool, "false", Clustering, NoEffect("a downgrade only changes the version that the cluster reports"), "Let etcd 3.4 join a cluster of version 3.5 and use its data, for a downgrade."),
@@ -324,7 +328,7 @@ pub const FLAGS: &[Flag] = &[
     flag("log-output", Text, "default", Observing, Effective, "Target of the log if --log-outputs isn't given: 'stdout', or stderr for any other value."),
     flag("enable-log-rotation", Bool, "false", Observing, Effective, "Rename a log file when it is full, and begin a new one. Not needed with logrotate, because ringd reopens its log files on SIGHUP."),
     flag("log-rotation-config-json", Text, "", Observing, Effective, "Options of --enable-log-rotation as a JSON object: maxsize (size of a file in MiB, default 100), maxbackups (number of old files to keep, 0 keeps all), maxage (number of days to keep them, 0 for no limit), and compress (true for gzip). etcd's option localtime is accepted but ignored: the names of old files have the time in UTC."),
-    flag("log-level", Choice(&["debug", "info", "warn", "error", "panic", "fatal"]), "info", Observing, Effective, "Lowest level of messages that are logged: debug, info, warn, error, panic or fatal."),
+    flag("log-level", Text, "info", Observing, Effective, "Lowest level of messages that are logged: debug, info, warn, error, panic or fatal."),
 
     flag("proxy", Choice(&["off", "readonly", "on"]), "off", Proxy, Effective, "Whether this process is a proxy for the v2 API instead of a member: 'off', 'on', or 'readonly' for a proxy that only forwards reads."),
     flag("proxy-failure-wait", Uint, "5000", Proxy, Effective, "Time for which the v2 proxy doesn't use a member after a failure, in milliseconds."),
@@ -334,7 +338,7 @@ pub const FLAGS: &[Flag] = &[
     flag("proxy-read-timeout", Uint, "0", Proxy, Effective, "Time in which a member must send further data of a response to the v2 proxy, in milliseconds. 0 means no limit, which watches need."),
 
     flag("feature-gates", Text, "", Tuning, Effective, "Features of etcd 3.6 and later, in the form NAME=true,NAME=false. InitialCorruptCheck and CompactHashCheck take precedence over --experimental-initial-corrupt-check and --experimental-compact-hash-check-enabled. Other features have no effect."),
-    flag("watch-progress-notify-interval", Duration, "10m", Tuning, Effective, "Interval at which a v3 watch without events receives progress notifications, if its client has asked for them."),
+    flag("watch-progress-notify-interval", Duration, "10m", Tuning, Effective, "Interval at which a v3 watch without events receives progress notifications, if its client has asked for them. At least 100ms."),
     flag("backend-bbolt-freelist-type", Text, "map", Tuning, NO_BBOLT, "Type of the free list in etcd's database."),
     flag("backend-batch-interval", Text, "", Tuning, NO_BBOLT, "Maximum time between two commits of etcd's database."),
     flag("backend-batch-limit", Int, "0", Tuning, NO_BBOLT, "Maximum number of operations between two commits of etcd's database."),
@@ -401,22 +405,22 @@ pub const FLAGS: &[Flag] = &[
     flag("ringd-header-timeout", Uint, "60", Ringd, Effective, "Number of seconds in which the head of a request must arrive. 0 means no limit."),
     flag("ringd-body-timeout", Uint, "300", Ringd, Effective, "Number of seconds in which the body of a request must arrive. 0 means no limit."),
     flag("ringd-write-timeout", Uint, "60", Ringd, Effective, "Number of seconds after which a client is disconnected that reads nothing of its response, or less than 8 KiB per second. 0 means no limit."),
-    flag("ringd-memory", Text, "auto", Ringd, Effective, "Memory in bytes that ringd may use, at least 67108864, or 'auto' for the memory of the machine or its control group. If keys and values need too much of this memory, long values are read from disk."),
+    flag("ringd-memory", Text, "auto", Ringd, Effective, "Size of the memory that ringd may use, at least 64MiB, or 'auto' for the memory of the machine or its control group. If keys and values need too much of this memory, long values are read from disk."),
     flag("ringd-history-events", Uint, "1000", Ringd, Effective, "Number of v2 events that are kept for v2 watches that start in the past."),
-    flag("ringd-history-bytes", Uint, "67108864", Ringd, Effective, "Maximum size in bytes of the v2 events that --ringd-history-events keeps. The newest event is always kept. The default is at most 1/8 of --ringd-memory."),
-    flag("ringd-writes-pending-bytes", Uint, "67108864", Ringd, Effective, "Maximum size in bytes of all writes that are in progress. Above this size, new writes get status 503. The default is at most 1/16 of --ringd-memory."),
-    flag("ringd-log-bytes", Uint, "2147483648", Ringd, Effective, "Maximum size in bytes of the log entries in memory while a snapshot is written or after it has failed. Above this size, writes get status 503. The default is at most 1/4 of --ringd-memory."),
-    flag("ringd-bodies-bytes", Uint, "268435456", Ringd, Effective, "Maximum size in bytes of all large request bodies that are being received. Above this size, requests get status 503. The default is at most 1/8 of --ringd-memory."),
-    flag("ringd-answers-bytes", Uint, "268435456", Ringd, Effective, "Maximum size in bytes of all large responses that clients haven't read yet. Above this size, large reads get status 503. The default is at most 1/8 of --ringd-memory."),
-    flag("ringd-request-body-max", Uint, "10485760", Ringd, Effective, "Maximum size of a v2 request body in bytes. If --max-request-bytes is given, too, the smaller limit counts."),
-    flag("ringd-request-header-max", Uint, "65536", Ringd, Effective, "Maximum size of the head of an HTTP/1.1 request in bytes, at least 1024."),
+    flag("ringd-history-bytes", Size, "67108864", Ringd, Effective, "Maximum size of the v2 events that --ringd-history-events keeps. The newest event is always kept. The default is at most 1/8 of --ringd-memory."),
+    flag("ringd-writes-pending-bytes", Size, "67108864", Ringd, Effective, "Maximum size of all writes that are in progress. Above this size, new writes get status 503. The default is at most 1/16 of --ringd-memory."),
+    flag("ringd-log-bytes", Size, "2147483648", Ringd, Effective, "Maximum size of the log entries in memory while a snapshot is written or after it has failed. Above this size, writes get status 503. The default is at most 1/4 of --ringd-memory."),
+    flag("ringd-bodies-bytes", Size, "268435456", Ringd, Effective, "Maximum size of all large request bodies that are being received. Above this size, requests get status 503. The default is at most 1/8 of --ringd-memory."),
+    flag("ringd-answers-bytes", Size, "268435456", Ringd, Effective, "Maximum size of all large responses that clients haven't read yet. Above this size, large reads get status 503. The default is at most 1/8 of --ringd-memory."),
+    flag("ringd-request-body-max", Size, "10485760", Ringd, Effective, "Maximum size of a v2 request body. If --max-request-bytes is given, too, the smaller limit counts."),
+    flag("ringd-request-header-max", Size, "65536", Ringd, Effective, "Maximum size of the head of an HTTP/1.1 request, at least 1KiB."),
     flag("ringd-dns-server", Text, "", Ringd, Effective, "IP[:PORT] of the name server for --discovery-srv. The default is the name servers of /etc/resolv.conf."),
     flag("ringd-spin-before-park-us", Uint, "50", Ringd, Effective, "Time for which the server polls before it sleeps, in microseconds, while a few clients send requests one after the other."),
     flag("ringd-ring", Choice(&["auto", "io_uring", "epoll"]), "auto", Ringd, Effective, "How ringd executes disk operations: with 'io_uring', with threads ('epoll'), or with io_uring if the kernel allows it ('auto')."),
     flag("ringd-coop-taskrun", Bool, "true", Ringd, NoEffect("ringd uses io_uring only for disk operations"), "Notification mode of io_uring."),
 
     flag("config-file", Exact, "", About, Effective, "YAML file with settings. If this flag is given, other flags and variables are ignored, except for --check-config and the variables for containers (RINGD_DEFAULT_HOST, ETCD_ROOT_PASSWORD, ETCD_ROOT_PASSWORD_FILE)."),
-    flag("check-config", Bool, "false", About, Effective, "Check the settings and the files that they name, print the result, and exit with 0 or 1. Nothing is started or written."),
+    flag("check-config", Bool, "false", About, Effective, "Check the settings, the files that they name and the dates of certificates, print the result, and exit with 0 or 1. Nothing is started or written."),
     flag("man", Bool, "false", About, Effective, "Print the manual page in roff format."),
     flag("markdown", Bool, "false", About, Effective, "Print all settings in Markdown format."),
     flag("completion", Choice(&["", "bash", "zsh", "fish"]), "", About, Effective, "Print the completion script for a shell: bash, zsh or fish."),

@@ -53,6 +53,7 @@ pub fn command() -> Command {
             .value_name(match flag.kind {
                 FlagKind::Bool => "BOOL",
                 FlagKind::Uint | FlagKind::Int => "NUMBER",
+                FlagKind::Size | FlagKind::SignedSize => "SIZE",
                 FlagKind::Urls => "URLS",
                 FlagKind::Duration => "DURATION",
                 FlagKind::Text | FlagKind::Exact | FlagKind::Choice(_) => "TEXT",
@@ -66,7 +67,8 @@ pub fn command() -> Command {
         .about(
             "A distributed key-value store that serves the v2 and v3 APIs of etcd. A setting is a flag such as --data-dir, an \
              environment variable such as ETCD_DATA_DIR (RINGD_RING for --ringd-ring), or a line of the file that \
-             --config-file names. A DURATION is a number with a unit, such as 500ms, 30s or 2h.",
+             --config-file names. A DURATION is a number with a unit, such as 500ms, 30s or 2h. A SIZE is a number of bytes, or a \
+             number with a unit, such as 512MiB or 8GB.",
         )
         .args(args)
 }
@@ -133,10 +135,12 @@ pub fn trim(kind: FlagKind, value: &str) -> &str {
 pub fn check(kind: FlagKind, value: &str) -> Result<(), String> {
     match kind {
         FlagKind::Text | FlagKind::Exact => Ok(()),
-        FlagKind::Duration => parse_duration(value).map(drop).map_err(|_| "parse error".to_owned()),
+        FlagKind::Duration => parse_signed_duration(value).map(drop).map_err(|_| "parse error".to_owned()),
         FlagKind::Bool => parse_bool(value).map(drop),
         FlagKind::Uint => parse_uint(value).map(drop),
         FlagKind::Int => parse_int(value).map(drop),
+        FlagKind::Size => parse_size(value).map(drop),
+        FlagKind::SignedSize => parse_signed_size(value).map(drop),
         FlagKind::Urls => Url::parse_list(value).map(drop),
         FlagKind::Choice(choices) if choices.contains(&value) => Ok(()),
         FlagKind::Choice(_) => Err("invalid value".to_owned()),
@@ -185,6 +189,24 @@ pub fn parse_int(text: &str) -> Result<i64, String> {
     i64::try_from(if is_negative { -size } else { size }).map_err(|_| "value out of range".to_owned())
 }
 
+/// Like [`parse_uint`], and also accepts a number of bytes with a unit.
+pub fn parse_size(text: &str) -> Result<u64, String> {
+    parse_uint(text).or_else(|error| with_unit(text, error))
+}
+
+/// Like [`parse_int`], and also accepts a number of bytes with a unit.
+pub fn parse_signed_size(text: &str) -> Result<i64, String> {
+    parse_int(text).or_else(|error| i64::try_from(with_unit(text, error)?).map_err(|_| "value out of range".to_owned()))
+}
+
+/// Parses a size with a unit. Without one, returns Go's `error` about the number.
+fn with_unit(text: &str, error: String) -> Result<u64, String> {
+    if !text.ends_with(|last: char| last.is_ascii_alphabetic()) {
+        return Err(error);
+    }
+    ringd_input::parse_size(text).map_err(|error| error.text().to_owned())
+}
+
 /// Units of durations and their nanoseconds.
 const DURATION_UNITS: [(&str, u64); 8] = [
     ("ns", 1),
@@ -220,6 +242,12 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
         rest = after;
     }
     if text.is_empty() || total >= i64::MAX as f64 { Err(invalid()) } else { Ok(Duration::from_nanos(total as u64)) }
+}
+
+/// Like [`parse_duration`], with a sign. A negative duration counts as 0.
+pub fn parse_signed_duration(text: &str) -> Result<Duration, String> {
+    let duration = parse_duration(text.strip_prefix(['+', '-']).unwrap_or(text))?;
+    Ok(if text.starts_with('-') { Duration::ZERO } else { duration })
 }
 
 /// The warning for a duration without a unit, which is valid, but probably not meant in nanoseconds. `setting` is the

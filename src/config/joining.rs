@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use super::error::{ConfigError, invalid};
+use super::error::{ConfigError, StartupNotice, invalid};
 use super::settings::SettingValues;
 use super::tls::TlsSettings;
 use super::url::Url;
@@ -12,6 +12,8 @@ use super::url::Url;
 const HTTP_PORT: u16 = 80;
 const HTTPS_PORT: u16 = 443;
 const DNS_PORT: u16 = 53;
+/// etcd's default of `--initial-cluster`.
+const PLACEHOLDER_CLUSTER: &str = "default=http://localhost:2380";
 
 /// How a new member finds its cluster if `--initial-cluster` isn't given. At most one of `discovery`, `v3_discovery` and `srv`
 /// is set.
@@ -148,6 +150,22 @@ pub fn parse_cluster(text: &str) -> Result<BTreeMap<String, Vec<Url>>, String> {
 }
 
 impl SettingValues {
+    /// Removes an `--initial-cluster` that only repeats etcd's default, in the cases in which etcd replaces it: the member has
+    /// another name, or its configuration file selects a kind of discovery.
+    pub(super) fn drop_placeholder_cluster(&mut self) {
+        let is_replaced =
+            if self.is_discovered() { self.is_from_file("initial-cluster") } else { !self.has_default("name") };
+        if is_replaced && self.text("initial-cluster") == PLACEHOLDER_CLUSTER {
+            self.unset("initial-cluster");
+            let text = format!("--initial-cluster={PLACEHOLDER_CLUSTER} is ignored, because it is etcd's default");
+            self.notices.push(StartupNotice::Warn(text));
+        }
+    }
+
+    pub(super) fn is_discovered(&self) -> bool {
+        ["discovery", "discovery-endpoints", "discovery-srv"].iter().any(|flag| !self.text(flag).is_empty())
+    }
+
     pub(super) fn joining(&self) -> Result<Joining, ConfigError> {
         let flags = ["initial-cluster", "discovery", "discovery-srv"];
         if flags.iter().filter(|flag| self.is_set(flag) && !self.text(flag).is_empty()).count() > 1 {
@@ -203,11 +221,7 @@ impl SettingValues {
         // As in etcd, each of these options enables TLS.
         let is_secure = !self.bool("discovery-insecure-transport") || tls != TlsSettings::default();
         let scheme = if is_secure { "https" } else { "http" };
-        let url = |text: &String| match text.contains("://") {
-            true => Url::parse(text),
-            false => Url::parse(&format!("{scheme}://{text}")),
-        };
-        let endpoints = endpoints.iter().map(url).collect::<Result<Vec<_>, _>>();
+        let endpoints = endpoints.iter().map(|text| Url::parse_endpoint(text, scheme)).collect::<Result<Vec<_>, _>>();
         let endpoints = endpoints.map_err(|error| invalid(&format!("--discovery-endpoints: {error}")))?;
         let (user, password) = match (self.text("discovery-user"), self.text("discovery-password")) {
             (user, "") => user.split_once(':').unwrap_or((user, "")),
@@ -223,20 +237,21 @@ impl SettingValues {
         }))
     }
 
-    pub(super) fn proxy(&self) -> Result<ProxySettings, ConfigError> {
+    pub(super) fn proxy(&mut self) -> ProxySettings {
+        let refresh_interval = Duration::from_millis(self.nonzero("proxy-refresh-interval"));
         let timeout = |flag: &str| Some(self.uint(flag)).filter(|&ms| ms > 0).map(Duration::from_millis);
-        Ok(ProxySettings {
+        ProxySettings {
             mode: match self.text("proxy") {
                 "on" => ProxyMode::On,
                 "readonly" => ProxyMode::ReadOnly,
                 _ => ProxyMode::Off,
             },
             failure_wait: Duration::from_millis(self.uint("proxy-failure-wait")),
-            refresh_interval: Duration::from_millis(self.at_least("proxy-refresh-interval", 1)?),
+            refresh_interval,
             dial_timeout: timeout("proxy-dial-timeout"),
             write_timeout: timeout("proxy-write-timeout"),
             read_timeout: timeout("proxy-read-timeout"),
-        })
+        }
     }
 }
 

@@ -64,6 +64,11 @@ pub struct LogRotation {
 impl LogRotation {
     /// Parses a JSON object with the fields of etcd, whose names are case-insensitive. An empty text gives the defaults.
     pub fn parse(text: &str) -> Result<Self, String> {
+        Self::parse_noting(text, &mut Vec::new())
+    }
+
+    /// Like [`Self::parse`]. Adds the names of unknown fields, which are ignored as in etcd, to `unknown`.
+    pub(super) fn parse_noting(text: &str, unknown: &mut Vec<String>) -> Result<Self, String> {
         let mut rotation = Self { bytes_max: DEFAULT_MEGABYTES << 20, backups_max: 0, days_max: 0, compress: false };
         let fields: serde_json::Map<String, serde_json::Value> = match text {
             "" => return Ok(rotation),
@@ -71,7 +76,9 @@ impl LogRotation {
         };
         // As in etcd, null leaves the default.
         for (name, value) in fields.into_iter().filter(|(_, value)| !value.is_null()) {
-            let number = || value.as_u64().ok_or_else(|| format!("{name} must be a number, not {value}"));
+            // Negative numbers count as 0.
+            let number = value.as_u64().or(value.as_i64().map(|_| 0));
+            let number = || number.ok_or_else(|| format!("{name} must be a number, not {value}"));
             let flag = || value.as_bool().ok_or_else(|| format!("{name} must be true or false, not {value}"));
             match name.to_ascii_lowercase().as_str() {
                 // As in etcd, 0 means the default.
@@ -85,7 +92,7 @@ impl LogRotation {
                 "localtime" => _ = flag()?,
                 // As in etcd, `--log-outputs` names the file.
                 "filename" => {}
-                _ => return Err(format!("unknown field {name:?}")),
+                _ => unknown.push(name.clone()),
             }
         }
         Ok(rotation)
@@ -206,7 +213,7 @@ pub fn package_of(module: &str) -> &str {
 #[must_use]
 pub fn parse_level(text: &str) -> Option<LogLevel> {
     Some(match text.to_ascii_uppercase().as_str() {
-        "CRITICAL" | "C" | "ERROR" | "0" | "E" | "PANIC" | "FATAL" => LogLevel::Error,
+        "CRITICAL" | "C" | "ERROR" | "0" | "E" | "DPANIC" | "PANIC" | "FATAL" => LogLevel::Error,
         "WARNING" | "1" | "W" | "NOTICE" | "2" | "N" | "WARN" => LogLevel::Warn,
         "INFO" | "3" | "I" => LogLevel::Info,
         "DEBUG" | "4" | "D" | "TRACE" | "5" | "T" => LogLevel::Debug,
@@ -244,13 +251,12 @@ mod tests {
         assert_eq!(LogRotation::parse(text), rotation(100 << 20, 0, 0, false), "etcd's default");
         let text = r#"{"MaxSize": 2, "maxage": 3, "maxbackups": 4, "compress": true, "localtime": null}"#;
         assert_eq!(LogRotation::parse(text), rotation(2 << 20, 4, 3, true));
+        assert_eq!(LogRotation::parse(r#"{"max-size": 1, "maxage": -1}"#), rotation(100 << 20, 0, 0, false));
         for (invalid, why) in [
             ("{", "EOF"),
             ("[]", "invalid type"),
             (r#"{"maxsize": "1"}"#, "maxsize must be a number"),
-            (r#"{"maxsize": -1}"#, "maxsize must be a number"),
             (r#"{"compress": 1}"#, "compress must be true or false"),
-            (r#"{"max-size": 1}"#, "unknown field"),
         ] {
             assert!(LogRotation::parse(invalid).unwrap_err().contains(why), "{invalid}");
         }

@@ -61,7 +61,9 @@ pub fn markdown() -> String {
          (`name: x`) that\n`--config-file` or `ETCD_CONFIG_FILE` names. If there is a file, other flags and variables are \
          ignored. Without a file, ringd rejects\na flag whose variable is set, too. `ringd --check-config` prints the settings \
          that would be used.\n\n\
-         ringd accepts all flags of etcd 3.4 to 3.7. Those that have no effect say why, also in the log.\n",
+         ringd accepts all flags of etcd 3.4 to 3.7. Those that have no effect say why, also in the log.\n\n\
+         A size is a number of bytes, or a number with a unit, such as `512MiB` or `1.5GB`. `KiB`, `MiB`, `GiB` and `TiB` are \
+         powers of 1024.\n`kB`, `MB`, `GB` and `TB` are powers of 1000. The `B` is optional, as in Kubernetes.\n",
     );
     let mut heading = None;
     for flag in FLAGS {

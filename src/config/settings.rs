@@ -110,11 +110,14 @@ impl SettingValues {
         }
     }
 
-    /// Adds a notice for each duration without a unit. In configuration files, which can have nanoseconds as in etcd, only
+    /// Adds a notice for each duration that is negative or has no unit. In configuration files, which can have nanoseconds as in etcd, only
     /// durations below a millisecond cause a notice.
     pub(super) fn find_missing_units(&mut self) {
         for flag in FLAGS.iter().filter(|flag| flag.kind == FlagKind::Duration) {
             let Some(Setting { value, source, .. }) = self.set.get(flag.name) else { continue };
+            if value.starts_with('-') {
+                self.notices.push(StartupNotice::Warn(format!("--{}={value} is negative, and counts as 0", flag.name)));
+            }
             let setting = match (source, flag.variable()) {
                 (SettingSource::Variable, Some(variable)) => variable,
                 (SettingSource::File(_), _) if value.len() > 6 => continue,
@@ -201,9 +204,20 @@ impl SettingValues {
         self.set.contains_key(name)
     }
 
+    pub(super) fn is_from_file(&self, name: &str) -> bool {
+        self.set.get(name).is_some_and(|setting| matches!(setting.source, SettingSource::File(_)))
+    }
+
+    pub(super) fn has_default(&self, name: &str) -> bool {
+        self.text(name) == default_of(name)
+    }
+
+    pub(super) fn unset(&mut self, name: &str) {
+        self.set.remove(name);
+    }
+
     pub(super) fn text(&self, name: &str) -> &str {
-        let flag = flags::find(name).unwrap_or_else(|| panic!("flag {name} is not in the table"));
-        self.set.get(name).map_or(flag.default, |setting| setting.value.as_str())
+        self.set.get(name).map_or(default_of(name), |setting| setting.value.as_str())
     }
 
     pub(super) fn bool(&self, name: &str) -> bool {
@@ -211,15 +225,24 @@ impl SettingValues {
     }
 
     pub(super) fn uint(&self, name: &str) -> u64 {
-        go_flags::parse_uint(self.text(name)).expect("numbers are checked when they are set")
+        go_flags::parse_size(self.text(name)).expect("numbers are checked when they are set")
+    }
+
+    /// A number for which etcd accepts 0, although it can't work with that. 0 is replaced by the default.
+    pub(super) fn nonzero(&mut self, name: &str) -> u64 {
+        if self.uint(name) == 0 {
+            self.unset(name);
+            self.notices.push(StartupNotice::Warn(format!("--{name} is 0, using the default {}", default_of(name))));
+        }
+        self.uint(name)
     }
 
     pub(super) fn int(&self, name: &str) -> i64 {
-        go_flags::parse_int(self.text(name)).expect("numbers are checked when they are set")
+        go_flags::parse_signed_size(self.text(name)).expect("numbers are checked when they are set")
     }
 
     pub(super) fn duration(&self, name: &str) -> Duration {
-        go_flags::parse_duration(self.text(name)).expect("durations are checked when they are set")
+        go_flags::parse_signed_duration(self.text(name)).expect("durations are checked when they are set")
     }
 
     /// The items of a comma-separated list, without white space around them.
@@ -232,9 +255,15 @@ impl SettingValues {
         Some(self.text(name)).filter(|path| !path.is_empty()).map(PathBuf::from)
     }
 
+    /// As in etcd, an empty value means the default.
     pub(super) fn urls(&self, name: &str) -> Vec<Url> {
-        Url::parse_list(self.text(name)).expect("URLs are checked when they are set")
+        let text = Some(self.text(name)).filter(|text| !text.is_empty()).unwrap_or(default_of(name));
+        Url::parse_list(text).expect("URLs are checked when they are set")
     }
+}
+
+fn default_of(name: &str) -> &'static str {
+    flags::find(name).unwrap_or_else(|| panic!("flag {name} is not in the table")).default
 }
 
 /// In environment files, systemd and Docker use everything after `=` as the value.

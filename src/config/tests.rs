@@ -200,7 +200,6 @@ fn contradictory_settings_exit_with_1() {
             &["--peer-cert-allowed-cn", "a", "--peer-cert-allowed-hostname", "b"],
             "AllowedCN and AllowedHostname are mutually exclusive (cn=\"a\", hostname=\"b\")",
         ),
-        (&["--listen-peer-urls", ""], "--listen-peer-urls must name at least one URL"),
         (&["--name", ""], "--name must not be empty"),
         (&["--ringd-request-header-max", "10"], "--ringd-request-header-max must be at least 1024 (set to 10)"),
     ] {
@@ -276,12 +275,9 @@ fn a_given_request_limit_also_limits_v2_bodies() {
             .iter()
             .any(|notice| matches!(notice, StartupNotice::Warn(text) if text.contains("no request can be larger")))
     );
-    assert_eq!(
-        invalid_with(&["--max-request-bytes=99999999"], &[]),
-        verifying(
-            "--max-request-bytes must be at most 62914560, because requests must fit into a segment of the log (set to 99999999)"
-        )
-    );
+    let larger = valid(&["--max-request-bytes=99999999"]);
+    assert_eq!((larger.v3_limits.request_bytes_max, larger.limits.body_bytes_max), (60 << 20, 60 << 20));
+    assert!(warns(&larger, "no request can be larger"));
     let v3 = V3Limits {
         request_bytes_max: 1_572_864,
         txn_ops_max: 128,
@@ -291,6 +287,7 @@ fn a_given_request_limit_also_limits_v2_bodies() {
         keepalive_interval: 7200,
         keepalive_timeout: 20,
         progress_interval: 600,
+        progress_step: Duration::from_secs(1),
     };
     assert_eq!(valid(&[]).v3_limits, v3);
     let custom = valid(&["--grpc-keepalive-interval=1m30s", "--grpc-keepalive-timeout=100ms"]).v3_limits;
@@ -375,7 +372,7 @@ fn signed_numbers_are_parsed_like_in_go() {
         let config = valid(&["--quota-backend-bytes", text]);
         assert_eq!((config.ceilings.quota, warns(&config, "disabling backend quota")), (quota, quota == u64::MAX));
     }
-    for (text, why) in [("", "parse error"), ("2GB", "parse error"), ("--1", "parse error")] {
+    for (text, why) in [("", "parse error"), ("many", "parse error"), ("--1", "parse error")] {
         let error = format!("invalid value {text:?} for flag -quota-backend-bytes: {why}");
         assert_eq!(invalid(&[&format!("--quota-backend-bytes={text}")]), (2, error));
     }
@@ -584,8 +581,8 @@ fn other_value(flag: &flags::Flag) -> String {
     let text = match flag.kind {
         FlagKind::Bool if flag.default == "true" => "false",
         FlagKind::Bool => "true",
-        FlagKind::Uint => "77",
-        FlagKind::Int => "-77",
+        FlagKind::Uint | FlagKind::Size => "77",
+        FlagKind::Int | FlagKind::SignedSize => "-77",
         FlagKind::Urls => "http://127.0.0.1:77",
         FlagKind::Choice(values) => {
             values.iter().find(|value| **value != flag.default).expect("there are several values")
@@ -636,8 +633,7 @@ fn only_one_kind_of_discovery_is_allowed() {
     assert_eq!(found.initial_cluster_token, "http://h:1/v2/keys/tok");
     assert_eq!(found.initial_cluster_text(), "default=http://localhost:2380");
     assert_eq!(found.joining.discovery_proxy.expect("given").endpoint.to_string(), "http://p:3128");
-    for rejected in ["--discovery=foo", "--discovery=ftp://h/t", "--ringd-dns-server=ns", "--proxy-refresh-interval=0"]
-    {
+    for rejected in ["--discovery=foo", "--discovery=ftp://h/t", "--ringd-dns-server=ns"] {
         assert_eq!(invalid(&[rejected]).0, 1, "{rejected}");
     }
 }
@@ -871,4 +867,115 @@ fn flags_and_feature_gates_control_the_comparison_of_states() {
     let ignored = "no effect for \"Other=true,CompactHashCheck=x,y\"";
     let notices = valid(&[gates]).notices;
     assert!(notices.iter().any(|notice| matches!(notice, StartupNotice::Warn(text) if text.contains(ignored))));
+}
+
+fn from_file(text: &str) -> Config {
+    let variables = [("HOSTNAME".into(), "box".into())];
+    Config::parse(["--config-file=f.yml".into()], variables, |_| Ok(text.to_owned()))
+        .unwrap_or_else(|e| panic!("{text}: {e}"))
+}
+
+#[test]
+fn all_sizes_can_have_units() {
+    let has_bytes = |flag: &&flags::Flag| flag.name.ends_with("-bytes") || flag.name.starts_with("ringd-request-");
+    for flag in FLAGS.iter().filter(has_bytes).chain(flags::find("ringd-memory")) {
+        let comparable = |config: Config| Config { settings: Vec::new(), notices: Vec::new(), ..config };
+        let (name, bytes) = (flag.name, if flag.name == "ringd-memory" { 96 } else { 3 });
+        let expected = comparable(valid(&[&format!("--{name}={}", bytes << 20)]));
+        assert_ne!(expected, comparable(valid(&[])), "{name}");
+
+        let size = format!("{bytes}MiB");
+        let variable = parse(&[], &[(&flag.variable().unwrap(), &size)]).unwrap();
+        for config in [valid(&[&format!("--{name}={size}")]), variable, from_file(&format!("{name}: {size}"))] {
+            assert_eq!(comparable(config), expected, "{name}");
+        }
+    }
+
+    assert_eq!(valid(&["--quota-backend-bytes=0x1B"]).ceilings.quota, 27);
+    assert!(invalid(&["--quota-backend-bytes=2Gigs"]).1.contains("unknown unit: use B, KiB"));
+    assert!(invalid(&["--quota-backend-bytes=8192PiB"]).1.ends_with("value out of range"));
+
+    let proxy = commands::read(&["grpc-proxy", "start", "--max-send-bytes=4MiB"].map(str::to_owned));
+    assert!(matches!(proxy, Some(Ok(commands::ProxyCommand::GrpcProxy(proxy))) if proxy.send_bytes_max == 4 << 20));
+}
+
+#[test]
+fn progress_intervals_are_exact() {
+    for (text, milliseconds) in [("200ms", 200), ("1.5s", 1500), ("5s", 5000), ("1ms", 100), ("0", 600_000)] {
+        let limits = valid(&[&format!("--watch-progress-notify-interval={text}")]).v3_limits;
+        assert_eq!(limits.progress_step * limits.progress_interval, Duration::from_millis(milliseconds), "{text}");
+    }
+}
+
+#[test]
+fn unix_urls_can_have_any_path() {
+    for (url, path) in
+        [("unix:///run/a.sock", "/run/a.sock"), ("unix:/run/a:1", "/run/a:1"), ("unix://a/b", "a/b"), ("unix:a", "a")]
+    {
+        let config = valid(&["--listen-peer-urls", url, "--initial-advertise-peer-urls", url]);
+        assert_eq!(config.listen_peer_addresses, [ListenAddress::Unix(path.into())], "{url}");
+        assert_eq!(config.check_bootstrap(), Ok(()));
+    }
+
+    let same_name =
+        ["--initial-advertise-peer-urls=unix:///a/s", "--initial-cluster=default=unix:///a/s,b=unix:///b/s"];
+    assert_eq!(valid(&same_name).check_bootstrap(), Ok(()));
+    assert!(invalid(&["--listen-peer-urls=unix://"]).1.contains("must contain the path of a socket file"));
+}
+
+#[test]
+fn advertised_urls_have_the_defaults_of_etcd() {
+    let peers = |text: &str| {
+        url::join(
+            &from_file(&format!("name: b\ninitial-cluster: a=http://a:1,b=http://b:1\n{text}"))
+                .initial_advertise_peer_urls,
+        )
+    };
+    assert_eq!(peers(""), "http://localhost:2380");
+    assert_eq!(peers("initial-cluster-state: existing"), "http://b:1");
+    assert_eq!(peers("listen-peer-urls: http://0.0.0.0:1"), "http://b:1");
+    assert_eq!(
+        peers("initial-cluster-state: existing\ninitial-advertise-peer-urls: http://c:1,http://c:1"),
+        "http://c:1"
+    );
+
+    for (listener, advertised) in
+        [("http://127.0.0.1:7", "http://localhost:2379"), ("http://0.0.0.0:7", "http://box:7")]
+    {
+        let config = from_file(&format!("listen-client-urls: {listener}"));
+        assert_eq!(url::join(&config.advertise_client_urls), advertised);
+        assert!(warns(&config, "advertise-client-urls is not set"));
+    }
+}
+
+#[test]
+fn odd_values_with_which_etcd_starts_are_accepted() {
+    let placeholder = "--initial-cluster=default=http://localhost:2380";
+    for (args, warning) in [
+        (&["--max-request-bytes=0"][..], "using the default 1572864"),
+        (&["--proxy-refresh-interval=0"], "using the default 30000"),
+        (&["--grpc-keepalive-min-time=-1s"], "is negative"),
+        (&["--auto-compaction-mode=revision", "--auto-compaction-retention=5m"], "keeps 300000000000 revisions"),
+        (&["--auth-token=simple,ttl=1m"], "the option \"ttl\" is ignored"),
+        (&["--auth-token=jwt,sign-method=RS256,priv-key=k,pub-key=,tll=5m"], "the option \"tll\" is ignored"),
+        (&["--auth-token=jwt,sign-method=RS256,priv-key=k,ttl=0s"], "is too short"),
+        (&["--enable-log-rotation", "--log-rotation-config-json={\"x\":1}"], "unknown field \"x\""),
+        (&["--name=a", placeholder], "it is etcd's default"),
+    ] {
+        let config = valid(args);
+        assert!(warns(&config, warning) && config.check_bootstrap().is_ok(), "{args:?}: {:?}", config.notices);
+    }
+
+    let empty = valid(&["--listen-peer-urls=", "--log-level=", "--auto-compaction-mode="]);
+    assert_eq!((empty.listen_peer_addresses, empty.log.level), (vec![tcp("127.0.0.1:2380")], LogLevel::Info));
+    assert_eq!(valid(&["--log-level=WARN"]).log.level, LogLevel::Warn);
+    assert_eq!(invalid(&["--log-level=loud"]).0, 2);
+    let two_names = "--initial-advertise-peer-urls=http://localhost:1,http://127.0.0.1:1";
+    assert_eq!(valid(&[two_names]).check_bootstrap(), Ok(()));
+
+    let config = from_file(
+        "proxy: off\nauto-compaction-retention: 1\nauto-tls: true\nclient-transport-security: {auto-tls: true}",
+    );
+    assert_eq!(config.auto_compaction, Some(AutoCompaction::Time(Duration::from_secs(3600))));
+    assert!(from_file("initial-cluster: default=http://localhost:2380\ndiscovery-srv: d").joining.srv.is_some());
 }

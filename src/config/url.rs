@@ -1,6 +1,7 @@
-//! URLs in settings, which have the form `scheme://host:port`. The accepted syntax and the errors are those of Go's `url.Parse`
+//! URLs in settings, which have the form `scheme://host:port`, or name a socket file. The accepted syntax and the errors are those of Go's `url.Parse`
 //! and etcd's `types.NewURLs`.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -8,7 +9,7 @@ use std::path::PathBuf;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ListenAddress {
     Tcp(SocketAddr),
-    /// The file of a Unix socket. `unix://HOST:PORT` is a file named `HOST:PORT` in the working directory, as in etcd.
+    /// The file of a Unix socket. See [`ringd_input::socket_path`].
     Unix(PathBuf),
 }
 
@@ -50,6 +51,10 @@ impl Url {
         if let Some(byte) = text.bytes().find(u8::is_ascii_control) {
             return Err(format!("parse {text:?}: net/url: invalid control character in URL ({byte:#04x})"));
         }
+        if let Some(path) = ringd_input::socket_path(text) {
+            return Ok(Self::of_socket(text, path));
+        }
+
         let unknown = || format!("URL scheme must be http, https, unix, or unixs: {text}");
         let Some((scheme, rest)) = text.split_once("://") else {
             let first = text.split('/').next().unwrap_or_default();
@@ -62,8 +67,7 @@ impl Url {
         let scheme = match scheme.to_ascii_lowercase().as_str() {
             "http" => Scheme::Http,
             "https" => Scheme::Https,
-            "unix" => Scheme::Unix,
-            "unixs" => Scheme::Unixs,
+            "unix" | "unixs" => return Err(format!("URL must contain the path of a socket file: {text}")),
             _ => return Err(unknown()),
         };
         let end = rest.find(['/', '?', '#']).unwrap_or(rest.len());
@@ -78,6 +82,22 @@ impl Url {
             return Err(format!("URL must not contain a path: {text}"));
         }
         Ok(Self { text: text.to_owned(), scheme, host: host.to_owned(), port: port.to_owned() })
+    }
+
+    /// Parses an endpoint, which is a URL or `HOST:PORT`. The latter gets `scheme`.
+    pub(super) fn parse_endpoint(text: &str, scheme: &str) -> Result<Self, String> {
+        match text.contains("://") || ringd_input::socket_path(text).is_some() {
+            true => Self::parse(text),
+            false => Self::parse(&format!("{scheme}://{text}")),
+        }
+    }
+
+    /// As in etcd, the name of the file stands for the host, or for the host and the port.
+    fn of_socket(text: &str, path: &str) -> Self {
+        let scheme = if text.to_ascii_lowercase().starts_with("unixs") { Scheme::Unixs } else { Scheme::Unix };
+        let file = path.rsplit('/').next().unwrap_or(path);
+        let (host, port) = split_host_port(file).unwrap_or((file, ""));
+        Self { text: text.to_owned(), scheme, host: host.to_owned(), port: port.to_owned() }
     }
 
     /// Parses a comma-separated list, and sorts it like etcd. An empty text is an empty list.
@@ -136,13 +156,15 @@ impl Url {
     /// The socket file of a `unix` or `unixs` URL.
     #[must_use]
     pub fn socket_path(&self) -> Option<PathBuf> {
-        matches!(self.scheme, Scheme::Unix | Scheme::Unixs).then(|| PathBuf::from(self.host_port()))
+        ringd_input::socket_path(&self.text).map(PathBuf::from)
     }
 
     /// `host:port` for a `Host` header.
     #[must_use]
     pub fn host_port(&self) -> String {
-        if self.host.contains(':') {
+        if self.port.is_empty() && self.socket_path().is_some() {
+            "localhost".to_owned()
+        } else if self.host.contains(':') {
             format!("[{}]:{}", self.host, self.port)
         } else {
             format!("{}:{}", self.host, self.port)
@@ -156,14 +178,14 @@ impl Url {
         one.len() == other.len() && is_subset(one, other) && is_subset(other, one)
     }
 
-    /// Whether two URLs have the same scheme, host and port. `localhost` is equal to 127.0.0.1.
+    /// Whether two URLs have the same scheme, host and port. `localhost` is equal to 127.0.0.1. Other names aren't looked up.
     #[must_use]
     pub fn is_same_place(&self, other: &Self) -> bool {
         let same_host = match (self.address(), other.address()) {
             (Some(a), Some(b)) => a == b,
             _ => self.host.eq_ignore_ascii_case(&other.host),
         };
-        same_host && self.scheme == other.scheme && self.port == other.port
+        same_host && self.scheme == other.scheme && self.port == other.port && self.socket_path() == other.socket_path()
     }
 
     /// The host if it is an IP address. `localhost` is 127.0.0.1.
@@ -183,6 +205,15 @@ impl fmt::Display for Url {
 #[must_use]
 pub fn join(urls: &[Url]) -> String {
     urls.iter().map(Url::as_str).collect::<Vec<_>>().join(",")
+}
+
+/// Whether a cluster lists a URL twice, or has two members in the same place. One member can have several names.
+#[must_use]
+pub fn has_duplicates(cluster: &BTreeMap<String, Vec<Url>>) -> bool {
+    let all: Vec<_> = cluster.iter().flat_map(|(name, urls)| urls.iter().map(move |url| (name, url))).collect();
+    all.iter().enumerate().any(|(index, (name, url))| {
+        all[..index].iter().any(|(other_name, other)| other == url || (other_name != name && other.is_same_place(url)))
+    })
 }
 
 /// Splits `host:port` or `[ipv6]:port` like Go's `net.SplitHostPort`.

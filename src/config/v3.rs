@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::error::{ConfigError, StartupNotice, invalid};
-use super::go_flags::parse_duration;
+use super::go_flags::{parse_duration, parse_signed_duration};
 use super::settings::SettingValues;
 
 /// The range that bcrypt supports.
@@ -14,6 +14,9 @@ const BCRYPT_COSTS: RangeInclusive<u32> = 4..=31;
 const BCRYPT_COST_DEFAULT: u32 = 10;
 /// Lifetime of signed tokens, in seconds.
 const SIGNED_TOKEN_TTL_DEFAULT: u64 = 300;
+/// etcd's default and minimum of `--watch-progress-notify-interval`.
+const PROGRESS_INTERVAL_DEFAULT: Duration = Duration::from_secs(600);
+const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct V3Limits {
@@ -31,8 +34,10 @@ pub struct V3Limits {
     pub keepalive_interval: u32,
     /// `--grpc-keepalive-timeout`, in seconds.
     pub keepalive_timeout: u32,
-    /// `--watch-progress-notify-interval`, in seconds.
+    /// `--watch-progress-notify-interval` in seconds, rounded up. This number of `progress_step`s is the exact interval.
     pub progress_interval: u32,
+    /// At most a second.
+    pub progress_step: Duration,
 }
 
 impl V3Limits {
@@ -87,9 +92,11 @@ pub struct SignedTokens {
 }
 
 impl SettingValues {
-    pub(super) fn v3_limits(&self) -> V3Limits {
+    pub(super) fn v3_limits(&mut self, request_bytes_max: u64) -> V3Limits {
+        let progress = self.progress_interval();
+        let progress_interval = whole_seconds(progress);
         V3Limits {
-            request_bytes_max: usize::try_from(self.uint("max-request-bytes")).unwrap_or(usize::MAX),
+            request_bytes_max: usize::try_from(request_bytes_max).unwrap_or(usize::MAX),
             txn_ops_max: usize::try_from(self.uint("max-txn-ops")).unwrap_or(usize::MAX),
             has_gateway: self.bool("enable-grpc-gateway"),
             // 0 means no limit, as in etcd.
@@ -101,24 +108,42 @@ impl SettingValues {
             ping_pause: self.duration("grpc-keepalive-min-time").as_secs().try_into().unwrap_or(u32::MAX),
             keepalive_interval: self.seconds_or("grpc-keepalive-interval", 7200),
             keepalive_timeout: self.seconds_or("grpc-keepalive-timeout", 20),
-            progress_interval: self.seconds_or("watch-progress-notify-interval", 600),
+            progress_interval,
+            progress_step: (progress / progress_interval).min(Duration::from_secs(1)),
+        }
+    }
+
+    fn progress_interval(&mut self) -> Duration {
+        match self.duration("watch-progress-notify-interval") {
+            Duration::ZERO => PROGRESS_INTERVAL_DEFAULT,
+            interval if interval < PROGRESS_INTERVAL_MIN => {
+                let text = format!("--watch-progress-notify-interval is too short, using {PROGRESS_INTERVAL_MIN:?}");
+                self.notices.push(StartupNotice::Warn(text));
+                PROGRESS_INTERVAL_MIN
+            }
+            interval => interval,
         }
     }
 
     /// A duration in seconds, rounded up. 0 means `default`, as in etcd.
     fn seconds_or(&self, name: &str, default: u32) -> u32 {
-        let seconds = self.duration(name).as_nanos().div_ceil(1_000_000_000);
-        if seconds == 0 { default } else { u32::try_from(seconds).unwrap_or(u32::MAX).min(i32::MAX as u32) }
+        Some(whole_seconds(self.duration(name))).filter(|&seconds| seconds > 0).unwrap_or(default)
     }
 
-    pub(super) fn auto_compaction(&self) -> Result<Option<AutoCompaction>, ConfigError> {
-        auto_compaction(self.text("auto-compaction-mode"), self.text("auto-compaction-retention"))
-            .map_err(|error| invalid(&error))
+    pub(super) fn auto_compaction(&mut self) -> Result<Option<AutoCompaction>, ConfigError> {
+        let mut notices = Vec::new();
+        let found =
+            auto_compaction(self.text("auto-compaction-mode"), self.text("auto-compaction-retention"), &mut notices);
+        self.notices.extend(notices);
+        found.map_err(|error| invalid(&error))
     }
 
-    pub(super) fn tokens(&self) -> Result<TokenSettings, ConfigError> {
-        tokens(self.text("auth-token"), Some(self.uint("auth-token-ttl")).filter(|&seconds| seconds > 0).unwrap_or(300))
-            .map_err(|error| invalid(&format!("--auth-token: {error}")))
+    pub(super) fn tokens(&mut self) -> Result<TokenSettings, ConfigError> {
+        let simple_ttl = Some(self.uint("auth-token-ttl")).filter(|&seconds| seconds > 0).unwrap_or(300);
+        let mut notices = Vec::new();
+        let found = tokens(self.text("auth-token"), simple_ttl, &mut notices);
+        self.notices.extend(notices);
+        found.map_err(|error| invalid(&format!("--auth-token: {error}")))
     }
 
     /// An invalid cost is replaced by the default, as in etcd.
@@ -132,46 +157,75 @@ impl SettingValues {
     }
 }
 
-fn auto_compaction(mode: &str, retention: &str) -> Result<Option<AutoCompaction>, String> {
+/// Rounds up. The result stays in the range in which wrapping counters of seconds can be compared.
+fn whole_seconds(duration: Duration) -> u32 {
+    u32::try_from(duration.as_nanos().div_ceil(1_000_000_000)).unwrap_or(u32::MAX).min(i32::MAX as u32 - 1)
+}
+
+fn auto_compaction(
+    mode: &str,
+    retention: &str,
+    notices: &mut Vec<StartupNotice>,
+) -> Result<Option<AutoCompaction>, String> {
     let is_revision = mode == "revision";
-    let error = |why: String| format!("error parsing CompactionRetention: {why}");
     let found = match retention.parse::<u64>() {
         _ if retention.is_empty() => return Ok(None),
         Ok(count) if is_revision => AutoCompaction::Revisions(count),
         Ok(hours) => AutoCompaction::Time(Duration::from_secs(hours.saturating_mul(3600))),
-        // etcd would use the nanoseconds of a duration as the number of revisions.
-        Err(_) if is_revision => {
-            let why = format!("{retention:?} isn't a number of revisions, which --auto-compaction-mode revision needs");
-            return Err(error(why));
+        Err(_) => {
+            let time = parse_duration(retention).map_err(|why| format!("error parsing CompactionRetention: {why}"))?;
+            if is_revision {
+                let count = u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
+                notices.push(StartupNotice::Warn(format!(
+                    "--auto-compaction-retention={retention} keeps {count} revisions, as in etcd: give a number of \
+                     revisions, or use --auto-compaction-mode periodic"
+                )));
+                AutoCompaction::Revisions(count)
+            } else {
+                AutoCompaction::Time(time)
+            }
         }
-        Err(_) => AutoCompaction::Time(parse_duration(retention).map_err(error)?),
     };
     let is_off = matches!(found, AutoCompaction::Time(Duration::ZERO) | AutoCompaction::Revisions(0));
     Ok((!is_off).then_some(found))
 }
 
-/// Parses `simple` or `jwt,sign-method=RS256,priv-key=FILE,...`.
-fn tokens(text: &str, simple_ttl: u64) -> Result<TokenSettings, String> {
+/// Parses `simple` or `jwt,sign-method=RS256,priv-key=FILE,...`. As in etcd, unknown and empty options are ignored.
+fn tokens(text: &str, simple_ttl: u64, notices: &mut Vec<StartupNotice>) -> Result<TokenSettings, String> {
     let mut parts = text.split(',');
-    match parts.next().unwrap_or_default() {
-        "simple" | "" if !text.contains(',') => return Ok(TokenSettings::Simple { ttl: simple_ttl }),
-        "jwt" => {}
+    let is_signed = match parts.next().unwrap_or_default() {
+        "simple" | "" => false,
+        "jwt" => true,
         _ => return Err(format!("unknown type {text:?}: use simple or jwt,sign-method=...")),
-    }
+    };
+
     let ttl = SIGNED_TOKEN_TTL_DEFAULT;
     let mut signed = SignedTokens { method: String::new(), private_key: None, public_key: None, ttl };
     for part in parts {
         let (name, value) = part.split_once('=').ok_or_else(|| format!("{part:?} must have the form NAME=VALUE"))?;
         match name {
-            "sign-method" => value.clone_into(&mut signed.method),
-            "priv-key" => signed.private_key = Some(value.into()),
-            "pub-key" => signed.public_key = Some(value.into()),
-            "ttl" => {
-                let seconds = parse_duration(value).ok().map(|ttl| ttl.as_secs()).filter(|seconds| *seconds > 0);
-                signed.ttl = seconds.ok_or_else(|| format!("ttl {value:?} must be a duration such as 10m"))?;
+            _ if value.is_empty() => {}
+            "sign-method" if is_signed => value.clone_into(&mut signed.method),
+            "priv-key" if is_signed => signed.private_key = Some(value.into()),
+            "pub-key" if is_signed => signed.public_key = Some(value.into()),
+            "ttl" if is_signed => {
+                let has_unit = value == "0" || value.ends_with(char::is_alphabetic);
+                let ttl = parse_signed_duration(value).ok().filter(|_| has_unit);
+                let ttl = ttl.ok_or_else(|| format!("ttl {value:?} must be a duration such as 10m"))?;
+                if ttl.as_secs() == 0 {
+                    notices.push(StartupNotice::Warn(format!("--auth-token: ttl={value} is too short, using 1s")));
+                }
+                signed.ttl = ttl.as_secs().max(1);
             }
-            _ => return Err(format!("unknown option {name:?}: use sign-method, priv-key, pub-key or ttl")),
+            _ => notices.push(StartupNotice::Warn(format!(
+                "--auth-token: the option {name:?} is ignored: only jwt has options, which are sign-method, priv-key, pub-key \
+                 and ttl"
+            ))),
         }
+    }
+
+    if !is_signed {
+        return Ok(TokenSettings::Simple { ttl: simple_ttl });
     }
     if signed.method.is_empty() {
         return Err("jwt needs the option sign-method, such as sign-method=RS256".to_owned());
@@ -188,6 +242,7 @@ mod tests {
 
     #[test]
     fn parses_token_options() {
+        let tokens = |text, ttl| tokens(text, ttl, &mut Vec::new());
         assert_eq!(tokens("simple", 7), Ok(TokenSettings::Simple { ttl: 7 }));
         let signed = SignedTokens {
             method: "RS256".to_owned(),
@@ -202,8 +257,6 @@ mod tests {
             "jwt,sign-method=RS256",
             "jwt,priv-key=/k",
             "jwt,sign-method=RS256,priv-key=/k,ttl=5",
-            "jwt,sign-method=RS256,priv-key=/k,ttl=0s",
-            "jwt,sign-method=RS256,priv-key=/k,tll=5m",
             "jwt,x",
             "simple,x",
             ",jwt",
@@ -215,6 +268,7 @@ mod tests {
 
     #[test]
     fn parses_compaction_settings_like_etcd() {
+        let auto_compaction = |mode, retention| auto_compaction(mode, retention, &mut Vec::new());
         let time = |seconds| Ok(Some(AutoCompaction::Time(Duration::from_secs(seconds))));
         for (mode, retention, expected) in [
             ("periodic", "0", Ok(None)),
@@ -223,6 +277,7 @@ mod tests {
             ("periodic", "1h30m", time(5400)),
             ("revision", "1000", Ok(Some(AutoCompaction::Revisions(1000)))),
             ("revision", "0", Ok(None)),
+            ("revision", "1s", Ok(Some(AutoCompaction::Revisions(1_000_000_000)))),
         ] {
             assert_eq!(auto_compaction(mode, retention), expected, "{mode} {retention}");
         }
@@ -231,7 +286,6 @@ mod tests {
             ("periodic", "1h30", "time: missing unit in duration \"1h30\""),
             ("periodic", "3days", "time: unknown unit \"days\" in duration \"3days\""),
             ("periodic", "-5h", "time: invalid duration \"-5h\""),
-            ("revision", "10m", "\"10m\" isn't a number of revisions, which --auto-compaction-mode revision needs"),
         ] {
             assert_eq!(auto_compaction(mode, retention), Err(format!("error parsing CompactionRetention: {why}")));
         }

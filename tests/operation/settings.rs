@@ -123,7 +123,7 @@ fn invalid_settings_get_the_errors_of_etcd() {
         (&["--initial-cluster", "a=http://127.0.0.1:1", "--discovery", "http://127.0.0.1:1/t"], none),
         (&["--discovery-srv", "example.org", "--discovery", "http://127.0.0.1:1/t"], none),
         (&["--logger", "zap", "--log-outputs", "default,stdout"], none),
-        (&["--quota-backend-bytes", "2GB"], none),
+        (&["--quota-backend-bytes", "many"], none),
         (&["--snapshot", "5"], none),
         (&["--config-file", "missing.yml"], none),
         (&["--config-file", "slow.yml"], none),
@@ -363,6 +363,36 @@ fn files_with_repeated_keys_and_several_documents_are_accepted() {
             )
         })
     });
+}
+
+#[test]
+fn a_file_needs_no_advertised_urls_and_can_repeat_the_default_cluster() {
+    check_start(|_, _| {
+        Some(|lines| {
+            let lines: Vec<&str> = lines.lines().filter(|line| !line.starts_with("advertise")).collect();
+            format!("name: {NAME}\ninitial-cluster: default=http://localhost:2380\n{}\n", lines.join("\n"))
+        })
+    });
+}
+
+#[test]
+fn a_large_request_limit_and_unused_tls_files_are_accepted() {
+    check_start(|command, _| {
+        command.args(["--name", NAME, "--max-request-bytes=104857600", "--cert-file=none.crt", "--key-file=none.key"]);
+        None
+    });
+}
+
+#[test]
+fn under_the_name_etcd_the_version_begins_with_the_line_of_etcd() {
+    let scratch = tempfile::tempdir().expect("a directory");
+    let link = scratch.path().join("etcd");
+    std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_ringd"), &link).expect("a link");
+
+    let own = ringd(scratch.path(), &["--version"], &[]).out;
+    assert!(own.starts_with("ringd Version: "), "{own}");
+    let linked = run(link.to_str().expect("UTF-8"), scratch.path(), &["--version"], &[]).out;
+    assert_eq!(linked, format!("etcd Version: {}\n{own}", ringd::config::ETCD_LEVEL));
 }
 
 /// systemd doesn't support comments after values: it reads `ETCD_INITIAL_CLUSTER_TOKEN=a # b` as `a # b`, and

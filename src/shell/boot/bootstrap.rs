@@ -7,7 +7,6 @@
 //!    never had any data, this possibility is recorded in the WAL directory before the log is created, and the member
 //!    doesn't vote until it has caught up.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::rc::Rc;
 use std::time::Duration;
@@ -20,8 +19,8 @@ use ringd_storage::members::KnownMember;
 use ringd_storage::recover::{Recovered, note_empty_start};
 use ringd_storage::remedy;
 
-use super::StartError;
 use super::identity::{ClusterFacts, FirstStart, ask, founding_identity, initial_members};
+use super::{StartError, peer_urls};
 use crate::config::url::{self, Url};
 use crate::config::{ClusterState, Config};
 use crate::core::bootstrap::{ClusterReport, Decision, WaitReason, append_alone, bootstrap_log, decide};
@@ -54,7 +53,7 @@ const NOTIFY_EVERY: Duration = Duration::from_secs(5);
 /// # Errors
 /// [`StartError::Config`] with etcd's message, or [`StartError::Io`].
 pub async fn begin(config: &Config, tls: &Rc<TlsContext>, wal_dir: &FsMedium) -> Result<FirstStart, StartError> {
-    config.check_bootstrap().map_err(|error| StartError::Config(error.to_string()))?;
+    peer_urls::check(config).await.map_err(StartError::Config)?;
     let first_start = match config.initial_cluster_state {
         ClusterState::New => bootstrap(config, tls).await?,
         ClusterState::Existing => join(config, tls).await?,
@@ -72,7 +71,7 @@ fn other_urls(config: &Config) -> Vec<&Url> {
 }
 
 async fn bootstrap(config: &Config, tls: &Rc<TlsContext>) -> Result<FirstStart, StartError> {
-    let identity = founding_identity(config).expect("`check_bootstrap` has found this member in the initial cluster");
+    let identity = founding_identity(config).expect("`peer_urls::check` has found this member in the initial cluster");
     let answers = ask_others(config, tls, ASK_LIMIT).await;
     for ClusterFacts { cluster, members, .. } in answers.iter().filter_map(|(_, answer)| answer.as_ref().ok()) {
         let known = members.iter().find(|member| member.id == identity.member);
@@ -80,7 +79,7 @@ async fn bootstrap(config: &Config, tls: &Rc<TlsContext>) -> Result<FirstStart, 
             return Err(StartError::Config(already_bootstrapped(config, identity.member, members)));
         }
     }
-    let may_have_forgotten = conclude(config, identity, &answers) != Decision::Bootstrap;
+    let may_have_forgotten = conclude(config, identity, &answers).await != Decision::Bootstrap;
     Ok(FirstStart { identity, members: initial_members(config), founds: true, may_have_forgotten })
 }
 
@@ -128,36 +127,10 @@ async fn join(config: &Config, tls: &TlsContext) -> Result<FirstStart, StartErro
         rounds += 1;
         Timer::new(JOIN_PAUSE).await;
     };
-    let own = match_members(&config.initial_cluster, &members, &config.name).map_err(StartError::Config)?;
+    let own =
+        peer_urls::match_members(&config.initial_cluster, &members, &config.name).await.map_err(StartError::Config)?;
     let identity = Identity { cluster, member: own };
     Ok(FirstStart { identity, members, founds: false, may_have_forgotten: true })
-}
-
-/// Finds each configured member by its peer URLs in the member list of a running cluster. Returns the ID of the member
-/// `name`.
-fn match_members(configured: &BTreeMap<String, Vec<Url>>, members: &[Member], name: &str) -> Result<MemberId, String> {
-    let fail = |why: String| Err(format!("error validating peerURLs: {why}"));
-    if configured.len() != members.len() {
-        return fail(format!(
-            "member count is unequal: --initial-cluster names {}, the cluster has {}",
-            configured.len(),
-            members.len()
-        ));
-    }
-    let mut own = None;
-    for (configured_name, urls) in configured {
-        let found = members.iter().find(|member| {
-            let theirs: Vec<Url> = member.peer_urls.iter().filter_map(|url| Url::parse(url).ok()).collect();
-            Url::are_same_places(urls, &theirs)
-        });
-        let Some(found) = found else {
-            return fail(format!("unmatched member while checking PeerURLs ({configured_name}={})", url::join(urls)));
-        };
-        if configured_name == name {
-            own = Some(found.id);
-        }
-    }
-    own.ok_or_else(|| format!("couldn't find local name {name:?} in the initial cluster configuration"))
 }
 
 /// The answers of the other members, by name.
@@ -178,7 +151,7 @@ pub(super) fn is_only_member(config: &Config) -> bool {
 /// # Errors
 /// The system provides no random numbers.
 fn bootstrap_alone(config: &Config) -> io::Result<FirstStart> {
-    let founding = founding_identity(config).expect("`check_bootstrap` has found this member in the initial cluster");
+    let founding = founding_identity(config).expect("`peer_urls::check` has found this member in the initial cluster");
     let identity = Identity { cluster: ClusterId::new(random_u64()?.max(1)), ..founding };
     tracing::info!("bootstrapping cluster {}, because --initial-cluster names no other member", identity.cluster);
     Ok(FirstStart { identity, members: initial_members(config), founds: true, may_have_forgotten: false })
@@ -186,12 +159,12 @@ fn bootstrap_alone(config: &Config) -> io::Result<FirstStart> {
 
 /// Asks the other members until it is certain whether to bootstrap a cluster or to join an existing one.
 async fn decide_by_others(config: &Config, tls: &Rc<TlsContext>) -> FirstStart {
-    let founding = founding_identity(config).expect("`check_bootstrap` has found this member in the initial cluster");
+    let founding = founding_identity(config).expect("`peer_urls::check` has found this member in the initial cluster");
     let (begun, mut notified) = (clock::monotonic(), clock::monotonic());
     let (mut pause, mut logged) = (PAUSE_MIN, String::new());
     loop {
         let mut answers = ask_others(config, tls, AUTO_ASK_LIMIT).await;
-        let reason = match conclude(config, founding, &answers) {
+        let reason = match conclude(config, founding, &answers).await {
             Decision::Bootstrap => {
                 tracing::info!("bootstrapping cluster {}: no other member knows of an existing one", founding.cluster);
                 let members = initial_members(config);
@@ -247,26 +220,20 @@ async fn ask_others(config: &Config, tls: &Rc<TlsContext>, limit: Duration) -> A
 }
 
 /// Evaluates the answers for a member that would bootstrap a cluster with the identity `founding`.
-fn conclude(config: &Config, founding: Identity, answers: &Answers) -> Decision {
-    let own_urls = &config.initial_cluster[&config.name];
-    decide(founding, &answers.iter().map(|(_, answer)| evaluate(answer, own_urls)).collect::<Vec<_>>())
-}
-
-/// Converts an answer for [`decide`]. This member is identified by its URLs.
-fn evaluate(answer: &Result<ClusterFacts, String>, own_urls: &[Url]) -> ClusterReport {
-    let Ok(facts) = answer else { return ClusterReport::Missing };
-    if facts.members.is_empty() {
-        return ClusterReport::NoLog(facts.cluster);
+async fn conclude(config: &Config, founding: Identity, answers: &Answers) -> Decision {
+    let mut reports = Vec::with_capacity(answers.len());
+    for (_, answer) in answers {
+        reports.push(match answer {
+            Err(_) => ClusterReport::Missing,
+            Ok(facts) if facts.members.is_empty() => ClusterReport::NoLog(facts.cluster),
+            Ok(facts) => ClusterReport::HasLog {
+                cluster: facts.cluster,
+                your_id: peer_urls::find_own(config, &facts.members).await,
+                had_election: facts.had_election,
+            },
+        });
     }
-    let you = facts.members.iter().find(|member| {
-        let urls: Vec<Url> = member.peer_urls.iter().filter_map(|url| Url::parse(url).ok()).collect();
-        Url::are_same_places(own_urls, &urls)
-    });
-    ClusterReport::HasLog {
-        cluster: facts.cluster,
-        your_id: you.map(|member| member.id),
-        had_election: facts.had_election,
-    }
+    decide(founding, &reports)
 }
 
 /// Describes why this member waits and what to do, and details that may differ in each round.
@@ -329,29 +296,4 @@ pub fn go_on_alone(recovered: &mut Recovered<FsMedium>) -> Result<(), StartError
 
 fn write(append: &Append, recovered: &mut Recovered<FsMedium>) -> Result<(), StartError> {
     recovered.write(append.records()).map_err(|error| StartError::Bootstrap(error.to_string()))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn member(id: u64, urls: &[&str]) -> Member {
-        let peer_urls = urls.iter().map(|&url| url.to_owned()).collect();
-        Member { id: MemberId::new(id), name: String::new(), peer_urls, client_urls: Vec::new() }
-    }
-
-    #[test]
-    fn members_are_matched_by_their_urls() {
-        let url = |text: &str| Url::parse(text).unwrap();
-        let configured = BTreeMap::from([
-            ("a".to_owned(), vec![url("http://10.0.0.1:1"), url("http://10.0.0.1:2")]),
-            ("b".to_owned(), vec![url("http://localhost:3")]),
-        ]);
-        let running = [member(7, &["http://127.0.0.1:3"]), member(8, &["http://10.0.0.1:2", "http://10.0.0.1:1"])];
-        assert_eq!(match_members(&configured, &running, "b"), Ok(MemberId::new(7)));
-        assert_eq!(match_members(&configured, &running, "a"), Ok(MemberId::new(8)));
-        assert!(match_members(&configured, &running[..1], "a").unwrap_err().contains("member count is unequal"));
-        let other = [member(7, &["http://127.0.0.1:3"]), member(8, &["http://10.0.0.1:2"])];
-        assert!(match_members(&configured, &other, "a").unwrap_err().contains("unmatched member"));
-    }
 }

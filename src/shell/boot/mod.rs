@@ -9,6 +9,7 @@ pub mod identity;
 pub mod load;
 pub mod memory;
 pub mod open;
+mod peer_urls;
 mod restart;
 mod restore;
 pub(crate) mod role;

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use ringd_storage::datadir;
 
-use super::{StartError, discovery, discovery_v3, identity, restore, srv};
+use super::{StartError, discovery, discovery_v3, identity, peer_urls, restore, srv};
 use crate::api::discovery::{DiscoveryClient, DiscoveryError};
 use crate::config::joining::{Joining, ProxyMode};
 use crate::config::url::{self, Url};
@@ -117,9 +117,9 @@ async fn join(config: &Config) -> Result<ProcessRole, StartError> {
         let text = "discovery URL should not be set when joining existing initial cluster";
         return Err(StartError::Config(text.to_owned()));
     }
-    config.check_bootstrap().map_err(|error| StartError::Config(error.to_string()))?;
+    peer_urls::check(config).await.map_err(StartError::Config)?;
     let own = identity::founding_identity(config)
-        .expect("`check_bootstrap` has found this member in the initial cluster")
+        .expect("`peer_urls::check` has found this member in the initial cluster")
         .member;
     let contents = config.initial_cluster_text();
     let found = match &config.joining {
@@ -133,9 +133,8 @@ async fn join(config: &Config) -> Result<ProcessRole, StartError> {
     };
     match found {
         Ok(initial_cluster) => {
-            let all: Vec<&Url> = initial_cluster.values().flatten().collect();
-            if all.iter().enumerate().any(|(at, url)| all[..at].iter().any(|other| other.is_same_place(url))) {
-                let urls = all.into_iter().cloned().collect::<Vec<_>>();
+            if url::has_duplicates(&initial_cluster) {
+                let urls: Vec<Url> = initial_cluster.into_values().flatten().collect();
                 return Err(StartError::Config(format!("discovery cluster {} has duplicate url", url::join(&urls))));
             }
             Ok(ProcessRole::Member(Box::new(Config { initial_cluster, ..config.clone() })))

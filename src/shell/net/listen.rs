@@ -7,6 +7,7 @@ use std::io;
 use std::net::{Ipv6Addr, SocketAddr};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixListener;
+use std::path::Path;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -122,20 +123,27 @@ pub async fn open_all(addresses: &[ListenAddress], reuse_port: bool) -> io::Resu
     Ok(opened)
 }
 
-/// Opens a listening socket. Like etcd, replaces an existing socket file.
+/// Opens a listening socket.
 fn open(address: &ListenAddress, reuse_port: bool) -> io::Result<Socket> {
     let opened = match address {
         ListenAddress::Tcp(address) => open_tcp(*address, reuse_port),
-        ListenAddress::Unix(path) => {
-            let _ = std::fs::remove_file(path);
-            UnixListener::bind(path).and_then(|listener| {
-                listener.set_nonblocking(true)?;
-                Ok(OwnedFd::from(listener))
-            })
-        }
+        ListenAddress::Unix(path) => open_unix(path),
     };
     let opened = opened.map_err(|error| io::Error::new(error.kind(), format!("listen {address}: bind: {error}")))?;
     Socket::adopt(opened)
+}
+
+/// Like etcd, replaces an existing socket file. Unlike etcd, keeps a file that has content.
+fn open_unix(path: &Path) -> io::Result<OwnedFd> {
+    if std::fs::symlink_metadata(path).is_ok_and(|found| found.is_dir() || (found.is_file() && found.len() > 0)) {
+        let why = "the file exists and is not a socket: choose another path";
+        return Err(io::Error::new(io::ErrorKind::AlreadyExists, why));
+    }
+
+    let _ = std::fs::remove_file(path);
+    let listener = UnixListener::bind(path)?;
+    listener.set_nonblocking(true)?;
+    Ok(listener.into())
 }
 
 /// As in Go, an unspecified IPv4 address includes all IPv6 addresses, unless the host has no IPv6.
