@@ -52,6 +52,7 @@ use super::root_password;
 use super::searches::HistoryFiles;
 use super::{peers, proxy};
 use crate::config::container::{PROXY_HAS_NO_USERS, RootPassword};
+use crate::config::tls::TlsSettings;
 use crate::config::url::Url;
 use crate::config::{Config, Timeouts};
 use crate::core::event::Input;
@@ -159,7 +160,15 @@ async fn start_member(config: &Config, services: Services) -> Result<Rc<PeerStre
         TlsContext::open(settings, hosts, purpose, Rc::default()).map(Rc::new).map_err(StartError::Config)
     };
     let client_urls = [&config.listen_client_urls[..], &config.listen_metrics_urls[..]].concat();
-    let client_tls = open_tls(&config.client_tls, &client_urls, TlsPurpose::Clients)?;
+    let no_tls = TlsSettings::default();
+    let client_tls = match open_tls(&config.client_tls, &client_urls, TlsPurpose::Clients) {
+        // As in etcd, files that no listener needs don't prevent the start.
+        Err(error) if !client_urls.iter().any(Url::is_secure) => {
+            tracing::warn!("ignored the client TLS files, because no client URL uses TLS: {error}");
+            open_tls(&no_tls, &client_urls, TlsPurpose::Clients)?
+        }
+        opened => opened?,
+    };
     let peer_tls = open_tls(&config.peer_tls, &config.listen_peer_urls, TlsPurpose::Members)?;
     let memory = MemoryBudget::new(config);
     let pre_start = Rc::new(PreStart::new(config.etcd_version.clone(), memory.process.full));
@@ -238,6 +247,7 @@ async fn start_member(config: &Config, services: Services) -> Result<Rc<PeerStre
         profiler: Profiler::new(config.pprof),
         console: config.has_console.then(|| Console { peer_tls: Rc::clone(&peer_tls), asking: Cell::new(0) }),
         history,
+        tls: [Rc::clone(&client_tls), Rc::clone(&peer_tls)],
     };
     let front = Frontend::new(Rc::clone(&member), options);
     let own_urls = config.initial_advertise_peer_urls.iter().map(ToString::to_string).collect();
@@ -307,6 +317,7 @@ fn spawn_client_tasks(front: &'static Frontend, timeouts: Timeouts) {
     glommio::spawn_local(deliver::run(front)).detach();
     glommio::spawn_local(deliver::fan_out(front)).detach();
     glommio::spawn_local(sweeper::run(front, timeouts)).detach();
+    glommio::spawn_local(sweeper::time_progress(front)).detach();
 }
 
 fn spawn_peer_tasks(streams: &Rc<PeerStreams>) {

@@ -323,6 +323,16 @@ fn watches_send_progress_notifications_and_end_at_their_deadline() {
     assert_eq!(limited.status().to_string(), "DEADLINE_EXCEEDED context deadline exceeded");
 }
 
+#[test]
+fn progress_notifications_repeat_at_intervals_below_a_second() {
+    let (_instance, _server, client) = start(&["--watch-progress-notify-interval=100ms"]);
+    let watch = client.watch(&[], WatchCreateRequest { progress_notify: true, ..watch_request("a", "") });
+    for _ in 0..3 {
+        let written = client.put("b", "1");
+        watch.find_response(|response| !response.created && revision(&response.header) >= written);
+    }
+}
+
 /// The server converts the request into a transaction that contains the value several times. The size limit applies only to
 /// the request.
 #[test]

@@ -384,9 +384,8 @@ pub struct Watch {
     pub pending: Option<Box<PendingEvents>>,
     /// Encoded events of a revision that has more events.
     pub partial: ByteQueue,
-    /// The value of [`Frontend::second`] at the last response or at the creation of the watch. Determines when a
-    /// progress notification is due.
-    pub sent_in: u32,
+    /// The value of [`Frontend::progress_step`] from which a progress notification is due.
+    pub progress_due: u32,
 }
 
 impl Watch {

@@ -71,6 +71,10 @@ pub struct Frontend {
     pub now: Cell<Instant>,
     /// Seconds since the start, for time limits.
     pub second: Cell<u32>,
+    /// Number of [`V3Limits::progress_step`]s since the start. May wrap.
+    pub progress_step: Cell<u32>,
+    /// The TLS configurations for clients and for members.
+    pub tls: [Rc<TlsContext>; 2],
     /// Number of bytes that were sent to clients.
     pub sent_bytes: Cell<u64>,
     /// Size of the v2 events that wait in the queues of all watchers (`mailbox.rs`).
@@ -94,6 +98,7 @@ pub struct FrontendOptions {
     pub profiler: Profiler,
     pub console: Option<Console>,
     pub history: HistoryFiles,
+    pub tls: [Rc<TlsContext>; 2],
 }
 
 impl Frontend {
@@ -124,6 +129,8 @@ impl Frontend {
             fds_at_start: process::list_fds(),
             now: Cell::new(member.clock.begun.0),
             second: Cell::new(0),
+            progress_step: Cell::new(0),
+            tls: options.tls,
             sent_bytes: Cell::new(0),
             mailbox_bytes: Rc::default(),
             fan_out: FanOut::default(),

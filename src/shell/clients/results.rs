@@ -74,6 +74,8 @@ pub struct Results {
     pub mailbox_calls: RefCell<Vec<CallId>>,
     /// The second in which the session wants to check its time limits.
     next_check: Cell<Option<u32>>,
+    /// The step in which the session wants to send progress notifications.
+    pub next_progress: Cell<Option<u32>>,
 }
 
 impl Results {
@@ -89,6 +91,7 @@ impl Results {
             mailboxes: RefCell::default(),
             mailbox_calls: RefCell::default(),
             next_check: Cell::default(),
+            next_progress: Cell::default(),
         }
     }
 
@@ -153,6 +156,11 @@ impl Results {
     pub fn is_check_due(&self, second: u32) -> bool {
         // Seconds may wrap.
         self.next_check.get().is_some_and(|due| second.wrapping_sub(due).cast_signed() >= 0)
+    }
+
+    /// Whether a watch of this connection may need a progress notification in this step.
+    pub fn is_progress_due(&self, step: u32) -> bool {
+        self.next_progress.get().is_some_and(|due| step.wrapping_sub(due).cast_signed() >= 0)
     }
 }
 

@@ -845,9 +845,14 @@ impl Session {
         out.len() < OUT_HIGH_BYTES && self.calls.watching.ready.is_empty() && self.calls.gathering.is_empty()
     }
 
-    /// Checks time limits, at most once per second. Returns whether it was time for that. With `is_closing`, always
+    /// Sends due progress notifications. Checks time limits, at most once per second, and returns whether it was time for
+    /// that. With `is_closing`, always
     /// checks, and ends long-lived calls.
     pub fn check_time(&mut self, is_closing: bool, out: &mut Vec<u8>) -> bool {
+        if !is_closing && self.calls.conn.results.is_progress_due(self.calls.front.progress_step.get()) {
+            watch::send_progress(&mut self.calls, out);
+        }
+
         let second = self.calls.front.second.get();
         if std::mem::replace(&mut self.checked_in, second) == second && !is_closing {
             return false;
@@ -878,8 +883,6 @@ impl Session {
                     _ => calls.refuse(id, &status, out),
                 }
             }
-        } else if !calls.watching.all.is_empty() {
-            watch::send_progress(calls, second, out);
         }
         true
     }
@@ -896,11 +899,10 @@ impl Session {
         let calls = &self.calls;
         let limit = if calls.len() > calls.endless {
             1
-        } else if calls.endless == 0 {
-            transport_limit
+        } else if calls.endless > 0 && self.needs_leader {
+            transport_limit.min(self.time_without_leader_left().as_secs() as u32 + 1)
         } else {
-            let limit = calls.front.limits.v3.progress_interval.min(transport_limit);
-            if self.needs_leader { limit.min(self.time_without_leader_left().as_secs() as u32 + 1) } else { limit }
+            transport_limit
         };
         calls.conn.results.check_at(calls.front.second.get().wrapping_add(limit));
     }

@@ -1,11 +1,13 @@
 //! Checks the time limits of all connections once per second. If responses were refused for lack of memory, also closes
-//! a slow connection of the client address that uses most of this memory.
+//! a slow connection of the client address that uses most of this memory. Another task wakes connections for the progress
+//! notifications of watches, whose interval can be shorter than a second.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use glommio::timer::Timer;
 
+use super::connections::Conn;
 use super::frontend::Frontend;
 use crate::config::Timeouts;
 use crate::shell::net::turns::ClientNetwork;
@@ -25,22 +27,35 @@ pub async fn run(front: &'static Frontend, timeouts: Timeouts) {
         let second = front.second.get().wrapping_add(1);
         front.second.set(second);
         free_memory(front, &mut refused);
-        let mut slot = 0;
-        loop {
-            let end = front.connections.borrow().slots().min(slot + SLICE);
-            for slot in slot..end {
-                let connections = front.connections.borrow();
-                let Some(conn) = connections.at(slot) else { continue };
-                if conn.deadline.check(&timeouts, second) || conn.results.is_check_due(second) {
-                    conn.poke();
-                }
+        wake_where(front, |conn| conn.deadline.check(&timeouts, second) || conn.results.is_check_due(second)).await;
+    }
+}
+
+/// Runs until the process ends.
+pub async fn time_progress(front: &'static Frontend) {
+    loop {
+        Timer::new(front.limits.v3.progress_step).await;
+        let step = front.progress_step.get().wrapping_add(1);
+        front.progress_step.set(step);
+        wake_where(front, |conn| conn.results.is_progress_due(step)).await;
+    }
+}
+
+/// Wakes the connections for which `is_due` returns true, in slices.
+async fn wake_where(front: &Frontend, is_due: impl Fn(&Conn) -> bool) {
+    let mut slot = 0;
+    loop {
+        let end = front.connections.borrow().slots().min(slot + SLICE);
+        for slot in slot..end {
+            if let Some(conn) = front.connections.borrow().at(slot).filter(|conn| is_due(conn)) {
+                conn.poke();
             }
-            if end == slot {
-                break;
-            }
-            slot = end;
-            glommio::yield_if_needed().await;
         }
+        if end <= slot {
+            break;
+        }
+        slot = end;
+        glommio::yield_if_needed().await;
     }
 }
 

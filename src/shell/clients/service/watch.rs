@@ -141,12 +141,17 @@ fn create(calls: &mut Calls, id: CallId, wanted: &CreateWatch<'_>, out: &mut Vec
         wanted.id
     };
     let &CreateWatch { progress_notify, fragment, .. } = wanted;
-    let (sent_in, checked_in) = (front.second.get(), front.member.node.borrow().mvcc().auth().revision());
+    let checked_in = front.member.node.borrow().mvcc().auth().revision();
+    let progress_due = front.progress_step.get().wrapping_add(front.limits.v3.progress_interval);
     let (last_revision, pending, partial) = (Revision::ZERO, None, ByteQueue::default());
     let watch =
-        Watch { watcher, checked_in, held, progress_notify, fragment, last_revision, pending, partial, sent_in };
+        Watch { watcher, checked_in, held, progress_notify, fragment, last_revision, pending, partial, progress_due };
     watches.all.insert(watch_id, watch);
     calls.watching.all.insert(watcher, (id, watch_id));
+    if progress_notify {
+        // An earlier watch is due first.
+        calls.conn.results.next_progress.update(|next| next.or(Some(progress_due)));
+    }
     send_status(calls, id, &WatchStatus::created(watch_id), out);
     calls.watching.ready.push_back(watcher);
 }
@@ -180,7 +185,9 @@ pub fn feed(calls: &mut Calls, watcher: WatcherId, out: &mut Vec<u8>) {
     if fragmented.is_none() && !is_permitted(calls, watcher, (id, watch_id), out) {
         return;
     }
-    let (has_room, second) = (calls.room(id, out) > 0, calls.front.second.get());
+    let has_room = calls.room(id, out) > 0;
+    // The current step doesn't count, so that a watch with regular events gets no progress notifications.
+    let progress_due = calls.front.progress_step.get().wrapping_add(calls.front.limits.v3.progress_interval + 1);
     let Some(State::Watching(watches)) = calls.state(id) else { return };
     if !has_room {
         watches.without_window.push(watcher);
@@ -234,7 +241,7 @@ pub fn feed(calls: &mut Calls, watcher: WatcherId, out: &mut Vec<u8>) {
             }
         }
         WatchRead::CaughtUp | WatchRead::More | WatchRead::MidRevision => {
-            watch.sent_in = second;
+            watch.progress_due = progress_due;
             if !watch.partial.is_empty() {
                 let mut partial = std::mem::take(&mut watch.partial);
                 calls.hold_response(partial.len(), 0);
@@ -340,26 +347,27 @@ pub fn answer_progress(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) {
     send_status(calls, id, &WatchStatus::of(watch::NO_WATCH), out);
 }
 
-/// Sends the revision to watches with `progress_notify` that had no response for some time.
-pub fn send_progress(calls: &mut Calls, second: u32, out: &mut Vec<u8>) {
+/// Sends the revision to watches with `progress_notify` that had no response for some time, and schedules the next call.
+pub fn send_progress(calls: &mut Calls, out: &mut Vec<u8>) {
+    let front = calls.front;
+    let (step, mut steps_to_next) = (front.progress_step.get(), None);
     for id in calls.calls_where(|call| matches!(call.state, State::Watching(_))) {
-        let front = calls.front;
         let Some(State::Watching(watches)) = calls.state(id) else { continue };
-        if watches.fragmented.is_some() {
-            continue;
-        }
-        let (node, interval) = (front.member.node.borrow(), front.limits.v3.progress_interval);
+        let (node, may_send) = (front.member.node.borrow(), watches.fragmented.is_none());
         let mut due = Vec::new();
-        for (watch_id, watch) in &mut watches.all {
-            let is_due = watch.progress_notify && second.wrapping_sub(watch.sent_in) >= interval;
-            if is_due && watch.has_sent_all() && node.mvcc().is_caught_up(watch.watcher) {
-                watch.sent_in = second;
+        for (watch_id, watch) in watches.all.iter_mut().filter(|(_, watch)| watch.progress_notify) {
+            let is_due = step.wrapping_sub(watch.progress_due).cast_signed() >= 0;
+            if is_due && may_send && watch.has_sent_all() && node.mvcc().is_caught_up(watch.watcher) {
+                watch.progress_due = step.wrapping_add(front.limits.v3.progress_interval);
                 due.push(*watch_id);
             }
+            let steps = watch.progress_due.wrapping_sub(step).cast_signed().max(1).cast_unsigned();
+            steps_to_next = Some(steps.min(steps_to_next.unwrap_or(steps)));
         }
         drop(node);
         for watch_id in due {
             send_status(calls, id, &WatchStatus::of(watch_id), out);
         }
     }
+    calls.conn.results.next_progress.set(steps_to_next.map(|steps| step.wrapping_add(steps)));
 }
