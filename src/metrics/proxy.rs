@@ -8,7 +8,7 @@ use prometheus::proto::{Metric, MetricFamily, MetricType};
 use prometheus::{Encoder, TextEncoder};
 
 use super::cells::float;
-use super::table::{counter, histogram};
+use super::table::{counter, gauge, histogram};
 use super::{HTTP_BOUNDS, Histogram, nanos};
 
 /// Label values of methods. The last one stands for all other methods, so that clients can't create an unlimited number
@@ -44,6 +44,7 @@ pub struct ProxyMetrics {
     handled: CountMap<(u16, &'static str)>,
     dropped: CountMap<(&'static str, DropReason)>,
     durations: RefCell<BTreeMap<&'static str, Histogram>>,
+    certificate_expiries: CountMap<String>,
 }
 
 fn method_label(method: &[u8]) -> &'static str {
@@ -73,13 +74,18 @@ impl ProxyMetrics {
         bump(&self.dropped, (method_label(method), reason));
     }
 
+    /// Sets the time at which the first certificate of each file expires, in seconds since 1970.
+    pub fn set_certificate_expiries(&self, expiries: BTreeMap<String, u64>) {
+        self.certificate_expiries.replace(expiries);
+    }
+
     /// Appends the text of `/metrics`.
     pub fn render(&self, out: &mut Vec<u8>) {
         fn samples<K>(counts: &CountMap<K>, labels: impl Fn(&K) -> Vec<(&'static str, String)>) -> Vec<Metric> {
             counts.borrow().iter().map(|(key, count)| counter((labels(key), float(*count)))).collect()
         }
         let method = |name: &str| ("method", name.to_owned());
-        let durations = self.durations.borrow();
+        let (durations, expiries) = (self.durations.borrow(), self.certificate_expiries.borrow());
         let families = [
             (
                 "etcd_proxy_dropped_total",
@@ -106,6 +112,12 @@ impl ProxyMetrics {
                 "Counter requests incoming by method.",
                 MetricType::COUNTER,
                 samples(&self.requests, |name| vec![method(name)]),
+            ),
+            (
+                "ringd_certificate_expiry_timestamp_seconds",
+                "Time at which the first certificate of a file in use expires, in seconds since 1970.",
+                MetricType::GAUGE,
+                expiries.iter().map(|(file, time)| gauge((vec![("file", file.clone())], float(*time)))).collect(),
             ),
         ];
         let families = families.map(|(name, help, kind, samples)| {

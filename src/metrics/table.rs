@@ -1,6 +1,7 @@
 //! All metrics that a member exports at `/metrics`, in alphabetical order.
 
 use std::cell::Cell;
+use std::collections::BTreeMap;
 
 use prometheus::proto::{self, LabelPair, Metric, MetricFamily, MetricType};
 use prometheus::{Encoder, TextEncoder};
@@ -123,6 +124,8 @@ pub struct Scrape {
     pub process: ProcessStats,
     /// Start of the process, in seconds since 1970.
     pub start_seconds: f64,
+    /// For each file of certificates, the time at which the first of them expires, in seconds since 1970.
+    pub certificate_expiries: BTreeMap<String, u64>,
 }
 
 /// The type of a metric, and the function that reads its values.
@@ -453,6 +456,13 @@ const TABLE: &[MetricRow] = &[
         "Requests rejected because too many large bodies were being received.",
         Counter(|m, _| get(&m.bodies_refused)),
     ),
+    (
+        "ringd_certificate_expiry_timestamp_seconds",
+        "Time at which the first certificate of a file in use expires, in seconds since 1970.",
+        LabeledGauges(|_, s| {
+            s.certificate_expiries.iter().map(|(file, time)| (vec![("file", file.clone())], float(*time))).collect()
+        }),
+    ),
     ("ringd_connections", "Open connections.", Gauge(|_, s| float(s.connections))),
     ("ringd_connections_accepted_total", "Connections accepted.", Counter(|m, _| get(&m.accepted))),
     ("ringd_connections_evicted_total", "Connections closed for lack of memory.", Counter(|m, _| get(&m.evicted))),
@@ -695,7 +705,7 @@ pub(super) fn counter((labels, value): LabeledValue) -> Metric {
     metric
 }
 
-fn gauge((labels, value): LabeledValue) -> Metric {
+pub(super) fn gauge((labels, value): LabeledValue) -> Metric {
     let mut metric = with_labels(labels);
     let mut gauge = proto::Gauge::default();
     gauge.set_value(value);

@@ -4,10 +4,12 @@
 mod advisories;
 mod authority;
 mod clients;
+mod expiry;
 mod flood;
 mod kinds;
 mod manual;
 mod members;
+mod names;
 #[path = "../support/openssl.rs"]
 mod openssl;
 mod proxy;

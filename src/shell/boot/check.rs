@@ -13,13 +13,15 @@ use ringd_storage::recover::holds_wal;
 use ringd_storage::{etcd_file, foreign};
 use rustix::fs::{Access, access};
 
-use super::role;
+use super::{peer_urls, role};
 use crate::config::container::PROXY_HAS_NO_USERS;
 use crate::config::flags::{SettingSource, shown_value};
 use crate::config::joining::{Joining, ProxyMode};
 use crate::config::log::LogOutput;
 use crate::config::{ClusterState, Config, StartupNotice, url};
+use crate::shell::host::clock;
 use crate::shell::host::messages::why;
+use crate::shell::net::tls::expiry::DateProblem;
 use crate::shell::net::{peer_secret, tls};
 
 /// Suspicious values ([`Config::flaws`]) as warnings and errors. They are errors only before the first start, because a
@@ -50,6 +52,7 @@ pub fn report(config: &Config, others: Vec<String>) -> (String, bool) {
     for (name, value) in facts(config) {
         let _ = writeln!(text, "  {name:<12} {}", visible(&value));
     }
+    let date_errors = report_certificates(config, &mut text);
     for notice in &config.notices {
         match notice {
             StartupNotice::Info(message) => drop(writeln!(text, "note: {message}")),
@@ -63,7 +66,7 @@ pub fn report(config: &Config, others: Vec<String>) -> (String, bool) {
     for warning in warnings {
         let _ = writeln!(text, "warning: {warning}");
     }
-    let problems = [errors, problems(config), others].concat();
+    let problems = [errors, problems(config), date_errors, others].concat();
     for problem in &problems {
         let _ = writeln!(text, "error: {problem}");
     }
@@ -73,6 +76,31 @@ pub fn report(config: &Config, others: Vec<String>) -> (String, bool) {
         "the configuration cannot be used\n"
     });
     (text, problems.is_empty())
+}
+
+/// Appends the dates of all certificates and the warnings about them to `text`. Returns the errors.
+fn report_certificates(config: &Config, text: &mut String) -> Vec<String> {
+    let mut all = Vec::new();
+    for certificate in [&config.client_tls, &config.peer_tls].into_iter().flat_map(tls::files::validities) {
+        if !all.contains(&certificate) {
+            all.push(certificate);
+        }
+    }
+    if !all.is_empty() {
+        text.push_str("certificates:\n");
+    }
+    for certificate in &all {
+        let _ = writeln!(text, "  {certificate}");
+    }
+
+    let (now, mut errors) = (clock::now().get() / 1_000_000_000, Vec::new());
+    for problem in all.iter().filter_map(|certificate| certificate.problem(now)) {
+        match problem {
+            DateProblem::Invalid(message) => errors.push(message),
+            DateProblem::ExpiresSoon(message) => _ = writeln!(text, "warning: {message}"),
+        }
+    }
+    errors
 }
 
 /// The resulting configuration, as names and values.
@@ -171,7 +199,7 @@ fn problems(config: &Config) -> Vec<String> {
     let Joining { discovery, v3_discovery, srv, .. } = &config.joining;
     let is_discovered = discovery.is_some() || v3_discovery.is_some() || srv.is_some();
     if !is_proxy && !is_discovered && !has_log(config) {
-        problems.extend(config.check_bootstrap().err().map(|error| error.to_string()));
+        problems.extend(peer_urls::check_once(config).err());
     }
     problems
 }

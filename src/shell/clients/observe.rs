@@ -6,6 +6,7 @@ use crate::core::v3::{Mvcc, OperationCounts};
 use crate::metrics::{MvccCounts, Scrape, StoreCounts};
 use crate::shell::clients::frontend::Frontend;
 use crate::shell::host::process;
+use crate::shell::net::tls;
 
 pub fn scrape(front: &Frontend) -> Scrape {
     let node = front.member.node.borrow();
@@ -56,6 +57,7 @@ pub fn scrape(front: &Frontend) -> Scrape {
         mailbox_bytes: front.mailbox_bytes.get(),
         process,
         start_seconds,
+        certificate_expiries: tls::files::expiries([&front.tls[0], &front.tls[1]]),
         log_lines_lost: (front.services.lost_log_lines)(),
     }
 }

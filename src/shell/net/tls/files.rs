@@ -7,6 +7,7 @@
 //!    connection.
 
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
@@ -30,6 +31,7 @@ use rustls::version::{TLS12, TLS13};
 use rustls::{ALL_VERSIONS, ClientConfig, ServerConfig, SupportedCipherSuite, SupportedProtocolVersion};
 use time::OffsetDateTime;
 
+use super::expiry::{DateProblem, Validity};
 use super::verify::{CertificateRules, RuleVerifier, VerifiedChains};
 use super::worker::HandshakeWorker;
 use crate::config::tls::{TlsSettings, TlsVersions};
@@ -66,6 +68,8 @@ pub struct TlsContext {
     /// Created for the first outgoing connection.
     client: RefCell<Option<Arc<ClientConfig>>>,
     known_stamp: RefCell<Stamp>,
+    /// The certificates that are in use.
+    validities: RefCell<Vec<Validity>>,
     worker: Rc<HandshakeWorker>,
     rejection_limit: LogLimit,
 }
@@ -99,7 +103,10 @@ impl TlsContext {
         }
         let known_stamp = stamp(&settings);
         let server = if settings.has_certificate() { Some(server_config(&settings, purpose)?) } else { None };
+        let validities = validities(&settings);
+        warn_of_dates(&validities);
         Ok(Self {
+            validities: RefCell::new(validities),
             settings,
             purpose,
             server: RefCell::new(server),
@@ -188,13 +195,15 @@ pub async fn watch(tls: Rc<TlsContext>) {
                 (now != known_stamp).then(|| {
                     let server = settings.has_certificate().then(|| server_config(&settings, purpose)).transpose();
                     let client = if dials { client_config(&settings, purpose).map(Some) } else { Ok(None) };
-                    (now, server.and_then(|server| client.map(|client| (server, client))))
+                    (now, server.and_then(|server| client.map(|client| (server, client, validities(&settings)))))
                 })
             })
             .await;
         let Some((stamp, loaded)) = changed else { continue };
         match loaded {
-            Ok((server, client)) => {
+            Ok((server, client, validities)) => {
+                warn_of_dates(&validities);
+                *tls.validities.borrow_mut() = validities;
                 *tls.known_stamp.borrow_mut() = stamp;
                 *tls.server.borrow_mut() = server;
                 *tls.client.borrow_mut() = client;
@@ -227,6 +236,39 @@ pub fn check(settings: &TlsSettings) -> Result<(), String> {
         trust(settings, &provider(settings))?;
     }
     rules(settings).map(drop)
+}
+
+/// The certificates in the configured files. Skips files that can't be read. Blocks the thread.
+#[must_use]
+pub fn validities(settings: &TlsSettings) -> Vec<Validity> {
+    let read = |path: &Path| certificates(path).unwrap_or_default();
+    let chains = [&settings.cert, &settings.client_cert].into_iter().flatten();
+    let mut all: Vec<_> = chains.flat_map(|path| Validity::of_chain(path, &read(path))).collect();
+    if let Some(path) = &settings.trusted_ca {
+        all.extend(Validity::of_authorities(path, &read(path), clock::now().get() / 1_000_000_000));
+    }
+    all
+}
+
+/// For each file that is in use, the time at which the first of its certificates expires, in seconds since 1970.
+#[must_use]
+pub fn expiries(contexts: [&TlsContext; 2]) -> BTreeMap<String, u64> {
+    let mut files = BTreeMap::new();
+    for context in contexts {
+        for Validity { file, last, .. } in context.validities.borrow().iter() {
+            let first = files.entry(file.clone()).or_insert(*last);
+            *first = (*last).min(*first);
+        }
+    }
+    files
+}
+
+fn warn_of_dates(validities: &[Validity]) {
+    let now = clock::now().get() / 1_000_000_000;
+    for problem in validities.iter().filter_map(|certificate| certificate.problem(now)) {
+        let (DateProblem::Invalid(message) | DateProblem::ExpiresSoon(message)) = problem;
+        tracing::warn!("{message}");
+    }
 }
 
 fn stamp(settings: &TlsSettings) -> Stamp {

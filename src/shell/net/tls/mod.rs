@@ -1,5 +1,6 @@
 //! TLS configurations, verification of certificates, and handshakes.
 
+pub mod expiry;
 pub mod files;
 pub mod handshake;
 pub(crate) mod verify;

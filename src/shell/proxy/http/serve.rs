@@ -19,6 +19,7 @@ use crate::shell::host::clock;
 use crate::shell::net::gzip;
 use crate::shell::net::headers::CorsChoice;
 use crate::shell::net::stream::Stream;
+use crate::shell::net::tls::files::expiries;
 use crate::shell::net::transfer::send_within;
 use crate::shell::proxy::requests::{Arrival, ClientConnection, LargeRequest};
 use crate::wire::forward::{self, BodyForwarding, ForwardClient};
@@ -170,6 +171,7 @@ fn plan(
     }
     if head.path == b"/metrics" {
         let mut text = Vec::new();
+        proxy.metrics.set_certificate_expiries(expiries([&proxy.client_tls, &proxy.peer_tls]));
         proxy.metrics.render(&mut text);
         let bare = ReplyHead { content_type: metrics::CONTENT_TYPE, ..bare };
         gzip::append_text(out, &bare, gzip::is_accepted(head), &text);
