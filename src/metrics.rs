@@ -23,7 +23,7 @@ pub use clients::ClientVersions;
 pub use health::HealthChecks;
 pub use hot::{HotPrefix, HotPrefixes, SAMPLE_EVERY, SLOTS, merge as merge_hot};
 pub use peers::{Latency, PeerMetrics};
-pub use proxy::{DropReason, ProxyMetrics};
+pub use proxy::{DropReason, ProxyMetrics, render_process};
 pub use table::{MvccCounts, ProcessStats, Scrape, StoreCounts, render};
 
 /// The `Content-Type` of `/metrics`.

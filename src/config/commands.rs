@@ -42,7 +42,7 @@ pub struct Gateway {
     pub endpoints: Vec<String>,
     /// SRV records of members. If at least one of these members can be used, they replace `endpoints`.
     pub srv: Option<SrvEndpoints>,
-    /// Time after which a member that didn't answer is tried again.
+    /// Time for which other members are preferred to one that was unreachable.
     pub retry_delay: Duration,
     /// Warnings about the flags.
     pub notices: Vec<String>,
@@ -144,7 +144,7 @@ const GATEWAY: &[CommandFlag] = &[
     flag("help", Kind::Bool, "", "print this help"),
     flag("insecure-discovery", Kind::Bool, "", "with --discovery-srv: also use members without TLS, and check no certificates during the discovery"),
     flag("listen-addr", Kind::Text, "127.0.0.1:23790", "HOST:PORT on which clients connect"),
-    flag("retry-delay", Kind::Time, "1m0s", "time after which a member that did not answer is tried again"),
+    flag("retry-delay", Kind::Time, "1m0s", "time for which other members are preferred to one that was unreachable"),
     flag("trusted-ca-file", Kind::Text, "", "with --discovery-srv: file with the CA certificates that verify the discovered members"),
 ];
 
@@ -665,7 +665,7 @@ mod tests {
             assert!(error.is_for_stdout() && error.to_string().contains("ringd gateway [command]"));
         }
         let error = gateway("gateway start -h").unwrap_err().to_string();
-        let line = "      --retry-delay duration        time after which a member that did not answer is tried again (default 1m0s)\n";
+        let line = "      --retry-delay duration        time for which other members are preferred to one that was unreachable (default 1m0s)\n";
         assert!(error.starts_with("Forwards the TCP connections") && error.contains(line), "{error}");
         assert!(error.contains("  -h, --help                        print this help\n"), "{error}");
         assert!(error.contains("(default \"127.0.0.1:23790\")\n") && error.contains("(default [127.0.0.1:2379])\n"));

@@ -331,7 +331,7 @@ pub const FLAGS: &[Flag] = &[
     flag("log-level", Text, "info", Observing, Effective, "Lowest level of messages that are logged: debug, info, warn, error, panic or fatal."),
 
     flag("proxy", Choice(&["off", "readonly", "on"]), "off", Proxy, Effective, "Whether this process is a proxy for the v2 API instead of a member: 'off', 'on', or 'readonly' for a proxy that only forwards reads."),
-    flag("proxy-failure-wait", Uint, "5000", Proxy, Effective, "Time for which the v2 proxy doesn't use a member after a failure, in milliseconds."),
+    flag("proxy-failure-wait", Uint, "5000", Proxy, Effective, "Time for which the v2 proxy prefers other members after a member has failed, in milliseconds."),
     flag("proxy-refresh-interval", Uint, "30000", Proxy, Effective, "Interval at which the v2 proxy updates its list of members, in milliseconds."),
     flag("proxy-dial-timeout", Uint, "1000", Proxy, Effective, "Timeout for connections of the v2 proxy to a member, in milliseconds. 0 means the timeout of the kernel."),
     flag("proxy-write-timeout", Uint, "5000", Proxy, Effective, "Time in which a member must accept further data of a request from the v2 proxy, in milliseconds. 0 means no limit."),

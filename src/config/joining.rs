@@ -126,7 +126,7 @@ pub enum ProxyMode {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProxySettings {
     pub mode: ProxyMode,
-    /// Time for which an endpoint isn't used after a failure.
+    /// Time for which other endpoints are preferred after a failure.
     pub failure_wait: Duration,
     /// Interval at which the list of endpoints is updated.
     pub refresh_interval: Duration,

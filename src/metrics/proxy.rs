@@ -1,4 +1,4 @@
-//! Metrics of the v2 proxy, with etcd's names and help texts.
+//! Metrics of the proxies, with etcd's names.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -8,7 +8,7 @@ use prometheus::proto::{Metric, MetricFamily, MetricType};
 use prometheus::{Encoder, TextEncoder};
 
 use super::cells::float;
-use super::table::{counter, gauge, histogram};
+use super::table::{ProcessStats, counter, gauge, histogram};
 use super::{HTTP_BOUNDS, Histogram, nanos};
 
 /// Label values of methods. The last one stands for all other methods, so that clients can't create an unlimited number
@@ -120,20 +120,40 @@ impl ProxyMetrics {
                 expiries.iter().map(|(file, time)| gauge((vec![("file", file.clone())], float(*time)))).collect(),
             ),
         ];
-        let families = families.map(|(name, help, kind, samples)| {
-            let mut family = MetricFamily::default();
-            family.set_name(name.to_owned());
-            family.set_help(help.to_owned());
-            family.set_field_type(kind);
-            family.set_metric(samples);
-            family
-        });
-        let nonempty: Vec<MetricFamily> =
-            families.into_iter().filter(|family| !family.get_metric().is_empty()).collect();
-        TextEncoder::new()
-            .encode(&nonempty, out)
-            .expect("every family has a name and samples, and writing to memory cannot fail");
+        encode(out, families);
     }
+}
+
+/// Appends the text of the gRPC proxy's `/proxy/metrics`.
+pub fn render_process(out: &mut Vec<u8>, process: &ProcessStats) {
+    let cpu = vec![counter((Vec::new(), process.cpu_seconds))];
+    let gauges = [
+        ("process_max_fds", "Limit of open descriptors.", process.max_fds),
+        ("process_open_fds", "Open descriptors.", process.open_fds),
+        ("process_resident_memory_bytes", "Resident memory, in bytes.", process.resident_bytes),
+        ("process_virtual_memory_bytes", "Address space in use, in bytes.", process.virtual_bytes),
+    ];
+    encode(out, [("process_cpu_seconds_total", "User and system CPU time, in seconds.", MetricType::COUNTER, cpu)]);
+    encode(
+        out,
+        gauges.map(|(name, help, value)| (name, help, MetricType::GAUGE, vec![gauge((Vec::new(), float(value)))])),
+    );
+}
+
+/// Appends the metrics that have samples. Each has a name, a help text and a type.
+fn encode<const N: usize>(out: &mut Vec<u8>, families: [(&str, &str, MetricType, Vec<Metric>); N]) {
+    let families = families.map(|(name, help, kind, samples)| {
+        let mut family = MetricFamily::default();
+        family.set_name(name.to_owned());
+        family.set_help(help.to_owned());
+        family.set_field_type(kind);
+        family.set_metric(samples);
+        family
+    });
+    let nonempty: Vec<MetricFamily> = families.into_iter().filter(|family| !family.get_metric().is_empty()).collect();
+    TextEncoder::new()
+        .encode(&nonempty, out)
+        .expect("every family has a name and samples, and writing to memory cannot fail");
 }
 
 #[cfg(test)]

@@ -59,7 +59,10 @@ fn the_proxy_forwards_calls_errors_and_large_responses() {
     let mut http = Client::connect(address.parse().expect("an address"), PATIENCE).expect("a connection");
     // The response to HEAD must have no body. Otherwise, the client would take the body for the next response.
     http.request("HEAD", "/health", "");
-    assert_eq!(http.request("GET", "/health", "").body, br#"{"health":"true","reason":""}"#);
+    for path in ["/health", "/proxy/health"] {
+        wait_until(path, || http.request("GET", path, "").body == br#"{"health":"true","reason":""}"#);
+    }
+    assert!(http.request("GET", "/proxy/metrics", "").text().contains("\nprocess_resident_memory_bytes "));
     assert!(http.request("GET", "/metrics", "").text().contains(WATCHERS));
 }
 
@@ -187,13 +190,14 @@ fn clients_of_a_namespace_see_only_its_keys() {
 #[test]
 fn the_proxy_stops_using_a_paused_member() {
     const SIGSTOP: i32 = 19;
-    let (first, paused, _client) = start(&[]);
-    // A member of another cluster serves as the other endpoint, because the test needs no common data.
-    let (second, _server, direct) = start(&[]);
-    let (_proxy, address) = proxy(&[&first, &second], &[]);
+    // The members belong to different clusters, because the test needs no common data.
+    let mut members = [start(&[]), start(&[])];
+    let (_proxy, address) = proxy(&[&members[0].0, &members[1].0], &[]);
     let client = open(&address);
     let watch = client.watch(&[], watch_request("w", ""));
-    assert_eq!((first.metric(WATCHERS), second.metric(WATCHERS)), (1.0, 0.0));
+    // The proxy prefers the first member, unless that one was slow.
+    members.sort_by_cached_key(|(instance, ..)| instance.metric(WATCHERS) == 0.0);
+    let [(_, paused, _), (second, _, direct)] = &members;
     paused.signal(SIGSTOP);
     wait_until("the watch at the other member", || second.metric(WATCHERS) == 1.0);
     direct.put("w", "1");

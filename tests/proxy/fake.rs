@@ -59,7 +59,7 @@ impl FakeMember {
         format!("http://127.0.0.1:{}", self.port)
     }
 
-    /// The received requests, except those for the list of members.
+    /// The received requests, except those for the list of members and for the health.
     pub fn requests(&self) -> Vec<String> {
         self.requests.lock().expect("no thread panicked while holding the lock").clone()
     }
@@ -81,6 +81,11 @@ fn serve(mut stream: TcpStream, behavior: Behavior, members: &str, requests: &Mu
             "HTTP/1.1 200 OK\r\nX-Etcd-Cluster-Id: 7\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{members}",
             members.len()
         );
+        return;
+    }
+    if text.starts_with("GET /health?") {
+        let _ = stream
+            .write_all(b"HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 17\r\n\r\n{\"health\":\"true\"}");
         return;
     }
     requests.lock().expect("no thread panicked while holding the lock").push(text);

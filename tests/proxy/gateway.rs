@@ -32,7 +32,7 @@ fn connections_are_distributed_to_running_members() {
         reported.sort();
         reported
     };
-    assert_eq!(names(), ["a", "b"], "in turn");
+    wait_until("connections to both members in turn", || names() == ["a", "b"]);
 
     // A value that is larger than the buffers passes in both directions of one connection.
     let big = "x".repeat(3_000_000);
@@ -57,13 +57,27 @@ fn connections_are_distributed_to_running_members() {
         assert_eq!(instance.request("GET", "/v2/stats/self", "").json()["name"], "b");
     }
     server.wait_for_log(&format!("deactivated endpoint {endpoint}"));
-    server.wait_for_log(&format!("failed to activate endpoint {endpoint}"));
     let member = upstream.instances[0].ringd(&[]);
     upstream.instances[0].wait_until_served(&member);
     server.wait_for_log(&format!("activated {endpoint}"));
     wait_until("connections to both members", || names() == ["a", "b"]);
     server.signal(15);
     server.wait_for_exit();
+}
+
+#[test]
+fn members_that_have_all_failed_are_still_tried() {
+    let scratch = tempfile::tempdir().expect("a scratch directory");
+    let members = ["a", "b"].map(|name| Instance::named(name, scratch.path()));
+    let instance = Instance::named("gateway", scratch.path());
+    let server = gateway(&instance, &members.each_ref().map(Instance::client_url).join(","), &["--retry-delay=1h"]);
+    assert!(instance.try_request("GET", "/version", "").is_none());
+    for member in &members {
+        server.wait_for_log(&format!("deactivated endpoint 127.0.0.1:{}", member.client_port));
+    }
+
+    let _member = members[1].start();
+    assert_eq!(instance.request("GET", "/v2/stats/self", "").json()["name"], "b");
 }
 
 #[test]

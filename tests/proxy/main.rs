@@ -231,7 +231,7 @@ fn requests_continue_with_the_next_member_when_one_dies() {
     let (instance, server) = proxy("proxy", scratch.path(), &upstream.initial(), &flags);
     let mut client = instance.connect();
     assert_eq!(client.request("PUT", "/v2/keys/a", "value=1").status, 201);
-    let first = endpoints(&instance).remove(0);
+    let first = wait_for("an endpoint", || endpoints(&instance).into_iter().next());
     let member = upstream.instances.iter().position(|instance| instance.client_url() == first).expect("a member");
     upstream.kill(member);
     // The client keeps its connection. The cluster may need an election.
@@ -240,8 +240,8 @@ fn requests_continue_with_the_next_member_when_one_dies() {
         response.status < 300
     });
     server.wait_for_log(&format!("marked endpoint {first} unavailable"));
-    let left = endpoints(&instance);
-    assert!(left.len() == 2 && !left.contains(&first), "{left:?}");
+    let left = wait_for("both other members", || Some(endpoints(&instance)).filter(|left| left.len() == 2));
+    assert!(!left.contains(&first), "{left:?}");
     assert_eq!(instance.request("GET", "/v2/keys/a?quorum=true", "").json()["node"]["value"], "2");
 }
 
@@ -356,7 +356,10 @@ fn a_member_without_responses_is_unavailable_after_proxy_read_timeout() {
     let (instance, server) = proxy("proxy", scratch.path(), &format!("x={}", fake.url()), &flags);
     assert_eq!(instance.request("GET", "/v2/keys/", "").status, 502);
     server.wait_for_log("failed to direct request to");
-    assert_eq!(instance.request("GET", "/v2/keys/", "").status, 503, "the endpoint is unavailable");
+    assert_eq!(endpoints(&instance), [""; 0]);
+    // There is no better member, so it is tried again.
+    assert_eq!(instance.request("GET", "/v2/keys/", "").status, 502);
+    wait_until("both requests", || fake.requests().len() == 2);
 }
 
 #[test]
@@ -393,7 +396,7 @@ fn an_unreachable_member_is_unavailable_after_proxy_dial_timeout() {
     );
     let flags = ["--proxy-dial-timeout", "2000", "--proxy-failure-wait", "600000", "--proxy-refresh-interval", "100"];
     let (instance, server) = proxy("proxy", scratch.path(), &format!("x={}", fake.url()), &flags);
-    // All requests succeed, whether or not the proxy tries the unreachable member first.
+    // All requests succeed, whether or not the unreachable member is the first in the list.
     wait_until("the unreachable member to be marked", || {
         assert_eq!(instance.request("POST", "/v2/keys/a", "value=1").status, 200, "{}", server.stderr());
         server.stderr().contains(&format!("marked endpoint {other} unavailable"))

@@ -6,6 +6,7 @@ use std::io;
 
 use futures_lite::{AsyncRead, AsyncWrite};
 
+use super::stream::Stream;
 use super::tls::files::TlsContext;
 use super::{dial, transfer};
 use crate::config::url::Url;
@@ -28,9 +29,16 @@ pub struct HttpResponse {
 /// Errors of the resolver and the kernel, `InvalidData` for an invalid or too large response or a TLS error, and
 /// `UnexpectedEof`.
 pub async fn get(tls: &TlsContext, url: &Url, path: &str) -> io::Result<HttpResponse> {
-    let mut stream = dial::reach(tls, url).await?;
+    get_on(&mut dial::reach(tls, url).await?, url, path).await
+}
+
+/// Like [`get`], on a connection to `url` that the caller has opened.
+///
+/// # Errors
+/// See [`get`].
+pub async fn get_on(stream: &mut Stream, url: &Url, path: &str) -> io::Result<HttpResponse> {
     let request = format!("GET {path} HTTP/1.1\r\nHost: {}\r\nConnection: close\r\n\r\n", url.host_port());
-    exchange(&mut stream, request.as_bytes()).await
+    exchange(stream, request.as_bytes()).await
 }
 
 /// Reads the head of a response with `parse`, which returns `None` for an incomplete head. Afterwards `bytes` contains

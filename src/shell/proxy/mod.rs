@@ -2,11 +2,13 @@
 //! `ringd grpc-proxy`.
 
 mod endpoints;
+mod failover;
 mod grpc;
 pub mod http;
 mod memory;
 mod requests;
 mod tcp;
+mod tcp_check;
 
 use std::pin::pin;
 

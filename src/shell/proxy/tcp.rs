@@ -1,7 +1,7 @@
 //! `ringd gateway start`: passes TCP connections to members without looking at their content.
 //!
-//! 1. New connections go to the members in turn. While a member can't be reached, its turns go to the next member in
-//!    the list.
+//! 1. New connections go to the serving members in turn. Connections to a member that can't serve are closed, so that their
+//!    clients connect again.
 //! 2. Each direction of a connection buffers at most one read.
 //! 3. The number of connections is limited, because a member would be considered unreachable if this process had no
 //!    free file descriptor.
@@ -12,13 +12,16 @@ use std::io;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
 
 use futures_lite::AsyncWrite as _;
+use futures_lite::future::or;
 use glommio::timer::Timer;
+use ringd_failover::CHECK_LIMIT;
 
 use super::endpoints::{self, resolve, resolve_listener};
+use super::failover::{Failover, MemberFault};
 use super::memory::{ConnectionMemory, ProxyMemory};
+use super::tcp_check::GatewayCheck;
 use crate::config::commands::Gateway;
 use crate::config::url::{ListenAddress, Url};
 use crate::shell::boot::StartError;
@@ -35,15 +38,9 @@ const DESCRIPTORS_KEPT: u64 = 64;
 /// Number of reads of a connection after which other tasks run.
 const READS_AT_ONCE: u32 = 8;
 
-struct GatewayEndpoint {
-    url: Url,
-    is_active: Cell<bool>,
-}
-
 struct TcpProxy {
-    endpoints: Vec<GatewayEndpoint>,
-    next: Cell<usize>,
-    retry_delay: Duration,
+    failover: Rc<Failover>,
+    check: Rc<GatewayCheck>,
     /// Number of open connections.
     open: Cell<u64>,
     /// A connection has ended.
@@ -74,19 +71,26 @@ pub async fn start(gateway: &Gateway) -> Result<(), StartError> {
     let listen = resolve_listener(&gateway.listen).await?;
     let shown: Vec<String> = endpoints.iter().map(Url::host_port).collect();
     let proxy = Rc::new(TcpProxy {
-        endpoints: endpoints.into_iter().map(|url| GatewayEndpoint { url, is_active: Cell::new(true) }).collect(),
-        next: Cell::new(0),
-        retry_delay: gateway.retry_delay,
+        failover: Failover::new(endpoints, gateway.retry_delay, log_change),
+        check: Rc::new(GatewayCheck::new().map_err(StartError::Config)?),
         open: Cell::new(0),
         ended: Notify::default(),
         memory: ProxyMemory::start(&MemoryBudget::of_proxy(None)),
     });
-    for socket in open_all(&[ListenAddress::Tcp(listen)], false).await? {
+    let sockets = open_all(&[ListenAddress::Tcp(listen)], false).await?;
+    proxy.failover.start(&proxy.check).await;
+    for socket in sockets {
         glommio::spawn_local(accept(Rc::clone(&proxy), Listener::new(socket, ListenProtocol::Plain))).detach();
     }
-    glommio::spawn_local(retry(proxy)).detach();
     tracing::info!("ready to proxy client requests to {shown:?}");
     Ok(())
+}
+
+fn log_change(url: &Url, failure: Option<&str>) {
+    match failure {
+        Some(reason) => tracing::warn!("deactivated endpoint {}: {reason}", url.host_port()),
+        None => tracing::info!("activated {}", url.host_port()),
+    }
 }
 
 async fn accept(proxy: Rc<TcpProxy>, mut listener: Listener) {
@@ -101,9 +105,11 @@ async fn accept(proxy: Rc<TcpProxy>, mut listener: Listener) {
         let proxy = Rc::clone(&proxy);
         glommio::spawn_local(async move {
             let serving = async |memory: &ConnectionMemory| {
-                let Some(member) = proxy.connect().await else { return };
+                let Some((url, member)) = proxy.connect().await else { return };
                 client.send_at_once();
-                if let Err(error) = join(client, member, memory).await {
+                let has_responded = Cell::new(false);
+                let joined = join(client, member, &has_responded, memory);
+                if let Err(error) = or(joined, proxy.leave(&url, &has_responded)).await {
                     tracing::debug!(%error, "a connection ended");
                 }
             };
@@ -116,47 +122,31 @@ async fn accept(proxy: Rc<TcpProxy>, mut listener: Listener) {
 }
 
 impl TcpProxy {
-    /// Connects to the next endpoint that can be reached.
-    async fn connect(&self) -> Option<Socket> {
-        let first = self.next.replace(self.next.get().wrapping_add(1));
-        for offset in 0..self.endpoints.len() {
-            let endpoint = &self.endpoints[first.wrapping_add(offset) % self.endpoints.len()];
-            if !endpoint.is_active.get() {
-                continue;
-            }
-            match connect_socket(&endpoint.url, CONNECT_LIMIT).await {
-                Ok(socket) => return Some(socket),
+    /// Connects to the best member that can be reached.
+    async fn connect(&self) -> Option<(Rc<Url>, Socket)> {
+        for url in self.failover.order_in_turn() {
+            match connect_socket(&url, CONNECT_LIMIT).await {
+                Ok(socket) => return Some((url, socket)),
                 Err(error) => {
-                    endpoint.is_active.set(false);
-                    let address = endpoint.url.host_port();
-                    tracing::warn!("deactivated endpoint {address} for {:?}: {error}", self.retry_delay);
+                    self.check.suspect(&url);
+                    self.failover.failed(&url, &MemberFault::unreachable(&error));
                 }
             }
         }
         None
     }
-}
 
-/// Checks periodically whether inactive endpoints can be reached again.
-async fn retry(proxy: Rc<TcpProxy>) {
-    loop {
-        // With `--retry-delay 0`, a minimum pause lets other tasks run.
-        Timer::new(proxy.retry_delay.max(Duration::from_millis(1))).await;
-        for endpoint in proxy.endpoints.iter().filter(|endpoint| !endpoint.is_active.get()) {
-            let address = endpoint.url.host_port();
-            match connect_socket(&endpoint.url, CONNECT_LIMIT).await {
-                Ok(_) => {
-                    endpoint.is_active.set(true);
-                    tracing::info!("activated {address}");
-                }
-                Err(error) => {
-                    tracing::warn!(
-                        "failed to activate endpoint {address}, which stays inactive for {:?}: {error}",
-                        proxy.retry_delay
-                    );
-                }
+    /// Fails when a new connection to a member should be closed.
+    async fn leave(&self, url: &Rc<Url>, has_responded: &Cell<bool>) -> io::Result<()> {
+        let suspect = async {
+            Timer::new(CHECK_LIMIT).await;
+            if !has_responded.get() {
+                self.check.suspect(url);
             }
-        }
+            std::future::pending().await
+        };
+        or(self.failover.left(url), suspect).await;
+        Err(io::Error::other("the member can't serve"))
     }
 }
 
@@ -167,6 +157,7 @@ struct Direction {
     buffer: Vec<u8>,
     /// Number of bytes of `buffer` that were already sent.
     sent: usize,
+    has_received: bool,
     is_over: bool,
 }
 
@@ -185,14 +176,20 @@ impl Direction {
                 self.is_over = true;
                 return Pin::new(&mut *to).poll_close(context);
             }
+            self.has_received = true;
         }
         context.waker().wake_by_ref();
         Poll::Pending
     }
 }
 
-/// Passes data in both directions until the member has closed its side.
-async fn join(mut client: Socket, mut member: Socket, memory: &ConnectionMemory) -> io::Result<()> {
+/// Passes data in both directions until the member has closed its side. Sets `has_responded` when the member sends data.
+async fn join(
+    mut client: Socket,
+    mut member: Socket,
+    has_responded: &Cell<bool>,
+    memory: &ConnectionMemory,
+) -> io::Result<()> {
     let [mut up, mut down] = <[Direction; 2]>::default();
     let passed = poll_fn(|context| {
         // The response is passed on first, because a member may close its socket after a response to an incomplete request.
@@ -200,6 +197,7 @@ async fn join(mut client: Socket, mut member: Socket, memory: &ConnectionMemory)
             // After the member has closed its side, nothing more can arrive.
             return Poll::Ready(ended);
         }
+        has_responded.set(down.has_received);
         // A client may close its side and still wait for the response.
         let _ = up.poll((&mut client, &mut member), context)?;
         memory.bytes.set(up.buffer.capacity() + down.buffer.capacity());

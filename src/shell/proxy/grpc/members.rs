@@ -2,14 +2,19 @@
 //!
 //! [`ResponseHandler::ended`] is called once for each call that isn't cancelled, even if the connection fails. At most
 //! [`WINDOW`] bytes of a response are received until the handler calls [`MemberCall::resume`].
+//!
+//! When the proxy leaves a member, the calls that can be repeated end with [`MEMBER_LEFT`]. Writes keep waiting for their result.
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::io;
 use std::rc::Rc;
 use std::time::Duration;
 
-use futures_channel::oneshot::Sender;
+use futures_channel::oneshot::{Receiver, Sender};
+use futures_lite::future::or;
 use glommio::sync::Semaphore;
+use ringd_failover::Health;
 
 use super::account::Held;
 use super::link::Http2Link;
@@ -22,6 +27,7 @@ use crate::shell::net::dial;
 use crate::shell::net::stream::Stream;
 use crate::shell::net::tls::files::TlsContext;
 use crate::shell::net::transfer;
+use crate::shell::proxy::failover::{Failover, MemberCheck, MemberFault};
 use crate::wire::grpc::push_message;
 use crate::wire::grpc_call::{self, MessageAssembler, Metadata};
 use crate::wire::http2::connection::{Http2Connection, Http2Event};
@@ -35,6 +41,8 @@ pub const MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
 /// If a member with open calls sends nothing for this time, it receives a ping. The connection is closed if the member
 /// then sends nothing for the same time again.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
+/// The status of a call that should be repeated, because its member can't serve and another one can.
+pub const MEMBER_LEFT: Status = Status::fixed(Code::Unavailable, "the proxy has left a member that can't serve");
 
 /// Receives the response to a call.
 pub trait ResponseHandler {
@@ -49,6 +57,8 @@ struct MemberStream {
     handler: Option<Rc<dyn ResponseHandler>>,
     /// The memory of a request that waits for a flow-control window.
     request: Option<Held>,
+    /// See [`can_move`].
+    can_move: bool,
 }
 
 impl MemberStream {
@@ -105,44 +115,33 @@ impl MemberCall {
 
 /// See the module documentation.
 pub struct MemberConnections {
-    endpoints: Vec<Url>,
+    pub failover: Rc<Failover>,
     tls: Rc<TlsContext>,
-    /// The endpoint to which the next connection is opened.
-    next: Cell<usize>,
-    /// The connections for new calls, and whether they use TLS.
-    connections: RefCell<Vec<(Rc<MemberConnection>, bool)>>,
-    connecting: Semaphore,
+    /// The connections for new calls.
+    connections: RefCell<Vec<(Rc<Url>, Rc<MemberConnection>)>>,
+    /// Only one task connects to a member at a time.
+    connecting: BTreeMap<Url, Semaphore>,
 }
 
 impl MemberConnections {
     pub fn new(endpoints: Vec<Url>, tls: Rc<TlsContext>) -> Self {
-        let (next, connections) = Default::default();
-        Self { endpoints, tls, next, connections, connecting: Semaphore::new(1) }
+        let connecting = endpoints.iter().map(|url| (url.clone(), Semaphore::new(1))).collect();
+        let failover = Failover::new(endpoints, Duration::ZERO, log_change);
+        Self { failover, tls, connections: RefCell::default(), connecting }
     }
 
-    pub fn endpoints(&self) -> &[Url] {
-        &self.endpoints
-    }
-
-    /// Starts a call on an open connection. Returns `None` if there is none with a free stream.
+    /// Starts a call at the best member. Returns `None` if it has no open connection with a free stream.
     pub fn call_if_connected(
         &self,
         method: Method,
         metadata: &Metadata,
         handler: &Rc<dyn ResponseHandler>,
     ) -> Option<MemberCall> {
-        let has_room = |(member, _): &&(Rc<MemberConnection>, bool)| member.access(|http, _| http.has_room());
-        let (member, is_secure) = self.connections.borrow().iter().find(has_room).cloned()?;
-        let put_head = if is_secure { grpc_call::put_secure_head } else { grpc_call::put_head };
-        let stream = member.with(|http, out| {
-            http.ask(MemberStream { handler: Some(Rc::clone(handler)), request: None }, out, |fields| {
-                put_head(fields, method.path().as_bytes(), b"etcd", metadata)
-            })
-        });
-        Some(MemberCall { member, stream })
+        let url = self.failover.choose()?;
+        Some(begin_call(&url, self.connection_to(&url)?, method, metadata, handler))
     }
 
-    /// Starts a call, and opens a connection if necessary.
+    /// Starts a call at the best member that can be reached.
     ///
     /// # Errors
     /// No member can be reached.
@@ -152,25 +151,27 @@ impl MemberConnections {
         metadata: &Metadata,
         handler: &Rc<dyn ResponseHandler>,
     ) -> Result<MemberCall, Status> {
-        loop {
-            if let Some(call) = self.call_if_connected(method, metadata, handler) {
-                return Ok(call);
+        let mut fault = MemberFault::silent();
+        for url in self.failover.order() {
+            let left = async {
+                self.failover.left(&url).await;
+                Err(MemberFault::silent())
+            };
+            match or(self.connect(&url), left).await {
+                Ok(member) => return Ok(begin_call(&url, member, method, metadata, handler)),
+                Err(newer) => fault = newer,
             }
-            let _turn = self.connecting.acquire_permit(1).await.expect("the semaphore is never closed");
-            // Another task may have opened a connection in the meantime.
-            if let Some(call) = self.call_if_connected(method, metadata, handler) {
-                return Ok(call);
-            }
-            self.connect()
-                .await
-                .map_err(|error| Status::new(Code::Unavailable, format!("no member answers: {error}")))?;
+            self.failover.failed(&url, &fault);
         }
+        Err(Status::new(Code::Unavailable, format!("no member answers: {}", fault.reason)))
     }
 
-    /// Stops using the connection of a call for new calls. The connection is closed when its last call has ended and the
-    /// member has sent nothing for [`SILENCE_MAX`].
+    /// Records that a call gets no response, and stops using its connection for new calls. The connection is closed when its
+    /// last call has ended and the member has sent nothing for [`SILENCE_MAX`].
     pub fn avoid(&self, call: &MemberCall) {
-        self.connections.borrow_mut().retain(|(member, _)| !Rc::ptr_eq(member, &call.member));
+        if let Some(url) = self.remove(&call.member) {
+            self.failover.failed(&url, &MemberFault::silent());
+        }
     }
 
     /// Performs a call of the proxy itself.
@@ -194,61 +195,139 @@ impl MemberConnections {
     /// Whether a member accepts the token in `metadata` now, or needs none. A stream to a member keeps the login with which it
     /// began, so it proves nothing about a client that joins it later.
     pub async fn accepts(self: &Rc<Self>, metadata: &Metadata) -> bool {
-        // All versions of etcd check the token of a `RangeRequest`. This one is `serializable` and `count_only`.
-        let mut range = Vec::new();
-        push_bytes(&mut range, 1, b"\0");
-        push_number(&mut range, 7, 1);
-        push_number(&mut range, 9, 1);
-        match self.ask_for(metadata, Method::Range, &range).await {
+        // All versions of etcd check the token of a `RangeRequest`.
+        match self.ask_for(metadata, Method::Range, &small_range(true)).await {
             Ok(_) => true,
             Err(status) => status.code == Code::PermissionDenied && metadata.token.is_some(),
         }
     }
 
-    async fn ask_with(self: &Rc<Self>, metadata: &Metadata, method: Method, message: &[u8]) -> CallResult {
-        let (sender, receiver) = futures_channel::oneshot::channel();
-        let own: Rc<dyn ResponseHandler> =
-            Rc::new(OwnCall { sender: Cell::new(Some(sender)), answer: RefCell::default() });
-        let call = CancelOnDrop(self.call(method, metadata, &own).await?);
-        call.0.send_last(message, None);
-        receiver.await.unwrap_or_else(|_| Err(closed()))
+    /// Whether a client's linearizable read would succeed now, if the client has the permission.
+    pub async fn can_serve(self: &Rc<Self>) -> bool {
+        let result = self.ask_for(&needs_leader(), Method::Range, &small_range(false)).await;
+        result.err().is_none_or(|status| status.is_about_rights())
     }
 
-    /// Connects to the next endpoint that can be reached.
-    async fn connect(self: &Rc<Self>) -> io::Result<()> {
-        let first = self.next.replace(self.next.get().wrapping_add(1));
-        let mut failure = io::Error::from(io::ErrorKind::NotFound);
-        for at in 0..self.endpoints.len() {
-            let url = &self.endpoints[first.wrapping_add(at) % self.endpoints.len()];
-            match dial::reach(&self.tls, url).await {
-                Ok(stream) => {
-                    let member = Rc::new(Http2Link::new(false, |out| Http2Connection::held_back(WINDOW, 0, out)));
-                    self.connections.borrow_mut().push((Rc::clone(&member), url.is_secure()));
-                    glommio::spawn_local(Rc::clone(self).serve(member, stream, url.host_port())).detach();
-                    return Ok(());
-                }
-                Err(error) => {
-                    tracing::warn!("cannot connect to the member at {}: {error}", url.host_port());
-                    failure = error;
-                }
-            }
+    async fn ask_with(self: &Rc<Self>, metadata: &Metadata, method: Method, message: &[u8]) -> CallResult {
+        let (handler, response) = OwnCall::create();
+        let call = CancelOnDrop(self.call(method, metadata, &handler).await?);
+        call.0.send_last(message, None);
+        response.await.unwrap_or_else(|_| Err(closed()))
+    }
+
+    /// An open connection to a member that has a free stream.
+    fn connection_to(&self, url: &Rc<Url>) -> Option<Rc<MemberConnection>> {
+        let connections = self.connections.borrow();
+        let found = connections.iter().find(|(to, member)| to == url && member.access(|http, _| http.has_room()));
+        found.map(|(_, member)| Rc::clone(member))
+    }
+
+    /// Like [`Self::connection_to`], but opens a connection if necessary.
+    async fn connect(self: &Rc<Self>, url: &Rc<Url>) -> Result<Rc<MemberConnection>, MemberFault> {
+        if let Some(member) = self.connection_to(url) {
+            return Ok(member);
         }
-        Err(failure)
+        let _turn = self.connecting[&**url].acquire_permit(1).await.expect("the semaphore is never closed");
+        // Another task may have opened a connection in the meantime.
+        if let Some(member) = self.connection_to(url) {
+            return Ok(member);
+        }
+
+        let stream = dial::reach(&self.tls, url).await.map_err(|error| MemberFault::unreachable(&error))?;
+        let member = Rc::new(Http2Link::new(false, |out| Http2Connection::held_back(WINDOW, 0, out)));
+        self.connections.borrow_mut().push((Rc::clone(url), Rc::clone(&member)));
+        glommio::spawn_local(Rc::clone(self).serve(Rc::clone(&member), stream, Rc::clone(url))).detach();
+        Ok(member)
+    }
+
+    /// Stops using a connection for new calls. Returns its URL, unless that has happened before.
+    fn remove(&self, member: &Rc<MemberConnection>) -> Option<Rc<Url>> {
+        let mut connections = self.connections.borrow_mut();
+        let index = connections.iter().position(|(_, other)| Rc::ptr_eq(other, member))?;
+        Some(connections.remove(index).0)
     }
 
     /// Serves a connection until it ends, and then ends the calls on it.
-    async fn serve(self: Rc<Self>, member: Rc<MemberConnection>, mut stream: Stream, name: String) {
-        let is_avoided = || !self.connections.borrow().iter().any(|(other, _)| Rc::ptr_eq(other, &member));
-        if let Err(error) = process_events(&member, &mut stream, is_avoided).await {
-            tracing::warn!("the connection to the member at {name} ended: {error}");
+    async fn serve(self: Rc<Self>, member: Rc<MemberConnection>, mut stream: Stream, url: Rc<Url>) {
+        let is_avoided = || !self.connections.borrow().iter().any(|(_, other)| Rc::ptr_eq(other, &member));
+        let move_calls = async {
+            loop {
+                self.failover.left(&url).await;
+                end_calls(&member, |stream| stream.can_move, &MEMBER_LEFT);
+            }
+        };
+        if let Err(error) = or(process_events(&member, &mut stream, is_avoided), move_calls).await {
+            tracing::warn!("the connection to the member at {} ended: {error}", url.host_port());
         }
-        self.connections.borrow_mut().retain(|(other, _)| !Rc::ptr_eq(other, &member));
-        let open = member.access(|http, _| http.streams_where(|_| true));
-        for stream in open {
-            let kept = member.access(|http, out| http.let_go(stream, out));
-            kept.into_iter().for_each(|kept| kept.end(Err(closed())));
+
+        self.remove(&member);
+        end_calls(&member, |_| true, &closed());
+    }
+}
+
+impl MemberCheck for MemberConnections {
+    /// Sends a local read on the connection that clients use.
+    async fn check(self: Rc<Self>, url: &Rc<Url>) -> Result<(), MemberFault> {
+        let (handler, response) = OwnCall::create();
+        let call = CancelOnDrop(begin_call(url, self.connect(url).await?, Method::Range, &needs_leader(), &handler));
+        call.0.send_last(&small_range(true), None);
+        match response.await.unwrap_or_else(|_| Err(closed())) {
+            Err(status) if status.code == Code::Unavailable => {
+                let health = if status == closed() { Health::Unreachable } else { Health::Unavailable };
+                Err(MemberFault { health, reason: status.message.into_owned() })
+            }
+            // Members check the leader before the login.
+            _ => Ok(()),
         }
     }
+}
+
+fn log_change(url: &Url, failure: Option<&str>) {
+    match failure {
+        Some(reason) => tracing::warn!("the member at {} can't serve: {reason}", url.host_port()),
+        None => tracing::info!("the member at {} serves again", url.host_port()),
+    }
+}
+
+/// Whether a call can be repeated at another member, also if it was processed.
+const fn can_move(method: Method) -> bool {
+    use Method as M;
+    let is_read = matches!(method, M::Range | M::RangeStream | M::LeaseTimeToLive | M::LeaseLeases | M::MemberList);
+    is_read || matches!(method, M::Watch | M::LeaseKeepAlive | M::Lock | M::Campaign | M::Leader | M::Observe)
+}
+
+fn begin_call(
+    url: &Url,
+    member: Rc<MemberConnection>,
+    method: Method,
+    metadata: &Metadata,
+    handler: &Rc<dyn ResponseHandler>,
+) -> MemberCall {
+    let put_head = if url.is_secure() { grpc_call::put_secure_head } else { grpc_call::put_head };
+    let state = MemberStream { handler: Some(Rc::clone(handler)), request: None, can_move: can_move(method) };
+    let stream = member
+        .with(|http, out| http.ask(state, out, |fields| put_head(fields, method.path().as_bytes(), b"etcd", metadata)));
+    MemberCall { member, stream }
+}
+
+fn end_calls(member: &MemberConnection, is_selected: impl Fn(&MemberStream) -> bool, status: &Status) {
+    for stream in member.access(|http, _| http.streams_where(is_selected)) {
+        let kept = member.with(|http, out| http.let_go(stream, out));
+        kept.into_iter().for_each(|kept| kept.end(Err(status.clone())));
+    }
+}
+
+fn needs_leader() -> Metadata {
+    Metadata { needs_leader: true, ..Metadata::default() }
+}
+
+/// A `RangeRequest` for one key with `count_only`.
+fn small_range(is_serializable: bool) -> Vec<u8> {
+    let mut range = Vec::new();
+    push_bytes(&mut range, 1, b"\0");
+    push_number(&mut range, 7, u64::from(is_serializable));
+    push_number(&mut range, 9, 1);
+    range
 }
 
 type CallResult = Result<Vec<u8>, Status>;
@@ -266,6 +345,13 @@ impl Drop for CancelOnDrop {
 struct OwnCall {
     sender: Cell<Option<Sender<CallResult>>>,
     answer: RefCell<(MessageAssembler, Vec<u8>)>,
+}
+
+impl OwnCall {
+    fn create() -> (Rc<dyn ResponseHandler>, Receiver<CallResult>) {
+        let (sender, receiver) = futures_channel::oneshot::channel();
+        (Rc::new(Self { sender: Cell::new(Some(sender)), answer: RefCell::default() }), receiver)
+    }
 }
 
 impl ResponseHandler for OwnCall {

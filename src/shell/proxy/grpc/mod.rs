@@ -52,8 +52,8 @@ const TIMEOUTS: Timeouts = Timeouts {
     body: NonZeroU32::new(300),
     write: NonZeroU32::new(60),
 };
-/// Time limit for `/health` and `/metrics` of a member.
-const HEALTH_LIMIT: Duration = Duration::from_secs(1);
+/// Time limit for `/metrics` of a member.
+const METRICS_LIMIT: Duration = Duration::from_secs(1);
 /// Number of file descriptors that are reserved for other purposes than clients.
 const DESCRIPTORS_KEPT: u64 = 64;
 
@@ -107,7 +107,9 @@ pub async fn start(settings: &GrpcProxy) -> Result<(), StartError> {
     });
     let protocol =
         if settings.client_tls.has_certificate() { ListenProtocol::Tls(listening) } else { ListenProtocol::Plain };
-    for socket in open_all(&[ListenAddress::Tcp(address)], false).await? {
+    let sockets = open_all(&[ListenAddress::Tcp(address)], false).await?;
+    shared.members.failover.start(&shared.members).await;
+    for socket in sockets {
         let listener = Listener::new(socket, protocol.clone());
         glommio::spawn_local(accept(Rc::clone(&shared), listener, Audience::Clients)).detach();
     }
@@ -234,19 +236,25 @@ async fn answer(shared: &GrpcProxyState, request: &TextRequest, out: &mut Vec<u8
     let &TextRequest { http_minor, keep_alive, head_only, .. } = request;
     let head = ReplyHead { http_minor, keep_alive, head_only, ..ReplyHead::new(200, &date) };
     match request.path.as_slice() {
-        b"/health" => {
-            let is_healthy = is_healthy(shared).await;
+        b"/health" | b"/proxy/health" => {
+            let is_healthy = shared.members.can_serve().await;
             let head = ReplyHead { status: if is_healthy { 200 } else { 503 }, content_type: JSON, ..head };
             let reason = (!is_healthy).then_some("GET ERROR:no healthy member");
             append_reply_bytes(out, &head, health::health(reason).as_bytes());
         }
-        b"/metrics" => match ask(shared, "/metrics").await {
+        b"/metrics" => match member_metrics(shared).await {
             Some(text) => {
                 let head = ReplyHead { content_type: metrics::CONTENT_TYPE, ..head };
                 gzip::append_text(out, &head, request.accepts_gzip, &text);
             }
             None => append_reply_bytes(out, &ReplyHead { status: 500, ..head }, b""),
         },
+        b"/proxy/metrics" => {
+            let mut text = Vec::new();
+            metrics::render_process(&mut text, &process::read(shared.clients.get()));
+            let head = ReplyHead { content_type: metrics::CONTENT_TYPE, ..head };
+            gzip::append_text(out, &head, request.accepts_gzip, &text);
+        }
         _ => {
             let head = ReplyHead { status: 404, content_type: TEXT, nosniff: true, ..head };
             append_reply_bytes(out, &head, b"404 page not found\n");
@@ -254,16 +262,11 @@ async fn answer(shared: &GrpcProxyState, request: &TextRequest, out: &mut Vec<u8
     }
 }
 
-/// Whether a member reports that it is healthy.
-async fn is_healthy(shared: &GrpcProxyState) -> bool {
-    ask(shared, "/health").await.is_some_and(|body| body.windows(6).any(|word| word == b"\"true\""))
-}
-
-/// Returns the body of the first successful response of a member.
-async fn ask(shared: &GrpcProxyState, path: &str) -> Option<Vec<u8>> {
-    for url in shared.members.endpoints() {
-        let request = http_client::get(&shared.http_tls, url, path);
-        match transfer::limited(HEALTH_LIMIT, request).await {
+/// Returns the metrics of the best member that responds.
+async fn member_metrics(shared: &GrpcProxyState) -> Option<Vec<u8>> {
+    for url in shared.members.failover.order() {
+        let request = http_client::get(&shared.http_tls, &url, "/metrics");
+        match transfer::limited(METRICS_LIMIT, request).await {
             Ok(answer) if answer.head.status == 200 => return Some(answer.body),
             Ok(_) => {}
             Err(error) => tracing::warn!("no answer from the member at {}: {error}", url.host_port()),

@@ -30,7 +30,7 @@ pub struct GrpcProxyState {
     /// The prefix of all keys that clients can access, if configured.
     pub namespace: Rc<Option<Namespace>>,
     pub members: Rc<MemberConnections>,
-    /// TLS settings for health checks and metrics of members.
+    /// TLS settings for the metrics of members.
     pub http_tls: Rc<TlsContext>,
     pub watches: WatchGroups,
     pub renewals: RenewalGroups,

@@ -17,7 +17,7 @@ use glommio::timer::Timer;
 
 use super::account::Held;
 use super::link::ClientHandle;
-use super::members::{MemberCall, MemberConnections, ResponseHandler};
+use super::members::{MEMBER_LEFT, MemberCall, MemberConnections, ResponseHandler};
 use crate::api::v3::json::schema::{WatchRequest, WatchResponse};
 use crate::api::v3::method::Method;
 use crate::api::v3::namespace::Namespace;
@@ -386,6 +386,10 @@ impl ResponseHandler for WatchGroup {
         watches.take_call();
         let status =
             outcome.err().unwrap_or_else(|| Status::fixed(Code::Unavailable, "the member has ended the stream"));
+        if status == MEMBER_LEFT {
+            drop(watches);
+            return self.connect_if_needed(Duration::ZERO);
+        }
         // Clients that want to be notified of a missing leader decide themselves how to continue.
         if status.code == Code::Unavailable && !self.metadata.needs_leader {
             drop(watches);

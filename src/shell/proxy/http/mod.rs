@@ -22,7 +22,7 @@ use glommio::timer::Timer;
 use ringd_storage::private;
 
 use crate::api::peer_members;
-use crate::api::proxy::{self, CLUSTER_FILE_BYTES_MAX, Director};
+use crate::api::proxy::{self, CLUSTER_FILE_BYTES_MAX};
 use crate::config::Config;
 use crate::config::joining::ProxyMode;
 use crate::config::url::Url;
@@ -38,6 +38,7 @@ use crate::shell::net::listen::{ListenProtocol, Listener, open_all, spoken_at};
 use crate::shell::net::tls::files::{TlsContext, TlsPurpose};
 use crate::shell::net::tls::worker::HandshakeWorker;
 use crate::shell::net::{http_client, tls, transfer};
+use crate::shell::proxy::failover::Failover;
 use crate::shell::proxy::memory::{ConnectionMemory, ProxyMemory};
 use crate::shell::proxy::requests::RequestLimits;
 use upstream::{HttpProxy, Pool};
@@ -95,7 +96,7 @@ pub async fn start(config: &Config) -> Result<(), StartError> {
         memory: ProxyMemory::start(&MemoryBudget::of_proxy(Some(config))),
         cors: CorsLayer::new(config),
         date: DateHeader::default(),
-        director: RefCell::new(Director::new(config.proxy.failure_wait)),
+        failover: Failover::new(Vec::new(), config.proxy.failure_wait, log_change),
         pool: Pool::default(),
         client_tls,
         peer_tls,
@@ -107,6 +108,7 @@ pub async fn start(config: &Config) -> Result<(), StartError> {
         quiet_until: Cell::new(Duration::ZERO),
     });
     refresh(&proxy).await?;
+    proxy.failover.start(&proxy).await;
     glommio::spawn_local(keep_fresh(Rc::clone(&proxy))).detach();
     for context in [&listening_tls, &proxy.client_tls, &proxy.peer_tls] {
         glommio::spawn_local(tls::files::watch(Rc::clone(context))).detach();
@@ -125,6 +127,13 @@ pub async fn start(config: &Config) -> Result<(), StartError> {
         tracing::info!("proxy: only GET requests are accepted");
     }
     Ok(())
+}
+
+fn log_change(url: &Url, failure: Option<&str>) {
+    match failure {
+        Some(reason) => tracing::warn!("marked endpoint {url} unavailable: {reason}"),
+        None => tracing::info!("marked endpoint {url} available, to retest connectivity"),
+    }
 }
 
 /// Opens the TLS settings for clients, for the client URLs of members, and for their peer URLs. As in etcd, requests to
@@ -178,12 +187,12 @@ fn write_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
 async fn keep_fresh(proxy: Rc<HttpProxy>) {
     let mut has_logged = false;
     loop {
-        let found = proxy.endpoints();
+        let found: Vec<String> = proxy.failover.available().iter().map(ToString::to_string).collect();
         if !has_logged && !found.is_empty() {
             tracing::info!("endpoints found {found:?}");
             has_logged = true;
         }
-        let pause = proxy.director.borrow().refresh_after(proxy.settings.refresh_interval);
+        let pause = proxy::refresh_after(proxy.settings.refresh_interval, !found.is_empty());
         Timer::new(pause).await;
         proxy.pool.prune(proxy.now());
         if let Err(error) = refresh(&proxy).await {
@@ -197,11 +206,12 @@ async fn refresh(proxy: &HttpProxy) -> io::Result<()> {
     let known = proxy.peer_urls.borrow().clone();
     let Some(members) = ask_members(&proxy.peer_tls, &known).await else {
         tracing::warn!("proxy: could not retrieve cluster information from the given URLs");
-        // As in etcd, there are no endpoints if no member answers.
-        proxy.director.borrow_mut().replace(&[], 0);
+        // The endpoints remain, because the members may be back before the next refresh.
         return Ok(());
     };
-    proxy.director.borrow_mut().replace(&proxy::client_urls(&members), random_u64()?);
+    let parse =
+        |text: &String| Url::parse(text).inspect_err(|why| tracing::warn!("proxy: ignored an endpoint: {why}")).ok();
+    proxy.failover.replace(proxy::client_urls(&members, random_u64()?).iter().filter_map(parse).collect());
     let found = proxy::peer_urls(&members);
     let (path, bytes) = (proxy.cluster_file.clone(), proxy::render_cluster_file(&found));
     let written = glommio::executor().spawn_blocking(move || {

@@ -4,16 +4,22 @@
 //!    first one fails. A response is passed on while it arrives, because watches have no end.
 //! 2. A write is not repeated after it was sent to a member, because it may have been executed. (etcd repeats it.)
 //! 3. If the response of a member is incomplete, the client's connection is reset, so that the client notices the error.
+//! 4. When the proxy leaves a member, reads without a response go to the next one. A watch without events ends like one that
+//!    has reached its time limit, so that the client repeats it.
 
 use std::io;
 use std::ops::Range;
 use std::rc::Rc;
 use std::time::Instant;
 
+use futures_lite::future::or;
+
 use super::upstream::{self, HttpProxy, Received, Upstream};
 use crate::api::access::{self, RouteGroup};
+use crate::api::proxy::render_endpoints;
 use crate::api::route::{Method, Route, route};
 use crate::config::joining::ProxyMode;
+use crate::config::url::Url;
 use crate::metrics::{self, DropReason};
 use crate::shell::host::clock;
 use crate::shell::net::gzip;
@@ -68,6 +74,8 @@ enum Sent {
     ResponseBegun(Box<(Upstream, AnswerHead, Vec<u8>)>),
     /// There is no response. The flag tells whether the request can be sent to another member.
     Failed(io::Error, bool),
+    /// The proxy has left the member before the response to a read.
+    Left,
     ClientGone,
 }
 
@@ -187,9 +195,8 @@ fn plan(
     }
     if head.path == b"/v2/config/local/proxy" {
         if head.method == b"GET" {
-            let _ = proxy.endpoints();
-            let mut text = Vec::new();
-            proxy.director.borrow().render(&mut text);
+            let (available, mut text) = (proxy.failover.available(), Vec::new());
+            render_endpoints(&mut text, &available.iter().map(|url| url.as_str()).collect::<Vec<_>>());
             append_reply_bytes(out, &ReplyHead { content_type: TEXT, ..with_cors }, &text);
         } else {
             let refusal = ReplyHead { status: 405, allow: Some("GET"), content_type: TEXT, nosniff: true, ..with_cors };
@@ -243,9 +250,19 @@ async fn forward(
     connection: &mut ClientConnection,
     mut request: ForwardedRequest,
 ) -> io::Result<bool> {
-    let endpoints = proxy.endpoints();
-    for url in &endpoints {
-        match ask(proxy, connection, &request, url).await {
+    let endpoints = proxy.failover.order();
+    let mut untried = endpoints.clone();
+    while !untried.is_empty() {
+        let url = &untried.remove(0);
+        let left = async {
+            if !request.is_safe {
+                std::future::pending::<()>().await;
+            }
+            proxy.failover.left(url).await;
+            Sent::Left
+        };
+        let sent = or(ask(proxy, connection, &request, url), left).await;
+        match sent {
             Sent::ResponseBegun(begun) => {
                 let (upstream, head, arrived) = *begun;
                 request.free_buffers();
@@ -255,11 +272,12 @@ async fn forward(
             Sent::Failed(error, can_repeat) => {
                 proxy.metrics.dropped(&request.method, DropReason::FailedSending);
                 tracing::warn!("failed to direct request to {url}: {error}");
-                proxy.failed(url);
+                proxy.failed(url, &error);
                 if !can_repeat {
                     break;
                 }
             }
+            Sent::Left => untried = proxy.failover.order(),
             Sent::ClientGone => return Err(io::ErrorKind::ConnectionAborted.into()),
         }
     }
@@ -292,7 +310,7 @@ async fn ask(
     proxy: &Rc<HttpProxy>,
     connection: &mut ClientConnection,
     request: &ForwardedRequest,
-    url: &Rc<str>,
+    url: &Rc<Url>,
 ) -> Sent {
     let mut may_reuse = true;
     loop {
@@ -350,11 +368,12 @@ async fn pass(
     proxy: &Rc<HttpProxy>,
     connection: &mut ClientConnection,
     request: &ForwardedRequest,
-    (url, mut upstream): (&Rc<str>, Upstream),
+    (url, mut upstream): (&Rc<Url>, Upstream),
     head: &AnswerHead,
     mut arrived: Vec<u8>,
 ) -> io::Result<bool> {
     let invalid = |error: String| io::Error::new(io::ErrorKind::InvalidData, error);
+    let (mut is_empty, mut is_reusable) = (true, head.keep_alive);
     let must_close = {
         let client = ForwardClient {
             http_minor: request.http_minor,
@@ -367,9 +386,12 @@ async fn pass(
         let mut body = AnswerBody::new(head.framing);
         loop {
             let out = &mut connection.out;
-            let taken = body.advance(&mut arrived, |part| match passage {
-                BodyForwarding::Plain => out.extend_from_slice(part),
-                BodyForwarding::Parts(stream) => stream.append(out, |out| out.extend_from_slice(part)),
+            let taken = body.advance(&mut arrived, |part| {
+                is_empty &= part.is_empty();
+                match passage {
+                    BodyForwarding::Plain => out.extend_from_slice(part),
+                    BodyForwarding::Parts(stream) => stream.append(out, |out| out.extend_from_slice(part)),
+                }
             });
             taken.map_err(|error| invalid(error.to_string()))?;
             if body.is_done() {
@@ -377,7 +399,19 @@ async fn pass(
             }
             connection.flush().await?;
             let (client, input) = (&mut connection.stream, &mut connection.input);
-            match upstream::receive(proxy, &mut upstream.stream, &mut arrived, client, input).await? {
+            let receive = upstream::receive(proxy, &mut upstream.stream, &mut arrived, client, input);
+            let left = async {
+                proxy.failover.left(url).await;
+                Ok(None)
+            };
+            let Some(received) = or(async { receive.await.map(Some) }, left).await? else {
+                if !(is_empty && matches!(passage, BodyForwarding::Parts(_))) {
+                    return Err(io::Error::other("the member can't serve"));
+                }
+                is_reusable = false;
+                break;
+            };
+            match received {
                 Received::Bytes(0) if body.end() => break,
                 Received::Bytes(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
                 Received::Bytes(_) => {}
@@ -390,7 +424,7 @@ async fn pass(
         }
         passage.must_close(&client)
     };
-    if head.keep_alive && arrived.is_empty() {
+    if is_reusable && arrived.is_empty() {
         proxy.pool.put(url, upstream.stream, proxy.now());
     }
     Ok(!must_close)

@@ -12,17 +12,18 @@ use std::time::{Duration, Instant};
 
 use futures_lite::AsyncRead as _;
 use glommio::timer::Timer;
+use ringd_failover::CHECK_PATH;
 
-use crate::api::proxy::Director;
 use crate::config::joining::ProxySettings;
 use crate::config::url::Url;
 use crate::metrics::ProxyMetrics;
-use crate::shell::net::dial;
 use crate::shell::net::headers::{CorsLayer, DateHeader};
 use crate::shell::net::input::Input;
 use crate::shell::net::stream::Stream;
 use crate::shell::net::tls::files::TlsContext;
 use crate::shell::net::transfer::{limited, poll_receive, within};
+use crate::shell::net::{dial, http_client};
+use crate::shell::proxy::failover::{Failover, MemberCheck, MemberFault};
 use crate::shell::proxy::memory::ProxyMemory;
 use crate::shell::proxy::requests::RequestLimits;
 
@@ -50,7 +51,7 @@ pub struct HttpProxy {
     pub memory: Rc<ProxyMemory>,
     pub cors: CorsLayer,
     pub date: DateHeader,
-    pub director: RefCell<Director>,
+    pub failover: Rc<Failover>,
     pub pool: Pool,
     /// TLS settings for the members' client URLs.
     pub client_tls: Rc<TlsContext>,
@@ -72,15 +73,6 @@ impl HttpProxy {
         self.begun.elapsed()
     }
 
-    /// The URLs of the members that are available, in the order in which to try them.
-    pub fn endpoints(&self) -> Vec<Rc<str>> {
-        let mut director = self.director.borrow_mut();
-        for url in director.restore(self.now()) {
-            tracing::info!("marked endpoint {url} available, to retest connectivity");
-        }
-        director.available()
-    }
-
     /// Logs a message, but at most one per [`COMPLAINT_PAUSE`].
     pub fn complain(&self, why: &str) {
         let now = self.now();
@@ -90,12 +82,17 @@ impl HttpProxy {
         }
     }
 
-    /// Marks a member as unavailable for some time.
-    pub fn failed(&self, url: &str) {
+    /// Records that a request to a member has failed.
+    pub fn failed(&self, url: &Rc<Url>, error: &io::Error) {
         self.pool.forget(url);
-        if self.director.borrow_mut().failed(url, self.now()) {
-            tracing::warn!("marked endpoint {url} unavailable");
-        }
+        self.failover.failed(url, &MemberFault::unreachable(error));
+    }
+}
+
+impl MemberCheck for HttpProxy {
+    async fn check(self: Rc<Self>, url: &Rc<Url>) -> Result<(), MemberFault> {
+        let response = async { http_client::get_on(&mut open(&self, url, false).await?.stream, url, CHECK_PATH).await };
+        MemberFault::check_response(&response.await.map_err(|error| MemberFault::unreachable(&error))?.body)
     }
 }
 
@@ -107,12 +104,12 @@ struct Idle {
 /// Idle connections by URL. All requests on them are complete.
 #[derive(Default)]
 pub struct Pool {
-    idle: RefCell<BTreeMap<Rc<str>, Vec<Idle>>>,
+    idle: RefCell<BTreeMap<Rc<Url>, Vec<Idle>>>,
 }
 
 impl Pool {
     /// Returns the newest idle connection that is still open.
-    pub async fn take(&self, url: &str) -> Option<Stream> {
+    pub async fn take(&self, url: &Url) -> Option<Stream> {
         loop {
             let mut idle = self.idle.borrow_mut().get_mut(url)?.pop()?;
             // Members don't send anything without a request, so available data means that the connection was closed.
@@ -127,7 +124,7 @@ impl Pool {
     }
 
     /// Adds a connection on which all requests are complete.
-    pub fn put(&self, url: &Rc<str>, stream: Stream, now: Duration) {
+    pub fn put(&self, url: &Rc<Url>, stream: Stream, now: Duration) {
         let mut pool = self.idle.borrow_mut();
         let idle = pool.entry(Rc::clone(url)).or_default();
         if idle.len() < IDLE_MAX {
@@ -136,7 +133,7 @@ impl Pool {
     }
 
     /// Removes the connections to a member that has failed.
-    pub fn forget(&self, url: &str) {
+    pub fn forget(&self, url: &Url) {
         let forgotten = self.idle.borrow_mut().remove(url);
         drop(forgotten);
     }
@@ -161,13 +158,12 @@ pub struct Upstream {
 ///
 /// # Errors
 /// The error of the resolver, the kernel or TLS, or `TimedOut`.
-pub async fn open(proxy: &HttpProxy, url: &Rc<str>, may_reuse: bool) -> io::Result<Upstream> {
+pub async fn open(proxy: &HttpProxy, url: &Rc<Url>, may_reuse: bool) -> io::Result<Upstream> {
     if may_reuse && let Some(stream) = proxy.pool.take(url).await {
         return Ok(Upstream { stream, is_used: true });
     }
-    let parsed = Url::parse(url).map_err(|why| io::Error::new(io::ErrorKind::InvalidInput, why))?;
     let limit = proxy.settings.dial_timeout.unwrap_or(DIAL_LIMIT_MAX);
-    let stream = limited(limit, dial::reach_within(&proxy.client_tls, &parsed, limit)).await?;
+    let stream = limited(limit, dial::reach_within(&proxy.client_tls, url, limit)).await?;
     Ok(Upstream { stream, is_used: false })
 }
 
