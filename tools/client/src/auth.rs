@@ -90,8 +90,7 @@ impl Client {
         target: String,
         body: Option<(&'static str, String)>,
     ) -> Result<HttpAnswer, ClientError> {
-        // All requests of this API can be repeated. At worst, the server rejects the repeated request.
-        done(self.call(&ApiCall { method, body, ..ApiCall::get(&target) })?)
+        done(self.call(&ApiCall { method, body, repeatable: method == "GET", ..ApiCall::get(&target) })?)
     }
 
     pub fn is_auth_enabled(&mut self) -> Result<bool, ClientError> {

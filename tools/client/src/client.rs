@@ -1,17 +1,21 @@
 //! Sends each call to the endpoints of a cluster in turn until one answers. Contains the calls of the keys API. The modules
 //! `members`, `auth` and `history` add the calls of other APIs to [`Client`].
 //!
-//! - Endpoints are tried in order, beginning with the one that answered last.
-//! - Deletions of keys, in-order writes and conditional writes aren't sent to another endpoint if a server may have
-//!   received them. The exception is a write whose only condition is that the key already has the new value.
+//! - Endpoints are tried in the order of [`ringd_failover`].
+//! - A write isn't sent to another endpoint if a server may have applied it. The exception is a write whose only condition is
+//!   that the key already has the new value.
 //! - If one of the given endpoints uses TLS or a Unix socket, the password and the token are only sent to such
 //!   endpoints.
 
+use std::cell::RefCell;
 use std::net::TcpStream;
+use std::sync::mpsc;
+use std::thread;
 use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use ringd_failover::{CHECK_INTERVAL, CHECK_LIMIT, CHECK_PATH, ChoiceLimits, Health, NO_LEADER, Roster};
 
 use crate::deep::{self, DEPTH_MAX, GO_DEPTH_MAX};
 use crate::encode::{clean_path, encode_form, escape_path};
@@ -31,6 +35,8 @@ pub(crate) const AUTHENTICATE: &str = "/v3/auth/authenticate";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum number of redirects after a call to one endpoint, like in etcd's client.
 const REDIRECTS_MAX: usize = 10;
+/// etcd's error code for a watch whose index is no longer in the history.
+const INDEX_CLEARED: u32 = 401;
 
 #[derive(Clone, Debug)]
 pub struct Options {
@@ -124,8 +130,11 @@ pub type Trace = Box<dyn FnMut(&str) + Send>;
 
 pub struct Client {
     endpoints: Vec<Endpoint>,
-    /// Index of the endpoint that answered last.
-    current: usize,
+    roster: Roster<Endpoint>,
+    /// The origin of the times in `roster`.
+    begun: Instant,
+    /// When the next call must check the members. `None` without [`Client::check_members`].
+    next_check: Option<Instant>,
     pub(crate) options: Options,
     /// Whether one of the original endpoints uses TLS or a Unix socket.
     secure: bool,
@@ -143,8 +152,10 @@ impl Client {
     pub fn new(endpoints: Vec<Endpoint>, options: Options) -> Client {
         let secure = endpoints.iter().any(Endpoint::is_secure);
         Client {
+            roster: Roster::new(endpoints.clone(), Duration::ZERO),
             endpoints,
-            current: 0,
+            begun: Instant::now(),
+            next_check: None,
             options,
             secure,
             depth_max: DEPTH_MAX,
@@ -158,9 +169,15 @@ impl Client {
     /// Another client for the same cluster, with the same settings and its own connection, but without the trace.
     #[must_use]
     pub fn sibling(&self) -> Client {
-        let (endpoints, options, token) = (self.endpoints.clone(), self.options.clone(), self.token.clone());
-        let Client { current, secure, depth_max, prepare_socket, .. } = *self;
-        Client { endpoints, current, options, secure, depth_max, prepare_socket, connection: None, trace: None, token }
+        Client {
+            endpoints: self.endpoints.clone(),
+            roster: self.roster.clone(),
+            options: self.options.clone(),
+            connection: None,
+            trace: None,
+            token: self.token.clone(),
+            ..*self
+        }
     }
 
     /// A client for another cluster with the same settings, but without the token and the trace. If one of the original
@@ -169,7 +186,14 @@ impl Client {
     pub fn sibling_at(&self, endpoints: Vec<Endpoint>) -> Client {
         let client = Client::new(endpoints, self.options.clone());
         let secure = self.secure || client.secure;
-        Client { secure, depth_max: self.depth_max, prepare_socket: self.prepare_socket, ..client }
+        let next_check = self.next_check.map(|_| client.begun);
+        Client { secure, next_check, depth_max: self.depth_max, prepare_socket: self.prepare_socket, ..client }
+    }
+
+    /// If there are several endpoints, asks for their `/health` before calls and during watches, and leaves a member that can't
+    /// serve. Otherwise the client only leaves an endpoint after a failed call.
+    pub fn check_members(&mut self) {
+        self.next_check = Some(self.begun);
     }
 
     /// Calls `prepare` with each new TCP socket, to change its settings. A watch has no time limit, so it needs keepalive to
@@ -194,12 +218,13 @@ impl Client {
 
     /// The endpoint that answered last, or else the first one.
     pub fn endpoint_in_use(&self) -> Option<&Endpoint> {
-        self.endpoints.get(self.current)
+        self.roster.in_use()
     }
 
     /// A [sibling](Client::sibling) that only uses `endpoint`.
     pub(crate) fn only_at(&self, endpoint: &Endpoint) -> Client {
-        Client { endpoints: vec![endpoint.clone()], current: 0, ..self.sibling() }
+        let roster = Roster::new([endpoint.clone()], Duration::ZERO);
+        Client { endpoints: vec![endpoint.clone()], roster, ..self.sibling() }
     }
 
     pub fn set_trace(&mut self, trace: Trace) {
@@ -221,11 +246,14 @@ impl Client {
         }
         // The endpoint that answered stays, because it may be a published port or a load balancer, and the URLs of the
         // members may only work inside their own network.
-        let used = self.endpoints.swap_remove(self.current);
-        self.current = endpoints.iter().position(|endpoint| *endpoint == used).unwrap_or_else(|| {
+        let used = self.roster.in_use().expect("an endpoint has answered").clone();
+        if !self.roster.is_serving(&used) {
+            self.check_soon();
+        }
+        if !endpoints.contains(&used) {
             endpoints.push(used);
-            endpoints.len() - 1
-        });
+        }
+        self.roster.replace(endpoints.clone());
         self.endpoints = endpoints;
         Ok(())
     }
@@ -257,8 +285,8 @@ impl Client {
             query.push(("prevValue", prev_value.clone()));
         }
         // Replacing a value with itself renews a lock. This write can be repeated, because it leaves the expected value.
-        let renews = prev_value.as_bytes() == value.as_ref();
-        let repeatable = (prev_value.is_empty() || renews) && *index == 0 && exists.is_none();
+        let renews = !prev_value.is_empty() && prev_value.as_bytes() == value.as_ref();
+        let repeatable = renews && *index == 0 && exists.is_none();
         self.keys("PUT", key.as_ref(), &query, Some(form(value.as_ref(), options)), repeatable)
     }
 
@@ -299,7 +327,7 @@ impl Client {
     /// Watches `key` for changes after index `after` (0: from now on).
     pub fn watch(&mut self, key: impl AsRef<[u8]>, after: u64, recursive: bool) -> Watch<'_> {
         let next = if after == 0 { 0 } else { after.saturating_add(1) };
-        Watch { client: self, key: key.as_ref().to_owned(), recursive, next }
+        Watch { client: self, key: key.as_ref().to_owned(), recursive, next, is_next_inferred: false }
     }
 
     fn keys(
@@ -330,42 +358,163 @@ impl Client {
     pub(crate) fn call(&mut self, call: &ApiCall<'_>) -> Result<HttpAnswer, ClientError> {
         let deadline = self.options.total_timeout.filter(|_| !call.waits).map(|t| Instant::now() + t);
         let per_step = self.request_timeout().filter(|_| !call.waits);
-        let limits = TimeLimits { per_step, deadline };
+        self.choose_if_due();
+        self.try_in_order(call, TimeLimits { per_step, deadline, should_leave: None }, |_| {})
+    }
+
+    /// Like [`Client::call`] for a watch. The answer is empty if the client has left the member.
+    fn call_watch(&mut self, call: &ApiCall<'_>) -> Result<HttpAnswer, ClientError> {
+        if self.next_check.is_none() || !self.roster.has_choice() {
+            return self.call(call);
+        }
+        self.choose_if_due();
+
+        // The connection of this client is occupied by the watch.
+        let checker = RefCell::new(self.sibling());
+        let watched = RefCell::new(None);
+        let should_leave = || watched.borrow().as_ref().is_some_and(|at| checker.borrow_mut().finds_better_than(at));
+        let limits = TimeLimits { should_leave: Some(&should_leave), ..TimeLimits::default() };
+        let answer = self.try_in_order(call, limits, |endpoint| drop(watched.replace(Some(endpoint.clone()))))?;
+        if answer.body.is_empty() {
+            self.check_soon();
+        }
+        Ok(answer)
+    }
+
+    /// Sends `call` to one endpoint after the other. `announce` is called before each attempt.
+    fn try_in_order(
+        &mut self,
+        call: &ApiCall<'_>,
+        limits: TimeLimits<'_>,
+        announce: impl Fn(&Endpoint),
+    ) -> Result<HttpAnswer, ClientError> {
         if self.endpoints.is_empty() {
             return Err(ClientError::NoEndpoints);
         }
+
         let mut failures = Vec::new();
-        for step in 0..self.endpoints.len() {
-            let index = (self.current + step) % self.endpoints.len();
-            let endpoint = self.endpoints[index].clone();
-            match self.attempt(&endpoint, call, limits) {
+        for endpoint in self.roster.order(self.begun.elapsed()) {
+            announce(&endpoint);
+            let (failure, health, may_have_acted) = match self.attempt(&endpoint, call, limits) {
                 Ok(answer) if answer.status >= 500 => {
-                    failures.push(Failure::Server(Said::from(&answer)));
-                    if !call.may_repeat() {
-                        break;
-                    }
+                    let said = Said::from(&answer);
+                    let may_have_acted = !said.reason.contains(NO_LEADER);
+                    (Failure::Server(said), Health::Unavailable, may_have_acted)
                 }
                 Ok(answer) => {
-                    self.current = index;
+                    self.roster.use_member(&endpoint);
+                    // Without checks, nothing else would end a failure.
+                    if self.next_check.is_none() {
+                        self.report(&endpoint, Health::Serving);
+                    }
                     return Ok(answer);
                 }
-                Err(ExchangeError::DeadlinePassed) => return Err(ClientError::Deadline(failures)),
-                Err(ExchangeError::Failed { failure, may_have_acted }) => {
-                    failures.push(failure);
-                    if may_have_acted && !call.may_repeat() {
-                        break;
-                    }
+                Err(ExchangeError::DeadlinePassed) => {
+                    self.report(&endpoint, Health::Silent);
+                    return Err(ClientError::Deadline(failures));
                 }
+                Err(ExchangeError::Failed { failure, may_have_acted }) => {
+                    (failure, Health::Unreachable, may_have_acted)
+                }
+            };
+
+            self.report(&endpoint, health);
+            failures.push(failure);
+            if may_have_acted && !call.may_repeat() {
+                break;
             }
         }
         Err(ClientError::Unavailable(failures))
+    }
+
+    fn report(&mut self, endpoint: &Endpoint, health: Health) {
+        self.roster.report(endpoint, health, self.begun.elapsed());
+    }
+
+    /// Lets the next call check the members, if checks are enabled.
+    fn check_soon(&mut self) {
+        self.next_check = self.next_check.map(|_| self.begun);
+    }
+
+    fn choose_if_due(&mut self) {
+        if self.roster.has_choice() && self.next_check.is_some_and(|due| due <= Instant::now()) {
+            self.choose();
+            self.next_check = Some(Instant::now() + CHECK_INTERVAL);
+        }
+    }
+
+    /// Checks members until one serves, and uses and returns that one.
+    fn choose(&mut self) -> Option<Endpoint> {
+        let connect_timeout = self.request_timeout().unwrap_or(CONNECT_TIMEOUT);
+        let limits = ChoiceLimits::new(connect_timeout, self.options.total_timeout.unwrap_or(Duration::MAX));
+        let began = Instant::now();
+        let mut order = self.roster.order(self.begun.elapsed());
+        order.retain(|endpoint| self.may_have_password(endpoint));
+
+        let first = order.first()?.clone();
+        let health = self.check(&first, began + limits.first);
+        self.report(&first, health);
+        if health == Health::Serving {
+            self.roster.use_member(&first);
+            return Some(first);
+        }
+
+        // A silent member may only be slow, so it is checked again.
+        let (deadline, (sender, results)) = (began + limits.all, mpsc::channel());
+        for endpoint in order.into_iter().skip(usize::from(health != Health::Silent)) {
+            self.report(&endpoint, Health::Silent);
+            let (mut checker, sender) = (self.sibling(), sender.clone());
+            // Without a thread, the member remains silent.
+            thread::Builder::new().spawn(move || sender.send((checker.check(&endpoint, deadline), endpoint)).ok()).ok();
+        }
+        drop(sender);
+        while let Ok((health, endpoint)) = results.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
+            self.report(&endpoint, health);
+            if health == Health::Serving {
+                self.roster.use_member(&endpoint);
+                return Some(endpoint);
+            }
+        }
+        None
+    }
+
+    /// Whether the member at `endpoint` can't serve, and another one can.
+    fn finds_better_than(&mut self, endpoint: &Endpoint) -> bool {
+        let health = self.check(endpoint, Instant::now() + CHECK_LIMIT);
+        self.report(endpoint, health);
+        health != Health::Serving && self.choose().is_some_and(|chosen| chosen != *endpoint)
+    }
+
+    /// Asks a member whether it can serve, without credentials. The next call can use the same connection.
+    fn check(&mut self, endpoint: &Endpoint, deadline: Instant) -> Health {
+        let limits = TimeLimits { deadline: Some(deadline), ..TimeLimits::default() };
+        let (base, host) = (endpoint.base(), endpoint.authority());
+        let request = format!("GET {base}{CHECK_PATH} HTTP/1.1\r\nHost: {host}\r\n{AGENT}\r\n");
+        let body = self.connect(endpoint, limits).and_then(|mut connection| {
+            let (answer, keeps) = connection.exchange(request.as_bytes(), None, limits)?;
+            self.connection = keeps.then_some(connection);
+            Ok(answer.body)
+        });
+        match body {
+            Ok(body) => Health::of_response(&body),
+            Err(ExchangeError::DeadlinePassed) => Health::Silent,
+            Err(ExchangeError::Failed { .. }) => Health::Unreachable,
+        }
+    }
+
+    /// Takes the kept-alive connection if it leads to `endpoint` and is still open, or else opens a new one.
+    fn connect(&mut self, endpoint: &Endpoint, limits: TimeLimits<'_>) -> Result<HttpConnection, ExchangeError> {
+        match self.connection.take().filter(|kept| kept.endpoint() == endpoint && kept.is_open()) {
+            Some(connection) => Ok(connection),
+            None => self.open(endpoint, limits),
+        }
     }
 
     fn request_timeout(&self) -> Option<Duration> {
         Some(self.options.request_timeout).filter(|timeout| !timeout.is_zero())
     }
 
-    fn open(&self, endpoint: &Endpoint, limits: TimeLimits) -> Result<HttpConnection, ExchangeError> {
+    fn open(&self, endpoint: &Endpoint, limits: TimeLimits<'_>) -> Result<HttpConnection, ExchangeError> {
         let timeout = self.request_timeout().unwrap_or(CONNECT_TIMEOUT);
         HttpConnection::open(endpoint, &self.options.tls, self.prepare_socket, timeout, limits)
     }
@@ -376,7 +525,7 @@ impl Client {
     /// The connection failed, or the answer is invalid.
     pub(crate) fn ask_one(&mut self, endpoint: &Endpoint, path: &str) -> Result<HttpAnswer, Failure> {
         let deadline = self.options.total_timeout.map(|timeout| Instant::now() + timeout);
-        let limits = TimeLimits { per_step: self.request_timeout(), deadline };
+        let limits = TimeLimits { per_step: self.request_timeout(), deadline, should_leave: None };
         let (base, host) = (endpoint.base(), endpoint.authority());
         let request = format!("GET {base}{path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
         let exchanged = self
@@ -411,7 +560,7 @@ impl Client {
         &mut self,
         endpoint: &Endpoint,
         call: &ApiCall<'_>,
-        limits: TimeLimits,
+        limits: TimeLimits<'_>,
     ) -> Result<HttpAnswer, ExchangeError> {
         if !self.may_have_password(endpoint) {
             return Err(password_withheld(endpoint, "without TLS, which other endpoints have"));
@@ -443,7 +592,7 @@ impl Client {
         endpoint: &Endpoint,
         target: &str,
         call: &ApiCall<'_>,
-        limits: TimeLimits,
+        limits: TimeLimits<'_>,
     ) -> Result<HttpAnswer, ExchangeError> {
         let request = self.request(endpoint, target, call);
         if let Some(trace) = &mut self.trace {
@@ -455,11 +604,7 @@ impl Client {
             trace(&format!("curl -X {} {origin}{target}{body}", call.method));
         }
         loop {
-            let kept = self.connection.take().filter(|c| c.endpoint() == endpoint);
-            let mut connection = match kept {
-                Some(connection) => connection,
-                None => self.open(endpoint, limits)?,
-            };
+            let mut connection = self.connect(endpoint, limits)?;
             let reused = connection.reused();
             match connection.exchange(&request, call.reader, limits) {
                 Ok((answer, keeps)) => {
@@ -542,6 +687,8 @@ pub struct Watch<'a> {
     recursive: bool,
     /// The `waitIndex` of the next request. 0: none, so that the server waits for a new event.
     next: u64,
+    /// Whether `next` is from a request that ended without an event, and not from the caller or an event.
+    is_next_inferred: bool,
 }
 
 impl Watch<'_> {
@@ -557,11 +704,23 @@ impl Watch<'_> {
             }
             let target = target(&self.key, &query);
             let call = ApiCall { waits: true, ..ApiCall::get(&target) };
-            let answer = self.client.call(&call)?;
+            let answer = self.client.call_watch(&call)?;
+            // The time limit of the server has passed, or the client has left the member, which may have missed events.
             if answer.status == 200 && answer.body.is_empty() {
-                continue; // The server has a time limit for watches.
+                if self.next == 0 && answer.etcd_index != 0 {
+                    (self.next, self.is_next_inferred) = (answer.etcd_index.saturating_add(1), true);
+                }
+                continue;
             }
-            let response = self.client.parse_keys_answer(&answer)?;
+
+            let response = match self.client.parse_keys_answer(&answer) {
+                Err(ClientError::Api(error)) if error.error_code == INDEX_CLEARED && self.is_next_inferred => {
+                    self.next = 0;
+                    continue;
+                }
+                response => response?,
+            };
+            self.is_next_inferred = false;
             self.next = response.node.as_ref().map_or(0, |n| n.modified_index).saturating_add(1);
             return Ok(response);
         }

@@ -6,8 +6,9 @@ use std::io::{self, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
 use std::time::{Duration, Instant};
 
+use ringd_failover::CHECK_INTERVAL;
 use rustix::net::sockopt::{Timeout, set_socket_timeout};
-use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType, connect, socket_with};
+use rustix::net::{AddressFamily, RecvFlags, SocketAddrUnix, SocketFlags, SocketType, connect, recv, socket_with};
 
 use crate::endpoint::Endpoint;
 use crate::error::{Failure, Said, reason};
@@ -24,12 +25,15 @@ const READ_BYTES: usize = 16 * 1024;
 const FIRST_LINE_BYTES_MAX: usize = 80;
 
 /// Time limits for one call.
-#[derive(Clone, Copy, Debug)]
-pub struct TimeLimits {
+#[derive(Clone, Copy, Default)]
+pub struct TimeLimits<'a> {
     /// For each system call that sends a request or receives the head of an answer. `None`: no limit except `deadline`.
     pub per_step: Option<Duration>,
     /// When the call must end, with all its attempts.
     pub deadline: Option<Instant>,
+    /// For a watch, which has no other limits. It is called after each [`CHECK_INTERVAL`] without data. If it returns true, the
+    /// watch ends with an empty answer, as it does after the time limit of a server.
+    pub should_leave: Option<&'a dyn Fn() -> bool>,
 }
 
 #[derive(Debug)]
@@ -75,13 +79,16 @@ enum Socket {
 }
 
 impl Socket {
-    /// Sets the time limit of each system call. With TLS, receiving can also send something.
-    fn set_timeout(&self, timeout: Option<Duration>) -> io::Result<()> {
-        let socket = match self {
+    fn inner(&self) -> &TcpStream {
+        match self {
             Socket::Plain(socket) => socket,
             Socket::Secure(stream) => &stream.sock,
-        };
-        set_timeout(socket, timeout)
+        }
+    }
+
+    /// Sets the time limit of each system call. With TLS, receiving can also send something.
+    fn set_timeout(&self, timeout: Option<Duration>) -> io::Result<()> {
+        set_timeout(self.inner(), timeout)
     }
 
     /// Whether TLS has buffered data that isn't sent yet.
@@ -139,6 +146,8 @@ pub struct HttpConnection {
     pending: Vec<u8>,
     /// Whether an answer was received on this connection.
     reused: bool,
+    /// Whether [`TimeLimits::should_leave`] has ended an exchange.
+    is_left: bool,
 }
 
 enum BodyLength {
@@ -187,7 +196,7 @@ fn is_timeout(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut)
 }
 
-impl TimeLimits {
+impl TimeLimits<'_> {
     /// The time limit for the next step. Fails if the deadline has passed.
     fn remaining(&self, per_step: Option<Duration>) -> Result<Option<Duration>, ExchangeError> {
         let until_deadline = self.deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
@@ -204,7 +213,7 @@ fn tls_handshake(
     tls: &Tls,
     (socket, ends): (TcpStream, &str),
     step_timeout: Duration,
-    limits: TimeLimits,
+    limits: TimeLimits<'_>,
 ) -> Result<TlsStream, ExchangeError> {
     let failed = |failure| ExchangeError::Failed { failure, may_have_acted: false };
     let broken = |why: String| failed(Failure::Broken { endpoint: endpoint.to_string(), why });
@@ -236,7 +245,7 @@ impl HttpConnection {
         tls: &Tls,
         prepare_socket: fn(&TcpStream),
         connect_timeout: Duration,
-        limits: TimeLimits,
+        limits: TimeLimits<'_>,
     ) -> Result<HttpConnection, ExchangeError> {
         let failed = |failure| ExchangeError::Failed { failure, may_have_acted: false };
         let is_secure = match endpoint.scheme.as_str() {
@@ -255,7 +264,14 @@ impl HttpConnection {
             } else {
                 Socket::Plain(socket)
             };
-            Ok(HttpConnection { stream, endpoint: endpoint.clone(), ends, pending: Vec::new(), reused: false })
+            Ok(HttpConnection {
+                stream,
+                endpoint: endpoint.clone(),
+                ends,
+                pending: Vec::new(),
+                reused: false,
+                is_left: false,
+            })
         };
         let refused = |address: String, e: &io::Error| {
             failed(if is_timeout(e) {
@@ -305,17 +321,26 @@ impl HttpConnection {
         self.reused
     }
 
+    /// Whether an idle connection is still open. Servers send nothing without a request, except to close the connection.
+    pub fn is_open(&self) -> bool {
+        let received = recv(self.stream.inner(), &mut [0_u8; 1], RecvFlags::PEEK | RecvFlags::DONTWAIT);
+        received.is_err_and(|error| error == rustix::io::Errno::AGAIN)
+    }
+
     /// Sends a complete request and reads the answer. The returned flag tells whether the connection can be used again.
     /// `reader` receives the chunks of an answer with status 200.
     pub fn exchange(
         &mut self,
         request: &[u8],
         reader: Option<&PartReader<'_>>,
-        limits: TimeLimits,
+        limits: TimeLimits<'_>,
     ) -> Result<(HttpAnswer, bool), ExchangeError> {
         self.pending.clear();
         let head = match self.send(request, limits) {
-            Ok(()) => self.read_head(limits)?,
+            Ok(()) => match self.read_head(limits) {
+                Err(_) if self.is_left => return Ok((self.empty_answer(0), false)),
+                head => head?,
+            },
             // A server that closes the connection early may have sent the reason, such as a too large request.
             Err(e) if is_lost(&e) => {
                 let head = self.read_head(limits).map_err(|_| self.io_error("write", &e))?;
@@ -330,14 +355,22 @@ impl HttpConnection {
         };
         let mut body = Vec::new();
         let reader = reader.filter(|_| head.status == 200);
-        let keeps = self.read_body(&head.body_length, &mut body, reader, limits)? && !head.closes;
+        let keeps = match self.read_body(&head.body_length, &mut body, reader, limits) {
+            Err(_) if self.is_left => return Ok((self.empty_answer(head.etcd_index), false)),
+            keeps => keeps? && !head.closes,
+        };
         self.reused = true;
         let AnswerHead { status, etcd_index, reason, location, .. } = head;
         Ok((HttpAnswer { endpoint: self.endpoint.to_string(), status, etcd_index, reason, location, body }, keeps))
     }
 
+    fn empty_answer(&self, etcd_index: u64) -> HttpAnswer {
+        let endpoint = self.endpoint.to_string();
+        HttpAnswer { endpoint, status: 200, etcd_index, reason: None, location: None, body: Vec::new() }
+    }
+
     /// Sends a request. If the deadline passes, the error is a timeout.
-    fn send(&mut self, mut request: &[u8], limits: TimeLimits) -> io::Result<()> {
+    fn send(&mut self, mut request: &[u8], limits: TimeLimits<'_>) -> io::Result<()> {
         while !request.is_empty() || self.stream.wants_write() {
             let timeout = limits.remaining(limits.per_step).map_err(|_| io::ErrorKind::TimedOut)?;
             self.stream.set_timeout(timeout)?;
@@ -368,7 +401,7 @@ impl HttpConnection {
     }
 
     /// Reads more bytes into `pending`. Returns 0 at the end of the stream.
-    fn fill(&mut self, per_step: Option<Duration>, limits: TimeLimits) -> Result<usize, ExchangeError> {
+    fn fill(&mut self, per_step: Option<Duration>, limits: TimeLimits<'_>) -> Result<usize, ExchangeError> {
         let start = self.pending.len();
         self.pending.resize(start + READ_BYTES, 0);
         let received = self.receive(start, per_step, limits);
@@ -381,10 +414,10 @@ impl HttpConnection {
         &mut self,
         start: usize,
         per_step: Option<Duration>,
-        limits: TimeLimits,
+        limits: TimeLimits<'_>,
     ) -> Result<usize, ExchangeError> {
         loop {
-            let timeout = limits.remaining(per_step)?;
+            let timeout = limits.remaining(per_step.or(limits.should_leave.map(|_| CHECK_INTERVAL)))?;
             self.stream.set_timeout(timeout).map_err(|e| self.io_error("read", &e))?;
             match self.stream.receive_step(&mut self.pending[start..]) {
                 Ok(Some(received)) => return Ok(received),
@@ -393,6 +426,11 @@ impl HttpConnection {
                 Err(e) => {
                     if is_timeout(&e) {
                         limits.remaining(None)?;
+                        match limits.should_leave.map(|should_leave| should_leave()) {
+                            Some(false) => continue,
+                            Some(true) => self.is_left = true,
+                            None => {}
+                        }
                     }
                     return Err(self.io_error("read", &e));
                 }
@@ -400,14 +438,14 @@ impl HttpConnection {
         }
     }
 
-    fn fill_or_fail(&mut self, per_step: Option<Duration>, limits: TimeLimits) -> Result<(), ExchangeError> {
+    fn fill_or_fail(&mut self, per_step: Option<Duration>, limits: TimeLimits<'_>) -> Result<(), ExchangeError> {
         match self.fill(per_step, limits)? {
             0 => Err(self.invalid_answer("unexpected EOF")),
             _ => Ok(()),
         }
     }
 
-    fn read_head(&mut self, limits: TimeLimits) -> Result<AnswerHead, ExchangeError> {
+    fn read_head(&mut self, limits: TimeLimits<'_>) -> Result<AnswerHead, ExchangeError> {
         loop {
             let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
             let mut parsed = httparse::Response::new(&mut headers);
@@ -472,7 +510,7 @@ impl HttpConnection {
         body_length: &BodyLength,
         body: &mut Vec<u8>,
         reader: Option<&PartReader<'_>>,
-        limits: TimeLimits,
+        limits: TimeLimits<'_>,
     ) -> Result<bool, ExchangeError> {
         match *body_length {
             BodyLength::Known(length) => self.read_exact(length, body, limits).map(|()| true),
@@ -504,7 +542,12 @@ impl HttpConnection {
         }
     }
 
-    fn read_exact(&mut self, mut length: usize, body: &mut Vec<u8>, limits: TimeLimits) -> Result<(), ExchangeError> {
+    fn read_exact(
+        &mut self,
+        mut length: usize,
+        body: &mut Vec<u8>,
+        limits: TimeLimits<'_>,
+    ) -> Result<(), ExchangeError> {
         if length > BODY_BYTES_MAX - body.len().min(BODY_BYTES_MAX) {
             return Err(self.invalid_answer("the answer is too large"));
         }
@@ -519,7 +562,7 @@ impl HttpConnection {
         Ok(())
     }
 
-    fn read_line(&mut self, limits: TimeLimits) -> Result<String, ExchangeError> {
+    fn read_line(&mut self, limits: TimeLimits<'_>) -> Result<String, ExchangeError> {
         loop {
             if let Some(end) = self.pending.windows(2).position(|w| w == b"\r\n") {
                 let line = String::from_utf8_lossy(&self.pending[..end]).into_owned();

@@ -4,7 +4,7 @@
 //! - Calls end by their deadline, unless the lookup of a host name takes longer. Watches and searches in the history have no
 //!   deadline.
 //! - Invalid answers become errors. They never cause a panic.
-//! - A write that may have reached a server isn't sent to a second one, unless repeating it is harmless.
+//! - A write that may have reached a server isn't sent to a second one, unless it only renews a lock.
 
 mod auth;
 mod client;

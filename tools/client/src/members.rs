@@ -162,7 +162,7 @@ impl Client {
     /// Removes a member permanently. Succeeds if the member was removed before.
     pub fn remove_member(&mut self, id: &str) -> Result<(), ClientError> {
         let target = format!("{MEMBERS}/{}", crate::encode::escape_path(id));
-        let call = ApiCall { method: "DELETE", ..ApiCall::get(&target) };
+        let call = ApiCall { method: "DELETE", repeatable: false, ..ApiCall::get(&target) };
         let answer = self.call(&call)?;
         match answer.status {
             204 | 410 => Ok(()),
@@ -173,7 +173,7 @@ impl Client {
     /// Changes the peer URLs of a member.
     pub fn update_member(&mut self, id: &str, urls: &[String]) -> Result<(), ClientError> {
         let target = format!("{MEMBERS}/{}", crate::encode::escape_path(id));
-        let call = ApiCall { method: "PUT", body: peer_urls(urls), ..ApiCall::get(&target) };
+        let call = ApiCall { method: "PUT", body: peer_urls(urls), repeatable: false, ..ApiCall::get(&target) };
         let answer = self.call(&call)?;
         match answer.status {
             204 => Ok(()),

@@ -128,6 +128,28 @@ fn a_conditional_write_that_may_have_arrived_is_not_repeated() {
 }
 
 #[test]
+fn other_writes_are_only_repeated_after_a_rejection() {
+    let writes: [fn(&mut Client) -> bool; 3] = [
+        |client| client.set("/a", "1", &SetOptions::default()).is_ok(),
+        |client| client.set("/a", "", &SetOptions::default()).is_ok(),
+        |client| client.remove_member("1").is_ok(),
+    ];
+    let failed = |cause| {
+        let body = format!(r#"{{"errorCode":300,"message":"Raft Internal Error","cause":"etcdserver: {cause}"}}"#);
+        answer(format!("HTTP/1.1 500 X\r\nContent-Length: {}\r\n\r\n{body}", body.len()))
+    };
+    for write in writes {
+        for (reaction, repetitions) in
+            [(Reaction::Close, 0), (failed("request timed out"), 0), (failed("no leader"), 1)]
+        {
+            let (first, second) = (ScriptedServer::start(vec![reaction]), ScriptedServer::start(vec![Reaction::Close]));
+            assert!(!write(&mut client(&[&first.endpoint, &second.endpoint])));
+            assert_eq!((first.requests().len(), second.requests().len()), (1, repetitions));
+        }
+    }
+}
+
+#[test]
 fn replacing_a_value_with_itself_is_repeated() {
     let (broken, healthy) =
         (ScriptedServer::start(vec![Reaction::Close]), ScriptedServer::start(vec![Reaction::Answer(GOT)]));
@@ -304,6 +326,16 @@ fn a_watch_continues_after_the_last_event() {
     watch.next_event().expect("an event");
     watch.next_event().expect("another");
     let requests = ["4", "4", "8"].map(|n| format!("GET /v2/keys/a?recursive=true&wait=true&waitIndex={n}"));
+    assert_eq!(server.requests(), requests);
+}
+
+#[test]
+fn a_watch_without_an_index_misses_no_event_between_two_requests() {
+    let empty = "HTTP/1.1 200 OK\r\nX-Etcd-Index: 5\r\nContent-Length: 0\r\n\r\n";
+    let cleared = "HTTP/1.1 400 X\r\nContent-Length: 17\r\n\r\n{\"errorCode\":401}";
+    let server = ScriptedServer::start([empty, cleared, GOT].map(Reaction::Answer).to_vec());
+    client(&[&server.endpoint]).watch("/a", 0, false).next_event().expect("an event");
+    let requests = ["", "&waitIndex=6", ""].map(|index| format!("GET /v2/keys/a?recursive=false&wait=true{index}"));
     assert_eq!(server.requests(), requests);
 }
 

@@ -108,6 +108,7 @@ impl Invocation {
         // `main` runs commands in a thread with a sufficient stack.
         client.accept_deep_trees();
         client.prepare_sockets(keep_alive);
+        client.check_members();
         if self.globals.is_set("debug") {
             client.set_trace(Box::new(|command| output::eprintln(&format!("cURL Command: {command}"))));
         }
