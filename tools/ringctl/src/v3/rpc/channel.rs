@@ -12,6 +12,7 @@ use h2::{Ping, PingPong, RecvStream, SendStream};
 use http::{Request, StatusCode};
 use prost::Message;
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::watch;
 use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
 
@@ -57,8 +58,18 @@ pub struct Channel {
     requests: SendRequest<Bytes>,
     /// `http://HOST:PORT`.
     origin: Rc<str>,
+    state: Rc<ChannelState>,
+}
+
+/// What a connection and its calls share.
+#[derive(Default)]
+struct ChannelState {
     /// Number of open calls.
-    open: Rc<Cell<usize>>,
+    open: Cell<usize>,
+    /// Size of all answers so far.
+    received_bytes: Cell<u64>,
+    /// See [`Channel::leave`].
+    is_left: watch::Sender<bool>,
 }
 
 impl Channel {
@@ -76,9 +87,9 @@ impl Channel {
         builder.initial_window_size(WINDOW_BYTES).initial_connection_window_size(WINDOW_BYTES).enable_push(false);
         let (requests, mut connection) =
             builder.handshake(socket).await.map_err(|error| RpcError::not_connected(error.to_string()))?;
-        let open = Rc::new(Cell::new(0));
+        let state = Rc::<ChannelState>::default();
         let pings = connection.ping_pong().expect("only the first call returns None");
-        let silent = server_is_silent(pings, keep_alive, open.clone());
+        let silent = server_is_silent(pings, keep_alive, state.clone());
         spawn_local(async move {
             // If the connection fails, each call gets its own error.
             tokio::select! {
@@ -86,11 +97,33 @@ impl Channel {
                 () = silent => {}
             }
         });
-        Ok(Channel { limits, requests, origin: origin.into(), open })
+        Ok(Channel { limits, requests, origin: origin.into(), state })
     }
 
-    /// Begins a call of `path`.
-    pub async fn begin(&self, path: &str, metadata: &[(&'static str, &str)]) -> Result<GrpcStream, RpcError> {
+    pub fn is_same(&self, other: &Channel) -> bool {
+        Rc::ptr_eq(&self.state, &other.state)
+    }
+
+    pub fn has_calls(&self) -> bool {
+        self.state.open.get() > 0
+    }
+
+    pub fn received_bytes(&self) -> u64 {
+        self.state.received_bytes.get()
+    }
+
+    /// Ends the calls that can move to another member with [`RpcError::member_left`].
+    pub fn leave(&self) {
+        self.state.is_left.send_replace(true);
+    }
+
+    /// Begins a call of `path`. For `can_move`, see [`Channel::leave`].
+    pub async fn begin(
+        &self,
+        path: &str,
+        metadata: &[(&'static str, &str)],
+        can_move: bool,
+    ) -> Result<GrpcStream, RpcError> {
         let mut request = Request::post(format!("{}{path}", self.origin))
             .header("content-type", "application/grpc")
             .header("te", "trailers")
@@ -103,17 +136,17 @@ impl Channel {
         let ready = self.requests.clone().ready().await;
         let mut requests = ready.map_err(|error| RpcError::not_connected(error.to_string()))?;
         let (answer, out) = requests.send_request(request, false)?;
-        self.open.set(self.open.get() + 1);
+        self.state.open.set(self.state.open.get() + 1);
         let (answer, pending) = (GrpcAnswer::Head(answer), BytesMut::new());
-        Ok(GrpcStream { limits: self.limits, out, answer, pending, open: self.open.clone() })
+        Ok(GrpcStream { limits: self.limits, out, answer, pending, can_move, state: self.state.clone() })
     }
 }
 
 /// Ends when the server doesn't answer a ping while calls are open.
-async fn server_is_silent(mut pings: PingPong, keep_alive: PingTimes, open: Rc<Cell<usize>>) {
+async fn server_is_silent(mut pings: PingPong, keep_alive: PingTimes, state: Rc<ChannelState>) {
     loop {
         sleep(keep_alive.interval.max(PING_INTERVAL_MIN)).await;
-        if open.get() > 0 && !matches!(timeout(keep_alive.timeout, pings.ping(Ping::opaque())).await, Ok(Ok(_))) {
+        if state.open.get() > 0 && !matches!(timeout(keep_alive.timeout, pings.ping(Ping::opaque())).await, Ok(Ok(_))) {
             return;
         }
     }
@@ -132,12 +165,13 @@ pub struct GrpcStream {
     answer: GrpcAnswer,
     /// Received bytes that [`GrpcStream::next`] has not returned yet.
     pending: BytesMut,
-    open: Rc<Cell<usize>>,
+    can_move: bool,
+    state: Rc<ChannelState>,
 }
 
 impl Drop for GrpcStream {
     fn drop(&mut self) {
-        self.open.set(self.open.get() - 1);
+        self.state.open.set(self.state.open.get() - 1);
     }
 }
 
@@ -172,6 +206,15 @@ impl GrpcStream {
 
     /// The next message of the server. `None` if the call has ended successfully.
     pub async fn next(&mut self) -> Result<Option<Bytes>, RpcError> {
+        let (mut is_left, can_move) = (self.state.is_left.subscribe(), self.can_move);
+        tokio::select! {
+            biased;
+            message = self.receive() => message,
+            _ = is_left.wait_for(|is_left| *is_left), if can_move => Err(RpcError::member_left()),
+        }
+    }
+
+    async fn receive(&mut self) -> Result<Option<Bytes>, RpcError> {
         loop {
             if let Some(message) = take_message(&mut self.pending, self.limits.answer)? {
                 return Ok(Some(message));
@@ -196,6 +239,7 @@ impl GrpcStream {
                     };
                     let chunk = chunk?;
                     body.flow_control().release_capacity(chunk.len())?;
+                    self.state.received_bytes.update(|bytes| bytes + chunk.len() as u64);
                     self.pending.extend_from_slice(&chunk);
                 }
             }

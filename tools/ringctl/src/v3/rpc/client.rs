@@ -1,30 +1,26 @@
 //! Sends calls to the endpoints of a cluster until one answers.
 //!
-//! - Endpoints are tried in order, beginning with the one in use.
+//! - [`Members`] chooses the endpoint.
 //! - Reads and other repeatable calls are tried until their time limit.
-//! - Other calls aren't repeated if a server may have received them.
+//! - Other calls aren't repeated if a server may have processed them.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::future::poll_fn;
-use std::io;
 use std::pin::Pin;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
-use ringd_client::{Endpoint, Tls};
+use ringd_failover::Health;
 use ringd_messages::{AuthenticateRequest, AuthenticateResponse, Method, ResponseHeader};
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpStream, UnixStream};
 use tokio::time::{sleep, timeout};
-use tokio_rustls::TlsConnector;
-use tokio_rustls::rustls::pki_types::ServerName;
 
-use super::channel::{Channel, GrpcStream, MessageLimits, PingTimes, decode};
+use super::channel::{GrpcStream, decode};
+use super::dial::{GrpcEndpoint, RpcSettings};
 use super::error::RpcError;
+use super::members::{Connection, Members, NEEDS_LEADER};
 use crate::output;
 
 /// Pause between two attempts. It doubles each time, up to [`BACKOFF_MAX`].
@@ -34,49 +30,12 @@ const BACKOFF_MAX: Duration = Duration::from_secs(1);
 /// If an endpoint doesn't answer a small request in this time, the next one gets the request as well.
 const NEXT_ENDPOINT_DELAY: Duration = Duration::from_secs(1);
 
-/// An endpoint as it was given, and its parsed form.
-#[derive(Clone, Debug)]
-pub struct GrpcEndpoint {
-    pub name: String,
-    pub url: Endpoint,
-    /// Whether it uses TLS.
-    pub is_secure: bool,
-}
-
-/// How to connect to a cluster.
-#[derive(Clone)]
-pub struct RpcSettings {
-    pub endpoints: Vec<GrpcEndpoint>,
-    /// Time limit for one connection attempt.
-    pub dial_timeout: Duration,
-    /// Time limit for one call with all attempts. It doesn't apply to watches, snapshots, waiting for a lock, or the
-    /// repeated renewal of a lease.
-    pub call_timeout: Duration,
-    pub keep_alive_time: Duration,
-    pub keep_alive_timeout: Duration,
-    pub login: Option<(String, String)>,
-    /// A token that was created elsewhere, instead of a login.
-    pub token: Option<String>,
-    pub limits: MessageLimits,
-    /// For endpoints with TLS. An error is reported when such an endpoint is used.
-    pub tls: Result<TlsConnector, String>,
-    /// The certificates in `tls`, for [`RpcSettings::http_client`].
-    pub certificates: Tls,
-    /// The name in the certificates of the servers, if this isn't the host name.
-    pub server_name: Option<String>,
-    /// Whether to print the endpoint of each call.
-    pub debug: bool,
-}
-
 /// A client for a cluster, with one connection. Clones share it.
 #[derive(Clone)]
 pub struct RpcClient(Rc<SharedClient>);
 
 struct SharedClient {
-    settings: RpcSettings,
-    /// Index of the endpoint in use.
-    current: Cell<usize>,
-    channel: RefCell<Option<Channel>>,
+    members: Rc<Members>,
     token: RefCell<Option<String>>,
 }
 
@@ -86,6 +45,12 @@ fn can_repeat(method: Method) -> bool {
     let of_keys = matches!(method, M::Range | M::LeaseKeepAlive | M::LeaseTimeToLive | M::LeaseLeases);
     let of_users = matches!(method, M::UserGet | M::UserList | M::RoleGet | M::RoleList);
     of_keys || of_users || matches!(method, M::MemberList | M::Status | M::Hash | M::HashKv)
+}
+
+/// Whether a call never succeeds at a member without a leader.
+fn needs_leader(method: Method) -> bool {
+    use Method as M;
+    matches!(method, M::Put | M::DeleteRange | M::Compact | M::LeaseGrant | M::LeaseRevoke)
 }
 
 /// The revision in the header of an answer.
@@ -111,25 +76,25 @@ impl Backoff {
 
 impl RpcClient {
     pub fn new(settings: RpcSettings) -> RpcClient {
-        let (current, channel, token) = (Cell::new(0), RefCell::new(None), RefCell::new(settings.token.clone()));
-        RpcClient(Rc::new(SharedClient { settings, current, channel, token }))
+        let token = RefCell::new(settings.token.clone());
+        RpcClient(Rc::new(SharedClient { members: Members::new(settings), token }))
     }
 
     pub fn settings(&self) -> &RpcSettings {
-        &self.0.settings
+        &self.0.members.settings
     }
 
     /// A client for other endpoints, with the same settings and login, and its own connection.
     #[must_use]
     pub fn with_endpoints(&self, endpoints: Vec<GrpcEndpoint>) -> RpcClient {
-        RpcClient::new(RpcSettings { endpoints, ..self.0.settings.clone() }).with_token_of(self)
+        RpcClient::new(RpcSettings { endpoints, ..self.settings().clone() }).with_token_of(self)
     }
 
     /// A client for an endpoint that a member has published. If one of this client's endpoints is secure and `endpoint`
     /// isn't, the new client has no login and no token, so that neither is sent in plain text.
     #[must_use]
     pub fn at_published(&self, endpoint: GrpcEndpoint) -> RpcClient {
-        let settings = &self.0.settings;
+        let settings = self.settings();
         let is_exposed = !endpoint.url.is_secure() && settings.endpoints.iter().any(|given| given.url.is_secure());
         if !is_exposed || self.0.token.borrow().is_none() && settings.login.is_none() {
             return self.with_endpoints(vec![endpoint]);
@@ -141,7 +106,7 @@ impl RpcClient {
     /// A client with another time limit for calls.
     #[must_use]
     pub fn with_timeout(&self, call_timeout: Duration) -> RpcClient {
-        let settings = RpcSettings { call_timeout, ..self.0.settings.clone() };
+        let settings = RpcSettings { call_timeout, ..self.settings().clone() };
         RpcClient::new(settings).with_token_of(self)
     }
 
@@ -157,7 +122,7 @@ impl RpcClient {
 
     /// Logs in if a user is given and authentication is enabled.
     pub async fn log_in(&self) -> Result<(), RpcError> {
-        let limit = Some(self.0.settings.call_timeout);
+        let limit = Some(self.settings().call_timeout);
         self.log_in_with(async |request| self.call_any(Method::Authenticate, request, limit).await).await
     }
 
@@ -170,7 +135,7 @@ impl RpcClient {
         &self,
         send: impl AsyncFnOnce(&AuthenticateRequest) -> Result<AuthenticateResponse, RpcError>,
     ) -> Result<(), RpcError> {
-        let Some((name, password)) = self.0.settings.login.clone() else { return Ok(()) };
+        let Some((name, password)) = self.settings().login.clone() else { return Ok(()) };
         // Until there is a new token, other calls use the old one.
         let token = match send(&AuthenticateRequest { name, password }).await {
             Ok(answer) => Some(answer.token),
@@ -188,8 +153,8 @@ impl RpcClient {
 
     /// Like [`RpcClient::call`], but fails as soon as no endpoint can be reached, or one has failed.
     pub async fn call_once<A: Message + Default>(&self, method: Method, request: &impl Message) -> Result<A, RpcError> {
-        let (message, limit) = (request.encode_to_vec(), Some(self.0.settings.call_timeout));
-        decode(with_limit(limit, self.exchange(method, &message), &RefCell::default()).await?)
+        let (message, limit) = (request.encode_to_vec(), Some(self.settings().call_timeout));
+        decode(with_limit(limit, self.exchange(method, &message, false), &RefCell::default()).await?)
     }
 
     /// Like [`RpcClient::call`], but repeats the call after temporary errors, whatever its method is.
@@ -215,7 +180,7 @@ impl RpcClient {
             let mut running: Vec<Pin<Box<dyn Future<Output = _>>>> = Vec::new();
             loop {
                 // One attempt more than there are endpoints, because a single endpoint may answer on a new connection.
-                if running.len() <= self.0.settings.endpoints.len() {
+                if running.len() <= self.settings().endpoints.len() {
                     running.push(Box::pin(self.attempt(method, &message, true, &errors)));
                 }
                 let first = poll_fn(|context| {
@@ -224,7 +189,7 @@ impl RpcClient {
                 });
                 match timeout(NEXT_ENDPOINT_DELAY, first).await {
                     Ok(outcome) => return outcome,
-                    Err(_) => self.use_next_endpoint(self.0.current.get()),
+                    Err(_) => self.leave_member(Health::Silent),
                 }
             }
         };
@@ -238,7 +203,7 @@ impl RpcClient {
         is_repeatable: bool,
     ) -> Result<A, RpcError> {
         let (message, errors) = (request.encode_to_vec(), RefCell::default());
-        let limit = Some(self.0.settings.call_timeout);
+        let limit = Some(self.settings().call_timeout);
         decode(with_limit(limit, self.attempt(method, &message, is_repeatable, &errors), &errors).await?)
     }
 
@@ -252,11 +217,11 @@ impl RpcClient {
     ) -> Result<Bytes, RpcError> {
         let (mut backoff, mut has_new_login) = (Backoff::default(), false);
         loop {
-            let error = match self.exchange(method, message).await {
+            let error = match self.exchange(method, message, is_repeatable).await {
                 Ok(answer) => return Ok(answer),
                 Err(error) => error,
             };
-            if error.is_token_error() && !has_new_login && self.0.settings.login.is_some() {
+            if error.is_token_error() && !has_new_login && self.settings().login.is_some() {
                 has_new_login = true;
                 // A cluster without a leader issues no tokens. The caller can limit the time for this loop.
                 while let Err(error) = Box::pin(self.log_in()).await {
@@ -266,7 +231,8 @@ impl RpcClient {
                 }
                 continue;
             }
-            if !(error.is_unprocessed() || is_repeatable && error.is_temporary()) {
+            let is_for_another_member = error.is_no_leader() && self.0.members.has_choice();
+            if !(error.is_unprocessed() || is_for_another_member || is_repeatable && error.is_temporary()) {
                 return Err(error);
             }
             let text = error.to_string();
@@ -277,9 +243,18 @@ impl RpcClient {
         }
     }
 
-    async fn exchange(&self, method: Method, message: &[u8]) -> Result<Bytes, RpcError> {
-        let mut stream = self.open_stream(method, &[]).await.inspect_err(|error| self.note_error(error))?;
-        let endpoint = self.0.current.get();
+    /// Sends a call once. If it `can_move`, it fails when the client leaves the member.
+    async fn exchange(&self, method: Method, message: &[u8], can_move: bool) -> Result<Bytes, RpcError> {
+        // A member that has lost its leader then rejects the call, which can therefore go to another one. If no member has a
+        // leader, calls that may work without one get their chance.
+        let members = &self.0.members;
+        let metadata = |connection: &Connection| {
+            let is_wanted = members.has_choice() && (members.is_serving(connection) || needs_leader(method));
+            if is_wanted { NEEDS_LEADER } else { &[] }
+        };
+        let begun = self.begin(method, metadata, can_move).await;
+        let (connection, mut stream) = begun.inspect_err(|error| self.note_error(error))?;
+
         let answer = async {
             stream.send(message, true).await?;
             let answer = stream.next().await?;
@@ -288,35 +263,57 @@ impl RpcClient {
             answer.ok_or_else(|| RpcError::unexpected_answer("the call ended without an answer"))
         };
         let answer = answer.await;
-        if answer.as_ref().is_err_and(RpcError::is_temporary) {
-            self.use_next_endpoint(endpoint);
+        if let Some(health) = answer.as_ref().err().and_then(RpcError::health) {
+            members.failed(&connection, health);
         }
         answer
     }
 
-    /// Begins a call, at the endpoint in use or at the next one that can be reached.
+    /// Begins a call at the best member. Except for a snapshot, the call fails with a temporary error when the client leaves
+    /// the member.
     pub async fn open_stream(&self, method: Method, metadata: &[(&'static str, &str)]) -> Result<GrpcStream, RpcError> {
-        let token = self.0.token.borrow().clone();
-        let token = token.as_deref().filter(|_| method != Method::Authenticate).map(|token| ("token", token));
-        let metadata: Vec<_> = metadata.iter().copied().chain(token).collect();
-        let connected = self.0.channel.borrow().clone();
-        if let Some(channel) = connected
-            && let Ok(stream) = channel.begin(method.path(), &metadata).await
-        {
-            self.print_call(method);
-            return Ok(stream);
-        }
-        let channel = self.connect().await?;
-        self.print_call(method);
-        channel.begin(method.path(), &metadata).await
+        Ok(self.begin(method, |_| metadata, method != Method::Snapshot).await?.1)
     }
 
-    /// Prints a call and its endpoint with `--debug`.
-    fn print_call(&self, method: Method) {
-        if self.0.settings.debug {
-            let name = &self.0.settings.endpoints[self.0.current.get()].name;
-            output::eprintln(&format!("{} at {name}", method.path()));
+    async fn begin<'a>(
+        &self,
+        method: Method,
+        metadata: impl Fn(&Connection) -> &'a [(&'static str, &'a str)],
+        can_move: bool,
+    ) -> Result<(Connection, GrpcStream), RpcError> {
+        let token = self.token().filter(|_| method != Method::Authenticate);
+        let begin_on = async |connection: Connection| {
+            let token = token.as_deref().map(|token| ("token", token));
+            let metadata: Vec<_> = metadata(&connection).iter().copied().chain(token).collect();
+            let stream = connection.channel.begin(method.path(), &metadata, can_move).await?;
+            if self.settings().debug {
+                let name = &self.settings().endpoints[connection.endpoint].name;
+                output::eprintln(&format!("{} at {name}", method.path()));
+            }
+            Ok::<_, RpcError>((connection, stream))
+        };
+
+        if let Some(connection) = self.0.members.in_use()
+            && let Ok(begun) = begin_on(connection).await
+        {
+            return Ok(begun);
         }
+        begin_on(self.0.members.connect().await?).await
+    }
+
+    /// The endpoint to which the client is connected.
+    pub fn endpoint_in_use(&self) -> Option<&GrpcEndpoint> {
+        self.0.members.in_use().map(|connection| &self.settings().endpoints[connection.endpoint])
+    }
+
+    /// Returns the endpoint for the next call, and its health. This takes at most the time limit of a call.
+    pub async fn check(&self) -> Result<(&GrpcEndpoint, Health), RpcError> {
+        let connection = match self.0.members.in_use() {
+            Some(connection) => connection,
+            None => self.0.members.connect().await?,
+        };
+        let health = connection.check(self.settings().call_timeout).await;
+        Ok((&self.settings().endpoints[connection.endpoint], health))
     }
 
     /// Prepares another attempt after an error of a stream: at another endpoint, or with a new login.
@@ -333,38 +330,17 @@ impl RpcClient {
         if is_login_over { self.log_in().await } else { Ok(()) }
     }
 
-    /// If the error may be temporary, the next call goes to the next endpoint.
+    /// If the error may be temporary, the next call prefers another endpoint.
     pub fn note_error(&self, error: &RpcError) {
-        if error.is_temporary() && self.0.channel.borrow().is_some() {
-            self.use_next_endpoint(self.0.current.get());
+        if let Some(health) = error.health() {
+            self.leave_member(health);
         }
     }
 
-    /// Switches to the endpoint after `endpoint`, unless another call has switched away from `endpoint` already.
-    fn use_next_endpoint(&self, endpoint: usize) {
-        if self.0.current.get() == endpoint {
-            self.0.channel.take();
-            self.0.current.set((endpoint + 1) % self.0.settings.endpoints.len());
+    fn leave_member(&self, health: Health) {
+        if let Some(connection) = self.0.members.in_use() {
+            self.0.members.failed(&connection, health);
         }
-    }
-
-    async fn connect(&self) -> Result<Channel, RpcError> {
-        let settings = &self.0.settings;
-        let (mut failures, first) = (Vec::new(), self.0.current.get());
-        for step in 0..settings.endpoints.len() {
-            let at = (first + step) % settings.endpoints.len();
-            let endpoint = &settings.endpoints[at];
-            match timeout(settings.dial_timeout, dial(endpoint, settings)).await {
-                Ok(Ok(channel)) => {
-                    self.0.current.set(at);
-                    self.0.channel.replace(Some(channel.clone()));
-                    return Ok(channel);
-                }
-                Ok(Err(error)) => failures.push(format!("{}: {error}", endpoint.name)),
-                Err(_) => failures.push(format!("{}: no connection within {:?}", endpoint.name, settings.dial_timeout)),
-            }
-        }
-        Err(RpcError::not_connected(failures.join("; ")))
     }
 }
 
@@ -378,46 +354,4 @@ async fn with_limit(
         None => attempts.await,
         Some(limit) => timeout(limit, attempts).await.unwrap_or_else(|_| Err(RpcError::Deadline(errors.take()))),
     }
-}
-
-async fn dial(endpoint: &GrpcEndpoint, settings: &RpcSettings) -> Result<Channel, RpcError> {
-    let GrpcEndpoint { url, is_secure, .. } = endpoint;
-    let connect_error = |error: io::Error| RpcError::not_connected(format!("connect: {}", ringd_client::plain(&error)));
-    let name = is_secure.then(|| url.server_name());
-    if let Some(path) = url.socket_path() {
-        let socket = UnixStream::connect(path).await.map_err(connect_error)?;
-        return start(socket, "localhost", name, settings).await;
-    }
-    let socket = TcpStream::connect((url.host.as_str(), url.port)).await.map_err(connect_error)?;
-    // Nagle's algorithm would delay small requests. If it can't be disabled, the connection still works.
-    socket.set_nodelay(true).ok();
-    start(socket, &url.host_port(), name, settings).await
-}
-
-/// Starts HTTP/2 with `host` on `socket`. With TLS, `name` is the one in the server's certificate.
-async fn start<S>(socket: S, host: &str, name: Option<&str>, settings: &RpcSettings) -> Result<Channel, RpcError>
-where
-    S: AsyncRead + AsyncWrite + Unpin + 'static,
-{
-    let keep_alive = PingTimes { interval: settings.keep_alive_time, timeout: settings.keep_alive_timeout };
-    let Some(name) = name else {
-        return Channel::start(socket, &format!("http://{host}"), keep_alive, settings.limits).await;
-    };
-    let tls = settings.tls.as_ref().map_err(|why| RpcError::not_connected(why.clone()))?;
-    let name = settings.server_name.as_deref().unwrap_or(name);
-    let name = ServerName::try_from(name.to_owned())
-        .map_err(|_| RpcError::not_connected(format!("{name:?} is not a host name")))?;
-    let socket = tls.connect(name, socket).await;
-    let socket = socket.map_err(|error| RpcError::not_connected(ringd_client::tls_words(&error)))?;
-    Channel::start(socket, &format!("https://{host}"), keep_alive, settings.limits).await
-}
-
-/// A TLS configuration with these certificates that offers HTTP/2.
-///
-/// # Errors
-/// The certificates can't be used.
-pub fn tls_connector(tls: &Tls) -> Result<TlsConnector, String> {
-    let mut config = (*tls.config()?).clone();
-    config.alpn_protocols = vec![b"h2".to_vec()];
-    Ok(TlsConnector::from(Arc::new(config)))
 }

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use http::HeaderMap;
+use ringd_failover::{Health, NO_LEADER};
 use ringd_messages::CODES;
 
 const OK: &str = "0";
@@ -46,6 +47,11 @@ impl RpcError {
         RpcError::Connection { why: why.into(), may_be_processed: true }
     }
 
+    /// The client has left the member, and already uses another one.
+    pub fn member_left() -> RpcError {
+        RpcError::unexpected_answer("the member can't serve, and another one can")
+    }
+
     /// The message of a request or an answer is larger than the client's limit.
     pub fn too_large(what: &str, bytes: usize, limit: usize) -> RpcError {
         let message = format!("{what} message larger than max ({bytes} vs. {limit})");
@@ -64,6 +70,20 @@ impl RpcError {
             RpcError::Connection { .. } => true,
             RpcError::Deadline(_) => false,
         }
+    }
+
+    /// What the error says about the member in use. `None` if it is no reason to leave the member.
+    pub fn health(&self) -> Option<Health> {
+        match self {
+            _ if !self.is_temporary() || *self == RpcError::member_left() => None,
+            RpcError::Refused { .. } => Some(Health::Unavailable),
+            _ => Some(Health::Unreachable),
+        }
+    }
+
+    /// Whether a member without a leader has rejected the call, which therefore had no effect.
+    pub fn is_no_leader(&self) -> bool {
+        matches!(self, RpcError::Refused { code, message } if *code == UNAVAILABLE && message == NO_LEADER)
     }
 
     /// Whether the connection failed before a server has processed the call.

@@ -7,6 +7,7 @@ use tokio::sync::watch::Receiver;
 use super::channel::GrpcStream;
 use super::client::{Backoff, RpcClient, revision_of};
 use super::error::{INVALID_TOKEN, RpcError};
+use super::members::NEEDS_LEADER;
 
 /// A watch of one key or range.
 pub struct WatchStream {
@@ -63,7 +64,7 @@ impl WatchStream {
             none => {
                 // With this metadata, a member without a leader ends the watch. Otherwise, the watch would stay open
                 // without events.
-                let mut stream = self.client.open_stream(Method::Watch, &[("hasleader", "true")]).await?;
+                let mut stream = self.client.open_stream(Method::Watch, NEEDS_LEADER).await?;
                 stream.send(&message(WatchRequestKind::CreateRequest(self.request.clone())), false).await?;
                 none.insert(stream)
             }
