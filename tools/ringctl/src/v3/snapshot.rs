@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use indicatif::ProgressBar;
-use ringd_messages::{Method, SnapshotResponse};
+use ringd_failover::Health;
+use ringd_messages::{Method, SnapshotResponse, StatusResponse};
 use ringd_storage::bolt_reader::BoltFault;
 use ringd_storage::datadir::{DataDir, DataDirError};
 use ringd_storage::etcd_file::{self, EtcdFault, EtcdFile, EtcdFileError, MissingWrites, Status};
@@ -30,7 +31,7 @@ use sha2::{Digest as _, Sha256};
 use super::bump;
 use super::error::{V3Error, V3Exit, V3Result};
 use super::print::AnswerText;
-use super::rpc::{RpcClient, RpcError};
+use super::rpc::{GrpcEndpoint, RpcClient, RpcError};
 use crate::command::AsyncInvocation;
 use crate::go::format_size;
 use crate::input::list_items;
@@ -39,6 +40,8 @@ use crate::{output, terminal};
 
 /// A snapshot ends with the hash of all bytes before it.
 const HASH_BYTES: usize = 32;
+const BACKUP_ADVICE: &str =
+    "Without a quorum, copy the data on the member's host: ringctl backup --data-dir DIR --backup-dir NEW-DIR";
 
 pub async fn save(call: &AsyncInvocation) -> V3Result {
     let path = PathBuf::from(call.only_argument("snapshot save expects one argument")?);
@@ -54,7 +57,7 @@ pub async fn save_to(client: &RpcClient, path: &Path) -> V3Result {
         let why = format!("could not open {0} (open {0}: {1})", partial.display(), ringd_client::plain(&error));
         V3Error::new(V3Exit::Interrupted, why)
     })?;
-    let mut failures = Vec::new();
+    let (mut failures, mut advice) = (Vec::new(), None);
     for _ in 0..client.settings().endpoints.len() {
         match receive(client, &mut file).await {
             Ok(()) => {
@@ -67,17 +70,31 @@ pub async fn save_to(client: &RpcClient, path: &Path) -> V3Result {
                 client.note_error(&error);
                 failures.push(error.to_string());
             }
-            Err(stop) => {
+            Err(ReceiveError::NotStarted(name)) => {
+                let why = format!(
+                    "the member at {name} serves no clients: it is still starting, or has had no quorum since its start"
+                );
+                // The client has found no better member.
+                if failures.contains(&why) {
+                    break;
+                }
+                client.note_error(&RpcError::not_connected(&why));
+                failures.push(why);
+                advice = Some(BACKUP_ADVICE.to_owned());
+            }
+            Err(ReceiveError::Call(error)) => {
                 remove_partial(&partial);
-                return Err(match stop {
-                    ReceiveError::Call(error) => error.into(),
-                    ReceiveError::File(error) => write_error(&partial, &error),
-                });
+                return Err(error.into());
+            }
+            Err(ReceiveError::File(error)) => {
+                remove_partial(&partial);
+                return Err(write_error(&partial, &error));
             }
         }
     }
     remove_partial(&partial);
     let last = failures.pop().unwrap_or_default();
+    failures.extend(advice);
     Err(V3Error { details: failures, ..V3Error::general(last) })
 }
 
@@ -94,6 +111,8 @@ fn remove_partial(partial: &Path) {
 enum ReceiveError {
     Call(RpcError),
     File(io::Error),
+    /// The member with this endpoint waits for a quorum before it serves its first call.
+    NotStarted(String),
 }
 
 impl From<RpcError> for ReceiveError {
@@ -108,10 +127,28 @@ impl From<io::Error> for ReceiveError {
     }
 }
 
+/// Fails if the member keeps calls waiting, as it does from its start until it has had a quorum. A snapshot has no time limit.
+async fn expect_started(client: &RpcClient) -> Result<(), ReceiveError> {
+    match (client.call_once::<StatusResponse>(Method::Status, &()).await, client.endpoint_in_use()) {
+        // Unlike a paused member, it answers `/health`.
+        (Err(RpcError::Deadline(_)), Some(GrpcEndpoint { name, url, .. }))
+            if client.settings().http_client().health(url) == Ok(false) =>
+        {
+            Err(ReceiveError::NotStarted(name.clone()))
+        }
+        (Err(error), _) if error.is_unprocessed() => Err(error.into()),
+        _ => Ok(()),
+    }
+}
+
 /// Replaces the contents of `file` with a complete snapshot.
 async fn receive(client: &RpcClient, mut file: &mut File) -> Result<(), ReceiveError> {
     io::Seek::rewind(&mut file)?;
     file.set_len(0)?;
+
+    expect_started(client).await?;
+    let (GrpcEndpoint { name, .. }, health) = client.check().await?;
+
     let mut stream = client.open_stream(Method::Snapshot, &[]).await?;
     stream.send(&[], true).await?;
     let (mut hash, mut last, mut bar) = (Sha256::new(), Vec::new(), None::<ProgressBar>);
@@ -128,6 +165,13 @@ async fn receive(client: &RpcClient, mut file: &mut File) -> Result<(), ReceiveE
     bar.iter().for_each(ProgressBar::finish_and_clear);
     if hash.finalize().as_slice() != last {
         return Err(RpcError::unexpected_answer("the snapshot is incomplete: its hash does not match").into());
+    }
+
+    if health == Health::Unavailable {
+        output::eprintln(&format!(
+            "Warning: the member at {name} has no leader, so the snapshot may lack the latest writes. If other members \
+             have a quorum, save a snapshot there."
+        ));
     }
     Ok(())
 }
