@@ -168,7 +168,7 @@ const V3_HINTS: &[(&[&str], &str)] = &[
 
 /// The hint about an error, if there is one.
 pub fn v3_hint(text: &str, details: &[String]) -> Option<&'static str> {
-    if text == "EOF" {
+    if text == "EOF" && details.is_empty() {
         return Some(
             "Standard input ended too early. Each of the three blocks of a transaction ends with an empty line.",
         );

@@ -28,11 +28,15 @@ pub async fn txn(call: &AsyncInvocation) -> V3Result {
     };
     let mut input = std::io::stdin().lock();
     prompt("compares:");
-    let compare = parse_block(&mut input, parse_comparison)?;
+    // Without any input, the error is exactly that of etcdctl.
+    if input.fill_buf().is_ok_and(<[u8]>::is_empty) {
+        return Err(V3Error::new(V3Exit::InvalidInput, "EOF"));
+    }
+    let compare = parse_block(&mut input, "comparisons", parse_comparison)?;
     prompt("success requests (get, put, del):");
-    let success = parse_block(&mut input, |line| parse_operation(call.apis.v3.commands, line))?;
+    let success = parse_block(&mut input, "success requests", |line| parse_operation(call.apis.v3.commands, line))?;
     prompt("failure requests (get, put, del):");
-    let failure = parse_block(&mut input, |line| parse_operation(call.apis.v3.commands, line))?;
+    let failure = parse_block(&mut input, "failure requests", |line| parse_operation(call.apis.v3.commands, line))?;
     drop(input);
     let request = TxnRequest { compare, success, failure };
     let answer: TxnResponse = call.client().await?.call(Method::Txn, &request).await?;
@@ -44,15 +48,23 @@ pub async fn txn(call: &AsyncInvocation) -> V3Result {
     )
 }
 
-/// Parses the lines before an empty one.
-fn parse_block<T>(input: &mut impl BufRead, parse: impl Fn(&str) -> Result<T, V3Error>) -> Result<Vec<T>, V3Error> {
+/// Parses the lines before an empty one. `name` is that of the block, for an error.
+fn parse_block<T>(
+    input: &mut impl BufRead,
+    name: &str,
+    parse: impl Fn(&str) -> Result<T, V3Error>,
+) -> Result<Vec<T>, V3Error> {
     let mut found = Vec::new();
     loop {
         let mut line = Vec::new();
         let length = input.read_until(b'\n', &mut line).map_err(|error| V3Error::new(V3Exit::InvalidInput, error))?;
         // An incomplete transaction must not be sent.
         if length == 0 || !line.ends_with(b"\n") {
-            return Err(V3Error::new(V3Exit::InvalidInput, "EOF"));
+            let advice = format!(
+                "The input ends before the empty line after the {name}, so nothing was sent. A transaction has three blocks: \
+                 comparisons, success requests and failure requests. Each ends with an empty line, also if it has no other line."
+            );
+            return Err(V3Error { details: vec![advice], ..V3Error::new(V3Exit::InvalidInput, "EOF") });
         }
         if matches!(line.as_slice(), [0xff, 0xfe, ..] | [0xfe, 0xff, ..]) {
             return Err(V3Error::new(V3Exit::InvalidInput, "standard input is UTF-16: save it as UTF-8"));
@@ -172,17 +184,18 @@ mod tests {
     #[test]
     fn incomplete_transactions_are_rejected() {
         for text in ["", "a", "a\n", "a\nb"] {
-            let failure = parse_block(&mut text.as_bytes(), |line| Ok(line.to_owned())).expect_err(text);
+            let failure = parse_block(&mut text.as_bytes(), "comparisons", |line| Ok(line.to_owned())).expect_err(text);
             assert_eq!((failure.exit, failure.text.as_deref()), (V3Exit::InvalidInput, Some("EOF")));
+            assert!(failure.details[0].contains("the empty line after the comparisons"), "{failure:?}");
         }
         for text in [" a \nb\n\n", "\u{feff}a\r\n\u{a0}b\r\n\r\n", "a\u{a0}\nb\n \u{a0}\n"] {
             assert_eq!(
-                parse_block(&mut text.as_bytes(), |line| Ok(line.to_owned())).expect("complete"),
+                parse_block(&mut text.as_bytes(), "comparisons", |line| Ok(line.to_owned())).expect("complete"),
                 ["a", "b"],
                 "{text:?}"
             );
         }
-        let failure = parse_block(&mut &b"\xff\xfea\0\n"[..], |_| Ok(())).expect_err("UTF-16");
+        let failure = parse_block(&mut &b"\xff\xfea\0\n"[..], "comparisons", |_| Ok(())).expect_err("UTF-16");
         assert_eq!(failure.text.as_deref(), Some("standard input is UTF-16: save it as UTF-8"));
     }
 
@@ -198,7 +211,7 @@ mod tests {
             assert_eq!(parse_comparison(line).expect_err(line).text.as_deref(), Some(wanted));
         }
         let text = "mod(\u{201c}a\u{201d}) > \u{201c}0\u{201d}\n\n";
-        let failure = parse_block(&mut text.as_bytes(), parse_comparison).expect_err("other quotes");
+        let failure = parse_block(&mut text.as_bytes(), "comparisons", parse_comparison).expect_err("other quotes");
         assert!(failure.text.expect("a text").ends_with("(\u{201c} is not a quotation mark here: use \")"));
         assert!(parse_operation("put a \u{201c}b c\u{201d}").is_err() && parse_operation("put a b\u{201d}").is_ok());
         for line in ["watch x", "frobnicate x", "get --nope x", "get -w json x"] {
