@@ -9,6 +9,7 @@ mod auth;
 #[allow(dead_code, reason = "the suite `cluster` uses all of it")]
 mod cluster;
 mod compaction;
+mod failover;
 mod gateway;
 mod lists;
 mod memory;
