@@ -9,6 +9,7 @@ mod cells;
 mod clients;
 mod health;
 mod hot;
+mod page;
 mod peers;
 mod proxy;
 mod table;
@@ -22,6 +23,7 @@ pub use cells::{Histogram, add, doubling, nanos};
 pub use clients::ClientVersions;
 pub use health::HealthChecks;
 pub use hot::{HotPrefix, HotPrefixes, SAMPLE_EVERY, SLOTS, merge as merge_hot};
+pub use page::markdown;
 pub use peers::{Latency, PeerMetrics};
 pub use proxy::{DropReason, ProxyMetrics, render_process};
 pub use table::{MvccCounts, ProcessStats, Scrape, StoreCounts, render};
@@ -315,6 +317,10 @@ impl Metrics {
     /// Enables the additional histograms of `--metrics extensive`.
     pub fn extend(&self) {
         self.served_fine.get_or_init(|| Box::new(std::array::from_fn(|_| Histogram::of_seconds(&FINE_BOUNDS))));
+    }
+
+    fn is_extensive(&self) -> bool {
+        self.served_fine.get().is_some()
     }
 
     /// Counts a valid v2 request for keys that ended with an error.

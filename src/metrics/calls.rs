@@ -38,6 +38,26 @@ const BOUNDS: [u64; 45] = {
     all
 };
 
+/// Unary calls that take long on a healthy member. They wait for other clients or members, hash a password, or process all
+/// keys.
+const LONG_CALLS: [&str; 15] = [
+    "Authenticate",
+    "Campaign",
+    "Compact",
+    "Defragment",
+    "Downgrade",
+    "Hash",
+    "HashKV",
+    "Lock",
+    "MemberAdd",
+    "MemberPromote",
+    "MemberRemove",
+    "MemberUpdate",
+    "MoveLeader",
+    "UserAdd",
+    "UserChangePassword",
+];
+
 /// The labels of a method.
 #[derive(Clone, Copy, Debug)]
 pub struct CallName {
@@ -167,14 +187,18 @@ impl CallMetrics {
         self.called().flat_map(of_codes).collect()
     }
 
-    /// The duration of calls for each method.
-    pub(super) fn durations(&self) -> Vec<LabeledHistogram> {
+    /// The duration of calls for each method. etcd's alert for slow calls has one limit for all of them, and etcd exports the
+    /// durations only with `--metrics extensive`. So [`LONG_CALLS`] need that flag, too.
+    pub(super) fn durations(&self, is_extensive: bool) -> Vec<LabeledHistogram> {
         let of_method = |counts: &CallCounts| {
             let all = Histogram::of_seconds(&GO_BOUNDS);
             counts.durations.iter().for_each(|durations| all.absorb(durations));
             (counts.labels(), all)
         };
-        self.called().map(of_method).collect()
+        self.called()
+            .filter(|counts| is_extensive || !LONG_CALLS.contains(&counts.name.method))
+            .map(of_method)
+            .collect()
     }
 
     /// The duration of requests as etcd exports them: for each type of request, and separately for failures.

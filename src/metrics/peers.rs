@@ -6,6 +6,8 @@ use super::{Histogram, doubling};
 
 /// etcd's buckets for round trips: 0.1 ms to 3.2768 s.
 const ROUND_TRIP_BOUNDS: [u64; 16] = doubling(100_000);
+/// A probe contributes this part of the average round trip time, as in TCP.
+const SMOOTHING: u64 = 8;
 /// The minimum latency that etcd reports before the first measurement.
 const NO_LATENCY_YET: f64 = 9_223_372_036_854_775_808.0;
 
@@ -71,8 +73,9 @@ pub struct PeerMetrics {
     pub sent_failures: Cell<u64>,
     /// Connections from the other member that ended because of invalid data.
     pub received_failures: Cell<u64>,
-    /// Round trip times of probes, in nanoseconds.
-    pub round_trip: Histogram,
+    /// The moving average of the round trip times after each probe, in nanoseconds.
+    pub(super) round_trip: Histogram,
+    round_trip_average: Cell<Option<u64>>,
     pub latency: RefCell<Latency>,
 }
 
@@ -87,14 +90,41 @@ impl PeerMetrics {
             sent_failures: Cell::default(),
             received_failures: Cell::default(),
             round_trip: Histogram::of_seconds(&ROUND_TRIP_BOUNDS),
+            round_trip_average: Cell::default(),
             latency: RefCell::default(),
         }
+    }
+
+    /// Records the round trip time of a probe, in nanoseconds. Like etcd, exports a moving average, because etcd's alert for
+    /// slow communication would otherwise fire if one in a hundred probes is late.
+    pub fn probe_answered(&self, took: u64) {
+        let average = self.round_trip_average.get().map_or(took, |old| old - old / SMOOTHING + took / SMOOTHING);
+        self.round_trip_average.set(Some(average));
+        self.round_trip.observe(average);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// The limit of etcd's alert is 0.15 seconds.
+    #[test]
+    fn only_lasting_delays_count_as_slow_round_trips() {
+        const MS: u64 = 1_000_000;
+        let peer = PeerMetrics::new("2b".to_owned());
+        let slow = || {
+            let proto = peer.round_trip.proto();
+            let fast = proto.get_bucket().iter().rfind(|bucket| bucket.upper_bound() < 0.15).expect("a bucket");
+            proto.get_sample_count() - fast.cumulative_count()
+        };
+
+        (1..=100).for_each(|probe| peer.probe_answered(if probe % 10 == 0 { 300 * MS } else { MS }));
+        assert_eq!(slow(), 0);
+
+        (0..100).for_each(|_| peer.probe_answered(300 * MS));
+        assert!(slow() > 90);
+    }
 
     #[test]
     fn summarizes_latencies_like_etcd() {

@@ -1,4 +1,4 @@
-//! All metrics that a member exports at `/metrics`, in alphabetical order.
+//! All metrics that a member exports at `/metrics`, in alphabetical order. `page.rs` generates a page of the manual from them.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -8,7 +8,7 @@ use prometheus::{Encoder, TextEncoder};
 
 use super::calls::LabeledHistogram;
 use super::cells::{LabeledValue, float, get};
-use super::{COMPARISON_NAMES, CallMetrics, DISK_BOUNDS, Histogram, KIND_NAMES, Metrics, PeerMetrics, STEP_NAMES};
+use super::{COMPARISON_NAMES, DISK_BOUNDS, Histogram, KIND_NAMES, Metrics, PeerMetrics, STEP_NAMES};
 
 /// Numbers of successful and failed operations of the v2 API.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -138,12 +138,26 @@ enum MetricSource {
     /// A histogram for each [`super::RequestKind`].
     RequestDistributions(fn(&Metrics) -> Option<&[Histogram; KIND_NAMES.len()]>),
     /// Histograms of the v3 API.
-    CallDistributions(fn(&CallMetrics) -> Vec<LabeledHistogram>),
+    CallDistributions(fn(&Metrics) -> Vec<LabeledHistogram>),
     /// A counter for each other member. The name of the label is `From` or `To`.
     PeerCounters(&'static str, fn(&PeerMetrics) -> &Cell<u64>),
     PeerDistributions(fn(&PeerMetrics) -> &Histogram),
     /// An empty histogram, because etcd's dashboards need its name.
     EmptyDistribution,
+}
+
+impl MetricSource {
+    const fn kind(&self) -> MetricType {
+        match self {
+            Counter(_) | LabeledCounters(_) | PeerCounters(..) => MetricType::COUNTER,
+            Gauge(_) | LabeledGauges(_) => MetricType::GAUGE,
+            Distribution(_)
+            | RequestDistributions(_)
+            | CallDistributions(_)
+            | PeerDistributions(_)
+            | EmptyDistribution => MetricType::HISTOGRAM,
+        }
+    }
 }
 
 use MetricSource::{
@@ -305,7 +319,7 @@ const TABLE: &[MetricRow] = &[
     ),
     (
         "etcd_network_peer_round_trip_time_seconds",
-        "Round trip time of probes to the member.",
+        "Smoothed round trip time of probes to the member.",
         PeerDistributions(|peer| &peer.round_trip),
     ),
     ("etcd_network_peer_sent_bytes_total", "Bytes sent to the member.", PeerCounters("To", |peer| &peer.sent_bytes)),
@@ -362,7 +376,7 @@ const TABLE: &[MetricRow] = &[
     ("etcd_server_proposals_committed_total", "The last committed raft entry.", Gauge(|_, s| float(s.committed))),
     (
         "etcd_server_proposals_failed_total",
-        "Proposals that ended without a result.",
+        "Proposals that timed out, or that no leader has accepted.",
         Counter(|m, _| get(&m.proposals_failed)),
     ),
     ("etcd_server_proposals_pending", "Writes in progress.", Gauge(|_, s| float(s.pending))),
@@ -370,7 +384,7 @@ const TABLE: &[MetricRow] = &[
     (
         "etcd_server_range_duration_seconds",
         "Duration of Range calls.",
-        CallDistributions(|calls| calls.range_durations()),
+        CallDistributions(|m| m.calls.range_durations()),
     ),
     (
         "etcd_server_read_indexes_failed_total",
@@ -380,7 +394,7 @@ const TABLE: &[MetricRow] = &[
     (
         "etcd_server_request_duration_seconds",
         "Duration of calls of the v3 API, by type of request.",
-        CallDistributions(|calls| calls.request_durations()),
+        CallDistributions(|m| m.calls.request_durations()),
     ),
     (
         "etcd_server_slow_apply_total",
@@ -404,7 +418,11 @@ const TABLE: &[MetricRow] = &[
         "Calls of the v3 API that have ended, by their status code.",
         LabeledCounters(|m, _| m.calls.ended()),
     ),
-    ("grpc_server_handling_seconds", "Duration of calls of the v3 API.", CallDistributions(|calls| calls.durations())),
+    (
+        "grpc_server_handling_seconds",
+        "Duration of calls of the v3 API. Calls that take long by design, such as Lock, need --metrics extensive.",
+        CallDistributions(|m| m.calls.durations(m.is_extensive())),
+    ),
     (
         "grpc_server_msg_received_total",
         "Messages received from clients of the v3 API.",
@@ -494,7 +512,7 @@ const TABLE: &[MetricRow] = &[
     ),
     (
         "ringd_loop_stall_longest_seconds",
-        "The longest step of the event loop since the start of the process, by kind of step.",
+        "The longest step of the event loop since the start of the process, by step: turn, settle, request, capture, fan_out or install.",
         LabeledGauges(|m, _| {
             STEP_NAMES
                 .iter()
@@ -531,7 +549,7 @@ const TABLE: &[MetricRow] = &[
     ),
     (
         "ringd_ring",
-        "How disk operations are executed, as a label: io_uring, or epoll with threads.",
+        "How disk operations are executed, as the label kind: io_uring, or epoll with threads.",
         LabeledGauges(|_, s| info("kind", s.ring)),
     ),
     (
@@ -541,7 +559,7 @@ const TABLE: &[MetricRow] = &[
     ),
     (
         "ringd_state_comparisons_total",
-        "Comparisons of the states of the members, by result.",
+        "Comparisons of the states of the members, by result: equal, incomplete, minority or no_majority.",
         LabeledCounters(|m, _| {
             let results = COMPARISON_NAMES.iter().zip(&m.comparisons);
             results.map(|(name, count)| (vec![("result", (*name).to_owned())], get(count))).collect()
@@ -565,7 +583,11 @@ const TABLE: &[MetricRow] = &[
         Distribution(|m| &m.sync),
     ),
     ("ringd_syncs_total", "Syncs of the write-ahead log.", Counter(|_, s| float(s.syncs))),
-    ("ringd_version", "ringd's own version, as a label.", LabeledGauges(|_, s| info("version", s.ringd_version))),
+    (
+        "ringd_version",
+        "ringd's own version, as the label version.",
+        LabeledGauges(|_, s| info("version", s.ringd_version)),
+    ),
     (
         "ringd_watch_waiting_bytes",
         "Bytes of events that slow watchers have not received yet, counted for each watcher.",
@@ -574,7 +596,7 @@ const TABLE: &[MetricRow] = &[
     ("ringd_writes_pending_bytes", "Bytes of writes in progress.", Gauge(|_, s| float(s.writes_pending_bytes))),
     (
         "ringd_writes_refused_total",
-        "Writes rejected because of the quota, or because too many were in progress.",
+        "Rejected writes, by reason: quota or overload.",
         LabeledCounters(|m, _| {
             let reason = |name: &str, count| (vec![("reason", name.to_owned())], get(count));
             vec![reason("overload", &m.refused_overload), reason("quota", &m.refused_quota)]
@@ -648,39 +670,34 @@ pub fn render(out: &mut Vec<u8>, metrics: &Metrics, scrape: &Scrape) {
 /// The metrics that have values. The encoder rejects those without values.
 fn families(metrics: &Metrics, scrape: &Scrape) -> Vec<MetricFamily> {
     let rows = TABLE.iter().map(|(name, help, source)| {
-        let (kind, samples) = match source {
-            Counter(read) => (MetricType::COUNTER, vec![counter((Vec::new(), read(metrics, scrape)))]),
-            Gauge(read) => (MetricType::GAUGE, vec![gauge((Vec::new(), read(metrics, scrape)))]),
-            LabeledCounters(read) => (MetricType::COUNTER, read(metrics, scrape).into_iter().map(counter).collect()),
-            LabeledGauges(read) => (MetricType::GAUGE, read(metrics, scrape).into_iter().map(gauge).collect()),
-            Distribution(read) => (MetricType::HISTOGRAM, vec![histogram(Vec::new(), read(metrics))]),
+        let samples = match source {
+            Counter(read) => vec![counter((Vec::new(), read(metrics, scrape)))],
+            Gauge(read) => vec![gauge((Vec::new(), read(metrics, scrape)))],
+            LabeledCounters(read) => read(metrics, scrape).into_iter().map(counter).collect(),
+            LabeledGauges(read) => read(metrics, scrape).into_iter().map(gauge).collect(),
+            Distribution(read) => vec![histogram(Vec::new(), read(metrics))],
             RequestDistributions(read) => {
                 let nonempty = read(metrics).into_iter().flatten().enumerate().filter(|(_, values)| values.count() > 0);
-                let samples = nonempty.map(|(kind, values)| histogram(vec![method(kind)], values));
-                (MetricType::HISTOGRAM, samples.collect())
+                nonempty.map(|(kind, values)| histogram(vec![method(kind)], values)).collect()
             }
             CallDistributions(read) => {
-                let samples = read(&metrics.calls).into_iter();
-                (MetricType::HISTOGRAM, samples.map(|(labels, durations)| histogram(labels, &durations)).collect())
+                read(metrics).into_iter().map(|(labels, durations)| histogram(labels, &durations)).collect()
             }
             PeerCounters(label, read) => {
                 let peers = metrics.peers.borrow();
-                let samples = peers.iter().map(|peer| counter((vec![(*label, peer.id.clone())], get(read(peer)))));
-                (MetricType::COUNTER, samples.collect())
+                peers.iter().map(|peer| counter((vec![(*label, peer.id.clone())], get(read(peer))))).collect()
             }
             PeerDistributions(read) => {
                 let peers = metrics.peers.borrow();
-                let samples = peers.iter().map(|peer| histogram(vec![("To", peer.id.clone())], read(peer)));
-                (MetricType::HISTOGRAM, samples.collect())
+                peers.iter().map(|peer| histogram(vec![("To", peer.id.clone())], read(peer))).collect()
             }
-            EmptyDistribution => {
-                (MetricType::HISTOGRAM, vec![histogram(Vec::new(), &Histogram::of_seconds(&DISK_BOUNDS))])
-            }
+            EmptyDistribution => vec![histogram(Vec::new(), &Histogram::of_seconds(&DISK_BOUNDS))],
         };
+
         let mut family = MetricFamily::default();
         family.set_name((*name).to_owned());
         family.set_help((*help).to_owned());
-        family.set_field_type(kind);
+        family.set_field_type(source.kind());
         family.set_metric(samples);
         family
     });
@@ -719,7 +736,7 @@ pub(super) fn histogram(labels: Vec<(&'static str, String)>, values: &Histogram)
     metric
 }
 
-#[cfg(test)]
-pub(super) fn names() -> Vec<&'static str> {
-    TABLE.iter().map(|(name, ..)| *name).collect()
+/// The name, the type and the help text of each metric.
+pub(super) fn descriptions() -> impl Iterator<Item = (&'static str, MetricType, &'static str)> {
+    TABLE.iter().map(|(name, help, source)| (*name, source.kind(), *help))
 }

@@ -10,7 +10,7 @@ fn text(metrics: &Metrics, scrape: &Scrape) -> String {
 
 #[test]
 fn names_are_sorted_and_have_known_prefixes() {
-    let names = table::names();
+    let names: Vec<_> = table::descriptions().map(|(name, ..)| name).collect();
     assert!(names.is_sorted_by(|a, b| a < b), "{names:?}");
     for name in names {
         assert!(

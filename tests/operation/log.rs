@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::support::{Instance, PATIENCE, StopOnDrop, form_head, wait_until};
-use crate::{SIGTERM, stop};
+use crate::{SIGTERM, add_learner, stop};
 
 const SIGHUP: i32 = 1;
 const SIGCONT: i32 = 18;
@@ -223,6 +223,8 @@ fn a_server_with_a_full_log_pipe_can_be_stopped() {
 fn warnings_of_slow_operations_have_their_durations() {
     let instance = Instance::with_flags(&["--logger=zap"]);
     let server = instance.start();
+    // The heartbeats need a recipient.
+    add_learner(&instance);
     let expected = [
         ("slow fdatasync", &["took", "expected-duration"][..]),
         ("apply request took too long", &["took", "expected-duration", "entries"]),
@@ -263,6 +265,26 @@ fn warnings_of_slow_operations_have_their_durations() {
             std::thread::sleep(Duration::from_millis(50 + round * 17 % 100));
         }
     });
+}
+
+#[test]
+fn the_only_member_has_no_late_heartbeats() {
+    let instance = Instance::new();
+    let server = instance.start();
+
+    for _ in 0..2 {
+        server.signal(SIGSTOP);
+        std::thread::sleep(Duration::from_millis(600));
+        server.signal(SIGCONT);
+
+        // The expiry shows that the member has ticked after the pause.
+        assert_eq!(instance.request("PUT", "/v2/keys/a", "value=1&ttl=1").status, 201);
+        wait_until("the expiry", || instance.request("GET", "/v2/keys/a", "").status == 404);
+    }
+
+    assert!(instance.metrics().contains("\netcd_server_heartbeat_send_failures_total 0\n"));
+    let log = stop(server);
+    assert!(!log.contains("failed to send out heartbeat"), "{log}");
 }
 
 /// systemd sets `JOURNAL_STREAM` to the device and inode of the stream. The test uses a file as the stream.

@@ -56,7 +56,8 @@ fn deliver(front: &'static Frontend) {
     let Deliveries { mut answers, fired, reads, ended, recheck, recheck_all } = front.member.outbox.take();
     let connections = front.connections.borrow();
     for ProposalAnswer { token, outcome } in answers.drain(..) {
-        if matches!(outcome, ProposalOutcome::Failed(_)) {
+        // As in etcd, a request that is rejected for its content isn't a failed proposal.
+        if matches!(outcome, ProposalOutcome::Failed(ProposalFailure::Timeout | ProposalFailure::NotProposed)) {
             metrics::add(&front.member.metrics.proposals_failed, 1);
         }
         if let Some(conn) = connections.get(token.slot, token.generation) {

@@ -473,13 +473,18 @@ pub async fn drive(member: Rc<LocalMember>) {
     }
 }
 
+/// Whether this member leads other members.
+fn sends_heartbeats(node: &Node) -> bool {
+    node.is_leader() && node.members().iter().any(|member| member.id != node.config().id)
+}
+
 /// Ticks the node once per heartbeat interval.
 pub async fn tick(member: Rc<LocalMember>, interval: Duration) {
     let mut last = clock::monotonic();
     loop {
         Timer::new(interval).await;
         let late = std::mem::replace(&mut last, clock::monotonic()).elapsed().saturating_sub(interval);
-        if late > interval && member.node.borrow().is_leader() {
+        if late > interval && sends_heartbeats(&member.node.borrow()) {
             metrics::add(&member.metrics.late_heartbeats, 1);
             tracing::warn!(
                 "heartbeat-interval" = ?interval,

@@ -268,7 +268,7 @@ fn receive_pongs(streams: &PeerStreams, peer: &Peer, inbox: &mut BytesMut) -> io
         peer.unanswered.set(0);
         if let PeerFrame::Pong(sent) = frame {
             let took = nanos(now.saturating_duration_since(streams.member.clock.begun.0)).saturating_sub(sent);
-            peer.metrics.round_trip.observe(took);
+            peer.metrics.probe_answered(took);
         }
     }
     Ok(())
