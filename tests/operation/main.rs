@@ -2,6 +2,7 @@
 //! use them.
 #![allow(clippy::disallowed_methods, reason = "tests of real processes measure real time")]
 
+mod alerts;
 #[path = "../tls/authority.rs"]
 #[allow(dead_code, reason = "the suite `tls` uses all of it")]
 mod authority;
@@ -19,7 +20,7 @@ mod support;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use support::{Client, Instance, Server, snapshots_beyond, wait_until, without_ring_advice};
+use support::{Client, Instance, Server, free_port, snapshots_beyond, wait_until, without_ring_advice};
 
 const SIGTERM: i32 = 15;
 
@@ -50,6 +51,13 @@ fn samples(instance: &Instance) -> BTreeMap<String, f64> {
     }
     assert!(types.keys().all(|name| helped.contains(name)), "a metric without help");
     samples
+}
+
+/// Adds a member that never starts, and doesn't count for the quorum.
+fn add_learner(instance: &Instance) {
+    let body = format!(r#"{{"peerURLs":["http://127.0.0.1:{}"],"isLearner":true}}"#, free_port());
+    let response = instance.request("POST", "/v3/cluster/member/add", &body);
+    assert_eq!(response.status, 200, "{}", response.text());
 }
 
 /// Stops the server and returns its log.

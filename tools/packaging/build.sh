@@ -34,7 +34,7 @@ put() { install -D -m "${mode:-644}" -t "$files/$1" "${@:2}"; }
 # link.
 documents() {
     find README.md CHANGELOG.md LICENSE ARCHITECTURE.md benches/{RESULTS.md,*.svg} storage/FORMAT.md \
-        tools/manual/{book.toml,src} tools/packaging/container/{README.md,compose.yaml} tools/packaging/kubernetes \
+        tools/manual/{book.toml,src} tools/packaging/container/{README.md,compose.yaml} tools/packaging/{kubernetes,monitoring} \
         tests/{README.md,conformance/README.md,sim/README.md,operation/etcd_metrics.txt,recipes} -type f
 }
 
@@ -60,6 +60,7 @@ mode=600 put etc/ringd tools/packaging/ringd.conf
 put usr/lib/systemd/system tools/packaging/ringd.service
 install -D -m 644 tools/packaging/ringd.sysusers "$files/usr/lib/sysusers.d/ringd.conf"
 install -D -m 644 tools/packaging/ringd.tmpfiles "$files/usr/lib/tmpfiles.d/ringd.conf"
+put usr/share/ringd/monitoring tools/packaging/monitoring/*
 documents | while read -r file; do
     if [ -x "$file" ]; then mode=755; else mode=644; fi
     mode=$mode put "usr/share/doc/ringd/$(dirname "$file")" "$file"

@@ -45,6 +45,7 @@ if [ "$1" -eq 0 ] && [ -d /run/systemd/system ]; then systemctl disable --now ri
 /usr/lib/tmpfiles.d/ringd.conf
 /usr/share/bash-completion/completions/*
 /usr/share/fish/vendor_completions.d/*
+/usr/share/ringd
 /usr/share/zsh/site-functions/*
 %doc /usr/share/doc/ringd
 %doc /usr/share/man/man1/*
