@@ -9,6 +9,7 @@
 #   PATIENCE    the time after which the next backend is tried, in seconds (2)
 set -eu
 : "${RINGCTL:=ringctl}" "${TURN:=${TMPDIR:-.}/balance.$1.turn}" "${PATIENCE:=2}"
+export ETCDCTL_API=2
 
 turn=$(cat "$TURN" 2>/dev/null || echo 0)
 echo $((turn + 1)) >"$TURN"

@@ -10,13 +10,15 @@
 #   RINGCTL    the path of ringctl
 set -eu
 : "${RINGCTL:=ringctl}"
+# The variable is not exported, because the command may use the other API.
+v2() { ETCDCTL_API=2 "$RINGCTL" "$@"; }
 
 # Waits for an event after INDEX. Also ends if later events were removed from the history (401), because the caller
 # reads the current state anyway.
 await() { # INDEX WATCH_ARGUMENTS...
     after=$1
     shift
-    event=$("$RINGCTL" watch --after-index "$after" "$@" 2>&1) && return
+    event=$(v2 watch --after-index "$after" "$@" 2>&1) && return
     case $event in *' 401: '*) ;; *) printf '%s\n' "$event" >&2; return 1 ;; esac
 }
 
@@ -25,13 +27,13 @@ on_change() { # KEY COMMAND...
     shift
     while :; do
         # The watch begins after the index of this read, so it misses no change.
-        if answer=$("$RINGCTL" -o extended get "$key" 2>&1); then
+        if answer=$(v2 -o extended get "$key" 2>&1); then
             # The value follows an empty line.
             index=$(printf '%s\n' "$answer" | sed -n '/^$/q; s/^Index: //p')
             modified=$(printf '%s\n' "$answer" | sed -n '/^$/q; s/^Modified-Index: //p')
             if [ "$modified" != "$seen" ]; then
                 # The key may have been deleted since the first read.
-                value=$("$RINGCTL" get "$key") || continue
+                value=$(v2 get "$key") || continue
                 VALUE=$value "$@" || true
             fi
             seen=$modified
@@ -46,11 +48,11 @@ on_change() { # KEY COMMAND...
 
 barrier() { # NAME COUNT WORKER
     # A worker that arrives twice counts once, because it writes the same key.
-    "$RINGCTL" set "/barriers/$1/arrived/$3" here >/dev/null
+    v2 set "/barriers/$1/arrived/$3" here >/dev/null
     while :; do
         # The watch begins after this index, so it also reports workers that arrive during the following read.
-        index=$("$RINGCTL" -o extended ls "/barriers/$1/arrived" | sed -n 's/^Index: //p')
-        [ "$("$RINGCTL" ls "/barriers/$1/arrived" | wc -l)" -lt "$2" ] || return 0
+        index=$(v2 -o extended ls "/barriers/$1/arrived" | sed -n 's/^Index: //p')
+        [ "$(v2 ls "/barriers/$1/arrived" | wc -l)" -lt "$2" ] || return 0
         await "$index" --recursive "/barriers/$1/arrived"
     done
 }

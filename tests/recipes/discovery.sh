@@ -11,16 +11,18 @@
 #   TTL                  the time after which a backend that has died is removed, in seconds (6)
 set -eu
 : "${RINGCTL:=ringctl}" "${ETCDCTL_ENDPOINTS:=http://127.0.0.1:2379}" "${TTL:=6}"
+# The variable is not exported, because the command may use the other API.
+v2() { ETCDCTL_API=2 "$RINGCTL" "$@"; }
 export ETCDCTL_ENDPOINTS
 
 register() { # SERVICE NAME HOST:PORT
     key=/services/$1/$2
-    trap '"$RINGCTL" rm "$key" >/dev/null 2>&1; exit 0' TERM INT
+    trap 'v2 rm "$key" >/dev/null 2>&1; exit 0' TERM INT
     while :; do
         # A refresh extends the TTL without notifying watchers. It fails if the key has expired, or has another address.
         curl -sf -o /dev/null -X PUT "$ETCDCTL_ENDPOINTS/v2/keys$key" \
             -d refresh=true -d "ttl=$TTL" --data-urlencode "prevValue=$3" ||
-            "$RINGCTL" set --ttl "$TTL" "$key" "$3" >/dev/null || true
+            v2 set --ttl "$TTL" "$key" "$3" >/dev/null || true
         # Without the redirection, a reader of this script's output would also wait for the end of `sleep`.
         sleep "$((TTL / 3))" >/dev/null 2>&1 &
         wait $!
@@ -28,14 +30,14 @@ register() { # SERVICE NAME HOST:PORT
 }
 
 backends() { # SERVICE
-    keys=$("$RINGCTL" ls --sort "/services/$1") || return
+    keys=$(v2 ls --sort "/services/$1") || return
     printf 'backend %s\n' "$1"
     for key in $keys; do
-        if address=$("$RINGCTL" get "$key" 2>/dev/null); then
+        if address=$(v2 get "$key" 2>/dev/null); then
             printf '    server %s %s check\n' "${key##*/}" "$address"
         else
             # The key may have expired since it was listed (100). After other errors, the list would be incomplete.
-            error=$("$RINGCTL" get "$key" 2>&1) && continue
+            error=$(v2 get "$key" 2>&1) && continue
             case $error in *' 100: '*) ;; *) printf '%s\n' "$error" >&2; return 1 ;; esac
         fi
     done
@@ -46,17 +48,17 @@ backends() { # SERVICE
 await() { # INDEX WATCH_ARGUMENTS...
     after=$1
     shift
-    event=$("$RINGCTL" watch --after-index "$after" "$@" 2>&1) && return
+    event=$(v2 watch --after-index "$after" "$@" 2>&1) && return
     case $event in *' 401: '*) ;; *) printf '%s\n' "$event" >&2; return 1 ;; esac
 }
 
 follow() { # SERVICE FILE [COMMAND...]
     service=$1 file=$2 is_changed=''
     shift 2
-    "$RINGCTL" mkdir "/services/$service" 2>/dev/null || true
+    v2 mkdir "/services/$service" 2>/dev/null || true
     while :; do
         # The watch begins after this index, so it also reports changes during the following read.
-        index=$("$RINGCTL" -o extended ls "/services/$service" | sed -n 's/^Index: //p')
+        index=$(v2 -o extended ls "/services/$service" | sed -n 's/^Index: //p')
         backends "$service" >"$file.new"
         if cmp -s "$file.new" "$file"; then
             rm "$file.new"

@@ -2,14 +2,16 @@
 # Runs a command while this candidate is the leader.
 #
 #   leader.sh ELECTION CANDIDATE COMMAND...   runs COMMAND whenever CANDIDATE is the leader, until the script is stopped
-#   ringctl get /elections/ELECTION           prints the leader
 #
+# `ETCDCTL_API=2 ringctl get /elections/ELECTION` prints the leader.
 # COMMAND gets a number in LEADER_TERM that increases with each new leader. If a leader is stopped with SIGTERM, it
 # stops COMMAND first, and the next candidate follows immediately. Settings:
 #   RINGCTL    the path of ringctl
 #   TTL        the time after which a leader that has died is replaced, in seconds (9)
 set -u
 : "${RINGCTL:=ringctl}" "${TTL:=9}"
+# The variable is not exported, because the command may use the other API.
+v2() { ETCDCTL_API=2 "$RINGCTL" "$@"; }
 
 key=/elections/$1 candidate=$2 stopping='' waiting=''
 shift 2
@@ -40,7 +42,7 @@ renew() {
     while [ -z "$stopping" ]; do
         asked=$(date +%s)
         left=$((renewed + TTL - asked))
-        answer=$(timeout "$((left > 1 ? left : 1))" \
+        answer=$(ETCDCTL_API=2 timeout "$((left > 1 ? left : 1))" \
             "$RINGCTL" set --ttl "$TTL" --swap-with-value "$candidate" "$key" "$candidate" 2>&1) && renewed=$asked && return
         case $answer in *' 100: '* | *' 101: '*) return 1 ;; esac
         [ "$(($(date +%s) - renewed))" -lt "$TTL" ] || return 1
@@ -50,7 +52,7 @@ renew() {
 
 while [ -z "$stopping" ]; do
     renewed=$(date +%s)
-    if answer=$("$RINGCTL" -o extended mk --ttl "$TTL" "$key" "$candidate" 2>&1); then
+    if answer=$(v2 -o extended mk --ttl "$TTL" "$key" "$candidate" 2>&1); then
         LEADER_TERM=$(printf '%s\n' "$answer" | sed -n 's/^Created-Index: //p') "$@" &
         command=$!
         while [ -z "$stopping" ] && kill -0 "$command" 2>/dev/null; do
@@ -59,11 +61,11 @@ while [ -z "$stopping" ]; do
         done
         # COMMAND ends before the key is removed, so that the commands of two leaders don't run at the same time.
         stop "$command"
-        "$RINGCTL" rm --with-value "$candidate" "$key" >/dev/null 2>&1
+        v2 rm --with-value "$candidate" "$key" >/dev/null 2>&1
     else
         index=$(printf '%s\n' "$answer" | sed -n 's/.* 105: .*\[\([0-9]*\)\]$/\1/p')
         if [ -n "$index" ]; then
-            pause "$RINGCTL" watch --after-index "$index" "$key"
+            pause env ETCDCTL_API=2 "$RINGCTL" watch --after-index "$index" "$key"
         else
             pause sleep 1
         fi

@@ -9,6 +9,8 @@
 #   TTL        the time after which the lock of a holder that has died is free, in seconds (9)
 set -u
 : "${RINGCTL:=ringctl}" "${TTL:=9}"
+# The variable is not exported, because the command may use the other API.
+v2() { ETCDCTL_API=2 "$RINGCTL" "$@"; }
 
 key=/locks/$1
 shift
@@ -21,7 +23,7 @@ renew() {
         asked=$(date +%s)
         left=$((renewed + TTL - asked))
         # This write keeps the created index, which is the fencing token.
-        answer=$(timeout "$((left > 1 ? left : 1))" \
+        answer=$(ETCDCTL_API=2 timeout "$((left > 1 ? left : 1))" \
             "$RINGCTL" set --ttl "$TTL" --swap-with-value "$holder" "$key" "$holder" 2>&1) && renewed=$asked && return
         case $answer in *' 100: '* | *' 101: '*) return 1 ;; esac
         [ "$(($(date +%s) - renewed))" -lt "$TTL" ] || return 1
@@ -34,11 +36,11 @@ renew() {
 await() { # INDEX WATCH_ARGUMENTS...
     after=$1
     shift
-    event=$("$RINGCTL" watch --after-index "$after" "$@" 2>&1) && return
+    event=$(v2 watch --after-index "$after" "$@" 2>&1) && return
     case $event in *' 401: '*) ;; *) printf '%s\n' "$event" >&2; return 1 ;; esac
 }
 
-while renewed=$(date +%s) && ! answer=$("$RINGCTL" -o extended mk --ttl "$TTL" "$key" "$holder" 2>&1); do
+while renewed=$(date +%s) && ! answer=$(v2 -o extended mk --ttl "$TTL" "$key" "$holder" 2>&1); do
     # The error `105: Key already exists (KEY) [INDEX]` contains the index after which the watch begins.
     index=$(printf '%s\n' "$answer" | sed -n 's/.* 105: .*\[\([0-9]*\)\]$/\1/p')
     [ -n "$index" ] || { printf '%s\n' "$answer" >&2; exit 1; }
@@ -75,5 +77,5 @@ while [ -n "$stopping" ]; do
     [ "$last" -eq 127 ] || status=$last
 done
 kill "$keeper" 2>/dev/null
-"$RINGCTL" rm --with-value "$holder" "$key" >/dev/null 2>&1
+v2 rm --with-value "$holder" "$key" >/dev/null 2>&1
 exit "$status"

@@ -10,6 +10,7 @@
 #   KEEP       the time for which messages are kept, in seconds (600)
 set -eu
 : "${RINGCTL:=ringctl}" "${KEEP:=600}"
+export ETCDCTL_API=2
 
 publish() { # TOPIC MESSAGE
     "$RINGCTL" mk --in-order --ttl "$KEEP" "/topics/$1" -- "$2" >/dev/null

@@ -8,6 +8,7 @@
 #   RINGCTL    the path of ringctl
 set -eu
 : "${RINGCTL:=ringctl}"
+export ETCDCTL_API=2
 
 push() { # QUEUE ITEM
     "$RINGCTL" mk --in-order "/queues/$1" -- "$2" >/dev/null
