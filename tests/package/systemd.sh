@@ -109,7 +109,7 @@ test_show() {
 # Checks the value that a command of the manual has written.
 kept() {
     local found
-    found=$(ringctl get /message)
+    found=$(ETCDCTL_API=3 ringctl get --print-value-only /message)
     [ "$found" = hello ] || fail "/message is '$found'"
 }
 
@@ -251,9 +251,9 @@ systemctl restart ringd
 (
     cd /etc/ringd/tls
     export ETCDCTL_ENDPOINTS=https://127.0.0.1:2379
-    export ETCDCTL_CERT_FILE=client.crt ETCDCTL_KEY_FILE=client.key ETCDCTL_CA_FILE=ca.crt
+    export ETCDCTL_API=3 ETCDCTL_CERT=client.crt ETCDCTL_KEY=client.key ETCDCTL_CACERT=ca.crt
     kept
-    ringctl cluster-health | cat
+    ringctl endpoint health | cat
     curl -fsS --cacert ca.crt --cert client.crt --key client.key -o /srv/profile \
         'https://127.0.0.1:2379/debug/pprof/profile?seconds=1'
     [ -s /srv/profile ]

@@ -20,7 +20,7 @@ fn shell(commands: &str, dir: &Path) -> Command {
     let dirs = [dir.join("patient"), programs.clone()].into_iter().chain(std::env::split_paths(&path));
     let mut shell = Command::new("sh");
     shell.arg("-euc").arg(commands).current_dir(dir).stdin(Stdio::null());
-    shell.env("RINGCTL_PROGRAM", programs.join("ringctl"));
+    shell.env("RINGCTL_PROGRAM", programs.join("ringctl")).env("ETCDCTL_API", "3");
     shell.env("PATH", std::env::join_paths(dirs).expect("a PATH"));
     shell
 }

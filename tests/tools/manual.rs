@@ -1,9 +1,9 @@
 //! Runs all commands in the README and the manual exactly as they are written, and checks the links.
 //!
 //! Each page has its own network namespace and directory. At the start of a section (`##`), no program is running and
-//! no variable is set, but the files of earlier sections exist. A block of `sh` must succeed, or start a server, which
-//! runs until the end of the section. A block of `text` is the expected output of the last commands. Numbers in it may
-//! differ.
+//! the shell is the one that the README sets up, but the files of earlier sections exist. A block of `sh` must succeed, or
+//! start a server, which runs until the end of the section. A block of `text` is the expected output of the last commands.
+//! Numbers in it may differ.
 //!
 //! Comments in the Markdown, which don't appear in the manual, control the test:
 //!
@@ -16,8 +16,9 @@ use std::collections::BTreeMap;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::Mutex;
 use std::time::Instant;
-use std::{fs, thread};
+use std::{fs, iter, panic, thread};
 
 use rustix::process::Signal;
 
@@ -25,6 +26,10 @@ use crate::support::{PATIENCE, build_program, skip, wait_for, wait_until};
 use crate::{PATIENT_RINGCTL, ProcessGroup, RINGCTL, is_installed, read};
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
+/// The line of the README with which users set up their shell.
+const SHELL_SETUP: &str = "export ETCDCTL_API=3\n";
+/// More pages at once would only make each of their commands slower.
+const PAGES_AT_ONCE: usize = 8;
 /// Reasons to skip blocks, with the number of blocks.
 const NOT_RUN: &[(&str, usize)] = &[
     ("builds ringd from a repository", 1),
@@ -161,6 +166,11 @@ impl PageRun {
         Self { dir, network, is_root, running: Vec::new(), count: 0 }
     }
 
+    /// Replaces the variables of earlier commands by those that `setup` exports.
+    fn reset_shell(&self, setup: &str) {
+        fs::write(self.dir.path().join(".exported"), setup).expect("a file");
+    }
+
     /// Ends all programs like Ctrl-C.
     fn stop(&mut self) {
         self.running.iter().for_each(|(program, _)| program.signal(Signal::INT));
@@ -192,8 +202,9 @@ impl PageRun {
         if !self.is_root {
             command.args(["--user", "--preserve-credentials"]);
         }
-        // Exported variables stay until the end of the section.
-        let script = format!("[ ! -f .exported ] || . ./.exported\nset -eu\n{commands}\nexport -p > .exported\n");
+        // Exported variables stay until the end of the section, unless the commands run in several shells.
+        let save = if variable.is_none() { "export -p > .exported" } else { "" };
+        let script = format!(". ./.exported\nset -eu\n{commands}\n{save}\n");
         // A test that runs in the background of a shell ignores SIGINT, and so would its children.
         command
             .args(["env", "--default-signal=INT", "sh", "-c", &script])
@@ -205,6 +216,8 @@ impl PageRun {
         command.env("PATH", format!("{}:{}:{path}", self.dir.path().join(".bin").display(), programs.display()));
         command.env("RINGCTL_PROGRAM", &*RINGCTL).env("RINGD", env!("CARGO_BIN_EXE_ringd"));
         command.env("CURL_HOME", self.dir.path()).env_remove("ETCDCTL_API");
+        // A busy machine can delay a TLS handshake by more than the default.
+        command.env("ETCDCTL_DIAL_TIMEOUT", "60s");
         if let Some((name, value)) = variable.and_then(|variable| variable.split_once('=')) {
             command.env(name, value);
         }
@@ -260,12 +273,17 @@ fn run_page(page: &Path, new_namespace: &[&str]) {
     if !steps.iter().any(|step| matches!(step, PageStep::Run { .. })) {
         return;
     }
+    let readme = Path::new(ROOT).join("README.md");
+    assert!(read(&readme).contains(SHELL_SETUP));
+    let setup = if page == readme { "" } else { SHELL_SETUP };
+
     let mut run = PageRun::new(new_namespace);
+    run.reset_shell(setup);
     for step in &steps {
         match step {
             PageStep::Section => {
                 run.stop();
-                let _ = fs::remove_file(run.dir.path().join(".exported"));
+                run.reset_shell(setup);
             }
             PageStep::Stop => run.stop(),
             PageStep::Interrupt => run.interrupt(),
@@ -293,11 +311,15 @@ fn all_commands_of_the_manual_work() {
         build_program(program);
     }
     let pages = pages();
+    let queue = Mutex::new(pages.iter());
+    let failed_pages = || -> Vec<&PathBuf> {
+        let pages = iter::from_fn(|| queue.lock().expect("no panic with the lock").next());
+        pages.filter(|page| panic::catch_unwind(|| run_page(page, &new_namespace)).is_err()).collect()
+    };
+
     let failed: Vec<&PathBuf> = thread::scope(|scope| {
-        let new_namespace = &new_namespace;
-        let runs: Vec<_> =
-            pages.iter().map(|page| (page, scope.spawn(move || run_page(page, new_namespace)))).collect();
-        runs.into_iter().filter_map(|(page, run)| run.join().is_err().then_some(page)).collect()
+        let workers: Vec<_> = (0..PAGES_AT_ONCE).map(|_| scope.spawn(failed_pages)).collect();
+        workers.into_iter().flat_map(|worker| worker.join().expect("panics are caught")).collect()
     });
     assert!(failed.is_empty(), "these pages failed: {failed:?}");
 }
