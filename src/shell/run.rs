@@ -411,7 +411,7 @@ async fn report_waiting(member: &LocalMember, tail_cut_reason: &str, peer_urls: 
         if is_gated && misses_members && !std::mem::replace(&mut has_logged_note, true) {
             tracing::warn!(
                 "this member's log may lack its last entries ({tail_cut_reason}): it votes only after it has reached all \
-                 other members. operating.md in the manual describes what to do if one of them is lost for good"
+                 other members. quorum.md in the manual describes what to do if one of them is lost for good"
             );
         }
     }

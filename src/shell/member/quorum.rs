@@ -121,7 +121,7 @@ pub async fn watch(member: &LocalMember, advertised: &[Url], serves: impl Fn() -
         if why != logged {
             tracing::warn!(
                 "no leader: {why}. Writes and linearizable reads fail until there is a leader, and other reads may return \
-                 old data. Start the missing members; if some of them are lost for good, see operating.md in the manual"
+                 old data. Start the missing members; if some of them are lost for good, see quorum.md in the manual"
             );
             logged = why;
         }
