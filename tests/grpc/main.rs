@@ -193,6 +193,24 @@ fn the_v2_api_is_served_over_http2() {
     client.put("v3", "still works");
 }
 
+#[test]
+fn requests_over_http2_keep_all_headers() {
+    let (_instance, _server, client) = start(&[]);
+    let status_of = |path: &str, headers: &[(&str, &str)]| {
+        let start = [(":method", "GET"), (":scheme", "http"), (":path", path), (":authority", "localhost")];
+        let request = client.request(&[&start[..], headers].concat(), true).expect("a connection");
+        let head = request.wait(support::PATIENCE, |call| !call.head.is_empty(), |call| call.head.clone());
+        head.into_iter().find(|(name, _)| name == ":status").expect("a response").1
+    };
+    assert_eq!(status_of("/", &[]), "404");
+    assert!(status_of("/", &[("accept", "text/html")]).starts_with("30"));
+
+    let many = [("x-tag", "a"); 150];
+    assert_eq!(status_of("/version", &many[..90]), "200");
+    assert_eq!(status_of("/version", &many), "431");
+    client.call_with(&many, &put_request("a", "1")).expect("metadata is only limited by its size");
+}
+
 /// Kubernetes and load balancers send health checks without a login.
 #[test]
 fn grpc_health_checks_need_no_login() {

@@ -418,6 +418,13 @@ impl Session {
             // The request isn't read again, and a watch can last for days.
             calls.hold(std::mem::take(&mut text.held), 0);
             text.request = Vec::new();
+        } else {
+            // The request waits in memory. A few bytes of compressed headers can stand for a long head.
+            let before = std::mem::replace(&mut text.held, text.request.len());
+            if !calls.hold(before, text.held) {
+                metrics::add(&front.member.metrics.bodies_refused, 1);
+                return calls.abort(id, out);
+            }
         }
         if let Some(call) = calls.get(id) {
             call.text = Some(text);

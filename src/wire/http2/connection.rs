@@ -531,12 +531,26 @@ impl<T: Default> Http2Connection<T> {
             }
             Ok(()) => {}
             Err(HeadError::Malformed) => return self.stream_error(id, ErrorCode::ProtocolError, out),
-            Err(HeadError::TooLarge) => return self.stream_error(id, ErrorCode::EnhanceYourCalm, out),
+            Err(HeadError::TooLarge) => return self.reject_large_head(id, is_over, out).map(|()| None),
         }
         let stream =
             Http2Stream { content_left, is_over, ..Http2Stream::new(self.peer_limits.initial, self.budget.second()) };
         self.streams.insert(id, stream);
         Ok(Some(Http2Event::Head { stream: id, is_over }))
+    }
+
+    /// Responds with status 431, as over HTTP/1.1. A reset wouldn't tell the client what is wrong.
+    fn reject_large_head(&mut self, id: StreamId, is_over: bool, out: &mut Vec<u8>) -> Result<(), Http2Error> {
+        self.spend(Cost::Wrong)?;
+
+        let mut block = Vec::new();
+        self.encoder.begin(&mut block).status(431);
+        push(out, kind::HEADERS, flag::END_HEADERS | flag::END_STREAM, id, &block);
+        if !is_over {
+            push_reset(out, id, ErrorCode::NoError);
+        }
+        self.closed.add(id, !is_over);
+        Ok(())
     }
 
     fn trailers<'i>(

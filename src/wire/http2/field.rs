@@ -39,14 +39,14 @@ pub enum HeaderField {
     ClientVersion,
     /// See `trace_context.rs`.
     Traceparent,
-    /// A valid field that is ignored.
+    /// Any other valid field.
     Other,
     /// A field that isn't allowed.
     Malformed,
 }
 
 impl HeaderField {
-    /// Number of kinds whose values `Http2Head` stores: those before [`Self::Other`].
+    /// Number of kinds whose values `Http2Head` finds without a search: those before [`Self::Other`].
     pub const KEPT: usize = Self::Other as usize;
 
     /// Determines the kind of a field.

@@ -6,27 +6,27 @@ use super::hpack::FIELD_EXTRA_BYTES;
 /// Maximum size of the decoded fields, with 32 additional bytes for each one. The encoded size isn't sufficient as a limit,
 /// because a few bytes can refer to a large table entry many times.
 pub const HEADER_LIST_BYTES_MAX: usize = 64 << 10;
-/// Maximum number of fields, as for HTTP/1.1.
-pub const FIELDS_MAX: usize = 100;
+/// The number of fields that [`HEADER_LIST_BYTES_MAX`] allows at most.
+pub const FIELDS_MAX: usize = HEADER_LIST_BYTES_MAX / FIELD_EXTRA_BYTES;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HeadError {
     Malformed,
-    /// See [`HEADER_LIST_BYTES_MAX`] and [`FIELDS_MAX`].
+    /// See [`HEADER_LIST_BYTES_MAX`].
     TooLarge,
 }
 
 /// The fields of the last received request or response. A connection reuses it, so that nothing is allocated for most requests.
 #[derive(Debug, Default)]
 pub struct Http2Head {
+    /// The values of the pseudo-header fields (`:name`), followed by a line `name:value` for each regular field.
     text: Vec<u8>,
-    /// Start and end in `text` of the value of each field.
+    /// Start and end in `text` of the value of each known field.
     values: [Option<(u32, u32)>; HeaderField::KEPT],
-    count: usize,
     bytes: usize,
     is_malformed: bool,
-    /// A regular field was received, after which pseudo-header fields (`:name`) aren't allowed.
-    has_regular: bool,
+    /// The start in `text` of the first regular field, after which pseudo-header fields aren't allowed.
+    regular: Option<usize>,
     generation: u64,
 }
 
@@ -41,6 +41,12 @@ impl Http2Head {
     pub fn get(&self, field: HeaderField) -> Option<&[u8]> {
         let (start, end) = (*self.values.get(field as usize)?)?;
         Some(&self.text[start as usize..end as usize])
+    }
+
+    /// All regular fields in their order, each as `name:value`.
+    pub fn lines(&self) -> impl Iterator<Item = &[u8]> {
+        let lines = self.regular.map_or(&[][..], |start| &self.text[start..]);
+        lines.split(|&byte| byte == b'\n').filter(|line| !line.is_empty())
     }
 
     /// `:path`, which includes the query.
@@ -63,35 +69,33 @@ impl Http2Head {
     }
 
     pub(super) fn add(&mut self, field: HeaderField, name: &[u8], value: &[u8]) {
-        self.count += 1;
         self.bytes += name.len() + value.len() + FIELD_EXTRA_BYTES;
-        if self.is_too_large() {
+        let is_misplaced = field.is_pseudo() && (self.regular.is_some() || self.values[field as usize].is_some());
+        self.is_malformed |= field == HeaderField::Malformed || is_misplaced;
+        if self.is_malformed || self.is_too_large() {
             return;
         }
-        match field {
-            HeaderField::Other => self.has_regular = true,
-            HeaderField::Malformed => self.is_malformed = true,
-            _ => {
-                let slot = &mut self.values[field as usize];
-                if field.is_pseudo() {
-                    self.is_malformed |= self.has_regular || slot.is_some();
-                } else {
-                    self.has_regular = true;
-                }
-                if slot.is_none() {
-                    let start = self.text.len() as u32;
-                    self.text.extend_from_slice(value);
-                    *slot = Some((start, self.text.len() as u32));
-                } else if field == HeaderField::Traceparent {
-                    // A repeated `traceparent` is invalid, so it is replaced by an empty value, which is invalid, too.
-                    *slot = Some((0, 0));
-                }
-            }
+
+        if !field.is_pseudo() {
+            self.regular.get_or_insert(self.text.len());
+            self.text.extend_from_slice(name);
+            self.text.push(b':');
+        }
+        let start = self.text.len() as u32;
+        self.text.extend_from_slice(value);
+        match self.values.get_mut(field as usize) {
+            Some(slot @ None) => *slot = Some((start, self.text.len() as u32)),
+            // A repeated `traceparent` is invalid, so it is replaced by an empty value, which is invalid, too.
+            Some(slot) if field == HeaderField::Traceparent => *slot = Some((0, 0)),
+            _ => {}
+        }
+        if !field.is_pseudo() {
+            self.text.push(b'\n');
         }
     }
 
     const fn is_too_large(&self) -> bool {
-        self.count > FIELDS_MAX || self.bytes > HEADER_LIST_BYTES_MAX
+        self.bytes > HEADER_LIST_BYTES_MAX
     }
 
     /// Checks the complete head of a request.
@@ -216,7 +220,7 @@ mod tests {
     #[test]
     fn limits_number_and_size_of_fields() {
         let many = |count: usize| [&START[..], &vec![("x", "y"); count - 3]].concat();
-        assert_eq!(head(&many(FIELDS_MAX)).check_request(), Ok(()));
+        assert_eq!(head(&many(FIELDS_MAX / 2)).check_request(), Ok(()));
         assert_eq!(head(&many(FIELDS_MAX + 1)).check_request(), Err(HeadError::TooLarge));
         let long = "y".repeat(HEADER_LIST_BYTES_MAX - 200);
         let large = [&START[..], &[("token", &long)]].concat();

@@ -19,33 +19,19 @@ pub enum BodyForm {
     Chunked,
 }
 
-/// Appends the head of a request, with only the headers that are listed below. `is_over` tells that there is no body.
+/// Appends the head of a request, with all its headers. `is_over` tells that there is no body.
 pub fn push_head(out: &mut Vec<u8>, head: &Http2Head, is_over: bool) -> BodyForm {
     let mut line = |name: &str, value: &[u8]| {
         out.extend_from_slice(name.as_bytes());
         out.extend_from_slice(value);
         out.extend_from_slice(b"\r\n");
     };
+
     let request = [head.get(HeaderField::Method).unwrap_or_default(), b" ", head.path(), b" HTTP/1.1"].concat();
     line("", &request);
     line("Host: ", head.get(HeaderField::Authority).or_else(|| head.get(HeaderField::Host)).unwrap_or_default());
-    for (name, field) in [
-        ("Content-Type: ", HeaderField::ContentType),
-        ("Authorization: ", HeaderField::Authorization),
-        ("Origin: ", HeaderField::Origin),
-        ("User-Agent: ", HeaderField::UserAgent),
-        ("Accept-Encoding: ", HeaderField::AcceptEncoding),
-        ("Traceparent: ", HeaderField::Traceparent),
-        ("Content-Length: ", HeaderField::ContentLength),
-        ("Grpc-Timeout: ", HeaderField::GrpcTimeout),
-        ("Grpc-Metadata-Token: ", HeaderField::JsonToken),
-        ("Grpc-Metadata-Authorization: ", HeaderField::JsonAuthorization),
-        ("Grpc-Metadata-Hasleader: ", HeaderField::JsonHasLeader),
-    ] {
-        if let Some(value) = head.get(field) {
-            line(name, value);
-        }
-    }
+    head.lines().filter(|header| !header.starts_with(b"host:")).for_each(|header| line("", header));
+
     let is_chunked = !is_over && head.get(HeaderField::ContentLength).is_none();
     if is_chunked {
         line("Transfer-Encoding: ", b"chunked");
@@ -88,10 +74,10 @@ mod tests {
     }
 
     #[test]
-    fn converted_requests_have_the_metadata_of_json_calls() {
-        let names = ["grpc-metadata-token", "grpc-metadata-authorization", "grpc-metadata-hasleader", "grpc-timeout"];
-        let start = [(":method", "GET"), (":path", "/"), ("host", "x")];
-        let head = head(&[&start[..], &names.map(|name| (name, name))].concat());
+    fn converted_requests_have_all_headers_and_one_host() {
+        let names = ["grpc-metadata-token", "grpc-timeout", "accept", "if-none-match", "x-unknown"];
+        let start = [(":method", "GET"), (":path", "/"), (":authority", "x"), ("host", "y")];
+        let head = head(&[&start[..], &names.map(|name| (name, name)), &[("accept", "again")]].concat());
         let mut bytes = Vec::new();
         push_head(&mut bytes, &head, true);
         let mut reader = RequestReader::new();
@@ -99,6 +85,8 @@ mod tests {
         for name in names {
             assert_eq!(request.head.header(name), Some(name.as_bytes()));
         }
+        assert_eq!(request.head.host, Some(&b"x"[..]));
+        assert!(String::from_utf8_lossy(&bytes).contains("\r\naccept:again\r\n"));
     }
 
     #[test]

@@ -257,17 +257,29 @@ fn errors_that_end_the_connection() {
 }
 
 #[test]
+fn a_head_that_is_too_large_gets_status_431() {
+    let (many, few) = (get(&vec![("x", "y"); FIELDS_MAX]), get(&[("x", "y"); 200]));
+    let mut conversation = Conversation::new();
+    let received = conversation.frames_in(&[
+        (kind::HEADERS, WHOLE, 1, &many),
+        (kind::HEADERS, flag::END_HEADERS, 3, &many),
+        (kind::DATA, flag::END_STREAM, 3, b"late"),
+        (kind::HEADERS, WHOLE, 5, &few),
+    ]);
+    assert_eq!(received, Ok(vec![Received::Request(5, b"/a".to_vec(), true)]));
+    assert_eq!(conversation.frames(), ["HEADERS 1 :status=431 end", "HEADERS 3 :status=431 end", "RST_STREAM 3 0"]);
+}
+
+#[test]
 fn errors_that_end_a_stream() {
     let (head, open) = (get(&[]), flag::END_HEADERS);
     let with = |more: &[(&str, &str)]| get(more);
     let (bad, length, empty) =
         (with(&[("X", "y")]), with(&[("content-length", "3")]), with(&[("content-length", "0")]));
-    let many = with(&vec![("x", "y"); FIELDS_MAX]);
     let (pseudo, trailer) = (block(&[(":path", "/b")]), block(&[("x", "y")]));
     let large = [0xff_u8; 4];
     for (frames, code) in [
         (&[(kind::HEADERS, WHOLE, 1, &bad[..])][..], ErrorCode::ProtocolError),
-        (&[(kind::HEADERS, WHOLE, 1, &many)], ErrorCode::EnhanceYourCalm),
         (&[(kind::HEADERS, WHOLE, 1, &length)], ErrorCode::ProtocolError),
         (&[(kind::HEADERS, open, 1, &length), (kind::DATA, 1, 1, b"ab")], ErrorCode::ProtocolError),
         (&[(kind::HEADERS, open, 1, &length), (kind::DATA, 0, 1, b"abcd")], ErrorCode::ProtocolError),
