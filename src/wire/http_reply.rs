@@ -1,8 +1,8 @@
 //! Writes HTTP/1.1 responses.
 //!
-//! Headers have the same order as in etcd, so that printed responses look the same, except for `Server` and
-//! `X-Ringd-Reason`, which ringd adds. Header values aren't escaped, so callers must not pass unchecked text from
-//! clients.
+//! Headers have the same order as in etcd, so that printed responses look the same, except for `Server`,
+//! `X-Ringd-Reason` and `X-Accel-Buffering`, which ringd adds. Header values aren't escaped, so callers must not pass
+//! unchecked text from clients.
 //!
 //! Responses are appended to a buffer, so that several of them can be sent with one write.
 
@@ -185,6 +185,8 @@ pub fn append_reply_bytes(out: &mut Vec<u8>, head: &ReplyHead<'_>, body: &[u8]) 
 #[must_use]
 pub fn begin_stream(out: &mut Vec<u8>, head: &ReplyHead<'_>) -> StreamFraming {
     append_common(out, head);
+    // Otherwise nginx holds back the parts until its buffer is full.
+    out.extend_from_slice(b"X-Accel-Buffering: no\r\n");
     let chunked = head.http_minor > 0;
     if chunked {
         append_connection(out, head);

@@ -423,7 +423,7 @@ fn error_pages_are_those_of_go() {
 fn streams_are_chunked_or_end_with_the_connection() {
     let mut out = Vec::new();
     let stream = begin_stream(&mut out, &ReplyHead::new(200, DATE));
-    assert!(out.ends_with(b"GMT\r\nTransfer-Encoding: chunked\r\n\r\n"));
+    assert!(out.ends_with(b"GMT\r\nX-Accel-Buffering: no\r\nTransfer-Encoding: chunked\r\n\r\n"));
     assert!(!stream.must_close());
     out.clear();
     stream.append(&mut out, |out| out.extend_from_slice(&[b'x'; 84]));
@@ -442,15 +442,15 @@ fn streams_are_chunked_or_end_with_the_connection() {
 
     let mut out = Vec::new();
     let stream = begin_stream(&mut out, &ReplyHead { http_minor: 0, keep_alive: true, ..ReplyHead::new(200, DATE) });
-    assert!(out.ends_with(b"GMT\r\n\r\n"));
+    assert!(out.ends_with(b"GMT\r\nX-Accel-Buffering: no\r\n\r\n"));
     assert!(stream.must_close());
     stream.append(&mut out, |out| out.extend_from_slice(b"event"));
     stream.finish(&mut out);
-    assert!(out.ends_with(b"GMT\r\n\r\nevent"));
+    assert!(out.ends_with(b"no\r\n\r\nevent"));
 
     let mut out = Vec::new();
     let stream = begin_stream(&mut out, &ReplyHead { keep_alive: false, ..ReplyHead::new(200, DATE) });
-    assert!(out.ends_with(b"GMT\r\nConnection: close\r\nTransfer-Encoding: chunked\r\n\r\n"));
+    assert!(out.ends_with(b"no\r\nConnection: close\r\nTransfer-Encoding: chunked\r\n\r\n"));
     assert!(stream.must_close());
 }
 

@@ -54,6 +54,18 @@ fn the_gateway_answers_large_and_pipelined_requests_on_one_connection() {
 }
 
 #[test]
+fn streams_tell_reverse_proxies_not_to_buffer_them() {
+    let (instance, _server, _direct) = start(&[]);
+    let v2_watch = "GET /v2/keys/w?wait=true&stream=true HTTP/1.1\r\nHost: x\r\n\r\n".to_owned();
+    for request in [v2_watch, post_request("/v3/watch", "", r#"{"create_request":{"key":"dw=="}}"#)] {
+        let mut client = instance.connect();
+        client.send(&request);
+        let head = client.receive_head().expect("a response");
+        assert_eq!(head.header("X-Accel-Buffering"), Some("no"), "{request}");
+    }
+}
+
+#[test]
 fn closing_the_connection_cancels_watches_and_waiting_lock_requests() {
     let (instance, _server, direct) = start(&[]);
     let mut watching = instance.connect();
