@@ -352,6 +352,23 @@ fn progress_notifications_repeat_at_intervals_below_a_second() {
     }
 }
 
+#[test]
+fn a_write_after_its_deadline_is_not_stored() {
+    let (_instance, _server, client) = start(&[]);
+    let before = client.put("other", "1");
+    let expired = client.call_with(&[("grpc-timeout", "1n")], &put_request("a", "1"));
+    assert_eq!(expired.expect_err("an error").code, "DEADLINE_EXCEEDED");
+
+    // The message arrives after the deadline, which the end of a later call with the same timeout proves.
+    let timeout = [("grpc-timeout".to_owned(), "100m".to_owned())];
+    let late = client.begin(Method::Put.path(), &timeout).expect("a connection");
+    let clock = client.start(Method::Watch, &[("grpc-timeout", "100m")], &WatchRequest::default(), false);
+    assert_eq!(clock.status().code, "DEADLINE_EXCEEDED");
+    late.send(&put_request("a", "2").encode_to_vec(), true).expect("a connection");
+    assert_eq!(late.status().code, "DEADLINE_EXCEEDED");
+    assert_eq!(client.put("other", "2"), before + 1);
+}
+
 /// The server converts the request into a transaction that contains the value several times. The size limit applies only to
 /// the request.
 #[test]

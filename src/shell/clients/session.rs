@@ -282,6 +282,11 @@ impl Session {
     /// arrived.
     fn serve(&mut self, id: CallId, method: Method, message: &[u8], is_current: bool, out: &mut Vec<u8>) {
         let calls = &mut self.calls;
+        // The client has given up, so it doesn't expect a write to take effect from now on.
+        if calls.get(id).and_then(|call| call.deadline).is_some_and(|deadline| deadline <= clock::monotonic()) {
+            return calls.refuse(id, &status::DEADLINE_EXCEEDED, out);
+        }
+
         let obstacle = permissions::check_call(calls, id, method, message).transpose();
         let next = match method {
             _ if let Some(obstacle) = obstacle => obstacle,
