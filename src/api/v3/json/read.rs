@@ -1,15 +1,18 @@
 //! Converts JSON to the bytes of a protobuf message, without an intermediate representation.
 //!
-//! Accepts what etcd's gateway accepts: numbers as text, field names in camel case, and `null` for a missing value. Unknown
-//! fields and unknown names of enum values are ignored. JSON can be nested up to 127 levels, the limit of `serde_json`.
+//! Accepts what etcd's gateway accepts: numbers as text, whole numbers such as `60.0`, field names in camel case, and `null`
+//! for a missing value. Unknown fields and unknown names of enum values are ignored. JSON can be nested up to 127 levels, the
+//! limit of `serde_json`.
 
 use std::fmt;
+use std::str::FromStr;
 
 use base64::Engine as _;
 use base64::alphabet::{STANDARD, URL_SAFE};
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Unexpected, Visitor};
 
+use super::number::{whole_number, with_plain_numbers};
 use super::schema::{FieldKind, FieldSchema, MessageSchema};
 use crate::api::v3::proto::{push_sized, push_varint};
 
@@ -38,10 +41,21 @@ pub fn read(message: &'static MessageSchema, json: &[u8], out: &mut Vec<u8>) -> 
         Some(Err(error)) => return Err(error.to_string()),
         None => return Ok(None),
     }
-    let length = values.byte_offset();
-    let mut value = serde_json::Deserializer::from_slice(&json[..length]);
-    MessageSeed { message, out }.deserialize(&mut value).map_err(|error| error.to_string())?;
+    let (length, start) = (values.byte_offset(), out.len());
+
+    let mut convert = |json: &[u8]| {
+        out.truncate(start);
+        MessageSeed { message, out }.deserialize(&mut serde_json::Deserializer::from_slice(json))
+    };
+    // Few clients write whole numbers with a fraction or an exponent, so the text is only searched for them after an error.
+    let json = &json[..length];
+    convert(json).or_else(|_| convert(&with_plain_numbers(json))).map_err(|error| error.to_string())?;
     Ok(Some(length))
+}
+
+/// Parses a number in a JSON string.
+fn integer<T: FromStr + TryFrom<i128>>(text: &str) -> Option<T> {
+    text.parse().ok().or_else(|| whole_number(text)?.try_into().ok())
 }
 
 fn push_tag(out: &mut Vec<u8>, field: &FieldSchema, wire_type: u32) {
@@ -224,9 +238,9 @@ impl<'de> Visitor<'de> for ValueSeed<'_> {
                 self.out.extend_from_slice(value.as_bytes());
                 return Ok(());
             }
-            FieldKind::Int64 => value.parse().ok().map(i64::cast_unsigned),
-            FieldKind::Uint64 => value.parse().ok(),
-            FieldKind::Uint32 => value.parse::<u32>().ok().map(u64::from),
+            FieldKind::Int64 => integer(value).map(i64::cast_unsigned),
+            FieldKind::Uint64 => integer(value),
+            FieldKind::Uint32 => integer::<u32>(value).map(u64::from),
             FieldKind::Enum(names) => match names.iter().position(|name| *name == value) {
                 Some(number) => Some(number as u64),
                 None => return Ok(()),

@@ -44,6 +44,35 @@ fn accepts_the_same_json_as_etcd() {
 }
 
 #[test]
+fn whole_numbers_can_have_a_fraction_or_an_exponent() {
+    for (number, expected) in [
+        ("60.0", Some(60)),
+        ("6e1", Some(60)),
+        ("0.06E+3", Some(60)),
+        ("-600e-1", Some(-60)),
+        ("1e18", Some(1_000_000_000_000_000_000)),
+        ("9007199254740993.0", Some((1 << 53) + 1)),
+        ("9.223372036854775807e18", Some(i64::MAX)),
+        ("-9223372036854775808.0", Some(i64::MIN)),
+        ("9223372036854775808.0", None),
+        ("60.00000000000000000001", None),
+        ("6e-1", None),
+        ("1e300", None),
+        ("6.", None),
+        ("6e", None),
+    ] {
+        for json in [format!(r#"{{"limit":{number}}}"#), format!(r#"{{"limit":"{number}"}}"#)] {
+            let expected = expected.map(|limit: i64| format!(r#"{{"limit":"{limit}"}}"#));
+            assert_eq!(round_trip(&RangeRequest, &json).ok(), expected, "{json}");
+        }
+    }
+    // Text that looks like a number stays as it is.
+    let json = r#"{"x":"\"","key":"10e1","serializable":true,"limit":-0.0,"sort_order":2.0}"#;
+    let expected = round_trip(&RangeRequest, r#"{"key":"10e1","serializable":true,"limit":0,"sort_order":2}"#);
+    assert_eq!(round_trip(&RangeRequest, json), Ok(expected.unwrap()));
+}
+
+#[test]
 fn errors_name_the_field_and_its_type() {
     for (json, expected) in [
         ("[]", "an object"),
