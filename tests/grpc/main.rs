@@ -353,6 +353,20 @@ fn progress_notifications_repeat_at_intervals_below_a_second() {
 }
 
 #[test]
+fn keys_only_omits_leases_unless_the_keys_are_sorted_by_value() {
+    let (_instance, _server, client) = start(&[]);
+    client.call(&LeaseGrantRequest { ttl: 3600, id: 7 }).expect("a lease");
+    client.call(&PutRequest { lease: 7, ..put_request("a", "1") }).expect("a put");
+    for end in ["", "b"] {
+        for (target, lease) in [(SortTarget::Key, 0), (SortTarget::Value, 7)] {
+            let request = RangeRequest { keys_only: true, sort_target: target.into(), ..range_request("a", end) };
+            let kv = client.call(&request).expect("a range").kvs.remove(0);
+            assert_eq!((kv.version, kv.value.len(), kv.lease), (1, 0, lease), "{request:?}");
+        }
+    }
+}
+
+#[test]
 fn a_write_after_its_deadline_is_not_stored() {
     let (_instance, _server, client) = start(&[]);
     let before = client.put("other", "1");

@@ -168,9 +168,7 @@ fn push_kv(out: &mut Vec<u8>, field: u8, kv: &KeyValue, keys_only: bool) {
 
 /// The number of bytes that [`push_kv`] appends.
 fn kv_len(kv: &KeyValue, keys_only: bool) -> usize {
-    let value = if keys_only { kv.value_len() } else { 0 };
-    let without = if value > 0 { 1 + varint_len(value as u64) + value } else { 0 };
-    let length = kv.encoded_len() - without;
+    let length = if keys_only { kv.len_without_value() } else { kv.encoded_len() };
     1 + varint_len(length as u64) + length
 }
 

@@ -100,7 +100,7 @@ pub struct RangeResult {
     pub count: u64,
     /// Whether the limit has removed keys.
     pub more: bool,
-    /// Whether the response omits values ([`KeyValue::write_without_value`]).
+    /// Whether the response omits values and leases ([`KeyValue::write_without_value`]).
     pub keys_only: bool,
 }
 

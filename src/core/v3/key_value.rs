@@ -9,7 +9,7 @@
 
 use std::rc::Rc;
 
-use ringd_storage::ids::{EtcdIndex, Revision};
+use ringd_storage::ids::{EtcdIndex, LeaseId, Revision};
 use ringd_storage::payload::detached::{self, ValueLocation, is_detached, location_of, without_location};
 use ringd_storage::payload::key_value::key_of;
 use ringd_storage::payload::protobuf::varint_len;
@@ -191,9 +191,22 @@ impl KeyValue {
         Rc::strong_count(&self.0) > 1
     }
 
-    /// Appends the message without its value to `out`, for requests with `keys_only`.
+    /// Appends the message for requests with `keys_only` to `out`. It has no value, and as in etcd 3.7 no lease.
     pub fn write_without_value(&self, out: &mut Vec<u8>) {
-        Parts { value: b"", ..self.parts() }.encode_into(out);
+        Parts { value: b"", lease: LeaseId::NONE, ..self.parts() }.encode_into(out);
+    }
+
+    /// The number of bytes that [`KeyValue::write_without_value`] appends.
+    #[must_use]
+    pub fn len_without_value(&self) -> usize {
+        let Parts { key, create_revision, mod_revision, version, .. } = self.parts();
+        let numbers = [key.len() as u64, create_revision.get(), mod_revision.get(), version];
+        key.len() + numbers.into_iter().filter(|number| *number > 0).map(|number| 1 + varint_len(number)).sum::<usize>()
+    }
+
+    /// The same version with an empty value.
+    pub(super) fn with_empty_value(&self) -> Self {
+        Self::build(&Parts { value: b"", ..self.parts() }, &mut Vec::new())
     }
 
     /// Memory of the version if its value is in memory, including reference counts and the overhead of the allocator.

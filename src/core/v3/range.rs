@@ -194,8 +194,9 @@ impl Mvcc {
             *budget = budget.saturating_sub(1);
             let found = self.get(query.range.key, reading.revision);
             reading.result.count = found.is_some().into();
-            reading.result.kvs.extend(found.filter(|kv| !query.count_only && passes(query, kv)).cloned());
-            reading.result.keys_only = query.keys_only && !query.count_only;
+            let found = found.filter(|kv| !query.count_only && passes(query, kv));
+            reading.result.kvs.extend(found.map(|kv| returned(query, kv.clone())));
+            reading.result.keys_only = is_keys_only(query);
             return true;
         }
         if is_queue_query(query) && reading.stage == ReadStage::Find && reading.from.is_empty() {
@@ -303,7 +304,7 @@ fn arrange_some(query: &Range<'_>, reading: &mut Reading, budget: &mut usize) ->
         && let Some(next) = sorted.pop_first()
     {
         *budget -= 1;
-        result.kvs.push(next.kv);
+        result.kvs.push(returned(query, next.kv));
     }
     if !sorted.is_empty() {
         return false;
@@ -312,8 +313,18 @@ fn arrange_some(query: &Range<'_>, reading: &mut Reading, budget: &mut usize) ->
         result.kvs.pop();
         result.more = true;
     }
-    result.keys_only = query.keys_only && !query.count_only;
+    result.keys_only = is_keys_only(query);
     true
+}
+
+/// Whether the response omits values and leases. etcd reads such keys from its index, unless it has to sort them by value.
+fn is_keys_only(query: &Range<'_>) -> bool {
+    query.keys_only && !query.count_only && query.target != SortTarget::Value
+}
+
+/// A version as it is in the result. If only the value has to be omitted, it is removed here.
+fn returned(query: &Range<'_>, kv: KeyValue) -> KeyValue {
+    if query.keys_only && !is_keys_only(query) { kv.with_empty_value() } else { kv }
 }
 
 fn limit(query: &Range<'_>) -> usize {

@@ -204,7 +204,7 @@ impl<'a> Draft<'a> {
         let limit = if range.limit > 0 { range.limit } else { count };
         let mut kvs: Vec<KeyValue> = all.into_iter().take(limit as usize).cloned().collect();
         if range.keys_only {
-            kvs.iter_mut().for_each(|kv| kv.value.clear());
+            kvs.iter_mut().for_each(|kv| (kv.value, kv.lease) = (Vec::new(), 0));
         }
         Ok(RangeResponse { header: None, kvs, more: count > limit, count })
     }

@@ -117,7 +117,7 @@ fn responses_to_ranges_have_keys_and_counts() {
                 kvs.truncate(1);
             }
             if keys_only {
-                kvs.iter_mut().for_each(|kv| kv.value.clear());
+                kvs.iter_mut().for_each(|kv| (kv.value, kv.lease) = (Vec::new(), 0));
             }
             let expected = pb::RangeResponse { header: header(4), kvs, more: limit == 1, count: 2 };
             assert_eq!(answered::<pb::RangeResponse>(&response), expected);
@@ -138,7 +138,7 @@ fn the_last_part_of_a_stream_has_the_header_and_the_count() {
         };
         let [mut a, mut b] = [a(), b()];
         if keys_only {
-            [&mut a, &mut b].into_iter().for_each(|kv| kv.value.clear());
+            [&mut a, &mut b].into_iter().for_each(|kv| (kv.value, kv.lease) = (Vec::new(), 0));
         }
         assert_eq!(part(0..1, None), pb::RangeResponse { kvs: vec![a], ..pb::RangeResponse::default() });
         let last = pb::RangeResponse { header: header(4), kvs: vec![b], more: false, count: 2 };

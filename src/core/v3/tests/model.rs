@@ -198,8 +198,12 @@ impl Model {
         if more {
             kvs.truncate(read.limit as usize);
         }
-        let kvs = kvs.into_iter().map(|(key, kv)| message(key, kv)).collect();
-        Body::Range(RangeResult { kvs, count, more, keys_only: read.keys_only })
+        let mut kvs: Vec<_> = kvs.into_iter().map(|(key, kv)| message(key, kv)).collect();
+        let keeps_leases = read.keys_only && read.target == SortTarget::Value;
+        if keeps_leases {
+            kvs = kvs.iter().map(KeyValue::with_empty_value).collect();
+        }
+        Body::Range(RangeResult { kvs, count, more, keys_only: read.keys_only && !keeps_leases })
     }
 
     fn holds(&self, compare: &Compare<'_>) -> bool {
