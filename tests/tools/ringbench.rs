@@ -6,11 +6,12 @@ use std::time::Duration;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
+use crate::ProcessGroup;
 use crate::grpc::GrpcClient;
 use crate::support::{Instance, build_program, free_port, wait_until};
 
 #[test]
-fn large_values_are_written_over_tls() {
+fn large_values_are_written_and_read_over_tls() {
     let (mut instance, port) = (Instance::new(), free_port());
     let listen = format!("--listen-client-urls={},https://127.0.0.1:{port}", instance.server_url());
     instance.flags = vec!["--auto-tls".to_owned(), listen];
@@ -23,6 +24,15 @@ fn large_values_are_written_over_tls() {
     let output = command.output().expect("ringbench runs");
     let keys = instance.request("GET", "/v2/keys/ringbench", "").json();
     assert_eq!(keys["node"]["nodes"].as_array().map(Vec::len), Some(4), "{output:?}");
+
+    // Each response has many TLS records. A client that stops reading in one of them never gets further responses.
+    let mut command = Command::new(build_program("ringbench"));
+    command.args(["v3", "list", "--clients=1", "--key-space=100", "--value-size=13500", "--duration=600s"]);
+    command.arg(format!("--target=https://127.0.0.1:{port}"));
+    command.arg("--cacert").arg(instance.data_dir.join("fixtures/client/cert.pem"));
+    let _ringbench = ProcessGroup::spawn(command.stdout(Stdio::null()));
+    let lists = r#"grpc_server_started_total{grpc_method="Range",grpc_service="etcdserverpb.KV",grpc_type="unary"}"#;
+    wait_until("20 lists", || instance.metric(lists) >= 20.0);
 }
 
 /// A server, and the command that simulates a Kubernetes cluster of 60 nodes with it for three seconds.

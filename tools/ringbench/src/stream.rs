@@ -14,9 +14,6 @@ use rustls::{ClientConfig, ClientConnection};
 use crate::results::BenchError;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// After a shorter read, the socket is assumed to be empty. rustls asks the socket for at least this many bytes, except
-/// when its buffer is almost full, near the end of a record of more than 14 KiB.
-const MIN_TLS_READ_BYTES: usize = 4096;
 
 /// The TLS settings for an https target.
 #[derive(Clone)]
@@ -125,14 +122,28 @@ impl TlsConnection {
             if self.is_drained {
                 return Err(io::ErrorKind::WouldBlock.into());
             }
-            let received = self.session.read_tls(&mut self.socket)?;
-            if received == 0 {
+            let mut socket = SocketReader { socket: &mut self.socket, is_drained: &mut self.is_drained };
+            if self.session.read_tls(&mut socket)? == 0 {
                 return Ok(0);
             }
-            self.is_drained = received < MIN_TLS_READ_BYTES;
             self.session.process_new_packets().map_err(io::Error::other)?;
             self.send_records()?;
         }
+    }
+}
+
+/// Notes whether a read has emptied the socket, which saves a system call for each response. This depends on the size of the
+/// buffer, which rustls chooses.
+struct SocketReader<'a> {
+    socket: &'a mut TcpStream,
+    is_drained: &'a mut bool,
+}
+
+impl Read for SocketReader<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let received = self.socket.read(buffer)?;
+        *self.is_drained = received < buffer.len();
+        Ok(received)
     }
 }
 

@@ -277,6 +277,7 @@ impl<'a> V3Generator<'a> {
                     self.measurement.server_cpu =
                         cpu_after.zip(cpu_before).map(|(after, before)| after.saturating_sub(before));
                     self.measurement.elapsed = elapsed;
+                    self.measurement.errors.timeout += self.stalled_calls(now);
                     return Ok(self.take_measurement());
                 }
             }
@@ -293,6 +294,18 @@ impl<'a> V3Generator<'a> {
                 self.measurement.errors.timeout += self.active_calls as u64;
                 self.measurement.elapsed = measuring_since.map_or(Duration::ZERO, |since: Instant| since.elapsed());
                 return Ok(self.take_measurement());
+            }
+        }
+    }
+
+    /// The number of calls that have waited for more than [`RESPONSE_TIMEOUT`]. Responses on other connections hide them.
+    fn stalled_calls(&self, now: Instant) -> u64 {
+        let is_stalled = |sent_at: &Instant| now.saturating_duration_since(*sent_at) > RESPONSE_TIMEOUT;
+        match &self.workload {
+            Workload::Watch { pending, put_at, .. } => put_at.filter(is_stalled).map_or(0, |_| *pending as u64),
+            _ => {
+                let sent_at = self.connections.iter().flat_map(|connection| connection.sent_at.values());
+                sent_at.filter(|sent_at| is_stalled(sent_at)).count() as u64
             }
         }
     }
@@ -382,11 +395,9 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn without_a_warmup_the_measurement_starts_when_all_watches_are_confirmed() {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let plan = V3Plan {
-            operation: V3Operation::Watch,
+    fn plan(operation: V3Operation, listener: &TcpListener) -> V3Plan<'static> {
+        V3Plan {
+            operation,
             address: listener.local_addr().unwrap(),
             authority: "localhost",
             tls: None,
@@ -402,7 +413,22 @@ mod tests {
             spin: false,
             server_pid: None,
             user: None,
-        };
+        }
+    }
+
+    #[test]
+    fn a_call_without_a_response_is_an_error_at_the_end() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let plan = plan(V3Operation::Lease, &listener);
+        let mut generator = V3Generator::start(&plan, None, plan.operation.path(), Workload::RenewLeases).unwrap();
+        generator.connections[0].sent_at.values_mut().for_each(|sent_at| *sent_at -= 2 * RESPONSE_TIMEOUT);
+        assert_eq!(generator.run().unwrap().errors.timeout, 1);
+    }
+
+    #[test]
+    fn without_a_warmup_the_measurement_starts_when_all_watches_are_confirmed() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let plan = plan(V3Operation::Watch, &listener);
         let put = MessageTemplate::new(V3Operation::Put, plan.prefix, plan.value_size, plan.seed);
         let watch = Workload::Watch { put, pending: 1, put_at: None, rng: Rng::new(plan.seed) };
         let mut generator = V3Generator::start(&plan, None, plan.operation.path(), watch).unwrap();
