@@ -251,7 +251,7 @@ impl Import<'_> {
         }
         for id in leased.into_values() {
             if leases.insert(id) {
-                self.lease(id, LOST_LEASE_SECONDS);
+                self.lease(id, LOST_LEASE_SECONDS, false);
                 self.summary.lost_leases += 1;
             }
         }
@@ -265,13 +265,14 @@ impl Import<'_> {
 
     fn leases<F: StoredFile>(&mut self, file: &EtcdFile<F>) -> Result<BTreeSet<LeaseId>, EtcdFault> {
         let mut leases = BTreeSet::new();
+        let is_held = file.value(bucket::META, name::HOLD_LEASES)?.is_some();
         let Some(mut items) = file.items(bucket::LEASE)? else { return Ok(leases) };
         while let Some(item) = items.next()? {
             let id = item.key.try_into().map(|id| LeaseId::new(i64::from_be_bytes(id))).ok();
             let id = id.filter(|id| *id != LeaseId::NONE);
             let id = id.ok_or(invalid(bucket::LEASE, "the id of a lease is invalid"))?;
             let ttl = read_lease(id, item.value).ok_or(invalid(bucket::LEASE, "a lease is malformed"))?;
-            self.lease(id, ttl);
+            self.lease(id, ttl, is_held);
             leases.insert(id);
         }
         self.summary.leases = leases.len() as u64;
@@ -279,8 +280,9 @@ impl Import<'_> {
     }
 
     /// Adds a lease. The lease starts again with its full TTL, as in etcd, because the time of the last renewal is unknown.
-    fn lease(&mut self, id: LeaseId, ttl: u64) {
-        let record = LeaseRecord { ttl, deadline: UnixNanos::ZERO, is_open: true };
+    fn lease(&mut self, id: LeaseId, ttl: u64, is_held: bool) {
+        let deadline = if is_held { UnixNanos::MAX } else { UnixNanos::ZERO };
+        let record = LeaseRecord { ttl, deadline, is_open: !is_held };
         self.item(ItemClass::Lease, &id.get().to_be_bytes(), |out| codec::encode_into(&record, out));
     }
 }

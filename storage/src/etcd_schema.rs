@@ -42,6 +42,8 @@ pub mod name {
     pub const CLUSTER_VERSION: &str = "clusterVersion";
     pub const CONSISTENT_INDEX: &str = "consistent_index";
     pub const FINISHED_COMPACTION: &str = "finishedCompactRev";
+    /// Only in the snapshots of `ringctl migrate`: the leases of the new cluster wait for the migration.
+    pub const HOLD_LEASES: &str = "ringdHoldLeases";
     pub const SCHEDULED_COMPACTION: &str = "scheduledCompactRev";
     pub const TERM: &str = "term";
 }

@@ -12,6 +12,8 @@
 //! - A lease that isn't renewed in time ends in two steps, because the log may already contain renewals that came through other
 //!   members. A checkpoint sets the deadline to zero. `LeaseExpire` then ends the lease only if the deadline is still zero,
 //!   which any renewal in between has changed.
+//! - A lease from a snapshot for a migration is held ([`is_held`]): its TTL starts with its first renewal, with the first change
+//!   of any key, or after [`HOLD_MAX`]. If it ended before `ringctl migrate` runs, the cluster would differ from its source.
 //!
 //! Invariants:
 //! 1. The keys of a lease are exactly the keys whose newest version names the lease.
@@ -24,7 +26,7 @@ use std::ops::Bound;
 use std::rc::Rc;
 use std::time::Duration;
 
-use ringd_storage::ids::{LeaseId, Term, UnixNanos};
+use ringd_storage::ids::{LeaseId, Revision, Term, UnixNanos};
 use ringd_storage::mutation::{self, Mutation};
 use ringd_storage::payload::v3::LeaseRecord;
 
@@ -42,6 +44,8 @@ const DECIDED_MAX: usize = 1000;
 /// TTLs are extended by a thousandth. The clock rates of two machines don't differ by more, because the kernel adjusts
 /// each rate by 500 ppm at most.
 const CLOCK_RATE_DIVISOR: u32 = 1000;
+/// The longest time for which leases are held.
+const HOLD_MAX: Duration = Duration::from_secs(3600);
 /// Memory of a lease, including its position in the schedule and its share of the maps.
 pub(super) const LEASE_BYTES: u64 = 160;
 /// Memory of a lease's key in addition to the key's bytes.
@@ -91,6 +95,10 @@ pub(super) struct Leases {
     clock: Duration,
     /// The maximum that one tick adds to `clock`.
     tick_max: Duration,
+    /// The revision of the key space at the first tick.
+    first_revision: Option<Revision>,
+    /// The value of `clock` from which the TTLs of held leases count. It advances until the hold ends.
+    held_until: Duration,
     /// If this member leads: the value of `clock` when it began to lead.
     leads_since: Option<Duration>,
     /// The leases in the leader's last entry about leases, until that entry is applied.
@@ -246,6 +254,7 @@ impl Leases {
     /// The end of a lease, as far as this member knows.
     fn end_of(&self, lease: &LeaseState) -> Duration {
         match self.leads_since {
+            _ if is_held(&lease.written) => lease.end.max(self.held_until + full_ttl(&lease.written)),
             Some(since) if lease.written.is_open => lease.end.max(since + full_ttl(&lease.written)),
             _ => lease.end,
         }
@@ -331,9 +340,12 @@ impl Leases {
     }
 
     /// See [`super::Mvcc::tick_leases`].
-    pub(super) fn tick(&mut self, passed: Duration, tick_max: Duration) {
+    pub(super) fn tick(&mut self, passed: Duration, tick_max: Duration, revision: Revision) {
         self.clock += passed.min(tick_max);
         self.tick_max = tick_max;
+        if *self.first_revision.get_or_insert(revision) == revision {
+            self.held_until = self.clock.min(HOLD_MAX);
+        }
     }
 
     /// See [`super::Mvcc::lead_leases`].
@@ -375,4 +387,41 @@ fn full_ttl(written: &LeaseRecord) -> Duration {
 /// Whether the remaining time of a lease is recorded if the lease isn't renewed for half of its TTL.
 const fn gets_checkpoint(written: &LeaseRecord) -> bool {
     written.is_open && written.ttl >= CHECKPOINT_TTL_MIN
+}
+
+/// Whether a lease comes from a snapshot for a migration, and no entry has renewed it since.
+fn is_held(written: &LeaseRecord) -> bool {
+    written.deadline == UnixNanos::MAX && !written.is_open
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    /// The number of seconds after which a held lease with a TTL of 2 seconds is over. `each_second` returns the revision.
+    fn lifetime(mut each_second: impl FnMut(&mut Leases, u64) -> u64) -> Option<u64> {
+        let mut leases = Leases::default();
+        leases.insert(LeaseId::new(1), LeaseRecord { ttl: 2, deadline: UnixNanos::MAX, is_open: false });
+        leases.lead(Some(Term::new(1)));
+        (1..2 * HOLD_MAX.as_secs()).find(|second| {
+            let revision = each_second(&mut leases, *second);
+            leases.tick(SECOND, SECOND, Revision::new(revision));
+            leases.due(UnixNanos::ZERO) != DueLeases::default()
+        })
+    }
+
+    #[test]
+    fn a_held_lease_starts_with_a_renewal_or_a_write_or_after_an_hour() {
+        assert_eq!(lifetime(|_, _| 1), Some(HOLD_MAX.as_secs() + 4));
+        assert_eq!(lifetime(|_, second| if second > 100 { 2 } else { 1 }), Some(104));
+        let renew_once = |leases: &mut Leases, second| {
+            if second == 101 {
+                leases.renew_by_entry(LeaseId::new(1), UnixNanos::ZERO);
+            }
+            1
+        };
+        assert_eq!(lifetime(renew_once), Some(104));
+    }
 }

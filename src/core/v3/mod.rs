@@ -327,7 +327,7 @@ impl Mvcc {
 
     /// Advances the clock of leases, holds and queues by the monotonic time since the last tick, but by `tick_max` at most.
     pub(crate) fn tick_leases(&mut self, passed: Duration, tick_max: Duration) {
-        self.leases.tick(passed, tick_max);
+        self.leases.tick(passed, tick_max, self.revision);
         self.versions.holds.tick(passed.min(tick_max), self.compacted);
         self.queues.get_mut().tick(passed.min(tick_max));
     }
