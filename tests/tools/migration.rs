@@ -2,6 +2,7 @@
 //! repeatedly. After each direction, both servers must have the same data. At the end, etcd must have each acknowledged
 //! write exactly once, with the acknowledged revision.
 
+use std::fs::File;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicUsize, Ordering};
@@ -10,11 +11,15 @@ use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use ringd_messages::{CompactionRequest, HashKVRequest, LeaseGrantRequest, LeaseTimeToLiveRequest, PutRequest};
 use serde_json::{Value, json};
 
+use crate::cluster::Cluster;
 use crate::etcd_files::{etcd_from, etcdctl, hashes, installed_etcd, other_etcds, write_history};
-use crate::support::{Client, HttpResponse, Instance, wait_until};
-use crate::{PATIENT_RINGCTL, ProcessGroup, RINGCTL, all_text, is_installed, ringctl, ringctl_with};
+use crate::grpc::GrpcClient;
+use crate::support::{Client, HttpResponse, Instance, StopOnDrop, wait_for, wait_until};
+use crate::v3::put_request;
+use crate::{PATIENT_RINGCTL, ProcessGroup, RINGCTL, all_text, is_installed, read, ringctl, ringctl_with};
 
 /// The default number of keys at the start. `MOVED_KEYS` changes it.
 const KEYS: u64 = 5_000;
@@ -279,6 +284,108 @@ fn check_migration(etcd: &Path) {
         assert!(written.iter().any(|(_, written)| *written > revision));
         compare(&old, written);
     });
+}
+
+fn open(instance: &Instance) -> GrpcClient {
+    GrpcClient::open(&format!("127.0.0.1:{}", instance.client_port)).expect("a connection")
+}
+
+/// Starts `ringctl migrate`, which prints to the file `out`.
+fn start_migration(old: &Instance, new: &str, out: &Path) -> ProcessGroup {
+    let file = File::create(out).expect("a scratch file");
+    let mut command = Command::new(PATIENT_RINGCTL);
+    command.env("RINGCTL_PROGRAM", &*RINGCTL).env("ETCDCTL_API", "3");
+    command.args(["--endpoints", &old.client_url(), "migrate", new]);
+    ProcessGroup::spawn(command.stdin(Stdio::null()).stderr(file.try_clone().expect("a descriptor")).stdout(file))
+}
+
+#[test]
+fn migrate_compacts_and_compares_under_steady_writes_and_survives_the_loss_of_a_member() {
+    let old = Instance::new();
+    let _server = old.start();
+    let source = open(&old);
+    source.put("first", "1");
+    let mut new = Cluster::new(3, &[]);
+    let (file, out) = (new.scratch.path().join("file"), new.scratch.path().join("out"));
+    ringctl_with(&old, "3", &["migrate", "--save", file.to_str().expect("a path")]);
+
+    // The command waits for the new cluster.
+    let endpoints: Vec<String> = new.nodes.iter().map(|node| node.client.to_string()).collect();
+    let mut migration = start_migration(&old, &endpoints.join(","), &out);
+    let (initial, flag) = (new.initial(&[0, 1, 2]), format!("--ringd-restore-from={}", file.display()));
+    (0..3).for_each(|member| new.spawn(member, &initial, &[&flag]));
+    let mut wait_for_output = |text: &str| {
+        wait_until(text, || {
+            assert!(!migration.has_exited(), "{}", read(&out));
+            read(&out).contains(text)
+        });
+    };
+    wait_for_output("equal at revision 2,");
+
+    new.wait_until_served(2);
+    let target = GrpcClient::open(&endpoints[2]).expect("a connection");
+    let newest = || crate::v3::revision(&target.call(&HashKVRequest { revision: 0 }).expect("a hash").header);
+    let has_stopped = AtomicBool::new(false);
+    thread::scope(|scope| {
+        let _stop = StopOnDrop(&has_stopped);
+        for writer in ["a", "b"] {
+            let (client, has_stopped) = (open(&old), &has_stopped);
+            scope.spawn(move || {
+                while !has_stopped.load(Ordering::SeqCst) {
+                    client.put(writer, "1");
+                    thread::sleep(Duration::from_millis(5));
+                }
+            });
+        }
+
+        for round in 0..2 {
+            let revision = source.put("mark", "1");
+            wait_until("the target to follow", || newest() > revision);
+            source.call(&CompactionRequest { revision, physical: false }).expect("a compaction");
+            wait_until("the target to be compacted", || target.hash(0).compact_revision == revision);
+            if round == 0 {
+                new.kill(0);
+            }
+        }
+        wait_until("a comparison", || read(&out).matches(", hash ").count() > 1);
+    });
+
+    // A write that was applied twice would have changed the revision and the hash.
+    let last = source.put("last", "1");
+    wait_for_output(&format!("equal at revision {last}, hash {}", source.hash(0).hash));
+
+    wait_for("a write", || target.call(&put_request("from", "elsewhere")).ok());
+    assert_eq!(migration.wait().code(), Some(1));
+    assert!(read(&out).contains("other client writes to it"), "{}", read(&out));
+}
+
+#[test]
+fn short_leases_of_the_new_cluster_wait_for_migrate() {
+    let old = Instance::new();
+    let _server = old.start();
+    let source = open(&old);
+    let dir = tempfile::tempdir().expect("a directory");
+    let file = dir.path().join("file");
+    let lease = wait_for("a snapshot that has the lease", || {
+        let lease = source.call(&LeaseGrantRequest { ttl: 2, id: 0 }).expect("a lease").id;
+        source.call(&PutRequest { lease, ..put_request("leader", "me") }).ok()?;
+        ringctl_with(&old, "3", &["migrate", "--save", file.to_str().expect("a path")]);
+        (source.range("leader", "").count == 1).then_some(lease)
+    });
+    let new = Instance::with_flags(&[&format!("--ringd-restore-from={}", file.display())]);
+    let _new_server = new.start();
+    let target = open(&new);
+
+    // A longer lease that was granted later ends first.
+    let id = target.call(&LeaseGrantRequest { ttl: 3, id: 0 }).expect("a lease").id;
+    let exists = |id| target.call(&LeaseTimeToLiveRequest { id, keys: false }).expect("a TTL").granted_ttl > 0;
+    wait_until("the longer lease to expire", || !exists(id));
+    assert!(exists(lease));
+    assert_eq!(target.range("leader", "").count, 1);
+
+    // Without a migration, the first write starts the lease.
+    target.put("other", "1");
+    wait_until("the key to expire", || target.range("leader", "").count == 0);
 }
 
 /// A sorted line for each node of the v2 API that isn't hidden, and for the nodes in the `hidden` directories.

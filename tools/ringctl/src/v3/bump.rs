@@ -43,29 +43,34 @@ pub fn copy(original: &EtcdFile<FsFile>, amount: u64, path: &Path) -> Result<Etc
 }
 
 fn write_copy(original: &EtcdFile<FsFile>, revision: Revision, to: &mut File) -> Result<(), EtcdFault> {
+    let newest = VersionKey { revision, sub: 0, is_deletion: false }.encode(&mut [0; VERSION_KEY_BYTES_MAX]).to_vec();
+    // Like etcdutl, this adds an empty item with the new revision, and schedules a compaction at this revision.
+    let compaction = name::SCHEDULED_COMPACTION.as_bytes();
+    write_with_items(original, &[(bucket::KEY, &newest, b""), (bucket::META, compaction, &newest)], to)
+}
+
+/// The bucket, the key and the value of an item.
+type Item<'a> = (&'a str, &'a [u8], &'a [u8]);
+
+/// Writes a copy of a database in which `added` are added or replaced, at most one in each bucket.
+pub fn write_with_items(original: &EtcdFile<FsFile>, added: &[Item<'_>], to: &mut dyn Write) -> Result<(), EtcdFault> {
     // The first page contains the size of the file, so a first run only measures the size.
-    let shape = write_items(original, revision, Shape::default(), &mut io::sink())?;
-    write_items(original, revision, shape, to)?;
+    let shape = write_items(original, added, Shape::default(), &mut io::sink())?;
+    write_items(original, added, shape, to)?;
     Ok(())
 }
 
 fn write_items(
     original: &EtcdFile<FsFile>,
-    revision: Revision,
+    added: &[Item<'_>],
     shape: Shape,
     to: &mut dyn Write,
 ) -> Result<Shape, EtcdFault> {
-    let newest = VersionKey { revision, sub: 0, is_deletion: false }.encode(&mut [0; VERSION_KEY_BYTES_MAX]).to_vec();
     let mut out = Vec::new();
     let mut writer = BoltWriter::begin(shape, &mut out);
     for bucket in BUCKETS {
         let Some(mut items) = original.items(bucket)? else { continue };
-        // Like etcdutl, this adds an empty item with the new revision, and schedules a compaction at this revision.
-        let mut added = match bucket {
-            bucket::KEY => Some((newest.as_slice(), &b""[..])),
-            bucket::META => Some((name::SCHEDULED_COMPACTION.as_bytes(), newest.as_slice())),
-            _ => None,
-        };
+        let mut added = added.iter().find(|(name, ..)| *name == bucket).map(|&(_, key, value)| (key, value));
         while let Some(item) = items.next()? {
             if let Some((key, value)) = added.take_if(|(key, _)| *key <= item.key) {
                 writer.put(key, value, &mut out);

@@ -238,16 +238,17 @@ impl AsyncInvocation {
         }
     }
 
-    /// A client for the endpoint `name` of another cluster. The certificates and the login come from the flags that begin
+    /// A client for the endpoints `names` of another cluster. The certificates and the login come from the flags that begin
     /// with `dest-`, and all other settings from `client`. The new client hasn't logged in.
-    pub fn destination(&self, client: &RpcClient, name: &str) -> Result<RpcClient, V3Error> {
+    pub fn destination(&self, client: &RpcClient, names: &[String]) -> Result<RpcClient, V3Error> {
         let (tls, is_wanted) = certificates(&self.flags, ["dest-cert", "dest-key", "dest-cacert"])?;
         let is_secure = is_wanted || !self.flags.switch("dest-insecure-transport", true);
-        let endpoint = parse_endpoint(name, is_secure)?;
+        let endpoints = names.iter().map(|name| parse_endpoint(name, is_secure)).collect::<Result<Vec<_>, _>>()?;
+        let is_needed = endpoints.iter().any(|endpoint| endpoint.is_secure);
         let certificates = tls.clone();
-        let tls = if endpoint.is_secure { tls_connector(&tls) } else { Err("no TLS".to_owned()) };
+        let tls = if is_needed { tls_connector(&tls) } else { Err("no TLS".to_owned()) };
         let settings = client.settings().clone();
-        let (endpoints, token, server_name) = (vec![endpoint], None, None);
+        let (token, server_name) = (None, None);
         let login = self.login(["dest-user", "dest-password"], &endpoints, "Destination Password: ")?;
         Ok(RpcClient::new(RpcSettings { endpoints, tls, certificates, login, token, server_name, ..settings }))
     }

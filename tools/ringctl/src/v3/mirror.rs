@@ -43,7 +43,7 @@ pub async fn make_mirror(call: &AsyncInvocation) -> V3Result {
     let other_prefix = if to_root || !given.is_empty() { given } else { prefix.clone() };
     call.exit_on_interrupt()?;
     let client = call.client().await?;
-    let destination = call.destination(&client, name)?;
+    let destination = call.destination(&client, &[String::from(&**name)])?;
     destination.log_in().await?;
     let ops_max = if call.flags.has("max-txn-ops") { call.flags.uint("max-txn-ops") as usize } else { OPS_MAX };
     if ops_max == 0 {

@@ -2,7 +2,8 @@
 //!
 //! 1. Among the revisions that [`at_once`] groups, a transaction only changes something if its revision is the next
 //!    one. If it arrives twice or too early, it changes nothing. So the server can process the group in any order.
-//!    Large revisions are an exception: see [`LARGE_BYTES`].
+//!    A copy that arrives after later groups changes nothing either, unless its revision only creates keys and the first
+//!    of them has been deleted again: no condition can tell this key from one that never existed.
 //! 2. A revision stays one transaction, so that it gets the same number. More than [`ALL_OPS_MAX`] changes are only
 //!    possible as the deletion of a range.
 
@@ -19,18 +20,17 @@ const OPS_MAX: usize = 128;
 /// Number of operations in each nested transaction.
 const NESTED_OPS: usize = OPS_MAX / 2;
 /// Maximum number of operations in all nested transactions. ringd accepts 4096, including the nested transactions
-/// themselves and two comparisons.
+/// themselves and three comparisons.
 const ALL_OPS_MAX: usize = (NESTED_OPS - 2) * NESTED_OPS;
 /// Maximum total size of the revisions that are sent at the same time. A revision that is sent alone can be larger.
 const BYTES_MAX: usize = 4 << 20;
-/// Larger revisions become transactions without conditions, because the original transaction may have had the 1.5 MiB
-/// that a server accepts, and conditions would need more.
-const LARGE_BYTES: usize = 1 << 20;
 
 /// A revision and its changes, in order.
 pub struct RevisionChanges {
     pub number: i64,
     changes: Vec<RequestOpKind>,
+    /// The position of the first change whose key existed before the revision.
+    existing: Option<usize>,
 }
 
 fn key(change: &RequestOpKind) -> &[u8] {
@@ -63,16 +63,24 @@ impl RevisionChanges {
         for event in events {
             let kv = event.kv.unwrap_or_default();
             let (number, key) = (kv.mod_revision, kv.key);
-            let change = if event.kind == i32::from(EventType::Delete) {
+            let is_deletion = event.kind == i32::from(EventType::Delete);
+            let has_existed = is_deletion || kv.version > 1;
+            let change = if is_deletion {
                 RequestOpKind::RequestDeleteRange(DeleteRangeRequest { key, ..DeleteRangeRequest::default() })
             } else {
                 let (value, lease) = (kv.value, kv.lease);
                 RequestOpKind::RequestPut(PutRequest { key, value, lease, ..PutRequest::default() })
             };
-            match all.last_mut() {
-                Some(last) if last.number == number => last.changes.push(change),
-                _ => all.push(RevisionChanges { number, changes: vec![change] }),
+            if all.last().is_none_or(|last| last.number != number) {
+                all.push(RevisionChanges { number, changes: Vec::new(), existing: None });
             }
+            let last = all.last_mut().expect("the revision was added");
+            // The revision itself may have created the key.
+            let is_first_change = || last.changes.iter().all(|earlier| self::key(earlier) != self::key(&change));
+            if has_existed && last.existing.is_none() && is_first_change() {
+                last.existing = Some(last.changes.len());
+            }
+            last.changes.push(change);
         }
         all
     }
@@ -99,11 +107,6 @@ impl RevisionChanges {
         self.changes.len() > ALL_OPS_MAX
     }
 
-    /// Whether the revision can only be sent after the previous one was applied.
-    fn must_be_first(&self) -> bool {
-        self.has_too_many() || self.bytes() > LARGE_BYTES
-    }
-
     /// A single deletion of a range in place of all changes, if they can be replaced, and the number of keys that it
     /// must delete.
     pub fn as_range(&self) -> Option<(RevisionChanges, usize)> {
@@ -112,7 +115,7 @@ impl RevisionChanges {
         let range_end = [key(last), b"\0"].concat();
         let request = DeleteRangeRequest { key: key(first).to_vec(), range_end, prev_kv: false };
         let changes = vec![RequestOpKind::RequestDeleteRange(request)];
-        is_range.then_some((RevisionChanges { number: self.number, changes }, self.changes.len()))
+        is_range.then_some((RevisionChanges { number: self.number, changes, existing: Some(0) }, self.changes.len()))
     }
 
     /// A request that counts the existing keys in the range of the first change.
@@ -126,23 +129,21 @@ impl RevisionChanges {
 
     /// The transaction for this revision. `previous` is the revision before it, if that is sent at the same time.
     pub fn transaction(&self, previous: Option<&RevisionChanges>) -> TxnRequest {
-        let request = transaction_of(self.changes.clone());
-        if self.must_be_first() {
-            return request;
-        }
         // The server applies the transaction if it has applied the previous revision, but not this one.
-        let first = &self.changes[0];
-        let is_new = if is_put(first) {
-            compare_revision(key(first), CompareResult::Less, self.number)
-        } else {
-            compare_revision(key(first), CompareResult::Greater, 0)
+        let is_new = match self.existing.map(|at| key(&self.changes[at])) {
+            // After this revision, the key never again exists with an older revision.
+            Some(key) => vec![
+                compare_revision(key, CompareResult::Greater, 0),
+                compare_revision(key, CompareResult::Less, self.number),
+            ],
+            None => vec![compare_revision(key(&self.changes[0]), CompareResult::Equal, 0)],
         };
         let is_next = previous.map(|previous| match previous.changes.iter().find(|change| is_put(change)) {
             Some(put) => compare_revision(key(put), CompareResult::Equal, previous.number),
             // `previous` deletes this key, and `at_once` makes sure that no revision sent with it puts the key.
             None => compare_revision(key(&previous.changes[0]), CompareResult::Equal, 0),
         });
-        TxnRequest { compare: is_next.into_iter().chain([is_new]).collect(), ..request }
+        TxnRequest { compare: is_next.into_iter().chain(is_new).collect(), ..transaction_of(self.changes.clone()) }
     }
 }
 
@@ -157,7 +158,7 @@ pub fn at_once(revisions: &[RevisionChanges], most: usize) -> usize {
             let others = if is_put(change) { &deleted } else { &put };
             others.contains(key(change))
         });
-        if count > 0 && (count >= most || sum > BYTES_MAX || revision.must_be_first() || is_blind) {
+        if count > 0 && (count >= most || sum > BYTES_MAX || revision.has_too_many() || is_blind) {
             return count;
         }
         for change in &revision.changes {
@@ -186,6 +187,8 @@ fn transaction_of(mut ops: Vec<RequestOpKind>) -> TxnRequest {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use ringd_messages::KeyValue;
 
     use super::*;
@@ -209,18 +212,23 @@ mod tests {
         }
     }
 
-    /// Revisions with one change each, beginning with revision 2. A minus before the name means a deletion.
+    /// Revisions with one change each, beginning with revision 2. A minus before the name means a deletion. The keys
+    /// `x` and `y` exist before.
     fn revisions(names: &[&str]) -> Vec<RevisionChanges> {
+        let mut versions = BTreeMap::from([("x".to_owned(), 1), ("y".to_owned(), 1)]);
         let event = |(number, name): (usize, &&str)| {
             let (kind, key) = name.strip_prefix('-').map_or((EventType::Put, *name), |key| (EventType::Delete, key));
-            let kv = KeyValue { key: key.into(), mod_revision: number as i64 + 2, ..KeyValue::default() };
+            let version = versions.entry(key.to_owned()).or_insert(0);
+            *version = if kind == EventType::Put { *version + 1 } else { 0 };
+            let kv =
+                KeyValue { key: key.into(), mod_revision: number as i64 + 2, version: *version, ..KeyValue::default() };
             Event { kind: kind.into(), kv: Some(kv), prev_kv: None }
         };
         RevisionChanges::all(names.iter().enumerate().map(event).collect())
     }
 
     /// Applies a transaction like a server. `keys` has the revision of each key's last change.
-    fn apply(keys: &mut std::collections::BTreeMap<Vec<u8>, i64>, newest: &mut i64, txn: &TxnRequest) {
+    fn apply(keys: &mut BTreeMap<Vec<u8>, i64>, newest: &mut i64, txn: &TxnRequest) {
         let holds = |compare: &Compare| {
             let revision = keys.get(&compare.key).copied().unwrap_or(0);
             let Some(CompareTargetUnion::ModRevision(wanted)) = compare.target_union else { unreachable!() };
@@ -253,7 +261,7 @@ mod tests {
             &["x", "-x", "-y", "y", "-y"],
         ] {
             let revisions = revisions(names);
-            let begin = || (std::collections::BTreeMap::from([(b"x".to_vec(), 1), (b"y".to_vec(), 1)]), 1);
+            let begin = || (BTreeMap::from([(b"x".to_vec(), 1), (b"y".to_vec(), 1)]), 1);
             let (mut wanted, mut last) = begin();
             revisions.iter().for_each(|one| apply(&mut wanted, &mut last, &transaction_of(one.changes.clone())));
             for seed in 0..500_usize {
@@ -278,12 +286,26 @@ mod tests {
     }
 
     #[test]
-    fn a_large_revision_waits_for_the_previous_one() {
+    fn a_copy_that_arrives_after_later_revisions_changes_nothing() {
+        for names in [&["x", "-x"][..], &["-x", "x"], &["x", "-x", "x"], &["a", "a", "-y", "y", "y", "-y"]] {
+            let revisions = revisions(names);
+            let (mut keys, mut newest) = (BTreeMap::from([(b"x".to_vec(), 1), (b"y".to_vec(), 1)]), 1);
+            for count in 1..=revisions.len() {
+                revisions[..count]
+                    .iter()
+                    .for_each(|revision| apply(&mut keys, &mut newest, &revision.transaction(None)));
+                assert_eq!(newest, revisions[count - 1].number, "{names:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn revisions_that_are_sent_together_are_limited() {
         let mut all = revisions(&["a", "b", "c"]);
         assert_eq!((at_once(&all, 8), at_once(&all, 2)), (3, 2));
         let RequestOpKind::RequestPut(put) = &mut all[1].changes[0] else { unreachable!() };
-        put.value = vec![0; LARGE_BYTES];
-        assert_eq!((at_once(&all, 8), at_once(&all[1..], 8)), (1, 2));
-        assert!(all[1].transaction(None).compare.is_empty());
+        put.value = vec![0; BYTES_MAX];
+        assert_eq!((at_once(&all, 8), at_once(&all[1..], 8)), (1, 1));
+        assert!(!all[1].transaction(None).compare.is_empty());
     }
 }

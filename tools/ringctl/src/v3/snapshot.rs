@@ -177,7 +177,7 @@ async fn receive(client: &RpcClient, mut file: &mut File) -> Result<(), ReceiveE
 }
 
 /// Syncs the file, and then gives the file its final name.
-fn publish(file: &File, partial: &Path, path: &Path) -> io::Result<()> {
+pub fn publish(file: &File, partial: &Path, path: &Path) -> io::Result<()> {
     file.sync_all()?;
     fs::rename(partial, path)?;
     let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));

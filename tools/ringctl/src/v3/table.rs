@@ -155,13 +155,14 @@ $ ringd --data-dir new.etcd ...             # start the new cluster, here or on 
 $ ringctl migrate <new>                     # copy all changes since then, until it is interrupted
 $ ringctl migrate <new> --reverse           # after clients switched to the new cluster, as a way back
 
-For a new cluster with several members, save a snapshot, and start each member with ringd
---ringd-restore-from. --name and the --initial-* options only apply to --data-dir.
+For a new cluster with several members, use --save instead of --data-dir, start each member with ringd
+--ringd-restore-from, and separate their endpoints with commas. --name and the --initial-* options only
+apply to --data-dir. In both cases, the leases of the new cluster wait for migrate for up to an hour.
 
-Revisions keep their numbers, and leases stay until they end in the old cluster. The clusters are
-reported as equal if they have the same hash of all keys and their history. No other client may write to
-the target cluster. An interrupted command can be started again, unless a lease has expired in the
-target cluster. Later changes of users and roles are not copied.";
+Revisions keep their numbers, compactions are repeated, and leases stay until they end in the old
+cluster. The clusters are reported as equal if they have the same hash of all keys and their history. No
+other client may write to the target cluster. An interrupted command can be started again, unless a lease
+has expired in the target cluster. Later changes of users and roles are not copied.";
 
 const DEFRAG_DESCRIPTION: &str = "\
 A running member of ringd writes a full snapshot and deletes the older ones, and with them the older
@@ -400,7 +401,7 @@ pub const COMMANDS: &[CommandSpec] = &[
     command(
         "migrate",
         "Copies a cluster to a new one, including its history, and keeps both equal",
-        "[endpoint of the new cluster]",
+        "[endpoints of the new cluster]",
         run!(migrate::migrate),
     )
     .with_flags(&[
@@ -421,6 +422,11 @@ pub const COMMANDS: &[CommandSpec] = &[
         MEMBER_NAME,
         flag(&["once"], FlagKind::Bool, "exit as soon as both clusters are equal"),
         flag(&["reverse"], FlagKind::Bool, "copy from the new cluster to the old one"),
+        flag(
+            &["save"],
+            FlagKind::Text,
+            "save a snapshot of the old cluster to this file, for the members of the new one",
+        ),
         TARGET_VERSION,
     ])
     .with_description(MIGRATE_DESCRIPTION),
