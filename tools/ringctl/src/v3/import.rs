@@ -78,8 +78,7 @@ pub async fn import(call: &AsyncInvocation) -> V3Result {
 
 async fn write(client: &RpcClient, ops: Vec<RequestOpKind>) -> V3Result {
     for request in transactions(ops, OPS_MAX) {
-        // The writes don't depend on the current state, so they can be repeated.
-        let _: TxnResponse = client.call_repeatable(Method::Txn, &request).await?;
+        let _: TxnResponse = client.call(Method::Txn, &request).await?;
     }
     Ok(())
 }

@@ -130,18 +130,8 @@ impl Mirror {
     /// Writes to the destination, with as few transactions as possible.
     async fn write(&mut self, ops: Vec<RequestOpKind>) -> V3Result {
         for request in transactions(ops, self.ops_max) {
-            loop {
-                // The same writes can be repeated, because no other client writes to the destination.
-                match self.destination.call_repeatable::<TxnResponse>(Method::Txn, &request).await {
-                    // If the leader fails, the answer to a write can take longer than the time limit of a call. If
-                    // even the first write gets no answer, the destination may be wrong, so the command ends.
-                    Err(error @ RpcError::Deadline(_)) if self.copied > 0 => {
-                        output::eprintln(&format!("{error}: trying again"));
-                    }
-                    Err(error) => return Err(error.into()),
-                    Ok(_) => break,
-                }
-            }
+            // Never repeated, because the first attempt could arrive late and overwrite a later change.
+            let _: TxnResponse = self.destination.call(Method::Txn, &request).await?;
             self.copied += request.success.len() as u64;
         }
         Ok(())
