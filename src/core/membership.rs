@@ -242,6 +242,13 @@ impl Membership {
         if keeps_quorum { Ok(()) } else { Err(missing) }
     }
 
+    /// The members that were added and have never run, except for learners that only a client can promote.
+    #[must_use]
+    pub fn unstarted(&self) -> Vec<MemberId> {
+        let is_unstarted = |member: &&Member| member.name.is_empty() && !self.stays_learner(member.id);
+        self.iter().filter(is_unstarted).map(|member| member.id).collect()
+    }
+
     #[must_use]
     pub fn get(&self, id: MemberId) -> Option<&Member> {
         self.members.get(&id)

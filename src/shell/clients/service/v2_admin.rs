@@ -47,7 +47,14 @@ fn quorum_risk(front: &Frontend, change: &MemberChange) -> Option<String> {
     if let Err(refusal) = node.members().check_quorum(change) {
         return Some(refusal.to_string());
     }
-    let missing = front.member.peers.check_health(node.members(), config.id, change).err()?;
+
+    // As in the last versions of etcd with this API, an added member has to start before the next one is added.
+    let unstarted = node.members().unstarted();
+    let missing = if matches!(change, MemberChange::Add(_)) && !unstarted.is_empty() {
+        unstarted
+    } else {
+        front.member.peers.check_health(node.members(), config.id, change).err()?
+    };
     let missing: Vec<String> = missing.iter().map(ToString::to_string).collect();
     Some(format!(
         "etcdserver: unhealthy cluster: this change of members could cost the quorum while {} has not been connected for \
