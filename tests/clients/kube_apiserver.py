@@ -226,9 +226,9 @@ def cache(cluster):
     """The kube-apiserver serves lists and watches from its cache, and asks the store whether the cache is current."""
     api = cluster.api
     made = api.call("POST", CONFIG_MAPS, config_map("known", "1"))
-    api.call("PUT", f"{CONFIG_MAPS}/known", {**made, "data": {"value": "2"}})
-    for match, value in (("Exact", "1"), ("NotOlderThan", "2")):
-        version = made["metadata"]["resourceVersion"]
+    changed = api.call("PUT", f"{CONFIG_MAPS}/known", {**made, "data": {"value": "2"}})
+    for match, written, value in (("Exact", made, "1"), ("NotOlderThan", changed, "2")):
+        version = written["metadata"]["resourceVersion"]
         listed = api.call("GET", f"{CONFIG_MAPS}?resourceVersion={version}&resourceVersionMatch={match}")
         assert [item["data"]["value"] for item in listed["items"]] == [value], (match, listed)
     # After a write of another kind, the revision of the cache is older than that of the store.
