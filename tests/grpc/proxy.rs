@@ -197,7 +197,8 @@ fn the_proxy_stops_using_a_paused_member() {
     let watch = client.watch(&[], watch_request("w", ""));
     // The proxy prefers the first member, unless that one was slow.
     members.sort_by_cached_key(|(instance, ..)| instance.metric(WATCHERS) == 0.0);
-    let [(_, paused, _), (second, _, direct)] = &members;
+    let [(first, paused, _), (second, _, direct)] = &members;
+    assert_eq!((first.metric(WATCHERS), second.metric(WATCHERS)), (1.0, 0.0));
     paused.signal(SIGSTOP);
     wait_until("the watch at the other member", || second.metric(WATCHERS) == 1.0);
     direct.put("w", "1");
