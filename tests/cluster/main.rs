@@ -366,7 +366,11 @@ fn a_leader_whose_disk_stalls_transfers_its_leadership() {
         let written = cluster.try_request(1, "PUT", &format!("/v2/keys/slow/{number}"), "value=1");
         written.filter(|response| matches!(response.status, 200 | 201)).map(|_| Instant::now())
     };
+    support::wait_for_spare_segment(&cluster.nodes[0].data_dir);
     let before = (0..20).filter_map(write).max().expect("writes succeed");
+
+    // Only the log's sync must stall. If ext4's journal had work, too, page faults would stop m0 before it can hand over.
+    disk::run("sync", &["--file-system", disk::text(&disk.mount)]).expect("the disk works");
     let stalled = Instant::now();
     disk::lock(&disk.image).flush_time = STALL;
     let m0 = cluster.member_id(1, "m0").expect("m0 is a member");

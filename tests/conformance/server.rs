@@ -4,14 +4,13 @@ use std::path::PathBuf;
 use std::thread;
 use std::time::Duration;
 
-use ringd_storage::format::parse_spare_name;
 use tempfile::TempDir;
 
 use crate::context::Target;
 use crate::is_named;
 use crate::steps::{current_index, member_count};
 use crate::support::transport::{Transport, certificate};
-use crate::support::{Instance, Server, wait_until};
+use crate::support::{Instance, Server, wait_for_spare_segment, wait_until};
 
 pub const MEMBERS: usize = 3;
 /// Members refuse to add or remove a member until they have been connected for five seconds.
@@ -77,7 +76,7 @@ impl Servers {
         }
         if is_named(&programs.server, "ringd") {
             // Large writes would wait for it, and time out while all other servers of the tests keep the disk busy.
-            wait_until("a spare segment", || instances.iter().all(has_spare_segment));
+            instances.iter().for_each(|instance| wait_for_spare_segment(&instance.data_dir));
         }
         let instance = &instances[member];
         let host_port = format!("127.0.0.1:{}", instance.client_port);
@@ -105,9 +104,4 @@ impl Servers {
         let shown = &lines[lines.len().saturating_sub(LOG_LINES_SHOWN)..];
         Some(shown.iter().map(|line| format!("    | {line}\n")).collect())
     }
-}
-
-fn has_spare_segment(instance: &Instance) -> bool {
-    let files = std::fs::read_dir(instance.data_dir.join("member/wal")).expect("a running member has a log");
-    files.flatten().any(|file| parse_spare_name(&file.file_name().to_string_lossy()).is_some())
 }

@@ -16,6 +16,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use ringd_storage::format::parse_spare_name;
 use transport::Transport;
 
 /// The time limit for waiting for a condition, far above what a slow machine needs.
@@ -151,6 +152,14 @@ pub fn damage_value(data_dir: &Path, value: &str) -> usize {
         damaged += 1;
     }
     damaged
+}
+
+/// Waits until the running member with this data directory has prepared a spare segment of its log.
+pub fn wait_for_spare_segment(data_dir: &Path) {
+    wait_until("a spare segment", || {
+        let files = std::fs::read_dir(data_dir.join("member/wal")).expect("a running member has a log");
+        files.flatten().any(|file| parse_spare_name(&file.file_name().to_string_lossy()).is_some())
+    });
 }
 
 /// The newest segment of a data directory's log.
