@@ -90,11 +90,11 @@ const LAYERS: &[(&str, &str, &[&str])] = &[
     // The root files of the programs combine the layers.
     ("", "src/", &["ringd", "ringd_input", "ringd_storage"]),
     ("ringd_storage", "storage/", &[]),
-    ("ringd_trust", "tools/trust/", &[]),
-    ("ringd_dns", "tools/dns/", &["ringd_input"]),
-    ("ringd_failover", "tools/failover/", &[]),
-    ("ringd_input", "tools/input/", &[]),
-    ("ringd_messages", "tools/messages/", &[]),
+    ("ringd_trust", "src/common/trust/", &[]),
+    ("ringd_dns", "src/common/dns/", &["ringd_input"]),
+    ("ringd_failover", "src/common/failover/", &[]),
+    ("ringd_input", "src/common/input/", &[]),
+    ("ringd_messages", "src/common/messages/", &[]),
     ("ringd_client", "tools/client/", &["ringd_failover", "ringd_input", "ringd_trust"]),
     (
         "",
@@ -133,8 +133,8 @@ const CRATES: &[(&str, &[&str], &str)] = &[
     ("protobuf", &["src/core/entries.rs", "src/wire/peer_frame.rs"], "only checked bytes reach protobuf"),
     ("prost", &["src/api/v3/", "tools/", "tests/", "benches/"], "v3 messages are parsed in one place"),
     ("httparse", &["src/wire/", "tests/", "benches/", "tools/"], "HTTP is parsed in wire"),
-    ("webpki", &["tools/trust/"], "certificates are checked in one place"),
-    ("simple_dns", &["tools/dns/"], "DNS requests are sent in one place"),
+    ("webpki", &["src/common/trust/"], "certificates are checked in one place"),
+    ("simple_dns", &["src/common/dns/"], "DNS requests are sent in one place"),
     ("prometheus", &["src/metrics"], "metrics must not depend on their output format"),
     ("tracing_subscriber", &["src/logging"], "only the program configures the log"),
     ("tracing_appender", &["src/logging"], "only the program configures the log"),
@@ -419,7 +419,7 @@ fn violations(file: &str, text: &str) -> Vec<String> {
 /// The lines in which the code of a program prints without `ringd_input::terminal`.
 fn direct_prints(file: &str, tokens: &[(usize, Token)]) -> Vec<usize> {
     let is_program = ["src/", "storage/src/", "tools/"].iter().any(|prefix| file.starts_with(prefix));
-    if !is_program || is_test(file) || file.ends_with("/build.rs") || file == "tools/input/src/terminal.rs" {
+    if !is_program || is_test(file) || file.ends_with("/build.rs") || file == "src/common/input/src/terminal.rs" {
         return Vec::new();
     }
     let code = without_tests(tokens);

@@ -19,7 +19,7 @@ use super::adapted::AdaptedCertificate;
 use super::{Trust, identity, provider, validity, words};
 use openssl::{AUTHORITY, HOLDER, IS_AUTHORITY, KINDS, LOCAL, Openssl, Recipe};
 
-#[path = "../../../tests/support/openssl.rs"]
+#[path = "../../../../tests/support/openssl.rs"]
 mod openssl;
 
 const UNKNOWN: &str = "x509: certificate signed by unknown authority";
