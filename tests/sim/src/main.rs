@@ -1,8 +1,7 @@
 //! The command line of the simulator.
 #![allow(clippy::disallowed_methods, reason = "real time only decides when to stop")]
 
-#[path = "../../../tools/man.rs"]
-mod man;
+use ringd_cli::man;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};

@@ -2,13 +2,11 @@
 //!
 //! Results go to standard output, errors and the progress bar to standard error.
 
-#[path = "../../arguments.rs"]
-mod arguments;
+use ringd_cli::arguments;
 mod cli;
 mod http;
 mod kubernetes;
-#[path = "../../man.rs"]
-mod man;
+use ringd_cli::man;
 mod output;
 mod process;
 mod progress;

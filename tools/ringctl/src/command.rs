@@ -11,8 +11,7 @@ use crate::terminal::exit_on_interrupt;
 use crate::v3::error::{V3Error, V3Result};
 use crate::v3::print::AnswerPrinter;
 
-#[path = "../../edit_distance.rs"]
-mod edit_distance;
+use ringd_cli::edit_distance;
 
 use edit_distance::edit_distance;
 

@@ -16,8 +16,7 @@ mod hints;
 mod history;
 mod input;
 mod key_history;
-#[path = "../../man.rs"]
-mod man;
+use ringd_cli::man;
 mod new_dir;
 mod open_api;
 mod other_api;

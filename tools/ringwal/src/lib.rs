@@ -3,14 +3,12 @@
 //! `ringwal` can read the log of a running member, whose last frame may be incomplete. No content of the files causes a panic.
 
 mod api;
-#[path = "../../arguments.rs"]
-mod arguments;
+use ringd_cli::arguments;
 mod dump;
 mod history;
 mod keys;
 mod log;
-#[path = "../../man.rs"]
-mod man;
+use ringd_cli::man;
 mod output;
 mod plot;
 #[path = "../../point.rs"]

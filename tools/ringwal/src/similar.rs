@@ -3,8 +3,7 @@
 
 use std::collections::BTreeSet;
 
-#[path = "../../edit_distance.rs"]
-mod edit_distance;
+use ringd_cli::edit_distance;
 
 use ringd::history::change::{self, ApiVersion};
 use ringd::history::entries::below;

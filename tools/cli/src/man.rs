@@ -1,4 +1,4 @@
-//! Generates the manual page of a program from its clap commands. Shared by `ringctl`, `ringwal`, `ringbench` and `ringsim`.
+//! Generates the manual page of a program from its clap commands.
 
 use clap_mangen::roff::{Roff, bold, roman};
 

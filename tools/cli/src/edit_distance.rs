@@ -1,4 +1,4 @@
-//! Compares words, to suggest similar names. Shared by `ringctl` and `ringwal`.
+//! Compares words, to suggest similar names.
 
 /// The number of characters to insert, remove or replace to turn `one` into `other`.
 pub fn edit_distance(one: &str, other: &str) -> usize {

@@ -1,0 +1,5 @@
+//! Command line code that `ringctl`, `ringwal`, `ringbench` and `ringsim` share.
+
+pub mod arguments;
+pub mod edit_distance;
+pub mod man;
