@@ -7,6 +7,8 @@
 #[cfg(feature = "server")]
 pub mod api;
 #[cfg(feature = "server")]
+mod compat;
+#[cfg(feature = "server")]
 pub mod config;
 pub mod core;
 #[cfg(feature = "history")]

@@ -663,7 +663,7 @@ fn there_are_no_import_cycles() {
 fn import_cycles_are_found() {
     let node = ("src/core/node.rs", "use super::{event::Input, store::{self, Store}}; mod parts;");
     let event = |code| ("src/core/event.rs", code);
-    let store = ("src/core/store/mod.rs", "mod tree; pub use tree::Tree; pub(super) use crate::core::node::Unused;");
+    let store = ("src/core/v2/mod.rs", "mod tree; pub use tree::Tree; pub(super) use crate::core::node::Unused;");
     let parts = ("src/core/node/parts.rs", "mod inner { use super::super::Node; fn f(x: super::X) {} }");
     for (code, found) in [
         ("use crate::core::node::Node;", Some(vec!["src/core/event.rs", "src/core/node.rs"])),
@@ -673,7 +673,7 @@ fn import_cycles_are_found() {
         ("use super::store::Tree; pub(super) fn f() {}", None),
         ("#[cfg(test)] mod tests { use crate::core::node::Node; } // use super::node::Node;", None),
     ] {
-        let tree = ("src/core/store/tree.rs", "//! `super::super::node`");
+        let tree = ("src/core/v2/tree.rs", "//! `super::super::node`");
         assert_eq!(import_cycle(imports(&[node, event(code), store, tree, parts])), found, "{code}");
     }
     let shell = [
@@ -771,11 +771,11 @@ fn the_rules_name_files_of_layers() {
 fn violations_are_reported() {
     for (file, code, why) in [
         ("src/core/node.rs", "use crate::wire::http_reply;", "core may not use ringd::wire::http_reply"),
-        ("src/core/store/tree.rs", "use super::super::super::api::keys;", "core may not use ringd::api::keys"),
+        ("src/core/v2/tree.rs", "use super::super::super::api::keys;", "core may not use ringd::api::v2::keys"),
         ("src/core/mod.rs", "fn f() { super::shell::run() }", "core may not use ringd::shell::run"),
-        ("src/api/keys.rs", "use crate::{core::store, wire::x};", "api may not use ringd::wire::x"),
-        ("src/api/keys.rs", "use ringd_storage::{ids::Term, wal::Wal};", "api may not use ringd_storage::wal::Wal"),
-        ("src/wire/peer_frame.rs", "fn f(x: crate::api::keys::Y) {}", "wire may not use ringd::api::keys::Y"),
+        ("src/api/v2/keys.rs", "use crate::{core::store, wire::x};", "api may not use ringd::wire::x"),
+        ("src/api/v2/keys.rs", "use ringd_storage::{ids::Term, wal::Wal};", "api may not use ringd_storage::wal::Wal"),
+        ("src/wire/peer_frame.rs", "fn f(x: crate::api::keys::Y) {}", "wire may not use ringd::api::v2::keys::Y"),
         ("src/shell/net/dial.rs", "use crate::shell::boot::role;", "shell::net may not use ringd::shell::boot::role"),
         (
             "src/shell/host/clock.rs",
@@ -816,19 +816,19 @@ fn violations_are_reported() {
         ("src/core/command.rs", "fn f() { bincode::decode() }", "bincode must be easy to replace"),
         ("src/core/node.rs", "use std::collections::{BTreeMap, HashMap};", "order is random"),
         ("src/core/node.rs", "use std::time::{Duration, Instant};", "time comes in"),
-        ("src/api/keys.rs", "fn f() { Instant::now() }", "time comes in"),
+        ("src/api/v2/keys.rs", "fn f() { Instant::now() }", "time comes in"),
         ("src/core/node.rs", "fn f() { rand::random::<u8>() }", "randomness comes in"),
         ("src/wire/x.rs", "use std::fs;\nfn f() { fs::read() }", "access files"),
         ("src/shell/member/driver.rs", "fn f() { unsafe { g() } }", "unsafe outside"),
         ("tools/ringwal/src/main.rs", "unsafe impl Send for X {}", "unsafe outside"),
-        ("src/api/keys.rs", "fn f() { todo!() }", "todo!"),
+        ("src/api/v2/keys.rs", "fn f() { todo!() }", "todo!"),
         ("tools/ringwal/src/keys.rs", "fn f() { println!() }", "escapes text for terminals"),
         ("src/main.rs", "fn f() { std::io::stderr() }", "escapes text for terminals"),
     ] {
         let wrong = violations(file, &format!("//! Header.\n{code}\n"));
         assert!(wrong.iter().any(|text| text.contains(why)), "{file}: {code}: {wrong:?}");
     }
-    assert!(violations("src/api/keys.rs", "fn f() {}\n")[0].contains("header"));
+    assert!(violations("src/api/v2/keys.rs", "fn f() {}\n")[0].contains("header"));
 }
 
 #[test]
@@ -838,13 +838,13 @@ fn valid_code_has_no_violations() {
         ("src/core/node.rs", "const A: &str = \"unsafe crate::wire::x\"; const B: &str = r#\"unsafe \" todo!()\"#;"),
         ("src/core/replica.rs", "fn f<'a>(x: &'a u8) { g('\\'', '\"', b'u') } use raft::RawNode;"),
         ("src/core/node.rs", "use ringd_storage::wal::Wal; use super::store::Store; use crate::core::event;"),
-        ("src/core/store/tests.rs", "use std::collections::HashMap;"),
+        ("src/core/v2/tests.rs", "use std::collections::HashMap;"),
         ("src/core/node.rs", "use hashbrown::HashMap; use std::time::Duration; fn f(now: Instant) {}"),
         (
             "src/shell/member/driver.rs",
             "use crate::{api, core::node, wire}; use ringd_storage::wal; use glommio::Task;",
         ),
-        ("src/api/keys.rs", "use crate::core::store; use ringd_storage::ids::EtcdIndex; use super::error::E;"),
+        ("src/api/v2/keys.rs", "use crate::core::store; use ringd_storage::ids::EtcdIndex; use super::error::E;"),
         (
             "src/wire/peer_frame.rs",
             "use crate::api::route::strip_authority; use crate::core::event; use protobuf::Message as _;",
@@ -906,9 +906,9 @@ fn ci_repeats_only_listed_tests_and_only_once() {
 #[test]
 fn line_numbers_are_correct_after_literals() {
     let wrong = violations(
-        "src/api/keys.rs",
+        "src/api/v2/keys.rs",
         "//! x\nconst A: &str = \"a\nb\";\n/*\n*/\nconst B: &str = r\"\n\";\nunsafe fn f() {}\n",
     );
     assert_eq!(wrong.len(), 1);
-    assert!(wrong[0].starts_with("src/api/keys.rs:8: unsafe"), "{wrong:?}");
+    assert!(wrong[0].starts_with("src/api/v2/keys.rs:8: unsafe"), "{wrong:?}");
 }

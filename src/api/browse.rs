@@ -14,9 +14,9 @@ use ringd_storage::ids::{LeaseId, UnixNanos};
 use ringd_storage::payload::v3::KeyRange;
 
 use super::json;
-use super::listing::{MissingValue, ValueForm};
-use super::params::walk_pairs;
-use crate::core::store::{NodeId, NodeRef};
+use super::v2::listing::{MissingValue, ValueForm};
+use super::v2::params::walk_pairs;
+use crate::core::v2::{NodeId, NodeRef};
 use crate::core::v3::{KeyValue, Mvcc};
 use crate::history::select::prefix_end;
 
@@ -436,7 +436,7 @@ mod tests {
     use serde_json::Value;
 
     use super::*;
-    use crate::core::store::{Store, StoreOptions};
+    use crate::core::v2::{Store, StoreOptions};
     use crate::core::v3::ApplyContext;
 
     const KEYS: [&str; 7] = ["/a/1", "/a/2", "/a/b/3", "/b", "/c/4", "/d/5", "/d/6"];

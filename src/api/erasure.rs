@@ -3,7 +3,7 @@
 use ringd_storage::ids::{MemberId, UnixNanos};
 use serde_json::{Value, json};
 
-use super::params::walk_pairs;
+use super::v2::params::walk_pairs;
 use crate::core::erasure::Erasure;
 use crate::core::membership::{Member, Membership};
 use crate::core::replay::PointInTime;

@@ -3,7 +3,7 @@
 use ringd_storage::ids::UnixNanos;
 use serde_json::json;
 
-use super::params::walk_pairs;
+use super::v2::params::walk_pairs;
 use crate::core::replay::PointInTime;
 use crate::history::moment;
 use crate::history::past_keys::{KeyCursor, PageQuery, PastKeysQuery};

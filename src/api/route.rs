@@ -1,6 +1,6 @@
 //! Maps the method and target of a request to an endpoint. Paths are decoded, cleaned and redirected as in Go's `net/http`.
 
-use super::params::decode_percent;
+use super::v2::params::decode_percent;
 use super::v3::json::calls;
 use super::v3::method::Method as Call;
 

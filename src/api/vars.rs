@@ -1,7 +1,7 @@
 //! `/debug/vars`: the variables that Go's `expvar` shows for etcd, as far as they apply, and `ringd.hot_prefixes`.
 
 use super::json;
-use super::stats::push_id;
+use super::v2::stats::push_id;
 use crate::core::replica::RaftStatus;
 
 pub const CONTENT_TYPE: &str = "application/json; charset=utf-8";

@@ -17,7 +17,7 @@ use super::entries::{Append, ReadyNumber};
 use super::membership::{MemberChange, MemberRefusal};
 use super::message::{MessageRefusal, MessageType, PeerMessage};
 use super::restoration::ValueMessage;
-use super::store::{Event, Fired, PathWatcherId, StoreError};
+use super::v2::{Event, Fired, PathWatcherId, StoreError};
 use super::v3;
 
 /// Identifies a client's request. The core returns the token with the answer and never interprets it.

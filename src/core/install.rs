@@ -9,7 +9,7 @@ use super::auth::V2Auth;
 use super::erasure::Erasure;
 use super::event::Install;
 use super::membership::{Member, Membership};
-use super::store::{Loader, Store, StoreOptions};
+use super::v2::{Loader, Store, StoreOptions};
 use super::v3::{Mvcc, MvccLoader};
 
 /// The complete replicated state.

@@ -32,7 +32,7 @@ use super::entries::{Append, ReadyNumber};
 use super::event::{Input, SnapshotLimit};
 use super::message::{PeerMessage, is_forwarded_proposal, room_for};
 use super::retention::{KeepPolicy, SnapshotRetention};
-use super::store::Store;
+use super::v2::Store;
 
 /// Approximate maximum size of a frame. The records of a turn of the event loop are split into several frames if necessary, so
 /// that no frame needs a whole segment.

@@ -26,7 +26,7 @@ use super::membership::{MemberRefusal, Membership};
 use super::proposals::Proposals;
 use super::replica::Replica;
 use super::root_account::{self, OtherApi};
-use super::store::{Fired, Store};
+use super::v2::{Fired, Store};
 use super::v3::auth::AccessRequest;
 use super::v3::{ApplyContext, KeyValue, Mvcc, NeededValues, WithoutValue};
 

@@ -12,6 +12,7 @@ pub mod auth;
 pub mod bootstrap;
 mod chunked_queue;
 pub mod cluster_version;
+mod compat;
 pub mod disk_budget;
 pub mod entries;
 pub mod erasure;
@@ -44,8 +45,11 @@ pub mod root_account;
 mod slab;
 pub mod snapshot_files;
 pub mod state_hash;
-pub mod store;
 pub mod turn;
 mod unsaved;
+pub mod v2;
 pub mod v3;
 pub mod vote_guard;
+
+#[doc(hidden)]
+pub use compat::*;

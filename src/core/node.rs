@@ -39,7 +39,7 @@ use super::reconfig::{OwnRemoval, Reconfig};
 use super::replica::handover::Handover;
 use super::replica::{Applying, RaftStatus, Replica, ReplicaStart, VoteFloor};
 use super::restoration::Restoration;
-use super::store::{Store, StoreOptions};
+use super::v2::{Store, StoreOptions};
 use super::v3::{KeyValue, Mvcc};
 use super::vote_guard::VoteGuard;
 

@@ -24,7 +24,7 @@ use super::membership::{Member, MemberChange, MemberRefusal};
 use super::message::{MessageType, PeerMessage};
 use super::node::{Node, NodeConfig, NodeStart, SnapshotPolicy};
 use super::raft_log::RaftLog;
-use super::store::{Loader, StoreOptions};
+use super::v2::{Loader, StoreOptions};
 use ringd_storage::record::{Entry, Record};
 
 mod leadership;

@@ -17,7 +17,7 @@ use ringd_storage::payload::{Command, Proposal, ProposalId};
 
 use super::entries::ENTRY_ROOM_BYTES;
 use super::event::ClientToken;
-use super::store::growth_max;
+use super::v2::growth_max;
 use super::v3;
 
 /// Maximum number of renewals that one turn repeats. No space in the log was reserved for them.

@@ -26,7 +26,7 @@ use super::machine::Machine;
 use super::proposals::Proposals;
 use super::raft_log::RaftLog;
 use super::replica::{Replica, ReplicaStart};
-use super::store::{Event, NodeRef, StoreOptions};
+use super::v2::{Event, NodeRef, StoreOptions};
 use super::v3::{self, NeededValues};
 
 /// The token of the client that waits for the outcome of each replayed entry.

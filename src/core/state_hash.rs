@@ -106,7 +106,7 @@ mod tests {
     use super::*;
     use crate::core::install::State;
     use crate::core::proposals::Proposals;
-    use crate::core::store::StoreOptions;
+    use crate::core::v2::StoreOptions;
     use crate::core::v3::ApplyContext;
 
     /// A state with a node, a key and a lease, which a member has granted at `at`.

@@ -6,7 +6,7 @@ use std::borrow::Cow;
 use crate::core::event::ProposalOutcome;
 use crate::core::membership::Membership;
 use crate::core::replay::ReplayedEntry;
-use crate::core::store::{Action, NodeView};
+use crate::core::v2::{Action, NodeView};
 use crate::core::v3::Body;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

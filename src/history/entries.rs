@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use crate::core::machine::Machine;
-use crate::core::store::NodeRef;
+use crate::core::v2::NodeRef;
 use crate::core::v3::{Body, KeyValue};
 use ringd_storage::ids::LeaseId;
 use ringd_storage::payload::v3::Range;

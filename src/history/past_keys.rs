@@ -18,7 +18,7 @@ use super::search::{
 use super::select::with_prefix_range;
 use crate::core::machine::Machine;
 use crate::core::replay::{HistoryError, HistoryStart, IsWanted, LogHistory, PointInTime, Replay};
-use crate::core::store::NodeRef;
+use crate::core::v2::NodeRef;
 use crate::core::v3::{Body, KeyValue};
 
 /// Number of entries between two checks whether the result is still wanted.

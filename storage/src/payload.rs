@@ -424,7 +424,7 @@ pub struct StoreRecord<'a> {
     pub index: EtcdIndex,
     /// The version of the API that all members support. Empty until it is known.
     pub cluster_version: &'a str,
-    /// Operation counters, in the order of `COUNTER_NAMES` in `src/core/store/stats.rs`.
+    /// Operation counters, in the order of `COUNTER_NAMES` in `src/core/v2/stats.rs`.
     pub stats: Vec<u64>,
     /// The next value of [`NodeRecord::expiry_seq`].
     pub expiry_seq: u64,
@@ -449,7 +449,7 @@ pub struct NodeRecord<'a> {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EventRecord<'a> {
     pub index: EtcdIndex,
-    /// The number of an `Action` of `src/core/store/event.rs`.
+    /// The number of an `Action` of `src/core/v2/event.rs`.
     pub action: u8,
     /// The event is in the history, but watchers don't get it. Refreshes and internal changes are silent.
     pub silent: bool,

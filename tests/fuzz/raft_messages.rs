@@ -15,7 +15,7 @@ use ringd::core::membership::Member;
 use ringd::core::message::{MessageType, PeerMessage, is_sound_snapshot};
 use ringd::core::node::{Node, NodeConfig, NodeStart, SnapshotPolicy};
 use ringd::core::raft_log::{RaftLog, conf_state};
-use ringd::core::store::StoreOptions;
+use ringd::core::v2::StoreOptions;
 use ringd_storage::codec;
 use ringd_storage::format::HardState;
 use ringd_storage::ids::{AuthRevision, ClusterId, EtcdIndex, LeaseId, MemberId, RaftIndex, Term, UnixNanos};

@@ -4,7 +4,7 @@
 use std::cell::LazyCell;
 
 use ringd::core::install::StateLoader;
-use ringd::core::store::StoreOptions;
+use ringd::core::v2::StoreOptions;
 use ringd_storage::etcd_file::EtcdFile;
 use ringd_storage::etcd_import::{InitialMember, write_state};
 use ringd_storage::format::{FRAME_HEADER_BYTES, Identity, PAGE_BYTES, frame_crc, frame_header};

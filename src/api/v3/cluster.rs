@@ -7,10 +7,10 @@ use ringd_messages::{
 };
 use ringd_storage::ids::{MemberId, Revision, UnixNanos};
 
-use super::super::members::new_member;
 use super::answer::{Origin, encode};
 use super::method::Method;
 use super::status::{self, Code, Status};
+use crate::api::v2::members::new_member;
 use crate::core::membership::{self, MemberChange, MemberRefusal, Membership};
 
 /// Reads a request of `MemberList`. Returns whether the member must first make sure that its list is current.

@@ -13,7 +13,7 @@ use super::defragmentation::Defragmentation;
 use crate::core::event::{Effects, Notice, ProposalAnswer, SnapshotLimit, SnapshotSummary};
 use crate::core::machine::Machine;
 use crate::core::replica::Replica;
-use crate::core::store::Store;
+use crate::core::v2::Store;
 use crate::core::v3::Mvcc;
 
 /// Maximum size of the event history in a snapshot. A follower that receives the snapshot may have a small disk.

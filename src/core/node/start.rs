@@ -17,7 +17,7 @@ use crate::core::event::{Effects, Notice};
 use crate::core::install::State;
 use crate::core::membership::{BOOTSTRAP_TERM, Membership};
 use crate::core::raft_log::RaftLog;
-use crate::core::store::StoreOptions;
+use crate::core::v2::StoreOptions;
 use crate::core::vote_guard::VoteRestriction;
 
 impl NodeStart {

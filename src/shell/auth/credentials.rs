@@ -20,7 +20,7 @@ use std::rc::Rc;
 use bcrypt::{HashParts, Version, hash_with_salt};
 use sha2::{Digest as _, Sha256};
 
-use crate::api::auth::basic_credentials;
+use crate::api::v2::auth::basic_credentials;
 use crate::core::node::Node;
 use crate::core::v3::auth::{Login, StoredUser};
 use crate::shell::host::random::random_bytes;

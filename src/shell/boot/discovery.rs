@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use glommio::timer::Timer;
 
-use crate::api::discovery::{DiscoveryClient, DiscoveryError, DiscoveryRequest, DiscoveryResponse, DiscoveryStep};
+use crate::api::v2::discovery::{DiscoveryClient, DiscoveryError, DiscoveryRequest, DiscoveryResponse, DiscoveryStep};
 use crate::config::joining::{ServiceUrl, parse_cluster};
 use crate::config::tls::TlsSettings;
 use crate::config::url::Url;

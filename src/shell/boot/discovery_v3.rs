@@ -17,7 +17,7 @@ use ringd_storage::ids::MemberId;
 use serde_json::{Value, json};
 
 use super::discovery::parse_registrations;
-use crate::api::discovery::DiscoveryError;
+use crate::api::v2::discovery::DiscoveryError;
 use crate::config::joining::V3Discovery;
 use crate::config::url::Url;
 use crate::shell::net::http_client::{self, HttpResponse};

@@ -14,7 +14,7 @@ use ringd_storage::wal::WalOptions;
 
 use super::{LoadSnapshotError, StartError};
 use crate::core::install::{State, StateLoader};
-use crate::core::store::StoreOptions;
+use crate::core::v2::StoreOptions;
 use crate::shell::host::{clock, memory, supervisor};
 
 /// Approximate size of a batch. Processing a batch takes much longer than passing it on.

@@ -29,7 +29,7 @@ use crate::core::logged_members::LoggedMembers;
 use crate::core::membership::Member;
 use crate::core::node::{ComparisonPolicy, Node, NodeConfig, NodeStart, SnapshotPolicy};
 use crate::core::snapshot_files::{PlacementPolicy, SnapshotFiles};
-use crate::core::store::StoreOptions;
+use crate::core::v2::StoreOptions;
 use crate::shell::host::clock;
 use crate::shell::host::random::random_u64;
 use crate::shell::net::tls::files::TlsContext;

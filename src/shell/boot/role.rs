@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use ringd_storage::datadir;
 
 use super::{StartError, discovery, discovery_v3, identity, peer_urls, restore, srv};
-use crate::api::discovery::{DiscoveryClient, DiscoveryError};
+use crate::api::v2::discovery::{DiscoveryClient, DiscoveryError};
 use crate::config::joining::{Joining, ProxyMode};
 use crate::config::url::{self, Url};
 use crate::config::{ClusterState, Config};

@@ -10,7 +10,7 @@ use glommio::timer::Timer;
 
 use super::frontend::Frontend;
 use crate::core::event::{ClientToken, LostWatcher, ProposalAnswer, ProposalFailure, ProposalOutcome};
-use crate::core::store::Event;
+use crate::core::v2::Event;
 use crate::metrics::{self, LoopStep};
 use crate::shell::host::clock;
 use crate::shell::member::client_outbox::Deliveries;

@@ -19,7 +19,7 @@ use super::connections::Connections;
 use super::mailbox::{MAILBOX_BYTES_MAX, MAILBOX_MAX, SHORT_OF_MEMORY_BYTES_MAX};
 use super::ready;
 use crate::core::event::WatchEvent;
-use crate::core::store::{Event, Fired};
+use crate::core::v2::{Event, Fired};
 use crate::core::v3::Woken;
 use crate::metrics::LoopStep;
 use crate::shell::host::clock;

@@ -13,8 +13,8 @@ use ringd_storage::ids::EtcdIndex;
 
 use super::connections::Conn;
 use crate::api::browse::{RawValue, TreePage};
-use crate::api::listing::{EventBody, GetBody, Insertion, MissingValue};
-use crate::core::store::{Event, NodeId, NodeRef, StateId, StoreError};
+use crate::api::v2::listing::{EventBody, GetBody, Insertion, MissingValue};
+use crate::core::v2::{Event, NodeId, NodeRef, StateId, StoreError};
 use crate::core::v3::KeyValue;
 use crate::shell::member::client_outbox::raft_position;
 use crate::shell::member::driver::LocalMember;

@@ -12,7 +12,7 @@ use hashbrown::HashMap;
 
 use super::CallId;
 use crate::core::node::Node;
-use crate::core::store::{Event, PathWatcherId};
+use crate::core::v2::{Event, PathWatcherId};
 use crate::shell::auth::access::{AccessControl, PermissionGrant};
 
 /// Maximum number of events. etcd allows 100, but its goroutine can read them on another core at any time. A session

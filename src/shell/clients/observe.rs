@@ -1,7 +1,7 @@
 //! Collects the values for `/metrics` that other modules have. The cost doesn't depend on the number of keys, watchers
 //! and connections.
 
-use crate::core::store::{Counter, Stats};
+use crate::core::v2::{Counter, Stats};
 use crate::core::v3::{Mvcc, OperationCounts};
 use crate::metrics::{MvccCounts, Scrape, StoreCounts};
 use crate::shell::clients::frontend::Frontend;

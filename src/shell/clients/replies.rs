@@ -7,12 +7,12 @@ use std::time::Instant;
 
 use ringd_storage::ids::{ClusterId, EtcdIndex, UnixNanos};
 
-use crate::api::auth::INSUFFICIENT;
-use crate::api::error::{ApiError, ErrorCode, render_error};
+use crate::api::v2::auth::INSUFFICIENT;
+use crate::api::v2::error::{ApiError, ErrorCode, render_error};
 use crate::api::v3::status::Status;
 use crate::core::membership::MemberChange;
 use crate::core::node::Node;
-use crate::core::store::{Event, StoreError};
+use crate::core::v2::{Event, StoreError};
 use crate::metrics::{self, Metrics, RequestKind};
 use crate::shell::host::clock;
 use crate::shell::member::client_outbox::raft_position;

@@ -14,7 +14,7 @@ use super::ready::ReadySignal;
 use crate::api::v3::method::Method;
 use crate::api::v3::status::Status;
 use crate::core::event::ProposalOutcome;
-use crate::core::store::{Event, PathWatcherId};
+use crate::core::v2::{Event, PathWatcherId};
 use crate::core::v3::{KeyValue, WatcherId};
 use crate::shell::auth::passwords::PasswordResult;
 use crate::shell::searches::{SearchPart, SearchParts};

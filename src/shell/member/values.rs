@@ -20,7 +20,7 @@ use ringd_storage::snapshot::is_bad_sector;
 
 use crate::core::event::Effects;
 use crate::core::snapshot_files::SnapshotFiles;
-use crate::core::store::Event;
+use crate::core::v2::Event;
 use crate::core::v3::KeyValue;
 use crate::shell::host::notify::Notify;
 use crate::shell::host::raw;

@@ -38,7 +38,7 @@ use crate::core::event::Input;
 use crate::core::install::StateLoader;
 use crate::core::log_manager::LogManager;
 use crate::core::message::{PeerMessage, is_sound_snapshot, snapshot_members};
-use crate::core::store::StoreOptions;
+use crate::core::v2::StoreOptions;
 use crate::shell::host::notify::Notify;
 use crate::shell::host::random::random_u64;
 use crate::shell::host::{clock, memory, raw};

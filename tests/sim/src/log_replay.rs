@@ -8,7 +8,7 @@ use ringd::core::membership::{Member, Membership};
 use ringd::core::replay::Replay;
 use ringd::core::replay::{HistoryError, LogHistory};
 use ringd::core::state_hash::items_of;
-use ringd::core::store::Store;
+use ringd::core::v2::Store;
 use ringd::core::v3::{Body, Mvcc};
 use ringd_storage::ids::{EtcdIndex, Revision};
 use ringd_storage::memory::MemoryFile;
@@ -115,7 +115,7 @@ mod tests {
     use ringd::core::event::{ClientToken, Input};
     use ringd::core::install::StateLoader;
     use ringd::core::replay::PointInTime;
-    use ringd::core::store::{PathWatchRequest, StoreErrorCode, StoreOptions};
+    use ringd::core::v2::{PathWatchRequest, StoreErrorCode, StoreOptions};
     use ringd::core::v3::Refusal;
     use ringd_storage::format::Identity;
     use ringd_storage::ids::{ClusterId, MemberId, RaftIndex, UnixNanos};

@@ -9,7 +9,7 @@ use std::time::Duration;
 use ringd::core::event::{ClientToken, Input};
 use ringd::core::log_manager::{Admission, SizeChange};
 use ringd::core::membership::{Member, MemberChange};
-use ringd::core::store::{Event as StoreEvent, PathWatchRequest, WatchStart};
+use ringd::core::v2::{Event as StoreEvent, PathWatchRequest, WatchStart};
 use ringd_storage::ids::{EtcdIndex, MemberId, UnixNanos};
 use ringd_storage::medium::Medium as _;
 use ringd_storage::memory::Surviving;

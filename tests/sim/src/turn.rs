@@ -12,7 +12,7 @@ use ringd::core::machine::Machine;
 use ringd::core::membership::Membership;
 use ringd::core::message::MessageRefusal;
 use ringd::core::state_hash::items_of;
-use ringd::core::store::{Event as StoreEvent, Fired, PathWatchRequest, Store, WatchStart};
+use ringd::core::v2::{Event as StoreEvent, Fired, PathWatchRequest, Store, WatchStart};
 use ringd::core::v3::Mvcc;
 use ringd_storage::ids::EtcdIndex;
 use ringd_storage::memory::MemoryFile;

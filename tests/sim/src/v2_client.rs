@@ -7,7 +7,7 @@
 use ringd::core::auth::{V2AuthRefusal, V2AuthResponse};
 use ringd::core::event::{ClientToken, Input};
 use ringd::core::log_manager::{Admission, SizeChange};
-use ringd::core::store::{Event as StoreEvent, PathWatchRequest, StoreErrorCode, WatchStart};
+use ringd::core::v2::{Event as StoreEvent, PathWatchRequest, StoreErrorCode, WatchStart};
 use ringd_storage::ids::EtcdIndex;
 use ringd_storage::payload::{Command, KeyWrite, WriteMethod};
 

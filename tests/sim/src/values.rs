@@ -9,7 +9,7 @@ use std::rc::Rc;
 
 use ringd::core::event::{Effects, Input};
 use ringd::core::restoration::ValueMessage;
-use ringd::core::store::Event as StoreEvent;
+use ringd::core::v2::Event as StoreEvent;
 use ringd::core::v3::{KeyValue, Response};
 use ringd_storage::ids::MemberId;
 use ringd_storage::medium::{Access, Medium as _};

@@ -4,9 +4,9 @@
 
 use super::{history, v2_watch};
 use crate::api::access::ConsolePath;
-use crate::api::error::{ApiError, ErrorCode};
-use crate::api::members;
 use crate::api::route::Route;
+use crate::api::v2::error::{ApiError, ErrorCode};
+use crate::api::v2::members;
 use crate::api::v3::method::Method;
 use crate::api::v3::status::STATE_DIFFERS;
 use crate::shell::clients::call::State;

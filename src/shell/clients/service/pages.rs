@@ -3,7 +3,8 @@
 use ringd_storage::ids::RaftIndex;
 
 use crate::api::route::{Method, MethodVerdict, Route};
-use crate::api::{admin, members, peer_members};
+use crate::api::v2::members;
+use crate::api::{admin, peer_members};
 use crate::shell::clients::call::HttpCall;
 use crate::shell::clients::frontend::Frontend;
 use crate::shell::host::clock;

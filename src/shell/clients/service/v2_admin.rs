@@ -3,9 +3,9 @@
 use ringd_storage::payload::{AuthWrite, Command};
 
 use super::{pages, permissions, status};
-use crate::api::auth::{self, INSUFFICIENT, INVALID_PATH};
-use crate::api::members::{self, INTERNAL, MessageError};
 use crate::api::route::{Method, MethodVerdict, Route};
+use crate::api::v2::auth::{self, INSUFFICIENT, INVALID_PATH};
+use crate::api::v2::members::{self, INTERNAL, MessageError};
 use crate::config::url::Url;
 use crate::core::auth::V2AuthRefusal;
 use crate::core::event::{ClientToken, Input, ProposalFailure, ProposalOutcome};

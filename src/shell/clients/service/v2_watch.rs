@@ -12,9 +12,9 @@ use std::time::Duration;
 use glommio::timer::Timer;
 use ringd_storage::ids::EtcdIndex;
 
-use crate::api::keys::render_event;
-use crate::api::listing::EventBody;
-use crate::core::store::{Event, PathWatchRequest, StoreError, StoreErrorCode, WatchStart};
+use crate::api::v2::keys::render_event;
+use crate::api::v2::listing::EventBody;
+use crate::core::v2::{Event, PathWatchRequest, StoreError, StoreErrorCode, WatchStart};
 use crate::metrics;
 use crate::shell::auth::access::PermissionGrant;
 use crate::shell::clients::CallId;

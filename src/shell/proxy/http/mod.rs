@@ -22,7 +22,7 @@ use glommio::timer::Timer;
 use ringd_storage::private;
 
 use crate::api::peer_members;
-use crate::api::proxy::{self, CLUSTER_FILE_BYTES_MAX};
+use crate::api::v2::proxy::{self, CLUSTER_FILE_BYTES_MAX};
 use crate::config::Config;
 use crate::config::joining::ProxyMode;
 use crate::config::url::Url;

@@ -16,8 +16,8 @@ use futures_lite::future::or;
 
 use super::upstream::{self, HttpProxy, Received, Upstream};
 use crate::api::access::{self, RouteGroup};
-use crate::api::proxy::render_endpoints;
 use crate::api::route::{Method, Route, route};
+use crate::api::v2::proxy::render_endpoints;
 use crate::config::joining::ProxyMode;
 use crate::config::url::Url;
 use crate::metrics::{self, DropReason};

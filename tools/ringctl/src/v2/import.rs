@@ -9,7 +9,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
-use ringd::core::store::Store;
+use ringd::core::v2::Store;
 use ringd::history::change::ApiVersion;
 use ringd::history::entries::{KeyEntry, below, damage_message};
 use ringd_client::{Client, ClientError, Condition, GO_DEPTH_MAX, GetOptions, SetOptions, read_deep_json};

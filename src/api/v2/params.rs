@@ -2,8 +2,8 @@
 //! the same error texts. Queries and forms without escapes are read without allocating.
 
 use super::error::{ApiError, ErrorCode};
-use super::go_json::escaped;
-use super::scan::plain_prefix;
+use crate::api::go_json::escaped;
+use crate::api::scan::plain_prefix;
 
 /// The maximum number of parameters in a content type, because the check for duplicates takes quadratic time. Usual
 /// clients send one at most.
@@ -12,13 +12,13 @@ const FORM_TYPE: &[u8] = b"application/x-www-form-urlencoded";
 
 /// The text of a name or value: a part of the input, or a range of the buffer of decoded text.
 #[derive(Clone, Copy)]
-pub(super) enum ParamText<'a> {
+pub(crate) enum ParamText<'a> {
     Input(&'a [u8]),
     Decoded { from: usize, to: usize },
 }
 
 impl<'a> ParamText<'a> {
-    pub(super) fn text(self, decoded: &'a [u8]) -> &'a [u8] {
+    pub(crate) fn text(self, decoded: &'a [u8]) -> &'a [u8] {
         match self {
             Self::Input(text) => text,
             Self::Decoded { from, to } => &decoded[from..to],
@@ -28,7 +28,7 @@ impl<'a> ParamText<'a> {
 
 /// Calls `pair` with each name and value of a query or form. The name is only valid during the call. Malformed pairs are
 /// skipped, and then reported like in Go: the first bad escape, or a semicolon if there is one.
-pub(super) fn walk_pairs<'a>(
+pub(crate) fn walk_pairs<'a>(
     text: &'a [u8],
     decoded: &mut Vec<u8>,
     mut pair: impl FnMut(&[u8], ParamText<'a>),
@@ -93,7 +93,7 @@ fn decode_text<'a>(text: &'a [u8], decoded: &mut Vec<u8>) -> Result<ParamText<'a
 ///
 /// # Errors
 /// The rest of `text` from the first bad escape on.
-pub(super) fn decode_percent<'a>(text: &'a [u8], plus_is_space: bool, out: &mut Vec<u8>) -> Result<(), &'a [u8]> {
+pub(crate) fn decode_percent<'a>(text: &'a [u8], plus_is_space: bool, out: &mut Vec<u8>) -> Result<(), &'a [u8]> {
     let mut rest = text;
     loop {
         let run = plain_prefix(rest, |byte| (byte == b'%') | ((byte == b'+') & plus_is_space));

@@ -11,9 +11,9 @@ use std::vec::IntoIter;
 
 use ringd_storage::ids::UnixNanos;
 
-use super::json;
 use super::keys::{close_node, open_node, push_action, push_key, push_kind};
-use crate::core::store::{Event, NodeId, NodeRef, NodeView};
+use crate::api::json;
+use crate::core::v2::{Event, NodeId, NodeRef, NodeView};
 use crate::core::v3::KeyValue;
 
 /// The cost of visiting a node, in addition to the bytes written.
@@ -479,8 +479,8 @@ mod tests {
     use serde_json::Value;
 
     use super::*;
-    use crate::api::keys::render_event;
-    use crate::core::store::{Store, StoreOptions};
+    use crate::api::v2::keys::render_event;
+    use crate::core::v2::{Store, StoreOptions};
 
     const NOW: UnixNanos = UnixNanos::new(1_700_000_000_000_000_000);
 

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use ringd_storage::ids::EtcdIndex;
 
-use super::json;
-use crate::core::store::{StoreError, StoreErrorCode};
+use crate::api::json;
+use crate::core::v2::{StoreError, StoreErrorCode};
 
 /// The error codes of etcd's v2 API that ringd returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

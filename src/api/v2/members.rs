@@ -2,8 +2,8 @@
 
 use ringd_storage::ids::{MemberId, UnixNanos};
 
-use super::go_json::{self, JsonValue};
-use super::json;
+use crate::api::go_json::{self, JsonValue};
+use crate::api::json;
 use crate::core::membership::{self, Member, MemberChange, MemberRefusal, Membership};
 
 const NANOS_PER_SECOND: u64 = 1_000_000_000;

@@ -2,8 +2,8 @@
 
 use ringd_storage::ids::{MemberId, UnixNanos};
 
-use super::json;
-use crate::core::store::{COUNTER_NAMES, Stats};
+use crate::api::json;
+use crate::core::v2::{COUNTER_NAMES, Stats};
 use crate::metrics::Latency;
 
 /// The answer of `/v2/stats/leader` on a follower.
@@ -94,7 +94,7 @@ pub fn render_store(out: &mut Vec<u8>, stats: &Stats, watchers: usize) {
 }
 
 /// Appends an id as JSON: hexadecimal in quotes.
-pub(super) fn push_id(out: &mut Vec<u8>, id: MemberId) {
+pub(crate) fn push_id(out: &mut Vec<u8>, id: MemberId) {
     out.extend_from_slice(format!("\"{id}\"").as_bytes());
 }
 
@@ -143,7 +143,7 @@ fn push_fraction(out: &mut Vec<u8>, value: u64, unit: u64) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::store::{Store, StoreOptions};
+    use crate::core::v2::{Store, StoreOptions};
 
     #[test]
     fn durations_look_like_gos() {

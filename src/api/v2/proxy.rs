@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::json;
+use crate::api::json;
 use crate::core::membership::Member;
 
 /// If no endpoint is available and the refresh interval is at least `LAZY_REFRESH`, the list is refreshed after

@@ -10,8 +10,8 @@ use base64::alphabet::STANDARD;
 use base64::engine::general_purpose::{GeneralPurpose, GeneralPurposeConfig};
 use ringd_storage::payload::{AuthWrite, PermissionRecord, RoleChange, RoleRecord, UserChange};
 
-use super::go_json::{self, JsonValue, WrongType};
-use super::json;
+use crate::api::go_json::{self, JsonValue, WrongType};
+use crate::api::json;
 use crate::core::auth::{RolePermissions, V2Auth, V2AuthRefusal, V2AuthResponse};
 
 /// The text for a request without the needed permissions. The status is 401. For keys, this is the cause of error 110.
