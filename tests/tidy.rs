@@ -790,7 +790,7 @@ fn violations_are_reported() {
         (
             "src/shell/member/driver.rs",
             "use crate::shell::clients::connections::Conn;",
-            "shell::member may not use ringd::shell::clients::connections::Conn",
+            "shell::member may not use ringd::shell::clients::connection::table::Conn",
         ),
         (
             "src/shell/member/quorum.rs",
@@ -798,7 +798,7 @@ fn violations_are_reported() {
             "shell::member may not use ringd::shell::peers::book::g",
         ),
         (
-            "src/shell/clients/engine.rs",
+            "src/shell/clients/connection/engine.rs",
             "use super::super::peers::accept;",
             "shell::clients may not use ringd::shell::peers::accept",
         ),

@@ -107,7 +107,7 @@ pub const PACKAGES: &[(&str, &[&str])] = &[
     ("etcdmain", &["ringd"]),
     ("etcdserver", &["ringd::shell", "ringd::core"]),
     ("proxy/httpproxy", &["ringd::shell::proxy"]),
-    ("etcdserver/membership", &["ringd::shell::clients::service::v2_admin", "ringd::shell::boot::bootstrap"]),
+    ("etcdserver/membership", &["ringd::shell::clients::service::v2::admin", "ringd::shell::boot::bootstrap"]),
     ("raft", &["ringd::shell::member::driver", "ringd::shell::host::ending", "ringd::core"]),
     (
         "rafthttp",
@@ -120,7 +120,7 @@ pub const PACKAGES: &[(&str, &[&str])] = &[
     ),
     ("snap", &["ringd::shell::member::snapshot", "ringd::shell::member::install"]),
     ("pkg/transport", &["ringd::shell::net::tls", "ringd::shell::net::stream"]),
-    ("etcdserver/api/v2http", &["ringd::shell::clients::listener"]),
+    ("etcdserver/api/v2http", &["ringd::shell::clients::connection::listener"]),
     ("wal", &["ringd::shell::member::log", "ringd::shell::member::sync", "ringd_storage"]),
 ];
 

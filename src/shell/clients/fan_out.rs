@@ -15,9 +15,9 @@ use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::rc::Rc;
 
-use super::connections::Connections;
-use super::mailbox::{MAILBOX_BYTES_MAX, MAILBOX_MAX, SHORT_OF_MEMORY_BYTES_MAX};
-use super::ready;
+use super::call::mailbox::{MAILBOX_BYTES_MAX, MAILBOX_MAX, SHORT_OF_MEMORY_BYTES_MAX};
+use super::connection::ready;
+use super::connection::table::Connections;
 use crate::core::event::WatchEvent;
 use crate::core::v2::{Event, Fired};
 use crate::core::v3::Woken;

@@ -5,10 +5,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Instant;
 
-use super::connections::Connections;
+use super::call::replies::Responder;
+use super::connection::table::Connections;
 use super::fan_out::FanOut;
-use super::large::LargeSlots;
-use super::replies::Responder;
+use super::service::v2::large::LargeSlots;
 use crate::api::v3::method::{self, Method};
 use crate::config::{LogClients, LogLevel, RingKind, V3Limits};
 use crate::metrics::CallName;

@@ -19,7 +19,7 @@ use crate::core::event::{Input, Standing};
 use crate::core::message::PeerMessage;
 use crate::core::restoration::ValueMessage;
 use crate::metrics;
-use crate::shell::clients::engine::ServeMember;
+use crate::shell::clients::connection::engine::ServeMember;
 use crate::shell::host::clock;
 use crate::shell::host::notify::Notify;
 use crate::shell::net::dial::SILENCE_LIMIT;

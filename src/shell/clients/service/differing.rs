@@ -2,17 +2,18 @@
 //!
 //! New requests are checked where they begin: in `routes.rs` and in `Session::start_call`. Monitoring continues to work.
 
-use super::{history, v2_watch};
+use super::ops::history;
+use super::v2::watch;
 use crate::api::access::ConsolePath;
 use crate::api::route::Route;
 use crate::api::v2::error::{ApiError, ErrorCode};
 use crate::api::v2::members;
 use crate::api::v3::method::Method;
 use crate::api::v3::status::STATE_DIFFERS;
-use crate::shell::clients::call::State;
-use crate::shell::clients::calls::Calls;
+use crate::shell::clients::call::calls::Calls;
+use crate::shell::clients::call::replies::Reply;
+use crate::shell::clients::call::state::State;
 use crate::shell::clients::frontend::Frontend;
-use crate::shell::clients::replies::Reply;
 use crate::wire::http_reply::JSON;
 
 /// Whether a call of the v3 API is refused.
@@ -53,7 +54,7 @@ pub fn end_calls(calls: &mut Calls, out: &mut Vec<u8>) {
     for id in calls.calls_where(|_| true) {
         let Some(call) = calls.get(id) else { continue };
         match call.state {
-            State::WatchingPath(_) => v2_watch::end(calls, id, out),
+            State::WatchingPath(_) => watch::end(calls, id, out),
             State::SearchingHistory(_) => history::fail(calls, id, (503, &STATE_DIFFERS.message), out),
             State::SendingLarge(_) => calls.abort(id, out),
             _ if call.counted.is_some_and(|(method, _)| refuses_call(method)) => calls.refuse(id, &STATE_DIFFERS, out),

@@ -20,10 +20,10 @@ use crate::shell::auth::identity::Proofs;
 use crate::shell::auth::passwords::PasswordTask;
 use crate::shell::auth::tokens::{ShownToken, Tokens};
 use crate::shell::clients::CallId;
-use crate::shell::clients::calls::{Calls, Next};
-use crate::shell::clients::connections::Conn;
+use crate::shell::clients::call::calls::{Calls, Next};
+use crate::shell::clients::call::results::WorkResult;
+use crate::shell::clients::connection::table::Conn;
 use crate::shell::clients::frontend::Frontend;
-use crate::shell::clients::results::WorkResult;
 use crate::wire::http_request::RequestHead;
 
 /// Checks an HTTP request, as far as its permissions depend only on the route.

@@ -1,6 +1,8 @@
 //! Checks HTTP requests against their rows in `api/access.rs`, and passes them to the functions that serve them.
 
-use super::{console, differing, erase, history, pages, permissions, status, v2_admin, v2_keys};
+use super::ops::{console, erase, history, pages, status};
+use super::v2::{admin, keys};
+use super::{differing, permissions};
 use crate::api::access::{self, ConsolePath, Listeners, Requirement, RouteAccess, RouteGroup};
 use crate::api::history::error_line;
 use crate::api::route::{Method, MethodVerdict, Route, Routed, route};
@@ -9,12 +11,12 @@ use crate::api::v3::status::{Code, NO_SUCH_PATH, Status};
 use crate::config::url::Url;
 use crate::shell::auth::access::{PermissionCheck, PermissionRequest};
 use crate::shell::auth::identity::Proofs;
-use crate::shell::clients::call::HttpCall;
-use crate::shell::clients::calls::{Calls, Next};
-use crate::shell::clients::connections::Conn;
+use crate::shell::clients::call::calls::{Calls, Next};
+use crate::shell::clients::call::replies::Reply;
+use crate::shell::clients::call::state::HttpCall;
+use crate::shell::clients::connection::table::Conn;
 use crate::shell::clients::frontend::Frontend;
-use crate::shell::clients::json::{self, JsonCall};
-use crate::shell::clients::replies::Reply;
+use crate::shell::clients::transport::json::{self, JsonCall};
 use crate::shell::net::headers::{CorsChoice, HeaderRejection};
 use crate::shell::net::listen::Audience;
 use crate::wire::http_body::{BodyError, BodyLimit};
@@ -133,7 +135,7 @@ fn check_and_serve(
     let (front, head, method) = (calls.front, &call.request.head, call.method);
     match route {
         Route::Keys(path) if route.check_method(method) == MethodVerdict::Allowed => {
-            v2_keys::serve(calls, call, path, query, out)
+            keys::serve(calls, call, path, query, out)
         }
         _ if call.is_behind_writes => Next::AfterWrites,
         _ if let Some(next) = check_permission(calls, call, &route, requires, out) => next,
@@ -155,7 +157,7 @@ fn check_and_serve(
         Route::History | Route::PastKeys if method == Method::Get => {
             history::serve(calls, call, route == Route::PastKeys, query, out)
         }
-        _ if method != Method::Options && v2_admin::has(&route, method) => v2_admin::serve(calls, call, &route, out),
+        _ if method != Method::Options && admin::has(&route, method) => admin::serve(calls, call, &route, out),
         _ => {
             if method != Method::Options
                 && route.check_method(method) == MethodVerdict::Allowed
@@ -191,7 +193,7 @@ fn check_permission(
             Some(Next::AfterRound(None))
         }
         PermissionCheck::Denied => {
-            v2_admin::deny(front, route, call.reply, out);
+            admin::deny(front, route, call.reply, out);
             Some(Next::Served)
         }
     }

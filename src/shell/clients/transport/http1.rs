@@ -8,10 +8,10 @@
 use super::Progress;
 use crate::api::v3::method::Method;
 use crate::metrics;
-use crate::shell::clients::call::{Attempt, HttpCall, ReplyFormat, State};
-use crate::shell::clients::calls::{Next, OpenWebsocket, Transport};
+use crate::shell::clients::call::calls::{Next, OpenWebsocket, Transport};
+use crate::shell::clients::call::session::{Session, Slice};
+use crate::shell::clients::call::state::{Attempt, HttpCall, ReplyFormat, State};
 use crate::shell::clients::service::routes;
-use crate::shell::clients::session::{Session, Slice};
 use crate::shell::net::budget::OUT_HIGH_BYTES;
 use crate::shell::net::deadlines::Phase;
 use crate::shell::net::input::Input;

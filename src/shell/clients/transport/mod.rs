@@ -5,9 +5,10 @@
 
 use crate::wire::peer_handshake::Handshake;
 
-pub(super) mod http1;
-pub(super) mod http2;
-pub(super) mod text;
+pub(crate) mod http1;
+pub(crate) mod http2;
+pub(crate) mod json;
+pub(crate) mod text;
 
 /// How a connection continues after its input was processed.
 pub enum Progress {

@@ -1,0 +1,128 @@
+//! Events of the v2 API for one watcher, until its session sends them.
+//!
+//! A mailbox has limits for the number and the size of its events, and all mailboxes together have a limit for the
+//! size. An empty mailbox accepts an event of any size. If a client is too slow, its watch ends.
+
+use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
+use std::rc::Rc;
+
+use foldhash::fast::FixedState;
+use hashbrown::HashMap;
+
+use crate::core::node::Node;
+use crate::core::v2::{Event, PathWatcherId};
+use crate::shell::auth::access::{AccessControl, PermissionGrant};
+use crate::shell::clients::CallId;
+
+/// Maximum number of events. etcd allows 100, but its goroutine can read them on another core at any time. A session
+/// that isn't served for some milliseconds must keep its watch, and thousands of small events can arrive in this time.
+pub const MAILBOX_MAX: usize = 4096;
+/// Maximum size of the events in one mailbox, unless it has only one. A slice of `fan_out.rs` is smaller.
+pub const MAILBOX_BYTES_MAX: u64 = 16 << 20;
+/// Maximum size of the events in all mailboxes. An event counts for each watcher.
+pub const MAILBOXES_BYTES_MAX: u64 = 256 << 20;
+/// Replaces [`MAILBOX_BYTES_MAX`] while the process is short of memory.
+pub const SHORT_OF_MEMORY_BYTES_MAX: u64 = 64 << 10;
+
+/// See the module documentation.
+pub struct Mailbox {
+    pub call: CallId,
+    /// The watcher in the store, if there is one.
+    pub watcher: Option<PathWatcherId>,
+    events: RefCell<VecDeque<Rc<Event>>>,
+    bytes: Cell<u64>,
+    /// Size of the events in all mailboxes.
+    all_bytes: Rc<Cell<u64>>,
+    /// No further events follow those in the mailbox.
+    pub is_ended: Cell<bool>,
+    grant: PermissionGrant,
+    /// The version of users and roles with which the permission was checked.
+    checked_in: Cell<u64>,
+    /// A timer will check whether the next event fits into the limit for responses.
+    pub has_timer: Cell<bool>,
+}
+
+impl Mailbox {
+    pub fn new(
+        call: CallId,
+        watcher: Option<PathWatcherId>,
+        grant: PermissionGrant,
+        auth_version: u64,
+        all_bytes: Rc<Cell<u64>>,
+    ) -> Self {
+        let (events, bytes, is_ended, has_timer) = Default::default();
+        let checked_in = Cell::new(auth_version);
+        Self { call, watcher, events, bytes, all_bytes, is_ended, grant, checked_in, has_timer }
+    }
+
+    /// The watcher, or the call if the store has no watcher for it.
+    pub fn key(&self) -> Result<PathWatcherId, CallId> {
+        self.watcher.ok_or(self.call)
+    }
+
+    fn count(&self, bytes: u64) {
+        self.bytes.set(self.bytes.get() + bytes);
+        self.all_bytes.set(self.all_bytes.get() + bytes);
+    }
+
+    fn discount(&self, bytes: u64) {
+        self.bytes.set(self.bytes.get() - bytes);
+        self.all_bytes.set(self.all_bytes.get() - bytes);
+    }
+
+    /// Removes the next event.
+    pub fn take(&self) -> Option<Rc<Event>> {
+        let event = self.events.borrow_mut().pop_front()?;
+        self.discount(event.weight() as u64);
+        Some(event)
+    }
+
+    /// Drops all events and ends the watch if the client has lost its permission.
+    pub fn end_if_denied(&self, access: &AccessControl, node: &Node) {
+        let version = node.auth().version();
+        if self.checked_in.replace(version) != version && !self.grant.is_valid(access, node) {
+            self.events.take();
+            self.discount(self.bytes.get());
+            self.is_ended.set(true);
+        }
+    }
+
+    /// Adds an event. Returns false if the client is too slow, so that the watcher must be removed. `bytes_max` limits the
+    /// size of several events in this mailbox.
+    pub fn put(&self, event: Rc<Event>, is_last: bool, bytes_max: u64) -> bool {
+        let mut events = self.events.borrow_mut();
+        let weight = event.weight() as u64;
+        let has_room = self.bytes.get() + weight <= bytes_max && self.all_bytes.get() + weight <= MAILBOXES_BYTES_MAX;
+        let is_added = events.is_empty() || (events.len() < MAILBOX_MAX && has_room);
+        if is_added {
+            events.push_back(event);
+            self.count(weight);
+        }
+        self.is_ended.set(is_last || !is_added);
+        is_added
+    }
+
+    /// Whether the next event has at most `bytes_max` bytes, or there is none.
+    pub fn next_fits(&self, bytes_max: usize) -> bool {
+        self.events.borrow().front().is_none_or(|event| event.weight() <= bytes_max)
+    }
+
+    /// Approximate memory of the events, and of the path here and in the store.
+    pub fn memory(&self) -> usize {
+        self.bytes.get() as usize + 2 * self.grant.path().len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.events.borrow().is_empty()
+    }
+}
+
+impl Drop for Mailbox {
+    fn drop(&mut self) {
+        self.discount(self.bytes.get());
+    }
+}
+
+/// The mailboxes of a connection, by [`Mailbox::key`]. With HTTP/2, there can be thousands.
+pub type Mailboxes = HashMap<Result<PathWatcherId, CallId>, Rc<Mailbox>, FixedState>;

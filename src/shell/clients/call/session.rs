@@ -1,0 +1,928 @@
+//! The calls of one connection: serves requests, processes results, and continues long responses.
+//!
+//! Nothing here waits. The transport of the connection (`transport`) passes requests, and `engine.rs` calls the
+//! transport again when the connection can continue.
+//!
+//! 1. Each call is answered as soon as its own result is available.
+//! 2. A connection works for about [`SLICE`] before others are served. The time is checked only after every few
+//!    requests or watchers.
+//! 3. While a client doesn't read, responses aren't created. Events and keys remain in the store.
+
+use std::collections::VecDeque;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use glommio::timer::Timer;
+
+use super::calls::{Calls, Next, Transport};
+use super::replies::Reply;
+use super::results::WorkResult;
+use super::state::{Attempt, Call, HttpCall, Renewals, ReplyFormat, State};
+use super::writers::{WritePurpose, Writer};
+use crate::api::v3::auth::worded;
+use crate::api::v3::method::{self, Method};
+use crate::api::v3::status::{self, Code, Status};
+use crate::core::event::{Input as NodeInput, ProposalOutcome};
+use crate::core::v3::{Body, Response};
+use crate::metrics;
+use crate::shell::auth::history_access::{self, Versions};
+use crate::shell::auth::tokens::ShownToken;
+use crate::shell::clients::CallId;
+use crate::shell::clients::service::ops::{console, erase, history, profile};
+use crate::shell::clients::service::routes;
+use crate::shell::clients::service::v2;
+use crate::shell::clients::service::v3::{auth, cluster, health, kv, lease, locks, maintenance, watch};
+use crate::shell::clients::service::{differing, permissions};
+use crate::shell::clients::transport::json::{JsonCall, JsonReply, read_messages};
+use crate::shell::host::clock;
+use crate::shell::net::budget::OUT_HIGH_BYTES;
+use crate::wire::grpc::{Received, read_timeout, unpack};
+use crate::wire::http_body::ReaderAction;
+use crate::wire::http_reply::{TOO_MANY_BODIES, TOO_MANY_PASSWORDS};
+
+/// How long a connection works before others are served.
+const SLICE: Duration = Duration::from_micros(500);
+/// Number of requests or watchers that are processed between two checks of the time.
+const PER_CHECK: u32 = 8;
+/// Longer JSON texts are converted on another thread.
+const CONVERTED_AT_ONCE_BYTES: usize = 16 << 10;
+/// If more response data than this waits for the client's HTTP/2 flow-control windows, the client's requests wait, too.
+/// Events of watches don't count, because a client that reads them slowly may use other streams of the connection.
+const UNREAD_BYTES_MAX: usize = 1 << 20;
+/// Number of requests on long-lived streams that are accepted while more than [`UNREAD_BYTES_MAX`] waits, including
+/// events. Their responses have less than 100 bytes.
+const UNREAD_REQUESTS_MAX: usize = 50_000;
+/// Streams that require a leader end after this number of election timeouts without one, as in etcd.
+const LEADERLESS_TIMEOUTS: u32 = 3;
+/// Rounds that take longer are counted as slow. After this time, etcd asks the leader again.
+const SLOW_ROUND: Duration = Duration::from_millis(500);
+/// Number of compressed messages of a connection that are decompressed at the same time. The others wait, because the
+/// results stay in memory while the client doesn't read.
+const UNPACKED_AT_ONCE: usize = 4;
+
+/// The time slice of a connection. The clock is read only if there is much to do.
+#[derive(Default)]
+pub struct Slice {
+    begun: Option<Instant>,
+    count: u32,
+}
+
+impl Slice {
+    /// Counts a step, and returns whether the slice is over.
+    pub fn is_over(&mut self) -> bool {
+        self.count += 1;
+        self.count.is_multiple_of(PER_CHECK) && self.has_elapsed()
+    }
+
+    /// Like [`Slice::is_over`], for steps that can take a large part of the slice.
+    pub fn has_elapsed(&mut self) -> bool {
+        self.begun.get_or_insert_with(clock::monotonic).elapsed() > SLICE
+    }
+}
+
+/// A question to the cluster whether this member's state is current, for several calls.
+struct Round {
+    number: u32,
+    begun: Instant,
+    calls: Vec<CallId>,
+}
+
+/// See the module documentation.
+pub struct Session {
+    pub calls: Calls,
+    rounds: VecDeque<Round>,
+    last_round: u32,
+    /// Calls that wait for room for a write or a response, or until this member serves clients.
+    stalled: VecDeque<CallId>,
+    /// Number of calls at the start of `stalled` that the current pass over `stalled` hasn't served again.
+    untried: usize,
+    /// Some stalled calls wait until the client has read more. Until then, no call is served.
+    is_unread: bool,
+    /// Number of messages received while more than [`UNREAD_BYTES_MAX`] bytes wait for the client. Only long-lived
+    /// streams are refused because of it.
+    unread_requests: usize,
+    /// Compressed messages that wait until fewer than [`UNPACKED_AT_ONCE`] others are being decompressed.
+    packed: VecDeque<(CallId, Vec<u8>)>,
+    /// Number of messages that are being decompressed, or whose results weren't processed.
+    unpacking: usize,
+    /// Results of writes that can't be processed yet.
+    outcomes: Vec<(u32, ProposalOutcome)>,
+    /// The second of the last check of time limits.
+    checked_in: u32,
+    /// The connection has had a long-lived call that requires a leader.
+    needs_leader: bool,
+    /// The users and roles with which the permissions of v2 watches and of searches were checked.
+    auth_versions: Versions,
+    /// The value of `Metrics::state_differences` when the calls in progress began.
+    differences: u64,
+}
+
+impl Session {
+    pub fn new(calls: Calls) -> Self {
+        Self {
+            checked_in: calls.front.second.get(),
+            differences: calls.front.member.metrics.state_differences.get(),
+            calls,
+            rounds: VecDeque::new(),
+            last_round: 0,
+            stalled: VecDeque::new(),
+            untried: 0,
+            is_unread: false,
+            unread_requests: 0,
+            packed: VecDeque::new(),
+            unpacking: 0,
+            outcomes: Vec::new(),
+            needs_leader: false,
+            auth_versions: Versions::default(),
+        }
+    }
+
+    /// Starts a call of the v3 API.
+    pub fn start_call(&mut self, id: CallId, method: Method, out: &mut Vec<u8>) {
+        let calls = &mut self.calls;
+        let begun = calls.front.now.get();
+        metrics::add(&calls.counts(method).started, 1);
+        let Some(call) = calls.get(id) else { return };
+        call.counted = Some((method, begun));
+        call.state = match method {
+            Method::Watch => State::Watching(Box::default()),
+            Method::LeaseKeepAlive => State::KeepingAlive(Renewals::default()),
+            _ => State::Receiving(method),
+        };
+        let needs_leader = call.needs_leader;
+        let has_no_end = call.has_no_end();
+        calls.endless += usize::from(has_no_end);
+        if calls.front.state_differs() && differing::refuses_call(method) {
+            calls.refuse(id, &status::STATE_DIFFERS, out);
+        } else if needs_leader {
+            self.needs_leader |= method::kind(method) != "unary";
+            if !calls.front.member.node.borrow().has_leader() {
+                calls.refuse(id, &status::NO_LEADER, out);
+            }
+        }
+    }
+
+    /// Processes data of a v3 call: messages with length prefixes. `is_last` tells that the client has sent everything.
+    pub fn receive(&mut self, id: CallId, mut bytes: &[u8], is_last: bool, out: &mut Vec<u8>) {
+        let Some(call) = self.open_call(id) else { return };
+        let mut inbox = std::mem::take(&mut call.inbox);
+        let before = inbox.held_bytes();
+        let message_bytes_max = self.calls.front.limits.v3.message_bytes_max();
+        loop {
+            match inbox.next(&mut bytes, message_bytes_max) {
+                Ok(Some(Received::Message(message))) => {
+                    self.receive_message(id, message, out);
+                    if self.open_call(id).is_none() {
+                        break;
+                    }
+                }
+                Ok(Some(Received::Packed(message))) => {
+                    let calls = &mut self.calls;
+                    if !calls.hold(0, message.len()) {
+                        calls.refuse(id, &status::TOO_MANY_REQUESTS, out);
+                        break;
+                    }
+                    if let Some(call) = calls.get(id) {
+                        call.held = message.len();
+                    }
+                    self.packed.push_back((id, message));
+                    self.unpack_next();
+                }
+                Ok(None) => break,
+                Err(status) => {
+                    self.calls.refuse(id, &status, out);
+                    break;
+                }
+            }
+        }
+        let now = if self.open_call(id).is_some() { inbox.held_bytes() } else { 0 };
+        let calls = &mut self.calls;
+        if now != before && !calls.hold(before, now) {
+            metrics::add(&calls.front.member.metrics.bodies_refused, 1);
+            return calls.refuse(id, &status::TOO_MANY_REQUESTS, out);
+        }
+        let Some(call) = self.open_call(id) else { return };
+        call.inbox = inbox;
+        if call.inbox.is_unpacking(is_last) {
+            return;
+        }
+        match &call.state {
+            State::Receiving(_) if is_last => {
+                let status = call.inbox.ended();
+                self.calls.refuse(id, &status, out);
+            }
+            State::KeepingAlive(_) if is_last => lease::end_of_requests(&mut self.calls, id, out),
+            _ => {}
+        }
+    }
+
+    /// A v3 call that can receive messages. A call whose response is complete can't, although its stream stays open
+    /// until the client has read the response.
+    fn open_call(&mut self, id: CallId) -> Option<&mut Call> {
+        self.calls.get(id).filter(|call| call.counted.is_some())
+    }
+
+    /// Starts to decompress the next messages.
+    fn unpack_next(&mut self) {
+        let message_bytes_max = self.calls.front.limits.v3.message_bytes_max();
+        while self.unpacking < UNPACKED_AT_ONCE
+            && let Some((id, message)) = self.packed.pop_front()
+        {
+            if self.open_call(id).is_none() {
+                continue;
+            }
+            self.unpacking += 1;
+            // The thread begins the work later, and also if the connection has been closed by then.
+            let is_short = Arc::clone(&self.calls.front.member.memory.process.is_short);
+            let unpacked = glommio::executor().spawn_blocking(move || {
+                if is_short.load(Ordering::Relaxed) {
+                    Err(status::TOO_MANY_REQUESTS)
+                } else {
+                    unpack(&message, message_bytes_max)
+                }
+            });
+            let conn = Rc::downgrade(&self.calls.conn);
+            self.calls.start_work(id, async move {
+                let message = unpacked.await.and_then(|message| {
+                    // The message counts towards the memory limit for bodies until the session processes it, which has
+                    // to wait while the client doesn't read.
+                    let has_room =
+                        conn.upgrade().is_none_or(|conn| conn.input.hold(conn.input.counted() + message.len()));
+                    if has_room { Ok(message) } else { Err(status::TOO_MANY_REQUESTS) }
+                });
+                WorkResult::Unpacked(message)
+            });
+        }
+    }
+
+    fn receive_message(&mut self, id: CallId, message: &[u8], out: &mut Vec<u8>) {
+        let calls = &mut self.calls;
+        if let Some((method, _)) = calls.get(id).and_then(|call| call.counted) {
+            metrics::add(&calls.counts(method).received, 1);
+        }
+        let is_unread = calls.waiting_bytes() > UNREAD_BYTES_MAX;
+        self.unread_requests = if is_unread { self.unread_requests + 1 } else { 0 };
+        let method = match calls.state(id) {
+            Some(state) if state.is_long_lived() && self.unread_requests > UNREAD_REQUESTS_MAX => {
+                return calls.refuse(id, &status::TOO_MANY_REQUESTS, out);
+            }
+            Some(State::Receiving(method)) => *method,
+            Some(State::Watching(_)) => return watch::receive(calls, id, message, out),
+            Some(State::KeepingAlive(_)) => return lease::keep_alive(calls, id, message, out),
+            // A second message of a call whose request is a single message.
+            _ => return,
+        };
+        calls.set_state(id, State::Served);
+        self.serve(id, method, message, false, out);
+    }
+
+    /// Serves a complete request. `is_current` tells that a quorum has confirmed this member's state since the request
+    /// arrived.
+    fn serve(&mut self, id: CallId, method: Method, message: &[u8], is_current: bool, out: &mut Vec<u8>) {
+        let calls = &mut self.calls;
+        // The client has given up, so it doesn't expect a write to take effect from now on.
+        if calls.get(id).and_then(|call| call.deadline).is_some_and(|deadline| deadline <= clock::monotonic()) {
+            return calls.refuse(id, &status::DEADLINE_EXCEEDED, out);
+        }
+
+        let obstacle = permissions::check_call(calls, id, method, message).transpose();
+        let next = match method {
+            _ if let Some(obstacle) = obstacle => obstacle,
+            _ if self.is_unread || has_unread_responses(calls) => {
+                self.is_unread = true;
+                Ok(Next::AfterRoom)
+            }
+            Method::Range => kv::range(calls, id, message, is_current, out),
+            Method::RangeStream => kv::range_stream(calls, id, message, is_current),
+            Method::Txn => kv::txn(calls, id, message, is_current, out),
+            Method::Put | Method::DeleteRange | Method::Compact => kv::write(calls, id, method, message),
+            Method::LeaseGrant | Method::LeaseRevoke => lease::write(calls, id, method, message),
+            Method::LeaseTimeToLive => lease::time_to_live(calls, id, message, is_current, out),
+            Method::LeaseLeases => lease::leases(calls, id, is_current, out),
+            Method::Status => maintenance::status(calls, id, out),
+            Method::Alarm => maintenance::alarm(calls, id, message, is_current, out),
+            Method::Defragment => Ok(maintenance::defragment(calls, id)),
+            Method::Hash | Method::HashKv => maintenance::hash(calls, id, method, message),
+            Method::Snapshot => maintenance::snapshot(calls, id),
+            Method::MoveLeader => maintenance::move_leader(calls, id, message),
+            Method::Downgrade => maintenance::downgrade(calls, id, message, is_current, out),
+            Method::Lock | Method::Campaign => locks::enter(calls, id, method, message),
+            Method::Unlock | Method::Proclaim | Method::Resign => locks::write(calls, id, method, message),
+            Method::Leader => locks::leader(calls, id, message, is_current, out),
+            Method::Observe => locks::observe(calls, id, message, is_current, out),
+            Method::MemberList => cluster::list(calls, id, message, is_current, out),
+            Method::MemberAdd | Method::MemberRemove | Method::MemberUpdate | Method::MemberPromote => {
+                cluster::change(calls, id, method, message)
+            }
+            Method::HealthCheck | Method::HealthWatch => health::serve(calls, id, method, message, out),
+            _ if method.names().0 == "etcdserverpb.Auth" => auth::serve(calls, id, method, message, is_current, out),
+            _ => Err(Status::new(Code::Unimplemented, format!("ringd does not serve {} yet", method.names().1))),
+        };
+        let next = match next {
+            Ok(Next::Served) => return,
+            // This member may not know the latest permissions.
+            Err(status) if status.is_about_rights() && !(is_current || calls.is_current_alone()) => {
+                Next::AfterRound(None)
+            }
+            Err(status) => return calls.refuse(id, &worded(method, status), out),
+            Ok(next) => next,
+        };
+        if !calls.hold(0, message.len()) {
+            metrics::add(&calls.front.member.metrics.bodies_refused, 1);
+            return calls.refuse(id, &status::TOO_MANY_REQUESTS, out);
+        }
+        calls.set_state(id, State::Waiting(method, message.into()));
+        self.wait(id, &next);
+    }
+
+    /// Lets a call wait, until [`Session::resume`] serves its request again.
+    pub fn wait(&mut self, id: CallId, next: &Next) {
+        match next {
+            Next::AfterRound(None) => self.calls.readers.push(id),
+            Next::AfterRound(Some(limit)) => {
+                let (number, limit) = (self.begin_round(vec![id]), *limit);
+                let conn = Rc::clone(&self.calls.conn);
+                glommio::spawn_local(async move {
+                    Timer::new(limit).await;
+                    conn.results.end_round(number, false);
+                })
+                .detach();
+            }
+            Next::AfterRoom | Next::AfterStart => self.stalled.push_back(id),
+            _ => {}
+        }
+    }
+
+    /// Serves a request again that has waited. `is_confirmed` is the result of a round, if the request has waited for
+    /// one.
+    fn resume(&mut self, id: CallId, is_confirmed: Option<bool>, out: &mut Vec<u8>) {
+        match self.calls.take_state(id) {
+            Some(State::Waiting(method, message)) => {
+                self.calls.hold(message.len(), 0);
+                self.serve(id, method, &message, is_confirmed == Some(true), out);
+            }
+            Some(State::WaitingText(attempt)) => {
+                let attempt = Attempt { is_confirmed: is_confirmed.or(attempt.is_confirmed), ..attempt };
+                if let Transport::Http1(http) = &mut self.calls.transport {
+                    // The request is still in the input buffer.
+                    http.attempt = Some(attempt);
+                    self.calls.end_text(id, true, out);
+                } else {
+                    self.serve_text(id, attempt, out);
+                }
+            }
+            Some(state) => self.calls.set_state(id, state),
+            None => {}
+        }
+    }
+
+    /// Serves an HTTP/2 request that isn't a gRPC call, if it is complete.
+    pub fn serve_text(&mut self, id: CallId, attempt: Attempt, out: &mut Vec<u8>) {
+        let calls = &mut self.calls;
+        let Some(mut text) = calls.get(id).and_then(|call| call.text.take()) else { return };
+        let (front, conn) = (calls.front, Rc::clone(&calls.conn));
+        let mut response = Vec::new();
+        let next = loop {
+            let body_limit = |head: &_| routes::body_limit(front, &conn, head);
+            match text.reader.next_wanted(&text.request, &front.limits.http1, body_limit) {
+                ReaderAction::Request(_) if self.is_unread || has_unread_responses(calls) => {
+                    self.is_unread = true;
+                    break Next::AfterRoom;
+                }
+                ReaderAction::Request(request) => {
+                    let call = HttpCall::new(front, &conn, id, &request, attempt);
+                    // The end of the HTTP/2 stream ends the response, so it is written as HTTP/1.0, which has no
+                    // chunks.
+                    let reply = Reply { http_minor: 0, keep_alive: false, ..call.reply };
+                    break routes::serve(calls, &HttpCall { reply, ..call }, &mut response);
+                }
+                ReaderAction::Decode => text.reader.decode(&mut text.request),
+                ReaderAction::Refuse(error) => {
+                    response.extend_from_slice(error.reply());
+                    break Next::Close;
+                }
+                ReaderAction::NeedMore { .. } => {
+                    let (before, now) = (std::mem::replace(&mut text.held, text.request.len()), text.request.len());
+                    if calls.hold(before, now) {
+                        if let Some(call) = calls.get(id) {
+                            call.text = Some(text);
+                        }
+                        return;
+                    }
+                    text.held = 0;
+                    metrics::add(&front.member.metrics.bodies_refused, 1);
+                    response.extend_from_slice(TOO_MANY_BODIES);
+                    break Next::Close;
+                }
+            }
+        };
+        if let Next::Json(_) | Next::Served | Next::ServedAlone | Next::Close = next {
+            text.is_started = true;
+            // The request isn't read again, and a watch can last for days.
+            calls.hold(std::mem::take(&mut text.held), 0);
+            text.request = Vec::new();
+        } else {
+            // The request waits in memory. A few bytes of compressed headers can stand for a long head.
+            let before = std::mem::replace(&mut text.held, text.request.len());
+            if !calls.hold(before, text.held) {
+                metrics::add(&front.member.metrics.bodies_refused, 1);
+                return calls.abort(id, out);
+            }
+        }
+        if let Some(call) = calls.get(id) {
+            call.text = Some(text);
+        }
+        calls.write_text(id, out, |text| text.append(&mut response));
+        match next {
+            Next::Json(call) => self.start_json(id, *call, out),
+            // A write has a result later, and other calls have a state in which they continue.
+            Next::Served | Next::ServedAlone | Next::Close => {
+                let is_writing = calls.writers.calls().next_back() == Some(id);
+                if !is_writing && matches!(calls.state(id), Some(State::Served)) {
+                    calls.end_text(id, true, out);
+                }
+            }
+            next => {
+                calls.set_state(id, State::WaitingText(attempt));
+                self.wait(id, &next);
+            }
+        }
+    }
+
+    /// Starts a call of the v3 API with JSON messages.
+    pub fn start_json(&mut self, id: CallId, call: JsonCall, out: &mut Vec<u8>) {
+        let JsonCall { method, metadata, agent, trace, reply, body } = call;
+        let calls = &mut self.calls;
+        let token = metadata.token.map(|text| ShownToken::again(&mut calls.last_token, &text));
+        let timeout = metadata.timeout.and_then(|text| read_timeout(&text));
+        let deadline = timeout.and_then(|timeout| calls.front.now.get().checked_add(timeout));
+        let format = JsonReply::new(method, body.is_some().then_some(reply), trace);
+        let is_stream = method::kind(method) != "unary";
+        metrics::add(&calls.front.member.metrics.client_versions.of(None, is_stream), 1);
+        let call = calls.start(id, ReplyFormat::Json(Box::new(format)), State::Served);
+        (call.token, call.deadline, call.needs_leader) = (token, deadline, metadata.needs_leader);
+        calls.agent = agent;
+        match body {
+            Some(body) => self.convert_json(id, method, body, out),
+            None => self.start_call(id, method, out),
+        }
+    }
+
+    /// Converts JSON to messages, and processes them. Long texts are converted on another thread, because their cost
+    /// depends on the client.
+    pub fn convert_json(&mut self, id: CallId, method: Method, json: Vec<u8>, out: &mut Vec<u8>) {
+        if json.len() <= CONVERTED_AT_ONCE_BYTES {
+            return self.receive_json(id, method, read_messages(method, &json), out);
+        }
+        if !self.calls.hold(0, json.len()) {
+            return self.calls.refuse_json(id, &status::TOO_MANY_REQUESTS, out);
+        }
+        if let Some(call) = self.calls.get(id) {
+            call.held = json.len();
+        }
+        if let Transport::Http1(http) = &mut self.calls.transport
+            && let Some(websocket) = &mut http.websocket
+        {
+            websocket.is_converting = true;
+        }
+        let converted = glommio::executor().spawn_blocking(move || read_messages(method, &json));
+        self.calls.start_work(id, async move { WorkResult::Messages(method, converted.await) });
+    }
+
+    /// Processes the v3 messages of a JSON text.
+    fn receive_json(&mut self, id: CallId, method: Method, messages: Result<Vec<u8>, Status>, out: &mut Vec<u8>) {
+        let mut is_last = true;
+        if let Transport::Http1(http) = &mut self.calls.transport
+            && let Some(websocket) = &mut http.websocket
+        {
+            let has_request = std::mem::replace(&mut websocket.has_request, true);
+            websocket.is_converting = false;
+            websocket.is_receiving &= messages.is_ok() && method.is_client_streaming();
+            is_last = !websocket.is_receiving;
+            if messages.is_err() && has_request {
+                // As in etcd, only an error in the first message is an error of the call.
+                return self.receive(id, &[], true, out);
+            }
+        } else if messages.is_ok() {
+            self.start_call(id, method, out);
+        }
+        match messages {
+            Ok(messages) => self.receive(id, &messages, is_last, out),
+            Err(status) => self.calls.refuse_json(id, &status, out),
+        }
+    }
+
+    /// Processes the results that have arrived, and continues calls that have waited for them.
+    pub fn process_results(&mut self, out: &mut Vec<u8>) {
+        let calls = &mut self.calls;
+        // A count also ends the calls if a snapshot has repaired the state since the last step.
+        let differences = calls.front.member.metrics.state_differences.get();
+        if std::mem::replace(&mut self.differences, differences) != differences {
+            differing::end_calls(calls, out);
+        }
+
+        calls.check_permissions();
+        let conn = Rc::clone(&calls.conn);
+        if conn.results.has_news.replace(false) || !self.outcomes.is_empty() {
+            self.outcomes.append(&mut conn.results.outcomes.borrow_mut());
+            self.process_outcomes(out);
+            for (number, is_confirmed) in conn.results.rounds.take() {
+                let Some(index) = self.rounds.iter().position(|round| round.number == number) else { continue };
+                let round = self.rounds.remove(index).expect("the index was found");
+                if round.begun.elapsed() > SLOW_ROUND {
+                    metrics::add(&self.calls.front.member.metrics.slow_reads, 1);
+                }
+                round.calls.into_iter().for_each(|id| self.round_ended(id, is_confirmed, out));
+            }
+            for (id, result) in conn.results.work.take() {
+                self.work_ended(id, result, out);
+            }
+            for id in conn.results.mailbox_calls.take() {
+                v2::watch::feed(&mut self.calls, id, out);
+            }
+        }
+        self.resume_stalled(out);
+        self.check_http_permissions(out);
+    }
+
+    /// Serves each stalled call again. If there are too many for a time slice, the next step continues with the others.
+    fn resume_stalled(&mut self, out: &mut Vec<u8>) {
+        if self.untried == 0 {
+            self.untried = self.stalled.len();
+        }
+        // Stalled calls have their own time slice, so that they don't use up that of the other calls.
+        let mut slice = Slice::default();
+        while self.untried > 0 && !self.is_unread && out.len() < OUT_HIGH_BYTES && !slice.is_over() {
+            self.untried -= 1;
+            let id = self.stalled.pop_front().expect("the untried calls are stalled");
+            self.resume(id, None, out);
+        }
+        if self.is_unread {
+            // All of them are served again when the client has read more.
+            self.untried = 0;
+        }
+    }
+
+    /// Processes results of writes. HTTP/1 needs the responses in the order of the requests.
+    fn process_outcomes(&mut self, out: &mut Vec<u8>) {
+        let is_ordered = matches!(self.calls.transport, Transport::Http1(_));
+        let mut outcomes = std::mem::take(&mut self.outcomes);
+        loop {
+            let before = outcomes.len();
+            let mut later = Vec::new();
+            for (number, outcome) in outcomes.drain(..) {
+                if is_ordered && !self.is_next(number, out) {
+                    later.push((number, outcome));
+                } else {
+                    self.process_outcome(number, outcome, out);
+                }
+            }
+            if later.is_empty() || later.len() == before {
+                self.outcomes = if later.is_empty() { outcomes } else { later };
+                return;
+            }
+            outcomes = later;
+        }
+    }
+
+    /// Whether the result of a write can be sent on an HTTP/1 connection now.
+    fn is_next(&self, number: u32, out: &[u8]) -> bool {
+        match self.calls.writers.oldest() {
+            Some(Writer { purpose: WritePurpose::Http(..), .. }) => {
+                number == self.calls.writers.first() && self.calls.len() == 0 && out.len() < OUT_HIGH_BYTES
+            }
+            _ => true,
+        }
+    }
+
+    /// Whether results can be processed as soon as the output was sent.
+    pub fn has_results(&self) -> bool {
+        self.outcomes.iter().any(|(number, _)| self.is_next(*number, &[]))
+    }
+
+    fn process_outcome(&mut self, number: u32, outcome: ProposalOutcome, out: &mut Vec<u8>) {
+        let calls = &mut self.calls;
+        // On HTTP/1, a write of the v2 API isn't a call. All other calls can have ended before the result of their
+        // write.
+        let is_plain = |purpose: &WritePurpose| matches!(purpose, WritePurpose::Http(..));
+        let writer = calls.writers.remove(number).filter(|writer| {
+            let is_http1 = matches!(calls.transport, Transport::Http1(_));
+            is_http1 && is_plain(&writer.purpose) || calls.get(writer.call).is_some()
+        });
+        let Some(writer) = writer else {
+            // The response can contain many keys.
+            if let ProposalOutcome::V3(Ok(response)) = outcome {
+                calls.leftovers.push(State::Abandoned(Box::new(response)));
+            }
+            return;
+        };
+        let id = writer.call;
+        match (writer.purpose, outcome) {
+            (WritePurpose::Http(form, reply), outcome) => v2::keys::write_ended(calls, id, form, reply, outcome, out),
+            (WritePurpose::Renewal(lease), outcome) => lease::renewed(calls, id, lease, writer.begun, outcome, out),
+            (WritePurpose::Lock, outcome) => locks::write_ended(calls, id, writer.begun, outcome, out),
+            (WritePurpose::Call, ProposalOutcome::V3(Ok(Response { revision, body: Body::Auth }))) => {
+                auth::write_ended(calls, id, revision, out);
+            }
+            (WritePurpose::Call, ProposalOutcome::Members(result)) => cluster::change_ended(calls, id, result, out),
+            (WritePurpose::Call, ProposalOutcome::Alarm(alarm)) => maintenance::answer_alarms(calls, id, alarm, out),
+            (WritePurpose::Call, ProposalOutcome::ClusterVersion) => maintenance::answer_downgrade(calls, id, out),
+            (WritePurpose::Call, ProposalOutcome::LeaderMoved | ProposalOutcome::Defragmented) => {
+                calls.answer(id, out, |_| {})
+            }
+            (WritePurpose::Call, outcome) => kv::write_ended(calls, id, writer.begun, outcome, out),
+        }
+    }
+
+    fn round_ended(&mut self, id: CallId, is_confirmed: bool, out: &mut Vec<u8>) {
+        let calls = &mut self.calls;
+        match calls.state(id) {
+            None => {}
+            Some(State::WaitingText(_)) => self.resume(id, Some(is_confirmed), out),
+            Some(_) if !is_confirmed => {
+                let front = calls.front;
+                let begun = calls.get(id).and_then(|call| call.counted).map_or(front.now.get(), |(_, begun)| begun);
+                calls.refuse(id, &kv::timed_out(front, begun), out);
+            }
+            Some(State::Watching(_)) => watch::confirmed(calls, id, out),
+            Some(State::KeepingAlive(_)) => lease::confirmed(calls, id, out),
+            Some(State::WaitingForLock(_)) => locks::confirmed(calls, id, out),
+            Some(_) => self.resume(id, Some(true), out),
+        }
+    }
+
+    /// Processes the result of a task that ran for a call.
+    fn work_ended(&mut self, id: CallId, result: WorkResult, out: &mut Vec<u8>) {
+        if let WorkResult::Unpacked(_) = result {
+            self.unpacking -= 1;
+            // Removes the decompressed message from the memory limit for bodies. What the calls hold still counts.
+            self.calls.hold(0, 0);
+            self.unpack_next();
+        }
+        let calls = &mut self.calls;
+        let Some(call) = calls.get(id) else { return };
+        match result {
+            WorkResult::Messages(method, messages) => {
+                let held = std::mem::take(&mut call.held);
+                calls.hold(held, 0);
+                self.receive_json(id, method, messages, out);
+            }
+            WorkResult::Unpacked(message) => {
+                let held = std::mem::take(&mut call.held) + call.inbox.held_bytes();
+                let (later, is_last) = call.inbox.resume();
+                calls.hold(held, 0);
+                match message {
+                    Ok(message) => {
+                        self.receive(id, &message, false, out);
+                        self.receive(id, &later, is_last, out);
+                    }
+                    Err(status) => calls.refuse(id, &status, out),
+                }
+            }
+            WorkResult::Values(read) => {
+                if !calls.values_read(id, read, out) {
+                    self.resume(id, None, out);
+                }
+            }
+            WorkResult::Profile(profile) => profile::ended(calls, id, profile, out),
+            WorkResult::MemberMetrics(answer) => console::member_answered(calls, id, answer, out),
+            WorkResult::Erasure(result) => erase::ended(calls, id, result, out),
+            WorkResult::History(part) => history::part_arrived(calls, id, *part, out),
+            WorkResult::TooManyWaiting if matches!(call.state, State::WaitingText(_)) => {
+                calls.write_text(id, out, |out| out.extend_from_slice(TOO_MANY_PASSWORDS));
+                calls.end_text(id, false, out);
+            }
+            result => {
+                call.work = Some(Box::new(result));
+                if matches!(call.state, State::Waiting(..) | State::WaitingText(_)) {
+                    self.resume(id, None, out);
+                }
+            }
+        }
+    }
+
+    /// Ends watches of the v2 API, and searches in the history, whose clients have lost their permission.
+    fn check_http_permissions(&mut self, out: &mut Vec<u8>) {
+        let versions = history_access::versions(&self.calls.front.member.node.borrow());
+        let before = std::mem::replace(&mut self.auth_versions, versions);
+        if before == versions {
+            return;
+        }
+
+        for id in self.calls.calls_where(|call| matches!(call.state, State::SearchingHistory(_))) {
+            history::check_permission(&mut self.calls, id, out);
+        }
+        if before[0] != versions[0] {
+            for id in self.calls.calls_where(|call| matches!(call.state, State::WatchingPath(_))) {
+                v2::watch::feed(&mut self.calls, id, out);
+            }
+        }
+    }
+
+    fn begin_round(&mut self, calls: Vec<CallId>) -> u32 {
+        self.last_round = self.last_round.wrapping_add(1);
+        let number = self.last_round;
+        self.rounds.push_back(Round { number, begun: self.calls.front.now.get(), calls });
+        let token = self.calls.conn.token(number);
+        self.calls.front.member.input(NodeInput::LinearRead { token });
+        number
+    }
+
+    /// Starts a common round for all calls that need one.
+    fn begin_rounds(&mut self) {
+        if !self.calls.readers.is_empty() {
+            let calls = std::mem::take(&mut self.calls.readers);
+            self.begin_round(calls);
+        }
+    }
+
+    /// Continues long responses, and sends events to watchers. Returns whether there is nothing more to do.
+    pub fn work(&mut self, out: &mut Vec<u8>, slice: &mut Slice) -> bool {
+        self.begin_rounds();
+        let mut is_done = self.gather(out, slice);
+        is_done &= self.drop_leftovers(slice);
+        is_done &= self.send_events(out, slice);
+        self.begin_rounds();
+        // Last, because this also sends data that the steps above have queued.
+        is_done &= self.use_room(out);
+        if self.is_unread && !has_unread_responses(&self.calls) {
+            // The requests that have waited for this are served next.
+            self.is_unread = false;
+            is_done = false;
+        }
+        is_done &= self.untried == 0;
+        self.calls.count_responses();
+        is_done
+    }
+
+    /// Continues responses that are being created.
+    fn gather(&mut self, out: &mut Vec<u8>, slice: &mut Slice) -> bool {
+        let calls = &mut self.calls;
+        while let Some(id) = calls.gathering.pop_front() {
+            if out.len() >= OUT_HIGH_BYTES || slice.has_elapsed() {
+                calls.gathering.push_front(id);
+                return false;
+            }
+            if calls.is_reading(id) {
+                // The call continues when its values have arrived.
+                continue;
+            }
+            match calls.state(id) {
+                Some(State::Hashing(_)) => maintenance::continue_hash(calls, id, out),
+                Some(State::Exporting(_)) => maintenance::continue_snapshot(calls, id, out),
+                Some(State::ListingLeases(_)) => lease::continue_list(calls, id, out),
+                Some(State::SendingLarge(_)) => v2::keys::continue_large(calls, id, out),
+                Some(State::StreamingRange(_)) => kv::continue_stream(calls, id, out),
+                Some(State::FindingLeader(_) | State::WaitingForLock(_) | State::ObservingElection(_)) => {
+                    locks::continue_search(calls, id, out);
+                }
+                _ => kv::continue_read(calls, id, out),
+            }
+        }
+        true
+    }
+
+    /// Drops large states of calls that have ended, until the slice is over.
+    fn drop_leftovers(&mut self, slice: &mut Slice) -> bool {
+        while self.calls.drop_leftovers(kv::KEYS_AT_ONCE) {
+            if slice.has_elapsed() {
+                return self.calls.leftovers.is_empty();
+            }
+        }
+        true
+    }
+
+    /// Releases everything that belongs to the calls of a closed connection, in parts. Returns whether that was all.
+    pub fn close(&mut self) -> bool {
+        for id in self.calls.calls_where(|_| true) {
+            if let Some(call) = self.calls.get(id).map(std::mem::take) {
+                self.calls.forget(call);
+            }
+        }
+        self.drop_leftovers(&mut Slice::default())
+    }
+
+    /// Sends events to watchers.
+    fn send_events(&mut self, out: &mut Vec<u8>, slice: &mut Slice) -> bool {
+        let calls = &mut self.calls;
+        calls.watching.ready.extend(calls.conn.results.watchers.borrow_mut().drain(..));
+        while let Some(watcher) = calls.watching.ready.pop_front() {
+            if out.len() >= OUT_HIGH_BYTES || slice.is_over() {
+                calls.watching.ready.push_front(watcher);
+                return false;
+            }
+            watch::feed(calls, watcher, out);
+        }
+        while let Some(&id) = calls.watching.unchecked.front() {
+            if out.len() >= OUT_HIGH_BYTES || slice.is_over() {
+                return false;
+            }
+            if !watch::check_next(calls, id, out) {
+                calls.watching.unchecked.pop_front();
+            }
+        }
+        for id in std::mem::take(&mut calls.watching.want_progress) {
+            watch::answer_progress(calls, id, out);
+        }
+        true
+    }
+
+    /// Sends data that has waited for the client. Returns whether there is nothing more to do.
+    fn use_room(&mut self, out: &mut Vec<u8>) -> bool {
+        loop {
+            let id = match &mut self.calls.transport {
+                Transport::Http1(_) if out.len() >= OUT_HIGH_BYTES => None,
+                Transport::Http1(http) => http.take_with_room(),
+                Transport::Http2(http) => http.pump(out, OUT_HIGH_BYTES),
+            };
+            let Some(id) = id else { break };
+            let calls = &mut self.calls;
+            match calls.state(id) {
+                Some(State::Watching(watches)) => {
+                    let watchers = std::mem::take(&mut watches.without_window);
+                    calls.watching.ready.extend(watchers);
+                }
+                Some(State::Sending(_)) => kv::continue_sending(calls, id, out),
+                Some(State::ObservingElection(_)) => locks::continue_observing(calls, id, out),
+                Some(State::WatchingPath(_)) => v2::watch::feed(calls, id, out),
+                Some(State::SearchingHistory(_)) => history::go_on(calls, id),
+                Some(State::Exporting(_) | State::SendingLarge(_) | State::StreamingRange(_)) => {
+                    calls.gathering.push_back(id);
+                }
+                _ => {}
+            }
+        }
+        out.len() < OUT_HIGH_BYTES && self.calls.watching.ready.is_empty() && self.calls.gathering.is_empty()
+    }
+
+    /// Sends due progress notifications. Checks time limits, at most once per second, and returns whether it was time for
+    /// that. With `is_closing`, always
+    /// checks, and ends long-lived calls.
+    pub fn check_time(&mut self, is_closing: bool, out: &mut Vec<u8>) -> bool {
+        if !is_closing && self.calls.conn.results.is_progress_due(self.calls.front.progress_step.get()) {
+            watch::send_progress(&mut self.calls, out);
+        }
+
+        let second = self.calls.front.second.get();
+        if std::mem::replace(&mut self.checked_in, second) == second && !is_closing {
+            return false;
+        }
+        let calls = &mut self.calls;
+        let now = calls.front.now.get();
+        let reading = self.rounds.iter().flat_map(|round| &round.calls).chain(&self.stalled).copied();
+        let waits = |call: &Call| matches!(call.state, State::WaitingForLock(_)) || call.state.is_long_lived();
+        let waiting = calls.calls_where(|call| call.deadline.is_some() && waits(call));
+        for id in calls.writers.calls().chain(reading).chain(waiting).collect::<Vec<_>>() {
+            if calls.get(id).is_some_and(|call| call.deadline.is_some_and(|deadline| deadline < now)) {
+                calls.refuse(id, &status::DEADLINE_EXCEEDED, out);
+            }
+        }
+        let is_leaderless = self.needs_leader && self.time_without_leader_left().is_zero();
+        let calls = &mut self.calls;
+        if is_closing || is_leaderless {
+            let ends = |call: &Call| {
+                let is_affected = is_closing || call.needs_leader;
+                let is_waiting = is_closing && matches!(call.state, State::WaitingForLock(_));
+                is_waiting || (call.state.is_long_lived() && is_affected)
+            };
+            let status = if is_closing { status::STOPPED } else { status::NO_LEADER };
+            for id in calls.calls_where(ends) {
+                match calls.state(id) {
+                    Some(State::WatchingPath(_)) => v2::watch::end(calls, id, out),
+                    Some(State::SearchingHistory(_)) => history::fail(calls, id, (503, "the server stops"), out),
+                    _ => calls.refuse(id, &status, out),
+                }
+            }
+        }
+        true
+    }
+
+    fn time_without_leader_left(&self) -> Duration {
+        let leadership = &self.calls.front.member.leadership;
+        let without_leader = leadership.lost.get().map_or(Duration::ZERO, |lost| lost.elapsed());
+        (LEADERLESS_TIMEOUTS * leadership.election_timeout).saturating_sub(without_leader)
+    }
+
+    /// Schedules the next check of time limits. `transport_limit` is the number of seconds until the transport needs
+    /// one.
+    pub fn schedule_check(&self, transport_limit: u32) {
+        let calls = &self.calls;
+        let limit = if calls.len() > calls.endless {
+            1
+        } else if calls.endless > 0 && self.needs_leader {
+            transport_limit.min(self.time_without_leader_left().as_secs() as u32 + 1)
+        } else {
+            transport_limit
+        };
+        calls.conn.results.check_at(calls.front.second.get().wrapping_add(limit));
+    }
+}
+
+/// Whether the client has to read responses before it gets others.
+fn has_unread_responses(calls: &Calls) -> bool {
+    let Transport::Http2(http) = &calls.transport else { return false };
+    http.waiting_bytes() > UNREAD_BYTES_MAX
+        && http.waiting_bytes_where(|call| !call.state.is_long_lived()) > UNREAD_BYTES_MAX
+}

@@ -1,0 +1,506 @@
+//! Serves all connections in one task.
+//!
+//! The state of a connection is a [`Session`], whose functions never wait. When a socket has data or room, or when a
+//! result has arrived, the connection is added to a list (`ready.rs`), and this task processes the list. Tasks of their
+//! own exist only for unusual work, such as password checks, closing connections, and streams between members.
+//!
+//! 1. Other tasks run after connections were served for [`ITERATION_MAX`]. The time is checked after every
+//!    [`PER_CHECK`] connections. Queued watch events extend this time to [`CATCH_UP_MAX`].
+//! 2. While a socket doesn't accept all output, nothing is read from it, and no responses are created for it.
+//! 3. A panic ends one connection. A panic that may have left the node in an inconsistent state ends the process.
+//! 4. Connections without unprocessed data have no buffers.
+//! 5. While connections are closed for lack of memory, none is served, because serving can take memory faster.
+
+use std::cell::{Cell, RefCell};
+use std::future::poll_fn;
+use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::Pin;
+use std::rc::{Rc, Weak};
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+use std::time::{Duration, Instant};
+
+use futures_lite::{AsyncRead as _, AsyncWrite as _, FutureExt as _};
+
+use super::ready;
+use super::table::{Conn, OpenConnection};
+use crate::metrics::{self, LoopStep};
+use crate::shell::clients::call::calls::{Calls, Http1Calls, Transport};
+use crate::shell::clients::call::session::Session;
+use crate::shell::clients::frontend::Frontend;
+use crate::shell::clients::transport::http2::{self, Http2State};
+use crate::shell::clients::transport::{Progress, http1};
+use crate::shell::host::clock;
+use crate::shell::host::ending::die;
+use crate::shell::member::driver::LocalMember;
+use crate::shell::net::budget::OUT_HIGH_BYTES;
+use crate::shell::net::deadlines::Phase;
+use crate::shell::net::input::Input;
+use crate::shell::net::listen::Audience;
+use crate::shell::net::stream::Stream;
+use crate::shell::net::turns::ClientNetwork;
+use crate::shell::net::{eviction, transfer};
+use crate::wire::http_reply::REQUEST_TIMEOUT;
+use crate::wire::peer_handshake::Handshake;
+
+/// How long connections are served before other tasks run.
+const ITERATION_MAX: Duration = Duration::from_micros(500);
+/// How long an iteration may last while a connection sends queued watch events. The writes of all connections cause
+/// these events, so watchers would fall behind if their connection had the same share as each writer.
+const CATCH_UP_MAX: Duration = Duration::from_millis(2);
+/// Number of connections that are served between two checks of the time. Connections with much data count more.
+const PER_CHECK: usize = 8;
+/// For [`PER_CHECK`], output and buffered input of this size count like one more connection.
+const BYTES_PER_CHECK: usize = 4 << 10;
+/// Number of reads from a connection before others are served.
+const READS_MAX: usize = 4;
+/// Size of the buffer for received data. It can contain many pipelined requests.
+const READ_BYTES: usize = 64 << 10;
+/// A larger output buffer is freed after use.
+const OUTPUT_KEPT: usize = 256 << 10;
+/// Approximate memory of a connection without buffers and calls.
+const CONNECTION_BYTES: usize = 2 << 10;
+/// While connections are evicted, a connection that ends with more data in its socket is reset.
+const CLOSING_BYTES_MAX: usize = 4 << 10;
+
+/// Serves a connection on which another member has opened a stream. The last argument is the data after the handshake.
+pub type ServeMember = Box<dyn Fn(Rc<Conn>, Stream, Handshake, Vec<u8>) -> Serving>;
+pub type Serving = Pin<Box<dyn Future<Output = io::Result<()>>>>;
+
+/// Buffers that all connections share.
+#[derive(Default)]
+struct Buffers {
+    input: Vec<u8>,
+    out: Vec<u8>,
+}
+
+/// How a connection continues when its output was sent.
+enum Next {
+    /// Serve the connection again when its waker is called.
+    Wait,
+    /// Serve the connection again after the other ready connections.
+    Continue,
+    /// All responses are complete.
+    Close,
+    /// Close the connection without waiting for the client, which has left or must be disconnected.
+    Closed,
+    Member(Box<Handshake>),
+}
+
+struct Connection {
+    session: Session,
+    http2: Option<Box<Http2State>>,
+    stream: Stream,
+    waker: Waker,
+    input: Input,
+    /// Whether further input can be processed.
+    reads: bool,
+    /// Output, of which the first `sent` bytes were sent.
+    out: Vec<u8>,
+    sent: usize,
+    /// The connection is closed when everything was sent.
+    is_closing: bool,
+    open: OpenConnection<'static>,
+    _counted: Weak<()>,
+}
+
+impl Connection {
+    fn memory(&self) -> usize {
+        let buffers = self.input.capacity() + self.out.capacity();
+        CONNECTION_BYTES + buffers + self.stream.memory() + self.session.calls.memory()
+    }
+
+    /// Reads and processes input, and processes results. The output must be sent after that.
+    fn process(&mut self, front: &'static Frontend, buffers: &mut Buffers) -> io::Result<Next> {
+        if !self.out.is_empty() && !self.send(front)? {
+            return Ok(Next::Wait);
+        }
+        if self.is_closing {
+            return Ok(Next::Close);
+        }
+        if self.out.capacity() == 0 {
+            self.out = std::mem::take(&mut buffers.out);
+        }
+        if self.open.conn.input.is_discarded() {
+            let progress = self.refuse_input();
+            return Ok(self.follow(front, progress));
+        }
+        for round in 0..READS_MAX {
+            let mut has_ended = false;
+            if self.reads {
+                match self.read(front, buffers) {
+                    Poll::Ready(Ok(0)) if self.http2.is_none() && http1::answers_after_end(&mut self.session) => {
+                        self.open.conn.has_sent_all.set(true);
+                        has_ended = true;
+                    }
+                    Poll::Ready(Ok(0)) => {
+                        self.is_closing = true;
+                        return Ok(Next::Closed);
+                    }
+                    Poll::Ready(Ok(_)) => {}
+                    Poll::Ready(Err(error)) => return Err(error),
+                    Poll::Pending if round > 0 => {
+                        self.open.conn.input.expect_more(&self.waker);
+                        return Ok(Next::Wait);
+                    }
+                    Poll::Pending => {
+                        if let Some(phase) = self.open.conn.deadline.overdue() {
+                            return Ok(self.time_out(front, phase));
+                        }
+                    }
+                }
+            }
+            let progress = match &mut self.http2 {
+                None => http1::step(&mut self.session, &mut self.input, &mut self.out),
+                Some(state) => http2::step(&mut self.session, state, &mut self.input, &mut self.out),
+            };
+            if let Some(buffer) = self.input.return_buffer() {
+                buffers.input = buffer;
+            }
+            match self.follow(front, progress) {
+                Next::Wait if has_ended && http1::answers_after_end(&mut self.session) => return Ok(Next::Wait),
+                // The call has ended, and the connection ends with it.
+                Next::Wait if has_ended => return Ok(Next::Continue),
+                // More input may have arrived.
+                Next::Wait if self.reads && self.out.len() < OUT_HIGH_BYTES => {}
+                next => return Ok(next),
+            }
+        }
+        Ok(Next::Continue)
+    }
+
+    /// Reads into the shared buffer, which the connection uses until the input was processed.
+    fn read(&mut self, front: &Frontend, buffers: &mut Buffers) -> Poll<io::Result<usize>> {
+        // The buffer is missing at the first read and after a panic.
+        buffers.input.resize(READ_BYTES, 0);
+        let mut context = Context::from_waker(&self.waker);
+        let read = Pin::new(&mut self.stream).poll_read(&mut context, &mut buffers.input);
+        if let Poll::Ready(Ok(bytes)) = read
+            && bytes > 0
+        {
+            metrics::add(&front.member.metrics.received_bytes, bytes as u64);
+            if self.input.is_empty() {
+                self.input = Input::shared(std::mem::take(&mut buffers.input), bytes);
+            } else {
+                self.input.extend(&buffers.input[..bytes]);
+            }
+        }
+        read
+    }
+
+    /// Applies the decision of the transport.
+    fn follow(&mut self, front: &'static Frontend, progress: Progress) -> Next {
+        match progress {
+            Progress::Wait { reads } => {
+                self.reads = reads;
+                Next::Wait
+            }
+            Progress::Continue { reads } => {
+                self.reads = reads;
+                Next::Continue
+            }
+            Progress::Close => {
+                self.is_closing = true;
+                Next::Close
+            }
+            Progress::Reset => {
+                self.stream.reset_on_close();
+                Next::Closed
+            }
+            Progress::MemberStream(handshake) => Next::Member(handshake),
+            Progress::Http2 => {
+                let (transport, state) = http2::begin(front, &mut self.out);
+                self.session.calls.transport = transport;
+                self.http2 = Some(Box::new(state));
+                // The input begins with the preface.
+                self.reads = false;
+                Next::Continue
+            }
+        }
+    }
+
+    /// Ends a connection whose client was too slow.
+    fn time_out(&mut self, front: &'static Frontend, phase: Phase) -> Next {
+        let progress = match (&self.http2, phase) {
+            (Some(_), _) => http2::give_up(&mut self.session, &mut self.out),
+            (None, Phase::Head | Phase::Body) => {
+                self.out.extend_from_slice(REQUEST_TIMEOUT);
+                Progress::Close
+            }
+            (None, _) => return Next::Closed,
+        };
+        self.follow(front, progress)
+    }
+
+    /// Ends a connection whose input was discarded, because other connections need the memory.
+    fn refuse_input(&mut self) -> Progress {
+        match &self.http2 {
+            Some(_) => http2::give_up(&mut self.session, &mut self.out),
+            None => http1::refuse_body(&self.session, &mut self.input, &mut self.out),
+        }
+    }
+
+    /// Sends the output. Returns false if the socket hasn't accepted everything.
+    fn send(&mut self, front: &Frontend) -> io::Result<bool> {
+        let mut context = Context::from_waker(&self.waker);
+        let (conn, before) = (&self.open.conn, self.sent);
+        let mut is_blocked = false;
+        while self.sent < self.out.len() && !is_blocked {
+            match Pin::new(&mut self.stream).poll_write(&mut context, &self.out[self.sent..]) {
+                Poll::Ready(Ok(0)) => return Err(io::ErrorKind::WriteZero.into()),
+                Poll::Ready(Ok(bytes)) => self.sent += bytes,
+                Poll::Ready(Err(error)) => return Err(error),
+                Poll::Pending => is_blocked = true,
+            }
+        }
+        front.sent_bytes.set(front.sent_bytes.get() + (self.sent - before) as u64);
+        if is_blocked {
+            conn.deadline.enter(Phase::Writing, front.second.get());
+            conn.deadline.sent(self.sent - before);
+            if conn.deadline.overdue().is_some() {
+                return Err(io::ErrorKind::TimedOut.into());
+            }
+        } else {
+            if conn.deadline.phase() == Phase::Writing {
+                conn.deadline.serve();
+            }
+            self.out.clear();
+            self.sent = 0;
+        }
+        if is_blocked || conn.unsent_bytes.get() > 0 {
+            front.member.memory.hold_answers(&conn.unsent_bytes, self.out.len() - self.sent);
+        }
+        Ok(!is_blocked)
+    }
+}
+
+/// See the module documentation.
+pub struct Engine {
+    pub front: &'static Frontend,
+    serve_member: ServeMember,
+    /// By the slots of [`Connections`](super::table::Connections). A connection is missing while it is being
+    /// served.
+    connections: RefCell<Vec<Option<Box<Connection>>>>,
+    /// The second of the last message about connections that were closed for lack of memory.
+    evicted_in: Cell<Option<u32>>,
+}
+
+impl Engine {
+    #[must_use]
+    pub fn new(front: &'static Frontend, serve_member: ServeMember) -> Rc<Self> {
+        Rc::new(Self { front, serve_member, connections: RefCell::default(), evicted_in: Cell::new(None) })
+    }
+
+    /// Adds a connection, on which `received` has arrived already. Its listener counts the references to `counted`.
+    pub fn add(&self, stream: Stream, audience: Audience, counted: Weak<()>, received: Vec<u8>) {
+        stream.send_at_once();
+        let (front, address) = (self.front, stream.address());
+        let open = OpenConnection::new(&front.connections, &front.member.memory, audience, ClientNetwork::of(address));
+        let conn = Rc::clone(&open.conn);
+        conn.is_secure.set(stream.is_secure());
+        conn.address.set(address);
+        stream.user().into_iter().for_each(|user| conn.caller.set_certificate_user(user));
+        let transport = Transport::Http1(Box::<Http1Calls>::default());
+        let connection = Box::new(Connection {
+            session: Session::new(Calls::new(front, Rc::clone(&conn), transport)),
+            http2: None,
+            stream,
+            waker: Arc::clone(&conn.results.signal).into(),
+            // Received data is processed before more is read.
+            reads: received.is_empty(),
+            input: Input::new(received),
+            out: Vec::new(),
+            sent: 0,
+            is_closing: false,
+            open,
+            _counted: counted,
+        });
+        let (index, mut connections) = (conn.id().0 as usize, self.connections.borrow_mut());
+        if connections.len() <= index {
+            connections.resize_with(index + 1, || None);
+        }
+        connections[index] = Some(connection);
+        conn.poke();
+    }
+
+    /// Serves connections until the process ends.
+    pub async fn run(self: Rc<Self>) {
+        let (mut buffers, eviction_due) = (Buffers::default(), &self.front.member.memory.process.eviction_due);
+        loop {
+            let must_evict = poll_fn(|context| match eviction_due.poll(context) {
+                Poll::Ready(()) => Poll::Ready(true),
+                Poll::Pending => ready::poll(context).map(|()| false),
+            });
+            if must_evict.await {
+                self.evict().await;
+            }
+            let (mut begun, mut cost) = (self.begin_iteration(), 0);
+            // Connections that are added meanwhile are served in the next iteration.
+            for _ in 0..ready::len() {
+                cost += ready::next().map_or(0, |slot| self.serve(slot, &mut buffers));
+                if cost >= PER_CHECK {
+                    cost = 0;
+                    if begun.elapsed() > ITERATION_MAX {
+                        self.end_iteration(begun).await;
+                        if eviction_due.take() {
+                            self.evict().await;
+                        }
+                        begun = self.begin_iteration();
+                    }
+                }
+            }
+            // The node processes the new requests before connections are served again.
+            self.end_iteration(begun).await;
+        }
+    }
+
+    /// Resets the largest connections, if the connections take more than the remaining memory permits.
+    async fn evict(&self) {
+        let member = &self.front.member;
+        let Some(bytes_max) = member.memory.process.connection_bytes_max.get() else { return };
+        let slots = self.connections.borrow().len();
+        let memory_of = |slot: usize| self.connections.borrow()[slot].as_deref().map(Connection::memory);
+        let close = |slot: usize| {
+            let Some(connection) = self.connections.borrow_mut()[slot].take() else { return };
+            connection.stream.reset_on_close();
+            self.close(*connection, false);
+        };
+        let closed = eviction::evict(slots, bytes_max, memory_of, close).await;
+        metrics::add(&member.metrics.evicted, closed);
+        let second = Some(self.front.second.get());
+        if closed > 0 && self.evicted_in.replace(second) != second {
+            tracing::warn!(closed, "closed the largest connections for lack of memory: provide more memory");
+        }
+    }
+
+    fn begin_iteration(&self) -> Instant {
+        let now = clock::monotonic();
+        self.front.now.set(now);
+        now
+    }
+
+    /// Lets other tasks run.
+    async fn end_iteration(&self, begun: Instant) {
+        let now = clock::monotonic();
+        self.front.member.metrics.step(LoopStep::Request, now - begun);
+        self.front.member.memory.process.check_if_due(now);
+        glommio::executor().yield_now().await;
+    }
+
+    /// Serves the connection in a slot. Returns the cost as described for [`PER_CHECK`].
+    fn serve(&self, slot: u32, buffers: &mut Buffers) -> usize {
+        let connection = self.connections.borrow_mut().get_mut(slot as usize).and_then(Option::take);
+        // The slot is empty if the connection was closed, or passed to the task for a stream of another member.
+        let Some(mut connection) = connection else { return 0 };
+        connection.open.conn.results.signal.clear();
+        let served = catch_unwind(AssertUnwindSafe(|| {
+            let mut length = connection.input.len();
+            loop {
+                let next = connection.process(self.front, buffers);
+                length += connection.out.len();
+                let next = next.and_then(|next| Ok((next, connection.send(self.front)?)));
+                let has_events =
+                    matches!(next, Ok((Next::Continue, true))) && !connection.session.calls.watching.ready.is_empty();
+                if !has_events || self.front.now.get().elapsed() > CATCH_UP_MAX {
+                    return (connection, next, length);
+                }
+            }
+        }));
+        let Ok((mut connection, next, length)) = served else {
+            has_panicked(&self.front.member);
+            return 1;
+        };
+        match next {
+            Err(error) => self.fail(*connection, &error),
+            Ok((Next::Member(handshake), _)) => self.pass_to_member(*connection, *handshake),
+            // A client that has sent everything may still read the responses.
+            Ok((Next::Closed, is_sent)) if is_sent || !connection.is_closing => self.close(*connection, false),
+            Ok((Next::Close, true)) => self.close(*connection, true),
+            Ok((next, is_sent)) => {
+                if is_sent {
+                    buffers.out = std::mem::take(&mut connection.out);
+                    if buffers.out.capacity() > OUTPUT_KEPT {
+                        buffers.out = Vec::new();
+                    }
+                    if let Next::Continue = next {
+                        connection.waker.wake_by_ref();
+                    }
+                }
+                self.connections.borrow_mut()[slot as usize] = Some(connection);
+            }
+        }
+        1 + length / BYTES_PER_CHECK
+    }
+
+    /// Closes a connection after an error.
+    fn fail(&self, connection: Connection, error: &io::Error) {
+        tracing::debug!(%error, "connection ended");
+        if error.kind() == io::ErrorKind::TimedOut {
+            // Otherwise, the kernel would keep the unread data for minutes.
+            connection.stream.reset_on_close();
+        }
+        self.close(connection, false);
+    }
+
+    /// Closes a connection. With `lingers`, the client first gets time to read the last response.
+    fn close(&self, connection: Connection, mut lingers: bool) {
+        let Connection { mut session, mut stream, open, _counted, .. } = connection;
+        let front = self.front;
+        let process = &front.member.memory.process;
+        if process.connection_bytes_max.get().is_some() && stream.queued_bytes() > CLOSING_BYTES_MAX {
+            // Otherwise, the kernel would keep the unread data for minutes.
+            stream.reset_on_close();
+            lingers = false;
+        }
+        if session.close() && !lingers {
+            return;
+        }
+        glommio::spawn_local(async move {
+            let (_counted, open) = (_counted, open);
+            let closing = async {
+                while !session.close() {
+                    glommio::executor().yield_now().await;
+                }
+                drop(session);
+                open.conn.input.let_go();
+                if lingers {
+                    let _ = transfer::linger(&mut stream).await;
+                }
+            };
+            survive(&front.member, closing).await;
+        })
+        .detach();
+    }
+
+    /// Starts the task for a stream of another member.
+    fn pass_to_member(&self, connection: Connection, handshake: Handshake) {
+        let Connection { stream, input, open, _counted, .. } = connection;
+        let serving = (self.serve_member)(Rc::clone(&open.conn), stream, handshake, input.unread().to_vec());
+        let front = self.front;
+        glommio::spawn_local(async move {
+            let (_counted, _open) = (_counted, open);
+            let serving = async {
+                if let Err(error) = serving.await {
+                    tracing::debug!(%error, "a stream of a member ended");
+                }
+            };
+            survive(&front.member, serving).await;
+        })
+        .detach();
+    }
+}
+
+/// Runs a task of a connection. A panic ends only the task, unless the node may be inconsistent.
+async fn survive(member: &LocalMember, work: impl Future<Output = ()>) {
+    if AssertUnwindSafe(work).catch_unwind().await.is_err() {
+        has_panicked(member);
+    }
+}
+
+fn has_panicked(member: &LocalMember) {
+    if member.poison.is_set() {
+        die("a panic has interrupted a change of this member's state, which can no longer be trusted");
+    }
+    tracing::error!("a panic has ended a connection");
+}

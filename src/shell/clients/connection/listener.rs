@@ -1,0 +1,150 @@
+//! Accepts connections.
+//!
+//! Each listener has its own limit for connections, so that clients can't use up the connections of other members.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::rc::{Rc, Weak};
+use std::task::Poll;
+use std::time::Duration;
+
+use futures_lite::AsyncWrite as _;
+use futures_lite::future::or;
+
+use super::pre_start::PreStart;
+use crate::metrics;
+use crate::shell::clients::frontend::Frontend;
+use crate::shell::net::listen::{Audience, ListenProtocol, Listener};
+use crate::shell::net::socket::Socket;
+use crate::shell::net::stream::Stream;
+use crate::shell::net::{tls, transfer};
+use crate::wire::http_reply::TOO_MANY_CONNECTIONS;
+
+/// Maximum of [`ConnectionLimits::rejected`].
+const REJECTING_MAX: usize = 256;
+/// A listener reserves `1 / REJECTING_PART` of its file descriptors for rejected clients.
+const REJECTING_PART: usize = 16;
+/// Time limit for the first byte at a peer port that accepts both TLS and plain text. Such a connection counts for
+/// the connection limit, but [`close_idle_peer`] can't close it before its protocol is known.
+const QUIET_PEER_LIMIT: Duration = Duration::from_secs(10);
+/// Number of connections that a listener for clients accepts while memory is short, so that an operator can connect. As many
+/// TLS handshakes of each listener continue.
+const SHORT_OF_MEMORY_MAX: usize = 64;
+
+/// How many connections a listener may have at the same time.
+#[derive(Clone, Copy, Debug)]
+pub struct ConnectionLimits {
+    pub open: usize,
+    /// Rejected clients that receive a response. Further connections are closed without one.
+    pub rejected: usize,
+}
+
+impl ConnectionLimits {
+    /// Limits the number of open connections to `setting`, and all connections to an equal share of `descriptors`.
+    #[must_use]
+    pub fn of(setting: u64, descriptors: u64, listeners: usize) -> Self {
+        let each = usize::try_from(descriptors / listeners.max(1) as u64).unwrap_or(usize::MAX).max(2);
+        let rejected = (each / REJECTING_PART).clamp(1, REJECTING_MAX);
+        Self { open: usize::try_from(setting).unwrap_or(usize::MAX).min(each - rejected), rejected }
+    }
+}
+
+/// Accepts connections until the process ends, also before there is a node. `idle_limit` is the time limit for the
+/// first byte of a client that can choose between TLS and plain text.
+pub async fn accept(
+    pre_start: Rc<PreStart>,
+    mut listener: Listener,
+    limits: ConnectionLimits,
+    audience: Audience,
+    idle_limit: Option<Duration>,
+) {
+    // Each connection has a weak reference until it is closed, so `weak_count` returns the number of connections.
+    let (open, rejected, handshakes) = (Rc::new(()), Rc::new(()), Rc::new(()));
+    let idle_limit = if audience == Audience::Members { Some(QUIET_PEER_LIMIT) } else { idle_limit };
+    loop {
+        if Rc::weak_count(&open) > limits.open {
+            // Connections that `close_idle_peer` has chosen are closed when the engine serves them.
+            glommio::executor().yield_now().await;
+        }
+        let socket = listener.accept().await;
+        let front = pre_start.engine().map(|engine| engine.front);
+        if front.is_some_and(|front| front.is_closing(audience)) {
+            continue;
+        }
+        let open_max = match front {
+            None => limits.open.min(pre_start.connections_max),
+            Some(_) if audience != Audience::Members && is_short(&pre_start) => limits.open.min(SHORT_OF_MEMORY_MAX),
+            Some(_) => limits.open,
+        };
+        if Rc::weak_count(&open) >= open_max && !front.is_some_and(|front| close_idle_peer(front, audience)) {
+            if let Some(front) = front {
+                metrics::add(&front.member.metrics.turned_away, 1);
+                if Rc::weak_count(&rejected) < limits.rejected {
+                    reject(socket, Rc::downgrade(&rejected));
+                }
+            }
+            continue;
+        }
+        if let Some(front) = front {
+            metrics::add(&front.member.metrics.accepted, 1);
+        }
+        let counted = Rc::downgrade(&open);
+        match &listener.protocol {
+            ListenProtocol::Plain => serve(Rc::clone(&pre_start), Stream::Plain(socket), audience, counted),
+            protocol => {
+                let (protocol, pre_start, handshake) =
+                    (protocol.clone(), Rc::clone(&pre_start), Rc::downgrade(&handshakes));
+                glommio::spawn_local(async move {
+                    socket.send_at_once();
+                    // Needs no waker, because a handshake takes more memory only when its task is woken.
+                    let evicted = poll_fn(|_| {
+                        let is_evicted = handshake.weak_count() > SHORT_OF_MEMORY_MAX && is_short(&pre_start);
+                        if is_evicted { Poll::Ready(None) } else { Poll::Pending }
+                    });
+                    if let Some(stream) = or(evicted, tls::handshake::accept(&protocol, socket, idle_limit)).await {
+                        serve(pre_start, stream, audience, counted);
+                    }
+                })
+                .detach();
+            }
+        }
+    }
+}
+
+fn is_short(pre_start: &PreStart) -> bool {
+    pre_start.engine().is_some_and(|engine| engine.front.member.memory.process.is_short())
+}
+
+/// Closes a connection at a peer URL that waits for a request, so that another member can connect.
+fn close_idle_peer(front: &Frontend, audience: Audience) -> bool {
+    let connections = front.connections.borrow();
+    let mut of_peers = connections.iter().filter(|conn| conn.is_peer());
+    let idle = if audience == Audience::Members { of_peers.find(|conn| conn.deadline.hurry()) } else { None };
+    idle.map(|conn| conn.poke()).is_some()
+}
+
+/// Passes a connection to the engine, when there is one.
+fn serve(pre_start: Rc<PreStart>, mut stream: Stream, audience: Audience, counted: Weak<()>) {
+    if let Some(engine) = pre_start.engine() {
+        return engine.add(stream, audience, counted, Vec::new());
+    }
+    glommio::spawn_local(async move {
+        if let Ok(Some((engine, received))) = pre_start.receive(&mut stream, audience).await {
+            engine.add(stream, audience, counted, received);
+        }
+    })
+    .detach();
+}
+
+/// Tells a client that there are too many connections.
+fn reject(mut stream: Socket, counted: Weak<()>) {
+    glommio::spawn_local(async move {
+        // The response fits into the empty send buffer.
+        let sent = poll_fn(|context| Pin::new(&mut stream).poll_write(context, TOO_MANY_CONNECTIONS)).await;
+        if sent.is_ok() {
+            let _ = transfer::linger(&mut stream).await;
+        }
+        drop(counted);
+    })
+    .detach();
+}

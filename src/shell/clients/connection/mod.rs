@@ -1,0 +1,8 @@
+//! Connections: the listener, the table of open connections, and the task that serves them.
+
+pub mod engine;
+pub mod listener;
+pub mod pre_start;
+pub(crate) mod ready;
+pub mod sweeper;
+pub mod table;

@@ -1,0 +1,268 @@
+//! Serves connections before there is a node: answers health checks and `/version`, and keeps other connections until
+//! the node has started.
+
+use std::cell::{Cell, OnceCell};
+use std::future::poll_fn;
+use std::io;
+use std::pin::Pin;
+use std::rc::Rc;
+
+use futures_lite::future::or;
+use futures_lite::{AsyncRead as _, AsyncWrite as _};
+use glommio::sync::Semaphore;
+use ringd_storage::ids::ClusterId;
+
+use super::engine::Engine;
+use crate::api::route::{Method, Route, Routed, route};
+use crate::api::{admin, health};
+use crate::shell::host::clock;
+use crate::shell::net::headers::DateHeader;
+use crate::shell::net::listen::Audience;
+use crate::shell::net::stream::Stream;
+use crate::shell::net::transfer;
+use crate::wire::http_answer::parse_headers;
+use crate::wire::http_body::{ReaderAction, RequestReader};
+use crate::wire::http_reply::{JSON, ReplyHead, TEXT, append_reply, append_reply_bytes};
+use crate::wire::http_request::Limits;
+use crate::wire::http2::connection::{Http2Connection, Http2Event};
+use crate::wire::http2::frame::PREFACE;
+use crate::wire::http2::plain::{push_head, put_head};
+
+/// Size of a read. Requests that are answered here are smaller.
+const READ_BYTES: usize = 4 << 10;
+/// Nothing more is read after this number of bytes. The rest stays in the socket.
+const HELD_BYTES_MAX: usize = READ_BYTES;
+/// A listener keeps one connection for this much memory of the process. With TLS, the connections take up to a tenth.
+const MEMORY_PER_CONNECTION: u64 = 512 << 10;
+
+/// See the module documentation.
+pub struct PreStart {
+    engine: OnceCell<Rc<Engine>>,
+    /// Closed when there is an engine. It never has permits.
+    opening: Semaphore,
+    /// The cluster that this member would bootstrap.
+    founding: Cell<Option<ClusterId>>,
+    /// Number of bytes of the snapshot that were read, and its size.
+    progress: Cell<Option<(u64, u64)>>,
+    etcd_version: String,
+    /// The limit of each listener before the start, which leaves the memory for the data.
+    pub(crate) connections_max: usize,
+}
+
+impl PreStart {
+    /// `etcd_version` is the version in responses to clients. The process may use `memory_bytes`.
+    #[must_use]
+    pub fn new(etcd_version: String, memory_bytes: u64) -> Self {
+        let connections_max = (memory_bytes / MEMORY_PER_CONNECTION) as usize;
+        let (engine, founding, progress) = Default::default();
+        Self { engine, opening: Semaphore::new(0), founding, progress, etcd_version, connections_max }
+    }
+
+    /// The engine, if the node has started.
+    pub fn engine(&self) -> Option<&Rc<Engine>> {
+        self.engine.get()
+    }
+
+    /// Passes all connections to the engine.
+    ///
+    /// # Panics
+    /// The function was called before.
+    pub fn open(&self, engine: Rc<Engine>) {
+        assert!(self.engine.set(engine).is_ok(), "a process has one node");
+        self.opening.close();
+    }
+
+    /// Sets the cluster that this member would bootstrap. Other members that request `/members` then get status 503
+    /// with this cluster's ID, which shows that this member has no log.
+    pub fn set_founding(&self, cluster: Option<ClusterId>) {
+        self.founding.set(cluster);
+    }
+
+    /// Sets the number of bytes of the snapshot that were read, and its size.
+    pub fn set_progress(&self, progress: (u64, u64)) {
+        self.progress.set(Some(progress));
+    }
+
+    /// Describes the current step of the start.
+    fn current_step(&self) -> String {
+        match self.progress.get() {
+            None => "this member asks the others about the cluster, or begins to read its data".to_owned(),
+            Some((read, of)) if read < of => {
+                format!("this member reads its data: {} of {} MB of the snapshot", read >> 20, of >> 20)
+            }
+            Some(_) => "this member has read its snapshot, and applies the log after it".to_owned(),
+        }
+    }
+
+    /// Keeps a connection until there is an engine, and returns the received data. Returns `None` if the request was
+    /// answered here or the client has left.
+    ///
+    /// # Errors
+    /// The error of the connection.
+    pub async fn receive(&self, stream: &mut Stream, audience: Audience) -> io::Result<Option<(&Rc<Engine>, Vec<u8>)>> {
+        let (mut received, mut chunk) = (Vec::new(), vec![0; READ_BYTES]);
+        loop {
+            if let Some(engine) = self.engine() {
+                return Ok(Some((engine, received)));
+            }
+            if let Some(reply) = self.reply(&received, audience) {
+                transfer::send(stream, &reply).await?;
+                poll_fn(|context| Pin::new(&mut *stream).poll_close(context)).await?;
+                return Ok(None);
+            }
+            let opened = async {
+                let _ = self.opening.acquire(1).await;
+                Ok::<_, io::Error>(None)
+            };
+            let read = if received.len() < HELD_BYTES_MAX {
+                let more =
+                    async { poll_fn(|context| Pin::new(&mut *stream).poll_read(context, &mut chunk)).await.map(Some) };
+                or(more, opened).await?
+            } else {
+                opened.await?
+            };
+            match read {
+                Some(0) => return Ok(None),
+                Some(bytes) => received.extend_from_slice(&chunk[..bytes]),
+                None => {}
+            }
+        }
+    }
+
+    /// Like [`PreStart::reply`] for HTTP/2. The connection is closed after the response.
+    fn reply_http2(&self, arrived: &[u8], audience: Audience) -> Option<Vec<u8>> {
+        let mut out = Vec::new();
+        let mut http = Http2Connection::<()>::new(0, &mut out);
+        let mut at = 0;
+        let stream = loop {
+            match http.take(&arrived[at..], 0, &mut out).ok()? {
+                (_, Http2Event::NeedMore) => return None,
+                (_, Http2Event::Head { stream, is_over: true } | Http2Event::Data { stream, is_over: true, .. }) => {
+                    break stream;
+                }
+                (used, _) => at += used,
+            }
+        };
+        let mut request = Vec::new();
+        push_head(&mut request, http.head(), true);
+        let reply = self.reply(&request, audience)?;
+        let head = parse_headers(&reply, false, |head, answer| {
+            http.begin(stream, &mut out, |fields| put_head(fields, head.status, answer.headers));
+            head
+        });
+        let head = head.ok()??;
+        http.send(stream, &mut out, |out| out.extend_from_slice(&reply[head.head_bytes..]));
+        http.finish(stream, &mut out);
+        http.leave(&mut out);
+        Some(out)
+    }
+
+    /// The response to a complete request that needs no node.
+    fn reply(&self, arrived: &[u8], audience: Audience) -> Option<Vec<u8>> {
+        if arrived.starts_with(PREFACE) {
+            return self.reply_http2(arrived, audience);
+        }
+        let ReaderAction::Request(request) = RequestReader::new().next(arrived, &Limits::default()) else {
+            return None;
+        };
+        if Method::from_bytes(request.head.method) != Method::Get {
+            return None;
+        }
+        let (mut decoded, mut out) = (Vec::new(), Vec::new());
+        let Routed { route, query } = route(request.head.target, &mut decoded);
+        let date = DateHeader::default().at(clock::now());
+        let head = |status, content_type| ReplyHead {
+            http_minor: request.head.http_minor,
+            keep_alive: false,
+            content_type,
+            ..ReplyHead::new(status, &date)
+        };
+        let probe = |finding: Result<(), String>| {
+            health::render(&[("serializable_read", finding)], health::ProbeQuery(query).is_verbose())
+        };
+        let is_from_member = audience == Audience::Members && request.head.path == b"/members";
+        let (status, body) = match (route, self.founding.get()) {
+            (Route::Livez(_), _) => {
+                let (status, mut body) = probe(Ok(()));
+                if health::ProbeQuery(query).is_verbose() {
+                    body.splice(..0, format!("[+]start goes on: {}\n", self.current_step()).into_bytes());
+                }
+                (status, body)
+            }
+            (Route::Readyz(_), _) => probe(Err(self.current_step())),
+            (Route::Health, _) => (503, health::health(Some("RAFT NO LEADER")).into_bytes()),
+            (Route::Version, _) if audience != Audience::Monitors => {
+                append_reply(&mut out, &head(200, JSON), |out| admin::render_version(out, &self.etcd_version, ""));
+                return Some(out);
+            }
+            (Route::NotFound, Some(cluster)) if is_from_member => {
+                let cluster = cluster.to_string();
+                let head = ReplyHead { cluster_id: Some(&cluster), ..head(503, JSON) };
+                append_reply(&mut out, &head, |out| admin::render_version(out, &self.etcd_version, ""));
+                return Some(out);
+            }
+            _ => return None,
+        };
+        append_reply_bytes(&mut out, &ReplyHead { nosniff: true, ..head(status, TEXT) }, &body);
+        Some(out)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::wire::http2::field::HeaderField;
+
+    #[test]
+    fn only_requests_that_need_no_node_are_answered() {
+        let pre_start = PreStart::new("3.7.1".to_owned(), 1 << 30);
+        let ask = |path: &str, audience| {
+            let reply = pre_start.reply(format!("GET {path} HTTP/1.1\r\nHost: x\r\n\r\n").as_bytes(), audience)?;
+            Some(String::from_utf8(reply).expect("text"))
+        };
+        let begins = |reply: Option<String>, status: &str| reply.is_some_and(|reply| reply.starts_with(status));
+        assert!(begins(ask("/livez", Audience::Monitors), "HTTP/1.1 200"));
+        assert!(begins(ask("/readyz?verbose", Audience::Clients), "HTTP/1.1 503"));
+        assert!(begins(ask("/health", Audience::Clients), "HTTP/1.1 503"));
+        assert!(
+            ask("/version", Audience::Clients).is_some_and(|reply| reply.contains("\"etcdcluster\":\"not_decided\""))
+        );
+        for (path, audience) in
+            [("/v2/keys/a", Audience::Clients), ("/members", Audience::Clients), ("/members", Audience::Members)]
+        {
+            assert_eq!(ask(path, audience), None, "{path}");
+        }
+        let over_http2 = |method: &[u8]| {
+            let mut bytes = Vec::new();
+            let mut client = Http2Connection::<()>::to_server(0, &mut bytes);
+            let stream = client.ask((), &mut bytes, |fields| {
+                for (name, value) in [(&b":method"[..], method), (b":scheme", b"https"), (b":path", b"/livez")] {
+                    fields.field(name, value);
+                }
+            });
+            assert_eq!(pre_start.reply(&bytes, Audience::Clients), None, "there may be more of it");
+            client.finish(stream, &mut bytes);
+            let reply = pre_start.reply(&bytes, Audience::Clients)?;
+            let (used, begun) = client.take(&reply, 0, &mut bytes).expect("an answer");
+            assert_eq!(begun, Http2Event::Head { stream, is_over: false });
+            assert_eq!(client.head().get(HeaderField::Status), Some(&b"200"[..]));
+            match client.take(&reply[used..], 0, &mut bytes) {
+                Ok((_, Http2Event::Data { bytes, .. })) => Some(bytes.to_vec()),
+                other => panic!("{other:?}"),
+            }
+        };
+        assert_eq!(over_http2(b"GET").as_deref(), Some(&b"ok\n"[..]));
+        assert_eq!(over_http2(b"POST"), None);
+        pre_start.set_progress((300 << 20, 1200 << 20));
+        for path in ["/livez?verbose", "/readyz"] {
+            let reply = ask(path, Audience::Monitors).expect("an answer");
+            assert!(reply.contains("300 of 1200 MB"), "{reply}");
+        }
+        pre_start.set_founding(Some(ClusterId::new(0xabc)));
+        let reply = ask("/members", Audience::Members).expect("an answer");
+        assert!(reply.starts_with("HTTP/1.1 503") && reply.contains("X-Etcd-Cluster-Id: abc\r\n"), "{reply}");
+        assert_eq!(ask("/members", Audience::Clients), None);
+        assert_eq!(pre_start.reply(b"GET /health HTTP/1.1\r\n", Audience::Clients), None, "half a request");
+        assert_eq!(pre_start.reply(b"PUT /health HTTP/1.1\r\nHost: x\r\n\r\n", Audience::Clients), None);
+    }
+}

@@ -1,0 +1,249 @@
+//! Open connections, and the state through which other tasks reach them.
+//!
+//! A connection has a slot in the table, and results refer to it by slot and generation. Results for an earlier
+//! connection in the same slot are dropped.
+
+use std::cell::{Cell, RefCell};
+use std::net::IpAddr;
+use std::rc::{Rc, Weak};
+
+use bytes::Bytes;
+use ringd_storage::payload::client::TraceId;
+
+use crate::config::LogClients;
+use crate::core::event::ClientToken;
+use crate::shell::auth::credentials::{Caller, Presence};
+use crate::shell::clients::call::results::Results;
+use crate::shell::host::notify::Notify;
+use crate::shell::member::quota::MemoryLimits;
+use crate::shell::member::signature::{Sender, Signature};
+use crate::shell::net::budget::BudgetShare;
+use crate::shell::net::deadlines::Deadline;
+use crate::shell::net::listen::Audience;
+use crate::shell::net::turns::ClientNetwork;
+
+/// The part of a connection that other tasks use.
+pub struct Conn {
+    slot: u32,
+    generation: u32,
+    pub(crate) audience: Audience,
+    pub(crate) results: Results,
+    /// The connection's share in the limit for request bodies.
+    pub(crate) input: BudgetShare,
+    /// The connection's share in the limit for responses: data that the socket hasn't accepted.
+    pub(crate) unsent_bytes: Cell<usize>,
+    /// The connection's share in the same limit: responses in progress.
+    pub(crate) response_bytes: Cell<usize>,
+    /// The connection is in the list of those that wait to create a large response (`LargeSlots` in `large.rs`).
+    pub(crate) waits_for_slot: Cell<bool>,
+    pub(crate) caller: Caller,
+    pub(crate) address: Cell<Option<IpAddr>>,
+    pub(crate) is_secure: Cell<bool>,
+    /// The client has closed its side of the connection.
+    pub(crate) has_sent_all: Cell<bool>,
+    signature: Signature,
+    /// Wakes the task that serves another member on this connection.
+    pub wake: Notify,
+    pub deadline: Deadline,
+}
+
+impl Conn {
+    fn new((slot, generation): (u32, u32), audience: Audience, input: BudgetShare) -> Self {
+        Self {
+            slot,
+            generation,
+            audience,
+            results: Results::new(slot),
+            input,
+            unsent_bytes: Cell::new(0),
+            response_bytes: Cell::new(0),
+            waits_for_slot: Cell::new(false),
+            caller: Caller::default(),
+            address: Cell::new(None),
+            is_secure: Cell::new(false),
+            has_sent_all: Cell::new(false),
+            signature: Signature::default(),
+            wake: Notify::default(),
+            deadline: Deadline::default(),
+        }
+    }
+
+    /// Whether the connection was accepted at a peer URL.
+    #[must_use]
+    pub fn is_peer(&self) -> bool {
+        self.audience == Audience::Members
+    }
+
+    /// Whether the client still waits for a response.
+    #[must_use]
+    pub fn presence(conn: &Weak<Self>) -> Presence {
+        match conn.upgrade() {
+            Some(conn) if conn.has_sent_all.get() => Presence::Unknown,
+            Some(_) => Presence::Waiting,
+            None => Presence::Gone,
+        }
+    }
+
+    /// The slot and the generation, which identify the connection.
+    #[must_use]
+    pub fn id(&self) -> (u32, u32) {
+        (self.slot, self.generation)
+    }
+
+    /// The token of a write or a linearizable read with this number.
+    pub(crate) fn token(&self, seq: u32) -> ClientToken {
+        ClientToken { slot: self.slot, generation: self.generation, seq }
+    }
+
+    /// The token of all watchers of this connection.
+    pub(crate) fn watch_token(&self) -> u64 {
+        u64::from(self.slot) | u64::from(self.generation) << 32
+    }
+
+    /// The description of the client that is stored with its raft log entries. The user is the given one, or the one in
+    /// the client's certificate.
+    #[inline]
+    pub(crate) fn sign(
+        &self,
+        user: Option<&str>,
+        agent: Option<&[u8]>,
+        trace: Option<TraceId>,
+        kept: LogClients,
+    ) -> Bytes {
+        let user = user.or_else(|| self.caller.certificate_user().map(|user| &**user));
+        let sender = Sender { user, address: self.address.get(), agent: agent.unwrap_or_default(), trace };
+        self.signature.of(&sender, kept)
+    }
+
+    /// Makes the connection check again what it waits for.
+    pub fn poke(&self) {
+        self.results.signal.set();
+        self.wake.notify();
+    }
+}
+
+/// The table of open connections.
+#[derive(Default)]
+pub struct Connections {
+    slots: Vec<Option<Rc<Conn>>>,
+    free: Vec<u32>,
+    next_generation: u32,
+    open: usize,
+}
+
+impl Connections {
+    fn open(&mut self, audience: Audience, input: BudgetShare) -> Rc<Conn> {
+        self.next_generation = self.next_generation.wrapping_add(1);
+        let slot = self.free.pop().unwrap_or_else(|| {
+            self.slots.push(None);
+            u32::try_from(self.slots.len() - 1).expect("there are fewer connections than descriptors")
+        });
+        let conn = Rc::new(Conn::new((slot, self.next_generation), audience, input));
+        self.slots[slot as usize] = Some(Rc::clone(&conn));
+        self.open += 1;
+        conn
+    }
+
+    fn close(&mut self, conn: &Conn) {
+        self.slots[conn.slot as usize] = None;
+        self.free.push(conn.slot);
+        self.open -= 1;
+    }
+
+    /// The connection with this slot and generation, if it is open.
+    #[must_use]
+    pub fn get(&self, slot: u32, generation: u32) -> Option<&Rc<Conn>> {
+        self.at(slot as usize).filter(|conn| conn.generation == generation)
+    }
+
+    /// The connection in a slot.
+    #[must_use]
+    pub fn at(&self, slot: usize) -> Option<&Rc<Conn>> {
+        self.slots.get(slot)?.as_ref()
+    }
+
+    /// Number of open connections.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.open
+    }
+
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.open == 0
+    }
+
+    /// Number of slots, including free ones.
+    #[must_use]
+    pub fn slots(&self) -> usize {
+        self.slots.len()
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = &Rc<Conn>> {
+        self.slots.iter().flatten()
+    }
+}
+
+/// Keeps a connection in the table. Dropping this value frees the slot and the shares in the memory limits, even after
+/// a panic.
+pub struct OpenConnection<'a> {
+    connections: &'a RefCell<Connections>,
+    memory: &'a MemoryLimits,
+    pub conn: Rc<Conn>,
+}
+
+impl<'a> OpenConnection<'a> {
+    /// Adds a connection of a client in `network`.
+    pub fn new(
+        connections: &'a RefCell<Connections>,
+        memory: &'a MemoryLimits,
+        audience: Audience,
+        network: ClientNetwork,
+    ) -> Self {
+        let conn = connections.borrow_mut().open(audience, BudgetShare::new(&memory.bodies, network));
+        Self { connections, memory, conn }
+    }
+}
+
+impl Drop for OpenConnection<'_> {
+    fn drop(&mut self) {
+        self.conn.input.let_go();
+        self.memory.let_go_answers(&self.conn.unsent_bytes);
+        self.memory.let_go_answers(&self.conn.response_bytes);
+        self.connections.borrow_mut().close(&self.conn);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::panic::{AssertUnwindSafe, catch_unwind};
+
+    use super::*;
+    use crate::config::Ceilings;
+    use crate::shell::host::memory::MemoryThresholds;
+
+    #[test]
+    fn a_panic_frees_the_slot_and_the_memory_shares() {
+        let connections = RefCell::<Connections>::default();
+        let ceilings = Ceilings { quota: 1, writes_pending: 1, log: 1, bodies: 1 << 20, answers: 1 << 20 };
+        let memory = MemoryLimits::new(ceilings, MemoryThresholds::NONE);
+        let mut first = None;
+        let ended = catch_unwind(AssertUnwindSafe(|| {
+            let open = OpenConnection::new(&connections, &memory, Audience::Clients, ClientNetwork::default());
+            first = Some(open.conn.id());
+            assert!(open.conn.input.hold(900 << 10));
+            memory.hold_answers(&open.conn.unsent_bytes, 2 << 20);
+            assert_eq!((connections.borrow().len(), memory.bodies.bytes()), (1, 900 << 10));
+            assert!(memory.answers_bytes() > 1 << 20);
+            // Unlike `panic!`, this prints no message.
+            std::panic::resume_unwind(Box::new(()));
+        }));
+        assert!(ended.is_err());
+        assert!(connections.borrow().is_empty());
+        assert_eq!((memory.bodies.bytes(), memory.answers_bytes()), (0, 0));
+        let (slot, generation) = first.expect("the connection was opened");
+        let next = OpenConnection::new(&connections, &memory, Audience::Clients, ClientNetwork::default());
+        assert_eq!(next.conn.id().0, slot, "the slot is used again");
+        assert!(connections.borrow().get(slot, generation).is_none(), "results for the first connection are dropped");
+    }
+}

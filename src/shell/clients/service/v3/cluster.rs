@@ -1,0 +1,68 @@
+//! The Cluster service.
+
+use crate::api::v3::cluster;
+use crate::api::v3::method::Method;
+use crate::api::v3::status::{self, Status};
+use crate::config::url::Url;
+use crate::core::event::Input;
+use crate::core::membership::{MemberChange, MemberRefusal};
+use crate::shell::clients::CallId;
+use crate::shell::clients::call::calls::{CallResult, Calls, Next};
+use crate::shell::clients::call::state::State;
+use crate::shell::clients::call::writers::WritePurpose;
+use crate::shell::clients::frontend::Frontend;
+
+use super::kv::origin;
+
+/// `MemberList`. The response contains the members that this member knows. A linearizable request waits for
+/// `is_current`: a quorum has confirmed this member's state since the request arrived. A sole voter needs no wait.
+pub fn list(calls: &mut Calls, id: CallId, message: &[u8], is_current: bool, out: &mut Vec<u8>) -> CallResult {
+    if cluster::is_linearizable(message)? && !(is_current || calls.is_current_alone()) {
+        return Ok(Next::AfterRound(None));
+    }
+    answer(calls, id, None, out);
+    Ok(Next::Served)
+}
+
+/// `MemberAdd`, `MemberRemove`, `MemberUpdate` and `MemberPromote`.
+pub fn change(calls: &mut Calls, id: CallId, method: Method, message: &[u8]) -> CallResult {
+    let front = calls.front;
+    let check_url = |url: &str| Url::parse(url).map(|url| url.as_str().to_owned());
+    let change = cluster::change(method, message, calls.now(), check_url)?;
+    check_quorum(front, &change)?;
+    calls.administrate(message.len(), |calls| {
+        let token = calls.expect_result(id, WritePurpose::Call);
+        calls.set_state(id, State::ChangingMembers(Box::new(change.clone())));
+        front.member.input(Input::Members { token, change });
+    })
+}
+
+/// Rejects a change that could cost the quorum, if `--strict-reconfig-check` is set.
+fn check_quorum(front: &Frontend, change: &MemberChange) -> Result<(), Status> {
+    let node = front.member.node.borrow();
+    let config = node.config();
+    if !config.strict_reconfig_check {
+        return Ok(());
+    }
+    node.members().check_quorum(change).map_err(cluster::refused)?;
+    front.member.peers.check_health(node.members(), config.id, change).map_err(|missing| {
+        tracing::warn!(?missing, "members have not been connected for five seconds, rejecting the change of members");
+        status::UNHEALTHY
+    })
+}
+
+/// Answers a change when it is applied.
+pub fn change_ended(calls: &mut Calls, id: CallId, result: Result<(), MemberRefusal>, out: &mut Vec<u8>) {
+    let Some(State::ChangingMembers(change)) = calls.take_state(id) else { return };
+    match result {
+        Ok(()) => answer(calls, id, Some(&change), out),
+        Err(refusal) => calls.refuse(id, &cluster::refused(refusal), out),
+    }
+}
+
+fn answer(calls: &mut Calls, id: CallId, change: Option<&MemberChange>, out: &mut Vec<u8>) {
+    let (front, origin) = (calls.front, origin(calls.front));
+    let node = front.member.node.borrow();
+    let learners = node.configuration().1;
+    calls.answer(id, out, |out| cluster::push_members(out, origin, change, node.members(), &learners));
+}

@@ -1,0 +1,40 @@
+//! `grpc.health.v1.Health`, which load balancers and Kubernetes use for probes.
+//!
+//! As in etcd, the status is that of the whole server (the service without a name), and it is SERVING as soon as
+//! clients are served, also while there is no leader. `/readyz` checks more.
+
+use crate::api::v3::method::Method;
+use crate::api::v3::proto::{push_number, read};
+use crate::api::v3::status::{Code, Status};
+use crate::shell::clients::CallId;
+use crate::shell::clients::call::calls::{CallResult, Calls, Next};
+use crate::shell::clients::call::state::State;
+
+const SERVING: u64 = 1;
+const NOT_SERVING: u64 = 2;
+const SERVICE_UNKNOWN: u64 = 3;
+
+/// `Check` and `Watch`.
+pub fn serve(calls: &mut Calls, id: CallId, method: Method, message: &[u8], out: &mut Vec<u8>) -> CallResult {
+    let mut is_known = true;
+    read::<Status>(message, |field, value| {
+        if field == 1 {
+            is_known = value.bytes()?.is_empty();
+        }
+        Ok(())
+    })?;
+    let status = match () {
+        () if !is_known => SERVICE_UNKNOWN,
+        () if calls.front.state_differs() => NOT_SERVING,
+        () => SERVING,
+    };
+    if method == Method::HealthWatch {
+        calls.set_long_lived(id, State::WatchingHealth);
+        calls.send(id, out, |out| push_number(out, 1, status));
+    } else if is_known {
+        calls.answer(id, out, |out| push_number(out, 1, status));
+    } else {
+        return Err(Status::fixed(Code::NotFound, "unknown service"));
+    }
+    Ok(Next::Served)
+}
