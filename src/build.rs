@@ -5,15 +5,10 @@
 const WRAPPED: [&str; 5] =
     ["__sys_io_uring_setup", "__sys_io_uring_enter", "__sys_io_uring_enter2", "__sys_io_uring_register", "getrlimit64"];
 
-/// Set if Cargo builds programs that run an executor. `server` is a feature of ringd, and `in-one` of ringctl.
-const WITH_EXECUTOR: [&str; 2] = ["CARGO_FEATURE_SERVER", "CARGO_FEATURE_IN_ONE"];
-
 fn main() {
     // Without a `rerun-if` line, Cargo would run this script again after each change of a file in the package.
-    println!("cargo:rerun-if-env-changed={}", WITH_EXECUTOR[0]);
-    if WITH_EXECUTOR.iter().all(|feature| std::env::var_os(feature).is_none()) {
-        return;
-    }
+    println!("cargo:rerun-if-env-changed=RUSTC_LINKER");
+
     for function in WRAPPED {
         println!("cargo:rustc-link-arg=-Wl,--wrap={function}");
     }

@@ -14,16 +14,14 @@ pub mod core;
 #[cfg(feature = "history")]
 pub mod history;
 #[cfg(feature = "server")]
+mod logging;
+#[cfg(feature = "server")]
 pub mod metrics;
 #[cfg(feature = "server")]
+#[doc(hidden)]
+pub mod program;
+#[cfg(feature = "server")]
+#[doc(hidden)]
 pub mod shell;
 #[cfg(feature = "server")]
 pub mod wire;
-
-/// The library's tests run executors, so the linker needs the functions of `ring/seam.rs` in them (see `src/build.rs`).
-#[cfg(all(test, feature = "server"))]
-#[allow(dead_code, unused_imports, reason = "only `main.rs` calls some of these functions")]
-mod ring;
-// `ring` is also a module of the program `ringd`, and refers to this library by its name.
-#[cfg(all(test, feature = "server"))]
-extern crate self as ringd;

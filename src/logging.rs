@@ -9,8 +9,8 @@ use std::backtrace::{Backtrace, BacktraceStatus};
 use std::io;
 use std::sync::OnceLock;
 
-use ringd::config::LogLevel;
-use ringd::config::log::{LogFormat, LogSettings};
+use crate::config::LogLevel;
+use crate::config::log::{LogFormat, LogSettings};
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::reload;

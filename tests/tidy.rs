@@ -182,11 +182,11 @@ const IMPURE: &[(&str, &str)] = &[
 const UNSAFE: &[&str] = &[
     "storage/src/region.rs",
     "src/shell/host/raw.rs",
-    "src/ring/seam.rs",
-    "src/ring/calls.rs",
-    "src/ring/kernel.rs",
-    "src/ring/queues.rs",
-    "src/ring/tests.rs",
+    "src/shell/host/ring/seam.rs",
+    "src/shell/host/ring/calls.rs",
+    "src/shell/host/ring/kernel.rs",
+    "src/shell/host/ring/queues.rs",
+    "src/shell/host/ring/tests.rs",
 ];
 /// The permitted top-level folders. git ignores the last three.
 const FOLDERS: &[&str] = &["src", "storage", "tools", "benches", "tests", "target", "fuzz-artifacts", "local-cluster"];

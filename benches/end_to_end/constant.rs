@@ -27,7 +27,7 @@ const GRPC_TRAILERS: &[u8] = b"\xbf\xbe";
 pub fn serve(argument: &str) -> ExitCode {
     let (port, bytes) = argument.split_once(':').unwrap_or((argument, ""));
     let reply: Rc<[u8]> = constant_answer(bytes.parse().ok()).into();
-    crate::ring::spin::SPIN_US_MAX.store(SPIN_US_MAX, Ordering::Relaxed);
+    ringd::shell::host::ring::spin::SPIN_US_MAX.store(SPIN_US_MAX, Ordering::Relaxed);
     let executor = match ringd::shell::host::executor::build() {
         Ok(executor) => executor,
         Err(error) => {

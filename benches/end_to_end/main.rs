@@ -19,10 +19,6 @@ mod harness;
 mod load;
 mod machine;
 mod minimal;
-/// The server in `constant` must set up its `io_uring` instances as ringd does.
-#[path = "../../src/ring/mod.rs"]
-#[allow(dead_code, unused_imports, reason = "the ring's tests are compiled here, where nothing runs them")]
-mod ring;
 mod v3;
 
 use std::path::PathBuf;

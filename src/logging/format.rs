@@ -2,7 +2,7 @@
 
 use std::fmt::{self, Write as _};
 
-use ringd::config::log::{LogFormat, package_of};
+use crate::config::log::{LogFormat, package_of};
 use serde_json::{Map, Value};
 use tracing::field::{Field, Visit};
 use tracing::{Event, Level, Metadata, Subscriber};

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use ringd::config::log::{LogFormat, LogOutput, LogRotation, LogSettings};
+use crate::config::log::{LogFormat, LogOutput, LogRotation, LogSettings};
 use ringd_input::terminal;
 use tracing::{Level, Metadata};
 use tracing_appender::non_blocking::{ErrorCounter, NonBlocking, NonBlockingBuilder, WorkerGuard};

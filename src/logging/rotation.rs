@@ -11,9 +11,9 @@ use std::path::{Path, PathBuf};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use crate::config::log::LogRotation;
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use ringd::config::log::LogRotation;
 
 use super::format;
 

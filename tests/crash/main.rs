@@ -151,7 +151,7 @@ fn a_second_server_on_the_same_data_is_refused() {
 }
 
 /// The kernel may pause a process at any time, for example on a busy machine. The executor must not sleep while a task
-/// is ready, although its preemption timer fires during a pause (see `NAP_FIRST` in `src/ring/epoll.rs`).
+/// is ready, although its preemption timer fires during a pause (see `NAP_FIRST` in `src/shell/host/ring/epoll.rs`).
 #[test]
 fn a_server_that_is_paused_repeatedly_answers_every_request() {
     const DURATION: Duration = Duration::from_secs(4);

@@ -23,9 +23,9 @@ if [ "$profile" = dist ]; then export AWS_LC_SYS_CFLAGS=-DMY_ASSEMBLER_IS_TOO_OL
 if [ "$profile" = dev ]; then build+=(--examples); fi
 if [ "${1:-}" = image ]; then
     # --workspace, so that Cargo reuses the libraries of the other programs.
-    exec "${build[@]}" --features ringctl/in-one --bin ringd-in-one
+    exec "${build[@]}" --bin ringd-in-one
 fi
-"${build[@]}" --bins
+"${build[@]}" --bin ringd --bin ringctl --bin ringwal --bin ringbench
 
 # `put DIRECTORY FILE...` copies the files to DIRECTORY in the package, with the permissions in $mode [default: 644].
 put() { install -D -m "${mode:-644}" -t "$files/$1" "${@:2}"; }

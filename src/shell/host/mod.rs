@@ -13,5 +13,6 @@ pub mod profiler;
 pub mod random;
 pub mod raw;
 pub mod readiness;
+pub mod ring;
 pub(crate) mod supervisor;
 pub mod worker;

@@ -1,6 +1,6 @@
 //! Readiness of sockets: one epoll instance per thread, in which the executor sleeps when no task is ready.
 //!
-//! The emulated io_uring (`src/ring`) uses the same instance. [`Poller::wait`] returns the events of io_uring's files.
+//! The emulated io_uring (`src/shell/host/ring`) uses the same instance. [`Poller::wait`] returns the events of io_uring's files.
 //!
 //! Events are edge-triggered (`EPOLLET`). A task waits for an event only after a system call has returned `EAGAIN` or
 //! fewer bytes than requested, so no event is missed.

@@ -14,7 +14,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use ringd::shell::host::clock;
+use crate::shell::host::clock;
 use rustix::thread::sched_yield;
 
 /// Longest time to busy-wait, in microseconds. 0 disables busy-waiting. Set before the executor is built.

@@ -4,7 +4,7 @@ use std::io;
 use std::os::fd::BorrowedFd;
 use std::sync::OnceLock;
 
-use ringd::config::RingKind;
+use crate::config::RingKind;
 
 use super::calls::{OpId, Operation};
 use super::kernel::{Kernel, RingRefusal};

@@ -20,11 +20,11 @@ use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use crate::config::RingKind;
+use crate::shell::host::clock;
+use crate::shell::host::readiness::{OF_THE_RING, Poller, whole_milliseconds};
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
-use ringd::config::RingKind;
-use ringd::shell::host::clock;
-use ringd::shell::host::readiness::{OF_THE_RING, Poller, whole_milliseconds};
 use rustix::event::Timespec;
 use rustix::event::epoll::{self, Event, EventData, EventFlags};
 use slab::Slab;

@@ -13,9 +13,9 @@ use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
+use crate::config::RingKind;
+use crate::shell::host::clock;
 use proptest::prelude::*;
-use ringd::config::RingKind;
-use ringd::shell::host::clock;
 use rustix::fs::{FileType, Mode};
 use rustix::mm::{MapFlags, ProtFlags, mmap, munmap};
 

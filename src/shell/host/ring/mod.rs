@@ -5,8 +5,7 @@
 //! ([`disk`]). The choice is made once, before the executor is built.
 //!
 //! The linker redirects liburing's system calls to [`seam`] (see `src/build.rs`). Every program that runs a glommio
-//! executor must therefore include this module: the server (also as a part of `ringd-in-one`), the library's tests, and
-//! the benchmark `end_to_end`.
+//! executor must therefore be linked with the arguments of that script.
 
 mod abi;
 mod alarm;
