@@ -84,7 +84,7 @@ const LAYERS: &[(&str, &str, &[&str])] = &[
         ],
     ),
     ("core", "src/core/", &["ringd_storage"]),
-    ("history", "src/history/", &["ringd::core", "ringd_storage"]),
+    ("history", "src/core/history/", &["ringd::core", "ringd_storage"]),
     ("config", "src/config", &["ringd::wire::http_request", "ringd_input"]),
     ("metrics", "src/metrics", &["ringd_messages"]),
     // The root files of the programs combine the layers.
@@ -772,7 +772,7 @@ fn violations_are_reported() {
     for (file, code, why) in [
         ("src/core/node.rs", "use crate::wire::http_reply;", "core may not use ringd::wire::http_reply"),
         ("src/core/v2/tree.rs", "use super::super::super::api::keys;", "core may not use ringd::api::v2::keys"),
-        ("src/core/mod.rs", "fn f() { super::shell::run() }", "core may not use ringd::shell::run"),
+        ("src/core/lib.rs", "fn f() { super::shell::run() }", "core may not use ringd::shell::run"),
         ("src/api/v2/keys.rs", "use crate::{core::store, wire::x};", "api may not use ringd::wire::x"),
         ("src/api/v2/keys.rs", "use ringd_storage::{ids::Term, wal::Wal};", "api may not use ringd_storage::wal::Wal"),
         ("src/wire/peer_frame.rs", "fn f(x: crate::api::keys::Y) {}", "wire may not use ringd::api::v2::keys::Y"),

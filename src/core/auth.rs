@@ -607,5 +607,4 @@ fn revoked(old: Option<&[String]>, revoke: Option<&[&str]>) -> Vec<String> {
 }
 
 #[cfg(test)]
-#[path = "auth_tests.rs"]
 mod tests;

@@ -62,7 +62,7 @@ pub fn is_single_copy(own: MemberId, logged: &LoggedMembers, name: &str, peer_ur
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::membership::Member;
+    use crate::membership::Member;
 
     const OWN: MemberId = MemberId::new(1);
 

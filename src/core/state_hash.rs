@@ -104,10 +104,10 @@ mod tests {
     use ringd_storage::payload::{KeyWrite, WriteMethod};
 
     use super::*;
-    use crate::core::install::State;
-    use crate::core::proposals::Proposals;
-    use crate::core::v2::StoreOptions;
-    use crate::core::v3::ApplyContext;
+    use crate::install::State;
+    use crate::proposals::Proposals;
+    use crate::v2::StoreOptions;
+    use crate::v3::ApplyContext;
 
     /// A state with a node, a key and a lease, which a member has granted at `at`.
     fn machine(v2_value: &[u8], v3_value: &[u8], (ttl, at): (u64, u64)) -> Machine {

@@ -7,7 +7,7 @@ use ringd_storage::payload::{AlarmKind, AlarmRecord, Command, ComparisonRecord, 
 
 use super::Node;
 use super::comparison::{Comparison, ComparisonPolicy, RoundContext};
-use crate::core::event::{ComparisonResult, Effects, Notice};
+use crate::event::{ComparisonResult, Effects, Notice};
 
 /// Size of the items that a turn adds to the hash, which takes about 100 µs.
 const SLICE_BYTES: usize = 32 << 10;

@@ -13,10 +13,10 @@ use ringd_storage::ids::{MemberId, RaftIndex, Revision};
 use ringd_storage::payload::ComparisonRecord;
 
 use super::own_proposal::OwnProposal;
-use crate::core::event::{ComparisonResult, Effects, Notice};
-use crate::core::machine::Machine;
-use crate::core::replica::Replica;
-use crate::core::state_hash::StateHasher;
+use crate::event::{ComparisonResult, Effects, Notice};
+use crate::machine::Machine;
+use crate::replica::Replica;
+use crate::state_hash::StateHasher;
 
 /// Number of slices per second, unless a snapshot or the start waits for the hash. They take a fifth of the event loop's time
 /// at most.

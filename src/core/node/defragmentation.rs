@@ -1,8 +1,8 @@
-//! The clients that have requested a full snapshot ([`Input::Defragment`](crate::core::event::Input::Defragment)).
+//! The clients that have requested a full snapshot ([`Input::Defragment`](crate::event::Input::Defragment)).
 //!
 //! A request is answered by a snapshot that has started after it, when the older snapshots are deleted.
 
-use crate::core::event::{ClientToken, ProposalAnswer, ProposalFailure, ProposalOutcome};
+use crate::event::{ClientToken, ProposalAnswer, ProposalFailure, ProposalOutcome};
 
 /// The waiting clients, by the progress of their snapshot.
 #[derive(Debug, Default)]

@@ -2,8 +2,8 @@
 
 use ringd_storage::ids::RaftIndex;
 
-use crate::core::event::{ClientToken, ProposalFailure};
-use crate::core::v3::KeyValue;
+use crate::event::{ClientToken, ProposalFailure};
+use crate::v3::KeyValue;
 
 /// A value that the unfinished entry waits for.
 #[derive(Debug)]

@@ -14,9 +14,9 @@ use ringd_storage::payload::erasure::{ErasedUntil, ErasureReport, ErasureStep};
 use super::Node;
 use super::erasure_stage::{ErasureStage, OwnErasure};
 use super::snapshots::ErasingSnapshot;
-use crate::core::erasure::Erasure;
-use crate::core::event::{ErasureTask, Notice, ProposalFailure};
-use crate::core::log_manager::LogManager;
+use crate::erasure::Erasure;
+use crate::event::{ErasureTask, Notice, ProposalFailure};
+use crate::log_manager::LogManager;
 
 /// Maximum number of erased entries that a turn removes from memory, which takes less than a millisecond.
 const COMPACT_STEP: u64 = 8192;
@@ -43,7 +43,7 @@ impl Node {
     }
 
     /// Continues with the erasure on this member, if there is one. `has_replaced_files` is set while deleted snapshots are open.
-    pub(in crate::core) fn advance_erasure(
+    pub(crate) fn advance_erasure(
         &mut self,
         log: &mut LogManager<impl Medium>,
         has_replaced_files: impl Fn() -> bool,

@@ -17,9 +17,9 @@ use ringd_storage::payload::v3_auth::By;
 use ringd_storage::payload::{Command, ProposalId};
 
 use super::{Node, QUEUED_MAX, WaitingRenewal};
-use crate::core::event::{ClientToken, Effects, ProposalAnswer, ProposalOutcome};
-use crate::core::v3::auth::AccessRequest;
-use crate::core::v3::{Body, LeaseRenewal, Refusal, Response};
+use crate::event::{ClientToken, Effects, ProposalAnswer, ProposalOutcome};
+use crate::v3::auth::AccessRequest;
+use crate::v3::{Body, LeaseRenewal, Refusal, Response};
 
 impl Node {
     /// Renews a lease if this node can do that without other members. Otherwise, the renewal has to be proposed.

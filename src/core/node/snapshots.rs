@@ -10,11 +10,11 @@ use ringd_storage::payload::ItemClass;
 use ringd_storage::snapshot::{Removal, push_removal};
 
 use super::defragmentation::Defragmentation;
-use crate::core::event::{Effects, Notice, ProposalAnswer, SnapshotLimit, SnapshotSummary};
-use crate::core::machine::Machine;
-use crate::core::replica::Replica;
-use crate::core::v2::Store;
-use crate::core::v3::Mvcc;
+use crate::event::{Effects, Notice, ProposalAnswer, SnapshotLimit, SnapshotSummary};
+use crate::machine::Machine;
+use crate::replica::Replica;
+use crate::v2::Store;
+use crate::v3::Mvcc;
 
 /// Maximum size of the event history in a snapshot. A follower that receives the snapshot may have a small disk.
 const HISTORY_BYTES_MAX: usize = 16 << 20;
@@ -103,7 +103,7 @@ pub(super) struct Snapshots {
     compact_to: Option<RaftIndex>,
     /// The last entry of the log at the end of the last turn.
     log_end: RaftIndex,
-    /// See [`crate::core::event::Input::DiskSpace`].
+    /// See [`crate::event::Input::DiskSpace`].
     needs_space: bool,
     limit: SnapshotLimit,
     /// See [`super::Node::set_memory_short`].

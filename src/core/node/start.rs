@@ -12,13 +12,13 @@ use ringd_storage::recover::Recovered;
 
 use super::start_phase::StartPhase;
 use super::{Node, NodeStart};
-use crate::core::entries::entry_from_record;
-use crate::core::event::{Effects, Notice};
-use crate::core::install::State;
-use crate::core::membership::{BOOTSTRAP_TERM, Membership};
-use crate::core::raft_log::RaftLog;
-use crate::core::v2::StoreOptions;
-use crate::core::vote_guard::VoteRestriction;
+use crate::entries::entry_from_record;
+use crate::event::{Effects, Notice};
+use crate::install::State;
+use crate::membership::{BOOTSTRAP_TERM, Membership};
+use crate::raft_log::RaftLog;
+use crate::v2::StoreOptions;
+use crate::vote_guard::VoteRestriction;
 
 impl NodeStart {
     /// The start after a recovery. `state` is the content of the snapshot that the recovery has chosen.

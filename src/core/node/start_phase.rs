@@ -2,10 +2,10 @@
 
 use ringd_storage::ids::{MemberId, RaftIndex};
 
-use crate::core::entries::EntryType;
-use crate::core::logged_members::LoggedMembers;
-use crate::core::membership::Membership;
-use crate::core::replica::Replica;
+use crate::entries::EntryType;
+use crate::logged_members::LoggedMembers;
+use crate::membership::Membership;
+use crate::replica::Replica;
 
 /// See the module documentation.
 pub(super) struct StartPhase {

@@ -1,8 +1,8 @@
 //! Elections and transfers of the leadership.
 
 use super::*;
-use crate::core::entries::ENTRY_ROOM_BYTES;
-use crate::core::message::is_forwarded_proposal;
+use crate::entries::ENTRY_ROOM_BYTES;
+use crate::message::is_forwarded_proposal;
 
 /// The duration of a sync, which is longer than an election timeout.
 const SYNC_TICKS: u64 = 15;

@@ -1,8 +1,8 @@
 //! Messages that no correct member sends. `tests/fuzz/raft_messages.rs` tries many more.
 
 use super::*;
-use crate::core::entries::EntryType;
-use crate::core::message::MessageRefusal;
+use crate::entries::EntryType;
+use crate::message::MessageRefusal;
 
 fn message(kind: MessageType, from: u64, term: u64) -> PeerMessage {
     let mut message = PeerMessage { from, to: 1, term, ..PeerMessage::default() };

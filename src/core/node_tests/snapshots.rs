@@ -1,8 +1,8 @@
 //! Snapshots of the state, their installation, and the log in memory.
 
 use super::*;
-use crate::core::event::Install;
-use crate::core::raft_log::conf_state;
+use crate::event::Install;
+use crate::raft_log::conf_state;
 
 #[test]
 fn the_log_in_memory_does_not_grow_under_load() {

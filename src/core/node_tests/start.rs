@@ -3,7 +3,7 @@
 use ringd_storage::codec;
 
 use super::*;
-use crate::core::entries::{ChangeAction, change_entry, first_append};
+use crate::entries::{ChangeAction, change_entry, first_append};
 
 const NOW: UnixNanos = UnixNanos::new(1_700_000_000_000 * MILLI);
 

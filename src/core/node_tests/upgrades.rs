@@ -5,7 +5,7 @@ use ringd_storage::payload::client::{Client, TraceId};
 use ringd_storage::payload::v3::{DeleteRange, KeyRange, Op, Put, Txn, Write};
 
 use super::*;
-use crate::core::install::StateLoader;
+use crate::install::StateLoader;
 
 const LEVEL_1: FormatLevel = FormatLevel::LEVEL_1;
 const LEVEL_2: FormatLevel = FormatLevel::LEVEL_2;

@@ -6,10 +6,10 @@ use ringd_storage::payload::v3_auth::{Access, By, Change, PermissionRecord};
 use ringd_storage::payload::{AlarmKind, AlarmRecord};
 
 use super::*;
-use crate::core::event::WatchEvent;
-use crate::core::install::StateLoader;
-use crate::core::v3::auth::AuthStoreRefusal;
-use crate::core::v3::{Body, LeaseRenewal, Refusal, Response, WatchRead, WatchRequest};
+use crate::event::WatchEvent;
+use crate::install::StateLoader;
+use crate::v3::auth::AuthStoreRefusal;
+use crate::v3::{Body, LeaseRenewal, Refusal, Response, WatchRead, WatchRequest};
 
 const ALL: KeyRange<'static> = KeyRange { key: b"\0", end: b"\0" };
 

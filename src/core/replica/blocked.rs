@@ -11,16 +11,16 @@ use ringd_storage::format::SnapshotMarker;
 use ringd_storage::ids::{MemberId, RaftIndex, Term};
 
 use super::{Applying, Replica};
-use crate::core::entries::{ChangeAction, proposed_change};
-use crate::core::event::{Effects, Install};
-use crate::core::message::{MessageType, PeerMessage};
+use crate::entries::{ChangeAction, proposed_change};
+use crate::event::{Effects, Install};
+use crate::message::{MessageType, PeerMessage};
 
 /// Number of election timeouts without a leader after which a blocked member starts elections. Its log may be the only one
 /// that can win. As the leader, it replicates the log and then hands over.
 const LEADERLESS_TIMEOUTS_MAX: u64 = 5;
 
 impl Replica {
-    pub(in crate::core) fn set_applying(&mut self, applying: Applying) {
+    pub(crate) fn set_applying(&mut self, applying: Applying) {
         self.blocking.applying = applying;
         if applying == Applying::Possible {
             self.blocking.offered = None;
@@ -140,7 +140,7 @@ impl Replica {
     }
 
     /// Reports that the marker of an adopted snapshot is durable, so that the snapshot can be loaded.
-    pub(in crate::core) fn snapshot_adopted(&mut self, index: RaftIndex) {
+    pub(crate) fn snapshot_adopted(&mut self, index: RaftIndex) {
         if let Some(install) = self.installing.filter(|install| install.index == index) {
             self.durable_install = Some(install);
         }

@@ -9,8 +9,8 @@
 use ringd_storage::ids::MemberId;
 
 use super::Replica;
-use crate::core::event::{ClientToken, Effects, Notice, ProposalAnswer, ProposalFailure, ProposalOutcome};
-use crate::core::message::room_for;
+use crate::event::{ClientToken, Effects, Notice, ProposalAnswer, ProposalFailure, ProposalOutcome};
+use crate::message::room_for;
 
 /// A leader transfers its leadership when a sync takes this long. Half of the default election timeout, and ten times as long
 /// as a sync on a healthy disk.

@@ -12,8 +12,8 @@ use ringd_storage::ids::{RaftIndex, Term};
 use ringd_storage::payload::{MemberRecord, Proposal, ProposalId};
 
 use super::{Replica, VoteFloor};
-use crate::core::entries::{ConfChangeEntry, Entry, EntryType};
-use crate::core::message::{INDEX_MAX, MessageRefusal, MessageType, PeerMessage, TERM_LEAP_MAX, is_sound_snapshot};
+use crate::entries::{ConfChangeEntry, Entry, EntryType};
+use crate::message::{INDEX_MAX, MessageRefusal, MessageType, PeerMessage, TERM_LEAP_MAX, is_sound_snapshot};
 
 /// Maximum size of the context of a ReadIndex round, which contains the ID of a member and the number of the round.
 const READ_CONTEXT_BYTES_MAX: usize = 64;
@@ -141,7 +141,7 @@ fn validate_entries(message: &PeerMessage) -> Result<(), MessageRefusal> {
     Ok(())
 }
 
-/// Whether an entry can be decoded. [`crate::core::machine::Machine::apply`] stops the node at other entries.
+/// Whether an entry can be decoded. [`crate::machine::Machine::apply`] stops the node at other entries.
 fn is_readable(entry: &Entry) -> bool {
     match entry.get_entry_type() {
         EntryType::EntryNormal => entry.data.is_empty() || Proposal::decode(&entry.data).is_ok(),

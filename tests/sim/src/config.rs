@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use ringd::core::node::ComparisonPolicy;
+use ringd_core::node::ComparisonPolicy;
 use ringd_storage::payload::FormatLevel;
 
 use crate::events::{MICRO, MILLI, Nanos, SECOND};

@@ -1,7 +1,7 @@
 //! A client writes secrets and deletes them, and the operator erases the history up to each deletion, a little later. When a
 //! member has finished, none of its files may contain an erased secret.
 
-use ringd::core::event::{ClientToken, ErasureTask, Input};
+use ringd_core::event::{ClientToken, ErasureTask, Input};
 use ringd_storage::ids::RaftIndex;
 use ringd_storage::medium::Medium as _;
 use ringd_storage::payload::erasure::{ErasedUntil, ErasureReport, ErasureStep};

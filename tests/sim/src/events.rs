@@ -6,10 +6,10 @@ use std::cmp::{Ordering, Reverse};
 use std::collections::BinaryHeap;
 use std::rc::Rc;
 
-use ringd::core::event::Standing;
-use ringd::core::message::PeerMessage;
-use ringd::core::restoration::ValueMessage;
-use ringd::core::v3::KeyValue;
+use ringd_core::event::Standing;
+use ringd_core::message::PeerMessage;
+use ringd_core::restoration::ValueMessage;
+use ringd_core::v3::KeyValue;
 use ringd_storage::ids::MemberId;
 
 use crate::v2_client::V2Reply;

@@ -4,7 +4,7 @@
 //! acknowledged. Members are added and removed one at a time. While a member lacks such data, the only membership
 //! change is its replacement.
 
-use ringd::core::bootstrap::Decision;
+use ringd_core::bootstrap::Decision;
 use ringd_storage::ids::MemberId;
 use ringd_storage::payload::FormatLevel;
 
@@ -308,7 +308,7 @@ impl Simulation {
         let Some(process) = &self.hosts[usize::from(leader)].process else { return false };
         let status = process.node.raft_status();
         let members = process.node.members().len();
-        let has_all_committed = |progress: &ringd::core::replica::MemberProgress| progress.matched >= status.committed;
+        let has_all_committed = |progress: &ringd_core::replica::MemberProgress| progress.matched >= status.committed;
         status.progress.len() == members
             && status.progress.iter().filter(|progress| has_all_committed(progress)).count() > members / 2
             && status.progress.iter().all(|progress| process.node.is_voter(progress.id))

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use ringd::core::auth::V2Auth;
-use ringd::core::membership::{Member, Membership};
+use ringd_core::auth::V2Auth;
+use ringd_core::membership::{Member, Membership};
 #[cfg(test)]
-use ringd::core::replay::Replay;
-use ringd::core::replay::{HistoryError, LogHistory};
-use ringd::core::state_hash::items_of;
-use ringd::core::v2::Store;
-use ringd::core::v3::{Body, Mvcc};
+use ringd_core::replay::Replay;
+use ringd_core::replay::{HistoryError, LogHistory};
+use ringd_core::state_hash::items_of;
+use ringd_core::v2::Store;
+use ringd_core::v3::{Body, Mvcc};
 use ringd_storage::ids::{EtcdIndex, Revision};
 use ringd_storage::memory::MemoryFile;
 use ringd_storage::payload::ItemClass;
@@ -112,11 +112,11 @@ impl Simulation {
 
 #[cfg(test)]
 mod tests {
-    use ringd::core::event::{ClientToken, Input};
-    use ringd::core::install::StateLoader;
-    use ringd::core::replay::PointInTime;
-    use ringd::core::v2::{PathWatchRequest, StoreErrorCode, StoreOptions};
-    use ringd::core::v3::Refusal;
+    use ringd_core::event::{ClientToken, Input};
+    use ringd_core::install::StateLoader;
+    use ringd_core::replay::PointInTime;
+    use ringd_core::v2::{PathWatchRequest, StoreErrorCode, StoreOptions};
+    use ringd_core::v3::Refusal;
     use ringd_storage::format::Identity;
     use ringd_storage::ids::{ClusterId, MemberId, RaftIndex, UnixNanos};
     use ringd_storage::memory::MemoryMedium;

@@ -6,10 +6,10 @@ mod v3;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ringd::core::event::{ClientToken, Input};
-use ringd::core::log_manager::{Admission, SizeChange};
-use ringd::core::membership::{Member, MemberChange};
-use ringd::core::v2::{Event as StoreEvent, PathWatchRequest, WatchStart};
+use ringd_core::event::{ClientToken, Input};
+use ringd_core::log_manager::{Admission, SizeChange};
+use ringd_core::membership::{Member, MemberChange};
+use ringd_core::v2::{Event as StoreEvent, PathWatchRequest, WatchStart};
 use ringd_storage::ids::{EtcdIndex, MemberId, UnixNanos};
 use ringd_storage::medium::Medium as _;
 use ringd_storage::memory::Surviving;

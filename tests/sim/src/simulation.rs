@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use std::fmt::Arguments;
 use std::time::Duration;
 
-use ringd::core::bootstrap::Decision;
-use ringd::core::event::{Effects, Input};
-use ringd::core::membership::Member;
+use ringd_core::bootstrap::Decision;
+use ringd_core::event::{Effects, Input};
+use ringd_core::membership::Member;
 use ringd_storage::ids::{ClusterId, MemberId};
 use ringd_storage::payload::FormatLevel;
 

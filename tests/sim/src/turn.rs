@@ -5,15 +5,15 @@
 
 use std::collections::BTreeMap;
 
-use ringd::core::event::{
+use ringd_core::event::{
     ComparisonResult, Input, Notice, ProposalAnswer, ProposalFailure, ProposalOutcome, WatchEvent,
 };
-use ringd::core::machine::Machine;
-use ringd::core::membership::Membership;
-use ringd::core::message::MessageRefusal;
-use ringd::core::state_hash::items_of;
-use ringd::core::v2::{Event as StoreEvent, Fired, PathWatchRequest, Store, WatchStart};
-use ringd::core::v3::Mvcc;
+use ringd_core::machine::Machine;
+use ringd_core::membership::Membership;
+use ringd_core::message::MessageRefusal;
+use ringd_core::state_hash::items_of;
+use ringd_core::v2::{Event as StoreEvent, Fired, PathWatchRequest, Store, WatchStart};
+use ringd_core::v3::Mvcc;
 use ringd_storage::ids::EtcdIndex;
 use ringd_storage::memory::MemoryFile;
 use ringd_storage::payload::ItemClass;
@@ -89,7 +89,7 @@ impl Simulation {
         self.effects = effects;
     }
 
-    fn run_turn(&mut self, host: HostId, effects: &mut ringd::core::event::Effects) {
+    fn run_turn(&mut self, host: HostId, effects: &mut ringd_core::event::Effects) {
         let at = usize::from(host);
         let wall = self.hosts[at].clock(self.now);
         let incarnation = self.hosts[at].incarnation;

@@ -4,10 +4,10 @@
 //! requests as the real server (`src/shell`) does. The keys `/k/<n>` have no TTL and are checked for linearizability,
 //! the keys `/t/<n>` have a TTL, and `/q` receives in-order keys. Every value begins with a unique number.
 
-use ringd::core::auth::{V2AuthRefusal, V2AuthResponse};
-use ringd::core::event::{ClientToken, Input};
-use ringd::core::log_manager::{Admission, SizeChange};
-use ringd::core::v2::{Event as StoreEvent, PathWatchRequest, StoreErrorCode, WatchStart};
+use ringd_core::auth::{V2AuthRefusal, V2AuthResponse};
+use ringd_core::event::{ClientToken, Input};
+use ringd_core::log_manager::{Admission, SizeChange};
+use ringd_core::v2::{Event as StoreEvent, PathWatchRequest, StoreErrorCode, WatchStart};
 use ringd_storage::ids::EtcdIndex;
 use ringd_storage::payload::{Command, KeyWrite, WriteMethod};
 

@@ -9,9 +9,9 @@
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
-use ringd::core::event::{ClientToken, Input, ProposalFailure, ProposalOutcome};
-use ringd::core::log_manager::{Admission, SizeChange};
-use ringd::core::v3::{
+use ringd_core::event::{ClientToken, Input, ProposalFailure, ProposalOutcome};
+use ringd_core::log_manager::{Admission, SizeChange};
+use ringd_core::v3::{
     Body, Event as V3Event, KeyValue, LeaseRenewal, Mvcc, NeededValues, RangeReader, Refusal, Response, TxnReader,
     WatchRead, WatchRequest, WatcherId, Woken,
 };

@@ -7,10 +7,10 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use ringd::core::event::{Effects, Input};
-use ringd::core::restoration::ValueMessage;
-use ringd::core::v2::Event as StoreEvent;
-use ringd::core::v3::{KeyValue, Response};
+use ringd_core::event::{Effects, Input};
+use ringd_core::restoration::ValueMessage;
+use ringd_core::v2::Event as StoreEvent;
+use ringd_core::v3::{KeyValue, Response};
 use ringd_storage::ids::MemberId;
 use ringd_storage::medium::{Access, Medium as _};
 use ringd_storage::snapshot::LONG_VALUE_BYTES;

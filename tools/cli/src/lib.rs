@@ -3,3 +3,4 @@
 pub mod arguments;
 pub mod edit_distance;
 pub mod man;
+pub mod point;

@@ -3,14 +3,13 @@
 use std::path::Path;
 use std::rc::Rc;
 
-use ringd::core::replay::{HistoryError, LogHistory, PointInTime};
+use ringd_core::replay::{HistoryError, LogHistory, PointInTime};
 use ringd_storage::fs::FsMedium;
 use ringd_storage::ids::UnixNanos;
 use ringd_storage::walk::WalkError;
 
-#[path = "../../point.rs"]
-mod point;
 pub use point::parse as parse_moment;
+use ringd_cli::point;
 
 /// Maximum number of attempts to read the files. A running member may remove a file that is being read. This happens once in
 /// thousands of writes.

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use ringd::history::text::{escape, short_value};
 use ringd_client::{Client, ClientError};
+use ringd_core::history::text::{escape, short_value};
 use ringd_input::terminal::item;
 use serde_json::Value;
 

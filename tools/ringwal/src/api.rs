@@ -1,7 +1,7 @@
 //! The argument that selects an API.
 
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
-use ringd::history::change::ApiVersion;
+use ringd_core::history::change::ApiVersion;
 
 /// Parses `2` and `3`.
 pub fn parser() -> impl TypedValueParser<Value = ApiVersion> {

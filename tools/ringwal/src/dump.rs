@@ -2,7 +2,7 @@
 
 use std::io::{ErrorKind, Write};
 
-use ringd::history::describe;
+use ringd_core::history::describe;
 use ringd_storage::datadir::ReadOnlyDirs;
 use ringd_storage::format::{FrameHeader, PAGE_BYTES, SEGMENT_FLAG_ZEROED};
 use ringd_storage::fs::{FsFile, FsMedium};

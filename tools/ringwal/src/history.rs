@@ -7,10 +7,10 @@
 use std::path::Path;
 
 use clap::Args;
-use ringd::core::machine::Machine;
-use ringd::core::replay::{HistoryError, HistoryStart, LogHistory, PointInTime, ReplayedEntry};
-use ringd::history::select::KeySelection;
-use ringd::history::text::seconds;
+use ringd_core::history::select::KeySelection;
+use ringd_core::history::text::seconds;
+use ringd_core::machine::Machine;
+use ringd_core::replay::{HistoryError, HistoryStart, LogHistory, PointInTime, ReplayedEntry};
 use ringd_storage::datadir::ReadOnlyDirs;
 use ringd_storage::fs::FsMedium;
 use ringd_storage::ids::{RaftIndex, UnixNanos};

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::io::Write;
 
 use clap::Args;
-use ringd::core::machine::Machine;
-use ringd::core::replay::PointInTime;
-use ringd::core::v3::Body;
-use ringd::history::change::{self, ApiVersion, HistoryPosition, put_text};
-use ringd::history::entries::{KeyEntry, below, damage_message, path_of};
-use ringd::history::text::{escape, seconds};
+use ringd_core::history::change::{self, ApiVersion, HistoryPosition, put_text};
+use ringd_core::history::entries::{KeyEntry, below, damage_message, path_of};
+use ringd_core::history::text::{escape, seconds};
+use ringd_core::machine::Machine;
+use ringd_core::replay::PointInTime;
+use ringd_core::v3::Body;
 use ringd_input::terminal::Color;
 use ringd_storage::ids::UnixNanos;
 use ringd_storage::payload::v3::Range;

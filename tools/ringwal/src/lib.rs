@@ -11,8 +11,7 @@ mod log;
 use ringd_cli::man;
 mod output;
 mod plot;
-#[path = "../../point.rs"]
-mod point;
+use ringd_cli::point;
 mod similar;
 mod source;
 mod stat;

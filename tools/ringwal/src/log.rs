@@ -6,11 +6,11 @@ use std::thread;
 use std::time::Duration;
 
 use clap::Args;
-use ringd::core::membership::Membership;
-use ringd::history::change::{ApiVersion, EntryContext, HistoryPosition, LoggedChange};
-use ringd::history::select::KeySelection;
-use ringd::history::text::{escape, instant, short_value, shown_value, time_of_day};
-use ringd::history::{change, describe};
+use ringd_core::history::change::{ApiVersion, EntryContext, HistoryPosition, LoggedChange};
+use ringd_core::history::select::KeySelection;
+use ringd_core::history::text::{escape, instant, short_value, shown_value, time_of_day};
+use ringd_core::history::{change, describe};
+use ringd_core::membership::Membership;
 use ringd_input::terminal::Color;
 
 use crate::history::{HistoryReader, TimeSpan};

@@ -7,9 +7,9 @@ use std::io::Write;
 use std::path::PathBuf;
 
 use clap::Args;
-use ringd::history::change;
-use ringd::history::select::KeySelection;
-use ringd::history::text::{instant, seconds};
+use ringd_core::history::change;
+use ringd_core::history::select::KeySelection;
+use ringd_core::history::text::{instant, seconds};
 use ringd_storage::ids::UnixNanos;
 use ringd_storage::private;
 use serde_json::json;

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 
 use ringd_cli::edit_distance;
 
-use ringd::history::change::{self, ApiVersion};
-use ringd::history::entries::below;
-use ringd::history::text::escape;
+use ringd_core::history::change::{self, ApiVersion};
+use ringd_core::history::entries::below;
+use ringd_core::history::text::escape;
 
 use crate::DirArgs;
 use crate::history::{HistoryReader, TimeSpan};

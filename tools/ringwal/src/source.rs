@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use ringd::history::pace::pause_after_work;
+use ringd_core::history::pace::pause_after_work;
 use ringd_storage::datadir::ReadOnlyDirs;
 use ringd_storage::foreign::check_file;
 use ringd_storage::format::{parse_segment_name, parse_spare_name};

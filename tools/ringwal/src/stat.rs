@@ -3,7 +3,7 @@
 
 use std::io::{ErrorKind, Write};
 
-use ringd::history::text::instant;
+use ringd_core::history::text::instant;
 use ringd_input::terminal;
 use ringd_storage::format::PAGE_BYTES;
 use ringd_storage::fs::{FsFile, FsMedium};

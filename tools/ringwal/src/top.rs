@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::io::Write;
 
 use clap::{Args, ValueEnum};
-use ringd::history::change::{self, EntryContext, LoggedChange};
-use ringd::history::text::escape;
+use ringd_core::history::change::{self, EntryContext, LoggedChange};
+use ringd_core::history::text::escape;
 use ringd_input::terminal;
 use ringd_storage::ids::UnixNanos;
 use serde_json::json;

@@ -2,7 +2,7 @@
 
 use std::io::{ErrorKind, Write};
 
-use ringd::history::text::seconds;
+use ringd_core::history::text::seconds;
 use ringd_input::terminal::item;
 use ringd_storage::datadir::ReadOnlyDirs;
 use ringd_storage::format::PAGE_BYTES;

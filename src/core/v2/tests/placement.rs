@@ -6,8 +6,8 @@ use proptest::prelude::*;
 use ringd_storage::snapshot::{Removal, SnapshotError, push_removal};
 
 use super::*;
-use crate::core::v3::KeyValue;
-use crate::core::v3::snapshot_files::SnapshotFiles;
+use crate::v3::KeyValue;
+use crate::v3::snapshot_files::SnapshotFiles;
 
 const PATHS: [&[u8]; 7] = [b"/a", b"/b", b"/a/b", b"/d/x", b"/d/long/path", b"/d/long", b"/"];
 const VALUES: [&[u8]; 5] = [b"", b"x", b"yy", &[7; 200], &[8; 300]];

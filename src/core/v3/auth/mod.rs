@@ -31,7 +31,7 @@ pub use permissions::AccessRequest;
 
 use super::coverage::KeyRanges;
 use super::lease::Leases;
-use crate::core::auth::entry_bytes;
+use crate::auth::entry_bytes;
 use logins::Logins;
 use permissions::NeededPermission;
 

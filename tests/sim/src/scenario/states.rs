@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use ringd::core::v3::ApplyContext;
+use ringd_core::v3::ApplyContext;
 use ringd_storage::ids::LeaseId;
 use ringd_storage::payload::v3::Write;
 

@@ -2,8 +2,8 @@
 
 use std::cmp::Ordering;
 
-use ringd::core::event::{ClientToken, Input, ProposalFailure, ProposalOutcome};
-use ringd::core::v3::{Body, Response};
+use ringd_core::event::{ClientToken, Input, ProposalFailure, ProposalOutcome};
+use ringd_core::v3::{Body, Response};
 use ringd_storage::payload::Command;
 use ringd_storage::payload::v3::{KeyRange, Put, Range, Write};
 

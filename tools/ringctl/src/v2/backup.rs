@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use std::{fs, thread};
 
 use indicatif::ProgressBar;
-use ringd::core::replay::{HistoryError, LogHistory, PointInTime};
+use ringd_core::replay::{HistoryError, LogHistory, PointInTime};
 use ringd_storage::datadir::{DataDir, ReadOnlyDirs};
 use ringd_storage::format::{HardState, Identity, PAGE_BYTES, SEGMENT_BYTES, align_page};
 use ringd_storage::fs::{FsFile, FsMedium};

@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 
 use prost::Message;
 use prost::encoding::decode_varint;
-use ringd::core::v2::{Action, LoadError, Store, StoreOptions};
 use ringd_client::{GO_DEPTH_MAX, read_deep_json};
+use ringd_core::v2::{Action, LoadError, Store, StoreOptions};
 use ringd_storage::ids::{EtcdIndex, UnixNanos};
 use ringd_storage::payload::{EventNode, EventRecord, ItemClass, KeyWrite, NodeRecord, StoreRecord, WriteMethod};
 use ringd_storage::{codec, foreign};
@@ -355,7 +355,7 @@ fn effect(entry: &RaftEntry) -> EntryEffect {
     request.map_or(EntryEffect::None, |request| EntryEffect::Keys(Box::new(request)))
 }
 
-fn apply_request(store: &mut Store, request: &V2Request, events: &mut Vec<ringd::core::v2::Fired>) {
+fn apply_request(store: &mut Store, request: &V2Request, events: &mut Vec<ringd_core::v2::Fired>) {
     let at = UnixNanos::new(request.time.max(0).cast_unsigned());
     let method = match request.method.as_slice() {
         b"PUT" => WriteMethod::Put,

@@ -9,10 +9,10 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
-use ringd::core::v2::Store;
-use ringd::history::change::ApiVersion;
-use ringd::history::entries::{KeyEntry, below, damage_message};
 use ringd_client::{Client, ClientError, Condition, GO_DEPTH_MAX, GetOptions, SetOptions, read_deep_json};
+use ringd_core::history::change::ApiVersion;
+use ringd_core::history::entries::{KeyEntry, below, damage_message};
+use ringd_core::v2::Store;
 use ringd_storage::fs::FsMedium;
 use ringd_storage::ids::UnixNanos;
 use ringd_storage::payload::{ItemClass, NodeRecord};

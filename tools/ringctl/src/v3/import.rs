@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use ringd::core::v3::Body;
+use ringd_core::v3::Body;
 use ringd_messages::{
     DeleteRangeRequest, LeaseGrantRequest, LeaseGrantResponse, Method, PutRequest, RangeRequest, RequestOpKind,
     TxnResponse,

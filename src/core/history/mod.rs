@@ -1,6 +1,6 @@
 //! Finds out who changed a key, and what a key was at an earlier time. The server and `ringwal` use this code.
 //!
-//! [`crate::core::replay`] reads the states of a member from its snapshots and its log. This module describes the changes, and
+//! [`crate::replay`] reads the states of a member from its snapshots and its log. This module describes the changes, and
 //! selects those that a user asks for.
 
 pub mod change;

@@ -18,6 +18,7 @@ pub mod entries;
 pub mod erasure;
 pub mod event;
 pub mod format_levels;
+pub mod history;
 pub mod install;
 pub mod log_manager;
 #[cfg(test)]

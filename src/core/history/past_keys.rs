@@ -16,10 +16,10 @@ use super::search::{
     ApiSet, RESPONSE_BYTES_MAX, current_position, is_itself, new_object, open_before, position, put_beginning, to_line,
 };
 use super::select::with_prefix_range;
-use crate::core::machine::Machine;
-use crate::core::replay::{HistoryError, HistoryStart, IsWanted, LogHistory, PointInTime, Replay};
-use crate::core::v2::NodeRef;
-use crate::core::v3::{Body, KeyValue};
+use crate::machine::Machine;
+use crate::replay::{HistoryError, HistoryStart, IsWanted, LogHistory, PointInTime, Replay};
+use crate::v2::NodeRef;
+use crate::v3::{Body, KeyValue};
 
 /// Number of entries between two checks whether the result is still wanted.
 const ENTRIES_PER_CHECK: u32 = 64;

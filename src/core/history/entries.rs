@@ -2,9 +2,9 @@
 
 use std::borrow::Cow;
 
-use crate::core::machine::Machine;
-use crate::core::v2::NodeRef;
-use crate::core::v3::{Body, KeyValue};
+use crate::machine::Machine;
+use crate::v2::NodeRef;
+use crate::v3::{Body, KeyValue};
 use ringd_storage::ids::LeaseId;
 use ringd_storage::payload::v3::Range;
 use serde_json::{Map, Value};

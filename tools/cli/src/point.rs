@@ -1,10 +1,9 @@
-//! Parses a point in the history (an index, a revision, a time or an age) on the command line. Shared by `ringwal` and
-//! `ringctl`.
+//! Parses a point in the history (an index, a revision, a time or an age) on the command line.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use ringd::core::replay::PointInTime;
-use ringd::history::moment;
+use ringd_core::history::moment;
+use ringd_core::replay::PointInTime;
 use ringd_storage::ids::UnixNanos;
 
 /// Like [`moment::parse`], with the time of the system's clock.

@@ -3,11 +3,11 @@
 
 use std::borrow::Cow;
 
-use crate::core::event::ProposalOutcome;
-use crate::core::membership::Membership;
-use crate::core::replay::ReplayedEntry;
-use crate::core::v2::{Action, NodeView};
-use crate::core::v3::Body;
+use crate::event::ProposalOutcome;
+use crate::membership::Membership;
+use crate::replay::ReplayedEntry;
+use crate::v2::{Action, NodeView};
+use crate::v3::Body;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use ringd_storage::ids::{LeaseId, MemberId, UnixNanos};

@@ -16,7 +16,7 @@ use super::change::{ApiVersion, EntryContext, LoggedChange, changes, entry_conte
 use super::kept;
 use super::select::KeySelection;
 use super::text::instant;
-use crate::core::replay::{HistoryError, HistoryStart, IsWanted, LogHistory, PointInTime, ReplayedEntry};
+use crate::replay::{HistoryError, HistoryStart, IsWanted, LogHistory, PointInTime, ReplayedEntry};
 
 /// Lines contain only the first bytes of longer values.
 const VALUE_BYTES_MAX: usize = 256;
@@ -249,7 +249,7 @@ impl ChangeSearch {
         api: ApiVersion,
         change: &LoggedChange<'_>,
         mut context: EntryContext<'_>,
-        members: &crate::core::membership::Membership,
+        members: &crate::membership::Membership,
     ) -> Vec<u8> {
         if !self.query.shows_clients.has(api) {
             (context.user, context.client) = ("", Client::default());
@@ -409,7 +409,7 @@ pub(super) fn put_beginning(object: &mut Map<String, Value>, name: &str, value: 
     object.insert(format!("{name}Bytes"), value.len().into());
 }
 
-pub(crate) fn position(start: &HistoryStart) -> Value {
+pub fn position(start: &HistoryStart) -> Value {
     let mut object = Map::new();
     object.insert("raft".to_owned(), start.after.get().into());
     object.insert("index".to_owned(), start.index.get().into());

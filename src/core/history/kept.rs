@@ -20,7 +20,7 @@ use ringd_storage::prepare::prepare_spare;
 use ringd_storage::snapshot::{self, LayerReader};
 use ringd_storage::wal::{AppendError, FrameBuilder, Wal, WalOptions};
 
-use crate::core::replay::{HistoryError, HistoryStart, IsWanted, LogHistory, PointInTime};
+use crate::replay::{HistoryError, HistoryStart, IsWanted, LogHistory, PointInTime};
 
 const PREFIX: &str = "history-";
 /// The copy is synced after this many bytes, because large frames stay in memory until then.
