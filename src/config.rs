@@ -205,7 +205,7 @@ pub struct Config {
     pub flaws: Vec<String>,
 }
 
-/// Limits for all clients together, in bytes. See `shell/member/quota.rs`.
+/// Limits for all clients together, in bytes. See `shell/memory/limits.rs`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ceilings {
     /// All keys and values.

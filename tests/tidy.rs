@@ -14,11 +14,20 @@ use std::process::Command;
 /// `ringd::shell`. For all other paths, the entry of `shell` applies.
 const LAYERS: &[(&str, &str, &[&str])] = &[
     ("shell::host", "src/shell/host/", &[]),
-    ("shell::net", "src/shell/net/", &["ringd::shell::host"]),
-    ("shell::boot", "src/shell/boot/", &["ringd::shell::host", "ringd::shell::net"]),
-    ("shell::proxy", "src/shell/proxy/", &["ringd::shell::host", "ringd::shell::net", "ringd::shell::boot"]),
-    ("shell::member", "src/shell/member/", &["ringd::shell::host", "ringd::shell::net"]),
-    ("shell::auth", "src/shell/auth/", &["ringd::shell::host", "ringd::shell::net"]),
+    (
+        "shell::memory",
+        "src/shell/memory/",
+        &["ringd::shell::host", "ringd::shell::net", "ringd::shell::member::driver"],
+    ),
+    ("shell::net", "src/shell/net/", &["ringd::shell::host", "ringd::shell::memory::bodies"]),
+    ("shell::boot", "src/shell/boot/", &["ringd::shell::host", "ringd::shell::net", "ringd::shell::memory"]),
+    (
+        "shell::proxy",
+        "src/shell/proxy/",
+        &["ringd::shell::host", "ringd::shell::net", "ringd::shell::memory", "ringd::shell::boot"],
+    ),
+    ("shell::member", "src/shell/member/", &["ringd::shell::host", "ringd::shell::net", "ringd::shell::memory"]),
+    ("shell::auth", "src/shell/auth/", &["ringd::shell::host", "ringd::shell::net", "ringd::shell::memory"]),
     ("shell::searches", "src/shell/searches.rs", &["ringd::shell::host"]),
     (
         "shell::clients",
@@ -28,6 +37,7 @@ const LAYERS: &[(&str, &str, &[&str])] = &[
             "ringd::shell::host",
             "ringd::shell::member",
             "ringd::shell::net",
+            "ringd::shell::memory",
             "ringd::shell::searches",
         ],
     ),
@@ -37,6 +47,7 @@ const LAYERS: &[(&str, &str, &[&str])] = &[
         &[
             "ringd::shell::host",
             "ringd::shell::net",
+            "ringd::shell::memory",
             "ringd::shell::boot::identity",
             "ringd::shell::member",
             "ringd::shell::clients",

@@ -106,7 +106,7 @@ pub const PACKAGES: &[(&str, &[&str])] = &[
     ("embed", &["ringd::shell::run", "ringd::shell::boot::open", "ringd::shell::net::listen"]),
     ("etcdmain", &["ringd"]),
     ("etcdserver", &["ringd::shell", "ringd::core"]),
-    ("proxy/httpproxy", &["ringd::shell::proxy"]),
+    ("proxy/httpproxy", &["ringd::shell::proxy", "ringd::shell::memory::proxy"]),
     ("etcdserver/membership", &["ringd::shell::clients::service::v2::admin", "ringd::shell::boot::bootstrap"]),
     ("raft", &["ringd::shell::member::driver", "ringd::shell::host::ending", "ringd::core"]),
     (

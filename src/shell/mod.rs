@@ -8,6 +8,7 @@ pub mod boot;
 pub mod clients;
 pub mod host;
 pub mod member;
+pub mod memory;
 pub mod net;
 pub mod peers;
 pub mod proxy;

@@ -7,7 +7,6 @@ pub(crate) mod discovery;
 mod discovery_v3;
 pub mod identity;
 pub mod load;
-pub mod memory;
 pub mod open;
 mod peer_urls;
 mod restart;

@@ -18,7 +18,6 @@ use ringd_storage::wal::{Wal, WalOptions};
 
 use super::StartError;
 use super::load::{self, LoadProgress};
-use super::memory::MemoryBudget;
 use super::{bootstrap, identity, restart, restore};
 use crate::config::comparison::ComparisonSettings;
 use crate::config::url::Url;
@@ -32,6 +31,7 @@ use crate::core::snapshot_files::{PlacementPolicy, SnapshotFiles};
 use crate::core::v2::StoreOptions;
 use crate::shell::host::clock;
 use crate::shell::host::random::random_u64;
+use crate::shell::memory::budget::MemoryBudget;
 use crate::shell::net::tls::files::TlsContext;
 use crate::wire::peer_frame::FRAME_BYTES_MAX;
 

@@ -19,7 +19,6 @@ use super::client_outbox::ClientOutbox;
 use super::log::Disk;
 use super::outboxes::Peers;
 use super::poison::Poison;
-use super::quota::MemoryLimits;
 use super::values::ValueFiles;
 use crate::core::cluster_version;
 use crate::core::event::{
@@ -35,6 +34,7 @@ use crate::metrics::{self, ComparisonKind, LoopStep, Metrics, nanos};
 use crate::shell::host::clock::{self, Anchor};
 use crate::shell::host::ending::die;
 use crate::shell::host::notify::Notify;
+use crate::shell::memory::limits::MemoryLimits;
 
 /// The token for a proposal whose answer isn't needed. It belongs to no connection.
 pub const NO_CLIENT: ClientToken = ClientToken { slot: u32::MAX, generation: 0, seq: 0 };

@@ -1,4 +1,4 @@
-//! The member that runs in this process: its node, log, snapshots and limits.
+//! The member that runs in this process: its node, log and snapshots.
 //!
 //! In a turn (`driver.rs`), the node processes the input that has arrived since the last turn.
 
@@ -10,12 +10,10 @@ pub mod driver;
 pub mod erasure;
 pub mod install;
 pub mod log;
-pub mod memory_guard;
 pub mod outboxes;
 pub mod place;
 pub mod poison;
 pub(crate) mod quorum;
-pub mod quota;
 pub mod restore;
 pub mod signature;
 pub mod snapshot;

@@ -26,6 +26,7 @@ use crate::core::event::SnapshotSummary;
 use crate::core::log_manager::LogManager;
 use crate::metrics::{LoopStep, nanos};
 use crate::shell::host::{clock, memory};
+use crate::shell::memory::thresholds::VALUES_PART;
 
 /// Size of a slice, which takes much less than 100 µs.
 const SLICE_BYTES: usize = 32 << 10;
@@ -165,7 +166,7 @@ async fn give_back(member: &LocalMember, layers: SnapshotReader<FsFile>) {
 
 /// Whether the data is larger than `--ringd-memory`. A new file in the page cache would then only displace values that clients read.
 fn exceeds_memory(member: &LocalMember) -> bool {
-    member.node.borrow().state_bytes() / memory::VALUES_PART > member.values.memory_max
+    member.node.borrow().state_bytes() / VALUES_PART > member.values.memory_max
 }
 
 /// Creates the function that pauses after each block.

@@ -64,7 +64,7 @@ pub struct ValueFiles {
     pub(super) rings: RefCell<BTreeMap<u32, Rc<BufferedFile>>>,
     /// The remaining part of [`SKIPS_AFTER_MISS`].
     skips: Cell<u32>,
-    pub(super) memory_max: u64,
+    pub(crate) memory_max: u64,
     pub(super) place_wanted: Notify,
     /// Values that the node needs to apply an entry.
     pub(super) needed: RefCell<Vec<KeyValue>>,

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use super::budget::{BudgetShare, room_for_body};
+use crate::shell::memory::bodies::{BudgetShare, room_for_body};
 use crate::wire::http_body::RequestReader;
 
 /// Received bytes that were not processed yet.
@@ -94,7 +94,7 @@ impl Input {
     }
 
     /// Prepares for the rest of an incomplete request, whose expected size is `total`. Returns false if the input
-    /// doesn't fit into the memory limit for request bodies, which all connections share (`budget.rs`).
+    /// doesn't fit into the memory limit for request bodies, which all connections share (`memory/bodies.rs`).
     pub fn expect_rest(&mut self, reader: &mut RequestReader, share: &BudgetShare, total: Option<usize>) -> bool {
         // Removes the framing of a chunked body.
         let slack = reader.slack();
@@ -131,7 +131,7 @@ impl Input {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::shell::net::budget::Bodies;
+    use crate::shell::memory::bodies::Bodies;
     use crate::shell::net::turns::ClientNetwork;
     use crate::wire::http_body::ReaderAction;
     use crate::wire::http_request::Limits;

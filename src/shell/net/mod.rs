@@ -1,9 +1,7 @@
-//! Sockets, TLS, HTTP helpers and buffer limits, for connections to clients and members.
+//! Sockets, TLS and HTTP helpers, for connections to clients and members.
 
-pub mod budget;
 pub mod deadlines;
 pub mod dial;
-pub mod eviction;
 pub mod gzip;
 pub mod headers;
 pub(crate) mod http_client;

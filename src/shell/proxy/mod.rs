@@ -5,7 +5,6 @@ mod endpoints;
 mod failover;
 mod grpc;
 pub mod http;
-mod memory;
 mod requests;
 mod tcp;
 mod tcp_check;

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use crate::config::Timeouts;
 use crate::shell::host::clock;
-use crate::shell::net::budget::{Bodies, BudgetShare};
+use crate::shell::memory::bodies::{Bodies, BudgetShare};
 use crate::shell::net::input::Input;
 use crate::shell::net::stream::Stream;
 use crate::shell::net::transfer::{linger, poll_receive, send_within, within};

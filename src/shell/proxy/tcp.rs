@@ -20,14 +20,14 @@ use ringd_failover::CHECK_LIMIT;
 
 use super::endpoints::{self, resolve, resolve_listener};
 use super::failover::{Failover, MemberFault};
-use super::memory::{ConnectionMemory, ProxyMemory};
 use super::tcp_check::GatewayCheck;
 use crate::config::commands::Gateway;
 use crate::config::url::{ListenAddress, Url};
 use crate::shell::boot::StartError;
-use crate::shell::boot::memory::MemoryBudget;
 use crate::shell::host::notify::Notify;
 use crate::shell::host::process;
+use crate::shell::memory::budget::MemoryBudget;
+use crate::shell::memory::proxy::{ConnectionMemory, ProxyMemory};
 use crate::shell::net::dial::{CONNECT_LIMIT, connect_socket};
 use crate::shell::net::listen::{ListenProtocol, Listener, open_all};
 use crate::shell::net::socket::Socket;

@@ -1,7 +1,7 @@
 //! The calls of a connection that are in progress, with their watchers, writes and shares in the memory limits.
 //!
-//! 1. Incomplete requests, and requests that wait, count for the limit of request bodies (`net/budget.rs`). Long
-//!    responses count for the limit of responses (`member/quota.rs`).
+//! 1. Incomplete requests, and requests that wait, count for the limit of request bodies (`memory/bodies.rs`). Long
+//!    responses count for the limit of responses (`memory/limits.rs`).
 //! 2. Everything that belongs to a call ends with the call, for example its watchers.
 
 use std::collections::VecDeque;
@@ -32,8 +32,8 @@ use crate::shell::clients::CallId;
 use crate::shell::clients::connection::table::Conn;
 use crate::shell::clients::frontend::Frontend;
 use crate::shell::clients::transport::json::JsonCall;
-use crate::shell::member::quota::AUTH_FREE_BYTES;
-use crate::shell::net::budget::OUT_HIGH_BYTES;
+use crate::shell::memory::bodies::OUT_HIGH_BYTES;
+use crate::shell::memory::limits::AUTH_FREE_BYTES;
 use crate::wire::http_body::RequestReader;
 use crate::wire::http2::connection::Http2Connection;
 use crate::wire::websocket::Websocket;

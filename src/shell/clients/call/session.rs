@@ -37,7 +37,7 @@ use crate::shell::clients::service::v3::{auth, cluster, health, kv, lease, locks
 use crate::shell::clients::service::{differing, permissions};
 use crate::shell::clients::transport::json::{JsonCall, JsonReply, read_messages};
 use crate::shell::host::clock;
-use crate::shell::net::budget::OUT_HIGH_BYTES;
+use crate::shell::memory::bodies::OUT_HIGH_BYTES;
 use crate::wire::grpc::{Received, read_timeout, unpack};
 use crate::wire::http_body::ReaderAction;
 use crate::wire::http_reply::{TOO_MANY_BODIES, TOO_MANY_PASSWORDS};

@@ -34,13 +34,14 @@ use crate::shell::clients::transport::{Progress, http1};
 use crate::shell::host::clock;
 use crate::shell::host::ending::die;
 use crate::shell::member::driver::LocalMember;
-use crate::shell::net::budget::OUT_HIGH_BYTES;
+use crate::shell::memory::bodies::OUT_HIGH_BYTES;
+use crate::shell::memory::eviction;
 use crate::shell::net::deadlines::Phase;
 use crate::shell::net::input::Input;
 use crate::shell::net::listen::Audience;
 use crate::shell::net::stream::Stream;
+use crate::shell::net::transfer;
 use crate::shell::net::turns::ClientNetwork;
-use crate::shell::net::{eviction, transfer};
 use crate::wire::http_reply::REQUEST_TIMEOUT;
 use crate::wire::peer_handshake::Handshake;
 

@@ -15,9 +15,9 @@ use crate::core::event::ClientToken;
 use crate::shell::auth::credentials::{Caller, Presence};
 use crate::shell::clients::call::results::Results;
 use crate::shell::host::notify::Notify;
-use crate::shell::member::quota::MemoryLimits;
 use crate::shell::member::signature::{Sender, Signature};
-use crate::shell::net::budget::BudgetShare;
+use crate::shell::memory::bodies::BudgetShare;
+use crate::shell::memory::limits::MemoryLimits;
 use crate::shell::net::deadlines::Deadline;
 use crate::shell::net::listen::Audience;
 use crate::shell::net::turns::ClientNetwork;
@@ -220,7 +220,7 @@ mod tests {
 
     use super::*;
     use crate::config::Ceilings;
-    use crate::shell::host::memory::MemoryThresholds;
+    use crate::shell::memory::thresholds::MemoryThresholds;
 
     #[test]
     fn a_panic_frees_the_slot_and_the_memory_shares() {

@@ -12,7 +12,7 @@ use crate::shell::clients::call::calls::{Next, OpenWebsocket, Transport};
 use crate::shell::clients::call::session::{Session, Slice};
 use crate::shell::clients::call::state::{Attempt, HttpCall, ReplyFormat, State};
 use crate::shell::clients::service::routes;
-use crate::shell::net::budget::OUT_HIGH_BYTES;
+use crate::shell::memory::bodies::OUT_HIGH_BYTES;
 use crate::shell::net::deadlines::Phase;
 use crate::shell::net::input::Input;
 use crate::shell::net::listen::Audience;

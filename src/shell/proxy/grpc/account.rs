@@ -5,7 +5,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 use crate::shell::host::notify::Notify;
-use crate::shell::net::budget::{Bodies, BudgetShare};
+use crate::shell::memory::bodies::{Bodies, BudgetShare};
 use crate::shell::net::turns::ClientNetwork;
 
 /// One kind of memory of a client.

@@ -17,7 +17,7 @@ use super::account::Held;
 use crate::api::v3::status::Status;
 use crate::shell::host::clock;
 use crate::shell::host::notify::Notify;
-use crate::shell::net::budget::OUT_HIGH_BYTES;
+use crate::shell::memory::bodies::OUT_HIGH_BYTES;
 use crate::shell::net::stream::Stream;
 use crate::shell::net::transfer::poll_receive;
 use crate::wire::http2::connection::{Http2Connection, Http2Event};

@@ -15,9 +15,9 @@ use crate::api::v3::proto::{number_in, push_number};
 use crate::api::v3::registry::{RegisteredProxy, proxies, push_question, push_registration};
 use crate::api::v3::status::{LEASE_NOT_FOUND, Status};
 use crate::config::commands::GrpcProxy;
+use crate::shell::memory::proxy::ProxyMemory;
 use crate::shell::net::headers::DateHeader;
 use crate::shell::net::tls::files::TlsContext;
-use crate::shell::proxy::memory::ProxyMemory;
 
 /// Pause after a failed registration.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);

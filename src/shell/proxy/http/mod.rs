@@ -4,7 +4,7 @@
 //!    of the settings.
 //! 2. The number of client connections is limited by `--ringd-connections-max`, and the number of idle connections per
 //!    member by [`IDLE_MAX`](upstream::IDLE_MAX). At most one read from a member is buffered per client. Large request
-//!    bodies share a limit (`net/budget.rs`).
+//!    bodies share a limit (`memory/bodies.rs`).
 //! 3. State is never borrowed across an `await`.
 
 mod serve;
@@ -29,17 +29,17 @@ use crate::config::url::Url;
 use crate::core::membership::Member;
 use crate::metrics::ProxyMetrics;
 use crate::shell::boot::StartError;
-use crate::shell::boot::memory::MemoryBudget;
 use crate::shell::boot::role;
 use crate::shell::host::clock;
 use crate::shell::host::random::random_u64;
+use crate::shell::memory::budget::MemoryBudget;
+use crate::shell::memory::proxy::{ConnectionMemory, ProxyMemory};
 use crate::shell::net::headers::{CorsLayer, DateHeader};
 use crate::shell::net::listen::{ListenProtocol, Listener, open_all, spoken_at};
 use crate::shell::net::tls::files::{TlsContext, TlsPurpose};
 use crate::shell::net::tls::worker::HandshakeWorker;
 use crate::shell::net::{http_client, tls, transfer};
 use crate::shell::proxy::failover::Failover;
-use crate::shell::proxy::memory::{ConnectionMemory, ProxyMemory};
 use crate::shell::proxy::requests::RequestLimits;
 use upstream::{HttpProxy, Pool};
 

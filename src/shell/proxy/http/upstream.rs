@@ -17,6 +17,7 @@ use ringd_failover::CHECK_PATH;
 use crate::config::joining::ProxySettings;
 use crate::config::url::Url;
 use crate::metrics::ProxyMetrics;
+use crate::shell::memory::proxy::ProxyMemory;
 use crate::shell::net::headers::{CorsLayer, DateHeader};
 use crate::shell::net::input::Input;
 use crate::shell::net::stream::Stream;
@@ -24,7 +25,6 @@ use crate::shell::net::tls::files::TlsContext;
 use crate::shell::net::transfer::{limited, poll_receive, within};
 use crate::shell::net::{dial, http_client};
 use crate::shell::proxy::failover::{Failover, MemberCheck, MemberFault};
-use crate::shell::proxy::memory::ProxyMemory;
 use crate::shell::proxy::requests::RequestLimits;
 
 /// Minimum time between log messages about requests that can't be passed on.

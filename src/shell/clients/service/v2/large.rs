@@ -2,7 +2,7 @@
 //!
 //! 1. The response to a GET shows the store at one moment.
 //! 2. The number of responses to GETs is limited by [`LargeSlots`], the changes that the store keeps for one of them by
-//!    [`CHANGES_BYTES_MAX`], and their size by the limit for all responses (`member/quota.rs`). At the last limit, all
+//!    [`CHANGES_BYTES_MAX`], and their size by the limit for all responses (`memory/limits.rs`). At the last limit, all
 //!    but the oldest response fail. The oldest one fails if it lists a directory and alone exceeds that limit.
 
 use std::cell::{Cell, RefCell};
@@ -258,8 +258,8 @@ mod tests {
     use super::*;
     use crate::config::Ceilings;
     use crate::shell::clients::connection::table::{Connections, OpenConnection};
-    use crate::shell::host::memory::MemoryThresholds;
-    use crate::shell::member::quota::MemoryLimits;
+    use crate::shell::memory::limits::MemoryLimits;
+    use crate::shell::memory::thresholds::MemoryThresholds;
     use crate::shell::net::listen::Audience;
     use crate::shell::net::turns::ClientNetwork;
 

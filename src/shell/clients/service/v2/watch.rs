@@ -1,7 +1,7 @@
 //! Watches of the v2 API.
 //!
 //! 1. The store removes a watcher as soon as its call ends.
-//! 2. While too much memory is used for responses (`member/quota.rs`), watches that start with a large event are
+//! 2. While too much memory is used for responses (`memory/limits.rs`), watches that start with a large event are
 //!    rejected, and other large events wait in the mailboxes, which share one copy of each event.
 //! 3. A watch ends without an error when its client loses the permission, because the head of the response was sent
 //!    before. The client gets the error when it repeats the request.
@@ -24,7 +24,7 @@ use crate::shell::clients::call::replies::{Reply, is_large};
 use crate::shell::clients::call::results::FoundValues;
 use crate::shell::clients::call::results::OnDamage;
 use crate::shell::clients::call::state::{PathWatch, ReplyFormat, State};
-use crate::shell::net::budget::OUT_HIGH_BYTES;
+use crate::shell::memory::bodies::OUT_HIGH_BYTES;
 
 /// How long a large event waits before the limit for responses is checked again.
 const ROOM_CHECK_INTERVAL: Duration = Duration::from_millis(200);

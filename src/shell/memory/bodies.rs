@@ -14,7 +14,7 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Poll, Waker};
 
-use super::turns::ClientNetwork;
+use crate::shell::net::turns::ClientNetwork;
 
 /// Buffered responses are sent when they reach this size, even if more requests are available.
 pub const OUT_HIGH_BYTES: usize = 64 << 10;

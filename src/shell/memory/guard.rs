@@ -1,14 +1,14 @@
 //! Measures the memory of the process, and stops its growth before the kernel kills the process.
 //!
 //! Keys and short values can't move to disk, and the allocator needs more memory than their size. The measures depend on the
-//! [`MemoryThresholds`](crate::shell::host::memory::MemoryThresholds) that the process exceeds:
+//! [`MemoryThresholds`](crate::shell::memory::thresholds::MemoryThresholds) that the process exceeds:
 //!
 //! 1. *Full*: writes that add data wait, because a snapshot usually frees memory within seconds, and are rejected later. Each
 //!    member must apply all writes, so the other members are told to do the same. Deletions and snapshots must remain
 //!    possible, so the memory that they would need counts as used.
 //! 2. *Short*: large requests, large responses, searches and further client connections are rejected, and the log may grow
 //!    only a little during a snapshot.
-//! 3. *Evict*: the largest connections are closed (`net/eviction.rs`).
+//! 3. *Evict*: the largest connections are closed (`memory/eviction.rs`).
 //! 4. *Exhausted*: entries from the leader are dropped, and the leader sends them again later.
 //!
 //! The measurement includes the kernel's memory for sockets, which the kernel can't free either.
@@ -22,11 +22,11 @@ use glommio::timer::Timer;
 use ringd_storage::ids::MemberId;
 use ringd_storage::payload::FormatLevel;
 
-use super::driver::LocalMember;
 use crate::core::log_manager::{Admission, WriteRefusal};
 use crate::shell::host::memory::SocketBuffers;
 use crate::shell::host::readiness::Poller;
 use crate::shell::host::{clock, memory, raw};
+use crate::shell::member::driver::LocalMember;
 use crate::shell::net::socket::SOCKET_BYTES;
 
 /// The fastest growth of the process in bytes per second. The next measurement comes before a threshold can be reached.

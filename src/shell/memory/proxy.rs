@@ -1,8 +1,8 @@
 //! The memory limits of a proxy, which are those of a member without data.
 //!
-//! 1. Large requests share a limit, and so do responses that clients haven't read (`net/budget.rs`).
+//! 1. Large requests share a limit, and so do responses that clients haven't read (`memory/bodies.rs`).
 //! 2. While the memory of the process is short, these buffers may not grow, and further connections are rejected.
-//! 3. If the process continues to grow, the largest connections are closed (`net/eviction.rs`).
+//! 3. If the process continues to grow, the largest connections are closed (`memory/eviction.rs`).
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -12,11 +12,12 @@ use futures_lite::future::or;
 use glommio::timer::Timer;
 use slab::Slab;
 
-use crate::shell::boot::memory::MemoryBudget;
-use crate::shell::host::memory::{self, MemoryThresholds, SocketBuffers};
+use crate::shell::host::memory::{self, SocketBuffers};
 use crate::shell::host::notify::Notify;
-use crate::shell::net::budget::Bodies;
-use crate::shell::net::eviction;
+use crate::shell::memory::bodies::Bodies;
+use crate::shell::memory::budget::MemoryBudget;
+use crate::shell::memory::eviction;
+use crate::shell::memory::thresholds::MemoryThresholds;
 use crate::shell::net::socket::SOCKET_BYTES;
 
 /// Number of connections that are accepted even while memory is short.

@@ -4,7 +4,8 @@
 //! memory, unless the user has set them.
 
 use crate::config::{Ceilings, Config};
-use crate::shell::host::memory::{self, MemoryThresholds, VALUES_PART};
+use crate::shell::host::memory;
+use crate::shell::memory::thresholds::{MemoryThresholds, VALUES_PART};
 
 /// The assumed memory on systems without `/proc`, where it can't be determined.
 const UNKNOWN_BYTES: u64 = 8 << 30;

@@ -1,5 +1,5 @@
 //! Memory limits: the quota of the key space and its NOSPACE alarm, writes in progress, the log in memory, and
-//! responses that clients have not read yet. `net/budget.rs` limits request bodies.
+//! responses that clients have not read yet. `memory/bodies.rs` limits request bodies.
 //!
 //! 1. The quota is checked before a write is proposed, and only by the member that received the write. All members
 //!    apply each proposed write, so different quotas never lead to different states. The possible growth by writes in
@@ -26,9 +26,9 @@ use std::time::Instant;
 use crate::config::Ceilings;
 use crate::core::log_manager::{Admission, WriteRefusal};
 use crate::core::node::Node;
-use crate::shell::host::memory::MemoryThresholds;
 use crate::shell::host::notify::Notify;
-use crate::shell::net::budget::{Bodies, OUT_HIGH_BYTES};
+use crate::shell::memory::bodies::{Bodies, OUT_HIGH_BYTES};
+use crate::shell::memory::thresholds::MemoryThresholds;
 
 /// The alarm ends below this percentage of the quota. The difference prevents that alternating writes and deletions at
 /// the limit change the alarm with each request.
@@ -51,7 +51,7 @@ enum AlarmChange {
     Cleared,
 }
 
-/// The decisions of `memory_guard.rs`, which measures the memory of the process.
+/// The decisions of `guard.rs`, which measures the memory of the process.
 pub struct ProcessMemory {
     pub thresholds: MemoryThresholds,
     /// The decision about writes that enlarge the state.
