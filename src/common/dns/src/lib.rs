@@ -6,7 +6,7 @@
 
 mod urls;
 
-use std::hash::{BuildHasher as _, RandomState};
+use std::hash::BuildHasher as _;
 use std::io::{self, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, UdpSocket};
 use std::time::Duration;
@@ -128,7 +128,8 @@ impl NameServers {
             false,
         );
         // The random identifier and the random port of the socket protect against forged answers.
-        let id = RandomState::new().hash_one(name) as u16;
+        #[expect(clippy::disallowed_types, reason = "the ID of a query must be hard to guess")]
+        let id = std::hash::RandomState::new().hash_one(name) as u16;
         let mut packet = Packet::new_query(id);
         packet.set_flags(PacketFlag::RECURSION_DESIRED);
         packet.questions.push(question);
