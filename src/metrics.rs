@@ -289,7 +289,7 @@ impl Metrics {
     }
 
     /// Counts a write that was rejected before it was proposed.
-    pub fn write_refused(&self, over_quota: bool, overload: bool) {
+    pub fn write_rejected(&self, over_quota: bool, overload: bool) {
         add(&self.refused_quota, u64::from(over_quota));
         add(&self.refused_overload, u64::from(overload));
     }

@@ -55,18 +55,18 @@ pub fn main() -> ExitCode {
     }
     let spin_us_max = config.spin_before_park.as_micros().try_into().unwrap_or(u64::MAX);
     ring::spin::SPIN_US_MAX.store(spin_us_max, Ordering::Relaxed);
-    let (ring, refusal) = ring::choose(config.ring);
-    match refusal {
-        Some(refusal) if config.ring.is_some() => {
+    let (ring, rejection) = ring::choose(config.ring);
+    match rejection {
+        Some(rejection) if config.ring.is_some() => {
             tracing::error!(
-                "cannot set up io_uring ({refusal}). `--ringd-ring auto` and `--ringd-ring epoll` work without it. io_uring \
+                "cannot set up io_uring ({rejection}). `--ringd-ring auto` and `--ringd-ring epoll` work without it. io_uring \
                  needs Linux 5.6 or newer, sysctl kernel.io_uring_disabled=0, in a container a seccomp profile that allows \
                  io_uring_setup (`ringd --print-seccomp` prints one), and before Linux 5.12 `ulimit -l 8192`"
             );
             return ExitCode::FAILURE;
         }
-        Some(refusal) => tracing::info!(
-            "no io_uring here ({refusal}): threads sync the log instead, which is a few percent slower. \
+        Some(rejection) => tracing::info!(
+            "no io_uring here ({rejection}): threads sync the log instead, which is a few percent slower. \
              `ringd --print-seccomp` prints a container profile that allows io_uring"
         ),
         None => {}

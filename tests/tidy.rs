@@ -781,7 +781,7 @@ fn the_rules_name_files_of_layers() {
 #[test]
 fn violations_are_reported() {
     for (file, code, why) in [
-        ("src/core/node.rs", "use crate::wire::http_reply;", "core may not use ringd::wire::http_reply"),
+        ("src/core/node.rs", "use crate::wire::http_response;", "core may not use ringd::wire::http_response"),
         ("src/core/v2/tree.rs", "use super::super::super::api::keys;", "core may not use ringd::api::v2::keys"),
         ("src/core/lib.rs", "fn f() { super::shell::run() }", "core may not use ringd::shell::run"),
         ("src/api/v2/keys.rs", "use crate::{core::store, wire::x};", "api may not use ringd::wire::x"),

@@ -3,7 +3,7 @@
 //! A page of names has at most [`ENTRIES_MAX`] entries. The body contains the position at which the next page begins.
 //!
 //! 1. The nodes of the v2 API aren't sorted, so each page needs a visit to all nodes of the directory.
-//!    [`TreePage::go_on`] visits some of them at a time, in a frozen state of the store.
+//!    [`TreePage::write_part`] visits some of them at a time, in a frozen state of the store.
 //! 2. The keys of the v3 API are sorted, so a page ends after [`STEPS`] keys, even if it has few entries or none.
 
 use std::collections::BinaryHeap;
@@ -24,7 +24,7 @@ const ENTRIES_DEFAULT: usize = 200;
 const ENTRIES_MAX: usize = 1000;
 /// Maximum total length of the names in a page of the v2 API. Further names follow in the next page.
 const NAMES_BYTES_MAX: usize = if cfg!(test) { 20 } else { 1 << 20 };
-/// The cost of visiting a node in the budget of [`TreePage::go_on`], as in `listing.rs`.
+/// The cost of visiting a node in the budget of [`TreePage::write_part`], as in `listing.rs`.
 const NODE_COST_BYTES: usize = 64;
 /// Number of v3 keys that are read for a page, which takes less than a millisecond.
 const STEPS: usize = if cfg!(test) { 10 } else { 2000 };
@@ -235,7 +235,7 @@ impl TreePage {
 
     /// Visits further nodes, and appends the body after the last one. Returns whether the body is complete. `any` is
     /// any node of the frozen state. Each step costs `NODE_COST_BYTES` of `budget`.
-    pub fn go_on(&mut self, out: &mut Vec<u8>, any: &NodeRef<'_>, budget: usize) -> bool {
+    pub fn write_part(&mut self, out: &mut Vec<u8>, any: &NodeRef<'_>, budget: usize) -> bool {
         if !std::mem::replace(&mut self.is_begun, true) {
             self.open(any.other(self.dir));
         }
@@ -353,7 +353,7 @@ impl RawValue {
     }
 
     /// Appends a part of the value, and returns whether it was the last one.
-    pub fn go_on(&mut self, out: &mut Vec<u8>, any: &NodeRef<'_>, budget: usize) -> bool {
+    pub fn write_part(&mut self, out: &mut Vec<u8>, any: &NodeRef<'_>, budget: usize) -> bool {
         let node = any.other(self.node);
         if let Some(version) = node.version_in_file() {
             self.missing.push(MissingValue { at: out.len(), version, from: self.written, form: ValueForm::Bytes });
@@ -475,7 +475,7 @@ mod tests {
         list(query, |request| {
             let root = store.look(&request.path).expect("a directory");
             let (mut page, mut out) = (TreePage::new(request, root.id()), Vec::new());
-            while !page.go_on(&mut out, &root, 2 * NODE_COST_BYTES) {}
+            while !page.write_part(&mut out, &root, 2 * NODE_COST_BYTES) {}
             out
         })
     }

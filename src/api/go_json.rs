@@ -426,14 +426,14 @@ mod tests {
         #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
         #[test]
-        fn any_bytes_are_read_or_refused(bytes in proptest::collection::vec(any::<u8>(), 0..64)) {
+        fn any_bytes_are_read_or_rejected(bytes in proptest::collection::vec(any::<u8>(), 0..64)) {
             let _ = parse(&bytes).is_ok();
         }
 
         #[test]
         fn the_same_documents_are_valid_as_for_serde_json(text in "[\\[\\]{}\",:0-9a-e.nultrfs\\\\ -]{0,12}") {
             let theirs = serde_json::from_str::<serde_json::Value>(&text);
-            // serde_json also refuses numbers beyond an f64 and lone surrogates.
+            // serde_json also rejects numbers beyond an f64 and lone surrogates.
             let words = theirs.as_ref().err().map(ToString::to_string).unwrap_or_default();
             prop_assume!(!words.contains("number out of range") && !words.contains("surrogate"));
             prop_assert_eq!(parse(text.as_bytes()).is_ok(), theirs.is_ok(), "{}", text);

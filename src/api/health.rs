@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_equal_etcds() {
+    fn responses_equal_etcds() {
         let passed: [CheckResult; 2] = [("a", Ok(())), ("b", Ok(()))];
         assert_eq!(render(&passed, false), (200, b"ok\n".to_vec()));
         assert_eq!(render(&passed, true), (200, b"[+]a ok\n[+]b ok\nok\n".to_vec()));

@@ -47,7 +47,7 @@ impl Default for Latency {
 impl Latency {
     /// Records an acknowledged append.
     #[expect(clippy::cast_precision_loss, reason = "counts stay far below 2^53")]
-    pub fn succeed(&mut self, milliseconds: f64) {
+    pub fn record_success(&mut self, milliseconds: f64) {
         let total = self.average * self.success as f64 + milliseconds;
         self.squares += milliseconds * milliseconds;
         self.success += 1;
@@ -74,7 +74,7 @@ pub struct PeerMetrics {
     /// Connections from the other member that ended because of invalid data.
     pub received_failures: Cell<u64>,
     /// The moving average of the round trip times after each probe, in nanoseconds.
-    pub(super) round_trip: Histogram,
+    pub round_trip: Histogram,
     round_trip_average: Cell<Option<u64>>,
     pub latency: RefCell<Latency>,
 }
@@ -97,7 +97,7 @@ impl PeerMetrics {
 
     /// Records the round trip time of a probe, in nanoseconds. Like etcd, exports a moving average, because etcd's alert for
     /// slow communication would otherwise fire if one in a hundred probes is late.
-    pub fn probe_answered(&self, took: u64) {
+    pub fn record_probe(&self, took: u64) {
         let average = self.round_trip_average.get().map_or(took, |old| old - old / SMOOTHING + took / SMOOTHING);
         self.round_trip_average.set(Some(average));
         self.round_trip.observe(average);
@@ -119,10 +119,10 @@ mod tests {
             proto.get_sample_count() - fast.cumulative_count()
         };
 
-        (1..=100).for_each(|probe| peer.probe_answered(if probe % 10 == 0 { 300 * MS } else { MS }));
+        (1..=100).for_each(|probe| peer.record_probe(if probe % 10 == 0 { 300 * MS } else { MS }));
         assert_eq!(slow(), 0);
 
-        (0..100).for_each(|_| peer.probe_answered(300 * MS));
+        (0..100).for_each(|_| peer.record_probe(300 * MS));
         assert!(slow() > 90);
     }
 
@@ -130,7 +130,7 @@ mod tests {
     fn summarizes_latencies_like_etcd() {
         let mut latency = Latency::default();
         assert!(latency.minimum > 9e18);
-        [2.0, 4.0, 6.0].into_iter().for_each(|milliseconds| latency.succeed(milliseconds));
+        [2.0, 4.0, 6.0].into_iter().for_each(|milliseconds| latency.record_success(milliseconds));
         assert!((latency.average - 4.0).abs() < 1e-9 && (latency.deviation - (8.0_f64 / 3.0).sqrt()).abs() < 1e-9);
         assert_eq!((latency.current, latency.minimum, latency.maximum, latency.success), (6.0, 2.0, 6.0, 3));
     }

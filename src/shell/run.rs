@@ -40,7 +40,7 @@ use super::member::archive::Archive;
 use super::member::driver::{self, LocalMember};
 use super::member::log::Disk;
 use super::member::values::ValueFiles;
-use super::member::{compaction, differing, erasure, install, place, quorum, restore, snapshot, sync};
+use super::member::{compaction, differing, erasure, install, place, quorum, repair, snapshot, sync};
 use super::memory::budget::MemoryBudget;
 use super::memory::guard;
 use super::memory::limits::MemoryLimits;
@@ -306,10 +306,10 @@ fn spawn_member_tasks(member: &Rc<LocalMember>, identity: Identity, wal_dir: &Fs
     glommio::spawn_local(snapshot::run(Rc::clone(member), identity)).detach();
     glommio::spawn_local(snapshot::merge(Rc::clone(member))).detach();
     glommio::spawn_local(guard::run(Rc::clone(member))).detach();
-    glommio::spawn_local(restore::serve_node(Rc::clone(member))).detach();
+    glommio::spawn_local(repair::serve_node(Rc::clone(member))).detach();
     glommio::spawn_local(place::place(Rc::clone(member))).detach();
-    glommio::spawn_local(restore::serve_members(Rc::clone(member))).detach();
-    glommio::spawn_local(restore::check(Rc::clone(member))).detach();
+    glommio::spawn_local(repair::serve_members(Rc::clone(member))).detach();
+    glommio::spawn_local(repair::check(Rc::clone(member))).detach();
     glommio::spawn_local(differing::run(Rc::clone(member))).detach();
     glommio::spawn_local(erasure::run(Rc::clone(member))).detach();
     glommio::spawn_local(remove_tail_cut_note(Rc::clone(member), wal_dir.clone())).detach();
@@ -457,7 +457,7 @@ async fn stop_cleanly(streams: &PeerStreams, why: &str) {
     {
         tracing::warn!("the last commit index was not written ({error}); the next start replays some more entries");
     }
-    member.disk.kick();
+    member.disk.request_sync();
     while !member.disk.is_clean() {
         Timer::new(STOP_STEP).await;
     }

@@ -7,6 +7,9 @@ use rustls::pki_types::CertificateDer;
 use rustls::{CertificateError, Error, OtherError};
 use x509_parser::prelude::{CertificateRevocationList, FromDer as _, X509Certificate};
 
+#[doc(hidden)]
+pub use crate::compat::wire_certificate::*;
+
 /// Whether a certificate is valid for `host`, which is a name or an IP address.
 #[must_use]
 pub fn is_for(certificate: &CertificateDer<'_>, host: &str) -> bool {
@@ -16,21 +19,21 @@ pub fn is_for(certificate: &CertificateDer<'_>, host: &str) -> bool {
 /// The reason why a certificate with a valid signature was rejected, with etcd's text.
 #[derive(Debug, thiserror::Error)]
 #[error("{why}")]
-pub struct CertificateRefusal {
+pub struct CertificateRejection {
     why: String,
     /// The names and addresses of the certificate.
     pub hosts: Hosts,
 }
 
-impl CertificateRefusal {
+impl CertificateRejection {
     /// Creates the error for a certificate.
     #[must_use]
     pub fn of(certificate: &CertificateDer<'_>, why: String) -> Error {
-        let refusal = Self { why, hosts: Hosts::of(certificate) };
-        Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(refusal))))
+        let rejection = Self { why, hosts: Hosts::of(certificate) };
+        Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(rejection))))
     }
 
-    /// The reason in an error that [`CertificateRefusal::of`] has created.
+    /// The reason in an error that [`CertificateRejection::of`] has created.
     #[must_use]
     pub fn within(error: &Error) -> Option<&Self> {
         match error {

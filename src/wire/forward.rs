@@ -3,9 +3,12 @@
 //! Headers are handled like in the proxy of etcd 3.4. Headers that describe the length of the body are always written anew. The
 //! CORS headers of the proxy replace those of the member. etcd sends both, which browsers reject.
 
-use super::http_answer::{AnswerFraming, AnswerHead, parse_headers};
-use super::http_reply::StreamFraming;
 use super::http_request::{HEADERS_CAPACITY, RequestHead};
+use super::http_response::StreamFraming;
+use super::http_response_parser::{ParsedHead, ResponseFraming, parse_headers};
+
+#[doc(hidden)]
+pub use crate::compat::wire_forward::*;
 
 /// Headers that apply only to one connection. This is etcd's list, which has `Trailers` instead of HTTP's `Trailer`.
 const SINGLE_HOP: [&str; 8] = [
@@ -116,10 +119,10 @@ impl BodyForwarding {
 }
 
 /// Appends the head of a response to a client. `raw` is the response of the member, and `head` is its parsed head.
-pub fn append_answer(
+pub fn append_response(
     out: &mut Vec<u8>,
     raw: &[u8],
-    head: &AnswerHead,
+    head: &ParsedHead,
     client: &ForwardClient<'_>,
 ) -> Result<BodyForwarding, NotForwardable> {
     // `head` already has the framing. `true` parses `raw` as a response to HEAD, which may have both `Content-Length` and
@@ -131,7 +134,7 @@ pub fn append_answer(
 fn append_head(
     out: &mut Vec<u8>,
     response: &httparse::Response<'_, '_>,
-    head: &AnswerHead,
+    head: &ParsedHead,
     client: &ForwardClient<'_>,
 ) -> BodyForwarding {
     out.extend_from_slice(if client.http_minor == 0 { b"HTTP/1.0 " } else { b"HTTP/1.1 " });
@@ -149,13 +152,13 @@ fn append_head(
         }
     }
     let forwarding = match (head.framing, head.length) {
-        (AnswerFraming::Length(_), length) => {
+        (ResponseFraming::Length(_), length) => {
             if let Some(length) = length {
                 line(out, "Content-Length", itoa::Buffer::new().format(length).as_bytes());
             }
             BodyForwarding::Plain
         }
-        (AnswerFraming::Chunked | AnswerFraming::UntilClose, _) => {
+        (ResponseFraming::Chunked | ResponseFraming::UntilClose, _) => {
             BodyForwarding::Parts(StreamFraming::of(client.http_minor, client.keep_alive))
         }
     };
@@ -176,8 +179,8 @@ fn append_head(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::http_answer;
     use crate::wire::http_request::{Limits, ParsedHead, parse_head};
+    use crate::wire::http_response_parser;
 
     fn request(raw: &str, body_len: usize, client: Option<&str>) -> String {
         let Ok(ParsedHead::Head(head)) = parse_head(raw.as_bytes(), &Limits::default()) else { panic!("{raw}") };
@@ -203,10 +206,10 @@ mod tests {
         assert!(request("POST / HTTP/1.1\r\nHost: a\r\n\r\n", 0, None).contains("Content-Length: 0\r\n"));
     }
 
-    fn answer(raw: &str, client: &ForwardClient<'_>, to_head: bool) -> (String, BodyForwarding) {
-        let head = http_answer::parse_head(raw.as_bytes(), to_head).unwrap().unwrap();
+    fn response(raw: &str, client: &ForwardClient<'_>, to_head: bool) -> (String, BodyForwarding) {
+        let head = http_response_parser::parse_head(raw.as_bytes(), to_head).unwrap().unwrap();
         let mut out = Vec::new();
-        let forwarding = append_answer(&mut out, raw.as_bytes(), &head, client).unwrap();
+        let forwarding = append_response(&mut out, raw.as_bytes(), &head, client).unwrap();
         (String::from_utf8(out).unwrap(), forwarding)
     }
 
@@ -217,14 +220,14 @@ mod tests {
         let plain = "HTTP/1.1 201 Created\r\nAccess-Control-Allow-Origin: up\r\nKeep-Alive: x\r\nX-Etcd-Index: 4\r\n\
                      Connection: close\r\nContent-Length: 2\r\n\r\n";
         assert_eq!(
-            answer(plain, &modern, false),
+            response(plain, &modern, false),
             (
                 "HTTP/1.1 201 Created\r\nAccess-Control-Allow-Origin: *\r\nX-Etcd-Index: 4\r\nContent-Length: 2\r\n\r\n"
                     .to_owned(),
                 BodyForwarding::Plain
             )
         );
-        let (text, forwarding) = answer(plain, &old, true);
+        let (text, forwarding) = response(plain, &old, true);
         assert!(
             text.starts_with("HTTP/1.0 201 Created\r\nX-Etcd") && text.contains("Connection: keep-alive"),
             "{text}"
@@ -232,21 +235,21 @@ mod tests {
         assert!(!forwarding.must_close(&old));
         let two_lengths = "HTTP/1.1 200 OK\r\nContent-Length: 2\r\nTransfer-Encoding: chunked\r\n\r\n";
         assert_eq!(
-            answer(two_lengths, &modern, true),
+            response(two_lengths, &modern, true),
             ("HTTP/1.1 200 OK\r\nAccess-Control-Allow-Origin: *\r\n\r\n".to_owned(), BodyForwarding::Plain)
         );
         let stream = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n";
-        let (text, forwarding) = answer(stream, &modern, false);
+        let (text, forwarding) = response(stream, &modern, false);
         assert_eq!(
             text,
             format!("HTTP/1.1 200 OK\r\nAccess-Control-Allow-Origin: *\r\nTransfer-Encoding: chunked\r\n\r\n")
         );
         assert!(!forwarding.must_close(&modern));
-        let (text, forwarding) = answer(stream, &old, false);
+        let (text, forwarding) = response(stream, &old, false);
         assert_eq!(text, "HTTP/1.0 200 OK\r\n\r\n");
         assert!(forwarding.must_close(&old));
         let (text, forwarding) =
-            answer("HTTP/1.1 200 OK\r\n\r\n", &ForwardClient { keep_alive: false, ..modern }, false);
+            response("HTTP/1.1 200 OK\r\n\r\n", &ForwardClient { keep_alive: false, ..modern }, false);
         assert!(text.ends_with("Connection: close\r\nTransfer-Encoding: chunked\r\n\r\n"), "{text}");
         assert!(matches!(forwarding, BodyForwarding::Parts(_)));
     }

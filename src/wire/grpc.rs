@@ -19,6 +19,9 @@ use super::http2::hpack::{FieldWriter, Repeated};
 use super::trace_context::read_trace_id;
 use crate::api::v3::status::{Code, Status};
 
+#[doc(hidden)]
+pub use crate::compat::wire_grpc::*;
+
 /// Length of the prefix of each message, which contains the compression flag and the length of the message.
 pub const PREFIX_BYTES: usize = 5;
 const CONTENT_TYPE: &[u8] = b"application/grpc";
@@ -290,7 +293,7 @@ pub fn push_message(out: &mut Vec<u8>, encode: impl FnOnce(&mut Vec<u8>)) {
 }
 
 /// Sends a response with one message. Like the following functions, it returns false if the stream isn't open.
-pub fn answer<T: Default>(
+pub fn respond<T: Default>(
     connection: &mut Http2Connection<T>,
     stream: StreamId,
     call: &GrpcCall,
@@ -338,7 +341,7 @@ pub fn finish<T: Default>(
 }
 
 /// Ends a response with an error.
-pub fn refuse<T: Default>(
+pub fn reject<T: Default>(
     connection: &mut Http2Connection<T>,
     stream: StreamId,
     call: &GrpcCall,

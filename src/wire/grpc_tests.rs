@@ -8,7 +8,8 @@ use flate2::write::GzEncoder;
 use proptest::prelude::*;
 
 use super::grpc::{
-    GrpcCall, GrpcCallError, Inbox, PREFIX_BYTES, Received, answer, finish, prefix, push_message, refuse, send, unpack,
+    GrpcCall, GrpcCallError, Inbox, PREFIX_BYTES, Received, finish, prefix, push_message, reject, response, send,
+    unpack,
 };
 use super::http2::connection::{Http2Connection, Http2Event};
 use super::http2::frame::{FrameHead, HEAD_BYTES, PREFACE, StreamId, flag, kind, push, push_settings, setting};
@@ -96,8 +97,8 @@ fn reads_the_metadata_of_etcds_clients() {
         assert_eq!(GrpcCall::token(connection_with_request(fields).0.head()), token);
     }
     let words = "grpc: Decompressor is not installed for grpc-encoding \"deflate\"";
-    let refusal = GrpcCallError::Refused(Status::fixed(Code::Unimplemented, words));
-    assert_eq!(read(&[GRPC, ("grpc-encoding", "deflate")]), Err(refusal));
+    let rejection = GrpcCallError::Refused(Status::fixed(Code::Unimplemented, words));
+    assert_eq!(read(&[GRPC, ("grpc-encoding", "deflate")]), Err(rejection));
     assert!(read(&[GRPC, ("grpc-encoding", "gzip")]).unwrap().has_gzip);
     assert_eq!(read(&[GRPC, ("grpc-encoding", "identity")]), Ok(GrpcCall::default()));
 }
@@ -108,10 +109,10 @@ fn responses_have_a_head_a_message_and_trailers() {
         let (mut connection, stream) = connection_with_request(&[("content-type", content)]);
         let call = GrpcCall::read(connection.head()).unwrap();
         let mut out = Vec::new();
-        assert!(answer(&mut connection, stream, &call, &mut out, |out| out.extend_from_slice(b"abc")));
+        assert!(respond(&mut connection, stream, &call, &mut out, |out| out.extend_from_slice(b"abc")));
         let head = format!(":status=200 content-type={content} ");
         assert_eq!(lines(&out), [&head, "\\x00\\x00\\x00\\x00\\x03abc", "grpc-status=0 end"]);
-        assert!(!answer(&mut connection, stream, &call, &mut out, |_| panic!("the stream is closed")));
+        assert!(!respond(&mut connection, stream, &call, &mut out, |_| panic!("the stream is closed")));
     }
 }
 
@@ -120,14 +121,14 @@ fn errors_have_a_head_only_if_none_was_sent() {
     let status = Status::new(Code::InvalidArgument, "100% \u{fc}\n".to_owned());
     let (mut connection, stream) = connection_with_request(&[GRPC]);
     let mut out = Vec::new();
-    refuse(&mut connection, stream, &GrpcCall::default(), &mut out, &status);
+    reject(&mut connection, stream, &GrpcCall::default(), &mut out, &status);
     let end = "grpc-status=3 grpc-message=100%25 %C3%BC%0A end";
     assert_eq!(lines(&out), [format!(":status=200 content-type=application/grpc {end}")]);
 
     let (mut connection, stream) = connection_with_request(&[GRPC]);
     out.clear();
     send(&mut connection, stream, &GrpcCall::default(), &mut out, |_| {});
-    refuse(&mut connection, stream, &GrpcCall::default(), &mut out, &status);
+    reject(&mut connection, stream, &GrpcCall::default(), &mut out, &status);
     assert_eq!(lines(&out)[1..], ["\\x00\\x00\\x00\\x00\\x00", end]);
 
     let (mut connection, stream) = connection_with_request(&[GRPC]);
@@ -148,7 +149,7 @@ fn truncates_errors_to_the_clients_limit_for_header_fields() {
         push_settings(&mut settings, &[(setting::MAX_HEADER_LIST_SIZE, FIELDS_BYTES_MAX)]);
         connection.take(&settings, 0, &mut Vec::new()).unwrap();
         let mut out = Vec::new();
-        refuse(&mut connection, stream, &GrpcCall::default(), &mut out, &Status::new(Code::Unknown, message.clone()));
+        reject(&mut connection, stream, &GrpcCall::default(), &mut out, &Status::new(Code::Unknown, message.clone()));
         let payload = &out[HEAD_BYTES..][..FrameHead::read(&out).unwrap().length];
         let (mut bytes, mut received) = (0, Vec::new());
         let each = |_, name: &[u8], value: &[u8]| {

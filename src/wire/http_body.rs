@@ -277,14 +277,14 @@ pub enum ReaderAction<'a> {
     Request(HttpRequest<'a>),
     /// Read more bytes from the client.
     NeedMore {
-        /// Send [`super::http_reply::CONTINUE`] before reading. This is true only once per request.
+        /// Send [`super::http_response::CONTINUE`] before reading. This is true only once per request.
         send_continue: bool,
         /// Length of the complete request, if it is known.
         total: Option<usize>,
     },
     /// Call [`RequestReader::decode`] and then [`RequestReader::next`], both with the same buffer.
     Decode,
-    /// Send [`RequestError::reply`] and close the connection.
+    /// Send [`RequestError::response`] and close the connection.
     Refuse(RequestError),
 }
 

@@ -195,7 +195,7 @@ impl RequestError {
 
     /// The whole response. It is identical to Go's, except that the response with status 417 has no `Date`.
     #[must_use]
-    pub const fn reply(self) -> &'static [u8] {
+    pub const fn response(self) -> &'static [u8] {
         macro_rules! text_page {
             ($status:literal, $body:literal) => {
                 concat!(

@@ -7,10 +7,11 @@ use super::http_body::{
     BodyError, BodyLimit, CHUNK_LINE_BYTES_MAX, ChunkDecoder, ChunkProgress, ReaderAction, RequestReader,
     UNASKED_BYTES_MAX,
 };
-use super::http_reply::{
-    HttpDate, JSON, ReplyHead, TEXT, append_head, append_reply, append_reply_bytes, begin_stream, cors_block, http_date,
-};
 use super::http_request::{BodyKind, Limits, ParsedHead, RequestError, RequestHead, parse_head};
+use super::http_response::{
+    HttpDate, JSON, ResponseHead, TEXT, append_head, append_response, append_response_bytes, begin_stream, cors_block,
+    http_date,
+};
 
 const LIMITS: Limits = Limits { header_bytes_max: 1024, headers_max: 16, body_bytes_max: 4096 };
 
@@ -246,14 +247,14 @@ fn limits_are_exact() {
 
 #[test]
 fn error_responses_are_those_of_go() {
-    let reply = |error: RequestError| String::from_utf8(error.reply().to_vec()).unwrap();
+    let response = |error: RequestError| String::from_utf8(error.response().to_vec()).unwrap();
     assert_eq!(
-        reply(RequestError::MissingHost),
+        response(RequestError::MissingHost),
         "HTTP/1.1 400 Bad Request: missing required Host header\r\nContent-Type: text/plain; charset=utf-8\r\n\
          Connection: close\r\n\r\n400 Bad Request: missing required Host header"
     );
     assert_eq!(
-        reply(RequestError::UnsupportedTransferEncoding),
+        response(RequestError::UnsupportedTransferEncoding),
         "HTTP/1.1 501 Not Implemented\r\nContent-Type: text/plain; charset=utf-8\r\nConnection: close\r\n\r\n\
          Unsupported transfer encoding"
     );
@@ -267,8 +268,8 @@ fn error_responses_are_those_of_go() {
         RequestError::UnsupportedVersion,
         RequestError::Http2Preface,
     ] {
-        assert!(reply(error).starts_with(&format!("HTTP/1.1 {} ", error.status())), "{error:?}");
-        assert!(reply(error).contains("\r\nConnection: close\r\n"), "{error:?}");
+        assert!(response(error).starts_with(&format!("HTTP/1.1 {} ", error.status())), "{error:?}");
+        assert!(response(error).contains("\r\nConnection: close\r\n"), "{error:?}");
     }
 }
 
@@ -357,13 +358,13 @@ const DATE: &HttpDate = b"Sun, 06 Nov 1994 08:49:37 GMT";
 #[test]
 fn responses_are_those_of_etcd() {
     let cors = cors_block("*");
-    let head = ReplyHead {
+    let head = ResponseHead {
         cors: &cors,
         content_type: JSON,
         cluster_id: Some("534a021c215e0774"),
         etcd_index: Some(4),
         raft: Some((5, 2)),
-        ..ReplyHead::new(200, DATE)
+        ..ResponseHead::new(200, DATE)
     };
     let expected = |connection: &str, version: &str| {
         format!(
@@ -375,33 +376,33 @@ fn responses_are_those_of_etcd() {
             env!("CARGO_PKG_VERSION")
         )
     };
-    let render = |head: ReplyHead<'_>| {
+    let render = |head: ResponseHead<'_>| {
         let (mut rendered, mut copied) = (b"before".to_vec(), b"before".to_vec());
-        append_reply(&mut rendered, &head, |out| out.extend_from_slice(b"hello world"));
-        append_reply_bytes(&mut copied, &head, b"hello world");
+        append_response(&mut rendered, &head, |out| out.extend_from_slice(b"hello world"));
+        append_response_bytes(&mut copied, &head, b"hello world");
         assert_eq!(rendered, copied);
         String::from_utf8(rendered[6..].to_vec()).unwrap()
     };
     assert_eq!(render(head), expected("", "1.1"));
-    assert_eq!(render(ReplyHead { keep_alive: false, ..head }), expected("Connection: close\r\n", "1.1"));
-    assert_eq!(render(ReplyHead { http_minor: 0, ..head }), expected("Connection: keep-alive\r\n", "1.0"));
-    assert_eq!(render(ReplyHead { http_minor: 0, keep_alive: false, ..head }), expected("", "1.0"));
+    assert_eq!(render(ResponseHead { keep_alive: false, ..head }), expected("Connection: close\r\n", "1.1"));
+    assert_eq!(render(ResponseHead { http_minor: 0, ..head }), expected("Connection: keep-alive\r\n", "1.0"));
+    assert_eq!(render(ResponseHead { http_minor: 0, keep_alive: false, ..head }), expected("", "1.0"));
     let whole = expected("", "1.1");
-    assert_eq!(render(ReplyHead { head_only: true, ..head }), whole[..whole.len() - "hello world".len()]);
+    assert_eq!(render(ResponseHead { head_only: true, ..head }), whole[..whole.len() - "hello world".len()]);
 }
 
 #[test]
 fn error_pages_are_those_of_go() {
     let mut out = Vec::new();
-    let head = ReplyHead {
+    let head = ResponseHead {
         allow: Some("GET"),
         content_type: TEXT,
         location: Some(b"/x"),
         nosniff: true,
         reason: Some("a reason"),
-        ..ReplyHead::new(405, DATE)
+        ..ResponseHead::new(405, DATE)
     };
-    append_reply(&mut out, &head, |out| out.extend_from_slice(b"Method Not Allowed\n"));
+    append_response(&mut out, &head, |out| out.extend_from_slice(b"Method Not Allowed\n"));
     let server = concat!("Server: ringd/", env!("CARGO_PKG_VERSION"), "\r\n");
     assert_eq!(
         String::from_utf8(out).unwrap(),
@@ -412,17 +413,17 @@ fn error_pages_are_those_of_go() {
         )
     );
     let mut out = Vec::new();
-    append_reply(&mut out, &ReplyHead::new(204, DATE), |out| out.extend_from_slice(b"never"));
+    append_response(&mut out, &ResponseHead::new(204, DATE), |out| out.extend_from_slice(b"never"));
     assert!(out.ends_with(b"Date: Sun, 06 Nov 1994 08:49:37 GMT\r\n\r\n"));
     let mut out = Vec::new();
-    append_reply(&mut out, &ReplyHead::new(299, DATE), |_| ());
+    append_response(&mut out, &ResponseHead::new(299, DATE), |_| ());
     assert!(out.starts_with(b"HTTP/1.1 299 status code 299\r\n"));
 }
 
 #[test]
 fn streams_are_chunked_or_end_with_the_connection() {
     let mut out = Vec::new();
-    let stream = begin_stream(&mut out, &ReplyHead::new(200, DATE));
+    let stream = begin_stream(&mut out, &ResponseHead::new(200, DATE));
     assert!(out.ends_with(b"GMT\r\nX-Accel-Buffering: no\r\nTransfer-Encoding: chunked\r\n\r\n"));
     assert!(!stream.must_close());
     out.clear();
@@ -441,7 +442,8 @@ fn streams_are_chunked_or_end_with_the_connection() {
     );
 
     let mut out = Vec::new();
-    let stream = begin_stream(&mut out, &ReplyHead { http_minor: 0, keep_alive: true, ..ReplyHead::new(200, DATE) });
+    let stream =
+        begin_stream(&mut out, &ResponseHead { http_minor: 0, keep_alive: true, ..ResponseHead::new(200, DATE) });
     assert!(out.ends_with(b"GMT\r\nX-Accel-Buffering: no\r\n\r\n"));
     assert!(stream.must_close());
     stream.append(&mut out, |out| out.extend_from_slice(b"event"));
@@ -449,7 +451,7 @@ fn streams_are_chunked_or_end_with_the_connection() {
     assert!(out.ends_with(b"no\r\n\r\nevent"));
 
     let mut out = Vec::new();
-    let stream = begin_stream(&mut out, &ReplyHead { keep_alive: false, ..ReplyHead::new(200, DATE) });
+    let stream = begin_stream(&mut out, &ResponseHead { keep_alive: false, ..ResponseHead::new(200, DATE) });
     assert!(out.ends_with(b"no\r\nConnection: close\r\nTransfer-Encoding: chunked\r\n\r\n"));
     assert!(stream.must_close());
 }
@@ -474,9 +476,9 @@ fn formats_dates() {
 proptest! {
     #[test]
     fn responses_have_the_length_of_the_body(len in 0..20_000_usize, minor in 0..2_u8) {
-        let head = ReplyHead { http_minor: minor, ..ReplyHead::new(200, DATE) };
+        let head = ResponseHead { http_minor: minor, ..ResponseHead::new(200, DATE) };
         let mut out = Vec::new();
-        append_reply(&mut out, &head, |out| out.extend(std::iter::repeat_n(b'b', len)));
+        append_response(&mut out, &head, |out| out.extend(std::iter::repeat_n(b'b', len)));
         let mut parts = Vec::new();
         append_head(&mut parts, &head, Some(len));
         prop_assert!(out.starts_with(&parts) && out.len() == parts.len() + len);

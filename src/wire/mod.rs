@@ -6,16 +6,19 @@ pub mod forward;
 pub mod grpc;
 pub mod grpc_call;
 pub mod http2;
-pub mod http_answer;
 pub mod http_body;
-pub mod http_reply;
 pub mod http_request;
+pub mod http_response;
+pub mod http_response_parser;
 pub mod peer_frame;
 pub mod peer_handshake;
 pub mod peer_proof;
 pub mod tls;
 pub mod trace_context;
 pub mod websocket;
+
+#[doc(hidden)]
+pub use crate::compat::wire::*;
 
 #[cfg(test)]
 mod grpc_tests;

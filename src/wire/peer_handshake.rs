@@ -4,10 +4,13 @@
 use ringd_storage::ids::{ClusterId, MemberId, RaftIndex, Term};
 use ringd_storage::payload::FormatLevel;
 
-use super::http_answer::{AnswerError, parse_headers};
+use super::http_response_parser::{ResponseError, parse_headers};
 use super::peer_frame::PROTOCOL_VERSION;
 use super::peer_proof::Nonce;
 use crate::core::event::Standing;
+
+#[doc(hidden)]
+pub use crate::compat::wire_peer_handshake::*;
 
 /// The path of connections for raft messages.
 pub const STREAM_PATH: &str = "/raft/stream";
@@ -243,7 +246,7 @@ pub fn render_verdict(
 
 /// The head of a response from another member. Fields are `None` if the response doesn't contain them.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct HandshakeAnswer {
+pub struct HandshakeResponse {
     pub status: u16,
     pub cluster: Option<ClusterId>,
     pub member: Option<MemberId>,
@@ -256,10 +259,10 @@ pub struct HandshakeAnswer {
 }
 
 /// Parses the head of a response. Returns `None` if it isn't complete.
-pub fn parse_answer(bytes: &[u8]) -> Result<Option<HandshakeAnswer>, AnswerError> {
+pub fn parse_response(bytes: &[u8]) -> Result<Option<HandshakeResponse>, ResponseError> {
     parse_headers(bytes, false, |head, response| {
         let value = |name| find(response.headers, name);
-        HandshakeAnswer {
+        HandshakeResponse {
             status: head.status,
             cluster: value(CLUSTER).and_then(hex).map(ClusterId::new),
             member: value(FROM).and_then(hex).map(MemberId::new),
@@ -274,13 +277,13 @@ pub fn parse_answer(bytes: &[u8]) -> Result<Option<HandshakeAnswer>, AnswerError
 
 /// The result of the handshake `sent`. Returns `None` for an unexpected response.
 #[must_use]
-pub fn verdict(answer: &HandshakeAnswer, sent: &Handshake) -> Option<HandshakeVerdict> {
-    match answer.status {
+pub fn verdict(response: &HandshakeResponse, sent: &Handshake) -> Option<HandshakeVerdict> {
+    match response.status {
         101 => Some(HandshakeVerdict::Accepted),
         401 => Some(HandshakeVerdict::OtherSecret),
         403 => Some(HandshakeVerdict::Unknown),
         410 => Some(HandshakeVerdict::Removed),
-        412 => match (answer.cluster, answer.member, answer.protocol) {
+        412 => match (response.cluster, response.member, response.protocol) {
             (Some(cluster), ..) if cluster != sent.cluster => Some(HandshakeVerdict::ForeignCluster(cluster)),
             (_, Some(member), _) if member != sent.to => Some(HandshakeVerdict::OtherMember(member)),
             (_, _, Some(protocol)) if protocol != sent.protocol => Some(HandshakeVerdict::OtherProtocol(protocol)),
@@ -294,7 +297,7 @@ pub fn verdict(answer: &HandshakeAnswer, sent: &Handshake) -> Option<HandshakeVe
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::http_answer::parse_head;
+    use crate::wire::http_response_parser::parse_head;
 
     fn handshake(purpose: StreamPurpose) -> Handshake {
         Handshake {
@@ -372,14 +375,14 @@ mod tests {
             let mut bytes = Vec::new();
             let nonce = Some(Nonce([9; 16])).filter(|_| verdict_sent == HandshakeVerdict::Accepted);
             render_verdict(&mut bytes, &verdict_sent, (cluster, member), &standing_sent(), nonce);
-            let answer = parse_answer(&bytes).unwrap().unwrap();
-            assert_eq!(answer.nonce, nonce);
-            assert_eq!(verdict(&answer, &sent), Some(verdict_sent));
-            assert_eq!(answer.standing, Some(standing_sent()));
+            let response = parse_response(&bytes).unwrap().unwrap();
+            assert_eq!(response.nonce, nonce);
+            assert_eq!(verdict(&response, &sent), Some(verdict_sent));
+            assert_eq!(response.standing, Some(standing_sent()));
             let length = parse_head(&bytes, false).unwrap().unwrap().length.unwrap_or(0);
-            assert_eq!((bytes.len() - answer.head_bytes) as u64, length);
-            assert_eq!(parse_answer(&bytes[..answer.head_bytes - 1]), Ok(None));
+            assert_eq!((bytes.len() - response.head_bytes) as u64, length);
+            assert_eq!(parse_response(&bytes[..response.head_bytes - 1]), Ok(None));
         }
-        assert_eq!(parse_answer(b"SSH-2.0-x\r\n\r\n"), Err(AnswerError::Malformed));
+        assert_eq!(parse_response(b"SSH-2.0-x\r\n\r\n"), Err(ResponseError::Malformed));
     }
 }

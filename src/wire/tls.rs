@@ -13,7 +13,7 @@ use rustls::{
     ServerConfig, ServerConnection,
 };
 
-use super::certificate::CertificateRefusal;
+use super::certificate::CertificateRejection;
 
 /// Received bytes aren't decrypted while this much plaintext is waiting. rustls returns an error if it gets more bytes while
 /// 16 KiB are waiting.
@@ -181,8 +181,8 @@ pub fn words(error: &Error, serves: bool) -> String {
             | PeerIncompatible::SupportedVersionsExtensionRequired
             | PeerIncompatible::SignatureAlgorithmsExtensionRequired,
         ) => "tls: client offered only unsupported versions".to_owned(),
-        Error::InvalidCertificate(reason) => match CertificateRefusal::within(error) {
-            Some(refusal) => refusal.to_string(),
+        Error::InvalidCertificate(reason) => match CertificateRejection::within(error) {
+            Some(rejection) => rejection.to_string(),
             None => ringd_trust::words(reason, serves),
         },
         other => format!("tls: {other}"),

@@ -14,7 +14,7 @@ use ringd::core::message::{MessageType, PeerMessage};
 use ringd::wire::peer_frame::{
     FRAME_HEADER_BYTES, Outbox, PROTOCOL_VERSION, PeerFrame, append_chunk, append_proof, next_frame,
 };
-use ringd::wire::peer_handshake::{Handshake, HandshakeAnswer, StreamPurpose, parse_answer, render_request};
+use ringd::wire::peer_handshake::{Handshake, HandshakeResponse, StreamPurpose, parse_response, render_request};
 use ringd::wire::peer_proof::Nonce;
 use ringd_storage::ids::{ClusterId, MemberId, RaftIndex, Term};
 use ringd_storage::mix::splitmix;
@@ -73,7 +73,7 @@ impl Target {
         to: usize,
         handshake: &Handshake,
         frames: &[u8],
-    ) -> Option<(TcpStream, HandshakeAnswer, BytesMut)> {
+    ) -> Option<(TcpStream, HandshakeResponse, BytesMut)> {
         let mut stream = TcpStream::connect(&self.hosts[to]).ok()?;
         stream.set_read_timeout(Some(PATIENCE)).ok()?;
         let mut bytes = Vec::new();
@@ -84,7 +84,7 @@ impl Target {
         loop {
             let read = stream.read(&mut buffer).ok().filter(|read| *read > 0)?;
             received.extend_from_slice(&buffer[..read]);
-            if let Some(answer) = parse_answer(&received).expect("an HTTP response") {
+            if let Some(answer) = parse_response(&received).expect("an HTTP response") {
                 let rest = received.split_off(answer.head_bytes);
                 return Some((stream, answer, rest));
             }

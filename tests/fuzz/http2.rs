@@ -238,7 +238,7 @@ fn parse_as_all(message: &[u8]) {
         assert!(!request.range.range.key.is_empty());
     }
     let _ = (kv::put(message), kv::delete_range(message), kv::compact(message));
-    let _ = (watch::wish(message), lease::keep_alive(message), lease::time_to_live(message));
+    let _ = (watch::parse_request(message), lease::keep_alive(message), lease::time_to_live(message));
 }
 
 #[test]

@@ -4,7 +4,7 @@
 use bytes::BytesMut;
 use proptest::prelude::*;
 use ringd::wire::peer_frame::{FRAME_HEADER_BYTES, FrameError, Outbox, PeerFrame, append_chunk, next_frame};
-use ringd::wire::peer_handshake::{StreamPurpose, parse_answer, parse_request, render_request};
+use ringd::wire::peer_handshake::{StreamPurpose, parse_request, parse_response, render_request};
 
 use crate::run;
 
@@ -87,7 +87,7 @@ fn handshakes_can_be_encoded_again() {
     const WORDS: &[&[u8]] =
         &[b"\r\n", b": ", b" ", b",", b"0", b"f", b"\xff", b"X-Raft-To: 1\r\n", b"HTTP/1.1 101 x\r\n"];
     run("handshake", WORDS, |input, _| {
-        if let Ok(Some(answer)) = parse_answer(input) {
+        if let Ok(Some(answer)) = parse_response(input) {
             assert!(answer.head_bytes <= input.len());
         }
         if let Some(handshake) = parse_request(input) {

@@ -204,8 +204,8 @@ fn read_permissions(value: &JsonValue) -> Result<RolePermissions, WrongType> {
 }
 
 #[must_use]
-pub const fn refusal_status(refusal: &V2AuthRefusal) -> u16 {
-    match refusal {
+pub const fn rejection_status(rejection: &V2AuthRefusal) -> u16 {
+    match rejection {
         V2AuthRefusal::AlreadyEnabled
         | V2AuthRefusal::AlreadyDisabled
         | V2AuthRefusal::NoRootUser
@@ -401,7 +401,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_look_like_etcds() {
+    fn responses_look_like_etcds() {
         let text = |render: &dyn Fn(&mut Vec<u8>)| {
             let mut out = Vec::new();
             render(&mut out);
@@ -417,8 +417,11 @@ mod tests {
         );
         assert_eq!(text(&|out| render_users(out, &auth)), "{\"users\":[{\"user\":\"al\"}]}\n");
         let mut out = Vec::new();
-        let refusal = render_user(&mut out, &auth, "al").unwrap_err();
-        assert_eq!((refusal_status(&refusal), refusal.to_string().as_str()), (404, "auth: Role none does not exist."));
+        let rejection = render_user(&mut out, &auth, "al").unwrap_err();
+        assert_eq!(
+            (rejection_status(&rejection), rejection.to_string().as_str()),
+            (404, "auth: Role none does not exist.")
+        );
         assert!(out.is_empty());
         let root = "{\"role\":\"root\",\"permissions\":{\"kv\":{\"read\":[\"/*\"],\"write\":[\"/*\"]}}}";
         assert_eq!(text(&|out| render_roles(out, &auth)), format!("{{\"roles\":[{root}]}}\n"));

@@ -119,7 +119,7 @@ impl DiscoveryClient {
 
     /// Discovery for a proxy. It doesn't register, and waits until the cluster has all its members.
     #[must_use]
-    pub fn look(path: &str) -> Self {
+    pub fn for_proxy(path: &str) -> Self {
         Self::new(path, None)
     }
 
@@ -161,11 +161,11 @@ impl DiscoveryClient {
             // The service stopped during the watch.
             return Ok(self.retry());
         }
-        let answer: Value = serde_json::from_slice(body).map_err(|_| DiscoveryError::BadEndpoint)?;
-        if let Some(code) = answer.get("errorCode").and_then(Value::as_u64) {
-            return self.handle_error(code, &answer);
+        let json: Value = serde_json::from_slice(body).map_err(|_| DiscoveryError::BadEndpoint)?;
+        if let Some(code) = json.get("errorCode").and_then(Value::as_u64) {
+            return self.handle_error(code, &json);
         }
-        let node = answer.get("node").filter(|_| (200..300).contains(&status)).ok_or(DiscoveryError::BadEndpoint)?;
+        let node = json.get("node").filter(|_| (200..300).contains(&status)).ok_or(DiscoveryError::BadEndpoint)?;
         self.retries = 0;
         match self.stage {
             DiscoveryStage::Size => {
@@ -184,7 +184,7 @@ impl DiscoveryClient {
         }
     }
 
-    fn handle_error(&mut self, code: u64, answer: &Value) -> Result<DiscoveryStep, DiscoveryError> {
+    fn handle_error(&mut self, code: u64, response: &Value) -> Result<DiscoveryStep, DiscoveryError> {
         match self.stage {
             DiscoveryStage::Registering if code == ErrorCode::NodeExists as u64 && !self.may_be_registered => {
                 Err(DiscoveryError::DuplicateId)
@@ -193,8 +193,8 @@ impl DiscoveryClient {
             DiscoveryStage::Registering if code == ErrorCode::NodeExists as u64 => Ok(self.list()),
             DiscoveryStage::Waiting if code == ErrorCode::EventIndexCleared as u64 => Ok(self.list()),
             _ => {
-                let text = |name| answer.get(name).and_then(Value::as_str).unwrap_or_default();
-                let index = answer.get("index").and_then(Value::as_u64).unwrap_or_default();
+                let text = |name| response.get(name).and_then(Value::as_str).unwrap_or_default();
+                let index = response.get("index").and_then(Value::as_u64).unwrap_or_default();
                 Err(DiscoveryError::Refused(format!("{code}: {} ({}) [{index}]", text("message"), text("cause"))))
             }
         }
@@ -320,7 +320,7 @@ mod tests {
         format!(r#"{{"action":"get","node":{{"key":"/t/_config/size","value":"{size}"}}}}"#)
     }
 
-    fn answer(body: &str) -> DiscoveryResponse<'_> {
+    fn response(body: &str) -> DiscoveryResponse<'_> {
         DiscoveryResponse::Answer { status: 200, etcd_index: Some(9), body: body.as_bytes() }
     }
 
@@ -335,13 +335,13 @@ mod tests {
     fn a_member_registers_and_waits_until_the_cluster_is_complete() {
         let mut discovery = DiscoveryClient::join("/v2/keys/t", ID, OWN);
         assert_eq!(discovery.begin().target, "/v2/keys/t/_config/size?quorum=true");
-        assert_eq!(target(discovery.step(answer(&size("2")))), "/v2/keys/t?quorum=true");
-        let Ok(DiscoveryStep::Send(put)) = discovery.step(answer(&list(&[]))) else { panic!() };
+        assert_eq!(target(discovery.step(response(&size("2")))), "/v2/keys/t?quorum=true");
+        let Ok(DiscoveryStep::Send(put)) = discovery.step(response(&list(&[]))) else { panic!() };
         assert_eq!((put.method, put.target), ("PUT", format!("/v2/keys/t/{ID}?prevExist=false")));
         assert_eq!(put.form.as_deref(), Some("value=a%3Dhttp%3A%2F%2Fh%3A1%2Ca%3Dhttp%3A%2F%2Fh%3A2"));
         let created = format!(r#"{{"action":"create","node":{}}}"#, node(ID, OWN, 5));
-        assert_eq!(target(discovery.step(answer(&created))), "/v2/keys/t?quorum=true");
-        let Ok(DiscoveryStep::Send(watch)) = discovery.step(answer(&list(&[node(ID, OWN, 5)]))) else { panic!() };
+        assert_eq!(target(discovery.step(response(&created))), "/v2/keys/t?quorum=true");
+        let Ok(DiscoveryStep::Send(watch)) = discovery.step(response(&list(&[node(ID, OWN, 5)]))) else { panic!() };
         assert_eq!(watch.target, "/v2/keys/t?wait=true&recursive=true&waitIndex=10");
         assert!(watch.waits);
         assert_eq!(
@@ -349,54 +349,54 @@ mod tests {
             [format!("found self {ID} in the cluster"), "found 1 peer(s), waiting for 1 more".to_owned()]
         );
         let event = format!(r#"{{"action":"create","node":{}}}"#, node("8", "b=http://h:3", 7));
-        assert_eq!(target(discovery.step(answer(&event))), "/v2/keys/t?quorum=true");
+        assert_eq!(target(discovery.step(response(&event))), "/v2/keys/t?quorum=true");
         // The third member registered too late, although it is the first one in the list.
         let all = list(&[node("9", "c=http://h:4", 8), node("8", "b=http://h:3", 7), node(ID, OWN, 5)]);
-        let found = discovery.step(answer(&all));
+        let found = discovery.step(response(&all));
         assert_eq!(found, Ok(DiscoveryStep::Found(vec![OWN.to_owned(), "b=http://h:3".to_owned()])));
         assert_eq!(discovery.take_notes(), ["found peer 8 in the cluster", "found 2 needed peer(s)"]);
     }
 
     #[test]
-    fn a_member_is_refused_by_a_full_cluster_and_a_proxy_reads_it() {
+    fn a_member_is_rejected_by_a_full_cluster_and_a_proxy_reads_it() {
         let full = list(&[node("8", "b=http://h:3", 7), node("9", "c=http://h:4", 8)]);
         let mut late = DiscoveryClient::join("/t", ID, OWN);
-        target(late.step(answer(&size("2"))));
-        assert_eq!(late.step(answer(&full)), Err(DiscoveryError::Full));
-        let mut proxy = DiscoveryClient::look("/t");
-        target(proxy.step(answer(&size("1"))));
-        assert_eq!(proxy.step(answer(&full)), Ok(DiscoveryStep::Found(vec!["b=http://h:3".to_owned()])));
+        target(late.step(response(&size("2"))));
+        assert_eq!(late.step(response(&full)), Err(DiscoveryError::Full));
+        let mut proxy = DiscoveryClient::for_proxy("/t");
+        target(proxy.step(response(&size("1"))));
+        assert_eq!(proxy.step(response(&full)), Ok(DiscoveryStep::Found(vec!["b=http://h:3".to_owned()])));
         // Two other members registered between this member's check and its registration.
         let mut beaten = DiscoveryClient::join("/t", ID, OWN);
-        target(beaten.step(answer(&size("2"))));
-        target(beaten.step(answer(&list(&[]))));
-        target(beaten.step(answer(&format!(r#"{{"node":{}}}"#, node(ID, OWN, 12)))));
+        target(beaten.step(response(&size("2"))));
+        target(beaten.step(response(&list(&[]))));
+        target(beaten.step(response(&format!(r#"{{"node":{}}}"#, node(ID, OWN, 12)))));
         let all = list(&[node("8", "b=http://h:3", 7), node("9", "c=http://h:4", 8), node(ID, OWN, 12)]);
-        assert_eq!(beaten.step(answer(&all)), Err(DiscoveryError::Full));
+        assert_eq!(beaten.step(response(&all)), Err(DiscoveryError::Full));
     }
 
     #[test]
     fn a_second_registration_fails_unless_the_first_response_was_lost() {
         let own_there = list(&[node(ID, OWN, 5)]);
         let mut again = DiscoveryClient::join("/t", ID, OWN);
-        target(again.step(answer(&size("3"))));
-        assert_eq!(again.step(answer(&own_there)), Err(DiscoveryError::DuplicateId));
+        target(again.step(response(&size("3"))));
+        assert_eq!(again.step(response(&own_there)), Err(DiscoveryError::DuplicateId));
         let exists = r#"{"errorCode":105,"message":"Key already exists","cause":"/t/7","index":3}"#;
         let mut raced = DiscoveryClient::join("/t", ID, OWN);
-        target(raced.step(answer(&size("3"))));
-        target(raced.step(answer(&list(&[]))));
-        assert_eq!(raced.step(answer(exists)), Err(DiscoveryError::DuplicateId));
+        target(raced.step(response(&size("3"))));
+        target(raced.step(response(&list(&[]))));
+        assert_eq!(raced.step(response(exists)), Err(DiscoveryError::DuplicateId));
         let mut lost = DiscoveryClient::join("/t", ID, OWN);
-        target(lost.step(answer(&size("1"))));
-        target(lost.step(answer(&list(&[]))));
+        target(lost.step(response(&size("1"))));
+        target(lost.step(response(&list(&[]))));
         assert!(matches!(lost.step(DiscoveryResponse::Failed), Ok(DiscoveryStep::SendAfter(..))));
-        target(lost.step(answer(&size("1"))));
-        assert_eq!(lost.step(answer(&own_there)), Ok(DiscoveryStep::Found(vec![OWN.to_owned()])));
+        target(lost.step(response(&size("1"))));
+        assert_eq!(lost.step(response(&own_there)), Ok(DiscoveryStep::Found(vec![OWN.to_owned()])));
     }
 
     #[test]
     fn errors_are_final_and_lost_responses_are_retried() {
-        let first = |body: &str| DiscoveryClient::join("/t", ID, OWN).step(answer(body)).unwrap_err().to_string();
+        let first = |body: &str| DiscoveryClient::join("/t", ID, OWN).step(response(body)).unwrap_err().to_string();
         let missing = r#"{"errorCode":100,"message":"Key not found","cause":"/nosuch","index":4}"#;
         assert_eq!(first(missing), "100: Key not found (/nosuch) [4]");
         for bad in ["x", "0", "-1", "", "1.5", "99999999999999999999999"] {
@@ -405,7 +405,7 @@ mod tests {
         for bad in ["", "<html>", "[]", "{}", "{\"node\":{}"] {
             assert_eq!(first(bad), "discovery: bad discovery endpoint", "{bad}");
         }
-        let mut silent = DiscoveryClient::look("/t");
+        let mut silent = DiscoveryClient::for_proxy("/t");
         let mut waits = Vec::new();
         for outcome in
             [DiscoveryResponse::Failed, DiscoveryResponse::Answer { status: 503, etcd_index: None, body: b"" }]
@@ -420,13 +420,13 @@ mod tests {
 
     #[test]
     fn the_list_is_read_again_after_a_watch_that_ends_or_is_too_old() {
-        let mut waiting = DiscoveryClient::look("/t");
-        target(waiting.step(answer(&size("1"))));
-        assert!(target(waiting.step(answer(&list(&[])))).contains("waitIndex=10"));
+        let mut waiting = DiscoveryClient::for_proxy("/t");
+        target(waiting.step(response(&size("1"))));
+        assert!(target(waiting.step(response(&list(&[])))).contains("waitIndex=10"));
         let cleared = r#"{"errorCode":401,"message":"The event in requested index is outdated and cleared","cause":"","index":9}"#;
-        assert_eq!(target(waiting.step(answer(cleared))), "/t?quorum=true");
-        target(waiting.step(answer(&list(&[]))));
-        let Ok(DiscoveryStep::SendAfter(_, what, _)) = waiting.step(answer("\n")) else { panic!() };
+        assert_eq!(target(waiting.step(response(cleared))), "/t?quorum=true");
+        target(waiting.step(response(&list(&[]))));
+        let Ok(DiscoveryStep::SendAfter(_, what, _)) = waiting.step(response("\n")) else { panic!() };
         assert_eq!(what, "waiting for other nodes");
     }
 
@@ -440,7 +440,7 @@ mod tests {
                 (0..others).filter(|index| *index != own).map(|index| node(&index.to_string(), &value(index), index as u64 + 3)).collect();
             let before = nodes.len();
             let mut discovery = DiscoveryClient::join("/t", &own.to_string(), &value(own));
-            let mut next = discovery.step(answer(&size(&size_wanted.to_string())));
+            let mut next = discovery.step(response(&size(&size_wanted.to_string())));
             let mut rounds = 0;
             let result = loop {
                 rounds += 1;
@@ -459,7 +459,7 @@ mod tests {
                     Ok(DiscoveryStep::Send(_)) => list(&nodes),
                     other => break other,
                 };
-                next = discovery.step(answer(&body));
+                next = discovery.step(response(&body));
             };
             match result {
                 Ok(DiscoveryStep::Found(members)) => {

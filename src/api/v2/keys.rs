@@ -327,7 +327,7 @@ mod tests {
     const FORM: Option<&[u8]> = Some(b"application/x-www-form-urlencoded");
     const NOW: UnixNanos = UnixNanos::new(1_700_000_000_000_000_000);
 
-    fn refusal(method: Method, query: &str, body: &str) -> String {
+    fn rejection(method: Method, query: &str, body: &str) -> String {
         let mut decoded = Vec::new();
         let error = parse(method, b"/k", query.as_bytes(), FORM, body.as_bytes(), NOW, &mut decoded).unwrap_err();
         assert_eq!((error.status(), error.index), (400, EtcdIndex::ZERO));
@@ -366,15 +366,15 @@ mod tests {
         ];
         let mut query = String::new();
         for (bad, words) in expected.iter().rev() {
-            assert_eq!(refusal(Method::Get, bad, ""), *words);
+            assert_eq!(rejection(Method::Get, bad, ""), *words);
             query = format!("{bad}&{query}");
-            assert_eq!(refusal(Method::Get, &query, ""), *words);
+            assert_eq!(rejection(Method::Get, &query, ""), *words);
         }
-        assert_eq!(refusal(Method::Put, "wait=1&prevValue=", ""), "209 \"wait\" can only be used with GET requests");
-        assert_eq!(refusal(Method::Put, "refresh=true&value=x", ""), "211 A value was provided on a refresh");
-        assert_eq!(refusal(Method::Put, "refresh=true&ttl=", ""), "212 No TTL value set");
-        assert_eq!(refusal(Method::Put, "x=%zz", "value=a;b"), "210 invalid semicolon separator in query");
-        assert_eq!(refusal(Method::Delete, "x=%zz", "value=a;b"), "210 invalid URL escape \"%zz\"");
+        assert_eq!(rejection(Method::Put, "wait=1&prevValue=", ""), "209 \"wait\" can only be used with GET requests");
+        assert_eq!(rejection(Method::Put, "refresh=true&value=x", ""), "211 A value was provided on a refresh");
+        assert_eq!(rejection(Method::Put, "refresh=true&ttl=", ""), "212 No TTL value set");
+        assert_eq!(rejection(Method::Put, "x=%zz", "value=a;b"), "210 invalid semicolon separator in query");
+        assert_eq!(rejection(Method::Delete, "x=%zz", "value=a;b"), "210 invalid URL escape \"%zz\"");
     }
 
     #[test]
@@ -423,7 +423,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_parsed_or_refused(
+        fn any_bytes_are_parsed_or_rejected(
             method in 0..5_usize,
             query in proptest::collection::vec(any::<u8>(), 0..48),
             body in proptest::collection::vec(any::<u8>(), 0..48),

@@ -74,7 +74,7 @@ impl Insertion {
     }
 
     /// Appends a part of about `budget` bytes, and returns whether it was the last.
-    pub fn go_on(&mut self, out: &mut Vec<u8>, budget: usize) -> bool {
+    pub fn write_part(&mut self, out: &mut Vec<u8>, budget: usize) -> bool {
         let start = out.len();
         while out.len() - start < budget {
             let Some((missing, version)) = self.values.front_mut() else {
@@ -130,7 +130,7 @@ pub fn render_get(
         return true;
     }
     let mut body = GetBody::new(node.id(), options, now);
-    let is_complete = body.go_on(out, node, budget) && body.missing_bytes <= budget;
+    let is_complete = body.write_part(out, node, budget) && body.missing_bytes <= budget;
     *missing = body.take_missing();
     is_complete
 }
@@ -195,7 +195,7 @@ impl GetBody {
         Self { options, now, next: GetPart::Begin(node), path: Vec::new(), missing: Vec::new(), missing_bytes: 0 }
     }
 
-    /// The values that the caller has to insert into the most recent part. Call this after each [`GetBody::go_on`].
+    /// The values that the caller has to insert into the most recent part. Call this after each [`GetBody::write_part`].
     pub fn take_missing(&mut self) -> Vec<MissingValue> {
         self.missing_bytes = 0;
         std::mem::take(&mut self.missing)
@@ -203,7 +203,7 @@ impl GetBody {
 
     /// Appends a part of about `budget` bytes, and returns whether it was the last. `any` is any node of the store's state that
     /// the body shows.
-    pub fn go_on(&mut self, out: &mut Vec<u8>, any: &NodeRef<'_>, budget: usize) -> bool {
+    pub fn write_part(&mut self, out: &mut Vec<u8>, any: &NodeRef<'_>, budget: usize) -> bool {
         let start = out.len();
         let mut visited = 0;
         while out.len() - start + visited * NODE_COST_BYTES + self.missing_bytes < budget {
@@ -386,7 +386,7 @@ impl EventBody {
     }
 
     /// Appends a part of about `budget` bytes, and returns whether it was the last.
-    pub fn go_on(&mut self, out: &mut Vec<u8>, budget: usize) -> bool {
+    pub fn write_part(&mut self, out: &mut Vec<u8>, budget: usize) -> bool {
         let event = Rc::clone(&self.event);
         let start = out.len();
         while out.len() - start < budget {
@@ -523,7 +523,7 @@ mod tests {
         let whole = missing.iter().map(|missing| missing.version.with_value(value(&missing.version)).unwrap());
         let whole = whole.collect();
         let mut insertion = Insertion::new(out, missing, whole);
-        while !insertion.go_on(out, budget) {}
+        while !insertion.write_part(out, budget) {}
     }
 
     proptest! {
@@ -545,7 +545,7 @@ mod tests {
                 if number == parts_before {
                     place_all(&mut store);
                 }
-                let is_last = body.go_on(&mut parts, &store.look(b"/").unwrap(), budget);
+                let is_last = body.write_part(&mut parts, &store.look(b"/").unwrap(), budget);
                 insert(&mut parts, body.take_missing(), &keys, budget);
                 if is_last {
                     break;
@@ -572,7 +572,7 @@ mod tests {
             let (mut whole, mut parts) = (Vec::new(), Vec::new());
             render_event(&mut whole, &event, no_value);
             let mut body = EventBody::new(event, no_value);
-            while !body.go_on(&mut parts, budget) {}
+            while !body.write_part(&mut parts, budget) {}
             prop_assert_eq!(String::from_utf8(whole), String::from_utf8(parts));
         }
 
@@ -591,7 +591,7 @@ mod tests {
             let (mut whole, mut parts) = (Vec::new(), Vec::new());
             prop_assert!(render_get(&mut whole, &top, options, NOW, usize::MAX, &mut Vec::new()));
             let mut body = GetBody::new(top.id(), options, NOW);
-            while !body.go_on(&mut parts, &top, budget) {}
+            while !body.write_part(&mut parts, &top, budget) {}
             prop_assert!(whole == parts);
 
             let mut found = Vec::new();

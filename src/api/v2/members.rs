@@ -99,13 +99,13 @@ pub fn render_changed(out: &mut Vec<u8>, change: &MemberChange) {
     }
 }
 
-/// The error for a change that was refused.
+/// The error for a change that was rejected.
 #[must_use]
-pub fn change_refused(change: &MemberChange, refusal: MemberRefusal) -> MessageError {
+pub fn change_rejected(change: &MemberChange, rejection: MemberRefusal) -> MessageError {
     use MemberRefusal::{IdExists, IdNotFound, IdRemoved, PeerUrlExists};
-    let (status, message) = match (change, refusal) {
+    let (status, message) = match (change, rejection) {
         (MemberChange::Add(_), IdExists) | (MemberChange::Add(_) | MemberChange::Update { .. }, PeerUrlExists) => {
-            (409, refusal.to_string())
+            (409, rejection.to_string())
         }
         (MemberChange::Update { id, .. } | MemberChange::Remove(id), IdNotFound) => {
             (404, format!("No such member: {id}"))
@@ -167,7 +167,7 @@ mod tests {
     fn read(content_type: &str, body: &str) -> Result<Vec<String>, (u16, String)> {
         let check = |url: &str| if url == "bad" { Err("bad url".to_owned()) } else { Ok(url.trim().to_owned()) };
         parse_peer_urls(Some(content_type.as_bytes()), body.as_bytes(), check)
-            .map_err(|refused| (refused.status, refused.message))
+            .map_err(|rejected| (rejected.status, rejected.message))
     }
 
     #[test]
@@ -211,14 +211,14 @@ mod tests {
     fn ids_are_hexadecimal() {
         assert_eq!(parse_id(b"0DEADbeef"), Ok(MemberId::new(0xdead_beef)));
         for bad in [&b""[..], b"xyz", b"a/b", b"+1", b"11112222333344445", b"\xff"] {
-            let refused = parse_id(bad).unwrap_err();
-            assert_eq!(refused.status, 404);
-            assert_eq!(refused.message, format!("No such member: {}", String::from_utf8_lossy(bad)));
+            let rejected = parse_id(bad).unwrap_err();
+            assert_eq!(rejected.status, 404);
+            assert_eq!(rejected.message, format!("No such member: {}", String::from_utf8_lossy(bad)));
         }
     }
 
     #[test]
-    fn refused_changes_have_etcds_status() {
+    fn rejected_changes_have_etcds_status() {
         let id = MemberId::new(0xab);
         let add =
             MemberChange::Add(new_member(vec!["http://a:1".to_owned()], UnixNanos::new(1_700_000_000_999_999_999)));
@@ -231,11 +231,11 @@ mod tests {
             MemberRefusal::IdRemoved,
             MemberRefusal::NotEnoughStarted,
         ];
-        let statuses = |change| all.map(|refusal| change_refused(change, refusal).status);
+        let statuses = |change| all.map(|rejection| change_rejected(change, rejection).status);
         assert_eq!(statuses(&add), [409, 409, 500, 500, 500]);
         assert_eq!(statuses(&update), [500, 409, 404, 500, 500]);
         assert_eq!(statuses(&remove), [500, 500, 404, 410, 500]);
-        assert_eq!(change_refused(&remove, MemberRefusal::IdRemoved).message, "Member permanently removed: ab");
+        assert_eq!(change_rejected(&remove, MemberRefusal::IdRemoved).message, "Member permanently removed: ab");
         assert_eq!([change_status(&add), change_status(&update), change_status(&remove)], [201, 204, 204]);
     }
 

@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn the_file_and_the_answer_equal_etcds() {
+    fn the_file_and_the_response_equal_etcds() {
         let shown = |available: &[&str]| {
             let mut out = Vec::new();
             render_endpoints(&mut out, available);
@@ -105,7 +105,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_file_is_parsed_or_refused(bytes in proptest::collection::vec(any::<u8>(), 0..60)) {
+        fn any_file_is_parsed_or_rejected(bytes in proptest::collection::vec(any::<u8>(), 0..60)) {
             let _ = parse_cluster_file(&bytes);
         }
     }

@@ -196,8 +196,8 @@ mod tests {
         render_leader(&mut out, id, std::iter::empty());
         assert_eq!(out, b"{\"leader\":\"80a61a318c14f133\",\"followers\":{}}");
         let mut latency = Latency::default();
-        latency.succeed(0.5);
-        latency.succeed(1.5);
+        latency.record_success(0.5);
+        latency.record_success(1.5);
         let mut out = Vec::new();
         render_leader(&mut out, id, [("7", Latency::default()), ("ab", latency)].into_iter());
         assert_eq!(

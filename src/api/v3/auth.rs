@@ -7,11 +7,14 @@ use base64::engine::{GeneralPurpose, GeneralPurposeConfig};
 use ringd_storage::ids::{AuthRevision, Revision};
 use ringd_storage::payload::v3_auth::{Access, Change, PermissionRecord};
 
-use super::answer::Origin;
 use super::method::Method;
 use super::proto::{push_bytes, push_message, push_nested, push_number, read};
+use super::response::Origin;
 use super::status::{self, Code, Status};
 use crate::core::v3::auth::{AccessRequest, Permission};
+
+#[doc(hidden)]
+pub use crate::compat::api_v3_auth::*;
 
 /// Like Go, ignores the unused bits of the last character.
 const BASE64: GeneralPurpose =
@@ -77,7 +80,7 @@ impl<'a> RequestFields<'a> {
 ///
 /// # Errors
 /// The message is malformed or incomplete, or the method belongs to another service.
-pub fn wish(method: Method, message: &[u8]) -> Result<AuthCall<'_>, Status> {
+pub fn parse_request(method: Method, message: &[u8]) -> Result<AuthCall<'_>, Status> {
     let fields = RequestFields::read(message)?;
     let change = match method {
         Method::Authenticate => return Ok(AuthCall::Authenticate { user: fields.text(1)?, password: fields.text(2)? }),
@@ -230,7 +233,7 @@ fn changes_alarms(message: &[u8]) -> Result<bool, Status> {
 
 /// The status with the code that etcd uses for a missing permission in this call.
 #[must_use]
-pub fn worded(method: Method, status: Status) -> Status {
+pub fn with_etcd_code(method: Method, status: Status) -> Status {
     if !status.is_about_rights() {
         return status;
     }
@@ -300,22 +303,22 @@ mod tests {
             options: Some(pb::UserAddOptions { no_password }),
         };
         assert_eq!(
-            wish(Method::UserAdd, &user(false).encode_to_vec()),
+            parse_request(Method::UserAdd, &user(false).encode_to_vec()),
             Ok(AuthCall::SetPassword { user: "u", password: "p", is_new: true })
         );
         let change = Change::AddUser { name: "u", password_hash: None };
-        assert_eq!(wish(Method::UserAdd, &user(true).encode_to_vec()), Ok(AuthCall::Change(change)));
+        assert_eq!(parse_request(Method::UserAdd, &user(true).encode_to_vec()), Ok(AuthCall::Change(change)));
         let granted = |perm| pb::AuthRoleGrantPermissionRequest { name: "r".to_owned(), perm }.encode_to_vec();
         let perm = |perm_type| Some(pb::Permission { perm_type, key: b"a".to_vec(), range_end: b"b".to_vec() });
         let permission = PermissionRecord { access: Access::ReadWrite, key: b"a", end: b"b" };
         let change = Change::GrantPermission { role: "r", permission };
-        assert_eq!(wish(Method::RoleGrantPermission, &granted(perm(2))), Ok(AuthCall::Change(change)));
-        assert_eq!(wish(Method::RoleGrantPermission, &granted(None)), Err(status::PERMISSION_MISSING));
-        assert!(wish(Method::RoleGrantPermission, &granted(perm(3))).is_err());
+        assert_eq!(parse_request(Method::RoleGrantPermission, &granted(perm(2))), Ok(AuthCall::Change(change)));
+        assert_eq!(parse_request(Method::RoleGrantPermission, &granted(None)), Err(status::PERMISSION_MISSING));
+        assert!(parse_request(Method::RoleGrantPermission, &granted(perm(3))).is_err());
         let without_key = pb::Permission { perm_type: 0, key: Vec::new(), range_end: b"\0".to_vec() };
         let granted = granted(Some(without_key));
-        assert_eq!(wish(Method::RoleGrantPermission, &granted), Err(status::INVALID_AUTH_MANAGEMENT));
-        assert!(wish(Method::RoleAdd, b"\x0a\x01\xff").is_err(), "names are text");
+        assert_eq!(parse_request(Method::RoleGrantPermission, &granted), Err(status::INVALID_AUTH_MANAGEMENT));
+        assert!(parse_request(Method::RoleAdd, b"\x0a\x01\xff").is_err(), "names are text");
     }
 
     #[test]

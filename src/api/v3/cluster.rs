@@ -7,11 +7,14 @@ use ringd_messages::{
 };
 use ringd_storage::ids::{MemberId, Revision, UnixNanos};
 
-use super::answer::{Origin, encode};
 use super::method::Method;
+use super::response::{Origin, encode};
 use super::status::{self, Code, Status};
 use crate::api::v2::members::new_member;
 use crate::core::membership::{self, MemberChange, MemberRefusal, Membership};
+
+#[doc(hidden)]
+pub use crate::compat::api_v3_cluster::*;
 
 /// Reads a request of `MemberList`. Returns whether the member must first make sure that its list is current.
 pub fn is_linearizable(message: &[u8]) -> Result<bool, Status> {
@@ -54,10 +57,10 @@ pub fn change(
     })
 }
 
-/// The error for a change that was refused.
+/// The error for a change that was rejected.
 #[must_use]
-pub fn refused(refusal: MemberRefusal) -> Status {
-    match refusal {
+pub fn rejected(rejection: MemberRefusal) -> Status {
+    match rejection {
         MemberRefusal::IdExists => status::MEMBER_EXISTS,
         MemberRefusal::PeerUrlExists => status::PEER_URL_EXISTS,
         MemberRefusal::IdNotFound | MemberRefusal::IdRemoved => status::MEMBER_NOT_FOUND,
@@ -65,7 +68,7 @@ pub fn refused(refusal: MemberRefusal) -> Status {
         MemberRefusal::NotLearner => status::NOT_LEARNER,
         MemberRefusal::NotInSync => status::LEARNER_NOT_IN_SYNC,
         // etcd gives this error no code.
-        MemberRefusal::NotEnoughStarted => Status::new(Code::Unknown, refusal.to_string()),
+        MemberRefusal::NotEnoughStarted => Status::new(Code::Unknown, rejection.to_string()),
     }
 }
 

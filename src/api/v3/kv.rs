@@ -1,5 +1,5 @@
 //! Requests of the KV service. Keys and values are borrowed from the received message. Requests that can't succeed in any
-//! state of the key space are refused here, before they are proposed.
+//! state of the key space are rejected here, before they are proposed.
 
 use ringd_storage::ids::LeaseId;
 use ringd_storage::payload::v3::{
@@ -223,7 +223,7 @@ fn compare(message: &[u8]) -> Result<Compare<'_>, Status> {
                     1 => Relation::Greater,
                     2 => Relation::Less,
                     3 => Relation::NotEqual,
-                    // etcd treats an unknown comparison as true. ringd refuses it, because its meaning is undefined.
+                    // etcd treats an unknown comparison as true. ringd rejects it, because its meaning is undefined.
                     other => return Err(unknown("compare result", other)),
                 };
             }

@@ -1,11 +1,11 @@
-//! Messages of the Lease service, except for the responses to `LeaseGrant` and `LeaseRevoke`, which `answer.rs`
+//! Messages of the Lease service, except for the responses to `LeaseGrant` and `LeaseRevoke`, which `response.rs`
 //! writes.
 
 use ringd_storage::ids::{LeaseId, Revision};
 use ringd_storage::payload::v3::Write;
 
-use super::answer::Origin;
 use super::proto::{push_message, push_nested, push_number, read};
+use super::response::Origin;
 use super::status::{self, Status};
 use crate::core::v3::{LEASE_TTL_MAX, LeaseView};
 

@@ -8,11 +8,14 @@ use ringd_storage::payload::v3::{
     Compare, DeleteRange, KeyRange, Op, Operand, Put, Range, Relation, SortOrder, SortTarget, Txn, Write,
 };
 
-use super::answer::Origin;
 use super::method::Method;
 use super::proto::{Malformed, push_bytes, push_message, push_nested, push_number, read};
+use super::response::Origin;
 use super::status::{self, Code, Status};
 use crate::core::v3::{Body, KeyValue, Refusal, Response};
+
+#[doc(hidden)]
+pub use crate::compat::api_v3_locks::*;
 
 /// The keys below the name of a lock or election.
 #[derive(Clone, Debug)]
@@ -198,7 +201,7 @@ pub fn write(method: Method, message: &[u8]) -> Result<Write<'_>, Status> {
         Ok(())
     })?;
     if method == Method::Unlock {
-        let range = KeyRange::one(first.filter(|key| !key.is_empty()).ok_or_else(|| refused(Refusal::KeyMissing))?);
+        let range = KeyRange::one(first.filter(|key| !key.is_empty()).ok_or_else(|| rejected(Refusal::KeyMissing))?);
         return Ok(Write::DeleteRange(DeleteRange { range, prev_kv: false }));
     }
     let (mut key, mut created, mut lease) = (&b""[..], 0, LeaseId::NONE);
@@ -212,7 +215,7 @@ pub fn write(method: Method, message: &[u8]) -> Result<Write<'_>, Status> {
         Ok(())
     })?;
     if key.is_empty() {
-        return Err(refused(Refusal::KeyMissing));
+        return Err(rejected(Refusal::KeyMissing));
     }
     let op = if method == Method::Proclaim {
         Op::Put(Put { lease, ..Put::new(key, value) })
@@ -222,10 +225,10 @@ pub fn write(method: Method, message: &[u8]) -> Result<Write<'_>, Status> {
     Ok(Write::Txn(Txn { compares: vec![created_at(key, created)], success: vec![op], failure: Vec::new() }))
 }
 
-/// The error for a write that was refused. As in etcd, its code is always `Unknown`.
+/// The error for a write that was rejected. As in etcd, its code is always `Unknown`.
 #[must_use]
-pub fn refused(refusal: Refusal) -> Status {
-    Status { code: Code::Unknown, ..Status::from(refusal) }
+pub fn rejected(rejection: Refusal) -> Status {
+    Status { code: Code::Unknown, ..Status::from(rejection) }
 }
 
 /// Appends an answer to `Leader` or `Observe`.

@@ -9,7 +9,7 @@ use ringd_messages::{
 use ringd_storage::ids::{MemberId, Revision};
 use ringd_storage::payload::{AlarmKind, AlarmRecord};
 
-use super::answer::{Origin, encode};
+use super::response::{Origin, encode};
 use super::status::{self, Code, Status};
 use crate::core::node::Node;
 use crate::core::v3::KeySpaceHash;
@@ -86,7 +86,7 @@ pub fn push_status(
     }
     // A size of zero would be left out of the message. etcd always reports one.
     let bytes = i64::try_from(node.quota_bytes()).unwrap_or(i64::MAX).max(1);
-    let answer = StatusResponse {
+    let response = StatusResponse {
         header: origin.header(node.mvcc().revision()),
         version: version.to_owned(),
         // There is no fragmentation, so all of the size is in use.
@@ -106,7 +106,7 @@ pub fn push_status(
             DowngradeInfo::default()
         }),
     };
-    encode(out, &answer);
+    encode(out, &response);
 }
 
 /// Reads the revision in a request of `HashKV`.

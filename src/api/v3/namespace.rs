@@ -149,7 +149,7 @@ mod tests {
         let (mut bytes, mut changed, mut text) = (Vec::new(), Vec::new(), Vec::new());
         read_json(message, json.as_bytes(), &mut bytes).unwrap();
         Namespace::below("ns/").rewrite(change, message, &bytes, &mut changed, 0).unwrap();
-        JsonWriter::new(message, changed.len()).go_on(&changed, &mut text).unwrap();
+        JsonWriter::new(message, changed.len()).write_part(&changed, &mut text).unwrap();
         String::from_utf8(text).unwrap()
     }
 

@@ -25,9 +25,9 @@ pub fn push_question(out: &mut Vec<u8>, prefix: &str) {
 ///
 /// # Errors
 /// The message is malformed.
-pub fn proxies(answer: &[u8]) -> Result<Vec<RegisteredProxy>, Malformed> {
+pub fn proxies(response: &[u8]) -> Result<Vec<RegisteredProxy>, Malformed> {
     let mut found = Vec::new();
-    read::<Malformed>(answer, |field, value| {
+    read::<Malformed>(response, |field, value| {
         if field == 2 {
             read::<Malformed>(value.bytes()?, |field, value| {
                 if field == 5 {

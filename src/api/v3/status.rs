@@ -108,8 +108,8 @@ impl From<DecodeError> for Status {
 }
 
 impl From<Refusal> for Status {
-    fn from(refusal: Refusal) -> Self {
-        match refusal {
+    fn from(rejection: Refusal) -> Self {
+        match rejection {
             Refusal::Compacted => COMPACTED,
             Refusal::FutureRevision => FUTURE_REVISION,
             Refusal::LeaseNotFound => LEASE_NOT_FOUND,
@@ -122,14 +122,14 @@ impl From<Refusal> for Status {
             Refusal::DuplicateKey => DUPLICATE_KEY,
             Refusal::TooManyOps => TOO_MANY_OPS,
             Refusal::EmptyRange => EMPTY_WATCH_RANGE,
-            Refusal::Auth(refusal) => refusal.into(),
+            Refusal::Auth(rejection) => rejection.into(),
         }
     }
 }
 
 impl From<AuthStoreRefusal> for Status {
-    fn from(refusal: AuthStoreRefusal) -> Self {
-        match refusal {
+    fn from(rejection: AuthStoreRefusal) -> Self {
+        match rejection {
             AuthStoreRefusal::UserNameMissing => USER_NAME_EMPTY,
             AuthStoreRefusal::PermissionDenied => PERMISSION_DENIED,
             AuthStoreRefusal::OldRevision => OLD_AUTH_REVISION,
@@ -149,7 +149,7 @@ impl From<AuthStoreRefusal> for Status {
 }
 
 /// Defines errors with a fixed text.
-macro_rules! refusals {
+macro_rules! rejections {
     ($($name:ident = $code:ident $message:literal;)*) => {
         $(
             #[doc = $message]
@@ -158,7 +158,7 @@ macro_rules! refusals {
     };
 }
 
-refusals! {
+rejections! {
     KEY_MISSING = InvalidArgument "etcdserver: key is not provided";
     KEY_NOT_FOUND = InvalidArgument "etcdserver: key not found";
     VALUE_PROVIDED = InvalidArgument "etcdserver: value is provided";

@@ -3,19 +3,22 @@
 use ringd_storage::ids::Revision;
 use ringd_storage::payload::v3::KeyRange;
 
-use super::answer::Origin;
 use super::proto::{
     Malformed, bytes_tag, number_in, push_bytes, push_message, push_nested, push_number, push_varint, read, varint_len,
 };
+use super::response::Origin;
 use super::status::Status;
 use crate::core::v3::{Event, WatchRequest};
+
+#[doc(hidden)]
+pub use crate::compat::api_v3_watch::*;
 
 /// The `cancel_reason` if a watch can't be created because its id is taken.
 pub const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
 /// If a client accepts fragments, events are split into responses of about this size. The limit lets other streams take
 /// turns, and stays below gRPC's usual limit of 4 MiB.
 pub const FRAGMENT_BYTES: usize = 512 << 10;
-/// The id in responses that concern no single watch: a refused creation, or the progress of the whole stream.
+/// The id in responses that concern no single watch: a rejected creation, or the progress of the whole stream.
 pub const NO_WATCH: i64 = -1;
 
 /// A message that a client sends on its stream.
@@ -44,7 +47,7 @@ pub struct CreateWatch<'a> {
 ///
 /// # Errors
 /// The message is malformed.
-pub fn wish(message: &[u8]) -> Result<Option<WatchCommand<'_>>, Status> {
+pub fn parse_request(message: &[u8]) -> Result<Option<WatchCommand<'_>>, Status> {
     let mut command = None;
     read::<Status>(message, |field, value| {
         command = match field {
@@ -133,7 +136,7 @@ impl<'a> WatchStatus<'a> {
 
     /// For a watch that couldn't be created.
     #[must_use]
-    pub fn refused(reason: &'a str) -> Self {
+    pub fn rejected(reason: &'a str) -> Self {
         Self { created: true, canceled: true, reason, ..Self::of(NO_WATCH) }
     }
 
@@ -151,7 +154,13 @@ impl<'a> WatchStatus<'a> {
 }
 
 /// Appends a response on a watch stream.
-pub fn push_news(out: &mut Vec<u8>, origin: Origin, revision: Revision, status: &WatchStatus<'_>, events: &[Event]) {
+pub fn push_response(
+    out: &mut Vec<u8>,
+    origin: Origin,
+    revision: Revision,
+    status: &WatchStatus<'_>,
+    events: &[Event],
+) {
     origin.push(out, revision);
     push_number(out, 2, status.id.cast_unsigned());
     push_number(out, 3, status.created.into());
@@ -299,7 +308,7 @@ impl<'a> WatchUpdate<'a> {
 
     /// The response for a watch that couldn't be created.
     #[must_use]
-    pub fn refused(header: &'a [u8], reason: &'a str) -> Self {
+    pub fn rejected(header: &'a [u8], reason: &'a str) -> Self {
         Self { created: true, reason: reason.as_bytes(), ..Self::canceled(header) }
     }
 
@@ -373,7 +382,7 @@ mod tests {
 
     fn json(message: &'static MessageSchema, bytes: &[u8]) -> String {
         let mut out = Vec::new();
-        JsonWriter::new(message, bytes.len()).go_on(bytes, &mut out).unwrap();
+        JsonWriter::new(message, bytes.len()).write_part(bytes, &mut out).unwrap();
         String::from_utf8(out).unwrap()
     }
 
@@ -381,15 +390,15 @@ mod tests {
     fn a_proxy_creates_the_same_watch_as_its_client() {
         let asked = r#"{"create_request":{"key":"YQ==","range_end":"Yg==","start_revision":"7","progress_notify":true,"prev_kv":true,"watch_id":"3","fragment":true}}"#;
         let asked = bytes(&WatchRequest, asked);
-        let Ok(Some(WatchCommand::Create(create))) = wish(&asked) else { panic!("a watch") };
+        let Ok(Some(WatchCommand::Create(create))) = parse_request(&asked) else { panic!("a watch") };
         let mut out = Vec::new();
         push_create(&mut out, &create, 3, 7);
         assert_eq!(out, asked);
         let filtered = bytes(&WatchRequest, r#"{"create_request":{"key":"YQ==","filters":["NOPUT","NODELETE"]}}"#);
-        let Ok(Some(WatchCommand::Create(create))) = wish(&filtered) else { panic!("a watch") };
+        let Ok(Some(WatchCommand::Create(create))) = parse_request(&filtered) else { panic!("a watch") };
         out.clear();
         push_create(&mut out, &create, 0, 0);
-        let Ok(Some(WatchCommand::Create(again))) = wish(&out) else { panic!("a watch") };
+        let Ok(Some(WatchCommand::Create(again))) = parse_request(&out) else { panic!("a watch") };
         assert!(again.request.no_put && again.request.no_delete);
     }
 

@@ -120,7 +120,7 @@ impl AccessControl {
     }
 
     fn allows(&self, node: &Node, sender: &Sender, key: &[u8], request: PermissionRequest) -> bool {
-        if matches!(sender, Sender::Refused | Sender::Unknown(_)) {
+        if matches!(sender, Sender::Rejected | Sender::Unknown(_)) {
             return false;
         }
         let PermissionRequest { method, recursive, is_watch } = request;

@@ -44,8 +44,8 @@ const KEY_BYTES: usize = 64;
 /// A keyed hash of credentials.
 pub type Fingerprint = [u8; 32];
 
-/// Credentials that an API has refused, with the version of its users and roles.
-pub type Refusal = (Api, Fingerprint, u64);
+/// Credentials that an API has rejected, with the version of its users and roles.
+pub type Rejection = (Api, Fingerprint, u64);
 
 /// Each API has its own users and roles.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -108,7 +108,7 @@ pub enum Sender {
     /// A user with a valid token of the v3 API.
     Token(Rc<Login>),
     /// The credentials are wrong or invalid.
-    Refused,
+    Rejected,
     /// The password must be verified first.
     Unknown(VerifyPlan),
 }
@@ -134,7 +134,7 @@ impl Sender {
             Self::User(proven) => Some(&proven.user),
             Self::Certified(user) => Some(user),
             Self::Token(login) => Some(login.by().user),
-            Self::Guest | Self::Refused | Self::Unknown(_) => None,
+            Self::Guest | Self::Rejected | Self::Unknown(_) => None,
         }
     }
 }
@@ -167,7 +167,7 @@ pub struct HashPlan {
 pub struct Caller {
     /// The user in the client certificate, who may not exist. Boxed, because few connections have one.
     certificate_user: OnceCell<Box<Rc<str>>>,
-    refused: RefCell<Vec<Refusal>>,
+    rejected: RefCell<Vec<Rejection>>,
     /// The hash of a new password that is about to be stored.
     hashed: RefCell<Option<(Fingerprint, String)>>,
 }
@@ -260,11 +260,11 @@ impl Credentials {
         {
             return Sender::User(proven);
         }
-        if caller.refused.borrow().contains(&(api, fingerprint, version)) {
-            return Sender::Refused;
+        if caller.rejected.borrow().contains(&(api, fingerprint, version)) {
+            return Sender::Rejected;
         }
 
-        let Some(credentials) = basic_credentials(header) else { return Sender::Refused };
+        let Some(credentials) = basic_credentials(header) else { return Sender::Rejected };
         Sender::Unknown(VerifyPlan {
             api,
             fingerprint,
@@ -333,7 +333,7 @@ impl Credentials {
         }
     }
 
-    /// Verifies a password. If it is wrong, returns a refusal, which the caller must pass to [`Caller::refuse`]. Then
+    /// Verifies a password. If it is wrong, returns a rejection, which the caller must pass to [`Caller::reject`]. Then
     /// the sender of the request is known, unless the client has left or the user has changed in the meantime.
     ///
     /// # Errors
@@ -344,7 +344,7 @@ impl Credentials {
         address: Option<IpAddr>,
         presence: impl Fn() -> Presence,
         plan: VerifyPlan,
-    ) -> Result<Option<Refusal>, TooManyWaiting> {
+    ) -> Result<Option<Rejection>, TooManyWaiting> {
         let Some(turn) = self.turn(plan.hash.as_deref(), address, presence).await? else { return Ok(None) };
         let VerifyPlan { api, fingerprint, version, user, password, hash } = plan;
         {
@@ -389,10 +389,10 @@ impl Caller {
     }
 
     /// Remembers that credentials are wrong.
-    pub fn refuse(&self, refusal: Refusal) {
-        let mut refused = self.refused.borrow_mut();
-        refused.retain(|(api, ..)| *api != refusal.0);
-        refused.push(refusal);
+    pub fn reject(&self, rejection: Rejection) {
+        let mut rejected = self.rejected.borrow_mut();
+        rejected.retain(|(api, ..)| *api != rejection.0);
+        rejected.push(rejection);
     }
 
     /// Remembers the hash of a new password, for [`Credentials::hash_of`].

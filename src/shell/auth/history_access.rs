@@ -54,7 +54,7 @@ struct Granted {
 pub enum Obstacle {
     /// The password must be verified first.
     Verify(VerifyPlan),
-    Refused(u16, &'static str),
+    Rejected(u16, &'static str),
     /// A setting of this member prevents the search.
     TurnedOff(&'static str),
 }
@@ -82,7 +82,7 @@ fn grant(
     let path: &[u8] = if key.is_empty() { b"/" } else { key };
     let reading = KeyAccess { write: false, recursive: is_prefix };
     let reads_path = !Api::V2.has_auth(node)
-        || !matches!(v2, Sender::Refused) && node.auth().allows_strictly(v2.user(), path, reading);
+        || !matches!(v2, Sender::Rejected) && node.auth().allows_strictly(v2.user(), path, reading);
     let reads_range = |range: KeyRange<'_>| node.mvcc().judge(v3.by(node), AccessRequest::Read(range)).is_ok();
     let reads_v3 = if is_prefix { with_prefix_range(key, reads_range) } else { reads_range(KeyRange::one(key)) };
 
@@ -121,34 +121,34 @@ impl HistoryReader {
         let apis = request.apis();
         *apis = ApiSet { v2: apis.v2 && granted.keys.v2, v3: apis.v3 && granted.keys.v3 };
         if *apis == ApiSet::default() {
-            return Err(reader.refusal(access.settings.key_history, proofs));
+            return Err(reader.rejection(access.settings.key_history, proofs));
         }
         if let HistoryRequest::Changes { query, .. } = request {
             query.shows_clients = granted.clients;
             let is_hidden = query.apis.v2 && !granted.clients.v2 || query.apis.v3 && !granted.clients.v3;
             if is_hidden && query.user.is_some() {
-                return Err(Obstacle::Refused(403, NOT_ROOT));
+                return Err(Obstacle::Rejected(403, NOT_ROOT));
             }
         }
         Ok(reader)
     }
 
     /// Why the client may read none of the keys.
-    fn refusal(&self, key_history: KeyHistory, proofs: &Proofs<'_>) -> Obstacle {
-        let is_refused = |sender: &Sender| matches!(sender, Sender::Refused);
+    fn rejection(&self, key_history: KeyHistory, proofs: &Proofs<'_>) -> Obstacle {
+        let is_rejected = |sender: &Sender| matches!(sender, Sender::Rejected);
         let has_login = self.user().is_some();
         // A password is tried in both APIs, and only has to be right in one.
         let is_wrong = if has_login {
-            is_refused(&self.v3) && proofs.has_token()
+            is_rejected(&self.v3) && proofs.has_token()
         } else {
-            is_refused(&self.v2) || is_refused(&self.v3)
+            is_rejected(&self.v2) || is_rejected(&self.v3)
         };
         match (has_login, key_history) {
-            _ if is_wrong => Obstacle::Refused(401, WRONG_LOGIN),
-            (false, KeyHistory::Root) => Obstacle::Refused(401, ONLY_ROOT),
-            (false, _) => Obstacle::Refused(401, NO_LOGIN),
-            (true, KeyHistory::Root) => Obstacle::Refused(403, ONLY_ROOT),
-            (true, _) => Obstacle::Refused(403, NO_PERMISSION),
+            _ if is_wrong => Obstacle::Rejected(401, WRONG_LOGIN),
+            (false, KeyHistory::Root) => Obstacle::Rejected(401, ONLY_ROOT),
+            (false, _) => Obstacle::Rejected(401, NO_LOGIN),
+            (true, KeyHistory::Root) => Obstacle::Rejected(403, ONLY_ROOT),
+            (true, _) => Obstacle::Rejected(403, NO_PERMISSION),
         }
     }
 

@@ -93,7 +93,7 @@ pub fn identify(credentials: &Credentials, tokens: &Tokens, node: &Node, api: Ap
     if api == Api::V3
         && let Some(token) = proofs.token.as_ref().filter(|token| !(is_http && is_basic(token.text())))
     {
-        return tokens.find(token, node.mvcc().auth(), proofs.now).map_or(Sender::Refused, Sender::Token);
+        return tokens.find(token, node.mvcc().auth(), proofs.now).map_or(Sender::Rejected, Sender::Token);
     }
     if let Some(password) = proofs.password() {
         return credentials.check(api, node, proofs.caller, password);
@@ -116,7 +116,7 @@ impl Sender {
             Self::Certified(user) if api == Api::V2 && api.password_hash(node, user).is_none() => Self::Guest,
             Self::Certified(user) => Self::Certified(Rc::clone(user)),
             Self::Token(login) if node.mvcc().auth().knows(login.by()) => Self::Token(Rc::clone(login)),
-            Self::User(_) | Self::Token(_) | Self::Refused | Self::Unknown(_) => Self::Refused,
+            Self::User(_) | Self::Token(_) | Self::Rejected | Self::Unknown(_) => Self::Rejected,
         }
     }
 

@@ -72,14 +72,14 @@ fn other_urls(config: &Config) -> Vec<&Url> {
 
 async fn bootstrap(config: &Config, tls: &Rc<TlsContext>) -> Result<FirstStart, StartError> {
     let identity = founding_identity(config).expect("`peer_urls::check` has found this member in the initial cluster");
-    let answers = ask_others(config, tls, ASK_LIMIT).await;
-    for ClusterFacts { cluster, members, .. } in answers.iter().filter_map(|(_, answer)| answer.as_ref().ok()) {
+    let responses = ask_others(config, tls, ASK_LIMIT).await;
+    for ClusterFacts { cluster, members, .. } in responses.iter().filter_map(|(_, response)| response.as_ref().ok()) {
         let known = members.iter().find(|member| member.id == identity.member);
         if *cluster == identity.cluster && known.is_some_and(|own| !own.client_urls.is_empty()) {
             return Err(StartError::Config(already_bootstrapped(config, identity.member, members)));
         }
     }
-    let may_have_forgotten = conclude(config, identity, &answers).await != Decision::Bootstrap;
+    let may_have_forgotten = conclude(config, identity, &responses).await != Decision::Bootstrap;
     Ok(FirstStart { identity, members: initial_members(config), founds: true, may_have_forgotten })
 }
 
@@ -111,10 +111,10 @@ async fn join(config: &Config, tls: &TlsContext) -> Result<FirstStart, StartErro
     let mut rounds = 0;
     let (cluster, members) = 'found: loop {
         for url in &urls {
-            let answer = ask(tls, url, ASK_LIMIT).await;
-            let answer = answer
+            let response = ask(tls, url, ASK_LIMIT).await;
+            let response = response
                 .and_then(|facts| if facts.members.is_empty() { Err("it has no data".to_owned()) } else { Ok(facts) });
-            match answer {
+            match response {
                 Ok(facts) => break 'found (facts.cluster, facts.members),
                 Err(error) if rounds % ROUNDS_PER_MESSAGE == 0 => {
                     tracing::warn!("could not get cluster response from {url}: {error}; trying again");
@@ -134,7 +134,7 @@ async fn join(config: &Config, tls: &TlsContext) -> Result<FirstStart, StartErro
 }
 
 /// The answers of the other members, by name.
-pub type Answers = Vec<(String, Result<ClusterFacts, String>)>;
+pub type Responses = Vec<(String, Result<ClusterFacts, String>)>;
 
 /// Whether this member uses `--initial-cluster-state auto` without a discovery service, and `--initial-cluster` names
 /// no other member.
@@ -163,15 +163,15 @@ async fn decide_by_others(config: &Config, tls: &Rc<TlsContext>) -> FirstStart {
     let (begun, mut notified) = (clock::monotonic(), clock::monotonic());
     let (mut pause, mut logged) = (PAUSE_MIN, String::new());
     loop {
-        let mut answers = ask_others(config, tls, AUTO_ASK_LIMIT).await;
-        let reason = match conclude(config, founding, &answers).await {
+        let mut responses = ask_others(config, tls, AUTO_ASK_LIMIT).await;
+        let reason = match conclude(config, founding, &responses).await {
             Decision::Bootstrap => {
                 tracing::info!("bootstrapping cluster {}: no other member knows of an existing one", founding.cluster);
                 let members = initial_members(config);
                 return FirstStart { identity: founding, members, founds: true, may_have_forgotten: false };
             }
             Decision::Join(identity) => {
-                let mut known = answers.iter_mut().filter_map(|(_, answer)| answer.as_mut().ok());
+                let mut known = responses.iter_mut().filter_map(|(_, response)| response.as_mut().ok());
                 let members =
                     known.find(|facts| !facts.members.is_empty()).map(|facts| std::mem::take(&mut facts.members));
                 tracing::info!("joining the existing cluster {} as member {}", identity.cluster, identity.member);
@@ -180,7 +180,7 @@ async fn decide_by_others(config: &Config, tls: &Rc<TlsContext>) -> FirstStart {
             }
             Decision::Wait(reason) => reason,
         };
-        let (what, details) = explain(config, reason, &answers);
+        let (what, details) = explain(config, reason, &responses);
         if begun.elapsed() >= PATIENCE && logged != what {
             tracing::warn!("{what}{details}");
             logged = what;
@@ -195,35 +195,35 @@ async fn decide_by_others(config: &Config, tls: &Rc<TlsContext>) -> FirstStart {
 }
 
 /// Asks all other members at the same time. Each URL of a member is tried for up to `limit`, until one answers.
-async fn ask_others(config: &Config, tls: &Rc<TlsContext>, limit: Duration) -> Answers {
+async fn ask_others(config: &Config, tls: &Rc<TlsContext>, limit: Duration) -> Responses {
     let others = config.initial_cluster.iter().filter(|(name, _)| **name != config.name);
     let requests: Vec<_> = others
         .map(|(name, urls)| {
             let (tls, name, urls) = (Rc::clone(tls), name.clone(), urls.clone());
             glommio::spawn_local(async move {
-                let mut answer = Err("it has no URL".to_owned());
+                let mut response = Err("it has no URL".to_owned());
                 for url in &urls {
-                    answer = ask(&tls, url, limit).await.map_err(|error| format!("{url}: {error}"));
-                    if answer.is_ok() {
+                    response = ask(&tls, url, limit).await.map_err(|error| format!("{url}: {error}"));
+                    if response.is_ok() {
                         break;
                     }
                 }
-                (name, answer)
+                (name, response)
             })
         })
         .collect();
-    let mut answers = Vec::with_capacity(requests.len());
+    let mut responses = Vec::with_capacity(requests.len());
     for task in requests {
-        answers.push(task.await);
+        responses.push(task.await);
     }
-    answers
+    responses
 }
 
 /// Evaluates the answers for a member that would bootstrap a cluster with the identity `founding`.
-async fn conclude(config: &Config, founding: Identity, answers: &Answers) -> Decision {
-    let mut reports = Vec::with_capacity(answers.len());
-    for (_, answer) in answers {
-        reports.push(match answer {
+async fn conclude(config: &Config, founding: Identity, responses: &Responses) -> Decision {
+    let mut reports = Vec::with_capacity(responses.len());
+    for (_, response) in responses {
+        reports.push(match response {
             Err(_) => ClusterReport::Missing,
             Ok(facts) if facts.members.is_empty() => ClusterReport::NoLog(facts.cluster),
             Ok(facts) => ClusterReport::HasLog {
@@ -237,10 +237,11 @@ async fn conclude(config: &Config, founding: Identity, answers: &Answers) -> Dec
 }
 
 /// Describes why this member waits and what to do, and details that may differ in each round.
-fn explain(config: &Config, reason: WaitReason, answers: &Answers) -> (String, String) {
+fn explain(config: &Config, reason: WaitReason, responses: &Responses) -> (String, String) {
     match reason {
         WaitReason::NoResponse => {
-            let silent = answers.iter().filter_map(|(name, answer)| Some((name.as_str(), answer.as_ref().err()?)));
+            let silent =
+                responses.iter().filter_map(|(name, response)| Some((name.as_str(), response.as_ref().err()?)));
             let (names, reasons): (Vec<&str>, Vec<&String>) = silent.unzip();
             let what = format!(
                 "waiting for {}: a new cluster is bootstrapped only after all members of --initial-cluster have confirmed \
@@ -264,7 +265,8 @@ fn explain(config: &Config, reason: WaitReason, answers: &Answers) -> (String, S
         WaitReason::Conflict => {
             let what = "the members of --initial-cluster do not agree on one cluster: --initial-cluster and \
                         --initial-cluster-token must be the same on all members, and after a restore also the snapshot file";
-            let clusters = answers.iter().filter_map(|(name, answer)| Some((name, answer.as_ref().ok()?.cluster)));
+            let clusters =
+                responses.iter().filter_map(|(name, response)| Some((name, response.as_ref().ok()?.cluster)));
             let clusters: Vec<String> = clusters.map(|(name, cluster)| format!("{name}: {cluster}")).collect();
             (what.to_owned(), format!(" ({})", clusters.join(", ")))
         }
@@ -283,7 +285,7 @@ pub fn write_first_log(members: &[Member], recovered: &mut Recovered<FsMedium>) 
 ///
 /// # Errors
 /// [`StartError::Bootstrap`].
-pub fn go_on_alone(recovered: &mut Recovered<FsMedium>) -> Result<(), StartError> {
+pub fn force_new_cluster(recovered: &mut Recovered<FsMedium>) -> Result<(), StartError> {
     let Identity { cluster, member } = recovered.identity;
     let (voters, learners) =
         recovered.snapshot.as_ref().map_or((&[][..], &[][..]), |(meta, _)| (&meta.voters, &meta.learners));

@@ -19,10 +19,10 @@ use crate::shell::net::stream::Stream;
 use crate::shell::net::tls::files::{TlsContext, TlsPurpose};
 use crate::shell::net::tls::worker::HandshakeWorker;
 use crate::shell::net::{dial, http_client, tls, transfer};
-use crate::wire::http_answer::parse_head;
+use crate::wire::http_response_parser::parse_head;
 
 /// Time limit for a response. Afterwards the request is repeated, as in etcd.
-const ANSWER_LIMIT: Duration = Duration::from_secs(5);
+const RESPONSE_LIMIT: Duration = Duration::from_secs(5);
 
 /// Runs the protocol until all members are known. Returns their names and peer URLs. Unanswered requests are repeated
 /// forever.
@@ -42,15 +42,15 @@ pub async fn run(
             .expect("no files are configured that could be invalid");
     let mut question = discovery.begin();
     loop {
-        let answer = match question.waits {
+        let response = match question.waits {
             true => ask(&tls, service, proxy, &question).await,
-            false => transfer::limited(ANSWER_LIMIT, ask(&tls, service, proxy, &question)).await,
+            false => transfer::limited(RESPONSE_LIMIT, ask(&tls, service, proxy, &question)).await,
         };
-        let outcome = match &answer {
-            Ok(answer) => DiscoveryResponse::Answer {
-                status: answer.head.status,
-                etcd_index: answer.head.etcd_index,
-                body: &answer.body,
+        let outcome = match &response {
+            Ok(response) => DiscoveryResponse::Answer {
+                status: response.head.status,
+                etcd_index: response.head.etcd_index,
+                body: &response.body,
             },
             Err(error) => {
                 tracing::error!("discovery: {error}");
@@ -118,12 +118,12 @@ async fn tunnel(tls: &TlsContext, service: &ServiceUrl, proxy: &ServiceUrl) -> i
     let host = service.endpoint.host_port();
     transfer::send(&mut socket, format!("CONNECT {host} HTTP/1.1\r\nHost: {host}\r\n\r\n").as_bytes()).await?;
     let mut bytes = Vec::new();
-    let answer = http_client::receive_head(&mut socket, &mut bytes, |bytes| parse_head(bytes, false)).await?;
-    if answer.status != 200 {
-        return Err(io::Error::other(format!("the proxy answered with status {}", answer.status)));
+    let response = http_client::receive_head(&mut socket, &mut bytes, |bytes| parse_head(bytes, false)).await?;
+    if response.status != 200 {
+        return Err(io::Error::other(format!("the proxy answered with status {}", response.status)));
     }
     // The service sends nothing before the client begins the TLS handshake.
-    if bytes.len() > answer.head_bytes {
+    if bytes.len() > response.head_bytes {
         return Err(io::Error::other("the proxy sent unexpected data after its response to CONNECT"));
     }
     tls::handshake::dial(tls, &service.endpoint, socket).await

@@ -135,8 +135,8 @@ impl DiscoveryService<'_> {
         if let (Some((name, password)), None) = (&self.settings.login, &self.token) {
             let login = json!({"name": name, "password": password});
             let response = self.send(endpoint, "/v3/auth/authenticate", &login).await?;
-            let answer: Value = serde_json::from_slice(&response.body).unwrap_or_default();
-            match answer["token"].as_str() {
+            let json: Value = serde_json::from_slice(&response.body).unwrap_or_default();
+            match json["token"].as_str() {
                 Some(token) => self.token = Some(token.to_owned()),
                 None => return Ok(response),
             }

@@ -14,7 +14,7 @@ use crate::config::url::Url;
 use crate::core::membership::{self, BOOTSTRAP_TERM, Member};
 use crate::shell::net::tls::files::TlsContext;
 use crate::shell::net::{http_client, transfer};
-use crate::wire::peer_handshake::parse_answer;
+use crate::wire::peer_handshake::parse_response;
 
 /// How a member without data starts.
 #[derive(Debug)]
@@ -65,9 +65,9 @@ pub fn founding_identity(config: &Config) -> Option<Identity> {
 /// The reason why there is no usable answer.
 pub async fn ask_format_level(tls: &TlsContext, url: &Url, limit: Duration) -> Result<FormatLevel, String> {
     let response = transfer::limited(limit, http_client::get(tls, url, "/members")).await;
-    let answer = response.map_err(|error| error.to_string())?;
-    let answer = parse_answer(&answer.raw_head).ok().flatten().ok_or("its answer is not HTTP")?;
-    match (answer.status, answer.term) {
+    let response = response.map_err(|error| error.to_string())?;
+    let head = parse_response(&response.raw_head).ok().flatten().ok_or("its answer is not HTTP")?;
+    match (head.status, head.term) {
         // Status 503 means that the member has no log yet. A member of level 1 answers with an empty list instead.
         (503, _) | (200, Some(_)) => Ok(FormatLevel::LEVEL_2),
         (200, None) => Ok(FormatLevel::LEVEL_1),
@@ -82,11 +82,11 @@ pub async fn ask_format_level(tls: &TlsContext, url: &Url, limit: Duration) -> R
 pub async fn ask(tls: &TlsContext, url: &Url, limit: Duration) -> Result<ClusterFacts, String> {
     let response = transfer::limited(limit, http_client::get(tls, url, "/members")).await;
     let http_client::HttpResponse { raw_head, body, .. } = response.map_err(|error| error.to_string())?;
-    let answer = parse_answer(&raw_head).ok().flatten().ok_or("its answer is not HTTP")?;
-    match (answer.status, answer.cluster) {
+    let head = parse_response(&raw_head).ok().flatten().ok_or("its answer is not HTTP")?;
+    match (head.status, head.cluster) {
         (503, Some(cluster)) => Ok(ClusterFacts { cluster, members: Vec::new(), had_election: false }),
         (200, Some(cluster)) => {
-            let had_election = answer.term != Some(BOOTSTRAP_TERM);
+            let had_election = head.term != Some(BOOTSTRAP_TERM);
             Ok(ClusterFacts { cluster, members: peer_members::parse(&body)?, had_election })
         }
         (status, _) => Err(format!("it answered with status {status}")),

@@ -168,7 +168,7 @@ pub async fn open_node(
         }
         if config.force_new_cluster {
             restart::check_forced_start(config, tls, recovered.identity, &logged).await?;
-            bootstrap::go_on_alone(&mut recovered)?;
+            bootstrap::force_new_cluster(&mut recovered)?;
             // No member is left that could send lost entries.
             clear_tail_cut(&wal_dir)?;
             recovered.must_catch_up = false;

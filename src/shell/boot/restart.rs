@@ -35,10 +35,10 @@ pub async fn check_forced_start(
     logged: &LoggedMembers,
 ) -> Result<(), StartError> {
     let (running, urls) = find_running(tls, cluster, own, logged.members.iter().cloned().collect()).await;
-    let Err(refusal) = check_force(own, logged, &running) else { return Ok(()) };
+    let Err(rejection) = check_force(own, logged, &running) else { return Ok(()) };
 
     let copy = backup_command(config);
-    let why = match refusal {
+    let why = match rejection {
         ForceRefusal::QuorumRuns => format!(
             "cluster {cluster} has not lost its quorum: its members at {} are running, and may have writes that this \
              member lacks. Start this member without --force-new-cluster (or ETCD_FORCE_NEW_CLUSTER). To give up the \

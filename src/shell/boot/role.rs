@@ -186,8 +186,9 @@ pub async fn peers_for_proxy(config: &Config) -> Result<Vec<String>, StartError>
     let cluster = match &config.joining {
         Joining { srv: Some(_), .. } => find_by_srv(config).await?,
         Joining { discovery: Some(service), discovery_proxy, .. } => {
-            let looked = discovery::run(service, discovery_proxy.as_ref(), DiscoveryClient::look(&service.path)).await;
-            looked.map_err(|error| StartError::Config(error.to_string()))?
+            let discovered =
+                discovery::run(service, discovery_proxy.as_ref(), DiscoveryClient::for_proxy(&service.path)).await;
+            discovered.map_err(|error| StartError::Config(error.to_string()))?
         }
         Joining { v3_discovery: Some(service), .. } => {
             discovery_v3::run(service, None).await.map_err(|error| StartError::Config(error.to_string()))?

@@ -45,8 +45,8 @@ pub async fn resolve(srv: &Srv, name: &str, advertised: &[Url]) -> Result<BTreeM
         let _ = sender.send(ask(&query, &hosts));
     });
     started.map_err(|error| SrvError::NoResolver(error.to_string()))?;
-    let answer = receiver.await.map_err(|_| SrvError::NoResolver("the resolver ended".to_owned()))?;
-    let (found, own_hosts) = answer?;
+    let response = receiver.await.map_err(|_| SrvError::NoResolver("the resolver ended".to_owned()))?;
+    let (found, own_hosts) = response?;
     let own = advertised.iter().zip(own_hosts).flat_map(|(url, addresses)| {
         addresses.into_iter().filter_map(move |ip| Some((SocketAddr::new(ip, url.port()?), url)))
     });

@@ -25,7 +25,7 @@ use crate::metrics::LoopStep;
 use crate::shell::host::clock;
 use crate::shell::host::notify::Notify;
 use crate::shell::member::driver::LocalMember;
-use crate::shell::member::restore::read_watched_event;
+use crate::shell::member::repair::read_watched_event;
 
 /// Maximum number of connections that receive events at once, and of v2 events that are delivered at once. Sending them
 /// takes about half a millisecond.

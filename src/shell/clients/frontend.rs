@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Instant;
 
-use super::call::replies::Responder;
+use super::call::responder::Responder;
 use super::connection::table::Connections;
 use super::fan_out::FanOut;
 use super::service::v2::large::LargeSlots;
@@ -148,7 +148,7 @@ impl Frontend {
         self.is_ready.get()
     }
 
-    /// Whether clients are refused, because the state of this member differs from that of the majority.
+    /// Whether clients are rejected, because the state of this member differs from that of the majority.
     #[inline]
     #[must_use]
     pub fn state_differs(&self) -> bool {
@@ -158,7 +158,7 @@ impl Frontend {
     /// Starts to serve clients.
     pub fn begin_service(&self) {
         self.is_ready.set(true);
-        self.poke_all();
+        self.wake_all();
     }
 
     /// Whether the process is stopping.
@@ -177,13 +177,13 @@ impl Frontend {
     /// Closes all connections after the requests in progress.
     pub fn begin_stop(&self) {
         self.is_stopping.set(true);
-        self.poke_all();
+        self.wake_all();
     }
 
     /// Makes all connections check again what they wait for.
-    pub fn poke_all(&self) {
+    pub fn wake_all(&self) {
         for conn in self.connections.borrow().iter() {
-            conn.poke();
+            conn.wake();
         }
     }
 }

@@ -14,7 +14,7 @@ pub struct LogLimit {
 
 impl LogLimit {
     /// Whether another message may be logged in this second.
-    pub fn may_tell(&self, second: u64) -> bool {
+    pub fn may_log(&self, second: u64) -> bool {
         if self.second.replace(second) != second {
             self.lines.set(0);
         }

@@ -25,7 +25,7 @@ const NICENESS: i32 = 10;
 pub struct Archive {
     waiting: Mutex<ArchiveQueue>,
     pending: AtomicU64,
-    /// See [`Archive::take_lack`].
+    /// See [`Archive::take_gap`].
     lacks_snapshot: AtomicBool,
     /// The last error of [`Archive::hold`], so that it isn't repeated every second.
     hold_error: Mutex<String>,
@@ -84,7 +84,7 @@ impl Archive {
 
     /// Whether a snapshot was removed before it could be archived, since the last call. Snapshots that are based on it
     /// can't be read from the archive, so the next one must have the whole state.
-    pub fn take_lack(&self) -> bool {
+    pub fn take_gap(&self) -> bool {
         self.lacks_snapshot.swap(false, Ordering::Relaxed)
     }
 

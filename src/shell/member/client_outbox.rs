@@ -11,7 +11,7 @@ use crate::shell::host::notify::Notify;
 /// The results of one or more turns, in their order.
 #[derive(Default)]
 pub struct Deliveries {
-    pub answers: Vec<ProposalAnswer>,
+    pub responses: Vec<ProposalAnswer>,
     pub fired: Vec<WatchEvent>,
     /// Linearizable reads, and whether this member may answer them.
     pub reads: Vec<(ClientToken, bool)>,
@@ -25,7 +25,7 @@ pub struct Deliveries {
 
 impl Deliveries {
     fn is_empty(&self) -> bool {
-        self.answers.is_empty()
+        self.responses.is_empty()
             && self.fired.is_empty()
             && self.reads.is_empty()
             && self.ended.is_empty()
@@ -65,11 +65,11 @@ impl ClientOutbox {
     }
 
     /// Updates the values that depend on the node after a turn.
-    pub fn look_at(&self, node: &Node) {
+    pub fn update(&self, node: &Node) {
         self.raft_position.set(raft_position(node));
         let auth_version = node.auth().version();
         if self.auth_version.replace(auth_version) != auth_version {
-            self.let_all_look_again();
+            self.wake_all();
         }
     }
 
@@ -82,7 +82,7 @@ impl ClientOutbox {
     /// Adds the results of a turn.
     pub fn add(&self, effects: &mut Effects, mut recheck: Vec<(u32, u32)>) {
         let mut pending = self.pending.borrow_mut();
-        pending.answers.append(&mut effects.answers);
+        pending.responses.append(&mut effects.answers);
         pending.fired.append(&mut effects.watch_events);
         pending.reads.extend(effects.reads_ready.drain(..).map(|token| (token, true)));
         pending.reads.extend(effects.reads_failed.drain(..).map(|token| (token, false)));
@@ -95,7 +95,7 @@ impl ClientOutbox {
 
     /// Makes all connections check again whether their waiting requests can continue, because there may be space, or
     /// permissions have changed.
-    pub fn let_all_look_again(&self) {
+    pub fn wake_all(&self) {
         self.pending.borrow_mut().recheck_all = true;
         self.due.notify();
     }
@@ -106,10 +106,10 @@ impl ClientOutbox {
     }
 
     /// Takes back the emptied vector of answers, so that the next turn can reuse its memory.
-    pub fn reuse(&self, answers: Vec<ProposalAnswer>) {
+    pub fn reuse(&self, responses: Vec<ProposalAnswer>) {
         let mut pending = self.pending.borrow_mut();
-        if pending.answers.is_empty() {
-            pending.answers = answers;
+        if pending.responses.is_empty() {
+            pending.responses = responses;
         }
     }
 }

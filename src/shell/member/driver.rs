@@ -150,7 +150,7 @@ impl LocalMember {
 
     /// Passes messages of other members to the node. Proposals without room in the log are processed later. Entries of
     /// the leader without room are dropped, because the leader sends them again.
-    pub fn hear(&self, messages: impl Iterator<Item = PeerMessage>) {
+    pub fn receive(&self, messages: impl Iterator<Item = PeerMessage>) {
         let now = clock::now();
         let mut node = self.node.borrow_mut();
         let mut forwarded = self.forwarded.borrow_mut();
@@ -204,7 +204,7 @@ impl LocalMember {
     ) -> Admission {
         let node = self.node.borrow();
         let cost = (bytes + PROPOSAL_OVERHEAD_BYTES) as u64 + growth;
-        let admission = self.memory.judge(&node, cost, || change(&node) != SizeChange::Grows);
+        let admission = self.memory.admit(&node, cost, || change(&node) != SizeChange::Grows);
         match admission {
             Admission::Yes => return self.disk.change(|log| log.admit(bytes, || change(&node))),
             Admission::Later => self.memory.wait(slot, generation),
@@ -226,9 +226,9 @@ impl LocalMember {
 
     /// Checks again whether waiting proposals of other members and waiting requests of clients can continue, because there may
     /// be space for them.
-    pub fn look_for_room(&self) {
+    pub fn retry_waiting(&self) {
         self.wake.notify();
-        self.outbox.let_all_look_again();
+        self.outbox.wake_all();
     }
 
     /// Tells the node that messages to a member can't be sent.
@@ -265,13 +265,13 @@ impl LocalMember {
         let node = self.node.borrow();
         let newly_applied = node.applied().get() - applied_before.get();
         self.memory.note_disarm_count(node.alarms().disarm_count());
-        self.memory.look_at(node.quota_bytes());
-        self.memory.look_at_log(node.log_is_full(), node.log_memory());
+        self.memory.update_alarm(node.quota_bytes());
+        self.memory.update_log_state(node.log_is_full(), node.log_memory());
         self.disk.is_log_long.set(node.log_memory() > LONG_LOG_BYTES.min(self.memory.ceilings().log / 2));
         let (applied, erasure) = (node.applied(), node.erasure());
         self.applied.set_erased(erasure.until(), erasure.entry(), erasure.is_pending_on(node.config().id));
         let recheck = self.memory.take_waiting(&node);
-        self.outbox.look_at(&node);
+        self.outbox.update(&node);
         drop(node);
         if let Some(message) = effects.fatal.take() {
             die(&message);
@@ -295,9 +295,9 @@ impl LocalMember {
         // After the append, so that other threads find all entries up to `applied` in the log.
         self.applied.set_applied(applied);
         if self.disk.change(|log| self.with_core(log, |core| core.end_turn(&effects))) {
-            self.look_for_room();
+            self.retry_waiting();
         }
-        self.disk.kick();
+        self.disk.request_sync();
         if entries > 0 {
             self.metrics.batch_entries.observe(entries);
         }
@@ -312,7 +312,7 @@ impl LocalMember {
         self.values.request(&mut effects);
         self.peers.send_values(effects.value_requests.drain(..));
         for notice in effects.notices.drain(..) {
-            self.tell_operator(&notice);
+            self.report_notice(&notice);
         }
         let took = begun.elapsed();
         self.metrics.step(LoopStep::Turn, took);
@@ -325,7 +325,7 @@ impl LocalMember {
     }
 
     /// Logs a notice of the node, and wakes the task that waits for it.
-    pub fn tell_operator(&self, notice: &Notice) {
+    pub fn report_notice(&self, notice: &Notice) {
         match notice {
             Notice::BecameLeader { term } => {
                 self.leadership.elected.set(Some(clock::monotonic()));
@@ -373,10 +373,10 @@ impl LocalMember {
                 metrics::add(&self.metrics.learner_promotions, u64::from(self.node.borrow().is_leader()));
             }
             Notice::MembershipChanged => self.peers.changed.notify(),
-            Notice::PermissionsChanged => self.outbox.let_all_look_again(),
+            Notice::PermissionsChanged => self.outbox.wake_all(),
             Notice::Removed => {
                 self.is_removed.set(true);
-                self.outbox.let_all_look_again();
+                self.outbox.wake_all();
                 tracing::error!("the member has been permanently removed from the cluster");
                 tracing::info!(
                     "the cause is `member remove`, or --force-new-cluster on another member, which may lack writes that this \
@@ -409,7 +409,7 @@ impl LocalMember {
                 );
                 metrics::add(&self.metrics.state_differences, 1);
                 self.differed_at.set(*index);
-                self.outbox.let_all_look_again();
+                self.outbox.wake_all();
                 self.signals.state_differs.notify();
             }
             Notice::Erasure { entry, task } => {

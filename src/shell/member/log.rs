@@ -97,7 +97,7 @@ impl Disk {
     /// Calls `change`, starts the tasks that became necessary, and logs the manager's messages.
     pub fn change<T>(&self, change: impl FnOnce(&mut LogManager<FsMedium>) -> T) -> T {
         let mut log = self.log.borrow_mut();
-        let answer = change(&mut log);
+        let response = change(&mut log);
         self.hurry.store(log.in_hurry() || self.is_log_long.get(), Ordering::Relaxed);
         self.spare_due_per_mille.store(log.spare_due_per_mille(), Ordering::Relaxed);
         if log.has_job() {
@@ -109,7 +109,7 @@ impl Disk {
         let news = log.take_news();
         drop(log);
         news.iter().for_each(log_notice);
-        answer
+        response
     }
 
     /// Checks whether the log has space for a write that needs no check of the quota. See [`LogManager::admit`].
@@ -138,7 +138,7 @@ impl Disk {
     }
 
     /// Requests a sync if there is data that isn't durable, and no sync is in progress.
-    pub fn kick(&self) {
+    pub fn request_sync(&self) {
         let log = self.log.borrow();
         let wal = log.wal();
         if wal.appended() > wal.durable() && !wal.sync_in_flight() {

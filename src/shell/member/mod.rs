@@ -14,7 +14,7 @@ pub mod outboxes;
 pub mod place;
 pub mod poison;
 pub(crate) mod quorum;
-pub mod restore;
+pub mod repair;
 pub mod signature;
 pub mod snapshot;
 pub mod sync;

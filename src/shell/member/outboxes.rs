@@ -44,7 +44,7 @@ pub struct Peer {
     connected: Cell<Option<Instant>>,
     /// Number of probes since the last received data. Counts probes instead of time, because this process may have been
     /// paused.
-    pub unanswered: Cell<u32>,
+    pub outstanding: Cell<u32>,
     /// Whether too many probes were not answered.
     pub silent: Cell<bool>,
     /// Whether the member has left the cluster, so that its tasks end.
@@ -66,7 +66,7 @@ impl Peer {
             outbox: RefCell::default(),
             wake: Notify::default(),
             connected: Cell::default(),
-            unanswered: Cell::default(),
+            outstanding: Cell::default(),
             silent: Cell::default(),
             gone: Cell::default(),
             memory_full_at: Cell::default(),
@@ -100,7 +100,7 @@ impl Peer {
     pub fn set_connected(&self, connected: bool) {
         self.connected.set(connected.then(clock::monotonic));
         self.metrics.active.set(connected);
-        self.unanswered.set(0);
+        self.outstanding.set(0);
         self.silent.set(false);
         self.outbox.borrow_mut().clear();
         self.timed.borrow_mut().clear();
@@ -135,7 +135,7 @@ impl Peer {
         let mut timed = self.timed.borrow_mut();
         while let Some(&(_, sent)) = timed.front().filter(|(last, _)| *last <= upto) {
             timed.pop_front();
-            self.metrics.latency.borrow_mut().succeed(now.saturating_duration_since(sent).as_secs_f64() * 1e3);
+            self.metrics.latency.borrow_mut().record_success(now.saturating_duration_since(sent).as_secs_f64() * 1e3);
         }
     }
 }

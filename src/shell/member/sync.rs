@@ -102,7 +102,7 @@ async fn perform(member: &LocalMember, mut ticket: SyncTicket<FsMedium>) -> Sync
         let is_full = reason.is_some();
         if is_full != was_full {
             disk.change(|log| log.lacks_blocks(reason));
-            member.look_for_room();
+            member.retry_waiting();
         }
         if !is_full {
             return ticket;
@@ -148,11 +148,11 @@ pub async fn work_on_files(member: Rc<LocalMember>) {
             job.run(&mut pace)
         };
         let done = disk.file_worker.run(run).await;
-        if disk.archive.as_ref().is_some_and(|archive| archive.take_lack()) {
+        if disk.archive.as_ref().is_some_and(|archive| archive.take_gap()) {
             member.input(Input::SnapshotUnreadable);
         }
         if disk.change(|log| log.finish(done)) {
-            member.look_for_room();
+            member.retry_waiting();
         }
     }
 }

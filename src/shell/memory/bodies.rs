@@ -121,7 +121,7 @@ impl BudgetShare {
     /// doesn't allow this size.
     pub fn hold(&self, now: usize) -> bool {
         if now <= FREE_BYTES {
-            self.let_go();
+            self.release();
             return true;
         }
         let before = self.counted();
@@ -141,7 +141,7 @@ impl BudgetShare {
     }
 
     /// Reports that the input buffer was freed.
-    pub fn let_go(&self) {
+    pub fn release(&self) {
         if let Some(large) = self.large.take() {
             self.bodies.bytes.set(self.bodies.bytes.get() - large.bytes.get() as u64);
             self.bodies.large.borrow_mut().retain(|other| !Rc::ptr_eq(other, &large));
@@ -188,7 +188,7 @@ impl BudgetShare {
 
 impl Drop for BudgetShare {
     fn drop(&mut self) {
-        self.let_go();
+        self.release();
     }
 }
 
@@ -232,7 +232,7 @@ mod tests {
         assert!(second.hold(300 << 10) && third.hold(600 << 10));
         assert!(!third.hold(800 << 10), "a body may not grow beyond the limit");
         assert_eq!(third.counted(), 600 << 10);
-        second.let_go();
+        second.release();
         drop(third);
         assert_eq!((bodies.bytes(), bodies.large.borrow().len()), (0, 0));
     }

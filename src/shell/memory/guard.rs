@@ -142,7 +142,7 @@ impl Guard {
                 used_bytes,
                 "the memory is exhausted; this member accepts no entries from other members: provide more memory"
             ),
-            (true, false) => self.member.look_for_room(),
+            (true, false) => self.member.retry_waiting(),
             _ => {}
         }
     }
@@ -168,7 +168,7 @@ impl Guard {
         if before == admission {
             return;
         }
-        self.member.look_for_room();
+        self.member.retry_waiting();
         if let (Admission::Refused(_), Some(member)) = (admission, full_member) {
             tracing::warn!(
                 %member,

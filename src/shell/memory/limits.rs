@@ -37,7 +37,7 @@ const CLEAR_PERCENT: u64 = 95;
 pub const AUTH_FREE_BYTES: u64 = 16 << 20;
 /// This many bytes of a connection's responses don't count, because each connection has an output buffer of this size
 /// anyway.
-const ANSWER_FREE_BYTES: usize = OUT_HIGH_BYTES;
+const RESPONSE_FREE_BYTES: usize = OUT_HIGH_BYTES;
 
 /// Writes with a higher cost ([`MemoryLimits::judge`]) need free memory.
 const LARGE_WRITE_COST: u64 = 4 << 20;
@@ -129,7 +129,7 @@ pub struct MemoryLimits {
     pub process: ProcessMemory,
     /// Limits for request bodies.
     pub bodies: Rc<Bodies>,
-    answers: Cell<u64>,
+    responses: Cell<u64>,
     /// One more than the number of the last proposal that might have exceeded the quota.
     might_not_fit: Cell<u64>,
     /// Connections with writes that wait for a decision: slot and generation. May contain closed connections and
@@ -149,7 +149,7 @@ impl MemoryLimits {
             is_disarmed: Cell::new(false),
             log_is_full: Cell::new(false),
             process: ProcessMemory::new(thresholds),
-            answers: Cell::new(0),
+            responses: Cell::new(0),
             might_not_fit: Cell::new(0),
             waiting: RefCell::new(Vec::new()),
         }
@@ -161,7 +161,7 @@ impl MemoryLimits {
     }
 
     /// Updates the alarm after a turn, and logs its changes.
-    pub fn look_at(&self, store_bytes: u64) {
+    pub fn update_alarm(&self, store_bytes: u64) {
         let quota = self.ceilings.quota;
         match self.update(store_bytes) {
             None => {}
@@ -178,7 +178,7 @@ impl MemoryLimits {
     }
 
     /// Records after a turn whether the log in memory is full ([`Node::log_is_full`]), and logs changes.
-    pub fn look_at_log(&self, is_full: bool, log_bytes: u64) {
+    pub fn update_log_state(&self, is_full: bool, log_bytes: u64) {
         if self.log_is_full.replace(is_full) == is_full {
             return;
         }
@@ -220,7 +220,7 @@ impl MemoryLimits {
     /// if necessary.
     #[inline]
     #[must_use]
-    pub fn judge(&self, node: &Node, cost: u64, keeps_size: impl Fn() -> bool) -> Admission {
+    pub fn admit(&self, node: &Node, cost: u64, keeps_size: impl Fn() -> bool) -> Admission {
         let growth = self.process.growth.get();
         if growth != Admission::Yes && !keeps_size() && !self.process.permits_one_write(node) {
             return growth;
@@ -285,9 +285,9 @@ impl MemoryLimits {
     /// The maximum size of a response body that starts now.
     #[inline]
     #[must_use]
-    pub fn answer_bytes_max(&self) -> usize {
-        let has_room = self.answers.get() < self.ceilings.answers && !self.process.is_short();
-        if has_room { usize::MAX } else { ANSWER_FREE_BYTES }
+    pub fn response_bytes_max(&self) -> usize {
+        let has_room = self.responses.get() < self.ceilings.answers && !self.process.is_short();
+        if has_room { usize::MAX } else { RESPONSE_FREE_BYTES }
     }
 
     /// Whether a response of `bytes` exceeds the limit for all responses together.
@@ -297,17 +297,17 @@ impl MemoryLimits {
     }
 
     /// Updates the size of a connection's unsent responses to `now` bytes. `counted` is the connection's current share.
-    pub fn hold_answers(&self, counted: &Cell<usize>, now: usize) {
-        let wanted = now.saturating_sub(ANSWER_FREE_BYTES);
+    pub fn hold_responses(&self, counted: &Cell<usize>, now: usize) {
+        let wanted = now.saturating_sub(RESPONSE_FREE_BYTES);
         let before = counted.replace(wanted);
         if wanted != before {
-            self.answers.set(self.answers.get() - before as u64 + wanted as u64);
+            self.responses.set(self.responses.get() - before as u64 + wanted as u64);
         }
     }
 
     /// Releases the share of a connection whose responses were sent or dropped.
-    pub fn let_go_answers(&self, counted: &Cell<usize>) {
-        self.hold_answers(counted, 0);
+    pub fn release_responses(&self, counted: &Cell<usize>) {
+        self.hold_responses(counted, 0);
     }
 
     /// Whether the NOSPACE alarm is active, because the key space exceeds its quota.
@@ -318,8 +318,8 @@ impl MemoryLimits {
 
     /// Total size of unsent large responses.
     #[must_use]
-    pub const fn answers_bytes(&self) -> u64 {
-        self.answers.get()
+    pub const fn responses_bytes(&self) -> u64 {
+        self.responses.get()
     }
 
     #[must_use]
@@ -333,7 +333,7 @@ mod tests {
     use super::*;
 
     fn memory(quota: u64, large: u64) -> MemoryLimits {
-        let ceilings = Ceilings { quota, writes_pending: 1, log: large, bodies: large, answers: large };
+        let ceilings = Ceilings { quota, writes_pending: 1, log: large, bodies: large, responses: large };
         MemoryLimits::new(ceilings, MemoryThresholds::NONE)
     }
 
@@ -381,18 +381,18 @@ mod tests {
     fn large_responses_share_a_limit_that_one_may_exceed() {
         let memory = memory(1, 1 << 20);
         let [first, second, third] = [const { Cell::new(0) }; 3];
-        memory.hold_answers(&first, ANSWER_FREE_BYTES);
-        assert_eq!((memory.answers_bytes(), memory.answer_bytes_max()), (0, usize::MAX));
-        memory.hold_answers(&first, ANSWER_FREE_BYTES + (900 << 10));
-        assert_eq!((memory.answers_bytes(), memory.answer_bytes_max()), (900 << 10, usize::MAX));
-        memory.hold_answers(&second, 10 << 20);
-        assert_eq!(memory.answer_bytes_max(), ANSWER_FREE_BYTES);
-        memory.hold_answers(&third, 70 << 10);
-        assert_eq!(memory.answers_bytes(), (900 << 10) + (10 << 20) - ANSWER_FREE_BYTES as u64 + (6 << 10));
-        memory.let_go_answers(&second);
-        assert_eq!((second.get(), memory.answer_bytes_max()), (0, usize::MAX));
-        memory.let_go_answers(&first);
-        memory.let_go_answers(&third);
-        assert_eq!(memory.answers_bytes(), 0);
+        memory.hold_responses(&first, RESPONSE_FREE_BYTES);
+        assert_eq!((memory.responses_bytes(), memory.response_bytes_max()), (0, usize::MAX));
+        memory.hold_responses(&first, RESPONSE_FREE_BYTES + (900 << 10));
+        assert_eq!((memory.responses_bytes(), memory.response_bytes_max()), (900 << 10, usize::MAX));
+        memory.hold_responses(&second, 10 << 20);
+        assert_eq!(memory.response_bytes_max(), RESPONSE_FREE_BYTES);
+        memory.hold_responses(&third, 70 << 10);
+        assert_eq!(memory.responses_bytes(), (900 << 10) + (10 << 20) - RESPONSE_FREE_BYTES as u64 + (6 << 10));
+        memory.release_responses(&second);
+        assert_eq!((second.get(), memory.response_bytes_max()), (0, usize::MAX));
+        memory.release_responses(&first);
+        memory.release_responses(&third);
+        assert_eq!(memory.responses_bytes(), 0);
     }
 }

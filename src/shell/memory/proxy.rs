@@ -34,7 +34,7 @@ pub struct ProxyMemory {
     /// The limit for requests.
     pub bodies: Rc<Bodies>,
     /// The limit for responses.
-    pub answers: Rc<Bodies>,
+    pub responses: Rc<Bodies>,
     connections: RefCell<Slab<Rc<ConnectionMemory>>>,
 }
 
@@ -58,8 +58,8 @@ impl Drop for Registration<'_> {
 impl ProxyMemory {
     /// Creates the limits, and starts the task that measures the process.
     pub fn start(budget: &MemoryBudget) -> Rc<Self> {
-        let (bodies, answers) = (Bodies::new(budget.ceilings.bodies), Bodies::new(budget.ceilings.answers));
-        let memory = Rc::new(Self { bodies, answers, connections: RefCell::default() });
+        let (bodies, responses) = (Bodies::new(budget.ceilings.bodies), Bodies::new(budget.ceilings.answers));
+        let memory = Rc::new(Self { bodies, responses, connections: RefCell::default() });
         glommio::spawn_local(Rc::clone(&memory).guard(budget.process)).detach();
         memory
     }
@@ -94,7 +94,7 @@ impl ProxyMemory {
     }
 
     fn set_short(&self, is_short: bool, used_bytes: u64) {
-        self.answers.is_closed.set(is_short);
+        self.responses.is_closed.set(is_short);
         match (self.bodies.is_closed.replace(is_short), is_short) {
             (false, true) => tracing::warn!(
                 used_bytes,
@@ -127,8 +127,8 @@ mod tests {
     #[test]
     fn a_lack_of_memory_closes_the_largest_connection_and_rejects_further_ones() {
         glommio::LocalExecutor::default().run(async {
-            let (bodies, answers) = (Bodies::new(1), Bodies::new(1));
-            let memory = Rc::new(ProxyMemory { bodies, answers, connections: RefCell::default() });
+            let (bodies, responses) = (Bodies::new(1), Bodies::new(1));
+            let memory = Rc::new(ProxyMemory { bodies, responses, connections: RefCell::default() });
             let connect = |bytes| {
                 let memory = Rc::clone(&memory);
                 glommio::spawn_local(async move {

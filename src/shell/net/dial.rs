@@ -153,13 +153,13 @@ mod tests {
             last.write_all(b"yes").expect("sent");
             question
         });
-        let answer = run(async {
+        let response = run(async {
             let mut stream = connect_unix_socket(&path, Duration::from_secs(60)).await.expect("a connection");
             send(&mut stream, b"now?").await.expect("sent");
             let mut bytes = Vec::new();
             while receive(&mut stream, &mut bytes).await.expect("an answer") > 0 {}
             bytes
         });
-        assert_eq!((answer.as_slice(), &accepted.join().expect("no panic")), (&b"yes"[..], b"now?"));
+        assert_eq!((response.as_slice(), &accepted.join().expect("no panic")), (&b"yes"[..], b"now?"));
     }
 }

@@ -5,8 +5,8 @@ use std::io::Write as _;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 
-use crate::wire::http_reply::{ReplyHead, append_reply_bytes};
 use crate::wire::http_request::RequestHead;
+use crate::wire::http_response::{ResponseHead, append_response_bytes};
 
 /// Longer texts aren't compressed, because that would block the event loop for some milliseconds. The metrics have
 /// about a tenth of this size.
@@ -18,22 +18,22 @@ pub fn is_accepted(head: &RequestHead<'_>) -> bool {
     let is_gzip = |coding: &[u8]| {
         let mut parts = coding.split(|&byte| byte == b';').map(<[u8]>::trim_ascii);
         let is_named = parts.next().is_some_and(|name| name.eq_ignore_ascii_case(b"gzip") || name == b"*");
-        let is_refused = |part: &[u8]| {
+        let is_rejected = |part: &[u8]| {
             part.strip_prefix(b"q=").is_some_and(|weight| weight.iter().all(|byte| matches!(byte, b'0' | b'.')))
         };
-        is_named && !parts.any(is_refused)
+        is_named && !parts.any(is_rejected)
     };
     head.header("accept-encoding").is_some_and(|codings| codings.split(|&byte| byte == b',').any(is_gzip))
 }
 
 /// Appends a response with this text, compressed if `is_accepted` is set and the text isn't too long.
-pub fn append_text(out: &mut Vec<u8>, head: &ReplyHead<'_>, is_accepted: bool, text: &[u8]) {
+pub fn append_text(out: &mut Vec<u8>, head: &ResponseHead<'_>, is_accepted: bool, text: &[u8]) {
     if !is_accepted || text.len() > BYTES_MAX {
-        return append_reply_bytes(out, head, text);
+        return append_response_bytes(out, head, text);
     }
     let mut encoder = GzEncoder::new(Vec::with_capacity(text.len() / 4), Compression::fast());
     let packed = encoder.write_all(text).and_then(|()| encoder.finish()).expect("writing to memory cannot fail");
-    append_reply_bytes(out, &ReplyHead { encoding: "gzip", ..*head }, &packed);
+    append_response_bytes(out, &ResponseHead { encoding: "gzip", ..*head }, &packed);
 }
 
 #[cfg(test)]
@@ -67,7 +67,7 @@ mod tests {
 
     #[test]
     fn texts_are_compressed_unless_they_are_long() {
-        let head = ReplyHead::new(200, &[b' '; 29]);
+        let head = ResponseHead::new(200, &[b' '; 29]);
         for (text, is_packed) in [("metric 1\n".repeat(2000), true), ("x".repeat(BYTES_MAX + 1), false)] {
             let mut out = Vec::new();
             append_text(&mut out, &head, true, text.as_bytes());

@@ -18,8 +18,8 @@ use ringd_storage::ids::UnixNanos;
 use crate::config::url::split_host_port;
 use crate::config::{Config, Cors};
 use crate::shell::host::messages::LogLimit;
-use crate::wire::http_reply::{HttpDate, cors_block, http_date};
 use crate::wire::http_request::RequestHead;
+use crate::wire::http_response::{HttpDate, cors_block, http_date};
 
 /// Number of origins on loopback that get their own header lines. Further ones get those for all origins.
 const LOOPBACK_ORIGINS_MAX: usize = 64;
@@ -62,7 +62,7 @@ pub enum HeaderRejection<'a> {
 impl HeaderRejection<'_> {
     /// Status and text of the response. The text for a host name is etcd's.
     #[must_use]
-    pub fn answer(&self) -> (u16, String) {
+    pub fn response(&self) -> (u16, String) {
         match self {
             Self::Host(host) => (
                 421,
@@ -172,8 +172,8 @@ impl CorsLayer {
     }
 
     /// Logs a rejected request, unless there were too many in this second. `second` can be based on any clock.
-    pub fn complain(&self, rejection: &HeaderRejection<'_>, second: u64) {
-        if self.log_limit.may_tell(second) {
+    pub fn log_rejection(&self, rejection: &HeaderRejection<'_>, second: u64) {
+        if self.log_limit.may_log(second) {
             tracing::warn!("{}", rejection.complaint());
         }
     }
@@ -182,15 +182,15 @@ impl CorsLayer {
     /// verified the server's certificate.
     #[inline]
     #[must_use]
-    pub fn bars<'a>(&self, head: &RequestHead<'a>, is_secure: bool) -> Option<HeaderRejection<'a>> {
-        if self.any && self.hosts.is_none() { None } else { self.check(head, is_secure) }
+    pub fn check<'a>(&self, head: &RequestHead<'a>, is_secure: bool) -> Option<HeaderRejection<'a>> {
+        if self.any && self.hosts.is_none() { None } else { self.check_origin_and_host(head, is_secure) }
     }
 
-    /// A check in addition to [`CorsLayer::bars`], for paths that must be protected from DNS rebinding even without
+    /// A check in addition to [`CorsLayer::check`], for paths that must be protected from DNS rebinding even without
     /// `--host-whitelist`. Without TLS and without that flag, they accept only IP addresses, `localhost`, the names in
     /// this member's client URLs, and the names for which `is_own` returns true.
     #[must_use]
-    pub fn bars_name<'a>(
+    pub fn check_host_name<'a>(
         &self,
         head: &RequestHead<'a>,
         is_secure: bool,
@@ -210,7 +210,7 @@ impl CorsLayer {
             || self.own_hosts.iter().any(|own| own.eq_ignore_ascii_case(host))
     }
 
-    fn check<'a>(&self, head: &RequestHead<'a>, is_secure: bool) -> Option<HeaderRejection<'a>> {
+    fn check_origin_and_host<'a>(&self, head: &RequestHead<'a>, is_secure: bool) -> Option<HeaderRejection<'a>> {
         if let Some(hosts) = self.hosts.as_ref().filter(|_| !is_secure) {
             let host = host_name(head);
             if !hosts.iter().any(|known| *known == *host) {
@@ -299,10 +299,10 @@ mod tests {
         String::from_utf8(layer.lines(layer.choose(origin.map(str::as_bytes))).to_vec()).unwrap()
     }
 
-    fn answer(layer: &CorsLayer, head: &str, is_secure: bool) -> u16 {
+    fn response(layer: &CorsLayer, head: &str, is_secure: bool) -> u16 {
         let text = format!("{head}\r\n\r\n");
         let Ok(ParsedHead::Head(head)) = parse_head(text.as_bytes(), &Limits::default()) else { panic!("{text}") };
-        layer.bars(&head, is_secure).map_or(200, |rejection| rejection.answer().0)
+        layer.check(&head, is_secure).map_or(200, |rejection| rejection.response().0)
     }
 
     /// The results are those of etcd 3.4.23 with `--host-whitelist a,b,::1`.
@@ -324,37 +324,37 @@ mod tests {
         ] {
             let head = |method: &str| format!("{method} {target} HTTP/1.1\r\nHost: {host}");
             for method in ["GET", "PUT", "OPTIONS"] {
-                assert_eq!(answer(&layer, &head(method), false), status, "{method} {target} {host}");
-                assert_eq!(answer(&layer, &head(method), true), 200, "{method} {target} {host} under TLS");
+                assert_eq!(response(&layer, &head(method), false), status, "{method} {target} {host}");
+                assert_eq!(response(&layer, &head(method), true), 200, "{method} {target} {host} under TLS");
             }
         }
-        assert_eq!(answer(&layer, "GET / HTTP/1.0", false), 421);
+        assert_eq!(response(&layer, "GET / HTTP/1.0", false), 421);
     }
 
     #[test]
     fn only_known_names_are_accepted_for_protected_paths() {
         let layer = CorsLayer::of(&Cors::Any, None, Vec::new());
-        let bars = |layer: &CorsLayer, host: &str, is_secure| {
+        let check = |layer: &CorsLayer, host: &str, is_secure| {
             let text = format!("GET / HTTP/1.1\r\nHost: {host}\r\n\r\n");
             let Ok(ParsedHead::Head(head)) = parse_head(text.as_bytes(), &Limits::default()) else { panic!("{text}") };
-            layer.bars_name(&head, is_secure, |name| name == "infra1").is_some()
+            layer.check_host_name(&head, is_secure, |name| name == "infra1").is_some()
         };
         for host in ["127.0.0.1:2379", "[::1]:2379", "[::1]", "localhost", "LocalHost:1", "infra1:2379"] {
-            assert!(!bars(&layer, host, false), "{host}");
+            assert!(!check(&layer, host, false), "{host}");
         }
         for host in ["evil.example:2379", "infra1.evil.example", "", "127.0.0.1.evil.example"] {
-            assert!(bars(&layer, host, false) && !bars(&layer, host, true), "{host}");
+            assert!(check(&layer, host, false) && !check(&layer, host, true), "{host}");
         }
-        assert!(!bars(&CorsLayer { allows_all_hosts: true, ..layer }, "evil.example", false));
+        assert!(!check(&CorsLayer { allows_all_hosts: true, ..layer }, "evil.example", false));
     }
 
     #[test]
     fn self_allows_the_own_origin_and_loopback() {
         let layer = CorsLayer::of(&Cors::Only(vec!["self".into(), "https://ui.example:443".into()]), None, Vec::new());
         let status = |method: &str, origin: &str| {
-            answer(&layer, &format!("{method} / HTTP/1.1\r\nHost: ringd.example:2379\r\nOrigin: {origin}"), false)
+            response(&layer, &format!("{method} / HTTP/1.1\r\nHost: ringd.example:2379\r\nOrigin: {origin}"), false)
         };
-        assert_eq!(answer(&layer, "PUT / HTTP/1.1\r\nHost: ringd.example:2379", false), 200);
+        assert_eq!(response(&layer, "PUT / HTTP/1.1\r\nHost: ringd.example:2379", false), 200);
         assert_eq!(status("PUT", "http://ringd.example:2379"), 200);
         for origin in [
             "https://ui.example",
@@ -401,11 +401,11 @@ mod tests {
             ("", 403),
         ] {
             let head = |method: &str| format!("{method} / HTTP/1.1\r\nHost: a\r\nOrigin: {origin}");
-            assert_eq!(answer(&layer, &head("POST"), false), status, "{origin}");
-            assert_eq!(answer(&layer, &head("DELETE"), true), status, "{origin}");
-            assert_eq!(answer(&layer, &head("GET"), false), 200, "{origin}");
+            assert_eq!(response(&layer, &head("POST"), false), status, "{origin}");
+            assert_eq!(response(&layer, &head("DELETE"), true), status, "{origin}");
+            assert_eq!(response(&layer, &head("GET"), false), 200, "{origin}");
         }
-        assert_eq!(answer(&layer, "PUT / HTTP/1.1\r\nHost: a", false), 200, "not sent by a web page");
+        assert_eq!(response(&layer, "PUT / HTTP/1.1\r\nHost: a", false), 200, "not sent by a web page");
         assert!(header_lines(&layer, Some("http://good")).ends_with("Access-Control-Allow-Origin: http://good\r\n"));
     }
 
@@ -427,7 +427,7 @@ mod tests {
             ("evil.example:2379", "http://evil.example:2379", 403),
         ] {
             let head = format!("PUT / HTTP/1.1\r\nHost: {host}\r\nOrigin: {origin}");
-            assert_eq!(answer(&layer, &head, false), status, "{origin} at {host}");
+            assert_eq!(response(&layer, &head, false), status, "{origin} at {host}");
         }
     }
 
@@ -443,8 +443,8 @@ mod tests {
         let listed = Cors::Only(vec!["http://a:1".to_owned(), "http://b:1".to_owned()]);
         let layer = CorsLayer::of(&listed, None, Vec::new());
         assert!(header_lines(&layer, Some("http://b:1")).ends_with("Access-Control-Allow-Origin: http://b:1\r\n"));
-        for refused in [None, Some(""), Some("*"), Some("http://b:1/"), Some("HTTP://b:1"), Some("http://b")] {
-            assert_eq!(header_lines(&layer, refused), "", "{refused:?}");
+        for rejected in [None, Some(""), Some("*"), Some("http://b:1/"), Some("HTTP://b:1"), Some("http://b")] {
+            assert_eq!(header_lines(&layer, rejected), "", "{rejected:?}");
         }
     }
 }

@@ -10,13 +10,13 @@ use super::stream::Stream;
 use super::tls::files::TlsContext;
 use super::{dial, transfer};
 use crate::config::url::Url;
-use crate::wire::http_answer::{AnswerBody, AnswerError, AnswerHead, parse_head};
+use crate::wire::http_response_parser::{BodyParser, ParsedHead, ResponseError, parse_head};
 
 /// Maximum size of a response body. Expected bodies, such as a list of members, have a few kilobytes.
 const BODY_BYTES_MAX: usize = 1 << 20;
 
 pub struct HttpResponse {
-    pub head: AnswerHead,
+    pub head: ParsedHead,
     /// The unparsed head, for access to further headers.
     pub raw_head: Vec<u8>,
     /// The body without transfer encoding.
@@ -49,7 +49,7 @@ pub async fn get_on(stream: &mut Stream, url: &Url, path: &str) -> io::Result<Ht
 pub async fn receive_head<S: AsyncRead + Unpin, T>(
     stream: &mut S,
     bytes: &mut Vec<u8>,
-    parse: impl Fn(&[u8]) -> Result<Option<T>, AnswerError>,
+    parse: impl Fn(&[u8]) -> Result<Option<T>, ResponseError>,
 ) -> io::Result<T> {
     loop {
         if let Some(head) = parse(bytes).map_err(invalid)? {
@@ -77,7 +77,7 @@ pub async fn exchange<S: AsyncRead + AsyncWrite + Unpin>(stream: &mut S, request
         bytes.drain(..head.head_bytes);
     };
     let mut rest = bytes.split_off(head.head_bytes);
-    let (mut framed, mut body) = (AnswerBody::new(head.framing), Vec::new());
+    let (mut framed, mut body) = (BodyParser::new(head.framing), Vec::new());
     loop {
         framed.advance(&mut rest, |part| body.extend_from_slice(part)).map_err(invalid)?;
         if framed.is_done() {
@@ -92,6 +92,6 @@ pub async fn exchange<S: AsyncRead + AsyncWrite + Unpin>(stream: &mut S, request
     }
 }
 
-fn invalid(error: AnswerError) -> io::Error {
+fn invalid(error: ResponseError) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error)
 }

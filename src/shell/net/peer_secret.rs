@@ -105,7 +105,7 @@ pub async fn prove(
     stream: &mut Stream,
     arrived: &mut Vec<u8>,
 ) -> io::Result<()> {
-    let refused = |text: &str| Err(io::Error::new(io::ErrorKind::PermissionDenied, text.to_owned()));
+    let rejected = |text: &str| Err(io::Error::new(io::ErrorKind::PermissionDenied, text.to_owned()));
     let mut proof = Vec::new();
     append_proof(&mut proof, Some(&secret.prove(ProofSide::Caller, context)));
     transfer::send(stream, &proof).await?;
@@ -117,9 +117,9 @@ pub async fn prove(
                 return Ok(());
             }
             Some(PeerFrame::Proof(None)) => {
-                return refused("its --ringd-peer-secret-file contains a different secret than this member's");
+                return rejected("its --ringd-peer-secret-file contains a different secret than this member's");
             }
-            Some(_) => return refused("it doesn't know the secret in --ringd-peer-secret-file"),
+            Some(_) => return rejected("it doesn't know the secret in --ringd-peer-secret-file"),
             None => {}
         }
         let mut more = Vec::new();

@@ -55,21 +55,21 @@ async fn ask_on_a_thread<T: Send + 'static>(
     ask: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
     let has_permit = Cell::new(false);
-    let answered = async {
+    let responded = async {
         let permit = permits.acquire_static_permit(1).await?;
         has_permit.set(true);
         let (sender, receiver) = futures_channel::oneshot::channel();
         std::thread::Builder::new().name("resolve".to_owned()).spawn(move || sender.send(ask()))?;
         let ended = glommio::spawn_local(async move {
-            let answer = receiver.await;
+            let response = receiver.await;
             drop(permit);
-            answer
+            response
         });
         // Detached, because the thread continues when the caller's time limit has passed.
-        let answer = ended.detach().await.and_then(Result::ok);
-        answer.unwrap_or_else(|| Err(io::ErrorKind::Interrupted.into()))
+        let response = ended.detach().await.and_then(Result::ok);
+        response.unwrap_or_else(|| Err(io::ErrorKind::Interrupted.into()))
     };
-    limited(limit, answered).await.map_err(|error| {
+    limited(limit, responded).await.map_err(|error| {
         if has_permit.get() {
             return error;
         }
@@ -86,12 +86,12 @@ mod tests {
 
     #[test]
     fn a_resolver_that_does_not_answer_occupies_few_threads() {
-        let (lookups, answers) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicBool::new(false)));
+        let (lookups, responses) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicBool::new(false)));
         let ask = || {
-            let (lookups, answers) = (Arc::clone(&lookups), Arc::clone(&answers));
+            let (lookups, responses) = (Arc::clone(&lookups), Arc::clone(&responses));
             move || {
                 lookups.fetch_add(1, Ordering::SeqCst);
-                while !answers.load(Ordering::SeqCst) {
+                while !responses.load(Ordering::SeqCst) {
                     std::thread::sleep(Duration::from_millis(1));
                 }
                 Ok(())
@@ -104,7 +104,7 @@ mod tests {
                 assert_eq!(error.kind(), io::ErrorKind::TimedOut);
                 assert_eq!(error.to_string().contains("still waiting for the resolver"), attempt >= 2, "{error}");
             }
-            answers.store(true, Ordering::SeqCst);
+            responses.store(true, Ordering::SeqCst);
             // The earlier lookups, for which no task waits any longer, end now and release their permits.
             for _ in 0..4 {
                 ask_on_a_thread(&permits, Duration::from_secs(60), ask()).await.expect("an answer");

@@ -224,8 +224,8 @@ mod tests {
             many.iter_mut().map(|waiter| poll(waiter).is_some_and(|turn| turn.is_err())).collect();
         assert_eq!((rejected, turns.waiting()), (vec![true, true, true, true, false], 4));
 
-        let mut refused: Waiter<'_> = Box::pin(turns.take(address(5)));
-        assert_eq!(poll(&mut refused).map(|turn| turn.err()), Some(Some(TooManyWaiting)), "no other queue is longer");
+        let mut newcomer: Waiter<'_> = Box::pin(turns.take(address(5)));
+        assert_eq!(poll(&mut newcomer).map(|turn| turn.err()), Some(Some(TooManyWaiting)), "no other queue is longer");
         assert!(others.iter_mut().all(|waiter| poll(waiter).is_none()));
     }
 

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 
-use super::streams::{IncomingStream, PeerStreams, describe_other_protocol, receive_or_woken, tell_foreign};
+use super::streams::{IncomingStream, PeerStreams, describe_other_protocol, log_foreign_member, receive_or_woken};
 use super::{book, snapshots};
 use crate::core::event::{Input, Standing};
 use crate::core::message::PeerMessage;
@@ -215,11 +215,11 @@ fn check_handshake(streams: &PeerStreams, handshake: &Handshake, is_proven: bool
 /// Logs why a stream was rejected. Members retry continually, so the same reason isn't logged twice in a row for a member.
 fn log_verdict(streams: &PeerStreams, handshake: &Handshake, verdict: &HandshakeVerdict) {
     let (from, own) = (handshake.from, streams.member.node.borrow().config().id);
-    if *verdict == HandshakeVerdict::Busy || !streams.is_news(from, verdict) {
+    if *verdict == HandshakeVerdict::Busy || !streams.record_verdict(from, verdict) {
         return;
     }
     match verdict {
-        HandshakeVerdict::ForeignCluster(_) => tell_foreign(streams, from, handshake.cluster),
+        HandshakeVerdict::ForeignCluster(_) => log_foreign_member(streams, from, handshake.cluster),
         HandshakeVerdict::Removed => {
             tracing::warn!(
                 "rejected the stream from peer {from}: it was removed from this cluster, by `member remove` or by \
@@ -316,7 +316,7 @@ async fn receive_messages(
         if incoming.over.get() {
             return Err(io::ErrorKind::TimedOut.into());
         }
-        incoming.unanswered.set(0);
+        incoming.outstanding.set(0);
         if let Some(peer) = streams.member.peers.get(incoming.from) {
             metrics::add(&peer.metrics.received_bytes, (inbox.len() - before) as u64);
         }
@@ -348,5 +348,5 @@ fn deliver(streams: &PeerStreams, incoming: &IncomingStream, messages: Vec<PeerM
         // A message about a snapshot is only accepted on the stream that transfers its file.
         addressee(message) == own && sender(message) == incoming.from && !matches!(class, MessageClass::Snapshot { .. })
     });
-    streams.member.hear(accepted);
+    streams.member.receive(accepted);
 }

@@ -29,7 +29,7 @@ use crate::shell::member::outboxes::Peer;
 /// Interval between probes of each stream.
 const PROBE_PERIOD: Duration = Duration::from_secs(1);
 /// Number of unanswered probes after which a stream is closed. This takes five seconds, as in etcd.
-const UNANSWERED_MAX: u32 = 5;
+const OUTSTANDING_MAX: u32 = 5;
 /// Time limit for a member list.
 const ASK_LIMIT: Duration = Duration::from_secs(1);
 /// Minimum pause between requests for member lists, regardless of the number of unconfirmed members.
@@ -120,21 +120,21 @@ pub async fn keep_book(streams: Rc<PeerStreams>) {
 }
 
 /// Once per second, sends a probe on each stream that this member has opened. Closes the streams on which no data has
-/// arrived for [`UNANSWERED_MAX`] of these periods.
+/// arrived for [`OUTSTANDING_MAX`] of these periods.
 pub async fn probe(streams: Rc<PeerStreams>) {
     loop {
         Timer::new(PROBE_PERIOD).await;
         let now = nanos(streams.member.clock.begun.0.elapsed());
-        let is_silent = |unanswered: &Cell<u32>| unanswered.replace(unanswered.get() + 1) >= UNANSWERED_MAX;
+        let is_silent = |outstanding: &Cell<u32>| outstanding.replace(outstanding.get() + 1) >= OUTSTANDING_MAX;
         for peer in streams.member.peers.all().iter().filter(|peer| peer.is_connected()) {
-            if is_silent(&peer.unanswered) {
+            if is_silent(&peer.outstanding) {
                 peer.silent.set(true);
             } else {
                 peer.outbox.borrow_mut().ping(now);
             }
             peer.wake.notify();
         }
-        for stream in streams.incoming.borrow().iter().filter(|stream| is_silent(&stream.unanswered)) {
+        for stream in streams.incoming.borrow().iter().filter(|stream| is_silent(&stream.outstanding)) {
             stream.over.set(true);
             stream.wake.notify();
         }
@@ -172,8 +172,8 @@ impl Confirmation {
         has_rejected || self.accepts_unconfirmed()
     }
 
-    fn round_ended(&mut self, is_answered: bool) {
-        self.failed_rounds = if is_answered { 0 } else { self.failed_rounds.saturating_add(1) };
+    fn round_ended(&mut self, has_response: bool) {
+        self.failed_rounds = if has_response { 0 } else { self.failed_rounds.saturating_add(1) };
     }
 }
 
@@ -211,18 +211,18 @@ pub(crate) async fn confirm_members(streams: Rc<PeerStreams>) {
 /// Adds the members in the member lists of all known members. Returns whether at least one of them has answered.
 async fn ask_members(streams: &Rc<PeerStreams>) -> bool {
     let cluster = streams.member.node.borrow().config().cluster;
-    let mut is_answered = false;
+    let mut has_response = false;
     for peer in streams.member.peers.all() {
         for url in peer.urls() {
-            let answer = identity::ask(&streams.tls, &url, ASK_LIMIT).await;
-            if let Some(facts) = answer.ok().filter(|facts| facts.cluster == cluster) {
-                is_answered = true;
+            let response = identity::ask(&streams.tls, &url, ASK_LIMIT).await;
+            if let Some(facts) = response.ok().filter(|facts| facts.cluster == cluster) {
+                has_response = true;
                 facts.members.iter().for_each(|member| introduce(streams, member.id, &member.peer_urls));
                 break;
             }
         }
     }
-    is_answered
+    has_response
 }
 
 #[test]

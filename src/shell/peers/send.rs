@@ -15,7 +15,7 @@ use glommio::timer::Timer;
 use ringd_storage::ids::MemberId;
 use ringd_storage::payload::FormatLevel;
 
-use super::streams::{PeerStreams, describe_other_protocol, tell_foreign};
+use super::streams::{PeerStreams, describe_other_protocol, log_foreign_member};
 use crate::config::url::Url;
 use crate::core::event::{Input, Standing};
 use crate::metrics::{self, nanos};
@@ -26,7 +26,9 @@ use crate::shell::net::stream::Stream;
 use crate::shell::net::transfer::{self, poll_receive};
 use crate::shell::net::{dial, http_client, peer_secret};
 use crate::wire::peer_frame::{PROTOCOL_VERSION, PeerFrame, next_frame};
-use crate::wire::peer_handshake::{Handshake, HandshakeVerdict, StreamPurpose, parse_answer, render_request, verdict};
+use crate::wire::peer_handshake::{
+    Handshake, HandshakeVerdict, StreamPurpose, parse_response, render_request, verdict,
+};
 use crate::wire::peer_proof::ProofContext;
 
 /// Pause after the first failed attempt.
@@ -55,7 +57,7 @@ impl Backoff {
     }
 }
 
-/// The other member belongs to another cluster, which [`tell_foreign`] has already logged.
+/// The other member belongs to another cluster, which [`log_foreign_member`] has already logged.
 #[derive(Debug, thiserror::Error)]
 #[error("cluster ID mismatch")]
 struct ClusterMismatch;
@@ -137,16 +139,16 @@ pub async fn open(
         render_request(&mut bytes, &url.host_port(), &sent);
         transfer::send(&mut stream, &bytes).await?;
         bytes.clear();
-        let answer = http_client::receive_head(&mut stream, &mut bytes, parse_answer).await?;
-        bytes.drain(..answer.head_bytes);
-        if let (Some(secret), Some(nonce), 101) = (secret, nonce, answer.status) {
-            let theirs = answer.nonce.ok_or_else(|| io::Error::other("it doesn't use --ringd-peer-secret-file"))?;
+        let response = http_client::receive_head(&mut stream, &mut bytes, parse_response).await?;
+        bytes.drain(..response.head_bytes);
+        if let (Some(secret), Some(nonce), 101) = (secret, nonce, response.status) {
+            let theirs = response.nonce.ok_or_else(|| io::Error::other("it doesn't use --ringd-peer-secret-file"))?;
             let context = ProofContext { cluster: sent.cluster, caller: (sent.from, nonce), called: (to, theirs) };
             peer_secret::prove(secret, &context, &mut stream, &mut bytes).await?;
         }
-        Ok((stream, answer, bytes))
+        Ok((stream, response, bytes))
     };
-    let (stream, answer, rest) = transfer::limited(HANDSHAKE_LIMIT, exchange).await.map_err(|error| {
+    let (stream, response, rest) = transfer::limited(HANDSHAKE_LIMIT, exchange).await.map_err(|error| {
         if error.kind() == io::ErrorKind::TimedOut && is_connected.get() {
             return io::Error::new(
                 error.kind(),
@@ -155,47 +157,47 @@ pub async fn open(
         }
         error
     })?;
-    let refused = |text: String| Err(io::Error::new(io::ErrorKind::ConnectionRefused, text));
-    let verdict = verdict(&answer, &sent);
-    let mut level = answer.standing.as_ref().and_then(|standing| standing.format_level);
+    let rejected = |text: String| Err(io::Error::new(io::ErrorKind::ConnectionRefused, text));
+    let verdict = verdict(&response, &sent);
+    let mut level = response.standing.as_ref().and_then(|standing| standing.format_level);
     if verdict == Some(HandshakeVerdict::Accepted) && level.is_none() {
         // Older versions don't announce their format level. Nothing is sent to them before it is known what they can read.
         level = Some(identity::ask_format_level(&streams.tls, url, HANDSHAKE_LIMIT).await.map_err(io::Error::other)?);
     }
-    if let Some(standing) = answer.standing.clone().filter(|_| answer.cluster == Some(sent.cluster)) {
+    if let Some(standing) = response.standing.clone().filter(|_| response.cluster == Some(sent.cluster)) {
         let standing = Standing { format_level: level, ..standing };
         streams.member.input(Input::PeerStanding { member: to, standing });
     }
     match verdict {
         Some(HandshakeVerdict::Accepted) => match streams.member.node.borrow().level_above(to, level) {
-            Some(needed) => refused(format!(
+            Some(needed) => rejected(format!(
                 "it runs an older version of ringd, which cannot read the log of this cluster (format level {needed}): \
                  upgrade it"
             )),
             None => Ok((stream, rest)),
         },
         Some(HandshakeVerdict::ForeignCluster(theirs)) => {
-            tell_foreign(streams, to, theirs);
+            log_foreign_member(streams, to, theirs);
             Err(io::Error::other(ClusterMismatch))
         }
-        Some(HandshakeVerdict::OtherMember(theirs)) => refused(format!("member ID mismatch: {url} is {theirs}")),
-        Some(HandshakeVerdict::OtherProtocol(needed)) => refused(describe_needed_version(needed)),
-        Some(HandshakeVerdict::Removed) if streams.member.node.borrow().doubts_removal() => refused(
+        Some(HandshakeVerdict::OtherMember(theirs)) => rejected(format!("member ID mismatch: {url} is {theirs}")),
+        Some(HandshakeVerdict::OtherProtocol(needed)) => rejected(describe_needed_version(needed)),
+        Some(HandshakeVerdict::Removed) if streams.member.node.borrow().doubts_removal() => rejected(
             "it reports that this member was removed, but the other voters may still have a quorum, so this member \
              continues while it has a leader. If the peer was started with --force-new-cluster, it is a separate cluster \
              now: stop the one that clients should not use, and move its data aside"
                 .to_owned(),
         ),
         Some(HandshakeVerdict::Removed) => {
-            refused("the member has been permanently removed from the cluster".to_owned())
+            rejected("the member has been permanently removed from the cluster".to_owned())
         }
-        Some(HandshakeVerdict::Unknown) => refused("it doesn't know this member, or not yet".to_owned()),
-        Some(HandshakeVerdict::OtherSecret) => refused(match secret {
+        Some(HandshakeVerdict::Unknown) => rejected("it doesn't know this member, or not yet".to_owned()),
+        Some(HandshakeVerdict::OtherSecret) => rejected(match secret {
             Some(_) => "its --ringd-peer-secret-file is not set, and this member's is".to_owned(),
             None => "its --ringd-peer-secret-file is set, and this member's is not".to_owned(),
         }),
-        Some(HandshakeVerdict::Busy) => refused("it is stopping, or receives another snapshot".to_owned()),
-        None => refused(format!("it answered with status {}", answer.status)),
+        Some(HandshakeVerdict::Busy) => rejected("it is stopping, or receives another snapshot".to_owned()),
+        None => rejected(format!("it answered with status {}", response.status)),
     }
 }
 
@@ -265,10 +267,10 @@ async fn pump(streams: &Rc<PeerStreams>, peer: &Rc<Peer>, stream: &mut Stream, m
 fn receive_pongs(streams: &PeerStreams, peer: &Peer, inbox: &mut BytesMut) -> io::Result<()> {
     while let Some(frame) = next_frame(inbox).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))? {
         let now = clock::monotonic();
-        peer.unanswered.set(0);
+        peer.outstanding.set(0);
         if let PeerFrame::Pong(sent) = frame {
             let took = nanos(now.saturating_duration_since(streams.member.clock.begun.0)).saturating_sub(sent);
-            peer.metrics.probe_answered(took);
+            peer.metrics.record_probe(took);
         }
     }
     Ok(())

@@ -132,7 +132,7 @@ async fn send(streams: &Rc<PeerStreams>, message: &PeerMessage) -> io::Result<u6
         transfer::limited(STALL_LIMIT, transfer::send(&mut stream, chunk)).await
     })
     .await?;
-    let answer = async {
+    let response = async {
         let mut inbox = BytesMut::from(&rest[..]);
         loop {
             match next_frame(&mut inbox).map_err(invalid)? {
@@ -147,7 +147,7 @@ async fn send(streams: &Rc<PeerStreams>, message: &PeerMessage) -> io::Result<u6
             inbox.extend_from_slice(&more);
         }
     };
-    transfer::limited(VERDICT_LIMIT, answer).await?;
+    transfer::limited(VERDICT_LIMIT, response).await?;
     Ok(total)
 }
 
@@ -251,7 +251,7 @@ pub async fn receive(
                 unreachable!("`store` only accepts snapshots")
             };
             streams.member.change(|core| core.snapshot_received(SnapshotMarker { index, term }));
-            streams.member.hear(std::iter::once(message));
+            streams.member.receive(std::iter::once(message));
         }
         Err(error) => {
             if is_no_space(&error) {

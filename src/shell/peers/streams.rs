@@ -33,7 +33,7 @@ pub struct IncomingStream {
     /// Wakes the task of the stream, for example after `over` was set.
     pub wake: Notify,
     /// Number of intervals between probes since the last received data.
-    pub unanswered: Cell<u32>,
+    pub outstanding: Cell<u32>,
     /// Whether the task must close the stream: the member has opened a newer one, was removed or is silent, or this process
     /// is stopping.
     pub over: Cell<bool>,
@@ -58,7 +58,7 @@ pub struct PeerStreams {
     /// Other clusters whose members have connected, or to which this member has connected. Each is logged once.
     foreign: RefCell<BTreeSet<ClusterId>>,
     /// The last reason why a stream of a member was rejected.
-    refused: RefCell<BTreeMap<MemberId, HandshakeVerdict>>,
+    rejected: RefCell<BTreeMap<MemberId, HandshakeVerdict>>,
     /// Notified when an unconfirmed member is rejected: one that has no certificate or secret, and is neither in the member
     /// list nor in the address book.
     pub unconfirmed_connected: Notify,
@@ -84,7 +84,7 @@ impl PeerStreams {
             receiving: Cell::default(),
             rejects_snapshots: Cell::default(),
             foreign: RefCell::default(),
-            refused: RefCell::default(),
+            rejected: RefCell::default(),
             unconfirmed_connected: Notify::default(),
             accepts_unconfirmed: Cell::default(),
         })
@@ -92,13 +92,14 @@ impl PeerStreams {
 
     /// Records the decision about a member's stream. Returns whether to log it: a rejection for a new reason, or an
     /// acceptance after a rejection. Returns false for further members while [`UNCONFIRMED_MAX`] rejections are recorded.
-    pub fn is_news(&self, from: MemberId, verdict: &HandshakeVerdict) -> bool {
-        let mut refused = self.refused.borrow_mut();
+    pub fn record_verdict(&self, from: MemberId, verdict: &HandshakeVerdict) -> bool {
+        let mut rejected = self.rejected.borrow_mut();
         if *verdict == HandshakeVerdict::Accepted {
-            return refused.remove(&from).is_some();
+            return rejected.remove(&from).is_some();
         }
-        let is_known = refused.contains_key(&from);
-        (is_known || refused.len() < UNCONFIRMED_MAX) && refused.insert(from, verdict.clone()).as_ref() != Some(verdict)
+        let is_known = rejected.contains_key(&from);
+        (is_known || rejected.len() < UNCONFIRMED_MAX)
+            && rejected.insert(from, verdict.clone()).as_ref() != Some(verdict)
     }
 
     /// Registers a stream, and closes older streams of the same member.
@@ -108,8 +109,8 @@ impl PeerStreams {
             older.over.set(true);
             older.wake.notify();
         }
-        let (wake, unanswered, over) = Default::default();
-        let stream = Rc::new(IncomingStream { from, wake, unanswered, over });
+        let (wake, outstanding, over) = Default::default();
+        let stream = Rc::new(IncomingStream { from, wake, outstanding, over });
         incoming.push(Rc::clone(&stream));
         self.member.peers.has_incoming.set(true);
         stream
@@ -137,7 +138,7 @@ impl PeerStreams {
 
 /// Logs that a member belongs to another cluster, and what to do. Members retry continually, so this is logged once per
 /// cluster.
-pub fn tell_foreign(streams: &PeerStreams, member: MemberId, theirs: ClusterId) {
+pub fn log_foreign_member(streams: &PeerStreams, member: MemberId, theirs: ClusterId) {
     let mut foreign = streams.foreign.borrow_mut();
     if foreign.len() >= UNCONFIRMED_MAX || !foreign.insert(theirs) {
         return;

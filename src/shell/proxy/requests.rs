@@ -14,8 +14,8 @@ use crate::shell::net::stream::Stream;
 use crate::shell::net::transfer::{linger, poll_receive, send_within, within};
 use crate::shell::net::turns::ClientNetwork;
 use crate::wire::http_body::{BodyLimit, HttpRequest, ReaderAction, RequestReader};
-use crate::wire::http_reply::{CONTINUE, REQUEST_TIMEOUT, TOO_MANY_BODIES};
 use crate::wire::http_request::{Limits, RequestError, RequestHead};
+use crate::wire::http_response::{CONTINUE, REQUEST_TIMEOUT, TOO_MANY_BODIES};
 
 /// Larger buffers are freed while a client is idle.
 const IDLE_BUFFER_BYTES: usize = 4 << 10;
@@ -49,8 +49,8 @@ pub enum Arrival<T> {
     /// The client speaks HTTP/2.
     Http2,
     /// The request is invalid or took too long. The output buffer contains the last response of the connection.
-    Refused,
-    /// Like `Refused`, because all request bodies together exceed their limit.
+    Rejected,
+    /// Like `Rejected`, because all request bodies together exceed their limit.
     TooManyBodies,
     /// The client has closed its connection, or was idle for too long.
     Gone,
@@ -90,12 +90,12 @@ impl ClientConnection {
                 ReaderAction::Decode => self.reader.decode(self.input.unread_mut()),
                 ReaderAction::Refuse(RequestError::Http2Preface) => return Ok(Arrival::Http2),
                 ReaderAction::Refuse(error) => {
-                    self.out.extend_from_slice(error.reply());
-                    return Ok(Arrival::Refused);
+                    self.out.extend_from_slice(error.response());
+                    return Ok(Arrival::Rejected);
                 }
                 ReaderAction::NeedMore { send_continue, total } => {
                     if !self.input.expect_rest(&mut self.reader, &self.budget, total) {
-                        return Ok(self.refuse_body());
+                        return Ok(self.reject_body());
                     }
                     if send_continue {
                         self.out.extend_from_slice(CONTINUE);
@@ -127,7 +127,7 @@ impl ClientConnection {
         let (stream, input) = (&mut self.stream, &mut self.input);
         let bytes = poll_fn(|context| poll_receive(stream, context, |bytes| input.extend(bytes)));
         let Some(received) = self.budget.await_more(pin!(within(self.timeout.left(), bytes))).await else {
-            return Ok(Some(self.refuse_body()));
+            return Ok(Some(self.reject_body()));
         };
         match received {
             Ok(0) => Ok(Some(Arrival::Gone)),
@@ -136,12 +136,12 @@ impl ClientConnection {
             Err(_) if awaited == Awaited::Request => Ok(Some(Arrival::Gone)),
             Err(_) => {
                 self.out.extend_from_slice(REQUEST_TIMEOUT);
-                Ok(Some(Arrival::Refused))
+                Ok(Some(Arrival::Rejected))
             }
         }
     }
 
-    fn refuse_body<T>(&mut self) -> Arrival<T> {
+    fn reject_body<T>(&mut self) -> Arrival<T> {
         self.out.extend_from_slice(TOO_MANY_BODIES);
         Arrival::TooManyBodies
     }
@@ -168,7 +168,7 @@ impl ClientConnection {
     /// The error of the stream, or `TimedOut`.
     pub async fn finish(&mut self) -> io::Result<()> {
         self.input = Input::default();
-        self.budget.let_go();
+        self.budget.release();
         self.flush().await?;
         linger(&mut self.stream).await
     }

@@ -43,13 +43,13 @@ pub struct Budget {
     last_ping: Option<u32>,
     early_pings: u8,
     /// A part of a response was sent since the last ping. Clients measure the bandwidth with the next ping.
-    has_answered: bool,
+    has_responded: bool,
 }
 
 impl Budget {
     #[must_use]
     pub const fn new(second: u32) -> Self {
-        Self { left: FULL, second, ping_pause: None, last_ping: None, early_pings: 0, has_answered: false }
+        Self { left: FULL, second, ping_pause: None, last_ping: None, early_pings: 0, has_responded: false }
     }
 
     /// Refills the budget at the start of a second.
@@ -86,7 +86,7 @@ impl Budget {
         let pause = if is_busy { pause } else { IDLE_PING_PAUSE.max(pause) };
         let last = self.last_ping.replace(self.second);
         let is_early = last.is_some_and(|last| self.second.wrapping_sub(last) < pause);
-        if std::mem::take(&mut self.has_answered) {
+        if std::mem::take(&mut self.has_responded) {
             self.early_pings = 0;
         } else {
             self.early_pings += u8::from(is_early);
@@ -95,13 +95,13 @@ impl Budget {
     }
 
     /// Records that the head or the end of a response was sent.
-    pub const fn note_answer(&mut self) {
-        self.has_answered = true;
+    pub const fn record_response(&mut self) {
+        self.has_responded = true;
     }
 
     /// Records that a DATA frame was sent.
     pub const fn earn(&mut self) {
-        self.note_answer();
+        self.record_response();
         self.left += PER_DATA_FRAME;
         if self.left > FULL {
             self.left = FULL;

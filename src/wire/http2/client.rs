@@ -1,6 +1,6 @@
 //! The parts of an HTTP/2 connection that only clients need.
 //!
-//! A complete response doesn't close its stream. The caller closes each stream with [`Http2Connection::let_go`], which
+//! A complete response doesn't close its stream. The caller closes each stream with [`Http2Connection::close_stream`], which
 //! resets it if the request or the response isn't complete.
 
 use super::connection::{Greeting, Http2Connection, Http2Error, Http2Event, STREAMS_MAX, WINDOW};
@@ -73,7 +73,7 @@ impl<T: Default> Http2Connection<T> {
     }
 
     /// Closes a stream after the response, or cancels the request. Returns the data of the caller.
-    pub fn let_go(&mut self, id: StreamId, out: &mut Vec<u8>) -> Option<T> {
+    pub fn close_stream(&mut self, id: StreamId, out: &mut Vec<u8>) -> Option<T> {
         if self.streams.get(id)?.is_done() {
             self.forget(id, false).map(|kept| *kept)
         } else {
@@ -107,14 +107,14 @@ impl<T: Default> Http2Connection<T> {
         self.is_leaving = true;
         if let Some(last) = payload.first_chunk() {
             let last = StreamId::new(u32::from_be_bytes(*last));
-            self.unanswered = self.streams.iter().map(|(id, _)| id).filter(|id| *id > last).collect();
+            self.outstanding = self.streams.iter().map(|(id, _)| id).filter(|id| *id > last).collect();
         }
-        self.next_unanswered()
+        self.next_outstanding()
     }
 
     /// Removes a request that the server won't answer.
-    pub(super) fn next_unanswered<'i>(&mut self) -> Option<Http2Event<'i, T>> {
-        while let Some(stream) = self.unanswered.pop() {
+    pub(super) fn next_outstanding<'i>(&mut self) -> Option<Http2Event<'i, T>> {
+        while let Some(stream) = self.outstanding.pop() {
             if let Some(kept) = self.forget(stream, true) {
                 return Some(Http2Event::Reset { stream, kept });
             }
@@ -196,7 +196,7 @@ mod tests {
                 let length = to_client.len().min(piece_bytes);
                 client_input.extend(to_client.drain(..length));
                 for stream in take(&mut client, &mut client_input, &mut to_server) {
-                    let body = client.let_go(stream, &mut to_server).expect("an open stream");
+                    let body = client.close_stream(stream, &mut to_server).expect("an open stream");
                     responses.push((stream, body));
                 }
                 client.pump(&mut to_server, usize::MAX);

@@ -119,7 +119,7 @@ pub struct Http2Connection<T> {
     /// The receive windows of streams are opened only by [`Http2Connection::give_back`].
     pub(super) is_held_back: bool,
     /// Requests that the server won't answer, because it has sent GOAWAY.
-    pub(super) unanswered: Vec<StreamId>,
+    pub(super) outstanding: Vec<StreamId>,
     pub(super) encoder: HpackEncoder,
     pub(super) streams: StreamTable<T>,
     pub(super) closed: ClosedStreams,
@@ -169,7 +169,7 @@ impl<T: Default> Http2Connection<T> {
             streams_max,
             is_client: false,
             is_held_back: false,
-            unanswered: Vec::new(),
+            outstanding: Vec::new(),
             encoder: HpackEncoder::default(),
             streams: StreamTable::new(),
             closed: ClosedStreams::default(),
@@ -238,7 +238,7 @@ impl<T: Default> Http2Connection<T> {
     }
 
     fn advance<'i>(&mut self, input: &'i [u8], out: &mut Vec<u8>) -> Result<(usize, Http2Event<'i, T>), Http2Error> {
-        if let Some(event) = self.next_unanswered() {
+        if let Some(event) = self.next_outstanding() {
             return Ok((0, event));
         }
         let mut used = 0;

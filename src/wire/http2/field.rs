@@ -51,7 +51,7 @@ impl HeaderField {
 
     /// Determines the kind of a field.
     #[must_use]
-    pub fn judge(name: &[u8], value: &[u8]) -> Self {
+    pub fn classify(name: &[u8], value: &[u8]) -> Self {
         let is_space = |byte: Option<&u8>| matches!(byte, Some(b' ' | b'\t'));
         if is_space(value.first())
             || is_space(value.last())
@@ -127,7 +127,7 @@ mod tests {
             ("x", "a\0b", Malformed),
             ("", "a", Malformed),
         ] {
-            assert_eq!(HeaderField::judge(name.as_bytes(), value.as_bytes()), field, "{name}: {value:?}");
+            assert_eq!(HeaderField::classify(name.as_bytes(), value.as_bytes()), field, "{name}: {value:?}");
         }
     }
 }

@@ -159,7 +159,7 @@ mod tests {
         head.clear();
         for (name, value) in fields {
             let (name, value) = (name.as_bytes(), value.as_bytes());
-            head.add(HeaderField::judge(name, value), name, value);
+            head.add(HeaderField::classify(name, value), name, value);
         }
         head
     }

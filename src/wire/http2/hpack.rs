@@ -81,7 +81,7 @@ impl HpackDecoder {
             if first & 0x80 != 0 {
                 let index = integer(&mut rest, 7)?;
                 if let Some(&(name, value)) = STATIC_TABLE.get(index.wrapping_sub(1)) {
-                    each(HeaderField::judge(name, value), name, value);
+                    each(HeaderField::classify(name, value), name, value);
                 } else {
                     let entry = self.entry(index)?;
                     let (name, value) = entry.text.split_at(entry.name_len);
@@ -112,7 +112,7 @@ impl HpackDecoder {
                 let name_len = text.len();
                 string(&mut rest, &mut text)?;
                 let (name, value) = text.split_at(name_len);
-                let field = HeaderField::judge(name, value);
+                let field = HeaderField::classify(name, value);
                 each(field, name, value);
                 if is_indexed {
                     self.insert(Entry { text, name_len, field });

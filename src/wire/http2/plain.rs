@@ -68,7 +68,7 @@ mod tests {
         let mut head = Http2Head::default();
         for (name, value) in fields {
             let (name, value) = (name.as_bytes(), value.as_bytes());
-            head.add(HeaderField::judge(name, value), name, value);
+            head.add(HeaderField::classify(name, value), name, value);
         }
         head
     }

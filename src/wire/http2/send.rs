@@ -27,7 +27,7 @@ impl<T: Default> Http2Connection<T> {
         debug_assert!(!stream.has_head, "a response has one head");
         stream.has_head = true;
         push_headers((&mut self.encoder, &self.peer_limits), out, 0, id, fields);
-        self.budget.note_answer();
+        self.budget.record_response();
         true
     }
 
@@ -111,7 +111,7 @@ impl<T: Default> Http2Connection<T> {
             }
             _ => {
                 push_headers((&mut self.encoder, &self.peer_limits), out, flag::END_STREAM, id, fields);
-                self.budget.note_answer();
+                self.budget.record_response();
                 self.close(id, out);
             }
         }

@@ -329,7 +329,7 @@ fn opens_windows_after_half_of_their_size() {
     assert_eq!(conversation.frames(), ["WINDOW_UPDATE 4", "WINDOW_UPDATE 4"], "the connection's and the stream's");
 }
 
-fn answer(conversation: &mut Conversation, stream: u32, length: usize) {
+fn respond(conversation: &mut Conversation, stream: u32, length: usize) {
     let (server, out) = (&mut conversation.server, &mut conversation.out);
     assert!(server.begin(id(stream), out, |fields| fields.status(200)));
     assert!(server.send(id(stream), out, |out| out.resize(out.len() + length, b'a')));
@@ -344,7 +344,7 @@ fn sends_responses_as_the_windows_allow() {
         conversation.frames_in(&[(kind::HEADERS, WHOLE, stream, &head)]).unwrap()
     };
     ask(&mut conversation, 1);
-    answer(&mut conversation, 1, 5);
+    respond(&mut conversation, 1, 5);
     assert_eq!(conversation.frames(), ["HEADERS 1 :status=200", "DATA 1 5", "HEADERS 1 x=y end"]);
     assert_eq!(conversation.server.open_streams(), 0);
     assert!(!conversation.server.begin(id(1), &mut conversation.out, |_| panic!("the stream is closed")));
@@ -352,8 +352,8 @@ fn sends_responses_as_the_windows_allow() {
     // Two large responses alternate until the window of the connection is used up.
     ask(&mut conversation, 3);
     ask(&mut conversation, 5);
-    answer(&mut conversation, 3, 40_000);
-    answer(&mut conversation, 5, 40_000);
+    respond(&mut conversation, 3, 40_000);
+    respond(&mut conversation, 5, 40_000);
     assert_eq!(conversation.server.waiting_bytes(), 80_000);
     assert_eq!(conversation.server.pump(&mut conversation.out, usize::MAX), None);
     let both = ["HEADERS 3 :status=200", "HEADERS 5 :status=200"];
@@ -373,7 +373,7 @@ fn a_window_of_one_byte_lets_one_byte_through() {
     push_settings(&mut settings, &[(setting::INITIAL_WINDOW_SIZE, 1)]);
     conversation.say(&settings).unwrap();
     conversation.frames_in(&[(kind::HEADERS, WHOLE, 1, &get(&[]))]).unwrap();
-    answer(&mut conversation, 1, 3);
+    respond(&mut conversation, 1, 3);
     assert_eq!(conversation.server.pump(&mut conversation.out, usize::MAX), None);
     assert_eq!(conversation.frames(), ["SETTINGS ack", "HEADERS 1 :status=200", "DATA 1 1"]);
     // The new window is smaller than the data that was sent. Nothing is sent until it is positive.
@@ -398,7 +398,7 @@ fn only_the_last_window_of_a_frame_counts_but_all_are_checked() {
         settings
     };
     conversation.say(&settings([0, WINDOW, 1])).unwrap();
-    answer(&mut conversation, 1, 3);
+    respond(&mut conversation, 1, 3);
     assert_eq!(conversation.server.pump(&mut conversation.out, usize::MAX), None);
     assert_eq!(conversation.frames(), ["SETTINGS ack", "HEADERS 1 :status=200", "DATA 1 1"]);
     let broken = conversation.say(&settings([0, 1 << 31, 1])).expect_err("a window is too large");
@@ -492,14 +492,14 @@ fn limits_resets_of_incomplete_requests() {
     // A reset isn't limited if the request is complete, if it comes a second later, or if it follows the response.
     assert_eq!(resets(&mut Conversation::new(), WHOLE, &|_, _| {}), None);
     assert_eq!(resets(&mut Conversation::new(), part, &|conversation, _| conversation.second += 1), None);
-    assert_eq!(resets(&mut Conversation::new(), part, &|conversation, stream| answer(conversation, stream, 1)), None);
+    assert_eq!(resets(&mut Conversation::new(), part, &|conversation, stream| respond(conversation, stream, 1)), None);
     // Resets are also limited if the response waits for a window.
     let mut conversation = Conversation::new();
     let mut settings = Vec::new();
     push_settings(&mut settings, &[(setting::INITIAL_WINDOW_SIZE, 0)]);
     conversation.say(&settings).unwrap();
     assert_eq!(
-        resets(&mut conversation, WHOLE, &|conversation, stream| answer(conversation, stream, 1)),
+        resets(&mut conversation, WHOLE, &|conversation, stream| respond(conversation, stream, 1)),
         LIMIT.map(|limit| limit - 20)
     );
 }
@@ -615,7 +615,7 @@ fn allows_a_ping_for_each_response() {
         if stream == 1 {
             assert_eq!(conversation.frames(), ["PING ack pingpong"]);
         }
-        answer(&mut conversation, stream, 9);
+        respond(&mut conversation, stream, 9);
         conversation.out.clear();
         push_window(&mut conversation.out, StreamId::CONNECTION, 9);
         let update = std::mem::take(&mut conversation.out);
@@ -646,7 +646,7 @@ fn requests_end_after_goaway() {
         conversation.frames_in(&[(kind::HEADERS, flag::END_HEADERS, 3, &head), (kind::DATA, 1, 3, b"x")]),
         Ok(vec![])
     );
-    answer(&mut conversation, 1, 5);
+    respond(&mut conversation, 1, 5);
     assert_eq!(conversation.frames().len(), 3);
     assert_eq!(conversation.server.open_streams(), 0);
 }
@@ -661,7 +661,7 @@ fn streams_without_progress_are_overdue() {
     assert_eq!(conversation.server.overdue(61, 60, |_| true), vec![]);
     conversation.second = 50;
     conversation.frames_in(&[(kind::DATA, flag::END_STREAM, 1, b"x")]).unwrap();
-    answer(&mut conversation, 3, 70_000);
+    respond(&mut conversation, 3, 70_000);
     conversation.server.pump(&mut conversation.out, usize::MAX);
     assert_eq!((overdue(&conversation, 110), overdue(&conversation, 111)), (vec![], vec![id(3)]));
     // Single bytes don't count as progress.

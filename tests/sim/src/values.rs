@@ -1,7 +1,7 @@
 //! Simulates reads of values that are only in snapshot files, and the restoration of damaged values from other members.
 //! Reads can be delayed, overtake each other or fail.
 //!
-//! `src/shell/member/restore.rs` does the same in production.
+//! `src/shell/member/repair.rs` does the same in production.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;

@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 use crate::client::{ApiCall, Client};
 use crate::encode::escape_path;
 use crate::error::ClientError;
-use crate::http::HttpAnswer;
-use crate::members::{read, refusal};
+use crate::http::HttpResponse;
+use crate::members::{read, rejection};
 
 const JSON: &str = "application/json";
 const ENABLE: &str = "/v2/auth/enable";
@@ -76,10 +76,10 @@ fn json<T: Serialize>(body: &T) -> Option<(&'static str, String)> {
 }
 
 /// Status 200 and 201 mean success. Other answers become errors.
-fn done(answer: HttpAnswer) -> Result<HttpAnswer, ClientError> {
-    match answer.status {
-        200 | 201 => Ok(answer),
-        _ => Err(refusal(&answer)),
+fn done(response: HttpResponse) -> Result<HttpResponse, ClientError> {
+    match response.status {
+        200 | 201 => Ok(response),
+        _ => Err(rejection(&response)),
     }
 }
 
@@ -89,7 +89,7 @@ impl Client {
         method: &str,
         target: String,
         body: Option<(&'static str, String)>,
-    ) -> Result<HttpAnswer, ClientError> {
+    ) -> Result<HttpResponse, ClientError> {
         done(self.call(&ApiCall { method, body, repeatable: method == "GET", ..ApiCall::get(&target) })?)
     }
 
@@ -119,8 +119,8 @@ impl Client {
         struct List {
             users: Option<Vec<Entry>>,
         }
-        let answer = self.auth("GET", "/v2/auth/users".into(), None)?;
-        let list: List = read(&answer)?;
+        let response = self.auth("GET", "/v2/auth/users".into(), None)?;
+        let list: List = read(&response)?;
         Ok(list.users.unwrap_or_default().into_iter().map(|entry| entry.user).collect())
     }
 
@@ -130,12 +130,12 @@ impl Client {
             role: String,
         }
         #[derive(Deserialize)]
-        struct UserAnswer {
+        struct UserResponse {
             user: String,
             roles: Option<Vec<GrantedRole>>,
         }
-        let answer = self.auth("GET", user_target(name), None)?;
-        let body: UserAnswer = read(&answer)?;
+        let response = self.auth("GET", user_target(name), None)?;
+        let body: UserResponse = read(&response)?;
         Ok(User { name: body.user, roles: body.roles.unwrap_or_default().into_iter().map(|r| r.role).collect() })
     }
 
@@ -169,19 +169,19 @@ impl Client {
         struct List {
             roles: Option<Vec<Entry>>,
         }
-        let answer = self.call(&ApiCall::get("/v2/auth/roles"))?;
-        match answer.status {
+        let response = self.call(&ApiCall::get("/v2/auth/roles"))?;
+        match response.status {
             200 => {
-                let list: List = read(&answer)?;
+                let list: List = read(&response)?;
                 Ok(list.roles.unwrap_or_default().into_iter().map(|entry| entry.role).collect())
             }
-            _ => Err(ClientError::UnexpectedStatus((&answer).into())),
+            _ => Err(ClientError::UnexpectedStatus((&response).into())),
         }
     }
 
     pub fn role(&mut self, name: &str) -> Result<Role, ClientError> {
-        let answer = self.auth("GET", role_target(name), None)?;
-        let body: RoleBody = read(&answer)?;
+        let response = self.auth("GET", role_target(name), None)?;
+        let body: RoleBody = read(&response)?;
         Ok(Role { name: body.role, permissions: body.permissions.kv })
     }
 

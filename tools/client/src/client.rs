@@ -21,7 +21,7 @@ use crate::deep::{self, DEPTH_MAX, GO_DEPTH_MAX};
 use crate::encode::{clean_path, encode_form, escape_path};
 use crate::endpoint::Endpoint;
 use crate::error::{ApiError, ClientError, Failure, Said};
-use crate::http::{ExchangeError, HttpAnswer, HttpConnection, PartReader, TimeLimits};
+use crate::http::{ExchangeError, HttpConnection, HttpResponse, PartReader, TimeLimits};
 use crate::tls::Tls;
 use crate::types::Response;
 
@@ -340,8 +340,8 @@ impl Client {
     ) -> Result<Response, ClientError> {
         let body = form.map(|form| ("application/x-www-form-urlencoded", form));
         let call = ApiCall { method, body, repeatable, ..ApiCall::get(&target(key, query)) };
-        let answer = self.call(&call)?;
-        self.parse_keys_answer(&answer)
+        let response = self.call(&call)?;
+        self.parse_keys_response(&response)
     }
 
     fn has_login(&self) -> bool {
@@ -355,7 +355,7 @@ impl Client {
     }
 
     /// Sends `call` to the endpoints in turn, until one answers.
-    pub(crate) fn call(&mut self, call: &ApiCall<'_>) -> Result<HttpAnswer, ClientError> {
+    pub(crate) fn call(&mut self, call: &ApiCall<'_>) -> Result<HttpResponse, ClientError> {
         let deadline = self.options.total_timeout.filter(|_| !call.waits).map(|t| Instant::now() + t);
         let per_step = self.request_timeout().filter(|_| !call.waits);
         self.choose_if_due();
@@ -363,7 +363,7 @@ impl Client {
     }
 
     /// Like [`Client::call`] for a watch. The answer is empty if the client has left the member.
-    fn call_watch(&mut self, call: &ApiCall<'_>) -> Result<HttpAnswer, ClientError> {
+    fn call_watch(&mut self, call: &ApiCall<'_>) -> Result<HttpResponse, ClientError> {
         if self.next_check.is_none() || !self.roster.has_choice() {
             return self.call(call);
         }
@@ -374,11 +374,11 @@ impl Client {
         let watched = RefCell::new(None);
         let should_leave = || watched.borrow().as_ref().is_some_and(|at| checker.borrow_mut().finds_better_than(at));
         let limits = TimeLimits { should_leave: Some(&should_leave), ..TimeLimits::default() };
-        let answer = self.try_in_order(call, limits, |endpoint| drop(watched.replace(Some(endpoint.clone()))))?;
-        if answer.body.is_empty() {
+        let response = self.try_in_order(call, limits, |endpoint| drop(watched.replace(Some(endpoint.clone()))))?;
+        if response.body.is_empty() {
             self.check_soon();
         }
-        Ok(answer)
+        Ok(response)
     }
 
     /// Sends `call` to one endpoint after the other. `announce` is called before each attempt.
@@ -387,7 +387,7 @@ impl Client {
         call: &ApiCall<'_>,
         limits: TimeLimits<'_>,
         announce: impl Fn(&Endpoint),
-    ) -> Result<HttpAnswer, ClientError> {
+    ) -> Result<HttpResponse, ClientError> {
         if self.endpoints.is_empty() {
             return Err(ClientError::NoEndpoints);
         }
@@ -396,18 +396,18 @@ impl Client {
         for endpoint in self.roster.order(self.begun.elapsed()) {
             announce(&endpoint);
             let (failure, health, may_have_acted) = match self.attempt(&endpoint, call, limits) {
-                Ok(answer) if answer.status >= 500 => {
-                    let said = Said::from(&answer);
+                Ok(response) if response.status >= 500 => {
+                    let said = Said::from(&response);
                     let may_have_acted = !said.reason.contains(NO_LEADER);
                     (Failure::Server(said), Health::Unavailable, may_have_acted)
                 }
-                Ok(answer) => {
+                Ok(response) => {
                     self.roster.use_member(&endpoint);
                     // Without checks, nothing else would end a failure.
                     if self.next_check.is_none() {
                         self.report(&endpoint, Health::Serving);
                     }
-                    return Ok(answer);
+                    return Ok(response);
                 }
                 Err(ExchangeError::DeadlinePassed) => {
                     self.report(&endpoint, Health::Silent);
@@ -491,9 +491,9 @@ impl Client {
         let (base, host) = (endpoint.base(), endpoint.authority());
         let request = format!("GET {base}{CHECK_PATH} HTTP/1.1\r\nHost: {host}\r\n{AGENT}\r\n");
         let body = self.connect(endpoint, limits).and_then(|mut connection| {
-            let (answer, keeps) = connection.exchange(request.as_bytes(), None, limits)?;
+            let (response, keeps) = connection.exchange(request.as_bytes(), None, limits)?;
             self.connection = keeps.then_some(connection);
-            Ok(answer.body)
+            Ok(response.body)
         });
         match body {
             Ok(body) => Health::of_response(&body),
@@ -523,7 +523,7 @@ impl Client {
     ///
     /// # Errors
     /// The connection failed, or the answer is invalid.
-    pub(crate) fn ask_one(&mut self, endpoint: &Endpoint, path: &str) -> Result<HttpAnswer, Failure> {
+    pub(crate) fn ask_one(&mut self, endpoint: &Endpoint, path: &str) -> Result<HttpResponse, Failure> {
         let deadline = self.options.total_timeout.map(|timeout| Instant::now() + timeout);
         let limits = TimeLimits { per_step: self.request_timeout(), deadline, should_leave: None };
         let (base, host) = (endpoint.base(), endpoint.authority());
@@ -532,7 +532,7 @@ impl Client {
             .open(endpoint, limits)
             .and_then(|mut connection| connection.exchange(request.as_bytes(), None, limits));
         match exchanged {
-            Ok((answer, _)) => Ok(answer),
+            Ok((response, _)) => Ok(response),
             Err(ExchangeError::Failed { failure, .. }) => Err(failure),
             Err(ExchangeError::DeadlinePassed) => Err(Failure::HeaderTimeout { endpoint: endpoint.to_string() }),
         }
@@ -543,16 +543,16 @@ impl Client {
     /// # Errors
     /// The connection failed, or the answer is invalid.
     pub fn fetch(&mut self, endpoint: &Endpoint, path: &str) -> Result<(u16, Vec<u8>), Failure> {
-        self.ask_one(endpoint, path).map(|answer| (answer.status, answer.body))
+        self.ask_one(endpoint, path).map(|response| (response.status, response.body))
     }
 
     /// The page `path` of `endpoint`. The login is only sent if the server asks for one.
     pub fn fetch_with_login(&mut self, endpoint: &Endpoint, path: &str) -> Option<Vec<u8>> {
-        let mut answer = self.ask_one(endpoint, path).ok()?;
-        if answer.status == 401 && self.has_login() {
-            answer = self.only_at(endpoint).call(&ApiCall::get(path)).ok()?;
+        let mut response = self.ask_one(endpoint, path).ok()?;
+        if response.status == 401 && self.has_login() {
+            response = self.only_at(endpoint).call(&ApiCall::get(path)).ok()?;
         }
-        (answer.status == 200).then_some(answer.body)
+        (response.status == 200).then_some(response.body)
     }
 
     /// Sends a call to one endpoint and follows redirects.
@@ -561,17 +561,17 @@ impl Client {
         endpoint: &Endpoint,
         call: &ApiCall<'_>,
         limits: TimeLimits<'_>,
-    ) -> Result<HttpAnswer, ExchangeError> {
+    ) -> Result<HttpResponse, ExchangeError> {
         if !self.may_have_password(endpoint) {
             return Err(password_withheld(endpoint, "without TLS, which other endpoints have"));
         }
         let (mut current, mut target) = (endpoint.clone(), format!("{}{}", endpoint.base(), call.target));
         for _ in 0..=REDIRECTS_MAX {
-            let answer = self.exchange(&current, &target, call, limits)?;
-            if answer.status / 100 != 3 {
-                return Ok(answer);
+            let response = self.exchange(&current, &target, call, limits)?;
+            if response.status / 100 != 3 {
+                return Ok(response);
             }
-            let location = answer.location.ok_or_else(|| invalid_redirect(&current, "location header not set"))?;
+            let location = response.location.ok_or_else(|| invalid_redirect(&current, "location header not set"))?;
             let (next, path) = redirect_target(&current, &location)?;
             if self.has_login() {
                 if current.is_secure() && !next.is_secure() {
@@ -593,7 +593,7 @@ impl Client {
         target: &str,
         call: &ApiCall<'_>,
         limits: TimeLimits<'_>,
-    ) -> Result<HttpAnswer, ExchangeError> {
+    ) -> Result<HttpResponse, ExchangeError> {
         let request = self.request(endpoint, target, call);
         if let Some(trace) = &mut self.trace {
             // The body of a login has the password.
@@ -607,9 +607,9 @@ impl Client {
             let mut connection = self.connect(endpoint, limits)?;
             let reused = connection.reused();
             match connection.exchange(&request, call.reader, limits) {
-                Ok((answer, keeps)) => {
+                Ok((response, keeps)) => {
                     self.connection = Some(connection).filter(|_| keeps);
-                    return Ok(answer);
+                    return Ok(response);
                 }
                 // The server may have closed the connection while it was idle. Try again on a new one.
                 Err(ExchangeError::Failed { failure: Failure::Broken { .. } | Failure::Lost { .. }, .. })
@@ -638,20 +638,20 @@ impl Client {
         bytes
     }
 
-    fn parse_keys_answer(&self, answer: &HttpAnswer) -> Result<Response, ClientError> {
-        if matches!(answer.status, 200 | 201) {
-            if answer.body.is_empty() {
+    fn parse_keys_response(&self, http: &HttpResponse) -> Result<Response, ClientError> {
+        if matches!(http.status, 200 | 201) {
+            if http.body.is_empty() {
                 return Err(ClientError::EmptyBody);
             }
-            let read = deep::read(&answer.body, self.depth_max);
-            let mut response: Response = read.map_err(|_| ClientError::InvalidJson(answer.into()))?;
-            response.index = answer.etcd_index;
+            let read = deep::read(&http.body, self.depth_max);
+            let mut response: Response = read.map_err(|_| ClientError::InvalidJson(http.into()))?;
+            response.index = http.etcd_index;
             return Ok(response);
         }
-        match serde_json::from_slice::<ApiError>(&answer.body) {
+        match serde_json::from_slice::<ApiError>(&http.body) {
             Ok(error) if error.error_code != 0 || !error.message.is_empty() => Err(ClientError::Api(error)),
-            Ok(_) => Err(ClientError::UnexpectedStatus(answer.into())),
-            Err(_) => Err(ClientError::InvalidJson(answer.into())),
+            Ok(_) => Err(ClientError::UnexpectedStatus(http.into())),
+            Err(_) => Err(ClientError::InvalidJson(http.into())),
         }
     }
 }
@@ -704,16 +704,16 @@ impl Watch<'_> {
             }
             let target = target(&self.key, &query);
             let call = ApiCall { waits: true, ..ApiCall::get(&target) };
-            let answer = self.client.call_watch(&call)?;
+            let http = self.client.call_watch(&call)?;
             // The time limit of the server has passed, or the client has left the member, which may have missed events.
-            if answer.status == 200 && answer.body.is_empty() {
-                if self.next == 0 && answer.etcd_index != 0 {
-                    (self.next, self.is_next_inferred) = (answer.etcd_index.saturating_add(1), true);
+            if http.status == 200 && http.body.is_empty() {
+                if self.next == 0 && http.etcd_index != 0 {
+                    (self.next, self.is_next_inferred) = (http.etcd_index.saturating_add(1), true);
                 }
                 continue;
             }
 
-            let response = match self.client.parse_keys_answer(&answer) {
+            let response = match self.client.parse_keys_response(&http) {
                 Err(ClientError::Api(error)) if error.error_code == INDEX_CLEARED && self.is_next_inferred => {
                     self.next = 0;
                     continue;

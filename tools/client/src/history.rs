@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use crate::client::{ApiCall, Client};
 use crate::encode::encode_form;
 use crate::error::ClientError;
-use crate::http::{HttpAnswer, PartReader};
+use crate::http::{HttpResponse, PartReader};
 
 impl Client {
     /// Sets the token of the v3 API that each request contains.
@@ -23,8 +23,8 @@ impl Client {
     /// [`ClientError::Refused`] contains the message of the server.
     pub fn history(&mut self, path: &str, query: &[(&str, Vec<u8>)]) -> Result<(Vec<Value>, Value), ClientError> {
         let call = ApiCall { waits: true, ..ApiCall::get(&format!("{path}?{}", encode_form(query))) };
-        let answer = self.call(&call)?;
-        let mut objects = read_objects(&answer)?;
+        let response = self.call(&call)?;
+        let mut objects = read_objects(&response)?;
         match objects.pop() {
             Some(last) if last["end"] == true => Ok((objects, last)),
             _ => Err(ClientError::Refused("the response is incomplete".to_owned())),
@@ -39,15 +39,15 @@ impl Client {
     pub fn erase_history(&mut self, before: &str) -> Result<Value, ClientError> {
         let target = format!("/history?{}", encode_form(&[("before", before.as_bytes().to_vec())]));
         // A repetition with an age or with `now` would erase more.
-        let answer =
+        let response =
             self.call(&ApiCall { method: "DELETE", repeatable: false, waits: true, ..ApiCall::get(&target) })?;
-        if answer.status == 405 {
+        if response.status == 405 {
             return Err(ClientError::Refused(
                 "this server can't erase its history: it is an older version of ringd".to_owned(),
             ));
         }
-        let report = read_objects(&answer)?.pop().filter(|report| report["members"].is_array());
-        report.ok_or_else(|| ClientError::UnexpectedStatus((&answer).into()))
+        let report = read_objects(&response)?.pop().filter(|report| report["members"].is_array());
+        report.ok_or_else(|| ClientError::UnexpectedStatus((&response).into()))
     }
 
     /// Sends a request to `/history`. `query` must contain `follow=true` to receive new changes. Passes each object of
@@ -73,28 +73,28 @@ impl Client {
         let reader = PartReader { take: &take_lines, is_used: Cell::new(false) };
         let target = format!("/history?{}", encode_form(query));
         let call = ApiCall { waits: true, reader: Some(&reader), ..ApiCall::get(&target) };
-        let answer = self.call(&call)?;
-        if answer.status == 200 { Ok(()) } else { read_objects(&answer).map(drop) }
+        let response = self.call(&call)?;
+        if response.status == 200 { Ok(()) } else { read_objects(&response).map(drop) }
     }
 }
 
 /// The objects in a response. Fails if the server has refused the request.
-fn read_objects(answer: &HttpAnswer) -> Result<Vec<Value>, ClientError> {
-    let lines = answer.body.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
+fn read_objects(response: &HttpResponse) -> Result<Vec<Value>, ClientError> {
+    let lines = response.body.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
     let read: Result<Vec<Value>, _> = lines.map(serde_json::from_slice).collect();
-    let objects = match (answer.status, read) {
+    let objects = match (response.status, read) {
         (_, Ok(objects)) if objects.last().is_some_and(|last| last["error"].is_string()) => objects,
         (404, _) => {
             let why = "this server has no history of keys: it is etcd, or an older version of ringd";
             return Err(ClientError::Refused(why.to_owned()));
         }
         (_, Ok(objects)) => objects,
-        (200, Err(_)) => return Err(ClientError::InvalidJson(answer.into())),
-        (_, Err(_)) => return Err(ClientError::UnexpectedStatus(answer.into())),
+        (200, Err(_)) => return Err(ClientError::InvalidJson(response.into())),
+        (_, Err(_)) => return Err(ClientError::UnexpectedStatus(response.into())),
     };
     match objects.last().and_then(|last| last["error"].as_str()) {
         Some(error) => Err(ClientError::Refused(error.to_owned())),
-        None if answer.status != 200 => Err(ClientError::UnexpectedStatus(answer.into())),
+        None if response.status != 200 => Err(ClientError::UnexpectedStatus(response.into())),
         None => Ok(objects),
     }
 }

@@ -37,7 +37,7 @@ pub struct TimeLimits<'a> {
 }
 
 #[derive(Debug)]
-pub struct HttpAnswer {
+pub struct HttpResponse {
     /// The URL of the endpoint.
     pub endpoint: String,
     pub status: u16,
@@ -49,10 +49,10 @@ pub struct HttpAnswer {
     pub body: Vec<u8>,
 }
 
-impl From<&HttpAnswer> for Said {
-    fn from(answer: &HttpAnswer) -> Said {
-        let reason = answer.reason.clone().unwrap_or_else(|| reason(&answer.body));
-        Said { endpoint: answer.endpoint.clone(), status: answer.status, reason }
+impl From<&HttpResponse> for Said {
+    fn from(response: &HttpResponse) -> Said {
+        let reason = response.reason.clone().unwrap_or_else(|| reason(&response.body));
+        Said { endpoint: response.endpoint.clone(), status: response.status, reason }
     }
 }
 
@@ -156,7 +156,7 @@ enum BodyLength {
     UntilClose,
 }
 
-struct AnswerHead {
+struct ResponseHead {
     status: u16,
     etcd_index: u64,
     reason: Option<String>,
@@ -273,7 +273,7 @@ impl HttpConnection {
                 is_left: false,
             })
         };
-        let refused = |address: String, e: &io::Error| {
+        let rejected = |address: String, e: &io::Error| {
             failed(if is_timeout(e) {
                 Failure::HeaderTimeout { endpoint: endpoint.to_string() }
             } else {
@@ -286,7 +286,7 @@ impl HttpConnection {
                 Ok(socket) => start(socket, format!("unix @->{path}")),
                 Err(e) => {
                     limits.remaining(None)?;
-                    Err(refused(format!("unix {path}"), &e))
+                    Err(rejected(format!("unix {path}"), &e))
                 }
             };
         }
@@ -304,7 +304,7 @@ impl HttpConnection {
                     let here = socket.local_addr().map(|here| here.to_string()).unwrap_or_default();
                     return start(socket, format!("tcp {here}->{address}"));
                 }
-                Err(e) => last = refused(format!("tcp {address}"), &e),
+                Err(e) => last = rejected(format!("tcp {address}"), &e),
             }
         }
         limits.remaining(None)?;
@@ -334,17 +334,17 @@ impl HttpConnection {
         request: &[u8],
         reader: Option<&PartReader<'_>>,
         limits: TimeLimits<'_>,
-    ) -> Result<(HttpAnswer, bool), ExchangeError> {
+    ) -> Result<(HttpResponse, bool), ExchangeError> {
         self.pending.clear();
         let head = match self.send(request, limits) {
             Ok(()) => match self.read_head(limits) {
-                Err(_) if self.is_left => return Ok((self.empty_answer(0), false)),
+                Err(_) if self.is_left => return Ok((self.empty_response(0), false)),
                 head => head?,
             },
             // A server that closes the connection early may have sent the reason, such as a too large request.
             Err(e) if is_lost(&e) => {
                 let head = self.read_head(limits).map_err(|_| self.io_error("write", &e))?;
-                AnswerHead { closes: true, ..head }
+                ResponseHead { closes: true, ..head }
             }
             Err(e) => {
                 if is_timeout(&e) {
@@ -356,17 +356,17 @@ impl HttpConnection {
         let mut body = Vec::new();
         let reader = reader.filter(|_| head.status == 200);
         let keeps = match self.read_body(&head.body_length, &mut body, reader, limits) {
-            Err(_) if self.is_left => return Ok((self.empty_answer(head.etcd_index), false)),
+            Err(_) if self.is_left => return Ok((self.empty_response(head.etcd_index), false)),
             keeps => keeps? && !head.closes,
         };
         self.reused = true;
-        let AnswerHead { status, etcd_index, reason, location, .. } = head;
-        Ok((HttpAnswer { endpoint: self.endpoint.to_string(), status, etcd_index, reason, location, body }, keeps))
+        let ResponseHead { status, etcd_index, reason, location, .. } = head;
+        Ok((HttpResponse { endpoint: self.endpoint.to_string(), status, etcd_index, reason, location, body }, keeps))
     }
 
-    fn empty_answer(&self, etcd_index: u64) -> HttpAnswer {
+    fn empty_response(&self, etcd_index: u64) -> HttpResponse {
         let endpoint = self.endpoint.to_string();
-        HttpAnswer { endpoint, status: 200, etcd_index, reason: None, location: None, body: Vec::new() }
+        HttpResponse { endpoint, status: 200, etcd_index, reason: None, location: None, body: Vec::new() }
     }
 
     /// Sends a request. If the deadline passes, the error is a timeout.
@@ -395,7 +395,7 @@ impl HttpConnection {
         ExchangeError::Failed { failure, may_have_acted: true }
     }
 
-    fn invalid_answer(&self, why: &str) -> ExchangeError {
+    fn invalid_response(&self, why: &str) -> ExchangeError {
         let failure = Failure::Broken { endpoint: self.endpoint.to_string(), why: why.to_owned() };
         ExchangeError::Failed { failure, may_have_acted: true }
     }
@@ -440,35 +440,35 @@ impl HttpConnection {
 
     fn fill_or_fail(&mut self, per_step: Option<Duration>, limits: TimeLimits<'_>) -> Result<(), ExchangeError> {
         match self.fill(per_step, limits)? {
-            0 => Err(self.invalid_answer("unexpected EOF")),
+            0 => Err(self.invalid_response("unexpected EOF")),
             _ => Ok(()),
         }
     }
 
-    fn read_head(&mut self, limits: TimeLimits<'_>) -> Result<AnswerHead, ExchangeError> {
+    fn read_head(&mut self, limits: TimeLimits<'_>) -> Result<ResponseHead, ExchangeError> {
         loop {
             let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
             let mut parsed = httparse::Response::new(&mut headers);
             let used = match parsed.parse(&self.pending) {
                 Ok(httparse::Status::Complete(used)) => used,
                 Ok(httparse::Status::Partial) if self.pending.len() > HEAD_BYTES_MAX => {
-                    return Err(self.invalid_answer("the head of the answer is too large"));
+                    return Err(self.invalid_response("the head of the answer is too large"));
                 }
                 Ok(httparse::Status::Partial) => {
                     let nothing_yet = self.pending.is_empty();
                     if self.fill(limits.per_step, limits)? == 0 {
-                        return Err(self.invalid_answer(if nothing_yet { "EOF" } else { "unexpected EOF" }));
+                        return Err(self.invalid_response(if nothing_yet { "EOF" } else { "unexpected EOF" }));
                     }
                     continue;
                 }
                 Err(_) => {
                     return Err(
-                        self.invalid_answer(&format!("malformed HTTP response \"{}\"", first_line(&self.pending)))
+                        self.invalid_response(&format!("malformed HTTP response \"{}\"", first_line(&self.pending)))
                     );
                 }
             };
             let status = parsed.code.unwrap_or(0);
-            let mut head = AnswerHead {
+            let mut head = ResponseHead {
                 status,
                 etcd_index: 0,
                 reason: None,
@@ -483,7 +483,7 @@ impl HttpConnection {
                     "content-length" if matches!(head.body_length, BodyLength::Chunked) => {}
                     "content-length" => match value.parse() {
                         Ok(length) => head.body_length = BodyLength::Known(length),
-                        Err(_) => return Err(self.invalid_answer("malformed HTTP response: bad Content-Length")),
+                        Err(_) => return Err(self.invalid_response("malformed HTTP response: bad Content-Length")),
                     },
                     "transfer-encoding" => head.body_length = BodyLength::Chunked,
                     "connection" => head.closes |= value.eq_ignore_ascii_case("close"),
@@ -524,7 +524,7 @@ impl HttpConnection {
                 let line = self.read_line(limits)?;
                 let digits = line.split(';').next().unwrap_or("").trim();
                 let Ok(size) = usize::from_str_radix(digits, 16) else {
-                    return Err(self.invalid_answer("malformed chunked encoding"));
+                    return Err(self.invalid_response("malformed chunked encoding"));
                 };
                 if size == 0 {
                     while !self.read_line(limits)?.is_empty() {}
@@ -549,7 +549,7 @@ impl HttpConnection {
         limits: TimeLimits<'_>,
     ) -> Result<(), ExchangeError> {
         if length > BODY_BYTES_MAX - body.len().min(BODY_BYTES_MAX) {
-            return Err(self.invalid_answer("the answer is too large"));
+            return Err(self.invalid_response("the answer is too large"));
         }
         while length > 0 {
             if self.pending.is_empty() {
@@ -570,7 +570,7 @@ impl HttpConnection {
                 return Ok(line);
             }
             if self.pending.len() > HEAD_BYTES_MAX {
-                return Err(self.invalid_answer("malformed chunked encoding"));
+                return Err(self.invalid_response("malformed chunked encoding"));
             }
             self.fill_or_fail(None, limits)?;
         }

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use crate::client::{AUTHENTICATE, ApiCall, Client};
 use crate::endpoint::Endpoint;
 use crate::error::{ClientError, Failure};
-use crate::http::HttpAnswer;
+use crate::http::HttpResponse;
 use crate::types::Member;
 
 const MEMBERS: &str = "/v2/members";
@@ -52,15 +52,15 @@ fn hex_id(id: &str) -> Option<String> {
 }
 
 /// The server's error message, or the status if there is no message.
-pub(crate) fn refusal(answer: &HttpAnswer) -> ClientError {
-    match serde_json::from_slice::<ErrorBody>(&answer.body) {
-        Ok(refusal) => ClientError::Refused(refusal.message),
-        Err(_) => ClientError::UnexpectedStatus(answer.into()),
+pub(crate) fn rejection(response: &HttpResponse) -> ClientError {
+    match serde_json::from_slice::<ErrorBody>(&response.body) {
+        Ok(rejection) => ClientError::Refused(rejection.message),
+        Err(_) => ClientError::UnexpectedStatus(response.into()),
     }
 }
 
-pub(crate) fn read<T: for<'de> Deserialize<'de>>(answer: &HttpAnswer) -> Result<T, ClientError> {
-    serde_json::from_slice(&answer.body).map_err(|_| ClientError::InvalidJson(answer.into()))
+pub(crate) fn read<T: for<'de> Deserialize<'de>>(response: &HttpResponse) -> Result<T, ClientError> {
+    serde_json::from_slice(&response.body).map_err(|_| ClientError::InvalidJson(response.into()))
 }
 
 fn peer_urls(urls: &[String]) -> Option<(&'static str, String)> {
@@ -73,10 +73,10 @@ impl Client {
         struct List {
             members: Vec<Member>,
         }
-        let answer = self.call(&ApiCall::get(MEMBERS))?;
-        match answer.status {
-            200 => read::<List>(&answer).map(|list| list.members),
-            _ => Err(ClientError::UnexpectedStatus((&answer).into())),
+        let response = self.call(&ApiCall::get(MEMBERS))?;
+        match response.status {
+            200 => read::<List>(&response).map(|list| list.members),
+            _ => Err(ClientError::UnexpectedStatus((&response).into())),
         }
     }
 
@@ -112,38 +112,38 @@ impl Client {
     /// The members in the v3 API. If that needs a login, the password is exchanged for a token, which later calls use as well.
     fn v3_members(&mut self) -> Result<V3Members, ClientError> {
         const LIST: &str = "/v3/cluster/member/list";
-        let mut answer = self.call_v3(LIST, &json!({}))?;
+        let mut response = self.call_v3(LIST, &json!({}))?;
         let login = self.options.credentials.as_ref().and_then(|login| login.split_once(':'));
-        if let (400 | 401, Some((name, password))) = (answer.status, login) {
+        if let (400 | 401, Some((name, password))) = (response.status, login) {
             let login = json!({"name": name, "password": password});
             self.token = None;
-            answer = self.call_v3(AUTHENTICATE, &login)?;
-            if answer.status == 200 {
-                self.token = read::<Value>(&answer)?["token"].as_str().map(str::to_owned);
-                answer = self.call_v3(LIST, &json!({}))?;
+            response = self.call_v3(AUTHENTICATE, &login)?;
+            if response.status == 200 {
+                self.token = read::<Value>(&response)?["token"].as_str().map(str::to_owned);
+                response = self.call_v3(LIST, &json!({}))?;
             }
         }
-        match answer.status {
-            200 => read(&answer),
+        match response.status {
+            200 => read(&response),
             404 => Err(ClientError::Refused(
                 "the members are unknown, because the server has --enable-v2=false and --enable-grpc-gateway=false"
                     .to_owned(),
             )),
-            _ => Err(refusal(&answer)),
+            _ => Err(rejection(&response)),
         }
     }
 
     /// Sends a call of the v3 API as JSON. That API would take the header with the password for a token.
-    fn call_v3(&mut self, path: &str, request: &Value) -> Result<HttpAnswer, ClientError> {
+    fn call_v3(&mut self, path: &str, request: &Value) -> Result<HttpResponse, ClientError> {
         let body = Some((JSON, request.to_string()));
         self.call(&ApiCall { method: "POST", body, has_basic_auth: false, ..ApiCall::get(path) })
     }
 
     pub fn leader(&mut self) -> Result<Member, ClientError> {
-        let answer = self.call(&ApiCall::get("/v2/members/leader"))?;
-        match answer.status {
-            200 => read(&answer),
-            _ => Err(ClientError::UnexpectedStatus((&answer).into())),
+        let response = self.call(&ApiCall::get("/v2/members/leader"))?;
+        match response.status {
+            200 => read(&response),
+            _ => Err(ClientError::UnexpectedStatus((&response).into())),
         }
     }
 
@@ -151,11 +151,11 @@ impl Client {
     pub fn add_member(&mut self, peer_url: &str) -> Result<Member, ClientError> {
         let body = peer_urls(&[peer_url.to_owned()]);
         let call = ApiCall { method: "POST", body, repeatable: false, ..ApiCall::get(MEMBERS) };
-        let answer = self.call(&call)?;
-        match answer.status {
-            201 => read(&answer),
-            409 => Err(refusal(&answer)),
-            _ => Err(ClientError::UnexpectedStatus((&answer).into())),
+        let response = self.call(&call)?;
+        match response.status {
+            201 => read(&response),
+            409 => Err(rejection(&response)),
+            _ => Err(ClientError::UnexpectedStatus((&response).into())),
         }
     }
 
@@ -163,10 +163,10 @@ impl Client {
     pub fn remove_member(&mut self, id: &str) -> Result<(), ClientError> {
         let target = format!("{MEMBERS}/{}", crate::encode::escape_path(id));
         let call = ApiCall { method: "DELETE", repeatable: false, ..ApiCall::get(&target) };
-        let answer = self.call(&call)?;
-        match answer.status {
+        let response = self.call(&call)?;
+        match response.status {
             204 | 410 => Ok(()),
-            _ => Err(ClientError::UnexpectedStatus((&answer).into())),
+            _ => Err(ClientError::UnexpectedStatus((&response).into())),
         }
     }
 
@@ -174,11 +174,11 @@ impl Client {
     pub fn update_member(&mut self, id: &str, urls: &[String]) -> Result<(), ClientError> {
         let target = format!("{MEMBERS}/{}", crate::encode::escape_path(id));
         let call = ApiCall { method: "PUT", body: peer_urls(urls), repeatable: false, ..ApiCall::get(&target) };
-        let answer = self.call(&call)?;
-        match answer.status {
+        let response = self.call(&call)?;
+        match response.status {
             204 => Ok(()),
-            404 | 409 => Err(refusal(&answer)),
-            _ => Err(ClientError::UnexpectedStatus((&answer).into())),
+            404 | 409 => Err(rejection(&response)),
+            _ => Err(ClientError::UnexpectedStatus((&response).into())),
         }
     }
 
@@ -198,8 +198,8 @@ impl Client {
         struct Health {
             health: HealthValue,
         }
-        let answer = self.ask_one(endpoint, "/health")?;
-        match serde_json::from_slice::<Health>(&answer.body) {
+        let response = self.ask_one(endpoint, "/health")?;
+        match serde_json::from_slice::<Health>(&response.body) {
             Ok(Health { health: HealthValue::Text(word) }) => Ok(word == "true"),
             Ok(Health { health: HealthValue::Flag(flag) }) => Ok(flag),
             Err(error) => Err(Failure::Broken { endpoint: endpoint.to_string(), why: error.to_string() }),

@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_are_serialized_like_by_the_go_client() {
+    fn responses_are_serialized_like_by_the_go_client() {
         let sent = r#"{"action":"set","node":{"key":"/a","value":"1","modifiedIndex":7,"createdIndex":7,"x":0}}"#;
         let response: Response = serde_json::from_str(sent).expect("a valid answer");
         assert_eq!(

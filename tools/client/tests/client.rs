@@ -13,7 +13,7 @@ use ringd_client::{Client, ClientError, Condition, Endpoint, Failure, GetOptions
 #[derive(Clone, Copy)]
 enum Reaction {
     /// Sends this answer, and waits for the next request.
-    Answer(&'static str),
+    Respond(&'static str),
     /// Closes the connection without an answer.
     Close,
     /// Reads the request and never answers.
@@ -50,7 +50,7 @@ fn serve(stream: &mut TcpStream, script: &mut impl Iterator<Item = Reaction>, re
     while let Some(request) = read_request(stream) {
         requests.lock().expect("not poisoned").push(request);
         match script.next() {
-            Some(Reaction::Answer(answer)) => stream.write_all(answer.as_bytes()).expect("the client reads"),
+            Some(Reaction::Respond(response)) => stream.write_all(response.as_bytes()).expect("the client reads"),
             Some(Reaction::Ignore) => drop(read_request(stream)),
             Some(Reaction::Close) | None => return,
         }
@@ -95,7 +95,7 @@ fn unused_port() -> Endpoint {
 #[test]
 fn chunked_and_fixed_length_answers_share_a_connection() {
     let server =
-        ScriptedServer::start(vec![Reaction::Answer(GOT), Reaction::Answer(GOT_CHUNKED), Reaction::Answer(MISSING)]);
+        ScriptedServer::start(vec![Reaction::Respond(GOT), Reaction::Respond(GOT_CHUNKED), Reaction::Respond(MISSING)]);
     let mut client = client(&[&server.endpoint]);
     let first = client.get("/a", GetOptions::default()).expect("answered");
     assert_eq!((first.index, first.node.map(|n| n.value)), (9, Some("1".into())));
@@ -108,7 +108,7 @@ fn chunked_and_fixed_length_answers_share_a_connection() {
 
 #[test]
 fn endpoints_without_a_server_are_skipped() {
-    let server = ScriptedServer::start(vec![Reaction::Answer(GOT), Reaction::Answer(GOT)]);
+    let server = ScriptedServer::start(vec![Reaction::Respond(GOT), Reaction::Respond(GOT)]);
     let mut client = client(&[&unused_port(), &server.endpoint]);
     client.get("/a", GetOptions::default()).expect("the second endpoint answers");
     client.set("/a", "v", &SetOptions::default()).expect("and is used from then on");
@@ -118,7 +118,7 @@ fn endpoints_without_a_server_are_skipped() {
 #[test]
 fn a_conditional_write_that_may_have_arrived_is_not_repeated() {
     let (broken, healthy) =
-        (ScriptedServer::start(vec![Reaction::Close]), ScriptedServer::start(vec![Reaction::Answer(GOT)]));
+        (ScriptedServer::start(vec![Reaction::Close]), ScriptedServer::start(vec![Reaction::Respond(GOT)]));
     let mut client = client(&[&broken.endpoint, &healthy.endpoint]);
     let options = SetOptions { condition: Condition { index: 7, ..Condition::default() }, ..SetOptions::default() };
     let error = client.set("/a", "1", &options).expect_err("the write may have been applied");
@@ -136,7 +136,7 @@ fn other_writes_are_only_repeated_after_a_rejection() {
     ];
     let failed = |cause| {
         let body = format!(r#"{{"errorCode":300,"message":"Raft Internal Error","cause":"etcdserver: {cause}"}}"#);
-        answer(format!("HTTP/1.1 500 X\r\nContent-Length: {}\r\n\r\n{body}", body.len()))
+        respond(format!("HTTP/1.1 500 X\r\nContent-Length: {}\r\n\r\n{body}", body.len()))
     };
     for write in writes {
         for (reaction, repetitions) in
@@ -152,7 +152,7 @@ fn other_writes_are_only_repeated_after_a_rejection() {
 #[test]
 fn replacing_a_value_with_itself_is_repeated() {
     let (broken, healthy) =
-        (ScriptedServer::start(vec![Reaction::Close]), ScriptedServer::start(vec![Reaction::Answer(GOT)]));
+        (ScriptedServer::start(vec![Reaction::Close]), ScriptedServer::start(vec![Reaction::Respond(GOT)]));
     let mut client = client(&[&broken.endpoint, &healthy.endpoint]);
     let condition = Condition { value: "me".to_owned(), ..Condition::default() };
     client.set("/lock", "me", &SetOptions { condition, ttl: Some(9), ..SetOptions::default() }).expect("renewed");
@@ -162,14 +162,14 @@ fn replacing_a_value_with_itself_is_repeated() {
 #[test]
 fn reads_are_repeated_at_the_next_endpoint() {
     let broken = ScriptedServer::start(vec![Reaction::Close]);
-    let failing = ScriptedServer::start(vec![Reaction::Answer("HTTP/1.1 503 X\r\nContent-Length: 0\r\n\r\n")]);
-    let healthy = ScriptedServer::start(vec![Reaction::Answer(GOT)]);
+    let failing = ScriptedServer::start(vec![Reaction::Respond("HTTP/1.1 503 X\r\nContent-Length: 0\r\n\r\n")]);
+    let healthy = ScriptedServer::start(vec![Reaction::Respond(GOT)]);
     let mut client = client(&[&broken.endpoint, &failing.endpoint, &healthy.endpoint]);
     client.get("/a", GetOptions::default()).expect("the third one answers");
 }
 
 #[test]
-fn a_missing_answer_is_a_timeout() {
+fn a_missing_response_is_a_timeout() {
     let server = ScriptedServer::start(vec![Reaction::Ignore]);
     // The total timeout is long, so that it can't expire first on a slow machine.
     let total_timeout = Some(Duration::from_secs(60));
@@ -188,7 +188,7 @@ fn a_missing_answer_is_a_timeout() {
     // A timeout at a later endpoint doesn't hide the answer of an earlier one.
     let busy = "HTTP/1.1 503 X\r\nContent-Length: 4\r\n\r\nbusy";
     let (busy, silent) =
-        (ScriptedServer::start(vec![Reaction::Answer(busy)]), ScriptedServer::start(vec![Reaction::Ignore]));
+        (ScriptedServer::start(vec![Reaction::Respond(busy)]), ScriptedServer::start(vec![Reaction::Ignore]));
     let options =
         Options { request_timeout: Duration::ZERO, total_timeout: Some(Duration::from_secs(3)), ..Options::default() };
     let mut client = Client::new(vec![busy.endpoint.clone(), silent.endpoint.clone()], options);
@@ -197,37 +197,37 @@ fn a_missing_answer_is_a_timeout() {
 }
 
 #[test]
-fn answers_of_other_servers_are_errors() {
-    for (answer, wanted) in [
+fn responses_of_other_servers_are_errors() {
+    for (response, wanted) in [
         ("HTTP/1.1 404 X\r\nContent-Length: 2\r\n\r\n{}", ClientError::UnexpectedStatus as fn(Said) -> ClientError),
         ("HTTP/1.1 404 X\r\nContent-Length: 4\r\n\r\nnope", ClientError::InvalidJson),
         ("HTTP/1.1 200 X\r\nContent-Length: 4\r\n\r\nnope", ClientError::InvalidJson),
     ] {
-        let server = ScriptedServer::start(vec![Reaction::Answer(answer)]);
-        let status = if answer.contains("404") { 404 } else { 200 };
-        let reason = if answer.ends_with("nope") { "nope" } else { "{}" }.to_owned();
+        let server = ScriptedServer::start(vec![Reaction::Respond(response)]);
+        let status = if response.contains("404") { 404 } else { 200 };
+        let reason = if response.ends_with("nope") { "nope" } else { "{}" }.to_owned();
         let said = Said { endpoint: server.endpoint.to_string(), status, reason };
         assert_eq!(client(&[&server.endpoint]).get("/a", GetOptions::default()), Err(wanted(said)));
     }
     for garbage in ["SSH-2.0-x\r\n\r\n", "HTTP/1.1 200 X\r\nTransfer-Encoding: chunked\r\n\r\nzz\r\n"] {
-        let server = ScriptedServer::start(vec![Reaction::Answer(garbage)]);
+        let server = ScriptedServer::start(vec![Reaction::Respond(garbage)]);
         let error = client(&[&server.endpoint]).get("/a", GetOptions::default()).expect_err("garbage");
         assert!(matches!(error, ClientError::Unavailable(_)), "{error}");
     }
 }
 
 /// An answer with a text that is created at run time. The text is leaked.
-fn answer(text: String) -> Reaction {
-    Reaction::Answer(Box::leak(text.into_boxed_str()))
+fn respond(text: String) -> Reaction {
+    Reaction::Respond(Box::leak(text.into_boxed_str()))
 }
 
 fn redirect(to: &str) -> Reaction {
-    answer(format!("HTTP/1.1 307 X\r\nLocation: {to}\r\nContent-Length: 0\r\n\r\n"))
+    respond(format!("HTTP/1.1 307 X\r\nLocation: {to}\r\nContent-Length: 0\r\n\r\n"))
 }
 
 #[test]
 fn a_redirect_is_followed_with_the_whole_request() {
-    let target = ScriptedServer::start(vec![Reaction::Answer(GOT), Reaction::Answer(GOT)]);
+    let target = ScriptedServer::start(vec![Reaction::Respond(GOT), Reaction::Respond(GOT)]);
     let there = format!("{}/elsewhere?x=1", target.endpoint);
     let server = ScriptedServer::start(vec![redirect(&there), redirect("/near"), redirect(&there), redirect("ftp:x")]);
     let mut client = client(&[&server.endpoint]);
@@ -249,7 +249,7 @@ fn passwords_are_not_sent_to_other_hosts_or_without_tls() {
 
     // If one endpoint has TLS, the password isn't sent to endpoints without TLS.
     let secure: Endpoint = unused_port().to_string().replace("http", "https").parse().expect("an address");
-    let plain = ScriptedServer::start(vec![Reaction::Answer(GOT)]);
+    let plain = ScriptedServer::start(vec![Reaction::Respond(GOT)]);
     let mixed = Client::new(vec![secure.clone(), plain.endpoint.clone()], options());
     let other_cluster = Client::new(vec![secure.clone()], options()).sibling_at(vec![plain.endpoint.clone()]);
     for mut client in [mixed, other_cluster] {
@@ -267,7 +267,7 @@ fn passwords_are_not_sent_to_other_hosts_or_without_tls() {
 
 #[test]
 fn a_request_timeout_of_zero_means_no_limit() {
-    let server = ScriptedServer::start(vec![Reaction::Answer(GOT)]);
+    let server = ScriptedServer::start(vec![Reaction::Respond(GOT)]);
     let total_timeout = Some(Duration::from_secs(60));
     let options = Options { request_timeout: Duration::ZERO, total_timeout, ..Options::default() };
     Client::new(vec![server.endpoint.clone()], options).get("/a", GetOptions::default()).expect("answered");
@@ -287,7 +287,7 @@ fn the_total_timeout_includes_the_time_to_send_the_request() {
 #[test]
 fn each_new_socket_is_prepared() {
     static PREPARED: AtomicUsize = AtomicUsize::new(0);
-    let server = ScriptedServer::start(vec![Reaction::Answer(GOT); 3]);
+    let server = ScriptedServer::start(vec![Reaction::Respond(GOT); 3]);
     let mut first = client(&[&server.endpoint]);
     first.prepare_sockets(|_| {
         PREPARED.fetch_add(1, Ordering::Relaxed);
@@ -302,7 +302,7 @@ fn each_new_socket_is_prepared() {
 }
 
 #[test]
-fn the_answer_is_read_if_the_server_closes_during_the_request() {
+fn the_response_is_read_if_the_server_closes_during_the_request() {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let endpoint: Endpoint = format!("http://{}", listener.local_addr().expect("bound")).parse().expect("an address");
     let server = thread::spawn(move || {
@@ -320,7 +320,7 @@ fn the_answer_is_read_if_the_server_closes_during_the_request() {
 fn a_watch_continues_after_the_last_event() {
     let empty = "HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n";
     let server =
-        ScriptedServer::start(vec![Reaction::Answer(empty), Reaction::Answer(GOT_CHUNKED), Reaction::Answer(GOT)]);
+        ScriptedServer::start(vec![Reaction::Respond(empty), Reaction::Respond(GOT_CHUNKED), Reaction::Respond(GOT)]);
     let mut client = client(&[&server.endpoint]);
     let mut watch = client.watch("/a", 3, true);
     watch.next_event().expect("an event");
@@ -333,7 +333,7 @@ fn a_watch_continues_after_the_last_event() {
 fn a_watch_without_an_index_misses_no_event_between_two_requests() {
     let empty = "HTTP/1.1 200 OK\r\nX-Etcd-Index: 5\r\nContent-Length: 0\r\n\r\n";
     let cleared = "HTTP/1.1 400 X\r\nContent-Length: 17\r\n\r\n{\"errorCode\":401}";
-    let server = ScriptedServer::start([empty, cleared, GOT].map(Reaction::Answer).to_vec());
+    let server = ScriptedServer::start([empty, cleared, GOT].map(Reaction::Respond).to_vec());
     client(&[&server.endpoint]).watch("/a", 0, false).next_event().expect("an event");
     let requests = ["", "&waitIndex=6", ""].map(|index| format!("GET /v2/keys/a?recursive=false&wait=true{index}"));
     assert_eq!(server.requests(), requests);
@@ -344,8 +344,8 @@ fn sync_uses_the_published_urls_and_keeps_the_working_one() {
     let members = "HTTP/1.1 200 OK\r\nContent-Length: 84\r\n\r\n\
                    {\"members\":[{\"id\":\"1\",\"clientURLs\":[\"http://h:1\",\"http://h:2\"]},{\"clientURLs\":[]}]} ";
     let server = ScriptedServer::start(vec![
-        Reaction::Answer(members),
-        Reaction::Answer("HTTP/1.1 404 X\r\nContent-Length: 0\r\n\r\n"),
+        Reaction::Respond(members),
+        Reaction::Respond("HTTP/1.1 404 X\r\nContent-Length: 0\r\n\r\n"),
     ]);
     let mut client = client(&[&server.endpoint]);
     client.sync().expect("answered");
@@ -355,6 +355,6 @@ fn sync_uses_the_published_urls_and_keeps_the_working_one() {
         ["http://h:1", "http://h:2", &own]
     );
     // The published names can't be resolved here, like outside of a container network.
-    let refused = client.get("/a", GetOptions::default()).expect_err("a 404 without a body");
-    assert!(!refused.is_connection_error(), "{refused}");
+    let rejected = client.get("/a", GetOptions::default()).expect_err("a 404 without a body");
+    assert!(!rejected.is_connection_error(), "{rejected}");
 }

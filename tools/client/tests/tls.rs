@@ -149,11 +149,11 @@ fn certificates_of_both_sides_are_checked() {
 }
 
 #[test]
-fn a_certificate_for_another_host_is_refused() {
+fn a_certificate_for_another_host_is_rejected() {
     let files = TlsFiles::new();
     let Some(etcd) = etcd(&files, "elsewhere", "a_certificate_for_another_host_is_refused") else { return };
-    let refused = failure(client(&etcd.endpoint, load(&files, true, Some("ca.crt"))).get("/a", GetOptions::default()));
-    assert_eq!(refused, "x509: cannot validate certificate for 127.0.0.1 because it doesn't contain any IP SANs");
+    let rejected = failure(client(&etcd.endpoint, load(&files, true, Some("ca.crt"))).get("/a", GetOptions::default()));
+    assert_eq!(rejected, "x509: cannot validate certificate for 127.0.0.1 because it doesn't contain any IP SANs");
 }
 
 #[test]
@@ -179,14 +179,14 @@ fn a_server_without_tls_is_reported() {
         assert!(stream.read(&mut hello).expect("a hello") > 0);
         stream.write_all(b"HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\n\r\n").expect("the client reads");
     });
-    let refused = failure(client(&endpoint, Tls::default()).get("/a", GetOptions::default()));
-    assert_eq!(refused, "http: server gave HTTP response to HTTPS client");
+    let rejected = failure(client(&endpoint, Tls::default()).get("/a", GetOptions::default()));
+    assert_eq!(rejected, "http: server gave HTTP response to HTTPS client");
     server.join().expect("the server ends");
 }
 
 /// Starts a server that sends the TLS record with its answer one byte at a time. This takes more than a second.
 fn start_slow_server(files: &TlsFiles) -> Endpoint {
-    const ANSWER: &[u8] = b"HTTP/1.1 200 OK\r\nContent-Length: 48\r\n\r\n\
+    const RESPONSE: &[u8] = b"HTTP/1.1 200 OK\r\nContent-Length: 48\r\n\r\n\
                             {\"action\":\"get\",\"node\":{\"key\":\"/a\",\"value\":\"1\"}}";
     let certificate = CertificateDer::from_pem_file(files.path("server.crt")).expect("a certificate");
     let key = PrivateKeyDer::from_pem_file(files.path("server.key")).expect("a key");
@@ -204,7 +204,7 @@ fn start_slow_server(files: &TlsFiles) -> Endpoint {
         if !matches!(rustls::Stream::new(&mut tls, &mut socket).read(&mut [0; 4096]), Ok(1..)) {
             return;
         }
-        tls.writer().write_all(ANSWER).expect("a buffer");
+        tls.writer().write_all(RESPONSE).expect("a buffer");
         let mut record = Vec::new();
         tls.write_tls(&mut record).expect("a buffer");
         for byte in record {

@@ -109,7 +109,7 @@ fn run_shared(
     let has_own_endpoints = call.args.iter().any(|arg| flags::flag_name(arg) == Some("endpoints"));
     let mut connection = call.connect()?;
     // With `--no-sync`, there is no answer yet. `get` can wait for its own.
-    let first_answer = if call.globals.is_set("no-sync") && name != "get" {
+    let first_response = if call.globals.is_set("no-sync") && name != "get" {
         connection.client.members().map(drop)
     } else {
         connection.synced.clone()
@@ -117,7 +117,7 @@ fn run_shared(
     call.copy_to_v3(Some(&connection), &mut line.flags);
     let lacks_only_v2_login = connection.login.is_none() && has_v3_login();
 
-    let is_for_v3 = match &first_answer {
+    let is_for_v3 = match &first_response {
         // A reverse proxy may only forward the requests for keys.
         Err(error) if error.is_v2_off() => read_root(&mut connection.client).is_err_and(|error| error.is_v2_off()),
         Err(error) => may_reach_only_v3(error, has_own_endpoints),
@@ -145,8 +145,8 @@ fn run_shared(
         return Ok(Outcome::Ended(function(call)));
     }
 
-    let answer = keys::read(call)?;
-    let in_v3 = match &answer {
+    let response = keys::read(call)?;
+    let in_v3 = match &response {
         Err(error) if error.is_v2_off() || may_reach_only_v3(error, has_own_endpoints) => return Ok(Outcome::V3(line)),
         Err(error) if is_missing_key(error) || error.is_about_login() && lacks_only_v2_login => {
             probe::print_key(call.apis, line)
@@ -156,7 +156,7 @@ fn run_shared(
     if in_v3 == Ok(true) {
         return Ok(Outcome::Ended(Ok(())));
     }
-    let printed = keys::print_value(call, answer);
+    let printed = keys::print_value(call, response);
     if let (Err(why), true) = (in_v3, stderr_is_terminal()) {
         eprintln(&format!("API 3 may have this key, but has refused the request ({why}). Log in with --user NAME."));
     }

@@ -9,7 +9,7 @@ use crate::flags::{Arg, FlagSpec, FlagValues};
 use crate::output::{V2Result, plain_error, usage_error};
 use crate::terminal::exit_on_interrupt;
 use crate::v3::error::{V3Error, V3Result};
-use crate::v3::print::AnswerPrinter;
+use crate::v3::print::ResponsePrinter;
 
 use ringd_cli::edit_distance;
 
@@ -139,7 +139,7 @@ pub struct AsyncInvocation {
     pub args: Vec<Arg>,
     /// The number of arguments before `--`. `None` if the command line has no `--`.
     pub before_dashes: Option<usize>,
-    pub printer: AnswerPrinter,
+    pub printer: ResponsePrinter,
 }
 
 impl AsyncInvocation {

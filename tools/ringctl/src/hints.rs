@@ -211,13 +211,13 @@ mod tests {
             let error = ClientError::Unavailable(failures);
             assert!(v2_hint(&error).unwrap_or("").starts_with(wanted), "{error} {:?}", v2_hint(&error));
         };
-        let refused = || Failure::Dial { address: "tcp h:1".into(), why: "connect: connection refused".into() };
+        let rejected = || Failure::Dial { address: "tcp h:1".into(), why: "connect: connection refused".into() };
         starts(vec![server(500, "Raft Internal Error (etcdserver: mvcc: database space exceeded)")], "The keys have");
-        starts(vec![refused(), server(500, "x (etcdserver: no space left for the log)")], "The disk of");
+        starts(vec![rejected(), server(500, "x (etcdserver: no space left for the log)")], "The disk of");
         starts(vec![server(500, "Raft Internal Error (etcdserver: no leader)")], "The cluster may");
         starts(vec![server(503, "")], "The cluster may");
         starts(vec![server(502, "502 Bad Gateway")], "A proxy");
-        starts(vec![refused()], "No endpoint answered.");
+        starts(vec![rejected()], "No endpoint answered.");
         starts(vec![Failure::Lookup { host: "h".into(), why: "no such host".into() }], "Check the host names");
         let why = "x509: certificate signed by unknown authority".into();
         starts(vec![Failure::Broken { endpoint: String::new(), why }], "Use --ca-file");
@@ -238,9 +238,9 @@ mod tests {
 
     #[test]
     fn errors_of_endpoints_take_precedence() {
-        let refused = ["127.0.0.1:1: connect: connection refused".to_owned()];
+        let rejected = ["127.0.0.1:1: connect: connection refused".to_owned()];
         assert!(
-            v3_hint("context deadline exceeded", &refused)
+            v3_hint("context deadline exceeded", &rejected)
                 .is_some_and(|hint| hint.starts_with("No endpoint answered."))
         );
         assert!(v3_hint("context deadline exceeded", &[]).is_some_and(|hint| hint.contains("--command-timeout")));

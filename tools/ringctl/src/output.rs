@@ -96,12 +96,12 @@ pub fn call_error(error: &ClientError, exit: V2Exit) -> V2Exit {
     if let Some(detail) = error.detail() {
         eprint_lines(&detail);
     }
-    print_answers_and_hint(error);
+    print_responses_and_hint(error);
     exit
 }
 
 /// Prints the answers of servers that the text of `error` omits, and a hint for people.
-fn print_answers_and_hint(error: &ClientError) {
+fn print_responses_and_hint(error: &ClientError) {
     error.said().into_iter().for_each(eprintln);
     if error.is_v2_off() {
         eprintln(V2_IS_OFF);
@@ -122,7 +122,7 @@ pub fn plain_call_error(error: &ClientError) -> V2Exit {
 /// [`plain_call_error`] with another text.
 pub fn plain_call_error_as(text: &(impl Display + ?Sized), error: &ClientError) -> V2Exit {
     lines_of(&text.to_string(), error).into_iter().for_each(eprintln);
-    print_answers_and_hint(error);
+    print_responses_and_hint(error);
     V2Exit::BadArguments
 }
 

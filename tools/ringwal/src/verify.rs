@@ -53,15 +53,15 @@ impl Finding {
 }
 
 impl From<&Refusal> for Finding {
-    fn from(refusal: &Refusal) -> Self {
+    fn from(rejection: &Refusal) -> Self {
         Self {
-            file: refusal.file.clone(),
-            offset: refusal.offset,
+            file: rejection.file.clone(),
+            offset: rejection.offset,
             verdict: format!(
                 "refused: {} (WAL index {}, raft index {})",
-                refusal.reason, refusal.wal_index, refusal.raft_index
+                rejection.reason, rejection.wal_index, rejection.raft_index
             ),
-            remedy: refusal.remedy.clone(),
+            remedy: rejection.remedy.clone(),
         }
     }
 }
@@ -144,8 +144,8 @@ fn directory(found: &ReadOnlyDirs, findings: &mut Vec<Finding>, notes: &mut Vec<
                 notes.push(format!("{} retired segments wait for removal", inspection.walk.leftovers.len()));
             }
         }
-        Err(WalkError::Refused(refusal)) => {
-            findings.push((&*refusal).into());
+        Err(WalkError::Refused(rejection)) => {
+            findings.push((&*rejection).into());
             notes.extend(loss(found));
         }
         Err(error) => return Err(CommandError::Message(error.to_string())),

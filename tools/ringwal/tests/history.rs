@@ -150,31 +150,31 @@ fn json_has_both_key_spaces_and_every_field() {
         (Some(4), "delete", "k"),
     ];
     assert_eq!(found, expected.map(|(number, action, key)| (number, action.to_owned(), key.to_owned())));
-    let (set, refused, expired, put) = (&lines[2], &lines[3], &lines[5], &lines[10]);
+    let (set, rejected, expired, put) = (&lines[2], &lines[3], &lines[5], &lines[10]);
     assert_eq!((set["ttl"].as_u64(), set["value"].as_str()), (Some(2), Some("10.0.0.2:80")));
     for (name, value) in [("user", "al"), ("client", "10.0.0.7"), ("program", "curl/8.5"), ("member", "a")] {
         assert_eq!(set[name], value);
     }
     assert_eq!((set["raft"].as_u64(), set["term"].as_u64()), (Some(4), Some(1)));
-    assert_eq!(refused["refused"]["code"], 101);
+    assert_eq!(rejected["refused"]["code"], 101);
     assert_eq!((expired["prevValue"].as_str(), expired["user"].as_str()), (Some("10.0.0.2:80"), None));
     assert_eq!((put["valueBase64"].as_str(), put["lease"].as_str()), (Some("/w=="), Some("000000000000000a")));
 }
 
 #[test]
-fn refused_requests_without_a_key_are_shown() {
+fn rejected_requests_without_a_key_are_shown() {
     let mut history = HistoryBuilder::new();
     history.propose("", Replicated::V3(Write::Compact { revision: 99 }));
     history.propose("", Replicated::V3(Write::LeaseRevoke { id: LeaseId::new(10) }));
     let log = history.finish();
-    let refused = |line: &serde_json::Value| {
+    let rejected = |line: &serde_json::Value| {
         let cause = line["refused"]["cause"].as_str()?;
         Some((line["action"].as_str()?.to_owned(), cause.to_owned()))
     };
     let lines = json_lines(&run(&log, "log", &["--json", "--refused"]));
     let expected = [("v3-compact", "future revision"), ("lease-revoke", "lease not found")];
     let expected = expected.map(|(action, cause)| (action.to_owned(), cause.to_owned()));
-    assert_eq!(lines.iter().filter_map(refused).collect::<Vec<_>>(), expected);
+    assert_eq!(lines.iter().filter_map(rejected).collect::<Vec<_>>(), expected);
     assert!(json_lines(&run(&log, "log", &["--json"])).iter().all(|line| line["refused"].is_null()));
 }
 
@@ -377,7 +377,7 @@ fn log_with_a_number_of_lines_follows_every_change() {
 }
 
 #[test]
-fn log_without_its_snapshot_is_refused() {
+fn log_without_its_snapshot_is_rejected() {
     use ringd_storage::format::SnapshotMarker;
     let mut log = empty_log();
     let marker = SnapshotMarker { index: RaftIndex::new(40), term: Term::new(1) };

@@ -4,6 +4,9 @@ use crate::api::json::{push_string, push_u64};
 use crate::api::v3::method::Method;
 use crate::api::v3::status::{Code, Status};
 
+#[doc(hidden)]
+pub use crate::compat::api_v3_json_calls::*;
+
 /// The method for a path, which is given without `/v3/`.
 #[must_use]
 pub fn named(path: &[u8]) -> Option<Method> {
@@ -83,7 +86,7 @@ pub const fn http_status(code: Code) -> (u16, &'static str) {
 }
 
 /// Appends the body of an error response.
-pub fn push_refusal(out: &mut Vec<u8>, status: &Status) {
+pub fn push_rejection(out: &mut Vec<u8>, status: &Status) {
     out.extend_from_slice(b"{\"error\":");
     push_string(out, status.message.as_bytes());
     out.extend_from_slice(b",\"message\":");
@@ -94,7 +97,7 @@ pub fn push_refusal(out: &mut Vec<u8>, status: &Status) {
 }
 
 /// Appends the last line of a stream that ends with an error.
-pub fn push_stream_refusal(out: &mut Vec<u8>, status: &Status) {
+pub fn push_stream_rejection(out: &mut Vec<u8>, status: &Status) {
     let (http_code, http_status) = http_status(status.code);
     out.extend_from_slice(b"{\"error\":{\"grpc_code\":");
     push_u64(out, status.code as u64);

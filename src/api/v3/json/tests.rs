@@ -11,7 +11,7 @@ use crate::api::v3::status::{NO_LEADER, Status};
 fn to_json(message: &'static MessageSchema, bytes: &[u8]) -> String {
     let mut out = Vec::new();
     let mut writer = JsonWriter::new(message, bytes.len());
-    assert_eq!(writer.go_on(bytes, &mut out).map(|used| (used, writer.is_done())), Ok((bytes.len(), true)));
+    assert_eq!(writer.write_part(bytes, &mut out).map(|used| (used, writer.is_done())), Ok((bytes.len(), true)));
     String::from_utf8(out).unwrap()
 }
 
@@ -114,9 +114,9 @@ fn errors_have_the_same_form_as_in_etcd() {
         String::from_utf8(out).unwrap()
     };
     let words = "etcdserver: no leader";
-    assert_eq!(text(calls::push_refusal), format!(r#"{{"error":"{words}","message":"{words}","code":14}}"#));
+    assert_eq!(text(calls::push_rejection), format!(r#"{{"error":"{words}","message":"{words}","code":14}}"#));
     assert_eq!(
-        text(calls::push_stream_refusal),
+        text(calls::push_stream_rejection),
         format!(
             r#"{{"error":{{"grpc_code":14,"http_code":503,"message":"{words}","http_status":"Service Unavailable"}}}}"#
         )
@@ -141,7 +141,7 @@ proptest! {
         let (mut writer, mut out, mut pending) = (JsonWriter::new(&RangeResponse, bytes.len()), Vec::new(), Vec::new());
         for part in bytes.chunks(part_bytes) {
             pending.extend_from_slice(part);
-            let used = writer.go_on(&pending, &mut out).unwrap();
+            let used = writer.write_part(&pending, &mut out).unwrap();
             pending.drain(..used);
         }
         prop_assert!(writer.is_done() && pending.is_empty());
@@ -151,7 +151,7 @@ proptest! {
     #[test]
     fn random_bytes_do_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200), length in 0_usize..300) {
         let mut out = Vec::new();
-        let _ = JsonWriter::new(&RangeResponse, length).go_on(&bytes, &mut out);
+        let _ = JsonWriter::new(&RangeResponse, length).write_part(&bytes, &mut out);
         let _ = read(&TxnRequest, &bytes, &mut out);
     }
 }

@@ -70,7 +70,7 @@ impl JsonWriter {
     ///
     /// # Errors
     /// The bytes aren't a message of this type.
-    pub fn go_on(&mut self, bytes: &[u8], out: &mut Vec<u8>) -> Result<usize, Malformed> {
+    pub fn write_part(&mut self, bytes: &[u8], out: &mut Vec<u8>) -> Result<usize, Malformed> {
         let mut used = 0;
         while let Some(value) = self.0.last_mut() {
             match value {

@@ -10,7 +10,7 @@ use ringd_storage::payload::v3::{
     Compare, DeleteRange, KeyRange, Op, Operand, Put, Range, Relation, SortOrder, SortTarget, Txn, Write,
 };
 
-use super::answer::{Origin, ResponsePieces, fits, push_response};
+use super::response::{Origin, ResponsePieces, fits, push_response};
 use super::watch::{CreateWatch, NO_WATCH, WatchCommand, WatchStatus};
 use super::{kv, lease, watch};
 use crate::core::v3::{ApplyContext, Body, LeaseView, Mvcc, Response, WatchRequest};
@@ -49,7 +49,7 @@ fn joined(mut pieces: ResponsePieces) -> Vec<u8> {
 }
 
 /// Writes a response at once and in pieces, and reads it.
-fn answered<M: Message + Default>(response: &Response) -> M {
+fn responded<M: Message + Default>(response: &Response) -> M {
     let mut out = Vec::new();
     push_response(&mut out, ORIGIN, response);
     assert!(fits(response, 1000) && !fits(response, out.len() - 1));
@@ -58,7 +58,7 @@ fn answered<M: Message + Default>(response: &Response) -> M {
     while !pieces.count(1) {}
     assert_eq!(joined(pieces), out);
     let mut unread = ResponsePieces::new(ORIGIN, response.clone());
-    while !unread.let_go(1) {}
+    while !unread.drop_part(1) {}
     assert!(unread.next_piece().is_none_or(|(_, kv)| kv.is_empty()));
     decoded(&out)
 }
@@ -96,13 +96,13 @@ fn b() -> KeyValue {
 fn responses_to_writes_have_the_previous_keys() {
     let mut store = store();
     let put = apply(&mut store, &Write::Put(Put { prev_kv: true, ..Put::new(b"a", b"2") }));
-    assert_eq!(answered::<pb::PutResponse>(&put), pb::PutResponse { header: header(5), prev_kv: Some(a()) });
+    assert_eq!(responded::<pb::PutResponse>(&put), pb::PutResponse { header: header(5), prev_kv: Some(a()) });
     let delete = DeleteRange { range: KeyRange { key: b"b", end: b"\0" }, prev_kv: true };
     let deleted = apply(&mut store, &Write::DeleteRange(delete));
     let expected = pb::DeleteRangeResponse { header: header(6), deleted: 1, prev_kvs: vec![b()] };
-    assert_eq!(answered::<pb::DeleteRangeResponse>(&deleted), expected);
+    assert_eq!(responded::<pb::DeleteRangeResponse>(&deleted), expected);
     let compacted = apply(&mut store, &Write::Compact { revision: 3 });
-    assert_eq!(answered::<pb::HeadOnly>(&compacted).header, header(6));
+    assert_eq!(responded::<pb::HeadOnly>(&compacted).header, header(6));
 }
 
 #[test]
@@ -120,7 +120,7 @@ fn responses_to_ranges_have_keys_and_counts() {
                 kvs.iter_mut().for_each(|kv| (kv.value, kv.lease) = (Vec::new(), 0));
             }
             let expected = pb::RangeResponse { header: header(4), kvs, more: limit == 1, count: 2 };
-            assert_eq!(answered::<pb::RangeResponse>(&response), expected);
+            assert_eq!(responded::<pb::RangeResponse>(&response), expected);
         }
     }
 }
@@ -171,7 +171,7 @@ fn responses_to_transactions_have_one_for_each_operation() {
         op(ResponseDeleteRange(delete)),
     ];
     let expected = pb::TxnResponse { header: header(5), succeeded: true, responses };
-    assert_eq!(answered::<pb::TxnResponse>(&response), expected);
+    assert_eq!(responded::<pb::TxnResponse>(&response), expected);
 }
 
 #[test]
@@ -182,10 +182,10 @@ fn lease_messages_are_read_and_written() {
     assert_eq!(write, Write::LeaseGrant { id: LeaseId::new(99), ttl: 2 });
     let granted = apply(&mut store(), &write);
     let expected = pb::LeaseGrantResponse { header: header(4), id: 99, ttl: 2, error: String::new() };
-    assert_eq!(answered::<pb::LeaseGrantResponse>(&granted), expected);
+    assert_eq!(responded::<pb::LeaseGrantResponse>(&granted), expected);
     let grant = pb::LeaseGrantRequest { ttl: 9_000_000_001, id: 1 }.encode_to_vec();
-    let refusal = lease::grant(&grant, 2, LeaseId::new(99)).unwrap_err();
-    assert_eq!(refusal.to_string(), "OutOfRange: etcdserver: too large lease TTL");
+    let rejection = lease::grant(&grant, 2, LeaseId::new(99)).unwrap_err();
+    assert_eq!(rejection.to_string(), "OutOfRange: etcdserver: too large lease TTL");
 
     let id = LeaseId::new(-5);
     let request = pb::LeaseTimeToLiveRequest { id: -5, keys: true }.encode_to_vec();
@@ -226,7 +226,7 @@ fn watch_responses_are_written() {
     }
     let response = |status: &WatchStatus<'_>, revision: u64, events: &[_]| {
         let mut out = Vec::new();
-        watch::push_news(&mut out, ORIGIN, Revision::new(revision), status, events);
+        watch::push_response(&mut out, ORIGIN, Revision::new(revision), status, events);
         assert!(watch::events_len(events) <= out.len() + 5 * events.len());
         decoded::<pb::WatchResponse>(&out)
     };
@@ -245,7 +245,7 @@ fn watch_responses_are_written() {
         (WatchStatus::canceled(3), pb::WatchResponse { watch_id: 3, canceled: true, ..rest() }),
         (WatchStatus::of(NO_WATCH), pb::WatchResponse { watch_id: -1, ..rest() }),
         (
-            WatchStatus::refused(watch::DUPLICATE_ID),
+            WatchStatus::rejected(watch::DUPLICATE_ID),
             pb::WatchResponse {
                 watch_id: -1,
                 created: true,
@@ -280,19 +280,21 @@ fn watch_requests_are_read() {
     };
     let bytes = read(CreateRequest(create));
     let Ok(Some(WatchCommand::Create(CreateWatch { request, id: 8, progress_notify: true, fragment: true }))) =
-        watch::wish(&bytes)
+        watch::parse_request(&bytes)
     else {
-        panic!("{:?}", watch::wish(&bytes));
+        panic!("{:?}", watch::parse_request(&bytes));
     };
     assert_eq!((request.range, request.start_revision), (KeyRange { key: b"\0", end: b"\0" }, -4));
     assert!(request.no_put && request.no_delete && request.prev_kv);
     // Older libraries write each filter as a field of its own.
-    let Ok(Some(WatchCommand::Create(create))) = watch::wish(b"\x0a\x05\x0a\x01k\x28\x01") else { panic!("a watch") };
+    let Ok(Some(WatchCommand::Create(create))) = watch::parse_request(b"\x0a\x05\x0a\x01k\x28\x01") else {
+        panic!("a watch")
+    };
     assert!(create.request.no_delete && !create.request.no_put);
     let bytes = read(CancelRequest(pb::WatchCancelRequest { watch_id: 5 }));
-    assert!(matches!(watch::wish(&bytes), Ok(Some(WatchCommand::Cancel(5)))));
-    assert!(matches!(watch::wish(&read(ProgressRequest(()))), Ok(Some(WatchCommand::Progress))));
-    assert!(matches!(watch::wish(b""), Ok(None)));
+    assert!(matches!(watch::parse_request(&bytes), Ok(Some(WatchCommand::Cancel(5)))));
+    assert!(matches!(watch::parse_request(&read(ProgressRequest(()))), Ok(Some(WatchCommand::Progress))));
+    assert!(matches!(watch::parse_request(b""), Ok(None)));
 }
 
 #[test]
@@ -342,8 +344,8 @@ fn transactions_are_read() {
 /// As recorded from etcd.
 #[test]
 fn requests_that_cannot_succeed_have_etcds_errors() {
-    let refused = |result: Result<(), super::status::Status>| result.unwrap_err().to_string();
-    let put = |put: pb::PutRequest| refused(kv::put(&put.encode_to_vec()).map(drop));
+    let rejected = |result: Result<(), super::status::Status>| result.unwrap_err().to_string();
+    let put = |put: pb::PutRequest| rejected(kv::put(&put.encode_to_vec()).map(drop));
     let missing = "InvalidArgument: etcdserver: key is not provided";
     assert_eq!(put(pb_put(b"", b"x")), missing);
     assert_eq!(
@@ -352,17 +354,17 @@ fn requests_that_cannot_succeed_have_etcds_errors() {
     );
     let both = pb::PutRequest { ignore_lease: true, lease: 3, ..pb_put(b"a", b"x") };
     assert_eq!(put(both), "InvalidArgument: etcdserver: lease is provided");
-    assert_eq!(refused(kv::range(b"\x12\x01x").map(drop)), missing);
-    assert_eq!(refused(kv::delete_range(b"\x12\x01x").map(drop)), missing);
-    assert_eq!(refused(kv::range(b"\x0a\x01a\x30\x09").map(drop)), "InvalidArgument: etcdserver: invalid sort option");
+    assert_eq!(rejected(kv::range(b"\x12\x01x").map(drop)), missing);
+    assert_eq!(rejected(kv::delete_range(b"\x12\x01x").map(drop)), missing);
+    assert_eq!(rejected(kv::range(b"\x0a\x01a\x30\x09").map(drop)), "InvalidArgument: etcdserver: invalid sort option");
     assert_eq!(
-        refused(kv::range(b"\x0a\x05a").map(drop)),
+        rejected(kv::range(b"\x0a\x05a").map(drop)),
         "Internal: grpc: error unmarshalling request: unexpected EOF"
     );
 
     let txn = |success: Vec<pb::RequestOp>| {
         let message = pb::TxnRequest { success, ..pb::TxnRequest::default() };
-        refused(kv::txn(&message.encode_to_vec(), OPS_MAX).map(drop))
+        rejected(kv::txn(&message.encode_to_vec(), OPS_MAX).map(drop))
     };
     let set = |key: &[u8]| op(pb::RequestOpKind::RequestPut(pb_put(key, b"")));
     let many = (0..129_u8).map(|at| set(&[at])).collect();
@@ -415,8 +417,8 @@ fn the_depth_of_nested_transactions_is_limited() {
         kv::txn(&message, OPS_MAX).map(drop)
     };
     assert_eq!(nested(32), Ok(()));
-    let refusal = nested(50_000).unwrap_err();
-    assert_eq!(refusal.to_string(), "InvalidArgument: etcdserver: too many operations in txn request");
+    let rejection = nested(50_000).unwrap_err();
+    assert_eq!(rejection.to_string(), "InvalidArgument: etcdserver: too many operations in txn request");
 }
 
 prop_compose! {

@@ -91,8 +91,8 @@ fn candidates_proclaim_their_values() {
     let election: LockQueue = locks::election(&LeaderRequest { name: b"e".to_vec() }.encode_to_vec()).unwrap();
     let mut out = Vec::new();
     locks::push_leader(&mut out, ORIGIN, Revision::new(4), &read_one(&store, &election.first()).unwrap());
-    let answer = decoded::<LeaderResponse>(&out);
-    assert_eq!((answer.header, answer.kv.map(|kv| kv.value)), (header(4), Some(b"three".to_vec())));
+    let response = decoded::<LeaderResponse>(&out);
+    assert_eq!((response.header, response.kv.map(|kv| kv.value)), (header(4), Some(b"three".to_vec())));
     let resign = ResignRequest { leader: Some(leader) }.encode_to_vec();
     apply(&mut store, &locks::write(Method::Resign, &resign).unwrap());
     assert_eq!(read_one(&store, &election.first()), None);

@@ -136,8 +136,8 @@ impl NameServers {
         let message = packet.build_bytes_vec().map_err(|e| failed(e.to_string()))?;
         let mut last = failed("no name server answered".to_owned());
         for server in self.0.iter().flat_map(|server| [server; TRIES]) {
-            let answer = send(*server, &message);
-            match answer.map_err(|e| e.to_string()).and_then(|bytes| read(&bytes, id, &pick)) {
+            let response = send(*server, &message);
+            match response.map_err(|e| e.to_string()).and_then(|bytes| read(&bytes, id, &pick)) {
                 Ok(found) if !found.is_empty() => return Ok(found),
                 Ok(_) => return Err(LookupError::NoSuchName { name: name.to_owned(), server: *server }),
                 Err(why) => last = failed(format!("{server}: {why}")),
@@ -175,11 +175,11 @@ fn send(server: SocketAddr, message: &[u8]) -> io::Result<Vec<u8>> {
     socket.set_read_timeout(Some(QUERY_TIMEOUT))?;
     socket.connect(server)?;
     socket.send(message)?;
-    let mut answer = vec![0; MESSAGE_BYTES_MAX];
-    let length = socket.recv(&mut answer)?;
-    answer.truncate(length);
-    let truncated = simple_dns::header_buffer::has_flags(&answer, PacketFlag::TRUNCATION).unwrap_or(false);
-    if truncated { send_by_tcp(server, message) } else { Ok(answer) }
+    let mut response = vec![0; MESSAGE_BYTES_MAX];
+    let length = socket.recv(&mut response)?;
+    response.truncate(length);
+    let truncated = simple_dns::header_buffer::has_flags(&response, PacketFlag::TRUNCATION).unwrap_or(false);
+    if truncated { send_by_tcp(server, message) } else { Ok(response) }
 }
 
 fn send_by_tcp(server: SocketAddr, message: &[u8]) -> io::Result<Vec<u8>> {
@@ -190,9 +190,9 @@ fn send_by_tcp(server: SocketAddr, message: &[u8]) -> io::Result<Vec<u8>> {
     stream.write_all(&[&length.to_be_bytes(), message].concat())?;
     let mut length = [0; 2];
     stream.read_exact(&mut length)?;
-    let mut answer = vec![0; usize::from(u16::from_be_bytes(length))];
-    stream.read_exact(&mut answer)?;
-    Ok(answer)
+    let mut response = vec![0; usize::from(u16::from_be_bytes(length))];
+    stream.read_exact(&mut response)?;
+    Ok(response)
 }
 
 /// Converts the records of an answer with `pick`. Returns an empty list if the name doesn't exist.
@@ -226,7 +226,7 @@ mod tests {
                 let mut buffer = [0; 1500];
                 let (length, from) = socket.recv_from(&mut buffer).expect("a question");
                 let question = Packet::parse(&buffer[..length]).expect("a message");
-                let mut answer = Packet::new_reply(question.id());
+                let mut response = Packet::new_response(question.id());
                 let (name, kind) = (question.questions[0].qname.clone(), question.questions[0].qtype);
                 let records = match (name.to_string().as_str(), kind) {
                     ("_etcd-client._tcp.example.org", QTYPE::TYPE(TYPE::SRV)) => {
@@ -245,14 +245,14 @@ mod tests {
                     ) => ["a.x", "a.y"].map(|name| RData::PTR(PTR(Name::new_unchecked(name)))).into(),
                     ("v4.x", _) => Vec::new(),
                     _ => {
-                        *answer.rcode_mut() = RCODE::NameError;
+                        *response.rcode_mut() = RCODE::NameError;
                         Vec::new()
                     }
                 };
-                answer
+                response
                     .answers
                     .extend(records.into_iter().map(|data| ResourceRecord::new(name.clone(), CLASS::IN, 60, data)));
-                let bytes = answer.build_bytes_vec().expect("plain data");
+                let bytes = response.build_bytes_vec().expect("plain data");
                 socket.send_to(&bytes, from).expect("loopback");
             }
         });
@@ -301,10 +301,10 @@ mod tests {
     }
 
     #[test]
-    fn invalid_answers_are_rejected() {
+    fn invalid_responses_are_rejected() {
         let pick = |_: &RData<'_>| Some(());
         assert!(read(b"", 1, pick).is_err());
         assert!(read(&[0xff; 40], 0xffff, pick).is_err());
-        assert!(read(&Packet::new_reply(2).build_bytes_vec().expect("plain data"), 1, pick).is_err());
+        assert!(read(&Packet::new_response(2).build_bytes_vec().expect("plain data"), 1, pick).is_err());
     }
 }

@@ -85,7 +85,7 @@ impl CertificateUse {
             _ if usage.value.any => Ok(()),
             Self::Server if usage.value.server_auth => Ok(()),
             Self::Client if usage.value.client_auth => Ok(()),
-            _ => self.refuse(Vec::new()),
+            _ => self.reject(Vec::new()),
         }
     }
 
@@ -96,7 +96,7 @@ impl CertificateUse {
         }
     }
 
-    fn refuse(self, present: Vec<Vec<usize>>) -> Result<(), Error> {
+    fn reject(self, present: Vec<Vec<usize>>) -> Result<(), Error> {
         Err(Error::RequiredEkuNotFoundContext(RequiredEkuNotFoundContext { required: self.required(), present }))
     }
 }
@@ -108,6 +108,6 @@ impl ExtendedKeyUsageValidator for CertificateUse {
         const ANY: &[usize] = &[2, 5, 29, 37, 0];
         let present = ids.map(|id| id.map(|id| id.to_decoded_oid())).collect::<Result<Vec<_>, _>>()?;
         let fits = |id: &Vec<usize>| id == ANY || self.required().oid_values().eq(id.iter().copied());
-        if present.is_empty() || present.iter().any(fits) { Ok(()) } else { self.refuse(present) }
+        if present.is_empty() || present.iter().any(fits) { Ok(()) } else { self.reject(present) }
     }
 }

@@ -329,10 +329,10 @@ fn short_rsa_keys_are_reported() {
     let files = TestCertificates::new();
     let short = Recipe { key: &["-algorithm", "RSA", "-pkeyopt", "rsa_keygen_bits:1024"], ..HOLDER };
     files.make("short", &short);
-    let refused = identity(files.chain("short"), files.key("short"), &provider()).expect_err("too short");
-    assert_eq!(refused, "an RSA key of 1024 bits is too short: create one with 2048 bits or more");
-    let refused = identity(files.chain("common"), files.key("self-signed"), &provider()).expect_err("another's");
-    assert_eq!(refused, "private key does not match public key");
+    let rejected = identity(files.chain("short"), files.key("short"), &provider()).expect_err("too short");
+    assert_eq!(rejected, "an RSA key of 1024 bits is too short: create one with 2048 bits or more");
+    let rejected = identity(files.chain("common"), files.key("self-signed"), &provider()).expect_err("another's");
+    assert_eq!(rejected, "private key does not match public key");
     files.make("short-authority", &Recipe { extensions: AUTHORITY.extensions, issuer: None, ..short });
     let error = files.client_by("short-authority", &[], "short-authority", UnixTime::now);
     assert!(error.contains("cannot verify signature: the RSA key is too short"), "{error}");

@@ -16,10 +16,10 @@ use ringd_storage::payload::client::TraceId;
 use ringd_storage::payload::v3::Write;
 
 use super::results::{FoundValues, WorkResult};
-use super::state::{Attempt, Call, LockWaiter, ReplyFormat, State, Watch};
+use super::state::{Attempt, Call, LockWaiter, ResponseFormat, State, Watch};
 use super::writers::{WritePurpose, Writer, Writers};
-use crate::api::v3::answer::ResponsePieces;
 use crate::api::v3::method::Method;
+use crate::api::v3::response::ResponsePieces;
 use crate::api::v3::status::{self, Code, Status};
 use crate::core::event::ClientToken;
 use crate::core::log_manager::{Admission, SizeChange, WriteRefusal};
@@ -273,7 +273,7 @@ impl Calls {
     }
 
     /// Starts a call, or changes the call of an HTTP/2 stream.
-    pub fn start(&mut self, id: CallId, format: ReplyFormat, state: State) -> &mut Call {
+    pub fn start(&mut self, id: CallId, format: ResponseFormat, state: State) -> &mut Call {
         if let Transport::Http1(http) = &mut self.transport
             && http.current() != Some(id)
         {
@@ -347,16 +347,16 @@ impl Calls {
     /// Updates the connection's share in the limit for responses.
     pub fn count_responses(&self) {
         let bytes = self.held_responses + self.waiting_bytes();
-        self.front.member.memory.hold_answers(&self.conn.response_bytes, bytes);
+        self.front.member.memory.hold_responses(&self.conn.response_bytes, bytes);
     }
 
     /// Checks whether a write can be proposed. `growth` is the size that the write may add to the state. Rejected
     /// writes are counted in the metrics.
     pub fn admit(&self, bytes: usize, growth: u64, change: impl Fn(&Node) -> SizeChange) -> Admission {
         let admission = self.front.member.admit_write(self.conn.id(), bytes, growth, change);
-        if let Admission::Refused(refusal) = admission {
-            let (quota, overload) = (refusal == WriteRefusal::OverQuota, refusal == WriteRefusal::Overload);
-            self.front.member.metrics.write_refused(quota, overload);
+        if let Admission::Refused(rejection) = admission {
+            let (quota, overload) = (rejection == WriteRefusal::OverQuota, rejection == WriteRefusal::Overload);
+            self.front.member.metrics.write_rejected(quota, overload);
         }
         admission
     }
@@ -532,9 +532,9 @@ impl Calls {
                 self.leftovers.push(State::ReadingTxn(Box::default(), reader));
             }
             State::ListingLeases(list) => self.hold_response(list.parts.len(), 0),
-            State::SendingLarge(reply) => {
-                self.hold_response(reply.held, 0);
-                self.leftovers.push(State::SendingLarge(reply));
+            State::SendingLarge(response) => {
+                self.hold_response(response.held, 0);
+                self.leftovers.push(State::SendingLarge(response));
             }
             State::Watching(mut watches) => {
                 let waiting = std::mem::take(&mut watches.waiting_requests);

@@ -14,7 +14,7 @@ use crate::metrics::{self, LoopStep};
 use crate::shell::clients::frontend::Frontend;
 use crate::shell::host::clock;
 use crate::shell::member::client_outbox::Deliveries;
-use crate::shell::member::restore::read_event;
+use crate::shell::member::repair::read_event;
 
 /// Delivers results until the process ends.
 pub async fn run(front: &'static Frontend) {
@@ -53,9 +53,9 @@ fn complete_later(front: &'static Frontend, token: ClientToken, event: Rc<Event>
 
 fn deliver(front: &'static Frontend) {
     let begun = clock::monotonic();
-    let Deliveries { mut answers, fired, reads, ended, recheck, recheck_all } = front.member.outbox.take();
+    let Deliveries { mut responses, fired, reads, ended, recheck, recheck_all } = front.member.outbox.take();
     let connections = front.connections.borrow();
-    for ProposalAnswer { token, outcome } in answers.drain(..) {
+    for ProposalAnswer { token, outcome } in responses.drain(..) {
         // As in etcd, a request that is rejected for its content isn't a failed proposal.
         if matches!(outcome, ProposalOutcome::Failed(ProposalFailure::Timeout | ProposalFailure::NotProposed)) {
             metrics::add(&front.member.metrics.proposals_failed, 1);
@@ -84,13 +84,13 @@ fn deliver(front: &'static Frontend) {
         }
     }
     for (slot, generation) in recheck {
-        connections.get(slot, generation).inspect(|conn| conn.poke());
+        connections.get(slot, generation).inspect(|conn| conn.wake());
     }
     if recheck_all {
-        front.poke_all();
+        front.wake_all();
     }
     front.fan_out.add(&connections, &front.member, fired);
     drop(connections);
-    front.member.outbox.reuse(answers);
+    front.member.outbox.reuse(responses);
     front.member.metrics.step(LoopStep::Settle, begun.elapsed());
 }

@@ -1,10 +1,10 @@
 //! The calls of a connection: their states, their results, and their responses.
 
-pub(crate) mod answers;
 pub(crate) mod calls;
 pub mod deliver;
 pub(crate) mod mailbox;
-pub mod replies;
+pub(crate) mod respond;
+pub mod responder;
 pub(crate) mod results;
 pub(crate) mod session;
 pub(crate) mod state;

@@ -17,11 +17,11 @@ use std::time::{Duration, Instant};
 use glommio::timer::Timer;
 
 use super::calls::{Calls, Next, Transport};
-use super::replies::Reply;
+use super::responder::ResponseContext;
 use super::results::WorkResult;
-use super::state::{Attempt, Call, HttpCall, Renewals, ReplyFormat, State};
+use super::state::{Attempt, Call, HttpCall, Renewals, ResponseFormat, State};
 use super::writers::{WritePurpose, Writer};
-use crate::api::v3::auth::worded;
+use crate::api::v3::auth::with_etcd_code;
 use crate::api::v3::method::{self, Method};
 use crate::api::v3::status::{self, Code, Status};
 use crate::core::event::{Input as NodeInput, ProposalOutcome};
@@ -35,12 +35,12 @@ use crate::shell::clients::service::routes;
 use crate::shell::clients::service::v2;
 use crate::shell::clients::service::v3::{auth, cluster, health, kv, lease, locks, maintenance, watch};
 use crate::shell::clients::service::{differing, permissions};
-use crate::shell::clients::transport::json::{JsonCall, JsonReply, read_messages};
+use crate::shell::clients::transport::json::{JsonCall, JsonResponse, read_messages};
 use crate::shell::host::clock;
 use crate::shell::memory::bodies::OUT_HIGH_BYTES;
 use crate::wire::grpc::{Received, read_timeout, unpack};
 use crate::wire::http_body::ReaderAction;
-use crate::wire::http_reply::{TOO_MANY_BODIES, TOO_MANY_PASSWORDS};
+use crate::wire::http_response::{TOO_MANY_BODIES, TOO_MANY_PASSWORDS};
 
 /// How long a connection works before others are served.
 const SLICE: Duration = Duration::from_micros(500);
@@ -101,7 +101,7 @@ pub struct Session {
     /// Some stalled calls wait until the client has read more. Until then, no call is served.
     is_unread: bool,
     /// Number of messages received while more than [`UNREAD_BYTES_MAX`] bytes wait for the client. Only long-lived
-    /// streams are refused because of it.
+    /// streams are rejected because of it.
     unread_requests: usize,
     /// Compressed messages that wait until fewer than [`UNPACKED_AT_ONCE`] others are being decompressed.
     packed: VecDeque<(CallId, Vec<u8>)>,
@@ -154,12 +154,12 @@ impl Session {
         let needs_leader = call.needs_leader;
         let has_no_end = call.has_no_end();
         calls.endless += usize::from(has_no_end);
-        if calls.front.state_differs() && differing::refuses_call(method) {
-            calls.refuse(id, &status::STATE_DIFFERS, out);
+        if calls.front.state_differs() && differing::rejects_call(method) {
+            calls.reject(id, &status::STATE_DIFFERS, out);
         } else if needs_leader {
             self.needs_leader |= method::kind(method) != "unary";
             if !calls.front.member.node.borrow().has_leader() {
-                calls.refuse(id, &status::NO_LEADER, out);
+                calls.reject(id, &status::NO_LEADER, out);
             }
         }
     }
@@ -181,7 +181,7 @@ impl Session {
                 Ok(Some(Received::Packed(message))) => {
                     let calls = &mut self.calls;
                     if !calls.hold(0, message.len()) {
-                        calls.refuse(id, &status::TOO_MANY_REQUESTS, out);
+                        calls.reject(id, &status::TOO_MANY_REQUESTS, out);
                         break;
                     }
                     if let Some(call) = calls.get(id) {
@@ -192,7 +192,7 @@ impl Session {
                 }
                 Ok(None) => break,
                 Err(status) => {
-                    self.calls.refuse(id, &status, out);
+                    self.calls.reject(id, &status, out);
                     break;
                 }
             }
@@ -201,7 +201,7 @@ impl Session {
         let calls = &mut self.calls;
         if now != before && !calls.hold(before, now) {
             metrics::add(&calls.front.member.metrics.bodies_refused, 1);
-            return calls.refuse(id, &status::TOO_MANY_REQUESTS, out);
+            return calls.reject(id, &status::TOO_MANY_REQUESTS, out);
         }
         let Some(call) = self.open_call(id) else { return };
         call.inbox = inbox;
@@ -211,7 +211,7 @@ impl Session {
         match &call.state {
             State::Receiving(_) if is_last => {
                 let status = call.inbox.ended();
-                self.calls.refuse(id, &status, out);
+                self.calls.reject(id, &status, out);
             }
             State::KeepingAlive(_) if is_last => lease::end_of_requests(&mut self.calls, id, out),
             _ => {}
@@ -266,7 +266,7 @@ impl Session {
         self.unread_requests = if is_unread { self.unread_requests + 1 } else { 0 };
         let method = match calls.state(id) {
             Some(state) if state.is_long_lived() && self.unread_requests > UNREAD_REQUESTS_MAX => {
-                return calls.refuse(id, &status::TOO_MANY_REQUESTS, out);
+                return calls.reject(id, &status::TOO_MANY_REQUESTS, out);
             }
             Some(State::Receiving(method)) => *method,
             Some(State::Watching(_)) => return watch::receive(calls, id, message, out),
@@ -284,7 +284,7 @@ impl Session {
         let calls = &mut self.calls;
         // The client has given up, so it doesn't expect a write to take effect from now on.
         if calls.get(id).and_then(|call| call.deadline).is_some_and(|deadline| deadline <= clock::monotonic()) {
-            return calls.refuse(id, &status::DEADLINE_EXCEEDED, out);
+            return calls.reject(id, &status::DEADLINE_EXCEEDED, out);
         }
 
         let obstacle = permissions::check_call(calls, id, method, message).transpose();
@@ -326,12 +326,12 @@ impl Session {
             Err(status) if status.is_about_rights() && !(is_current || calls.is_current_alone()) => {
                 Next::AfterRound(None)
             }
-            Err(status) => return calls.refuse(id, &worded(method, status), out),
+            Err(status) => return calls.reject(id, &with_etcd_code(method, status), out),
             Ok(next) => next,
         };
         if !calls.hold(0, message.len()) {
             metrics::add(&calls.front.member.metrics.bodies_refused, 1);
-            return calls.refuse(id, &status::TOO_MANY_REQUESTS, out);
+            return calls.reject(id, &status::TOO_MANY_REQUESTS, out);
         }
         calls.set_state(id, State::Waiting(method, message.into()));
         self.wait(id, &next);
@@ -395,12 +395,12 @@ impl Session {
                     let call = HttpCall::new(front, &conn, id, &request, attempt);
                     // The end of the HTTP/2 stream ends the response, so it is written as HTTP/1.0, which has no
                     // chunks.
-                    let reply = Reply { http_minor: 0, keep_alive: false, ..call.reply };
-                    break routes::serve(calls, &HttpCall { reply, ..call }, &mut response);
+                    let context = ResponseContext { http_minor: 0, keep_alive: false, ..call.context };
+                    break routes::serve(calls, &HttpCall { context, ..call }, &mut response);
                 }
                 ReaderAction::Decode => text.reader.decode(&mut text.request),
                 ReaderAction::Refuse(error) => {
-                    response.extend_from_slice(error.reply());
+                    response.extend_from_slice(error.response());
                     break Next::Close;
                 }
                 ReaderAction::NeedMore { .. } => {
@@ -453,15 +453,15 @@ impl Session {
 
     /// Starts a call of the v3 API with JSON messages.
     pub fn start_json(&mut self, id: CallId, call: JsonCall, out: &mut Vec<u8>) {
-        let JsonCall { method, metadata, agent, trace, reply, body } = call;
+        let JsonCall { method, metadata, agent, trace, context, body } = call;
         let calls = &mut self.calls;
         let token = metadata.token.map(|text| ShownToken::again(&mut calls.last_token, &text));
         let timeout = metadata.timeout.and_then(|text| read_timeout(&text));
         let deadline = timeout.and_then(|timeout| calls.front.now.get().checked_add(timeout));
-        let format = JsonReply::new(method, body.is_some().then_some(reply), trace);
+        let format = JsonResponse::new(method, body.is_some().then_some(context), trace);
         let is_stream = method::kind(method) != "unary";
         metrics::add(&calls.front.member.metrics.client_versions.of(None, is_stream), 1);
-        let call = calls.start(id, ReplyFormat::Json(Box::new(format)), State::Served);
+        let call = calls.start(id, ResponseFormat::Json(Box::new(format)), State::Served);
         (call.token, call.deadline, call.needs_leader) = (token, deadline, metadata.needs_leader);
         calls.agent = agent;
         match body {
@@ -477,7 +477,7 @@ impl Session {
             return self.receive_json(id, method, read_messages(method, &json), out);
         }
         if !self.calls.hold(0, json.len()) {
-            return self.calls.refuse_json(id, &status::TOO_MANY_REQUESTS, out);
+            return self.calls.reject_json(id, &status::TOO_MANY_REQUESTS, out);
         }
         if let Some(call) = self.calls.get(id) {
             call.held = json.len();
@@ -510,7 +510,7 @@ impl Session {
         }
         match messages {
             Ok(messages) => self.receive(id, &messages, is_last, out),
-            Err(status) => self.calls.refuse_json(id, &status, out),
+            Err(status) => self.calls.reject_json(id, &status, out),
         }
     }
 
@@ -620,17 +620,21 @@ impl Session {
         };
         let id = writer.call;
         match (writer.purpose, outcome) {
-            (WritePurpose::Http(form, reply), outcome) => v2::keys::write_ended(calls, id, form, reply, outcome, out),
+            (WritePurpose::Http(form, context), outcome) => {
+                v2::keys::write_ended(calls, id, form, context, outcome, out)
+            }
             (WritePurpose::Renewal(lease), outcome) => lease::renewed(calls, id, lease, writer.begun, outcome, out),
             (WritePurpose::Lock, outcome) => locks::write_ended(calls, id, writer.begun, outcome, out),
             (WritePurpose::Call, ProposalOutcome::V3(Ok(Response { revision, body: Body::Auth }))) => {
                 auth::write_ended(calls, id, revision, out);
             }
             (WritePurpose::Call, ProposalOutcome::Members(result)) => cluster::change_ended(calls, id, result, out),
-            (WritePurpose::Call, ProposalOutcome::Alarm(alarm)) => maintenance::answer_alarms(calls, id, alarm, out),
-            (WritePurpose::Call, ProposalOutcome::ClusterVersion) => maintenance::answer_downgrade(calls, id, out),
+            (WritePurpose::Call, ProposalOutcome::Alarm(alarm)) => {
+                maintenance::respond_with_alarms(calls, id, alarm, out)
+            }
+            (WritePurpose::Call, ProposalOutcome::ClusterVersion) => maintenance::respond_to_downgrade(calls, id, out),
             (WritePurpose::Call, ProposalOutcome::LeaderMoved | ProposalOutcome::Defragmented) => {
-                calls.answer(id, out, |_| {})
+                calls.respond(id, out, |_| {})
             }
             (WritePurpose::Call, outcome) => kv::write_ended(calls, id, writer.begun, outcome, out),
         }
@@ -644,7 +648,7 @@ impl Session {
             Some(_) if !is_confirmed => {
                 let front = calls.front;
                 let begun = calls.get(id).and_then(|call| call.counted).map_or(front.now.get(), |(_, begun)| begun);
-                calls.refuse(id, &kv::timed_out(front, begun), out);
+                calls.reject(id, &kv::timed_out(front, begun), out);
             }
             Some(State::Watching(_)) => watch::confirmed(calls, id, out),
             Some(State::KeepingAlive(_)) => lease::confirmed(calls, id, out),
@@ -678,7 +682,7 @@ impl Session {
                         self.receive(id, &message, false, out);
                         self.receive(id, &later, is_last, out);
                     }
-                    Err(status) => calls.refuse(id, &status, out),
+                    Err(status) => calls.reject(id, &status, out),
                 }
             }
             WorkResult::Values(read) => {
@@ -687,7 +691,7 @@ impl Session {
                 }
             }
             WorkResult::Profile(profile) => profile::ended(calls, id, profile, out),
-            WorkResult::MemberMetrics(answer) => console::member_answered(calls, id, answer, out),
+            WorkResult::MemberMetrics(response) => console::member_responded(calls, id, response, out),
             WorkResult::Erasure(result) => erase::ended(calls, id, result, out),
             WorkResult::History(part) => history::part_arrived(calls, id, *part, out),
             WorkResult::TooManyWaiting if matches!(call.state, State::WaitingText(_)) => {
@@ -824,7 +828,7 @@ impl Session {
             }
         }
         for id in std::mem::take(&mut calls.watching.want_progress) {
-            watch::answer_progress(calls, id, out);
+            watch::respond_with_progress(calls, id, out);
         }
         true
     }
@@ -847,7 +851,7 @@ impl Session {
                 Some(State::Sending(_)) => kv::continue_sending(calls, id, out),
                 Some(State::ObservingElection(_)) => locks::continue_observing(calls, id, out),
                 Some(State::WatchingPath(_)) => v2::watch::feed(calls, id, out),
-                Some(State::SearchingHistory(_)) => history::go_on(calls, id),
+                Some(State::SearchingHistory(_)) => history::resume(calls, id),
                 Some(State::Exporting(_) | State::SendingLarge(_) | State::StreamingRange(_)) => {
                     calls.gathering.push_back(id);
                 }
@@ -876,7 +880,7 @@ impl Session {
         let waiting = calls.calls_where(|call| call.deadline.is_some() && waits(call));
         for id in calls.writers.calls().chain(reading).chain(waiting).collect::<Vec<_>>() {
             if calls.get(id).is_some_and(|call| call.deadline.is_some_and(|deadline| deadline < now)) {
-                calls.refuse(id, &status::DEADLINE_EXCEEDED, out);
+                calls.reject(id, &status::DEADLINE_EXCEEDED, out);
             }
         }
         let is_leaderless = self.needs_leader && self.time_without_leader_left().is_zero();
@@ -892,7 +896,7 @@ impl Session {
                 match calls.state(id) {
                     Some(State::WatchingPath(_)) => v2::watch::end(calls, id, out),
                     Some(State::SearchingHistory(_)) => history::fail(calls, id, (503, "the server stops"), out),
-                    _ => calls.refuse(id, &status, out),
+                    _ => calls.reject(id, &status, out),
                 }
             }
         }

@@ -10,13 +10,13 @@ use ringd_storage::payload::client::TraceId;
 use sha2::Sha256;
 
 use super::mailbox::Mailbox;
-use super::replies::Reply;
+use super::responder::ResponseContext;
 use super::results::WorkResult;
 use crate::api::route;
 use crate::api::v2::listing::EventBody;
-use crate::api::v3::answer::ResponsePieces;
 use crate::api::v3::locks::{LockEntry, LockPosition, LockQueue};
 use crate::api::v3::method::Method;
+use crate::api::v3::response::ResponsePieces;
 use crate::core::membership::MemberChange;
 use crate::core::v3::auth::Login;
 use crate::core::v3::{Event, Export, HashReader, KeyValue, RangeReader, Response, TxnReader, WatchRead, WatcherId};
@@ -25,15 +25,15 @@ use crate::shell::auth::tokens::ShownToken;
 use crate::shell::clients::CallId;
 use crate::shell::clients::connection::table::Conn;
 use crate::shell::clients::frontend::Frontend;
-use crate::shell::clients::service::v2::large::LargeReply;
-use crate::shell::clients::transport::json::JsonReply;
+use crate::shell::clients::service::v2::large::LargeResponse;
+use crate::shell::clients::transport::json::JsonResponse;
 use crate::shell::clients::transport::text::TextStream;
 use crate::shell::net::headers::CorsChoice;
 use crate::shell::net::listen::Audience;
 use crate::shell::searches::{SearchClient, SearchParts};
 use crate::wire::grpc::{GrpcCall, Inbox};
 use crate::wire::http_body::HttpRequest;
-use crate::wire::http_reply::StreamFraming;
+use crate::wire::http_response::StreamFraming;
 use crate::wire::http2::byte_queue::ByteQueue;
 
 /// An attempt to serve an HTTP request. A request that has to wait is attempted again later.
@@ -51,7 +51,7 @@ pub struct HttpCall<'a> {
     pub id: CallId,
     pub request: &'a HttpRequest<'a>,
     pub method: route::Method,
-    pub reply: Reply,
+    pub context: ResponseContext,
     pub attempt: Attempt,
     /// Earlier writes of the same connection were not answered yet. Only further writes can be served.
     pub is_behind_writes: bool,
@@ -63,7 +63,7 @@ impl<'a> HttpCall<'a> {
         let method = route::Method::from_bytes(head.method);
         // As in etcd, only the API for clients has CORS headers.
         let is_api = conn.audience == Audience::Clients;
-        let reply = Reply {
+        let context = ResponseContext {
             http_minor: head.http_minor,
             keep_alive: request.keep_alive,
             head_only: method == route::Method::Head,
@@ -71,14 +71,14 @@ impl<'a> HttpCall<'a> {
             kind: None,
             begun: attempt.begun,
         };
-        Self { id, request, method, reply, attempt, is_behind_writes: false }
+        Self { id, request, method, context, attempt, is_behind_writes: false }
     }
 }
 
 /// A request in progress.
 #[derive(Default)]
 pub struct Call {
-    pub format: ReplyFormat,
+    pub format: ResponseFormat,
     /// An incomplete message of the client.
     pub inbox: Inbox,
     /// The method for the metrics, and when the call began. `None` after the end of the call was counted.
@@ -117,9 +117,9 @@ impl Call {
     /// The distributed trace that the call belongs to.
     pub const fn trace(&self) -> Option<TraceId> {
         match &self.format {
-            ReplyFormat::Grpc(call) => call.trace,
-            ReplyFormat::Json(reply) => reply.trace,
-            ReplyFormat::Http(_) => None,
+            ResponseFormat::Grpc(call) => call.trace,
+            ResponseFormat::Json(json) => json.trace,
+            ResponseFormat::Http(_) => None,
         }
     }
 
@@ -131,19 +131,19 @@ impl Call {
 
     /// Whether the response contains v3 messages as JSON.
     pub const fn is_json(&self) -> bool {
-        matches!(self.format, ReplyFormat::Json(_))
+        matches!(self.format, ResponseFormat::Json(_))
     }
 }
 
 /// The format of a response.
-pub enum ReplyFormat {
+pub enum ResponseFormat {
     Grpc(GrpcCall),
-    Json(Box<JsonReply>),
+    Json(Box<JsonResponse>),
     /// An HTTP response that the service writes itself.
-    Http(Reply),
+    Http(ResponseContext),
 }
 
-impl Default for ReplyFormat {
+impl Default for ResponseFormat {
     fn default() -> Self {
         Self::Grpc(GrpcCall::default())
     }
@@ -168,7 +168,7 @@ pub enum State {
     ReadingTxn(Box<[u8]>, Box<TxnReader>),
     ListingLeases(Box<LeaseList>),
     /// The length of a long response is being determined.
-    /// The flag tells that the response doesn't belong to a write, so that it can be refused.
+    /// The flag tells that the response doesn't belong to a write, so that it can be rejected.
     Measuring(Box<ResponsePieces>, bool),
     Sending(Box<LongResponse>),
     Hashing(Box<Hashing>),
@@ -187,7 +187,7 @@ pub enum State {
     /// A watch of the v2 API.
     WatchingPath(Box<PathWatch>),
     /// A large response of the v2 API.
-    SendingLarge(Box<LargeReply>),
+    SendingLarge(Box<LargeResponse>),
     /// The metrics or variables of another member are awaited.
     AskingMember {
         content_type: &'static str,
@@ -213,9 +213,9 @@ impl State {
             Self::StreamingRange(stream) => stream.reader.let_go(keys_max),
             Self::ReadingTxn(_, reader) => reader.let_go(keys_max),
             Self::Abandoned(response) => response.let_go(&mut { keys_max }),
-            Self::Measuring(pieces, _) => pieces.let_go(keys_max),
-            Self::Sending(response) => response.pieces.let_go(keys_max),
-            Self::SendingLarge(reply) => reply.drop_part(),
+            Self::Measuring(pieces, _) => pieces.drop_part(keys_max),
+            Self::Sending(response) => response.pieces.drop_part(keys_max),
+            Self::SendingLarge(response) => response.drop_part(),
             _ => true,
         }
     }

@@ -12,13 +12,13 @@ use ringd_storage::payload::v3::{KeyRange, Range};
 
 use super::calls::{Calls, Next};
 use super::results::{FoundValues, OnDamage, WorkResult};
-use super::state::{ReplyFormat, State};
+use super::state::{ResponseFormat, State};
 use crate::api::v3::status::{Code, Status};
 use crate::core::v3::{Body, KeyValue, NeededValues};
 use crate::shell::clients::CallId;
 use crate::shell::clients::service::v3::{kv, locks};
 use crate::shell::member::driver::LocalMember;
-use crate::shell::member::restore::read_for_client;
+use crate::shell::member::repair::read_for_client;
 use crate::shell::member::values::DamagedValue;
 
 impl From<DamagedValue> for Status {
@@ -180,13 +180,13 @@ impl Calls {
     pub fn fail(&mut self, id: CallId, status: &Status, out: &mut Vec<u8>) {
         tracing::error!("{}", status.message);
         let front = self.front;
-        if let Some(&ReplyFormat::Http(reply)) = self.get(id).map(|call| &call.format) {
-            self.write_text(id, out, |out| front.responder.value_error(out, status, reply));
-            self.end_text(id, reply.keep_alive, out);
+        if let Some(&ResponseFormat::Http(context)) = self.get(id).map(|call| &call.format) {
+            self.write_text(id, out, |out| front.responder.value_error(out, status, context));
+            self.end_text(id, context.keep_alive, out);
         } else if matches!(self.state(id), Some(State::Sending(response)) if response.is_begun) {
             self.abort(id, out);
         } else {
-            self.refuse(id, status, out);
+            self.reject(id, status, out);
         }
     }
 }

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use ringd_storage::ids::LeaseId;
 
-use super::replies::{Form, Reply};
+use super::responder::{Form, ResponseContext};
 use crate::shell::clients::CallId;
 
 /// The use of the result of a write.
@@ -17,7 +17,7 @@ pub enum WritePurpose {
     /// A lock or an election.
     Lock,
     /// A request of the v2 API.
-    Http(Form, Reply),
+    Http(Form, ResponseContext),
 }
 
 /// A write whose result is expected.

@@ -42,7 +42,7 @@ use crate::shell::net::listen::Audience;
 use crate::shell::net::stream::Stream;
 use crate::shell::net::transfer;
 use crate::shell::net::turns::ClientNetwork;
-use crate::wire::http_reply::REQUEST_TIMEOUT;
+use crate::wire::http_response::REQUEST_TIMEOUT;
 use crate::wire::peer_handshake::Handshake;
 
 /// How long connections are served before other tasks run.
@@ -124,14 +124,14 @@ impl Connection {
             self.out = std::mem::take(&mut buffers.out);
         }
         if self.open.conn.input.is_discarded() {
-            let progress = self.refuse_input();
+            let progress = self.reject_input();
             return Ok(self.follow(front, progress));
         }
         for round in 0..READS_MAX {
             let mut has_ended = false;
             if self.reads {
                 match self.read(front, buffers) {
-                    Poll::Ready(Ok(0)) if self.http2.is_none() && http1::answers_after_end(&mut self.session) => {
+                    Poll::Ready(Ok(0)) if self.http2.is_none() && http1::responses_after_end(&mut self.session) => {
                         self.open.conn.has_sent_all.set(true);
                         has_ended = true;
                     }
@@ -160,7 +160,7 @@ impl Connection {
                 buffers.input = buffer;
             }
             match self.follow(front, progress) {
-                Next::Wait if has_ended && http1::answers_after_end(&mut self.session) => return Ok(Next::Wait),
+                Next::Wait if has_ended && http1::responses_after_end(&mut self.session) => return Ok(Next::Wait),
                 // The call has ended, and the connection ends with it.
                 Next::Wait if has_ended => return Ok(Next::Continue),
                 // More input may have arrived.
@@ -235,10 +235,10 @@ impl Connection {
     }
 
     /// Ends a connection whose input was discarded, because other connections need the memory.
-    fn refuse_input(&mut self) -> Progress {
+    fn reject_input(&mut self) -> Progress {
         match &self.http2 {
             Some(_) => http2::give_up(&mut self.session, &mut self.out),
-            None => http1::refuse_body(&self.session, &mut self.input, &mut self.out),
+            None => http1::reject_body(&self.session, &mut self.input, &mut self.out),
         }
     }
 
@@ -270,7 +270,7 @@ impl Connection {
             self.sent = 0;
         }
         if is_blocked || conn.unsent_bytes.get() > 0 {
-            front.member.memory.hold_answers(&conn.unsent_bytes, self.out.len() - self.sent);
+            front.member.memory.hold_responses(&conn.unsent_bytes, self.out.len() - self.sent);
         }
         Ok(!is_blocked)
     }
@@ -322,7 +322,7 @@ impl Engine {
             connections.resize_with(index + 1, || None);
         }
         connections[index] = Some(connection);
-        conn.poke();
+        conn.wake();
     }
 
     /// Serves connections until the process ends.
@@ -464,7 +464,7 @@ impl Engine {
                     glommio::executor().yield_now().await;
                 }
                 drop(session);
-                open.conn.input.let_go();
+                open.conn.input.release();
                 if lingers {
                     let _ = transfer::linger(&mut stream).await;
                 }

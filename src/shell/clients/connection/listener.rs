@@ -18,7 +18,7 @@ use crate::shell::net::listen::{Audience, ListenProtocol, Listener};
 use crate::shell::net::socket::Socket;
 use crate::shell::net::stream::Stream;
 use crate::shell::net::{tls, transfer};
-use crate::wire::http_reply::TOO_MANY_CONNECTIONS;
+use crate::wire::http_response::TOO_MANY_CONNECTIONS;
 
 /// Maximum of [`ConnectionLimits::rejected`].
 const REJECTING_MAX: usize = 256;
@@ -120,7 +120,7 @@ fn close_idle_peer(front: &Frontend, audience: Audience) -> bool {
     let connections = front.connections.borrow();
     let mut of_peers = connections.iter().filter(|conn| conn.is_peer());
     let idle = if audience == Audience::Members { of_peers.find(|conn| conn.deadline.hurry()) } else { None };
-    idle.map(|conn| conn.poke()).is_some()
+    idle.map(|conn| conn.wake()).is_some()
 }
 
 /// Passes a connection to the engine, when there is one.

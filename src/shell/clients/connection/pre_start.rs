@@ -20,10 +20,10 @@ use crate::shell::net::headers::DateHeader;
 use crate::shell::net::listen::Audience;
 use crate::shell::net::stream::Stream;
 use crate::shell::net::transfer;
-use crate::wire::http_answer::parse_headers;
 use crate::wire::http_body::{ReaderAction, RequestReader};
-use crate::wire::http_reply::{JSON, ReplyHead, TEXT, append_reply, append_reply_bytes};
 use crate::wire::http_request::Limits;
+use crate::wire::http_response::{JSON, ResponseHead, TEXT, append_response, append_response_bytes};
+use crate::wire::http_response_parser::parse_headers;
 use crate::wire::http2::connection::{Http2Connection, Http2Event};
 use crate::wire::http2::frame::PREFACE;
 use crate::wire::http2::plain::{push_head, put_head};
@@ -105,8 +105,8 @@ impl PreStart {
             if let Some(engine) = self.engine() {
                 return Ok(Some((engine, received)));
             }
-            if let Some(reply) = self.reply(&received, audience) {
-                transfer::send(stream, &reply).await?;
+            if let Some(response) = self.respond(&received, audience) {
+                transfer::send(stream, &response).await?;
                 poll_fn(|context| Pin::new(&mut *stream).poll_close(context)).await?;
                 return Ok(None);
             }
@@ -129,8 +129,8 @@ impl PreStart {
         }
     }
 
-    /// Like [`PreStart::reply`] for HTTP/2. The connection is closed after the response.
-    fn reply_http2(&self, arrived: &[u8], audience: Audience) -> Option<Vec<u8>> {
+    /// Like [`PreStart::respond`] for HTTP/2. The connection is closed after the response.
+    fn respond_http2(&self, arrived: &[u8], audience: Audience) -> Option<Vec<u8>> {
         let mut out = Vec::new();
         let mut http = Http2Connection::<()>::new(0, &mut out);
         let mut at = 0;
@@ -145,22 +145,22 @@ impl PreStart {
         };
         let mut request = Vec::new();
         push_head(&mut request, http.head(), true);
-        let reply = self.reply(&request, audience)?;
-        let head = parse_headers(&reply, false, |head, answer| {
-            http.begin(stream, &mut out, |fields| put_head(fields, head.status, answer.headers));
+        let response = self.respond(&request, audience)?;
+        let head = parse_headers(&response, false, |head, parsed| {
+            http.begin(stream, &mut out, |fields| put_head(fields, head.status, parsed.headers));
             head
         });
         let head = head.ok()??;
-        http.send(stream, &mut out, |out| out.extend_from_slice(&reply[head.head_bytes..]));
+        http.send(stream, &mut out, |out| out.extend_from_slice(&response[head.head_bytes..]));
         http.finish(stream, &mut out);
         http.leave(&mut out);
         Some(out)
     }
 
     /// The response to a complete request that needs no node.
-    fn reply(&self, arrived: &[u8], audience: Audience) -> Option<Vec<u8>> {
+    fn respond(&self, arrived: &[u8], audience: Audience) -> Option<Vec<u8>> {
         if arrived.starts_with(PREFACE) {
-            return self.reply_http2(arrived, audience);
+            return self.respond_http2(arrived, audience);
         }
         let ReaderAction::Request(request) = RequestReader::new().next(arrived, &Limits::default()) else {
             return None;
@@ -171,11 +171,11 @@ impl PreStart {
         let (mut decoded, mut out) = (Vec::new(), Vec::new());
         let Routed { route, query } = route(request.head.target, &mut decoded);
         let date = DateHeader::default().at(clock::now());
-        let head = |status, content_type| ReplyHead {
+        let head = |status, content_type| ResponseHead {
             http_minor: request.head.http_minor,
             keep_alive: false,
             content_type,
-            ..ReplyHead::new(status, &date)
+            ..ResponseHead::new(status, &date)
         };
         let probe = |finding: Result<(), String>| {
             health::render(&[("serializable_read", finding)], health::ProbeQuery(query).is_verbose())
@@ -192,18 +192,18 @@ impl PreStart {
             (Route::Readyz(_), _) => probe(Err(self.current_step())),
             (Route::Health, _) => (503, health::health(Some("RAFT NO LEADER")).into_bytes()),
             (Route::Version, _) if audience != Audience::Monitors => {
-                append_reply(&mut out, &head(200, JSON), |out| admin::render_version(out, &self.etcd_version, ""));
+                append_response(&mut out, &head(200, JSON), |out| admin::render_version(out, &self.etcd_version, ""));
                 return Some(out);
             }
             (Route::NotFound, Some(cluster)) if is_from_member => {
                 let cluster = cluster.to_string();
-                let head = ReplyHead { cluster_id: Some(&cluster), ..head(503, JSON) };
-                append_reply(&mut out, &head, |out| admin::render_version(out, &self.etcd_version, ""));
+                let head = ResponseHead { cluster_id: Some(&cluster), ..head(503, JSON) };
+                append_response(&mut out, &head, |out| admin::render_version(out, &self.etcd_version, ""));
                 return Some(out);
             }
             _ => return None,
         };
-        append_reply_bytes(&mut out, &ReplyHead { nosniff: true, ..head(status, TEXT) }, &body);
+        append_response_bytes(&mut out, &ResponseHead { nosniff: true, ..head(status, TEXT) }, &body);
         Some(out)
     }
 }
@@ -217,15 +217,17 @@ mod tests {
     fn only_requests_that_need_no_node_are_answered() {
         let pre_start = PreStart::new("3.7.1".to_owned(), 1 << 30);
         let ask = |path: &str, audience| {
-            let reply = pre_start.reply(format!("GET {path} HTTP/1.1\r\nHost: x\r\n\r\n").as_bytes(), audience)?;
-            Some(String::from_utf8(reply).expect("text"))
+            let response = pre_start.respond(format!("GET {path} HTTP/1.1\r\nHost: x\r\n\r\n").as_bytes(), audience)?;
+            Some(String::from_utf8(response).expect("text"))
         };
-        let begins = |reply: Option<String>, status: &str| reply.is_some_and(|reply| reply.starts_with(status));
+        let begins =
+            |response: Option<String>, status: &str| response.is_some_and(|response| response.starts_with(status));
         assert!(begins(ask("/livez", Audience::Monitors), "HTTP/1.1 200"));
         assert!(begins(ask("/readyz?verbose", Audience::Clients), "HTTP/1.1 503"));
         assert!(begins(ask("/health", Audience::Clients), "HTTP/1.1 503"));
         assert!(
-            ask("/version", Audience::Clients).is_some_and(|reply| reply.contains("\"etcdcluster\":\"not_decided\""))
+            ask("/version", Audience::Clients)
+                .is_some_and(|response| response.contains("\"etcdcluster\":\"not_decided\""))
         );
         for (path, audience) in
             [("/v2/keys/a", Audience::Clients), ("/members", Audience::Clients), ("/members", Audience::Members)]
@@ -240,13 +242,13 @@ mod tests {
                     fields.field(name, value);
                 }
             });
-            assert_eq!(pre_start.reply(&bytes, Audience::Clients), None, "there may be more of it");
+            assert_eq!(pre_start.respond(&bytes, Audience::Clients), None, "there may be more of it");
             client.finish(stream, &mut bytes);
-            let reply = pre_start.reply(&bytes, Audience::Clients)?;
-            let (used, begun) = client.take(&reply, 0, &mut bytes).expect("an answer");
+            let response = pre_start.respond(&bytes, Audience::Clients)?;
+            let (used, begun) = client.take(&response, 0, &mut bytes).expect("an answer");
             assert_eq!(begun, Http2Event::Head { stream, is_over: false });
             assert_eq!(client.head().get(HeaderField::Status), Some(&b"200"[..]));
-            match client.take(&reply[used..], 0, &mut bytes) {
+            match client.take(&response[used..], 0, &mut bytes) {
                 Ok((_, Http2Event::Data { bytes, .. })) => Some(bytes.to_vec()),
                 other => panic!("{other:?}"),
             }
@@ -255,14 +257,14 @@ mod tests {
         assert_eq!(over_http2(b"POST"), None);
         pre_start.set_progress((300 << 20, 1200 << 20));
         for path in ["/livez?verbose", "/readyz"] {
-            let reply = ask(path, Audience::Monitors).expect("an answer");
-            assert!(reply.contains("300 of 1200 MB"), "{reply}");
+            let response = ask(path, Audience::Monitors).expect("an answer");
+            assert!(response.contains("300 of 1200 MB"), "{response}");
         }
         pre_start.set_founding(Some(ClusterId::new(0xabc)));
-        let reply = ask("/members", Audience::Members).expect("an answer");
-        assert!(reply.starts_with("HTTP/1.1 503") && reply.contains("X-Etcd-Cluster-Id: abc\r\n"), "{reply}");
+        let response = ask("/members", Audience::Members).expect("an answer");
+        assert!(response.starts_with("HTTP/1.1 503") && response.contains("X-Etcd-Cluster-Id: abc\r\n"), "{response}");
         assert_eq!(ask("/members", Audience::Clients), None);
-        assert_eq!(pre_start.reply(b"GET /health HTTP/1.1\r\n", Audience::Clients), None, "half a request");
-        assert_eq!(pre_start.reply(b"PUT /health HTTP/1.1\r\nHost: x\r\n\r\n", Audience::Clients), None);
+        assert_eq!(pre_start.respond(b"GET /health HTTP/1.1\r\n", Audience::Clients), None, "half a request");
+        assert_eq!(pre_start.respond(b"PUT /health HTTP/1.1\r\nHost: x\r\n\r\n", Audience::Clients), None);
     }
 }

@@ -21,12 +21,12 @@ const UNREAD_SECONDS: u32 = 5;
 
 /// Runs until the process ends.
 pub async fn run(front: &'static Frontend, timeouts: Timeouts) {
-    let mut refused = 0;
+    let mut rejected = 0;
     loop {
         Timer::new(STEP).await;
         let second = front.second.get().wrapping_add(1);
         front.second.set(second);
-        free_memory(front, &mut refused);
+        free_memory(front, &mut rejected);
         wake_where(front, |conn| conn.deadline.check(&timeouts, second) || conn.results.is_check_due(second)).await;
     }
 }
@@ -48,7 +48,7 @@ async fn wake_where(front: &Frontend, is_due: impl Fn(&Conn) -> bool) {
         let end = front.connections.borrow().slots().min(slot + SLICE);
         for slot in slot..end {
             if let Some(conn) = front.connections.borrow().at(slot).filter(|conn| is_due(conn)) {
-                conn.poke();
+                conn.wake();
             }
         }
         if end <= slot {
@@ -67,10 +67,10 @@ struct UnsentData {
     unread: u32,
 }
 
-/// Closes a connection if responses were refused since the last call. `refused` is their total number at that time.
-fn free_memory(front: &Frontend, refused: &mut u64) {
+/// Closes a connection if responses were refused since the last call. `rejected` is their total number at that time.
+fn free_memory(front: &Frontend, rejected: &mut u64) {
     let now = front.member.metrics.answers_refused.get();
-    if std::mem::replace(refused, now) == now {
+    if std::mem::replace(rejected, now) == now {
         return;
     }
     let connections = front.connections.borrow();
@@ -83,7 +83,7 @@ fn free_memory(front: &Frontend, refused: &mut u64) {
     if let Some(index) = choose(&unsent.collect::<Vec<_>>()) {
         tracing::warn!("closed a connection with unread responses: its address has most of the unsent responses");
         all[index].deadline.end();
-        all[index].poke();
+        all[index].wake();
     }
 }
 

@@ -116,7 +116,7 @@ impl Conn {
     }
 
     /// Makes the connection check again what it waits for.
-    pub fn poke(&self) {
+    pub fn wake(&self) {
         self.results.signal.set();
         self.wake.notify();
     }
@@ -207,9 +207,9 @@ impl<'a> OpenConnection<'a> {
 
 impl Drop for OpenConnection<'_> {
     fn drop(&mut self) {
-        self.conn.input.let_go();
-        self.memory.let_go_answers(&self.conn.unsent_bytes);
-        self.memory.let_go_answers(&self.conn.response_bytes);
+        self.conn.input.release();
+        self.memory.release_responses(&self.conn.unsent_bytes);
+        self.memory.release_responses(&self.conn.response_bytes);
         self.connections.borrow_mut().close(&self.conn);
     }
 }
@@ -225,22 +225,22 @@ mod tests {
     #[test]
     fn a_panic_frees_the_slot_and_the_memory_shares() {
         let connections = RefCell::<Connections>::default();
-        let ceilings = Ceilings { quota: 1, writes_pending: 1, log: 1, bodies: 1 << 20, answers: 1 << 20 };
+        let ceilings = Ceilings { quota: 1, writes_pending: 1, log: 1, bodies: 1 << 20, responses: 1 << 20 };
         let memory = MemoryLimits::new(ceilings, MemoryThresholds::NONE);
         let mut first = None;
         let ended = catch_unwind(AssertUnwindSafe(|| {
             let open = OpenConnection::new(&connections, &memory, Audience::Clients, ClientNetwork::default());
             first = Some(open.conn.id());
             assert!(open.conn.input.hold(900 << 10));
-            memory.hold_answers(&open.conn.unsent_bytes, 2 << 20);
+            memory.hold_responses(&open.conn.unsent_bytes, 2 << 20);
             assert_eq!((connections.borrow().len(), memory.bodies.bytes()), (1, 900 << 10));
-            assert!(memory.answers_bytes() > 1 << 20);
+            assert!(memory.responses_bytes() > 1 << 20);
             // Unlike `panic!`, this prints no message.
             std::panic::resume_unwind(Box::new(()));
         }));
         assert!(ended.is_err());
         assert!(connections.borrow().is_empty());
-        assert_eq!((memory.bodies.bytes(), memory.answers_bytes()), (0, 0));
+        assert_eq!((memory.bodies.bytes(), memory.responses_bytes()), (0, 0));
         let (slot, generation) = first.expect("the connection was opened");
         let next = OpenConnection::new(&connections, &memory, Audience::Clients, ClientNetwork::default());
         assert_eq!(next.conn.id().0, slot, "the slot is used again");

@@ -1,4 +1,4 @@
-//! Refuses clients while the state of this member differs from that of the majority.
+//! Rejects clients while the state of this member differs from that of the majority.
 //!
 //! New requests are checked where they begin: in `routes.rs` and in `Session::start_call`. Monitoring continues to work.
 
@@ -11,18 +11,18 @@ use crate::api::v2::members;
 use crate::api::v3::method::Method;
 use crate::api::v3::status::STATE_DIFFERS;
 use crate::shell::clients::call::calls::Calls;
-use crate::shell::clients::call::replies::Reply;
+use crate::shell::clients::call::responder::ResponseContext;
 use crate::shell::clients::call::state::State;
 use crate::shell::clients::frontend::Frontend;
-use crate::wire::http_reply::JSON;
+use crate::wire::http_response::JSON;
 
-/// Whether a call of the v3 API is refused.
-pub const fn refuses_call(method: Method) -> bool {
+/// Whether a call of the v3 API is rejected.
+pub const fn rejects_call(method: Method) -> bool {
     !matches!(method, Method::Status | Method::HealthCheck)
 }
 
-/// Whether an HTTP request is refused. Calls of the v3 API in JSON get their error from [`refuses_call`].
-pub fn refuses_route(route: &Route<'_>) -> bool {
+/// Whether an HTTP request is rejected. Calls of the v3 API in JSON get their error from [`rejects_call`].
+pub fn rejects_route(route: &Route<'_>) -> bool {
     match route {
         Route::Console(path) => matches!(ConsolePath::of(path), ConsolePath::List | ConsolePath::Value),
         Route::Health | Route::Livez(_) | Route::Readyz(_) | Route::Metrics | Route::DebugVars | Route::Pprof(_) => {
@@ -36,16 +36,16 @@ pub fn refuses_route(route: &Route<'_>) -> bool {
 
 /// Answers an HTTP request with status 503.
 #[cold]
-pub fn refuse(front: &Frontend, route: &Route<'_>, reply: Reply, out: &mut Vec<u8>) {
+pub fn reject(front: &Frontend, route: &Route<'_>, context: ResponseContext, out: &mut Vec<u8>) {
     let text = STATE_DIFFERS.message;
     if let Route::Keys(_) = route {
         let error = ApiError { is_overload: true, ..ApiError::request(ErrorCode::RaftInternal, &*text) };
-        return front.responder.error(out, &error, reply);
+        return front.responder.error(out, &error, context);
     }
 
     let mut body = Vec::new();
     members::render_message(&mut body, &text);
-    front.responder.page(out, (503, JSON), &body, reply);
+    front.responder.page(out, (503, JSON), &body, context);
 }
 
 /// Ends the calls and streams of a connection that are in progress.
@@ -57,7 +57,7 @@ pub fn end_calls(calls: &mut Calls, out: &mut Vec<u8>) {
             State::WatchingPath(_) => watch::end(calls, id, out),
             State::SearchingHistory(_) => history::fail(calls, id, (503, &STATE_DIFFERS.message), out),
             State::SendingLarge(_) => calls.abort(id, out),
-            _ if call.counted.is_some_and(|(method, _)| refuses_call(method)) => calls.refuse(id, &STATE_DIFFERS, out),
+            _ if call.counted.is_some_and(|(method, _)| rejects_call(method)) => calls.reject(id, &STATE_DIFFERS, out),
             _ => {}
         }
     }

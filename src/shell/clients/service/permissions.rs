@@ -126,7 +126,7 @@ fn identify(calls: &mut Calls, id: CallId) -> Result<(), Status> {
 
     let proofs = Proofs::of_call(&conn.caller, call.token.clone(), call.is_json(), now);
     call.login = match front.access.identify(&node, Api::V3, &proofs) {
-        Sender::Refused => return Err(status::INVALID_TOKEN),
+        Sender::Rejected => return Err(status::INVALID_TOKEN),
         sender => sender.into_login(&node),
     };
     Ok(())
@@ -184,7 +184,7 @@ pub fn verify_password(calls: &Calls, id: CallId, plan: VerifyPlan) -> Next {
         let verified = front.access.credentials.verify(&front.member.node, from, presence, plan).await;
         match (verified, conn.upgrade()) {
             (Err(_), _) => return WorkResult::TooManyWaiting,
-            (Ok(Some(refusal)), Some(conn)) => conn.caller.refuse(refusal),
+            (Ok(Some(rejection)), Some(conn)) => conn.caller.reject(rejection),
             _ => {}
         }
         WorkResult::Prepared

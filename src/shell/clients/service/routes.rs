@@ -12,7 +12,7 @@ use crate::config::url::Url;
 use crate::shell::auth::access::{PermissionCheck, PermissionRequest};
 use crate::shell::auth::identity::Proofs;
 use crate::shell::clients::call::calls::{Calls, Next};
-use crate::shell::clients::call::replies::Reply;
+use crate::shell::clients::call::responder::ResponseContext;
 use crate::shell::clients::call::state::HttpCall;
 use crate::shell::clients::connection::table::Conn;
 use crate::shell::clients::frontend::Frontend;
@@ -20,8 +20,8 @@ use crate::shell::clients::transport::json::{self, JsonCall};
 use crate::shell::net::headers::{CorsChoice, HeaderRejection};
 use crate::shell::net::listen::Audience;
 use crate::wire::http_body::{BodyError, BodyLimit};
-use crate::wire::http_reply::{JSON, TEXT};
 use crate::wire::http_request::{RequestError, RequestHead};
+use crate::wire::http_response::{JSON, TEXT};
 use crate::wire::peer_handshake::is_handshake;
 use crate::wire::websocket::{Websocket, key, push_agreement};
 
@@ -36,9 +36,9 @@ pub fn serve(calls: &mut Calls, call: &HttpCall<'_>, out: &mut Vec<u8>) -> Next 
         return Next::MemberStream;
     }
     if audience == Audience::Clients
-        && let Some(rejection) = front.responder.cors.bars(head, calls.conn.is_secure.get())
+        && let Some(rejection) = front.responder.cors.check(head, calls.conn.is_secure.get())
     {
-        return if call.is_behind_writes { Next::AfterWrites } else { reject(front, call, &rejection, out) };
+        return if call.is_behind_writes { Next::AfterWrites } else { reject_headers(front, call, &rejection, out) };
     }
     let mut decoded = front.responder.path_scratch.borrow_mut();
     let Routed { route, query } = route(head.target, &mut decoded);
@@ -52,13 +52,13 @@ pub fn serve(calls: &mut Calls, call: &HttpCall<'_>, out: &mut Vec<u8>) -> Next 
     }
 
     let is_private = row.group == RouteGroup::Ringd;
-    let cors = if is_private { front.responder.cors.choose_listed(head.origin) } else { call.reply.cors };
-    let call = &HttpCall { reply: Reply { cors, ..call.reply }, ..*call };
-    if front.state_differs() && call.method != Method::Options && differing::refuses_route(&route) {
+    let cors = if is_private { front.responder.cors.choose_listed(head.origin) } else { call.context.cors };
+    let call = &HttpCall { context: ResponseContext { cors, ..call.context }, ..*call };
+    if front.state_differs() && call.method != Method::Options && differing::rejects_route(&route) {
         if call.is_behind_writes {
             return Next::AfterWrites;
         }
-        differing::refuse(front, &route, call.reply, out);
+        differing::reject(front, &route, call.context, out);
         return Next::Served;
     }
 
@@ -66,13 +66,16 @@ pub fn serve(calls: &mut Calls, call: &HttpCall<'_>, out: &mut Vec<u8>) -> Next 
     // Other methods get a response without data.
     let needs_own_name =
         is_private && call.method != Method::Options && route.check_method(call.method) == MethodVerdict::Allowed;
-    match needs_own_name.then(|| front.responder.cors.bars_name(head, calls.conn.is_secure.get(), is_own)).flatten() {
+    match needs_own_name
+        .then(|| front.responder.cors.check_host_name(head, calls.conn.is_secure.get(), is_own))
+        .flatten()
+    {
         Some(_) if call.is_behind_writes => Next::AfterWrites,
-        Some(rejection) if matches!(route, Route::Console(_)) => reject(front, call, &rejection, out),
+        Some(rejection) if matches!(route, Route::Console(_)) => reject_headers(front, call, &rejection, out),
         Some(rejection) => {
-            front.responder.cors.complain(&rejection, front.second.get().into());
-            let (status, text) = rejection.answer();
-            front.responder.page(out, (status, JSON), &error_line(text.trim_end()), call.reply);
+            front.responder.cors.log_rejection(&rejection, front.second.get().into());
+            let (status, text) = rejection.response();
+            front.responder.page(out, (status, JSON), &error_line(text.trim_end()), call.context);
             Next::Served
         }
         None => check_and_serve(calls, call, (route, row.requires), query, out),
@@ -143,12 +146,12 @@ fn check_and_serve(
             console::serve(calls, call, console, (path, query), out)
         }
         Route::BadTarget if method != Method::Options => {
-            out.extend_from_slice(RequestError::Malformed("target").reply());
+            out.extend_from_slice(RequestError::Malformed("target").response());
             Next::Close
         }
         // As in etcd, RangeStream isn't available in JSON.
         Route::Gateway(Some(v3::method::Method::RangeStream)) if method != Method::Options => {
-            json::refuse(&front.responder, out, &NO_SUCH_PATH, call.reply);
+            json::reject(&front.responder, out, &NO_SUCH_PATH, call.context);
             Next::Served
         }
         Route::Gateway(Some(called)) if method == Method::Post => json_call(front, call, called, out),
@@ -193,7 +196,7 @@ fn check_permission(
             Some(Next::AfterRound(None))
         }
         PermissionCheck::Denied => {
-            admin::deny(front, route, call.reply, out);
+            admin::deny(front, route, call.context, out);
             Some(Next::Served)
         }
     }
@@ -205,7 +208,7 @@ pub fn body_limit(front: &Frontend, conn: &Conn, head: &RequestHead<'_>) -> Body
     if conn.audience != Audience::Clients {
         return BodyLimit::Bytes(0);
     }
-    if !front.is_ready() || front.responder.cors.bars(head, conn.is_secure.get()).is_some() {
+    if !front.is_ready() || front.responder.cors.check(head, conn.is_secure.get()).is_some() {
         return BodyLimit::Nothing;
     }
     let method = Method::from_bytes(head.method);
@@ -228,28 +231,35 @@ pub fn body_limit(front: &Frontend, conn: &Conn, head: &RequestHead<'_>) -> Body
 
 /// Rejects a request because of its headers. As in etcd, the response has no CORS headers.
 #[cold]
-fn reject(front: &Frontend, call: &HttpCall<'_>, rejection: &HeaderRejection<'_>, out: &mut Vec<u8>) -> Next {
+fn reject_headers(front: &Frontend, call: &HttpCall<'_>, rejection: &HeaderRejection<'_>, out: &mut Vec<u8>) -> Next {
     let responder = &front.responder;
-    responder.cors.complain(rejection, front.second.get().into());
-    let (status, text) = rejection.answer();
-    responder.page(out, (status, TEXT), text.as_bytes(), Reply { cors: CorsChoice::NONE, ..call.reply });
+    responder.cors.log_rejection(rejection, front.second.get().into());
+    let (status, text) = rejection.response();
+    responder.page(out, (status, TEXT), text.as_bytes(), ResponseContext { cors: CorsChoice::NONE, ..call.context });
     Next::Served
 }
 
 /// Starts a call of the v3 API with a JSON body.
 fn json_call(front: &Frontend, call: &HttpCall<'_>, method: v3::method::Method, out: &mut Vec<u8>) -> Next {
-    let (request, reply) = (call.request, call.reply);
+    let (request, context) = (call.request, call.context);
     let error = match request.body.map(|body| (body, json::metadata(&request.head))) {
         Ok((body, Ok(metadata))) => {
             let agent = request.head.user_agent.unwrap_or_default().into();
             let trace = request.head.trace();
-            return Next::Json(Box::new(JsonCall { method, metadata, agent, trace, reply, body: Some(body.to_vec()) }));
+            return Next::Json(Box::new(JsonCall {
+                method,
+                metadata,
+                agent,
+                trace,
+                context,
+                body: Some(body.to_vec()),
+            }));
         }
         Ok((_, Err(error))) => error,
         Err(BodyError::TooLarge) => Status::fixed(Code::ResourceExhausted, "the request is too large for the gateway"),
         Err(error) => Status::fixed(Code::InvalidArgument, error.cause()),
     };
-    json::refuse(&front.responder, out, &error, reply);
+    json::reject(&front.responder, out, &error, context);
     Next::Served
 }
 
@@ -263,10 +273,10 @@ fn websocket(call: &HttpCall<'_>, method: v3::method::Method, out: &mut Vec<u8>)
             metadata.token = token.map(Box::from).or(metadata.token);
             let agent = head.user_agent.unwrap_or_default().into();
             let trace = head.trace();
-            Next::Json(Box::new(JsonCall { method, metadata, agent, trace, reply: call.reply, body: None }))
+            Next::Json(Box::new(JsonCall { method, metadata, agent, trace, context: call.context, body: None }))
         }
         Err(error) => {
-            json::refuse_on_websocket(out, &error);
+            json::reject_on_websocket(out, &error);
             Websocket::new(0).finish(out);
             Next::Close
         }

@@ -10,15 +10,15 @@ use crate::api::v3::method::Method;
 use crate::metrics;
 use crate::shell::clients::call::calls::{Next, OpenWebsocket, Transport};
 use crate::shell::clients::call::session::{Session, Slice};
-use crate::shell::clients::call::state::{Attempt, HttpCall, ReplyFormat, State};
+use crate::shell::clients::call::state::{Attempt, HttpCall, ResponseFormat, State};
 use crate::shell::clients::service::routes;
 use crate::shell::memory::bodies::OUT_HIGH_BYTES;
 use crate::shell::net::deadlines::Phase;
 use crate::shell::net::input::Input;
 use crate::shell::net::listen::Audience;
 use crate::wire::http_body::{ReaderAction, RequestReader};
-use crate::wire::http_reply::{CONTINUE, TOO_MANY_BODIES};
 use crate::wire::http_request::RequestError;
+use crate::wire::http_response::{CONTINUE, TOO_MANY_BODIES};
 use crate::wire::peer_handshake::parse_request;
 use crate::wire::websocket::{Websocket, WebsocketEvent};
 
@@ -105,10 +105,10 @@ fn take_requests(
                 let (id, attempt) = (http.next_id(), http.attempt.take().unwrap_or(first));
                 let keep_alive = request.keep_alive && !is_closing;
                 let mut call = HttpCall::new(front, &calls.conn, id, &request, attempt);
-                call.reply.keep_alive = keep_alive;
+                call.context.keep_alive = keep_alive;
                 call.is_behind_writes = has_writes;
                 let next = routes::serve(calls, &call, out);
-                let reply = call.reply;
+                let context = call.context;
                 let Transport::Http1(http) = &mut calls.transport else { return Progress::Http2 };
                 http.ends_with_client = !matches!(next, Next::AfterRound(_) | Next::AfterRoom);
                 match next {
@@ -128,7 +128,7 @@ fn take_requests(
                     Next::MemberStream => {
                         let (request, _) = input.unread().split_at(http.reader.served());
                         let Some(handshake) = parse_request(request) else {
-                            out.extend_from_slice(RequestError::Malformed("peer handshake").reply());
+                            out.extend_from_slice(RequestError::Malformed("peer handshake").response());
                             return Progress::Close;
                         };
                         input.advance(request.len());
@@ -145,7 +145,7 @@ fn take_requests(
                     next => {
                         // The request stays in the input buffer.
                         let held = if calls.hold(0, input.len()) { input.len() } else { 0 };
-                        calls.start(id, ReplyFormat::Http(reply), State::WaitingText(attempt)).held = held;
+                        calls.start(id, ResponseFormat::Http(context), State::WaitingText(attempt)).held = held;
                         session.wait(id, &next);
                     }
                 }
@@ -156,13 +156,13 @@ fn take_requests(
             }
             _ if has_writes => return Progress::Wait { reads: false },
             ReaderAction::Refuse(error) => {
-                out.extend_from_slice(error.reply());
+                out.extend_from_slice(error.response());
                 return Progress::Close;
             }
             ReaderAction::NeedMore { send_continue, total } => {
                 http.owes_continue |= send_continue;
                 if !input.expect_rest(&mut http.reader, &calls.conn.input, total) {
-                    return refuse_body(session, input, out);
+                    return reject_body(session, input, out);
                 }
                 if is_closing && !http.reader.is_inside_request(input.unread()) {
                     return Progress::Close;
@@ -179,7 +179,7 @@ fn take_requests(
 
 /// Whether the current call continues when the client closes its side of the connection, because the client may still
 /// read the response. Calls that could last forever end, because the client has probably left.
-pub fn answers_after_end(session: &mut Session) -> bool {
+pub fn responses_after_end(session: &mut Session) -> bool {
     let calls = &mut session.calls;
     let Transport::Http1(http) = &calls.transport else { return false };
     let current = http.current().filter(|_| http.websocket.is_none() && calls.front.is_ready());
@@ -202,12 +202,12 @@ fn awaited(reader: &RequestReader, input: &[u8]) -> Phase {
 
 /// Rejects an incomplete body, because the limit for all bodies is reached.
 #[cold]
-pub fn refuse_body(session: &Session, input: &mut Input, out: &mut Vec<u8>) -> Progress {
+pub fn reject_body(session: &Session, input: &mut Input, out: &mut Vec<u8>) -> Progress {
     metrics::add(&session.calls.front.member.metrics.bodies_refused, 1);
     out.extend_from_slice(TOO_MANY_BODIES);
     // The rest of the body is discarded when it arrives.
     *input = Input::default();
-    session.calls.conn.input.let_go();
+    session.calls.conn.input.release();
     Progress::Close
 }
 

@@ -10,7 +10,7 @@ use crate::metrics;
 use crate::shell::auth::tokens::ShownToken;
 use crate::shell::clients::call::calls::Transport;
 use crate::shell::clients::call::session::{Session, Slice};
-use crate::shell::clients::call::state::{Attempt, Call, ReplyFormat, State};
+use crate::shell::clients::call::state::{Attempt, Call, ResponseFormat, State};
 use crate::shell::clients::frontend::Frontend;
 use crate::shell::memory::bodies::OUT_HIGH_BYTES;
 use crate::shell::net::deadlines::Phase;
@@ -237,10 +237,10 @@ fn begin_stream(session: &mut Session, state: &mut Http2State, id: StreamId, is_
     if grpc.has_gzip {
         call.inbox = Inbox::new(true);
     }
-    call.format = ReplyFormat::Grpc(grpc);
+    call.format = ResponseFormat::Grpc(grpc);
     match method {
         Ok(method) => session.start_call(id, method, out),
-        Err(status) => calls.refuse(id, &status, out),
+        Err(status) => calls.reject(id, &status, out),
     }
     if is_last {
         session.receive(id, &[], true, out);

@@ -6,19 +6,21 @@
 
 use ringd_storage::payload::client::TraceId;
 
-use crate::api::v3::json::calls::{http_status, push_refusal, push_stream_refusal};
+use crate::api::v3::json::calls::{http_status, push_rejection, push_stream_rejection};
 use crate::api::v3::json::read::read;
 use crate::api::v3::json::schema::MessageSchema;
 use crate::api::v3::json::write::JsonWriter;
 use crate::api::v3::method::Method;
 use crate::api::v3::status::{Code, Status};
-use crate::shell::clients::call::replies::{Reply, Responder};
+use crate::shell::clients::call::responder::{Responder, ResponseContext};
 use crate::shell::host::clock;
 use crate::shell::memory::bodies::OUT_HIGH_BYTES;
 use crate::wire::grpc::{PREFIX_BYTES, push_message, read_timeout};
 use crate::wire::grpc_call::Metadata;
-use crate::wire::http_reply::{JSON, ReplyHead, StreamFraming, append_reply, append_reply_bytes, begin_stream};
 use crate::wire::http_request::RequestHead;
+use crate::wire::http_response::{
+    JSON, ResponseHead, StreamFraming, append_response, append_response_bytes, begin_stream,
+};
 use crate::wire::websocket::push_part;
 
 /// A v3 call whose request is JSON.
@@ -28,7 +30,7 @@ pub struct JsonCall {
     /// `User-Agent`.
     pub agent: Box<[u8]>,
     pub trace: Option<TraceId>,
-    pub reply: Reply,
+    pub context: ResponseContext,
     /// The body. `None` if the requests arrive over a websocket.
     pub body: Option<Vec<u8>>,
 }
@@ -79,16 +81,16 @@ pub fn read_messages(method: Method, mut json: &[u8]) -> Result<Vec<u8>, Status>
 }
 
 /// Appends an HTTP response with an error.
-pub fn refuse(responder: &Responder, out: &mut Vec<u8>, status: &Status, reply: Reply) {
+pub fn reject(responder: &Responder, out: &mut Vec<u8>, status: &Status, context: ResponseContext) {
     let date = responder.date(clock::now());
-    let head = ReplyHead { content_type: JSON, ..responder.head(http_status(status.code).0, reply, &date) };
-    append_reply(out, &head, |out| push_refusal(out, status));
+    let head = ResponseHead { content_type: JSON, ..responder.head(http_status(status.code).0, context, &date) };
+    append_response(out, &head, |out| push_rejection(out, status));
 }
 
 /// Appends a websocket message with an error.
-pub fn refuse_on_websocket(out: &mut Vec<u8>, status: &Status) {
+pub fn reject_on_websocket(out: &mut Vec<u8>, status: &Status) {
     let mut text = Vec::new();
-    push_refusal(&mut text, status);
+    push_rejection(&mut text, status);
     push_part(out, &text, true, true);
 }
 
@@ -99,13 +101,13 @@ pub struct Incomplete;
 
 enum JsonForm {
     /// `framing` is set when the head of a response in parts was sent.
-    Http { reply: Reply, framing: Option<StreamFraming> },
+    Http { context: ResponseContext, framing: Option<StreamFraming> },
     /// `is_inside` is set when a part of a message was sent.
     Websocket { is_inside: bool },
 }
 
 /// Converts the messages of a response to JSON.
-pub struct JsonReply {
+pub struct JsonResponse {
     /// The distributed trace that the call belongs to.
     pub trace: Option<TraceId>,
     schema: &'static MessageSchema,
@@ -119,12 +121,12 @@ pub struct JsonReply {
     text: Vec<u8>,
 }
 
-impl JsonReply {
-    /// `reply` is `None` for a websocket.
-    pub fn new(method: Method, reply: Option<Reply>, trace: Option<TraceId>) -> Self {
+impl JsonResponse {
+    /// `context` is `None` for a websocket.
+    pub fn new(method: Method, context: Option<ResponseContext>, trace: Option<TraceId>) -> Self {
         let is_stream = method.is_client_streaming() || matches!(method, Method::Snapshot | Method::Observe);
-        let form = match reply {
-            Some(reply) => JsonForm::Http { reply, framing: None },
+        let form = match context {
+            Some(context) => JsonForm::Http { context, framing: None },
             None => JsonForm::Websocket { is_inside: false },
         };
         let (pending, writer, text) = Default::default();
@@ -132,14 +134,14 @@ impl JsonReply {
     }
 
     /// The options of the HTTP response. `None` for a websocket.
-    pub const fn reply(&self) -> Option<Reply> {
-        if let JsonForm::Http { reply, .. } = &self.form { Some(*reply) } else { None }
+    pub const fn context(&self) -> Option<ResponseContext> {
+        if let JsonForm::Http { context, .. } = &self.form { Some(*context) } else { None }
     }
 
     /// Whether the connection can be used for another request after this response.
     pub const fn is_keep_alive(&self) -> bool {
         match &self.form {
-            JsonForm::Http { reply, framing: None } => reply.keep_alive,
+            JsonForm::Http { context, framing: None } => context.keep_alive,
             JsonForm::Http { framing: Some(framing), .. } => !framing.must_close(),
             JsonForm::Websocket { .. } => false,
         }
@@ -175,7 +177,7 @@ impl JsonReply {
                 }
                 continue;
             };
-            start += writer.go_on(&self.pending[start..], &mut self.text).map_err(|_| Incomplete)?;
+            start += writer.write_part(&self.pending[start..], &mut self.text).map_err(|_| Incomplete)?;
             let is_complete = writer.is_done();
             if is_complete {
                 self.writer = None;
@@ -203,10 +205,10 @@ impl JsonReply {
                 self.text.clear();
                 *is_inside = !is_complete;
             }
-            JsonForm::Http { reply, framing } => {
+            JsonForm::Http { context, framing } => {
                 let framing = *framing.get_or_insert_with(|| {
                     let date = responder.date(clock::now());
-                    begin_stream(out, &ReplyHead { content_type: JSON, ..responder.head(200, *reply, &date) })
+                    begin_stream(out, &ResponseHead { content_type: JSON, ..responder.head(200, *context, &date) })
                 });
                 framing.append(out, |out| out.append(&mut self.text));
             }
@@ -220,28 +222,28 @@ impl JsonReply {
         out: &mut Vec<u8>,
         result: Result<(), &Status>,
     ) -> Result<(), Incomplete> {
-        let (reply, has_begun) = match &self.form {
-            JsonForm::Http { reply, framing } => (Some(*reply), framing.is_some()),
+        let (context, has_begun) = match &self.form {
+            JsonForm::Http { context, framing } => (Some(*context), framing.is_some()),
             JsonForm::Websocket { is_inside } => (None, *is_inside),
         };
         let date = responder.date(clock::now());
-        match (result, reply) {
-            (Ok(()), Some(reply)) if !self.is_stream && !has_begun => {
-                let head = ReplyHead { content_type: JSON, ..responder.head(200, reply, &date) };
-                append_reply_bytes(out, &head, &self.text);
+        match (result, context) {
+            (Ok(()), Some(context)) if !self.is_stream && !has_begun => {
+                let head = ResponseHead { content_type: JSON, ..responder.head(200, context, &date) };
+                append_response_bytes(out, &head, &self.text);
                 return Ok(());
             }
             (Ok(()), None) if self.is_stream => {}
             (Ok(()), _) => self.pass_on(responder, true, out),
-            (Err(status), Some(reply)) if !has_begun => {
+            (Err(status), Some(context)) if !has_begun => {
                 let http_status = http_status(status.code).0;
-                let head = ReplyHead { content_type: JSON, ..responder.head(http_status, reply, &date) };
-                append_reply(out, &head, |out| self.push_refusal(status, out));
+                let head = ResponseHead { content_type: JSON, ..responder.head(http_status, context, &date) };
+                append_response(out, &head, |out| self.push_rejection(status, out));
                 return Ok(());
             }
             (Err(status), _) if !has_begun || (self.is_stream && self.writer.is_none()) => {
                 let mut text = Vec::new();
-                self.push_refusal(status, &mut text);
+                self.push_rejection(status, &mut text);
                 self.text = text;
                 self.pass_on(responder, true, out);
             }
@@ -253,7 +255,7 @@ impl JsonReply {
         Ok(())
     }
 
-    fn push_refusal(&self, status: &Status, out: &mut Vec<u8>) {
-        if self.is_stream { push_stream_refusal(out, status) } else { push_refusal(out, status) }
+    fn push_rejection(&self, status: &Status, out: &mut Vec<u8>) {
+        if self.is_stream { push_stream_rejection(out, status) } else { push_rejection(out, status) }
     }
 }

@@ -3,8 +3,8 @@
 //! The services for ordinary HTTP requests read and write HTTP/1.1. A request is converted when it arrives, and the
 //! response is converted to frames when the service has written it.
 
-use crate::wire::http_answer::parse_headers;
 use crate::wire::http_body::RequestReader;
+use crate::wire::http_response_parser::parse_headers;
 use crate::wire::http2::connection::Http2Connection;
 use crate::wire::http2::field::HeaderField;
 use crate::wire::http2::frame::StreamId;

@@ -7,21 +7,21 @@ use std::sync::OnceLock;
 use crate::config::RingKind;
 
 use super::calls::{OpId, Operation};
-use super::kernel::{Kernel, RingRefusal};
+use super::kernel::{Kernel, RingRejection};
 use super::workers::Workers;
 
-static CHOSEN: OnceLock<(RingKind, Option<RingRefusal>)> = OnceLock::new();
+static CHOSEN: OnceLock<(RingKind, Option<RingRejection>)> = OnceLock::new();
 
 /// Chooses the implementation of disk operations for the process. Also returns the reason if io_uring is not available.
-/// Only the first call has an effect: it tries io_uring, unless `wish` asks for threads.
-pub fn choose(wish: Option<RingKind>) -> &'static (RingKind, Option<RingRefusal>) {
+/// Only the first call has an effect: it tries io_uring, unless `requested` asks for threads.
+pub fn choose(requested: Option<RingKind>) -> &'static (RingKind, Option<RingRejection>) {
     CHOSEN.get_or_init(|| {
-        if wish == Some(RingKind::Epoll) {
+        if requested == Some(RingKind::Epoll) {
             return (RingKind::Epoll, None);
         }
         match Kernel::try_out() {
             Ok(()) => (RingKind::IoUring, None),
-            Err(refusal) => (RingKind::Epoll, Some(refusal)),
+            Err(rejection) => (RingKind::Epoll, Some(rejection)),
         }
     })
 }
@@ -33,7 +33,7 @@ pub enum DiskBackend {
 }
 
 impl DiskBackend {
-    /// Opens an io_uring instance if `kind` asks for one. Falls back to threads if the kernel refuses this.
+    /// Opens an io_uring instance if `kind` asks for one. Falls back to threads if the kernel rejects this.
     ///
     /// # Errors
     /// The process has no free file descriptor.

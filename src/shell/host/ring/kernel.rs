@@ -32,13 +32,13 @@ const OPERATIONS: [u8; 8] = [
 
 /// The reason why io_uring can't be used.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RingRefusal {
+pub struct RingRejection {
     /// The system call that failed, or the missing feature.
     pub what: &'static str,
     pub errno: i32,
 }
 
-impl fmt::Display for RingRefusal {
+impl fmt::Display for RingRejection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let why = match self.errno {
             libc::EPERM => "not permitted, as in most containers",
@@ -71,18 +71,18 @@ impl Kernel {
     ///
     /// # Errors
     /// The first step that failed.
-    pub fn try_out() -> Result<(), RingRefusal> {
-        let refused =
-            |what| move |error: io::Error| RingRefusal { what, errno: error.raw_os_error().unwrap_or(libc::EIO) };
-        let mut kernel = Self::open().map_err(refused("io_uring_setup"))?;
+    pub fn try_out() -> Result<(), RingRejection> {
+        let rejected =
+            |what| move |error: io::Error| RingRejection { what, errno: error.raw_os_error().unwrap_or(libc::EIO) };
+        let mut kernel = Self::open().map_err(rejected("io_uring_setup"))?;
         let mut probe = Probe::new();
-        kernel.ring.submitter().register_probe(&mut probe).map_err(refused("io_uring_register"))?;
+        kernel.ring.submitter().register_probe(&mut probe).map_err(rejected("io_uring_register"))?;
         if !OPERATIONS.into_iter().all(|code| probe.is_supported(code)) {
-            return Err(RingRefusal { what: "operations of Linux 5.6", errno: libc::ENOSYS });
+            return Err(RingRejection { what: "operations of Linux 5.6", errno: libc::ENOSYS });
         }
         // SAFETY: a no-op has no buffers.
         unsafe { kernel.ring.submission().push(&opcode::Nop::new().build()) }.expect("an empty ring has room");
-        kernel.ring.submit_and_wait(1).map_err(refused("io_uring_enter"))?;
+        kernel.ring.submit_and_wait(1).map_err(rejected("io_uring_enter"))?;
         Ok(())
     }
 

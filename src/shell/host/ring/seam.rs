@@ -1,7 +1,7 @@
 //! C functions that replace liburing's system calls. The linker option `--wrap` redirects the calls here (see `src/build.rs`).
 //!
 //! * `__sys_io_uring_setup`, `_enter` and `_enter2` are implemented by [`super::epoll`], and `_register` by this module.
-//! * `getrlimit64` reports at least [`LOCKED_BYTES_WANTED`] bytes of lockable memory. glommio refuses to start with
+//! * `getrlimit64` reports at least [`LOCKED_BYTES_WANTED`] bytes of lockable memory. glommio rejects to start with
 //!   less, but the emulated rings lock no memory.
 #![allow(unsafe_code, reason = "the linker's --wrap is a C interface; each block argues its safety")]
 

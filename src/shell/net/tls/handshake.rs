@@ -21,7 +21,7 @@ use crate::shell::net::listen::ListenProtocol;
 use crate::shell::net::socket::Socket;
 use crate::shell::net::stream::{Stream, TlsStream};
 use crate::shell::net::{resolve, transfer};
-use crate::wire::certificate::CertificateRefusal;
+use crate::wire::certificate::CertificateRejection;
 use crate::wire::tls::{PLAIN_HTTP, TlsSession, begins_handshake, words};
 
 const HANDSHAKE_LIMIT: Duration = Duration::from_secs(10);
@@ -113,9 +113,10 @@ pub async fn accept(protocol: &ListenProtocol, mut socket: Socket, idle_limit: O
         if let (Some(certificate), Some(remote)) = (session.peer_certificates().first(), remote)
             && tls.checks_addresses()
         {
-            let refused =
-                |why| HandshakeFailure::Tls(CertificateRefusal::of(certificate, why), session.server_name().to_owned());
-            comes_from_its_host(certificate, remote.ip()).await.map_err(refused)?;
+            let rejected = |why| {
+                HandshakeFailure::Tls(CertificateRejection::of(certificate, why), session.server_name().to_owned())
+            };
+            comes_from_its_host(certificate, remote.ip()).await.map_err(rejected)?;
         }
         Ok(session)
     };
@@ -127,7 +128,7 @@ pub async fn accept(protocol: &ListenProtocol, mut socket: Socket, idle_limit: O
         }
         Err(failure) => failure,
     };
-    if tls.rejection_limit().may_tell(clock::now().get() / 1_000_000_000) {
+    if tls.rejection_limit().may_log(clock::now().get() / 1_000_000_000) {
         let from = remote.map_or_else(String::new, |remote| remote.to_string());
         log_rejection(&from, &failure);
     }
@@ -150,8 +151,8 @@ fn log_rejection(from: &str, failure: &HandshakeFailure) {
                 Error::AlertReceived(alert) => Some(tracing::field::debug(alert)),
                 _ => None,
             };
-            let hosts =
-                CertificateRefusal::within(error).map_or_else(String::new, |refusal| format!(", {}", refusal.hosts));
+            let hosts = CertificateRejection::within(error)
+                .map_or_else(String::new, |rejection| format!(", {}", rejection.hosts));
             let why = words(error, true);
             tracing::warn!(alert, "rejected connection from {from:?} (error {why:?}, ServerName {name:?}{hosts})");
         }

@@ -12,7 +12,7 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
-use crate::wire::certificate::{CertificateRefusal, is_for, serial};
+use crate::wire::certificate::{CertificateRejection, is_for, serial};
 
 /// Maximum number of cached chains. All are removed when it is exceeded. The clients of a cluster usually have few
 /// certificates.
@@ -33,12 +33,12 @@ pub struct CertificateRules {
 
 impl CertificateRules {
     fn check(&self, own: &CertificateDer<'_>, intermediates: &[CertificateDer<'_>]) -> Result<(), Error> {
-        let refuse = |why: String| Err(CertificateRefusal::of(own, why));
+        let reject = |why: String| Err(CertificateRejection::of(own, why));
         let has_name = || common_name(own).is_some_and(|name| self.allowed_cns.contains(&name));
         let has_host = || self.allowed_hostnames.iter().any(|host| is_for(own, host));
         let fits = (self.allowed_cns.is_empty() || has_name()) && (self.allowed_hostnames.is_empty() || has_host());
         if !fits {
-            return refuse("client certificate authentication failed".to_owned());
+            return reject("client certificate authentication failed".to_owned());
         }
         if self.revoked.is_empty() {
             return Ok(());
@@ -47,7 +47,7 @@ impl CertificateRules {
             let serial = serial(certificate).unwrap_or_default();
             if self.revoked.binary_search(&serial).is_ok() {
                 let digits: String = serial.iter().map(|byte| format!("{byte:02x}")).collect();
-                return refuse(format!("transport: certificate serial {digits} revoked"));
+                return reject(format!("transport: certificate serial {digits} revoked"));
             }
         }
         Ok(())

@@ -23,7 +23,7 @@ use crate::api::v3::method::{Method, of_proxy};
 use crate::api::v3::namespace::Namespace;
 use crate::api::v3::registry::push_list;
 use crate::api::v3::status::{self, Code, Status};
-use crate::api::v3::watch::{WatchCommand, wish};
+use crate::api::v3::watch::{WatchCommand, parse_request};
 use crate::shell::memory::bodies::{Bodies, FREE_BYTES};
 use crate::shell::memory::proxy::ConnectionMemory;
 use crate::shell::net::stream::Stream;
@@ -106,14 +106,14 @@ struct Accounts {
 
 impl Accounts {
     fn new(shared: &GrpcProxyState, whose: ClientNetwork) -> Self {
-        let (bodies, answers) = (&shared.memory.bodies, &shared.memory.answers);
+        let (bodies, responses) = (&shared.memory.bodies, &shared.memory.responses);
         // The capacity of a buffer can be twice its length.
         let largest_buffer = shared.settings.send_bytes_max.saturating_add(MESSAGE_OVERHEAD_BYTES).saturating_mul(2);
         Self {
             incomplete: Account::new(bodies, whose, limit_of(bodies).max(largest_buffer)),
             queued: Account::new(bodies, whose, QUEUED_BYTES_MAX),
             lasting: Account::new(bodies, whose, limit_of(bodies)),
-            responses: Account::new(answers, whose, limit_of(answers) / RESPONSES_PART),
+            responses: Account::new(responses, whose, limit_of(responses) / RESPONSES_PART),
         }
     }
 
@@ -268,7 +268,7 @@ impl GrpcClient {
     }
 
     fn end_incomplete_calls(&self) {
-        self.accounts.incomplete.share.let_go();
+        self.accounts.incomplete.share.release();
         let incomplete = self.link.access(|http, _| http.streams_where(|kept| kept.inbox_held.is_some()));
         incomplete.into_iter().for_each(|id| self.end(id, Err(status::TOO_MANY_REQUESTS)));
     }
@@ -282,7 +282,7 @@ impl GrpcClient {
 
     /// Whether the client has left so much output unread that even small messages and results of writes end their calls.
     fn is_flooded(&self) -> bool {
-        self.count_unread() > limit_of(&self.shared.memory.answers)
+        self.count_unread() > limit_of(&self.shared.memory.responses)
     }
 
     /// Resumes paused watches when the client has read enough.
@@ -310,7 +310,7 @@ impl GrpcClient {
 
     /// Processes the head of a request.
     fn request(&self, id: StreamId) {
-        let refused = self.link.access(|http, out| {
+        let rejected = self.link.access(|http, out| {
             let head = http.head();
             let (read, method) = (GrpcCall::read(head), of_proxy(head.path()));
             // Clients share long-lived streams, which therefore can't belong to the deadline or trace of one of them.
@@ -351,7 +351,7 @@ impl GrpcClient {
             };
             None
         });
-        if let Some(status) = refused {
+        if let Some(status) = rejected {
             self.end(id, Err(status));
         }
     }
@@ -481,7 +481,7 @@ impl GrpcClient {
         });
         if let Some(metadata) = &first {
             // Other requests have no effect on a stream without watches.
-            if !matches!(wish(message)?, Some(WatchCommand::Create(_))) {
+            if !matches!(parse_request(message)?, Some(WatchCommand::Create(_))) {
                 return Ok(());
             }
             if let Some(group) = self.shared.watches.without_check(metadata) {
@@ -681,7 +681,7 @@ impl ClientHandle for GrpcClient {
             let kept = std::mem::take(http.kept(id)?);
             match outcome {
                 Ok(()) => grpc::finish(http, id, &kept.call, out),
-                Err(status) => grpc::refuse(http, id, &kept.call, out, &status),
+                Err(status) => grpc::reject(http, id, &kept.call, out, &status),
             };
             Some(kept)
         });

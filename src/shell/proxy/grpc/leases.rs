@@ -32,7 +32,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// A renewal fails after this time, as in a member with default settings.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(7);
 /// Maximum number of renewals on a stream that the member hasn't answered. With 1,000, it would end the stream of all clients.
-const UNANSWERED_MAX: usize = 900;
+const OUTSTANDING_MAX: usize = 900;
 /// Renewals of a stream beyond this number wait for those of other streams.
 const PROMPT_RENEWALS_MAX: usize = 100;
 /// Size of a renewal in memory.
@@ -48,7 +48,7 @@ struct Renewal {
 }
 
 impl Renewal {
-    fn answer(self, message: &[u8]) {
+    fn respond(self, message: &[u8]) {
         self.client.send(self.stream, message);
         self.client.renewed(self.stream);
     }
@@ -60,7 +60,7 @@ struct LeaseRenewals {
     /// When the first client in `waiting` has started to wait.
     since: Instant,
     /// The last response, and until when it can be reused.
-    answer: Vec<u8>,
+    response: Vec<u8>,
     fresh_until: Instant,
 }
 
@@ -73,14 +73,14 @@ struct RenewalState {
     streams: BTreeMap<(u64, StreamId), bool>,
     /// Leases with waiting clients, oldest first, as [`LeaseRenewals::since`] and the ID. May contain leases that were
     /// renewed in the meantime.
-    unanswered: VecDeque<(Instant, i64)>,
-    /// The entries of `unanswered` that weren't sent on `call` yet, by [`Renewal::is_bulk`].
+    outstanding: VecDeque<(Instant, i64)>,
+    /// The entries of `outstanding` that weren't sent on `call` yet, by [`Renewal::is_bulk`].
     unsent: [VecDeque<(Instant, i64)>; 2],
     /// The last response while renewals were unsent. Waiting for a member that makes progress causes no timeout.
     busy_at: Option<Instant>,
     /// Number of renewals on `call` without a response.
     in_progress: usize,
-    /// Whether a task checks `unanswered`.
+    /// Whether a task checks `outstanding`.
     is_checking: bool,
     /// The stream to a member, and when it was opened or last had a response.
     call: Option<(MemberCall, Instant)>,
@@ -142,9 +142,9 @@ impl RenewalGroup {
         let renewal = Renewal { client: Rc::clone(client), stream, is_bulk, _held: client.hold(RENEWAL_BYTES)? };
 
         let is_accepted = *self.state.borrow_mut().streams.entry(key).or_default();
-        match self.fresh_answer(id) {
+        match self.fresh_response(id) {
             None => self.request(id, renewal),
-            Some(answer) if is_accepted => renewal.answer(&answer),
+            Some(response) if is_accepted => renewal.respond(&response),
             Some(_) => {
                 let me = Rc::clone(self);
                 glommio::spawn_local(async move {
@@ -152,8 +152,8 @@ impl RenewalGroup {
                     if !me.state.borrow_mut().set_accepted(&renewal, is_accepted) {
                         return;
                     }
-                    match me.fresh_answer(id).filter(|_| is_accepted) {
-                        Some(answer) => renewal.answer(&answer),
+                    match me.fresh_response(id).filter(|_| is_accepted) {
+                        Some(response) => renewal.respond(&response),
                         None => me.request(id, renewal),
                     }
                 })
@@ -164,9 +164,9 @@ impl RenewalGroup {
     }
 
     /// The last response for a lease, if it can be reused.
-    fn fresh_answer(&self, id: i64) -> Option<Vec<u8>> {
+    fn fresh_response(&self, id: i64) -> Option<Vec<u8>> {
         let state = self.state.borrow();
-        state.leases.get(&id).filter(|lease| lease.fresh_until > clock::monotonic()).map(|lease| lease.answer.clone())
+        state.leases.get(&id).filter(|lease| lease.fresh_until > clock::monotonic()).map(|lease| lease.response.clone())
     }
 
     /// Lets a client wait for the member's next response for a lease.
@@ -181,14 +181,14 @@ impl RenewalGroup {
         let lease = state.leases.entry(id).or_insert_with(|| LeaseRenewals {
             waiting: Vec::new(),
             since: now,
-            answer: Vec::new(),
+            response: Vec::new(),
             fresh_until: now,
         });
         let queue = usize::from(renewal.is_bulk);
         lease.waiting.push(renewal);
         if lease.waiting.len() == 1 {
             lease.since = now;
-            state.unanswered.push_back((now, id));
+            state.outstanding.push_back((now, id));
             if state.call.is_some() {
                 state.unsent[queue].push_back((now, id));
                 state.send_requests();
@@ -207,7 +207,7 @@ impl RenewalGroup {
         if state.streams.is_empty() {
             idle = state.call.take();
             state.gathered = MessageAssembler::default();
-            state.unanswered.clear();
+            state.outstanding.clear();
             state.unsent = Default::default();
             state.leases.clear();
         }
@@ -234,7 +234,7 @@ impl RenewalGroup {
                     call.cancel();
                 }
                 Ok(call) => {
-                    (state.unsent, state.in_progress) = ([VecDeque::new(), state.unanswered.clone()], 0);
+                    (state.unsent, state.in_progress) = ([VecDeque::new(), state.outstanding.clone()], 0);
                     state.call = Some((call, clock::monotonic()));
                     state.send_requests();
                 }
@@ -257,9 +257,9 @@ impl RenewalGroup {
                 let mut state = me.state.borrow_mut();
                 let until =
                     now.checked_sub(RENEWAL_TIMEOUT).filter(|until| state.busy_at.is_none_or(|at| at <= *until));
-                let late = state.take_unanswered(until);
+                let late = state.take_outstanding(until);
                 let failure = state.failure.clone().unwrap_or(status::TIMEOUT);
-                let oldest = state.unanswered.front().map(|(since, _)| *since);
+                let oldest = state.outstanding.front().map(|(since, _)| *since);
                 state.is_checking = oldest.is_some();
                 let is_silent = |since: Instant| now.saturating_duration_since(since) >= MEMBER_TIMEOUT;
                 let silent = state.call.take_if(|(_, since)| is_silent(*since) && oldest.is_some_and(is_silent));
@@ -289,7 +289,7 @@ impl RenewalGroup {
         let mut state = self.state.borrow_mut();
         let now = clock::monotonic();
         state.in_progress = state.in_progress.saturating_sub(1);
-        state.call.iter_mut().for_each(|(_, heard)| *heard = now);
+        state.call.iter_mut().for_each(|(_, received_at)| *received_at = now);
         if state.unsent.iter().any(|queue| !queue.is_empty()) {
             state.busy_at = Some(now);
         }
@@ -297,14 +297,14 @@ impl RenewalGroup {
 
         let Some(lease) = state.leases.get_mut(&id) else { return };
         if self.metadata.token.is_none() {
-            message.clone_into(&mut lease.answer);
+            message.clone_into(&mut lease.response);
             lease.fresh_until = now + Duration::from_secs(u64::try_from(seconds).unwrap_or(0)) / FRESH_PART;
         }
         let mut waiting = std::mem::take(&mut lease.waiting);
         waiting.retain(|renewal| state.set_accepted(renewal, true));
         state.failure = None;
         drop(state);
-        waiting.into_iter().for_each(|renewal| renewal.answer(message));
+        waiting.into_iter().for_each(|renewal| renewal.respond(message));
     }
 }
 
@@ -330,7 +330,7 @@ impl ResponseHandler for RenewalGroup {
             state.failure = Some(status);
             return;
         }
-        let waiting = state.take_unanswered(Some(clock::monotonic()));
+        let waiting = state.take_outstanding(Some(clock::monotonic()));
         drop(state);
         for Renewal { client, stream, .. } in waiting {
             client.end(stream, Err(status.clone()));
@@ -344,36 +344,36 @@ impl RenewalState {
         self.streams.get_mut(&(renewal.client.number(), renewal.stream)).map(|known| *known = is_accepted).is_some()
     }
 
-    /// Sends waiting renewals to the member, as far as [`UNANSWERED_MAX`] allows.
+    /// Sends waiting renewals to the member, as far as [`OUTSTANDING_MAX`] allows.
     fn send_requests(&mut self) {
         let Some((call, _)) = &self.call else { return };
-        while self.in_progress < UNANSWERED_MAX
+        while self.in_progress < OUTSTANDING_MAX
             && let Some(entry @ (_, id)) = self.unsent.iter_mut().find_map(VecDeque::pop_front)
         {
-            if self.is_unanswered(entry) {
+            if self.is_outstanding(entry) {
                 call.send(|out| push_number(out, 1, id.cast_unsigned()));
                 self.in_progress += 1;
             }
         }
     }
 
-    /// Whether clients still wait for the response to an entry of [`RenewalState::unanswered`].
-    fn is_unanswered(&self, (since, id): (Instant, i64)) -> bool {
+    /// Whether clients still wait for the response to an entry of [`RenewalState::outstanding`].
+    fn is_outstanding(&self, (since, id): (Instant, i64)) -> bool {
         self.leases.get(&id).is_some_and(|lease| lease.since == since && !lease.waiting.is_empty())
     }
 
     /// Removes the leases whose clients have waited since `until` or longer, and returns these clients. Also removes
-    /// outdated entries from the start of `unanswered`.
-    fn take_unanswered(&mut self, until: Option<Instant>) -> Vec<Renewal> {
+    /// outdated entries from the start of `outstanding`.
+    fn take_outstanding(&mut self, until: Option<Instant>) -> Vec<Renewal> {
         let mut taken = Vec::new();
-        while let Some(&(since, id)) = self.unanswered.front() {
-            if self.is_unanswered((since, id)) {
+        while let Some(&(since, id)) = self.outstanding.front() {
+            if self.is_outstanding((since, id)) {
                 if until.is_none_or(|until| since > until) {
                     break;
                 }
                 taken.extend(self.leases.remove(&id).into_iter().flat_map(|lease| lease.waiting));
             }
-            self.unanswered.pop_front();
+            self.outstanding.pop_front();
         }
         taken
     }

@@ -108,7 +108,7 @@ impl MemberCall {
     }
 
     pub fn cancel(&self) {
-        let kept = self.member.with(|http, out| http.let_go(self.stream, out));
+        let kept = self.member.with(|http, out| http.close_stream(self.stream, out));
         drop(kept);
     }
 }
@@ -187,9 +187,9 @@ impl MemberConnections {
     /// # Errors
     /// The error status of the response, or `Unavailable` after [`MEMBER_TIMEOUT`].
     pub async fn ask_for(self: &Rc<Self>, metadata: &Metadata, method: Method, message: &[u8]) -> CallResult {
-        let answer = async { Ok(self.ask_with(metadata, method, message).await) };
+        let response = async { Ok(self.ask_with(metadata, method, message).await) };
         let timeout = |_| Err(Status::fixed(Code::Unavailable, "no member answers"));
-        transfer::limited(MEMBER_TIMEOUT, answer).await.unwrap_or_else(timeout)
+        transfer::limited(MEMBER_TIMEOUT, response).await.unwrap_or_else(timeout)
     }
 
     /// Whether a member accepts the token in `metadata` now, or needs none. A stream to a member keeps the login with which it
@@ -312,7 +312,7 @@ fn begin_call(
 
 fn end_calls(member: &MemberConnection, is_selected: impl Fn(&MemberStream) -> bool, status: &Status) {
     for stream in member.access(|http, _| http.streams_where(is_selected)) {
-        let kept = member.with(|http, out| http.let_go(stream, out));
+        let kept = member.with(|http, out| http.close_stream(stream, out));
         kept.into_iter().for_each(|kept| kept.end(Err(status.clone())));
     }
 }
@@ -344,27 +344,27 @@ impl Drop for CancelOnDrop {
 /// Collects the response to a call of the proxy itself.
 struct OwnCall {
     sender: Cell<Option<Sender<CallResult>>>,
-    answer: RefCell<(MessageAssembler, Vec<u8>)>,
+    response: RefCell<(MessageAssembler, Vec<u8>)>,
 }
 
 impl OwnCall {
     fn create() -> (Rc<dyn ResponseHandler>, Receiver<CallResult>) {
         let (sender, receiver) = futures_channel::oneshot::channel();
-        (Rc::new(Self { sender: Cell::new(Some(sender)), answer: RefCell::default() }), receiver)
+        (Rc::new(Self { sender: Cell::new(Some(sender)), response: RefCell::default() }), receiver)
     }
 }
 
 impl ResponseHandler for OwnCall {
     fn data(&self, call: &MemberCall, bytes: &[u8]) {
-        let (gathered, answer) = &mut *self.answer.borrow_mut();
-        gathered.add(bytes, |message| message.clone_into(answer));
+        let (gathered, response) = &mut *self.response.borrow_mut();
+        gathered.add(bytes, |message| message.clone_into(response));
         call.resume();
     }
 
     fn ended(&self, outcome: Result<(), Status>) {
         if let Some(sender) = self.sender.take() {
             // The caller may have given up.
-            let _ = sender.send(outcome.map(|()| std::mem::take(&mut self.answer.borrow_mut().1)));
+            let _ = sender.send(outcome.map(|()| std::mem::take(&mut self.response.borrow_mut().1)));
         }
     }
 }
@@ -378,17 +378,17 @@ async fn process_events(
     stream: &mut Stream,
     is_avoided: impl Fn() -> bool,
 ) -> io::Result<()> {
-    let (mut input, mut has_pinged, mut heard) = (Vec::new(), false, clock::monotonic());
+    let (mut input, mut has_pinged, mut received_at) = (Vec::new(), false, clock::monotonic());
     loop {
         let before = input.len();
         // An exchange also ends when a client sends data to the member, which doesn't show that the member works.
-        let left = SILENCE_MAX.saturating_sub(heard.elapsed());
+        let left = SILENCE_MAX.saturating_sub(received_at.elapsed());
         let exchanged = match left.is_zero() {
             true => Err(io::ErrorKind::TimedOut.into()),
             false => transfer::limited(left, member.exchange(stream, Some(&mut input))).await,
         };
         if exchanged.is_err() || input.len() > before {
-            heard = clock::monotonic();
+            received_at = clock::monotonic();
         }
         match exchanged {
             Ok(true) => {}
@@ -412,7 +412,7 @@ async fn process_events(
                 Http2Event::NeedMore => break,
                 Http2Event::Head { stream, is_over: true } => {
                     let (outcome, kept) =
-                        member.access(|http, out| (grpc_call::outcome(http.head()), http.let_go(stream, out)));
+                        member.access(|http, out| (grpc_call::outcome(http.head()), http.close_stream(stream, out)));
                     kept.into_iter().for_each(|kept| kept.end(outcome.clone()));
                 }
                 Http2Event::Head { .. } => {}
@@ -422,7 +422,7 @@ async fn process_events(
                         handler.data(&MemberCall { member: Rc::clone(member), stream }, bytes);
                         if is_over {
                             // This response is invalid, because a gRPC response must end with trailers.
-                            member.access(|http, out| http.let_go(stream, out));
+                            member.access(|http, out| http.close_stream(stream, out));
                             handler.ended(grpc_call::outcome(&Http2Head::default()));
                         }
                     }

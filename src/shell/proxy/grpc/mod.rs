@@ -36,8 +36,8 @@ use crate::shell::net::tls::files::{TlsContext, TlsPurpose};
 use crate::shell::net::{gzip, http_client, tls, transfer};
 use crate::shell::proxy::requests::{Arrival, ClientConnection, RequestLimits};
 use crate::wire::http_body::{BodyLimit, HttpRequest};
-use crate::wire::http_reply::{JSON, ReplyHead, TEXT, append_reply_bytes};
 use crate::wire::http_request::{Limits, RequestError};
+use crate::wire::http_response::{JSON, ResponseHead, TEXT, append_response_bytes};
 use leases::RenewalGroups;
 use members::MemberConnections;
 use state::GrpcProxyState;
@@ -210,18 +210,18 @@ async fn serve(
         let keep_alive = match arrival {
             Arrival::Request(request, length) => {
                 connection.input.advance(length);
-                answer(shared, &request, &mut connection.out).await;
+                respond(shared, &request, &mut connection.out).await;
                 request.keep_alive
             }
             Arrival::Http2 if audience == Audience::Monitors => {
-                connection.out.extend_from_slice(RequestError::Http2Preface.reply());
+                connection.out.extend_from_slice(RequestError::Http2Preface.response());
                 false
             }
             Arrival::Http2 => {
                 client::serve(shared, connection.stream, connection.input.unread().to_vec(), memory).await;
                 return Ok(());
             }
-            Arrival::Refused | Arrival::TooManyBodies => false,
+            Arrival::Rejected | Arrival::TooManyBodies => false,
             Arrival::Gone => return Ok(()),
         };
         if !keep_alive {
@@ -231,33 +231,33 @@ async fn serve(
     }
 }
 
-async fn answer(shared: &GrpcProxyState, request: &TextRequest, out: &mut Vec<u8>) {
+async fn respond(shared: &GrpcProxyState, request: &TextRequest, out: &mut Vec<u8>) {
     let date = shared.date.at(clock::now());
     let &TextRequest { http_minor, keep_alive, head_only, .. } = request;
-    let head = ReplyHead { http_minor, keep_alive, head_only, ..ReplyHead::new(200, &date) };
+    let head = ResponseHead { http_minor, keep_alive, head_only, ..ResponseHead::new(200, &date) };
     match request.path.as_slice() {
         b"/health" | b"/proxy/health" => {
             let is_healthy = shared.members.can_serve().await;
-            let head = ReplyHead { status: if is_healthy { 200 } else { 503 }, content_type: JSON, ..head };
+            let head = ResponseHead { status: if is_healthy { 200 } else { 503 }, content_type: JSON, ..head };
             let reason = (!is_healthy).then_some("GET ERROR:no healthy member");
-            append_reply_bytes(out, &head, health::health(reason).as_bytes());
+            append_response_bytes(out, &head, health::health(reason).as_bytes());
         }
         b"/metrics" => match member_metrics(shared).await {
             Some(text) => {
-                let head = ReplyHead { content_type: metrics::CONTENT_TYPE, ..head };
+                let head = ResponseHead { content_type: metrics::CONTENT_TYPE, ..head };
                 gzip::append_text(out, &head, request.accepts_gzip, &text);
             }
-            None => append_reply_bytes(out, &ReplyHead { status: 500, ..head }, b""),
+            None => append_response_bytes(out, &ResponseHead { status: 500, ..head }, b""),
         },
         b"/proxy/metrics" => {
             let mut text = Vec::new();
             metrics::render_process(&mut text, &process::read(shared.clients.get()));
-            let head = ReplyHead { content_type: metrics::CONTENT_TYPE, ..head };
+            let head = ResponseHead { content_type: metrics::CONTENT_TYPE, ..head };
             gzip::append_text(out, &head, request.accepts_gzip, &text);
         }
         _ => {
-            let head = ReplyHead { status: 404, content_type: TEXT, nosniff: true, ..head };
-            append_reply_bytes(out, &head, b"404 page not found\n");
+            let head = ResponseHead { status: 404, content_type: TEXT, nosniff: true, ..head };
+            append_response_bytes(out, &head, b"404 page not found\n");
         }
     }
 }
@@ -267,7 +267,7 @@ async fn member_metrics(shared: &GrpcProxyState) -> Option<Vec<u8>> {
     for url in shared.members.failover.order() {
         let request = http_client::get(&shared.http_tls, &url, "/metrics");
         match transfer::limited(METRICS_LIMIT, request).await {
-            Ok(answer) if answer.head.status == 200 => return Some(answer.body),
+            Ok(response) if response.head.status == 200 => return Some(response.body),
             Ok(_) => {}
             Err(error) => tracing::warn!("no answer from the member at {}: {error}", url.host_port()),
         }

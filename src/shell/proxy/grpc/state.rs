@@ -58,8 +58,8 @@ impl GrpcProxyState {
     pub async fn registered(&self) -> Vec<RegisteredProxy> {
         let mut question = Vec::new();
         push_question(&mut question, &self.registry());
-        let answer = self.members.ask(Method::Range, &question).await;
-        let found = answer.and_then(|answer| Ok(proxies(&answer)?)).unwrap_or_default();
+        let response = self.members.ask(Method::Range, &question).await;
+        let found = response.and_then(|response| Ok(proxies(&response)?)).unwrap_or_default();
         if found.is_empty() { vec![self.own()] } else { found }
     }
 }

@@ -23,7 +23,8 @@ use crate::api::v3::method::Method;
 use crate::api::v3::namespace::Namespace;
 use crate::api::v3::status::{COMPACTED, Code, Status};
 use crate::api::v3::watch::{
-    DUPLICATE_ID, FRAGMENT_BYTES, NO_WATCH, WatchCommand, WatchUpdate, push_cancel, push_create, push_progress, wish,
+    DUPLICATE_ID, FRAGMENT_BYTES, NO_WATCH, WatchCommand, WatchUpdate, parse_request, push_cancel, push_create,
+    push_progress,
 };
 use crate::wire::grpc_call::{MessageAssembler, Metadata};
 use crate::wire::http2::frame::StreamId;
@@ -31,7 +32,7 @@ use crate::wire::http2::frame::StreamId;
 /// Pause between attempts to reach a member.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// Maximum number of creations and cancellations on a stream that the member hasn't answered.
-const UNANSWERED_MAX: usize = 4096;
+const OUTSTANDING_MAX: usize = 4096;
 /// Size of a watch in memory without its keys.
 const WATCH_BYTES: usize = 512;
 
@@ -187,7 +188,7 @@ impl WatchGroup {
             }
             None => message,
         };
-        match wish(message)? {
+        match parse_request(message)? {
             None => Ok(next),
             Some(WatchCommand::Progress) => {
                 let mut watches = self.watches.borrow_mut();
@@ -213,7 +214,7 @@ impl WatchGroup {
             Some(WatchCommand::Create(create)) if create.request.start_revision < 0 => {
                 let header = self.watches.borrow().header.clone();
                 let reason = COMPACTED.message;
-                let response = WatchUpdate::refused(&header, &reason);
+                let response = WatchUpdate::rejected(&header, &reason);
                 send_all(client, stream, &response.messages(NO_WATCH, 0, usize::MAX));
                 Ok(next)
             }
@@ -231,7 +232,7 @@ impl WatchGroup {
                     id if is_taken(id) => {
                         let header = watches.header.clone();
                         drop(watches);
-                        let response = WatchUpdate::refused(&header, DUPLICATE_ID);
+                        let response = WatchUpdate::rejected(&header, DUPLICATE_ID);
                         send_all(client, stream, &response.messages(NO_WATCH, 0, usize::MAX));
                         return Ok(next);
                     }
@@ -443,13 +444,13 @@ impl WatchTable {
         self.to_create.insert(id);
     }
 
-    /// Sends waiting requests to the member, as far as [`UNANSWERED_MAX`] and the flow-control windows allow.
+    /// Sends waiting requests to the member, as far as [`OUTSTANDING_MAX`] and the flow-control windows allow.
     fn send_requests(&mut self) {
         let Some(call) = self.call.as_ref().filter(|_| !self.is_idle()) else { return };
         loop {
             // Each response of the member leads here again.
-            let unanswered = self.unconfirmed.len() + self.cancelling.len();
-            if unanswered >= UNANSWERED_MAX || (unanswered > 0 && !call.has_room()) {
+            let outstanding = self.unconfirmed.len() + self.cancelling.len();
+            if outstanding >= OUTSTANDING_MAX || (outstanding > 0 && !call.has_room()) {
                 break;
             }
 
@@ -458,7 +459,7 @@ impl WatchTable {
                 self.cancelling.insert(id);
             } else if let Some(id) = self.to_create.pop_first() {
                 let watch = &self.all[&id];
-                if let Ok(Some(WatchCommand::Create(create))) = wish(&watch.request) {
+                if let Ok(Some(WatchCommand::Create(create))) = parse_request(&watch.request) {
                     call.send(|out| push_create(out, &create, id, watch.from));
                     self.unconfirmed.insert(id);
                 }

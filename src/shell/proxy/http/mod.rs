@@ -45,7 +45,7 @@ use upstream::{HttpProxy, Pool};
 
 /// Number of clients above the limit that receive an error response at the same time. The connections of further
 /// clients are dropped.
-const REFUSING_MAX: usize = 256;
+const REJECTING_MAX: usize = 256;
 /// Time limit for requesting the member list from a member.
 const MEMBERS_LIMIT: Duration = Duration::from_secs(3);
 /// Mode of the directory `proxy`, as in etcd.
@@ -230,16 +230,16 @@ async fn refresh(proxy: &HttpProxy) -> io::Result<()> {
 
 async fn ask_members(tls: &TlsContext, peer_urls: &[String]) -> Option<Vec<Member>> {
     for text in peer_urls {
-        let answer = async {
+        let response = async {
             let url = Url::parse(text)?;
-            let answer = transfer::limited(MEMBERS_LIMIT, http_client::get(tls, &url, "/members")).await;
-            let answer = answer.map_err(|error| error.to_string())?;
-            if answer.head.status != 200 {
-                return Err(format!("it answered with status {}", answer.head.status));
+            let response = transfer::limited(MEMBERS_LIMIT, http_client::get(tls, &url, "/members")).await;
+            let response = response.map_err(|error| error.to_string())?;
+            if response.head.status != 200 {
+                return Err(format!("it answered with status {}", response.head.status));
             }
-            peer_members::parse(&answer.body)
+            peer_members::parse(&response.body)
         };
-        match answer.await {
+        match response.await {
             Ok(members) if !members.is_empty() => return Some(members),
             Ok(_) => tracing::warn!("could not get cluster response from {text}: its member list is empty"),
             Err(error) => tracing::warn!("could not get cluster response from {text}: {error}"),
@@ -252,19 +252,19 @@ async fn accept(proxy: Rc<HttpProxy>, mut listener: Listener) {
     loop {
         let socket = listener.accept().await;
         let open = proxy.connections.get();
-        if open >= proxy.connections_max.saturating_add(REFUSING_MAX) {
+        if open >= proxy.connections_max.saturating_add(REJECTING_MAX) {
             continue;
         }
-        let refuse = open >= proxy.connections_max;
+        let reject = open >= proxy.connections_max;
         let (proxy, protocol) = (Rc::clone(&proxy), listener.protocol.clone());
         proxy.connections.set(open + 1);
         glommio::spawn_local(async move {
             let serving = async |_: &ConnectionMemory| {
-                // Refused clients receive a plain response, because a TLS handshake would be as expensive as a request.
-                let protocol = if refuse { &ListenProtocol::Plain } else { &protocol };
+                // Rejected clients receive a plain response, because a TLS handshake would be as expensive as a request.
+                let protocol = if reject { &ListenProtocol::Plain } else { &protocol };
                 let idle_limit = proxy.limits.timeouts.idle_limit();
                 if let Some(stream) = tls::handshake::accept(protocol, socket, idle_limit).await {
-                    serve::serve(&proxy, stream, refuse).await;
+                    serve::serve(&proxy, stream, reject).await;
                 }
             };
             let served = AssertUnwindSafe(proxy.memory.serve(serving)).catch_unwind().await;

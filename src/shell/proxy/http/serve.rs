@@ -29,10 +29,10 @@ use crate::shell::net::tls::files::expiries;
 use crate::shell::net::transfer::send_within;
 use crate::shell::proxy::requests::{Arrival, ClientConnection, LargeRequest};
 use crate::wire::forward::{self, BodyForwarding, ForwardClient};
-use crate::wire::http_answer::{AnswerBody, AnswerHead, parse_head};
 use crate::wire::http_body::{BodyError, BodyLimit, HttpRequest};
-use crate::wire::http_reply::{JSON, ReplyHead, TEXT, TOO_MANY_CONNECTIONS, append_reply_bytes};
 use crate::wire::http_request::{RequestError, RequestHead};
+use crate::wire::http_response::{JSON, ResponseHead, TEXT, TOO_MANY_CONNECTIONS, append_response_bytes};
+use crate::wire::http_response_parser::{BodyParser, ParsedHead, parse_head};
 
 /// Maximum size of a body that is copied behind the head of its request, so that both are sent with one write. Larger
 /// bodies are sent from the buffer in which they have arrived.
@@ -63,7 +63,7 @@ impl ForwardedRequest {
 /// How to continue with a request.
 enum RequestPlan {
     /// The response is in the output buffer. The flag tells whether the connection can be used for another request.
-    Answered(bool),
+    Responded(bool),
     /// The request must be sent to a member. A large body is still in the input buffer, at this position.
     Forward(ForwardedRequest, Option<Range<usize>>),
 }
@@ -71,7 +71,7 @@ enum RequestPlan {
 /// The result of sending a request to a member.
 enum Sent {
     /// The response has begun: the connection to the member, the parsed head, and the received data including the head.
-    ResponseBegun(Box<(Upstream, AnswerHead, Vec<u8>)>),
+    ResponseBegun(Box<(Upstream, ParsedHead, Vec<u8>)>),
     /// There is no response. The flag tells whether the request can be sent to another member.
     Failed(io::Error, bool),
     /// The proxy has left the member before the response to a read.
@@ -79,11 +79,11 @@ enum Sent {
     ClientGone,
 }
 
-/// Serves a client until one side closes the connection. `refuse` is set if there are too many clients.
-pub async fn serve(proxy: &Rc<HttpProxy>, stream: Stream, refuse: bool) {
+/// Serves a client until one side closes the connection. `reject` is set if there are too many clients.
+pub async fn serve(proxy: &Rc<HttpProxy>, stream: Stream, reject: bool) {
     stream.send_at_once();
     let mut connection = ClientConnection::new(stream, proxy.limits, &proxy.memory.bodies);
-    let ended = if refuse {
+    let ended = if reject {
         connection.out.extend_from_slice(TOO_MANY_CONNECTIONS);
         connection.finish().await
     } else {
@@ -105,7 +105,7 @@ async fn exchange(proxy: &Rc<HttpProxy>, connection: &mut ClientConnection) -> i
         let plan =
             |request: &HttpRequest<'_>, out: &mut Vec<u8>| plan(proxy, out, request, (address.as_deref(), is_secure));
         let can_continue = match connection.next(body_limit, plan).await? {
-            Arrival::Request(RequestPlan::Answered(can_continue), length) => {
+            Arrival::Request(RequestPlan::Responded(can_continue), length) => {
                 connection.input.advance(length);
                 can_continue
             }
@@ -117,13 +117,14 @@ async fn exchange(proxy: &Rc<HttpProxy>, connection: &mut ClientConnection) -> i
                 forward(proxy, connection, request).await?
             }
             Arrival::Http2 => {
-                connection.out.extend_from_slice(RequestError::Http2Preface.reply());
+                connection.out.extend_from_slice(RequestError::Http2Preface.response());
                 false
             }
-            Arrival::Refused => false,
+            Arrival::Rejected => false,
             Arrival::TooManyBodies => {
-                proxy
-                    .complain("rejected a large request body, because all bodies together exceed --ringd-bodies-bytes");
+                proxy.log_rejection(
+                    "rejected a large request body, because all bodies together exceed --ringd-bodies-bytes",
+                );
                 false
             }
             Arrival::Gone => return Ok(()),
@@ -137,7 +138,7 @@ async fn exchange(proxy: &Rc<HttpProxy>, connection: &mut ClientConnection) -> i
 
 /// The size limit for the body of a request: that of the members, on paths where they read a body.
 fn body_limit_of_members(proxy: &HttpProxy, head: &RequestHead<'_>, is_secure: bool) -> BodyLimit {
-    if proxy.cors.bars(head, is_secure).is_some() {
+    if proxy.cors.check(head, is_secure).is_some() {
         return BodyLimit::Nothing;
     }
     let mut decoded = Vec::new();
@@ -164,45 +165,50 @@ fn plan(
     // `/` is the console only for browsers, and status 404 of etcd otherwise. Neither response has any data.
     let is_private = group == RouteGroup::Ringd && head.path != b"/";
     let cors = if is_private { proxy.cors.choose_listed(head.origin) } else { proxy.cors.choose(head.origin) };
-    let bare = ReplyHead {
+    let bare = ResponseHead {
         http_minor: head.http_minor,
         keep_alive: request.keep_alive,
         head_only: head.method == b"HEAD",
-        ..ReplyHead::new(200, &date)
+        ..ResponseHead::new(200, &date)
     };
-    let with_cors = ReplyHead { cors: proxy.cors.lines(cors), ..bare };
-    if let Some(rejection) = proxy.cors.bars(head, is_secure) {
-        proxy.cors.complain(&rejection, proxy.now().as_secs());
-        let (status, text) = rejection.answer();
-        append_reply_bytes(out, &ReplyHead { status, content_type: TEXT, nosniff: true, ..bare }, text.as_bytes());
-        return RequestPlan::Answered(request.keep_alive);
+    let with_cors = ResponseHead { cors: proxy.cors.lines(cors), ..bare };
+    if let Some(rejection) = proxy.cors.check(head, is_secure) {
+        proxy.cors.log_rejection(&rejection, proxy.now().as_secs());
+        let (status, text) = rejection.response();
+        append_response_bytes(
+            out,
+            &ResponseHead { status, content_type: TEXT, nosniff: true, ..bare },
+            text.as_bytes(),
+        );
+        return RequestPlan::Responded(request.keep_alive);
     }
     if head.path == b"/metrics" {
         let mut text = Vec::new();
         proxy.metrics.set_certificate_expiries(expiries([&proxy.client_tls, &proxy.peer_tls]));
         proxy.metrics.render(&mut text);
-        let bare = ReplyHead { content_type: metrics::CONTENT_TYPE, ..bare };
+        let bare = ResponseHead { content_type: metrics::CONTENT_TYPE, ..bare };
         gzip::append_text(out, &bare, gzip::is_accepted(head), &text);
-        return RequestPlan::Answered(request.keep_alive);
+        return RequestPlan::Responded(request.keep_alive);
     }
     if proxy.settings.mode == ProxyMode::ReadOnly && head.method != b"GET" {
-        append_reply_bytes(out, &ReplyHead { status: 501, ..bare }, b"");
-        return RequestPlan::Answered(request.keep_alive);
+        append_response_bytes(out, &ResponseHead { status: 501, ..bare }, b"");
+        return RequestPlan::Responded(request.keep_alive);
     }
     if head.method == b"OPTIONS" {
-        append_reply_bytes(out, &with_cors, b"");
-        return RequestPlan::Answered(request.keep_alive);
+        append_response_bytes(out, &with_cors, b"");
+        return RequestPlan::Responded(request.keep_alive);
     }
     if head.path == b"/v2/config/local/proxy" {
         if head.method == b"GET" {
             let (available, mut text) = (proxy.failover.available(), Vec::new());
             render_endpoints(&mut text, &available.iter().map(|url| url.as_str()).collect::<Vec<_>>());
-            append_reply_bytes(out, &ReplyHead { content_type: TEXT, ..with_cors }, &text);
+            append_response_bytes(out, &ResponseHead { content_type: TEXT, ..with_cors }, &text);
         } else {
-            let refusal = ReplyHead { status: 405, allow: Some("GET"), content_type: TEXT, nosniff: true, ..with_cors };
-            append_reply_bytes(out, &refusal, b"Method Not Allowed\n");
+            let not_allowed =
+                ResponseHead { status: 405, allow: Some("GET"), content_type: TEXT, nosniff: true, ..with_cors };
+            append_response_bytes(out, &not_allowed, b"Method Not Allowed\n");
         }
-        return RequestPlan::Answered(request.keep_alive);
+        return RequestPlan::Responded(request.keep_alive);
     }
     proxy.metrics.arrived(head.method);
     let body = match request.body {
@@ -210,14 +216,14 @@ fn plan(
         Err(error) => {
             let why = if error == BodyError::TooLarge { "http: request body too large" } else { error.cause() };
             own_error(proxy, out, &with_cors, 500, &format!("failed to read request body: {why}"));
-            return RequestPlan::Answered(false);
+            return RequestPlan::Responded(false);
         }
     };
     let is_large = body.len() > COPIED_BODY_MAX;
     let mut bytes = Vec::with_capacity(head.bytes.len() + if is_large { 0 } else { body.len() } + 64);
     if forward::append_request(&mut bytes, head, body.len(), address, "localhost").is_err() {
-        out.extend_from_slice(RequestError::Malformed("its headers cannot be passed on").reply());
-        return RequestPlan::Answered(false);
+        out.extend_from_slice(RequestError::Malformed("its headers cannot be passed on").response());
+        return RequestPlan::Responded(false);
     }
     let range = is_large.then(|| head.bytes.len()..head.bytes.len() + body.len());
     if !is_large {
@@ -237,10 +243,10 @@ fn plan(
 }
 
 /// Appends an error response of the proxy in etcd's format.
-fn own_error(proxy: &HttpProxy, out: &mut Vec<u8>, head: &ReplyHead<'_>, status: u16, why: &str) {
-    proxy.complain(why);
+fn own_error(proxy: &HttpProxy, out: &mut Vec<u8>, head: &ResponseHead<'_>, status: u16, why: &str) {
+    proxy.log_rejection(why);
     let body = format!("{{\"message\":\"httpproxy: {why}\"}}");
-    append_reply_bytes(out, &ReplyHead { status, content_type: JSON, ..*head }, body.as_bytes());
+    append_response_bytes(out, &ResponseHead { status, content_type: JSON, ..*head }, body.as_bytes());
 }
 
 /// Sends a request to the members until one of them answers. Returns whether the client's connection can be used for
@@ -282,12 +288,12 @@ async fn forward(
         }
     }
     let date = proxy.date.at(clock::now());
-    let head = ReplyHead {
+    let head = ResponseHead {
         http_minor: request.http_minor,
         keep_alive: request.keep_alive,
         head_only: request.method == b"HEAD",
         cors: proxy.cors.lines(request.cors),
-        ..ReplyHead::new(502, &date)
+        ..ResponseHead::new(502, &date)
     };
     if endpoints.is_empty() {
         proxy.metrics.dropped(&request.method, DropReason::ZeroEndpoints);
@@ -337,7 +343,7 @@ async fn exchange_head(
     connection: &mut ClientConnection,
     request: &ForwardedRequest,
     stream: &mut Stream,
-) -> io::Result<Option<(AnswerHead, Vec<u8>)>> {
+) -> io::Result<Option<(ParsedHead, Vec<u8>)>> {
     let limit = proxy.settings.write_timeout;
     send_within(limit, stream, &request.bytes).await?;
     if let Some((received, range)) = &request.body {
@@ -369,7 +375,7 @@ async fn pass(
     connection: &mut ClientConnection,
     request: &ForwardedRequest,
     (url, mut upstream): (&Rc<Url>, Upstream),
-    head: &AnswerHead,
+    head: &ParsedHead,
     mut arrived: Vec<u8>,
 ) -> io::Result<bool> {
     let invalid = |error: String| io::Error::new(io::ErrorKind::InvalidData, error);
@@ -380,10 +386,10 @@ async fn pass(
             keep_alive: request.keep_alive,
             cors: proxy.cors.lines(request.cors),
         };
-        let passage = forward::append_answer(&mut connection.out, &arrived[..head.head_bytes], head, &client)
+        let passage = forward::append_response(&mut connection.out, &arrived[..head.head_bytes], head, &client)
             .map_err(|error| invalid(error.to_string()))?;
         arrived.drain(..head.head_bytes);
-        let mut body = AnswerBody::new(head.framing);
+        let mut body = BodyParser::new(head.framing);
         loop {
             let out = &mut connection.out;
             let taken = body.advance(&mut arrived, |part| {

@@ -63,7 +63,7 @@ pub struct HttpProxy {
     pub cluster_file: PathBuf,
     pub begun: Instant,
     pub connections: Cell<usize>,
-    /// [`HttpProxy::complain`] logs no message before this time.
+    /// [`HttpProxy::log_rejection`] logs no message before this time.
     pub quiet_until: Cell<Duration>,
 }
 
@@ -74,7 +74,7 @@ impl HttpProxy {
     }
 
     /// Logs a message, but at most one per [`COMPLAINT_PAUSE`].
-    pub fn complain(&self, why: &str) {
+    pub fn log_rejection(&self, why: &str) {
         let now = self.now();
         if now >= self.quiet_until.get() {
             self.quiet_until.set(now + COMPLAINT_PAUSE);
@@ -201,7 +201,7 @@ pub async fn receive(
         }
         let timeout = timeout.get_or_insert_with(|| Timer::new(CROWDED_LIMIT));
         ready!(Pin::new(timeout).poll(context));
-        proxy.complain("closed the connection of a client that sent many requests while a member didn't respond");
+        proxy.log_rejection("closed the connection of a client that sent many requests while a member didn't respond");
         Poll::Ready(Ok(Received::ClientGone))
     });
     within(proxy.settings.read_timeout, arrival).await

@@ -252,8 +252,8 @@ impl Cluster<'_> {
         }
         let elapsed = self.apiservers.now().saturating_sub(measured_from);
         let (server_cpu, own_cpu) = (server_cpu()?, own_cpu());
-        let unanswered = self.apiservers.finish_calls(LEASE_INTERVAL)?;
-        self.apiservers.results.count_timeouts(unanswered as u64);
+        let outstanding = self.apiservers.finish_calls(LEASE_INTERVAL)?;
+        self.apiservers.results.count_timeouts(outstanding as u64);
         let mut results = std::mem::replace(&mut self.apiservers.results, Results::new());
         if is_attempt && self.apiservers.finish_calls(RECOVERY_LIMIT)? > 0 {
             return Err(BenchError::NothingCompleted { errors: results.total.errors.summary() });

@@ -135,8 +135,8 @@ impl Invocation {
             output::eprintln(&format!("start to sync cluster using endpoints({})", list_endpoints(client, ",")));
         }
         *synced = client.sync();
-        let answered = endpoints.iter().position(|endpoint| Some(endpoint) == client.endpoint_in_use());
-        endpoints.rotate_left(answered.unwrap_or(0));
+        let responded = endpoints.iter().position(|endpoint| Some(endpoint) == client.endpoint_in_use());
+        endpoints.rotate_left(responded.unwrap_or(0));
         Ok(connection)
     }
 

@@ -99,12 +99,12 @@ fn read_source(call: &Invocation, key: &str) -> Result<(Vec<ImportedNode>, bool)
 pub fn run(call: &Invocation) -> V2Result {
     let key =
         call.args.first().map_or_else(|| "/".to_owned(), |key| String::from_utf8_lossy(key.as_ref()).into_owned());
-    let (mut all, is_answer) = read_source(call, &key)?;
+    let (mut all, is_response) = read_source(call, &key)?;
     all.retain(|item| is_below(&String::from_utf8_lossy(&item.key), &key));
     if all.is_empty() {
         output::eprintln(&format!("the source has no keys at {key}"));
     }
-    if is_answer && !all.iter().any(|item| item.key.starts_with(b"/_")) {
+    if is_response && !all.iter().any(|item| item.key.starts_with(b"/_")) {
         output::eprintln(
             "The file is the answer to a read request, which omits hidden nodes (their names begin with _). To import a hidden \
              node, read it by its name, and import that answer too.",
@@ -142,7 +142,7 @@ fn handle_newer_nodes(client: &mut Client, key: &str, kinds: &HashMap<String, bo
     client.accept_deep_trees();
     let options = GetOptions { recursive: true, quorum: true, ..GetOptions::default() };
     let mut pending = match client.get(key, options) {
-        Ok(answer) => Vec::from_iter(answer.node),
+        Ok(response) => Vec::from_iter(response.node),
         Err(ClientError::Api(error)) if error.error_code == KEY_NOT_FOUND => Vec::new(),
         Err(error) => return Err(output::call_error(&error, V2Exit::Server)),
     };
@@ -326,7 +326,7 @@ fn read(path: &Path, bytes: &[u8]) -> Result<(Vec<ImportedNode>, bool), Snapshot
         }
         Ok((items, false))
     } else if let Some(node) = json.get("node") {
-        add_answered_nodes(node, &mut items);
+        add_response_nodes(node, &mut items);
         Ok((items, true))
     } else {
         Err(SnapshotFileError::Shape)
@@ -355,12 +355,12 @@ fn add_stored_nodes(node: &Value, items: &mut Vec<ImportedNode>) {
 }
 
 /// Adds a node of an answer of the keys API.
-fn add_answered_nodes(node: &Value, items: &mut Vec<ImportedNode>) {
+fn add_response_nodes(node: &Value, items: &mut Vec<ImportedNode>) {
     let nodes = node.get("nodes").and_then(Value::as_array);
     let is_dir = node.get("dir").and_then(Value::as_bool) == Some(true) || nodes.is_some();
     let ttl = node.get("ttl").and_then(Value::as_i64).filter(|ttl| *ttl != 0);
     push(items, text(node, "key"), (!is_dir).then(|| text(node, "value")), ttl);
-    nodes.into_iter().flatten().for_each(|child| add_answered_nodes(child, items));
+    nodes.into_iter().flatten().for_each(|child| add_response_nodes(child, items));
 }
 
 fn read_ringd_snapshot(path: &Path, items: &mut Vec<ImportedNode>) -> Result<(), SnapshotFileError> {
@@ -480,7 +480,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_of_the_keys_api_are_parsed() {
+    fn responses_of_the_keys_api_are_parsed() {
         let json = r#"{"action":"get","node":{"dir":true,"nodes":[{"key":"/a","value":"1","ttl":9},
             {"key":"/e","dir":true},{"key":"/d","dir":true,"ttl":7,"nodes":[{"key":"/d/b","value":""}]}]}}"#;
         let wide: Vec<u8> = format!("\u{feff}{json}").encode_utf16().flat_map(u16::to_le_bytes).collect();

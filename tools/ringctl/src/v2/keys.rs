@@ -47,8 +47,8 @@ impl Invocation {
     }
 
     /// Prints the answer. In the simple format, directories are only printed if `directories` is set.
-    fn print_answer(&self, answer: Result<Response, ClientError>, directories: bool) -> V2Result {
-        let response = answer.map_err(|e| output::call_error(&e, V2Exit::Server))?;
+    fn print_result(&self, result: Result<Response, ClientError>, directories: bool) -> V2Result {
+        let response = result.map_err(|e| output::call_error(&e, V2Exit::Server))?;
         let is_dir = response.node.as_ref().is_some_and(|n| n.dir);
         if directories || !is_dir || self.format() != SIMPLE {
             print_response(&response, self.format());
@@ -61,28 +61,28 @@ pub fn set(call: &Invocation) -> V2Result {
     let mut client = call.client()?;
     let condition = call.condition("swap-with-value", "swap-with-index");
     let options = SetOptions { condition, ttl: call.ttl(), dir: false };
-    let answer = client.set(call.key()?, &call.value()?, &options);
-    call.print_answer(answer, true)
+    let response = client.set(call.key()?, &call.value()?, &options);
+    call.print_result(response, true)
 }
 
 pub fn mk(call: &Invocation) -> V2Result {
     let mut client = call.client()?;
     let (key, value) = (call.key()?, call.value()?);
-    let answer = if call.flags.is_set("in-order") {
+    let response = if call.flags.is_set("in-order") {
         client.create_in_order(key, &value, call.ttl())
     } else {
         let condition = Condition { exists: Some(false), ..Condition::default() };
         client.set(key, &value, &SetOptions { condition, ttl: call.ttl(), dir: false })
     };
-    call.print_answer(answer, true)
+    call.print_result(response, true)
 }
 
 pub fn update(call: &Invocation) -> V2Result {
     let mut client = call.client()?;
     let condition = Condition { exists: Some(true), ..Condition::default() };
     let options = SetOptions { condition, ttl: call.ttl(), dir: false };
-    let answer = client.set(call.key()?, &call.value()?, &options);
-    call.print_answer(answer, true)
+    let response = client.set(call.key()?, &call.value()?, &options);
+    call.print_result(response, true)
 }
 
 pub fn mkdir(call: &Invocation) -> V2Result {
@@ -113,20 +113,20 @@ pub fn rm(call: &Invocation) -> V2Result {
     let mut client = call.client()?;
     let condition = call.condition("with-value", "with-index");
     let (dir, recursive) = (call.flags.is_set("dir"), call.flags.is_set("recursive"));
-    let answer = client.delete(call.key()?, &condition, dir, recursive);
-    call.print_answer(answer, false)
+    let response = client.delete(call.key()?, &condition, dir, recursive);
+    call.print_result(response, false)
 }
 
 pub fn rmdir(call: &Invocation) -> V2Result {
     let mut client = call.client()?;
-    let answer = client.delete(call.key()?, &Condition::default(), true, false);
-    call.print_answer(answer, false)
+    let response = client.delete(call.key()?, &Condition::default(), true, false);
+    call.print_result(response, false)
 }
 
 pub fn get(call: &Invocation) -> V2Result {
-    let answer = read(call)?;
-    let is_missing = matches!(&answer, Err(ClientError::Api(error)) if error.error_code == KEY_NOT_FOUND);
-    let printed = print_value(call, answer);
+    let response = read(call)?;
+    let is_missing = matches!(&response, Err(ClientError::Api(error)) if error.error_code == KEY_NOT_FOUND);
+    let printed = print_value(call, response);
     if is_missing {
         other_api::print_if_nothing_found("2", "keys", "get ...");
     }
@@ -142,8 +142,8 @@ pub fn read(call: &Invocation) -> Result<Result<Response, ClientError>, V2Exit> 
 }
 
 /// Prints the result of `get`.
-pub fn print_value(call: &Invocation, answer: Result<Response, ClientError>) -> V2Result {
-    let response = answer.map_err(|error| output::call_error(&error, V2Exit::Server))?;
+pub fn print_value(call: &Invocation, result: Result<Response, ClientError>) -> V2Result {
+    let response = result.map_err(|error| output::call_error(&error, V2Exit::Server))?;
     if let Some(node) = response.node.as_ref().filter(|n| n.dir) {
         output::eprintln(&format!("{}: is a directory", node.key));
         return Err(V2Exit::BadArguments);

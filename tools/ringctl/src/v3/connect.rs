@@ -219,9 +219,9 @@ impl AsyncInvocation {
         }
         let client = RpcClient::new(settings);
         client.log_in().await.map_err(|error| {
-            let is_refused = error.has_message("authentication failed");
+            let is_rejected = error.has_message("authentication failed");
             let mut failed = V3Error::from(error).with_exit(V3Exit::BadConnection);
-            failed.details.extend(hints::login_flaw().filter(|_| is_refused).map(str::to_owned));
+            failed.details.extend(hints::login_flaw().filter(|_| is_rejected).map(str::to_owned));
             failed
         })?;
         Ok(client)

@@ -30,14 +30,14 @@ fn target(call: &AsyncInvocation) -> Result<String, V3Error> {
 
 async fn request(call: &AsyncInvocation, action: DowngradeAction, version: String, name: &str) -> V3Result {
     let request = DowngradeRequest { action: action.into(), version };
-    let answer: DowngradeResponse = call.client().await?.call(Method::Downgrade, &request).await?;
+    let response: DowngradeResponse = call.client().await?.call(Method::Downgrade, &request).await?;
     call.printer.print(
-        &answer,
+        &response,
         DOWNGRADE,
-        |out| out.line(format!("Downgrade {name} success, cluster version {}", answer.version)),
+        |out| out.line(format!("Downgrade {name} success, cluster version {}", response.version)),
         |out| {
-            out.header(&answer.header);
-            out.field("Version", &answer.version);
+            out.header(&response.header);
+            out.field("Version", &response.version);
         },
     )
 }

@@ -46,17 +46,17 @@ async fn call_each<A: prost::Message + Default>(
     request: &impl prost::Message,
     information: &str,
 ) -> Result<(Vec<(String, A)>, Option<RpcError>), V3Error> {
-    let (mut answers, mut last) = (Vec::new(), None);
+    let (mut responses, mut last) = (Vec::new(), None);
     for (endpoint, client) in each_endpoint(call).await? {
         match client.call(method, request).await {
-            Ok(answer) => answers.push((endpoint.name, answer)),
+            Ok(response) => responses.push((endpoint.name, response)),
             Err(error) => {
                 output::eprintln(&format!("Failed to get the {information} of endpoint {} ({error})", endpoint.name));
                 last = Some(error);
             }
         }
     }
-    Ok((answers, last))
+    Ok((responses, last))
 }
 
 pub async fn status(call: &AsyncInvocation) -> V3Result {

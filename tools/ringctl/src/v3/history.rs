@@ -92,16 +92,21 @@ pub async fn restore(call: &AsyncInvocation) -> V3Result {
         success: vec![RequestOp { request: Some(RequestOpKind::RequestPut(put)) }],
         failure: Vec::new(),
     };
-    let answer: TxnResponse = client.call(Method::Txn, &txn).await?;
-    if !answer.succeeded {
+    let response: TxnResponse = client.call(Method::Txn, &txn).await?;
+    if !response.succeeded {
         return Err(V3Error::general(key_history::conflict(&wanted)));
     }
-    let put = answer.responses.into_iter().find_map(|op| match op.response {
+    let put = response.responses.into_iter().find_map(|op| match op.response {
         Some(ResponseOpKind::ResponsePut(put)) => Some(put),
         _ => None,
     });
-    let answer = PutResponse { header: answer.header, ..put.unwrap_or_default() };
-    call.printer.print(&answer, json::PUT, |out| put_simple(out, call.printer, &answer), |out| put_fields(out, &answer))
+    let response = PutResponse { header: response.header, ..put.unwrap_or_default() };
+    call.printer.print(
+        &response,
+        json::PUT,
+        |out| put_simple(out, call.printer, &response),
+        |out| put_fields(out, &response),
+    )
 }
 
 pub async fn erase(call: &AsyncInvocation) -> V3Result {

@@ -97,7 +97,7 @@ fn past_keys(directory: &str, at: Option<&str>, (key, end): (&[u8], &[u8])) -> R
         history::state_at(&member.join("wal"), &member.join("snap"), at).map_err(|error| unreadable(&error))?;
     let replay = history.replay();
     let mvcc = &replay.machine.mvcc;
-    let found = match mvcc.range(&Range::new(KeyRange { key, end })).map(|answer| answer.body) {
+    let found = match mvcc.range(&Range::new(KeyRange { key, end })).map(|response| response.body) {
         Ok(Body::Range(found)) => found.kvs,
         other => return Err(unreadable(&format!("{:?}", other.err()))),
     };

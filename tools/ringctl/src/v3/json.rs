@@ -159,7 +159,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_have_the_json_of_etcdctl() {
+    fn responses_have_the_json_of_etcdctl() {
         let header = Some(ResponseHeader { cluster_id: u64::MAX, member_id: 2, revision: -1, raft_term: 0 });
         let kv = KeyValue { key: b"a\0".to_vec(), create_revision: 5, ..KeyValue::default() };
         let found = RangeResponse { header, kvs: vec![kv.clone(), kv], more: true, count: 9 };

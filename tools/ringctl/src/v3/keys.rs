@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use super::error::{V3Error, V3Exit, V3Result};
 use super::json;
-use super::print::{AnswerPrinter, AnswerText};
+use super::print::{ResponsePrinter, ResponseText};
 use super::rpc::{Backoff, RpcClient, RpcError};
 use crate::command::AsyncInvocation;
 use crate::flags::{Arg, FlagValues};
@@ -140,8 +140,13 @@ fn standard_input() -> Option<Vec<u8>> {
 
 pub async fn put(call: &AsyncInvocation) -> V3Result {
     let request = put_request(&call.flags, &call.args, standard_input)?;
-    let answer: PutResponse = call.client().await?.call(Method::Put, &request).await?;
-    call.printer.print(&answer, json::PUT, |out| put_simple(out, call.printer, &answer), |out| put_fields(out, &answer))
+    let response: PutResponse = call.client().await?.call(Method::Put, &request).await?;
+    call.printer.print(
+        &response,
+        json::PUT,
+        |out| put_simple(out, call.printer, &response),
+        |out| put_fields(out, &response),
+    )
 }
 
 pub async fn get(call: &AsyncInvocation) -> V3Result {
@@ -150,17 +155,17 @@ pub async fn get(call: &AsyncInvocation) -> V3Result {
         return Err(V3Error::arguments("print-value-only is only for `--write-out=simple`"));
     }
     let client = call.client().await?;
-    let answer: RangeResponse = if call.flags.is_set("stream") {
+    let response: RangeResponse = if call.flags.is_set("stream") {
         range_stream(&client, &request).await?
     } else {
         client.call(Method::Range, &request).await?
     };
     if call.flags.is_set("count-only") && call.printer.is_simple() {
-        output::println(&answer.count.to_string());
+        output::println(&response.count.to_string());
     } else {
-        print_range(call, &answer)?;
+        print_range(call, &response)?;
     }
-    if answer.count == 0 {
+    if response.count == 0 {
         other_api::print_if_nothing_found("3", "keys", "get ...");
     }
     Ok(())
@@ -173,7 +178,7 @@ async fn range_stream(client: &RpcClient, request: &RangeRequest) -> Result<Rang
         let mut backoff = Backoff::default();
         loop {
             match receive_range(client, request).await {
-                Ok(answer) => return Ok(answer),
+                Ok(response) => return Ok(response),
                 Err(error) => {
                     errors = vec![error.to_string()];
                     client.recover(error, &mut backoff).await?;
@@ -188,28 +193,33 @@ async fn range_stream(client: &RpcClient, request: &RangeRequest) -> Result<Rang
 async fn receive_range(client: &RpcClient, request: &RangeRequest) -> Result<RangeResponse, RpcError> {
     let mut stream = client.open_stream(Method::RangeStream, &[]).await?;
     stream.send(&prost::Message::encode_to_vec(request), true).await?;
-    let mut answer = RangeResponse::default();
+    let mut response = RangeResponse::default();
     while let Some(part) = stream.next_message::<RangeStreamResponse>().await? {
         let RangeResponse { header, kvs, more, count } = part.range_response.unwrap_or_default();
-        answer.kvs.extend(kvs);
-        answer = RangeResponse { header: header.or(answer.header), more, count, ..answer };
+        response.kvs.extend(kvs);
+        response = RangeResponse { header: header.or(response.header), more, count, ..response };
     }
-    Ok(answer)
+    Ok(response)
 }
 
 /// Prints keys like `get`.
-pub fn print_range(call: &AsyncInvocation, answer: &RangeResponse) -> V3Result {
-    call.printer.print(answer, json::RANGE, |out| get_simple(out, call.printer, answer), |out| get_fields(out, answer))
+pub fn print_range(call: &AsyncInvocation, response: &RangeResponse) -> V3Result {
+    call.printer.print(
+        response,
+        json::RANGE,
+        |out| get_simple(out, call.printer, response),
+        |out| get_fields(out, response),
+    )
 }
 
 pub async fn del(call: &AsyncInvocation) -> V3Result {
     let request = del_request(&call.flags, &call.args)?;
-    let answer: DeleteRangeResponse = call.client().await?.call(Method::DeleteRange, &request).await?;
+    let response: DeleteRangeResponse = call.client().await?.call(Method::DeleteRange, &request).await?;
     call.printer.print(
-        &answer,
+        &response,
         json::DELETE,
-        |out| del_simple(out, call.printer, &answer),
-        |out| del_fields(out, &answer),
+        |out| del_simple(out, call.printer, &response),
+        |out| del_fields(out, &response),
     )
 }
 
@@ -224,36 +234,36 @@ pub async fn compaction(call: &AsyncInvocation) -> V3Result {
     Ok(())
 }
 
-pub fn put_simple(out: &mut AnswerText, printer: AnswerPrinter, answer: &PutResponse) {
+pub fn put_simple(out: &mut ResponseText, printer: ResponsePrinter, response: &PutResponse) {
     out.line("OK");
-    answer.prev_kv.iter().for_each(|kv| printer.add_key_value(out, kv));
+    response.prev_kv.iter().for_each(|kv| printer.add_key_value(out, kv));
 }
 
-pub fn get_simple(out: &mut AnswerText, printer: AnswerPrinter, answer: &RangeResponse) {
-    answer.kvs.iter().for_each(|kv| printer.add_key_value(out, kv));
+pub fn get_simple(out: &mut ResponseText, printer: ResponsePrinter, response: &RangeResponse) {
+    response.kvs.iter().for_each(|kv| printer.add_key_value(out, kv));
 }
 
-pub fn del_simple(out: &mut AnswerText, printer: AnswerPrinter, answer: &DeleteRangeResponse) {
-    out.line(answer.deleted.to_string());
-    answer.prev_kvs.iter().for_each(|kv| printer.add_key_value(out, kv));
+pub fn del_simple(out: &mut ResponseText, printer: ResponsePrinter, response: &DeleteRangeResponse) {
+    out.line(response.deleted.to_string());
+    response.prev_kvs.iter().for_each(|kv| printer.add_key_value(out, kv));
 }
 
-pub fn put_fields(out: &mut AnswerText, answer: &PutResponse) {
-    out.header(&answer.header);
-    answer.prev_kv.iter().for_each(|kv| out.key_fields("Prev", kv));
+pub fn put_fields(out: &mut ResponseText, response: &PutResponse) {
+    out.header(&response.header);
+    response.prev_kv.iter().for_each(|kv| out.key_fields("Prev", kv));
 }
 
-pub fn get_fields(out: &mut AnswerText, answer: &RangeResponse) {
-    out.header(&answer.header);
-    answer.kvs.iter().for_each(|kv| out.key_fields("", kv));
-    out.field("More", answer.more);
-    out.field("Count", answer.count);
+pub fn get_fields(out: &mut ResponseText, response: &RangeResponse) {
+    out.header(&response.header);
+    response.kvs.iter().for_each(|kv| out.key_fields("", kv));
+    out.field("More", response.more);
+    out.field("Count", response.count);
 }
 
-pub fn del_fields(out: &mut AnswerText, answer: &DeleteRangeResponse) {
-    out.header(&answer.header);
-    out.field("Deleted", answer.deleted);
-    answer.prev_kvs.iter().for_each(|kv| out.key_fields("Prev", kv));
+pub fn del_fields(out: &mut ResponseText, response: &DeleteRangeResponse) {
+    out.header(&response.header);
+    out.field("Deleted", response.deleted);
+    response.prev_kvs.iter().for_each(|kv| out.key_fields("Prev", kv));
 }
 
 #[cfg(test)]

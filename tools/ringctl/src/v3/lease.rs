@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 
 use super::error::{V3Error, V3Exit, V3Result};
 use super::json::{HEAD_ONLY, beside_head};
-use super::print::{AnswerText, go_list};
+use super::print::{ResponseText, go_list};
 use super::rpc::{RpcError, renew};
 use crate::command::AsyncInvocation;
 use crate::go::{parse_int, quoted};
@@ -31,11 +31,11 @@ pub async fn grant(call: &AsyncInvocation) -> V3Result {
     let ttl = call.only_argument("lease grant command needs TTL argument")?;
     let ttl = parse_int(ttl, 10).map_err(|why| V3Error::arguments(format!("bad TTL ({why})")))?;
     let granted = call.client().await?.call(Method::LeaseGrant, &LeaseGrantRequest { ttl, id: 0 }).await;
-    let answer: LeaseGrantResponse =
+    let response: LeaseGrantResponse =
         granted.map_err(|error| V3Error::from(error).map_text(|text| format!("failed to grant lease ({text})")))?;
-    let LeaseGrantResponse { header, id, ttl, error } = &answer;
+    let LeaseGrantResponse { header, id, ttl, error } = &response;
     call.printer.print_as(
-        &answer,
+        &response,
         || beside_head(header.as_ref(), json!({ "ID": id, "TTL": ttl, "Error": error })),
         |out| out.line(format!("lease {id:016x} granted with TTL({ttl}s)")),
         |out| {
@@ -49,21 +49,21 @@ pub async fn grant(call: &AsyncInvocation) -> V3Result {
 pub async fn revoke(call: &AsyncInvocation) -> V3Result {
     let id = parse_lease_id(call.only_argument("lease revoke command needs 1 argument")?)?;
     let revoked = call.client().await?.call(Method::LeaseRevoke, &LeaseRevokeRequest { id }).await;
-    let answer: HeadOnly =
+    let response: HeadOnly =
         revoked.map_err(|error| V3Error::from(error).map_text(|text| format!("failed to revoke lease ({text})")))?;
-    let simple = |out: &mut AnswerText| out.line(format!("lease {id:016x} revoked"));
-    call.printer.print(&answer, HEAD_ONLY, simple, |out| out.header(&answer.header))
+    let simple = |out: &mut ResponseText| out.line(format!("lease {id:016x} revoked"));
+    call.printer.print(&response, HEAD_ONLY, simple, |out| out.header(&response.header))
 }
 
 pub async fn time_to_live(call: &AsyncInvocation) -> V3Result {
     let id = parse_lease_id(call.only_argument("lease timetolive command needs lease ID as argument")?)?;
     let with_keys = call.flags.is_set("keys");
     let request = LeaseTimeToLiveRequest { id, keys: with_keys };
-    let answer: LeaseTimeToLiveResponse =
+    let response: LeaseTimeToLiveResponse =
         call.client().await?.call(Method::LeaseTimeToLive, &request).await.map_err(connection_error)?;
-    let LeaseTimeToLiveResponse { header, id, ttl, granted_ttl, keys } = &answer;
+    let LeaseTimeToLiveResponse { header, id, ttl, granted_ttl, keys } = &response;
     call.printer.print_as(
-        &answer,
+        &response,
         || {
             use base64::Engine as _;
             let keys: Vec<String> =
@@ -92,12 +92,12 @@ pub async fn time_to_live(call: &AsyncInvocation) -> V3Result {
 }
 
 pub async fn list(call: &AsyncInvocation) -> V3Result {
-    let answer: LeaseLeasesResponse =
+    let response: LeaseLeasesResponse =
         call.client().await?.call(Method::LeaseLeases, &()).await.map_err(connection_error)?;
-    let LeaseLeasesResponse { header, leases } = &answer;
+    let LeaseLeasesResponse { header, leases } = &response;
     let ids = || leases.iter().map(|lease| lease.id);
     call.printer.print_as(
-        &answer,
+        &response,
         || beside_head(header.as_ref(), json!({ "leases": ids().map(|id| json!({ "id": id })).collect::<Vec<_>>() })),
         |out| {
             out.line(format!("found {} leases", leases.len()));
@@ -117,30 +117,30 @@ pub async fn keep_alive(call: &AsyncInvocation) -> V3Result {
         // `renew` has no time limit of its own, but a single renewal must end within `--command-timeout`.
         let renewed = timeout(client.settings().call_timeout, renew(&client, id)).await;
         let failed = |text: &str| V3Error::new(V3Exit::BadConnection, text);
-        let answer = renewed.map_err(|_| failed("context deadline exceeded"))?.map_err(connection_error)?;
-        if answer.ttl <= 0 {
+        let response = renewed.map_err(|_| failed("context deadline exceeded"))?.map_err(connection_error)?;
+        if response.ttl <= 0 {
             return Err(failed("etcdserver: requested lease not found"));
         }
-        return print_renewal(call, &answer);
+        return print_renewal(call, &response);
     }
     call.exit_on_interrupt()?;
     loop {
-        let answer = renew(&client, id).await.map_err(connection_error)?;
-        if answer.ttl <= 0 {
+        let response = renew(&client, id).await.map_err(connection_error)?;
+        if response.ttl <= 0 {
             if call.printer.is_simple() {
                 output::println(&format!("lease {id:016x} expired or revoked."));
             }
             return Ok(());
         }
-        print_renewal(call, &answer)?;
-        sleep(Duration::from_secs(answer.ttl.unsigned_abs()) / 3).await;
+        print_renewal(call, &response)?;
+        sleep(Duration::from_secs(response.ttl.unsigned_abs()) / 3).await;
     }
 }
 
-fn print_renewal(call: &AsyncInvocation, answer: &LeaseKeepAliveResponse) -> V3Result {
-    let LeaseKeepAliveResponse { header, id, ttl } = answer;
+fn print_renewal(call: &AsyncInvocation, response: &LeaseKeepAliveResponse) -> V3Result {
+    let LeaseKeepAliveResponse { header, id, ttl } = response;
     call.printer.print_as(
-        answer,
+        response,
         || beside_head(header.as_ref(), json!({ "ID": id, "TTL": ttl })),
         |out| out.line(format!("lease {id:016x} keepalived with TTL({ttl})")),
         |out| {

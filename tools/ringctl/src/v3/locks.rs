@@ -94,14 +94,14 @@ async fn acquire(client: &RpcClient, name: &[u8], lease: i64, value: &[u8]) -> R
         success: vec![op(RequestOpKind::RequestPut(put)), oldest()],
         failure: vec![op(RequestOpKind::RequestRange(own.clone())), oldest()],
     };
-    let answer: TxnResponse = client.call_any(Method::Txn, &request, None).await?;
-    let created = |at: usize| match answer.responses.get(at).and_then(|op| op.response.as_ref()) {
+    let response: TxnResponse = client.call_any(Method::Txn, &request, None).await?;
+    let created = |at: usize| match response.responses.get(at).and_then(|op| op.response.as_ref()) {
         Some(ResponseOpKind::ResponseRange(found)) => found.kvs.first().map(|kv| kv.create_revision),
         _ => None,
     };
-    let revision = revision_of(&answer.header);
+    let revision = revision_of(&response.header);
     // If the key exists, an earlier attempt has created it, and the answer to that attempt hasn't arrived.
-    let since = if answer.succeeded { revision } else { created(0).unwrap_or_default() };
+    let since = if response.succeeded { revision } else { created(0).unwrap_or_default() };
     if created(1) == Some(since) {
         return Ok(HeldKey { key, revision });
     }
@@ -125,11 +125,11 @@ async fn wait_for_deletion(client: &RpcClient, key: Vec<u8>, start_revision: i64
     let request = WatchCreateRequest { key, start_revision, ..WatchCreateRequest::default() };
     let mut watch = WatchStream::new(client, request, tokio::sync::watch::channel(()).1);
     loop {
-        let answer = watch.next().await?;
-        if answer.canceled && answer.compact_revision == 0 {
-            return Err(RpcError::unexpected_answer(answer.cancel_reason));
+        let response = watch.next().await?;
+        if response.canceled && response.compact_revision == 0 {
+            return Err(RpcError::unexpected_response(response.cancel_reason));
         }
-        if answer.canceled || answer.events.iter().any(|event| event.kind == i32::from(EventType::Delete)) {
+        if response.canceled || response.events.iter().any(|event| event.kind == i32::from(EventType::Delete)) {
             return Ok(());
         }
     }
@@ -275,18 +275,18 @@ async fn print_leaders(call: &AsyncInvocation, client: &RpcClient, name: Vec<u8>
             let mut stream = client.open_stream(Method::Observe, &[("hasleader", "true")]).await?;
             let request = LeaderRequest { name: name.clone() };
             stream.send(&prost::Message::encode_to_vec(&request), true).await?;
-            while let Some(answer) = stream.next_message::<LeaderResponse>().await? {
+            while let Some(response) = stream.next_message::<LeaderResponse>().await? {
                 // A new connection begins with the current leader, which may have been printed already.
-                if let Some(kv) = answer.kv.filter(|kv| *kv != last) {
+                if let Some(kv) = response.kv.filter(|kv| *kv != last) {
                     last = kv.clone();
                     backoff = Backoff::default();
-                    let found = RangeResponse { header: answer.header, kvs: vec![kv], more: false, count: 0 };
+                    let found = RangeResponse { header: response.header, kvs: vec![kv], more: false, count: 0 };
                     if let Err(error) = print_range(call, &found) {
                         return Ok(Err(error));
                     }
                 }
             }
-            Err::<V3Result, _>(RpcError::unexpected_answer("the server has ended the stream"))
+            Err::<V3Result, _>(RpcError::unexpected_response("the server has ended the stream"))
         };
         match ended.await {
             Ok(done) => return done,

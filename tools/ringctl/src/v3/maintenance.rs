@@ -23,7 +23,7 @@ pub async fn top(call: &AsyncInvocation) -> V3Result {
     shown.map_err(|_| V3Error::printed(V3Exit::Error))
 }
 
-fn print_alarms(call: &AsyncInvocation, answer: &AlarmResponse) -> V3Result {
+fn print_alarms(call: &AsyncInvocation, response: &AlarmResponse) -> V3Result {
     let name = |kind: i32| match AlarmType::try_from(kind) {
         Ok(AlarmType::None) => "NONE".to_owned(),
         Ok(AlarmType::NoSpace) => "NOSPACE".to_owned(),
@@ -31,16 +31,16 @@ fn print_alarms(call: &AsyncInvocation, answer: &AlarmResponse) -> V3Result {
         Err(_) => kind.to_string(),
     };
     call.printer.print(
-        answer,
+        response,
         ALARMS,
         |out| {
-            for alarm in &answer.alarms {
+            for alarm in &response.alarms {
                 out.line(format!("memberID:{} alarm:{} ", alarm.member_id, name(alarm.alarm)));
             }
         },
         |out| {
-            out.header(&answer.header);
-            for alarm in &answer.alarms {
+            out.header(&response.header);
+            for alarm in &response.alarms {
                 out.field("MemberID", alarm.member_id);
                 out.field("AlarmType", name(alarm.alarm));
                 out.line("");
@@ -56,20 +56,20 @@ async fn alarms(client: &RpcClient, action: AlarmAction, member_id: u64, alarm: 
 
 pub async fn alarm_list(call: &AsyncInvocation) -> V3Result {
     call.no_arguments("alarm list command accepts no arguments")?;
-    let answer = alarms(&call.client().await?, AlarmAction::Get, 0, AlarmType::None.into()).await?;
-    print_alarms(call, &answer)
+    let response = alarms(&call.client().await?, AlarmAction::Get, 0, AlarmType::None.into()).await?;
+    print_alarms(call, &response)
 }
 
 pub async fn alarm_disarm(call: &AsyncInvocation) -> V3Result {
     call.no_arguments("alarm disarm command accepts no arguments")?;
     let client = call.client().await?;
     let active = alarms(&client, AlarmAction::Get, 0, AlarmType::None.into()).await?;
-    let mut answer = AlarmResponse { alarms: Vec::new(), ..active.clone() };
+    let mut response = AlarmResponse { alarms: Vec::new(), ..active.clone() };
     for alarm in active.alarms {
         let disarmed = alarms(&client, AlarmAction::Deactivate, alarm.member_id, alarm.alarm).await?;
-        answer.alarms.extend(disarmed.alarms);
+        response.alarms.extend(disarmed.alarms);
     }
-    print_alarms(call, &answer)
+    print_alarms(call, &response)
 }
 
 pub async fn defrag(call: &AsyncInvocation) -> V3Result {
@@ -94,17 +94,17 @@ pub async fn defrag(call: &AsyncInvocation) -> V3Result {
 
 /// The client of the leader among `clients`, and the leader's ID.
 async fn leader(clients: Vec<RpcClient>) -> Result<Option<(RpcClient, u64)>, V3Error> {
-    let (mut has_answer, mut last) = (false, None);
+    let (mut has_response, mut last) = (false, None);
     for client in clients {
         match client.call::<StatusResponse>(Method::Status, &()).await {
             Ok(status) if status.header.as_ref().is_some_and(|header| header.member_id == status.leader) => {
                 return Ok(Some((client, status.leader)));
             }
-            Ok(_) => has_answer = true,
+            Ok(_) => has_response = true,
             Err(error) => last = Some(error),
         }
     }
-    last.filter(|_| !has_answer).map_or(Ok(None), |error| Err(error.into()))
+    last.filter(|_| !has_response).map_or(Ok(None), |error| Err(error.into()))
 }
 
 pub async fn move_leader(call: &AsyncInvocation) -> V3Result {
@@ -122,11 +122,11 @@ pub async fn move_leader(call: &AsyncInvocation) -> V3Result {
         }
     };
     let (client, leader) = found.ok_or_else(|| V3Error::arguments("no endpoint of the leader is known"))?;
-    let answer: HeadOnly = client.call(Method::MoveLeader, &MoveLeaderRequest { target_id }).await?;
+    let response: HeadOnly = client.call(Method::MoveLeader, &MoveLeaderRequest { target_id }).await?;
     call.printer.print(
-        &answer,
+        &response,
         HEAD_ONLY,
         |out| out.line(format!("Leadership transferred from {leader:x} to {target_id:x}")),
-        |out| out.header(&answer.header),
+        |out| out.header(&response.header),
     )
 }

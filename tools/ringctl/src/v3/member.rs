@@ -10,7 +10,7 @@ use serde_json::Value;
 use super::error::{V3Error, V3Result};
 use super::json::{self, MEMBER_ADDED, MEMBERS};
 use super::keys::is_serializable;
-use super::print::{AnswerText, wide_id};
+use super::print::{ResponseText, wide_id};
 use crate::command::AsyncInvocation;
 use crate::endpoints;
 use crate::flags::Arg;
@@ -22,7 +22,7 @@ pub async fn list(call: &AsyncInvocation) -> V3Result {
     // Without the flag, the list also appears if the cluster has lost its quorum.
     let linearizable = !is_serializable(&call.flags)? && call.flags.has("consistency");
     let request = MemberListRequest { linearizable };
-    let answer: MemberListResponse = call.client().await?.call(Method::MemberList, &request).await?;
+    let response: MemberListResponse = call.client().await?.call(Method::MemberList, &request).await?;
     let row = |member: &Member| {
         vec![
             format!("{:x}", member.id),
@@ -33,21 +33,21 @@ pub async fn list(call: &AsyncInvocation) -> V3Result {
             member.is_learner.to_string(),
         ]
     };
-    let rows: Vec<Vec<String>> = answer.members.iter().map(row).collect();
+    let rows: Vec<Vec<String>> = response.members.iter().map(row).collect();
     call.printer.print_rows(
         (NAMES, &rows),
-        &answer,
-        || Value::Object(json::object(MEMBERS, &answer)),
+        &response,
+        || Value::Object(json::object(MEMBERS, &response)),
         |out| {
-            out.header(&answer.header);
-            for member in &answer.members {
+            out.header(&response.header);
+            for member in &response.members {
                 member_fields(out, member);
             }
         },
     )
 }
 
-fn member_fields(out: &mut AnswerText, member: &Member) {
+fn member_fields(out: &mut ResponseText, member: &Member) {
     out.field("ID", member.id);
     out.field("Name", quoted(member.name.as_bytes()));
     member.peer_urls.iter().for_each(|url| out.field("PeerURL", quoted(url.as_bytes())));
@@ -82,12 +82,12 @@ pub async fn add(call: &AsyncInvocation) -> V3Result {
     };
     let peer_urls = peer_urls(call)?;
     let request = MemberAddRequest { peer_urls: peer_urls.clone(), is_learner: call.flags.is_set("learner") };
-    let answer: MemberAddResponse = call.client().await?.call(Method::MemberAdd, &request).await?;
-    let added = answer.member.clone().unwrap_or_default();
-    let simple = |out: &mut AnswerText| {
-        out.line(format!("Member {} added to cluster {}", wide_id(added.id), cluster(&answer.header)));
+    let response: MemberAddResponse = call.client().await?.call(Method::MemberAdd, &request).await?;
+    let added = response.member.clone().unwrap_or_default();
+    let simple = |out: &mut ResponseText| {
+        out.line(format!("Member {} added to cluster {}", wide_id(added.id), cluster(&response.header)));
         let mut members = Vec::new();
-        for member in &answer.members {
+        for member in &response.members {
             let shown: &str = if member.id == added.id { name } else { &member.name };
             members.extend(member.peer_urls.iter().map(|url| format!("{shown}={url}")));
         }
@@ -98,24 +98,24 @@ pub async fn add(call: &AsyncInvocation) -> V3Result {
         out.line(format!("ETCD_INITIAL_ADVERTISE_PEER_URLS={}", shown(&peer_urls.join(","))));
         out.line("ETCD_INITIAL_CLUSTER_STATE=\"existing\"");
     };
-    call.printer.print(&answer, MEMBER_ADDED, simple, |out| {
-        out.header(&answer.header);
+    call.printer.print(&response, MEMBER_ADDED, simple, |out| {
+        out.header(&response.header);
         member_fields(out, &added);
     })
 }
 
 /// Prints which member was changed, or in other formats than `simple`, the new list of members.
 macro_rules! show_change {
-    ($call:ident, $answer:ident, $id:ident, $what:literal) => {
+    ($call:ident, $response:ident, $id:ident, $what:literal) => {
         $call.printer.print(
-            &$answer,
+            &$response,
             MEMBERS,
             |out| {
-                out.line(format!(concat!("Member {} ", $what, " cluster {}"), wide_id($id), cluster(&$answer.header)))
+                out.line(format!(concat!("Member {} ", $what, " cluster {}"), wide_id($id), cluster(&$response.header)))
             },
             |out| {
-                out.header(&$answer.header);
-                $answer.members.iter().for_each(|member| member_fields(out, member));
+                out.header(&$response.header);
+                $response.members.iter().for_each(|member| member_fields(out, member));
             },
         )
     };
@@ -123,21 +123,21 @@ macro_rules! show_change {
 
 pub async fn remove(call: &AsyncInvocation) -> V3Result {
     let id = member_id(call)?;
-    let answer: MemberRemoveResponse =
+    let response: MemberRemoveResponse =
         call.client().await?.call(Method::MemberRemove, &MemberRemoveRequest { id }).await?;
-    show_change!(call, answer, id, "removed from")
+    show_change!(call, response, id, "removed from")
 }
 
 pub async fn update(call: &AsyncInvocation) -> V3Result {
     let request = MemberUpdateRequest { id: member_id(call)?, peer_urls: peer_urls(call)? };
     let (id, client) = (request.id, call.client().await?);
-    let answer: MemberUpdateResponse = client.call(Method::MemberUpdate, &request).await?;
-    show_change!(call, answer, id, "updated in")
+    let response: MemberUpdateResponse = client.call(Method::MemberUpdate, &request).await?;
+    show_change!(call, response, id, "updated in")
 }
 
 pub async fn promote(call: &AsyncInvocation) -> V3Result {
     let id = member_id(call)?;
-    let answer: MemberPromoteResponse =
+    let response: MemberPromoteResponse =
         call.client().await?.call(Method::MemberPromote, &MemberPromoteRequest { id }).await?;
-    show_change!(call, answer, id, "promoted in")
+    show_change!(call, response, id, "promoted in")
 }

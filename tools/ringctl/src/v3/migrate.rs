@@ -166,7 +166,7 @@ async fn print_survey(call: &AsyncInvocation) -> V3Result {
 fn nodes_of_api_2(client: &RpcClient) -> Result<usize, Option<String>> {
     let mut client = client.settings().http_client();
     match client.get("/", ringd_client::GetOptions::default()) {
-        Ok(answer) => Ok(answer.node.map_or(0, |root| root.nodes.len())),
+        Ok(response) => Ok(response.node.map_or(0, |root| root.nodes.len())),
         Err(error) if error.is_connection_error() || error.is_about_login() => Err(Some(error.to_string())),
         // This is etcd without `--enable-v2`.
         Err(_) => Err(None),

@@ -96,23 +96,23 @@ impl Mirror {
         let request = WatchCreateRequest { key, range_end, start_revision, ..WatchCreateRequest::default() };
         let mut watch = WatchStream::new(client, request, tokio::sync::watch::channel(()).1);
         loop {
-            let answer = tokio::select! {
-                answer = watch.next() => answer?,
+            let response = tokio::select! {
+                response = watch.next() => response?,
                 _ = self.clock.tick() => {
                     output::println(&self.copied.to_string());
                     continue;
                 }
             };
-            if answer.canceled {
-                let why = if answer.compact_revision == 0 {
-                    answer.cancel_reason
+            if response.canceled {
+                let why = if response.compact_revision == 0 {
+                    response.cancel_reason
                 } else {
                     "etcdserver: mvcc: required revision has been compacted".to_owned()
                 };
                 return Err(V3Error::general(why));
             }
             let revision = |event: &ringd_messages::Event| event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
-            for changes in answer.events.chunk_by(|one, next| revision(one) == revision(next)) {
+            for changes in response.events.chunk_by(|one, next| revision(one) == revision(next)) {
                 let kvs = changes.iter().filter_map(|event| event.kv.as_ref().map(|kv| (event.kind, kv)));
                 let ops = kvs.map(|(kind, kv)| match EventType::try_from(kind) {
                     Ok(EventType::Delete) => {

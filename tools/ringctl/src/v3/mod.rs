@@ -30,7 +30,7 @@ mod watch;
 
 use self::error::{V3Error, V3Exit, V3Result};
 use self::line::{CommandLine, LineError};
-use self::print::AnswerPrinter;
+use self::print::ResponsePrinter;
 use crate::command::{API_VARIABLE, Apis, AsyncInvocation, CommandAction, Invocation, find, similar_names};
 use crate::flags::{Arg, FlagValues};
 use crate::hints::v3_hint;
@@ -96,7 +96,7 @@ fn run_command(
     };
     read_environment(apis, &mut flags)?;
     let names: Vec<&str> = path.iter().map(|command| command.name).collect();
-    let printer = AnswerPrinter::new(&flags, &names.join(" "))?;
+    let printer = ResponsePrinter::new(&flags, &names.join(" "))?;
     connect::block_on(run(&AsyncInvocation { apis, flags, args, before_dashes, printer }))?
 }
 

@@ -60,9 +60,9 @@ impl Format {
 
 /// The output of a command, which may contain any bytes.
 #[derive(Default)]
-pub struct AnswerText(Vec<u8>);
+pub struct ResponseText(Vec<u8>);
 
-impl AnswerText {
+impl ResponseText {
     /// Adds exactly one line.
     pub fn line(&mut self, line: impl AsRef<[u8]>) {
         let line = line.as_ref();
@@ -110,17 +110,17 @@ impl AnswerText {
 
 /// Prints answers in the format that the flags request.
 #[derive(Clone, Copy, Debug)]
-pub struct AnswerPrinter {
+pub struct ResponsePrinter {
     format: Format,
     is_hex: bool,
     value_only: bool,
 }
 
-impl AnswerPrinter {
+impl ResponsePrinter {
     /// Fails if `command` doesn't support the format.
-    pub fn new(flags: &FlagValues, command: &str) -> Result<AnswerPrinter, V3Error> {
+    pub fn new(flags: &FlagValues, command: &str) -> Result<ResponsePrinter, V3Error> {
         let format = Format::of(flags.given("write-out").unwrap_or("simple"), command)?;
-        Ok(AnswerPrinter { format, is_hex: flags.is_set("hex"), value_only: flags.is_set("print-value-only") })
+        Ok(ResponsePrinter { format, is_hex: flags.is_set("hex"), value_only: flags.is_set("print-value-only") })
     }
 
     pub fn is_simple(self) -> bool {
@@ -128,7 +128,7 @@ impl AnswerPrinter {
     }
 
     /// Adds a key and its value in the simple format.
-    pub fn add_key_value(self, out: &mut AnswerText, kv: &KeyValue) {
+    pub fn add_key_value(self, out: &mut ResponseText, kv: &KeyValue) {
         if !self.value_only {
             if self.is_hex { out.line(hex(&kv.key)) } else { out.line(&kv.key) }
         }
@@ -138,28 +138,28 @@ impl AnswerPrinter {
     /// Prints an answer. The result is always `Ok`, so that a command can end with this call.
     pub fn print(
         self,
-        answer: &impl Message,
+        response: &impl Message,
         shape: JsonShape,
-        simple: impl FnOnce(&mut AnswerText),
-        fields: impl FnOnce(&mut AnswerText),
+        simple: impl FnOnce(&mut ResponseText),
+        fields: impl FnOnce(&mut ResponseText),
     ) -> V3Result {
-        self.print_as(answer, || Value::Object(json::object(shape, answer)), simple, fields)
+        self.print_as(response, || Value::Object(json::object(shape, response)), simple, fields)
     }
 
-    /// Like [`AnswerPrinter::print`], but `json` creates the JSON instead of a [`JsonShape`].
+    /// Like [`ResponsePrinter::print`], but `json` creates the JSON instead of a [`JsonShape`].
     pub fn print_as(
         self,
-        answer: &impl Message,
+        response: &impl Message,
         json: impl FnOnce() -> Value,
-        simple: impl FnOnce(&mut AnswerText),
-        fields: impl FnOnce(&mut AnswerText),
+        simple: impl FnOnce(&mut ResponseText),
+        fields: impl FnOnce(&mut ResponseText),
     ) -> V3Result {
-        let mut out = AnswerText::default();
+        let mut out = ResponseText::default();
         match self.format {
             Format::Simple => simple(&mut out),
             Format::Json => out.value(go::json(&json()).as_bytes()),
             Format::Fields => fields(&mut out),
-            Format::Protobuf => out.0 = answer.encode_to_vec(),
+            Format::Protobuf => out.0 = response.encode_to_vec(),
             Format::Table => {}
         }
         output::print_bytes(&out.0);
@@ -170,16 +170,16 @@ impl AnswerPrinter {
     pub fn print_rows(
         self,
         (titles, rows): (&[&str], &[Vec<String>]),
-        answer: &impl Message,
+        response: &impl Message,
         json: impl FnOnce() -> Value,
-        fields: impl FnOnce(&mut AnswerText),
+        fields: impl FnOnce(&mut ResponseText),
     ) -> V3Result {
         if self.format == Format::Table {
             output::print(&table(titles, rows));
             return Ok(());
         }
-        let simple = |out: &mut AnswerText| rows.iter().for_each(|row| out.line(row.join(", ")));
-        self.print_as(answer, json, simple, fields)
+        let simple = |out: &mut ResponseText| rows.iter().for_each(|row| out.line(row.join(", ")));
+        self.print_as(response, json, simple, fields)
     }
 }
 

@@ -8,7 +8,7 @@ use ringd_messages::{
 use super::connect::{block_on, fill_from_environment};
 use super::keys::{OPEN_END, get_request, print_range};
 use super::line::CommandLine;
-use super::print::AnswerPrinter;
+use super::print::ResponsePrinter;
 use super::rpc::{RpcClient, RpcError};
 use crate::command::{Apis, AsyncInvocation};
 use crate::flags::{Arg, FlagValues};
@@ -27,7 +27,7 @@ fn prepare(apis: &'static Apis, mut flags: FlagValues, args: Vec<Arg>) -> Option
     if !flags.has("password") && !flags.text("user").is_some_and(|user| user.contains(':')) {
         flags.set(apis.v3.globals, "user", "");
     }
-    let printer = AnswerPrinter::new(&flags, "get").ok()?;
+    let printer = ResponsePrinter::new(&flags, "get").ok()?;
     let call = AsyncInvocation { apis, flags, args, before_dashes: None, printer };
     let client = RpcClient::new(call.settings().ok()?);
     Some((call, client))
@@ -44,19 +44,19 @@ fn ask<T>(apis: &'static Apis, flags: &FlagValues, question: impl AsyncFnOnce(&R
 
 /// Whether the v3 API has keys, users or roles. With authentication, it has at least the user root.
 pub fn is_in_use(apis: &'static Apis, flags: &FlagValues) -> bool {
-    let answer = ask(apis, flags, async |client| {
+    let response = ask(apis, flags, async |client| {
         let (key, range_end) = (vec![0], OPEN_END.to_vec());
         let first = RangeRequest { key, range_end, limit: 1, keys_only: true, ..RangeRequest::default() };
         Ok(!client.call_once::<AuthUserListResponse>(Method::UserList, &()).await?.users.is_empty()
             || !client.call_once::<RangeResponse>(Method::Range, &first).await?.kvs.is_empty()
             || !client.call_once::<AuthRoleListResponse>(Method::RoleList, &()).await?.roles.is_empty())
     });
-    answer.is_some_and(|answer| answer.unwrap_or_else(|error| is_about_login(&error)))
+    response.is_some_and(|response| response.unwrap_or_else(|error| is_about_login(&error)))
 }
 
 /// Whether the v3 API has authentication enabled. `None` if the server has no v3 API, or doesn't answer.
 pub fn has_auth(apis: &'static Apis, flags: &FlagValues) -> Option<bool> {
-    let answer = ask(apis, flags, async |client| {
+    let response = ask(apis, flags, async |client| {
         match client.call_once::<AuthStatusResponse>(Method::AuthStatus, &()).await {
             // etcd 3.4 lacks this call.
             Err(RpcError::Refused { .. }) => {
@@ -65,7 +65,7 @@ pub fn has_auth(apis: &'static Apis, flags: &FlagValues) -> Option<bool> {
             status => status.map(|status| status.enabled),
         }
     });
-    answer?.map_or_else(|error| is_about_login(&error).then_some(true), Some)
+    response?.map_or_else(|error| is_about_login(&error).then_some(true), Some)
 }
 
 /// Runs the `get` in `line`, but prints nothing unless it finds a key. Returns whether it has.
@@ -75,14 +75,14 @@ pub fn has_auth(apis: &'static Apis, flags: &FlagValues) -> Option<bool> {
 pub fn print_key(apis: &'static Apis, line: CommandLine) -> Result<bool, RpcError> {
     let Some((call, client)) = prepare(apis, line.flags, line.args) else { return Ok(false) };
     let Ok(request) = get_request(&call.flags, &call.args) else { return Ok(false) };
-    let answer = block_on(async {
+    let response = block_on(async {
         // A user of the v2 API may be unknown in the v3 API, which may not need a login either.
         let login = client.log_in_once().await;
-        let answer = client.call_once::<RangeResponse>(Method::Range, &request).await;
-        answer.map_err(|error| login.err().unwrap_or(error))
+        let response = client.call_once::<RangeResponse>(Method::Range, &request).await;
+        response.map_err(|error| login.err().unwrap_or(error))
     });
-    match answer {
-        Ok(Ok(answer)) => Ok(!answer.kvs.is_empty() && print_range(&call, &answer).is_ok()),
+    match response {
+        Ok(Ok(response)) => Ok(!response.kvs.is_empty() && print_range(&call, &response).is_ok()),
         Ok(Err(error)) if is_about_login(&error) => Err(error),
         _ => Ok(false),
     }

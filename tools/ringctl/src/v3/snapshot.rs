@@ -30,7 +30,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::bump;
 use super::error::{V3Error, V3Exit, V3Result};
-use super::print::AnswerText;
+use super::print::ResponseText;
 use super::rpc::{GrpcEndpoint, RpcClient, RpcError};
 use crate::command::AsyncInvocation;
 use crate::go::format_size;
@@ -164,7 +164,7 @@ async fn receive(client: &RpcClient, mut file: &mut File) -> Result<(), ReceiveE
     }
     bar.iter().for_each(ProgressBar::finish_and_clear);
     if hash.finalize().as_slice() != last {
-        return Err(RpcError::unexpected_answer("the snapshot is incomplete: its hash does not match").into());
+        return Err(RpcError::unexpected_response("the snapshot is incomplete: its hash does not match").into());
     }
 
     if health == Health::Unavailable {
@@ -215,7 +215,7 @@ fn status_json(status: &Status) -> Value {
     })
 }
 
-fn status_fields(out: &mut AnswerText, status: &Status) {
+fn status_fields(out: &mut ResponseText, status: &Status) {
     out.field("Hash", status.hash);
     out.field("Revision", status.revision);
     out.field("Keys", status.keys);

@@ -12,7 +12,7 @@ use ringd_messages::{
 
 use super::error::{V3Error, V3Exit, V3Result};
 use super::line::CommandLine;
-use super::print::{AnswerPrinter, AnswerText};
+use super::print::{ResponsePrinter, ResponseText};
 use super::{json, keys};
 use crate::command::{AsyncInvocation, CommandSpec};
 use crate::flags::Arg;
@@ -39,12 +39,12 @@ pub async fn txn(call: &AsyncInvocation) -> V3Result {
     let failure = parse_block(&mut input, "failure requests", |line| parse_operation(call.apis.v3.commands, line))?;
     drop(input);
     let request = TxnRequest { compare, success, failure };
-    let answer: TxnResponse = call.client().await?.call(Method::Txn, &request).await?;
+    let response: TxnResponse = call.client().await?.call(Method::Txn, &request).await?;
     call.printer.print(
-        &answer,
+        &response,
         json::TXN,
-        |out| print_simple(out, call.printer, &answer),
-        |out| print_fields(out, &answer),
+        |out| print_simple(out, call.printer, &response),
+        |out| print_fields(out, &response),
     )
 }
 
@@ -137,28 +137,28 @@ fn parse_operation(commands: &'static [CommandSpec], line: &str) -> Result<Reque
     Ok(RequestOp { request: Some(kind) })
 }
 
-fn print_simple(out: &mut AnswerText, printer: AnswerPrinter, answer: &TxnResponse) {
-    out.line(if answer.succeeded { "SUCCESS" } else { "FAILURE" });
-    for response in answer.responses.iter().filter_map(|response| response.response.as_ref()) {
+fn print_simple(out: &mut ResponseText, printer: ResponsePrinter, response: &TxnResponse) {
+    out.line(if response.succeeded { "SUCCESS" } else { "FAILURE" });
+    for op in response.responses.iter().filter_map(|op| op.response.as_ref()) {
         out.line("");
-        match response {
-            ResponseOpKind::ResponseRange(answer) => keys::get_simple(out, printer, answer),
-            ResponseOpKind::ResponsePut(answer) => keys::put_simple(out, printer, answer),
-            ResponseOpKind::ResponseDeleteRange(answer) => keys::del_simple(out, printer, answer),
-            ResponseOpKind::ResponseTxn(answer) => print_simple(out, printer, answer),
+        match op {
+            ResponseOpKind::ResponseRange(response) => keys::get_simple(out, printer, response),
+            ResponseOpKind::ResponsePut(response) => keys::put_simple(out, printer, response),
+            ResponseOpKind::ResponseDeleteRange(response) => keys::del_simple(out, printer, response),
+            ResponseOpKind::ResponseTxn(response) => print_simple(out, printer, response),
         }
     }
 }
 
-fn print_fields(out: &mut AnswerText, answer: &TxnResponse) {
-    out.header(&answer.header);
-    out.field("Succeeded", answer.succeeded);
-    for response in answer.responses.iter().filter_map(|response| response.response.as_ref()) {
-        match response {
-            ResponseOpKind::ResponseRange(answer) => keys::get_fields(out, answer),
-            ResponseOpKind::ResponsePut(answer) => keys::put_fields(out, answer),
-            ResponseOpKind::ResponseDeleteRange(answer) => keys::del_fields(out, answer),
-            ResponseOpKind::ResponseTxn(answer) => print_fields(out, answer),
+fn print_fields(out: &mut ResponseText, response: &TxnResponse) {
+    out.header(&response.header);
+    out.field("Succeeded", response.succeeded);
+    for op in response.responses.iter().filter_map(|op| op.response.as_ref()) {
+        match op {
+            ResponseOpKind::ResponseRange(response) => keys::get_fields(out, response),
+            ResponseOpKind::ResponsePut(response) => keys::put_fields(out, response),
+            ResponseOpKind::ResponseDeleteRange(response) => keys::del_fields(out, response),
+            ResponseOpKind::ResponseTxn(response) => print_fields(out, response),
         }
     }
 }

@@ -11,7 +11,7 @@ use ringd_messages::{
 use super::error::{V3Error, V3Exit, V3Result};
 use super::json::{AUTH_STATUS, HEAD_ONLY, ROLE, ROLES, USERS};
 use super::keys::{OPEN_END, prefix_end};
-use super::print::AnswerText;
+use super::print::ResponseText;
 use crate::command::AsyncInvocation;
 use crate::flags::Arg;
 use crate::go::quoted;
@@ -24,8 +24,8 @@ async fn change(
     request: &impl prost::Message,
     message: impl AsRef<[u8]>,
 ) -> V3Result {
-    let answer: HeadOnly = call.client().await?.call(method, request).await?;
-    call.printer.print(&answer, HEAD_ONLY, |out| out.line(message), |out| out.header(&answer.header))
+    let response: HeadOnly = call.client().await?.call(method, request).await?;
+    call.printer.print(&response, HEAD_ONLY, |out| out.line(message), |out| out.header(&response.header))
 }
 
 fn check_new(what: &str, text: &str) -> V3Result {
@@ -89,46 +89,47 @@ pub async fn user_delete(call: &AsyncInvocation) -> V3Result {
 pub async fn user_get(call: &AsyncInvocation) -> V3Result {
     let name = call.only_argument("user get command requires user name as its argument")?.to_string();
     let client = call.client().await?;
-    let answer: AuthUserGetResponse = client.call(Method::UserGet, &AuthUserGetRequest { name: name.clone() }).await?;
+    let response: AuthUserGetResponse =
+        client.call(Method::UserGet, &AuthUserGetRequest { name: name.clone() }).await?;
     if call.flags.is_set("detail") {
         output::println(&format!("User: {name}"));
-        for role in &answer.roles {
+        for role in &response.roles {
             output::print("\n");
             let found = client.call(Method::RoleGet, &AuthRoleGetRequest { role: role.clone() }).await?;
             show_role(call, role, &found)?;
         }
         return Ok(());
     }
-    let simple = |out: &mut AnswerText| {
+    let simple = |out: &mut ResponseText| {
         out.line(format!("User: {name}"));
-        let roles: String = answer.roles.iter().map(|role| format!(" {role}")).collect();
+        let roles: String = response.roles.iter().map(|role| format!(" {role}")).collect();
         out.line(format!("Roles:{roles}"));
     };
-    call.printer.print(&answer, ROLES, simple, |out| {
-        out.header(&answer.header);
-        names(out, "Roles", &answer.roles);
+    call.printer.print(&response, ROLES, simple, |out| {
+        out.header(&response.header);
+        names(out, "Roles", &response.roles);
     })
 }
 
 /// `"Roles" : "a" "b"`.
-fn names(out: &mut AnswerText, what: &str, names: &[String]) {
+fn names(out: &mut ResponseText, what: &str, names: &[String]) {
     let names: String = names.iter().map(|name| format!(" {}", quoted(name.as_bytes()))).collect();
     out.line(format!("\"{what}\" :{names}"));
 }
 
 pub async fn user_list(call: &AsyncInvocation) -> V3Result {
     call.no_arguments("user list command requires no arguments")?;
-    let answer: AuthUserListResponse = call.client().await?.call(Method::UserList, &()).await?;
-    if answer.users.is_empty() {
+    let response: AuthUserListResponse = call.client().await?.call(Method::UserList, &()).await?;
+    if response.users.is_empty() {
         other_api::print_if_nothing_found("3", "users", "user list");
     }
     call.printer.print(
-        &answer,
+        &response,
         USERS,
-        |out| answer.users.iter().for_each(|user| out.line(user)),
+        |out| response.users.iter().for_each(|user| out.line(user)),
         |out| {
-            out.header(&answer.header);
-            names(out, "Users", &answer.users);
+            out.header(&response.header);
+            names(out, "Users", &response.users);
         },
     )
 }
@@ -177,22 +178,22 @@ pub async fn role_delete(call: &AsyncInvocation) -> V3Result {
 pub async fn role_get(call: &AsyncInvocation) -> V3Result {
     let role = call.only_argument("role get command requires role name as its argument")?.to_string();
     let request = AuthRoleGetRequest { role: role.clone() };
-    let answer: AuthRoleGetResponse = call.client().await?.call(Method::RoleGet, &request).await?;
-    show_role(call, &role, &answer)
+    let response: AuthRoleGetResponse = call.client().await?.call(Method::RoleGet, &request).await?;
+    show_role(call, &role, &response)
 }
 
-fn show_role(call: &AsyncInvocation, role: &str, answer: &AuthRoleGetResponse) -> V3Result {
-    let simple = |out: &mut AnswerText| {
+fn show_role(call: &AsyncInvocation, role: &str, response: &AuthRoleGetResponse) -> V3Result {
+    let simple = |out: &mut ResponseText| {
         out.line(format!("Role {role}"));
         for (title, other) in [("KV Read:", PermissionType::Write), ("KV Write:", PermissionType::Read)] {
             out.line(title);
-            let allowed = answer.perm.iter().filter(|permission| permission.perm_type != i32::from(other));
+            let allowed = response.perm.iter().filter(|permission| permission.perm_type != i32::from(other));
             allowed.for_each(|permission| out.indented(&permission_line(permission)));
         }
     };
-    call.printer.print(answer, ROLE, simple, |out| {
-        out.header(&answer.header);
-        for permission in &answer.perm {
+    call.printer.print(response, ROLE, simple, |out| {
+        out.header(&response.header);
+        for permission in &response.perm {
             let kind = match PermissionType::try_from(permission.perm_type) {
                 Ok(PermissionType::Read) => "READ",
                 Ok(PermissionType::Write) => "WRITE",
@@ -224,17 +225,17 @@ fn format_range(key: &[u8], end: &[u8]) -> Vec<u8> {
 
 pub async fn role_list(call: &AsyncInvocation) -> V3Result {
     call.no_arguments("role list command requires no arguments")?;
-    let answer: AuthRoleListResponse = call.client().await?.call(Method::RoleList, &()).await?;
-    if answer.roles.is_empty() {
+    let response: AuthRoleListResponse = call.client().await?.call(Method::RoleList, &()).await?;
+    if response.roles.is_empty() {
         other_api::print_if_nothing_found("3", "roles", "role list");
     }
     call.printer.print(
-        &answer,
+        &response,
         ROLES,
-        |out| answer.roles.iter().for_each(|role| out.line(role)),
+        |out| response.roles.iter().for_each(|role| out.line(role)),
         |out| {
-            out.header(&answer.header);
-            names(out, "Roles", &answer.roles);
+            out.header(&response.header);
+            names(out, "Roles", &response.roles);
         },
     )
 }
@@ -243,7 +244,7 @@ pub async fn role_list(call: &AsyncInvocation) -> V3Result {
 fn permission_range(call: &AsyncInvocation, args: &[Arg]) -> Result<(Vec<u8>, Vec<u8>), V3Error> {
     let (prefix, from_key) = (call.flags.is_set("prefix"), call.flags.is_set("from-key"));
     let key: &[u8] = args[0].as_ref();
-    let refused = match (args.get(1), prefix, from_key) {
+    let rejected = match (args.get(1), prefix, from_key) {
         (_, true, true) => "--from-key and --prefix flags are mutually exclusive",
         (Some(_), true, _) => "unexpected endkey argument with --prefix flag",
         (Some(_), _, true) => "unexpected endkey argument with --from-key flag",
@@ -256,7 +257,7 @@ fn permission_range(call: &AsyncInvocation, args: &[Arg]) -> Result<(Vec<u8>, Ve
         (None, _, true) => return Ok((key.to_vec(), OPEN_END.to_vec())),
         (None, ..) => return Ok((key.to_vec(), Vec::new())),
     };
-    Err(V3Error::arguments(refused))
+    Err(V3Error::arguments(rejected))
 }
 
 pub async fn role_grant_permission(call: &AsyncInvocation) -> V3Result {
@@ -297,10 +298,10 @@ pub async fn role_revoke_permission(call: &AsyncInvocation) -> V3Result {
 
 pub async fn auth_status(call: &AsyncInvocation) -> V3Result {
     call.no_arguments("auth status command does not accept any arguments")?;
-    let answer: AuthStatusResponse = call.client().await?.call(Method::AuthStatus, &()).await?;
-    let AuthStatusResponse { header, enabled, auth_revision } = &answer;
+    let response: AuthStatusResponse = call.client().await?.call(Method::AuthStatus, &()).await?;
+    let AuthStatusResponse { header, enabled, auth_revision } = &response;
     call.printer.print(
-        &answer,
+        &response,
         AUTH_STATUS,
         |out| {
             out.line(format!("Authentication Status: {enabled}"));

@@ -18,7 +18,7 @@ use super::error::{V3Error, V3Exit, V3Result};
 use super::json::{EVENT, HEADER, object};
 use super::keys::key_range;
 use super::line::CommandLine;
-use super::print::AnswerText;
+use super::print::ResponseText;
 use super::rpc::{RpcClient, WatchStream, revision_of};
 use crate::command::AsyncInvocation;
 use crate::flags::{Arg, FlagValues};
@@ -101,26 +101,26 @@ async fn follow(
 ) -> V3Result {
     let mut watch = WatchStream::new(client, command.request, progress);
     loop {
-        let answer = watch.next().await?;
-        if answer.canceled {
-            let why = if answer.compact_revision != 0 {
+        let response = watch.next().await?;
+        if response.canceled {
+            let why = if response.compact_revision != 0 {
                 "etcdserver: mvcc: required revision has been compacted"
             } else {
-                &answer.cancel_reason
+                &response.cancel_reason
             };
             output::eprintln(&format!("watch was canceled ({why})"));
             return Err(V3Error::new(V3Exit::Interrupted, "watch is canceled by the server"));
         }
-        let revision = revision_of(&answer.header);
-        if answer.watch_id == NO_WATCH || command.prints_progress && answer.events.is_empty() {
+        let revision = revision_of(&response.header);
+        if response.watch_id == NO_WATCH || command.prints_progress && response.events.is_empty() {
             output::println(&format!("progress notify: {revision}"));
         }
-        if answer.events.is_empty() {
+        if response.events.is_empty() {
             continue;
         }
-        print_events(call, &answer)?;
+        print_events(call, &response)?;
         if let Some((program, arguments)) = command.program.split_first() {
-            for event in &answer.events {
+            for event in &response.events {
                 run_program(program, arguments, event, revision).await?;
             }
         }
@@ -131,33 +131,33 @@ fn kind(event: &Event) -> &'static str {
     if event.kind == i32::from(EventType::Delete) { "DELETE" } else { "PUT" }
 }
 
-fn print_events(call: &AsyncInvocation, answer: &WatchResponse) -> V3Result {
+fn print_events(call: &AsyncInvocation, response: &WatchResponse) -> V3Result {
     let json = || {
-        let header = answer.header.as_ref().map(|header| object(HEADER, header)).unwrap_or_default();
-        let events: Vec<Value> = answer.events.iter().map(|event| Value::Object(object(EVENT, event))).collect();
+        let header = response.header.as_ref().map(|header| object(HEADER, header)).unwrap_or_default();
+        let events: Vec<Value> = response.events.iter().map(|event| Value::Object(object(EVENT, event))).collect();
         json!({
             "Header": header,
             "Events": events,
-            "CompactRevision": answer.compact_revision,
-            "Canceled": answer.canceled,
-            "Created": answer.created,
+            "CompactRevision": response.compact_revision,
+            "Canceled": response.canceled,
+            "Created": response.created,
         })
     };
-    let simple = |out: &mut AnswerText| {
-        for event in &answer.events {
+    let simple = |out: &mut ResponseText| {
+        for event in &response.events {
             out.line(kind(event));
             event.prev_kv.iter().chain(&event.kv).for_each(|kv| call.printer.add_key_value(out, kv));
         }
     };
-    let fields = |out: &mut AnswerText| {
-        out.header(&answer.header);
-        for event in &answer.events {
+    let fields = |out: &mut ResponseText| {
+        out.header(&response.header);
+        for event in &response.events {
             out.field("Type", kind(event));
             event.prev_kv.iter().for_each(|kv| out.key_fields("Prev", kv));
             event.kv.iter().for_each(|kv| out.key_fields("", kv));
         }
     };
-    call.printer.print_as(answer, json, simple, fields)
+    call.printer.print_as(response, json, simple, fields)
 }
 
 /// Runs a program for one event.

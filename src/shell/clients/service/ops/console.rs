@@ -30,17 +30,17 @@ use crate::shell::auth::credentials::{Api, Sender};
 use crate::shell::auth::identity::Proofs;
 use crate::shell::clients::CallId;
 use crate::shell::clients::call::calls::{Calls, Next};
-use crate::shell::clients::call::replies::Reply;
+use crate::shell::clients::call::responder::ResponseContext;
 use crate::shell::clients::call::results::WorkResult;
-use crate::shell::clients::call::state::{HttpCall, ReplyFormat, State};
+use crate::shell::clients::call::state::{HttpCall, ResponseFormat, State};
 use crate::shell::clients::frontend::{Console, Frontend};
 use crate::shell::clients::service::permissions;
 use crate::shell::clients::service::v2::keys::begin_large;
-use crate::shell::clients::service::v2::large::{LargeHead, LargeReply, TreeBody};
+use crate::shell::clients::service::v2::large::{LargeHead, LargeResponse, TreeBody};
 use crate::shell::clients::transport::json;
 use crate::shell::host::clock;
 use crate::shell::net::{gzip, http_client, transfer};
-use crate::wire::http_reply::{HTML, JSON, ReplyHead, append_reply, append_reply_bytes};
+use crate::wire::http_response::{HTML, JSON, ResponseHead, append_response, append_response_bytes};
 
 const JAVASCRIPT: &str = "text/javascript; charset=utf-8";
 const CSS: &str = "text/css; charset=utf-8";
@@ -91,18 +91,20 @@ pub fn serve(
     match (call.method, ConsolePath::of(path)) {
         (Method::Get | Method::Head, _) if matches!(path, b"/" | b"/ui") => {
             let date = front.responder.date(clock::now());
-            let head = front.responder.console_head(307, "", call.reply, &date);
-            append_reply_bytes(out, &ReplyHead { location: Some(b"/ui/"), ..head }, b"");
+            let head = front.responder.console_head(307, "", call.context, &date);
+            append_response_bytes(out, &ResponseHead { location: Some(b"/ui/"), ..head }, b"");
         }
         (Method::Get | Method::Head, _) if let Some((_, content_type, bytes)) = file => {
             let date = front.responder.date(clock::now());
-            append_reply_bytes(out, &front.responder.console_head(200, content_type, call.reply, &date), bytes);
+            append_response_bytes(out, &front.responder.console_head(200, content_type, call.context, &date), bytes);
         }
         (Method::Get, kind @ (ConsolePath::List | ConsolePath::Value)) => match PageRequest::parse(query) {
             Ok(request) if request.is_v3 => return keys(calls, call, &request, out),
-            Ok(_) if !front.access.settings.has_v2 => refuse(front, out, (404, "the v2 API is turned off"), call.reply),
+            Ok(_) if !front.access.settings.has_v2 => {
+                reject(front, out, (404, "the v2 API is turned off"), call.context)
+            }
             Ok(request) => return tree(calls, call, request, kind == ConsolePath::Value, out),
-            Err(why) => refuse(front, out, (400, &why), call.reply),
+            Err(why) => reject(front, out, (400, &why), call.context),
         },
         (Method::Get, ConsolePath::Metrics) => return ask_member(calls, call, console, (&Route::Metrics, query), out),
         (Method::Get, ConsolePath::Vars) => return ask_member(calls, call, console, (&Route::DebugVars, query), out),
@@ -111,25 +113,25 @@ pub fn serve(
             let has_auth = |api: &u8| if *api == 2 { Api::V2 } else { Api::V3 }.has_auth(&front.member.node.borrow());
             let locked: Vec<u8> = served.iter().copied().filter(has_auth).collect();
             let date = front.responder.date(clock::now());
-            let head = front.responder.console_head(200, JSON, call.reply, &date);
-            append_reply_bytes(out, &head, format!(r#"{{"served":{served:?},"locked":{locked:?}}}"#).as_bytes());
+            let head = front.responder.console_head(200, JSON, call.context, &date);
+            append_response_bytes(out, &head, format!(r#"{{"served":{served:?},"locked":{locked:?}}}"#).as_bytes());
         }
         (Method::Get, ConsolePath::Learners) => {
             let ids: Vec<String> =
                 front.member.node.borrow().members().learners().map(|id| format!("\"{id}\"")).collect();
             let date = front.responder.date(clock::now());
-            let head = front.responder.console_head(200, JSON, call.reply, &date);
-            append_reply_bytes(out, &head, format!("[{}]", ids.join(",")).as_bytes());
+            let head = front.responder.console_head(200, JSON, call.context, &date);
+            append_response_bytes(out, &head, format!("[{}]", ids.join(",")).as_bytes());
         }
         _ => pages::serve(front, call, &Route::NotFound, out),
     }
     Next::Served
 }
 
-fn refuse(front: &Frontend, out: &mut Vec<u8>, (status, why): (u16, &str), reply: Reply) {
+fn reject(front: &Frontend, out: &mut Vec<u8>, (status, why): (u16, &str), context: ResponseContext) {
     let date = front.responder.date(clock::now());
-    let head = front.responder.console_head(status, JSON, reply, &date);
-    append_reply(out, &head, |out| members::render_message(out, why));
+    let head = front.responder.console_head(status, JSON, context, &date);
+    append_response(out, &head, |out| members::render_message(out, why));
 }
 
 /// Answers with a page of the v2 API, or with the value of a key.
@@ -142,7 +144,7 @@ fn tree(calls: &mut Calls, call: &HttpCall<'_>, request: PageRequest, is_value: 
         match check {
             PermissionCheck::Granted(_) => {}
             PermissionCheck::Denied => {
-                front.responder.deny(out, call.reply);
+                front.responder.deny(out, call.context);
                 return Next::Served;
             }
             PermissionCheck::Ask(plan) => return permissions::verify_password(calls, call.id, plan),
@@ -156,13 +158,13 @@ fn tree(calls: &mut Calls, call: &HttpCall<'_>, request: PageRequest, is_value: 
             TreeBody::Page(Box::new(TreePage::new(request, node)))
         }
     };
-    match LargeReply::get(&front.member, &front.large_gets, &calls.conn, &path, body) {
+    match LargeResponse::get(&front.member, &front.large_gets, &calls.conn, &path, body) {
         Ok(Some(mut large)) => {
             large.head = LargeHead::Console(if is_value { BYTES } else { JSON });
-            begin_large(calls, call.id, large, call.reply);
+            begin_large(calls, call.id, large, call.context);
         }
         Ok(None) => return Next::AfterRoom,
-        Err(error) => front.responder.store_error(out, &error, call.reply),
+        Err(error) => front.responder.store_error(out, &error, call.context),
     }
     Next::Served
 }
@@ -177,18 +179,18 @@ fn keys(calls: &mut Calls, call: &HttpCall<'_>, request: &PageRequest, out: &mut
         let range = AccessRequest::Read(KeyRange { key: &key, end: &end });
         let permitted = match front.access.identify(&node, Api::V3, &proofs) {
             Sender::Unknown(plan) => return permissions::verify_password(calls, call.id, plan),
-            Sender::Refused => Err(INVALID_TOKEN),
+            Sender::Rejected => Err(INVALID_TOKEN),
             sender => node.mvcc().judge(sender.by(&node), range).map_err(Into::into),
         };
         if let Err(status) = permitted {
-            json::refuse(&front.responder, out, &status, call.reply);
+            json::reject(&front.responder, out, &status, call.context);
             return Next::Served;
         }
     }
 
     let date = front.responder.date(clock::now());
-    let head = front.responder.console_head(200, JSON, call.reply, &date);
-    append_reply(out, &head, |out| push_key_page(out, node.mvcc(), request));
+    let head = front.responder.console_head(200, JSON, call.context, &date);
+    append_response(out, &head, |out| push_key_page(out, node.mvcc(), request));
     Next::Served
 }
 
@@ -209,15 +211,15 @@ fn ask_member(
         return status::serve(calls, call, route, b"", out).unwrap_or(Next::Served);
     }
     let Some(peer) = id.and_then(|id| front.member.peers.get(id)) else {
-        refuse(front, out, (404, "there is no member with this ID"), call.reply);
+        reject(front, out, (404, "there is no member with this ID"), call.context);
         return Next::Served;
     };
     let Some(url) = peer.url(0).filter(|_| peer.is_connected()) else {
-        answer_member(front, out, None, ("", false), call.reply);
+        respond_with_member(front, out, None, ("", false), call.context);
         return Next::Served;
     };
     if console.asking.get() >= ASKING_MAX {
-        refuse(front, out, (503, "too many requests to other members"), call.reply);
+        reject(front, out, (503, "too many requests to other members"), call.context);
         return Next::Served;
     }
     console.asking.set(console.asking.get() + 1);
@@ -226,38 +228,42 @@ fn ask_member(
         _ => (format!("/debug/vars?{}", status::member_query(front)), vars::CONTENT_TYPE),
     };
     let accepts_gzip = gzip::is_accepted(&call.request.head);
-    calls.start(call.id, ReplyFormat::Http(call.reply), State::AskingMember { content_type, accepts_gzip });
+    calls.start(call.id, ResponseFormat::Http(call.context), State::AskingMember { content_type, accepts_gzip });
     calls.start_work(call.id, async move {
-        let answer = transfer::limited(MEMBER_LIMIT, http_client::get(&console.peer_tls, &url, &path)).await;
+        let response = transfer::limited(MEMBER_LIMIT, http_client::get(&console.peer_tls, &url, &path)).await;
         console.asking.set(console.asking.get() - 1);
-        WorkResult::MemberMetrics(answer.ok().filter(|answer| answer.head.status == 200).map(|answer| answer.body))
+        WorkResult::MemberMetrics(
+            response.ok().filter(|response| response.head.status == 200).map(|response| response.body),
+        )
     });
     Next::Served
 }
 
 /// Answers with the metrics of another member, if there are any.
-pub fn member_answered(calls: &mut Calls, id: CallId, metrics: Option<Vec<u8>>, out: &mut Vec<u8>) {
+pub fn member_responded(calls: &mut Calls, id: CallId, metrics: Option<Vec<u8>>, out: &mut Vec<u8>) {
     let Some(State::AskingMember { content_type, accepts_gzip }) = calls.take_state(id) else { return };
     let front = calls.front;
-    let Some(&ReplyFormat::Http(reply)) = calls.get(id).map(|call| &call.format) else { return };
-    calls.write_text(id, out, |out| answer_member(front, out, metrics.as_deref(), (content_type, accepts_gzip), reply));
-    calls.end_text(id, reply.keep_alive, out);
+    let Some(&ResponseFormat::Http(context)) = calls.get(id).map(|call| &call.format) else { return };
+    calls.write_text(id, out, |out| {
+        respond_with_member(front, out, metrics.as_deref(), (content_type, accepts_gzip), context)
+    });
+    calls.end_text(id, context.keep_alive, out);
 }
 
-fn answer_member(
+fn respond_with_member(
     front: &Frontend,
     out: &mut Vec<u8>,
     metrics: Option<&[u8]>,
     (content_type, accepts_gzip): (&str, bool),
-    reply: Reply,
+    context: ResponseContext,
 ) {
     let date = front.responder.date(clock::now());
     match metrics {
         Some(text) => {
-            let head = front.responder.console_head(200, content_type, reply, &date);
+            let head = front.responder.console_head(200, content_type, context, &date);
             gzip::append_text(out, &head, accepts_gzip, text);
         }
-        None => append_reply_bytes(out, &front.responder.console_head(204, "", reply, &date), b""),
+        None => append_response_bytes(out, &front.responder.console_head(204, "", context, &date), b""),
     }
 }
 

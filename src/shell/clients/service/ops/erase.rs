@@ -20,12 +20,12 @@ use crate::shell::auth::access::PermissionCheck;
 use crate::shell::clients::CallId;
 use crate::shell::clients::call::calls::{Calls, Next};
 use crate::shell::clients::call::results::WorkResult;
-use crate::shell::clients::call::state::{HttpCall, ReplyFormat, State};
+use crate::shell::clients::call::state::{HttpCall, ResponseFormat, State};
 use crate::shell::clients::frontend::Frontend;
 use crate::shell::clients::service::permissions;
 use crate::shell::host::clock;
 use crate::shell::member::driver::{LocalMember, NO_CLIENT};
-use crate::wire::http_reply::JSON;
+use crate::wire::http_response::JSON;
 
 /// Upper bound for the size of the entry in the log.
 const WRITE_BYTES: usize = 128;
@@ -37,50 +37,50 @@ const WAIT_MAX: Duration = Duration::from_secs(300);
 const SEARCHER: &str = "the erasure of the history";
 
 /// An HTTP status and a message.
-type Refusal = (u16, String);
+type Rejection = (u16, String);
 
 /// Serves a request of root.
 pub fn serve(calls: &mut Calls, call: &HttpCall<'_>, query: &[u8], out: &mut Vec<u8>) -> Next {
     let front = calls.front;
-    let mut refuse = |status, message: &str| {
-        front.responder.page(out, (status, JSON), &error_line(message), call.reply);
+    let mut reject = |status, message: &str| {
+        front.responder.page(out, (status, JSON), &error_line(message), call.context);
         Next::Served
     };
     let before = match parse(query, calls.now()) {
         Ok(before) => before,
-        Err(message) => return refuse(400, &message),
+        Err(message) => return reject(400, &message),
     };
 
     // The moment has to include all acknowledged writes.
     match call.attempt.is_confirmed {
         None if !calls.is_current_alone() => return Next::AfterRound(None),
-        Some(false) => return refuse(503, "nothing was erased, because this member can't reach a quorum"),
+        Some(false) => return reject(503, "nothing was erased, because this member can't reach a quorum"),
         None | Some(true) => {}
     }
     if let Some(why) = front.member.node.borrow().erasure_refusal() {
-        return refuse(409, &format!("nothing was erased: {why}"));
+        return reject(409, &format!("nothing was erased: {why}"));
     }
 
     let head = &call.request.head;
     let check = permissions::check_route(front, &calls.conn, head, Requirement::Root);
     let root = if let PermissionCheck::Granted(root) = &check { root.user() } else { None };
     let client = calls.conn.sign(root, head.user_agent, head.trace(), front.log_clients);
-    calls.start(call.id, ReplyFormat::Http(call.reply), State::Erasing);
+    calls.start(call.id, ResponseFormat::Http(call.context), State::Erasing);
     calls.start_work(call.id, async move { WorkResult::Erasure(erase(front, before, client).await) });
     Next::Served
 }
 
 /// Answers with the result of [`erase`].
-pub fn ended(calls: &mut Calls, id: CallId, result: Result<Vec<u8>, Refusal>, out: &mut Vec<u8>) {
+pub fn ended(calls: &mut Calls, id: CallId, result: Result<Vec<u8>, Rejection>, out: &mut Vec<u8>) {
     let front = calls.front;
-    let Some(&ReplyFormat::Http(reply)) = calls.get(id).map(|call| &call.format) else { return };
+    let Some(&ResponseFormat::Http(context)) = calls.get(id).map(|call| &call.format) else { return };
     let (status, body) = result.map_or_else(|(status, message)| (status, error_line(&message)), |body| (200, body));
-    calls.write_text(id, out, |out| front.responder.page(out, (status, JSON), &body, reply));
-    calls.end_text(id, reply.keep_alive, out);
+    calls.write_text(id, out, |out| front.responder.page(out, (status, JSON), &body, context));
+    calls.end_text(id, context.keep_alive, out);
 }
 
 /// Returns the body of the response.
-async fn erase(front: &Frontend, before: Option<PointInTime>, client: Bytes) -> Result<Vec<u8>, Refusal> {
+async fn erase(front: &Frontend, before: Option<PointInTime>, client: Bytes) -> Result<Vec<u8>, Rejection> {
     let member = &*front.member;
     let until = locate(front, before).await?;
     let is_under_way = {
@@ -103,7 +103,7 @@ async fn erase(front: &Frontend, before: Option<PointInTime>, client: Bytes) -> 
 }
 
 /// Finds a moment in all notations. `None` is the present.
-async fn locate(front: &Frontend, before: Option<PointInTime>) -> Result<ErasedUntil, Refusal> {
+async fn locate(front: &Frontend, before: Option<PointInTime>) -> Result<ErasedUntil, Rejection> {
     let (present, erased, state_bytes) = {
         let node = front.member.node.borrow();
         let (index, revision) = (node.store().index(), node.mvcc().revision());
@@ -128,7 +128,7 @@ async fn locate(front: &Frontend, before: Option<PointInTime>) -> Result<ErasedU
 }
 
 /// Proposes the erasure, and waits until it is applied.
-async fn begin(member: &LocalMember, until: ErasedUntil, client: Bytes) -> Result<(), Refusal> {
+async fn begin(member: &LocalMember, until: ErasedUntil, client: Bytes) -> Result<(), Rejection> {
     let (applied, timeout) = {
         let node = member.node.borrow();
         let ticks = u32::try_from(node.config().request_timeout_ticks).unwrap_or(u32::MAX);

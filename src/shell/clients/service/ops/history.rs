@@ -11,23 +11,23 @@ use crate::shell::auth::history_access::{HistoryReader, Obstacle};
 use crate::shell::auth::identity::Proofs;
 use crate::shell::clients::CallId;
 use crate::shell::clients::call::calls::{Calls, Next};
-use crate::shell::clients::call::replies::Reply;
+use crate::shell::clients::call::responder::ResponseContext;
 use crate::shell::clients::call::results::WorkResult;
-use crate::shell::clients::call::state::{HistoryResponse, HttpCall, ReplyFormat, State};
+use crate::shell::clients::call::state::{HistoryResponse, HttpCall, ResponseFormat, State};
 use crate::shell::clients::frontend::Frontend;
 use crate::shell::clients::service::permissions;
 use crate::shell::host::clock;
 use crate::shell::searches::{SearchPart, SearchParts};
-use crate::wire::http_reply::{JSON, JSON_LINES, ReplyHead, begin_stream};
+use crate::wire::http_response::{JSON, JSON_LINES, ResponseHead, begin_stream};
 
 const LOST_PERMISSION: &str = "the permission to read these keys has ended";
 
 /// Serves `/history/at` if `is_past` is set, and `/history` otherwise.
 pub fn serve(calls: &mut Calls, call: &HttpCall<'_>, is_past: bool, query: &[u8], out: &mut Vec<u8>) -> Next {
-    let (front, head, reply) = (calls.front, &call.request.head, call.reply);
+    let (front, head, context) = (calls.front, &call.request.head, call.context);
     let mut request = match parse(query, is_past, calls.now()) {
         Ok(request) => request,
-        Err(message) => return refuse(front, (400, &message), reply, out),
+        Err(message) => return reject(front, (400, &message), context, out),
     };
     let (now, conn) = (calls.now(), Rc::clone(&calls.conn));
     let proofs = Proofs::of_request(&conn.caller, head, &mut calls.last_token, now);
@@ -35,28 +35,28 @@ pub fn serve(calls: &mut Calls, call: &HttpCall<'_>, is_past: bool, query: &[u8]
     let reader = match identified {
         Ok(reader) => reader,
         Err(Obstacle::Verify(plan)) => return permissions::verify_password(calls, call.id, plan),
-        Err(Obstacle::TurnedOff(message)) => return refuse(front, (404, message), reply, out),
+        Err(Obstacle::TurnedOff(message)) => return reject(front, (404, message), context, out),
         // This member may not know the latest permissions.
-        Err(Obstacle::Refused(..)) if call.attempt.is_confirmed.is_none() && !calls.is_current_alone() => {
+        Err(Obstacle::Rejected(..)) if call.attempt.is_confirmed.is_none() && !calls.is_current_alone() => {
             return Next::AfterRound(None);
         }
-        Err(Obstacle::Refused(status, message)) => return refuse(front, (status, message), reply, out),
+        Err(Obstacle::Rejected(status, message)) => return reject(front, (status, message), context, out),
     };
     let state_bytes = front.member.node.borrow().memory();
     let name = reader.name(conn.caller.certificate_user().map(|user| &**user), conn.address.get());
     match front.searches.begin(request, &name, state_bytes) {
-        Err((status, message)) => refuse(front, (status, &message), reply, out),
+        Err((status, message)) => reject(front, (status, &message), context, out),
         Ok((parts, client)) => {
             let response = HistoryResponse { reader, _client: client, parts: None, framing: None };
-            calls.start(call.id, ReplyFormat::Http(reply), State::SearchingHistory(Box::new(response)));
+            calls.start(call.id, ResponseFormat::Http(context), State::SearchingHistory(Box::new(response)));
             wait_for_part(calls, call.id, parts);
             Next::Served
         }
     }
 }
 
-fn refuse(front: &Frontend, (status, message): (u16, &str), reply: Reply, out: &mut Vec<u8>) -> Next {
-    front.responder.page(out, (status, JSON), &error_line(message), reply);
+fn reject(front: &Frontend, (status, message): (u16, &str), context: ResponseContext, out: &mut Vec<u8>) -> Next {
+    front.responder.page(out, (status, JSON), &error_line(message), context);
     Next::Served
 }
 
@@ -68,7 +68,7 @@ fn wait_for_part(calls: &Calls, id: CallId, mut parts: SearchParts) {
 }
 
 /// Continues when the client can receive more.
-pub fn go_on(calls: &mut Calls, id: CallId) {
+pub fn resume(calls: &mut Calls, id: CallId) {
     let Some(State::SearchingHistory(response)) = calls.state(id) else { return };
     if let Some(parts) = response.parts.take() {
         wait_for_part(calls, id, parts);
@@ -92,7 +92,7 @@ pub fn part_arrived(
     out: &mut Vec<u8>,
 ) {
     let front = calls.front;
-    let Some(&ReplyFormat::Http(reply)) = calls.get(id).map(|call| &call.format) else { return };
+    let Some(&ResponseFormat::Http(context)) = calls.get(id).map(|call| &call.format) else { return };
     let Some(State::SearchingHistory(response)) = calls.state(id) else { return };
     let is_permitted = response.reader.is_permitted(&front.access, &front.member.node.borrow());
     let mut framing = response.framing;
@@ -111,7 +111,8 @@ pub fn part_arrived(
     calls.write_text(id, out, |out| {
         let framing = framing.get_or_insert_with(|| {
             let date = front.responder.date(clock::now());
-            let head = ReplyHead { content_type: JSON_LINES, nosniff: true, ..front.responder.head(200, reply, &date) };
+            let head =
+                ResponseHead { content_type: JSON_LINES, nosniff: true, ..front.responder.head(200, context, &date) };
             begin_stream(out, &head)
         });
         framing.append(out, |out| out.extend_from_slice(&lines));
@@ -130,11 +131,11 @@ pub fn part_arrived(
 /// Ends a response with an error.
 pub fn fail(calls: &mut Calls, id: CallId, (status, message): (u16, &str), out: &mut Vec<u8>) {
     let front = calls.front;
-    let Some(&ReplyFormat::Http(reply)) = calls.get(id).map(|call| &call.format) else { return };
+    let Some(&ResponseFormat::Http(context)) = calls.get(id).map(|call| &call.format) else { return };
     let Some(State::SearchingHistory(response)) = calls.state(id) else { return };
     let Some(framing) = response.framing else {
-        calls.write_text(id, out, |out| drop(refuse(front, (status, message), reply, out)));
-        return calls.end_text(id, reply.keep_alive, out);
+        calls.write_text(id, out, |out| drop(reject(front, (status, message), context, out)));
+        return calls.end_text(id, context.keep_alive, out);
     };
     calls.write_text(id, out, |out| {
         framing.append(out, |out| out.extend_from_slice(&error_line(message)));

@@ -53,7 +53,7 @@ pub fn scrape(front: &Frontend) -> Scrape {
         over_quota: front.member.memory.is_over_quota(),
         writes_pending_bytes: node.write_bytes_outstanding(),
         bodies_bytes: front.member.memory.bodies.bytes(),
-        answers_bytes: front.member.memory.answers_bytes(),
+        answers_bytes: front.member.memory.responses_bytes(),
         mailbox_bytes: front.mailbox_bytes.get(),
         process,
         start_seconds,

@@ -9,70 +9,70 @@ use crate::shell::clients::call::state::HttpCall;
 use crate::shell::clients::frontend::Frontend;
 use crate::shell::host::clock;
 use crate::shell::member::client_outbox::raft_position;
-use crate::wire::http_reply::{HTML, JSON, ReplyHead, TEXT, append_reply, append_reply_bytes};
+use crate::wire::http_response::{HTML, JSON, ResponseHead, TEXT, append_response, append_response_bytes};
 
 /// Serves a request that needs only the applied state.
 pub fn serve(front: &Frontend, call: &HttpCall<'_>, route: &Route<'_>, out: &mut Vec<u8>) {
-    let HttpCall { method, reply, .. } = *call;
+    let HttpCall { method, context, .. } = *call;
     let responder = &front.responder;
     let date = responder.date(clock::now());
     if method == Method::Options {
-        append_reply_bytes(out, &responder.head(200, reply, &date), b"");
+        append_response_bytes(out, &responder.head(200, context, &date), b"");
         return;
     }
     if let MethodVerdict::NotAllowed { allow } = route.check_method(method) {
-        let head = ReplyHead { allow, content_type: TEXT, nosniff: true, ..responder.head(405, reply, &date) };
-        append_reply_bytes(out, &head, b"Method Not Allowed\n");
+        let head = ResponseHead { allow, content_type: TEXT, nosniff: true, ..responder.head(405, context, &date) };
+        append_response_bytes(out, &head, b"Method Not Allowed\n");
         return;
     }
     let node = front.member.node.borrow();
-    let json = ReplyHead { content_type: JSON, ..responder.head(200, reply, &date) };
-    let of_cluster = ReplyHead { cluster_id: Some(responder.cluster_id()), ..json };
+    let json = ResponseHead { content_type: JSON, ..responder.head(200, context, &date) };
+    let of_cluster = ResponseHead { cluster_id: Some(responder.cluster_id()), ..json };
     match route {
         Route::Members if method == Method::Get => {
-            append_reply(out, &of_cluster, |out| members::render_list(out, node.members()));
+            append_response(out, &of_cluster, |out| members::render_list(out, node.members()));
         }
         // The same response as that of a member without a log (`pre_start.rs`).
         Route::PeerMembers if node.standing(node.config().id).last_index == RaftIndex::ZERO => {
-            append_reply(out, &ReplyHead { status: 503, ..of_cluster }, |out| {
+            append_response(out, &ResponseHead { status: 503, ..of_cluster }, |out| {
                 admin::render_version(out, &front.etcd_version, "")
             });
         }
         Route::PeerMembers => {
-            let head = ReplyHead { raft: Some(raft_position(&node)), ..of_cluster };
-            append_reply(out, &head, |out| peer_members::render(out, node.members()));
+            let head = ResponseHead { raft: Some(raft_position(&node)), ..of_cluster };
+            append_response(out, &head, |out| peer_members::render(out, node.members()));
         }
         Route::MembersLeader if method == Method::Get => match node.members().get(node.leader()) {
-            Some(leader) => append_reply(out, &of_cluster, |out| members::render_one(out, leader)),
+            Some(leader) => append_response(out, &of_cluster, |out| members::render_one(out, leader)),
             None => {
-                let head = ReplyHead { status: 503, ..of_cluster };
-                append_reply(out, &head, |out| members::render_message(out, "During election"));
+                let head = ResponseHead { status: 503, ..of_cluster };
+                append_response(out, &head, |out| members::render_message(out, "During election"));
             }
         },
         Route::Member(_) if method == Method::Get => {
-            let head = ReplyHead { status: 404, ..of_cluster };
-            append_reply(out, &head, |out| members::render_message(out, "Not found"));
+            let head = ResponseHead { status: 404, ..of_cluster };
+            append_response(out, &head, |out| members::render_message(out, "Not found"));
         }
         Route::Machines => {
-            let head = ReplyHead { content_type: TEXT, ..responder.head(200, reply, &date) };
-            append_reply(out, &head, |out| members::render_machines(out, node.members()));
+            let head = ResponseHead { content_type: TEXT, ..responder.head(200, context, &date) };
+            append_response(out, &head, |out| members::render_machines(out, node.members()));
         }
         Route::Version => {
-            append_reply(out, &json, |out| admin::render_version(out, &front.etcd_version, node.cluster_version()));
+            append_response(out, &json, |out| admin::render_version(out, &front.etcd_version, node.cluster_version()));
         }
         Route::Redirect(location) => {
-            let mut head = ReplyHead { location: Some(location), ..responder.head(301, reply, &date) };
+            let mut head = ResponseHead { location: Some(location), ..responder.head(301, context, &date) };
             if matches!(method, Method::Get | Method::Head) {
                 head.content_type = HTML;
-                append_reply(out, &head, |out| moved_page(out, location));
+                append_response(out, &head, |out| moved_page(out, location));
             } else {
-                append_reply_bytes(out, &head, b"");
+                append_response_bytes(out, &head, b"");
             }
         }
         _ => {
             // etcd's JSON gateway has its own error page.
             let text = if let Route::Gateway(_) = route { "Not Found\n" } else { "404 page not found\n" };
-            responder.page(out, (404, TEXT), text.as_bytes(), reply);
+            responder.page(out, (404, TEXT), text.as_bytes(), context);
         }
     }
 }

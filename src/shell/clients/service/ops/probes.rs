@@ -11,7 +11,7 @@ use crate::shell::clients::call::state::HttpCall;
 use crate::shell::clients::frontend::Frontend;
 use crate::shell::clients::service::ops::observe::has_no_space;
 use crate::shell::host::clock;
-use crate::wire::http_reply::{ReplyHead, TEXT, append_reply_bytes};
+use crate::wire::http_response::{ResponseHead, TEXT, append_response_bytes};
 
 /// How long a check waits for a quorum, as in etcd 3.4.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(1);
@@ -39,7 +39,7 @@ struct Check {
 const CHECKS: &[Check] = &[
     Check { name: "NOSPACE", probes: &[Probe::Health], run: has_space },
     Check { name: "CORRUPT", probes: &[Probe::Health], run: has_no_corruption_alarm },
-    // Damaged values in snapshot files are handled by `member/restore.rs`.
+    // Damaged values in snapshot files are handled by `member/repair.rs`.
     Check { name: "data_corruption", probes: &[Probe::Ready], run: has_correct_state },
     Check { name: "serializable_read", probes: &[Probe::Live], run: |_| Ok(()) },
     Check { name: "serializable_read", probes: &[Probe::Ready], run: serves_clients },
@@ -108,8 +108,8 @@ pub fn health(front: &Frontend, call: &HttpCall<'_>, query: &[u8], out: &mut Vec
     // etcd sends the failure with Go's `http.Error`, which adds a header.
     let status = if is_healthy { 200 } else { 503 };
     let head =
-        ReplyHead { content_type: TEXT, nosniff: !is_healthy, ..front.responder.head(status, call.reply, &date) };
-    append_reply_bytes(out, &head, health::health(reason).as_bytes());
+        ResponseHead { content_type: TEXT, nosniff: !is_healthy, ..front.responder.head(status, call.context, &date) };
+    append_response_bytes(out, &head, health::health(reason).as_bytes());
     Next::Served
 }
 
@@ -141,6 +141,6 @@ pub fn serve(
         front.member.metrics.health_checks.count((kind, name), result.is_ok());
     }
     let (status, body) = render(&results, query.is_verbose());
-    front.responder.page(out, (status, TEXT), &body, call.reply);
+    front.responder.page(out, (status, TEXT), &body, call.context);
     Some(Next::Served)
 }

@@ -8,12 +8,12 @@ use std::time::Duration;
 use crate::config::flags::shown_command_line;
 use crate::shell::clients::CallId;
 use crate::shell::clients::call::calls::{Calls, Next};
-use crate::shell::clients::call::replies::Reply;
+use crate::shell::clients::call::responder::ResponseContext;
 use crate::shell::clients::call::results::WorkResult;
-use crate::shell::clients::call::state::{HttpCall, ReplyFormat, State};
+use crate::shell::clients::call::state::{HttpCall, ResponseFormat, State};
 use crate::shell::clients::frontend::Frontend;
 use crate::shell::host::profiler;
-use crate::wire::http_reply::{HTML, TEXT};
+use crate::wire::http_response::{HTML, TEXT};
 
 /// Longer profiles are probably a mistake.
 const SECONDS_MAX: i64 = 300;
@@ -31,28 +31,28 @@ const INDEX: &[u8] = b"<html>\n<head><title>/debug/pprof/</title></head>\n<body>
 
 /// Serves a path below `/debug/pprof/`. Returns `None` if there is no such page.
 pub fn serve(calls: &mut Calls, call: &HttpCall<'_>, path: &[u8], query: &[u8], out: &mut Vec<u8>) -> Option<Next> {
-    let (front, reply) = (calls.front, call.reply);
+    let (front, context) = (calls.front, call.context);
     match path {
-        b"" => front.responder.page(out, (200, HTML), INDEX, reply),
+        b"" => front.responder.page(out, (200, HTML), INDEX, context),
         b"cmdline" => {
             let words = shown_command_line(std::env::args_os());
-            front.responder.page(out, (200, TEXT), &words.join(&0), reply);
+            front.responder.page(out, (200, TEXT), &words.join(&0), context);
         }
-        b"profile" if front.profiler.is_busy() => error(front, out, 500, BUSY, reply),
+        b"profile" if front.profiler.is_busy() => error(front, out, 500, BUSY, context),
         b"profile" => match seconds(query) {
             Ok(seconds) => {
                 let as_text = query.split(|&byte| byte == b'&').any(|pair| pair == b"debug=1");
                 begin(calls, call, seconds, as_text, out);
             }
-            Err(why) => error(front, out, 400, &why, reply),
+            Err(why) => error(front, out, 400, &why, context),
         },
         _ => return None,
     }
     Some(Next::Served)
 }
 
-fn error(front: &Frontend, out: &mut Vec<u8>, status: u16, why: &str, reply: Reply) {
-    front.responder.page(out, (status, TEXT), format!("{why}\n").as_bytes(), reply);
+fn error(front: &Frontend, out: &mut Vec<u8>, status: u16, why: &str, context: ResponseContext) {
+    front.responder.page(out, (status, TEXT), format!("{why}\n").as_bytes(), context);
 }
 
 /// Parses `seconds=N`. As in Go, invalid numbers and numbers below 1 are replaced by the default.
@@ -71,10 +71,12 @@ fn begin(calls: &mut Calls, call: &HttpCall<'_>, seconds: u32, as_text: bool, ou
     let duration = Duration::from_secs(seconds.into());
     let recording = match profiler::begin(&calls.front.profiler, duration, as_text, client_left) {
         Ok(recording) => recording,
-        Err(why) => return error(calls.front, out, 500, &format!("Could not enable CPU profiling: {why}"), call.reply),
+        Err(why) => {
+            return error(calls.front, out, 500, &format!("Could not enable CPU profiling: {why}"), call.context);
+        }
     };
     tracing::info!("taking a profile of {duration:?}");
-    calls.start(call.id, ReplyFormat::Http(call.reply), State::Profiling { _client: client, as_text });
+    calls.start(call.id, ResponseFormat::Http(call.context), State::Profiling { _client: client, as_text });
     calls.start_work(call.id, async move { WorkResult::Profile(recording.await) });
 }
 
@@ -82,12 +84,12 @@ fn begin(calls: &mut Calls, call: &HttpCall<'_>, seconds: u32, as_text: bool, ou
 pub fn ended(calls: &mut Calls, id: CallId, profile: Result<Vec<u8>, String>, out: &mut Vec<u8>) {
     let Some(State::Profiling { as_text, .. }) = calls.take_state(id) else { return };
     let front = calls.front;
-    let Some(&ReplyFormat::Http(reply)) = calls.get(id).map(|call| &call.format) else { return };
+    let Some(&ResponseFormat::Http(context)) = calls.get(id).map(|call| &call.format) else { return };
     calls.write_text(id, out, |out| match profile {
-        Ok(bytes) => front.responder.page(out, (200, if as_text { TEXT } else { COMPRESSED }), &bytes, reply),
-        Err(why) => error(front, out, 500, &format!("Could not enable CPU profiling: {why}"), reply),
+        Ok(bytes) => front.responder.page(out, (200, if as_text { TEXT } else { COMPRESSED }), &bytes, context),
+        Err(why) => error(front, out, 500, &format!("Could not enable CPU profiling: {why}"), context),
     });
-    calls.end_text(id, reply.keep_alive, out);
+    calls.end_text(id, context.keep_alive, out);
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@ use crate::shell::clients::frontend::Frontend;
 use crate::shell::clients::service::ops::observe;
 use crate::shell::host::{clock, process};
 use crate::shell::net::gzip;
-use crate::wire::http_reply::{JSON, ReplyHead, append_reply, append_reply_bytes};
+use crate::wire::http_response::{JSON, ResponseHead, append_response, append_response_bytes};
 
 /// Serves a request with a permitted method. Returns `None` if another module serves the route.
 pub fn serve(
@@ -26,10 +26,10 @@ pub fn serve(
     query: &[u8],
     out: &mut Vec<u8>,
 ) -> Option<Next> {
-    let (front, reply) = (calls.front, call.reply);
+    let (front, context) = (calls.front, call.context);
     let date = front.responder.date(clock::now());
-    let head = front.responder.head(200, reply, &date);
-    let json = ReplyHead { content_type: JSON, ..head };
+    let head = front.responder.head(200, context, &date);
+    let json = ResponseHead { content_type: JSON, ..head };
     let node = front.member.node.borrow();
     match route {
         Route::StatsSelf => {
@@ -44,34 +44,34 @@ pub fn serve(
                 appends_received: front.member.metrics.appends_received.get(),
                 appends_sent: front.member.metrics.appends_sent.get(),
             };
-            append_reply(out, &json, |out| stats::render_self(out, &own, clock::now()));
+            append_response(out, &json, |out| stats::render_self(out, &own, clock::now()));
         }
         Route::StatsStore => {
             let store = node.store();
-            append_reply(out, &json, |out| stats::render_store(out, store.stats(), store.watcher_count()));
+            append_response(out, &json, |out| stats::render_store(out, store.stats(), store.watcher_count()));
         }
         Route::StatsLeader if node.is_leader() => {
             let peers = front.member.metrics.peers.borrow();
             let followers = peers.iter().map(|peer| (peer.id.as_str(), *peer.latency.borrow()));
-            append_reply(out, &json, |out| stats::render_leader(out, node.leader(), followers));
+            append_response(out, &json, |out| stats::render_leader(out, node.leader(), followers));
         }
         Route::StatsLeader => {
-            let head = ReplyHead { status: 403, ..json };
-            append_reply(out, &head, |out| members::render_message(out, stats::NOT_LEADER));
+            let head = ResponseHead { status: 403, ..json };
+            append_response(out, &head, |out| members::render_message(out, stats::NOT_LEADER));
         }
         Route::Health => return Some(probes::health(front, call, query, out)),
         Route::Livez(name) => return probes::serve(front, call, (Probe::Live, name), query, out),
         Route::Readyz(name) => return probes::serve(front, call, (Probe::Ready, name), query, out),
         Route::Pprof(rest) => return profile::serve(calls, call, rest, query, out),
         Route::Metrics => {
-            let head = ReplyHead { content_type: metrics::CONTENT_TYPE, ..head };
+            let head = ResponseHead { content_type: metrics::CONTENT_TYPE, ..head };
             let mut text = Vec::new();
             metrics::render(&mut text, &front.member.metrics, &observe::scrape(front));
             gzip::append_text(out, &head, gzip::is_accepted(&call.request.head), &text);
         }
         Route::DebugVars => {
-            let head = ReplyHead { content_type: vars::CONTENT_TYPE, ..head };
-            append_reply(out, &head, |out| render_vars(calls, query, out));
+            let head = ResponseHead { content_type: vars::CONTENT_TYPE, ..head };
+            append_response(out, &head, |out| render_vars(calls, query, out));
         }
         _ => return None,
     }
@@ -114,17 +114,17 @@ fn render_vars(calls: &Calls, query: &[u8], out: &mut Vec<u8>) {
 /// `PUT /config/local/log`. The permission was checked.
 pub fn set_log_level(front: &Frontend, call: &HttpCall<'_>, out: &mut Vec<u8>) -> Next {
     let date = front.responder.date(clock::now());
-    let head = front.responder.head(204, call.reply, &date);
+    let head = front.responder.head(204, call.context, &date);
     match admin::parse_log_level(call.request.body.unwrap_or_default()) {
         Ok(level) => {
             let level = log_level(level);
             (front.services.set_log_level)(level);
             tracing::info!("log level is {level:?}");
-            append_reply_bytes(out, &head, b"");
+            append_response_bytes(out, &head, b"");
         }
         Err(message) => {
-            let head = ReplyHead { status: 400, content_type: JSON, ..head };
-            append_reply(out, &head, |out| members::render_message(out, &message));
+            let head = ResponseHead { status: 400, content_type: JSON, ..head };
+            append_response(out, &head, |out| members::render_message(out, &message));
         }
     }
     Next::Served

@@ -13,7 +13,7 @@ use crate::core::membership::{MemberChange, MemberRefusal};
 use crate::shell::auth::credentials::Api;
 use crate::shell::auth::identity::Proofs;
 use crate::shell::clients::call::calls::{Calls, Next};
-use crate::shell::clients::call::replies::{Form, Reply, Responder};
+use crate::shell::clients::call::responder::{Form, Responder, ResponseContext};
 use crate::shell::clients::call::state::HttpCall;
 use crate::shell::clients::call::writers::WritePurpose;
 use crate::shell::clients::frontend::Frontend;
@@ -21,7 +21,7 @@ use crate::shell::clients::service::ops::{pages, status};
 use crate::shell::clients::service::permissions;
 use crate::shell::host::clock;
 use crate::wire::http_body::BodyError;
-use crate::wire::http_reply::{JSON, ReplyHead, TEXT, append_reply, append_reply_bytes};
+use crate::wire::http_response::{JSON, ResponseHead, TEXT, append_response, append_response_bytes};
 
 /// etcd's message if the quota has no space for more users and roles.
 const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
@@ -45,8 +45,8 @@ fn quorum_risk(front: &Frontend, change: &MemberChange) -> Option<String> {
     if !config.strict_reconfig_check {
         return None;
     }
-    if let Err(refusal) = node.members().check_quorum(change) {
-        return Some(refusal.to_string());
+    if let Err(rejection) = node.members().check_quorum(change) {
+        return Some(rejection.to_string());
     }
 
     // As in the last versions of etcd with this API, an added member has to start before the next one is added.
@@ -81,9 +81,9 @@ fn has_invalid_name(route: &Route<'_>) -> bool {
 }
 
 /// Answers a request that needs root. As in etcd, an invalid path is reported first.
-pub fn deny(front: &Frontend, route: &Route<'_>, reply: Reply, out: &mut Vec<u8>) {
+pub fn deny(front: &Frontend, route: &Route<'_>, context: ResponseContext, out: &mut Vec<u8>) {
     let message = if has_invalid_name(route) { (400, INVALID_PATH) } else { (401, INSUFFICIENT) };
-    append_message(&front.responder, out, message, None, reply);
+    append_message(&front.responder, out, message, None, context);
 }
 
 /// Serves a request for which [`has`] returns true. The permission was checked.
@@ -120,29 +120,28 @@ impl AdminCall<'_> {
 
     /// Answers with a message.
     fn message(&mut self, status: u16, message: &str, cluster_id: Option<&str>) -> Next {
-        append_message(self.responder(), self.out, (status, message), cluster_id, self.call.reply);
+        append_message(self.responder(), self.out, (status, message), cluster_id, self.call.context);
         Next::Served
     }
 
-    fn refuse(&mut self, error: &MessageError) -> Next {
+    fn reject(&mut self, error: &MessageError) -> Next {
         self.message(error.status, &error.message, Some(self.responder().cluster_id()))
     }
 
     fn show(&mut self, body: impl FnOnce(&mut Vec<u8>)) -> Next {
         let responder = self.responder();
         let (date, cluster_id) = (responder.date(clock::now()), Some(responder.cluster_id()));
-        let head = ReplyHead { content_type: JSON, cluster_id, ..responder.head(200, self.call.reply, &date) };
-        append_reply(self.out, &head, body);
+        let head = ResponseHead { content_type: JSON, cluster_id, ..responder.head(200, self.call.context, &date) };
+        append_response(self.out, &head, body);
         Next::Served
     }
 
-    fn show_or_refuse(&mut self, body: impl FnOnce(&mut Vec<u8>) -> Result<(), V2AuthRefusal>) -> Next {
+    fn show_or_reject(&mut self, body: impl FnOnce(&mut Vec<u8>) -> Result<(), V2AuthRefusal>) -> Next {
         let mut rendered = Vec::new();
         match body(&mut rendered) {
             Ok(()) => self.show(|out| out.extend_from_slice(&rendered)),
-            Err(refusal) => {
-                self.refuse(&MessageError { status: auth::refusal_status(&refusal), message: refusal.to_string() })
-            }
+            Err(rejection) => self
+                .reject(&MessageError { status: auth::rejection_status(&rejection), message: rejection.to_string() }),
         }
     }
 
@@ -181,7 +180,7 @@ impl AdminCall<'_> {
                 next
             }
             Method::Delete => self.propose_auth(text.len(), AuthWrite::DeleteUser(&text)),
-            _ => self.show_or_refuse(|out| auth::render_user(out, front.member.node.borrow().auth(), &text)),
+            _ => self.show_or_reject(|out| auth::render_user(out, front.member.node.borrow().auth(), &text)),
         }
     }
 
@@ -196,17 +195,17 @@ impl AdminCall<'_> {
                 }
             }
             Method::Delete => self.propose_auth(text.len(), AuthWrite::DeleteRole(&text)),
-            _ => self.show_or_refuse(|out| auth::render_role(out, front.member.node.borrow().auth(), &text)),
+            _ => self.show_or_reject(|out| auth::render_role(out, front.member.node.borrow().auth(), &text)),
         }
     }
 
     fn members(&mut self, id: &[u8]) -> Next {
-        let (responder, reply) = (self.responder(), self.call.reply);
+        let (responder, context) = (self.responder(), self.call.context);
         if self.call.method != Method::Post && id.is_empty() {
             let (date, cluster_id) = (responder.date(clock::now()), Some(responder.cluster_id()));
-            let head = responder.head(405, reply, &date);
-            let head = ReplyHead { content_type: TEXT, nosniff: true, cluster_id, ..head };
-            append_reply_bytes(self.out, &head, b"Method Not Allowed\n");
+            let head = responder.head(405, context, &date);
+            let head = ResponseHead { content_type: TEXT, nosniff: true, cluster_id, ..head };
+            append_response_bytes(self.out, &head, b"Method Not Allowed\n");
             return Next::Served;
         }
         let body = self.call.request.body.unwrap_or_default();
@@ -223,14 +222,14 @@ impl AdminCall<'_> {
         match change {
             Ok(change) => {
                 if let Some(why) = quorum_risk(self.calls.front, &change) {
-                    reject(responder, self.out, &why, reply);
+                    reject_risky_change(responder, self.out, &why, context);
                     return Next::Served;
                 }
                 let form = Form::Members(Box::new(change.clone()));
                 let admission = self.calls.admit_administration(body.len());
                 self.propose(form, admission, |token| Input::Members { token, change })
             }
-            Err(error) => self.refuse(&error),
+            Err(error) => self.reject(&error),
         }
     }
 
@@ -254,7 +253,7 @@ impl AdminCall<'_> {
     fn propose<'w>(&mut self, form: Form, admission: Admission, input: impl FnOnce(ClientToken) -> Input<'w>) -> Next {
         match admission {
             Admission::Yes => {
-                let token = self.calls.expect_result(self.call.id, WritePurpose::Http(form, self.call.reply));
+                let token = self.calls.expect_result(self.call.id, WritePurpose::Http(form, self.call.context));
                 self.calls.front.member.input(input(token));
                 Next::ServedAlone
             }
@@ -272,51 +271,60 @@ fn append_message(
     out: &mut Vec<u8>,
     (status, message): (u16, &str),
     cluster_id: Option<&str>,
-    reply: Reply,
+    context: ResponseContext,
 ) {
     let date = responder.date(clock::now());
-    let head = ReplyHead { content_type: JSON, cluster_id, ..responder.head(status, reply, &date) };
-    append_reply(out, &head, |out| members::render_message(out, message));
+    let head = ResponseHead { content_type: JSON, cluster_id, ..responder.head(status, context, &date) };
+    append_response(out, &head, |out| members::render_message(out, message));
 }
 
 /// Rejects a change of members that could cost the quorum. The body of etcd's response has no reason, so a header and
 /// the log contain it.
-fn reject(responder: &Responder, out: &mut Vec<u8>, why: &str, reply: Reply) {
+fn reject_risky_change(responder: &Responder, out: &mut Vec<u8>, why: &str, context: ResponseContext) {
     tracing::warn!("{why}, rejecting the change of members");
     let (date, cluster_id) = (responder.date(clock::now()), Some(responder.cluster_id()));
-    let head = ReplyHead { content_type: JSON, cluster_id, reason: Some(why), ..responder.head(500, reply, &date) };
-    append_reply(out, &head, |out| members::render_message(out, INTERNAL));
+    let head =
+        ResponseHead { content_type: JSON, cluster_id, reason: Some(why), ..responder.head(500, context, &date) };
+    append_response(out, &head, |out| members::render_message(out, INTERNAL));
 }
 
 /// Writes the response to a change that was applied or has failed.
-pub fn render_outcome(responder: &Responder, out: &mut Vec<u8>, form: &Form, outcome: &ProposalOutcome, reply: Reply) {
+pub fn render_outcome(
+    responder: &Responder,
+    out: &mut Vec<u8>,
+    form: &Form,
+    outcome: &ProposalOutcome,
+    context: ResponseContext,
+) {
     let date = responder.date(clock::now());
     let cluster_id = Some(responder.cluster_id());
     let (status, message) = match (form, outcome) {
         (Form::Auth, ProposalOutcome::Auth(Ok(done))) => {
             let status = auth::done_status(done);
-            let head = ReplyHead { content_type: JSON, cluster_id, ..responder.head(status, reply, &date) };
-            append_reply(out, &head, |out| auth::render_done(out, done));
+            let head = ResponseHead { content_type: JSON, cluster_id, ..responder.head(status, context, &date) };
+            append_response(out, &head, |out| auth::render_done(out, done));
             return;
         }
         (Form::Members(change), ProposalOutcome::Members(Ok(()))) => {
             let status = members::change_status(change);
             let content_type = if status == 204 { "" } else { JSON };
-            let head = ReplyHead { content_type, cluster_id, ..responder.head(status, reply, &date) };
-            append_reply(out, &head, |out| members::render_changed(out, change));
+            let head = ResponseHead { content_type, cluster_id, ..responder.head(status, context, &date) };
+            append_response(out, &head, |out| members::render_changed(out, change));
             return;
         }
-        (Form::Auth, ProposalOutcome::Auth(Err(refusal))) => (auth::refusal_status(refusal), refusal.to_string()),
-        (Form::Members(change), ProposalOutcome::Members(Err(refusal))) => {
-            if *refusal == MemberRefusal::NotEnoughStarted {
-                return reject(responder, out, &refusal.to_string(), reply);
+        (Form::Auth, ProposalOutcome::Auth(Err(rejection))) => {
+            (auth::rejection_status(rejection), rejection.to_string())
+        }
+        (Form::Members(change), ProposalOutcome::Members(Err(rejection))) => {
+            if *rejection == MemberRefusal::NotEnoughStarted {
+                return reject_risky_change(responder, out, &rejection.to_string(), context);
             }
-            let MessageError { status, message } = members::change_refused(change, *refusal);
+            let MessageError { status, message } = members::change_rejected(change, *rejection);
             (status, message)
         }
         (_, ProposalOutcome::Failed(ProposalFailure::Unsupported(why))) => (500, why.as_ref().to_owned()),
         // As in etcd, the response doesn't describe other errors.
         _ => (500, INTERNAL.to_owned()),
     };
-    append_message(responder, out, (status, &message), cluster_id, reply);
+    append_message(responder, out, (status, &message), cluster_id, context);
 }

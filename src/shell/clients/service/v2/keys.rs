@@ -22,26 +22,26 @@ use crate::shell::auth::access::{PermissionCheck, PermissionGrant, PermissionReq
 use crate::shell::auth::credentials::Sender;
 use crate::shell::clients::CallId;
 use crate::shell::clients::call::calls::{Calls, Next, Transport};
-use crate::shell::clients::call::replies::{AT_ONCE_BYTES, Form, Reply, is_large};
+use crate::shell::clients::call::responder::{AT_ONCE_BYTES, Form, ResponseContext, is_large};
 use crate::shell::clients::call::results::FoundValues;
-use crate::shell::clients::call::state::{HttpCall, ReplyFormat, State};
+use crate::shell::clients::call::state::{HttpCall, ResponseFormat, State};
 use crate::shell::clients::call::writers::WritePurpose;
 use crate::shell::clients::frontend::Frontend;
 use crate::shell::clients::service::permissions;
-use crate::shell::clients::service::v2::large::{LargeHead, LargeReply, TooLarge, TreeBody};
+use crate::shell::clients::service::v2::large::{LargeHead, LargeResponse, TooLarge, TreeBody};
 use crate::shell::host::clock;
 use crate::shell::member::client_outbox::raft_position;
 use crate::shell::memory::bodies::OUT_HIGH_BYTES;
-use crate::wire::http_reply::{HttpDate, MEASURED_BYTES_MAX, ReplyHead, append_head};
+use crate::wire::http_response::{HttpDate, MEASURED_BYTES_MAX, ResponseHead, append_head};
 
 /// A larger buffer for decoded parameters is freed after use.
 const PARAMETERS_KEPT: usize = 64 << 10;
 
 /// Serves a request with a permitted method.
 pub fn serve(calls: &mut Calls, call: &HttpCall<'_>, path: &[u8], query: &[u8], out: &mut Vec<u8>) -> Next {
-    let HttpCall { request, method, reply, is_behind_writes, .. } = *call;
+    let HttpCall { request, method, context, is_behind_writes, .. } = *call;
     let (front, head) = (calls.front, &request.head);
-    let now = front.member.clock.wall(reply.begun);
+    let now = front.member.clock.wall(context.begun);
     let mut parameters = front.responder.params_scratch.borrow_mut();
     if parameters.capacity() > PARAMETERS_KEPT {
         *parameters = Vec::new();
@@ -67,18 +67,18 @@ pub fn serve(calls: &mut Calls, call: &HttpCall<'_>, path: &[u8], query: &[u8], 
             PermissionCheck::Granted(permitted) => sender = permitted,
             _ if is_behind_writes => return Next::AfterWrites,
             PermissionCheck::Denied => {
-                front.responder.deny(out, reply);
+                front.responder.deny(out, context);
                 return Next::Served;
             }
             PermissionCheck::Ask(plan) => return permissions::verify_password(calls, call.id, plan),
         }
     }
-    let reply = Reply { kind: parsed.as_ref().ok().map(|request| kind(method, request)), ..reply };
+    let context = ResponseContext { kind: parsed.as_ref().ok().map(|request| kind(method, request)), ..context };
     let is_first_attempt = call.attempt.is_confirmed.is_none() && calls.text_values.is_none();
     let found = match calls.text_values.take().transpose() {
         Ok(found) => found,
         Err(status) => {
-            front.responder.value_error(out, &status, reply);
+            front.responder.value_error(out, &status, context);
             return Next::Served;
         }
     };
@@ -94,50 +94,50 @@ pub fn serve(calls: &mut Calls, call: &HttpCall<'_>, path: &[u8], query: &[u8], 
             }
             front.member.metrics.hot.see(path);
             let form = Form::Keys { no_value: no_value_on_success };
-            propose(calls, &HttpCall { reply, ..*call }, form, write, sender.user(), now, out)
+            propose(calls, &HttpCall { context, ..*call }, form, write, sender.user(), now, out)
         }
         _ if is_behind_writes => Next::AfterWrites,
         Ok(KeysRequest::Get { path, recursive, sorted, quorum }) => {
             if is_first_attempt {
                 front.member.metrics.hot.see(path);
-                front.responder.count_received(reply);
+                front.responder.count_received(context);
             }
             match call.attempt.is_confirmed {
                 None if quorum => return Next::AfterRound(None),
                 Some(false) => {
-                    front.responder.error(out, &timed_out(front, reply.begun).error(), reply);
+                    front.responder.error(out, &timed_out(front, context.begun).error(), context);
                     return Next::Served;
                 }
                 _ => {}
             }
             let (options, now) = (ListOptions { recursive, sorted }, if is_first_attempt { now } else { clock::now() });
-            match get(front, out, path, options, now, (reply, &found.unwrap_or_default())) {
+            match get(front, out, path, options, now, (context, &found.unwrap_or_default())) {
                 GetResult::Served => return Next::Served,
                 GetResult::Missing(versions) => return calls.read_for_text(call.id, versions),
                 GetResult::TooLarge => {}
             }
-            if front.member.memory.answer_bytes_max() < AT_ONCE_BYTES {
-                front.responder.refuse_answer(out, reply);
+            if front.member.memory.response_bytes_max() < AT_ONCE_BYTES {
+                front.responder.reject_response(out, context);
                 return Next::Served;
             }
             let body = |node| TreeBody::Get(GetBody::new(node, options, now));
-            match LargeReply::get(&front.member, &front.large_gets, &calls.conn, path, body) {
-                Ok(Some(large)) => begin_large(calls, call.id, large, reply),
+            match LargeResponse::get(&front.member, &front.large_gets, &calls.conn, path, body) {
+                Ok(Some(large)) => begin_large(calls, call.id, large, context),
                 Ok(None) => return Next::AfterRoom,
-                Err(error) => front.responder.store_error(out, &error, reply),
+                Err(error) => front.responder.store_error(out, &error, context),
             }
             Next::Served
         }
         Ok(KeysRequest::Watch { recursive, stream, wait_index, .. }) => {
             if is_first_attempt {
                 front.member.metrics.hot.see(path);
-                front.responder.count_received(reply);
+                front.responder.count_received(context);
             }
             let grant = PermissionGrant::new(head, path, permission, sender);
-            watch::begin(calls, (call.id, reply), grant, (recursive, stream, wait_index), found, out)
+            watch::begin(calls, (call.id, context), grant, (recursive, stream, wait_index), found, out)
         }
         Err(error) => {
-            front.responder.error(out, &error, reply);
+            front.responder.error(out, &error, context);
             Next::Served
         }
     }
@@ -153,15 +153,15 @@ fn propose(
     now: UnixNanos,
     out: &mut Vec<u8>,
 ) -> Next {
-    let (front, reply) = (calls.front, call.reply);
+    let (front, context) = (calls.front, call.context);
     let old_value_bytes = old_value_bytes(front.member.node.borrow().store(), &write);
     // The requests of an HTTP/2 connection don't wait for each other, so many writes with large responses could exceed
     // the memory limit for responses.
     if old_value_bytes > OUT_HIGH_BYTES && matches!(calls.transport, Transport::Http2(_)) && !calls.writers.is_empty() {
         return Next::AfterRoom;
     }
-    let admission = if old_value_bytes > front.member.memory.answer_bytes_max() {
-        front.member.metrics.write_refused(false, true);
+    let admission = if old_value_bytes > front.member.memory.response_bytes_max() {
+        front.member.metrics.write_rejected(false, true);
         Admission::Refused(WriteRefusal::Overload)
     } else {
         let bytes = write.path.len() + write.value.len() + write.prev_value.map_or(0, <[u8]>::len);
@@ -169,13 +169,13 @@ fn propose(
     };
     let error = match admission {
         Admission::Yes => {
-            front.responder.count_received(reply);
-            let token = calls.expect_result(call.id, WritePurpose::Http(form, reply));
+            front.responder.count_received(context);
+            let token = calls.expect_result(call.id, WritePurpose::Http(form, context));
             let head = &call.request.head;
             let client = calls.conn.sign(user, head.user_agent, head.trace(), front.log_clients);
             front.member.propose(token, Command::Keys(write), client, now);
             if old_value_bytes > OUT_HIGH_BYTES {
-                front.member.memory.hold_answers(&calls.conn.unsent_bytes, old_value_bytes);
+                front.member.memory.hold_responses(&calls.conn.unsent_bytes, old_value_bytes);
                 return Next::ServedAlone;
             }
             return Next::Served;
@@ -189,8 +189,8 @@ fn propose(
         Admission::Refused(WriteRefusal::OverQuota) => ApiError::space_exceeded(),
         Admission::Refused(WriteRefusal::Overload) => ApiError::too_many_requests(),
     };
-    front.responder.count_received(reply);
-    front.responder.error(out, &error, reply);
+    front.responder.count_received(context);
+    front.responder.error(out, &error, context);
     Next::Served
 }
 
@@ -210,7 +210,7 @@ fn get(
     path: &[u8],
     options: ListOptions,
     now: UnixNanos,
-    (reply, read): (Reply, &FoundValues),
+    (context, read): (ResponseContext, &FoundValues),
 ) -> GetResult {
     let node = &*front.member.node.borrow();
     let found = node.store().get(path);
@@ -220,11 +220,11 @@ fn get(
     }
     match found {
         Ok(found) => {
-            let bytes_max = if reply.head_only { MEASURED_BYTES_MAX } else { AT_ONCE_BYTES };
-            let bytes_max = bytes_max.min(front.member.memory.answer_bytes_max());
+            let bytes_max = if context.head_only { MEASURED_BYTES_MAX } else { AT_ONCE_BYTES };
+            let bytes_max = bytes_max.min(front.member.memory.response_bytes_max());
             let position = (node.store().index(), raft_position(node));
             let (begin, mut unread) = (out.len(), Vec::new());
-            let is_served = front.responder.found(out, position, now, reply, |out| {
+            let is_served = front.responder.found(out, position, now, context, |out| {
                 let mut missing = Vec::new();
                 render_get(out, &found, options, now, bytes_max, &mut missing)
                     && (missing.is_empty() || insert_values(front, out, missing, read, &mut unread))
@@ -239,7 +239,7 @@ fn get(
             }
         }
         Err(error) => {
-            front.responder.store_error(out, &error, reply);
+            front.responder.store_error(out, &error, context);
             GetResult::Served
         }
     }
@@ -265,7 +265,7 @@ fn insert_values(
             None => unread.push(version.clone()),
         }
     }
-    unread.is_empty() && Insertion::new(out, missing, values).go_on(out, usize::MAX)
+    unread.is_empty() && Insertion::new(out, missing, values).write_part(out, usize::MAX)
 }
 
 /// Answers a write of the v2 API.
@@ -273,34 +273,40 @@ pub fn write_ended(
     calls: &mut Calls,
     id: CallId,
     form: Form,
-    reply: Reply,
+    context: ResponseContext,
     outcome: ProposalOutcome,
     out: &mut Vec<u8>,
 ) {
     let front = calls.front;
     match (form, outcome) {
         (Form::Keys { no_value }, ProposalOutcome::V2(Ok(event))) if is_large(&event) => {
-            return begin_large(calls, id, LargeReply::write(event, no_value), reply);
+            return begin_large(calls, id, LargeResponse::write(event, no_value), context);
         }
         (Form::Keys { no_value }, outcome) => {
-            calls.write_text(id, out, |out| render_outcome(front, out, &outcome, no_value, reply));
+            calls.write_text(id, out, |out| render_outcome(front, out, &outcome, no_value, context));
         }
         (form, outcome) => {
-            calls.write_text(id, out, |out| admin::render_outcome(&front.responder, out, &form, &outcome, reply));
+            calls.write_text(id, out, |out| admin::render_outcome(&front.responder, out, &form, &outcome, context));
         }
     }
     // On HTTP/1, a write isn't a call, so `end_text` has no effect there.
     calls.end_text(id, true, out);
 }
 
-fn render_outcome(front: &Frontend, out: &mut Vec<u8>, outcome: &ProposalOutcome, no_value: bool, reply: Reply) {
+fn render_outcome(
+    front: &Frontend,
+    out: &mut Vec<u8>,
+    outcome: &ProposalOutcome,
+    no_value: bool,
+    context: ResponseContext,
+) {
     let error = match outcome {
         ProposalOutcome::V2(Ok(event)) => {
             let date = front.responder.date(front.member.clock.wall(front.now.get()));
-            let head = event_head(front, event, reply, &date);
-            return front.responder.written(out, &head, reply.cors, |out| render_event(out, event, no_value));
+            let head = event_head(front, event, context, &date);
+            return front.responder.written(out, &head, context.cors, |out| render_event(out, event, no_value));
         }
-        ProposalOutcome::V2(Err(error)) => return front.responder.store_error(out, error, reply),
+        ProposalOutcome::V2(Err(error)) => return front.responder.store_error(out, error, context),
         ProposalOutcome::Failed(ProposalFailure::NotProposed) => {
             ApiError::request(ErrorCode::RaftInternal, "etcdserver: no leader")
         }
@@ -308,28 +314,33 @@ fn render_outcome(front: &Frontend, out: &mut Vec<u8>, outcome: &ProposalOutcome
             ApiError::request(ErrorCode::RaftInternal, why.as_ref())
         }
         // Other results than a timeout are impossible, unless another member has forged the token of this write.
-        _ => timed_out(front, reply.begun).error(),
+        _ => timed_out(front, context.begun).error(),
     };
-    front.responder.error(out, &error, reply);
+    front.responder.error(out, &error, context);
 }
 
-fn event_head<'a>(front: &'a Frontend, event: &Event, reply: Reply, date: &'a HttpDate) -> ReplyHead<'a> {
-    if let Some(kind) = reply.kind {
-        front.member.metrics.served(kind, front.now.get().saturating_duration_since(reply.begun));
+fn event_head<'a>(
+    front: &'a Frontend,
+    event: &Event,
+    context: ResponseContext,
+    date: &'a HttpDate,
+) -> ResponseHead<'a> {
+    if let Some(kind) = context.kind {
+        front.member.metrics.served(kind, front.now.get().saturating_duration_since(context.begun));
     }
     let position = front.member.outbox.raft_position.get();
-    front.responder.keys_head(event_status(event), reply, event.index, Some(position), date)
+    front.responder.keys_head(event_status(event), context, event.index, Some(position), date)
 }
 
 /// Starts to send a large response.
-pub fn begin_large(calls: &mut Calls, id: CallId, large: LargeReply, reply: Reply) {
-    calls.start(id, ReplyFormat::Http(reply), State::SendingLarge(Box::new(large)));
+pub fn begin_large(calls: &mut Calls, id: CallId, large: LargeResponse, context: ResponseContext) {
+    calls.start(id, ResponseFormat::Http(context), State::SendingLarge(Box::new(large)));
     calls.gathering.push_back(id);
 }
 
 /// Creates or sends the next part of a large response.
 pub fn continue_large(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) {
-    let Some(&ReplyFormat::Http(reply)) = calls.get(id).map(|call| &call.format) else { return };
+    let Some(&ResponseFormat::Http(context)) = calls.get(id).map(|call| &call.format) else { return };
     let Some(State::SendingLarge(mut large)) = calls.take_state(id) else { return };
     let mut missing = large.missing();
     if !missing.is_empty() {
@@ -349,28 +360,28 @@ pub fn continue_large(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) {
         }
         let Some(piece) = large.next_piece() else {
             calls.hold_response(before, 0);
-            return calls.end_text(id, reply.keep_alive, out);
+            return calls.end_text(id, context.keep_alive, out);
         };
         calls.write_text(id, out, |out| if out.is_empty() { *out = piece } else { out.extend_from_slice(&piece) });
     } else if let Err(too_large) = large.create_part(&front.member) {
         calls.write_text(id, out, |out| match too_large {
-            TooLarge::Now => front.responder.refuse_answer(out, reply),
-            TooLarge::Always => front.responder.refuse_listing(out, reply),
+            TooLarge::Now => front.responder.reject_response(out, context),
+            TooLarge::Always => front.responder.reject_listing(out, context),
         });
         calls.hold_response(before, 0);
         calls.leftovers.push(State::SendingLarge(large));
-        return calls.end_text(id, reply.keep_alive, out);
+        return calls.end_text(id, context.keep_alive, out);
     } else if large.is_complete() {
         let length = large.len();
         calls.write_text(id, out, |out| match &large.head {
-            LargeHead::Get(index, position) => front.responder.large_get(out, (*index, *position), length, reply),
+            LargeHead::Get(index, position) => front.responder.large_get(out, (*index, *position), length, context),
             LargeHead::Console(content_type) => {
                 let date = front.responder.date(clock::now());
-                append_head(out, &front.responder.console_head(200, content_type, reply, &date), Some(length));
+                append_head(out, &front.responder.console_head(200, content_type, context, &date), Some(length));
             }
             LargeHead::Write(event) => {
                 let date = front.responder.date(clock::now());
-                append_head(out, &event_head(front, event, reply, &date), Some(length));
+                append_head(out, &event_head(front, event, context, &date), Some(length));
             }
         });
     }

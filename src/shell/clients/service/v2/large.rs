@@ -72,7 +72,7 @@ impl Drop for LargeSlot {
         while let Some(next) = self.slots.waiting.borrow_mut().pop_front() {
             if let Some(conn) = next.upgrade() {
                 conn.waits_for_slot.set(false);
-                conn.poke();
+                conn.wake();
                 break;
             }
         }
@@ -99,11 +99,11 @@ pub enum TreeBody {
 }
 
 impl TreeBody {
-    fn go_on(&mut self, out: &mut Vec<u8>, any: &NodeRef<'_>, budget: usize) -> bool {
+    fn write_part(&mut self, out: &mut Vec<u8>, any: &NodeRef<'_>, budget: usize) -> bool {
         match self {
-            Self::Get(body) => body.go_on(out, any, budget),
-            Self::Page(page) => page.go_on(out, any, budget),
-            Self::Value(value) => value.go_on(out, any, budget),
+            Self::Get(body) => body.write_part(out, any, budget),
+            Self::Page(page) => page.write_part(out, any, budget),
+            Self::Value(value) => value.write_part(out, any, budget),
         }
     }
 
@@ -141,7 +141,7 @@ pub enum TooLarge {
     Always,
 }
 
-pub struct LargeReply {
+pub struct LargeResponse {
     source: Source,
     /// Whether the source has no further parts.
     is_read: bool,
@@ -156,7 +156,7 @@ pub struct LargeReply {
     pub held: usize,
 }
 
-impl LargeReply {
+impl LargeResponse {
     /// Starts the response to a GET. `body` creates its body from the node at `path`. Returns `None` if there is no slot.
     pub fn get(
         member: &Rc<LocalMember>,
@@ -185,12 +185,12 @@ impl LargeReply {
         Self::new(source, LargeHead::Write(event), false)
     }
 
-    /// The versions whose values the last part lacks. [`LargeReply::provide`] must get these values before the next part.
+    /// The versions whose values the last part lacks. [`LargeResponse::provide`] must get these values before the next part.
     pub fn missing(&self) -> Vec<KeyValue> {
         self.missing.iter().map(|missing| missing.version.clone()).collect()
     }
 
-    /// Adds the values of [`LargeReply::missing`].
+    /// Adds the values of [`LargeResponse::missing`].
     pub fn provide(&mut self, values: Vec<KeyValue>) {
         let piece = self.pieces.back_mut().expect("the last part is in a piece");
         self.insertion = Some(Insertion::new(piece, std::mem::take(&mut self.missing), values));
@@ -213,22 +213,22 @@ impl LargeReply {
         let piece = self.pieces.back_mut().expect("a piece was added");
         match (&mut self.insertion, &mut self.source) {
             (Some(insertion), _) => {
-                if insertion.go_on(piece, PART_BYTES) {
+                if insertion.write_part(piece, PART_BYTES) {
                     self.insertion = None;
                 }
             }
             (None, Source::Tree { state, body, .. }) => {
                 let node = member.node.borrow();
                 let root = node.store().frozen(state.id).ok_or(TooLarge::Now)?;
-                self.is_read = body.go_on(piece, &root, PART_BYTES);
+                self.is_read = body.write_part(piece, &root, PART_BYTES);
                 self.missing = body.take_missing();
             }
-            (None, Source::Event(body)) => self.is_read = body.go_on(piece, PART_BYTES),
+            (None, Source::Event(body)) => self.is_read = body.write_part(piece, PART_BYTES),
             (None, Source::Complete) => {}
         }
         if let Source::Tree { slot, .. } = &self.source {
             let length = self.len();
-            if !slot.is_oldest() && member.memory.answer_bytes_max() < length {
+            if !slot.is_oldest() && member.memory.response_bytes_max() < length {
                 return Err(TooLarge::Now);
             }
             if self.is_dir && member.memory.is_too_large(length as u64) {

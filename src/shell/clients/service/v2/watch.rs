@@ -20,10 +20,10 @@ use crate::shell::auth::access::PermissionGrant;
 use crate::shell::clients::CallId;
 use crate::shell::clients::call::calls::{Calls, Next};
 use crate::shell::clients::call::mailbox::Mailbox;
-use crate::shell::clients::call::replies::{Reply, is_large};
+use crate::shell::clients::call::responder::{ResponseContext, is_large};
 use crate::shell::clients::call::results::FoundValues;
 use crate::shell::clients::call::results::OnDamage;
-use crate::shell::clients::call::state::{PathWatch, ReplyFormat, State};
+use crate::shell::clients::call::state::{PathWatch, ResponseFormat, State};
 use crate::shell::memory::bodies::OUT_HIGH_BYTES;
 
 /// How long a large event waits before the limit for responses is checked again.
@@ -33,7 +33,7 @@ const ROOM_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// from the disk, this function is called again with these values in `found`.
 pub fn begin(
     calls: &mut Calls,
-    (id, reply): (CallId, Reply),
+    (id, context): (CallId, ResponseContext),
     grant: PermissionGrant,
     (recursive, stream, wait_index): (bool, bool, EtcdIndex),
     found: Option<FoundValues>,
@@ -46,11 +46,11 @@ pub fn begin(
     let started = member.poison.during(|| member.node.borrow_mut().store_mut().watch(&request, token));
     let (watcher, event) = match started {
         Err(error) => {
-            front.responder.store_error(out, &error, reply);
+            front.responder.store_error(out, &error, context);
             return Next::Served;
         }
-        Ok(WatchStart::Now(event)) if event.weight() > member.memory.answer_bytes_max() => {
-            front.responder.refuse_answer(out, reply);
+        Ok(WatchStart::Now(event)) if event.weight() > member.memory.response_bytes_max() => {
+            front.responder.reject_response(out, context);
             return Next::Served;
         }
         Ok(WatchStart::Now(event)) => {
@@ -62,7 +62,7 @@ pub fn begin(
                 front.responder.store_error(
                     out,
                     &StoreError { code: StoreErrorCode::IndexCleared, cause, index },
-                    reply,
+                    context,
                 );
                 return Next::Served;
             };
@@ -84,10 +84,10 @@ pub fn begin(
         mailbox.put(event, !stream, u64::MAX);
     }
     calls.conn.results.mailboxes.borrow_mut().insert(mailbox.key(), Rc::clone(&mailbox));
-    let framing = front.responder.watch_begins(out, &node, reply);
+    let framing = front.responder.watch_begins(out, &node, context);
     drop(node);
     let watch = PathWatch { mailbox, framing, event: None };
-    calls.start(id, ReplyFormat::Http(reply), State::WatchingPath(Box::new(watch)));
+    calls.start(id, ResponseFormat::Http(context), State::WatchingPath(Box::new(watch)));
     if has_event {
         // The head must be sent first.
         calls.continue_with_room(id);
@@ -105,7 +105,9 @@ fn without_damage(event: Rc<Event>, found: &FoundValues) -> Option<Rc<Event>> {
 /// Sends the events in the mailbox of a watch.
 pub fn feed(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) {
     let front = calls.front;
-    let Some(&ReplyFormat::Http(Reply { head_only, .. })) = calls.get(id).map(|call| &call.format) else { return };
+    let Some(&ResponseFormat::Http(ResponseContext { head_only, .. })) = calls.get(id).map(|call| &call.format) else {
+        return;
+    };
     let room = calls.room(id, out);
     let Some(State::WatchingPath(watch)) = calls.state(id) else { return };
     let (mailbox, framing) = (Rc::clone(&watch.mailbox), watch.framing);
@@ -123,13 +125,13 @@ pub fn feed(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) {
         while out.len() - start < OUT_HIGH_BYTES.min(room) {
             if let Some(event) = &mut large {
                 let mut is_complete = false;
-                framing.append(out, |out| is_complete = event.go_on(out, OUT_HIGH_BYTES));
+                framing.append(out, |out| is_complete = event.write_part(out, OUT_HIGH_BYTES));
                 if is_complete {
                     large = None;
                 }
                 continue;
             }
-            if !mailbox.next_fits(memory.answer_bytes_max()) {
+            if !mailbox.next_fits(memory.response_bytes_max()) {
                 break;
             }
             match mailbox.take() {
@@ -147,7 +149,7 @@ pub fn feed(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) {
     if let Some(State::WatchingPath(watch)) = calls.state(id) {
         watch.event = large;
     }
-    if has_more && mailbox.next_fits(memory.answer_bytes_max()) {
+    if has_more && mailbox.next_fits(memory.response_bytes_max()) {
         calls.continue_with_room(id);
     } else if has_more && !mailbox.has_timer.replace(true) {
         let conn = Rc::clone(&calls.conn);

@@ -32,7 +32,7 @@ pub fn serve(
 ) -> CallResult {
     let work = calls.get(id).and_then(|call| call.work.take());
     let given_hash;
-    let change = match auth::wish(method, message)? {
+    let change = match auth::parse_request(method, message)? {
         AuthCall::Change(change) => change,
         AuthCall::SetPassword { user, password, is_new } => {
             given_hash = auth::given_hash(method, message)?;
@@ -82,7 +82,7 @@ fn authenticate(
         let (origin, revision) = (kv::origin(front), node.mvcc().revision());
         drop(node);
         match permissions::log_in_as_v2_root(calls, id, (user, password), work)? {
-            Ok(token) => calls.answer(id, out, |out| auth::push_token(out, origin, revision, &token)),
+            Ok(token) => calls.respond(id, out, |out| auth::push_token(out, origin, revision, &token)),
             Err(next) => return Ok(next),
         }
         return Ok(Next::Served);
@@ -118,7 +118,7 @@ fn authenticate(
     let (origin, revision, applied) = (kv::origin(front), node.mvcc().revision(), node.applied());
     drop(node);
     match (token, &front.access.tokens) {
-        (Some(token), _) => calls.answer(id, out, |out| auth::push_token(out, origin, revision, token)),
+        (Some(token), _) => calls.respond(id, out, |out| auth::push_token(out, origin, revision, token)),
         (None, Tokens::Simple { ttl }) => {
             let token =
                 tokens::random(applied.get()).map_err(|error| Status::new(Code::Internal, error.to_string()))?;
@@ -144,20 +144,20 @@ fn show(calls: &mut Calls, id: CallId, call: AuthCall<'_>, is_current: bool, out
     match call {
         AuthCall::User(name) => {
             let user = auth.user(name).ok_or(status::USER_NOT_FOUND)?;
-            calls.answer(id, out, |out| auth::push_names(out, origin, revision, user.roles()));
+            calls.respond(id, out, |out| auth::push_names(out, origin, revision, user.roles()));
         }
         AuthCall::Role(name) => {
             let granted = auth.role(name).ok_or(status::ROLE_NOT_FOUND)?;
             // The role root may access all keys, independently of its permissions.
             let all = [Permission::from(&PermissionRecord { access: Access::ReadWrite, key: b"", end: b"\0" })];
             let role = if name == ROOT { &all[..] } else { granted };
-            calls.answer(id, out, |out| auth::push_role(out, origin, revision, role));
+            calls.respond(id, out, |out| auth::push_role(out, origin, revision, role));
         }
-        AuthCall::Status => calls.answer(id, out, |out| {
+        AuthCall::Status => calls.respond(id, out, |out| {
             auth::push_auth_status(out, origin, revision, auth.is_enabled(), auth.revision());
         }),
-        AuthCall::Roles => calls.answer(id, out, |out| auth::push_names(out, origin, revision, auth.roles())),
-        _ => calls.answer(id, out, |out| auth::push_names(out, origin, revision, auth.users())),
+        AuthCall::Roles => calls.respond(id, out, |out| auth::push_names(out, origin, revision, auth.roles())),
+        _ => calls.respond(id, out, |out| auth::push_names(out, origin, revision, auth.users())),
     }
     Ok(Next::Served)
 }
@@ -170,5 +170,5 @@ pub fn write_ended(calls: &mut Calls, id: CallId, revision: Revision, out: &mut 
         _ => "",
     };
     let origin = kv::origin(calls.front);
-    calls.answer(id, out, |out| auth::push_token(out, origin, revision, token));
+    calls.respond(id, out, |out| auth::push_token(out, origin, revision, token));
 }

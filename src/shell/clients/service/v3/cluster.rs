@@ -20,7 +20,7 @@ pub fn list(calls: &mut Calls, id: CallId, message: &[u8], is_current: bool, out
     if cluster::is_linearizable(message)? && !(is_current || calls.is_current_alone()) {
         return Ok(Next::AfterRound(None));
     }
-    answer(calls, id, None, out);
+    respond(calls, id, None, out);
     Ok(Next::Served)
 }
 
@@ -44,7 +44,7 @@ fn check_quorum(front: &Frontend, change: &MemberChange) -> Result<(), Status> {
     if !config.strict_reconfig_check {
         return Ok(());
     }
-    node.members().check_quorum(change).map_err(cluster::refused)?;
+    node.members().check_quorum(change).map_err(cluster::rejected)?;
     front.member.peers.check_health(node.members(), config.id, change).map_err(|missing| {
         tracing::warn!(?missing, "members have not been connected for five seconds, rejecting the change of members");
         status::UNHEALTHY
@@ -55,14 +55,14 @@ fn check_quorum(front: &Frontend, change: &MemberChange) -> Result<(), Status> {
 pub fn change_ended(calls: &mut Calls, id: CallId, result: Result<(), MemberRefusal>, out: &mut Vec<u8>) {
     let Some(State::ChangingMembers(change)) = calls.take_state(id) else { return };
     match result {
-        Ok(()) => answer(calls, id, Some(&change), out),
-        Err(refusal) => calls.refuse(id, &cluster::refused(refusal), out),
+        Ok(()) => respond(calls, id, Some(&change), out),
+        Err(rejection) => calls.reject(id, &cluster::rejected(rejection), out),
     }
 }
 
-fn answer(calls: &mut Calls, id: CallId, change: Option<&MemberChange>, out: &mut Vec<u8>) {
+fn respond(calls: &mut Calls, id: CallId, change: Option<&MemberChange>, out: &mut Vec<u8>) {
     let (front, origin) = (calls.front, origin(calls.front));
     let node = front.member.node.borrow();
     let learners = node.configuration().1;
-    calls.answer(id, out, |out| cluster::push_members(out, origin, change, node.members(), &learners));
+    calls.respond(id, out, |out| cluster::push_members(out, origin, change, node.members(), &learners));
 }

@@ -32,7 +32,7 @@ pub fn serve(calls: &mut Calls, id: CallId, method: Method, message: &[u8], out:
         calls.set_long_lived(id, State::WatchingHealth);
         calls.send(id, out, |out| push_number(out, 1, status));
     } else if is_known {
-        calls.answer(id, out, |out| push_number(out, 1, status));
+        calls.respond(id, out, |out| push_number(out, 1, status));
     } else {
         return Err(Status::fixed(Code::NotFound, "unknown service"));
     }

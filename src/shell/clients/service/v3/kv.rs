@@ -10,9 +10,9 @@ use ringd_storage::codec;
 use ringd_storage::payload::AlarmKind;
 use ringd_storage::payload::v3::{Op, Txn, Write};
 
-use crate::api::v3::answer::{Origin, ResponsePieces, fits, push_response, range_key_bytes};
 use crate::api::v3::kv;
 use crate::api::v3::method::Method;
+use crate::api::v3::response::{Origin, ResponsePieces, fits, push_response, range_key_bytes};
 use crate::api::v3::status::{self, Code, Status};
 use crate::config::REQUEST_BYTES_MAX;
 use crate::core::event::{ProposalFailure, ProposalOutcome};
@@ -127,7 +127,7 @@ pub fn continue_read(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) {
             drop(node);
             metrics::add(&calls.front.member.metrics.answers_refused, 1);
             calls.leftovers.push(State::ReadingRange(reader));
-            calls.refuse(id, &SORTS_TOO_MUCH, out);
+            calls.reject(id, &SORTS_TOO_MUCH, out);
         }
         Ok(true) => {
             drop(node);
@@ -140,10 +140,10 @@ pub fn continue_read(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) {
             drop(node);
             respond(calls, id, response, true, out);
         }
-        Err(refusal) => {
+        Err(rejection) => {
             drop(node);
             calls.leftovers.push(State::ReadingRange(reader));
-            calls.refuse(id, &refusal.into(), out);
+            calls.reject(id, &rejection.into(), out);
         }
     }
 }
@@ -200,7 +200,7 @@ pub fn continue_stream(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) {
             Ok(false) => return calls.set_state(id, State::StreamingRange(stream)),
             Err(status) => {
                 calls.set_state(id, State::StreamingRange(stream));
-                return calls.refuse(id, &status, out);
+                return calls.reject(id, &status, out);
             }
         }
     }
@@ -212,10 +212,10 @@ pub fn continue_stream(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) {
     };
     let count = stream.found.iter().take_while(fits).count();
     // Many streams whose clients don't read would otherwise keep a part each, regardless of the limit for responses.
-    if bytes > calls.front.member.memory.answer_bytes_max() {
+    if bytes > calls.front.member.memory.response_bytes_max() {
         metrics::add(&calls.front.member.metrics.answers_refused, 1);
         calls.set_state(id, State::StreamingRange(stream));
-        return calls.refuse(id, &status::TOO_MANY_REQUESTS, out);
+        return calls.reject(id, &status::TOO_MANY_REQUESTS, out);
     }
     if !keys_only {
         match calls.read_values(id, stream.found.iter_mut().take(count)) {
@@ -248,12 +248,13 @@ pub fn continue_stream(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) {
 fn find_for_stream(calls: &mut Calls, id: CallId, stream: &mut RangeStream) -> Result<bool, Status> {
     let member = &calls.front.member;
     let read = stream.reader.slice(member.node.borrow().mvcc(), KEYS_AT_ONCE);
-    stream.is_complete = !read.map_err(|refusal| if stream.has_revision { refusal.into() } else { STREAM_OUTDATED })?;
+    stream.is_complete =
+        !read.map_err(|rejection| if stream.has_revision { rejection.into() } else { STREAM_OUTDATED })?;
     stream.found = stream.reader.take_found().into();
 
     // Sorted keys stay in memory until the client has read them.
     let bytes = stream.reader.sorting_bytes();
-    if bytes > stream.sorting_bytes && bytes > member.memory.answer_bytes_max() {
+    if bytes > stream.sorting_bytes && bytes > member.memory.response_bytes_max() {
         metrics::add(&member.metrics.answers_refused, 1);
         return Err(if member.memory.is_too_large(bytes as u64) { SORTS_TOO_MUCH } else { status::TOO_MANY_REQUESTS });
     }
@@ -267,7 +268,7 @@ fn respond(calls: &mut Calls, id: CallId, mut response: Response, is_read: bool,
     let origin = origin(calls.front);
     if fits(&response, PART_BYTES.min(calls.room(id, out))) {
         match calls.read_values(id, response.versions_on_disk()) {
-            Ok(true) => return calls.answer(id, out, |out| push_response(out, origin, &response)),
+            Ok(true) => return calls.respond(id, out, |out| push_response(out, origin, &response)),
             Ok(false) => {}
             Err(status) => return calls.fail(id, &status, out),
         }
@@ -281,12 +282,12 @@ fn measure(calls: &mut Calls, id: CallId, mut pieces: Box<ResponsePieces>, is_re
         calls.set_state(id, State::Measuring(pieces, is_read));
         return calls.gathering.push_back(id);
     }
-    let (length, length_max) = (pieces.length(), calls.front.member.memory.answer_bytes_max());
+    let (length, length_max) = (pieces.length(), calls.front.member.memory.response_bytes_max());
     // A write was already applied, so its response isn't rejected for lack of memory.
     if (is_read && length > length_max) || u32::try_from(length).is_err() {
         metrics::add(&calls.front.member.metrics.answers_refused, 1);
         calls.leftovers.push(State::Measuring(pieces, is_read));
-        return calls.refuse(id, &status::TOO_MANY_REQUESTS, out);
+        return calls.reject(id, &status::TOO_MANY_REQUESTS, out);
     }
     begin_sending(calls, id, *pieces, out);
 }
@@ -371,7 +372,7 @@ fn continue_txn(calls: &mut Calls, id: CallId, message: Box<[u8]>, mut reader: B
     calls.leftovers.push(State::ReadingTxn(Box::default(), reader));
     match response {
         Ok(response) => respond(calls, id, response, true, out),
-        Err(status) => calls.refuse(id, &status, out),
+        Err(status) => calls.reject(id, &status, out),
     }
 }
 
@@ -454,8 +455,8 @@ fn check_alarms(node: &Node, grows: bool) -> Result<(), Status> {
 pub fn write_ended(calls: &mut Calls, id: CallId, begun: Instant, outcome: ProposalOutcome, out: &mut Vec<u8>) {
     match outcome {
         ProposalOutcome::V3(Ok(response)) => respond(calls, id, response, false, out),
-        ProposalOutcome::V3(Err(refusal)) => calls.refuse(id, &refusal.into(), out),
-        other => calls.refuse(id, &failure(calls.front, &other, begun), out),
+        ProposalOutcome::V3(Err(rejection)) => calls.reject(id, &rejection.into(), out),
+        other => calls.reject(id, &failure(calls.front, &other, begun), out),
     }
 }
 

@@ -61,7 +61,7 @@ pub fn time_to_live(calls: &mut Calls, id: CallId, message: &[u8], is_current: b
         let rest = LeasesLeft::Keys(lease, Vec::new());
         begin_list(calls, id, LeaseList { parts, rest, is_current: true }, out);
     } else {
-        calls.answer(id, out, |out| out.extend_from_slice(parts.first()));
+        calls.respond(id, out, |out| out.extend_from_slice(parts.first()));
     }
     Ok(Next::Served)
 }
@@ -95,7 +95,7 @@ pub fn continue_list(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) {
             let check = |lease| permissions::check(calls, id, AccessRequest::LeaseKeys(lease));
             if let Err(status) = next.iter().copied().try_for_each(check) {
                 calls.hold_response(before, 0);
-                return refuse_list(calls, id, is_current, &status, out);
+                return reject_list(calls, id, is_current, &status, out);
             }
             parts.append(|out| lease::push_more_leases(out, next));
             leases.next().map(LeasesLeft::Leases)
@@ -118,9 +118,9 @@ pub fn continue_list(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) {
 }
 
 /// Rejects a list of leases. A member that may not know the latest permissions confirms its state first.
-fn refuse_list(calls: &mut Calls, id: CallId, is_current: bool, status: &Status, out: &mut Vec<u8>) {
+fn reject_list(calls: &mut Calls, id: CallId, is_current: bool, status: &Status, out: &mut Vec<u8>) {
     if is_current || calls.is_current_alone() {
-        return calls.refuse(id, status, out);
+        return calls.reject(id, status, out);
     }
     calls.set_state(id, State::Waiting(Method::LeaseLeases, Box::default()));
     calls.readers.push(id);
@@ -130,16 +130,16 @@ fn refuse_list(calls: &mut Calls, id: CallId, is_current: bool, status: &Status,
 pub fn keep_alive(calls: &mut Calls, id: CallId, message: &[u8], out: &mut Vec<u8>) {
     let lease = match lease::keep_alive(message) {
         Ok(lease) => lease,
-        Err(status) => return calls.refuse(id, &status, out),
+        Err(status) => return calls.reject(id, &status, out),
     };
     match check_renewal(calls, id, lease) {
         Ok(()) => renew(calls, id, lease, out),
-        Err(status) if calls.is_current_alone() => calls.refuse(id, &status, out),
+        Err(status) if calls.is_current_alone() => calls.reject(id, &status, out),
         // This member may not know the latest permissions.
         Err(_) => {
             let Some(State::KeepingAlive(renewals)) = calls.state(id) else { return };
             if renewals.in_progress >= RENEWALS_MAX {
-                return calls.refuse(id, &status::TOO_MANY_REQUESTS, out);
+                return calls.reject(id, &status::TOO_MANY_REQUESTS, out);
             }
             renewals.in_progress += 1;
             renewals.unconfirmed.push(lease);
@@ -165,7 +165,7 @@ pub fn confirmed(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) {
     for lease in unconfirmed {
         match check_renewal(calls, id, lease) {
             Ok(()) => renew(calls, id, lease, out),
-            Err(status) => return calls.refuse(id, &status, out),
+            Err(status) => return calls.reject(id, &status, out),
         }
     }
     end_if_complete(calls, id, out);
@@ -180,7 +180,7 @@ fn renew(calls: &mut Calls, id: CallId, lease: LeaseId, out: &mut Vec<u8>) {
         LeaseRenewal::Propose => {
             let Some(State::KeepingAlive(renewals)) = calls.state(id) else { return };
             if renewals.in_progress >= RENEWALS_MAX {
-                return calls.refuse(id, &status::TOO_MANY_REQUESTS, out);
+                return calls.reject(id, &status::TOO_MANY_REQUESTS, out);
             }
             renewals.in_progress += 1;
             let login = calls.get(id).and_then(|call| call.login.clone());
@@ -211,8 +211,8 @@ pub fn renewed(
             _ => 0,
         },
         ProposalOutcome::V3(Err(Refusal::LeaseNotFound)) => 0,
-        ProposalOutcome::V3(Err(refusal)) => return calls.refuse(id, &refusal.into(), out),
-        other => return calls.refuse(id, &failure(calls.front, &other, begun), out),
+        ProposalOutcome::V3(Err(rejection)) => return calls.reject(id, &rejection.into(), out),
+        other => return calls.reject(id, &failure(calls.front, &other, begun), out),
     };
     send_ttl(calls, id, lease, ttl, out);
     if let Some(State::KeepingAlive(renewals)) = calls.state(id) {

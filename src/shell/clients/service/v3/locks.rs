@@ -68,8 +68,8 @@ pub fn write(calls: &mut Calls, id: CallId, method: Method, message: &[u8]) -> C
 pub fn write_ended(calls: &mut Calls, id: CallId, begun: Instant, outcome: ProposalOutcome, out: &mut Vec<u8>) {
     let response = match outcome {
         ProposalOutcome::V3(Ok(response)) => response,
-        ProposalOutcome::V3(Err(refusal)) => return calls.refuse(id, &locks::refused(refusal), out),
-        other => return calls.refuse(id, &failure(calls.front, &other, begun), out),
+        ProposalOutcome::V3(Err(rejection)) => return calls.reject(id, &locks::rejected(rejection), out),
+        other => return calls.reject(id, &failure(calls.front, &other, begun), out),
     };
     if let Some(State::WaitingForLock(waiter)) = calls.state(id) {
         waiter.position = LockEntry::taken(&response);
@@ -77,15 +77,15 @@ pub fn write_ended(calls: &mut Calls, id: CallId, begun: Instant, outcome: Propo
             Some(position) if position.is_first => win(calls, id, response.revision, out),
             Some(_) => wait(calls, id),
             // Impossible, unless another member has forged the token of this write.
-            None => calls.refuse(id, &timed_out(calls.front, begun), out),
+            None => calls.reject(id, &timed_out(calls.front, begun), out),
         };
     }
     let is_proclaim = calls.get(id).is_some_and(|call| matches!(call.counted, Some((Method::Proclaim, _))));
     if is_proclaim && matches!(response.body, Body::Txn { succeeded: false, .. }) {
-        return calls.refuse(id, &status::ELECTION_NOT_LEADER, out);
+        return calls.reject(id, &status::ELECTION_NOT_LEADER, out);
     }
     let origin = origin(calls.front);
-    calls.answer(id, out, |out| origin.push(out, response.revision));
+    calls.respond(id, out, |out| origin.push(out, response.revision));
 }
 
 /// Tells a client that it has the lock.
@@ -93,7 +93,7 @@ fn win(calls: &mut Calls, id: CallId, revision: Revision, out: &mut Vec<u8>) {
     let Some(State::WaitingForLock(waiter)) = calls.take_state(id) else { return };
     calls.hold(waiter.held, 0);
     let (origin, position) = (origin(calls.front), waiter.position.expect("the client has an entry in the queue"));
-    calls.answer(id, out, |out| waiter.entry.push_won(out, origin, &position, revision));
+    calls.respond(id, out, |out| waiter.entry.push_won(out, origin, &position, revision));
 }
 
 /// The current version of a key, if it was created at this revision.
@@ -124,7 +124,7 @@ fn search_some<'a>(mvcc: &Mvcc, search: &'a mut QueueSearch) -> Option<(Revision
 /// Continues a call that searches a queue.
 pub fn continue_search(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) {
     match calls.state(id) {
-        Some(State::FindingLeader(_)) => answer_leader(calls, id, out),
+        Some(State::FindingLeader(_)) => respond_with_leader(calls, id, out),
         Some(State::WaitingForLock(waiter)) if waiter.search.is_some() => wait(calls, id),
         Some(State::ObservingElection(observer)) if observer.search.is_some() => send_current_leader(calls, id, out),
         _ => {}
@@ -184,7 +184,7 @@ pub fn confirmed(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) {
     if own.is_some() {
         win(calls, id, revision, out);
     } else {
-        calls.refuse(id, &lost, out);
+        calls.reject(id, &lost, out);
     }
 }
 
@@ -212,23 +212,23 @@ pub fn leader(calls: &mut Calls, id: CallId, message: &[u8], is_current: bool, o
     }
     let search = begin_search(calls.front.member.node.borrow().mvcc(), &election.first());
     calls.set_state(id, State::FindingLeader(Box::new(search)));
-    answer_leader(calls, id, out);
+    respond_with_leader(calls, id, out);
     Ok(Next::Served)
 }
 
 /// Continues the search for the leader, and answers when the leader's value is in memory.
-fn answer_leader(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) {
+fn respond_with_leader(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) {
     let front = calls.front;
     let Some(State::FindingLeader(search)) = calls.state(id) else { return };
     let found = search_some(front.member.node.borrow().mvcc(), search);
     let Some((revision, leader)) = found else { return calls.gathering.push_back(id) };
-    let Some(mut leader) = leader.clone() else { return calls.refuse(id, &status::ELECTION_NO_LEADER, out) };
+    let Some(mut leader) = leader.clone() else { return calls.reject(id, &status::ELECTION_NO_LEADER, out) };
 
     match calls.read_values(id, [&mut leader]) {
         Ok(true) => {
             calls.set_state(id, State::Served);
             let origin = origin(front);
-            calls.answer(id, out, |out| locks::push_leader(out, origin, revision, &leader));
+            calls.respond(id, out, |out| locks::push_leader(out, origin, revision, &leader));
         }
         Ok(false) => {}
         Err(status) => calls.fail(id, &status, out),
@@ -290,7 +290,7 @@ fn send_current_leader(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) {
 fn is_permitted(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) -> bool {
     let Some(State::ObservingElection(observer)) = calls.state(id) else { return false };
     let checked = observer.watcher.map_or(Ok(()), |watcher| permissions::check_watcher(calls, id, watcher));
-    checked.inspect_err(|refusal| calls.refuse(id, refusal, out)).is_ok()
+    checked.inspect_err(|rejection| calls.reject(id, rejection, out)).is_ok()
 }
 
 /// Checks an observer whose client may have lost a permission. An observer without a watcher is checked when it gets one.

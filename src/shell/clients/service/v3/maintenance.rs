@@ -40,7 +40,7 @@ pub fn status(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) -> CallResult {
     let node = front.member.node.borrow();
     let alarms: Vec<_> = alarms(front, &node).into_iter().collect();
     let quota = front.member.memory.ceilings().quota;
-    calls.answer(id, out, |out| {
+    calls.respond(id, out, |out| {
         maintenance::push_status(out, origin, &node, &alarms, (&front.etcd_version, quota));
     });
     Ok(Next::Served)
@@ -52,7 +52,7 @@ pub fn alarm(calls: &mut Calls, id: CallId, message: &[u8], is_current: bool, ou
     let (alarm, is_on) = match maintenance::alarm(message)? {
         AlarmCall::Set { alarm, is_on } => (alarm, is_on),
         AlarmCall::Nothing => {
-            answer_alarms(calls, id, None, out);
+            respond_with_alarms(calls, id, None, out);
             return Ok(Next::Served);
         }
         AlarmCall::Get(kind) => {
@@ -63,7 +63,7 @@ pub fn alarm(calls: &mut Calls, id: CallId, message: &[u8], is_current: bool, ou
             let wanted = alarms(front, &node).into_iter().filter(|alarm| kind.is_none_or(|kind| alarm.kind == kind));
             let wanted: Vec<_> = wanted.collect();
             drop(node);
-            answer_alarms(calls, id, wanted, out);
+            respond_with_alarms(calls, id, wanted, out);
             return Ok(Next::Served);
         }
     };
@@ -72,9 +72,14 @@ pub fn alarm(calls: &mut Calls, id: CallId, message: &[u8], is_current: bool, ou
 }
 
 /// Answers a request of `Alarm`.
-pub fn answer_alarms(calls: &mut Calls, id: CallId, alarms: impl IntoIterator<Item = AlarmRecord>, out: &mut Vec<u8>) {
+pub fn respond_with_alarms(
+    calls: &mut Calls,
+    id: CallId,
+    alarms: impl IntoIterator<Item = AlarmRecord>,
+    out: &mut Vec<u8>,
+) {
     let (origin, revision) = (origin(calls.front), calls.front.member.node.borrow().mvcc().revision());
-    calls.answer(id, out, |out| maintenance::push_alarms(out, origin, revision, alarms));
+    calls.respond(id, out, |out| maintenance::push_alarms(out, origin, revision, alarms));
 }
 
 /// `Defragment`: a full snapshot that replaces the older ones.
@@ -112,8 +117,8 @@ pub fn continue_hash(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) {
             calls.set_state(id, State::Hashing(hashing));
             continue_with(calls, id, provided, out);
         }
-        Ok(Some(found)) => calls.answer(id, out, |out| maintenance::push_hash(out, origin, &found, hashing.is_kv)),
-        Err(refusal) => calls.refuse(id, &refusal.into(), out),
+        Ok(Some(found)) => calls.respond(id, out, |out| maintenance::push_hash(out, origin, &found, hashing.is_kv)),
+        Err(rejection) => calls.reject(id, &rejection.into(), out),
     }
 }
 
@@ -137,7 +142,7 @@ pub fn continue_snapshot(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) {
     let Exporting { export, hash, left, blob } = &mut *exporting;
     let was_measured = export.is_measured();
     let Ok(has_more) = export.slice(calls.front.member.node.borrow().mvcc(), blob) else {
-        return calls.refuse(id, &status::STATE_REPLACED, out);
+        return calls.reject(id, &status::STATE_REPLACED, out);
     };
     if !was_measured {
         *left = export.bytes();
@@ -193,7 +198,7 @@ pub fn downgrade(calls: &mut Calls, id: CallId, message: &[u8], is_current: bool
         DowngradeCall::Cancel if node.is_downgraded() => node.config().cluster_version.to_owned(),
         DowngradeCall::Cancel | DowngradeCall::Validate(_) => {
             drop(node);
-            answer_downgrade(calls, id, out);
+            respond_to_downgrade(calls, id, out);
             return Ok(Next::Served);
         }
     };
@@ -203,11 +208,11 @@ pub fn downgrade(calls: &mut Calls, id: CallId, message: &[u8], is_current: bool
 }
 
 /// Answers a request of `Downgrade`.
-pub fn answer_downgrade(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) {
+pub fn respond_to_downgrade(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) {
     let front = calls.front;
     let (origin, node) = (origin(front), front.member.node.borrow());
     let revision = node.mvcc().revision();
-    calls.answer(id, out, |out| maintenance::push_downgrade(out, origin, revision, node.cluster_version()));
+    calls.respond(id, out, |out| maintenance::push_downgrade(out, origin, revision, node.cluster_version()));
 }
 
 /// `MoveLeader`.

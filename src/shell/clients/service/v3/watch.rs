@@ -35,7 +35,7 @@ pub fn receive(calls: &mut Calls, id: CallId, message: &[u8], out: &mut Vec<u8>)
         return;
     }
     if !calls.hold(0, message.len()) {
-        return calls.refuse(id, &status::TOO_MANY_REQUESTS, out);
+        return calls.reject(id, &status::TOO_MANY_REQUESTS, out);
     }
     if let Some(State::Watching(watches)) = calls.state(id) {
         watches.waiting_requests.push_back(message.into());
@@ -81,11 +81,11 @@ fn end_fragments(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) {
 
 /// Processes a request. Returns false if it would be rejected, but this member may not know the latest permissions.
 fn process(calls: &mut Calls, id: CallId, message: &[u8], is_current: bool, out: &mut Vec<u8>) -> bool {
-    match watch::wish(message) {
+    match watch::parse_request(message) {
         Ok(Some(WatchCommand::Create(wanted))) => match permissions::check_new_watch(calls, id, wanted.request.range) {
             Ok(()) => create(calls, id, &wanted, out),
             Err(_) if !(is_current || calls.is_current_alone()) => return false,
-            Err(status) => send_status(calls, id, &WatchStatus::refused(&status.as_text()), out),
+            Err(status) => send_status(calls, id, &WatchStatus::rejected(&status.as_text()), out),
         },
         Ok(Some(WatchCommand::Cancel(watch_id))) => {
             let Some(State::Watching(watches)) = calls.state(id) else { return true };
@@ -103,7 +103,7 @@ fn process(calls: &mut Calls, id: CallId, message: &[u8], is_current: bool, out:
             }
         }
         Ok(None) => {}
-        Err(status) => calls.refuse(id, &status, out),
+        Err(status) => calls.reject(id, &status, out),
     }
     true
 }
@@ -112,23 +112,23 @@ fn create(calls: &mut Calls, id: CallId, wanted: &CreateWatch<'_>, out: &mut Vec
     let front = calls.front;
     let Some(State::Watching(watches)) = calls.state(id) else { return };
     if wanted.request.start_revision < 0 {
-        return send_status(calls, id, &WatchStatus::refused(&status::COMPACTED.message), out);
+        return send_status(calls, id, &WatchStatus::rejected(&status::COMPACTED.message), out);
     }
     if wanted.id != 0 && watches.all.contains_key(&wanted.id) {
-        return send_status(calls, id, &WatchStatus::refused(watch::DUPLICATE_ID), out);
+        return send_status(calls, id, &WatchStatus::rejected(watch::DUPLICATE_ID), out);
     }
     let held = WATCH_BYTES + wanted.request.range.key.len() + wanted.request.range.end.len();
     if !calls.hold(0, held) {
-        return calls.refuse(id, &status::TOO_MANY_REQUESTS, out);
+        return calls.reject(id, &status::TOO_MANY_REQUESTS, out);
     }
     let (member, token) = (&front.member, calls.conn.watch_token());
     let begun = member.poison.during(|| member.node.borrow_mut().mvcc_mut().watch(&wanted.request, token));
     let watcher = match begun {
         Ok(watcher) => watcher,
-        Err(refusal) => {
+        Err(rejection) => {
             calls.hold(held, 0);
-            let reason = Status::from(refusal).message;
-            return send_status(calls, id, &WatchStatus::refused(&reason), out);
+            let reason = Status::from(rejection).message;
+            return send_status(calls, id, &WatchStatus::rejected(&reason), out);
         }
     };
     let Some(State::Watching(watches)) = calls.state(id) else { return };
@@ -161,7 +161,7 @@ fn create(calls: &mut Calls, id: CallId, wanted: &CreateWatch<'_>, out: &mut Vec
 fn send_status(calls: &mut Calls, id: CallId, status: &WatchStatus<'_>, out: &mut Vec<u8>) {
     let front = calls.front;
     let revision = if status.compacted.get() == 0 { current_revision(front) } else { Revision::ZERO };
-    calls.send(id, out, |out| watch::push_news(out, origin(front), revision, status, &[]));
+    calls.send(id, out, |out| watch::push_response(out, origin(front), revision, status, &[]));
 }
 
 fn current_revision(front: &Frontend) -> Revision {
@@ -231,8 +231,8 @@ pub fn feed(calls: &mut Calls, watcher: WatcherId, out: &mut Vec<u8>) {
             let before = watch.partial.len();
             let now = before + watch.partial.append(|out| watch::push_events(out, &events));
             calls.hold_response(before, now);
-            if now > calls.front.member.memory.answer_bytes_max() {
-                return calls.refuse(id, &status::TOO_MANY_REQUESTS, out);
+            if now > calls.front.member.memory.response_bytes_max() {
+                return calls.reject(id, &status::TOO_MANY_REQUESTS, out);
             }
             return calls.watching.ready.push_back(watcher);
         }
@@ -249,7 +249,7 @@ pub fn feed(calls: &mut Calls, watcher: WatcherId, out: &mut Vec<u8>) {
                 partial.append(|out| watch::push_events(out, &events));
                 events.clear();
                 let mut head = Vec::new();
-                watch::push_news(&mut head, origin, revision, &WatchStatus::of(watch_id), &[]);
+                watch::push_response(&mut head, origin, revision, &WatchStatus::of(watch_id), &[]);
                 calls.send_parts(id, out, &head, partial);
             }
         }
@@ -262,7 +262,7 @@ pub fn feed(calls: &mut Calls, watcher: WatcherId, out: &mut Vec<u8>) {
         let (now, later) = rest.split_at(if fragment { watch::fragment(rest, FRAGMENT_BYTES) } else { rest.len() });
         (rest, needs_last) = (later, false);
         let status = WatchStatus { fragment: !is_last || !rest.is_empty(), ..WatchStatus::of(watch_id) };
-        calls.send(id, out, |out| watch::push_news(out, origin, revision, &status, now));
+        calls.send(id, out, |out| watch::push_response(out, origin, revision, &status, now));
     }
     if let WatchRead::Compacted(revision) = read {
         send_status(calls, id, &WatchStatus::compacted(watch_id, revision), out);
@@ -327,7 +327,7 @@ fn is_permitted(calls: &mut Calls, watcher: WatcherId, (id, watch_id): (CallId, 
 }
 
 /// Answers a progress request when all watches of the stream have sent everything.
-pub fn answer_progress(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) {
+pub fn respond_with_progress(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) {
     let front = calls.front;
     let Some(State::Watching(watches)) = calls.state(id) else { return };
     let node = front.member.node.borrow();

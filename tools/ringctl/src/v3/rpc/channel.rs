@@ -23,7 +23,7 @@ const WINDOW_BYTES: u32 = 8 << 20;
 /// Each message begins with a compression flag and its length.
 const MESSAGE_HEADER_BYTES: usize = 5;
 /// The default limit for answers, which is that of etcdctl.
-const ANSWER_BYTES_MAX: usize = i32::MAX as usize;
+const RESPONSE_BYTES_MAX: usize = i32::MAX as usize;
 /// The shortest time between pings, as in gRPC for Go. Servers close connections whose clients ping too often.
 const PING_INTERVAL_MIN: Duration = Duration::from_secs(10);
 
@@ -40,14 +40,17 @@ pub struct PingTimes {
 #[derive(Clone, Copy, Debug)]
 pub struct MessageLimits {
     request: usize,
-    answer: usize,
+    response: usize,
 }
 
 impl MessageLimits {
     /// 0 stands for the default.
-    pub fn new(request: i64, answer: i64) -> MessageLimits {
+    pub fn new(request: i64, response: i64) -> MessageLimits {
         let or = |limit: i64, default| usize::try_from(limit).ok().filter(|limit| *limit > 0).unwrap_or(default);
-        MessageLimits { request: or(request, usize::MAX).min(u32::MAX as usize), answer: or(answer, ANSWER_BYTES_MAX) }
+        MessageLimits {
+            request: or(request, usize::MAX).min(u32::MAX as usize),
+            response: or(response, RESPONSE_BYTES_MAX),
+        }
     }
 }
 
@@ -135,10 +138,10 @@ impl Channel {
         // An error before the request is sent means that no server has received the call.
         let ready = self.requests.clone().ready().await;
         let mut requests = ready.map_err(|error| RpcError::not_connected(error.to_string()))?;
-        let (answer, out) = requests.send_request(request, false)?;
+        let (response, out) = requests.send_request(request, false)?;
         self.state.open.set(self.state.open.get() + 1);
-        let (answer, pending) = (GrpcAnswer::Head(answer), BytesMut::new());
-        Ok(GrpcStream { limits: self.limits, out, answer, pending, can_move, state: self.state.clone() })
+        let (response, pending) = (GrpcResponse::Head(response), BytesMut::new());
+        Ok(GrpcStream { limits: self.limits, out, response, pending, can_move, state: self.state.clone() })
     }
 }
 
@@ -153,7 +156,7 @@ async fn server_is_silent(mut pings: PingPong, keep_alive: PingTimes, state: Rc<
 }
 
 /// The state of the server's answer.
-enum GrpcAnswer {
+enum GrpcResponse {
     Head(ResponseFuture),
     Body(RecvStream),
 }
@@ -162,7 +165,7 @@ enum GrpcAnswer {
 pub struct GrpcStream {
     limits: MessageLimits,
     out: SendStream<Bytes>,
-    answer: GrpcAnswer,
+    response: GrpcResponse,
     /// Received bytes that [`GrpcStream::next`] has not returned yet.
     pending: BytesMut,
     can_move: bool,
@@ -216,25 +219,25 @@ impl GrpcStream {
 
     async fn receive(&mut self) -> Result<Option<Bytes>, RpcError> {
         loop {
-            if let Some(message) = take_message(&mut self.pending, self.limits.answer)? {
+            if let Some(message) = take_message(&mut self.pending, self.limits.response)? {
                 return Ok(Some(message));
             }
-            match &mut self.answer {
-                GrpcAnswer::Head(head) => {
+            match &mut self.response {
+                GrpcResponse::Head(head) => {
                     let response = head.await?;
                     if response.status() != StatusCode::OK {
                         let why = format!("answered {} to a gRPC call", response.status());
-                        return Err(RpcError::unexpected_answer(why));
+                        return Err(RpcError::unexpected_response(why));
                     }
                     if let Some(ended) = RpcError::from_headers(response.headers()) {
                         return ended.map(|()| None);
                     }
-                    self.answer = GrpcAnswer::Body(response.into_body());
+                    self.response = GrpcResponse::Body(response.into_body());
                 }
-                GrpcAnswer::Body(body) => {
+                GrpcResponse::Body(body) => {
                     let Some(chunk) = body.data().await else {
                         let trailers = body.trailers().await?.unwrap_or_default();
-                        let incomplete = || Err(RpcError::unexpected_answer("the answer is incomplete"));
+                        let incomplete = || Err(RpcError::unexpected_response("the answer is incomplete"));
                         return RpcError::from_headers(&trailers).unwrap_or_else(incomplete).map(|()| None);
                     };
                     let chunk = chunk?;
@@ -253,7 +256,7 @@ impl GrpcStream {
 }
 
 pub fn decode<M: Message + Default>(bytes: Bytes) -> Result<M, RpcError> {
-    M::decode(bytes).map_err(|error| RpcError::unexpected_answer(format!("the answer is invalid: {error}")))
+    M::decode(bytes).map_err(|error| RpcError::unexpected_response(format!("the answer is invalid: {error}")))
 }
 
 /// Removes the first message from `pending`, if that is complete.
@@ -261,7 +264,7 @@ fn take_message(pending: &mut BytesMut, bytes_max: usize) -> Result<Option<Bytes
     let Some(mut head) = pending.get(..MESSAGE_HEADER_BYTES) else { return Ok(None) };
     let (is_compressed, length) = (head.get_u8() != 0, head.get_u32() as usize);
     if is_compressed {
-        return Err(RpcError::unexpected_answer("the answer is compressed"));
+        return Err(RpcError::unexpected_response("the answer is compressed"));
     }
     if length > bytes_max {
         return Err(RpcError::too_large("grpc: received", length, bytes_max));
@@ -284,7 +287,7 @@ mod tests {
             let (mut pending, mut found) = (BytesMut::new(), Vec::new());
             for part in all.chunks(step) {
                 pending.extend_from_slice(part);
-                while let Some(message) = take_message(&mut pending, ANSWER_BYTES_MAX).expect("valid frames") {
+                while let Some(message) = take_message(&mut pending, RESPONSE_BYTES_MAX).expect("valid frames") {
                     found.push(message);
                 }
             }
@@ -296,7 +299,9 @@ mod tests {
     #[test]
     fn compressed_and_too_large_messages_are_rejected() {
         let rejected = |bytes: &[u8], max| take_message(&mut BytesMut::from(bytes), max).is_err();
-        assert!(rejected(b"\x01\0\0\0\x01a", ANSWER_BYTES_MAX) && rejected(b"\0\xff\xff\xff\xff", ANSWER_BYTES_MAX));
+        assert!(
+            rejected(b"\x01\0\0\0\x01a", RESPONSE_BYTES_MAX) && rejected(b"\0\xff\xff\xff\xff", RESPONSE_BYTES_MAX)
+        );
         assert!(rejected(b"\0\0\0\0\x02ab", 1) && !rejected(b"\0\0\0\0\x02ab", 2));
     }
 }

@@ -138,7 +138,7 @@ impl RpcClient {
         let Some((name, password)) = self.settings().login.clone() else { return Ok(()) };
         // Until there is a new token, other calls use the old one.
         let token = match send(&AuthenticateRequest { name, password }).await {
-            Ok(answer) => Some(answer.token),
+            Ok(response) => Some(response.token),
             Err(error) if error.has_message("authentication is not enabled") => None,
             Err(error) => return Err(error),
         };
@@ -218,7 +218,7 @@ impl RpcClient {
         let (mut backoff, mut has_new_login) = (Backoff::default(), false);
         loop {
             let error = match self.exchange(method, message, is_repeatable).await {
-                Ok(answer) => return Ok(answer),
+                Ok(response) => return Ok(response),
                 Err(error) => error,
             };
             if error.is_token_error() && !has_new_login && self.settings().login.is_some() {
@@ -255,18 +255,18 @@ impl RpcClient {
         let begun = self.begin(method, metadata, can_move).await;
         let (connection, mut stream) = begun.inspect_err(|error| self.note_error(error))?;
 
-        let answer = async {
+        let response = async {
             stream.send(message, true).await?;
-            let answer = stream.next().await?;
+            let response = stream.next().await?;
             // The status of the call follows after the answer.
-            while answer.is_some() && !method.is_client_streaming() && stream.next().await?.is_some() {}
-            answer.ok_or_else(|| RpcError::unexpected_answer("the call ended without an answer"))
+            while response.is_some() && !method.is_client_streaming() && stream.next().await?.is_some() {}
+            response.ok_or_else(|| RpcError::unexpected_response("the call ended without an answer"))
         };
-        let answer = answer.await;
-        if let Some(health) = answer.as_ref().err().and_then(RpcError::health) {
+        let response = response.await;
+        if let Some(health) = response.as_ref().err().and_then(RpcError::health) {
             members.failed(&connection, health);
         }
-        answer
+        response
     }
 
     /// Begins a call at the best member. Except for a snapshot, the call fails with a temporary error when the client leaves

@@ -43,13 +43,13 @@ impl RpcError {
     }
 
     /// The answer is invalid or incomplete, but the server may have processed the call.
-    pub fn unexpected_answer(why: impl Into<String>) -> RpcError {
+    pub fn unexpected_response(why: impl Into<String>) -> RpcError {
         RpcError::Connection { why: why.into(), may_be_processed: true }
     }
 
     /// The client has left the member, and already uses another one.
     pub fn member_left() -> RpcError {
-        RpcError::unexpected_answer("the member can't serve, and another one can")
+        RpcError::unexpected_response("the member can't serve, and another one can")
     }
 
     /// The message of a request or an answer is larger than the client's limit.
@@ -115,8 +115,8 @@ impl RpcError {
 
 impl From<h2::Error> for RpcError {
     fn from(error: h2::Error) -> RpcError {
-        let refused = error.is_remote() && error.reason() == Some(h2::Reason::REFUSED_STREAM);
-        RpcError::Connection { why: format!("the connection was lost: {error}"), may_be_processed: !refused }
+        let rejected = error.is_remote() && error.reason() == Some(h2::Reason::REFUSED_STREAM);
+        RpcError::Connection { why: format!("the connection was lost: {error}"), may_be_processed: !rejected }
     }
 }
 

@@ -29,14 +29,14 @@ impl Connection {
     /// Asks the member whether it can serve. This needs no login, because members check the leader first.
     pub async fn check(&self, limit: Duration) -> Health {
         let request = RangeRequest { key: vec![0], serializable: true, count_only: true, ..RangeRequest::default() };
-        let answer = async {
+        let response = async {
             let mut stream = self.channel.begin(Method::Range.path(), NEEDS_LEADER, false).await?;
             stream.send(&request.encode_to_vec(), true).await?;
             while stream.next().await?.is_some() {}
             Ok::<_, RpcError>(())
         };
-        match timeout(limit, answer).await {
-            Ok(answer) => answer.err().and_then(|error| error.health()).unwrap_or(Health::Serving),
+        match timeout(limit, response).await {
+            Ok(response) => response.err().and_then(|error| error.health()).unwrap_or(Health::Serving),
             Err(_) => Health::Silent,
         }
     }

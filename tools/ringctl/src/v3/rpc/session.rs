@@ -36,7 +36,7 @@ impl LeaseSession {
                 sleep_until(asked + length / 3).await;
                 asked = Instant::now();
                 match timeout_at(until, renew(&renewing, lease)).await {
-                    Ok(Ok(answer)) if answer.ttl > 0 => until = asked + seconds(answer.ttl),
+                    Ok(Ok(response)) if response.ttl > 0 => until = asked + seconds(response.ttl),
                     _ => break,
                 }
             }

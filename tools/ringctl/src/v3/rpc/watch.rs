@@ -37,19 +37,19 @@ impl WatchStream {
     pub async fn next(&mut self) -> Result<WatchResponse, RpcError> {
         loop {
             let error = match self.receive().await {
-                Ok(answer) if answer.canceled && answer.cancel_reason.contains("no leader") => {
-                    RpcError::unexpected_answer(answer.cancel_reason)
+                Ok(response) if response.canceled && response.cancel_reason.contains("no leader") => {
+                    RpcError::unexpected_response(response.cancel_reason)
                 }
-                Ok(answer) if answer.canceled && answer.cancel_reason.contains(INVALID_TOKEN) => {
+                Ok(response) if response.canceled && response.cancel_reason.contains(INVALID_TOKEN) => {
                     RpcError::token_expired()
                 }
-                Ok(answer) => {
+                Ok(response) => {
                     self.backoff = Backoff::default();
-                    self.advance(&answer);
-                    if answer.created && !answer.canceled {
+                    self.advance(&response);
+                    if response.created && !response.canceled {
                         continue;
                     }
-                    return Ok(answer);
+                    return Ok(response);
                 }
                 Err(error) => error,
             };
@@ -71,8 +71,8 @@ impl WatchStream {
         };
         loop {
             tokio::select! {
-                answer = stream.next_message() => {
-                    return answer?.ok_or_else(|| RpcError::unexpected_answer("the server has ended the watch"));
+                response = stream.next_message() => {
+                    return response?.ok_or_else(|| RpcError::unexpected_response("the server has ended the watch"));
                 }
                 Ok(()) = self.progress.changed() => stream.send(&message(WatchRequestKind::ProgressRequest(())), false).await?,
             }
@@ -80,14 +80,14 @@ impl WatchStream {
     }
 
     /// Sets the start revision of the next connection, which continues after this answer.
-    fn advance(&mut self, answer: &WatchResponse) {
-        let newest = answer.events.iter().filter_map(|event| event.kv.as_ref()).map(|kv| kv.mod_revision).max();
-        let now = revision_of(&answer.header);
-        let begins_now = answer.created && self.request.start_revision == 0;
+    fn advance(&mut self, response: &WatchResponse) {
+        let newest = response.events.iter().filter_map(|event| event.kv.as_ref()).map(|kv| kv.mod_revision).max();
+        let now = revision_of(&response.header);
+        let begins_now = response.created && self.request.start_revision == 0;
         // The answer to a progress request has no watch ID. Older servers may send it before events up to its revision.
-        let is_notification = !answer.created && answer.events.is_empty() && answer.watch_id >= 0;
+        let is_notification = !response.created && response.events.is_empty() && response.watch_id >= 0;
         let seen = newest.or_else(|| (begins_now || is_notification).then_some(now));
-        if let Some(seen) = seen.filter(|_| !answer.canceled) {
+        if let Some(seen) = seen.filter(|_| !response.canceled) {
             self.request.start_revision = self.request.start_revision.max(seen + 1);
         }
     }

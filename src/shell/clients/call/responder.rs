@@ -17,14 +17,14 @@ use crate::metrics::{self, Metrics, RequestKind};
 use crate::shell::host::clock;
 use crate::shell::member::client_outbox::raft_position;
 use crate::shell::net::headers::{CorsChoice, CorsLayer, DateHeader};
-use crate::wire::http_reply::{
-    HttpDate, JSON, ReplyHead, StreamFraming, append_head, append_prepared, append_reply, append_reply_bytes,
+use crate::wire::http_response::{
+    HttpDate, JSON, ResponseHead, StreamFraming, append_head, append_prepared, append_response, append_response_bytes,
     begin_stream, prepare_head,
 };
 
 /// The options of a response, which depend on the request.
 #[derive(Clone, Copy, Debug)]
-pub struct Reply {
+pub struct ResponseContext {
     /// 0 for HTTP/1.0, 1 for HTTP/1.1.
     pub http_minor: u8,
     pub keep_alive: bool,
@@ -74,8 +74,8 @@ struct HeadValues {
 
 impl KeysHead {
     /// The headers for `head`, which is a result of [`Responder::keys_head`] with the same `cors`.
-    fn update(&mut self, head: &ReplyHead<'_>, cors: CorsChoice) -> &[u8] {
-        let ReplyHead { status, http_minor, raft, date, .. } = *head;
+    fn update(&mut self, head: &ResponseHead<'_>, cors: CorsChoice) -> &[u8] {
+        let ResponseHead { status, http_minor, raft, date, .. } = *head;
         let index = head.etcd_index.expect("responses for keys have an index");
         let values = Some(HeadValues { status, http_minor, cors, raft, date: *date });
         if self.values != values || !self.replace_index(index) {
@@ -152,21 +152,27 @@ impl Responder {
     }
 
     /// The head of any response.
-    pub(crate) fn head<'a>(&'a self, status: u16, reply: Reply, date: &'a HttpDate) -> ReplyHead<'a> {
-        ReplyHead {
-            http_minor: reply.http_minor,
-            keep_alive: reply.keep_alive,
-            head_only: reply.head_only,
-            cors: self.cors.lines(reply.cors),
-            ..ReplyHead::new(status, date)
+    pub(crate) fn head<'a>(&'a self, status: u16, context: ResponseContext, date: &'a HttpDate) -> ResponseHead<'a> {
+        ResponseHead {
+            http_minor: context.http_minor,
+            keep_alive: context.keep_alive,
+            head_only: context.head_only,
+            cors: self.cors.lines(context.cors),
+            ..ResponseHead::new(status, date)
         }
     }
 
     /// Appends a response with the header `X-Content-Type-Options: nosniff`, which Go's error pages have.
-    pub(crate) fn page(&self, out: &mut Vec<u8>, (status, content_type): (u16, &str), body: &[u8], reply: Reply) {
+    pub(crate) fn page(
+        &self,
+        out: &mut Vec<u8>,
+        (status, content_type): (u16, &str),
+        body: &[u8],
+        context: ResponseContext,
+    ) {
         let date = self.date(clock::now());
-        let head = ReplyHead { content_type, nosniff: true, ..self.head(status, reply, &date) };
-        append_reply_bytes(out, &head, body);
+        let head = ResponseHead { content_type, nosniff: true, ..self.head(status, context, &date) };
+        append_response_bytes(out, &head, body);
     }
 
     /// The head of a response for the web console. Pages of other origins can't read it.
@@ -174,27 +180,27 @@ impl Responder {
         &'a self,
         status: u16,
         content_type: &'a str,
-        reply: Reply,
+        context: ResponseContext,
         date: &'a HttpDate,
-    ) -> ReplyHead<'a> {
-        ReplyHead { content_type, nosniff: true, lines: CONSOLE_LINES, ..self.head(status, reply, date) }
+    ) -> ResponseHead<'a> {
+        ResponseHead { content_type, nosniff: true, lines: CONSOLE_LINES, ..self.head(status, context, date) }
     }
 
     /// The head of a response for keys.
     pub(crate) fn keys_head<'a>(
         &'a self,
         status: u16,
-        reply: Reply,
+        context: ResponseContext,
         index: EtcdIndex,
         raft: Option<(u64, u64)>,
         date: &'a HttpDate,
-    ) -> ReplyHead<'a> {
-        ReplyHead {
+    ) -> ResponseHead<'a> {
+        ResponseHead {
             content_type: JSON,
             cluster_id: Some(&self.cluster_id),
             etcd_index: Some(index.get()),
             raft,
-            ..self.head(status, reply, date)
+            ..self.head(status, context, date)
         }
     }
 
@@ -205,23 +211,23 @@ impl Responder {
         out: &mut Vec<u8>,
         (index, raft): (EtcdIndex, (u64, u64)),
         now: UnixNanos,
-        reply: Reply,
+        context: ResponseContext,
         render: impl FnOnce(&mut Vec<u8>) -> bool,
     ) -> bool {
         let date = self.date.at(now);
-        let head = self.keys_head(200, reply, index, Some(raft), &date);
+        let head = self.keys_head(200, context, index, Some(raft), &date);
         let mut prepared = self.get_head.borrow_mut();
         let begin = out.len();
         let mut is_whole = false;
-        append_prepared(out, prepared.update(&head, reply.cors), &head, |out| is_whole = render(out));
+        append_prepared(out, prepared.update(&head, context.cors), &head, |out| is_whole = render(out));
         if !is_whole {
             out.truncate(begin);
-            if !reply.head_only {
+            if !context.head_only {
                 return false;
             }
             append_head(out, &head, None);
         }
-        self.get_served(reply);
+        self.get_served(context);
         true
     }
 
@@ -229,7 +235,7 @@ impl Responder {
     pub(crate) fn written(
         &self,
         out: &mut Vec<u8>,
-        head: &ReplyHead<'_>,
+        head: &ResponseHead<'_>,
         cors: CorsChoice,
         render: impl FnOnce(&mut Vec<u8>),
     ) {
@@ -237,10 +243,10 @@ impl Responder {
     }
 
     /// Counts an answered GET or HEAD request.
-    pub(crate) fn get_served(&self, reply: Reply) {
-        match reply.kind {
+    pub(crate) fn get_served(&self, context: ResponseContext) {
+        match context.kind {
             Some(RequestKind::Get) => self.metrics.get_served(),
-            Some(kind) => self.metrics.served(kind, reply.begun.elapsed()),
+            Some(kind) => self.metrics.served(kind, context.begun.elapsed()),
             None => {}
         }
     }
@@ -251,61 +257,61 @@ impl Responder {
         out: &mut Vec<u8>,
         (index, raft): (EtcdIndex, (u64, u64)),
         length: usize,
-        reply: Reply,
+        context: ResponseContext,
     ) {
         let date = self.date.at(clock::now());
-        append_head(out, &self.keys_head(200, reply, index, Some(raft), &date), Some(length));
-        self.get_served(reply);
+        append_head(out, &self.keys_head(200, context, index, Some(raft), &date), Some(length));
+        self.get_served(context);
     }
 
     /// Appends an error of the store.
-    pub fn store_error(&self, out: &mut Vec<u8>, error: &StoreError, reply: Reply) {
-        self.error(out, &ApiError::from(error.clone()), reply);
+    pub fn store_error(&self, out: &mut Vec<u8>, error: &StoreError, context: ResponseContext) {
+        self.error(out, &ApiError::from(error.clone()), context);
     }
 
     /// Appends the error for a value that can't be read.
-    pub(crate) fn value_error(&self, out: &mut Vec<u8>, status: &Status, reply: Reply) {
-        self.error(out, &ApiError::request(ErrorCode::RaftInternal, &*status.message), reply);
+    pub(crate) fn value_error(&self, out: &mut Vec<u8>, status: &Status, context: ResponseContext) {
+        self.error(out, &ApiError::request(ErrorCode::RaftInternal, &*status.message), context);
     }
 
     /// Appends the error for a missing permission.
-    pub(crate) fn deny(&self, out: &mut Vec<u8>, reply: Reply) {
-        self.error(out, &ApiError::request(ErrorCode::Unauthorized, INSUFFICIENT), reply);
+    pub(crate) fn deny(&self, out: &mut Vec<u8>, context: ResponseContext) {
+        self.error(out, &ApiError::request(ErrorCode::Unauthorized, INSUFFICIENT), context);
     }
 
     /// Appends the error for a large response while other responses use too much memory.
-    pub(crate) fn refuse_answer(&self, out: &mut Vec<u8>, reply: Reply) {
+    pub(crate) fn reject_response(&self, out: &mut Vec<u8>, context: ResponseContext) {
         metrics::add(&self.metrics.answers_refused, 1);
-        self.error(out, &ApiError::too_many_requests(), reply);
+        self.error(out, &ApiError::too_many_requests(), context);
     }
 
     /// Appends the error for a response that exceeds the limit for all responses.
-    pub(crate) fn refuse_listing(&self, out: &mut Vec<u8>, reply: Reply) {
+    pub(crate) fn reject_listing(&self, out: &mut Vec<u8>, context: ResponseContext) {
         metrics::add(&self.metrics.answers_refused, 1);
-        self.error(out, &ApiError::request(ErrorCode::RaftInternal, TOO_LARGE), reply);
+        self.error(out, &ApiError::request(ErrorCode::RaftInternal, TOO_LARGE), context);
     }
 
     /// Counts a valid request.
-    pub(crate) fn count_received(&self, reply: Reply) {
-        if let Some(kind) = reply.kind {
+    pub(crate) fn count_received(&self, context: ResponseContext) {
+        if let Some(kind) = context.kind {
             self.metrics.received(kind);
         }
     }
 
     /// Appends an error of the v2 API.
-    pub(crate) fn error(&self, out: &mut Vec<u8>, error: &ApiError, reply: Reply) {
-        if let Some(kind) = reply.kind {
+    pub(crate) fn error(&self, out: &mut Vec<u8>, error: &ApiError, context: ResponseContext) {
+        if let Some(kind) = context.kind {
             self.metrics.failed(kind, error.status());
         }
         let date = self.date.at(clock::now());
-        let head = self.keys_head(error.status(), reply, error.index, None, &date);
-        append_reply(out, &head, |out| render_error(out, error));
+        let head = self.keys_head(error.status(), context, error.index, None, &date);
+        append_response(out, &head, |out| render_error(out, error));
     }
 
     /// Appends the head of the response to a watch.
-    pub fn watch_begins(&self, out: &mut Vec<u8>, node: &Node, reply: Reply) -> StreamFraming {
+    pub fn watch_begins(&self, out: &mut Vec<u8>, node: &Node, context: ResponseContext) -> StreamFraming {
         let date = self.date.at(clock::now());
-        begin_stream(out, &self.keys_head(200, reply, node.store().index(), Some(raft_position(node)), &date))
+        begin_stream(out, &self.keys_head(200, context, node.store().index(), Some(raft_position(node)), &date))
     }
 }
 

@@ -49,7 +49,7 @@ pub type HttpDate = [u8; 29];
 
 /// The head of a response. Headers with the values `None` or `""` are omitted.
 #[derive(Clone, Copy, Debug)]
-pub struct ReplyHead<'a> {
+pub struct ResponseHead<'a> {
     pub status: u16,
     /// The minor HTTP version of the request, which the response also has.
     pub http_minor: u8,
@@ -78,7 +78,7 @@ pub struct ReplyHead<'a> {
     pub date: &'a HttpDate,
 }
 
-impl<'a> ReplyHead<'a> {
+impl<'a> ResponseHead<'a> {
     /// A head without optional headers, for an HTTP/1.1 connection that stays open.
     #[must_use]
     pub const fn new(status: u16, date: &'a HttpDate) -> Self {
@@ -115,25 +115,25 @@ pub fn cors_block(origin: &str) -> Vec<u8> {
 
 /// Appends a response. `body` appends the body to the buffer. It is called for HEAD, too, because the response contains the
 /// length, but not for a status that allows no body.
-pub fn append_reply(out: &mut Vec<u8>, head: &ReplyHead<'_>, body: impl FnOnce(&mut Vec<u8>)) {
+pub fn append_response(out: &mut Vec<u8>, head: &ResponseHead<'_>, body: impl FnOnce(&mut Vec<u8>)) {
     append_common(out, head);
     append_framed(out, head, body);
 }
 
 /// Appends the part of the head that doesn't depend on `keep_alive`, `head_only` and the body, for [`append_prepared`]. Returns
 /// the position of the digits of `etcd_index`.
-pub fn prepare_head(out: &mut Vec<u8>, head: &ReplyHead<'_>) -> Range<usize> {
+pub fn prepare_head(out: &mut Vec<u8>, head: &ResponseHead<'_>) -> Range<usize> {
     append_common(out, head)
 }
 
-/// Like [`append_reply`], with the result of [`prepare_head`]. The head then needs one copy instead of a dozen.
-pub fn append_prepared(out: &mut Vec<u8>, prepared: &[u8], head: &ReplyHead<'_>, body: impl FnOnce(&mut Vec<u8>)) {
+/// Like [`append_response`], with the result of [`prepare_head`]. The head then needs one copy instead of a dozen.
+pub fn append_prepared(out: &mut Vec<u8>, prepared: &[u8], head: &ResponseHead<'_>, body: impl FnOnce(&mut Vec<u8>)) {
     out.extend_from_slice(prepared);
     append_framed(out, head, body);
 }
 
 /// Appends `Content-Length`, the end of the head, and the body.
-fn append_framed(out: &mut Vec<u8>, head: &ReplyHead<'_>, body: impl FnOnce(&mut Vec<u8>)) {
+fn append_framed(out: &mut Vec<u8>, head: &ResponseHead<'_>, body: impl FnOnce(&mut Vec<u8>)) {
     if is_bodiless(head.status) {
         append_end(out, head);
         return;
@@ -156,7 +156,7 @@ fn append_framed(out: &mut Vec<u8>, head: &ReplyHead<'_>, body: impl FnOnce(&mut
 
 /// Appends the head of a response whose body is appended separately. `length` is `None` only for HEAD if the body is larger
 /// than [`MEASURED_BYTES_MAX`]. etcd omits the length in this case, too.
-pub fn append_head(out: &mut Vec<u8>, head: &ReplyHead<'_>, length: Option<usize>) {
+pub fn append_head(out: &mut Vec<u8>, head: &ResponseHead<'_>, length: Option<usize>) {
     append_common(out, head);
     if let Some(length) = length {
         number_line(out, "Content-Length: ", length as u64);
@@ -168,7 +168,7 @@ pub fn append_head(out: &mut Vec<u8>, head: &ReplyHead<'_>, length: Option<usize
 pub const MEASURED_BYTES_MAX: usize = 2048;
 
 /// Appends a response with this body.
-pub fn append_reply_bytes(out: &mut Vec<u8>, head: &ReplyHead<'_>, body: &[u8]) {
+pub fn append_response_bytes(out: &mut Vec<u8>, head: &ResponseHead<'_>, body: &[u8]) {
     append_common(out, head);
     if is_bodiless(head.status) {
         append_end(out, head);
@@ -183,7 +183,7 @@ pub fn append_reply_bytes(out: &mut Vec<u8>, head: &ReplyHead<'_>, body: &[u8]) 
 
 /// Appends the head of a response whose body is sent in parts, such as that of a watch.
 #[must_use]
-pub fn begin_stream(out: &mut Vec<u8>, head: &ReplyHead<'_>) -> StreamFraming {
+pub fn begin_stream(out: &mut Vec<u8>, head: &ResponseHead<'_>) -> StreamFraming {
     append_common(out, head);
     // Otherwise nginx holds back the parts until its buffer is full.
     out.extend_from_slice(b"X-Accel-Buffering: no\r\n");
@@ -287,7 +287,7 @@ fn two_digits(out: &mut [u8], value: u32) {
 }
 
 /// Appends the status line and all headers up to `Date`. Returns the position of the digits of `etcd_index`.
-fn append_common(out: &mut Vec<u8>, head: &ReplyHead<'_>) -> Range<usize> {
+fn append_common(out: &mut Vec<u8>, head: &ResponseHead<'_>) -> Range<usize> {
     out.extend_from_slice(if head.http_minor == 0 { b"HTTP/1.0 " } else { b"HTTP/1.1 " });
     append_status(out, head.status);
     out.extend_from_slice(head.cors);
@@ -333,12 +333,12 @@ fn append_common(out: &mut Vec<u8>, head: &ReplyHead<'_>) -> Range<usize> {
 }
 
 /// Appends `Connection`, if its value isn't the default of the HTTP version, and the empty line.
-fn append_end(out: &mut Vec<u8>, head: &ReplyHead<'_>) {
+fn append_end(out: &mut Vec<u8>, head: &ResponseHead<'_>) {
     append_connection(out, head);
     out.extend_from_slice(b"\r\n");
 }
 
-fn append_connection(out: &mut Vec<u8>, head: &ReplyHead<'_>) {
+fn append_connection(out: &mut Vec<u8>, head: &ResponseHead<'_>) {
     match (head.http_minor, head.keep_alive) {
         (0, true) => out.extend_from_slice(b"Connection: keep-alive\r\n"),
         (0, false) | (_, true) => {}

@@ -11,7 +11,7 @@ const HEADERS_MAX: usize = 100;
 
 /// An error in a response. The connection can't be used for further requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum AnswerError {
+pub enum ResponseError {
     #[error("malformed HTTP response")]
     Malformed,
     #[error("the head of the response is too large")]
@@ -25,7 +25,7 @@ pub enum AnswerError {
 
 /// How the end of the body is determined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum AnswerFraming {
+pub enum ResponseFraming {
     /// The length, which is 0 if there is no body.
     Length(u64),
     Chunked,
@@ -34,9 +34,9 @@ pub enum AnswerFraming {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct AnswerHead {
+pub struct ParsedHead {
     pub status: u16,
-    pub framing: AnswerFraming,
+    pub framing: ResponseFraming,
     /// `Content-Length`, which responses to HEAD and those with status 304 can have without a body.
     pub length: Option<u64>,
     /// Whether the connection can serve another request.
@@ -49,7 +49,7 @@ pub struct AnswerHead {
 
 /// Parses the head at the start of `bytes`. Returns `None` if it isn't complete. `to_head` tells whether the method of the
 /// request was HEAD.
-pub fn parse_head(bytes: &[u8], to_head: bool) -> Result<Option<AnswerHead>, AnswerError> {
+pub fn parse_head(bytes: &[u8], to_head: bool) -> Result<Option<ParsedHead>, ResponseError> {
     parse_headers(bytes, to_head, |head, _| head)
 }
 
@@ -57,19 +57,19 @@ pub fn parse_head(bytes: &[u8], to_head: bool) -> Result<Option<AnswerHead>, Ans
 pub fn parse_headers<T>(
     bytes: &[u8],
     to_head: bool,
-    take: impl FnOnce(AnswerHead, &httparse::Response<'_, '_>) -> T,
-) -> Result<Option<T>, AnswerError> {
+    take: impl FnOnce(ParsedHead, &httparse::Response<'_, '_>) -> T,
+) -> Result<Option<T>, ResponseError> {
     let window = &bytes[..bytes.len().min(HEAD_BYTES_MAX)];
     let mut slots = [httparse::EMPTY_HEADER; HEADERS_MAX];
     let mut response = httparse::Response::new(&mut slots);
     let head_bytes = match response.parse(window) {
         Ok(httparse::Status::Complete(head_bytes)) => head_bytes,
-        Ok(httparse::Status::Partial) if bytes.len() >= HEAD_BYTES_MAX => return Err(AnswerError::HeadTooLarge),
+        Ok(httparse::Status::Partial) if bytes.len() >= HEAD_BYTES_MAX => return Err(ResponseError::HeadTooLarge),
         Ok(httparse::Status::Partial) => return Ok(None),
-        Err(httparse::Error::TooManyHeaders) => return Err(AnswerError::HeadTooLarge),
-        Err(_) => return Err(AnswerError::Malformed),
+        Err(httparse::Error::TooManyHeaders) => return Err(ResponseError::HeadTooLarge),
+        Err(_) => return Err(ResponseError::Malformed),
     };
-    let (Some(status), Some(minor)) = (response.code, response.version) else { return Err(AnswerError::Malformed) };
+    let (Some(status), Some(minor)) = (response.code, response.version) else { return Err(ResponseError::Malformed) };
     let mut length: Option<u64> = None;
     let mut chunked = false;
     let (mut close, mut keep) = (false, false);
@@ -78,14 +78,14 @@ pub fn parse_headers<T>(
         let value = header.value.trim_ascii();
         if header.name.eq_ignore_ascii_case("content-length") {
             let digits = std::str::from_utf8(value).ok().filter(|text| text.bytes().all(|byte| byte.is_ascii_digit()));
-            let parsed = digits.and_then(|text| text.parse().ok()).ok_or(AnswerError::Framing)?;
+            let parsed = digits.and_then(|text| text.parse().ok()).ok_or(ResponseError::Framing)?;
             if length.is_some_and(|other| other != parsed) {
-                return Err(AnswerError::Framing);
+                return Err(ResponseError::Framing);
             }
             length = Some(parsed);
         } else if header.name.eq_ignore_ascii_case("transfer-encoding") {
             if chunked || !value.eq_ignore_ascii_case(b"chunked") {
-                return Err(AnswerError::Framing);
+                return Err(ResponseError::Framing);
             }
             chunked = true;
         } else if header.name.eq_ignore_ascii_case("connection") {
@@ -98,22 +98,22 @@ pub fn parse_headers<T>(
         }
     }
     let framing = match (chunked, length) {
-        _ if to_head || status < 200 || status == 204 || status == 304 => AnswerFraming::Length(0),
-        (true, Some(_)) => return Err(AnswerError::Framing),
-        (true, None) => AnswerFraming::Chunked,
-        (false, Some(length)) => AnswerFraming::Length(length),
-        (false, None) => AnswerFraming::UntilClose,
+        _ if to_head || status < 200 || status == 204 || status == 304 => ResponseFraming::Length(0),
+        (true, Some(_)) => return Err(ResponseError::Framing),
+        (true, None) => ResponseFraming::Chunked,
+        (false, Some(length)) => ResponseFraming::Length(length),
+        (false, None) => ResponseFraming::UntilClose,
     };
     // `Transfer-Encoding` overrides the length, which must not be forwarded then (RFC 9112, section 6.3).
     let length = length.filter(|_| !chunked);
-    let keep_alive = framing != AnswerFraming::UntilClose && !close && (minor == 1 || keep);
-    let head = AnswerHead { status, framing, length, keep_alive, etcd_index, head_bytes };
+    let keep_alive = framing != ResponseFraming::UntilClose && !close && (minor == 1 || keep);
+    let head = ParsedHead { status, framing, length, keep_alive, etcd_index, head_bytes };
     Ok(Some(take(head, &response)))
 }
 
 /// Removes the framing of a body while it arrives.
 #[derive(Debug)]
-pub struct AnswerBody {
+pub struct BodyParser {
     state: BodyState,
 }
 
@@ -126,14 +126,14 @@ enum BodyState {
     Done,
 }
 
-impl AnswerBody {
+impl BodyParser {
     #[must_use]
-    pub fn new(framing: AnswerFraming) -> Self {
+    pub fn new(framing: ResponseFraming) -> Self {
         let state = match framing {
-            AnswerFraming::Length(0) => BodyState::Done,
-            AnswerFraming::Length(length) => BodyState::Length(length),
-            AnswerFraming::Chunked => BodyState::Chunked(Box::new(ChunkDecoder::new(u64::MAX))),
-            AnswerFraming::UntilClose => BodyState::UntilClose,
+            ResponseFraming::Length(0) => BodyState::Done,
+            ResponseFraming::Length(length) => BodyState::Length(length),
+            ResponseFraming::Chunked => BodyState::Chunked(Box::new(ChunkDecoder::new(u64::MAX))),
+            ResponseFraming::UntilClose => BodyState::UntilClose,
         };
         Self { state }
     }
@@ -145,7 +145,7 @@ impl AnswerBody {
 
     /// Removes the available part of the body from `buffer`, and passes it to `take` without framing. Bytes after the end of
     /// the body stay in `buffer`.
-    pub fn advance(&mut self, buffer: &mut Vec<u8>, mut take: impl FnMut(&[u8])) -> Result<(), AnswerError> {
+    pub fn advance(&mut self, buffer: &mut Vec<u8>, mut take: impl FnMut(&[u8])) -> Result<(), ResponseError> {
         match &mut self.state {
             BodyState::Done => {}
             BodyState::UntilClose => {
@@ -193,7 +193,7 @@ mod tests {
 
     use super::*;
 
-    fn head(text: &str) -> Result<Option<AnswerHead>, AnswerError> {
+    fn head(text: &str) -> Result<Option<ParsedHead>, ResponseError> {
         parse_head(text.as_bytes(), false)
     }
 
@@ -201,10 +201,10 @@ mod tests {
     fn rejects_ambiguous_lengths() {
         let framing =
             |headers: &str| head(&format!("HTTP/1.1 200 OK\r\n{headers}\r\n")).map(|head| head.unwrap().framing);
-        assert_eq!(framing("Content-Length: 12\r\n"), Ok(AnswerFraming::Length(12)));
-        assert_eq!(framing("Content-Length: 12\r\nContent-Length: 12\r\n"), Ok(AnswerFraming::Length(12)));
-        assert_eq!(framing("Transfer-Encoding: Chunked\r\n"), Ok(AnswerFraming::Chunked));
-        assert_eq!(framing(""), Ok(AnswerFraming::UntilClose));
+        assert_eq!(framing("Content-Length: 12\r\n"), Ok(ResponseFraming::Length(12)));
+        assert_eq!(framing("Content-Length: 12\r\nContent-Length: 12\r\n"), Ok(ResponseFraming::Length(12)));
+        assert_eq!(framing("Transfer-Encoding: Chunked\r\n"), Ok(ResponseFraming::Chunked));
+        assert_eq!(framing(""), Ok(ResponseFraming::UntilClose));
         for invalid in [
             "Content-Length: 1\r\nContent-Length: 2\r\n",
             "Content-Length: 1\r\nTransfer-Encoding: chunked\r\n",
@@ -213,13 +213,13 @@ mod tests {
             "Content-Length:\r\n",
             "Content-Length: 99999999999999999999\r\n",
         ] {
-            assert_eq!(framing(invalid), Err(AnswerError::Framing), "{invalid}");
+            assert_eq!(framing(invalid), Err(ResponseError::Framing), "{invalid}");
         }
         assert_eq!(head("HTTP/1.1 200 OK\r\nX: y\r\n"), Ok(None));
-        assert_eq!(head("SSH-2.0\r\n\r\n"), Err(AnswerError::Malformed));
+        assert_eq!(head("SSH-2.0\r\n\r\n"), Err(ResponseError::Malformed));
         assert_eq!(
             head(&format!("HTTP/1.1 200 OK\r\nX: {}", "y".repeat(HEAD_BYTES_MAX))),
-            Err(AnswerError::HeadTooLarge)
+            Err(ResponseError::HeadTooLarge)
         );
     }
 
@@ -237,9 +237,15 @@ mod tests {
     fn some_responses_have_no_body() {
         let to_head =
             parse_head(b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\nX-Etcd-Index: 7\r\n\r\n", true).unwrap().unwrap();
-        assert_eq!((to_head.framing, to_head.length, to_head.etcd_index), (AnswerFraming::Length(0), Some(9), Some(7)));
+        assert_eq!(
+            (to_head.framing, to_head.length, to_head.etcd_index),
+            (ResponseFraming::Length(0), Some(9), Some(7))
+        );
         for status in ["100 Continue", "204 No Content", "304 Not Modified"] {
-            assert_eq!(head(&format!("HTTP/1.1 {status}\r\n\r\n")).unwrap().unwrap().framing, AnswerFraming::Length(0));
+            assert_eq!(
+                head(&format!("HTTP/1.1 {status}\r\n\r\n")).unwrap().unwrap().framing,
+                ResponseFraming::Length(0)
+            );
         }
     }
 
@@ -263,19 +269,19 @@ mod tests {
                 sent.extend_from_slice(&body);
             }
             sent.extend_from_slice(b"next");
-            let framing = if chunked { AnswerFraming::Chunked } else { AnswerFraming::Length(body.len() as u64) };
-            let mut answer = AnswerBody::new(framing);
+            let framing = if chunked { ResponseFraming::Chunked } else { ResponseFraming::Length(body.len() as u64) };
+            let mut response = BodyParser::new(framing);
             let (mut decoded, mut buffer, mut start) = (Vec::new(), Vec::new(), 0);
             for cut in cuts.iter().cycle() {
                 let end = (start + cut).min(sent.len());
                 buffer.extend_from_slice(&sent[start..end]);
                 start = end;
-                answer.advance(&mut buffer, |part| decoded.extend_from_slice(part)).unwrap();
+                response.advance(&mut buffer, |part| decoded.extend_from_slice(part)).unwrap();
                 if start == sent.len() {
                     break;
                 }
             }
-            prop_assert!(answer.is_done() && answer.end());
+            prop_assert!(response.is_done() && response.end());
             prop_assert_eq!(decoded, body);
             prop_assert_eq!(buffer, b"next");
         }
@@ -285,7 +291,7 @@ mod tests {
             let _ = parse_head(&bytes, to_head);
             let with_start = [b"HTTP/1.1 200 OK\r\n".as_slice(), &bytes].concat();
             let _ = parse_head(&with_start, to_head);
-            let mut body = AnswerBody::new(AnswerFraming::Chunked);
+            let mut body = BodyParser::new(ResponseFraming::Chunked);
             let _ = body.advance(&mut bytes.clone(), |_| ());
         }
     }

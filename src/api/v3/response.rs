@@ -286,7 +286,7 @@ impl ResponsePieces {
 
     /// Drops up to `keys_max` keys of a response that isn't needed any more, because dropping all of them at once may
     /// take long. Returns true if fewer than `keys_max` were left.
-    pub fn let_go(&mut self, keys_max: usize) -> bool {
+    pub fn drop_part(&mut self, keys_max: usize) -> bool {
         let uncounted = self.uncounted.iter_mut().flat_map(|uncounted| &mut uncounted.keys);
         let uncounted = uncounted.flat_map(|keys| std::iter::from_fn(|| keys.kvs.pop()));
         let counted = self.lists.iter_mut().flat_map(|list| list.kvs.by_ref());

@@ -4,13 +4,13 @@
 //! response.
 
 use super::calls::{Calls, Transport};
-use super::replies::Responder;
-use super::state::{Call, ReplyFormat};
-use crate::api::v3::answer::ResponsePieces;
+use super::responder::Responder;
+use super::state::{Call, ResponseFormat};
+use crate::api::v3::response::ResponsePieces;
 use crate::api::v3::status::{Code, Status};
 use crate::metrics;
 use crate::shell::clients::CallId;
-use crate::shell::clients::transport::json::{self, Incomplete, JsonReply};
+use crate::shell::clients::transport::json::{self, Incomplete, JsonResponse};
 use crate::wire::grpc::{self, GrpcCall};
 use crate::wire::http2::byte_queue::ByteQueue;
 use crate::wire::http2::connection::Http2Connection;
@@ -23,7 +23,7 @@ impl Calls {
     fn take_grpc(&mut self, id: CallId) -> Option<(&mut Http2Connection<Call>, GrpcCall)> {
         let Transport::Http2(http) = &mut self.transport else { return None };
         let call = match &mut http.kept(id)?.format {
-            ReplyFormat::Grpc(call) => std::mem::take(call),
+            ResponseFormat::Grpc(call) => std::mem::take(call),
             _ => return None,
         };
         Some((http, call))
@@ -31,12 +31,12 @@ impl Calls {
 
     fn put_back(&mut self, id: CallId, grpc: GrpcCall) {
         if let Some(call) = self.get(id) {
-            call.format = ReplyFormat::Grpc(grpc);
+            call.format = ResponseFormat::Grpc(grpc);
         }
     }
 
     /// Answers a call with one message.
-    pub fn answer(&mut self, id: CallId, out: &mut Vec<u8>, encode: impl FnOnce(&mut Vec<u8>)) {
+    pub fn respond(&mut self, id: CallId, out: &mut Vec<u8>, encode: impl FnOnce(&mut Vec<u8>)) {
         let Some(call) = self.get(id) else { return };
         let counted = call.counted.take();
         // Releases the memory share of data that the client has sent after the only message of a unary call.
@@ -45,7 +45,7 @@ impl Calls {
             self.hold(surplus, 0);
         }
         if let Some((http, grpc)) = self.take_grpc(id) {
-            grpc::answer(http, id, &grpc, out, encode);
+            grpc::respond(http, id, &grpc, out, encode);
         } else {
             self.write_json(id, out, true, |json, responder, out| {
                 json.message(responder, out, encode)?;
@@ -120,7 +120,7 @@ impl Calls {
         bytes_max: usize,
     ) -> bool {
         let (mut sent, mut is_complete) = (0, false);
-        let is_grpc = self.get(id).is_some_and(|call| matches!(call.format, ReplyFormat::Grpc(_)));
+        let is_grpc = self.get(id).is_some_and(|call| matches!(call.format, ResponseFormat::Grpc(_)));
         if is_grpc && let Transport::Http2(http) = &mut self.transport {
             let Some(mut writer) = http.writer(id, out) else { return true };
             while writer.room() > 0 && sent < bytes_max && !is_complete {
@@ -163,7 +163,7 @@ impl Calls {
     }
 
     /// Ends a call with an error.
-    pub fn refuse(&mut self, id: CallId, status: &Status, out: &mut Vec<u8>) {
+    pub fn reject(&mut self, id: CallId, status: &Status, out: &mut Vec<u8>) {
         self.end(id, out, Some(status));
     }
 
@@ -174,7 +174,7 @@ impl Calls {
             let call = http.kept(id).map(std::mem::take);
             match error {
                 None => grpc::finish(http, id, &grpc, out),
-                Some(status) => grpc::refuse(http, id, &grpc, out, status),
+                Some(status) => grpc::reject(http, id, &grpc, out, status),
             };
             call.into_iter().for_each(|call| self.forget(call));
         } else {
@@ -190,10 +190,10 @@ impl Calls {
         id: CallId,
         out: &mut Vec<u8>,
         is_last: bool,
-        write: impl FnOnce(&mut JsonReply, &Responder, &mut Vec<u8>) -> Result<(), Incomplete>,
+        write: impl FnOnce(&mut JsonResponse, &Responder, &mut Vec<u8>) -> Result<(), Incomplete>,
     ) {
         let Some(call) = self.get(id) else { return };
-        let ReplyFormat::Json(mut json) = std::mem::take(&mut call.format) else { return };
+        let ResponseFormat::Json(mut json) = std::mem::take(&mut call.format) else { return };
         let (mut result, responder) = (Ok(()), &self.front.responder);
         self.write_text(id, out, |out| result = write(&mut json, responder, out));
         if result.is_err() {
@@ -201,19 +201,19 @@ impl Calls {
         } else if is_last {
             self.end_text(id, json.is_keep_alive(), out);
         } else if let Some(call) = self.get(id) {
-            call.format = ReplyFormat::Json(json);
+            call.format = ResponseFormat::Json(json);
         }
     }
 
     /// Rejects a call whose JSON request wasn't converted to v3 messages.
-    pub fn refuse_json(&mut self, id: CallId, status: &Status, out: &mut Vec<u8>) {
-        let Some(ReplyFormat::Json(json)) = self.get(id).map(|call| &call.format) else { return };
-        let (reply, responder) = (json.reply(), &self.front.responder);
-        self.write_text(id, out, |out| match reply {
-            Some(reply) => json::refuse(responder, out, status, reply),
-            None => json::refuse_on_websocket(out, status),
+    pub fn reject_json(&mut self, id: CallId, status: &Status, out: &mut Vec<u8>) {
+        let Some(ResponseFormat::Json(json)) = self.get(id).map(|call| &call.format) else { return };
+        let (context, responder) = (json.context(), &self.front.responder);
+        self.write_text(id, out, |out| match context {
+            Some(context) => json::reject(responder, out, status, context),
+            None => json::reject_on_websocket(out, status),
         });
-        self.end_text(id, reply.is_some_and(|reply| reply.keep_alive), out);
+        self.end_text(id, context.is_some_and(|context| context.keep_alive), out);
     }
 
     /// Lets `write` append a part of an HTTP response in the form of HTTP/1.1, which is converted for HTTP/2.
