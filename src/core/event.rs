@@ -94,7 +94,7 @@ pub enum Input<'a> {
     /// The snapshot on which the next incremental one would be based can't be read. The node starts a full snapshot as soon as
     /// possible.
     SnapshotUnreadable,
-    /// The snapshot from [`super::node::Node::capture_slice`] with this last entry is durable.
+    /// The snapshot from [`super::node::Node::capture_step`] with this last entry is durable.
     SnapshotStored { index: RaftIndex },
     /// The marker from [`Effects::adopted`] is durable.
     SnapshotAdopted { index: RaftIndex },
@@ -403,7 +403,7 @@ pub struct Effects {
     /// Linearizable reads that no quorum has confirmed in time.
     pub reads_failed: Vec<ClientToken>,
     pub notices: Vec<Notice>,
-    /// The node has started a snapshot. The shell calls [`super::node::Node::capture_slice`] until it returns the summary.
+    /// The node has started a snapshot. The shell calls [`super::node::Node::capture_step`] until it returns the summary.
     pub snapshot_begun: bool,
     pub install: Option<Install>,
     /// A snapshot that this node has requested from the leader, and whose entries its log contains, too. The log stays as it is,

@@ -11,6 +11,7 @@ use super::event::Install;
 use super::membership::{Member, Membership};
 use super::v2::{Loader, Store, StoreOptions};
 use super::v3::{Mvcc, MvccLoader};
+use crate::step::Step;
 
 /// The complete replicated state.
 pub struct State {
@@ -43,7 +44,7 @@ impl State {
     }
 }
 
-/// Loads the items of a snapshot, as written by [`super::node::Node::capture_slice`]. Invalid items lead to errors and never to
+/// Loads the items of a snapshot, as written by [`super::node::Node::capture_step`]. Invalid items lead to errors and never to
 /// panics, because the file may come from another member.
 pub struct StateLoader {
     store: Loader,
@@ -181,12 +182,13 @@ impl Installer {
         self.retired.as_mut()
     }
 
-    /// Frees a part of the replaced key spaces in about 100 µs. Returns false if nothing is left.
-    pub(super) fn discard_slice(&mut self) -> bool {
-        let has_more = self.retired.as_mut().is_some_and(|(store, mvcc)| store.drop_slice() || mvcc.drop_slice());
-        if !has_more {
+    /// Frees a part of the replaced key spaces in about 100 µs.
+    pub(super) fn discard_step(&mut self) -> Step {
+        let Some((store, mvcc)) = &mut self.retired else { return Step::Done };
+        let step = store.free_step().and_then(|| mvcc.free_step());
+        if step.is_done() {
             self.retired = None;
         }
-        has_more
+        step
     }
 }

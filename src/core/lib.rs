@@ -53,4 +53,5 @@ pub mod v3;
 pub mod vote_guard;
 
 #[doc(hidden)]
-pub use compat::*;
+pub use compat::store;
+pub use ringd_storage::step;

@@ -33,6 +33,7 @@ use super::event::{Input, SnapshotLimit};
 use super::message::{PeerMessage, is_forwarded_proposal, room_for};
 use super::retention::{KeepPolicy, SnapshotRetention};
 use super::v2::Store;
+use crate::step::Step;
 
 /// Approximate maximum size of a frame. The records of a turn of the event loop are split into several frames if necessary, so
 /// that no frame needs a whole segment.
@@ -560,18 +561,17 @@ impl<M: Medium> LogManager<M> {
     }
 
     /// Deletes the files that the durable, full snapshot with the last entry `snapshot` replaces, whatever the policy keeps.
-    /// Returns true when they are gone.
-    pub(super) fn erase_before(&mut self, snapshot: RaftIndex) -> bool {
+    pub(super) fn erase_before(&mut self, snapshot: RaftIndex) -> Step {
         if self.erasing == Some(Erasing::Sealed) {
             self.erasing = Some(Erasing::SnapshotsDue(snapshot));
         }
         if self.erasing != Some(Erasing::SegmentsDue(snapshot)) {
-            return false;
+            return Step::More;
         }
 
         self.retire();
         let has_segments = self.wal.oldest_sealed_end().is_some_and(|end| end <= snapshot);
-        !has_segments && self.retired.is_empty() && !self.is_busy
+        Step::done_if(!has_segments && self.retired.is_empty() && !self.is_busy)
     }
 
     /// Whether old segments and snapshots stay, because the changes after the erased ones have yet to be copied from them. If

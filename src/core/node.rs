@@ -42,6 +42,7 @@ use super::restoration::Restoration;
 use super::v2::{Store, StoreOptions};
 use super::v3::{KeyValue, Mvcc};
 use super::vote_guard::VoteGuard;
+use crate::step::Step;
 
 mod compare;
 mod comparison;
@@ -861,7 +862,7 @@ impl Node {
 
     /// Appends about `budget_bytes` of the snapshot in progress to `out`. Called between turns until it returns the summary,
     /// with the last slice.
-    pub fn capture_slice(&mut self, out: &mut Vec<u8>, budget_bytes: usize) -> Option<SnapshotSummary> {
+    pub fn capture_step(&mut self, out: &mut Vec<u8>, budget_bytes: usize) -> Option<SnapshotSummary> {
         let (store, mvcc) = match self.installer.retired() {
             Some((store, mvcc)) if self.snapshots.reads_retired() => (store, mvcc),
             _ => (&mut self.machine.store, &mut self.machine.mvcc),
@@ -869,7 +870,7 @@ impl Node {
         self.snapshots.slice(store, mvcc, out, budget_bytes)
     }
 
-    /// Whether [`Node::capture_slice`] has more to return.
+    /// Whether [`Node::capture_step`] has more to return.
     #[must_use]
     pub fn capturing(&self) -> bool {
         self.snapshots.is_capturing()
@@ -906,10 +907,10 @@ impl Node {
     }
 
     /// Frees a part of the state that a snapshot from the leader has replaced, in about 100 µs. Called between turns after
-    /// [`Node::install_done`] until it returns false.
-    pub fn discard_slice(&mut self) -> bool {
+    /// [`Node::install_done`] until it is done.
+    pub fn discard_step(&mut self) -> Step {
         // A snapshot of the replaced state may still be in progress.
-        self.snapshots.reads_retired() || self.installer.discard_slice()
+        if self.snapshots.reads_retired() { Step::More } else { self.installer.discard_step() }
     }
 
     /// Whether values in a snapshot file are still needed ([`Mvcc::uses_file`], [`Store::uses_file`]).

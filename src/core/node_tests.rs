@@ -236,7 +236,7 @@ impl TestCluster {
     /// Captures the rest of the snapshot in progress, and reports it as durable.
     fn complete_snapshot(&mut self, node: usize) {
         let done = loop {
-            if let Some(done) = self.nodes[node].capture_slice(&mut Vec::new(), 1 << 20) {
+            if let Some(done) = self.nodes[node].capture_step(&mut Vec::new(), 1 << 20) {
                 break done;
             }
         };
@@ -616,7 +616,7 @@ fn capture(node: &mut Node) -> (BTreeMap<Vec<u8>, Vec<u8>>, SnapshotSummary) {
 fn read_snapshot(node: &mut Node) -> (BTreeMap<Vec<u8>, Vec<u8>>, SnapshotSummary) {
     let mut bytes = Vec::new();
     let done = loop {
-        if let Some(done) = node.capture_slice(&mut bytes, 1000) {
+        if let Some(done) = node.capture_step(&mut bytes, 1000) {
             break done;
         }
     };

@@ -28,6 +28,7 @@ use super::raft_log::RaftLog;
 use super::replica::{Replica, ReplicaStart};
 use super::v2::{Event, NodeRef, StoreOptions};
 use super::v3::{self, NeededValues};
+use crate::step::Step;
 
 /// The token of the client that waits for the outcome of each replayed entry.
 const TOKEN: ClientToken = ClientToken { slot: 0, generation: 0, seq: 0 };
@@ -275,10 +276,10 @@ impl Replay {
     ) -> Result<SnapshotMeta, SnapshotError> {
         let (machine, mut writer) = (&mut self.machine, SnapshotWriter::new(meta.clone()));
         machine.store.capture_begin(0);
-        while machine.store.capture_slice(&mut piece, PIECE_BYTES) {
+        while machine.store.capture_step(&mut piece, PIECE_BYTES).is_more() {
             writer.push_chunk(std::mem::take(&mut piece));
         }
-        while machine.mvcc.capture_slice(&mut piece, PIECE_BYTES) {
+        while machine.mvcc.capture_step(&mut piece, PIECE_BYTES).is_more() {
             writer.push_chunk(std::mem::take(&mut piece));
         }
         writer.push_chunk(piece);
@@ -656,7 +657,7 @@ impl<M: Medium> LogHistory<M> {
                 Some(PendingRecord::Entry(entry)) if entry.index <= commit.get() => break,
                 Some(PendingRecord::Entry(_)) | None => {}
             }
-            if !self.read()? {
+            if self.read()?.is_done() {
                 break;
             }
         }
@@ -711,11 +712,11 @@ impl<M: Medium> LogHistory<M> {
         }
     }
 
-    /// Reads a frame. Returns false at the end of the log.
-    fn read(&mut self) -> Result<bool, HistoryError> {
+    /// Reads a frame. Is done at the end of the log.
+    fn read(&mut self) -> Result<Step, HistoryError> {
         let Self { log, replay, waiting, commit, .. } = self;
         let (mut applied, mut replaced) = (replay.machine.applied, None);
-        let is_more = log.next(&mut |record| match record {
+        let step = log.read_frame(&mut |record| match record {
             Record::Entry(entry) if entry.index <= applied => {
                 if entry.index > *commit {
                     replaced.get_or_insert(entry.index);
@@ -739,7 +740,7 @@ impl<M: Medium> LogHistory<M> {
         })?;
         match replaced {
             Some(index) => Err(HistoryError::Replaced(index)),
-            None => Ok(is_more),
+            None => Ok(step),
         }
     }
 
@@ -767,7 +768,7 @@ impl<M: Medium> LogHistory<M> {
 /// The index of the first entry in a log. The log of a restored member, or of one that has joined, starts with a snapshot.
 fn first_entry<M: Medium>(wal: &M, oldest: &LogReader<M>) -> Result<RaftIndex, HistoryError> {
     let mut first = None;
-    LogReader::open(wal.clone(), RaftIndex::ZERO)?.next(&mut |record| {
+    let _ = LogReader::open(wal.clone(), RaftIndex::ZERO)?.read_frame(&mut |record| {
         first.get_or_insert(match record {
             Record::SnapshotMarker { marker, replaces_log: true } => marker.index.next(),
             _ => oldest.first_raft_index(),

@@ -36,6 +36,7 @@ use super::event::{Effects, Install, SnapshotSummary};
 use super::membership::BOOTSTRAP_TERM;
 use super::message::{self, MESSAGE_BYTES_MAX, MessageRefusal, MessageType, PeerMessage, Refusals, TERM_LEAP_MAX};
 use super::raft_log::{RaftLog, conf_state};
+use crate::step::Step;
 
 /// Maximum number of unacknowledged append messages per follower. They cover a round trip at full rate.
 const MESSAGES_INFLIGHT_MAX: usize = 64;
@@ -880,14 +881,13 @@ impl Replica {
         self.raw.raft.raft_log.entries(index.next().get(), None, context).unwrap_or_default()
     }
 
-    /// Removes entries up to `index` from the memory, but at most `limit` entries. Returns whether more entries remain to be
-    /// removed.
-    pub fn compact(&mut self, index: RaftIndex, limit: u64) -> bool {
+    /// Removes entries up to `index` from the memory, but at most `limit` entries.
+    pub fn compact_step(&mut self, index: RaftIndex, limit: u64) -> Step {
         use raft::Storage as _;
         let first = self.raw.store().first_index().expect("the log is in memory");
-        let step = index.get().min((first - 1).saturating_add(limit));
-        self.raw.mut_store().compact(step);
-        step < index.get()
+        let last = index.get().min((first - 1).saturating_add(limit));
+        self.raw.mut_store().compact(last);
+        Step::more_if(last < index.get())
     }
 
     /// Whether a follower has needed a missing snapshot since the last call.

@@ -3,6 +3,8 @@
 //! Identifiers are below [`ID_LIMIT`], so callers can use higher values as markers. The identifier of a new element depends
 //! only on the previous calls.
 
+use crate::step::Step;
+
 /// Slots per chunk. Small enough for a quick allocation, and large enough to keep the list of chunks in the CPU cache.
 const CHUNK_SLOTS: usize = 1 << CHUNK_BITS;
 const CHUNK_BITS: u32 = 11;
@@ -51,9 +53,9 @@ impl<T> Slab<T> {
         id
     }
 
-    /// Frees the last chunk of a discarded slab. Returns false if there are no more chunks.
-    pub(super) fn drop_chunk(&mut self) -> bool {
-        self.chunks.pop().is_some()
+    /// Frees the last chunk of a discarded slab.
+    pub(super) fn free_step(&mut self) -> Step {
+        Step::more_if(self.chunks.pop().is_some())
     }
 
     /// Frees a slot, fills it with `vacant`, and returns the old value.

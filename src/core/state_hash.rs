@@ -49,9 +49,9 @@ impl StateHasher {
     pub(super) fn slice(&mut self, machine: &mut Machine, budget_bytes: usize) -> Option<u64> {
         let mut has_more = true;
         if self.has_versions {
-            self.has_versions = machine.mvcc.capture_slice(&mut self.items, budget_bytes);
+            self.has_versions = machine.mvcc.capture_step(&mut self.items, budget_bytes).is_more();
         } else {
-            has_more = machine.store.capture_slice(&mut self.items, budget_bytes);
+            has_more = machine.store.capture_step(&mut self.items, budget_bytes).is_more();
         }
 
         let mut scratch = Vec::new();

@@ -8,6 +8,7 @@ use crate::ids::{RaftIndex, WalIndex};
 use crate::medium::{Access, Medium};
 use crate::record::Record;
 use crate::scan::{NextFrame, OpenError, SegmentReader};
+use crate::step::Step;
 use crate::verdict::{Reason, Refusal};
 use crate::walk::{self, WalkError};
 
@@ -52,23 +53,23 @@ impl<M: Medium> LogReader<M> {
         self.segment.header().first_raft_index
     }
 
-    /// Calls `visit` for each record of the next frame. Returns false if there is no further frame yet.
+    /// Calls `visit` for each record of the next frame. Is done if there is no further frame yet.
     ///
     /// # Errors
     /// `NotFound` if the node has removed or recycled the segment, or the next one, while the log was read.
-    pub fn next(&mut self, visit: &mut dyn FnMut(Record<'_>)) -> Result<bool, WalkError> {
+    pub fn read_frame(&mut self, visit: &mut dyn FnMut(Record<'_>)) -> Result<Step, WalkError> {
         loop {
             if self.take_frame(visit)? {
-                return Ok(true);
+                return Ok(Step::More);
             }
             // A frame may have been appended to this segment since the first attempt, but none is appended once the next
             // segment exists. So a second attempt after the search for that segment misses no frame.
             let successor = self.successor()?;
             self.segment.refresh();
             if self.take_frame(visit)? {
-                return Ok(true);
+                return Ok(Step::More);
             }
-            let Some(name) = successor else { return Ok(false) };
+            let Some(name) = successor else { return Ok(Step::Done) };
             let next = open(&self.medium, &name)?;
             let header = *next.header();
             if (header.prev_end, header.first_wal_index, header.prev_crc) != (self.offset, self.next, self.crc) {
@@ -82,7 +83,7 @@ impl<M: Medium> LogReader<M> {
         }
     }
 
-    /// Checks whether frames are missing where [`LogReader::next`] found no further frame.
+    /// Checks whether frames are missing where [`LogReader::read_frame`] found no further frame.
     pub fn check_end(&mut self) -> Result<(), WalkError> {
         let (next, rest) =
             self.segment.judge(self.offset, self.next, self.crc).map_err(|error| self.unreadable(error))?;

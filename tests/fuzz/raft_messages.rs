@@ -196,13 +196,13 @@ impl FuzzedMember {
             }
         }
         self.node.install_done(install).expect("a valid snapshot");
-        while self.node.discard_slice() && !self.node.capturing() {}
+        while self.node.discard_step().is_more() && !self.node.capturing() {}
     }
 
     fn save(&mut self) {
         let mut bytes = Vec::new();
         let done = loop {
-            if let Some(done) = self.node.capture_slice(&mut bytes, 1 << 20) {
+            if let Some(done) = self.node.capture_step(&mut bytes, 1 << 20) {
                 break done;
             }
         };

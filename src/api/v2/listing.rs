@@ -501,7 +501,7 @@ mod tests {
     /// Moves the values of all keys to a file, which contains them at offset 0.
     fn place_all(store: &mut Store) {
         store.snapshot_begin(0, false);
-        while store.capture_slice(&mut Vec::new(), usize::MAX) {}
+        while store.capture_step(&mut Vec::new(), usize::MAX).is_more() {}
         store.snapshot_stored();
         let (mut open, mut items) = (vec![store.look(b"/").unwrap()], Vec::new());
         while let Some(node) = open.pop() {

@@ -100,9 +100,9 @@ impl Node {
             }
             ErasureStage::Deleting { snapshot } => {
                 // Followers that lack these entries get the snapshot.
-                let has_entries = self.replica.compact(until.raft.min(snapshot), COMPACT_STEP);
+                let has_entries = self.replica.compact_step(until.raft.min(snapshot), COMPACT_STEP).is_more();
                 let deadline = self.tick + CLOSING_TIMEOUTS * self.config.request_timeout_ticks;
-                (log.erase_before(snapshot) && !has_entries).then_some(ErasureStage::Closing { deadline })
+                (log.erase_before(snapshot).is_done() && !has_entries).then_some(ErasureStage::Closing { deadline })
             }
             ErasureStage::Closing { deadline } => (self.tick >= deadline || !has_replaced_files()).then(|| {
                 log.set_erasing(false);

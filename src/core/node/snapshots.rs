@@ -296,7 +296,9 @@ impl Snapshots {
     ) -> Option<SnapshotSummary> {
         let capture = self.capture.as_mut()?;
         out.append(&mut capture.head);
-        if store.is_capturing() && store.capture_slice(out, budget_bytes) || mvcc.capture_slice(out, budget_bytes) {
+        if store.is_capturing() && store.capture_step(out, budget_bytes).is_more()
+            || mvcc.capture_step(out, budget_bytes).is_more()
+        {
             return None;
         }
         let summary = self.capture.take()?.summary;
@@ -386,7 +388,7 @@ impl Snapshots {
         let keeps_for_followers = replica.log_memory() <= self.policy.lagging_bytes;
         let held = replica.held_by_followers().filter(|_| keeps_for_followers);
         let target = held.map_or(covered, |held| held.min(covered));
-        if !replica.compact(target, COMPACT_STEP.max(2 * appended)) {
+        if replica.compact_step(target, COMPACT_STEP.max(2 * appended)).is_done() {
             self.compact_to = None;
         }
     }

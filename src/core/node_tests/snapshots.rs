@@ -60,7 +60,7 @@ fn the_log_is_full_until_a_failed_snapshot_was_repeated() {
     }
     assert!(cluster.nodes[0].log_memory() > cluster.nodes[0].config().snapshots.log_bytes);
     let mut bytes = Vec::new();
-    while cluster.nodes[0].capture_slice(&mut bytes, 1 << 20).is_none() {}
+    while cluster.nodes[0].capture_step(&mut bytes, 1 << 20).is_none() {}
     assert!(cluster.nodes[0].log_is_full(), "the snapshot is not durable yet");
     cluster.input(0, Input::SnapshotFailed);
     cluster.run();

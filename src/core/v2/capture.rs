@@ -16,6 +16,7 @@ use super::event::{Event, NodeView};
 use super::image::Image;
 use super::tree::ROOT;
 use super::{Store, StoreCapture, StoreCaptureStage};
+use crate::step::Step;
 
 /// Checking a slot for changes takes about as long as writing this many bytes.
 const LOOK_BYTES: usize = 64;
@@ -69,11 +70,10 @@ impl Store {
     }
 
     /// Appends items to `out` until the slice has about `budget_bytes`, or checking for changes has taken a similar time.
-    /// Returns false when the snapshot is complete.
     ///
     /// # Panics
     /// No snapshot is being written.
-    pub fn capture_slice(&mut self, out: &mut Vec<u8>, budget_bytes: usize) -> bool {
+    pub fn capture_step(&mut self, out: &mut Vec<u8>, budget_bytes: usize) -> Step {
         let mut limit = out.len().saturating_add(budget_bytes);
         let capture = self.capture.as_mut().expect("store: a capture is running");
         loop {
@@ -104,7 +104,7 @@ impl Store {
                         self.tree.frozen(capture.state).expect("a frozen state without a size limit still exists");
                     let Some(id) = nodes.after(ROOT, last) else {
                         self.capture_end();
-                        return false;
+                        return Step::Done;
                     };
                     push_node(out, &nodes.path(id), nodes.image(id));
                     capture.stage = StoreCaptureStage::Nodes(id);
@@ -119,7 +119,7 @@ impl Store {
                 StoreCaptureStage::Changed(next) => {
                     let Some(id) = self.tree.unsaved.begun_changed(next) else {
                         self.capture_end();
-                        return false;
+                        return Step::Done;
                     };
                     if self.tree.was_in_place(capture.state, id) {
                         let nodes =
@@ -131,7 +131,7 @@ impl Store {
                 }
             }
             if out.len() >= limit {
-                return true;
+                return Step::More;
             }
         }
     }

@@ -14,6 +14,7 @@ use std::time::Duration;
 use ringd_storage::ids::UnixNanos;
 
 use super::image::{Image, NodeDeadline};
+use crate::step::Step;
 
 /// TTLs are extended by a thousandth. The clock rates of two machines differ by less, because the kernel adjusts each rate by
 /// 500 ppm at most.
@@ -125,14 +126,14 @@ impl ExpiryQueue {
         self.by_date.iter().take_while(|(_, timer)| self.has_passed(timer.due)).map(|(deadline, _)| *deadline)
     }
 
-    /// Frees up to `count` deadlines of a discarded store. Returns false if there were none.
-    pub(super) fn drop_some(&mut self, count: usize) -> bool {
-        let some = !self.by_date.is_empty();
+    /// Frees up to `count` deadlines of a discarded store.
+    pub(super) fn free_step(&mut self, count: usize) -> Step {
+        let step = Step::done_if(self.by_date.is_empty());
         for _ in 0..count.min(self.by_date.len()) {
             self.by_date.pop_first();
             self.by_due_time.pop_first();
         }
-        some
+        step
     }
 
     pub(super) const fn next_seq(&self) -> u64 {

@@ -17,6 +17,7 @@ use super::image::{Content, Image, ImageParts, NodeDeadline, PATH_BYTES_MAX};
 use super::tree::ROOT;
 use super::watch::{Fired, PathWatcherId};
 use super::{Store, StoreOptions};
+use crate::step::Step;
 
 /// Number of deadlines freed per slice.
 const DEADLINES_PER_SLICE: usize = 2048;
@@ -91,9 +92,9 @@ impl Store {
         }
     }
 
-    /// Frees a part of a replaced store, which takes about 100 µs. Returns false when only small parts are left.
-    pub fn drop_slice(&mut self) -> bool {
-        self.expiry.drop_some(DEADLINES_PER_SLICE) || self.tree.drop_some()
+    /// Frees a part of a replaced store, which takes about 100 µs. Is done when only small parts are left.
+    pub fn free_step(&mut self) -> Step {
+        self.expiry.free_step(DEADLINES_PER_SLICE).and_then(|| self.tree.free_step())
     }
 }
 

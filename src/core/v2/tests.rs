@@ -80,7 +80,7 @@ fn plain_items(store: &Store) -> Items {
     items
 }
 
-/// Splits the output of [`Store::capture_slice`] into items.
+/// Splits the output of [`Store::capture_step`] into items.
 fn unframe(mut bytes: &[u8]) -> Items {
     let mut items = Items::new();
     while let Some((head, rest)) = bytes.split_at_checked(8) {
@@ -372,14 +372,14 @@ fn damaged_snapshots_are_refused() {
 fn succeed(old: &mut Store, later: &[KeyWrite<'_>]) -> (Vec<(u64, u64)>, Vec<u64>) {
     let mut items = Vec::new();
     old.capture_begin(usize::MAX);
-    while old.capture_slice(&mut items, usize::MAX) {}
+    while old.capture_step(&mut items, usize::MAX).is_more() {}
     let mut new = load(&unframe(&items));
     for write in later {
         apply(&mut new, write.clone()).unwrap();
     }
     let (mut fired, mut ended) = (Vec::new(), Vec::new());
     new.succeed(old, &mut fired, &mut ended);
-    while old.drop_slice() {}
+    while old.free_step().is_more() {}
     let fired = fired.iter().map(|fired| (fired.token, fired.event.index.get())).collect();
     (fired, ended.iter().map(|(token, _)| *token).collect())
 }

@@ -23,6 +23,7 @@ use super::super::slab::{ID_LIMIT, Slab};
 use super::super::unsaved::UnsavedChanges;
 use super::files_in_use::FilesInUse;
 use super::image::{Content, Image, ImageParts, WHOLE_PATH_MAX};
+use crate::step::Step;
 
 mod frozen;
 mod node;
@@ -260,10 +261,9 @@ impl Tree {
         node.image = image;
     }
 
-    /// Frees a few thousand nodes of a discarded tree. Returns false if there are none left. No other method may be called
-    /// afterwards.
-    pub(super) fn drop_some(&mut self) -> bool {
-        self.states.drop_some() || self.nodes.drop_chunk()
+    /// Frees a few thousand nodes of a discarded tree. No other method may be called afterwards.
+    pub(super) fn free_step(&mut self) -> Step {
+        self.states.free_step().and_then(|| self.nodes.free_step())
     }
 }
 

@@ -4,6 +4,7 @@ use ringd_storage::ids::{LeaseId, Revision};
 
 use super::auth::AuthStoreRefusal;
 use super::key_value::KeyValue;
+use crate::step::Step;
 
 /// The result of a request, or of one operation in a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,18 +23,20 @@ impl Response {
     }
 
     /// Frees up to `left` keys of the response, and reduces `left` accordingly, because freeing many keys at once takes too
-    /// long. Returns true when no keys are left.
-    pub fn let_go(&mut self, left: &mut usize) -> bool {
+    /// long.
+    pub fn free_step(&mut self, left: &mut usize) -> Step {
         let kvs = match &mut self.body {
             Body::Range(result) => &mut result.kvs,
             Body::DeleteRange { prevs, .. } => prevs,
-            Body::Txn { responses, .. } => return responses.iter_mut().all(|response| response.let_go(left)),
-            _ => return true,
+            Body::Txn { responses, .. } => {
+                return Step::done_if(responses.iter_mut().all(|response| response.free_step(left).is_done()));
+            }
+            _ => return Step::Done,
         };
         let gone = kvs.len().min(*left);
         kvs.truncate(kvs.len() - gone);
         *left -= gone;
-        kvs.is_empty()
+        Step::done_if(kvs.is_empty())
     }
 }
 

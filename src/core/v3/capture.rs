@@ -17,6 +17,7 @@ use ringd_storage::snapshot::{Removal, push_item, push_removal};
 
 use super::versions::{NONE, Versions};
 use super::{FIRST_REVISION, Mvcc, MvccCapture, MvccCaptureStage};
+use crate::step::Step;
 
 /// Number of bytes that the key of a version's snapshot item adds to the client's key. Each zero byte in the client's key adds
 /// another one.
@@ -111,11 +112,11 @@ impl Mvcc {
         self.unsaved.snapshot_failed();
     }
 
-    /// Appends about `budget_bytes` of items to `out`. Returns false when the snapshot is complete.
+    /// Appends about `budget_bytes` of items to `out`.
     ///
     /// # Panics
     /// No snapshot is being written.
-    pub fn capture_slice(&mut self, out: &mut Vec<u8>, budget_bytes: usize) -> bool {
+    pub fn capture_step(&mut self, out: &mut Vec<u8>, budget_bytes: usize) -> Step {
         let mut limit = out.len().saturating_add(budget_bytes);
         let mut capture = self.capture.take().expect("a capture is running");
         while out.len() < limit {
@@ -161,12 +162,12 @@ impl Mvcc {
                 },
                 MvccCaptureStage::Auth => {
                     out.append(&mut capture.auth);
-                    return false;
+                    return Step::Done;
                 }
             };
         }
         self.capture = Some(capture);
-        true
+        Step::More
     }
 
     /// The first lease from `from` on that exists, or existed when the snapshot started. For a layer, only changed leases

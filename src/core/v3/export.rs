@@ -30,6 +30,7 @@ use super::key_value::Parts;
 use super::lease::EndedLeases;
 use super::needed::NeededValues;
 use super::versions::Versions;
+use crate::step::Step;
 
 /// Number of versions per slice, which takes a few tenths of a millisecond.
 const SLICE: usize = if cfg!(test) { 3 } else { 512 };
@@ -205,11 +206,11 @@ impl Export {
         &mut self.needed
     }
 
-    /// Processes the next slice, and appends its output to `out`. Returns false at the end of the file.
+    /// Processes the next slice, and appends its output to `out`. Is done at the end of the file.
     ///
     /// # Errors
     /// [`Replaced`].
-    pub fn slice(&mut self, store: &Mvcc, out: &mut Vec<u8>) -> Result<bool, Replaced> {
+    pub fn step(&mut self, store: &Mvcc, out: &mut Vec<u8>) -> Result<Step, Replaced> {
         if self.era != store.era {
             return Err(Replaced);
         }
@@ -234,9 +235,9 @@ impl Export {
                     (self.shape, self.cursor, self.stage) = (shape, ItemCursor::default(), ExportStage::Write);
                 }
             }
-            ExportStage::Write => return Ok(self.put_some(store, out).is_none()),
+            ExportStage::Write => return Ok(Step::more_if(self.put_some(store, out).is_none())),
         }
-        Ok(true)
+        Ok(Step::More)
     }
 
     fn collect_leases(&mut self, store: &Mvcc, from: LeaseId) {

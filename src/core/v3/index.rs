@@ -19,6 +19,7 @@ use ringd_storage::ids::Revision;
 use ringd_storage::payload::v3::KeyRange;
 
 use super::versions::Versions;
+use crate::step::Step;
 
 /// Maximum number of keys per leaf. Smaller in tests, which have few keys.
 const LEAF_MAX: usize = if cfg!(test) { 4 } else { 64 };
@@ -429,9 +430,9 @@ impl Index {
         (count, None)
     }
 
-    /// Frees a part of the index of a replaced key space. Returns false when nothing is left.
-    pub(super) fn drop_some(&mut self) -> bool {
-        self.groups.pop().is_some()
+    /// Frees a part of the index of a replaced key space.
+    pub(super) fn free_step(&mut self) -> Step {
+        Step::more_if(self.groups.pop().is_some())
     }
 }
 

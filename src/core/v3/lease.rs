@@ -31,6 +31,7 @@ use ringd_storage::mutation::{self, Mutation};
 use ringd_storage::payload::v3::LeaseRecord;
 
 use super::coverage::KeySet;
+use crate::step::Step;
 
 /// The longest TTL in seconds, as in etcd.
 pub const LEASE_TTL_MAX: u64 = 9_000_000_000;
@@ -364,18 +365,18 @@ impl Leases {
         self.tick_max = old.tick_max;
     }
 
-    /// Frees a part of the leases of a replaced key space. Returns false when nothing is left.
-    pub(super) fn drop_some(&mut self) -> bool {
+    /// Frees a part of the leases of a replaced key space.
+    pub(super) fn free_step(&mut self) -> Step {
         for _ in 0..CHECKED_MAX.min(self.schedule.len()) {
             self.schedule.pop_last();
         }
         for _ in 0..CHECKED_MAX {
-            let Some(mut last) = self.all.last_entry() else { return false };
+            let Some(mut last) = self.all.last_entry() else { return Step::Done };
             if last.get_mut().keys.pop().is_none() {
                 last.remove();
             }
         }
-        true
+        Step::More
     }
 }
 

@@ -10,6 +10,7 @@ use ringd_storage::payload::v3::{LeaseRecord, RevisionsRecord, version_key};
 use super::Mvcc;
 use super::key_value::KeyValue;
 use super::versions::{NONE, Version};
+use crate::step::Step;
 
 /// Number of revisions whose versions are sorted together.
 const BUCKET: u64 = 1024;
@@ -173,8 +174,8 @@ impl Mvcc {
         self.watchers.change_versions((&old.versions, old.revision), (&self.versions, self.compacted));
     }
 
-    /// Frees a part of a replaced key space, which takes about 100 µs. Returns false when only small parts are left.
-    pub fn drop_slice(&mut self) -> bool {
-        self.leases.drop_some() || self.index.drop_some() || self.versions.drop_some()
+    /// Frees a part of a replaced key space, which takes about 100 µs. Is done when only small parts are left.
+    pub fn free_step(&mut self) -> Step {
+        self.leases.free_step().and_then(|| self.index.free_step()).and_then(|| self.versions.free_step())
     }
 }

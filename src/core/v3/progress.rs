@@ -12,6 +12,7 @@ use super::answer::{Body, RangeResult, Response};
 use super::index::eight_bytes;
 use super::key_value::KeyValue;
 use super::needed::NeededValues;
+use crate::step::Step;
 
 /// Maximum cost of a step, which corresponds to about a millisecond. Reading a key has a cost of 1.
 pub(super) const STEP: usize = if cfg!(test) { 3 } else { 8192 };
@@ -123,14 +124,14 @@ impl Reading {
         }
     }
 
-    /// Frees up to `keys_max` keys of the result, and as many of [`Reading::sorted`]. Returns true when none are left.
-    pub(super) fn let_go(&mut self, keys_max: usize) -> bool {
+    /// Frees up to `keys_max` keys of the result, and as many of [`Reading::sorted`].
+    pub(super) fn free_step(&mut self, keys_max: usize) -> Step {
         let left = self.result.kvs.len().saturating_sub(keys_max);
         self.result.kvs.truncate(left);
         for _ in 0..keys_max.min(self.sorted.len()) {
             self.sorted.pop_first();
         }
-        left == 0 && self.sorted.is_empty()
+        Step::done_if(left == 0 && self.sorted.is_empty())
     }
 }
 

@@ -14,6 +14,7 @@ use super::key_value::KeyValue;
 use super::needed::NeededValues;
 use super::progress::{ReadStage, Reading, Sorted};
 use super::queues::{Lookup, SCANNED_KEYS_MIN, is_queue_query};
+use crate::step::Step;
 
 /// A range request that is executed in slices.
 #[derive(Debug)]
@@ -29,12 +30,11 @@ pub struct RangeReader {
 }
 
 impl RangeReader {
-    /// Processes about `keys_max` more keys. Returns false when the read is complete and [`RangeReader::finish`] can be
-    /// called.
+    /// Processes about `keys_max` more keys. When the read is done, [`RangeReader::finish`] can be called.
     ///
     /// # Errors
     /// [`Refusal::Compacted`] if the revision is lost, and either the request names it or the caller has taken keys of it.
-    pub fn slice(&mut self, store: &Mvcc, keys_max: usize) -> Result<bool, Refusal> {
+    pub fn step(&mut self, store: &Mvcc, keys_max: usize) -> Result<Step, Refusal> {
         let query = Range { range: KeyRange { key: &self.key, end: &self.end }, ..self.query };
         if let Some(hold) = &mut self.hold
             && !store.keeps(hold)
@@ -42,17 +42,18 @@ impl RangeReader {
             if query.revision > 0 || self.reading.taken > 0 {
                 return Err(Refusal::Compacted);
             }
-            if self.reading.let_go(keys_max) {
+            if self.reading.free_step(keys_max).is_done() {
                 *self = store.begin_reader(&query, hold.holder)?;
             }
-            return Ok(true);
+            return Ok(Step::More);
         }
 
-        let is_complete = store.read_some(&query, &mut self.reading, &mut self.needed, &mut { keys_max });
-        if is_complete || self.reading.stage == ReadStage::Arrange {
+        let mut budget = keys_max;
+        let step = store.read_some(&query, &mut self.reading, &mut self.needed, &mut budget);
+        if step.is_done() || self.reading.stage == ReadStage::Arrange {
             self.hold = None;
         }
-        Ok(!is_complete)
+        Ok(step)
     }
 
     /// The values that must be provided before the read can continue, because they determine the order of the keys.
@@ -82,11 +83,10 @@ impl RangeReader {
         std::mem::replace(&mut result.kvs, rest)
     }
 
-    /// Frees up to `keys_max` keys of an abandoned read, because freeing many keys at once takes too long. Returns true when
-    /// none are left.
-    pub fn let_go(&mut self, keys_max: usize) -> bool {
+    /// Frees up to `keys_max` keys of an abandoned read, because freeing many keys at once takes too long.
+    pub fn free_step(&mut self, keys_max: usize) -> Step {
         self.hold = None;
-        self.reading.let_go(keys_max)
+        self.reading.free_step(keys_max)
     }
 
     /// The response of a complete read.
@@ -144,7 +144,9 @@ impl Mvcc {
     pub fn range(&self, query: &Range<'_>) -> Result<Response, Refusal> {
         self.check_revision(query, self.revision)?;
         let mut reading = Reading::new(query, self.revision);
-        self.read_some(query, &mut reading, &mut NeededValues::default(), &mut { usize::MAX });
+        let mut unlimited = usize::MAX;
+        // Only a sort by value can stop early, and callers don't request one.
+        let _ = self.read_some(query, &mut reading, &mut NeededValues::default(), &mut unlimited);
         Ok(self.answer(reading.now, Body::Range(reading.result)))
     }
 
@@ -182,14 +184,14 @@ impl Mvcc {
         })
     }
 
-    /// Continues a read until `budget` is used up, or until a value has to be read first. Returns true when the read is complete.
+    /// Continues a read until `budget` is used up, or until a value has to be read first.
     pub(super) fn read_some(
         &self,
         query: &Range<'_>,
         reading: &mut Reading,
         needed: &mut NeededValues,
         budget: &mut usize,
-    ) -> bool {
+    ) -> Step {
         if query.range.is_one() {
             *budget = budget.saturating_sub(1);
             let found = self.get(query.range.key, reading.revision);
@@ -197,24 +199,29 @@ impl Mvcc {
             let found = found.filter(|kv| !query.count_only && passes(query, kv));
             reading.result.kvs.extend(found.map(|kv| returned(query, kv.clone())));
             reading.result.keys_only = is_keys_only(query);
-            return true;
+            return Step::Done;
         }
         if is_queue_query(query) && reading.stage == ReadStage::Find && reading.from.is_empty() {
             match self.queues.borrow_mut().find(query, reading.revision, (&self.index, &self.versions), budget) {
-                Lookup::Unfinished => return false,
+                Lookup::Unfinished => return Step::More,
                 Lookup::Scan => {}
                 Lookup::Found { key, more, count } => {
                     *budget = budget.saturating_sub(1);
                     let found = key.map(|key| self.get(key, reading.revision).expect("the keys of a queue exist"));
                     let kvs = found.into_iter().cloned().collect();
                     reading.result = RangeResult { kvs, more, count, keys_only: query.keys_only };
-                    return true;
+                    return Step::Done;
                 }
             }
         }
-        (reading.stage != ReadStage::Find || self.find_some(query, reading, needed, budget))
-            && (reading.stage != ReadStage::Count || self.count_some(query, reading, budget))
-            && arrange_some(query, reading, budget)
+
+        if reading.stage == ReadStage::Find && self.find_some(query, reading, needed, budget).is_more() {
+            return Step::More;
+        }
+        if reading.stage == ReadStage::Count && self.count_some(query, reading, budget).is_more() {
+            return Step::More;
+        }
+        arrange_some(query, reading, budget)
     }
 
     fn find_some(
@@ -223,7 +230,7 @@ impl Mvcc {
         reading: &mut Reading,
         needed: &mut NeededValues,
         budget: &mut usize,
-    ) -> bool {
+    ) -> Step {
         let Reading { revision, from, sorted, copied_bytes, result, taken, .. } = reading;
         let (limit, is_in_order) = (limit(query) - *taken, is_in_order(query));
         let budget_before = *budget;
@@ -262,21 +269,22 @@ impl Mvcc {
                 self.queues.borrow_mut().add(&query.range, result.count);
             }
             reading.stage = ReadStage::Arrange;
-            return true;
+            return Step::Done;
         };
         if from.is_empty() && !is_enough && is_in_order {
             // Allocated at once, to avoid copying during growth.
-            let (all, _) = self.index.count_some(&self.versions, &query.range, self.revision, &mut { usize::MAX });
+            let mut unlimited = usize::MAX;
+            let (all, _) = self.index.count_some(&self.versions, &query.range, self.revision, &mut unlimited);
             result.kvs.reserve_exact((all as usize).min(limit.saturating_add(1)).saturating_sub(result.kvs.len()));
         }
         *from = next.to_vec();
         if is_enough {
             reading.stage = ReadStage::Count;
         }
-        is_enough
+        Step::done_if(is_enough)
     }
 
-    fn count_some(&self, query: &Range<'_>, reading: &mut Reading, budget: &mut usize) -> bool {
+    fn count_some(&self, query: &Range<'_>, reading: &mut Reading, budget: &mut usize) -> Step {
         let range = rest(query, &reading.from);
         let (count, next) = self.index.count_some(&self.versions, &range, reading.revision, budget);
         reading.result.count += count;
@@ -285,7 +293,7 @@ impl Mvcc {
             Some(next) => reading.from = next,
             None => reading.stage = ReadStage::Arrange,
         }
-        reading.stage == ReadStage::Arrange
+        Step::done_if(reading.stage == ReadStage::Arrange)
     }
 }
 
@@ -294,8 +302,8 @@ const fn rest<'a>(query: &Range<'a>, from: &'a [u8]) -> KeyRange<'a> {
     KeyRange { key: if from.is_empty() { query.range.key } else { from }, end: query.range.end }
 }
 
-/// Moves sorted keys to the result. Returns false if more are left.
-fn arrange_some(query: &Range<'_>, reading: &mut Reading, budget: &mut usize) -> bool {
+/// Moves sorted keys to the result, until `budget` is used up.
+fn arrange_some(query: &Range<'_>, reading: &mut Reading, budget: &mut usize) -> Step {
     let Reading { sorted, result, taken, .. } = reading;
     if result.kvs.is_empty() && *taken == 0 {
         result.kvs.reserve_exact(sorted.len());
@@ -307,14 +315,14 @@ fn arrange_some(query: &Range<'_>, reading: &mut Reading, budget: &mut usize) ->
         result.kvs.push(returned(query, next.kv));
     }
     if !sorted.is_empty() {
-        return false;
+        return Step::More;
     }
     if result.kvs.len() > limit(query) - *taken {
         result.kvs.pop();
         result.more = true;
     }
     result.keys_only = is_keys_only(query);
-    true
+    Step::Done
 }
 
 /// Whether the response omits values and leases. etcd reads such keys from its index, unless it has to sort them by value.

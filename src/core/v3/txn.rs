@@ -13,6 +13,7 @@ use super::holds::{Hold, Holder};
 use super::key_value::{KeyValue, Parts};
 use super::needed::NeededValues;
 use super::progress::{Comparing, Deleting, OpenTxn, PartialOperation, Reading, RunningTxn};
+use crate::step::Step;
 
 /// Number of comparisons and operations that a transaction without nested ones has at most by default.
 const USUAL_PARTS_MAX: usize = 3 * 128;
@@ -39,16 +40,17 @@ impl TxnReader {
         &mut self.running.needed
     }
 
-    /// Frees up to `keys_max` keys of an abandoned transaction. Returns true when none are left.
-    pub fn let_go(&mut self, keys_max: usize) -> bool {
+    /// Frees up to `keys_max` keys of an abandoned transaction.
+    pub fn free_step(&mut self, keys_max: usize) -> Step {
         if let PartialOperation::Range(reading) = &mut self.running.operation
-            && !reading.let_go(keys_max)
+            && reading.free_step(keys_max).is_more()
         {
-            return false;
+            return Step::More;
         }
         self.running.operation = PartialOperation::None;
         let mut left = keys_max;
-        self.running.open.iter_mut().flat_map(|open| &mut open.responses).all(|response| response.let_go(&mut left))
+        let mut responses = self.running.open.iter_mut().flat_map(|open| &mut open.responses);
+        Step::done_if(responses.all(|response| response.free_step(&mut left).is_done()))
     }
 }
 
@@ -76,7 +78,7 @@ impl Mvcc {
     ) -> Option<Result<Response, Refusal>> {
         assert!(is_read_only(txn), "only log entries may write");
         if !self.keeps(&mut reader.hold) {
-            if reader.let_go(keys_max) {
+            if reader.free_step(keys_max).is_done() {
                 *reader = self.begin_read_txn();
             }
             return None;
@@ -178,7 +180,7 @@ impl Mvcc {
                     PartialOperation::Range(reading) => *reading,
                     _ => Reading::new(range, running.seen()),
                 };
-                if self.read_some(range, &mut reading, &mut running.needed, budget) {
+                if self.read_some(range, &mut reading, &mut running.needed, budget).is_done() {
                     return Some(Body::Range(reading.result));
                 }
                 running.operation = PartialOperation::Range(Box::new(reading));
@@ -194,7 +196,7 @@ impl Mvcc {
                     PartialOperation::Delete(deleting) => deleting,
                     _ => Deleting::new(delete.prev_kv && running.is_awaited),
                 };
-                if self.delete_some(&delete.range, &mut deleting, &mut running.changes, budget) {
+                if self.delete_some(&delete.range, &mut deleting, &mut running.changes, budget).is_done() {
                     let Deleting { deleted, prevs, .. } = deleting;
                     return Some(Body::DeleteRange { deleted, prevs: prevs.unwrap_or_default() });
                 }

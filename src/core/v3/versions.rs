@@ -22,6 +22,7 @@ use super::super::slab::Slab;
 use super::files_in_use::FilesInUse;
 use super::holds::Holds;
 use super::key_value::KeyValue;
+use crate::step::Step;
 
 /// The value of links that point to no version.
 pub(super) const NONE: u32 = u32::MAX;
@@ -326,10 +327,10 @@ impl Versions {
         moved
     }
 
-    /// Frees a part of the versions of a replaced key space. Returns false when nothing is left.
-    pub(super) fn drop_some(&mut self) -> bool {
+    /// Frees a part of the versions of a replaced key space.
+    pub(super) fn free_step(&mut self) -> Step {
         self.log.pop_front();
-        self.all.drop_chunk()
+        self.all.free_step()
     }
 }
 

@@ -14,6 +14,7 @@ use super::progress::{Changes, Deleting, RunningTxn, STEP, UnfinishedCommand};
 use super::txn::decoding_cost;
 use super::versions::{NONE, VERSION_OVERHEAD_BYTES, Version};
 use super::{ApplyContext, Mvcc};
+use crate::step::Step;
 
 /// Upper bound for the size of an encoded version without its key and value, including the overhead of the allocator.
 const VERSION_FIXED_BYTES: u64 = 96;
@@ -173,14 +174,14 @@ impl Mvcc {
         Some(&self.versions[head].kv)
     }
 
-    /// Deletes the keys of a range until `budget` is used up. Returns true when none are left.
+    /// Deletes the keys of a range until `budget` is used up.
     pub(super) fn delete_some(
         &mut self,
         range: &KeyRange<'_>,
         deleting: &mut Deleting,
         changes: &mut Changes,
         budget: &mut usize,
-    ) -> bool {
+    ) -> Step {
         let mut at = if range.is_one() {
             self.index.find(&self.versions, range.key)
         } else {
@@ -194,7 +195,7 @@ impl Mvcc {
             }
             if *budget == 0 {
                 deleting.from = key.to_vec();
-                return false;
+                return Step::More;
             }
             *budget -= 1;
             if let Some(prev) = self.delete(position, changes) {
@@ -206,7 +207,7 @@ impl Mvcc {
             }
             at = if range.is_one() { None } else { self.index.next(position) };
         }
-        true
+        Step::Done
     }
 
     pub(super) fn delete_alone(
@@ -225,7 +226,7 @@ impl Mvcc {
         (mut deleting, mut changes): (Deleting, Changes),
         budget: &mut usize,
     ) -> Option<Result<Response, Refusal>> {
-        if !self.delete_some(&range, &mut deleting, &mut changes, budget) {
+        if self.delete_some(&range, &mut deleting, &mut changes, budget).is_more() {
             self.unfinished = Some(UnfinishedCommand::Delete { changes, end: range.end.to_vec(), deleting });
             return None;
         }

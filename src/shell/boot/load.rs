@@ -202,9 +202,9 @@ mod tests {
         });
         let mut chunk = Vec::new();
         state.store.capture_begin(usize::MAX);
-        while state.store.capture_slice(&mut chunk, usize::MAX) {}
+        while state.store.capture_step(&mut chunk, usize::MAX).is_more() {}
         state.mvcc.capture_begin();
-        while state.mvcc.capture_slice(&mut chunk, usize::MAX) {}
+        while state.mvcc.capture_step(&mut chunk, usize::MAX).is_more() {}
         writer.push_chunk(chunk);
         writer.publish(medium.clone(), &mut || {}).unwrap();
         marker

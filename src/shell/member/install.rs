@@ -94,7 +94,7 @@ async fn load(member: &LocalMember, install: Install, may_restart: bool) -> Resu
 async fn discard(member: &LocalMember) {
     loop {
         let begun = clock::monotonic();
-        let more = member.node.borrow_mut().discard_slice();
+        let more = member.node.borrow_mut().discard_step().is_more();
         member.metrics.step(LoopStep::Install, begun.elapsed());
         if !more {
             return;

@@ -186,7 +186,7 @@ async fn capture(member: &Rc<LocalMember>) -> (CapturedItems, SnapshotSummary) {
     loop {
         let mut chunk = Vec::with_capacity(SLICE_BYTES + (SLICE_BYTES >> 2));
         let begun = clock::monotonic();
-        let done = member.node.borrow_mut().capture_slice(&mut chunk, SLICE_BYTES);
+        let done = member.node.borrow_mut().capture_step(&mut chunk, SLICE_BYTES);
         chunk.shrink_to_fit();
         member.metrics.step(LoopStep::Capture, begun.elapsed());
         items.bytes += chunk.len() as u64;

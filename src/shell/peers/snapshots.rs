@@ -199,7 +199,7 @@ impl Chunks {
         while self.read.len() - self.sent < CHUNK_BYTES {
             self.read.drain(..self.sent);
             self.sent = 0;
-            if !self.snapshot.read(&mut self.read).map_err(io::Error::other)? {
+            if self.snapshot.read_piece(&mut self.read).map_err(io::Error::other)?.is_done() {
                 break;
             }
         }

@@ -18,6 +18,7 @@ use crate::medium::{Access, Medium, StoredFile};
 use crate::mutation::{self, Mutation};
 use crate::payload::FormatLevel;
 use crate::payload::detached::{Locations, ValueLocation, ValueRecord, split, values_in};
+use crate::step::Step;
 
 /// Collects the items of a snapshot.
 #[derive(Debug)]
@@ -542,7 +543,7 @@ impl<F: StoredFile> SnapshotStream<F> {
             Ok(Self { items: items(snapshot)?, encoder: Some(encoder), total: 0, path })
         };
         let (mut counting, mut total, mut piece) = (begin()?, 0, Vec::new());
-        while counting.read(&mut piece)? {
+        while counting.read_piece(&mut piece)?.is_more() {
             total += piece.len() as u64;
             piece.clear();
         }
@@ -555,10 +556,10 @@ impl<F: StoredFile> SnapshotStream<F> {
         self.total
     }
 
-    /// Appends the next piece of the file to `out`: a block, long values, or the rest. Returns false if nothing was left. This
+    /// Appends the next piece of the file to `out`: a block, long values, or the rest. Is done if nothing was left. This
     /// blocks.
-    pub fn read(&mut self, out: &mut Vec<u8>) -> Result<bool, SnapshotError> {
-        let Some(encoder) = &mut self.encoder else { return Ok(false) };
+    pub fn read_piece(&mut self, out: &mut Vec<u8>) -> Result<Step, SnapshotError> {
+        let Some(encoder) = &mut self.encoder else { return Ok(Step::Done) };
         let before = out.len();
         let mut append = |bytes: &[u8]| {
             out.extend_from_slice(bytes);
@@ -575,7 +576,7 @@ impl<F: StoredFile> SnapshotStream<F> {
             encoder.push(key, Change::Put(value), &mut append).map_err(failed)?;
         }
         debug_assert!(out.len() > before, "a piece is never empty");
-        Ok(true)
+        Ok(Step::More)
     }
 }
 

@@ -172,7 +172,7 @@ proptest! {
         // Members send each other the same file that a merge creates.
         let mut stream = SnapshotStream::new(&SnapshotReader::open(&disk, &name(oldest)).unwrap()).unwrap();
         let mut sent = Vec::new();
-        while stream.read(&mut sent).unwrap() {}
+        while stream.read_piece(&mut sent).unwrap().is_more() {}
         prop_assert_eq!(sent.len() as u64, stream.bytes());
         let layers = SnapshotReader::open(&disk, &name(oldest)).unwrap();
         let (merged, _) = Publish::merging(disk.clone(), &layers).run(&mut || {}, &mut |_| {}).unwrap();

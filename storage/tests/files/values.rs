@@ -184,7 +184,7 @@ proptest! {
         prop_assert_eq!(&read_by_location(&disk, newest), &expected);
         let mut stream = SnapshotStream::new(&open(&disk, newest)).unwrap();
         let mut sent = Vec::new();
-        while stream.read(&mut sent).unwrap() {}
+        while stream.read_piece(&mut sent).unwrap().is_more() {}
         prop_assert_eq!(sent.len() as u64, stream.bytes());
         let merge = Publish::merging(disk.clone(), &open(&disk, newest));
         merge.run(&mut || {}, &mut |_| {}).unwrap();
@@ -468,7 +468,7 @@ fn a_stream_has_its_announced_length_if_a_value_is_lost() {
 
         let mut stream = early.unwrap_or_else(|| SnapshotStream::with_lost_values(&snapshot).unwrap());
         let (mut sent, receiver) = (Vec::new(), MemoryMedium::new());
-        while stream.read(&mut sent).unwrap() {}
+        while stream.read_piece(&mut sent).unwrap().is_more() {}
         assert_eq!(sent.len() as u64, stream.bytes());
         receiver.put_file(&name(10), sent);
         assert_only_one_value_is_lost(&receiver, 10);

@@ -15,6 +15,7 @@ use ringd_storage::medium::Medium;
 use ringd_storage::memory::{MemoryMedium, Surviving};
 use ringd_storage::prepare::prepare_spare;
 use ringd_storage::recover::recover;
+use ringd_storage::step::Step;
 use ringd_storage::wal::{AppendError, SPARES_MAX, STAGED_BYTES, SyncStep, Wal};
 use ringd_storage::walk::WalkError;
 
@@ -110,13 +111,13 @@ fn a_reader_reports_that_the_next_segment_was_retired() {
     }
     let medium = wal.medium();
     let mut reader = LogReader::open(medium.clone(), RaftIndex::ZERO).unwrap();
-    assert!(reader.next(&mut |_| {}).unwrap());
+    assert!(reader.read_frame(&mut |_| {}).unwrap().is_more());
     let mut segments = medium.list().unwrap();
     segments.retain(|name| parse_segment_name(name).is_some());
     segments.sort();
     medium.remove(&segments[1]).unwrap();
     let end = loop {
-        match reader.next(&mut |_| {}) {
+        match reader.read_frame(&mut |_| {}).map(Step::is_more) {
             Ok(true) => {}
             end => break end,
         }

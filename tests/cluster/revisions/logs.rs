@@ -75,7 +75,7 @@ impl KeptLog {
                     committed = committed.max(marker.index.get());
                 }
             };
-            if !reader.next(&mut visit).expect("a complete log") {
+            if reader.read_frame(&mut visit).expect("a complete log").is_done() {
                 break;
             }
         }

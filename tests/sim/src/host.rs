@@ -313,7 +313,7 @@ impl Host {
 
         let (name, mut bytes) = (snapshot_name(marker), Vec::new());
         let mut stream = open(&SnapshotReader::open(&self.disk.snap, &name)?)?;
-        while stream.read(&mut bytes)? {}
+        while stream.read_piece(&mut bytes)?.is_more() {}
         Ok((name, bytes))
     }
 
@@ -562,7 +562,7 @@ impl MemberProcess {
         match self.own_snapshot.take() {
             Some(OwnSnapshot::Capturing(mut chunks)) => {
                 let mut chunk = Vec::new();
-                let done = self.node.capture_slice(&mut chunk, SLICE_BYTES);
+                let done = self.node.capture_step(&mut chunk, SLICE_BYTES);
                 chunks.push(chunk);
                 let Some(summary) = done else {
                     self.own_snapshot = Some(OwnSnapshot::Capturing(chunks));
@@ -658,7 +658,7 @@ impl MemberProcess {
 
     /// Frees the state that a snapshot from the leader has replaced, unless it may still be captured.
     fn discard_replaced_state(&mut self) {
-        while self.node.discard_slice() && !self.node.capturing() {}
+        while self.node.discard_step().is_more() && !self.node.capturing() {}
     }
 
     /// Completes the running sync, and stores the last hard state, as the shell does when a signal stops the process.

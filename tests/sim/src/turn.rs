@@ -575,7 +575,7 @@ pub(crate) fn machine_digest(machine: &mut Machine) -> Option<u64> {
 pub(crate) fn write_store(store: &mut Store, files: &BTreeMap<u32, MemoryFile>, bytes: &mut Vec<u8>) -> bool {
     let mut items = Vec::new();
     store.capture_begin(usize::MAX);
-    while store.capture_slice(&mut items, usize::MAX) {}
+    while store.capture_step(&mut items, usize::MAX).is_more() {}
     write_whole_items(&items, files, bytes).is_some()
 }
 
@@ -583,7 +583,7 @@ pub(crate) fn write_store(store: &mut Store, files: &BTreeMap<u32, MemoryFile>, 
 pub(crate) fn write_mvcc(mvcc: &mut Mvcc, files: &BTreeMap<u32, MemoryFile>, bytes: &mut Vec<u8>) -> bool {
     let mut items = Vec::new();
     mvcc.capture_begin();
-    while mvcc.capture_slice(&mut items, usize::MAX) {}
+    while mvcc.capture_step(&mut items, usize::MAX).is_more() {}
     write_whole_items(&items, files, bytes).is_some()
 }
 

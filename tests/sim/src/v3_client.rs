@@ -137,9 +137,9 @@ impl Reader {
         keys_max: usize,
     ) -> Result<Option<Response>, Refusal> {
         let has_more = match &mut read.as_mut().expect("a read has begun").reader {
-            Self::Range(reader) => reader.slice(mvcc, keys_max)?,
+            Self::Range(reader) => reader.step(mvcc, keys_max)?.is_more(),
             Self::Stream(reader, taken) => {
-                let has_more = reader.slice(mvcc, keys_max)?;
+                let has_more = reader.step(mvcc, keys_max)?.is_more();
                 taken.extend(reader.take_found());
                 has_more
             }

@@ -296,10 +296,10 @@ proptest! {
         let mut more = true;
         for step in &then {
             driver.step(step);
-            more = more && driver.store.capture_slice(&mut written, budget);
+            more = more && driver.store.capture_step(&mut written, budget).is_more();
         }
         while more {
-            more = driver.store.capture_slice(&mut written, budget);
+            more = driver.store.capture_step(&mut written, budget).is_more();
         }
         prop_assert!(!driver.store.is_capturing());
         prop_assert!(unframe(&written) == expected);

@@ -47,7 +47,7 @@ impl Files {
         push_removal(&mut items, &[&[ItemClass::Event as u8]], Removal::Prefix);
         push_item(&mut items, ItemClass::FormatLevel, &FormatLevel::LEVEL_4);
         store.snapshot_begin(usize::MAX, self.snapshots.has_snapshot());
-        while store.capture_slice(&mut items, 100) {}
+        while store.capture_step(&mut items, 100).is_more() {}
         self.snapshots.save(items);
         store.snapshot_stored();
     }

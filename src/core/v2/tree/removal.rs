@@ -11,6 +11,7 @@ use ringd_storage::snapshot::Removal;
 use super::super::image::Image;
 use super::node::{FILE, NONE, ROOT, TreeNode, VALUE_BYTES_PER_NODE, cost, index_bytes};
 use super::{IndexedSubtree, Tree, UnindexedSubtree};
+use crate::step::Step;
 
 /// Number of nodes that the removals in one turn of the event loop free immediately, which takes about half a millisecond.
 /// Smaller in tests, whose trees are small.
@@ -46,16 +47,18 @@ impl Tree {
         path.clear();
         path.extend_from_slice(self.nodes[top].image.path());
         let mut subtree = IndexedSubtree { top, at: top, path, states_below: self.states.readers_below(top) };
-        let is_unindexed = self.unindex(&mut subtree, &mut budget, &mut forgotten);
+        let step = self.unindex(&mut subtree, &mut budget, &mut forgotten);
         self.removed.at_once = self.removed.at_once.saturating_sub(most - budget);
-        if !is_unindexed {
+        if step.is_more() {
             self.removed.indexed.push_back(subtree);
             return;
         }
         if self.states.any_before(subtree.states_below) {
             self.removed.unindexed.push_back(UnindexedSubtree { top, states_below: subtree.states_below });
         } else {
-            self.free_slots(top, &mut { usize::MAX });
+            let mut unlimited = usize::MAX;
+            let step = self.free_slots(top, &mut unlimited);
+            debug_assert!(step.is_done());
         }
         self.removed.scratch = subtree.path;
     }
@@ -87,7 +90,7 @@ impl Tree {
         while budget > 0
             && let Some(mut subtree) = self.removed.indexed.pop_front()
         {
-            if !self.unindex(&mut subtree, &mut budget, &mut forgotten) {
+            if self.unindex(&mut subtree, &mut budget, &mut forgotten).is_more() {
                 self.removed.indexed.push_front(subtree);
                 break;
             }
@@ -101,7 +104,7 @@ impl Tree {
         }
         while budget > 0 && self.may_free_slots() {
             let top = self.removed.unindexed[0].top;
-            if self.free_slots(top, &mut budget) {
+            if self.free_slots(top, &mut budget).is_done() {
                 self.removed.unindexed.pop_front();
             }
         }
@@ -153,14 +156,13 @@ impl Tree {
         self.nodes[top].parent = NONE;
     }
 
-    /// Removes nodes of a detached subtree from the path index and from the tree's count and size. Returns false if `budget`
-    /// ran out.
+    /// Removes nodes of a detached subtree from the path index and from the tree's count and size, until `budget` is used up.
     fn unindex(
         &mut self,
         subtree: &mut IndexedSubtree,
         budget: &mut usize,
         forgotten: &mut impl FnMut(&Image),
-    ) -> bool {
+    ) -> Step {
         while *budget > 0 {
             let image = &self.nodes[subtree.at].image;
             let cost_of_node = 1 + subtree.path.len() / PATH_BYTES_PER_NODE + image.len() / VALUE_BYTES_PER_NODE;
@@ -173,10 +175,10 @@ impl Tree {
             self.saved_bytes -= image.saved_bytes();
             forgotten(image);
             if !self.advance(subtree) {
-                return true;
+                return Step::Done;
             }
         }
-        false
+        Step::More
     }
 
     /// Advances to the next node in preorder. Returns false after the last node.
@@ -197,15 +199,15 @@ impl Tree {
         true
     }
 
-    /// Frees the slots of a subtree, children before parents. Returns false if `budget` ran out.
-    fn free_slots(&mut self, top: u32, budget: &mut usize) -> bool {
+    /// Frees the slots of a subtree, children before parents, until `budget` is used up.
+    fn free_slots(&mut self, top: u32, budget: &mut usize) -> Step {
         let mut at = top;
         loop {
             while let Some(child) = self.now().first_child(at) {
                 at = child;
             }
             if *budget == 0 {
-                return false;
+                return Step::More;
             }
             *budget = budget.saturating_sub(1 + self.nodes[at].image.len() / VALUE_BYTES_PER_NODE);
             let TreeNode { parent, next, .. } = self.nodes[at];
@@ -213,7 +215,7 @@ impl Tree {
                 TreeNode { image: self.vacant.clone(), parent: NONE, first_child: FILE, next: NONE, prev: NONE };
             self.nodes.remove(at, vacant);
             if at == top {
-                return true;
+                return Step::Done;
             }
             self.nodes[parent].first_child = next;
             at = parent;

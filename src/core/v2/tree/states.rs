@@ -9,6 +9,7 @@ use hashbrown::HashMap;
 use hashbrown::hash_map::IntoIter;
 
 use super::node::{TreeNode, VALUE_BYTES_PER_NODE, cost};
+use crate::step::Step;
 
 type Slots<T> = HashMap<u32, T, foldhash::fast::FixedState>;
 
@@ -134,13 +135,13 @@ impl FrozenStates {
         !self.discarded.is_empty()
     }
 
-    /// Discards all states of a discarded tree, and frees a part of their memory. Returns false if there was nothing to free.
-    pub(super) fn drop_some(&mut self) -> bool {
+    /// Discards all states of a discarded tree, and frees a part of their memory.
+    pub(super) fn free_step(&mut self) -> Step {
         let Self { frozen, discarded, .. } = self;
         frozen.drain(..).for_each(|state| state.discard(discarded));
-        let some = self.has_discarded();
+        let step = Step::more_if(self.has_discarded());
         self.free_discarded();
-        some
+        step
     }
 
     /// Frees a part of the memory of discarded states.

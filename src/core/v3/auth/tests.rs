@@ -265,7 +265,7 @@ fn invalid_ranges_and_the_loss_of_root_are_refused() {
 fn items(store: &mut Mvcc) -> Vec<(Vec<u8>, Vec<u8>)> {
     let mut bytes = Vec::new();
     store.capture_begin();
-    while store.capture_slice(&mut bytes, 1) {}
+    while store.capture_step(&mut bytes, 1).is_more() {}
     let (mut items, mut rest) = (Vec::new(), &bytes[..]);
     while let Some((head, tail)) = rest.split_first_chunk::<8>() {
         let [key, value] = [0, 4].map(|at| u32::from_le_bytes(head[at..at + 4].try_into().unwrap()) as usize);
@@ -323,7 +323,7 @@ fn a_layer_contains_all_users_and_removes_earlier_ones() {
     let snapshot = |store: &mut Mvcc, is_layer| {
         let mut bytes = Vec::new();
         store.snapshot_begin(is_layer);
-        while store.capture_slice(&mut bytes, 1) {}
+        while store.capture_step(&mut bytes, 1).is_more() {}
         store.snapshot_stored();
         bytes
     };

@@ -147,7 +147,7 @@ fn a_long_read_shows_a_single_revision() {
     let expected = store.range(&query).unwrap();
     let mut reader = store.begin_range(&query).unwrap();
     let mut at = 0;
-    while reader.slice(&store, 7).unwrap() {
+    while reader.step(&store, 7).unwrap().is_more() {
         apply(&mut store, &Write::Put(Put::new(&nth_key(at * 7), b"new"))).unwrap();
         apply(&mut store, &success(vec![delete(&nth_key(99 - at), b"")])).unwrap();
         at += 1;
@@ -222,7 +222,7 @@ fn a_replaced_key_space_frees_many_leases_in_each_slice() {
     for id in 1..=1000 {
         apply(&mut store, &Write::LeaseGrant { id: LeaseId::new(id), ttl: 60 }).unwrap();
     }
-    assert!((0..10).any(|_| !store.drop_slice()));
+    assert!((0..10).any(|_| store.free_step().is_done()));
 }
 
 #[test]
@@ -236,7 +236,7 @@ fn members_without_a_waiting_client_skip_reads_but_not_writes() {
         result = other.go_on();
     }
     let mut response = result.unwrap().unwrap();
-    assert!(response.let_go(&mut 0), "the response has no keys");
+    assert!(response.free_step(&mut 0).is_done(), "the response has no keys");
     assert_eq!(capture(&mut store, &mut |_| {}), capture(&mut other, &mut |_| {}));
 }
 
@@ -265,7 +265,7 @@ fn streamed_reads_find_the_same_keys_and_keep_few_of_them() {
         let query = Range { limit, revision, ..all };
         let (mut reader, mut kvs) = (store.begin_stream(&query).unwrap(), Vec::new());
         loop {
-            let has_more = reader.slice(&store, SLICE).unwrap();
+            let has_more = reader.step(&store, SLICE).unwrap().is_more();
             let found = reader.take_found();
             assert!(found.len() <= SLICE);
             kvs.extend(found);
@@ -304,7 +304,7 @@ fn long_reads_are_split_into_slices() {
         (Range { limit: 1, ..sorted }, 1, KEYS / SLICE),
     ] {
         let (mut reader, mut slices) = (store.begin_range(&query).unwrap(), 1);
-        while reader.slice(&store, SLICE).unwrap() {
+        while reader.step(&store, SLICE).unwrap().is_more() {
             slices += 1;
         }
         let Response { body: Body::Range(result), .. } = reader.finish(&store) else { panic!("a range") };
@@ -347,7 +347,7 @@ fn a_long_read_only_transaction_shows_a_single_revision() {
     let mut store = filled(100, LeaseId::NONE);
     let mut abandoned = store.begin_read_txn();
     assert_eq!(store.read_txn(&txn, &mut abandoned, 250), None);
-    let parts = (0..).take_while(|_| !abandoned.let_go(10)).count();
+    let parts = (0..).take_while(|_| abandoned.free_step(10).is_more()).count();
     assert!(parts > 5, "{parts}");
 }
 

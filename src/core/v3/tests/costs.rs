@@ -95,7 +95,7 @@ fn queue_query(order: SortOrder, max_create_revision: i64) -> Range<'static> {
 /// Reads in slices, and calls `between` after each slice. Returns the result and the number of slices.
 fn read_slices(store: &mut Mvcc, query: &Range<'_>, mut between: impl FnMut(&mut Mvcc)) -> (RangeResult, usize) {
     let (mut reader, mut slices) = (store.begin_range(query).unwrap(), 1);
-    while reader.slice(store, 5).unwrap() {
+    while reader.step(store, 5).unwrap().is_more() {
         between(store);
         slices += 1;
     }

@@ -28,7 +28,7 @@ fn begin(store: &Mvcc) -> Option<Export> {
 /// Exports the key space. Calls `between` after each slice.
 fn export(store: &mut Mvcc, between: &mut dyn FnMut(&mut Mvcc)) -> Vec<u8> {
     let (mut export, mut file) = (begin(store).expect("no other export is in progress"), Vec::new());
-    while export.slice(store, &mut file).unwrap() {
+    while export.step(store, &mut file).unwrap().is_more() {
         between(store);
     }
     assert_eq!(file.len() as u64, export.bytes());
@@ -126,13 +126,13 @@ fn versions_with_damaged_values_are_exported_as_deletions() {
     apply(&mut original, &Write::Compact { revision: revision(KEYS - 1, 0) }).unwrap();
     let (mut items, mut loader) = (Vec::new(), MvccLoader::new(1));
     original.capture_begin();
-    while original.capture_slice(&mut items, usize::MAX) {}
+    while original.capture_step(&mut items, usize::MAX).is_more() {}
     files.save(items);
     files.restart(|key, item| assert_eq!(loader.item(key, item), Ok(true)));
     let store = loader.finish().unwrap();
 
     let (mut export, mut file) = (begin(&store).unwrap(), Vec::new());
-    while export.slice(&store, &mut file).unwrap() {
+    while export.step(&store, &mut file).unwrap().is_more() {
         let found = export.needed().take_missing().into_iter().map(|kv| {
             let is_damaged = is_damaged(kv.key()[0].into(), kv.parts().version as usize - 1);
             (kv.clone(), if is_damaged { kv } else { files.with_value(&kv) })
@@ -225,5 +225,5 @@ fn an_export_fails_if_a_snapshot_replaces_the_key_space() {
     let (mut store, mut next) = (Mvcc::new(1), Mvcc::new(1));
     let mut export = begin(&store).unwrap();
     next.succeed(&mut store);
-    assert_eq!(export.slice(&next, &mut Vec::new()), Err(Replaced));
+    assert_eq!(export.step(&next, &mut Vec::new()), Err(Replaced));
 }

@@ -36,7 +36,7 @@ fn has_freed_all(store: &mut Mvcc) -> bool {
 }
 
 fn complete(mut reader: RangeReader, store: &Mvcc) -> Result<Response, Refusal> {
-    while reader.slice(store, 3)? {}
+    while reader.step(store, 3)?.is_more() {}
     Ok(reader.finish(store))
 }
 
@@ -76,7 +76,7 @@ fn a_compaction_changes_no_read_in_progress() {
         let (expected, mut reader) = (store.range(&query).unwrap(), store.begin_range(&query).unwrap());
         for step in 0.. {
             change_and_compact(&mut store, step);
-            if !reader.slice(&store, 3).unwrap() {
+            if reader.step(&store, 3).unwrap().is_done() {
                 break;
             }
         }
@@ -94,7 +94,7 @@ fn a_read_of_the_current_state_starts_again_if_its_revision_is_lost() {
         let mut current = store.begin_range(&query).unwrap();
         let named = store.begin_range(&Range { revision: 30, ..query }).unwrap();
         let mut in_txn = store.begin_read_txn();
-        assert!(current.slice(&store, 10).unwrap() && store.read_txn(&txn, &mut in_txn, 10).is_none());
+        assert!(current.step(&store, 10).unwrap().is_more() && store.read_txn(&txn, &mut in_txn, 10).is_none());
 
         change_and_compact(&mut store, 0);
         if is_replaced {
@@ -123,7 +123,7 @@ fn a_read_continues_in_a_snapshot_that_has_its_revision() {
     let mut next = load(&capture(&mut store, &mut |_| {}));
     next.succeed(&mut store);
 
-    assert!(reader.slice(&next, 3).unwrap());
+    assert!(reader.step(&next, 3).unwrap().is_more());
     change_and_compact(&mut next, 0);
     assert_eq!(complete(reader, &next), expected);
 }
@@ -132,13 +132,13 @@ fn a_read_continues_in_a_snapshot_that_has_its_revision() {
 fn a_stalled_stream_keeps_versions_for_a_limited_time() {
     let mut store = filled(KEYS, LeaseId::NONE);
     let mut reader = store.begin_stream(&Range::new(ALL)).unwrap();
-    assert!(reader.slice(&store, 3).unwrap() && reader.take_found().len() == 3);
+    assert!(reader.step(&store, 3).unwrap().is_more() && reader.take_found().len() == 3);
     change_and_compact(&mut store, 0);
-    assert!(reader.slice(&store, 3).unwrap() && !has_freed_all(&mut store));
+    assert!(reader.step(&store, 3).unwrap().is_more() && !has_freed_all(&mut store));
 
     outlast(&mut store, Holder::Stream);
     assert!(has_freed_all(&mut store));
-    assert_eq!(reader.slice(&store, 3), Err(Refusal::Compacted));
+    assert_eq!(reader.step(&store, 3), Err(Refusal::Compacted));
 }
 
 #[test]

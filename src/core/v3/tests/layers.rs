@@ -38,7 +38,7 @@ impl LayerWriter {
             store.snapshot_begin(self.base.is_some());
             return;
         };
-        if store.capture_slice(written, budget) {
+        if store.capture_step(written, budget).is_more() {
             return;
         }
         let (written, expected) = self.running.take().expect("a snapshot is in progress");

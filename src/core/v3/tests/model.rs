@@ -465,7 +465,7 @@ impl ModelWatcher {
 pub(super) fn capture(store: &mut Mvcc, between: &mut dyn FnMut(&mut Mvcc)) -> BTreeMap<Vec<u8>, Vec<u8>> {
     store.capture_begin();
     let mut bytes = Vec::new();
-    while store.capture_slice(&mut bytes, 40) {
+    while store.capture_step(&mut bytes, 40).is_more() {
         between(store);
     }
     let (mut items, mut rest) = (BTreeMap::new(), bytes.as_slice());
@@ -521,7 +521,7 @@ proptest! {
                     let read = draw.read(model.revision());
                     let at_once = store.range(&read);
                     let in_slices = store.begin_range(&read).and_then(|mut reader| {
-                        while reader.slice(&store, 2)? {}
+                        while reader.step(&store, 2)?.is_more() {}
                         Ok(reader.finish(&store))
                     });
                     prop_assert_eq!(&at_once, &in_slices);

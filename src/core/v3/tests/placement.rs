@@ -48,7 +48,7 @@ impl Files {
     fn save(&mut self, store: &mut Mvcc) {
         let mut items = Vec::new();
         store.snapshot_begin(self.snapshots.has_snapshot());
-        while store.capture_slice(&mut items, 100) {}
+        while store.capture_step(&mut items, 100).is_more() {}
         self.snapshots.save(items);
         store.snapshot_stored();
     }
@@ -78,7 +78,7 @@ impl Files {
 
     fn export(&self, store: &Mvcc) -> Vec<u8> {
         let (mut export, mut file) = (store.begin_export(RaftIndex::new(1), Term::new(1)).unwrap(), Vec::new());
-        while export.slice(store, &mut file).unwrap() {
+        while export.step(store, &mut file).unwrap().is_more() {
             self.provide(export.needed());
         }
         file
@@ -86,7 +86,7 @@ impl Files {
 
     fn read(&self, store: &Mvcc, query: &Range<'_>) -> Response {
         let mut reader = store.begin_range(query).unwrap();
-        while reader.slice(store, 2).unwrap() {
+        while reader.step(store, 2).unwrap().is_more() {
             self.provide(reader.needed());
         }
         let mut response = reader.finish(store);

@@ -209,10 +209,10 @@ impl State {
     /// loop for long. Returns whether the rest can be dropped at once.
     pub fn drop_part(&mut self, keys_max: usize) -> bool {
         match self {
-            Self::ReadingRange(reader) => reader.let_go(keys_max),
-            Self::StreamingRange(stream) => stream.reader.let_go(keys_max),
-            Self::ReadingTxn(_, reader) => reader.let_go(keys_max),
-            Self::Abandoned(response) => response.let_go(&mut { keys_max }),
+            Self::ReadingRange(reader) => reader.free_step(keys_max).is_done(),
+            Self::StreamingRange(stream) => stream.reader.free_step(keys_max).is_done(),
+            Self::ReadingTxn(_, reader) => reader.free_step(keys_max).is_done(),
+            Self::Abandoned(response) => response.free_step(&mut { keys_max }).is_done(),
             Self::Measuring(pieces, _) => pieces.drop_part(keys_max),
             Self::Sending(response) => response.pieces.drop_part(keys_max),
             Self::SendingLarge(response) => response.drop_part(),

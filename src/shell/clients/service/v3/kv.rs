@@ -18,6 +18,7 @@ use crate::config::REQUEST_BYTES_MAX;
 use crate::core::event::{ProposalFailure, ProposalOutcome};
 use crate::core::log_manager::{Admission, SizeChange, WriteRefusal};
 use crate::core::node::Node;
+use crate::core::step::Step;
 use crate::core::v3::auth::AccessRequest;
 use crate::core::v3::{KeyValue, Response, TxnReader, growth_max, is_read_only};
 use crate::metrics;
@@ -100,7 +101,7 @@ pub fn range(calls: &mut Calls, id: CallId, message: &[u8], is_current: bool, ou
         node.mvcc().range(&request.range)?
     } else {
         let mut reader = node.mvcc().begin_range(&request.range)?;
-        if reader.slice(node.mvcc(), KEYS_AT_ONCE)? {
+        if reader.step(node.mvcc(), KEYS_AT_ONCE)?.is_more() {
             drop(node);
             calls.set_state(id, State::ReadingRange(Box::new(reader)));
             calls.gathering.push_back(id);
@@ -122,20 +123,20 @@ pub fn continue_read(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) {
         _ => return,
     };
     let node = calls.front.member.node.borrow();
-    match reader.slice(node.mvcc(), KEYS_AT_ONCE) {
-        Ok(true) if calls.front.member.memory.is_too_large(reader.copied_bytes() as u64) => {
+    match reader.step(node.mvcc(), KEYS_AT_ONCE) {
+        Ok(Step::More) if calls.front.member.memory.is_too_large(reader.copied_bytes() as u64) => {
             drop(node);
             metrics::add(&calls.front.member.metrics.answers_refused, 1);
             calls.leftovers.push(State::ReadingRange(reader));
             calls.reject(id, &SORTS_TOO_MUCH, out);
         }
-        Ok(true) => {
+        Ok(Step::More) => {
             drop(node);
             let provided = calls.provide_values(id, reader.needed());
             calls.set_state(id, State::ReadingRange(reader));
             continue_with(calls, id, provided, out);
         }
-        Ok(false) => {
+        Ok(Step::Done) => {
             let response = reader.finish(node.mvcc());
             drop(node);
             respond(calls, id, response, true, out);
@@ -247,9 +248,9 @@ pub fn continue_stream(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) {
 /// Reads the next keys of a stream. Returns false if the call waits for values from the disk.
 fn find_for_stream(calls: &mut Calls, id: CallId, stream: &mut RangeStream) -> Result<bool, Status> {
     let member = &calls.front.member;
-    let read = stream.reader.slice(member.node.borrow().mvcc(), KEYS_AT_ONCE);
+    let read = stream.reader.step(member.node.borrow().mvcc(), KEYS_AT_ONCE);
     stream.is_complete =
-        !read.map_err(|rejection| if stream.has_revision { rejection.into() } else { STREAM_OUTDATED })?;
+        read.map_err(|rejection| if stream.has_revision { rejection.into() } else { STREAM_OUTDATED })?.is_done();
     stream.found = stream.reader.take_found().into();
 
     // Sorted keys stay in memory until the client has read them.

@@ -109,7 +109,10 @@ fn begin_search(mvcc: &Mvcc, query: &Range<'_>) -> QueueSearch {
 /// Runs a slice of a search. Returns the searched revision and the key when the search is complete.
 fn search_some<'a>(mvcc: &Mvcc, search: &'a mut QueueSearch) -> Option<(Revision, &'a mut Option<KeyValue>)> {
     if let QueueSearch::Running(reader) = search
-        && !reader.slice(mvcc, KEYS_AT_ONCE).expect("a read of the current revision starts again if that is lost")
+        && reader
+            .step(mvcc, KEYS_AT_ONCE)
+            .expect("a read of the current revision starts again if that is lost")
+            .is_done()
         && let QueueSearch::Running(reader) = std::mem::replace(search, QueueSearch::Complete(Revision::ZERO, None))
         && let Response { revision, body: Body::Range(mut found) } = reader.finish(mvcc)
     {

@@ -141,21 +141,21 @@ pub fn continue_snapshot(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) {
     let Some(State::Exporting(mut exporting)) = calls.take_state(id) else { return };
     let Exporting { export, hash, left, blob } = &mut *exporting;
     let was_measured = export.is_measured();
-    let Ok(has_more) = export.slice(calls.front.member.node.borrow().mvcc(), blob) else {
+    let Ok(step) = export.step(calls.front.member.node.borrow().mvcc(), blob) else {
         return calls.reject(id, &status::STATE_REPLACED, out);
     };
     if !was_measured {
         *left = export.bytes();
     }
     let version = calls.front.member.node.borrow().cluster_version().to_owned();
-    while blob.len() >= BLOB_BYTES || !(has_more || blob.is_empty()) {
+    while blob.len() >= BLOB_BYTES || (step.is_done() && !blob.is_empty()) {
         let rest = blob.split_off(blob.len().min(BLOB_BYTES));
         let part = std::mem::replace(blob, rest);
         hash.update(&part);
         *left -= part.len() as u64;
         calls.send(id, out, |out| push_snapshot(out, *left, part, &version));
     }
-    if !has_more {
+    if step.is_done() {
         let hash = std::mem::take(hash).finalize();
         calls.send(id, out, |out| push_snapshot(out, 0, hash.to_vec(), &version));
         return calls.finish(id, out);
