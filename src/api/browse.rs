@@ -473,7 +473,7 @@ mod tests {
             store.apply(&write, UnixNanos::new(1), &mut Vec::new()).expect("a new key");
         }
         list(query, |request| {
-            let root = store.look(&request.path).expect("a directory");
+            let root = store.lookup(&request.path).expect("a directory");
             let (mut page, mut out) = (TreePage::new(request, root.id()), Vec::new());
             while !page.write_part(&mut out, &root, 2 * NODE_COST_BYTES) {}
             out

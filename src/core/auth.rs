@@ -15,6 +15,9 @@ use ringd_storage::snapshot::push_item;
 
 use patterns::PatternIndex;
 
+#[doc(hidden)]
+pub use crate::compat::V2AuthRefusal;
+
 /// The name of the user and of the role that have all permissions.
 pub const ROOT: &str = "root";
 /// The role of requests without credentials.
@@ -143,7 +146,7 @@ pub enum V2AuthResponse {
 
 /// The reason why a request was rejected, with etcd's messages.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum V2AuthRefusal {
+pub enum V2AuthRejection {
     #[error("auth: already enabled")]
     AlreadyEnabled,
     #[error("auth: already disabled")]
@@ -185,7 +188,7 @@ pub enum V2AuthRefusal {
 /// The result of a change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Applied {
-    pub outcome: Result<V2AuthResponse, V2AuthRefusal>,
+    pub outcome: Result<V2AuthResponse, V2AuthRejection>,
     /// Number of indexes that the change takes in the v2 key space. As in etcd, a rejected change may take [`PREPARE_STEPS`].
     pub steps: u32,
 }
@@ -217,7 +220,7 @@ impl V2Auth {
     }
 
     /// Invalidates cached permissions after this state has replaced `old`.
-    pub const fn succeed(&mut self, old: &Self) {
+    pub const fn take_over(&mut self, old: &Self) {
         self.version = old.version + 1;
     }
 
@@ -291,12 +294,12 @@ impl V2Auth {
         }
     }
 
-    fn enable(&mut self, steps: &mut u32) -> Result<V2AuthResponse, V2AuthRefusal> {
+    fn enable(&mut self, steps: &mut u32) -> Result<V2AuthResponse, V2AuthRejection> {
         if self.enabled {
-            return Err(V2AuthRefusal::AlreadyEnabled);
+            return Err(V2AuthRejection::AlreadyEnabled);
         }
         if !self.users.contains_key(ROOT) {
-            return Err(V2AuthRefusal::NoRootUser);
+            return Err(V2AuthRejection::NoRootUser);
         }
         self.prepare(steps);
         if !self.roles.contains_key(GUEST) {
@@ -308,9 +311,9 @@ impl V2Auth {
         Ok(V2AuthResponse::Empty)
     }
 
-    fn disable(&mut self, steps: &mut u32) -> Result<V2AuthResponse, V2AuthRefusal> {
+    fn disable(&mut self, steps: &mut u32) -> Result<V2AuthResponse, V2AuthRejection> {
         if !self.enabled {
-            return Err(V2AuthRefusal::AlreadyDisabled);
+            return Err(V2AuthRejection::AlreadyDisabled);
         }
         self.prepare(steps);
         self.enabled = false;
@@ -320,7 +323,7 @@ impl V2Auth {
 
     /// Creates or updates a user. As in etcd, a request that grants or revokes roles updates a user. Otherwise, a request with
     /// roles creates one. Other requests create the user or, if it exists, update it.
-    fn put_user(&mut self, change: &UserChange<'_>, steps: &mut u32) -> Result<V2AuthResponse, V2AuthRefusal> {
+    fn put_user(&mut self, change: &UserChange<'_>, steps: &mut u32) -> Result<V2AuthResponse, V2AuthRejection> {
         let changes_roles = !change.grant.is_empty() || !change.revoke.is_empty();
         let has_roles = change.roles.as_ref().is_some_and(|roles| !roles.is_empty());
         if !changes_roles && (has_roles || !self.users.contains_key(change.name)) {
@@ -334,12 +337,12 @@ impl V2Auth {
         self.update_user(change, steps)
     }
 
-    fn create_user(&mut self, change: &UserChange<'_>, steps: &mut u32) -> Result<(), V2AuthRefusal> {
+    fn create_user(&mut self, change: &UserChange<'_>, steps: &mut u32) -> Result<(), V2AuthRejection> {
         let name = change.name.to_owned();
-        let Some(hash) = change.password_hash else { return Err(V2AuthRefusal::EmptyPassword(name)) };
+        let Some(hash) = change.password_hash else { return Err(V2AuthRejection::EmptyPassword(name)) };
         self.prepare(steps);
         if self.users.contains_key(&name) {
-            return Err(V2AuthRefusal::UserExists(name));
+            return Err(V2AuthRejection::UserExists(name));
         }
         let roles = with_root_role(&name, owned(change.roles.as_ref()));
         self.users.insert(name, V2User { password_hash: hash.to_owned(), roles });
@@ -347,25 +350,25 @@ impl V2Auth {
         Ok(())
     }
 
-    fn update_user(&mut self, change: &UserChange<'_>, steps: &mut u32) -> Result<V2AuthResponse, V2AuthRefusal> {
+    fn update_user(&mut self, change: &UserChange<'_>, steps: &mut u32) -> Result<V2AuthResponse, V2AuthRejection> {
         let name = change.name.to_owned();
-        let Some(old) = self.users.get(&name) else { return Err(V2AuthRefusal::NoUser(name)) };
+        let Some(old) = self.users.get(&name) else { return Err(V2AuthRejection::NoUser(name)) };
         let old_roles = with_root_role(&name, old.roles.clone());
         let mut roles: BTreeSet<String> = old_roles.iter().flatten().cloned().collect();
         for &role in &change.grant {
             if !roles.insert(role.to_owned()) {
-                return Err(V2AuthRefusal::DuplicateRole { role: role.to_owned(), user: name });
+                return Err(V2AuthRejection::DuplicateRole { role: role.to_owned(), user: name });
             }
         }
         for &role in &change.revoke {
             if !roles.remove(role) {
-                return Err(V2AuthRefusal::UngrantedRole { role: role.to_owned(), user: name });
+                return Err(V2AuthRejection::UngrantedRole { role: role.to_owned(), user: name });
             }
         }
         let roles: Option<Vec<String>> = Some(roles.into_iter().collect());
         let password_hash = change.password_hash.unwrap_or(&old.password_hash).to_owned();
         if roles == old_roles && password_hash == old.password_hash {
-            return Err(V2AuthRefusal::UserUnchanged);
+            return Err(V2AuthRejection::UserUnchanged);
         }
         self.prepare(steps);
         self.users.insert(name.clone(), V2User { password_hash, roles: roles.clone() });
@@ -373,24 +376,24 @@ impl V2Auth {
         Ok(V2AuthResponse::User { name, roles, created: false })
     }
 
-    fn delete_user(&mut self, name: &str, steps: &mut u32) -> Result<V2AuthResponse, V2AuthRefusal> {
+    fn delete_user(&mut self, name: &str, steps: &mut u32) -> Result<V2AuthResponse, V2AuthRejection> {
         if self.enabled && name == ROOT {
-            return Err(V2AuthRefusal::RootUserNeeded);
+            return Err(V2AuthRejection::RootUserNeeded);
         }
         self.prepare(steps);
-        self.users.remove(name).ok_or_else(|| V2AuthRefusal::NoUserToDelete(name.to_owned()))?;
+        self.users.remove(name).ok_or_else(|| V2AuthRejection::NoUserToDelete(name.to_owned()))?;
         *steps += 1;
         Ok(V2AuthResponse::Empty)
     }
 
-    fn create_role(&mut self, role: &RoleRecord<'_>, steps: &mut u32) -> Result<V2AuthResponse, V2AuthRefusal> {
+    fn create_role(&mut self, role: &RoleRecord<'_>, steps: &mut u32) -> Result<V2AuthResponse, V2AuthRejection> {
         let name = role.name.to_owned();
         if name == ROOT {
-            return Err(V2AuthRefusal::RootRole);
+            return Err(V2AuthRejection::RootRole);
         }
         self.prepare(steps);
         if self.roles.contains_key(&name) {
-            return Err(V2AuthRefusal::RoleExists(name));
+            return Err(V2AuthRejection::RoleExists(name));
         }
         let permissions = RolePermissions::from(&role.permissions);
         self.roles.insert(name.clone(), V2Role::new(permissions.clone()));
@@ -398,13 +401,13 @@ impl V2Auth {
         Ok(V2AuthResponse::Role { name, permissions, created: true })
     }
 
-    fn update_role(&mut self, change: &RoleChange<'_>, steps: &mut u32) -> Result<V2AuthResponse, V2AuthRefusal> {
+    fn update_role(&mut self, change: &RoleChange<'_>, steps: &mut u32) -> Result<V2AuthResponse, V2AuthRejection> {
         let name = change.name.to_owned();
         if name == ROOT {
-            return Err(V2AuthRefusal::RootRole);
+            return Err(V2AuthRejection::RootRole);
         }
         let Some(V2Role { permissions: old, .. }) = self.roles.get(&name) else {
-            return Err(V2AuthRefusal::NoRole(name));
+            return Err(V2AuthRejection::NoRole(name));
         };
         let mut new = old.clone();
         if let Some(grant) = &change.grant {
@@ -416,7 +419,7 @@ impl V2Auth {
             new.write = Some(revoked(new.write.as_deref(), revoke.write.as_deref()));
         }
         if new == *old {
-            return Err(V2AuthRefusal::RoleUnchanged);
+            return Err(V2AuthRejection::RoleUnchanged);
         }
         self.prepare(steps);
         self.roles.insert(name.clone(), V2Role::new(new.clone()));
@@ -424,12 +427,12 @@ impl V2Auth {
         Ok(V2AuthResponse::Role { name, permissions: new, created: false })
     }
 
-    fn delete_role(&mut self, name: &str, steps: &mut u32) -> Result<V2AuthResponse, V2AuthRefusal> {
+    fn delete_role(&mut self, name: &str, steps: &mut u32) -> Result<V2AuthResponse, V2AuthRejection> {
         if name == ROOT {
-            return Err(V2AuthRefusal::RootRole);
+            return Err(V2AuthRejection::RootRole);
         }
         self.prepare(steps);
-        self.roles.remove(name).ok_or_else(|| V2AuthRefusal::NoRoleToDelete(name.to_owned()))?;
+        self.roles.remove(name).ok_or_else(|| V2AuthRejection::NoRoleToDelete(name.to_owned()))?;
         *steps += 1;
         Ok(V2AuthResponse::Empty)
     }
@@ -437,20 +440,23 @@ impl V2Auth {
     /// The permissions of a role. The role `root` always exists.
     ///
     /// # Errors
-    /// [`V2AuthRefusal::NoRole`].
-    pub fn role(&self, name: &str) -> Result<RolePermissions, V2AuthRefusal> {
+    /// [`V2AuthRejection::NoRole`].
+    pub fn role(&self, name: &str) -> Result<RolePermissions, V2AuthRejection> {
         if name == ROOT {
             return Ok(RolePermissions::everything());
         }
-        self.roles.get(name).map(|role| role.permissions.clone()).ok_or_else(|| V2AuthRefusal::NoRole(name.to_owned()))
+        self.roles
+            .get(name)
+            .map(|role| role.permissions.clone())
+            .ok_or_else(|| V2AuthRejection::NoRole(name.to_owned()))
     }
 
     /// The roles of a user. The user `root` always has the role `root`.
     ///
     /// # Errors
-    /// [`V2AuthRefusal::NoUser`].
-    pub fn roles_of(&self, user: &str) -> Result<Vec<String>, V2AuthRefusal> {
-        let found = self.users.get(user).ok_or_else(|| V2AuthRefusal::NoUser(user.to_owned()))?;
+    /// [`V2AuthRejection::NoUser`].
+    pub fn roles_of(&self, user: &str) -> Result<Vec<String>, V2AuthRejection> {
+        let found = self.users.get(user).ok_or_else(|| V2AuthRejection::NoUser(user.to_owned()))?;
         Ok(with_root_role(user, found.roles.clone()).unwrap_or_default())
     }
 
@@ -587,11 +593,11 @@ fn with_root_role(name: &str, roles: Option<Vec<String>>) -> Option<Vec<String>>
     Some(roles)
 }
 
-fn granted(kind: &'static str, old: Option<&[String]>, grant: Option<&[&str]>) -> Result<Vec<String>, V2AuthRefusal> {
+fn granted(kind: &'static str, old: Option<&[String]>, grant: Option<&[&str]>) -> Result<Vec<String>, V2AuthRejection> {
     let mut all: BTreeSet<String> = old.unwrap_or_default().iter().cloned().collect();
     for &pattern in grant.unwrap_or_default() {
         if !all.insert(pattern.to_owned()) {
-            return Err(V2AuthRefusal::DuplicatePermission { kind, pattern: pattern.to_owned() });
+            return Err(V2AuthRejection::DuplicatePermission { kind, pattern: pattern.to_owned() });
         }
     }
     Ok(all.into_iter().collect())

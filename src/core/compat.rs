@@ -1,17 +1,46 @@
 //! Paths and names of earlier releases, so that programs that use them still compile.
 
-use ringd_storage::ids::RaftIndex;
+use std::rc::Rc;
 
-use crate::event::SnapshotSummary;
+use raft::eraftpb::Entry;
+use ringd_storage::ids::{EtcdIndex, MemberId, RaftIndex, Revision};
+use ringd_storage::medium::Medium;
+use ringd_storage::payload::v3_auth::By;
+
+use crate::auth::V2Auth;
+use crate::event::{ClientToken, Effects, SnapshotSummary, Standing};
+use crate::log_manager::{DiskNotice, LogManager};
+use crate::machine::Machine;
 use crate::node::Node;
-use crate::replica::Replica;
+use crate::proposals::Proposals;
+use crate::reconfig::OwnRemoval;
+use crate::replay::Replay;
+use crate::replica::{ReadStates, Replica};
 use crate::step::Step;
-use crate::v2::Store;
-use crate::v3::{Export, Mvcc, RangeReader, Refusal, Replaced, Response, TxnReader};
+use crate::v2::{Fired, NodeRef, PathWatcherId, Store, StoreError};
+use crate::v3::auth::AccessRequest;
+use crate::v3::{Export, KeyValue, Mvcc, RangeReader, Replaced, Response, TxnReader};
+use crate::vote_guard::VoteGuard;
 
-pub use super::v2 as store;
+// Re-exports, because variants can't be imported through a type alias. The modules of the types export these names.
+pub use crate::auth::V2AuthRejection as V2AuthRefusal;
+pub use crate::event::ProposalResponse as ProposalAnswer;
+pub use crate::log_manager::WriteRejection as WriteRefusal;
+pub use crate::membership::MemberRejection as MemberRefusal;
+pub use crate::message::MessageRejection as MessageRefusal;
+pub use crate::message::Rejections as Refusals;
+pub use crate::restart::ForceRejection as ForceRefusal;
+pub use crate::v3::Rejection as Refusal;
+pub use crate::v3::auth::AuthStoreRejection as AuthStoreRefusal;
+
+pub use crate::{repair as restoration, v2 as store};
 
 impl Node {
+    #[deprecated = "use `erasure_rejection`"]
+    pub fn erasure_refusal(&self) -> Option<Rc<str>> {
+        self.erasure_rejection()
+    }
+
     #[deprecated = "use `capture_step`"]
     pub fn capture_slice(&mut self, out: &mut Vec<u8>, budget_bytes: usize) -> Option<SnapshotSummary> {
         self.capture_step(out, budget_bytes)
@@ -24,6 +53,26 @@ impl Node {
 }
 
 impl Replica {
+    #[deprecated = "use `has_leader_contact`"]
+    pub fn hears_leader(&self) -> bool {
+        self.has_leader_contact()
+    }
+
+    #[deprecated = "use `take_rejected`"]
+    pub fn take_refused(&mut self) -> Option<(MemberId, MessageRefusal)> {
+        self.take_rejected()
+    }
+
+    #[deprecated = "use `process_ready`"]
+    pub fn pump(
+        &mut self,
+        effects: &mut Effects,
+        may_apply: bool,
+        apply: impl FnMut(&mut Self, Entry, &mut Effects) -> Result<bool, String>,
+    ) -> Result<ReadStates, String> {
+        self.process_ready(effects, may_apply, apply)
+    }
+
     #[deprecated = "use `compact_step`"]
     pub fn compact(&mut self, index: RaftIndex, limit: u64) -> bool {
         self.compact_step(index, limit).is_more()
@@ -31,6 +80,26 @@ impl Replica {
 }
 
 impl Store {
+    #[deprecated = "use `take_over`"]
+    pub fn succeed(&mut self, old: &mut Self, fired: &mut Vec<Fired>, ended: &mut Vec<(u64, PathWatcherId)>) {
+        self.take_over(old, fired, ended);
+    }
+
+    #[deprecated = "use `lookup`"]
+    pub fn look(&self, path: &[u8]) -> Result<NodeRef<'_>, StoreError> {
+        self.lookup(path)
+    }
+
+    #[deprecated = "use `continue_above`"]
+    pub fn go_on_above(&mut self, index: EtcdIndex) {
+        self.continue_above(index);
+    }
+
+    #[deprecated = "use `repair`"]
+    pub fn restore(&mut self, whole: &KeyValue) {
+        self.repair(whole);
+    }
+
     #[deprecated = "use `capture_step`"]
     pub fn capture_slice(&mut self, out: &mut Vec<u8>, budget_bytes: usize) -> bool {
         self.capture_step(out, budget_bytes).is_more()
@@ -43,6 +112,31 @@ impl Store {
 }
 
 impl Mvcc {
+    #[deprecated = "use `take_over`"]
+    pub fn succeed(&mut self, old: &mut Self) {
+        self.take_over(old);
+    }
+
+    #[deprecated = "use `authorize`"]
+    pub fn judge(&self, by: Option<By<'_>>, request: AccessRequest<'_>) -> Result<(), Refusal> {
+        self.authorize(by, request)
+    }
+
+    #[deprecated = "use `resume`"]
+    pub fn go_on(&mut self) -> Option<Result<Response, Refusal>> {
+        self.resume()
+    }
+
+    #[deprecated = "use `continue_above`"]
+    pub fn go_on_above(&mut self, revision: Revision) {
+        self.continue_above(revision);
+    }
+
+    #[deprecated = "use `repair`"]
+    pub fn restore(&mut self, kv: KeyValue) {
+        self.repair(kv);
+    }
+
     #[deprecated = "use `capture_step`"]
     pub fn capture_slice(&mut self, out: &mut Vec<u8>, budget_bytes: usize) -> bool {
         self.capture_step(out, budget_bytes).is_more()
@@ -84,5 +178,84 @@ impl Export {
     #[deprecated = "use `step`"]
     pub fn slice(&mut self, store: &Mvcc, out: &mut Vec<u8>) -> Result<bool, Replaced> {
         self.step(store, out).map(Step::is_more)
+    }
+}
+
+impl V2Auth {
+    #[deprecated = "use `take_over`"]
+    pub const fn succeed(&mut self, old: &Self) {
+        self.take_over(old);
+    }
+}
+
+impl Machine {
+    #[deprecated = "use `resume`"]
+    pub fn go_on(&mut self, effects: &mut Effects) {
+        self.resume(effects);
+    }
+
+    #[deprecated = "use `repair`"]
+    pub fn restore(&mut self, version: KeyValue) {
+        self.repair(version);
+    }
+}
+
+impl Proposals {
+    #[deprecated = "use `reject_from`"]
+    pub fn refuse_from(&mut self, from_seq: u64, refused: &mut Vec<ClientToken>) {
+        self.reject_from(from_seq, refused);
+    }
+}
+
+impl OwnRemoval {
+    #[deprecated = "use `reported_by`"]
+    pub fn told_by(&mut self, member: MemberId) {
+        self.reported_by(member);
+    }
+}
+
+impl Replay {
+    #[deprecated = "use `continue_above`"]
+    pub fn go_on_above(&mut self, index: EtcdIndex, revision: Revision) {
+        self.continue_above(index, revision);
+    }
+}
+
+impl VoteGuard {
+    #[deprecated = "use `record_report`"]
+    pub fn hear(&mut self, member: MemberId, standing: Standing) {
+        self.record_report(member, standing);
+    }
+}
+
+impl<M: Medium> LogManager<M> {
+    #[deprecated = "use `merge_ended`"]
+    pub fn merge_is_over(&mut self, is_published: bool) {
+        self.merge_ended(is_published);
+    }
+
+    #[deprecated = "use `end_turn`"]
+    pub fn turn_is_over(&mut self, queued_bytes: u64, state_bytes: u64, applied: RaftIndex) -> bool {
+        self.end_turn(queued_bytes, state_bytes, applied)
+    }
+
+    #[deprecated = "use `set_block_shortage`"]
+    pub fn lacks_blocks(&mut self, reason: Option<String>) {
+        self.set_block_shortage(reason);
+    }
+
+    #[deprecated = "use `retry_allocation`"]
+    pub fn look_again(&mut self) {
+        self.retry_allocation();
+    }
+
+    #[deprecated = "use `is_spare_urgent`"]
+    pub const fn in_hurry(&self) -> bool {
+        self.is_spare_urgent()
+    }
+
+    #[deprecated = "use `take_notices`"]
+    pub fn take_news(&mut self) -> Vec<DiskNotice> {
+        self.take_notices()
     }
 }

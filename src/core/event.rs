@@ -12,13 +12,16 @@ use ringd_storage::ids::{EtcdIndex, MemberId, RaftIndex, Term};
 use ringd_storage::payload::erasure::ErasureReport;
 use ringd_storage::payload::{AlarmRecord, Command, FormatLevel};
 
-use super::auth::{V2AuthRefusal, V2AuthResponse};
+use super::auth::{V2AuthRejection, V2AuthResponse};
 use super::entries::{Append, ReadyNumber};
-use super::membership::{MemberChange, MemberRefusal};
-use super::message::{MessageRefusal, MessageType, PeerMessage};
-use super::restoration::ValueMessage;
+use super::membership::{MemberChange, MemberRejection};
+use super::message::{MessageRejection, MessageType, PeerMessage};
+use super::repair::ValueMessage;
 use super::v2::{Event, Fired, PathWatcherId, StoreError};
 use super::v3;
+
+#[doc(hidden)]
+pub use crate::compat::ProposalAnswer;
 
 /// Identifies a client's request. The core returns the token with the answer and never interprets it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -82,9 +85,9 @@ pub enum Input<'a> {
     /// The client that the log entry of the next [`Input::Propose`] records, in the format of
     /// `ringd_storage::payload::client`. Empty if no client is recorded. Has no effect on the result of the proposal.
     Sender { client: Bytes },
-    /// A client's write. Each write receives one [`ProposalAnswer`].
+    /// A client's write. Each write receives one [`ProposalResponse`].
     Propose { token: ClientToken, command: Command<'a> },
-    /// A client's membership change. Each change receives one [`ProposalAnswer`].
+    /// A client's membership change. Each change receives one [`ProposalResponse`].
     Members { token: ClientToken, change: MemberChange },
     /// A linearizable read. The token is returned in [`Effects::reads_ready`] when the local state is recent enough, or in
     /// [`Effects::reads_failed`].
@@ -98,7 +101,7 @@ pub enum Input<'a> {
     SnapshotStored { index: RaftIndex },
     /// The marker from [`Effects::adopted`] is durable.
     SnapshotAdopted { index: RaftIndex },
-    /// A client requests a full snapshot that replaces all older ones. Each request receives one [`ProposalAnswer`].
+    /// A client requests a full snapshot that replaces all older ones. Each request receives one [`ProposalResponse`].
     Defragment { token: ClientToken },
     /// The snapshots before the one of [`Input::Defragment`] were deleted.
     OldSnapshotsDeleted,
@@ -135,12 +138,12 @@ pub enum ProposalOutcome {
     /// The result of a write to the v2 key space, which is the same on all members.
     V2(Result<Rc<Event>, StoreError>),
     /// The result of a change of the v2 API's users and roles, which is the same on all members.
-    Auth(Result<V2AuthResponse, V2AuthRefusal>),
-    Members(Result<(), MemberRefusal>),
+    Auth(Result<V2AuthResponse, V2AuthRejection>),
+    Members(Result<(), MemberRejection>),
     /// There is no result.
     Failed(ProposalFailure),
     /// The result of a write to the v3 key space, which is the same on all members.
-    V3(Result<v3::Response, v3::Refusal>),
+    V3(Result<v3::Response, v3::Rejection>),
     /// The alarm that was activated or deactivated. `None` if an alarm to be deactivated was not active, or if the member of an
     /// alarm to be activated doesn't exist.
     Alarm(Option<AlarmRecord>),
@@ -203,12 +206,12 @@ pub enum ProposalFailure {
     NoSnapshot(&'static str),
 }
 
-pub struct ProposalAnswer {
+pub struct ProposalResponse {
     pub token: ClientToken,
     pub outcome: ProposalOutcome,
 }
 
-impl ProposalAnswer {
+impl ProposalResponse {
     pub(super) const fn failed(token: ClientToken, failure: ProposalFailure) -> Self {
         Self { token, outcome: ProposalOutcome::Failed(failure) }
     }
@@ -318,7 +321,7 @@ pub enum Notice {
     /// of [`v3::KeyValue::name`].
     ValueRestored { version: String, from: MemberId },
     /// A message was rejected that no correct member sends. Reported at a limited rate.
-    MessageRefused { from: MemberId, why: MessageRefusal },
+    MessageRefused { from: MemberId, why: MessageRejection },
     /// The node has started a snapshot that ends with this entry.
     SnapshotStarted { index: RaftIndex },
     /// The entry with this index needs the damaged value of `version`, which is the result of [`v3::KeyValue::name`].
@@ -396,7 +399,7 @@ pub struct SnapshotSummary {
 pub struct Effects {
     pub messages: Vec<PeerMessage>,
     pub appends: Vec<Append>,
-    pub answers: Vec<ProposalAnswer>,
+    pub answers: Vec<ProposalResponse>,
     pub watch_events: Vec<WatchEvent>,
     /// Linearizable reads that the local state can answer now.
     pub reads_ready: Vec<ClientToken>,

@@ -37,10 +37,10 @@ pub mod raft_log;
 pub mod reads;
 pub mod reconfig;
 mod removal_reports;
+pub mod repair;
 pub mod replay;
 pub mod replica;
 pub mod restart;
-pub mod restoration;
 pub mod retention;
 pub mod root_account;
 mod slab;
@@ -53,5 +53,5 @@ pub mod v3;
 pub mod vote_guard;
 
 #[doc(hidden)]
-pub use compat::store;
+pub use compat::{restoration, store};
 pub use ringd_storage::step;

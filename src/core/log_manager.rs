@@ -35,6 +35,9 @@ use super::retention::{KeepPolicy, SnapshotRetention};
 use super::v2::Store;
 use crate::step::Step;
 
+#[doc(hidden)]
+pub use crate::compat::WriteRefusal;
+
 /// Approximate maximum size of a frame. The records of a turn of the event loop are split into several frames if necessary, so
 /// that no frame needs a whole segment.
 const FRAME_BYTES_MAX: u64 = 4 << 20;
@@ -58,12 +61,12 @@ pub enum Admission {
     /// The write has to wait until there is more space, or until earlier writes and deletions have been applied, so that the
     /// size of the state is known. Then the check is repeated.
     Later,
-    Refused(WriteRefusal),
+    Refused(WriteRejection),
 }
 
 /// The reason why a client's write can't be proposed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum WriteRefusal {
+pub enum WriteRejection {
     /// The disk has no space for the write in the log, or for a larger state in snapshots.
     DiskFull,
     /// The state would exceed its quota.
@@ -235,7 +238,7 @@ struct SpaceRequests {
     is_overdue: bool,
     /// Whether a request waits for a spare segment. The segment is then created without pauses, and an additional one if all
     /// usual ones are ready.
-    in_hurry: bool,
+    is_spare_urgent: bool,
 }
 
 /// The lack of disk space.
@@ -380,14 +383,14 @@ impl<M: Medium> LogManager<M> {
         let change = if is_ample { SizeChange::Unchanged } else { change() };
         let reserve_kept = if change == SizeChange::Shrinks { reserve / 2 } else { reserve };
         if lacks_blocks || is_state_too_large && change == SizeChange::Grows {
-            Admission::Refused(WriteRefusal::DiskFull)
+            Admission::Refused(WriteRejection::DiskFull)
         } else if left.is_some_and(|left| left >= reserve_kept) {
             self.requests.admitted_bytes = admitted;
             Admission::Yes
         } else if is_log_full || own + reserve > self.wal.frame_limit_bytes() {
-            Admission::Refused(WriteRefusal::DiskFull)
+            Admission::Refused(WriteRejection::DiskFull)
         } else if self.requests.is_overdue {
-            Admission::Refused(WriteRefusal::Overload)
+            Admission::Refused(WriteRejection::Overload)
         } else {
             self.await_room(own);
             Admission::Later
@@ -413,7 +416,7 @@ impl<M: Medium> LogManager<M> {
             self.await_room(bytes);
             return false;
         }
-        self.requests.in_hurry = true;
+        self.requests.is_spare_urgent = true;
         if bytes + reserve_kept > self.wal.frame_limit_bytes() && !self.has_reported_large_entry {
             self.has_reported_large_entry = true;
             self.notices.push(DiskNotice::EntryTooLarge(bytes));
@@ -421,11 +424,11 @@ impl<M: Medium> LogManager<M> {
         false
     }
 
-    /// Records a request that has to wait for space, so that [`Self::turn_is_over`] reports when there is enough.
+    /// Records a request that has to wait for space, so that [`Self::end_turn`] reports when there is enough.
     fn await_room(&mut self, bytes: u64) {
         let awaited = &mut self.requests.awaited_bytes;
         *awaited = if *awaited == 0 { bytes } else { bytes.min(*awaited) };
-        self.requests.in_hurry = true;
+        self.requests.is_spare_urgent = true;
     }
 
     /// Limits the wait for space to `ticks_max`, because the creation of a segment can take any time: a busy btrfs needs
@@ -635,7 +638,7 @@ impl<M: Medium> LogManager<M> {
     pub fn snapshot_failed(&mut self) {
         self.stage = SnapshotStage::NotStarted;
         // While the snapshot was being written, obsolete snapshots without a marker were kept.
-        self.retention.look_again();
+        self.retention.force_check();
     }
 
     /// Reports that a snapshot from the leader has replaced the state, and that its marker is durable.
@@ -665,13 +668,13 @@ impl<M: Medium> LogManager<M> {
     }
 
     /// The name of a snapshot whose layers have to be merged ([`ringd_storage::snapshot::Publish::merging`]).
-    /// [`Self::merge_is_over`] must follow. Snapshots may be created in the meantime.
+    /// [`Self::merge_ended`] must follow. Snapshots may be created in the meantime.
     pub fn next_merge(&mut self) -> Option<String> {
         if self.has_merge() { self.retention.take_merge() } else { None }
     }
 
     /// Reports the end of a merge.
-    pub fn merge_is_over(&mut self, is_published: bool) {
+    pub fn merge_ended(&mut self, is_published: bool) {
         self.retention.merged(is_published);
     }
 
@@ -692,7 +695,7 @@ impl<M: Medium> LogManager<M> {
     pub fn make_room(&mut self) {
         (self.shortage.lacks_snapshot_space, self.shortage.is_freeing_space) = (true, true);
         if !self.retention.keep_newest_only() {
-            self.retention.look_for_garbage();
+            self.retention.request_garbage_check();
         }
     }
 
@@ -805,7 +808,7 @@ impl<M: Medium> LogManager<M> {
     /// Returns whether all requests that wait for space must be checked again, because there is space for one of them, or
     /// because [`Self::is_full`] has changed.
     #[must_use]
-    pub fn turn_is_over(&mut self, queued_bytes: u64, state_bytes: u64, applied: RaftIndex) -> bool {
+    pub fn end_turn(&mut self, queued_bytes: u64, state_bytes: u64, applied: RaftIndex) -> bool {
         if !self.waiting.is_empty() {
             self.append_waiting();
         }
@@ -862,14 +865,14 @@ impl<M: Medium> LogManager<M> {
 
     /// Reports that a sync waits for free blocks. `reason` is the error, or `None` if the sync continues. Clients' writes are
     /// rejected in the meantime.
-    pub fn lacks_blocks(&mut self, reason: Option<String>) {
+    pub fn set_block_shortage(&mut self, reason: Option<String>) {
         if self.shortage.lacks_blocks != reason.is_some() {
             self.shortage.lacks_blocks = reason.is_some();
             self.notices.push(reason.map_or(DiskNotice::SpaceAvailable, DiskNotice::NoSpace));
         }
     }
 
-    /// Whether space is missing that other programs may free, so that [`Self::look_again`] should be called regularly.
+    /// Whether space is missing that other programs may free, so that [`Self::retry_allocation`] should be called regularly.
     #[must_use]
     pub const fn lacks_room(&self) -> bool {
         self.shortage.segment_error.is_some() || self.shortage.is_state_too_large || !self.may_fit_full_snapshot()
@@ -887,15 +890,15 @@ impl<M: Medium> LogManager<M> {
     }
 
     /// Requests a check of the disk, and another attempt to create a segment, because other programs may have freed space.
-    pub fn look_again(&mut self) {
+    pub fn retry_allocation(&mut self) {
         self.shortage.segment_error = None;
         self.is_check_due = true;
     }
 
     /// Whether a request waits for a spare segment, which should therefore be created without pauses.
     #[must_use]
-    pub const fn in_hurry(&self) -> bool {
-        self.requests.in_hurry
+    pub const fn is_spare_urgent(&self) -> bool {
+        self.requests.is_spare_urgent
     }
 
     /// The part of the next spare segment, in thousandths, that should be written by now. It should be complete when three
@@ -903,14 +906,14 @@ impl<M: Medium> LogManager<M> {
     #[must_use]
     pub fn spare_due_per_mille(&self) -> u64 {
         match self.wal.spares_ready() {
-            _ if self.requests.in_hurry => 1000,
+            _ if self.requests.is_spare_urgent => 1000,
             0 => self.wal.tail_used_per_mille() * 4 / 3,
             _ => 0,
         }
     }
 
     /// The notices since the last call.
-    pub fn take_news(&mut self) -> Vec<DiskNotice> {
+    pub fn take_notices(&mut self) -> Vec<DiskNotice> {
         std::mem::take(&mut self.notices)
     }
 
@@ -938,7 +941,7 @@ impl<M: Medium> LogManager<M> {
     /// The number of spare segments to keep. A follower that needs a snapshot appends almost nothing before it has the snapshot,
     /// so it gives up all spares if the snapshot doesn't fit, as long as the current segment has room for the marker.
     fn spares_needed(&self) -> usize {
-        let is_idle = !self.requests.in_hurry && self.waiting.is_empty();
+        let is_idle = !self.requests.is_spare_urgent && self.waiting.is_empty();
         let can_do_without = is_idle && self.wal.tail_room_bytes() >= self.reserve_bytes() / 2;
         if self.shortage.lacks_snapshot_space && can_do_without { 0 } else { self.wal.options().spares }
     }
@@ -951,7 +954,7 @@ impl<M: Medium> LogManager<M> {
     fn wants_spare(&self) -> bool {
         // If requests wait although all usual spares are ready, the next spare would be late, too.
         let has_all = self.wal.spares_ready() == self.wal.options().spares;
-        let needs_additional = self.requests.in_hurry && has_all && !self.shortage.is_freeing_space;
+        let needs_additional = self.requests.is_spare_urgent && has_all && !self.shortage.is_freeing_space;
         let is_possible = self.shortage.segment_error.is_none() || !self.retired.is_empty();
         (self.wal.spares_ready() < self.spares_needed() || needs_additional) && is_possible
     }
@@ -1021,7 +1024,7 @@ impl<M: Medium> LogManager<M> {
         } else if std::mem::take(&mut self.is_check_due) {
             FileTask::Check(self.wal.guarded())
         } else {
-            self.requests.in_hurry = false;
+            self.requests.is_spare_urgent = false;
             return None;
         };
         self.is_busy = true;
@@ -1045,7 +1048,7 @@ impl<M: Medium> LogManager<M> {
         match done.result {
             FileTaskResult::CreateSpare(Ok(spare)) => {
                 self.wal.add_spare(spare);
-                self.requests.in_hurry = false;
+                self.requests.is_spare_urgent = false;
                 self.shortage.segment_error = None;
                 if std::mem::take(&mut self.shortage.is_log_full) {
                     self.notices.push(DiskNotice::SpaceAvailable);
@@ -1053,13 +1056,15 @@ impl<M: Medium> LogManager<M> {
                 return true;
             }
             // Only an additional spare was missing.
-            FileTaskResult::CreateSpare(Err(_)) if self.wal.spares_wanted() == 0 => self.requests.in_hurry = false,
+            FileTaskResult::CreateSpare(Err(_)) if self.wal.spares_wanted() == 0 => {
+                self.requests.is_spare_urgent = false
+            }
             // The next obsolete segment may have the right size for another attempt.
             FileTaskResult::CreateSpare(Err(_)) if !self.retired.is_empty() => {}
             FileTaskResult::CreateSpare(Err(error)) => {
                 if !self.retention.keep_newest_only() {
                     self.shortage.segment_error = Some(error.to_string());
-                    self.retention.look_for_garbage();
+                    self.retention.request_garbage_check();
                     return !self.shortage.is_log_full;
                 }
             }
@@ -1090,14 +1095,14 @@ impl<M: Medium> LogManager<M> {
                     self.erasing = Some(Erasing::SegmentsDue(before));
                 }
                 self.keep_from = self.keep_from.max(before.next());
-                self.retention.look_again();
+                self.retention.force_check();
             }
             FileTaskResult::DeleteSegment(Err(error)) => {
                 let text = format!("cannot remove a segment that is no longer needed: {error}");
                 self.notices.push(DiskNotice::DeletionFailed(text));
             }
             // A merge that had no space may fit now.
-            FileTaskResult::DeleteSegment(Ok(())) if self.shortage.lacks_snapshot_space => self.retention.look_again(),
+            FileTaskResult::DeleteSegment(Ok(())) if self.shortage.lacks_snapshot_space => self.retention.force_check(),
             FileTaskResult::DeleteSegment(Ok(())) => {}
             FileTaskResult::Check(found) => self.retired.extend(self.wal.note_checked(&found)),
         }

@@ -15,7 +15,7 @@ use ringd_storage::wal::{Wal, WalOptions};
 use super::entries::{ChangeAction, Entry, change_entry, first_append};
 use super::event::{Input, SnapshotLimit};
 use super::log_manager::{
-    Admission, DiskNotice, EntrySpace, ForwardedProposals, LogManager, SizeChange, SnapshotOrigin, WriteRefusal,
+    Admission, DiskNotice, EntrySpace, ForwardedProposals, LogManager, SizeChange, SnapshotOrigin, WriteRejection,
 };
 use super::message::{MessageType, PeerMessage};
 use super::retention::{KeepPolicy, SnapshotRetention};
@@ -75,7 +75,7 @@ impl LogHarness {
                 let layers = SnapshotReader::open(&self.snapshots, &name).expect("the snapshot is readable");
                 let merged = Publish::merging(self.snapshots.clone(), &layers).run(&mut || {}, &mut |_| {});
                 self.merges += usize::from(merged.is_ok());
-                self.log.merge_is_over(merged.is_ok());
+                self.log.merge_ended(merged.is_ok());
             }
             let Some(job) = self.log.next_job() else { break };
             let result = job.run(&mut || self.filled_bytes += PACE_BYTES);
@@ -111,11 +111,11 @@ impl LogHarness {
             ticket.run().unwrap();
             self.log.finish_sync(ticket);
         }
-        let _ = self.log.turn_is_over(0, self.state_bytes as u64, self.last);
+        let _ = self.log.end_turn(0, self.state_bytes as u64, self.last);
         if needs_snapshot {
             self.save();
         }
-        self.notices.append(&mut self.log.take_news());
+        self.notices.append(&mut self.log.take_notices());
     }
 
     /// Writes a snapshot, which is incremental if possible.
@@ -220,14 +220,14 @@ fn on_a_small_disk_no_snapshot_starts_during_a_merge() {
     };
     assert_eq!(member.room().1, SnapshotLimit::Any, "there is room for any snapshot");
     member.wal.set_capacity(Some(member.wal.used_bytes() + 60_000));
-    member.log.look_again();
+    member.log.retry_allocation();
     while let Some(job) = member.log.next_job() {
         let _ = member.log.finish(job.run(&mut || {}));
     }
     assert_eq!(member.room().1, SnapshotLimit::NoSnapshot);
     let layers = SnapshotReader::open(&member.snapshots, &name).expect("the snapshot is readable");
     Publish::merging(member.snapshots.clone(), &layers).run(&mut || {}, &mut |_| {}).expect("the disk has space");
-    member.log.merge_is_over(true);
+    member.log.merge_ended(true);
     assert_ne!(member.room().1, SnapshotLimit::NoSnapshot);
 }
 
@@ -346,7 +346,7 @@ fn a_disk_filled_by_others_accepts_deletions_and_recovers() {
     (member.state_bytes, member.has_failed) = (1000, false);
     assert!(member.write(10, SizeChange::Shrinks), "another deletion");
     member.wal.set_capacity(Some(member.wal.used_bytes() + 10_000));
-    member.log.look_again();
+    member.log.retry_allocation();
     member.work();
     member.turn(None);
     member.work();
@@ -458,7 +458,7 @@ fn entries_from_the_leader_wait_for_a_spare_segment() {
     assert!(member.append_until_refused(ENTRY_BYTES) > 0);
     assert_eq!(member.append_until_refused(ENTRY_BYTES), 0);
     assert_eq!(member.log.spare_due_per_mille(), 1000);
-    assert!(member.log.in_hurry(), "the next spare is created without pauses");
+    assert!(member.log.is_spare_urgent(), "the next spare is created without pauses");
     assert!(member.log.admit_entries(64, false), "small entries still fit");
     member.turn(None);
     member.work();
@@ -473,14 +473,14 @@ fn proposals_that_wait_for_a_leader_keep_their_space() {
     assert_eq!(log.admit(half, keeps), Admission::Yes);
     // A vote is written during an election.
     log.append(&first_append(Vec::new(), Term::new(2), RaftIndex::ZERO)).unwrap();
-    assert!(!log.turn_is_over(half as u64, 0, RaftIndex::ZERO));
+    assert!(!log.end_turn(half as u64, 0, RaftIndex::ZERO));
     assert_eq!(log.admit(half, keeps), Admission::Later);
-    assert!(!log.turn_is_over(half as u64, 0, RaftIndex::ZERO), "no space yet");
-    assert!(log.turn_is_over(0, 0, RaftIndex::ZERO), "waiting requests are checked again");
-    assert!(!log.turn_is_over(0, 0, RaftIndex::ZERO), "but only once");
+    assert!(!log.end_turn(half as u64, 0, RaftIndex::ZERO), "no space yet");
+    assert!(log.end_turn(0, 0, RaftIndex::ZERO), "waiting requests are checked again");
+    assert!(!log.end_turn(0, 0, RaftIndex::ZERO), "but only once");
     assert_eq!(
         log.admit(SEGMENT_BYTES as usize, keeps),
-        Admission::Refused(WriteRefusal::DiskFull),
+        Admission::Refused(WriteRejection::DiskFull),
         "no segment has room for this write"
     );
     assert_eq!(log.admit(half, keeps), Admission::Yes, "the proposals were sent to a leader");
@@ -498,10 +498,10 @@ fn writes_wait_for_a_slow_disk_only_for_a_limited_time() {
     assert_eq!(member.log.admit(half, keeps), Admission::Later);
     assert!(member.log.limit_wait(81, 70), "waiting requests are checked again");
     assert!(!member.log.limit_wait(82, 70), "but only once");
-    assert_eq!(member.log.admit(half, keeps), Admission::Refused(WriteRefusal::Overload));
+    assert_eq!(member.log.admit(half, keeps), Admission::Refused(WriteRejection::Overload));
 
     member.work();
-    assert!(member.log.turn_is_over(0, 0, RaftIndex::ZERO) && !member.log.limit_wait(83, 70));
+    assert!(member.log.end_turn(0, 0, RaftIndex::ZERO) && !member.log.limit_wait(83, 70));
     assert_eq!(member.log.admit(half, keeps), Admission::Yes);
     assert_eq!(member.log.admit(half, keeps), Admission::Later, "the next write may wait again");
 }
@@ -536,7 +536,7 @@ fn a_disk_without_space_for_a_full_snapshot_is_measured_again() {
     assert_eq!(member.room().1, SnapshotLimit::IncrementalOnly);
     assert!(member.log.lacks_room());
 
-    member.log.look_again();
+    member.log.retry_allocation();
     member.work();
     assert!(member.room().1 == SnapshotLimit::Any && !member.log.lacks_room());
 }
@@ -560,9 +560,9 @@ fn appends_wait_for_space_in_their_order() {
     append(&mut member.log, 10);
     assert_eq!(member.log.wal().last_raft_index(), last, "a small append doesn't overtake a large one");
     member.wal.set_capacity(None);
-    member.log.look_again();
+    member.log.retry_allocation();
     member.work();
-    let _ = member.log.turn_is_over(0, 0, RaftIndex::ZERO);
+    let _ = member.log.end_turn(0, 0, RaftIndex::ZERO);
     assert_eq!(member.log.wal().last_raft_index(), RaftIndex::new(last.get() + 2));
 }
 
@@ -597,7 +597,7 @@ fn forwarded_proposals_wait_for_space_in_their_order() {
     assert!(forwarded.arrived(message(MessageType::MsgAppend, 3, 2 * LARGE), &mut space).is_none());
     assert!(forwarded.arrived(message(MessageType::MsgHeartbeat, 4, 0), &mut space).is_some(), "no space is needed");
     assert!(forwarded.next(&mut space).is_none());
-    let _ = space.log.turn_is_over(0, 0, RaftIndex::ZERO);
+    let _ = space.log.end_turn(0, 0, RaftIndex::ZERO);
     let accepted: Vec<u64> = std::iter::from_fn(|| forwarded.next(&mut space)).map(|message| message.index).collect();
     assert_eq!(accepted, [1, 2], "appends from the leader don't wait");
     assert!(forwarded.arrived(message(MessageType::MsgPropose, 5, 1), &mut space).is_some());

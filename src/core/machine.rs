@@ -18,11 +18,11 @@ use super::auth::V2Auth;
 use super::entries::{ChangeAction, Entry, EntryType, room_for_entry};
 use super::erasure::Erasure;
 use super::event::{
-    ClientToken, Effects, LostWatcher, Notice, ProposalAnswer, ProposalFailure, ProposalOutcome, WatchEvent,
+    ClientToken, Effects, LostWatcher, Notice, ProposalFailure, ProposalOutcome, ProposalResponse, WatchEvent,
 };
 use super::install::State;
 use super::member_entry::{MemberEntry, update_member};
-use super::membership::{MemberRefusal, Membership};
+use super::membership::{MemberRejection, Membership};
 use super::proposals::Proposals;
 use super::replica::Replica;
 use super::root_account::{self, OtherApi};
@@ -126,13 +126,13 @@ impl Machine {
         position: (RaftIndex, Term),
         lost_watchers: &mut Vec<LostWatcher>,
     ) -> (Store, Mvcc) {
-        state.auth.succeed(&self.auth);
+        state.auth.take_over(&self.auth);
         let mut old = std::mem::replace(&mut self.store, state.store);
         let mut lost = Vec::new();
-        self.store.succeed(&mut old, &mut self.fired, &mut lost);
+        self.store.take_over(&mut old, &mut self.fired, &mut lost);
         lost_watchers.extend(lost.into_iter().map(|(token, watcher)| LostWatcher { token, watcher }));
         let mut old_mvcc = std::mem::replace(&mut self.mvcc, state.mvcc);
-        self.mvcc.succeed(&mut old_mvcc);
+        self.mvcc.take_over(&mut old_mvcc);
         (self.members, self.auth, self.alarms) = (state.members, state.auth, state.alarms);
         self.erasure = state.erasure;
         self.format_level = self.format_level.max(state.format_level);
@@ -155,7 +155,7 @@ impl Machine {
         self.auth.bytes() + self.mvcc.auth().bytes()
     }
 
-    /// Whether an entry is being applied in steps; see [`Machine::go_on`].
+    /// Whether an entry is being applied in steps; see [`Machine::resume`].
     #[must_use]
     pub const fn is_unfinished(&self) -> bool {
         self.unfinished.is_some()
@@ -191,8 +191,8 @@ impl Machine {
     }
 
     /// Replaces a key version whose value is damaged on the disk by `version`, which contains the value.
-    pub fn restore(&mut self, version: KeyValue) {
-        if version.is_node() { self.store.restore(&version) } else { self.mvcc.restore(version) }
+    pub fn repair(&mut self, version: KeyValue) {
+        if version.is_node() { self.store.repair(&version) } else { self.mvcc.repair(version) }
     }
 
     /// Lets the unfinished entry continue without the damaged value of `kv`, if its effect is certain without that value: it
@@ -243,7 +243,7 @@ impl Machine {
     ///
     /// # Panics
     /// Never, because the entry was decoded before.
-    pub fn go_on(&mut self, effects: &mut Effects) {
+    pub fn resume(&mut self, effects: &mut Effects) {
         if self.needs_values() {
             return;
         }
@@ -257,7 +257,7 @@ impl Machine {
                 return;
             }
         } else {
-            let Some(result) = self.mvcc.go_on() else {
+            let Some(result) = self.mvcc.resume() else {
                 self.unfinished = Some(unfinished);
                 return;
             };
@@ -268,7 +268,7 @@ impl Machine {
         self.applied_bytes += unfinished.log_bytes;
     }
 
-    /// Applies a committed entry. After a long entry, [`Machine::is_unfinished`] is true, and [`Machine::go_on`] has to be
+    /// Applies a committed entry. After a long entry, [`Machine::is_unfinished`] is true, and [`Machine::resume`] has to be
     /// called before the next entry.
     ///
     /// # Errors
@@ -380,7 +380,7 @@ impl Machine {
                 let known = self.mvcc.auth().revision();
                 let is_strict = self.format_level >= FormatLevel::LEVEL_3;
                 let request = if is_strict { AccessRequest::StrictWrite(write) } else { AccessRequest::Write(write) };
-                let applied = match self.mvcc.judge(by, request) {
+                let applied = match self.mvcc.authorize(by, request) {
                     Ok(()) => self.mvcc.apply(write, ApplyContext { at: proposal.at, term, is_awaited }),
                     Err(refusal) => Some(Err(refusal)),
                 };
@@ -444,7 +444,7 @@ impl Machine {
     fn complete(&mut self, id: ProposalId, outcome: Option<ProposalOutcome>, effects: &mut Effects) {
         self.own_was_applied |= self.proposals.is_own(id);
         if let (Some(token), Some(outcome)) = (self.proposals.applied(id), outcome) {
-            effects.answers.push(ProposalAnswer { token, outcome });
+            effects.answers.push(ProposalResponse { token, outcome });
         }
     }
 
@@ -497,7 +497,7 @@ impl Machine {
         // the removal of the last voter, with the same result on all members.
         let mut verdict = entry.check(&self.members);
         if verdict.is_ok() && replica.apply_conf_change(&entry.change).is_err() {
-            verdict = Err(MemberRefusal::NotEnoughStarted);
+            verdict = Err(MemberRejection::NotEnoughStarted);
         }
 
         if verdict.is_ok() {
@@ -522,7 +522,7 @@ impl Machine {
                 self.changed = Some(id);
             }
             if let Some(token) = self.proposals.applied(id) {
-                effects.answers.push(ProposalAnswer { token, outcome: ProposalOutcome::Members(verdict) });
+                effects.answers.push(ProposalResponse { token, outcome: ProposalOutcome::Members(verdict) });
             }
         }
         Ok(())

@@ -6,7 +6,7 @@ use ringd_storage::codec;
 use ringd_storage::payload::{MemberRecord, ProposalId};
 
 use super::entries::{ChangeAction, ConfChangeEntry, Entry};
-use super::membership::{Member, MemberChange, MemberRefusal, Membership};
+use super::membership::{Member, MemberChange, MemberRejection, Membership};
 
 /// A decoded entry that changes raft's configuration.
 pub(super) struct MemberEntry {
@@ -32,16 +32,16 @@ impl MemberEntry {
     }
 
     /// Whether the member list permits the change.
-    pub(super) fn check(&self, members: &Membership) -> Result<(), MemberRefusal> {
+    pub(super) fn check(&self, members: &Membership) -> Result<(), MemberRejection> {
         let (id, action) = (self.change.member, self.change.action);
         match (&self.member, self.waiter) {
             (None, None) if action == ChangeAction::Voter && members.get(id).is_none() => {
-                Err(MemberRefusal::IdNotFound)
+                Err(MemberRejection::IdNotFound)
             }
             (_, None) => Ok(()),
             (_, Some(_)) if action == ChangeAction::Remove => members.validate(&MemberChange::Remove(id)),
             // The leader has replaced a promotion by this change, because the learner has not caught up.
-            (None, Some(_)) if action == ChangeAction::Learner => Err(MemberRefusal::NotInSync),
+            (None, Some(_)) if action == ChangeAction::Learner => Err(MemberRejection::NotInSync),
             (None, Some(_)) => members.validate(&MemberChange::Promote(id)),
             (Some(member), Some(_)) => {
                 members.validate(&MemberChange::Add(member.clone()))?;
@@ -67,7 +67,7 @@ impl MemberEntry {
 }
 
 /// Applies a [`Command::UpdateMember`](ringd_storage::payload::Command::UpdateMember).
-pub(super) fn update_member(members: &mut Membership, record: &MemberRecord<'_>) -> Result<(), MemberRefusal> {
+pub(super) fn update_member(members: &mut Membership, record: &MemberRecord<'_>) -> Result<(), MemberRejection> {
     let peer_urls = record.peer_urls.iter().map(|&url| url.to_owned()).collect();
     members.validate(&MemberChange::Update { id: record.id, peer_urls })?;
     members.set_peer_urls(record.id, &record.peer_urls);

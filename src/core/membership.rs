@@ -6,6 +6,9 @@ use ringd_storage::ids::MemberId;
 pub use ringd_storage::members::{BOOTSTRAP_TERM, cluster_id, member_id};
 use ringd_storage::payload::MemberRecord;
 
+#[doc(hidden)]
+pub use crate::compat::MemberRefusal;
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
     pub id: MemberId,
@@ -57,7 +60,7 @@ pub enum MemberChange {
 
 /// The reason why a membership change was rejected, with etcd's messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum MemberRefusal {
+pub enum MemberRejection {
     #[error("membership: ID exists")]
     IdExists,
     /// Another member uses one of these peer URLs.
@@ -166,9 +169,9 @@ impl Membership {
     /// Checks a change against the current members by etcd's rules.
     ///
     /// # Errors
-    /// [`MemberRefusal::IdRemoved`], [`MemberRefusal::IdExists`], [`MemberRefusal::IdNotFound`] or
-    /// [`MemberRefusal::PeerUrlExists`].
-    pub fn validate(&self, change: &MemberChange) -> Result<(), MemberRefusal> {
+    /// [`MemberRejection::IdRemoved`], [`MemberRejection::IdExists`], [`MemberRejection::IdNotFound`] or
+    /// [`MemberRejection::PeerUrlExists`].
+    pub fn validate(&self, change: &MemberChange) -> Result<(), MemberRejection> {
         let (id, peer_urls) = match change {
             MemberChange::Add(member) | MemberChange::AddLearner(member) => (member.id, member.peer_urls.as_slice()),
             MemberChange::Update { id, peer_urls } => (*id, peer_urls.as_slice()),
@@ -176,14 +179,14 @@ impl Membership {
         };
         let is_new = matches!(change, MemberChange::Add(_) | MemberChange::AddLearner(_));
         if self.removed.contains(&id) {
-            return Err(MemberRefusal::IdRemoved);
+            return Err(MemberRejection::IdRemoved);
         }
         if self.members.contains_key(&id) == is_new {
-            return Err(if is_new { MemberRefusal::IdExists } else { MemberRefusal::IdNotFound });
+            return Err(if is_new { MemberRejection::IdExists } else { MemberRejection::IdNotFound });
         }
         let others = self.members.values().filter(|member| member.id != id);
         if others.flat_map(|member| &member.peer_urls).any(|url| peer_urls.contains(url)) {
-            return Err(MemberRefusal::PeerUrlExists);
+            return Err(MemberRejection::PeerUrlExists);
         }
         Ok(())
     }
@@ -191,17 +194,17 @@ impl Membership {
     /// Checks that another learner that only a client can promote may join. `max` is the maximum number of such learners.
     ///
     /// # Errors
-    /// [`MemberRefusal::TooManyLearners`].
-    pub fn check_learners(&self, max: u64) -> Result<(), MemberRefusal> {
-        if (self.learners.len() as u64) < max { Ok(()) } else { Err(MemberRefusal::TooManyLearners) }
+    /// [`MemberRejection::TooManyLearners`].
+    pub fn check_learners(&self, max: u64) -> Result<(), MemberRejection> {
+        if (self.learners.len() as u64) < max { Ok(()) } else { Err(MemberRejection::TooManyLearners) }
     }
 
     /// Checks that the started members are a quorum after the change (`--strict-reconfig-check`). Adding a second member to a
     /// cluster of one is always allowed. Learners that only a client can promote don't count.
     ///
     /// # Errors
-    /// [`MemberRefusal::NotEnoughStarted`].
-    pub fn check_quorum(&self, change: &MemberChange) -> Result<(), MemberRefusal> {
+    /// [`MemberRejection::NotEnoughStarted`].
+    pub fn check_quorum(&self, change: &MemberChange) -> Result<(), MemberRejection> {
         let (leaving, joining) = match change {
             MemberChange::Add(_) => (None, 1),
             MemberChange::Remove(id) => (Some(*id), 0),
@@ -213,7 +216,7 @@ impl Membership {
         let started = stay().filter(|member| !member.name.is_empty()).count();
         let members = stay().count() + joining;
         let from_one_to_two = joining == 1 && started == 1 && members == 2;
-        if from_one_to_two || started > members / 2 { Ok(()) } else { Err(MemberRefusal::NotEnoughStarted) }
+        if from_one_to_two || started > members / 2 { Ok(()) } else { Err(MemberRejection::NotEnoughStarted) }
     }
 
     /// Checks that the members with a steady connection are a quorum after the change (`--strict-reconfig-check`). As in
@@ -296,20 +299,20 @@ mod tests {
         let mut members = members(&[(1, "a"), (2, "b")]);
         let update = |id, url: &str| MemberChange::Update { id: MemberId::new(id), peer_urls: vec![url.to_owned()] };
         assert_eq!(members.validate(&MemberChange::Add(member(3, ""))), Ok(()));
-        assert_eq!(members.validate(&MemberChange::Add(member(1, ""))), Err(MemberRefusal::IdExists));
+        assert_eq!(members.validate(&MemberChange::Add(member(1, ""))), Err(MemberRejection::IdExists));
         let taken = Member { id: MemberId::new(9), ..member(1, "") };
-        assert_eq!(members.validate(&MemberChange::Add(taken)), Err(MemberRefusal::PeerUrlExists));
+        assert_eq!(members.validate(&MemberChange::Add(taken)), Err(MemberRejection::PeerUrlExists));
         assert_eq!(members.validate(&update(1, "http://m1:1")), Ok(()));
-        assert_eq!(members.validate(&update(1, "http://m2:1")), Err(MemberRefusal::PeerUrlExists));
-        assert_eq!(members.validate(&update(7, "http://m7:1")), Err(MemberRefusal::IdNotFound));
-        assert_eq!(members.validate(&MemberChange::Remove(MemberId::new(7))), Err(MemberRefusal::IdNotFound));
+        assert_eq!(members.validate(&update(1, "http://m2:1")), Err(MemberRejection::PeerUrlExists));
+        assert_eq!(members.validate(&update(7, "http://m7:1")), Err(MemberRejection::IdNotFound));
+        assert_eq!(members.validate(&MemberChange::Remove(MemberId::new(7))), Err(MemberRejection::IdNotFound));
         assert_eq!(members.validate(&MemberChange::Remove(MemberId::new(2))), Ok(()));
         assert!(members.remove(MemberId::new(2)));
         assert_eq!(members.removed().collect::<Vec<_>>(), [MemberId::new(2)]);
         for change in
             [MemberChange::Add(member(2, "")), update(2, "http://m2:1"), MemberChange::Remove(MemberId::new(2))]
         {
-            assert_eq!(members.validate(&change), Err(MemberRefusal::IdRemoved));
+            assert_eq!(members.validate(&change), Err(MemberRejection::IdRemoved));
         }
     }
 
@@ -321,12 +324,12 @@ mod tests {
         assert_eq!(members.validate(&MemberChange::Add(member(3, ""))), Ok(()));
         let second = MemberChange::AddLearner(member(3, ""));
         assert_eq!((members.check_quorum(&second), members.validate(&second)), (Ok(()), Ok(())));
-        assert_eq!([1, 2].map(|max| members.check_learners(max)), [Err(MemberRefusal::TooManyLearners), Ok(())]);
-        assert_eq!(members.validate(&MemberChange::AddLearner(member(2, ""))), Err(MemberRefusal::IdExists));
+        assert_eq!([1, 2].map(|max| members.check_learners(max)), [Err(MemberRejection::TooManyLearners), Ok(())]);
+        assert_eq!(members.validate(&MemberChange::AddLearner(member(2, ""))), Err(MemberRejection::IdExists));
         let promote = |id| MemberChange::Promote(MemberId::new(id));
         assert_eq!(
             (members.validate(&promote(2)), members.validate(&promote(7))),
-            (Ok(()), Err(MemberRefusal::IdNotFound))
+            (Ok(()), Err(MemberRejection::IdNotFound))
         );
         members.promote(MemberId::new(2));
         assert_eq!(members.check_learners(1), Ok(()));
@@ -358,7 +361,7 @@ mod tests {
     fn the_strict_check_keeps_a_quorum_of_started_members() {
         let add = MemberChange::Add(member(9, ""));
         let remove = |id| MemberChange::Remove(MemberId::new(id));
-        let short = Err(MemberRefusal::NotEnoughStarted);
+        let short = Err(MemberRejection::NotEnoughStarted);
         let one = members(&[(1, "a")]);
         assert_eq!((one.check_quorum(&add), one.check_quorum(&remove(1))), (Ok(()), short));
         assert_eq!(one.check_quorum(&remove(7)), Ok(()));

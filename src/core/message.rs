@@ -14,6 +14,9 @@ use ringd_storage::ids::{MemberId, RaftIndex, Term};
 
 use super::entries::{Entry, room_for_entry};
 
+#[doc(hidden)]
+pub use crate::compat::{MessageRefusal, Refusals};
+
 /// Maximum size of the entries in a message with several entries.
 pub const MESSAGE_BYTES_MAX: u64 = 1 << 20;
 /// Upper bound for plausible log indexes. A log with a million entries per second reaches it after 36,000 years.
@@ -26,7 +29,7 @@ const LOG_EVERY_TICKS: u64 = 100;
 
 /// The reason why a message is not passed to raft.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum MessageRefusal {
+pub enum MessageRejection {
     /// The message doesn't match the current state, which is normal between members. Never logged.
     #[error("the message doesn't match the current state")]
     Untimely,
@@ -48,22 +51,22 @@ pub enum MessageRefusal {
 
 /// The next rejection to log.
 #[derive(Debug, Default)]
-pub struct Refusals {
-    next: Option<(MemberId, MessageRefusal)>,
+pub struct Rejections {
+    next: Option<(MemberId, MessageRejection)>,
     logged_at: Option<u64>,
 }
 
-impl Refusals {
+impl Rejections {
     /// Stores a rejection, unless another one waits to be logged.
-    pub fn keep(&mut self, from: MemberId, refusal: MessageRefusal) {
-        if refusal != MessageRefusal::Untimely {
+    pub fn keep(&mut self, from: MemberId, refusal: MessageRejection) {
+        if refusal != MessageRejection::Untimely {
             self.next.get_or_insert((from, refusal));
         }
     }
 
     /// Returns the sender and the reason of a rejection to log, at most once per [`LOG_EVERY_TICKS`]. A call before that time
     /// drops the stored rejection.
-    pub fn take(&mut self, tick: u64) -> Option<(MemberId, MessageRefusal)> {
+    pub fn take(&mut self, tick: u64) -> Option<(MemberId, MessageRejection)> {
         let is_early = self.logged_at.is_some_and(|at| tick.saturating_sub(at) < LOG_EVERY_TICKS);
         let refusal = self.next.take().filter(|_| !is_early)?;
         self.logged_at = Some(tick);

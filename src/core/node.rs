@@ -25,7 +25,7 @@ use super::auth::V2Auth;
 use super::cluster_version;
 use super::entries::Append;
 use super::event::{
-    ClientToken, Effects, Input, Install, Notice, ProposalAnswer, ProposalFailure, ProposalOutcome, SnapshotSummary,
+    ClientToken, Effects, Input, Install, Notice, ProposalFailure, ProposalOutcome, ProposalResponse, SnapshotSummary,
     Standing,
 };
 use super::format_levels::{FormatLevels, level_of_change};
@@ -36,9 +36,9 @@ use super::proposals::Proposals;
 use super::raft_log::RaftLog;
 use super::reads::Reads;
 use super::reconfig::{OwnRemoval, Reconfig};
+use super::repair::Repair;
 use super::replica::handover::Handover;
 use super::replica::{Applying, RaftStatus, Replica, ReplicaStart, VoteFloor};
-use super::restoration::Restoration;
 use super::v2::{Store, StoreOptions};
 use super::v3::{KeyValue, Mvcc};
 use super::vote_guard::VoteGuard;
@@ -223,7 +223,7 @@ pub struct Node {
     vote_guard: Option<VoteGuard>,
     handover: Handover,
     removal: OwnRemoval,
-    restoration: Restoration,
+    repair: Repair,
     values: EntryValues,
     comparison: Comparison,
     /// Set while this member removes the erased history from its files.
@@ -284,7 +284,7 @@ impl Node {
             vote_guard,
             handover: Handover::default(),
             removal: OwnRemoval::default(),
-            restoration: Restoration::default(),
+            repair: Repair::default(),
             values: EntryValues::default(),
             comparison: Comparison::default(),
             own_erasure: None,
@@ -345,11 +345,11 @@ impl Node {
             Input::PeerUnreachable { member } => self.replica.unreachable(member),
             Input::SnapshotSent { to, ok } => self.replica.snapshot_sent(to, ok),
             Input::PeerStanding { member, standing } => {
-                self.removal.hear(member, &standing, self.tick);
+                self.removal.record_report(member, &standing, self.tick);
                 self.format_levels.connected(member, standing.format_level);
                 self.replica.log_ends_at(member, standing.last_index);
                 if let Some(guard) = &mut self.vote_guard {
-                    guard.hear(member, standing);
+                    guard.record_report(member, standing);
                 }
             }
             Input::Values { found } => found.iter().for_each(|(_, whole)| self.value_found(whole)),
@@ -382,7 +382,7 @@ impl Node {
         }
         self.machine.store.clear_some();
         self.machine.mvcc.compact_some();
-        self.machine.go_on(effects);
+        self.machine.resume(effects);
         self.advance_comparison(now, effects);
         self.announce(now);
         self.start_startup_read();
@@ -401,7 +401,7 @@ impl Node {
             self.replica.set_applying(self.applying());
             let may_apply = self.may_apply() && self.machine.may_apply_more() && apply_budget > 0;
             let context = self.round_context();
-            let pumped = self.replica.pump(effects, may_apply, |replica, entry, effects| {
+            let pumped = self.replica.process_ready(effects, may_apply, |replica, entry, effects| {
                 apply_budget = apply_budget.saturating_sub(entry.data.len() + ENTRY_COST_BYTES);
                 self.machine.apply(replica, &entry, effects)?;
                 if let Some(step) = self.machine.comparison.take() {
@@ -583,12 +583,13 @@ impl Node {
         let from = self.machine.proposals.queued_from();
         if self.replica.propose(self.machine.proposals.take_queued()).is_err() {
             let mut refused = Vec::new();
-            self.machine.proposals.refuse_from(from, &mut refused);
+            self.machine.proposals.reject_from(from, &mut refused);
             // If the awaited entry about leases precedes the refused proposals, it may still be applied, so keep waiting.
             if self.machine.awaited_lease_entry.take_if(|id| id.seq >= from).is_some() {
                 self.machine.mvcc.leases_decided();
             }
-            let answers = refused.into_iter().map(|token| ProposalAnswer::failed(token, ProposalFailure::NotProposed));
+            let answers =
+                refused.into_iter().map(|token| ProposalResponse::failed(token, ProposalFailure::NotProposed));
             effects.answers.extend(answers);
         }
     }
@@ -599,7 +600,7 @@ impl Node {
         if let MemberChange::Update { id, peer_urls } = &change {
             if let Err(refusal) = self.machine.members.validate(&change) {
                 let outcome = ProposalOutcome::Members(Err(refusal));
-                self.early_effects.answers.push(ProposalAnswer { token, outcome });
+                self.early_effects.answers.push(ProposalResponse { token, outcome });
                 return;
             }
             let peer_urls = peer_urls.iter().map(String::as_str).collect();
@@ -625,7 +626,7 @@ impl Node {
     }
 
     fn fail(&mut self, token: ClientToken, failure: ProposalFailure) {
-        self.early_effects.answers.push(ProposalAnswer::failed(token, failure));
+        self.early_effects.answers.push(ProposalResponse::failed(token, failure));
     }
 
     /// Fails writes and membership changes that have waited for too long.
@@ -779,7 +780,7 @@ impl Node {
 
     /// Reports changes since the last turn, and reads that have waited for too long.
     fn report_changes(&mut self, now: UnixNanos, effects: &mut Effects) {
-        if let Some((from, why)) = self.replica.take_refused() {
+        if let Some((from, why)) = self.replica.take_rejected() {
             effects.notices.push(Notice::MessageRefused { from, why });
         }
         if self.startup_read == StartupRead::InProgress && remove_startup_read(&mut effects.reads_ready) {
@@ -817,7 +818,7 @@ impl Node {
         let now = (self.tick, self.config.election_ticks as u64);
         if self.removal.is_reported() {
             let voters = self.known_voters();
-            self.removal.weigh_reports(is_removed, &voters, self.replica.hears_leader(), now);
+            self.removal.weigh_reports(is_removed, &voters, self.replica.has_leader_contact(), now);
         }
 
         let others = self.replica.voters().filter(|voter| *voter != own);
@@ -894,7 +895,7 @@ impl Node {
         let Some(state) = self.installer.finish(install)? else { return Ok(false) };
         self.comparison.replace_state(self.config.id, &mut self.machine);
         self.values.clear();
-        self.restoration = Restoration::default();
+        self.repair = Repair::default();
         let effects = &mut self.early_effects;
         let old = self.machine.replace(state, (install.index, install.term), &mut effects.lost_watchers);
         self.installer.retire(old, self.snapshots.retire());

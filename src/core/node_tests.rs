@@ -11,16 +11,16 @@ use ringd_storage::payload::{
     AuthWrite, Command, FormatLevel, ItemClass, KeyWrite, Proposal, ProposalId, UserChange, WriteMethod,
 };
 
-use super::auth::{V2Auth, V2AuthRefusal, V2AuthResponse};
+use super::auth::{V2Auth, V2AuthRejection, V2AuthResponse};
 use super::bootstrap::{append_alone, bootstrap_log};
 use super::cluster_version;
 use super::entries::{Append, Entry as RaftEntry, ReadyNumber, entry_from_record};
 use super::event::{
-    ClientToken, Effects, Input, Notice, ProposalAnswer, ProposalFailure, ProposalOutcome, SnapshotLimit,
+    ClientToken, Effects, Input, Notice, ProposalFailure, ProposalOutcome, ProposalResponse, SnapshotLimit,
     SnapshotSummary, Standing,
 };
 use super::install::State;
-use super::membership::{Member, MemberChange, MemberRefusal};
+use super::membership::{Member, MemberChange, MemberRejection};
 use super::message::{MessageType, PeerMessage};
 use super::node::{Node, NodeConfig, NodeStart, SnapshotPolicy};
 use super::raft_log::RaftLog;
@@ -244,7 +244,7 @@ impl TestCluster {
         self.run();
     }
 
-    fn answers(&mut self, node: usize) -> Vec<ProposalAnswer> {
+    fn answers(&mut self, node: usize) -> Vec<ProposalResponse> {
         std::mem::take(&mut self.effects[node].answers)
     }
 
@@ -269,7 +269,7 @@ fn a_single_member_answers_after_its_sync() {
     cluster.stalled.clear();
     cluster.run();
     let answers = cluster.answers(0);
-    assert!(matches!(&answers[..], [ProposalAnswer { outcome: ProposalOutcome::V2(Ok(_)), .. }]));
+    assert!(matches!(&answers[..], [ProposalResponse { outcome: ProposalOutcome::V2(Ok(_)), .. }]));
     assert_eq!(cluster.value(0, "/a").as_deref(), Some("1"));
 }
 
@@ -293,7 +293,7 @@ fn a_downgrade_lasts_until_it_is_cancelled() {
         cluster.input(1, Input::Propose { token: token(1), command: Command::ClusterVersion(version) });
         cluster.tick(1);
         let answers = cluster.answers(1);
-        assert!(matches!(&answers[..], [ProposalAnswer { outcome: ProposalOutcome::ClusterVersion, .. }]));
+        assert!(matches!(&answers[..], [ProposalResponse { outcome: ProposalOutcome::ClusterVersion, .. }]));
         cluster.tick(20);
     };
     cluster.tick(1);
@@ -361,7 +361,7 @@ fn without_a_quorum_writes_and_linearizable_reads_time_out() {
     let answers = cluster.answers(0);
     assert!(matches!(
         &answers[..],
-        [ProposalAnswer { outcome: ProposalOutcome::Failed(ProposalFailure::Timeout), .. }]
+        [ProposalResponse { outcome: ProposalOutcome::Failed(ProposalFailure::Timeout), .. }]
     ));
     assert_eq!(cluster.effects[0].reads_failed, [token(2)]);
     assert!(cluster.effects[0].reads_ready.is_empty());
@@ -717,7 +717,7 @@ fn auth_changes_are_replicated_and_survive_a_restart() {
     assert_eq!(answers.len(), 3);
     assert!(matches!(&answers[0].outcome, ProposalOutcome::Auth(Ok(V2AuthResponse::User { created: true, .. }))));
     assert!(matches!(&answers[1].outcome, ProposalOutcome::Auth(Ok(V2AuthResponse::Empty))));
-    assert!(matches!(&answers[2].outcome, ProposalOutcome::Auth(Err(V2AuthRefusal::AlreadyEnabled))));
+    assert!(matches!(&answers[2].outcome, ProposalOutcome::Auth(Err(V2AuthRejection::AlreadyEnabled))));
     assert_eq!(cluster.nodes[0].store().index().get(), before + 4 + 1 + 2);
     if let Some(append) = cluster.nodes[0].take_pending_hard_state() {
         cluster.disks[0].append(&append);

@@ -264,7 +264,7 @@ impl Proposals {
     }
 
     /// Removes the proposals from `from_seq` on, which raft has rejected. Adds their clients to `refused`, in order.
-    pub fn refuse_from(&mut self, from_seq: u64, refused: &mut Vec<ClientToken>) {
+    pub fn reject_from(&mut self, from_seq: u64, refused: &mut Vec<ClientToken>) {
         while self.next_seq() > from_seq {
             if let Some(Some(waiter)) = self.window.pop_back() {
                 self.outstanding -= 1;
@@ -403,7 +403,7 @@ mod tests {
         proposals.queue(None, Command::Expire { limit: 1 }, UnixNanos::ZERO, 0);
         proposals.take_queued();
         let mut refused = Vec::new();
-        proposals.refuse_from(from, &mut refused);
+        proposals.reject_from(from, &mut refused);
         assert_eq!(refused, [token(7)]);
         assert_eq!((proposals.outstanding(), proposals.bytes()), (2, bytes));
     }
@@ -439,7 +439,7 @@ mod tests {
         proposals.queue(Some(token(0)), renew(), UnixNanos::ZERO, 0);
         let from = proposals.queued_from();
         proposals.take_queued();
-        proposals.refuse_from(from, &mut Vec::new());
+        proposals.reject_from(from, &mut Vec::new());
         proposals.queue(Some(token(1)), Command::Expire { limit: 1 }, UnixNanos::ZERO, 0);
         proposals.take_queued();
         proposals.repeat_renewals(Some((MemberId::new(2), Term::new(1))), UnixNanos::ZERO, 100, 1);
@@ -456,7 +456,7 @@ mod tests {
         proposals.queue(Some(token(6)), Command::Expire { limit: 1 }, UnixNanos::ZERO, 1);
         proposals.take_queued();
         let mut refused = Vec::new();
-        proposals.refuse_from(from, &mut refused);
+        proposals.reject_from(from, &mut refused);
         assert_eq!(refused, [token(6)]);
         assert_eq!(proposals.applied(reserved), Some(token(5)));
         assert_eq!(proposals.outstanding(), 1);

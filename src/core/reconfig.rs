@@ -13,8 +13,8 @@ use ringd_storage::ids::{MemberId, Term};
 use ringd_storage::payload::{MemberRecord, ProposalId};
 
 use super::entries::{ChangeAction, proposed_change};
-use super::event::{ClientToken, Notice, ProposalAnswer, ProposalFailure, ProposalOutcome, Standing};
-use super::membership::{MemberChange, MemberRefusal, Membership};
+use super::event::{ClientToken, Notice, ProposalFailure, ProposalOutcome, ProposalResponse, Standing};
+use super::membership::{MemberChange, MemberRejection, Membership};
 use super::proposals::Proposals;
 use super::removal_reports::RemovalReports;
 use super::replica::Replica;
@@ -68,10 +68,10 @@ impl Reconfig {
     }
 
     /// Fails requests from before `tick` that are still waiting, and stops waiting for a change that was proposed before `tick`.
-    pub fn expire(&mut self, tick: u64, answers: &mut Vec<ProposalAnswer>) {
+    pub fn expire(&mut self, tick: u64, answers: &mut Vec<ProposalResponse>) {
         while self.waiting.front().is_some_and(|front| front.since_tick < tick) {
             let late = self.waiting.pop_front().expect("front exists");
-            answers.push(ProposalAnswer::failed(late.token, ProposalFailure::Timeout));
+            answers.push(ProposalResponse::failed(late.token, ProposalFailure::Timeout));
         }
         if self.in_flight.is_some_and(|change| change.tick < tick) {
             self.in_flight = None;
@@ -88,7 +88,7 @@ impl Reconfig {
         members: &Membership,
         (strict, learners_max): (bool, u64),
         tick: u64,
-        answers: &mut Vec<ProposalAnswer>,
+        answers: &mut Vec<ProposalResponse>,
     ) {
         if self.in_flight.is_some_and(|change| change.term != replica.term()) {
             self.in_flight = None;
@@ -101,7 +101,7 @@ impl Reconfig {
                 _ => check_promotion(replica, &change),
             });
             if let Err(refusal) = verdict {
-                answers.push(ProposalAnswer { token, outcome: ProposalOutcome::Members(Err(refusal)) });
+                answers.push(ProposalResponse { token, outcome: ProposalOutcome::Members(Err(refusal)) });
                 continue;
             }
             let (id, action, record) = match &change {
@@ -126,7 +126,7 @@ impl Reconfig {
             if replica.propose_change(waiter, proposed_change(id, action, context)).is_ok() {
                 self.in_flight = Some(InFlight { id: proposal, term: replica.term(), tick });
             } else if let Some(token) = proposals.applied(proposal) {
-                answers.push(ProposalAnswer::failed(token, ProposalFailure::NotProposed));
+                answers.push(ProposalResponse::failed(token, ProposalFailure::NotProposed));
             }
         }
     }
@@ -154,11 +154,11 @@ impl Reconfig {
 
 /// Checks that a member to be promoted is a learner and, if this node is the leader, that the learner has caught up. The leader
 /// repeats the check for proposals from other members.
-fn check_promotion(replica: &Replica, change: &MemberChange) -> Result<(), MemberRefusal> {
+fn check_promotion(replica: &Replica, change: &MemberChange) -> Result<(), MemberRejection> {
     match change {
-        MemberChange::Promote(id) if !replica.configuration().1.contains(id) => Err(MemberRefusal::NotLearner),
+        MemberChange::Promote(id) if !replica.configuration().1.contains(id) => Err(MemberRejection::NotLearner),
         MemberChange::Promote(id) if replica.is_leader() && !replica.has_caught_up(*id) => {
-            Err(MemberRefusal::NotInSync)
+            Err(MemberRejection::NotInSync)
         }
         _ => Ok(()),
     }
@@ -190,8 +190,8 @@ pub struct OwnRemoval {
 
 impl OwnRemoval {
     /// Stores the newest report of another member for [`Self::weigh_reports`].
-    pub(super) fn hear(&mut self, member: MemberId, standing: &Standing, tick: u64) {
-        self.reports.hear(member, standing, tick);
+    pub(super) fn record_report(&mut self, member: MemberId, standing: &Standing, tick: u64) {
+        self.reports.record_report(member, standing, tick);
     }
 
     pub(super) fn is_reported(&self) -> bool {
@@ -223,11 +223,11 @@ impl OwnRemoval {
         }
 
         let reporters: Vec<MemberId> = self.reports.reporters().collect();
-        reporters.into_iter().for_each(|member| self.told_by(member));
+        reporters.into_iter().for_each(|member| self.reported_by(member));
     }
 
     /// Records that another member has applied the removal.
-    pub fn told_by(&mut self, member: MemberId) {
+    pub fn reported_by(&mut self, member: MemberId) {
         if self.confirmed_by.len() < CONFIRMATIONS_MAX {
             self.confirmed_by.insert(member);
         }
@@ -278,11 +278,11 @@ mod tests {
         let mut removal = OwnRemoval::default();
         assert_eq!(advance(&mut removal, false, 1), []);
         assert_eq!(advance(&mut removal, true, 2), [Notice::Removed]);
-        removal.told_by(MemberId::new(2));
-        removal.told_by(MemberId::new(3));
-        removal.told_by(MemberId::new(9));
+        removal.reported_by(MemberId::new(2));
+        removal.reported_by(MemberId::new(3));
+        removal.reported_by(MemberId::new(9));
         assert_eq!(advance(&mut removal, true, 3), []);
-        removal.told_by(MemberId::new(5));
+        removal.reported_by(MemberId::new(5));
         assert_eq!(advance(&mut removal, true, 4), [Notice::CanStop]);
         assert_eq!(advance(&mut removal, true, 400), []);
     }
@@ -290,7 +290,7 @@ mod tests {
     #[test]
     fn a_member_that_another_reports_as_removed_stops_after_a_limited_time() {
         let mut removal = OwnRemoval::default();
-        removal.told_by(MemberId::new(2));
+        removal.reported_by(MemberId::new(2));
         assert_eq!(advance(&mut removal, false, 7), [Notice::Removed]);
         assert_eq!(advance(&mut removal, false, 306), []);
         assert_eq!(advance(&mut removal, false, 307), [Notice::CanStop]);

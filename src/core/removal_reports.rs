@@ -25,7 +25,7 @@ pub(super) struct RemovalReports {
 
 impl RemovalReports {
     /// Stores the newest report of another member. Rejected connections are retried, so reports are repeated.
-    pub(super) fn hear(&mut self, member: MemberId, standing: &Standing, tick: u64) {
+    pub(super) fn record_report(&mut self, member: MemberId, standing: &Standing, tick: u64) {
         if !standing.removed_you {
             self.reports.remove(&member);
         } else if self.reports.len() < REPORTS_MAX || self.reports.contains_key(&member) {
@@ -66,9 +66,9 @@ mod tests {
         ids.iter().copied().map(MemberId::new).collect()
     }
 
-    fn hear(reports: &mut RemovalReports, member: u64, voters: &[u64], tick: u64) {
+    fn record_report(reports: &mut RemovalReports, member: u64, voters: &[u64], tick: u64) {
         let standing = Standing { removed_you: true, voters: ids(voters), ..Standing::default() };
-        reports.hear(MemberId::new(member), &standing, tick);
+        reports.record_report(MemberId::new(member), &standing, tick);
     }
 
     #[test]
@@ -77,7 +77,7 @@ mod tests {
             let voters: Vec<u64> = (1..=size).collect();
             let mut reports = RemovalReports::default();
             assert!(!reports.leave_no_quorum(&ids(&voters)));
-            hear(&mut reports, 2, &voters[1..], 0);
+            record_report(&mut reports, 2, &voters[1..], 0);
             assert!(reports.leave_no_quorum(&ids(&voters)), "{size} members");
         }
     }
@@ -85,20 +85,20 @@ mod tests {
     #[test]
     fn a_forced_minority_leaves_a_quorum() {
         let (five, mut reports) = (ids(&[1, 2, 3, 4, 5]), RemovalReports::default());
-        hear(&mut reports, 2, &[2, 8, 9], 0);
-        hear(&mut reports, 3, &[3], 0);
+        record_report(&mut reports, 2, &[2, 8, 9], 0);
+        record_report(&mut reports, 3, &[3], 0);
         assert!(!reports.leave_no_quorum(&five));
-        hear(&mut reports, 4, &[4], 0);
+        record_report(&mut reports, 4, &[4], 0);
         assert!(reports.leave_no_quorum(&five));
-        reports.hear(MemberId::new(4), &Standing::default(), 0);
+        reports.record_report(MemberId::new(4), &Standing::default(), 0);
         assert!(!reports.leave_no_quorum(&five), "the member has returned with its earlier data");
     }
 
     #[test]
     fn a_leader_outdates_earlier_reports() {
         let mut reports = RemovalReports::default();
-        hear(&mut reports, 2, &[2], 10);
-        hear(&mut reports, 2, &[2], 20);
+        record_report(&mut reports, 2, &[2], 10);
+        record_report(&mut reports, 2, &[2], 20);
         assert_eq!(reports.leaderless_ticks(30), 20);
         reports.leader_heard();
         assert_eq!(reports.leaderless_ticks(1000), 0);

@@ -140,7 +140,7 @@ impl Replay {
         self.machine.apply(&mut self.replica, entry, &mut self.effects)?;
         while self.machine.is_unfinished() {
             self.provide_values()?;
-            self.machine.go_on(&mut self.effects);
+            self.machine.resume(&mut self.effects);
         }
         let outcome = self.effects.answers.pop().map(|answer| answer.outcome);
         let mut changes = EntryChanges { outcome, ..EntryChanges::default() };
@@ -211,10 +211,10 @@ impl Replay {
     /// continues far above them, so that clients which have used the source never see an index or revision with different
     /// content. Earlier ones can't be read or watched, so the clients read the current state again. If the source has no v3
     /// writes (revision 1), the revision stays.
-    pub fn go_on_above(&mut self, index: EtcdIndex, revision: Revision) {
-        self.machine.store.go_on_above(EtcdIndex::new(index.get() + GAP));
+    pub fn continue_above(&mut self, index: EtcdIndex, revision: Revision) {
+        self.machine.store.continue_above(EtcdIndex::new(index.get() + GAP));
         if revision > Revision::new(1) {
-            self.machine.mvcc.go_on_above(Revision::new(revision.get() + GAP));
+            self.machine.mvcc.continue_above(Revision::new(revision.get() + GAP));
         }
     }
 

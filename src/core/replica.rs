@@ -34,7 +34,7 @@ use super::entries::{
 };
 use super::event::{Effects, Install, SnapshotSummary};
 use super::membership::BOOTSTRAP_TERM;
-use super::message::{self, MESSAGE_BYTES_MAX, MessageRefusal, MessageType, PeerMessage, Refusals, TERM_LEAP_MAX};
+use super::message::{self, MESSAGE_BYTES_MAX, MessageRejection, MessageType, PeerMessage, Rejections, TERM_LEAP_MAX};
 use super::raft_log::{RaftLog, conf_state};
 use crate::step::Step;
 
@@ -155,7 +155,7 @@ pub struct Replica {
     /// See [`Replica::set_leader_floor`].
     leader_floor: Option<Term>,
     blocking: Blocking,
-    refused: Refusals,
+    refused: Rejections,
     seed: u64,
     election_ticks: usize,
     /// Number of ticks since the start.
@@ -224,7 +224,7 @@ impl Replica {
             vote_floor: None,
             leader_floor: None,
             blocking: Blocking::default(),
-            refused: Refusals::default(),
+            refused: Rejections::default(),
             seed: start.seed,
             election_ticks: start.election_ticks,
             ticks: 0,
@@ -260,7 +260,7 @@ impl Replica {
     /// Whether this member leads, or has heard from the leader within an election timeout. A learner never starts an
     /// election, so it keeps the identifier of a lost leader.
     #[must_use]
-    pub fn hears_leader(&self) -> bool {
+    pub fn has_leader_contact(&self) -> bool {
         self.raw.raft.leader_id != 0 && self.raw.raft.election_elapsed <= self.raw.raft.election_timeout()
     }
 
@@ -404,7 +404,7 @@ impl Replica {
     }
 
     /// The sender and the reason of a rejected message that should be logged.
-    pub fn take_refused(&mut self) -> Option<(MemberId, MessageRefusal)> {
+    pub fn take_rejected(&mut self) -> Option<(MemberId, MessageRejection)> {
         self.refused.take(self.ticks)
     }
 
@@ -460,7 +460,7 @@ impl Replica {
         self.raw.raft.raft_log.commit_to(index.get());
     }
 
-    /// The entries in memory, without those that [`Replica::pump`] hasn't returned for the log yet.
+    /// The entries in memory, without those that [`Replica::process_ready`] hasn't returned for the log yet.
     pub(super) fn stored_entries(&self) -> impl DoubleEndedIterator<Item = &Entry> + Clone {
         self.raw.store().iter()
     }
@@ -501,7 +501,7 @@ impl Replica {
         self.raw.raft.has_pending_conf()
     }
 
-    /// Starts a ReadIndex round. [`Replica::pump`] returns its context, unless a message is lost. The caller then starts
+    /// Starts a ReadIndex round. [`Replica::process_ready`] returns its context, unless a message is lost. The caller then starts
     /// another round.
     pub fn read_index(&mut self, context: Vec<u8>) {
         self.raw.read_index(context);
@@ -557,7 +557,7 @@ impl Replica {
     ///
     /// # Errors
     /// The error of `apply`. The node must stop, or apply no further entries.
-    pub fn pump(
+    pub fn process_ready(
         &mut self,
         effects: &mut Effects,
         mut may_apply: bool,

@@ -7,12 +7,15 @@ use ringd_storage::ids::MemberId;
 
 use super::logged_members::LoggedMembers;
 
+#[doc(hidden)]
+pub use crate::compat::ForceRefusal;
+
 /// The member lists of the other members of this cluster that have responded, by the responding member.
 pub type MemberLists = BTreeMap<MemberId, BTreeSet<MemberId>>;
 
 /// The reason why `--force-new-cluster` is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ForceRefusal {
+pub enum ForceRejection {
     /// The log removes this member, and its identifier can't be used again.
     Removed,
     /// The log ends before the entry that adds this member.
@@ -27,8 +30,8 @@ pub enum ForceRefusal {
 /// These lists don't mark learners: members that the log doesn't contain count as voters.
 ///
 /// # Errors
-/// See [`ForceRefusal`].
-pub fn check_force(own: MemberId, logged: &LoggedMembers, running: &MemberLists) -> Result<(), ForceRefusal> {
+/// See [`ForceRejection`].
+pub fn check_force(own: MemberId, logged: &LoggedMembers, running: &MemberLists) -> Result<(), ForceRejection> {
     let is_voter = |id: &MemberId| logged.voters.contains(id) || logged.members.get(*id).is_none();
     let has_quorum = |members: &BTreeSet<MemberId>| {
         let voters: Vec<MemberId> = members.iter().copied().filter(is_voter).collect();
@@ -37,11 +40,11 @@ pub fn check_force(own: MemberId, logged: &LoggedMembers, running: &MemberLists)
     };
 
     if logged.members.is_removed(own) {
-        Err(ForceRefusal::Removed)
+        Err(ForceRejection::Removed)
     } else if logged.members.get(own).is_none() {
-        Err(ForceRefusal::NotAdded)
+        Err(ForceRejection::NotAdded)
     } else if running.values().chain([&logged.voters]).any(has_quorum) {
-        Err(ForceRefusal::QuorumRuns)
+        Err(ForceRejection::QuorumRuns)
     } else {
         Ok(())
     }
@@ -83,7 +86,7 @@ mod tests {
     fn may_force(logged: &LoggedMembers, running: &[u64], list: &[u64]) -> bool {
         let running = ids(running).into_iter().map(|id| (id, ids(list))).collect();
         let verdict = check_force(OWN, logged, &running);
-        assert!(matches!(verdict, Ok(()) | Err(ForceRefusal::QuorumRuns)), "{verdict:?}");
+        assert!(matches!(verdict, Ok(()) | Err(ForceRejection::QuorumRuns)), "{verdict:?}");
         verdict.is_ok()
     }
 
@@ -117,9 +120,9 @@ mod tests {
     #[test]
     fn only_a_member_of_its_log_can_be_forced() {
         let mut without_own = logged(&[2, 3], &[]);
-        assert_eq!(check_force(OWN, &without_own, &MemberLists::new()), Err(ForceRefusal::NotAdded));
+        assert_eq!(check_force(OWN, &without_own, &MemberLists::new()), Err(ForceRejection::NotAdded));
         without_own.members.remove(OWN);
-        assert_eq!(check_force(OWN, &without_own, &MemberLists::new()), Err(ForceRefusal::Removed));
+        assert_eq!(check_force(OWN, &without_own, &MemberLists::new()), Err(ForceRejection::Removed));
     }
 
     #[test]

@@ -52,7 +52,7 @@ pub(super) struct SnapshotRetention {
     received: Option<SnapshotMarker>,
     merging: Merging,
     /// Whether the layers were measured since the last snapshot or merge, to find out if a merge would free space.
-    has_looked: bool,
+    has_measured_layers: bool,
 }
 
 impl SnapshotRetention {
@@ -68,7 +68,7 @@ impl SnapshotRetention {
             runs: false,
             received: None,
             merging: Merging::Not,
-            has_looked: false,
+            has_measured_layers: false,
         }
     }
 
@@ -89,7 +89,7 @@ impl SnapshotRetention {
     pub(super) fn saved(&mut self, marker: SnapshotMarker, is_short: bool) {
         self.newest = self.newest.max(Some(marker));
         self.count = self.count.saturating_add(1);
-        self.has_looked = false;
+        self.has_measured_layers = false;
         self.due = Some(if is_short { 1 } else { self.policy.snapshots });
     }
 
@@ -101,20 +101,20 @@ impl SnapshotRetention {
     /// Reports the last applied entry. A received snapshot that is older and was not installed is deleted.
     pub(super) fn passed(&mut self, applied: RaftIndex) {
         if self.newest.is_some() && self.received.take_if(|received| received.index < applied).is_some() {
-            self.look();
+            self.request_check();
         }
     }
 
     /// Requests another check of the directory, with the same number of snapshots to keep.
-    fn look(&mut self) {
+    fn request_check(&mut self) {
         self.due.get_or_insert(self.count.min(self.policy.snapshots));
     }
 
     /// Requests another check of the directory, even if the layers were measured before.
-    pub(super) fn look_again(&mut self) {
-        self.has_looked = false;
+    pub(super) fn force_check(&mut self) {
+        self.has_measured_layers = false;
         if self.newest.is_some() {
-            self.look();
+            self.request_check();
         }
     }
 
@@ -130,9 +130,9 @@ impl SnapshotRetention {
 
     /// Requests a measurement of the layers of the newest snapshot, because a merge may free space. Has an effect only once per
     /// snapshot or merge.
-    pub(super) fn look_for_garbage(&mut self) {
-        if self.newest.is_some() && !std::mem::replace(&mut self.has_looked, true) {
-            self.look();
+    pub(super) fn request_garbage_check(&mut self) {
+        if self.newest.is_some() && !std::mem::replace(&mut self.has_measured_layers, true) {
+            self.request_check();
         }
     }
 
@@ -232,7 +232,7 @@ impl SnapshotRetention {
     pub(super) fn merged(&mut self, is_published: bool) {
         self.merging = Merging::Not;
         if is_published {
-            self.look_again();
+            self.force_check();
         }
     }
 }

@@ -408,7 +408,7 @@ impl<M: Medium> SnapshotFiles<M> {
                 for whole in reading.drain(..).zip(values).filter_map(|(kv, value)| kv.with_value(&value?)) {
                     // During the read, a write may have passed the location on to a later version.
                     self.must_keep_values = true;
-                    if whole.is_node() { node.store_mut().keep_value(&whole) } else { node.mvcc_mut().restore(whole) }
+                    if whole.is_node() { node.store_mut().keep_value(&whole) } else { node.mvcc_mut().repair(whole) }
                 }
             }
             (Err(error), &mut Stage::Placing { marker, .. }) => {

@@ -75,7 +75,7 @@ impl<M: Medium> MemberCore<'_, M> {
 
         log.set_awaits_snapshot(node.is_blocked());
         log.set_compacted_deletion_bytes(node.mvcc().compacted_deletion_bytes());
-        let has_changed = log.turn_is_over(node.queued_bytes(), node.state_bytes(), node.applied());
+        let has_changed = log.end_turn(node.queued_bytes(), node.state_bytes(), node.applied());
         log.limit_wait(node.ticks(), node.config().request_timeout_ticks) || has_changed
     }
 
@@ -106,7 +106,7 @@ impl<M: Medium> MemberCore<'_, M> {
     /// Reports the snapshot whose layers were merged, or the error. A turn must follow. Returns whether the error may mean that
     /// files are damaged.
     pub fn merge_ended(&mut self, result: Result<SnapshotMarker, &SnapshotError>) -> bool {
-        self.log.merge_is_over(result.is_ok());
+        self.log.merge_ended(result.is_ok());
         match result {
             Ok(marker) => self.files.written(marker, true),
             Err(error) if lacks_space(error) => {}

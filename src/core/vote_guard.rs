@@ -87,7 +87,7 @@ pub enum VoteRestriction {
 
 impl VoteGuard {
     /// Stores the newest report of another member.
-    pub fn hear(&mut self, member: MemberId, standing: Standing) {
+    pub fn record_report(&mut self, member: MemberId, standing: Standing) {
         if self.heard.len() < HEARD_MAX || self.heard.contains_key(&member) {
             self.heard.insert(member, standing);
         }
@@ -202,34 +202,34 @@ mod tests {
         let mut guard = VoteGuard::default();
         assert_eq!(guard.verdict(OWN, at(1, 3), true, &voters()), VoteRestriction::Limited(VoteFloor::NoCandidate));
         assert!(guard.is_founding(true) && !guard.is_founding(false));
-        guard.hear(MemberId::new(2), standing(1, 3));
+        guard.record_report(MemberId::new(2), standing(1, 3));
         assert_eq!(guard.verdict(OWN, at(1, 3), true, &voters()), VoteRestriction::Free);
-        guard.hear(MemberId::new(3), standing(4, 90));
+        guard.record_report(MemberId::new(3), standing(4, 90));
         assert!(!guard.is_founding(true));
         let from = VoteRestriction::Limited(from(4, 90));
         assert_eq!(guard.verdict(OWN, at(1, 3), true, &voters()), from, "the cluster exists");
-        guard.hear(MemberId::new(3), Standing { voters: vec![OWN, MemberId::new(3)], ..standing(4, 90) });
+        guard.record_report(MemberId::new(3), Standing { voters: vec![OWN, MemberId::new(3)], ..standing(4, 90) });
         let mut guard = VoteGuard { heard: guard.heard.split_off(&MemberId::new(3)), ..VoteGuard::default() };
         assert_eq!(guard.verdict(OWN, at(1, 3), true, &voters()), from, "member 2 has left");
-        guard.hear(MemberId::new(3), standing(4, 90));
+        guard.record_report(MemberId::new(3), standing(4, 90));
         assert_eq!(guard.verdict(OWN, at(1, 3), true, &voters()), VoteRestriction::Limited(VoteFloor::NoCandidate));
     }
 
     #[test]
     fn a_member_whose_name_is_known_has_lost_its_log() {
         let mut guard = VoteGuard::default();
-        guard.hear(MemberId::new(2), Standing { knows_you: true, ..standing(1, 3) });
+        guard.record_report(MemberId::new(2), Standing { knows_you: true, ..standing(1, 3) });
         assert_eq!(guard.verdict(OWN, at(1, 3), true, &voters()), VoteRestriction::Limited(VoteFloor::NoCandidate));
     }
 
     #[test]
     fn a_member_with_a_truncated_log_votes_for_the_longest_log_after_all_reports() {
         let mut guard = VoteGuard::default();
-        guard.hear(MemberId::new(2), standing(3, 50));
+        guard.record_report(MemberId::new(2), standing(3, 50));
         assert_eq!(guard.verdict(OWN, at(3, 60), false, &voters()), VoteRestriction::Limited(VoteFloor::NoCandidate));
-        guard.hear(MemberId::new(3), standing(4, 40));
+        guard.record_report(MemberId::new(3), standing(4, 40));
         assert_eq!(guard.verdict(OWN, at(3, 60), false, &voters()), VoteRestriction::Limited(from(4, 40)));
-        guard.hear(MemberId::new(3), standing(3, 40));
+        guard.record_report(MemberId::new(3), standing(3, 40));
         assert_eq!(guard.verdict(OWN, at(3, 60), false, &voters()), VoteRestriction::Limited(from(3, 60)));
         guard.prove();
         assert_eq!(guard.verdict(OWN, at(3, 60), false, &voters()), VoteRestriction::Free);
@@ -238,12 +238,12 @@ mod tests {
     #[test]
     fn the_log_of_a_learner_does_not_count() {
         let mut guard = VoteGuard::default();
-        guard.hear(MemberId::new(2), Standing { voters: vec![OWN, MemberId::new(2)], ..standing(4, 47) });
-        guard.hear(MemberId::new(64), Standing { voters: vec![OWN, MemberId::new(2)], ..standing(4, 50) });
+        guard.record_report(MemberId::new(2), Standing { voters: vec![OWN, MemberId::new(2)], ..standing(4, 47) });
+        guard.record_report(MemberId::new(64), Standing { voters: vec![OWN, MemberId::new(2)], ..standing(4, 50) });
         let voters = [OWN, MemberId::new(2)];
         assert_eq!(guard.verdict(OWN, at(4, 46), false, &voters), VoteRestriction::Limited(from(4, 47)));
         let promoted = vec![OWN, MemberId::new(2), MemberId::new(64)];
-        guard.hear(MemberId::new(2), Standing { voters: promoted, ..standing(4, 47) });
+        guard.record_report(MemberId::new(2), Standing { voters: promoted, ..standing(4, 47) });
         let floor = VoteRestriction::Limited(from(4, 50));
         assert_eq!(guard.verdict(OWN, at(4, 46), false, &voters), floor, "another member has applied its promotion");
     }
@@ -252,10 +252,10 @@ mod tests {
     fn a_new_member_votes_after_reports_from_all_voters() {
         let mut guard = VoteGuard::default();
         assert_eq!(guard.verdict(OWN, at(0, 0), true, &[]), VoteRestriction::Limited(VoteFloor::NoCandidate));
-        guard.hear(MemberId::new(9), Standing { voters: Vec::new(), ..standing(0, 0) });
-        guard.hear(MemberId::new(2), Standing { voters: vec![OWN, MemberId::new(2)], ..standing(4, 40) });
+        guard.record_report(MemberId::new(9), Standing { voters: Vec::new(), ..standing(0, 0) });
+        guard.record_report(MemberId::new(2), Standing { voters: vec![OWN, MemberId::new(2)], ..standing(4, 40) });
         assert_eq!(guard.verdict(OWN, at(0, 0), true, &[]), VoteRestriction::Limited(from(4, 40)));
-        guard.hear(MemberId::new(2), Standing { voters: voters(), ..standing(5, 50) });
+        guard.record_report(MemberId::new(2), Standing { voters: voters(), ..standing(5, 50) });
         assert_eq!(
             guard.verdict(OWN, at(0, 0), true, &[]),
             VoteRestriction::Limited(VoteFloor::NoCandidate),
@@ -271,7 +271,7 @@ mod tests {
         for (member, term, floor) in
             [(2, 3, None), (3, 3, None), (4, 5, Some(Term::new(5))), (5, 3, Some(Term::new(5)))]
         {
-            guard.hear(MemberId::new(member), report(term));
+            guard.record_report(MemberId::new(member), report(term));
             assert_eq!(guard.leader_floor(OWN, at(1, 3), &voters), floor);
         }
         let learner = MemberId::new(9);

@@ -15,7 +15,7 @@ use ringd_storage::payload::protobuf::{self as proto, Malformed};
 use super::peer_proof::PROOF_BYTES;
 use crate::core::entries::EntryType;
 use crate::core::message::{MessageType, PeerMessage};
-use crate::core::restoration::ValueMessage;
+use crate::core::repair::ValueMessage;
 
 /// The version of the frames and the handshake. Members with different versions can't connect.
 pub const PROTOCOL_VERSION: u32 = 1;

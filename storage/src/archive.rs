@@ -70,7 +70,7 @@ pub struct ArchiveQueue {
     dirs: [SourceDir; 2],
     /// Finished files that already got their second name, even if that name was removed after archiving.
     known: BTreeSet<String>,
-    /// Removed files that [`Self::look`] has not reported yet, because a later step failed.
+    /// Removed files that [`Self::scan`] has not reported yet, because a later step failed.
     given_up: Vec<String>,
     bytes_max: u64,
 }
@@ -96,7 +96,7 @@ impl ArchiveQueue {
 
     /// Adds the files that were finished since the last call. Must be called before the member removes any file. After an
     /// error, the next call continues.
-    pub fn look(&mut self) -> io::Result<Backlog> {
+    pub fn scan(&mut self) -> io::Result<Backlog> {
         let (mut files, mut present) = (0, BTreeSet::new());
         for dir in &self.dirs {
             let mut names = dir.names(&dir.own)?;
@@ -174,16 +174,16 @@ impl ArchiveCopier {
 
     /// Archives the waiting files, and returns the gap between archived segments, if there is one. Stops before a second gap,
     /// which the next call returns. After an error, the next call continues.
-    pub fn carry(&self) -> io::Result<Option<Gap>> {
+    pub fn copy_queued(&self) -> io::Result<Option<Gap>> {
         let mut gap = None;
-        match self.carry_until_second_gap(&mut gap) {
+        match self.copy_until_second_gap(&mut gap) {
             // The next call wouldn't find the gap again, but it returns the error if the error persists.
             Err(_) if gap.is_some() => Ok(gap),
             result => result.map(|()| gap),
         }
     }
 
-    fn carry_until_second_gap(&self, gap: &mut Option<Gap>) -> io::Result<()> {
+    fn copy_until_second_gap(&self, gap: &mut Option<Gap>) -> io::Result<()> {
         for dir in &self.dirs {
             let names = dir.names(&dir.held)?;
             if names.is_empty() {
@@ -317,24 +317,24 @@ mod tests {
         let copier = member.copier(&target);
         (1..=3).for_each(|seq| member.write(seq));
         assert_eq!(
-            member.waiting.look().unwrap(),
+            member.waiting.scan().unwrap(),
             Backlog { files: 2, given_up: vec![] },
             "the newest segment is still written to"
         );
-        assert!(copier.carry().is_err());
+        assert!(copier.copy_queued().is_err());
         // The member removes its own names.
         fs::remove_file(member.segment(1)).unwrap();
         fs::remove_file(member.segment(2)).unwrap();
         member.write(4);
-        assert_eq!(member.waiting.look().unwrap().files, 3);
+        assert_eq!(member.waiting.scan().unwrap().files, 3);
         fs::remove_file(&target).unwrap();
-        assert_eq!(copier.carry().unwrap(), None);
+        assert_eq!(copier.copy_queued().unwrap(), None);
         assert_eq!(archived(&target), [1, 2, 3]);
-        assert_eq!(member.waiting.look().unwrap().files, 0, "no file is archived twice");
+        assert_eq!(member.waiting.scan().unwrap().files, 0, "no file is archived twice");
         // After a restart, the finished files are linked again, and found in the archive.
         member.waiting.known.clear();
-        assert_eq!(member.waiting.look().unwrap().files, 1);
-        assert_eq!((copier.carry().unwrap(), member.waiting.look().unwrap().files), (None, 0));
+        assert_eq!(member.waiting.scan().unwrap().files, 1);
+        assert_eq!((copier.copy_queued().unwrap(), member.waiting.scan().unwrap().files), (None, 0));
     }
 
     #[test]
@@ -342,18 +342,18 @@ mod tests {
         let mut member = Member::new(2 * BYTES);
         let target = member.root.path().join("archive");
         (1..=2).for_each(|seq| member.write(seq));
-        member.waiting.look().unwrap();
-        member.copier(&target).carry().unwrap();
+        member.waiting.scan().unwrap();
+        member.copier(&target).copy_queued().unwrap();
         (3..=7).for_each(|seq| member.write(seq));
-        let backlog = member.waiting.look().unwrap();
+        let backlog = member.waiting.scan().unwrap();
         assert_eq!(backlog, Backlog { files: 5, given_up: vec![] }, "links take no space");
         (1..=6).for_each(|seq| fs::remove_file(member.segment(seq)).unwrap());
         let names = |seqs: std::ops::RangeInclusive<u64>| {
             seqs.map(|seq| member.segment(seq).file_name().unwrap().to_str().unwrap().to_owned()).collect::<Vec<_>>()
         };
         let expected = Backlog { files: 2, given_up: names(2..=4) };
-        assert_eq!(member.waiting.look().unwrap(), expected);
-        let gap = member.copier(&target).carry().unwrap();
+        assert_eq!(member.waiting.scan().unwrap(), expected);
+        let gap = member.copier(&target).copy_queued().unwrap();
         assert_eq!(gap, Some(Gap(SegmentSeq::new(1), SegmentSeq::new(5))));
         assert_eq!(archived(&target), [1, 5, 6]);
     }
@@ -363,23 +363,23 @@ mod tests {
         let mut member = Member::new(BYTES);
         let target = member.root.path().join("archive");
         (1..=2).for_each(|seq| member.write(seq));
-        member.waiting.look().unwrap();
-        member.copier(&target).carry().unwrap();
+        member.waiting.scan().unwrap();
+        member.copier(&target).copy_queued().unwrap();
         (3..=5).for_each(|seq| member.write(seq));
-        member.waiting.look().unwrap();
+        member.waiting.scan().unwrap();
         (1..=4).for_each(|seq| fs::remove_file(member.segment(seq)).unwrap());
         // Snapshots can neither wait nor be archived.
         let held = member.root.path().join("snap/held");
         fs::remove_dir(&held).unwrap();
-        assert!(member.waiting.look().is_err());
+        assert!(member.waiting.scan().is_err());
         fs::create_dir(&held).unwrap();
-        assert_eq!(member.waiting.look().unwrap().given_up.len(), 2, "the failed call has removed segments");
+        assert_eq!(member.waiting.scan().unwrap().given_up.len(), 2, "the failed call has removed segments");
         fs::write(held.join(format!("{:016x}-{:016x}.snap", 1, 1)), "").unwrap();
         fs::write(target.join("member/snap"), "").unwrap();
-        assert_eq!(member.waiting.look().unwrap(), Backlog { files: 2, given_up: vec![] });
+        assert_eq!(member.waiting.scan().unwrap(), Backlog { files: 2, given_up: vec![] });
         let copier = member.copier(&target);
-        assert_eq!(copier.carry().unwrap(), Some(Gap(SegmentSeq::new(1), SegmentSeq::new(4))));
-        assert!(copier.carry().is_err());
+        assert_eq!(copier.copy_queued().unwrap(), Some(Gap(SegmentSeq::new(1), SegmentSeq::new(4))));
+        assert!(copier.copy_queued().is_err());
     }
 
     #[test]
@@ -387,10 +387,10 @@ mod tests {
         let mut member = Member::new(WAITING_BYTES_MAX);
         let target = member.root.path().join("archive");
         [1, 3, 5, 6].into_iter().for_each(|seq| member.write(seq));
-        member.waiting.look().unwrap();
+        member.waiting.scan().unwrap();
         let copier = member.copier(&target);
         let gap = |from, to| Some(Gap(SegmentSeq::new(from), SegmentSeq::new(to)));
-        assert_eq!([(); 3].map(|()| copier.carry().unwrap()), [gap(1, 3), gap(3, 5), None]);
+        assert_eq!([(); 3].map(|()| copier.copy_queued().unwrap()), [gap(1, 3), gap(3, 5), None]);
         assert_eq!(archived(&target), [1, 3, 5]);
     }
 
@@ -400,8 +400,8 @@ mod tests {
         let Ok(other) = tempfile::tempdir_in("/dev/shm") else { return };
         (1..=3).for_each(|seq| member.write(seq));
         fs::write(member.root.path().join("snap").join("x"), "").unwrap();
-        member.waiting.look().unwrap();
-        member.copier(other.path()).carry().unwrap();
+        member.waiting.scan().unwrap();
+        member.copier(other.path()).copy_queued().unwrap();
         assert_eq!(archived(other.path()), [1, 2]);
         let links = fs::metadata(member.segment(1)).unwrap().nlink();
         assert!(links == 1 || other.path().metadata().unwrap().dev() == member.root.path().metadata().unwrap().dev());

@@ -286,7 +286,7 @@ impl FsFile {
     /// so it is truncated in parts, and `rest` is called after each of them. Does nothing if the file still has a name, if
     /// clones of this value exist, or if another reader has called [`StoredFile::hold`]. Space that is left after an error is
     /// freed when the file is closed.
-    pub fn give_back(&self, rest: &mut dyn FnMut()) -> io::Result<()> {
+    pub fn release_space(&self, rest: &mut dyn FnMut()) -> io::Result<()> {
         if Arc::strong_count(&self.file) > 1
             || !self.is_removed()
             || flock(&*self.file, FlockOperation::NonBlockingLockExclusive).is_err()

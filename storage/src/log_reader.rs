@@ -9,7 +9,7 @@ use crate::medium::{Access, Medium};
 use crate::record::Record;
 use crate::scan::{NextFrame, OpenError, SegmentReader};
 use crate::step::Step;
-use crate::verdict::{Reason, Refusal};
+use crate::verdict::{Reason, Rejection};
 use crate::walk::{self, WalkError};
 
 /// See the module documentation.
@@ -86,7 +86,7 @@ impl<M: Medium> LogReader<M> {
     /// Checks whether frames are missing where [`LogReader::read_frame`] found no further frame.
     pub fn check_end(&mut self) -> Result<(), WalkError> {
         let (next, rest) =
-            self.segment.judge(self.offset, self.next, self.crc).map_err(|error| self.unreadable(error))?;
+            self.segment.examine_next(self.offset, self.next, self.crc).map_err(|error| self.unreadable(error))?;
         match (next, rest.voucher.filter(|_| rest.vouches_for(self.next))) {
             (NextFrame::Other(at, frame), _) => Err(self.refusal(at, Reason::OtherFrame { found: frame.wal_index })),
             (NextFrame::Absent { torn }, Some((voucher_offset, frame))) => {
@@ -148,7 +148,7 @@ impl<M: Medium> LogReader<M> {
     }
 
     fn refusal(&self, offset: u64, reason: Reason) -> WalkError {
-        Refusal::new(self.medium.path_of(&self.name), offset, self.next, self.raft, reason).into()
+        Rejection::new(self.medium.path_of(&self.name), offset, self.next, self.raft, reason).into()
     }
 }
 
@@ -158,7 +158,7 @@ fn open<M: Medium>(medium: &M, name: &str) -> Result<SegmentReader<M::File>, Wal
         Ok(segment) => Ok(segment),
         Err(OpenError::Io(source)) => Err(WalkError::Io { what: "open", file, source }),
         Err(OpenError::Header(error)) => {
-            Err(Refusal::new(file, 0, WalIndex::ZERO, RaftIndex::ZERO, Reason::Header(error)).into())
+            Err(Rejection::new(file, 0, WalIndex::ZERO, RaftIndex::ZERO, Reason::Header(error)).into())
         }
     }
 }

@@ -117,7 +117,7 @@ pub trait StoredFile: Clone + Send + std::fmt::Debug + 'static {
         let _ = (offset, bytes);
     }
 
-    /// Keeps the content available while this file is open, even if the file is removed: see [`crate::fs::FsFile::give_back`].
+    /// Keeps the content available while this file is open, even if the file is removed: see [`crate::fs::FsFile::release_space`].
     fn hold(&self) {}
 
     /// Whether the file has another name. Then it belongs to an archive or a copy as well, and must not be written to.

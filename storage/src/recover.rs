@@ -29,7 +29,7 @@ use crate::salvage::Contents;
 use crate::segment::{Sealed, Tail, TailSpace};
 use crate::snapshot::{self, SnapshotError, SnapshotMeta};
 use crate::sync::{SyncError, note_newest};
-use crate::verdict::{Reason, Refusal};
+use crate::verdict::{Reason, Rejection};
 use crate::wal::{AppendError, LogState, SPARES_MAX, Wal, WalOptions};
 use crate::walk::{self, TailCut, Visitor, Walk, WalkError};
 
@@ -409,7 +409,7 @@ fn read_log<M: Medium>(
         let tail = walked.segments.last().expect("a walk has a tail");
         let refuse = |log: &Collector, reason| {
             let (file, offset) = (wal_dir.path_of(&tail.name), walked.end.offset);
-            let refusal = Refusal::new(file, offset, walked.last.next(), log.log.last.next(), reason);
+            let refusal = Rejection::new(file, offset, walked.last.next(), log.log.last.next(), reason);
             WalkError::Refused(Box::new(refusal))
         };
         if let (Some((marker, name)), Some(meta)) = (&candidate, &meta) {

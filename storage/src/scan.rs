@@ -196,7 +196,7 @@ impl<F: StoredFile> SegmentReader<F> {
     ///
     /// # Errors
     /// `NotFound` if the node has retired the segment and uses the file for another segment.
-    pub fn judge(&mut self, cursor: u64, expect: WalIndex, prev_crc: u32) -> io::Result<(NextFrame, Rest)> {
+    pub fn examine_next(&mut self, cursor: u64, expect: WalIndex, prev_crc: u32) -> io::Result<(NextFrame, Rest)> {
         let (mut is_second_try, mut was_absent) = (false, false);
         loop {
             let next = self.next(cursor, expect, prev_crc)?;

@@ -5,6 +5,9 @@ use crate::ids::{RaftIndex, SegmentSeq, WalIndex};
 use crate::record::RecordError;
 use crate::snapshot::WRITTEN_BY_NEWER;
 
+#[doc(hidden)]
+pub use crate::compat::Refusal;
+
 /// The content at the offset where the next frame should begin.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AtCursor {
@@ -32,7 +35,7 @@ pub type Place = SegmentKind;
 pub enum Verdict {
     /// Read the frame, and continue after it.
     Keep,
-    /// Fail with a [`Refusal`], because acknowledged entries may be missing.
+    /// Fail with a [`Rejection`], because acknowledged entries may be missing.
     Refuse,
     /// The log ends here. If incomplete frames follow, recovery overwrites them with zeros.
     EndHere,
@@ -114,7 +117,7 @@ pub enum Reason {
     "refusing the WAL: {file} at offset {offset} (WAL index {wal_index}, raft index {raft_index}): {reason}. \
      Remedy: {remedy}"
 )]
-pub struct Refusal {
+pub struct Rejection {
     pub file: String,
     pub offset: u64,
     /// The WAL index of the frame that should begin at `offset`.
@@ -126,7 +129,7 @@ pub struct Refusal {
     pub remedy: String,
 }
 
-impl Refusal {
+impl Rejection {
     #[must_use]
     pub fn new(file: String, offset: u64, wal_index: WalIndex, raft_index: RaftIndex, reason: Reason) -> Self {
         let remedy = if reason.is_damage() {
@@ -172,14 +175,14 @@ mod tests {
         let fault = std::io::Error::from(rustix::io::Errno::ACCESS).into();
         let unusable = vec![crate::snapshot::SnapshotError { file: "1.snap".into(), offset: 0, fault }.to_string()];
         let reason = Reason::Gap { first: RaftIndex::new(9), snapshot: RaftIndex::ZERO, unusable };
-        let refusal = Refusal::new("1.wal".into(), 0, WalIndex::ZERO, RaftIndex::ZERO, reason);
+        let refusal = Rejection::new("1.wal".into(), 0, WalIndex::ZERO, RaftIndex::ZERO, reason);
         assert!(!refusal.reason.is_damage() && refusal.remedy.contains("chown"), "{refusal}");
     }
 
     #[test]
     fn a_refusal_names_file_offset_indexes_and_ringwal() {
         let reason = Reason::OtherFrame { found: WalIndex::new(4) };
-        let refusal = Refusal::new("d/1.wal".into(), 4096, WalIndex::new(3), RaftIndex::new(9), reason);
+        let refusal = Rejection::new("d/1.wal".into(), 4096, WalIndex::new(3), RaftIndex::new(9), reason);
         let text = refusal.to_string();
         for part in ["d/1.wal", "offset 4096", "WAL index 3", "raft index 9", "ringwal verify"] {
             assert!(text.contains(part), "{part} in {text}");

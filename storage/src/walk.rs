@@ -14,7 +14,7 @@ use crate::ids::{RaftIndex, SegmentSeq, WalIndex};
 use crate::medium::{Access, Medium};
 use crate::record::Records;
 use crate::scan::{NextFrame, OpenError, Rest, SegmentReader};
-use crate::verdict::{AtCursor, Reason, Refusal, SegmentKind, Verdict, verdict};
+use crate::verdict::{AtCursor, Reason, Rejection, SegmentKind, Verdict, verdict};
 
 /// Receives the content of a log.
 pub trait Visitor {
@@ -85,13 +85,13 @@ pub enum WalkError {
     #[error("{0} holds no WAL segment")]
     Empty(String),
     #[error(transparent)]
-    Refused(#[from] Box<Refusal>),
+    Refused(#[from] Box<Rejection>),
     #[error("cannot {what} {file}: {source}")]
     Io { what: &'static str, file: String, source: io::Error },
 }
 
-impl From<Refusal> for WalkError {
-    fn from(refusal: Refusal) -> Self {
+impl From<Rejection> for WalkError {
+    fn from(refusal: Rejection) -> Self {
         Self::Refused(Box::new(refusal))
     }
 }
@@ -188,7 +188,7 @@ pub fn walk<M: Medium>(medium: &M, visitor: &mut dyn Visitor) -> Result<Walk, Wa
 }
 
 fn refusal(file: String, offset: u64, wal_index: WalIndex, raft_index: RaftIndex, reason: Reason) -> WalkError {
-    Refusal::new(file, offset, wal_index, raft_index, reason).into()
+    Rejection::new(file, offset, wal_index, raft_index, reason).into()
 }
 
 fn open<M: Medium>(medium: &M, name: &str) -> Result<SegmentReader<M::File>, WalkError> {
@@ -272,7 +272,7 @@ fn walk_segment<F: crate::medium::StoredFile>(
         };
         let unreadable = |expected: &ExpectedFrame, source| refuse(expected, offset, Reason::Unreadable(source));
         let (next, rest) =
-            reader.judge(offset, expected.wal_index, expected.prev_crc).map_err(|e| unreadable(expected, e))?;
+            reader.examine_next(offset, expected.wal_index, expected.prev_crc).map_err(|e| unreadable(expected, e))?;
         let found = match next {
             NextFrame::Frame(..) => AtCursor::ValidNext,
             NextFrame::Other(..) => AtCursor::ValidOther,

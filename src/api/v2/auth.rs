@@ -12,7 +12,7 @@ use ringd_storage::payload::{AuthWrite, PermissionRecord, RoleChange, RoleRecord
 
 use crate::api::go_json::{self, JsonValue, WrongType};
 use crate::api::json;
-use crate::core::auth::{RolePermissions, V2Auth, V2AuthRefusal, V2AuthResponse};
+use crate::core::auth::{RolePermissions, V2Auth, V2AuthRejection, V2AuthResponse};
 
 /// The text for a request without the needed permissions. The status is 401. For keys, this is the cause of error 110.
 pub const INSUFFICIENT: &str = "Insufficient credentials";
@@ -204,22 +204,22 @@ fn read_permissions(value: &JsonValue) -> Result<RolePermissions, WrongType> {
 }
 
 #[must_use]
-pub const fn rejection_status(rejection: &V2AuthRefusal) -> u16 {
+pub const fn rejection_status(rejection: &V2AuthRejection) -> u16 {
     match rejection {
-        V2AuthRefusal::AlreadyEnabled
-        | V2AuthRefusal::AlreadyDisabled
-        | V2AuthRefusal::NoRootUser
-        | V2AuthRefusal::UserExists(_)
-        | V2AuthRefusal::DuplicateRole { .. }
-        | V2AuthRefusal::UngrantedRole { .. }
-        | V2AuthRefusal::RoleExists(_)
-        | V2AuthRefusal::DuplicatePermission { .. } => 409,
-        V2AuthRefusal::NoUser(_)
-        | V2AuthRefusal::NoUserToDelete(_)
-        | V2AuthRefusal::NoRole(_)
-        | V2AuthRefusal::NoRoleToDelete(_) => 404,
-        V2AuthRefusal::RootUserNeeded | V2AuthRefusal::RootRole => 403,
-        V2AuthRefusal::EmptyPassword(_) | V2AuthRefusal::UserUnchanged | V2AuthRefusal::RoleUnchanged => 400,
+        V2AuthRejection::AlreadyEnabled
+        | V2AuthRejection::AlreadyDisabled
+        | V2AuthRejection::NoRootUser
+        | V2AuthRejection::UserExists(_)
+        | V2AuthRejection::DuplicateRole { .. }
+        | V2AuthRejection::UngrantedRole { .. }
+        | V2AuthRejection::RoleExists(_)
+        | V2AuthRejection::DuplicatePermission { .. } => 409,
+        V2AuthRejection::NoUser(_)
+        | V2AuthRejection::NoUserToDelete(_)
+        | V2AuthRejection::NoRole(_)
+        | V2AuthRejection::NoRoleToDelete(_) => 404,
+        V2AuthRejection::RootUserNeeded | V2AuthRejection::RootRole => 403,
+        V2AuthRejection::EmptyPassword(_) | V2AuthRejection::UserUnchanged | V2AuthRejection::RoleUnchanged => 400,
     }
 }
 
@@ -272,10 +272,11 @@ pub fn render_users(out: &mut Vec<u8>, auth: &V2Auth) {
 /// The body of `GET /v2/auth/users/NAME`.
 ///
 /// # Errors
-/// [`V2AuthRefusal::NoUser`], or [`V2AuthRefusal::NoRole`] if the user has a role that doesn't exist. `out` is unchanged then.
-pub fn render_user(out: &mut Vec<u8>, auth: &V2Auth, name: &str) -> Result<(), V2AuthRefusal> {
+/// [`V2AuthRejection::NoUser`], or [`V2AuthRejection::NoRole`] if the user has a role that doesn't exist. `out` is unchanged then.
+pub fn render_user(out: &mut Vec<u8>, auth: &V2Auth, name: &str) -> Result<(), V2AuthRejection> {
     let names = auth.roles_of(name)?;
-    let roles: Vec<_> = names.iter().map(|role| Ok((role, auth.role(role)?))).collect::<Result<_, V2AuthRefusal>>()?;
+    let roles: Vec<_> =
+        names.iter().map(|role| Ok((role, auth.role(role)?))).collect::<Result<_, V2AuthRejection>>()?;
     push_user(out, name, &roles);
     out.push(b'\n');
     Ok(())
@@ -299,8 +300,8 @@ pub fn render_roles(out: &mut Vec<u8>, auth: &V2Auth) {
 /// The body of `GET /v2/auth/roles/NAME`.
 ///
 /// # Errors
-/// [`V2AuthRefusal::NoRole`]. `out` is unchanged then.
-pub fn render_role(out: &mut Vec<u8>, auth: &V2Auth, name: &str) -> Result<(), V2AuthRefusal> {
+/// [`V2AuthRejection::NoRole`]. `out` is unchanged then.
+pub fn render_role(out: &mut Vec<u8>, auth: &V2Auth, name: &str) -> Result<(), V2AuthRejection> {
     push_role(out, name, &auth.role(name)?);
     out.push(b'\n');
     Ok(())

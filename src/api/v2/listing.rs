@@ -503,7 +503,7 @@ mod tests {
         store.snapshot_begin(0, false);
         while store.capture_step(&mut Vec::new(), usize::MAX).is_more() {}
         store.snapshot_stored();
-        let (mut open, mut items) = (vec![store.look(b"/").unwrap()], Vec::new());
+        let (mut open, mut items) = (vec![store.lookup(b"/").unwrap()], Vec::new());
         while let Some(node) = open.pop() {
             open.extend(node.children());
             let Some(value) = node.value().filter(|value| !value.is_empty()) else { continue };
@@ -539,13 +539,13 @@ mod tests {
             }
             let options = ListOptions { recursive: true, sorted: false };
             let (mut whole, mut parts) = (Vec::new(), Vec::new());
-            prop_assert!(render_get(&mut whole, &store.look(b"/").unwrap(), options, NOW, usize::MAX, &mut Vec::new()));
-            let mut body = GetBody::new(store.look(b"/").unwrap().id(), options, NOW);
+            prop_assert!(render_get(&mut whole, &store.lookup(b"/").unwrap(), options, NOW, usize::MAX, &mut Vec::new()));
+            let mut body = GetBody::new(store.lookup(b"/").unwrap().id(), options, NOW);
             for number in 0.. {
                 if number == parts_before {
                     place_all(&mut store);
                 }
-                let is_last = body.write_part(&mut parts, &store.look(b"/").unwrap(), budget);
+                let is_last = body.write_part(&mut parts, &store.lookup(b"/").unwrap(), budget);
                 insert(&mut parts, body.take_missing(), &keys, budget);
                 if is_last {
                     break;
@@ -554,7 +554,7 @@ mod tests {
             prop_assert_eq!(String::from_utf8(parts), String::from_utf8(whole));
             for (path, value) in &keys {
                 let (mut out, mut missing) = (b"head ".to_vec(), Vec::new());
-                prop_assert!(render_get(&mut out, &store.look(path.as_bytes()).unwrap(), options, NOW, 1000, &mut missing));
+                prop_assert!(render_get(&mut out, &store.lookup(path.as_bytes()).unwrap(), options, NOW, 1000, &mut missing));
                 insert(&mut out, missing, &keys, usize::MAX);
                 let found: Value = serde_json::from_slice(&out[5..]).unwrap();
                 prop_assert_eq!(found["node"]["value"].as_str(), Some(value.as_str()));
@@ -586,7 +586,7 @@ mod tests {
             for (path, value) in &keys {
                 put(&mut store, path, value);
             }
-            let top = store.look(b"/").unwrap();
+            let top = store.lookup(b"/").unwrap();
             let options = ListOptions { recursive, sorted };
             let (mut whole, mut parts) = (Vec::new(), Vec::new());
             prop_assert!(render_get(&mut whole, &top, options, NOW, usize::MAX, &mut Vec::new()));

@@ -4,7 +4,7 @@ use ringd_storage::ids::{MemberId, UnixNanos};
 
 use crate::api::go_json::{self, JsonValue};
 use crate::api::json;
-use crate::core::membership::{self, Member, MemberChange, MemberRefusal, Membership};
+use crate::core::membership::{self, Member, MemberChange, MemberRejection, Membership};
 
 const NANOS_PER_SECOND: u64 = 1_000_000_000;
 /// etcd's message for a failure that has no message of its own.
@@ -101,8 +101,8 @@ pub fn render_changed(out: &mut Vec<u8>, change: &MemberChange) {
 
 /// The error for a change that was rejected.
 #[must_use]
-pub fn change_rejected(change: &MemberChange, rejection: MemberRefusal) -> MessageError {
-    use MemberRefusal::{IdExists, IdNotFound, IdRemoved, PeerUrlExists};
+pub fn change_rejected(change: &MemberChange, rejection: MemberRejection) -> MessageError {
+    use MemberRejection::{IdExists, IdNotFound, IdRemoved, PeerUrlExists};
     let (status, message) = match (change, rejection) {
         (MemberChange::Add(_), IdExists) | (MemberChange::Add(_) | MemberChange::Update { .. }, PeerUrlExists) => {
             (409, rejection.to_string())
@@ -225,17 +225,17 @@ mod tests {
         let update = MemberChange::Update { id, peer_urls: Vec::new() };
         let remove = MemberChange::Remove(id);
         let all = [
-            MemberRefusal::IdExists,
-            MemberRefusal::PeerUrlExists,
-            MemberRefusal::IdNotFound,
-            MemberRefusal::IdRemoved,
-            MemberRefusal::NotEnoughStarted,
+            MemberRejection::IdExists,
+            MemberRejection::PeerUrlExists,
+            MemberRejection::IdNotFound,
+            MemberRejection::IdRemoved,
+            MemberRejection::NotEnoughStarted,
         ];
         let statuses = |change| all.map(|rejection| change_rejected(change, rejection).status);
         assert_eq!(statuses(&add), [409, 409, 500, 500, 500]);
         assert_eq!(statuses(&update), [500, 409, 404, 500, 500]);
         assert_eq!(statuses(&remove), [500, 500, 404, 410, 500]);
-        assert_eq!(change_rejected(&remove, MemberRefusal::IdRemoved).message, "Member permanently removed: ab");
+        assert_eq!(change_rejected(&remove, MemberRejection::IdRemoved).message, "Member permanently removed: ab");
         assert_eq!([change_status(&add), change_status(&update), change_status(&remove)], [201, 204, 204]);
     }
 

@@ -11,7 +11,7 @@ use super::method::Method;
 use super::response::{Origin, encode};
 use super::status::{self, Code, Status};
 use crate::api::v2::members::new_member;
-use crate::core::membership::{self, MemberChange, MemberRefusal, Membership};
+use crate::core::membership::{self, MemberChange, MemberRejection, Membership};
 
 #[doc(hidden)]
 pub use crate::compat::api_v3_cluster::*;
@@ -59,16 +59,16 @@ pub fn change(
 
 /// The error for a change that was rejected.
 #[must_use]
-pub fn rejected(rejection: MemberRefusal) -> Status {
+pub fn rejected(rejection: MemberRejection) -> Status {
     match rejection {
-        MemberRefusal::IdExists => status::MEMBER_EXISTS,
-        MemberRefusal::PeerUrlExists => status::PEER_URL_EXISTS,
-        MemberRefusal::IdNotFound | MemberRefusal::IdRemoved => status::MEMBER_NOT_FOUND,
-        MemberRefusal::TooManyLearners => status::TOO_MANY_LEARNERS,
-        MemberRefusal::NotLearner => status::NOT_LEARNER,
-        MemberRefusal::NotInSync => status::LEARNER_NOT_IN_SYNC,
+        MemberRejection::IdExists => status::MEMBER_EXISTS,
+        MemberRejection::PeerUrlExists => status::PEER_URL_EXISTS,
+        MemberRejection::IdNotFound | MemberRejection::IdRemoved => status::MEMBER_NOT_FOUND,
+        MemberRejection::TooManyLearners => status::TOO_MANY_LEARNERS,
+        MemberRejection::NotLearner => status::NOT_LEARNER,
+        MemberRejection::NotInSync => status::LEARNER_NOT_IN_SYNC,
         // etcd gives this error no code.
-        MemberRefusal::NotEnoughStarted => Status::new(Code::Unknown, rejection.to_string()),
+        MemberRejection::NotEnoughStarted => Status::new(Code::Unknown, rejection.to_string()),
     }
 }
 

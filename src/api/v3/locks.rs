@@ -12,7 +12,7 @@ use super::method::Method;
 use super::proto::{Malformed, push_bytes, push_message, push_nested, push_number, read};
 use super::response::Origin;
 use super::status::{self, Code, Status};
-use crate::core::v3::{Body, KeyValue, Refusal, Response};
+use crate::core::v3::{Body, KeyValue, Rejection, Response};
 
 #[doc(hidden)]
 pub use crate::compat::api_v3_locks::*;
@@ -201,7 +201,7 @@ pub fn write(method: Method, message: &[u8]) -> Result<Write<'_>, Status> {
         Ok(())
     })?;
     if method == Method::Unlock {
-        let range = KeyRange::one(first.filter(|key| !key.is_empty()).ok_or_else(|| rejected(Refusal::KeyMissing))?);
+        let range = KeyRange::one(first.filter(|key| !key.is_empty()).ok_or_else(|| rejected(Rejection::KeyMissing))?);
         return Ok(Write::DeleteRange(DeleteRange { range, prev_kv: false }));
     }
     let (mut key, mut created, mut lease) = (&b""[..], 0, LeaseId::NONE);
@@ -215,7 +215,7 @@ pub fn write(method: Method, message: &[u8]) -> Result<Write<'_>, Status> {
         Ok(())
     })?;
     if key.is_empty() {
-        return Err(rejected(Refusal::KeyMissing));
+        return Err(rejected(Rejection::KeyMissing));
     }
     let op = if method == Method::Proclaim {
         Op::Put(Put { lease, ..Put::new(key, value) })
@@ -227,7 +227,7 @@ pub fn write(method: Method, message: &[u8]) -> Result<Write<'_>, Status> {
 
 /// The error for a write that was rejected. As in etcd, its code is always `Unknown`.
 #[must_use]
-pub fn rejected(rejection: Refusal) -> Status {
+pub fn rejected(rejection: Rejection) -> Status {
     Status { code: Code::Unknown, ..Status::from(rejection) }
 }
 

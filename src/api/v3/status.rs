@@ -6,8 +6,8 @@ use std::borrow::Cow;
 use prost::DecodeError;
 
 use super::proto::Malformed;
-use crate::core::v3::Refusal;
-use crate::core::v3::auth::AuthStoreRefusal;
+use crate::core::v3::Rejection;
+use crate::core::v3::auth::AuthStoreRejection;
 
 /// gRPC's status codes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -107,43 +107,43 @@ impl From<DecodeError> for Status {
     }
 }
 
-impl From<Refusal> for Status {
-    fn from(rejection: Refusal) -> Self {
+impl From<Rejection> for Status {
+    fn from(rejection: Rejection) -> Self {
         match rejection {
-            Refusal::Compacted => COMPACTED,
-            Refusal::FutureRevision => FUTURE_REVISION,
-            Refusal::LeaseNotFound => LEASE_NOT_FOUND,
-            Refusal::LeaseExists => LEASE_EXISTS,
-            Refusal::LeaseTtlTooLarge => LEASE_TTL_TOO_LARGE,
-            Refusal::KeyNotFound => KEY_NOT_FOUND,
-            Refusal::KeyMissing => KEY_MISSING,
-            Refusal::ValueProvided => VALUE_PROVIDED,
-            Refusal::LeaseProvided => LEASE_PROVIDED,
-            Refusal::DuplicateKey => DUPLICATE_KEY,
-            Refusal::TooManyOps => TOO_MANY_OPS,
-            Refusal::EmptyRange => EMPTY_WATCH_RANGE,
-            Refusal::Auth(rejection) => rejection.into(),
+            Rejection::Compacted => COMPACTED,
+            Rejection::FutureRevision => FUTURE_REVISION,
+            Rejection::LeaseNotFound => LEASE_NOT_FOUND,
+            Rejection::LeaseExists => LEASE_EXISTS,
+            Rejection::LeaseTtlTooLarge => LEASE_TTL_TOO_LARGE,
+            Rejection::KeyNotFound => KEY_NOT_FOUND,
+            Rejection::KeyMissing => KEY_MISSING,
+            Rejection::ValueProvided => VALUE_PROVIDED,
+            Rejection::LeaseProvided => LEASE_PROVIDED,
+            Rejection::DuplicateKey => DUPLICATE_KEY,
+            Rejection::TooManyOps => TOO_MANY_OPS,
+            Rejection::EmptyRange => EMPTY_WATCH_RANGE,
+            Rejection::Auth(rejection) => rejection.into(),
         }
     }
 }
 
-impl From<AuthStoreRefusal> for Status {
-    fn from(rejection: AuthStoreRefusal) -> Self {
+impl From<AuthStoreRejection> for Status {
+    fn from(rejection: AuthStoreRejection) -> Self {
         match rejection {
-            AuthStoreRefusal::UserNameMissing => USER_NAME_EMPTY,
-            AuthStoreRefusal::PermissionDenied => PERMISSION_DENIED,
-            AuthStoreRefusal::OldRevision => OLD_AUTH_REVISION,
-            AuthStoreRefusal::NotEnabled => AUTH_NOT_ENABLED,
-            AuthStoreRefusal::NoRootUser => NO_ROOT_USER,
-            AuthStoreRefusal::RootWithoutRole => ROOT_WITHOUT_ROLE,
-            AuthStoreRefusal::InvalidManagement => INVALID_AUTH_MANAGEMENT,
-            AuthStoreRefusal::UserExists => USER_EXISTS,
-            AuthStoreRefusal::UserNotFound => USER_NOT_FOUND,
-            AuthStoreRefusal::RoleNameMissing => ROLE_NAME_EMPTY,
-            AuthStoreRefusal::RoleExists => ROLE_EXISTS,
-            AuthStoreRefusal::RoleNotFound => ROLE_NOT_FOUND,
-            AuthStoreRefusal::RoleNotGranted => ROLE_NOT_GRANTED,
-            AuthStoreRefusal::PermissionNotGranted => PERMISSION_NOT_GRANTED,
+            AuthStoreRejection::UserNameMissing => USER_NAME_EMPTY,
+            AuthStoreRejection::PermissionDenied => PERMISSION_DENIED,
+            AuthStoreRejection::OldRevision => OLD_AUTH_REVISION,
+            AuthStoreRejection::NotEnabled => AUTH_NOT_ENABLED,
+            AuthStoreRejection::NoRootUser => NO_ROOT_USER,
+            AuthStoreRejection::RootWithoutRole => ROOT_WITHOUT_ROLE,
+            AuthStoreRejection::InvalidManagement => INVALID_AUTH_MANAGEMENT,
+            AuthStoreRejection::UserExists => USER_EXISTS,
+            AuthStoreRejection::UserNotFound => USER_NOT_FOUND,
+            AuthStoreRejection::RoleNameMissing => ROLE_NAME_EMPTY,
+            AuthStoreRejection::RoleExists => ROLE_EXISTS,
+            AuthStoreRejection::RoleNotFound => ROLE_NOT_FOUND,
+            AuthStoreRejection::RoleNotGranted => ROLE_NOT_GRANTED,
+            AuthStoreRejection::PermissionNotGranted => PERMISSION_NOT_GRANTED,
         }
     }
 }

@@ -8,11 +8,11 @@ fn user<'a>(name: &'a str, hash: Option<&'a str>) -> UserChange<'a> {
     UserChange { name, password_hash: hash, roles: None, grant: vec![], revoke: vec![] }
 }
 
-fn put(auth: &mut V2Auth, change: UserChange<'_>) -> Result<V2AuthResponse, V2AuthRefusal> {
+fn put(auth: &mut V2Auth, change: UserChange<'_>) -> Result<V2AuthResponse, V2AuthRejection> {
     auth.apply(&AuthWrite::PutUser(change)).outcome
 }
 
-fn user_done(name: &str, roles: Option<&[&str]>, created: bool) -> Result<V2AuthResponse, V2AuthRefusal> {
+fn user_done(name: &str, roles: Option<&[&str]>, created: bool) -> Result<V2AuthResponse, V2AuthRejection> {
     let roles = roles.map(|roles| roles.iter().map(|&role| role.to_owned()).collect());
     Ok(V2AuthResponse::User { name: name.to_owned(), roles, created })
 }
@@ -25,7 +25,7 @@ fn create_role(
     auth: &mut V2Auth,
     name: &str,
     permissions: PermissionRecord<'_>,
-) -> Result<V2AuthResponse, V2AuthRefusal> {
+) -> Result<V2AuthResponse, V2AuthRejection> {
     auth.apply(&AuthWrite::CreateRole(RoleRecord { name, permissions })).outcome
 }
 
@@ -34,11 +34,11 @@ fn update_role<'a>(
     name: &'a str,
     grant: Option<PermissionRecord<'a>>,
     revoke: Option<PermissionRecord<'a>>,
-) -> Result<V2AuthResponse, V2AuthRefusal> {
+) -> Result<V2AuthResponse, V2AuthRejection> {
     auth.apply(&AuthWrite::UpdateRole(RoleChange { name, grant, revoke })).outcome
 }
 
-fn permissions_of(done: Result<V2AuthResponse, V2AuthRefusal>) -> (Option<Vec<String>>, Option<Vec<String>>) {
+fn permissions_of(done: Result<V2AuthResponse, V2AuthRejection>) -> (Option<Vec<String>>, Option<Vec<String>>) {
     match done {
         Ok(V2AuthResponse::Role { permissions, .. }) => (permissions.read, permissions.write),
         other => panic!("a role, not {other:?}"),
@@ -71,10 +71,10 @@ fn a_new_user_has_null_roles_and_an_updated_one_a_list() {
 #[test]
 fn only_new_users_need_a_password() {
     let mut auth = V2Auth::default();
-    assert_eq!(put(&mut auth, user("al", None)), Err(V2AuthRefusal::EmptyPassword("al".to_owned())));
+    assert_eq!(put(&mut auth, user("al", None)), Err(V2AuthRejection::EmptyPassword("al".to_owned())));
     put(&mut auth, user("al", Some("h"))).unwrap();
     assert_eq!(put(&mut auth, user("al", None)), user_done("al", Some(&[]), false), "null became a list");
-    assert_eq!(put(&mut auth, user("al", None)), Err(V2AuthRefusal::UserUnchanged));
+    assert_eq!(put(&mut auth, user("al", None)), Err(V2AuthRejection::UserUnchanged));
     assert_eq!(auth.password_hash("al"), Some("h"));
 }
 
@@ -87,7 +87,7 @@ fn a_request_with_roles_creates_a_user() {
         user_done("al", Some(&["z", "a"]), false),
         "roles in the order of the request, and `created` is false"
     );
-    assert_eq!(put(&mut auth, with_roles()), Err(V2AuthRefusal::UserExists("al".to_owned())));
+    assert_eq!(put(&mut auth, with_roles()), Err(V2AuthRejection::UserExists("al".to_owned())));
 }
 
 #[test]
@@ -95,14 +95,14 @@ fn roles_are_granted_and_revoked_one_by_one() {
     let mut auth = V2Auth::default();
     let grant = |roles: &[&'static str]| UserChange { grant: roles.to_vec(), ..user("al", None) };
     let revoke = |roles: &[&'static str]| UserChange { revoke: roles.to_vec(), ..user("al", None) };
-    assert_eq!(put(&mut auth, grant(&["r"])), Err(V2AuthRefusal::NoUser("al".to_owned())));
+    assert_eq!(put(&mut auth, grant(&["r"])), Err(V2AuthRejection::NoUser("al".to_owned())));
     put(&mut auth, user("al", Some("h"))).unwrap();
     assert_eq!(put(&mut auth, grant(&["r", "b"])), user_done("al", Some(&["b", "r"]), false), "sorted");
-    let duplicate = V2AuthRefusal::DuplicateRole { role: "b".to_owned(), user: "al".to_owned() };
+    let duplicate = V2AuthRejection::DuplicateRole { role: "b".to_owned(), user: "al".to_owned() };
     assert_eq!(put(&mut auth, grant(&["x", "b"])), Err(duplicate));
     assert_eq!(auth.roles_of("al").unwrap(), ["b", "r"], "a rejected change has no effect");
     assert_eq!(put(&mut auth, revoke(&["b"])), user_done("al", Some(&["r"]), false));
-    let ungranted = V2AuthRefusal::UngrantedRole { role: "b".to_owned(), user: "al".to_owned() };
+    let ungranted = V2AuthRejection::UngrantedRole { role: "b".to_owned(), user: "al".to_owned() };
     assert_eq!(put(&mut auth, revoke(&["b"])), Err(ungranted));
     let swap = UserChange { revoke: vec!["r"], ..grant(&["n"]) };
     assert_eq!(put(&mut auth, swap), user_done("al", Some(&["n"]), false));
@@ -122,23 +122,23 @@ fn user_root_always_has_the_role_root() {
 fn root_cannot_be_deleted_while_auth_is_enabled() {
     let mut auth = enabled();
     let delete = |auth: &mut V2Auth, name| auth.apply(&AuthWrite::DeleteUser(name)).outcome;
-    assert_eq!(delete(&mut auth, ROOT), Err(V2AuthRefusal::RootUserNeeded));
-    assert_eq!(delete(&mut auth, "al"), Err(V2AuthRefusal::NoUserToDelete("al".to_owned())));
+    assert_eq!(delete(&mut auth, ROOT), Err(V2AuthRejection::RootUserNeeded));
+    assert_eq!(delete(&mut auth, "al"), Err(V2AuthRejection::NoUserToDelete("al".to_owned())));
     assert_eq!(auth.apply(&AuthWrite::Disable).outcome, Ok(V2AuthResponse::Empty));
     assert_eq!(delete(&mut auth, ROOT), Ok(V2AuthResponse::Empty));
-    assert_eq!(auth.roles_of(ROOT), Err(V2AuthRefusal::NoUser(ROOT.to_owned())));
+    assert_eq!(auth.roles_of(ROOT), Err(V2AuthRejection::NoUser(ROOT.to_owned())));
 }
 
 #[test]
 fn enabling_auth_needs_the_user_root() {
     let mut auth = V2Auth::default();
     let apply = |auth: &mut V2Auth, write| auth.apply(&write).outcome;
-    assert_eq!(apply(&mut auth, AuthWrite::Disable), Err(V2AuthRefusal::AlreadyDisabled));
-    assert_eq!(apply(&mut auth, AuthWrite::Enable), Err(V2AuthRefusal::NoRootUser));
+    assert_eq!(apply(&mut auth, AuthWrite::Disable), Err(V2AuthRejection::AlreadyDisabled));
+    assert_eq!(apply(&mut auth, AuthWrite::Enable), Err(V2AuthRejection::NoRootUser));
     put(&mut auth, user(ROOT, Some("h"))).unwrap();
     assert_eq!(apply(&mut auth, AuthWrite::Enable), Ok(V2AuthResponse::Empty));
     assert!(auth.is_enabled());
-    assert_eq!(apply(&mut auth, AuthWrite::Enable), Err(V2AuthRefusal::AlreadyEnabled));
+    assert_eq!(apply(&mut auth, AuthWrite::Enable), Err(V2AuthRejection::AlreadyEnabled));
     assert_eq!(auth.role(GUEST), Ok(RolePermissions::everything()));
     assert_eq!(auth.role_names(), [GUEST, ROOT]);
 }
@@ -159,30 +159,30 @@ fn roles_are_created_once_and_root_is_built_in() {
         permissions_of(create_role(&mut auth, "r", patterns(None, Some(&["/b", "/a"])))),
         (None, list(&["/b", "/a"]))
     );
-    assert_eq!(create_role(&mut auth, "r", patterns(None, None)), Err(V2AuthRefusal::RoleExists("r".to_owned())));
-    assert_eq!(create_role(&mut auth, ROOT, patterns(None, None)), Err(V2AuthRefusal::RootRole));
-    assert_eq!(update_role(&mut auth, ROOT, None, None), Err(V2AuthRefusal::RootRole));
-    assert_eq!(auth.apply(&AuthWrite::DeleteRole(ROOT)).outcome, Err(V2AuthRefusal::RootRole));
+    assert_eq!(create_role(&mut auth, "r", patterns(None, None)), Err(V2AuthRejection::RoleExists("r".to_owned())));
+    assert_eq!(create_role(&mut auth, ROOT, patterns(None, None)), Err(V2AuthRejection::RootRole));
+    assert_eq!(update_role(&mut auth, ROOT, None, None), Err(V2AuthRejection::RootRole));
+    assert_eq!(auth.apply(&AuthWrite::DeleteRole(ROOT)).outcome, Err(V2AuthRejection::RootRole));
     assert_eq!(auth.apply(&AuthWrite::DeleteRole("r")).outcome, Ok(V2AuthResponse::Empty));
-    assert_eq!(auth.apply(&AuthWrite::DeleteRole("r")).outcome, Err(V2AuthRefusal::NoRoleToDelete("r".to_owned())));
-    assert_eq!(auth.role("r"), Err(V2AuthRefusal::NoRole("r".to_owned())));
+    assert_eq!(auth.apply(&AuthWrite::DeleteRole("r")).outcome, Err(V2AuthRejection::NoRoleToDelete("r".to_owned())));
+    assert_eq!(auth.role("r"), Err(V2AuthRejection::NoRole("r".to_owned())));
 }
 
 #[test]
 fn permissions_are_granted_and_revoked() {
     let mut auth = V2Auth::default();
     let some = |read: &[&'static str], write: &[&'static str]| Some(patterns(Some(read), Some(write)));
-    assert_eq!(update_role(&mut auth, "r", some(&["/a"], &[]), None), Err(V2AuthRefusal::NoRole("r".to_owned())));
+    assert_eq!(update_role(&mut auth, "r", some(&["/a"], &[]), None), Err(V2AuthRejection::NoRole("r".to_owned())));
     create_role(&mut auth, "r", patterns(None, None)).unwrap();
     let granted = permissions_of(update_role(&mut auth, "r", some(&["/x/*"], &["/y", "/x/*"]), None));
     assert_eq!(granted, (list(&["/x/*"]), list(&["/x/*", "/y"])), "sorted");
     for (kind, grant) in [("read", some(&["/x/*"], &[])), ("write", some(&[], &["/x/*"]))] {
-        let duplicate = V2AuthRefusal::DuplicatePermission { kind, pattern: "/x/*".to_owned() };
+        let duplicate = V2AuthRejection::DuplicatePermission { kind, pattern: "/x/*".to_owned() };
         assert_eq!(update_role(&mut auth, "r", grant, None), Err(duplicate));
     }
     let revoked = permissions_of(update_role(&mut auth, "r", None, some(&["/x/*", "/nope"], &[])));
     assert_eq!(revoked, (list(&[]), list(&["/x/*", "/y"])));
-    assert_eq!(update_role(&mut auth, "r", None, some(&["/nope"], &[])), Err(V2AuthRefusal::RoleUnchanged));
+    assert_eq!(update_role(&mut auth, "r", None, some(&["/nope"], &[])), Err(V2AuthRejection::RoleUnchanged));
 }
 
 #[test]
@@ -191,7 +191,7 @@ fn revoking_nothing_replaces_null_by_a_list() {
     create_role(&mut auth, "r", patterns(None, None)).unwrap();
     let revoke = || Some(patterns(Some(&["/nope"]), None));
     assert_eq!(permissions_of(update_role(&mut auth, "r", None, revoke())), (list(&[]), list(&[])));
-    assert_eq!(update_role(&mut auth, "r", None, revoke()), Err(V2AuthRefusal::RoleUnchanged));
+    assert_eq!(update_role(&mut auth, "r", None, revoke()), Err(V2AuthRejection::RoleUnchanged));
 }
 
 #[test]

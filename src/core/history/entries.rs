@@ -116,7 +116,7 @@ pub fn path_of(key: &str) -> &[u8] {
 pub fn below<'m>(machine: &'m Machine, key: &str, api: Option<ApiVersion>, is_recursive: bool) -> Vec<KeyEntry<'m>> {
     let mut found = Vec::new();
     if api != Some(ApiVersion::V3)
-        && let Ok(node) = machine.store.look(path_of(key))
+        && let Ok(node) = machine.store.lookup(path_of(key))
     {
         if !node.is_dir() {
             found.push(KeyEntry::of_node(node));

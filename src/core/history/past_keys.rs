@@ -198,7 +198,7 @@ fn find_path<'m>(machine: &'m Machine, path: &[u8]) -> Option<NodeRef<'m>> {
         b"" => b"/",
         path => path,
     };
-    machine.store.look(path).ok()
+    machine.store.lookup(path).ok()
 }
 
 /// v3 keys, whose values may be in files.

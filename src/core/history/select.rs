@@ -80,7 +80,7 @@ impl KeySelection {
         for pattern in &mut self.patterns {
             pattern.current = match pattern.path.as_slice() {
                 b"" => Some(None),
-                path => match replay.machine.store.look(path) {
+                path => match replay.machine.store.lookup(path) {
                     Ok(node) => Some(replay.value_of(&node)?.map(Cow::into_owned)),
                     Err(_) => None,
                 },

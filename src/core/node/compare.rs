@@ -95,7 +95,7 @@ impl Node {
             round.deadline = Some(self.tick + self.config.request_timeout_ticks + 3 * (self.tick - round.began));
             self.machine.proposals.queue(None, Command::Comparison(record), now, self.tick);
             let context = self.round_context();
-            self.comparison.judge(context, &self.replica, effects);
+            self.comparison.compare_with_majority(context, &self.replica, effects);
         }
         self.end_round_if_complete(now, effects);
     }

@@ -177,7 +177,7 @@ impl Comparison {
                 && machine.members.get(proposer).is_some()
             {
                 round.hashes.insert(proposer, hash);
-                self.judge(context, replica, effects);
+                self.compare_with_majority(context, replica, effects);
             }
             return;
         }
@@ -194,7 +194,7 @@ impl Comparison {
     }
 
     /// Compares this member's hash with that of the majority.
-    pub(super) fn judge(&mut self, context: RoundContext, replica: &Replica, effects: &mut Effects) {
+    pub(super) fn compare_with_majority(&mut self, context: RoundContext, replica: &Replica, effects: &mut Effects) {
         let Some(round) = self.round.as_ref().filter(|_| self.difference.is_none()) else { return };
         let (Some(majority), Some(Some(own))) = (round.majority(replica), round.hashes.get(&context.own)) else {
             return;

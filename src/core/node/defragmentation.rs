@@ -2,7 +2,7 @@
 //!
 //! A request is answered by a snapshot that has started after it, when the older snapshots are deleted.
 
-use crate::event::{ClientToken, ProposalAnswer, ProposalFailure, ProposalOutcome};
+use crate::event::{ClientToken, ProposalFailure, ProposalOutcome, ProposalResponse};
 
 /// The waiting clients, by the progress of their snapshot.
 #[derive(Debug, Default)]
@@ -36,23 +36,23 @@ impl Defragmentation {
     }
 
     /// Answers the clients whose snapshot is stored.
-    pub(super) fn end(&mut self, answers: &mut Vec<ProposalAnswer>) {
+    pub(super) fn end(&mut self, answers: &mut Vec<ProposalResponse>) {
         answers.extend(
-            self.stored.drain(..).map(|token| ProposalAnswer { token, outcome: ProposalOutcome::Defragmented }),
+            self.stored.drain(..).map(|token| ProposalResponse { token, outcome: ProposalOutcome::Defragmented }),
         );
     }
 
     /// Answers the clients whose snapshot can't start.
-    pub(super) fn refuse(&mut self, why: &'static str, answers: &mut Vec<ProposalAnswer>) {
+    pub(super) fn refuse(&mut self, why: &'static str, answers: &mut Vec<ProposalResponse>) {
         fail(&mut self.requested, why, answers);
     }
 
     /// Answers the clients whose snapshot has failed.
-    pub(super) fn failed(&mut self, answers: &mut Vec<ProposalAnswer>) {
+    pub(super) fn failed(&mut self, answers: &mut Vec<ProposalResponse>) {
         fail(&mut self.started, "the snapshot has failed; the log of the member names the cause", answers);
     }
 }
 
-fn fail(tokens: &mut Vec<ClientToken>, why: &'static str, answers: &mut Vec<ProposalAnswer>) {
-    answers.extend(tokens.drain(..).map(|token| ProposalAnswer::failed(token, ProposalFailure::NoSnapshot(why))));
+fn fail(tokens: &mut Vec<ClientToken>, why: &'static str, answers: &mut Vec<ProposalResponse>) {
+    answers.extend(tokens.drain(..).map(|token| ProposalResponse::failed(token, ProposalFailure::NoSnapshot(why))));
 }

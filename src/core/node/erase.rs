@@ -34,7 +34,7 @@ impl Node {
 
     /// Why the history can't be erased, if a member doesn't support that.
     #[must_use]
-    pub fn erasure_refusal(&self) -> Option<Rc<str>> {
+    pub fn erasure_rejection(&self) -> Option<Rc<str>> {
         let command = Command::Erasure(ErasureStep::Begin(ErasedUntil::default()));
         match self.format_refusal(command.format_level()) {
             Some(ProposalFailure::Unsupported(why)) => Some(why),

@@ -17,9 +17,9 @@ use ringd_storage::payload::v3_auth::By;
 use ringd_storage::payload::{Command, ProposalId};
 
 use super::{Node, QUEUED_MAX, WaitingRenewal};
-use crate::event::{ClientToken, Effects, ProposalAnswer, ProposalOutcome};
+use crate::event::{ClientToken, Effects, ProposalOutcome, ProposalResponse};
 use crate::v3::auth::AccessRequest;
-use crate::v3::{Body, LeaseRenewal, Refusal, Response};
+use crate::v3::{Body, LeaseRenewal, Rejection, Response};
 
 impl Node {
     /// Renews a lease if this node can do that without other members. Otherwise, the renewal has to be proposed.
@@ -62,11 +62,11 @@ impl Node {
             let by = by.as_ref().map(|(user, revision)| By { user, revision: *revision });
             let write = Write::LeaseRenew { id };
             let mvcc = &mut self.machine.mvcc;
-            let result = match mvcc.judge(by, AccessRequest::StrictWrite(&write)).map(|()| mvcc.renew_lease(id)) {
+            let result = match mvcc.authorize(by, AccessRequest::StrictWrite(&write)).map(|()| mvcc.renew_lease(id)) {
                 Ok(LeaseRenewal::Renewed { ttl }) => {
                     Ok(Response { revision: mvcc.revision(), body: Body::LeaseRenew { ttl } })
                 }
-                Ok(LeaseRenewal::NotFound) => Err(Refusal::LeaseNotFound),
+                Ok(LeaseRenewal::NotFound) => Err(Rejection::LeaseNotFound),
                 Ok(LeaseRenewal::Propose) => {
                     // The lease has changed since the request, or this node is no longer the leader.
                     let command = match by {
@@ -78,7 +78,7 @@ impl Node {
                 }
                 Err(refusal) => Err(refusal),
             };
-            effects.answers.push(ProposalAnswer { token, outcome: ProposalOutcome::V3(result) });
+            effects.answers.push(ProposalResponse { token, outcome: ProposalOutcome::V3(result) });
         }
     }
 

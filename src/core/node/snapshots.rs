@@ -10,7 +10,7 @@ use ringd_storage::payload::ItemClass;
 use ringd_storage::snapshot::{Removal, push_removal};
 
 use super::defragmentation::Defragmentation;
-use crate::event::{Effects, Notice, ProposalAnswer, SnapshotLimit, SnapshotSummary};
+use crate::event::{Effects, Notice, ProposalResponse, SnapshotLimit, SnapshotSummary};
 use crate::machine::Machine;
 use crate::replica::Replica;
 use crate::v2::Store;
@@ -162,7 +162,7 @@ impl Snapshots {
         tick: u64,
         machine: &mut Machine,
         replica: &Replica,
-        answers: &mut Vec<ProposalAnswer>,
+        answers: &mut Vec<ProposalResponse>,
     ) -> Option<SnapshotKind> {
         if self.is_blocked {
             self.defragmentation
@@ -338,14 +338,14 @@ impl Snapshots {
     }
 
     /// Reports that a value was restored that is damaged in the last snapshot. A new snapshot follows as soon as possible.
-    pub(super) const fn value_restored(&mut self) {
+    pub(super) const fn value_repaired(&mut self) {
         self.has_restored_values = true;
     }
 
     /// Reports that the captured snapshot could not be written. The next snapshot starts after the usual number of
     /// entries, because a full disk is rarely free again immediately. If a follower needs a snapshot, or memory or disk
     /// space is short, another attempt follows after `retry_ticks` at the latest.
-    pub(super) fn failed(&mut self, tick: u64, machine: &mut Machine, answers: &mut Vec<ProposalAnswer>) {
+    pub(super) fn failed(&mut self, tick: u64, machine: &mut Machine, answers: &mut Vec<ProposalResponse>) {
         self.defragmentation.failed(answers);
         if self.erasing == ErasingSnapshot::Started {
             self.erasing = ErasingSnapshot::Needed;

@@ -1,7 +1,7 @@
 //! Entries that need values from snapshot files, and what happens if such a value is damaged.
 //!
 //! Only comparisons, and reads in transactions that sort by value, need values. If a read fails, the node repeats it, and
-//! requests the value from the other members (`restoration.rs`). If that doesn't help either, the first of these cases applies:
+//! requests the value from the other members (`repair.rs`). If that doesn't help either, the first of these cases applies:
 //!
 //! 1. The result doesn't depend on the bytes ([`Machine::continue_without`](crate::machine::Machine::continue_without)).
 //! 2. There are other members. This one is blocked until it gets a snapshot (`replica/blocked.rs`).
@@ -18,9 +18,9 @@ use ringd_storage::payload::{Command, FormatLevel};
 
 use super::Node;
 use super::entry_values::{AwaitedValue, SkippedEntry};
-use crate::event::{Effects, LostValueConsequence, Notice, ProposalAnswer, ProposalFailure};
+use crate::event::{Effects, LostValueConsequence, Notice, ProposalFailure, ProposalResponse};
 use crate::machine::Machine;
-use crate::restoration::ValueMessage;
+use crate::repair::ValueMessage;
 use crate::v3::{KeyValue, orders_by_value};
 
 /// Number of failed reads, one tick apart, after which the node doesn't expect the disk to supply a value. It continues to
@@ -44,27 +44,27 @@ impl Node {
     /// Number of values that are known to be damaged and aren't restored yet, up to a limit.
     #[must_use]
     pub fn damaged_values(&self) -> usize {
-        self.restoration.versions().count()
+        self.repair.versions().count()
     }
 
     /// Whether a read of the value has failed, and the value isn't restored yet.
     #[must_use]
     pub fn is_damaged(&self, kv: &KeyValue) -> bool {
-        self.restoration.is_lost(kv, std::iter::empty())
+        self.repair.is_lost(kv, std::iter::empty())
     }
 
     /// Whether the value is damaged, and no other member has it.
     #[must_use]
     pub fn is_lost(&self, kv: &KeyValue) -> bool {
-        self.restoration.is_lost(kv, self.other_members())
+        self.repair.is_lost(kv, self.other_members())
     }
 
     /// Whether a snapshot for `member` may lack values. That requires that the member has none of the damaged values, because
     /// the snapshot would replace its copies.
     #[must_use]
     pub fn may_send_without_values(&self, member: MemberId) -> bool {
-        let lacks = |kv| self.restoration.is_lost(kv, std::iter::once(member));
-        !self.restoration.is_idle() && self.restoration.versions().all(lacks)
+        let lacks = |kv| self.repair.is_lost(kv, std::iter::once(member));
+        !self.repair.is_idle() && self.repair.versions().all(lacks)
     }
 
     fn other_members(&self) -> impl Iterator<Item = MemberId> {
@@ -81,7 +81,7 @@ impl Node {
             return None;
         };
         let is_needed = |kv: &&KeyValue| !kv.is_node() && self.machine.mvcc.is_current(kv) && orders_by_value(txn, kv);
-        self.restoration.versions().filter(is_needed).find(|kv| self.is_lost(kv)).map(refusal)
+        self.repair.versions().filter(is_needed).find(|kv| self.is_lost(kv)).map(refusal)
     }
 
     /// Requests the values that the unfinished entry needs.
@@ -95,7 +95,7 @@ impl Node {
 
     /// Processes a version with its value, which the unfinished entry may be waiting for.
     pub(super) fn value_found(&mut self, whole: &KeyValue) {
-        self.restoration.remove(whole);
+        self.repair.remove(whole);
 
         let awaited = &mut self.values.awaited;
         let Some(at) = awaited.iter().position(|awaited| awaited.kv.is_same_version(whole)) else { return };
@@ -123,10 +123,10 @@ impl Node {
         // Events of the v2 API may refer to a file for a value that the tree or another event has in memory.
         match self.machine.version(&kv).filter(|copy| copy.is_node() && copy.is_in_memory()) {
             Some(copy) => {
-                self.machine.restore(copy);
-                self.snapshots.value_restored();
+                self.machine.repair(copy);
+                self.snapshots.value_repaired();
             }
-            None => self.restoration.add(kv),
+            None => self.repair.add(kv),
         }
     }
 
@@ -187,29 +187,29 @@ impl Node {
     fn release_skipped_entry(&mut self, effects: &mut Effects) {
         let snapshots = &self.snapshots;
         if let Some(skipped) = self.values.skipped.take_if(|skipped| snapshots.has_replaced_log(skipped.index)) {
-            effects.answers.extend(skipped.waiting.map(|(token, failure)| ProposalAnswer::failed(token, failure)));
+            effects.answers.extend(skipped.waiting.map(|(token, failure)| ProposalResponse::failed(token, failure)));
         }
     }
 
     /// Requests damaged values from the other members that run a version which knows these requests.
     fn request_damaged_values(&mut self, effects: &mut Effects) {
-        if self.restoration.is_idle() {
+        if self.repair.is_idle() {
             return;
         }
         let others: Vec<_> = self.other_members().filter(|id| self.member_reads(*id, FormatLevel::LEVEL_4)).collect();
         let time = (self.tick, self.config.election_ticks as u64);
         let in_file = |kv: &KeyValue| self.machine.version(kv).filter(|current| !current.is_in_memory());
-        self.restoration.request(in_file, others.iter().copied(), time, &mut effects.value_requests);
+        self.repair.request(in_file, others.iter().copied(), time, &mut effects.value_requests);
     }
 
     pub(super) fn receive_value_message(&mut self, message: &ValueMessage) {
         let ValueMessage { peer, is_node, key, revision, value } = message;
         if value.is_some() {
-            if let Some(version) = self.restoration.receive(message) {
+            if let Some(version) = self.repair.receive(message) {
                 self.early_effects.notices.push(Notice::ValueRestored { version: version.name(), from: *peer });
                 self.value_found(&version);
-                self.machine.restore(version);
-                self.snapshots.value_restored();
+                self.machine.repair(version);
+                self.snapshots.value_repaired();
             }
             return;
         }

@@ -62,13 +62,13 @@ fn a_client_can_move_the_leadership() {
     cluster.input(0, Input::MoveLeader { token: token(1), to: MemberId::new(3) });
     cluster.tick(2);
     assert!(cluster.nodes[2].is_leader());
-    assert!(matches!(&cluster.answers(0)[..], [ProposalAnswer { outcome: ProposalOutcome::LeaderMoved, .. }]));
+    assert!(matches!(&cluster.answers(0)[..], [ProposalResponse { outcome: ProposalOutcome::LeaderMoved, .. }]));
     cluster.isolated = vec![1];
     cluster.input(2, Input::MoveLeader { token: token(2), to: MemberId::new(2) });
     cluster.tick(10);
     assert!(matches!(
         &cluster.answers(2)[..],
-        [ProposalAnswer { outcome: ProposalOutcome::Failed(ProposalFailure::Timeout), .. }]
+        [ProposalResponse { outcome: ProposalOutcome::Failed(ProposalFailure::Timeout), .. }]
     ));
     cluster.put(2, 3, "/a", "1", None);
     cluster.tick(1);
@@ -156,7 +156,7 @@ fn write_everywhere(cluster: &mut TestCluster, meanwhile: impl FnOnce(&mut TestC
 }
 
 fn count_answers(cluster: &mut TestCluster) -> usize {
-    let is_event = |answer: &ProposalAnswer| matches!(answer.outcome, ProposalOutcome::V2(Ok(_)));
+    let is_event = |answer: &ProposalResponse| matches!(answer.outcome, ProposalOutcome::V2(Ok(_)));
     (0..3).map(|node| cluster.answers(node).iter().filter(|answer| is_event(answer)).count()).sum()
 }
 

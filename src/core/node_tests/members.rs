@@ -27,7 +27,7 @@ impl TestCluster {
         self.input(node, Input::Members { token: token(seq), change });
     }
 
-    pub(super) fn member_answers(&mut self, node: usize) -> Vec<(u32, Result<(), MemberRefusal>)> {
+    pub(super) fn member_answers(&mut self, node: usize) -> Vec<(u32, Result<(), MemberRejection>)> {
         let answers = self.answers(node).into_iter();
         answers
             .map(|answer| match answer.outcome {
@@ -64,7 +64,7 @@ fn members_are_added_updated_and_removed_permanently() {
     cluster.run();
     let mut answers = cluster.member_answers(0);
     answers.sort_by_key(|answer| answer.0);
-    let (removed, unknown) = (Err(MemberRefusal::IdRemoved), Err(MemberRefusal::IdNotFound));
+    let (removed, unknown) = (Err(MemberRejection::IdRemoved), Err(MemberRejection::IdNotFound));
     assert_eq!(answers, [(4, removed), (5, removed), (6, unknown)]);
     let (items, _) = capture(&mut cluster.nodes[0]);
     assert!(items.contains_key(&[&[ItemClass::RemovedMember as u8][..], &4u64.to_be_bytes()].concat()));
@@ -85,7 +85,7 @@ fn simultaneous_changes_are_applied_in_order() {
     for answer in answers {
         match (answer.token.seq, answer.outcome) {
             (1 | 3, ProposalOutcome::Members(Ok(())))
-            | (2, ProposalOutcome::Members(Err(MemberRefusal::IdExists)))
+            | (2, ProposalOutcome::Members(Err(MemberRejection::IdExists)))
             | (4, ProposalOutcome::V2(Ok(_))) => {}
             (seq, _) => panic!("the wrong answer for {seq}"),
         }
@@ -128,7 +128,7 @@ fn a_second_member_that_has_not_started_blocks_the_quorum() {
 
 #[test]
 fn the_strict_check_can_be_disabled() {
-    for (strict_reconfig_check, result) in [(true, Err(MemberRefusal::NotEnoughStarted)), (false, Ok(()))] {
+    for (strict_reconfig_check, result) in [(true, Err(MemberRejection::NotEnoughStarted)), (false, Ok(()))] {
         let mut cluster = TestCluster::new(2);
         for (index, node) in cluster.nodes.iter_mut().enumerate() {
             let config = NodeConfig { strict_reconfig_check, ..config(index as u64 + 1) };
@@ -165,10 +165,10 @@ fn a_learner_is_promoted_at_a_clients_request_when_it_has_caught_up() {
     assert_eq!(request(&mut cluster, 1, MemberChange::AddLearner(newcomer(4))), Ok(()));
     for node in 0..3 {
         let refusal = request(&mut cluster, node, MemberChange::Promote(id));
-        assert_eq!(refusal, Err(MemberRefusal::NotInSync), "answer of node {node}");
+        assert_eq!(refusal, Err(MemberRejection::NotInSync), "answer of node {node}");
         assert_eq!(
             request(&mut cluster, node, MemberChange::AddLearner(newcomer(5))),
-            Err(MemberRefusal::TooManyLearners)
+            Err(MemberRejection::TooManyLearners)
         );
     }
     let (items, _) = capture(&mut cluster.nodes[2]);
@@ -182,7 +182,7 @@ fn a_learner_is_promoted_at_a_clients_request_when_it_has_caught_up() {
     assert!(cluster.nodes[3].applied() == cluster.nodes[0].applied() && cluster.nodes[3].is_learner());
     assert_eq!(request(&mut cluster, 2, MemberChange::Promote(id)), Ok(()));
     assert!(cluster.nodes.iter().all(|node| node.is_voter(id) && !node.members().stays_learner(id)));
-    assert_eq!(request(&mut cluster, 2, MemberChange::Promote(id)), Err(MemberRefusal::NotLearner));
+    assert_eq!(request(&mut cluster, 2, MemberChange::Promote(id)), Err(MemberRejection::NotLearner));
 }
 
 impl TestCluster {

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::entries::EntryType;
-use crate::message::MessageRefusal;
+use crate::message::MessageRejection;
 
 fn message(kind: MessageType, from: u64, term: u64) -> PeerMessage {
     let mut message = PeerMessage { from, to: 1, term, ..PeerMessage::default() };
@@ -17,7 +17,7 @@ fn proposal(from: u64, data: &[u8]) -> PeerMessage {
 }
 
 /// Sends a message to the leader of three members, and checks that the leader is unaffected. Returns the reported refusal.
-fn refusal(message: PeerMessage) -> Option<MessageRefusal> {
+fn refusal(message: PeerMessage) -> Option<MessageRejection> {
     let mut cluster = TestCluster::with_leader(3);
     cluster.tick(1);
     let log_end = |cluster: &TestCluster| cluster.nodes[0].standing(MemberId::new(2)).last_index;
@@ -37,11 +37,11 @@ fn refusal(message: PeerMessage) -> Option<MessageRefusal> {
 
 #[test]
 fn invalid_entries_do_not_enter_the_log() {
-    assert_eq!(refusal(proposal(2, &[255; 20])), Some(MessageRefusal::Unreadable));
-    assert_eq!(refusal(proposal(2, b"")), Some(MessageRefusal::Unreadable), "only leaders create empty entries");
+    assert_eq!(refusal(proposal(2, &[255; 20])), Some(MessageRejection::Unreadable));
+    assert_eq!(refusal(proposal(2, b"")), Some(MessageRejection::Unreadable), "only leaders create empty entries");
     let mut change = proposal(2, &[8, 1, 16, 2]);
     change.entries[0].set_entry_type(EntryType::EntryConfChange);
-    assert_eq!(refusal(change), Some(MessageRefusal::Unreadable), "the change doesn't name the waiting client");
+    assert_eq!(refusal(change), Some(MessageRejection::Unreadable), "the change doesn't name the waiting client");
 }
 
 #[test]
@@ -52,7 +52,7 @@ fn proposals_from_non_members_are_rejected() {
         Proposal { id, at: UnixNanos::ZERO, command: Command::Expire { limit: 0 } }.encode_into(&mut data);
         proposal(from, &data)
     };
-    assert_eq!(refusal(expire(77)), Some(MessageRefusal::Stranger));
+    assert_eq!(refusal(expire(77)), Some(MessageRejection::Stranger));
     let mut cluster = TestCluster::with_leader(3);
     let before = cluster.nodes[0].committed();
     cluster.input(0, Input::Peer(expire(2)));
@@ -63,10 +63,10 @@ fn proposals_from_non_members_are_rejected() {
 #[test]
 fn implausible_terms_and_indexes_are_rejected_and_reported() {
     let last_term = Term::new(u64::MAX);
-    assert_eq!(refusal(message(MessageType::MsgHeartbeat, 2, u64::MAX)), Some(MessageRefusal::TermLeaps(last_term)));
+    assert_eq!(refusal(message(MessageType::MsgHeartbeat, 2, u64::MAX)), Some(MessageRejection::TermLeaps(last_term)));
     let mut far = message(MessageType::MsgAppendResponse, 2, 2);
     far.index = u64::MAX;
-    assert_eq!(refusal(far), Some(MessageRefusal::IndexLeaps(RaftIndex::new(u64::MAX))));
+    assert_eq!(refusal(far), Some(MessageRejection::IndexLeaps(RaftIndex::new(u64::MAX))));
 }
 
 #[test]

@@ -47,7 +47,7 @@ impl TestCluster {
     fn write_both(&mut self, node: usize) -> Option<String> {
         self.put(node, 1, "/a", "1", None);
         self.run();
-        assert!(matches!(&self.answers(node)[..], [ProposalAnswer { outcome: ProposalOutcome::V2(Ok(_)), .. }]));
+        assert!(matches!(&self.answers(node)[..], [ProposalResponse { outcome: ProposalOutcome::V2(Ok(_)), .. }]));
         self.write_v3(node)
     }
 
@@ -56,8 +56,8 @@ impl TestCluster {
         self.input(node, Input::Propose { token: token(2), command });
         self.run();
         match &self.answers(node)[..] {
-            [ProposalAnswer { outcome: ProposalOutcome::V3(Ok(_)), .. }] => None,
-            [ProposalAnswer { outcome: ProposalOutcome::Failed(ProposalFailure::Unsupported(why)), .. }] => {
+            [ProposalResponse { outcome: ProposalOutcome::V3(Ok(_)), .. }] => None,
+            [ProposalResponse { outcome: ProposalOutcome::Failed(ProposalFailure::Unsupported(why)), .. }] => {
                 Some(why.to_string())
             }
             answers => panic!("{} answers, or another outcome", answers.len()),
@@ -196,14 +196,14 @@ fn manually_promoted_learners_need_the_upgrade_of_all_members() {
         let answers = cluster.answers(0);
         assert!(matches!(
             &answers[..],
-            [ProposalAnswer { outcome: ProposalOutcome::Failed(ProposalFailure::Unsupported(_)), .. }]
+            [ProposalResponse { outcome: ProposalOutcome::Failed(ProposalFailure::Unsupported(_)), .. }]
         ));
     }
 }
 
 #[test]
 fn several_manually_promoted_learners_need_the_upgrade_of_all_members() {
-    let refusal = Err(MemberRefusal::TooManyLearners);
+    let refusal = Err(MemberRejection::TooManyLearners);
     for (level, expected) in
         [(FormatLevel::LEVEL_3, [Ok(()), refusal, refusal]), (FormatLevel::LEVEL_4, [Ok(()), Ok(()), refusal])]
     {
@@ -217,7 +217,7 @@ fn several_manually_promoted_learners_need_the_upgrade_of_all_members() {
             cluster.run();
             cluster.tick(1);
             match &cluster.answers(1)[..] {
-                [ProposalAnswer { outcome: ProposalOutcome::Members(result), .. }] => *result,
+                [ProposalResponse { outcome: ProposalOutcome::Members(result), .. }] => *result,
                 answers => panic!("{} answers, or another outcome", answers.len()),
             }
         });

@@ -8,22 +8,22 @@ use ringd_storage::payload::{AlarmKind, AlarmRecord};
 use super::*;
 use crate::event::WatchEvent;
 use crate::install::StateLoader;
-use crate::v3::auth::AuthStoreRefusal;
-use crate::v3::{Body, LeaseRenewal, Refusal, Response, WatchRead, WatchRequest};
+use crate::v3::auth::AuthStoreRejection;
+use crate::v3::{Body, LeaseRenewal, Rejection, Response, WatchRead, WatchRequest};
 
 const ALL: KeyRange<'static> = KeyRange { key: b"\0", end: b"\0" };
 
-fn write(cluster: &mut TestCluster, node: usize, seq: u32, write: Write<'_>) -> Result<Response, Refusal> {
+fn write(cluster: &mut TestCluster, node: usize, seq: u32, write: Write<'_>) -> Result<Response, Rejection> {
     cluster.input(node, Input::Propose { token: token(seq), command: Command::V3(write) });
     cluster.run();
     let answers = cluster.answers(node);
-    let [ProposalAnswer { outcome: ProposalOutcome::V3(result), .. }] = &answers[..] else {
+    let [ProposalResponse { outcome: ProposalOutcome::V3(result), .. }] = &answers[..] else {
         panic!("{} answers", answers.len())
     };
     result.clone()
 }
 
-fn put(cluster: &mut TestCluster, node: usize, seq: u32, key: &str, lease: i64) -> Result<Response, Refusal> {
+fn put(cluster: &mut TestCluster, node: usize, seq: u32, key: &str, lease: i64) -> Result<Response, Rejection> {
     let put = Put { lease: LeaseId::new(lease), ..Put::new(key.as_bytes(), b"v") };
     write(cluster, node, seq, Write::Put(put))
 }
@@ -39,7 +39,7 @@ fn writes_are_answered_by_their_member_and_applied_by_all() {
         let response = put(&mut cluster, node, seq as u32, &format!("k{seq}"), 0).unwrap();
         assert_eq!(response.revision, Revision::new(2 + seq as u64));
     }
-    assert_eq!(put(&mut cluster, 2, 9, "k", 7), Err(Refusal::LeaseNotFound));
+    assert_eq!(put(&mut cluster, 2, 9, "k", 7), Err(Rejection::LeaseNotFound));
     cluster.tick(1);
     let states = cluster.nodes.iter().map(|node| node.mvcc().range(&Range::new(ALL)).unwrap());
     let states: Vec<Response> = states.collect();
@@ -79,7 +79,7 @@ fn a_write_is_refused_if_its_permission_is_revoked_before_it_is_applied() {
             _ => panic!("the response to a write of the v3 API"),
         })
         .collect();
-    assert_eq!(results, [Ok(()), Ok(()), Err(Refusal::Auth(AuthStoreRefusal::PermissionDenied))]);
+    assert_eq!(results, [Ok(()), Ok(()), Err(Rejection::Auth(AuthStoreRejection::PermissionDenied))]);
 }
 
 #[test]
@@ -215,7 +215,7 @@ fn leases_survive_a_change_of_the_leader_and_end_without_renewals() {
 
 /// Pauses the leader of three members until `ticks` after the election of another leader, and then requests the renewal of a
 /// lease from the paused leader. Returns whether this leader has answered before it knew its successor, and the answer.
-fn renewed_after_a_pause(ticks: usize) -> (bool, Result<Response, Refusal>) {
+fn renewed_after_a_pause(ticks: usize) -> (bool, Result<Response, Rejection>) {
     let (mut cluster, id) = (TestCluster::with_leader(3), LeaseId::new(1));
     write(&mut cluster, 0, 0, Write::LeaseGrant { id, ttl: 5 }).unwrap();
     write(&mut cluster, 0, 1, Write::LeaseRenew { id }).unwrap();
@@ -236,7 +236,7 @@ fn renewed_after_a_pause(ticks: usize) -> (bool, Result<Response, Refusal>) {
     cluster.isolated.clear();
     cluster.tick(10);
     let answers = cluster.answers(0);
-    let [ProposalAnswer { outcome: ProposalOutcome::V3(result), .. }] = &answers[..] else {
+    let [ProposalResponse { outcome: ProposalOutcome::V3(result), .. }] = &answers[..] else {
         panic!("{} answers", answers.len())
     };
     assert_eq!(cluster.nodes[1].mvcc().lease(id).is_some(), result.is_ok());
@@ -247,7 +247,7 @@ fn renewed_after_a_pause(ticks: usize) -> (bool, Result<Response, Refusal>) {
 fn a_paused_leader_renews_leases_only_with_a_quorum() {
     let (is_early, result) = renewed_after_a_pause(1);
     assert_eq!((is_early, result.map(|response| response.body)), (false, Ok(Body::LeaseRenew { ttl: 5 })));
-    assert_eq!(renewed_after_a_pause(60), (false, Err(Refusal::LeaseNotFound)));
+    assert_eq!(renewed_after_a_pause(60), (false, Err(Rejection::LeaseNotFound)));
 }
 
 #[test]
@@ -280,7 +280,7 @@ fn renewals_that_were_lost_with_the_leader_are_repeated() {
     cluster.tick(10);
     for node in 0..3 {
         let answers = cluster.answers(node);
-        let [ProposalAnswer { token: renewed, outcome: ProposalOutcome::V3(Ok(response)) }] = &answers[..] else {
+        let [ProposalResponse { token: renewed, outcome: ProposalOutcome::V3(Ok(response)) }] = &answers[..] else {
             panic!("{} answers of node {node}", answers.len())
         };
         assert_eq!((*renewed, &response.body), (token(1), &Body::LeaseRenew { ttl: 60 }));
@@ -297,7 +297,7 @@ fn alarms_are_replicated_and_part_of_snapshots() {
         cluster.run();
         cluster.tick(1);
         let answers = cluster.answers(1);
-        let [ProposalAnswer { outcome: ProposalOutcome::Alarm(changed), .. }] = &answers[..] else {
+        let [ProposalResponse { outcome: ProposalOutcome::Alarm(changed), .. }] = &answers[..] else {
             panic!("{} answers", answers.len())
         };
         changed.is_some()

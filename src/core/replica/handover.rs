@@ -9,7 +9,7 @@
 use ringd_storage::ids::MemberId;
 
 use super::Replica;
-use crate::event::{ClientToken, Effects, Notice, ProposalAnswer, ProposalFailure, ProposalOutcome};
+use crate::event::{ClientToken, Effects, Notice, ProposalFailure, ProposalOutcome, ProposalResponse};
 use crate::message::room_for;
 
 /// A leader transfers its leadership when a sync takes this long. Half of the default election timeout, and ten times as long
@@ -85,7 +85,7 @@ impl Handover {
         replica: &mut Replica,
         tick: u64,
         election_ticks: u64,
-        answers: &mut Vec<ProposalAnswer>,
+        answers: &mut Vec<ProposalResponse>,
     ) {
         let Some(TransferRequest { token, to, since }) = self.requested else { return };
         let outcome = if replica.leader() == to {
@@ -99,7 +99,7 @@ impl Handover {
             return;
         };
         self.requested = None;
-        answers.push(ProposalAnswer { token, outcome });
+        answers.push(ProposalResponse { token, outcome });
     }
 
     fn check_disk(&mut self, replica: &mut Replica, tick: u64, election_ticks: u64, notices: &mut Vec<Notice>) {

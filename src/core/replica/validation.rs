@@ -13,31 +13,31 @@ use ringd_storage::payload::{MemberRecord, Proposal, ProposalId};
 
 use super::{Replica, VoteFloor};
 use crate::entries::{ConfChangeEntry, Entry, EntryType};
-use crate::message::{INDEX_MAX, MessageRefusal, MessageType, PeerMessage, TERM_LEAP_MAX, is_sound_snapshot};
+use crate::message::{INDEX_MAX, MessageRejection, MessageType, PeerMessage, TERM_LEAP_MAX, is_sound_snapshot};
 
 /// Maximum size of the context of a ReadIndex round, which contains the ID of a member and the number of the round.
 const READ_CONTEXT_BYTES_MAX: usize = 64;
 
 impl Replica {
     /// Whether a message can be passed to raft-rs. Also changes fields that could be harmful although the sender works correctly.
-    pub(super) fn validate(&self, message: &mut PeerMessage) -> Result<(), MessageRefusal> {
+    pub(super) fn validate(&self, message: &mut PeerMessage) -> Result<(), MessageRejection> {
         let raft = &self.raw.raft;
         let kind = message.get_msg_type();
         if message.to != raft.id || message.from == raft.id || message.from == 0 {
-            return Err(MessageRefusal::Malformed);
+            return Err(MessageRejection::Malformed);
         }
         if message.term > raft.term.saturating_add(TERM_LEAP_MAX) {
-            return Err(MessageRefusal::TermLeaps(Term::new(message.term)));
+            return Err(MessageRejection::TermLeaps(Term::new(message.term)));
         }
         let highest = message.index.max(message.commit).max(message.reject_hint);
         if highest > INDEX_MAX {
-            return Err(MessageRefusal::IndexLeaps(RaftIndex::new(highest)));
+            return Err(MessageRejection::IndexLeaps(RaftIndex::new(highest)));
         }
         // Requests to the leader have no term, and raft-rs panics if one has a term and is forwarded. All other messages have a
         // term. In raft-rs, missing entries have the term 0, so a message without a term would match them.
         let is_request = matches!(kind, MessageType::MsgPropose | MessageType::MsgReadIndex);
         let require = |condition: bool, refusal| if condition { Ok(()) } else { Err(refusal) };
-        let invalid = |fault| MessageRefusal::Invalid { kind, fault };
+        let invalid = |fault| MessageRejection::Invalid { kind, fault };
         require(is_request == (message.term == 0), invalid("its term is missing or unexpected"))?;
         require(message.priority == 0 && message.deprecated_priority == 0, invalid("it has a priority"))?;
         let may_request = kind == MessageType::MsgHeartbeatResponse;
@@ -48,27 +48,27 @@ impl Replica {
         if from_leader && self.vote_floor.is_some() {
             let is_early = self.ticks <= 2 * self.election_ticks as u64;
             if is_early || self.leader_floor.is_none_or(|floor| message.term < floor.get()) {
-                return Err(MessageRefusal::Untimely);
+                return Err(MessageRejection::Untimely);
             }
         }
         match kind {
             MessageType::MsgAppend => validate_entries(message),
             MessageType::MsgAppendResponse => {
-                require(message.reject || message.index <= raft.raft_log.last_index(), MessageRefusal::Untimely)
+                require(message.reject || message.index <= raft.raft_log.last_index(), MessageRejection::Untimely)
             }
             MessageType::MsgPropose => {
                 // An unapplied membership change may add the sender.
-                require(self.knows(message.from) || self.change_is_pending(), MessageRefusal::Stranger)?;
+                require(self.knows(message.from) || self.change_is_pending(), MessageRejection::Stranger)?;
                 require(!message.entries.is_empty(), invalid("it has no entries"))?;
-                require(message.entries.iter().all(is_proposal), MessageRefusal::Unreadable)
+                require(message.entries.iter().all(is_proposal), MessageRejection::Unreadable)
             }
             MessageType::MsgReadIndex => {
-                require(self.knows(message.from) || self.change_is_pending(), MessageRefusal::Stranger)?;
+                require(self.knows(message.from) || self.change_is_pending(), MessageRejection::Stranger)?;
                 require(has_valid_context(message), invalid("its context is missing or too long"))
             }
             MessageType::MsgReadIndexResp => {
                 require(has_valid_context(message), invalid("its context is missing or too long"))?;
-                require(message.from == raft.leader_id, MessageRefusal::Untimely)
+                require(message.from == raft.leader_id, MessageRejection::Untimely)
             }
             MessageType::MsgSnapshot => {
                 require(is_sound_snapshot(message), invalid("its members or its last entry are impossible"))
@@ -95,13 +95,13 @@ impl Replica {
                     (message.log_term, message.index) = (0, 0);
                     return Ok(());
                 }
-                require(reaches_floor, MessageRefusal::Untimely)
+                require(reaches_floor, MessageRejection::Untimely)
             }
             // A candidate's log is durable when it requests votes, and raft-rs expects the same when it becomes the leader.
             MessageType::MsgRequestVoteResponse | MessageType::MsgRequestPreVoteResponse => {
-                require(self.is_on_disk(), MessageRefusal::Untimely)
+                require(self.is_on_disk(), MessageRejection::Untimely)
             }
-            MessageType::MsgTimeoutNow => require(self.may_campaign(), MessageRefusal::Untimely),
+            MessageType::MsgTimeoutNow => require(self.may_campaign(), MessageRejection::Untimely),
             MessageType::MsgHeartbeatResponse => Ok(()),
             // Members don't send the other types. ringd doesn't forward requests for leadership transfers, and the rest is
             // internal to raft-rs.
@@ -119,8 +119,8 @@ impl Replica {
 }
 
 /// Checks that a leader's entries are contiguous and can be applied, and that their terms don't decrease.
-fn validate_entries(message: &PeerMessage) -> Result<(), MessageRefusal> {
-    let invalid = |fault| Err(MessageRefusal::Invalid { kind: MessageType::MsgAppend, fault });
+fn validate_entries(message: &PeerMessage) -> Result<(), MessageRejection> {
+    let invalid = |fault| Err(MessageRejection::Invalid { kind: MessageType::MsgAppend, fault });
     if message.index > 0 && message.log_term == 0 {
         return invalid("the entry before its entries has no term");
     }
@@ -135,7 +135,7 @@ fn validate_entries(message: &PeerMessage) -> Result<(), MessageRefusal> {
         }
         term = entry.term;
         if !is_readable(entry) {
-            return Err(MessageRefusal::Unreadable);
+            return Err(MessageRejection::Unreadable);
         }
     }
     Ok(())

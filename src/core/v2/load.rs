@@ -67,7 +67,7 @@ impl Store {
     ///
     /// # Panics
     /// This store already has watchers.
-    pub fn succeed(&mut self, old: &mut Self, fired: &mut Vec<Fired>, ended: &mut Vec<(u64, PathWatcherId)>) {
+    pub fn take_over(&mut self, old: &mut Self, fired: &mut Vec<Fired>, ended: &mut Vec<(u64, PathWatcherId)>) {
         assert!(self.watchers.is_empty(), "store: a new store has no watchers");
         std::mem::swap(&mut self.watchers, &mut old.watchers);
         self.tree.number_after(&old.tree);

@@ -259,7 +259,7 @@ impl Store {
     /// # Errors
     /// [`StoreErrorCode::KeyNotFound`] or [`StoreErrorCode::NotDirectory`].
     pub fn get(&self, path: &[u8]) -> Result<NodeRef<'_>, StoreError> {
-        let found = self.look(path);
+        let found = self.lookup(path);
         self.stats.count(if found.is_ok() { Counter::GetsSuccess } else { Counter::GetsFail });
         found
     }
@@ -268,7 +268,7 @@ impl Store {
     ///
     /// # Errors
     /// See [`Store::get`].
-    pub fn look(&self, path: &[u8]) -> Result<NodeRef<'_>, StoreError> {
+    pub fn lookup(&self, path: &[u8]) -> Result<NodeRef<'_>, StoreError> {
         self.find(path).map(|id| NodeRef::new(self.tree.now(), id))
     }
 

@@ -166,13 +166,13 @@ impl Store {
     pub(crate) fn erase_all_events(&mut self) {
         if let Some(previous) = self.index.get().checked_sub(1) {
             self.index = EtcdIndex::new(previous);
-            self.go_on_above(self.index);
+            self.continue_above(self.index);
         }
     }
 
     /// Continues with an index above `index`, and clears the history. Watches from an earlier index fail with
     /// [`StoreErrorCode::IndexCleared`].
-    pub fn go_on_above(&mut self, index: EtcdIndex) {
+    pub fn continue_above(&mut self, index: EtcdIndex) {
         self.index = self.index.max(index);
         self.history.forget();
         self.bump(UnixNanos::ZERO);

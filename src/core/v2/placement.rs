@@ -72,7 +72,7 @@ impl Store {
 
     /// Puts a value into memory that was damaged in its file, and that another member has sent. The next snapshot contains the
     /// value again.
-    pub fn restore(&mut self, whole: &KeyValue) {
+    pub fn repair(&mut self, whole: &KeyValue) {
         if let Some(id) = self.keep(whole) {
             self.tree.unsaved.changed(id);
         }

@@ -369,7 +369,7 @@ fn damaged_snapshots_are_refused() {
 
 /// Replaces `old` by a copy to which the writes `later` were applied. Returns the tokens and indexes of the notifications, and
 /// the tokens of ended watchers.
-fn succeed(old: &mut Store, later: &[KeyWrite<'_>]) -> (Vec<(u64, u64)>, Vec<u64>) {
+fn take_over(old: &mut Store, later: &[KeyWrite<'_>]) -> (Vec<(u64, u64)>, Vec<u64>) {
     let mut items = Vec::new();
     old.capture_begin(usize::MAX);
     while old.capture_step(&mut items, usize::MAX).is_more() {}
@@ -378,7 +378,7 @@ fn succeed(old: &mut Store, later: &[KeyWrite<'_>]) -> (Vec<(u64, u64)>, Vec<u64
         apply(&mut new, write.clone()).unwrap();
     }
     let (mut fired, mut ended) = (Vec::new(), Vec::new());
-    new.succeed(old, &mut fired, &mut ended);
+    new.take_over(old, &mut fired, &mut ended);
     while old.free_step().is_more() {}
     let fired = fired.iter().map(|fired| (fired.token, fired.event.index.get())).collect();
     (fired, ended.iter().map(|(token, _)| *token).collect())
@@ -403,7 +403,7 @@ fn watchers_receive_missed_events_when_a_snapshot_replaces_the_store() {
     let mut store = watched(&[(b"/d", true, true), (b"/d/a", false, false), (b"/e", false, true)]);
     let later =
         [KeyWrite { path: b"/d/a", ..PUT }, KeyWrite { path: b"/d/b", ..PUT }, KeyWrite { path: b"/d/a", ..DELETE }];
-    let (fired, ended) = succeed(&mut store, &later);
+    let (fired, ended) = take_over(&mut store, &later);
     let stream: Vec<u64> = fired.iter().filter(|(token, _)| *token == 0).map(|(_, index)| *index).collect();
     let once: Vec<u64> = fired.iter().filter(|(token, _)| *token == 1).map(|(_, index)| *index).collect();
     assert_eq!((stream, once), (vec![4, 5, 6], vec![4]));
@@ -414,12 +414,12 @@ fn watchers_receive_missed_events_when_a_snapshot_replaces_the_store() {
 fn watchers_with_unknown_missed_events_are_ended() {
     let mut store = watched(&[(b"/d", true, true), (b"/d/a", false, true), (b"/e", false, true)]);
     let gone = [KeyWrite { path: b"/d", recursive: true, dir: true, ..DELETE }];
-    let (fired, ended) = succeed(&mut store, &gone);
+    let (fired, ended) = take_over(&mut store, &gone);
     assert_eq!(ended, [1], "the content of the removed directory is unknown");
     assert!(fired.iter().any(|(token, _)| *token == 0));
     let mut store = watched(&[(b"/d", true, true), (b"/e", false, false)]);
     let many = vec![KeyWrite { path: b"/x", ..PUT }; 20];
-    let (fired, ended) = succeed(&mut store, &many);
+    let (fired, ended) = take_over(&mut store, &many);
     assert_eq!((fired.len(), ended), (0, vec![0, 1]), "the history starts too late");
 }
 

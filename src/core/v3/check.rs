@@ -8,14 +8,14 @@ use std::ops::Bound;
 use ringd_storage::ids::LeaseId;
 use ringd_storage::payload::v3::{KeyRange, Op, Put, TXN_DEPTH_MAX, Txn, Write};
 
-use super::answer::Refusal;
+use super::response::Rejection;
 
 /// Validates a write. Called before the write is proposed, to keep invalid writes out of the log, and again when the write is
 /// applied. `ops_max` limits the number of comparisons and of operations per branch in each transaction.
 ///
 /// # Errors
 /// The first violated rule, in etcd's order.
-pub fn check(write: &Write<'_>, ops_max: usize) -> Result<(), Refusal> {
+pub fn check(write: &Write<'_>, ops_max: usize) -> Result<(), Rejection> {
     match write {
         Write::Put(put) => check_put(put),
         Write::DeleteRange(delete) => check_key(&delete.range),
@@ -38,26 +38,26 @@ pub fn is_read_only(txn: &Txn<'_>) -> bool {
     })
 }
 
-fn check_key(range: &KeyRange<'_>) -> Result<(), Refusal> {
-    if range.key.is_empty() { Err(Refusal::KeyMissing) } else { Ok(()) }
+fn check_key(range: &KeyRange<'_>) -> Result<(), Rejection> {
+    if range.key.is_empty() { Err(Rejection::KeyMissing) } else { Ok(()) }
 }
 
-fn check_put(put: &Put<'_>) -> Result<(), Refusal> {
+fn check_put(put: &Put<'_>) -> Result<(), Rejection> {
     if put.key.is_empty() {
-        Err(Refusal::KeyMissing)
+        Err(Rejection::KeyMissing)
     } else if put.ignore_value && !put.value.is_empty() {
-        Err(Refusal::ValueProvided)
+        Err(Rejection::ValueProvided)
     } else if put.ignore_lease && put.lease != LeaseId::NONE {
-        Err(Refusal::LeaseProvided)
+        Err(Rejection::LeaseProvided)
     } else {
         Ok(())
     }
 }
 
-fn check_txn(txn: &Txn<'_>, ops_max: usize, depth: usize) -> Result<(), Refusal> {
+fn check_txn(txn: &Txn<'_>, ops_max: usize, depth: usize) -> Result<(), Rejection> {
     let longest = txn.compares.len().max(txn.success.len()).max(txn.failure.len());
     if longest > ops_max || depth > TXN_DEPTH_MAX {
-        return Err(Refusal::TooManyOps);
+        return Err(Rejection::TooManyOps);
     }
     txn.compares.iter().try_for_each(|compare| check_key(&compare.range))?;
     txn.success.iter().chain(&txn.failure).try_for_each(|op| match op {
@@ -108,8 +108,8 @@ impl<'a> Touched<'a> {
         self.deletes.contains(key) || before.is_some_and(|(_, limit)| limit.is_none_or(|limit| key < limit))
     }
 
-    fn put(&mut self, key: &'a [u8]) -> Result<(), Refusal> {
-        if self.is_deleted(key) || !self.puts.insert(key) { Err(Refusal::DuplicateKey) } else { Ok(()) }
+    fn put(&mut self, key: &'a [u8]) -> Result<(), Rejection> {
+        if self.is_deleted(key) || !self.puts.insert(key) { Err(Rejection::DuplicateKey) } else { Ok(()) }
     }
 
     /// Whether any of `keys` is deleted.
@@ -132,7 +132,7 @@ impl<'a> Touched<'a> {
 /// The keys that a branch may write, or an error if it may write a key twice. Deletions may overlap. The two branches
 /// of a nested transaction may write the same key, because only one of them is executed. Unlike in etcd, a nested
 /// transaction can't delete a key that an earlier one puts.
-fn touched<'a>(ops: &[Op<'a>]) -> Result<Touched<'a>, Refusal> {
+fn touched<'a>(ops: &[Op<'a>]) -> Result<Touched<'a>, Rejection> {
     let mut all = Touched::default();
     for op in ops {
         if let Op::DeleteRange(delete) = op {
@@ -143,7 +143,7 @@ fn touched<'a>(ops: &[Op<'a>]) -> Result<Touched<'a>, Refusal> {
         let Op::Txn(nested) = op else { continue };
         let (mut success, mut failure) = (touched(&nested.success)?, touched(&nested.failure)?);
         if success.deletes_any(&all.puts) || failure.deletes_any(&all.puts) {
-            return Err(Refusal::DuplicateKey);
+            return Err(Rejection::DuplicateKey);
         }
         let puts = std::mem::take(&mut success.puts);
         puts.iter().try_for_each(|key| all.put(key))?;

@@ -9,21 +9,21 @@ use ringd_storage::payload::ItemClass;
 use ringd_storage::payload::v3::versions_prefix;
 use ringd_storage::snapshot::Removal;
 
-use super::answer::{Body, Refusal, Response};
 use super::holds::Hold;
+use super::response::{Body, Rejection, Response};
 use super::{FIRST_REVISION, Mvcc};
 
 /// Number of versions per slice, which takes about half a millisecond.
 const COMPACT_STEP: usize = if cfg!(test) { 2 } else { 1024 };
 
 impl Mvcc {
-    pub(super) fn compact(&mut self, revision: i64) -> Result<Response, Refusal> {
+    pub(super) fn compact(&mut self, revision: i64) -> Result<Response, Rejection> {
         let revision = Revision::new(u64::try_from(revision).unwrap_or_default());
         if revision <= self.compacted {
-            return Err(Refusal::Compacted);
+            return Err(Rejection::Compacted);
         }
         if revision > self.revision {
-            return Err(Refusal::FutureRevision);
+            return Err(Rejection::FutureRevision);
         }
         self.compacted = revision;
         self.hashes.get_mut().compact(revision);
@@ -48,7 +48,7 @@ impl Mvcc {
 
     /// Continues with revisions above `revision`, and compacts all earlier ones. Used for restored copies, so that clients
     /// notice that the history they know has ended.
-    pub fn go_on_above(&mut self, revision: Revision) {
+    pub fn continue_above(&mut self, revision: Revision) {
         self.revision = revision.next().max(self.revision);
         (self.compacted, self.swept) = (self.revision, self.versions.log_first());
     }

@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 
-use super::answer::{Body, Response};
+use super::response::{Body, Response};
 
 /// Number of operations by type, including the operations inside of transactions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

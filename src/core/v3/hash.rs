@@ -12,11 +12,11 @@ use ringd_storage::ids::Revision;
 use ringd_storage::payload::v3::KeyRange;
 
 use super::Mvcc;
-use super::answer::Refusal;
 use super::holds::{Hold, Holder};
 use super::key_value::Parts;
 use super::known_hashes::KeySpaceHash;
 use super::needed::NeededValues;
+use super::response::Rejection;
 
 /// Number of versions per slice, which takes a few tenths of a millisecond.
 const SLICE: usize = if cfg!(test) { 3 } else { 1024 };
@@ -60,14 +60,14 @@ impl Mvcc {
     ///
     /// # Errors
     /// The revision is in the future, or before the last compaction and its hash is unknown.
-    pub fn begin_hash(&self, revision: i64) -> Result<HashReader, Refusal> {
+    pub fn begin_hash(&self, revision: i64) -> Result<HashReader, Rejection> {
         let asked = u64::try_from(revision).ok().filter(|revision| *revision > 0).map(Revision::new);
         let known = asked.and_then(|revision| self.hashes.borrow().of_compaction(revision));
         if known.is_none() && asked.is_some_and(|revision| revision < self.compacted) {
-            return Err(Refusal::Compacted);
+            return Err(Rejection::Compacted);
         }
         if asked.is_some_and(|revision| revision > self.revision) {
-            return Err(Refusal::FutureRevision);
+            return Err(Rejection::FutureRevision);
         }
 
         let (found, stage, keys) = match known {
@@ -106,8 +106,8 @@ impl HashReader {
     /// Processes the next slice. Returns `None` until the hash is complete. Values may have to be provided in between.
     ///
     /// # Errors
-    /// [`Refusal::Compacted`] if the computation has to start again, and the revision was compacted in the meantime.
-    pub fn slice(&mut self, store: &Mvcc) -> Result<Option<KeySpaceHash>, Refusal> {
+    /// [`Rejection::Compacted`] if the computation has to start again, and the revision was compacted in the meantime.
+    pub fn slice(&mut self, store: &Mvcc) -> Result<Option<KeySpaceHash>, Rejection> {
         if self.era != store.era || !store.keeps(&mut self.hold) {
             // The versions that were found so far may not exist any more.
             *self = store.begin_hash(self.asked)?;

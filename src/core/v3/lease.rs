@@ -361,7 +361,7 @@ impl Leases {
     }
 
     /// Takes over `tick_max` from the leases of a replaced key space.
-    pub(super) const fn succeed(&mut self, old: &Self) {
+    pub(super) const fn take_over(&mut self, old: &Self) {
         self.tick_max = old.tick_max;
     }
 

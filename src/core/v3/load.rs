@@ -164,10 +164,10 @@ impl MvccLoader {
 
 impl Mvcc {
     /// Takes over the watchers, the logins and the counters of `old`, the key space that this one replaces.
-    pub fn succeed(&mut self, old: &mut Self) {
-        self.leases.succeed(&old.leases);
+    pub fn take_over(&mut self, old: &mut Self) {
+        self.leases.take_over(&old.leases);
         self.era = old.era + 1;
-        self.auth.succeed(&mut old.auth);
+        self.auth.take_over(&mut old.auth);
         self.counter = std::mem::take(&mut old.counter);
         std::mem::swap(&mut self.watchers, &mut old.watchers);
         self.swept += self.versions.number_after(old.versions.log_end());

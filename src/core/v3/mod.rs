@@ -27,7 +27,6 @@
 //!    at once.
 //! 5. A compaction only affects requests that arrive later, and clients that read too slowly (`holds.rs`).
 
-mod answer;
 pub mod auth;
 mod backlog;
 mod capture;
@@ -51,6 +50,7 @@ mod placement;
 mod progress;
 mod queues;
 mod range;
+mod response;
 #[cfg(test)]
 pub(super) mod snapshot_files;
 #[cfg(test)]
@@ -68,7 +68,6 @@ use ringd_storage::ids::{LeaseId, Revision, Term, UnixNanos};
 use ringd_storage::payload::v3::{KeyRange, LeaseRecord, Write};
 use ringd_storage::payload::v3_auth::By;
 
-pub use answer::{Body, RangeResult, Refusal, Response};
 pub use check::{check, is_read_only};
 pub use counts::OperationCounts;
 pub use export::{Export, Replaced};
@@ -80,6 +79,7 @@ pub use load::MvccLoader;
 pub(crate) use lost_value::{WithoutValue, orders_by_value};
 pub use needed::NeededValues;
 pub use range::RangeReader;
+pub use response::{Body, RangeResult, Rejection, Response};
 pub use txn::TxnReader;
 pub use watch::{Event, WatchRead, WatchRequest, WatcherId, Woken};
 pub use write::growth_max;
@@ -94,6 +94,9 @@ use progress::{STEP, UnfinishedCommand};
 use queues::Queues;
 use versions::Versions;
 use watch::KeyWatchers;
+
+#[doc(hidden)]
+pub use crate::compat::Refusal;
 
 /// The revision of an empty key space, as in etcd.
 const FIRST_REVISION: Revision = Revision::new(1);
@@ -248,17 +251,17 @@ impl Mvcc {
     /// it arrives, and again when its entry is applied.
     ///
     /// # Errors
-    /// [`Refusal::Auth`].
-    pub fn judge(&self, by: Option<By<'_>>, request: AccessRequest<'_>) -> Result<(), Refusal> {
-        self.auth.judge(by, request, &self.leases).map_err(Refusal::Auth)
+    /// [`Rejection::Auth`].
+    pub fn authorize(&self, by: Option<By<'_>>, request: AccessRequest<'_>) -> Result<(), Rejection> {
+        self.auth.authorize(by, request, &self.leases).map_err(Rejection::Auth)
     }
 
     /// Applies a command without checking permissions. Returns `None` if the command takes more than one step. In this case,
-    /// [`Mvcc::go_on`] must complete it before the next command.
+    /// [`Mvcc::resume`] must complete it before the next command.
     ///
     /// # Panics
     /// An earlier command is unfinished.
-    pub fn apply(&mut self, write: &Write<'_>, context: ApplyContext) -> Option<Result<Response, Refusal>> {
+    pub fn apply(&mut self, write: &Write<'_>, context: ApplyContext) -> Option<Result<Response, Rejection>> {
         assert!(self.unfinished.is_none(), "one command after the other");
         if let Err(refusal) = check(write, usize::MAX) {
             return Some(Err(refusal));
@@ -281,7 +284,7 @@ impl Mvcc {
         write: &Write<'_>,
         context: ApplyContext,
         budget: &mut usize,
-    ) -> Option<Result<Response, Refusal>> {
+    ) -> Option<Result<Response, Rejection>> {
         let result = match write {
             Write::Put(put) => self.put_alone(put, budget),
             Write::Txn(txn) => return self.txn(txn, context, budget),
@@ -302,7 +305,7 @@ impl Mvcc {
             }
             Write::Auth(change) => match self.auth.apply(change, context.at) {
                 Ok(()) => Ok(self.response(Body::Auth)),
-                Err(refusal) => Err(Refusal::Auth(refusal)),
+                Err(refusal) => Err(Rejection::Auth(refusal)),
             },
         };
         Some(result)
@@ -380,8 +383,8 @@ impl Mvcc {
     /// only a watcher that has read all events is woken.
     ///
     /// # Errors
-    /// [`Refusal::EmptyRange`] if the range can't contain any keys.
-    pub fn watch(&mut self, request: &WatchRequest<'_>, token: u64) -> Result<WatcherId, Refusal> {
+    /// [`Rejection::EmptyRange`] if the range can't contain any keys.
+    pub fn watch(&mut self, request: &WatchRequest<'_>, token: u64) -> Result<WatcherId, Rejection> {
         self.watchers.add(request, token, &self.versions, (self.revision, self.compacted))
     }
 

@@ -63,7 +63,7 @@ impl Mvcc {
 
     /// Replaces a value that is damaged in its file by `kv`, a copy from another member, which stays in memory. The next
     /// snapshot contains the value again.
-    pub fn restore(&mut self, kv: KeyValue) {
+    pub fn repair(&mut self, kv: KeyValue) {
         let found = self.version_at(kv.key(), kv.parts().mod_revision);
         if let Some(id) = found.filter(|id| !self.versions[*id].kv.is_in_memory()) {
             self.versions.replace(id, kv);

@@ -8,10 +8,10 @@ use std::collections::BTreeSet;
 use ringd_storage::ids::{LeaseId, Revision};
 use ringd_storage::payload::v3::{Range, SortOrder, SortTarget};
 
-use super::answer::{Body, RangeResult, Response};
 use super::index::eight_bytes;
 use super::key_value::KeyValue;
 use super::needed::NeededValues;
+use super::response::{Body, RangeResult, Response};
 use crate::step::Step;
 
 /// Maximum cost of a step, which corresponds to about a millisecond. Reading a key has a cost of 1.

@@ -8,12 +8,12 @@ use ringd_storage::ids::Revision;
 use ringd_storage::payload::v3::{KeyRange, Range, SortOrder, SortTarget};
 
 use super::Mvcc;
-use super::answer::{Body, RangeResult, Refusal, Response};
 use super::holds::{Hold, Holder};
 use super::key_value::KeyValue;
 use super::needed::NeededValues;
 use super::progress::{ReadStage, Reading, Sorted};
 use super::queues::{Lookup, SCANNED_KEYS_MIN, is_queue_query};
+use super::response::{Body, RangeResult, Rejection, Response};
 use crate::step::Step;
 
 /// A range request that is executed in slices.
@@ -33,14 +33,14 @@ impl RangeReader {
     /// Processes about `keys_max` more keys. When the read is done, [`RangeReader::finish`] can be called.
     ///
     /// # Errors
-    /// [`Refusal::Compacted`] if the revision is lost, and either the request names it or the caller has taken keys of it.
-    pub fn step(&mut self, store: &Mvcc, keys_max: usize) -> Result<Step, Refusal> {
+    /// [`Rejection::Compacted`] if the revision is lost, and either the request names it or the caller has taken keys of it.
+    pub fn step(&mut self, store: &Mvcc, keys_max: usize) -> Result<Step, Rejection> {
         let query = Range { range: KeyRange { key: &self.key, end: &self.end }, ..self.query };
         if let Some(hold) = &mut self.hold
             && !store.keeps(hold)
         {
             if query.revision > 0 || self.reading.taken > 0 {
-                return Err(Refusal::Compacted);
+                return Err(Rejection::Compacted);
             }
             if self.reading.free_step(keys_max).is_done() {
                 *self = store.begin_reader(&query, hold.holder)?;
@@ -141,7 +141,7 @@ impl Mvcc {
     ///
     /// # Errors
     /// The revision is compacted or in the future.
-    pub fn range(&self, query: &Range<'_>) -> Result<Response, Refusal> {
+    pub fn range(&self, query: &Range<'_>) -> Result<Response, Rejection> {
         self.check_revision(query, self.revision)?;
         let mut reading = Reading::new(query, self.revision);
         let mut unlimited = usize::MAX;
@@ -154,7 +154,7 @@ impl Mvcc {
     ///
     /// # Errors
     /// See [`Mvcc::range`].
-    pub fn begin_range(&self, query: &Range<'_>) -> Result<RangeReader, Refusal> {
+    pub fn begin_range(&self, query: &Range<'_>) -> Result<RangeReader, Rejection> {
         self.begin_reader(query, Holder::Read)
     }
 
@@ -162,11 +162,11 @@ impl Mvcc {
     ///
     /// # Errors
     /// See [`Mvcc::range`].
-    pub fn begin_stream(&self, query: &Range<'_>) -> Result<RangeReader, Refusal> {
+    pub fn begin_stream(&self, query: &Range<'_>) -> Result<RangeReader, Rejection> {
         self.begin_reader(query, Holder::Stream)
     }
 
-    fn begin_reader(&self, query: &Range<'_>, holder: Holder) -> Result<RangeReader, Refusal> {
+    fn begin_reader(&self, query: &Range<'_>, holder: Holder) -> Result<RangeReader, Rejection> {
         self.check_revision(query, self.revision)?;
 
         let mut reading = Reading::new(query, self.revision);

@@ -7,12 +7,12 @@ use ringd_storage::ids::Revision;
 use ringd_storage::payload::v3::{Compare, KeyRange, Op, Operand, Range, Relation, Txn};
 
 use super::Mvcc;
-use super::answer::{Body, RangeResult, Refusal, Response};
 use super::check::is_read_only;
 use super::holds::{Hold, Holder};
 use super::key_value::{KeyValue, Parts};
 use super::needed::NeededValues;
 use super::progress::{Comparing, Deleting, OpenTxn, PartialOperation, Reading, RunningTxn};
+use super::response::{Body, RangeResult, Rejection, Response};
 use crate::step::Step;
 
 /// Number of comparisons and operations that a transaction without nested ones has at most by default.
@@ -75,7 +75,7 @@ impl Mvcc {
         txn: &Txn<'_>,
         reader: &mut TxnReader,
         keys_max: usize,
-    ) -> Option<Result<Response, Refusal>> {
+    ) -> Option<Result<Response, Rejection>> {
         assert!(is_read_only(txn), "only log entries may write");
         if !self.keeps(&mut reader.hold) {
             if reader.free_step(keys_max).is_done() {
@@ -92,7 +92,7 @@ impl Mvcc {
         txn: &Txn<'_>,
         running: &mut RunningTxn,
         budget: &mut usize,
-    ) -> Option<Result<Response, Refusal>> {
+    ) -> Option<Result<Response, Rejection>> {
         let mut steps = Vec::new();
         self.plan(txn, running, (&mut steps, &mut 0), budget)?;
         if let Err(refusal) = self.check_steps(&steps, running, budget)? {
@@ -154,7 +154,7 @@ impl Mvcc {
         steps: &[TxnStep<'_, '_>],
         running: &mut RunningTxn,
         budget: &mut usize,
-    ) -> Option<Result<(), Refusal>> {
+    ) -> Option<Result<(), Rejection>> {
         while let Some(step) = steps.get(running.checked) {
             if let TxnStep::Do(Op::Put(put)) = step {
                 *budget = budget.checked_sub(1)?;
@@ -208,11 +208,11 @@ impl Mvcc {
     }
 
     /// Checks that the revision of a read is neither compacted nor after `now`, the newest revision that the request sees.
-    pub(super) fn check_revision(&self, range: &Range<'_>, now: Revision) -> Result<(), Refusal> {
+    pub(super) fn check_revision(&self, range: &Range<'_>, now: Revision) -> Result<(), Rejection> {
         if range.revision > now.get() as i64 {
-            Err(Refusal::FutureRevision)
+            Err(Rejection::FutureRevision)
         } else if range.revision > 0 && Revision::new(range.revision as u64) < self.compacted {
-            Err(Refusal::Compacted)
+            Err(Rejection::Compacted)
         } else {
             Ok(())
         }

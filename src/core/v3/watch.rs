@@ -17,12 +17,12 @@ use ringd_storage::payload::v3::KeyRange;
 
 use super::super::path_index::PathIndex;
 use super::super::slab::Slab;
-use super::answer::Refusal;
 use super::backlog::{Backlog, ListedEvents};
 use super::holds::{Hold, Holder};
 use super::index::Index;
 use super::intervals::Intervals;
 use super::key_value::KeyValue;
+use super::response::Rejection;
 use super::versions::{NONE, Version, Versions};
 
 /// The maximum number of log entries that one read checks, which takes well under a millisecond.
@@ -167,10 +167,10 @@ impl KeyWatchers {
         token: u64,
         versions: &Versions,
         (revision, compacted): (Revision, Revision),
-    ) -> Result<WatcherId, Refusal> {
+    ) -> Result<WatcherId, Rejection> {
         let &WatchRequest { range, no_put, no_delete, prev_kv, .. } = request;
         if !range.is_one() && range.limit().is_some_and(|limit| limit <= range.key) {
-            return Err(Refusal::EmptyRange);
+            return Err(Rejection::EmptyRange);
         }
         let since = match request.start_revision {
             0 => revision.next(),

@@ -6,11 +6,11 @@ use ringd_storage::codec;
 use ringd_storage::ids::{LeaseId, Term, UnixNanos};
 use ringd_storage::payload::v3::{DeleteRange, KeyRange, LeaseRecord, Op, Put, Txn, Write};
 
-use super::answer::{Body, Refusal, Response};
 use super::key_value::{KeyValue, Parts};
 use super::lease::{LEASE_TTL_MAX, LEASED_KEY_BYTES};
 use super::needed::NeededValues;
 use super::progress::{Changes, Deleting, RunningTxn, STEP, UnfinishedCommand};
+use super::response::{Body, Rejection, Response};
 use super::txn::decoding_cost;
 use super::versions::{NONE, VERSION_OVERHEAD_BYTES, Version};
 use super::{ApplyContext, Mvcc};
@@ -90,16 +90,20 @@ impl Mvcc {
     }
 
     /// Checks the lease of a put, and whether the key exists if the put keeps its value or lease.
-    pub(super) fn check_put(&self, put: &Put<'_>) -> Result<(), Refusal> {
+    pub(super) fn check_put(&self, put: &Put<'_>) -> Result<(), Rejection> {
         if put.ignore_value || put.ignore_lease {
-            self.get(put.key, self.revision).ok_or(Refusal::KeyNotFound)?;
+            self.get(put.key, self.revision).ok_or(Rejection::KeyNotFound)?;
         }
-        if put.lease == LeaseId::NONE || self.leases.contains(put.lease) { Ok(()) } else { Err(Refusal::LeaseNotFound) }
+        if put.lease == LeaseId::NONE || self.leases.contains(put.lease) {
+            Ok(())
+        } else {
+            Err(Rejection::LeaseNotFound)
+        }
     }
 
-    pub(super) fn put_alone(&mut self, put: &Put<'_>, budget: &mut usize) -> Result<Response, Refusal> {
+    pub(super) fn put_alone(&mut self, put: &Put<'_>, budget: &mut usize) -> Result<Response, Rejection> {
         if put.lease != LeaseId::NONE && !self.leases.contains(put.lease) {
-            return Err(Refusal::LeaseNotFound);
+            return Err(Rejection::LeaseNotFound);
         }
         let mut changes = self.begin();
         let prev = self.put(put, &mut changes)?;
@@ -111,13 +115,13 @@ impl Mvcc {
     /// Puts a key. Returns the previous version if it was requested.
     ///
     /// # Errors
-    /// [`Refusal::KeyNotFound`] if the put keeps the value or lease of a key that doesn't exist.
-    pub(super) fn put(&mut self, put: &Put<'_>, changes: &mut Changes) -> Result<Option<KeyValue>, Refusal> {
+    /// [`Rejection::KeyNotFound`] if the put keeps the value or lease of a key that doesn't exist.
+    pub(super) fn put(&mut self, put: &Put<'_>, changes: &mut Changes) -> Result<Option<KeyValue>, Rejection> {
         let position = self.index.find(&self.versions, put.key);
         let head = position.map_or(NONE, |position| self.index.head(position));
         let old = (head != NONE).then(|| &self.versions[head]).filter(|old| !old.is_deleted());
         if (put.ignore_value || put.ignore_lease) && old.is_none() {
-            return Err(Refusal::KeyNotFound);
+            return Err(Rejection::KeyNotFound);
         }
         let before = old.map(|old| old.kv.parts()).unwrap_or_default();
         let parts = Parts {
@@ -215,7 +219,7 @@ impl Mvcc {
         delete: &DeleteRange<'_>,
         context: ApplyContext,
         budget: &mut usize,
-    ) -> Option<Result<Response, Refusal>> {
+    ) -> Option<Result<Response, Rejection>> {
         let deleting = Deleting::new(delete.prev_kv && context.is_awaited);
         self.continue_deletion(delete.range, (deleting, self.begin()), budget)
     }
@@ -225,7 +229,7 @@ impl Mvcc {
         range: KeyRange<'_>,
         (mut deleting, mut changes): (Deleting, Changes),
         budget: &mut usize,
-    ) -> Option<Result<Response, Refusal>> {
+    ) -> Option<Result<Response, Rejection>> {
         if self.delete_some(&range, &mut deleting, &mut changes, budget).is_more() {
             self.unfinished = Some(UnfinishedCommand::Delete { changes, end: range.end.to_vec(), deleting });
             return None;
@@ -240,7 +244,7 @@ impl Mvcc {
         txn: &Txn<'_>,
         context: ApplyContext,
         budget: &mut usize,
-    ) -> Option<Result<Response, Refusal>> {
+    ) -> Option<Result<Response, Rejection>> {
         let mut running = RunningTxn::new(self.begin(), self.revision, context.is_awaited);
         let result = self.run(txn, &mut running, budget);
         if result.is_none() {
@@ -251,27 +255,27 @@ impl Mvcc {
         result
     }
 
-    pub(super) fn grant_lease(&mut self, id: LeaseId, ttl: u64, at: UnixNanos) -> Result<Response, Refusal> {
+    pub(super) fn grant_lease(&mut self, id: LeaseId, ttl: u64, at: UnixNanos) -> Result<Response, Rejection> {
         if ttl > LEASE_TTL_MAX {
-            return Err(Refusal::LeaseTtlTooLarge);
+            return Err(Rejection::LeaseTtlTooLarge);
         }
         if self.leases.contains(id) || id == LeaseId::NONE {
-            return Err(Refusal::LeaseExists);
+            return Err(Rejection::LeaseExists);
         }
         self.keep_for_capture(id);
         self.leases.insert(id, LeaseRecord { ttl, deadline: at.plus_seconds(ttl), is_open: false });
         Ok(self.response(Body::LeaseGrant { id, ttl }))
     }
 
-    pub(super) fn renew_lease_by_entry(&mut self, id: LeaseId, at: UnixNanos) -> Result<Response, Refusal> {
+    pub(super) fn renew_lease_by_entry(&mut self, id: LeaseId, at: UnixNanos) -> Result<Response, Rejection> {
         self.keep_for_capture(id);
-        let ttl = self.leases.renew_by_entry(id, at).ok_or(Refusal::LeaseNotFound)?;
+        let ttl = self.leases.renew_by_entry(id, at).ok_or(Rejection::LeaseNotFound)?;
         Ok(self.response(Body::LeaseRenew { ttl }))
     }
 
-    pub(super) fn revoke_lease(&mut self, id: LeaseId, budget: &mut usize) -> Option<Result<Response, Refusal>> {
+    pub(super) fn revoke_lease(&mut self, id: LeaseId, budget: &mut usize) -> Option<Result<Response, Rejection>> {
         if !self.leases.contains(id) {
-            return Some(Err(Refusal::LeaseNotFound));
+            return Some(Err(Rejection::LeaseNotFound));
         }
         self.end_leases(vec![id], self.begin(), true, budget)
     }
@@ -282,7 +286,7 @@ impl Mvcc {
         ids: &[LeaseId],
         context: ApplyContext,
         budget: &mut usize,
-    ) -> Option<Result<Response, Refusal>> {
+    ) -> Option<Result<Response, Rejection>> {
         let ends = |id: &LeaseId| term == context.term && self.leases.ends_at(*id, context.at);
         let mut ids: Vec<LeaseId> = ids.iter().copied().filter(ends).collect();
         ids.reverse();
@@ -296,7 +300,7 @@ impl Mvcc {
         mut changes: Changes,
         is_revoke: bool,
         budget: &mut usize,
-    ) -> Option<Result<Response, Refusal>> {
+    ) -> Option<Result<Response, Rejection>> {
         while let Some(&id) = ids.last() {
             if *budget == 0 {
                 self.unfinished = Some(UnfinishedCommand::EndLeases { changes, ids, is_revoke });
@@ -339,7 +343,7 @@ impl Mvcc {
     ///
     /// # Panics
     /// No command is unfinished.
-    pub fn go_on(&mut self) -> Option<Result<Response, Refusal>> {
+    pub fn resume(&mut self) -> Option<Result<Response, Rejection>> {
         let mut budget = STEP;
         let result = match self.unfinished.take().expect("a command is unfinished") {
             UnfinishedCommand::Delete { changes, end, deleting } => {

@@ -129,7 +129,7 @@ impl AccessControl {
             return node.auth().allows(sender.user(), key, KeyAccess { write, recursive });
         }
         // The response for a directory contains the keys in it, and POST creates a key below the given one.
-        let lists = || !write && !is_watch && node.store().look(path_of(key)).is_ok_and(|found| found.is_dir());
+        let lists = || !write && !is_watch && node.store().lookup(path_of(key)).is_ok_and(|found| found.is_dir());
         let recursive = recursive || method == Method::Post || lists();
         node.auth().allows_strictly(sender.user(), key, KeyAccess { write, recursive })
     }

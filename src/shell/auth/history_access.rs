@@ -83,7 +83,7 @@ fn grant(
     let reading = KeyAccess { write: false, recursive: is_prefix };
     let reads_path = !Api::V2.has_auth(node)
         || !matches!(v2, Sender::Rejected) && node.auth().allows_strictly(v2.user(), path, reading);
-    let reads_range = |range: KeyRange<'_>| node.mvcc().judge(v3.by(node), AccessRequest::Read(range)).is_ok();
+    let reads_range = |range: KeyRange<'_>| node.mvcc().authorize(v3.by(node), AccessRequest::Read(range)).is_ok();
     let reads_v3 = if is_prefix { with_prefix_range(key, reads_range) } else { reads_range(KeyRange::one(key)) };
 
     let is_for_readers = access.settings.key_history == KeyHistory::Readers;

@@ -144,7 +144,7 @@ impl Sender {
         api.has_auth(node)
             && match api {
                 Api::V2 => self.user().is_some_and(|user| node.auth().is_root(user)),
-                Api::V3 => node.mvcc().judge(self.by(node), AccessRequest::Root).is_ok(),
+                Api::V3 => node.mvcc().authorize(self.by(node), AccessRequest::Root).is_ok(),
             }
     }
 }

@@ -15,7 +15,7 @@ use crate::config::Config;
 use crate::config::url::Url;
 use crate::core::logged_members::LoggedMembers;
 use crate::core::membership::Member;
-use crate::core::restart::{ForceRefusal, MemberLists, check_force, is_single_copy};
+use crate::core::restart::{ForceRejection, MemberLists, check_force, is_single_copy};
 use crate::shell::host::supervisor;
 use crate::shell::net::tls::files::TlsContext;
 
@@ -39,17 +39,17 @@ pub async fn check_forced_start(
 
     let copy = backup_command(config);
     let why = match rejection {
-        ForceRefusal::QuorumRuns => format!(
+        ForceRejection::QuorumRuns => format!(
             "cluster {cluster} has not lost its quorum: its members at {} are running, and may have writes that this \
              member lacks. Start this member without --force-new-cluster (or ETCD_FORCE_NEW_CLUSTER). To give up the \
              other members, stop them first. For a separate cluster with this data, start the copy that `{copy}` makes",
             urls.join(", ")
         ),
-        ForceRefusal::Removed => format!(
+        ForceRejection::Removed => format!(
             "member {own} was removed from cluster {cluster}, and its ID can't be used again. Use the flag on a remaining \
              member, which has newer data. If none is left, start the copy that `{copy}` makes"
         ),
-        ForceRefusal::NotAdded => format!(
+        ForceRejection::NotAdded => format!(
             "member {own} was stopped while it joined cluster {cluster}, and has only the beginning of the log. Use the \
              flag on another member. If none is left, restore a backup, or start the copy that `{copy}` makes"
         ),

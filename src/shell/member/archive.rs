@@ -90,7 +90,7 @@ impl Archive {
 
     /// Preserves all finished files until they are archived. Blocks for the member's own disk, but not for the archive.
     pub fn hold(&self) {
-        match self.waiting.lock().unwrap_or_else(PoisonError::into_inner).look() {
+        match self.waiting.lock().unwrap_or_else(PoisonError::into_inner).scan() {
             Ok(Backlog { files, given_up }) => {
                 self.pending.store(files, Ordering::Relaxed);
                 if given_up.iter().any(|name| parse_snapshot_name(name).is_some()) {
@@ -110,7 +110,7 @@ impl Archive {
     }
 
     fn copy_files(&self, copier: &ArchiveCopier) {
-        match copier.carry() {
+        match copier.copy_queued() {
             Ok(gap) => {
                 if let Some(Gap(newest, next)) = gap {
                     tracing::error!(

@@ -4,14 +4,14 @@
 
 use std::cell::{Cell, RefCell};
 
-use crate::core::event::{ClientToken, Effects, LostWatcher, ProposalAnswer, WatchEvent};
+use crate::core::event::{ClientToken, Effects, LostWatcher, ProposalResponse, WatchEvent};
 use crate::core::node::Node;
 use crate::shell::host::notify::Notify;
 
 /// The results of one or more turns, in their order.
 #[derive(Default)]
 pub struct Deliveries {
-    pub responses: Vec<ProposalAnswer>,
+    pub responses: Vec<ProposalResponse>,
     pub fired: Vec<WatchEvent>,
     /// Linearizable reads, and whether this member may answer them.
     pub reads: Vec<(ClientToken, bool)>,
@@ -106,7 +106,7 @@ impl ClientOutbox {
     }
 
     /// Takes back the emptied vector of answers, so that the next turn can reuse its memory.
-    pub fn reuse(&self, responses: Vec<ProposalAnswer>) {
+    pub fn reuse(&self, responses: Vec<ProposalResponse>) {
         let mut pending = self.pending.borrow_mut();
         if pending.responses.is_empty() {
             pending.responses = responses;

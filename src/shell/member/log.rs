@@ -98,7 +98,7 @@ impl Disk {
     pub fn change<T>(&self, change: impl FnOnce(&mut LogManager<FsMedium>) -> T) -> T {
         let mut log = self.log.borrow_mut();
         let response = change(&mut log);
-        self.hurry.store(log.in_hurry() || self.is_log_long.get(), Ordering::Relaxed);
+        self.hurry.store(log.is_spare_urgent() || self.is_log_long.get(), Ordering::Relaxed);
         self.spare_due_per_mille.store(log.spare_due_per_mille(), Ordering::Relaxed);
         if log.has_job() {
             self.job_wanted.notify();
@@ -106,7 +106,7 @@ impl Disk {
         if log.has_merge() {
             self.merge_wanted.notify();
         }
-        let news = log.take_news();
+        let news = log.take_notices();
         drop(log);
         news.iter().for_each(log_notice);
         response

@@ -19,7 +19,7 @@ use crate::config::url::Url;
 use crate::core::membership::{Connection, MemberChange, Membership};
 use crate::core::message::PeerMessage;
 use crate::core::node::Node;
-use crate::core::restoration::ValueMessage;
+use crate::core::repair::ValueMessage;
 use crate::metrics::{self, PeerMetrics};
 use crate::shell::host::clock;
 use crate::shell::host::notify::Notify;

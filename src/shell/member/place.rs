@@ -43,12 +43,12 @@ pub async fn place(member: Rc<LocalMember>) {
 async fn close(member: &LocalMember, OpenFile { file, path, bytes, .. }: OpenFile<FsFile>) {
     let is_ample = member.disk.log.borrow().is_ample(bytes);
     let freed = glommio::executor().spawn_blocking(move || {
-        let freed = if is_ample { file.give_back(&mut || std::thread::sleep(GIVE_BACK_PAUSE)) } else { Ok(()) };
+        let freed = if is_ample { file.release_space(&mut || std::thread::sleep(GIVE_BACK_PAUSE)) } else { Ok(()) };
         drop(file);
         freed
     });
     if let Err(error) = freed.await {
         tracing::warn!("cannot free the space of {path} in small parts: {error}");
     }
-    member.disk.change(LogManager::look_again);
+    member.disk.change(LogManager::retry_allocation);
 }

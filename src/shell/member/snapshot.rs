@@ -157,7 +157,7 @@ async fn give_back(member: &LocalMember, layers: SnapshotReader<FsFile>) {
     }
     let given = glommio::executor().spawn_blocking(move || {
         let mut rest = || std::thread::sleep(GIVE_BACK_PAUSE);
-        layers.layers().try_for_each(|layer| layer.file().give_back(&mut rest))
+        layers.layers().try_for_each(|layer| layer.file().release_space(&mut rest))
     });
     if let Err(error) = given.await {
         tracing::warn!("cannot free the space of old layers in small parts: {error}");

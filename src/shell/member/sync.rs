@@ -101,7 +101,7 @@ async fn perform(member: &LocalMember, mut ticket: SyncTicket<FsMedium>) -> Sync
         };
         let is_full = reason.is_some();
         if is_full != was_full {
-            disk.change(|log| log.lacks_blocks(reason));
+            disk.change(|log| log.set_block_shortage(reason));
             member.retry_waiting();
         }
         if !is_full {
@@ -128,7 +128,7 @@ pub async fn work_on_files(member: Rc<LocalMember>) {
                     pending::<()>().await;
                 }
                 Timer::new(RETRY_PAUSE).await;
-                disk.change(|log| if lacks_room { log.look_again() } else { log.check_disk() });
+                disk.change(|log| if lacks_room { log.retry_allocation() } else { log.check_disk() });
             };
             or(disk.job_wanted.wait(), retry).await;
             continue;

@@ -22,7 +22,7 @@ use glommio::timer::Timer;
 use ringd_storage::ids::MemberId;
 use ringd_storage::payload::FormatLevel;
 
-use crate::core::log_manager::{Admission, WriteRefusal};
+use crate::core::log_manager::{Admission, WriteRejection};
 use crate::shell::host::memory::SocketBuffers;
 use crate::shell::host::readiness::Poller;
 use crate::shell::host::{clock, memory, raw};
@@ -162,7 +162,7 @@ impl Guard {
         let admission = match self.full_since {
             None => Admission::Yes,
             Some(since) if since.elapsed() < PATIENCE => Admission::Later,
-            Some(_) => Admission::Refused(WriteRefusal::Overload),
+            Some(_) => Admission::Refused(WriteRejection::Overload),
         };
         let before = self.member.memory.process.growth.replace(admission);
         if before == admission {

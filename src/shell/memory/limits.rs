@@ -24,7 +24,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use crate::config::Ceilings;
-use crate::core::log_manager::{Admission, WriteRefusal};
+use crate::core::log_manager::{Admission, WriteRejection};
 use crate::core::node::Node;
 use crate::shell::host::notify::Notify;
 use crate::shell::memory::bodies::{Bodies, OUT_HIGH_BYTES};
@@ -236,7 +236,7 @@ impl MemoryLimits {
         }
         let is_too_much = under_way > 0 && under_way + cost > self.ceilings.writes_pending;
         if self.log_is_full.get() || is_too_much || self.process.lacks_room_for(cost) {
-            Admission::Refused(WriteRefusal::Overload)
+            Admission::Refused(WriteRejection::Overload)
         } else {
             Admission::Yes
         }
@@ -252,11 +252,15 @@ impl MemoryLimits {
             return Some(Admission::Later);
         }
         if self.over_quota.get() {
-            return Some(Admission::Refused(WriteRefusal::OverQuota));
+            return Some(Admission::Refused(WriteRejection::OverQuota));
         }
         if !self.is_settled(node) {
             // Without a leader, the writes in progress don't complete.
-            return Some(if node.has_leader() { Admission::Later } else { Admission::Refused(WriteRefusal::Overload) });
+            return Some(if node.has_leader() {
+                Admission::Later
+            } else {
+                Admission::Refused(WriteRejection::Overload)
+            });
         }
         self.might_not_fit.set(node.proposals_settled().1 + 1);
         None

@@ -17,7 +17,7 @@ use super::streams::{IncomingStream, PeerStreams, describe_other_protocol, log_f
 use super::{book, snapshots};
 use crate::core::event::{Input, Standing};
 use crate::core::message::PeerMessage;
-use crate::core::restoration::ValueMessage;
+use crate::core::repair::ValueMessage;
 use crate::metrics;
 use crate::shell::clients::connection::engine::ServeMember;
 use crate::shell::host::clock;

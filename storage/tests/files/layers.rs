@@ -281,7 +281,7 @@ fn the_space_of_an_unused_removed_file_is_freed_in_parts() {
     [&file, &other].iter().for_each(|reader| reader.hold());
     let mut parts = 0;
     let mut give_back = || {
-        file.give_back(&mut || parts += 1).unwrap();
+        file.release_space(&mut || parts += 1).unwrap();
         file.len_bytes().unwrap()
     };
     assert_eq!(give_back(), 10 << 20, "the file still has a name");

@@ -8,7 +8,7 @@ use ringd_storage::memory::{MemoryMedium, Surviving};
 use ringd_storage::prepare::{discard, prepare_spare};
 use ringd_storage::recover::{inspect, recover};
 use ringd_storage::salvage::salvage;
-use ringd_storage::verdict::{Reason, Refusal};
+use ringd_storage::verdict::{Reason, Rejection};
 use ringd_storage::wal::Wal;
 use ringd_storage::walk::WalkError;
 
@@ -43,7 +43,7 @@ fn offset_of(frame: u64) -> u64 {
     PAGE_BYTES + (frame - 1) * frame_bytes(20)
 }
 
-fn refused(disk: &MemoryMedium) -> Refusal {
+fn refused(disk: &MemoryMedium) -> Rejection {
     match recover_memory(disk) {
         Err(WalkError::Refused(refusal)) => *refusal,
         Err(other) => panic!("{other}"),

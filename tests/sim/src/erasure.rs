@@ -56,7 +56,7 @@ impl Simulation {
         let now =
             ErasedUntil { raft: node.applied(), index: node.store().index(), revision: node.mvcc().revision(), at };
         let (path, secrets) = (format!("/secret{}", self.secrets.number), &mut self.secrets);
-        let exists = node.store().look(path.as_bytes()).is_ok();
+        let exists = node.store().lookup(path.as_bytes()).is_ok();
 
         match secrets.stage {
             SecretStage::Proposed if exists => secrets.stage = SecretStage::Written(now.raft),

@@ -8,7 +8,7 @@ use std::rc::Rc;
 
 use ringd_core::event::Standing;
 use ringd_core::message::PeerMessage;
-use ringd_core::restoration::ValueMessage;
+use ringd_core::repair::ValueMessage;
 use ringd_core::v3::KeyValue;
 use ringd_storage::ids::MemberId;
 

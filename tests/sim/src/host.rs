@@ -17,7 +17,7 @@ use ringd_core::bootstrap::bootstrap_log;
 use ringd_core::entries::ReadyNumber;
 use ringd_core::event::{Input, Install, SnapshotSummary};
 use ringd_core::install::{State, StateLoader};
-use ringd_core::log_manager::{Admission, EntrySpace, ForwardedProposals, LogManager, SizeChange, WriteRefusal};
+use ringd_core::log_manager::{Admission, EntrySpace, ForwardedProposals, LogManager, SizeChange, WriteRejection};
 use ringd_core::membership::Member;
 use ringd_core::message::PeerMessage;
 use ringd_core::node::{ComparisonPolicy, DiskPosition, Node, NodeConfig, NodeStart, SnapshotPolicy};
@@ -440,7 +440,7 @@ impl MemberProcess {
             Step::Idle => return false,
             Step::Again => {}
             Step::Read(job) => self.placement_read = Some(job.run()),
-            Step::Close(..) => self.log.look_again(),
+            Step::Close(..) => self.log.retry_allocation(),
         }
         true
     }
@@ -448,7 +448,7 @@ impl MemberProcess {
     /// Whether a write of this size is accepted. The shell checks the same before it proposes a write.
     pub fn admit(&mut self, bytes: usize, change: SizeChange) -> Admission {
         if self.node.log_is_full() {
-            Admission::Refused(WriteRefusal::Overload)
+            Admission::Refused(WriteRejection::Overload)
         } else {
             self.log.admit(bytes, || change)
         }

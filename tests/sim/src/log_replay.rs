@@ -116,7 +116,7 @@ mod tests {
     use ringd_core::install::StateLoader;
     use ringd_core::replay::PointInTime;
     use ringd_core::v2::{PathWatchRequest, StoreErrorCode, StoreOptions};
-    use ringd_core::v3::Refusal;
+    use ringd_core::v3::Rejection;
     use ringd_storage::format::Identity;
     use ringd_storage::ids::{ClusterId, MemberId, RaftIndex, UnixNanos};
     use ringd_storage::memory::MemoryMedium;
@@ -233,7 +233,7 @@ mod tests {
                 PointInTime::Time(time) =>
                     times.iter().find(|(_, at)| *at > time).is_none_or(|(next, _)| reached < *next),
             });
-            replay.go_on_above(end.index, end.revision);
+            replay.continue_above(end.index, end.revision);
             let (snap, identity) =
                 (MemoryMedium::default(), Identity { cluster: ClusterId::new(7), member: MemberId::new(8) });
             let written =
@@ -260,7 +260,7 @@ mod tests {
             let refused = state.store.watch(&request, 0).err().map(|error| error.code);
             assert_eq!(refused, Some(StoreErrorCode::IndexCleared));
             let read = Range { revision: end.revision.get() as i64, ..Range::new(KeyRange { key: b"\0", end: b"\0" }) };
-            assert_eq!(state.mvcc.range(&read).err(), Some(Refusal::Compacted));
+            assert_eq!(state.mvcc.range(&read).err(), Some(Rejection::Compacted));
         }
     }
 }

@@ -5,7 +5,7 @@
 //! empty disk on the same host, as the manual says. Processes of other removed members end by themselves.
 
 use ringd_core::event::{ClientToken, Input, ProposalOutcome};
-use ringd_core::membership::{MemberChange, MemberRefusal};
+use ringd_core::membership::{MemberChange, MemberRejection};
 use ringd_storage::ids::MemberId;
 
 use crate::events::{HostId, MILLI, SECOND, SimEvent};
@@ -212,11 +212,11 @@ impl Simulation {
             self.hosts.iter().flat_map(|host| &host.process).any(|process| process.node.members().get(id).is_some())
         };
         let result = match (task.step, result) {
-            (MembershipStep::Add(id), Err(MemberRefusal::NotEnoughStarted)) if is_member(id) => Ok(()),
+            (MembershipStep::Add(id), Err(MemberRejection::NotEnoughStarted)) if is_member(id) => Ok(()),
             (_, result) => result,
         };
         match (task.step, result) {
-            (MembershipStep::Remove(_), Ok(()) | Err(MemberRefusal::IdNotFound | MemberRefusal::IdRemoved)) => {
+            (MembershipStep::Remove(_), Ok(()) | Err(MemberRejection::IdNotFound | MemberRejection::IdRemoved)) => {
                 self.operator.task = None;
                 self.host_faults[at].removed = true;
                 if task.rejoins {
@@ -225,7 +225,7 @@ impl Simulation {
                     self.begin_add(task.host);
                 }
             }
-            (MembershipStep::Add(_), Ok(()) | Err(MemberRefusal::IdExists)) => {
+            (MembershipStep::Add(_), Ok(()) | Err(MemberRejection::IdExists)) => {
                 self.operator.task = None;
                 self.admit_member(task.host);
                 self.host_faults[at].start_refused = false;

@@ -6,11 +6,11 @@
 use std::collections::BTreeMap;
 
 use ringd_core::event::{
-    ComparisonResult, Input, Notice, ProposalAnswer, ProposalFailure, ProposalOutcome, WatchEvent,
+    ComparisonResult, Input, Notice, ProposalFailure, ProposalOutcome, ProposalResponse, WatchEvent,
 };
 use ringd_core::machine::Machine;
 use ringd_core::membership::Membership;
-use ringd_core::message::MessageRefusal;
+use ringd_core::message::MessageRejection;
 use ringd_core::state_hash::items_of;
 use ringd_core::v2::{Event as StoreEvent, Fired, PathWatchRequest, Store, WatchStart};
 use ringd_core::v3::Mvcc;
@@ -145,7 +145,7 @@ impl Simulation {
             return;
         }
         self.plan_file_work(host);
-        for ProposalAnswer { token, outcome } in effects.answers.drain(..) {
+        for ProposalResponse { token, outcome } in effects.answers.drain(..) {
             if token.slot == OPERATOR_SLOT {
                 self.operator_reply_arrives(token.seq, outcome);
             } else if !self.receive_scenario_outcome(token, &outcome) && !self.v3_outcome(host, token, &outcome) {
@@ -261,7 +261,7 @@ impl Simulation {
                 self.break_watches(host);
             }
             // A removed member may not know of its removal yet.
-            Notice::MessageRefused { from, why } if *why != MessageRefusal::Stranger => {
+            Notice::MessageRefused { from, why } if *why != MessageRejection::Stranger => {
                 self.fail(FailureClass::Correctness, format!("host {host} refuses a message of member {from}: {why}"));
             }
             Notice::Erasure { entry, task } => self.perform_erasure_task(host, *entry, *task),
@@ -408,7 +408,7 @@ impl Simulation {
         if self.is_running(host, incarnation) {
             let process = self.hosts[usize::from(host)].process.as_mut().expect("the process is running");
             process.disk_check_planned = false;
-            process.log.look_again();
+            process.log.retry_allocation();
             self.plan_file_work(host);
         }
     }

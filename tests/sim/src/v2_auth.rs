@@ -3,7 +3,7 @@
 //! Each user's password, the grant of the role, the role itself, and the switch of authentication are registers whose
 //! linearizability is checked.
 
-use ringd_core::auth::{ROOT, V2Auth, V2AuthRefusal, V2AuthResponse};
+use ringd_core::auth::{ROOT, V2Auth, V2AuthRejection, V2AuthResponse};
 use ringd_storage::payload::{AuthWrite, PermissionRecord, RoleChange, RoleRecord, UserChange};
 
 use crate::check::linear::RegisterOp;
@@ -124,25 +124,25 @@ impl AuthRequest {
     }
 
     /// The operation on the register that the response implies.
-    pub fn op(self, number: u64, answer: &Result<V2AuthResponse, V2AuthRefusal>) -> Option<RegisterOp> {
+    pub fn op(self, number: u64, answer: &Result<V2AuthResponse, V2AuthRejection>) -> Option<RegisterOp> {
         let (yes, no) = (RegisterOp::Read(Some(YES)), RegisterOp::Read(None));
         Some(match (self, answer) {
             (Self::PutUser(_), Ok(V2AuthResponse::User { created: true, .. })) => RegisterOp::Create(number),
             (Self::PutUser(_), Ok(_)) => RegisterOp::Replace(number),
             (Self::DeleteUser(_), Ok(_)) => RegisterOp::DeleteAny,
-            (Self::DeleteUser(_), Err(V2AuthRefusal::NoUserToDelete(_))) => RegisterOp::NotFound,
+            (Self::DeleteUser(_), Err(V2AuthRejection::NoUserToDelete(_))) => RegisterOp::NotFound,
             (Self::Grant | Self::CreateRole | Self::Enable, Ok(_)) => RegisterOp::Create(YES),
             (Self::Revoke | Self::DeleteRole | Self::Disable, Ok(_)) => RegisterOp::Delete(YES),
             (Self::AddPermission, Ok(_)) => yes,
-            (Self::Grant, Err(V2AuthRefusal::DuplicateRole { .. })) => yes,
-            (Self::Grant | Self::Revoke, Err(V2AuthRefusal::NoUser(_))) => no,
-            (Self::Revoke, Err(V2AuthRefusal::UngrantedRole { .. })) => no,
-            (Self::CreateRole, Err(V2AuthRefusal::RoleExists(_))) => yes,
-            (Self::AddPermission, Err(V2AuthRefusal::NoRole(_))) => no,
-            (Self::DeleteRole, Err(V2AuthRefusal::NoRoleToDelete(_))) => no,
-            (Self::Enable, Err(V2AuthRefusal::AlreadyEnabled)) => yes,
-            (Self::Enable, Err(V2AuthRefusal::NoRootUser)) => no,
-            (Self::Disable, Err(V2AuthRefusal::AlreadyDisabled)) => no,
+            (Self::Grant, Err(V2AuthRejection::DuplicateRole { .. })) => yes,
+            (Self::Grant | Self::Revoke, Err(V2AuthRejection::NoUser(_))) => no,
+            (Self::Revoke, Err(V2AuthRejection::UngrantedRole { .. })) => no,
+            (Self::CreateRole, Err(V2AuthRejection::RoleExists(_))) => yes,
+            (Self::AddPermission, Err(V2AuthRejection::NoRole(_))) => no,
+            (Self::DeleteRole, Err(V2AuthRejection::NoRoleToDelete(_))) => no,
+            (Self::Enable, Err(V2AuthRejection::AlreadyEnabled)) => yes,
+            (Self::Enable, Err(V2AuthRejection::NoRootUser)) => no,
+            (Self::Disable, Err(V2AuthRejection::AlreadyDisabled)) => no,
             (Self::PutRoleHolder, Ok(_)) => return None,
             (_, Err(refusal)) => unreachable!("{self:?} is never refused with {refusal}"),
         })

@@ -4,7 +4,7 @@
 //! requests as the real server (`src/shell`) does. The keys `/k/<n>` have no TTL and are checked for linearizability,
 //! the keys `/t/<n>` have a TTL, and `/q` receives in-order keys. Every value begins with a unique number.
 
-use ringd_core::auth::{V2AuthRefusal, V2AuthResponse};
+use ringd_core::auth::{V2AuthRejection, V2AuthResponse};
 use ringd_core::event::{ClientToken, Input};
 use ringd_core::log_manager::{Admission, SizeChange};
 use ringd_core::v2::{Event as StoreEvent, PathWatchRequest, StoreErrorCode, WatchStart};
@@ -83,7 +83,7 @@ pub enum V2Reply {
         index: u64,
     },
     /// The outcome of a change of users or roles.
-    Auth(Result<V2AuthResponse, V2AuthRefusal>),
+    Auth(Result<V2AuthResponse, V2AuthRejection>),
     /// The host, the value of the [`AuthRegister`], and the index of the store.
     AuthRead(HostId, Option<u64>, u64),
     /// Whether a membership change succeeded.

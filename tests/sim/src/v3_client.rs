@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use ringd_core::event::{ClientToken, Input, ProposalFailure, ProposalOutcome};
 use ringd_core::log_manager::{Admission, SizeChange};
 use ringd_core::v3::{
-    Body, Event as V3Event, KeyValue, LeaseRenewal, Mvcc, NeededValues, RangeReader, Refusal, Response, TxnReader,
+    Body, Event as V3Event, KeyValue, LeaseRenewal, Mvcc, NeededValues, RangeReader, Rejection, Response, TxnReader,
     WatchRead, WatchRequest, WatcherId, Woken,
 };
 use ringd_storage::ids::LeaseId;
@@ -56,7 +56,7 @@ pub enum V3Reply {
     Unknown,
     /// The request had no effect.
     NotDone,
-    Answer(Result<Response, Refusal>),
+    Answer(Result<Response, Rejection>),
 }
 
 /// Pairs of keys are given by their number, and leases by their ID.
@@ -113,7 +113,7 @@ enum Reader {
 }
 
 impl Reader {
-    fn begin(mvcc: &Mvcc, query: &Range<'_>, rng: &mut Rng) -> Result<Self, Refusal> {
+    fn begin(mvcc: &Mvcc, query: &Range<'_>, rng: &mut Rng) -> Result<Self, Rejection> {
         Ok(match rng.below(4) {
             0 => Self::Range(mvcc.begin_range(query)?),
             1 => Self::Range(mvcc.begin_range(&Range { target: SortTarget::Value, ..*query })?),
@@ -135,7 +135,7 @@ impl Reader {
         mvcc: &mut Mvcc,
         query: Range<'_>,
         keys_max: usize,
-    ) -> Result<Option<Response>, Refusal> {
+    ) -> Result<Option<Response>, Rejection> {
         let has_more = match &mut read.as_mut().expect("a read has begun").reader {
             Self::Range(reader) => reader.step(mvcc, keys_max)?.is_more(),
             Self::Stream(reader, taken) => {
@@ -443,7 +443,7 @@ impl Simulation {
                     return self.send_v3_reply(token, V3Reply::Answer(Ok(response)));
                 }
                 LeaseRenewal::NotFound => {
-                    return self.send_v3_reply(token, V3Reply::Answer(Err(Refusal::LeaseNotFound)));
+                    return self.send_v3_reply(token, V3Reply::Answer(Err(Rejection::LeaseNotFound)));
                 }
                 LeaseRenewal::Propose => {}
             }
@@ -523,7 +523,7 @@ impl Simulation {
                 V3Reply::Unknown
             }
             // A stream can't start again after a snapshot, so the server tells the client to do that.
-            Err(Refusal::Compacted)
+            Err(Rejection::Compacted)
                 if process.node.mvcc().era() != era
                     && matches!(read, Some(SlicedRead { reader: Reader::Stream(..), .. })) =>
             {
@@ -535,7 +535,7 @@ impl Simulation {
     }
 
     /// Adds the values that are on the host's disk to an answer. The reply is `Unknown` if one of them can't be read.
-    fn v3_reply(&mut self, host: HostId, answer: Result<Response, Refusal>) -> V3Reply {
+    fn v3_reply(&mut self, host: HostId, answer: Result<Response, Rejection>) -> V3Reply {
         match answer {
             Ok(response) => {
                 self.complete(host, response).map_or(V3Reply::Unknown, |response| V3Reply::Answer(Ok(response)))
@@ -583,8 +583,8 @@ impl Simulation {
         }
         match reply {
             V3Reply::Answer(Ok(response)) => self.record_v3_reply(number, &pending, &response),
-            V3Reply::Answer(Err(Refusal::LeaseNotFound)) => self.v3_clients[usize::from(number)].lease = None,
-            V3Reply::Answer(Err(Refusal::Compacted | Refusal::FutureRevision)) => {
+            V3Reply::Answer(Err(Rejection::LeaseNotFound)) => self.v3_clients[usize::from(number)].lease = None,
+            V3Reply::Answer(Err(Rejection::Compacted | Rejection::FutureRevision)) => {
                 if !matches!(pending.request, V3Request::Compact(_) | V3Request::Read(_, 1.., false)) {
                     self.fail(FailureClass::Correctness, format!("{:?} was refused", pending.request));
                 }

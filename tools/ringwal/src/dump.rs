@@ -105,7 +105,7 @@ fn segment(medium: &FsMedium, name: &str, filter: &Filter, printer: &mut Printer
     let (mut cursor, mut crc) = (PAGE_BYTES, reader.header_crc());
     let mut expect = reader.header().first_wal_index;
     loop {
-        let (next, rest) = match reader.judge(cursor, expect, crc) {
+        let (next, rest) = match reader.examine_next(cursor, expect, crc) {
             Ok(found) => found,
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 return printer.note("retired", &path, cursor, &error.to_string());

@@ -63,7 +63,7 @@ pub struct DiffArgs {
 
 /// Whether the v2 API has this directory. It may be empty.
 fn is_directory(machine: &mut Machine, key: &str) -> bool {
-    machine.store.look(path_of(key)).is_ok_and(|node| node.is_dir())
+    machine.store.lookup(path_of(key)).is_ok_and(|node| node.is_dir())
 }
 
 pub fn show(args: &AtArgs, out: &mut dyn Write) -> Result<ExitStatus, CommandError> {
@@ -73,7 +73,7 @@ pub fn show(args: &AtArgs, out: &mut dyn Write) -> Result<ExitStatus, CommandErr
     let machine = history.machine();
     let mut found = Vec::new();
     if args.api != Some(ApiVersion::V3) {
-        found.extend(machine.store.look(path_of(&args.key)).ok().map(KeyEntry::of_node));
+        found.extend(machine.store.lookup(path_of(&args.key)).ok().map(KeyEntry::of_node));
     }
     if args.api != Some(ApiVersion::V2) {
         let range = Range::new(ringd_storage::payload::v3::KeyRange::one(args.key.as_bytes()));

@@ -150,7 +150,7 @@ fn count(mut reader: SegmentReader<FsFile>, counts: &mut LogCounts) -> Result<()
     let (mut cursor, mut crc) = (PAGE_BYTES, reader.header_crc());
     let mut expect = reader.header().first_wal_index;
     loop {
-        let (next, rest) = match reader.judge(cursor, expect, crc) {
+        let (next, rest) = match reader.examine_next(cursor, expect, crc) {
             // The running member has removed the segment.
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
             found => found.map_err(|error| format!("offset {cursor}: {error}"))?,

@@ -14,7 +14,7 @@ use ringd_storage::remedy::advise;
 use ringd_storage::salvage::salvage;
 use ringd_storage::scan::{NextFrame, SegmentReader};
 use ringd_storage::snapshot::{self, LayerReader, SnapshotError, SnapshotReader};
-use ringd_storage::verdict::Refusal;
+use ringd_storage::verdict::Rejection;
 use ringd_storage::walk::WalkError;
 use serde_json::{Value, json};
 
@@ -52,8 +52,8 @@ impl Finding {
     }
 }
 
-impl From<&Refusal> for Finding {
-    fn from(rejection: &Refusal) -> Self {
+impl From<&Rejection> for Finding {
+    fn from(rejection: &Rejection) -> Self {
         Self {
             file: rejection.file.clone(),
             offset: rejection.offset,
@@ -211,7 +211,7 @@ fn segment(medium: &FsMedium, name: &str, findings: &mut Vec<Finding>, notes: &m
     let mut expect = reader.header().first_wal_index;
     let mut frames = 0u64;
     loop {
-        let (next, rest) = match reader.judge(cursor, expect, crc) {
+        let (next, rest) = match reader.examine_next(cursor, expect, crc) {
             Ok(found) => found,
             Err(error) if error.kind() == ErrorKind::NotFound => return notes.push(error.to_string()),
             Err(error) => return findings.push(finding(cursor, error.to_string())),

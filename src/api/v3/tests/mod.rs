@@ -79,7 +79,7 @@ fn apply(store: &mut Mvcc, write: &Write<'_>) -> Response {
     loop {
         match done {
             Some(result) => return result.expect("the write is valid"),
-            None => done = store.go_on(),
+            None => done = store.resume(),
         }
     }
 }

@@ -314,7 +314,7 @@ proptest! {
         for (step, then) in &steps {
             driver.step(step);
             match then {
-                0 if frozen.len() < 4 => frozen.push((driver.store.freeze(u64::MAX), listed(driver.store.look(b"/").unwrap()))),
+                0 if frozen.len() < 4 => frozen.push((driver.store.freeze(u64::MAX), listed(driver.store.lookup(b"/").unwrap()))),
                 1 if !frozen.is_empty() => driver.store.thaw(frozen.remove(0).0),
                 _ => {}
             }

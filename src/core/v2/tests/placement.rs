@@ -167,7 +167,7 @@ proptest! {
                         let (path, modified, _) = version.node_parts();
                         let known = whole.version(path, modified).expect("the other store has the same versions");
                         prop_assert!(known.is_in_memory() && known == files.with_value(version));
-                        store.restore(&known);
+                        store.repair(&known);
                     }
                 }
                 _ => {
@@ -212,7 +212,7 @@ fn values_in_files_need_no_memory() {
     assert!(store.memory() < memory / 3 && store.bytes() == bytes, "{} of {memory}", store.memory());
     assert_eq!((store.value_bytes(b"/7"), store.bytes_in_file(b"/7")), (1000, 1000));
     // A caller that is reading the value keeps the file open.
-    let read = store.look(b"/7").unwrap().version_in_file().expect("the value is in a file");
+    let read = store.lookup(b"/7").unwrap().version_in_file().expect("the value is in a file");
     files.merge(&mut store);
     assert_eq!(files.snapshots.open.len(), 2);
     drop(read);

@@ -35,6 +35,9 @@ use crate::auth::entry_bytes;
 use logins::Logins;
 use permissions::NeededPermission;
 
+#[doc(hidden)]
+pub use crate::compat::AuthStoreRefusal;
+
 /// The name of the user and of the role with all permissions.
 pub const ROOT: &str = "root";
 
@@ -146,7 +149,7 @@ pub struct AuthStore {
 
 /// The reason why a client has no permission, or why a change of users and roles has failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum AuthStoreRefusal {
+pub enum AuthStoreRejection {
     /// The client isn't authenticated, or a new user has no name.
     UserNameMissing,
     PermissionDenied,
@@ -304,22 +307,22 @@ impl AuthStore {
         self.is_enabled && user.is_none_or(|user| self.since.max(user.changed).max(user.restricted) > revision)
     }
 
-    /// See [`super::Mvcc::judge`].
-    pub(super) fn judge(
+    /// See [`super::Mvcc::authorize`].
+    pub(super) fn authorize(
         &self,
         by: Option<By<'_>>,
         request: AccessRequest<'_>,
         leases: &Leases,
-    ) -> Result<(), AuthStoreRefusal> {
+    ) -> Result<(), AuthStoreRejection> {
         if !self.is_enabled {
             return Ok(());
         }
         let user = match by {
-            None => Err(AuthStoreRefusal::UserNameMissing),
+            None => Err(AuthStoreRejection::UserNameMissing),
             Some(by) => match self.users.get(by.user) {
                 // A client certificate may have any name.
-                None => Err(AuthStoreRefusal::PermissionDenied),
-                Some(user) if !self.is_valid(user, by) => Err(AuthStoreRefusal::OldRevision),
+                None => Err(AuthStoreRejection::PermissionDenied),
+                Some(user) if !self.is_valid(user, by) => Err(AuthStoreRejection::OldRevision),
                 Some(user) => Ok((by.user, user)),
             },
         };
@@ -347,7 +350,7 @@ impl AuthStore {
                         leases.key_set(id).is_none_or(|keys| keys.is_covered_by(&permissions.write))
                     }
                 };
-            if is_granted { Ok(()) } else { Err(AuthStoreRefusal::PermissionDenied) }
+            if is_granted { Ok(()) } else { Err(AuthStoreRejection::PermissionDenied) }
         })
     }
 
@@ -363,21 +366,21 @@ impl AuthStore {
 
     /// Applies a change, and increases the auth revision. The revision stays the same for a login, and if
     /// authentication already has the requested status or the user already has the granted role.
-    pub(super) fn apply(&mut self, change: &Change<'_>, at: UnixNanos) -> Result<(), AuthStoreRefusal> {
+    pub(super) fn apply(&mut self, change: &Change<'_>, at: UnixNanos) -> Result<(), AuthStoreRejection> {
         let before = self.affected_bytes(change);
         let result = self.apply_uncounted(change, at);
         self.bytes = self.bytes - before + self.affected_bytes(change);
         result
     }
 
-    fn apply_uncounted(&mut self, change: &Change<'_>, at: UnixNanos) -> Result<(), AuthStoreRefusal> {
+    fn apply_uncounted(&mut self, change: &Change<'_>, at: UnixNanos) -> Result<(), AuthStoreRejection> {
         let next = self.revision.next();
         match *change {
             Change::Enable if self.is_enabled => return Ok(()),
             Change::Enable => {
-                let root = self.users.get(ROOT).ok_or(AuthStoreRefusal::NoRootUser)?;
+                let root = self.users.get(ROOT).ok_or(AuthStoreRejection::NoRootUser)?;
                 if !root.roles.contains(ROOT) {
-                    return Err(AuthStoreRefusal::RootWithoutRole);
+                    return Err(AuthStoreRejection::RootWithoutRole);
                 }
                 (self.is_enabled, self.since) = (true, next);
             }
@@ -388,10 +391,10 @@ impl AuthStore {
             }
             Change::AddUser { name, password_hash } => {
                 if name.is_empty() {
-                    return Err(AuthStoreRefusal::UserNameMissing);
+                    return Err(AuthStoreRejection::UserNameMissing);
                 }
                 if self.users.contains_key(name) {
-                    return Err(AuthStoreRefusal::UserExists);
+                    return Err(AuthStoreRejection::UserExists);
                 }
                 let (roles, password_hash) = (BTreeSet::new(), password_hash.map(Into::into));
                 let user =
@@ -400,15 +403,15 @@ impl AuthStore {
             }
             Change::DeleteUser { name } => {
                 if self.is_enabled && name == ROOT {
-                    return Err(AuthStoreRefusal::InvalidManagement);
+                    return Err(AuthStoreRejection::InvalidManagement);
                 }
-                for role in self.users.remove(name).ok_or(AuthStoreRefusal::UserNotFound)?.roles {
+                for role in self.users.remove(name).ok_or(AuthStoreRejection::UserNotFound)?.roles {
                     self.remove_holder(&role, name);
                 }
                 self.restricted = next;
             }
             Change::ChangePassword { name, password_hash } => {
-                let user = self.users.get_mut(name).ok_or(AuthStoreRefusal::UserNotFound)?;
+                let user = self.users.get_mut(name).ok_or(AuthStoreRejection::UserNotFound)?;
                 // Like in etcd, a user that was created without a password never gets one.
                 if let Some(old) = &mut user.password_hash {
                     *old = password_hash.into();
@@ -416,9 +419,9 @@ impl AuthStore {
                 (user.changed, self.restricted) = (next, next);
             }
             Change::GrantRole { user: name, role } => {
-                let user = self.users.get_mut(name).ok_or(AuthStoreRefusal::UserNotFound)?;
+                let user = self.users.get_mut(name).ok_or(AuthStoreRejection::UserNotFound)?;
                 if role != ROOT && !self.roles.contains_key(role) {
-                    return Err(AuthStoreRefusal::RoleNotFound);
+                    return Err(AuthStoreRejection::RoleNotFound);
                 }
                 if !user.roles.insert(role.into()) {
                     return Ok(());
@@ -431,11 +434,11 @@ impl AuthStore {
             }
             Change::RevokeRole { user: name, role } => {
                 if self.is_enabled && (name, role) == (ROOT, ROOT) {
-                    return Err(AuthStoreRefusal::InvalidManagement);
+                    return Err(AuthStoreRejection::InvalidManagement);
                 }
-                let user = self.users.get_mut(name).ok_or(AuthStoreRefusal::UserNotFound)?;
+                let user = self.users.get_mut(name).ok_or(AuthStoreRejection::UserNotFound)?;
                 if !user.roles.remove(role) {
-                    return Err(AuthStoreRefusal::RoleNotGranted);
+                    return Err(AuthStoreRejection::RoleNotGranted);
                 }
                 user.restrict(next);
                 self.restricted = next;
@@ -443,18 +446,18 @@ impl AuthStore {
             }
             Change::AddRole { name } => {
                 if name.is_empty() {
-                    return Err(AuthStoreRefusal::RoleNameMissing);
+                    return Err(AuthStoreRejection::RoleNameMissing);
                 }
                 if self.roles.contains_key(name) {
-                    return Err(AuthStoreRefusal::RoleExists);
+                    return Err(AuthStoreRejection::RoleExists);
                 }
                 self.roles.insert(name.into(), Vec::new());
             }
             Change::DeleteRole { name } => {
                 if self.is_enabled && name == ROOT {
-                    return Err(AuthStoreRefusal::InvalidManagement);
+                    return Err(AuthStoreRejection::InvalidManagement);
                 }
-                self.roles.remove(name).ok_or(AuthStoreRefusal::RoleNotFound)?;
+                self.roles.remove(name).ok_or(AuthStoreRejection::RoleNotFound)?;
                 self.restrict_holders(name, next);
                 for user in self.holders.remove(name).unwrap_or_default() {
                     self.users.get_mut(&user).expect("the holders of roles exist").roles.remove(name);
@@ -463,9 +466,9 @@ impl AuthStore {
             Change::GrantPermission { role, permission } => {
                 let range = KeyRange { key: permission.key, end: permission.end };
                 if !range.is_one() && range.limit().is_some_and(|limit| limit <= range.key) {
-                    return Err(AuthStoreRefusal::InvalidManagement);
+                    return Err(AuthStoreRejection::InvalidManagement);
                 }
-                let permissions = self.roles.get_mut(role).ok_or(AuthStoreRefusal::RoleNotFound)?;
+                let permissions = self.roles.get_mut(role).ok_or(AuthStoreRejection::RoleNotFound)?;
                 let new = Permission::from(&permission);
                 let replaced = if let Some(at) = find_permission(permissions, range.key, range.end) {
                     Some(std::mem::replace(&mut permissions[at].access, new.access))
@@ -481,17 +484,17 @@ impl AuthStore {
                 }
             }
             Change::RevokePermission { role, key, end } => {
-                let permissions = self.roles.get_mut(role).ok_or(AuthStoreRefusal::RoleNotFound)?;
+                let permissions = self.roles.get_mut(role).ok_or(AuthStoreRejection::RoleNotFound)?;
                 let position = find_permission(permissions, key, end);
-                permissions.remove(position.ok_or(AuthStoreRefusal::PermissionNotGranted)?);
+                permissions.remove(position.ok_or(AuthStoreRejection::PermissionNotGranted)?);
                 self.restrict_holders(role, next);
             }
             Change::Login { by, token, ttl } => {
                 if !self.is_enabled {
-                    return Err(AuthStoreRefusal::NotEnabled);
+                    return Err(AuthStoreRejection::NotEnabled);
                 }
                 if !self.knows(by) {
-                    return Err(AuthStoreRefusal::OldRevision);
+                    return Err(AuthStoreRejection::OldRevision);
                 }
                 self.logins.add(token, Login::new(by, at.plus_seconds(ttl), Some(ttl)), at);
                 // A login doesn't change any permissions.
@@ -531,7 +534,7 @@ impl AuthStore {
     }
 
     /// Takes over the logins of `old`, the state that a snapshot has replaced.
-    pub(super) fn succeed(&mut self, old: &mut Self) {
+    pub(super) fn take_over(&mut self, old: &mut Self) {
         self.logins = std::mem::take(&mut old.logins);
     }
 

@@ -6,26 +6,26 @@ use ringd_storage::payload::v3::{Compare, DeleteRange, KeyRange, Op, Operand, Pu
 use ringd_storage::payload::v3_auth::{Access, By, Change, PermissionRecord};
 use ringd_storage::snapshot::{Removal, push_removal};
 
-use super::super::{ApplyContext, Mvcc, MvccLoader, Refusal};
-use super::{AccessRequest, AuthStoreRefusal};
+use super::super::{ApplyContext, Mvcc, MvccLoader, Rejection};
+use super::{AccessRequest, AuthStoreRejection};
 
 const HASH: Option<&str> = Some("$2a$04$x");
-const DENIED: Result<(), Refusal> = Err(Refusal::Auth(AuthStoreRefusal::PermissionDenied));
-const NOT_AUTHENTICATED: Result<(), Refusal> = Err(Refusal::Auth(AuthStoreRefusal::UserNameMissing));
+const DENIED: Result<(), Rejection> = Err(Rejection::Auth(AuthStoreRejection::PermissionDenied));
+const NOT_AUTHENTICATED: Result<(), Rejection> = Err(Rejection::Auth(AuthStoreRejection::UserNameMissing));
 
-fn apply(store: &mut Mvcc, write: &Write<'_>) -> Result<(), Refusal> {
+fn apply(store: &mut Mvcc, write: &Write<'_>) -> Result<(), Rejection> {
     let context = ApplyContext { at: UnixNanos::ZERO, term: Term::ZERO, is_awaited: true };
     let mut result = store.apply(write, context);
     while result.is_none() {
-        result = store.go_on();
+        result = store.resume();
     }
     result.unwrap().map(drop)
 }
 
-fn change(store: &mut Mvcc, change: Change<'_>) -> Result<(), AuthStoreRefusal> {
+fn change(store: &mut Mvcc, change: Change<'_>) -> Result<(), AuthStoreRejection> {
     match apply(store, &Write::Auth(change)) {
         Ok(()) => Ok(()),
-        Err(Refusal::Auth(refusal)) => Err(refusal),
+        Err(Rejection::Auth(refusal)) => Err(refusal),
         Err(other) => panic!("{other:?}"),
     }
 }
@@ -60,8 +60,8 @@ fn login<'a>(store: &Mvcc, user: &'a str) -> Option<By<'a>> {
 }
 
 /// Checks a write by the user `al`.
-fn al(store: &Mvcc, write: &Write<'_>) -> Result<(), Refusal> {
-    store.judge(login(store, "al"), AccessRequest::Write(write))
+fn al(store: &Mvcc, write: &Write<'_>) -> Result<(), Rejection> {
+    store.authorize(login(store, "al"), AccessRequest::Write(write))
 }
 
 fn put<'a>(key: &'a str, value: &'a str) -> Put<'a> {
@@ -75,7 +75,7 @@ fn read(key: &'static str, end: &'static str) -> AccessRequest<'static> {
 #[test]
 fn reads_and_watches_need_permission_for_the_whole_range() {
     let store = guarded();
-    let may = |request| store.judge(login(&store, "al"), request);
+    let may = |request| store.authorize(login(&store, "al"), request);
     for (key, end) in [("b", ""), ("b", "d"), ("c", "cc"), ("e", "")] {
         assert_eq!(may(read(key, end)), Ok(()), "{key} {end}");
     }
@@ -83,9 +83,13 @@ fn reads_and_watches_need_permission_for_the_whole_range() {
     for (key, end) in [("a", ""), ("b", "e"), ("b", "\0"), ("\0", "\0"), ("a", "c"), ("w", "")] {
         assert_eq!(may(read(key, end)), DENIED, "{key} {end}");
     }
-    assert_eq!(store.judge(None, read("b", "")), NOT_AUTHENTICATED);
-    assert_eq!(store.judge(login(&store, "nobody"), read("b", "")), DENIED, "a client certificate may have any name");
-    assert_eq!(store.judge(login(&store, "root"), read("\0", "\0")), Ok(()));
+    assert_eq!(store.authorize(None, read("b", "")), NOT_AUTHENTICATED);
+    assert_eq!(
+        store.authorize(login(&store, "nobody"), read("b", "")),
+        DENIED,
+        "a client certificate may have any name"
+    );
+    assert_eq!(store.authorize(login(&store, "root"), read("\0", "\0")), Ok(()));
 }
 
 #[test]
@@ -118,9 +122,9 @@ fn permissions_are_checked_in_nested_transactions() {
         }
         let compares = vec![Compare { range: range(b"a"), relation: Relation::Equal, operand: Operand::Version(0) }];
         let reads = nest(Txn { compares, ..Txn::default() });
-        let denied = store.judge(login(&store, "al"), AccessRequest::ReadTxn(&reads));
+        let denied = store.authorize(login(&store, "al"), AccessRequest::ReadTxn(&reads));
         assert_eq!(denied, DENIED, "the result of a comparison reveals something about the key");
-        assert_eq!(store.judge(None, AccessRequest::ReadTxn(&nest(Txn::default()))), NOT_AUTHENTICATED);
+        assert_eq!(store.authorize(None, AccessRequest::ReadTxn(&nest(Txn::default()))), NOT_AUTHENTICATED);
     }
 }
 
@@ -131,7 +135,7 @@ fn leases_need_write_permission_for_all_their_keys() {
     for id in [own, mixed] {
         apply(&mut store, &Write::LeaseGrant { id, ttl: 60 }).unwrap();
         assert_eq!(
-            store.judge(None, AccessRequest::Write(&Write::LeaseRevoke { id })),
+            store.authorize(None, AccessRequest::Write(&Write::LeaseRevoke { id })),
             Ok(()),
             "the lease has no keys"
         );
@@ -145,12 +149,12 @@ fn leases_need_write_permission_for_all_their_keys() {
         assert_eq!(al(&store, &Write::LeaseRevoke { id: lease }), expected);
         assert_eq!(al(&store, &Write::Put(one)), expected);
         assert_eq!(al(&store, &Write::Txn(Txn { success: vec![Op::Put(one)], ..Txn::default() })), expected);
-        let names = store.judge(login(&store, "al"), AccessRequest::LeaseKeys(lease));
+        let names = store.authorize(login(&store, "al"), AccessRequest::LeaseKeys(lease));
         assert_eq!(names, expected, "the names of keys are protected, too");
-        assert_eq!(store.judge(None, AccessRequest::LeaseKeys(lease)), NOT_AUTHENTICATED);
-        assert_eq!(store.judge(login(&store, "al"), AccessRequest::RenewLease(lease)), expected);
-        assert_eq!(store.judge(None, AccessRequest::RenewLease(lease)), NOT_AUTHENTICATED);
-        assert_eq!(store.judge(None, AccessRequest::Write(&Write::LeaseRevoke { id: lease })), NOT_AUTHENTICATED);
+        assert_eq!(store.authorize(None, AccessRequest::LeaseKeys(lease)), NOT_AUTHENTICATED);
+        assert_eq!(store.authorize(login(&store, "al"), AccessRequest::RenewLease(lease)), expected);
+        assert_eq!(store.authorize(None, AccessRequest::RenewLease(lease)), NOT_AUTHENTICATED);
+        assert_eq!(store.authorize(None, AccessRequest::Write(&Write::LeaseRevoke { id: lease })), NOT_AUTHENTICATED);
     }
 }
 
@@ -168,9 +172,9 @@ fn management_needs_root() {
         (AccessRequest::Role("some"), Ok(())),
         (AccessRequest::Role("root"), DENIED),
     ] {
-        assert_eq!(store.judge(login(&store, "al"), request), of_al, "{request:?}");
-        assert_eq!(store.judge(login(&store, "root"), request), Ok(()), "{request:?}");
-        assert_eq!(store.judge(None, request), NOT_AUTHENTICATED, "{request:?}");
+        assert_eq!(store.authorize(login(&store, "al"), request), of_al, "{request:?}");
+        assert_eq!(store.authorize(login(&store, "root"), request), Ok(()), "{request:?}");
+        assert_eq!(store.authorize(None, request), NOT_AUTHENTICATED, "{request:?}");
     }
 }
 
@@ -188,13 +192,13 @@ fn entries_since_format_level_3_need_stricter_permissions() {
         (Write::Put(put("b", "")), Ok(())),
         (Write::Put(put("secret", "")), DENIED),
     ] {
-        assert_eq!(store.judge(None, AccessRequest::StrictWrite(&write)), NOT_AUTHENTICATED, "{write:?}");
-        assert_eq!(store.judge(al, AccessRequest::StrictWrite(&write)), of_al, "{write:?}");
-        assert_eq!(store.judge(root, AccessRequest::StrictWrite(&write)), Ok(()), "{write:?}");
+        assert_eq!(store.authorize(None, AccessRequest::StrictWrite(&write)), NOT_AUTHENTICATED, "{write:?}");
+        assert_eq!(store.authorize(al, AccessRequest::StrictWrite(&write)), of_al, "{write:?}");
+        assert_eq!(store.authorize(root, AccessRequest::StrictWrite(&write)), Ok(()), "{write:?}");
     }
     apply(&mut store, &Write::Put(Put { lease: id, ..put("secret", "") })).unwrap();
     for write in [Write::LeaseRenew { id }, Write::LeaseRevoke { id }] {
-        assert_eq!(store.judge(al, AccessRequest::StrictWrite(&write)), DENIED, "{write:?}");
+        assert_eq!(store.authorize(al, AccessRequest::StrictWrite(&write)), DENIED, "{write:?}");
     }
 }
 
@@ -206,27 +210,27 @@ fn logins_end_with_the_password_and_with_the_user() {
     change(&mut store, log_in(old, 1)).unwrap();
     assert!(store.auth().login(&[1; 32]).is_some_and(|login| store.auth().knows(login.by())));
     change(&mut store, Change::AddUser { name: "other", password_hash: None }).unwrap();
-    assert_eq!(store.judge(old, read("b", "")), Ok(()), "changes of other users don't matter");
+    assert_eq!(store.authorize(old, read("b", "")), Ok(()), "changes of other users don't matter");
     change(&mut store, Change::ChangePassword { name: "al", password_hash: "$2" }).unwrap();
-    let too_old = Err(Refusal::Auth(AuthStoreRefusal::OldRevision));
-    assert_eq!(store.judge(old, read("b", "")), too_old);
+    let too_old = Err(Rejection::Auth(AuthStoreRejection::OldRevision));
+    assert_eq!(store.authorize(old, read("b", "")), too_old);
     assert_eq!(
         change(&mut store, log_in(old, 2)),
-        Err(AuthStoreRefusal::OldRevision),
+        Err(AuthStoreRejection::OldRevision),
         "the password has changed since"
     );
     let new = login(&store, "al");
-    assert_eq!(store.judge(new, read("b", "")), Ok(()));
+    assert_eq!(store.authorize(new, read("b", "")), Ok(()));
     change(&mut store, Change::DeleteUser { name: "al" }).unwrap();
-    assert_eq!(store.judge(new, read("b", "")), DENIED);
+    assert_eq!(store.authorize(new, read("b", "")), DENIED);
     change(&mut store, Change::AddUser { name: "al", password_hash: HASH }).unwrap();
     change(&mut store, Change::GrantRole { user: "al", role: "some" }).unwrap();
-    assert_eq!(store.judge(new, read("b", "")), too_old, "this is a new user with the same name");
+    assert_eq!(store.authorize(new, read("b", "")), too_old, "this is a new user with the same name");
     let root = login(&store, "root");
     change(&mut store, Change::Disable).unwrap();
-    assert_eq!(store.judge(None, AccessRequest::Root), Ok(()));
+    assert_eq!(store.authorize(None, AccessRequest::Root), Ok(()));
     change(&mut store, Change::Enable).unwrap();
-    assert_eq!(store.judge(root, read("b", "")), too_old);
+    assert_eq!(store.authorize(root, read("b", "")), too_old);
 }
 
 #[test]
@@ -238,9 +242,9 @@ fn permissions_end_with_the_permission_the_grant_or_the_role() {
     ] {
         let mut store = guarded();
         let by = login(&store, "al");
-        assert_eq!(store.judge(by, read("b", "")), Ok(()));
+        assert_eq!(store.authorize(by, read("b", "")), Ok(()));
         change(&mut store, end).unwrap();
-        assert_eq!(store.judge(by, read("b", "")), DENIED, "{end:?}");
+        assert_eq!(store.authorize(by, read("b", "")), DENIED, "{end:?}");
     }
 }
 
@@ -256,7 +260,7 @@ fn invalid_ranges_and_the_loss_of_root_are_refused() {
         Change::DeleteRole { name: "root" },
     ] {
         let before = store.auth().revision();
-        assert_eq!(change(&mut store, refused), Err(AuthStoreRefusal::InvalidManagement), "{refused:?}");
+        assert_eq!(change(&mut store, refused), Err(AuthStoreRejection::InvalidManagement), "{refused:?}");
         assert_eq!(store.auth().revision(), before);
     }
 }
@@ -290,9 +294,9 @@ fn snapshots_contain_everything_except_logins() {
     assert_eq!(items(&mut loaded), written);
     assert_eq!((loaded.auth().revision(), loaded.auth().is_enabled()), (store.auth().revision(), true));
     assert_eq!(loaded.auth().bytes(), store.auth().bytes());
-    assert_eq!((loaded.judge(by, read("b", "d")), loaded.judge(by, read("a", ""))), (Ok(()), DENIED));
+    assert_eq!((loaded.authorize(by, read("b", "d")), loaded.authorize(by, read("a", ""))), (Ok(()), DENIED));
     assert!(loaded.auth().login(&[9; 32]).is_none());
-    loaded.succeed(&mut store);
+    loaded.take_over(&mut store);
     assert!(loaded.auth().login(&[9; 32]).is_some(), "a member keeps its logins when it installs a snapshot");
     assert!(items(&mut Mvcc::new(1)).is_empty());
 }
@@ -382,9 +386,9 @@ fn updated_permissions_equal_calculated_ones() {
     let mut store = guarded();
     apply(&mut store, &Write::LeaseGrant { id: lease, ttl: 60 }).unwrap();
     let decisions = |store: &Mvcc, user| {
-        let keys = KEYS.map(|key| store.judge(login(store, user), read(key, "")));
+        let keys = KEYS.map(|key| store.authorize(login(store, user), read(key, "")));
         let requests = [AccessRequest::LeaseKeys(lease), AccessRequest::RenewLease(lease), read("a", "d")];
-        [&keys[..], &requests.map(|request| store.judge(login(store, user), request))].concat()
+        [&keys[..], &requests.map(|request| store.authorize(login(store, user), request))].concat()
     };
 
     for _ in 0..2000 {

@@ -9,7 +9,7 @@ use ringd_storage::payload::v3::{
 
 use super::super::progress::STEP;
 use super::super::watch::{WatchRead, WatchRequest};
-use super::super::{ApplyContext, Body, LeaseRenewal, Mvcc, Refusal, Response, check, growth_max};
+use super::super::{ApplyContext, Body, LeaseRenewal, Mvcc, Rejection, Response, check, growth_max};
 use super::model::{Draw, apply, capture, load};
 
 const SECOND: u64 = 1_000_000_000;
@@ -32,7 +32,7 @@ fn nested<'a>(success: Vec<Op<'a>>, failure: Vec<Op<'a>>) -> Op<'a> {
 
 #[test]
 fn a_transaction_writes_each_key_only_once() {
-    let refused = |ops| check(&success(ops), 128) == Err(Refusal::DuplicateKey);
+    let refused = |ops| check(&success(ops), 128) == Err(Rejection::DuplicateKey);
     assert!(refused(vec![put(b"a", b"1"), put(b"a", b"2")]));
     assert!(refused(vec![put(b"b", b"1"), delete(b"a", b"c")]));
     assert!(refused(vec![delete(b"b", b""), put(b"b", b"1")]));
@@ -72,12 +72,12 @@ fn overlapping_deletions_are_merged_in_any_order() {
 #[test]
 fn invalid_requests_are_refused() {
     let wrong = |write| check(&write, 2).unwrap_err();
-    assert_eq!(wrong(Write::Put(Put::new(b"", b""))), Refusal::KeyMissing);
-    assert_eq!(wrong(Write::Put(Put { ignore_value: true, ..Put::new(b"a", b"x") })), Refusal::ValueProvided);
+    assert_eq!(wrong(Write::Put(Put::new(b"", b""))), Rejection::KeyMissing);
+    assert_eq!(wrong(Write::Put(Put { ignore_value: true, ..Put::new(b"a", b"x") })), Rejection::ValueProvided);
     let lease = LeaseId::new(1);
-    assert_eq!(wrong(Write::Put(Put { ignore_lease: true, lease, ..Put::new(b"a", b"") })), Refusal::LeaseProvided);
-    assert_eq!(wrong(success(vec![put(b"a", b""), put(b"b", b""), put(b"c", b"")])), Refusal::TooManyOps);
-    assert_eq!(wrong(success(vec![Op::Range(Range::new(KeyRange::one(b"")))])), Refusal::KeyMissing);
+    assert_eq!(wrong(Write::Put(Put { ignore_lease: true, lease, ..Put::new(b"a", b"") })), Rejection::LeaseProvided);
+    assert_eq!(wrong(success(vec![put(b"a", b""), put(b"b", b""), put(b"c", b"")])), Rejection::TooManyOps);
+    assert_eq!(wrong(success(vec![Op::Range(Range::new(KeyRange::one(b"")))])), Rejection::KeyMissing);
 }
 
 #[test]
@@ -166,7 +166,7 @@ fn count_steps(store: &mut Mvcc, write: &Write<'_>) -> usize {
         assert!(store.versions() - before <= STEP, "{write:?}");
         before = store.versions();
         let Some(done) = result else {
-            result = store.go_on();
+            result = store.resume();
             steps += 1;
             continue;
         };
@@ -233,7 +233,7 @@ fn members_without_a_waiting_client_skip_reads_but_not_writes() {
     apply(&mut store, &write).unwrap();
     let mut result = other.apply(&write, ApplyContext { at: at(1), term: Term::new(1), is_awaited: false });
     while result.is_none() {
-        result = other.go_on();
+        result = other.resume();
     }
     let mut response = result.unwrap().unwrap();
     assert!(response.free_step(&mut 0).is_done(), "the response has no keys");
@@ -378,11 +378,11 @@ fn at(seconds: u64) -> UnixNanos {
     UnixNanos::new(seconds * SECOND)
 }
 
-fn apply_at(store: &mut Mvcc, write: &Write<'_>, now: UnixNanos, term: Term) -> Result<Response, Refusal> {
+fn apply_at(store: &mut Mvcc, write: &Write<'_>, now: UnixNanos, term: Term) -> Result<Response, Rejection> {
     let context = ApplyContext { at: now, term, is_awaited: true };
     let mut result = store.apply(write, context);
     while result.is_none() {
-        result = store.go_on();
+        result = store.resume();
     }
     result.unwrap()
 }
@@ -635,7 +635,7 @@ fn a_watcher_with_a_future_start_survives_a_snapshot_and_a_compaction() {
     let request = WatchRequest { range, start_revision: 5, no_put: false, no_delete: false, prev_kv: false };
     let watcher = left_behind.watch(&request, 0).unwrap();
     let mut successor = load(&capture(&mut ahead, &mut |_| {}));
-    successor.succeed(&mut left_behind);
+    successor.take_over(&mut left_behind);
     apply(&mut successor, &Write::Compact { revision: 4 }).unwrap();
     while successor.has_compacted() {
         successor.compact_some();

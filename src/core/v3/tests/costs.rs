@@ -159,7 +159,7 @@ fn queues_give_the_same_responses_as_scans() {
             });
             assert_eq!(result, expected, "seed {seed}");
             while is_unfinished {
-                is_unfinished = store.go_on().is_none();
+                is_unfinished = store.resume().is_none();
             }
         }
     }
@@ -174,7 +174,7 @@ fn a_large_transaction_is_decoded_only_a_few_times() {
 
     let mut result = store.apply(&Write::Txn(Txn { success: nested.collect(), ..Txn::default() }), CONTEXT);
     for _ in 0..5 {
-        result = result.or_else(|| store.go_on());
+        result = result.or_else(|| store.resume());
     }
     assert!(result.is_some_and(|result| result.is_ok()) && store.keys() == 0);
 }

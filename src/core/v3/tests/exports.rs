@@ -224,6 +224,6 @@ fn exports_contain_no_leases_that_ended_before() {
 fn an_export_fails_if_a_snapshot_replaces_the_key_space() {
     let (mut store, mut next) = (Mvcc::new(1), Mvcc::new(1));
     let mut export = begin(&store).unwrap();
-    next.succeed(&mut store);
+    next.take_over(&mut store);
     assert_eq!(export.step(&next, &mut Vec::new()), Err(Replaced));
 }

@@ -3,7 +3,7 @@
 use ringd_storage::ids::{LeaseId, Revision};
 use ringd_storage::payload::v3::{DeleteRange, KeyRange, Op, Put, Txn, Write};
 
-use super::super::{Mvcc, Refusal};
+use super::super::{Mvcc, Rejection};
 use super::model::{Draw, apply, capture, load};
 
 // Recorded from etcd, in the order of the calls.
@@ -24,7 +24,7 @@ const NOTHING_LEFT: [u32; 1] = [1_084_519_789];
 const ONE_AGAIN: [u32; 1] = [3_530_346_224];
 
 /// The hash at a revision. Calls `between` after each slice.
-pub(super) fn hash(store: &mut Mvcc, revision: i64, between: &mut dyn FnMut(&mut Mvcc)) -> Result<u32, Refusal> {
+pub(super) fn hash(store: &mut Mvcc, revision: i64, between: &mut dyn FnMut(&mut Mvcc)) -> Result<u32, Rejection> {
     let mut reader = store.begin_hash(revision)?;
     loop {
         if let Some(found) = reader.slice(store)? {
@@ -68,8 +68,8 @@ fn equal_histories_have_etcds_hash() {
     put(&mut store, b"a", b"9", LeaseId::NONE);
     assert_eq!(hashes(&mut store, &[0]), ONE_AGAIN);
     assert!(hash(&mut store, 8, &mut |_| {}).is_ok(), "the revision of the compaction is still readable");
-    assert_eq!(hash(&mut store, 7, &mut |_| {}), Err(Refusal::Compacted));
-    assert_eq!(hash(&mut store, 10, &mut |_| {}), Err(Refusal::FutureRevision));
+    assert_eq!(hash(&mut store, 7, &mut |_| {}), Err(Rejection::Compacted));
+    assert_eq!(hash(&mut store, 10, &mut |_| {}), Err(Rejection::FutureRevision));
 }
 
 #[test]
@@ -103,7 +103,7 @@ fn writes_and_compactions_do_not_change_a_hash_in_progress() {
         }
     };
     assert_eq!(hash(&mut store, 70, &mut compact), Ok(expected[0]));
-    assert_eq!(hash(&mut store, 70, &mut compact), Err(Refusal::Compacted));
+    assert_eq!(hash(&mut store, 70, &mut compact), Err(Rejection::Compacted));
 }
 
 #[test]
@@ -119,10 +119,10 @@ fn a_requested_hash_stays_the_same_when_its_revision_is_compacted() {
         apply(&mut store, &Write::Compact { revision }).unwrap();
         assert_eq!(hashes(&mut store, &[revision]), [before]);
         assert_ne!(hashes(&mut store, &[0]), [before], "as in etcd, the current hash is always computed");
-        assert_eq!(hash(&mut store, revision - 1, &mut |_| {}), Err(Refusal::Compacted));
+        assert_eq!(hash(&mut store, revision - 1, &mut |_| {}), Err(Rejection::Compacted));
     }
 
-    assert_eq!(hash(&mut store, known[0].0, &mut |_| {}), Err(Refusal::Compacted));
+    assert_eq!(hash(&mut store, known[0].0, &mut |_| {}), Err(Rejection::Compacted));
     for (revision, before) in &known[1..] {
         assert_eq!(hashes(&mut store, &[*revision]), [*before]);
     }

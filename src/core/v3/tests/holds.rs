@@ -4,7 +4,7 @@ use ringd_storage::ids::LeaseId;
 use ringd_storage::payload::v3::{DeleteRange, KeyRange, Op, Put, Range, SortOrder, SortTarget, Txn, Write};
 
 use super::super::holds::Holder;
-use super::super::{Body, Event, Mvcc, RangeReader, Refusal, Response, WatchRead, WatchRequest, WatcherId};
+use super::super::{Body, Event, Mvcc, RangeReader, Rejection, Response, WatchRead, WatchRequest, WatcherId};
 use super::cases::{filled, nth_key, pass};
 use super::model::{apply, capture, load};
 
@@ -35,7 +35,7 @@ fn has_freed_all(store: &mut Mvcc) -> bool {
     store.versions() as u64 == store.keys()
 }
 
-fn complete(mut reader: RangeReader, store: &Mvcc) -> Result<Response, Refusal> {
+fn complete(mut reader: RangeReader, store: &Mvcc) -> Result<Response, Rejection> {
     while reader.step(store, 3)?.is_more() {}
     Ok(reader.finish(store))
 }
@@ -99,7 +99,7 @@ fn a_read_of_the_current_state_starts_again_if_its_revision_is_lost() {
         change_and_compact(&mut store, 0);
         if is_replaced {
             let mut next = load(&capture(&mut store, &mut |_| {}));
-            next.succeed(&mut store);
+            next.take_over(&mut store);
             store = next;
         } else {
             outlast(&mut store, Holder::Read);
@@ -108,7 +108,7 @@ fn a_read_of_the_current_state_starts_again_if_its_revision_is_lost() {
 
         let expected = store.range(&query).unwrap();
         assert_eq!(complete(current, &store), Ok(expected.clone()));
-        assert_eq!(complete(named, &store), Err(Refusal::Compacted));
+        assert_eq!(complete(named, &store), Err(Rejection::Compacted));
         let response = (0..KEYS).find_map(|_| store.read_txn(&txn, &mut in_txn, 3)).unwrap().unwrap();
         assert_eq!(response.body, Body::Txn { succeeded: true, responses: vec![expected] });
     }
@@ -121,7 +121,7 @@ fn a_read_continues_in_a_snapshot_that_has_its_revision() {
     let mut reader = store.begin_range(&Range::new(ALL)).unwrap();
     put(&mut store, 5);
     let mut next = load(&capture(&mut store, &mut |_| {}));
-    next.succeed(&mut store);
+    next.take_over(&mut store);
 
     assert!(reader.step(&next, 3).unwrap().is_more());
     change_and_compact(&mut next, 0);
@@ -138,7 +138,7 @@ fn a_stalled_stream_keeps_versions_for_a_limited_time() {
 
     outlast(&mut store, Holder::Stream);
     assert!(has_freed_all(&mut store));
-    assert_eq!(reader.step(&store, 3), Err(Refusal::Compacted));
+    assert_eq!(reader.step(&store, 3), Err(Rejection::Compacted));
 }
 
 #[test]

@@ -9,7 +9,7 @@ use ringd_storage::payload::v3::{
 };
 
 use super::super::{
-    ApplyContext, Body, Event, KeyValue, Mvcc, MvccLoader, Parts, RangeResult, Refusal, Response, WatchRead,
+    ApplyContext, Body, Event, KeyValue, Mvcc, MvccLoader, Parts, RangeResult, Rejection, Response, WatchRead,
     WatchRequest, WatcherId, check,
 };
 
@@ -152,19 +152,19 @@ impl Model {
         self.states.last().unwrap()
     }
 
-    fn check_read(&self, read: &Range<'_>) -> Result<(), Refusal> {
+    fn check_read(&self, read: &Range<'_>) -> Result<(), Rejection> {
         match read.revision {
-            revision if revision > self.revision() as i64 => Err(Refusal::FutureRevision),
-            revision if revision > 0 && revision < self.compacted as i64 => Err(Refusal::Compacted),
+            revision if revision > self.revision() as i64 => Err(Rejection::FutureRevision),
+            revision if revision > 0 && revision < self.compacted as i64 => Err(Rejection::Compacted),
             _ => Ok(()),
         }
     }
 
-    fn check_put(&self, put: &Put<'_>) -> Result<(), Refusal> {
+    fn check_put(&self, put: &Put<'_>) -> Result<(), Rejection> {
         if (put.ignore_value || put.ignore_lease) && !self.now().contains_key(put.key) {
-            Err(Refusal::KeyNotFound)
+            Err(Rejection::KeyNotFound)
         } else if put.lease != LeaseId::NONE && !self.leases.contains(&put.lease.get()) {
-            Err(Refusal::LeaseNotFound)
+            Err(Rejection::LeaseNotFound)
         } else {
             Ok(())
         }
@@ -247,7 +247,7 @@ impl Model {
         (succeeds, plan.collect())
     }
 
-    fn check_plan(&self, plan: &[PlannedOp<'_>], puts: bool) -> Result<(), Refusal> {
+    fn check_plan(&self, plan: &[PlannedOp<'_>], puts: bool) -> Result<(), Rejection> {
         plan.iter().try_for_each(|planned| match planned {
             PlannedOp::Txn(_, ops) => self.check_plan(ops, puts),
             PlannedOp::Op(Op::Put(put)) if puts => self.check_put(put),
@@ -306,12 +306,12 @@ impl Model {
         Body::Txn { succeeded, responses }
     }
 
-    fn apply(&mut self, write: &Write<'static>) -> Result<Response, Refusal> {
+    fn apply(&mut self, write: &Write<'static>) -> Result<Response, Rejection> {
         let (mut state, mut changes) = (self.now().clone(), Vec::new());
         let body = match write {
             Write::Put(put) => {
                 if put.lease != LeaseId::NONE && !self.leases.contains(&put.lease.get()) {
-                    return Err(Refusal::LeaseNotFound);
+                    return Err(Rejection::LeaseNotFound);
                 }
                 self.check_put(put)?;
                 self.put(put, &mut state, &mut changes)
@@ -325,23 +325,23 @@ impl Model {
             }
             Write::Compact { revision } => {
                 if *revision <= self.compacted as i64 {
-                    return Err(Refusal::Compacted);
+                    return Err(Rejection::Compacted);
                 }
                 if *revision > self.revision() as i64 {
-                    return Err(Refusal::FutureRevision);
+                    return Err(Rejection::FutureRevision);
                 }
                 self.compacted = *revision as u64;
                 Body::Compact
             }
             Write::LeaseGrant { id, ttl } => {
                 if !self.leases.insert(id.get()) {
-                    return Err(Refusal::LeaseExists);
+                    return Err(Rejection::LeaseExists);
                 }
                 Body::LeaseGrant { id: *id, ttl: *ttl }
             }
             Write::LeaseRevoke { id } => {
                 if !self.leases.remove(&id.get()) {
-                    return Err(Refusal::LeaseNotFound);
+                    return Err(Rejection::LeaseNotFound);
                 }
                 let keys: Vec<_> =
                     state.iter().filter(|(_, kv)| kv.lease == id.get()).map(|(key, _)| key.clone()).collect();
@@ -389,12 +389,12 @@ enum PlannedOp<'t> {
 }
 
 /// Applies a command in all its steps. The number of keys must not change in between.
-pub(super) fn apply(store: &mut Mvcc, write: &Write<'_>) -> Result<Response, Refusal> {
+pub(super) fn apply(store: &mut Mvcc, write: &Write<'_>) -> Result<Response, Rejection> {
     let mut result = store.apply(write, CONTEXT);
     while result.is_none() {
         let all = Range { count_only: true, ..Range::new(KeyRange { key: b"\0", end: b"\0" }) };
         let Ok(Response { body: Body::Range(before), .. }) = store.range(&all) else { panic!("all keys are counted") };
-        result = store.go_on();
+        result = store.resume();
         if result.is_none() && !matches!(write, Write::LeaseExpire { .. }) {
             let Ok(Response { body: Body::Range(after), .. }) = store.range(&all) else {
                 panic!("all keys are counted")
@@ -623,7 +623,7 @@ proptest! {
         let items = capture(&mut ahead, &mut |_| {});
         prop_assume!(!items.is_empty());
         let mut successor = load(&items);
-        successor.succeed(&mut left_behind);
+        successor.take_over(&mut left_behind);
         for watcher in &mut watching {
             (watcher.waits, watcher.left_at) = (false, Some(left_behind.revision().next().get()));
             while watcher.read(&mut successor, &model) && !watcher.waits {}

@@ -5,7 +5,9 @@ use ringd_storage::ids::{RaftIndex, Term};
 use ringd_storage::payload::v3::{KeyRange, Put, Range, SortTarget, Write};
 
 use super::super::snapshot_files::SnapshotFiles;
-use super::super::{Body, KeyValue, Mvcc, MvccLoader, NeededValues, Refusal, Response, WatchRead, WatchRequest, check};
+use super::super::{
+    Body, KeyValue, Mvcc, MvccLoader, NeededValues, Rejection, Response, WatchRead, WatchRequest, check,
+};
 use super::model::{CONTEXT, Draw, apply, capture, load, write};
 
 /// The snapshot files of a key space.
@@ -32,13 +34,13 @@ impl Files {
         }
     }
 
-    fn apply(&self, store: &mut Mvcc, write: &Write<'_>) -> Result<Response, Refusal> {
+    fn apply(&self, store: &mut Mvcc, write: &Write<'_>) -> Result<Response, Rejection> {
         let mut result = store.apply(write, CONTEXT);
         while result.is_none() {
             if let Some(needed) = store.needed() {
                 self.provide(needed);
             }
-            result = store.go_on();
+            result = store.resume();
         }
         let mut response = result.expect("the loop ends with a result")?;
         self.complete(&mut response.body);

@@ -22,7 +22,7 @@ use crate::api::v3::method::Method;
 use crate::api::v3::response::ResponsePieces;
 use crate::api::v3::status::{self, Code, Status};
 use crate::core::event::ClientToken;
-use crate::core::log_manager::{Admission, SizeChange, WriteRefusal};
+use crate::core::log_manager::{Admission, SizeChange, WriteRejection};
 use crate::core::node::Node;
 use crate::core::v3::WatcherId;
 use crate::core::v3::auth::Login;
@@ -355,7 +355,7 @@ impl Calls {
     pub fn admit(&self, bytes: usize, growth: u64, change: impl Fn(&Node) -> SizeChange) -> Admission {
         let admission = self.front.member.admit_write(self.conn.id(), bytes, growth, change);
         if let Admission::Refused(rejection) = admission {
-            let (quota, overload) = (rejection == WriteRefusal::OverQuota, rejection == WriteRefusal::Overload);
+            let (quota, overload) = (rejection == WriteRejection::OverQuota, rejection == WriteRejection::Overload);
             self.front.member.metrics.write_rejected(quota, overload);
         }
         admission
@@ -381,7 +381,7 @@ impl Calls {
         match self.admit_administration(bytes) {
             Admission::Yes => propose(self),
             Admission::Later => return Ok(Next::AfterRoom),
-            Admission::Refused(WriteRefusal::Overload) => return Err(status::TOO_MANY_REQUESTS),
+            Admission::Refused(WriteRejection::Overload) => return Err(status::TOO_MANY_REQUESTS),
             Admission::Refused(_) => return Err(status::NO_SPACE),
         }
         Ok(Next::Served)

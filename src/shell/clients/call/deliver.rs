@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use glommio::timer::Timer;
 
-use crate::core::event::{ClientToken, LostWatcher, ProposalAnswer, ProposalFailure, ProposalOutcome};
+use crate::core::event::{ClientToken, LostWatcher, ProposalFailure, ProposalOutcome, ProposalResponse};
 use crate::core::v2::Event;
 use crate::metrics::{self, LoopStep};
 use crate::shell::clients::frontend::Frontend;
@@ -55,7 +55,7 @@ fn deliver(front: &'static Frontend) {
     let begun = clock::monotonic();
     let Deliveries { mut responses, fired, reads, ended, recheck, recheck_all } = front.member.outbox.take();
     let connections = front.connections.borrow();
-    for ProposalAnswer { token, outcome } in responses.drain(..) {
+    for ProposalResponse { token, outcome } in responses.drain(..) {
         // As in etcd, a request that is rejected for its content isn't a failed proposal.
         if matches!(outcome, ProposalOutcome::Failed(ProposalFailure::Timeout | ProposalFailure::NotProposed)) {
             metrics::add(&front.member.metrics.proposals_failed, 1);

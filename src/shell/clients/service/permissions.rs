@@ -139,7 +139,7 @@ pub fn check(calls: &mut Calls, id: CallId, request: AccessRequest<'_>) -> Resul
         return Ok(());
     }
     let by = calls.get(id).and_then(|call| call.login.as_deref()).map(Login::by);
-    node.mvcc().judge(by, request).map_err(Status::from)
+    node.mvcc().authorize(by, request).map_err(Status::from)
 }
 
 /// Checks whether a stream may start a watch. As in etcd, a signed token allows none after its `exp`.

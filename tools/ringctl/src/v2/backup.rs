@@ -618,12 +618,12 @@ impl ReplayedState {
     fn advance(&mut self, is_earlier: bool, bump_revision: u64) -> Result<(), NewDirError> {
         let replay = self.history.replay();
         if is_earlier {
-            replay.go_on_above(self.end.index, self.end.revision);
+            replay.continue_above(self.end.index, self.end.revision);
         }
         if bump_revision > 0 {
             let mvcc = &mut replay.machine.mvcc;
             let revision = bumped(mvcc.revision(), bump_revision).map_err(|why| NewDirError::Other(why.to_owned()))?;
-            mvcc.go_on_above(Revision::new(revision.get() - 1));
+            mvcc.continue_above(Revision::new(revision.get() - 1));
         }
         Ok(())
     }

@@ -285,7 +285,7 @@ fn now_seconds() -> i64 {
 /// The nodes below `root`, with keys relative to it.
 fn nodes_below(store: &Store, root: &str) -> Vec<ImportedNode> {
     let top = if root.is_empty() { "/" } else { root };
-    let (mut items, mut pending) = (Vec::new(), Vec::from_iter(store.look(top.as_bytes()).ok()));
+    let (mut items, mut pending) = (Vec::new(), Vec::from_iter(store.lookup(top.as_bytes()).ok()));
     while let Some(directory) = pending.pop() {
         for node in directory.children() {
             let deadline = node.expires_at().map(seconds_of);

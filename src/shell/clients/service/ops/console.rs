@@ -180,7 +180,7 @@ fn keys(calls: &mut Calls, call: &HttpCall<'_>, request: &PageRequest, out: &mut
         let permitted = match front.access.identify(&node, Api::V3, &proofs) {
             Sender::Unknown(plan) => return permissions::verify_password(calls, call.id, plan),
             Sender::Rejected => Err(INVALID_TOKEN),
-            sender => node.mvcc().judge(sender.by(&node), range).map_err(Into::into),
+            sender => node.mvcc().authorize(sender.by(&node), range).map_err(Into::into),
         };
         if let Err(status) = permitted {
             json::reject(&front.responder, out, &status, call.context);

@@ -57,7 +57,7 @@ pub fn serve(calls: &mut Calls, call: &HttpCall<'_>, query: &[u8], out: &mut Vec
         Some(false) => return reject(503, "nothing was erased, because this member can't reach a quorum"),
         None | Some(true) => {}
     }
-    if let Some(why) = front.member.node.borrow().erasure_refusal() {
+    if let Some(why) = front.member.node.borrow().erasure_rejection() {
         return reject(409, &format!("nothing was erased: {why}"));
     }
 

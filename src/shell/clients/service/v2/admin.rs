@@ -6,10 +6,10 @@ use crate::api::route::{Method, MethodVerdict, Route};
 use crate::api::v2::auth::{self, INSUFFICIENT, INVALID_PATH};
 use crate::api::v2::members::{self, INTERNAL, MessageError};
 use crate::config::url::Url;
-use crate::core::auth::V2AuthRefusal;
+use crate::core::auth::V2AuthRejection;
 use crate::core::event::{ClientToken, Input, ProposalFailure, ProposalOutcome};
-use crate::core::log_manager::{Admission, WriteRefusal};
-use crate::core::membership::{MemberChange, MemberRefusal};
+use crate::core::log_manager::{Admission, WriteRejection};
+use crate::core::membership::{MemberChange, MemberRejection};
 use crate::shell::auth::credentials::Api;
 use crate::shell::auth::identity::Proofs;
 use crate::shell::clients::call::calls::{Calls, Next};
@@ -136,7 +136,7 @@ impl AdminCall<'_> {
         Next::Served
     }
 
-    fn show_or_reject(&mut self, body: impl FnOnce(&mut Vec<u8>) -> Result<(), V2AuthRefusal>) -> Next {
+    fn show_or_reject(&mut self, body: impl FnOnce(&mut Vec<u8>) -> Result<(), V2AuthRejection>) -> Next {
         let mut rendered = Vec::new();
         match body(&mut rendered) {
             Ok(()) => self.show(|out| out.extend_from_slice(&rendered)),
@@ -258,7 +258,7 @@ impl AdminCall<'_> {
                 Next::ServedAlone
             }
             Admission::Later => Next::AfterRoom,
-            Admission::Refused(WriteRefusal::OverQuota) => {
+            Admission::Refused(WriteRejection::OverQuota) => {
                 self.message(500, NO_SPACE, Some(self.responder().cluster_id()))
             }
             Admission::Refused(_) => self.message(500, INTERNAL, Some(self.responder().cluster_id())),
@@ -316,7 +316,7 @@ pub fn render_outcome(
             (auth::rejection_status(rejection), rejection.to_string())
         }
         (Form::Members(change), ProposalOutcome::Members(Err(rejection))) => {
-            if *rejection == MemberRefusal::NotEnoughStarted {
+            if *rejection == MemberRejection::NotEnoughStarted {
                 return reject_risky_change(responder, out, &rejection.to_string(), context);
             }
             let MessageError { status, message } = members::change_rejected(change, *rejection);

@@ -14,7 +14,7 @@ use crate::api::v2::keys::{KeysRequest, event_status, parse, render_event};
 use crate::api::v2::listing::{GetBody, Insertion, ListOptions, MissingValue, render_get};
 use crate::api::v2::params;
 use crate::core::event::{ProposalFailure, ProposalOutcome};
-use crate::core::log_manager::{Admission, SizeChange, WriteRefusal};
+use crate::core::log_manager::{Admission, SizeChange, WriteRejection};
 use crate::core::v2::{Event, Store, growth_max};
 use crate::core::v3::KeyValue;
 use crate::metrics::{self, RequestKind};
@@ -162,7 +162,7 @@ fn propose(
     }
     let admission = if old_value_bytes > front.member.memory.response_bytes_max() {
         front.member.metrics.write_rejected(false, true);
-        Admission::Refused(WriteRefusal::Overload)
+        Admission::Refused(WriteRejection::Overload)
     } else {
         let bytes = write.path.len() + write.value.len() + write.prev_value.map_or(0, <[u8]>::len);
         calls.admit(bytes, growth_max(&write), |node| SizeChange::of(&write, node.store()))
@@ -182,12 +182,12 @@ fn propose(
         }
         Admission::Later => return Next::AfterRoom,
         Admission::Refused(_) if call.is_behind_writes => return Next::AfterWrites,
-        Admission::Refused(WriteRefusal::DiskFull) => {
+        Admission::Refused(WriteRejection::DiskFull) => {
             let cause = "etcdserver: no space left for the write-ahead log; free some, and writes are accepted again";
             ApiError::request(ErrorCode::RaftInternal, cause)
         }
-        Admission::Refused(WriteRefusal::OverQuota) => ApiError::space_exceeded(),
-        Admission::Refused(WriteRefusal::Overload) => ApiError::too_many_requests(),
+        Admission::Refused(WriteRejection::OverQuota) => ApiError::space_exceeded(),
+        Admission::Refused(WriteRejection::Overload) => ApiError::too_many_requests(),
     };
     front.responder.count_received(context);
     front.responder.error(out, &error, context);

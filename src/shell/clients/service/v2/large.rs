@@ -167,7 +167,7 @@ impl LargeResponse {
     ) -> Result<Option<Self>, StoreError> {
         let Some(slot) = slots.take(conn) else { return Ok(None) };
         let mut node = member.node.borrow_mut();
-        let (found, is_dir) = node.store().look(path).map(|found| (found.id(), found.is_dir()))?;
+        let (found, is_dir) = node.store().lookup(path).map(|found| (found.id(), found.is_dir()))?;
         let head = LargeHead::Get(node.store().index(), raft_position(&node));
         let state = FrozenState { member: Rc::clone(member), id: node.store_mut().freeze(CHANGES_BYTES_MAX) };
         let source = Source::Tree { slot, state, body: body(found) };

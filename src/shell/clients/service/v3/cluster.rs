@@ -5,7 +5,7 @@ use crate::api::v3::method::Method;
 use crate::api::v3::status::{self, Status};
 use crate::config::url::Url;
 use crate::core::event::Input;
-use crate::core::membership::{MemberChange, MemberRefusal};
+use crate::core::membership::{MemberChange, MemberRejection};
 use crate::shell::clients::CallId;
 use crate::shell::clients::call::calls::{CallResult, Calls, Next};
 use crate::shell::clients::call::state::State;
@@ -52,7 +52,7 @@ fn check_quorum(front: &Frontend, change: &MemberChange) -> Result<(), Status> {
 }
 
 /// Answers a change when it is applied.
-pub fn change_ended(calls: &mut Calls, id: CallId, result: Result<(), MemberRefusal>, out: &mut Vec<u8>) {
+pub fn change_ended(calls: &mut Calls, id: CallId, result: Result<(), MemberRejection>, out: &mut Vec<u8>) {
     let Some(State::ChangingMembers(change)) = calls.take_state(id) else { return };
     match result {
         Ok(()) => respond(calls, id, Some(&change), out),

@@ -16,7 +16,7 @@ use crate::api::v3::response::{Origin, ResponsePieces, fits, push_response, rang
 use crate::api::v3::status::{self, Code, Status};
 use crate::config::REQUEST_BYTES_MAX;
 use crate::core::event::{ProposalFailure, ProposalOutcome};
-use crate::core::log_manager::{Admission, SizeChange, WriteRefusal};
+use crate::core::log_manager::{Admission, SizeChange, WriteRejection};
 use crate::core::node::Node;
 use crate::core::step::Step;
 use crate::core::v3::auth::AccessRequest;
@@ -435,9 +435,9 @@ pub fn admit(
         Admission::Yes => Ok(true),
         Admission::Later => Ok(false),
         // Compacted versions count for the quota, but other clients that still read them must not make this write fail.
-        Admission::Refused(WriteRefusal::OverQuota) if frees_memory => Ok(false),
-        Admission::Refused(WriteRefusal::DiskFull | WriteRefusal::OverQuota) => Err(status::NO_SPACE),
-        Admission::Refused(WriteRefusal::Overload) => Err(status::TOO_MANY_REQUESTS),
+        Admission::Refused(WriteRejection::OverQuota) if frees_memory => Ok(false),
+        Admission::Refused(WriteRejection::DiskFull | WriteRejection::OverQuota) => Err(status::NO_SPACE),
+        Admission::Refused(WriteRejection::Overload) => Err(status::TOO_MANY_REQUESTS),
     }
 }
 

@@ -11,7 +11,7 @@ use crate::api::v3::method::Method;
 use crate::api::v3::status::{self, Status};
 use crate::core::event::ProposalOutcome;
 use crate::core::v3::auth::AccessRequest;
-use crate::core::v3::{Body, LeaseRenewal, Refusal};
+use crate::core::v3::{Body, LeaseRenewal, Rejection};
 use crate::shell::clients::CallId;
 use crate::shell::clients::call::calls::{CallResult, Calls, Next, in_name_of};
 use crate::shell::clients::call::state::{LeaseList, LeasesLeft, Renewals, State};
@@ -210,7 +210,7 @@ pub fn renewed(
             Body::LeaseRenew { ttl } => ttl,
             _ => 0,
         },
-        ProposalOutcome::V3(Err(Refusal::LeaseNotFound)) => 0,
+        ProposalOutcome::V3(Err(Rejection::LeaseNotFound)) => 0,
         ProposalOutcome::V3(Err(rejection)) => return calls.reject(id, &rejection.into(), out),
         other => return calls.reject(id, &failure(calls.front, &other, begun), out),
     };

@@ -51,11 +51,11 @@ struct DamagedVersion {
 
 /// The damaged values of this member.
 #[derive(Debug, Default)]
-pub(super) struct Restoration {
+pub(super) struct Repair {
     damaged: Vec<DamagedVersion>,
 }
 
-impl Restoration {
+impl Repair {
     pub(super) const fn is_idle(&self) -> bool {
         self.damaged.is_empty()
     }

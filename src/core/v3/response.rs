@@ -2,7 +2,7 @@
 
 use ringd_storage::ids::{LeaseId, Revision};
 
-use super::auth::AuthStoreRefusal;
+use super::auth::AuthStoreRejection;
 use super::key_value::KeyValue;
 use crate::step::Step;
 
@@ -109,7 +109,7 @@ pub struct RangeResult {
 
 /// The reason why a request has failed, without any effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Refusal {
+pub enum Rejection {
     Compacted,
     FutureRevision,
     LeaseNotFound,
@@ -130,5 +130,5 @@ pub enum Refusal {
     /// The range of a watch can't contain any keys.
     EmptyRange,
     /// The client has no permission, or a change of users and roles is invalid.
-    Auth(AuthStoreRefusal),
+    Auth(AuthStoreRejection),
 }
