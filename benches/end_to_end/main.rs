@@ -8,7 +8,6 @@
 
 #![allow(clippy::disallowed_methods, reason = "a benchmark reads the clock")]
 
-mod constant;
 mod floor;
 /// The gRPC client of `ringbench`, which requests the responses for the minimal server.
 #[path = "../../tools/ringbench/src/v3/grpc.rs"]
@@ -25,6 +24,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Parser;
+use clap::builder::{PossibleValue, PossibleValuesParser};
 use harness::Error;
 use harness::ringbench::Ringbench;
 use harness::servers::{Programs, Server};
@@ -38,9 +38,9 @@ const KEY_SPACES: [u64; 2] = [1, 10_000];
 /// The number of keys with which the part `cold` restarts the servers.
 const COLD_KEYS: u64 = 1_000_000;
 const COLD_KEYS_QUICK: u64 = 50_000;
-const PARTS: [&str; 10] = ["get", "put", "v3", "v3-auth", "constant", "floor", "auth", "flushes", "sync", "cold"];
-/// The hidden argument that makes this program the server in [`constant`], which always sends the same answer.
-const CONSTANT_SERVER: &str = "--constant-server";
+const PARTS: [&str; 9] = ["get", "put", "v3", "v3-auth", "floor", "auth", "flushes", "sync", "cold"];
+/// Another name of the part `floor`.
+const FLOOR_ALIAS: &str = "constant";
 /// The hidden argument that makes this program the server in [`minimal`], which sends recorded responses.
 const MINIMAL_SERVER: &str = "--minimal-server";
 
@@ -57,7 +57,7 @@ struct Options {
     #[arg(long, default_value_t = 3.0)]
     seconds: f64,
     /// Measure only these parts, separated by commas. `floor` compares ringd with a minimal event loop
-    #[arg(long, value_delimiter = ',', value_parser = PARTS)]
+    #[arg(long, value_delimiter = ',', value_parser = parts())]
     only: Vec<String>,
     /// Also write the result to this file
     #[arg(long)]
@@ -68,7 +68,7 @@ struct Options {
     /// Core to which ringd is pinned [default: the last one]
     #[arg(long)]
     core: Option<usize>,
-    /// How ringd executes disk operations [default: ringd's choice]. With epoll, the part `constant` is left out
+    /// How ringd executes disk operations [default: ringd's choice]
     #[arg(long, value_parser = ["io_uring", "epoll"])]
     ring: Option<String>,
     /// Set by cargo
@@ -76,22 +76,26 @@ struct Options {
     bench: bool,
 }
 
+fn parts() -> PossibleValuesParser {
+    PossibleValuesParser::new(
+        PARTS.map(PossibleValue::new).into_iter().chain([PossibleValue::new(FLOOR_ALIAS).hide(true)]),
+    )
+}
+
 impl Options {
     fn wants(&self, part: &str) -> bool {
-        let is_comparable = part != "constant" || self.ring.as_deref() != Some("epoll");
-        is_comparable && (self.only.is_empty() || self.only.iter().any(|p| p == part))
+        self.only.is_empty() || self.only.iter().any(|p| p == part || (p == FLOOR_ALIAS && part == "floor"))
     }
 }
 
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().collect();
-    if let [_, flag, argument] = args.as_slice() {
-        match flag.as_str() {
-            CONSTANT_SERVER => return constant::serve(argument),
-            MINIMAL_SERVER => return minimal::serve(argument),
-            _ => {}
-        }
+    if let [_, flag, argument] = args.as_slice()
+        && flag == MINIMAL_SERVER
+    {
+        return minimal::serve(argument);
     }
+
     let mut options = Options::parse_from(args);
     if options.quick {
         (options.rounds, options.seconds) = (1, 0.5);
@@ -147,7 +151,6 @@ impl Pair {
 impl Bench<'_> {
     fn part(&self, name: &str) -> Result<String, Error> {
         match name {
-            "constant" => self.constant(),
             "floor" => self.floor(),
             "v3" => self.v3(),
             "v3-auth" => self.v3_auth(),
@@ -242,45 +245,6 @@ impl Bench<'_> {
         }
         let title = if command == "put" { "PUT, durable" } else { "GET" };
         Ok(format!("\n## {title}\n\n{}{}", table.markdown(), load::error_note(&pairs_errors(&pairs))))
-    }
-
-    /// Reads, compared with a server that only parses requests, on the same executor and core.
-    fn constant(&self) -> Result<String, Error> {
-        const CLIENTS: u64 = 64;
-        let ringd = Server::start(&self.programs.ringd, &self.dir.join("constant-ringd"))?;
-        self.load.fill(&ringd, KEY_SPACES[KEY_SPACES.len() - 1])?;
-        let bytes = ringd.answer_bytes(VALUE_SIZE)?;
-        let equal = Server::start_self(&self.programs, CONSTANT_SERVER, bytes)?;
-        let small = Server::start_self(&self.programs, CONSTANT_SERVER, "")?;
-        let servers = [&ringd, &equal, &small];
-        let mut samples: [Vec<Sample>; 3] = Default::default();
-        for _ in 0..self.options.rounds {
-            for (server, samples) in servers.iter().zip(&mut samples) {
-                samples.push(self.load.run_awake(server, "get", CLIENTS, 10_000)?);
-            }
-        }
-        let figure = |samples: &[Sample], f: fn(&Sample) -> f64| median(samples.iter().map(f).collect());
-        let rates = [0, 1, 2].map(|at: usize| figure(&samples[at], |s| s.requests_per_second));
-        let cpu = [0, 1, 2].map(|at: usize| figure(&samples[at], |s| s.cpu_us));
-        let names = [
-            format!("ringd, {bytes} B per answer"),
-            format!("constant answer of {bytes} B"),
-            "constant answer with a body of 100 B".to_owned(),
-        ];
-        let mut table = Table::new(&["server", "GET/s, 64 connections", "CPU µs per request"]);
-        for ((name, rate), cpu) in names.into_iter().zip(rates).zip(cpu) {
-            table.row(vec![name, number(rate, 0), number(cpu, 1)]);
-        }
-        let share = ratio(rates[0], rates[1]);
-        let verdict = Goal::AtLeast(0.85).verdict(share);
-        Ok(format!(
-            "\n## Against a constant answer on the same executor\n\n{}\nringd reaches {} the rate \
-             of a constant answer with the same size (goal {verdict}), and {} that of the short one. The load generator \
-             never sleeps, so that no server spends time on waking it up.\n",
-            table.markdown(),
-            times(share),
-            times(ratio(rates[0], rates[2]))
-        ))
     }
 
     /// Reads with and without authentication, on two servers with the same keys.

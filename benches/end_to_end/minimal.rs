@@ -30,8 +30,6 @@ use rustix::io::Errno;
 use rustix::net::sockopt;
 use slab::Slab;
 
-use crate::constant::push_frame;
-
 // The files in the directory of a server.
 const HTTP1_RESPONSE: &str = "http1";
 const HTTP2_RESPONSE: &str = "http2";
@@ -285,4 +283,12 @@ fn split_frame(bytes: &[u8]) -> Option<(Frame<'_>, &[u8])> {
     let length = u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize;
     let (payload, rest) = rest.split_at_checked(length)?;
     Some((Frame { kind: head[3], flags: head[4], stream: &head[5..], payload }, rest))
+}
+
+/// Appends an HTTP/2 frame.
+fn push_frame(out: &mut Vec<u8>, kind: u8, flags: u8, stream: &[u8; 4], payload: &[u8]) {
+    out.extend_from_slice(&(payload.len() as u32).to_be_bytes()[1..]);
+    out.extend_from_slice(&[kind, flags]);
+    out.extend_from_slice(stream);
+    out.extend_from_slice(payload);
 }

@@ -4,7 +4,7 @@ use crate::harness::servers::Server;
 use crate::harness::table::{Goal, Table, median, ratio};
 use crate::harness::{Error, table};
 use crate::load::{self, Sample, V3Work};
-use crate::{Bench, CONSTANT_SERVER, Pair, VALUE_SIZE};
+use crate::{Bench, Pair, VALUE_SIZE};
 
 /// The length of the keys that `ringbench` writes.
 const KEY_BYTES: u64 = "/ringbench/k00000000".len() as u64;
@@ -27,9 +27,6 @@ const ROWS: [(V3Work, Goal, Goal); 11] = [
     (work("watch", 100, 100), Goal::None, Goal::None),
     (work("prefixes", 100, 100), Goal::None, Goal::None),
 ];
-
-/// The approximate size of an answer with one key and its value.
-const RANGE_ANSWER_BYTES: usize = 200;
 
 /// The loads that are measured with and without authentication.
 const GUARDED: [V3Work; 4] = [work("get", 64, 1), work("get", 8, 100), work("put", 64, 1), work("txn", 64, 1)];
@@ -132,39 +129,10 @@ impl Bench<'_> {
         }
         let errors = crate::pairs_errors(&pairs);
         Ok(format!(
-            "\n## The v3 API\n\n{}\nThe longest stall of ringd's main loop, including starts: {stall:.1} ms (goal: 5).\n{}{}{}",
+            "\n## The v3 API\n\n{}\nThe longest stall of ringd's main loop, including starts: {stall:.1} ms (goal: 5).\n{}{}",
             table.markdown(),
-            self.v3_constant()?,
             self.v3_memory()?,
             load::error_note(&errors)
-        ))
-    }
-
-    /// Compares ringd with a server that always sends the same answer, on the same executor and core.
-    fn v3_constant(&self) -> Result<String, Error> {
-        let work = &GUARDED[0];
-        let ringd = Server::start(&self.programs.ringd, &self.dir.join("v3-constant"))?;
-        self.load.run_v3(&ringd, work, true)?;
-        let constant = Server::start_self(&self.programs, CONSTANT_SERVER, RANGE_ANSWER_BYTES)?;
-        let mut samples: [Vec<Sample>; 2] = Default::default();
-        for _ in 0..self.options.rounds {
-            for (server, samples) in [&ringd, &constant].into_iter().zip(&mut samples) {
-                samples.push(self.load.run_v3_awake(server, work)?);
-            }
-        }
-        let of = |at: usize, figure: fn(&Sample) -> f64| median(samples[at].iter().map(figure).collect());
-        let rates = [0, 1].map(|at| of(at, |sample| sample.requests_per_second));
-        let share = ratio(rates[0], rates[1]);
-        Ok(format!(
-            "A server that always sends the same answer reaches {} calls/s on {} connections, with {} µs of CPU per call. \
-             ringd reaches {} calls/s, with {} µs: {} that rate (goal {}).\n",
-            table::number(rates[1], 0),
-            work.clients,
-            table::number(of(1, |sample| sample.cpu_us), 1),
-            table::number(rates[0], 0),
-            table::number(of(0, |sample| sample.cpu_us), 1),
-            table::times(share),
-            Goal::AtLeast(0.85).verdict(share)
         ))
     }
 

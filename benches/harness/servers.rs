@@ -149,26 +149,6 @@ impl Server {
         Server::launch(command, port, Some(programs.core), Path::new("/dev/null"), START_LIMIT)
     }
 
-    /// The size of the whole answer to a GET of a value with `value_size` bytes.
-    pub fn answer_bytes(&self, value_size: u64) -> Result<usize, Error> {
-        const CLOSE: &str = "Connection: close\r\n";
-        let value = format!("value={}", "v".repeat(value_size as usize));
-        let ask = |request: String| -> Result<usize, Error> {
-            let mut stream = TcpStream::connect(self.address)?;
-            stream.write_all(request.as_bytes())?;
-            let mut answer = Vec::new();
-            stream.read_to_end(&mut answer)?;
-            Ok(answer.len())
-        };
-        let form = "Content-Type: application/x-www-form-urlencoded";
-        ask(format!(
-            "PUT /v2/keys/bench/size HTTP/1.1\r\nHost: x\r\n{CLOSE}{form}\r\nContent-Length: {}\r\n\r\n{value}",
-            value.len()
-        ))?;
-        let answer = ask(format!("GET /v2/keys/bench/size HTTP/1.1\r\nHost: x\r\n{CLOSE}\r\n"))?;
-        Ok(answer.saturating_sub(CLOSE.len()))
-    }
-
     /// The longest stall of ringd's event loop since the start of the process. NaN for etcd.
     pub fn longest_stall_ms(&self) -> Result<f64, Error> {
         Ok(self.metric("ringd_loop_stall_longest_seconds")? * 1e3)
