@@ -4,9 +4,9 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
+use ringbench::grpc::{GrpcConnection, GrpcEvent};
 use ringd_storage::payload::protobuf::push_bytes;
 
-use crate::grpc::{GrpcConnection, GrpcEvent};
 use crate::harness::Error;
 use crate::harness::servers::Server;
 use crate::harness::table::{Table, median, number, times};

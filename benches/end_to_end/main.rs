@@ -9,10 +9,6 @@
 #![allow(clippy::disallowed_methods, reason = "a benchmark reads the clock")]
 
 mod floor;
-/// The gRPC client of `ringbench`, which requests the responses for the minimal server.
-#[path = "../../tools/ringbench/src/v3/grpc.rs"]
-#[allow(dead_code, clippy::disallowed_types, reason = "this is a part of `ringbench`, which has other rules")]
-mod grpc;
 #[path = "../harness/mod.rs"]
 mod harness;
 mod load;

@@ -7,6 +7,7 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use mio::{Events, Poll};
+use ringbench::grpc::{GrpcEvent, StreamMap};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::messages::*;
@@ -17,7 +18,6 @@ use super::results::{Group, Results};
 use crate::results::BenchError;
 use crate::stream::TlsTarget;
 use crate::v3::connection::{Connection, READ_BUFFER_BYTES};
-use crate::v3::grpc::{GrpcEvent, StreamMap};
 
 pub const APISERVERS: usize = 3;
 /// Maximum number of open calls per connection. Further calls wait in the client, as in Go's gRPC client. ringd accepts

@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 
 use mio::Registry;
+use ringbench::grpc::{GrpcConnection, GrpcEvent};
 
-use super::grpc::{GrpcConnection, GrpcEvent};
 use crate::results::BenchError;
 use crate::stream::{ServerStream, TlsTarget};
 

@@ -4,7 +4,6 @@
 //! encoding of a put request to the last byte of each event.
 
 pub mod connection;
-pub mod grpc;
 mod messages;
 
 use std::io;
@@ -13,6 +12,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use mio::{Events, Poll};
+use ringbench::grpc::{GrpcEvent, StreamMap};
 
 use crate::process;
 use crate::progress::Progress;
@@ -20,7 +20,6 @@ use crate::results::{BenchError, Measurement};
 use crate::rng::Rng;
 use crate::stream::TlsTarget;
 use connection::{Connection, READ_BUFFER_BYTES};
-use grpc::{GrpcEvent, StreamMap};
 pub use messages::V3Operation;
 use messages::{FIRST_LEASE, MessageTemplate, authenticate, authentication_token, grant_lease, renew_lease};
 
@@ -176,7 +175,7 @@ struct V3Generator<'a> {
     measurement: Measurement,
     active_calls: usize,
     read_buffer: Vec<u8>,
-    /// The first bytes of the last response, at most [`grpc::GrpcConnection::head_bytes`].
+    /// The first bytes of the last response, at most [`ringbench::grpc::GrpcConnection::head_bytes`].
     last_response: Vec<u8>,
 }
 

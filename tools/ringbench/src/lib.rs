@@ -1,0 +1,3 @@
+//! The part of `ringbench` that the benchmarks of ringd also use.
+
+pub mod grpc;
