@@ -1,9 +1,11 @@
 //! Checks that only a small part of a segment is in memory. This test has its own binary, because it reads counters of the
 //! whole process.
 
-mod common;
+mod files {
+    pub mod common;
+}
 
-use common::{IDENTITY, append, entry, options, sync};
+use files::common::{IDENTITY, append, entry, options, sync};
 use ringd_storage::datadir::DataDir;
 use ringd_storage::format::SEGMENT_BYTES;
 use ringd_storage::prepare::prepare_spare;

@@ -2,7 +2,6 @@
 //! compiled for each binary.
 
 mod bolt_rules;
-#[path = "../common/mod.rs"]
 mod common;
 mod crash_model;
 mod etcd_files;
