@@ -3,16 +3,12 @@
 
 #![allow(clippy::disallowed_methods, reason = "a measurement reads the clock")]
 
-#[path = "harness/mod.rs"]
-mod harness;
-#[path = "../tests/support/mod.rs"]
-mod support;
-
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
 use std::time::Instant;
 
-use harness::table::{Goal, Table, median, number};
+use ringd_testkit::bench;
+use ringd_testkit::bench::table::{Goal, Table, median, number};
 
 /// The number of runs of each client. With this number, the median varies by a few percent.
 const RUNS: usize = 200;
@@ -47,14 +43,14 @@ impl Client {
 
 fn main() -> ExitCode {
     let is_bench = std::env::args().any(|arg| arg == "--bench");
-    harness::run("ctl_start", is_bench, None, || Ok(measure()))
+    bench::run("ctl_start", is_bench, None, || Ok(measure()))
 }
 
 fn measure() -> String {
-    let ringctl = support::build_program("ringctl");
+    let ringctl = ringd_testkit::build_program("ringctl");
     let search = std::env::var_os("PATH").unwrap_or_default();
     let etcdctl = std::env::split_paths(&search).map(|dir| dir.join("etcdctl")).find(|path| path.is_file());
-    let instance = support::Instance::new();
+    let instance = ringd_testkit::Instance::new();
     let _server = instance.start();
     let endpoint = format!("http://127.0.0.1:{}", instance.client_port);
     let mut connection = instance.connect();

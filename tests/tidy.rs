@@ -643,7 +643,7 @@ fn the_workspace_has_no_violations() {
     assert!(wrong.is_empty(), "\n{}\n", wrong.join("\n"));
 }
 
-/// `cargo test --benches` runs the benchmarks, too. `harness::run` only measures if `cargo bench` started the program.
+/// `cargo test --benches` runs the benchmarks, too. `bench::run` only measures if `cargo bench` started the program.
 #[test]
 fn benchmarks_measure_nothing_in_tests() {
     let sources = rust_files().into_iter().filter(|file| file.starts_with("benches/"));
@@ -651,7 +651,7 @@ fn benchmarks_measure_nothing_in_tests() {
     let programs: Vec<(String, String)> = sources.filter(|(text, _)| text.contains("\nfn main()")).collect();
     assert!(!programs.is_empty());
     for (text, file) in programs {
-        assert!(text.contains(" harness::run("), "{file} must call harness::run");
+        assert!(text.contains(" bench::run("), "{file} must call bench::run");
     }
 }
 

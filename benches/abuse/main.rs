@@ -6,11 +6,6 @@
 
 #![allow(clippy::disallowed_methods, reason = "a benchmark reads the clock")]
 
-#[path = "../harness/mod.rs"]
-mod harness;
-#[path = "../../tests/support/mod.rs"]
-mod support;
-
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,10 +13,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::Parser;
-use harness::Error;
-use harness::servers::{Program, Programs, Server, pin};
-use harness::table::{Goal, Table, median, number};
-use support::{Client, HttpResponse};
+use ringd_testkit::bench::servers::{Program, Programs, Server, pin};
+use ringd_testkit::bench::table::{Goal, Table, median, number};
+use ringd_testkit::bench::{self, Error};
+use ringd_testkit::{Client, HttpResponse};
 
 /// The longest time that other clients should wait.
 const WAIT_MS_MAX: f64 = 20.0;
@@ -103,7 +98,7 @@ const SCENARIOS: [Scenario; 9] = [
 
 fn main() -> ExitCode {
     let options = Options::parse();
-    harness::run("abuse", options.bench, None, || measure(&options))
+    bench::run("abuse", options.bench, None, || measure(&options))
 }
 
 fn measure(options: &Options) -> Result<String, Error> {

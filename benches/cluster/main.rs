@@ -6,9 +6,6 @@
 
 #![allow(clippy::disallowed_methods, reason = "a benchmark reads the clock")]
 
-#[path = "../harness/mod.rs"]
-mod harness;
-
 use std::path::PathBuf;
 use std::process::{Command, ExitCode, Stdio};
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -16,10 +13,11 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::Parser;
-use harness::cluster::{Cluster, MEMBERS, Program, request};
-use harness::servers::Programs;
-use harness::table::{Goal, Table, median, number, ratio, times};
-use harness::{Error, build_tool};
+use ringd_testkit::bench::cluster::{Cluster, MEMBERS, Program, request};
+use ringd_testkit::bench::servers::Programs;
+use ringd_testkit::bench::table::{Goal, Table, median, number, ratio, times};
+use ringd_testkit::bench::{self, Error};
+use ringd_testkit::build_program;
 use serde_json::Value;
 
 const CLIENTS: u64 = 64;
@@ -72,7 +70,7 @@ fn main() -> ExitCode {
     if options.quick {
         (options.rounds, options.seconds, options.kills) = (1, 0.5, 2);
     }
-    harness::run("cluster", options.bench, options.out.as_deref(), || measure(&options))
+    bench::run("cluster", options.bench, options.out.as_deref(), || measure(&options))
 }
 
 struct Bench<'a> {
@@ -88,7 +86,7 @@ fn measure(options: &Options) -> Result<String, Error> {
     let Programs { ringd, etcd, .. } = Programs::find(None)?;
     let bench = Bench {
         options,
-        ringbench: build_tool("ringbench")?,
+        ringbench: build_program("ringbench"),
         ringd: Program { name: "ringd", path: ringd.path, flags: Vec::new() },
         etcd: etcd.map(|etcd| Program { name: "etcd", path: etcd.path, flags: etcd.flags }),
         dir: dir.path().to_owned(),

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use ringd_messages::*;
+use ringd_testkit::bench::Error;
+use ringd_testkit::grpc::GrpcCall;
+use ringd_testkit::v3::{ApiRequest, delete_request, put_request, range_request, txn_request, watch_request};
 
-use crate::harness::Error;
 use crate::load::{Load, Token, USER, finish, finish_all, receive, send_all};
-use crate::support::grpc::GrpcCall;
-use crate::v3::{ApiRequest, delete_request, put_request, range_request, txn_request, watch_request};
 
 type Cost = Result<Duration, Error>;
 

@@ -5,11 +5,10 @@ use std::time::Duration;
 
 use prost::Message;
 use ringd_messages::{Method, PermissionType};
-
-use crate::harness::Error;
-use crate::harness::servers::Server;
-use crate::support::grpc::{GrpcCall, GrpcClient};
-use crate::v3::ApiRequest;
+use ringd_testkit::bench::Error;
+use ringd_testkit::bench::servers::Server;
+use ringd_testkit::grpc::{GrpcCall, GrpcClient};
+use ringd_testkit::v3::ApiRequest;
 
 /// Number of calls in progress, so that the costs of system calls and syncs don't hide the others.
 const AT_ONCE: usize = 200;

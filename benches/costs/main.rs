@@ -9,23 +9,17 @@
 #![allow(clippy::disallowed_methods, reason = "a benchmark reads the clock")]
 
 mod cases;
-#[path = "../harness/mod.rs"]
-mod harness;
 mod load;
-#[path = "../../tests/support/mod.rs"]
-mod support;
-#[path = "../../tests/support/v3.rs"]
-mod v3;
 
 use std::fs;
 use std::process::ExitCode;
 
 use cases::{CASES, Case, Target};
 use clap::Parser;
-use harness::Error;
-use harness::servers::{Program, Programs, Server};
-use harness::table::{Goal, Table, median, number, ratio};
 use load::Load;
+use ringd_testkit::bench::servers::{Program, Programs, Server};
+use ringd_testkit::bench::table::{Goal, Table, median, number, ratio};
+use ringd_testkit::bench::{self, Error};
 
 /// The ratio for n log n is about 13. Larger data also fits less well into the caches of the processor.
 const RATIO_MAX: f64 = 20.0;
@@ -46,7 +40,7 @@ struct Options {
 
 fn main() -> ExitCode {
     let options = Options::parse();
-    harness::run("costs", options.bench, None, || measure(&options))
+    bench::run("costs", options.bench, None, || measure(&options))
 }
 
 fn measure(options: &Options) -> Result<String, Error> {

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use ringbench::grpc::{GrpcConnection, GrpcEvent};
 use ringd_storage::payload::protobuf::push_bytes;
+use ringd_testkit::bench::Error;
+use ringd_testkit::bench::servers::Server;
+use ringd_testkit::bench::table::{Table, median, number, times};
 
-use crate::harness::Error;
-use crate::harness::servers::Server;
-use crate::harness::table::{Table, median, number, times};
 use crate::load::{self, Sample};
 use crate::{Bench, MINIMAL_SERVER, VALUE_SIZE, minimal, v3};
 

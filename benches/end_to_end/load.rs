@@ -2,12 +2,12 @@
 
 use std::path::Path;
 
+use ringd_testkit::bench::Error;
+use ringd_testkit::bench::ringbench::Ringbench;
+use ringd_testkit::bench::servers::Server;
 use serde_json::Value;
 
 use crate::VALUE_SIZE;
-use crate::harness::Error;
-use crate::harness::ringbench::Ringbench;
-use crate::harness::servers::Server;
 
 /// The duration of the warm-up, as a share of the measured time.
 const WARMUP_SHARE: f64 = 0.2;

@@ -5,8 +5,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::harness::Error;
-use crate::harness::servers::Programs;
+use ringd_testkit::bench::Error;
+use ringd_testkit::bench::servers::Programs;
 
 /// The position of "flush I/Os" in a block device's `stat` file. The kernel describes the file in
 /// `Documentation/block/stat.rst`.

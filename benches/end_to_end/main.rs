@@ -9,8 +9,6 @@
 #![allow(clippy::disallowed_methods, reason = "a benchmark reads the clock")]
 
 mod floor;
-#[path = "../harness/mod.rs"]
-mod harness;
 mod load;
 mod machine;
 mod minimal;
@@ -21,11 +19,11 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use clap::builder::{PossibleValue, PossibleValuesParser};
-use harness::Error;
-use harness::ringbench::Ringbench;
-use harness::servers::{Programs, Server};
-use harness::table::{Goal, Table, median, number, ratio, times};
 use load::{Load, Sample};
+use ringd_testkit::bench::ringbench::Ringbench;
+use ringd_testkit::bench::servers::{Programs, Server};
+use ringd_testkit::bench::table::{Goal, Table, median, number, ratio, times};
+use ringd_testkit::bench::{self, Error};
 
 /// The size of values in bytes, except in the measurement `v3 list`.
 pub const VALUE_SIZE: u64 = 128;
@@ -96,7 +94,7 @@ fn main() -> ExitCode {
     if options.quick {
         (options.rounds, options.seconds) = (1, 0.5);
     }
-    harness::run("end_to_end", options.bench, options.out.as_deref(), || measure(&options))
+    bench::run("end_to_end", options.bench, options.out.as_deref(), || measure(&options))
 }
 
 struct Bench<'a> {
@@ -110,7 +108,7 @@ struct Bench<'a> {
 fn measure(options: &Options) -> Result<String, Error> {
     let mut programs = Programs::find(options.core)?;
     programs.ringd.flags.extend(options.ring.iter().map(|ring| format!("--ringd-ring={ring}")));
-    let load = Load { ringbench: Ringbench::build(&programs)?, seconds: options.seconds };
+    let load = Load { ringbench: Ringbench::build(&programs), seconds: options.seconds };
     let parent = options.dir.clone().unwrap_or_else(|| PathBuf::from(env!("CARGO_TARGET_TMPDIR")));
     std::fs::create_dir_all(&parent)?;
     let dir = tempfile::Builder::new().prefix("end-to-end-").tempdir_in(&parent)?;

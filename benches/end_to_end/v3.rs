@@ -1,8 +1,9 @@
 //! Measures the v3 API with different numbers of connections and streams. Compares ringd and etcd.
 
-use crate::harness::servers::Server;
-use crate::harness::table::{Goal, Table, median, ratio};
-use crate::harness::{Error, table};
+use ringd_testkit::bench::Error;
+use ringd_testkit::bench::servers::Server;
+use ringd_testkit::bench::table::{self, Goal, Table, median, ratio};
+
 use crate::load::{self, Sample, V3Work};
 use crate::{Bench, Pair, VALUE_SIZE};
 

@@ -8,20 +8,17 @@
 
 #![allow(clippy::disallowed_methods, reason = "a benchmark reads the clock")]
 
-#[path = "../harness/mod.rs"]
-mod harness;
-
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Parser;
-use harness::Error;
-use harness::plot::{self, Axis, Line, Plot};
-use harness::ringbench::{Ringbench, figure};
-use harness::servers::{LARGE_QUOTA, Program, Programs, Server};
-use harness::table::{Table, median, number};
+use ringd_testkit::bench::plot::{self, Axis, Line, Plot};
+use ringd_testkit::bench::ringbench::{Ringbench, figure};
+use ringd_testkit::bench::servers::{LARGE_QUOTA, Program, Programs, Server};
+use ringd_testkit::bench::table::{Table, median, number};
+use ringd_testkit::bench::{self, Error};
 
 /// So large that random keys hardly ever repeat.
 const KEY_SPACE: &str = "100000000";
@@ -65,7 +62,7 @@ struct Options {
 
 fn main() -> ExitCode {
     let options = Options::parse();
-    harness::run("growth", options.bench, None, || measure(&options))
+    bench::run("growth", options.bench, None, || measure(&options))
 }
 
 /// The results of a few seconds of load.
@@ -94,7 +91,7 @@ struct Row {
 
 fn measure(options: &Options) -> Result<String, Error> {
     let programs = Programs::find(options.core)?;
-    let ringbench = Ringbench::build(&programs)?;
+    let ringbench = Ringbench::build(&programs);
     let parent = options.dir.clone().unwrap_or_else(|| PathBuf::from(env!("CARGO_TARGET_TMPDIR")));
     fs::create_dir_all(&parent)?;
     let mut out = format!(

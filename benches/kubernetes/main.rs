@@ -8,19 +8,17 @@
 
 #![allow(clippy::disallowed_methods, reason = "a benchmark reads the clock")]
 
-#[path = "../harness/mod.rs"]
-mod harness;
-
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
 
 use clap::Parser;
-use harness::cluster::{Cluster, Program};
-use harness::plot::{self, Axis, Line, Plot};
-use harness::servers::{LARGE_QUOTA, Programs};
-use harness::table::{Table, number};
-use harness::{Error, build_tool};
+use ringd_testkit::bench::cluster::{Cluster, Program};
+use ringd_testkit::bench::plot::{self, Axis, Line, Plot};
+use ringd_testkit::bench::servers::{LARGE_QUOTA, Programs};
+use ringd_testkit::bench::table::{Table, number};
+use ringd_testkit::bench::{self, Error};
+use ringd_testkit::build_program;
 use serde_json::Value;
 
 #[derive(Clone, Debug, Parser)]
@@ -57,12 +55,12 @@ struct Options {
 
 fn main() -> ExitCode {
     let options = Options::parse();
-    harness::run("kubernetes", options.bench, None, || measure(&options))
+    bench::run("kubernetes", options.bench, None, || measure(&options))
 }
 
 fn measure(options: &Options) -> Result<String, Error> {
     let found = Programs::find(None)?;
-    let ringbench = build_tool("ringbench")?;
+    let ringbench = build_program("ringbench");
     let parent = options.dir.clone().unwrap_or_else(|| PathBuf::from(env!("CARGO_TARGET_TMPDIR")));
     fs::create_dir_all(&parent)?;
     let ringd = Program { name: "ringd", path: found.ringd.path, flags: vec![LARGE_QUOTA.to_owned()] };

@@ -7,23 +7,16 @@
 
 #![allow(clippy::disallowed_methods, reason = "a benchmark reads the clock")]
 
-#[path = "../harness/mod.rs"]
-mod harness;
-#[path = "../../tests/limits/load.rs"]
-mod load;
-#[path = "../../tests/support/mod.rs"]
-mod support;
-
 use std::path::Path;
 use std::process::ExitCode;
 use std::thread;
 use std::time::Duration;
 
 use clap::Parser;
-use harness::Error;
-use harness::cluster::{Cluster, MEMBERS, Program};
-use harness::table::{Goal, Table, number};
-use load::{LoadThread, WriteLoad, overload, quantile};
+use ringd_testkit::bench::cluster::{Cluster, MEMBERS, Program};
+use ringd_testkit::bench::table::{Goal, Table, number};
+use ringd_testkit::bench::{self, Error};
+use ringd_testkit::load::{LoadThread, WriteLoad, overload, quantile};
 
 const RECOVERY_PATIENCE: Duration = Duration::from_secs(10);
 /// The number of connections that measure the highest load. They wait for responses before they send more requests.
@@ -57,7 +50,7 @@ struct Options {
 
 fn main() -> ExitCode {
     let options = Options::parse();
-    harness::run("overload", options.bench, None, || measure(&options))
+    bench::run("overload", options.bench, None, || measure(&options))
 }
 
 fn measure(options: &Options) -> Result<String, Error> {

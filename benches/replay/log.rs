@@ -13,8 +13,7 @@ use ringd_storage::payload::{Command, KeyWrite, MemberRecord, Proposal, Proposal
 use ringd_storage::prepare::prepare_spare;
 use ringd_storage::record::{EntryKind, EntryRef};
 use ringd_storage::wal::{AppendError, Wal, WalOptions};
-
-use crate::harness::Error;
+use ringd_testkit::bench::Error;
 
 const IDENTITY: Identity = Identity { cluster: ClusterId::new(1), member: MemberId::new(2) };
 const TERM: Term = Term::new(1);

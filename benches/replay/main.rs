@@ -6,12 +6,8 @@
 
 #![allow(clippy::disallowed_methods, reason = "a benchmark reads the clock")]
 
-#[path = "../harness/mod.rs"]
-mod harness;
 mod log;
 mod searches;
-#[path = "../../tests/support/mod.rs"]
-mod support;
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitCode, Stdio};
@@ -19,11 +15,12 @@ use std::time::{Duration, Instant};
 use std::{fs, thread};
 
 use clap::Parser;
-use harness::ringbench::{Ringbench, figure};
-use harness::servers::{Programs, Server};
-use harness::table::{Goal, Table, median, number, ratio};
-use harness::{Error, build_tool};
 use log::LogPlan;
+use ringd_testkit::bench::ringbench::{Ringbench, figure};
+use ringd_testkit::bench::servers::{Programs, Server};
+use ringd_testkit::bench::table::{Goal, Table, median, number, ratio};
+use ringd_testkit::bench::{self, Error};
+use ringd_testkit::build_program;
 
 /// How often the memory usage of a process is read.
 const POLL: Duration = Duration::from_millis(20);
@@ -64,11 +61,11 @@ struct Options {
 
 fn main() -> ExitCode {
     let options = Options::parse();
-    harness::run("replay", options.bench, None, || measure(&options))
+    bench::run("replay", options.bench, None, || measure(&options))
 }
 
 fn measure(options: &Options) -> Result<String, Error> {
-    let ringwal = options.ringwal.clone().map_or_else(|| build_tool("ringwal"), Ok)?;
+    let ringwal = options.ringwal.clone().unwrap_or_else(|| build_program("ringwal"));
     let parent = PathBuf::from(env!("CARGO_TARGET_TMPDIR"));
     fs::create_dir_all(&parent)?;
     let dir = tempfile::Builder::new().prefix("replay-").tempdir_in(&parent)?;
@@ -112,7 +109,7 @@ fn measure(options: &Options) -> Result<String, Error> {
         let programs = Programs::find(options.core)?;
         let ringbench = match &options.ringbench {
             Some(path) => Ringbench::at(path.clone(), &programs),
-            None => Ringbench::build(&programs)?,
+            None => Ringbench::build(&programs),
         };
         let live = dir.path().join("live");
         out.push_str(&measure_reading_beside_load(options, &programs, &ringbench, &ringwal, &live)?);

@@ -5,12 +5,13 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
+use ringd_testkit::bench::Error;
+use ringd_testkit::bench::ringbench::{Ringbench, figure};
+use ringd_testkit::bench::servers::{Programs, Server};
+use ringd_testkit::bench::table::{Goal, Table, median, number};
+use ringd_testkit::{StopOnDrop, connect_from};
+
 use crate::Options;
-use crate::harness::Error;
-use crate::harness::ringbench::{Ringbench, figure};
-use crate::harness::servers::{Programs, Server};
-use crate::harness::table::{Goal, Table, median, number};
-use crate::support::{StopOnDrop, connect_from};
 
 const SEARCHES: u8 = 10;
 /// The key was never written, so that each search reads the whole log.

@@ -7,8 +7,6 @@
 #![allow(clippy::disallowed_methods, reason = "a benchmark reads the clock")]
 
 mod clients;
-#[path = "../harness/mod.rs"]
-mod harness;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -17,10 +15,10 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 use clients::{CLIENTS_PER_ADDRESS, Client, Probe, SlowClients, latencies_between, quantile, request};
-use harness::Error;
-use harness::cluster::cpu_time;
-use harness::servers::{Programs, Server, pin};
-use harness::table::{Goal, Table, median, number};
+use ringd_testkit::bench::cluster::cpu_time;
+use ringd_testkit::bench::servers::{Programs, Server, pin};
+use ringd_testkit::bench::table::{Goal, Table, median, number};
+use ringd_testkit::bench::{self, Error};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// The number of waiting watchers.
@@ -66,7 +64,7 @@ struct Options {
 
 fn main() -> ExitCode {
     let options = Options::parse();
-    harness::run("scale", options.bench, options.out.as_deref(), || measure(&options))
+    bench::run("scale", options.bench, options.out.as_deref(), || measure(&options))
 }
 
 fn measure(options: &Options) -> Result<String, Error> {

@@ -8,8 +8,6 @@
 
 #![allow(clippy::disallowed_methods, reason = "a benchmark reads the clock")]
 
-#[path = "../harness/mod.rs"]
-mod harness;
 mod memory_group;
 
 use std::fs;
@@ -20,12 +18,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use clap::Parser;
-use harness::Error;
-use harness::plot::{self, Axis, Line, Plot};
-use harness::ringbench::{Ringbench, figure};
-use harness::servers::{LARGE_QUOTA, Program, Programs, Server};
-use harness::table::{Table, number};
 use memory_group::MemoryGroup;
+use ringd_testkit::bench::plot::{self, Axis, Line, Plot};
+use ringd_testkit::bench::ringbench::{Ringbench, figure};
+use ringd_testkit::bench::servers::{LARGE_QUOTA, Program, Programs, Server};
+use ringd_testkit::bench::table::{Table, number};
+use ringd_testkit::bench::{self, Error};
 
 const VALUE_BYTES: f64 = 4096.0;
 /// 64 requests in parallel.
@@ -94,7 +92,7 @@ fn positive(text: &str) -> Result<f64, String> {
 
 fn main() -> ExitCode {
     let options = Options::parse();
-    harness::run("small_memory", options.bench, None, || measure(&options))
+    bench::run("small_memory", options.bench, None, || measure(&options))
 }
 
 /// The results of a server with one size of data. The step that failed and those after it have no results.
@@ -146,7 +144,7 @@ fn measure(options: &Options) -> Result<String, Error> {
     }
     let parent = options.dir.clone().unwrap_or_else(|| PathBuf::from(env!("CARGO_TARGET_TMPDIR")));
     fs::create_dir_all(&parent)?;
-    let bench = Bench { options, limit_bytes, ringbench: Ringbench::build(&programs)?, parent };
+    let bench = Bench { options, limit_bytes, ringbench: Ringbench::build(&programs), parent };
     // Ctrl+C also ends the running server and ringbench. The benchmark then removes the data and the control group.
     let is_interrupted = Arc::new(AtomicBool::new(false));
     signal_hook::flag::register(signal_hook::consts::SIGINT, is_interrupted.clone())?;

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::Duration;
 
-use crate::harness::Error;
+use ringd_testkit::bench::Error;
 
 const REMOVAL_ATTEMPTS: usize = 50;
 const REMOVAL_PAUSE: Duration = Duration::from_millis(20);

@@ -8,21 +8,16 @@
 
 #![allow(clippy::disallowed_methods, reason = "a benchmark reads the clock")]
 
-#[path = "../../tests/tls/authority.rs"]
-#[allow(dead_code, reason = "the tests need more certificates")]
-mod authority;
-#[path = "../harness/mod.rs"]
-mod harness;
-
 use std::net::TcpListener;
 use std::path::PathBuf;
 use std::process::{Child, Command, ExitCode, Stdio};
 
-use authority::CertificateFiles;
 use clap::Parser;
-use harness::servers::{Program, Programs, Server, pin};
-use harness::table::{Goal, Table, median, number, ratio, times};
-use harness::{Error, build_tool};
+use ringd_testkit::authority::CertificateFiles;
+use ringd_testkit::bench::servers::{Program, Programs, Server, pin};
+use ringd_testkit::bench::table::{Goal, Table, median, number, ratio, times};
+use ringd_testkit::bench::{self, Error};
+use ringd_testkit::build_program;
 use serde_json::Value;
 
 const KEYS: u64 = 10_000;
@@ -68,7 +63,7 @@ fn main() -> ExitCode {
     if options.quick {
         (options.rounds, options.seconds) = (1, 0.5);
     }
-    harness::run("tls", options.bench, None, || measure(&options))
+    bench::run("tls", options.bench, None, || measure(&options))
 }
 
 /// A server with a TLS listener and a plain one.
@@ -100,7 +95,7 @@ fn measure(options: &Options) -> Result<String, Error> {
     let programs = Programs::find(None)?;
     let ringbench = match &options.ringbench {
         Some(given) => given.clone(),
-        None => build_tool("ringbench")?,
+        None => build_program("ringbench"),
     };
     let dir = tempfile::Builder::new().prefix("tls-").tempdir_in(env!("CARGO_TARGET_TMPDIR"))?;
     let bench = Bench { options, programs, ringbench, files: CertificateFiles::new(), dir: dir.path().to_owned() };

@@ -4,16 +4,13 @@
 //! `install.sh` installs the libraries. The tests download nothing, and skip missing libraries.
 #![allow(clippy::disallowed_methods, reason = "a test of real processes measures real time")]
 
-#[path = "../support/mod.rs"]
-mod support;
-
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use support::transport::{Transport, certificate};
-use support::{Instance, Server, etcd_program, skip};
+use ringd_testkit::transport::{Transport, certificate};
+use ringd_testkit::{Instance, Server, etcd_program, skip};
 
 /// A script takes about ten seconds on an idle machine.
 const SCRIPT_TIMEOUT: Duration = Duration::from_secs(300);

@@ -9,10 +9,10 @@ use ringd_messages::*;
 use ringd_storage::format::{PAGE_BYTES, frame_crc, frame_header};
 use ringd_storage::fs::FsFile;
 use ringd_storage::scan::{NextFrame, SegmentReader};
+use ringd_testkit::cluster::Cluster;
+use ringd_testkit::v3::{LOW_MEMORY, delete_request, put_request, range_request, watch_request};
+use ringd_testkit::{Client, PATIENCE, build_program, tail_segment, wait_until};
 
-use crate::cluster::{Cluster, wait_until};
-use crate::support::{Client, PATIENCE, build_program, tail_segment};
-use crate::v3::{LOW_MEMORY, delete_request, put_request, range_request, watch_request};
 use crate::{others, three, v3_client};
 
 const RIGHT: &str = "the value of the majority";

@@ -7,10 +7,10 @@ use std::process::Command;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use ringd_testkit::{Instance, Server, etcd_program, free_port, skip, wait_until};
 use serde_json::{Value, json};
 
 use crate::dns::NameServer;
-use crate::support::{Instance, Server, etcd_program, free_port, skip, wait_until};
 
 /// A running discovery service.
 struct DiscoveryService {

@@ -19,10 +19,10 @@ use ringd::wire::peer_proof::Nonce;
 use ringd_storage::ids::{ClusterId, MemberId, RaftIndex, Term};
 use ringd_storage::mix::splitmix;
 use ringd_storage::payload::FormatLevel;
+use ringd_testkit::cluster::Cluster;
+use ringd_testkit::{PATIENCE, skip, wait_until};
 
-use crate::cluster::{Cluster, PATIENCE, wait_until};
 use crate::load::Load;
-use crate::support::skip;
 use crate::{SOME, clients, others, three};
 
 /// An id that no member has.
@@ -41,7 +41,7 @@ impl Target {
         let number = |hex: &str| u64::from_str_radix(hex, 16).expect("an id");
         let response = cluster.request(0, "GET", "/v2/members", "");
         let listed = response.json();
-        let id = |node: &crate::cluster::ClusterNode| {
+        let id = |node: &ringd_testkit::cluster::ClusterNode| {
             let members = listed["members"].as_array().expect("members");
             let found = members.iter().find(|member| member["peerURLs"][0] == *node.peer_url).expect("a member");
             MemberId::new(number(found["id"].as_str().expect("an id")))

@@ -9,9 +9,10 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use crate::cluster::{Cluster, wait_until};
+use ringd_testkit::cluster::Cluster;
+use ringd_testkit::{Client, wait_until};
+
 use crate::linear::{self, Operation};
-use crate::support::Client;
 use crate::transactions::Transactions;
 
 const CLIENTS: usize = 6;

@@ -10,11 +10,11 @@ use std::thread::{scope, sleep};
 use std::time::{Duration, Instant};
 
 use ringd_messages::{LeaseGrantRequest, LeaseKeepAliveRequest};
+use ringd_testkit::cluster::Cluster;
+use ringd_testkit::{Server, build_program, free_port, skip, wait_for, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::cluster::{Cluster, wait_for, wait_until};
 use crate::grpc::GrpcClient;
-use crate::support::{Server, build_program, free_port, skip};
 use crate::{SIGCONT, SIGSTOP, others, three, v3_client, wait_until_one_leads};
 
 /// Each lock has a client that holds it and one that waits for it.

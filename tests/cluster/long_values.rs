@@ -1,7 +1,8 @@
 //! Members with `--ringd-memory` that have several times more data than memory.
 
-use crate::support::damage_value;
-use crate::v3::{LONG_VALUES, LOW_MEMORY, long_key, long_value};
+use ringd_testkit::damage_value;
+use ringd_testkit::v3::{LONG_VALUES, LOW_MEMORY, long_key, long_value};
+
 use crate::{three, v3_client};
 
 #[test]

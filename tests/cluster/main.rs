@@ -5,11 +5,8 @@
 //! that disconnect members are skipped.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests of real processes measure real time")]
 
-mod cluster;
 mod comparison;
 mod discovery;
-#[path = "../support/disk.rs"]
-mod disk;
 mod dns;
 mod forged;
 mod linear;
@@ -17,26 +14,22 @@ mod load;
 mod locks;
 mod long_values;
 mod membership;
-mod net;
 mod permissions;
 mod reports;
 mod revisions;
 mod single;
 mod startup;
-#[path = "../support/mod.rs"]
-mod support;
 mod transactions;
 mod upgrade;
-#[path = "../support/v3.rs"]
-mod v3;
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use cluster::{Cluster, wait_for, wait_until};
+use ringd_testkit::cluster::Cluster;
+use ringd_testkit::grpc::{self, GrpcClient};
+use ringd_testkit::{disk, skip, snapshot_indexes, snapshots_beyond, wait_for, wait_until};
+
 use load::Load;
-use support::grpc::{self, GrpcClient};
-use support::{skip, snapshot_indexes, snapshots_beyond};
 
 const SIGSTOP: i32 = 19;
 const SIGCONT: i32 = 18;
@@ -366,7 +359,7 @@ fn a_leader_whose_disk_stalls_transfers_its_leadership() {
         let written = cluster.try_request(1, "PUT", &format!("/v2/keys/slow/{number}"), "value=1");
         written.filter(|response| matches!(response.status, 200 | 201)).map(|_| Instant::now())
     };
-    support::wait_for_spare_segment(&cluster.nodes[0].data_dir);
+    ringd_testkit::wait_for_spare_segment(&cluster.nodes[0].data_dir);
     let before = (0..20).filter_map(write).max().expect("writes succeed");
 
     // Only the log's sync must stall. If ext4's journal had work, too, page faults would stop m0 before it can hand over.

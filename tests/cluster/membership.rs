@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use ringd_messages::*;
+use ringd_testkit::cluster::Cluster;
+use ringd_testkit::{wait_for, wait_until};
 
-use crate::cluster::{Cluster, wait_for, wait_until};
 use crate::load::Load;
 use crate::reports::{count, line};
 use crate::{SOME, others, three, v3_client};

@@ -1,11 +1,11 @@
 //! Users, tokens and permissions, as all members apply them.
 
 use ringd_messages::*;
+use ringd_testkit::cluster::Cluster;
+use ringd_testkit::v3::{put_request, range_request, watch_request};
+use ringd_testkit::{Client, PATIENCE, skip, wait_until};
 
-use crate::cluster::{Cluster, wait_until};
 use crate::grpc::GrpcClient;
-use crate::support::{Client, PATIENCE, skip};
-use crate::v3::{put_request, range_request, watch_request};
 use crate::{others, three, v3_client};
 
 // Credentials of `root:pw` and `ann:pw`.

@@ -3,12 +3,12 @@
 use std::time::{Duration, Instant};
 
 use ringd_messages::{LeaderRequest, LeaderResponse, Method, RangeRequest};
+use ringd_testkit::cluster::Cluster;
+use ringd_testkit::v3::{put_request, range_request, watch_request};
+use ringd_testkit::{HttpResponse, wait_for, wait_until};
 use serde_json::Value;
 
-use crate::cluster::{Cluster, wait_for, wait_until};
 use crate::grpc::{GrpcClient, GrpcStatus};
-use crate::support::HttpResponse;
-use crate::v3::{put_request, range_request, watch_request};
 use crate::{SIGCONT, SIGSTOP, SOME, others, three, v3_client, wait_until_one_leads};
 
 /// Long enough for dozens of attempts to reach a killed member, and for one to reach a paused member.

@@ -1,10 +1,9 @@
 //! A cluster of one member: full snapshots on request, and damaged values that no other member can supply.
 
 use ringd_messages::*;
-
-use crate::support::grpc::GrpcClient;
-use crate::support::{Instance, Server, damage_value};
-use crate::v3::{put_request, txn_request};
+use ringd_testkit::grpc::GrpcClient;
+use ringd_testkit::v3::{put_request, txn_request};
+use ringd_testkit::{Instance, Server, damage_value};
 
 const SKIP: &str = "--ringd-skip-unreadable-entries";
 

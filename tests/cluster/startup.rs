@@ -5,10 +5,11 @@ use std::fmt::Write as _;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use crate::cluster::{Cluster, PATIENCE, wait_for, wait_until};
+use ringd_testkit::cluster::Cluster;
+use ringd_testkit::net::TestNetwork;
+use ringd_testkit::{Client, PATIENCE, Server, flip_bit, last_used_byte, skip, tail_segment, wait_for, wait_until};
+
 use crate::load::Load;
-use crate::net::TestNetwork;
-use crate::support::{Client, Server, flip_bit, last_used_byte, skip, tail_segment};
 use crate::{SOME, clients, others, three};
 
 const AUTO: &str = "--initial-cluster-state=auto";

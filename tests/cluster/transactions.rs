@@ -12,9 +12,9 @@ use std::time::{Duration, Instant};
 
 use prost::Message;
 use ringd_messages::*;
-
-use crate::cluster::{Cluster, wait_for, wait_until};
-use crate::v3::{FailoverClient, put_request, txn_request, watch_request};
+use ringd_testkit::cluster::Cluster;
+use ringd_testkit::v3::{FailoverClient, put_request, txn_request, watch_request};
+use ringd_testkit::{wait_for, wait_until};
 
 const APPENDERS: u64 = 2;
 const PAUSE: Duration = Duration::from_millis(10);

@@ -6,8 +6,9 @@
 use std::path::PathBuf;
 
 use ringd_storage::payload::FormatLevel;
+use ringd_testkit::cluster::Cluster;
+use ringd_testkit::{wait_for, wait_until};
 
-use crate::cluster::{Cluster, wait_for, wait_until};
 use crate::load::Load;
 use crate::{SIGCONT, SIGSTOP, SOME, clients, wait_until_one_leads};
 

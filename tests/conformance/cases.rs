@@ -4,10 +4,10 @@ use std::collections::HashSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use ringd_testkit::transport::Transport;
 use serde_json::Value;
 
 use crate::server::Profile;
-use crate::support::transport::Transport;
 
 /// The name of each test function, the folder of its cases, and the files that it runs.
 pub const GROUPS: &[(&str, &str, &str)] = &[

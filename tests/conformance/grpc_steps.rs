@@ -9,6 +9,7 @@ use std::time::Duration;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use ringd_messages::Method;
+use ringd_testkit::grpc::{CallProgress, GrpcCall, GrpcClient, GrpcStatus};
 use serde_json::{Value, json};
 
 use crate::context::{Context, Target};
@@ -16,7 +17,6 @@ use crate::gateway::{self, GatewayStream};
 use crate::matching::{CheckResult, Mismatch, check, check_header, differ, short};
 use crate::proto::{self, decode_response, encode_request};
 use crate::steps::{compare, in_parallel, members, run_steps, run_v3_commands, save, seconds, text};
-use crate::support::grpc::{CallProgress, GrpcCall, GrpcClient, GrpcStatus};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 /// The default time limit for messages of a stream, in seconds.

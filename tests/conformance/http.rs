@@ -6,7 +6,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::support::{Client, HttpResponse};
+use ringd_testkit::{Client, HttpResponse};
 
 /// How long a request in the background waits for the connection, and for further bytes.
 const BACKGROUND_TIMEOUT: Duration = Duration::from_secs(60);

@@ -13,8 +13,6 @@ mod matching;
 mod proto;
 mod server;
 mod steps;
-#[path = "../support/mod.rs"]
-mod support;
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -24,9 +22,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 use std::time::Instant;
 
+use ringd_testkit::transport::{self, Transport};
+
 use cases::{Case, GROUPS};
 use server::{MEMBERS, Profile, Programs, Servers};
-use support::transport::{self, Transport};
 
 /// The default number of servers that share the [`Profile::Plain`] cases of a group. Most cases wait for disks, TTLs or
 /// watches, and need little processor time.
@@ -122,7 +121,7 @@ fn run(group: &str, kind: &str, mut batches: Vec<Batch>) {
     let server = setting("SERVER").map_or_else(|| env!("CARGO_BIN_EXE_ringd").into(), PathBuf::from);
     let ctl = match setting("CTL") {
         Some(path) => path.into(),
-        None if kind.ends_with("_ctl") && !batches.is_empty() => support::build_program("ringctl"),
+        None if kind.ends_with("_ctl") && !batches.is_empty() => ringd_testkit::build_program("ringctl"),
         None => PathBuf::new(),
     };
     let programs = Programs { server, ctl };

@@ -4,13 +4,13 @@ use std::path::PathBuf;
 use std::thread;
 use std::time::Duration;
 
+use ringd_testkit::transport::{Transport, certificate};
+use ringd_testkit::{Instance, Server, wait_for_spare_segment, wait_until};
 use tempfile::TempDir;
 
 use crate::context::Target;
 use crate::is_named;
 use crate::steps::{current_index, member_count};
-use crate::support::transport::{Transport, certificate};
-use crate::support::{Instance, Server, wait_for_spare_segment, wait_until};
 
 pub const MEMBERS: usize = 3;
 /// Members refuse to add or remove a member until they have been connected for five seconds.

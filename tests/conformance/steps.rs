@@ -9,13 +9,13 @@ use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use ringd_testkit::{Client, HttpResponse};
 use serde_json::{Value, json};
 
 use crate::context::{Context, Target};
 use crate::ctl::{self, CtlOutput, CtlProcess};
 use crate::http::{BackgroundRequest, Request, connect, readable};
 use crate::matching::{CheckResult, Mismatch, check, differ, short};
-use crate::support::{Client, HttpResponse};
 
 /// Default time limits, in seconds.
 const REQUEST_TIMEOUT: f64 = 15.0;

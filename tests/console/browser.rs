@@ -8,9 +8,8 @@ use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use ringd_testkit::{PATIENCE, skip};
 use serde_json::{Value, json};
-
-use crate::support::{PATIENCE, skip};
 
 /// Passes the pipes of the standard streams on as descriptors 3 and 4.
 const START: &str = r#"exec chromium "$@" 3<&0 4>&1 </dev/null >/dev/null"#;

@@ -7,8 +7,9 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
+use ringd_testkit::{Instance, skip};
+
 use crate::browser::Browser;
-use crate::support::{Instance, skip};
 use crate::{console_url, fill, open_all_views};
 
 const CONNECTIONS: usize = 8;

@@ -4,8 +4,6 @@
 mod browser;
 mod full_data;
 mod screenshots;
-#[path = "../support/mod.rs"]
-mod support;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -14,9 +12,9 @@ use std::process::Command;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use browser::Browser;
+use ringd_testkit::transport::repeat;
+use ringd_testkit::{Client, HttpResponse, Instance, Server, build_program, free_port, wait_until, without_settings};
 use serde_json::json;
-use support::transport::repeat;
-use support::{Client, HttpResponse, Instance, Server, build_program, free_port, wait_until, without_settings};
 
 const VIEWS: [&str; 4] = ["overview", "keys", "timeline", "events"];
 /// The width of a small phone.

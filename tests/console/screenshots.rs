@@ -9,10 +9,10 @@ use std::path::PathBuf;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use ringd_testkit::Client;
 use serde_json::json;
 
 use crate::browser::Browser;
-use crate::support::Client;
 use crate::{NARROW, VIEWS, call, console_url, fill, log_in, put, start_cluster};
 
 /// Larger pictures would slow the manual down.

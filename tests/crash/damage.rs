@@ -3,9 +3,10 @@
 use std::os::unix::process::ExitStatusExt as _;
 use std::time::Duration;
 
-use crate::disk::run;
+use ringd_testkit::disk::run;
+use ringd_testkit::{Instance, flip_bit, last_used_byte, skip, tail_segment};
+
 use crate::full_disk::LoopDisk;
-use crate::support::{Instance, flip_bit, last_used_byte, skip, tail_segment};
 
 fn put(instance: &Instance, count: u32) {
     let mut client = instance.connect();

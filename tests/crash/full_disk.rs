@@ -4,10 +4,9 @@
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
+use ringd_testkit::disk::{run, text, unmount};
+use ringd_testkit::{Instance, Server, skip, wait_for, wait_until};
 use rustix::fs::{FallocateFlags, fallocate};
-
-use crate::disk::{run, text, unmount};
-use crate::support::{Instance, Server, skip, wait_for, wait_until};
 
 /// A file system on a loop device, removed when dropped.
 pub struct LoopDisk {

@@ -3,22 +3,16 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests of real processes measure real time")]
 
 mod damage;
-#[path = "../support/disk.rs"]
-mod disk;
 mod full_disk;
 mod power;
 mod small_disk;
 mod snapshot_files;
-#[path = "../support/mod.rs"]
-mod support;
-#[path = "../support/v3.rs"]
-mod v3;
 
 use std::os::unix::process::ExitStatusExt as _;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use support::{Client, Instance, StopOnDrop};
+use ringd_testkit::{Client, Instance, StopOnDrop};
 
 const WRITERS: usize = 16;
 const SIGCONT: i32 = 18;

@@ -3,10 +3,11 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
+use ringd_testkit::disk::{TestDisk, lock};
+use ringd_testkit::v3::{FailoverClient, put_request};
+use ringd_testkit::{Client, Instance, skip};
+
 use crate::LastValues;
-use crate::disk::{TestDisk, lock};
-use crate::support::{Client, Instance, skip};
-use crate::v3::{FailoverClient, put_request};
 
 const CUTS: u64 = 12;
 const WRITERS: usize = 8;

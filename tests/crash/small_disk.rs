@@ -2,8 +2,9 @@
 
 use std::path::Path;
 
+use ringd_testkit::{Instance, Server, skip, wait_until};
+
 use crate::full_disk::LoopDisk;
-use crate::support::{Instance, Server, skip, wait_until};
 
 const FREE_BYTES: u64 = 272 << 20;
 const VALUE_BYTES: usize = 400_000;

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use crate::support::{Instance, Server, snapshot_indexes, wait_until, without_settings};
+use ringd_testkit::{Instance, Server, snapshot_indexes, wait_until, without_settings};
 
 /// The paths of the snapshot files that the server has open, once for each descriptor.
 fn open_snapshots(server: &Server) -> Vec<String> {

@@ -3,10 +3,10 @@
 use std::time::{Duration, Instant};
 
 use ringd_messages::*;
+use ringd_testkit::v3::{ApiRequest, delete_request, put_request, range_request, revision, watch_request};
+use ringd_testkit::{Instance, Server, wait_for, wait_until};
 
 use crate::grpc::{GrpcCall, GrpcClient, GrpcStatus};
-use crate::support::{Instance, Server, wait_for, wait_until};
-use crate::v3::{ApiRequest, delete_request, put_request, range_request, revision, watch_request};
 use crate::{open, start};
 
 const NO_USER: &str = "INVALID_ARGUMENT etcdserver: user name is empty";
@@ -38,7 +38,7 @@ fn only_authenticate_auth_status_and_health_checks_work_without_a_login() {
     // or no required field.
     let text = AuthUserGetRequest { name: "a".to_owned() };
     let number = LeaseRevokeRequest { id: 5 };
-    let put = crate::v3::txn_request([RequestOpKind::RequestPut(put_request("a", ""))]);
+    let put = ringd_testkit::v3::txn_request([RequestOpKind::RequestPut(put_request("a", ""))]);
     for &method in Method::ALL {
         if method.is_client_streaming() || method == Method::HealthWatch {
             continue;

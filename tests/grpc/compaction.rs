@@ -1,11 +1,11 @@
 //! Reads and watches of slow clients during compactions.
 
 use ringd_messages::*;
+use ringd_testkit::Instance;
+use ringd_testkit::v3::{put_request, range_request, watch_request};
 
 use crate::grpc::{GrpcCall, GrpcClient};
 use crate::streams::streamed_keys;
-use crate::support::Instance;
-use crate::v3::{put_request, range_request, watch_request};
 use crate::{open, start, wait_until};
 
 pub const SIZE: &str = "etcd_mvcc_db_total_size_in_bytes";

@@ -6,10 +6,10 @@ use std::process::{Command, Output, Stdio};
 use std::sync::LazyLock;
 
 use ringd_messages::WatchCreateRequest;
+use ringd_testkit::v3::{put_request, watch_request};
+use ringd_testkit::{Client, Instance, PATIENCE, Server, build_program, free_port, wait_for, wait_until};
 
 use crate::proxy::{open, proxy};
-use crate::support::{Client, Instance, PATIENCE, Server, build_program, free_port, wait_for, wait_until};
-use crate::v3::{put_request, watch_request};
 
 const SIGSTOP: i32 = 19;
 

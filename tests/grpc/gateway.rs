@@ -6,11 +6,11 @@ use std::net::TcpStream;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use ringd_testkit::transport::is_skipped_over_http2;
+use ringd_testkit::{Client, Instance, PATIENCE, skip, wait_until};
 use serde_json::{Value, json};
 use tungstenite::protocol::{Message, Role, WebSocket};
 
-use crate::support::transport::is_skipped_over_http2;
-use crate::support::{Client, Instance, PATIENCE, skip, wait_until};
 use crate::{curl, start};
 
 const WATCHERS: &str = "etcd_debugging_mvcc_watcher_total";

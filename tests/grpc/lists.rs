@@ -2,10 +2,10 @@
 //! measures their processor time.
 
 use ringd_messages::*;
+use ringd_testkit::grpc::{GrpcCall, GrpcClient};
+use ringd_testkit::v3::{delete_request, put_request, watch_request};
+use ringd_testkit::wait_until;
 
-use crate::support::grpc::{GrpcCall, GrpcClient};
-use crate::support::wait_until;
-use crate::v3::{delete_request, put_request, watch_request};
 use crate::{open, process_memory, start};
 
 #[test]
@@ -62,7 +62,7 @@ fn a_queue_with_more_keys_than_a_slice_keeps_its_order() {
     let keys = (0..5000).map(|number| delete_request(&format!("k/{number:04}"), "")).collect::<Vec<_>>();
     for chunk in keys.chunks(128) {
         let deletions = chunk.iter().cloned().map(RequestOpKind::RequestDeleteRange);
-        client.call(&crate::v3::txn_request(deletions)).expect("a transaction");
+        client.call(&ringd_testkit::v3::txn_request(deletions)).expect("a transaction");
     }
     let key = waiter.result::<LockResponse>().expect("the lock").key;
     assert_eq!(leader(&client), key);

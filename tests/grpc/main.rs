@@ -5,35 +5,25 @@
 mod access;
 mod advisories;
 mod auth;
-#[path = "../cluster/cluster.rs"]
-#[allow(dead_code, reason = "the suite `cluster` uses all of it")]
-mod cluster;
 mod compaction;
 mod failover;
 mod gateway;
 mod lists;
 mod memory;
-#[path = "../cluster/net.rs"]
-#[allow(dead_code, reason = "the suite `cluster` uses all of it")]
-mod net;
 mod passwords;
 mod permissions;
 mod proxy;
 mod proxy_limits;
 mod streams;
-#[path = "../support/mod.rs"]
-mod support;
-#[path = "../support/v3.rs"]
-mod v3;
 
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 use prost::Message as _;
 use ringd_messages::*;
-use support::grpc::{self, GrpcCall, GrpcClient};
-use support::{Instance, Server, skip, wait_for, wait_until};
-use v3::{delete_request, put_request, range_request, revision, txn_request, watch_request};
+use ringd_testkit::grpc::{self, GrpcCall, GrpcClient};
+use ringd_testkit::v3::{delete_request, put_request, range_request, revision, txn_request, watch_request};
+use ringd_testkit::{Instance, Server, cluster, skip, wait_for, wait_until};
 
 const SIGTERM: i32 = 15;
 const WATCHERS: &str = "etcd_debugging_store_watchers";
@@ -199,7 +189,7 @@ fn requests_over_http2_keep_all_headers() {
     let status_of = |path: &str, headers: &[(&str, &str)]| {
         let start = [(":method", "GET"), (":scheme", "http"), (":path", path), (":authority", "localhost")];
         let request = client.request(&[&start[..], headers].concat(), true).expect("a connection");
-        let head = request.wait(support::PATIENCE, |call| !call.head.is_empty(), |call| call.head.clone());
+        let head = request.wait(ringd_testkit::PATIENCE, |call| !call.head.is_empty(), |call| call.head.clone());
         head.into_iter().find(|(name, _)| name == ":status").expect("a response").1
     };
     assert_eq!(status_of("/", &[]), "404");

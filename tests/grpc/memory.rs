@@ -5,15 +5,15 @@ use std::ops::Range;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use ringd_messages::*;
+use ringd_testkit::v3::{
+    LONG_VALUES, LOW_MEMORY, delete_request, long_key, long_value, put_request, range_request, revision, txn_request,
+    watch_request,
+};
+use ringd_testkit::{Client, Instance, Server, damage_value, wait_for, wait_until};
 use serde_json::{Value, json};
 
 use crate::grpc::GrpcClient;
 use crate::streams::streamed_keys;
-use crate::support::{Client, Instance, Server, damage_value, wait_for, wait_until};
-use crate::v3::{
-    LONG_VALUES, LOW_MEMORY, delete_request, long_key, long_value, put_request, range_request, revision, txn_request,
-    watch_request,
-};
 use crate::{open, process_memory, start};
 
 /// Keys that are written a second time.

@@ -5,13 +5,13 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use ringd_messages::*;
+use ringd_testkit::Instance;
+use ringd_testkit::v3::{put_request, range_request};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
 use crate::proxy::{open, proxy};
 use crate::start;
-use crate::support::Instance;
-use crate::v3::{put_request, range_request};
 
 const SECRET: &str = "a secret that members share";
 

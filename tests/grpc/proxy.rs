@@ -5,11 +5,11 @@ use std::process::Command;
 
 use prost::Message as _;
 use ringd_messages::*;
+use ringd_testkit::v3::{put_request, range_request, txn_request, watch_request};
+use ringd_testkit::{Client, Instance, PATIENCE, Server, free_port, wait_until};
 
 use crate::grpc::{GrpcCall, GrpcClient};
 use crate::start;
-use crate::support::{Client, Instance, PATIENCE, Server, free_port, wait_until};
-use crate::v3::{put_request, range_request, txn_request, watch_request};
 
 pub const WATCHERS: &str = "etcd_debugging_mvcc_watcher_total";
 

@@ -6,11 +6,11 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use prost::Message as _;
 use ringd_messages::*;
+use ringd_testkit::v3::{range_request, watch_request};
+use ringd_testkit::{Server, wait_until};
 
 use crate::grpc::GrpcCall;
 use crate::proxy::{WATCHERS, open, proxy};
-use crate::support::{Server, wait_until};
-use crate::v3::{range_request, watch_request};
 use crate::{process_memory, start};
 
 /// Each test requests more than twice as much data.

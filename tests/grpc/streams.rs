@@ -11,15 +11,15 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use prost::Message as _;
 use ringd_messages::*;
+use ringd_testkit::transport::is_skipped_over_http2;
+use ringd_testkit::v3::{delete_request, put_request, range_request, revision, txn_request, watch_request};
+use ringd_testkit::{Instance, PATIENCE};
 use serde_json::{Value, json};
 use tungstenite::protocol::{Message as SocketMessage, WebSocket};
 
 use crate::gateway::{open_websocket, receive_json};
 use crate::grpc::{GrpcCall, GrpcClient};
 use crate::proxy::proxy;
-use crate::support::transport::is_skipped_over_http2;
-use crate::support::{Instance, PATIENCE};
-use crate::v3::{delete_request, put_request, range_request, revision, txn_request, watch_request};
 use crate::{open, start, wait_until};
 
 const KEYS: usize = 9000;

@@ -4,10 +4,11 @@
 use std::io::{Read as _, Write as _};
 use std::time::Duration;
 
-use crate::cluster::Cluster;
+use ringd_testkit::cluster::Cluster;
+use ringd_testkit::{Client, HttpResponse, Instance, PATIENCE, connect_from, form_head, transport, wait_until};
+
 use crate::latency::assert_no_delay;
 use crate::permissions::{ANN, NOBODY, ROOT, WRONG, start_with_users};
-use crate::support::{Client, HttpResponse, Instance, PATIENCE, connect_from, form_head, transport, wait_until};
 use crate::{FORM, TOO_MANY, is_skipped_over_http2, proxy_of, put, send, status};
 
 /// The default limit for the body of a v2 request.

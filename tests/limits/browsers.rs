@@ -2,8 +2,9 @@
 //! requests from foreign origins (`--cors`). A proxy must refuse them by itself, because its member may have no such
 //! settings.
 
-use crate::support::transport::{self, Transport};
-use crate::support::{Instance, wait_until};
+use ringd_testkit::transport::{self, Transport};
+use ringd_testkit::{Instance, wait_until};
+
 use crate::{FORM, is_skipped_over_http2, proxy_of, send};
 
 /// Runs `scenario` with the port of a member and with that of a proxy, both with these flags.

@@ -3,8 +3,9 @@
 use std::net::TcpStream;
 use std::process::Command;
 
+use ringd_testkit::{Client, Instance, Server, free_port, wait_for, wait_until};
+
 use crate::status;
-use crate::support::{Client, Instance, Server, free_port, wait_for, wait_until};
 
 /// Connects as soon as the server has processed the end of earlier connections.
 fn connect(port: u16) -> Client {

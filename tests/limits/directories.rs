@@ -4,8 +4,9 @@
 use std::cell::Cell;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use ringd_testkit::{Instance, StopOnDrop, wait_until};
+
 use crate::latency::assert_no_delay;
-use crate::support::{Instance, StopOnDrop, wait_until};
 
 /// The number of directories in a tree, and of keys in each of them.
 const DIRECTORIES: usize = 20;

@@ -1,7 +1,7 @@
 //! HTTP/2 connections with floods of frames, and with incomplete, cancelled or unusual requests.
 
-use crate::load::resident;
-use crate::support::{Client, Instance, wait_for, wait_until};
+use ringd_testkit::load::resident;
+use ringd_testkit::{Client, Instance, wait_for, wait_until};
 
 // Types, flags and error codes of frames.
 const DATA: u8 = 0;

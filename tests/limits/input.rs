@@ -4,10 +4,11 @@ use std::io::ErrorKind;
 use std::net::Shutdown;
 use std::time::Duration;
 
+use ringd_testkit::{Instance, form_head};
+
 use crate::FORM;
 use crate::is_skipped_over_http2;
 use crate::permissions::{ANN, NOBODY, start_with_users};
-use crate::support::{Instance, form_head};
 
 #[test]
 fn malformed_requests_are_refused() {

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::support::{Instance, StopOnDrop};
+use ringd_testkit::{Instance, StopOnDrop};
 
 /// How many times longer a client may wait during expensive requests than during ordinary ones.
 const SLOWDOWN_MAX: u32 = 4;

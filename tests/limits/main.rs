@@ -5,30 +5,21 @@
 
 mod bodies;
 mod browsers;
-#[path = "../cluster/cluster.rs"]
-#[allow(dead_code, reason = "the suite `cluster` uses all of it")]
-mod cluster;
 mod connections;
 mod directories;
 mod http2;
 mod input;
 mod latency;
-mod load;
-#[path = "../cluster/net.rs"]
-#[allow(dead_code, reason = "the suite `cluster` uses all of it")]
-mod net;
 mod overload;
 mod passwords;
 mod permissions;
 mod quota;
 mod responses;
-#[path = "../support/mod.rs"]
-mod support;
 mod timeouts;
 mod watchers;
 
-use support::transport::{Transport, certificate, is_skipped_over_http2};
-use support::{Client, HttpResponse, Instance, Server};
+use ringd_testkit::transport::{Transport, certificate, is_skipped_over_http2};
+use ringd_testkit::{Client, HttpResponse, Instance, Server};
 
 const FORM: &str = "Content-Type: application/x-www-form-urlencoded";
 /// Messages of etcd.

@@ -3,9 +3,10 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
-use crate::cluster::Cluster;
-use crate::load::{WriteLoad, overload, quantile};
-use crate::support::{Instance, PATIENCE, Server, wait_until};
+use ringd_testkit::cluster::Cluster;
+use ringd_testkit::load::{WriteLoad, overload, quantile};
+use ringd_testkit::{Instance, PATIENCE, Server, wait_until};
+
 use crate::{TOO_MANY, assert_refused, put, status};
 
 #[test]

@@ -2,9 +2,10 @@
 
 use std::time::{Duration, Instant};
 
+use ringd_testkit::Instance;
+
 use crate::permissions::{ROOT, start_with_users};
 use crate::send;
-use crate::support::Instance;
 
 /// How many times longer a login may take after abandoned ones than before.
 const SLOWDOWN_MAX: u32 = 40;

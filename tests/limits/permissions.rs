@@ -1,6 +1,7 @@
 //! Users and permissions of the v2 API. Watches end when their user loses the permission.
 
-use crate::support::{Client, Instance, Server, wait_until};
+use ringd_testkit::{Client, Instance, Server, wait_until};
+
 use crate::{is_skipped_over_http2, proxy_of, send};
 
 // Users with their passwords: `root:pw`, `ann:pw`, `bob:pw`, and `root:no`, which is wrong.

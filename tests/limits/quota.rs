@@ -1,7 +1,8 @@
 //! `--quota-backend-bytes`, and the alarm NOSPACE.
 
+use ringd_testkit::{Instance, form_head, metric, wait_until};
+
 use crate::directories::{pipeline, request};
-use crate::support::{Instance, form_head, metric, wait_until};
 use crate::{SPACE_EXCEEDED, assert_refused, put, status};
 
 const QUOTA_BYTES: usize = 2_000_000;

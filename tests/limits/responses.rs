@@ -3,9 +3,10 @@
 use std::io::Write as _;
 use std::time::{Duration, Instant};
 
+use ringd_testkit::{HttpResponse, Instance, connect_from, form_head, wait_for, wait_until};
+
 use crate::directories::request;
 use crate::latency::assert_no_delay;
-use crate::support::{HttpResponse, Instance, connect_from, form_head, wait_for, wait_until};
 use crate::{TOO_MANY, assert_refused, is_skipped_over_http2, put, status};
 
 const VALUE_BYTES: usize = 9 << 20;

@@ -1,6 +1,7 @@
 //! Slow and silent clients, and the timeouts that end their connections.
 
-use crate::support::{Client, Instance, form_head, wait_until};
+use ringd_testkit::{Client, Instance, form_head, wait_until};
+
 use crate::watchers::{indexes, open_files, read_until, watch};
 use crate::{is_skipped_over_http2, put, status};
 

@@ -4,10 +4,11 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
+use ringd_testkit::{Instance, PATIENCE, Server, wait_until};
+
 use crate::directories::request;
 use crate::is_skipped_over_http2;
 use crate::put;
-use crate::support::{Instance, PATIENCE, Server, wait_until};
 
 /// The number of open file descriptors of a server.
 pub fn open_files(server: &Server) -> usize {

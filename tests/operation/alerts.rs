@@ -8,10 +8,10 @@ use std::path::Path;
 use std::process::Command;
 
 use regex::Regex;
+use ringd_testkit::authority::CertificateFiles;
+use ringd_testkit::{Instance, Server, free_port, skip, wait_until};
 use serde_json::{Value, json};
 
-use crate::authority::CertificateFiles;
-use crate::support::{Instance, Server, free_port, skip, wait_until};
 use crate::{add_learner, samples};
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");

@@ -6,10 +6,10 @@ use std::path::Path;
 use std::process::Command;
 
 use base64::Engine as _;
+use ringd_testkit::authority::CertificateFiles;
+use ringd_testkit::{Client, Instance, Server, wait_for, without_settings};
 
-use crate::authority::CertificateFiles;
 use crate::settings::ringd;
-use crate::support::{Client, Instance, Server, wait_for, without_settings};
 
 /// UTF-16 with a byte order mark, as Notepad and PowerShell write it.
 fn utf16(text: &str) -> Vec<u8> {

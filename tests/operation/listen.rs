@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use crate::support::{Instance, Server, build_program, etcd_program, free_port, skip, wait_for, without_settings};
+use ringd_testkit::{Instance, Server, build_program, etcd_program, free_port, skip, wait_for, without_settings};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const LOOPBACKS: [IpAddr; 2] = [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)];

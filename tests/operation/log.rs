@@ -6,7 +6,8 @@ use std::process::{Child, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::support::{Instance, PATIENCE, StopOnDrop, form_head, wait_until};
+use ringd_testkit::{Instance, PATIENCE, StopOnDrop, form_head, wait_until};
+
 use crate::{SIGTERM, add_learner, stop};
 
 const SIGHUP: i32 = 1;

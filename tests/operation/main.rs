@@ -3,9 +3,6 @@
 #![allow(clippy::disallowed_methods, reason = "tests of real processes measure real time")]
 
 mod alerts;
-#[path = "../tls/authority.rs"]
-#[allow(dead_code, reason = "the suite `tls` uses all of it")]
-mod authority;
 mod encodings;
 mod listen;
 mod log;
@@ -15,12 +12,10 @@ mod rings;
 mod root_password;
 mod settings;
 mod supervision;
-#[path = "../support/mod.rs"]
-mod support;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use support::{Client, Instance, Server, free_port, snapshots_beyond, wait_until, without_ring_advice};
+use ringd_testkit::{Client, Instance, Server, free_port, snapshots_beyond, wait_until, without_ring_advice};
 
 const SIGTERM: i32 = 15;
 

@@ -2,7 +2,7 @@
 
 use std::io::Read as _;
 
-use crate::support::{Client, HttpResponse, Instance, Server, free_port, wait_for};
+use ringd_testkit::{Client, HttpResponse, Instance, Server, free_port, wait_for};
 
 fn get(port: u16, path: &str) -> HttpResponse {
     Client::open(port).expect("a connection").request("GET", path, "")

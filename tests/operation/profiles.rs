@@ -2,7 +2,7 @@
 
 use std::io::Read as _;
 
-use crate::support::{Instance, wait_until};
+use ringd_testkit::{Instance, wait_until};
 
 /// The error of Go programs if a CPU profile is already being taken.
 const BUSY: &[u8] = b"Could not enable CPU profiling: cpu profiling already in use\n";

@@ -4,8 +4,9 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 
+use ringd_testkit::{Instance, Server, skip};
+
 use crate::stop;
-use crate::support::{Instance, Server, skip};
 
 /// The id of a user without privileges.
 const NOBODY: u32 = 65534;

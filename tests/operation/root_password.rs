@@ -4,9 +4,8 @@ use std::process::Command;
 
 use base64::Engine as _;
 use ringd_storage::payload::FormatLevel;
+use ringd_testkit::{Client, HttpResponse, Instance, Server, wait_for, wait_until};
 use serde_json::{Value, json};
-
-use crate::support::{Client, HttpResponse, Instance, Server, wait_for, wait_until};
 
 /// Starts a member with this root password and waits until it is ready.
 fn start(instance: &Instance, password: &str) -> Server {

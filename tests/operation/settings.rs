@@ -6,10 +6,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use ringd::config::flags::{self, FLAGS, FlagGroup, FlagKind, FlagStatus, IGNORED};
+use ringd_testkit::authority::CertificateFiles;
+use ringd_testkit::{Instance, Server, etcd_program, free_port, skip, wait_for, without_settings};
 use serde_json::json;
-
-use crate::authority::CertificateFiles;
-use crate::support::{Instance, Server, etcd_program, free_port, skip, wait_for, without_settings};
 
 /// The flags in the output of `etcd --help` of version 3.4.23, with their defaults.
 const ETCD_FLAGS: &str = include_str!("etcd-flags.txt");
@@ -337,7 +336,7 @@ fn check_start(configure: impl Fn(&mut Command, &Path) -> Option<fn(&str) -> Str
         let server = Server::spawn(command);
         let members = wait_for(&format!("{} to serve", program.display()), || {
             assert!(!server.has_exited(), "{}: {}", program.display(), server.stderr());
-            let response = crate::support::Client::open(client).ok()?.try_request("GET", "/v2/members", "").ok()?;
+            let response = ringd_testkit::Client::open(client).ok()?.try_request("GET", "/v2/members", "").ok()?;
             (response.status == 200).then(|| response.json())
         });
         assert_eq!(members["members"][0]["name"], NAME, "{}", program.display());

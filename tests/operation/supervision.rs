@@ -4,7 +4,8 @@ use std::os::unix::net::UnixDatagram;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use crate::support::{Instance, PATIENCE, Server, free_port, skip};
+use ringd_testkit::{Instance, PATIENCE, Server, free_port, skip};
+
 use crate::{SIGTERM, samples};
 
 const SIGCONT: i32 = 18;

@@ -5,8 +5,9 @@ use std::net::{Shutdown, TcpListener, TcpStream};
 use std::path::Path;
 use std::process::Command;
 
+use ringd_testkit::{Instance, PATIENCE, Server, wait_until};
+
 use crate::Upstream;
-use crate::support::{Instance, PATIENCE, Server, wait_until};
 
 /// Starts a gateway at the client port of the instance, and waits until it serves.
 fn gateway(instance: &Instance, endpoints: &str, flags: &[&str]) -> Server {

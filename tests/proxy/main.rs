@@ -3,16 +3,15 @@
 
 mod fake;
 mod gateway;
-#[path = "../support/mod.rs"]
-mod support;
 
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::time::Duration;
 
+use ringd_testkit::{Instance, Server, etcd_program, free_port, skip, wait_for, wait_until};
+
 use fake::{Behavior, FakeMember};
-use support::{Instance, Server, etcd_program, free_port, skip, wait_for, wait_until};
 
 /// The value of `--initial-cluster` for these members.
 fn initial_cluster(instances: &[Instance]) -> String {

@@ -5,7 +5,6 @@
 //! After a power cut, a sector has its flushed content or any version written since. The version of each sector is
 //! chosen independently. Writes and flushes fail from the moment of the cut, so that a server can't acknowledge
 //! anything afterwards.
-#![allow(dead_code, reason = "each test binary uses a part of it")]
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;

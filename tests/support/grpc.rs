@@ -1,6 +1,5 @@
 //! A gRPC client on one HTTP/2 connection, which can stop reading and cancel calls. It uses the default flow-control windows,
 //! so that large messages have to wait for window updates in both directions.
-#![allow(dead_code, reason = "each test binary uses a part of it")]
 
 use std::collections::BTreeMap;
 use std::io::{self, BufReader, Read, Write};

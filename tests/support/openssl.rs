@@ -1,5 +1,4 @@
 //! Creates certificates of all common kinds, with the `openssl` commands of common guides.
-#![allow(dead_code, reason = "each test binary uses a part of it")]
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

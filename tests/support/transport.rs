@@ -18,6 +18,7 @@ use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection};
 
 use super::grpc::{CallProgress, GrpcCall, GrpcClient};
+use super::programs::target_tmp_dir;
 use super::{Client, HttpResponse, connect_from};
 
 /// The first bytes of every HTTP/2 connection.
@@ -141,11 +142,11 @@ pub fn repeat(transport: &str, tests: &[&str]) {
 /// A certificate for 127.0.0.1 and its key in one file. All tests use the same one.
 pub fn certificate() -> &'static Path {
     static FILE: LazyLock<PathBuf> = LazyLock::new(|| {
-        let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join("test-transport.pem");
+        let path = target_tmp_dir().join("test-transport.pem");
         if !path.exists() {
             let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).expect("a certificate");
             // Another process must not read an incomplete file.
-            let mut file = tempfile::NamedTempFile::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a file");
+            let mut file = tempfile::NamedTempFile::new_in(target_tmp_dir()).expect("a file");
             write!(file, "{}{}", made.cert.pem(), made.signing_key.serialize_pem()).expect("a file");
             file.persist(&path).expect("a file");
         }

@@ -1,5 +1,4 @@
 //! Calls of the v3 API with typed messages, on the connections of `grpc.rs`.
-#![allow(dead_code, reason = "each test binary uses a part of it")]
 
 use std::net::SocketAddr;
 use std::thread::sleep;
@@ -8,8 +7,8 @@ use std::time::Duration;
 use prost::Message;
 use ringd_messages::*;
 
-use crate::support::PATIENCE;
-use crate::support::grpc::{CallProgress, GrpcCall, GrpcClient, GrpcStatus};
+use crate::PATIENCE;
+use crate::grpc::{CallProgress, GrpcCall, GrpcClient, GrpcStatus};
 
 /// Names and values of gRPC metadata.
 pub type Metadata<'a> = &'a [(&'a str, &'a str)];

@@ -5,9 +5,9 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use ringd_client::GetOptions;
+use ringd_testkit::authority::CertificateFiles;
+use ringd_testkit::free_port;
 
-use crate::authority::CertificateFiles;
-use crate::support::free_port;
 use crate::{client, mutual_flags, start_member, tls};
 
 /// GHSA-3wh4-j44w-pg92

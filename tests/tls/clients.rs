@@ -4,11 +4,11 @@ use std::path::PathBuf;
 use std::process::{Command, Output};
 use std::sync::Arc;
 
+use ringd_testkit::authority::{CertificateFiles, CertificateOptions};
+use ringd_testkit::{Instance, Server, build_program, wait_until};
 use rustls::SupportedCipherSuite;
 
-use crate::authority::{CertificateFiles, CertificateOptions};
 use crate::raw::{client_config, connect, connect_unix};
-use crate::support::{self, Instance, Server, build_program, wait_until};
 use crate::{certificate_flags, mutual_flags, start_member, tls, tls_instance};
 
 #[test]
@@ -79,7 +79,7 @@ fn curl_gets_the_same_responses_over_http1_and_http2() {
     let text =
         |output: std::io::Result<Output>| String::from_utf8(output.expect("the program runs").stdout).expect("text");
     if let Err(why) = curl(&["--version"]) {
-        return support::skip("curl_gets_the_same_responses_over_http1_and_http2", &why.to_string());
+        return ringd_testkit::skip("curl_gets_the_same_responses_over_http1_and_http2", &why.to_string());
     }
     for (http, version) in [("--http2", "2"), ("--http1.1", "1.1")] {
         let put = text(curl(&[http, "-XPUT", "-dvalue=x", &url("/v2/keys/a")]));
@@ -110,7 +110,7 @@ fn etcdctl_uses_grpc_over_tls() {
     let files = CertificateFiles::new();
     let member = start_member(mutual_flags(&files, "", "good"));
     match etcdctl(&files, member.https_port, "good", "put a b") {
-        Err(why) => return support::skip("etcdctl_uses_grpc_over_tls", &why.to_string()),
+        Err(why) => return ringd_testkit::skip("etcdctl_uses_grpc_over_tls", &why.to_string()),
         Ok(output) => assert_eq!(output.stdout, b"OK\n", "{output:?}"),
     }
     assert_eq!(etcdctl(&files, member.https_port, "good", "get a").expect("the program runs").stdout, b"a\nb\n");
@@ -124,7 +124,7 @@ fn the_common_name_of_a_certificate_is_the_user_of_the_v3_api() {
     }
     let member = start_member(mutual_flags(&files, "", "good"));
     if let Err(why) = etcdctl(&files, member.https_port, "root", "user add root --no-password") {
-        return support::skip("the_common_name_of_a_certificate_is_the_user_of_the_v3_api", &why.to_string());
+        return ringd_testkit::skip("the_common_name_of_a_certificate_is_the_user_of_the_v3_api", &why.to_string());
     }
     let run = |name: &str, command: &str| {
         let output = etcdctl(&files, member.https_port, name, command).expect("the program runs");

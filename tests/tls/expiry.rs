@@ -1,7 +1,8 @@
 //! The dates of certificates in `--check-config`, in the log and in the metrics.
 
-use crate::authority::{CertificateFiles, CertificateOptions};
-use crate::support::{Instance, metric, wait_until};
+use ringd_testkit::authority::{CertificateFiles, CertificateOptions};
+use ringd_testkit::{Instance, metric, wait_until};
+
 use crate::{mutual_flags, start_member};
 
 /// 2001-01-01, the end of expired certificates.

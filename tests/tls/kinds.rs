@@ -4,14 +4,14 @@ use std::path::Path;
 use std::process::Command;
 
 use ringd_client::{GetOptions, SetOptions};
+use ringd_testkit::authority::CertificateFiles;
+use ringd_testkit::openssl::{HOLDER, KINDS, LOCAL, Openssl, Recipe};
+use ringd_testkit::{free_port, wait_until};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 
-use crate::authority::CertificateFiles;
-use crate::openssl::{HOLDER, KINDS, LOCAL, Openssl, Recipe};
 use crate::raw::{client_config, connect};
 use crate::refusals::MutualTlsMember;
-use crate::support::{self, free_port, wait_until};
 use crate::{certificate_flags, client, client_of, start_member, tls};
 
 /// The files of [`CertificateFiles::new`], and certificates of all [`KINDS`]. `ca.crt` also has the certificates that
@@ -64,9 +64,9 @@ fn certificates_of_all_kinds_are_accepted_until_they_are_revoked() {
 
 #[test]
 fn a_real_etcd_accepts_the_same_certificates() {
-    match support::etcd_program() {
+    match ringd_testkit::etcd_program() {
         Some(etcd) => check_that_all_kinds_are_accepted_until_they_are_revoked(Some(&etcd)),
-        None => support::skip("a_real_etcd_accepts_the_same_certificates", "there is no etcd 3.4 on PATH"),
+        None => ringd_testkit::skip("a_real_etcd_accepts_the_same_certificates", "there is no etcd 3.4 on PATH"),
     }
 }
 

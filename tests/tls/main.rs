@@ -2,7 +2,6 @@
 #![allow(clippy::disallowed_methods, reason = "tests measure real time")]
 
 mod advisories;
-mod authority;
 mod clients;
 mod expiry;
 mod flood;
@@ -10,21 +9,17 @@ mod kinds;
 mod manual;
 mod members;
 mod names;
-#[path = "../support/openssl.rs"]
-mod openssl;
 mod proxy;
 mod raw;
 mod refusals;
-#[path = "../support/mod.rs"]
-mod support;
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::time::Duration;
 
-use authority::{CertificateFiles, CertificateOptions, TestAuthority};
 use ringd_client::{Client, GetOptions, Options, SetOptions, Tls};
-use support::{Instance, Server, free_port, wait_for};
+use ringd_testkit::authority::{CertificateFiles, CertificateOptions, TestAuthority};
+use ringd_testkit::{Instance, Server, free_port, wait_for};
 
 /// A member with a client port for HTTP, `instance.client_port`, and another for HTTPS.
 struct TlsMember {

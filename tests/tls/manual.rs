@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use crate::support::{self, Server, build_program, free_port, wait_until};
+use ringd_testkit::{Server, build_program, free_port, wait_until};
 
 /// The blocks of shell commands in a section of the manual.
 fn command_blocks(section: &str) -> Vec<String> {
@@ -34,7 +34,7 @@ fn run(commands: &str, dir: &Path) -> String {
 #[test]
 fn the_commands_of_the_manual_secure_a_member() {
     if Command::new("openssl").arg("version").output().is_err() {
-        return support::skip("the_commands_of_the_manual_secure_a_member", "openssl is not installed");
+        return ringd_testkit::skip("the_commands_of_the_manual_secure_a_member", "openssl is not installed");
     }
     build_program("ringctl");
     let scratch = tempfile::tempdir().expect("a scratch directory");

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use crate::authority::CertificateFiles;
+use ringd_testkit::authority::CertificateFiles;
+use ringd_testkit::{Instance, Server, snapshots_beyond, wait_until};
+
 use crate::kinds::all_kinds;
-use crate::support::{self, Instance, Server, snapshots_beyond, wait_until};
 use crate::{https_peer_url, mutual_flags, use_https_for_peers};
 
 /// The number of entries that a leader keeps for slow followers: the default of `--snapshot-catchup-entries`.
@@ -34,7 +35,7 @@ pub fn start_cluster(flags: impl Fn(usize) -> Vec<String>) -> Vec<(Instance, Ser
 /// Whether a member accepts a write. A member that the others refuse doesn't respond.
 pub fn can_write(instance: &Instance) -> bool {
     let address = ([127, 0, 0, 1], instance.client_port).into();
-    let client = support::Client::connect(address, Duration::from_secs(3));
+    let client = ringd_testkit::Client::connect(address, Duration::from_secs(3));
     let response = client.and_then(|mut client| client.try_request("PUT", "/v2/keys/a", "value=1"));
     response.is_ok_and(|response| matches!(response.status, 200 | 201))
 }
@@ -87,7 +88,7 @@ fn members_join_over_tls_and_receive_a_snapshot() {
     while snapshots_beyond(&servers[0].stderr(), CATCH_UP_ENTRIES) < 2 {
         for n in batch * BATCH..(batch + 1) * BATCH {
             let body = format!("value={}-{n}", "x".repeat(100));
-            client.send(support::form_head("PUT", &format!("/v2/keys/k{n}"), body.len()) + &body);
+            client.send(ringd_testkit::form_head("PUT", &format!("/v2/keys/k{n}"), body.len()) + &body);
         }
         for _ in 0..BATCH {
             assert_eq!(client.receive().status, 201);

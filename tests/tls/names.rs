@@ -2,10 +2,11 @@
 
 use std::process::Command;
 
-use crate::authority::{CertificateFiles, CertificateOptions};
+use ringd_testkit::authority::{CertificateFiles, CertificateOptions};
+use ringd_testkit::{Instance, Server, build_program, skip, wait_for, wait_until, without_settings};
+
 use crate::members::can_write;
 use crate::mutual_flags;
-use crate::support::{Instance, Server, build_program, skip, wait_for, wait_until, without_settings};
 
 const HOSTS: &str = "127.0.0.1 localhost a a.etcd b b.etcd\n127.0.0.2 elsewhere\n";
 const MOUNT: &str = r#"mount --bind "$0" /etc/hosts && mount --bind "$1" /etc/nsswitch.conf && shift && exec "$@""#;

@@ -10,14 +10,14 @@ use base64::engine::general_purpose::STANDARD;
 use ringd::wire::http2::connection::{Http2Connection, Http2Event};
 use ringd::wire::http2::field::HeaderField;
 use ringd_client::{GetOptions, SetOptions};
+use ringd_testkit::authority::{CertificateFiles, CertificateOptions, TestAuthority};
+use ringd_testkit::grpc::GrpcClient;
+use ringd_testkit::openssl::{HOLDER, IS_AUTHORITY, LOCAL, Openssl, Recipe};
+use ringd_testkit::{Instance, Server, free_port, wait_for, wait_until};
 use rustls::{ServerConnection, StreamOwned};
 
-use crate::authority::{CertificateFiles, CertificateOptions, TestAuthority};
 use crate::kinds::all_kinds;
-use crate::openssl::{HOLDER, IS_AUTHORITY, LOCAL, Openssl, Recipe};
 use crate::raw::{READ_TIMEOUT, client_config, connect, server_config, start_connect_proxy};
-use crate::support::grpc::GrpcClient;
-use crate::support::{Instance, Server, free_port, wait_for, wait_until};
 use crate::{
     TlsMember, certificate_flags, client, https_peer_url, mutual_flags, start_member, tls, tls_instance,
     use_https_for_peers,

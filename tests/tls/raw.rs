@@ -8,11 +8,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ringd_client::Tls;
+use ringd_testkit::authority::CertificateFiles;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, ServerConfig, ServerConnection, StreamOwned};
-
-use crate::authority::CertificateFiles;
 
 pub const READ_TIMEOUT: Duration = Duration::from_secs(30);
 

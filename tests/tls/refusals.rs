@@ -5,11 +5,11 @@ use std::path::Path;
 
 use regex::Regex;
 use ringd_client::{ClientError, GetOptions};
+use ringd_testkit::authority::CertificateFiles;
+use ringd_testkit::{Instance, Server, wait_until};
 
-use crate::authority::CertificateFiles;
 use crate::members::{can_write, start_cluster};
 use crate::raw::{client_config, connect, start_tls_server};
-use crate::support::{self, Instance, Server, wait_until};
 use crate::{
     certificate_flags, client, https_peer_url, mutual_flags, start_member, tls, tls_instance, use_https_for_peers,
 };
@@ -132,9 +132,9 @@ fn invalid_certificates_are_refused_with_the_messages_of_etcd() {
 
 #[test]
 fn a_real_etcd_logs_the_same_refusals() {
-    match support::etcd_program() {
+    match ringd_testkit::etcd_program() {
         Some(etcd) => check_refusals(Some(&etcd)),
-        None => support::skip("a_real_etcd_logs_the_same_refusals", "there is no etcd 3.4 on PATH"),
+        None => ringd_testkit::skip("a_real_etcd_logs_the_same_refusals", "there is no etcd 3.4 on PATH"),
     }
 }
 

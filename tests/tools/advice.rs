@@ -9,11 +9,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use crate::cluster::Cluster;
-use crate::support::{
+use ringd_testkit::cluster::Cluster;
+use ringd_testkit::{
     Instance, Server, StopOnDrop, etcd_program, flip_bit, last_used_byte, skip, tail_segment, wait_until,
     without_ring_advice,
 };
+
 use crate::{PATIENT_RINGCTL, RINGCTL, RINGWAL, all_text};
 
 /// A working directory for shell commands that use ringd, ringctl and ringwal.

@@ -2,9 +2,10 @@
 
 use std::process::Command;
 
+use ringd_testkit::{Instance, Server, build_program, without_settings};
+
 use crate::etcd_files::installed_etcd;
 use crate::ringctl::at_terminal;
-use crate::support::{Instance, Server, build_program, without_settings};
 use crate::{RINGCTL, ToolTest, all_text, is_installed, text};
 
 const V2: &[(&str, &str)] = &[("ETCDCTL_API", "2")];

@@ -8,10 +8,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
+use ringd_testkit::{Client, Instance, Server, StopOnDrop, flip_bit, tail_segment, wait_until};
 use serde_json::Value;
 
 use crate::history::ringwal;
-use crate::support::{Client, Instance, Server, StopOnDrop, flip_bit, tail_segment, wait_until};
 use crate::{RINGCTL, all_text, ringctl, ringctl_with, text};
 
 fn try_backup(args: &[&str], from: &Path, to: &Path) -> (bool, String) {
@@ -118,7 +118,7 @@ fn a_second_backup_on_another_disk_shares_old_snapshots_with_the_first() {
     let memory = Path::new("/dev/shm");
     let scratch = match (metadata(&instance.data_dir), metadata(memory), tempfile::tempdir_in(memory)) {
         (Ok(data), Ok(memory), Ok(scratch)) if data.0 != memory.0 => scratch,
-        _ => return crate::support::skip(NAME, "/dev/shm is not another file system"),
+        _ => return ringd_testkit::skip(NAME, "/dev/shm is not another file system"),
     };
     let mut client = instance.connect();
     let backups = [0, 1].map(|round| {

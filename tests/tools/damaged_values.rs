@@ -4,14 +4,14 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use ringd_messages::{PutRequest, RangeRequest, WatchCreateRequest, WatchResponse};
+use ringd_testkit::v3::{put_request, range_request, watch_request};
+use ringd_testkit::{Instance, Server, damage_value, snapshots_beyond};
 use tempfile::TempDir;
 
 use crate::etcd_files::{etcdctl, installed_etcd};
 use crate::grpc::GrpcClient;
 use crate::history::ringwal;
 use crate::key_history::history;
-use crate::support::{Instance, Server, damage_value, snapshots_beyond};
-use crate::v3::{put_request, range_request, watch_request};
 use crate::{RINGWAL, all_text, ringctl, ringctl_with, text};
 
 /// The keys of both APIs. The values of the first one are in the oldest layer, and those of the last one in the newest.

@@ -4,10 +4,10 @@ use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use ringd_testkit::cluster::Cluster;
+use ringd_testkit::{Client, HttpResponse, Instance, PATIENCE, wait_until};
 use serde_json::Value;
 
-use crate::cluster::Cluster;
-use crate::support::{Client, HttpResponse, Instance, PATIENCE, wait_until};
 use crate::{RINGWAL, all_text, ringctl};
 
 /// All secrets contain this text.

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::thread;
 
-use crate::{PATIENT_RINGCTL, RINGCTL, is_installed, support, text};
+use crate::{PATIENT_RINGCTL, RINGCTL, is_installed, text};
 
 /// Starts a server that answers each request with `response`, in which `{EP}` stands for the server's URL. If `response` is
 /// empty, the server closes the connection.
@@ -137,9 +137,9 @@ const ERRORS: &[(&str, &[&str], &str, &str)] = &[
 #[test]
 fn errors_begin_with_the_text_of_etcdctl_and_add_the_explanation_of_the_server() {
     let etcdctl =
-        support::etcd_program().map(|etcd| etcd.with_file_name("etcdctl")).filter(|etcdctl| etcdctl.is_file());
+        ringd_testkit::etcd_program().map(|etcd| etcd.with_file_name("etcdctl")).filter(|etcdctl| etcdctl.is_file());
     if etcdctl.is_none() {
-        support::skip("the comparison of errors with etcdctl", "there is no etcdctl 3.4 on PATH");
+        ringd_testkit::skip("the comparison of errors with etcdctl", "there is no etcdctl 3.4 on PATH");
     }
     for (response, command, expected, explanation) in ERRORS {
         let endpoint = start_server(response);

@@ -9,11 +9,11 @@ use ringd_storage::bolt_writer::BoltWriter;
 use ringd_storage::etcd_schema::{VERSION_KEY_BYTES_MAX, VersionKey, bucket, name, push_lease};
 use ringd_storage::ids::{LeaseId, Revision};
 use ringd_storage::payload::key_value::KeyValueRecord;
+use ringd_testkit::cluster::Cluster;
+use ringd_testkit::{Instance, Server, etcd_program, skip, without_ring_advice};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
-use crate::cluster::Cluster;
-use crate::support::{Instance, Server, etcd_program, skip, without_ring_advice};
 use crate::{all_text, is_installed, ringctl, text};
 
 /// The default number of keys in `etcd_and_ringd_restore_many_keys_from_each_other`. `RESTORED_KEYS` changes it.

@@ -9,12 +9,12 @@ use std::thread;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use ringd_testkit::cluster::Cluster;
+use ringd_testkit::v3::put_request;
+use ringd_testkit::{Client, Instance, PATIENCE, Server, etcd_program, free_port, wait_for, wait_until};
 use serde_json::{Value, json};
 
-use crate::cluster::Cluster;
 use crate::grpc::GrpcClient;
-use crate::support::{self, Client, Instance, PATIENCE, Server, etcd_program, free_port, wait_for, wait_until};
-use crate::v3::put_request;
 use crate::{RINGWAL, ringctl, text};
 
 /// A change of a key, as a client received it.
@@ -428,7 +428,10 @@ fn the_log_of_each_member_has_the_history_that_clients_have_seen() {
 fn the_log_has_the_revisions_that_etcdctl_has_seen() {
     let etcdctl = etcd_program().map(|etcd| etcd.with_file_name("etcdctl")).filter(|program| program.is_file());
     let Some(etcdctl) = etcdctl else {
-        return support::skip("the_log_has_the_revisions_that_etcdctl_has_seen", "there is no etcdctl 3.4 on PATH");
+        return ringd_testkit::skip(
+            "the_log_has_the_revisions_that_etcdctl_has_seen",
+            "there is no etcdctl 3.4 on PATH",
+        );
     };
     let instance = Instance::new();
     let server = instance.start();
@@ -606,10 +609,10 @@ fn the_latest_changes_before_a_damage_are_listed() {
         assert_eq!(instance.request("PUT", &format!("/v2/keys/{key}"), "value=1").status, 201);
     }
     drop(server);
-    let segment = support::tail_segment(&instance.data_dir);
+    let segment = ringd_testkit::tail_segment(&instance.data_dir);
     let bytes = std::fs::read(&segment).unwrap();
     let offset = bytes.windows(7).position(|text| text == b"damaged").expect("the log has this key");
-    support::flip_bit(&segment, offset as u64);
+    ringd_testkit::flip_bit(&segment, offset as u64);
     let output = Command::new(&*RINGWAL).arg("log").arg(&instance.data_dir).args(["/", "-n", "1"]).output().unwrap();
     assert!(!output.status.success() && text(&output.stdout).contains("/b"), "{output:?}");
 }

@@ -9,12 +9,12 @@ use std::thread;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use ringd_messages::{DeleteRangeRequest, PutRequest};
+use ringd_testkit::cluster::Cluster;
+use ringd_testkit::v3::put_request;
+use ringd_testkit::{Client, HttpResponse, Instance, PATIENCE, StopOnDrop, connect_from, wait_until};
 use serde_json::{Value, json};
 
-use crate::cluster::Cluster;
 use crate::grpc::GrpcClient;
-use crate::support::{Client, HttpResponse, Instance, PATIENCE, StopOnDrop, connect_from, wait_until};
-use crate::v3::put_request;
 use crate::{ProcessGroup, RINGCTL, all_text, ringctl, ringctl_with, text};
 
 /// Sends a GET request for `localhost`, because `/history` refuses unknown host names.

@@ -4,11 +4,12 @@ use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;
 use std::process::Command;
 
+use ringd_testkit::v3::{LOW_MEMORY, long_key, long_value};
+use ringd_testkit::{Instance, flip_bit};
+
 use crate::grpc::GrpcClient;
 use crate::history::ringwal;
 use crate::key_history::history;
-use crate::support::{Instance, flip_bit};
-use crate::v3::{LOW_MEMORY, long_key, long_value};
 use crate::{RINGWAL, all_text, ringctl, ringctl_with, text};
 
 /// Number of keys. Their values exceed [`LOW_MEMORY`].

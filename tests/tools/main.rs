@@ -5,9 +5,6 @@
 mod advice;
 mod api_choice;
 mod backup;
-#[path = "../cluster/cluster.rs"]
-#[allow(dead_code, reason = "the cluster's own tests use all of it")]
-mod cluster;
 mod damaged_values;
 mod erase_history;
 mod errors;
@@ -18,20 +15,13 @@ mod long_values;
 mod manual;
 mod migration;
 mod mistakes;
-#[path = "../cluster/net.rs"]
-#[allow(dead_code, reason = "the cluster's own tests use all of it")]
-mod net;
 mod old_data;
 mod private_files;
 mod recipes;
 mod ringbench;
 mod ringctl;
-#[path = "../support/mod.rs"]
-mod support;
 mod terminal;
 mod top;
-#[path = "../support/v3.rs"]
-mod v3;
 mod volumes;
 
 use std::ffi::OsStr;
@@ -41,12 +31,12 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::sync::LazyLock;
 
+use ringd_testkit::{Instance, Server, grpc, wait_for};
 use rustix::process::{Pid, Signal, kill_process_group};
-use support::{Instance, Server, grpc, wait_for};
 use tempfile::TempDir;
 
-static RINGCTL: LazyLock<PathBuf> = LazyLock::new(|| support::build_program("ringctl"));
-static RINGWAL: LazyLock<PathBuf> = LazyLock::new(|| support::build_program("ringwal"));
+static RINGCTL: LazyLock<PathBuf> = LazyLock::new(|| ringd_testkit::build_program("ringctl"));
+static RINGWAL: LazyLock<PathBuf> = LazyLock::new(|| ringd_testkit::build_program("ringwal"));
 /// Runs the program in the variable `RINGCTL_PROGRAM` with time limits for a busy machine.
 const PATIENT_RINGCTL: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/patient-ringctl.sh");
 
@@ -169,7 +159,7 @@ fn is_installed(program: &str, test: &str) -> bool {
     let found = Command::new("sh").args(["-c", &format!("command -v {program}")]).stdout(Stdio::null()).status();
     let found = found.is_ok_and(|status| status.success());
     if !found {
-        support::skip(test, &format!("{program} is not installed"));
+        ringd_testkit::skip(test, &format!("{program} is not installed"));
     }
     found
 }

@@ -20,9 +20,9 @@ use std::sync::Mutex;
 use std::time::Instant;
 use std::{fs, iter, panic, thread};
 
+use ringd_testkit::{PATIENCE, build_program, skip, wait_for, wait_until};
 use rustix::process::Signal;
 
-use crate::support::{PATIENCE, build_program, skip, wait_for, wait_until};
 use crate::{PATIENT_RINGCTL, ProcessGroup, RINGCTL, is_installed, read};
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");

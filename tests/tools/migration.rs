@@ -12,13 +12,13 @@ use std::time::{Duration, Instant};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use ringd_messages::{CompactionRequest, HashKVRequest, LeaseGrantRequest, LeaseTimeToLiveRequest, PutRequest};
+use ringd_testkit::cluster::Cluster;
+use ringd_testkit::v3::put_request;
+use ringd_testkit::{Client, HttpResponse, Instance, StopOnDrop, wait_for, wait_until};
 use serde_json::{Value, json};
 
-use crate::cluster::Cluster;
 use crate::etcd_files::{etcd_from, etcdctl, hashes, installed_etcd, other_etcds, write_history};
 use crate::grpc::GrpcClient;
-use crate::support::{Client, HttpResponse, Instance, StopOnDrop, wait_for, wait_until};
-use crate::v3::put_request;
 use crate::{PATIENT_RINGCTL, ProcessGroup, RINGCTL, all_text, is_installed, read, ringctl, ringctl_with};
 
 /// The default number of keys at the start. `MOVED_KEYS` changes it.
@@ -324,7 +324,7 @@ fn migrate_compacts_and_compares_under_steady_writes_and_survives_the_loss_of_a_
 
     new.wait_until_served(2);
     let target = GrpcClient::open(&endpoints[2]).expect("a connection");
-    let newest = || crate::v3::revision(&target.call(&HashKVRequest { revision: 0 }).expect("a hash").header);
+    let newest = || ringd_testkit::v3::revision(&target.call(&HashKVRequest { revision: 0 }).expect("a hash").header);
     let has_stopped = AtomicBool::new(false);
     thread::scope(|scope| {
         let _stop = StopOnDrop(&has_stopped);

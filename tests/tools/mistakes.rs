@@ -3,9 +3,10 @@
 use std::net::SocketAddr;
 use std::path::Path;
 
+use ringd_testkit::cluster::Cluster;
+use ringd_testkit::{free_port, wait_for, wait_until, without_ring_advice};
+
 use crate::advice::{Shell, commands, find_command};
-use crate::cluster::{Cluster, wait_for, wait_until};
-use crate::support::{free_port, without_ring_advice};
 
 const FORCE: &str = "--force-new-cluster";
 const ALL: [usize; 3] = [0, 1, 2];

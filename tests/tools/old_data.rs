@@ -8,10 +8,10 @@ use std::path::Path;
 use std::process::Command;
 
 use ringd_storage::payload::FormatLevel;
+use ringd_testkit::{Client, Instance};
 use serde_json::{Value, json};
 
 use crate::RINGWAL;
-use crate::support::{Client, Instance};
 
 /// The login `root:rpw`.
 const ROOT_LOGIN: &str = "Basic cm9vdDpycHc=";

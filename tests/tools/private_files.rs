@@ -4,7 +4,8 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use crate::support::{Instance, Server, build_program, wait_until};
+use ringd_testkit::{Instance, Server, build_program, wait_until};
+
 use crate::{RINGCTL, RINGWAL};
 
 /// The same command with another umask.

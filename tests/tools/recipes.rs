@@ -5,9 +5,9 @@ use std::net::TcpListener;
 use std::thread;
 use std::time::Duration;
 
+use ringd_testkit::wait_until;
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::support::wait_until;
 use crate::{PATIENT_RINGCTL, ProcessGroup, ToolTest, is_installed, read, text};
 
 #[test]

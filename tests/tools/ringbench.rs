@@ -3,12 +3,12 @@
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use ringd_testkit::{Instance, build_program, free_port, wait_until};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::ProcessGroup;
 use crate::grpc::GrpcClient;
-use crate::support::{Instance, build_program, free_port, wait_until};
 
 #[test]
 fn large_values_are_written_and_read_over_tls() {

@@ -6,8 +6,9 @@ use std::io::{Read, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::process::{Command, Output, Stdio};
 
-use crate::cluster::Cluster;
-use crate::support::{Instance, wait_until};
+use ringd_testkit::cluster::Cluster;
+use ringd_testkit::{Instance, wait_until};
+
 use crate::{PATIENT_RINGCTL, ProcessGroup, RINGCTL, ToolTest, all_text, is_installed, read, ringctl, text};
 
 const V3: (&str, &str) = ("ETCDCTL_API", "3");

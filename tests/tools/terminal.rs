@@ -4,9 +4,9 @@ use std::path::Path;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use ringd_testkit::wait_until;
 use serde_json::{Value, json};
 
-use crate::support::{self, wait_until};
 use crate::{RINGCTL, RINGWAL, ToolTest, is_installed, text};
 
 /// Each kind of harmful character, and a line break before the word `forged`.
@@ -172,7 +172,7 @@ fn ringd_and_ringbench_escape_their_messages() {
         return;
     }
     let test = ToolTest::new();
-    let (ringd, ringbench) = (Path::new(env!("CARGO_BIN_EXE_ringd")), support::build_program("ringbench"));
+    let (ringd, ringbench) = (Path::new(env!("CARGO_BIN_EXE_ringd")), ringd_testkit::build_program("ringbench"));
     check("a flag", &at_terminal(&test, ringd, r#""--$H""#, &[]), true);
     check("a command", &at_terminal(&test, &ringbench, r#""$H""#, &[]), true);
     check("a path", &at_terminal(&test, &ringbench, r#"wal "$H/missing""#, &[]), false);

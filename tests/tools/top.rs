@@ -3,10 +3,10 @@
 use std::io::{Read, Write};
 use std::process::{Output, Stdio};
 
+use ringd_testkit::cluster::Cluster;
+use ringd_testkit::{Instance, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::cluster::Cluster;
-use crate::support::{Instance, wait_until};
 use crate::{PATIENT_RINGCTL, ProcessGroup, ToolTest, is_installed, read, ringctl, ringctl_with, text};
 
 fn json(output: &Output) -> serde_json::Value {

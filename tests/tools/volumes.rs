@@ -8,7 +8,8 @@ use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use crate::support::{Instance, Server, free_port, skip, wait_until};
+use ringd_testkit::{Instance, Server, free_port, skip, wait_until};
+
 use crate::{PATIENT_RINGCTL, ProcessGroup, RINGCTL, ToolTest, all_text, ringctl_with};
 
 const NOBODY: u32 = 65_534;

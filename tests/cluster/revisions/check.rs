@@ -6,12 +6,12 @@ use std::time::Instant;
 
 use ringd_messages::*;
 use ringd_storage::record::Entry;
+use ringd_testkit::v3::revision;
 
 use super::entries::write_of;
 use super::history::{Call, History, Request, Watch, is_unavailable};
 use super::logs::Log;
 use super::model::{COMPACTED, Model, Outcome, Write};
-use crate::v3::revision;
 
 /// The number of characters of a request or response in a message.
 const SHOWN_CHARS: usize = 600;

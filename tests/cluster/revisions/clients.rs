@@ -8,12 +8,12 @@ use std::time::{Duration, Instant};
 
 use prost::Message;
 use ringd_messages::*;
+use ringd_testkit::grpc::{GrpcClient, GrpcStatus};
+use ringd_testkit::v3::{put_request, revision};
+use ringd_testkit::{PATIENCE, wait_for, wait_until};
 
 use super::history::{Body, Call, History, Request, Response, is_unavailable};
 use super::workload::{Random, Workload};
-use crate::cluster::{PATIENCE, wait_for, wait_until};
-use crate::support::grpc::{GrpcClient, GrpcStatus};
-use crate::v3::{put_request, revision};
 
 /// Short, so that clients also reach the other members while one doesn't respond.
 const TIMEOUT: Duration = Duration::from_millis(1500);

@@ -3,9 +3,10 @@
 use std::thread::sleep;
 use std::time::Duration;
 
+use ringd_testkit::cluster::Cluster;
+
 use super::clients::Clients;
 use super::workload::Random;
-use crate::cluster::Cluster;
 use crate::{SIGCONT, SIGSTOP, others, wait_until_one_leads};
 
 const SIGKILL: i32 = 9;

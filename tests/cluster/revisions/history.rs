@@ -4,8 +4,7 @@ use std::time::Instant;
 
 use prost::Message;
 use ringd_messages::*;
-
-use crate::support::grpc::GrpcStatus;
+use ringd_testkit::grpc::GrpcStatus;
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Request {

@@ -1,14 +1,14 @@
 //! Plants defects in the history of a real cluster, which the checks must find.
 
 use ringd_messages::*;
+use ringd_testkit::grpc::GrpcStatus;
+use ringd_testkit::v3::revision;
 
 use super::check::{Rule, check};
 use super::history::{Call, History, Request};
 use super::logs::Log;
 use super::model::{COMPACTED, Model};
 use super::round::{self, Variant};
-use crate::support::grpc::GrpcStatus;
-use crate::v3::revision;
 
 struct Evidence<'a> {
     history: History,

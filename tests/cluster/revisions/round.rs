@@ -6,6 +6,9 @@ use std::thread::{self, sleep};
 use std::time::Duration;
 
 use ringd_messages::*;
+use ringd_testkit::cluster::Cluster;
+use ringd_testkit::v3::{LOW_MEMORY, put_request, txn_request};
+use ringd_testkit::{StopOnDrop, wait_for, wait_until};
 
 use super::clients::Clients;
 use super::faults::{self, Fault, WRITES};
@@ -14,9 +17,6 @@ use super::logs::{KeptLog, Log};
 use super::relay::Relay;
 use super::watchers::{run_long_watch, run_short_watches};
 use super::workload::{ALL_KEYS, Random, Workload, filler_key};
-use crate::cluster::{Cluster, wait_for, wait_until};
-use crate::support::StopOnDrop;
-use crate::v3::{LOW_MEMORY, put_request, txn_request};
 
 const MEMBERS: [usize; 3] = [0, 1, 2];
 const CLIENTS: u64 = 8;

@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 
 use prost::Message;
 use ringd_messages::*;
+use ringd_testkit::v3::{revision, watch_request};
 
 use super::clients::Clients;
 use super::history::Watch;
 use super::workload::{ALL_KEYS, Random};
-use crate::v3::{revision, watch_request};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 const SHORT_WATCH_MILLISECONDS_MAX: u64 = 600;

@@ -2,9 +2,9 @@
 
 use ringd_messages::*;
 use ringd_storage::mix::splitmix;
+use ringd_testkit::v3::{delete_request, put_request, range_request, txn_request};
 
 use super::history::{Body, Request, Response};
-use crate::v3::{delete_request, put_request, range_request, txn_request};
 
 const KEYS: u64 = 10;
 /// The range of the ten keys, and of the [`filler_key`]s.

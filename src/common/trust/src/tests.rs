@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use ringd_testkit::openssl::{AUTHORITY, HOLDER, IS_AUTHORITY, KINDS, LOCAL, Openssl, Recipe};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::danger::ClientCertVerifier as _;
@@ -17,10 +18,6 @@ use tempfile::TempDir;
 
 use super::adapted::AdaptedCertificate;
 use super::{Trust, identity, provider, validity, words};
-use openssl::{AUTHORITY, HOLDER, IS_AUTHORITY, KINDS, LOCAL, Openssl, Recipe};
-
-#[path = "../../../../tests/support/openssl.rs"]
-mod openssl;
 
 const UNKNOWN: &str = "x509: certificate signed by unknown authority";
 const NAMELESS: &str = "x509: cannot validate certificate for 127.0.0.1 because it doesn't contain any IP SANs";

@@ -14,6 +14,8 @@ use rustix::process::{Pid, Signal, kill_process};
 use rustix::thread::{CpuSet, sched_setaffinity};
 
 use super::Error;
+use crate::programs::find_in_path;
+use crate::ringd_program;
 
 const START_LIMIT: Duration = Duration::from_secs(120);
 const STOP_LIMIT: Duration = Duration::from_secs(60);
@@ -66,9 +68,8 @@ impl Programs {
         if core >= cores {
             return Err(format!("there is no core {core}: this machine has {cores}").into());
         }
-        let ringd = std::env::var_os("RINGD_BIN").map_or_else(|| env!("CARGO_BIN_EXE_ringd").into(), PathBuf::from);
-        let path = std::env::var_os("PATH").unwrap_or_default();
-        let etcd = std::env::split_paths(&path).map(|dir| dir.join("etcd")).find(|p| p.is_file());
+        let ringd = std::env::var_os("RINGD_BIN").map_or_else(ringd_program, PathBuf::from);
+        let etcd = find_in_path("etcd");
         let program = |path: PathBuf, core| Program {
             flags: flags_of(&path),
             path,

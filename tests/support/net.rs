@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
-use crate::support;
+use crate::{free_port, skip};
 
 /// The difference between the first and the second address of a member.
 const SECOND_ADDRESS_OFFSET: u32 = 100;
@@ -55,7 +55,7 @@ impl TestNetwork {
             return Self { namespaces: Some(namespaces) };
         }
         drop(namespaces);
-        support::skip("network namespaces", "they are not permitted here; the cluster runs on loopback ports");
+        skip("network namespaces", "they are not permitted here; the cluster runs on loopback ports");
         Self { namespaces: None }
     }
 
@@ -90,7 +90,7 @@ impl TestNetwork {
 
     /// Listens on a free port of a member's address. Disconnecting the member also affects this port.
     pub fn listen(&self, member: usize) -> TcpListener {
-        let port = support::free_port();
+        let port = free_port();
         let listen = || {
             if let Some(namespaces) = &self.namespaces {
                 let file = std::fs::File::open(format!("/run/netns/{}", namespaces.name(member))).expect("a namespace");

@@ -7,8 +7,9 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
+use super::Error;
 use super::servers::{Programs, pin};
-use super::{Error, build_tool};
+use crate::build_program;
 
 /// How often a running `ringbench` with a time limit is polled.
 const POLL: Duration = Duration::from_millis(20);
@@ -20,8 +21,8 @@ pub struct Ringbench {
 }
 
 impl Ringbench {
-    pub fn build(programs: &Programs) -> Result<Ringbench, Error> {
-        Ok(Ringbench::at(build_tool("ringbench")?, programs))
+    pub fn build(programs: &Programs) -> Ringbench {
+        Ringbench::at(build_program("ringbench"), programs)
     }
 
     pub fn at(path: PathBuf, programs: &Programs) -> Ringbench {

@@ -1,5 +1,4 @@
 //! Sends writes at a fixed rate, whether or not the server responds in time, and measures the server meanwhile.
-//! `benches/overload` uses this file, too.
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind, Read, Write};
@@ -9,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use crate::support::{Client, form_head, metric};
+use crate::{Client, form_head, metric};
 
 /// If this many bytes wait for the socket buffer of a connection, the connection gets no further requests.
 const QUEUE_BYTES_MAX: usize = 256 << 10;

@@ -5,8 +5,9 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use crate::net::TestNetwork;
-use crate::support::{Client, HttpResponse, Server, free_port, metric, without_settings};
-pub use crate::support::{PATIENCE, wait_for, wait_until};
+use crate::{
+    Client, HttpResponse, PATIENCE, Server, free_port, metric, ringd_program, wait_for, wait_until, without_settings,
+};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -43,7 +44,7 @@ impl Cluster {
                 let ip = net.address(member);
                 ClusterNode {
                     name: format!("m{member}"),
-                    program: env!("CARGO_BIN_EXE_ringd").into(),
+                    program: ringd_program(),
                     client: SocketAddr::new(ip, free_port()),
                     peer_url: format!("http://{}", SocketAddr::new(ip, free_port())),
                     listen_peer: None,

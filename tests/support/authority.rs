@@ -91,6 +91,12 @@ pub struct CertificateFiles {
     pub authority: TestAuthority,
 }
 
+impl Default for CertificateFiles {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
 impl CertificateFiles {
     pub fn new() -> Self {
         let dir = tempfile::tempdir().expect("a scratch directory");

@@ -1,0 +1,42 @@
+//! Starts servers and clusters for tests and benchmarks, and provides clients for them.
+//!
+//! An [`Instance`] is one member or proxy on loopback, and a [`cluster::Cluster`] has members whose network can fail.
+//! [`bench`](mod@bench) starts servers for measurements. A process is killed when its [`Server`] is dropped, so also when a test fails.
+//!
+//! This crate doesn't depend on the library `ringd`, so that a change of the server doesn't rebuild it.
+#![allow(clippy::disallowed_methods, reason = "tests of real processes measure real time")]
+
+pub mod authority;
+pub mod bench;
+pub mod cluster;
+mod data_dir;
+pub mod disk;
+pub mod grpc;
+mod http;
+mod instance;
+pub mod load;
+pub mod net;
+pub mod openssl;
+mod output;
+mod ports;
+mod programs;
+mod server;
+pub mod transport;
+pub mod v3;
+mod wait;
+
+use std::io::{self, Write};
+
+pub use data_dir::{damage_value, flip_bit, last_used_byte, tail_segment, wait_for_spare_segment};
+pub use http::{Client, HttpResponse, connect_from, form_head};
+pub use instance::Instance;
+pub use output::{metric, snapshot_indexes, snapshots_beyond, without_ring_advice};
+pub use ports::free_port;
+pub use programs::{build_program, etcd_program, ringd_program};
+pub use server::{Server, without_settings};
+pub use wait::{PATIENCE, StopOnDrop, wait_for, wait_until};
+
+/// Reports that a test was skipped. `eprintln!` would be captured by the test harness.
+pub fn skip(test: &str, why: &str) {
+    let _ = writeln!(io::stderr(), "skipped {test}: {why}");
+}

@@ -1,0 +1,56 @@
+//! Finds the programs under test.
+
+use std::path::PathBuf;
+use std::process::Command;
+
+/// The directory `TARGET_DIR/PROFILE` of the running test or benchmark, which is in its folder `deps`.
+fn profile_dir() -> PathBuf {
+    let program = std::env::current_exe().expect("the path of this program");
+    program.ancestors().nth(2).expect("cargo's layout: TARGET_DIR/PROFILE/deps/PROGRAM").to_owned()
+}
+
+/// The directory that Cargo passes to tests as `CARGO_TARGET_TMPDIR`.
+pub(crate) fn target_tmp_dir() -> PathBuf {
+    profile_dir().with_file_name("tmp")
+}
+
+/// The server. Cargo builds it before it runs a test or benchmark of the package `ringd`.
+pub fn ringd_program() -> PathBuf {
+    profile_dir().join("ringd")
+}
+
+/// The first file with this name in the directories of `PATH`.
+pub(crate) fn find_in_path(name: &str) -> Option<PathBuf> {
+    let paths = std::env::var_os("PATH")?;
+    std::env::split_paths(&paths).map(|dir| dir.join(name)).find(|file| file.is_file())
+}
+
+/// The etcd on PATH, if it is version 3.4, whose messages and v2 API the tests expect.
+pub fn etcd_program() -> Option<PathBuf> {
+    let etcd = find_in_path("etcd")?;
+    let version = Command::new(&etcd).arg("--version").output().ok()?.stdout;
+    String::from_utf8_lossy(&version).contains("etcd Version: 3.4.").then_some(etcd)
+}
+
+/// Builds a program of another package of the workspace with the profile of this test or benchmark, and returns its path. Cargo
+/// doesn't do that by itself. `PROGRAMS_ARE_BUILT` in the environment skips the build.
+pub fn build_program(package: &str) -> PathBuf {
+    let dir = profile_dir();
+    if std::env::var_os("PROGRAMS_ARE_BUILT").is_some() {
+        return dir.join(package);
+    }
+
+    let target_dir = dir.parent().expect("cargo's layout: TARGET_DIR/PROFILE/ringd");
+    let mut cargo = Command::new(env!("CARGO"));
+    // `--workspace` and `--examples` (there are none) select the features that dependencies have in tests, so that they aren't
+    // rebuilt.
+    cargo.args(["build", "--quiet", "--workspace", "--examples", "--bin", package, "--target-dir"]).arg(target_dir);
+    cargo.current_dir(env!("CARGO_MANIFEST_DIR"));
+    if let Some(profile) = dir.file_name().filter(|profile| *profile != "debug") {
+        cargo.arg("--profile").arg(profile);
+    }
+
+    let built = cargo.status().unwrap_or_else(|e| panic!("cannot run cargo to build {package}: {e}"));
+    assert!(built.success(), "building {package} failed: {built}");
+    dir.join(package)
+}
