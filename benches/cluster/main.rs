@@ -241,7 +241,7 @@ impl Bench<'_> {
                 let cluster = &mut clusters[side];
                 let leader = cluster.leader()?;
                 let survivors = [cluster.client((leader + 1) % MEMBERS), cluster.client((leader + 2) % MEMBERS)];
-                cluster.kill(leader)?;
+                cluster.kill(leader);
                 outages_ms[side].push(first_write(survivors)?.as_secs_f64() * 1e3);
                 cluster.launch(leader)?;
                 wait_until_caught_up(cluster, leader, CATCH_UP_LIMIT)?;
@@ -273,7 +273,7 @@ impl Bench<'_> {
         for _ in 0..BEFORE {
             healthy.push(load(&cluster, SLICE_SECONDS)?);
         }
-        cluster.kill(follower)?;
+        cluster.kill(follower);
         let begin = ready_index(&cluster, leader)?;
         while ready_index(&cluster, leader)? - begin < missed {
             load(&cluster, self.options.seconds)?;

@@ -8,7 +8,6 @@
 
 #![allow(clippy::disallowed_methods, reason = "a benchmark reads the clock")]
 
-use std::net::TcpListener;
 use std::path::PathBuf;
 use std::process::{Child, Command, ExitCode, Stdio};
 
@@ -17,7 +16,7 @@ use ringd_testkit::authority::CertificateFiles;
 use ringd_testkit::bench::servers::{Program, Programs, Server, pin};
 use ringd_testkit::bench::table::{Goal, Table, median, number, ratio, times};
 use ringd_testkit::bench::{self, Error};
-use ringd_testkit::build_program;
+use ringd_testkit::{build_program, free_port};
 use serde_json::Value;
 
 const KEYS: u64 = 10_000;
@@ -119,8 +118,7 @@ fn measure(options: &Options) -> Result<String, Error> {
 
 impl Bench<'_> {
     fn start(&self, program: &Program, name: &str) -> Result<TlsServer, Error> {
-        let free = || TcpListener::bind("127.0.0.1:0")?.local_addr().map(|address| address.port());
-        let (plain, tls_port) = (free()?, free()?);
+        let (plain, tls_port) = (free_port(), free_port());
         let mut program = program.clone();
         // If a flag is repeated, both programs use the last one.
         let flags = [

@@ -5,9 +5,8 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use crate::net::TestNetwork;
-use crate::{
-    Client, HttpResponse, PATIENCE, Server, free_port, metric, ringd_program, wait_for, wait_until, without_settings,
-};
+use crate::server::MemberFlags;
+use crate::{Client, HttpResponse, PATIENCE, Server, free_port, metric, ringd_program, wait_for, wait_until};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -67,14 +66,16 @@ impl Cluster {
     /// Starts a member without waiting until it serves clients.
     pub fn spawn(&mut self, member: usize, initial: &str, extra: &[&str]) {
         let node = &self.nodes[member];
-        let client = format!("http://{}", node.client);
-        let mut command = without_settings(self.net.command(member, &node.prelude, &node.program));
+        let flags = MemberFlags {
+            name: &node.name,
+            data_dir: &node.data_dir,
+            client_url: &format!("http://{}", node.client),
+            peer_url: &node.peer_url,
+            listen_peer: node.listen_peer.as_deref(),
+        };
+        let mut command = flags.apply(self.net.command(member, &node.prelude, &node.program));
         // The socket files of unix:// URLs are created in the working directory.
         command.current_dir(self.scratch.path());
-        command.args(["--name", &node.name, "--data-dir"]).arg(&node.data_dir);
-        command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
-        let listen_peer = node.listen_peer.as_ref().unwrap_or(&node.peer_url);
-        command.args(["--listen-peer-urls", listen_peer, "--initial-advertise-peer-urls", &node.peer_url]);
         command.args(["--initial-cluster", initial]).args(&self.flags).args(extra);
         self.nodes[member].server = Some(Server::spawn(command));
     }

@@ -3,8 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use crate::server::MemberFlags;
 use crate::transport::{self, Transport};
-use crate::{Client, HttpResponse, Server, free_port, metric, ringd_program, wait_until, without_settings};
+use crate::{Client, HttpResponse, Server, free_port, metric, ringd_program, wait_until};
 
 /// The name, data directory and ports of a member or proxy. It can be started repeatedly on the same data.
 pub struct Instance {
@@ -71,11 +72,14 @@ impl Instance {
 
     /// The command line of `program`, which is ringd or etcd, without the flags that select its cluster.
     pub fn command_of(&self, program: &Path) -> Command {
-        let (client, peer) = (self.server_url(), self.peer_url());
-        let mut command = without_settings(Command::new(program));
-        command.args(["--name", &self.name, "--data-dir"]).arg(&self.data_dir);
-        command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
-        command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
+        let flags = MemberFlags {
+            name: &self.name,
+            data_dir: &self.data_dir,
+            client_url: &self.server_url(),
+            peer_url: &self.peer_url(),
+            listen_peer: None,
+        };
+        let mut command = flags.apply(Command::new(program));
         if Transport::selected().has_tls {
             let file = transport::certificate();
             command.arg("--cert-file").arg(file).arg("--key-file").arg(file);

@@ -1,5 +1,8 @@
 //! Server processes.
 
+use std::fs::File;
+use std::io;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
@@ -17,24 +20,54 @@ pub fn without_settings(mut command: Command) -> Command {
     command
 }
 
+/// The flags that each member of ringd or etcd needs, except those that select its cluster.
+pub(crate) struct MemberFlags<'a> {
+    pub name: &'a str,
+    pub data_dir: &'a Path,
+    pub client_url: &'a str,
+    pub peer_url: &'a str,
+    /// The URL on which the member listens for other members, if that isn't `peer_url`.
+    pub listen_peer: Option<&'a str>,
+}
+
+impl MemberFlags<'_> {
+    /// Adds the flags to `command`, and removes inherited settings.
+    pub fn apply(&self, command: Command) -> Command {
+        let mut command = without_settings(command);
+        command.args(["--name", self.name, "--data-dir"]).arg(self.data_dir);
+        command.args(["--listen-client-urls", self.client_url, "--advertise-client-urls", self.client_url]);
+        command.args(["--listen-peer-urls", self.listen_peer.unwrap_or(self.peer_url)]);
+        command.args(["--initial-advertise-peer-urls", self.peer_url]);
+        command
+    }
+}
+
 /// A server process, killed when dropped. If a test fails, this prints the end of the log.
 pub struct Server {
     pub child: Child,
-    log: tempfile::NamedTempFile,
+    log: PathBuf,
+    _temporary_log: Option<tempfile::TempPath>,
 }
 
 impl Server {
+    /// Starts a process with its standard error in a temporary file.
     pub fn spawn(mut command: Command) -> Self {
-        let log = tempfile::NamedTempFile::new().expect("a log file");
-        let stderr = log.reopen().expect("a log file");
+        let (stderr, log) = tempfile::NamedTempFile::new().expect("a log file").into_parts();
         let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(stderr).spawn();
-        Self { child: child.expect("the server starts"), log }
+        Self { child: child.expect("the server starts"), log: log.to_path_buf(), _temporary_log: Some(log) }
+    }
+
+    /// Starts a process that appends all its output to the file `log`.
+    pub fn spawn_with_log(command: &mut Command, log: &Path) -> io::Result<Self> {
+        let output = File::options().create(true).append(true).open(log)?;
+        let child = command.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output).spawn()?;
+        Ok(Self { child, log: log.to_owned(), _temporary_log: None })
     }
 
     /// The log up to now. A thread of the server writes it with a delay, so this waits briefly for the log to stop
     /// growing.
     pub fn stderr(&self) -> String {
-        let read = || std::fs::read_to_string(self.log.path()).unwrap_or_default();
+        let read = || std::fs::read_to_string(&self.log).unwrap_or_default();
         let mut log = read();
         for _ in 0..LOG_READS_MAX {
             if self.has_exited() {

@@ -2,14 +2,14 @@
 //! is dropped.
 
 use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
-use rustix::process::{Pid, Signal, kill_process};
-
 use super::Error;
+use crate::server::MemberFlags;
+use crate::{Server, free_port};
 
 pub const MEMBERS: usize = 3;
 /// A cluster without a leader after this time has failed.
@@ -27,7 +27,7 @@ pub struct Program {
 struct Member {
     command: Box<dyn Fn() -> Command>,
     client: SocketAddr,
-    child: Option<Child>,
+    server: Option<Server>,
     log: PathBuf,
 }
 
@@ -69,14 +69,8 @@ impl Cluster {
     /// Starts a new cluster with its data in `dir`, without waiting until the members are healthy.
     pub fn launch_new(program: &Program, dir: &Path, members: usize) -> Result<Cluster, Error> {
         std::fs::create_dir_all(dir)?;
-        let ports = || -> Result<Vec<u16>, Error> {
-            let listeners: Result<Vec<_>, _> = (0..members).map(|_| TcpListener::bind("127.0.0.1:0")).collect();
-            Ok(listeners?
-                .iter()
-                .map(|listener| listener.local_addr().map(|address| address.port()))
-                .collect::<Result<_, _>>()?)
-        };
-        let (clients, peers) = (ports()?, ports()?);
+        let ports = || (0..members).map(|_| free_port()).collect::<Vec<u16>>();
+        let (clients, peers) = (ports(), ports());
         let url = |port: u16| format!("http://127.0.0.1:{port}");
         let initial: Vec<String> = peers.iter().enumerate().map(|(n, port)| format!("m{n}={}", url(*port))).collect();
         let initial = initial.join(",");
@@ -86,18 +80,19 @@ impl Cluster {
             let (client, peer, initial) = (url(clients[number]), url(peers[number]), initial.clone());
             let log = dir.join(format!("m{number}.log"));
             let command = move || {
-                let mut command = Command::new(&program.path);
-                command.args(["--name", &format!("m{number}"), "--data-dir"]).arg(&data);
-                command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
-                command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
-                command.args(["--initial-cluster", &initial]).args(&program.flags).stdin(Stdio::null());
-                for (key, _) in std::env::vars_os().filter(|(key, _)| key.to_string_lossy().starts_with("ETCD_")) {
-                    command.env_remove(key);
-                }
+                let flags = MemberFlags {
+                    name: &format!("m{number}"),
+                    data_dir: &data,
+                    client_url: &client,
+                    peer_url: &peer,
+                    listen_peer: None,
+                };
+                let mut command = flags.apply(Command::new(&program.path));
+                command.args(["--initial-cluster", &initial]).args(&program.flags);
                 command
             };
             let client = SocketAddr::from(([127, 0, 0, 1], clients[number]));
-            cluster.members.push(Member { command: Box::new(command), client, child: None, log });
+            cluster.members.push(Member { command: Box::new(command), client, server: None, log });
         }
         for number in 0..members {
             cluster.launch(number)?;
@@ -122,10 +117,7 @@ impl Cluster {
 
     pub fn launch(&mut self, number: usize) -> Result<(), Error> {
         let member = &mut self.members[number];
-        let output = std::fs::OpenOptions::new().create(true).append(true).open(&member.log)?;
-        let mut command = (member.command)();
-        command.stdout(output.try_clone()?).stderr(output);
-        member.child = Some(command.spawn()?);
+        member.server = Some(Server::spawn_with_log(&mut (member.command)(), &member.log)?);
         Ok(())
     }
 
@@ -134,11 +126,11 @@ impl Cluster {
     }
 
     pub fn pid(&self, number: usize) -> Result<u32, Error> {
-        Ok(self.members[number].child.as_ref().ok_or("the member isn't running")?.id())
+        Ok(self.members[number].server.as_ref().ok_or("the member isn't running")?.pid())
     }
 
     fn is_running(&self, number: usize) -> bool {
-        self.members[number].child.is_some()
+        self.members[number].server.is_some()
     }
 
     /// Waits for a leader that accepts a write to `/ready`, and returns its number. The cluster must have [`MEMBERS`]
@@ -161,12 +153,10 @@ impl Cluster {
         Err("the cluster has no leader; the logs are next to the data".into())
     }
 
-    pub fn kill(&mut self, number: usize) -> Result<(), Error> {
-        if let Some(mut child) = self.members[number].child.take() {
-            child.kill()?;
-            child.wait()?;
+    pub fn kill(&mut self, number: usize) {
+        if let Some(server) = self.members[number].server.take() {
+            server.kill();
         }
-        Ok(())
     }
 
     /// Everything that the member has logged, including earlier runs.
@@ -194,16 +184,4 @@ pub fn cpu_time(pid: u32) -> Result<Duration, Error> {
     let fields = stat.rsplit_once(')').ok_or("no process name")?.1.split_ascii_whitespace();
     let ticks: u64 = fields.skip(11).take(2).filter_map(|field| field.parse::<u64>().ok()).sum();
     Ok(Duration::from_secs_f64(ticks as f64 / rustix::param::clock_ticks_per_second() as f64))
-}
-
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        for child in self.members.iter_mut().filter_map(|member| member.child.as_mut()) {
-            if let Some(pid) = Pid::from_raw(child.id().cast_signed()) {
-                // Fails only if the process has already ended.
-                kill_process(pid, Signal::KILL).ok();
-            }
-            child.wait().ok();
-        }
-    }
 }

@@ -4,18 +4,19 @@
 use std::fmt::Display;
 use std::fs;
 use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal};
 use rustix::thread::{CpuSet, sched_setaffinity};
 
 use super::Error;
 use crate::programs::find_in_path;
-use crate::ringd_program;
+use crate::server::MemberFlags;
+use crate::{free_port, ringd_program, without_settings};
 
 const START_LIMIT: Duration = Duration::from_secs(120);
 const STOP_LIMIT: Duration = Duration::from_secs(60);
@@ -92,17 +93,12 @@ impl Programs {
 }
 
 pub struct Server {
-    child: Child,
+    process: crate::Server,
     pub address: SocketAddr,
     /// The time from the start of the process to its first answer.
     pub answered_after: Duration,
     /// The server is pinned to one core, which the load shouldn't use.
     pub pinned: bool,
-}
-
-fn free_ports() -> Result<[u16; 2], Error> {
-    let (a, b) = (TcpListener::bind("127.0.0.1:0")?, TcpListener::bind("127.0.0.1:0")?);
-    Ok([a.local_addr()?.port(), b.local_addr()?.port()])
 }
 
 /// Restricts the main thread of the process to these cores. Threads and processes that it starts later inherit them.
@@ -116,26 +112,25 @@ pub fn pin(pid: u32, cores: &[usize]) -> Result<(), Error> {
 impl Server {
     /// Starts the program with its data in `dir`, which may already have data, and waits for the first answer.
     pub fn start(program: &Program, dir: &Path) -> Result<Server, Error> {
-        let [client, _] = free_ports()?;
-        Server::start_at(program, dir, client)
+        Server::start_at(program, dir, free_port())
     }
 
     /// Like [`Server::start`], with a given port for clients.
     pub fn start_at(program: &Program, dir: &Path, client: u16) -> Result<Server, Error> {
-        let [peer, _] = free_ports()?;
         let url = |port| format!("http://127.0.0.1:{port}");
-        let mut command = program.command();
-        command.args(["--name", "default", "--data-dir"]).arg(dir);
-        command.args(["--listen-client-urls", &url(client), "--advertise-client-urls", &url(client)]);
-        command.args(["--listen-peer-urls", &url(peer), "--initial-advertise-peer-urls", &url(peer)]);
-        command.args(["--initial-cluster", &format!("default={}", url(peer))]).args(&program.flags);
+        let peer_url = &url(free_port());
+        let flags =
+            MemberFlags { name: "default", data_dir: dir, client_url: &url(client), peer_url, listen_peer: None };
+        let mut command = flags.apply(program.command());
+        command.args(["--initial-cluster", &format!("default={peer_url}")]).args(&program.flags);
+
         let log = dir.with_extension("log");
         Server::launch(command, client, program.core, &log, program.start_limit)
     }
 
     /// Starts the program as a gRPC proxy for `member`, with its output in the file `log`.
     pub fn start_grpc_proxy(program: &Program, member: &Server, log: &Path) -> Result<Server, Error> {
-        let [port, _] = free_ports()?;
+        let port = free_port();
         let mut command = program.command();
         command.args(["grpc-proxy", "start", "--listen-addr", &format!("127.0.0.1:{port}")]);
         command.args(["--endpoints", &member.address.to_string()]);
@@ -144,7 +139,7 @@ impl Server {
 
     /// Starts this program as a server on ringd's core, with the arguments `flag` and `PORT:details`.
     pub fn start_self(programs: &Programs, flag: &str, details: impl Display) -> Result<Server, Error> {
-        let [port, _] = free_ports()?;
+        let port = free_port();
         let mut command = Command::new(std::env::current_exe()?);
         command.arg(flag).arg(format!("{port}:{details}"));
         Server::launch(command, port, Some(programs.core), Path::new("/dev/null"), START_LIMIT)
@@ -189,28 +184,18 @@ impl Server {
         if answer.starts_with("HTTP/1.1 2") { Ok(()) } else { Err(format!("{method} {path}: {answer}").into()) }
     }
 
-    fn launch(
-        mut command: Command,
-        port: u16,
-        core: Option<usize>,
-        log: &Path,
-        limit: Duration,
-    ) -> Result<Server, Error> {
-        for (key, _) in std::env::vars_os().filter(|(k, _)| k.to_string_lossy().starts_with("ETCD_")) {
-            command.env_remove(key);
-        }
-        let output = fs::OpenOptions::new().create(true).append(true).open(log)?;
-        command.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output);
+    fn launch(command: Command, port: u16, core: Option<usize>, log: &Path, limit: Duration) -> Result<Server, Error> {
+        let mut command = without_settings(command);
         let address = SocketAddr::from(([127, 0, 0, 1], port));
         let started = Instant::now();
-        let child = command.spawn()?;
-        let mut server = Server { child, address, answered_after: Duration::ZERO, pinned: core.is_some() };
+        let process = crate::Server::spawn_with_log(&mut command, log)?;
+        let mut server = Server { process, address, answered_after: Duration::ZERO, pinned: core.is_some() };
         if let Some(core) = core {
             // The process has only just started. Its later threads inherit the core of the first one.
             pin(server.pid(), &[core])?;
         }
         while !answers(address) {
-            if let Some(status) = server.child.try_wait()? {
+            if let Some(status) = server.process.child.try_wait()? {
                 return Err(format!("{command:?} ended with {status}; its output is in {}", log.display()).into());
             }
             if started.elapsed() > limit {
@@ -223,7 +208,7 @@ impl Server {
     }
 
     pub fn pid(&self) -> u32 {
-        self.child.id()
+        self.process.pid()
     }
 
     /// The processor time that the running threads of the process have used.
@@ -246,25 +231,15 @@ impl Server {
 
     /// Stops the server with SIGTERM, and waits for its end.
     pub fn stop(mut self) -> Result<(), Error> {
-        if let Some(pid) = Pid::from_raw(self.pid().cast_signed()) {
-            kill_process(pid, Signal::TERM)?;
-        }
+        self.process.signal(Signal::TERM.as_raw());
         let signalled_at = Instant::now();
-        while self.child.try_wait()?.is_none() {
+        while self.process.child.try_wait()?.is_none() {
             if signalled_at.elapsed() > STOP_LIMIT {
                 return Err("a server didn't stop after SIGTERM".into());
             }
             thread::sleep(POLL);
         }
         Ok(())
-    }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        // Fails only if the process has already ended.
-        self.child.kill().ok();
-        self.child.wait().ok();
     }
 }
 

@@ -88,8 +88,7 @@ fn client(endpoints: &[&Endpoint]) -> Client {
 
 /// An endpoint that refuses connections.
 fn unused_port() -> Endpoint {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    format!("http://{}", listener.local_addr().expect("bound")).parse().expect("an address")
+    format!("http://127.0.0.1:{}", ringd_testkit::free_port()).parse().expect("an address")
 }
 
 #[test]

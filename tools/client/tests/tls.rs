@@ -3,13 +3,14 @@
 use std::io::{Read, Write};
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair};
 use ringd_client::{Client, ClientError, Endpoint, Failure, GetOptions, Options, SetOptions, Tls, TlsError};
+use ringd_testkit::{Server, etcd_program, free_port, skip};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ServerConfig, ServerConnection};
@@ -59,33 +60,21 @@ impl TlsFiles {
 }
 
 struct RunningEtcd {
-    child: Child,
+    _server: Server,
     endpoint: Endpoint,
     _data: tempfile::TempDir,
 }
 
-impl Drop for RunningEtcd {
-    fn drop(&mut self) {
-        // An error means that etcd has already ended.
-        self.child.kill().ok();
-        self.child.wait().ok();
-    }
-}
-
-fn free_port() -> u16 {
-    TcpListener::bind("127.0.0.1:0").and_then(|l| l.local_addr()).expect("a free port").port()
-}
-
 /// Starts an etcd that requires client certificates. Prints a line and returns `None` if etcd 3.4 isn't installed.
 fn etcd(files: &TlsFiles, certificate: &str, test: &str) -> Option<RunningEtcd> {
-    let version = Command::new("etcd").arg("--version").output().map(|output| output.stdout).unwrap_or_default();
-    if !String::from_utf8_lossy(&version).contains("etcd Version: 3.4.") {
-        eprintln!("skipped {test}: there is no etcd 3.4 on PATH");
+    let Some(program) = etcd_program() else {
+        skip(test, "there is no etcd 3.4 on PATH");
         return None;
-    }
+    };
+
     let data = tempfile::tempdir().expect("a scratch directory");
     let (client, peer) = (format!("https://127.0.0.1:{}", free_port()), format!("http://127.0.0.1:{}", free_port()));
-    let mut command = Command::new("etcd");
+    let mut command = Command::new(program);
     command.arg("--enable-v2").arg("--data-dir").arg(data.path().join("d"));
     command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
     command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
@@ -93,14 +82,15 @@ fn etcd(files: &TlsFiles, certificate: &str, test: &str) -> Option<RunningEtcd> 
     command.arg("--cert-file").arg(files.path(&format!("{certificate}.crt")));
     command.arg("--key-file").arg(files.path(&format!("{certificate}.key")));
     command.arg("--client-cert-auth").arg("--trusted-ca-file").arg(files.path("ca.crt"));
-    let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("etcd runs");
+    let server = Server::spawn(command);
+
     let port = client.rsplit(':').next().and_then(|p| p.parse().ok()).expect("a port");
     let begun = Instant::now();
     while std::net::TcpStream::connect(("127.0.0.1", port)).is_err() {
         assert!(begun.elapsed() < START_LIMIT, "etcd did not listen in time");
         thread::sleep(Duration::from_millis(20));
     }
-    Some(RunningEtcd { child, endpoint: client.parse().expect("an endpoint"), _data: data })
+    Some(RunningEtcd { _server: server, endpoint: client.parse().expect("an endpoint"), _data: data })
 }
 
 fn client(endpoint: &Endpoint, tls: Tls) -> Client {
