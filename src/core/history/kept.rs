@@ -4,6 +4,7 @@
 //! `history-INDEX`, where `INDEX` is the last entry of that snapshot. The directory has the layout of a member's directory: a
 //! snapshot of the state at the end of the erased history, and a log with the later entries. Only searches read it. It is obsolete
 //! when the member's log no longer continues it.
+#![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "a `Medium` has no subdirectories")]
 
 use std::fs::{self, File};
 use std::io;
