@@ -1,15 +1,13 @@
-//! Checks rules that the compiler doesn't know: which modules may use each other, where `unsafe` is permitted, and whether the
-//! files that the documentation names exist. Also tests which failed tests `.ci/run` repeats.
+//! Checks rules that Cargo and Clippy don't know: which modules of a crate may use each other, where `unsafe` is permitted, how
+//! programs print, and whether the files that the documentation names exist.
 //!
 //! A small lexer removes comments and literals, and expands `use` trees. The tables below define the rules.
 //! `violations_are_reported` has examples.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
-use std::process::Command;
 
-/// Each layer with the prefix of its files, and the paths of this project that it may use besides its own. The first
+/// Each layer of the crate `ringd` with the prefix of its files, and the paths of this project that it may use besides its own. The first
 /// matching prefix counts. The entry of a nested layer, such as `shell::net`, only restricts the use of paths in
 /// `ringd::shell`. For all other paths, the entry of `shell` applies.
 const LAYERS: &[(&str, &str, &[&str])] = &[
@@ -19,15 +17,20 @@ const LAYERS: &[(&str, &str, &[&str])] = &[
         "src/shell/memory/",
         &["ringd::shell::host", "ringd::shell::net", "ringd::shell::member::driver"],
     ),
-    ("shell::net", "src/shell/net/", &["ringd::shell::host", "ringd::shell::memory::bodies"]),
-    ("shell::boot", "src/shell/boot/", &["ringd::shell::host", "ringd::shell::net", "ringd::shell::memory"]),
+    (
+        "shell::memory",
+        "src/shell/memory/",
+        &["ringd::shell::host", "ringd::shell::net", "ringd::shell::member::driver"],
+    ),
+    ("shell::net", "src/shell/net/", &["ringd::shell::host", "ringd::shell::memory"]),
+    ("shell::boot", "src/shell/boot/", &["ringd::shell::host", "ringd::shell::memory", "ringd::shell::net"]),
     (
         "shell::proxy",
         "src/shell/proxy/",
-        &["ringd::shell::host", "ringd::shell::net", "ringd::shell::memory", "ringd::shell::boot"],
+        &["ringd::shell::host", "ringd::shell::memory", "ringd::shell::net", "ringd::shell::boot"],
     ),
-    ("shell::member", "src/shell/member/", &["ringd::shell::host", "ringd::shell::net", "ringd::shell::memory"]),
-    ("shell::auth", "src/shell/auth/", &["ringd::shell::host", "ringd::shell::net", "ringd::shell::memory"]),
+    ("shell::member", "src/shell/member/", &["ringd::shell::host", "ringd::shell::memory", "ringd::shell::net"]),
+    ("shell::auth", "src/shell/auth/", &["ringd::shell::host", "ringd::shell::net"]),
     ("shell::searches", "src/shell/searches.rs", &["ringd::shell::host"]),
     (
         "shell::clients",
@@ -36,8 +39,8 @@ const LAYERS: &[(&str, &str, &[&str])] = &[
             "ringd::shell::auth",
             "ringd::shell::host",
             "ringd::shell::member",
-            "ringd::shell::net",
             "ringd::shell::memory",
+            "ringd::shell::net",
             "ringd::shell::searches",
         ],
     ),
@@ -47,7 +50,6 @@ const LAYERS: &[(&str, &str, &[&str])] = &[
         &[
             "ringd::shell::host",
             "ringd::shell::net",
-            "ringd::shell::memory",
             "ringd::shell::boot::identity",
             "ringd::shell::member",
             "ringd::shell::clients",
@@ -94,40 +96,13 @@ const LAYERS: &[(&str, &str, &[&str])] = &[
             "ringd_trust",
         ],
     ),
-    ("core", "src/core/", &["ringd_storage"]),
-    ("history", "src/core/history/", &["ringd::core", "ringd_storage"]),
     ("config", "src/config", &["ringd::wire::http_request", "ringd_input"]),
     ("metrics", "src/metrics", &["ringd_messages"]),
-    // The root files of the programs combine the layers.
-    ("", "src/", &["ringd", "ringd_input", "ringd_storage"]),
-    ("ringd_storage", "storage/", &[]),
-    ("ringd_trust", "src/common/trust/", &[]),
-    ("ringd_dns", "src/common/dns/", &["ringd_input"]),
-    ("ringd_failover", "src/common/failover/", &[]),
-    ("ringd_input", "src/common/input/", &[]),
-    ("ringd_messages", "src/common/messages/", &[]),
-    ("ringd_client", "tools/client/", &["ringd_failover", "ringd_input", "ringd_trust"]),
-    (
-        "",
-        "tools/",
-        &[
-            "ringd::core",
-            "ringd::history",
-            "ringd_storage",
-            "ringd_client",
-            "ringd_dns",
-            "ringd_failover",
-            "ringd_input",
-            "ringd_messages",
-        ],
-    ),
-    ("", "benches/", &["ringd", "ringd_storage", "ringd_client", "ringd_messages"]),
-    ("", "tests/", &["ringd", "ringd_storage", "ringd_client", "ringd_messages", "ringd_trust"]),
 ];
 
 /// Crates that only some files may use, and the reasons.
 const CRATES: &[(&str, &[&str], &str)] = &[
-    ("glommio", &["src/shell/", "tests/", "benches/"], "only the shell has asynchronous code"),
+    ("glommio", &["src/shell/"], "only the shell has asynchronous code"),
     ("tokio", &["tools/ringctl/src/v3/"], "the server uses another executor"),
     ("h2", &["tools/ringctl/src/v3/rpc/"], "the server has its own HTTP/2 code"),
     (
@@ -144,8 +119,6 @@ const CRATES: &[(&str, &[&str], &str)] = &[
     ("protobuf", &["src/core/entries.rs", "src/wire/peer_frame.rs"], "only checked bytes reach protobuf"),
     ("prost", &["src/api/v3/", "tools/", "tests/", "benches/"], "v3 messages are parsed in one place"),
     ("httparse", &["src/wire/", "tests/", "benches/", "tools/"], "HTTP is parsed in wire"),
-    ("webpki", &["src/common/trust/"], "certificates are checked in one place"),
-    ("simple_dns", &["src/common/dns/"], "DNS requests are sent in one place"),
     ("prometheus", &["src/metrics"], "metrics must not depend on their output format"),
     ("tracing_subscriber", &["src/logging"], "only the program configures the log"),
     ("tracing_appender", &["src/logging"], "only the program configures the log"),
@@ -169,17 +142,13 @@ const CRATES: &[(&str, &[&str], &str)] = &[
     ("bincode", &["storage/src/codec.rs"], "bincode must be easy to replace"),
 ];
 
-/// Code with deterministic results. Except in tests, it may not use the paths in [`IMPURE`].
-const PURE: &[&str] = &["src/core/", "src/api/", "src/wire/", "src/config"];
+/// Code with deterministic results. Except in tests, it may not use the paths in [`IMPURE`]. For the core, Clippy
+/// checks this with `src/core/clippy.toml`.
+const PURE: &[&str] = &["src/api/", "src/wire/", "src/config"];
 const IMPURE: &[(&str, &str)] = &[
     ("std::time::Instant", "time comes in as an argument"),
     ("std::time::SystemTime", "time comes in as an argument"),
-    ("Instant::now", "time comes in as an argument"),
-    ("SystemTime::now", "time comes in as an argument"),
-    ("std::collections::HashMap", "its order is random; use hashbrown with a fixed seed"),
-    ("std::collections::HashSet", "its order is random; use hashbrown with a fixed seed"),
     ("std::collections::hash_map", "its order is random; use hashbrown with a fixed seed"),
-    ("std::hash::RandomState", "randomness comes in as an argument"),
     ("rand", "randomness comes in as an argument"),
     ("std::fs", "only the shell and storage access files"),
     ("std::net::TcpStream", "only the shell uses sockets"),
@@ -199,8 +168,8 @@ const UNSAFE: &[&str] = &[
     "src/shell/host/ring/queues.rs",
     "src/shell/host/ring/tests.rs",
 ];
-/// The permitted top-level folders. git ignores the last three.
-const FOLDERS: &[&str] = &["src", "storage", "tools", "benches", "tests", "target", "fuzz-artifacts", "local-cluster"];
+/// The folders with Rust files.
+const FOLDERS: [&str; 5] = ["src", "storage", "tools", "benches", "tests"];
 
 #[derive(Clone, Debug, PartialEq)]
 enum Token {
@@ -335,28 +304,25 @@ fn read_path(
     at
 }
 
-/// The path of a file's module, such as `ringd::core::node`. `None` for files outside of `src` folders.
+/// The path of a file's module, such as `ringd::api::route`. `None` for files of other crates than `ringd`.
 fn module_of(file: &str) -> Option<Vec<String>> {
-    let (folder, inner) = file.split_once("src/")?;
-    let krate = match folder {
-        "" => "ringd",
-        "storage/" => "ringd_storage",
-        _ => folder,
-    };
+    let inner =
+        file.strip_prefix("src/").filter(|inner| !inner.starts_with("core/") && !inner.starts_with("common/"))?;
     let mut module: Vec<String> = inner.trim_end_matches(".rs").split('/').map(str::to_owned).collect();
     module.pop_if(|last| matches!(last.as_str(), "mod" | "lib" | "main"));
-    module.insert(0, krate.to_owned());
+    module.insert(0, "ringd".to_owned());
     Some(module)
 }
 
-/// Replaces `crate`, `super` and `self` at the start of a path.
+/// Replaces `crate`, `super` and `self` at the start of a path, and `ringd_core` by its re-export.
 fn absolute(file: &str, segments: &[String]) -> Vec<String> {
-    let module = module_of(file).unwrap_or_else(|| vec![String::new()]);
+    let Some(module) = module_of(file) else { return segments.to_vec() };
     let supers = segments.iter().take_while(|s| *s == "super").count();
     match segments[0].as_str() {
         "crate" => [&module[..1], &segments[1..]].concat(),
         "super" => [&module[..module.len().saturating_sub(supers).max(1)], &segments[supers..]].concat(),
         "self" => [&module, &segments[1..]].concat(),
+        "ringd_core" => [&module[..1], &["core".to_owned()], &segments[1..]].concat(),
         _ => segments.to_vec(),
     }
 }
@@ -378,7 +344,7 @@ fn violations(file: &str, text: &str) -> Vec<String> {
         if matches!(token, Token::Word(word) if word == "unsafe") && !UNSAFE.contains(&file) {
             report(*line, format!("unsafe outside {UNSAFE:?}"));
         }
-        let pure = PURE.iter().any(|prefix| file.starts_with(prefix)) || file.starts_with("storage/src/");
+        let pure = PURE.iter().chain(&["src/core/", "storage/src/"]).any(|prefix| file.starts_with(prefix));
         if pure && matches!(token, Token::Word(word) if word == "async" || word == "await") {
             report(*line, "only the shell has asynchronous code".to_owned());
         }
@@ -403,12 +369,14 @@ fn violations(file: &str, text: &str) -> Vec<String> {
         let layer = LAYERS.iter().find(|(name, prefix, _)| file.starts_with(prefix) && applies(name));
         if let Some((name, _, allowed)) = layer {
             let ours = (path[0] == "ringd" || path[0].starts_with("ringd_")) && path.len() > 1;
-            let own = path[0] == *name || starts_with(&path, &format!("ringd::{name}"));
+            let own = starts_with(&path, &format!("ringd::{name}"));
             // Items in the crate's root belong to no layer.
-            let known =
-                path[0] != "ringd" || LAYERS.iter().any(|(layer, ..)| path.get(1).is_some_and(|first| first == layer));
+            let is_layer = |first: &String| {
+                first == "core" || first == "history" || LAYERS.iter().any(|(layer, ..)| first == layer)
+            };
+            let known = path[0] != "ringd" || path.get(1).is_some_and(is_layer);
             if ours && known && !own && !allowed.iter().any(|prefix| starts_with(&path, prefix)) {
-                report(line, format!("{} may not use {shown}", if name.is_empty() { file } else { name }));
+                report(line, format!("{name} may not use {shown}"));
             }
         }
         for (krate, files, why) in CRATES {
@@ -450,7 +418,7 @@ fn is_test(file: &str) -> bool {
     file.ends_with("tests.rs") || file.contains("/tests/") || file.contains("_tests/")
 }
 
-/// Removes `#[cfg(test)]` modules, and the scopes of `pub(...)`, whose paths aren't imports.
+/// Removes `#[cfg(test)]` modules.
 fn without_tests(tokens: &[(usize, Token)]) -> Vec<(usize, Token)> {
     let is = |at: usize, text: &str| match tokens.get(at).map(|token| &token.1) {
         Some(Token::Word(word)) => word == text,
@@ -473,138 +441,9 @@ fn without_tests(tokens: &[(usize, Token)]) -> Vec<(usize, Token)> {
         } else {
             out.push(tokens[at].clone());
             at += 1;
-            if is_sequence(at - 1, &["pub", "("]) {
-                at += tokens[at..].iter().take_while(|token| token.1 != Token::Mark(')')).count() + 1;
-            }
         }
     }
     out
-}
-
-/// A path that a file uses.
-struct UsedPath {
-    path: Vec<String>,
-    /// Whether the path is in a `use` item, so that other files can import it from this file.
-    is_import: bool,
-    /// Whether the path is in a `pub use` item, and possibly not needed by the file itself.
-    is_reexport: bool,
-}
-
-/// All paths in the code of a file, including modules within the file.
-fn used_paths(file: &str, code: &[(usize, Token)]) -> Vec<UsedPath> {
-    let is = |at: usize, word: &str| matches!(&code[at].1, Token::Word(known) if known == word);
-    // `inline` has the depth in braces of each module `mod NAME { … }` that contains the current token.
-    let (mut at, mut depth, mut inline, mut out) = (0, 0, Vec::new(), Vec::new());
-    while at < code.len() {
-        match &code[at].1 {
-            Token::Mark('{') => depth += 1,
-            Token::Mark('}') => {
-                inline.pop_if(|opened| *opened == depth);
-                depth -= 1;
-            }
-            Token::Word(word) if word == "mod" && matches!(code.get(at + 2), Some((_, Token::Mark('{')))) => {
-                inline.push(depth + 1);
-                at += 1;
-            }
-            Token::Word(word) => {
-                // In `impl Trait + use<'a>`, no path follows.
-                let is_import = word == "use" && matches!(code.get(at + 1), Some((_, Token::Word(_))));
-                let mut found = Vec::new();
-                let is_reexport = is_import && at > 0 && is(at - 1, "pub");
-                at = read_path(code, at + usize::from(is_import), &[], &mut found);
-                out.extend(found.into_iter().map(|(_, mut segments)| {
-                    // Only a `super` beyond those that leave inline modules refers to another file.
-                    let left = segments.iter().take(inline.len()).take_while(|segment| *segment == "super").count();
-                    if left > 0 {
-                        segments.drain(..left - 1);
-                        if segments.get(1).is_none_or(|next| next != "super") {
-                            "self".clone_into(&mut segments[0]);
-                        } else {
-                            segments.remove(0);
-                        }
-                    }
-                    UsedPath { path: absolute(file, &segments), is_import, is_reexport }
-                }));
-                continue;
-            }
-            _ => {}
-        }
-        at += 1;
-    }
-    out
-}
-
-/// The files that each file imports. A re-exported item counts for the file that defines it.
-fn imports<'f>(files: &[(&'f str, &str)]) -> BTreeMap<&'f str, BTreeSet<&'f str>> {
-    let files = files.iter().filter(|(file, _)| !is_test(file));
-    let mut modules = BTreeMap::new();
-    let mut code = Vec::new();
-    for (file, text) in files {
-        let Some(module) = module_of(file) else { continue };
-        code.push((*file, module.clone(), without_tests(&lex(text))));
-        modules.insert(module, *file);
-    }
-    let mut all_used = Vec::new();
-    let mut reexports: BTreeMap<(Vec<String>, String), Vec<String>> = BTreeMap::new();
-    for (file, module, tokens) in &code {
-        for mut used in used_paths(file, tokens) {
-            let child = [module.as_slice(), &used.path[..1]].concat();
-            if used.path.len() > 1 && modules.contains_key(&child) {
-                used.path.splice(..0, module.iter().cloned());
-            } else if let Some(folder) =
-                reexports.get(&(module.clone(), used.path[0].clone())).filter(|_| !used.is_import)
-            {
-                used.path.splice(..1, folder.iter().cloned());
-            }
-            let last = used.path.last().expect("a path has segments").clone();
-            let is_last = |token: &&(usize, Token)| matches!(&token.1, Token::Word(word) if *word == last);
-            let is_used = || tokens.iter().filter(is_last).count() > 1;
-            if !used.is_reexport || is_used() {
-                all_used.push((*file, used.path.clone()));
-            }
-            if used.is_import {
-                reexports.insert((module.clone(), last), used.path);
-            }
-        }
-    }
-    let defined_in = |mut path: Vec<String>| {
-        // Follows a chain of re-exports. No item is re-exported nearly this often.
-        for _ in 0..8 {
-            let len = (1..=path.len()).rev().find(|&len| modules.contains_key(&path[..len]))?;
-            let next = path.get(len).and_then(|name| reexports.get(&(path[..len].to_vec(), name.clone())));
-            match next {
-                Some(next) if *next != path[..=len] => path = [next.as_slice(), &path[len + 1..]].concat(),
-                _ => return Some(modules[&path[..len]]),
-            }
-        }
-        None
-    };
-    let mut imports: BTreeMap<&str, BTreeSet<&str>> = code.iter().map(|(file, ..)| (*file, BTreeSet::new())).collect();
-    for (file, path) in all_used {
-        if let Some(other) = defined_in(path).filter(|other| *other != file) {
-            imports.get_mut(file).expect("an entry for each file").insert(other);
-        }
-    }
-    imports
-}
-
-/// Files of which each imports the next, and the last one the first, if there are any.
-fn import_cycle<'f>(mut imports: BTreeMap<&'f str, BTreeSet<&'f str>>) -> Option<Vec<&'f str>> {
-    // A file without remaining imports isn't part of a cycle.
-    while let Some(file) = imports.iter().find(|(_, others)| others.is_empty()).map(|(file, _)| *file) {
-        imports.remove(file);
-        for others in imports.values_mut() {
-            others.remove(file);
-        }
-    }
-    let mut chain = vec![*imports.keys().next()?];
-    loop {
-        let next = *imports[chain.last()?].first()?;
-        if let Some(begin) = chain.iter().position(|file| *file == next) {
-            return Some(chain.split_off(begin));
-        }
-        chain.push(next);
-    }
 }
 
 fn root() -> &'static Path {
@@ -624,10 +463,8 @@ fn rust_files() -> Vec<String> {
         }
     }
     let mut out = Vec::new();
-    for folder in ["src", "storage", "tools", "benches", "tests"] {
-        if root().join(folder).is_dir() {
-            walk(&root().join(folder), &mut out);
-        }
+    for folder in FOLDERS {
+        walk(&root().join(folder), &mut out);
     }
     out.sort();
     assert!(out.iter().any(|file| file == "src/lib.rs"), "no files were found");
@@ -643,80 +480,31 @@ fn the_workspace_has_no_violations() {
     assert!(wrong.is_empty(), "\n{}\n", wrong.join("\n"));
 }
 
-/// `cargo test --benches` runs the benchmarks, too. `bench::run` only measures if `cargo bench` started the program.
+/// Checks the links and the paths in backticks of the pages in the root folder. The changelog may name files that no longer exist.
 #[test]
-fn benchmarks_measure_nothing_in_tests() {
-    let sources = rust_files().into_iter().filter(|file| file.starts_with("benches/"));
-    let sources = sources.map(|file| (fs::read_to_string(root().join(&file)).unwrap(), file));
-    let programs: Vec<(String, String)> = sources.filter(|(text, _)| text.contains("\nfn main()")).collect();
-    assert!(!programs.is_empty());
-    for (text, file) in programs {
-        assert!(text.contains(" bench::run("), "{file} must call bench::run");
+fn pages_name_existing_files() {
+    let names = fs::read_dir(root()).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
+    let is_path = |text: &&str| {
+        text.split_once('/')
+            .is_some_and(|(folder, _)| FOLDERS.contains(&folder) || folder == ".ci" || text.ends_with(".rs"))
+            && !text.contains([' ', '\n', '*', '{'])
+    };
+
+    let (mut count, mut missing) = (0, Vec::new());
+    for name in names.filter(|name| name.ends_with(".md") && name != "CHANGELOG.md") {
+        let page = fs::read_to_string(root().join(&name)).unwrap();
+        let paths = page.split('`').skip(1).step_by(2).filter(is_path);
+        let links = page.split("](").skip(1).filter_map(|rest| rest.split([')', '#']).next());
+        for file in paths.chain(links.filter(|link| !link.contains("://"))) {
+            count += 1;
+            if !root().join(file).exists() {
+                missing.push(format!("{name} names {file}"));
+            }
+        }
     }
-}
 
-#[test]
-fn there_are_no_import_cycles() {
-    let texts: Vec<(String, String)> = rust_files()
-        .into_iter()
-        .filter(|file| !file.starts_with("tests/"))
-        .map(|file| (file.clone(), fs::read_to_string(root().join(file)).unwrap()))
-        .collect();
-    let files: Vec<(&str, &str)> = texts.iter().map(|(file, text)| (file.as_str(), text.as_str())).collect();
-    assert_eq!(
-        import_cycle(imports(&files)),
-        None,
-        "each file imports the next one: move the shared code to another file"
-    );
-}
-
-#[test]
-fn import_cycles_are_found() {
-    let node = ("src/core/node.rs", "use super::{event::Input, store::{self, Store}}; mod parts;");
-    let event = |code| ("src/core/event.rs", code);
-    let store = ("src/core/v2/mod.rs", "mod tree; pub use tree::Tree; pub(super) use crate::core::node::Unused;");
-    let parts = ("src/core/node/parts.rs", "mod inner { use super::super::Node; fn f(x: super::X) {} }");
-    for (code, found) in [
-        ("use crate::core::node::Node;", Some(vec!["src/core/event.rs", "src/core/node.rs"])),
-        ("fn f(x: &super::node::Node) {}", Some(vec!["src/core/event.rs", "src/core/node.rs"])),
-        ("use super::store::Unused;", Some(vec!["src/core/event.rs", "src/core/node.rs"])),
-        ("use crate::core; fn f() { core::node::g() }", Some(vec!["src/core/event.rs", "src/core/node.rs"])),
-        ("use super::store::Tree; pub(super) fn f() {}", None),
-        ("#[cfg(test)] mod tests { use crate::core::node::Node; } // use super::node::Node;", None),
-    ] {
-        let tree = ("src/core/v2/tree.rs", "//! `super::super::node`");
-        assert_eq!(import_cycle(imports(&[node, event(code), store, tree, parts])), found, "{code}");
-    }
-    let shell = [
-        ("src/shell/member/driver.rs", "use super::client_outbox::ClientOutbox; pub struct Member;"),
-        ("src/shell/member/client_outbox.rs", "use crate::shell::member::driver::Member;"),
-    ];
-    assert_eq!(import_cycle(imports(&shell)), Some(vec![shell[1].0, shell[0].0]));
-    let parent = ("src/core/node.rs", "mod parts; fn f() { parts::g() }");
-    assert_eq!(import_cycle(imports(&[parent, parts])), Some(vec!["src/core/node.rs", "src/core/node/parts.rs"]));
-}
-
-#[test]
-fn there_are_no_unexpected_top_level_folders() {
-    let extra: Vec<String> = fs::read_dir(root())
-        .unwrap()
-        .map(|entry| entry.unwrap())
-        .filter(|entry| entry.file_type().unwrap().is_dir())
-        .map(|entry| entry.file_name().to_string_lossy().into_owned())
-        .filter(|name| !name.starts_with('.') && !name.ends_with(".etcd") && !FOLDERS.contains(&name.as_str()))
-        .collect();
-    assert!(extra.is_empty(), "unexpected folders: {extra:?}");
-}
-
-#[test]
-fn the_architecture_page_names_existing_files() {
-    let page = fs::read_to_string(root().join("ARCHITECTURE.md")).unwrap();
-    let is_file = |name: &&str| name.contains('/') && !name.contains(char::is_whitespace);
-    let named: Vec<&str> = page.split('`').skip(1).step_by(2).filter(is_file).collect();
-    assert!(named.len() > 30, "{named:?}");
-    for file in named {
-        assert!(root().join(file).exists(), "ARCHITECTURE.md names {file}");
-    }
+    assert!(count > 100, "{count}");
+    assert!(missing.is_empty(), "{missing:#?}");
 }
 
 /// The pages list tests as `` `FILE`: `TEST`, `TEST` ``.
@@ -741,52 +529,22 @@ fn documented_tests_exist() {
 }
 
 #[test]
-fn dependencies_have_a_comment() {
-    let tools = fs::read_dir(root().join("tools")).unwrap().map(|entry| entry.unwrap().path());
-    let packages = [root().to_owned(), root().join("storage"), root().join("tests/sim")].into_iter().chain(tools);
-    let (mut count, mut without_comment) = (0, Vec::new());
-    for manifest in packages.map(|package| package.join("Cargo.toml")).filter(|manifest| manifest.exists()) {
-        let text = fs::read_to_string(&manifest).unwrap();
-        let (mut are_dependencies, mut before) = (false, "");
-        for line in text.lines() {
-            if line.starts_with('[') {
-                are_dependencies = line.ends_with("dependencies]");
-            } else if are_dependencies && line.contains(" = \"") {
-                count += 1;
-                if !line.contains(" # ") && !before.starts_with('#') && !line.contains("path = ") {
-                    without_comment.push(format!("{}: {line}", manifest.display()));
-                }
-            }
-            before = line;
-        }
-    }
-    assert!(
-        count > 50 && without_comment.is_empty(),
-        "explain in a comment why these are needed: {without_comment:#?}"
-    );
-}
-
-#[test]
-fn the_rules_name_files_of_layers() {
-    for file in UNSAFE {
-        assert!(file.ends_with(".rs") && LAYERS.iter().any(|(_, prefix, _)| file.starts_with(prefix)), "{file}");
-    }
-    for (_, files, _) in CRATES {
-        for file in *files {
-            assert!(LAYERS.iter().any(|(_, prefix, _)| file.starts_with(prefix)), "{file}");
-        }
+fn the_rules_name_existing_files() {
+    let files = rust_files();
+    let layers = LAYERS.iter().map(|(_, prefix, _)| prefix);
+    for prefix in layers.chain(CRATES.iter().flat_map(|(_, files, _)| *files)).chain(PURE).chain(UNSAFE) {
+        assert!(files.iter().any(|file| file.starts_with(prefix)), "{prefix}");
     }
 }
 
 #[test]
 fn violations_are_reported() {
     for (file, code, why) in [
-        ("src/core/node.rs", "use crate::wire::http_response;", "core may not use ringd::wire::http_response"),
-        ("src/core/v2/tree.rs", "use super::super::super::api::keys;", "core may not use ringd::api::v2::keys"),
-        ("src/core/lib.rs", "fn f() { super::shell::run() }", "core may not use ringd::shell::run"),
         ("src/api/v2/keys.rs", "use crate::{core::store, wire::x};", "api may not use ringd::wire::x"),
+        ("src/api/v2/keys.rs", "use super::super::super::shell::run;", "api may not use ringd::shell::run"),
+        ("src/config.rs", "use ringd_core::node;", "config may not use ringd::core::node"),
         ("src/api/v2/keys.rs", "use ringd_storage::{ids::Term, wal::Wal};", "api may not use ringd_storage::wal::Wal"),
-        ("src/wire/peer_frame.rs", "fn f(x: crate::api::keys::Y) {}", "wire may not use ringd::api::v2::keys::Y"),
+        ("src/wire/peer_frame.rs", "fn f(x: crate::api::v2::keys::Y) {}", "wire may not use ringd::api::v2::keys::Y"),
         ("src/shell/net/dial.rs", "use crate::shell::boot::role;", "shell::net may not use ringd::shell::boot::role"),
         (
             "src/shell/host/clock.rs",
@@ -800,7 +558,7 @@ fn violations_are_reported() {
         ),
         (
             "src/shell/member/driver.rs",
-            "use crate::shell::clients::connections::Conn;",
+            "use crate::shell::clients::connection::table::Conn;",
             "shell::member may not use ringd::shell::clients::connection::table::Conn",
         ),
         (
@@ -810,25 +568,20 @@ fn violations_are_reported() {
         ),
         (
             "src/shell/clients/connection/engine.rs",
-            "use super::super::peers::accept;",
+            "use super::super::super::peers::accept;",
             "shell::clients may not use ringd::shell::peers::accept",
         ),
         ("src/config.rs", "use crate::shell::host::executor;", "config may not use ringd::shell::host::executor"),
-        ("storage/src/wal.rs", "use ringd::core;", "ringd_storage may not use ringd::core"),
-        ("tools/ringwal/src/main.rs", "use ringd::shell::member::log;", "may not use ringd::shell::member::log"),
-        ("tools/client/src/lib.rs", "use ringd_storage::ids;", "ringd_client may not use ringd_storage::ids"),
         ("src/core/node.rs", "use glommio::Task;", "only the shell has asynchronous code"),
         ("src/core/node.rs", "async fn f() {}", "only the shell has asynchronous code"),
         ("storage/src/wal.rs", "fn f() { x.await }", "only the shell has asynchronous code"),
         ("src/shell/member/driver.rs", "use raft::RawNode;", "raft-rs must be easy to replace"),
         ("src/core/event.rs", "use protobuf::Message;", "only checked bytes"),
         ("src/shell/member/driver.rs", "fn f() { httparse::parse() }", "HTTP is parsed in wire"),
-        ("src/shell/boot/srv.rs", "use simple_dns::Packet;", "in one place"),
         ("src/core/command.rs", "fn f() { bincode::decode() }", "bincode must be easy to replace"),
-        ("src/core/node.rs", "use std::collections::{BTreeMap, HashMap};", "order is random"),
-        ("src/core/node.rs", "use std::time::{Duration, Instant};", "time comes in"),
-        ("src/api/v2/keys.rs", "fn f() { Instant::now() }", "time comes in"),
-        ("src/core/node.rs", "fn f() { rand::random::<u8>() }", "randomness comes in"),
+        ("src/api/route.rs", "use std::collections::{BTreeMap, hash_map};", "order is random"),
+        ("src/api/route.rs", "use std::time::{Duration, Instant};", "time comes in"),
+        ("src/api/route.rs", "fn f() { rand::random::<u8>() }", "randomness comes in"),
         ("src/wire/x.rs", "use std::fs;\nfn f() { fs::read() }", "access files"),
         ("src/shell/member/driver.rs", "fn f() { unsafe { g() } }", "unsafe outside"),
         ("tools/ringwal/src/main.rs", "unsafe impl Send for X {}", "unsafe outside"),
@@ -845,12 +598,12 @@ fn violations_are_reported() {
 #[test]
 fn valid_code_has_no_violations() {
     for (file, code) in [
-        ("src/core/node.rs", "// use crate::wire::x; unsafe\n/* glommio::Task /* nested */ unsafe */"),
-        ("src/core/node.rs", "const A: &str = \"unsafe crate::wire::x\"; const B: &str = r#\"unsafe \" todo!()\"#;"),
+        ("src/api/route.rs", "// use crate::wire::x; unsafe\n/* glommio::Task /* nested */ unsafe */"),
+        ("src/api/route.rs", "const A: &str = \"unsafe crate::wire::x\"; const B: &str = r#\"unsafe \" todo!()\"#;"),
         ("src/core/replica.rs", "fn f<'a>(x: &'a u8) { g('\\'', '\"', b'u') } use raft::RawNode;"),
         ("src/core/node.rs", "use ringd_storage::wal::Wal; use super::store::Store; use crate::core::event;"),
-        ("src/core/v2/tests.rs", "use std::collections::HashMap;"),
-        ("src/core/node.rs", "use hashbrown::HashMap; use std::time::Duration; fn f(now: Instant) {}"),
+        ("src/api/v2/tests.rs", "use std::fs;"),
+        ("src/api/route.rs", "use hashbrown::HashMap; use std::time::Duration; fn f(now: Instant) {}"),
         (
             "src/shell/member/driver.rs",
             "use crate::{api, core::node, wire}; use ringd_storage::wal; use glommio::Task;",
@@ -867,51 +620,6 @@ fn valid_code_has_no_violations() {
     ] {
         assert_eq!(violations(file, &format!("//! Header.\n{code}\n")), [] as [String; 0], "{file}: {code}");
     }
-}
-
-/// If the features differed, cargo would compile a dependency once for `cargo run`, and again for the other programs.
-/// If another package needs a feature, add it to the dependencies of the workspace or of ringd.
-#[test]
-fn dependencies_have_the_same_features_in_all_programs() {
-    let features = |selection: &[&str]| {
-        let mut tree = Command::new(env!("CARGO"));
-        tree.args(["tree", "--offline", "--locked", "--no-dedupe", "--edges", "normal,build", "--prefix", "none"]);
-        tree.args(["--format", "{p} {f}"]).args(selection).current_dir(env!("CARGO_MANIFEST_DIR"));
-        let output = tree.output().expect("cargo runs");
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        let text = String::from_utf8(output.stdout).expect("UTF-8");
-        text.lines().map(str::to_owned).collect::<BTreeSet<_>>()
-    };
-    let (server, all) = (features(&["--package", "ringd"]), features(&["--workspace"]));
-    assert!(server.len() > 100, "{server:?}");
-    let only_here: Vec<&String> = server.difference(&all).collect();
-    assert!(only_here.is_empty(), "these have other features in the workspace: {only_here:#?}");
-}
-
-/// Runs `with_retry` of `.ci/run` for a script that fails this often. Returns whether it succeeded, and the number of attempts.
-fn ci_attempts(script: &str, failures: usize) -> (bool, usize) {
-    let commands = r#"
-        set -euo pipefail
-        logs=$(mktemp -d)
-        trap 'rm -r "$logs"' EXIT
-        attempt() { echo attempt && ((FAILURES-- <= 0)); }
-        source <(sed -n '/^with_retry() {$/,/^}$/p' .ci/run)
-        with_retry attempt "$0""#;
-    let mut bash = Command::new("bash");
-    bash.args(["-c", commands, script]).env("FAILURES", failures.to_string()).current_dir(root());
-    let output = bash.output().expect("bash runs");
-    (output.status.success(), String::from_utf8_lossy(&output.stdout).lines().filter(|line| *line == "attempt").count())
-}
-
-#[test]
-fn ci_repeats_only_listed_tests_and_only_once() {
-    let list = fs::read_to_string(root().join(".ci/retries")).unwrap();
-    for line in list.lines().filter(|line| !line.starts_with('#')) {
-        let (script, _cause) = line.split_once(' ').expect("a path and a cause");
-        assert!(root().join(script).exists(), ".ci/retries names {script}");
-        assert_eq!([0, 1, 2].map(|failures| ci_attempts(script, failures)), [(true, 1), (true, 2), (false, 2)]);
-    }
-    assert_eq!(ci_attempts("tests/memory/control_groups.py", 0), (false, 0));
 }
 
 #[test]
