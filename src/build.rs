@@ -1,5 +1,5 @@
 //! Makes the linker replace some functions that glommio calls by those of `ring/seam.rs`, in all programs that run an
-//! executor: the server, `ringd-in-one`, and the benchmarks and tests of the library.
+//! executor: the server, `ringd-in-one`, and the tests of the library.
 
 /// Functions of liburing, and `getrlimit64` of the C library.
 const WRAPPED: [&str; 5] =
