@@ -80,7 +80,6 @@ impl RingKind {
     pub const ALL: [Self; 2] = [Self::IoUring, Self::Epoll];
 
     /// The name in `--ringd-ring` and in the metric `ringd_ring`.
-    #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
             Self::IoUring => "io_uring",
@@ -234,7 +233,6 @@ pub struct Timeouts {
 }
 
 impl Timeouts {
-    #[must_use]
     pub fn idle_limit(&self) -> Option<Duration> {
         self.idle.map(|seconds| Duration::from_secs(seconds.get().into()))
     }
@@ -388,7 +386,6 @@ impl Config {
     }
 
     /// The initial cluster as `NAME=URL,...`, sorted by name.
-    #[must_use]
     pub fn initial_cluster_text(&self) -> String {
         let pairs = self.initial_cluster.iter().flat_map(|(name, urls)| urls.iter().map(move |url| (name, url)));
         pairs.map(|(name, url)| format!("{name}={url}")).collect::<Vec<_>>().join(",")

@@ -270,7 +270,6 @@ impl Metrics {
     }
 
     /// The longest step of the last 15 to 30 seconds, in nanoseconds.
-    #[must_use]
     pub fn recent_stall(&self) -> u64 {
         let (current, previous) = self.recent.get();
         current.max(previous)

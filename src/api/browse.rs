@@ -109,7 +109,6 @@ impl PageRequest {
     }
 
     /// The v3 keys that the request reads.
-    #[must_use]
     pub fn range(&self) -> (Vec<u8>, Vec<u8>) {
         let begin = if self.path.is_empty() { b"\0".to_vec() } else { self.path.clone() };
         (begin, prefix_end(&self.path))

@@ -22,7 +22,6 @@ pub enum JsonValue {
 
 impl JsonValue {
     /// The name of this type in Go's errors.
-    #[must_use]
     pub const fn kind(&self) -> &'static str {
         match self {
             Self::Null => "null",

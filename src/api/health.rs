@@ -20,13 +20,11 @@ impl<'a> ProbeQuery<'a> {
     }
 
     /// `serializable=true`: the response covers this member only, without asking a quorum.
-    #[must_use]
     pub fn is_serializable(self) -> bool {
         self.pairs().any(|pair| pair == (&b"serializable"[..], &b"true"[..]))
     }
 
     /// `verbose`, with any value: the response lists the checks even if all succeed.
-    #[must_use]
     pub fn is_verbose(self) -> bool {
         self.pairs().any(|(name, _)| name == b"verbose")
     }

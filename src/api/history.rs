@@ -25,7 +25,6 @@ pub enum HistoryRequest {
 
 impl HistoryRequest {
     /// The key, and whether the keys below it are requested, too.
-    #[must_use]
     pub fn keys(&self) -> (&[u8], bool) {
         match self {
             Self::Changes { query, .. } => (&query.key, query.is_prefix),

@@ -11,7 +11,7 @@ pub enum KeyHistory {
     Off,
 }
 
-/// See the module documentation.
+/// The settings for access by clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AccessSettings {
     /// `--enable-v2`.

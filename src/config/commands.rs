@@ -22,7 +22,6 @@ pub enum ProxyCommand {
 }
 
 impl ProxyCommand {
-    #[must_use]
     pub fn log(&self) -> LogSettings {
         let (format, modules) = Default::default();
         let level = match self {

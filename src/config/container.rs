@@ -37,14 +37,12 @@ pub struct RootPassword {
 }
 
 impl RootPassword {
-    #[must_use]
     pub fn reveal(&self) -> &str {
         &self.text
     }
 
     /// Why the password is probably wrong. The user root must not be created with such a password, because a
     /// login with the intended password would fail.
-    #[must_use]
     pub fn flaw(&self) -> Option<&str> {
         self.flaw.as_deref()
     }

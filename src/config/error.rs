@@ -22,7 +22,6 @@ pub enum ConfigError {
 }
 
 impl ConfigError {
-    #[must_use]
     pub const fn exit_code(&self) -> u8 {
         match self {
             Self::Output(_) => 0,
@@ -32,7 +31,6 @@ impl ConfigError {
     }
 
     /// Whether the text goes to stdout instead of stderr.
-    #[must_use]
     pub const fn is_for_stdout(&self) -> bool {
         matches!(self, Self::Output(_))
     }

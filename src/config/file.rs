@@ -153,7 +153,7 @@ fn read_section(
                         .map_err(|error| format!("{place}: invalid value {value:?}: {error}; {}", remedy(flag)))?;
                     let setting = Setting { name: flag.name, value, source: SettingSource::File(line) };
                     let is_key_of_etcd = !key.contains('_');
-                    add_setting(file, (flag, setting), is_key_of_etcd, &place)?;
+                    add_setting(file, flag, setting, is_key_of_etcd, &place)?;
                 }
             },
         }
@@ -165,7 +165,8 @@ fn read_section(
 /// yields to the one that etcd reads.
 fn add_setting(
     file: &mut FileSettings,
-    (flag, setting): (&Flag, Setting),
+    flag: &Flag,
+    setting: Setting,
     is_key_of_etcd: bool,
     place: &str,
 ) -> Result<(), String> {

@@ -62,7 +62,6 @@ pub enum FlagGroup {
 }
 
 impl FlagGroup {
-    #[must_use]
     pub const fn heading(self) -> &'static str {
         match self {
             Self::Member => "Member",
@@ -95,7 +94,6 @@ pub struct Flag {
 }
 
 impl Flag {
-    #[must_use]
     pub fn description(&self) -> Cow<'static, str> {
         match self.status {
             FlagStatus::Renamed(new) => Cow::Owned(format!("Older name of --{new}.")),
@@ -105,7 +103,6 @@ impl Flag {
 
     /// The environment variable for this flag: `ETCD_A_B` for `a-b`, `RINGD_A_B` for `ringd-a-b`. Flags of the group `About`
     /// have none, except `config-file`.
-    #[must_use]
     pub fn variable(&self) -> Option<String> {
         if self.group == FlagGroup::About && self.name != "config-file" {
             return None;

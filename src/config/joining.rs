@@ -41,7 +41,6 @@ pub struct V3Discovery {
 
 impl Joining {
     /// Whether this process becomes a proxy if the discovered cluster already has all of its members.
-    #[must_use]
     pub fn may_fall_back(&self) -> bool {
         self.discovery.is_some() && self.fallback == Fallback::Proxy
     }

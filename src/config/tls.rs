@@ -63,13 +63,11 @@ impl TlsVersions {
 }
 
 impl TlsSettings {
-    #[must_use]
     pub fn has_certificate(&self) -> bool {
         self.cert.is_some() || self.key.is_some() || self.auto.is_some()
     }
 
     /// Whether clients need a certificate. This is also the case if only a trusted CA is given, as in etcd.
-    #[must_use]
     pub fn wants_certificates(&self) -> bool {
         self.cert_auth || self.trusted_ca.is_some()
     }

@@ -110,24 +110,20 @@ impl Url {
         Ok(urls)
     }
 
-    #[must_use]
     pub fn as_str(&self) -> &str {
         &self.text
     }
 
-    #[must_use]
     pub const fn scheme(&self) -> Scheme {
         self.scheme
     }
 
     /// A name or an IP address without brackets.
-    #[must_use]
     pub fn host(&self) -> &str {
         &self.host
     }
 
     /// `None` if the port is empty or larger than 65535.
-    #[must_use]
     pub fn port(&self) -> Option<u16> {
         self.port.parse().ok()
     }
@@ -148,19 +144,16 @@ impl Url {
     }
 
     /// Whether connections use TLS.
-    #[must_use]
     pub const fn is_secure(&self) -> bool {
         matches!(self.scheme, Scheme::Https | Scheme::Unixs)
     }
 
     /// The socket file of a `unix` or `unixs` URL.
-    #[must_use]
     pub fn socket_path(&self) -> Option<PathBuf> {
         ringd_input::socket_path(&self.text).map(PathBuf::from)
     }
 
     /// `host:port` for a `Host` header.
-    #[must_use]
     pub fn host_port(&self) -> String {
         if self.port.is_empty() && self.socket_path().is_some() {
             "localhost".to_owned()
@@ -189,7 +182,6 @@ impl Url {
     }
 
     /// The host if it is an IP address. `localhost` is 127.0.0.1.
-    #[must_use]
     pub fn address(&self) -> Option<IpAddr> {
         if self.host == "localhost" { Some(Ipv4Addr::LOCALHOST.into()) } else { self.host.parse().ok() }
     }

@@ -45,13 +45,11 @@ impl V3Limits {
     const MESSAGE_OVERHEAD_BYTES: usize = 512 << 10;
 
     /// The maximum size of a gRPC message from a client.
-    #[must_use]
     pub const fn message_bytes_max(&self) -> usize {
         self.request_bytes_max.saturating_add(Self::MESSAGE_OVERHEAD_BYTES)
     }
 
     /// The maximum size of a message as JSON, which is larger because of base64.
-    #[must_use]
     pub const fn json_bytes_max(&self) -> usize {
         self.message_bytes_max().saturating_mul(2)
     }

@@ -91,12 +91,10 @@ impl Histogram {
     }
 
     /// Number of all observations.
-    #[must_use]
     pub fn count(&self) -> u64 {
         self.counts.iter().map(Cell::get).sum()
     }
 
-    #[must_use]
     pub(super) fn proto(&self) -> prometheus::proto::Histogram {
         let mut cumulative = 0;
         let buckets = self.bounds.iter().zip(&self.counts).map(|(&bound, count)| {

@@ -67,13 +67,11 @@ impl HotPrefixes {
     }
 
     /// Number of all samples, in which old ones have less weight.
-    #[must_use]
     pub fn samples(&self) -> u64 {
         self.samples.get()
     }
 
     /// The prefixes in descending order of their counts.
-    #[must_use]
     pub fn ranking(&self) -> Vec<HotPrefix> {
         let mut ranking = self.slots.borrow().clone();
         sort(&mut ranking);

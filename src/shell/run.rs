@@ -208,7 +208,7 @@ async fn start_member(config: &Config, services: Services) -> Result<Rc<PeerStre
     let on_founding = |cluster| pre_start.set_founding(cluster);
     let on_progress = |progress: LoadProgress| pre_start.set_progress((progress.read, progress.total));
     let Opened { node, files, wal, snapshot, identity, initial_members, tail_cut_reason } =
-        open_node(config, &peer_tls, on_founding, on_progress, &directory, (&usage, &memory)).await?;
+        open_node(config, &peer_tls, on_founding, on_progress, &directory, &usage, &memory).await?;
     let recovered_in = recovery_begun.elapsed();
     // Without a version in the data, the version is logged when the cluster has agreed on one.
     let version = node.cluster_version();
@@ -529,8 +529,7 @@ mod tests {
             let usage = Usage::measure(directory.wal(), directory.snap()).unwrap();
             let tls = TlsContext::open(&config.peer_tls, Vec::new(), TlsPurpose::Members, Rc::default());
             let memory = MemoryBudget::new(&config);
-            let opened =
-                open_node(&config, &Rc::new(tls.unwrap()), |_| (), |_| (), &directory, (&usage, &memory)).await;
+            let opened = open_node(&config, &Rc::new(tls.unwrap()), |_| (), |_| (), &directory, &usage, &memory).await;
             let opened = opened.unwrap();
             let keep = KeepPolicy { snapshots: 1, layers: 1 };
             let log = LogManager::new(opened.wal, (directory.snap().clone(), keep), None, usage);

@@ -117,7 +117,7 @@ impl Drop for SearchClient {
     }
 }
 
-/// See the module documentation.
+/// Runs searches in the history.
 pub struct Searches {
     files: RefCell<Option<HistoryFiles>>,
     jobs: RefCell<Option<Sender<Job>>>,

@@ -263,13 +263,11 @@ impl Inbox {
     }
 
     /// Size of the buffer. The caller has to limit the sum for all streams.
-    #[must_use]
     pub fn held_bytes(&self) -> usize {
         self.buffer.capacity()
     }
 
     /// The error for a call whose client has ended the stream before it sent a required message.
-    #[must_use]
     pub fn ended(&self) -> Status {
         let is_inside = !self.buffer.is_empty() && !self.is_returned;
         Status::fixed(Code::Unknown, if is_inside { "unexpected EOF" } else { "EOF" })

@@ -51,7 +51,9 @@ fn put_head_with_scheme(
         (b"grpc-timeout", &metadata.timeout),
         (b"traceparent", &metadata.traceparent),
     ] {
-        value.iter().for_each(|value| fields.field(name, value));
+        if let Some(value) = &value {
+            fields.field(name, value);
+        }
     }
     if metadata.needs_leader {
         fields.field(b"hasleader", b"true");

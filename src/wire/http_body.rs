@@ -37,7 +37,6 @@ pub enum BodyError {
 
 impl BodyError {
     /// Go's text for this error, which is the cause in etcd's error 210.
-    #[must_use]
     pub const fn cause(self) -> &'static str {
         match self {
             Self::TooLarge => "http: POST too large",
@@ -142,7 +141,6 @@ impl ChunkDecoder {
 
     /// The range of the buffer that contains only processed framing. The caller can remove it from the buffer and then call
     /// [`ChunkDecoder::compacted`], so that a body with tiny chunks doesn't need six times its size.
-    #[must_use]
     pub fn slack(&self) -> std::ops::Range<usize> {
         self.write..self.read
     }
@@ -329,7 +327,6 @@ impl RequestReader {
     }
 
     /// Whether the head is complete and the body isn't, after [`ReaderAction::NeedMore`].
-    #[must_use]
     pub fn is_inside_body(&self) -> bool {
         !matches!(self.stage, ReaderStage::Head { .. })
     }
@@ -402,7 +399,6 @@ impl RequestReader {
 
     /// The range of the buffer that contains only processed chunk framing. The caller can remove it from the buffer, and must
     /// then call [`RequestReader::compacted`].
-    #[must_use]
     pub fn slack(&self) -> std::ops::Range<usize> {
         match &self.stage {
             ReaderStage::Chunked { head_len, decoder, .. } => {

@@ -117,14 +117,12 @@ impl<'a> RequestHead<'a> {
     }
 
     /// The distributed trace that the request belongs to. A repeated header is invalid, like an invalid value.
-    #[must_use]
     pub fn trace(&self) -> Option<TraceId> {
         // The value has no field, because most requests don't have this header.
         if self.traceparents == 1 { self.header("traceparent").and_then(read_trace_id) } else { None }
     }
 
     /// The host to which the request is addressed. Like in Go, this is the host of an absolute target, or the header `Host`.
-    #[must_use]
     pub fn addressee(&self) -> &'a [u8] {
         match strip_authority(self.target) {
             Some(rest) => {
@@ -178,7 +176,6 @@ pub enum RequestError {
 
 impl RequestError {
     /// The HTTP status of the response.
-    #[must_use]
     pub const fn status(self) -> u16 {
         match self {
             Self::Malformed(_)
@@ -194,7 +191,6 @@ impl RequestError {
     }
 
     /// The whole response. It is identical to Go's, except that the response with status 417 has no `Date`.
-    #[must_use]
     pub const fn response(self) -> &'static [u8] {
         macro_rules! text_page {
             ($status:literal, $body:literal) => {

@@ -213,13 +213,11 @@ impl StreamFraming {
         Self { chunked, must_close: !chunked || !keep_alive }
     }
 
-    #[must_use]
     pub const fn is_chunked(self) -> bool {
         self.chunked
     }
 
     /// Whether the connection has to be closed after [`StreamFraming::finish`].
-    #[must_use]
     pub const fn must_close(self) -> bool {
         self.must_close
     }

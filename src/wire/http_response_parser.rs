@@ -138,7 +138,6 @@ impl BodyParser {
         Self { state }
     }
 
-    #[must_use]
     pub const fn is_done(&self) -> bool {
         matches!(self.state, BodyState::Done)
     }

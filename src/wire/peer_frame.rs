@@ -207,12 +207,10 @@ impl Outbox {
         std::mem::swap(&mut self.bytes, out);
     }
 
-    #[must_use]
     pub fn len(&self) -> usize {
         self.bytes.len()
     }
 
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.bytes.is_empty()
     }

@@ -71,7 +71,6 @@ impl TlsSession {
     }
 
     /// Whether the handshake isn't complete.
-    #[must_use]
     pub fn is_handshaking(&self) -> bool {
         self.tls.is_handshaking()
     }
@@ -146,13 +145,11 @@ impl TlsSession {
     }
 
     /// The certificate chain of the peer, which can be empty.
-    #[must_use]
     pub fn peer_certificates(&self) -> &[CertificateDer<'static>] {
         self.tls.peer_certificates().unwrap_or_default()
     }
 
     /// The server name that the client has requested (SNI), or an empty text.
-    #[must_use]
     pub fn server_name(&self) -> &str {
         match &self.tls {
             Connection::Server(server) => server.server_name().unwrap_or_default(),

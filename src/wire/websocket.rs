@@ -97,7 +97,6 @@ impl Websocket {
     }
 
     /// Number of received bytes of the incomplete message, including the headers of its frames.
-    #[must_use]
     pub const fn held(&self) -> usize {
         self.held
     }

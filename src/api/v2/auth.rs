@@ -158,7 +158,6 @@ impl RoleRequest {
         [&self.grant, &self.revoke].into_iter().flatten().any(|permissions| !is_empty(permissions))
     }
 
-    #[must_use]
     pub fn write(&self) -> AuthWrite<'_> {
         if self.is_update() {
             AuthWrite::UpdateRole(RoleChange {

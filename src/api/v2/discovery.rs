@@ -138,7 +138,6 @@ impl DiscoveryClient {
     }
 
     /// Returns the first request, which reads the size of the cluster.
-    #[must_use]
     pub fn begin(&self) -> DiscoveryRequest {
         self.get("/_config/size")
     }

@@ -32,7 +32,6 @@ pub enum ErrorCode {
 
 impl ErrorCode {
     /// The `message` in the body of the response.
-    #[must_use]
     pub const fn message(self) -> &'static str {
         match self {
             Self::KeyNotFound => "Key not found",
@@ -55,7 +54,6 @@ impl ErrorCode {
         }
     }
 
-    #[must_use]
     pub const fn status(self) -> u16 {
         match self {
             Self::KeyNotFound => 404,
@@ -100,7 +98,6 @@ impl ApiError {
         Self::request(ErrorCode::RaftInternal, "etcdserver: mvcc: database space exceeded")
     }
 
-    #[must_use]
     pub const fn status(&self) -> u16 {
         if self.is_overload { 503 } else { self.code.status() }
     }
@@ -154,7 +151,6 @@ pub struct TimedOutRequest {
 impl TimedOutRequest {
     /// The error, with etcd 3.4's words. The previous leader is blamed if this member won an election less than two
     /// election timeouts after the request arrived. As in etcd, elections that other members won don't count.
-    #[must_use]
     pub fn error(&self) -> ApiError {
         let before_election = self.elected.and_then(|elected| self.age.checked_sub(elected));
         let explanation = if before_election

@@ -39,7 +39,6 @@ pub enum KeysRequest<'a> {
 
 impl KeysRequest<'_> {
     /// Whether the request covers everything below its key.
-    #[must_use]
     pub const fn is_recursive(&self) -> bool {
         match self {
             Self::Get { recursive, .. } | Self::Watch { recursive, .. } => *recursive,

@@ -31,13 +31,11 @@ impl LockQueue {
     }
 
     /// The range of all keys in the queue.
-    #[must_use]
     pub fn keys(&self) -> KeyRange<'_> {
         KeyRange { key: &self.prefix, end: &self.end }
     }
 
     /// A query for the oldest key.
-    #[must_use]
     pub fn first(&self) -> Range<'_> {
         let order = Some(SortOrder::Ascend);
         Range { target: SortTarget::CreateRevision, order, limit: 1, ..Range::new(self.keys()) }
@@ -107,7 +105,6 @@ impl LockEntry {
     }
 
     /// A transaction that creates the key. If the key exists under the same lease, a candidate proclaims its new value.
-    #[must_use]
     pub fn take(&self) -> Write<'_> {
         let mut failure = vec![Op::Range(Range::new(KeyRange::one(&self.key))), Op::Range(self.queue.first())];
         if self.election.is_some() {
@@ -161,7 +158,6 @@ impl LockEntry {
     }
 
     /// The error for a client whose key was deleted while it waited.
-    #[must_use]
     pub const fn lost(&self) -> Status {
         if self.election.is_some() { status::ELECTION_NOT_LEADER } else { status::LOCK_EXPIRED }
     }

@@ -35,7 +35,9 @@ impl Namespace {
         let prefix = prefix.as_bytes().to_vec();
         let mut end = prefix.clone();
         // The last byte of valid UTF-8 is never 0xff.
-        end.last_mut().into_iter().for_each(|last| *last += 1);
+        if let Some(last) = end.last_mut() {
+            *last += 1;
+        }
         Self { prefix, end }
     }
 

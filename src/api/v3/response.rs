@@ -295,7 +295,6 @@ impl ResponsePieces {
     }
 
     /// The length of the whole message in bytes, once [`ResponsePieces::count`] has returned true.
-    #[must_use]
     pub const fn length(&self) -> usize {
         self.length
     }

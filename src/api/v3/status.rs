@@ -82,14 +82,12 @@ impl Status {
 
     /// Whether the error is about a missing or invalid login, or a missing permission. A member that hasn't applied the
     /// latest changes of users and roles may return such an error by mistake.
-    #[must_use]
     pub fn is_about_rights(&self) -> bool {
         matches!(self.code, Code::PermissionDenied | Code::Unauthenticated)
             || [USER_NAME_EMPTY, OLD_AUTH_REVISION].contains(self)
     }
 
     /// The error as Go prints it, for the `cancel_reason` of a watch.
-    #[must_use]
     pub fn as_text(&self) -> String {
         format!("rpc error: code = {:?} desc = {}", self.code, self.message)
     }

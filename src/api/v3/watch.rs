@@ -312,13 +312,11 @@ impl<'a> WatchUpdate<'a> {
         Self { created: true, reason: reason.as_bytes(), ..Self::canceled(header) }
     }
 
-    #[must_use]
     pub const fn has_events(&self) -> bool {
         !self.events.is_empty()
     }
 
     /// The first revision of which the watch may have more events. `None` if the response cancels the watch without events.
-    #[must_use]
     pub fn next(&self) -> Option<i64> {
         match self.events.last() {
             Some((revision, _)) => Some(revision + i64::from(!self.fragment)),

@@ -54,7 +54,7 @@ impl PermissionRequest {
     }
 }
 
-/// See the module documentation.
+/// Checks the permissions of clients.
 pub struct AccessControl {
     pub credentials: Rc<Credentials>,
     pub tokens: Tokens,
@@ -159,7 +159,6 @@ impl PermissionGrant {
     }
 
     /// The path in the store.
-    #[must_use]
     pub fn path(&self) -> &[u8] {
         path_of(&self.key)
     }

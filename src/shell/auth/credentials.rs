@@ -128,7 +128,6 @@ impl Proven {
 }
 
 impl Sender {
-    #[must_use]
     pub fn user(&self) -> Option<&str> {
         match self {
             Self::User(proven) => Some(&proven.user),
@@ -225,7 +224,7 @@ struct BcryptQueue {
     late_turns: Turns,
 }
 
-/// See the module documentation.
+/// The results of password checks.
 pub struct Credentials {
     /// A hasher that has processed the random key.
     keyed: Sha256,

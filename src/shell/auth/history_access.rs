@@ -64,12 +64,7 @@ fn is_path(key: &[u8]) -> bool {
     key.is_empty() || key.starts_with(b"/") && !key.windows(2).any(|pair| pair == b"//")
 }
 
-fn grant(
-    access: &AccessControl,
-    node: &Node,
-    (v2, v3): (&Sender, &Sender),
-    (key, is_prefix): (&[u8], bool),
-) -> Granted {
+fn grant(access: &AccessControl, node: &Node, v2: &Sender, v3: &Sender, key: &[u8], is_prefix: bool) -> Granted {
     // If only one API has authentication, its root user may see who made the changes of both.
     let (is_v2_root, is_v3_root) = (v2.is_root(Api::V2, node), v3.is_root(Api::V3, node));
     let clients = match access.root_apis(node) {
@@ -115,7 +110,7 @@ impl HistoryReader {
         };
         let (v2, v3) = (sender(Api::V2)?, sender(Api::V3)?);
         let (key, is_prefix) = request.keys();
-        let granted = grant(access, node, (&v2, &v3), (key, is_prefix));
+        let granted = grant(access, node, &v2, &v3, key, is_prefix);
         let reader = Self { key: key.into(), is_prefix, v2, v3, granted, checked_in: versions(node) };
 
         let apis = request.apis();
@@ -171,7 +166,7 @@ impl HistoryReader {
 
         self.checked_in = versions(node);
         let (v2, v3) = (self.v2.again(Api::V2, node), self.v3.again(Api::V3, node));
-        grant(access, node, (&v2, &v3), (&self.key, self.is_prefix)) == self.granted
+        grant(access, node, &v2, &v3, &self.key, self.is_prefix) == self.granted
     }
 }
 

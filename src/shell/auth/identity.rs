@@ -73,7 +73,6 @@ impl<'a> Proofs<'a> {
     }
 
     /// Whether the request has a token that isn't a password.
-    #[must_use]
     pub fn has_token(&self) -> bool {
         self.token.as_ref().is_some_and(|token| !is_basic(token.text()))
     }

@@ -79,7 +79,7 @@ impl KnownPasswords {
     }
 }
 
-/// See the module documentation.
+/// The threads that hash and verify passwords.
 pub struct Passwords {
     credentials: Rc<Credentials>,
     cost: u32,

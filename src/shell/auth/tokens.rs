@@ -48,7 +48,6 @@ impl ShownToken {
         }
     }
 
-    #[must_use]
     pub fn text(&self) -> &[u8] {
         &self.text
     }

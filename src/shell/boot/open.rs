@@ -76,7 +76,8 @@ pub async fn open_node(
     on_founding: impl Fn(Option<ClusterId>),
     on_progress: impl Fn(LoadProgress),
     directory: &DataDir,
-    (usage, memory): (&Usage, &MemoryBudget),
+    usage: &Usage,
+    memory: &MemoryBudget,
 ) -> Result<Opened, StartError> {
     let budget = DiskBudget::new(usage, config.limits.body_bytes_max.max(config.v3_limits.request_bytes_max as u64));
     let write_bytes_max = budget.segment_bytes - reserve_bytes(budget.segment_bytes);
@@ -176,7 +177,7 @@ pub async fn open_node(
     }
     directory.note_owner(&recovered.identity)?;
     let placement = PlacementPolicy { memory_max: memory.values, value_bytes_min: LONG_VALUE_BYTES };
-    let node = build_node(config, &recovered, (state, is_restored), (&store_options, &budget, memory))
+    let node = build_node(config, &recovered, state, is_restored, &store_options, &budget, memory)
         .map_err(StartError::Config)?;
     Ok(Opened {
         node,
@@ -201,8 +202,11 @@ pub fn given_peer_urls(config: &Config) -> &[Url] {
 fn build_node(
     config: &Config,
     recovered: &ringd_storage::recover::Recovered<FsMedium>,
-    (state, is_restored): (State, bool),
-    (store_options, budget, memory): (&StoreOptions, &DiskBudget, &MemoryBudget),
+    state: State,
+    is_restored: bool,
+    store_options: &StoreOptions,
+    budget: &DiskBudget,
+    memory: &MemoryBudget,
 ) -> Result<Node, String> {
     let heartbeat = config.heartbeat_interval.as_millis().max(1);
     let ticks = |duration: Duration| usize::try_from(duration.as_millis().div_ceil(heartbeat)).unwrap_or(usize::MAX);

@@ -42,7 +42,7 @@ const QUEUE_BYTES_MAX: u64 = 64 << 20;
 /// The memory of a larger queue is freed when it is empty.
 const QUEUE_KEPT: usize = 1 << 12;
 
-/// See the module documentation.
+/// The events that have yet to reach their watchers.
 #[derive(Default)]
 pub struct FanOut {
     queue: RefCell<VecDeque<WatchEvent>>,

@@ -45,7 +45,7 @@ pub struct RequestLimits {
     pub v3: V3Limits,
 }
 
-/// See the module documentation.
+/// The state that all connections share.
 pub struct Frontend {
     /// The member that serves the connections.
     pub member: Rc<LocalMember>,
@@ -143,14 +143,12 @@ impl Frontend {
 
     /// Whether clients are served. Everything that was acknowledged before the start is applied before that.
     #[inline]
-    #[must_use]
     pub fn is_ready(&self) -> bool {
         self.is_ready.get()
     }
 
     /// Whether clients are rejected, because the state of this member differs from that of the majority.
     #[inline]
-    #[must_use]
     pub fn state_differs(&self) -> bool {
         self.member.node.borrow().state_differs()
     }
@@ -162,7 +160,6 @@ impl Frontend {
     }
 
     /// Whether the process is stopping.
-    #[must_use]
     pub fn is_stopping(&self) -> bool {
         self.is_stopping.get()
     }

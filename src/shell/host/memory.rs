@@ -30,7 +30,6 @@ impl SocketBuffers {
     }
 
     /// The current size of the buffers of all processes in the group.
-    #[must_use]
     pub fn bytes(&self) -> u64 {
         let text = self.statistics.as_ref().and_then(|path| read_to_string(path).ok()).unwrap_or_default();
         text.lines().find_map(|line| line.strip_prefix("sock ")?.parse().ok()).unwrap_or(0)

@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::task::{Context, Poll, Waker};
 
-/// See the module documentation.
+/// Wakes one waiting task.
 #[derive(Debug, Default)]
 pub struct Notify {
     set: Cell<bool>,

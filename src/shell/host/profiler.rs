@@ -31,12 +31,10 @@ impl Profiler {
     }
 
     /// `--enable-pprof`.
-    #[must_use]
     pub const fn is_enabled(&self) -> bool {
         self.is_enabled
     }
 
-    #[must_use]
     pub const fn is_busy(&self) -> bool {
         self.is_busy.get()
     }

@@ -9,7 +9,7 @@ use futures_channel::oneshot;
 
 type BlockingTask = Box<dyn FnOnce() + Send>;
 
-/// See the module documentation.
+/// The handle of a thread for blocking work.
 #[derive(Debug)]
 pub struct WorkerThread(Sender<BlockingTask>);
 

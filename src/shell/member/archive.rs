@@ -20,7 +20,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// Niceness of the thread. On a busy processor it gets about a tenth of the time.
 const NICENESS: i32 = 10;
 
-/// See the module documentation.
+/// The files that wait to be copied to the archive.
 #[derive(Debug)]
 pub struct Archive {
     waiting: Mutex<ArchiveQueue>,
@@ -71,13 +71,11 @@ impl Archive {
     }
 
     /// The directory of the archive.
-    #[must_use]
     pub fn path(&self) -> &str {
         &self.path
     }
 
     /// Number of files that are not archived yet.
-    #[must_use]
     pub fn pending(&self) -> u64 {
         self.pending.load(Ordering::Relaxed)
     }

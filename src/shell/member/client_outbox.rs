@@ -34,7 +34,7 @@ impl Deliveries {
     }
 }
 
-/// See the module documentation.
+/// The results that have yet to be delivered to clients.
 pub struct ClientOutbox {
     pending: RefCell<Deliveries>,
     /// There are results to deliver.

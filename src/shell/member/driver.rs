@@ -83,7 +83,7 @@ pub struct SnapshotWork {
     pub install_wanted: Notify,
 }
 
-/// See the module documentation.
+/// The node of this process with its log, queues and limits.
 pub struct LocalMember {
     pub node: RefCell<Node>,
     /// Detects panics in tasks of connections while they changed the node.

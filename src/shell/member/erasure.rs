@@ -42,7 +42,7 @@ const NICENESS: i32 = 10;
 /// Maximum number of directories in a report, which is a log entry.
 const REMAINING_MAX: usize = 64;
 
-/// See the module documentation.
+/// Performs the tasks of erasures as the node requests them.
 pub async fn run(member: Rc<LocalMember>) {
     let (mut report, mut has_kept) = (ErasureReport::default(), true);
     loop {

@@ -89,7 +89,6 @@ impl Disk {
     }
 
     /// The directory of the snapshots.
-    #[must_use]
     pub fn snapshots(&self) -> FsMedium {
         self.directory.snap().clone()
     }
@@ -118,13 +117,11 @@ impl Disk {
     }
 
     /// Whether writes, or at least those that enlarge the key space, are rejected until there is more space.
-    #[must_use]
     pub fn is_full(&self) -> bool {
         self.log.borrow().is_full()
     }
 
     /// Total size of all appended frames.
-    #[must_use]
     pub fn appended_bytes(&self) -> u64 {
         self.log.borrow().appended_bytes()
     }
@@ -158,13 +155,11 @@ impl Disk {
     }
 
     /// When the sync in progress has begun.
-    #[must_use]
     pub fn syncing_since(&self) -> Option<Instant> {
         self.syncing_since.get()
     }
 
     /// Whether all appended data is durable.
-    #[must_use]
     pub fn is_clean(&self) -> bool {
         let log = self.log.borrow();
         log.wal().appended() == log.wal().durable()

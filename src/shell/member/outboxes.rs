@@ -83,7 +83,6 @@ impl Peer {
     }
 
     /// All peer URLs of the member.
-    #[must_use]
     pub fn urls(&self) -> Vec<Url> {
         self.urls.borrow().clone()
     }
@@ -92,7 +91,6 @@ impl Peer {
         *self.urls.borrow_mut() = urls;
     }
 
-    #[must_use]
     pub fn is_connected(&self) -> bool {
         self.connected.get().is_some()
     }
@@ -140,7 +138,7 @@ impl Peer {
     }
 }
 
-/// See the module documentation.
+/// The other members of the cluster.
 #[derive(Default)]
 pub struct Peers {
     book: RefCell<BTreeMap<MemberId, Rc<Peer>>>,
@@ -157,7 +155,6 @@ pub struct Peers {
 
 impl Peers {
     /// All other members, sorted by identifier.
-    #[must_use]
     pub fn all(&self) -> Vec<Rc<Peer>> {
         self.book.borrow().values().cloned().collect()
     }
@@ -178,7 +175,6 @@ impl Peers {
     }
 
     /// Number of connected members, and of all other members.
-    #[must_use]
     pub fn reached(&self) -> (usize, usize) {
         let book = self.book.borrow();
         (book.values().filter(|peer| peer.is_connected()).count(), book.len())
@@ -221,7 +217,6 @@ impl Peers {
     }
 
     /// The members without a connection.
-    #[must_use]
     pub fn missing(&self) -> Vec<MemberId> {
         self.book.borrow().values().filter(|peer| !peer.is_connected()).map(|peer| peer.id).collect()
     }

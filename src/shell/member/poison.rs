@@ -5,7 +5,7 @@
 
 use std::cell::Cell;
 
-/// See the module documentation.
+/// Records whether a change of the node has panicked.
 #[derive(Debug, Default)]
 pub struct Poison(Cell<bool>);
 
@@ -19,7 +19,6 @@ impl Poison {
     }
 
     /// Whether a change is in progress or has panicked.
-    #[must_use]
     pub const fn is_set(&self) -> bool {
         self.0.get()
     }

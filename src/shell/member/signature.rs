@@ -12,7 +12,7 @@ use ringd_storage::payload::client::{Client, TraceId, with_trace};
 
 use crate::config::LogClients;
 
-/// See the module documentation.
+/// The description of one client in log entries.
 #[derive(Debug, Default)]
 pub struct Signature(RefCell<Option<Box<Signed>>>);
 

@@ -85,7 +85,7 @@ pub async fn run(member: Rc<LocalMember>, identity: Identity) {
         let (values, mut pace) = (member.values.files.borrow().all(), pace(Arc::clone(&member.disk.hurry)));
         let is_uncached = exceeds_memory(&member);
         let written = glommio::executor()
-            .spawn_blocking(move || write(meta, items, (medium, values), is_uncached, &mut pace))
+            .spawn_blocking(move || write(meta, items, medium, values, is_uncached, &mut pace))
             .await;
         match &written {
             Ok((name, bytes, synced_in)) => {
@@ -216,7 +216,8 @@ async fn capture(member: &Rc<LocalMember>) -> (CapturedItems, SnapshotSummary) {
 fn write(
     meta: SnapshotMeta,
     items: CapturedItems,
-    (medium, values): (FsMedium, BTreeMap<u32, FsFile>),
+    medium: FsMedium,
+    values: BTreeMap<u32, FsFile>,
     is_uncached: bool,
     pace: &mut dyn FnMut(),
 ) -> Result<(String, u64, Duration), SnapshotError> {

@@ -44,7 +44,6 @@ pub struct DamagedValue {
 
 impl DamagedValue {
     /// The error without the remedy, for values that other members may still have.
-    #[must_use]
     pub fn fault(&self) -> String {
         let Self { version, file, offset, reason, .. } = self;
         format!("the value of {} can't be read: {file} at offset {offset}: {reason}", version.name())
@@ -57,7 +56,7 @@ impl fmt::Display for DamagedValue {
     }
 }
 
-/// See the module documentation.
+/// Reads values from snapshot files.
 pub struct ValueFiles {
     pub(super) files: RefCell<SnapshotFiles<FsMedium>>,
     /// The executor's handles for the files from which values were read asynchronously.

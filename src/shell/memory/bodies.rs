@@ -22,7 +22,7 @@ pub const OUT_HIGH_BYTES: usize = 64 << 10;
 /// memory, `eviction.rs` closes connections.
 pub const FREE_BYTES: usize = 64 << 10;
 
-/// See the module documentation.
+/// The memory that the buffers of all connections share.
 #[derive(Debug)]
 pub struct Bodies {
     bytes_max: u64,
@@ -50,13 +50,11 @@ impl Bodies {
     }
 
     /// Current size of all bodies that count.
-    #[must_use]
     pub const fn bytes(&self) -> u64 {
         self.bytes.get()
     }
 
     /// The limit for all bodies that count.
-    #[must_use]
     pub const fn bytes_max(&self) -> u64 {
         self.bytes_max
     }
@@ -106,13 +104,11 @@ impl BudgetShare {
     }
 
     /// The client address to which the connection belongs.
-    #[must_use]
     pub const fn whose(&self) -> ClientNetwork {
         self.whose
     }
 
     /// Number of bytes that count.
-    #[must_use]
     pub fn counted(&self) -> usize {
         self.large.borrow().as_ref().map_or(0, |large| large.bytes.get())
     }
@@ -171,7 +167,6 @@ impl BudgetShare {
 
     /// Removes the waker of [`Self::expect_more`]. Returns whether the input was discarded. The caller then frees the
     /// buffer.
-    #[must_use]
     pub fn is_discarded(&self) -> bool {
         self.large.borrow().as_ref().is_some_and(|large| {
             *large.receiver.borrow_mut() = None;

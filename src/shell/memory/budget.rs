@@ -33,7 +33,7 @@ const SNAPSHOT_BYTES_MIN: u64 = 4 << 20;
 const PROXY_CEILINGS: Ceilings =
     Ceilings { quota: 0, writes_pending: 0, bodies: 256 << 20, log: 0, answers: 256 << 20 };
 
-/// See the module documentation.
+/// The limits that follow from `--ringd-memory`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemoryBudget {
     /// Maximum memory of the keys and values of both APIs. Beyond it, values are read from snapshot files.

@@ -58,7 +58,7 @@ struct Guard {
     short_at: Option<Instant>,
 }
 
-/// See the module documentation.
+/// Measures the process regularly, and limits its growth.
 pub async fn run(member: Rc<LocalMember>) {
     let socket_buffers = SocketBuffers::find();
     let mut guard =

@@ -104,7 +104,6 @@ impl ProcessMemory {
 
     /// Whether clients get no further memory.
     #[inline]
-    #[must_use]
     pub fn is_short(&self) -> bool {
         self.is_short.load(Ordering::Relaxed)
     }
@@ -117,7 +116,7 @@ impl ProcessMemory {
     }
 }
 
-/// See the module documentation.
+/// The memory limits of a member, and their current use.
 pub struct MemoryLimits {
     ceilings: Ceilings,
     over_quota: Cell<bool>,
@@ -195,7 +194,6 @@ impl MemoryLimits {
     }
 
     /// Whether entries and proposals from other members are rejected, because the log or the process has no more memory.
-    #[must_use]
     pub const fn rejects_entries(&self) -> bool {
         self.log_is_full.get() || self.process.is_exhausted.get()
     }
@@ -288,7 +286,6 @@ impl MemoryLimits {
 
     /// The maximum size of a response body that starts now.
     #[inline]
-    #[must_use]
     pub fn response_bytes_max(&self) -> usize {
         let has_room = self.responses.get() < self.ceilings.answers && !self.process.is_short();
         if has_room { usize::MAX } else { RESPONSE_FREE_BYTES }
@@ -315,18 +312,15 @@ impl MemoryLimits {
     }
 
     /// Whether the NOSPACE alarm is active, because the key space exceeds its quota.
-    #[must_use]
     pub const fn is_over_quota(&self) -> bool {
         self.over_quota.get()
     }
 
     /// Total size of unsent large responses.
-    #[must_use]
     pub const fn responses_bytes(&self) -> u64 {
         self.responses.get()
     }
 
-    #[must_use]
     pub const fn ceilings(&self) -> &Ceilings {
         &self.ceilings
     }

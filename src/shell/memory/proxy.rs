@@ -29,7 +29,7 @@ const GROWTH_MAX: f64 = 2e9;
 const INTERVAL_MIN: Duration = Duration::from_millis(20);
 const INTERVAL_MAX: Duration = Duration::from_secs(1);
 
-/// See the module documentation.
+/// The memory limits of a proxy.
 pub struct ProxyMemory {
     /// The limit for requests.
     pub bodies: Rc<Bodies>,

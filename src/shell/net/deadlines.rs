@@ -66,13 +66,11 @@ impl Deadline {
         is_idle && !self.is_overdue.replace(true)
     }
 
-    #[must_use]
     pub fn phase(&self) -> Phase {
         self.phase.get()
     }
 
     /// The current phase, if its time limit has passed.
-    #[must_use]
     pub fn overdue(&self) -> Option<Phase> {
         self.is_overdue.get().then(|| self.phase.get())
     }

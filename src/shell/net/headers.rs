@@ -61,7 +61,6 @@ pub enum HeaderRejection<'a> {
 
 impl HeaderRejection<'_> {
     /// Status and text of the response. The text for a host name is etcd's.
-    #[must_use]
     pub fn response(&self) -> (u16, String) {
         match self {
             Self::Host(host) => (

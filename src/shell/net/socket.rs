@@ -121,7 +121,6 @@ impl Socket {
 
     /// The address of the peer, or `None` if the socket is not connected or not an IP socket. IPv4-mapped IPv6
     /// addresses are converted to IPv4.
-    #[must_use]
     pub fn remote(&self) -> Option<SocketAddr> {
         let address = SocketAddr::try_from(getpeername(&self.socket).ok()??).ok()?;
         Some(SocketAddr::new(address.ip().to_canonical(), address.port()))
@@ -160,14 +159,12 @@ impl Socket {
     }
 
     /// Whether the peer has closed its side.
-    #[must_use]
     pub fn has_left(&self) -> bool {
         let mut polled = [PollFd::new(&self.socket, PollFlags::RDHUP)];
         poll(&mut polled, Some(&Timespec::default())).is_ok_and(|ready| ready > 0)
     }
 
     /// Number of bytes in the kernel's buffers for both directions.
-    #[must_use]
     pub fn queued_bytes(&self) -> usize {
         rustix::io::ioctl_fionread(&self.socket).unwrap_or(0) as usize + raw::send_queue_bytes(self.socket.as_fd())
     }

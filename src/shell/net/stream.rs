@@ -130,26 +130,22 @@ impl Stream {
         }
     }
 
-    #[must_use]
     pub fn is_secure(&self) -> bool {
         matches!(self, Self::Tls(_))
     }
 
     /// The IP address of the peer, if any.
-    #[must_use]
     pub fn address(&self) -> Option<IpAddr> {
         self.socket().remote().map(|remote| remote.ip())
     }
 
     /// Approximate memory of the stream, in the kernel and in the process. Needs two system calls.
-    #[must_use]
     pub fn memory(&self) -> usize {
         let session_bytes = if let Self::Tls(secured) = self { TLS_SESSION_BYTES + secured.accepted } else { 0 };
         SOCKET_BYTES + self.queued_bytes() + session_bytes
     }
 
     /// See [`Socket::queued_bytes`].
-    #[must_use]
     pub fn queued_bytes(&self) -> usize {
         self.socket().queued_bytes()
     }
@@ -170,7 +166,6 @@ impl Stream {
     }
 
     /// The user name in the verified client certificate, if `--client-cert-auth` is enabled.
-    #[must_use]
     pub fn user(&self) -> Option<&Rc<str>> {
         if let Self::Tls(secured) = self { secured.user.as_ref() } else { None }
     }

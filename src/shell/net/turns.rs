@@ -55,7 +55,7 @@ impl Ticket {
     }
 }
 
-/// See the module documentation.
+/// The queue for one kind of expensive operation.
 #[derive(Debug)]
 pub struct Turns {
     /// Maximum number of waiting tasks.
@@ -101,7 +101,6 @@ impl Turns {
     }
 
     /// Number of waiting tasks.
-    #[must_use]
     pub fn waiting(&self) -> usize {
         self.queues.borrow().iter().map(|(_, queue)| queue.len()).sum()
     }

@@ -138,7 +138,7 @@ async fn serve(
             Ok(())
         }
         StreamPurpose::Snapshot { bytes } => {
-            snapshots::receive(streams, wake, stream, (handshake.from, is_proven), (inbox, bytes)).await
+            snapshots::receive(streams, wake, stream, handshake.from, is_proven, inbox, bytes).await
         }
     }
 }

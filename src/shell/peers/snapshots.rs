@@ -233,11 +233,13 @@ pub async fn receive(
     streams: &PeerStreams,
     wake: &Notify,
     stream: &mut Stream,
-    (from, is_proven): (MemberId, bool),
-    (mut inbox, total): (BytesMut, u64),
+    from: MemberId,
+    is_proven: bool,
+    mut inbox: BytesMut,
+    total: u64,
 ) -> io::Result<()> {
     let begun = clock::monotonic();
-    let stored = store(streams, wake, stream, (from, is_proven), (&mut inbox, total)).await;
+    let stored = store(streams, wake, stream, from, is_proven, &mut inbox, total).await;
     let mut response = Vec::new();
     append_stored(&mut response, stored.is_ok());
     match stored {
@@ -268,8 +270,10 @@ async fn store(
     streams: &PeerStreams,
     wake: &Notify,
     stream: &mut Stream,
-    (from, is_proven): (MemberId, bool),
-    (inbox, total): (&mut BytesMut, u64),
+    from: MemberId,
+    is_proven: bool,
+    inbox: &mut BytesMut,
+    total: u64,
 ) -> io::Result<PeerMessage> {
     let bad = |what: &str| io::Error::new(io::ErrorKind::InvalidData, what.to_owned());
     let quota = streams.member.memory.ceilings().quota;
@@ -319,7 +323,7 @@ async fn store(
             medium.create(&name)
         })
         .await?;
-    let received = fill(streams, wake, stream, inbox, (&file, total)).await;
+    let received = fill(streams, wake, stream, inbox, &file, total).await;
     let published = match received {
         Ok(()) => glommio::executor().spawn_blocking(move || publish(&directory, &temporary, &announced, &file)).await,
         Err(error) => {
@@ -336,7 +340,8 @@ async fn fill(
     wake: &Notify,
     stream: &mut Stream,
     inbox: &mut BytesMut,
-    (file, total): (&FsFile, u64),
+    file: &FsFile,
+    total: u64,
 ) -> io::Result<()> {
     let (begun, mut offset) = (clock::monotonic(), 0);
     while offset < total {

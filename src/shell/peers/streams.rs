@@ -39,7 +39,7 @@ pub struct IncomingStream {
     pub over: Cell<bool>,
 }
 
-/// See the module documentation.
+/// The state that all streams between members share.
 pub struct PeerStreams {
     pub member: Rc<LocalMember>,
     /// Serves the connections until their handshake.

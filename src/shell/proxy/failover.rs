@@ -47,7 +47,7 @@ pub trait MemberCheck: 'static {
 /// Logs that a member has ceased to serve for a reason, or serves again. Each proxy has the words of its counterpart in etcd.
 pub type LogChange = fn(&Url, Option<&str>);
 
-/// See the module documentation.
+/// Chooses the member that a proxy uses.
 pub struct Failover {
     roster: RefCell<Roster<Rc<Url>>>,
     begun: Instant,
@@ -117,7 +117,9 @@ impl Failover {
 
         if self.roster.borrow().should_leave(url, now) {
             let departure = self.departures.borrow_mut().remove(url);
-            departure.iter().for_each(|departure| departure.close());
+            if let Some(departure) = &departure {
+                departure.close();
+            }
         }
     }
 

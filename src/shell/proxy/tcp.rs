@@ -163,7 +163,7 @@ struct Direction {
 
 impl Direction {
     /// Passes data on until the sender closes its side, which is passed on, too.
-    fn poll(&mut self, (from, to): (&mut Socket, &mut Socket), context: &mut Context<'_>) -> Poll<io::Result<()>> {
+    fn poll(&mut self, from: &mut Socket, to: &mut Socket, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         for _ in 0..READS_AT_ONCE {
             while self.sent < self.buffer.len() {
                 self.sent += ready!(Pin::new(&mut *to).poll_write(context, &self.buffer[self.sent..]))?;
@@ -193,13 +193,13 @@ async fn join(
     let [mut up, mut down] = <[Direction; 2]>::default();
     let passed = poll_fn(|context| {
         // The response is passed on first, because a member may close its socket after a response to an incomplete request.
-        if let Poll::Ready(ended) = down.poll((&mut member, &mut client), context) {
+        if let Poll::Ready(ended) = down.poll(&mut member, &mut client, context) {
             // After the member has closed its side, nothing more can arrive.
             return Poll::Ready(ended);
         }
         has_responded.set(down.has_received);
         // A client may close its side and still wait for the response.
-        let _ = up.poll((&mut client, &mut member), context)?;
+        let _ = up.poll(&mut client, &mut member, context)?;
         memory.bytes.set(up.buffer.capacity() + down.buffer.capacity());
         Poll::Pending
     })

@@ -33,7 +33,7 @@ enum Protocol {
     Other(Instant),
 }
 
-/// See the module documentation.
+/// Checks whether a member can serve the clients of the gateway.
 pub struct GatewayCheck {
     /// Accepts any certificate. A check contains no secret, and clients verify the member themselves.
     tls: TlsContext,

@@ -62,7 +62,6 @@ impl Budget {
     }
 
     /// The second of the last call of [`Self::tick`].
-    #[must_use]
     pub const fn second(&self) -> u32 {
         self.second
     }

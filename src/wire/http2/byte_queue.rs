@@ -17,12 +17,10 @@ pub struct ByteQueue {
 }
 
 impl ByteQueue {
-    #[must_use]
     pub const fn len(&self) -> usize {
         self.length
     }
 
-    #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.length == 0
     }
@@ -56,7 +54,6 @@ impl ByteQueue {
     }
 
     /// The next bytes, but not always all that are in the queue.
-    #[must_use]
     pub fn first(&self) -> &[u8] {
         self.pieces.front().map_or(b"", |piece| &piece[self.taken..])
     }

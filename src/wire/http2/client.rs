@@ -45,7 +45,6 @@ impl<T: Default> Http2Connection<T> {
     }
 
     /// Whether the connection can have another request.
-    #[must_use]
     pub fn has_room(&self) -> bool {
         !self.is_leaving && self.open_streams() < self.streams_max
     }
@@ -61,7 +60,7 @@ impl<T: Default> Http2Connection<T> {
             id,
             Http2Stream { kept: Box::new(kept), ..Http2Stream::new(self.peer_limits.initial, self.budget.second()) },
         );
-        push_headers((&mut self.encoder, &self.peer_limits), out, 0, id, fields);
+        push_headers(&mut self.encoder, &self.peer_limits, out, 0, id, fields);
         id
     }
 

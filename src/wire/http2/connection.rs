@@ -193,7 +193,6 @@ impl<T: Default> Http2Connection<T> {
     }
 
     /// The fields of the last [`Http2Event::Head`].
-    #[must_use]
     pub const fn head(&self) -> &Http2Head {
         &self.head
     }
@@ -204,7 +203,6 @@ impl<T: Default> Http2Connection<T> {
     }
 
     /// Number of open streams.
-    #[must_use]
     pub fn open_streams(&self) -> usize {
         self.streams.len()
     }

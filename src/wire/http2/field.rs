@@ -93,7 +93,6 @@ impl HeaderField {
     }
 
     /// Whether the name starts with a colon. Such fields come before all others.
-    #[must_use]
     pub const fn is_pseudo(self) -> bool {
         matches!(self, Self::Status | Self::Method | Self::Scheme | Self::Authority | Self::Path)
     }

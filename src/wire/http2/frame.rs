@@ -25,7 +25,6 @@ impl StreamId {
         Self(raw & 0x7fff_ffff)
     }
 
-    #[must_use]
     pub const fn get(self) -> u32 {
         self.0
     }
@@ -104,7 +103,6 @@ impl FrameHead {
         Some(Self { length, kind, flags, stream: StreamId::new(u32::from_be_bytes([s1, s2, s3, s4])) })
     }
 
-    #[must_use]
     pub const fn bytes(self) -> [u8; HEAD_BYTES] {
         let [_, l1, l2, l3] = (self.length as u32).to_be_bytes();
         let [s1, s2, s3, s4] = self.stream.get().to_be_bytes();

@@ -50,13 +50,11 @@ impl Http2Head {
     }
 
     /// `:path`, which includes the query.
-    #[must_use]
     pub fn path(&self) -> &[u8] {
         self.get(HeaderField::Path).unwrap_or_default()
     }
 
     /// Changes whenever the fields change. Equal generations mean equal fields, also for different requests.
-    #[must_use]
     pub const fn generation(&self) -> u64 {
         self.generation
     }
@@ -141,7 +139,6 @@ impl Http2Head {
     }
 
     /// `content-length`, if it is a valid number.
-    #[must_use]
     pub fn content_length(&self) -> Option<u64> {
         let digits = self.get(HeaderField::ContentLength)?;
         let is_number = !digits.is_empty() && digits.iter().all(u8::is_ascii_digit);

@@ -127,7 +127,6 @@ impl HpackDecoder {
     }
 
     /// Size of the dynamic table.
-    #[must_use]
     pub const fn table_bytes(&self) -> usize {
         self.bytes
     }

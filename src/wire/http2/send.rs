@@ -26,7 +26,7 @@ impl<T: Default> Http2Connection<T> {
         let Some(stream) = self.streams.get_mut(id) else { return false };
         debug_assert!(!stream.has_head, "a response has one head");
         stream.has_head = true;
-        push_headers((&mut self.encoder, &self.peer_limits), out, 0, id, fields);
+        push_headers(&mut self.encoder, &self.peer_limits, out, 0, id, fields);
         self.budget.record_response();
         true
     }
@@ -39,7 +39,6 @@ impl<T: Default> Http2Connection<T> {
 
     /// The peer's limit for the decoded fields of a header block, with [`FIELD_EXTRA_BYTES`] for each one. Some clients close
     /// the connection if a block is larger.
-    #[must_use]
     pub const fn fields_bytes_max(&self) -> usize {
         self.peer_limits.fields_bytes
     }
@@ -110,7 +109,7 @@ impl<T: Default> Http2Connection<T> {
                 pending.has_more = false;
             }
             _ => {
-                push_headers((&mut self.encoder, &self.peer_limits), out, flag::END_STREAM, id, fields);
+                push_headers(&mut self.encoder, &self.peer_limits, out, flag::END_STREAM, id, fields);
                 self.budget.record_response();
                 self.close(id, out);
             }
@@ -143,7 +142,9 @@ impl<T: Default> Http2Connection<T> {
     /// Closes this side of a stream after END_STREAM was sent.
     fn close(&mut self, id: StreamId, out: &mut Vec<u8>) {
         if self.is_client {
-            self.streams.get_mut(id).into_iter().for_each(|stream| stream.is_request_sent = true);
+            if let Some(stream) = self.streams.get_mut(id) {
+                stream.is_request_sent = true;
+            }
             return;
         }
         let is_over = self.streams.get(id).is_none_or(|stream| stream.is_over);
@@ -186,7 +187,7 @@ impl<T: Default> Http2Connection<T> {
                     push(out, kind::DATA, flag::END_STREAM, id, &[]);
                 } else {
                     let raw = |fields: &mut FieldWriter<'_>| fields.raw(&block);
-                    push_headers((&mut self.encoder, &self.peer_limits), out, flag::END_STREAM, id, raw);
+                    push_headers(&mut self.encoder, &self.peer_limits, out, flag::END_STREAM, id, raw);
                 }
                 self.close(id, out);
             } else if !pending.has_more {
@@ -202,7 +203,6 @@ impl<T: Default> Http2Connection<T> {
 
     /// Number of bytes that wait for windows on all streams. The caller has to limit them, because a client can request much
     /// data and never open a window.
-    #[must_use]
     pub const fn waiting_bytes(&self) -> usize {
         self.pending_bytes
     }
@@ -216,7 +216,8 @@ impl<T: Default> Http2Connection<T> {
 
 /// Appends a header block. If it is larger than the peer's maximum frame size, the rest follows in CONTINUATION frames.
 pub(super) fn push_headers(
-    (encoder, peer_limits): (&mut HpackEncoder, &PeerLimits),
+    encoder: &mut HpackEncoder,
+    peer_limits: &PeerLimits,
     out: &mut Vec<u8>,
     flags: u8,
     id: StreamId,
@@ -271,7 +272,6 @@ pub struct DataWriter<'a, T> {
 
 impl<T: Default> DataWriter<'_, T> {
     /// Number of bytes that can be written without waiting for a window.
-    #[must_use]
     pub fn room(&self) -> usize {
         room(self.peer_limits, self.stream)
     }

@@ -167,7 +167,6 @@ impl Client {
     }
 
     /// Another client for the same cluster, with the same settings and its own connection, but without the trace.
-    #[must_use]
     pub fn sibling(&self) -> Client {
         Client {
             endpoints: self.endpoints.clone(),

@@ -91,7 +91,6 @@ pub enum ClientError {
 
 impl ClientError {
     /// Whether each endpoint was unreachable or lost the connection during a read, or the total timeout has passed.
-    #[must_use]
     pub fn is_connection_error(&self) -> bool {
         let unconnected = |f: &Failure| {
             matches!(f, Failure::Dial { .. } | Failure::Lookup { .. } | Failure::Lost { step: "read", .. })
@@ -103,14 +102,12 @@ impl ClientError {
     }
 
     /// Whether the server doesn't know the path of a call of the v2 API, like ringd and etcd with `--enable-v2=false`.
-    #[must_use]
     pub fn is_v2_off(&self) -> bool {
         let (ClientError::UnexpectedStatus(said) | ClientError::InvalidJson(said)) = self else { return false };
         said.status == 404 && said.reason == "404 page not found"
     }
 
     /// Whether the server rejected the login, or requires one.
-    #[must_use]
     pub fn is_about_login(&self) -> bool {
         /// etcd's error code for requests that need a login or another permission.
         const UNAUTHORIZED: u32 = 110;

@@ -211,7 +211,8 @@ impl TimeLimits<'_> {
 fn tls_handshake(
     endpoint: &Endpoint,
     tls: &Tls,
-    (socket, ends): (TcpStream, &str),
+    socket: TcpStream,
+    ends: &str,
     step_timeout: Duration,
     limits: TimeLimits<'_>,
 ) -> Result<TlsStream, ExchangeError> {
@@ -260,7 +261,7 @@ impl HttpConnection {
         }
         let start = |socket: TcpStream, ends: String| -> Result<HttpConnection, ExchangeError> {
             let stream = if is_secure {
-                Socket::Secure(Box::new(tls_handshake(endpoint, tls, (socket, &ends), connect_timeout, limits)?))
+                Socket::Secure(Box::new(tls_handshake(endpoint, tls, socket, &ends, connect_timeout, limits)?))
             } else {
                 Socket::Plain(socket)
             };

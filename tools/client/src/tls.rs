@@ -75,7 +75,6 @@ impl Tls {
     }
 
     /// The same client certificate, but without verification of servers, so that any server may receive the requests.
-    #[must_use]
     pub fn unverified(&self) -> Tls {
         let identity = self.0.identity.as_ref().map(|(chain, key)| (chain.clone(), key.clone_key()));
         Tls(Arc::new(LoadedCertificates { identity, is_unverified: true, ..LoadedCertificates::default() }))

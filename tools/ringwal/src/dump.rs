@@ -143,7 +143,7 @@ fn segment(medium: &FsMedium, name: &str, filter: &Filter, printer: &mut Printer
                 }
             }
         };
-        records(&mut reader, (name, &path), at, &frame, filter, printer)?;
+        records(&mut reader, name, &path, at, &frame, filter, printer)?;
         cursor = at + frame.total_bytes();
         crc = frame.crc;
         expect = WalIndex::new(frame.wal_index.get().saturating_add(1));
@@ -152,7 +152,8 @@ fn segment(medium: &FsMedium, name: &str, filter: &Filter, printer: &mut Printer
 
 fn records(
     reader: &mut SegmentReader<FsFile>,
-    (name, path): (&str, &str),
+    name: &str,
+    path: &str,
     at: u64,
     frame: &FrameHeader,
     filter: &Filter,

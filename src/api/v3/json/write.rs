@@ -60,7 +60,6 @@ impl JsonWriter {
     }
 
     /// Whether the whole message was written.
-    #[must_use]
     pub const fn is_done(&self) -> bool {
         self.0.is_empty()
     }
@@ -110,7 +109,7 @@ impl JsonWriter {
                     let left = bytes_left.checked_sub(start.bytes).and_then(|left| left.checked_sub(length));
                     *bytes_left = left.ok_or(WRONG_TYPE)?;
                     used += start.bytes;
-                    push_name(out, field, (list, is_empty));
+                    push_name(out, field, list, is_empty);
                     match (field.kind, start.wire_type) {
                         (FieldKind::Message(message), 2) => {
                             self.0.push(OpenValue::Message { message, bytes_left: length, list: 0, is_empty: true });
@@ -134,7 +133,7 @@ impl JsonWriter {
 }
 
 /// Appends the name of a field, or only a comma before a further item of the open list.
-fn push_name(out: &mut Vec<u8>, field: &FieldSchema, (list, is_empty): (&mut u32, &mut bool)) {
+fn push_name(out: &mut Vec<u8>, field: &FieldSchema, list: &mut u32, is_empty: &mut bool) {
     if field.is_list && *list == field.number {
         out.push(b',');
         return;

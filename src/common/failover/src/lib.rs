@@ -110,7 +110,6 @@ impl<M: Clone + PartialEq> Roster<M> {
     }
 
     /// The member in use. `None` if there are no members.
-    #[must_use]
     pub fn in_use(&self) -> Option<&M> {
         self.entries.get(self.current).map(|entry| &entry.member)
     }
@@ -147,7 +146,6 @@ impl<M: Clone + PartialEq> Roster<M> {
     }
 
     /// Whether there is more than one member.
-    #[must_use]
     pub fn has_choice(&self) -> bool {
         self.entries.len() > 1
     }

@@ -16,7 +16,6 @@ pub enum SizeError {
 
 impl SizeError {
     /// The last part of an error message, in Go's words where Go has them.
-    #[must_use]
     pub const fn text(self) -> &'static str {
         match self {
             Self::Syntax => "parse error",

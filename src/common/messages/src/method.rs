@@ -39,7 +39,6 @@ macro_rules! methods {
             pub const SERVICES: &[&str] = &[$($service,)*];
 
             /// The names of the service and of the method in it.
-            #[must_use]
             pub const fn names(self) -> (&'static str, &'static str) {
                 match self {
                     $($(Self::$method => ($service, $name),)*)*
@@ -47,7 +46,6 @@ macro_rules! methods {
             }
 
             /// The path of requests, such as `/etcdserverpb.KV/Range`.
-            #[must_use]
             pub const fn path(self) -> &'static str {
                 match self {
                     $($(Self::$method => concat!("/", $service, "/", $name),)*)*
@@ -64,7 +62,6 @@ macro_rules! methods {
             }
 
             /// The types of the request and of the response.
-            #[must_use]
             pub const fn messages(self) -> (&'static MessageSchema, &'static MessageSchema) {
                 match self {
                     $($(Self::$method => (&schema::$request, &schema::$response),)*)*
@@ -72,7 +69,6 @@ macro_rules! methods {
             }
 
             /// Whether the client can send any number of messages in one call.
-            #[must_use]
             pub const fn is_client_streaming(self) -> bool {
                 match self {
                     $($(Self::$method => $is_streaming,)*)*

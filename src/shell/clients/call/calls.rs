@@ -63,8 +63,7 @@ pub enum Next {
     Close,
     /// Serve the request again when all earlier writes of the connection were answered.
     AfterWrites,
-    /// Serve the request again after a round, which ends when a quorum has confirmed that this member's state is current,
-    /// or after this time limit.
+    /// Serve the request again after a round of ReadIndex, or after this time limit.
     AfterRound(Option<Duration>),
     /// Serve the request again when there may be room for a write or a response.
     AfterRoom,
@@ -169,7 +168,7 @@ pub enum Transport {
     Http2(Box<Http2Connection<Call>>),
 }
 
-/// See the module documentation.
+/// The calls in progress on one connection.
 pub struct Calls {
     pub front: &'static Frontend,
     pub conn: Rc<Conn>,
@@ -180,8 +179,7 @@ pub struct Calls {
     /// Large states of calls that have ended. They are dropped in parts.
     pub leftovers: Vec<State>,
     pub watching: Watching,
-    /// Calls that wait until a quorum has confirmed this member's state. They share the next round
-    /// ([`Next::AfterRound`]).
+    /// Calls that wait for ReadIndex. They share the next round ([`Next::AfterRound`]).
     pub readers: Vec<CallId>,
     /// `User-Agent` of the last call.
     pub agent: Box<[u8]>,
@@ -481,7 +479,9 @@ impl Calls {
     /// Deletes the queue entry of a client that doesn't wait for its lock any more.
     fn stop_waiting_for_lock(&mut self, waiter: &LockWaiter, login: Option<&Login>) {
         self.hold(waiter.held, 0);
-        waiter.watcher.into_iter().for_each(|watcher| self.stop_watching(watcher));
+        if let Some(watcher) = waiter.watcher {
+            self.stop_watching(watcher);
+        }
         let Some(position) = waiter.position else { return };
         // If the log has no room, the entry remains until its lease ends.
         let bytes = LOCK_DELETION_BYTES + 2 * waiter.entry.key.len();
@@ -550,7 +550,9 @@ impl Calls {
             State::WaitingForLock(waiter) => self.stop_waiting_for_lock(&waiter, call.login.as_deref()),
             State::ObservingElection(observer) => {
                 self.hold(observer.held, 0);
-                observer.watcher.into_iter().for_each(|watcher| self.stop_watching(watcher));
+                if let Some(watcher) = observer.watcher {
+                    self.stop_watching(watcher);
+                }
             }
             large @ (State::ReadingRange(_) | State::Measuring(..)) => self.leftovers.push(large),
             _ => {}

@@ -25,7 +25,7 @@ pub const MAILBOXES_BYTES_MAX: u64 = 256 << 20;
 /// Replaces [`MAILBOX_BYTES_MAX`] while the process is short of memory.
 pub const SHORT_OF_MEMORY_BYTES_MAX: u64 = 64 << 10;
 
-/// See the module documentation.
+/// The unsent events of one watcher.
 pub struct Mailbox {
     pub call: CallId,
     /// The watcher in the store, if there is one.

@@ -176,7 +176,9 @@ impl Calls {
                 None => grpc::finish(http, id, &grpc, out),
                 Some(status) => grpc::reject(http, id, &grpc, out, status),
             };
-            call.into_iter().for_each(|call| self.forget(call));
+            if let Some(call) = call {
+                self.forget(call);
+            }
         } else {
             let result = error.map_or(Ok(()), Err);
             self.write_json(id, out, true, |json, responder, out| json.end(responder, out, result));
@@ -236,7 +238,9 @@ impl Calls {
                 call
             }
         };
-        call.into_iter().for_each(|call| self.forget(call));
+        if let Some(call) = call {
+            self.forget(call);
+        }
     }
 
     /// Ends a call in the middle of its response, so that the client notices an error.
@@ -248,6 +252,8 @@ impl Calls {
             }
             Transport::Http2(http) => http.reset(id, ErrorCode::Cancel, out),
         };
-        call.into_iter().for_each(|call| self.forget(call));
+        if let Some(call) = call {
+            self.forget(call);
+        }
     }
 }

@@ -103,7 +103,7 @@ impl KeysHead {
     }
 }
 
-/// See the module documentation.
+/// Writes HTTP responses.
 #[derive(Debug)]
 pub struct Responder {
     pub cors: CorsLayer,
@@ -166,7 +166,8 @@ impl Responder {
     pub(crate) fn page(
         &self,
         out: &mut Vec<u8>,
-        (status, content_type): (u16, &str),
+        status: u16,
+        content_type: &str,
         body: &[u8],
         context: ResponseContext,
     ) {
@@ -255,7 +256,8 @@ impl Responder {
     pub(crate) fn large_get(
         &self,
         out: &mut Vec<u8>,
-        (index, raft): (EtcdIndex, (u64, u64)),
+        index: EtcdIndex,
+        raft: (u64, u64),
         length: usize,
         context: ResponseContext,
     ) {

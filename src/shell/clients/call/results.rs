@@ -1,7 +1,7 @@
 //! Results for the calls of a connection, until its session processes them (`session.rs`).
 //!
 //! Their number is limited by what the connection has requested: one result for each write, task and round (a request
-//! for a quorum's confirmation that this member's state is current). Events aren't stored here, but in the key space or
+//! for ReadIndex). Events aren't stored here, but in the key space or
 //! in mailboxes.
 
 use std::cell::{Cell, RefCell};
@@ -55,7 +55,7 @@ pub enum WorkResult {
     Erasure(Result<Vec<u8>, (u16, String)>),
 }
 
-/// See the module documentation.
+/// The results that a session has yet to process.
 pub struct Results {
     /// Makes the connection process the results.
     pub signal: Arc<ReadySignal>,
@@ -63,7 +63,7 @@ pub struct Results {
     pub has_news: Cell<bool>,
     /// Results of writes, with the numbers that the writes have in `writers.rs`.
     pub outcomes: RefCell<Vec<(u32, ProposalOutcome)>>,
-    /// Rounds that have ended, and whether a quorum has confirmed that this member's state is current.
+    /// Rounds that have ended, and whether their ReadIndex has succeeded.
     pub rounds: RefCell<Vec<(u32, bool)>>,
     /// Watchers of the v3 API with new events.
     pub watchers: RefCell<Vec<WatcherId>>,

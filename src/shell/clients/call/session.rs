@@ -89,7 +89,7 @@ struct Round {
     calls: Vec<CallId>,
 }
 
-/// See the module documentation.
+/// Serves the calls of one connection.
 pub struct Session {
     pub calls: Calls,
     rounds: VecDeque<Round>,
@@ -278,8 +278,7 @@ impl Session {
         self.serve(id, method, message, false, out);
     }
 
-    /// Serves a complete request. `is_current` tells that a quorum has confirmed this member's state since the request
-    /// arrived.
+    /// Serves a complete request. `is_current` tells that a ReadIndex has succeeded since the request arrived.
     fn serve(&mut self, id: CallId, method: Method, message: &[u8], is_current: bool, out: &mut Vec<u8>) {
         let calls = &mut self.calls;
         // The client has given up, so it doesn't expect a write to take effect from now on.
@@ -895,7 +894,7 @@ impl Session {
             for id in calls.calls_where(ends) {
                 match calls.state(id) {
                     Some(State::WatchingPath(_)) => v2::watch::end(calls, id, out),
-                    Some(State::SearchingHistory(_)) => history::fail(calls, id, (503, "the server stops"), out),
+                    Some(State::SearchingHistory(_)) => history::fail(calls, id, 503, "the server stops", out),
                     _ => calls.reject(id, &status, out),
                 }
             }

@@ -41,7 +41,7 @@ use crate::wire::http2::byte_queue::ByteQueue;
 pub struct Attempt {
     /// When the request arrived.
     pub begun: Instant,
-    /// Whether a quorum has confirmed that this member's state is current. `None` if no quorum was asked.
+    /// Whether ReadIndex has succeeded. `None` if none was requested.
     pub is_confirmed: Option<bool>,
 }
 
@@ -157,8 +157,8 @@ pub enum State {
     Served,
     /// The request isn't complete.
     Receiving(Method),
-    /// The request waits for room for its write or response, for a task, or until a quorum has confirmed this member's
-    /// state. Then it is served again.
+    /// The request waits for room for its write or response, for a task, or for ReadIndex.
+    /// Then it is served again.
     Waiting(Method, Box<[u8]>),
     /// Like `Waiting`, for an HTTP request, which stays in the input buffer or in [`Call::text`].
     WaitingText(Attempt),
@@ -315,7 +315,7 @@ pub struct LeaseList {
     /// The response up to now.
     pub parts: ByteQueue,
     pub rest: LeasesLeft,
-    /// A quorum has confirmed that this member's state is current, so a rejection is final.
+    /// ReadIndex has succeeded, so a rejection is final.
     pub is_current: bool,
 }
 

@@ -276,7 +276,7 @@ impl Connection {
     }
 }
 
-/// See the module documentation.
+/// The state of the task that serves all connections.
 pub struct Engine {
     pub front: &'static Frontend,
     serve_member: ServeMember,
@@ -301,7 +301,9 @@ impl Engine {
         let conn = Rc::clone(&open.conn);
         conn.is_secure.set(stream.is_secure());
         conn.address.set(address);
-        stream.user().into_iter().for_each(|user| conn.caller.set_certificate_user(user));
+        if let Some(user) = stream.user() {
+            conn.caller.set_certificate_user(user);
+        }
         let transport = Transport::Http1(Box::<Http1Calls>::default());
         let connection = Box::new(Connection {
             session: Session::new(Calls::new(front, Rc::clone(&conn), transport)),

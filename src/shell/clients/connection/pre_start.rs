@@ -35,7 +35,7 @@ const HELD_BYTES_MAX: usize = READ_BYTES;
 /// A listener keeps one connection for this much memory of the process. With TLS, the connections take up to a tenth.
 const MEMORY_PER_CONNECTION: u64 = 512 << 10;
 
-/// See the module documentation.
+/// Serves connections until the node has started.
 pub struct PreStart {
     engine: OnceCell<Rc<Engine>>,
     /// Closed when there is an engine. It never has permits.

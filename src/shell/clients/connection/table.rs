@@ -48,7 +48,7 @@ pub struct Conn {
 }
 
 impl Conn {
-    fn new((slot, generation): (u32, u32), audience: Audience, input: BudgetShare) -> Self {
+    fn new(slot: u32, generation: u32, audience: Audience, input: BudgetShare) -> Self {
         Self {
             slot,
             generation,
@@ -69,7 +69,6 @@ impl Conn {
     }
 
     /// Whether the connection was accepted at a peer URL.
-    #[must_use]
     pub fn is_peer(&self) -> bool {
         self.audience == Audience::Members
     }
@@ -85,7 +84,6 @@ impl Conn {
     }
 
     /// The slot and the generation, which identify the connection.
-    #[must_use]
     pub fn id(&self) -> (u32, u32) {
         (self.slot, self.generation)
     }
@@ -138,7 +136,7 @@ impl Connections {
             self.slots.push(None);
             u32::try_from(self.slots.len() - 1).expect("there are fewer connections than descriptors")
         });
-        let conn = Rc::new(Conn::new((slot, self.next_generation), audience, input));
+        let conn = Rc::new(Conn::new(slot, self.next_generation, audience, input));
         self.slots[slot as usize] = Some(Rc::clone(&conn));
         self.open += 1;
         conn
@@ -163,18 +161,15 @@ impl Connections {
     }
 
     /// Number of open connections.
-    #[must_use]
     pub fn len(&self) -> usize {
         self.open
     }
 
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.open == 0
     }
 
     /// Number of slots, including free ones.
-    #[must_use]
     pub fn slots(&self) -> usize {
         self.slots.len()
     }

@@ -45,7 +45,7 @@ pub fn reject(front: &Frontend, route: &Route<'_>, context: ResponseContext, out
 
     let mut body = Vec::new();
     members::render_message(&mut body, &text);
-    front.responder.page(out, (503, JSON), &body, context);
+    front.responder.page(out, 503, JSON, &body, context);
 }
 
 /// Ends the calls and streams of a connection that are in progress.
@@ -55,7 +55,7 @@ pub fn end_calls(calls: &mut Calls, out: &mut Vec<u8>) {
         let Some(call) = calls.get(id) else { continue };
         match call.state {
             State::WatchingPath(_) => watch::end(calls, id, out),
-            State::SearchingHistory(_) => history::fail(calls, id, (503, &STATE_DIFFERS.message), out),
+            State::SearchingHistory(_) => history::fail(calls, id, 503, &STATE_DIFFERS.message, out),
             State::SendingLarge(_) => calls.abort(id, out),
             _ if call.counted.is_some_and(|(method, _)| rejects_call(method)) => calls.reject(id, &STATE_DIFFERS, out),
             _ => {}

@@ -1,8 +1,8 @@
 //! The services of both APIs. Each API call is a function, which answers at once or tells what the request has to wait
 //! for.
 //!
-//! The parameter `is_current` tells that a quorum has confirmed, since the request arrived, that this member's state is
-//! current. A request for this confirmation is called a round.
+//! The parameter `is_current` tells that a ReadIndex has succeeded since the request arrived, so that this member's
+//! state is current. A ReadIndex that several calls share is called a round.
 
 pub(crate) mod differing;
 pub(crate) mod ops;

@@ -1,7 +1,7 @@
 //! Enforces the requirements of `api/access.rs`, and starts the password tasks of both APIs.
 //!
 //! 1. If authentication is enabled, nothing is read or proposed for a call before its permission was checked.
-//! 2. A member that may lack the latest permissions confirms its state before it rejects a call (`session.rs`).
+//! 2. A member that may lack the latest permissions waits for ReadIndex before it rejects a call (`session.rs`).
 
 use std::rc::Rc;
 
@@ -97,7 +97,8 @@ fn check_root(calls: &mut Calls, id: CallId) -> Result<Option<Next>, Status> {
 pub fn log_in_as_v2_root(
     calls: &Calls,
     id: CallId,
-    (user, password): (&str, &str),
+    user: &str,
+    password: &str,
     work: Option<&WorkResult>,
 ) -> Result<Result<String, Next>, Status> {
     if let Some(WorkResult::TooManyWaiting) = work {
@@ -198,7 +199,9 @@ pub fn hash_password(calls: &Calls, id: CallId, plan: HashPlan) -> Next {
     let conn = Rc::downgrade(&calls.conn);
     calls.start_work(id, async move {
         let Ok(hash) = front.access.credentials.hash_for(from, plan).await else { return WorkResult::TooManyWaiting };
-        conn.upgrade().into_iter().for_each(|conn| conn.caller.keep_hash(hash.clone()));
+        if let Some(conn) = conn.upgrade() {
+            conn.caller.keep_hash(hash.clone());
+        }
         WorkResult::Prepared
     });
     Next::AfterWork

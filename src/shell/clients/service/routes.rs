@@ -75,10 +75,10 @@ pub fn serve(calls: &mut Calls, call: &HttpCall<'_>, out: &mut Vec<u8>) -> Next 
         Some(rejection) => {
             front.responder.cors.log_rejection(&rejection, front.second.get().into());
             let (status, text) = rejection.response();
-            front.responder.page(out, (status, JSON), &error_line(text.trim_end()), call.context);
+            front.responder.page(out, status, JSON, &error_line(text.trim_end()), call.context);
             Next::Served
         }
-        None => check_and_serve(calls, call, (route, row.requires), query, out),
+        None => check_and_serve(calls, call, route, row.requires, query, out),
     }
 }
 
@@ -131,7 +131,8 @@ fn is_member_host(front: &Frontend, name: &str) -> bool {
 fn check_and_serve(
     calls: &mut Calls,
     call: &HttpCall<'_>,
-    (route, requires): (Route<'_>, Requirement<'_>),
+    route: Route<'_>,
+    requires: Requirement<'_>,
     query: &[u8],
     out: &mut Vec<u8>,
 ) -> Next {
@@ -235,7 +236,7 @@ fn reject_headers(front: &Frontend, call: &HttpCall<'_>, rejection: &HeaderRejec
     let responder = &front.responder;
     responder.cors.log_rejection(rejection, front.second.get().into());
     let (status, text) = rejection.response();
-    responder.page(out, (status, TEXT), text.as_bytes(), ResponseContext { cors: CorsChoice::NONE, ..call.context });
+    responder.page(out, status, TEXT, text.as_bytes(), ResponseContext { cors: CorsChoice::NONE, ..call.context });
     Next::Served
 }
 

@@ -271,7 +271,9 @@ fn receive(session: &mut Session, id: StreamId, bytes: &[u8], is_last: bool, out
     let now = text.request.len();
     let before = std::mem::replace(&mut text.held, now);
     if !session.calls.hold(before, now) {
-        session.calls.get(id).and_then(|call| call.text.as_mut()).into_iter().for_each(|text| text.held = 0);
+        if let Some(text) = session.calls.get(id).and_then(|call| call.text.as_mut()) {
+            text.held = 0;
+        }
         metrics::add(&session.calls.front.member.metrics.bodies_refused, 1);
         session.calls.abort(id, out);
     }

@@ -118,7 +118,6 @@ impl TlsContext {
     }
 
     /// The configuration for incoming connections. `None` without a certificate.
-    #[must_use]
     pub fn server(&self) -> Option<Arc<ServerConfig>> {
         self.server.borrow().clone()
     }
@@ -138,38 +137,32 @@ impl TlsContext {
         Ok(made)
     }
 
-    #[must_use]
     pub fn worker(&self) -> &HandshakeWorker {
         &self.worker
     }
 
     /// Limits the messages about rejected connections.
-    #[must_use]
     pub fn rejection_limit(&self) -> &LogLimit {
         &self.rejection_limit
     }
 
     /// Whether a client certificate must be valid for the address of the client.
-    #[must_use]
     pub fn checks_addresses(&self) -> bool {
         self.purpose == TlsPurpose::Members && !self.settings.any_address
     }
 
     /// Whether clients must have a certificate.
-    #[must_use]
     pub fn wants_certificates(&self) -> bool {
         self.settings.wants_certificates()
     }
 
     /// The common name of this process's certificate. Blocks the thread.
-    #[must_use]
     pub fn common_name(&self) -> Option<String> {
         let shown = certificates(self.settings.cert.as_deref()?).ok()?;
         ringd_trust::common_name(shown.first()?)
     }
 
     /// Whether the common name of a client certificate is a user name.
-    #[must_use]
     pub fn names_users(&self) -> bool {
         self.purpose != TlsPurpose::Members && self.settings.cert_auth
     }

@@ -27,7 +27,7 @@ struct HandshakeJob {
     done: oneshot::Sender<(TlsSession, Result<(), Error>)>,
 }
 
-/// See the module documentation. The thread is started for the first handshake.
+/// Runs the cryptographic operations of handshakes. The thread is started for the first handshake.
 pub struct HandshakeWorker {
     jobs: OnceCell<mpsc::Sender<HandshakeJob>>,
     turns: Turns,

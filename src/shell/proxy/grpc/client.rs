@@ -130,7 +130,7 @@ fn metadata_bytes(metadata: &Metadata) -> usize {
     [&metadata.token, &metadata.timeout, &metadata.traceparent].into_iter().flatten().map(|value| value.len()).sum()
 }
 
-/// See the module documentation.
+/// One client of the gRPC proxy.
 pub struct GrpcClient {
     number: u64,
     shared: Rc<GrpcProxyState>,
@@ -199,7 +199,9 @@ impl GrpcClient {
                     Some(CallStage::Passing(member_call, waits)) => std::mem::take(waits).then(|| member_call.clone()),
                     _ => None,
                 });
-                member_call.iter().for_each(MemberCall::resume);
+                if let Some(member_call) = &member_call {
+                    member_call.resume();
+                }
             }
             self.count_unread();
             self.resume_watches();
@@ -685,7 +687,9 @@ impl ClientHandle for GrpcClient {
             };
             Some(kept)
         });
-        kept.into_iter().for_each(|kept| self.forget(id, kept));
+        if let Some(kept) = kept {
+            self.forget(id, kept);
+        }
     }
 
     fn renewed(&self, id: StreamId) {

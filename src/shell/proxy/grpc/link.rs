@@ -23,7 +23,7 @@ use crate::shell::net::transfer::poll_receive;
 use crate::wire::http2::connection::{Http2Connection, Http2Event};
 use crate::wire::http2::frame::StreamId;
 
-/// See the module documentation. `T` is the state of a stream.
+/// An HTTP/2 connection that several tasks share. `T` is the state of a stream.
 pub struct Http2Link<T> {
     http: RefCell<Http2Connection<T>>,
     out: RefCell<Vec<u8>>,

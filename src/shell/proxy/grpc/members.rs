@@ -113,7 +113,7 @@ impl MemberCall {
     }
 }
 
-/// See the module documentation.
+/// The connections of the gRPC proxy to members.
 pub struct MemberConnections {
     pub failover: Rc<Failover>,
     tls: Rc<TlsContext>,
@@ -313,7 +313,9 @@ fn begin_call(
 fn end_calls(member: &MemberConnection, is_selected: impl Fn(&MemberStream) -> bool, status: &Status) {
     for stream in member.access(|http, _| http.streams_where(is_selected)) {
         let kept = member.with(|http, out| http.close_stream(stream, out));
-        kept.into_iter().for_each(|kept| kept.end(Err(status.clone())));
+        if let Some(kept) = kept {
+            kept.end(Err(status.clone()));
+        }
     }
 }
 
@@ -413,7 +415,9 @@ async fn process_events(
                 Http2Event::Head { stream, is_over: true } => {
                     let (outcome, kept) =
                         member.access(|http, out| (grpc_call::outcome(http.head()), http.close_stream(stream, out)));
-                    kept.into_iter().for_each(|kept| kept.end(outcome.clone()));
+                    if let Some(kept) = kept {
+                        kept.end(outcome.clone());
+                    }
                 }
                 Http2Event::Head { .. } => {}
                 Http2Event::Data { stream, bytes, is_over } => {
@@ -433,7 +437,9 @@ async fn process_events(
         input.drain(..at);
         member.access(|http, out| {
             while let Some(sent) = http.pump(out, usize::MAX) {
-                http.kept(sent).into_iter().for_each(|kept| kept.request = None);
+                if let Some(kept) = http.kept(sent) {
+                    kept.request = None;
+                }
                 http.finish(sent, out);
             }
         });

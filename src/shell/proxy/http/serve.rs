@@ -103,7 +103,7 @@ async fn exchange(proxy: &Rc<HttpProxy>, connection: &mut ClientConnection) -> i
     loop {
         let body_limit = |head: &RequestHead<'_>| body_limit_of_members(proxy, head, is_secure);
         let plan =
-            |request: &HttpRequest<'_>, out: &mut Vec<u8>| plan(proxy, out, request, (address.as_deref(), is_secure));
+            |request: &HttpRequest<'_>, out: &mut Vec<u8>| plan(proxy, out, request, address.as_deref(), is_secure);
         let can_continue = match connection.next(body_limit, plan).await? {
             Arrival::Request(RequestPlan::Responded(can_continue), length) => {
                 connection.input.advance(length);
@@ -157,7 +157,8 @@ fn plan(
     proxy: &HttpProxy,
     out: &mut Vec<u8>,
     request: &HttpRequest<'_>,
-    (address, is_secure): (Option<&str>, bool),
+    address: Option<&str>,
+    is_secure: bool,
 ) -> RequestPlan {
     let head = &request.head;
     let date = proxy.date.at(clock::now());
@@ -273,7 +274,7 @@ async fn forward(
                 let (upstream, head, arrived) = *begun;
                 request.free_buffers();
                 proxy.metrics.handled(&request.method, head.status, request.begun.elapsed());
-                return pass(proxy, connection, &request, (url, upstream), &head, arrived).await;
+                return pass(proxy, connection, &request, url, upstream, &head, arrived).await;
             }
             Sent::Failed(error, can_repeat) => {
                 proxy.metrics.dropped(&request.method, DropReason::FailedSending);
@@ -374,7 +375,8 @@ async fn pass(
     proxy: &Rc<HttpProxy>,
     connection: &mut ClientConnection,
     request: &ForwardedRequest,
-    (url, mut upstream): (&Rc<Url>, Upstream),
+    url: &Rc<Url>,
+    mut upstream: Upstream,
     head: &ParsedHead,
     mut arrived: Vec<u8>,
 ) -> io::Result<bool> {

@@ -181,7 +181,9 @@ fn backup(options: &BackupOptions) -> Result<String, NewDirError> {
     drop(source);
     target.publish(&written.identity)?;
 
-    warning.into_iter().for_each(|warning| log(&warning));
+    if let Some(warning) = warning {
+        log(&warning);
+    }
     Ok(format!(
         "backed up {} up to raft index {}: member {} of the new cluster {}; start it with --force-new-cluster{lost}",
         source_wal.parent().unwrap_or(source_wal).display(),

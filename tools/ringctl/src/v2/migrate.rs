@@ -115,7 +115,9 @@ impl MigratedCluster {
             match self.client.get(key, options) {
                 Ok(Response { node, index: now, .. }) => {
                     index = now;
-                    node.iter().for_each(|node| add_to_tree(node, &mut tree));
+                    if let Some(node) = &node {
+                        add_to_tree(node, &mut tree);
+                    }
                 }
                 Err(ClientError::Api(error)) if error.error_code == KEY_NOT_FOUND => {}
                 Err(error) => return Err(output::call_error(&error, V2Exit::Server)),

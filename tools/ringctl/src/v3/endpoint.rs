@@ -93,7 +93,7 @@ pub async fn status(call: &AsyncInvocation) -> V3Result {
         let each = found.iter().map(|(name, status)| json!({ "Endpoint": name, "Status": object(STATUS, status) }));
         Value::Array(each.collect())
     };
-    call.printer.print_rows((names, &rows), &(), json, |out| {
+    call.printer.print_rows(names, &rows, &(), json, |out| {
         for (name, status) in &found {
             out.header(&status.header);
             out.field("Version", quoted(status.version.as_bytes()));
@@ -119,7 +119,7 @@ pub async fn hash_kv(call: &AsyncInvocation) -> V3Result {
         let each = found.iter().map(|(name, hash)| json!({ "Endpoint": name, "HashKV": object(HASH_KV, hash) }));
         Value::Array(each.collect())
     };
-    call.printer.print_rows((&["endpoint", "hash"], &rows), &(), json, |out| {
+    call.printer.print_rows(&["endpoint", "hash"], &rows, &(), json, |out| {
         for (name, hash) in &found {
             out.header(&hash.header);
             out.field("Endpoint", quoted(name.as_bytes()));
@@ -202,7 +202,7 @@ fn print_health(call: &AsyncInvocation, found: &[EndpointHealth]) -> V3Result {
         });
         Value::Array(each.collect())
     };
-    call.printer.print_rows((&["endpoint", "health", "took", "error"], &rows), &(), json, |out| {
+    call.printer.print_rows(&["endpoint", "health", "took", "error"], &rows, &(), json, |out| {
         for row in &rows {
             out.field("Endpoint", quoted(row[0].as_bytes()));
             out.field("Health", &row[1]);

@@ -39,7 +39,7 @@ pub async fn import(call: &AsyncInvocation) -> V3Result {
         )
     })?;
     let span = if call.args.is_empty() { (b"\0".to_vec(), b"\0".to_vec()) } else { key_range(flags, &call.args)? };
-    let mut past = past_keys(directory, flags.given("at"), (&span.0, &span.1))?;
+    let mut past = past_keys(directory, flags.given("at"), &span.0, &span.1)?;
     if flags.is_set("no-leases") {
         past.leases.clear();
         past.keys.values_mut().for_each(|(_, lease)| *lease = 0);
@@ -88,7 +88,7 @@ fn names(keys: &[&Vec<u8>]) -> String {
 }
 
 /// Reads keys from a data directory.
-fn past_keys(directory: &str, at: Option<&str>, (key, end): (&[u8], &[u8])) -> Result<PastKeys, V3Error> {
+fn past_keys(directory: &str, at: Option<&str>, key: &[u8], end: &[u8]) -> Result<PastKeys, V3Error> {
     let at = at.map(history::parse_moment).transpose().map_err(|why| V3Error::arguments(format!("--at: {why}")))?;
     let member = Path::new(directory).join("member");
     let unreadable =

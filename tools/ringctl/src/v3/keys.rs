@@ -236,7 +236,9 @@ pub async fn compaction(call: &AsyncInvocation) -> V3Result {
 
 pub fn put_simple(out: &mut ResponseText, printer: ResponsePrinter, response: &PutResponse) {
     out.line("OK");
-    response.prev_kv.iter().for_each(|kv| printer.add_key_value(out, kv));
+    if let Some(kv) = &response.prev_kv {
+        printer.add_key_value(out, kv);
+    }
 }
 
 pub fn get_simple(out: &mut ResponseText, printer: ResponsePrinter, response: &RangeResponse) {
@@ -250,7 +252,9 @@ pub fn del_simple(out: &mut ResponseText, printer: ResponsePrinter, response: &D
 
 pub fn put_fields(out: &mut ResponseText, response: &PutResponse) {
     out.header(&response.header);
-    response.prev_kv.iter().for_each(|kv| out.key_fields("Prev", kv));
+    if let Some(kv) = &response.prev_kv {
+        out.key_fields("Prev", kv);
+    }
 }
 
 pub fn get_fields(out: &mut ResponseText, response: &RangeResponse) {

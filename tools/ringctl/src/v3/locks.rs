@@ -138,7 +138,8 @@ async fn wait_for_deletion(client: &RpcClient, key: Vec<u8>, start_revision: i64
 /// [`acquire`], unless the lease ends or the user interrupts it.
 async fn acquire_in_time(
     client: &RpcClient,
-    (name, value): (&Arg, &[u8]),
+    name: &Arg,
+    value: &[u8],
     session: &LeaseSession,
     signals: &mut StopSignals,
 ) -> Result<HeldKey, V3Error> {
@@ -154,14 +155,15 @@ pub async fn lock(call: &AsyncInvocation) -> V3Result {
         let needs = "lock takes a lock name argument and an optional command to execute";
         return Err(V3Error::arguments(needs));
     };
-    while_held(call, LOCK_TTL, (name, b""), command, WhenLost::Continue).await
+    while_held(call, LOCK_TTL, name, b"", command, WhenLost::Continue).await
 }
 
 /// Acquires the lock, or wins the election, `name`. Then runs the command, or waits for a signal if there is none.
 async fn while_held(
     call: &AsyncInvocation,
     default_ttl: i64,
-    (name, value): (&Arg, &[u8]),
+    name: &Arg,
+    value: &[u8],
     command: &[Arg],
     when_lost: WhenLost,
 ) -> V3Result {
@@ -169,7 +171,7 @@ async fn while_held(
     let mut signals = StopSignals::new()?;
     let ttl = if call.flags.has("ttl") { call.flags.int("ttl") } else { default_ttl };
     let session = LeaseSession::begin(&client, ttl).await?;
-    let result = match acquire_in_time(&client, (name, value), &session, &mut signals).await {
+    let result = match acquire_in_time(&client, name, value, &session, &mut signals).await {
         Ok(held) if command.is_empty() => hold(call, &client, &session, &mut signals, &held.key).await,
         Ok(held) => run(command, held, &session, &mut signals, when_lost).await,
         Err(error) => Err(error),
@@ -256,7 +258,7 @@ pub async fn elect(call: &AsyncInvocation) -> V3Result {
         }
     };
     if let Some(proposal) = proposal {
-        return while_held(call, ELECTION_TTL, (name, proposal.as_ref()), command, WhenLost::Stop).await;
+        return while_held(call, ELECTION_TTL, name, proposal.as_ref(), command, WhenLost::Stop).await;
     }
     let client = call.client().await?;
     let mut signals = StopSignals::new()?;

@@ -35,7 +35,8 @@ pub async fn list(call: &AsyncInvocation) -> V3Result {
     };
     let rows: Vec<Vec<String>> = response.members.iter().map(row).collect();
     call.printer.print_rows(
-        (NAMES, &rows),
+        NAMES,
+        &rows,
         &response,
         || Value::Object(json::object(MEMBERS, &response)),
         |out| {

@@ -169,7 +169,8 @@ impl ResponsePrinter {
     /// Prints the rows in the formats `table` and `simple`, and the answer in the others. Only `table` has titles.
     pub fn print_rows(
         self,
-        (titles, rows): (&[&str], &[Vec<String>]),
+        titles: &[&str],
+        rows: &[Vec<String>],
         response: &impl Message,
         json: impl FnOnce() -> Value,
         fields: impl FnOnce(&mut ResponseText),

@@ -162,7 +162,9 @@ async fn receive(client: &RpcClient, mut file: &mut File) -> Result<(), ReceiveE
         hash.update(known);
         last = rest.to_vec();
     }
-    bar.iter().for_each(ProgressBar::finish_and_clear);
+    if let Some(bar) = &bar {
+        bar.finish_and_clear();
+    }
     if hash.finalize().as_slice() != last {
         return Err(RpcError::unexpected_response("the snapshot is incomplete: its hash does not match").into());
     }
@@ -225,7 +227,7 @@ fn status_fields(out: &mut ResponseText, status: &Status) {
 pub async fn status(call: &AsyncInvocation) -> V3Result {
     let (_, status) = open_for_status(call)?;
     let (row, json) = (status_row(&status), || status_json(&status));
-    call.printer.print_rows((&STATUS_COLUMNS, &[row]), &(), json, |out| status_fields(out, &status))
+    call.printer.print_rows(&STATUS_COLUMNS, &[row], &(), json, |out| status_fields(out, &status))
 }
 
 /// `snapshot status` of etcdutl: it also prints the version of the file, and only counts keys that exist.
@@ -240,7 +242,8 @@ pub async fn etcdutl_status(call: &AsyncInvocation) -> V3Result {
     let mut json = status_json(&status);
     json["version"] = json!(version);
     call.printer.print_rows(
-        (&columns, &[row]),
+        &columns,
+        &[row],
         &(),
         || json,
         |out| {
@@ -288,7 +291,8 @@ pub async fn hashkv(call: &AsyncInvocation) -> V3Result {
     let compacted = if found.compacted == Revision::ZERO { -1 } else { found.compacted.get().cast_signed() };
     let row = vec![found.hash.to_string(), found.revision.to_string(), compacted.to_string()];
     call.printer.print_rows(
-        (&["hash", "hash revision", "compact revision"], &[row]),
+        &["hash", "hash revision", "compact revision"],
+        &[row],
         &(),
         || json!({ "hash": found.hash, "hashRevision": found.revision.get(), "compactRevision": compacted }),
         |out| {

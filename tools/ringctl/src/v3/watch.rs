@@ -153,8 +153,12 @@ fn print_events(call: &AsyncInvocation, response: &WatchResponse) -> V3Result {
         out.header(&response.header);
         for event in &response.events {
             out.field("Type", kind(event));
-            event.prev_kv.iter().for_each(|kv| out.key_fields("Prev", kv));
-            event.kv.iter().for_each(|kv| out.key_fields("", kv));
+            if let Some(kv) = &event.prev_kv {
+                out.key_fields("Prev", kv);
+            }
+            if let Some(kv) = &event.kv {
+                out.key_fields("", kv);
+            }
         }
     };
     call.printer.print_as(response, json, simple, fields)

@@ -106,8 +106,8 @@ pub fn serve(
             Ok(request) => return tree(calls, call, request, kind == ConsolePath::Value, out),
             Err(why) => reject(front, out, (400, &why), call.context),
         },
-        (Method::Get, ConsolePath::Metrics) => return ask_member(calls, call, console, (&Route::Metrics, query), out),
-        (Method::Get, ConsolePath::Vars) => return ask_member(calls, call, console, (&Route::DebugVars, query), out),
+        (Method::Get, ConsolePath::Metrics) => return ask_member(calls, call, console, &Route::Metrics, query, out),
+        (Method::Get, ConsolePath::Vars) => return ask_member(calls, call, console, &Route::DebugVars, query, out),
         (Method::Get, ConsolePath::Apis) => {
             let served: &[u8] = if front.access.settings.has_v2 { &[2, 3] } else { &[3] };
             let has_auth = |api: &u8| if *api == 2 { Api::V2 } else { Api::V3 }.has_auth(&front.member.node.borrow());
@@ -202,7 +202,8 @@ fn ask_member(
     calls: &mut Calls,
     call: &HttpCall<'_>,
     console: &'static Console,
-    (route, query): (&Route<'_>, &[u8]),
+    route: &Route<'_>,
+    query: &[u8],
     out: &mut Vec<u8>,
 ) -> Next {
     let front = calls.front;
@@ -215,7 +216,7 @@ fn ask_member(
         return Next::Served;
     };
     let Some(url) = peer.url(0).filter(|_| peer.is_connected()) else {
-        respond_with_member(front, out, None, ("", false), call.context);
+        respond_with_member(front, out, None, "", false, call.context);
         return Next::Served;
     };
     if console.asking.get() >= ASKING_MAX {
@@ -245,7 +246,7 @@ pub fn member_responded(calls: &mut Calls, id: CallId, metrics: Option<Vec<u8>>,
     let front = calls.front;
     let Some(&ResponseFormat::Http(context)) = calls.get(id).map(|call| &call.format) else { return };
     calls.write_text(id, out, |out| {
-        respond_with_member(front, out, metrics.as_deref(), (content_type, accepts_gzip), context)
+        respond_with_member(front, out, metrics.as_deref(), content_type, accepts_gzip, context)
     });
     calls.end_text(id, context.keep_alive, out);
 }
@@ -254,7 +255,8 @@ fn respond_with_member(
     front: &Frontend,
     out: &mut Vec<u8>,
     metrics: Option<&[u8]>,
-    (content_type, accepts_gzip): (&str, bool),
+    content_type: &str,
+    accepts_gzip: bool,
     context: ResponseContext,
 ) {
     let date = front.responder.date(clock::now());

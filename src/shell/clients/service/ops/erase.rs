@@ -43,7 +43,7 @@ type Rejection = (u16, String);
 pub fn serve(calls: &mut Calls, call: &HttpCall<'_>, query: &[u8], out: &mut Vec<u8>) -> Next {
     let front = calls.front;
     let mut reject = |status, message: &str| {
-        front.responder.page(out, (status, JSON), &error_line(message), call.context);
+        front.responder.page(out, status, JSON, &error_line(message), call.context);
         Next::Served
     };
     let before = match parse(query, calls.now()) {
@@ -75,7 +75,7 @@ pub fn ended(calls: &mut Calls, id: CallId, result: Result<Vec<u8>, Rejection>, 
     let front = calls.front;
     let Some(&ResponseFormat::Http(context)) = calls.get(id).map(|call| &call.format) else { return };
     let (status, body) = result.map_or_else(|(status, message)| (status, error_line(&message)), |body| (200, body));
-    calls.write_text(id, out, |out| front.responder.page(out, (status, JSON), &body, context));
+    calls.write_text(id, out, |out| front.responder.page(out, status, JSON, &body, context));
     calls.end_text(id, context.keep_alive, out);
 }
 

@@ -27,7 +27,7 @@ pub fn serve(calls: &mut Calls, call: &HttpCall<'_>, is_past: bool, query: &[u8]
     let (front, head, context) = (calls.front, &call.request.head, call.context);
     let mut request = match parse(query, is_past, calls.now()) {
         Ok(request) => request,
-        Err(message) => return reject(front, (400, &message), context, out),
+        Err(message) => return reject(front, 400, &message, context, out),
     };
     let (now, conn) = (calls.now(), Rc::clone(&calls.conn));
     let proofs = Proofs::of_request(&conn.caller, head, &mut calls.last_token, now);
@@ -35,17 +35,17 @@ pub fn serve(calls: &mut Calls, call: &HttpCall<'_>, is_past: bool, query: &[u8]
     let reader = match identified {
         Ok(reader) => reader,
         Err(Obstacle::Verify(plan)) => return permissions::verify_password(calls, call.id, plan),
-        Err(Obstacle::TurnedOff(message)) => return reject(front, (404, message), context, out),
+        Err(Obstacle::TurnedOff(message)) => return reject(front, 404, message, context, out),
         // This member may not know the latest permissions.
         Err(Obstacle::Rejected(..)) if call.attempt.is_confirmed.is_none() && !calls.is_current_alone() => {
             return Next::AfterRound(None);
         }
-        Err(Obstacle::Rejected(status, message)) => return reject(front, (status, message), context, out),
+        Err(Obstacle::Rejected(status, message)) => return reject(front, status, message, context, out),
     };
     let state_bytes = front.member.node.borrow().memory();
     let name = reader.name(conn.caller.certificate_user().map(|user| &**user), conn.address.get());
     match front.searches.begin(request, &name, state_bytes) {
-        Err((status, message)) => reject(front, (status, &message), context, out),
+        Err((status, message)) => reject(front, status, &message, context, out),
         Ok((parts, client)) => {
             let response = HistoryResponse { reader, _client: client, parts: None, framing: None };
             calls.start(call.id, ResponseFormat::Http(context), State::SearchingHistory(Box::new(response)));
@@ -55,8 +55,8 @@ pub fn serve(calls: &mut Calls, call: &HttpCall<'_>, is_past: bool, query: &[u8]
     }
 }
 
-fn reject(front: &Frontend, (status, message): (u16, &str), context: ResponseContext, out: &mut Vec<u8>) -> Next {
-    front.responder.page(out, (status, JSON), &error_line(message), context);
+fn reject(front: &Frontend, status: u16, message: &str, context: ResponseContext, out: &mut Vec<u8>) -> Next {
+    front.responder.page(out, status, JSON, &error_line(message), context);
     Next::Served
 }
 
@@ -80,7 +80,7 @@ pub fn check_permission(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) {
     let front = calls.front;
     let Some(State::SearchingHistory(response)) = calls.state(id) else { return };
     if !response.reader.is_permitted(&front.access, &front.member.node.borrow()) {
-        fail(calls, id, (403, LOST_PERMISSION), out);
+        fail(calls, id, 403, LOST_PERMISSION, out);
     }
 }
 
@@ -98,14 +98,14 @@ pub fn part_arrived(
     let mut framing = response.framing;
     let lines = match part {
         Some(SearchPart::Lines(lines)) if is_permitted => lines,
-        Some(SearchPart::Lines(_)) => return fail(calls, id, (403, LOST_PERMISSION), out),
-        Some(SearchPart::Failed(status, message)) => return fail(calls, id, (status, &message), out),
+        Some(SearchPart::Lines(_)) => return fail(calls, id, 403, LOST_PERMISSION, out),
+        Some(SearchPart::Failed(status, message)) => return fail(calls, id, status, &message, out),
         None => match framing {
             Some(framing) => {
                 calls.write_text(id, out, |out| framing.finish(out));
                 return calls.end_text(id, !framing.must_close(), out);
             }
-            None => return fail(calls, id, (500, "the search has ended without a result"), out),
+            None => return fail(calls, id, 500, "the search has ended without a result", out),
         },
     };
     calls.write_text(id, out, |out| {
@@ -129,12 +129,12 @@ pub fn part_arrived(
 }
 
 /// Ends a response with an error.
-pub fn fail(calls: &mut Calls, id: CallId, (status, message): (u16, &str), out: &mut Vec<u8>) {
+pub fn fail(calls: &mut Calls, id: CallId, status: u16, message: &str, out: &mut Vec<u8>) {
     let front = calls.front;
     let Some(&ResponseFormat::Http(context)) = calls.get(id).map(|call| &call.format) else { return };
     let Some(State::SearchingHistory(response)) = calls.state(id) else { return };
     let Some(framing) = response.framing else {
-        calls.write_text(id, out, |out| drop(reject(front, (status, message), context, out)));
+        calls.write_text(id, out, |out| drop(reject(front, status, message, context, out)));
         return calls.end_text(id, context.keep_alive, out);
     };
     calls.write_text(id, out, |out| {

@@ -72,7 +72,7 @@ pub fn serve(front: &Frontend, call: &HttpCall<'_>, route: &Route<'_>, out: &mut
         _ => {
             // etcd's JSON gateway has its own error page.
             let text = if let Route::Gateway(_) = route { "Not Found\n" } else { "404 page not found\n" };
-            responder.page(out, (404, TEXT), text.as_bytes(), context);
+            responder.page(out, 404, TEXT, text.as_bytes(), context);
         }
     }
 }

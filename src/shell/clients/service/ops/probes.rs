@@ -141,6 +141,6 @@ pub fn serve(
         front.member.metrics.health_checks.count((kind, name), result.is_ok());
     }
     let (status, body) = render(&results, query.is_verbose());
-    front.responder.page(out, (status, TEXT), &body, call.context);
+    front.responder.page(out, status, TEXT, &body, call.context);
     Some(Next::Served)
 }

@@ -33,10 +33,10 @@ const INDEX: &[u8] = b"<html>\n<head><title>/debug/pprof/</title></head>\n<body>
 pub fn serve(calls: &mut Calls, call: &HttpCall<'_>, path: &[u8], query: &[u8], out: &mut Vec<u8>) -> Option<Next> {
     let (front, context) = (calls.front, call.context);
     match path {
-        b"" => front.responder.page(out, (200, HTML), INDEX, context),
+        b"" => front.responder.page(out, 200, HTML, INDEX, context),
         b"cmdline" => {
             let words = shown_command_line(std::env::args_os());
-            front.responder.page(out, (200, TEXT), &words.join(&0), context);
+            front.responder.page(out, 200, TEXT, &words.join(&0), context);
         }
         b"profile" if front.profiler.is_busy() => error(front, out, 500, BUSY, context),
         b"profile" => match seconds(query) {
@@ -52,7 +52,7 @@ pub fn serve(calls: &mut Calls, call: &HttpCall<'_>, path: &[u8], query: &[u8], 
 }
 
 fn error(front: &Frontend, out: &mut Vec<u8>, status: u16, why: &str, context: ResponseContext) {
-    front.responder.page(out, (status, TEXT), format!("{why}\n").as_bytes(), context);
+    front.responder.page(out, status, TEXT, format!("{why}\n").as_bytes(), context);
 }
 
 /// Parses `seconds=N`. As in Go, invalid numbers and numbers below 1 are replaced by the default.
@@ -86,7 +86,7 @@ pub fn ended(calls: &mut Calls, id: CallId, profile: Result<Vec<u8>, String>, ou
     let front = calls.front;
     let Some(&ResponseFormat::Http(context)) = calls.get(id).map(|call| &call.format) else { return };
     calls.write_text(id, out, |out| match profile {
-        Ok(bytes) => front.responder.page(out, (200, if as_text { TEXT } else { COMPRESSED }), &bytes, context),
+        Ok(bytes) => front.responder.page(out, 200, if as_text { TEXT } else { COMPRESSED }, &bytes, context),
         Err(why) => error(front, out, 500, &format!("Could not enable CPU profiling: {why}"), context),
     });
     calls.end_text(id, context.keep_alive, out);

@@ -111,7 +111,7 @@ pub fn serve(calls: &mut Calls, call: &HttpCall<'_>, path: &[u8], query: &[u8], 
                 _ => {}
             }
             let (options, now) = (ListOptions { recursive, sorted }, if is_first_attempt { now } else { clock::now() });
-            match get(front, out, path, options, now, (context, &found.unwrap_or_default())) {
+            match get(front, out, path, options, now, context, &found.unwrap_or_default()) {
                 GetResult::Served => return Next::Served,
                 GetResult::Missing(versions) => return calls.read_for_text(call.id, versions),
                 GetResult::TooLarge => {}
@@ -134,7 +134,7 @@ pub fn serve(calls: &mut Calls, call: &HttpCall<'_>, path: &[u8], query: &[u8], 
                 front.responder.count_received(context);
             }
             let grant = PermissionGrant::new(head, path, permission, sender);
-            watch::begin(calls, (call.id, context), grant, (recursive, stream, wait_index), found, out)
+            watch::begin(calls, call.id, context, grant, (recursive, stream, wait_index), found, out)
         }
         Err(error) => {
             front.responder.error(out, &error, context);
@@ -210,7 +210,8 @@ fn get(
     path: &[u8],
     options: ListOptions,
     now: UnixNanos,
-    (context, read): (ResponseContext, &FoundValues),
+    context: ResponseContext,
+    read: &FoundValues,
 ) -> GetResult {
     let node = &*front.member.node.borrow();
     let found = node.store().get(path);
@@ -349,7 +350,10 @@ pub fn continue_large(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) {
             large.provide(missing);
         } else {
             calls.set_state(id, State::SendingLarge(large));
-            return read.err().into_iter().for_each(|status| calls.fail(id, &status, out));
+            if let Err(status) = read {
+                calls.fail(id, &status, out);
+            }
+            return;
         }
     }
     let (front, before) = (calls.front, large.held);
@@ -374,7 +378,7 @@ pub fn continue_large(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) {
     } else if large.is_complete() {
         let length = large.len();
         calls.write_text(id, out, |out| match &large.head {
-            LargeHead::Get(index, position) => front.responder.large_get(out, (*index, *position), length, context),
+            LargeHead::Get(index, position) => front.responder.large_get(out, *index, *position, length, context),
             LargeHead::Console(content_type) => {
                 let date = front.responder.date(clock::now());
                 append_head(out, &front.responder.console_head(200, content_type, context, &date), Some(length));

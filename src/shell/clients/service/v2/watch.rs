@@ -33,7 +33,8 @@ const ROOM_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// from the disk, this function is called again with these values in `found`.
 pub fn begin(
     calls: &mut Calls,
-    (id, context): (CallId, ResponseContext),
+    id: CallId,
+    context: ResponseContext,
     grant: PermissionGrant,
     (recursive, stream, wait_index): (bool, bool, EtcdIndex),
     found: Option<FoundValues>,

@@ -55,7 +55,7 @@ pub fn serve(
             }
         }
         AuthCall::Authenticate { user, password } => {
-            return authenticate(calls, id, (user, password), work.as_deref(), is_current, out);
+            return authenticate(calls, id, user, password, work.as_deref(), is_current, out);
         }
         call @ (AuthCall::User(_) | AuthCall::Users | AuthCall::Role(_) | AuthCall::Roles | AuthCall::Status) => {
             return show(calls, id, call, is_current, out);
@@ -67,7 +67,8 @@ pub fn serve(
 fn authenticate(
     calls: &mut Calls,
     id: CallId,
-    (user, password): (&str, &str),
+    user: &str,
+    password: &str,
     work: Option<&WorkResult>,
     is_current: bool,
     out: &mut Vec<u8>,
@@ -81,7 +82,7 @@ fn authenticate(
     if !auth.is_enabled() {
         let (origin, revision) = (kv::origin(front), node.mvcc().revision());
         drop(node);
-        match permissions::log_in_as_v2_root(calls, id, (user, password), work)? {
+        match permissions::log_in_as_v2_root(calls, id, user, password, work)? {
             Ok(token) => calls.respond(id, out, |out| auth::push_token(out, origin, revision, &token)),
             Err(next) => return Ok(next),
         }

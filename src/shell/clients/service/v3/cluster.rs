@@ -15,7 +15,7 @@ use crate::shell::clients::frontend::Frontend;
 use super::kv::origin;
 
 /// `MemberList`. The response contains the members that this member knows. A linearizable request waits for
-/// `is_current`: a quorum has confirmed this member's state since the request arrived. A sole voter needs no wait.
+/// `is_current`: a ReadIndex has succeeded since the request arrived. A sole voter needs no wait.
 pub fn list(calls: &mut Calls, id: CallId, message: &[u8], is_current: bool, out: &mut Vec<u8>) -> CallResult {
     if cluster::is_linearizable(message)? && !(is_current || calls.is_current_alone()) {
         return Ok(Next::AfterRound(None));

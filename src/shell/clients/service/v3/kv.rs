@@ -79,8 +79,7 @@ fn first_key<'a>(txn: &Txn<'a>) -> Option<&'a [u8]> {
     })
 }
 
-/// Checks the permission for a range request. Returns false if a quorum must first confirm that this member's state is
-/// current.
+/// Checks the permission for a range request. Returns false if it must wait for ReadIndex first.
 fn can_read(calls: &mut Calls, id: CallId, request: &kv::RangeQuery<'_>, is_current: bool) -> Result<bool, Status> {
     permissions::check(calls, id, AccessRequest::Read(request.range.range))?;
     // A request that has waited for a quorum was counted before.
@@ -334,7 +333,9 @@ pub fn txn(calls: &mut Calls, id: CallId, message: &[u8], is_current: bool, out:
     }
     permissions::check(calls, id, AccessRequest::ReadTxn(&txn))?;
     if !is_current {
-        first_key(&txn).into_iter().for_each(|key| count_prefix(calls, key));
+        if let Some(key) = first_key(&txn) {
+            count_prefix(calls, key);
+        }
     }
     let mut node = calls.front.member.node.borrow_mut();
     if !(is_current || node.is_current_alone() || kv::is_serializable_txn(message)?) {
@@ -389,7 +390,7 @@ pub fn write(calls: &mut Calls, id: CallId, method: Method, message: &[u8]) -> C
 
 /// Proposes a write, if it is permitted and there is room for it. `bytes` is the size of its message.
 pub fn propose(calls: &mut Calls, id: CallId, purpose: WritePurpose, write: Write<'_>, bytes: usize) -> CallResult {
-    if !admit(calls, id, &write, (bytes, bytes))? {
+    if !admit(calls, id, &write, bytes, bytes)? {
         return Ok(Next::AfterRoom);
     }
     let login = calls.get(id).and_then(|call| call.login.clone());
@@ -403,7 +404,8 @@ pub fn admit(
     calls: &mut Calls,
     id: CallId,
     write: &Write<'_>,
-    (message_bytes, mut bytes): (usize, usize),
+    message_bytes: usize,
+    mut bytes: usize,
 ) -> Result<bool, Status> {
     let front = calls.front;
     if matches!(write, Write::Txn(_)) && bytes > MEASURED_BYTES_MIN {
@@ -418,7 +420,11 @@ pub fn admit(
     match write {
         Write::Put(put) => count_prefix(calls, put.key),
         Write::DeleteRange(delete) => count_prefix(calls, delete.range.key),
-        Write::Txn(txn) => first_key(txn).into_iter().for_each(|key| count_prefix(calls, key)),
+        Write::Txn(txn) => {
+            if let Some(key) = first_key(txn) {
+                count_prefix(calls, key);
+            }
+        }
         _ => {}
     }
     let admission = if let Write::Auth(change) = write {

@@ -117,7 +117,7 @@ pub fn continue_list(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) {
     calls.finish(id, out);
 }
 
-/// Rejects a list of leases. A member that may not know the latest permissions confirms its state first.
+/// Rejects a list of leases. A member that may not know the latest permissions waits for ReadIndex first.
 fn reject_list(calls: &mut Calls, id: CallId, is_current: bool, status: &Status, out: &mut Vec<u8>) {
     if is_current || calls.is_current_alone() {
         return calls.reject(id, status, out);

@@ -1,7 +1,7 @@
 //! The Lock and Election services. Clients wait in a queue of keys, and the first one has the lock.
 //!
 //! 1. A client gets the lock only if its key is certainly the first one: according to the transaction that has created
-//!    the key, or after a round, in which a quorum confirms that this member's state is current.
+//!    the key, or after a round of ReadIndex.
 //! 2. The key of a client that stops waiting is deleted. If the key is being created at that moment, it remains until
 //!    its lease ends.
 
@@ -41,7 +41,7 @@ pub fn enter(calls: &mut Calls, id: CallId, method: Method, message: &[u8]) -> C
     let write = entry.take();
     // The transaction contains the key and the prefix several times.
     let bytes = 8 * message.len() + 512;
-    if !admit(calls, id, &write, (message.len(), bytes))? {
+    if !admit(calls, id, &write, message.len(), bytes)? {
         return Ok(Next::AfterRoom);
     }
     let held = held_bytes(message);
@@ -134,7 +134,7 @@ pub fn continue_search(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) {
     }
 }
 
-/// Searches the previous key in the queue, and waits until it is deleted. If there is none, a round confirms this member's state.
+/// Searches the previous key in the queue, and waits until it is deleted. If there is none, waits for ReadIndex.
 fn wait(calls: &mut Calls, id: CallId) {
     let (front, token) = (calls.front, calls.conn.watch_token());
     let Some(State::WaitingForLock(waiter)) = calls.state(id) else { return };
@@ -174,7 +174,7 @@ fn watch(mvcc: &mut Mvcc, request: &WatchRequest<'_>, token: u64) -> Option<Watc
     Some(watcher)
 }
 
-/// A round has confirmed that this member's state is current. The client has the lock if its key still exists, and
+/// ReadIndex has succeeded. The client has the lock if its key still exists, and
 /// wasn't deleted and created again.
 pub fn confirmed(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) {
     let front = calls.front;

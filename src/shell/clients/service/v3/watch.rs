@@ -183,7 +183,7 @@ pub fn feed(calls: &mut Calls, watcher: WatcherId, out: &mut Vec<u8>) {
         return watches.behind_fragments.push(watcher);
     }
     // A response that has begun is completed without a check.
-    if fragmented.is_none() && !is_permitted(calls, watcher, (id, watch_id), out) {
+    if fragmented.is_none() && !is_permitted(calls, watcher, id, watch_id, out) {
         return;
     }
     let has_room = calls.room(id, out) > 0;
@@ -304,12 +304,12 @@ pub fn check_next(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) -> bool {
     let next = watches.all.range(from..).next().map(|(watch_id, watch)| (*watch_id, watch.watcher));
     watches.unchecked_from = next.and_then(|(watch_id, _)| watch_id.checked_add(1));
     let Some((watch_id, watcher)) = next else { return false };
-    is_permitted(calls, watcher, (id, watch_id), out);
+    is_permitted(calls, watcher, id, watch_id, out);
     true
 }
 
 /// Checks whether the client may still see the keys of a watch. Otherwise, cancels the watch.
-fn is_permitted(calls: &mut Calls, watcher: WatcherId, (id, watch_id): (CallId, i64), out: &mut Vec<u8>) -> bool {
+fn is_permitted(calls: &mut Calls, watcher: WatcherId, id: CallId, watch_id: i64, out: &mut Vec<u8>) -> bool {
     let revision = calls.front.member.node.borrow().mvcc().auth().revision();
     let Some(State::Watching(watches)) = calls.state(id) else { return false };
     let Some(watch) = watches.all.get_mut(&watch_id) else { return false };

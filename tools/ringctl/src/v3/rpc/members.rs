@@ -42,7 +42,7 @@ impl Connection {
     }
 }
 
-/// See the module documentation.
+/// Chooses the member that a client uses.
 pub struct Members {
     pub settings: RpcSettings,
     roster: RefCell<Roster<usize>>,
