@@ -292,6 +292,7 @@ impl Config {
             go_flags::ArgsError::Word(word) => invalid(&format!("'{word}' is not a valid flag")),
         })?;
         let mut values = SettingValues::new(&args);
+
         if values.bool("help") {
             return Err(ConfigError::Output(go_flags::command().render_long_help().to_string()));
         }
@@ -311,8 +312,10 @@ impl Config {
             let script = page::completion(values.text("completion")).map_err(|text| usage(&text))?;
             return Err(ConfigError::Output(script));
         }
+
         let mut variables = settings::own_variables(variables, container::OTHERS)?;
         let container = ContainerSettings::take(&mut variables, &read)?;
+
         let path = match values.text("config-file") {
             "" => variables.get("ETCD_CONFIG_FILE").cloned().unwrap_or_default(),
             path => path.to_owned(),
@@ -324,12 +327,14 @@ impl Config {
             let text = read(path).map_err(|error| invalid(&error))?;
             values.replace_by_file(path, &text, &variables)?;
         }
+
         values.drop_placeholder_cluster();
         container.fill(&mut values)?;
         values.find_missing_units();
         values.rename();
         values.explain_ignored();
         values.find_flaws();
+
         Ok(Self { root_password: container.root_password, ..values.build(&container.host_name)? })
     }
 
@@ -428,8 +433,10 @@ impl SettingValues {
             }
         }
         let (listen_metrics_urls, listen_metrics_addresses) = self.addresses("listen-metrics-urls")?;
+
         let initial_advertise_peer_urls = self.advertised_peer_urls()?;
         let mut advertise_client_urls = self.advertised("advertise-client-urls")?;
+
         let joining = self.joining()?;
         let (heartbeat_interval, election_timeout) = self.timing()?;
         let proxy = self.proxy();
@@ -438,6 +445,7 @@ impl SettingValues {
         if self.is_set("listen-client-urls") && !self.is_set("advertise-client-urls") && !may_be_proxy {
             advertise_client_urls = self.implied_client_urls(host_name)?;
         }
+
         if self.text("name").is_empty() {
             return Err(invalid("--name must not be empty"));
         }
@@ -451,13 +459,17 @@ impl SettingValues {
             path => PathBuf::from(path),
         };
         let initial_cluster = self.initial_cluster(&name, &initial_advertise_peer_urls)?;
+
         let request_bytes_max = self.nonzero("max-request-bytes");
         let request_bytes_max = self.limit_request("max-request-bytes", request_bytes_max);
         let limits = self.limits(request_bytes_max)?;
+
         let log = self.log()?;
+
         let client_tls = self.tls("", &data_dir, "client", &listen_client_urls)?;
         let peer_tls = self.tls("peer-", &data_dir, "peer", &listen_peer_urls)?;
         require_certificate(&listen_metrics_urls, &client_tls)?;
+
         Ok(Config {
             data_dir,
             client_tls,
@@ -570,6 +582,7 @@ impl SettingValues {
                 ))
             })?,
         };
+
         let mut modules = Vec::new();
         match log::parse_packages(self.text("log-package-levels")) {
             Ok(packages) => {
@@ -586,6 +599,7 @@ impl SettingValues {
                 "couldn't parse log level string: {error}, continuing with default levels"
             ))),
         }
+
         let mut outputs = log::parse_outputs(self.text("log-outputs")).map_err(|text| invalid(&text))?;
         match self.text("log-output") {
             "stdout" if !self.is_set("log-outputs") => outputs = vec![LogOutput::Stdout],
@@ -595,11 +609,13 @@ impl SettingValues {
                 "--log-output must be stdout or stderr, not {other:?}: use --log-outputs for files"
             ))),
         }
+
         let rotation = self.log_rotation()?;
         if rotation.is_some() && !outputs.iter().any(|output| matches!(output, LogOutput::File(_))) {
             let text = "--enable-log-rotation has no effect, because --log-outputs names no file";
             self.notices.push(StartupNotice::Warn(text.to_owned()));
         }
+
         Ok(LogSettings {
             rotation,
             format: match (self.text("log-format"), self.text("logger")) {
@@ -652,6 +668,7 @@ impl SettingValues {
             cipher_suites: self.cipher_suites(side)?,
             versions: self.tls_versions()?,
         };
+
         if !settings.allowed_cns.is_empty() && !settings.allowed_hostnames.is_empty() {
             return Err(invalid(&format!(
                 "AllowedCN and AllowedHostname are mutually exclusive (cn={:?}, hostname={:?})",
@@ -666,6 +683,7 @@ impl SettingValues {
                  --{cert_auth} or --{prefix}trusted-ca-file"
             )));
         }
+
         if settings.client_cert.is_some() != settings.client_key.is_some() {
             return Err(invalid("--peer-client-cert-file and --peer-client-key-file must be given together"));
         }
@@ -682,6 +700,7 @@ impl SettingValues {
         if has_files && settings.auto.is_some() {
             self.notices.push(StartupNotice::Warn(format!("ignoring {side} auto TLS since certs given")));
         }
+
         require_certificate(urls, &settings)?;
         for url in urls {
             if !url.is_secure() && has_files {

@@ -27,6 +27,7 @@ pub fn main() -> ExitCode {
         Some(Err(error)) => return exit_with(&error),
         None => {}
     }
+
     let config = match Config::parse(std::env::args_os().skip(1), variables(), read_file) {
         Ok(config) => config,
         // Scripts that call the program `etcd` read the version from etcd's first line.
@@ -41,20 +42,24 @@ pub fn main() -> ExitCode {
         let is_printed = write!(terminal::stdout(), "{report}").is_ok();
         return if is_good && is_printed { ExitCode::SUCCESS } else { ExitCode::FAILURE };
     }
+
     let log = match logging::begin(&config.log) {
         Ok(log) => log,
         Err(error) => return exit_with(&ConfigError::Invalid(format!("{error}\n"))),
     };
     let _flushed = logging::FlushOnDrop;
     ending::flush_log_with(logging::flush);
+
     for notice in &config.notices {
         match notice {
             StartupNotice::Info(text) => tracing::info!("{text}"),
             StartupNotice::Warn(text) => tracing::warn!("{text}"),
         }
     }
+
     let spin_us_max = config.spin_before_park.as_micros().try_into().unwrap_or(u64::MAX);
     ring::spin::SPIN_US_MAX.store(spin_us_max, Ordering::Relaxed);
+
     let (ring, rejection) = ring::choose(config.ring);
     match rejection {
         Some(rejection) if config.ring.is_some() => {
@@ -71,6 +76,7 @@ pub fn main() -> ExitCode {
         ),
         None => {}
     }
+
     let (set_log_level, lost_log_lines) = (log.set_level, Box::new(logging::lost));
     match run::run(&config, Services { set_log_level, lost_log_lines, ring: *ring }) {
         Ok(()) => ExitCode::SUCCESS,

@@ -74,9 +74,11 @@ impl PageRequest {
             from: Vec::new(),
             entries_max: ENTRIES_DEFAULT,
         };
+
         let (mut decoded, mut pairs, mut error) = (Vec::new(), Vec::new(), None);
         let walked = walk_pairs(query, &mut decoded, |name, value| pairs.push((name.to_vec(), value)));
         walked.map_err(|text| String::from_utf8_lossy(&text).into_owned())?;
+
         for (name, value) in pairs {
             let value = value.text(&decoded);
             match (&*name, value) {
@@ -94,6 +96,7 @@ impl PageRequest {
                 }
             }
         }
+
         if !page.find.is_empty() {
             page.kind = PageKind::All;
         }
@@ -264,6 +267,7 @@ impl TreePage {
         self.path.extend_from_slice(node.name());
         let parent_bytes = if self.request.path == b"/" { 0 } else { self.request.path.len() };
         let bytes = parent_bytes + 1 + self.path.len() + node.value_len();
+
         if self.request.kind == PageKind::Sizes {
             if self.levels.len() == 1 {
                 self.end_group();
@@ -287,6 +291,7 @@ impl TreePage {
                 self.keep(Entry { name, is_dir, bytes, modified, expires, ..Entry::default() });
             }
         }
+
         if node.is_dir() && self.request.kind != PageKind::Children {
             self.path.push(b'/');
             self.open(node);
@@ -377,16 +382,19 @@ pub fn push_key_page(out: &mut Vec<u8>, store: &Mvcc, request: &PageRequest) {
     let (begin, end) = request.range();
     let mut from = if request.from.is_empty() { begin } else { request.from.clone() };
     let (mut entries, mut read_bytes, mut steps) = (Vec::<Entry>::new(), 0, STEPS);
+
     let next = loop {
         let mut behind_directory = None;
         let next = store.visit(&KeyRange { key: &from, end: &end }, &mut steps, |kv| {
             if read_bytes > KEYS_BYTES_MAX {
                 return false;
             }
+
             read_bytes += kv.key().len();
             let rest = &kv.key()[request.path.len()..];
             let directory = directory_len(rest).filter(|_| request.kind != PageKind::All);
             let bytes = kv.key().len() + kv.value_len();
+
             if request.kind == PageKind::Sizes {
                 let name = &rest[..directory.unwrap_or(0)];
                 if entries.last().is_none_or(|last| last.name != name) {
@@ -396,6 +404,7 @@ pub fn push_key_page(out: &mut Vec<u8>, store: &Mvcc, request: &PageRequest) {
                 entries.last_mut().expect("an entry was added").count(bytes);
                 return true;
             }
+
             if entries.len() >= request.entries_max {
                 return false;
             }
@@ -409,6 +418,7 @@ pub fn push_key_page(out: &mut Vec<u8>, store: &Mvcc, request: &PageRequest) {
             }
             true
         });
+
         match behind_directory {
             Some(behind) => {
                 steps = steps.saturating_sub(SEEK_STEPS);
@@ -417,6 +427,7 @@ pub fn push_key_page(out: &mut Vec<u8>, store: &Mvcc, request: &PageRequest) {
             None => break next,
         }
     };
+
     push_page(out, &entries, next);
     push_number(out, "revision", store.revision().get());
     out.extend_from_slice(b"}\n");

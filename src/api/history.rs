@@ -63,6 +63,7 @@ impl Parameters {
             self.key = Some(value.to_vec());
             return Ok(());
         }
+
         let text = std::str::from_utf8(value).map_err(|_| format!("{name}: the value is not UTF-8"))?;
         let wrong = |expected: &str| format!("{name}: expected {expected}, but got {text:?}");
         let flag = || match text {
@@ -72,6 +73,7 @@ impl Parameters {
         };
         let point =
             || moment::parse(text, now).map(Some).map_err(|expected| wrong(expected.trim_start_matches("expected ")));
+
         match &*name {
             "api" => {
                 self.api =

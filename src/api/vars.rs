@@ -39,8 +39,10 @@ pub fn render(out: &mut Vec<u8>, process: &ProcessVars, hot: &HotPrefixVars<'_>,
         }
         json::push_string(out, word);
     }
+
     out.extend_from_slice(b"],\n\"file_descriptor_limit\": ");
     json::push_u64(out, process.max_fds);
+
     out.extend_from_slice(b",\n\"memstats\": {");
     let memory = [
         ("Alloc", process.resident_bytes),
@@ -56,8 +58,10 @@ pub fn render(out: &mut Vec<u8>, process: &ProcessVars, hot: &HotPrefixVars<'_>,
         out.push(b':');
         json::push_u64(out, bytes);
     }
+
     out.extend_from_slice(b"},\n\"raft.status\": ");
     render_raft(out, raft);
+
     out.extend_from_slice(b",\n\"ringd.hot_prefixes\": {\"sampleEvery\":");
     json::push_u64(out, u64::from(hot.sample_every));
     out.extend_from_slice(b",\"sampled\":");
@@ -91,6 +95,7 @@ fn render_raft(out: &mut Vec<u8>, raft: &RaftStatus) {
     json::push_string(out, raft.role.as_bytes());
     out.extend_from_slice(b",\"applied\":");
     json::push_u64(out, raft.applied.get());
+
     out.extend_from_slice(b",\"progress\":{");
     for (index, progress) in raft.progress.iter().enumerate() {
         if index > 0 {
@@ -105,6 +110,7 @@ fn render_raft(out: &mut Vec<u8>, raft: &RaftStatus) {
         json::push_string(out, progress.state.as_bytes());
         out.push(b'}');
     }
+
     out.extend_from_slice(b"},\"leadtransferee\":");
     push_id(out, raft.transferee);
     out.push(b'}');

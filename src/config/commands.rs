@@ -300,12 +300,14 @@ impl CommandFlags {
         let error = |text: String| page.error(&text);
         let mut flags = Self { known, given: BTreeMap::new() };
         let mut args = args.iter();
+
         while let Some(arg) = args.next() {
             if arg == "--" {
                 break;
             }
             // Other words are ignored, as in etcd.
             let Some(body) = arg.strip_prefix('-').filter(|body| !body.is_empty()) else { continue };
+
             let Some(body) = body.strip_prefix('-') else {
                 if body == "h" {
                     return Err(page.help());
@@ -316,10 +318,12 @@ impl CommandFlags {
             if body.starts_with(['-', '=']) {
                 return Err(error(format!("bad flag syntax: {arg}")));
             }
+
             let (name, value) = body.split_once('=').map_or((body, None), |(name, value)| (name, Some(value)));
             let Some(flag) = known.iter().find(|flag| flag.name == name) else {
                 return Err(error(format!("unknown flag: --{name}")));
             };
+
             let value = match value {
                 Some(value) => value,
                 None if flag.kind == Kind::Bool => "true",
@@ -328,6 +332,7 @@ impl CommandFlags {
             let short = if name == "help" { "-h, " } else { "" };
             check(flag.kind, value)
                 .map_err(|text| error(format!("invalid argument {value:?} for \"{short}--{name}\" flag: {text}")))?;
+
             let given = flags.given.entry(flag.name).or_default();
             if flag.kind == Kind::Texts && !given.is_empty() {
                 given.push(',');
@@ -336,6 +341,7 @@ impl CommandFlags {
                 value.clone_into(given);
             }
         }
+
         if flags.bool("help") { Err(page.help()) } else { Ok(flags) }
     }
 
@@ -393,9 +399,11 @@ impl CommandFlags {
             }
             _ => {}
         }
+
         if self.bool("insecure-skip-tls-verify") {
             return fail(SKIP_VERIFY.to_owned());
         }
+
         let url = |text: &str| Url::parse(text).map_err(|text| ConfigError::Invalid(text + "\n"));
         let is_secure = self.path("cacert").is_some() || self.path("cert").is_some();
         let endpoints = self.texts("endpoints").into_iter().map(|endpoint| {
@@ -406,11 +414,13 @@ impl CommandFlags {
         if endpoints.is_empty() && srv.is_none() {
             return fail("no endpoints found".to_owned());
         }
+
         let listen = self.text("listen-addr").to_owned();
         if split(&listen).is_none() {
             return fail(format!("failed to validate listen address: {listen}"));
         }
         let metrics = Some(self.text("metrics-addr")).filter(|text| !text.is_empty()).map(url).transpose()?;
+
         let client_tls = TlsSettings {
             cert: self.path("cert-file"),
             key: self.path("key-file"),
@@ -434,8 +444,10 @@ impl CommandFlags {
         if let Some(address) = needs_tls.filter(|_| !client_tls.has_certificate()) {
             return fail(format!("cannot listen on TLS for {address}: KeyFile and CertFile are not presented"));
         }
+
         let without_effect = self.known.iter().filter(|flag| !flag.has_effect && self.given.contains_key(flag.name));
         let without_effect = without_effect.map(|flag| format!("--{} has no effect: {}", flag.name, flag.help));
+
         Ok(ProxyCommand::GrpcProxy(Box::new(GrpcProxy {
             listen,
             metrics,

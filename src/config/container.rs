@@ -71,6 +71,7 @@ impl ContainerSettings {
         let mut take = |name: &str| variables.remove(name).map(|value| bare(&value).to_owned());
         let default_host = take(DEFAULT_HOST).filter(|host| !host.is_empty());
         let host_name = take(HOSTNAME).filter(|name| !name.is_empty()).unwrap_or_else(|| "localhost".to_owned());
+
         let allow = take(ALLOW_NONE).unwrap_or_default().to_ascii_lowercase();
         let (given, file) =
             (variables.remove(PASSWORD), variables.remove(PASSWORD_FILE).filter(|path| !path.is_empty()));
@@ -89,6 +90,7 @@ impl ContainerSettings {
             }
             (given, None) => given,
         };
+
         let variable = if is_file { PASSWORD_FILE } else { PASSWORD };
         if password.as_ref().is_some_and(String::is_empty) && !matches!(allow.as_str(), "yes" | "true" | "1") {
             let subject = if is_file { format!("the file in {variable}") } else { variable.to_owned() };
@@ -97,6 +99,7 @@ impl ContainerSettings {
                  set {ALLOW_NONE}=yes"
             )));
         }
+
         let describe = |flaw| format!("{variable}: the password {flaw}");
         let (mut warning, mut error) = (None, None);
         match password.as_deref().and_then(flaw) {
@@ -106,6 +109,7 @@ impl ContainerSettings {
             Some(flaw) => error = Some(describe(flaw)),
             None => {}
         }
+
         let root_password = password.filter(|text| !text.is_empty()).map(|text| RootPassword { text, flaw: error });
         Ok(Self { default_host, host_name, root_password, warning })
     }

@@ -109,6 +109,7 @@ fn read_section(
             *effective = index;
         }
     }
+
     let lines: Vec<u64> = section.0.iter().map(|(_, value)| value.referenced.line()).collect();
     for (index, (key, value)) in section.0.into_iter().enumerate() {
         let line = lines[index];
@@ -119,10 +120,12 @@ fn read_section(
             file.notices.push(StartupNotice::Warn(text));
             continue;
         }
+
         // etcd accepts keys in any case. Some tools write `_` instead of `-`.
         let name = key.to_ascii_lowercase().replace('_', "-");
         let section_name = parent.map_or_else(|| name.clone(), |parent| format!("{}.{name}", SECTIONS[parent].0));
         let child = SECTIONS.iter().position(|(known, _)| *known == section_name);
+
         match (child, value.value) {
             (_, YamlValue::Null) => {}
             (Some(_), YamlValue::Section(section)) => read_section(section, child, path, file)?,

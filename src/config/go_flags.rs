@@ -98,6 +98,7 @@ fn normalize(args: Vec<String>) -> Result<(Vec<String>, Vec<&'static str>), Args
         if arg == "--" {
             return args.next().map_or(Ok((words, ignored)), |word| Err(ArgsError::Word(word)));
         }
+
         let Some(body) = arg.strip_prefix('-').filter(|body| !body.is_empty()) else {
             return Err(ArgsError::Word(arg));
         };
@@ -105,12 +106,14 @@ fn normalize(args: Vec<String>) -> Result<(Vec<String>, Vec<&'static str>), Args
         if body.is_empty() || body.starts_with(['-', '=']) {
             return Err(ArgsError::Flag(format!("bad flag syntax: {arg}")));
         }
+
         let (name, value) = body.split_once('=').map_or((body, None), |(name, value)| (name, Some(value.to_owned())));
         let name = if name == "h" { "help" } else { name };
         if let Some(known) = IGNORED.iter().find(|known| **known == name) {
             ignored.push(*known);
             continue;
         }
+
         let Some(flag) = find(name) else {
             return Err(ArgsError::Flag(format!("flag provided but not defined: -{name}")));
         };

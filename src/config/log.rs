@@ -134,6 +134,7 @@ pub fn parse_outputs(text: &str) -> Result<Vec<LogOutput>, String> {
     if names.len() > 1 && names.contains(&"default") {
         return Err("multi logoutput for \"default\" is not supported yet".to_owned());
     }
+
     for name in names {
         let output = match name {
             "default" | "stderr" => LogOutput::Stderr,
@@ -155,6 +156,7 @@ pub fn parse_outputs(text: &str) -> Result<Vec<LogOutput>, String> {
             outputs.push(output);
         }
     }
+
     if outputs.is_empty() {
         return Err(
             "--log-outputs must name at least one of default, stderr, stdout, systemd/journal, or a file".to_owned()

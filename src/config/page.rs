@@ -65,6 +65,7 @@ pub fn markdown() -> String {
          A size is a number of bytes, or a number with a unit, such as `512MiB` or `1.5GB`. `KiB`, `MiB`, `GiB` and `TiB` are \
          powers of 1024.\n`kB`, `MB`, `GB` and `TB` are powers of 1000. The `B` is optional, as in Kubernetes.\n",
     );
+
     let mut heading = None;
     for flag in FLAGS {
         if heading != Some(flag.group) {
@@ -75,6 +76,7 @@ pub fn markdown() -> String {
                 flag.group.heading()
             );
         }
+
         let variable = flag.variable().map_or_else(String::new, |name| format!("`{name}`"));
         let default = if flag.default.is_empty() { String::new() } else { format!("`{}`", flag.default) };
         let note = match flag.status {
@@ -84,6 +86,7 @@ pub fn markdown() -> String {
         let description = format!("{}{note}", flag.description()).replace('|', "\\|");
         let _ = writeln!(page, "| `--{}` | {variable} | {default} | {description} |", flag.name);
     }
+
     page.push_str(
         "\n## Containers\n\n\
          These variables have no flags. They also count if there is a configuration file.\n\n\
@@ -94,6 +97,7 @@ pub fn markdown() -> String {
          creates this user with this password. An empty password is rejected, unless `ALLOW_NONE_AUTHENTICATION=yes`. |\n\
          | `ETCD_ROOT_PASSWORD_FILE` | File that contains this password. |\n",
     );
+
     page.push_str(
         "\n## Configuration files\n\n\
          The keys are the names of the flags, with `-` or `_`. A list is a YAML list or text with commas. A key without a value \

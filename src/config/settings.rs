@@ -49,6 +49,7 @@ impl SettingValues {
             if value.is_empty() {
                 continue;
             }
+
             if self.set.contains_key(flag.name) {
                 return Err(ConfigError::Invalid(format!(
                     "conflicting environment variable {variable:?} is shadowed by corresponding command-line flag \
@@ -60,6 +61,7 @@ impl SettingValues {
                 let hint = comment.map_or_else(String::new, |comment| format!(" ({comment})"));
                 invalid(&format!("invalid value {value:?} for {variable}: {error}{hint}"))
             })?;
+
             let shown = format!("{variable}={}", flags::shown_value(flag.name, &given));
             self.notices.push(StartupNotice::Info(format!("recognized and used environment variable {shown}")));
             self.notices.extend(comment.map(|comment| StartupNotice::Warn(format!("{shown}: {comment}"))));
@@ -69,8 +71,10 @@ impl SettingValues {
                 let value = flags::shown_value(flag.name, &value);
                 self.notices.push(StartupNotice::Warn(format!("{shown} is used as {value:?}: the value {flaw}")));
             }
+
             self.put(flag.name, value, SettingSource::Variable);
         }
+
         for (variable, value) in variables {
             let ignored = IGNORED.iter().find(|name| flags::etcd_variable(name) == variable);
             let shown_value = if may_be_secret(&variable) { "...".into() } else { visible(&value) };

@@ -86,6 +86,7 @@ impl ProxyMetrics {
         }
         let method = |name: &str| ("method", name.to_owned());
         let (durations, expiries) = (self.durations.borrow(), self.certificate_expiries.borrow());
+
         let families = [
             (
                 "etcd_proxy_dropped_total",
@@ -120,6 +121,7 @@ impl ProxyMetrics {
                 expiries.iter().map(|(file, time)| gauge((vec![("file", file.clone())], float(*time)))).collect(),
             ),
         ];
+
         encode(out, families);
     }
 }

@@ -84,10 +84,12 @@ const STOP_STEP: Duration = Duration::from_millis(5);
 pub fn run(config: &Config, services: Services) -> Result<(), StartError> {
     let stop = ending::stop_signal()?;
     raw::die_on_sigbus()?;
+
     let executor = executor::build()?;
     executor.run(async move {
         let stop = async { StopReason::Signal(stop.await) };
         let mut stop = pin!(stop);
+
         // A start may wait for other members, so a signal must be able to end it.
         let started = or(async { Some(begin(config, services).await) }, async {
             if let StopReason::Signal(signal) = stop.as_mut().await {
@@ -105,6 +107,7 @@ pub fn run(config: &Config, services: Services) -> Result<(), StartError> {
             }
             return Ok(());
         };
+
         let removed = async {
             streams.member.signals.may_leave.wait().await;
             StopReason::Removed
@@ -150,13 +153,16 @@ async fn begin(config: &Config, services: Services) -> Result<Option<Rc<PeerStre
 async fn start_member(config: &Config, services: Services) -> Result<Rc<PeerStreams>, StartError> {
     let begun = clock::monotonic();
     let secret = peer_secret::read_given(config).map_err(StartError::Config)?;
+
     let client_listeners = open_all(&config.listen_client_addresses, config.reuse_port).await?;
     let peer_listeners = open_all(&config.listen_peer_addresses, config.reuse_port).await?;
     let monitor_listeners = open_all(&config.listen_metrics_addresses, config.reuse_port).await?;
+
     supervisor::recovering().await;
     let directory = DataDir::open(&config.data_dir, config.wal_dir.as_deref())?;
     warn_of_access(config.directories().chain(config.archive_dir.as_deref()))
         .for_each(|warning| tracing::warn!("{warning}"));
+
     let open_tls = |settings, urls: &[Url], purpose| {
         let hosts = urls.iter().map(|url| url.host().to_owned()).collect();
         TlsContext::open(settings, hosts, purpose, Rc::default()).map(Rc::new).map_err(StartError::Config)
@@ -172,8 +178,10 @@ async fn start_member(config: &Config, services: Services) -> Result<Rc<PeerStre
         opened => opened?,
     };
     let peer_tls = open_tls(&config.peer_tls, &config.listen_peer_urls, TlsPurpose::Members)?;
+
     let memory = MemoryBudget::new(config);
     let pre_start = Rc::new(PreStart::new(config.etcd_version.clone(), memory.process.full));
+
     let listeners = [&client_listeners, &peer_listeners, &monitor_listeners].map(Vec::len);
     let [of_clients, of_peers, of_monitors] = connection_limits(config.connections_max, process::max_fds(), listeners);
     if config.connections_max > of_clients.open as u64 {
@@ -203,6 +211,7 @@ async fn start_member(config: &Config, services: Services) -> Result<Rc<PeerStre
             glommio::spawn_local(accept).detach();
         }
     }
+
     let recovery_begun = clock::monotonic();
     let usage = Usage::measure(directory.wal(), directory.snap())?;
     let on_founding = |cluster| pre_start.set_founding(cluster);
@@ -210,12 +219,14 @@ async fn start_member(config: &Config, services: Services) -> Result<Rc<PeerStre
     let Opened { node, files, wal, snapshot, identity, initial_members, tail_cut_reason } =
         open_node(config, &peer_tls, on_founding, on_progress, &directory, &usage, &memory).await?;
     let recovered_in = recovery_begun.elapsed();
+
     // Without a version in the data, the version is logged when the cluster has agreed on one.
     let version = node.cluster_version();
     if !version.is_empty() {
         tracing::info!("set the cluster version to {version} from store");
         tracing::info!("enabled capabilities for version {version}");
     }
+
     let snapshots = config.max_snapshots.map_or(usize::MAX, |keep| usize::try_from(keep).unwrap_or(usize::MAX));
     let keep = KeepPolicy { snapshots, layers: layers_for(process::max_fds()) };
     let log = LogManager::new(wal, (directory.snap().clone(), keep), snapshot, usage);
@@ -224,6 +235,7 @@ async fn start_member(config: &Config, services: Services) -> Result<Rc<PeerStre
     let history =
         HistoryFiles { wal: wal_dir.clone(), snap: directory.snap().clone(), archive: config.archive_dir.clone() };
     let values = ValueFiles::new(files);
+
     let disk = Disk::new(log, directory, archive)?;
     let limits = MemoryLimits::new(memory.ceilings, memory.process);
     let member = LocalMember::new(node, disk, values, limits, config.election_timeout);
@@ -231,6 +243,7 @@ async fn start_member(config: &Config, services: Services) -> Result<Rc<PeerStre
         member.metrics.extend();
     }
     member.metrics.recovery.set(nanos(recovered_in));
+
     let credentials = Rc::new(Credentials::new()?);
     let options = FrontendOptions {
         passwords: Rc::new(Passwords::new(Rc::clone(&credentials), config.bcrypt_cost)),
@@ -252,8 +265,10 @@ async fn start_member(config: &Config, services: Services) -> Result<Rc<PeerStre
         tls: [Rc::clone(&client_tls), Rc::clone(&peer_tls)],
     };
     let front = Frontend::new(Rc::clone(&member), options);
+
     let own_urls = config.initial_advertise_peer_urls.iter().map(ToString::to_string).collect();
     let streams = PeerStreams::new(front, Rc::clone(&peer_tls), secret, own_urls);
+
     glommio::spawn_local(tls::files::watch(Rc::clone(&client_tls))).detach();
     glommio::spawn_local(tls::files::watch(peer_tls)).detach();
     spawn_member_tasks(&member, identity, &wal_dir);
@@ -263,6 +278,7 @@ async fn start_member(config: &Config, services: Services) -> Result<Rc<PeerStre
     }
     spawn_client_tasks(front, config.timeouts);
     spawn_peer_tasks(&streams);
+
     // The log line describes the state after the replay, unless an entry waits for a value from the disk.
     member.turn();
     while member.node.borrow().has_more_to_do() {
@@ -270,15 +286,18 @@ async fn start_member(config: &Config, services: Services) -> Result<Rc<PeerStre
         member.turn();
     }
     log_recovered(&member, config, begun);
+
     peers::book::update(&streams);
     initial_members.iter().for_each(|member| peers::book::introduce(&streams, member.id, &member.peer_urls));
     glommio::spawn_local(driver::tick(Rc::clone(&member), config.heartbeat_interval)).detach();
+
     let engine = Engine::new(front, accept::server(&streams));
     glommio::spawn_local(Rc::clone(&engine).run()).detach();
     pre_start.open(engine);
     for url in &config.listen_metrics_urls {
         tracing::info!("listening for metrics on {url}");
     }
+
     let urls = (config.listen_client_urls.clone(), given_peer_urls(config).to_vec());
     let password = config.root_password.clone();
     glommio::spawn_local(serve_when_ready(front, tail_cut_reason, urls, password, begun)).detach();
@@ -392,6 +411,7 @@ async fn report_waiting(member: &LocalMember, tail_cut_reason: &str, peer_urls: 
     loop {
         Timer::new(REPORT_WAITING_EVERY).await;
         supervisor::waiting().await;
+
         let (reached, others) = member.peers.reached();
         let (leader, is_gated) = {
             let node = member.node.borrow();
@@ -405,10 +425,12 @@ async fn report_waiting(member: &LocalMember, tail_cut_reason: &str, peer_urls: 
         } else {
             format!("leader {leader} has not sent all entries to this member yet")
         };
+
         if why != logged {
             tracing::warn!("waiting for the cluster before clients are served: {why}");
             logged = why;
         }
+
         let misses_members = leader == MemberId::default() && reached < others;
         if is_gated && misses_members && !std::mem::replace(&mut has_logged_note, true) {
             tracing::warn!(

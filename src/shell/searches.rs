@@ -180,6 +180,7 @@ impl Searches {
         if open.values().sum::<usize>() >= SEARCHES_MAX {
             return Err((429, format!("this member already has {SEARCHES_MAX} searches: try again later")));
         }
+
         let mut jobs = self.jobs.borrow_mut();
         if let Some(files) = self.files.take() {
             let (sender, receiver) = channel();
@@ -189,6 +190,7 @@ impl Searches {
             started.map_err(|error| (503, format!("cannot start a thread for searches: {error}")))?;
             *jobs = Some(sender);
         }
+
         let (sender, receiver) = unbounded();
         let (is_connected, unread) = (Arc::new(()), Arc::new(AtomicUsize::new(0)));
         let output = Output {
@@ -202,6 +204,7 @@ impl Searches {
         if !sent {
             return Err((503, "the thread for searches has ended: restart this member".to_owned()));
         }
+
         *open.entry(user.to_owned()).or_default() += 1;
         let client = SearchClient { _is_connected: is_connected, user: user.to_owned(), open: Rc::clone(&self.open) };
         Ok((SearchParts { receiver, unread }, client))
@@ -325,6 +328,7 @@ impl Worker {
         // A sandbox may forbid both calls. Then the thread runs at normal priority.
         let _ = rustix::process::nice(NICENESS);
         let _ = raw::run_when_idle();
+
         // The newest state, for the clients that follow changes.
         let (mut tail, mut erasure_version) = (None, 0);
         loop {
@@ -340,13 +344,16 @@ impl Worker {
                     Err(RecvTimeoutError::Disconnected) => return,
                 }
             }
+
             self.queue.extend(jobs.try_iter());
             self.queue.retain(|job| job.output.is_wanted());
             self.followers.retain(|client| client.output.is_wanted());
+
             let version = self.applied.erasure_version();
             if std::mem::replace(&mut erasure_version, version) != version {
                 tail = None;
             }
+
             if !self.queue.is_empty() {
                 // Frees the newest state before the search loads another one.
                 tail = None;
@@ -402,11 +409,13 @@ impl Worker {
             group.iter_mut().for_each(|job| job.output.fail(503, message.clone()));
             return;
         }
+
         let is_wanted = any_wanted(group.iter().map(|job| &job.output), &self.is_memory_short);
         let bounds @ (erased, newest) = self.bounds();
         for job in &mut group {
             job.begun_at.get_or_insert(newest);
         }
+
         let dirs = match self.files.open() {
             Ok(dirs) => dirs,
             Err(error) => {
@@ -433,6 +442,7 @@ impl Worker {
             searches.iter_mut().for_each(|search| search.hide_until(erased));
             retry(|| read_section(&dirs, newest, &mut searches, &is_wanted))
         };
+
         match result {
             Err(error) => {
                 let (status, message) = describe(&error);

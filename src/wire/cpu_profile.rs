@@ -87,6 +87,7 @@ pub fn encode(profile: &CpuProfile) -> Vec<u8> {
     writer.text("");
     writer.value_type(1, "samples", "count");
     writer.value_type(1, "cpu", "nanoseconds");
+
     let (mut functions, mut locations) = (Numbering::starting_at(1), Numbering::starting_at(1));
     for stack in &profile.stacks {
         let mut location_ids = Vec::new();
@@ -105,16 +106,19 @@ pub fn encode(profile: &CpuProfile) -> Vec<u8> {
             }
             push_varint(&mut location_ids, location);
         }
+
         let mut values = Vec::new();
         push_varint(&mut values, stack.samples);
         push_varint(&mut values, stack.samples * profile.period_nanos);
         let label = numbers(&[(1, writer.text("thread")), (2, writer.text(&stack.thread))]);
+
         let mut message = Vec::new();
         push_message(&mut message, 1, &location_ids);
         push_message(&mut message, 2, &values);
         push_message(&mut message, 3, &label);
         push_message(&mut writer.out, 2, &message);
     }
+
     writer.value_type(11, "cpu", "nanoseconds");
     writer.out.extend(numbers(&[(9, profile.begun_nanos), (10, profile.duration_nanos), (12, profile.period_nanos)]));
     writer.out

@@ -56,6 +56,7 @@ pub fn append_request(
     if !matches!(request.parse(head.bytes), Ok(httparse::Status::Complete(_))) {
         return Err(NotForwardable);
     }
+
     out.extend_from_slice(head.method);
     out.push(b' ');
     out.extend_from_slice(head.path);
@@ -67,6 +68,7 @@ pub fn append_request(
     if head.host.is_none() {
         line(out, "Host", host.as_bytes());
     }
+
     let mut forwarded_for = Vec::new();
     for header in request.headers.iter() {
         if client.is_some() && header.name.eq_ignore_ascii_case(FORWARDED_FOR) {
@@ -76,6 +78,7 @@ pub fn append_request(
             line(out, header.name, header.value);
         }
     }
+
     if let Some(client) = client {
         forwarded_for.extend_from_slice(client.as_bytes());
         line(out, FORWARDED_FOR, &forwarded_for);
@@ -142,6 +145,7 @@ fn append_head(
     out.push(b' ');
     out.extend_from_slice(response.reason.unwrap_or_default().as_bytes());
     out.extend_from_slice(b"\r\n");
+
     out.extend_from_slice(client.cors);
     for header in response.headers.iter() {
         let is_omitted = is_one_of(header.name, &SINGLE_HOP)
@@ -151,6 +155,7 @@ fn append_head(
             line(out, header.name, header.value);
         }
     }
+
     let forwarding = match (head.framing, head.length) {
         (ResponseFraming::Length(_), length) => {
             if let Some(length) = length {
@@ -172,6 +177,7 @@ fn append_head(
     {
         line(out, "Transfer-Encoding", b"chunked");
     }
+
     out.extend_from_slice(b"\r\n");
     forwarding
 }

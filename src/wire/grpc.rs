@@ -184,6 +184,7 @@ impl Inbox {
         if std::mem::take(&mut self.is_returned) {
             self.buffer = Vec::new();
         }
+
         if self.buffer.is_empty() {
             if let Some((length, is_packed)) = self.read_prefix(data, bytes_max)?
                 && let Some((message, rest)) = data[PREFIX_BYTES..].split_at_checked(length)
@@ -194,12 +195,14 @@ impl Inbox {
             self.buffer.extend_from_slice(std::mem::take(data));
             return Ok(None);
         }
+
         self.fill_buffer(data, PREFIX_BYTES);
         let Some((length, is_packed)) = self.read_prefix(&self.buffer, bytes_max)? else { return Ok(None) };
         self.fill_buffer(data, PREFIX_BYTES + length);
         if self.buffer.len() < PREFIX_BYTES + length {
             return Ok(None);
         }
+
         if is_packed {
             let message = std::mem::take(&mut self.buffer);
             return self.unpack(&message[PREFIX_BYTES..], bytes_max);

@@ -345,12 +345,14 @@ fn interpret<'a>(
         body: BodyKind::None,
         bytes,
     };
+
     let mut length = None;
     let mut codings = 0_u32;
     let mut is_chunked = true;
     let mut connection = ConnectionTokens::default();
     let mut upgrade = None;
     let mut expect = None;
+
     for header in headers {
         let (name, value) = (header.name, header.value);
         // The comparison of lengths excludes most headers.
@@ -376,6 +378,7 @@ fn interpret<'a>(
             _ => {}
         }
     }
+
     head.body = match (codings, length) {
         (0, None | Some(0)) => BodyKind::None,
         (0, Some(n)) => BodyKind::Length(n),
@@ -384,6 +387,7 @@ fn interpret<'a>(
         (1, None) if is_chunked => BodyKind::Chunked,
         _ => return Err(RequestError::UnsupportedTransferEncoding),
     };
+
     match head.host {
         None if http_minor == 1 => return Err(RequestError::MissingHost),
         Some(host) if !host.iter().all(|&b| HOST_BYTES[usize::from(b)]) => return Err(RequestError::MalformedHost),
@@ -396,6 +400,7 @@ fn interpret<'a>(
         }
         Some(_) => return Err(RequestError::ExpectationFailed),
     }
+
     head.keep_alive = !connection.close && (http_minor == 1 || connection.keep_alive);
     head.upgrade = if connection.upgrade { upgrade } else { None };
     Ok(head)

@@ -288,6 +288,7 @@ fn two_digits(out: &mut [u8], value: u32) {
 fn append_common(out: &mut Vec<u8>, head: &ResponseHead<'_>) -> Range<usize> {
     out.extend_from_slice(if head.http_minor == 0 { b"HTTP/1.0 " } else { b"HTTP/1.1 " });
     append_status(out, head.status);
+
     out.extend_from_slice(head.cors);
     if let Some(allow) = head.allow {
         line(out, "Allow: ", allow.as_bytes());
@@ -304,12 +305,14 @@ fn append_common(out: &mut Vec<u8>, head: &ResponseHead<'_>) -> Range<usize> {
     if let Some(location) = head.location {
         line(out, "Location: ", location);
     }
+
     // etcd doesn't send this header. It shows operators that the server is ringd.
     out.extend_from_slice(concat!("Server: ringd/", env!("CARGO_PKG_VERSION"), "\r\n").as_bytes());
     if head.nosniff {
         out.extend_from_slice(b"X-Content-Type-Options: nosniff\r\n");
     }
     out.extend_from_slice(head.lines.as_bytes());
+
     if let Some(id) = head.cluster_id {
         line(out, "X-Etcd-Cluster-Id: ", id.as_bytes());
     }
@@ -326,6 +329,7 @@ fn append_common(out: &mut Vec<u8>, head: &ResponseHead<'_>) -> Range<usize> {
     if let Some(reason) = head.reason {
         line(out, "X-Ringd-Reason: ", reason.as_bytes());
     }
+
     line(out, "Date: ", head.date);
     index_range
 }

@@ -70,6 +70,7 @@ pub fn parse_headers<T>(
         Err(_) => return Err(ResponseError::Malformed),
     };
     let (Some(status), Some(minor)) = (response.code, response.version) else { return Err(ResponseError::Malformed) };
+
     let mut length: Option<u64> = None;
     let mut chunked = false;
     let (mut close, mut keep) = (false, false);
@@ -97,6 +98,7 @@ pub fn parse_headers<T>(
             etcd_index = std::str::from_utf8(value).ok().and_then(|text| text.parse().ok());
         }
     }
+
     let framing = match (chunked, length) {
         _ if to_head || status < 200 || status == 204 || status == 304 => ResponseFraming::Length(0),
         (true, Some(_)) => return Err(ResponseError::Framing),
@@ -106,6 +108,7 @@ pub fn parse_headers<T>(
     };
     // `Transfer-Encoding` overrides the length, which must not be forwarded then (RFC 9112, section 6.3).
     let length = length.filter(|_| !chunked);
+
     let keep_alive = framing != ResponseFraming::UntilClose && !close && (minor == 1 || keep);
     let head = ParsedHead { status, framing, length, keep_alive, etcd_index, head_bytes };
     Ok(Some(take(head, &response)))

@@ -285,18 +285,22 @@ pub fn next_frame(buffer: &mut BytesMut) -> Result<Option<PeerFrame>, FrameError
     if length > FRAME_BYTES_MAX {
         return Err(FrameError::TooLong(length));
     }
+
     let total = FRAME_HEADER_BYTES + length;
     if buffer.len() < total {
         return Ok(None);
     }
+
     if crc32fast::hash(&buffer[8..total]) != crc {
         return Err(FrameError::Crc);
     }
     if header[9..] != [0; 3] {
         return Err(FrameError::Layout("padding"));
     }
+
     let mut payload = buffer.split_to(total).freeze();
     payload.advance(FRAME_HEADER_BYTES);
+
     let number = |payload: &Bytes| {
         <[u8; 8]>::try_from(payload.as_ref()).map(u64::from_le_bytes).map_err(|_| FrameError::Layout("number"))
     };
@@ -305,6 +309,7 @@ pub fn next_frame(buffer: &mut BytesMut) -> Result<Option<PeerFrame>, FrameError
         [1] => Ok(true),
         _ => Err(FrameError::Layout(meaning)),
     };
+
     let frame = match kind {
         KIND_MESSAGES => PeerFrame::Messages(messages(payload)?),
         KIND_PING => PeerFrame::Ping(number(&payload)?),

@@ -160,12 +160,15 @@ impl DiscoveryClient {
             // The service stopped during the watch.
             return Ok(self.retry());
         }
+
         let json: Value = serde_json::from_slice(body).map_err(|_| DiscoveryError::BadEndpoint)?;
         if let Some(code) = json.get("errorCode").and_then(Value::as_u64) {
             return self.handle_error(code, &json);
         }
+
         let node = json.get("node").filter(|_| (200..300).contains(&status)).ok_or(DiscoveryError::BadEndpoint)?;
         self.retries = 0;
+
         match self.stage {
             DiscoveryStage::Size => {
                 let size = node.get("value").and_then(Value::as_str).and_then(|text| text.trim().parse::<u64>().ok());
@@ -205,6 +208,7 @@ impl DiscoveryClient {
         let nodes = node.get("nodes").and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
         let mut found: Vec<RegisteredMember> = nodes.iter().filter_map(parse_member).collect();
         found.sort_by_key(|member| member.created);
+
         let own_place = self.registration.as_ref().and_then(|(id, _)| found.iter().position(|member| member.id == *id));
         let is_member = own_place.is_some_and(|place| place < self.size);
         if !self.registered
@@ -216,6 +220,7 @@ impl DiscoveryClient {
             }
             self.registered = true;
         }
+
         if self.registration.is_some() && !is_member && found.len() >= self.size {
             return Err(DiscoveryError::Full);
         }
@@ -226,11 +231,13 @@ impl DiscoveryClient {
             self.stage = DiscoveryStage::Registering;
             return Ok(DiscoveryStep::Send(DiscoveryRequest { method: "PUT", target, form: Some(form), waits: false }));
         }
+
         found.truncate(self.size);
         self.report(&found);
         if found.len() == self.size {
             return Ok(DiscoveryStep::Found(found.into_iter().map(|member| member.value).collect()));
         }
+
         self.stage = DiscoveryStage::Waiting;
         let target = format!("{}?wait=true&recursive=true&waitIndex={}", self.path, index.saturating_add(1));
         Ok(DiscoveryStep::Send(DiscoveryRequest { method: "GET", target, form: None, waits: true }))

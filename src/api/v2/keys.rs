@@ -182,6 +182,7 @@ fn interpret<'a>(
     let dir = params.flag(Parameter::Dir, "\"dir\"")?;
     let quorum = params.flag(Parameter::Quorum, "\"quorum\"")?;
     let stream = params.flag(Parameter::Stream, "\"stream\"")?;
+
     if wait && method != Method::Get {
         return Err(ApiError::request(ErrorCode::InvalidField, "\"wait\" can only be used with GET requests"));
     }
@@ -190,6 +191,7 @@ fn interpret<'a>(
         return Err(ApiError::request(ErrorCode::PrevValueRequired, "\"prevValue\" cannot be empty"));
     }
     let no_value_on_success = params.flag(Parameter::NoValueOnSuccess, "\"noValueOnSuccess\"")?;
+
     let ttl = match params.text(Parameter::Ttl) {
         None | Some(b"") => None,
         Some(text) => Some(params::parse_u64(text).ok_or_else(|| invalid(ErrorCode::TtlNotANumber, "\"ttl\""))?),
@@ -198,6 +200,7 @@ fn interpret<'a>(
         None => None,
         Some(_) => Some(params.flag(Parameter::PrevExist, "prevExist")?),
     };
+
     let refresh = params.flag(Parameter::Refresh, "refresh")?;
     let value = params.text(Parameter::Value).unwrap_or_default();
     if refresh && !value.is_empty() {
@@ -206,6 +209,7 @@ fn interpret<'a>(
     if refresh && ttl.is_none() {
         return Err(ApiError::request(ErrorCode::RefreshTtlRequired, "No TTL value set"));
     }
+
     let new = |method| KeyWrite { dir, ..KeyWrite::new(method, path) };
     let write = |write| KeysRequest::Write { write, no_value_on_success };
     let expires_at = ttl.map(|seconds| now.plus_seconds(seconds));

@@ -81,9 +81,11 @@ impl Insertion {
                 out.extend_from_slice(&self.rest[self.appended..]);
                 return true;
             };
+
             let (value, end) = (version.parts().value, missing.at - self.begin);
             out.extend_from_slice(&self.rest[self.appended..end]);
             self.appended = end;
+
             let left = &value[missing.from..];
             if missing.form == ValueForm::Bytes {
                 let part = &left[..left.len().min(VALUE_PART_BYTES)];
@@ -98,6 +100,7 @@ impl Insertion {
                 json::push_text(out, &left[..part]);
                 missing.from += part;
             }
+
             if missing.from == value.len() {
                 if missing.form == ValueForm::RestOfJsonString {
                     out.push(b'"');
@@ -321,6 +324,7 @@ impl ChildCursor {
                         run.push(child.id());
                     }
                 }
+
                 if run.len() == RUN_NODES || child.is_none() {
                     let mut run = std::mem::take(run);
                     run.sort_unstable_by_key(|&child| any.other(child).name());

@@ -36,6 +36,7 @@ pub(crate) fn walk_pairs<'a>(
     if text.is_empty() {
         return Ok(());
     }
+
     let is_special = |byte| (byte == b'&') | (byte == b';') | (byte == b'%') | (byte == b'+');
     if plain_prefix(text, is_special) == text.len() {
         // The common case is a single pair without escapes.
@@ -43,6 +44,7 @@ pub(crate) fn walk_pairs<'a>(
         pair(name, ParamText::Input(value));
         return Ok(());
     }
+
     let (mut has_semicolon, mut bad_escape) = (false, None);
     let mut rest = Some(text);
     while let Some(text) = rest {
@@ -56,6 +58,7 @@ pub(crate) fn walk_pairs<'a>(
         if part.is_empty() {
             continue;
         }
+
         let (name, value) = cut_pair(part);
         let start = decoded.len();
         let result = decode_text(name, decoded).and_then(|name| Ok((name, decode_text(value, decoded)?)));
@@ -67,6 +70,7 @@ pub(crate) fn walk_pairs<'a>(
             }
         }
     }
+
     if has_semicolon {
         return Err(b"invalid semicolon separator in query".to_vec());
     }
@@ -154,6 +158,7 @@ fn is_form_media_type(text: &[u8]) -> Result<bool, &'static str> {
     let cut = text.iter().position(|&byte| byte == b';').unwrap_or(text.len());
     let base = text[..cut].trim_ascii().to_ascii_lowercase();
     let (kind, rest) = take_token(&base);
+
     if kind.is_empty() {
         return Err("mime: no media type");
     }
@@ -169,6 +174,7 @@ fn is_form_media_type(text: &[u8]) -> Result<bool, &'static str> {
             return Err("mime: unexpected content after media subtype");
         }
     }
+
     let mut seen: Vec<Vec<u8>> = Vec::new();
     let mut rest = text[cut..].trim_ascii_start();
     while !rest.is_empty() {
@@ -187,6 +193,7 @@ fn is_form_media_type(text: &[u8]) -> Result<bool, &'static str> {
         seen.push(name);
         rest = after.trim_ascii_start();
     }
+
     Ok(base == FORM_TYPE)
 }
 

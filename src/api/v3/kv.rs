@@ -236,6 +236,7 @@ fn compare(message: &[u8]) -> Result<Compare<'_>, Status> {
         }
         Ok(())
     })?;
+
     let number = |of: u32| if operand.0 == of { operand.1.int().unwrap_or(0) } else { 0 };
     let operand = match target {
         0 => Operand::Version(number(4)),

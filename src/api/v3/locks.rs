@@ -196,10 +196,12 @@ pub fn write(method: Method, message: &[u8]) -> Result<Write<'_>, Status> {
         }
         Ok(())
     })?;
+
     if method == Method::Unlock {
         let range = KeyRange::one(first.filter(|key| !key.is_empty()).ok_or_else(|| rejected(Rejection::KeyMissing))?);
         return Ok(Write::DeleteRange(DeleteRange { range, prev_kv: false }));
     }
+
     let (mut key, mut created, mut lease) = (&b""[..], 0, LeaseId::NONE);
     read::<Status>(first.ok_or(status::LEADER_MISSING)?, |field, got| {
         match field {
@@ -213,6 +215,7 @@ pub fn write(method: Method, message: &[u8]) -> Result<Write<'_>, Status> {
     if key.is_empty() {
         return Err(rejected(Rejection::KeyMissing));
     }
+
     let op = if method == Method::Proclaim {
         Op::Put(Put { lease, ..Put::new(key, value) })
     } else {

@@ -84,6 +84,7 @@ pub fn push_status(
     if node.state_differs() {
         errors.push(status::STATE_DIFFERS.message.into_owned());
     }
+
     // A size of zero would be left out of the message. etcd always reports one.
     let bytes = i64::try_from(node.quota_bytes()).unwrap_or(i64::MAX).max(1);
     let response = StatusResponse {

@@ -112,6 +112,7 @@ impl Namespace {
             }
             Ok(())
         })?;
+
         // In these messages, a missing key is the empty one, which becomes the prefix itself.
         if let Some(field) =
             message.fields.iter().find(|field| is_key(field)).filter(|_| change == KeyChange::AddPrefix && !has_key)

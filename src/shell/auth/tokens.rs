@@ -170,6 +170,7 @@ impl Keys {
             let path = path.display().to_string();
             move |error: jsonwebtoken::errors::Error| format!("{path} is no key for {method}: {error}")
         };
+
         let signing = match &settings.private_key {
             None => None,
             Some(path) => {
@@ -183,6 +184,7 @@ impl Keys {
                 Some(key.map_err(wrong(path))?)
             }
         };
+
         let verifying = match (&settings.public_key, &settings.private_key, &signing) {
             // An HMAC secret both signs and verifies.
             (_, Some(path), Some(_)) if algorithm.family() == AlgorithmFamily::Hmac => {
@@ -204,6 +206,7 @@ impl Keys {
             }
             _ => return Err("a priv-key or a pub-key is needed".to_owned()),
         };
+
         let keys = Self { header: Header::new(algorithm), signing, verifying, ttl: settings.ttl };
         // Detects keys of another kind, and keys that don't belong together.
         if keys.signing.is_some() {

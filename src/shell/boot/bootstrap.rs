@@ -108,6 +108,7 @@ async fn join(config: &Config, tls: &TlsContext) -> Result<FirstStart, StartErro
                 .to_owned(),
         ));
     }
+
     let mut rounds = 0;
     let (cluster, members) = 'found: loop {
         for url in &urls {
@@ -122,11 +123,13 @@ async fn join(config: &Config, tls: &TlsContext) -> Result<FirstStart, StartErro
                 Err(_) => {}
             }
         }
+
         // Extends systemd's start timeout in each round, which takes many seconds if many members don't answer.
         supervisor::waiting().await;
         rounds += 1;
         Timer::new(JOIN_PAUSE).await;
     };
+
     let own =
         peer_urls::match_members(&config.initial_cluster, &members, &config.name).await.map_err(StartError::Config)?;
     let identity = Identity { cluster, member: own };
@@ -162,6 +165,7 @@ async fn decide_by_others(config: &Config, tls: &Rc<TlsContext>) -> FirstStart {
     let founding = founding_identity(config).expect("`peer_urls::check` has found this member in the initial cluster");
     let (begun, mut notified) = (clock::monotonic(), clock::monotonic());
     let (mut pause, mut logged) = (PAUSE_MIN, String::new());
+
     loop {
         let mut responses = ask_others(config, tls, AUTO_ASK_LIMIT).await;
         let reason = match conclude(config, founding, &responses).await {
@@ -180,6 +184,7 @@ async fn decide_by_others(config: &Config, tls: &Rc<TlsContext>) -> FirstStart {
             }
             Decision::Wait(reason) => reason,
         };
+
         let (what, details) = explain(config, reason, &responses);
         if begun.elapsed() >= PATIENCE && logged != what {
             tracing::warn!("{what}{details}");
@@ -189,6 +194,7 @@ async fn decide_by_others(config: &Config, tls: &Rc<TlsContext>) -> FirstStart {
             notified = clock::monotonic();
             supervisor::waiting().await;
         }
+
         Timer::new(pause).await;
         pause = (2 * pause).min(PAUSE_MAX);
     }

@@ -48,11 +48,14 @@ pub fn report(config: &Config, others: Vec<String>) -> (String, bool) {
         let value = shown_value(setting.name, &setting.value);
         let _ = writeln!(text, "  --{}={value}  ({source})", setting.name);
     }
+
     text.push_str("would be used:\n");
     for (name, value) in facts(config) {
         let _ = writeln!(text, "  {name:<12} {}", visible(&value));
     }
+
     let date_errors = report_certificates(config, &mut text);
+
     for notice in &config.notices {
         match notice {
             StartupNotice::Info(message) => drop(writeln!(text, "note: {message}")),
@@ -62,14 +65,17 @@ pub fn report(config: &Config, others: Vec<String>) -> (String, bool) {
     for warning in warn_of_access(config.directories().chain(config.archive_dir.as_deref())) {
         let _ = writeln!(text, "warning: {warning}");
     }
+
     let (warnings, errors) = flaws(config);
     for warning in warnings {
         let _ = writeln!(text, "warning: {warning}");
     }
+
     let problems = [errors, problems(config), date_errors, others].concat();
     for problem in &problems {
         let _ = writeln!(text, "error: {problem}");
     }
+
     text.push_str(if problems.is_empty() {
         "the configuration is good\n"
     } else {
@@ -172,20 +178,24 @@ fn problems(config: &Config) -> Vec<String> {
     if is_proxy && config.root_password.is_some() {
         problems.push(PROXY_HAS_NO_USERS.to_owned());
     }
+
     for dir in config.directories() {
         problems.extend(usable_directory(dir).err());
     }
     let unusable = examine(&config.data_dir, config.wal_dir.as_deref()).err();
     let is_restored_again = config.restore_from.is_some() && DataDir::is_marked_incomplete(&config.data_dir);
     problems.extend(unusable.filter(|_| !is_restored_again).map(|error| error.to_string()));
+
     for settings in [&config.client_tls, &config.peer_tls] {
         problems.extend(tls::files::check(settings).err());
     }
+
     if let Some(path) = config.restore_from.as_deref().filter(|_| !has_log(config)) {
         let opened = etcd_file::open(path, etcd_file::is_database(path));
         problems.extend(opened.err().map(|error| format!("cannot restore from {error}")));
     }
     problems.extend(config.peer_secret_file.as_deref().and_then(|path| peer_secret::read(path).err()));
+
     for output in &config.log.outputs {
         let LogOutput::File(path) = output else { continue };
         let is_there = path.exists();
@@ -196,6 +206,7 @@ fn problems(config: &Config) -> Vec<String> {
             problems.push(format!("cannot log to {}: {}: {}", path.display(), parent.display(), why(&error)));
         }
     }
+
     let Joining { discovery, v3_discovery, srv, .. } = &config.joining;
     let is_discovered = discovery.is_some() || v3_discovery.is_some() || srv.is_some();
     if !is_proxy && !is_discovered && !has_log(config) {

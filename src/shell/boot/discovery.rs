@@ -40,7 +40,9 @@ pub async fn run(
     let tls =
         TlsContext::open(&TlsSettings::default(), Vec::new(), TlsPurpose::Proxied, Rc::new(HandshakeWorker::default()))
             .expect("no files are configured that could be invalid");
+
     let mut question = discovery.begin();
+
     loop {
         let response = match question.waits {
             true => ask(&tls, service, proxy, &question).await,
@@ -57,10 +59,12 @@ pub async fn run(
                 DiscoveryResponse::Failed
             }
         };
+
         let next = discovery.step(outcome);
         for note in discovery.take_notes() {
             tracing::info!("discovery: {note}");
         }
+
         question = match next? {
             DiscoveryStep::Send(question) => question,
             DiscoveryStep::SendAfter(wait, what, question) => {

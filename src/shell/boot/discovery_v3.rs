@@ -42,16 +42,20 @@ pub async fn run(
     let worker = Rc::new(HandshakeWorker::default());
     let tls = TlsContext::open(&settings.tls, Vec::new(), TlsPurpose::Proxied, worker);
     let mut service = DiscoveryService { settings, tls: tls.map_err(DiscoveryError::Refused)?, token: None };
+
     let directory = format!("/_etcd/registry/{}", settings.token.trim_matches('/'));
     let size = service.range(&format!("{directory}/_config/size"), "").await?;
     let size = size.first().ok_or_else(|| DiscoveryError::Refused("discovery: size key not found".to_owned()))?;
     let size = size.value.trim().parse().ok().filter(|size| *size > 0).ok_or(DiscoveryError::BadSize)?;
+
     let own = own.map(|(id, contents)| (format!("{directory}/members/{id}"), contents));
     let (mut is_registered, mut known) = (false, None);
+
     loop {
         // `0` follows `/` in ASCII, so that the range has all keys of the directory.
         let mut members = service.range(&format!("{directory}/members/"), &format!("{directory}/members0")).await?;
         members.sort_by_key(|member| member.created);
+
         if let Some((key, contents)) = &own {
             if members.len() >= size && !members[..size].iter().any(|member| member.key == *key) {
                 return Err(DiscoveryError::Full);
@@ -62,6 +66,7 @@ pub async fn run(
                 continue;
             }
         }
+
         members.truncate(size);
         if known != Some(members.len()) {
             tracing::info!("discovery: {} of {size} members have registered", members.len());
@@ -70,6 +75,7 @@ pub async fn run(
         if members.len() == size {
             return parse_registrations(&members.into_iter().map(|member| member.value).collect::<Vec<_>>());
         }
+
         Timer::new(LIST_INTERVAL).await;
     }
 }

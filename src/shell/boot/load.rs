@@ -86,11 +86,14 @@ pub async fn recover(
         let mut read = |name: &str| read(&medium, name, &sender);
         recover_reading(wal_dir, &medium, options, &mut read)
     }));
+
     let (mut loading, mut files) = (Ok(StateLoader::new(store_options)), None);
     let mut last_report = clock::monotonic();
+
     loop {
         let (receiver, message) = glommio::executor().spawn_blocking(move || next(messages)).await;
         messages = receiver;
+
         match message {
             None => break,
             Some(FromReader::Begin(of_snapshot)) => {
@@ -107,6 +110,7 @@ pub async fn recover(
                     let loaded_percent = progress.read * 100 / progress.total.max(1);
                     return Err(StartError::Memory { loaded_percent, used_mib: used >> 20 });
                 }
+
                 on_progress(progress);
                 if last_report.elapsed() > REPORT_EVERY {
                     last_report = clock::monotonic();
@@ -116,6 +120,7 @@ pub async fn recover(
             }
         }
     }
+
     let recovered = recovering.await?;
     let state = match &recovered.snapshot {
         None => State::empty(store_options),

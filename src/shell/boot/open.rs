@@ -88,6 +88,7 @@ pub async fn open_node(
             config.v3_limits.request_bytes_max
         )
     });
+
     let store_options = StoreOptions {
         hash_seed: random_u64()?,
         history_events_max: config.history_events,
@@ -96,8 +97,10 @@ pub async fn open_node(
     let options =
         WalOptions { epoch_seed: random_u64()?, segment_bytes: budget.segment_bytes, ..WalOptions::default() };
     let wal_dir = directory.wal().clone();
+
     let restoring = restore::open_file(config, directory).await?;
     let config = restoring.as_ref().map_or(config, |restoring| &restoring.config);
+
     let founding = identity::founding_identity(config);
     let (mut initial_members, mut founds) = (Vec::new(), None);
     if holds_wal(&wal_dir)? {
@@ -114,9 +117,11 @@ pub async fn open_node(
         Wal::create(wal_dir.clone(), first_start.identity, first)?;
         (initial_members, founds) = (first_start.members, Some(first_start.founds));
     }
+
     let loading = (&store_options, memory.process.exhausted);
     let (mut recovered, mut state, mut values) =
         load::recover(wal_dir.clone(), directory.snap(), options, loading, &on_progress).await?;
+
     for reason in &recovered.passed_over {
         tracing::warn!("a snapshot cannot be used, so an older one or the whole log is read: {reason}");
     }
@@ -128,10 +133,12 @@ pub async fn open_node(
             "removed an incomplete write from the end of the write-ahead log: {TORN_END}"
         );
     }
+
     let tail_cut_reason = match recovered.must_catch_up {
         true => std::fs::read_to_string(directory.wal().path().join(TAIL_CUT_NAME))?.trim().to_owned(),
         false => String::new(),
     };
+
     let mut is_restored = false;
     if recovered.entries.is_empty() && recovered.snapshot.is_none() {
         // The log is new, or no entry was written before the last stop. Only a member that bootstraps a cluster writes
@@ -142,6 +149,7 @@ pub async fn open_node(
             let is_alone = bootstrap::is_only_member(config) && !recovered.must_catch_up;
             founding == recovered.identity || is_alone && founding.member == recovered.identity.member
         };
+
         let was_founding = || {
             config.initial_cluster_state != ClusterState::Existing
                 && founding.is_some_and(is_own)
@@ -175,7 +183,9 @@ pub async fn open_node(
             recovered.must_catch_up = false;
         }
     }
+
     directory.note_owner(&recovered.identity)?;
+
     let placement = PlacementPolicy { memory_max: memory.values, value_bytes_min: LONG_VALUE_BYTES };
     let node = build_node(config, &recovered, state, is_restored, &store_options, &budget, memory)
         .map_err(StartError::Config)?;

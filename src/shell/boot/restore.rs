@@ -85,6 +85,7 @@ impl EtcdRestore {
             .display()
             .to_string();
         let failed = |why: String| StartError::Restore(format!("{path}: {why}"));
+
         let (file, snapshots, identity) = (Arc::clone(&self.file), snapshots.clone(), recovered.identity);
         let members = identity::initial_members(&self.config);
         let written = glommio::executor().spawn_blocking(move || {
@@ -96,7 +97,9 @@ impl EtcdRestore {
             )
         });
         let (marker, found) = written.await.map_err(|error| failed(error.to_string()))?;
+
         etcd_import::begin_log(&mut recovered.wal, marker).map_err(|error| failed(error.to_string()))?;
+
         tracing::info!(
             revision = found.revision.get(),
             versions = found.versions,

@@ -65,6 +65,7 @@ pub async fn decide(config: &Config) -> Result<ProcessRole, StartError> {
     // Reports an unusable data directory before a port is opened, and before this member registers with a discovery
     // service.
     datadir::examine(&config.data_dir, config.wal_dir.as_deref())?;
+
     let (used, unknown) = previous_use(&config.data_dir)?;
     for name in unknown {
         tracing::warn!(
@@ -72,6 +73,7 @@ pub async fn decide(config: &Config) -> Result<ProcessRole, StartError> {
             config.data_dir.display()
         );
     }
+
     if let Some(role) = match used {
         DirectoryUse::Member => Some("member"),
         DirectoryUse::Proxy => Some("proxy"),
@@ -82,6 +84,7 @@ pub async fn decide(config: &Config) -> Result<ProcessRole, StartError> {
     if used.is_proxy(config.proxy.mode) {
         return Ok(ProcessRole::Proxy);
     }
+
     let wal_dir = wal_dir(config);
     if holds_log(&wal_dir)? {
         if config.joining.discovery.is_some() || config.joining.v3_discovery.is_some() {
@@ -118,10 +121,12 @@ async fn join(config: &Config) -> Result<ProcessRole, StartError> {
         return Err(StartError::Config(text.to_owned()));
     }
     peer_urls::check(config).await.map_err(StartError::Config)?;
+
     let own = identity::founding_identity(config)
         .expect("`peer_urls::check` has found this member in the initial cluster")
         .member;
     let contents = config.initial_cluster_text();
+
     let found = match &config.joining {
         Joining { discovery: Some(service), discovery_proxy, .. } => {
             tracing::info!("discovery URL= {}", service.text);

@@ -82,8 +82,10 @@ pub async fn run(member: Rc<LocalMember>, keep: AutoCompaction) {
             let auth = auth.is_enabled().then(|| auth.revision());
             (node.mvcc().revision(), may_propose, node.mvcc().compacted(), auth)
         };
+
         let now = begun.elapsed();
         let Some(due) = schedule.check(now, newest) else { continue };
+
         if may_propose && due > compacted {
             if member.disk.admit(WRITE_BYTES, SizeChange::Shrinks) != Admission::Yes {
                 // The next check tries again.

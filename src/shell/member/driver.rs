@@ -254,33 +254,41 @@ impl LocalMember {
     /// Runs a turn of the node. Never waits.
     pub fn turn(&self) {
         let begun = clock::monotonic();
+
         let mut effects = self.effects.borrow_mut();
         effects.clear();
+
         self.process_forwarded();
         let applied_before = self.node.borrow().applied();
         self.with_core(&mut self.disk.log.borrow_mut(), |core| {
             core.node.store_mut().set_owed(self.outbox.events());
             core.begin_turn(&mut effects);
         });
+
         let node = self.node.borrow();
         let newly_applied = node.applied().get() - applied_before.get();
         self.memory.note_disarm_count(node.alarms().disarm_count());
         self.memory.update_alarm(node.quota_bytes());
         self.memory.update_log_state(node.log_is_full(), node.log_memory());
         self.disk.is_log_long.set(node.log_memory() > LONG_LOG_BYTES.min(self.memory.ceilings().log / 2));
+
         let (applied, erasure) = (node.applied(), node.erasure());
         self.applied.set_erased(erasure.until(), erasure.entry(), erasure.is_pending_on(node.config().id));
+
         let recheck = self.memory.take_waiting(&node);
         self.outbox.update(&node);
         drop(node);
+
         if let Some(message) = effects.fatal.take() {
             die(&message);
         }
+
         // Before the append, so that the network works at the same time as the disk.
         if !effects.messages.is_empty() {
             self.peers.send(&mut effects.messages, &self.metrics);
             self.peers.take_unreachable(|member| self.report_unreachable(member));
         }
+
         let mut entries = 0;
         if !effects.appends.is_empty() {
             let writing = clock::monotonic();
@@ -292,8 +300,10 @@ impl LocalMember {
             }
             self.metrics.wal_write.observe(nanos(writing.elapsed()));
         }
+
         // After the append, so that other threads find all entries up to `applied` in the log.
         self.applied.set_applied(applied);
+
         if self.disk.change(|log| self.with_core(log, |core| core.end_turn(&effects))) {
             self.retry_waiting();
         }
@@ -301,6 +311,7 @@ impl LocalMember {
         if entries > 0 {
             self.metrics.batch_entries.observe(entries);
         }
+
         self.outbox.add(&mut effects, recheck);
         if let Some(install) = effects.install.take() {
             self.snapshots.install.set(Some(install));
@@ -314,6 +325,7 @@ impl LocalMember {
         for notice in effects.notices.drain(..) {
             self.report_notice(&notice);
         }
+
         let took = begun.elapsed();
         self.metrics.step(LoopStep::Turn, took);
         // If nothing was applied, the turn was interrupted or waited for a page of memory, but no request was slow.

@@ -48,13 +48,16 @@ async fn load(member: &LocalMember, install: Install, may_restart: bool) -> Resu
     let medium = member.disk.snapshots();
     let opened = glommio::executor().spawn_blocking(move || LayerReader::open(&medium, &name)).await;
     let opened = opened.map_err(|error| error.to_string())?;
+
     // Reading the first block may wait for the disk.
     let start = member.values.files.borrow_mut().begin_install(opened);
     let mut rest = glommio::executor().spawn_blocking(start).await.map_err(|error| error.to_string())?;
+
     loop {
         let read = glommio::executor().spawn_blocking(move || next_items(rest)).await;
         let batch;
         (rest, batch) = read.map_err(|error| error.to_string())?;
+
         if batch.is_empty() {
             break;
         }
@@ -65,6 +68,7 @@ async fn load(member: &LocalMember, install: Install, may_restart: bool) -> Resu
             }
             return Err(format!("{problem}; start this member again without --force-new-cluster"));
         }
+
         let mut items = batch.into_iter();
         while items.len() > 0 {
             let begun = clock::monotonic();
@@ -81,6 +85,7 @@ async fn load(member: &LocalMember, install: Install, may_restart: bool) -> Resu
             Timer::new(spent * PAUSE_FACTOR).await;
         }
     }
+
     if member.node.borrow_mut().install_done(install)? {
         let milliseconds = begun.elapsed().as_millis();
         tracing::info!(index = %install.index, milliseconds, "read the snapshot from the leader");

@@ -69,8 +69,10 @@ pub async fn run(member: Rc<LocalMember>, identity: Identity) {
         if !member.node.borrow().capturing() {
             continue;
         }
+
         let begun = clock::monotonic();
         let (items, done) = capture(&member).await;
+
         let meta = SnapshotMeta {
             identity,
             marker: SnapshotMarker { index: done.index, term: done.term },
@@ -87,6 +89,7 @@ pub async fn run(member: Rc<LocalMember>, identity: Identity) {
         let written = glommio::executor()
             .spawn_blocking(move || write(meta, items, medium, values, is_uncached, &mut pace))
             .await;
+
         match &written {
             Ok((name, bytes, synced_in)) => {
                 member.metrics.snapshot_sync.observe(nanos(*synced_in));
@@ -101,6 +104,7 @@ pub async fn run(member: Rc<LocalMember>, identity: Identity) {
                 );
             }
         }
+
         if member.change(|core| core.snapshot_ended(&done, written.as_ref().err())) {
             member.values.is_suspicious.set(true);
         }
@@ -112,6 +116,7 @@ pub async fn merge(member: Rc<LocalMember>) {
     loop {
         member.disk.merge_wanted.wait().await;
         let Some(name) = member.disk.change(LogManager::next_merge) else { continue };
+
         let begun = clock::monotonic();
         let medium = member.disk.snapshots();
         let (mut pace, is_uncached) = (pace(Arc::clone(&member.disk.hurry)), exceeds_memory(&member));
@@ -123,6 +128,7 @@ pub async fn merge(member: Rc<LocalMember>) {
                 Ok::<_, SnapshotError>((file, bytes, layers))
             })
             .await;
+
         match &merged {
             Ok((file, bytes, _)) => {
                 let milliseconds = begun.elapsed().as_millis();
@@ -137,6 +143,7 @@ pub async fn merge(member: Rc<LocalMember>) {
                 );
             }
         }
+
         if member.change(|core| core.merge_ended(merged.as_ref().map(|(_, _, layers)| layers.meta().marker))) {
             member.values.is_suspicious.set(true);
         }

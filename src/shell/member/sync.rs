@@ -85,6 +85,7 @@ async fn perform(member: &LocalMember, mut ticket: SyncTicket<FsMedium>) -> Sync
         }
         return ticket;
     }
+
     let (mut done, mut was_full) = (0, false);
     loop {
         let ended;
@@ -99,6 +100,7 @@ async fn perform(member: &LocalMember, mut ticket: SyncTicket<FsMedium>) -> Sync
                 Some(format!("no space to write {}, whose blocks are shared with a copy of the file", error.file))
             }
         };
+
         let is_full = reason.is_some();
         if is_full != was_full {
             disk.change(|log| log.set_block_shortage(reason));
@@ -107,6 +109,7 @@ async fn perform(member: &LocalMember, mut ticket: SyncTicket<FsMedium>) -> Sync
         if !is_full {
             return ticket;
         }
+
         was_full = true;
         Timer::new(RETRY_PAUSE).await;
     }
@@ -133,6 +136,7 @@ pub async fn work_on_files(member: Rc<LocalMember>) {
             or(disk.job_wanted.wait(), retry).await;
             continue;
         };
+
         let due = Arc::clone(&disk.spare_due_per_mille);
         let (mut written, segment_bytes) = (0, disk.segment_bytes());
         let mut pace = move || {
@@ -147,7 +151,9 @@ pub async fn work_on_files(member: Rc<LocalMember>) {
             archive.inspect(|archive| archive.hold());
             job.run(&mut pace)
         };
+
         let done = disk.file_worker.run(run).await;
+
         if disk.archive.as_ref().is_some_and(|archive| archive.take_gap()) {
             member.input(Input::SnapshotUnreadable);
         }

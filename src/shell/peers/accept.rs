@@ -88,7 +88,9 @@ async fn serve(
     // A client certificate was already verified in the TLS handshake.
     let has_certificate = stream.is_secure() && streams.tls.wants_certificates();
     let is_proven = secret.is_some() || has_certificate;
+
     let verdict = check_handshake(streams, &handshake, is_proven);
+
     let (own, standing) = {
         let node = streams.member.node.borrow();
         ((node.config().cluster, node.config().id), node.standing(handshake.from))
@@ -100,6 +102,7 @@ async fn serve(
         log_verdict(streams, &handshake, &verdict);
         return finish(stream, &out).await;
     }
+
     let mut inbox = BytesMut::from(rest);
     if let (Some(secret), Some(nonce), Some(theirs)) = (secret, nonce, handshake.nonce) {
         let context = ProofContext { cluster: own.0, caller: (handshake.from, theirs), called: (own.1, nonce) };
@@ -116,6 +119,7 @@ async fn serve(
             return finish(stream, &out).await;
         }
     }
+
     log_verdict(streams, &handshake, &HandshakeVerdict::Accepted);
     // Set without an `await` after the last check, so that a second snapshot is rejected from here on.
     let _receiving = (handshake.purpose != StreamPurpose::Messages).then(|| Receiving::begin(streams));
@@ -124,11 +128,14 @@ async fn serve(
     if let Some(peer) = streams.member.peers.get(handshake.from) {
         peer.wake.notify();
     }
+
     // Without a proof, any process could claim that this member was removed. A real removal is still noticed, because
     // the members to which this member connects report it, too.
     let standing = Standing { removed_you: handshake.standing.removed_you && is_proven, ..handshake.standing };
     streams.member.input(Input::PeerStanding { member: handshake.from, standing });
+
     transfer::send(stream, &out).await?;
+
     match handshake.purpose {
         StreamPurpose::Messages => {
             let registered = RegisteredStream { streams, incoming: streams.arrived(handshake.from) };
@@ -301,11 +308,13 @@ async fn receive_messages(
                 }
             }
         }
+
         if let Some(number) = ping {
             let mut pong = Vec::new();
             append_pong(&mut pong, number);
             transfer::send(stream, &pong).await?;
         }
+
         let before = inbox.len();
         if before > 0 && unfinished.get_or_insert_with(clock::monotonic).elapsed() > FRAME_LIMIT {
             return Err(io::Error::new(io::ErrorKind::TimedOut, "an incomplete frame"));
@@ -316,10 +325,12 @@ async fn receive_messages(
         if incoming.over.get() {
             return Err(io::ErrorKind::TimedOut.into());
         }
+
         incoming.outstanding.set(0);
         if let Some(peer) = streams.member.peers.get(incoming.from) {
             metrics::add(&peer.metrics.received_bytes, (inbox.len() - before) as u64);
         }
+
         // Messages of members have priority over clients, whose writes depend on them. So this task doesn't yield after
         // each read, but often enough that a leader that sends its whole log doesn't block other tasks.
         since_yield += inbox.len().saturating_sub(before);

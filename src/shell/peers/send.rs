@@ -67,12 +67,14 @@ pub async fn run(streams: Rc<PeerStreams>, peer: Rc<Peer>) {
     let seed = streams.member.node.borrow().config().seed ^ peer.id.get();
     let mut backoff = Backoff { seed, attempts: 0 };
     let (mut number_of_try, mut logged) = (0, Vec::new());
+
     while !peer.gone.get() {
         let url = peer.url(number_of_try);
         let opened = match &url {
             Some(url) => open(&streams, peer.id, url, StreamPurpose::Messages).await,
             None => Err(io::ErrorKind::AddrNotAvailable.into()),
         };
+
         match opened {
             Ok((mut stream, rest)) => {
                 tracing::info!("peer {} became active", peer.id);
@@ -96,6 +98,7 @@ pub async fn run(streams: Rc<PeerStreams>, peer: Rc<Peer>) {
                 }
             }
         }
+
         // The pause ends early when the other member opens its own stream, because it can be reached then.
         let pause = backoff.next_pause();
         let timeout = async {
@@ -131,6 +134,7 @@ pub async fn open(
             purpose,
         }
     };
+
     let is_connected = Cell::new(false);
     let exchange = async {
         let mut stream = dial::reach(&streams.tls, url).await?;
@@ -157,8 +161,10 @@ pub async fn open(
         }
         error
     })?;
+
     let rejected = |text: String| Err(io::Error::new(io::ErrorKind::ConnectionRefused, text));
     let verdict = verdict(&response, &sent);
+
     let mut level = response.standing.as_ref().and_then(|standing| standing.format_level);
     if verdict == Some(HandshakeVerdict::Accepted) && level.is_none() {
         // Older versions don't announce their format level. Nothing is sent to them before it is known what they can read.
@@ -168,6 +174,7 @@ pub async fn open(
         let standing = Standing { format_level: level, ..standing };
         streams.member.input(Input::PeerStanding { member: to, standing });
     }
+
     match verdict {
         Some(HandshakeVerdict::Accepted) => match streams.member.node.borrow().level_above(to, level) {
             Some(needed) => rejected(format!(
@@ -241,6 +248,7 @@ async fn pump(streams: &Rc<PeerStreams>, peer: &Rc<Peer>, stream: &mut Stream, m
                     Poll::Pending => break,
                 }
             }
+
             loop {
                 match poll_receive(stream, context, |bytes| inbox.extend_from_slice(bytes)) {
                     Poll::Ready(Ok(0)) => return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into())),
@@ -249,12 +257,14 @@ async fn pump(streams: &Rc<PeerStreams>, peer: &Rc<Peer>, stream: &mut Stream, m
                     Poll::Pending => break,
                 }
             }
+
             if let Err(error) = receive_pongs(streams, peer, &mut inbox) {
                 return Poll::Ready(Err(error));
             }
             woken.as_mut().poll(context).map(Ok)
         })
         .await;
+
         match outcome {
             Err(error) => return error,
             Ok(()) if peer.gone.get() => return io::Error::other("this member has closed the stream"),

@@ -117,21 +117,26 @@ async fn send(streams: &Rc<PeerStreams>, message: &PeerMessage) -> io::Result<u6
     let to = addressee(message);
     let peer = streams.member.peers.get(to).ok_or(io::ErrorKind::NotFound)?;
     tracing::info!("start to send database snapshot {name} to member {to}");
+
     let medium = streams.member.disk.snapshots();
     let may_lack_values = streams.member.node.borrow().may_send_without_values(to);
     let stream = if may_lack_values { SnapshotStream::with_lost_values } else { SnapshotStream::new };
     let opened = glommio::executor().spawn_blocking(move || stream(&SnapshotReader::open(&medium, &name)?)).await;
     let snapshot = opened.map_err(io::Error::other)?;
     let total = snapshot.bytes();
+
     let (mut stream, rest) = open_any(streams, &peer, total).await?;
+
     let (mut head, mut bytes) = (Outbox::default(), Vec::new());
     head.push(message).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
     head.take(&mut bytes);
     transfer::limited(STALL_LIMIT, transfer::send(&mut stream, &bytes)).await?;
+
     send_chunks(snapshot, bytes, async |chunk| {
         transfer::limited(STALL_LIMIT, transfer::send(&mut stream, chunk)).await
     })
     .await?;
+
     let response = async {
         let mut inbox = BytesMut::from(&rest[..]);
         loop {
@@ -283,6 +288,7 @@ async fn store(
              members"
         )));
     }
+
     let own = streams.member.node.borrow().config().id;
     let message = match next(streams, wake, stream, inbox).await? {
         PeerFrame::Messages(messages) => <[PeerMessage; 1]>::try_from(messages).ok().map(|[message]| message),
@@ -298,6 +304,7 @@ async fn store(
     if !is_sound_snapshot(&message) {
         return Err(bad("the members in its description are not a valid cluster"));
     }
+
     let announced = Announcement {
         marker: SnapshotMarker { index, term },
         cluster: streams.member.node.borrow().config().cluster,
@@ -306,6 +313,7 @@ async fn store(
         memory_max: streams.member.memory.process.thresholds.full,
     };
     let marker = announced.marker;
+
     let directory = streams.member.disk.snapshots();
     let temporary = format!("{}{TEMPORARY_SUFFIX}", snapshot_name(marker));
     let (medium, name) = (directory.clone(), temporary.clone());
@@ -323,7 +331,9 @@ async fn store(
             medium.create(&name)
         })
         .await?;
+
     let received = fill(streams, wake, stream, inbox, &file, total).await;
+
     let published = match received {
         Ok(()) => glommio::executor().spawn_blocking(move || publish(&directory, &temporary, &announced, &file)).await,
         Err(error) => {
@@ -449,7 +459,9 @@ fn publish(medium: &FsMedium, temporary: &str, announced: &Announcement, receive
         if file.meta().base.is_some() {
             return Err(bad("it only contains changes since an earlier snapshot".to_owned()));
         }
+
         let lost_values = file.verify_except_lost().map_err(|error| bad(error.to_string()))?;
+
         let reader = SnapshotReader::alone(file);
         let meta = reader.meta();
         let (mut voters, mut learners) = (meta.voters.clone(), meta.learners.clone());
@@ -459,6 +471,7 @@ fn publish(medium: &FsMedium, temporary: &str, announced: &Announcement, receive
         if !is_announced || (voters, learners) != announced.members {
             return Err(bad("its content doesn't match its description".to_owned()));
         }
+
         if !announced.is_proven {
             let checked = check_state(&reader, announced.memory_max);
             raw::release_free_memory();
@@ -466,10 +479,12 @@ fn publish(medium: &FsMedium, temporary: &str, announced: &Announcement, receive
         }
         received.sync_data().map(|()| lost_values)
     };
+
     let lost_values = check().inspect_err(|_| drop(medium.remove(temporary)))?;
     if lost_values > 0 {
         tracing::warn!("the received snapshot lacks {lost_values} values that are damaged on the leader");
     }
+
     medium.rename(temporary, &snapshot_name(marker))?;
     medium.sync_dir()
 }

@@ -27,19 +27,23 @@ pub async fn discover(discovery: &SrvEndpoints) -> Result<Vec<Url>, String> {
         let servers = NameServers::of_system();
         names.map(|name| servers.services(&name))
     };
+
     let found = glommio::executor().spawn_blocking(ask).await;
     if let [Err(secure), Err(plain)] = &found {
         return Err(format!("dns lookup errors: {secure} and {plain}"));
     }
+
     let urls = ["https", "http"].into_iter().zip(found).flat_map(|(scheme, services)| {
         let url = move |Service { host, port }| Url::parse(&format!("{scheme}://{host}:{port}"));
         services.into_iter().flatten().filter_map(move |service| url(service).ok())
     });
     let urls: Vec<Url> = urls.collect();
     tracing::info!("discovered the cluster {urls:?} from {domain:?}");
+
     if *insecure {
         return Ok(urls);
     }
+
     let settings = TlsSettings { trusted_ca: trusted_ca.clone(), ..TlsSettings::default() };
     let tls = TlsContext::open(&settings, Vec::new(), TlsPurpose::Proxied, Rc::default())?;
     let mut verified = Vec::new();

@@ -68,8 +68,10 @@ pub async fn start(gateway: &Gateway) -> Result<(), StartError> {
     if endpoints.is_empty() {
         return Err(StartError::Config("no endpoints found".to_owned()));
     }
+
     let listen = resolve_listener(&gateway.listen).await?;
     let shown: Vec<String> = endpoints.iter().map(Url::host_port).collect();
+
     let proxy = Rc::new(TcpProxy {
         failover: Failover::new(endpoints, gateway.retry_delay, log_change),
         check: Rc::new(GatewayCheck::new().map_err(StartError::Config)?),
@@ -77,11 +79,13 @@ pub async fn start(gateway: &Gateway) -> Result<(), StartError> {
         ended: Notify::default(),
         memory: ProxyMemory::start(&MemoryBudget::of_proxy(None)),
     });
+
     let sockets = open_all(&[ListenAddress::Tcp(listen)], false).await?;
     proxy.failover.start(&proxy.check).await;
     for socket in sockets {
         glommio::spawn_local(accept(Rc::clone(&proxy), Listener::new(socket, ListenProtocol::Plain))).detach();
     }
+
     tracing::info!("ready to proxy client requests to {shown:?}");
     Ok(())
 }

@@ -279,6 +279,7 @@ impl<T: Default> Http2Connection<T> {
             }
             self.greeting = Greeting::Done;
         }
+
         let is_for_connection = frame.stream == StreamId::CONNECTION;
         match frame.kind {
             kind::DATA | kind::HEADERS | kind::PRIORITY | kind::RST_STREAM | kind::CONTINUATION
@@ -431,11 +432,13 @@ impl<T: Default> Http2Connection<T> {
         if self.window_used > WINDOW / 2 {
             push_window(out, StreamId::CONNECTION, std::mem::take(&mut self.window_used));
         }
+
         let Some(bytes) = unpadded(frame, payload) else {
             return connection_error(ErrorCode::ProtocolError, "more padding than frame");
         };
         let (id, is_over) = (frame.stream, frame.has(flag::END_STREAM));
         self.check_opened(id)?;
+
         let second = self.budget.second();
         let Some(stream) = self.streams.get_mut(id) else {
             // A client that doesn't know yet that its request was rejected sends the rest of it. Data is an error only
@@ -448,6 +451,7 @@ impl<T: Default> Http2Connection<T> {
         if stream.is_over {
             return self.stream_error(id, ErrorCode::StreamClosed, out);
         }
+
         stream.window_used += length;
         if stream.window_used > WINDOW {
             return self.stream_error(id, ErrorCode::FlowControlError, out);
@@ -458,6 +462,7 @@ impl<T: Default> Http2Connection<T> {
                 _ => return self.stream_error(id, ErrorCode::ProtocolError, out),
             }
         }
+
         if is_over {
             stream.is_over = true;
         } else if stream.window_used > WINDOW / 2 && !self.is_held_back {
@@ -501,6 +506,7 @@ impl<T: Default> Http2Connection<T> {
         if !self.is_repeated(block) && !self.decode(block) {
             return connection_error(ErrorCode::CompressionError, "header block cannot be decoded");
         }
+
         if self.is_client {
             return self.response_headers(id, is_over, out);
         }
@@ -514,6 +520,7 @@ impl<T: Default> Http2Connection<T> {
             // After GOAWAY, the client knows that this request isn't processed.
             return self.ignore();
         }
+
         self.last_stream = id;
         if self.streams.len() >= self.streams_max {
             // The cost is small, because clients can open streams before they know the limit.
@@ -522,6 +529,7 @@ impl<T: Default> Http2Connection<T> {
             self.closed.add(id, true);
             return Ok(None);
         }
+
         let content_left = self.head.content_length();
         match self.head.check_request() {
             Ok(()) if is_over && content_left.is_some_and(|length| length > 0) => {
@@ -531,6 +539,7 @@ impl<T: Default> Http2Connection<T> {
             Err(HeadError::Malformed) => return self.stream_error(id, ErrorCode::ProtocolError, out),
             Err(HeadError::TooLarge) => return self.reject_large_head(id, is_over, out).map(|()| None),
         }
+
         let stream =
             Http2Stream { content_left, is_over, ..Http2Stream::new(self.peer_limits.initial, self.budget.second()) };
         self.streams.insert(id, stream);
@@ -584,6 +593,7 @@ impl<T: Default> Http2Connection<T> {
         if frame.has(flag::ACK) {
             return self.spend(Cost::Small);
         }
+
         self.spend(Cost::Settings)?;
         let mut initial = self.peer_limits.initial;
         for &[i1, i2, v1, v2, v3, v4] in settings {
@@ -606,10 +616,12 @@ impl<T: Default> Http2Connection<T> {
                 _ => {}
             }
         }
+
         // A frame can contain thousands of values, and there can be thousands of streams.
         if initial != self.peer_limits.initial {
             self.resize_windows(initial)?;
         }
+
         push(out, kind::SETTINGS, flag::ACK, StreamId::CONNECTION, &[]);
         Ok(())
     }

@@ -77,6 +77,7 @@ impl HpackDecoder {
         let mut rest = block;
         let mut is_resize_allowed = true;
         let mut table = TableChange::Same;
+
         while let Some(&first) = rest.first() {
             if first & 0x80 != 0 {
                 let index = integer(&mut rest, 7)?;
@@ -99,6 +100,7 @@ impl HpackDecoder {
             } else {
                 let is_indexed = first & 0x40 != 0;
                 let index = integer(&mut rest, if is_indexed { 6 } else { 4 })?;
+
                 let mut text = std::mem::take(&mut self.spare);
                 text.clear();
                 if index == 0 {
@@ -111,6 +113,7 @@ impl HpackDecoder {
                 }
                 let name_len = text.len();
                 string(&mut rest, &mut text)?;
+
                 let (name, value) = text.split_at(name_len);
                 let field = HeaderField::classify(name, value);
                 each(field, name, value);

@@ -43,6 +43,7 @@ const fn decoding_table() -> DecodingTable {
         symbols: [0; 257],
     };
     let (mut next, mut count, mut length) = (0_u64, 0, 1);
+
     while length <= LENGTH_MAX {
         next <<= 1;
         table.offset[length] = count as i64 - next as i64;
@@ -63,6 +64,7 @@ const fn decoding_table() -> DecodingTable {
             }
             symbol += 1;
         }
+
         table.end[length] = next << (32 - length);
         length += 1;
     }
@@ -91,6 +93,7 @@ pub fn decode(encoded: &[u8], out: &mut Vec<u8>) -> bool {
                 }
             }
         }
+
         let (symbol, length) = TABLE.short[(bits >> (64 - SHORT_BITS)) as usize];
         if length != 0 && u32::from(length) <= available {
             out.push(symbol);
@@ -98,6 +101,7 @@ pub fn decode(encoded: &[u8], out: &mut Vec<u8>) -> bool {
             available -= u32::from(length);
             continue;
         }
+
         if available < 8 {
             // The rest is padding, which must consist of ones like the code of the end symbol.
             return bits == !(u64::MAX >> available);
@@ -109,6 +113,7 @@ pub fn decode(encoded: &[u8], out: &mut Vec<u8>) -> bool {
         if symbol == END || length as u32 > available {
             return false;
         }
+
         out.push(symbol as u8);
         bits <<= length;
         available -= length as u32;

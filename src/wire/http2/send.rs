@@ -163,6 +163,7 @@ impl<T: Default> Http2Connection<T> {
             let room = window(&self.peer_limits, stream).min(self.peer_limits.payload);
             let pending = stream.pending.as_mut().expect("queued streams have waiting data");
             pending.is_queued = false;
+
             let length = pending.data.first().len().min(room);
             if length > 0 {
                 push(out, kind::DATA, 0, id, &pending.data.first()[..length]);
@@ -182,6 +183,7 @@ impl<T: Default> Http2Connection<T> {
                 // The peer has reduced the window. A WINDOW_UPDATE adds the stream to the queue again.
                 continue;
             }
+
             if let Some(block) = pending.trailers.take() {
                 if block.is_empty() {
                     push(out, kind::DATA, flag::END_STREAM, id, &[]);

@@ -26,9 +26,11 @@ fn commands(parent: &clap::Command, path: &str, page: &mut Vec<u8>) -> std::io::
             commands(command, &path, page)?;
             continue;
         }
+
         let arguments: Vec<String> = command.get_positionals().map(name).collect();
         let mut roff = Roff::new();
         roff.control("SH", [format!("{path}{}", arguments.join(" ")).trim_end()]);
+
         let about = command.get_long_about().map(ToString::to_string).unwrap_or_default();
         let summary = command.get_about().map(ToString::to_string).unwrap_or_default();
         // clap's derive repeats the summary at the beginning of the long text.
@@ -38,6 +40,7 @@ fn commands(parent: &clap::Command, path: &str, page: &mut Vec<u8>) -> std::io::
             roff.control("br", []);
             roff.text([roman(line.trim_start())]);
         }
+
         for argument in command.get_positionals().filter(|argument| argument.get_help().is_some()) {
             item(&mut roff, name(argument), argument);
         }
@@ -48,6 +51,7 @@ fn commands(parent: &clap::Command, path: &str, page: &mut Vec<u8>) -> std::io::
             names.extend(flag.get_short_and_visible_aliases().into_iter().flatten().map(|name| format!("-{name}")));
             item(&mut roff, names.join(", "), flag);
         }
+
         roff.to_writer(page)?;
     }
     Ok(())

@@ -107,6 +107,7 @@ impl FromStr for Endpoint {
 
         // Without a valid scheme, the login can't be parsed, but messages must not contain the password either.
         let without_login = text.rsplit_once('@').map_or(text, |(_, rest)| rest);
+
         let (scheme, rest, url) = match text.split_once("://") {
             Some((scheme, rest)) if is_scheme(scheme) => {
                 (scheme.to_ascii_lowercase(), rest.to_owned(), text.to_owned())
@@ -132,6 +133,7 @@ impl FromStr for Endpoint {
             }
             None => (None, rest, url),
         };
+
         let authority = rest.split('/').next().unwrap_or("");
         if let Some(at) = authority.find('%') {
             let end = (at + 3).min(authority.len());
@@ -141,6 +143,7 @@ impl FromStr for Endpoint {
         if authority.contains(' ') {
             return Err(bad(&url, "invalid character \" \" in host name"));
         }
+
         let default_port = if scheme == "https" { HTTPS_PORT } else { HTTP_PORT };
         let (host, port) = match authority.strip_prefix('[').and_then(|a| a.split_once(']')) {
             Some((host, port)) => (host, port.strip_prefix(':')),
@@ -150,11 +153,13 @@ impl FromStr for Endpoint {
             None | Some("") => default_port,
             Some(port) => port.parse().map_err(|_| bad(&url, &format!("invalid port \":{port}\" after host")))?,
         };
+
         let path = rest[authority.len()..].trim_end_matches('/');
         if path.bytes().any(|b| !b.is_ascii_graphic()) {
             return Err(bad(&url, "invalid character in the path"));
         }
         let path = path.to_owned();
+
         let url = if authority.is_empty() { url } else { format!("{scheme}://{authority}{path}") };
         Ok(Endpoint { host: host.to_owned(), port, url, path, login, scheme })
     }

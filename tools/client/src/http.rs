@@ -259,6 +259,7 @@ impl HttpConnection {
             let why = "http: no Host in request URL".to_owned();
             return Err(failed(Failure::Broken { endpoint: endpoint.to_string(), why }));
         }
+
         let start = |socket: TcpStream, ends: String| -> Result<HttpConnection, ExchangeError> {
             let stream = if is_secure {
                 Socket::Secure(Box::new(tls_handshake(endpoint, tls, socket, &ends, connect_timeout, limits)?))
@@ -281,6 +282,7 @@ impl HttpConnection {
                 Failure::Dial { address, why: format!("connect: {}", plain(e)) }
             })
         };
+
         if let Some(path) = endpoint.socket_path() {
             let timeout = limits.remaining(Some(connect_timeout))?.unwrap_or(connect_timeout);
             return match connect_unix(path, timeout) {
@@ -291,9 +293,11 @@ impl HttpConnection {
                 }
             };
         }
+
         let unknown = |why| failed(Failure::Lookup { host: endpoint.host.clone(), why });
         let addresses = (endpoint.host.as_str(), endpoint.port).to_socket_addrs();
         let addresses = addresses.map_err(|e| unknown(lookup_error(&e)))?;
+
         let mut last = unknown("no such host".to_owned());
         for address in addresses {
             let timeout = limits.remaining(Some(connect_timeout))?.unwrap_or(connect_timeout);
@@ -468,6 +472,7 @@ impl HttpConnection {
                     );
                 }
             };
+
             let status = parsed.code.unwrap_or(0);
             let mut head = ResponseHead {
                 status,
@@ -494,6 +499,7 @@ impl HttpConnection {
                     _ => {}
                 }
             }
+
             self.pending.drain(..used);
             match status {
                 100..200 => continue,

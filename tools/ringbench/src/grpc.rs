@@ -135,6 +135,7 @@ impl GrpcConnection {
             push_indexed_header(&mut headers, HeaderName::Static(4), path);
             self.paths.push(path.to_owned());
         }
+
         // The dynamic table has the first path, the shared headers, and then the other paths. The newest header has the
         // index 62.
         let indexed = |position: usize| 0x80 | (61 + self.paths.len() + shared_headers - position) as u8;
@@ -153,6 +154,7 @@ impl GrpcConnection {
                 headers.extend((1..=shared_headers).map(indexed));
             }
         }
+
         let stream = self.next_stream;
         self.next_stream += 2;
         push_frame(&mut self.output, HEADERS, END_HEADERS, stream, &headers);

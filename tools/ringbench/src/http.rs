@@ -122,6 +122,7 @@ pub fn scan_response(bytes: &[u8]) -> ResponseScan {
         Err(_) => return ResponseScan::Invalid,
     };
     let Some(status) = parsed.code else { return ResponseScan::Invalid };
+
     let mut closes_connection = parsed.version == Some(0);
     let mut framing = if status == 204 || status == 304 { BodyFraming::Length(0) } else { BodyFraming::Unknown };
     for header in parsed.headers.iter() {
@@ -136,6 +137,7 @@ pub fn scan_response(bytes: &[u8]) -> ResponseScan {
             closes_connection = true;
         }
     }
+
     let body_length = match framing {
         BodyFraming::Length(length) => Some(length),
         BodyFraming::Chunked => match chunked_body_length(&bytes[head_length..]) {

@@ -100,6 +100,7 @@ struct RequestSchedule {
 pub fn run(plan: &V2Plan) -> Result<Measurement, BenchError> {
     let mut poll = Poll::new().map_err(BenchError::Poll)?;
     let mut events = Events::with_capacity(1024);
+
     let clients = match plan.stop {
         StopCondition::Time { .. } => plan.clients,
         StopCondition::EachKeyOnce => plan.clients.min(plan.template.key_space()),
@@ -108,6 +109,7 @@ pub fn run(plan: &V2Plan) -> Result<Measurement, BenchError> {
     for index in 0..clients {
         connections.push(open(poll.registry(), plan, index)?);
     }
+
     let start = Instant::now();
     let mut generator = V2Generator {
         plan,
@@ -124,6 +126,7 @@ pub fn run(plan: &V2Plan) -> Result<Measurement, BenchError> {
             idle_connections: Vec::new(),
         }),
     };
+
     let (warmup, duration) = match plan.stop {
         StopCondition::Time { warmup, duration } => (warmup, duration),
         StopCondition::EachKeyOnce => (Duration::ZERO, Duration::MAX),
@@ -132,10 +135,12 @@ pub fn run(plan: &V2Plan) -> Result<Measurement, BenchError> {
     let mut measuring_since: Option<Instant> = None;
     let mut cpu_before = None;
     let mut next_timeout_check = start + TIMEOUT_CHECK_INTERVAL;
+
     match &mut generator.schedule {
         Some(schedule) => schedule.idle_connections.extend(0..clients),
         None => connections.iter_mut().for_each(|connection| generator.send(connection, start)),
     }
+
     loop {
         let now = Instant::now();
         if measuring_since.is_none() && now.duration_since(start) >= warmup {
@@ -146,6 +151,7 @@ pub fn run(plan: &V2Plan) -> Result<Measurement, BenchError> {
             generator.measurement = Measurement::new();
             measuring_since = Some(Instant::now());
         }
+
         let elapsed = measuring_since.map(|since| now.saturating_duration_since(since));
         let is_over = match plan.stop {
             StopCondition::Time { .. } => elapsed.is_some_and(|elapsed| elapsed >= duration),
@@ -158,11 +164,13 @@ pub fn run(plan: &V2Plan) -> Result<Measurement, BenchError> {
             measurement.elapsed = elapsed.unwrap_or_default();
             return Ok(measurement);
         }
+
         let fraction = match plan.stop {
             StopCondition::Time { .. } => now.duration_since(start).as_secs_f64() / (warmup + duration).as_secs_f64(),
             StopCondition::EachKeyOnce => generator.finished as f64 / plan.template.key_space() as f64,
         };
         progress.update(now, fraction, || format!("{} requests", generator.measurement.completed));
+
         let idle_time = generator.send_due(poll.registry(), &mut connections, now)?;
         match poll.poll(&mut events, Some(if plan.spin { Duration::ZERO } else { idle_time })) {
             Err(e) if e.kind() != io::ErrorKind::Interrupted => return Err(BenchError::Poll(e)),
@@ -181,6 +189,7 @@ pub fn run(plan: &V2Plan) -> Result<Measurement, BenchError> {
             }
             generator.note_idle(connection, was_busy, index);
         }
+
         if now >= next_timeout_check {
             next_timeout_check = now + TIMEOUT_CHECK_INTERVAL;
             for (index, connection) in connections.iter_mut().enumerate() {
@@ -281,6 +290,7 @@ impl V2Generator<'_> {
         if !is_readable {
             return EventOutcome::Keep;
         }
+
         loop {
             if connection.received == connection.buffer.len() {
                 connection.buffer.resize(2 * connection.received, 0);
@@ -300,6 +310,7 @@ impl V2Generator<'_> {
                 Err(_) => return self.connection_failed(connection),
             };
             connection.received += read;
+
             match scan_response(&connection.buffer[..connection.received]) {
                 ResponseScan::Incomplete => {}
                 ResponseScan::Invalid => return self.connection_failed(connection),

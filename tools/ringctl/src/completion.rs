@@ -115,6 +115,7 @@ fn argument(flag: &'static FlagSpec) -> Arg {
             (None, Some(_), _) => arg.visible_alias(*name),
         };
     }
+
     let mut text = flag.help.to_owned();
     if !flag.default.is_empty() {
         text.push_str(&format!(" (default: {})", flag.default));
@@ -122,6 +123,7 @@ fn argument(flag: &'static FlagSpec) -> Arg {
     if !flag.variable.is_empty() {
         text.push_str(&format!(" [env: {}]", flag.variable));
     }
+
     let arg = arg.help(text);
     match flag.kind {
         FlagKind::Bool => arg.action(ArgAction::SetTrue),

@@ -81,6 +81,7 @@ fn unescape<'a>(text: &'a str, out: &mut Vec<u8>) -> Option<&'a str> {
         let (number, rest) = rest.split_at_checked(digits)?;
         Some((u32::from_str_radix(number, radix).ok()?, rest))
     };
+
     let simple = match kind {
         'a' => 7,
         'b' => 8,

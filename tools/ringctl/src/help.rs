@@ -81,6 +81,7 @@ pub fn command(api: &ApiSpec, parents: &[&str], command: &CommandSpec) -> String
         out.push_str(&format!(" {}", command.arguments));
     }
     out.push('\n');
+
     if !command.description.is_empty() {
         out.push_str("\nDESCRIPTION:\n");
         command.description.lines().for_each(|line| out.push_str(&format!("{}\n", format!("   {line}").trim_end())));
@@ -89,6 +90,7 @@ pub fn command(api: &ApiSpec, parents: &[&str], command: &CommandSpec) -> String
         out.push_str("\nOPTIONS:\n");
         columns(&mut out, &command.flags.iter().map(row).collect::<Vec<_>>());
     }
+
     // In the v2 API, global flags precede the command.
     if !is_v2(api) {
         out.push_str("\nGLOBAL OPTIONS:\n");

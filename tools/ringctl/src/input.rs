@@ -95,14 +95,17 @@ pub fn password(prompt: &str) -> Result<String, V2Exit> {
         tcsetattr(&stdin, OptionalActions::Flush, &hidden)
             .map_err(|e| output::usage_error(&format!("cannot hide the password: {e}")))?;
     }
+
     // The prompt follows after the input is hidden, so that the beginning of the password can't be visible.
     output::print(&terminal::item(prompt));
     let line = line_bytes(interrupt);
+
     if let Some(shown) = &shown {
         // An error means that the terminal is gone.
         tcsetattr(&stdin, OptionalActions::Flush, shown).ok();
     }
     output::print("\n");
+
     let line = match line {
         Ok(Some(bytes)) => text_of_line(bytes),
         Ok(None) => {

@@ -202,6 +202,7 @@ fn follow(
         let begun = Instant::now();
         let mut others = client.sibling();
         let (mut past, mut is_past, mut failure) = (Vec::new(), true, None);
+
         let mut first = query.clone();
         first.extend([("limit", limit(wanted)), ("follow", b"true".to_vec())]);
         let mut has_begun = false;
@@ -228,6 +229,7 @@ fn follow(
             }
             failure.is_none()
         });
+
         // A connection that is lost after the past changes have arrived isn't a failure: the loop reconnects.
         if let Some(error) = failure.or(ended.err().filter(|_| is_past)) {
             // If no response has begun, the call has already tried all endpoints, so the command fails. Otherwise the
@@ -240,6 +242,7 @@ fn follow(
         } else {
             early_failures = 0;
         }
+
         thread::sleep(RECONNECT_PAUSE);
         is_first = is_first && is_past;
         if let (raft @ 1.., _) = printer.last {

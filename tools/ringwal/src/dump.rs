@@ -102,8 +102,10 @@ fn segment(medium: &FsMedium, name: &str, filter: &Filter, printer: &mut Printer
     if let Err(length) = reader.header().check_length(reader.bytes()) {
         printer.damage(&path, reader.bytes(), &length.to_string())?;
     }
+
     let (mut cursor, mut crc) = (PAGE_BYTES, reader.header_crc());
     let mut expect = reader.header().first_wal_index;
+
     loop {
         let (next, rest) = match reader.examine_next(cursor, expect, crc) {
             Ok(found) => found,
@@ -112,6 +114,7 @@ fn segment(medium: &FsMedium, name: &str, filter: &Filter, printer: &mut Printer
             }
             Err(error) => return printer.damage(&path, cursor, &error.to_string()),
         };
+
         let (at, frame) = match next {
             // The member has written this frame since the dump began. Printing all further frames could take forever.
             NextFrame::Frame(..) if rest.has_grown && printer.is_live => return Ok(()),
@@ -143,6 +146,7 @@ fn segment(medium: &FsMedium, name: &str, filter: &Filter, printer: &mut Printer
                 }
             }
         };
+
         records(&mut reader, name, &path, at, &frame, filter, printer)?;
         cursor = at + frame.total_bytes();
         crc = frame.crc;

@@ -71,6 +71,7 @@ pub fn show(args: &AtArgs, out: &mut dyn Write) -> Result<ExitStatus, CommandErr
     let note = history.note();
     history.check_end()?;
     let machine = history.machine();
+
     let mut found = Vec::new();
     if args.api != Some(ApiVersion::V3) {
         found.extend(machine.store.lookup(path_of(&args.key)).ok().map(KeyEntry::of_node));
@@ -81,6 +82,7 @@ pub fn show(args: &AtArgs, out: &mut dyn Write) -> Result<ExitStatus, CommandErr
             found.extend(result.kvs.into_iter().map(KeyEntry::V3));
         }
     }
+
     let key = escape(args.key.as_bytes(), false);
     match found.as_slice() {
         [] => {
@@ -126,6 +128,7 @@ struct LastChange {
 pub fn blame(args: &AtArgs, notes: &mut Vec<String>, out: &mut Out) -> Result<ExitStatus, CommandError> {
     let mut history = HistoryReader::open(&args.common, TimeSpan { since: None, until: args.at })?;
     let mut blamed: BTreeMap<(ApiVersion, Vec<u8>), LastChange> = BTreeMap::new();
+
     while let Some(step) = history.next()? {
         let cause = change::entry_context(&step);
         for change in change::changes(&step) {
@@ -148,11 +151,13 @@ pub fn blame(args: &AtArgs, notes: &mut Vec<String>, out: &mut Out) -> Result<Ex
             }
         }
     }
+
     let is_directory = is_directory(history.machine(), &args.key);
     let found = below(history.machine(), &args.key, args.api, true);
     if found.is_empty() && !is_directory {
         notes.push(explain_missing_key(&args.common, &args.key));
     }
+
     for node in found {
         if node.is_dir() {
             continue;
@@ -164,6 +169,7 @@ pub fn blame(args: &AtArgs, notes: &mut Vec<String>, out: &mut Out) -> Result<Ex
             writeln!(out, "{}", Value::Object(object))?;
             continue;
         }
+
         let number = match node.position() {
             HistoryPosition::Revision(revision) => format!("rev:{revision}"),
             HistoryPosition::Index(index) => index.to_string(),
@@ -177,6 +183,7 @@ pub fn blame(args: &AtArgs, notes: &mut Vec<String>, out: &mut Out) -> Result<Ex
             (format!("  {}", node.name()), None),
         ])?;
     }
+
     history.check_end()?;
     history.print_note(args.common.json, notes, out)?;
     Ok(ExitStatus::Fine)
@@ -196,11 +203,13 @@ pub fn diff(args: &DiffArgs, notes: &mut Vec<String>, out: &mut Out) -> Result<E
         (HistoryReader::at(&args.common, Some(args.from))?, HistoryReader::at(&args.common, Some(args.to))?);
     [&mut from, &mut to].into_iter().try_for_each(HistoryReader::check_end)?;
     let is_directory = [&mut from, &mut to].map(|history| is_directory(history.machine(), &args.key)).contains(&true);
+
     let old = below(from.machine(), &args.key, args.api, true);
     let new = below(to.machine(), &args.key, args.api, true);
     if old.is_empty() && new.is_empty() && !is_directory {
         notes.push(explain_missing_key(&args.common, &args.key));
     }
+
     let (mut old, mut new) = (old.iter().peekable(), new.iter().peekable());
     loop {
         let order = match (old.peek(), new.peek()) {
@@ -217,6 +226,7 @@ pub fn diff(args: &DiffArgs, notes: &mut Vec<String>, out: &mut Out) -> Result<E
             (Some(_), None) => ('-', "gone", Color::Bad),
             (None, _) => ('+', "new", Color::Good),
         };
+
         let node = after.or(before).expect("the key exists at one of the moments");
         if args.common.json {
             let mut object = Map::new();
@@ -228,6 +238,7 @@ pub fn diff(args: &DiffArgs, notes: &mut Vec<String>, out: &mut Out) -> Result<E
             writeln!(out, "{}", Value::Object(object))?;
             continue;
         }
+
         let mut line = format!("{sign} {}", node.name());
         if args.patch {
             let shown = |node: &KeyEntry<'_>| {
@@ -239,6 +250,7 @@ pub fn diff(args: &DiffArgs, notes: &mut Vec<String>, out: &mut Out) -> Result<E
         }
         out.colored_line(&[(line.trim_end(), Some(paint))])?;
     }
+
     notes.push(to.note());
     Ok(ExitStatus::Fine)
 }

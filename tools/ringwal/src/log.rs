@@ -74,6 +74,7 @@ pub fn run(args: &LogArgs, notes: &mut Vec<String>, out: &mut Out) -> Result<Exi
     let mut history = HistoryReader::open(&args.common, args.span)?;
     let mut selection = KeySelection::new(&args.keys, args.api);
     history.load_current(&mut selection)?;
+
     let json = args.common.json;
     let mut lines = LineFormat { json, patch: args.patch, with_key: !selection.is_single_key(), day: String::new() };
     // With `--lines` or `--reverse`, past changes are printed when the latest ones are known.
@@ -83,6 +84,7 @@ pub fn run(args: &LogArgs, notes: &mut Vec<String>, out: &mut Out) -> Result<Exi
     let mut kept = VecDeque::new();
     let (mut left_out, mut idle) = (0u64, 0);
     let mut is_past = true;
+
     loop {
         history.holds_back = args.follow && kept_max.is_none() && idle < IDLE_POLLS;
         let next = history.next();
@@ -92,6 +94,7 @@ pub fn run(args: &LogArgs, notes: &mut Vec<String>, out: &mut Out) -> Result<Exi
             let text: Vec<Line> = if args.reverse { text.rev().collect() } else { text.collect() };
             text.iter().try_for_each(|line| out.colored_line(line))?;
             next?;
+
             if is_past {
                 notes.extend(selection.unchanged().map(|key| explain_missing_key(&args.common, &key)));
                 if args.number.is_none() && left_out > 0 {
@@ -108,23 +111,27 @@ pub fn run(args: &LogArgs, notes: &mut Vec<String>, out: &mut Out) -> Result<Exi
             if !args.follow {
                 break;
             }
+
             out.flush()?;
             crate::print_notes(notes);
             thread::sleep(POLL);
             idle += 1;
             continue;
         };
+
         idle = 0;
         let is_begun = history.has_begun(&step);
         if !selection.may_match(&step) {
             continue;
         }
+
         let cause = change::entry_context(&step);
         for change in change::changes(&step).into_iter().flat_map(|change| selection.filter(change)) {
             let is_wanted = args.action.is_empty() || args.action.iter().any(|action| *action == change.action);
             if !is_begun || !is_wanted || change.refused.is_some() && !args.refused {
                 continue;
             }
+
             let line = lines.line(&change, &cause, &history.machine().members, is_dated);
             let Some(max) = kept_max else {
                 if !is_dated && let Some(heading) = lines.heading(&cause) {
@@ -140,6 +147,7 @@ pub fn run(args: &LogArgs, notes: &mut Vec<String>, out: &mut Out) -> Result<Exi
             }
         }
     }
+
     history.check_end()?;
     history.print_note(json, notes, out)?;
     Ok(ExitStatus::Fine)
@@ -156,6 +164,7 @@ impl LineFormat {
         if self.json {
             return vec![(serde_json::Value::Object(change.object(cause, members)).to_string(), None)];
         }
+
         let number = match change.position {
             HistoryPosition::Index(index) => index.to_string(),
             HistoryPosition::Revision(revision) => format!("rev:{revision}"),
@@ -170,6 +179,7 @@ impl LineFormat {
         };
         let mut line =
             vec![(format!("{number:>8}  {time:<12}  "), None), (format!("{:<8}", change.action), Some(paint))];
+
         let mut words = Vec::new();
         if self.with_key && !change.key.is_empty() {
             words.push(escape(&change.key, false) + if change.is_dir { "/" } else { "" });
@@ -179,6 +189,7 @@ impl LineFormat {
         words.extend(change.ttl.map(|ttl| format!("ttl {ttl}s")));
         words.extend(change.lease.map(|lease| format!("lease {:016x}", lease.get())));
         words.extend((!change.details.is_empty()).then(|| describe::line(&change.details)));
+
         let mut words: Line = words.into_iter().map(|word| (word, None)).collect();
         if let Some((code, why)) = &change.refused {
             let code = code.map_or_else(String::new, |code| format!("{code} "));
@@ -190,6 +201,7 @@ impl LineFormat {
         if !cause.is_committed {
             words.push(("(not known to be committed)".to_owned(), None));
         }
+
         line.extend(words.into_iter().flat_map(|word| [("  ".to_owned(), None), word]));
         line
     }

@@ -88,6 +88,7 @@ pub fn run(args: &PlotArgs, notes: &mut Vec<String>, out: &mut dyn Write) -> Res
     let mut history = HistoryReader::open(&args.common, args.span)?;
     let mut selection = KeySelection::new(&args.keys, None);
     history.load_current(&mut selection)?;
+
     let mut bars: Option<PlotBars> = None;
     let mut term = 0;
     while let Some(step) = history.next()? {
@@ -104,6 +105,7 @@ pub fn run(args: &PlotArgs, notes: &mut Vec<String>, out: &mut dyn Write) -> Res
         let term_before = std::mem::replace(&mut term, cause.term);
         bar.leaders += u64::from(term_before != 0 && term_before != cause.term);
     }
+
     let mut bars = bars.unwrap_or_else(|| PlotBars::new(0));
     if bars.bars.len() > BARS_MAX {
         bars.widen();
@@ -125,6 +127,7 @@ pub fn run(args: &PlotArgs, notes: &mut Vec<String>, out: &mut dyn Write) -> Res
     } else {
         out.write_all(text(&bars).as_bytes())?;
     }
+
     history.check_end()?;
     history.print_note(args.common.json, notes, out)?;
     Ok(ExitStatus::Fine)
@@ -168,12 +171,14 @@ fn svg(bars: &PlotBars) -> String {
     const STEP: usize = 10;
     let most = bars.bars.iter().map(|bar| bar.writes).max().unwrap_or(0).max(1);
     let width = (bars.bars.len() * STEP).max(400);
+
     let mut out = format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"-10 -30 {} {}\" font-family=\"sans-serif\" font-size=\"12\">\n",
         width + 20,
         HEIGHT + 60
     );
     let _ = writeln!(out, "<text y=\"-12\">{most} writes in {} s at most</text>", bars.width / NANOS);
+
     for (index, bar) in bars.bars.iter().enumerate() {
         let (x, height) = (index * STEP, (bar.writes * HEIGHT).div_ceil(most));
         let _ = writeln!(
@@ -195,6 +200,7 @@ fn svg(bars: &PlotBars) -> String {
             }
         }
     }
+
     let (from, to) = ends(bars);
     let _ = writeln!(out, "<text y=\"{}\">{from}</text>", HEIGHT + 20);
     let _ = writeln!(out, "<text x=\"{width}\" y=\"{}\" text-anchor=\"end\">{to}</text>\n</svg>", HEIGHT + 20);

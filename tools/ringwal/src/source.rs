@@ -47,15 +47,18 @@ impl InspectedPath {
             }
             return Ok(Self::Directory(dirs));
         }
+
         if !metadata.is_file() {
             return Err(CommandError::Message(format!("{} is neither a file nor a directory", path.display())));
         }
+
         // `FsMedium` doesn't follow symbolic links, but the path from the command line may be one.
         let path = path.canonicalize().map_err(fail)?;
         let name = path.file_name().and_then(|name| name.to_str());
         let name = name.ok_or_else(|| CommandError::Message(format!("{}: the name is not UTF-8", path.display())))?;
         let parent = FsMedium::open(path.parent().unwrap_or(Path::new("/"))).map_err(fail)?;
         let file = parent.open(name, Access::Read).map_err(fail)?;
+
         check_file(&parent, name).map_err(|etcd| CommandError::Message(etcd.to_string()))?;
         if parse_snapshot_name(name).is_some() || name.ends_with(".snap") || ends_like_a_snapshot(&file) {
             Ok(Self::Snapshot(parent, name.to_owned()))

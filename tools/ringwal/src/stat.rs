@@ -71,6 +71,7 @@ pub fn run(args: &PathArgs, out: &mut dyn Write) -> Result<ExitStatus, CommandEr
             }
         }
     }
+
     let highest = |values: &Value| values.as_array()?.iter().filter_map(|value| value.get("version")?.as_u64()).max();
     // Only the highest format version is reported, because a program that reads all files must support that one.
     let version = json!({"wal": counts.version, "snapshot": object.get("snapshots").and_then(highest)});
@@ -89,6 +90,7 @@ pub fn run(args: &PathArgs, out: &mut dyn Write) -> Result<ExitStatus, CommandEr
         ("damaged", counts.damaged.clone().into()),
     ];
     fields.into_iter().for_each(|(name, value)| drop(object.insert(name.to_owned(), value)));
+
     if json {
         writeln!(out, "{}", Value::Object(object))?;
     } else {
@@ -147,8 +149,10 @@ fn count(mut reader: SegmentReader<FsFile>, counts: &mut LogCounts) -> Result<()
     counts.file_bytes += reader.bytes();
     counts.version = counts.version.max(Some(reader.header().version()));
     let length = reader.header().check_length(reader.bytes());
+
     let (mut cursor, mut crc) = (PAGE_BYTES, reader.header_crc());
     let mut expect = reader.header().first_wal_index;
+
     loop {
         let (next, rest) = match reader.examine_next(cursor, expect, crc) {
             // The running member has removed the segment.

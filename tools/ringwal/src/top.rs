@@ -76,6 +76,7 @@ pub fn run(args: &TopArgs, notes: &mut Vec<String>, out: &mut dyn Write) -> Resu
     let mut history = HistoryReader::open(&args.common, args.span)?;
     let (mut groups, mut all): (BTreeMap<String, WriteTotals>, WriteTotals) = (BTreeMap::new(), WriteTotals::default());
     let mut times: Option<(UnixNanos, UnixNanos)> = None;
+
     while let Some(step) = history.next()? {
         let context = change::entry_context(&step);
         let is_begun = history.has_begun(&step);
@@ -85,6 +86,7 @@ pub fn run(args: &TopArgs, notes: &mut Vec<String>, out: &mut dyn Write) -> Resu
         if !is_begun || changes.is_empty() || changes.iter().all(|change| change.action == "expire") {
             continue;
         }
+
         if let Some(at) = context.at {
             let (first, last) = times.unwrap_or((at, at));
             times = Some((first.min(at), last.max(at)));
@@ -103,10 +105,12 @@ pub fn run(args: &TopArgs, notes: &mut Vec<String>, out: &mut dyn Write) -> Resu
             }
         }
     }
+
     let seconds = times.map_or(0.0, |(first, last)| last.nanos_since(first) as f64 / 1e9).max(1.0);
     let mut sorted: Vec<(String, WriteTotals)> = groups.into_iter().collect();
     sorted.sort_by_key(|(_, totals)| std::cmp::Reverse((totals.writes + totals.refused, totals.bytes)));
     let left_out = sorted.len().saturating_sub(args.number);
+
     if !args.common.json {
         writeln!(
             out,
@@ -132,6 +136,7 @@ pub fn run(args: &TopArgs, notes: &mut Vec<String>, out: &mut dyn Write) -> Resu
     if left_out > 0 && !args.common.json {
         writeln!(out, "note: {left_out} more; -n N shows them")?;
     }
+
     history.check_end()?;
     history.print_note(args.common.json, notes, out)?;
     Ok(ExitStatus::Fine)

@@ -199,6 +199,7 @@ fn segment(medium: &FsMedium, name: &str, findings: &mut Vec<Finding>, notes: &m
     let file = medium.path_of(name);
     let remedy = || SEGMENT_REMEDY.to_owned();
     let finding = |offset, verdict: String| Finding { file: file.clone(), offset, verdict, remedy: remedy() };
+
     let opened = medium.open(name, Access::Read).map_err(|error| error.to_string());
     let mut reader = match opened.and_then(|file| SegmentReader::open(file).map_err(|error| error.to_string())) {
         Ok(reader) => reader,
@@ -207,9 +208,11 @@ fn segment(medium: &FsMedium, name: &str, findings: &mut Vec<Finding>, notes: &m
     if let Err(length) = reader.header().check_length(reader.bytes()) {
         return findings.push(finding(reader.bytes(), format!("refused: {length}")));
     }
+
     let (mut cursor, mut crc) = (PAGE_BYTES, reader.header_crc());
     let mut expect = reader.header().first_wal_index;
     let mut frames = 0u64;
+
     loop {
         let (next, rest) = match reader.examine_next(cursor, expect, crc) {
             Ok(found) => found,

@@ -98,6 +98,7 @@ impl JsonWriter {
                 }
                 OpenValue::Message { message, bytes_left, list, is_empty } => {
                     let Some(start) = field_start(&bytes[used..])? else { return Ok(used) };
+
                     let length =
                         if start.wire_type == 2 { usize::try_from(start.value).unwrap_or(usize::MAX) } else { 0 };
                     let field = message.numbered(start.number).ok_or(WRONG_TYPE)?;
@@ -106,10 +107,12 @@ impl JsonWriter {
                     if !can_be_split && value.len() < length {
                         return Ok(used);
                     }
+
                     let left = bytes_left.checked_sub(start.bytes).and_then(|left| left.checked_sub(length));
                     *bytes_left = left.ok_or(WRONG_TYPE)?;
                     used += start.bytes;
                     push_name(out, field, list, is_empty);
+
                     match (field.kind, start.wire_type) {
                         (FieldKind::Message(message), 2) => {
                             self.0.push(OpenValue::Message { message, bytes_left: length, list: 0, is_empty: true });

@@ -123,6 +123,7 @@ impl AlarmState {
                 idle = 0;
                 continue;
             }
+
             idle = 0;
             let left = left(set, self.begun.elapsed());
             if left.is_zero() {

@@ -95,6 +95,7 @@ impl Operation {
         let (fd, address, length) = (submission.fd as usize, submission.address as usize, submission.length as usize);
         let (offset, flags) = (submission.offset as usize, submission.op_flags as usize);
         let message = flags | (libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL) as usize;
+
         // An offset of -1 stands for the file's current position.
         let plain = ignores_offset || submission.offset == u64::MAX;
         let (number, arguments) = match submission.opcode {

@@ -264,12 +264,14 @@ impl Rings {
     fn submit(&mut self, ring: usize, most: u32) -> (u32, bool) {
         let (mut taken, mut has_deadline) = (0, false);
         let (mut first, mut last) = (None, None);
+
         while taken < most
             && let Some(operation) = self.rings[ring].queues.take()
         {
             taken += 1;
             let (span, submission) = (operation.span(), *operation.submission());
             has_deadline |= span.is_some();
+
             let id = self.ops.insert(PendingOp {
                 ring,
                 operation,
@@ -285,6 +287,7 @@ impl Rings {
             if submission.user_data != 0 {
                 self.by_user_data.insert((ring, submission.user_data), id);
             }
+
             match last {
                 Some(before) if submission.opcode == op::LINK_TIMEOUT => {
                     self.ops[before].limit = Some(id);
@@ -301,6 +304,7 @@ impl Rings {
                 self.start(first.take().expect("a chain has a first"));
             }
         }
+
         if let Some(first) = first {
             self.start(first);
         }
@@ -407,6 +411,7 @@ impl Rings {
             waiting.iter().fold(EventFlags::ONESHOT | ALWAYS, |all, &id| all | wanted(&self.ops[id].operation));
         let (is_alone, newest) = (waiting.len() == 1, waiting[waiting.len() - 1]);
         let operation = self.ops[newest].operation;
+
         let data = EventData::new_u64(OF_THE_RING | u64::from(fd.cast_unsigned()));
         let armed = match epoll::modify(self.poller.epoll(), operation.file(), data, events) {
             Err(rustix::io::Errno::NOENT) if is_alone => {
@@ -424,6 +429,7 @@ impl Rings {
             }
             other => other,
         };
+
         match armed {
             Ok(()) => {}
             // epoll doesn't support regular files, which count as always ready.

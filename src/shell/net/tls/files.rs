@@ -177,9 +177,11 @@ pub async fn watch(tls: Rc<TlsContext>) {
     if tls.known_stamp.borrow().is_empty() {
         return;
     }
+
     let mut logged = Stamp::new();
     loop {
         Timer::new(CHECK_INTERVAL).await;
+
         let (settings, known_stamp) = (tls.settings.clone(), tls.known_stamp.borrow().clone());
         let (purpose, dials) = (tls.purpose, tls.client.borrow().is_some());
         let changed = glommio::executor()
@@ -192,6 +194,7 @@ pub async fn watch(tls: Rc<TlsContext>) {
                 })
             })
             .await;
+
         let Some((stamp, loaded)) = changed else { continue };
         match loaded {
             Ok((server, client, validities)) => {

@@ -95,7 +95,9 @@ pub async fn accept(protocol: &ListenProtocol, mut socket: Socket, idle_limit: O
             tls
         }
     };
+
     let remote = socket.remote();
+
     let work = async {
         let mut bytes = Vec::new();
         if transfer::receive(&mut socket, &mut bytes).await? == 0 {
@@ -107,9 +109,11 @@ pub async fn accept(protocol: &ListenProtocol, mut socket: Socket, idle_limit: O
             }
             return Err(HandshakeFailure::Tls(rustls::InvalidMessage::InvalidContentType.into(), String::new()));
         }
+
         let config = tls.server().ok_or_else(|| io::Error::other("there is no certificate"))?;
         let session = TlsSession::accept(config).map_err(|error| HandshakeFailure::Tls(error, String::new()))?;
         let session = perform(tls.worker(), &mut socket, session, bytes).await?;
+
         if let (Some(certificate), Some(remote)) = (session.peer_certificates().first(), remote)
             && tls.checks_addresses()
         {
@@ -120,6 +124,7 @@ pub async fn accept(protocol: &ListenProtocol, mut socket: Socket, idle_limit: O
         }
         Ok(session)
     };
+
     let failure = match limited(work).await {
         Ok(session) => {
             let user = session.peer_certificates().first().filter(|_| tls.names_users());
@@ -128,6 +133,7 @@ pub async fn accept(protocol: &ListenProtocol, mut socket: Socket, idle_limit: O
         }
         Err(failure) => failure,
     };
+
     if tls.rejection_limit().may_log(clock::now().get() / 1_000_000_000) {
         let from = remote.map_or_else(String::new, |remote| remote.to_string());
         log_rejection(&from, &failure);

@@ -250,15 +250,18 @@ impl RenewalGroup {
         if std::mem::replace(&mut self.state.borrow_mut().is_checking, true) {
             return;
         }
+
         glommio::spawn_local(async move {
             loop {
                 Timer::new(CHECK_INTERVAL).await;
                 let now = clock::monotonic();
                 let mut state = me.state.borrow_mut();
+
                 let until =
                     now.checked_sub(RENEWAL_TIMEOUT).filter(|until| state.busy_at.is_none_or(|at| at <= *until));
                 let late = state.take_outstanding(until);
                 let failure = state.failure.clone().unwrap_or(status::TIMEOUT);
+
                 let oldest = state.outstanding.front().map(|(since, _)| *since);
                 state.is_checking = oldest.is_some();
                 let is_silent = |since: Instant| now.saturating_duration_since(since) >= MEMBER_TIMEOUT;
@@ -267,13 +270,16 @@ impl RenewalGroup {
                     state.gathered = MessageAssembler::default();
                 }
                 drop(state);
+
                 for Renewal { client, stream, .. } in late {
                     client.end(stream, Err(failure.clone()));
                 }
+
                 if let Some((call, _)) = silent {
                     me.members.avoid(&call);
                     call.cancel();
                 }
+
                 if oldest.is_none() {
                     return;
                 }

@@ -389,6 +389,7 @@ async fn process_events(
             true => Err(io::ErrorKind::TimedOut.into()),
             false => transfer::limited(left, member.exchange(stream, Some(&mut input))).await,
         };
+
         if exchanged.is_err() || input.len() > before {
             received_at = clock::monotonic();
         }
@@ -406,6 +407,7 @@ async fn process_events(
             }),
         }
         has_pinged &= input.len() == before;
+
         let mut at = 0;
         loop {
             let (used, event) = member.take(&input[at..])?;
@@ -435,6 +437,7 @@ async fn process_events(
             }
         }
         input.drain(..at);
+
         member.access(|http, out| {
             while let Some(sent) = http.pump(out, usize::MAX) {
                 if let Some(kept) = http.kept(sent) {

@@ -72,12 +72,15 @@ pub async fn start(settings: &GrpcProxy) -> Result<(), StartError> {
     if endpoints.is_empty() {
         return Err(StartError::Config("no endpoints found".to_owned()));
     }
+
     settings.notices.iter().for_each(|notice| tracing::warn!("{notice}"));
+
     let address = resolve_listener(&settings.listen).await?;
     let host = match split(&settings.listen) {
         Some((host, _)) if !host.is_empty() => host.to_owned(),
         _ => address.ip().to_string(),
     };
+
     let open = |settings, purpose| {
         let context = TlsContext::open(settings, vec![host.clone()], purpose, Rc::default());
         context.map(Rc::new).map_err(StartError::Config)
@@ -90,6 +93,7 @@ pub async fn start(settings: &GrpcProxy) -> Result<(), StartError> {
     }
     let http_tls = open(&settings.member_tls, TlsPurpose::Proxied)?;
     let mut contexts = vec![Rc::clone(&listening), Rc::clone(&asking), Rc::clone(&http_tls)];
+
     let namespace = Some(settings.namespace.as_str()).filter(|prefix| !prefix.is_empty()).map(Namespace::below);
     let namespace = Rc::new(namespace);
     let members = Rc::new(MemberConnections::new(endpoints, asking));
@@ -105,6 +109,7 @@ pub async fn start(settings: &GrpcProxy) -> Result<(), StartError> {
         last_client: Cell::new(0),
         clients: Cell::new(0),
     });
+
     let protocol =
         if settings.client_tls.has_certificate() { ListenProtocol::Tls(listening) } else { ListenProtocol::Plain };
     let sockets = open_all(&[ListenAddress::Tcp(address)], false).await?;
@@ -113,6 +118,7 @@ pub async fn start(settings: &GrpcProxy) -> Result<(), StartError> {
         let listener = Listener::new(socket, protocol.clone());
         glommio::spawn_local(accept(Rc::clone(&shared), listener, Audience::Clients)).detach();
     }
+
     if let Some(url) = &settings.metrics {
         let address = match url.listen_address() {
             Ok(address) => address,
@@ -133,12 +139,14 @@ pub async fn start(settings: &GrpcProxy) -> Result<(), StartError> {
         }
         tracing::info!("grpc-proxy: listening for metrics on {url}");
     }
+
     for context in contexts {
         glommio::spawn_local(tls::files::watch(context)).detach();
     }
     if !settings.resolver_prefix.is_empty() {
         glommio::spawn_local(state::keep_registered(Rc::clone(&shared))).detach();
     }
+
     tracing::info!("listening for grpc-proxy client requests on {}", settings.listen);
     Ok(())
 }

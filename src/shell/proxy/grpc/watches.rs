@@ -188,6 +188,7 @@ impl WatchGroup {
             }
             None => message,
         };
+
         match parse_request(message)? {
             None => Ok(next),
             Some(WatchCommand::Progress) => {
@@ -238,11 +239,13 @@ impl WatchGroup {
                     }
                     id => (id, next),
                 };
+
                 let mut request = Vec::new();
                 push_create(&mut request, &create, 0, 0);
                 let (from, held) = (create.request.start_revision, client.hold(WATCH_BYTES + request.len())?);
                 let watcher = ClientWatch { client: Rc::clone(client), next: from, has_begun: false, _held: held };
                 watches.begin(request.into(), from, BTreeMap::from([((client.number(), stream, id), watcher)]));
+
                 watches.send_requests();
                 drop(watches);
                 self.connect_if_needed(Duration::ZERO);
@@ -342,6 +345,7 @@ impl WatchGroup {
             Ok(response) => response,
             Err(error) => return tracing::warn!("ignored an invalid watch response of a member: {error}"),
         };
+
         let mut watches = self.watches.borrow_mut();
         // The parts of a fragmented response are collected and sent together. Otherwise other messages could come
         // between them, and parts could be repeated if the member fails.
@@ -353,14 +357,17 @@ impl WatchGroup {
         let mut parts = if response.canceled { Vec::new() } else { parts };
         let part_bytes = if parts.is_empty() { usize::MAX } else { FRAGMENT_BYTES };
         parts.push(message.to_vec());
+
         let mut all = parts.iter().filter_map(|part| WatchUpdate::read(part).ok());
         let Some(mut response) = all.next() else { return };
         all.for_each(|part| response.join(part));
+
         let recipients = watches.process(&response, part_bytes);
         watches.send_requests();
         let idle = watches.take_call_if_idle();
         drop(watches);
         idle.iter().for_each(MemberCall::cancel);
+
         let created = response.created;
         for (client, stream, id) in recipients {
             // If a member rejects a watch that existed at another member before, the client only receives the end of the watch.

@@ -60,6 +60,7 @@ pub async fn start(config: &Config) -> Result<(), StartError> {
     let dir = config.data_dir.join("proxy");
     make_directory(&dir)?;
     let file = dir.join("cluster");
+
     let peer_urls = match read_file(&file)? {
         Some(bytes) => {
             let ignored = |what| {
@@ -86,8 +87,10 @@ pub async fn start(config: &Config) -> Result<(), StartError> {
             urls
         }
     };
+
     let [listening_tls, client_tls, peer_tls] = open_tls(config)?;
     let listeners = open_all(&config.listen_client_addresses, config.reuse_port).await?;
+
     let proxy = Rc::new(HttpProxy {
         settings: config.proxy,
         limits: RequestLimits { heads: config.limits, timeouts: config.timeouts },
@@ -107,12 +110,15 @@ pub async fn start(config: &Config) -> Result<(), StartError> {
         connections: Cell::new(0),
         quiet_until: Cell::new(Duration::ZERO),
     });
+
     refresh(&proxy).await?;
     proxy.failover.start(&proxy).await;
+
     glommio::spawn_local(keep_fresh(Rc::clone(&proxy))).detach();
     for context in [&listening_tls, &proxy.client_tls, &proxy.peer_tls] {
         glommio::spawn_local(tls::files::watch(Rc::clone(context))).detach();
     }
+
     for (listener, address) in listeners.into_iter().zip(&config.listen_client_addresses) {
         let protocol = spoken_at(address, &config.listen_client_urls, &listening_tls);
         glommio::spawn_local(accept(Rc::clone(&proxy), Listener::new(listener, protocol))).detach();
@@ -120,6 +126,7 @@ pub async fn start(config: &Config) -> Result<(), StartError> {
     for url in &config.listen_client_urls {
         tracing::info!("v2 proxy started listening on client requests on \"{url}\"");
     }
+
     if !config.listen_metrics_urls.is_empty() {
         tracing::warn!("proxy: ignored --listen-metrics-urls, as in etcd: /metrics is available on the client URLs");
     }

@@ -100,6 +100,7 @@ pub async fn serve(proxy: &Rc<HttpProxy>, stream: Stream, reject: bool) {
 async fn exchange(proxy: &Rc<HttpProxy>, connection: &mut ClientConnection) -> io::Result<()> {
     let is_secure = connection.stream.is_secure();
     let address = connection.stream.address().map(|address| address.to_string());
+
     loop {
         let body_limit = |head: &RequestHead<'_>| body_limit_of_members(proxy, head, is_secure);
         let plan =
@@ -129,6 +130,7 @@ async fn exchange(proxy: &Rc<HttpProxy>, connection: &mut ClientConnection) -> i
             }
             Arrival::Gone => return Ok(()),
         };
+
         if !can_continue {
             return connection.finish().await;
         }
@@ -166,6 +168,7 @@ fn plan(
     // `/` is the console only for browsers, and status 404 of etcd otherwise. Neither response has any data.
     let is_private = group == RouteGroup::Ringd && head.path != b"/";
     let cors = if is_private { proxy.cors.choose_listed(head.origin) } else { proxy.cors.choose(head.origin) };
+
     let bare = ResponseHead {
         http_minor: head.http_minor,
         keep_alive: request.keep_alive,
@@ -173,6 +176,7 @@ fn plan(
         ..ResponseHead::new(200, &date)
     };
     let with_cors = ResponseHead { cors: proxy.cors.lines(cors), ..bare };
+
     if let Some(rejection) = proxy.cors.check(head, is_secure) {
         proxy.cors.log_rejection(&rejection, proxy.now().as_secs());
         let (status, text) = rejection.response();
@@ -183,6 +187,7 @@ fn plan(
         );
         return RequestPlan::Responded(request.keep_alive);
     }
+
     if head.path == b"/metrics" {
         let mut text = Vec::new();
         proxy.metrics.set_certificate_expiries(expiries([&proxy.client_tls, &proxy.peer_tls]));
@@ -191,14 +196,17 @@ fn plan(
         gzip::append_text(out, &bare, gzip::is_accepted(head), &text);
         return RequestPlan::Responded(request.keep_alive);
     }
+
     if proxy.settings.mode == ProxyMode::ReadOnly && head.method != b"GET" {
         append_response_bytes(out, &ResponseHead { status: 501, ..bare }, b"");
         return RequestPlan::Responded(request.keep_alive);
     }
+
     if head.method == b"OPTIONS" {
         append_response_bytes(out, &with_cors, b"");
         return RequestPlan::Responded(request.keep_alive);
     }
+
     if head.path == b"/v2/config/local/proxy" {
         if head.method == b"GET" {
             let (available, mut text) = (proxy.failover.available(), Vec::new());
@@ -211,7 +219,9 @@ fn plan(
         }
         return RequestPlan::Responded(request.keep_alive);
     }
+
     proxy.metrics.arrived(head.method);
+
     let body = match request.body {
         Ok(body) => body,
         Err(error) => {
@@ -230,6 +240,7 @@ fn plan(
     if !is_large {
         bytes.extend_from_slice(body);
     }
+
     let request = ForwardedRequest {
         bytes,
         body: None,
@@ -259,6 +270,7 @@ async fn forward(
 ) -> io::Result<bool> {
     let endpoints = proxy.failover.order();
     let mut untried = endpoints.clone();
+
     while !untried.is_empty() {
         let url = &untried.remove(0);
         let left = async {
@@ -269,6 +281,7 @@ async fn forward(
             Sent::Left
         };
         let sent = or(ask(proxy, connection, &request, url), left).await;
+
         match sent {
             Sent::ResponseBegun(begun) => {
                 let (upstream, head, arrived) = *begun;
@@ -288,6 +301,7 @@ async fn forward(
             Sent::ClientGone => return Err(io::ErrorKind::ConnectionAborted.into()),
         }
     }
+
     let date = proxy.date.at(clock::now());
     let head = ResponseHead {
         http_minor: request.http_minor,
@@ -296,6 +310,7 @@ async fn forward(
         cors: proxy.cors.lines(request.cors),
         ..ResponseHead::new(502, &date)
     };
+
     if endpoints.is_empty() {
         proxy.metrics.dropped(&request.method, DropReason::ZeroEndpoints);
         own_error(proxy, &mut connection.out, &head, 503, "zero endpoints currently available");
@@ -390,8 +405,10 @@ async fn pass(
         };
         let passage = forward::append_response(&mut connection.out, &arrived[..head.head_bytes], head, &client)
             .map_err(|error| invalid(error.to_string()))?;
+
         arrived.drain(..head.head_bytes);
         let mut body = BodyParser::new(head.framing);
+
         loop {
             let out = &mut connection.out;
             let taken = body.advance(&mut arrived, |part| {
@@ -405,6 +422,7 @@ async fn pass(
             if body.is_done() {
                 break;
             }
+
             connection.flush().await?;
             let (client, input) = (&mut connection.stream, &mut connection.input);
             let receive = upstream::receive(proxy, &mut upstream.stream, &mut arrived, client, input);
@@ -427,11 +445,13 @@ async fn pass(
             }
             glommio::yield_if_needed().await;
         }
+
         if let BodyForwarding::Parts(stream) = passage {
             stream.finish(&mut connection.out);
         }
         passage.must_close(&client)
     };
+
     if is_reusable && arrived.is_empty() {
         proxy.pool.put(url, upstream.stream, proxy.now());
     }

@@ -209,6 +209,7 @@ impl Apiservers {
             connection.grpc.head_bytes = HEAD_BYTES;
             clients.push(Client { connection, calls: StreamMap::default(), waiting: VecDeque::new(), watch: None });
         }
+
         let mut apiservers = Self {
             targets,
             poll,
@@ -233,6 +234,7 @@ impl Apiservers {
             message: Vec::new(),
             read_buffer: vec![0; READ_BUFFER_BYTES],
         };
+
         apiservers.call(0, Request::Count, Duration::ZERO);
         match apiservers.finish_calls(RESPONSE_TIMEOUT)? {
             0 if apiservers.existing_objects == 0 => Ok(apiservers),
@@ -445,6 +447,7 @@ impl Apiservers {
         let Self { message, key, value, values, .. } = self;
         let written_at = call.planned_at.as_nanos() as u64;
         key.clear();
+
         match call.request {
             Request::Count => {
                 push_count(message, b"/registry/");
@@ -524,6 +527,7 @@ impl Apiservers {
         for index in 0..self.clients.len() {
             self.flush(index)?;
         }
+
         if self.readable.is_empty() {
             // mio would round the time up to whole milliseconds.
             let timeout = Timespec::try_from(end.saturating_sub(self.now())).ok();
@@ -533,6 +537,7 @@ impl Apiservers {
             Err(e) if e.kind() != std::io::ErrorKind::Interrupted => return Err(BenchError::Poll(e)),
             _ => {}
         }
+
         let mut readable = std::mem::take(&mut self.readable);
         for event in &self.sockets {
             let index = event.token().0;
@@ -543,6 +548,7 @@ impl Apiservers {
                 readable.push(index);
             }
         }
+
         let mut events = Vec::new();
         for index in readable {
             let received = self.clients[index].connection.receive(&mut self.read_buffer, &mut events);
@@ -572,8 +578,10 @@ impl Apiservers {
     fn handle_message(&mut self, index: usize, stream: u32, head: &[u8], now: Duration) {
         let client = &mut self.clients[index];
         let Some(call) = client.calls.get_mut(&stream) else { return };
+
         let revision = number_at(head, &[1, 3]);
         self.revision = self.revision.max(revision);
+
         match call.request {
             Request::Watch => {
                 if client.watch.is_none() {
@@ -624,10 +632,12 @@ impl Apiservers {
         if matches!(request, Request::Watch) {
             return Err(self.connection_closed(index));
         }
+
         self.active_calls -= 1;
         if let Some(call) = client.waiting.pop_front() {
             self.send(index, call);
         }
+
         if let Request::Stream(list) = request
             && !succeeded
         {
@@ -645,6 +655,7 @@ impl Apiservers {
             };
             self.results.count(request.group(), status, now.saturating_sub(planned_at));
         }
+
         match request {
             Request::Load { kind, .. } if succeeded => self.load_next(index / DIRECTORIES.len(), kind),
             Request::Put { kind, number, .. } | Request::Delete { kind, number, .. }

@@ -203,6 +203,7 @@ impl Cluster<'_> {
         let options = self.options;
         let pods = nodes * options.pods_per_node as u32;
         let counts = [nodes, nodes, pods];
+
         let mut progress = Progress::new("fill", std::time::Instant::now());
         self.apiservers.load(counts, |part| {
             progress.update(std::time::Instant::now(), part, || format!("{nodes} nodes"));
@@ -211,17 +212,21 @@ impl Cluster<'_> {
         drop(progress);
 
         let start = self.apiservers.now();
+
         let (measured_from, end) = (start + options.warmup, start + options.warmup + duration);
         let mut tasks = self.tasks(nodes, pods, start);
         let requests: f64 = tasks.iter().map(|(_, schedule)| schedule.per_second() * duration.as_secs_f64()).sum();
         let mut restart_at = options.restart_apiserver.then_some(measured_from + duration / 2);
         let mut progress = Progress::new("test", std::time::Instant::now());
+
         let server_cpu = || options.server_pid.map(|pid| process::cpu_time(pid).ok_or(pid)).transpose();
         let server_cpu = || server_cpu().map_err(|pid| BenchError::NoSuchProcess { pid });
         let own_cpu = || process::cpu_time(std::process::id()).unwrap_or_default();
         let (mut server_cpu_before, mut own_cpu_before) = (server_cpu()?, own_cpu());
+
         self.apiservers.measure(measured_from..end);
         let mut is_measuring = false;
+
         loop {
             let now = self.apiservers.now();
             if now >= end || (is_attempt && self.apiservers.results.slow as f64 > requests / 100.0) {
@@ -231,6 +236,7 @@ impl Cluster<'_> {
                 is_measuring = true;
                 (server_cpu_before, own_cpu_before) = (server_cpu()?, own_cpu());
             }
+
             for (task, schedule) in &mut tasks {
                 while let Some((number, planned_at)) = schedule.take_due(now) {
                     self.begin(*task, number, planned_at);
@@ -243,6 +249,7 @@ impl Cluster<'_> {
             if let Some(planned_at) = restart_at.take_if(|time| *time <= now) {
                 self.apiservers.list_all(0, counts, planned_at);
             }
+
             progress.update(
                 std::time::Instant::now(),
                 (now - start).as_secs_f64() / (end - start).as_secs_f64(),
@@ -250,18 +257,22 @@ impl Cluster<'_> {
             );
             self.apiservers.turn(now + TICK)?;
         }
+
         let elapsed = self.apiservers.now().saturating_sub(measured_from);
         let (server_cpu, own_cpu) = (server_cpu()?, own_cpu());
+
         let outstanding = self.apiservers.finish_calls(LEASE_INTERVAL)?;
         self.apiservers.results.count_timeouts(outstanding as u64);
         let mut results = std::mem::replace(&mut self.apiservers.results, Results::new());
         if is_attempt && self.apiservers.finish_calls(RECOVERY_LIMIT)? > 0 {
             return Err(BenchError::NothingCompleted { errors: results.total.errors.summary() });
         }
+
         results.total.elapsed = elapsed;
         results.total.server_cpu =
             server_cpu.zip(server_cpu_before).map(|(after, before)| after.saturating_sub(before));
         results.own_cpu = own_cpu.saturating_sub(own_cpu_before);
+
         let targets: Vec<String> = options.target.iter().map(ToString::to_string).collect();
         Ok(Report { target: targets.join(","), nodes, pods, results })
     }

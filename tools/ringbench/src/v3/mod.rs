@@ -245,6 +245,7 @@ impl<'a> V3Generator<'a> {
         let mut progress = Progress::new(self.plan.operation.name(), start);
         let mut events = Events::with_capacity(1024);
         let (mut measuring_since, mut cpu_before) = (None, None);
+
         loop {
             let now = Instant::now();
             if let Workload::Batch(batch) = &self.workload {
@@ -258,10 +259,12 @@ impl<'a> V3Generator<'a> {
                 if !is_set_up {
                     start = now;
                 }
+
                 let total = self.plan.warmup + self.plan.duration;
                 progress.update(now, (now - start).as_secs_f64() / total.as_secs_f64(), || {
                     format!("{} requests", self.measurement.completed)
                 });
+
                 if is_set_up && measuring_since.is_none() && now - start >= self.plan.warmup {
                     if let Some(pid) = self.plan.server_pid {
                         cpu_before = Some(process::cpu_time(pid).ok_or(BenchError::NoSuchProcess { pid })?);
@@ -280,6 +283,7 @@ impl<'a> V3Generator<'a> {
                     return Ok(self.take_measurement());
                 }
             }
+
             let timeout = if self.plan.spin { Duration::ZERO } else { MAX_POLL_TIME };
             match self.poll.poll(&mut events, Some(timeout)) {
                 Err(e) if e.kind() != io::ErrorKind::Interrupted => return Err(BenchError::Poll(e)),
@@ -289,6 +293,7 @@ impl<'a> V3Generator<'a> {
                 self.handle_socket_event(event.token().0)?;
                 last_event_at = now;
             }
+
             if now.saturating_duration_since(last_event_at) > RESPONSE_TIMEOUT {
                 self.measurement.errors.timeout += self.active_calls as u64;
                 self.measurement.elapsed = measuring_since.map_or(Duration::ZERO, |since: Instant| since.elapsed());

@@ -126,6 +126,7 @@ impl LogAppender {
         if end > self.capacity || self.filled + bytes > BUFFER_BYTES {
             return Err(io::ErrorKind::StorageFull.into());
         }
+
         let frame = &mut self.buffer.bytes()[self.filled..self.filled + bytes];
         frame.fill(1); // in place of real headers
         let mut at = FRAME_HEADER_BYTES as usize;
@@ -136,6 +137,7 @@ impl LogAppender {
         }
         let crc = frame_crc(1, offset, frame);
         frame[..4].copy_from_slice(&crc.to_le_bytes());
+
         if let Some(map) = &mut self.map {
             if self.prefaulted_to < end {
                 let from = self.prefaulted_to.max(offset);

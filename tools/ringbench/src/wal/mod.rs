@@ -47,14 +47,17 @@ pub fn run(options: &WalBenchOptions) -> Result<(), WalBenchError> {
     let samples = if options.quick { options.samples.min(QUICK_SAMPLES) } else { options.samples };
     let contents: &[InitialContent] = if options.quick { &INITIAL_CONTENTS[..1] } else { &INITIAL_CONTENTS };
     let methods: &[AppendMethod] = if options.quick { &[AppendMethod::Mapped] } else { &AppendMethod::ALL };
+
     let file_bytes = bytes_per_file(samples);
     let needed_bytes = file_bytes * (contents.len() * methods.len()) as u64 + measure::FLOOR_FILE_BYTES;
     check_directory(&options.dir, needed_bytes)?;
+
     let io = |action| move |source| WalBenchError::Io { action, dir: options.dir.display().to_string(), source };
     let stop = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM] {
         signal_hook::flag::register(signal, Arc::clone(&stop)).map_err(io("handle signals"))?;
     }
+
     let directory = TemporaryDirectory { path: options.dir.join(format!("ringbench-wal-{}", std::process::id())) };
     DirBuilder::new().mode(0o700).create(&directory.path).map_err(io("create a directory"))?;
     let medium = FsMedium::open(&directory.path).map_err(io("open the directory"))?;
@@ -71,6 +74,7 @@ pub fn run(options: &WalBenchOptions) -> Result<(), WalBenchError> {
         progress.update(Instant::now(), fraction, || format!("{content:?}, {}", method.name()));
         files.push(MeasuredFile::prepare(&medium, content, method, file_bytes, &stop)?);
     }
+
     progress = Progress::new("wal", Instant::now());
     // All rounds of a group follow each other, so that a small sync is not slowed down by a large one before it.
     for (group_index, group) in GROUPS.iter().enumerate() {
@@ -94,6 +98,7 @@ pub fn run(options: &WalBenchOptions) -> Result<(), WalBenchError> {
             }
         }
     }
+
     drop(progress);
     let measurements: Vec<WalMeasurement> = files.into_iter().flat_map(MeasuredFile::measurements).collect();
     let report = report::WalReport { dir: &options.dir, rounds: samples, floor: &floor, measurements: &measurements };

@@ -126,6 +126,7 @@ impl ClusterSampler {
             Err(error) if self.members.is_empty() => return Err(error),
             Err(_) => {}
         }
+
         let given = if self.as_given { self.given_urls() } else { BTreeMap::new() };
         let client = &self.client;
         let mut samples: Vec<MemberSample> = thread::scope(|scope| {
@@ -145,6 +146,7 @@ impl ClusterSampler {
                 })
                 .collect()
         });
+
         if samples.iter().any(|sample| sample.metrics.is_err()) {
             // If the v3 API requires a login, the learners are unknown.
             let learners = self.client.learners().unwrap_or_default();

@@ -13,6 +13,7 @@ pub fn describe(members: &[MemberRow], now: f64) -> (Vec<String>, String) {
     let quorum = voters / 2 + 1;
     let reached_voters: Vec<&MemberRow> = reached.iter().copied().filter(is_voter).collect();
     let spare = reached_voters.len().saturating_sub(quorum);
+
     let unreached = members.iter().filter(|row| row.error.is_some());
     let mut problems: Vec<String> = unreached
         .map(|row| format!("Member {} does not answer: start it again, or see its log.", row.label()))
@@ -28,6 +29,7 @@ pub fn describe(members: &[MemberRow], now: f64) -> (Vec<String>, String) {
         let how = "delete keys and compact, or raise --quota-backend-bytes";
         problems.push(format!("The quota is used up, so writes fail: {how}."));
     }
+
     let tolerated = if spare > 0 { plural(spare as u64, "failure") } else { "no failure".to_owned() };
     let mut facts = vec![format!("{}, tolerates {tolerated}", plural(members.len() as u64, "member"))];
     let quota = highest(|row| row.quota_bytes);
@@ -41,6 +43,7 @@ pub fn describe(members: &[MemberRow], now: f64) -> (Vec<String>, String) {
         true => format!("last snapshot {} ago", duration((now - saved).max(1.0))),
         false => "no snapshot since the start".to_owned(),
     });
+
     (problems, format!("{}.", facts.join("; ")))
 }
 

@@ -241,6 +241,7 @@ fn member_row(before: Option<&MemberMetrics>, sample: &MemberSample) -> MemberRo
             return row;
         }
     };
+
     let is_set = |name| now.get(name).map(|value| value > 0.0);
     row.role =
         match (is_set("etcd_server_is_leader"), is_set("etcd_server_is_learner"), is_set("etcd_server_has_leader")) {
@@ -255,30 +256,36 @@ fn member_row(before: Option<&MemberMetrics>, sample: &MemberSample) -> MemberRo
     row.applied_index = now.get("etcd_server_proposals_applied_total");
     row.etcd_index = now.get("ringd_store_index");
     row.revision = now.get("etcd_debugging_mvcc_current_revision");
+
     let watchers = ["etcd_debugging_store_watchers", "etcd_debugging_mvcc_watcher_total"].map(|name| now.get(name));
     row.watchers = watchers.into_iter().flatten().reduce(|sum, count| sum + count);
     row.connections = now.get("ringd_connections");
     row.writes_pending = now.get("etcd_server_proposals_pending");
     row.resident_bytes = now.get("process_resident_memory_bytes");
+
     row.store_bytes = now.get("etcd_mvcc_db_total_size_in_bytes");
     row.quota_bytes = now.get("etcd_server_quota_backend_bytes");
     row.no_space = is_set("ringd_alarm_nospace");
     row.disk_full = is_set("ringd_disk_full");
     row.snapshot_saved_at = now.get("ringd_snapshot_time_seconds");
+
     let Some(before) = before else { return row };
     // If a counter has become smaller, the member has restarted, and the increase is unknown.
     let grown = |of: &dyn Fn(&MemberMetrics) -> Option<f64>| {
         let more = of(now)? - of(before).unwrap_or(0.0);
         Some(more).filter(|more| *more >= 0.0)
     };
+
     let seconds = now.at.saturating_duration_since(before.at).as_secs_f64();
     let requests = grown(&|metrics| Some(requests(metrics)));
     row.ops_per_second = requests.filter(|_| seconds > 0.0).map(|requests| requests / seconds);
     let worked = grown(&|metrics| metrics.get("process_cpu_seconds_total"));
     row.cpu = worked.filter(|_| seconds > 0.0).map(|worked| worked / seconds);
+
     let batches = grown(&|metrics| metrics.get("ringd_batch_entries_count")).filter(|count| *count > 0.0);
     let entries = grown(&|metrics| metrics.get("ringd_batch_entries_sum"));
     row.batch_entries = entries.zip(batches).map(|(entries, batches)| entries / batches);
+
     let syncs = ["ringd_sync_duration_seconds", "etcd_disk_wal_fsync_duration_seconds"]
         .into_iter()
         .find(|name| !now.buckets(name).is_empty());

@@ -460,15 +460,18 @@ fn write_log(
 ) -> Result<RaftIndex, NewDirError> {
     let last = entries.last().map(|entry| entry.index).or(snapshot.map(|meta| meta.marker.index));
     let last = last.ok_or_else(|| NewDirError::Log("the source has neither entries nor a snapshot".to_owned()))?;
+
     let bytes = entries.iter().map(entry_bytes).sum::<u64>();
     let pages = align_page(bytes + bytes / 8 + SLACK_BYTES);
     let segment_bytes = pages.clamp(2 * PAGE_BYTES, SEGMENT_BYTES);
     let options = WalOptions { segment_bytes, epoch_seed: random_id()?, ..WalOptions::default() };
     let mut wal = Wal::create(directory.clone(), identity, options)?;
+
     if let Some(meta) = snapshot {
         append(&mut wal, |frame| frame.push_snapshot_received(meta.marker))?;
         sync(&mut wal)?;
     }
+
     let mut rest = entries;
     while !rest.is_empty() {
         let mut size = 0;
@@ -483,6 +486,7 @@ fn write_log(
         bar.inc(rest[..count].iter().map(entry_bytes).sum());
         rest = &rest[count..];
     }
+
     // The new member has never voted.
     let state = HardState { term, vote: MemberId::new(0), commit: last };
     append(&mut wal, |frame| frame.push_hard_state(&state))?;

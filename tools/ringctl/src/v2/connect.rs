@@ -176,8 +176,10 @@ impl Invocation {
             Some(connection) => connection.login.clone(),
             None => self.setting("username", input::exact_variable),
         };
+
         // In the v2 API, zero means that there is no limit.
         let limit = |name| self.globals.shown(name).filter(|_| !self.globals.time(name, Duration::ZERO).is_zero());
+
         for (name, v3_name, value) in [
             ("endpoints", "endpoints", endpoints),
             ("username", "user", login),

@@ -204,6 +204,7 @@ fn restore_store(json: &[u8]) -> Result<Store, EtcdDirError> {
     let json: Value = read_deep_json(json, GO_DEPTH_MAX).map_err(|error| EtcdDirError::Store(error.to_string()))?;
     let index = json.get("CurrentIndex").and_then(Value::as_u64);
     let index = EtcdIndex::new(index.ok_or_else(|| EtcdDirError::Store("it has no index".to_owned()))?);
+
     let (mut nodes, mut pending) = (BTreeMap::new(), Vec::from_iter(json.get("Root")));
     while let Some(node) = pending.pop() {
         pending
@@ -211,6 +212,7 @@ fn restore_store(json: &[u8]) -> Result<Store, EtcdDirError> {
         nodes.insert(node.get("Path").and_then(Value::as_str).unwrap_or("/"), node);
     }
     nodes.remove("/");
+
     let mut items = Vec::new();
     let mut push = |class: ItemClass, name: &[u8], write: &dyn Fn(&mut Vec<u8>)| {
         let mut value = Vec::new();
@@ -226,6 +228,7 @@ fn restore_store(json: &[u8]) -> Result<Store, EtcdDirError> {
         let record = EventRecord { index, action, silent: true, node, prev: None, at };
         push(ItemClass::Event, &index.get().to_be_bytes(), &|out| codec::encode_into(&record, out));
     }
+
     for (seq, (path, node)) in nodes.into_iter().enumerate() {
         let number = |name| EtcdIndex::new(node.get(name).and_then(Value::as_u64).unwrap_or(0));
         let expires_at = node.get("ExpireTime").and_then(Value::as_str).and_then(nanos_since_1970);
@@ -241,6 +244,7 @@ fn restore_store(json: &[u8]) -> Result<Store, EtcdDirError> {
         };
         push(ItemClass::Node, path.as_bytes(), &|out| codec::encode_into(&record, out));
     }
+
     Ok(Store::load(&StoreOptions::default(), items.iter().map(|(key, value)| (&**key, &**value)))?)
 }
 
@@ -255,6 +259,7 @@ fn nanos_since_1970(time: &str) -> Option<UnixNanos> {
 fn entries(folder: &Path, covered: u64) -> Result<Vec<(u64, EntryEffect)>, EtcdDirError> {
     let files = numbered_files(folder, "wal")?;
     let (mut entries, mut sum, mut left) = (Vec::<(u64, EntryEffect)>::new(), 0, files.len());
+
     for path in files.into_values() {
         left -= 1;
         let bytes = read_file(&path)?;
@@ -264,6 +269,7 @@ fn entries(folder: &Path, covered: u64) -> Result<Vec<(u64, EntryEffect)>, EtcdD
             let Ok(record) = WalRecord::decode(record) else {
                 if left == 0 && is_torn(rest) { break } else { return Err(damaged()) }
             };
+
             if record.kind == CHECKSUM {
                 // The first remaining file continues the checksum of a removed one.
                 if sum != 0 && sum != record.checksum {
@@ -278,6 +284,7 @@ fn entries(folder: &Path, covered: u64) -> Result<Vec<(u64, EntryEffect)>, EtcdD
                 sum = found;
             }
             rest = after;
+
             if record.kind != ENTRY {
                 continue;
             }
@@ -292,6 +299,7 @@ fn entries(folder: &Path, covered: u64) -> Result<Vec<(u64, EntryEffect)>, EtcdD
                 entries.push((entry.index, effect(&entry)));
             }
         }
+
         // The checksums at the beginning of later files show whether an earlier one is complete.
         if left == 0 && !is_torn(rest) {
             return Err(EtcdDirError::Damaged { path: path.display().to_string(), at: bytes.len() - rest.len() });
@@ -367,6 +375,7 @@ fn apply_request(store: &mut Store, request: &V2Request, events: &mut Vec<ringd_
         }
         _ => return,
     };
+
     if !request.path.starts_with(KEYS.as_bytes()) {
         // A change of a member or of the cluster's version.
         store.bump(at);
@@ -376,6 +385,7 @@ fn apply_request(store: &mut Store, request: &V2Request, events: &mut Vec<ringd_
         // etcd rejects changes of the root.
         return;
     }
+
     let write = KeyWrite {
         value: &request.value,
         dir: request.dir,

@@ -76,6 +76,7 @@ fn read_source(call: &Invocation, key: &str) -> Result<(Vec<ImportedNode>, bool)
             let store = store.map_err(|error| output::plain_error(&format!("cannot read {directory}: {error}")))?;
             return Ok((nodes_below(&store, etcd_dir::KEYS), false));
         }
+
         let mut history = history::state_at(&member.join("wal"), &member.join("snap"), at)
             .map_err(|error| output::plain_error(&format!("cannot read {directory}: {error}")))?;
         let machine = &history.replay().machine;
@@ -85,9 +86,11 @@ fn read_source(call: &Invocation, key: &str) -> Result<(Vec<ImportedNode>, bool)
         }
         return Ok((nodes_below(&machine.store, ""), false));
     }
+
     let Some(path) = call.flags.text("snap") else {
         return Err(output::plain_error("no snapshot file provided (use --snap)"));
     };
+
     let bytes = match std::fs::read(path) {
         Ok(bytes) => bytes,
         Err(_) => return Err(output::plain_error(&format!("cannot read snapshot file {path}"))),
@@ -100,6 +103,7 @@ pub fn run(call: &Invocation) -> V2Result {
     let key =
         call.args.first().map_or_else(|| "/".to_owned(), |key| String::from_utf8_lossy(key.as_ref()).into_owned());
     let (mut all, is_response) = read_source(call, &key)?;
+
     all.retain(|item| is_below(&String::from_utf8_lossy(&item.key), &key));
     if all.is_empty() {
         output::eprintln(&format!("the source has no keys at {key}"));
@@ -110,11 +114,13 @@ pub fn run(call: &Invocation) -> V2Result {
              node, read it by its name, and import that answer too.",
         );
     }
+
     let kinds: HashMap<String, bool> =
         all.iter().map(|item| (String::from_utf8_lossy(&item.key).into_owned(), item.value.is_none())).collect();
     let mut selection = select(all, call.flags.list("hidden"), call.flags.is_set("dirs"));
     selection.skipped_messages().iter().for_each(output::eprintln);
     selection.directories.iter_mut().chain(&mut selection.files).for_each(extend_ttl);
+
     let clients = match call.flags.int("c") {
         0 => CLIENTS_DEFAULT,
         given => given.clamp(1, CLIENTS_MAX),
@@ -123,6 +129,7 @@ pub fn run(call: &Invocation) -> V2Result {
     let mut clients: Vec<Client> = (1..clients).map(|_| first.sibling()).collect();
     clients.push(first);
     let first = clients.last_mut().expect("the first client was added");
+
     // A data directory of ringd probably belongs to this cluster, so keys that the imported state lacks are reported.
     // Other sources may come from another cluster, where such differences are expected.
     let deletes = call.flags.is_set("delete");
@@ -130,6 +137,7 @@ pub fn run(call: &Invocation) -> V2Result {
     if deletes || call.flags.text("data-dir").is_some_and(is_ringds) {
         handle_newer_nodes(first, &key, &kinds, deletes)?;
     }
+
     selection.directories.iter().try_for_each(|item| make_directory(first, item, false))?;
     let written = write_nodes(clients, &selection.files)?;
     output::println(&format!("finished importing {written} keys"));

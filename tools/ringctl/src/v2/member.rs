@@ -136,6 +136,7 @@ fn check_health(client: &mut Client, member: &Member) -> bool {
         output::print_highlighted(&text, Color::Bad);
         return false;
     }
+
     for url in &member.client_urls {
         let print_failure = |why: &dyn std::fmt::Display| {
             output::println(&format!("failed to check the health of member {id} on {url}: {why}"));
@@ -164,6 +165,7 @@ fn check_health(client: &mut Client, member: &Member) -> bool {
             Err(error) => print_failure(&format!("Get {:?}: {error}", format!("{url}/health"))),
         }
     }
+
     let text = format!("member {id} is unreachable: [{}] are all unreachable", member.client_urls.join(" "));
     output::print_highlighted(&text, Color::Bad);
     false

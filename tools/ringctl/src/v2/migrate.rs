@@ -148,19 +148,23 @@ pub fn run(call: &Invocation) -> V2Result {
         return Err(output::usage_error("the endpoint of the new cluster is required"));
     };
     let endpoint: Endpoint = name.parse().map_err(|error: BadEndpoint| output::plain_error(&error))?;
+
     let mut old = call.client()?;
     let mut new = call.client_at(&old, endpoint)?;
     if !call.globals.has("total-timeout") {
         [&mut old, &mut new].into_iter().for_each(|client| client.set_total_timeout(Some(READ_TIMEOUT)));
     }
+
     let cluster = |client| MigratedCluster { client, hidden: call.flags.list("hidden").to_vec() };
     let (old, new) = (cluster(old.sibling()), cluster(new));
     let (mut source, mut target) = if call.flags.is_set("reverse") { (new, old) } else { (old, new) };
+
     let mut earlier: Option<NodeTree> = None;
     loop {
         let begun = Instant::now();
         let (wanted, index) = source.read()?;
         let difference = Difference::between(&wanted, &target.read()?.0);
+
         if call.flags.is_set("dry-run") {
             print_preview(&difference, &wanted, &source.hidden);
             return Ok(());
@@ -174,6 +178,7 @@ pub fn run(call: &Invocation) -> V2Result {
                 output::list_names(difference.surplus.iter().map(|(key, _)| key))
             )));
         }
+
         if difference == Difference::default() {
             output::println(&format!("equal at index {index}, {} nodes", wanted.len()));
             if call.flags.is_set("once") {
@@ -185,6 +190,7 @@ pub fn run(call: &Invocation) -> V2Result {
             target.apply(&difference)?;
         }
         earlier = Some(wanted);
+
         if !call.flags.is_set("once") {
             thread::sleep(PAUSE_MIN.max(begun.elapsed() * PAUSE_FACTOR));
         }

@@ -83,9 +83,11 @@ fn parse_command(
         let name = parents.iter().copied().chain([command.name]).collect::<Vec<_>>().join(" ");
         LineError::Flag { error, usage, command: Some((name, command)) }
     })?;
+
     if flags.is_set("help") || globals.is_set("help") {
         return Ok(Request::Print(help::command(&apis.v2, parents, command)));
     }
+
     let commands = match command.action {
         CommandAction::Blocking(function) => {
             return Ok(Request::Run(function, Box::new(Invocation::new(apis, globals, flags, args))));

@@ -108,6 +108,7 @@ impl LoadTest {
                 })
             })
             .collect();
+
         for writer in writers {
             if let Err(error) = writer.await {
                 result.errors.borrow_mut().push(error.to_string());
@@ -155,6 +156,7 @@ fn print_errors(result: &LoadResult) -> bool {
 pub async fn perf(call: &AsyncInvocation) -> V3Result {
     let (rate, clients) = load(call, PERF)?;
     let test = LoadTest::new(call, "/etcdctl-check-perf/", 256, 1024).await?;
+
     let begun = Instant::now();
     let total = rate * PERF_SECONDS;
     let bar = terminal::progress(total, "writes", false);
@@ -162,6 +164,7 @@ pub async fn perf(call: &AsyncInvocation) -> V3Result {
     let result = test.run(clients, &bar, due).await;
     let seconds = begun.elapsed().as_secs_f64();
     bar.finish_and_clear();
+
     test.clean(call).await?;
 
     let durations = result.durations.borrow();
@@ -170,6 +173,7 @@ pub async fn perf(call: &AsyncInvocation) -> V3Result {
     let deviation = (durations.iter().map(|one| (one - mean).powi(2)).sum::<f64>() / count).sqrt();
     let slowest = durations.iter().copied().fold(0.0, f64::max);
     let throughput = durations.len() as f64 / seconds;
+
     let has_errors = print_errors(&result);
     let verdicts = [
         (
@@ -191,6 +195,7 @@ pub async fn perf(call: &AsyncInvocation) -> V3Result {
     for (is_good, good, bad) in &verdicts {
         output::println(if *is_good { good } else { bad });
     }
+
     let is_good = !has_errors && verdicts.iter().all(|verdict| verdict.0);
     output::print(if is_good { "PASS\n" } else { "FAIL\n" });
     if is_good { Ok(()) } else { Err(V3Error::printed(V3Exit::Error)) }

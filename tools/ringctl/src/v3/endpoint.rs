@@ -72,8 +72,10 @@ pub async fn status(call: &AsyncInvocation) -> V3Result {
         "raft applied index",
         "errors",
     ];
+
     let (found, error) = call_each::<StatusResponse>(call, Method::Status, &(), "status").await?;
     let member = |status: &StatusResponse| status.header.as_ref().map_or(0, |header| header.member_id);
+
     let row = |(name, status): &(String, StatusResponse)| {
         vec![
             name.clone(),
@@ -93,6 +95,7 @@ pub async fn status(call: &AsyncInvocation) -> V3Result {
         let each = found.iter().map(|(name, status)| json!({ "Endpoint": name, "Status": object(STATUS, status) }));
         Value::Array(each.collect())
     };
+
     call.printer.print_rows(names, &rows, &(), json, |out| {
         for (name, status) in &found {
             out.header(&status.header);

@@ -80,12 +80,15 @@ pub async fn show(call: &AsyncInvocation) -> V3Result {
 pub async fn restore(call: &AsyncInvocation) -> V3Result {
     let key: &[u8] = key_of(call)?.as_ref();
     let client = call.client().await?;
+
     // The current state is read before the history, so that the write fails if the key changes in the meantime.
     let request = RangeRequest { key: key.to_vec(), ..RangeRequest::default() };
     let current: RangeResponse = client.call(Method::Range, &request).await?;
     let (revision, lease) = current.kvs.first().map_or((0, 0), |kv| (kv.mod_revision, kv.lease));
+
     let wanted = HistoryKey { api: "3", key };
     let (value, _) = key_history::past_value(&mut http_client(&client), &wanted, &call.flags)?;
+
     let put = PutRequest { key: key.to_vec(), value, lease, ..PutRequest::default() };
     let txn = TxnRequest {
         compare: vec![compare_revision(key, CompareResult::Equal, revision)],
@@ -96,6 +99,7 @@ pub async fn restore(call: &AsyncInvocation) -> V3Result {
     if !response.succeeded {
         return Err(V3Error::general(key_history::conflict(&wanted)));
     }
+
     let put = response.responses.into_iter().find_map(|op| match op.response {
         Some(ResponseOpKind::ResponsePut(put)) => Some(put),
         _ => None,

@@ -39,13 +39,16 @@ pub async fn import(call: &AsyncInvocation) -> V3Result {
         )
     })?;
     let span = if call.args.is_empty() { (b"\0".to_vec(), b"\0".to_vec()) } else { key_range(flags, &call.args)? };
+
     let mut past = past_keys(directory, flags.given("at"), &span.0, &span.1)?;
     if flags.is_set("no-leases") {
         past.leases.clear();
         past.keys.values_mut().for_each(|(_, lease)| *lease = 0);
     }
+
     let client = call.client().await?;
     let current = current_keys(&client, span).await?;
+
     let mut changed: BTreeMap<i64, Vec<&Vec<u8>>> = BTreeMap::new();
     for (key, value) in past.keys.iter().filter(|(key, value)| current.get(*key) != Some(value)) {
         changed.entry(value.1).or_default().push(key);
@@ -61,6 +64,7 @@ pub async fn import(call: &AsyncInvocation) -> V3Result {
         };
         write(&client, keys.iter().map(put).collect()).await?;
     }
+
     let newer: Vec<&Vec<u8>> = current.keys().filter(|key| !past.keys.contains_key(*key)).collect();
     let deleted = if flags.is_set("delete") { newer.len() } else { 0 };
     if deleted > 0 {
@@ -70,6 +74,7 @@ pub async fn import(call: &AsyncInvocation) -> V3Result {
         let count = newer.len();
         output::eprintln(&format!("{count} newer keys stay: {}. --delete removes them", names(&newer)));
     }
+
     let written: usize = changed.values().map(Vec::len).sum();
     let same = past.keys.len() - written;
     output::println(&format!("finished importing {written} keys; {same} already had this state, {deleted} deleted"));

@@ -90,6 +90,7 @@ pub fn get_request(flags: &FlagValues, args: &[Arg]) -> Result<RangeRequest, V3E
     let bad = |text: String| V3Error::new(V3Exit::BadFeature, text);
     let serializable = is_serializable(flags)?;
     let (key, range_end) = key_range(flags, args)?;
+
     let order = flags.text("order").unwrap_or_default();
     let sort_order = match order.to_uppercase().as_str() {
         "" => SortOrder::None,
@@ -97,6 +98,7 @@ pub fn get_request(flags: &FlagValues, args: &[Arg]) -> Result<RangeRequest, V3E
         "DESCEND" => SortOrder::Descend,
         _ => return Err(bad(format!("bad sort order {order}"))),
     };
+
     let target = flags.text("sort-by").unwrap_or_default();
     let sort_target = match target.to_uppercase().as_str() {
         "" | "KEY" => SortTarget::Key,
@@ -106,6 +108,7 @@ pub fn get_request(flags: &FlagValues, args: &[Arg]) -> Result<RangeRequest, V3E
         "VERSION" => SortTarget::Version,
         _ => return Err(bad(format!("bad sort target {target}"))),
     };
+
     Ok(RangeRequest {
         key,
         range_end,

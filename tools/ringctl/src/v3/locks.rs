@@ -69,6 +69,7 @@ struct HeldKey {
 async fn acquire(client: &RpcClient, name: &[u8], lease: i64, value: &[u8]) -> Result<HeldKey, V3Error> {
     let prefix = [name, b"/"].concat();
     let key = [prefix.as_slice(), format!("{lease:x}").as_bytes()].concat();
+
     let one = |sort_order: SortOrder, max_create_revision| RangeRequest {
         key: prefix.clone(),
         range_end: prefix_end(&prefix),
@@ -82,6 +83,7 @@ async fn acquire(client: &RpcClient, name: &[u8], lease: i64, value: &[u8]) -> R
     let oldest = || op(RequestOpKind::RequestRange(one(SortOrder::Ascend, 0)));
     let own = RangeRequest { key: key.clone(), ..RangeRequest::default() };
     let put = PutRequest { key: key.clone(), value: value.to_vec(), lease, ..PutRequest::default() };
+
     let is_new = Compare {
         result: CompareResult::Equal.into(),
         target: CompareTarget::Create.into(),
@@ -94,17 +96,20 @@ async fn acquire(client: &RpcClient, name: &[u8], lease: i64, value: &[u8]) -> R
         success: vec![op(RequestOpKind::RequestPut(put)), oldest()],
         failure: vec![op(RequestOpKind::RequestRange(own.clone())), oldest()],
     };
+
     let response: TxnResponse = client.call_any(Method::Txn, &request, None).await?;
     let created = |at: usize| match response.responses.get(at).and_then(|op| op.response.as_ref()) {
         Some(ResponseOpKind::ResponseRange(found)) => found.kvs.first().map(|kv| kv.create_revision),
         _ => None,
     };
     let revision = revision_of(&response.header);
+
     // If the key exists, an earlier attempt has created it, and the answer to that attempt hasn't arrived.
     let since = if response.succeeded { revision } else { created(0).unwrap_or_default() };
     if created(1) == Some(since) {
         return Ok(HeldKey { key, revision });
     }
+
     loop {
         let older: RangeResponse = client.call_any(Method::Range, &one(SortOrder::Descend, since - 1), None).await?;
         match older.kvs.into_iter().next() {
@@ -112,6 +117,7 @@ async fn acquire(client: &RpcClient, name: &[u8], lease: i64, value: &[u8]) -> R
             None => break,
         }
     }
+
     // The lease may have ended in the meantime, which deletes the key.
     let found: RangeResponse = client.call_any(Method::Range, &own, None).await?;
     if found.kvs.first().is_none_or(|kv| kv.create_revision != since) {

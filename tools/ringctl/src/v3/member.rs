@@ -81,9 +81,11 @@ pub async fn add(call: &AsyncInvocation) -> V3Result {
             return Err(V3Error::arguments(format!("too many arguments{meant}")));
         }
     };
+
     let peer_urls = peer_urls(call)?;
     let request = MemberAddRequest { peer_urls: peer_urls.clone(), is_learner: call.flags.is_set("learner") };
     let response: MemberAddResponse = call.client().await?.call(Method::MemberAdd, &request).await?;
+
     let added = response.member.clone().unwrap_or_default();
     let simple = |out: &mut ResponseText| {
         out.line(format!("Member {} added to cluster {}", wide_id(added.id), cluster(&response.header)));

@@ -116,6 +116,7 @@ async fn follow(source: &Cluster, target: &Cluster, once: bool) -> V3Result {
 /// Prints which data of the source a new cluster would get, and which not.
 async fn print_survey(call: &AsyncInvocation) -> V3Result {
     let client = call.client().await?;
+
     let (key, range_end) = (ALL_KEYS.to_vec(), ALL_KEYS.to_vec());
     let all = RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() };
     let keys: RangeResponse = client.call(Method::Range, &all).await?;
@@ -126,6 +127,7 @@ async fn print_survey(call: &AsyncInvocation) -> V3Result {
     let members: MemberListResponse = client.call(Method::MemberList, &()).await?;
     let request = AlarmRequest { action: AlarmAction::Get.into(), member_id: 0, alarm: AlarmType::None.into() };
     let alarms: AlarmResponse = client.call_repeatable(Method::Alarm, &request).await?;
+
     let revision = revision_of(&keys.header);
     output::print(&format!(
         "What would be copied: {} keys at revision {revision}, {} leases, {} users, {} roles.\n\nWhat would not:\n",
@@ -134,6 +136,7 @@ async fn print_survey(call: &AsyncInvocation) -> V3Result {
         users.users.len(),
         roles.roles.len()
     ));
+
     let mut left = Vec::new();
     if hash.compact_revision > 0 {
         left.push(format!("the history up to revision {}: it is compacted", hash.compact_revision));
@@ -158,6 +161,7 @@ async fn print_survey(call: &AsyncInvocation) -> V3Result {
         }
         Err(Some(why)) => left.push(format!("keys of API 2, if there are any: they cannot be read ({why})")),
     }
+
     left.iter().for_each(|line| output::println(&format!("- {line}")));
     Ok(())
 }

@@ -95,6 +95,7 @@ impl Mirror {
         let (key, range_end) = self.range();
         let request = WatchCreateRequest { key, range_end, start_revision, ..WatchCreateRequest::default() };
         let mut watch = WatchStream::new(client, request, tokio::sync::watch::channel(()).1);
+
         loop {
             let response = tokio::select! {
                 response = watch.next() => response?,
@@ -111,6 +112,7 @@ impl Mirror {
                 };
                 return Err(V3Error::general(why));
             }
+
             let revision = |event: &ringd_messages::Event| event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
             for changes in response.events.chunk_by(|one, next| revision(one) == revision(next)) {
                 let kvs = changes.iter().filter_map(|event| event.kv.as_ref().map(|kv| (event.kind, kv)));

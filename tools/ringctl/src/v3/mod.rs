@@ -103,6 +103,7 @@ fn run_command(
 /// Prints why a command line is invalid, and suggests similar names.
 fn print_line_error(apis: &Apis, line: &CommandLine, error: &LineError) {
     eprintln_error(&format!("Error: {error}"));
+
     let path: Vec<&str> = line.path.iter().map(|command| command.name).collect();
     let similar = match error {
         LineError::Command { word, .. } => {
@@ -136,6 +137,7 @@ fn print_line_error(apis: &Apis, line: &CommandLine, error: &LineError) {
     if !similar.is_empty() {
         eprint_lines(&format!("\nDid you mean this?\n\t{}", similar.join("\n\t")));
     }
+
     let path = [&[help::NAME], path.as_slice()].concat().join(" ");
     eprint_lines(&format!("\nRun '{path} --help' for usage."));
 }

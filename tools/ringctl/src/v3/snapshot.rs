@@ -57,6 +57,7 @@ pub async fn save_to(client: &RpcClient, path: &Path) -> V3Result {
         let why = format!("could not open {0} (open {0}: {1})", partial.display(), ringd_client::plain(&error));
         V3Error::new(V3Exit::Interrupted, why)
     })?;
+
     let (mut failures, mut advice) = (Vec::new(), None);
     for _ in 0..client.settings().endpoints.len() {
         match receive(client, &mut file).await {
@@ -92,6 +93,7 @@ pub async fn save_to(client: &RpcClient, path: &Path) -> V3Result {
             }
         }
     }
+
     remove_partial(&partial);
     let last = failures.pop().unwrap_or_default();
     failures.extend(advice);

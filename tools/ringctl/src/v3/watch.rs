@@ -212,9 +212,11 @@ async fn interactive(call: &AsyncInvocation, from_environment: Vec<Arg>) -> V3Re
             }
         }
     });
+
     let (ask_progress, progress) = watch::channel(());
     let (failed, mut failures) = mpsc::unbounded_channel();
     let call = Rc::new(call.clone());
+
     loop {
         let line = tokio::select! {
             line = lines.recv() => line,
@@ -223,10 +225,12 @@ async fn interactive(call: &AsyncInvocation, from_environment: Vec<Arg>) -> V3Re
         let Some(line) = line else {
             return Err(V3Error::new(V3Exit::InvalidInput, "Error reading watch request line: EOF"));
         };
+
         let line = String::from_utf8_lossy(&line).trim_start_matches('\u{feff}').to_owned();
         let invalid = |why: &str| output::eprintln(&format!("Invalid command {line} ({why})"));
         let words = split_words(&line).unwrap_or_default();
         let words: Vec<Arg> = words.into_iter().map(|word| Arg::from(OsString::from_vec(word))).collect();
+
         match words.first().map(|word| &**word) {
             Some("watch") if words.len() < 2 && from_environment.is_empty() => {
                 invalid("command type or key is not provided")
