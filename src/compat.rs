@@ -22,20 +22,20 @@ pub mod api {
 
     pub mod auth {
         pub use crate::api::v2::auth::*;
-        use crate::core::auth::V2AuthRefusal;
+        use crate::core::auth::V2AuthRejection;
 
         #[deprecated(note = "use `rejection_status`")]
-        pub const fn refusal_status(rejection: &V2AuthRefusal) -> u16 {
+        pub const fn refusal_status(rejection: &V2AuthRejection) -> u16 {
             rejection_status(rejection)
         }
     }
 
     pub mod members {
         pub use crate::api::v2::members::*;
-        use crate::core::membership::{MemberChange, MemberRefusal};
+        use crate::core::membership::{MemberChange, MemberRejection};
 
         #[deprecated(note = "use `change_rejected`")]
-        pub fn change_refused(change: &MemberChange, rejection: MemberRefusal) -> MessageError {
+        pub fn change_refused(change: &MemberChange, rejection: MemberRejection) -> MessageError {
             change_rejected(change, rejection)
         }
     }
@@ -167,10 +167,10 @@ pub mod api_v3_auth {
 pub mod api_v3_cluster {
     use crate::api::v3::cluster::rejected;
     use crate::api::v3::status::Status;
-    use crate::core::membership::MemberRefusal;
+    use crate::core::membership::MemberRejection;
 
     #[deprecated(note = "use `rejected`")]
-    pub fn refused(rejection: MemberRefusal) -> Status {
+    pub fn refused(rejection: MemberRejection) -> Status {
         rejected(rejection)
     }
 }
@@ -193,10 +193,10 @@ pub mod api_v3_json_calls {
 pub mod api_v3_locks {
     use crate::api::v3::locks::rejected;
     use crate::api::v3::status::Status;
-    use crate::core::v3::Refusal;
+    use crate::core::v3::Rejection;
 
     #[deprecated(note = "use `rejected`")]
-    pub fn refused(rejection: Refusal) -> Status {
+    pub fn refused(rejection: Rejection) -> Status {
         rejected(rejection)
     }
 }

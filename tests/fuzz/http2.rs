@@ -90,7 +90,7 @@ fn serve(pieces: &[&[u8]], length: Option<usize>) -> (Vec<ReceivedEvent>, Vec<u8
             }
             input.drain(..taken);
             if let Some((stream, length)) = ended.zip(length) {
-                grpc::answer(&mut connection, stream, &GrpcCall::default(), &mut out, |out| {
+                grpc::respond(&mut connection, stream, &GrpcCall::default(), &mut out, |out| {
                     out.resize(out.len() + length, 7)
                 });
             }

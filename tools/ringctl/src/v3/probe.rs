@@ -59,7 +59,7 @@ pub fn has_auth(apis: &'static Apis, flags: &FlagValues) -> Option<bool> {
     let response = ask(apis, flags, async |client| {
         match client.call_once::<AuthStatusResponse>(Method::AuthStatus, &()).await {
             // etcd 3.4 lacks this call.
-            Err(RpcError::Refused { .. }) => {
+            Err(RpcError::Rejected { .. }) => {
                 client.call_once::<AuthUserListResponse>(Method::UserList, &()).await.map(|_| false)
             }
             status => status.map(|status| status.enabled),

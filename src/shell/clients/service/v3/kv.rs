@@ -332,10 +332,8 @@ pub fn txn(calls: &mut Calls, id: CallId, message: &[u8], is_current: bool, out:
         return propose(calls, id, WritePurpose::Call, Write::Txn(txn), message.len());
     }
     permissions::check(calls, id, AccessRequest::ReadTxn(&txn))?;
-    if !is_current {
-        if let Some(key) = first_key(&txn) {
-            count_prefix(calls, key);
-        }
+    if !is_current && let Some(key) = first_key(&txn) {
+        count_prefix(calls, key);
     }
     let mut node = calls.front.member.node.borrow_mut();
     if !(is_current || node.is_current_alone() || kv::is_serializable_txn(message)?) {

@@ -18,7 +18,7 @@ pub const INVALID_TOKEN: &str = "invalid auth token";
 pub enum RpcError {
     /// The call was rejected by the server, or by this client because a message is too large.
     #[error("{}", message_text(.code, .message))]
-    Refused { code: &'static str, message: String },
+    Rejected { code: &'static str, message: String },
     /// There is no connection, it was lost, or the answer is invalid.
     #[error("{why}")]
     Connection { why: String, may_be_processed: bool },
@@ -55,18 +55,18 @@ impl RpcError {
     /// The message of a request or an answer is larger than the client's limit.
     pub fn too_large(what: &str, bytes: usize, limit: usize) -> RpcError {
         let message = format!("{what} message larger than max ({bytes} vs. {limit})");
-        RpcError::Refused { code: RESOURCE_EXHAUSTED, message }
+        RpcError::Rejected { code: RESOURCE_EXHAUSTED, message }
     }
 
     /// The error of servers for an expired token.
     pub fn token_expired() -> RpcError {
-        RpcError::Refused { code: UNAUTHENTICATED, message: format!("etcdserver: {INVALID_TOKEN}") }
+        RpcError::Rejected { code: UNAUTHENTICATED, message: format!("etcdserver: {INVALID_TOKEN}") }
     }
 
     /// Whether the call may succeed at another endpoint or a moment later.
     pub fn is_temporary(&self) -> bool {
         match self {
-            RpcError::Refused { code, .. } => *code == UNAVAILABLE,
+            RpcError::Rejected { code, .. } => *code == UNAVAILABLE,
             RpcError::Connection { .. } => true,
             RpcError::Deadline(_) => false,
         }
@@ -76,14 +76,14 @@ impl RpcError {
     pub fn health(&self) -> Option<Health> {
         match self {
             _ if !self.is_temporary() || *self == RpcError::member_left() => None,
-            RpcError::Refused { .. } => Some(Health::Unavailable),
+            RpcError::Rejected { .. } => Some(Health::Unavailable),
             _ => Some(Health::Unreachable),
         }
     }
 
     /// Whether a member without a leader has rejected the call, which therefore had no effect.
     pub fn is_no_leader(&self) -> bool {
-        matches!(self, RpcError::Refused { code, message } if *code == UNAVAILABLE && message == NO_LEADER)
+        matches!(self, RpcError::Rejected { code, message } if *code == UNAVAILABLE && message == NO_LEADER)
     }
 
     /// Whether the connection failed before a server has processed the call.
@@ -93,12 +93,12 @@ impl RpcError {
 
     /// Whether the token was rejected.
     pub fn is_token_error(&self) -> bool {
-        matches!(self, RpcError::Refused { code, .. } if *code == UNAUTHENTICATED)
+        matches!(self, RpcError::Rejected { code, .. } if *code == UNAUTHENTICATED)
     }
 
     /// Whether the call was rejected with this text in the message.
     pub fn has_message(&self, words: &str) -> bool {
-        matches!(self, RpcError::Refused { message, .. } if message.contains(words))
+        matches!(self, RpcError::Rejected { message, .. } if message.contains(words))
     }
 
     /// The result of a call in its last headers. `None` if they have no status.
@@ -109,7 +109,7 @@ impl RpcError {
         }
         let code = status.parse().ok().and_then(|code: usize| CODES.get(code)).unwrap_or(&CODES[UNKNOWN]);
         let message = headers.get("grpc-message").map_or(Cow::Borrowed(""), |m| String::from_utf8_lossy(m.as_bytes()));
-        Some(Err(RpcError::Refused { code, message: ringd_client::unescape(&message) }))
+        Some(Err(RpcError::Rejected { code, message: ringd_client::unescape(&message) }))
     }
 }
 
