@@ -327,35 +327,35 @@ pub mod wire_peer_handshake {
 impl TreePage {
     #[deprecated(note = "use `write_part`")]
     pub fn go_on(&mut self, out: &mut Vec<u8>, any: &NodeRef<'_>, budget: usize) -> bool {
-        self.write_part(out, any, budget)
+        self.write_part(out, any, budget).is_done()
     }
 }
 
 impl RawValue {
     #[deprecated(note = "use `write_part`")]
     pub fn go_on(&mut self, out: &mut Vec<u8>, any: &NodeRef<'_>, budget: usize) -> bool {
-        self.write_part(out, any, budget)
+        self.write_part(out, any, budget).is_done()
     }
 }
 
 impl GetBody {
     #[deprecated(note = "use `write_part`")]
     pub fn go_on(&mut self, out: &mut Vec<u8>, any: &NodeRef<'_>, budget: usize) -> bool {
-        self.write_part(out, any, budget)
+        self.write_part(out, any, budget).is_done()
     }
 }
 
 impl EventBody {
     #[deprecated(note = "use `write_part`")]
     pub fn go_on(&mut self, out: &mut Vec<u8>, budget: usize) -> bool {
-        self.write_part(out, budget)
+        self.write_part(out, budget).is_done()
     }
 }
 
 impl Insertion {
     #[deprecated(note = "use `write_part`")]
     pub fn go_on(&mut self, out: &mut Vec<u8>, budget: usize) -> bool {
-        self.write_part(out, budget)
+        self.write_part(out, budget).is_done()
     }
 }
 
@@ -374,9 +374,14 @@ impl DiscoveryClient {
 }
 
 impl ResponsePieces {
+    #[deprecated(note = "use `count_step`")]
+    pub fn count(&mut self, keys_max: usize) -> bool {
+        self.count_step(keys_max).is_done()
+    }
+
     #[deprecated(note = "use `drop_part`")]
     pub fn let_go(&mut self, keys_max: usize) -> bool {
-        self.drop_part(keys_max)
+        self.drop_part(keys_max).is_done()
     }
 }
 

@@ -16,6 +16,7 @@ use ringd_storage::payload::v3::KeyRange;
 use super::json;
 use super::v2::listing::{MissingValue, ValueForm};
 use super::v2::params::walk_pairs;
+use crate::core::step::Step;
 use crate::core::v2::{NodeId, NodeRef};
 use crate::core::v3::{KeyValue, Mvcc};
 use crate::history::select::prefix_end;
@@ -235,16 +236,16 @@ impl TreePage {
         Self { request, levels, is_begun, dir, path, found, names_bytes, has_more, group, direct, total }
     }
 
-    /// Visits further nodes, and appends the body after the last one. Returns whether the body is complete. `any` is
+    /// Visits further nodes, and appends the body after the last one. `any` is
     /// any node of the frozen state. Each step costs `NODE_COST_BYTES` of `budget`.
-    pub fn write_part(&mut self, out: &mut Vec<u8>, any: &NodeRef<'_>, budget: usize) -> bool {
+    pub fn write_part(&mut self, out: &mut Vec<u8>, any: &NodeRef<'_>, budget: usize) -> Step {
         if !std::mem::replace(&mut self.is_begun, true) {
             self.open(any.other(self.dir));
         }
         for _ in 0..budget / NODE_COST_BYTES {
             let Some(level) = self.levels.last_mut() else {
                 self.finish(out);
-                return true;
+                return Step::Done;
             };
             self.path.truncate(level.path_bytes);
             match level.next.map(|next| any.other(next)) {
@@ -255,7 +256,7 @@ impl TreePage {
                 None => drop(self.levels.pop()),
             }
         }
-        false
+        Step::More
     }
 
     fn open(&mut self, dir: NodeRef<'_>) {
@@ -356,18 +357,18 @@ impl RawValue {
         std::mem::take(&mut self.missing)
     }
 
-    /// Appends a part of the value, and returns whether it was the last one.
-    pub fn write_part(&mut self, out: &mut Vec<u8>, any: &NodeRef<'_>, budget: usize) -> bool {
+    /// Appends a part of the value.
+    pub fn write_part(&mut self, out: &mut Vec<u8>, any: &NodeRef<'_>, budget: usize) -> Step {
         let node = any.other(self.node);
         if let Some(version) = node.version_in_file() {
             self.missing.push(MissingValue { at: out.len(), version, from: self.written, form: ValueForm::Bytes });
-            return true;
+            return Step::Done;
         }
         let rest = &node.value().unwrap_or_default()[self.written..];
         let part = &rest[..rest.len().min(budget)];
         out.extend_from_slice(part);
         self.written += part.len();
-        part.len() == rest.len()
+        Step::done_if(part.len() == rest.len())
     }
 }
 
@@ -485,7 +486,7 @@ mod tests {
         list(query, |request| {
             let root = store.lookup(&request.path).expect("a directory");
             let (mut page, mut out) = (TreePage::new(request, root.id()), Vec::new());
-            while !page.write_part(&mut out, &root, 2 * NODE_COST_BYTES) {}
+            while page.write_part(&mut out, &root, 2 * NODE_COST_BYTES).is_more() {}
             out
         })
     }

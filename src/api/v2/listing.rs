@@ -13,6 +13,7 @@ use ringd_storage::ids::UnixNanos;
 
 use super::keys::{close_node, open_node, push_action, push_key, push_kind};
 use crate::api::json;
+use crate::core::step::Step;
 use crate::core::v2::{Event, NodeId, NodeRef, NodeView};
 use crate::core::v3::KeyValue;
 
@@ -73,13 +74,13 @@ impl Insertion {
         Self { rest, appended: 0, begin, values: missing.into_iter().zip(values).collect() }
     }
 
-    /// Appends a part of about `budget` bytes, and returns whether it was the last.
-    pub fn write_part(&mut self, out: &mut Vec<u8>, budget: usize) -> bool {
+    /// Appends a part of about `budget` bytes.
+    pub fn write_part(&mut self, out: &mut Vec<u8>, budget: usize) -> Step {
         let start = out.len();
         while out.len() - start < budget {
             let Some((missing, version)) = self.values.front_mut() else {
                 out.extend_from_slice(&self.rest[self.appended..]);
-                return true;
+                return Step::Done;
             };
 
             let (value, end) = (version.parts().value, missing.at - self.begin);
@@ -108,7 +109,7 @@ impl Insertion {
                 self.values.pop_front();
             }
         }
-        false
+        Step::More
     }
 }
 
@@ -133,7 +134,7 @@ pub fn render_get(
         return true;
     }
     let mut body = GetBody::new(node.id(), options, now);
-    let is_complete = body.write_part(out, node, budget) && body.missing_bytes <= budget;
+    let is_complete = body.write_part(out, node, budget).is_done() && body.missing_bytes <= budget;
     *missing = body.take_missing();
     is_complete
 }
@@ -204,9 +205,9 @@ impl GetBody {
         std::mem::take(&mut self.missing)
     }
 
-    /// Appends a part of about `budget` bytes, and returns whether it was the last. `any` is any node of the store's state that
+    /// Appends a part of about `budget` bytes. `any` is any node of the store's state that
     /// the body shows.
-    pub fn write_part(&mut self, out: &mut Vec<u8>, any: &NodeRef<'_>, budget: usize) -> bool {
+    pub fn write_part(&mut self, out: &mut Vec<u8>, any: &NodeRef<'_>, budget: usize) -> Step {
         let start = out.len();
         let mut visited = 0;
         while out.len() - start + visited * NODE_COST_BYTES + self.missing_bytes < budget {
@@ -224,7 +225,7 @@ impl GetBody {
                 GetPart::Done => break,
             }
         }
-        matches!(self.next, GetPart::Done)
+        Step::done_if(matches!(self.next, GetPart::Done))
     }
 
     fn open(&mut self, out: &mut Vec<u8>, node: NodeRef<'_>) {
@@ -389,8 +390,8 @@ impl EventBody {
         Self { event, no_value, next: EventPart::Begin }
     }
 
-    /// Appends a part of about `budget` bytes, and returns whether it was the last.
-    pub fn write_part(&mut self, out: &mut Vec<u8>, budget: usize) -> bool {
+    /// Appends a part of about `budget` bytes.
+    pub fn write_part(&mut self, out: &mut Vec<u8>, budget: usize) -> Step {
         let event = Rc::clone(&self.event);
         let start = out.len();
         while out.len() - start < budget {
@@ -417,7 +418,7 @@ impl EventBody {
                 EventPart::Done => break,
             }
         }
-        matches!(self.next, EventPart::Done)
+        Step::done_if(matches!(self.next, EventPart::Done))
     }
 
     fn open(&mut self, out: &mut Vec<u8>, event: &Event, is_prev: bool) {
@@ -527,7 +528,7 @@ mod tests {
         let whole = missing.iter().map(|missing| missing.version.with_value(value(&missing.version)).unwrap());
         let whole = whole.collect();
         let mut insertion = Insertion::new(out, missing, whole);
-        while !insertion.write_part(out, budget) {}
+        while insertion.write_part(out, budget).is_more() {}
     }
 
     proptest! {
@@ -549,7 +550,7 @@ mod tests {
                 if number == parts_before {
                     place_all(&mut store);
                 }
-                let is_last = body.write_part(&mut parts, &store.lookup(b"/").unwrap(), budget);
+                let is_last = body.write_part(&mut parts, &store.lookup(b"/").unwrap(), budget).is_done();
                 insert(&mut parts, body.take_missing(), &keys, budget);
                 if is_last {
                     break;
@@ -576,7 +577,7 @@ mod tests {
             let (mut whole, mut parts) = (Vec::new(), Vec::new());
             render_event(&mut whole, &event, no_value);
             let mut body = EventBody::new(event, no_value);
-            while !body.write_part(&mut parts, budget) {}
+            while body.write_part(&mut parts, budget).is_more() {}
             prop_assert_eq!(String::from_utf8(whole), String::from_utf8(parts));
         }
 
@@ -595,7 +596,7 @@ mod tests {
             let (mut whole, mut parts) = (Vec::new(), Vec::new());
             prop_assert!(render_get(&mut whole, &top, options, NOW, usize::MAX, &mut Vec::new()));
             let mut body = GetBody::new(top.id(), options, NOW);
-            while !body.write_part(&mut parts, &top, budget) {}
+            while body.write_part(&mut parts, &top, budget).is_more() {}
             prop_assert!(whole == parts);
 
             let mut found = Vec::new();

@@ -11,6 +11,7 @@ use ringd_storage::ids::{ClusterId, MemberId, Revision, Term};
 use super::proto::{
     NUMBER_FIELD_BYTES_MAX, bytes_tag, push_message, push_nested, push_number, push_varint, put_number, varint_len,
 };
+use crate::core::step::Step;
 use crate::core::v3::{Body, KeyValue, RangeResult, Response};
 
 /// The fields of response headers other than the revision.
@@ -241,7 +242,7 @@ impl ResponsePieces {
     }
 
     /// A message of the response to `RangeStream` with these keys, whose values must be in memory. It needs no call of
-    /// [`ResponsePieces::count`]. Only the last message has `last`, which provides the header, `more` and `count`.
+    /// [`ResponsePieces::count_step`]. Only the last message has `last`, which provides the header, `more` and `count`.
     #[must_use]
     pub fn range_part(kvs: Vec<KeyValue>, keys_only: bool, last: Option<(Origin, &Response)>) -> Self {
         let (mut start, mut tail) = (Vec::new(), Vec::new());
@@ -260,10 +261,9 @@ impl ResponsePieces {
         Self { uncounted: None, lists, piece: Vec::new(), current: None, length, is_on_disk: false }
     }
 
-    /// Counts the bytes of up to `keys_max` more keys. Returns whether all are counted. Only then are the length and
-    /// the pieces available.
-    pub fn count(&mut self, mut keys_max: usize) -> bool {
-        let Some(mut uncounted) = self.uncounted.take() else { return true };
+    /// Counts the bytes of up to `keys_max` more keys. The length and the pieces are available when all are counted.
+    pub fn count_step(&mut self, mut keys_max: usize) -> Step {
+        let Some(mut uncounted) = self.uncounted.take() else { return Step::Done };
         while let Some(keys) = uncounted.keys.get_mut(uncounted.at) {
             let rest = &keys.kvs[keys.counted..];
             let now = &rest[..rest.len().min(keys_max)];
@@ -273,7 +273,7 @@ impl ResponsePieces {
             keys_max -= now.len();
             if keys.counted < keys.kvs.len() {
                 self.uncounted = Some(uncounted);
-                return false;
+                return Step::More;
             }
             uncounted.at += 1;
         }
@@ -281,20 +281,20 @@ impl ResponsePieces {
         let mut head = Vec::new();
         origin.push(&mut head, response.revision);
         (self.lists, self.length) = lists(head, response.body, &mut keys.into_iter());
-        true
+        Step::Done
     }
 
     /// Drops up to `keys_max` keys of a response that isn't needed any more, because dropping all of them at once may
-    /// take long. Returns true if fewer than `keys_max` were left.
-    pub fn drop_part(&mut self, keys_max: usize) -> bool {
+    /// take long.
+    pub fn drop_part(&mut self, keys_max: usize) -> Step {
         let uncounted = self.uncounted.iter_mut().flat_map(|uncounted| &mut uncounted.keys);
         let uncounted = uncounted.flat_map(|keys| std::iter::from_fn(|| keys.kvs.pop()));
         let counted = self.lists.iter_mut().flat_map(|list| list.kvs.by_ref());
         let gone = uncounted.chain(counted).take(keys_max).count();
-        gone < keys_max
+        Step::done_if(gone < keys_max)
     }
 
-    /// The length of the whole message in bytes, once [`ResponsePieces::count`] has returned true.
+    /// The length of the whole message in bytes, once [`ResponsePieces::count_step`] is done.
     pub const fn length(&self) -> usize {
         self.length
     }

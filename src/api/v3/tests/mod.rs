@@ -55,10 +55,10 @@ fn responded<M: Message + Default>(response: &Response) -> M {
     assert!(fits(response, 1000) && !fits(response, out.len() - 1));
 
     let mut pieces = ResponsePieces::new(ORIGIN, response.clone());
-    while !pieces.count(1) {}
+    while pieces.count_step(1).is_more() {}
     assert_eq!(joined(pieces), out);
     let mut unread = ResponsePieces::new(ORIGIN, response.clone());
-    while !unread.drop_part(1) {}
+    while unread.drop_part(1).is_more() {}
     assert!(unread.next_piece().is_none_or(|(_, kv)| kv.is_empty()));
     decoded(&out)
 }

@@ -213,8 +213,8 @@ impl State {
             Self::StreamingRange(stream) => stream.reader.free_step(keys_max).is_done(),
             Self::ReadingTxn(_, reader) => reader.free_step(keys_max).is_done(),
             Self::Abandoned(response) => response.free_step(&mut { keys_max }).is_done(),
-            Self::Measuring(pieces, _) => pieces.drop_part(keys_max),
-            Self::Sending(response) => response.pieces.drop_part(keys_max),
+            Self::Measuring(pieces, _) => pieces.drop_part(keys_max).is_done(),
+            Self::Sending(response) => response.pieces.drop_part(keys_max).is_done(),
             Self::SendingLarge(response) => response.drop_part(),
             _ => true,
         }

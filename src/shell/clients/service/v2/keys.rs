@@ -266,7 +266,7 @@ fn insert_values(
             None => unread.push(version.clone()),
         }
     }
-    unread.is_empty() && Insertion::new(out, missing, values).write_part(out, usize::MAX)
+    unread.is_empty() && Insertion::new(out, missing, values).write_part(out, usize::MAX).is_done()
 }
 
 /// Answers a write of the v2 API.

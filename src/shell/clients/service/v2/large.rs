@@ -13,6 +13,7 @@ use ringd_storage::ids::EtcdIndex;
 
 use crate::api::browse::{RawValue, TreePage};
 use crate::api::v2::listing::{EventBody, GetBody, Insertion, MissingValue};
+use crate::core::step::Step;
 use crate::core::v2::{Event, NodeId, NodeRef, StateId, StoreError};
 use crate::core::v3::KeyValue;
 use crate::shell::clients::connection::table::Conn;
@@ -99,7 +100,7 @@ pub enum TreeBody {
 }
 
 impl TreeBody {
-    fn write_part(&mut self, out: &mut Vec<u8>, any: &NodeRef<'_>, budget: usize) -> bool {
+    fn write_part(&mut self, out: &mut Vec<u8>, any: &NodeRef<'_>, budget: usize) -> Step {
         match self {
             Self::Get(body) => body.write_part(out, any, budget),
             Self::Page(page) => page.write_part(out, any, budget),
@@ -213,17 +214,17 @@ impl LargeResponse {
         let piece = self.pieces.back_mut().expect("a piece was added");
         match (&mut self.insertion, &mut self.source) {
             (Some(insertion), _) => {
-                if insertion.write_part(piece, PART_BYTES) {
+                if insertion.write_part(piece, PART_BYTES).is_done() {
                     self.insertion = None;
                 }
             }
             (None, Source::Tree { state, body, .. }) => {
                 let node = member.node.borrow();
                 let root = node.store().frozen(state.id).ok_or(TooLarge::Now)?;
-                self.is_read = body.write_part(piece, &root, PART_BYTES);
+                self.is_read = body.write_part(piece, &root, PART_BYTES).is_done();
                 self.missing = body.take_missing();
             }
-            (None, Source::Event(body)) => self.is_read = body.write_part(piece, PART_BYTES),
+            (None, Source::Event(body)) => self.is_read = body.write_part(piece, PART_BYTES).is_done(),
             (None, Source::Complete) => {}
         }
         if let Source::Tree { slot, .. } = &self.source {

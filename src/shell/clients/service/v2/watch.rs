@@ -126,7 +126,7 @@ pub fn feed(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) {
         while out.len() - start < OUT_HIGH_BYTES.min(room) {
             if let Some(event) = &mut large {
                 let mut is_complete = false;
-                framing.append(out, |out| is_complete = event.write_part(out, OUT_HIGH_BYTES));
+                framing.append(out, |out| is_complete = event.write_part(out, OUT_HIGH_BYTES).is_done());
                 if is_complete {
                     large = None;
                 }

@@ -278,7 +278,7 @@ fn respond(calls: &mut Calls, id: CallId, mut response: Response, is_read: bool,
 
 /// Determines the length of a long response, and then starts to send it.
 fn measure(calls: &mut Calls, id: CallId, mut pieces: Box<ResponsePieces>, is_read: bool, out: &mut Vec<u8>) {
-    if !pieces.count(KEYS_AT_ONCE) {
+    if pieces.count_step(KEYS_AT_ONCE).is_more() {
         calls.set_state(id, State::Measuring(pieces, is_read));
         return calls.gathering.push_back(id);
     }
