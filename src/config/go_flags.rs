@@ -210,41 +210,17 @@ fn with_unit(text: &str, error: String) -> Result<u64, String> {
     ringd_input::parse_size(text).map_err(|error| error.text().to_owned())
 }
 
-/// Units of durations and their nanoseconds.
-const DURATION_UNITS: [(&str, u64); 8] = [
-    ("ns", 1),
-    ("us", 1_000),
-    ("\u{b5}s", 1_000),
-    ("\u{3bc}s", 1_000),
-    ("ms", 1_000_000),
-    ("s", 1_000_000_000),
-    ("m", 60_000_000_000),
-    ("h", 3_600_000_000_000),
-];
-
 /// Go's `time.ParseDuration` without negative durations, such as `2h`, `1m30s` or `500ms`. A number without a unit is in
 /// nanoseconds, as in etcd's configuration files.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     if let Ok(nanos) = text.parse() {
         return Ok(Duration::from_nanos(nanos));
     }
-    let invalid = || format!("time: invalid duration {text:?}");
-    let (mut rest, mut total) = (text, 0.0);
-    while !rest.is_empty() {
-        let digits = rest.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(rest.len());
-        let (number, after) = rest.split_at(digits);
-        let letters = after.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(after.len());
-        let (unit, after) = after.split_at(letters);
-        let number: f64 = number.parse().map_err(|_| invalid())?;
-        if unit.is_empty() {
-            return Err(format!("time: missing unit in duration {text:?}"));
-        }
-        let known = DURATION_UNITS.iter().find(|(name, _)| *name == unit);
-        let (_, nanos) = known.ok_or_else(|| format!("time: unknown unit {unit:?} in duration {text:?}"))?;
-        total += number * *nanos as f64;
-        rest = after;
+    let nanos = ringd_input::parse_duration_nanos(text)?;
+    if nanos >= i64::MAX as f64 {
+        return Err(format!("time: invalid duration {text:?}"));
     }
-    if text.is_empty() || total >= i64::MAX as f64 { Err(invalid()) } else { Ok(Duration::from_nanos(total as u64)) }
+    Ok(Duration::from_nanos(nanos as u64))
 }
 
 /// Like [`parse_duration`], with a sign. A negative duration counts as 0.

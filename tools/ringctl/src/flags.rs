@@ -361,27 +361,11 @@ fn parse_uint(text: &str) -> Result<u64, &'static str> {
 
 /// A duration in Go's format: `1h2m3.5s`, `300ms`, `-1s`, `0`. The inner `None` is a negative duration.
 fn parse_duration(text: &str) -> Option<Option<Duration>> {
-    let (negative, mut rest) = match text.strip_prefix('-') {
-        Some(rest) => (true, rest),
-        None => (false, text.strip_prefix('+').unwrap_or(text)),
-    };
-    if rest == "0" {
-        return Some(Some(Duration::ZERO));
-    }
-    let mut total = Duration::ZERO;
-    if rest.is_empty() {
-        return None;
-    }
-    while !rest.is_empty() {
-        let end = rest.find(|c: char| !c.is_ascii_digit() && c != '.')?;
-        let number: f64 = rest[..end].parse().ok()?;
-        rest = &rest[end..];
-        let units = [("ns", 1e-9), ("us", 1e-6), ("µs", 1e-6), ("ms", 1e-3), ("s", 1.0), ("m", 60.0), ("h", 3600.0)];
-        let (unit, seconds) = units.into_iter().find(|(unit, _)| rest.starts_with(unit))?;
-        rest = &rest[unit.len()..];
-        total = total.checked_add(Duration::try_from_secs_f64(number * seconds).ok()?)?;
-    }
-    Some((!negative).then_some(total))
+    let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text);
+    let nanos = ringd_input::parse_duration_nanos(unsigned).ok()?;
+    let duration = Duration::try_from_secs_f64(nanos / 1e9).ok()?;
+    let is_negative = text.starts_with('-') && unsigned != "0";
+    Some((!is_negative).then_some(duration))
 }
 
 #[cfg(test)]
@@ -483,6 +467,9 @@ mod tests {
         assert_eq!(parse_duration("1h2m3s"), Some(Some(Duration::from_secs(3723))));
         assert_eq!(parse_duration("1ns"), Some(Some(Duration::from_nanos(1))));
         assert_eq!(parse_duration("-1s"), Some(None));
+        assert_eq!(parse_duration("-0"), Some(Some(Duration::ZERO)));
+        assert_eq!(parse_duration("+4.35s"), Some(Some(Duration::from_millis(4350))));
+        assert_eq!(parse_duration("3000000h"), Some(Some(Duration::from_secs(3_000_000 * 3600))));
         assert_eq!(parse_duration("5"), None);
         assert_eq!(parse_duration("abc"), None);
     }

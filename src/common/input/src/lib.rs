@@ -8,19 +8,22 @@
 //! - [`flaw`] finds a probable mistake in a value that has to be used unchanged: names, paths, passwords. The caller rejects
 //!   the value or logs a warning.
 //! - [`pem`] prepares the text of certificates and keys for a parser.
-//! - [`parse_size`] reads a number of bytes with a unit, and [`socket_path`] the URL of a Unix socket.
+//! - [`parse_size`] reads a number of bytes with a unit, [`parse_duration_nanos`] a duration, and [`socket_path`] the URL of
+//!   a Unix socket.
 //!
 //! The module [`terminal`] is for the other direction: text that people read.
 //!
 //! Messages never contain the value itself, because it may be a password. A caller may add the value of a variable unless
 //! [`may_be_secret`] returns true for the variable's name.
 
+mod duration;
 mod size;
 pub mod terminal;
 
 use std::borrow::Cow;
 use std::fmt;
 
+pub use duration::parse_duration_nanos;
 pub use size::{SizeError, parse_size};
 
 const BYTE_ORDER_MARK: char = '\u{feff}';
