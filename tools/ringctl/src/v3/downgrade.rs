@@ -1,9 +1,8 @@
 //! `downgrade`: lowers the version that a cluster reports, so that members of the previous version of etcd can join it.
 
-use ringd_messages::{DowngradeAction, DowngradeRequest, DowngradeResponse, Method};
+use ringd_messages::{DowngradeAction, DowngradeRequest, DowngradeResponse, Method, schema};
 
 use super::error::{V3Error, V3Result};
-use super::json::DOWNGRADE;
 use crate::command::AsyncInvocation;
 
 pub async fn validate(call: &AsyncInvocation) -> V3Result {
@@ -33,7 +32,7 @@ async fn request(call: &AsyncInvocation, action: DowngradeAction, version: Strin
     let response: DowngradeResponse = call.client().await?.call(Method::Downgrade, &request).await?;
     call.printer.print(
         &response,
-        DOWNGRADE,
+        &schema::DowngradeResponse,
         |out| out.line(format!("Downgrade {name} success, cluster version {}", response.version)),
         |out| {
             out.header(&response.header);

@@ -3,14 +3,14 @@
 use std::time::{Duration, Instant};
 
 use ringd_messages::{
-    HashKVRequest, HashKVResponse, MemberListResponse, Method, RangeRequest, RangeResponse, StatusResponse,
+    HashKVRequest, HashKVResponse, MemberListResponse, Method, RangeRequest, RangeResponse, StatusResponse, schema,
 };
 use serde_json::{Value, json};
 use tokio::task::spawn_local;
 
 use super::connect::parse_endpoint;
 use super::error::{V3Error, V3Exit, V3Result};
-use super::json::{HASH_KV, STATUS, object};
+use super::json::object;
 use super::rpc::{GrpcEndpoint, RpcClient, RpcError};
 use crate::command::AsyncInvocation;
 use crate::go::{format_size, quoted};
@@ -92,7 +92,9 @@ pub async fn status(call: &AsyncInvocation) -> V3Result {
     };
     let rows: Vec<Vec<String>> = found.iter().map(row).collect();
     let json = || {
-        let each = found.iter().map(|(name, status)| json!({ "Endpoint": name, "Status": object(STATUS, status) }));
+        let each = found
+            .iter()
+            .map(|(name, status)| json!({ "Endpoint": name, "Status": object(&schema::StatusResponse, status) }));
         Value::Array(each.collect())
     };
 
@@ -119,7 +121,9 @@ pub async fn hash_kv(call: &AsyncInvocation) -> V3Result {
     let (found, error) = call_each::<HashKVResponse>(call, Method::HashKv, &request, "hash").await?;
     let rows: Vec<Vec<String>> = found.iter().map(|(name, hash)| vec![name.clone(), hash.hash.to_string()]).collect();
     let json = || {
-        let each = found.iter().map(|(name, hash)| json!({ "Endpoint": name, "HashKV": object(HASH_KV, hash) }));
+        let each = found
+            .iter()
+            .map(|(name, hash)| json!({ "Endpoint": name, "HashKV": object(&schema::HashKVResponse, hash) }));
         Value::Array(each.collect())
     };
     call.printer.print_rows(&["endpoint", "hash"], &rows, &(), json, |out| {

@@ -3,11 +3,10 @@
 use ringd_client::{Client, Options};
 use ringd_messages::{
     CompareResult, Method, PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp, RequestOpKind,
-    ResponseOpKind, TxnRequest, TxnResponse,
+    ResponseOpKind, TxnRequest, TxnResponse, schema,
 };
 
 use super::error::{V3Error, V3Exit, V3Result};
-use super::json;
 use super::keys::{put_fields, put_simple};
 use super::revisions::compare_revision;
 use super::rpc::RpcClient;
@@ -107,7 +106,7 @@ pub async fn restore(call: &AsyncInvocation) -> V3Result {
     let response = PutResponse { header: response.header, ..put.unwrap_or_default() };
     call.printer.print(
         &response,
-        json::PUT,
+        &schema::PutResponse,
         |out| put_simple(out, call.printer, &response),
         |out| put_fields(out, &response),
     )

@@ -4,12 +4,11 @@ use std::io::Read;
 
 use ringd_messages::{
     CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, HeadOnly, Method, PutRequest, PutResponse,
-    RangeRequest, RangeResponse, RangeStreamResponse, SortOrder, SortTarget,
+    RangeRequest, RangeResponse, RangeStreamResponse, SortOrder, SortTarget, schema,
 };
 use tokio::time::timeout;
 
 use super::error::{V3Error, V3Exit, V3Result};
-use super::json;
 use super::print::{ResponsePrinter, ResponseText};
 use super::rpc::{Backoff, RpcClient, RpcError};
 use crate::command::AsyncInvocation;
@@ -146,7 +145,7 @@ pub async fn put(call: &AsyncInvocation) -> V3Result {
     let response: PutResponse = call.client().await?.call(Method::Put, &request).await?;
     call.printer.print(
         &response,
-        json::PUT,
+        &schema::PutResponse,
         |out| put_simple(out, call.printer, &response),
         |out| put_fields(out, &response),
     )
@@ -209,7 +208,7 @@ async fn receive_range(client: &RpcClient, request: &RangeRequest) -> Result<Ran
 pub fn print_range(call: &AsyncInvocation, response: &RangeResponse) -> V3Result {
     call.printer.print(
         response,
-        json::RANGE,
+        &schema::RangeResponse,
         |out| get_simple(out, call.printer, response),
         |out| get_fields(out, response),
     )
@@ -220,7 +219,7 @@ pub async fn del(call: &AsyncInvocation) -> V3Result {
     let response: DeleteRangeResponse = call.client().await?.call(Method::DeleteRange, &request).await?;
     call.printer.print(
         &response,
-        json::DELETE,
+        &schema::DeleteRangeResponse,
         |out| del_simple(out, call.printer, &response),
         |out| del_fields(out, &response),
     )

@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use ringd_messages::{
     HeadOnly, LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveResponse, LeaseLeasesResponse, LeaseRevokeRequest,
-    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, Method,
+    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, Method, schema,
 };
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
 use super::error::{V3Error, V3Exit, V3Result};
-use super::json::{HEAD_ONLY, beside_head};
+use super::json::beside_head;
 use super::print::{ResponseText, go_list};
 use super::rpc::{RpcError, renew};
 use crate::command::AsyncInvocation;
@@ -52,7 +52,7 @@ pub async fn revoke(call: &AsyncInvocation) -> V3Result {
     let response: HeadOnly =
         revoked.map_err(|error| V3Error::from(error).map_text(|text| format!("failed to revoke lease ({text})")))?;
     let simple = |out: &mut ResponseText| out.line(format!("lease {id:016x} revoked"));
-    call.printer.print(&response, HEAD_ONLY, simple, |out| out.header(&response.header))
+    call.printer.print(&response, &schema::LeaseRevokeResponse, simple, |out| out.header(&response.header))
 }
 
 pub async fn time_to_live(call: &AsyncInvocation) -> V3Result {

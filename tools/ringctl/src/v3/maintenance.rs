@@ -1,12 +1,11 @@
 //! `top`, `alarm`, `defrag` and `move-leader`.
 
 use ringd_messages::{
-    AlarmAction, AlarmRequest, AlarmResponse, AlarmType, HeadOnly, Method, MoveLeaderRequest, StatusResponse,
+    AlarmAction, AlarmRequest, AlarmResponse, AlarmType, HeadOnly, Method, MoveLeaderRequest, StatusResponse, schema,
 };
 
 use super::endpoint::{each_endpoint, published_endpoints};
 use super::error::{V3Error, V3Exit, V3Result};
-use super::json::{ALARMS, HEAD_ONLY};
 use super::offline;
 use super::rpc::RpcClient;
 use crate::command::AsyncInvocation;
@@ -32,7 +31,7 @@ fn print_alarms(call: &AsyncInvocation, response: &AlarmResponse) -> V3Result {
     };
     call.printer.print(
         response,
-        ALARMS,
+        &schema::AlarmResponse,
         |out| {
             for alarm in &response.alarms {
                 out.line(format!("memberID:{} alarm:{} ", alarm.member_id, name(alarm.alarm)));
@@ -125,7 +124,7 @@ pub async fn move_leader(call: &AsyncInvocation) -> V3Result {
     let response: HeadOnly = client.call(Method::MoveLeader, &MoveLeaderRequest { target_id }).await?;
     call.printer.print(
         &response,
-        HEAD_ONLY,
+        &schema::CompactionResponse,
         |out| out.line(format!("Leadership transferred from {leader:x} to {target_id:x}")),
         |out| out.header(&response.header),
     )

@@ -3,12 +3,12 @@
 use ringd_messages::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberPromoteRequest,
     MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest, MemberUpdateResponse,
-    Method, ResponseHeader,
+    Method, ResponseHeader, schema,
 };
 use serde_json::Value;
 
 use super::error::{V3Error, V3Result};
-use super::json::{self, MEMBER_ADDED, MEMBERS};
+use super::json;
 use super::keys::is_serializable;
 use super::print::{ResponseText, wide_id};
 use crate::command::AsyncInvocation;
@@ -38,7 +38,7 @@ pub async fn list(call: &AsyncInvocation) -> V3Result {
         NAMES,
         &rows,
         &response,
-        || Value::Object(json::object(MEMBERS, &response)),
+        || Value::Object(json::object(&schema::MemberListResponse, &response)),
         |out| {
             out.header(&response.header);
             for member in &response.members {
@@ -101,7 +101,7 @@ pub async fn add(call: &AsyncInvocation) -> V3Result {
         out.line(format!("ETCD_INITIAL_ADVERTISE_PEER_URLS={}", shown(&peer_urls.join(","))));
         out.line("ETCD_INITIAL_CLUSTER_STATE=\"existing\"");
     };
-    call.printer.print(&response, MEMBER_ADDED, simple, |out| {
+    call.printer.print(&response, &schema::MemberAddResponse, simple, |out| {
         out.header(&response.header);
         member_fields(out, &added);
     })
@@ -112,7 +112,7 @@ macro_rules! show_change {
     ($call:ident, $response:ident, $id:ident, $what:literal) => {
         $call.printer.print(
             &$response,
-            MEMBERS,
+            &schema::MemberListResponse,
             |out| {
                 out.line(format!(concat!("Member {} ", $what, " cluster {}"), wide_id($id), cluster(&$response.header)))
             },

@@ -6,11 +6,12 @@ use std::fmt::Display;
 
 use prost::Message;
 use ringd_input::terminal::item;
+use ringd_messages::schema::MessageSchema;
 use ringd_messages::{KeyValue, ResponseHeader};
 use serde_json::Value;
 
 use super::error::{V3Error, V3Exit, V3Result};
-use super::json::{self, JsonShape};
+use super::json;
 use crate::flags::FlagValues;
 use crate::go::{self, hex, quoted};
 use crate::output;
@@ -139,14 +140,14 @@ impl ResponsePrinter {
     pub fn print(
         self,
         response: &impl Message,
-        shape: JsonShape,
+        schema: &MessageSchema,
         simple: impl FnOnce(&mut ResponseText),
         fields: impl FnOnce(&mut ResponseText),
     ) -> V3Result {
-        self.print_as(response, || Value::Object(json::object(shape, response)), simple, fields)
+        self.print_as(response, || Value::Object(json::object(schema, response)), simple, fields)
     }
 
-    /// Like [`ResponsePrinter::print`], but `json` creates the JSON instead of a [`JsonShape`].
+    /// Like [`ResponsePrinter::print`], but `json` creates the JSON instead of a schema.
     pub fn print_as(
         self,
         response: &impl Message,

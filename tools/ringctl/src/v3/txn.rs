@@ -7,13 +7,13 @@ use std::os::unix::ffi::OsStringExt;
 
 use ringd_messages::{
     Compare, CompareResult, CompareTarget, CompareTargetUnion, Method, RequestOp, RequestOpKind, ResponseOpKind,
-    TxnRequest, TxnResponse,
+    TxnRequest, TxnResponse, schema,
 };
 
 use super::error::{V3Error, V3Exit, V3Result};
+use super::keys;
 use super::line::CommandLine;
 use super::print::{ResponsePrinter, ResponseText};
-use super::{json, keys};
 use crate::command::{AsyncInvocation, CommandSpec};
 use crate::flags::Arg;
 use crate::go::{parse_int, split_words, unquoted};
@@ -42,7 +42,7 @@ pub async fn txn(call: &AsyncInvocation) -> V3Result {
     let response: TxnResponse = call.client().await?.call(Method::Txn, &request).await?;
     call.printer.print(
         &response,
-        json::TXN,
+        &schema::TxnResponse,
         |out| print_simple(out, call.printer, &response),
         |out| print_fields(out, &response),
     )

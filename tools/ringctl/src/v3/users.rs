@@ -5,11 +5,10 @@ use ringd_messages::{
     AuthRoleListResponse, AuthRoleRevokePermissionRequest, AuthStatusResponse, AuthUserAddRequest,
     AuthUserChangePasswordRequest, AuthUserDeleteRequest, AuthUserGetRequest, AuthUserGetResponse,
     AuthUserGrantRoleRequest, AuthUserListResponse, AuthUserRevokeRoleRequest, HeadOnly, Method, Permission,
-    PermissionType, UserAddOptions,
+    PermissionType, UserAddOptions, schema,
 };
 
 use super::error::{V3Error, V3Exit, V3Result};
-use super::json::{AUTH_STATUS, HEAD_ONLY, ROLE, ROLES, USERS};
 use super::keys::{OPEN_END, prefix_end};
 use super::print::ResponseText;
 use crate::command::AsyncInvocation;
@@ -25,7 +24,13 @@ async fn change(
     message: impl AsRef<[u8]>,
 ) -> V3Result {
     let response: HeadOnly = call.client().await?.call(method, request).await?;
-    call.printer.print(&response, HEAD_ONLY, |out| out.line(message), |out| out.header(&response.header))
+    // Any schema with only a header fits.
+    call.printer.print(
+        &response,
+        &schema::CompactionResponse,
+        |out| out.line(message),
+        |out| out.header(&response.header),
+    )
 }
 
 fn check_new(what: &str, text: &str) -> V3Result {
@@ -105,7 +110,7 @@ pub async fn user_get(call: &AsyncInvocation) -> V3Result {
         let roles: String = response.roles.iter().map(|role| format!(" {role}")).collect();
         out.line(format!("Roles:{roles}"));
     };
-    call.printer.print(&response, ROLES, simple, |out| {
+    call.printer.print(&response, &schema::AuthUserGetResponse, simple, |out| {
         out.header(&response.header);
         names(out, "Roles", &response.roles);
     })
@@ -125,7 +130,7 @@ pub async fn user_list(call: &AsyncInvocation) -> V3Result {
     }
     call.printer.print(
         &response,
-        USERS,
+        &schema::AuthUserListResponse,
         |out| response.users.iter().for_each(|user| out.line(user)),
         |out| {
             out.header(&response.header);
@@ -191,7 +196,7 @@ fn show_role(call: &AsyncInvocation, role: &str, response: &AuthRoleGetResponse)
             allowed.for_each(|permission| out.indented(&permission_line(permission)));
         }
     };
-    call.printer.print(response, ROLE, simple, |out| {
+    call.printer.print(response, &schema::AuthRoleGetResponse, simple, |out| {
         out.header(&response.header);
         for permission in &response.perm {
             let kind = match PermissionType::try_from(permission.perm_type) {
@@ -231,7 +236,7 @@ pub async fn role_list(call: &AsyncInvocation) -> V3Result {
     }
     call.printer.print(
         &response,
-        ROLES,
+        &schema::AuthRoleListResponse,
         |out| response.roles.iter().for_each(|role| out.line(role)),
         |out| {
             out.header(&response.header);
@@ -302,7 +307,7 @@ pub async fn auth_status(call: &AsyncInvocation) -> V3Result {
     let AuthStatusResponse { header, enabled, auth_revision } = &response;
     call.printer.print(
         &response,
-        AUTH_STATUS,
+        &schema::AuthStatusResponse,
         |out| {
             out.line(format!("Authentication Status: {enabled}"));
             out.line(format!("AuthRevision: {auth_revision}"));

@@ -7,7 +7,7 @@ use std::os::unix::ffi::OsStringExt;
 use std::process::{ExitStatus, Stdio};
 use std::rc::Rc;
 
-use ringd_messages::{Event, EventType, WatchCreateRequest, WatchResponse};
+use ringd_messages::{Event, EventType, WatchCreateRequest, WatchResponse, schema};
 use serde_json::{Value, json};
 use tokio::process::Command;
 use tokio::sync::{mpsc, watch};
@@ -15,7 +15,7 @@ use tokio::task::spawn_local;
 
 use super::connect::{WATCH_KEY, WATCH_RANGE_END};
 use super::error::{V3Error, V3Exit, V3Result};
-use super::json::{EVENT, HEADER, object};
+use super::json::object;
 use super::keys::key_range;
 use super::line::CommandLine;
 use super::print::ResponseText;
@@ -133,8 +133,9 @@ fn kind(event: &Event) -> &'static str {
 
 fn print_events(call: &AsyncInvocation, response: &WatchResponse) -> V3Result {
     let json = || {
-        let header = response.header.as_ref().map(|header| object(HEADER, header)).unwrap_or_default();
-        let events: Vec<Value> = response.events.iter().map(|event| Value::Object(object(EVENT, event))).collect();
+        let header = response.header.as_ref().map(|header| object(&schema::ResponseHeader, header)).unwrap_or_default();
+        let events: Vec<Value> =
+            response.events.iter().map(|event| Value::Object(object(&schema::Event, event))).collect();
         json!({
             "Header": header,
             "Events": events,
