@@ -105,10 +105,10 @@ pub const PACKAGES: &[(&str, &[&str])] = &[
     ("discovery", &["ringd::shell::boot::discovery", "ringd::shell::boot::role", "ringd::shell::boot::srv"]),
     ("embed", &["ringd::shell::run", "ringd::shell::boot::open", "ringd::shell::net::listen"]),
     ("etcdmain", &["ringd"]),
-    ("etcdserver", &["ringd::shell", "ringd::core"]),
+    ("etcdserver", &["ringd::shell", "ringd_core"]),
     ("proxy/httpproxy", &["ringd::shell::proxy", "ringd::shell::memory::proxy"]),
     ("etcdserver/membership", &["ringd::shell::clients::service::v2::admin", "ringd::shell::boot::bootstrap"]),
-    ("raft", &["ringd::shell::member::driver", "ringd::shell::host::ending", "ringd::core"]),
+    ("raft", &["ringd::shell::member::driver", "ringd::shell::host::ending", "ringd_core"]),
     (
         "rafthttp",
         &[
@@ -122,6 +122,27 @@ pub const PACKAGES: &[(&str, &[&str])] = &[
     ("pkg/transport", &["ringd::shell::net::tls", "ringd::shell::net::stream"]),
     ("etcdserver/api/v2http", &["ringd::shell::clients::connection::listener"]),
     ("wal", &["ringd::shell::member::log", "ringd::shell::member::sync", "ringd_storage"]),
+];
+
+/// The paths that modules had in earlier releases, and their current paths. Other modules that have moved log nothing.
+const MOVED: &[(&str, &str)] = &[
+    ("ringd::core", "ringd_core"),
+    ("ringd::ring", "ringd::shell::host::ring"),
+    ("ringd::shell::boot::memory", "ringd::shell::memory::budget"),
+    ("ringd::shell::clients::deliver", "ringd::shell::clients::call::deliver"),
+    ("ringd::shell::clients::engine", "ringd::shell::clients::connection::engine"),
+    ("ringd::shell::clients::listener", "ringd::shell::clients::connection::listener"),
+    ("ringd::shell::clients::service::cluster", "ringd::shell::clients::service::v3::cluster"),
+    ("ringd::shell::clients::service::erase", "ringd::shell::clients::service::ops::erase"),
+    ("ringd::shell::clients::service::profile", "ringd::shell::clients::service::ops::profile"),
+    ("ringd::shell::clients::service::status", "ringd::shell::clients::service::ops::status"),
+    ("ringd::shell::clients::service::v2_admin", "ringd::shell::clients::service::v2::admin"),
+    ("ringd::shell::clients::sweeper", "ringd::shell::clients::connection::sweeper"),
+    ("ringd::shell::clients::values", "ringd::shell::clients::call::values"),
+    ("ringd::shell::member::memory_guard", "ringd::shell::memory::guard"),
+    ("ringd::shell::member::quota", "ringd::shell::memory::limits"),
+    ("ringd::shell::member::restore", "ringd::shell::member::repair"),
+    ("ringd::shell::proxy::memory", "ringd::shell::memory::proxy"),
 ];
 
 /// Outputs that aren't files.
@@ -200,7 +221,24 @@ pub fn parse_packages(text: &str) -> Result<PackageLevels, String> {
             packages.unknown.push(package.to_owned());
         }
     }
+
+    let moved = moved_levels(&packages.modules);
+    packages.modules.extend(moved);
     Ok(packages)
+}
+
+/// The levels of the modules that `modules` selects only by their earlier paths. As in the filter of the log, a path selects
+/// all paths that begin with it, and the longest one decides.
+fn moved_levels(modules: &[(String, LogLevel)]) -> Vec<(String, LogLevel)> {
+    let longest = |module: &str| {
+        modules.iter().filter(|(path, _)| module.starts_with(path.as_str())).max_by_key(|(path, _)| path.len())
+    };
+    let moved_level = |&(old, new): &(&str, &str)| {
+        let (old_path, level) = longest(old)?;
+        let is_named_anew = longest(new).is_some_and(|(path, _)| !old.starts_with(path.as_str()));
+        (!is_named_anew && !new.starts_with(old_path.as_str())).then(|| (new.to_owned(), *level))
+    };
+    MOVED.iter().filter_map(moved_level).collect()
 }
 
 /// etcd's package for a module of ringd. For modules of third-party crates, this is the name of the crate.
@@ -225,6 +263,9 @@ pub fn parse_level(text: &str) -> Option<LogLevel> {
 
 #[cfg(test)]
 mod tests {
+    use tracing::Level;
+    use tracing_subscriber::filter::Targets;
+
     use super::*;
 
     #[test]
@@ -277,6 +318,46 @@ mod tests {
         ] {
             assert_eq!(package_of(module), package, "{module}");
         }
+    }
+
+    #[test]
+    fn named_modules_exist() {
+        let root = PathBuf::from(env!("CARGO_MANIFEST_DIR"));
+        let of_packages = PACKAGES.iter().flat_map(|(_, modules)| modules.iter());
+        for &module in of_packages.chain(MOVED.iter().map(|(_, new)| new)) {
+            let path = root.join(match module {
+                "ringd_core" => "src/core".to_owned(),
+                "ringd_storage" => "storage".to_owned(),
+                _ => module.replacen("ringd", "src", 1).replace("::", "/"),
+            });
+            assert!(path.is_dir() || path.with_extension("rs").is_file(), "{module}");
+        }
+    }
+
+    #[test]
+    fn earlier_paths_select_the_same_modules() {
+        let is_debug = |text: &str, module: &str| {
+            let filter = |level| if level == LogLevel::Debug { Level::DEBUG } else { Level::ERROR };
+            let modules = parse_packages(text).unwrap().modules.into_iter().map(|(path, level)| (path, filter(level)));
+            Targets::new().with_targets(modules).would_enable(module, &Level::DEBUG)
+        };
+        for (old, new) in MOVED {
+            assert!(is_debug(&format!("{old}=D"), new), "{old}");
+        }
+
+        let guard = "ringd::shell::memory::guard";
+        for (text, expected) in [
+            ("shell::member::memory_guard=D", true),
+            ("shell::member=D", true),
+            ("shell::member=D,etcdserver=E", true),
+            ("shell::member=E,etcdserver=D", false),
+            ("shell::member::memory_guard=E,shell::member=D", false),
+            ("shell::member=D,shell::memory=E", false),
+            ("shell::boot=D", false),
+        ] {
+            assert_eq!(is_debug(text, guard), expected, "{text}");
+        }
+        assert!(!is_debug("shell::member=D", "ringd::shell::memory::budget"));
     }
 
     #[test]
