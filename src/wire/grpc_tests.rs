@@ -8,8 +8,7 @@ use flate2::write::GzEncoder;
 use proptest::prelude::*;
 
 use super::grpc::{
-    GrpcCall, GrpcCallError, Inbox, PREFIX_BYTES, Received, finish, prefix, push_message, reject, response, send,
-    unpack,
+    GrpcCall, GrpcCallError, Inbox, PREFIX_BYTES, Received, finish, prefix, push_message, reject, respond, send, unpack,
 };
 use super::http2::connection::{Http2Connection, Http2Event};
 use super::http2::frame::{FrameHead, HEAD_BYTES, PREFACE, StreamId, flag, kind, push, push_settings, setting};

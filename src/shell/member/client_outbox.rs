@@ -1,4 +1,4 @@
-//! Results of the node's turns (`driver.rs`) for clients, until `clients/deliver.rs` delivers them.
+//! Results of the node's turns (`driver.rs`) for clients, until `clients/call/deliver.rs` delivers them.
 //!
 //! A turn with results wakes only one task, regardless of the number of recipients.
 

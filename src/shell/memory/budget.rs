@@ -141,13 +141,8 @@ mod tests {
 
     #[test]
     fn limits_fit_the_memory_unless_the_user_has_set_them() {
-        let ceilings = Ceilings {
-            quota: 2 << 30,
-            writes_pending: 64 << 20,
-            log: 2 << 30,
-            bodies: 256 << 20,
-            responses: 256 << 20,
-        };
+        let ceilings =
+            Ceilings { quota: 2 << 30, writes_pending: 64 << 20, log: 2 << 30, bodies: 256 << 20, answers: 256 << 20 };
         assert_eq!(MemoryBudget::of(64 << 30, &ceilings, 64 << 20, |_| false).ceilings, ceilings);
         let small = MemoryBudget::of(1 << 30, &ceilings, 64 << 20, |name| name == "ringd-answers-bytes");
         assert_eq!(MemoryBudget::of(64 << 20, &ceilings, 64 << 20, |_| false).history, 8 << 20);

@@ -331,7 +331,7 @@ mod tests {
     use super::*;
 
     fn memory(quota: u64, large: u64) -> MemoryLimits {
-        let ceilings = Ceilings { quota, writes_pending: 1, log: large, bodies: large, responses: large };
+        let ceilings = Ceilings { quota, writes_pending: 1, log: large, bodies: large, answers: large };
         MemoryLimits::new(ceilings, MemoryThresholds::NONE)
     }
 

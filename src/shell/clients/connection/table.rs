@@ -220,7 +220,7 @@ mod tests {
     #[test]
     fn a_panic_frees_the_slot_and_the_memory_shares() {
         let connections = RefCell::<Connections>::default();
-        let ceilings = Ceilings { quota: 1, writes_pending: 1, log: 1, bodies: 1 << 20, responses: 1 << 20 };
+        let ceilings = Ceilings { quota: 1, writes_pending: 1, log: 1, bodies: 1 << 20, answers: 1 << 20 };
         let memory = MemoryLimits::new(ceilings, MemoryThresholds::NONE);
         let mut first = None;
         let ended = catch_unwind(AssertUnwindSafe(|| {
