@@ -16,7 +16,7 @@ use ringd_storage::payload::client::TraceId;
 use ringd_storage::payload::v3::Write;
 
 use super::results::{FoundValues, WorkResult};
-use super::state::{Attempt, Call, LockWaiter, ResponseFormat, State, Watch};
+use super::state::{Call, LockWaiter, ResponseFormat, State, Watch};
 use super::writers::{WritePurpose, Writer, Writers};
 use crate::api::v3::method::Method;
 use crate::api::v3::response::ResponsePieces;
@@ -32,11 +32,8 @@ use crate::shell::clients::CallId;
 use crate::shell::clients::connection::table::Conn;
 use crate::shell::clients::frontend::Frontend;
 use crate::shell::clients::transport::json::JsonCall;
-use crate::shell::memory::bodies::OUT_HIGH_BYTES;
+use crate::shell::clients::transport::state::Transport;
 use crate::shell::memory::limits::AUTH_FREE_BYTES;
-use crate::wire::http_body::RequestReader;
-use crate::wire::http2::connection::Http2Connection;
-use crate::wire::websocket::Websocket;
 
 /// Minimum limit for the requests and watches of a connection. It suffices for 100,000 watches.
 const HELD_LIMIT_MIN: usize = 32 << 20;
@@ -93,79 +90,6 @@ pub struct Watching {
     pub unchecked: VecDeque<CallId>,
     /// The last restriction of permissions for which calls were added to `unchecked`.
     restricted_in: AuthRevision,
-}
-
-/// A websocket, through which the client sends the requests of a call.
-pub struct OpenWebsocket {
-    pub parser: Websocket,
-    pub method: Method,
-    /// A message has arrived.
-    pub has_request: bool,
-    /// Further messages belong to the call.
-    pub is_receiving: bool,
-    /// Another thread is converting a message.
-    pub is_converting: bool,
-    /// Size of the incomplete message in the limit for requests.
-    pub held: usize,
-}
-
-/// The state of an HTTP/1 connection. It serves one call at a time. Writes of the v2 API aren't calls, because several
-/// can be in progress.
-#[derive(Default)]
-pub struct Http1Calls {
-    pub reader: RequestReader,
-    current: Option<Box<(CallId, Call)>>,
-    last_id: u32,
-    /// Set if the next request in the input was already tried.
-    pub attempt: Option<Attempt>,
-    /// The current call can continue when data was sent.
-    needs_room: bool,
-    /// No further request is served before the writes in progress were answered.
-    pub waits_for_writes: bool,
-    pub websocket: Option<Box<OpenWebsocket>>,
-    /// Whether the server reads during the current call, to notice when the client has left.
-    pub ends_with_client: bool,
-    /// The client waits for `100 Continue`.
-    pub owes_continue: bool,
-    /// The connection is closed after the current response.
-    pub is_last: bool,
-    /// The response is incomplete, so that the connection must be reset.
-    pub is_broken: bool,
-}
-
-impl Http1Calls {
-    fn get(&mut self, id: CallId) -> Option<&mut Call> {
-        self.current.as_deref_mut().filter(|(current, _)| *current == id).map(|(_, call)| call)
-    }
-
-    /// The ID of the current call.
-    pub fn current(&self) -> Option<CallId> {
-        self.current.as_ref().map(|current| current.0)
-    }
-
-    /// The ID for the next request.
-    pub fn next_id(&mut self) -> CallId {
-        self.last_id = self.last_id.wrapping_add(1);
-        CallId::new(self.last_id)
-    }
-
-    /// Ends the call, if the call is the current one.
-    pub fn end(&mut self, id: CallId, keep_alive: bool) -> Option<Call> {
-        self.is_last |= !keep_alive;
-        self.needs_room = false;
-        self.current.take_if(|current| current.0 == id).map(|current| current.1)
-    }
-
-    /// Returns the current call if it waits for room in the output. The caller has checked that there is room.
-    pub fn take_with_room(&mut self) -> Option<CallId> {
-        self.current().filter(|_| std::mem::take(&mut self.needs_room))
-    }
-}
-
-/// The protocol of a connection, with the state of its calls.
-pub enum Transport {
-    Http1(Box<Http1Calls>),
-    Http2(Box<Http2Connection<Call>>),
 }
 
 /// The calls in progress on one connection.
@@ -232,10 +156,7 @@ impl Calls {
     /// The call with this ID, if it is open.
     #[inline]
     pub fn get(&mut self, id: CallId) -> Option<&mut Call> {
-        match &mut self.transport {
-            Transport::Http1(http) => http.get(id),
-            Transport::Http2(http) => http.kept(id),
-        }
+        self.transport.get(id)
     }
 
     pub fn state(&mut self, id: CallId) -> Option<&mut State> {
@@ -262,61 +183,37 @@ impl Calls {
 
     /// The open calls for which `predicate` returns true.
     pub fn calls_where(&self, predicate: impl Fn(&Call) -> bool) -> Vec<CallId> {
-        match &self.transport {
-            Transport::Http1(http) => {
-                http.current.iter().filter(|current| predicate(&current.1)).map(|current| current.0).collect()
-            }
-            Transport::Http2(http) => http.streams_where(predicate),
-        }
+        self.transport.calls_where(predicate)
     }
 
     /// Starts a call, or changes the call of an HTTP/2 stream.
     pub fn start(&mut self, id: CallId, format: ResponseFormat, state: State) -> &mut Call {
-        if let Transport::Http1(http) = &mut self.transport
-            && http.current() != Some(id)
-        {
-            http.current = Some(Box::new((id, Call::default())));
-        }
         let is_endless = state.is_long_lived();
         self.endless += usize::from(is_endless);
-        let call = self.get(id).expect("the stream of a request that is being served is open");
+        let call = self.transport.get_or_start(id);
         (call.format, call.state) = (format, state);
         call
     }
 
     /// Number of open calls.
     pub fn len(&self) -> usize {
-        match &self.transport {
-            Transport::Http1(http) => usize::from(http.current.is_some()),
-            Transport::Http2(http) => http.open_streams(),
-        }
+        self.transport.len()
     }
 
     /// Approximate memory of all calls.
     pub fn memory(&self) -> usize {
-        let calls = match &self.transport {
-            Transport::Http1(http) => http.current.as_ref().map_or(0, |current| current.1.memory()),
-            Transport::Http2(http) => http.memory(Call::memory),
-        };
         let head = self.agent.len() + self.last_token.as_ref().map_or(0, ShownToken::memory);
-        calls + head + self.held + self.held_responses
+        self.transport.memory() + head + self.held + self.held_responses
     }
 
-    /// Number of bytes that may be written for the call now: the room in the output buffer for HTTP/1, and what flow
-    /// control permits for HTTP/2.
+    /// Number of bytes that may be written for the call now.
     pub fn room(&self, id: CallId, out: &[u8]) -> usize {
-        match &self.transport {
-            Transport::Http1(_) => OUT_HIGH_BYTES.saturating_sub(out.len()),
-            Transport::Http2(http) => http.room(id),
-        }
+        self.transport.room(id, out)
     }
 
     /// Continues the call when the client can receive data.
     pub fn continue_with_room(&mut self, id: CallId) {
-        match &mut self.transport {
-            Transport::Http1(http) => http.needs_room = true,
-            Transport::Http2(http) => http.more(id),
-        }
+        self.transport.wait_for_room(id);
     }
 
     /// Changes the size of a request in memory from `before` to `now`. Returns false if the limit is reached. The
@@ -337,14 +234,9 @@ impl Calls {
         self.count_responses();
     }
 
-    /// Number of bytes that wait for the client's flow-control windows.
-    pub fn waiting_bytes(&self) -> usize {
-        if let Transport::Http2(http) = &self.transport { http.waiting_bytes() } else { 0 }
-    }
-
     /// Updates the connection's share in the limit for responses.
     pub fn count_responses(&self) {
-        let bytes = self.held_responses + self.waiting_bytes();
+        let bytes = self.held_responses + self.transport.waiting_bytes();
         self.front.member.memory.hold_responses(&self.conn.response_bytes, bytes);
     }
 

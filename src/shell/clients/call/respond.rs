@@ -3,7 +3,7 @@
 //! Services don't depend on the protocol. They answer with v3 messages, which are sent as gRPC or JSON, or with an HTTP
 //! response.
 
-use super::calls::{Calls, Transport};
+use super::calls::Calls;
 use super::responder::Responder;
 use super::state::{Call, ResponseFormat};
 use crate::api::v3::response::ResponsePieces;
@@ -14,14 +14,13 @@ use crate::shell::clients::transport::json::{self, Incomplete, JsonResponse};
 use crate::wire::grpc::{self, GrpcCall};
 use crate::wire::http2::byte_queue::ByteQueue;
 use crate::wire::http2::connection::Http2Connection;
-use crate::wire::http2::frame::ErrorCode;
 
 impl Calls {
     /// Takes the options out of a gRPC call, and returns them with the HTTP/2 connection. If the call continues, the
     /// caller must restore the options with [`Calls::put_back`]. `None` for other calls.
     #[inline]
     fn take_grpc(&mut self, id: CallId) -> Option<(&mut Http2Connection<Call>, GrpcCall)> {
-        let Transport::Http2(http) = &mut self.transport else { return None };
+        let http = self.transport.as_http2()?;
         let call = match &mut http.kept(id)?.format {
             ResponseFormat::Grpc(call) => std::mem::take(call),
             _ => return None,
@@ -121,7 +120,7 @@ impl Calls {
     ) -> bool {
         let (mut sent, mut is_complete) = (0, false);
         let is_grpc = self.get(id).is_some_and(|call| matches!(call.format, ResponseFormat::Grpc(_)));
-        if is_grpc && let Transport::Http2(http) = &mut self.transport {
+        if is_grpc && let Some(http) = self.transport.as_http2() {
             let Some(mut writer) = http.writer(id, out) else { return true };
             while writer.room() > 0 && sent < bytes_max && !is_complete {
                 match pieces.next_piece() {
@@ -220,39 +219,19 @@ impl Calls {
 
     /// Lets `write` append a part of an HTTP response in the form of HTTP/1.1, which is converted for HTTP/2.
     pub fn write_text(&mut self, id: CallId, out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
-        let Transport::Http2(http) = &mut self.transport else { return write(out) };
-        let Some(mut text) = http.kept(id).and_then(|call| call.text.take()) else { return };
-        text.send(http, id, out, write);
-        if let Some(call) = http.kept(id) {
-            call.text = Some(text);
-        }
+        self.transport.write_text(id, out, write);
     }
 
     /// Ends a call whose HTTP response is complete.
     pub fn end_text(&mut self, id: CallId, keep_alive: bool, out: &mut Vec<u8>) {
-        let call = match &mut self.transport {
-            Transport::Http1(http) => http.end(id, keep_alive),
-            Transport::Http2(http) => {
-                let call = http.kept(id).map(std::mem::take);
-                http.finish(id, out);
-                call
-            }
-        };
-        if let Some(call) = call {
+        if let Some(call) = self.transport.end_text(id, keep_alive, out) {
             self.forget(call);
         }
     }
 
     /// Ends a call in the middle of its response, so that the client notices an error.
     pub fn abort(&mut self, id: CallId, out: &mut Vec<u8>) {
-        let call = match &mut self.transport {
-            Transport::Http1(http) => {
-                http.is_broken = true;
-                http.end(id, false)
-            }
-            Transport::Http2(http) => http.reset(id, ErrorCode::Cancel, out),
-        };
-        if let Some(call) = call {
+        if let Some(call) = self.transport.abort(id, out) {
             self.forget(call);
         }
     }

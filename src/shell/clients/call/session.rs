@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 use glommio::timer::Timer;
 
-use super::calls::{Calls, Next, Transport};
+use super::calls::{Calls, Next};
 use super::responder::ResponseContext;
 use super::results::WorkResult;
 use super::state::{Attempt, Call, HttpCall, Renewals, ResponseFormat, State};
@@ -262,7 +262,7 @@ impl Session {
         if let Some((method, _)) = calls.get(id).and_then(|call| call.counted) {
             metrics::add(&calls.counts(method).received, 1);
         }
-        let is_unread = calls.waiting_bytes() > UNREAD_BYTES_MAX;
+        let is_unread = calls.transport.waiting_bytes() > UNREAD_BYTES_MAX;
         self.unread_requests = if is_unread { self.unread_requests + 1 } else { 0 };
         let method = match calls.state(id) {
             Some(state) if state.is_long_lived() && self.unread_requests > UNREAD_REQUESTS_MAX => {
@@ -364,7 +364,7 @@ impl Session {
             }
             Some(State::WaitingText(attempt)) => {
                 let attempt = Attempt { is_confirmed: is_confirmed.or(attempt.is_confirmed), ..attempt };
-                if let Transport::Http1(http) = &mut self.calls.transport {
+                if let Some(http) = self.calls.transport.as_http1() {
                     // The request is still in the input buffer.
                     http.attempt = Some(attempt);
                     self.calls.end_text(id, true, out);
@@ -481,9 +481,7 @@ impl Session {
         if let Some(call) = self.calls.get(id) {
             call.held = json.len();
         }
-        if let Transport::Http1(http) = &mut self.calls.transport
-            && let Some(websocket) = &mut http.websocket
-        {
+        if let Some(websocket) = self.calls.transport.websocket() {
             websocket.is_converting = true;
         }
         let converted = glommio::executor().spawn_blocking(move || read_messages(method, &json));
@@ -493,9 +491,7 @@ impl Session {
     /// Processes the v3 messages of a JSON text.
     fn receive_json(&mut self, id: CallId, method: Method, messages: Result<Vec<u8>, Status>, out: &mut Vec<u8>) {
         let mut is_last = true;
-        if let Transport::Http1(http) = &mut self.calls.transport
-            && let Some(websocket) = &mut http.websocket
-        {
+        if let Some(websocket) = self.calls.transport.websocket() {
             let has_request = std::mem::replace(&mut websocket.has_request, true);
             websocket.is_converting = false;
             websocket.is_receiving &= messages.is_ok() && method.is_client_streaming();
@@ -566,7 +562,7 @@ impl Session {
 
     /// Processes results of writes. HTTP/1 needs the responses in the order of the requests.
     fn process_outcomes(&mut self, out: &mut Vec<u8>) {
-        let is_ordered = matches!(self.calls.transport, Transport::Http1(_));
+        let is_ordered = self.calls.transport.is_ordered();
         let mut outcomes = std::mem::take(&mut self.outcomes);
         loop {
             let before = outcomes.len();
@@ -607,8 +603,7 @@ impl Session {
         // write.
         let is_plain = |purpose: &WritePurpose| matches!(purpose, WritePurpose::Http(..));
         let writer = calls.writers.remove(number).filter(|writer| {
-            let is_http1 = matches!(calls.transport, Transport::Http1(_));
-            is_http1 && is_plain(&writer.purpose) || calls.get(writer.call).is_some()
+            calls.transport.is_ordered() && is_plain(&writer.purpose) || calls.get(writer.call).is_some()
         });
         let Some(writer) = writer else {
             // The response can contain many keys.
@@ -834,13 +829,7 @@ impl Session {
 
     /// Sends data that has waited for the client. Returns whether there is nothing more to do.
     fn use_room(&mut self, out: &mut Vec<u8>) -> bool {
-        loop {
-            let id = match &mut self.calls.transport {
-                Transport::Http1(_) if out.len() >= OUT_HIGH_BYTES => None,
-                Transport::Http1(http) => http.take_with_room(),
-                Transport::Http2(http) => http.pump(out, OUT_HIGH_BYTES),
-            };
-            let Some(id) = id else { break };
+        while let Some(id) = self.calls.transport.next_with_room(out) {
             let calls = &mut self.calls;
             match calls.state(id) {
                 Some(State::Watching(watches)) => {
@@ -925,7 +914,6 @@ impl Session {
 
 /// Whether the client has to read responses before it gets others.
 fn has_unread_responses(calls: &Calls) -> bool {
-    let Transport::Http2(http) = &calls.transport else { return false };
-    http.waiting_bytes() > UNREAD_BYTES_MAX
-        && http.waiting_bytes_where(|call| !call.state.is_long_lived()) > UNREAD_BYTES_MAX
+    calls.transport.waiting_bytes() > UNREAD_BYTES_MAX
+        && calls.transport.waiting_bytes_where(|call| !call.state.is_long_lived()) > UNREAD_BYTES_MAX
 }

@@ -26,10 +26,11 @@ use futures_lite::{AsyncRead as _, AsyncWrite as _, FutureExt as _};
 use super::ready;
 use super::table::{Conn, OpenConnection};
 use crate::metrics::{self, LoopStep};
-use crate::shell::clients::call::calls::{Calls, Http1Calls, Transport};
+use crate::shell::clients::call::calls::Calls;
 use crate::shell::clients::call::session::Session;
 use crate::shell::clients::frontend::Frontend;
 use crate::shell::clients::transport::http2::{self, Http2State};
+use crate::shell::clients::transport::state::Transport;
 use crate::shell::clients::transport::{Progress, http1};
 use crate::shell::host::clock;
 use crate::shell::host::ending::die;
@@ -304,7 +305,7 @@ impl Engine {
         if let Some(user) = stream.user() {
             conn.caller.set_certificate_user(user);
         }
-        let transport = Transport::Http1(Box::<Http1Calls>::default());
+        let transport = Transport::Http1(Box::default());
         let connection = Box::new(Connection {
             session: Session::new(Calls::new(front, Rc::clone(&conn), transport)),
             http2: None,

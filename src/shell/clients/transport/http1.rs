@@ -6,9 +6,10 @@
 //!    response.
 
 use super::Progress;
+use super::state::{OpenWebsocket, Transport};
 use crate::api::v3::method::Method;
 use crate::metrics;
-use crate::shell::clients::call::calls::{Next, OpenWebsocket, Transport};
+use crate::shell::clients::call::calls::Next;
 use crate::shell::clients::call::session::{Session, Slice};
 use crate::shell::clients::call::state::{Attempt, HttpCall, ResponseFormat, State};
 use crate::shell::clients::service::routes;

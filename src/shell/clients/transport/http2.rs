@@ -4,11 +4,11 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 use super::Progress;
+use super::state::Transport;
 use super::text::TextStream;
 use crate::api::v3::method::{self, Method};
 use crate::metrics;
 use crate::shell::auth::tokens::ShownToken;
-use crate::shell::clients::call::calls::Transport;
 use crate::shell::clients::call::session::{Session, Slice};
 use crate::shell::clients::call::state::{Attempt, Call, ResponseFormat, State};
 use crate::shell::clients::frontend::Frontend;

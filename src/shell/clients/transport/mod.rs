@@ -8,6 +8,7 @@ use crate::wire::peer_handshake::Handshake;
 pub(crate) mod http1;
 pub(crate) mod http2;
 pub(crate) mod json;
+pub(crate) mod state;
 pub(crate) mod text;
 
 /// How a connection continues after its input was processed.

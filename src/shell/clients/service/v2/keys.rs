@@ -21,7 +21,7 @@ use crate::metrics::{self, RequestKind};
 use crate::shell::auth::access::{PermissionCheck, PermissionGrant, PermissionRequest};
 use crate::shell::auth::credentials::Sender;
 use crate::shell::clients::CallId;
-use crate::shell::clients::call::calls::{Calls, Next, Transport};
+use crate::shell::clients::call::calls::{Calls, Next};
 use crate::shell::clients::call::responder::{AT_ONCE_BYTES, Form, ResponseContext, is_large};
 use crate::shell::clients::call::results::FoundValues;
 use crate::shell::clients::call::state::{HttpCall, ResponseFormat, State};
@@ -157,7 +157,7 @@ fn propose(
     let old_value_bytes = old_value_bytes(front.member.node.borrow().store(), &write);
     // The requests of an HTTP/2 connection don't wait for each other, so many writes with large responses could exceed
     // the memory limit for responses.
-    if old_value_bytes > OUT_HIGH_BYTES && matches!(calls.transport, Transport::Http2(_)) && !calls.writers.is_empty() {
+    if old_value_bytes > OUT_HIGH_BYTES && !calls.transport.is_ordered() && !calls.writers.is_empty() {
         return Next::AfterRoom;
     }
     let admission = if old_value_bytes > front.member.memory.response_bytes_max() {
