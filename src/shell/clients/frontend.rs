@@ -77,8 +77,7 @@ pub struct Frontend {
     pub tls: [Rc<TlsContext>; 2],
     /// Number of bytes that were sent to clients.
     pub sent_bytes: Cell<u64>,
-    /// Size of the v2 events that wait in the queues of all watchers (`mailbox.rs`).
-    pub mailbox_bytes: Rc<Cell<u64>>,
+
     pub fan_out: FanOut,
     /// Limits the number of large responses to GETs.
     pub large_gets: LargeSlots,
@@ -132,7 +131,7 @@ impl Frontend {
             progress_step: Cell::new(0),
             tls: options.tls,
             sent_bytes: Cell::new(0),
-            mailbox_bytes: Rc::default(),
+
             fan_out: FanOut::default(),
             large_gets: LargeSlots::default(),
             is_ready: Cell::new(false),

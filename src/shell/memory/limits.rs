@@ -23,11 +23,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
+use super::responses::{Pool, RESPONSE_FREE_BYTES};
 use crate::config::Ceilings;
 use crate::core::log_manager::{Admission, WriteRejection};
 use crate::core::node::Node;
 use crate::shell::host::notify::Notify;
-use crate::shell::memory::bodies::{Bodies, OUT_HIGH_BYTES};
+use crate::shell::memory::bodies::Bodies;
 use crate::shell::memory::thresholds::MemoryThresholds;
 
 /// The alarm ends below this percentage of the quota. The difference prevents that alternating writes and deletions at
@@ -35,9 +36,6 @@ use crate::shell::memory::thresholds::MemoryThresholds;
 const CLEAR_PERCENT: u64 = 95;
 /// If users and roles take more than this, the quota limits them, too.
 pub const AUTH_FREE_BYTES: u64 = 16 << 20;
-/// This many bytes of a connection's responses don't count, because each connection has an output buffer of this size
-/// anyway.
-const RESPONSE_FREE_BYTES: usize = OUT_HIGH_BYTES;
 
 /// Writes with a higher cost ([`MemoryLimits::judge`]) need free memory.
 const LARGE_WRITE_COST: u64 = 4 << 20;
@@ -126,9 +124,12 @@ pub struct MemoryLimits {
     is_disarmed: Cell<bool>,
     log_is_full: Cell<bool>,
     pub process: ProcessMemory,
-    /// Limits for request bodies.
+    /// The pool for requests.
     pub bodies: Rc<Bodies>,
-    responses: Cell<u64>,
+    /// The pool for large responses that clients haven't read.
+    pub responses: Rc<Pool>,
+    /// The pool for the events in mailboxes.
+    pub events: Rc<Pool>,
     /// One more than the number of the last proposal that might have exceeded the quota.
     might_not_fit: Cell<u64>,
     /// Connections with writes that wait for a decision: slot and generation. May contain closed connections and
@@ -148,7 +149,8 @@ impl MemoryLimits {
             is_disarmed: Cell::new(false),
             log_is_full: Cell::new(false),
             process: ProcessMemory::new(thresholds),
-            responses: Cell::new(0),
+            responses: Rc::default(),
+            events: Rc::default(),
             might_not_fit: Cell::new(0),
             waiting: RefCell::new(Vec::new()),
         }
@@ -287,7 +289,7 @@ impl MemoryLimits {
     /// The maximum size of a response body that starts now.
     #[inline]
     pub fn response_bytes_max(&self) -> usize {
-        let has_room = self.responses.get() < self.ceilings.answers && !self.process.is_short();
+        let has_room = self.responses.bytes() < self.ceilings.answers && !self.process.is_short();
         if has_room { usize::MAX } else { RESPONSE_FREE_BYTES }
     }
 
@@ -297,28 +299,9 @@ impl MemoryLimits {
         bytes > self.ceilings.answers
     }
 
-    /// Updates the size of a connection's unsent responses to `now` bytes. `counted` is the connection's current share.
-    pub fn hold_responses(&self, counted: &Cell<usize>, now: usize) {
-        let wanted = now.saturating_sub(RESPONSE_FREE_BYTES);
-        let before = counted.replace(wanted);
-        if wanted != before {
-            self.responses.set(self.responses.get() - before as u64 + wanted as u64);
-        }
-    }
-
-    /// Releases the share of a connection whose responses were sent or dropped.
-    pub fn release_responses(&self, counted: &Cell<usize>) {
-        self.hold_responses(counted, 0);
-    }
-
     /// Whether the NOSPACE alarm is active, because the key space exceeds its quota.
     pub const fn is_over_quota(&self) -> bool {
         self.over_quota.get()
-    }
-
-    /// Total size of unsent large responses.
-    pub const fn responses_bytes(&self) -> u64 {
-        self.responses.get()
     }
 
     pub const fn ceilings(&self) -> &Ceilings {
@@ -329,6 +312,8 @@ impl MemoryLimits {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::shell::memory::reservation::Reservation;
+    use crate::shell::memory::responses::ResponseAccount;
 
     fn memory(quota: u64, large: u64) -> MemoryLimits {
         let ceilings = Ceilings { quota, writes_pending: 1, log: large, bodies: large, answers: large };
@@ -378,19 +363,19 @@ mod tests {
     #[test]
     fn large_responses_share_a_limit_that_one_may_exceed() {
         let memory = memory(1, 1 << 20);
-        let [first, second, third] = [const { Cell::new(0) }; 3];
-        memory.hold_responses(&first, RESPONSE_FREE_BYTES);
-        assert_eq!((memory.responses_bytes(), memory.response_bytes_max()), (0, usize::MAX));
-        memory.hold_responses(&first, RESPONSE_FREE_BYTES + (900 << 10));
-        assert_eq!((memory.responses_bytes(), memory.response_bytes_max()), (900 << 10, usize::MAX));
-        memory.hold_responses(&second, 10 << 20);
+        let [mut first, mut second, mut third] =
+            [(); 3].map(|()| Reservation::empty(&ResponseAccount::new(&memory.responses)));
+        first.resize(RESPONSE_FREE_BYTES);
+        assert_eq!((memory.responses.bytes(), memory.response_bytes_max()), (0, usize::MAX));
+        first.resize(RESPONSE_FREE_BYTES + (900 << 10));
+        assert_eq!((memory.responses.bytes(), memory.response_bytes_max()), (900 << 10, usize::MAX));
+        second.resize(10 << 20);
         assert_eq!(memory.response_bytes_max(), RESPONSE_FREE_BYTES);
-        memory.hold_responses(&third, 70 << 10);
-        assert_eq!(memory.responses_bytes(), (900 << 10) + (10 << 20) - RESPONSE_FREE_BYTES as u64 + (6 << 10));
-        memory.release_responses(&second);
-        assert_eq!((second.get(), memory.response_bytes_max()), (0, usize::MAX));
-        memory.release_responses(&first);
-        memory.release_responses(&third);
-        assert_eq!(memory.responses_bytes(), 0);
+        third.resize(70 << 10);
+        assert_eq!(memory.responses.bytes(), (900 << 10) + (10 << 20) - RESPONSE_FREE_BYTES as u64 + (6 << 10));
+        drop(second);
+        assert_eq!(memory.response_bytes_max(), usize::MAX);
+        drop((first, third));
+        assert_eq!(memory.responses.bytes(), 0);
     }
 }

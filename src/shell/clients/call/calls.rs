@@ -16,14 +16,14 @@ use ringd_storage::payload::client::TraceId;
 use ringd_storage::payload::v3::Write;
 
 use super::results::{FoundValues, WorkResult};
-use super::state::{Call, LockWaiter, ResponseFormat, State, Watch};
+use super::state::{Call, ResponseFormat, State};
 use super::writers::{WritePurpose, Writer, Writers};
 use crate::api::v3::method::Method;
-use crate::api::v3::response::ResponsePieces;
 use crate::api::v3::status::{self, Code, Status};
 use crate::core::event::ClientToken;
 use crate::core::log_manager::{Admission, SizeChange, WriteRejection};
 use crate::core::node::Node;
+use crate::core::step::Step;
 use crate::core::v3::WatcherId;
 use crate::core::v3::auth::Login;
 use crate::metrics::CallCounts;
@@ -34,13 +34,9 @@ use crate::shell::clients::frontend::Frontend;
 use crate::shell::clients::transport::json::JsonCall;
 use crate::shell::clients::transport::state::Transport;
 use crate::shell::memory::limits::AUTH_FREE_BYTES;
-
-/// Minimum limit for the requests and watches of a connection. It suffices for 100,000 watches.
-const HELD_LIMIT_MIN: usize = 32 << 20;
-/// Number of messages of the maximum size that can be received at the same time.
-const LARGEST_MESSAGES: usize = 4;
-/// Size of the log entry that deletes a lock entry, without its key.
-const LOCK_DELETION_BYTES: usize = 512;
+use crate::shell::memory::requests::RequestMemory;
+use crate::shell::memory::reservation::{NoRoom, Reservation};
+use crate::shell::memory::responses::ResponseMemory;
 
 /// A command for a write in the name of a user, whose permissions are checked again when the entry is applied.
 pub fn in_name_of<'a>(login: Option<&'a Login>, write: Write<'a>) -> Command<'a> {
@@ -77,6 +73,15 @@ pub enum Next {
 /// How a call of the v3 API continues, or the error for the client.
 pub type CallResult = Result<Next, Status>;
 
+/// Frees the next part of a large state.
+pub type Leftover = Box<dyn FnMut(&mut Calls) -> Step>;
+
+impl From<NoRoom> for Status {
+    fn from(_: NoRoom) -> Self {
+        status::TOO_MANY_REQUESTS
+    }
+}
+
 /// The watchers of a connection in the v3 key space.
 #[derive(Default)]
 pub struct Watching {
@@ -98,10 +103,10 @@ pub struct Calls {
     pub conn: Rc<Conn>,
     pub transport: Transport,
     pub writers: Writers,
-    /// Calls with a long response that is being created.
-    pub gathering: VecDeque<CallId>,
-    /// Large states of calls that have ended. They are dropped in parts.
-    pub leftovers: Vec<State>,
+    /// Long calls that can run their next step.
+    pub runnable: VecDeque<CallId>,
+    /// Large states of calls that have ended ([`Calls::free_later`]).
+    pub leftovers: Vec<Leftover>,
     pub watching: Watching,
     /// Calls that wait for ReadIndex. They share the next round ([`Next::AfterRound`]).
     pub readers: Vec<CallId>,
@@ -112,23 +117,16 @@ pub struct Calls {
     pub text_values: Option<Result<FoundValues, Status>>,
     /// Number of calls for which [`Call::has_no_end`] is true.
     pub endless: usize,
-    /// Size of the requests in memory, and its limit.
-    held: usize,
-    held_max: usize,
-    /// Size of the long responses in memory.
-    held_responses: usize,
 }
 
 impl Calls {
     pub fn new(front: &'static Frontend, conn: Rc<Conn>, transport: Transport) -> Self {
-        let bodies = usize::try_from(front.member.memory.ceilings().bodies).unwrap_or(usize::MAX);
-        let largest = front.limits.v3.message_bytes_max().saturating_mul(LARGEST_MESSAGES);
         Self {
             front,
             conn,
             transport,
             writers: Writers::default(),
-            gathering: VecDeque::new(),
+            runnable: VecDeque::new(),
             leftovers: Vec::new(),
             watching: Watching::default(),
             readers: Vec::new(),
@@ -136,9 +134,6 @@ impl Calls {
             last_token: None,
             text_values: None,
             endless: 0,
-            held: 0,
-            held_max: largest.max(bodies).max(HELD_LIMIT_MIN),
-            held_responses: 0,
         }
     }
 
@@ -174,13 +169,6 @@ impl Calls {
         }
     }
 
-    /// Sets a state in which the call lasts until the client ends it.
-    pub fn set_long_lived(&mut self, id: CallId, state: State) {
-        let Some(call) = self.get(id) else { return };
-        call.state = state;
-        self.endless += usize::from(self.get(id).is_some_and(|call| call.has_no_end()));
-    }
-
     /// The open calls for which `predicate` returns true.
     pub fn calls_where(&self, predicate: impl Fn(&Call) -> bool) -> Vec<CallId> {
         self.transport.calls_where(predicate)
@@ -188,8 +176,6 @@ impl Calls {
 
     /// Starts a call, or changes the call of an HTTP/2 stream.
     pub fn start(&mut self, id: CallId, format: ResponseFormat, state: State) -> &mut Call {
-        let is_endless = state.is_long_lived();
-        self.endless += usize::from(is_endless);
         let call = self.transport.get_or_start(id);
         (call.format, call.state) = (format, state);
         call
@@ -203,7 +189,7 @@ impl Calls {
     /// Approximate memory of all calls.
     pub fn memory(&self) -> usize {
         let head = self.agent.len() + self.last_token.as_ref().map_or(0, ShownToken::memory);
-        self.transport.memory() + head + self.held + self.held_responses
+        self.transport.memory() + head + self.conn.requests.bytes() + self.conn.responses.reserved_bytes()
     }
 
     /// Number of bytes that may be written for the call now.
@@ -216,28 +202,25 @@ impl Calls {
         self.transport.wait_for_room(id);
     }
 
-    /// Changes the size of a request in memory from `before` to `now`. Returns false if the limit is reached. The
-    /// request then doesn't count any more.
-    pub fn hold(&mut self, before: usize, now: usize) -> bool {
-        self.held = self.held - before + now;
-        let has_room = (now <= before || self.held <= self.held_max) && self.conn.input.hold(self.held);
-        if !has_room {
-            self.held -= now;
-            self.conn.input.hold(self.held);
-        }
-        has_room
+    /// Reserves memory for a request, if the limits permit it.
+    pub fn reserve_request(&self, bytes: usize) -> Result<RequestMemory, NoRoom> {
+        Reservation::try_new(&self.conn.requests, bytes)
     }
 
-    /// Changes the size of a long response in memory from `before` to `now`.
-    pub fn hold_response(&mut self, before: usize, now: usize) {
-        self.held_responses = self.held_responses - before + now;
+    /// Reserves memory for a long response.
+    pub fn reserve_response(&self, bytes: usize) -> ResponseMemory {
         self.count_responses();
+        Reservation::new(&self.conn.responses, bytes)
+    }
+
+    /// Sets the size of [`Call::request_memory`], if the limits permit it.
+    pub fn resize_request(&mut self, id: CallId, bytes: usize) -> Result<(), NoRoom> {
+        self.transport.get(id).map_or(Ok(()), |call| self.conn.requests.try_resize(&mut call.request_memory, bytes))
     }
 
     /// Updates the connection's share in the limit for responses.
     pub fn count_responses(&self) {
-        let bytes = self.held_responses + self.transport.waiting_bytes();
-        self.front.member.memory.hold_responses(&self.conn.response_bytes, bytes);
+        self.conn.responses.set_waiting(self.transport.waiting_bytes());
     }
 
     /// Checks whether a write can be proposed. `growth` is the size that the write may add to the state. Rejected
@@ -347,20 +330,21 @@ impl Calls {
         let before = if before < auth.restricted_in() { before } else { AuthRevision::default() };
         let is_restricted = |call: &Call| auth.has_restricted(call.login.as_deref().map(Login::by), before);
         for id in self.calls_where(|call| call.state.is_long_lived() && is_restricted(call)) {
-            let is_new = match self.state(id) {
-                Some(State::Watching(watches)) => watches.unchecked_from.replace(i64::MIN).is_none(),
-                Some(State::ObservingElection(observer)) => !std::mem::replace(&mut observer.is_unchecked, true),
-                _ => false,
+            let call = self.get(id).expect("the call was just found");
+            let is_new = match &mut call.state {
+                State::Watching(watches) => watches.schedule_check(),
+                // The session checks HTTP requests separately, because they have no login.
+                State::Long(_) => call.counted.is_some() && !std::mem::replace(&mut call.is_unchecked, true),
+                // Each renewal is checked.
+                State::KeepingAlive(_) => false,
+                State::Served
+                | State::Receiving(_)
+                | State::Waiting(..)
+                | State::WaitingText(_)
+                | State::Running(_) => false,
             };
             self.watching.unchecked.extend(is_new.then_some(id));
         }
-    }
-
-    /// Removes the watcher of a watch, and releases the memory shares of the watch.
-    pub fn unwatch(&mut self, watch: &Watch) {
-        self.hold(watch.held, 0);
-        self.hold_response(watch.partial.len(), 0);
-        self.stop_watching(watch.watcher);
     }
 
     pub fn stop_watching(&mut self, watcher: WatcherId) {
@@ -368,86 +352,27 @@ impl Calls {
         self.front.member.node.borrow_mut().mvcc_mut().unwatch(watcher);
     }
 
-    /// Deletes the queue entry of a client that doesn't wait for its lock any more.
-    fn stop_waiting_for_lock(&mut self, waiter: &LockWaiter, login: Option<&Login>) {
-        self.hold(waiter.held, 0);
-        if let Some(watcher) = waiter.watcher {
-            self.stop_watching(watcher);
-        }
-        let Some(position) = waiter.position else { return };
-        // If the log has no room, the entry remains until its lease ends.
-        let bytes = LOCK_DELETION_BYTES + 2 * waiter.entry.key.len();
-        if self.front.member.disk.admit(bytes, SizeChange::Shrinks) == Admission::Yes {
-            let deletion = in_name_of(login, waiter.entry.give_up(position.created));
-            self.propose_without_result(waiter.is_json, deletion);
-        }
+    /// Calls `free_step` in later time slices until it is done, so that no drop blocks the event loop for long.
+    pub fn free_later(&mut self, free_step: impl FnMut(&mut Self) -> Step + 'static) {
+        self.leftovers.push(Box::new(free_step));
     }
 
-    /// Drops a part of the large states of calls that have ended. Returns false if there are none.
-    pub fn drop_leftovers(&mut self, keys_max: usize) -> bool {
-        let Some(mut state) = self.leftovers.pop() else { return false };
-        let is_dropped = if let State::Watching(watches) = &mut state {
-            for _ in 0..keys_max {
-                let Some((_, watch)) = watches.all.pop_first() else { break };
-                self.unwatch(&watch);
-            }
-            watches.all.is_empty()
-        } else {
-            state.drop_part(keys_max)
-        };
-        if !is_dropped {
-            self.leftovers.push(state);
-        }
-        true
-    }
-
-    /// Releases the watchers and the memory shares of a call that has ended.
+    /// Cleans up after a call that has ended.
     pub fn forget(&mut self, call: Call) {
         self.endless -= usize::from(call.has_no_end());
         // If the end wasn't counted yet, the client has ended the call.
         self.count_end(call.counted, Code::Cancelled);
-        self.hold(call.inbox.held_bytes() + call.held + call.text.map_or(0, |text| text.held), 0);
+
         match call.state {
-            State::Waiting(_, message) => {
-                self.hold(message.len(), 0);
-            }
-            State::Sending(response) => {
-                self.hold_response(response.pieces.length(), 0);
-                self.leftovers.push(State::Sending(response));
-            }
-            State::StreamingRange(stream) => {
-                self.hold_response(stream.sorting_bytes + stream.part.as_ref().map_or(0, ResponsePieces::length), 0);
-                self.leftovers.push(State::StreamingRange(stream));
-            }
-            State::ReadingTxn(message, reader) => {
-                self.hold(message.len(), 0);
-                self.leftovers.push(State::ReadingTxn(Box::default(), reader));
-            }
-            State::ListingLeases(list) => self.hold_response(list.parts.len(), 0),
-            State::SendingLarge(response) => {
-                self.hold_response(response.held, 0);
-                self.leftovers.push(State::SendingLarge(response));
-            }
-            State::Watching(mut watches) => {
-                let waiting = std::mem::take(&mut watches.waiting_requests);
-                self.hold(waiting.iter().map(|message| message.len()).sum(), 0);
-                self.leftovers.push(State::Watching(watches));
-            }
-            State::WatchingPath(watch) => {
-                self.conn.results.mailboxes.borrow_mut().remove(&watch.mailbox.key());
-                if let Some(watcher) = watch.mailbox.watcher {
-                    self.front.member.node.borrow_mut().store_mut().unwatch(watcher);
-                }
-            }
-            State::WaitingForLock(waiter) => self.stop_waiting_for_lock(&waiter, call.login.as_deref()),
-            State::ObservingElection(observer) => {
-                self.hold(observer.held, 0);
-                if let Some(watcher) = observer.watcher {
-                    self.stop_watching(watcher);
-                }
-            }
-            large @ (State::ReadingRange(_) | State::Measuring(..)) => self.leftovers.push(large),
-            _ => {}
+            State::Watching(watches) => watches.end(self),
+            State::Long(long) => long.end(self),
+            // `Calls::wake` cleans up after the step.
+            State::Running(_) => {}
+            State::Served
+            | State::Receiving(_)
+            | State::Waiting(..)
+            | State::WaitingText(_)
+            | State::KeepingAlive(_) => {}
         }
     }
 }

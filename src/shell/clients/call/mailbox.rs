@@ -14,6 +14,8 @@ use crate::core::node::Node;
 use crate::core::v2::{Event, PathWatcherId};
 use crate::shell::auth::access::{AccessControl, PermissionGrant};
 use crate::shell::clients::CallId;
+use crate::shell::memory::reservation::Reservation;
+use crate::shell::memory::responses::Pool;
 
 /// Maximum number of events. etcd allows 100, but its goroutine can read them on another core at any time. A session
 /// that isn't served for some milliseconds must keep its watch, and thousands of small events can arrive in this time.
@@ -31,9 +33,7 @@ pub struct Mailbox {
     /// The watcher in the store, if there is one.
     pub watcher: Option<PathWatcherId>,
     events: RefCell<VecDeque<Rc<Event>>>,
-    bytes: Cell<u64>,
-    /// Size of the events in all mailboxes.
-    all_bytes: Rc<Cell<u64>>,
+    memory: RefCell<Reservation<Pool>>,
     /// No further events follow those in the mailbox.
     pub is_ended: Cell<bool>,
     grant: PermissionGrant,
@@ -49,11 +49,12 @@ impl Mailbox {
         watcher: Option<PathWatcherId>,
         grant: PermissionGrant,
         auth_version: u64,
-        all_bytes: Rc<Cell<u64>>,
+        pool: &Rc<Pool>,
     ) -> Self {
-        let (events, bytes, is_ended, has_timer) = Default::default();
+        let memory = RefCell::new(Reservation::empty(pool));
+        let (events, is_ended, has_timer) = Default::default();
         let checked_in = Cell::new(auth_version);
-        Self { call, watcher, events, bytes, all_bytes, is_ended, grant, checked_in, has_timer }
+        Self { call, watcher, events, memory, is_ended, grant, checked_in, has_timer }
     }
 
     /// The watcher, or the call if the store has no watcher for it.
@@ -61,20 +62,12 @@ impl Mailbox {
         self.watcher.ok_or(self.call)
     }
 
-    fn count(&self, bytes: u64) {
-        self.bytes.set(self.bytes.get() + bytes);
-        self.all_bytes.set(self.all_bytes.get() + bytes);
-    }
-
-    fn discount(&self, bytes: u64) {
-        self.bytes.set(self.bytes.get() - bytes);
-        self.all_bytes.set(self.all_bytes.get() - bytes);
-    }
-
     /// Removes the next event.
     pub fn take(&self) -> Option<Rc<Event>> {
         let event = self.events.borrow_mut().pop_front()?;
-        self.discount(event.weight() as u64);
+        let mut memory = self.memory.borrow_mut();
+        let bytes = memory.bytes() - event.weight();
+        memory.resize(bytes);
         Some(event)
     }
 
@@ -83,7 +76,7 @@ impl Mailbox {
         let version = node.auth().version();
         if self.checked_in.replace(version) != version && !self.grant.is_valid(access, node) {
             self.events.take();
-            self.discount(self.bytes.get());
+            self.memory.borrow_mut().resize(0);
             self.is_ended.set(true);
         }
     }
@@ -92,12 +85,14 @@ impl Mailbox {
     /// size of several events in this mailbox.
     pub fn put(&self, event: Rc<Event>, is_last: bool, bytes_max: u64) -> bool {
         let mut events = self.events.borrow_mut();
-        let weight = event.weight() as u64;
-        let has_room = self.bytes.get() + weight <= bytes_max && self.all_bytes.get() + weight <= MAILBOXES_BYTES_MAX;
+        let mut memory = self.memory.borrow_mut();
+        let (bytes, all_bytes) = (memory.bytes() + event.weight(), memory.account().bytes() + event.weight() as u64);
+        let has_room = bytes as u64 <= bytes_max && all_bytes <= MAILBOXES_BYTES_MAX;
+
         let is_added = events.is_empty() || (events.len() < MAILBOX_MAX && has_room);
         if is_added {
             events.push_back(event);
-            self.count(weight);
+            memory.resize(bytes);
         }
         self.is_ended.set(is_last || !is_added);
         is_added
@@ -110,17 +105,11 @@ impl Mailbox {
 
     /// Approximate memory of the events, and of the path here and in the store.
     pub fn memory(&self) -> usize {
-        self.bytes.get() as usize + 2 * self.grant.path().len()
+        self.memory.borrow().bytes() + 2 * self.grant.path().len()
     }
 
     pub fn is_empty(&self) -> bool {
         self.events.borrow().is_empty()
-    }
-}
-
-impl Drop for Mailbox {
-    fn drop(&mut self) {
-        self.discount(self.bytes.get());
     }
 }
 

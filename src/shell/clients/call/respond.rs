@@ -8,6 +8,7 @@ use super::responder::Responder;
 use super::state::{Call, ResponseFormat};
 use crate::api::v3::response::ResponsePieces;
 use crate::api::v3::status::{Code, Status};
+use crate::core::step::Step;
 use crate::metrics;
 use crate::shell::clients::CallId;
 use crate::shell::clients::transport::json::{self, Incomplete, JsonResponse};
@@ -39,10 +40,8 @@ impl Calls {
         let Some(call) = self.get(id) else { return };
         let counted = call.counted.take();
         // Releases the memory share of data that the client has sent after the only message of a unary call.
-        let surplus = std::mem::take(&mut call.inbox).held_bytes() + std::mem::take(&mut call.held);
-        if surplus > 0 {
-            self.hold(surplus, 0);
-        }
+        (call.inbox, call.inbox_memory, call.request_memory) = Default::default();
+
         if let Some((http, grpc)) = self.take_grpc(id) {
             grpc::respond(http, id, &grpc, out, encode);
         } else {
@@ -109,7 +108,7 @@ impl Calls {
         }
     }
 
-    /// Sends up to about `bytes_max` bytes of a long message, as far as the client can receive them. Returns true if
+    /// Sends up to about `bytes_max` bytes of a long message, as far as the client can receive them. Is done if
     /// the message is complete, or if the gRPC stream is closed.
     pub fn send_pieces(
         &mut self,
@@ -117,11 +116,11 @@ impl Calls {
         out: &mut Vec<u8>,
         pieces: &mut ResponsePieces,
         bytes_max: usize,
-    ) -> bool {
+    ) -> Step {
         let (mut sent, mut is_complete) = (0, false);
         let is_grpc = self.get(id).is_some_and(|call| matches!(call.format, ResponseFormat::Grpc(_)));
         if is_grpc && let Some(http) = self.transport.as_http2() {
-            let Some(mut writer) = http.writer(id, out) else { return true };
+            let Some(mut writer) = http.writer(id, out) else { return Step::Done };
             while writer.room() > 0 && sent < bytes_max && !is_complete {
                 match pieces.next_piece() {
                     Some((head, kv)) => {
@@ -147,7 +146,7 @@ impl Calls {
                 Ok(())
             });
         }
-        is_complete
+        Step::done_if(is_complete)
     }
 
     fn count_message(&mut self, id: CallId) {

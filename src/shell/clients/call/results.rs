@@ -17,7 +17,7 @@ use crate::core::v3::{KeyValue, WatcherId};
 use crate::shell::auth::passwords::PasswordResult;
 use crate::shell::clients::CallId;
 use crate::shell::clients::connection::ready::ReadySignal;
-use crate::shell::searches::{SearchPart, SearchParts};
+use crate::shell::memory::requests::RequestMemory;
 
 /// What a call does about a damaged value.
 #[derive(Clone, Copy)]
@@ -42,17 +42,11 @@ pub enum WorkResult {
     /// The v3 messages of a JSON body, with their length prefixes.
     Messages(Method, Result<Vec<u8>, Status>),
     /// A message that was compressed, with its length prefix.
-    Unpacked(Result<Vec<u8>, Status>),
+    Unpacked(Result<(Vec<u8>, RequestMemory), Status>),
     /// Values from snapshot files.
     Values(Result<FoundValues, Status>),
-    /// A CPU profile, or the reason why there is none.
-    Profile(Result<Vec<u8>, String>),
-    /// The metrics of another member, if it has answered.
-    MemberMetrics(Option<Vec<u8>>),
-    /// The next part of the response to a search, or `None` at its end.
-    History(Box<(SearchParts, Option<SearchPart>)>),
-    /// The report about an erasure of the history, or the HTTP status and the message of an error.
-    Erasure(Result<Vec<u8>, (u16, String)>),
+    /// The [`Task`](super::task::Task) of a long call has stored its result.
+    Task,
 }
 
 /// The results that a session has yet to process.

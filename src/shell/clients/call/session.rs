@@ -17,27 +17,33 @@ use std::time::{Duration, Instant};
 use glommio::timer::Timer;
 
 use super::calls::{Calls, Next};
+use super::long::{Lifetime, Wakeup};
 use super::responder::ResponseContext;
 use super::results::WorkResult;
-use super::state::{Attempt, Call, HttpCall, Renewals, ResponseFormat, State};
+use super::state::{Attempt, Call, HttpCall, ResponseFormat, State};
 use super::writers::{WritePurpose, Writer};
 use crate::api::v3::auth::with_etcd_code;
 use crate::api::v3::method::{self, Method};
 use crate::api::v3::status::{self, Code, Status};
 use crate::core::event::{Input as NodeInput, ProposalOutcome};
+use crate::core::step::Step;
 use crate::core::v3::{Body, Response};
 use crate::metrics;
 use crate::shell::auth::history_access::{self, Versions};
 use crate::shell::auth::tokens::ShownToken;
 use crate::shell::clients::CallId;
-use crate::shell::clients::service::ops::{console, erase, history, profile};
+use crate::shell::clients::service::ops::history;
 use crate::shell::clients::service::routes;
 use crate::shell::clients::service::v2;
-use crate::shell::clients::service::v3::{auth, cluster, health, kv, lease, locks, maintenance, watch};
+use crate::shell::clients::service::v3::{
+    auth, cluster, election, hash, health, kv, lease, lease_list, locks, maintenance, range_stream, snapshot, watch,
+};
 use crate::shell::clients::service::{differing, permissions};
 use crate::shell::clients::transport::json::{JsonCall, JsonResponse, read_messages};
 use crate::shell::host::clock;
 use crate::shell::memory::bodies::OUT_HIGH_BYTES;
+use crate::shell::memory::requests::KeptMessage;
+use crate::shell::memory::reservation::Reservation;
 use crate::wire::grpc::{Received, read_timeout, unpack};
 use crate::wire::http_body::ReaderAction;
 use crate::wire::http_response::{TOO_MANY_BODIES, TOO_MANY_PASSWORDS};
@@ -148,7 +154,7 @@ impl Session {
         call.counted = Some((method, begun));
         call.state = match method {
             Method::Watch => State::Watching(Box::default()),
-            Method::LeaseKeepAlive => State::KeepingAlive(Renewals::default()),
+            Method::LeaseKeepAlive => State::KeepingAlive(lease::Renewals::default()),
             _ => State::Receiving(method),
         };
         let needs_leader = call.needs_leader;
@@ -168,7 +174,7 @@ impl Session {
     pub fn receive(&mut self, id: CallId, mut bytes: &[u8], is_last: bool, out: &mut Vec<u8>) {
         let Some(call) = self.open_call(id) else { return };
         let mut inbox = std::mem::take(&mut call.inbox);
-        let before = inbox.held_bytes();
+        let (mut memory, before) = (call.inbox_memory.take(), inbox.held_bytes());
         let message_bytes_max = self.calls.front.limits.v3.message_bytes_max();
         loop {
             match inbox.next(&mut bytes, message_bytes_max) {
@@ -180,13 +186,11 @@ impl Session {
                 }
                 Ok(Some(Received::Packed(message))) => {
                     let calls = &mut self.calls;
-                    if !calls.hold(0, message.len()) {
+                    if calls.resize_request(id, message.len()).is_err() {
                         calls.reject(id, &status::TOO_MANY_REQUESTS, out);
                         break;
                     }
-                    if let Some(call) = calls.get(id) {
-                        call.held = message.len();
-                    }
+
                     self.packed.push_back((id, message));
                     self.unpack_next();
                 }
@@ -197,24 +201,33 @@ impl Session {
                 }
             }
         }
+
         let now = if self.open_call(id).is_some() { inbox.held_bytes() } else { 0 };
         let calls = &mut self.calls;
-        if now != before && !calls.hold(before, now) {
+        if now != before && calls.conn.requests.try_resize(&mut memory, now).is_err() {
             metrics::add(&calls.front.member.metrics.bodies_refused, 1);
             return calls.reject(id, &status::TOO_MANY_REQUESTS, out);
         }
         let Some(call) = self.open_call(id) else { return };
-        call.inbox = inbox;
+        (call.inbox, call.inbox_memory) = (inbox, memory);
         if call.inbox.is_unpacking(is_last) {
             return;
         }
+
         match &call.state {
             State::Receiving(_) if is_last => {
                 let status = call.inbox.ended();
                 self.calls.reject(id, &status, out);
             }
             State::KeepingAlive(_) if is_last => lease::end_of_requests(&mut self.calls, id, out),
-            _ => {}
+            State::Served
+            | State::Receiving(_)
+            | State::Waiting(..)
+            | State::WaitingText(_)
+            | State::Watching(_)
+            | State::KeepingAlive(_)
+            | State::Long(_)
+            | State::Running(_) => {}
         }
     }
 
@@ -243,14 +256,13 @@ impl Session {
                     unpack(&message, message_bytes_max)
                 }
             });
-            let conn = Rc::downgrade(&self.calls.conn);
+            let account = Rc::clone(&self.calls.conn.requests);
             self.calls.start_work(id, async move {
                 let message = unpacked.await.and_then(|message| {
                     // The message counts towards the memory limit for bodies until the session processes it, which has
                     // to wait while the client doesn't read.
-                    let has_room =
-                        conn.upgrade().is_none_or(|conn| conn.input.hold(conn.input.counted() + message.len()));
-                    if has_room { Ok(message) } else { Err(status::TOO_MANY_REQUESTS) }
+                    let memory = Reservation::try_new(&account, message.len())?;
+                    Ok((message, memory))
                 });
                 WorkResult::Unpacked(message)
             });
@@ -272,8 +284,10 @@ impl Session {
             Some(State::Watching(_)) => return watch::receive(calls, id, message, out),
             Some(State::KeepingAlive(_)) => return lease::keep_alive(calls, id, message, out),
             // A second message of a call whose request is a single message.
-            _ => return,
+            Some(State::Served | State::Waiting(..) | State::WaitingText(_) | State::Long(_) | State::Running(_))
+            | None => return,
         };
+
         calls.set_state(id, State::Served);
         self.serve(id, method, message, false, out);
     }
@@ -294,23 +308,23 @@ impl Session {
                 Ok(Next::AfterRoom)
             }
             Method::Range => kv::range(calls, id, message, is_current, out),
-            Method::RangeStream => kv::range_stream(calls, id, message, is_current),
+            Method::RangeStream => range_stream::serve(calls, id, message, is_current),
             Method::Txn => kv::txn(calls, id, message, is_current, out),
             Method::Put | Method::DeleteRange | Method::Compact => kv::write(calls, id, method, message),
             Method::LeaseGrant | Method::LeaseRevoke => lease::write(calls, id, method, message),
-            Method::LeaseTimeToLive => lease::time_to_live(calls, id, message, is_current, out),
-            Method::LeaseLeases => lease::leases(calls, id, is_current, out),
+            Method::LeaseTimeToLive => lease_list::time_to_live(calls, id, message, is_current, out),
+            Method::LeaseLeases => lease_list::leases(calls, id, is_current, out),
             Method::Status => maintenance::status(calls, id, out),
             Method::Alarm => maintenance::alarm(calls, id, message, is_current, out),
             Method::Defragment => Ok(maintenance::defragment(calls, id)),
-            Method::Hash | Method::HashKv => maintenance::hash(calls, id, method, message),
-            Method::Snapshot => maintenance::snapshot(calls, id),
+            Method::Hash | Method::HashKv => hash::serve(calls, id, method, message),
+            Method::Snapshot => snapshot::serve(calls, id),
             Method::MoveLeader => maintenance::move_leader(calls, id, message),
             Method::Downgrade => maintenance::downgrade(calls, id, message, is_current, out),
             Method::Lock | Method::Campaign => locks::enter(calls, id, method, message),
             Method::Unlock | Method::Proclaim | Method::Resign => locks::write(calls, id, method, message),
-            Method::Leader => locks::leader(calls, id, message, is_current, out),
-            Method::Observe => locks::observe(calls, id, message, is_current, out),
+            Method::Leader => election::leader(calls, id, message, is_current, out),
+            Method::Observe => election::observe(calls, id, message, is_current, out),
             Method::MemberList => cluster::list(calls, id, message, is_current, out),
             Method::MemberAdd | Method::MemberRemove | Method::MemberUpdate | Method::MemberPromote => {
                 cluster::change(calls, id, method, message)
@@ -328,11 +342,12 @@ impl Session {
             Err(status) => return calls.reject(id, &with_etcd_code(method, status), out),
             Ok(next) => next,
         };
-        if !calls.hold(0, message.len()) {
+
+        let Ok(message) = KeptMessage::new(&calls.conn.requests, message) else {
             metrics::add(&calls.front.member.metrics.bodies_refused, 1);
             return calls.reject(id, &status::TOO_MANY_REQUESTS, out);
-        }
-        calls.set_state(id, State::Waiting(method, message.into()));
+        };
+        calls.set_state(id, State::Waiting(method, message));
         self.wait(id, &next);
     }
 
@@ -350,7 +365,11 @@ impl Session {
                 .detach();
             }
             Next::AfterRoom | Next::AfterStart => self.stalled.push_back(id),
-            _ => {}
+            // The task resumes the call.
+            Next::AfterWork => {}
+            // The transport handles these.
+            Next::Served | Next::ServedAlone | Next::Close | Next::AfterWrites | Next::Json(_) | Next::MemberStream => {
+            }
         }
     }
 
@@ -359,8 +378,7 @@ impl Session {
     fn resume(&mut self, id: CallId, is_confirmed: Option<bool>, out: &mut Vec<u8>) {
         match self.calls.take_state(id) {
             Some(State::Waiting(method, message)) => {
-                self.calls.hold(message.len(), 0);
-                self.serve(id, method, &message, is_confirmed == Some(true), out);
+                self.serve(id, method, &message.into_bytes(), is_confirmed == Some(true), out);
             }
             Some(State::WaitingText(attempt)) => {
                 let attempt = Attempt { is_confirmed: is_confirmed.or(attempt.is_confirmed), ..attempt };
@@ -403,14 +421,13 @@ impl Session {
                     break Next::Close;
                 }
                 ReaderAction::NeedMore { .. } => {
-                    let (before, now) = (std::mem::replace(&mut text.held, text.request.len()), text.request.len());
-                    if calls.hold(before, now) {
+                    if calls.resize_request(id, text.request.len()).is_ok() {
                         if let Some(call) = calls.get(id) {
                             call.text = Some(text);
                         }
                         return;
                     }
-                    text.held = 0;
+
                     metrics::add(&front.member.metrics.bodies_refused, 1);
                     response.extend_from_slice(TOO_MANY_BODIES);
                     break Next::Close;
@@ -420,12 +437,13 @@ impl Session {
         if let Next::Json(_) | Next::Served | Next::ServedAlone | Next::Close = next {
             text.is_started = true;
             // The request isn't read again, and a watch can last for days.
-            calls.hold(std::mem::take(&mut text.held), 0);
+            if let Some(call) = calls.get(id) {
+                call.request_memory = None;
+            }
             text.request = Vec::new();
         } else {
             // The request waits in memory. A few bytes of compressed headers can stand for a long head.
-            let before = std::mem::replace(&mut text.held, text.request.len());
-            if !calls.hold(before, text.held) {
+            if calls.resize_request(id, text.request.len()).is_err() {
                 metrics::add(&front.member.metrics.bodies_refused, 1);
                 return calls.abort(id, out);
             }
@@ -475,12 +493,10 @@ impl Session {
         if json.len() <= CONVERTED_AT_ONCE_BYTES {
             return self.receive_json(id, method, read_messages(method, &json), out);
         }
-        if !self.calls.hold(0, json.len()) {
+        if self.calls.resize_request(id, json.len()).is_err() {
             return self.calls.reject_json(id, &status::TOO_MANY_REQUESTS, out);
         }
-        if let Some(call) = self.calls.get(id) {
-            call.held = json.len();
-        }
+
         if let Some(websocket) = self.calls.transport.websocket() {
             websocket.is_converting = true;
         }
@@ -529,13 +545,15 @@ impl Session {
                 if round.begun.elapsed() > SLOW_ROUND {
                     metrics::add(&self.calls.front.member.metrics.slow_reads, 1);
                 }
-                round.calls.into_iter().for_each(|id| self.round_ended(id, is_confirmed, out));
+                for id in round.calls {
+                    self.round_ended(id, is_confirmed, out);
+                }
             }
             for (id, result) in conn.results.work.take() {
                 self.work_ended(id, result, out);
             }
             for id in conn.results.mailbox_calls.take() {
-                v2::watch::feed(&mut self.calls, id, out);
+                self.calls.wake(id, Wakeup::Mailbox, out);
             }
         }
         self.resume_stalled(out);
@@ -607,8 +625,11 @@ impl Session {
         });
         let Some(writer) = writer else {
             // The response can contain many keys.
-            if let ProposalOutcome::V3(Ok(response)) = outcome {
-                calls.leftovers.push(State::Abandoned(Box::new(response)));
+            if let ProposalOutcome::V3(Ok(mut response)) = outcome {
+                calls.free_later(move |_| {
+                    let mut budget = kv::KEYS_AT_ONCE;
+                    response.free_step(&mut budget)
+                });
             }
             return;
         };
@@ -618,11 +639,15 @@ impl Session {
                 v2::keys::write_ended(calls, id, form, context, outcome, out)
             }
             (WritePurpose::Renewal(lease), outcome) => lease::renewed(calls, id, lease, writer.begun, outcome, out),
+            (WritePurpose::Long, outcome) => calls.wake(id, Wakeup::Written(outcome, writer.begun), out),
+            (WritePurpose::Members(change), ProposalOutcome::Members(result)) => {
+                cluster::change_ended(calls, id, &change, result, out)
+            }
             (WritePurpose::Lock, outcome) => locks::write_ended(calls, id, writer.begun, outcome, out),
             (WritePurpose::Call, ProposalOutcome::V3(Ok(Response { revision, body: Body::Auth }))) => {
                 auth::write_ended(calls, id, revision, out);
             }
-            (WritePurpose::Call, ProposalOutcome::Members(result)) => cluster::change_ended(calls, id, result, out),
+
             (WritePurpose::Call, ProposalOutcome::Alarm(alarm)) => {
                 maintenance::respond_with_alarms(calls, id, alarm, out)
             }
@@ -630,7 +655,9 @@ impl Session {
             (WritePurpose::Call, ProposalOutcome::LeaderMoved | ProposalOutcome::Defragmented) => {
                 calls.respond(id, out, |_| {})
             }
-            (WritePurpose::Call, outcome) => kv::write_ended(calls, id, writer.begun, outcome, out),
+            (WritePurpose::Call | WritePurpose::Members(_), outcome) => {
+                kv::write_ended(calls, id, writer.begun, outcome, out)
+            }
         }
     }
 
@@ -646,8 +673,9 @@ impl Session {
             }
             Some(State::Watching(_)) => watch::confirmed(calls, id, out),
             Some(State::KeepingAlive(_)) => lease::confirmed(calls, id, out),
-            Some(State::WaitingForLock(_)) => locks::confirmed(calls, id, out),
-            Some(_) => self.resume(id, Some(true), out),
+            Some(State::Long(_)) => calls.wake(id, Wakeup::Confirmed, out),
+            Some(State::Waiting(..)) => self.resume(id, Some(true), out),
+            Some(State::Served | State::Receiving(_) | State::Running(_)) => {}
         }
     }
 
@@ -655,24 +683,23 @@ impl Session {
     fn work_ended(&mut self, id: CallId, result: WorkResult, out: &mut Vec<u8>) {
         if let WorkResult::Unpacked(_) = result {
             self.unpacking -= 1;
-            // Removes the decompressed message from the memory limit for bodies. What the calls hold still counts.
-            self.calls.hold(0, 0);
+
             self.unpack_next();
         }
         let calls = &mut self.calls;
         let Some(call) = calls.get(id) else { return };
         match result {
             WorkResult::Messages(method, messages) => {
-                let held = std::mem::take(&mut call.held);
-                calls.hold(held, 0);
+                call.request_memory = None;
                 self.receive_json(id, method, messages, out);
             }
             WorkResult::Unpacked(message) => {
-                let held = std::mem::take(&mut call.held) + call.inbox.held_bytes();
                 let (later, is_last) = call.inbox.resume();
-                calls.hold(held, 0);
+                (call.request_memory, call.inbox_memory) = (None, None);
                 match message {
-                    Ok(message) => {
+                    Ok((message, memory)) => {
+                        // What has to stay in memory gets a new reservation.
+                        drop(memory);
                         self.receive(id, &message, false, out);
                         self.receive(id, &later, is_last, out);
                     }
@@ -684,15 +711,12 @@ impl Session {
                     self.resume(id, None, out);
                 }
             }
-            WorkResult::Profile(profile) => profile::ended(calls, id, profile, out),
-            WorkResult::MemberMetrics(response) => console::member_responded(calls, id, response, out),
-            WorkResult::Erasure(result) => erase::ended(calls, id, result, out),
-            WorkResult::History(part) => history::part_arrived(calls, id, *part, out),
+            WorkResult::Task => calls.wake(id, Wakeup::Task, out),
             WorkResult::TooManyWaiting if matches!(call.state, State::WaitingText(_)) => {
                 calls.write_text(id, out, |out| out.extend_from_slice(TOO_MANY_PASSWORDS));
                 calls.end_text(id, false, out);
             }
-            result => {
+            WorkResult::Password(_) | WorkResult::TooManyWaiting | WorkResult::Token(_) | WorkResult::Prepared => {
                 call.work = Some(Box::new(result));
                 if matches!(call.state, State::Waiting(..) | State::WaitingText(_)) {
                     self.resume(id, None, out);
@@ -709,13 +733,12 @@ impl Session {
             return;
         }
 
-        for id in self.calls.calls_where(|call| matches!(call.state, State::SearchingHistory(_))) {
-            history::check_permission(&mut self.calls, id, out);
-        }
-        if before[0] != versions[0] {
-            for id in self.calls.calls_where(|call| matches!(call.state, State::WatchingPath(_))) {
-                v2::watch::feed(&mut self.calls, id, out);
-            }
+        let has_v2_changed = before[0] != versions[0];
+        let is_affected = |call: &Call| {
+            call.state.is::<history::HistorySearch>() || has_v2_changed && call.state.is::<v2::watch::PathWatch>()
+        };
+        for id in self.calls.calls_where(is_affected) {
+            self.calls.wake(id, Wakeup::Permissions, out);
         }
     }
 
@@ -736,117 +759,99 @@ impl Session {
         }
     }
 
-    /// Continues long responses, and sends events to watchers. Returns whether there is nothing more to do.
-    pub fn work(&mut self, out: &mut Vec<u8>, slice: &mut Slice) -> bool {
+    /// Continues long calls, and sends events to watchers.
+    pub fn work(&mut self, out: &mut Vec<u8>, slice: &mut Slice) -> Step {
         self.begin_rounds();
-        let mut is_done = self.gather(out, slice);
-        is_done &= self.drop_leftovers(slice);
-        is_done &= self.send_events(out, slice);
+        let mut is_done = self.run_long_calls(out, slice).is_done();
+        is_done &= self.free_leftovers(slice).is_done();
+        is_done &= self.send_events(out, slice).is_done();
         self.begin_rounds();
         // Last, because this also sends data that the steps above have queued.
-        is_done &= self.use_room(out);
+        is_done &= self.use_room(out).is_done();
+
         if self.is_unread && !has_unread_responses(&self.calls) {
             // The requests that have waited for this are served next.
             self.is_unread = false;
             is_done = false;
         }
-        is_done &= self.untried == 0;
         self.calls.count_responses();
-        is_done
+        Step::done_if(is_done && self.untried == 0)
     }
 
-    /// Continues responses that are being created.
-    fn gather(&mut self, out: &mut Vec<u8>, slice: &mut Slice) -> bool {
+    /// Gives the long calls their turns, until the slice is over.
+    fn run_long_calls(&mut self, out: &mut Vec<u8>, slice: &mut Slice) -> Step {
         let calls = &mut self.calls;
-        while let Some(id) = calls.gathering.pop_front() {
+        while let Some(id) = calls.runnable.pop_front() {
             if out.len() >= OUT_HIGH_BYTES || slice.has_elapsed() {
-                calls.gathering.push_front(id);
-                return false;
+                calls.runnable.push_front(id);
+                return Step::More;
             }
-            if calls.is_reading(id) {
-                // The call continues when its values have arrived.
-                continue;
-            }
-            match calls.state(id) {
-                Some(State::Hashing(_)) => maintenance::continue_hash(calls, id, out),
-                Some(State::Exporting(_)) => maintenance::continue_snapshot(calls, id, out),
-                Some(State::ListingLeases(_)) => lease::continue_list(calls, id, out),
-                Some(State::SendingLarge(_)) => v2::keys::continue_large(calls, id, out),
-                Some(State::StreamingRange(_)) => kv::continue_stream(calls, id, out),
-                Some(State::FindingLeader(_) | State::WaitingForLock(_) | State::ObservingElection(_)) => {
-                    locks::continue_search(calls, id, out);
-                }
-                _ => kv::continue_read(calls, id, out),
-            }
+            calls.wake(id, Wakeup::Turn, out);
         }
-        true
+        Step::Done
     }
 
-    /// Drops large states of calls that have ended, until the slice is over.
-    fn drop_leftovers(&mut self, slice: &mut Slice) -> bool {
-        while self.calls.drop_leftovers(kv::KEYS_AT_ONCE) {
+    /// Frees large states of calls that have ended, until the slice is over.
+    fn free_leftovers(&mut self, slice: &mut Slice) -> Step {
+        let calls = &mut self.calls;
+        while let Some(mut free_step) = calls.leftovers.pop() {
+            if free_step(calls).is_more() {
+                calls.leftovers.push(free_step);
+            }
             if slice.has_elapsed() {
-                return self.calls.leftovers.is_empty();
+                break;
             }
         }
-        true
+        Step::done_if(calls.leftovers.is_empty())
     }
 
-    /// Releases everything that belongs to the calls of a closed connection, in parts. Returns whether that was all.
-    pub fn close(&mut self) -> bool {
+    /// Releases everything that belongs to the calls of a closed connection, in parts.
+    pub fn close(&mut self) -> Step {
         for id in self.calls.calls_where(|_| true) {
             if let Some(call) = self.calls.get(id).map(std::mem::take) {
                 self.calls.forget(call);
             }
         }
-        self.drop_leftovers(&mut Slice::default())
+        self.free_leftovers(&mut Slice::default())
     }
 
     /// Sends events to watchers.
-    fn send_events(&mut self, out: &mut Vec<u8>, slice: &mut Slice) -> bool {
+    fn send_events(&mut self, out: &mut Vec<u8>, slice: &mut Slice) -> Step {
         let calls = &mut self.calls;
         calls.watching.ready.extend(calls.conn.results.watchers.borrow_mut().drain(..));
         while let Some(watcher) = calls.watching.ready.pop_front() {
             if out.len() >= OUT_HIGH_BYTES || slice.is_over() {
                 calls.watching.ready.push_front(watcher);
-                return false;
+                return Step::More;
             }
             watch::feed(calls, watcher, out);
         }
         while let Some(&id) = calls.watching.unchecked.front() {
             if out.len() >= OUT_HIGH_BYTES || slice.is_over() {
-                return false;
+                return Step::More;
             }
-            if !watch::check_next(calls, id, out) {
+            if check_permission(calls, id, out).is_done() {
                 calls.watching.unchecked.pop_front();
             }
         }
         for id in std::mem::take(&mut calls.watching.want_progress) {
             watch::respond_with_progress(calls, id, out);
         }
-        true
+        Step::Done
     }
 
-    /// Sends data that has waited for the client. Returns whether there is nothing more to do.
-    fn use_room(&mut self, out: &mut Vec<u8>) -> bool {
-        while let Some(id) = self.calls.transport.next_with_room(out) {
-            let calls = &mut self.calls;
-            match calls.state(id) {
-                Some(State::Watching(watches)) => {
-                    let watchers = std::mem::take(&mut watches.without_window);
-                    calls.watching.ready.extend(watchers);
-                }
-                Some(State::Sending(_)) => kv::continue_sending(calls, id, out),
-                Some(State::ObservingElection(_)) => locks::continue_observing(calls, id, out),
-                Some(State::WatchingPath(_)) => v2::watch::feed(calls, id, out),
-                Some(State::SearchingHistory(_)) => history::resume(calls, id),
-                Some(State::Exporting(_) | State::SendingLarge(_) | State::StreamingRange(_)) => {
-                    calls.gathering.push_back(id);
-                }
-                _ => {}
+    /// Sends data that has waited for the client.
+    fn use_room(&mut self, out: &mut Vec<u8>) -> Step {
+        let calls = &mut self.calls;
+        while let Some(id) = calls.transport.next_with_room(out) {
+            if let Some(State::Watching(watches)) = calls.state(id) {
+                let watchers = std::mem::take(&mut watches.without_window);
+                calls.watching.ready.extend(watchers);
+            } else {
+                calls.wake(id, Wakeup::Room, out);
             }
         }
-        out.len() < OUT_HIGH_BYTES && self.calls.watching.ready.is_empty() && self.calls.gathering.is_empty()
+        Step::done_if(out.len() < OUT_HIGH_BYTES && calls.watching.ready.is_empty() && calls.runnable.is_empty())
     }
 
     /// Sends due progress notifications. Checks time limits, at most once per second, and returns whether it was time for
@@ -864,7 +869,7 @@ impl Session {
         let calls = &mut self.calls;
         let now = calls.front.now.get();
         let reading = self.rounds.iter().flat_map(|round| &round.calls).chain(&self.stalled).copied();
-        let waits = |call: &Call| matches!(call.state, State::WaitingForLock(_)) || call.state.is_long_lived();
+        let waits = |call: &Call| matches!(call.state.lifetime(), Lifetime::Blocked | Lifetime::Endless);
         let waiting = calls.calls_where(|call| call.deadline.is_some() && waits(call));
         for id in calls.writers.calls().chain(reading).chain(waiting).collect::<Vec<_>>() {
             if calls.get(id).is_some_and(|call| call.deadline.is_some_and(|deadline| deadline < now)) {
@@ -874,18 +879,14 @@ impl Session {
         let is_leaderless = self.needs_leader && self.time_without_leader_left().is_zero();
         let calls = &mut self.calls;
         if is_closing || is_leaderless {
-            let ends = |call: &Call| {
-                let is_affected = is_closing || call.needs_leader;
-                let is_waiting = is_closing && matches!(call.state, State::WaitingForLock(_));
-                is_waiting || (call.state.is_long_lived() && is_affected)
+            let ends = |call: &Call| match call.state.lifetime() {
+                Lifetime::Bounded | Lifetime::Expensive => false,
+                Lifetime::Blocked => is_closing,
+                Lifetime::Endless => is_closing || call.needs_leader,
             };
             let status = if is_closing { status::STOPPED } else { status::NO_LEADER };
             for id in calls.calls_where(ends) {
-                match calls.state(id) {
-                    Some(State::WatchingPath(_)) => v2::watch::end(calls, id, out),
-                    Some(State::SearchingHistory(_)) => history::fail(calls, id, 503, "the server stops", out),
-                    _ => calls.reject(id, &status, out),
-                }
+                calls.interrupt(id, &status, out);
             }
         }
         true
@@ -916,4 +917,13 @@ impl Session {
 fn has_unread_responses(calls: &Calls) -> bool {
     calls.transport.waiting_bytes() > UNREAD_BYTES_MAX
         && calls.transport.waiting_bytes_where(|call| !call.state.is_long_lived()) > UNREAD_BYTES_MAX
+}
+
+/// Checks a call, or the next watch of a call, whose client may have lost a permission.
+fn check_permission(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) -> Step {
+    if calls.get(id).is_some_and(|call| std::mem::take(&mut call.is_unchecked)) {
+        calls.wake(id, Wakeup::Permissions, out);
+        return Step::Done;
+    }
+    watch::check_next(calls, id, out)
 }

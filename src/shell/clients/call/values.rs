@@ -11,12 +11,13 @@ use std::rc::Rc;
 use ringd_storage::payload::v3::{KeyRange, Range};
 
 use super::calls::{Calls, Next};
+use super::long::Wakeup;
 use super::results::{FoundValues, OnDamage, WorkResult};
-use super::state::{ResponseFormat, State};
+use super::state::State;
 use crate::api::v3::status::{Code, Status};
+use crate::core::step::Step;
 use crate::core::v3::{Body, KeyValue, NeededValues};
 use crate::shell::clients::CallId;
-use crate::shell::clients::service::v3::{kv, locks};
 use crate::shell::member::driver::LocalMember;
 use crate::shell::member::repair::read_for_client;
 use crate::shell::member::values::DamagedValue;
@@ -72,14 +73,10 @@ impl Calls {
         self.get(id).is_some_and(|call| call.is_reading)
     }
 
-    /// Fills in the values of those versions of keys whose values are only on the disk. Returns false if the call has
-    /// to wait for some of them, and an error if a value is damaged.
-    pub fn read_values<'a>(
-        &mut self,
-        id: CallId,
-        versions: impl IntoIterator<Item = &'a mut KeyValue>,
-    ) -> Result<bool, Status> {
-        Ok(self.read_values_or(OnDamage::Fail, id, versions))
+    /// Fills in the values of those versions of keys whose values are only on the disk. Unless that is done, the
+    /// call waits for [`Wakeup::Values`], and calls this function again.
+    pub fn read_values<'a>(&mut self, id: CallId, versions: impl IntoIterator<Item = &'a mut KeyValue>) -> Step {
+        self.read_values_or(OnDamage::Fail, id, versions)
     }
 
     /// Like [`Calls::read_values`], with another reaction to damaged values.
@@ -88,11 +85,12 @@ impl Calls {
         on_damage: OnDamage,
         id: CallId,
         versions: impl IntoIterator<Item = &'a mut KeyValue>,
-    ) -> bool {
+    ) -> Step {
         let mut versions = versions.into_iter().filter(|kv| !kv.is_in_memory()).peekable();
         if versions.peek().is_none() {
-            return true;
+            return Step::Done;
         }
+
         let member = Rc::clone(&self.front.member);
         let mut found = self.get(id).map(|call| std::mem::take(&mut call.values)).unwrap_or_default();
         // Later reads try the page cache, because a request that is served again may need its earlier values there.
@@ -109,13 +107,14 @@ impl Calls {
             }
         }
         if missing.is_empty() {
-            return true;
+            return Step::Done;
         }
+
         if let Some(call) = self.get(id) {
             call.is_reading = true;
         }
         self.start_work(id, read(member, missing, on_damage));
-        false
+        Step::More
     }
 
     /// Reads values for an HTTP request, which is then served again.
@@ -130,63 +129,36 @@ impl Calls {
     }
 
     /// Like [`Calls::read_values`], for the values that an operation of the key space needs.
-    pub fn provide_values(&mut self, id: CallId, needed: &mut NeededValues) -> Result<bool, Status> {
-        Ok(self.provide_values_or(OnDamage::Fail, id, needed))
+    pub fn provide_values(&mut self, id: CallId, needed: &mut NeededValues) -> Step {
+        self.provide_values_or(OnDamage::Fail, id, needed)
     }
 
     /// Like [`Calls::provide_values`], with another reaction to damaged values.
-    pub fn provide_values_or(&mut self, on_damage: OnDamage, id: CallId, needed: &mut NeededValues) -> bool {
+    pub fn provide_values_or(&mut self, on_damage: OnDamage, id: CallId, needed: &mut NeededValues) -> Step {
         let without = needed.take_missing();
         let mut versions = without.clone();
-        let is_complete = self.read_values_or(on_damage, id, &mut versions);
-        needed.provide(without.into_iter().zip(versions).filter(|(_, whole)| is_complete || whole.is_in_memory()));
-        is_complete
+        let step = self.read_values_or(on_damage, id, &mut versions);
+        needed.provide(without.into_iter().zip(versions).filter(|(_, whole)| step.is_done() || whole.is_in_memory()));
+        step
     }
 
     /// Continues a call after [`WorkResult::Values`]. Returns false if its request has to be served again.
-    pub fn values_read(
-        &mut self,
-        id: CallId,
-        read: Result<Vec<(KeyValue, KeyValue)>, Status>,
-        out: &mut Vec<u8>,
-    ) -> bool {
-        let Some(call) = self.get(id) else { return true };
+    pub fn values_read(&mut self, id: CallId, read: Result<FoundValues, Status>, out: &mut Vec<u8>) -> bool {
+        let Some(call) = self.transport.get(id) else { return true };
         call.is_reading = false;
         if matches!(call.state, State::WaitingText(_)) {
             self.text_values = Some(read);
             return false;
         }
-        match read {
-            Ok(found) => call.values = found,
-            Err(status) => {
-                self.fail(id, &status, out);
-                return true;
-            }
-        }
-        match &mut call.state {
-            State::Waiting(..) => return false,
-            State::Sending(_) => kv::continue_sending(self, id, out),
-            State::ObservingElection(_) => locks::continue_observing(self, id, out),
-            State::Watching(watches) => {
-                let watchers = std::mem::take(&mut watches.behind_reads);
-                self.watching.ready.extend(watchers);
-            }
-            _ => self.gathering.push_back(id),
+
+        let read = read.map(|found| call.values = found).inspect_err(|status| tracing::error!("{}", status.message));
+        match (&mut call.state, read) {
+            (State::Long(_), read) => self.wake(id, Wakeup::Values(read), out),
+            (_, Err(status)) => self.reject(id, &status, out),
+            (State::Waiting(..) | State::WaitingText(_), Ok(())) => return false,
+            (State::Watching(watches), Ok(())) => self.watching.ready.extend(std::mem::take(&mut watches.behind_reads)),
+            (State::Served | State::Receiving(_) | State::KeepingAlive(_) | State::Running(_), Ok(())) => {}
         }
         true
-    }
-
-    /// Ends a call with an error, also if a part of a message was sent.
-    pub fn fail(&mut self, id: CallId, status: &Status, out: &mut Vec<u8>) {
-        tracing::error!("{}", status.message);
-        let front = self.front;
-        if let Some(&ResponseFormat::Http(context)) = self.get(id).map(|call| &call.format) {
-            self.write_text(id, out, |out| front.responder.value_error(out, status, context));
-            self.end_text(id, context.keep_alive, out);
-        } else if matches!(self.state(id), Some(State::Sending(response)) if response.is_begun) {
-            self.abort(id, out);
-        } else {
-            self.reject(id, status, out);
-        }
     }
 }

@@ -6,6 +6,7 @@ use std::time::Instant;
 use ringd_storage::ids::LeaseId;
 
 use super::responder::{Form, ResponseContext};
+use crate::core::membership::MemberChange;
 use crate::shell::clients::CallId;
 
 /// The use of the result of a write.
@@ -14,8 +15,12 @@ pub enum WritePurpose {
     Call,
     /// The renewal of this lease.
     Renewal(LeaseId),
-    /// A lock or an election.
+    /// `Unlock`, `Proclaim` or `Resign`.
     Lock,
+    /// This change of members in the v3 API.
+    Members(Box<MemberChange>),
+    /// A [`LongCall`](super::long::LongCall) continues with the result.
+    Long,
     /// A request of the v2 API.
     Http(Form, ResponseContext),
 }

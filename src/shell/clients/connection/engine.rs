@@ -124,7 +124,7 @@ impl Connection {
         if self.out.capacity() == 0 {
             self.out = std::mem::take(&mut buffers.out);
         }
-        if self.open.conn.input.is_discarded() {
+        if self.open.conn.requests.share.is_discarded() {
             let progress = self.reject_input();
             return Ok(self.follow(front, progress));
         }
@@ -143,7 +143,7 @@ impl Connection {
                     Poll::Ready(Ok(_)) => {}
                     Poll::Ready(Err(error)) => return Err(error),
                     Poll::Pending if round > 0 => {
-                        self.open.conn.input.expect_more(&self.waker);
+                        self.open.conn.requests.share.expect_more(&self.waker);
                         return Ok(Next::Wait);
                     }
                     Poll::Pending => {
@@ -270,9 +270,7 @@ impl Connection {
             self.out.clear();
             self.sent = 0;
         }
-        if is_blocked || conn.unsent_bytes.get() > 0 {
-            front.member.memory.hold_responses(&conn.unsent_bytes, self.out.len() - self.sent);
-        }
+        conn.responses.set_unsent(self.out.len() - self.sent);
         Ok(!is_blocked)
     }
 }
@@ -298,7 +296,8 @@ impl Engine {
     pub fn add(&self, stream: Stream, audience: Audience, counted: Weak<()>, received: Vec<u8>) {
         stream.send_at_once();
         let (front, address) = (self.front, stream.address());
-        let open = OpenConnection::new(&front.connections, &front.member.memory, audience, ClientNetwork::of(address));
+        let (network, message_bytes_max) = (ClientNetwork::of(address), front.limits.v3.message_bytes_max());
+        let open = OpenConnection::new(&front.connections, &front.member.memory, audience, network, message_bytes_max);
         let conn = Rc::clone(&open.conn);
         conn.is_secure.set(stream.is_secure());
         conn.address.set(address);
@@ -457,17 +456,17 @@ impl Engine {
             stream.reset_on_close();
             lingers = false;
         }
-        if session.close() && !lingers {
+        if session.close().is_done() && !lingers {
             return;
         }
         glommio::spawn_local(async move {
             let (_counted, open) = (_counted, open);
             let closing = async {
-                while !session.close() {
+                while session.close().is_more() {
                     glommio::executor().yield_now().await;
                 }
                 drop(session);
-                open.conn.input.release();
+                open.conn.requests.share.release();
                 if lingers {
                     let _ = transfer::linger(&mut stream).await;
                 }

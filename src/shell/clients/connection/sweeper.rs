@@ -76,8 +76,8 @@ fn free_memory(front: &Frontend, rejected: &mut u64) {
     let connections = front.connections.borrow();
     let all: Vec<_> = connections.iter().collect();
     let unsent = all.iter().map(|conn| UnsentData {
-        network: conn.input.whose(),
-        bytes: conn.unsent_bytes.get() + conn.response_bytes.get(),
+        network: conn.requests.share.whose(),
+        bytes: conn.responses.counted_bytes(),
         unread: conn.deadline.unread_for(front.second.get()),
     });
     if let Some(index) = choose(&unsent.collect::<Vec<_>>()) {

@@ -16,8 +16,9 @@ use crate::shell::auth::credentials::{Caller, Presence};
 use crate::shell::clients::call::results::Results;
 use crate::shell::host::notify::Notify;
 use crate::shell::member::signature::{Sender, Signature};
-use crate::shell::memory::bodies::BudgetShare;
 use crate::shell::memory::limits::MemoryLimits;
+use crate::shell::memory::requests::RequestAccount;
+use crate::shell::memory::responses::ResponseAccount;
 use crate::shell::net::deadlines::Deadline;
 use crate::shell::net::listen::Audience;
 use crate::shell::net::turns::ClientNetwork;
@@ -28,12 +29,8 @@ pub struct Conn {
     generation: u32,
     pub(crate) audience: Audience,
     pub(crate) results: Results,
-    /// The connection's share in the limit for request bodies.
-    pub(crate) input: BudgetShare,
-    /// The connection's share in the limit for responses: data that the socket hasn't accepted.
-    pub(crate) unsent_bytes: Cell<usize>,
-    /// The connection's share in the same limit: responses in progress.
-    pub(crate) response_bytes: Cell<usize>,
+    pub(crate) requests: Rc<RequestAccount>,
+    pub(crate) responses: Rc<ResponseAccount>,
     /// The connection is in the list of those that wait to create a large response (`LargeSlots` in `large.rs`).
     pub(crate) waits_for_slot: Cell<bool>,
     pub(crate) caller: Caller,
@@ -48,15 +45,20 @@ pub struct Conn {
 }
 
 impl Conn {
-    fn new(slot: u32, generation: u32, audience: Audience, input: BudgetShare) -> Self {
+    fn new(
+        slot: u32,
+        generation: u32,
+        audience: Audience,
+        requests: Rc<RequestAccount>,
+        responses: Rc<ResponseAccount>,
+    ) -> Self {
         Self {
             slot,
             generation,
             audience,
             results: Results::new(slot),
-            input,
-            unsent_bytes: Cell::new(0),
-            response_bytes: Cell::new(0),
+            requests,
+            responses,
             waits_for_slot: Cell::new(false),
             caller: Caller::default(),
             address: Cell::new(None),
@@ -130,13 +132,13 @@ pub struct Connections {
 }
 
 impl Connections {
-    fn open(&mut self, audience: Audience, input: BudgetShare) -> Rc<Conn> {
+    fn open(&mut self, audience: Audience, requests: Rc<RequestAccount>, responses: Rc<ResponseAccount>) -> Rc<Conn> {
         self.next_generation = self.next_generation.wrapping_add(1);
         let slot = self.free.pop().unwrap_or_else(|| {
             self.slots.push(None);
             u32::try_from(self.slots.len() - 1).expect("there are fewer connections than descriptors")
         });
-        let conn = Rc::new(Conn::new(slot, self.next_generation, audience, input));
+        let conn = Rc::new(Conn::new(slot, self.next_generation, audience, requests, responses));
         self.slots[slot as usize] = Some(Rc::clone(&conn));
         self.open += 1;
         conn
@@ -183,7 +185,6 @@ impl Connections {
 /// a panic.
 pub struct OpenConnection<'a> {
     connections: &'a RefCell<Connections>,
-    memory: &'a MemoryLimits,
     pub conn: Rc<Conn>,
 }
 
@@ -191,20 +192,24 @@ impl<'a> OpenConnection<'a> {
     /// Adds a connection of a client in `network`.
     pub fn new(
         connections: &'a RefCell<Connections>,
-        memory: &'a MemoryLimits,
+        memory: &MemoryLimits,
         audience: Audience,
         network: ClientNetwork,
+        message_bytes_max: usize,
     ) -> Self {
-        let conn = connections.borrow_mut().open(audience, BudgetShare::new(&memory.bodies, network));
-        Self { connections, memory, conn }
+        let requests = RequestAccount::new(&memory.bodies, network, message_bytes_max);
+        let conn = connections.borrow_mut().open(audience, requests, ResponseAccount::new(&memory.responses));
+        Self { connections, conn }
     }
 }
 
 impl Drop for OpenConnection<'_> {
     fn drop(&mut self) {
-        self.conn.input.release();
-        self.memory.release_responses(&self.conn.unsent_bytes);
-        self.memory.release_responses(&self.conn.response_bytes);
+        // Tasks can keep the accounts alive, but the buffers of the socket are gone.
+        self.conn.requests.share.release();
+        self.conn.responses.set_waiting(0);
+        self.conn.responses.set_unsent(0);
+
         self.connections.borrow_mut().close(&self.conn);
     }
 }
@@ -224,20 +229,20 @@ mod tests {
         let memory = MemoryLimits::new(ceilings, MemoryThresholds::NONE);
         let mut first = None;
         let ended = catch_unwind(AssertUnwindSafe(|| {
-            let open = OpenConnection::new(&connections, &memory, Audience::Clients, ClientNetwork::default());
+            let open = OpenConnection::new(&connections, &memory, Audience::Clients, ClientNetwork::default(), 1 << 20);
             first = Some(open.conn.id());
-            assert!(open.conn.input.hold(900 << 10));
-            memory.hold_responses(&open.conn.unsent_bytes, 2 << 20);
+            assert!(open.conn.requests.share.hold(900 << 10));
+            open.conn.responses.set_unsent(2 << 20);
             assert_eq!((connections.borrow().len(), memory.bodies.bytes()), (1, 900 << 10));
-            assert!(memory.responses_bytes() > 1 << 20);
+            assert!(memory.responses.bytes() > 1 << 20);
             // Unlike `panic!`, this prints no message.
             std::panic::resume_unwind(Box::new(()));
         }));
         assert!(ended.is_err());
         assert!(connections.borrow().is_empty());
-        assert_eq!((memory.bodies.bytes(), memory.responses_bytes()), (0, 0));
+        assert_eq!((memory.bodies.bytes(), memory.responses.bytes()), (0, 0));
         let (slot, generation) = first.expect("the connection was opened");
-        let next = OpenConnection::new(&connections, &memory, Audience::Clients, ClientNetwork::default());
+        let next = OpenConnection::new(&connections, &memory, Audience::Clients, ClientNetwork::default(), 1 << 20);
         assert_eq!(next.conn.id().0, slot, "the slot is used again");
         assert!(connections.borrow().get(slot, generation).is_none(), "results for the first connection are dropped");
     }

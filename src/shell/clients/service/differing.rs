@@ -2,8 +2,6 @@
 //!
 //! New requests are checked where they begin: in `routes.rs` and in `Session::start_call`. Monitoring continues to work.
 
-use super::ops::history;
-use super::v2::watch;
 use crate::api::access::ConsolePath;
 use crate::api::route::Route;
 use crate::api::v2::error::{ApiError, ErrorCode};
@@ -53,12 +51,9 @@ pub fn reject(front: &Frontend, route: &Route<'_>, context: ResponseContext, out
 pub fn end_calls(calls: &mut Calls, out: &mut Vec<u8>) {
     for id in calls.calls_where(|_| true) {
         let Some(call) = calls.get(id) else { continue };
-        match call.state {
-            State::WatchingPath(_) => watch::end(calls, id, out),
-            State::SearchingHistory(_) => history::fail(calls, id, 503, &STATE_DIFFERS.message, out),
-            State::SendingLarge(_) => calls.abort(id, out),
-            _ if call.counted.is_some_and(|(method, _)| rejects_call(method)) => calls.reject(id, &STATE_DIFFERS, out),
-            _ => {}
+        // Other HTTP requests are checked when they are served again.
+        if matches!(call.state, State::Long(_)) || call.counted.is_some_and(|(method, _)| rejects_call(method)) {
+            calls.interrupt(id, &STATE_DIFFERS, out);
         }
     }
 }

@@ -200,7 +200,7 @@ pub fn hash_password(calls: &Calls, id: CallId, plan: HashPlan) -> Next {
     calls.start_work(id, async move {
         let Ok(hash) = front.access.credentials.hash_for(from, plan).await else { return WorkResult::TooManyWaiting };
         if let Some(conn) = conn.upgrade() {
-            conn.caller.keep_hash(hash.clone());
+            conn.caller.keep_hash(hash);
         }
         WorkResult::Prepared
     });

@@ -10,10 +10,14 @@ use super::state::{OpenWebsocket, Transport};
 use crate::api::v3::method::Method;
 use crate::metrics;
 use crate::shell::clients::call::calls::Next;
+use crate::shell::clients::call::long::Lifetime;
 use crate::shell::clients::call::session::{Session, Slice};
 use crate::shell::clients::call::state::{Attempt, HttpCall, ResponseFormat, State};
 use crate::shell::clients::service::routes;
+use crate::shell::clients::service::v2::large::LargeResponse;
 use crate::shell::memory::bodies::OUT_HIGH_BYTES;
+use crate::shell::memory::requests::RequestMemory;
+use crate::shell::memory::reservation::Reservation;
 use crate::shell::net::deadlines::Phase;
 use crate::shell::net::input::Input;
 use crate::shell::net::listen::Audience;
@@ -42,7 +46,7 @@ pub fn step(session: &mut Session, input: &mut Input, out: &mut Vec<u8>) -> Prog
     if !had_call && session.calls.leftovers.is_empty() {
         return if session.has_results() { Progress::Continue { reads: false } } else { progress };
     }
-    let is_done = session.work(out, &mut slice);
+    let is_done = session.work(out, &mut slice).is_done();
     session.schedule_check(1);
     match progress {
         // The call has ended, so that the next request can be served.
@@ -72,12 +76,12 @@ fn take_requests(
         }
         if let Some(id) = http.current() {
             let ends_with_client = http.ends_with_client;
-            if calls.conn.input.counted() > 0 {
+            if calls.conn.requests.share.counted() > 0 {
                 // The input buffer no longer counts towards the memory limit for bodies, only what the call holds.
-                calls.hold(0, 0);
+                calls.conn.requests.recount();
             }
             return match calls.state(id) {
-                Some(State::SendingLarge(_)) => Progress::Wait { reads: false },
+                Some(state) if state.is::<LargeResponse>() => Progress::Wait { reads: false },
                 _ if !ends_with_client => Progress::Wait { reads: false },
                 // Only reading tells whether the client has left.
                 _ if input.len() < INPUT_BEHIND_MAX => Progress::Wait { reads: true },
@@ -109,7 +113,7 @@ fn take_requests(
                 call.context.keep_alive = keep_alive;
                 call.is_behind_writes = has_writes;
                 let next = routes::serve(calls, &call, out);
-                let context = call.context;
+
                 let Transport::Http1(http) = &mut calls.transport else { return Progress::Http2 };
                 http.ends_with_client = !matches!(next, Next::AfterRound(_) | Next::AfterRoom);
                 match next {
@@ -121,8 +125,9 @@ fn take_requests(
                     Next::Json(call) => {
                         input.advance(http.reader.served());
                         if call.body.is_none() {
+                            let memory = Reservation::empty(&calls.conn.requests);
                             http.websocket =
-                                Some(Box::new(open_websocket(call.method, front.limits.v3.json_bytes_max())));
+                                Some(Box::new(open_websocket(call.method, front.limits.v3.json_bytes_max(), memory)));
                         }
                         session.start_json(id, *call, out);
                     }
@@ -145,8 +150,8 @@ fn take_requests(
                     }
                     next => {
                         // The request stays in the input buffer.
-                        let held = if calls.hold(0, input.len()) { input.len() } else { 0 };
-                        calls.start(id, ResponseFormat::Http(context), State::WaitingText(attempt)).held = held;
+                        let memory = calls.reserve_request(input.len()).ok();
+                        calls.start(id, ResponseFormat::Http, State::WaitingText(attempt)).request_memory = memory;
                         session.wait(id, &next);
                     }
                 }
@@ -162,7 +167,7 @@ fn take_requests(
             }
             ReaderAction::NeedMore { send_continue, total } => {
                 http.owes_continue |= send_continue;
-                if !input.expect_rest(&mut http.reader, &calls.conn.input, total) {
+                if !input.expect_rest(&mut http.reader, &calls.conn.requests.share, total) {
                     return reject_body(session, input, out);
                 }
                 if is_closing && !http.reader.is_inside_request(input.unread()) {
@@ -186,8 +191,7 @@ pub fn responses_after_end(session: &mut Session) -> bool {
     let current = http.current().filter(|_| http.websocket.is_none() && calls.front.is_ready());
     current.and_then(|id| calls.state(id)).is_some_and(|state| match state {
         State::KeepingAlive(renewals) => renewals.is_client_done,
-        State::WaitingForLock(_) | State::Profiling { .. } => false,
-        state => !state.is_long_lived(),
+        state => state.lifetime() == Lifetime::Bounded,
     })
 }
 
@@ -208,18 +212,18 @@ pub fn reject_body(session: &Session, input: &mut Input, out: &mut Vec<u8>) -> P
     out.extend_from_slice(TOO_MANY_BODIES);
     // The rest of the body is discarded when it arrives.
     *input = Input::default();
-    session.calls.conn.input.release();
+    session.calls.conn.requests.share.release();
     Progress::Close
 }
 
-fn open_websocket(method: Method, message_bytes_max: usize) -> OpenWebsocket {
+fn open_websocket(method: Method, message_bytes_max: usize, memory: RequestMemory) -> OpenWebsocket {
     OpenWebsocket {
         parser: Websocket::new(message_bytes_max),
         method,
         has_request: false,
         is_receiving: true,
         is_converting: false,
-        held: 0,
+        memory,
     }
 }
 
@@ -243,16 +247,9 @@ fn take_messages(session: &mut Session, input: &mut Input, out: &mut Vec<u8>) ->
         input.advance(used);
         match event {
             WebsocketEvent::NeedMore => {
-                let (before, now) = (websocket.held, websocket.parser.held());
-                websocket.held = now;
-                if !calls.hold(before, now) {
+                if websocket.memory.try_resize(websocket.parser.held()).is_err() {
                     metrics::add(&calls.front.member.metrics.bodies_refused, 1);
-                    if let Transport::Http1(http) = &mut calls.transport
-                        && let Some(websocket) = &mut http.websocket
-                    {
-                        websocket.held = 0;
-                        websocket.parser.put_off(out);
-                    }
+                    websocket.parser.put_off(out);
                     return Progress::Close;
                 }
                 return Progress::Wait { reads: true };

@@ -7,6 +7,7 @@ use super::Progress;
 use super::state::Transport;
 use super::text::TextStream;
 use crate::api::v3::method::{self, Method};
+use crate::core::step::Step;
 use crate::metrics;
 use crate::shell::auth::tokens::ShownToken;
 use crate::shell::clients::call::session::{Session, Slice};
@@ -89,8 +90,8 @@ pub fn step(session: &mut Session, state: &mut Http2State, input: &mut Input, ou
     }
     session.process_results(out);
     let mut slice = Slice::default();
-    let has_taken_all = state.must_close || take_frames(session, state, input, out, &mut slice);
-    let is_done = session.work(out, &mut slice) && has_taken_all;
+    let has_taken_all = state.must_close || take_frames(session, state, input, out, &mut slice).is_done();
+    let is_done = session.work(out, &mut slice).is_done() && has_taken_all;
     session.schedule_check(seconds_to_ping(front, state));
     if state.must_close || (is_closing && session.calls.len() == 0) {
         return Progress::Close;
@@ -142,30 +143,30 @@ fn seconds_to_ping(front: &Frontend, state: &Http2State) -> u32 {
     limit.saturating_sub(front.second.get().wrapping_sub(since)).max(1)
 }
 
-/// Processes the complete frames in the input. Returns false if there may be more.
+/// Processes the complete frames in the input.
 fn take_frames(
     session: &mut Session,
     state: &mut Http2State,
     input: &mut Input,
     out: &mut Vec<u8>,
     slice: &mut Slice,
-) -> bool {
+) -> Step {
     let front = session.calls.front;
     let second = front.second.get();
     while out.len() < OUT_HIGH_BYTES {
         if state.is_early && !front.is_ready() {
-            return true;
+            return Step::Done;
         }
         if slice.is_over() {
-            return false;
+            return Step::More;
         }
-        let Transport::Http2(http) = &mut session.calls.transport else { return true };
+        let Transport::Http2(http) = &mut session.calls.transport else { return Step::Done };
         let (used, event) = match http.take(input.unread(), second, out) {
             Ok(taken) => taken,
             Err(error) => {
                 tracing::debug!(%error, "closed an HTTP/2 connection");
                 state.must_close = true;
-                return true;
+                return Step::Done;
             }
         };
         if used > 0 {
@@ -174,7 +175,7 @@ fn take_frames(
         match event {
             Http2Event::NeedMore => {
                 input.advance(used);
-                return true;
+                return Step::Done;
             }
             Http2Event::Head { stream, is_over } => begin_stream(session, state, stream, is_over, out),
             Http2Event::Data { stream, bytes, is_over } => {
@@ -182,14 +183,14 @@ fn take_frames(
                 // Small messages are decompressed on this thread, which can take as long as many other frames.
                 if state.has_gzip && slice.has_elapsed() {
                     input.advance(used);
-                    return false;
+                    return Step::More;
                 }
             }
             Http2Event::Reset { kept, .. } => session.calls.forget(*kept),
         }
         input.advance(used);
     }
-    false
+    Step::More
 }
 
 /// Starts a gRPC call or an ordinary request.
@@ -269,11 +270,7 @@ fn receive(session: &mut Session, id: StreamId, bytes: &[u8], is_last: bool, out
     }
     // The request is served again later, for example when the client's password was verified.
     let now = text.request.len();
-    let before = std::mem::replace(&mut text.held, now);
-    if !session.calls.hold(before, now) {
-        if let Some(text) = session.calls.get(id).and_then(|call| call.text.as_mut()) {
-            text.held = 0;
-        }
+    if session.calls.resize_request(id, now).is_err() {
         metrics::add(&session.calls.front.member.metrics.bodies_refused, 1);
         session.calls.abort(id, out);
     }

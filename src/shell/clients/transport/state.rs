@@ -4,6 +4,7 @@ use crate::api::v3::method::Method;
 use crate::shell::clients::CallId;
 use crate::shell::clients::call::state::{Attempt, Call};
 use crate::shell::memory::bodies::OUT_HIGH_BYTES;
+use crate::shell::memory::requests::RequestMemory;
 use crate::wire::http_body::RequestReader;
 use crate::wire::http2::connection::Http2Connection;
 use crate::wire::http2::frame::ErrorCode;
@@ -19,8 +20,8 @@ pub struct OpenWebsocket {
     pub is_receiving: bool,
     /// Another thread is converting a message.
     pub is_converting: bool,
-    /// Size of the incomplete message in the limit for requests.
-    pub held: usize,
+    /// The incomplete message.
+    pub memory: RequestMemory,
 }
 
 /// The state of an HTTP/1 connection. It serves one call at a time. Writes of the v2 API aren't calls, because several

@@ -24,8 +24,6 @@ pub struct TextStream {
     /// The service has the request, and doesn't need data that arrives later, such as an empty frame that ends the
     /// stream.
     pub is_started: bool,
-    /// Number of bytes of `request` that count towards the memory limit for bodies.
-    pub held: usize,
 }
 
 impl TextStream {
@@ -41,7 +39,6 @@ impl TextStream {
             response: Vec::new(),
             has_begun: false,
             is_started: false,
-            held: 0,
         }
     }
 

@@ -28,14 +28,12 @@ use crate::metrics;
 use crate::shell::auth::access::{PermissionCheck, PermissionRequest};
 use crate::shell::auth::credentials::{Api, Sender};
 use crate::shell::auth::identity::Proofs;
-use crate::shell::clients::CallId;
 use crate::shell::clients::call::calls::{Calls, Next};
+use crate::shell::clients::call::long::Lifetime;
 use crate::shell::clients::call::responder::ResponseContext;
-use crate::shell::clients::call::results::WorkResult;
-use crate::shell::clients::call::state::{HttpCall, ResponseFormat, State};
+use crate::shell::clients::call::state::HttpCall;
 use crate::shell::clients::frontend::{Console, Frontend};
 use crate::shell::clients::service::permissions;
-use crate::shell::clients::service::v2::keys::begin_large;
 use crate::shell::clients::service::v2::large::{LargeHead, LargeResponse, TreeBody};
 use crate::shell::clients::transport::json;
 use crate::shell::host::clock;
@@ -158,10 +156,10 @@ fn tree(calls: &mut Calls, call: &HttpCall<'_>, request: PageRequest, is_value: 
             TreeBody::Page(Box::new(TreePage::new(request, node)))
         }
     };
-    match LargeResponse::get(&front.member, &front.large_gets, &calls.conn, &path, body) {
+    match LargeResponse::get(calls, &path, call.context, body) {
         Ok(Some(mut large)) => {
             large.head = LargeHead::Console(if is_value { BYTES } else { JSON });
-            begin_large(calls, call.id, large, call.context);
+            large.begin(calls, call.id);
         }
         Ok(None) => return Next::AfterRoom,
         Err(error) => front.responder.store_error(out, &error, call.context),
@@ -229,26 +227,16 @@ fn ask_member(
         _ => (format!("/debug/vars?{}", status::member_query(front)), vars::CONTENT_TYPE),
     };
     let accepts_gzip = gzip::is_accepted(&call.request.head);
-    calls.start(call.id, ResponseFormat::Http(call.context), State::AskingMember { content_type, accepts_gzip });
-    calls.start_work(call.id, async move {
+    let context = call.context;
+    let request = async move {
         let response = transfer::limited(MEMBER_LIMIT, http_client::get(&console.peer_tls, &url, &path)).await;
         console.asking.set(console.asking.get() - 1);
-        WorkResult::MemberMetrics(
-            response.ok().filter(|response| response.head.status == 200).map(|response| response.body),
-        )
+        response.ok().filter(|response| response.head.status == 200).map(|response| response.body)
+    };
+    calls.respond_after(call, Lifetime::Bounded, request, move |body, out| {
+        respond_with_member(front, out, body.as_deref(), content_type, accepts_gzip, context);
     });
     Next::Served
-}
-
-/// Answers with the metrics of another member, if there are any.
-pub fn member_responded(calls: &mut Calls, id: CallId, metrics: Option<Vec<u8>>, out: &mut Vec<u8>) {
-    let Some(State::AskingMember { content_type, accepts_gzip }) = calls.take_state(id) else { return };
-    let front = calls.front;
-    let Some(&ResponseFormat::Http(context)) = calls.get(id).map(|call| &call.format) else { return };
-    calls.write_text(id, out, |out| {
-        respond_with_member(front, out, metrics.as_deref(), content_type, accepts_gzip, context)
-    });
-    calls.end_text(id, context.keep_alive, out);
 }
 
 fn respond_with_member(

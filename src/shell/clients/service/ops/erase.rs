@@ -17,10 +17,9 @@ use crate::core::log_manager::{Admission, SizeChange};
 use crate::core::node::Node;
 use crate::core::replay::{HistoryStart, PointInTime};
 use crate::shell::auth::access::PermissionCheck;
-use crate::shell::clients::CallId;
 use crate::shell::clients::call::calls::{Calls, Next};
-use crate::shell::clients::call::results::WorkResult;
-use crate::shell::clients::call::state::{HttpCall, ResponseFormat, State};
+use crate::shell::clients::call::long::Lifetime;
+use crate::shell::clients::call::state::HttpCall;
 use crate::shell::clients::frontend::Frontend;
 use crate::shell::clients::service::permissions;
 use crate::shell::host::clock;
@@ -65,18 +64,13 @@ pub fn serve(calls: &mut Calls, call: &HttpCall<'_>, query: &[u8], out: &mut Vec
     let check = permissions::check_route(front, &calls.conn, head, Requirement::Root);
     let root = if let PermissionCheck::Granted(root) = &check { root.user() } else { None };
     let client = calls.conn.sign(root, head.user_agent, head.trace(), front.log_clients);
-    calls.start(call.id, ResponseFormat::Http(call.context), State::Erasing);
-    calls.start_work(call.id, async move { WorkResult::Erasure(erase(front, before, client).await) });
-    Next::Served
-}
 
-/// Answers with the result of [`erase`].
-pub fn ended(calls: &mut Calls, id: CallId, result: Result<Vec<u8>, Rejection>, out: &mut Vec<u8>) {
-    let front = calls.front;
-    let Some(&ResponseFormat::Http(context)) = calls.get(id).map(|call| &call.format) else { return };
-    let (status, body) = result.map_or_else(|(status, message)| (status, error_line(&message)), |body| (200, body));
-    calls.write_text(id, out, |out| front.responder.page(out, status, JSON, &body, context));
-    calls.end_text(id, context.keep_alive, out);
+    let context = call.context;
+    calls.respond_after(call, Lifetime::Bounded, erase(front, before, client), move |result, out| {
+        let (status, body) = result.map_or_else(|(status, message)| (status, error_line(&message)), |body| (200, body));
+        front.responder.page(out, status, JSON, &body, context);
+    });
+    Next::Served
 }
 
 /// Returns the body of the response.

@@ -7,17 +7,21 @@
 use std::rc::Rc;
 
 use crate::api::history::{error_line, parse};
+use crate::api::v3::status::STOPPED;
 use crate::shell::auth::history_access::{HistoryReader, Obstacle};
 use crate::shell::auth::identity::Proofs;
 use crate::shell::clients::CallId;
 use crate::shell::clients::call::calls::{Calls, Next};
+use crate::shell::clients::call::long::{Flow, Lifetime, LongCall, Wakeup};
 use crate::shell::clients::call::responder::ResponseContext;
-use crate::shell::clients::call::results::WorkResult;
-use crate::shell::clients::call::state::{HistoryResponse, HttpCall, ResponseFormat, State};
+use crate::shell::clients::call::state::HttpCall;
+use crate::shell::clients::call::task::Task;
 use crate::shell::clients::frontend::Frontend;
 use crate::shell::clients::service::permissions;
 use crate::shell::host::clock;
+use crate::shell::searches::SearchClient;
 use crate::shell::searches::{SearchPart, SearchParts};
+use crate::wire::http_response::StreamFraming;
 use crate::wire::http_response::{JSON, JSON_LINES, ResponseHead, begin_stream};
 
 const LOST_PERMISSION: &str = "the permission to read these keys has ended";
@@ -47,9 +51,9 @@ pub fn serve(calls: &mut Calls, call: &HttpCall<'_>, is_past: bool, query: &[u8]
     match front.searches.begin(request, &name, state_bytes) {
         Err((status, message)) => reject(front, status, &message, context, out),
         Ok((parts, client)) => {
-            let response = HistoryResponse { reader, _client: client, parts: None, framing: None };
-            calls.start(call.id, ResponseFormat::Http(context), State::SearchingHistory(Box::new(response)));
-            wait_for_part(calls, call.id, parts);
+            let next = NextPart::request(calls, call.id, parts);
+            calls
+                .begin_http(call.id, Box::new(HistorySearch { reader, _client: client, next, context, framing: None }));
             Next::Served
         }
     }
@@ -60,86 +64,117 @@ fn reject(front: &Frontend, status: u16, message: &str, context: ResponseContext
     Next::Served
 }
 
-fn wait_for_part(calls: &Calls, id: CallId, mut parts: SearchParts) {
-    calls.start_work(id, async move {
-        let part = parts.next().await;
-        WorkResult::History(Box::new((parts, part)))
-    });
+/// The response to a search in the history of keys.
+pub struct HistorySearch {
+    reader: HistoryReader,
+    /// The search ends together with the call.
+    _client: SearchClient,
+    next: NextPart,
+    context: ResponseContext,
+    /// Set when the head of the response was written.
+    framing: Option<StreamFraming>,
 }
 
-/// Continues when the client can receive more.
-pub fn resume(calls: &mut Calls, id: CallId) {
-    let Some(State::SearchingHistory(response)) = calls.state(id) else { return };
-    if let Some(parts) = response.parts.take() {
-        wait_for_part(calls, id, parts);
+enum NextPart {
+    /// The task returns `None` at the end of the response.
+    Requested(Task<(SearchParts, Option<SearchPart>)>),
+    /// The client has no room for it.
+    Postponed(SearchParts),
+}
+
+impl NextPart {
+    fn request(calls: &Calls, id: CallId, mut parts: SearchParts) -> Self {
+        Self::Requested(Task::spawn(calls, id, async move {
+            let part = parts.next().await;
+            (parts, part)
+        }))
     }
 }
 
-/// Ends a search whose client has lost the permission, also while no part arrives.
-pub fn check_permission(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) {
-    let front = calls.front;
-    let Some(State::SearchingHistory(response)) = calls.state(id) else { return };
-    if !response.reader.is_permitted(&front.access, &front.member.node.borrow()) {
-        fail(calls, id, 403, LOST_PERMISSION, out);
+impl LongCall for HistorySearch {
+    fn lifetime(&self) -> Lifetime {
+        Lifetime::Endless
     }
-}
 
-/// Sends a part of the response. `None` is the end.
-pub fn part_arrived(
-    calls: &mut Calls,
-    id: CallId,
-    (parts, part): (SearchParts, Option<SearchPart>),
-    out: &mut Vec<u8>,
-) {
-    let front = calls.front;
-    let Some(&ResponseFormat::Http(context)) = calls.get(id).map(|call| &call.format) else { return };
-    let Some(State::SearchingHistory(response)) = calls.state(id) else { return };
-    let is_permitted = response.reader.is_permitted(&front.access, &front.member.node.borrow());
-    let mut framing = response.framing;
-    let lines = match part {
-        Some(SearchPart::Lines(lines)) if is_permitted => lines,
-        Some(SearchPart::Lines(_)) => return fail(calls, id, 403, LOST_PERMISSION, out),
-        Some(SearchPart::Failed(status, message)) => return fail(calls, id, status, &message, out),
-        None => match framing {
-            Some(framing) => {
-                calls.write_text(id, out, |out| framing.finish(out));
-                return calls.end_text(id, !framing.must_close(), out);
+    fn memory(&self) -> usize {
+        0
+    }
+
+    fn resume(mut self: Box<Self>, calls: &mut Calls, id: CallId, wakeup: Wakeup, out: &mut Vec<u8>) -> Flow {
+        match wakeup {
+            Wakeup::Task => self.send_part(calls, id, out),
+            Wakeup::Room => {
+                if let NextPart::Postponed(parts) = self.next {
+                    self.next = NextPart::request(calls, id, parts);
+                }
+                Flow::Wait(self)
             }
-            None => return fail(calls, id, 500, "the search has ended without a result", out),
-        },
-    };
-    calls.write_text(id, out, |out| {
-        let framing = framing.get_or_insert_with(|| {
-            let date = front.responder.date(clock::now());
-            let head =
-                ResponseHead { content_type: JSON_LINES, nosniff: true, ..front.responder.head(200, context, &date) };
-            begin_stream(out, &head)
+            Wakeup::Permissions if self.is_permitted(calls.front) => Flow::Wait(self),
+            Wakeup::Permissions => self.fail(calls, id, 403, LOST_PERMISSION, out),
+            Wakeup::Interrupt(status) if status == STOPPED => self.fail(calls, id, 503, "the server stops", out),
+            Wakeup::Interrupt(status) => self.fail(calls, id, 503, &status.message, out),
+            Wakeup::Turn
+            | Wakeup::Values(_)
+            | Wakeup::Confirmed
+            | Wakeup::Written(..)
+            | Wakeup::Watcher(_)
+            | Wakeup::Mailbox => Flow::Wait(self),
+        }
+    }
+
+    fn end(self: Box<Self>, _: &mut Calls) {}
+}
+
+impl HistorySearch {
+    fn is_permitted(&mut self, front: &Frontend) -> bool {
+        self.reader.is_permitted(&front.access, &front.member.node.borrow())
+    }
+
+    /// Sends the part that has arrived, and requests the next one if the client has room for it.
+    fn send_part(mut self: Box<Self>, calls: &mut Calls, id: CallId, out: &mut Vec<u8>) -> Flow {
+        let front = calls.front;
+        let NextPart::Requested(task) = &self.next else { unreachable!("only a requested part arrives") };
+        let (parts, part) = task.take_result();
+        let lines = match (part, self.framing) {
+            (Some(SearchPart::Lines(lines)), _) if self.is_permitted(front) => lines,
+            (Some(SearchPart::Lines(_)), _) => return self.fail(calls, id, 403, LOST_PERMISSION, out),
+            (Some(SearchPart::Failed(status, message)), _) => return self.fail(calls, id, status, &message, out),
+            (None, None) => return self.fail(calls, id, 500, "the search has ended without a result", out),
+            (None, Some(framing)) => return finish(calls, id, framing, out),
+        };
+
+        calls.write_text(id, out, |out| {
+            let framing = self.framing.get_or_insert_with(|| {
+                let date = front.responder.date(clock::now());
+                let head = front.responder.head(200, self.context, &date);
+                begin_stream(out, &ResponseHead { content_type: JSON_LINES, nosniff: true, ..head })
+            });
+            framing.append(out, |out| out.extend_from_slice(&lines));
         });
-        framing.append(out, |out| out.extend_from_slice(&lines));
-    });
-    let has_room = calls.room(id, out) > 0;
-    let Some(State::SearchingHistory(response)) = calls.state(id) else { return };
-    response.framing = framing;
-    if has_room {
-        wait_for_part(calls, id, parts);
-    } else {
-        response.parts = Some(parts);
-        calls.continue_with_room(id);
+
+        if calls.room(id, out) == 0 {
+            self.next = NextPart::Postponed(parts);
+            return Flow::WaitForRoom(self);
+        }
+        self.next = NextPart::request(calls, id, parts);
+        Flow::Wait(self)
+    }
+
+    /// Ends the response with an error, which is its last line if the head was sent.
+    fn fail(&self, calls: &mut Calls, id: CallId, status: u16, message: &str, out: &mut Vec<u8>) -> Flow {
+        let front = calls.front;
+        let Some(framing) = self.framing else {
+            calls.write_text(id, out, |out| drop(reject(front, status, message, self.context, out)));
+            calls.end_text(id, self.context.keep_alive, out);
+            return Flow::Done;
+        };
+        calls.write_text(id, out, |out| framing.append(out, |out| out.extend_from_slice(&error_line(message))));
+        finish(calls, id, framing, out)
     }
 }
 
-/// Ends a response with an error.
-pub fn fail(calls: &mut Calls, id: CallId, status: u16, message: &str, out: &mut Vec<u8>) {
-    let front = calls.front;
-    let Some(&ResponseFormat::Http(context)) = calls.get(id).map(|call| &call.format) else { return };
-    let Some(State::SearchingHistory(response)) = calls.state(id) else { return };
-    let Some(framing) = response.framing else {
-        calls.write_text(id, out, |out| drop(reject(front, status, message, context, out)));
-        return calls.end_text(id, context.keep_alive, out);
-    };
-    calls.write_text(id, out, |out| {
-        framing.append(out, |out| out.extend_from_slice(&error_line(message)));
-        framing.finish(out);
-    });
+fn finish(calls: &mut Calls, id: CallId, framing: StreamFraming, out: &mut Vec<u8>) -> Flow {
+    calls.write_text(id, out, |out| framing.finish(out));
     calls.end_text(id, !framing.must_close(), out);
+    Flow::Done
 }

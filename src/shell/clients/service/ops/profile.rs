@@ -6,11 +6,10 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use crate::config::flags::shown_command_line;
-use crate::shell::clients::CallId;
 use crate::shell::clients::call::calls::{Calls, Next};
+use crate::shell::clients::call::long::Lifetime;
 use crate::shell::clients::call::responder::ResponseContext;
-use crate::shell::clients::call::results::WorkResult;
-use crate::shell::clients::call::state::{HttpCall, ResponseFormat, State};
+use crate::shell::clients::call::state::HttpCall;
 use crate::shell::clients::frontend::Frontend;
 use crate::shell::host::profiler;
 use crate::wire::http_response::{HTML, TEXT};
@@ -76,20 +75,16 @@ fn begin(calls: &mut Calls, call: &HttpCall<'_>, seconds: u32, as_text: bool, ou
         }
     };
     tracing::info!("taking a profile of {duration:?}");
-    calls.start(call.id, ResponseFormat::Http(call.context), State::Profiling { _client: client, as_text });
-    calls.start_work(call.id, async move { WorkResult::Profile(recording.await) });
-}
 
-/// Answers with the recorded profile.
-pub fn ended(calls: &mut Calls, id: CallId, profile: Result<Vec<u8>, String>, out: &mut Vec<u8>) {
-    let Some(State::Profiling { as_text, .. }) = calls.take_state(id) else { return };
-    let front = calls.front;
-    let Some(&ResponseFormat::Http(context)) = calls.get(id).map(|call| &call.format) else { return };
-    calls.write_text(id, out, |out| match profile {
-        Ok(bytes) => front.responder.page(out, 200, if as_text { TEXT } else { COMPRESSED }, &bytes, context),
-        Err(why) => error(front, out, 500, &format!("Could not enable CPU profiling: {why}"), context),
+    let (front, context) = (calls.front, call.context);
+    calls.respond_after(call, Lifetime::Expensive, recording, move |profile, out| {
+        // The closure owns the sender, so that the recording ends with the call.
+        drop(client);
+        match profile {
+            Ok(bytes) => front.responder.page(out, 200, if as_text { TEXT } else { COMPRESSED }, &bytes, context),
+            Err(why) => error(front, out, 500, &format!("Could not enable CPU profiling: {why}"), context),
+        }
     });
-    calls.end_text(id, context.keep_alive, out);
 }
 
 #[cfg(test)]

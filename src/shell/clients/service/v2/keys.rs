@@ -24,15 +24,15 @@ use crate::shell::clients::CallId;
 use crate::shell::clients::call::calls::{Calls, Next};
 use crate::shell::clients::call::responder::{AT_ONCE_BYTES, Form, ResponseContext, is_large};
 use crate::shell::clients::call::results::FoundValues;
-use crate::shell::clients::call::state::{HttpCall, ResponseFormat, State};
+use crate::shell::clients::call::state::HttpCall;
 use crate::shell::clients::call::writers::WritePurpose;
 use crate::shell::clients::frontend::Frontend;
 use crate::shell::clients::service::permissions;
-use crate::shell::clients::service::v2::large::{LargeHead, LargeResponse, TooLarge, TreeBody};
+use crate::shell::clients::service::v2::large::{LargeResponse, TreeBody};
 use crate::shell::host::clock;
 use crate::shell::member::client_outbox::raft_position;
 use crate::shell::memory::bodies::OUT_HIGH_BYTES;
-use crate::wire::http_response::{HttpDate, MEASURED_BYTES_MAX, ResponseHead, append_head};
+use crate::wire::http_response::{HttpDate, MEASURED_BYTES_MAX, ResponseHead};
 
 /// A larger buffer for decoded parameters is freed after use.
 const PARAMETERS_KEPT: usize = 64 << 10;
@@ -121,8 +121,8 @@ pub fn serve(calls: &mut Calls, call: &HttpCall<'_>, path: &[u8], query: &[u8], 
                 return Next::Served;
             }
             let body = |node| TreeBody::Get(GetBody::new(node, options, now));
-            match LargeResponse::get(&front.member, &front.large_gets, &calls.conn, path, body) {
-                Ok(Some(large)) => begin_large(calls, call.id, large, context),
+            match LargeResponse::get(calls, path, context, body) {
+                Ok(Some(large)) => large.begin(calls, call.id),
                 Ok(None) => return Next::AfterRoom,
                 Err(error) => front.responder.store_error(out, &error, context),
             }
@@ -134,7 +134,8 @@ pub fn serve(calls: &mut Calls, call: &HttpCall<'_>, path: &[u8], query: &[u8], 
                 front.responder.count_received(context);
             }
             let grant = PermissionGrant::new(head, path, permission, sender);
-            watch::begin(calls, call.id, context, grant, (recursive, stream, wait_index), found, out)
+            let options = watch::WatchOptions { recursive, stream, wait_index };
+            watch::begin(calls, call.id, context, grant, options, found, out)
         }
         Err(error) => {
             front.responder.error(out, &error, context);
@@ -175,7 +176,7 @@ fn propose(
             let client = calls.conn.sign(user, head.user_agent, head.trace(), front.log_clients);
             front.member.propose(token, Command::Keys(write), client, now);
             if old_value_bytes > OUT_HIGH_BYTES {
-                front.member.memory.hold_responses(&calls.conn.unsent_bytes, old_value_bytes);
+                calls.conn.responses.set_unsent(old_value_bytes);
                 return Next::ServedAlone;
             }
             return Next::Served;
@@ -281,7 +282,7 @@ pub fn write_ended(
     let front = calls.front;
     match (form, outcome) {
         (Form::Keys { no_value }, ProposalOutcome::V2(Ok(event))) if is_large(&event) => {
-            return begin_large(calls, id, LargeResponse::write(event, no_value), context);
+            return LargeResponse::write(calls, event, no_value, context).begin(calls, id);
         }
         (Form::Keys { no_value }, outcome) => {
             calls.write_text(id, out, |out| render_outcome(front, out, &outcome, no_value, context));
@@ -320,7 +321,7 @@ fn render_outcome(
     front.responder.error(out, &error, context);
 }
 
-fn event_head<'a>(
+pub(super) fn event_head<'a>(
     front: &'a Frontend,
     event: &Event,
     context: ResponseContext,
@@ -331,68 +332,6 @@ fn event_head<'a>(
     }
     let position = front.member.outbox.raft_position.get();
     front.responder.keys_head(event_status(event), context, event.index, Some(position), date)
-}
-
-/// Starts to send a large response.
-pub fn begin_large(calls: &mut Calls, id: CallId, large: LargeResponse, context: ResponseContext) {
-    calls.start(id, ResponseFormat::Http(context), State::SendingLarge(Box::new(large)));
-    calls.gathering.push_back(id);
-}
-
-/// Creates or sends the next part of a large response.
-pub fn continue_large(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) {
-    let Some(&ResponseFormat::Http(context)) = calls.get(id).map(|call| &call.format) else { return };
-    let Some(State::SendingLarge(mut large)) = calls.take_state(id) else { return };
-    let mut missing = large.missing();
-    if !missing.is_empty() {
-        let read = calls.read_values(id, &mut missing);
-        if let Ok(true) = read {
-            large.provide(missing);
-        } else {
-            calls.set_state(id, State::SendingLarge(large));
-            if let Err(status) = read {
-                calls.fail(id, &status, out);
-            }
-            return;
-        }
-    }
-    let (front, before) = (calls.front, large.held);
-    if large.is_complete() {
-        if calls.room(id, out) == 0 {
-            calls.set_state(id, State::SendingLarge(large));
-            return calls.continue_with_room(id);
-        }
-        let Some(piece) = large.next_piece() else {
-            calls.hold_response(before, 0);
-            return calls.end_text(id, context.keep_alive, out);
-        };
-        calls.write_text(id, out, |out| if out.is_empty() { *out = piece } else { out.extend_from_slice(&piece) });
-    } else if let Err(too_large) = large.create_part(&front.member) {
-        calls.write_text(id, out, |out| match too_large {
-            TooLarge::Now => front.responder.reject_response(out, context),
-            TooLarge::Always => front.responder.reject_listing(out, context),
-        });
-        calls.hold_response(before, 0);
-        calls.leftovers.push(State::SendingLarge(large));
-        return calls.end_text(id, context.keep_alive, out);
-    } else if large.is_complete() {
-        let length = large.len();
-        calls.write_text(id, out, |out| match &large.head {
-            LargeHead::Get(index, position) => front.responder.large_get(out, *index, *position, length, context),
-            LargeHead::Console(content_type) => {
-                let date = front.responder.date(clock::now());
-                append_head(out, &front.responder.console_head(200, content_type, context, &date), Some(length));
-            }
-            LargeHead::Write(event) => {
-                let date = front.responder.date(clock::now());
-                append_head(out, &event_head(front, event, context, &date), Some(length));
-            }
-        });
-    }
-    large.held = large.len();
-    calls.hold_response(before, large.held);
-    calls.set_state(id, State::SendingLarge(large));
-    calls.gathering.push_back(id);
 }
 
 /// The kind under which a request is counted.

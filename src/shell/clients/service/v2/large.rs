@@ -11,14 +11,23 @@ use std::rc::{Rc, Weak};
 
 use ringd_storage::ids::EtcdIndex;
 
+use super::keys::event_head;
 use crate::api::browse::{RawValue, TreePage};
 use crate::api::v2::listing::{EventBody, GetBody, Insertion, MissingValue};
 use crate::core::step::Step;
 use crate::core::v2::{Event, NodeId, NodeRef, StateId, StoreError};
 use crate::core::v3::KeyValue;
+use crate::shell::clients::CallId;
+use crate::shell::clients::call::calls::Calls;
+use crate::shell::clients::call::long::{Flow, Lifetime, LongCall, Wakeup};
+use crate::shell::clients::call::responder::ResponseContext;
 use crate::shell::clients::connection::table::Conn;
+use crate::shell::clients::frontend::Frontend;
+use crate::shell::host::clock;
 use crate::shell::member::client_outbox::raft_position;
 use crate::shell::member::driver::LocalMember;
+use crate::shell::memory::responses::ResponseMemory;
+use crate::wire::http_response::append_head;
 
 /// Maximum number of responses to GETs that are created at the same time.
 const SLOTS: usize = 4;
@@ -135,7 +144,7 @@ pub enum LargeHead {
 }
 
 /// Why a response can't be created.
-pub enum TooLarge {
+enum TooLarge {
     /// Other responses use the memory, or the store has changed too much.
     Now,
     /// The response alone exceeds the limit.
@@ -153,61 +162,106 @@ pub struct LargeResponse {
     pieces: VecDeque<Vec<u8>>,
     pub head: LargeHead,
     is_dir: bool,
-    /// The share in the memory limit for responses.
-    pub held: usize,
+    context: ResponseContext,
+    memory: ResponseMemory,
 }
 
 impl LargeResponse {
     /// Starts the response to a GET. `body` creates its body from the node at `path`. Returns `None` if there is no slot.
     pub fn get(
-        member: &Rc<LocalMember>,
-        slots: &'static LargeSlots,
-        conn: &Rc<Conn>,
+        calls: &Calls,
         path: &[u8],
+        context: ResponseContext,
         body: impl FnOnce(NodeId) -> TreeBody,
     ) -> Result<Option<Self>, StoreError> {
-        let Some(slot) = slots.take(conn) else { return Ok(None) };
+        let member = &calls.front.member;
+        let Some(slot) = calls.front.large_gets.take(&calls.conn) else { return Ok(None) };
+
         let mut node = member.node.borrow_mut();
         let (found, is_dir) = node.store().lookup(path).map(|found| (found.id(), found.is_dir()))?;
         let head = LargeHead::Get(node.store().index(), raft_position(&node));
         let state = FrozenState { member: Rc::clone(member), id: node.store_mut().freeze(CHANGES_BYTES_MAX) };
         let source = Source::Tree { slot, state, body: body(found) };
-        Ok(Some(Self::new(source, head, is_dir)))
+        Ok(Some(Self::new(calls, source, head, is_dir, context)))
     }
 
-    fn new(source: Source, head: LargeHead, is_dir: bool) -> Self {
+    fn new(calls: &Calls, source: Source, head: LargeHead, is_dir: bool, context: ResponseContext) -> Self {
         let (is_read, missing, insertion, pieces) = Default::default();
-        Self { source, is_read, missing, insertion, pieces, head, is_dir, held: 0 }
+        Self { source, is_read, missing, insertion, pieces, head, is_dir, context, memory: calls.reserve_response(0) }
     }
 
     /// Starts the response to a write.
-    pub fn write(event: Rc<Event>, no_value: bool) -> Self {
+    pub fn write(calls: &Calls, event: Rc<Event>, no_value: bool, context: ResponseContext) -> Self {
         let source = Source::Event(EventBody::new(Rc::clone(&event), no_value));
-        Self::new(source, LargeHead::Write(event), false)
+        Self::new(calls, source, LargeHead::Write(event), false, context)
     }
 
-    /// The versions whose values the last part lacks. [`LargeResponse::provide`] must get these values before the next part.
-    pub fn missing(&self) -> Vec<KeyValue> {
-        self.missing.iter().map(|missing| missing.version.clone()).collect()
+    /// Makes this response the state of a call.
+    pub fn begin(self, calls: &mut Calls, id: CallId) {
+        calls.begin_http(id, Box::new(self));
+        calls.runnable.push_back(id);
     }
 
-    /// Adds the values of [`LargeResponse::missing`].
-    pub fn provide(&mut self, values: Vec<KeyValue>) {
-        let piece = self.pieces.back_mut().expect("the last part is in a piece");
-        self.insertion = Some(Insertion::new(piece, std::mem::take(&mut self.missing), values));
+    /// Creates the next part. When the body is complete, sends the head, and then a piece in each step.
+    fn step(mut self: Box<Self>, calls: &mut Calls, id: CallId, out: &mut Vec<u8>) -> Flow {
+        let (front, context) = (calls.front, self.context);
+        if !self.missing.is_empty() {
+            let mut values: Vec<KeyValue> = self.missing.iter().map(|missing| missing.version.clone()).collect();
+            if calls.read_values(id, &mut values).is_more() {
+                return Flow::Wait(self);
+            }
+            let piece = self.pieces.back_mut().expect("the last part is in a piece");
+            self.insertion = Some(Insertion::new(piece, std::mem::take(&mut self.missing), values));
+        }
+
+        if self.is_complete() {
+            if calls.room(id, out) == 0 {
+                return Flow::WaitForRoom(self);
+            }
+            let Some(piece) = self.pieces.pop_front() else {
+                calls.end_text(id, context.keep_alive, out);
+                return Flow::Done;
+            };
+            calls.write_text(id, out, |out| if out.is_empty() { *out = piece } else { out.extend_from_slice(&piece) });
+        } else if let Err(too_large) = self.create_part(&front.member) {
+            calls.write_text(id, out, |out| match too_large {
+                TooLarge::Now => front.responder.reject_response(out, context),
+                TooLarge::Always => front.responder.reject_listing(out, context),
+            });
+            calls.end_text(id, context.keep_alive, out);
+            return Flow::End(self);
+        } else if self.is_complete() {
+            calls.write_text(id, out, |out| self.write_head(front, out));
+        }
+
+        let bytes = self.len();
+        calls.count_responses();
+        self.memory.resize(bytes);
+        Flow::Yield(self)
     }
 
-    pub fn is_complete(&self) -> bool {
+    fn write_head(&self, front: &Frontend, out: &mut Vec<u8>) {
+        let (length, context, date) = (self.len(), self.context, front.responder.date(clock::now()));
+        match &self.head {
+            LargeHead::Get(index, position) => front.responder.large_get(out, *index, *position, length, context),
+            LargeHead::Console(content_type) => {
+                append_head(out, &front.responder.console_head(200, content_type, context, &date), Some(length))
+            }
+            LargeHead::Write(event) => append_head(out, &event_head(front, event, context, &date), Some(length)),
+        }
+    }
+
+    fn is_complete(&self) -> bool {
         matches!(self.source, Source::Complete)
     }
 
     /// Size of the pieces that were created and not yet removed.
-    pub fn len(&self) -> usize {
+    fn len(&self) -> usize {
         self.pieces.iter().map(Vec::len).sum()
     }
 
     /// Creates the next part.
-    pub fn create_part(&mut self, member: &LocalMember) -> Result<(), TooLarge> {
+    fn create_part(&mut self, member: &LocalMember) -> Result<(), TooLarge> {
         if self.pieces.back().is_none_or(|last| last.len() + PART_BYTES > PIECE_BYTES) {
             self.pieces.push_back(Vec::with_capacity(PIECE_BYTES + PART_BYTES));
         }
@@ -241,16 +295,48 @@ impl LargeResponse {
         }
         Ok(())
     }
+}
 
-    /// Removes the next piece of a complete response.
-    pub fn next_piece(&mut self) -> Option<Vec<u8>> {
-        self.pieces.pop_front()
+impl LongCall for LargeResponse {
+    fn lifetime(&self) -> Lifetime {
+        Lifetime::Bounded
     }
 
-    /// Drops one piece of a response that won't be completed. Returns true if no piece was left.
-    pub fn drop_part(&mut self) -> bool {
-        self.source = Source::Complete;
-        self.next_piece().is_none()
+    fn memory(&self) -> usize {
+        0
+    }
+
+    fn resume(self: Box<Self>, calls: &mut Calls, id: CallId, wakeup: Wakeup, out: &mut Vec<u8>) -> Flow {
+        match wakeup {
+            Wakeup::Turn => self.step(calls, id, out),
+            Wakeup::Room | Wakeup::Values(Ok(())) => Flow::Yield(self),
+            Wakeup::Values(Err(status)) => {
+                let responder = &calls.front.responder;
+                calls.write_text(id, out, |out| responder.value_error(out, &status, self.context));
+                calls.end_text(id, self.context.keep_alive, out);
+                Flow::End(self)
+            }
+            Wakeup::Interrupt(_) => {
+                calls.abort(id, out);
+                Flow::End(self)
+            }
+            Wakeup::Confirmed
+            | Wakeup::Written(..)
+            | Wakeup::Watcher(_)
+            | Wakeup::Task
+            | Wakeup::Mailbox
+            | Wakeup::Permissions => Flow::Wait(self),
+        }
+    }
+
+    fn end(self: Box<Self>, calls: &mut Calls) {
+        // The source thaws the store when it is dropped, which must not happen while the node is borrowed.
+        let Self { source, mut pieces, .. } = *self;
+        let mut source = Some(source);
+        calls.free_later(move |_| {
+            drop(source.take());
+            Step::done_if(pieces.pop_front().is_none())
+        });
     }
 }
 
@@ -270,7 +356,7 @@ mod tests {
         let connections = RefCell::<Connections>::default();
         let ceilings = Ceilings { quota: 1, writes_pending: 1, log: 1, bodies: 1, answers: 1 };
         let memory = MemoryLimits::new(ceilings, MemoryThresholds::NONE);
-        let open = OpenConnection::new(&connections, &memory, Audience::Clients, ClientNetwork::default());
+        let open = OpenConnection::new(&connections, &memory, Audience::Clients, ClientNetwork::default(), 1 << 20);
         let mut taken: Vec<LargeSlot> = (0..SLOTS).filter_map(|_| slots.take(&open.conn)).collect();
         assert_eq!(taken.len(), SLOTS);
         for _ in 0..2 {

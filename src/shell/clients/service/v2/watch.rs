@@ -19,29 +19,39 @@ use crate::metrics;
 use crate::shell::auth::access::PermissionGrant;
 use crate::shell::clients::CallId;
 use crate::shell::clients::call::calls::{Calls, Next};
+use crate::shell::clients::call::long::{Flow, Lifetime, LongCall, Wakeup};
 use crate::shell::clients::call::mailbox::Mailbox;
 use crate::shell::clients::call::responder::{ResponseContext, is_large};
 use crate::shell::clients::call::results::FoundValues;
 use crate::shell::clients::call::results::OnDamage;
-use crate::shell::clients::call::state::{PathWatch, ResponseFormat, State};
 use crate::shell::memory::bodies::OUT_HIGH_BYTES;
+use crate::wire::http_response::StreamFraming;
 
 /// How long a large event waits before the limit for responses is checked again.
 const ROOM_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Starts a watch, and writes the head of the response or an error. [`feed`] writes the events. If the first event needs values
+/// The parameters of a watch besides its path.
+#[derive(Clone, Copy)]
+pub struct WatchOptions {
+    pub recursive: bool,
+    pub stream: bool,
+    pub wait_index: EtcdIndex,
+}
+
+/// Starts a watch, and writes the head of the response or an error.  If the first event needs values
 /// from the disk, this function is called again with these values in `found`.
 pub fn begin(
     calls: &mut Calls,
     id: CallId,
     context: ResponseContext,
     grant: PermissionGrant,
-    (recursive, stream, wait_index): (bool, bool, EtcdIndex),
+    options: WatchOptions,
     found: Option<FoundValues>,
     out: &mut Vec<u8>,
 ) -> Next {
     let (front, member) = (calls.front, &calls.front.member);
     metrics::add(&member.metrics.watch_requests, u64::from(found.is_none()));
+    let WatchOptions { recursive, stream, wait_index } = options;
     let request = PathWatchRequest { path: grant.path(), recursive, stream, wait_index };
     let token = calls.conn.watch_token();
     let started = member.poison.during(|| member.node.borrow_mut().store_mut().watch(&request, token));
@@ -78,8 +88,8 @@ pub fn begin(
         Ok(WatchStart::Parked(watcher)) => (Some(watcher), None),
     };
     let node = member.node.borrow();
-    let all_bytes = Rc::clone(&front.mailbox_bytes);
-    let mailbox = Rc::new(Mailbox::new(id, watcher, grant, node.auth().version(), all_bytes));
+
+    let mailbox = Rc::new(Mailbox::new(id, watcher, grant, node.auth().version(), &member.memory.events));
     let has_event = event.is_some();
     if let Some(event) = event {
         mailbox.put(event, !stream, u64::MAX);
@@ -87,8 +97,8 @@ pub fn begin(
     calls.conn.results.mailboxes.borrow_mut().insert(mailbox.key(), Rc::clone(&mailbox));
     let framing = front.responder.watch_begins(out, &node, context);
     drop(node);
-    let watch = PathWatch { mailbox, framing, event: None };
-    calls.start(id, ResponseFormat::Http(context), State::WatchingPath(Box::new(watch)));
+
+    calls.begin_http(id, Box::new(PathWatch { mailbox, framing, event: None, head_only: context.head_only }));
     if has_event {
         // The head must be sent first.
         calls.continue_with_room(id);
@@ -103,70 +113,103 @@ fn without_damage(event: Rc<Event>, found: &FoundValues) -> Option<Rc<Event>> {
     if is_intact(&event) { Some(event) } else { Some(event.without_previous_value()).filter(is_intact) }
 }
 
-/// Sends the events in the mailbox of a watch.
-pub fn feed(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) {
-    let front = calls.front;
-    let Some(&ResponseFormat::Http(ResponseContext { head_only, .. })) = calls.get(id).map(|call| &call.format) else {
-        return;
-    };
-    let room = calls.room(id, out);
-    let Some(State::WatchingPath(watch)) = calls.state(id) else { return };
-    let (mailbox, framing) = (Rc::clone(&watch.mailbox), watch.framing);
-    let mut large = watch.event.take();
-    mailbox.end_if_denied(&front.access, &front.member.node.borrow());
-    if room == 0 {
-        if let Some(State::WatchingPath(watch)) = calls.state(id) {
-            watch.event = large;
+/// A watch of the v2 API.
+pub struct PathWatch {
+    mailbox: Rc<Mailbox>,
+    framing: StreamFraming,
+    head_only: bool,
+    /// A large event that is being sent.
+    event: Option<EventBody>,
+}
+
+impl LongCall for PathWatch {
+    fn lifetime(&self) -> Lifetime {
+        Lifetime::Endless
+    }
+
+    fn memory(&self) -> usize {
+        self.mailbox.memory()
+    }
+
+    fn resume(self: Box<Self>, calls: &mut Calls, id: CallId, wakeup: Wakeup, out: &mut Vec<u8>) -> Flow {
+        match wakeup {
+            Wakeup::Mailbox | Wakeup::Room | Wakeup::Permissions => self.send_events(calls, id, out),
+            Wakeup::Interrupt(_) => self.finish(calls, id, out),
+            Wakeup::Turn
+            | Wakeup::Values(_)
+            | Wakeup::Confirmed
+            | Wakeup::Written(..)
+            | Wakeup::Watcher(_)
+            | Wakeup::Task => Flow::Wait(self),
         }
-        return calls.continue_with_room(id);
     }
-    let memory = &front.member.memory;
-    calls.write_text(id, out, |out| {
-        let start = out.len();
-        while out.len() - start < OUT_HIGH_BYTES.min(room) {
-            if let Some(event) = &mut large {
-                let mut is_complete = false;
-                framing.append(out, |out| is_complete = event.write_part(out, OUT_HIGH_BYTES).is_done());
-                if is_complete {
-                    large = None;
-                }
-                continue;
-            }
-            if !mailbox.next_fits(memory.response_bytes_max()) {
-                break;
-            }
-            match mailbox.take() {
-                None => break,
-                Some(_) if head_only => {}
-                Some(event) if is_large(&event) => large = Some(EventBody::new(event, false)),
-                Some(event) => framing.append(out, |out| render_event(out, &event, false)),
-            }
+
+    fn end(self: Box<Self>, calls: &mut Calls) {
+        calls.conn.results.mailboxes.borrow_mut().remove(&self.mailbox.key());
+        if let Some(watcher) = self.mailbox.watcher {
+            calls.front.member.node.borrow_mut().store_mut().unwatch(watcher);
         }
-    });
-    if mailbox.is_ended.get() && mailbox.is_empty() && large.is_none() {
-        return end(calls, id, out);
-    }
-    let has_more = large.is_some() || !mailbox.is_empty();
-    if let Some(State::WatchingPath(watch)) = calls.state(id) {
-        watch.event = large;
-    }
-    if has_more && mailbox.next_fits(memory.response_bytes_max()) {
-        calls.continue_with_room(id);
-    } else if has_more && !mailbox.has_timer.replace(true) {
-        let conn = Rc::clone(&calls.conn);
-        glommio::spawn_local(async move {
-            Timer::new(ROOM_CHECK_INTERVAL).await;
-            mailbox.has_timer.set(false);
-            conn.results.check_mailbox(id);
-        })
-        .detach();
     }
 }
 
-/// Ends the response to a watch.
-pub fn end(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) {
-    let Some(State::WatchingPath(watch)) = calls.state(id) else { return };
-    let framing = watch.framing;
-    calls.write_text(id, out, |out| framing.finish(out));
-    calls.end_text(id, !framing.must_close(), out);
+impl PathWatch {
+    /// Sends the events in the mailbox.
+    fn send_events(mut self: Box<Self>, calls: &mut Calls, id: CallId, out: &mut Vec<u8>) -> Flow {
+        let (front, room) = (calls.front, calls.room(id, out));
+        self.mailbox.end_if_denied(&front.access, &front.member.node.borrow());
+        if room == 0 {
+            return Flow::WaitForRoom(self);
+        }
+
+        let event_bytes_max = front.member.memory.response_bytes_max();
+        calls.write_text(id, out, |out| self.write_events(out, OUT_HIGH_BYTES.min(room), event_bytes_max));
+
+        if self.event.is_none() && self.mailbox.is_empty() {
+            return if self.mailbox.is_ended.get() { self.finish(calls, id, out) } else { Flow::Wait(self) };
+        }
+        if self.mailbox.next_fits(event_bytes_max) {
+            return Flow::WaitForRoom(self);
+        }
+        if !self.mailbox.has_timer.replace(true) {
+            let (conn, mailbox) = (Rc::clone(&calls.conn), Rc::clone(&self.mailbox));
+            glommio::spawn_local(async move {
+                Timer::new(ROOM_CHECK_INTERVAL).await;
+                mailbox.has_timer.set(false);
+                conn.results.check_mailbox(id);
+            })
+            .detach();
+        }
+        Flow::Wait(self)
+    }
+
+    /// Appends about `bytes_max` bytes. Stops before an event that is larger than `event_bytes_max`.
+    fn write_events(&mut self, out: &mut Vec<u8>, bytes_max: usize, event_bytes_max: usize) {
+        let start = out.len();
+        while out.len() - start < bytes_max {
+            if let Some(event) = &mut self.event {
+                let mut is_complete = false;
+                self.framing.append(out, |out| is_complete = event.write_part(out, OUT_HIGH_BYTES).is_done());
+                if is_complete {
+                    self.event = None;
+                }
+                continue;
+            }
+
+            if !self.mailbox.next_fits(event_bytes_max) {
+                break;
+            }
+            match self.mailbox.take() {
+                None => break,
+                Some(_) if self.head_only => {}
+                Some(event) if is_large(&event) => self.event = Some(EventBody::new(event, false)),
+                Some(event) => self.framing.append(out, |out| render_event(out, &event, false)),
+            }
+        }
+    }
+
+    fn finish(self: Box<Self>, calls: &mut Calls, id: CallId, out: &mut Vec<u8>) -> Flow {
+        calls.write_text(id, out, |out| self.framing.finish(out));
+        calls.end_text(id, !self.framing.must_close(), out);
+        Flow::End(self)
+    }
 }

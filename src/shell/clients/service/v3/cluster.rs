@@ -8,7 +8,6 @@ use crate::core::event::Input;
 use crate::core::membership::{MemberChange, MemberRejection};
 use crate::shell::clients::CallId;
 use crate::shell::clients::call::calls::{CallResult, Calls, Next};
-use crate::shell::clients::call::state::State;
 use crate::shell::clients::call::writers::WritePurpose;
 use crate::shell::clients::frontend::Frontend;
 
@@ -31,8 +30,7 @@ pub fn change(calls: &mut Calls, id: CallId, method: Method, message: &[u8]) -> 
     let change = cluster::change(method, message, calls.now(), check_url)?;
     check_quorum(front, &change)?;
     calls.administrate(message.len(), |calls| {
-        let token = calls.expect_result(id, WritePurpose::Call);
-        calls.set_state(id, State::ChangingMembers(Box::new(change.clone())));
+        let token = calls.expect_result(id, WritePurpose::Members(Box::new(change.clone())));
         front.member.input(Input::Members { token, change });
     })
 }
@@ -52,10 +50,15 @@ fn check_quorum(front: &Frontend, change: &MemberChange) -> Result<(), Status> {
 }
 
 /// Answers a change when it is applied.
-pub fn change_ended(calls: &mut Calls, id: CallId, result: Result<(), MemberRejection>, out: &mut Vec<u8>) {
-    let Some(State::ChangingMembers(change)) = calls.take_state(id) else { return };
+pub fn change_ended(
+    calls: &mut Calls,
+    id: CallId,
+    change: &MemberChange,
+    result: Result<(), MemberRejection>,
+    out: &mut Vec<u8>,
+) {
     match result {
-        Ok(()) => respond(calls, id, Some(&change), out),
+        Ok(()) => respond(calls, id, Some(change), out),
         Err(rejection) => calls.reject(id, &cluster::rejected(rejection), out),
     }
 }

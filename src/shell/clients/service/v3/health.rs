@@ -8,7 +8,7 @@ use crate::api::v3::proto::{push_number, read};
 use crate::api::v3::status::{Code, Status};
 use crate::shell::clients::CallId;
 use crate::shell::clients::call::calls::{CallResult, Calls, Next};
-use crate::shell::clients::call::state::State;
+use crate::shell::clients::call::long::{Flow, Lifetime, LongCall, Wakeup};
 
 const SERVING: u64 = 1;
 const NOT_SERVING: u64 = 2;
@@ -29,7 +29,7 @@ pub fn serve(calls: &mut Calls, id: CallId, method: Method, message: &[u8], out:
         () => SERVING,
     };
     if method == Method::HealthWatch {
-        calls.set_long_lived(id, State::WatchingHealth);
+        calls.begin_long(id, Box::new(HealthWatch));
         calls.send(id, out, |out| push_number(out, 1, status));
     } else if is_known {
         calls.respond(id, out, |out| push_number(out, 1, status));
@@ -37,4 +37,34 @@ pub fn serve(calls: &mut Calls, id: CallId, method: Method, message: &[u8], out:
         return Err(Status::fixed(Code::NotFound, "unknown service"));
     }
     Ok(Next::Served)
+}
+
+/// A stream of `Watch`, whose service doesn't change its status while the server runs.
+struct HealthWatch;
+
+impl LongCall for HealthWatch {
+    fn lifetime(&self) -> Lifetime {
+        Lifetime::Endless
+    }
+
+    fn memory(&self) -> usize {
+        0
+    }
+
+    fn resume(self: Box<Self>, _: &mut Calls, _: CallId, wakeup: Wakeup, _: &mut Vec<u8>) -> Flow {
+        match wakeup {
+            Wakeup::Interrupt(status) => Flow::Reject(self, status),
+            Wakeup::Turn
+            | Wakeup::Room
+            | Wakeup::Values(_)
+            | Wakeup::Confirmed
+            | Wakeup::Written(..)
+            | Wakeup::Watcher(_)
+            | Wakeup::Task
+            | Wakeup::Mailbox
+            | Wakeup::Permissions => Flow::Wait(self),
+        }
+    }
+
+    fn end(self: Box<Self>, _: &mut Calls) {}
 }

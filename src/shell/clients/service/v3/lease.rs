@@ -5,7 +5,7 @@ use std::time::Instant;
 use ringd_storage::ids::LeaseId;
 use ringd_storage::payload::v3::Write;
 
-use super::kv::{KEYS_AT_ONCE, failure, origin, propose};
+use super::kv::{failure, origin, propose};
 use crate::api::v3::lease;
 use crate::api::v3::method::Method;
 use crate::api::v3::status::{self, Status};
@@ -13,12 +13,11 @@ use crate::core::event::ProposalOutcome;
 use crate::core::v3::auth::AccessRequest;
 use crate::core::v3::{Body, LeaseRenewal, Rejection};
 use crate::shell::clients::CallId;
-use crate::shell::clients::call::calls::{CallResult, Calls, Next, in_name_of};
-use crate::shell::clients::call::state::{LeaseList, LeasesLeft, Renewals, State};
+use crate::shell::clients::call::calls::{CallResult, Calls, in_name_of};
+use crate::shell::clients::call::state::State;
 use crate::shell::clients::call::writers::WritePurpose;
 use crate::shell::clients::service::permissions;
 use crate::shell::host::random::random_u64;
-use crate::wire::http2::byte_queue::ByteQueue;
 
 /// Maximum number of renewals without a result on a stream.
 const RENEWALS_MAX: usize = 1000;
@@ -42,88 +41,16 @@ pub fn write(calls: &mut Calls, id: CallId, method: Method, message: &[u8]) -> C
     propose(calls, id, WritePurpose::Call, write?, message.len())
 }
 
-/// `LeaseTimeToLive`.
-pub fn time_to_live(calls: &mut Calls, id: CallId, message: &[u8], is_current: bool, out: &mut Vec<u8>) -> CallResult {
-    let (lease, wants_keys) = lease::time_to_live(message)?;
-    if wants_keys {
-        permissions::check(calls, id, AccessRequest::LeaseKeys(lease))?;
-    }
-    let origin = origin(calls.front);
-    let node = calls.front.member.node.borrow();
-    if !(is_current || node.is_current_alone()) {
-        return Ok(Next::AfterRound(None));
-    }
-    let mvcc = node.mvcc();
-    let (found, mut parts) = (mvcc.lease(lease), ByteQueue::default());
-    parts.append(|out| lease::push_time_to_live(out, origin, mvcc.revision(), lease, found, []));
-    drop(node);
-    if wants_keys && found.is_some() {
-        let rest = LeasesLeft::Keys(lease, Vec::new());
-        begin_list(calls, id, LeaseList { parts, rest, is_current: true }, out);
-    } else {
-        calls.respond(id, out, |out| out.extend_from_slice(parts.first()));
-    }
-    Ok(Next::Served)
-}
-
-/// `LeaseLeases`. As in etcd, the response contains the leases that this member knows.
-pub fn leases(calls: &mut Calls, id: CallId, is_current: bool, out: &mut Vec<u8>) -> CallResult {
-    let origin = origin(calls.front);
-    let (revision, mut parts) = (calls.front.member.node.borrow().mvcc().revision(), ByteQueue::default());
-    parts.append(|out| lease::push_leases(out, origin, revision, []));
-    begin_list(calls, id, LeaseList { parts, rest: LeasesLeft::Leases(LeaseId::LEAST), is_current }, out);
-    Ok(Next::Served)
-}
-
-fn begin_list(calls: &mut Calls, id: CallId, list: LeaseList, out: &mut Vec<u8>) {
-    calls.hold_response(0, list.parts.len());
-    calls.set_state(id, State::ListingLeases(Box::new(list)));
-    continue_list(calls, id, out);
-}
-
-/// Adds the next leases, or keys of a lease, to a list.
-pub fn continue_list(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) {
-    let Some(State::ListingLeases(list)) = calls.take_state(id) else { return };
-    let LeaseList { mut parts, rest, is_current } = *list;
-    let (front, before) = (calls.front, parts.len());
-    let node = front.member.node.borrow();
-    let rest = match rest {
-        LeasesLeft::Leases(start) => {
-            let mut leases = node.mvcc().leases(start);
-            let next: Vec<LeaseId> = leases.by_ref().take(KEYS_AT_ONCE).collect();
-            // As in etcd, clients without access to the keys of all leases get no list.
-            let check = |lease| permissions::check(calls, id, AccessRequest::LeaseKeys(lease));
-            if let Err(status) = next.iter().copied().try_for_each(check) {
-                calls.hold_response(before, 0);
-                return reject_list(calls, id, is_current, &status, out);
-            }
-            parts.append(|out| lease::push_more_leases(out, next));
-            leases.next().map(LeasesLeft::Leases)
-        }
-        LeasesLeft::Keys(lease, start) => {
-            let mut keys = node.mvcc().lease_keys(lease, &start);
-            parts.append(|out| lease::push_lease_keys(out, keys.by_ref().take(KEYS_AT_ONCE)));
-            keys.next().map(|key| LeasesLeft::Keys(lease, key.to_vec()))
-        }
-    };
-    drop(node);
-    if let Some(rest) = rest {
-        calls.hold_response(before, parts.len());
-        calls.set_state(id, State::ListingLeases(Box::new(LeaseList { parts, rest, is_current })));
-        return calls.gathering.push_back(id);
-    }
-    calls.hold_response(before, 0);
-    calls.send_parts(id, out, &[], parts);
-    calls.finish(id, out);
-}
-
-/// Rejects a list of leases. A member that may not know the latest permissions waits for ReadIndex first.
-fn reject_list(calls: &mut Calls, id: CallId, is_current: bool, status: &Status, out: &mut Vec<u8>) {
-    if is_current || calls.is_current_alone() {
-        return calls.reject(id, status, out);
-    }
-    calls.set_state(id, State::Waiting(Method::LeaseLeases, Box::default()));
-    calls.readers.push(id);
+/// The renewals on a stream of `LeaseKeepAlive`.
+#[derive(Default)]
+pub struct Renewals {
+    /// Number of renewals without a result.
+    in_progress: usize,
+    /// Leases that the client may not renew as far as this member knows. They are checked again when its state is
+    /// current.
+    unconfirmed: Vec<LeaseId>,
+    /// The client has ended its side of the stream.
+    pub is_client_done: bool,
 }
 
 /// Processes a message on a stream of `LeaseKeepAlive`.

@@ -1,23 +1,20 @@
 //! The Maintenance service.
 //!
-//! Hashes and snapshots of a large key space are created in parts.
+//! Hashes and snapshots are created in parts, by `hash.rs` and `snapshot.rs`.
 
 use std::collections::BTreeSet;
 
 use ringd_storage::payload::{AlarmKind, AlarmRecord, Command};
-use sha2::{Digest as _, Sha256};
 
-use super::kv::{continue_with, origin};
-use crate::api::v3::maintenance::{self, AlarmCall, DowngradeCall, push_snapshot};
-use crate::api::v3::method::Method;
+use super::kv::origin;
+use crate::api::v3::maintenance::{self, AlarmCall, DowngradeCall};
 use crate::api::v3::status;
 use crate::core::cluster_version;
 use crate::core::event::Input;
 use crate::core::node::Node;
 use crate::shell::clients::CallId;
 use crate::shell::clients::call::calls::{CallResult, Calls, Next};
-use crate::shell::clients::call::results::OnDamage;
-use crate::shell::clients::call::state::{Call, Exporting, Hashing, State};
+use crate::shell::clients::call::long::LongCall;
 use crate::shell::clients::call::writers::WritePurpose;
 use crate::shell::clients::frontend::Frontend;
 use crate::shell::clients::service::ops::observe::has_no_space;
@@ -25,8 +22,6 @@ use crate::shell::clients::service::ops::observe::has_no_space;
 /// Maximum number of hashes, and of snapshots, that a connection can create at the same time. Each needs memory for
 /// every key.
 const AT_ONCE_MAX: usize = 4;
-/// Size of the parts of a snapshot, as in etcd.
-const BLOB_BYTES: usize = 32 << 10;
 
 /// The alarms that were raised with the `Alarm` call, and NOSPACE if this member exceeds its quota or its disk is full.
 fn alarms(front: &Frontend, node: &Node) -> BTreeSet<AlarmRecord> {
@@ -89,89 +84,9 @@ pub fn defragment(calls: &mut Calls, id: CallId) -> Next {
     Next::Served
 }
 
-/// Whether `is_one` returns true for at least [`AT_ONCE_MAX`] calls of the connection.
-fn are_too_many(calls: &Calls, is_one: impl Fn(&Call) -> bool) -> bool {
-    calls.calls_where(is_one).len() >= AT_ONCE_MAX
-}
-
-/// `Hash` and `HashKV`. As in etcd, the hash is that of this member's keys.
-pub fn hash(calls: &mut Calls, id: CallId, method: Method, message: &[u8]) -> CallResult {
-    let is_kv = method == Method::HashKv;
-    let revision = if is_kv { maintenance::hash_kv(message)? } else { 0 };
-    if are_too_many(calls, |call| matches!(call.state, State::Hashing(_))) {
-        return Err(status::TOO_MANY_REQUESTS);
-    }
-    let reader = calls.front.member.node.borrow().mvcc().begin_hash(revision)?;
-    calls.set_state(id, State::Hashing(Box::new(Hashing { reader, is_kv })));
-    calls.gathering.push_back(id);
-    Ok(Next::Served)
-}
-
-pub fn continue_hash(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) {
-    let Some(State::Hashing(mut hashing)) = calls.take_state(id) else { return };
-    let origin = origin(calls.front);
-    let hashed = hashing.reader.slice(calls.front.member.node.borrow().mvcc());
-    match hashed {
-        Ok(None) => {
-            let provided = calls.provide_values(id, hashing.reader.needed());
-            calls.set_state(id, State::Hashing(hashing));
-            continue_with(calls, id, provided, out);
-        }
-        Ok(Some(found)) => calls.respond(id, out, |out| maintenance::push_hash(out, origin, &found, hashing.is_kv)),
-        Err(rejection) => calls.reject(id, &rejection.into(), out),
-    }
-}
-
-/// `Snapshot`: an etcd snapshot file of this member's keys.
-pub fn snapshot(calls: &mut Calls, id: CallId) -> CallResult {
-    if are_too_many(calls, |call| matches!(call.state, State::Exporting(_))) {
-        return Err(status::TOO_MANY_REQUESTS);
-    }
-    let node = calls.front.member.node.borrow();
-    let Some(export) = node.mvcc().begin_export(node.applied(), node.term()) else { return Ok(Next::AfterRoom) };
-    drop(node);
-    let exporting = Exporting { export, hash: Sha256::new(), left: 0, blob: Vec::new() };
-    calls.set_state(id, State::Exporting(Box::new(exporting)));
-    calls.gathering.push_back(id);
-    Ok(Next::Served)
-}
-
-/// Creates and sends the next part of a snapshot, if the client can receive it.
-pub fn continue_snapshot(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) {
-    let Some(State::Exporting(mut exporting)) = calls.take_state(id) else { return };
-    let Exporting { export, hash, left, blob } = &mut *exporting;
-    let was_measured = export.is_measured();
-    let Ok(step) = export.step(calls.front.member.node.borrow().mvcc(), blob) else {
-        return calls.reject(id, &status::STATE_REPLACED, out);
-    };
-    if !was_measured {
-        *left = export.bytes();
-    }
-    let version = calls.front.member.node.borrow().cluster_version().to_owned();
-    while blob.len() >= BLOB_BYTES || (step.is_done() && !blob.is_empty()) {
-        let rest = blob.split_off(blob.len().min(BLOB_BYTES));
-        let part = std::mem::replace(blob, rest);
-        hash.update(&part);
-        *left -= part.len() as u64;
-        calls.send(id, out, |out| push_snapshot(out, *left, part, &version));
-    }
-    if step.is_done() {
-        let hash = std::mem::take(hash).finalize();
-        calls.send(id, out, |out| push_snapshot(out, 0, hash.to_vec(), &version));
-        return calls.finish(id, out);
-    }
-    let on_damage = OnDamage::Skip(
-        "the snapshot that a client is saving has a deletion of the key instead; if this is the current value, write the key \
-         again, and save another snapshot",
-    );
-    let is_provided = calls.provide_values_or(on_damage, id, export.needed());
-    let can_continue = !export.is_measured() || calls.room(id, out) > 0;
-    calls.set_state(id, State::Exporting(exporting));
-    if can_continue {
-        continue_with(calls, id, Ok(is_provided), out);
-    } else {
-        calls.continue_with_room(id);
-    }
+/// Whether the connection has at least [`AT_ONCE_MAX`] calls of the type `T`.
+pub(super) fn are_too_many<T: LongCall>(calls: &Calls) -> bool {
+    calls.calls_where(|call| call.state.is::<T>()).len() >= AT_ONCE_MAX
 }
 
 /// `Downgrade`. See `core/cluster_version.rs`.

@@ -7,25 +7,107 @@
 //! 4. Between the fragments of a response, nothing else is sent on its stream, because clients append the next
 //!    response. Other streams continue in between.
 
-use ringd_storage::ids::Revision;
+use std::collections::{BTreeMap, VecDeque};
 
-use super::kv::origin;
-use super::locks;
+use ringd_storage::ids::{AuthRevision, Revision};
+
+use super::kv::{KEYS_AT_ONCE, origin};
 use crate::api::v3::status::{self, Status};
 use crate::api::v3::watch::{self, CreateWatch, FRAGMENT_BYTES, WatchCommand, WatchStatus};
+use crate::core::step::Step;
+use crate::core::v3::Event;
 use crate::core::v3::{WatchRead, WatcherId};
 use crate::shell::clients::CallId;
 use crate::shell::clients::call::calls::Calls;
+use crate::shell::clients::call::long::Wakeup;
 use crate::shell::clients::call::results::OnDamage;
-use crate::shell::clients::call::state::{PendingEvents, State, Watch};
+use crate::shell::clients::call::state::State;
 use crate::shell::clients::frontend::Frontend;
 use crate::shell::clients::service::permissions;
+use crate::shell::memory::requests::{KeptMessage, RequestMemory};
+use crate::shell::memory::reservation::Reservation;
+use crate::shell::memory::responses::ResponseMemory;
 use crate::wire::http2::byte_queue::ByteQueue;
 
 /// Size of the events that are read for a watcher before other watchers continue.
 const PART_BYTES: usize = 32 << 10;
 /// Size of a watch in memory without its keys.
 const WATCH_BYTES: usize = 256;
+
+/// The watches on a stream of `Watch`.
+#[derive(Default)]
+pub struct Watches {
+    /// The search for an unused ID starts here.
+    next_id: i64,
+    all: BTreeMap<i64, Watch>,
+    /// Watchers whose events wait for the client's flow-control window.
+    pub without_window: Vec<WatcherId>,
+    /// The watch whose last response was a fragment. Clients append the next response of the stream to a fragment, so
+    /// nothing else may be sent before the last fragment.
+    fragmented: Option<WatcherId>,
+    /// Watchers with events that must wait for the last fragment.
+    behind_fragments: Vec<WatcherId>,
+    /// Watchers that must wait until values were read from the disk.
+    pub behind_reads: Vec<WatcherId>,
+    /// The ID of the next watch whose permission has to be checked, because the client may have lost it.
+    unchecked_from: Option<i64>,
+    /// The client has sent a progress request.
+    wants_progress: bool,
+    /// Requests that wait for the end of a fragmented response, or until this member's state is current.
+    waiting_requests: VecDeque<KeptMessage>,
+}
+
+impl Watches {
+    /// Makes [`check_next`] begin with the first watch. Returns false if a check was scheduled already.
+    pub fn schedule_check(&mut self) -> bool {
+        self.unchecked_from.replace(i64::MIN).is_none()
+    }
+
+    /// Removes the watchers of a stream that has ended, in parts.
+    pub fn end(self, calls: &mut Calls) {
+        let mut all = self.all;
+        calls.free_later(move |calls| {
+            for (_, watch) in std::iter::from_fn(|| all.pop_first()).take(KEYS_AT_ONCE) {
+                calls.stop_watching(watch.watcher);
+            }
+            Step::done_if(all.is_empty())
+        });
+    }
+}
+
+/// The result of reading a watcher.
+struct PendingEvents {
+    read: WatchRead,
+    events: Vec<Event>,
+    /// The newest revision when the events were read.
+    revision: Revision,
+}
+
+struct Watch {
+    watcher: WatcherId,
+    /// The revision of users and roles with which the client's permission was checked.
+    checked_in: AuthRevision,
+    _memory: RequestMemory,
+    progress_notify: bool,
+    /// The events of a revision can be sent in several responses.
+    fragment: bool,
+    /// The revision of the last event that was read.
+    last_revision: Revision,
+    /// Events that wait for values from the disk.
+    pending: Option<Box<PendingEvents>>,
+    /// Encoded events of a revision that has more events.
+    partial: ByteQueue,
+    partial_memory: ResponseMemory,
+    /// The value of [`Frontend::progress_step`] from which a progress notification is due.
+    progress_due: u32,
+}
+
+impl Watch {
+    /// Whether everything that was read from the watcher was also sent.
+    fn has_sent_all(&self) -> bool {
+        self.partial.is_empty() && self.pending.is_none()
+    }
+}
 
 /// Processes a request, or lets it wait behind earlier requests.
 pub fn receive(calls: &mut Calls, id: CallId, message: &[u8], out: &mut Vec<u8>) {
@@ -34,11 +116,12 @@ pub fn receive(calls: &mut Calls, id: CallId, message: &[u8], out: &mut Vec<u8>)
     if is_next && process(calls, id, message, false, out) {
         return;
     }
-    if !calls.hold(0, message.len()) {
+
+    let Ok(message) = KeptMessage::new(&calls.conn.requests, message) else {
         return calls.reject(id, &status::TOO_MANY_REQUESTS, out);
-    }
+    };
     if let Some(State::Watching(watches)) = calls.state(id) {
-        watches.waiting_requests.push_back(message.into());
+        watches.waiting_requests.push_back(message);
     }
     if is_next {
         calls.readers.push(id);
@@ -53,8 +136,7 @@ pub fn confirmed(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) {
         return;
     }
     for message in std::mem::take(&mut watches.waiting_requests) {
-        calls.hold(message.len(), 0);
-        process(calls, id, &message, true, out);
+        process(calls, id, &message.into_bytes(), true, out);
     }
 }
 
@@ -75,7 +157,6 @@ fn end_fragments(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) {
             }
             return calls.readers.push(id);
         }
-        calls.hold(message.len(), 0);
     }
 }
 
@@ -90,7 +171,7 @@ fn process(calls: &mut Calls, id: CallId, message: &[u8], is_current: bool, out:
         Ok(Some(WatchCommand::Cancel(watch_id))) => {
             let Some(State::Watching(watches)) = calls.state(id) else { return true };
             if let Some(watch) = watches.all.remove(&watch_id) {
-                calls.unwatch(&watch);
+                calls.stop_watching(watch.watcher);
                 send_status(calls, id, &WatchStatus::canceled(watch_id), out);
             }
         }
@@ -117,16 +198,15 @@ fn create(calls: &mut Calls, id: CallId, wanted: &CreateWatch<'_>, out: &mut Vec
     if wanted.id != 0 && watches.all.contains_key(&wanted.id) {
         return send_status(calls, id, &WatchStatus::rejected(watch::DUPLICATE_ID), out);
     }
-    let held = WATCH_BYTES + wanted.request.range.key.len() + wanted.request.range.end.len();
-    if !calls.hold(0, held) {
-        return calls.reject(id, &status::TOO_MANY_REQUESTS, out);
-    }
+    let bytes = WATCH_BYTES + wanted.request.range.key.len() + wanted.request.range.end.len();
+    let Ok(memory) = calls.reserve_request(bytes) else { return calls.reject(id, &status::TOO_MANY_REQUESTS, out) };
+    let partial_memory = Reservation::empty(&calls.conn.responses);
+
     let (member, token) = (&front.member, calls.conn.watch_token());
     let begun = member.poison.during(|| member.node.borrow_mut().mvcc_mut().watch(&wanted.request, token));
     let watcher = match begun {
         Ok(watcher) => watcher,
         Err(rejection) => {
-            calls.hold(held, 0);
             let reason = Status::from(rejection).message;
             return send_status(calls, id, &WatchStatus::rejected(&reason), out);
         }
@@ -145,8 +225,18 @@ fn create(calls: &mut Calls, id: CallId, wanted: &CreateWatch<'_>, out: &mut Vec
     let checked_in = front.member.node.borrow().mvcc().auth().revision();
     let progress_due = front.progress_step.get().wrapping_add(front.limits.v3.progress_interval);
     let (last_revision, pending, partial) = (Revision::ZERO, None, ByteQueue::default());
-    let watch =
-        Watch { watcher, checked_in, held, progress_notify, fragment, last_revision, pending, partial, progress_due };
+    let watch = Watch {
+        watcher,
+        checked_in,
+        _memory: memory,
+        progress_notify,
+        fragment,
+        last_revision,
+        pending,
+        partial,
+        partial_memory,
+        progress_due,
+    };
     watches.all.insert(watch_id, watch);
     calls.watching.all.insert(watcher, (id, watch_id));
     if progress_notify {
@@ -173,7 +263,7 @@ pub fn feed(calls: &mut Calls, watcher: WatcherId, out: &mut Vec<u8>) {
     let Some(&(id, watch_id)) = calls.watching.all.get(&watcher) else { return };
     let is_reading = calls.is_reading(id);
     let Some(State::Watching(watches)) = calls.state(id) else {
-        return locks::watcher_ready(calls, id, watcher, out);
+        return calls.wake(id, Wakeup::Watcher(watcher), out);
     };
     if is_reading {
         return watches.behind_reads.push(watcher);
@@ -204,7 +294,7 @@ pub fn feed(calls: &mut Calls, watcher: WatcherId, out: &mut Vec<u8>) {
         Box::new(PendingEvents { read, events, revision: current_revision(calls.front) })
     });
     let versions = pending.events.iter_mut().flat_map(|event| std::iter::once(&mut event.kv).chain(&mut event.prev));
-    if !calls.read_values_or(OnDamage::Skip("a watch doesn't get this value"), id, versions) {
+    if calls.read_values_or(OnDamage::Skip("a watch doesn't get this value"), id, versions).is_more() {
         if let Some(State::Watching(watches)) = calls.state(id)
             && let Some(watch) = watches.all.get_mut(&watch_id)
         {
@@ -228,9 +318,9 @@ pub fn feed(calls: &mut Calls, watcher: WatcherId, out: &mut Vec<u8>) {
     match read {
         WatchRead::MidRevision if !fragment => {
             // The events are encoded now, because encoding all of them together would take long.
-            let before = watch.partial.len();
-            let now = before + watch.partial.append(|out| watch::push_events(out, &events));
-            calls.hold_response(before, now);
+            watch.partial.append(|out| watch::push_events(out, &events));
+            let now = watch.partial.len();
+            watch.partial_memory.resize(now);
             if now > calls.front.member.memory.response_bytes_max() {
                 return calls.reject(id, &status::TOO_MANY_REQUESTS, out);
             }
@@ -238,14 +328,14 @@ pub fn feed(calls: &mut Calls, watcher: WatcherId, out: &mut Vec<u8>) {
         }
         WatchRead::Compacted(_) | WatchRead::Gone => {
             if let Some(watch) = watches.all.remove(&watch_id) {
-                calls.unwatch(&watch);
+                calls.stop_watching(watch.watcher);
             }
         }
         WatchRead::CaughtUp | WatchRead::More | WatchRead::MidRevision => {
             watch.progress_due = progress_due;
             if !watch.partial.is_empty() {
                 let mut partial = std::mem::take(&mut watch.partial);
-                calls.hold_response(partial.len(), 0);
+                watch.partial_memory.resize(0);
                 partial.append(|out| watch::push_events(out, &events));
                 events.clear();
                 let mut head = Vec::new();
@@ -291,21 +381,18 @@ fn treat_damage_as_compacted(PendingEvents { read, events, .. }: &mut PendingEve
     }
 }
 
-/// Checks the next watch of a call whose client may have lost a permission, so that idle watches end, too. Returns false if the
-/// call has nothing to check now.
-pub fn check_next(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) -> bool {
-    let Some(State::Watching(watches)) = calls.state(id) else {
-        locks::check_observer(calls, id, out);
-        return false;
-    };
+/// Checks the next watch of a call whose client may have lost a permission, so that idle watches end, too. Is done if the call
+/// has nothing to check now.
+pub fn check_next(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) -> Step {
+    let Some(State::Watching(watches)) = calls.state(id) else { return Step::Done };
     // `end_fragments` schedules the check again.
-    let (Some(from), None) = (watches.unchecked_from, watches.fragmented) else { return false };
+    let (Some(from), None) = (watches.unchecked_from, watches.fragmented) else { return Step::Done };
 
     let next = watches.all.range(from..).next().map(|(watch_id, watch)| (*watch_id, watch.watcher));
     watches.unchecked_from = next.and_then(|(watch_id, _)| watch_id.checked_add(1));
-    let Some((watch_id, watcher)) = next else { return false };
+    let Some((watch_id, watcher)) = next else { return Step::Done };
     is_permitted(calls, watcher, id, watch_id, out);
-    true
+    Step::More
 }
 
 /// Checks whether the client may still see the keys of a watch. Otherwise, cancels the watch.
@@ -320,7 +407,7 @@ fn is_permitted(calls: &mut Calls, watcher: WatcherId, id: CallId, watch_id: i64
     if let Some(State::Watching(watches)) = calls.state(id)
         && let Some(watch) = watches.all.remove(&watch_id)
     {
-        calls.unwatch(&watch);
+        calls.stop_watching(watch.watcher);
     }
     send_status(calls, id, &WatchStatus { reason: &status.as_text(), ..WatchStatus::canceled(watch_id) }, out);
     false

@@ -1,0 +1,172 @@
+//! `RangeStream`: the keys of one revision in several messages. Keys are only read while the client can receive them.
+
+use std::collections::VecDeque;
+
+use super::kv::{KEYS_AT_ONCE, can_read, origin};
+use super::long_read::SORTS_TOO_MUCH;
+use super::long_response::{PART_BYTES, send_last_message};
+use crate::api::v3::kv;
+use crate::api::v3::response::{ResponsePieces, range_key_bytes};
+use crate::api::v3::status::{self, Code, Status};
+use crate::core::step::Step;
+use crate::core::v3::{KeyValue, RangeReader};
+use crate::metrics;
+use crate::shell::clients::CallId;
+use crate::shell::clients::call::calls::{CallResult, Calls, Next};
+use crate::shell::clients::call::long::{Flow, Lifetime, LongCall, Wakeup};
+use crate::shell::memory::responses::ResponseMemory;
+
+/// Maximum size of a message of `RangeStream`, unless a single key is larger. Most clients accept 4 MiB.
+const STREAM_PART_BYTES: usize = 512 << 10;
+
+/// The end of a stream of the current state whose revision is lost. Its keys can't be combined with those of a later one.
+const STREAM_OUTDATED: Status = Status::fixed(
+    Code::Unavailable,
+    "the revision of this stream is no longer available, because the client or the member fell too far behind: try again",
+);
+
+pub fn serve(calls: &mut Calls, id: CallId, message: &[u8], is_current: bool) -> CallResult {
+    let request = kv::range_stream(message)?;
+    if !can_read(calls, id, &request, is_current)? {
+        return Ok(Next::AfterRound(None));
+    }
+
+    let stream = RangeStream {
+        reader: calls.front.member.node.borrow().mvcc().begin_stream(&request.range)?,
+        found: VecDeque::new(),
+        part: None,
+        sorting_memory: calls.reserve_response(0),
+        keys_only: request.range.keys_only,
+        has_revision: request.range.revision > 0,
+        is_complete: false,
+    };
+    calls.begin_long_later(id, Box::new(stream));
+    Ok(Next::Served)
+}
+
+struct RangeStream {
+    reader: RangeReader,
+    /// Keys that were read and don't belong to a message yet, at most [`KEYS_AT_ONCE`].
+    found: VecDeque<KeyValue>,
+    /// The message that is being sent.
+    part: Option<(ResponsePieces, ResponseMemory)>,
+    /// The keys that the reader sorts.
+    sorting_memory: ResponseMemory,
+    keys_only: bool,
+    /// Whether the request names a revision.
+    has_revision: bool,
+    /// The reader has found all keys.
+    is_complete: bool,
+}
+
+impl LongCall for RangeStream {
+    fn lifetime(&self) -> Lifetime {
+        Lifetime::Bounded
+    }
+
+    fn memory(&self) -> usize {
+        0
+    }
+
+    fn resume(self: Box<Self>, calls: &mut Calls, id: CallId, wakeup: Wakeup, out: &mut Vec<u8>) -> Flow {
+        match wakeup {
+            Wakeup::Turn => self.step(calls, id, out),
+            Wakeup::Room | Wakeup::Values(Ok(())) => Flow::Yield(self),
+            Wakeup::Values(Err(status)) | Wakeup::Interrupt(status) => Flow::Reject(self, status),
+            Wakeup::Confirmed
+            | Wakeup::Written(..)
+            | Wakeup::Watcher(_)
+            | Wakeup::Task
+            | Wakeup::Mailbox
+            | Wakeup::Permissions => Flow::Wait(self),
+        }
+    }
+
+    fn end(self: Box<Self>, calls: &mut Calls) {
+        let mut reader = self.reader;
+        calls.free_later(move |_| reader.free_step(KEYS_AT_ONCE));
+    }
+}
+
+impl RangeStream {
+    /// Sends a part of the current message, or prepares the next one.
+    fn step(mut self: Box<Self>, calls: &mut Calls, id: CallId, out: &mut Vec<u8>) -> Flow {
+        if calls.room(id, out) == 0 {
+            return Flow::WaitForRoom(self);
+        }
+        if let Some((part, _)) = &mut self.part {
+            if calls.send_pieces(id, out, part, PART_BYTES).is_done() {
+                self.part = None;
+            }
+            return Flow::Yield(self);
+        }
+
+        if self.found.is_empty() && !self.is_complete {
+            if let Err(status) = self.find_keys(calls) {
+                return Flow::Reject(self, status);
+            }
+            if calls.provide_values(id, self.reader.needed()).is_more() {
+                return Flow::Wait(self);
+            }
+        }
+
+        let member = &calls.front.member;
+        let (count, bytes) = self.next_message();
+        // Many streams whose clients don't read would otherwise keep a part each, regardless of the limit for responses.
+        if bytes > member.memory.response_bytes_max() {
+            metrics::add(&member.metrics.answers_refused, 1);
+            return Flow::Reject(self, status::TOO_MANY_REQUESTS);
+        }
+        if !self.keys_only && calls.read_values(id, self.found.iter_mut().take(count)).is_more() {
+            return Flow::Wait(self);
+        }
+
+        let kvs: Vec<KeyValue> = self.found.drain(..count).collect();
+        if self.is_complete && self.found.is_empty() {
+            self.sorting_memory.resize(0);
+            let response = self.reader.finish(member.node.borrow().mvcc());
+            let last = ResponsePieces::range_part(kvs, self.keys_only, Some((origin(calls.front), &response)));
+            return send_last_message(calls, id, last, out);
+        }
+        if !kvs.is_empty() {
+            let part = ResponsePieces::range_part(kvs, self.keys_only, None);
+            let memory = calls.reserve_response(part.length());
+            calls.begin_message(id, out, part.length());
+            self.part = Some((part, memory));
+        }
+        Flow::Yield(self)
+    }
+
+    /// Reads the next keys.
+    fn find_keys(&mut self, calls: &Calls) -> Result<(), Status> {
+        let member = &calls.front.member;
+        let step = self.reader.step(member.node.borrow().mvcc(), KEYS_AT_ONCE);
+        self.is_complete =
+            step.map_err(|rejection| if self.has_revision { rejection.into() } else { STREAM_OUTDATED })? == Step::Done;
+        self.found = self.reader.take_found().into();
+
+        // Sorted keys stay in memory until the client has read them.
+        let bytes = self.reader.sorting_bytes();
+        if bytes > self.sorting_memory.bytes() && bytes > member.memory.response_bytes_max() {
+            metrics::add(&member.metrics.answers_refused, 1);
+            return Err(if member.memory.is_too_large(bytes as u64) {
+                SORTS_TOO_MUCH
+            } else {
+                status::TOO_MANY_REQUESTS
+            });
+        }
+        self.sorting_memory.resize(bytes);
+        Ok(())
+    }
+
+    /// The number of keys for the next message, and an upper bound for their size.
+    fn next_message(&self) -> (usize, usize) {
+        let mut bytes = 0;
+        let fits = |kv: &&KeyValue| {
+            let is_first = bytes == 0;
+            bytes += range_key_bytes(kv, self.keys_only);
+            is_first || bytes <= STREAM_PART_BYTES
+        };
+        (self.found.iter().take_while(fits).count(), bytes)
+    }
+}
