@@ -115,7 +115,7 @@ impl BudgetShare {
 
     /// Counts the input buffer with its new size of `now` bytes. Returns false, and keeps the old count, if the budget
     /// doesn't allow this size.
-    pub fn hold(&self, now: usize) -> bool {
+    pub fn try_resize(&self, now: usize) -> bool {
         if now <= FREE_BYTES {
             self.release();
             return true;
@@ -218,14 +218,14 @@ mod tests {
     fn bodies_share_a_limit_except_for_small_ones_and_a_single_one() {
         let bodies = Bodies::new(CEILING);
         let [first, second, third] = [1, 1, 1].map(|address| BudgetShare::new(&bodies, from(address)));
-        assert!(first.hold(10 << 20), "a single body may exceed the limit");
-        assert!(!second.hold(100 << 10));
-        assert!(third.hold(FREE_BYTES));
+        assert!(first.try_resize(10 << 20), "a single body may exceed the limit");
+        assert!(!second.try_resize(100 << 10));
+        assert!(third.try_resize(FREE_BYTES));
         assert_eq!((second.counted(), third.counted(), bodies.bytes()), (0, 0, 10 << 20));
-        assert!(first.hold(0));
-        assert!(second.hold(600 << 10) && !third.hold(600 << 10));
-        assert!(second.hold(300 << 10) && third.hold(600 << 10));
-        assert!(!third.hold(800 << 10), "a body may not grow beyond the limit");
+        assert!(first.try_resize(0));
+        assert!(second.try_resize(600 << 10) && !third.try_resize(600 << 10));
+        assert!(second.try_resize(300 << 10) && third.try_resize(600 << 10));
+        assert!(!third.try_resize(800 << 10), "a body may not grow beyond the limit");
         assert_eq!(third.counted(), 600 << 10);
         second.release();
         drop(third);
@@ -236,10 +236,10 @@ mod tests {
     fn a_share_moves_with_its_buffer() {
         let bodies = Bodies::new(CEILING);
         let (first, other) = (BudgetShare::new(&bodies, from(1)), BudgetShare::new(&bodies, from(1)));
-        assert!(first.hold(700 << 10) && !other.hold(700 << 10));
+        assert!(first.try_resize(700 << 10) && !other.try_resize(700 << 10));
         let second = first.hand_over();
         assert_eq!((first.counted(), second.counted(), bodies.bytes()), (0, 700 << 10, 700 << 10));
-        assert!(first.hold(100 << 10));
+        assert!(first.try_resize(100 << 10));
         drop(second);
         assert_eq!(bodies.bytes(), 100 << 10);
         drop((first, other));
@@ -250,14 +250,14 @@ mod tests {
     fn the_address_with_the_largest_share_loses_bodies_to_one_with_less() {
         let bodies = Bodies::new(CEILING);
         let greedy: Vec<BudgetShare> = (0..10).map(|_| BudgetShare::new(&bodies, from(1))).collect();
-        assert!(greedy.iter().all(|share| share.hold(100 << 10)));
+        assert!(greedy.iter().all(|share| share.try_resize(100 << 10)));
         let modest = BudgetShare::new(&bodies, from(2));
-        assert!(!modest.hold(100 << 10), "all bodies of the other address are being served");
+        assert!(!modest.try_resize(100 << 10), "all bodies of the other address are being served");
         assert!(!greedy.iter().any(is_discarded));
-        assert!(modest.hold(100 << 10) && modest.hold(450 << 10));
+        assert!(modest.try_resize(100 << 10) && modest.try_resize(450 << 10));
         let discarded: Vec<bool> = greedy.iter().map(is_discarded).collect();
         assert_eq!(discarded, [false, false, false, false, false, true, true, true, true, true], "the newest bodies");
-        assert!(!modest.hold(600 << 10), "the other address would have less");
+        assert!(!modest.try_resize(600 << 10), "the other address would have less");
         assert_eq!(bodies.bytes(), 950 << 10);
         drop((greedy, modest));
         assert_eq!((bodies.bytes(), bodies.large.borrow().len()), (0, 0));
@@ -267,7 +267,7 @@ mod tests {
     fn a_single_large_body_is_not_discarded_for_another() {
         let bodies = Bodies::new(CEILING);
         let (first, second) = (BudgetShare::new(&bodies, from(1)), BudgetShare::new(&bodies, from(2)));
-        assert!(first.hold(900 << 10) && !is_discarded(&first));
-        assert!(!second.hold(200 << 10) && !is_discarded(&first));
+        assert!(first.try_resize(900 << 10) && !is_discarded(&first));
+        assert!(!second.try_resize(200 << 10) && !is_discarded(&first));
     }
 }

@@ -17,6 +17,7 @@ pub mod eviction;
 pub mod guard;
 pub mod limits;
 pub(crate) mod proxy;
+pub(crate) mod proxy_account;
 pub mod requests;
 pub mod reservation;
 pub mod responses;

@@ -39,7 +39,7 @@ impl RequestAccount {
 
     /// Makes only the reservations count in the pool, and no longer the input buffer.
     pub fn recount(&self) {
-        self.share.hold(self.bytes.get());
+        self.share.try_resize(self.bytes.get());
     }
 
     /// Resizes a reservation that is only created when it is needed, because most calls need none.
@@ -58,7 +58,7 @@ impl Account for RequestAccount {
 impl LimitedAccount for RequestAccount {
     fn try_count(&self, before: usize, now: usize) -> Result<(), NoRoom> {
         let total = self.bytes.get() - before + now;
-        if (now > before && total > self.bytes_max) || !self.share.hold(total) {
+        if (now > before && total > self.bytes_max) || !self.share.try_resize(total) {
             return Err(NoRoom);
         }
         self.bytes.set(total);

@@ -105,7 +105,7 @@ impl Input {
             reader.compacted();
         }
         let before = share.counted();
-        if !share.hold(self.len()) {
+        if !share.try_resize(self.len()) {
             return false;
         }
         if share.counted() < before && !self.is_shared {

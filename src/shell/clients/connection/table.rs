@@ -231,7 +231,7 @@ mod tests {
         let ended = catch_unwind(AssertUnwindSafe(|| {
             let open = OpenConnection::new(&connections, &memory, Audience::Clients, ClientNetwork::default(), 1 << 20);
             first = Some(open.conn.id());
-            assert!(open.conn.requests.share.hold(900 << 10));
+            assert!(open.conn.requests.share.try_resize(900 << 10));
             open.conn.responses.set_unsent(2 << 20);
             assert_eq!((connections.borrow().len(), memory.bodies.bytes()), (1, 900 << 10));
             assert!(memory.responses.bytes() > 1 << 20);

@@ -13,7 +13,6 @@ use std::time::Duration;
 
 use futures_lite::future::or;
 
-use super::account::{Account, Held};
 use super::leases::RenewalGroup;
 use super::link::{ClientHandle, Http2Link};
 use super::members::{MemberCall, ResponseHandler, WINDOW};
@@ -26,6 +25,7 @@ use crate::api::v3::status::{self, Code, Status};
 use crate::api::v3::watch::{WatchCommand, parse_request};
 use crate::shell::memory::bodies::{Bodies, FREE_BYTES};
 use crate::shell::memory::proxy::ConnectionMemory;
+use crate::shell::memory::proxy_account::{ProxyAccount, ProxyReservation};
 use crate::shell::net::stream::Stream;
 use crate::shell::net::transfer;
 use crate::shell::net::turns::ClientNetwork;
@@ -65,10 +65,10 @@ pub struct CallState {
     call: GrpcCall,
     metadata: Metadata,
     /// The memory of large metadata.
-    metadata_held: Option<Held>,
+    metadata_held: Option<ProxyReservation>,
     inbox: Inbox,
     /// The memory of `inbox`, while it contains an incomplete message.
-    inbox_held: Option<Held>,
+    inbox_held: Option<ProxyReservation>,
     /// Size of the messages that were sent since the flow-control window of this stream was last open.
     unread: usize,
     state: CallStage,
@@ -85,7 +85,7 @@ enum CallStage {
     /// A member sends the response. The flag is set while the client must read before the member may continue.
     Passing(MemberCall, bool),
     /// A stream of watches that has no group yet, and its messages from the first creation on.
-    Joining(Vec<(Vec<u8>, Held)>),
+    Joining(Vec<(Vec<u8>, ProxyReservation)>),
     /// A stream of watches, and the next ID for a new watch.
     Watching(Rc<WatchGroup>, i64),
     /// A stream of lease renewals, the number of renewals in progress, and whether the client has closed its side.
@@ -95,13 +95,13 @@ enum CallStage {
 /// The memory of a client.
 struct Accounts {
     /// Incomplete requests.
-    incomplete: Rc<Account>,
+    incomplete: Rc<ProxyAccount>,
     /// Complete requests that no member has received yet.
-    queued: Rc<Account>,
+    queued: Rc<ProxyAccount>,
     /// Watches, renewals and large metadata.
-    lasting: Rc<Account>,
+    lasting: Rc<ProxyAccount>,
     /// Output that the client hasn't read, and the data that members may send for large responses.
-    responses: Rc<Account>,
+    responses: Rc<ProxyAccount>,
 }
 
 impl Accounts {
@@ -110,10 +110,10 @@ impl Accounts {
         // The capacity of a buffer can be twice its length.
         let largest_buffer = shared.settings.send_bytes_max.saturating_add(MESSAGE_OVERHEAD_BYTES).saturating_mul(2);
         Self {
-            incomplete: Account::new(bodies, whose, limit_of(bodies).max(largest_buffer)),
-            queued: Account::new(bodies, whose, QUEUED_BYTES_MAX),
-            lasting: Account::new(bodies, whose, limit_of(bodies)),
-            responses: Account::new(responses, whose, limit_of(responses) / RESPONSES_PART),
+            incomplete: ProxyAccount::new(bodies, whose, limit_of(bodies).max(largest_buffer)),
+            queued: ProxyAccount::new(bodies, whose, QUEUED_BYTES_MAX),
+            lasting: ProxyAccount::new(bodies, whose, limit_of(bodies)),
+            responses: ProxyAccount::new(responses, whose, limit_of(responses) / RESPONSES_PART),
         }
     }
 
@@ -137,7 +137,7 @@ pub struct GrpcClient {
     link: Http2Link<CallState>,
     accounts: Accounts,
     /// The output of `link` in [`Accounts::responses`].
-    unread: RefCell<Held>,
+    unread: RefCell<ProxyReservation>,
     /// Whether watches are paused until the client has read more.
     has_paused: Cell<bool>,
 }
@@ -165,7 +165,7 @@ pub async fn serve(shared: &Rc<GrpcProxyState>, mut stream: Stream, arrived: Vec
         link: Http2Link::new(true, |out| {
             Http2Connection::with_streams(streams_max, 0, out).with_ping_pause(shared.settings.ping_pause)
         }),
-        unread: RefCell::new(accounts.responses.hold(0)),
+        unread: RefCell::new(accounts.responses.reserve(0)),
         accounts,
         has_paused: Cell::new(false),
     }));
@@ -339,7 +339,7 @@ impl GrpcClient {
                 }
             }
             if head_bytes > SMALL_BYTES {
-                match self.hold(head_bytes) {
+                match self.reserve_lasting(head_bytes) {
                     Ok(held) => kept.metadata_held = Some(held),
                     Err(status) => return Some(status),
                 }
@@ -403,7 +403,7 @@ impl GrpcClient {
             return self.end(id, Err(status::TOO_MANY_REQUESTS));
         }
         if now > 0 {
-            held.get_or_insert_with(|| self.accounts.incomplete.hold(0)).resize(now);
+            held.get_or_insert_with(|| self.accounts.incomplete.reserve(0)).resize(now);
         }
         self.link.access(|http, _| http.kept(id).map(|kept| (kept.inbox, kept.inbox_held) = (inbox, held)));
 
@@ -492,7 +492,7 @@ impl GrpcClient {
             }
         }
 
-        let held = self.hold_request(message.len())?;
+        let held = self.reserve_request(message.len())?;
         self.link.access(|http, _| {
             if let Some(CallStage::Joining(waiting)) = http.kept(id).map(|kept| &mut kept.state) {
                 waiting.push((message.to_vec(), held));
@@ -501,7 +501,7 @@ impl GrpcClient {
 
         let Some(metadata) = first else { return Ok(()) };
         // The task can last longer than the stream.
-        let (client, held) = (Rc::clone(self), self.hold_request(metadata_bytes(&metadata))?);
+        let (client, held) = (Rc::clone(self), self.reserve_request(metadata_bytes(&metadata))?);
         glommio::spawn_local(async move {
             let state = CallStage::Watching(client.shared.watches.after_check(&metadata).await, 0);
             drop(held);
@@ -520,12 +520,12 @@ impl GrpcClient {
     }
 
     /// Counts a request that waits for a member. After small requests, only the connection isn't read any further.
-    fn hold_request(&self, bytes: usize) -> Result<Held, Status> {
+    fn reserve_request(&self, bytes: usize) -> Result<ProxyReservation, Status> {
         let queued = &self.accounts.queued;
         let held = if bytes > SMALL_BYTES {
-            queued.try_hold(CALL_BYTES + bytes)
+            queued.try_reserve(CALL_BYTES + bytes)
         } else {
-            Some(queued.hold(CALL_BYTES + bytes))
+            Some(queued.reserve(CALL_BYTES + bytes))
         };
         held.ok_or(status::TOO_MANY_REQUESTS)
     }
@@ -567,7 +567,7 @@ impl GrpcClient {
             None => inside.extend_from_slice(message),
         }
         self.check_size(&inside)?;
-        let (client, held) = (Rc::clone(self), self.hold_request(inside.len() + metadata_bytes(&metadata))?);
+        let (client, held) = (Rc::clone(self), self.reserve_request(inside.len() + metadata_bytes(&metadata))?);
 
         if method == Method::MemberList && !self.shared.settings.advertised.is_empty() {
             glommio::spawn_local(async move {
@@ -596,7 +596,7 @@ impl GrpcClient {
     }
 
     /// Sends a request on a call that was started for it, or cancels the call if the client has left.
-    fn ask(&self, id: StreamId, member_call: MemberCall, message: &[u8], held: Held) {
+    fn ask(&self, id: StreamId, member_call: MemberCall, message: &[u8], held: ProxyReservation) {
         let is_wanted = self.link.access(|http, _| {
             http.kept(id).map(|kept| kept.state = CallStage::Passing(member_call.clone(), false)).is_some()
         });
@@ -641,8 +641,8 @@ impl ClientHandle for GrpcClient {
         self.number
     }
 
-    fn hold(&self, bytes: usize) -> Result<Held, Status> {
-        self.accounts.lasting.try_hold(bytes).ok_or(status::TOO_MANY_REQUESTS)
+    fn reserve_lasting(&self, bytes: usize) -> Result<ProxyReservation, Status> {
+        self.accounts.lasting.try_reserve(bytes).ok_or(status::TOO_MANY_REQUESTS)
     }
 
     fn send(&self, id: StreamId, message: &[u8]) -> bool {
@@ -718,12 +718,12 @@ struct ResponseForwarder {
     /// Incomplete messages, if a namespace requires changes of the keys in them.
     gathered: Option<RefCell<MessageAssembler>>,
     /// The memory for the data that the member may send, from the start of the response on.
-    reserved: OnceCell<Held>,
+    reserved: OnceCell<ProxyReservation>,
 }
 
 impl ResponseForwarder {
     /// Reserves memory for a response that begins with `bytes`. The member's data can't be held back within its window.
-    fn reserve(&self, bytes: &[u8]) -> Result<Held, Status> {
+    fn reserve(&self, bytes: &[u8]) -> Result<ProxyReservation, Status> {
         let (client, window) = (&self.client, WINDOW as usize);
         let length = bytes.first_chunk::<PREFIX_BYTES>().map(|[_, length @ ..]| u32::from_be_bytes(*length) as usize);
         let length = length.unwrap_or(window);
@@ -741,9 +741,9 @@ impl ResponseForwarder {
         let responses = &client.accounts.responses;
         let is_read_only = is_stream || self.method == Method::Range;
         if !is_read_only || (responses.bytes() <= FREE_BYTES && needed <= window) {
-            return Ok(responses.hold(needed));
+            return Ok(responses.reserve(needed));
         }
-        responses.try_hold(needed).ok_or(status::TOO_MANY_REQUESTS)
+        responses.try_reserve(needed).ok_or(status::TOO_MANY_REQUESTS)
     }
 }
 

@@ -14,13 +14,13 @@ use std::time::{Duration, Instant};
 
 use glommio::timer::Timer;
 
-use super::account::Held;
 use super::link::ClientHandle;
 use super::members::{MEMBER_TIMEOUT, MemberCall, MemberConnections, ResponseHandler};
 use crate::api::v3::method::Method;
 use crate::api::v3::proto::{number_in, push_number};
 use crate::api::v3::status::{self, Code, Status};
 use crate::shell::host::clock;
+use crate::shell::memory::proxy_account::ProxyReservation;
 use crate::wire::grpc_call::{MessageAssembler, Metadata};
 use crate::wire::http2::frame::StreamId;
 
@@ -44,7 +44,7 @@ struct Renewal {
     stream: StreamId,
     /// Whether the stream has more than [`PROMPT_RENEWALS_MAX`] renewals in progress.
     is_bulk: bool,
-    _held: Held,
+    _held: ProxyReservation,
 }
 
 impl Renewal {
@@ -139,7 +139,8 @@ impl RenewalGroup {
     ) -> Result<(), Status> {
         let (id, key) = (number_in(message, 1)?, (client.number(), stream));
         let is_bulk = in_progress > PROMPT_RENEWALS_MAX;
-        let renewal = Renewal { client: Rc::clone(client), stream, is_bulk, _held: client.hold(RENEWAL_BYTES)? };
+        let renewal =
+            Renewal { client: Rc::clone(client), stream, is_bulk, _held: client.reserve_lasting(RENEWAL_BYTES)? };
 
         let is_accepted = *self.state.borrow_mut().streams.entry(key).or_default();
         match self.fresh_response(id) {

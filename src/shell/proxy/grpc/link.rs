@@ -13,11 +13,11 @@ use std::time::Instant;
 
 use futures_lite::AsyncWrite as _;
 
-use super::account::Held;
 use crate::api::v3::status::Status;
 use crate::shell::host::clock;
 use crate::shell::host::notify::Notify;
 use crate::shell::memory::bodies::OUT_HIGH_BYTES;
+use crate::shell::memory::proxy_account::ProxyReservation;
 use crate::shell::net::stream::Stream;
 use crate::shell::net::transfer::poll_receive;
 use crate::wire::http2::connection::{Http2Connection, Http2Event};
@@ -139,7 +139,7 @@ pub trait ClientHandle {
     ///
     /// # Errors
     /// The client, or all clients together, have too many.
-    fn hold(&self, bytes: usize) -> Result<Held, Status>;
+    fn reserve_lasting(&self, bytes: usize) -> Result<ProxyReservation, Status>;
     /// Sends a message on a stream. Returns false if the client doesn't read its messages or has left. The stream has
     /// ended in this case.
     fn send(&self, id: StreamId, message: &[u8]) -> bool;

@@ -16,13 +16,13 @@ use futures_lite::future::or;
 use glommio::sync::Semaphore;
 use ringd_failover::Health;
 
-use super::account::Held;
 use super::link::Http2Link;
 use crate::api::v3::method::Method;
 use crate::api::v3::proto::{push_bytes, push_number};
 use crate::api::v3::status::{Code, Status};
 use crate::config::url::Url;
 use crate::shell::host::clock;
+use crate::shell::memory::proxy_account::ProxyReservation;
 use crate::shell::net::dial;
 use crate::shell::net::stream::Stream;
 use crate::shell::net::tls::files::TlsContext;
@@ -56,7 +56,7 @@ pub trait ResponseHandler {
 struct MemberStream {
     handler: Option<Rc<dyn ResponseHandler>>,
     /// The memory of a request that waits for a flow-control window.
-    request: Option<Held>,
+    request: Option<ProxyReservation>,
     /// See [`can_move`].
     can_move: bool,
 }
@@ -89,7 +89,7 @@ impl MemberCall {
     }
 
     /// Sends the only message of a request and closes this side. `held` is dropped when the member has accepted the data.
-    pub fn send_last(&self, message: &[u8], held: Option<Held>) {
+    pub fn send_last(&self, message: &[u8], held: Option<ProxyReservation>) {
         self.member.with(|http, out| {
             http.send(self.stream, out, |out| push_message(out, |out| out.extend_from_slice(message)));
             if http.room(self.stream) > 0 {

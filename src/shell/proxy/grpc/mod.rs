@@ -1,7 +1,6 @@
 //! `ringd grpc-proxy start`: passes calls of the v3 API to members. Equal watches and lease renewals of different
 //! clients share a request.
 
-mod account;
 mod client;
 mod leases;
 mod link;

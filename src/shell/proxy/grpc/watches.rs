@@ -15,7 +15,6 @@ use std::time::Duration;
 
 use glommio::timer::Timer;
 
-use super::account::Held;
 use super::link::ClientHandle;
 use super::members::{MEMBER_LEFT, MemberCall, MemberConnections, ResponseHandler};
 use crate::api::v3::json::schema::{WatchRequest, WatchResponse};
@@ -26,6 +25,7 @@ use crate::api::v3::watch::{
     DUPLICATE_ID, FRAGMENT_BYTES, NO_WATCH, WatchCommand, WatchUpdate, parse_request, push_cancel, push_create,
     push_progress,
 };
+use crate::shell::memory::proxy_account::ProxyReservation;
 use crate::wire::grpc_call::{MessageAssembler, Metadata};
 use crate::wire::http2::frame::StreamId;
 
@@ -48,7 +48,7 @@ struct ClientWatch {
     next: i64,
     /// Whether the client has received the confirmation of the watch.
     has_begun: bool,
-    _held: Held,
+    _held: ProxyReservation,
 }
 
 /// A watch at the member.
@@ -242,7 +242,8 @@ impl WatchGroup {
 
                 let mut request = Vec::new();
                 push_create(&mut request, &create, 0, 0);
-                let (from, held) = (create.request.start_revision, client.hold(WATCH_BYTES + request.len())?);
+                let (from, held) =
+                    (create.request.start_revision, client.reserve_lasting(WATCH_BYTES + request.len())?);
                 let watcher = ClientWatch { client: Rc::clone(client), next: from, has_begun: false, _held: held };
                 watches.begin(request.into(), from, BTreeMap::from([((client.number(), stream, id), watcher)]));
 
