@@ -77,7 +77,12 @@ impl FormatLevels {
     }
 
     /// The reason why commands of `level` are rejected, if they are.
-    pub(super) fn refusal(&self, level: FormatLevel, machine: &Machine, replica: &Replica) -> Option<ProposalFailure> {
+    pub(super) fn rejection(
+        &self,
+        level: FormatLevel,
+        machine: &Machine,
+        replica: &Replica,
+    ) -> Option<ProposalFailure> {
         if self.may_write(level, machine, replica) {
             return None;
         }

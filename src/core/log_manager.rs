@@ -932,7 +932,7 @@ impl<M: Medium> LogManager<M> {
         self.wants_spare()
             || !self.retired.is_empty()
             || self.retention.is_due() && !self.keeps_later_history()
-            || self.retention.lacked_bytes().is_some()
+            || self.retention.missing_bytes().is_some()
             || self.has_surplus()
             || self.is_check_due
             || self.has_erasing_task()
@@ -979,7 +979,7 @@ impl<M: Medium> LogManager<M> {
     /// spares if the current segment has room for all admitted writes. Otherwise, deletes older snapshots and the segments that
     /// only these snapshots need.
     fn make_room_to_merge(&mut self) -> Option<FileTask<M>> {
-        let needed = self.retention.lacked_bytes()?;
+        let needed = self.retention.missing_bytes()?;
         let (wal, free) = (&self.wal, self.usage.snapshots_free);
         let spares = if self.can_give_up_spare() { wal.spares_ready() } else { 0 };
         let unneeded_bytes = (self.retired.len() + spares) as u64 * wal.options().segment_bytes;
@@ -1071,7 +1071,7 @@ impl<M: Medium> LogManager<M> {
             FileTaskResult::DeleteSnapshots(result) => {
                 let sizes = (self.state_bytes, self.wal.options().segment_bytes);
                 let kept = result.as_ref().ok().and_then(Option::as_ref);
-                self.retention.done(kept, sizes, self.usage.snapshots_free, self.bearable_percent());
+                self.retention.done(kept, sizes, self.usage.snapshots_free, self.tolerated_percent());
                 match result {
                     Ok(Some(kept)) => {
                         self.keep_from = self.keep_from.max(kept.oldest.index.next());
@@ -1130,7 +1130,7 @@ impl<M: Medium> LogManager<M> {
 
     /// If [`Self::is_narrow`]: the maximum size of incremental layers, as a percentage of the full snapshot below them. Larger
     /// layers are merged while there is still space for it.
-    fn bearable_percent(&self) -> Option<u64> {
+    fn tolerated_percent(&self) -> Option<u64> {
         self.is_narrow().then_some(if self.is_short() { 25 } else { 50 })
     }
 }

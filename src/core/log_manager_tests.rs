@@ -172,7 +172,7 @@ impl LogHarness {
     }
 
     /// Appends entries from the leader until one is rejected. Returns the number of accepted entries.
-    fn append_until_refused(&mut self, bytes: usize) -> u64 {
+    fn append_until_rejected(&mut self, bytes: usize) -> u64 {
         let mut accepted = 0;
         while self.log.admit_entries(bytes as u64 + 64, false) {
             self.turn(Some(bytes));
@@ -455,14 +455,14 @@ fn entries_from_the_leader_wait_for_a_spare_segment() {
     const ENTRY_BYTES: usize = 8 << 10;
     let mut member = LogHarness::new(None);
     assert!(member.log.spare_due_per_mille() < 100, "the current segment is nearly empty");
-    assert!(member.append_until_refused(ENTRY_BYTES) > 0);
-    assert_eq!(member.append_until_refused(ENTRY_BYTES), 0);
+    assert!(member.append_until_rejected(ENTRY_BYTES) > 0);
+    assert_eq!(member.append_until_rejected(ENTRY_BYTES), 0);
     assert_eq!(member.log.spare_due_per_mille(), 1000);
     assert!(member.log.is_spare_urgent(), "the next spare is created without pauses");
     assert!(member.log.admit_entries(64, false), "small entries still fit");
     member.turn(None);
     member.work();
-    assert!(member.append_until_refused(ENTRY_BYTES) >= SEGMENT_BYTES / ENTRY_BYTES as u64 - 8);
+    assert!(member.append_until_rejected(ENTRY_BYTES) >= SEGMENT_BYTES / ENTRY_BYTES as u64 - 8);
 }
 
 #[test]
@@ -490,7 +490,7 @@ fn proposals_that_wait_for_a_leader_keep_their_space() {
 fn writes_wait_for_a_slow_disk_only_for_a_limited_time() {
     let mut member = LogHarness::new(None);
     let (keeps, half) = (|| SizeChange::Unchanged, SEGMENT_BYTES as usize / 2);
-    assert!(member.append_until_refused(8 << 10) > 0);
+    assert!(member.append_until_rejected(8 << 10) > 0);
 
     // The job that creates the next segment doesn't end.
     assert_eq!(member.log.admit(half, keeps), Admission::Later);

@@ -382,7 +382,7 @@ impl Machine {
                 let request = if is_strict { AccessRequest::StrictWrite(write) } else { AccessRequest::Write(write) };
                 let applied = match self.mvcc.authorize(by, request) {
                     Ok(()) => self.mvcc.apply(write, ApplyContext { at: proposal.at, term, is_awaited }),
-                    Err(refusal) => Some(Err(refusal)),
+                    Err(rejection) => Some(Err(rejection)),
                 };
                 if self.mvcc.auth().revision() != known {
                     effects.notices.push(Notice::PermissionsChanged);

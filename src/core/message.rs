@@ -58,9 +58,9 @@ pub struct Rejections {
 
 impl Rejections {
     /// Stores a rejection, unless another one waits to be logged.
-    pub fn keep(&mut self, from: MemberId, refusal: MessageRejection) {
-        if refusal != MessageRejection::Untimely {
-            self.next.get_or_insert((from, refusal));
+    pub fn keep(&mut self, from: MemberId, rejection: MessageRejection) {
+        if rejection != MessageRejection::Untimely {
+            self.next.get_or_insert((from, rejection));
         }
     }
 
@@ -68,9 +68,9 @@ impl Rejections {
     /// drops the stored rejection.
     pub fn take(&mut self, tick: u64) -> Option<(MemberId, MessageRejection)> {
         let is_early = self.logged_at.is_some_and(|at| tick.saturating_sub(at) < LOG_EVERY_TICKS);
-        let refusal = self.next.take().filter(|_| !is_early)?;
+        let rejection = self.next.take().filter(|_| !is_early)?;
         self.logged_at = Some(tick);
-        Some(refusal)
+        Some(rejection)
     }
 }
 

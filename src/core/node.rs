@@ -401,7 +401,7 @@ impl Node {
             self.replica.set_applying(self.applying());
             let may_apply = self.may_apply() && self.machine.may_apply_more() && apply_budget > 0;
             let context = self.round_context();
-            let pumped = self.replica.process_ready(effects, may_apply, |replica, entry, effects| {
+            let processed = self.replica.process_ready(effects, may_apply, |replica, entry, effects| {
                 apply_budget = apply_budget.saturating_sub(entry.data.len() + ENTRY_COST_BYTES);
                 self.machine.apply(replica, &entry, effects)?;
                 if let Some(step) = self.machine.comparison.take() {
@@ -410,7 +410,7 @@ impl Node {
                 }
                 Ok(self.machine.may_apply_more() && apply_budget > 0)
             });
-            match pumped {
+            match processed {
                 Ok(read_states) => {
                     for (context, index) in read_states {
                         self.reads.confirmed(&context, index);
@@ -496,7 +496,7 @@ impl Node {
             due.is_some() && self.comparison.is_undecided(&self.replica) && !self.snapshots.is_urgent(&self.replica);
         self.comparison.delays_snapshot = can_wait;
         if let Some(kind) = due.filter(|_| !can_wait) {
-            self.comparison.give_way(self.config.id, &mut self.machine);
+            self.comparison.cancel_hash(self.config.id, &mut self.machine);
             self.snapshots.start(kind, &mut self.machine, &self.replica, effects);
         }
     }
@@ -520,8 +520,8 @@ impl Node {
 
     /// Proposes a client's command, or rejects it.
     fn propose(&mut self, token: ClientToken, command: Command<'_>, now: UnixNanos) {
-        let refusal = self.format_refusal(command.format_level()).or_else(|| self.lost_value_refusal(&command));
-        if let Some(failure) = refusal {
+        let rejection = self.format_rejection(command.format_level()).or_else(|| self.lost_value_rejection(&command));
+        if let Some(failure) = rejection {
             self.machine.proposals.next_is_from(Bytes::new());
             return self.fail(token, failure);
         }
@@ -542,8 +542,8 @@ impl Node {
     }
 
     /// Why a request that needs the format level `level` is rejected, if a member may not support that level.
-    fn format_refusal(&self, level: FormatLevel) -> Option<ProposalFailure> {
-        self.format_levels.refusal(level, &self.machine, &self.replica)
+    fn format_rejection(&self, level: FormatLevel) -> Option<ProposalFailure> {
+        self.format_levels.rejection(level, &self.machine, &self.replica)
     }
 
     /// Whether all members can read a command, so that it can be proposed now.
@@ -582,15 +582,15 @@ impl Node {
         }
         let from = self.machine.proposals.queued_from();
         if self.replica.propose(self.machine.proposals.take_queued()).is_err() {
-            let mut refused = Vec::new();
-            self.machine.proposals.reject_from(from, &mut refused);
+            let mut rejected = Vec::new();
+            self.machine.proposals.reject_from(from, &mut rejected);
             // If the awaited entry about leases precedes the refused proposals, it may still be applied, so keep waiting.
             if self.machine.awaited_lease_entry.take_if(|id| id.seq >= from).is_some() {
                 self.machine.mvcc.leases_decided();
             }
-            let answers =
-                refused.into_iter().map(|token| ProposalResponse::failed(token, ProposalFailure::NotProposed));
-            effects.answers.extend(answers);
+            let responses =
+                rejected.into_iter().map(|token| ProposalResponse::failed(token, ProposalFailure::NotProposed));
+            effects.answers.extend(responses);
         }
     }
 
@@ -598,15 +598,15 @@ impl Node {
     /// configuration.
     fn change_members(&mut self, token: ClientToken, change: MemberChange, now: UnixNanos) {
         if let MemberChange::Update { id, peer_urls } = &change {
-            if let Err(refusal) = self.machine.members.validate(&change) {
-                let outcome = ProposalOutcome::Members(Err(refusal));
+            if let Err(rejection) = self.machine.members.validate(&change) {
+                let outcome = ProposalOutcome::Members(Err(rejection));
                 self.early_effects.answers.push(ProposalResponse { token, outcome });
                 return;
             }
             let peer_urls = peer_urls.iter().map(String::as_str).collect();
             let record = MemberRecord { id: *id, name: "", peer_urls, client_urls: Vec::new() };
             self.propose(token, Command::UpdateMember(record), now);
-        } else if let Some(failure) = self.format_refusal(level_of_change(&change)) {
+        } else if let Some(failure) = self.format_rejection(level_of_change(&change)) {
             self.fail(token, failure);
         } else if !self.reconfig.push(token, change, self.tick) {
             self.fail(token, ProposalFailure::NotProposed);
@@ -857,7 +857,7 @@ impl Node {
     /// # Panics
     /// Another snapshot is in progress.
     pub fn force_snapshot(&mut self, effects: &mut Effects) {
-        self.comparison.give_way(self.config.id, &mut self.machine);
+        self.comparison.cancel_hash(self.config.id, &mut self.machine);
         self.snapshots.start(SnapshotKind::Full, &mut self.machine, &self.replica, effects);
     }
 

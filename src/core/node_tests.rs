@@ -244,7 +244,7 @@ impl TestCluster {
         self.run();
     }
 
-    fn answers(&mut self, node: usize) -> Vec<ProposalResponse> {
+    fn responses(&mut self, node: usize) -> Vec<ProposalResponse> {
         std::mem::take(&mut self.effects[node].answers)
     }
 
@@ -264,12 +264,12 @@ fn a_single_member_answers_after_its_sync() {
     cluster.stalled.push(0);
     cluster.put(0, 1, "/a", "1", None);
     cluster.run();
-    assert!(cluster.answers(0).is_empty(), "answered before the sync");
+    assert!(cluster.responses(0).is_empty(), "answered before the sync");
     assert_eq!(cluster.value(0, "/a"), None, "applied before the sync");
     cluster.stalled.clear();
     cluster.run();
-    let answers = cluster.answers(0);
-    assert!(matches!(&answers[..], [ProposalResponse { outcome: ProposalOutcome::V2(Ok(_)), .. }]));
+    let responses = cluster.responses(0);
+    assert!(matches!(&responses[..], [ProposalResponse { outcome: ProposalOutcome::V2(Ok(_)), .. }]));
     assert_eq!(cluster.value(0, "/a").as_deref(), Some("1"));
 }
 
@@ -292,8 +292,8 @@ fn a_downgrade_lasts_until_it_is_cancelled() {
     let set = |cluster: &mut TestCluster, version: &str| {
         cluster.input(1, Input::Propose { token: token(1), command: Command::ClusterVersion(version) });
         cluster.tick(1);
-        let answers = cluster.answers(1);
-        assert!(matches!(&answers[..], [ProposalResponse { outcome: ProposalOutcome::ClusterVersion, .. }]));
+        let responses = cluster.responses(1);
+        assert!(matches!(&responses[..], [ProposalResponse { outcome: ProposalOutcome::ClusterVersion, .. }]));
         cluster.tick(20);
     };
     cluster.tick(1);
@@ -319,7 +319,7 @@ fn the_proposals_of_a_turn_are_one_append_and_answered_in_order() {
     assert_eq!(appends.iter().map(Append::entry_count).collect::<Vec<_>>(), [50]);
     cluster.disks[0].append(&appends[0]);
     cluster.run();
-    let seqs: Vec<u32> = cluster.answers(0).iter().map(|answer| answer.token.seq).collect();
+    let seqs: Vec<u32> = cluster.responses(0).iter().map(|response| response.token.seq).collect();
     assert_eq!(seqs, (0..50).collect::<Vec<_>>());
 }
 
@@ -329,10 +329,10 @@ fn a_write_needs_a_quorum_on_disk() {
     cluster.stalled = vec![1, 2];
     cluster.put(0, 1, "/a", "1", None);
     cluster.run();
-    assert!(cluster.answers(0).is_empty(), "two of three members have not synced");
+    assert!(cluster.responses(0).is_empty(), "two of three members have not synced");
     cluster.stalled = vec![2];
     cluster.run();
-    assert_eq!(cluster.answers(0).len(), 1);
+    assert_eq!(cluster.responses(0).len(), 1);
     cluster.stalled.clear();
     cluster.tick(1);
     assert_eq!(cluster.value(1, "/a").as_deref(), Some("1"));
@@ -345,10 +345,10 @@ fn a_follower_forwards_writes_and_answers_its_client() {
     cluster.put(1, 9, "/f", "x", None);
     cluster.run();
     cluster.tick(1);
-    let answers = cluster.answers(1);
-    assert_eq!(answers.len(), 1);
-    assert_eq!(answers[0].token, token(9));
-    assert!(cluster.answers(0).is_empty(), "the leader has no client");
+    let responses = cluster.responses(1);
+    assert_eq!(responses.len(), 1);
+    assert_eq!(responses[0].token, token(9));
+    assert!(cluster.responses(0).is_empty(), "the leader has no client");
 }
 
 #[test]
@@ -358,9 +358,9 @@ fn without_a_quorum_writes_and_linearizable_reads_time_out() {
     cluster.put(0, 1, "/a", "1", None);
     cluster.input(0, Input::LinearRead { token: token(2) });
     cluster.tick(80);
-    let answers = cluster.answers(0);
+    let responses = cluster.responses(0);
     assert!(matches!(
-        &answers[..],
+        &responses[..],
         [ProposalResponse { outcome: ProposalOutcome::Failed(ProposalFailure::Timeout), .. }]
     ));
     assert_eq!(cluster.effects[0].reads_failed, [token(2)]);
@@ -385,14 +385,14 @@ fn a_new_leader_has_all_acknowledged_writes() {
     let mut cluster = TestCluster::with_leader(3);
     cluster.put(0, 1, "/a", "1", None);
     cluster.run();
-    assert_eq!(cluster.answers(0).len(), 1);
+    assert_eq!(cluster.responses(0).len(), 1);
     cluster.isolated = vec![0];
     cluster.tick(40);
     let leader = (1..3).find(|node| cluster.nodes[*node].is_leader()).expect("a new leader");
     assert_eq!(cluster.value(leader, "/a").as_deref(), Some("1"));
     cluster.put(leader, 2, "/b", "2", None);
     cluster.run();
-    assert_eq!(cluster.answers(leader).len(), 1);
+    assert_eq!(cluster.responses(leader).len(), 1);
     cluster.isolated.clear();
     cluster.tick(5);
     assert_eq!(cluster.value(0, "/b").as_deref(), Some("2"));
@@ -563,7 +563,7 @@ fn a_restarted_member_serves_clients_after_it_has_applied_all_acknowledged_write
     let mut cluster = TestCluster::with_leader(1);
     cluster.put(0, 1, "/a", "1", None);
     cluster.run();
-    assert_eq!(cluster.answers(0).len(), 1, "acknowledged");
+    assert_eq!(cluster.responses(0).len(), 1, "acknowledged");
     // After a crash, the log doesn't contain the commit index of the last write.
     let mut again = start(config(1), &cluster.disks[0], cluster.now);
     let mut effects = Effects::default();
@@ -587,7 +587,7 @@ fn a_follower_restarted_within_a_term_asks_the_leader_before_it_serves_clients()
     cluster.put(1, 1, "/a", "1", None);
     cluster.run();
     cluster.tick(1);
-    assert_eq!(cluster.answers(1).len(), 1, "acknowledged by the follower");
+    assert_eq!(cluster.responses(1).len(), 1, "acknowledged by the follower");
     cluster.nodes[1] = start(config(2), &cluster.disks[1].clone(), cluster.now);
     cluster.effects[1] = Effects::default();
     cluster.poll(1);
@@ -713,11 +713,11 @@ fn auth_changes_are_replicated_and_survive_a_restart() {
     cluster.input(0, Input::Propose { token: token(2), command: Command::Auth(AuthWrite::Enable) });
     cluster.input(0, Input::Propose { token: token(3), command: Command::Auth(AuthWrite::Enable) });
     cluster.run();
-    let answers = cluster.answers(0);
-    assert_eq!(answers.len(), 3);
-    assert!(matches!(&answers[0].outcome, ProposalOutcome::Auth(Ok(V2AuthResponse::User { created: true, .. }))));
-    assert!(matches!(&answers[1].outcome, ProposalOutcome::Auth(Ok(V2AuthResponse::Empty))));
-    assert!(matches!(&answers[2].outcome, ProposalOutcome::Auth(Err(V2AuthRejection::AlreadyEnabled))));
+    let responses = cluster.responses(0);
+    assert_eq!(responses.len(), 3);
+    assert!(matches!(&responses[0].outcome, ProposalOutcome::Auth(Ok(V2AuthResponse::User { created: true, .. }))));
+    assert!(matches!(&responses[1].outcome, ProposalOutcome::Auth(Ok(V2AuthResponse::Empty))));
+    assert!(matches!(&responses[2].outcome, ProposalOutcome::Auth(Err(V2AuthRejection::AlreadyEnabled))));
     assert_eq!(cluster.nodes[0].store().index().get(), before + 4 + 1 + 2);
     if let Some(append) = cluster.nodes[0].take_pending_hard_state() {
         cluster.disks[0].append(&append);
@@ -786,12 +786,12 @@ fn a_new_member_starts_as_a_learner() {
     let mut cluster = TestCluster::of_three();
     cluster.change(0, 1, MemberChange::Add(newcomer(4)));
     cluster.run();
-    assert_eq!(cluster.member_answers(0), [(1, Ok(()))]);
+    assert_eq!(cluster.member_responses(0), [(1, Ok(()))]);
     assert_eq!(cluster.nodes[0].configuration().1, [MemberId::new(4)], "a learner");
     cluster.isolated = vec![2, 3, 4];
     cluster.put(0, 2, "/a", "1", None);
     cluster.run();
-    assert_eq!(cluster.answers(0).len(), 1, "the learner doesn't count for the quorum");
+    assert_eq!(cluster.responses(0).len(), 1, "the learner doesn't count for the quorum");
 }
 
 #[test]

@@ -263,19 +263,19 @@ impl Proposals {
         self.queued.drain(..)
     }
 
-    /// Removes the proposals from `from_seq` on, which raft has rejected. Adds their clients to `refused`, in order.
-    pub fn reject_from(&mut self, from_seq: u64, refused: &mut Vec<ClientToken>) {
+    /// Removes the proposals from `from_seq` on, which raft has rejected. Adds their clients to `rejected`, in order.
+    pub fn reject_from(&mut self, from_seq: u64, rejected: &mut Vec<ClientToken>) {
         while self.next_seq() > from_seq {
             if let Some(Some(waiter)) = self.window.pop_back() {
                 self.outstanding -= 1;
                 self.bytes -= u64::from(waiter.bytes);
-                refused.push(waiter.token);
+                rejected.push(waiter.token);
             }
         }
         self.queued_from_seq = self.next_seq();
         // Later proposals get the same sequence numbers, so a repeated renewal would be mistaken for one of them.
         self.renewals.retain(|renewal| renewal.id.seq < from_seq);
-        refused.reverse();
+        rejected.reverse();
     }
 
     /// The sequence number of the first queued proposal.
@@ -402,9 +402,9 @@ mod tests {
         proposals.queue(Some(token(7)), Command::Expire { limit: 1 }, UnixNanos::ZERO, 0);
         proposals.queue(None, Command::Expire { limit: 1 }, UnixNanos::ZERO, 0);
         proposals.take_queued();
-        let mut refused = Vec::new();
-        proposals.reject_from(from, &mut refused);
-        assert_eq!(refused, [token(7)]);
+        let mut rejected = Vec::new();
+        proposals.reject_from(from, &mut rejected);
+        assert_eq!(rejected, [token(7)]);
         assert_eq!((proposals.outstanding(), proposals.bytes()), (2, bytes));
     }
 
@@ -455,9 +455,9 @@ mod tests {
         let from = proposals.queued_from();
         proposals.queue(Some(token(6)), Command::Expire { limit: 1 }, UnixNanos::ZERO, 1);
         proposals.take_queued();
-        let mut refused = Vec::new();
-        proposals.reject_from(from, &mut refused);
-        assert_eq!(refused, [token(6)]);
+        let mut rejected = Vec::new();
+        proposals.reject_from(from, &mut rejected);
+        assert_eq!(rejected, [token(6)]);
         assert_eq!(proposals.applied(reserved), Some(token(5)));
         assert_eq!(proposals.outstanding(), 1);
     }

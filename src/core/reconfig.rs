@@ -68,10 +68,10 @@ impl Reconfig {
     }
 
     /// Fails requests from before `tick` that are still waiting, and stops waiting for a change that was proposed before `tick`.
-    pub fn expire(&mut self, tick: u64, answers: &mut Vec<ProposalResponse>) {
+    pub fn expire(&mut self, tick: u64, responses: &mut Vec<ProposalResponse>) {
         while self.waiting.front().is_some_and(|front| front.since_tick < tick) {
             let late = self.waiting.pop_front().expect("front exists");
-            answers.push(ProposalResponse::failed(late.token, ProposalFailure::Timeout));
+            responses.push(ProposalResponse::failed(late.token, ProposalFailure::Timeout));
         }
         if self.in_flight.is_some_and(|change| change.tick < tick) {
             self.in_flight = None;
@@ -88,7 +88,7 @@ impl Reconfig {
         members: &Membership,
         (strict, learners_max): (bool, u64),
         tick: u64,
-        answers: &mut Vec<ProposalResponse>,
+        responses: &mut Vec<ProposalResponse>,
     ) {
         if self.in_flight.is_some_and(|change| change.term != replica.term()) {
             self.in_flight = None;
@@ -100,8 +100,8 @@ impl Reconfig {
                 MemberChange::AddLearner(_) => members.check_learners(learners_max),
                 _ => check_promotion(replica, &change),
             });
-            if let Err(refusal) = verdict {
-                answers.push(ProposalResponse { token, outcome: ProposalOutcome::Members(Err(refusal)) });
+            if let Err(rejection) = verdict {
+                responses.push(ProposalResponse { token, outcome: ProposalOutcome::Members(Err(rejection)) });
                 continue;
             }
             let (id, action, record) = match &change {
@@ -126,7 +126,7 @@ impl Reconfig {
             if replica.propose_change(waiter, proposed_change(id, action, context)).is_ok() {
                 self.in_flight = Some(InFlight { id: proposal, term: replica.term(), tick });
             } else if let Some(token) = proposals.applied(proposal) {
-                answers.push(ProposalResponse::failed(token, ProposalFailure::NotProposed));
+                responses.push(ProposalResponse::failed(token, ProposalFailure::NotProposed));
             }
         }
     }
@@ -209,11 +209,11 @@ impl OwnRemoval {
         &mut self,
         is_removed: bool,
         voters: &[MemberId],
-        hears_leader: bool,
+        has_leader_contact: bool,
         (tick, election_ticks): (u64, u64),
     ) {
-        if hears_leader {
-            self.reports.leader_heard();
+        if has_leader_contact {
+            self.reports.record_leader_contact();
         }
         if !is_removed && self.is_doubtful(voters) {
             if self.reports.leaderless_ticks(tick) < PATIENCE_ELECTIONS * election_ticks {

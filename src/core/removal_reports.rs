@@ -38,7 +38,7 @@ impl RemovalReports {
     }
 
     /// Records that the cluster of this member works.
-    pub(super) const fn leader_heard(&mut self) {
+    pub(super) const fn record_leader_contact(&mut self) {
         self.leaderless_since = None;
     }
 
@@ -100,7 +100,7 @@ mod tests {
         record_report(&mut reports, 2, &[2], 10);
         record_report(&mut reports, 2, &[2], 20);
         assert_eq!(reports.leaderless_ticks(30), 20);
-        reports.leader_heard();
+        reports.record_leader_contact();
         assert_eq!(reports.leaderless_ticks(1000), 0);
     }
 }

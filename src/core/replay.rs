@@ -142,7 +142,7 @@ impl Replay {
             self.provide_values()?;
             self.machine.resume(&mut self.effects);
         }
-        let outcome = self.effects.answers.pop().map(|answer| answer.outcome);
+        let outcome = self.effects.answers.pop().map(|response| response.outcome);
         let mut changes = EntryChanges { outcome, ..EntryChanges::default() };
         self.take_events(&mut changes);
         self.machine.store.clear_some();

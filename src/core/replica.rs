@@ -155,7 +155,7 @@ pub struct Replica {
     /// See [`Replica::set_leader_floor`].
     leader_floor: Option<Term>,
     blocking: Blocking,
-    refused: Rejections,
+    rejected: Rejections,
     seed: u64,
     election_ticks: usize,
     /// Number of ticks since the start.
@@ -224,7 +224,7 @@ impl Replica {
             vote_floor: None,
             leader_floor: None,
             blocking: Blocking::default(),
-            refused: Rejections::default(),
+            rejected: Rejections::default(),
             seed: start.seed,
             election_ticks: start.election_ticks,
             ticks: 0,
@@ -296,7 +296,7 @@ impl Replica {
         };
         let is_only_voter = raft.prs().conf().voters().ids().len() == 1;
         reaches_floor
-            && !self.stands_back()
+            && !self.defers_to_others()
             && self.installing.is_none()
             && raft.snap().is_none()
             && raft.raft_log.applied >= self.raw.store().base_index()
@@ -368,8 +368,8 @@ impl Replica {
 
     /// Processes a message from another member. Drops messages that are outdated or that no correct member sends.
     pub fn step(&mut self, mut message: PeerMessage) {
-        if let Err(refusal) = self.validate(&mut message) {
-            return self.refused.keep(MemberId::new(message.from), refusal);
+        if let Err(rejection) = self.validate(&mut message) {
+            return self.rejected.keep(MemberId::new(message.from), rejection);
         }
         match message.get_msg_type() {
             MessageType::MsgPropose if self.defers_proposals() => {
@@ -392,7 +392,7 @@ impl Replica {
             }
             MessageType::MsgPropose => self.reject_early_promotions(&mut message),
             MessageType::MsgAppend => message::skip(&mut message, self.raw.raft.raft_log.committed),
-            MessageType::MsgHeartbeatResponse => self.answer_snapshot_request(&message),
+            MessageType::MsgHeartbeatResponse => self.respond_to_snapshot_request(&message),
             MessageType::MsgSnapshot => self.note_offered_snapshot(&message),
             MessageType::MsgAppendResponse if message.reject && message.term == self.raw.raft.term => {
                 self.log_ends_at(MemberId::new(message.from), RaftIndex::new(message.reject_hint));
@@ -405,7 +405,7 @@ impl Replica {
 
     /// The sender and the reason of a rejected message that should be logged.
     pub fn take_rejected(&mut self) -> Option<(MemberId, MessageRejection)> {
-        self.refused.take(self.ticks)
+        self.rejected.take(self.ticks)
     }
 
     /// Reports the last entry in a member's log.

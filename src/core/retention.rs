@@ -156,29 +156,29 @@ impl SnapshotRetention {
 
     /// Reports the end of a deletion. `kept` describes the remaining files, if known. Decides whether layers have to be merged:
     /// `live_bytes` is the size of the state, `garbage_bytes` the size of outdated data that is always acceptable, and
-    /// `free_bytes` the space for a merge. If space is short, layers may add at most `bearable_percent` to the complete
+    /// `free_bytes` the space for a merge. If space is short, layers may add at most `tolerated_percent` to the complete
     /// snapshot on which they are based.
     pub(super) fn done(
         &mut self,
         kept: Option<&Kept>,
         (live_bytes, garbage_bytes): (u64, u64),
         free_bytes: u64,
-        bearable_percent: Option<u64>,
+        tolerated_percent: Option<u64>,
     ) {
         self.runs = false;
         let Some(kept) = kept.filter(|_| self.merging != Merging::Runs) else { return };
         let is_large = kept.bytes > LAYERS_PER_STATE * live_bytes + garbage_bytes || kept.layers > self.policy.layers;
         let added = kept.bytes - kept.whole_bytes;
-        let is_unbearable = bearable_percent.is_some_and(|percent| added > kept.whole_bytes / 100 * percent);
+        let is_too_large = tolerated_percent.is_some_and(|percent| added > kept.whole_bytes / 100 * percent);
         self.merging = Merging::Not;
-        if kept.layers > 1 && (is_large || is_unbearable) {
+        if kept.layers > 1 && (is_large || is_too_large) {
             self.merging = Merging::LacksRoom(kept.mergeable, kept.bytes.min(live_bytes));
             self.has_room(free_bytes, false);
         }
     }
 
     /// The space for which a merge waits.
-    pub(super) const fn lacked_bytes(&self) -> Option<u64> {
+    pub(super) const fn missing_bytes(&self) -> Option<u64> {
         match self.merging {
             Merging::LacksRoom(_, bytes) => Some(bytes),
             _ => None,

@@ -64,7 +64,7 @@ use super::event::Standing;
 use super::replica::{LogPosition, VoteFloor};
 
 /// Maximum number of stored reports, which is above any cluster size.
-const HEARD_MAX: usize = 64;
+const REPORTS_MAX: usize = 64;
 
 /// See the module documentation.
 #[derive(Debug, Default)]
@@ -88,7 +88,7 @@ pub enum VoteRestriction {
 impl VoteGuard {
     /// Stores the newest report of another member.
     pub fn record_report(&mut self, member: MemberId, standing: Standing) {
-        if self.heard.len() < HEARD_MAX || self.heard.contains_key(&member) {
+        if self.heard.len() < REPORTS_MAX || self.heard.contains_key(&member) {
             self.heard.insert(member, standing);
         }
     }

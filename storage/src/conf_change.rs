@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_changes_are_refused_and_truncated_ones_do_not_panic() {
+    fn malformed_changes_are_rejected_and_truncated_ones_do_not_panic() {
         assert_eq!(decode_v1(&[0xff; 20]), None);
         assert_eq!(decode_v2(&[18, 200]), None);
         assert_eq!(decode_v1(&[3]), None, "groups are not used");

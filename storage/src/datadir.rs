@@ -522,8 +522,8 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let own = root.path().metadata().unwrap().uid();
         let message = |data_dir: &Path, user| {
-            let refused = io_error("create", data_dir)(io::ErrorKind::PermissionDenied.into());
-            name_owner(refused, data_dir, user).to_string()
+            let rejected = io_error("create", data_dir)(io::ErrorKind::PermissionDenied.into());
+            name_owner(rejected, data_dir, user).to_string()
         };
         let text = message(&root.path().join("a.etcd"), own + 1);
         let expected =

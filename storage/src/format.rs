@@ -491,7 +491,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_parsed_as_formatted_and_other_names_are_refused() {
+    fn names_are_parsed_as_formatted_and_other_names_are_rejected() {
         let name = segment_name(SegmentSeq::new(0x1f), RaftIndex::new(7));
         assert_eq!(name, "000000000000001f-0000000000000007.wal");
         assert_eq!(parse_segment_name(&name), Some((SegmentSeq::new(0x1f), RaftIndex::new(7))));

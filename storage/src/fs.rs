@@ -19,7 +19,7 @@ use crate::ownership::{self, Ownership};
 use crate::region::{self, MappedRegion, Region};
 
 /// How much of a removed file is freed at a time. Larger parts would delay other writers for longer.
-const GIVE_BACK_BYTES: u64 = 4 << 20;
+const RELEASE_BYTES: u64 = 4 << 20;
 
 /// `f_type` of ext2, ext3 and ext4.
 const EXT4: i64 = 0xef53;
@@ -296,7 +296,7 @@ impl FsFile {
         let writable = File::options().write(true).open(format!("/proc/self/fd/{}", self.file.as_raw_fd()))?;
         let mut left = writable.metadata()?.len();
         while left > 0 {
-            left = left.saturating_sub(GIVE_BACK_BYTES);
+            left = left.saturating_sub(RELEASE_BYTES);
             writable.set_len(left)?;
             rest();
         }

@@ -76,7 +76,7 @@ impl<M: Medium> LogReader<M> {
                 if self.segment.is_recycled().map_err(|error| self.unreadable(error))? {
                     return Err(self.io("read", io::ErrorKind::NotFound.into()));
                 }
-                return Err(self.refusal(self.offset, Reason::DamagedInSealed { end: header.prev_end }));
+                return Err(self.rejection(self.offset, Reason::DamagedInSealed { end: header.prev_end }));
             }
             (self.name, self.crc, self.offset) = (name, next.header_crc(), PAGE_BYTES);
             self.segment = next;
@@ -88,10 +88,10 @@ impl<M: Medium> LogReader<M> {
         let (next, rest) =
             self.segment.examine_next(self.offset, self.next, self.crc).map_err(|error| self.unreadable(error))?;
         match (next, rest.voucher.filter(|_| rest.vouches_for(self.next))) {
-            (NextFrame::Other(at, frame), _) => Err(self.refusal(at, Reason::OtherFrame { found: frame.wal_index })),
+            (NextFrame::Other(at, frame), _) => Err(self.rejection(at, Reason::OtherFrame { found: frame.wal_index })),
             (NextFrame::Absent { torn }, Some((voucher_offset, frame))) => {
                 let reason = Reason::DamagedButVouched { voucher: frame.wal_index, voucher_offset };
-                Err(self.refusal(torn.unwrap_or(self.offset), reason))
+                Err(self.rejection(torn.unwrap_or(self.offset), reason))
             }
             _ => Ok(()),
         }
@@ -118,7 +118,7 @@ impl<M: Medium> LogReader<M> {
         }
         self.raft = raft;
         if let Some(error) = broken {
-            return Err(self.refusal(at, Reason::Record(error)));
+            return Err(self.rejection(at, Reason::Record(error)));
         }
         (self.offset, self.next, self.crc) = (at + frame.total_bytes(), self.next.next(), frame.crc);
         Ok(true)
@@ -144,10 +144,10 @@ impl<M: Medium> LogReader<M> {
         if error.kind() == io::ErrorKind::NotFound {
             return self.io("read", error);
         }
-        self.refusal(self.offset, Reason::Unreadable(error))
+        self.rejection(self.offset, Reason::Unreadable(error))
     }
 
-    fn refusal(&self, offset: u64, reason: Reason) -> WalkError {
+    fn rejection(&self, offset: u64, reason: Reason) -> WalkError {
         Rejection::new(self.medium.path_of(&self.name), offset, self.next, self.raft, reason).into()
     }
 }

@@ -407,10 +407,10 @@ fn read_log<M: Medium>(
         );
         let walked = walk::walk(wal_dir, &mut log)?;
         let tail = walked.segments.last().expect("a walk has a tail");
-        let refuse = |log: &Collector, reason| {
+        let reject = |log: &Collector, reason| {
             let (file, offset) = (wal_dir.path_of(&tail.name), walked.end.offset);
-            let refusal = Rejection::new(file, offset, walked.last.next(), log.log.last.next(), reason);
-            WalkError::Refused(Box::new(refusal))
+            let rejection = Rejection::new(file, offset, walked.last.next(), log.log.last.next(), reason);
+            WalkError::Refused(Box::new(rejection))
         };
         if let (Some((marker, name)), Some(meta)) = (&candidate, &meta) {
             let last = log.log.last;
@@ -418,7 +418,7 @@ fn read_log<M: Medium>(
             // known, and the member may have got its own old snapshot from another member.
             if meta.identity == tail.header.identity && marker.index > last && !must_catch_up {
                 let reason = Reason::EndsBeforeSnapshot { last, snapshot: marker.index };
-                return Err(refuse(&log, reason));
+                return Err(reject(&log, reason));
             }
             if !log.markers.contains(marker) {
                 passed_over.push(format!("{} has no marker in the WAL", snap_dir.path_of(name)));
@@ -432,7 +432,7 @@ fn read_log<M: Medium>(
         }
         return match log.finish(passed_over) {
             Ok(()) => Ok((walked, log, meta.zip(candidate.map(|(_, name)| name)))),
-            Err(reason) => Err(refuse(&log, reason)),
+            Err(reason) => Err(reject(&log, reason)),
         };
     }
 }

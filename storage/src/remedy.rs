@@ -77,15 +77,15 @@ pub fn quoted(word: &str) -> Cow<'_, str> {
 /// it should only be called for an error that ends the program.
 #[must_use]
 pub fn advise<M: Medium>(error: WalkError, wal_dir: &M, snap_dir: &M) -> WalkError {
-    let WalkError::Refused(mut refusal) = error else { return error };
-    if refusal.reason.is_damage() {
+    let WalkError::Refused(mut rejection) = error else { return error };
+    if rejection.reason.is_damage() {
         let paths = DataPaths::of(wal_dir, snap_dir);
-        refusal.remedy = match salvage(wal_dir, snap_dir) {
+        rejection.remedy = match salvage(wal_dir, snap_dir) {
             Ok(found) => for_directory(&paths, &found),
             Err(_) => format!("{}; restore a backup", keep(&paths)),
         };
     }
-    WalkError::Refused(refusal)
+    WalkError::Refused(rejection)
 }
 
 fn for_directory(paths: &DataPaths, found: &Salvage) -> String {

@@ -175,15 +175,15 @@ mod tests {
         let fault = std::io::Error::from(rustix::io::Errno::ACCESS).into();
         let unusable = vec![crate::snapshot::SnapshotError { file: "1.snap".into(), offset: 0, fault }.to_string()];
         let reason = Reason::Gap { first: RaftIndex::new(9), snapshot: RaftIndex::ZERO, unusable };
-        let refusal = Rejection::new("1.wal".into(), 0, WalIndex::ZERO, RaftIndex::ZERO, reason);
-        assert!(!refusal.reason.is_damage() && refusal.remedy.contains("chown"), "{refusal}");
+        let rejection = Rejection::new("1.wal".into(), 0, WalIndex::ZERO, RaftIndex::ZERO, reason);
+        assert!(!rejection.reason.is_damage() && rejection.remedy.contains("chown"), "{rejection}");
     }
 
     #[test]
-    fn a_refusal_names_file_offset_indexes_and_ringwal() {
+    fn a_rejection_names_file_offset_indexes_and_ringwal() {
         let reason = Reason::OtherFrame { found: WalIndex::new(4) };
-        let refusal = Rejection::new("d/1.wal".into(), 4096, WalIndex::new(3), RaftIndex::new(9), reason);
-        let text = refusal.to_string();
+        let rejection = Rejection::new("d/1.wal".into(), 4096, WalIndex::new(3), RaftIndex::new(9), reason);
+        let text = rejection.to_string();
         for part in ["d/1.wal", "offset 4096", "WAL index 3", "raft index 9", "ringwal verify"] {
             assert!(text.contains(part), "{part} in {text}");
         }

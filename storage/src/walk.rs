@@ -91,8 +91,8 @@ pub enum WalkError {
 }
 
 impl From<Rejection> for WalkError {
-    fn from(refusal: Rejection) -> Self {
-        Self::Refused(Box::new(refusal))
+    fn from(rejection: Rejection) -> Self {
+        Self::Refused(Box::new(rejection))
     }
 }
 
@@ -144,7 +144,7 @@ pub fn walk<M: Medium>(medium: &M, visitor: &mut dyn Visitor) -> Result<Walk, Wa
     let last = names.last().and_then(|name| parse_segment_name(name)).map(|(seq, _)| seq);
     if let Some(newest) = newest.filter(|newest| last.is_none_or(|last| last < *newest)) {
         let reason = Reason::NewestMissing { newest };
-        return Err(refusal(medium.path_of(""), 0, WalIndex::ZERO, RaftIndex::ZERO, reason));
+        return Err(rejection(medium.path_of(""), 0, WalIndex::ZERO, RaftIndex::ZERO, reason));
     }
     if names.is_empty() {
         return Err(WalkError::Empty(medium.path_of("").trim_end_matches('/').to_owned()));
@@ -187,7 +187,7 @@ pub fn walk<M: Medium>(medium: &M, visitor: &mut dyn Visitor) -> Result<Walk, Wa
     Ok(Walk { segments, leftovers, last, end: end.expect("the last segment is the tail") })
 }
 
-fn refusal(file: String, offset: u64, wal_index: WalIndex, raft_index: RaftIndex, reason: Reason) -> WalkError {
+fn rejection(file: String, offset: u64, wal_index: WalIndex, raft_index: RaftIndex, reason: Reason) -> WalkError {
     Rejection::new(file, offset, wal_index, raft_index, reason).into()
 }
 
@@ -204,7 +204,7 @@ fn open<M: Medium>(medium: &M, name: &str) -> Result<SegmentReader<M::File>, Wal
         Ok(()) => Ok(reader),
         Err(length) => Err(Reason::Header(length)),
     });
-    whole.map_err(|reason| refusal(path, 0, WalIndex::ZERO, raft, reason))
+    whole.map_err(|reason| rejection(path, 0, WalIndex::ZERO, raft, reason))
 }
 
 /// Checks each header against its file name and the first header.
@@ -240,7 +240,7 @@ fn check_fields(path: &str, header: &SegmentHeader, checks: &[(&'static str, u64
         Some(&(field, found, expected)) => {
             let (found, expected) = (format!("{found:x}"), format!("{expected:x}"));
             let reason = Reason::HeaderMismatch { field, found, expected };
-            Err(refusal(path.to_owned(), 0, header.first_wal_index, header.first_raft_index, reason))
+            Err(rejection(path.to_owned(), 0, header.first_wal_index, header.first_raft_index, reason))
         }
     }
 }
@@ -267,10 +267,10 @@ fn walk_segment<F: crate::medium::StoredFile>(
         if sealed_end == Some(offset) {
             return Ok(SegmentEnd { end: TailEnd { offset, torn: None }, frames });
         }
-        let refuse = |expected: &ExpectedFrame, at, reason| {
-            refusal(path.to_owned(), at, expected.wal_index, expected.raft_index, reason)
+        let reject = |expected: &ExpectedFrame, at, reason| {
+            rejection(path.to_owned(), at, expected.wal_index, expected.raft_index, reason)
         };
-        let unreadable = |expected: &ExpectedFrame, source| refuse(expected, offset, Reason::Unreadable(source));
+        let unreadable = |expected: &ExpectedFrame, source| reject(expected, offset, Reason::Unreadable(source));
         let (next, rest) =
             reader.examine_next(offset, expected.wal_index, expected.prev_crc).map_err(|e| unreadable(expected, e))?;
         let found = match next {
@@ -281,7 +281,7 @@ fn walk_segment<F: crate::medium::StoredFile>(
         match (verdict(found, rest.vouches_for(expected.wal_index), kind), next) {
             (Verdict::Keep, NextFrame::Frame(at, frame)) => {
                 let records = reader.records(at, &frame).map_err(|e| unreadable(expected, e))?;
-                visitor.frame(at, &frame, records).map_err(|reason| refuse(expected, at, reason))?;
+                visitor.frame(at, &frame, records).map_err(|reason| reject(expected, at, reason))?;
                 let records = reader.records(at, &frame).map_err(|e| unreadable(expected, e))?;
                 track_raft_index(records, expected);
                 offset = at + frame.total_bytes();
@@ -290,7 +290,7 @@ fn walk_segment<F: crate::medium::StoredFile>(
                 frames += 1;
             }
             (Verdict::Refuse, NextFrame::Other(at, frame)) => {
-                return Err(refuse(expected, at, Reason::OtherFrame { found: frame.wal_index }));
+                return Err(reject(expected, at, Reason::OtherFrame { found: frame.wal_index }));
             }
             (Verdict::Refuse, absent) => {
                 let at = if let NextFrame::Absent { torn: Some(at) } = absent { at } else { offset };
@@ -300,7 +300,7 @@ fn walk_segment<F: crate::medium::StoredFile>(
                     }
                     (None, end) => Reason::DamagedInSealed { end: end.unwrap_or(0) },
                 };
-                return Err(refuse(expected, at, reason));
+                return Err(reject(expected, at, reason));
             }
             (Verdict::EndHere, _) => {
                 let torn = torn_part(reader, path, expected.wal_index, offset, next, &rest);

@@ -145,7 +145,7 @@ impl<'s> LoggedChange<'s> {
         if !context.is_committed {
             put("committed", false.into());
         }
-        if let Some((code, why)) = &self.refused {
+        if let Some((code, why)) = &self.rejected {
             put("refused", code.map_or_else(|| json!({"cause": why}), |code| json!({"code": code, "cause": why})));
         }
         object
@@ -239,7 +239,7 @@ pub fn changes(step: &ReplayedEntry) -> Vec<LoggedChange<'_>> {
             )
         });
     }
-    let refused = refusal(step.done.outcome.as_ref(), changes.is_empty());
+    let refused = rejection(step.done.outcome.as_ref(), changes.is_empty());
     match (command, refused) {
         (Some(Command::Keys(write)), Some(refused)) => {
             changes.push(LoggedChange {
@@ -311,7 +311,7 @@ fn add_txn_keys<'s>(txn: &Txn<'s>, keys: &mut Vec<&'s [u8]>) {
 }
 
 /// The reason why a request had no effect.
-fn refusal(outcome: Option<&ProposalOutcome>, did_nothing: bool) -> Option<(Option<u16>, String)> {
+fn rejection(outcome: Option<&ProposalOutcome>, did_nothing: bool) -> Option<(Option<u16>, String)> {
     Some(match outcome? {
         ProposalOutcome::V2(Err(error)) => {
             let cause = String::from_utf8_lossy(&error.cause);
@@ -320,9 +320,9 @@ fn refusal(outcome: Option<&ProposalOutcome>, did_nothing: bool) -> Option<(Opti
                 format!("{} {cause}", debug_name_as_words(&format!("{:?}", error.code))).trim().to_owned(),
             )
         }
-        ProposalOutcome::Auth(Err(refusal)) => (None, debug_name_as_words(&format!("{refusal:?}"))),
-        ProposalOutcome::Members(Err(refusal)) => (None, refusal.to_string()),
-        ProposalOutcome::V3(Err(refusal)) => (None, debug_name_as_words(&format!("{refusal:?}"))),
+        ProposalOutcome::Auth(Err(rejection)) => (None, debug_name_as_words(&format!("{rejection:?}"))),
+        ProposalOutcome::Members(Err(rejection)) => (None, rejection.to_string()),
+        ProposalOutcome::V3(Err(rejection)) => (None, debug_name_as_words(&format!("{rejection:?}"))),
         ProposalOutcome::V3(Ok(response))
             if did_nothing && matches!(response.body, Body::Txn { succeeded: false, .. }) =>
         {
@@ -388,7 +388,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn refusals_are_formatted_as_words() {
+    fn rejections_are_formatted_as_words() {
         assert_eq!(debug_name_as_words("CompareFailed"), "compare failed");
         assert_eq!(debug_name_as_words("Auth(RootWithoutRole)"), "auth(root without role)");
     }

@@ -148,7 +148,7 @@ impl Comparison {
     }
 
     /// Ends the hash in progress, because a snapshot can't wait.
-    pub(super) fn give_way(&mut self, own: MemberId, machine: &mut Machine) {
+    pub(super) fn cancel_hash(&mut self, own: MemberId, machine: &mut Machine) {
         if let Some(round) = &mut self.round
             && let Some(hasher) = round.hasher.take()
         {
@@ -159,7 +159,7 @@ impl Comparison {
 
     /// Reports that a snapshot from the leader is about to replace the state, so that the last round doesn't describe it.
     pub(super) fn replace_state(&mut self, own: MemberId, machine: &mut Machine) {
-        self.give_way(own, machine);
+        self.cancel_hash(own, machine);
         (self.round, self.proposed) = (None, None);
         self.difference = None;
     }
@@ -182,7 +182,7 @@ impl Comparison {
             return;
         }
 
-        self.give_way(context.own, machine);
+        self.cancel_hash(context.own, machine);
         let (index, began) = (machine.applied, context.tick);
         let mut round = Round { index, began, hasher: None, unreported: None, hashes: BTreeMap::new(), deadline: None };
         if context.is_capturing {

@@ -36,23 +36,23 @@ impl Defragmentation {
     }
 
     /// Answers the clients whose snapshot is stored.
-    pub(super) fn end(&mut self, answers: &mut Vec<ProposalResponse>) {
-        answers.extend(
+    pub(super) fn end(&mut self, responses: &mut Vec<ProposalResponse>) {
+        responses.extend(
             self.stored.drain(..).map(|token| ProposalResponse { token, outcome: ProposalOutcome::Defragmented }),
         );
     }
 
     /// Answers the clients whose snapshot can't start.
-    pub(super) fn refuse(&mut self, why: &'static str, answers: &mut Vec<ProposalResponse>) {
-        fail(&mut self.requested, why, answers);
+    pub(super) fn reject(&mut self, why: &'static str, responses: &mut Vec<ProposalResponse>) {
+        fail(&mut self.requested, why, responses);
     }
 
     /// Answers the clients whose snapshot has failed.
-    pub(super) fn failed(&mut self, answers: &mut Vec<ProposalResponse>) {
-        fail(&mut self.started, "the snapshot has failed; the log of the member names the cause", answers);
+    pub(super) fn failed(&mut self, responses: &mut Vec<ProposalResponse>) {
+        fail(&mut self.started, "the snapshot has failed; the log of the member names the cause", responses);
     }
 }
 
-fn fail(tokens: &mut Vec<ClientToken>, why: &'static str, answers: &mut Vec<ProposalResponse>) {
-    answers.extend(tokens.drain(..).map(|token| ProposalResponse::failed(token, ProposalFailure::NoSnapshot(why))));
+fn fail(tokens: &mut Vec<ClientToken>, why: &'static str, responses: &mut Vec<ProposalResponse>) {
+    responses.extend(tokens.drain(..).map(|token| ProposalResponse::failed(token, ProposalFailure::NoSnapshot(why))));
 }

@@ -36,7 +36,7 @@ impl Node {
     #[must_use]
     pub fn erasure_rejection(&self) -> Option<Rc<str>> {
         let command = Command::Erasure(ErasureStep::Begin(ErasedUntil::default()));
-        match self.format_refusal(command.format_level()) {
+        match self.format_rejection(command.format_level()) {
             Some(ProposalFailure::Unsupported(why)) => Some(why),
             _ => None,
         }

@@ -76,7 +76,7 @@ impl Node {
                     self.propose(token, command, now);
                     continue;
                 }
-                Err(refusal) => Err(refusal),
+                Err(rejection) => Err(rejection),
             };
             effects.answers.push(ProposalResponse { token, outcome: ProposalOutcome::V3(result) });
         }

@@ -162,16 +162,16 @@ impl Snapshots {
         tick: u64,
         machine: &mut Machine,
         replica: &Replica,
-        answers: &mut Vec<ProposalResponse>,
+        responses: &mut Vec<ProposalResponse>,
     ) -> Option<SnapshotKind> {
         if self.is_blocked {
             self.defragmentation
-                .refuse("this member waits for a snapshot from the leader; its log names the cause", answers);
+                .reject("this member waits for a snapshot from the leader; its log names the cause", responses);
             return None;
         }
         if self.limit == SnapshotLimit::IncrementalOnly {
             let why = "the disk has no space for a full snapshot; delete and compact keys first, or enlarge the disk";
-            self.defragmentation.refuse(why, answers);
+            self.defragmentation.reject(why, responses);
         }
 
         let new_entries = machine.applied.steps_since(self.index.min(machine.applied));
@@ -345,8 +345,8 @@ impl Snapshots {
     /// Reports that the captured snapshot could not be written. The next snapshot starts after the usual number of
     /// entries, because a full disk is rarely free again immediately. If a follower needs a snapshot, or memory or disk
     /// space is short, another attempt follows after `retry_ticks` at the latest.
-    pub(super) fn failed(&mut self, tick: u64, machine: &mut Machine, answers: &mut Vec<ProposalResponse>) {
-        self.defragmentation.failed(answers);
+    pub(super) fn failed(&mut self, tick: u64, machine: &mut Machine, responses: &mut Vec<ProposalResponse>) {
+        self.defragmentation.failed(responses);
         if self.erasing == ErasingSnapshot::Started {
             self.erasing = ErasingSnapshot::Needed;
         }

@@ -27,7 +27,7 @@ use crate::v3::{KeyValue, orders_by_value};
 /// read once per election timeout.
 const FAILURES_MAX: u32 = 3;
 
-fn refusal(kv: &KeyValue) -> ProposalFailure {
+fn rejection(kv: &KeyValue) -> ProposalFailure {
     let version = kv.name();
     let text =
         format!("the request has no effect, because it compares the damaged value of {version}; write the key again");
@@ -76,12 +76,12 @@ impl Node {
     }
 
     /// The reason to reject a command that would need a lost value when it is applied.
-    pub(super) fn lost_value_refusal(&self, command: &Command<'_>) -> Option<ProposalFailure> {
+    pub(super) fn lost_value_rejection(&self, command: &Command<'_>) -> Option<ProposalFailure> {
         let (Command::V3(Write::Txn(txn)) | Command::V3By { write: Write::Txn(txn), .. }) = command else {
             return None;
         };
         let is_needed = |kv: &&KeyValue| !kv.is_node() && self.machine.mvcc.is_current(kv) && orders_by_value(txn, kv);
-        self.repair.versions().filter(is_needed).find(|kv| self.is_lost(kv)).map(refusal)
+        self.repair.versions().filter(is_needed).find(|kv| self.is_lost(kv)).map(rejection)
     }
 
     /// Requests the values that the unfinished entry needs.
@@ -166,7 +166,7 @@ impl Node {
             LostValueConsequence::Applied
         } else if !stops && (is_alone && self.machine.unfinished_is_own() || is_permitted) {
             self.values.clear();
-            let waiting = self.machine.skip_unfinished().map(|token| (token, refusal(kv)));
+            let waiting = self.machine.skip_unfinished().map(|token| (token, rejection(kv)));
             self.values.skipped = Some(SkippedEntry { index, waiting });
             self.snapshots.replace_log();
             LostValueConsequence::Skipped

@@ -33,7 +33,7 @@ fn a_leader_is_elected_although_syncs_take_longer_than_an_election_timeout() {
             assert!(cluster.nodes[1].is_leader() || cluster.nodes[2].is_leader());
             cluster.put(1, 1, "/a", "1", None);
         }
-        if !cluster.answers(1).is_empty() {
+        if !cluster.responses(1).is_empty() {
             answered_at = Some(tick);
         }
     }
@@ -62,17 +62,17 @@ fn a_client_can_move_the_leadership() {
     cluster.input(0, Input::MoveLeader { token: token(1), to: MemberId::new(3) });
     cluster.tick(2);
     assert!(cluster.nodes[2].is_leader());
-    assert!(matches!(&cluster.answers(0)[..], [ProposalResponse { outcome: ProposalOutcome::LeaderMoved, .. }]));
+    assert!(matches!(&cluster.responses(0)[..], [ProposalResponse { outcome: ProposalOutcome::LeaderMoved, .. }]));
     cluster.isolated = vec![1];
     cluster.input(2, Input::MoveLeader { token: token(2), to: MemberId::new(2) });
     cluster.tick(10);
     assert!(matches!(
-        &cluster.answers(2)[..],
+        &cluster.responses(2)[..],
         [ProposalResponse { outcome: ProposalOutcome::Failed(ProposalFailure::Timeout), .. }]
     ));
     cluster.put(2, 3, "/a", "1", None);
     cluster.tick(1);
-    assert_eq!(cluster.answers(2).len(), 1, "the leader continues");
+    assert_eq!(cluster.responses(2).len(), 1, "the leader continues");
 }
 
 /// Reports that a sync of node 0 hasn't completed for each of these times, one per tick.
@@ -96,7 +96,7 @@ fn a_leader_with_a_stalled_disk_transfers_its_leadership() {
     let leader = (1..3).find(|node| cluster.nodes[*node].is_leader()).expect("a new leader");
     cluster.put(leader, 2, "/a", "2", None);
     cluster.run();
-    assert_eq!(cluster.answers(leader).len(), 1, "the cluster doesn't wait for the slow disk");
+    assert_eq!(cluster.responses(leader).len(), 1, "the cluster doesn't wait for the slow disk");
 }
 
 #[test]
@@ -113,7 +113,7 @@ fn a_leader_stays_if_the_disks_of_its_followers_stall_too() {
     assert!(cluster.nodes[0].is_leader());
     cluster.stalled.clear();
     cluster.run();
-    assert_eq!(cluster.answers(0).len(), 1);
+    assert_eq!(cluster.responses(0).len(), 1);
     // The next stall is independent.
     cluster.stalled = vec![0];
     cluster.put(0, 2, "/a", "2", None);
@@ -137,10 +137,10 @@ fn followers_with_slow_disks_are_not_regarded_as_lost() {
     }
     assert!(cluster.nodes[0].is_leader(), "the followers respond to heartbeats");
     assert_eq!(cluster.nodes[0].term(), term);
-    assert!(cluster.answers(0).is_empty(), "the writes are not durable on a quorum");
+    assert!(cluster.responses(0).is_empty(), "the writes are not durable on a quorum");
     cluster.stalled.clear();
     cluster.run();
-    assert_eq!(cluster.answers(0).len(), 50);
+    assert_eq!(cluster.responses(0).len(), 50);
 }
 
 /// Starts a leadership transfer from node 0, writes through every member, and calls `meanwhile` before the messages are
@@ -155,9 +155,9 @@ fn write_everywhere(cluster: &mut TestCluster, meanwhile: impl FnOnce(&mut TestC
     meanwhile(cluster);
 }
 
-fn count_answers(cluster: &mut TestCluster) -> usize {
-    let is_event = |answer: &ProposalResponse| matches!(answer.outcome, ProposalOutcome::V2(Ok(_)));
-    (0..3).map(|node| cluster.answers(node).iter().filter(|answer| is_event(answer)).count()).sum()
+fn count_responses(cluster: &mut TestCluster) -> usize {
+    let is_event = |response: &ProposalResponse| matches!(response.outcome, ProposalOutcome::V2(Ok(_)));
+    (0..3).map(|node| cluster.responses(node).iter().filter(|response| is_event(response)).count()).sum()
 }
 
 #[test]
@@ -168,7 +168,7 @@ fn writes_during_a_transfer_reach_the_next_leader() {
     cluster.run();
     cluster.tick(2);
     assert!(!cluster.nodes[0].is_leader() && cluster.nodes[0].has_leader());
-    assert_eq!(count_answers(&mut cluster), 3);
+    assert_eq!(count_responses(&mut cluster), 3);
 }
 
 #[test]
@@ -186,7 +186,7 @@ fn writes_that_reach_the_old_leader_late_are_forwarded() {
     cluster.messages = late;
     cluster.run();
     cluster.tick(2);
-    assert_eq!(count_answers(&mut cluster), 3);
+    assert_eq!(count_responses(&mut cluster), 3);
 }
 
 #[test]
@@ -198,6 +198,6 @@ fn a_failed_transfer_keeps_the_writes() {
     cluster.run();
     assert!(cluster.nodes[0].queued_bytes() > 3 * ENTRY_ROOM_BYTES, "space for all three writes is reserved");
     cluster.tick(15);
-    assert_eq!(count_answers(&mut cluster), 3);
+    assert_eq!(count_responses(&mut cluster), 3);
     assert_eq!(cluster.nodes[0].queued_bytes(), 0);
 }

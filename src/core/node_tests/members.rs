@@ -27,11 +27,11 @@ impl TestCluster {
         self.input(node, Input::Members { token: token(seq), change });
     }
 
-    pub(super) fn member_answers(&mut self, node: usize) -> Vec<(u32, Result<(), MemberRejection>)> {
-        let answers = self.answers(node).into_iter();
-        answers
-            .map(|answer| match answer.outcome {
-                ProposalOutcome::Members(result) => (answer.token.seq, result),
+    pub(super) fn member_responses(&mut self, node: usize) -> Vec<(u32, Result<(), MemberRejection>)> {
+        let responses = self.responses(node).into_iter();
+        responses
+            .map(|response| match response.outcome {
+                ProposalOutcome::Members(result) => (response.token.seq, result),
                 _ => panic!("another outcome"),
             })
             .collect()
@@ -44,7 +44,7 @@ fn members_are_added_updated_and_removed_permanently() {
     let before = cluster.nodes[0].store().index().get();
     cluster.change(0, 1, MemberChange::Add(newcomer(4)));
     cluster.run();
-    assert_eq!(cluster.member_answers(0), [(1, Ok(()))]);
+    assert_eq!(cluster.member_responses(0), [(1, Ok(()))]);
     cluster.tick(2);
     for node in 0..3 {
         assert_eq!(cluster.nodes[node].members().get(MemberId::new(4)), Some(&newcomer(4)));
@@ -52,20 +52,20 @@ fn members_are_added_updated_and_removed_permanently() {
     let update = || MemberChange::Update { id: MemberId::new(4), peer_urls: vec!["http://127.0.0.1:44".to_owned()] };
     cluster.change(0, 2, update());
     cluster.run();
-    assert_eq!(cluster.member_answers(0), [(2, Ok(()))]);
+    assert_eq!(cluster.member_responses(0), [(2, Ok(()))]);
     assert_eq!(cluster.nodes[0].members().get(MemberId::new(4)).unwrap().peer_urls, ["http://127.0.0.1:44"]);
     cluster.change(0, 3, MemberChange::Remove(MemberId::new(4)));
     cluster.run();
-    assert_eq!(cluster.member_answers(0), [(3, Ok(()))]);
+    assert_eq!(cluster.member_responses(0), [(3, Ok(()))]);
     assert_eq!(cluster.nodes[0].store().index().get(), before + 4, "one index for each change, and two for a removal");
     cluster.change(0, 4, MemberChange::Remove(MemberId::new(4)));
     cluster.change(0, 5, update());
     cluster.change(0, 6, MemberChange::Remove(MemberId::new(99)));
     cluster.run();
-    let mut answers = cluster.member_answers(0);
-    answers.sort_by_key(|answer| answer.0);
+    let mut responses = cluster.member_responses(0);
+    responses.sort_by_key(|response| response.0);
     let (removed, unknown) = (Err(MemberRejection::IdRemoved), Err(MemberRejection::IdNotFound));
-    assert_eq!(answers, [(4, removed), (5, removed), (6, unknown)]);
+    assert_eq!(responses, [(4, removed), (5, removed), (6, unknown)]);
     let (items, _) = capture(&mut cluster.nodes[0]);
     assert!(items.contains_key(&[&[ItemClass::RemovedMember as u8][..], &4u64.to_be_bytes()].concat()));
 }
@@ -79,11 +79,11 @@ fn simultaneous_changes_are_applied_in_order() {
     cluster.put(0, 4, "/a", "1", None);
     cluster.run();
     cluster.tick(2);
-    let answers = cluster.answers(0);
-    let seqs: Vec<u32> = answers.iter().map(|answer| answer.token.seq).collect();
-    assert_eq!(answers.len(), 4, "each request has one answer: {seqs:?}");
-    for answer in answers {
-        match (answer.token.seq, answer.outcome) {
+    let responses = cluster.responses(0);
+    let seqs: Vec<u32> = responses.iter().map(|response| response.token.seq).collect();
+    assert_eq!(responses.len(), 4, "each request has one answer: {seqs:?}");
+    for response in responses {
+        match (response.token.seq, response.outcome) {
             (1 | 3, ProposalOutcome::Members(Ok(())))
             | (2, ProposalOutcome::Members(Err(MemberRejection::IdExists)))
             | (4, ProposalOutcome::V2(Ok(_))) => {}
@@ -99,7 +99,7 @@ fn a_follower_accepts_membership_changes() {
     cluster.change(1, 1, MemberChange::Add(newcomer(4)));
     cluster.run();
     cluster.tick(2);
-    assert_eq!(cluster.member_answers(1), [(1, Ok(()))]);
+    assert_eq!(cluster.member_responses(1), [(1, Ok(()))]);
     assert_eq!(cluster.nodes[2].members().len(), 4);
 }
 
@@ -110,20 +110,20 @@ fn a_second_member_that_has_not_started_blocks_the_quorum() {
     cluster.tick(1);
     cluster.change(0, 1, MemberChange::Add(newcomer(2)));
     cluster.run();
-    assert_eq!(cluster.member_answers(0), [(1, Ok(()))]);
+    assert_eq!(cluster.member_responses(0), [(1, Ok(()))]);
     cluster.put(0, 2, "/a", "1", None);
     cluster.change(0, 3, MemberChange::Remove(MemberId::new(2)));
     cluster.change(0, 4, MemberChange::Remove(MemberId::new(2)));
     cluster.tick(80);
-    let answers = cluster.answers(0);
-    assert_eq!(answers.len(), 3);
-    for answer in &answers {
-        assert!(matches!(answer.outcome, ProposalOutcome::Failed(ProposalFailure::Timeout)), "{:?}", answer.token);
+    let responses = cluster.responses(0);
+    assert_eq!(responses.len(), 3);
+    for response in &responses {
+        assert!(matches!(response.outcome, ProposalOutcome::Failed(ProposalFailure::Timeout)), "{:?}", response.token);
     }
     assert_eq!(cluster.nodes[0].leader(), MemberId::default(), "no leader without a quorum");
     cluster.change(0, 5, MemberChange::Add(newcomer(3)));
     cluster.tick(80);
-    assert_eq!(cluster.answers(0).len(), 1, "a change that was never proposed times out");
+    assert_eq!(cluster.responses(0).len(), 1, "a change that was never proposed times out");
 }
 
 #[test]
@@ -145,7 +145,7 @@ fn the_strict_check_can_be_disabled() {
             cluster.run();
             cluster.tick(1);
         }
-        assert_eq!(cluster.member_answers(0), [(1, Ok(())), (2, result)]);
+        assert_eq!(cluster.member_responses(0), [(1, Ok(())), (2, result)]);
     }
 }
 
@@ -158,14 +158,14 @@ fn a_learner_is_promoted_at_a_clients_request_when_it_has_caught_up() {
         cluster.change(node, requests, change);
         cluster.run();
         cluster.tick(1);
-        let answers = cluster.member_answers(node);
-        assert_eq!(answers.len(), 1);
-        answers[0].1
+        let responses = cluster.member_responses(node);
+        assert_eq!(responses.len(), 1);
+        responses[0].1
     };
     assert_eq!(request(&mut cluster, 1, MemberChange::AddLearner(newcomer(4))), Ok(()));
     for node in 0..3 {
-        let refusal = request(&mut cluster, node, MemberChange::Promote(id));
-        assert_eq!(refusal, Err(MemberRejection::NotInSync), "answer of node {node}");
+        let rejection = request(&mut cluster, node, MemberChange::Promote(id));
+        assert_eq!(rejection, Err(MemberRejection::NotInSync), "answer of node {node}");
         assert_eq!(
             request(&mut cluster, node, MemberChange::AddLearner(newcomer(5))),
             Err(MemberRejection::TooManyLearners)
@@ -194,10 +194,10 @@ impl TestCluster {
         (cluster.isolated, cluster.stalled) = (vec![2], vec![0]);
         cluster.change(0, 1, MemberChange::Remove(MemberId::new(1)));
         cluster.run();
-        assert!(cluster.member_answers(0).is_empty(), "the leader has not synced the entry");
+        assert!(cluster.member_responses(0).is_empty(), "the leader has not synced the entry");
         (cluster.isolated, cluster.stalled) = (vec![1, 2], Vec::new());
         cluster.run();
-        assert_eq!(cluster.member_answers(0), [(1, Ok(()))]);
+        assert_eq!(cluster.member_responses(0), [(1, Ok(()))]);
         assert!(cluster.effects[0].notices.contains(&Notice::Removed));
         cluster
     }
@@ -228,7 +228,7 @@ fn a_removed_leader_stops_when_the_others_know_of_the_removal() {
     cluster.isolated = vec![0];
     cluster.put(1, 2, "/a", "1", None);
     cluster.tick(3);
-    assert_eq!(cluster.answers(1).len(), 1, "the remaining members don't need the removed one");
+    assert_eq!(cluster.responses(1).len(), 1, "the remaining members don't need the removed one");
 }
 
 #[test]

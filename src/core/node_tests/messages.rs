@@ -17,7 +17,7 @@ fn proposal(from: u64, data: &[u8]) -> PeerMessage {
 }
 
 /// Sends a message to the leader of three members, and checks that the leader is unaffected. Returns the reported refusal.
-fn refusal(message: PeerMessage) -> Option<MessageRejection> {
+fn rejection(message: PeerMessage) -> Option<MessageRejection> {
     let mut cluster = TestCluster::with_leader(3);
     cluster.tick(1);
     let log_end = |cluster: &TestCluster| cluster.nodes[0].standing(MemberId::new(2)).last_index;
@@ -28,7 +28,7 @@ fn refusal(message: PeerMessage) -> Option<MessageRejection> {
     assert!(cluster.nodes[0].is_leader() && cluster.nodes[0].term() == term);
     cluster.put(0, 1, "/a", "1", None);
     cluster.run();
-    assert_eq!(cluster.answers(0).len(), 1);
+    assert_eq!(cluster.responses(0).len(), 1);
     cluster.effects[0].notices.iter().find_map(|notice| match notice {
         Notice::MessageRefused { why, .. } => Some(*why),
         _ => None,
@@ -37,11 +37,11 @@ fn refusal(message: PeerMessage) -> Option<MessageRejection> {
 
 #[test]
 fn invalid_entries_do_not_enter_the_log() {
-    assert_eq!(refusal(proposal(2, &[255; 20])), Some(MessageRejection::Unreadable));
-    assert_eq!(refusal(proposal(2, b"")), Some(MessageRejection::Unreadable), "only leaders create empty entries");
+    assert_eq!(rejection(proposal(2, &[255; 20])), Some(MessageRejection::Unreadable));
+    assert_eq!(rejection(proposal(2, b"")), Some(MessageRejection::Unreadable), "only leaders create empty entries");
     let mut change = proposal(2, &[8, 1, 16, 2]);
     change.entries[0].set_entry_type(EntryType::EntryConfChange);
-    assert_eq!(refusal(change), Some(MessageRejection::Unreadable), "the change doesn't name the waiting client");
+    assert_eq!(rejection(change), Some(MessageRejection::Unreadable), "the change doesn't name the waiting client");
 }
 
 #[test]
@@ -52,7 +52,7 @@ fn proposals_from_non_members_are_rejected() {
         Proposal { id, at: UnixNanos::ZERO, command: Command::Expire { limit: 0 } }.encode_into(&mut data);
         proposal(from, &data)
     };
-    assert_eq!(refusal(expire(77)), Some(MessageRejection::Stranger));
+    assert_eq!(rejection(expire(77)), Some(MessageRejection::Stranger));
     let mut cluster = TestCluster::with_leader(3);
     let before = cluster.nodes[0].committed();
     cluster.input(0, Input::Peer(expire(2)));
@@ -63,10 +63,13 @@ fn proposals_from_non_members_are_rejected() {
 #[test]
 fn implausible_terms_and_indexes_are_rejected_and_reported() {
     let last_term = Term::new(u64::MAX);
-    assert_eq!(refusal(message(MessageType::MsgHeartbeat, 2, u64::MAX)), Some(MessageRejection::TermLeaps(last_term)));
+    assert_eq!(
+        rejection(message(MessageType::MsgHeartbeat, 2, u64::MAX)),
+        Some(MessageRejection::TermLeaps(last_term))
+    );
     let mut far = message(MessageType::MsgAppendResponse, 2, 2);
     far.index = u64::MAX;
-    assert_eq!(refusal(far), Some(MessageRejection::IndexLeaps(RaftIndex::new(u64::MAX))));
+    assert_eq!(rejection(far), Some(MessageRejection::IndexLeaps(RaftIndex::new(u64::MAX))));
 }
 
 #[test]
@@ -125,8 +128,8 @@ fn messages_beyond_the_end_of_the_log_have_no_effect() {
         cluster.run();
     }
     cluster.tick(3);
-    cluster.answers(0);
+    cluster.responses(0);
     cluster.put(0, 2, "/b", "2", None);
     cluster.run();
-    assert_eq!(cluster.answers(0).len(), 1, "the cluster still works");
+    assert_eq!(cluster.responses(0).len(), 1, "the cluster still works");
 }

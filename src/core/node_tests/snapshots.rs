@@ -16,7 +16,7 @@ fn the_log_in_memory_does_not_grow_under_load() {
         cluster.run();
         let (_, done) = capture(&mut cluster.nodes[0]);
         cluster.input(0, Input::SnapshotStored { index: done.index });
-        cluster.answers(0);
+        cluster.responses(0);
         cluster.nodes[0].log_memory()
     };
     let memory: Vec<u64> = (0..8).map(&mut round).collect();

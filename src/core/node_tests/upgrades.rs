@@ -47,7 +47,7 @@ impl TestCluster {
     fn write_both(&mut self, node: usize) -> Option<String> {
         self.put(node, 1, "/a", "1", None);
         self.run();
-        assert!(matches!(&self.answers(node)[..], [ProposalResponse { outcome: ProposalOutcome::V2(Ok(_)), .. }]));
+        assert!(matches!(&self.responses(node)[..], [ProposalResponse { outcome: ProposalOutcome::V2(Ok(_)), .. }]));
         self.write_v3(node)
     }
 
@@ -55,12 +55,12 @@ impl TestCluster {
         let command = Command::V3(Write::Put(Put::new(b"k", b"v")));
         self.input(node, Input::Propose { token: token(2), command });
         self.run();
-        match &self.answers(node)[..] {
+        match &self.responses(node)[..] {
             [ProposalResponse { outcome: ProposalOutcome::V3(Ok(_)), .. }] => None,
             [ProposalResponse { outcome: ProposalOutcome::Failed(ProposalFailure::Unsupported(why)), .. }] => {
                 Some(why.to_string())
             }
-            answers => panic!("{} answers, or another outcome", answers.len()),
+            responses => panic!("{} answers, or another outcome", responses.len()),
         }
     }
 
@@ -78,17 +78,17 @@ fn the_v3_api_is_available_when_all_members_support_it() {
         cluster.connect();
         cluster.tick(30);
         for node in 0..=replaced {
-            let refusal = cluster.write_both(node);
+            let rejection = cluster.write_both(node);
             if replaced == 2 {
-                assert_eq!(refusal, None);
+                assert_eq!(rejection, None);
                 continue;
             }
-            let why = refusal.expect("an old member is present");
+            let why = rejection.expect("an old member is present");
             assert!(why.contains("member n") && why.contains("older version") && why.contains("upgrade it"), "{why}");
         }
         cluster.put(2, 7, "/by-old", "1", None);
         cluster.run();
-        assert_eq!(cluster.answers(2).len(), 1);
+        assert_eq!(cluster.responses(2).len(), 1);
     }
     assert_eq!(cluster.levels(), [CURRENT.get(); 3]);
 }
@@ -140,7 +140,7 @@ fn a_member_that_was_down_during_the_upgrade_delays_it() {
     assert!(why.contains("member n3 (3) has not been reached"), "{why}");
     cluster.input(leader, Input::Members { token: token(5), change: MemberChange::Remove(MemberId::new(3)) });
     cluster.run();
-    assert_eq!(cluster.answers(leader).len(), 1);
+    assert_eq!(cluster.responses(leader).len(), 1);
     cluster.tick(1);
     assert_eq!(cluster.write_v3(leader), None, "member 3 was removed");
 }
@@ -153,7 +153,7 @@ fn a_removed_member_applies_nothing_after_an_entry_that_it_cannot_read() {
     cluster.change(0, 5, MemberChange::Remove(MemberId::new(3)));
     cluster.run();
     cluster.tick(1);
-    assert_eq!(cluster.member_answers(0), [(5, Ok(()))]);
+    assert_eq!(cluster.member_responses(0), [(5, Ok(()))]);
     assert_eq!(cluster.write_v3(0), None);
     // The removed member receives its removal, the higher format level and the write at once.
     let log = &cluster.disks[0].entries;
@@ -179,7 +179,7 @@ fn a_leader_drops_forwarded_proposals_that_a_member_cannot_read() {
     let command = Command::V3(Write::Put(Put::new(b"k", b"v")));
     cluster.input(1, Input::Propose { token: token(2), command });
     cluster.tick(3);
-    assert!(cluster.answers(1).is_empty() && cluster.nodes.iter().all(|node| node.mvcc().keys() == 0));
+    assert!(cluster.responses(1).is_empty() && cluster.nodes.iter().all(|node| node.mvcc().keys() == 0));
     cluster.replace(2, CURRENT);
     cluster.connect();
     cluster.tick(30);
@@ -193,9 +193,9 @@ fn manually_promoted_learners_need_the_upgrade_of_all_members() {
     for change in [MemberChange::AddLearner(newcomer(4)), MemberChange::Promote(MemberId::new(4))] {
         cluster.input(0, Input::Members { token: token(5), change });
         cluster.run();
-        let answers = cluster.answers(0);
+        let responses = cluster.responses(0);
         assert!(matches!(
-            &answers[..],
+            &responses[..],
             [ProposalResponse { outcome: ProposalOutcome::Failed(ProposalFailure::Unsupported(_)), .. }]
         ));
     }
@@ -203,9 +203,9 @@ fn manually_promoted_learners_need_the_upgrade_of_all_members() {
 
 #[test]
 fn several_manually_promoted_learners_need_the_upgrade_of_all_members() {
-    let refusal = Err(MemberRejection::TooManyLearners);
+    let rejection = Err(MemberRejection::TooManyLearners);
     for (level, expected) in
-        [(FormatLevel::LEVEL_3, [Ok(()), refusal, refusal]), (FormatLevel::LEVEL_4, [Ok(()), Ok(()), refusal])]
+        [(FormatLevel::LEVEL_3, [Ok(()), rejection, rejection]), (FormatLevel::LEVEL_4, [Ok(()), Ok(()), rejection])]
     {
         let mut cluster = TestCluster::new(3);
         cluster.restart_as(&[CURRENT, CURRENT, level]);
@@ -216,9 +216,9 @@ fn several_manually_promoted_learners_need_the_upgrade_of_all_members() {
             cluster.input(1, Input::Members { token: token(5), change });
             cluster.run();
             cluster.tick(1);
-            match &cluster.answers(1)[..] {
+            match &cluster.responses(1)[..] {
                 [ProposalResponse { outcome: ProposalOutcome::Members(result), .. }] => *result,
-                answers => panic!("{} answers, or another outcome", answers.len()),
+                responses => panic!("{} answers, or another outcome", responses.len()),
             }
         });
         assert_eq!(results, expected, "level {level}");

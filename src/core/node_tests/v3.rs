@@ -16,9 +16,9 @@ const ALL: KeyRange<'static> = KeyRange { key: b"\0", end: b"\0" };
 fn write(cluster: &mut TestCluster, node: usize, seq: u32, write: Write<'_>) -> Result<Response, Rejection> {
     cluster.input(node, Input::Propose { token: token(seq), command: Command::V3(write) });
     cluster.run();
-    let answers = cluster.answers(node);
-    let [ProposalResponse { outcome: ProposalOutcome::V3(result), .. }] = &answers[..] else {
-        panic!("{} answers", answers.len())
+    let responses = cluster.responses(node);
+    let [ProposalResponse { outcome: ProposalOutcome::V3(result), .. }] = &responses[..] else {
+        panic!("{} answers", responses.len())
     };
     result.clone()
 }
@@ -48,7 +48,7 @@ fn writes_are_answered_by_their_member_and_applied_by_all() {
 }
 
 #[test]
-fn a_write_is_refused_if_its_permission_is_revoked_before_it_is_applied() {
+fn a_write_is_rejected_if_its_permission_is_revoked_before_it_is_applied() {
     let mut cluster = TestCluster::with_leader(1);
     let permission = PermissionRecord { access: Access::ReadWrite, key: b"a", end: b"" };
     let changes = [
@@ -72,9 +72,9 @@ fn a_write_is_refused_if_its_permission_is_revoked_before_it_is_applied() {
     }
     cluster.run();
     let results: Vec<_> = cluster
-        .answers(0)
+        .responses(0)
         .into_iter()
-        .map(|answer| match answer.outcome {
+        .map(|response| match response.outcome {
             ProposalOutcome::V3(result) => result.map(drop),
             _ => panic!("the response to a write of the v3 API"),
         })
@@ -147,7 +147,7 @@ fn a_long_deletion_is_applied_in_steps_before_the_next_entry() {
         assert_eq!(cluster.value(0, "/a"), None);
     }
     assert!(turns > 3);
-    let outcomes: Vec<ProposalOutcome> = cluster.answers(0).into_iter().map(|answer| answer.outcome).collect();
+    let outcomes: Vec<ProposalOutcome> = cluster.responses(0).into_iter().map(|response| response.outcome).collect();
     let [ProposalOutcome::V3(Ok(deleted)), ProposalOutcome::V2(Ok(_))] = &outcomes[..] else {
         panic!("two answers in order")
     };
@@ -232,12 +232,12 @@ fn renewed_after_a_pause(ticks: usize) -> (bool, Result<Response, Rejection>) {
     assert_eq!(cluster.nodes[0].renew_lease(id), LeaseRenewal::Propose);
     cluster.input(0, Input::Propose { token: token(2), command: Command::V3(Write::LeaseRenew { id }) });
     cluster.run();
-    let is_early = !cluster.answers(0).is_empty();
+    let is_early = !cluster.responses(0).is_empty();
     cluster.isolated.clear();
     cluster.tick(10);
-    let answers = cluster.answers(0);
-    let [ProposalResponse { outcome: ProposalOutcome::V3(result), .. }] = &answers[..] else {
-        panic!("{} answers", answers.len())
+    let responses = cluster.responses(0);
+    let [ProposalResponse { outcome: ProposalOutcome::V3(result), .. }] = &responses[..] else {
+        panic!("{} answers", responses.len())
     };
     assert_eq!(cluster.nodes[1].mvcc().lease(id).is_some(), result.is_ok());
     (is_early, result.clone())
@@ -273,15 +273,15 @@ fn renewals_that_were_lost_with_the_leader_are_repeated() {
     }
     cluster.run();
     while !(1..3).any(|node| cluster.nodes[node].is_leader()) {
-        assert_eq!((0..3).map(|node| cluster.answers(node).len()).sum::<usize>(), 0);
+        assert_eq!((0..3).map(|node| cluster.responses(node).len()).sum::<usize>(), 0);
         cluster.tick(1);
     }
     cluster.isolated.clear();
     cluster.tick(10);
     for node in 0..3 {
-        let answers = cluster.answers(node);
-        let [ProposalResponse { token: renewed, outcome: ProposalOutcome::V3(Ok(response)) }] = &answers[..] else {
-            panic!("{} answers of node {node}", answers.len())
+        let responses = cluster.responses(node);
+        let [ProposalResponse { token: renewed, outcome: ProposalOutcome::V3(Ok(response)) }] = &responses[..] else {
+            panic!("{} answers of node {node}", responses.len())
         };
         assert_eq!((*renewed, &response.body), (token(1), &Body::LeaseRenew { ttl: 60 }));
     }
@@ -296,9 +296,9 @@ fn alarms_are_replicated_and_part_of_snapshots() {
         cluster.input(1, Input::Propose { token: token(1), command: Command::Alarm { alarm, is_on } });
         cluster.run();
         cluster.tick(1);
-        let answers = cluster.answers(1);
-        let [ProposalResponse { outcome: ProposalOutcome::Alarm(changed), .. }] = &answers[..] else {
-            panic!("{} answers", answers.len())
+        let responses = cluster.responses(1);
+        let [ProposalResponse { outcome: ProposalOutcome::Alarm(changed), .. }] = &responses[..] else {
+            panic!("{} answers", responses.len())
         };
         changed.is_some()
     };

@@ -38,7 +38,7 @@ impl Replica {
     }
 
     /// Whether this member leaves elections to the others, because it is blocked.
-    pub(super) fn stands_back(&self) -> bool {
+    pub(super) fn defers_to_others(&self) -> bool {
         let patience = LEADERLESS_TIMEOUTS_MAX * self.election_ticks as u64;
         self.blocking.applying != Applying::Possible && self.ticks < self.blocking.led_at + patience
     }
@@ -60,7 +60,7 @@ impl Replica {
     }
 
     /// Processes the response to a heartbeat, and sends a snapshot if the response requests one.
-    pub(super) fn answer_snapshot_request(&mut self, response: &PeerMessage) {
+    pub(super) fn respond_to_snapshot_request(&mut self, response: &PeerMessage) {
         let (raft, to, needed) = (&self.raw.raft, response.from, response.request_snapshot);
         let requesters = &mut self.blocking.requesters;
         let progress = raft.prs().get(to).filter(|_| needed > 0 && raft.leader_id == raft.id);

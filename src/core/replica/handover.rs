@@ -85,7 +85,7 @@ impl Handover {
         replica: &mut Replica,
         tick: u64,
         election_ticks: u64,
-        answers: &mut Vec<ProposalResponse>,
+        responses: &mut Vec<ProposalResponse>,
     ) {
         let Some(TransferRequest { token, to, since }) = self.requested else { return };
         let outcome = if replica.leader() == to {
@@ -99,7 +99,7 @@ impl Handover {
             return;
         };
         self.requested = None;
-        answers.push(ProposalResponse { token, outcome });
+        responses.push(ProposalResponse { token, outcome });
     }
 
     fn check_disk(&mut self, replica: &mut Replica, tick: u64, election_ticks: u64, notices: &mut Vec<Notice>) {

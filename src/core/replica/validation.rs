@@ -36,7 +36,7 @@ impl Replica {
         // Requests to the leader have no term, and raft-rs panics if one has a term and is forwarded. All other messages have a
         // term. In raft-rs, missing entries have the term 0, so a message without a term would match them.
         let is_request = matches!(kind, MessageType::MsgPropose | MessageType::MsgReadIndex);
-        let require = |condition: bool, refusal| if condition { Ok(()) } else { Err(refusal) };
+        let require = |condition: bool, rejection| if condition { Ok(()) } else { Err(rejection) };
         let invalid = |fault| MessageRejection::Invalid { kind, fault };
         require(is_request == (message.term == 0), invalid("its term is missing or unexpected"))?;
         require(message.priority == 0 && message.deprecated_priority == 0, invalid("it has a priority"))?;

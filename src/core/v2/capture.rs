@@ -19,7 +19,7 @@ use super::{Store, StoreCapture, StoreCaptureStage};
 use crate::step::Step;
 
 /// Checking a slot for changes takes about as long as writing this many bytes.
-const LOOK_BYTES: usize = 64;
+const CHECK_COST_BYTES: usize = 64;
 
 impl Store {
     /// Starts a complete snapshot of the nodes and of the newest events, up to about `history_bytes` and at least one event.
@@ -126,7 +126,7 @@ impl Store {
                             self.tree.frozen(capture.state).expect("a frozen state without a size limit still exists");
                         push_node(out, &nodes.path(id), nodes.image(id));
                     }
-                    limit = limit.saturating_sub(LOOK_BYTES);
+                    limit = limit.saturating_sub(CHECK_COST_BYTES);
                     capture.stage = StoreCaptureStage::Changed(id + 1);
                 }
             }

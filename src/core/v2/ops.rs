@@ -179,7 +179,7 @@ impl Store {
     }
 
     fn set(&mut self, write: &KeyWrite<'_>, at: UnixNanos, fired: &mut Vec<Fired>) -> Result<Rc<Event>, StoreError> {
-        self.refuse_root(write.path)?;
+        self.reject_root(write.path)?;
         let content = Content::of((!write.dir).then_some(write.value));
         let new = NewNode { content, expires_at: write.expires_at };
         let Some(id) = self.tree.find(write.path) else {
@@ -200,7 +200,7 @@ impl Store {
     }
 
     fn create(&mut self, write: &KeyWrite<'_>, at: UnixNanos, fired: &mut Vec<Fired>) -> Result<Rc<Event>, StoreError> {
-        self.refuse_root(write.path)?;
+        self.reject_root(write.path)?;
         if self.tree.find(write.path).is_some() {
             return Err(self.error(StoreErrorCode::NodeExists, write.path));
         }
@@ -225,7 +225,7 @@ impl Store {
     }
 
     fn update(&mut self, write: &KeyWrite<'_>, at: UnixNanos, fired: &mut Vec<Fired>) -> Result<Rc<Event>, StoreError> {
-        self.refuse_root(write.path)?;
+        self.reject_root(write.path)?;
         let id = self.find(write.path)?;
         let index = self.index.next();
         let old = self.tree.image(id).clone();
@@ -253,7 +253,7 @@ impl Store {
         at: UnixNanos,
         fired: &mut Vec<Fired>,
     ) -> Result<Rc<Event>, StoreError> {
-        self.refuse_root(write.path)?;
+        self.reject_root(write.path)?;
         let id = self.find(write.path)?;
         self.compare(id, write, found)?;
         let index = self.index.next();
@@ -265,7 +265,7 @@ impl Store {
     }
 
     fn delete(&mut self, write: &KeyWrite<'_>, at: UnixNanos, fired: &mut Vec<Fired>) -> Result<Rc<Event>, StoreError> {
-        self.refuse_root(write.path)?;
+        self.reject_root(write.path)?;
         let id = self.find(write.path)?;
         if self.tree.is_dir(id) {
             if !write.dir && !write.recursive {
@@ -316,7 +316,7 @@ impl Store {
         if cause.is_empty() { Ok(()) } else { Err(self.error(StoreErrorCode::CompareFailed, &cause)) }
     }
 
-    fn refuse_root(&self, path: &[u8]) -> Result<(), StoreError> {
+    fn reject_root(&self, path: &[u8]) -> Result<(), StoreError> {
         if path == b"/" { Err(self.error(StoreErrorCode::RootReadOnly, b"/")) } else { Ok(()) }
     }
 

@@ -214,7 +214,7 @@ fn the_root_cannot_be_changed() {
 }
 
 #[test]
-fn invalid_paths_are_refused() {
+fn invalid_paths_are_rejected() {
     let mut store = Store::new(&StoreOptions::default());
     let long = [b"/".as_slice(), &[b'a'; PATH_BYTES_MAX]].concat();
     for path in [b"".as_slice(), b"a", b"/a/", b"//", b"/a//b", &long] {
@@ -343,7 +343,7 @@ fn the_history_has_limits_for_events_and_bytes() {
 }
 
 #[test]
-fn damaged_snapshots_are_refused() {
+fn damaged_snapshots_are_rejected() {
     let mut store = Store::new(&small_options());
     let expires_at = Some(UnixNanos::new(9));
     for path in [b"/a/b".as_slice(), b"/a/c", b"/d"] {

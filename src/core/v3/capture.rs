@@ -23,7 +23,7 @@ use crate::step::Step;
 /// another one.
 const VERSION_KEY_BYTES: usize = 15;
 /// Checking a version takes about as long as writing this many bytes.
-const LOOK_BYTES: usize = 64;
+const CHECK_COST_BYTES: usize = 64;
 
 impl Mvcc {
     /// Starts a complete snapshot of the current state.
@@ -155,7 +155,7 @@ impl Mvcc {
                         if version.revision > Revision::ZERO && version.revision <= capture.revision {
                             push_version(&self.versions, id, out);
                         }
-                        limit = limit.saturating_sub(LOOK_BYTES);
+                        limit = limit.saturating_sub(CHECK_COST_BYTES);
                         MvccCaptureStage::Changed(id + 1)
                     }
                     None => MvccCaptureStage::Auth,
@@ -230,7 +230,7 @@ impl Mvcc {
                 if version.revision <= capture.revision && !is_forgotten {
                     push_version(&self.versions, id, out);
                 } else {
-                    looked += LOOK_BYTES;
+                    looked += CHECK_COST_BYTES;
                 }
                 id = if version.revision <= capture.oldest { NONE } else { version.older };
             }

@@ -263,8 +263,8 @@ impl Mvcc {
     /// An earlier command is unfinished.
     pub fn apply(&mut self, write: &Write<'_>, context: ApplyContext) -> Option<Result<Response, Rejection>> {
         assert!(self.unfinished.is_none(), "one command after the other");
-        if let Err(refusal) = check(write, usize::MAX) {
-            return Some(Err(refusal));
+        if let Err(rejection) = check(write, usize::MAX) {
+            return Some(Err(rejection));
         }
         let mut budget = STEP;
         let result = self.apply_some(write, context, &mut budget);
@@ -305,7 +305,7 @@ impl Mvcc {
             }
             Write::Auth(change) => match self.auth.apply(change, context.at) {
                 Ok(()) => Ok(self.response(Body::Auth)),
-                Err(refusal) => Err(Rejection::Auth(refusal)),
+                Err(rejection) => Err(Rejection::Auth(rejection)),
             },
         };
         Some(result)
@@ -317,13 +317,13 @@ impl Mvcc {
         self.counter.get()
     }
 
-    /// [`Mvcc::answer`] with the newest revision.
+    /// [`Mvcc::response_at`] with the newest revision.
     fn response(&self, body: Body) -> Response {
-        self.answer(self.revision, body)
+        self.response_at(self.revision, body)
     }
 
     /// Counts a request, and creates its response. `revision` is the newest revision that the request has seen.
-    fn answer(&self, revision: Revision, body: Body) -> Response {
+    fn response_at(&self, revision: Revision, body: Body) -> Response {
         self.counter.note(&body);
         Response { revision, body }
     }

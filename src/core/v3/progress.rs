@@ -260,7 +260,7 @@ impl RunningTxn {
     }
 
     /// Adds the next part of the response. Returns the whole response when it is complete.
-    pub(super) fn answer(&mut self, mut body: Body) -> Option<Body> {
+    pub(super) fn push_response(&mut self, mut body: Body) -> Option<Body> {
         let revision = self.seen();
         while let Some(open) = self.open.last_mut() {
             open.responses.push(Response { revision, body });

@@ -92,7 +92,7 @@ impl RangeReader {
     /// The response of a complete read.
     #[must_use]
     pub fn finish(self, store: &Mvcc) -> Response {
-        store.answer(self.reading.now, Body::Range(self.reading.result))
+        store.response_at(self.reading.now, Body::Range(self.reading.result))
     }
 }
 
@@ -147,7 +147,7 @@ impl Mvcc {
         let mut unlimited = usize::MAX;
         // Only a sort by value can stop early, and callers don't request one.
         let _ = self.read_some(query, &mut reading, &mut NeededValues::default(), &mut unlimited);
-        Ok(self.answer(reading.now, Body::Range(reading.result)))
+        Ok(self.response_at(reading.now, Body::Range(reading.result)))
     }
 
     /// Starts a range request that is executed in slices.

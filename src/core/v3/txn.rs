@@ -95,8 +95,8 @@ impl Mvcc {
     ) -> Option<Result<Response, Rejection>> {
         let mut steps = Vec::new();
         self.plan(txn, running, (&mut steps, &mut 0), budget)?;
-        if let Err(refusal) = self.check_steps(&steps, running, budget)? {
-            return Some(Err(refusal));
+        if let Err(rejection) = self.check_steps(&steps, running, budget)? {
+            return Some(Err(rejection));
         }
         loop {
             let body = match steps[running.done] {
@@ -105,12 +105,12 @@ impl Mvcc {
                     running.open.push(OpenTxn { succeeded, expected: ops, responses: Vec::with_capacity(ops) });
                     if ops == 0 { running.close() } else { None }
                 }
-                TxnStep::Do(op) => Some(self.carry_out(op, running, budget)?),
+                TxnStep::Do(op) => Some(self.execute(op, running, budget)?),
             };
             running.done += 1;
-            if let Some(body) = body.and_then(|body| running.answer(body)) {
+            if let Some(body) = body.and_then(|body| running.push_response(body)) {
                 self.commit(running.changes);
-                return Some(Ok(self.answer(running.seen(), body)));
+                return Some(Ok(self.response_at(running.seen(), body)));
             }
         }
     }
@@ -158,8 +158,8 @@ impl Mvcc {
         while let Some(step) = steps.get(running.checked) {
             if let TxnStep::Do(Op::Put(put)) = step {
                 *budget = budget.checked_sub(1)?;
-                if let Err(refusal) = self.check_put(put) {
-                    return Some(Err(refusal));
+                if let Err(rejection) = self.check_put(put) {
+                    return Some(Err(rejection));
                 }
             }
             running.checked += 1;
@@ -171,7 +171,7 @@ impl Mvcc {
     }
 
     /// Executes an operation or a part of it.
-    fn carry_out(&mut self, op: &Op<'_>, running: &mut RunningTxn, budget: &mut usize) -> Option<Body> {
+    fn execute(&mut self, op: &Op<'_>, running: &mut RunningTxn, budget: &mut usize) -> Option<Body> {
         let before = std::mem::replace(&mut running.operation, PartialOperation::None);
         match op {
             Op::Range(_) if !running.is_awaited => return Some(Body::Range(RangeResult::default())),

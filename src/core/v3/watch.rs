@@ -26,7 +26,7 @@ use super::response::Rejection;
 use super::versions::{NONE, Version, Versions};
 
 /// The maximum number of log entries that one read checks, which takes well under a millisecond.
-const LOOKED_AT_MAX: u64 = if cfg!(test) { 3 } else { 4096 };
+const SCANNED_MAX: u64 = if cfg!(test) { 3 } else { 4096 };
 /// After this many consecutive log entries of other keys, a watcher searches for its events if as many entries are left.
 const MISSES_MAX: u64 = if cfg!(test) { 1 } else { 128 };
 
@@ -293,7 +293,7 @@ impl KeyWatchers {
         // The rest of a partly read revision is read alone, so that the caller learns where the revision ends.
         let partly_read = watcher.partly_read;
         let (mut bytes, mut last) = (0, partly_read);
-        let (mut budget, mut misses) = (LOOKED_AT_MAX, 0);
+        let (mut budget, mut misses) = (SCANNED_MAX, 0);
         let mut read = WatchRead::CaughtUp;
         while at < end {
             if let Some(search) = &mut backlog {

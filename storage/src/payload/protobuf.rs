@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_messages_are_refused() {
+    fn malformed_messages_are_rejected() {
         for bytes in [
             &b"\x08"[..],
             b"\x08\x80",

@@ -416,7 +416,7 @@ proptest! {
     }
 
     #[test]
-    fn a_flipped_bit_in_a_frame_is_refused_or_cut(
+    fn a_flipped_bit_in_a_frame_is_rejected_or_cut(
         actions in proptest::collection::vec(log_action(), 1..60),
         pick in any::<u64>(),
     ) {
@@ -432,12 +432,12 @@ proptest! {
         let name = path.strip_prefix("memory/").unwrap();
         prop_assert!(disk.flip_bit(name, offset + dice.roll(frame.total_bytes()), dice.roll(8) as u8));
         match recover(disk, &model.snaps, options(SEGMENT_BYTES)) {
-            Err(WalkError::Refused(refusal)) => {
-                prop_assert_eq!(&refusal.file, &path);
+            Err(WalkError::Refused(rejection)) => {
+                prop_assert_eq!(&rejection.file, &path);
                 // The offset of the frame or, if its header is unreadable, the end of the previous frame.
-                let at = refusal.offset;
+                let at = rejection.offset;
                 prop_assert!(at == offset || (at < offset && align_page(at) == offset), "{} for {}", at, offset);
-                prop_assert_eq!(refusal.wal_index, frame.wal_index);
+                prop_assert_eq!(rejection.wal_index, frame.wal_index);
             }
             Err(other) => prop_assert!(false, "{}", other),
             Ok(recovered) => {
@@ -455,7 +455,7 @@ proptest! {
     }
 
     #[test]
-    fn a_flipped_bit_in_a_header_is_refused_at_offset_zero(
+    fn a_flipped_bit_in_a_header_is_rejected_at_offset_zero(
         actions in proptest::collection::vec(log_action(), 1..40),
         pick in any::<u64>(),
     ) {
@@ -467,9 +467,9 @@ proptest! {
         let name = &names[dice.roll(names.len() as u64) as usize];
         prop_assert!(disk.flip_bit(name, dice.roll(4096), dice.roll(8) as u8));
         match recover(disk.clone(), &model.snaps, options(SEGMENT_BYTES)) {
-            Err(WalkError::Refused(refusal)) => {
-                prop_assert_eq!(refusal.file, disk.path_of(name));
-                prop_assert_eq!(refusal.offset, 0);
+            Err(WalkError::Refused(rejection)) => {
+                prop_assert_eq!(rejection.file, disk.path_of(name));
+                prop_assert_eq!(rejection.offset, 0);
             }
             Err(other) => prop_assert!(false, "{}", other),
             Ok(_) => prop_assert!(false, "the damaged header was accepted"),

@@ -209,17 +209,17 @@ fn a_missing_lease_is_replaced() {
 }
 
 #[test]
-fn invalid_versions_are_refused() {
+fn invalid_versions_are_rejected() {
     let odd_key = (b"a".to_vec(), version(2, 0, "a", Some("1"), 0).1);
     let other_revision = (version(2, 0, "a", Some("1"), 0).0, version(3, 0, "a", Some("1"), 0).1);
     let twice = [version(2, 0, "a", Some("1"), 0), version(2, 0, "b", None, 0)];
     let no_message = (version(2, 0, "a", Some("1"), 0).0, b"\xff".to_vec());
     for keys in [&[odd_key][..], &[other_revision], &twice, &[no_message]] {
-        let refused = import(&etcd(keys, &[], &[]), &MemoryMedium::new());
-        let Err(ImportError::File(EtcdFault::Item { bucket: "key", .. })) = refused else { panic!("{refused:?}") };
+        let rejected = import(&etcd(keys, &[], &[]), &MemoryMedium::new());
+        let Err(ImportError::File(EtcdFault::Item { bucket: "key", .. })) = rejected else { panic!("{rejected:?}") };
     }
-    let refused = import(&Buckets::new(), &MemoryMedium::new());
-    assert!(matches!(refused, Err(ImportError::File(EtcdFault::Item { bucket: "key", .. }))), "{refused:?}");
+    let rejected = import(&Buckets::new(), &MemoryMedium::new());
+    assert!(matches!(rejected, Err(ImportError::File(EtcdFault::Item { bucket: "key", .. }))), "{rejected:?}");
 }
 
 #[test]
@@ -236,8 +236,8 @@ fn a_snapshot_needs_its_hash() {
         assert!(matches!(read(&damaged, true), Err(EtcdFault::OtherHash { .. })));
     }
     for other in [&b""[..], b"text", &[0; 4096]] {
-        let refused = read(other, true).unwrap_err().to_string();
-        assert!(refused.contains("no bbolt file"), "{refused}");
+        let rejected = read(other, true).unwrap_err().to_string();
+        assert!(rejected.contains("no bbolt file"), "{rejected}");
     }
 }
 

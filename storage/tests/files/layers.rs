@@ -251,7 +251,7 @@ fn a_layer_is_not_published_without_its_base() {
 }
 
 #[test]
-fn a_file_of_another_snapshot_is_refused_as_a_base() {
+fn a_file_of_another_snapshot_is_rejected_as_a_base() {
     let disk = three_layers().0;
     disk.put_file(&name(11), disk.contents(&name(12)).unwrap());
     let error = SnapshotReader::open(&disk, &name(12)).unwrap_err();

@@ -43,9 +43,9 @@ fn offset_of(frame: u64) -> u64 {
     PAGE_BYTES + (frame - 1) * frame_bytes(20)
 }
 
-fn refused(disk: &MemoryMedium) -> Rejection {
+fn rejected(disk: &MemoryMedium) -> Rejection {
     match recover_memory(disk) {
-        Err(WalkError::Refused(refusal)) => *refusal,
+        Err(WalkError::Refused(rejection)) => *rejection,
         Err(other) => panic!("{other}"),
         Ok(_) => panic!("accepted"),
     }
@@ -71,7 +71,7 @@ fn row_1_the_next_frame_is_kept() {
 }
 
 #[test]
-fn row_2_a_frame_of_another_history_is_refused() {
+fn row_2_a_frame_of_another_history_is_rejected() {
     let disk = five_frames().medium().crash(&mut |_| 0);
     let name = first_name(&disk);
     // Another log has a different second frame of the same size. It has the same epoch, because the tests use a fixed seed.
@@ -81,13 +81,13 @@ fn row_2_a_frame_of_another_history_is_refused() {
     let bytes = other.medium().contents(&name).unwrap();
     let (from, to) = (offset_of(2) as usize, offset_of(3) as usize);
     patch(&disk, &name, offset_of(2), &bytes[from..to]);
-    let refusal = refused(&disk);
-    assert!(matches!(refusal.reason, Reason::OtherFrame { .. }), "{refusal}");
-    assert_eq!((refusal.offset, refusal.wal_index), (offset_of(2), WalIndex::new(2)));
+    let rejection = rejected(&disk);
+    assert!(matches!(rejection.reason, Reason::OtherFrame { .. }), "{rejection}");
+    assert_eq!((rejection.offset, rejection.wal_index), (offset_of(2), WalIndex::new(2)));
 }
 
 #[test]
-fn row_3_a_damaged_frame_that_was_synced_is_refused() {
+fn row_3_a_damaged_frame_that_was_synced_is_rejected() {
     for (zeros, torn) in [(true, false), (false, true)] {
         let disk = five_frames().medium().crash(&mut |_| 0);
         let name = first_name(&disk);
@@ -97,26 +97,26 @@ fn row_3_a_damaged_frame_that_was_synced_is_refused() {
         if torn {
             assert!(disk.flip_bit(&name, offset_of(3) + 60, 0));
         }
-        let refusal = refused(&disk);
+        let rejection = rejected(&disk);
         let vouched =
-            matches!(refusal.reason, Reason::DamagedButVouched { voucher, .. } if voucher == WalIndex::new(5));
-        assert!(vouched, "{refusal}");
-        assert_eq!((refusal.file.as_str(), refusal.offset), (disk.path_of(&name).as_str(), offset_of(3)));
-        assert_eq!((refusal.wal_index, refusal.raft_index), (WalIndex::new(3), RaftIndex::new(3)));
-        assert!(refusal.to_string().contains("ringwal verify"));
+            matches!(rejection.reason, Reason::DamagedButVouched { voucher, .. } if voucher == WalIndex::new(5));
+        assert!(vouched, "{rejection}");
+        assert_eq!((rejection.file.as_str(), rejection.offset), (disk.path_of(&name).as_str(), offset_of(3)));
+        assert_eq!((rejection.wal_index, rejection.raft_index), (WalIndex::new(3), RaftIndex::new(3)));
+        assert!(rejection.to_string().contains("ringwal verify"));
     }
 }
 
 #[test]
-fn row_4_a_damaged_frame_in_a_sealed_segment_is_refused() {
+fn row_4_a_damaged_frame_in_a_sealed_segment_is_rejected() {
     let disk = two_segments().medium().crash(&mut |_| 0);
     let name = first_name(&disk);
     let second = PAGE_BYTES + frame_bytes(5000).next_multiple_of(8);
     // This is the last frame of the segment, so only the next segment proves that it was synced.
     assert!(disk.flip_bit(&name, second + 100, 3));
-    let refusal = refused(&disk);
-    assert!(matches!(refusal.reason, Reason::DamagedInSealed { .. }), "{refusal}");
-    assert_eq!((refusal.offset, refusal.wal_index), (second, WalIndex::new(2)));
+    let rejection = rejected(&disk);
+    assert!(matches!(rejection.reason, Reason::DamagedInSealed { .. }), "{rejection}");
+    assert_eq!((rejection.offset, rejection.wal_index), (second, WalIndex::new(2)));
 }
 
 #[test]
@@ -142,34 +142,34 @@ fn row_5_a_missing_unsynced_frame_ends_the_log() {
 }
 
 #[test]
-fn a_damaged_header_of_the_tail_is_refused() {
+fn a_damaged_header_of_the_tail_is_rejected() {
     let disk = two_segments().medium().crash(&mut |_| 0);
     let name = disk.list().unwrap().remove(1);
     assert!(disk.flip_bit(&name, 50, 1));
-    let refusal = refused(&disk);
-    assert!(matches!(refusal.reason, Reason::Header(_)), "{refusal}");
-    assert_eq!((refusal.file, refusal.offset), (disk.path_of(&name), 0));
+    let rejection = rejected(&disk);
+    assert!(matches!(rejection.reason, Reason::Header(_)), "{rejection}");
+    assert_eq!((rejection.file, rejection.offset), (disk.path_of(&name), 0));
 }
 
 #[test]
-fn a_missing_segment_is_refused() {
+fn a_missing_segment_is_rejected() {
     let disk = two_segments().medium().crash(&mut |_| 0);
     disk.remove(&first_name(&disk)).unwrap();
-    let refusal = refused(&disk);
-    assert!(matches!(refusal.reason, Reason::Gap { first, .. } if first == RaftIndex::new(3)), "{refusal}");
+    let rejection = rejected(&disk);
+    assert!(matches!(rejection.reason, Reason::Gap { first, .. } if first == RaftIndex::new(3)), "{rejection}");
 }
 
 #[test]
-fn a_renamed_segment_is_refused() {
+fn a_renamed_segment_is_rejected() {
     let disk = two_segments().medium().crash(&mut |_| 0);
     let name = disk.list().unwrap().remove(1);
     disk.rename(&name, "0000000000000002-0000000000000009.wal").unwrap();
-    let refusal = refused(&disk);
-    assert!(matches!(refusal.reason, Reason::HeaderMismatch { field: "first raft index", .. }), "{refusal}");
+    let rejection = rejected(&disk);
+    assert!(matches!(rejection.reason, Reason::HeaderMismatch { field: "first raft index", .. }), "{rejection}");
 }
 
 #[test]
-fn a_segment_of_another_member_is_refused() {
+fn a_segment_of_another_member_is_rejected() {
     let disk = two_segments().medium().crash(&mut |_| 0);
     let stranger = Identity { cluster: ClusterId::new(0xc0ffee), member: MemberId::new(1) };
     let mut wal = Wal::create(MemoryMedium::new(), stranger, options(SEGMENT_BYTES)).unwrap();
@@ -180,32 +180,32 @@ fn a_segment_of_another_member_is_refused() {
     sync(&mut wal);
     let name = wal.medium().list().unwrap().remove(1);
     disk.put_file(&name, wal.medium().contents(&name).unwrap());
-    let refusal = refused(&disk);
-    assert!(matches!(refusal.reason, Reason::HeaderMismatch { field: "member id", .. }), "{refusal}");
+    let rejection = rejected(&disk);
+    assert!(matches!(rejection.reason, Reason::HeaderMismatch { field: "member id", .. }), "{rejection}");
 }
 
 #[test]
-fn a_commit_index_after_the_last_entry_is_refused() {
+fn a_commit_index_after_the_last_entry_is_rejected() {
     let mut wal = five_frames();
     let mut frame = wal.begin();
     frame.push_hard_state(&HardState { term: Term::new(1), vote: MemberId::new(0), commit: RaftIndex::new(6) });
     frame.finish().unwrap();
     sync(&mut wal);
-    let refusal = refused(&wal.medium().crash(&mut |_| 0));
+    let rejection = rejected(&wal.medium().crash(&mut |_| 0));
     let expected = (RaftIndex::new(6), RaftIndex::new(5));
     assert!(
-        matches!(refusal.reason, Reason::CommitPastEnd { commit, last } if (commit, last) == expected),
-        "{refusal}"
+        matches!(rejection.reason, Reason::CommitPastEnd { commit, last } if (commit, last) == expected),
+        "{rejection}"
     );
 }
 
 #[test]
-fn a_refused_log_is_not_changed() {
+fn a_rejected_log_is_not_changed() {
     let disk = five_frames().medium().crash(&mut |_| 0);
     let name = first_name(&disk);
     assert!(disk.flip_bit(&name, offset_of(2) + 60, 0));
     let before = (disk.list().unwrap(), disk.contents(&name));
-    refused(&disk);
+    rejected(&disk);
     assert_eq!((disk.list().unwrap(), disk.contents(&name)), before);
 }
 
@@ -225,8 +225,8 @@ fn leftover_segments_are_removed_if_a_snapshot_has_their_entries() {
     let names = disk.list().unwrap();
     // Each segment has two entries. The first two segments were retired, but the removal of the first one wasn't durable.
     disk.remove(&names[1]).unwrap();
-    let refusal = refused(&disk);
-    assert!(matches!(refusal.reason, Reason::Gap { .. }), "{refusal}");
+    let rejection = rejected(&disk);
+    assert!(matches!(rejection.reason, Reason::Gap { .. }), "{rejection}");
     assert!(disk.list().unwrap().contains(&names[0]), "nothing is removed");
     let snaps = MemoryMedium::new();
     publish_snapshot(&snaps, IDENTITY, marker);
@@ -334,7 +334,7 @@ fn damages() -> Vec<(&'static str, Damage)> {
 }
 
 #[test]
-fn damaged_files_are_refused_or_not_needed() {
+fn damaged_files_are_rejected_or_not_needed() {
     for needs_snapshot in [false, true] {
         let (disk, snaps) = long_lived(needs_snapshot);
         let of_kind = |medium: &MemoryMedium, suffix: &str| -> Vec<String> {
@@ -350,7 +350,9 @@ fn damaged_files_are_refused_or_not_needed() {
                 damage(medium, name, others);
                 check_salvage(&disk, &snaps, &format!("{name}: {what}"));
                 match recover(disk.clone(), &snaps, options(SEGMENT_BYTES)) {
-                    Err(WalkError::Refused(refusal)) => assert!(refusal.remedy.contains("remove nothing"), "{refusal}"),
+                    Err(WalkError::Refused(rejection)) => {
+                        assert!(rejection.remedy.contains("remove nothing"), "{rejection}")
+                    }
                     Err(other) => panic!("{name}: {what}: {other}"),
                     Ok(found) => {
                         let base = found.snapshot.map_or(0, |(meta, _)| meta.marker.index.get());

@@ -279,7 +279,7 @@ fn a_leaders_snapshot_replaces_the_log_and_is_required() {
     assert_eq!(found.wal.last_raft_index(), RaftIndex::new(51));
     snaps.remove(&meta(50).file_name()).unwrap();
     let error = recovered(&disk, &snaps).err().unwrap();
-    assert!(matches!(error, WalkError::Refused(refusal) if matches!(refusal.reason, Reason::Gap { .. })));
+    assert!(matches!(error, WalkError::Refused(rejection) if matches!(rejection.reason, Reason::Gap { .. })));
 }
 
 #[test]

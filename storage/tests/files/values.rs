@@ -288,7 +288,7 @@ fn every_flipped_bit_is_detected() {
 }
 
 #[test]
-fn truncated_files_are_refused() {
+fn truncated_files_are_rejected() {
     let disk = sample();
     let location = locations(&disk, 10).unwrap().0[&item_key(500)];
     let file = disk.contents(&name(10)).unwrap();
@@ -328,7 +328,7 @@ fn one_value() -> (MemoryMedium, Range<usize>) {
 
 /// Gaps between blocks are only allowed for long values.
 #[test]
-fn gaps_are_refused_in_files_of_earlier_versions() {
+fn gaps_are_rejected_in_files_of_earlier_versions() {
     let (disk, _) = one_value();
     let mut file = disk.contents(&name(10)).unwrap();
     let version_at = file.len() - 12;
@@ -341,7 +341,7 @@ fn gaps_are_refused_in_files_of_earlier_versions() {
 
 /// A file from another member can have correct checksums and wrong references.
 #[test]
-fn references_to_bytes_after_the_values_are_refused() {
+fn references_to_bytes_after_the_values_are_rejected() {
     let (disk, block) = one_value();
     let intact = disk.contents(&name(10)).unwrap();
     // The reference follows the lengths and the key.
@@ -360,7 +360,7 @@ fn references_to_bytes_after_the_values_are_refused() {
 
 /// In memory, the byte 255 marks an item whose values are in a file. No encoded item begins with this byte.
 #[test]
-fn items_with_the_mark_of_a_location_are_refused() {
+fn items_with_the_mark_of_a_location_are_rejected() {
     let (disk, mut chunk) = (MemoryMedium::new(), Vec::new());
     push_version(&mut chunk, b"k", 2, Some(&[7; 50]));
     write(&disk, 10, None, chunk);

@@ -441,7 +441,7 @@ fn a_directory_with_the_name_of_a_file_is_ignored_or_reported() {
 }
 
 #[test]
-fn a_segment_full_of_frame_headers_is_refused_quickly() {
+fn a_segment_full_of_frame_headers_is_rejected_quickly() {
     let mut wal = new_wal(SMALL);
     append(&mut wal, &[entry(1, 1, b"one")]);
     sync(&mut wal);

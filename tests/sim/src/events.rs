@@ -12,7 +12,7 @@ use ringd_core::repair::ValueMessage;
 use ringd_core::v3::KeyValue;
 use ringd_storage::ids::MemberId;
 
-use crate::v2_client::V2Reply;
+use crate::v2_client::V2Response;
 use crate::v3_client::V3ClientEvent;
 
 /// Nanoseconds of virtual time since the run began.
@@ -72,7 +72,7 @@ pub enum SimEvent {
     StartRequest(u16),
     /// The request with this number arrives at its host.
     RequestArrives(u16, u32),
-    ReplyArrives(u16, u32, Box<V2Reply>),
+    ResponseArrives(u16, u32, Box<V2Response>),
     RequestTimeout(u16, u32),
     /// A v2 watcher connects, or connects again.
     StartWatch(u16),

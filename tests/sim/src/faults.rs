@@ -48,10 +48,10 @@ pub struct HostFaults {
     /// Damage to the disk since the process stopped.
     pub damage: Option<DiskDamage>,
     /// The host doesn't start, because its disk is damaged or empty. The operator must replace the member.
-    pub start_refused: bool,
+    pub start_rejected: bool,
     /// The time at which a host with an empty disk asked the other members whether to bootstrap a cluster, and the decision, if
     /// there was one.
-    pub bootstrap_answer: Option<(Nanos, Option<Decision>)>,
+    pub bootstrap_response: Option<(Nanos, Option<Decision>)>,
     /// The host's member was removed from the cluster, or is not yet added. Other members may still need the log of a
     /// removed member, so the host is restarted after faults until the process ends by itself.
     pub removed: bool,
@@ -71,11 +71,11 @@ pub struct HostFaults {
 
 impl HostFaults {
     pub fn must_stay_down(&self) -> bool {
-        self.start_refused || self.unused || self.manual_start
+        self.start_rejected || self.unused || self.manual_start
     }
 
     pub(crate) fn reset_for_start(&mut self) {
-        self.bootstrap_answer = None;
+        self.bootstrap_response = None;
         self.crash_after = None;
         self.sync_fails = false;
         self.ticks = 0;
@@ -225,7 +225,7 @@ impl Simulation {
         let is_undamaged = |at: usize| {
             let remembers = |process: &MemberProcess| process.serves_clients && !process.node.may_have_forgotten();
             self.host_faults[at].removed
-                || !self.host_faults[at].start_refused
+                || !self.host_faults[at].start_rejected
                     && self.host_faults[at].damage.is_none()
                     && self.hosts[at].process.as_ref().is_some_and(remembers)
         };

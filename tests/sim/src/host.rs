@@ -194,7 +194,7 @@ impl Host {
         (founds, is_proven): (bool, bool),
         (seed, random): (u64, u64),
     ) -> Result<(), StartFailure> {
-        let refused = |error: &dyn std::fmt::Display| StartFailure::Refused(error.to_string());
+        let rejected = |error: &dyn std::fmt::Display| StartFailure::Refused(error.to_string());
         let later = |error: &dyn std::fmt::Display| StartFailure::Later(error.to_string());
         let options = WalOptions { segment_bytes: self.config.segment_bytes, spares: 1, epoch_seed: random };
         let (wal_dir, snap_dir) = (self.disk.wal.clone(), self.disk.snap.clone());
@@ -211,7 +211,7 @@ impl Host {
         let mut read = |name: &str| verify_blocks(&snap_dir, name);
         let mut recovered = recover_reading(wal_dir, &snap_dir, options, &mut read).map_err(|error| match error {
             WalkError::Io { .. } => later(&error),
-            WalkError::Refused(_) | WalkError::Empty(_) => refused(&error),
+            WalkError::Refused(_) | WalkError::Empty(_) => rejected(&error),
         })?;
         let is_empty = recovered.entries.is_empty() && recovered.snapshot.is_none();
         // The first start may have been interrupted before it wrote the log of the new cluster.
@@ -230,10 +230,10 @@ impl Host {
             false => PlacementPolicy { memory_max: u64::MAX, value_bytes_min: LONG_VALUE_BYTES },
         };
         let loaded = recovered.snapshot.as_ref().map(|(_, name)| SnapshotReader::open(&snap_dir, name));
-        let loaded = loaded.transpose().map_err(|error| refused(&error))?;
+        let loaded = loaded.transpose().map_err(|error| rejected(&error))?;
         let state = match &loaded {
             None => State::empty(&store_options),
-            Some(reader) => load(reader, &store_options, placement).map_err(|error| refused(&error))?,
+            Some(reader) => load(reader, &store_options, placement).map_err(|error| rejected(&error))?,
         };
         let is_fresh = meta.is_none() && recovered.entries.iter().all(|entry| entry.term.get() <= 1);
         let config = NodeConfig {

@@ -67,7 +67,9 @@ impl VisibleState {
             .map(|(key, value)| (key.to_vec(), value.to_vec()))
             .collect();
         let all = Range::new(KeyRange { key: b"\0", end: b"\0" });
-        let Ok(Body::Range(found)) = mvcc.range(&all).map(|answer| answer.body) else { panic!("all keys can be read") };
+        let Ok(Body::Range(found)) = mvcc.range(&all).map(|response| response.body) else {
+            panic!("all keys can be read")
+        };
         items.extend(found.kvs.iter().map(|kv| {
             let whole = kv.location().map_or_else(
                 || kv.clone(),
@@ -257,8 +259,8 @@ mod tests {
             // A client that has seen the last state must get an error, because its events and revisions are gone.
             assert!(copied.index > end.index && copied.revision > end.revision);
             let request = PathWatchRequest { path: b"/", recursive: true, stream: true, wait_index: end.index };
-            let refused = state.store.watch(&request, 0).err().map(|error| error.code);
-            assert_eq!(refused, Some(StoreErrorCode::IndexCleared));
+            let rejected = state.store.watch(&request, 0).err().map(|error| error.code);
+            assert_eq!(rejected, Some(StoreErrorCode::IndexCleared));
             let read = Range { revision: end.revision.get() as i64, ..Range::new(KeyRange { key: b"\0", end: b"\0" }) };
             assert_eq!(state.mvcc.range(&read).err(), Some(Rejection::Compacted));
         }

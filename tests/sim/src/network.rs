@@ -262,11 +262,11 @@ impl Simulation {
 
     /// Connects two hosts. Both learn the state of the other's log.
     pub(crate) fn handshake(&mut self, from: HostId, to: HostId) {
-        let (asks, answers) = (usize::from(from), usize::from(to));
+        let (asks, responses) = (usize::from(from), usize::from(to));
         if self.network.is_cut(from, to) || self.network.is_cut(to, from) || self.hosts[asks].process.is_none() {
             return;
         }
-        if self.hosts[answers].process.is_none() {
+        if self.hosts[responses].process.is_none() {
             return;
         }
         for (from_host, to_host) in [(from, to), (to, from)] {

@@ -53,7 +53,7 @@ impl Simulation {
     /// Starts to add a member, or to remove the member of the host. Returns `false` if that isn't possible now.
     pub(crate) fn change_members(&mut self, host: HostId, adds: bool) -> bool {
         let all_undamaged =
-            self.host_faults.iter().all(|host_faults| !host_faults.start_refused && host_faults.damage.is_none());
+            self.host_faults.iter().all(|host_faults| !host_faults.start_rejected && host_faults.damage.is_none());
         if self.operator.task.is_some() || self.data_loss_host.is_some() || !all_undamaged || !self.cluster_is_healthy()
         {
             return false;
@@ -145,8 +145,8 @@ impl Simulation {
         }
 
         if self.operator.task.is_none() {
-            let refused = (0..self.hosts.len()).find(|at| self.host_faults[*at].start_refused);
-            let Some(at) = refused.filter(|_| self.host_faults.len() > 1) else { return };
+            let rejected = (0..self.hosts.len()).find(|at| self.host_faults[*at].start_rejected);
+            let Some(at) = rejected.filter(|_| self.host_faults.len() > 1) else { return };
             let step = MembershipStep::Remove(self.hosts[at].id);
             self.note(at as HostId, format_args!("the operator replaces the member"));
             self.begin_task(at as HostId, step, true);
@@ -182,7 +182,7 @@ impl Simulation {
             MemberChange::AddLearner(_) | MemberChange::Promote(_) | MemberChange::Update { .. } => false,
         });
         if done {
-            self.operator_reply_arrives(u32::MAX, ProposalOutcome::Members(Ok(())));
+            self.operator_response_arrives(u32::MAX, ProposalOutcome::Members(Ok(())));
             return;
         }
         let Some(task) = &mut self.operator.task else { return };
@@ -193,7 +193,7 @@ impl Simulation {
     }
 
     /// Handles the answer to a request of the operator.
-    pub(crate) fn operator_reply_arrives(&mut self, request: u32, outcome: ProposalOutcome) {
+    pub(crate) fn operator_response_arrives(&mut self, request: u32, outcome: ProposalOutcome) {
         if self.operator.task.is_some_and(|task| request <= task.earlier_requests) {
             return;
         }
@@ -220,7 +220,7 @@ impl Simulation {
                 self.operator.task = None;
                 self.host_faults[at].removed = true;
                 if task.rejoins {
-                    self.host_faults[at].start_refused = false;
+                    self.host_faults[at].start_rejected = false;
                     self.host_faults[at].damage = None;
                     self.begin_add(task.host);
                 }
@@ -228,7 +228,7 @@ impl Simulation {
             (MembershipStep::Add(_), Ok(()) | Err(MemberRejection::IdExists)) => {
                 self.operator.task = None;
                 self.admit_member(task.host);
-                self.host_faults[at].start_refused = false;
+                self.host_faults[at].start_rejected = false;
                 if self.data_loss_host == Some(task.host) {
                     self.data_loss_host = None;
                 }

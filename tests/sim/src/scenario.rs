@@ -20,7 +20,7 @@ use crate::events::{HostId, MILLI, Nanos, SECOND, SimEvent};
 use crate::faults::DiskDamage;
 use crate::rng::Rng;
 use crate::simulation::{HOSTS_MAX, Simulation, member};
-use crate::v2_client::V2Reply;
+use crate::v2_client::V2Response;
 
 /// The `slot` in the tokens of a scenario's requests.
 const SCENARIO_SLOT: u32 = u32::MAX - 1;
@@ -53,7 +53,7 @@ pub struct ScenarioInbox {
     last_request: u32,
     /// The keys of requested reads.
     read_paths: BTreeMap<u32, Vec<u8>>,
-    replies: BTreeMap<u32, V2Reply>,
+    replies: BTreeMap<u32, V2Response>,
     /// The answers that aren't part of the v2 API, as the words that a scenario uses for them.
     answers: BTreeMap<u32, String>,
     events: BTreeMap<u64, Vec<String>>,
@@ -61,9 +61,9 @@ pub struct ScenarioInbox {
 
 impl Simulation {
     /// Stores a reply, if it belongs to the scenario.
-    pub(crate) fn receive_scenario_reply(&mut self, token: ClientToken, reply: V2Reply) {
+    pub(crate) fn receive_scenario_response(&mut self, token: ClientToken, response: V2Response) {
         if token.slot == SCENARIO_SLOT {
-            self.scenario_inbox.replies.insert(token.seq, reply);
+            self.scenario_inbox.replies.insert(token.seq, response);
         }
     }
 
@@ -255,7 +255,7 @@ impl ScenarioRunner {
             "put" | "delete" | "post" | "refresh" | "get" | "quorum-get" | "v3-put" | "v3-get" | "compact"
             | "defragment" => {
                 let request = self.send(words)?;
-                self.expect_reply(request, expected)
+                self.expect_response(request, expected)
             }
             "begin" => {
                 let request = self.send(words.get(2..).ok_or("a request is missing")?)?;
@@ -265,13 +265,13 @@ impl ScenarioRunner {
             "answer" => {
                 let request = *self.requests.get(word(words, 1)?).ok_or("there is no such request")?;
                 if expected != Some("none") {
-                    return self.expect_reply(request, expected);
+                    return self.expect_response(request, expected);
                 }
-                self.answer(request).map_or(Ok(()), |answer| Err(format!("it was answered: {answer}")))
+                self.response(request).map_or(Ok(()), |response| Err(format!("it was answered: {response}")))
             }
             "fill" => (0..number(word(words, 2)?)?).try_for_each(|at| {
                 let request = self.put(word(words, 1)?, &format!("/fill/{}", at % 10), &format!("f{at}"))?;
-                self.expect_reply(request, None)
+                self.expect_response(request, None)
             }),
             "fill-up" => {
                 let value = "f".repeat(FILL_UP_VALUE_BYTES);
@@ -292,9 +292,9 @@ impl ScenarioRunner {
                 }
                 Ok(())
             }
-            "answers" => {
-                std::mem::take(&mut self.burst).into_iter().try_for_each(|request| self.expect_reply(request, expected))
-            }
+            "answers" => std::mem::take(&mut self.burst)
+                .into_iter()
+                .try_for_each(|request| self.expect_response(request, expected)),
             "watch" => self.watch(words, expected),
             "events" => {
                 let token = self.watches.get(word(words, 1)?).ok_or("there is no such watch")?;
@@ -355,7 +355,7 @@ impl ScenarioRunner {
     fn change_members(&mut self, change: MemberChange, expected: Option<&str>) -> Result<(), String> {
         let (token, leader) = (self.next_token(), self.host("leader")?);
         self.sim.input(leader, Input::Members { token, change });
-        self.expect_reply(token.seq, expected)
+        self.expect_response(token.seq, expected)
     }
 
     fn put(&mut self, host: &str, key: &str, value: &str) -> Result<u32, String> {
@@ -370,7 +370,7 @@ impl ScenarioRunner {
         let wall = self.sim.hosts[at].clock(self.sim.now);
         let ttl = option(words, "ttl").map(duration).transpose()?;
         if !self.sim.hosts[at].process.as_ref().is_some_and(|process| process.serves_clients) {
-            self.sim.scenario_inbox.replies.insert(token.seq, V2Reply::NotDone);
+            self.sim.scenario_inbox.replies.insert(token.seq, V2Response::NotDone);
             return Ok(token.seq);
         }
         if matches!(words[0].as_str(), "v3-put" | "v3-get" | "compact" | "defragment") {
@@ -382,7 +382,7 @@ impl ScenarioRunner {
             method @ ("get" | "quorum-get") => {
                 self.sim.scenario_inbox.read_paths.insert(token.seq, path.to_vec());
                 if method == "get" {
-                    self.sim.answer_v2_read(host, token);
+                    self.sim.respond_to_v2_read(host, token);
                 } else {
                     self.sim.input(host, Input::LinearRead { token });
                 }
@@ -412,7 +412,7 @@ impl ScenarioRunner {
                 if process.admit(path.len() + write.value.len(), effect) == Admission::Yes {
                     self.sim.input(host, Input::Propose { token, command: Command::Keys(write) });
                 } else {
-                    self.sim.scenario_inbox.replies.insert(token.seq, V2Reply::NotDone);
+                    self.sim.scenario_inbox.replies.insert(token.seq, V2Response::NotDone);
                 }
             }
         }
@@ -420,25 +420,25 @@ impl ScenarioRunner {
     }
 
     /// Waits for the reply, and compares it. The default for `expected` is `ok`, the reply to a successful change.
-    fn expect_reply(&mut self, request: u32, expected: Option<&str>) -> Result<(), String> {
+    fn expect_response(&mut self, request: u32, expected: Option<&str>) -> Result<(), String> {
         self.wait(|Simulation { scenario_inbox: inbox, .. }| {
             inbox.replies.contains_key(&request) || inbox.answers.contains_key(&request)
         });
-        expect_equal(self.answer(request).as_deref().unwrap_or("nothing"), expected)
+        expect_equal(self.response(request).as_deref().unwrap_or("nothing"), expected)
     }
 
     /// The answer to a request, if it has arrived.
-    fn answer(&self, request: u32) -> Option<String> {
+    fn response(&self, request: u32) -> Option<String> {
         Some(match self.sim.scenario_inbox.replies.get(&request) {
             None => return self.sim.scenario_inbox.answers.get(&request).cloned(),
-            Some(V2Reply::Unknown) => "unknown".to_owned(),
-            Some(V2Reply::NotDone) => "not-done".to_owned(),
-            Some(V2Reply::Refused { code, .. }) => code.to_string(),
-            Some(V2Reply::Read { found: Some((value, _)), .. }) => text(value),
-            Some(V2Reply::Read { found: None, .. }) => "missing".to_owned(),
-            Some(V2Reply::Applied { .. } | V2Reply::Members(true)) => "ok".to_owned(),
-            Some(V2Reply::Members(false)) => "refused".to_owned(),
-            Some(reply @ (V2Reply::Auth(_) | V2Reply::AuthRead(..))) => format!("{reply:?}"),
+            Some(V2Response::Unknown) => "unknown".to_owned(),
+            Some(V2Response::NotDone) => "not-done".to_owned(),
+            Some(V2Response::Refused { code, .. }) => code.to_string(),
+            Some(V2Response::Read { found: Some((value, _)), .. }) => text(value),
+            Some(V2Response::Read { found: None, .. }) => "missing".to_owned(),
+            Some(V2Response::Applied { .. } | V2Response::Members(true)) => "ok".to_owned(),
+            Some(V2Response::Members(false)) => "refused".to_owned(),
+            Some(response @ (V2Response::Auth(_) | V2Response::AuthRead(..))) => format!("{response:?}"),
         })
     }
 
@@ -491,7 +491,7 @@ impl ScenarioRunner {
             }
             "start" => {
                 sim.host_faults[at].manual_start = false;
-                sim.host_faults[at].start_refused = false;
+                sim.host_faults[at].start_rejected = false;
                 sim.hosts[at].config.may_skip_entries = words.iter().any(|word| word == "skipping");
                 sim.start(host);
             }
@@ -569,7 +569,7 @@ fn is_in_state(sim: &Simulation, host: usize, state: &str) -> bool {
     let Some(process) = &sim.hosts[host].process else {
         let faults = &sim.host_faults[host];
         return state == "down"
-            || state == "disk-refused" && faults.start_refused
+            || state == "disk-refused" && faults.start_rejected
             || state == "removed" && faults.removed;
     };
     match state {

@@ -43,7 +43,7 @@ const SCAN_TICKS: u64 = 20;
 /// How many clocks in a million are an hour off, if clocks differ at all.
 const HOUR_OFF_PPM: u32 = 250_000;
 /// How long a host with an empty disk may rely on the information of the other members.
-const BOOTSTRAP_ANSWER_TTL: Nanos = 100 * MILLI;
+const BOOTSTRAP_RESPONSE_TTL: Nanos = 100 * MILLI;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FailureClass {
@@ -325,7 +325,7 @@ impl Simulation {
             }
             SimEvent::StartRequest(client) => self.start_v2_request(client),
             SimEvent::RequestArrives(client, number) => self.v2_request_arrives(client, number),
-            SimEvent::ReplyArrives(client, number, reply) => self.v2_reply_arrives(client, number, *reply),
+            SimEvent::ResponseArrives(client, number, response) => self.v2_response_arrives(client, number, *response),
             SimEvent::RequestTimeout(client, number) => self.v2_request_times_out(client, number),
             SimEvent::StartWatch(watcher) => self.start_v2_watch(watcher),
             SimEvent::V3Client(number, step) => self.handle_v3_client_event(number, *step),
@@ -361,7 +361,7 @@ impl Simulation {
             }
         } else if founds && is_empty && self.is_known_founder(host) {
             self.note(host, format_args!("doesn't start: its disk is empty, but the cluster knows its member"));
-            self.host_faults[at].start_refused = true;
+            self.host_faults[at].start_rejected = true;
             if self.data_loss_host != Some(host) {
                 self.fail(
                     FailureClass::Correctness,
@@ -384,7 +384,7 @@ impl Simulation {
             Err(StartFailure::Refused(why)) => {
                 self.note(host, format_args!("recovery refuses the disk: {why}"));
                 if self.data_loss_host == Some(host) || self.host_faults[at].damage.is_some() {
-                    self.host_faults[at].start_refused = true;
+                    self.host_faults[at].start_rejected = true;
                 } else {
                     self.fail(FailureClass::Correctness, format!("host {host} refuses its undamaged disk: {why}"));
                 }
@@ -397,16 +397,16 @@ impl Simulation {
     /// the cluster may change between the answer and the start.
     fn bootstrap_decision(&mut self, host: HostId) -> Option<Decision> {
         let at = usize::from(host);
-        if let Some((since, Some(decision))) = self.host_faults[at].bootstrap_answer
-            && self.now < since + BOOTSTRAP_ANSWER_TTL
+        if let Some((since, Some(decision))) = self.host_faults[at].bootstrap_response
+            && self.now < since + BOOTSTRAP_RESPONSE_TTL
         {
             return Some(decision);
         }
         let decision = self.ask_peers(host);
         self.note(host, format_args!("has an empty disk and asks the other members what to do: {decision:?}"));
-        self.host_faults[at].bootstrap_answer =
+        self.host_faults[at].bootstrap_response =
             Some((self.now, Some(decision).filter(|what| !matches!(what, Decision::Wait(_)))));
-        let again = self.now + self.rng.range(MILLI, BOOTSTRAP_ANSWER_TTL / 2);
+        let again = self.now + self.rng.range(MILLI, BOOTSTRAP_RESPONSE_TTL / 2);
         self.queue.plan(again, SimEvent::Start(host));
         None
     }
@@ -415,7 +415,7 @@ impl Simulation {
     pub(crate) fn waits_to_bootstrap(&self, host: HostId) -> bool {
         let host_faults = &self.host_faults[usize::from(host)];
         !host_faults.must_stay_down()
-            && host_faults.bootstrap_answer.is_some_and(|(since, _)| self.now < since + BOOTSTRAP_ANSWER_TTL)
+            && host_faults.bootstrap_response.is_some_and(|(since, _)| self.now < since + BOOTSTRAP_RESPONSE_TTL)
     }
 
     fn after_start(&mut self, host: HostId) {

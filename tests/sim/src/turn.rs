@@ -28,8 +28,8 @@ use crate::host::{MemberProcess, SyncProgress};
 use crate::log_replay::VisibleState;
 use crate::operator::OPERATOR_SLOT;
 use crate::simulation::{FailureClass, Simulation};
-use crate::v2_client::V2Reply;
-use crate::v3_client::{V3Reply, is_v3_client};
+use crate::v2_client::V2Response;
+use crate::v3_client::{V3Response, is_v3_client};
 
 /// The token of the watchers with which the simulator observes all events of a host.
 pub(crate) const OBSERVER: u64 = u64::MAX;
@@ -147,10 +147,10 @@ impl Simulation {
         self.plan_file_work(host);
         for ProposalResponse { token, outcome } in effects.answers.drain(..) {
             if token.slot == OPERATOR_SLOT {
-                self.operator_reply_arrives(token.seq, outcome);
+                self.operator_response_arrives(token.seq, outcome);
             } else if !self.receive_scenario_outcome(token, &outcome) && !self.v3_outcome(host, token, &outcome) {
-                let reply = self.reply_for(host, &outcome);
-                self.send_v2_reply(token, reply);
+                let response = self.response_for(host, &outcome);
+                self.send_v2_response(token, response);
             }
             if self.crash_if_due(host) {
                 return;
@@ -180,15 +180,15 @@ impl Simulation {
             }
         }
         for token in effects.reads_ready.drain(..) {
-            if !self.answer_v3_read(host, token) {
-                self.answer_v2_read(host, token);
+            if !self.respond_to_v3_read(host, token) {
+                self.respond_to_v2_read(host, token);
             }
         }
         for token in effects.reads_failed.drain(..) {
             if is_v3_client(token) {
-                self.send_v3_reply(token, V3Reply::Unknown);
+                self.send_v3_response(token, V3Response::Unknown);
             } else {
-                self.send_v2_reply(token, V2Reply::Unknown);
+                self.send_v2_response(token, V2Response::Unknown);
             }
         }
         for ended in effects.lost_watchers.drain(..) {
@@ -509,33 +509,36 @@ impl Simulation {
     }
 
     /// Translates the outcome of a proposal for the client, and passes its event to the checkers.
-    fn reply_for(&mut self, host: HostId, outcome: &ProposalOutcome) -> V2Reply {
+    fn response_for(&mut self, host: HostId, outcome: &ProposalOutcome) -> V2Response {
         match outcome {
             ProposalOutcome::V2(Ok(event)) => {
-                let Some(event) = self.complete_event(host, event) else { return V2Reply::Unknown };
+                let Some(event) = self.complete_event(host, event) else { return V2Response::Unknown };
                 if !event.silent {
                     let verdict = self.checkers.events.record(event.index.get(), event_summary(&event));
                     self.fail_on_error(verdict);
                 }
                 let previous = event.prev().map(|prev| prev.value.unwrap_or_default().to_vec());
                 let deadline = event.node().expires_at.map(ringd_storage::ids::UnixNanos::get);
-                V2Reply::Applied { host, index: event.index.get(), key: event.key().to_vec(), previous, deadline }
+                V2Response::Applied { host, index: event.index.get(), key: event.key().to_vec(), previous, deadline }
             }
-            ProposalOutcome::V2(Err(error)) => {
-                V2Reply::Refused { host, code: error.code as u16, cause: error.cause.clone(), index: error.index.get() }
-            }
-            ProposalOutcome::Auth(result) => V2Reply::Auth(result.clone()),
-            ProposalOutcome::Members(result) => V2Reply::Members(result.is_ok()),
+            ProposalOutcome::V2(Err(error)) => V2Response::Refused {
+                host,
+                code: error.code as u16,
+                cause: error.cause.clone(),
+                index: error.index.get(),
+            },
+            ProposalOutcome::Auth(result) => V2Response::Auth(result.clone()),
+            ProposalOutcome::Members(result) => V2Response::Members(result.is_ok()),
             ProposalOutcome::V3(_)
             | ProposalOutcome::Alarm(_)
             | ProposalOutcome::LeaderMoved
             | ProposalOutcome::Defragmented
             | ProposalOutcome::ErasureBegun
-            | ProposalOutcome::ClusterVersion => V2Reply::Unknown,
+            | ProposalOutcome::ClusterVersion => V2Response::Unknown,
             ProposalOutcome::Failed(failure) => match failure {
-                ProposalFailure::Timeout | ProposalFailure::DamagedValue(_) => V2Reply::Unknown,
+                ProposalFailure::Timeout | ProposalFailure::DamagedValue(_) => V2Response::Unknown,
                 ProposalFailure::NotProposed | ProposalFailure::Unsupported(_) | ProposalFailure::NoSnapshot(_) => {
-                    V2Reply::NotDone
+                    V2Response::NotDone
                 }
             },
         }

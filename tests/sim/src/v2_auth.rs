@@ -124,9 +124,9 @@ impl AuthRequest {
     }
 
     /// The operation on the register that the response implies.
-    pub fn op(self, number: u64, answer: &Result<V2AuthResponse, V2AuthRejection>) -> Option<RegisterOp> {
+    pub fn op(self, number: u64, response: &Result<V2AuthResponse, V2AuthRejection>) -> Option<RegisterOp> {
         let (yes, no) = (RegisterOp::Read(Some(YES)), RegisterOp::Read(None));
-        Some(match (self, answer) {
+        Some(match (self, response) {
             (Self::PutUser(_), Ok(V2AuthResponse::User { created: true, .. })) => RegisterOp::Create(number),
             (Self::PutUser(_), Ok(_)) => RegisterOp::Replace(number),
             (Self::DeleteUser(_), Ok(_)) => RegisterOp::DeleteAny,
@@ -144,7 +144,7 @@ impl AuthRequest {
             (Self::Enable, Err(V2AuthRejection::NoRootUser)) => no,
             (Self::Disable, Err(V2AuthRejection::AlreadyDisabled)) => no,
             (Self::PutRoleHolder, Ok(_)) => return None,
-            (_, Err(refusal)) => unreachable!("{self:?} is never refused with {refusal}"),
+            (_, Err(rejection)) => unreachable!("{self:?} is never refused with {rejection}"),
         })
     }
 
@@ -170,9 +170,9 @@ mod tests {
         let (mut auth, mut calls) = (V2Auth::default(), Vec::new());
         for (at, change) in changes.iter().enumerate() {
             let number = at as u64 + 10;
-            let answer = auth.apply(&change.write(&format!("{number}-x"))).outcome;
+            let response = auth.apply(&change.write(&format!("{number}-x"))).outcome;
             if change.register() == Some(register)
-                && let Some(op) = change.op(number, &answer)
+                && let Some(op) = change.op(number, &response)
             {
                 calls.push(RegisterCall { begun: number * 10, ended: number * 10 + 5, op });
             }

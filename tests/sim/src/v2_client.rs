@@ -50,7 +50,7 @@ pub enum V2Request {
 }
 
 #[derive(Debug)]
-pub enum V2Reply {
+pub enum V2Response {
     /// The connection broke, or the request timed out. The request may have had an effect.
     Unknown,
     /// The request had no effect.
@@ -221,7 +221,7 @@ impl Simulation {
         let token = ClientToken { slot: u32::from(number), generation: incarnation, seq };
         let serves = self.hosts.get(at).and_then(|host| host.process.as_ref());
         if !serves.is_some_and(|process| process.serves_clients && !process.removed) {
-            self.send_v2_reply(token, V2Reply::NotDone);
+            self.send_v2_response(token, V2Response::NotDone);
             return;
         }
         let wall = self.hosts[at].clock(self.now);
@@ -236,7 +236,7 @@ impl Simulation {
                 return;
             }
             V2Request::LocalRead(_) => {
-                self.answer_v2_read(host, token);
+                self.respond_to_v2_read(host, token);
                 return;
             }
             // The change is proposed below, after the check for room that all writes pass.
@@ -280,7 +280,7 @@ impl Simulation {
                     _ => self.input(host, Input::Propose { token, command: Command::Keys(write) }),
                 }
             }
-            Admission::Refused(_) => self.send_v2_reply(token, V2Reply::NotDone),
+            Admission::Refused(_) => self.send_v2_response(token, V2Response::NotDone),
             Admission::Later => {
                 self.queue.plan(self.now + 20 * MILLI, SimEvent::RequestArrives(number, seq));
                 self.plan_file_work(host);
@@ -295,7 +295,7 @@ impl Simulation {
     }
 
     /// Answers a read from the current state of the host.
-    pub(crate) fn answer_v2_read(&mut self, host: HostId, token: ClientToken) {
+    pub(crate) fn respond_to_v2_read(&mut self, host: HostId, token: ClientToken) {
         let request = || {
             let client = self.v2_clients.get(token.slot as usize)?;
             let pending = client.pending.as_ref().filter(|_| client.last_seq == token.seq)?;
@@ -305,7 +305,7 @@ impl Simulation {
         if let Some(V2Request::AuthRead(register)) = request {
             let Some(process) = &self.hosts[usize::from(host)].process else { return };
             let (found, index) = (register.value_in(process.node.auth()), process.node.store().index().get());
-            self.send_v2_reply(token, V2Reply::AuthRead(host, found, index));
+            self.send_v2_response(token, V2Response::AuthRead(host, found, index));
             return;
         }
         let Some(path) =
@@ -321,24 +321,24 @@ impl Simulation {
         if let Some((Some(version), ..)) = &node
             && self.read_value(host, version).is_none()
         {
-            return self.send_v2_reply(token, V2Reply::Unknown);
+            return self.send_v2_response(token, V2Response::Unknown);
         }
         let found = node.map(|(_, value, modified)| (value.unwrap_or_default(), modified.get()));
         if let Some((value, modified)) = &found {
             let verdict = self.checkers.events.check_read(&path, *modified, value);
             self.fail_on_error(verdict);
         }
-        self.send_v2_reply(token, V2Reply::Read { host, found, index });
+        self.send_v2_response(token, V2Response::Read { host, found, index });
     }
 
-    pub(crate) fn send_v2_reply(&mut self, token: ClientToken, reply: V2Reply) {
+    pub(crate) fn send_v2_response(&mut self, token: ClientToken, response: V2Response) {
         let number = token.slot as u16;
         let Some(client) = self.v2_clients.get_mut(usize::from(number)) else {
-            self.receive_scenario_reply(token, reply);
+            self.receive_scenario_response(token, response);
             return;
         };
         let takes = client.rng.range(50 * MICRO, MILLI);
-        self.queue.plan(self.now + takes, SimEvent::ReplyArrives(number, token.seq, Box::new(reply)));
+        self.queue.plan(self.now + takes, SimEvent::ResponseArrives(number, token.seq, Box::new(response)));
     }
 
     /// Clients whose requests have reached the stopped host notice that the connection is broken.
@@ -353,50 +353,50 @@ impl Simulation {
             }
         }
         for (number, seq) in broken {
-            self.queue.plan(self.now + MILLI, SimEvent::ReplyArrives(number, seq, Box::new(V2Reply::Unknown)));
+            self.queue.plan(self.now + MILLI, SimEvent::ResponseArrives(number, seq, Box::new(V2Response::Unknown)));
         }
         self.break_v3_connections(host);
         self.break_watches(host);
     }
 
     pub(crate) fn v2_request_times_out(&mut self, number: u16, seq: u32) {
-        self.v2_reply_arrives(number, seq, V2Reply::Unknown);
+        self.v2_response_arrives(number, seq, V2Response::Unknown);
     }
 
     /// Handles the end of a request.
-    pub(crate) fn v2_reply_arrives(&mut self, number: u16, seq: u32, reply: V2Reply) {
+    pub(crate) fn v2_response_arrives(&mut self, number: u16, seq: u32, response: V2Response) {
         let (hosts, now, faults_ended) = (self.hosts.len() as u64, self.now, self.healed_at.is_some());
         let client = &mut self.v2_clients[usize::from(number)];
         if client.last_seq != seq {
             return;
         }
         let Some(pending) = client.pending.take() else { return };
-        if matches!(reply, V2Reply::Unknown | V2Reply::NotDone) {
+        if matches!(response, V2Response::Unknown | V2Response::NotDone) {
             client.host = ((u64::from(client.host) + 1) % hosts) as HostId;
         }
         let think = client.rng.wait(self.config.think_time) + MILLI;
         self.queue.plan(now + think, SimEvent::StartRequest(number));
         let client = &mut self.v2_clients[usize::from(number)];
-        let is_key_write = matches!(reply, V2Reply::Applied { .. });
-        self.checkers.acknowledged += u64::from(is_key_write || matches!(reply, V2Reply::Auth(Ok(_))));
+        let is_key_write = matches!(response, V2Response::Applied { .. });
+        self.checkers.acknowledged += u64::from(is_key_write || matches!(response, V2Response::Auth(Ok(_))));
         client.healed_writes += u64::from(faults_ended && is_key_write);
-        if let (Some(key), V2Reply::Applied { index, .. }) = (register_of(&pending.request), &reply) {
+        if let (Some(key), V2Response::Applied { index, .. }) = (register_of(&pending.request), &response) {
             let is_deleted = matches!(pending.request, V2Request::Delete(..) | V2Request::DeleteIfValue(..));
             client.known[usize::from(key)] = (!is_deleted).then_some((pending.value, *index));
         }
-        if let (Some(key), V2Reply::Read { found, .. }) = (register_of(&pending.request), &reply) {
+        if let (Some(key), V2Response::Read { found, .. }) = (register_of(&pending.request), &response) {
             client.known[usize::from(key)] = found.as_ref().map(|(value, index)| (number_of(value), *index));
         }
         self.hash_event(u64::from(number) << 32 | u64::from(seq));
-        self.record_v2_reply(number, &pending, &reply);
+        self.record_v2_response(number, &pending, &response);
     }
 
     /// Passes a reply to the checkers.
-    fn record_v2_reply(&mut self, number: u16, pending: &V2PendingRequest, reply: &V2Reply) {
-        if let V2Reply::Applied { host, index, .. }
-        | V2Reply::Refused { host, index, .. }
-        | V2Reply::Read { host, index, .. }
-        | V2Reply::AuthRead(host, _, index) = reply
+    fn record_v2_response(&mut self, number: u16, pending: &V2PendingRequest, reply: &V2Response) {
+        if let V2Response::Applied { host, index, .. }
+        | V2Response::Refused { host, index, .. }
+        | V2Response::Read { host, index, .. }
+        | V2Response::AuthRead(host, _, index) = reply
         {
             let verdict = self.checkers.events.check_index(*host, number, *index);
             self.fail_on_error(verdict);
@@ -407,26 +407,28 @@ impl Simulation {
         }
         if let (
             V2Request::SetWithTtl(_, ttl) | V2Request::Refresh(_, ttl),
-            V2Reply::Applied { index, key, deadline, .. },
+            V2Response::Applied { index, key, deadline, .. },
         ) = (&pending.request, reply)
         {
             self.checkers.deadlines.promise(key, *index, pending.begun, deadline.map(|_| ttl * MILLI));
         }
-        if !matches!(reply, V2Reply::Unknown) {
+        if !matches!(reply, V2Response::Unknown) {
             self.checkers.deadlines.answered(request_path(&pending.request).as_bytes(), pending.value);
         }
         let value = pending.value;
         let value_of = |previous: &Option<Vec<u8>>| previous.as_ref().map(|value| number_of(value));
         let op = match (&pending.request, reply) {
-            (_, V2Reply::NotDone) => None,
-            (V2Request::Auth(change), V2Reply::Auth(answer)) => change.op(value, answer),
-            (V2Request::Auth(change), V2Reply::Unknown) => change.op_if_unanswered(value),
-            (V2Request::AuthRead(_), V2Reply::AuthRead(_, found, _)) => Some(RegisterOp::Read(*found)),
-            (V2Request::Set(_), V2Reply::Applied { previous, .. }) => Some(RegisterOp::Set(value, value_of(previous))),
-            (V2Request::Create(_), V2Reply::Applied { .. }) => Some(RegisterOp::Create(value)),
+            (_, V2Response::NotDone) => None,
+            (V2Request::Auth(change), V2Response::Auth(response)) => change.op(value, response),
+            (V2Request::Auth(change), V2Response::Unknown) => change.op_if_unanswered(value),
+            (V2Request::AuthRead(_), V2Response::AuthRead(_, found, _)) => Some(RegisterOp::Read(*found)),
+            (V2Request::Set(_), V2Response::Applied { previous, .. }) => {
+                Some(RegisterOp::Set(value, value_of(previous)))
+            }
+            (V2Request::Create(_), V2Response::Applied { .. }) => Some(RegisterOp::Create(value)),
             (
                 V2Request::SetIfValue(_, required) | V2Request::SetIfIndex(_, required, _),
-                V2Reply::Applied { previous, .. },
+                V2Response::Applied { previous, .. },
             ) => {
                 if value_of(previous) != Some(*required) {
                     let what = format!("a write that required value {required} replaced {:?}", value_of(previous));
@@ -434,28 +436,30 @@ impl Simulation {
                 }
                 Some(RegisterOp::Swap(*required, value))
             }
-            (V2Request::Delete(_), V2Reply::Applied { previous, .. }) => value_of(previous).map(RegisterOp::Delete),
-            (V2Request::DeleteIfValue(_, required), V2Reply::Applied { previous, .. }) => {
+            (V2Request::Delete(_), V2Response::Applied { previous, .. }) => value_of(previous).map(RegisterOp::Delete),
+            (V2Request::DeleteIfValue(_, required), V2Response::Applied { previous, .. }) => {
                 if value_of(previous) != Some(*required) {
                     let what = format!("a deletion that required value {required} removed {:?}", value_of(previous));
                     self.fail(FailureClass::Correctness, what);
                 }
                 Some(RegisterOp::Delete(*required))
             }
-            (V2Request::Set(_), V2Reply::Unknown) => Some(RegisterOp::MaybeSet(value)),
-            (V2Request::Create(_), V2Reply::Unknown) => Some(RegisterOp::MaybeCreate(value)),
-            (V2Request::SetIfValue(_, required) | V2Request::SetIfIndex(_, required, _), V2Reply::Unknown) => {
+            (V2Request::Set(_), V2Response::Unknown) => Some(RegisterOp::MaybeSet(value)),
+            (V2Request::Create(_), V2Response::Unknown) => Some(RegisterOp::MaybeCreate(value)),
+            (V2Request::SetIfValue(_, required) | V2Request::SetIfIndex(_, required, _), V2Response::Unknown) => {
                 Some(RegisterOp::MaybeSwap(*required, value))
             }
-            (V2Request::Delete(_), V2Reply::Unknown) => Some(RegisterOp::MaybeDelete(None)),
-            (V2Request::DeleteIfValue(_, required), V2Reply::Unknown) => Some(RegisterOp::MaybeDelete(Some(*required))),
-            (V2Request::QuorumRead(_), V2Reply::Read { found, .. }) => {
+            (V2Request::Delete(_), V2Response::Unknown) => Some(RegisterOp::MaybeDelete(None)),
+            (V2Request::DeleteIfValue(_, required), V2Response::Unknown) => {
+                Some(RegisterOp::MaybeDelete(Some(*required)))
+            }
+            (V2Request::QuorumRead(_), V2Response::Read { found, .. }) => {
                 Some(RegisterOp::Read(found.as_ref().map(|(value, _)| number_of(value))))
             }
-            (_, V2Reply::Refused { code: 100, .. }) => Some(RegisterOp::NotFound),
+            (_, V2Response::Refused { code: 100, .. }) => Some(RegisterOp::NotFound),
             (
                 V2Request::SetIfValue(_, required) | V2Request::DeleteIfValue(_, required),
-                V2Reply::Refused { code: 101, cause, .. },
+                V2Response::Refused { code: 101, cause, .. },
             ) => {
                 // The cause is "[wanted != found]".
                 let text = String::from_utf8_lossy(cause);
@@ -464,7 +468,7 @@ impl Simulation {
             _ => None,
         };
         let (Some(key), Some(op)) = (register_of(&pending.request), op) else { return };
-        let ended = if matches!(reply, V2Reply::Unknown) { u64::MAX } else { self.now };
+        let ended = if matches!(reply, V2Response::Unknown) { u64::MAX } else { self.now };
         self.checkers.histories.push(key, RegisterCall { begun: pending.begun, ended, op });
     }
 }

@@ -44,14 +44,14 @@ pub enum V3ClientEvent {
     Act,
     /// The request with this number arrives at its host, or its read continues there.
     Arrive(u32),
-    Reply(u32, V3Reply),
+    Reply(u32, V3Response),
     Timeout(u32),
     /// Starts to watch, or reads the next events.
     Watch,
 }
 
 #[derive(Debug)]
-pub enum V3Reply {
+pub enum V3Response {
     /// The connection broke, or the request timed out. The request may have had an effect.
     Unknown,
     /// The request had no effect.
@@ -378,8 +378,8 @@ impl Simulation {
         match event {
             V3ClientEvent::Act => self.start_v3_request(number),
             V3ClientEvent::Arrive(seq) => self.v3_request_arrives(number, seq),
-            V3ClientEvent::Reply(seq, reply) => self.v3_reply_arrives(number, seq, reply),
-            V3ClientEvent::Timeout(seq) => self.v3_reply_arrives(number, seq, V3Reply::Unknown),
+            V3ClientEvent::Reply(seq, response) => self.v3_response_arrives(number, seq, response),
+            V3ClientEvent::Timeout(seq) => self.v3_response_arrives(number, seq, V3Response::Unknown),
             V3ClientEvent::Watch => self.start_v3_watch(number),
         }
     }
@@ -433,17 +433,17 @@ impl Simulation {
         let token = ClientToken { slot: SLOT + u32::from(number), generation: incarnation, seq };
         let process = self.hosts.get_mut(at).and_then(|host| host.process.as_mut());
         let Some(process) = process.filter(|process| process.serves_clients && !process.removed) else {
-            return self.send_v3_reply(token, V3Reply::NotDone);
+            return self.send_v3_response(token, V3Response::NotDone);
         };
         if let V3Request::Renew(id) = request {
             match process.node.renew_lease(LeaseId::new(id)) {
                 LeaseRenewal::Renewed { ttl } => {
                     let response =
                         Response { revision: process.node.mvcc().revision(), body: Body::LeaseRenew { ttl } };
-                    return self.send_v3_reply(token, V3Reply::Answer(Ok(response)));
+                    return self.send_v3_response(token, V3Response::Answer(Ok(response)));
                 }
                 LeaseRenewal::NotFound => {
-                    return self.send_v3_reply(token, V3Reply::Answer(Err(Rejection::LeaseNotFound)));
+                    return self.send_v3_response(token, V3Response::Answer(Err(Rejection::LeaseNotFound)));
                 }
                 LeaseRenewal::Propose => {}
             }
@@ -459,7 +459,7 @@ impl Simulation {
             if linear {
                 self.input(host, Input::LinearRead { token });
             } else {
-                self.answer_v3_read(host, token);
+                self.respond_to_v3_read(host, token);
             }
             return;
         };
@@ -469,7 +469,7 @@ impl Simulation {
                 pending.arrived = true;
                 self.input(host, Input::Propose { token, command: Command::V3(write) });
             }
-            Admission::Refused(_) => self.send_v3_reply(token, V3Reply::NotDone),
+            Admission::Refused(_) => self.send_v3_response(token, V3Response::NotDone),
             Admission::Later => {
                 self.plan_v3_client_event(number, 20 * MILLI, V3ClientEvent::Arrive(seq));
                 self.plan_file_work(host);
@@ -478,7 +478,7 @@ impl Simulation {
     }
 
     /// Begins a read at the current state of the host, if the token belongs to a v3 client. Returns whether it does.
-    pub(crate) fn answer_v3_read(&mut self, host: HostId, token: ClientToken) -> bool {
+    pub(crate) fn respond_to_v3_read(&mut self, host: HostId, token: ClientToken) -> bool {
         let Some(number) = v3_client_of(token) else { return false };
         let client = &mut self.v3_clients[usize::from(number)];
         let pending = client.pending.as_mut().filter(|_| client.last_seq == token.seq);
@@ -491,7 +491,7 @@ impl Simulation {
                     *read = Some(SlicedRead { token, era: mvcc.era(), reader });
                     self.plan_v3_client_event(number, 0, V3ClientEvent::Arrive(token.seq));
                 }
-                Err(refusal) => self.send_v3_reply(token, V3Reply::Answer(Err(refusal))),
+                Err(rejection) => self.send_v3_response(token, V3Response::Answer(Err(rejection))),
             }
         }
         true
@@ -511,7 +511,7 @@ impl Simulation {
 
         let keys_max = 1 + client.rng.below(4) as usize;
         let reply = match Reader::slice(read, process.node.mvcc_mut(), range_for(span, *revision), keys_max) {
-            Ok(Some(response)) => self.v3_reply(host, Ok(response)),
+            Ok(Some(response)) => self.v3_response(host, Ok(response)),
             Ok(None) => {
                 let needed = read.as_mut().expect("the read continues").reader.needed();
                 let missing = needed.take_missing().into_iter();
@@ -520,27 +520,27 @@ impl Simulation {
                     let wait = client.read_delay();
                     return self.plan_v3_client_event(number, wait, V3ClientEvent::Arrive(token.seq));
                 }
-                V3Reply::Unknown
+                V3Response::Unknown
             }
             // A stream can't start again after a snapshot, so the server tells the client to do that.
             Err(Rejection::Compacted)
                 if process.node.mvcc().era() != era
                     && matches!(read, Some(SlicedRead { reader: Reader::Stream(..), .. })) =>
             {
-                V3Reply::NotDone
+                V3Response::NotDone
             }
-            Err(refusal) => V3Reply::Answer(Err(refusal)),
+            Err(rejection) => V3Response::Answer(Err(rejection)),
         };
-        self.send_v3_reply(token, reply);
+        self.send_v3_response(token, reply);
     }
 
     /// Adds the values that are on the host's disk to an answer. The reply is `Unknown` if one of them can't be read.
-    fn v3_reply(&mut self, host: HostId, answer: Result<Response, Rejection>) -> V3Reply {
+    fn v3_response(&mut self, host: HostId, answer: Result<Response, Rejection>) -> V3Response {
         match answer {
             Ok(response) => {
-                self.complete(host, response).map_or(V3Reply::Unknown, |response| V3Reply::Answer(Ok(response)))
+                self.complete(host, response).map_or(V3Response::Unknown, |response| V3Response::Answer(Ok(response)))
             }
-            Err(refusal) => V3Reply::Answer(Err(refusal)),
+            Err(rejection) => V3Response::Answer(Err(rejection)),
         }
     }
 
@@ -549,29 +549,31 @@ impl Simulation {
         if v3_client_of(token).is_none() {
             return false;
         }
-        let reply = match outcome {
-            ProposalOutcome::V3(result) => self.v3_reply(host, result.clone()),
-            ProposalOutcome::Failed(ProposalFailure::NotProposed | ProposalFailure::Unsupported(_)) => V3Reply::NotDone,
-            _ => V3Reply::Unknown,
+        let response = match outcome {
+            ProposalOutcome::V3(result) => self.v3_response(host, result.clone()),
+            ProposalOutcome::Failed(ProposalFailure::NotProposed | ProposalFailure::Unsupported(_)) => {
+                V3Response::NotDone
+            }
+            _ => V3Response::Unknown,
         };
-        self.send_v3_reply(token, reply);
+        self.send_v3_response(token, response);
         true
     }
 
-    pub(crate) fn send_v3_reply(&mut self, token: ClientToken, reply: V3Reply) {
+    pub(crate) fn send_v3_response(&mut self, token: ClientToken, response: V3Response) {
         let Some(number) = v3_client_of(token) else { return };
         let takes = self.v3_clients[usize::from(number)].rng.range(50 * MICRO, MILLI);
-        self.plan_v3_client_event(number, takes, V3ClientEvent::Reply(token.seq, reply));
+        self.plan_v3_client_event(number, takes, V3ClientEvent::Reply(token.seq, response));
     }
 
-    fn v3_reply_arrives(&mut self, number: u16, seq: u32, reply: V3Reply) {
+    fn v3_response_arrives(&mut self, number: u16, seq: u32, reply: V3Response) {
         let hosts = self.hosts.len() as u64;
         let client = &mut self.v3_clients[usize::from(number)];
         if client.last_seq != seq {
             return;
         }
         let Some(pending) = client.pending.take() else { return };
-        if matches!(reply, V3Reply::Unknown | V3Reply::NotDone) {
+        if matches!(reply, V3Response::Unknown | V3Response::NotDone) {
             client.host = ((u64::from(client.host) + 1) % hosts) as HostId;
         }
         let think = client.rng.wait(self.config.think_time) + MILLI;
@@ -582,22 +584,22 @@ impl Simulation {
             self.note(pending.host, format_args!("{text:.300}"));
         }
         match reply {
-            V3Reply::Answer(Ok(response)) => self.record_v3_reply(number, &pending, &response),
-            V3Reply::Answer(Err(Rejection::LeaseNotFound)) => self.v3_clients[usize::from(number)].lease = None,
-            V3Reply::Answer(Err(Rejection::Compacted | Rejection::FutureRevision)) => {
+            V3Response::Answer(Ok(response)) => self.record_v3_response(number, &pending, &response),
+            V3Response::Answer(Err(Rejection::LeaseNotFound)) => self.v3_clients[usize::from(number)].lease = None,
+            V3Response::Answer(Err(Rejection::Compacted | Rejection::FutureRevision)) => {
                 if !matches!(pending.request, V3Request::Compact(_) | V3Request::Read(_, 1.., false)) {
                     self.fail(FailureClass::Correctness, format!("{:?} was refused", pending.request));
                 }
             }
-            V3Reply::Answer(Err(refusal)) => {
-                self.fail(FailureClass::Correctness, format!("{:?} was refused: {refusal:?}", pending.request));
+            V3Response::Answer(Err(rejection)) => {
+                self.fail(FailureClass::Correctness, format!("{:?} was refused: {rejection:?}", pending.request));
             }
-            V3Reply::Unknown | V3Reply::NotDone => {}
+            V3Response::Unknown | V3Response::NotDone => {}
         }
     }
 
     /// Passes the contents of a reply to the checkers.
-    fn record_v3_reply(&mut self, number: u16, pending: &V3PendingRequest, response: &Response) {
+    fn record_v3_response(&mut self, number: u16, pending: &V3PendingRequest, response: &Response) {
         let V3PendingRequest { request, value, begun, min_revision, .. } = pending;
         let revision = response.revision.get();
         let keys = named_keys(request, number);
@@ -836,7 +838,7 @@ impl Simulation {
             let client = &mut self.v3_clients[number];
             if client.pending.as_ref().is_some_and(|pending| pending.host == host && pending.arrived) {
                 let seq = client.last_seq;
-                self.plan_v3_client_event(number as u16, MILLI, V3ClientEvent::Reply(seq, V3Reply::Unknown));
+                self.plan_v3_client_event(number as u16, MILLI, V3ClientEvent::Reply(seq, V3Response::Unknown));
             }
         }
     }

@@ -352,7 +352,7 @@ proptest! {
     }
 
     #[test]
-    fn any_items_are_loaded_or_refused(
+    fn any_items_are_loaded_or_rejected(
         items in proptest::collection::vec(
             (1..6_u8, proptest::collection::vec(any::<u8>(), 0..12), proptest::collection::vec(any::<u8>(), 0..24)),
             0..8,

@@ -25,7 +25,7 @@ fn apply(store: &mut Mvcc, write: &Write<'_>) -> Result<(), Rejection> {
 fn change(store: &mut Mvcc, change: Change<'_>) -> Result<(), AuthStoreRejection> {
     match apply(store, &Write::Auth(change)) {
         Ok(()) => Ok(()),
-        Err(Rejection::Auth(refusal)) => Err(refusal),
+        Err(Rejection::Auth(rejection)) => Err(rejection),
         Err(other) => panic!("{other:?}"),
     }
 }
@@ -249,18 +249,18 @@ fn permissions_end_with_the_permission_the_grant_or_the_role() {
 }
 
 #[test]
-fn invalid_ranges_and_the_loss_of_root_are_refused() {
+fn invalid_ranges_and_the_loss_of_root_are_rejected() {
     let mut store = guarded();
     let permission = PermissionRecord { access: Access::Read, key: b"c", end: b"b" };
     let reversed = Change::GrantPermission { role: "some", permission };
-    for refused in [
+    for rejected in [
         reversed,
         Change::DeleteUser { name: "root" },
         Change::RevokeRole { user: "root", role: "root" },
         Change::DeleteRole { name: "root" },
     ] {
         let before = store.auth().revision();
-        assert_eq!(change(&mut store, refused), Err(AuthStoreRejection::InvalidManagement), "{refused:?}");
+        assert_eq!(change(&mut store, rejected), Err(AuthStoreRejection::InvalidManagement), "{rejected:?}");
         assert_eq!(store.auth().revision(), before);
     }
 }
@@ -344,7 +344,7 @@ fn a_layer_contains_all_users_and_removes_earlier_ones() {
 }
 
 #[test]
-fn invalid_items_are_refused() {
+fn invalid_items_are_rejected() {
     let mut store = guarded();
     let written = items(&mut store);
     let of = |class: ItemClass| {

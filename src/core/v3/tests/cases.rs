@@ -32,25 +32,25 @@ fn nested<'a>(success: Vec<Op<'a>>, failure: Vec<Op<'a>>) -> Op<'a> {
 
 #[test]
 fn a_transaction_writes_each_key_only_once() {
-    let refused = |ops| check(&success(ops), 128) == Err(Rejection::DuplicateKey);
-    assert!(refused(vec![put(b"a", b"1"), put(b"a", b"2")]));
-    assert!(refused(vec![put(b"b", b"1"), delete(b"a", b"c")]));
-    assert!(refused(vec![delete(b"b", b""), put(b"b", b"1")]));
-    assert!(refused(vec![delete(b"b", b"\0"), put(b"z", b"1")]));
-    assert!(refused(vec![put(b"a", b"1"), nested(vec![], vec![put(b"a", b"1")])]));
-    assert!(refused(vec![delete(b"a", b""), nested(vec![], vec![put(b"a", b"1")])]));
-    assert!(refused(vec![nested(vec![put(b"a", b"1")], vec![]), nested(vec![], vec![put(b"a", b"1")])]));
-    assert!(refused(vec![nested(vec![delete(b"a", b"")], vec![]), put(b"a", b"1")]));
-    assert!(refused(vec![nested(vec![put(b"b", b"1")], vec![]), nested(vec![], vec![delete(b"a", b"c")])]));
-    assert!(refused(vec![nested(vec![put(b"b", b"1")], vec![]), nested(vec![delete(b"b", b"")], vec![])]));
-    assert!(refused(vec![nested(vec![delete(b"b", b"")], vec![put(b"b", b"1")]), put(b"b", b"2")]));
-    assert!(refused(vec![delete(b"b", b""), nested(vec![delete(b"b", b"")], vec![put(b"b", b"1")])]));
-    assert!(!refused(vec![nested(vec![put(b"b", b"1")], vec![delete(b"b", b"")])]));
-    assert!(!refused(vec![nested(vec![delete(b"b", b"")], vec![put(b"b", b"1")])]));
-    assert!(!refused(vec![nested(vec![delete(b"a", b"c")], vec![nested(vec![], vec![put(b"b", b"1")])])]));
-    assert!(!refused(vec![put(b"c", b"1"), delete(b"a", b"c"), delete(b"b", b"c"), delete(b"a", b"")]));
-    assert!(!refused(vec![nested(vec![put(b"a", b"1")], vec![put(b"a", b"2")])]));
-    assert!(!refused(vec![delete(b"c", b"a"), put(b"b", b"1")]), "a range that ends before its start is empty");
+    let rejected = |ops| check(&success(ops), 128) == Err(Rejection::DuplicateKey);
+    assert!(rejected(vec![put(b"a", b"1"), put(b"a", b"2")]));
+    assert!(rejected(vec![put(b"b", b"1"), delete(b"a", b"c")]));
+    assert!(rejected(vec![delete(b"b", b""), put(b"b", b"1")]));
+    assert!(rejected(vec![delete(b"b", b"\0"), put(b"z", b"1")]));
+    assert!(rejected(vec![put(b"a", b"1"), nested(vec![], vec![put(b"a", b"1")])]));
+    assert!(rejected(vec![delete(b"a", b""), nested(vec![], vec![put(b"a", b"1")])]));
+    assert!(rejected(vec![nested(vec![put(b"a", b"1")], vec![]), nested(vec![], vec![put(b"a", b"1")])]));
+    assert!(rejected(vec![nested(vec![delete(b"a", b"")], vec![]), put(b"a", b"1")]));
+    assert!(rejected(vec![nested(vec![put(b"b", b"1")], vec![]), nested(vec![], vec![delete(b"a", b"c")])]));
+    assert!(rejected(vec![nested(vec![put(b"b", b"1")], vec![]), nested(vec![delete(b"b", b"")], vec![])]));
+    assert!(rejected(vec![nested(vec![delete(b"b", b"")], vec![put(b"b", b"1")]), put(b"b", b"2")]));
+    assert!(rejected(vec![delete(b"b", b""), nested(vec![delete(b"b", b"")], vec![put(b"b", b"1")])]));
+    assert!(!rejected(vec![nested(vec![put(b"b", b"1")], vec![delete(b"b", b"")])]));
+    assert!(!rejected(vec![nested(vec![delete(b"b", b"")], vec![put(b"b", b"1")])]));
+    assert!(!rejected(vec![nested(vec![delete(b"a", b"c")], vec![nested(vec![], vec![put(b"b", b"1")])])]));
+    assert!(!rejected(vec![put(b"c", b"1"), delete(b"a", b"c"), delete(b"b", b"c"), delete(b"a", b"")]));
+    assert!(!rejected(vec![nested(vec![put(b"a", b"1")], vec![put(b"a", b"2")])]));
+    assert!(!rejected(vec![delete(b"c", b"a"), put(b"b", b"1")]), "a range that ends before its start is empty");
     let both = Txn { success: vec![put(b"a", b"1")], failure: vec![put(b"a", b"1")], ..Txn::default() };
     assert_eq!(check(&Write::Txn(both), 128), Ok(()));
 }
@@ -70,7 +70,7 @@ fn overlapping_deletions_are_merged_in_any_order() {
 }
 
 #[test]
-fn invalid_requests_are_refused() {
+fn invalid_requests_are_rejected() {
     let wrong = |write| check(&write, 2).unwrap_err();
     assert_eq!(wrong(Write::Put(Put::new(b"", b""))), Rejection::KeyMissing);
     assert_eq!(wrong(Write::Put(Put { ignore_value: true, ..Put::new(b"a", b"x") })), Rejection::ValueProvided);

@@ -284,7 +284,7 @@ impl Model {
         Body::DeleteRange { deleted, prevs }
     }
 
-    fn carry_out(
+    fn execute(
         &self,
         succeeded: bool,
         plan: &[PlannedOp<'_>],
@@ -294,7 +294,7 @@ impl Model {
         let mut responses = Vec::new();
         for planned in plan {
             let body = match planned {
-                PlannedOp::Txn(succeeds, ops) => self.carry_out(*succeeds, ops, state, changes),
+                PlannedOp::Txn(succeeds, ops) => self.execute(*succeeds, ops, state, changes),
                 PlannedOp::Op(Op::Put(put)) => self.put(put, state, changes),
                 PlannedOp::Op(Op::DeleteRange(delete)) => self.delete(delete, state, changes),
                 PlannedOp::Op(Op::Range(read)) => self.read(read, state),
@@ -321,7 +321,7 @@ impl Model {
                 let (succeeds, plan) = self.plan(txn);
                 self.check_plan(&plan, true)?;
                 self.check_plan(&plan, false)?;
-                self.carry_out(succeeds, &plan, &mut state, &mut changes)
+                self.execute(succeeds, &plan, &mut state, &mut changes)
             }
             Write::Compact { revision } => {
                 if *revision <= self.compacted as i64 {

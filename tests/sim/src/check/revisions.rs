@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_must_match_the_revisions() {
+    fn responses_must_match_the_revisions() {
         let end = BTreeMap::from([(b"a".to_vec(), 2)]);
         let found = |found: &[(&str, ValueId, u64)]| {
             Claim::Found(span("a", "c"), found.iter().map(|(key, value, at)| ((*key).into(), *value, *at)).collect())

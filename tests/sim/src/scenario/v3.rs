@@ -18,15 +18,15 @@ const CONDITIONS: [(&str, Ordering); 3] =
 impl Simulation {
     /// Stores an outcome, if it belongs to the scenario and isn't a reply of the v2 API. Returns whether it was stored.
     pub(crate) fn receive_scenario_outcome(&mut self, token: ClientToken, outcome: &ProposalOutcome) -> bool {
-        let answer = match outcome {
+        let response = match outcome {
             _ if token.slot != SCENARIO_SLOT => return false,
             ProposalOutcome::V3(Ok(Response { body: Body::Txn { succeeded: false, .. }, .. })) => "false".to_owned(),
             ProposalOutcome::V3(Ok(_)) | ProposalOutcome::Defragmented => "ok".to_owned(),
-            ProposalOutcome::V3(Err(refusal)) => format!("{refusal:?}"),
+            ProposalOutcome::V3(Err(rejection)) => format!("{rejection:?}"),
             ProposalOutcome::Failed(ProposalFailure::DamagedValue(_)) => "damaged".to_owned(),
             _ => return false,
         };
-        self.scenario_inbox.answers.insert(token.seq, answer);
+        self.scenario_inbox.answers.insert(token.seq, response);
         true
     }
 }
@@ -37,8 +37,8 @@ impl ScenarioRunner {
         let propose = |write| Input::Propose { token, command: Command::V3(write) };
         let input = match words[0].as_str() {
             "v3-get" => {
-                let answer = self.read_v3(host, word(words, 2)?.as_bytes())?;
-                self.sim.scenario_inbox.answers.insert(token.seq, answer);
+                let response = self.read_v3(host, word(words, 2)?.as_bytes())?;
+                self.sim.scenario_inbox.answers.insert(token.seq, response);
                 return Ok(());
             }
             "defragment" => Input::Defragment { token },
