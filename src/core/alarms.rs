@@ -27,7 +27,6 @@ impl Alarms {
     }
 
     /// The number of requests to deactivate NOSPACE since the state was loaded. Not part of the replicated state.
-    #[must_use]
     pub const fn disarm_count(&self) -> u64 {
         self.disarm_count
     }

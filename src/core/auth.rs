@@ -208,13 +208,11 @@ pub struct V2Auth {
 
 impl V2Auth {
     #[inline]
-    #[must_use]
     pub const fn is_enabled(&self) -> bool {
         self.enabled
     }
 
     /// Increases with every change, even a rejected one, so that cached permissions can be invalidated. Not replicated.
-    #[must_use]
     pub const fn version(&self) -> u64 {
         self.version
     }
@@ -225,7 +223,6 @@ impl V2Auth {
     }
 
     /// Size of all users and roles, including their overhead.
-    #[must_use]
     pub const fn bytes(&self) -> u64 {
         self.bytes
     }

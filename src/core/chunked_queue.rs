@@ -11,7 +11,6 @@ use std::ops::{Index, Range};
 /// Elements per chunk. Allocating or freeing a chunk takes less than 0.1 ms.
 const CHUNK: usize = 1 << 10;
 
-/// See the module documentation.
 #[derive(Debug)]
 pub(super) struct ChunkedQueue<T> {
     chunks: VecDeque<VecDeque<T>>,
@@ -94,7 +93,9 @@ impl<T> Index<usize> for ChunkedQueue<T> {
 
 impl<T> Extend<T> for ChunkedQueue<T> {
     fn extend<I: IntoIterator<Item = T>>(&mut self, values: I) {
-        values.into_iter().for_each(|value| self.push(value));
+        for value in values {
+            self.push(value);
+        }
     }
 }
 

@@ -28,7 +28,6 @@ const HISTORIES_PER_DISK: u64 = 16;
 /// Minimum number of log segments: the one in use, and the one before or after it.
 const SEGMENTS_KEPT: u64 = 2;
 
-/// See the module documentation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DiskBudget {
     /// Size of new segments.

@@ -56,12 +56,10 @@ impl Append {
     }
 
     /// Whether the append consists of a hard state, which a later hard state replaces.
-    #[must_use]
     pub(super) const fn is_hard_state_only(&self) -> bool {
         self.hard_state.is_some() && self.entries.is_empty() && self.replaces_log.is_none()
     }
 
-    #[must_use]
     pub fn entry_count(&self) -> usize {
         self.entries.len()
     }

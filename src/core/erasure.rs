@@ -11,19 +11,16 @@ use ringd_storage::snapshot::push_item;
 
 use super::membership::Membership;
 
-/// See the module documentation.
 #[derive(Clone, Debug, Default)]
 pub struct Erasure(ErasureRecord);
 
 impl Erasure {
     /// The entry that has begun the last erasure, or zero.
-    #[must_use]
     pub const fn entry(&self) -> RaftIndex {
         self.0.entry
     }
 
     /// The end of the erased history.
-    #[must_use]
     pub const fn until(&self) -> ErasedUntil {
         self.0.until
     }

@@ -175,7 +175,6 @@ impl WatchEvent {
     }
 
     /// Whether the notification contains its event and therefore counts towards the limit for undelivered events.
-    #[must_use]
     pub const fn is_kept(&self) -> bool {
         matches!(self, Self::V2(_))
     }

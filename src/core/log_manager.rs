@@ -270,7 +270,6 @@ enum Erasing {
     SegmentsDue(RaftIndex),
 }
 
-/// See the module documentation.
 pub struct LogManager<M: Medium> {
     wal: Wal<M>,
     /// The directory of the snapshots.
@@ -366,7 +365,6 @@ impl<M: Medium> LogManager<M> {
         }
     }
 
-    #[must_use]
     pub const fn wal(&self) -> &Wal<M> {
         &self.wal
     }
@@ -605,7 +603,6 @@ impl<M: Medium> LogManager<M> {
     }
 
     /// Whether the directories may contain old segments or snapshots that couldn't be deleted.
-    #[must_use]
     pub const fn has_stray_files(&self) -> bool {
         self.has_stray_files
     }
@@ -623,7 +620,6 @@ impl<M: Medium> LogManager<M> {
         self.awaits_snapshot = awaits;
     }
 
-    #[must_use]
     pub fn is_writing_snapshot(&self) -> bool {
         self.stage == SnapshotStage::Writing
     }
@@ -662,7 +658,6 @@ impl<M: Medium> LogManager<M> {
     }
 
     /// Whether [`Self::next_merge`] will return a snapshot.
-    #[must_use]
     pub const fn has_merge(&self) -> bool {
         self.retention.has_merge() && !(self.rewrites_newest && matches!(self.stage, SnapshotStage::Writing))
     }
@@ -679,7 +674,6 @@ impl<M: Medium> LogManager<M> {
     }
 
     /// Whether unneeded snapshots may still exist.
-    #[must_use]
     pub const fn retains(&self) -> bool {
         self.retention.is_under_way()
     }
@@ -772,7 +766,6 @@ impl<M: Medium> LogManager<M> {
     }
 
     /// The size of all frames since the start.
-    #[must_use]
     pub const fn appended_bytes(&self) -> u64 {
         self.appended_bytes
     }
@@ -858,7 +851,6 @@ impl<M: Medium> LogManager<M> {
     }
 
     /// Whether clients' writes, or those that enlarge the state, are rejected because of the disk.
-    #[must_use]
     pub const fn is_full(&self) -> bool {
         self.shortage.is_log_full || self.shortage.is_state_too_large || self.shortage.lacks_blocks
     }
@@ -873,13 +865,11 @@ impl<M: Medium> LogManager<M> {
     }
 
     /// Whether space is missing that other programs may free, so that [`Self::retry_allocation`] should be called regularly.
-    #[must_use]
     pub const fn lacks_room(&self) -> bool {
         self.shortage.segment_error.is_some() || self.shortage.is_state_too_large || !self.may_fit_full_snapshot()
     }
 
     /// Whether copies of the log's files may share its blocks, so that [`Self::check_disk`] should be called regularly.
-    #[must_use]
     pub fn is_guarded(&self) -> bool {
         !self.wal.guarded().is_empty()
     }
@@ -896,7 +886,6 @@ impl<M: Medium> LogManager<M> {
     }
 
     /// Whether a request waits for a spare segment, which should therefore be created without pauses.
-    #[must_use]
     pub const fn is_spare_urgent(&self) -> bool {
         self.requests.is_spare_urgent
     }
@@ -1160,7 +1149,6 @@ pub struct ForwardedProposals {
 
 impl ForwardedProposals {
     /// Whether no messages wait.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.waiting.is_empty()
     }

@@ -10,7 +10,7 @@ use super::entries::{ChangeAction, Entry, EntryType, entry_from_record};
 use super::member_entry::{MemberEntry, update_member};
 use super::membership::Membership;
 
-/// See the module documentation. Entries that can't be decoded are skipped: they stop the node when it applies them.
+/// Entries that can't be decoded are skipped: they stop the node when it applies them.
 #[derive(Clone, Debug, Default)]
 pub struct LoggedMembers {
     pub members: Membership,

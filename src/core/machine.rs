@@ -144,25 +144,21 @@ impl Machine {
 
     /// The size of both key spaces with their users and roles.
     #[inline]
-    #[must_use]
     pub const fn bytes(&self) -> u64 {
         self.store.bytes() + self.mvcc.bytes() + self.auth_bytes()
     }
 
     /// The size of the users and roles of both APIs.
-    #[must_use]
     pub const fn auth_bytes(&self) -> u64 {
         self.auth.bytes() + self.mvcc.auth().bytes()
     }
 
     /// Whether an entry is being applied in steps; see [`Machine::resume`].
-    #[must_use]
     pub const fn is_unfinished(&self) -> bool {
         self.unfinished.is_some()
     }
 
     /// Whether more entries may be applied in this turn.
-    #[must_use]
     pub const fn may_apply_more(&self) -> bool {
         !self.is_unfinished() && !self.mvcc.has_done_enough()
     }
@@ -173,7 +169,6 @@ impl Machine {
     }
 
     /// Whether the unfinished entry can't continue before [`Machine::needed`] has its values.
-    #[must_use]
     pub fn needs_values(&self) -> bool {
         self.compared.is_waiting() || self.mvcc.needs_values()
     }

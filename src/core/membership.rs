@@ -262,12 +262,10 @@ impl Membership {
         self.members.values()
     }
 
-    #[must_use]
     pub fn len(&self) -> usize {
         self.members.len()
     }
 
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.members.is_empty()
     }

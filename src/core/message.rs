@@ -129,7 +129,9 @@ fn join_appends(messages: &mut Vec<PeerMessage>) {
                     && previous.index + previous.entries.len() as u64 == next.index =>
             {
                 previous.commit = next.commit;
-                next.take_entries().into_iter().for_each(|entry| previous.entries.push(entry));
+                for entry in next.take_entries() {
+                    previous.entries.push(entry);
+                }
             }
             _ => {
                 messages.swap(kept, position);

@@ -182,7 +182,6 @@ impl Default for DiskPosition {
     }
 }
 
-/// See the module documentation.
 pub struct Node {
     config: NodeConfig,
     replica: Replica,
@@ -464,7 +463,6 @@ impl Node {
     }
 
     /// Whether this member applies no entries until it gets a damaged value or a snapshot from other members.
-    #[must_use]
     pub const fn is_blocked(&self) -> bool {
         self.values.is_blocked || self.state_differs()
     }
@@ -826,7 +824,6 @@ impl Node {
     }
 
     /// Whether this member continues although others report its removal, because the remaining voters can be a quorum.
-    #[must_use]
     pub fn doubts_removal(&self) -> bool {
         !self.machine.members.is_removed(self.config.id) && self.removal.is_doubtful(&self.known_voters())
     }
@@ -872,7 +869,6 @@ impl Node {
     }
 
     /// Whether [`Node::capture_step`] has more to return.
-    #[must_use]
     pub fn capturing(&self) -> bool {
         self.snapshots.is_capturing()
     }
@@ -923,7 +919,6 @@ impl Node {
     }
 
     /// The memory of the keys and values of both APIs, without the values in snapshot files.
-    #[must_use]
     pub const fn memory(&self) -> u64 {
         self.machine.mvcc.memory() + self.machine.store.memory()
     }
@@ -964,7 +959,6 @@ impl Node {
     }
 
     /// Whether a snapshot from the leader is being loaded.
-    #[must_use]
     pub fn is_installing(&self) -> bool {
         self.replica.installing().is_some()
     }
@@ -975,7 +969,6 @@ impl Node {
     }
 
     /// The v2 key space as of the last applied entry.
-    #[must_use]
     pub fn store(&self) -> &Store {
         &self.machine.store
     }
@@ -987,7 +980,6 @@ impl Node {
 
     /// The v3 key space as of the last applied entry.
     #[inline]
-    #[must_use]
     pub const fn mvcc(&self) -> &Mvcc {
         &self.machine.mvcc
     }
@@ -999,20 +991,17 @@ impl Node {
 
     /// The size of both key spaces with their users and roles.
     #[inline]
-    #[must_use]
     pub const fn state_bytes(&self) -> u64 {
         self.machine.bytes()
     }
 
     /// The part of [`Node::state_bytes`] that the quota limits, which deleting and compacting can free.
     #[inline]
-    #[must_use]
     pub const fn quota_bytes(&self) -> u64 {
         self.machine.bytes() - self.machine.mvcc.compacted_deletion_bytes()
     }
 
     /// The size of the users and roles of both APIs.
-    #[must_use]
     pub const fn auth_bytes(&self) -> u64 {
         self.machine.auth_bytes()
     }
@@ -1029,32 +1018,27 @@ impl Node {
             || machine.mvcc.has_compacted()
     }
 
-    #[must_use]
     pub fn members(&self) -> &Membership {
         &self.machine.members
     }
 
     /// The users and roles of the v2 API.
     #[inline]
-    #[must_use]
     pub fn auth(&self) -> &V2Auth {
         &self.machine.auth
     }
 
     #[inline]
-    #[must_use]
     pub const fn alarms(&self) -> &Alarms {
         &self.machine.alarms
     }
 
     /// The version on which the cluster has agreed, or an empty string before that.
-    #[must_use]
     pub fn cluster_version(&self) -> &str {
         cluster_version::read(self.machine.store.cluster_version()).0
     }
 
     /// Whether the cluster was downgraded to [`Node::cluster_version`].
-    #[must_use]
     pub fn is_downgraded(&self) -> bool {
         cluster_version::read(self.machine.store.cluster_version()).1
     }
@@ -1062,7 +1046,6 @@ impl Node {
     /// The format level that all members support, as recorded in the log. Snapshot items and messages must not need a higher
     /// one.
     #[inline]
-    #[must_use]
     pub const fn format_level(&self) -> FormatLevel {
         self.machine.format_level
     }
@@ -1075,58 +1058,48 @@ impl Node {
     }
 
     /// The last applied entry.
-    #[must_use]
     pub fn applied(&self) -> RaftIndex {
         self.machine.applied
     }
 
     /// The last entry that is known to be committed.
-    #[must_use]
     pub fn committed(&self) -> RaftIndex {
         self.replica.committed()
     }
 
-    #[must_use]
     pub fn term(&self) -> Term {
         self.replica.term()
     }
 
     /// The leader, or zero if it is unknown.
-    #[must_use]
     pub fn leader(&self) -> MemberId {
         self.replica.leader()
     }
 
-    #[must_use]
     pub fn is_leader(&self) -> bool {
         self.replica.is_leader()
     }
 
-    #[must_use]
     pub fn raft_status(&self) -> RaftStatus {
         self.replica.status(self.machine.applied)
     }
 
     /// Whether the leader is known.
-    #[must_use]
     pub fn has_leader(&self) -> bool {
         self.replica.leader() != MemberId::default()
     }
 
     /// Whether the votes of this member are restricted, because it may have lost acknowledged entries.
-    #[must_use]
     pub fn may_have_forgotten(&self) -> bool {
         self.vote_guard.is_some()
     }
 
     /// Whether the votes are restricted only because the cluster seems to be new; see [`VoteGuard::is_founding`].
-    #[must_use]
     pub fn is_founding(&self) -> bool {
         self.vote_guard.as_ref().is_some_and(|guard| guard.is_founding(self.replica.position().0 <= BOOTSTRAP_TERM))
     }
 
     /// The voters and the learners after the last applied membership change.
-    #[must_use]
     pub fn configuration(&self) -> (Vec<MemberId>, Vec<MemberId>) {
         self.replica.configuration()
     }
@@ -1136,7 +1109,6 @@ impl Node {
         self.replica.configuration().0.contains(&member)
     }
 
-    #[must_use]
     pub fn is_learner(&self) -> bool {
         self.replica.configuration().1.contains(&self.config.id)
     }
@@ -1146,46 +1118,39 @@ impl Node {
         self.tick
     }
 
-    #[must_use]
     pub fn config(&self) -> &NodeConfig {
         &self.config
     }
 
     /// Number of clients' writes in progress.
-    #[must_use]
     pub fn writes_outstanding(&self) -> usize {
         self.machine.proposals.outstanding()
     }
 
     /// See [`Proposals::bytes`].
-    #[must_use]
     pub fn write_bytes_outstanding(&self) -> u64 {
         self.machine.proposals.bytes()
     }
 
     /// Two sequence numbers of this member's proposals. No client waits for a proposal before the first one, and the
     /// next proposal gets the second one.
-    #[must_use]
     pub fn proposals_settled(&self) -> (u64, u64) {
         (self.machine.proposals.settled(), self.machine.proposals.next_seq())
     }
 
     /// The space in the log that own and forwarded proposals need while they wait for a leader. If this node becomes the
     /// leader, it appends all of them in one turn.
-    #[must_use]
     pub fn queued_bytes(&self) -> u64 {
         self.machine.proposals.queued_bytes() + self.replica.handed_over_bytes()
     }
 
     /// Memory of the log in bytes.
-    #[must_use]
     pub fn log_memory(&self) -> u64 {
         self.replica.log_memory()
     }
 
     /// Whether the log exceeds its memory limit while it waits for a snapshot. Clients' writes and entries from the leader must
     /// be rejected in this case.
-    #[must_use]
     pub fn log_is_full(&self) -> bool {
         self.snapshots.log_is_full(&self.replica)
     }
@@ -1222,7 +1187,6 @@ impl Node {
             && self.is_only_voter()
     }
 
-    #[must_use]
     pub fn is_only_voter(&self) -> bool {
         self.replica.is_only_voter(self.config.id)
     }

@@ -39,7 +39,6 @@ struct Shard {
     taken: usize,
 }
 
-/// See the module documentation.
 pub(super) struct PathIndex {
     state: FixedState,
     shards: Vec<Shard>,

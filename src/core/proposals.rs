@@ -49,7 +49,6 @@ struct RepeatableRenewal {
 /// answer.
 pub const PROPOSAL_OVERHEAD_BYTES: usize = 256;
 
-/// See the module documentation.
 #[derive(Debug)]
 pub struct Proposals {
     origin: MemberId,
@@ -105,7 +104,6 @@ impl Proposals {
     }
 
     /// The member that makes these proposals.
-    #[must_use]
     pub const fn origin(&self) -> MemberId {
         self.origin
     }
@@ -118,13 +116,11 @@ impl Proposals {
     }
 
     /// The sequence number below which no client waits for a proposal.
-    #[must_use]
     pub const fn settled(&self) -> u64 {
         self.first_seq
     }
 
     /// The sequence number of the next proposal.
-    #[must_use]
     pub fn next_seq(&self) -> u64 {
         self.first_seq + self.window.len() as u64
     }
@@ -235,18 +231,15 @@ impl Proposals {
     }
 
     /// Number of queued proposals.
-    #[must_use]
     pub fn queued(&self) -> usize {
         self.queued.len()
     }
 
     /// Upper bound for the space that the queued proposals need in the log.
-    #[must_use]
     pub fn queued_bytes(&self) -> u64 {
         self.queued_bytes
     }
 
-    #[must_use]
     pub fn has_queued(&self) -> bool {
         !self.queued.is_empty()
     }
@@ -279,7 +272,6 @@ impl Proposals {
     }
 
     /// The sequence number of the first queued proposal.
-    #[must_use]
     pub fn queued_from(&self) -> u64 {
         self.queued_from_seq
     }
@@ -344,7 +336,6 @@ impl Proposals {
     }
 
     /// Number of waiting clients.
-    #[must_use]
     pub fn outstanding(&self) -> usize {
         self.outstanding
     }
@@ -352,7 +343,6 @@ impl Proposals {
     /// The size of the proposals for which clients wait, including those already sent to the leader. Proposals from
     /// [`Proposals::reserve`] count as zero. Each other one counts with [`PROPOSAL_OVERHEAD_BYTES`] and with its possible
     /// growth of the state ([`growth_max`]).
-    #[must_use]
     pub fn bytes(&self) -> u64 {
         self.bytes
     }

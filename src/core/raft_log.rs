@@ -31,7 +31,6 @@ fn variable_bytes(entry: &Entry) -> u64 {
     (entry.data.len() + entry.context.len()) as u64
 }
 
-/// See the module documentation.
 #[derive(Debug)]
 pub struct RaftLog {
     hard_state: HardState,
@@ -131,7 +130,6 @@ impl RaftLog {
     }
 
     /// The configuration after the last applied change.
-    #[must_use]
     pub fn conf_state(&self) -> &ConfState {
         &self.conf_state
     }
@@ -167,7 +165,6 @@ impl RaftLog {
     }
 
     /// Memory of the entries in bytes.
-    #[must_use]
     pub fn memory(&self) -> u64 {
         self.bytes + (self.entries.len() * size_of::<Entry>()) as u64
     }
@@ -183,7 +180,6 @@ impl RaftLog {
     }
 
     /// Index of the last compacted entry.
-    #[must_use]
     pub const fn base_index(&self) -> u64 {
         self.base_index
     }
@@ -211,12 +207,10 @@ impl RaftLog {
         (0..self.entries.len()).map(|position| &self.entries[position])
     }
 
-    #[must_use]
     pub fn len(&self) -> usize {
         self.entries.len()
     }
 
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }

@@ -54,13 +54,11 @@ impl<T> Reads<T> {
     }
 
     /// Number of reads that are not part of a round yet.
-    #[must_use]
     pub const fn waiting(&self) -> usize {
         self.waiting.len()
     }
 
     /// Whether reads are waiting and no round is in progress.
-    #[must_use]
     pub fn wait_for_a_round(&self) -> bool {
         self.round.is_none() && !self.waiting.is_empty()
     }

@@ -223,7 +223,9 @@ impl OwnRemoval {
         }
 
         let reporters: Vec<MemberId> = self.reports.reporters().collect();
-        reporters.into_iter().for_each(|member| self.reported_by(member));
+        for member in reporters {
+            self.reported_by(member);
+        }
     }
 
     /// Records that another member has applied the removal.

@@ -14,7 +14,6 @@ use super::event::Standing;
 /// Maximum number of stored reports, which is above any cluster size.
 const REPORTS_MAX: usize = 64;
 
-/// See the module documentation.
 #[derive(Debug, Default)]
 pub(super) struct RemovalReports {
     /// The members that report the removal, and the voters with which each of them continues.

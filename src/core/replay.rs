@@ -119,7 +119,6 @@ impl Replay {
     }
 
     /// Whether the member is the only voter, so that all entries in its log are committed.
-    #[must_use]
     pub fn is_alone(&self) -> bool {
         self.replica.is_only_voter(self.own)
     }
@@ -229,13 +228,14 @@ impl Replay {
         now: UnixNanos,
         snap: M,
     ) -> Result<SnapshotMeta, SnapshotError> {
-        self.write_copy_with(BTreeMap::new(), (identity, name), now, snap)
+        self.write_copy_with(BTreeMap::new(), identity, name, now, snap)
     }
 
     fn write_copy_with<M: Medium>(
         &mut self,
         value_files: BTreeMap<u32, M::File>,
-        (identity, name): (Identity, &str),
+        identity: Identity,
+        name: &str,
         now: UnixNanos,
         snap: M,
     ) -> Result<SnapshotMeta, SnapshotError> {
@@ -366,18 +366,15 @@ pub struct ReplayedEntry {
 }
 
 impl ReplayedEntry {
-    #[must_use]
     pub fn entry(&self) -> EntryRef<'_> {
         entry_ref(&self.entry)
     }
 
-    #[must_use]
     pub const fn index(&self) -> RaftIndex {
         RaftIndex::new(self.entry.index)
     }
 
     /// The proposal in the entry. `None` for raft's own entries and membership changes.
-    #[must_use]
     pub fn proposal(&self) -> Option<Proposal<'_>> {
         if is_normal(&self.entry) { Proposal::decode(&self.entry.data).ok() } else { None }
     }
@@ -385,7 +382,6 @@ impl ReplayedEntry {
     /// The time of the proposal, according to the proposing member. `None` if the entry has no proposal. Entries that end
     /// leases have no time, so the result is the time of the last earlier proposal. The same leader has announced the end of
     /// the leases shortly before.
-    #[must_use]
     pub const fn asked_at(&self) -> Option<UnixNanos> {
         self.at
     }
@@ -569,7 +565,6 @@ impl<M: Medium> LogHistory<M> {
     }
 
     /// The member to which the log belongs.
-    #[must_use]
     pub fn identity(&self) -> Identity {
         self.log.identity()
     }
@@ -590,7 +585,7 @@ impl<M: Medium> LogHistory<M> {
         now: UnixNanos,
         snap: M,
     ) -> Result<SnapshotMeta, SnapshotError> {
-        self.replay.write_copy_with(self.value_files.clone(), (identity, name), now, snap)
+        self.replay.write_copy_with(self.value_files.clone(), identity, name, now, snap)
     }
 
     /// Writes a snapshot of the current state without the `erased` history, from which the later entries can be replayed.
@@ -614,14 +609,12 @@ impl<M: Medium> LogHistory<M> {
     }
 
     /// The start of the whole log, independent of the requested point. Its revision is unknown.
-    #[must_use]
     pub const fn oldest(&self) -> HistoryStart {
         self.oldest
     }
 
     /// The start of this history, and further starts after gaps, where a snapshot from the leader replaces missing entries. In
     /// ascending order.
-    #[must_use]
     pub fn beginnings(&self) -> &[HistoryStart] {
         &self.beginnings
     }

@@ -259,7 +259,6 @@ impl Replica {
 
     /// Whether this member leads, or has heard from the leader within an election timeout. A learner never starts an
     /// election, so it keeps the identifier of a lost leader.
-    #[must_use]
     pub fn has_leader_contact(&self) -> bool {
         self.raw.raft.leader_id != 0 && self.raw.raft.election_elapsed <= self.raw.raft.election_timeout()
     }
@@ -361,7 +360,6 @@ impl Replica {
     }
 
     /// The position of the last entry in the log.
-    #[must_use]
     pub fn position(&self) -> LogPosition {
         (Term::new(self.raw.raft.raft_log.last_term()), self.last_index())
     }
@@ -496,7 +494,6 @@ impl Replica {
 
     /// Whether this node is the leader and its log may contain a membership change that is not applied yet. raft-rs
     /// drops other changes in the meantime.
-    #[must_use]
     pub fn change_is_pending(&self) -> bool {
         self.raw.raft.has_pending_conf()
     }
@@ -546,7 +543,6 @@ impl Replica {
     }
 
     /// The last accepted snapshot, until its state is loaded. It replaces earlier snapshots that are still being loaded.
-    #[must_use]
     pub const fn installing(&self) -> Option<Install> {
         self.installing
     }
@@ -632,7 +628,6 @@ impl Replica {
 
     /// Whether there are committed entries that can be applied in the next turn, or after an earlier entry that is applied in
     /// steps.
-    #[must_use]
     pub fn has_deferred(&self) -> bool {
         self.installing.is_none() && !self.deferred.is_empty()
     }
@@ -720,30 +715,25 @@ impl Replica {
         })
     }
 
-    #[must_use]
     pub fn is_leader(&self) -> bool {
         self.raw.raft.state == StateRole::Leader
     }
 
     /// The leader, or zero if it is unknown.
-    #[must_use]
     pub fn leader(&self) -> MemberId {
         MemberId::new(self.raw.raft.leader_id)
     }
 
-    #[must_use]
     pub fn term(&self) -> Term {
         Term::new(self.raw.raft.term)
     }
 
     /// The last entry that is known to be committed.
-    #[must_use]
     pub fn committed(&self) -> RaftIndex {
         RaftIndex::new(self.raw.raft.raft_log.committed)
     }
 
     /// The last entry of the log.
-    #[must_use]
     pub fn last_index(&self) -> RaftIndex {
         RaftIndex::new(self.raw.raft.raft_log.last_index())
     }
@@ -869,7 +859,6 @@ impl Replica {
     }
 
     /// Memory of the log in bytes.
-    #[must_use]
     pub fn log_memory(&self) -> u64 {
         self.raw.store().memory()
     }
@@ -891,7 +880,6 @@ impl Replica {
     }
 
     /// Whether a follower has needed a missing snapshot since the last call.
-    #[must_use]
     pub fn take_snapshot_missed(&self) -> bool {
         self.raw.store().take_snapshot_missed()
     }

@@ -36,7 +36,6 @@ enum Merging {
     Runs,
 }
 
-/// See the module documentation.
 #[derive(Debug)]
 pub(super) struct SnapshotRetention {
     policy: KeepPolicy,

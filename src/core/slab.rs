@@ -12,7 +12,6 @@ const CHUNK_BITS: u32 = 11;
 /// Upper bound for identifiers.
 pub(super) const ID_LIMIT: u32 = u32::MAX - 15;
 
-/// See the module documentation.
 pub(super) struct Slab<T> {
     chunks: Vec<Vec<T>>,
     slots: u32,

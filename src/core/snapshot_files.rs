@@ -176,7 +176,6 @@ fn read_items<F: StoredFile>(mut items: Box<Merged<F>>) -> Result<Found<F>, Snap
     Ok(Found::Items(batch, Some(items)))
 }
 
-/// See the module documentation.
 pub struct SnapshotFiles<M: Medium> {
     medium: M,
     policy: PlacementPolicy,
@@ -213,7 +212,6 @@ impl<M: Medium> SnapshotFiles<M> {
         }
     }
 
-    #[must_use]
     pub const fn policy(&self) -> PlacementPolicy {
         self.policy
     }
@@ -226,26 +224,22 @@ impl<M: Medium> SnapshotFiles<M> {
     }
 
     /// All open files, for the writer of a snapshot.
-    #[must_use]
     pub fn all(&self) -> BTreeMap<u32, M::File> {
         self.open.iter().map(|(number, open)| (*number, open.file.clone())).collect()
     }
 
     /// The number of files of the newest snapshot.
-    #[must_use]
     pub fn layers(&self) -> usize {
         self.layers.len()
     }
 
     /// Whether files are open that don't belong to the newest snapshot. Their last references can end at any time, so callers
     /// take a step at regular intervals.
-    #[must_use]
     pub fn has_replaced(&self) -> bool {
         self.open.values().any(|open| open.is_replaced)
     }
 
     /// Whether the next step may differ from [`Step::Idle`] because of a new file.
-    #[must_use]
     pub const fn has_work(&self) -> bool {
         self.has_work
     }

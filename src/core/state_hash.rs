@@ -110,7 +110,7 @@ mod tests {
     use crate::v3::ApplyContext;
 
     /// A state with a node, a key and a lease, which a member has granted at `at`.
-    fn machine(v2_value: &[u8], v3_value: &[u8], (ttl, at): (u64, u64)) -> Machine {
+    fn machine(v2_value: &[u8], v3_value: &[u8], ttl: u64, at: u64) -> Machine {
         let state = State::empty(&StoreOptions { hash_seed: at, ..StoreOptions::default() });
         let proposals = Proposals::new(MemberId::new(1), UnixNanos::ZERO);
         let mut machine = Machine::new(state, proposals, (RaftIndex::ZERO, Term::ZERO));
@@ -140,10 +140,10 @@ mod tests {
 
     #[test]
     fn the_hash_depends_on_keys_and_leases_but_not_on_clocks() {
-        let usual = hash(machine(b"x", b"y", (60, 1)));
+        let usual = hash(machine(b"x", b"y", 60, 1));
         assert_eq!(usual, 1_448_529_141_647_428_334, "members of all versions must calculate the same hash");
-        assert_eq!(hash(machine(b"x", b"y", (60, 2))), usual);
-        for other in [machine(b"X", b"y", (60, 1)), machine(b"x", b"Y", (60, 1)), machine(b"x", b"y", (61, 1))] {
+        assert_eq!(hash(machine(b"x", b"y", 60, 2)), usual);
+        for other in [machine(b"X", b"y", 60, 1), machine(b"x", b"Y", 60, 1), machine(b"x", b"y", 61, 1)] {
             assert_ne!(hash(other), usual);
         }
     }

@@ -24,7 +24,6 @@ struct ChangeSet {
     lacks_removed: bool,
 }
 
-/// See the module documentation.
 #[derive(Default)]
 pub(super) struct UnsavedChanges {
     /// Changes since the start of the last snapshot.

@@ -66,7 +66,6 @@ use super::replica::{LogPosition, VoteFloor};
 /// Maximum number of stored reports, which is above any cluster size.
 const REPORTS_MAX: usize = 64;
 
-/// See the module documentation.
 #[derive(Debug, Default)]
 pub struct VoteGuard {
     heard: BTreeMap<MemberId, Standing>,

@@ -270,7 +270,9 @@ mod tests {
         fn new(bytes_max: u64) -> Self {
             let root = tempfile::tempdir().unwrap();
             let (wal, snap) = (root.path().join("wal"), root.path().join("snap"));
-            [&wal, &snap].into_iter().for_each(|directory| fs::create_dir(directory).unwrap());
+            for directory in [&wal, &snap] {
+                fs::create_dir(directory).unwrap();
+            }
             Self { waiting: ArchiveQueue::open(&wal, &snap, bytes_max).unwrap(), root }
         }
 
@@ -386,7 +388,9 @@ mod tests {
     fn each_gap_is_reported() {
         let mut member = Member::new(WAITING_BYTES_MAX);
         let target = member.root.path().join("archive");
-        [1, 3, 5, 6].into_iter().for_each(|seq| member.write(seq));
+        for seq in [1, 3, 5, 6] {
+            member.write(seq);
+        }
         member.waiting.scan().unwrap();
         let copier = member.copier(&target);
         let gap = |from, to| Some(Gap(SegmentSeq::new(from), SegmentSeq::new(to)));

@@ -44,7 +44,6 @@ pub struct Shape {
 
 impl Shape {
     /// The length of a file written by [`crate::bolt_writer`].
-    #[must_use]
     pub const fn bytes(self) -> u64 {
         self.pages * PAGE_BYTES as u64
     }

@@ -76,7 +76,6 @@ impl<F: StoredFile> BoltReader<F> {
     }
 
     /// The size of all pages.
-    #[must_use]
     pub const fn bytes(&self) -> u64 {
         self.pages * self.page_bytes
     }

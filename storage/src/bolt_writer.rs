@@ -94,7 +94,6 @@ impl PageBuilder {
     }
 }
 
-/// See the module documentation.
 #[derive(Debug)]
 pub struct BoltWriter {
     /// The number of the next page.

@@ -254,7 +254,6 @@ impl DataDir {
     }
 
     /// Whether the directory has had a log.
-    #[must_use]
     pub fn has_owner(&self) -> bool {
         self.member.join(OWNER_NAME).exists()
     }
@@ -280,12 +279,10 @@ impl DataDir {
         write().map_err(io_error("write", &path))
     }
 
-    #[must_use]
     pub fn wal(&self) -> &FsMedium {
         &self.wal
     }
 
-    #[must_use]
     pub fn snap(&self) -> &FsMedium {
         &self.snap
     }

@@ -129,7 +129,9 @@ pub fn write_state_in_runs<F: StoredFile, M: Medium>(
         Publish::from_runs(directory, meta, runs)
     } else {
         let mut writer = SnapshotWriter::new(meta);
-        chunks.into_iter().for_each(|chunk| writer.push_chunk(chunk));
+        for chunk in chunks {
+            writer.push_chunk(chunk);
+        }
         writer.into_publish(directory)
     };
     publish.run(&mut || {}, &mut |_| {})?;

@@ -236,7 +236,6 @@ impl SegmentHeader {
     }
 
     /// The format version of the header.
-    #[must_use]
     pub const fn version(&self) -> u32 {
         if self.bytes == 0 { WAL_VERSION_WITHOUT_LENGTH } else { WAL_VERSION }
     }
@@ -357,7 +356,6 @@ impl FrameHeader {
     }
 
     /// The length of the frame on disk: header, records and padding.
-    #[must_use]
     pub const fn total_bytes(&self) -> u64 {
         align_frame(FRAME_HEADER_BYTES + self.length as u64)
     }

@@ -73,7 +73,6 @@ impl FsMedium {
         })
     }
 
-    #[must_use]
     pub fn path(&self) -> &Path {
         &self.inner.path
     }

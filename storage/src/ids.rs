@@ -21,13 +21,11 @@ macro_rules! position {
                 Self(raw)
             }
 
-            #[must_use]
             pub const fn get(self) -> u64 {
                 self.0
             }
 
             /// The next position. Overflow isn't handled, because no node reaches `u64::MAX`.
-            #[must_use]
             pub const fn next(self) -> Self {
                 Self(self.0 + 1)
             }
@@ -83,7 +81,6 @@ macro_rules! identity {
                 Self(raw)
             }
 
-            #[must_use]
             pub const fn get(self) -> u64 {
                 self.0
             }
@@ -126,7 +123,6 @@ impl LeaseId {
         Self(raw)
     }
 
-    #[must_use]
     pub const fn get(self) -> i64 {
         self.0
     }
@@ -147,7 +143,6 @@ impl UnixNanos {
         Self(nanos)
     }
 
-    #[must_use]
     pub const fn get(self) -> u64 {
         self.0
     }

@@ -12,7 +12,6 @@ use crate::step::Step;
 use crate::verdict::{Reason, Rejection};
 use crate::walk::{self, WalkError};
 
-/// See the module documentation.
 #[derive(Debug)]
 pub struct LogReader<M: Medium> {
     medium: M,
@@ -42,13 +41,11 @@ impl<M: Medium> LogReader<M> {
         Ok(Self { name: name.clone(), medium, segment, offset: PAGE_BYTES, next, crc, raft })
     }
 
-    #[must_use]
     pub fn identity(&self) -> Identity {
         self.segment.header().identity
     }
 
     /// The index after the last entry before the current segment.
-    #[must_use]
     pub fn first_raft_index(&self) -> RaftIndex {
         self.segment.header().first_raft_index
     }

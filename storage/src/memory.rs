@@ -134,7 +134,6 @@ impl MemoryMedium {
     }
 
     /// The total size of all files on the disk, including removed ones that are open.
-    #[must_use]
     pub fn used_bytes(&self) -> u64 {
         lock(&lock(&lock(&self.dir).faults).space).used_bytes
     }
@@ -370,7 +369,6 @@ impl MemoryFile {
 
     /// The number of unsynced writes. When the simulator begins a sync, it reads this number, and passes it to
     /// [`MemoryFile::sync_writes`] when the sync completes.
-    #[must_use]
     pub fn unsynced_writes(&self) -> usize {
         lock(&self.inode).writes.len()
     }

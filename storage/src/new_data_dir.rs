@@ -105,7 +105,6 @@ impl NewDataDir {
     }
 
     /// The directories to fill.
-    #[must_use]
     pub const fn directory(&self) -> &DataDir {
         &self.directory
     }

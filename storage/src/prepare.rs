@@ -34,7 +34,6 @@ pub struct Spare<M: Medium> {
 }
 
 impl<M: Medium> Spare<M> {
-    #[must_use]
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -59,12 +58,10 @@ pub struct Retired {
 
 impl Retired {
     /// The name of the file in the WAL directory.
-    #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    #[must_use]
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -160,7 +157,7 @@ pub fn prepare_spare<M: Medium>(
         // A file with a hard link in the archive must not be overwritten. The archive links files by their segment names, so no
         // link can be added after the rename above.
         if !file.has_other_names() && file.reserve(0, segment_bytes).is_ok_and(|is_reserved| is_reserved) {
-            return adopt(medium, name, file, (segment_bytes, false), true);
+            return adopt(medium, name, file, segment_bytes, false, true);
         }
         medium.remove(&name).map_err(|e| io("remove", &name, e))?;
     } else if let Some(retired) = recycle {
@@ -168,16 +165,17 @@ pub fn prepare_spare<M: Medium>(
     }
     let file = lay_out(medium, &name, segment_bytes, pace)?;
     let is_reserved = file.reserve(0, segment_bytes).unwrap_or(false);
-    adopt(medium, name, file, (segment_bytes, true), is_reserved)
+    adopt(medium, name, file, segment_bytes, true, is_reserved)
 }
 
-/// Maps a complete file as a spare. The tuple has its size, and whether it only has zeros. `is_reserved` is the result of
+/// Maps a complete file as a spare. `zeroed` is set if it only has zeros. `is_reserved` is the result of
 /// [`StoredFile::reserve`].
 pub(crate) fn adopt<M: Medium>(
     medium: &M,
     name: String,
     file: M::File,
-    (bytes, zeroed): (u64, bool),
+    bytes: u64,
+    zeroed: bool,
     is_reserved: bool,
 ) -> Result<Spare<M>, PrepareError> {
     file.expect_random_reads();

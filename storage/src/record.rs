@@ -62,7 +62,6 @@ pub struct Entry {
 }
 
 impl Entry {
-    #[must_use]
     pub fn as_ref(&self) -> EntryRef<'_> {
         EntryRef { term: self.term, index: self.index, kind: self.kind, data: &self.data, context: &self.context }
     }

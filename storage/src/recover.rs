@@ -538,7 +538,7 @@ fn adopt_spares<M: Medium>(wal_dir: &M, options: &WalOptions) -> io::Result<Vec<
             && !file.has_other_names()
             // In a copy of the directory, files may have holes or share their blocks.
             && file.reserve(0, bytes).is_ok_and(|is_reserved| is_reserved)
-            && let Ok(spare) = adopt(wal_dir, name.clone(), file, (bytes, false), true)
+            && let Ok(spare) = adopt(wal_dir, name.clone(), file,bytes, false, true)
         {
             adopted.push(spare);
         } else {

@@ -102,19 +102,16 @@ impl<F: StoredFile> SegmentReader<F> {
         Ok(Self { file, header, header_crc, bytes, window: Vec::new(), window_at: 0, checked_bytes: 0 })
     }
 
-    #[must_use]
     pub fn header(&self) -> &SegmentHeader {
         &self.header
     }
 
     /// The checksum of the header, which the first frame repeats.
-    #[must_use]
     pub fn header_crc(&self) -> u32 {
         self.header_crc
     }
 
     /// The length of the file.
-    #[must_use]
     pub fn bytes(&self) -> u64 {
         self.bytes
     }

@@ -125,7 +125,6 @@ pub struct SnapshotMeta {
 
 impl SnapshotMeta {
     /// The name of the file. Names sort by term and index.
-    #[must_use]
     pub fn file_name(&self) -> String {
         snapshot_name(self.marker)
     }

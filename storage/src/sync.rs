@@ -101,13 +101,11 @@ pub struct SyncTicket<M: Medium> {
 
 impl<M: Medium> SyncTicket<M> {
     /// The last frame that the sync makes durable.
-    #[must_use]
     pub fn upto(&self) -> WalIndex {
         self.upto
     }
 
     /// The steps in their order.
-    #[must_use]
     pub fn steps(&self) -> &[SyncStep<M>] {
         &self.steps
     }

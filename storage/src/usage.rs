@@ -32,13 +32,11 @@ impl Usage {
     }
 
     /// The size that the log could have if there were no snapshots.
-    #[must_use]
     pub const fn log_room(&self) -> u64 {
         self.log_free.saturating_add(self.log).saturating_add(if self.is_shared { self.snapshots } else { 0 })
     }
 
     /// The size that snapshots could have if there was no log.
-    #[must_use]
     pub const fn snapshots_room(&self) -> u64 {
         self.snapshots_free.saturating_add(self.snapshots).saturating_add(if self.is_shared { self.log } else { 0 })
     }

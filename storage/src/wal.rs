@@ -184,7 +184,7 @@ impl LogState {
     }
 }
 
-/// An open log. See the module documentation.
+/// An open log.
 pub struct Wal<M: Medium> {
     medium: M,
     identity: Identity,
@@ -458,7 +458,6 @@ impl<M: Medium> Wal<M> {
     }
 
     /// Whether a spare may contain frames of earlier segments.
-    #[must_use]
     pub fn has_used_spare(&self) -> bool {
         self.spares.iter().any(|spare| !spare.zeroed)
     }
@@ -520,100 +519,83 @@ impl<M: Medium> Wal<M> {
     }
 
     /// How many spares are missing. The caller subtracts those that are being prepared.
-    #[must_use]
     pub fn spares_wanted(&self) -> usize {
         self.options.spares.saturating_sub(self.spares.len())
     }
 
-    #[must_use]
     pub fn spares_ready(&self) -> usize {
         self.spares.len()
     }
 
     /// The size of the tail's file.
-    #[must_use]
     pub fn tail_capacity_bytes(&self) -> u64 {
         self.tail.capacity
     }
 
     /// The used part of the tail, in thousandths.
-    #[must_use]
     pub fn tail_used_per_mille(&self) -> u64 {
         self.tail.offset * 1000 / self.tail.capacity
     }
 
     /// How many bytes can be appended as small frames, even on a full disk, to the tail and to all spares.
-    #[must_use]
     pub fn room_bytes(&self) -> u64 {
         self.tail_room_bytes() + self.spares.iter().map(|spare| spare.bytes - PAGE_BYTES).sum::<u64>()
     }
 
     /// How many bytes can be appended to the tail, even on a full disk.
-    #[must_use]
     pub fn tail_room_bytes(&self) -> u64 {
         self.tail.room_bytes()
     }
 
     /// The largest frame that fits into a spare, or 0 without spares.
-    #[must_use]
     pub fn spare_room_bytes(&self) -> u64 {
         self.spares.iter().map(|spare| spare.bytes - PAGE_BYTES).max().unwrap_or(0)
     }
 
     /// The size of the largest frame that fits into a new segment.
-    #[must_use]
     pub fn frame_limit_bytes(&self) -> u64 {
         self.options.segment_bytes - PAGE_BYTES
     }
 
     /// The index of the last appended frame.
-    #[must_use]
     pub fn appended(&self) -> WalIndex {
         self.appended
     }
 
     /// The index of the last frame that is known to be on the disk.
-    #[must_use]
     pub fn durable(&self) -> WalIndex {
         self.durable
     }
 
     /// Whether there is a ticket that was not returned.
-    #[must_use]
     pub fn sync_in_flight(&self) -> bool {
         self.in_flight.is_some()
     }
 
     /// The last entry of the log, or the last entry of the snapshot that replaced the log.
-    #[must_use]
     pub fn last_raft_index(&self) -> RaftIndex {
         self.log.last
     }
 
     /// The number of segments, including the tail, but without spares.
-    #[must_use]
     pub fn segments(&self) -> usize {
         self.sealed.len() + 1
     }
 
     /// The last entry that a snapshot must contain so that the oldest segment can be retired. `None` if there is only the tail.
-    #[must_use]
     pub fn oldest_sealed_end(&self) -> Option<RaftIndex> {
         self.sealed.front().map(|segment| segment.max_raft_index)
     }
 
-    #[must_use]
     pub fn identity(&self) -> Identity {
         self.identity
     }
 
     /// The directory of the log.
-    #[must_use]
     pub fn medium(&self) -> &M {
         &self.medium
     }
 
-    #[must_use]
     pub fn options(&self) -> WalOptions {
         self.options
     }
@@ -670,13 +652,11 @@ impl<M: Medium> FrameBuilder<'_, M> {
     }
 
     /// The size of the frame on disk with the records so far. It must not exceed [`Wal::frame_limit_bytes`].
-    #[must_use]
     pub fn bytes(&self) -> u64 {
         self.wal.buffer.total_bytes()
     }
 
     /// Whether the frame has no records.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.wal.buffer.is_empty()
     }

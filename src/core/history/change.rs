@@ -111,7 +111,9 @@ impl<'s> LoggedChange<'s> {
             HistoryPosition::Revision(revision) => put("revision", revision.into()),
             HistoryPosition::Nowhere => {}
         }
-        context.at.into_iter().for_each(|at| put("time", instant(at).into()));
+        if let Some(at) = context.at {
+            put("time", instant(at).into());
+        }
         put("action", (*self.action).into());
         let key = Some(&*self.key).filter(|key| !key.is_empty());
         let texts = [
@@ -121,18 +123,26 @@ impl<'s> LoggedChange<'s> {
             ("directory", self.removed_directory),
         ];
         for (name, bytes) in texts {
-            bytes.into_iter().for_each(|bytes| put_text(&mut object, name, bytes));
+            if let Some(bytes) = bytes {
+                put_text(&mut object, name, bytes);
+            }
         }
         let mut put = |name: &str, value: Value| drop(object.insert(name.to_owned(), value));
         if self.is_dir {
             put("dir", true.into());
         }
-        self.ttl.into_iter().for_each(|ttl| put("ttl", ttl.into()));
-        self.lease.into_iter().for_each(|lease| put("lease", format!("{:016x}", lease.get()).into()));
+        if let Some(ttl) = self.ttl {
+            put("ttl", ttl.into());
+        }
+        if let Some(lease) = self.lease {
+            put("lease", format!("{:016x}", lease.get()).into());
+        }
         self.details.iter().for_each(|(name, value)| put(name, value.clone()));
         put("raft", context.raft.into());
         put("term", context.term.into());
-        context.member.into_iter().for_each(|id| put("member", member_name(id, members).into()));
+        if let Some(id) = context.member {
+            put("member", member_name(id, members).into());
+        }
         let client = context.client.address.map_or_else(String::new, |address| address.to_string());
         let trace = context.client.trace.map_or_else(String::new, |trace| trace.to_string());
         let origin =

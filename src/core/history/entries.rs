@@ -85,7 +85,9 @@ impl KeyEntry<'_> {
             Self::V2(node, ..) => {
                 put("createdIndex", node.created().get().into());
                 put("modifiedIndex", node.modified().get().into());
-                node.expires_at().into_iter().for_each(|end| put("expiration", instant(end).into()));
+                if let Some(end) = node.expires_at() {
+                    put("expiration", instant(end).into());
+                }
             }
             Self::V3(kv) => {
                 let parts = kv.parts();

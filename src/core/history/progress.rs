@@ -6,7 +6,6 @@ use std::sync::{Mutex, PoisonError};
 use ringd_storage::ids::RaftIndex;
 use ringd_storage::payload::erasure::ErasedUntil;
 
-/// See the module documentation.
 #[derive(Debug, Default)]
 pub struct LogProgress {
     applied: AtomicU64,

@@ -42,7 +42,6 @@ impl ApiSet {
     }
 
     /// The numbers of the APIs, for JSON.
-    #[must_use]
     pub fn numbers(self) -> Vec<u8> {
         [(self.v2, 2), (self.v3, 3)].into_iter().filter(|(is_in, _)| *is_in).map(|(_, number)| number).collect()
     }
@@ -165,13 +164,11 @@ impl ChangeSearch {
 
     /// The end of the next section, or `None` for the newest entry. Searches with the same end can share the next call of
     /// [`read_section`].
-    #[must_use]
     pub const fn next_section(&self) -> Option<PointInTime> {
         self.end
     }
 
     /// Whether the response is complete: no older changes can match, or the limit for their number or size was reached.
-    #[must_use]
     pub const fn is_complete(&self) -> bool {
         self.is_at_beginning || self.has_dropped || self.query.limit == 0
     }
@@ -258,7 +255,9 @@ impl ChangeSearch {
         context.is_committed = true;
         let mut object = new_object(api);
         object.extend(LoggedChange { value: None, before: None, ..change.clone() }.object(&context, members));
-        change.value.into_iter().for_each(|value| put_beginning(&mut object, "value", value));
+        if let Some(value) = change.value {
+            put_beginning(&mut object, "value", value);
+        }
         change.before.iter().for_each(|value| put_beginning(&mut object, "prevValue", value));
         to_line(object)
     }
@@ -335,7 +334,6 @@ pub struct ChangeFollower {
 
 impl ChangeFollower {
     /// The last entry whose changes were returned.
-    #[must_use]
     pub const fn shown(&self) -> RaftIndex {
         self.shown
     }

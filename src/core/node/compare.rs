@@ -21,7 +21,6 @@ impl Node {
 
     /// Whether the state of this member differs from that of the majority. The member must not serve clients.
     #[inline]
-    #[must_use]
     pub const fn state_differs(&self) -> bool {
         self.comparison.difference.is_some()
     }

@@ -23,7 +23,6 @@ pub(super) struct SkippedEntry {
     pub(super) waiting: Option<(ClientToken, ProposalFailure)>,
 }
 
-/// See the module documentation.
 #[derive(Debug, Default)]
 pub(super) struct EntryValues {
     pub(super) awaited: Vec<AwaitedValue>,

@@ -27,7 +27,6 @@ const CLOSING_TIMEOUTS: u64 = 4;
 
 impl Node {
     /// The erased history, and the members that have removed it from their files.
-    #[must_use]
     pub const fn erasure(&self) -> &Erasure {
         &self.machine.erasure
     }

@@ -74,7 +74,6 @@ struct Capture {
     is_retired: bool,
 }
 
-/// See the module documentation.
 #[derive(Debug)]
 pub(super) struct Snapshots {
     policy: SnapshotPolicy,

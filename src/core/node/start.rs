@@ -53,7 +53,6 @@ impl Node {
 
     /// The members with which this member communicates. After a start, these include members whose entries are in the log but
     /// not applied yet.
-    #[must_use]
     pub fn known_members(&self) -> &Membership {
         self.replaying().map_or(&self.machine.members, |start| &start.logged.members)
     }

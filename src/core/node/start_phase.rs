@@ -7,7 +7,6 @@ use crate::logged_members::LoggedMembers;
 use crate::membership::Membership;
 use crate::replica::Replica;
 
-/// See the module documentation.
 pub(super) struct StartPhase {
     /// The phase ends when this entry is applied.
     pub(super) committed: RaftIndex,

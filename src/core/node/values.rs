@@ -42,7 +42,6 @@ impl Node {
     }
 
     /// Number of values that are known to be damaged and aren't restored yet, up to a limit.
-    #[must_use]
     pub fn damaged_values(&self) -> usize {
         self.repair.versions().count()
     }

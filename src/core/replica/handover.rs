@@ -28,7 +28,6 @@ struct TransferRequest {
     since: u64,
 }
 
-/// See the module documentation.
 #[derive(Debug, Default)]
 pub struct Handover {
     requested: Option<TransferRequest>,
@@ -129,7 +128,6 @@ impl Handover {
 
 impl Replica {
     /// The active voter with the longest log, except for this node. `None` if there is none or this node isn't the leader.
-    #[must_use]
     pub fn furthest_voter(&self) -> Option<MemberId> {
         self.furthest_voter_beyond(None)
     }
@@ -167,7 +165,6 @@ impl Replica {
         raft.prs().conf().voters().ids().iter().any(|id| id != raft.id)
     }
 
-    #[must_use]
     pub fn is_transferring(&self) -> bool {
         self.raw.raft.lead_transferee.is_some()
     }
@@ -181,7 +178,6 @@ impl Replica {
     }
 
     /// The space in the log that the deferred proposals need. If the transfer fails, this node appends all of them in one turn.
-    #[must_use]
     pub fn handed_over_bytes(&self) -> u64 {
         self.transfer_proposals.iter().map(room_for).sum()
     }

@@ -64,7 +64,6 @@ impl Store {
     }
 
     /// Whether a snapshot is being written.
-    #[must_use]
     pub const fn is_capturing(&self) -> bool {
         self.capture.is_some()
     }

@@ -50,7 +50,6 @@ impl Action {
     }
 
     /// Whether the change removes the node. The node of such an event has no value and no deadline.
-    #[must_use]
     pub const fn removes(self) -> bool {
         matches!(self, Self::Delete | Self::CompareAndDelete | Self::Expire)
     }
@@ -115,7 +114,6 @@ impl<'a> NodeView<'a> {
 
 impl Event {
     /// The path of the changed node.
-    #[must_use]
     pub fn key(&self) -> &[u8] {
         self.node.path()
     }
@@ -131,19 +129,16 @@ impl Event {
     }
 
     /// The `prevNode` field of the response.
-    #[must_use]
     pub fn prev(&self) -> Option<NodeView<'_>> {
         self.prev.as_ref().map(NodeView::of)
     }
 
     /// Whether the change created a node. The response then has the status 201 instead of 200.
-    #[must_use]
     pub fn is_created(&self) -> bool {
         self.action == Action::Create || (self.action == Action::Set && self.prev.is_none())
     }
 
     /// Upper bound for the memory that the event occupies if its values are in memory. The tree may share a part of this memory.
-    #[must_use]
     pub fn weight(&self) -> usize {
         size_of::<Self>() + self.images().map(Image::len).sum::<usize>()
     }
@@ -161,7 +156,6 @@ impl Event {
 
     /// Whether all values are in memory, and not in snapshot files.
     #[inline]
-    #[must_use]
     pub fn is_in_memory(&self) -> bool {
         self.node.in_file().is_none() && self.prev.as_ref().is_none_or(|prev| prev.in_file().is_none())
     }

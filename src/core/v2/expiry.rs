@@ -26,7 +26,7 @@ struct Timer {
     due: Duration,
 }
 
-/// All deadlines. See the module documentation.
+/// All deadlines.
 #[derive(Default)]
 pub(super) struct ExpiryQueue {
     by_date: BTreeMap<NodeDeadline, Timer>,

@@ -9,7 +9,6 @@ use ringd_storage::payload::detached::ValueLocation;
 use super::super::v3::KeyValue;
 use super::image::{FileValue, Image};
 
-/// See the module documentation.
 #[derive(Default)]
 pub(super) struct FilesInUse {
     /// A reference to the number of each file. All further references belong to images.

@@ -14,7 +14,6 @@ use ringd_storage::mutation::{self, Mutation};
 use super::super::v3::KeyValue;
 use super::event::{Action, Event};
 
-/// See the module documentation.
 pub(super) struct EventHistory {
     ring: VecDeque<Rc<Event>>,
     /// Size of the events, wherever their values are.

@@ -109,7 +109,7 @@ pub enum WatchStart {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StateId(u64);
 
-/// The v2 key space of one member. See the module documentation.
+/// The v2 key space of one member.
 pub struct Store {
     index: EtcdIndex,
     tree: Tree,
@@ -165,14 +165,12 @@ impl Store {
     }
 
     /// The index of the last change, which responses contain as `X-Etcd-Index`.
-    #[must_use]
     pub const fn index(&self) -> EtcdIndex {
         self.index
     }
 
     /// Number of nodes, including directories and excluding the root. Removed nodes count until they are cleared
     /// ([`Store::counts_removed`]).
-    #[must_use]
     pub fn nodes(&self) -> usize {
         self.tree.len()
     }
@@ -181,19 +179,16 @@ impl Store {
     /// the nodes and their size in a snapshot. Excludes the history, which has its own limit, and the queue of deadlines.
     /// Members that have applied the same entries have the same size once all removed nodes are cleared
     /// ([`Store::counts_removed`]).
-    #[must_use]
     pub const fn bytes(&self) -> u64 {
         self.tree.bytes()
     }
 
     /// Whether [`Store::bytes`] still includes removed nodes.
-    #[must_use]
     pub fn counts_removed(&self) -> bool {
         self.tree.counts_removed()
     }
 
     /// Whether [`Store::clear_some`] has work to do.
-    #[must_use]
     pub fn has_removed(&self) -> bool {
         self.tree.has_removed()
     }
@@ -213,7 +208,6 @@ impl Store {
     }
 
     /// The cluster version, or an empty string before the members have agreed on one. Stored here as part of snapshots.
-    #[must_use]
     pub fn cluster_version(&self) -> &str {
         &self.cluster_version
     }
@@ -224,7 +218,6 @@ impl Store {
     }
 
     /// The counters of `/v2/stats/store`, except `watchers` ([`Store::watcher_count`]).
-    #[must_use]
     pub const fn stats(&self) -> &Stats {
         &self.stats
     }
@@ -331,7 +324,6 @@ impl Store {
         self.tree.unsaved.forget_removed();
     }
 
-    #[must_use]
     pub fn watcher_count(&self) -> usize {
         self.watchers.len()
     }

@@ -195,7 +195,7 @@ impl Store {
         let index = self.index.next();
         let old = self.tree.image(id).clone();
         let content = if write.refresh && !write.dir { old.content() } else { content };
-        let (node, prev) = self.put((id, write.path), NewNode { content, ..new }, index, index);
+        let (node, prev) = self.put(id, write.path, NewNode { content, ..new }, index, index);
         Ok(self.commit(Action::Set, write.refresh, at, node, Some(prev), fired))
     }
 
@@ -236,13 +236,13 @@ impl Store {
             // etcd: only the deadline of a directory changes; the event shows a new modifiedIndex, the stored
             // directory keeps its old one.
             let new = NewNode { content: Content::Directory, expires_at: write.expires_at };
-            let (stored, prev) = self.put((id, write.path), new, old.created(), old.modified());
+            let (stored, prev) = self.put(id, write.path, new, old.created(), old.modified());
             let shown = ImageParts { modified: index, ..stored.parts_at(write.path) }.build(&mut self.scratch);
             return Ok(self.commit(Action::Update, write.refresh, at, shown, Some(prev), fired));
         }
         let content = if write.refresh { old.content() } else { Content::Value(write.value) };
         let new = NewNode { content, expires_at: write.expires_at };
-        let (node, prev) = self.put((id, write.path), new, old.created(), index);
+        let (node, prev) = self.put(id, write.path, new, old.created(), index);
         Ok(self.commit(Action::Update, write.refresh, at, node, Some(prev), fired))
     }
 
@@ -260,7 +260,7 @@ impl Store {
         let old = self.tree.image(id).clone();
         let content = if write.refresh { old.content() } else { Content::Value(write.value) };
         let new = NewNode { content, expires_at: write.expires_at };
-        let (node, prev) = self.put((id, write.path), new, old.created(), index);
+        let (node, prev) = self.put(id, write.path, new, old.created(), index);
         Ok(self.commit(Action::CompareAndSwap, write.refresh, at, node, Some(prev), fired))
     }
 
@@ -349,7 +349,8 @@ impl Store {
     /// Replaces the content of a node. Returns the new and the old image for the event.
     fn put(
         &mut self,
-        (id, path): (u32, &[u8]),
+        id: u32,
+        path: &[u8],
         new: NewNode<'_>,
         created: EtcdIndex,
         modified: EtcdIndex,

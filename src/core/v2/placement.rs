@@ -24,13 +24,11 @@ const SLOTS_MAX: u32 = 4096;
 
 impl Store {
     /// The memory of all nodes and events, without the values that are in snapshot files.
-    #[must_use]
     pub const fn memory(&self) -> u64 {
         self.tree.memory() + self.history.memory() as u64
     }
 
     /// The additional memory that a full snapshot would need.
-    #[must_use]
     pub const fn reserved_memory(&self) -> u64 {
         self.tree.index_bytes
     }

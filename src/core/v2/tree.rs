@@ -74,7 +74,6 @@ struct Removed {
     scratch: Vec<u8>,
 }
 
-/// See the module documentation.
 pub(super) struct Tree {
     nodes: Slab<TreeNode>,
     index: PathIndex,

@@ -31,7 +31,6 @@ impl<'s> NodeRef<'s> {
         self.nodes.image(self.id)
     }
 
-    #[must_use]
     pub const fn id(&self) -> NodeId {
         NodeId(self.id)
     }
@@ -44,25 +43,21 @@ impl<'s> NodeRef<'s> {
 
     /// The full path; `/` for the root.
     #[inline]
-    #[must_use]
     pub fn key(&self) -> Cow<'s, [u8]> {
         self.nodes.path(self.id)
     }
 
     /// The last component of the path, or an empty string for the root.
-    #[must_use]
     pub fn name(&self) -> &'s [u8] {
         self.image().name()
     }
 
     /// The value; `None` for a directory, and if the value is in a snapshot file instead of in memory.
-    #[must_use]
     pub fn value(&self) -> Option<&'s [u8]> {
         self.image().value()
     }
 
     /// The length of the value, wherever it is. 0 for a directory.
-    #[must_use]
     pub fn value_len(&self) -> usize {
         self.image().value_len()
     }
@@ -75,37 +70,31 @@ impl<'s> NodeRef<'s> {
         self.nodes.files().lend(&self.key(), self.image())
     }
 
-    #[must_use]
     pub fn is_dir(&self) -> bool {
         self.image().is_dir()
     }
 
     /// Whether this node is the root, which responses show without key and indexes.
-    #[must_use]
     pub const fn is_root(&self) -> bool {
         self.id == ROOT
     }
 
     /// Whether the name starts with `_`. Listings omit such nodes.
-    #[must_use]
     pub fn is_hidden(&self) -> bool {
         self.name().first() == Some(&b'_')
     }
 
     /// `createdIndex`; zero for the root.
-    #[must_use]
     pub fn created(&self) -> EtcdIndex {
         self.image().created()
     }
 
     /// `modifiedIndex`; zero for the root.
-    #[must_use]
     pub fn modified(&self) -> EtcdIndex {
         self.image().modified()
     }
 
     /// The deadline of this node. Deadlines of parent directories are not considered.
-    #[must_use]
     pub fn expires_at(&self) -> Option<UnixNanos> {
         self.image().deadline().map(|deadline| deadline.at)
     }
@@ -121,13 +110,11 @@ impl<'s> NodeRef<'s> {
     }
 
     /// The children, including hidden ones, in no particular order. Empty unless this node is a directory.
-    #[must_use]
     pub fn children(&self) -> Children<'s> {
         Children { nodes: self.nodes, next: self.nodes.first_child(self.id) }
     }
 
     /// The next node of the same directory, in the order of [`NodeRef::children`].
-    #[must_use]
     pub fn next_sibling(&self) -> Option<Self> {
         self.nodes.next_sibling(self.id).map(|id| Self { id, ..*self })
     }

@@ -64,7 +64,6 @@ struct WatchedPath {
     tail: u32,
 }
 
-/// See the module documentation.
 pub(super) struct PathWatchers {
     watchers: Slab<PathWatcher>,
     watched: Slab<WatchedPath>,

@@ -50,7 +50,7 @@ enum Stage {
 
 impl Backlog {
     /// Starts a search in the log entries from `first` to before `end`.
-    pub(super) fn new(range: &KeyRange<'_>, (first, end): (u64, u64), all_listed: &ListedEvents) -> Self {
+    pub(super) fn new(range: &KeyRange<'_>, first: u64, end: u64, all_listed: &ListedEvents) -> Self {
         let (stage, all_listed) = (Stage::Searching(range.key.to_vec(), NONE), Rc::clone(all_listed));
         Self { first, end, stage, found: BinaryHeap::new(), spent: 0, listed: 0, all_listed }
     }

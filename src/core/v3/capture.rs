@@ -96,7 +96,6 @@ impl Mvcc {
     }
 
     /// Whether the next snapshot can be a layer. That is impossible after [`Mvcc::limit_removals`] has dropped keys.
-    #[must_use]
     pub const fn can_write_layer(&self) -> bool {
         self.unsaved.is_complete()
     }

@@ -125,7 +125,9 @@ impl<'a> Touched<'a> {
     fn join_deletes(&mut self, other: Self) {
         // `append` would rebuild the whole set for each nested transaction.
         self.deletes.extend(other.deletes);
-        other.ranges.into_iter().for_each(|(from, to)| self.delete_between(from, to));
+        for (from, to) in other.ranges {
+            self.delete_between(from, to);
+        }
     }
 }
 

@@ -65,13 +65,11 @@ impl Mvcc {
 
     /// The part of [`Mvcc::bytes`] that compacted deletions take. Limits must not count it: only the compaction of a later
     /// revision frees these deletions, and without keys, only a put creates such a revision.
-    #[must_use]
     pub const fn compacted_deletion_bytes(&self) -> u64 {
         self.versions.compacted_deletion_bytes()
     }
 
     /// Whether [`Mvcc::compact_some`] can free memory now. Snapshots, exports, reads and watchers can prevent that.
-    #[must_use]
     pub fn has_compacted(&self) -> bool {
         self.will_free_versions() && self.versions.holds.oldest().is_none_or(|held| self.can_sweep_to(held))
     }

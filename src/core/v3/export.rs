@@ -79,7 +79,7 @@ struct ItemCursor {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Replaced;
 
-/// An export in progress. See the module documentation.
+/// An export in progress.
 pub struct Export {
     era: u64,
     revision: Revision,
@@ -189,13 +189,11 @@ fn auth_buckets(auth: &AuthStore) -> [BucketContent; 3] {
 
 impl Export {
     /// The size of the file, available when [`Export::is_measured`] is true.
-    #[must_use]
     pub const fn bytes(&self) -> u64 {
         self.shape.bytes()
     }
 
     /// Whether the size of the file is known and slices produce output.
-    #[must_use]
     pub const fn is_measured(&self) -> bool {
         matches!(self.stage, ExportStage::Write)
     }

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use super::key_value::KeyValue;
 
-/// See the module documentation.
 #[derive(Default)]
 pub(super) struct FilesInUse {
     /// Number of versions for each file.

@@ -41,7 +41,6 @@ enum HashStage {
 /// current at the requested revision.
 type Remaining = (Revision, u32, u32, bool);
 
-/// See the module documentation.
 pub struct HashReader {
     asked: i64,
     found: KeySpaceHash,

@@ -136,7 +136,6 @@ pub(super) struct KeyPosition {
     at: usize,
 }
 
-/// See the module documentation.
 pub(super) struct Index {
     hash: FixedState,
     groups: Vec<LeafGroup>,
@@ -263,7 +262,7 @@ impl Index {
             let first = if cut == LEAF_MAX { key } else { versions.key(entries.heads[cut]) };
             let from = separator(versions.key(entries.heads[cut - 1]), first);
             let goes_right = *key >= *from;
-            (group, leaf) = self.split(versions, (group, leaf), cut, from, goes_right);
+            (group, leaf) = self.split(versions, group, leaf, cut, from, goes_right);
             at -= if goes_right { cut } else { 0 };
         }
         let group = &mut self.groups[group];
@@ -280,7 +279,8 @@ impl Index {
     fn split(
         &mut self,
         versions: &Versions,
-        (group, leaf): (usize, usize),
+        group: usize,
+        leaf: usize,
         cut: usize,
         from: Box<[u8]>,
         new: bool,

@@ -9,7 +9,6 @@ use super::super::slab::Slab;
 
 const NONE: u32 = u32::MAX;
 
-/// See the module documentation.
 pub(super) struct Intervals {
     nodes: Slab<Node>,
     root: u32,

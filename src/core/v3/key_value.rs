@@ -31,7 +31,7 @@ const fn deletion_len(key: &[u8], revision: Revision) -> usize {
     2 + varint_len(key.len() as u64) + key.len() + varint_len(revision.get())
 }
 
-/// See the module documentation. Clones share the same bytes.
+/// Clones share the same bytes.
 #[derive(Clone, PartialEq, Eq)]
 pub struct KeyValue(Rc<[u8]>);
 
@@ -61,7 +61,6 @@ impl KeyValue {
     }
 
     /// Whether this is a node of the v2 API. Also true for the deletion of a v3 key, which has no value to read or request.
-    #[must_use]
     pub fn is_node(&self) -> bool {
         self.parts().version == 0
     }
@@ -139,7 +138,6 @@ impl KeyValue {
     }
 
     #[inline]
-    #[must_use]
     pub fn key(&self) -> &[u8] {
         key_of(without_location(&self.0)).unwrap_or_default()
     }
@@ -148,24 +146,20 @@ impl KeyValue {
     ///
     /// # Panics
     /// Never, because the message was validated or encoded by this type.
-    #[must_use]
     pub fn parts(&self) -> Parts<'_> {
         Parts::decode(without_location(&self.0)).expect("the message was validated")
     }
 
     /// Whether the value is in memory, and not in a snapshot file.
     #[inline]
-    #[must_use]
     pub fn is_in_memory(&self) -> bool {
         !is_detached(&self.0)
     }
 
-    #[must_use]
     pub fn location(&self) -> Option<ValueLocation> {
         location_of(&self.0)
     }
 
-    #[must_use]
     pub fn value_len(&self) -> usize {
         self.location().map_or_else(|| self.parts().value.len(), |location| location.length as usize)
     }

@@ -171,7 +171,7 @@ impl Mvcc {
         self.counter = std::mem::take(&mut old.counter);
         std::mem::swap(&mut self.watchers, &mut old.watchers);
         self.swept += self.versions.number_after(old.versions.log_end());
-        self.watchers.change_versions((&old.versions, old.revision), (&self.versions, self.compacted));
+        self.watchers.change_versions(&old.versions, old.revision, &self.versions, self.compacted);
     }
 
     /// Frees a part of a replaced key space, which takes about 100 µs. Is done when only small parts are left.

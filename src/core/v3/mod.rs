@@ -105,7 +105,7 @@ const FIRST_REVISION: Revision = Revision::new(1);
 /// two milliseconds.
 const SPENT_MAX: usize = 16_384;
 
-/// The v3 key space of one member. See the module documentation.
+/// The v3 key space of one member.
 pub struct Mvcc {
     revision: Revision,
     /// The oldest readable revision, or zero before the first compaction.
@@ -204,45 +204,38 @@ impl Mvcc {
 
     /// The revision of the latest write.
     #[inline]
-    #[must_use]
     pub const fn revision(&self) -> Revision {
         self.revision
     }
 
     /// The oldest readable revision, or zero before the first compaction.
-    #[must_use]
     pub const fn compacted(&self) -> Revision {
         self.compacted
     }
 
     /// The number of times that a leader's snapshot has replaced the key space since the start.
-    #[must_use]
     pub const fn era(&self) -> u64 {
         self.era
     }
 
     /// Number of existing keys.
-    #[must_use]
     pub fn keys(&self) -> u64 {
         self.index.live()
     }
 
     /// Number of stored versions, including deletions.
-    #[must_use]
     pub fn versions(&self) -> usize {
         self.versions.len()
     }
 
     /// Size of all versions and leases, including their overhead. Compacted versions count until they are freed
     /// ([`Mvcc::has_compacted`]).
-    #[must_use]
     pub const fn bytes(&self) -> u64 {
         self.versions.bytes() + self.leases.bytes()
     }
 
     /// Users, roles and logins.
     #[inline]
-    #[must_use]
     pub const fn auth(&self) -> &AuthStore {
         &self.auth
     }
@@ -274,7 +267,6 @@ impl Mvcc {
 
     /// Whether the commands since the last [`Mvcc::compact_some`] have taken so long that the next ones should wait for the
     /// next turn.
-    #[must_use]
     pub const fn has_done_enough(&self) -> bool {
         self.spent >= SPENT_MAX
     }
@@ -312,7 +304,6 @@ impl Mvcc {
     }
 
     /// Number of operations since the start of the process.
-    #[must_use]
     pub const fn counts(&self) -> OperationCounts {
         self.counter.get()
     }
@@ -385,7 +376,7 @@ impl Mvcc {
     /// # Errors
     /// [`Rejection::EmptyRange`] if the range can't contain any keys.
     pub fn watch(&mut self, request: &WatchRequest<'_>, token: u64) -> Result<WatcherId, Rejection> {
-        self.watchers.add(request, token, &self.versions, (self.revision, self.compacted))
+        self.watchers.add(request, token, &self.versions, self.revision, self.compacted)
     }
 
     /// Removes a watcher. Returns false if it didn't exist any more.
@@ -399,7 +390,6 @@ impl Mvcc {
         self.watchers.range_of(watcher)
     }
 
-    #[must_use]
     pub fn watcher_count(&self) -> usize {
         self.watchers.len()
     }

@@ -5,7 +5,6 @@
 
 use super::key_value::KeyValue;
 
-/// See the module documentation.
 #[derive(Debug, Default)]
 pub struct NeededValues {
     missing: Vec<KeyValue>,
@@ -59,7 +58,6 @@ impl NeededValues {
     }
 
     /// Whether the operation can't continue yet.
-    #[must_use]
     pub fn is_waiting(&self) -> bool {
         self.awaited > 0 || !self.missing.is_empty()
     }

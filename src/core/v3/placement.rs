@@ -20,13 +20,11 @@ const SLOTS_MAX: u32 = 4096;
 
 impl Mvcc {
     /// The memory of all versions and leases, without the values that are in snapshot files.
-    #[must_use]
     pub const fn memory(&self) -> u64 {
         self.versions.memory() + self.leases.bytes()
     }
 
     /// The additional memory that the deletion of all keys and a full snapshot after the deletion would need.
-    #[must_use]
     pub fn reserved_memory(&self) -> u64 {
         self.keys() * DELETION_BYTES + 2 * self.versions.index_bytes
     }

@@ -59,7 +59,6 @@ pub(super) enum Lookup<'a> {
     },
 }
 
-/// See the module documentation.
 pub(super) struct Queues {
     ranges: Intervals,
     /// The queues by their identifiers in `ranges`.

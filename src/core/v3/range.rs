@@ -62,13 +62,11 @@ impl RangeReader {
     }
 
     /// Size of the values that were read from snapshot files to sort the keys by value.
-    #[must_use]
     pub const fn copied_bytes(&self) -> usize {
         self.reading.copied_bytes
     }
 
     /// The memory of the keys that a read keeps for sorting.
-    #[must_use]
     pub fn sorting_bytes(&self) -> usize {
         self.reading.sorted.len() * size_of::<Sorted>() + self.reading.copied_bytes
     }

@@ -11,7 +11,6 @@ use ringd_storage::snapshot::{
 
 use super::key_value::KeyValue;
 
-/// See the module documentation.
 #[derive(Default)]
 pub struct SnapshotFiles {
     disk: MemoryMedium,

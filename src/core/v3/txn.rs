@@ -94,7 +94,7 @@ impl Mvcc {
         budget: &mut usize,
     ) -> Option<Result<Response, Rejection>> {
         let mut steps = Vec::new();
-        self.plan(txn, running, (&mut steps, &mut 0), budget)?;
+        self.plan(txn, running, &mut steps, &mut 0, budget)?;
         if let Err(rejection) = self.check_steps(&steps, running, budget)? {
             return Some(Err(rejection));
         }
@@ -122,14 +122,15 @@ impl Mvcc {
         &self,
         txn: &'t Txn<'a>,
         running: &mut RunningTxn,
-        (steps, evaluated): (&mut Vec<TxnStep<'t, 'a>>, &mut usize),
+        steps: &mut Vec<TxnStep<'t, 'a>>,
+        evaluated: &mut usize,
         budget: &mut usize,
     ) -> Option<()> {
         let RunningTxn { now, comparing, needed, .. } = running;
         if comparing.outcomes.len() == *evaluated {
             let mut succeeds = true;
             while succeeds && let Some(compare) = txn.compares.get(comparing.at) {
-                succeeds = self.holds(compare, *now, (comparing, needed), budget)?;
+                succeeds = self.holds(compare, *now, comparing, needed, budget)?;
                 comparing.at += 1;
             }
             comparing.at = 0;
@@ -141,7 +142,7 @@ impl Mvcc {
         steps.push(TxnStep::Begin { succeeded, ops: ops.len() });
         for op in ops {
             match op {
-                Op::Txn(nested) => self.plan(nested, running, (steps, evaluated), budget)?,
+                Op::Txn(nested) => self.plan(nested, running, steps, evaluated, budget)?,
                 op => steps.push(TxnStep::Do(op)),
             }
         }
@@ -224,7 +225,8 @@ impl Mvcc {
         &self,
         compare: &Compare<'_>,
         now: Revision,
-        (Comparing { from, found, .. }, needed): (&mut Comparing, &mut NeededValues),
+        Comparing { from, found, .. }: &mut Comparing,
+        needed: &mut NeededValues,
         budget: &mut usize,
     ) -> Option<bool> {
         let is_value = matches!(compare.operand, Operand::Value(_));

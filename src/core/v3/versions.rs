@@ -87,7 +87,6 @@ fn index_bytes(kv: &KeyValue) -> u64 {
     index_bytes_per_item(key_bytes, 2 * key_bytes)
 }
 
-/// See the module documentation.
 pub(super) struct Versions {
     all: Slab<Version>,
     vacant: KeyValue,

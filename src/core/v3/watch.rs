@@ -166,7 +166,8 @@ impl KeyWatchers {
         request: &WatchRequest<'_>,
         token: u64,
         versions: &Versions,
-        (revision, compacted): (Revision, Revision),
+        revision: Revision,
+        compacted: Revision,
     ) -> Result<WatcherId, Rejection> {
         let &WatchRequest { range, no_put, no_delete, prev_kv, .. } = request;
         if !range.is_one() && range.limit().is_some_and(|limit| limit <= range.key) {
@@ -321,7 +322,7 @@ impl KeyWatchers {
             if !range.contains(versions.key(slot)) {
                 misses += 1;
                 if misses >= MISSES_MAX && end - at >= MISSES_MAX && backlog.is_none() {
-                    backlog = Some(Box::new(Backlog::new(&range, (at, end), &self.listed)));
+                    backlog = Some(Box::new(Backlog::new(&range, at, end, &self.listed)));
                 }
                 continue;
             }
@@ -365,8 +366,10 @@ impl KeyWatchers {
     /// the newest revision of the old key space, `compacted` the last compaction of the new one.
     pub(super) fn change_versions(
         &mut self,
-        (old, old_revision): (&Versions, Revision),
-        (versions, compacted): (&Versions, Revision),
+        old: &Versions,
+        old_revision: Revision,
+        versions: &Versions,
+        compacted: Revision,
     ) {
         let end = versions.log_end();
         for slot in 0..self.watchers.slots() {

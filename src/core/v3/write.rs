@@ -84,7 +84,6 @@ impl Mvcc {
         }
     }
 
-    #[must_use]
     pub const fn is_unfinished(&self) -> bool {
         self.unfinished.is_some()
     }
@@ -221,13 +220,14 @@ impl Mvcc {
         budget: &mut usize,
     ) -> Option<Result<Response, Rejection>> {
         let deleting = Deleting::new(delete.prev_kv && context.is_awaited);
-        self.continue_deletion(delete.range, (deleting, self.begin()), budget)
+        self.continue_deletion(delete.range, deleting, self.begin(), budget)
     }
 
     fn continue_deletion(
         &mut self,
         range: KeyRange<'_>,
-        (mut deleting, mut changes): (Deleting, Changes),
+        mut deleting: Deleting,
+        mut changes: Changes,
         budget: &mut usize,
     ) -> Option<Result<Response, Rejection>> {
         if self.delete_some(&range, &mut deleting, &mut changes, budget).is_more() {
@@ -349,7 +349,7 @@ impl Mvcc {
             UnfinishedCommand::Delete { changes, end, deleting } => {
                 // The rest of the range starts at the next key.
                 let from = deleting.from.clone();
-                self.continue_deletion(KeyRange { key: &from, end: &end }, (deleting, changes), &mut budget)
+                self.continue_deletion(KeyRange { key: &from, end: &end }, deleting, changes, &mut budget)
             }
             UnfinishedCommand::Txn(bytes, mut running) => {
                 let txn = codec::decode(&bytes).expect("this module has encoded the transaction");

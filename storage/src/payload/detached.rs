@@ -143,7 +143,6 @@ impl ValueLocation {
     }
 
     /// The CRC-32 of the value, which is the same at every offset. This doesn't read the value.
-    #[must_use]
     pub fn checksum(&self) -> u32 {
         self.crc ^ crc_of_offset(self.offset, self.length)
     }

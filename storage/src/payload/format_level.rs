@@ -15,7 +15,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// See the module documentation. Levels above [`FormatLevel::CURRENT`] belong to newer versions.
+/// Levels above [`FormatLevel::CURRENT`] belong to newer versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct FormatLevel(u32);
 
@@ -43,7 +43,6 @@ impl FormatLevel {
         Self(number)
     }
 
-    #[must_use]
     pub const fn get(self) -> u32 {
         self.0
     }

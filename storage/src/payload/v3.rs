@@ -98,13 +98,11 @@ impl<'a> KeyRange<'a> {
     }
 
     /// Whether the range is a single key.
-    #[must_use]
     pub const fn is_one(&self) -> bool {
         self.end.is_empty()
     }
 
     /// The first key after the range, or `None` if the range is open. Meaningless for a single key.
-    #[must_use]
     pub fn limit(&self) -> Option<&'a [u8]> {
         (self.end != b"\0").then_some(self.end)
     }

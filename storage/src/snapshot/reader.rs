@@ -82,35 +82,29 @@ impl<F: StoredFile> LayerReader<F> {
         Ok(Self { file, path: path.to_owned(), version, meta, blocks, bytes })
     }
 
-    #[must_use]
     pub fn path(&self) -> &str {
         &self.path
     }
 
-    #[must_use]
     pub const fn file(&self) -> &F {
         &self.file
     }
 
-    #[must_use]
     pub fn meta(&self) -> &SnapshotMeta {
         &self.meta
     }
 
     /// The version of the file format.
-    #[must_use]
     pub const fn version(&self) -> u32 {
         self.version
     }
 
     /// The format level of the state. Level 2 may also mean level 1.
-    #[must_use]
     pub const fn format_level(&self) -> FormatLevel {
         level_of_version(self.version)
     }
 
     /// The length of the file.
-    #[must_use]
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -122,7 +116,6 @@ impl<F: StoredFile> LayerReader<F> {
     }
 
     /// The number of blocks.
-    #[must_use]
     pub fn blocks(&self) -> usize {
         self.blocks.len()
     }
@@ -398,7 +391,6 @@ impl<F: StoredFile> SnapshotReader<F> {
         Self { layers: vec![Arc::new(file)] }
     }
 
-    #[must_use]
     pub fn meta(&self) -> &SnapshotMeta {
         self.layers[0].meta()
     }
@@ -409,7 +401,6 @@ impl<F: StoredFile> SnapshotReader<F> {
     }
 
     /// The size of all files.
-    #[must_use]
     pub fn bytes(&self) -> u64 {
         self.layers.iter().map(|layer| layer.bytes()).sum()
     }
@@ -432,7 +423,6 @@ impl<F: StoredFile> SnapshotReader<F> {
     }
 
     /// The files by their numbers in the locations of [`SnapshotReader::items_despite_damage`].
-    #[must_use]
     pub fn value_files(&self) -> BTreeMap<u32, F> {
         (0..).zip(self.layers().map(|layer| layer.file().clone())).collect()
     }
@@ -695,7 +685,6 @@ impl<F: StoredFile> Merged<F> {
     }
 
     /// The progress through all files in bytes: the sum of the offsets of their next blocks. This includes skipped long values.
-    #[must_use]
     pub fn bytes_read(&self) -> u64 {
         self.cursors.iter().map(|cursor| cursor.layer.block_offset(cursor.next_block)).sum()
     }

@@ -19,7 +19,7 @@ use crate::payload::FormatLevel;
 const RUN_BLOCK_BYTES: usize = 16 << 10;
 const RUN_HEADER_BYTES: usize = 8;
 
-/// See the module documentation. All methods block.
+/// All methods block.
 #[derive(Debug)]
 pub struct SortedRuns<F> {
     file: F,

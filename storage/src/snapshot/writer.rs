@@ -172,7 +172,6 @@ impl<M: Medium> Publish<M> {
     }
 
     /// The name of the published file.
-    #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
@@ -360,8 +359,8 @@ impl SnapshotEncoder {
             Some(_) => return Err(io::Error::new(io::ErrorKind::InvalidData, DAMAGE_NEEDS_LEVEL)),
         };
         let (class, mut scratch) = (key.first().copied().unwrap_or_default(), std::mem::take(&mut self.scratch));
-        let is_outside = self.take_long_values(class, (&damaged, record), &mut scratch);
-        let pushed = self.push_encoded(key, tag, (if is_outside { &scratch } else { value }, is_outside), out);
+        let is_outside = self.take_long_values(class, &damaged, record, &mut scratch);
+        let pushed = self.push_encoded(key, tag, if is_outside { &scratch } else { value }, is_outside, out);
         self.scratch = scratch;
         pushed
     }
@@ -376,7 +375,8 @@ impl SnapshotEncoder {
         &mut self,
         key: &[u8],
         tag: &[u8],
-        (value, is_outside): (&[u8], bool),
+        value: &[u8],
+        is_outside: bool,
         out: Sink<'_>,
     ) -> io::Result<()> {
         let bytes = ITEM_HEADER_BYTES + key.len() + tag.len() + value.len();
@@ -400,7 +400,7 @@ impl SnapshotEncoder {
 
     /// If `record` has long or damaged values, moves them out of the block, replaces `item` by the references to them and the
     /// rest of the record, and returns true.
-    fn take_long_values(&mut self, class: u8, (damaged, record): (&Locations, &[u8]), item: &mut Vec<u8>) -> bool {
+    fn take_long_values(&mut self, class: u8, damaged: &Locations, record: &[u8], item: &mut Vec<u8>) -> bool {
         let is_short = record.len() < LONG_VALUE_BYTES && damaged.iter().all(Option::is_none);
         if !self.has_references() || values_in(class) == 0 || is_short {
             return false;
@@ -458,7 +458,9 @@ impl SnapshotEncoder {
         block[..4].copy_from_slice(&crc.to_le_bytes());
         out(block)?;
         if self.index.last().is_none_or(|part| part.len() >= BLOCK_BYTES) {
-            self.index.last_mut().into_iter().for_each(Vec::shrink_to_fit);
+            if let Some(last) = self.index.last_mut() {
+                last.shrink_to_fit();
+            }
             self.index.push(Vec::new());
         }
         let index = self.index.last_mut().expect("a part was added");
@@ -551,7 +553,6 @@ impl<F: StoredFile> SnapshotStream<F> {
     }
 
     /// The length of the encoded file.
-    #[must_use]
     pub const fn bytes(&self) -> u64 {
         self.total
     }

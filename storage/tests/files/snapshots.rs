@@ -39,7 +39,9 @@ fn writer(index: u64, items: &BTreeMap<Vec<u8>, Vec<u8>>, chunks: usize) -> Snap
             out.extend_from_slice(value);
         });
     }
-    parts.into_iter().for_each(|part| writer.push_chunk(part));
+    for part in parts {
+        writer.push_chunk(part);
+    }
     writer
 }
 

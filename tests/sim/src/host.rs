@@ -191,8 +191,10 @@ impl Host {
         &mut self,
         cluster: ClusterId,
         now: Nanos,
-        (founds, is_proven): (bool, bool),
-        (seed, random): (u64, u64),
+        founds: bool,
+        is_proven: bool,
+        seed: u64,
+        random: u64,
     ) -> Result<(), StartFailure> {
         let rejected = |error: &dyn std::fmt::Display| StartFailure::Refused(error.to_string());
         let later = |error: &dyn std::fmt::Display| StartFailure::Later(error.to_string());
@@ -575,7 +577,9 @@ impl MemberProcess {
                 let meta =
                     SnapshotMeta { identity, marker, etcd_index, voters, learners, items: 0, base, created: wall };
                 let mut writer = SnapshotWriter::new(meta);
-                chunks.into_iter().for_each(|chunk| writer.push_chunk(chunk));
+                for chunk in chunks {
+                    writer.push_chunk(chunk);
+                }
                 let publish = writer.into_publish(self.snap.clone()).with_value_files(self.files.all());
                 self.own_snapshot = Some(OwnSnapshot::Publishing(Box::new(publish), summary));
             }

@@ -375,7 +375,7 @@ impl Simulation {
         if self.hosts[at].incarnation > 0 {
             self.hosts[at].config.format_level = FormatLevel::CURRENT;
         }
-        match self.hosts[at].start(cluster, now, (founds, is_proven), (seed, random)) {
+        match self.hosts[at].start(cluster, now, founds, is_proven, seed, random) {
             Ok(()) => self.after_start(host),
             Err(StartFailure::Later(why)) => {
                 self.note(host, format_args!("can't start now: {why}"));

@@ -288,7 +288,8 @@ pub(crate) fn put_if_value<'a>(key: &'a [u8], value: &'a [u8], wanted: Ordering,
 fn write_for<'a>(
     request: &'a V3Request,
     keys: &'a [Vec<u8>],
-    (value, operand): (&'a [u8], &'a [u8]),
+    value: &'a [u8],
+    operand: &'a [u8],
     latest: u64,
 ) -> Option<Write<'a>> {
     let put = |key: &'a [u8]| Op::Put(Put::new(key, value));
@@ -453,7 +454,7 @@ impl Simulation {
             V3Request::PutIfValue(_, _, operand) => value_text(operand, self.config.value_bytes),
             _ => Vec::new(),
         };
-        let Some(write) = write_for(&request, &keys, (&value, &operand), latest) else {
+        let Some(write) = write_for(&request, &keys, &value, &operand, latest) else {
             let V3Request::Read(_, _, linear) = request else { return };
             pending.arrived = true;
             if linear {
@@ -881,6 +882,8 @@ impl Simulation {
             let state = parts.map(|kv| (kv.key.to_vec(), number_of(kv.value))).collect();
             verdicts.push(self.checkers.revisions.check(revision.get(), &state));
         }
-        verdicts.into_iter().for_each(|verdict| self.fail_on_error(verdict));
+        for verdict in verdicts {
+            self.fail_on_error(verdict);
+        }
     }
 }

@@ -54,7 +54,6 @@ impl FrozenState {
     }
 }
 
-/// See the module documentation.
 #[derive(Default)]
 pub(super) struct FrozenStates {
     /// Frozen states, oldest first.

@@ -33,7 +33,6 @@ impl Login {
     }
 
     /// The user, and the auth revision (`AuthStore::revision`) at which the user was authenticated.
-    #[must_use]
     pub fn by(&self) -> By<'_> {
         By { user: &self.user, revision: self.revision }
     }
@@ -49,7 +48,7 @@ impl Login {
     }
 }
 
-/// All logins by token. See the module documentation.
+/// All logins by token.
 #[derive(Debug, Default)]
 pub(super) struct Logins {
     all: BTreeMap<TokenDigest, Rc<Login>>,

@@ -51,7 +51,6 @@ pub struct Permission {
 
 impl Permission {
     /// The permission as log entries and snapshots contain it.
-    #[must_use]
     pub fn record(&self) -> PermissionRecord<'_> {
         PermissionRecord { access: self.access, key: &self.key, end: &self.end }
     }
@@ -92,7 +91,6 @@ pub struct StoredUser {
 
 impl StoredUser {
     /// The bcrypt hash, or `None` for a user without a password.
-    #[must_use]
     pub fn password_hash(&self) -> Option<&str> {
         self.password_hash.as_deref()
     }
@@ -129,7 +127,7 @@ impl EffectivePermissions {
     }
 }
 
-/// Users, roles and logins. See the module documentation.
+/// Users, roles and logins.
 #[derive(Default)]
 pub struct AuthStore {
     is_enabled: bool,
@@ -175,20 +173,17 @@ pub enum AuthStoreRejection {
 impl AuthStore {
     /// Whether requests need permissions.
     #[inline]
-    #[must_use]
     pub const fn is_enabled(&self) -> bool {
         self.is_enabled
     }
 
     /// The auth revision: the number of changes so far, without logins.
     #[inline]
-    #[must_use]
     pub const fn revision(&self) -> AuthRevision {
         self.revision
     }
 
     /// Size of all users and roles, including their overhead. Logins have a limit of their own.
-    #[must_use]
     pub const fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -295,7 +290,6 @@ impl AuthStore {
 
     /// The last revision in which any client may have lost a permission or a login.
     #[inline]
-    #[must_use]
     pub fn restricted_in(&self) -> AuthRevision {
         self.restricted.max(self.since)
     }

@@ -95,7 +95,9 @@ proptest! {
         let expected_hashes = hashes(&mut store);
         let mut during = during.iter();
         let mut imported = import(export(&mut store, &mut |store| {
-            during.next().into_iter().for_each(|seed| change(store, *seed));
+            if let Some(seed) = during.next() {
+change(store, *seed);
+}
         }));
         if !(expected.is_empty() && imported.revision() == Revision::new(1)) {
             prop_assert_eq!(history(&mut imported), expected);
