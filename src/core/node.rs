@@ -1058,6 +1058,7 @@ impl Node {
     }
 
     /// The last applied entry.
+    #[inline]
     pub fn applied(&self) -> RaftIndex {
         self.machine.applied
     }
@@ -1067,15 +1068,18 @@ impl Node {
         self.replica.committed()
     }
 
+    #[inline]
     pub fn term(&self) -> Term {
         self.replica.term()
     }
 
     /// The leader, or zero if it is unknown.
+    #[inline]
     pub fn leader(&self) -> MemberId {
         self.replica.leader()
     }
 
+    #[inline]
     pub fn is_leader(&self) -> bool {
         self.replica.is_leader()
     }

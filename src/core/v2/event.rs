@@ -114,6 +114,7 @@ impl<'a> NodeView<'a> {
 
 impl Event {
     /// The path of the changed node.
+    #[inline]
     pub fn key(&self) -> &[u8] {
         self.node.path()
     }
@@ -129,27 +130,32 @@ impl Event {
     }
 
     /// The `prevNode` field of the response.
+    #[inline]
     pub fn prev(&self) -> Option<NodeView<'_>> {
         self.prev.as_ref().map(NodeView::of)
     }
 
     /// Whether the change created a node. The response then has the status 201 instead of 200.
+    #[inline]
     pub fn is_created(&self) -> bool {
         self.action == Action::Create || (self.action == Action::Set && self.prev.is_none())
     }
 
     /// Upper bound for the memory that the event occupies if its values are in memory. The tree may share a part of this memory.
+    #[inline]
     pub fn weight(&self) -> usize {
         size_of::<Self>() + self.images().map(Image::len).sum::<usize>()
     }
 
     /// The images without duplicates.
+    #[inline]
     pub(super) fn images(&self) -> impl Iterator<Item = &Image> {
         let prev = self.prev.as_ref().filter(|prev| !prev.same(&self.node));
         std::iter::once(&self.node).chain(prev)
     }
 
     /// The part of [`Event::weight`] that isn't in memory.
+    #[inline]
     pub(super) fn saved_bytes(&self) -> usize {
         self.images().map(Image::saved_bytes).sum::<u64>() as usize
     }
@@ -161,6 +167,7 @@ impl Event {
     }
 
     /// The nodes whose values are in files.
+    #[inline]
     pub fn versions_in_files(&self) -> impl Iterator<Item = KeyValue> {
         self.images().filter_map(|image| version_in_file(image.path(), image))
     }
@@ -183,6 +190,7 @@ impl Event {
     }
 
     /// The event for responses if the previous value is in a file and can't be read. Its `prevNode` has no value.
+    #[inline]
     #[must_use]
     pub fn without_previous_value(&self) -> Rc<Self> {
         let node = if self.action.removes() { self.node.without_value_in_file() } else { self.node.clone() };

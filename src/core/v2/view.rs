@@ -48,28 +48,33 @@ impl<'s> NodeRef<'s> {
     }
 
     /// The last component of the path, or an empty string for the root.
+    #[inline]
     pub fn name(&self) -> &'s [u8] {
         self.image().name()
     }
 
     /// The value; `None` for a directory, and if the value is in a snapshot file instead of in memory.
+    #[inline]
     pub fn value(&self) -> Option<&'s [u8]> {
         self.image().value()
     }
 
     /// The length of the value, wherever it is. 0 for a directory.
+    #[inline]
     pub fn value_len(&self) -> usize {
         self.image().value_len()
     }
 
     /// This node as a [`KeyValue`] with the location of its value, or `None` unless the value is in a snapshot file. The file
     /// stays in use until the caller drops the result.
+    #[inline]
     #[must_use]
     pub fn version_in_file(&self) -> Option<KeyValue> {
         self.image().in_file()?;
         self.nodes.files().lend(&self.key(), self.image())
     }
 
+    #[inline]
     pub fn is_dir(&self) -> bool {
         self.image().is_dir()
     }
@@ -80,21 +85,25 @@ impl<'s> NodeRef<'s> {
     }
 
     /// Whether the name starts with `_`. Listings omit such nodes.
+    #[inline]
     pub fn is_hidden(&self) -> bool {
         self.name().first() == Some(&b'_')
     }
 
     /// `createdIndex`; zero for the root.
+    #[inline]
     pub fn created(&self) -> EtcdIndex {
         self.image().created()
     }
 
     /// `modifiedIndex`; zero for the root.
+    #[inline]
     pub fn modified(&self) -> EtcdIndex {
         self.image().modified()
     }
 
     /// The deadline of this node. Deadlines of parent directories are not considered.
+    #[inline]
     pub fn expires_at(&self) -> Option<UnixNanos> {
         self.image().deadline().map(|deadline| deadline.at)
     }
@@ -110,11 +119,13 @@ impl<'s> NodeRef<'s> {
     }
 
     /// The children, including hidden ones, in no particular order. Empty unless this node is a directory.
+    #[inline]
     pub fn children(&self) -> Children<'s> {
         Children { nodes: self.nodes, next: self.nodes.first_child(self.id) }
     }
 
     /// The next node of the same directory, in the order of [`NodeRef::children`].
+    #[inline]
     pub fn next_sibling(&self) -> Option<Self> {
         self.nodes.next_sibling(self.id).map(|id| Self { id, ..*self })
     }

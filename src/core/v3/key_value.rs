@@ -131,6 +131,7 @@ impl KeyValue {
     }
 
     /// The length of the encoded message with its value.
+    #[inline]
     #[must_use]
     pub fn encoded_len(&self) -> usize {
         let value = if self.is_in_memory() { 0 } else { self.value_len() };
@@ -146,6 +147,7 @@ impl KeyValue {
     ///
     /// # Panics
     /// Never, because the message was validated or encoded by this type.
+    #[inline]
     pub fn parts(&self) -> Parts<'_> {
         Parts::decode(without_location(&self.0)).expect("the message was validated")
     }
@@ -156,10 +158,12 @@ impl KeyValue {
         !is_detached(&self.0)
     }
 
+    #[inline]
     pub fn location(&self) -> Option<ValueLocation> {
         location_of(&self.0)
     }
 
+    #[inline]
     pub fn value_len(&self) -> usize {
         self.location().map_or_else(|| self.parts().value.len(), |location| location.length as usize)
     }
@@ -186,11 +190,13 @@ impl KeyValue {
     }
 
     /// Appends the message for requests with `keys_only` to `out`. It has no value, and as in etcd 3.7 no lease.
+    #[inline]
     pub fn write_without_value(&self, out: &mut Vec<u8>) {
         Parts { value: b"", lease: LeaseId::NONE, ..self.parts() }.encode_into(out);
     }
 
     /// The number of bytes that [`KeyValue::write_without_value`] appends.
+    #[inline]
     #[must_use]
     pub fn len_without_value(&self) -> usize {
         let Parts { key, create_revision, mod_revision, version, .. } = self.parts();

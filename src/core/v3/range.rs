@@ -88,6 +88,7 @@ impl RangeReader {
     }
 
     /// The response of a complete read.
+    #[inline]
     #[must_use]
     pub fn finish(self, store: &Mvcc) -> Response {
         store.response_at(self.reading.now, Body::Range(self.reading.result))
