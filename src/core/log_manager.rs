@@ -270,6 +270,27 @@ enum Erasing {
     SegmentsDue(RaftIndex),
 }
 
+/// The log of a member, and the space that it shares with the snapshots.
+///
+/// # Example
+///
+/// A member keeps two snapshots, which end with the entries 120 and 250:
+///
+/// ```text
+///             sealed      sealed        tail                spare
+/// segments    [1 .. 100]  [101 .. 200]  [201 .. 290  free]  [free]
+/// snapshots                   ^ 120         ^ 250
+/// ```
+///
+/// The first segment only has entries that both snapshots contain, so it is retired: a job turns it into a spare, or deletes it. The
+/// second one stays, because recovery needs the entries after 120 if the newer snapshot is damaged.
+///
+/// 1. [`Self::admit`] accepts a client's write if it fits into the tail or into the spare, besides the writes that were admitted
+///    before and the reserve. Otherwise the write waits, and the next spare is created without pauses.
+/// 2. [`Self::append`] writes the entries of a turn. The first frame that doesn't fit seals the tail, and the spare becomes the tail.
+/// 3. [`Self::next_job`] now returns a job that creates a spare. The caller runs it, and passes the result to [`Self::finish`].
+/// 4. When a snapshot up to entry 400 and its marker are durable ([`Self::snapshot_stored`]), a job deletes snapshot 120, unless a
+///    later one is a layer on top of it. Recovery then needs the entries after 250, so the second segment is retired, too.
 pub struct LogManager<M: Medium> {
     wal: Wal<M>,
     /// The directory of the snapshots.

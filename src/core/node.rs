@@ -182,6 +182,27 @@ impl Default for DiskPosition {
     }
 }
 
+/// One member of the cluster.
+///
+/// # Example
+///
+/// A client writes a key at the leader of three members, whose log ends with entry 7. Each row is a turn: the shell passes the
+/// input to [`Node::handle`], calls [`Node::poll`], and performs the effects.
+///
+/// ```text
+/// input                            effects                         durable here  committed  applied
+/// Propose { token, command }       messages: entry 8, to both                 7          7        7
+///                                  appends:  entry 8
+/// Peer(a follower has entry 8)     none                                       7          7        7
+/// Persisted { upto: that append }  answers:  token and result                 8          8        8
+///                                  messages: 8 is committed
+/// ```
+///
+/// The leader sends entry 8 before its own sync, so all three disks work at the same time. If both followers are faster than the
+/// leader's disk, the entry is committed without that disk. The leader still waits for `Persisted` before it applies the entry.
+///
+/// If the client writes at a follower, the first turn only forwards the proposal. The follower gets entry 8 from the leader like any
+/// other entry, finds the token by the identifier of the proposal when it applies the entry, and responds itself.
 pub struct Node {
     config: NodeConfig,
     replica: Replica,

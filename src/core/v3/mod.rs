@@ -106,6 +106,27 @@ const FIRST_REVISION: Revision = Revision::new(1);
 const SPENT_MAX: usize = 16_384;
 
 /// The v3 key space of one member.
+///
+/// # Example
+///
+/// An empty key space has revision 1. A client puts `a = x`, then `a = y` and `b = z` in one transaction, and then deletes `b`. Each
+/// change adds a version. The index finds the newest version of a key, which links to the older ones, and the log lists all versions
+/// in the order of their creation:
+///
+/// ```text
+/// index       versions, with (revision, position in the revision)
+///
+/// a  ----->   (3, 0) y        ----->   (2, 0) x
+/// b  ----->   (4, 0) deleted  ----->   (3, 1) z
+///
+/// log         (2, 0)  (3, 0)  (3, 1)  (4, 0)
+/// ```
+///
+/// - A read at revision 2 follows the links to the first version that isn't later than 2. It finds `a = x`, and nothing for `b`.
+/// - A watcher that starts at revision 3 reads the log from `(3, 0)` on: two puts and a deletion.
+/// - A compaction at revision 3 rejects reads at revision 2 at once. Later, [`Mvcc::compact_some`] walks along the log up to
+///   revision 3, and frees the version before each entry, here `(2, 0)`.
+/// - A deletion is needed as an event of its revision, so `b` leaves the index only after a compaction at revision 5 or later.
 pub struct Mvcc {
     revision: Revision,
     /// The oldest readable revision, or zero before the first compaction.

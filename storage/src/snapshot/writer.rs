@@ -21,6 +21,28 @@ use crate::payload::detached::{Locations, ValueLocation, ValueRecord, split, val
 use crate::step::Step;
 
 /// Collects the items of a snapshot.
+///
+/// # Example
+///
+/// The snapshot up to entry 100 has the keys `a`, `b` and `c`. Until entry 200, clients add `d`, delete `b` and change `a`. The next
+/// snapshot names the first one as its base ([`SnapshotMeta::base`]), so the caller pushes only these changes, in any order:
+///
+/// ```text
+/// chunks              [d = 4, remove b]  [a = 5]
+///
+/// file of entry 200   | a = 5, remove b, d = 4 | footer | trailer |    a layer
+/// file of entry 100   | a = 1, b = 2, c = 3    | footer | trailer |    its base
+///                       blocks of sorted items
+///
+/// state at entry 200  a = 5, c = 3, d = 4
+/// ```
+///
+/// [`Self::publish`] sorts the items, writes them to a temporary file, syncs the file, gives it the name of the snapshot, and syncs the
+/// directory ([`PUBLISH_STEPS`]). The caller then appends the snapshot's marker to the log. After a crash before the marker is
+/// durable, recovery starts at entry 100.
+///
+/// [`SnapshotReader`] merges both files while it reads, and the newer item of a key wins. [`Publish::merging`] writes the result as a
+/// file without a base, which replaces the layer.
 #[derive(Debug)]
 pub struct SnapshotWriter {
     meta: SnapshotMeta,
