@@ -404,6 +404,10 @@ impl<M: Medium> LogManager<M> {
         if lacks_blocks || is_state_too_large && change == SizeChange::Grows {
             Admission::Refused(WriteRejection::DiskFull)
         } else if left.is_some_and(|left| left >= reserve_kept) {
+            debug_assert!(
+                admitted + reserve / 2 <= self.room_bytes(),
+                "invariants 1 and 4: the write fits beside the reserve"
+            );
             self.requests.admitted_bytes = admitted;
             Admission::Yes
         } else if is_log_full || own + reserve > self.wal.frame_limit_bytes() {
@@ -770,6 +774,7 @@ impl<M: Medium> LogManager<M> {
             self.appended_bytes += frame.finish()?.bytes;
         }
         if append.must_sync {
+            debug_assert!(append.ready.0 >= self.appended.0, "invariant 5: appends are written in their order");
             self.appended = append.ready;
         }
         Ok(())

@@ -259,6 +259,8 @@ impl Machine {
             let outcome = unfinished.failure.map_or(ProposalOutcome::V3(result), ProposalOutcome::Failed);
             self.complete(unfinished.id, Some(outcome), effects);
         }
+
+        debug_assert_eq!(unfinished.position.0, self.applied.next(), "invariant 1: entries are applied in order");
         (self.applied, self.applied_term) = unfinished.position;
         self.applied_bytes += unfinished.log_bytes;
     }

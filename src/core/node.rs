@@ -611,6 +611,7 @@ impl Node {
                 rejected.into_iter().map(|token| ProposalResponse::failed(token, ProposalFailure::NotProposed));
             effects.answers.extend(responses);
         }
+        debug_assert!(!self.machine.proposals.has_queued(), "invariant 3: one message has all waiting proposals");
     }
 
     /// Proposes a client's membership change. Changes of URLs are ordinary commands, because they don't affect raft's

@@ -85,6 +85,11 @@ impl<T> Reads<T> {
         }
         self.next_id += 1;
         let round = self.round.as_mut().expect("the round was set above");
+        debug_assert!(round.id < self.next_id, "invariant 2: the response to an earlier attempt doesn't count");
+        debug_assert!(
+            self.waiting.is_empty() && !round.reads.is_empty(),
+            "invariant 3: the reads have moved to the round"
+        );
         round.id = self.next_id;
         Some([self.member.get().to_le_bytes(), round.id.to_le_bytes()].concat())
     }

@@ -124,6 +124,7 @@ impl Reconfig {
             let mut waiter = Vec::new();
             codec::encode_into(&proposal, &mut waiter);
             if replica.propose_change(waiter, proposed_change(id, action, context)).is_ok() {
+                debug_assert!(self.in_flight.is_none(), "invariant 1: one change at a time");
                 self.in_flight = Some(InFlight { id: proposal, term: replica.term(), tick });
             } else if let Some(token) = proposals.applied(proposal) {
                 responses.push(ProposalResponse::failed(token, ProposalFailure::NotProposed));

@@ -521,6 +521,7 @@ impl Replica {
                 break;
             }
             let mut ready = self.unpersisted.pop_front().expect("front exists");
+            debug_assert!(last < Some(ready.number), "invariant 2: readies are persisted in order");
             last = Some(ready.number);
             snapshot = ready.snapshot.or(snapshot);
             self.outbox.append(&mut ready.messages);
@@ -643,6 +644,8 @@ impl Replica {
             && let Some(entry) = self.deferred.pop_front()
         {
             let index = entry.index;
+            debug_assert!(index <= self.raw.raft.raft_log.committed, "only committed entries are applied");
+            debug_assert!(self.installing.is_none(), "invariant 6: entries wait for the snapshot before them");
             takes_more = apply(self, entry, effects);
             if takes_more.is_ok() {
                 last = Some(index);

@@ -344,6 +344,8 @@ impl<M: Medium> Wal<M> {
         self.log.apply(changes);
         self.tail.max_raft_index = self.log.max;
         self.appended = index;
+        debug_assert!(self.durable < index, "a new frame isn't durable");
+        debug_assert!(self.tail.synced <= self.tail.offset && self.tail.offset <= self.tail.capacity);
         Ok(Appended { index, bytes, staged, rolled })
     }
 

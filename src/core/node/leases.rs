@@ -120,6 +120,12 @@ impl Node {
             // The leases continue until the member that can't read the command is upgraded or removed.
             return self.machine.mvcc.leases_decided();
         }
+
+        debug_assert!(
+            self.replica.is_leader() && self.machine.applied_term == term,
+            "invariant 1: a current leader decides"
+        );
+        debug_assert!(self.machine.awaited_lease_entry.is_none(), "invariant 3: one decision at a time");
         let proposals = &mut self.machine.proposals;
         self.machine.awaited_lease_entry = Some(ProposalId { origin: proposals.origin(), seq: proposals.next_seq() });
         proposals.queue(None, command, at, self.tick);

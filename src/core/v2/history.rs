@@ -56,6 +56,10 @@ impl EventHistory {
         while self.ring.len() > events_max.max(1) || (self.bytes > self.bytes_max && self.ring.len() > 1) {
             self.remove_oldest();
         }
+        debug_assert!(
+            (1..=self.events_max).contains(&self.ring.len()),
+            "invariant 2: the history has the newest event, and a limit"
+        );
     }
 
     fn remove_oldest(&mut self) {

@@ -82,6 +82,7 @@ impl Store {
         }
         let conditional =
             write.prev_index != EtcdIndex::ZERO || write.prev_value.is_some_and(|value| !value.is_empty());
+        let index_before = self.index;
         let (result, success, failure) = match (write.method, write.prev_exist) {
             (WriteMethod::Put, Some(false)) => {
                 (self.create(write, at, fired), Counter::CreateSuccess, Counter::CreateFail)
@@ -105,6 +106,13 @@ impl Store {
             ),
             (WriteMethod::Delete, _) => (self.delete(write, at, fired), Counter::DeleteSuccess, Counter::DeleteFail),
         };
+
+        debug_assert_eq!(
+            self.index,
+            if result.is_ok() { index_before.next() } else { index_before },
+            "invariant 2: only a successful change increases the index"
+        );
+
         match &result {
             Ok(_) => self.stats.count(success),
             Err(error) => {

@@ -217,6 +217,8 @@ impl Tree {
     /// is the result of [`ImageParts::build_stored`].
     pub(super) fn insert(&mut self, parent: u32, path: &[u8], image: Image) -> u32 {
         assert!(self.is_dir(parent), "tree: a file has no children");
+        debug_assert!(self.find(path).is_none(), "invariant 2: a path has one node");
+
         let hash = self.index.hash(path);
         let first_child = if image.is_dir() { NONE } else { FILE };
         self.preserve(parent);
@@ -227,6 +229,7 @@ impl Tree {
         let next = self.nodes[parent].first_child;
         let id = self.nodes.insert(TreeNode { image, parent, first_child, next, prev: NONE });
         if next != NONE {
+            debug_assert_eq!(self.nodes[next].prev, NONE, "invariant 3: the first child has no predecessor");
             self.nodes[next].prev = id;
         }
         self.nodes[parent].first_child = id;

@@ -115,6 +115,10 @@ impl PathWatchers {
         if prev == NONE {
             self.watched[watched].head = slot;
         } else {
+            debug_assert!(
+                self.watchers[prev].generation < generation,
+                "invariants 2 and 4: watchers are in the order of their creation"
+            );
             self.watchers[prev].next = slot;
         }
         self.watched[watched].tail = slot;

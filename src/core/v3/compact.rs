@@ -118,6 +118,11 @@ impl Mvcc {
                 break;
             }
             let id = self.versions.logged(self.swept);
+            debug_assert!(self.versions[id].revision <= self.compacted, "only compacted versions are freed");
+            debug_assert!(
+                self.versions.holds.oldest().is_none_or(|held| self.versions[id].revision <= held),
+                "held revisions stay in memory"
+            );
             self.versions.remove_older(id);
             self.swept += 1;
             let version = &self.versions[id];

@@ -247,6 +247,7 @@ impl Leases {
             return LeaseRenewal::Propose;
         }
         let Some(lease) = self.all.get_mut(&id) else { return LeaseRenewal::NotFound };
+        debug_assert!(!self.pending.contains(&id), "invariant 3: no entry about the lease is in progress");
         let ttl = lease.written.ttl;
         lease.end = self.clock + full_ttl(&lease.written);
         LeaseRenewal::Renewed { ttl }

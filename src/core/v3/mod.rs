@@ -281,7 +281,12 @@ impl Mvcc {
             return Some(Err(rejection));
         }
         let mut budget = STEP;
+        let revision_before = self.revision;
         let result = self.apply_some(write, context, &mut budget);
+        debug_assert!(
+            !matches!(result, Some(Err(_))) || self.revision == revision_before,
+            "invariant 2: a failed command has no effect"
+        );
         self.spent += STEP - budget;
         result
     }

@@ -100,6 +100,7 @@ impl Queues {
             let unread = Some(range.key.to_vec());
             Queue { entries: BTreeSet::new(), unread, changed: Revision::ZERO, bytes, is_used: true }
         });
+        debug_assert!(self.bytes <= BYTES_MAX, "invariant 3: the queues have a limit");
     }
 
     /// Answers a query for which [`is_queue_query`] is true, at `revision`. Each key that is added to the queue has a cost of 1.

@@ -197,6 +197,7 @@ impl Versions {
 
     /// Adds a deletion without a log entry. `older` is the last version of the key, and must not be a deletion.
     pub(super) fn insert_deletion(&mut self, revision: Revision, sub: u32, older: u32) -> u32 {
+        debug_assert!(!self.all[older].is_deleted(), "invariant 4: the previous version has the key");
         self.insert(Version::new(self.vacant.clone(), revision, sub, older, true))
     }
 
@@ -267,6 +268,11 @@ impl Versions {
 
     /// Appends a version to the log. Returns the number of the log entry.
     pub(super) fn log(&mut self, id: u32) -> u64 {
+        debug_assert!(
+            self.first == self.end || self.all[self.logged(self.end - 1)].position() <= self.all[id].position(),
+            "invariant 2: the log is sorted"
+        );
+
         if self.log.back().is_none_or(|chunk| chunk.len() == CHUNK) {
             self.log.push_back(Vec::with_capacity(CHUNK));
         }

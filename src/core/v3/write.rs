@@ -57,6 +57,7 @@ impl Mvcc {
     /// Makes a revision visible, unless it has no changes.
     pub(super) const fn commit(&mut self, changes: Changes) {
         if changes.count > 0 {
+            debug_assert!(changes.revision.get() == self.revision.get() + 1, "invariant 2: revisions are consecutive");
             self.revision = changes.revision;
         }
     }
@@ -154,6 +155,7 @@ impl Mvcc {
 
     /// Adds a new version to the log of versions, and notifies its watchers.
     fn publish(&mut self, id: u32, changes: &mut Changes) {
+        debug_assert!(self.versions[id].revision > self.revision, "invariant 3: an incomplete revision is invisible");
         self.unsaved.changed(id);
         let number = self.versions.log(id);
         if !self.queues.get_mut().is_empty() {

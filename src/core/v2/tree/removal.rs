@@ -130,6 +130,7 @@ impl Tree {
     }
 
     fn detach(&mut self, top: u32) {
+        debug_assert_ne!(top, super::ROOT, "invariant 1: the root stays");
         self.preserve(top);
         let path = self.path(top).into_owned();
         let class = [ItemClass::Node as u8];

@@ -362,7 +362,9 @@ impl AuthStore {
     /// authentication already has the requested status or the user already has the granted role.
     pub(super) fn apply(&mut self, change: &Change<'_>, at: UnixNanos) -> Result<(), AuthStoreRejection> {
         let before = self.affected_bytes(change);
+        let revision_before = self.revision;
         let result = self.apply_uncounted(change, at);
+        debug_assert!(result.is_ok() || self.revision == revision_before, "invariant 2: a failed change has no effect");
         self.bytes = self.bytes - before + self.affected_bytes(change);
         result
     }
