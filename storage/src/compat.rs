@@ -1,5 +1,7 @@
 //! Paths and names of earlier releases, so that programs that use them still compile.
 
+pub mod writer;
+
 use std::io;
 
 use crate::archive::{ArchiveCopier, ArchiveQueue, Backlog, Gap};
@@ -7,6 +9,7 @@ use crate::fs::FsFile;
 use crate::ids::WalIndex;
 use crate::log_reader::LogReader;
 use crate::medium::{Medium, StoredFile};
+use crate::memory::MemoryFile;
 use crate::record::Record;
 use crate::scan::{NextFrame, Rest, SegmentReader};
 use crate::snapshot::{SnapshotError, SnapshotStream};
@@ -14,6 +17,21 @@ use crate::step::Step;
 use crate::walk::WalkError;
 
 pub use crate::verdict::Rejection as Refusal;
+
+#[deprecated = "each format level has its own version of layers"]
+pub const LAYER_VERSION: u32 = 2;
+
+impl MemoryFile {
+    #[deprecated = "use `unsynced_writes`"]
+    pub fn stores_pending(&self) -> usize {
+        self.unsynced_writes()
+    }
+
+    #[deprecated = "use `sync_writes`"]
+    pub fn sync_stores(&self, count: usize) {
+        self.sync_writes(count);
+    }
+}
 
 impl<M: Medium> LogReader<M> {
     #[deprecated = "use `read_frame`"]

@@ -88,7 +88,7 @@ impl FsMedium {
         readers
     }
 
-    fn open_flags(&self, name: &str, flags: OFlags) -> io::Result<FsFile> {
+    pub(crate) fn open_flags(&self, name: &str, flags: OFlags) -> io::Result<FsFile> {
         let fd = rustix::fs::openat(self.dir(), name, flags | OFlags::CLOEXEC | OFlags::NOFOLLOW, Mode::from(0o600))?;
         let file = Arc::new(File::from(fd));
         if flags == OFlags::RDONLY {

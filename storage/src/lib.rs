@@ -46,4 +46,6 @@ pub mod verdict;
 pub mod wal;
 pub mod walk;
 
+#[doc(hidden)]
+pub use compat::writer;
 pub use record::ENTRY_OVERHEAD_BYTES;

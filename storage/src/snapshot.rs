@@ -30,6 +30,10 @@ pub use runs::SortedRuns;
 pub use values::is_bad_sector;
 pub use writer::{Kept, PUBLISH_STEPS, Publish, PublishStep, SnapshotStream, SnapshotWriter, retain};
 
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::LAYER_VERSION;
+
 /// The version of files with a whole state of format level 1 or 2.
 pub const SNAPSHOT_VERSION: u32 = 1;
 /// The highest version that can be read.
@@ -54,7 +58,7 @@ const fn is_layer(version: u32) -> bool {
 
 /// Whenever this number of bytes was written, these bytes are sent to the device, so that a sync of the log doesn't have
 /// to wait for a whole snapshot.
-const PUSH_BYTES: u64 = 1 << 20;
+pub const PUSH_BYTES: u64 = 1 << 20;
 
 /// The last bytes of a file.
 pub const SNAPSHOT_MAGIC: [u8; 8] = *b"RINGDSNP";

@@ -674,8 +674,8 @@ impl<M: Medium> FrameBuilder<'_, M> {
 
 /// The bytes of a frame: first space for the header, then the records, and after [`FrameBuffer::seal`] the padding.
 #[derive(Debug)]
-struct FrameBuffer {
-    bytes: Vec<u8>,
+pub(crate) struct FrameBuffer {
+    pub(crate) bytes: Vec<u8>,
     records: u32,
 }
 
@@ -684,14 +684,14 @@ const KEPT_BYTES: usize = 256 << 10;
 const INITIAL_BYTES: usize = 16 << 10;
 
 impl FrameBuffer {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let mut buffer = Self { bytes: Vec::with_capacity(INITIAL_BYTES), records: 0 };
         buffer.clear();
         buffer
     }
 
     #[inline]
-    fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         if self.bytes.capacity() > KEPT_BYTES {
             self.bytes = Vec::with_capacity(INITIAL_BYTES);
         }
@@ -705,7 +705,7 @@ impl FrameBuffer {
 
     /// Appends the record that `encode` writes.
     #[inline]
-    fn push(&mut self, encode: impl FnOnce(&mut Vec<u8>)) {
+    pub(crate) fn push(&mut self, encode: impl FnOnce(&mut Vec<u8>)) {
         encode(&mut self.bytes);
         self.records += 1;
     }
@@ -715,14 +715,14 @@ impl FrameBuffer {
     }
 
     /// The size of the frame on disk.
-    fn total_bytes(&self) -> u64 {
+    pub(crate) fn total_bytes(&self) -> u64 {
         align_frame(self.bytes.len() as u64)
     }
 
     /// Completes a frame that will be stored at `offset` of its segment. `header` needs no `crc`, `length` and `records`.
     /// Returns the checksum, which the next frame repeats.
     #[inline]
-    fn seal(&mut self, offset: u64, header: FrameHeader) -> u32 {
+    pub(crate) fn seal(&mut self, offset: u64, header: FrameHeader) -> u32 {
         let length = self.bytes.len() - FRAME_HEADER_BYTES as usize;
         let padding = self.total_bytes() as usize - self.bytes.len();
         self.bytes.extend_from_slice(&[0; FRAME_ALIGN_BYTES as usize][..padding]);

@@ -7,6 +7,7 @@ mod crash_model;
 mod etcd_files;
 mod formats;
 mod layers;
+mod old_interface;
 mod recovery_table;
 mod snapshots;
 mod values;
