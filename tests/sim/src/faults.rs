@@ -47,6 +47,8 @@ pub struct HostFaults {
     pub sync_fails: bool,
     /// Damage to the disk since the process stopped.
     pub damage: Option<DiskDamage>,
+    /// The versions whose values the simulator has damaged. Older snapshots keep the damage after a repair.
+    pub damaged_values: Vec<String>,
     /// The host doesn't start, because its disk is damaged or empty. The operator must replace the member.
     pub start_rejected: bool,
     /// The time at which a host with an empty disk asked the other members whether to bootstrap a cluster, and the decision, if

@@ -87,9 +87,13 @@ impl Simulation {
     /// known.
     pub(crate) fn check_log_replay(&mut self, at: usize) -> CheckResult {
         let disk = &self.hosts[at].disk;
+        let damaged_values = &self.host_faults[at].damaged_values;
+        let is_about_damaged_value =
+            |text: &str| damaged_values.iter().any(|name| text.contains(&format!("the value of {name} can't be read")));
         let ignore_damage = |error: HistoryError| match error {
             // A damaged disk can cause these errors. They are accepted without a check that this disk was damaged.
             HistoryError::Log(_) | HistoryError::Snapshot(_) | HistoryError::NoBeginning(_) => Ok(()),
+            HistoryError::State(text) if is_about_damaged_value(&text) => Ok(()),
             error => Err(format!("the log of host {at} can't be replayed: {error}")),
         };
         let mut history = match LogHistory::open(&disk.wal, disk.snap.clone(), None) {
@@ -123,14 +127,17 @@ mod tests {
     use ringd_storage::ids::{ClusterId, MemberId, RaftIndex, UnixNanos};
     use ringd_storage::memory::MemoryMedium;
     use ringd_storage::payload::Command;
-    use ringd_storage::payload::v3::Write;
+    use ringd_storage::payload::erasure::{ErasedUntil, ErasureStep};
+    use ringd_storage::payload::v3::{Compare, Op, Operand, Put, Relation, Txn, Write};
     use ringd_storage::payload::v3_auth::Change;
     use ringd_storage::snapshot::SnapshotReader;
 
     use super::*;
     use crate::config::{FaultKind, RunConfig};
     use crate::events::{MILLI, SECOND};
+    use crate::operator::OPERATOR_SLOT;
     use crate::rng::Rng;
+    use crate::values::ValueDamage;
 
     /// The faults end after about this many seconds of virtual time.
     const SECONDS: u64 = 60;
@@ -172,6 +179,41 @@ mod tests {
         assert_eq!(sim.failure, None);
         assert!(sim.counts[FaultKind::Kill.index()] > 0 && sim.counts[FaultKind::Membership.index()] > 0);
         sim
+    }
+
+    #[test]
+    fn a_replay_may_only_stop_at_a_value_that_the_simulator_has_damaged() {
+        let config = RunConfig {
+            v2_clients: 0,
+            v2_watchers: 0,
+            v3_clients: 0,
+            values_on_disk: true,
+            ..RunConfig::without_faults(1)
+        };
+        let mut sim = Simulation::new(1, config, false);
+        sim.run_until(3 * SECOND);
+        let propose = |sim: &mut Simulation, command| {
+            let token = ClientToken { slot: OPERATOR_SLOT, generation: 0, seq: 0 };
+            sim.input(0, Input::Propose { token, command });
+            sim.run_until(sim.now + 3 * SECOND);
+        };
+        let put = Put::new(b"k", &[b'm'; 600]);
+        propose(&mut sim, Command::V3(Write::Put(put)));
+        // The erasure deletes the entry of the put, so that the replay has to take the value from a snapshot.
+        propose(&mut sim, Command::Erasure(ErasureStep::Begin(ErasedUntil::default())));
+        let on_disk = sim.hosts[0].process.as_ref().expect("the host runs").versions_on_disk();
+        let version = on_disk.iter().find(|kv| kv.key() == b"k").expect("the value is in the snapshot");
+
+        // The checksum can't decide about an order.
+        let compare = Compare { range: KeyRange::one(b"k"), relation: Relation::Less, operand: Operand::Value(b"a") };
+        let txn = Txn { compares: vec![compare], success: vec![Op::Put(put)], failure: Vec::new() };
+        propose(&mut sim, Command::V3(Write::Txn(txn)));
+        assert!(sim.damage_value(0, version, ValueDamage::WrongBit));
+        assert_eq!(sim.check_log_replay(0), Ok(()));
+
+        sim.host_faults[0].damaged_values.clear();
+        let error = sim.check_log_replay(0).expect_err("the damage has no explanation");
+        assert!(error.contains(&version.name()), "{error}");
     }
 
     #[test]

@@ -170,8 +170,9 @@ impl Simulation {
     }
 
     /// Damages the value of `kv` in its snapshot file. Returns false if the file has no name any more.
-    pub(crate) fn damage_value(&self, host: HostId, kv: &KeyValue, damage: ValueDamage) -> bool {
-        let host = &self.hosts[usize::from(host)];
+    pub(crate) fn damage_value(&mut self, host: HostId, kv: &KeyValue, damage: ValueDamage) -> bool {
+        let at = usize::from(host);
+        let host = &self.hosts[at];
         let (Some(process), Some(location)) = (&host.process, kv.location()) else { return false };
         let path = &process.files.get(location.file).expect("the file is open").path;
         let (snap, name) = (&host.disk.snap, path.rsplit('/').next().unwrap_or(path));
@@ -181,10 +182,14 @@ impl Simulation {
             return false;
         }
         let middle = location.offset + u64::from(location.length / 2);
-        match damage {
+        let is_damaged = match damage {
             ValueDamage::WrongBit => snap.flip_bit(name, middle, 0),
             ValueDamage::Unreadable => snap.fail_reads(name, middle..middle + 1),
+        };
+        if is_damaged {
+            self.host_faults[at].damaged_values.push(kv.name());
         }
+        is_damaged
     }
 
     /// Damages one of the host's values that are outside of the blocks of their files. Returns its original bytes.

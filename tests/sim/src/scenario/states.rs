@@ -24,8 +24,8 @@ impl ScenarioRunner {
 
         let is_damaged = self.wait(|sim| {
             let process = sim.hosts[usize::from(host)].process.iter();
-            let mut versions = process.flat_map(|process| process.versions_on_disk());
-            versions.any(|kv| kv.key() == key && sim.damage_value(host, &kv, damage))
+            let versions: Vec<_> = process.flat_map(|process| process.versions_on_disk()).collect();
+            versions.iter().any(|kv| kv.key() == key && sim.damage_value(host, kv, damage))
         });
         if is_damaged { Ok(()) } else { Err("no snapshot file has a value of this key".to_owned()) }
     }
