@@ -270,6 +270,13 @@ enum Erasing {
     SegmentsDue(RaftIndex),
 }
 
+/// The deletion of a snapshot with erased history that has arrived from the leader after the erasure had deleted the others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum LateDeletion {
+    Due,
+    Running,
+}
+
 /// The log of a member, and the space that it shares with the snapshots.
 ///
 /// # Example
@@ -324,6 +331,9 @@ pub struct LogManager<M: Medium> {
     has_reported_large_entry: bool,
     notices: Vec<DiskNotice>,
     erasing: Option<Erasing>,
+    /// The last erasure of this process has deleted the snapshots that end before this entry.
+    erased_before: RaftIndex,
+    late_deletion: Option<LateDeletion>,
     /// Whether a job runs.
     is_busy: bool,
     /// Whether a file that is no longer needed may still exist, because a job has failed.
@@ -381,6 +391,8 @@ impl<M: Medium> LogManager<M> {
             has_reported_large_entry: false,
             notices: Vec::new(),
             erasing: None,
+            erased_before: RaftIndex::ZERO,
+            late_deletion: None,
             is_busy: false,
             has_stray_files: false,
         }
@@ -608,23 +620,37 @@ impl<M: Medium> LogManager<M> {
 
     /// The next job of an erasure, if there is one.
     fn erasing_task(&mut self) -> Option<FileTask<M>> {
+        if self.late_deletion == Some(LateDeletion::Due) {
+            self.late_deletion = Some(LateDeletion::Running);
+            return Some(FileTask::EraseSnapshots(self.erased_before));
+        }
+
         match self.erasing? {
             Erasing::WipingSpares if self.can_give_up_spare() => {
                 // The usual jobs wipe or delete it.
                 self.retired.extend(self.wal.take_used_spare());
                 None
             }
-            Erasing::SnapshotsDue(before) => self.retention.cancel_merge().then_some(FileTask::EraseSnapshots(before)),
+            Erasing::SnapshotsDue(before) if self.retention.cancel_merge() => {
+                self.erased_before = before;
+                Some(FileTask::EraseSnapshots(before))
+            }
             _ => None,
         }
     }
 
     fn has_erasing_task(&self) -> bool {
         match self.erasing {
+            _ if self.late_deletion == Some(LateDeletion::Due) => true,
             Some(Erasing::WipingSpares) => self.wal.has_used_spare() && self.can_give_up_spare(),
             Some(Erasing::SnapshotsDue(_)) => !self.retention.is_merging(),
             _ => false,
         }
+    }
+
+    /// Whether a snapshot with erased history has arrived after the others were deleted, and still exists.
+    pub(super) const fn has_erased_snapshot(&self) -> bool {
+        self.late_deletion.is_some()
     }
 
     /// Whether the directories may contain old segments or snapshots that couldn't be deleted.
@@ -673,6 +699,11 @@ impl<M: Medium> LogManager<M> {
         // The file has replaced a layer that this member has just written for the same entry.
         let replaced = |own: &&mut PendingMarker| own.marker == marker && own.origin == SnapshotOrigin::Layer;
         self.markers.iter_mut().filter(replaced).for_each(|own| own.origin = SnapshotOrigin::Whole);
+
+        // The transfer may have begun before an erasure. The policy would keep the file like any other old snapshot.
+        if marker.index < self.erased_before {
+            self.late_deletion = Some(LateDeletion::Due);
+        }
 
         self.retention.received(marker);
         (self.shortage.lacks_snapshot_space, self.shortage.is_freeing_space) = (false, false);
@@ -1109,6 +1140,7 @@ impl<M: Medium> LogManager<M> {
                 if self.erasing == Some(Erasing::SnapshotsDue(before)) {
                     self.erasing = Some(Erasing::SegmentsDue(before));
                 }
+                self.late_deletion.take_if(|deletion| *deletion == LateDeletion::Running);
                 self.keep_from = self.keep_from.max(before.next());
                 self.retention.force_check();
             }

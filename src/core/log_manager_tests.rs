@@ -451,6 +451,35 @@ fn a_received_snapshot_that_was_not_installed_is_deleted() {
 }
 
 #[test]
+fn an_old_snapshot_that_arrives_during_or_after_an_erasure_is_deleted() {
+    let mut member = LogHarness::new(None);
+    member.turn(Some(1000));
+    member.turn(Some(1000));
+    member.work();
+    member.log.set_erasing(true);
+    assert!(member.log.seal_for_erasure().is_some());
+    member.turn(Some(1000));
+    member.save();
+    assert!(member.log.erase_before(member.last).is_more());
+    member.work();
+    assert!(member.log.erase_before(member.last).is_done());
+
+    let own = snapshot_name(SnapshotMarker { index: member.last, term: TERM });
+    let old = SnapshotMarker { index: RaftIndex::new(1), term: TERM };
+    for _ in ["before the report", "after the report"] {
+        member.snapshots.create(&snapshot_name(old)).unwrap();
+        member.log.snapshot_received(old);
+        assert!(member.log.has_erased_snapshot());
+
+        member.turn(None);
+        member.work();
+        assert_eq!(member.snapshots.list().unwrap(), [own.as_str()]);
+        assert!(!member.log.has_erased_snapshot());
+        member.log.set_erasing(false);
+    }
+}
+
+#[test]
 fn entries_from_the_leader_wait_for_a_spare_segment() {
     const ENTRY_BYTES: usize = 8 << 10;
     let mut member = LogHarness::new(None);

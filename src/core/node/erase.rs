@@ -103,6 +103,7 @@ impl Node {
                 let deadline = self.tick + CLOSING_TIMEOUTS * self.config.request_timeout_ticks;
                 (log.erase_before(snapshot).is_done() && !has_entries).then_some(ErasureStage::Closing { deadline })
             }
+            ErasureStage::Closing { .. } | ErasureStage::Reporting(_) if log.has_erased_snapshot() => None,
             ErasureStage::Closing { deadline } => (self.tick >= deadline || !has_replaced_files()).then(|| {
                 log.set_erasing(false);
                 self.early_effects.notices.push(Notice::Erasure { entry, task: ErasureTask::Report });
