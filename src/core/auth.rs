@@ -357,16 +357,19 @@ impl V2Auth {
                 return Err(V2AuthRejection::DuplicateRole { role: role.to_owned(), user: name });
             }
         }
+
         for &role in &change.revoke {
             if !roles.remove(role) {
                 return Err(V2AuthRejection::UngrantedRole { role: role.to_owned(), user: name });
             }
         }
+
         let roles: Option<Vec<String>> = Some(roles.into_iter().collect());
         let password_hash = change.password_hash.unwrap_or(&old.password_hash).to_owned();
         if roles == old_roles && password_hash == old.password_hash {
             return Err(V2AuthRejection::UserUnchanged);
         }
+
         self.prepare(steps);
         self.users.insert(name.clone(), V2User { password_hash, roles: roles.clone() });
         *steps += 1;
@@ -403,6 +406,7 @@ impl V2Auth {
         if name == ROOT {
             return Err(V2AuthRejection::RootRole);
         }
+
         let Some(V2Role { permissions: old, .. }) = self.roles.get(&name) else {
             return Err(V2AuthRejection::NoRole(name));
         };
@@ -411,13 +415,16 @@ impl V2Auth {
             new.read = Some(granted("read", old.read.as_deref(), grant.read.as_deref())?);
             new.write = Some(granted("write", old.write.as_deref(), grant.write.as_deref())?);
         }
+
         if let Some(revoke) = &change.revoke {
             new.read = Some(revoked(new.read.as_deref(), revoke.read.as_deref()));
             new.write = Some(revoked(new.write.as_deref(), revoke.write.as_deref()));
         }
+
         if new == *old {
             return Err(V2AuthRejection::RoleUnchanged);
         }
+
         self.prepare(steps);
         self.roles.insert(name.clone(), V2Role::new(new.clone()));
         *steps += 1;

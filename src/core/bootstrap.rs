@@ -79,6 +79,7 @@ pub fn decide(founding: Identity, reports: &[ClusterReport]) -> Decision {
             _ => {}
         }
     }
+
     if reports.iter().any(|report| matches!(report, ClusterReport::NoLog(cluster) if *cluster != founding.cluster)) {
         Decision::Wait(WaitReason::Conflict)
     } else if reports.contains(&ClusterReport::Missing) {
@@ -145,6 +146,7 @@ pub fn append_alone(
             has_vote = change.action == ChangeAction::Voter;
         }
     }
+
     members.remove(&own);
     let promotion = (!has_vote).then_some((own, ChangeAction::Voter));
     let changes = promotion.into_iter().chain(members.into_iter().map(|member| (member, ChangeAction::Remove)));

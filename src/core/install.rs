@@ -89,6 +89,7 @@ impl StateLoader {
             self.format_level = self.format_level.max(level);
             return if level <= FormatLevel::CURRENT { Ok(()) } else { Err(newer("format level", level.get())) };
         }
+
         if self.store.item(key, value).map_err(|error| error.to_string())? || self.mvcc.item(key, value)? {
             return Ok(());
         }

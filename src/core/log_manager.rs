@@ -801,6 +801,7 @@ impl<M: Medium> LogManager<M> {
                 frame = self.wal.begin();
             }
         }
+
         if !frame.is_empty() {
             self.appended_bytes += frame.finish()?.bytes;
         }
@@ -877,6 +878,7 @@ impl<M: Medium> LogManager<M> {
             self.notices.push(DiskNotice::NoSpace(error.clone()));
             self.shortage.is_log_full = true;
         }
+
         if !self.has_job() {
             self.shortage.is_freeing_space = self.shortage.lacks_snapshot_space;
         }

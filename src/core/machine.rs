@@ -242,6 +242,7 @@ impl Machine {
         if self.needs_values() {
             return;
         }
+
         let Some(unfinished) = self.unfinished.take() else { return };
         if let Some(entry) = &unfinished.write {
             if let Some(failure) = unfinished.failure.clone() {
@@ -294,6 +295,7 @@ impl Machine {
                 entry.index
             )
         })?;
+
         if self.unfinished.is_none() {
             self.applied = RaftIndex::new(entry.index);
             self.applied_term = Term::new(entry.term);
@@ -321,6 +323,7 @@ impl Machine {
             self.format_level = level;
             effects.notices.push(Notice::FormatLevel(level));
         }
+
         let other_api = root_account::follow_up(&proposal.command, &self.auth, self.mvcc.auth(), self.format_level);
         let outcome = match &proposal.command {
             Command::Keys(write) => {

@@ -396,28 +396,34 @@ impl Node {
         effects.notices.append(&mut self.early_effects.notices);
         effects.requested_values.append(&mut self.early_effects.requested_values);
         effects.value_requests.append(&mut self.early_effects.value_requests);
+
         self.advance_values(effects);
         if effects.fatal.is_some() {
             return;
         }
+
         self.machine.store.clear_some();
         self.machine.mvcc.compact_some();
         self.machine.resume(effects);
         self.advance_comparison(now, effects);
+
         self.announce(now);
         self.start_startup_read();
         self.repeat_renewals(now);
+
         // Expiry is proposed just before the queue is passed to raft. If this node lost its leadership in between, raft would
         // forward the proposal, although the new leader may have changed the keys.
         if std::mem::take(&mut self.expiry_is_due) {
             self.propose_expiry(now);
         }
+
         let mut apply_budget = self.applied_per_turn;
         // Applied entries may permit further proposals and reads, which belong to the same turn.
         loop {
             self.flush_proposals(effects);
             self.advance_reconfig(effects);
             self.start_read_rounds();
+
             self.replica.set_applying(self.applying());
             let may_apply = self.may_apply() && self.machine.may_apply_more() && apply_budget > 0;
             let context = self.round_context();
@@ -446,22 +452,27 @@ impl Node {
                     return;
                 }
             }
+
             if std::mem::take(&mut self.machine.nodes_expired) {
                 self.expiry = None;
                 self.propose_expiry(now);
             }
+
             if !self.machine.is_unfinished() && std::mem::take(&mut self.machine.lease_entry_applied) {
                 self.machine.mvcc.leases_decided();
                 self.propose_lease_changes(now);
             }
+
             self.renew_confirmed(now, effects);
             if let Some(id) = self.machine.changed.take() {
                 self.reconfig.applied(id);
             }
             self.update_vote_guard(effects);
+
             if self.end_start() {
                 continue;
             }
+
             let has_more = if self.machine.proposals.has_queued() {
                 self.may_propose()
             } else {
@@ -472,6 +483,7 @@ impl Node {
                 break;
             }
         }
+
         self.request_needed_values(effects);
         self.machine.tell_watchers(effects);
         self.installer.update(self.replica.installing(), effects.install);
@@ -730,6 +742,7 @@ impl Node {
             // On a full disk, proposals would accumulate behind the first entry of the term.
             return;
         }
+
         // The format level comes first, so that it has been raised when this member starts to serve clients.
         if !self.is_pending(self.announcements.format_level)
             && let Some(level) = self.format_levels.level_to_record(&self.machine, &self.replica)
@@ -737,6 +750,7 @@ impl Node {
             self.announcements.format_level = Some(self.own_proposal());
             self.machine.proposals.queue(None, Command::raise_format_level(level), now, self.tick);
         }
+
         let Some(own) = self.machine.members.get(self.config.id) else { return };
         if !self.is_published && !self.is_named(own) && !self.is_pending(self.announcements.name) {
             let announced =
@@ -744,16 +758,19 @@ impl Node {
             self.announcements.name = Some(self.own_proposal());
             self.machine.proposals.queue(None, Command::Publish(announced.record()), now, self.tick);
         }
+
         if !self.is_published && self.has_moved(own) && !self.is_pending(self.announcements.peer_urls) {
             let moved = Member { peer_urls: self.config.peer_urls.clone(), ..own.clone() };
             self.announcements.peer_urls = Some(self.own_proposal());
             self.machine.proposals.queue(None, Command::UpdateMember(moved.record()), now, self.tick);
         }
+
         if self.vote_guard.as_ref().is_some_and(|guard| !guard.is_free) && !self.is_pending(self.announcements.presence)
         {
             self.announcements.presence = Some(self.own_proposal());
             self.machine.proposals.queue(None, Command::Expire { limit: 0 }, now, self.tick);
         }
+
         let version = self.config.cluster_version;
         if self.replica.is_leader()
             && cluster_version::is_outdated(self.machine.store.cluster_version(), version)
@@ -815,6 +832,7 @@ impl Node {
             self.is_published = true;
             effects.notices.push(Notice::Published);
         }
+
         let (is_leader, leader, term) = (self.replica.is_leader(), self.replica.leader(), self.replica.term());
         if is_leader && !self.was_leader {
             effects.notices.push(Notice::BecameLeader { term });
@@ -824,6 +842,7 @@ impl Node {
             self.last_leader = leader;
             effects.notices.push(Notice::LeaderChanged { leader, term });
         }
+
         if let Some(oldest) = self.tick.checked_sub(self.config.request_timeout_ticks) {
             self.reads.expire(oldest, &mut effects.reads_failed);
             if remove_startup_read(&mut effects.reads_failed) {

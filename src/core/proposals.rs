@@ -158,6 +158,7 @@ impl Proposals {
             let data = self.scratch.as_slice().into();
             self.renewals.push_back(RepeatableRenewal { id, data, client, proposed_at: (tick, self.leader_changes) });
         }
+
         let bytes = u32::try_from(self.scratch.len() as u64 + PROPOSAL_OVERHEAD_BYTES as u64 + growth);
         let bytes = bytes.unwrap_or(u32::MAX);
         self.window.push_back(token.map(|token| WaitingClient { token, bytes, since_tick: tick }));
@@ -187,13 +188,16 @@ impl Proposals {
             self.leader = leader;
             self.leader_changes += 1;
         }
+
         if leader.is_none() {
             return;
         }
+
         let now = (tick, self.leader_changes);
         let is_due = |renewal: &mut RepeatableRenewal| {
             renewal.proposed_at.1 != now.1 || renewal.proposed_at.0 + patience <= tick
         };
+
         for _ in 0..self.renewals.len().min(REPEATED_AT_ONCE) {
             let Some(mut renewal) = self.renewals.pop_front_if(is_due) else { break };
             if !self.is_awaited(renewal.id) {
@@ -317,6 +321,7 @@ impl Proposals {
                 None => {}
             }
         }
+
         if !unsent.is_empty() {
             let is_unsent =
                 |data: &[u8]| Proposal::decode(data).is_ok_and(|proposal| unsent.contains(&proposal.id.seq));

@@ -83,6 +83,7 @@ impl<T> Reads<T> {
                 });
             }
         }
+
         self.next_id += 1;
         let round = self.round.as_mut().expect("the round was set above");
         debug_assert!(round.id < self.next_id, "invariant 2: the response to an earlier attempt doesn't count");

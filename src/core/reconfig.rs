@@ -93,6 +93,7 @@ impl Reconfig {
         if self.in_flight.is_some_and(|change| change.term != replica.term()) {
             self.in_flight = None;
         }
+
         while self.in_flight.is_none() && replica.leader() != MemberId::default() && !replica.change_is_pending() {
             let Some(QueuedChange { token, change, .. }) = self.waiting.pop_front() else { return };
             let quorum = if strict { members.check_quorum(&change) } else { Ok(()) };
@@ -104,6 +105,7 @@ impl Reconfig {
                 responses.push(ProposalResponse { token, outcome: ProposalOutcome::Members(Err(rejection)) });
                 continue;
             }
+
             let (id, action, record) = match &change {
                 // A second member joins as a voter, so the cluster has no quorum until that member has started. etcd does the
                 // same (conformance case `zz_disposable`). In larger clusters a new member starts as a learner.

@@ -255,6 +255,7 @@ impl Replay {
         let id = own.id.get().to_be_bytes();
         push_item(&mut piece, &[&[ItemClass::Member as u8], &id], |out| codec::encode_into(&own, out));
         machine.auth.write_items(&mut piece);
+
         // Files of lower levels can't record that a value is damaged.
         if machine.format_level >= FormatLevel::LEVEL_4 {
             push_item(&mut piece, &[&[ItemClass::FormatLevel as u8]], |out| {
@@ -521,6 +522,7 @@ impl<M: Medium> LogHistory<M> {
                 start = Some(reader);
             }
         }
+
         let (log, replay) = match &start {
             None if !has_everything => return Err(HistoryError::NoBeginning(snap.path_of(""))),
             None => (oldest, Replay::new(own.member, State::empty(&OPTIONS), None).map_err(HistoryError::State)?),
@@ -635,6 +637,7 @@ impl<M: Medium> LogHistory<M> {
             if until.is_some_and(|until| self.has_reached(until)) {
                 return Ok(None);
             }
+
             let (applied, commit) = (self.replay.machine.applied, self.commit);
             match self.waiting.front() {
                 Some(PendingRecord::Snapshot(marker)) => {
@@ -650,20 +653,24 @@ impl<M: Medium> LogHistory<M> {
                 Some(PendingRecord::Entry(entry)) if entry.index <= commit.get() => break,
                 Some(PendingRecord::Entry(_)) | None => {}
             }
+
             if self.read()?.is_done() {
                 break;
             }
         }
+
         let Some(PendingRecord::Entry(entry)) = self.waiting.front() else { return Ok(None) };
         if let Some(PointInTime::Time(time)) = until
             && asked_at(entry).is_some_and(|at| at > time)
         {
             return Ok(None);
         }
+
         let is_committed = entry.index <= self.commit.get() || self.replay.is_alone();
         if self.holds_back && !is_committed {
             return Ok(None);
         }
+
         let done = self.replay.apply(entry).map_err(HistoryError::State)?;
         self.has_entries = true;
         let Some(PendingRecord::Entry(entry)) = self.waiting.pop_front() else { unreachable!("the front is an entry") };

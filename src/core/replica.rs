@@ -369,6 +369,7 @@ impl Replica {
         if let Err(rejection) = self.validate(&mut message) {
             return self.rejected.keep(MemberId::new(message.from), rejection);
         }
+
         match message.get_msg_type() {
             MessageType::MsgPropose if self.defers_proposals() => {
                 if self.transfer_proposals.len() < TRANSFER_PROPOSALS_MAX {
@@ -566,6 +567,7 @@ impl Replica {
         if may_apply && self.has_deferred() {
             may_apply = self.apply_deferred(effects, &mut apply)?;
         }
+
         while self.raw.has_ready() {
             let mut ready = self.raw.ready();
             let number = ready.number();
@@ -582,6 +584,7 @@ impl Replica {
                 }
                 self.pending_hard_state = Some(state.clone());
             }
+
             let snapshot = (!ready.snapshot().is_empty()).then(|| self.accept_snapshot(ready.snapshot()));
             let entries = ready.take_entries();
             self.raw.mut_store().append(&entries);
@@ -593,6 +596,7 @@ impl Replica {
             }
             let to = if self.silent_until > self.durable_ready { &mut waiting } else { &mut self.outbox };
             to.append(&mut messages);
+
             self.raw.advance_append_async(ready);
             self.unpersisted.push_back(UnpersistedReady { number, must_sync, messages: waiting, snapshot });
             if must_sync {
@@ -606,16 +610,19 @@ impl Replica {
                     must_sync,
                 });
             }
+
             self.report_persisted();
             if self.deferred.is_empty() {
                 self.deferred = committed.into();
             } else {
                 self.deferred.extend(committed);
             }
+
             if may_apply && self.has_deferred() {
                 may_apply = self.apply_deferred(effects, &mut apply)?;
             }
         }
+
         if std::mem::take(&mut self.conf_change_unwritten) {
             effects.appends.extend(self.take_pending_hard_state());
         }
@@ -758,6 +765,7 @@ impl Replica {
             }));
             progress.sort_unstable_by_key(|known| known.id);
         }
+
         RaftStatus {
             id: MemberId::new(raft.id),
             term: self.term(),

@@ -38,6 +38,7 @@ impl<M: Medium> MemberCore<'_, M> {
                 log.keep_newest_snapshot_only();
             }
         }
+
         if node.is_defragmenting() && !log.retains() {
             node.handle(Input::OldSnapshotsDeleted, *now);
         }
@@ -49,6 +50,7 @@ impl<M: Medium> MemberCore<'_, M> {
         {
             *limit = if log.is_merging() { SnapshotLimit::NoSnapshot } else { SnapshotLimit::FullOnly };
         }
+
         node.handle(room, *now);
         node.set_merging(log.is_merging());
         node.poll(*now, effects);

@@ -130,6 +130,7 @@ fn limit(dir: &SourceDir, bytes_max: u64, given_up: &mut Vec<String>) -> io::Res
     if bytes == 0 {
         return Ok(left);
     }
+
     let mut free = FsMedium::open(&dir.held)?.free_bytes()?;
     for (name, size) in names.into_iter().zip(sizes) {
         if bytes <= bytes_max.min(free) {
@@ -189,6 +190,7 @@ impl ArchiveCopier {
             if names.is_empty() {
                 continue;
             }
+
             let target = self.target.join(if dir.has_segments { "wal" } else { "snap" });
             create_dir(&target)?;
             let seq = |name: &String| parse_segment_name(name).map(|(seq, _)| seq);
@@ -242,12 +244,14 @@ fn copy(source: &Path, target: &Path) -> io::Result<bool> {
             copied => copied.and_then(|_| to.sync_all()),
         }
     });
+
     // If the source was removed during the copy, the member may have recycled the file for another segment, and the copy may
     // have parts of both segments.
     if !source.exists() {
         drop(fs::remove_file(&partial));
         return Ok(false);
     }
+
     copied?;
     fs::rename(&partial, target)?;
     Ok(true)

@@ -68,6 +68,7 @@ impl<F: StoredFile> BoltReader<F> {
                 newest = Some((transaction, Self { file: file.clone(), page_bytes, root, pages }));
             }
         }
+
         let (_, found) = newest.ok_or(BoltFault::NoMeta)?;
         match found.pages.checked_mul(found.page_bytes) {
             Some(needed) if needed <= bytes => Ok(found),
@@ -110,19 +111,23 @@ impl<F: StoredFile> BoltReader<F> {
         if id < 2 || id >= self.pages {
             return fault("does not exist, but another page refers to it");
         }
+
         let read = |pages: u64| read_vec(&self.file, id * self.page_bytes, (pages * self.page_bytes) as usize);
         let mut bytes = read(1)?;
         if (bytes.len() as u64) < self.page_bytes || word64(&bytes, 0) != id {
             return fault("is incomplete, or has the number of another page");
         }
+
         let pages = 1 + u64::from(word32(&bytes, 12));
         if pages > self.pages - id {
             return fault("is longer than the file");
         }
+
         match left.checked_sub(pages) {
             Some(rest) => *left = rest,
             None => return fault("is in the tree more than once"),
         }
+
         if pages > 1 {
             bytes = read(pages)?;
             if (bytes.len() as u64) < pages * self.page_bytes {

@@ -123,6 +123,7 @@ impl<F: StoredFile> EtcdFile<F> {
             hash.update(&piece);
             at += piece.len() as u64;
         }
+
         let digest: [u8; 32] = hash.finalize().into();
         if has_hash {
             let expected = read_vec(&file, bytes, HASH_BYTES as usize)?;
@@ -130,6 +131,7 @@ impl<F: StoredFile> EtcdFile<F> {
                 return Err(EtcdFault::OtherHash { expected: hex(&expected), found: hex(&digest) });
             }
         }
+
         let end = read_vec(&file, length.saturating_sub(COPY_END.len() as u64), COPY_END.len())?;
         let may_have_log = !has_hash && end != COPY_END;
         // This comes before the check for a missing hash, so that a file that is no bbolt file is reported as such.
@@ -137,6 +139,7 @@ impl<F: StoredFile> EtcdFile<F> {
         if !has_hash && !is_hash_optional {
             return Err(EtcdFault::NoHash);
         }
+
         let mut buckets = BTreeMap::new();
         let mut items = bolt.buckets()?;
         while let Some(item) = items.next()? {

@@ -41,6 +41,7 @@ pub fn hash_keys<F: StoredFile>(file: &EtcdFile<F>, revision: Option<Revision>) 
             }
         }
     }
+
     let mut items = file.items(bucket::KEY)?.expect("the bucket was read above");
     while let Some(item) = items.next()? {
         let (version, record) = read_version(item.key, item.value)?;

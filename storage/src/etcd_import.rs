@@ -104,6 +104,7 @@ pub fn write_state_in_runs<F: StoredFile, M: Medium>(
         base: None,
         created: initial.now,
     };
+
     // After an error of the temporary file, further items are dropped.
     let (mut chunks, mut runs) = (Vec::new(), None::<io::Result<SortedRuns<M::File>>>);
     let add_run = |runs: Option<_>, chunks| {
@@ -187,6 +188,7 @@ impl Import<'_> {
             None => 0,
             Some(bytes) => read_number(&bytes).ok_or(invalid(bucket::AUTH, "the revision is not a number"))?,
         };
+
         // The first auth revision of etcd is 1.
         let revision = AuthRevision::new(revision.max(1));
         let (mut users, mut roles) = (0, 0);
@@ -199,6 +201,7 @@ impl Import<'_> {
                 users += 1;
             }
         }
+
         if let Some(mut items) = file.items(bucket::AUTH_ROLES)? {
             while let Some(item) = items.next()? {
                 let role = read_role(item.key, item.value).ok_or(invalid(bucket::AUTH_ROLES, "a role is malformed"))?;
@@ -207,6 +210,7 @@ impl Import<'_> {
                 roles += 1;
             }
         }
+
         self.summary.users = users;
         if is_enabled || users + roles > 0 {
             let record = AuthRecord { is_enabled, revision, since: revision };
@@ -227,36 +231,43 @@ impl Import<'_> {
         let Some(mut items) = file.items(bucket::KEY)? else {
             return Err(invalid(bucket::KEY, "it is missing"));
         };
+
         while let Some(item) = items.next()? {
             let (version, record) = read_version(item.key, item.value)?;
             let at = (version.revision, version.sub);
             if last.replace(at).is_some_and(|last| last >= at) {
                 return Err(invalid(bucket::KEY, "two versions have the same revision and number"));
             }
+
             // An empty item only raises the revision (see `read_version`).
             if record.key.is_empty() {
                 continue;
             }
+
             if record.lease != LeaseId::NONE {
                 leased.insert(record.key.to_vec(), record.lease);
             } else {
                 leased.remove(record.key);
             }
+
             let is_kept = |kept: &BTreeMap<Vec<u8>, _>| kept.get(record.key) == Some(&at);
             if version.revision <= compacted && !kept.as_ref().is_none_or(is_kept) {
                 continue;
             }
+
             item_key.clear();
             version_key(record.key, version.revision, version.sub as u32, &mut item_key);
             self.item(ItemClass::KeyVersion, &item_key, |out| record.encode_into(out));
             self.summary.versions += 1;
         }
+
         for id in leased.into_values() {
             if leases.insert(id) {
                 self.lease(id, LOST_LEASE_SECONDS, false);
                 self.summary.lost_leases += 1;
             }
         }
+
         let newest = last.map_or(Revision::ZERO, |(revision, _)| revision);
         let revision = newest.max(compacted).max(Revision::new(1));
         (self.summary.revision, self.summary.compacted) = (revision, compacted);
@@ -309,6 +320,7 @@ pub(crate) fn read_version<'a>(key: &[u8], value: &'a [u8]) -> Result<(VersionKe
     if value.is_empty() {
         return Ok((version, KeyValueRecord { mod_revision: version.revision, ..KeyValueRecord::default() }));
     }
+
     let record = KeyValueRecord::decode(value).filter(|record| !record.key.is_empty());
     let record = record.ok_or(invalid(bucket::KEY, "a version is malformed"))?;
     if version.is_deletion {
@@ -317,6 +329,7 @@ pub(crate) fn read_version<'a>(key: &[u8], value: &'a [u8]) -> Result<(VersionKe
             KeyValueRecord { key: record.key, mod_revision: version.revision, ..KeyValueRecord::default() },
         ));
     }
+
     let is_consistent = record.mod_revision == version.revision
         && (1..=i64::MAX as u64).contains(&record.version)
         && (Revision::new(1)..=version.revision).contains(&record.create_revision);

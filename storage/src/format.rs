@@ -247,6 +247,7 @@ impl SegmentHeader {
         if page[..8] != SEGMENT_MAGIC {
             return Err(HeaderError::Magic);
         }
+
         // Without a valid checksum, an unknown version may be damage.
         let version = get_u32(page, f::VERSION);
         let crc = get_u32(page, f::CRC);
@@ -257,6 +258,7 @@ impl SegmentHeader {
         if !crc_holds {
             return Err(HeaderError::Crc);
         }
+
         let header = Self {
             flags: get_u32(page, f::FLAGS),
             identity: Identity {

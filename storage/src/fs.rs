@@ -360,6 +360,7 @@ impl StoredFile for FsFile {
         if from >= to {
             return Ok(true);
         }
+
         let allocate = |flags| {
             rustix::io::retry_on_intr(|| rustix::fs::fallocate(&*self.file, flags, from, to.saturating_sub(from)))
         };
@@ -371,14 +372,17 @@ impl StoredFile for FsFile {
                 result => Ok(result.map(|()| true)?),
             };
         }
+
         if file_system == BTRFS && !rustix::fs::ioctl_getflags(&*self.file)?.contains(IFlags::NOCOW) {
             return Ok(false);
         }
+
         let has_own_blocks = || region::has_own_blocks(&self.file, from, to);
         // A failed query counts as success: if the file system doesn't support it, replacing the file wouldn't help.
         if has_own_blocks().unwrap_or(true) {
             return Ok(true);
         }
+
         for flags in [FallocateFlags::empty(), FallocateFlags::UNSHARE_RANGE] {
             match allocate(flags) {
                 Err(Errno::OPNOTSUPP | Errno::INVAL) => {}

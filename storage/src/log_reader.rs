@@ -59,6 +59,7 @@ impl<M: Medium> LogReader<M> {
             if self.take_frame(visit)? {
                 return Ok(Step::More);
             }
+
             // A frame may have been appended to this segment since the first attempt, but none is appended once the next
             // segment exists. So a second attempt after the search for that segment misses no frame.
             let successor = self.successor()?;
@@ -66,6 +67,7 @@ impl<M: Medium> LogReader<M> {
             if self.take_frame(visit)? {
                 return Ok(Step::More);
             }
+
             let Some(name) = successor else { return Ok(Step::Done) };
             let next = open(&self.medium, &name)?;
             let header = *next.header();
@@ -113,6 +115,7 @@ impl<M: Medium> LogReader<M> {
                 Err(error) => broken = Some(error),
             }
         }
+
         self.raft = raft;
         if let Some(error) = broken {
             return Err(self.rejection(at, Reason::Record(error)));

@@ -97,6 +97,7 @@ impl MemoryMedium {
                 NameChange::Remove(name) => drop(names.remove(&name)),
             }
         }
+
         let faults = Arc::new(Mutex::new(Faults::default()));
         let survivors: BTreeMap<_, _> = names
             .into_iter()

@@ -99,6 +99,7 @@ impl NewDataDir {
             incomplete::discard(wal).and_then(|()| incomplete::mark(wal)).map_err(io_error("write to", path))?;
             staging.marked_wal = Some(wal.clone());
         }
+
         let scratch = member.join(SCRATCH_NAME);
         create_subdirectory(&scratch).map_err(io_error("create", &scratch))?;
         Ok(Self { directory, staging })

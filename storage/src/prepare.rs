@@ -163,6 +163,7 @@ pub fn prepare_spare<M: Medium>(
     } else if let Some(retired) = recycle {
         discard(medium, &retired)?;
     }
+
     let file = lay_out(medium, &name, segment_bytes, pace)?;
     let is_reserved = file.reserve(0, segment_bytes).unwrap_or(false);
     adopt(medium, name, file, segment_bytes, true, is_reserved)

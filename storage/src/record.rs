@@ -165,6 +165,7 @@ impl<'a> Records<'a> {
         if head[2..4] != [0, 0] || (record_type == TYPE_HARD_STATE && kind != 0) {
             return Err(layout);
         }
+
         let word = |at: usize| u64::from_le_bytes(body[at..at + 8].try_into().expect("eight bytes"));
         let in_range = |index: u64| if index <= INDEX_MAX { Ok(RaftIndex::new(index)) } else { Err(layout) };
         let record = match record_type {

@@ -270,6 +270,7 @@ pub fn recover_reading<M: Medium>(
         file.sync_data().map_err(io("sync", name))?;
         file.forget_cache();
     }
+
     // If an earlier process was killed between a rename and the sync of the directory, a power failure could still undo the
     // rename, and lose everything that is appended from here on.
     wal_dir.sync_dir().map_err(io("sync", ""))?;
@@ -290,6 +291,7 @@ pub fn recover_reading<M: Medium>(
         // Without space to overwrite the torn end, this segment can't be continued.
         can_write = unless_full(wiped).map_err(io("zero the torn end of", tail_name))?.is_some();
     }
+
     remove_leftovers(&wal_dir, &walked.leftovers).map_err(io("clean up", ""))?;
     note_newest(&wal_dir, walked.segments.last().expect("a walk has a tail").header.seq);
     snapshot::remove_leftovers(snap_dir).map_err(|source| WalkError::Io {
@@ -297,6 +299,7 @@ pub fn recover_reading<M: Medium>(
         file: snap_dir.path_of(""),
         source,
     })?;
+
     let mut spares = adopt_spares(&wal_dir, &options).map_err(io("reuse the spares in", ""))?;
     let tail = open_tail(&wal_dir, &walked, can_write).map_err(io("map", tail_name))?;
     if spares.is_empty() && tail.room_bytes() < ROOM_LEAST_BYTES.min(options.segment_bytes / 8) {
@@ -430,6 +433,7 @@ fn read_log<M: Medium>(
                 continue;
             }
         }
+
         return match log.finish(passed_over) {
             Ok(()) => Ok((walked, log, meta.zip(candidate.map(|(_, name)| name)))),
             Err(reason) => Err(reject(&log, reason)),
@@ -529,6 +533,7 @@ fn adopt_spares<M: Medium>(wal_dir: &M, options: &WalOptions) -> io::Result<Vec<
         let bytes = file.len_bytes()?;
         if bytes == options.segment_bytes { &mut spares } else { &mut others }.push((name, file, bytes));
     }
+
     others.sort_by_key(|(_, _, bytes)| std::cmp::Reverse(*bytes));
     let (mut adopted, mut removed) = (Vec::new(), false);
     for (name, file, bytes) in spares.into_iter().chain(others) {
@@ -546,6 +551,7 @@ fn adopt_spares<M: Medium>(wal_dir: &M, options: &WalOptions) -> io::Result<Vec<
             removed = true;
         }
     }
+
     if removed {
         wal_dir.sync_dir()?;
     }

@@ -151,6 +151,7 @@ pub fn salvage<M: Medium>(wal_dir: &M, snap_dir: &M) -> Result<Salvage, WalkErro
     let Some(identity) = owner.or_else(|| snapshots.last().map(|(meta, _)| meta.identity)) else {
         return Err(WalkError::Empty(wal_dir.path_of("").trim_end_matches('/').to_owned()));
     };
+
     // Combines each snapshot with each run. The best state has the latest entry. Among states with the same latest entry, it is
     // the one with the newest snapshot that has no damaged values, or else with the newest snapshot.
     let bases = std::iter::once(None).chain(snapshots.iter().map(Some));
@@ -166,6 +167,7 @@ pub fn salvage<M: Medium>(wal_dir: &M, snap_dir: &M) -> Result<Salvage, WalkErro
             }
         }
     }
+
     let members = read_members(snap_dir, snapshots.last().map(|(_, name)| name.as_str()), &runs);
     let last_of = |run: &EntryRun| run.last();
     let known_last = runs.iter().map(last_of).chain([best_reach.0]).max().unwrap_or_default();

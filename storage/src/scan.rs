@@ -261,12 +261,14 @@ impl<F: StoredFile> SegmentReader<F> {
             if (chunk.len() as u64) < WORD {
                 break; // The file was truncated while it was read.
             }
+
             for_each_nonzero_word(chunk, at, &mut |word_at, word| {
                 rest.nonzero_end = word_at + WORD;
                 if word == epoch && word_at >= from + epoch_at {
                     candidates.push(word_at - epoch_at);
                 }
             });
+
             at += chunk.len() as u64 / WORD * WORD;
             for candidate in candidates.drain(..) {
                 rest.this_epoch = true;

@@ -219,6 +219,7 @@ impl<M: Medium> Wal<M> {
         if let Some(name) = medium.list().map_err(io)?.into_iter().find(|name| parse_segment_name(name).is_some()) {
             return Err(CreateError::Exists(medium.path_of(&name)));
         }
+
         let spare = prepare_spare(&medium, options.segment_bytes, None, &mut || {})?;
         let seq = SegmentSeq::ZERO.next();
         let header = SegmentHeader {
@@ -289,12 +290,14 @@ impl<M: Medium> Wal<M> {
         if let Some(reason) = &self.poisoned {
             return Err(AppendError::Poisoned(reason.clone()));
         }
+
         assert!(!self.buffer.is_empty(), "a frame without records");
         let bytes = self.buffer.total_bytes();
         let limit_bytes = self.frame_limit_bytes();
         if bytes > limit_bytes {
             return Err(AppendError::TooLarge { frame_bytes: bytes, limit_bytes });
         }
+
         let mut offset = self.tail.offset;
         if self.fresh_page {
             offset = align_page(offset);
@@ -310,6 +313,7 @@ impl<M: Medium> Wal<M> {
                 return Err(AppendError::NoSpace { wanted_bytes: bytes });
             }
         }
+
         let index = self.appended.next();
         let crc = self.buffer.seal(
             offset,
@@ -339,6 +343,7 @@ impl<M: Medium> Wal<M> {
             let (file, path) = (self.tail.file.clone(), Arc::clone(&self.tail.path));
             self.pending.push(SyncStep::Write { file, path, offset, bytes: self.buffer.take() });
         }
+
         self.fresh_page = false;
         self.tail.last_crc = crc;
         self.log.apply(changes);

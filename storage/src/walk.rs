@@ -146,9 +146,11 @@ pub fn walk<M: Medium>(medium: &M, visitor: &mut dyn Visitor) -> Result<Walk, Wa
         let reason = Reason::NewestMissing { newest };
         return Err(rejection(medium.path_of(""), 0, WalIndex::ZERO, RaftIndex::ZERO, reason));
     }
+
     if names.is_empty() {
         return Err(WalkError::Empty(medium.path_of("").trim_end_matches('/').to_owned()));
     }
+
     let mut readers = Vec::with_capacity(names.len());
     for name in names {
         readers.push((open(medium, &name)?, name));
@@ -267,6 +269,7 @@ fn walk_segment<F: crate::medium::StoredFile>(
         if sealed_end == Some(offset) {
             return Ok(SegmentEnd { end: TailEnd { offset, torn: None }, frames });
         }
+
         let reject = |expected: &ExpectedFrame, at, reason| {
             rejection(path.to_owned(), at, expected.wal_index, expected.raft_index, reason)
         };

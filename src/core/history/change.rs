@@ -111,6 +111,7 @@ impl<'s> LoggedChange<'s> {
             HistoryPosition::Revision(revision) => put("revision", revision.into()),
             HistoryPosition::Nowhere => {}
         }
+
         if let Some(at) = context.at {
             put("time", instant(at).into());
         }
@@ -122,11 +123,13 @@ impl<'s> LoggedChange<'s> {
             ("prevValue", self.before.as_deref()),
             ("directory", self.removed_directory),
         ];
+
         for (name, bytes) in texts {
             if let Some(bytes) = bytes {
                 put_text(&mut object, name, bytes);
             }
         }
+
         let mut put = |name: &str, value: Value| drop(object.insert(name.to_owned(), value));
         if self.is_dir {
             put("dir", true.into());
@@ -152,6 +155,7 @@ impl<'s> LoggedChange<'s> {
                 put(name, text.into());
             }
         }
+
         if !context.is_committed {
             put("committed", false.into());
         }
@@ -224,10 +228,12 @@ pub fn changes(step: &ReplayedEntry) -> Vec<LoggedChange<'_>> {
             ..LoggedChange::new(Some(ApiVersion::V2), HistoryPosition::Index(event.index.get()), action, node.key)
         });
     }
+
     let write = match command {
         Some(Command::V3(write) | Command::V3By { write, .. }) => Some(write),
         _ => None,
     };
+
     for event in &step.done.changes {
         let (now, prev) = (event.kv.parts(), event.prev.as_ref());
         let action = match write {
@@ -376,14 +382,17 @@ fn change_without_key<'s>(
     if !is_shown {
         return None;
     }
+
     let mut details = describe::record(&Record::Entry(step.entry()));
     for known in ["type", "term", "index", "at", "origin", "seq", "by"] {
         details.shift_remove(known);
     }
+
     // The field `user` names the user who made the change.
     if let Some(user) = details.shift_remove("user") {
         details.insert("changedUser".to_owned(), user);
     }
+
     let action = details.shift_remove("command").and_then(|name| name.as_str().map(str::to_owned)).unwrap_or_default();
     Some(LoggedChange {
         action: action.into(),

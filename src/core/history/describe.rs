@@ -157,6 +157,7 @@ fn proposal(object: &mut Object, proposal: &Proposal<'_>) {
             put(object, "by", author);
         }
     }
+
     put(object, "at", instant(proposal.at));
     put(object, "origin", proposal.id.origin.to_string());
     put(object, "seq", proposal.id.seq);
@@ -222,11 +223,13 @@ fn keys(object: &mut Object, write: &KeyWrite<'_>, at: UnixNanos) {
     if write.method != WriteMethod::Delete && !write.dir {
         put_bytes(object, "value", write.value);
     }
+
     for (name, on) in [("dir", write.dir), ("recursive", write.recursive), ("refresh", write.refresh)] {
         if on {
             put(object, name, true);
         }
     }
+
     if let Some(exist) = write.prev_exist {
         put(object, "prevExist", exist);
     }

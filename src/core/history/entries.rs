@@ -80,6 +80,7 @@ impl KeyEntry<'_> {
             None if self.is_dir() => drop(object.insert("dir".to_owned(), true.into())),
             None => drop(object.insert("valueDamaged".to_owned(), true.into())),
         }
+
         let mut put = |name: &str, value: Value| drop(object.insert(name.to_owned(), value));
         match self {
             Self::V2(node, ..) => {
@@ -133,6 +134,7 @@ pub fn below<'m>(machine: &'m Machine, key: &str, api: Option<ApiVersion>, is_re
             }
         }
     }
+
     if api != Some(ApiVersion::V2) {
         // `/` selects all v3 keys.
         let prefix = if key == "/" { "" } else { key };

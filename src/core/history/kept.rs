@@ -134,6 +134,7 @@ impl Keeping {
                 _ => return Err(failed(format!("the log ends before raft index {}", self.end))),
             }
         }
+
         copy.sync()?;
 
         let publish = || {
@@ -162,6 +163,7 @@ impl Keeping {
                 let marker = history.write_start(self.erased, copy.snap.clone())?;
                 copy.append(marker, &|frame| frame.push_snapshot_received(marker))?;
             }
+
             if applied >= self.end {
                 return Ok(());
             }

@@ -133,6 +133,7 @@ fn state_at(
     if !erased.knows(at) {
         return Err(HistoryError::Before(erased));
     }
+
     let mut history = open_before(dirs, at, is_wanted)?;
     let start = history.beginnings()[0];
     if !start.knows(at) {
@@ -154,6 +155,7 @@ fn state_at(
             }
         }
     }
+
     if let Some(later) = history.beginnings().last().filter(|later| !later.knows(at)) {
         return Err(HistoryError::Missed(later.after));
     }
@@ -234,6 +236,7 @@ fn read_page(replay: &Replay, query: &PastKeysQuery, page: &PageQuery) -> (Vec<V
             }
         }
     }
+
     if query.apis.v3 {
         let kvs = with_prefix_range(&query.key, |all| match &page.after {
             // A v3 key follows the equal v2 key.
@@ -247,6 +250,7 @@ fn read_page(replay: &Replay, query: &PastKeysQuery, page: &PageQuery) -> (Vec<V
             found.insert(KeyCursor { key: kv.key().to_vec(), api: ApiVersion::V3 }, KeyEntry::V3(kv));
         }
     }
+
     let (mut lines, mut bytes, mut last) = (Vec::new(), 0, None);
     for (at, entry) in &mut found {
         if lines.len() == page.limit || bytes > RESPONSE_BYTES_MAX {

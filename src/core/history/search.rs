@@ -201,6 +201,7 @@ impl ChangeSearch {
         if !self.selection.may_match(step) {
             return;
         }
+
         let replay = history.replay();
         // A change is also shown if a value is damaged.
         for event in step.done.changes.iter_mut().filter(|event| self.selection.has_v3_key(event.kv.key())) {
@@ -210,11 +211,13 @@ impl ChangeSearch {
                 }
             }
         }
+
         for event in &mut step.done.events {
             if let Ok(whole) = event.complete(|version| replay.with_value(version)) {
                 *event = whole;
             }
         }
+
         let context = entry_context(step);
         let mut number = 0;
         for change in changes(step) {
@@ -492,6 +495,7 @@ pub fn read_section(
         if count.is_multiple_of(ENTRIES_PER_CHECK) && !is_wanted() {
             return Err(HistoryError::Unwanted);
         }
+
         let step = match history.has_reached(newest) {
             true => None,
             false => match history.next(Some(end)) {
@@ -500,6 +504,7 @@ pub fn read_section(
                 step => step?,
             },
         };
+
         // The state after missing entries comes from a snapshot, which was loaded before the next entry.
         let before = step.as_ref().map_or_else(|| history.replay().machine.applied.next(), ReplayedEntry::index);
         if before > last.after.next() {
@@ -508,6 +513,7 @@ pub fn read_section(
             let loaded = searches.iter_mut().try_for_each(|search| search.selection.load_current(replay));
             loaded.map_err(HistoryError::State)?;
         }
+
         let Some(mut step) = step else { break };
         let at = step.asked_at().unwrap_or(last.at);
         if oldest.at == UnixNanos::ZERO && start.after == oldest.after {

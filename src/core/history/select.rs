@@ -113,6 +113,7 @@ impl KeySelection {
         if self.patterns.is_empty() {
             return vec![change];
         }
+
         let mut wanted = Vec::new();
         for pattern in &mut self.patterns {
             let before = wanted.len();
@@ -131,6 +132,7 @@ impl KeySelection {
             }
             pattern.has_changed |= wanted.len() > before && change.refused.is_none();
         }
+
         // Several patterns may select the same key.
         let mut keys = BTreeSet::new();
         wanted.retain(|change| keys.insert(change.key.to_vec()));

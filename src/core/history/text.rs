@@ -17,6 +17,7 @@ pub fn escape(bytes: &[u8], quoted: bool) -> String {
     if quoted {
         out.push('"');
     }
+
     for chunk in bytes.utf8_chunks() {
         for c in chunk.valid().chars() {
             match c {
@@ -35,6 +36,7 @@ pub fn escape(bytes: &[u8], quoted: bool) -> String {
         }
         push_hex(&mut out, chunk.invalid());
     }
+
     if quoted {
         out.push('"');
     }

@@ -58,6 +58,7 @@ impl Node {
         if !confirmed.is_empty() {
             self.update_lease_term();
         }
+
         for WaitingRenewal { token, id, by } in confirmed {
             let by = by.as_ref().map(|(user, revision)| By { user, revision: *revision });
             let write = Write::LeaseRenew { id };
@@ -100,6 +101,7 @@ impl Node {
         if self.machine.awaited_lease_entry.is_some() || self.machine.is_unfinished() {
             return;
         }
+
         let due = self.machine.mvcc.due_leases(now);
         let (write, at) = if !due.over.is_empty() {
             // An earlier checkpoint has set the deadlines of these leases to zero. The entry ends leases whose deadline is not

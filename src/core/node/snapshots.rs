@@ -168,6 +168,7 @@ impl Snapshots {
                 .reject("this member waits for a snapshot from the leader; its log names the cause", responses);
             return None;
         }
+
         if self.limit == SnapshotLimit::IncrementalOnly {
             let why = "the disk has no space for a full snapshot; delete and compact keys first, or enlarge the disk";
             self.defragmentation.reject(why, responses);
@@ -188,6 +189,7 @@ impl Snapshots {
             let usual_bytes = self.policy.bytes.max(REMOVED_BYTES_MIN);
             machine.mvcc.limit_removals(if self.is_memory_short { REMOVED_BYTES_SHORT } else { usual_bytes });
         }
+
         self.lacks_changes = !machine.mvcc.can_write_layer();
         let base = self.base.filter(|_| !must_be_full && self.limit != SnapshotLimit::FullOnly && !self.lacks_changes);
 
@@ -317,6 +319,7 @@ impl Snapshots {
             // A newer snapshot from the leader was installed in the meantime.
             return;
         }
+
         self.index = index;
         self.base = Some(SnapshotMarker { index, term: summary.term });
         // Only a full snapshot ends the loss, because an incremental one may be based on the one that can't be read.

@@ -93,11 +93,13 @@ impl Node {
         if self.vote_guard.as_ref().is_none_or(|guard| guard.is_free) {
             return;
         }
+
         let (own, position) = (self.config.id, self.replica.position());
         let mut voters = self.known_voters();
         if mutation::is_on(Mutation::FreeGuardDuringReplay) {
             voters = self.replica.voters().collect();
         }
+
         // An only voter begins each term with an entry. So a later term without one belongs to another member: this member
         // has lost its disk, and has so far received only the entries from the time when it was alone.
         if voters == [own] && self.replica.term() > position.0 {

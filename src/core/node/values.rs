@@ -157,6 +157,7 @@ impl Node {
         if mutation::is_on(Mutation::WaitForDamagedValue) && !is_alone {
             return;
         }
+
         let stops = mutation::is_on(Mutation::StopAtDamagedValue) && is_alone;
         let is_permitted = self.values.may_skip && self.known_voters() == [self.config.id];
 

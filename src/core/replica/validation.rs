@@ -29,10 +29,12 @@ impl Replica {
         if message.term > raft.term.saturating_add(TERM_LEAP_MAX) {
             return Err(MessageRejection::TermLeaps(Term::new(message.term)));
         }
+
         let highest = message.index.max(message.commit).max(message.reject_hint);
         if highest > INDEX_MAX {
             return Err(MessageRejection::IndexLeaps(RaftIndex::new(highest)));
         }
+
         // Requests to the leader have no term, and raft-rs panics if one has a term and is forwarded. All other messages have a
         // term. In raft-rs, missing entries have the term 0, so a message without a term would match them.
         let is_request = matches!(kind, MessageType::MsgPropose | MessageType::MsgReadIndex);
@@ -42,6 +44,7 @@ impl Replica {
         require(message.priority == 0 && message.deprecated_priority == 0, invalid("it has a priority"))?;
         let may_request = kind == MessageType::MsgHeartbeatResponse;
         require(message.request_snapshot == 0 || may_request, invalid("it requests a snapshot"))?;
+
         // A member that may have lost entries ignores all leaders for two election timeouts after its start, and afterwards
         // those that a newer leader may have replaced; see `vote_guard.rs`.
         let from_leader = matches!(kind, MessageType::MsgAppend | MessageType::MsgHeartbeat | MessageType::MsgSnapshot);
@@ -51,6 +54,7 @@ impl Replica {
                 return Err(MessageRejection::Untimely);
             }
         }
+
         match kind {
             MessageType::MsgAppend => validate_entries(message),
             MessageType::MsgAppendResponse => {

@@ -129,6 +129,7 @@ impl Store {
                     capture.stage = StoreCaptureStage::Changed(id + 1);
                 }
             }
+
             if out.len() >= limit {
                 return Step::More;
             }

@@ -150,6 +150,7 @@ impl ImageParts<'_> {
             scratch.extend_from_slice(&deadline.at.get().to_le_bytes());
             scratch.extend_from_slice(&deadline.seq.to_le_bytes());
         }
+
         if let Some(whole) = whole {
             scratch.extend_from_slice(&whole.to_le_bytes());
         }

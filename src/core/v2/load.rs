@@ -80,6 +80,7 @@ impl Store {
             self.watchers.end_below(b"/", ended);
             return;
         }
+
         let missed = self.history.since(missed_from);
         for event in missed.filter(|event| !event.silent) {
             if event.action.removes() {
@@ -173,6 +174,7 @@ impl Loader {
         if record.created > record.modified || record.modified > self.store.index {
             return Err(inconsistent(key, "created <= modified <= the store's index"));
         }
+
         let store = &mut self.store;
         let cut = path.iter().rposition(|&byte| byte == b'/').unwrap_or_default();
         let parent_path = if cut == 0 { b"/" } else { &path[..cut] };
@@ -182,9 +184,11 @@ impl Loader {
             self.parent.1.clear();
             self.parent.1.extend_from_slice(parent_path);
         }
+
         if store.tree.find(path).is_some() {
             return Err(inconsistent(key, "a path occurs once"));
         }
+
         let forgets = mutation::is_on(Mutation::ForgetRefresh) && record.modified > record.created;
         let expires_at = record.expires_at.filter(|_| !forgets);
         let deadline = expires_at.map(|at| NodeDeadline { at, seq: record.expiry_seq });
@@ -193,6 +197,7 @@ impl Loader {
         {
             return Err(inconsistent(key, "expiry order numbers are unique and below the store's next order number"));
         }
+
         let in_file = location.map(|location| store.tree.files.value(location));
         let content = match (&in_file, record.value) {
             (Some(in_file), Some(_)) => Content::InFile(in_file),

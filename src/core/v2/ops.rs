@@ -123,6 +123,7 @@ impl Store {
                 }
             }
         }
+
         if self.scratch.capacity() > SCRATCH_KEEP_BYTES {
             self.scratch = Vec::new();
         }
@@ -306,6 +307,7 @@ impl Store {
             let cause = if id == ROOT { b"" } else { write.path };
             return Err(self.error(StoreErrorCode::NotFile, cause));
         }
+
         let asked = write.prev_value.unwrap_or_default();
         let value =
             if asked.is_empty() { b"" } else { image.value().or(found).expect("the caller has read the value") };
@@ -333,17 +335,20 @@ impl Store {
         if !is_clean(path) {
             return Err(self.error(StoreErrorCode::InvalidPath, b"path"));
         }
+
         let index = self.index.next();
         let miss = self.tree.miss(path);
         if !self.tree.is_dir(miss.deepest) {
             return Err(self.error(StoreErrorCode::NotDirectory, &path[..miss.deepest_len]));
         }
+
         let mut parent = miss.deepest;
         for end in (miss.deepest_len + 1..path.len()).filter(|&at| path[at] == b'/') {
             let path = &path[..end];
             let dir = ImageParts { path, content: Content::Directory, created: index, modified: index, deadline: None };
             parent = self.tree.insert(parent, path, dir.build_stored(&mut self.scratch));
         }
+
         let deadline = new.expires_at.map(|at| self.expiry.deadline(at));
         let parts = ImageParts { path, content: new.content, created: index, modified: index, deadline };
         let (image, stored) = parts.build_both(&mut self.scratch);

@@ -296,6 +296,7 @@ impl Tree {
                 child = self.now().next_sibling(id);
             }
         }
+
         let removed = self.indexed_removed();
         assert_eq!(seen.len() + removed.len(), self.index.len());
         assert_eq!(seen.len() + removed.len() - 1, self.len);

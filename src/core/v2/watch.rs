@@ -156,6 +156,7 @@ impl PathWatchers {
         if self.is_empty() {
             return;
         }
+
         let hash = self.by_path.hash(path);
         let Some(watched) = self.by_path.find(hash, |id| *self.watched[id].path == *path) else {
             return;
@@ -164,6 +165,7 @@ impl PathWatchers {
         if !is_own_path && is_hidden(path, event.key()) {
             return;
         }
+
         let fired_max = FIRED_MAX.max(self.len() * FIRED_PER_WATCHER).saturating_sub(self.undelivered);
         let mut at = self.watched[watched].head;
         while at != NONE {
@@ -229,11 +231,13 @@ impl PathWatchers {
         } else {
             self.watchers[prev].next = next;
         }
+
         if next == NONE {
             self.watched[watched].tail = prev;
         } else {
             self.watchers[next].prev = prev;
         }
+
         if self.watched[watched].head == NONE {
             let hash = self.by_path.hash(&self.watched[watched].path);
             self.by_path.remove(hash, watched);

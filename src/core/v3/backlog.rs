@@ -104,6 +104,7 @@ impl Backlog {
                 self.add(versions.log_number(version.position()));
                 cost = EVENT_COST;
             }
+
             (self.spent, *budget) = (self.spent + cost, budget.saturating_sub(cost));
 
             // A compaction may free earlier versions between two calls, so the search never pauses at one of them.

@@ -141,6 +141,7 @@ fn touched<'a>(ops: &[Op<'a>]) -> Result<Touched<'a>, Rejection> {
             all.delete(&delete.range);
         }
     }
+
     for op in ops {
         let Op::Txn(nested) = op else { continue };
         let (mut success, mut failure) = (touched(&nested.success)?, touched(&nested.failure)?);
@@ -154,6 +155,7 @@ fn touched<'a>(ops: &[Op<'a>]) -> Result<Touched<'a>, Rejection> {
         all.join_deletes(success);
         all.join_deletes(failure);
     }
+
     for op in ops {
         if let Op::Put(put) = op {
             all.put(put.key)?;

@@ -117,6 +117,7 @@ impl Mvcc {
             if !self.has_compacted() {
                 break;
             }
+
             let id = self.versions.logged(self.swept);
             debug_assert!(self.versions[id].revision <= self.compacted, "only compacted versions are freed");
             debug_assert!(

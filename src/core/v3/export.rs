@@ -121,6 +121,7 @@ impl Mvcc {
         if self.versions.has_exports() && self.has_versions_to_free() {
             return None;
         }
+
         let mut meta = vec![named(name::CONSISTENT_INDEX, word(applied.get()))];
         if self.compacted > Revision::ZERO {
             let revision = VersionKey { revision: self.compacted, sub: 0, is_deletion: false };
@@ -128,6 +129,7 @@ impl Mvcc {
                 meta.push(named(name, revision.encode(&mut [0; VERSION_KEY_BYTES_MAX]).to_vec()));
             }
         }
+
         meta.push(named(name::TERM, word(term.get())));
         let [auth, roles, users] = auth_buckets(&self.auth);
         let none = || BucketContent::Items(Vec::new());
@@ -212,6 +214,7 @@ impl Export {
         if self.era != store.era {
             return Err(Replaced);
         }
+
         match &mut self.stage {
             ExportStage::Leases(from) => {
                 let from = *from;

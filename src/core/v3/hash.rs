@@ -111,6 +111,7 @@ impl HashReader {
             // The versions that were found so far may not exist any more.
             *self = store.begin_hash(self.asked)?;
         }
+
         let mut steps = SLICE;
         while steps > 0 {
             match &mut self.stage {

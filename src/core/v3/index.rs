@@ -250,6 +250,7 @@ impl Index {
             let first = BoundedLeaf { from: Box::default(), leaf: Leaf::empty() };
             self.groups.push(LeafGroup::new(Box::default(), vec![first], Summary::default()));
         }
+
         let is_last = self.is_behind_all(versions, key);
         let last = self.groups.len() - 1;
         let (mut group, mut leaf) =
@@ -265,9 +266,11 @@ impl Index {
             (group, leaf) = self.split(versions, group, leaf, cut, from, goes_right);
             at -= if goes_right { cut } else { 0 };
         }
+
         let group = &mut self.groups[group];
         let leaf = &mut group.leaves[leaf].leaf;
         leaf.insert(at, mark, head);
+
         for summary in [&mut leaf.summary, &mut group.summary] {
             summary.live += u64::from(!version.is_deleted());
             summary.newest = summary.newest.max(version.revision);
@@ -296,6 +299,7 @@ impl Index {
         if old_group.leaves.len() <= GROUP_MAX {
             return (group, leaf);
         }
+
         let is_last = group + 1 == self.groups.len() && leaf + 1 == GROUP_MAX + 1;
         let cut = if is_last { GROUP_MAX } else { GROUP_MAX / 2 };
         let old = &mut self.groups[group];
@@ -407,6 +411,7 @@ impl Index {
             if *budget == 0 {
                 return (count, Some(versions.key(self.head(position))));
             }
+
             let mut cost = 1;
             if (position.leaf, position.at) == (0, 0)
                 && group.summary.newest <= revision

@@ -308,12 +308,14 @@ impl Leases {
         if self.leads_since.is_none() {
             return due;
         }
+
         let mut ids: Vec<LeaseId> =
             self.schedule.range(..=(self.clock, LeaseId::new(i64::MAX))).take(CHECKED_MAX).map(|(_, id)| *id).collect();
         let by_wall_clock = mutation::is_on(Mutation::ExpireLeaseByWallClock);
         if by_wall_clock {
             ids = self.all.keys().copied().collect();
         }
+
         for id in ids {
             if due.over.len().max(due.checkpoints.len()) >= DECIDED_MAX {
                 break;
@@ -334,6 +336,7 @@ impl Leases {
                 self.reschedule(id);
             }
         }
+
         if !due.over.is_empty() {
             due.checkpoints.clear();
         }

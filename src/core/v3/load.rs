@@ -89,6 +89,7 @@ impl MvccLoader {
         if self.item_key != rest || sub >= i32::MAX as u32 {
             return Err("the item's key doesn't match the key and the revision in the value".to_owned());
         }
+
         let is_deleted = parts.version == 0;
         let is_consistent = if is_deleted {
             parts.create_revision == Revision::ZERO && parts.value.is_empty() && parts.lease == LeaseId::NONE
@@ -98,6 +99,7 @@ impl MvccLoader {
         if !self.has_revisions || !is_consistent || parts.mod_revision > store.revision {
             return Err("the version has invalid fields, or is newer than the snapshot".to_owned());
         }
+
         let revision = parts.mod_revision;
         let is_same_key = self.last != NONE && store.versions.key(self.last) == parts.key;
         let older = if is_same_key { self.last } else { NONE };
@@ -113,6 +115,7 @@ impl MvccLoader {
         } else {
             store.versions.insert(Version::new(kv, revision, sub, older, is_deleted))
         };
+
         if revision >= store.compacted {
             self.log.entry(revision.get() / BUCKET).or_default().push(self.last);
         }

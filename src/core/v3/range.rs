@@ -200,6 +200,7 @@ impl Mvcc {
             reading.result.keys_only = is_keys_only(query);
             return Step::Done;
         }
+
         if is_queue_query(query) && reading.stage == ReadStage::Find && reading.from.is_empty() {
             match self.queues.borrow_mut().find(query, reading.revision, (&self.index, &self.versions), budget) {
                 Lookup::Unfinished => return Step::More,
@@ -276,6 +277,7 @@ impl Mvcc {
             let (all, _) = self.index.count_some(&self.versions, &query.range, self.revision, &mut unlimited);
             result.kvs.reserve_exact((all as usize).min(limit.saturating_add(1)).saturating_sub(result.kvs.len()));
         }
+
         *from = next.to_vec();
         if is_enough {
             reading.stage = ReadStage::Count;

@@ -173,10 +173,12 @@ impl KeyWatchers {
         if !range.is_one() && range.limit().is_some_and(|limit| limit <= range.key) {
             return Err(Rejection::EmptyRange);
         }
+
         let since = match request.start_revision {
             0 => revision.next(),
             start => Revision::new(u64::try_from(start).unwrap_or_default()),
         };
+
         // The log may already have entries of an unfinished revision. The watcher reads them when the revision is complete.
         let unread = (versions.log_find(since), versions.log_end());
         let watched = self.watched_keys(&range);
@@ -304,20 +306,24 @@ impl KeyWatchers {
                     continue;
                 }
             }
+
             let slot = versions.logged(at);
             let version = &versions[slot];
             if version.revision > revision {
                 // This revision is unfinished. The watcher is woken when it is complete.
                 break;
             }
+
             if last != Some(version.revision) && (bytes >= bytes_max || budget == 0 || partly_read.is_some()) {
                 read = WatchRead::More;
                 break;
             }
+
             if budget == 0 || bytes >= 2 * bytes_max.max(1) {
                 read = WatchRead::MidRevision;
                 break;
             }
+
             (at, budget) = (at + 1, budget - 1);
             if !range.contains(versions.key(slot)) {
                 misses += 1;
@@ -326,10 +332,12 @@ impl KeyWatchers {
                 }
                 continue;
             }
+
             misses = 0;
             if !watcher.wants(version) {
                 continue;
             }
+
             let prev = (watcher.prev_kv && version.older != NONE).then(|| &versions[version.older]);
             let prev = prev.filter(|prev| !prev.is_deleted()).map(|prev| prev.kv.clone());
             let kv = versions.message(slot);
@@ -377,6 +385,7 @@ impl KeyWatchers {
             if watcher.generation == 0 {
                 continue;
             }
+
             let (from, to) = watcher.unread;
             let first = if from < to && from >= old.log_first() {
                 // The watcher may have read a part of this revision.
@@ -423,11 +432,13 @@ impl KeyWatchers {
         } else {
             self.watchers[prev].next = next;
         }
+
         if next == NONE {
             self.watched[watched].tail = prev;
         } else {
             self.watchers[next].prev = prev;
         }
+
         if self.watched[watched].head == NONE {
             let vacant = WatchedKeys { key: Box::default(), interval: NONE, head: NONE, tail: NONE };
             let WatchedKeys { key, interval, .. } = self.watched.remove(watched, vacant);

@@ -29,6 +29,7 @@ pub fn growth_max(write: &Write<'_>) -> u64 {
         let leased = if put.lease == LeaseId::NONE && !put.ignore_lease { 0 } else { key + LEASED_KEY_BYTES };
         key + leased + put.value.len() as u64 + VERSION_FIXED_BYTES + VERSION_OVERHEAD_BYTES
     }
+
     fn txn(of: &Txn<'_>) -> u64 {
         let branch = |ops: &[Op<'_>]| {
             let sizes = ops.iter().map(|op| match op {
@@ -40,6 +41,7 @@ pub fn growth_max(write: &Write<'_>) -> u64 {
         };
         branch(&of.success).max(branch(&of.failure))
     }
+
     match write {
         Write::Put(one) => put(one),
         Write::Txn(one) => txn(one),
@@ -123,6 +125,7 @@ impl Mvcc {
         if (put.ignore_value || put.ignore_lease) && old.is_none() {
             return Err(Rejection::KeyNotFound);
         }
+
         let before = old.map(|old| old.kv.parts()).unwrap_or_default();
         let parts = Parts {
             key: put.key,
@@ -145,6 +148,7 @@ impl Mvcc {
             Some(position) => self.index.set_head(position, id, changes.revision, i64::from(!was_there)),
             None => self.index.insert(&self.versions, id),
         }
+
         if lease != old_lease {
             self.leases.detach(old_lease, put.key);
             self.leases.attach(lease, put.key);
@@ -193,6 +197,7 @@ impl Mvcc {
             let from = if deleting.from.is_empty() { range.key } else { &deleting.from };
             self.index.seek(&self.versions, from)
         };
+
         while let Some(position) = at {
             let key = self.versions.key(self.index.head(position));
             if !range.contains(key) {

@@ -135,9 +135,11 @@ impl Framer {
             let entry = EntryRef { term, index: self.raft, kind, data, context: &[] };
             self.buffer.push(|bytes| encode_entry(bytes, &entry));
         }
+
         if offset + self.buffer.total_bytes() > capacity {
             return None;
         }
+
         self.appended = self.appended.next();
         self.last_crc = self.buffer.seal(
             offset,

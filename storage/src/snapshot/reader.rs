@@ -66,10 +66,12 @@ impl<F: StoredFile> LayerReader<F> {
         if trailer.len() != TRAILER_BYTES || trailer[24..] != SNAPSHOT_MAGIC {
             return Err(SnapshotFault::Magic);
         }
+
         let version = word32(&trailer, 20);
         if !(SNAPSHOT_VERSION..=SNAPSHOT_VERSION_MAX).contains(&version) {
             return Err(SnapshotFault::Version(version));
         }
+
         let (footer_at, footer_length) = (word64(&trailer, 0), word64(&trailer, 8));
         // The length must be plausible, because a sparse file can have any length. The index entry of a block is shorter than
         // the block, which contains the same key.
@@ -77,6 +79,7 @@ impl<F: StoredFile> LayerReader<F> {
         if footer_at.checked_add(footer_length) != Some(*at) || !is_plausible {
             return Err(SnapshotFault::Layout("trailer"));
         }
+
         *at = footer_at;
         let (meta, blocks) = footer::read(&file, version, footer_at..footer_at + footer_length, &trailer)?;
         Ok(Self { file, path: path.to_owned(), version, meta, blocks, bytes })
@@ -333,6 +336,7 @@ impl<'a> Iterator for Items<'a> {
             let trailing = !std::mem::take(&mut self.rest).is_empty();
             return trailing.then_some(None);
         }
+
         self.left -= 1;
         let split = || {
             let (lengths, rest) = self.rest.split_at_checked(ITEM_HEADER_BYTES)?;
@@ -540,6 +544,7 @@ impl<F: StoredFile> LayerCursor<F> {
             self.next_block += 1;
             self.value = BLOCK_HEADER_BYTES..BLOCK_HEADER_BYTES;
         }
+
         self.left -= 1;
         let start = self.value.end;
         let Some(lengths) = self.block.get(start..start + ITEM_HEADER_BYTES) else { return Err(self.broken("block")) };
@@ -550,6 +555,7 @@ impl<F: StoredFile> LayerCursor<F> {
         if end > self.block.len() {
             return Err(self.broken("block"));
         }
+
         (self.key, self.value) = (key_at..value_at, value_at..end);
 
         let change = self.layer.change(&self.block[value_at..end]).ok_or_else(|| self.broken("item"))?;

@@ -65,6 +65,7 @@ impl<F: StoredFile> SortedRuns<F> {
                 pushed = end;
             }
         }
+
         self.runs.push(start..end);
         self.level = self.level.or(sorted.level());
         Ok(())
@@ -84,6 +85,7 @@ impl<F: StoredFile> SortedRuns<F> {
                 cursors.push(cursor);
             }
         }
+
         let (mut previous_key, mut was_removal) = (Vec::new(), None);
         while let Some(mut cursor) = cursors.peek_mut() {
             let item = cursor.item();

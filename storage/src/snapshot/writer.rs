@@ -485,6 +485,7 @@ impl SnapshotEncoder {
             }
             self.index.push(Vec::new());
         }
+
         let index = self.index.last_mut().expect("a part was added");
         index.extend_from_slice(&self.offset.to_le_bytes());
         for word in [length, self.block_items.to_le_bytes(), length_word(self.first_key)] {
@@ -504,6 +505,7 @@ impl SnapshotEncoder {
         }
         let (mut footer, mut hasher, mut written) = (Vec::new(), crc32fast::Hasher::new(), 0);
         self.meta.encode_into(self.blocks, &mut footer);
+
         for part in std::mem::take(&mut self.index) {
             if footer.len() >= BLOCK_BYTES {
                 out(&footer)?;
@@ -513,6 +515,7 @@ impl SnapshotEncoder {
             }
             footer.extend_from_slice(&part);
         }
+
         let length = written + footer.len() as u64;
         footer.extend_from_slice(&self.offset.to_le_bytes());
         footer.extend_from_slice(&length.to_le_bytes());
@@ -660,6 +663,7 @@ pub fn retain<M: Medium>(
             kept.whole_bytes = file.bytes();
         }
     }
+
     if !unneeded.is_empty() {
         // A merged file may have replaced a layer. Its name must be durable before the layer's base is removed.
         medium.sync_dir()?;

@@ -53,6 +53,7 @@ impl Tree {
             self.removed.indexed.push_back(subtree);
             return;
         }
+
         if self.states.any_before(subtree.states_below) {
             self.removed.unindexed.push_back(UnindexedSubtree { top, states_below: subtree.states_below });
         } else {
@@ -102,12 +103,14 @@ impl Tree {
                 self.removed.unindexed.push_front(UnindexedSubtree { top, states_below });
             }
         }
+
         while budget > 0 && self.may_free_slots() {
             let top = self.removed.unindexed[0].top;
             if self.free_slots(top, &mut budget).is_done() {
                 self.removed.unindexed.pop_front();
             }
         }
+
         if budget > 0 {
             self.states.free_discarded();
         }
@@ -143,6 +146,7 @@ impl Tree {
             // Frozen states never read `prev`, so the slot doesn't have to be saved.
             self.nodes[next].prev = prev;
         }
+
         if prev != NONE {
             self.preserve(prev);
             self.nodes[prev].next = next;
@@ -150,6 +154,7 @@ impl Tree {
             self.preserve(parent);
             self.nodes[parent].first_child = next;
         }
+
         if self.nodes[top].image.is_name_only() {
             // The link to the parent is removed below, so the image needs the whole path.
             self.nodes[top].image = self.nodes[top].image.parts_at(&path).build(&mut Vec::new());

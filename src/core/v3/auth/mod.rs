@@ -311,6 +311,7 @@ impl AuthStore {
         if !self.is_enabled {
             return Ok(());
         }
+
         let user = match by {
             None => Err(AuthStoreRejection::UserNameMissing),
             Some(by) => match self.users.get(by.user) {
@@ -539,10 +540,12 @@ impl AuthStore {
         if self.is_untouched() {
             return;
         }
+
         let &Self { is_enabled, revision, since, .. } = self;
         push_item(out, &[&[ItemClass::V3Auth as u8]], |out| {
             codec::encode_into(&AuthRecord { is_enabled, revision, since }, out);
         });
+
         for (name, user) in &self.users {
             push_item(out, &[&[ItemClass::V3User as u8], name.as_bytes()], |out| {
                 let roles = user.roles().collect();
@@ -552,6 +555,7 @@ impl AuthStore {
                 );
             });
         }
+
         for (name, permissions) in &self.roles {
             push_item(out, &[&[ItemClass::V3Role as u8], name.as_bytes()], |out| {
                 codec::encode_into(
@@ -573,6 +577,7 @@ impl AuthStore {
             self.restricted = record.revision;
             return Ok(true);
         }
+
         let is_user = class == ItemClass::V3User as u8;
         if !is_user && class != ItemClass::V3Role as u8 {
             return Ok(false);
@@ -580,6 +585,7 @@ impl AuthStore {
         if self.is_untouched() {
             return Err("the record of the auth revision must precede users and roles".to_owned());
         }
+
         let name = std::str::from_utf8(rest).map_err(|_| "the name is not valid UTF-8")?;
         if is_user {
             let before = self.user_bytes(name);
