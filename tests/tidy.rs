@@ -108,6 +108,7 @@ const CRATES: &[(&str, &[&str], &str)] = &[
     (
         "raft",
         &[
+            "src/core/compat.rs",
             "src/core/entries.rs",
             "src/core/message.rs",
             "src/core/raft_log.rs",
