@@ -33,7 +33,7 @@ put() { install -D -m "${mode:-644}" -t "$files/$1" "${@:2}"; }
 # The names of the manual's files, of the other pages for users, and of all files to which the manual and the README
 # link.
 documents() {
-    find README.md CHANGELOG.md LICENSE ARCHITECTURE.md benches/{RESULTS.md,*.svg} storage/FORMAT.md \
+    find README.md CHANGELOG.md LICENSE ARCHITECTURE.md CONTRIBUTING.md benches/{RESULTS.md,*.svg} storage/FORMAT.md \
         tools/manual/{book.toml,src} tools/packaging/container/{README.md,compose.yaml} tools/packaging/{kubernetes,monitoring} \
         tests/{README.md,conformance/README.md,sim/README.md,operation/etcd_metrics.txt,recipes} -type f
 }
