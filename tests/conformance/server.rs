@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use ringd_testkit::transport::{Transport, certificate};
 use ringd_testkit::{Instance, Server, wait_for_spare_segment, wait_until};
+use rustix::fs::{StatVfs, statvfs};
 use tempfile::TempDir;
 
 use crate::context::Target;
@@ -20,6 +21,18 @@ const CORS_FLAG: &str = "--cors=http://a.example:8080,http://b.example:8080";
 /// A new server writes a few entries of its own. It is ready when its index hasn't changed for this time.
 const INDEX_PAUSE: Duration = Duration::from_millis(200);
 const LOG_LINES_SHOWN: usize = 15;
+const MEMORY_DIR: &str = "/dev/shm";
+/// Enough for the servers of all groups that run at the same time.
+const MEMORY_DIR_FREE_BYTES_MIN: u64 = 4 << 30;
+
+/// The directory for the data of the servers. It is in memory if possible.
+///
+/// The cases test the API, and expect every write to succeed within etcd's timeout. Each new server writes and syncs 20 MiB, so
+/// the servers of all tests together can keep a disk busy for longer than that.
+fn data_root() -> PathBuf {
+    let is_large = |memory: StatVfs| memory.f_bavail * memory.f_frsize >= MEMORY_DIR_FREE_BYTES_MIN;
+    if statvfs(MEMORY_DIR).is_ok_and(is_large) { MEMORY_DIR.into() } else { std::env::temp_dir() }
+}
 
 /// The kind of servers that a case needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -50,7 +63,7 @@ pub struct Servers {
 impl Servers {
     /// Starts the servers of a profile. `member` is the number of the member that receives the requests of the cases.
     pub fn start(programs: &Programs, profile: Profile, member: usize) -> Self {
-        let scratch = tempfile::tempdir().expect("a scratch directory");
+        let scratch = tempfile::tempdir_in(data_root()).expect("a scratch directory");
         let names = if profile == Profile::Cluster {
             (0..MEMBERS).map(|i| format!("m{i}")).collect()
         } else {
