@@ -121,7 +121,8 @@ const CRATES: &[(&str, &[&str], &str)] = &[
     ("prost", &["src/api/v3/", "tools/", "tests/", "benches/"], "v3 messages are parsed in one place"),
     ("httparse", &["src/wire/", "tests/", "benches/", "tools/"], "HTTP is parsed in wire"),
     ("prometheus", &["src/metrics"], "metrics must not depend on their output format"),
-    ("tracing_subscriber", &["src/logging"], "only the program configures the log"),
+    // The tests of `log.rs` check its levels with the real filter.
+    ("tracing_subscriber", &["src/logging", "src/config/log.rs"], "only the program configures the log"),
     ("tracing_appender", &["src/logging"], "only the program configures the log"),
     ("serde_saphyr", &["src/config/file.rs"], "configuration files are parsed in one place"),
     ("clap", &["src/config", "benches/", "tools/", "tests/sim/src/main.rs"], "flags are parsed in config"),
