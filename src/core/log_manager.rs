@@ -1117,9 +1117,15 @@ impl<M: Medium> LogManager<M> {
                 }
             }
             FileTaskResult::DeleteSnapshots(result) => {
-                let sizes = (self.state_bytes, self.wal.options().segment_bytes);
+                let segment_bytes = self.wal.options().segment_bytes;
                 let kept = result.as_ref().ok().and_then(Option::as_ref);
-                self.retention.done(kept, sizes, self.usage.snapshots_free, self.tolerated_percent());
+                self.retention.done(
+                    kept,
+                    self.state_bytes,
+                    segment_bytes,
+                    self.usage.snapshots_free,
+                    self.tolerated_percent(),
+                );
                 match result {
                     Ok(Some(kept)) => {
                         self.keep_from = self.keep_from.max(kept.oldest.index.next());

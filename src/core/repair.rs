@@ -95,7 +95,8 @@ impl Repair {
         &mut self,
         in_file: impl Fn(&KeyValue) -> Option<KeyValue>,
         others: impl Iterator<Item = MemberId> + Clone,
-        (tick, interval): (u64, u64),
+        tick: u64,
+        interval: u64,
         messages: &mut Vec<ValueMessage>,
     ) {
         self.damaged.retain_mut(|damaged| {

@@ -160,7 +160,8 @@ impl SnapshotRetention {
     pub(super) fn done(
         &mut self,
         kept: Option<&Kept>,
-        (live_bytes, garbage_bytes): (u64, u64),
+        live_bytes: u64,
+        garbage_bytes: u64,
         free_bytes: u64,
         tolerated_percent: Option<u64>,
     ) {

@@ -197,9 +197,9 @@ impl Node {
             return;
         }
         let others: Vec<_> = self.other_members().filter(|id| self.member_reads(*id, FormatLevel::LEVEL_4)).collect();
-        let time = (self.tick, self.config.election_ticks as u64);
+        let interval = self.config.election_ticks as u64;
         let in_file = |kv: &KeyValue| self.machine.version(kv).filter(|current| !current.is_in_memory());
-        self.repair.request(in_file, others.iter().copied(), time, &mut effects.value_requests);
+        self.repair.request(in_file, others.iter().copied(), self.tick, interval, &mut effects.value_requests);
     }
 
     pub(super) fn receive_value_message(&mut self, message: &ValueMessage) {
