@@ -159,7 +159,7 @@ impl<'s> LoggedChange<'s> {
         if !context.is_committed {
             put("committed", false.into());
         }
-        if let Some((code, why)) = &self.rejected {
+        if let Some((code, why)) = &self.refused {
             put("refused", code.map_or_else(|| json!({"cause": why}), |code| json!({"code": code, "cause": why})));
         }
         object
