@@ -560,8 +560,8 @@ fn violations_are_reported() {
         ),
         (
             "src/shell/member/driver.rs",
-            "use crate::shell::clients::connection::table::Conn;",
-            "shell::member may not use ringd::shell::clients::connection::table::Conn",
+            "use crate::shell::clients::connection::table::ConnectionHandle;",
+            "shell::member may not use ringd::shell::clients::connection::table::ConnectionHandle",
         ),
         (
             "src/shell/member/quorum.rs",

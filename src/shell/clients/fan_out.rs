@@ -17,7 +17,7 @@ use std::rc::Rc;
 
 use super::call::mailbox::{MAILBOX_BYTES_MAX, MAILBOX_MAX, SHORT_OF_MEMORY_BYTES_MAX};
 use super::connection::ready;
-use super::connection::table::Connections;
+use super::connection::table::ConnectionTable;
 use crate::core::event::WatchEvent;
 use crate::core::v2::{Event, Fired};
 use crate::core::v3::Woken;
@@ -60,7 +60,7 @@ pub struct FanOut {
 impl FanOut {
     /// Queues events. The first slice is delivered at once if all earlier events were delivered, their connections were
     /// served, and no value must be read from the disk.
-    pub fn add(&self, connections: &Connections, member: &LocalMember, fired: Vec<WatchEvent>) {
+    pub fn add(&self, connections: &ConnectionTable, member: &LocalMember, fired: Vec<WatchEvent>) {
         if fired.is_empty() {
             return;
         }
@@ -160,7 +160,7 @@ impl FanOut {
         }
     }
 
-    fn deliver(&self, connections: &Connections, member: &LocalMember) {
+    fn deliver(&self, connections: &ConnectionTable, member: &LocalMember) {
         let (slice, before) = (self.slice(), ready::count());
         let bytes_max = if member.memory.process.is_short() { SHORT_OF_MEMORY_BYTES_MAX } else { MAILBOX_BYTES_MAX };
         let mut queue = self.queue.borrow_mut();
@@ -202,7 +202,7 @@ impl FanOut {
     }
 
     /// Delivers further slices. Never ends.
-    pub async fn run(&self, connections: &RefCell<Connections>, member: &Rc<LocalMember>) {
+    pub async fn run(&self, connections: &RefCell<ConnectionTable>, member: &Rc<LocalMember>) {
         loop {
             self.more.wait().await;
             loop {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use super::call::responder::Responder;
-use super::connection::table::Connections;
+use super::connection::table::ConnectionTable;
 use super::fan_out::FanOut;
 use super::service::v2::large::LargeSlots;
 use crate::api::v3::method::{self, Method};
@@ -49,7 +49,7 @@ pub struct RequestLimits {
 pub struct Frontend {
     /// The member that serves the connections.
     pub member: Rc<LocalMember>,
-    pub connections: RefCell<Connections>,
+    pub connections: RefCell<ConnectionTable>,
     /// Identifies clients, and checks their permissions.
     pub access: AccessControl,
     pub passwords: Rc<Passwords>,

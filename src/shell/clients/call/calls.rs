@@ -29,7 +29,7 @@ use crate::core::v3::auth::Login;
 use crate::metrics::CallCounts;
 use crate::shell::auth::tokens::ShownToken;
 use crate::shell::clients::CallId;
-use crate::shell::clients::connection::table::Conn;
+use crate::shell::clients::connection::table::ConnectionHandle;
 use crate::shell::clients::frontend::Frontend;
 use crate::shell::clients::transport::json::JsonCall;
 use crate::shell::clients::transport::state::Transport;
@@ -100,7 +100,7 @@ pub struct Watching {
 /// The calls in progress on one connection.
 pub struct Calls {
     pub front: &'static Frontend,
-    pub conn: Rc<Conn>,
+    pub conn: Rc<ConnectionHandle>,
     pub transport: Transport,
     pub writers: Writers,
     /// Long calls that can run their next step.
@@ -120,7 +120,7 @@ pub struct Calls {
 }
 
 impl Calls {
-    pub fn new(front: &'static Frontend, conn: Rc<Conn>, transport: Transport) -> Self {
+    pub fn new(front: &'static Frontend, conn: Rc<ConnectionHandle>, transport: Transport) -> Self {
         Self {
             front,
             conn,

@@ -210,7 +210,8 @@ impl Responder {
     pub(crate) fn found(
         &self,
         out: &mut Vec<u8>,
-        (index, raft): (EtcdIndex, (u64, u64)),
+        index: EtcdIndex,
+        raft: (u64, u64),
         now: UnixNanos,
         context: ResponseContext,
         render: impl FnOnce(&mut Vec<u8>) -> bool,

@@ -15,7 +15,7 @@ use crate::core::v3::KeyValue;
 use crate::core::v3::auth::Login;
 use crate::shell::auth::tokens::ShownToken;
 use crate::shell::clients::CallId;
-use crate::shell::clients::connection::table::Conn;
+use crate::shell::clients::connection::table::ConnectionHandle;
 use crate::shell::clients::frontend::Frontend;
 use crate::shell::clients::service::v3::lease::Renewals;
 use crate::shell::clients::service::v3::watch::Watches;
@@ -49,7 +49,13 @@ pub struct HttpCall<'a> {
 }
 
 impl<'a> HttpCall<'a> {
-    pub fn new(front: &Frontend, conn: &Conn, id: CallId, request: &'a HttpRequest<'a>, attempt: Attempt) -> Self {
+    pub fn new(
+        front: &Frontend,
+        conn: &ConnectionHandle,
+        id: CallId,
+        request: &'a HttpRequest<'a>,
+        attempt: Attempt,
+    ) -> Self {
         let head = &request.head;
         let method = route::Method::from_bytes(head.method);
         // As in etcd, only the API for clients has CORS headers.

@@ -24,7 +24,7 @@ use std::time::{Duration, Instant};
 use futures_lite::{AsyncRead as _, AsyncWrite as _, FutureExt as _};
 
 use super::ready;
-use super::table::{Conn, OpenConnection};
+use super::table::{ConnectionHandle, TableEntry};
 use crate::metrics::{self, LoopStep};
 use crate::shell::clients::call::calls::Calls;
 use crate::shell::clients::call::session::Session;
@@ -67,7 +67,7 @@ const CONNECTION_BYTES: usize = 2 << 10;
 const CLOSING_BYTES_MAX: usize = 4 << 10;
 
 /// Serves a connection on which another member has opened a stream. The last argument is the data after the handshake.
-pub type ServeMember = Box<dyn Fn(Rc<Conn>, Stream, Handshake, Vec<u8>) -> Serving>;
+pub type ServeMember = Box<dyn Fn(Rc<ConnectionHandle>, Stream, Handshake, Vec<u8>) -> Serving>;
 pub type Serving = Pin<Box<dyn Future<Output = io::Result<()>>>>;
 
 /// Buffers that all connections share.
@@ -90,6 +90,7 @@ enum Next {
     Member(Box<Handshake>),
 }
 
+/// The part of a connection that only this task uses: its socket, its buffers and its session.
 struct Connection {
     session: Session,
     http2: Option<Box<Http2State>>,
@@ -103,7 +104,7 @@ struct Connection {
     sent: usize,
     /// The connection is closed when everything was sent.
     is_closing: bool,
-    open: OpenConnection<'static>,
+    entry: TableEntry<'static>,
     _counted: Weak<()>,
 }
 
@@ -124,7 +125,7 @@ impl Connection {
         if self.out.capacity() == 0 {
             self.out = std::mem::take(&mut buffers.out);
         }
-        if self.open.conn.requests.share.is_discarded() {
+        if self.entry.conn.requests.share.is_discarded() {
             let progress = self.reject_input();
             return Ok(self.follow(front, progress));
         }
@@ -133,7 +134,7 @@ impl Connection {
             if self.reads {
                 match self.read(front, buffers) {
                     Poll::Ready(Ok(0)) if self.http2.is_none() && http1::responses_after_end(&mut self.session) => {
-                        self.open.conn.has_sent_all.set(true);
+                        self.entry.conn.has_sent_all.set(true);
                         has_ended = true;
                     }
                     Poll::Ready(Ok(0)) => {
@@ -143,11 +144,11 @@ impl Connection {
                     Poll::Ready(Ok(_)) => {}
                     Poll::Ready(Err(error)) => return Err(error),
                     Poll::Pending if round > 0 => {
-                        self.open.conn.requests.share.expect_more(&self.waker);
+                        self.entry.conn.requests.share.expect_more(&self.waker);
                         return Ok(Next::Wait);
                     }
                     Poll::Pending => {
-                        if let Some(phase) = self.open.conn.deadline.overdue() {
+                        if let Some(phase) = self.entry.conn.deadline.overdue() {
                             return Ok(self.time_out(front, phase));
                         }
                     }
@@ -225,7 +226,7 @@ impl Connection {
     /// Ends a connection whose client was too slow.
     fn time_out(&mut self, front: &'static Frontend, phase: Phase) -> Next {
         let progress = match (&self.http2, phase) {
-            (Some(_), _) => http2::give_up(&mut self.session, &mut self.out),
+            (Some(_), _) => http2::go_away(&mut self.session, &mut self.out),
             (None, Phase::Head | Phase::Body) => {
                 self.out.extend_from_slice(REQUEST_TIMEOUT);
                 Progress::Close
@@ -238,7 +239,7 @@ impl Connection {
     /// Ends a connection whose input was discarded, because other connections need the memory.
     fn reject_input(&mut self) -> Progress {
         match &self.http2 {
-            Some(_) => http2::give_up(&mut self.session, &mut self.out),
+            Some(_) => http2::go_away(&mut self.session, &mut self.out),
             None => http1::reject_body(&self.session, &mut self.input, &mut self.out),
         }
     }
@@ -246,7 +247,7 @@ impl Connection {
     /// Sends the output. Returns false if the socket hasn't accepted everything.
     fn send(&mut self, front: &Frontend) -> io::Result<bool> {
         let mut context = Context::from_waker(&self.waker);
-        let (conn, before) = (&self.open.conn, self.sent);
+        let (conn, before) = (&self.entry.conn, self.sent);
         let mut is_blocked = false;
         while self.sent < self.out.len() && !is_blocked {
             match Pin::new(&mut self.stream).poll_write(&mut context, &self.out[self.sent..]) {
@@ -279,7 +280,7 @@ impl Connection {
 pub struct Engine {
     pub front: &'static Frontend,
     serve_member: ServeMember,
-    /// By the slots of [`Connections`](super::table::Connections). A connection is missing while it is being
+    /// By the slots of [`ConnectionTable`](super::table::ConnectionTable). A connection is missing while it is being
     /// served.
     connections: RefCell<Vec<Option<Box<Connection>>>>,
     /// The second of the last message about connections that were closed for lack of memory.
@@ -297,8 +298,8 @@ impl Engine {
         stream.send_at_once();
         let (front, address) = (self.front, stream.address());
         let (network, message_bytes_max) = (ClientNetwork::of(address), front.limits.v3.message_bytes_max());
-        let open = OpenConnection::new(&front.connections, &front.member.memory, audience, network, message_bytes_max);
-        let conn = Rc::clone(&open.conn);
+        let entry = TableEntry::new(&front.connections, &front.member.memory, audience, network, message_bytes_max);
+        let conn = Rc::clone(&entry.conn);
         conn.is_secure.set(stream.is_secure());
         conn.address.set(address);
         if let Some(user) = stream.user() {
@@ -316,7 +317,7 @@ impl Engine {
             out: Vec::new(),
             sent: 0,
             is_closing: false,
-            open,
+            entry,
             _counted: counted,
         });
         let (index, mut connections) = (conn.id().0 as usize, self.connections.borrow_mut());
@@ -396,7 +397,7 @@ impl Engine {
         let connection = self.connections.borrow_mut().get_mut(slot as usize).and_then(Option::take);
         // The slot is empty if the connection was closed, or passed to the task for a stream of another member.
         let Some(mut connection) = connection else { return 0 };
-        connection.open.conn.results.signal.clear();
+        connection.entry.conn.results.signal.clear();
         let served = catch_unwind(AssertUnwindSafe(|| {
             let mut length = connection.input.len();
             loop {
@@ -448,7 +449,7 @@ impl Engine {
 
     /// Closes a connection. With `lingers`, the client first gets time to read the last response.
     fn close(&self, connection: Connection, mut lingers: bool) {
-        let Connection { mut session, mut stream, open, _counted, .. } = connection;
+        let Connection { mut session, mut stream, entry, _counted, .. } = connection;
         let front = self.front;
         let process = &front.member.memory.process;
         if process.connection_bytes_max.get().is_some() && stream.queued_bytes() > CLOSING_BYTES_MAX {
@@ -460,13 +461,13 @@ impl Engine {
             return;
         }
         glommio::spawn_local(async move {
-            let (_counted, open) = (_counted, open);
+            let (_counted, entry) = (_counted, entry);
             let closing = async {
                 while session.close().is_more() {
                     glommio::executor().yield_now().await;
                 }
                 drop(session);
-                open.conn.requests.share.release();
+                entry.conn.requests.share.release();
                 if lingers {
                     let _ = transfer::linger(&mut stream).await;
                 }
@@ -478,11 +479,11 @@ impl Engine {
 
     /// Starts the task for a stream of another member.
     fn pass_to_member(&self, connection: Connection, handshake: Handshake) {
-        let Connection { stream, input, open, _counted, .. } = connection;
-        let serving = (self.serve_member)(Rc::clone(&open.conn), stream, handshake, input.unread().to_vec());
+        let Connection { stream, input, entry, _counted, .. } = connection;
+        let serving = (self.serve_member)(Rc::clone(&entry.conn), stream, handshake, input.unread().to_vec());
         let front = self.front;
         glommio::spawn_local(async move {
-            let (_counted, _open) = (_counted, open);
+            let (_counted, _entry) = (_counted, entry);
             let serving = async {
                 if let Err(error) = serving.await {
                     tracing::debug!(%error, "a stream of a member ended");

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use glommio::timer::Timer;
 
-use super::table::Conn;
+use super::table::ConnectionHandle;
 use crate::config::Timeouts;
 use crate::shell::clients::frontend::Frontend;
 use crate::shell::net::turns::ClientNetwork;
@@ -42,7 +42,7 @@ pub async fn time_progress(front: &'static Frontend) {
 }
 
 /// Wakes the connections for which `is_due` returns true, in slices.
-async fn wake_where(front: &Frontend, is_due: impl Fn(&Conn) -> bool) {
+async fn wake_where(front: &Frontend, is_due: impl Fn(&ConnectionHandle) -> bool) {
     let mut slot = 0;
     loop {
         let end = front.connections.borrow().slots().min(slot + SLICE);

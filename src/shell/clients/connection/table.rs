@@ -24,7 +24,7 @@ use crate::shell::net::listen::Audience;
 use crate::shell::net::turns::ClientNetwork;
 
 /// The part of a connection that other tasks use.
-pub struct Conn {
+pub struct ConnectionHandle {
     slot: u32,
     generation: u32,
     pub(crate) audience: Audience,
@@ -44,7 +44,7 @@ pub struct Conn {
     pub deadline: Deadline,
 }
 
-impl Conn {
+impl ConnectionHandle {
     fn new(
         slot: u32,
         generation: u32,
@@ -124,27 +124,32 @@ impl Conn {
 
 /// The table of open connections.
 #[derive(Default)]
-pub struct Connections {
-    slots: Vec<Option<Rc<Conn>>>,
+pub struct ConnectionTable {
+    slots: Vec<Option<Rc<ConnectionHandle>>>,
     free: Vec<u32>,
     next_generation: u32,
     open: usize,
 }
 
-impl Connections {
-    fn open(&mut self, audience: Audience, requests: Rc<RequestAccount>, responses: Rc<ResponseAccount>) -> Rc<Conn> {
+impl ConnectionTable {
+    fn open(
+        &mut self,
+        audience: Audience,
+        requests: Rc<RequestAccount>,
+        responses: Rc<ResponseAccount>,
+    ) -> Rc<ConnectionHandle> {
         self.next_generation = self.next_generation.wrapping_add(1);
         let slot = self.free.pop().unwrap_or_else(|| {
             self.slots.push(None);
             u32::try_from(self.slots.len() - 1).expect("there are fewer connections than descriptors")
         });
-        let conn = Rc::new(Conn::new(slot, self.next_generation, audience, requests, responses));
+        let conn = Rc::new(ConnectionHandle::new(slot, self.next_generation, audience, requests, responses));
         self.slots[slot as usize] = Some(Rc::clone(&conn));
         self.open += 1;
         conn
     }
 
-    fn close(&mut self, conn: &Conn) {
+    fn close(&mut self, conn: &ConnectionHandle) {
         self.slots[conn.slot as usize] = None;
         self.free.push(conn.slot);
         self.open -= 1;
@@ -152,13 +157,13 @@ impl Connections {
 
     /// The connection with this slot and generation, if it is open.
     #[must_use]
-    pub fn get(&self, slot: u32, generation: u32) -> Option<&Rc<Conn>> {
+    pub fn get(&self, slot: u32, generation: u32) -> Option<&Rc<ConnectionHandle>> {
         self.at(slot as usize).filter(|conn| conn.generation == generation)
     }
 
     /// The connection in a slot.
     #[must_use]
-    pub fn at(&self, slot: usize) -> Option<&Rc<Conn>> {
+    pub fn at(&self, slot: usize) -> Option<&Rc<ConnectionHandle>> {
         self.slots.get(slot)?.as_ref()
     }
 
@@ -176,22 +181,22 @@ impl Connections {
         self.slots.len()
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = &Rc<Conn>> {
+    pub fn iter(&self) -> impl Iterator<Item = &Rc<ConnectionHandle>> {
         self.slots.iter().flatten()
     }
 }
 
 /// Keeps a connection in the table. Dropping this value frees the slot and the shares in the memory limits, even after
 /// a panic.
-pub struct OpenConnection<'a> {
-    connections: &'a RefCell<Connections>,
-    pub conn: Rc<Conn>,
+pub struct TableEntry<'a> {
+    connections: &'a RefCell<ConnectionTable>,
+    pub conn: Rc<ConnectionHandle>,
 }
 
-impl<'a> OpenConnection<'a> {
+impl<'a> TableEntry<'a> {
     /// Adds a connection of a client in `network`.
     pub fn new(
-        connections: &'a RefCell<Connections>,
+        connections: &'a RefCell<ConnectionTable>,
         memory: &MemoryLimits,
         audience: Audience,
         network: ClientNetwork,
@@ -203,7 +208,7 @@ impl<'a> OpenConnection<'a> {
     }
 }
 
-impl Drop for OpenConnection<'_> {
+impl Drop for TableEntry<'_> {
     fn drop(&mut self) {
         // Tasks can keep the accounts alive, but the buffers of the socket are gone.
         self.conn.requests.share.release();
@@ -224,12 +229,12 @@ mod tests {
 
     #[test]
     fn a_panic_frees_the_slot_and_the_memory_shares() {
-        let connections = RefCell::<Connections>::default();
+        let connections = RefCell::<ConnectionTable>::default();
         let ceilings = Ceilings { quota: 1, writes_pending: 1, log: 1, bodies: 1 << 20, answers: 1 << 20 };
         let memory = MemoryLimits::new(ceilings, MemoryThresholds::NONE);
         let mut first = None;
         let ended = catch_unwind(AssertUnwindSafe(|| {
-            let open = OpenConnection::new(&connections, &memory, Audience::Clients, ClientNetwork::default(), 1 << 20);
+            let open = TableEntry::new(&connections, &memory, Audience::Clients, ClientNetwork::default(), 1 << 20);
             first = Some(open.conn.id());
             assert!(open.conn.requests.share.try_resize(900 << 10));
             open.conn.responses.set_unsent(2 << 20);
@@ -242,7 +247,7 @@ mod tests {
         assert!(connections.borrow().is_empty());
         assert_eq!((memory.bodies.bytes(), memory.responses.bytes()), (0, 0));
         let (slot, generation) = first.expect("the connection was opened");
-        let next = OpenConnection::new(&connections, &memory, Audience::Clients, ClientNetwork::default(), 1 << 20);
+        let next = TableEntry::new(&connections, &memory, Audience::Clients, ClientNetwork::default(), 1 << 20);
         assert_eq!(next.conn.id().0, slot, "the slot is used again");
         assert!(connections.borrow().get(slot, generation).is_none(), "results for the first connection are dropped");
     }

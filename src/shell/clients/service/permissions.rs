@@ -22,14 +22,14 @@ use crate::shell::auth::tokens::{ShownToken, Tokens};
 use crate::shell::clients::CallId;
 use crate::shell::clients::call::calls::{Calls, Next};
 use crate::shell::clients::call::results::WorkResult;
-use crate::shell::clients::connection::table::Conn;
+use crate::shell::clients::connection::table::ConnectionHandle;
 use crate::shell::clients::frontend::Frontend;
 use crate::wire::http_request::RequestHead;
 
 /// Checks an HTTP request, as far as its permissions depend only on the route.
 pub fn check_route(
     front: &Frontend,
-    conn: &Conn,
+    conn: &ConnectionHandle,
     head: &RequestHead<'_>,
     requires: Requirement<'_>,
 ) -> PermissionCheck {
@@ -170,7 +170,7 @@ pub fn start_password_task(calls: &Calls, id: CallId, task: PasswordTask) -> Nex
     let (passwords, from) = (Rc::clone(&calls.front.passwords), calls.conn.address.get());
     let conn = Rc::downgrade(&calls.conn);
     calls.start_work(id, async move {
-        let result = passwords.run(task, from, || Conn::presence(&conn)).await;
+        let result = passwords.run(task, from, || ConnectionHandle::presence(&conn)).await;
         result.map_or(WorkResult::TooManyWaiting, WorkResult::Password)
     });
     Next::AfterWork
@@ -181,7 +181,7 @@ pub fn verify_password(calls: &Calls, id: CallId, plan: VerifyPlan) -> Next {
     let (front, from) = (calls.front, calls.conn.address.get());
     let conn = Rc::downgrade(&calls.conn);
     calls.start_work(id, async move {
-        let presence = || Conn::presence(&conn);
+        let presence = || ConnectionHandle::presence(&conn);
         let verified = front.access.credentials.verify(&front.member.node, from, presence, plan).await;
         match (verified, conn.upgrade()) {
             (Err(_), _) => return WorkResult::TooManyWaiting,

@@ -14,7 +14,7 @@ use crate::shell::auth::identity::Proofs;
 use crate::shell::clients::call::calls::{Calls, Next};
 use crate::shell::clients::call::responder::ResponseContext;
 use crate::shell::clients::call::state::HttpCall;
-use crate::shell::clients::connection::table::Conn;
+use crate::shell::clients::connection::table::ConnectionHandle;
 use crate::shell::clients::frontend::Frontend;
 use crate::shell::clients::transport::json::{self, JsonCall};
 use crate::shell::net::headers::{CorsChoice, HeaderRejection};
@@ -84,7 +84,12 @@ pub fn serve(calls: &mut Calls, call: &HttpCall<'_>, out: &mut Vec<u8>) -> Next 
 
 /// The route with its row, or [`Route::NotFound`] if the listener or the settings exclude it.
 #[inline]
-fn offered<'a>(front: &Frontend, conn: &Conn, head: &RequestHead<'_>, route: Route<'a>) -> (Route<'a>, RouteAccess) {
+fn offered<'a>(
+    front: &Frontend,
+    conn: &ConnectionHandle,
+    head: &RequestHead<'_>,
+    route: Route<'a>,
+) -> (Route<'a>, RouteAccess) {
     let method = Method::from_bytes(head.method);
     let route = if conn.is_peer() && head.path == b"/members" { Route::PeerMembers } else { route };
     let row = access::of_route(&route, method);
@@ -144,7 +149,7 @@ fn check_and_serve(
         _ if call.is_behind_writes => Next::AfterWrites,
         _ if let Some(next) = check_permission(calls, call, &route, requires, out) => next,
         Route::Console(path) if let Some(console) = front.console.as_ref().filter(|_| method != Method::Options) => {
-            console::serve(calls, call, console, (path, query), out)
+            console::serve(calls, call, console, path, query, out)
         }
         Route::BadTarget if method != Method::Options => {
             out.extend_from_slice(RequestError::Malformed("target").response());
@@ -205,7 +210,7 @@ fn check_permission(
 
 /// The part of a large body that is read: no more than the service accepts, and nothing before the client's permission
 /// is known, unless the permission depends on the body.
-pub fn body_limit(front: &Frontend, conn: &Conn, head: &RequestHead<'_>) -> BodyLimit {
+pub fn body_limit(front: &Frontend, conn: &ConnectionHandle, head: &RequestHead<'_>) -> BodyLimit {
     if conn.audience != Audience::Clients {
         return BodyLimit::Bytes(0);
     }

@@ -68,7 +68,7 @@ pub fn begin(front: &Frontend, out: &mut Vec<u8>) -> (Transport, Http2State) {
 }
 
 /// Ends a connection whose client is too slow, or whose input was discarded to free memory.
-pub fn give_up(session: &mut Session, out: &mut Vec<u8>) -> Progress {
+pub fn go_away(session: &mut Session, out: &mut Vec<u8>) -> Progress {
     if let Transport::Http2(http) = &mut session.calls.transport {
         http.leave(out);
     }

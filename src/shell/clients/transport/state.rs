@@ -27,7 +27,7 @@ pub struct OpenWebsocket {
 /// The state of an HTTP/1 connection. It serves one call at a time. Writes of the v2 API aren't calls, because several
 /// can be in progress.
 #[derive(Default)]
-pub struct Http1Calls {
+pub struct Http1Connection {
     pub reader: RequestReader,
     current: Option<Box<(CallId, Call)>>,
     last_id: u32,
@@ -48,7 +48,7 @@ pub struct Http1Calls {
     pub is_broken: bool,
 }
 
-impl Http1Calls {
+impl Http1Connection {
     fn get(&mut self, id: CallId) -> Option<&mut Call> {
         self.current.as_deref_mut().filter(|(current, _)| *current == id).map(|(_, call)| call)
     }
@@ -74,7 +74,7 @@ impl Http1Calls {
 
 /// The protocol of a connection, with the state of its calls.
 pub enum Transport {
-    Http1(Box<Http1Calls>),
+    Http1(Box<Http1Connection>),
     Http2(Box<Http2Connection<Call>>),
 }
 
@@ -132,7 +132,7 @@ impl Transport {
     }
 
     #[inline]
-    pub fn as_http1(&mut self) -> Option<&mut Http1Calls> {
+    pub fn as_http1(&mut self) -> Option<&mut Http1Connection> {
         match self {
             Self::Http1(http) => Some(http),
             Self::Http2(_) => None,

@@ -81,7 +81,8 @@ pub fn serve(
     calls: &mut Calls,
     call: &HttpCall<'_>,
     console: &'static Console,
-    (path, query): (&[u8], &[u8]),
+    path: &[u8],
+    query: &[u8],
     out: &mut Vec<u8>,
 ) -> Next {
     let front = calls.front;
@@ -98,11 +99,9 @@ pub fn serve(
         }
         (Method::Get, kind @ (ConsolePath::List | ConsolePath::Value)) => match PageRequest::parse(query) {
             Ok(request) if request.is_v3 => return keys(calls, call, &request, out),
-            Ok(_) if !front.access.settings.has_v2 => {
-                reject(front, out, (404, "the v2 API is turned off"), call.context)
-            }
+            Ok(_) if !front.access.settings.has_v2 => reject(front, out, 404, "the v2 API is turned off", call.context),
             Ok(request) => return tree(calls, call, request, kind == ConsolePath::Value, out),
-            Err(why) => reject(front, out, (400, &why), call.context),
+            Err(why) => reject(front, out, 400, &why, call.context),
         },
         (Method::Get, ConsolePath::Metrics) => return ask_member(calls, call, console, &Route::Metrics, query, out),
         (Method::Get, ConsolePath::Vars) => return ask_member(calls, call, console, &Route::DebugVars, query, out),
@@ -126,7 +125,7 @@ pub fn serve(
     Next::Served
 }
 
-fn reject(front: &Frontend, out: &mut Vec<u8>, (status, why): (u16, &str), context: ResponseContext) {
+fn reject(front: &Frontend, out: &mut Vec<u8>, status: u16, why: &str, context: ResponseContext) {
     let date = front.responder.date(clock::now());
     let head = front.responder.console_head(status, JSON, context, &date);
     append_response(out, &head, |out| members::render_message(out, why));
@@ -210,7 +209,7 @@ fn ask_member(
         return status::serve(calls, call, route, b"", out).unwrap_or(Next::Served);
     }
     let Some(peer) = id.and_then(|id| front.member.peers.get(id)) else {
-        reject(front, out, (404, "there is no member with this ID"), call.context);
+        reject(front, out, 404, "there is no member with this ID", call.context);
         return Next::Served;
     };
     let Some(url) = peer.url(0).filter(|_| peer.is_connected()) else {
@@ -218,7 +217,7 @@ fn ask_member(
         return Next::Served;
     };
     if console.asking.get() >= ASKING_MAX {
-        reject(front, out, (503, "too many requests to other members"), call.context);
+        reject(front, out, 503, "too many requests to other members", call.context);
         return Next::Served;
     }
     console.asking.set(console.asking.get() + 1);

@@ -117,7 +117,8 @@ pub fn health(front: &Frontend, call: &HttpCall<'_>, query: &[u8], out: &mut Vec
 pub fn serve(
     front: &Frontend,
     call: &HttpCall<'_>,
-    (probe, name): (Probe, &[u8]),
+    probe: Probe,
+    name: &[u8],
     query: &[u8],
     out: &mut Vec<u8>,
 ) -> Option<Next> {

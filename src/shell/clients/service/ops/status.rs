@@ -60,8 +60,8 @@ pub fn serve(
             append_response(out, &head, |out| members::render_message(out, stats::NOT_LEADER));
         }
         Route::Health => return Some(probes::health(front, call, query, out)),
-        Route::Livez(name) => return probes::serve(front, call, (Probe::Live, name), query, out),
-        Route::Readyz(name) => return probes::serve(front, call, (Probe::Ready, name), query, out),
+        Route::Livez(name) => return probes::serve(front, call, Probe::Live, name, query, out),
+        Route::Readyz(name) => return probes::serve(front, call, Probe::Ready, name, query, out),
         Route::Pprof(rest) => return profile::serve(calls, call, rest, query, out),
         Route::Metrics => {
             let head = ResponseHead { content_type: metrics::CONTENT_TYPE, ..head };

@@ -82,8 +82,8 @@ fn has_invalid_name(route: &Route<'_>) -> bool {
 
 /// Answers a request that needs root. As in etcd, an invalid path is reported first.
 pub fn deny(front: &Frontend, route: &Route<'_>, context: ResponseContext, out: &mut Vec<u8>) {
-    let message = if has_invalid_name(route) { (400, INVALID_PATH) } else { (401, INSUFFICIENT) };
-    append_message(&front.responder, out, message, None, context);
+    let (status, message) = if has_invalid_name(route) { (400, INVALID_PATH) } else { (401, INSUFFICIENT) };
+    append_message(&front.responder, out, status, message, None, context);
 }
 
 /// Serves a request for which [`has`] returns true. The permission was checked.
@@ -120,7 +120,7 @@ impl AdminCall<'_> {
 
     /// Answers with a message.
     fn message(&mut self, status: u16, message: &str, cluster_id: Option<&str>) -> Next {
-        append_message(self.responder(), self.out, (status, message), cluster_id, self.call.context);
+        append_message(self.responder(), self.out, status, message, cluster_id, self.call.context);
         Next::Served
     }
 
@@ -269,7 +269,8 @@ impl AdminCall<'_> {
 fn append_message(
     responder: &Responder,
     out: &mut Vec<u8>,
-    (status, message): (u16, &str),
+    status: u16,
+    message: &str,
     cluster_id: Option<&str>,
     context: ResponseContext,
 ) {
@@ -326,5 +327,5 @@ pub fn render_outcome(
         // As in etcd, the response doesn't describe other errors.
         _ => (500, INTERNAL.to_owned()),
     };
-    append_message(responder, out, (status, &message), cluster_id, context);
+    append_message(responder, out, status, &message, cluster_id, context);
 }

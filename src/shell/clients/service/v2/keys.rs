@@ -224,9 +224,9 @@ fn get(
         Ok(found) => {
             let bytes_max = if context.head_only { MEASURED_BYTES_MAX } else { AT_ONCE_BYTES };
             let bytes_max = bytes_max.min(front.member.memory.response_bytes_max());
-            let position = (node.store().index(), raft_position(node));
+            let (index, raft) = (node.store().index(), raft_position(node));
             let (begin, mut unread) = (out.len(), Vec::new());
-            let is_served = front.responder.found(out, position, now, context, |out| {
+            let is_served = front.responder.found(out, index, raft, now, context, |out| {
                 let mut missing = Vec::new();
                 render_get(out, &found, options, now, bytes_max, &mut missing)
                     && (missing.is_empty() || insert_values(front, out, missing, read, &mut unread))

@@ -21,7 +21,7 @@ use crate::shell::clients::CallId;
 use crate::shell::clients::call::calls::Calls;
 use crate::shell::clients::call::long::{Flow, Lifetime, LongCall, Wakeup};
 use crate::shell::clients::call::responder::ResponseContext;
-use crate::shell::clients::connection::table::Conn;
+use crate::shell::clients::connection::table::ConnectionHandle;
 use crate::shell::clients::frontend::Frontend;
 use crate::shell::host::clock;
 use crate::shell::member::client_outbox::raft_position;
@@ -45,7 +45,7 @@ pub struct LargeSlots {
     taken: RefCell<VecDeque<u64>>,
     next: Cell<u64>,
     /// Connections that wait for a slot, each of them once.
-    waiting: RefCell<VecDeque<Weak<Conn>>>,
+    waiting: RefCell<VecDeque<Weak<ConnectionHandle>>>,
 }
 
 /// A response that is being created. Dropping this value frees the slot.
@@ -56,7 +56,7 @@ struct LargeSlot {
 
 impl LargeSlots {
     /// Takes a slot. If there is none, the connection is notified when one is free.
-    fn take(&'static self, conn: &Rc<Conn>) -> Option<LargeSlot> {
+    fn take(&'static self, conn: &Rc<ConnectionHandle>) -> Option<LargeSlot> {
         let mut taken = self.taken.borrow_mut();
         if taken.len() >= SLOTS {
             if !conn.waits_for_slot.replace(true) {
@@ -344,7 +344,7 @@ impl LongCall for LargeResponse {
 mod tests {
     use super::*;
     use crate::config::Ceilings;
-    use crate::shell::clients::connection::table::{Connections, OpenConnection};
+    use crate::shell::clients::connection::table::{ConnectionTable, TableEntry};
     use crate::shell::memory::limits::MemoryLimits;
     use crate::shell::memory::thresholds::MemoryThresholds;
     use crate::shell::net::listen::Audience;
@@ -353,10 +353,10 @@ mod tests {
     #[test]
     fn a_connection_waits_once_for_a_slot() {
         let slots: &'static LargeSlots = Box::leak(Box::<LargeSlots>::default());
-        let connections = RefCell::<Connections>::default();
+        let connections = RefCell::<ConnectionTable>::default();
         let ceilings = Ceilings { quota: 1, writes_pending: 1, log: 1, bodies: 1, answers: 1 };
         let memory = MemoryLimits::new(ceilings, MemoryThresholds::NONE);
-        let open = OpenConnection::new(&connections, &memory, Audience::Clients, ClientNetwork::default(), 1 << 20);
+        let open = TableEntry::new(&connections, &memory, Audience::Clients, ClientNetwork::default(), 1 << 20);
         let mut taken: Vec<LargeSlot> = (0..SLOTS).filter_map(|_| slots.take(&open.conn)).collect();
         assert_eq!(taken.len(), SLOTS);
         for _ in 0..2 {
