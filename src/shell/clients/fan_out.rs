@@ -124,6 +124,7 @@ impl FanOut {
                 incomplete.push(Rc::clone(event));
             }
         }
+
         incomplete.retain(|event| match member.values.complete_cached(event) {
             Some(whole) => {
                 self.replace(event, &whole);
@@ -172,6 +173,7 @@ impl FanOut {
             if !queue.front().is_some_and(|next| next.is_same(&one)) {
                 self.bytes.set(self.bytes.get() - one.weight());
             }
+
             self.v2_events.set(self.v2_events.get() - usize::from(one.is_kept()));
             let Fired { token, watcher, event, last } = match one {
                 WatchEvent::V2(fired) => fired,
@@ -182,6 +184,7 @@ impl FanOut {
                     continue;
                 }
             };
+
             let (slot, generation) = (token as u32, (token >> 32) as u32);
             let kept = connections.get(slot, generation).is_some_and(|conn| {
                 if event.is_in_memory() {
@@ -194,6 +197,7 @@ impl FanOut {
                 member.node.borrow_mut().store_mut().unwatch(watcher);
             }
         }
+
         if queue.is_empty() && queue.capacity() > QUEUE_KEPT {
             *queue = VecDeque::new();
         }

@@ -120,10 +120,12 @@ impl BudgetShare {
             self.release();
             return true;
         }
+
         let before = self.counted();
         if now > before && (self.bodies.is_closed.get() || !self.bodies.admit(self.whose, before, now)) {
             return false;
         }
+
         let mut large = self.large.borrow_mut();
         let large = large.get_or_insert_with(|| {
             let (bytes, is_discarded, receiver) = Default::default();

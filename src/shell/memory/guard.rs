@@ -83,6 +83,7 @@ impl Guard {
             let reserved_bytes = node.mvcc().reserved_memory() + node.store().reserved_memory();
             (node.config().id, node.memory(), reserved_bytes, node.is_installing())
         };
+
         let full_bytes = thresholds.full.saturating_sub(reserved_bytes);
         // With little data, requests and responses take the memory, and rejecting writes wouldn't help.
         let limit_bytes =
@@ -121,6 +122,7 @@ impl Guard {
         if used_bytes > process.thresholds.short {
             self.short_at = Some(clock::monotonic());
         }
+
         let is_short = self.short_at.is_some_and(|at| at.elapsed() < SHORT_FOR);
         limits.bodies.is_closed.set(is_short);
         match (process.is_short.swap(is_short, Ordering::Relaxed), is_short) {
@@ -131,11 +133,13 @@ impl Guard {
             (true, false) => tracing::info!(used_bytes, "memory is no longer short"),
             _ => {}
         }
+
         process.headroom_bytes.set(process.thresholds.exhausted.saturating_sub(used_bytes));
         process.connection_bytes_max.set(process.thresholds.connection_bytes_max(used_bytes));
         if process.connection_bytes_max.get().is_some() {
             process.eviction_due.notify();
         }
+
         let is_exhausted = used_bytes > process.thresholds.exhausted;
         match (process.is_exhausted.replace(is_exhausted), is_exhausted) {
             (false, true) => tracing::warn!(
@@ -168,6 +172,7 @@ impl Guard {
         if before == admission {
             return;
         }
+
         self.member.retry_waiting();
         if let (Admission::Refused(_), Some(member)) = (admission, full_member) {
             tracing::warn!(

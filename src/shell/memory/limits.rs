@@ -225,6 +225,7 @@ impl MemoryLimits {
         if growth != Admission::Yes && !keeps_size() && !self.process.permits_one_write(node) {
             return growth;
         }
+
         let under_way = node.write_bytes_outstanding();
         // The other members may accept writes of the same size at the same time.
         let members = node.members().len().max(1) as u64;
@@ -234,6 +235,7 @@ impl MemoryLimits {
         {
             return admission;
         }
+
         let is_too_much = under_way > 0 && under_way + cost > self.ceilings.writes_pending;
         if self.log_is_full.get() || is_too_much || self.process.lacks_room_for(cost) {
             Admission::Refused(WriteRejection::Overload)
@@ -254,6 +256,7 @@ impl MemoryLimits {
         if self.over_quota.get() {
             return Some(Admission::Refused(WriteRejection::OverQuota));
         }
+
         if !self.is_settled(node) {
             // Without a leader, the writes in progress don't complete.
             return Some(if node.has_leader() {

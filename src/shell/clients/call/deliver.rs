@@ -72,23 +72,27 @@ fn deliver(front: &'static Frontend) {
             }
         }
     }
+
     for (token, confirmed) in reads {
         metrics::add(&front.member.metrics.reads_failed, u64::from(!confirmed));
         if let Some(conn) = connections.get(token.slot, token.generation) {
             conn.results.end_round(token.seq, confirmed);
         }
     }
+
     for LostWatcher { token, watcher } in ended {
         if let Some(conn) = connections.get(token as u32, (token >> 32) as u32) {
             conn.results.end_watch(watcher);
         }
     }
+
     for (slot, generation) in recheck {
         connections.get(slot, generation).inspect(|conn| conn.wake());
     }
     if recheck_all {
         front.wake_all();
     }
+
     front.fan_out.add(&connections, &front.member, fired);
     drop(connections);
     front.member.outbox.reuse(responses);

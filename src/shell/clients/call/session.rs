@@ -96,6 +96,34 @@ struct Round {
 }
 
 /// Serves the calls of one connection.
+///
+/// Each time the connection is served, its transport calls three kinds of methods in this order:
+///
+/// 1. [`Session::process_results`] handles what other tasks have delivered: applied writes, rounds of ReadIndex, values.
+/// 2. [`Session::start_call`] and [`Session::receive`] serve new requests.
+/// 3. [`Session::work`] starts the next round, gives long calls their turns, and sends events.
+///
+/// # Example
+///
+/// A follower receives a linearizable `Range` of 2,500 keys on stream 1, and a `Put` on stream 3:
+///
+/// ```text
+/// method           what happens                                 stream 1         stream 3
+/// receive          kv::range returns Next::AfterRound           Waiting
+/// receive          kv::write proposes the Put                                    Served, with a Writer
+/// work             one ReadIndex starts for all that wait
+///                  (other connections are served)
+/// process_results  the round has succeeded, so kv::range runs   Long(RangeRead)
+///                  again, and reads the first 1,000 keys
+/// work             two turns read the other keys                Long(Measuring)
+///                  further turns measure the response, and
+///                  send it until the client's window is full    Long(Sending)
+/// process_results  the Put is applied, and gets its response                     ended
+/// work             the window has opened: Wakeup::Room          ended
+/// ```
+///
+/// A request that waits before it has done anything is simply served again ([`Next`]). Only a call with partial results needs a
+/// state of its own, a [`LongCall`](super::long::LongCall).
 pub struct Session {
     pub calls: Calls,
     rounds: VecDeque<Round>,
@@ -157,6 +185,7 @@ impl Session {
             Method::LeaseKeepAlive => State::KeepingAlive(lease::Renewals::default()),
             _ => State::Receiving(method),
         };
+
         let needs_leader = call.needs_leader;
         let has_no_end = call.has_no_end();
         calls.endless += usize::from(has_no_end);
@@ -208,6 +237,7 @@ impl Session {
             metrics::add(&calls.front.member.metrics.bodies_refused, 1);
             return calls.reject(id, &status::TOO_MANY_REQUESTS, out);
         }
+
         let Some(call) = self.open_call(id) else { return };
         (call.inbox, call.inbox_memory) = (inbox, memory);
         if call.inbox.is_unpacking(is_last) {
@@ -333,6 +363,7 @@ impl Session {
             _ if method.names().0 == "etcdserverpb.Auth" => auth::serve(calls, id, method, message, is_current, out),
             _ => Err(Status::new(Code::Unimplemented, format!("ringd does not serve {} yet", method.names().1))),
         };
+
         let next = match next {
             Ok(Next::Served) => return,
             // This member may not know the latest permissions.
@@ -434,6 +465,7 @@ impl Session {
                 }
             }
         };
+
         if let Next::Json(_) | Next::Served | Next::ServedAlone | Next::Close = next {
             text.is_started = true;
             // The request isn't read again, and a watch can last for days.
@@ -448,10 +480,12 @@ impl Session {
                 return calls.abort(id, out);
             }
         }
+
         if let Some(call) = calls.get(id) {
             call.text = Some(text);
         }
         calls.write_text(id, out, |text| text.append(&mut response));
+
         match next {
             Next::Json(call) => self.start_json(id, *call, out),
             // A write has a result later, and other calls have a state in which they continue.
@@ -519,6 +553,7 @@ impl Session {
         } else if messages.is_ok() {
             self.start_call(id, method, out);
         }
+
         match messages {
             Ok(messages) => self.receive(id, &messages, is_last, out),
             Err(status) => self.calls.reject_json(id, &status, out),
@@ -633,6 +668,7 @@ impl Session {
             }
             return;
         };
+
         let id = writer.call;
         match (writer.purpose, outcome) {
             (WritePurpose::Http(form, context), outcome) => {
@@ -686,6 +722,7 @@ impl Session {
 
             self.unpack_next();
         }
+
         let calls = &mut self.calls;
         let Some(call) = calls.get(id) else { return };
         match result {
@@ -826,6 +863,7 @@ impl Session {
             }
             watch::feed(calls, watcher, out);
         }
+
         while let Some(&id) = calls.watching.unchecked.front() {
             if out.len() >= OUT_HIGH_BYTES || slice.is_over() {
                 return Step::More;
@@ -834,6 +872,7 @@ impl Session {
                 calls.watching.unchecked.pop_front();
             }
         }
+
         for id in std::mem::take(&mut calls.watching.want_progress) {
             watch::respond_with_progress(calls, id, out);
         }

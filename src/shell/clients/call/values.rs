@@ -37,6 +37,7 @@ async fn read(member: Rc<LocalMember>, versions: Vec<KeyValue>, on_damage: OnDam
         let read = read_for_client(Rc::clone(&member), versions).await;
         return WorkResult::Values(read.map_err(|damaged| status_of(&member, damaged)));
     };
+
     let start = |kv| glommio::spawn_local(read_for_client(Rc::clone(&member), vec![kv]));
     let reading: Vec<_> = versions.iter().cloned().map(start).collect();
     let mut found = FoundValues::with_capacity(versions.len());

@@ -125,10 +125,12 @@ impl Connection {
         if self.out.capacity() == 0 {
             self.out = std::mem::take(&mut buffers.out);
         }
+
         if self.entry.conn.requests.share.is_discarded() {
             let progress = self.reject_input();
             return Ok(self.follow(front, progress));
         }
+
         for round in 0..READS_MAX {
             let mut has_ended = false;
             if self.reads {
@@ -154,10 +156,12 @@ impl Connection {
                     }
                 }
             }
+
             let progress = match &mut self.http2 {
                 None => http1::step(&mut self.session, &mut self.input, &mut self.out),
                 Some(state) => http2::step(&mut self.session, state, &mut self.input, &mut self.out),
             };
+
             if let Some(buffer) = self.input.return_buffer() {
                 buffers.input = buffer;
             }
@@ -257,6 +261,7 @@ impl Connection {
                 Poll::Pending => is_blocked = true,
             }
         }
+
         front.sent_bytes.set(front.sent_bytes.get() + (self.sent - before) as u64);
         if is_blocked {
             conn.deadline.enter(Phase::Writing, front.second.get());
@@ -305,6 +310,7 @@ impl Engine {
         if let Some(user) = stream.user() {
             conn.caller.set_certificate_user(user);
         }
+
         let transport = Transport::Http1(Box::default());
         let connection = Box::new(Connection {
             session: Session::new(Calls::new(front, Rc::clone(&conn), transport)),
@@ -320,6 +326,7 @@ impl Engine {
             entry,
             _counted: counted,
         });
+
         let (index, mut connections) = (conn.id().0 as usize, self.connections.borrow_mut());
         if connections.len() <= index {
             connections.resize_with(index + 1, || None);
@@ -339,6 +346,7 @@ impl Engine {
             if must_evict.await {
                 self.evict().await;
             }
+
             let (mut begun, mut cost) = (self.begin_iteration(), 0);
             // Connections that are added meanwhile are served in the next iteration.
             for _ in 0..ready::len() {
@@ -398,6 +406,7 @@ impl Engine {
         // The slot is empty if the connection was closed, or passed to the task for a stream of another member.
         let Some(mut connection) = connection else { return 0 };
         connection.entry.conn.results.signal.clear();
+
         let served = catch_unwind(AssertUnwindSafe(|| {
             let mut length = connection.input.len();
             loop {
@@ -415,6 +424,7 @@ impl Engine {
             has_panicked(&self.front.member);
             return 1;
         };
+
         match next {
             Err(error) => self.fail(*connection, &error),
             Ok((Next::Member(handshake), _)) => self.pass_to_member(*connection, *handshake),
@@ -457,6 +467,7 @@ impl Engine {
             stream.reset_on_close();
             lingers = false;
         }
+
         if session.close().is_done() && !lingers {
             return;
         }

@@ -66,11 +66,13 @@ pub async fn accept(
             // Connections that `close_idle_peer` has chosen are closed when the engine serves them.
             glommio::executor().yield_now().await;
         }
+
         let socket = listener.accept().await;
         let front = pre_start.engine().map(|engine| engine.front);
         if front.is_some_and(|front| front.is_closing(audience)) {
             continue;
         }
+
         let open_max = match front {
             None => limits.open.min(pre_start.connections_max),
             Some(_) if audience != Audience::Members && is_short(&pre_start) => limits.open.min(SHORT_OF_MEMORY_MAX),
@@ -85,6 +87,7 @@ pub async fn accept(
             }
             continue;
         }
+
         if let Some(front) = front {
             metrics::add(&front.member.metrics.accepted, 1);
         }

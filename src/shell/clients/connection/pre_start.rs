@@ -110,10 +110,12 @@ impl PreStart {
                 poll_fn(|context| Pin::new(&mut *stream).poll_close(context)).await?;
                 return Ok(None);
             }
+
             let opened = async {
                 let _ = self.opening.acquire(1).await;
                 Ok::<_, io::Error>(None)
             };
+
             let read = if received.len() < HELD_BYTES_MAX {
                 let more =
                     async { poll_fn(|context| Pin::new(&mut *stream).poll_read(context, &mut chunk)).await.map(Some) };
@@ -143,6 +145,7 @@ impl PreStart {
                 (used, _) => at += used,
             }
         };
+
         let mut request = Vec::new();
         push_head(&mut request, http.head(), true);
         let response = self.respond(&request, audience)?;
@@ -165,6 +168,7 @@ impl PreStart {
         let ReaderAction::Request(request) = RequestReader::new().next(arrived, &Limits::default()) else {
             return None;
         };
+
         if Method::from_bytes(request.head.method) != Method::Get {
             return None;
         }
@@ -177,6 +181,7 @@ impl PreStart {
             content_type,
             ..ResponseHead::new(status, &date)
         };
+
         let probe = |finding: Result<(), String>| {
             health::render(&[("serializable_read", finding)], health::ProbeQuery(query).is_verbose())
         };

@@ -35,11 +35,13 @@ pub fn serve(calls: &mut Calls, call: &HttpCall<'_>, out: &mut Vec<u8>) -> Next 
     if is_peer && is_handshake(head.path, head.upgrade) {
         return Next::MemberStream;
     }
+
     if audience == Audience::Clients
         && let Some(rejection) = front.responder.cors.check(head, calls.conn.is_secure.get())
     {
         return if call.is_behind_writes { Next::AfterWrites } else { reject_headers(front, call, &rejection, out) };
     }
+
     let mut decoded = front.responder.path_scratch.borrow_mut();
     let Routed { route, query } = route(head.target, &mut decoded);
     let route = match route {
@@ -66,6 +68,7 @@ pub fn serve(calls: &mut Calls, call: &HttpCall<'_>, out: &mut Vec<u8>) -> Next 
     // Other methods get a response without data.
     let needs_own_name =
         is_private && call.method != Method::Options && route.check_method(call.method) == MethodVerdict::Allowed;
+
     match needs_own_name
         .then(|| front.responder.cors.check_host_name(head, calls.conn.is_secure.get(), is_own))
         .flatten()
@@ -217,6 +220,7 @@ pub fn body_limit(front: &Frontend, conn: &ConnectionHandle, head: &RequestHead<
     if !front.is_ready() || front.responder.cors.check(head, conn.is_secure.get()).is_some() {
         return BodyLimit::Nothing;
     }
+
     let method = Method::from_bytes(head.method);
     let mut decoded = front.responder.path_scratch.borrow_mut();
     let (route, row) = offered(front, conn, head, route(head.target, &mut decoded).route);

@@ -40,12 +40,14 @@ pub fn step(session: &mut Session, input: &mut Input, out: &mut Vec<u8>) -> Prog
     if session.calls.len() > 0 {
         session.check_time(is_closing, out);
     }
+
     let mut slice = Slice::default();
     let progress = take_requests(session, input, is_closing, out, &mut slice);
     let had_call = session.calls.len() > 0;
     if !had_call && session.calls.leftovers.is_empty() {
         return if session.has_results() { Progress::Continue { reads: false } } else { progress };
     }
+
     let is_done = session.work(out, &mut slice).is_done();
     session.schedule_check(1);
     match progress {
@@ -74,6 +76,7 @@ fn take_requests(
         if http.websocket.is_some() {
             return take_messages(session, input, out);
         }
+
         if let Some(id) = http.current() {
             let ends_with_client = http.ends_with_client;
             if calls.conn.requests.share.counted() > 0 {
@@ -92,6 +95,7 @@ fn take_requests(
                 }
             };
         }
+
         if http.is_last {
             return if has_writes { Progress::Wait { reads: false } } else { Progress::Close };
         }
@@ -102,6 +106,7 @@ fn take_requests(
         if out.len() >= OUT_HIGH_BYTES || slice.is_over() {
             return Progress::Continue { reads: false };
         }
+
         let body_limit = |head: &_| routes::body_limit(front, &calls.conn, head);
         match http.reader.next_wanted(input.unread(), &front.limits.http1, body_limit) {
             ReaderAction::Request(request) => {
@@ -238,6 +243,7 @@ fn take_messages(session: &mut Session, input: &mut Input, out: &mut Vec<u8>) ->
             websocket.parser.finish(out);
             return Progress::Close;
         };
+
         if websocket.is_converting {
             return Progress::Wait { reads: input.len() < INPUT_BEHIND_MAX };
         }
@@ -245,6 +251,7 @@ fn take_messages(session: &mut Session, input: &mut Input, out: &mut Vec<u8>) ->
         let event = websocket.parser.next(&mut unread, out);
         let used = input.len() - unread.len();
         input.advance(used);
+
         match event {
             WebsocketEvent::NeedMore => {
                 if websocket.memory.try_resize(websocket.parser.held()).is_err() {

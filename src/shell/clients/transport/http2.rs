@@ -85,6 +85,7 @@ pub fn step(session: &mut Session, state: &mut Http2State, input: &mut Input, ou
             http.leave(out);
         }
     }
+
     if session.check_time(is_closing, out) {
         check_client(session, state, out);
     }
@@ -96,11 +97,13 @@ pub fn step(session: &mut Session, state: &mut Http2State, input: &mut Input, ou
     if state.must_close || (is_closing && session.calls.len() == 0) {
         return Progress::Close;
     }
+
     let is_early = !front.is_ready();
     let reads = has_taken_all && (!is_early || input.len() < EARLY_BYTES_MAX);
     if !is_done {
         return Progress::Continue { reads };
     }
+
     let phase = match input.len() {
         _ if is_early => Phase::Served,
         0 if session.calls.len() == 0 => Phase::Idle,
@@ -128,6 +131,7 @@ fn check_client(session: &mut Session, state: &mut Http2State, out: &mut Vec<u8>
         }
         _ => {}
     }
+
     for id in http.overdue(second, STREAM_TIMEOUT_SECONDS, |call| call.state.is_long_lived()) {
         calls.abort(id, out);
     }
@@ -160,6 +164,7 @@ fn take_frames(
         if slice.is_over() {
             return Step::More;
         }
+
         let Transport::Http2(http) = &mut session.calls.transport else { return Step::Done };
         let (used, event) = match http.take(input.unread(), second, out) {
             Ok(taken) => taken,
@@ -169,6 +174,7 @@ fn take_frames(
                 return Step::Done;
             }
         };
+
         if used > 0 {
             (state.received_in, state.pinged_in) = (second, None);
         }
@@ -230,6 +236,7 @@ fn begin_stream(session: &mut Session, state: &mut Http2State, id: StreamId, is_
             (grpc, method, token)
         }
     };
+
     state.is_early = !calls.front.is_ready();
     state.has_gzip |= grpc.has_gzip;
     let deadline = grpc.timeout.and_then(|timeout| calls.front.now.get().checked_add(timeout));
@@ -238,11 +245,13 @@ fn begin_stream(session: &mut Session, state: &mut Http2State, id: StreamId, is_
     if grpc.has_gzip {
         call.inbox = Inbox::new(true);
     }
+
     call.format = ResponseFormat::Grpc(grpc);
     match method {
         Ok(method) => session.start_call(id, method, out),
         Err(status) => calls.reject(id, &status, out),
     }
+
     if is_last {
         session.receive(id, &[], true, out);
     }

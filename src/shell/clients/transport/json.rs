@@ -177,11 +177,13 @@ impl JsonResponse {
                 }
                 continue;
             };
+
             start += writer.write_part(&self.pending[start..], &mut self.text).map_err(|_| Incomplete)?;
             let is_complete = writer.is_done();
             if is_complete {
                 self.writer = None;
             }
+
             if is_complete && self.is_stream {
                 let end: &[u8] = if matches!(self.form, JsonForm::Websocket { .. }) { b"}" } else { b"}\n" };
                 self.text.extend_from_slice(end);
@@ -189,6 +191,7 @@ impl JsonResponse {
             } else if self.text.len() >= OUT_HIGH_BYTES {
                 self.pass_on(responder, false, out);
             }
+
             if !is_complete {
                 break;
             }
@@ -226,6 +229,7 @@ impl JsonResponse {
             JsonForm::Http { context, framing } => (Some(*context), framing.is_some()),
             JsonForm::Websocket { is_inside } => (None, *is_inside),
         };
+
         let date = responder.date(clock::now());
         match (result, context) {
             (Ok(()), Some(context)) if !self.is_stream && !has_begun => {
@@ -249,6 +253,7 @@ impl JsonResponse {
             }
             (Err(_), _) => return Err(Incomplete),
         }
+
         if let JsonForm::Http { framing: Some(framing), .. } = self.form {
             framing.finish(out);
         }

@@ -147,6 +147,7 @@ fn tree(calls: &mut Calls, call: &HttpCall<'_>, request: PageRequest, is_value: 
             PermissionCheck::Ask(plan) => return permissions::verify_password(calls, call.id, plan),
         }
     }
+
     let path = request.path.clone();
     let body = |node| {
         if is_value {
@@ -208,6 +209,7 @@ fn ask_member(
     if id == Some(front.member.node.borrow().config().id) {
         return status::serve(calls, call, route, b"", out).unwrap_or(Next::Served);
     }
+
     let Some(peer) = id.and_then(|id| front.member.peers.get(id)) else {
         reject(front, out, 404, "there is no member with this ID", call.context);
         return Next::Served;
@@ -216,15 +218,18 @@ fn ask_member(
         respond_with_member(front, out, None, "", false, call.context);
         return Next::Served;
     };
+
     if console.asking.get() >= ASKING_MAX {
         reject(front, out, 503, "too many requests to other members", call.context);
         return Next::Served;
     }
+
     console.asking.set(console.asking.get() + 1);
     let (path, content_type) = match route {
         Route::Metrics => ("/metrics".to_owned(), metrics::CONTENT_TYPE),
         _ => (format!("/debug/vars?{}", status::member_query(front)), vars::CONTENT_TYPE),
     };
+
     let accepts_gzip = gzip::is_accepted(&call.request.head);
     let context = call.context;
     let request = async move {

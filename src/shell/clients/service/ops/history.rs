@@ -33,6 +33,7 @@ pub fn serve(calls: &mut Calls, call: &HttpCall<'_>, is_past: bool, query: &[u8]
         Ok(request) => request,
         Err(message) => return reject(front, 400, &message, context, out),
     };
+
     let (now, conn) = (calls.now(), Rc::clone(&calls.conn));
     let proofs = Proofs::of_request(&conn.caller, head, &mut calls.last_token, now);
     let identified = HistoryReader::identify(&front.access, &front.member.node.borrow(), &proofs, &mut request);
@@ -46,6 +47,7 @@ pub fn serve(calls: &mut Calls, call: &HttpCall<'_>, is_past: bool, query: &[u8]
         }
         Err(Obstacle::Rejected(status, message)) => return reject(front, status, message, context, out),
     };
+
     let state_bytes = front.member.node.borrow().memory();
     let name = reader.name(conn.caller.certificate_user().map(|user| &**user), conn.address.get());
     match front.searches.begin(request, &name, state_bytes) {

@@ -16,6 +16,7 @@ pub fn scrape(front: &Frontend) -> Scrape {
     let version = node.cluster_version();
     #[expect(clippy::cast_precision_loss, reason = "Prometheus uses floating-point numbers")]
     let start_seconds = front.member.clock.begun.1.get() as f64 / 1e9;
+
     Scrape {
         member: node.config().id.to_string(),
         cluster_version: version.rsplit_once('.').map_or(version, |(level, _)| level).to_owned(),

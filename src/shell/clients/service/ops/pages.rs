@@ -20,11 +20,13 @@ pub fn serve(front: &Frontend, call: &HttpCall<'_>, route: &Route<'_>, out: &mut
         append_response_bytes(out, &responder.head(200, context, &date), b"");
         return;
     }
+
     if let MethodVerdict::NotAllowed { allow } = route.check_method(method) {
         let head = ResponseHead { allow, content_type: TEXT, nosniff: true, ..responder.head(405, context, &date) };
         append_response_bytes(out, &head, b"Method Not Allowed\n");
         return;
     }
+
     let node = front.member.node.borrow();
     let json = ResponseHead { content_type: JSON, ..responder.head(200, context, &date) };
     let of_cluster = ResponseHead { cluster_id: Some(responder.cluster_id()), ..json };

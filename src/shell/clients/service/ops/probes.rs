@@ -102,6 +102,7 @@ pub fn health(front: &Frontend, call: &HttpCall<'_>, query: &[u8], out: &mut Vec
         None => return Next::AfterRound(Some(QUORUM_TIMEOUT)),
         Some(false) => Some("RANGE ERROR:etcdserver: request timed out"),
     };
+
     let (is_healthy, counters) = (reason.is_none(), &front.member.metrics);
     metrics::add(if is_healthy { &counters.health_success } else { &counters.health_failures }, 1);
     let date = front.responder.date(clock::now());
@@ -130,6 +131,7 @@ pub fn serve(
     if !name.is_empty() && results.is_empty() && !needs_quorum {
         return None;
     }
+
     if needs_quorum {
         let Some(is_confirmed) = call.attempt.is_confirmed else {
             return Some(Next::AfterRound(Some(QUORUM_TIMEOUT)));
@@ -137,10 +139,12 @@ pub fn serve(
         let result = if is_confirmed { Ok(()) } else { Err("no quorum answered in time".to_owned()) };
         results.push((LINEARIZABLE_READ, result));
     }
+
     let kind = if probe == Probe::Live { "livez" } else { "readyz" };
     for (name, result) in &results {
         front.member.metrics.health_checks.count((kind, name), result.is_ok());
     }
+
     let (status, body) = render(&results, query.is_verbose());
     front.responder.page(out, status, TEXT, &body, call.context);
     Some(Next::Served)

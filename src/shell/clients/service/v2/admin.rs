@@ -97,11 +97,13 @@ pub fn serve(calls: &mut Calls, call: &HttpCall<'_>, route: &Route<'_>, out: &mu
         pages::serve(front, call, route, admin.out);
         return Next::Served;
     }
+
     let bytes_max = route.body_bytes_max(method, 0).min(front.limits.http1.body_bytes_max);
     if call.request.body == Err(BodyError::TooLarge) && bytes_max > 0 {
         let message = format!("the body is longer than the {bytes_max} bytes that this endpoint accepts");
         return admin.message(413, &message, Some(front.responder.cluster_id()));
     }
+
     match route {
         Route::LocalLog => status::set_log_level(front, call, admin.out),
         Route::AuthUser(path) => admin.user(name_in(path)),
@@ -208,6 +210,7 @@ impl AdminCall<'_> {
             append_response_bytes(self.out, &head, b"Method Not Allowed\n");
             return Next::Served;
         }
+
         let body = self.call.request.body.unwrap_or_default();
         let content_type = self.call.request.head.content_type;
         let check_url = |url: &str| Url::parse(url).map(|url| url.as_str().to_owned());

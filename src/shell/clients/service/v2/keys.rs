@@ -46,6 +46,7 @@ pub fn serve(calls: &mut Calls, call: &HttpCall<'_>, path: &[u8], query: &[u8], 
     if parameters.capacity() > PARAMETERS_KEPT {
         *parameters = Vec::new();
     }
+
     let body = match request.body {
         Ok(body) => Ok(body),
         Err(error) if matches!(method, Method::Put | Method::Post) => match params::is_form(head.content_type) {
@@ -55,6 +56,7 @@ pub fn serve(calls: &mut Calls, call: &HttpCall<'_>, path: &[u8], query: &[u8], 
         },
         Err(_) => Ok(&b""[..]),
     };
+
     let parsed = body.and_then(|body| parse(method, path, query, head.content_type, body, now, &mut parameters));
     let permission =
         parsed.as_ref().map_or(PermissionRequest::alone(method), |parsed| PermissionRequest::of(method, parsed));
@@ -73,6 +75,7 @@ pub fn serve(calls: &mut Calls, call: &HttpCall<'_>, path: &[u8], query: &[u8], 
             PermissionCheck::Ask(plan) => return permissions::verify_password(calls, call.id, plan),
         }
     }
+
     let context = ResponseContext { kind: parsed.as_ref().ok().map(|request| kind(method, request)), ..context };
     let is_first_attempt = call.attempt.is_confirmed.is_none() && calls.text_values.is_none();
     let found = match calls.text_values.take().transpose() {
@@ -82,6 +85,7 @@ pub fn serve(calls: &mut Calls, call: &HttpCall<'_>, path: &[u8], query: &[u8], 
             return Next::Served;
         }
     };
+
     match parsed {
         Ok(KeysRequest::Write { write, no_value_on_success }) => {
             let needed = front.member.node.borrow().store().needed_for(&write);
@@ -161,6 +165,7 @@ fn propose(
     if old_value_bytes > OUT_HIGH_BYTES && !calls.transport.is_ordered() && !calls.writers.is_empty() {
         return Next::AfterRoom;
     }
+
     let admission = if old_value_bytes > front.member.memory.response_bytes_max() {
         front.member.metrics.write_rejected(false, true);
         Admission::Refused(WriteRejection::Overload)
@@ -190,6 +195,7 @@ fn propose(
         Admission::Refused(WriteRejection::OverQuota) => ApiError::space_exceeded(),
         Admission::Refused(WriteRejection::Overload) => ApiError::too_many_requests(),
     };
+
     front.responder.count_received(context);
     front.responder.error(out, &error, context);
     Next::Served
@@ -220,6 +226,7 @@ fn get(
         let (successes, failures) = &front.member.metrics.recursive_reads;
         metrics::add(if found.is_ok() { successes } else { failures }, 1);
     }
+
     match found {
         Ok(found) => {
             let bytes_max = if context.head_only { MEASURED_BYTES_MAX } else { AT_ONCE_BYTES };

@@ -281,6 +281,7 @@ impl LargeResponse {
             (None, Source::Event(body)) => self.is_read = body.write_part(piece, PART_BYTES).is_done(),
             (None, Source::Complete) => {}
         }
+
         if let Source::Tree { slot, .. } = &self.source {
             let length = self.len();
             if !slot.is_oldest() && member.memory.response_bytes_max() < length {
@@ -290,6 +291,7 @@ impl LargeResponse {
                 return Err(TooLarge::Always);
             }
         }
+
         if self.is_read && self.missing.is_empty() && self.insertion.is_none() {
             self.source = Source::Complete;
         }

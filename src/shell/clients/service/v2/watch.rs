@@ -87,6 +87,7 @@ pub fn begin(
         }
         Ok(WatchStart::Parked(watcher)) => (Some(watcher), None),
     };
+
     let node = member.node.borrow();
 
     let mailbox = Rc::new(Mailbox::new(id, watcher, grant, node.auth().version(), &member.memory.events));
@@ -94,6 +95,7 @@ pub fn begin(
     if let Some(event) = event {
         mailbox.put(event, !stream, u64::MAX);
     }
+
     calls.conn.results.mailboxes.borrow_mut().insert(mailbox.key(), Rc::clone(&mailbox));
     let framing = front.responder.watch_begins(out, &node, context);
     drop(node);

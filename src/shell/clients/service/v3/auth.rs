@@ -78,6 +78,7 @@ fn authenticate(
     if !(is_current || work.is_some() || node.is_current_alone()) {
         return Ok(Next::AfterRound(None));
     }
+
     let auth = node.mvcc().auth();
     if !auth.is_enabled() {
         let (origin, revision) = (kv::origin(front), node.mvcc().revision());
@@ -88,11 +89,13 @@ fn authenticate(
         }
         return Ok(Next::Served);
     }
+
     let found = auth.user(user);
     let hash = found.and_then(StoredUser::password_hash);
     if found.is_some() && hash.is_none() {
         return Err(status::NO_PASSWORD_USER);
     }
+
     let by = By { user, revision: auth.revision() };
     let token = match work {
         Some(WorkResult::Password(PasswordResult::Correct { hash: verified, token })) if hash == Some(verified) => {
@@ -116,6 +119,7 @@ fn authenticate(
             return Ok(permissions::start_password_task(calls, id, task));
         }
     };
+
     let (origin, revision, applied) = (kv::origin(front), node.mvcc().revision(), node.applied());
     drop(node);
     match (token, &front.access.tokens) {
@@ -141,6 +145,7 @@ fn show(calls: &mut Calls, id: CallId, call: AuthCall<'_>, is_current: bool, out
     if !(is_current || node.is_current_alone()) {
         return Ok(Next::AfterRound(None));
     }
+
     let (origin, revision, auth) = (kv::origin(front), node.mvcc().revision(), node.mvcc().auth());
     match call {
         AuthCall::User(name) => {

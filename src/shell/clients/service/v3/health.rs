@@ -28,6 +28,7 @@ pub fn serve(calls: &mut Calls, id: CallId, method: Method, message: &[u8], out:
         () if calls.front.state_differs() => NOT_SERVING,
         () => SERVING,
     };
+
     if method == Method::HealthWatch {
         calls.begin_long(id, Box::new(HealthWatch));
         calls.send(id, out, |out| push_number(out, 1, status));

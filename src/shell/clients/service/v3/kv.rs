@@ -80,6 +80,7 @@ pub fn range(calls: &mut Calls, id: CallId, message: &[u8], is_current: bool, ou
     if !can_read(calls, id, &request, is_current)? {
         return Ok(Next::AfterRound(None));
     }
+
     let node = calls.front.member.node.borrow();
     let response = if request.range.range.is_one() {
         node.mvcc().range(&request.range)?
@@ -92,6 +93,7 @@ pub fn range(calls: &mut Calls, id: CallId, message: &[u8], is_current: bool, ou
         }
         reader.finish(node.mvcc())
     };
+
     drop(node);
     respond(calls, id, response, Source::Read, out);
     Ok(Next::Served)
@@ -103,14 +105,17 @@ pub fn txn(calls: &mut Calls, id: CallId, message: &[u8], is_current: bool, out:
     if !is_read_only(&txn) {
         return propose(calls, id, WritePurpose::Call, Write::Txn(txn), message.len());
     }
+
     permissions::check(calls, id, AccessRequest::ReadTxn(&txn))?;
     if !is_current && let Some(key) = first_key(&txn) {
         count_prefix(calls, key);
     }
+
     let mut node = calls.front.member.node.borrow_mut();
     if !(is_current || node.is_current_alone() || kv::is_serializable_txn(message)?) {
         return Ok(Next::AfterRound(None));
     }
+
     let mut reader = node.mvcc().begin_read_txn();
     let read = calls.front.member.poison.during(|| node.mvcc_mut().read_txn(&txn, &mut reader, KEYS_AT_ONCE));
     drop(node);
@@ -158,6 +163,7 @@ pub fn admit(
         codec::encode_into(write, &mut encoded);
         bytes = message_bytes.max(encoded.len());
     }
+
     if message_bytes > front.limits.v3.request_bytes_max || bytes as u64 > REQUEST_BYTES_MAX {
         return Err(status::TOO_LARGE);
     }
@@ -168,6 +174,7 @@ pub fn admit(
         Write::Txn(txn) if let Some(key) = first_key(txn) => count_prefix(calls, key),
         _ => {}
     }
+
     let admission = if let Write::Auth(change) = write {
         // Operators may need users and logins to resolve an overload or an alarm.
         calls.admit_auth(bytes, change.can_grow())
@@ -177,6 +184,7 @@ pub fn admit(
         let change = if growth == 0 { SizeChange::Shrinks } else { SizeChange::Grows };
         calls.admit(bytes, growth, |_| change)
     };
+
     let frees_memory = admission != Admission::Yes && front.member.node.borrow().mvcc().urge_compaction();
     match admission {
         Admission::Yes => Ok(true),

@@ -22,11 +22,13 @@ pub fn time_to_live(calls: &mut Calls, id: CallId, message: &[u8], is_current: b
     if wants_keys {
         permissions::check(calls, id, AccessRequest::LeaseKeys(lease))?;
     }
+
     let origin = origin(calls.front);
     let node = calls.front.member.node.borrow();
     if !(is_current || node.is_current_alone()) {
         return Ok(Next::AfterRound(None));
     }
+
     let mvcc = node.mvcc();
     let (found, mut parts) = (mvcc.lease(lease), ByteQueue::default());
     parts.append(|out| lease::push_time_to_live(out, origin, mvcc.revision(), lease, found, []));

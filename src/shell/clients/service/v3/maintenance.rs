@@ -96,6 +96,7 @@ pub fn downgrade(calls: &mut Calls, id: CallId, message: &[u8], is_current: bool
     if !(is_current || node.is_current_alone()) {
         return Ok(Next::AfterRound(None));
     }
+
     let current = node.cluster_version();
     if let DowngradeCall::Validate(target) | DowngradeCall::Enable(target) = &call {
         if current.is_empty() {
@@ -108,6 +109,7 @@ pub fn downgrade(calls: &mut Calls, id: CallId, message: &[u8], is_current: bool
             return Err(status::DOWNGRADE_IN_PROGRESS);
         }
     }
+
     let version = match call {
         DowngradeCall::Enable(target) => cluster_version::downgraded_to(&target),
         DowngradeCall::Cancel if node.is_downgraded() => node.config().cluster_version.to_owned(),
@@ -117,6 +119,7 @@ pub fn downgrade(calls: &mut Calls, id: CallId, message: &[u8], is_current: bool
             return Ok(Next::Served);
         }
     };
+
     drop(node);
     let command = Command::ClusterVersion(&version);
     calls.administrate(message.len(), |calls| calls.propose(id, WritePurpose::Call, command))

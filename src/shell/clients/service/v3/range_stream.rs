@@ -117,6 +117,7 @@ impl RangeStream {
             metrics::add(&member.metrics.answers_refused, 1);
             return Flow::Reject(self, status::TOO_MANY_REQUESTS);
         }
+
         if !self.keys_only && calls.read_values(id, self.found.iter_mut().take(count)).is_more() {
             return Flow::Wait(self);
         }
@@ -128,6 +129,7 @@ impl RangeStream {
             let last = ResponsePieces::range_part(kvs, self.keys_only, Some((origin(calls.front), &response)));
             return send_last_message(calls, id, last, out);
         }
+
         if !kvs.is_empty() {
             let part = ResponsePieces::range_part(kvs, self.keys_only, None);
             let memory = calls.reserve_response(part.length());

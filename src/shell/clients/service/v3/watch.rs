@@ -198,6 +198,7 @@ fn create(calls: &mut Calls, id: CallId, wanted: &CreateWatch<'_>, out: &mut Vec
     if wanted.id != 0 && watches.all.contains_key(&wanted.id) {
         return send_status(calls, id, &WatchStatus::rejected(watch::DUPLICATE_ID), out);
     }
+
     let bytes = WATCH_BYTES + wanted.request.range.key.len() + wanted.request.range.end.len();
     let Ok(memory) = calls.reserve_request(bytes) else { return calls.reject(id, &status::TOO_MANY_REQUESTS, out) };
     let partial_memory = Reservation::empty(&calls.conn.responses);
@@ -211,6 +212,7 @@ fn create(calls: &mut Calls, id: CallId, wanted: &CreateWatch<'_>, out: &mut Vec
             return send_status(calls, id, &WatchStatus::rejected(&reason), out);
         }
     };
+
     let Some(State::Watching(watches)) = calls.state(id) else { return };
     let watch_id = if wanted.id == 0 {
         while watches.all.contains_key(&watches.next_id) {
@@ -221,6 +223,7 @@ fn create(calls: &mut Calls, id: CallId, wanted: &CreateWatch<'_>, out: &mut Vec
     } else {
         wanted.id
     };
+
     let &CreateWatch { progress_notify, fragment, .. } = wanted;
     let checked_in = front.member.node.borrow().mvcc().auth().revision();
     let progress_due = front.progress_step.get().wrapping_add(front.limits.v3.progress_interval);
@@ -237,6 +240,7 @@ fn create(calls: &mut Calls, id: CallId, wanted: &CreateWatch<'_>, out: &mut Vec
         partial_memory,
         progress_due,
     };
+
     watches.all.insert(watch_id, watch);
     calls.watching.all.insert(watcher, (id, watch_id));
     if progress_notify {
@@ -265,6 +269,7 @@ pub fn feed(calls: &mut Calls, watcher: WatcherId, out: &mut Vec<u8>) {
     let Some(State::Watching(watches)) = calls.state(id) else {
         return calls.wake(id, Wakeup::Watcher(watcher), out);
     };
+
     if is_reading {
         return watches.behind_reads.push(watcher);
     }
@@ -272,10 +277,12 @@ pub fn feed(calls: &mut Calls, watcher: WatcherId, out: &mut Vec<u8>) {
     if fragmented.is_some_and(|fragmented| fragmented != watcher) {
         return watches.behind_fragments.push(watcher);
     }
+
     // A response that has begun is completed without a check.
     if fragmented.is_none() && !is_permitted(calls, watcher, id, watch_id, out) {
         return;
     }
+
     let has_room = calls.room(id, out) > 0;
     // The current step doesn't count, so that a watch with regular events gets no progress notifications.
     let progress_due = calls.front.progress_step.get().wrapping_add(calls.front.limits.v3.progress_interval + 1);
@@ -284,6 +291,7 @@ pub fn feed(calls: &mut Calls, watcher: WatcherId, out: &mut Vec<u8>) {
         watches.without_window.push(watcher);
         return calls.continue_with_room(id);
     }
+
     let Some(watch) = watches.all.get_mut(&watch_id) else { return };
     let (fragment, pending) = (watch.fragment, watch.pending.take());
     let part_bytes = if fragment { FRAGMENT_BYTES } else { PART_BYTES };
@@ -303,6 +311,7 @@ pub fn feed(calls: &mut Calls, watcher: WatcherId, out: &mut Vec<u8>) {
         }
         return;
     }
+
     treat_damage_as_compacted(&mut pending);
     let PendingEvents { read, mut events, revision: current } = *pending;
     let origin = origin(calls.front);
@@ -311,6 +320,7 @@ pub fn feed(calls: &mut Calls, watcher: WatcherId, out: &mut Vec<u8>) {
     if let Some(last) = events.last() {
         watch.last_revision = last.kv.parts().mod_revision;
     }
+
     // Some clients resume after the revision in the header, so it must not be higher than that of the sent events while
     // the watcher has unread ones. All fragments of a response have the same revision in their headers.
     let is_current = read == WatchRead::CaughtUp && fragmented.is_none();
@@ -344,6 +354,7 @@ pub fn feed(calls: &mut Calls, watcher: WatcherId, out: &mut Vec<u8>) {
             }
         }
     }
+
     let is_last = matches!(read, WatchRead::CaughtUp | WatchRead::More);
     let mut rest = &events[..];
     // The last fragment is necessary even if it has no events.
@@ -354,12 +365,14 @@ pub fn feed(calls: &mut Calls, watcher: WatcherId, out: &mut Vec<u8>) {
         let status = WatchStatus { fragment: !is_last || !rest.is_empty(), ..WatchStatus::of(watch_id) };
         calls.send(id, out, |out| watch::push_response(out, origin, revision, &status, now));
     }
+
     if let WatchRead::Compacted(revision) = read {
         send_status(calls, id, &WatchStatus::compacted(watch_id, revision), out);
     }
     if matches!(read, WatchRead::More | WatchRead::MidRevision) {
         calls.watching.ready.push_back(watcher);
     }
+
     if read != WatchRead::MidRevision {
         if fragmented.is_some() {
             end_fragments(calls, id, out);
@@ -422,6 +435,7 @@ pub fn respond_with_progress(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) {
     if !watches.wants_progress {
         return;
     }
+
     if let Some(behind) = watches.all.values().find(|watch| !is_current(watch)) {
         // As in etcd, there is no answer while a watch starts at a later revision, which may never exist.
         watches.wants_progress = !node.mvcc().starts_later(behind.watcher);
@@ -430,6 +444,7 @@ pub fn respond_with_progress(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) {
         }
         return;
     }
+
     drop(node);
     watches.wants_progress = false;
     send_status(calls, id, &WatchStatus::of(watch::NO_WATCH), out);
