@@ -12,6 +12,7 @@ mod lists;
 mod memory;
 mod passwords;
 mod permissions;
+mod pools;
 mod proxy;
 mod proxy_limits;
 mod streams;
