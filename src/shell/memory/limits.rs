@@ -37,7 +37,7 @@ const CLEAR_PERCENT: u64 = 95;
 /// If users and roles take more than this, the quota limits them, too.
 pub const AUTH_FREE_BYTES: u64 = 16 << 20;
 
-/// Writes with a higher cost ([`MemoryLimits::judge`]) need free memory.
+/// Writes with a higher cost ([`MemoryLimits::admit`]) need free memory.
 const LARGE_WRITE_COST: u64 = 4 << 20;
 /// The cost counts a value twice. The entry, the frame of the log, the store and the response together have about six copies.
 const MEMORY_PER_COST: u64 = 3;
@@ -156,7 +156,7 @@ impl MemoryLimits {
         }
     }
 
-    /// Records [`Alarms::disarm_count`](crate::core::alarms::Alarms::disarm_count) before [`Self::look_at`].
+    /// Records [`Alarms::disarm_count`](crate::core::alarms::Alarms::disarm_count) before [`Self::update_alarm`].
     pub fn note_disarm_count(&self, count: u64) {
         self.is_disarmed.set(self.disarm_count.replace(count) < count);
     }

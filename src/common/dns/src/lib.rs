@@ -226,7 +226,7 @@ mod tests {
                 let mut buffer = [0; 1500];
                 let (length, from) = socket.recv_from(&mut buffer).expect("a question");
                 let question = Packet::parse(&buffer[..length]).expect("a message");
-                let mut response = Packet::new_response(question.id());
+                let mut response = Packet::new_reply(question.id());
                 let (name, kind) = (question.questions[0].qname.clone(), question.questions[0].qtype);
                 let records = match (name.to_string().as_str(), kind) {
                     ("_etcd-client._tcp.example.org", QTYPE::TYPE(TYPE::SRV)) => {
@@ -305,6 +305,6 @@ mod tests {
         let pick = |_: &RData<'_>| Some(());
         assert!(read(b"", 1, pick).is_err());
         assert!(read(&[0xff; 40], 0xffff, pick).is_err());
-        assert!(read(&Packet::new_response(2).build_bytes_vec().expect("plain data"), 1, pick).is_err());
+        assert!(read(&Packet::new_reply(2).build_bytes_vec().expect("plain data"), 1, pick).is_err());
     }
 }
