@@ -129,7 +129,7 @@ impl Store {
             let before = found.len();
             if position < slots {
                 let image = self.tree.image(position);
-                if image.in_file().is_some() {
+                if image.in_file().is_some() && self.tree.is_in_place(position) {
                     found.extend(self.tree.files.lend(&self.tree.path(position), image));
                 }
             } else if let Some(event) = self.history.get((position - slots) as usize) {

@@ -219,3 +219,19 @@ fn values_in_files_need_no_memory() {
     files.place(&mut store, false);
     assert_eq!(files.snapshots.open.len(), 1);
 }
+
+#[test]
+fn nodes_of_a_deleted_directory_are_not_listed_for_the_check_of_values() {
+    let mut store = Store::new(&StoreOptions { history_events_max: 1, ..StoreOptions::default() });
+    let mut files = Files::default();
+    apply(&mut store, KeyWrite { path: b"/d/x", value: &[7; 1000], ..PUT }).unwrap();
+    apply(&mut store, KeyWrite { path: b"/kept", value: &[8; 1000], ..PUT }).unwrap();
+    files.save(&mut store);
+    files.place(&mut store, true);
+
+    apply(&mut store, KeyWrite { recursive: true, ..KeyWrite::new(WriteMethod::Delete, b"/d") }).unwrap();
+
+    let (versions, _) = store.versions_on_disk(0, usize::MAX);
+    let paths: Vec<_> = versions.iter().map(|version| version.node_parts().0).collect();
+    assert_eq!(paths, [b"/kept"]);
+}
