@@ -12,7 +12,7 @@ use super::proto::{
     NUMBER_FIELD_BYTES_MAX, bytes_tag, push_message, push_nested, push_number, push_varint, put_number, varint_len,
 };
 use crate::core::step::Step;
-use crate::core::v3::{Body, KeyValue, RangeResult, Response};
+use crate::core::v3::{Body, KeyValue, Mvcc, PinnedRange, PinnedReader, RangeResult, Rejection, Response};
 
 /// The fields of response headers other than the revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,6 +52,9 @@ pub(super) fn encode(out: &mut Vec<u8>, message: &impl Message) {
 }
 
 /// Appends the response to a request. Long responses are written by [`ResponsePieces`] instead.
+///
+/// # Panics
+/// The response has a pinned range. [`fits`] is false for such a response.
 pub fn push_response(out: &mut Vec<u8>, origin: Origin, response: &Response) {
     origin.push(out, response.revision);
     push_body(out, &response.body);
@@ -66,6 +69,7 @@ pub(super) fn push_body(out: &mut Vec<u8>, body: &Body) {
             }
             push_range_end(out, result);
         }
+        Body::PinnedRange(_) => panic!("a pinned range is written in pieces"),
         Body::Put { prev } => {
             if let Some(prev) = prev {
                 push_message(out, 2, prev.bytes());
@@ -114,7 +118,7 @@ pub fn range_key_bytes(kv: &KeyValue, keys_only: bool) -> usize {
 /// no other fields, and the header of a nested transaction is empty.
 const fn operation_field(response: &Response) -> (u8, Revision) {
     match response.body {
-        Body::Range(_) => (1, response.revision),
+        Body::Range(_) | Body::PinnedRange(_) => (1, response.revision),
         Body::Put { .. } => (2, response.revision),
         Body::DeleteRange { .. } => (3, response.revision),
         _ => (4, Revision::ZERO),
@@ -145,6 +149,7 @@ fn room_after(body: &Body, bytes_max: usize) -> Option<usize> {
     let room = bytes_max.checked_sub(REST_BYTES)?;
     match body {
         Body::Range(result) => result.kvs.iter().try_fold(room, subtract),
+        Body::PinnedRange(_) => None,
         Body::Put { prev } => prev.iter().try_fold(room, subtract),
         Body::DeleteRange { prevs, .. } => prevs.iter().try_fold(room, subtract),
         Body::Txn { responses, .. } => {
@@ -184,14 +189,23 @@ struct KeyList {
     head: Vec<u8>,
     field: u8,
     kvs: IntoIter<KeyValue>,
+    /// The range with the keys after `kvs`, and the bytes that they have to take.
+    pinned: Option<(PinnedRange, usize)>,
     keys_only: bool,
     tail: Vec<u8>,
 }
 
 impl KeyList {
     fn new(head: Vec<u8>, field: u8, keys: CountedKeys) -> Self {
-        let CountedKeys { kvs, keys_only, .. } = keys;
-        Self { head, field, kvs: kvs.into_iter(), keys_only, tail: Vec::new() }
+        let CountedKeys { kvs, keys_only, pinned, bytes, .. } = keys;
+        Self {
+            head,
+            field,
+            kvs: kvs.into_iter(),
+            pinned: pinned.map(|range| (range, bytes)),
+            keys_only,
+            tail: Vec::new(),
+        }
     }
 }
 
@@ -199,6 +213,10 @@ impl KeyList {
 #[derive(Debug, Default)]
 struct CountedKeys {
     kvs: Vec<KeyValue>,
+    /// Replaces `kvs`.
+    pinned: Option<PinnedRange>,
+    /// The end of the result of `pinned`, once it is counted.
+    tail: Vec<u8>,
     keys_only: bool,
     counted: usize,
     /// The bytes that the counted keys take in the response.
@@ -216,8 +234,35 @@ struct UncountedResponse {
     at: usize,
 }
 
+/// What [`ResponsePieces`] has seen of the keys that were counted.
+#[derive(Debug, Default)]
+struct KeySizes {
+    bytes: usize,
+    /// The most bytes that one key takes.
+    largest: usize,
+    /// Some values are not in memory.
+    is_on_disk: bool,
+}
+
+impl KeySizes {
+    /// Returns the bytes that the keys take in the response.
+    fn count(&mut self, kvs: &[KeyValue], keys_only: bool) -> usize {
+        let before = self.bytes;
+        for kv in kvs {
+            let bytes = kv_len(kv, keys_only);
+            self.bytes += bytes;
+            self.largest = self.largest.max(bytes);
+            self.is_on_disk |= !keys_only && !kv.is_in_memory();
+        }
+        self.bytes - before
+    }
+}
+
 /// A long response that is written in pieces, as fast as its client reads. It shares the keys with the store instead
 /// of copying them, so that a client that doesn't read takes little memory.
+///
+/// A pinned range is read twice, because the length of a message precedes it: by [`ResponsePieces::measure`], and by
+/// [`ResponsePieces::refill`].
 ///
 /// The pieces of [`ResponsePieces::new`] together equal the output of [`push_response`].
 #[derive(Debug)]
@@ -228,8 +273,9 @@ pub struct ResponsePieces {
     piece: Vec<u8>,
     current: Option<KeyValue>,
     length: usize,
-    /// Some values are not in memory.
-    is_on_disk: bool,
+    sizes: KeySizes,
+    /// Reads the pinned range that is being counted or sent.
+    reader: Option<Box<PinnedReader>>,
 }
 
 impl ResponsePieces {
@@ -238,7 +284,12 @@ impl ResponsePieces {
         let mut keys = Vec::new();
         take_keys(&mut response.body, &mut keys);
         let uncounted = Some(Box::new(UncountedResponse { origin, response, keys, at: 0 }));
-        Self { uncounted, lists: VecDeque::new(), piece: Vec::new(), current: None, length: 0, is_on_disk: false }
+        Self { uncounted, ..Self::of_lists(VecDeque::new(), 0) }
+    }
+
+    fn of_lists(lists: VecDeque<KeyList>, length: usize) -> Self {
+        let (uncounted, piece, current, sizes, reader) = Default::default();
+        Self { uncounted, lists, piece, current, length, sizes, reader }
     }
 
     /// A message of the response to `RangeStream` with these keys, whose values must be in memory. It needs no call of
@@ -257,8 +308,83 @@ impl ResponsePieces {
         push_varint(&mut head, bytes as u64);
         let length = head.len() + bytes;
         head.append(&mut start);
-        let lists = VecDeque::from([KeyList { head, field: 2, kvs: kvs.into_iter(), keys_only, tail }]);
-        Self { uncounted: None, lists, piece: Vec::new(), current: None, length, is_on_disk: false }
+        let list = KeyList { head, field: 2, kvs: kvs.into_iter(), pinned: None, keys_only, tail };
+        Self::of_lists(VecDeque::from([list]), length)
+    }
+
+    /// Like [`ResponsePieces::count_step`], for a response that may have pinned ranges.
+    ///
+    /// # Errors
+    /// See [`PinnedReader::step`].
+    pub fn measure(&mut self, store: &Mvcc, keys_max: usize) -> Result<Step, Rejection> {
+        if let Some(uncounted) = &mut self.uncounted
+            && let Some(keys) = uncounted.keys.get_mut(uncounted.at)
+            && let Some(pinned) = &keys.pinned
+        {
+            let reader = self.reader.get_or_insert_with(|| Box::new(pinned.read()));
+            let (kvs, step) = reader.step(store, keys_max)?;
+            keys.bytes += self.sizes.count(&kvs, keys.keys_only);
+            if step.is_done() {
+                push_range_end(&mut keys.tail, &reader.result());
+                self.reader = None;
+                uncounted.at += 1;
+            }
+            return Ok(Step::More);
+        }
+        Ok(self.count_step(keys_max))
+    }
+
+    /// Reads about `keys_max` keys if the next piece needs them. Is done if [`ResponsePieces::next_piece`] can continue.
+    ///
+    /// # Errors
+    /// See [`PinnedReader::step`].
+    pub fn refill(&mut self, store: &Mvcc, keys_max: usize) -> Result<Step, Rejection> {
+        let Some(list) = self.lists.front_mut().filter(|list| list.kvs.len() == 0) else { return Ok(Step::Done) };
+        let Some((pinned, bytes_left)) = &mut list.pinned else { return Ok(Step::Done) };
+        let (kvs, step) = self.reader.get_or_insert_with(|| Box::new(pinned.read())).step(store, keys_max)?;
+
+        // The length was sent already. Other keys are possible if a snapshot has repaired a state that differed.
+        let left = bytes_left.checked_sub(self.sizes.count(&kvs, list.keys_only));
+        *bytes_left = left.filter(|left| *left == 0 || step.is_more()).ok_or(Rejection::Compacted)?;
+        list.kvs = kvs.into_iter();
+        if step.is_done() {
+            (list.pinned, self.reader) = (None, None);
+        }
+        Ok(Step::done_if(list.kvs.len() > 0 || step.is_done()))
+    }
+
+    /// The reader of the pinned range that is being counted or sent.
+    pub fn reader(&mut self) -> Option<&mut PinnedReader> {
+        self.reader.as_deref_mut()
+    }
+
+    /// The memory of the response, without the keys and values that it shares with the store.
+    #[must_use]
+    pub fn memory(&self) -> usize {
+        let uncounted = self.uncounted.iter().flat_map(|uncounted| &uncounted.keys).map(|keys| keys.kvs.len());
+        let operations = uncounted.chain(self.lists.iter().map(|list| list.kvs.len()));
+        operations.map(|keys| size_of::<KeyList>() + keys * size_of::<KeyValue>()).sum()
+    }
+
+    /// A lower bound for the length while the keys are being counted.
+    pub const fn counted_bytes(&self) -> usize {
+        self.sizes.bytes
+    }
+
+    /// The most bytes that one of the counted keys takes.
+    pub const fn largest_key_bytes(&self) -> usize {
+        self.sizes.largest
+    }
+
+    /// Whether some values have to be read from the disk.
+    pub const fn is_on_disk(&self) -> bool {
+        self.sizes.is_on_disk
+    }
+
+    /// Whether there is no further piece. Otherwise, [`ResponsePieces::next_piece`] may need [`ResponsePieces::refill`].
+    #[must_use]
+    pub fn is_complete(&self) -> bool {
+        self.lists.is_empty()
     }
 
     /// Counts the bytes of up to `keys_max` more keys. The length and the pieces are available when all are counted.
@@ -267,11 +393,10 @@ impl ResponsePieces {
         while let Some(keys) = uncounted.keys.get_mut(uncounted.at) {
             let rest = &keys.kvs[keys.counted..];
             let now = &rest[..rest.len().min(keys_max)];
-            keys.bytes += now.iter().map(|kv| kv_len(kv, keys.keys_only)).sum::<usize>();
-            self.is_on_disk |= !keys.keys_only && now.iter().any(|kv| !kv.is_in_memory());
+            keys.bytes += self.sizes.count(now, keys.keys_only);
             keys.counted += now.len();
             keys_max -= now.len();
-            if keys.counted < keys.kvs.len() {
+            if keys.counted < keys.kvs.len() || keys.pinned.is_some() {
                 self.uncounted = Some(uncounted);
                 return Step::More;
             }
@@ -287,6 +412,9 @@ impl ResponsePieces {
     /// Drops up to `keys_max` keys of a response that isn't needed any more, because dropping all of them at once may
     /// take long.
     pub fn drop_part(&mut self, keys_max: usize) -> Step {
+        if self.reader().is_some_and(|reader| reader.free_step(keys_max).is_more()) {
+            return Step::More;
+        }
         let uncounted = self.uncounted.iter_mut().flat_map(|uncounted| &mut uncounted.keys);
         let uncounted = uncounted.flat_map(|keys| std::iter::from_fn(|| keys.kvs.pop()));
         let counted = self.lists.iter_mut().flat_map(|list| list.kvs.by_ref());
@@ -303,7 +431,7 @@ impl ResponsePieces {
     /// by versions with values before [`ResponsePieces::next_piece`] is called.
     pub fn versions_on_disk(&mut self, bytes_max: usize) -> Vec<&mut KeyValue> {
         let (mut found, mut bytes) = (Vec::new(), 0);
-        if self.is_on_disk {
+        if self.sizes.is_on_disk {
             let lists = self.lists.iter_mut().filter(|list| !list.keys_only);
             for kv in lists.flat_map(|list| list.kvs.as_mut_slice()) {
                 if bytes >= bytes_max {
@@ -334,6 +462,7 @@ impl ResponsePieces {
                     push_varint(&mut self.piece, kv.bytes().len() as u64);
                     return Some((&self.piece, self.current.insert(kv).bytes()));
                 }
+                None if list.pinned.is_some() => break,
                 None => self.piece.append(&mut list.tail),
             }
             self.lists.pop_front();
@@ -346,6 +475,10 @@ impl ResponsePieces {
 fn take_keys(body: &mut Body, into: &mut Vec<CountedKeys>) {
     let (kvs, keys_only) = match body {
         Body::Range(result) => (std::mem::take(&mut result.kvs), result.keys_only),
+        Body::PinnedRange(range) => {
+            let (pinned, keys_only) = (Some(range.clone()), range.is_keys_only());
+            return into.push(CountedKeys { pinned, keys_only, ..CountedKeys::default() });
+        }
         Body::Put { prev } => (prev.take().into_iter().collect(), false),
         Body::DeleteRange { prevs, .. } => (std::mem::take(prevs), false),
         Body::Txn { responses, .. } => {
@@ -373,6 +506,11 @@ fn lists(mut head: Vec<u8>, body: Body, keys: &mut IntoIter<CountedKeys>) -> (Ve
             let mut tail = Vec::new();
             push_range_end(&mut tail, &result);
             (2, next(), tail)
+        }
+        Body::PinnedRange(_) => {
+            let mut keys = next();
+            let tail = std::mem::take(&mut keys.tail);
+            (2, keys, tail)
         }
         body => {
             push_body(&mut head, &body);

@@ -37,7 +37,7 @@ impl OperationCounter {
 
 fn add(counts: &mut OperationCounts, body: &Body) -> usize {
     let count = match body {
-        Body::Range(_) => &mut counts.ranges,
+        Body::Range(_) | Body::PinnedRange(_) => &mut counts.ranges,
         Body::Put { .. } => &mut counts.puts,
         Body::DeleteRange { .. } => &mut counts.deletes,
         Body::Txn { responses, .. } => {

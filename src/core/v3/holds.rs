@@ -15,6 +15,8 @@ use ringd_storage::ids::Revision;
 
 /// The duration of holds that depend on a client, while writes wait for memory.
 const URGENT_TIME_MAX: Duration = Duration::from_secs(1);
+/// The same for [`Holder::Response`]. It is shorter than the time limit of the waiting writes.
+const URGENT_RESPONSE_TIME_MAX: Duration = Duration::from_secs(4);
 
 /// The kind of operation that holds a revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,6 +25,8 @@ pub(super) enum Holder {
     Read,
     /// A read that runs as fast as its client receives the keys.
     Stream,
+    /// A response with a pinned range, which can't start again after its first byte.
+    Response,
     /// A watcher with unread events.
     Watcher,
 }
@@ -31,7 +35,8 @@ impl Holder {
     /// The time after which a hold ends.
     pub(super) const fn time_max(self, is_urgent: bool) -> Duration {
         match self {
-            Self::Read => Duration::from_secs(300),
+            Self::Response if is_urgent => URGENT_RESPONSE_TIME_MAX,
+            Self::Read | Self::Response => Duration::from_secs(300),
             Self::Stream | Self::Watcher if is_urgent => URGENT_TIME_MAX,
             Self::Stream => Duration::from_secs(30),
             Self::Watcher => Duration::from_secs(10),

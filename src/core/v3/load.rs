@@ -170,6 +170,7 @@ impl Mvcc {
     pub fn take_over(&mut self, old: &mut Self) {
         self.leases.take_over(&old.leases);
         self.era = old.era + 1;
+        self.txn_keys_max = old.txn_keys_max;
         self.auth.take_over(&mut old.auth);
         self.counter = std::mem::take(&mut old.counter);
         std::mem::swap(&mut self.watchers, &mut old.watchers);

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `check`, `answer` | validation of requests, results and errors |
 //! | `write`, `txn`, `range`, `progress` | execution of commands and reads, also in several steps |
+//! | `pinned` | long ranges that are read while their response is sent |
 //! | `queues` | the keys of locks and elections in the order of their creation |
 //! | `index`, `versions`, `key_value` | sorted keys, and their versions in memory |
 //! | `compact`, `holds` | removal of old versions that no reader or watcher needs any more |
@@ -46,6 +47,7 @@ mod lease;
 mod load;
 mod lost_value;
 mod needed;
+mod pinned;
 mod placement;
 mod progress;
 mod queues;
@@ -78,6 +80,7 @@ pub use lease::{LEASE_TTL_MAX, LeaseRenewal, LeaseView};
 pub use load::MvccLoader;
 pub(crate) use lost_value::{WithoutValue, orders_by_value};
 pub use needed::NeededValues;
+pub use pinned::{PinnedRange, PinnedReader};
 pub use range::RangeReader;
 pub use response::{Body, RangeResult, Rejection, Response};
 pub use txn::TxnReader;
@@ -148,6 +151,8 @@ pub struct Mvcc {
     unsaved: UnsavedChanges,
     /// The number of times that a leader's snapshot has replaced the key space. Not part of the replicated state.
     era: u64,
+    /// See [`Mvcc::pin_ranges_above`]. Not part of the replicated state.
+    txn_keys_max: usize,
     /// Reused buffer for encoding versions.
     scratch: Vec<u8>,
     counter: OperationCounter,
@@ -216,6 +221,7 @@ impl Mvcc {
             capture: None,
             unsaved: UnsavedChanges::default(),
             era: 0,
+            txn_keys_max: usize::MAX,
             scratch: Vec::new(),
             counter: OperationCounter::default(),
             hashes: RefCell::default(),

@@ -96,6 +96,8 @@ pub(super) struct Reading {
     pub(super) now: Revision,
     /// The revision at which keys are read.
     pub(super) revision: Revision,
+    /// Number of changes of `revision` that the read sees, if it doesn't see all of them.
+    pub(super) changes_seen: Option<u32>,
     pub(super) stage: ReadStage,
     /// The next key to read. Empty for the first key of the range.
     pub(super) from: Vec<u8>,
@@ -115,6 +117,7 @@ impl Reading {
         Self {
             now,
             revision: asked.map_or(now, Revision::new),
+            changes_seen: None,
             stage: if query.count_only { ReadStage::Count } else { ReadStage::Find },
             from: Vec::new(),
             sorted: BTreeSet::new(),
@@ -202,6 +205,8 @@ pub(super) struct RunningTxn {
     pub(super) checked: usize,
     /// Number of executed operations. The start of each transaction counts as one.
     pub(super) done: usize,
+    /// Number of keys in the results of the ranges so far.
+    pub(super) found: usize,
     pub(super) operation: PartialOperation,
     pub(super) needed: NeededValues,
     /// Transactions with an incomplete response, outermost first.
@@ -248,6 +253,7 @@ impl RunningTxn {
             comparing,
             checked: 0,
             done: 0,
+            found: 0,
             operation: PartialOperation::None,
             needed,
             open,

@@ -30,6 +30,22 @@ pub struct RangeReader {
 }
 
 impl RangeReader {
+    /// Without a hold, the caller has to keep the revision.
+    pub(super) fn new(query: &Range<'_>, reading: Reading, hold: Option<Hold>) -> Self {
+        Self {
+            key: query.range.key.to_vec(),
+            end: query.range.end.to_vec(),
+            query: Range { range: KeyRange::one(b""), ..*query },
+            reading,
+            needed: NeededValues::default(),
+            hold,
+        }
+    }
+
+    pub(super) const fn result(&self) -> &RangeResult {
+        &self.reading.result
+    }
+
     /// Processes about `keys_max` more keys. When the read is done, [`RangeReader::finish`] can be called.
     ///
     /// # Errors
@@ -69,6 +85,11 @@ impl RangeReader {
     /// The memory of the keys that a read keeps for sorting.
     pub fn sorting_bytes(&self) -> usize {
         self.reading.sorted.len() * size_of::<Sorted>() + self.reading.copied_bytes
+    }
+
+    /// The memory of the read, without the keys and values that it shares with the key space.
+    pub fn memory(&self) -> usize {
+        self.sorting_bytes() + self.reading.result.kvs.capacity() * size_of::<KeyValue>()
     }
 
     /// Removes the keys whose position in the response is known, which are then missing in the response.
@@ -173,14 +194,8 @@ impl Mvcc {
             // `find_some` reserves memory for all keys only if `from` is empty. The caller takes the keys in small parts.
             reading.from = query.range.key.to_vec();
         }
-        Ok(RangeReader {
-            key: query.range.key.to_vec(),
-            end: query.range.end.to_vec(),
-            query: Range { range: KeyRange::one(b""), ..*query },
-            hold: Some(self.versions.holds.hold(reading.revision, holder)),
-            reading,
-            needed: NeededValues::default(),
-        })
+        let hold = self.versions.holds.hold(reading.revision, holder);
+        Ok(RangeReader::new(query, reading, Some(hold)))
     }
 
     /// Continues a read until `budget` is used up, or until a value has to be read first.
@@ -231,7 +246,7 @@ impl Mvcc {
         needed: &mut NeededValues,
         budget: &mut usize,
     ) -> Step {
-        let Reading { revision, from, sorted, copied_bytes, result, taken, .. } = reading;
+        let Reading { revision, changes_seen, from, sorted, copied_bytes, result, taken, .. } = reading;
         let (limit, is_in_order) = (limit(query) - *taken, is_in_order(query));
         let budget_before = *budget;
         let next = self.walk(&rest(query, from), |head| {
@@ -240,7 +255,7 @@ impl Mvcc {
                 return false;
             }
             *budget -= 1;
-            let Some(version) = self.versions.visible(head, *revision) else { return true };
+            let Some(version) = self.versions.visible_after(head, *revision, *changes_seen) else { return true };
             if !passes(query, &version.kv) {
                 result.count += 1;
                 return true;
@@ -287,7 +302,19 @@ impl Mvcc {
 
     fn count_some(&self, query: &Range<'_>, reading: &mut Reading, budget: &mut usize) -> Step {
         let range = rest(query, &reading.from);
-        let (count, next) = self.index.count_some(&self.versions, &range, reading.revision, budget);
+        let (count, next) = if reading.changes_seen.is_none() {
+            self.index.count_some(&self.versions, &range, reading.revision, budget)
+        } else {
+            // The index knows only the counts of whole revisions.
+            let mut count = 0;
+            let next = self.walk(&range, |head| {
+                let Some(left) = budget.checked_sub(1) else { return false };
+                *budget = left;
+                count += u64::from(self.versions.visible_after(head, reading.revision, reading.changes_seen).is_some());
+                true
+            });
+            (count, next)
+        };
         reading.result.count += count;
         let next = next.map(<[u8]>::to_vec);
         match next {
@@ -327,7 +354,7 @@ fn arrange_some(query: &Range<'_>, reading: &mut Reading, budget: &mut usize) ->
 }
 
 /// Whether the response omits values and leases. etcd reads such keys from its index, unless it has to sort them by value.
-fn is_keys_only(query: &Range<'_>) -> bool {
+pub(super) fn is_keys_only(query: &Range<'_>) -> bool {
     query.keys_only && !query.count_only && query.target != SortTarget::Value
 }
 
@@ -336,11 +363,11 @@ fn returned(query: &Range<'_>, kv: KeyValue) -> KeyValue {
     if query.keys_only && !is_keys_only(query) { kv.with_empty_value() } else { kv }
 }
 
-fn limit(query: &Range<'_>) -> usize {
+pub(super) fn limit(query: &Range<'_>) -> usize {
     usize::try_from(query.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX)
 }
 
-fn is_in_order(query: &Range<'_>) -> bool {
+pub(super) fn is_in_order(query: &Range<'_>) -> bool {
     query.target == SortTarget::Key && query.order != Some(SortOrder::Descend)
 }
 

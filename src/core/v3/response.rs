@@ -4,6 +4,7 @@ use ringd_storage::ids::{LeaseId, Revision};
 
 use super::auth::AuthStoreRejection;
 use super::key_value::KeyValue;
+use super::pinned::PinnedRange;
 use crate::step::Step;
 
 /// The result of a request, or of one operation in a transaction.
@@ -44,6 +45,9 @@ impl Response {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Body {
     Range(RangeResult),
+    /// A long range, only after [`Mvcc::pin_ranges_above`](super::Mvcc::pin_ranges_above) or from
+    /// [`Mvcc::pin_range`](super::Mvcc::pin_range).
+    PinnedRange(PinnedRange),
     Put {
         /// The previous value, if it existed and was requested.
         prev: Option<KeyValue>,

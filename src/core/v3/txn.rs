@@ -177,11 +177,17 @@ impl Mvcc {
         match op {
             Op::Range(_) if !running.is_awaited => return Some(Body::Range(RangeResult::default())),
             Op::Range(range) => {
+                let is_limited = self.txn_keys_max < usize::MAX;
+                let keys_left = if is_limited { self.txn_keys_max.saturating_sub(running.found) } else { usize::MAX };
                 let mut reading = match before {
                     PartialOperation::Range(reading) => *reading,
+                    _ if self.may_exceed(range, running.seen(), keys_left, budget) => {
+                        return Some(self.pin(range, running.now, running.changes.count));
+                    }
                     _ => Reading::new(range, running.seen()),
                 };
                 if self.read_some(range, &mut reading, &mut running.needed, budget).is_done() {
+                    running.found += reading.result.kvs.len();
                     return Some(Body::Range(reading.result));
                 }
                 running.operation = PartialOperation::Range(Box::new(reading));

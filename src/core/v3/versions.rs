@@ -252,6 +252,17 @@ impl Versions {
         self.visible_id(head, revision).map(|id| &self.all[id])
     }
 
+    /// Like [`Versions::visible`], but sees only the first `changes` of `revision`, if they are given.
+    #[inline]
+    pub(super) fn visible_after(&self, head: u32, revision: Revision, changes: Option<u32>) -> Option<&Version> {
+        let Some(changes) = changes else { return self.visible(head, revision) };
+        let mut id = head;
+        while id != NONE && self.all[id].position() >= (revision, changes) {
+            id = self.all[id].older;
+        }
+        self.visible(id, revision)
+    }
+
     /// The slot of the version that [`Versions::visible`] returns.
     #[inline]
     pub(super) fn visible_id(&self, head: u32, revision: Revision) -> Option<u32> {

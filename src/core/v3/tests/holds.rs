@@ -4,9 +4,11 @@ use ringd_storage::ids::LeaseId;
 use ringd_storage::payload::v3::{DeleteRange, KeyRange, Op, Put, Range, SortOrder, SortTarget, Txn, Write};
 
 use super::super::holds::Holder;
-use super::super::{Body, Event, Mvcc, RangeReader, Rejection, Response, WatchRead, WatchRequest, WatcherId};
+use super::super::{
+    Body, Event, Mvcc, RangeReader, RangeResult, Rejection, Response, WatchRead, WatchRequest, WatcherId,
+};
 use super::cases::{filled, nth_key, pass};
-use super::model::{apply, capture, load};
+use super::model::{Draw, apply, capture, load, write};
 
 const KEYS: u32 = 40;
 const ALL: KeyRange<'static> = KeyRange { key: b"k", end: b"\0" };
@@ -189,5 +191,79 @@ fn a_stalled_watcher_keeps_versions_for_a_limited_time() {
         }
         assert!(has_freed_all(&mut store) && !store.urge_compaction());
         assert_eq!(read_all(&mut store, watcher), (Vec::new(), WatchRead::Compacted(store.compacted())));
+    }
+}
+
+/// Replaces the pinned ranges of a response by their results. Returns their number.
+fn read_pinned(store: &Mvcc, body: &mut Body) -> Result<usize, Rejection> {
+    match body {
+        Body::PinnedRange(range) => {
+            let (mut reader, mut kvs) = (range.read(), Vec::new());
+            loop {
+                let (found, step) = reader.step(store, 2)?;
+                kvs.extend(found);
+                if step.is_done() {
+                    *body = Body::Range(RangeResult { kvs, ..reader.result() });
+                    return Ok(1);
+                }
+            }
+        }
+        Body::Txn { responses, .. } => responses.iter_mut().map(|op| read_pinned(store, &mut op.body)).sum(),
+        _ => Ok(0),
+    }
+}
+
+#[test]
+fn pinned_ranges_show_what_their_transactions_saw_after_later_writes_and_compactions() {
+    let mut pinned = 0;
+    for seed in 0..300 {
+        let (mut plain, mut pinning, mut draw) = (Mvcc::new(1), Mvcc::new(2), Draw(seed));
+        pinning.pin_ranges_above(0);
+        let mut responses = Vec::new();
+        for _ in 0..100 {
+            let kind = draw.below(14);
+            let write = write(&mut draw, kind, plain.revision().get());
+            responses.push((apply(&mut pinning, &write), apply(&mut plain, &write)));
+            free(&mut pinning);
+        }
+
+        for (mut response, expected) in responses {
+            pinned += response.as_mut().map_or(0, |response| read_pinned(&pinning, &mut response.body).unwrap());
+            assert_eq!(response, expected, "seed {seed}");
+        }
+        assert_eq!(capture(&mut pinning, &mut |_| {}), capture(&mut plain, &mut |_| {}), "seed {seed}");
+    }
+    assert!(pinned > 100, "{pinned}");
+}
+
+#[test]
+fn a_range_between_two_writes_is_pinned_until_its_revision_is_lost() {
+    let (first, last) = (nth_key(0), nth_key(KEYS - 1));
+    let ops = vec![
+        Op::Put(Put::new(&first, b"seen")),
+        Op::Range(Range::new(ALL)),
+        Op::Range(Range { limit: 5, ..Range::new(ALL) }),
+        Op::DeleteRange(DeleteRange { range: KeyRange::one(&last), prev_kv: false }),
+    ];
+    let txn = Write::Txn(Txn { success: ops, ..Txn::default() });
+    let expected = apply(&mut filled(KEYS, LeaseId::NONE), &txn).unwrap();
+    for is_replaced in [false, true] {
+        let mut store = filled(KEYS, LeaseId::NONE);
+        store.pin_ranges_above(3);
+        let mut response = apply(&mut store, &txn).unwrap();
+        if is_replaced {
+            let mut next = load(&capture(&mut store, &mut |_| {}));
+            next.take_over(&mut store);
+            store = next;
+        }
+
+        let mut early = response.clone();
+        assert_eq!(read_pinned(&store, &mut early.body), Ok(2));
+        assert_eq!(early, expected);
+
+        change_and_compact(&mut store, 1);
+        outlast(&mut store, Holder::Response);
+        assert!(has_freed_all(&mut store));
+        assert_eq!(read_pinned(&store, &mut response.body), Err(Rejection::Compacted));
     }
 }
