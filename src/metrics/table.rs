@@ -121,6 +121,10 @@ pub struct Scrape {
     pub answers_bytes: u64,
     /// Size of events that wait for slow watchers.
     pub mailbox_bytes: u64,
+    /// Size of v3 watches, locks and observers.
+    pub watches_bytes: u64,
+    /// How often a connection has waited for the pool for requests or responses.
+    pub memory_waits: u64,
     pub process: ProcessStats,
     /// Start of the process, in seconds since 1970.
     pub start_seconds: f64,
@@ -452,14 +456,10 @@ const TABLE: &[MetricRow] = &[
         Gauge(|_, s| s.process.virtual_max_bytes),
     ),
     ("ringd_alarm_nospace", "1 while the key space exceeds its quota, else 0.", Gauge(|_, s| flag(s.over_quota))),
-    (
-        "ringd_answers_bytes",
-        "Bytes of large responses that clients have not read yet.",
-        Gauge(|_, s| float(s.answers_bytes)),
-    ),
+    ("ringd_answers_bytes", "Bytes that are buffered for large responses.", Gauge(|_, s| float(s.answers_bytes))),
     (
         "ringd_answers_refused_total",
-        "Reads rejected because large responses would need too much memory.",
+        "Responses that were too large, or that their clients did not read while others waited for memory.",
         Counter(|m, _| get(&m.answers_refused)),
     ),
     (
@@ -471,7 +471,7 @@ const TABLE: &[MetricRow] = &[
     ("ringd_bodies_bytes", "Bytes of large request bodies being received.", Gauge(|_, s| float(s.bodies_bytes))),
     (
         "ringd_bodies_refused_total",
-        "Requests rejected because too many large bodies were being received.",
+        "Requests rejected because they stalled while others waited for memory, or exceeded the limit of a connection.",
         Counter(|m, _| get(&m.bodies_refused)),
     ),
     (
@@ -530,6 +530,11 @@ const TABLE: &[MetricRow] = &[
         "ringd_loop_stall_seconds",
         "Duration of each step of the event loop. Other requests wait during a step.",
         Distribution(|m| &m.loop_stall),
+    ),
+    (
+        "ringd_memory_waits_total",
+        "Times that a connection has waited for the memory for requests or responses.",
+        Counter(|_, s| float(s.memory_waits)),
     ),
     ("ringd_raft_term", "The raft term.", Gauge(|_, s| float(s.term))),
     (
@@ -593,6 +598,7 @@ const TABLE: &[MetricRow] = &[
         "Bytes of events that slow watchers have not received yet, counted for each watcher.",
         Gauge(|_, s| float(s.mailbox_bytes)),
     ),
+    ("ringd_watches_bytes", "Bytes of v3 watches, locks and observers.", Gauge(|_, s| float(s.watches_bytes))),
     ("ringd_writes_pending_bytes", "Bytes of writes in progress.", Gauge(|_, s| float(s.writes_pending_bytes))),
     (
         "ringd_writes_refused_total",

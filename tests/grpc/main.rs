@@ -16,6 +16,7 @@ mod pools;
 mod proxy;
 mod proxy_limits;
 mod streams;
+mod waiting;
 
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -47,8 +48,9 @@ fn a_large_response_is_complete_and_delays_no_other_call() {
     client.put_all(&keys, &"v".repeat(300));
     let reader = open(&instance);
     reader.stop_reading();
+    let ranges = instance.metric("etcd_mvcc_range_total");
     let large = reader.start(Method::Range, &[], &range_request("long/", "long0"), true);
-    wait_until("the response to be created", || instance.metric("ringd_answers_bytes") > 0.0);
+    wait_until("the response to begin", || instance.metric("etcd_mvcc_range_total") > ranges);
     // The flow-control windows of the reader are closed. Other clients aren't affected.
     for _ in 0..100 {
         client.put("long/000000", "new");

@@ -11,6 +11,7 @@ use crate::{WATCHERS, open, start};
 
 const REQUESTS: &str = "ringd_bodies_bytes";
 const RESPONSES: &str = "ringd_answers_bytes";
+const WATCHES: &str = "ringd_watches_bytes";
 const EVENTS: &str = "ringd_watch_waiting_bytes";
 
 #[test]
@@ -18,7 +19,6 @@ fn all_pools_are_empty_after_the_last_connection_has_closed() {
     let (instance, _server, writer) = start(&[]);
     let keys: Vec<String> = (0..5000).map(|number| format!("long/{number:06}")).collect();
     writer.put_all(&keys, &"v".repeat(300));
-    // Only large requests count.
     let name = vec![b'n'; 30 << 10];
     let lock = LockRequest { name: name.clone(), lease: 0 };
     writer.start(Method::Lock, &[], &lock, true).result::<LockResponse>().expect("the lock is free");
@@ -26,15 +26,17 @@ fn all_pools_are_empty_after_the_last_connection_has_closed() {
     let client = open(&instance);
     let mut calls = vec![client.watch(&[], watch_request(&"w".repeat(100 << 10), ""))];
     let requests_grow = |call| {
-        let before = instance.metric(REQUESTS);
+        let before = instance.metric(WATCHES);
         let call = client.start(call, &[], &lock, true);
-        wait_until("the request to count", || instance.metric(REQUESTS) >= before + (4 * name.len()) as f64);
+        wait_until("the request to count", || instance.metric(WATCHES) >= before + (4 * name.len()) as f64);
         call
     };
     // The message of `Observe` has the name in the same field.
     calls.extend([Method::Lock, Method::Observe].map(requests_grow));
     let incomplete = client.begin("/etcdserverpb.KV/Put", &[]).expect("a stream");
-    incomplete.send_bytes(&[0, 0, 1, 0, 0, 7], false).expect("a connection");
+    // Only large requests count.
+    incomplete.send_bytes(&[&[0, 0, 2, 0, 0][..], &[7; 100 << 10]].concat(), false).expect("a connection");
+    wait_until("the incomplete request to count", || instance.metric(REQUESTS) > 0.0);
 
     client.stop_reading();
     let all = range_request("long/", "long0");
@@ -42,7 +44,7 @@ fn all_pools_are_empty_after_the_last_connection_has_closed() {
     calls.extend([Method::Range, Method::RangeStream].map(|method| client.start(method, &[], &all, true)));
     calls.push(client.start(Method::Txn, &[], &txn, true));
     calls.push(client.start(Method::Snapshot, &[], &(), true));
-    wait_until("the responses to count", || instance.metric(RESPONSES) > 3e6);
+    wait_until("the responses to count", || instance.metric(RESPONSES) > 0.0);
 
     let mut watcher = TcpStream::connect(("127.0.0.1", instance.client_port)).expect("a connection");
     watcher.write_all(b"GET /v2/keys/a?wait=true&stream=true HTTP/1.1\r\nHost: x\r\n\r\n").expect("a connection");
@@ -56,7 +58,7 @@ fn all_pools_are_empty_after_the_last_connection_has_closed() {
     client.close();
     writer.close();
     drop(watcher);
-    for pool in [REQUESTS, RESPONSES, EVENTS] {
+    for pool in [REQUESTS, RESPONSES, WATCHES, EVENTS] {
         wait_until(&format!("{pool} to be 0"), || instance.metric(pool) == 0.0);
     }
 }

@@ -370,25 +370,6 @@ fn a_client_that_answers_no_ping_is_disconnected() {
 }
 
 #[test]
-fn large_reads_are_refused_while_unread_responses_use_the_limit() {
-    const VALUE_BYTES: usize = 1 << 20;
-    let (instance, _server, client) = start(&["--ringd-answers-bytes=100000"]);
-    client.put("large", &"v".repeat(VALUE_BYTES));
-    let read = range_request("large", "");
-    let slow = open(&instance);
-    slow.stop_reading();
-    let _unread = slow.start(Method::Range, &[], &read, true);
-    wait_until("an unread response", || instance.metric("ringd_answers_bytes") > 100_000.0);
-    let txn = txn_request([RequestOpKind::RequestRange(read.clone())]);
-    let refused = "RESOURCE_EXHAUSTED etcdserver: too many requests";
-    assert_eq!(client.call(&read).map(drop).expect_err("too large").to_string(), refused);
-    assert_eq!(client.call(&txn).map(drop).expect_err("too large").to_string(), refused);
-    // The response to a write that was applied is sent even above the limit.
-    let replace = PutRequest { prev_kv: true, ..put_request("large", "") };
-    assert_eq!(client.call(&replace).expect("a response").prev_kv.map(|kv| kv.value.len()), Some(VALUE_BYTES));
-}
-
-#[test]
 fn results_of_cancelled_writes_use_no_memory() {
     let (instance, _server, client) = start(&["--ringd-answers-bytes=100000"]);
     client.put("large", &"v".repeat(1 << 20));

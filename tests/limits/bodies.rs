@@ -9,7 +9,7 @@ use ringd_testkit::{Client, HttpResponse, Instance, PATIENCE, connect_from, form
 
 use crate::latency::assert_no_delay;
 use crate::permissions::{ANN, NOBODY, ROOT, WRONG, start_with_users};
-use crate::{FORM, TOO_MANY, is_skipped_over_http2, proxy_of, put, send, status};
+use crate::{FORM, is_skipped_over_http2, proxy_of, put, send, status};
 
 /// The default limit for the body of a v2 request.
 const BODY_BYTES: usize = 10 << 20;
@@ -30,17 +30,25 @@ fn incomplete_bodies_share_a_memory_limit() {
     let _without_a_body = begin(900_006);
     wait_until("the received part of the body to be counted", || instance.metric("ringd_bodies_bytes") >= 600_000.0);
     let mut second = begin(700_006);
-    // The server refuses the request before it has received the whole body.
-    let _ = second.try_send("x".repeat(600_000));
-    while !second.is_closed() {}
-    let refusal = second.take_buffer();
-    let refusal = String::from_utf8_lossy(&refusal);
-    assert!(refusal.starts_with("HTTP/1.1 503 ") && refusal.contains(TOO_MANY), "{refusal}");
+    second.send("x".repeat(600_000));
+    wait_until("the second body to exceed the limit", || instance.metric("ringd_bodies_bytes") >= 1_200_000.0);
     assert_eq!(instance.request("PUT", "/v2/keys/small", "value=1").status, 201, "small bodies don't count");
-    first.send("x".repeat(100_000));
-    assert_eq!(first.receive().status, 201);
-    assert_eq!(status(&mut first, "/v2/keys/small"), 200);
-    assert_eq!((instance.metric("ringd_bodies_bytes"), instance.metric("ringd_bodies_refused_total")), (0.0, 1.0));
+
+    let third = begin(700_006);
+    std::thread::scope(|scope| {
+        let complete = |mut client: Client, bytes: usize| {
+            scope.spawn(move || {
+                client.send("x".repeat(bytes));
+                assert_eq!(client.receive().status / 100, 2);
+                assert_eq!(status(&mut client, "/v2/keys/small"), 200);
+            });
+        };
+        complete(third, 700_000);
+        wait_until("the third body to wait", || instance.metric("ringd_memory_waits_total") > 0.0);
+        complete(first, 100_000);
+        complete(second, 100_000);
+    });
+    assert_eq!((instance.metric("ringd_bodies_bytes"), instance.metric("ringd_bodies_refused_total")), (0.0, 0.0));
 }
 
 #[test]
@@ -84,7 +92,7 @@ fn limits_for_bodies_apply_to_http2_with_tls() {
     transport::repeat("http2-tls", &tests);
 }
 
-/// Sends incomplete large bodies from one address until the server refuses one. Then asserts that the server accepts a
+/// Sends incomplete large bodies from one address until the proxy refuses one. Then asserts that the proxy accepts a
 /// complete body from another address.
 fn assert_other_addresses_can_send_bodies(port: u16) {
     const PART_BYTES: usize = 400_000;
@@ -115,7 +123,18 @@ fn incomplete_bodies_of_one_address_do_not_block_other_addresses() {
     const LIMIT: [&str; 2] = ["--ringd-bodies-bytes", "4000000"];
     let member = Instance::with_flags(&LIMIT);
     let _server = member.start();
-    assert_other_addresses_can_send_bodies(member.client_port);
+    // The last of these bodies exceeds the limit, and none is ever completed.
+    let incomplete = [1.0, 2.0, 3.0].map(|count| {
+        let mut body = connect_from([127, 0, 0, 2], member.client_port).expect("a connection");
+        let part = form_head("PUT", "/v2/keys/a", 2_000_000) + &"x".repeat(1_500_000);
+        body.write_all(part.as_bytes()).expect("the member reads");
+        wait_until("the body to count", || member.metric("ringd_bodies_bytes") >= count * 1_500_000.0);
+        body
+    });
+    assert_eq!(member.request("PUT", "/v2/keys/b", &format!("value={}", "y".repeat(1_000_000))).status, 201);
+    assert!(member.metric("ringd_bodies_refused_total") > 0.0);
+    drop(incomplete);
+
     let unlimited = Instance::new();
     let _server = unlimited.start();
     let (proxy, _server) = proxy_of(&unlimited, &LIMIT);

@@ -1,21 +1,20 @@
 //! Large responses: the memory for those that clients don't read is limited, and they keep the order of the requests.
 
-use std::io::Write as _;
-use std::time::{Duration, Instant};
+use std::io::{Read as _, Write as _};
+use std::time::Duration;
 
 use ringd_testkit::{HttpResponse, Instance, connect_from, form_head, wait_for, wait_until};
 
 use crate::directories::request;
 use crate::latency::assert_no_delay;
-use crate::{TOO_MANY, assert_refused, is_skipped_over_http2, put, status};
+use crate::watchers::watch;
+use crate::{is_skipped_over_http2, put, status};
 
 const VALUE_BYTES: usize = 9 << 20;
 /// More than the socket buffers of client and server hold together.
 const TREE_BYTES: usize = 4 * VALUE_BYTES;
 /// `--ringd-answers-bytes`. Two responses with the tree exceed it, although socket buffers take a part of them.
 const LIMIT_BYTES: usize = TREE_BYTES + (1 << 20);
-/// The default of `--ringd-write-timeout`.
-const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 const TREE: &str = "/v2/keys/big?recursive=true";
 
 fn create_tree(instance: &Instance) {
@@ -49,8 +48,7 @@ fn unread_responses_share_a_memory_limit() {
     let mut reader = instance.connect();
     create_tree(&instance);
     assert_eq!(put(&mut reader, "/small/key", "value=1").status, 201);
-    let mut watcher = instance.connect();
-    watcher.begin_get("/v2/keys/watched?wait=true");
+    let mut watcher = watch(instance.client_port, "/big?wait=true&recursive=true&stream=true");
     wait_until("the watch to begin", || instance.metric("etcd_debugging_store_watchers") == 1.0);
 
     let slow_clients = fill_memory_limit(&instance, || {
@@ -58,22 +56,19 @@ fn unread_responses_share_a_memory_limit() {
         client.begin_get(TREE);
         client
     });
-    let (linear, past) = (format!("{TREE}&quorum=true"), "/v2/keys/big?wait=true&recursive=true&waitIndex=1");
-    for target in [TREE, &linear, "/v2/keys/big/0", past] {
-        assert_refused(&reader.request("GET", target, ""), 503, TOO_MANY);
-    }
     assert_eq!(reader.request("HEAD", TREE, "").status, 200, "a response without a body takes no memory");
     for small in ["/v2/keys/small?recursive=true", "/v2/keys/small/key", "/v2/keys/small/key?quorum=true"] {
         assert_eq!(status(&mut reader, small), 200, "small responses don't count");
     }
-    assert_eq!(instance.metric("ringd_answers_refused_total"), 4.0);
-    // Events aren't refused. A large one waits until there is memory for it.
-    assert_eq!(put(&mut reader, "/watched", &format!("value={}", "x".repeat(VALUE_BYTES))).status, 201);
-    wait_until("the event to wait", || instance.metric("ringd_watch_waiting_bytes") > VALUE_BYTES as f64);
+    assert_eq!(instance.metric("ringd_memory_waits_total"), 0.0);
+
+    let (linear, past) = (format!("{TREE}&quorum=true"), "/v2/keys/big?wait=true&recursive=true&waitIndex=1");
+    for target in [TREE, &linear, "/v2/keys/big/0", past] {
+        let response = reader.request("GET", target, "");
+        assert!(response.status == 200 && response.body.len() > VALUE_BYTES, "{target}");
+    }
 
     drop(slow_clients);
-    let event = watcher.receive();
-    assert_eq!((event.status, event.body.len() / VALUE_BYTES), (200, 1));
     wait_until("the memory to be freed", || instance.metric("ringd_answers_bytes") == 0.0);
     // Pipelined responses are made one after the other, so together they may exceed the limit.
     let pipelined = [TREE, TREE, &linear, &linear].map(|path| request(&format!("GET {path}")));
@@ -82,7 +77,15 @@ fn unread_responses_share_a_memory_limit() {
         let response = reader.receive();
         assert!(response.status == 200 && response.body.len() > TREE_BYTES);
     }
-    assert_eq!((instance.metric("ringd_answers_bytes"), instance.metric("ringd_answers_refused_total")), (0.0, 4.0));
+    assert_eq!(instance.metric("ringd_answers_bytes"), 0.0);
+
+    // A large event waits in the mailbox until its client has read the event before it.
+    for key in ["/v2/keys/big/0", "/v2/keys/big/1"] {
+        assert_eq!(reader.request("DELETE", key, "").status, 200);
+    }
+    wait_until("the event to wait", || instance.metric("ringd_watch_waiting_bytes") > VALUE_BYTES as f64);
+    watcher.read_exact(&mut vec![0; 2 * VALUE_BYTES]).expect("both events");
+    assert_eq!(instance.metric("ringd_watch_waiting_bytes"), 0.0);
 }
 
 #[test]
@@ -98,12 +101,10 @@ fn unread_responses_of_one_address_do_not_block_other_addresses() {
         client.write_all(request(&format!("GET {TREE}")).as_bytes()).expect("the request is sent");
         client
     });
-    let mut reader = instance.connect();
-    assert_eq!(status(&mut reader, TREE), 503);
-    // The server disconnects clients of the address that uses the most memory, before their write timeout ends.
-    let begun = Instant::now();
-    wait_until("the tree to be served", || status(&mut reader, TREE) == 200);
-    assert!(begun.elapsed() < WRITE_TIMEOUT);
+
+    // The request waits until the server has disconnected the clients that don't read.
+    assert_eq!(status(&mut instance.connect(), TREE), 200);
+    assert!(instance.metric("ringd_memory_waits_total") > 0.0 && instance.metric("ringd_answers_refused_total") > 0.0);
 }
 
 #[test]

@@ -15,7 +15,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::rc::Rc;
 
-use super::call::mailbox::{MAILBOX_BYTES_MAX, MAILBOX_MAX, SHORT_OF_MEMORY_BYTES_MAX};
+use super::call::mailbox::{MAILBOX_BYTES_MAX, MAILBOX_MAX};
 use super::connection::ready;
 use super::connection::table::ConnectionTable;
 use crate::core::event::WatchEvent;
@@ -163,7 +163,6 @@ impl FanOut {
 
     fn deliver(&self, connections: &ConnectionTable, member: &LocalMember) {
         let (slice, before) = (self.slice(), ready::count());
-        let bytes_max = if member.memory.process.is_short() { SHORT_OF_MEMORY_BYTES_MAX } else { MAILBOX_BYTES_MAX };
         let mut queue = self.queue.borrow_mut();
         for _ in 0..slice {
             if ready::count() - before >= SLICE as u64 {
@@ -188,7 +187,7 @@ impl FanOut {
             let (slot, generation) = (token as u32, (token >> 32) as u32);
             let kept = connections.get(slot, generation).is_some_and(|conn| {
                 if event.is_in_memory() {
-                    return conn.results.add_event(watcher, event, last, bytes_max);
+                    return conn.results.add_event(watcher, event, last);
                 }
                 conn.results.end_watch(watcher);
                 false

@@ -9,6 +9,7 @@ use super::call::responder::Responder;
 use super::connection::table::ConnectionTable;
 use super::fan_out::FanOut;
 use super::service::v2::large::LargeSlots;
+use super::service::v3::kv::KEYS_AT_ONCE;
 use crate::api::v3::method::{self, Method};
 use crate::config::{LogClients, LogLevel, RingKind, V3Limits};
 use crate::metrics::CallName;
@@ -108,6 +109,7 @@ impl Frontend {
             let (service, name) = method.names();
             CallName { service, method: name, kind: method::kind(*method) }
         }));
+        member.node.borrow_mut().mvcc_mut().pin_ranges_above(KEYS_AT_ONCE);
         let cluster = member.node.borrow().config().cluster;
         Box::leak(Box::new(Self {
             connections: RefCell::default(),

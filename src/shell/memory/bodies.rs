@@ -1,4 +1,4 @@
-//! Memory limits for the input and output buffers of connections.
+//! Memory limits for the input and output buffers of a proxy's connections. Members use `pool.rs` instead.
 //!
 //! All large request bodies together share a limit. If it is exceeded, the client address with the most buffered data
 //! loses its newest unfinished body, unless it would then have less than the address that needs room. One client
@@ -158,22 +158,6 @@ impl BudgetShare {
             arrived
         })
         .await
-    }
-
-    /// Registers a waker while the connection waits for more data of its input. Only such input can be discarded.
-    pub fn expect_more(&self, waker: &Waker) {
-        if let Some(large) = &*self.large.borrow() {
-            *large.receiver.borrow_mut() = Some(waker.clone());
-        }
-    }
-
-    /// Removes the waker of [`Self::expect_more`]. Returns whether the input was discarded. The caller then frees the
-    /// buffer.
-    pub fn is_discarded(&self) -> bool {
-        self.large.borrow().as_ref().is_some_and(|large| {
-            *large.receiver.borrow_mut() = None;
-            large.is_discarded.get()
-        })
     }
 
     /// Moves the share to a new value that takes over the buffer. The share of this value is empty afterwards.

@@ -125,6 +125,7 @@ impl Guard {
 
         let is_short = self.short_at.is_some_and(|at| at.elapsed() < SHORT_FOR);
         limits.bodies.is_closed.set(is_short);
+        limits.responses.is_closed.set(is_short);
         match (process.is_short.swap(is_short, Ordering::Relaxed), is_short) {
             (false, true) => tracing::warn!(
                 used_bytes,

@@ -1,5 +1,5 @@
 //! Memory limits: the quota of the key space and its NOSPACE alarm, writes in progress, the log in memory, and
-//! responses that clients have not read yet. `memory/bodies.rs` limits request bodies.
+//! the pools for requests and responses (`pool.rs`).
 //!
 //! 1. The quota is checked before a write is proposed, and only by the member that received the write. All members
 //!    apply each proposed write, so different quotas never lead to different states. The possible growth by writes in
@@ -8,11 +8,9 @@
 //! 2. The quota doesn't apply to deletions, refreshes and writes that don't enlarge the key space.
 //! 3. The alarm ends automatically when the size falls below [`CLEAR_PERCENT`] of the quota. As in etcd, `alarm disarm`
 //!    ends it at any size within the quota.
-//! 4. A single write may exceed the limit for writes in progress, and a single response the limit for responses, so
-//!    that large requests are possible even if these limits are low. Only the response for a v2 directory, and the
-//!    values that a v3 range copies to sort them, must fit into the limit for responses.
-//! 5. At the limit for responses, requests for large responses fail. Small responses are always sent, so that clients
-//!    which don't read their responses can't block others. The response to an applied write isn't rejected either.
+//! 4. A single write may exceed the limit for writes in progress, so that large requests are possible even if this limit is
+//!    low. The response for a v2 directory, and the values that a v3 range copies to sort them, must fit into the limit for
+//!    responses.
 //!
 //! These limits don't apply to changes of members, nor of users and roles until these take [`AUTH_FREE_BYTES`]. Such
 //! changes are small, and operators may need them to resolve an overload.
@@ -23,12 +21,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
-use super::responses::{Pool, RESPONSE_FREE_BYTES};
+use super::pool::Pool;
+use super::reservation::Total;
 use crate::config::Ceilings;
 use crate::core::log_manager::{Admission, WriteRejection};
 use crate::core::node::Node;
 use crate::shell::host::notify::Notify;
-use crate::shell::memory::bodies::Bodies;
 use crate::shell::memory::thresholds::MemoryThresholds;
 
 /// The alarm ends below this percentage of the quota. The difference prevents that alternating writes and deletions at
@@ -125,11 +123,13 @@ pub struct MemoryLimits {
     log_is_full: Cell<bool>,
     pub process: ProcessMemory,
     /// The pool for requests.
-    pub bodies: Rc<Bodies>,
-    /// The pool for large responses that clients haven't read.
+    pub bodies: Rc<Pool>,
+    /// The pool for the buffers of responses.
     pub responses: Rc<Pool>,
     /// The pool for the events in mailboxes.
-    pub events: Rc<Pool>,
+    pub events: Rc<Total>,
+    /// The pool for watches, locks and observers.
+    pub watches: Rc<Total>,
     /// One more than the number of the last proposal that might have exceeded the quota.
     might_not_fit: Cell<u64>,
     /// Connections with writes that wait for a decision: slot and generation. May contain closed connections and
@@ -142,14 +142,15 @@ impl MemoryLimits {
     #[must_use]
     pub fn new(ceilings: Ceilings, thresholds: MemoryThresholds) -> Self {
         Self {
-            bodies: Bodies::new(ceilings.bodies),
+            bodies: Pool::new(ceilings.bodies),
+            responses: Pool::new(ceilings.answers),
             ceilings,
             over_quota: Cell::new(false),
             disarm_count: Cell::new(0),
             is_disarmed: Cell::new(false),
             log_is_full: Cell::new(false),
             process: ProcessMemory::new(thresholds),
-            responses: Rc::default(),
+            watches: Rc::default(),
             events: Rc::default(),
             might_not_fit: Cell::new(0),
             waiting: RefCell::new(Vec::new()),
@@ -289,13 +290,6 @@ impl MemoryLimits {
         self.waiting.take()
     }
 
-    /// The maximum size of a response body that starts now.
-    #[inline]
-    pub fn response_bytes_max(&self) -> usize {
-        let has_room = self.responses.bytes() < self.ceilings.answers && !self.process.is_short();
-        if has_room { usize::MAX } else { RESPONSE_FREE_BYTES }
-    }
-
     /// Whether a response of `bytes` exceeds the limit for all responses together.
     #[must_use]
     pub const fn is_too_large(&self, bytes: u64) -> bool {
@@ -315,8 +309,6 @@ impl MemoryLimits {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::shell::memory::reservation::Reservation;
-    use crate::shell::memory::responses::ResponseAccount;
 
     fn memory(quota: u64, large: u64) -> MemoryLimits {
         let ceilings = Ceilings { quota, writes_pending: 1, log: large, bodies: large, answers: large };
@@ -361,24 +353,5 @@ mod tests {
     fn the_largest_quota_does_not_overflow() {
         let memory = memory(u64::MAX, 1);
         assert_eq!(memory.update(u64::MAX), None);
-    }
-
-    #[test]
-    fn large_responses_share_a_limit_that_one_may_exceed() {
-        let memory = memory(1, 1 << 20);
-        let [mut first, mut second, mut third] =
-            [(); 3].map(|()| Reservation::empty(&ResponseAccount::new(&memory.responses)));
-        first.resize(RESPONSE_FREE_BYTES);
-        assert_eq!((memory.responses.bytes(), memory.response_bytes_max()), (0, usize::MAX));
-        first.resize(RESPONSE_FREE_BYTES + (900 << 10));
-        assert_eq!((memory.responses.bytes(), memory.response_bytes_max()), (900 << 10, usize::MAX));
-        second.resize(10 << 20);
-        assert_eq!(memory.response_bytes_max(), RESPONSE_FREE_BYTES);
-        third.resize(70 << 10);
-        assert_eq!(memory.responses.bytes(), (900 << 10) + (10 << 20) - RESPONSE_FREE_BYTES as u64 + (6 << 10));
-        drop(second);
-        assert_eq!(memory.response_bytes_max(), usize::MAX);
-        drop((first, third));
-        assert_eq!(memory.responses.bytes(), 0);
     }
 }

@@ -3,22 +3,25 @@
 //! [`budget`] divides `--ringd-memory` at the start. [`limits`] and [`bodies`] enforce the parts by counting bytes. Counts miss
 //! the overhead of the allocator and the kernel, so [`guard`] also measures the process.
 //!
-//! The memory of clients is counted by [`Reservation`](reservation::Reservation)s in three pools:
+//! The memory of clients is counted by [`Reservation`](reservation::Reservation)s in four pools:
 //!
-//! | pool | contents | limit | metric |
-//! |---|---|---|---|
-//! | `bodies` | incomplete and waiting [`requests`], watches | `--ringd-bodies-bytes` | `ringd_bodies_bytes` |
-//! | `responses` | [`responses`] that clients haven't read | `--ringd-answers-bytes` | `ringd_answers_bytes` |
-//! | `events` | events of the v2 API in mailboxes | `MAILBOXES_BYTES_MAX` | `ringd_watch_waiting_bytes` |
+//! | pool | contents | limit | at the limit | metric |
+//! |---|---|---|---|---|
+//! | `bodies` | incomplete and waiting [`requests`] | `--ringd-bodies-bytes` | connections wait ([`pool`]) | `ringd_bodies_bytes` |
+//! | `responses` | the buffers of [`responses`] | `--ringd-answers-bytes` | calls wait ([`pool`]) | `ringd_answers_bytes` |
+//! | `watches` | [`watches`], locks and observers | [`watches::pool_bytes`] | new ones are rejected | `ringd_watches_bytes` |
+//! | `events` | events of the v2 API in mailboxes | for each mailbox | its watch ends | `ringd_watch_waiting_bytes` |
 
 pub mod bodies;
 pub mod budget;
 pub mod eviction;
 pub mod guard;
 pub mod limits;
+pub mod pool;
 pub(crate) mod proxy;
 pub(crate) mod proxy_account;
 pub mod requests;
 pub mod reservation;
 pub mod responses;
 pub mod thresholds;
+pub mod watches;

@@ -1,16 +1,20 @@
-//! A connection's account with the pool for requests ([`Bodies`]).
+//! A connection's account with the [`Pool`] for requests, which counts incomplete requests and requests that wait.
 //!
-//! It counts incomplete requests, requests that wait, and what remains of a request while its call lasts, such as a watch.
+//! Data that has arrived always counts. The connection asks before it processes more ([`RequestAccount::may_receive`]), so a full
+//! pool slows clients down through the flow control of TCP. A body counts as it arrives, because announcing it costs nothing.
 
 use std::cell::Cell;
 use std::ops::Deref;
 use std::rc::Rc;
 
-use super::bodies::{Bodies, BudgetShare};
+use super::bodies::FREE_BYTES;
+#[cfg(doc)]
+use super::pool::Pool;
+use super::pool::{Grant, Share};
 use super::reservation::{Account, LimitedAccount, NoRoom, Reservation};
-use crate::shell::net::turns::ClientNetwork;
 
-/// Minimum limit for the requests and watches of a connection. It suffices for 100,000 watches.
+/// Minimum limit for the requests of a connection. Waiting doesn't help above this limit, because the rest of each request
+/// arrives between parts of the others.
 const ACCOUNT_BYTES_MIN: usize = 32 << 20;
 /// Number of messages of the maximum size that can be received at the same time.
 const LARGEST_MESSAGES: usize = 4;
@@ -20,16 +24,47 @@ pub type RequestMemory = Reservation<RequestAccount>;
 /// The requests of one connection.
 pub struct RequestAccount {
     /// The part that counts in the pool. While an HTTP/1 request is incomplete, it is the size of the input buffer.
-    pub share: BudgetShare,
+    pub share: Rc<Share>,
     bytes: Cell<usize>,
     bytes_max: usize,
+    /// The size of the share when the connection got the overdraft, while it has it.
+    overdrawn_from: Cell<Option<usize>>,
 }
 
 impl RequestAccount {
-    pub fn new(pool: &Rc<Bodies>, whose: ClientNetwork, message_bytes_max: usize) -> Rc<Self> {
-        let pool_bytes = usize::try_from(pool.bytes_max()).unwrap_or(usize::MAX);
+    pub fn new(share: Rc<Share>, message_bytes_max: usize) -> Rc<Self> {
+        let pool_bytes = usize::try_from(share.pool().bytes_max()).unwrap_or(usize::MAX);
         let bytes_max = message_bytes_max.saturating_mul(LARGEST_MESSAGES).max(pool_bytes).max(ACCOUNT_BYTES_MIN);
-        Rc::new(Self { share: BudgetShare::new(pool, whose), bytes: Cell::new(0), bytes_max })
+        Rc::new(Self { share, bytes: Cell::new(0), bytes_max, overdrawn_from: Cell::new(None) })
+    }
+
+    /// Whether the connection may process more input. Otherwise, it is woken when it is its turn. Small requests never wait.
+    #[inline]
+    pub fn may_receive(&self) -> bool {
+        if self.share.bytes() == 0 || self.overdrawn_from.get().is_some() {
+            return true;
+        }
+        let grant = self.share.take_turn();
+        self.overdrawn_from.set((grant == Some(Grant::Overdraft)).then(|| self.share.bytes()));
+        grant.is_some()
+    }
+
+    /// Makes the input buffer count in the pool instead of the reservations.
+    #[inline]
+    pub fn count_input(&self, bytes: usize) {
+        let (before, now) = (self.share.bytes(), if bytes > FREE_BYTES { bytes } else { 0 });
+        self.share.resize(now);
+        if now >= before {
+            return self.share.note_progress(now - before);
+        }
+
+        // A request is complete. With HTTP/2, the overdraft has also let others begin, which must not pile up without a limit.
+        self.share.note_work();
+        let pool = self.share.pool();
+        if self.overdrawn_from.get().is_some_and(|from| now <= from || pool.bytes() / 2 <= pool.bytes_max()) {
+            self.overdrawn_from.set(None);
+            self.share.return_overdraft();
+        }
     }
 
     /// The sum of the reservations.
@@ -39,7 +74,7 @@ impl RequestAccount {
 
     /// Makes only the reservations count in the pool, and no longer the input buffer.
     pub fn recount(&self) {
-        self.share.try_resize(self.bytes.get());
+        self.count_input(self.bytes.get());
     }
 
     /// Resizes a reservation that is only created when it is needed, because most calls need none.
@@ -57,11 +92,10 @@ impl Account for RequestAccount {
 
 impl LimitedAccount for RequestAccount {
     fn try_count(&self, before: usize, now: usize) -> Result<(), NoRoom> {
-        let total = self.bytes.get() - before + now;
-        if (now > before && total > self.bytes_max) || !self.share.try_resize(total) {
+        if now > before && self.bytes.get() - before + now > self.bytes_max {
             return Err(NoRoom);
         }
-        self.bytes.set(total);
+        self.count(before, now);
         Ok(())
     }
 }
@@ -98,31 +132,35 @@ impl Deref for KeptMessage {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use std::task::Waker;
 
-    fn account(pool: &Rc<Bodies>) -> Rc<RequestAccount> {
-        RequestAccount::new(pool, ClientNetwork::default(), 1 << 20)
+    use super::*;
+    use crate::shell::memory::pool::Pool;
+    use crate::shell::net::turns::ClientNetwork;
+
+    fn account(pool: &Rc<Pool>) -> Rc<RequestAccount> {
+        RequestAccount::new(Share::new(pool, ClientNetwork::default(), Waker::noop().clone()), 1 << 20)
     }
 
     #[test]
-    fn a_dropped_reservation_makes_room_for_another_connection() {
-        let pool = Bodies::new(1 << 20);
-        let (first, second) = (account(&pool), account(&pool));
-        let message = KeptMessage::new(&first, &vec![7; 700 << 10]).expect("the pool is empty");
-        assert_eq!(Reservation::try_new(&second, 700 << 10).err(), Some(NoRoom));
-        assert_eq!((first.bytes(), second.bytes(), pool.bytes()), (700 << 10, 0, 700 << 10));
+    fn incomplete_bodies_that_fill_the_pool_are_completed_in_turn() {
+        let pool = Pool::new(1 << 20);
+        let [first, second, small] = [(); 3].map(|()| account(&pool));
+        first.count_input(600 << 10);
+        second.count_input(600 << 10);
+        small.count_input(FREE_BYTES);
+        assert_eq!([&first, &second, &small].map(|account| account.may_receive()), [true, false, true]);
 
-        assert_eq!(message.into_bytes().len(), 700 << 10);
-        let reservation = Reservation::try_new(&second, 700 << 10).expect("the pool is empty again");
-        assert_eq!((first.bytes(), pool.bytes()), (0, 700 << 10));
-
-        drop(reservation);
-        assert_eq!((second.bytes(), pool.bytes()), (0, 0));
+        first.count_input(10 << 20);
+        assert!(first.may_receive() && !second.may_receive());
+        let _waiting = KeptMessage::new(&first, &vec![7; 600 << 10]).expect("the connection has room");
+        first.share.settle(true);
+        assert!(!first.may_receive() && second.may_receive());
     }
 
     #[test]
     fn a_reservation_keeps_its_size_at_the_limit_of_the_connection() {
-        let pool = Bodies::new(1 << 20);
+        let pool = Pool::new(1 << 20);
         let account = account(&pool);
         let mut reservation =
             Reservation::try_new(&account, ACCOUNT_BYTES_MIN).expect("one connection may exceed the pool");

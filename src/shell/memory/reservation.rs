@@ -4,6 +4,7 @@
 //! [`Reservation`] in the account. The reservation is a field beside the buffer, so both are dropped together on every path,
 //! including errors and panics.
 
+use std::cell::Cell;
 use std::rc::Rc;
 
 /// The part of a pool that one connection uses.
@@ -16,6 +17,22 @@ pub trait Account {
 pub trait LimitedAccount: Account {
     /// Like [`Account::count`], but changes nothing if a limit doesn't permit the new size.
     fn try_count(&self, before: usize, now: usize) -> Result<(), NoRoom>;
+}
+
+/// A sum of bytes for all connections.
+#[derive(Default)]
+pub struct Total(Cell<u64>);
+
+impl Total {
+    pub const fn bytes(&self) -> u64 {
+        self.0.get()
+    }
+}
+
+impl Account for Total {
+    fn count(&self, before: usize, now: usize) {
+        self.0.set(self.0.get() - before as u64 + now as u64);
+    }
 }
 
 /// A limit doesn't permit a reservation now. A later attempt can succeed.

@@ -38,8 +38,6 @@ pub struct Deadline {
     is_overdue: Cell<bool>,
     /// Number of bytes that the client has read since the second in `since`.
     read: Cell<u64>,
-    /// The last second in which the client had read enough, and the number of bytes that it has read since then.
-    read_enough: Cell<(u32, u32)>,
 }
 
 impl Deadline {
@@ -49,7 +47,6 @@ impl Deadline {
             self.since.set(second);
             self.is_overdue.set(false);
             self.read.set(0);
-            self.read_enough.set((second, 0));
         }
     }
 
@@ -78,17 +75,10 @@ impl Deadline {
     /// Records that the client has read some bytes in [`Phase::Writing`].
     pub fn sent(&self, bytes: usize) {
         self.read.set(self.read.get() + bytes as u64);
-        let (second, read) = self.read_enough.get();
-        self.read_enough.set((second, read.saturating_add(u32::try_from(bytes).unwrap_or(u32::MAX))));
     }
 
-    /// Checks the time limit. Returns true once when it has passed. Must be called each second for
-    /// [`Self::unread_for`].
+    /// Checks the time limit. Returns true once when it has passed.
     pub fn check(&self, timeouts: &Timeouts, second: u32) -> bool {
-        let seconds = u64::from(self.unread_for(second));
-        if u64::from(self.read_enough.get().1) >= seconds * READ_PER_SECOND_MIN {
-            self.read_enough.set((second, 0));
-        }
         let limit = match self.phase.get() {
             Phase::Idle => timeouts.idle,
             Phase::Head => timeouts.head,
@@ -106,13 +96,6 @@ impl Deadline {
             return false;
         }
         !self.is_overdue.replace(true)
-    }
-
-    /// Number of seconds for which data has waited for a client that reads nothing, or less than
-    /// [`READ_PER_SECOND_MIN`].
-    #[must_use]
-    pub fn unread_for(&self, second: u32) -> u32 {
-        if self.phase.get() == Phase::Writing { second.wrapping_sub(self.read_enough.get().0) } else { 0 }
     }
 
     /// Makes the connection overdue in any phase.
@@ -167,28 +150,6 @@ mod tests {
         deadline.enter(Phase::Head, u32::MAX);
         assert!(!deadline.check(&TIMEOUTS, 1));
         assert!(deadline.check(&TIMEOUTS, 2));
-    }
-
-    #[test]
-    fn data_waits_only_for_a_client_that_does_not_read_enough() {
-        let deadline = Deadline::default();
-        for timeouts in [TIMEOUTS, Timeouts { write: NonZeroU32::new(60), ..TIMEOUTS }] {
-            deadline.serve();
-            deadline.enter(Phase::Writing, 0);
-            for second in 1..=30 {
-                deadline.sent(READ_PER_SECOND_MIN as usize);
-                assert_eq!(deadline.unread_for(second), 1);
-                assert!(!deadline.check(&timeouts, second));
-            }
-            for second in 31..=40 {
-                deadline.sent(100);
-                assert!(!deadline.check(&timeouts, second));
-                assert_eq!(deadline.unread_for(second), second - 30);
-            }
-            deadline.sent(1 << 20);
-            assert!(!deadline.check(&timeouts, 41));
-            assert_eq!(deadline.unread_for(41), 0, "the client has read the missing bytes at once");
-        }
     }
 
     #[test]

@@ -94,9 +94,19 @@ impl Input {
     }
 
     /// Prepares for the rest of an incomplete request, whose expected size is `total`. Returns false if the input
-    /// doesn't fit into the memory limit for request bodies, which all connections share (`memory/bodies.rs`).
+    /// doesn't fit into the memory limit for request bodies, which all connections of a proxy share (`memory/bodies.rs`).
     pub fn expect_rest(&mut self, reader: &mut RequestReader, share: &BudgetShare, total: Option<usize>) -> bool {
-        // Removes the framing of a chunked body.
+        self.remove_framing(reader);
+        let before = share.counted();
+        if !share.try_resize(self.len()) {
+            return false;
+        }
+        self.prepare_for_rest(share.counted() < before, total);
+        true
+    }
+
+    /// Removes the framing of a chunked body.
+    pub fn remove_framing(&mut self, reader: &mut RequestReader) {
         let slack = reader.slack();
         if !slack.is_empty() {
             let Range { start, end } = self.unread;
@@ -104,18 +114,17 @@ impl Input {
             self.unread.end -= slack.len();
             reader.compacted();
         }
-        let before = share.counted();
-        if !share.try_resize(self.len()) {
-            return false;
-        }
-        if share.counted() < before && !self.is_shared {
-            // The buffer has contained a large request, and only its unprocessed part counts now.
+    }
+
+    /// Sizes the buffer for a request of `total` bytes. `was_larger` tells that it has contained a large request, whose
+    /// memory no longer counts.
+    pub fn prepare_for_rest(&mut self, was_larger: bool, total: Option<usize>) {
+        if was_larger && !self.is_shared {
             *self = Self::new(self.unread().to_vec());
         }
         if let Some(total) = total {
             self.reserve(room_for_body(total, self.len()));
         }
-        true
     }
 
     /// Reserves memory for further bytes.

@@ -1,7 +1,6 @@
 //! The calls of a connection that are in progress, with their watchers, writes and shares in the memory limits.
 //!
-//! 1. Incomplete requests, and requests that wait, count for the limit of request bodies (`memory/bodies.rs`). Long
-//!    responses count for the limit of responses (`memory/limits.rs`).
+//! 1. Incomplete requests, requests that wait, watches, and the buffers of responses count in the pools of `memory`.
 //! 2. Everything that belongs to a call ends with the call, for example its watchers.
 
 use std::collections::VecDeque;
@@ -37,6 +36,7 @@ use crate::shell::memory::limits::AUTH_FREE_BYTES;
 use crate::shell::memory::requests::RequestMemory;
 use crate::shell::memory::reservation::{NoRoom, Reservation};
 use crate::shell::memory::responses::ResponseMemory;
+use crate::shell::memory::watches::WatchMemory;
 
 /// A command for a write in the name of a user, whose permissions are checked again when the entry is applied.
 pub fn in_name_of<'a>(login: Option<&'a Login>, write: Write<'a>) -> Command<'a> {
@@ -82,6 +82,12 @@ impl From<NoRoom> for Status {
     }
 }
 
+/// Something that waits for the pool for responses.
+pub enum Starved {
+    Call(CallId),
+    Watcher(WatcherId),
+}
+
 /// The watchers of a connection in the v3 key space.
 #[derive(Default)]
 pub struct Watching {
@@ -105,6 +111,8 @@ pub struct Calls {
     pub writers: Writers,
     /// Long calls that can run their next step.
     pub runnable: VecDeque<CallId>,
+    /// Long calls and watchers that wait for memory, oldest first.
+    pub starved: VecDeque<Starved>,
     /// Large states of calls that have ended ([`Calls::free_later`]).
     pub leftovers: Vec<Leftover>,
     pub watching: Watching,
@@ -127,6 +135,7 @@ impl Calls {
             transport,
             writers: Writers::default(),
             runnable: VecDeque::new(),
+            starved: VecDeque::new(),
             leftovers: Vec::new(),
             watching: Watching::default(),
             readers: Vec::new(),
@@ -189,7 +198,8 @@ impl Calls {
     /// Approximate memory of all calls.
     pub fn memory(&self) -> usize {
         let head = self.agent.len() + self.last_token.as_ref().map_or(0, ShownToken::memory);
-        self.transport.memory() + head + self.conn.requests.bytes() + self.conn.responses.reserved_bytes()
+        let reserved = self.conn.requests.bytes() + self.conn.responses.reserved_bytes() + self.conn.watches.bytes();
+        self.transport.memory() + head + reserved
     }
 
     /// Number of bytes that may be written for the call now.
@@ -207,10 +217,22 @@ impl Calls {
         Reservation::try_new(&self.conn.requests, bytes)
     }
 
-    /// Reserves memory for a long response.
+    /// Reserves memory for a watch, a lock or an observer, if the limit permits it.
+    pub fn reserve_watch(&self, bytes: usize) -> Result<WatchMemory, NoRoom> {
+        Reservation::try_new(&self.conn.watches, bytes)
+    }
+
+    /// Whether a read may begin that keeps `bytes` without asking again. Otherwise, the request waits with [`Next::AfterRoom`].
+    /// The reads of a connection count together, because it can have thousands.
+    #[inline]
+    pub fn admits_read(&self, bytes: usize) -> bool {
+        self.conn.responses.admits(self.conn.responses.reserved_bytes() + bytes)
+    }
+
+    /// Reserves memory for a long response, regardless of the limit.
     pub fn reserve_response(&self, bytes: usize) -> ResponseMemory {
         self.count_responses();
-        Reservation::new(&self.conn.responses, bytes)
+        ResponseMemory::new(&self.conn.responses, bytes)
     }
 
     /// Sets the size of [`Call::request_memory`], if the limits permit it.

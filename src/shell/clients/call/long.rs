@@ -7,7 +7,7 @@
 use std::any::Any;
 use std::time::Instant;
 
-use super::calls::Calls;
+use super::calls::{Calls, Starved};
 use super::state::{ResponseFormat, State};
 use crate::api::v3::status::Status;
 use crate::core::event::ProposalOutcome;
@@ -46,7 +46,7 @@ pub enum Lifetime {
 
 /// Why a call is resumed.
 pub enum Wakeup {
-    /// The call has just begun, or has returned [`Flow::Yield`].
+    /// The call has just begun, or has returned [`Flow::Yield`] or [`Flow::WaitForMemory`].
     Turn,
     /// The client can receive data after [`Flow::WaitForRoom`].
     Room,
@@ -75,6 +75,8 @@ pub enum Flow {
     Yield(Box<dyn LongCall>),
     /// Continue when the client can receive data.
     WaitForRoom(Box<dyn LongCall>),
+    /// Continue when it is the connection's turn in the pool for responses, which has refused memory in this step.
+    WaitForMemory(Box<dyn LongCall>),
     /// Continue when something arrives that the call has requested.
     Wait(Box<dyn LongCall>),
     /// End a call of the v3 API with an error.
@@ -135,6 +137,11 @@ impl Calls {
             Flow::Yield(long) => {
                 self.suspend(id, long);
                 self.runnable.push_back(id);
+                self.conn.responses.share.note_work();
+            }
+            Flow::WaitForMemory(long) => {
+                self.suspend(id, long);
+                self.starved.push_back(Starved::Call(id));
             }
             Flow::WaitForRoom(long) => {
                 if self.suspend(id, long) {

@@ -1,7 +1,7 @@
 //! Events of the v2 API for one watcher, until its session sends them.
 //!
-//! A mailbox has limits for the number and the size of its events, and all mailboxes together have a limit for the
-//! size. An empty mailbox accepts an event of any size. If a client is too slow, its watch ends.
+//! A mailbox has limits for the number and the size of its events. An empty mailbox accepts an event of any size. If a client is
+//! too slow, its watch ends. Mailboxes share their events and have no common limit, so a watch doesn't depend on other clients.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -14,18 +14,13 @@ use crate::core::node::Node;
 use crate::core::v2::{Event, PathWatcherId};
 use crate::shell::auth::access::{AccessControl, PermissionGrant};
 use crate::shell::clients::CallId;
-use crate::shell::memory::reservation::Reservation;
-use crate::shell::memory::responses::Pool;
+use crate::shell::memory::reservation::{Reservation, Total};
 
 /// Maximum number of events. etcd allows 100, but its goroutine can read them on another core at any time. A session
 /// that isn't served for some milliseconds must keep its watch, and thousands of small events can arrive in this time.
 pub const MAILBOX_MAX: usize = 4096;
 /// Maximum size of the events in one mailbox, unless it has only one. A slice of `fan_out.rs` is smaller.
 pub const MAILBOX_BYTES_MAX: u64 = 16 << 20;
-/// Maximum size of the events in all mailboxes. An event counts for each watcher.
-pub const MAILBOXES_BYTES_MAX: u64 = 256 << 20;
-/// Replaces [`MAILBOX_BYTES_MAX`] while the process is short of memory.
-pub const SHORT_OF_MEMORY_BYTES_MAX: u64 = 64 << 10;
 
 /// The unsent events of one watcher.
 pub struct Mailbox {
@@ -33,14 +28,12 @@ pub struct Mailbox {
     /// The watcher in the store, if there is one.
     pub watcher: Option<PathWatcherId>,
     events: RefCell<VecDeque<Rc<Event>>>,
-    memory: RefCell<Reservation<Pool>>,
+    memory: RefCell<Reservation<Total>>,
     /// No further events follow those in the mailbox.
     pub is_ended: Cell<bool>,
     grant: PermissionGrant,
     /// The version of users and roles with which the permission was checked.
     checked_in: Cell<u64>,
-    /// A timer will check whether the next event fits into the limit for responses.
-    pub has_timer: Cell<bool>,
 }
 
 impl Mailbox {
@@ -49,12 +42,12 @@ impl Mailbox {
         watcher: Option<PathWatcherId>,
         grant: PermissionGrant,
         auth_version: u64,
-        pool: &Rc<Pool>,
+        pool: &Rc<Total>,
     ) -> Self {
         let memory = RefCell::new(Reservation::empty(pool));
-        let (events, is_ended, has_timer) = Default::default();
+        let (events, is_ended) = Default::default();
         let checked_in = Cell::new(auth_version);
-        Self { call, watcher, events, memory, is_ended, grant, checked_in, has_timer }
+        Self { call, watcher, events, memory, is_ended, grant, checked_in }
     }
 
     /// The watcher, or the call if the store has no watcher for it.
@@ -81,26 +74,19 @@ impl Mailbox {
         }
     }
 
-    /// Adds an event. Returns false if the client is too slow, so that the watcher must be removed. `bytes_max` limits the
-    /// size of several events in this mailbox.
-    pub fn put(&self, event: Rc<Event>, is_last: bool, bytes_max: u64) -> bool {
+    /// Adds an event. Returns false if the client is too slow, so that the watcher must be removed.
+    pub fn put(&self, event: Rc<Event>, is_last: bool) -> bool {
         let mut events = self.events.borrow_mut();
         let mut memory = self.memory.borrow_mut();
-        let (bytes, all_bytes) = (memory.bytes() + event.weight(), memory.account().bytes() + event.weight() as u64);
-        let has_room = bytes as u64 <= bytes_max && all_bytes <= MAILBOXES_BYTES_MAX;
+        let bytes = memory.bytes() + event.weight();
 
-        let is_added = events.is_empty() || (events.len() < MAILBOX_MAX && has_room);
+        let is_added = events.is_empty() || (events.len() < MAILBOX_MAX && bytes as u64 <= MAILBOX_BYTES_MAX);
         if is_added {
             events.push_back(event);
             memory.resize(bytes);
         }
         self.is_ended.set(is_last || !is_added);
         is_added
-    }
-
-    /// Whether the next event has at most `bytes_max` bytes, or there is none.
-    pub fn next_fits(&self, bytes_max: usize) -> bool {
-        self.events.borrow().front().is_none_or(|event| event.weight() <= bytes_max)
     }
 
     /// Approximate memory of the events, and of the path here and in the store.

@@ -282,7 +282,7 @@ impl Responder {
         self.error(out, &ApiError::request(ErrorCode::Unauthorized, INSUFFICIENT), context);
     }
 
-    /// Appends the error for a large response while other responses use too much memory.
+    /// Appends the error for a large response during which the store has changed too much.
     pub(crate) fn reject_response(&self, out: &mut Vec<u8>, context: ResponseContext) {
         metrics::add(&self.metrics.answers_refused, 1);
         self.error(out, &ApiError::too_many_requests(), context);

@@ -124,13 +124,13 @@ impl Results {
     }
 
     /// Adds an event for a watcher of the v2 API. Returns false if the watcher must be removed, because its client is
-    /// too slow or has left. `bytes_max` limits the size of the events that wait for the client.
-    pub fn add_event(&self, watcher: PathWatcherId, event: Rc<Event>, is_last: bool, bytes_max: u64) -> bool {
+    /// too slow or has left.
+    pub fn add_event(&self, watcher: PathWatcherId, event: Rc<Event>, is_last: bool) -> bool {
         let mailboxes = self.mailboxes.borrow();
         let Some(mailbox) = mailboxes.get(&Ok(watcher)) else { return false };
         self.check_mailbox(mailbox.call);
         // Events after the end of the watch are ignored.
-        mailbox.is_ended.get() || mailbox.put(event, is_last, bytes_max)
+        mailbox.is_ended.get() || mailbox.put(event, is_last)
     }
 
     /// Ends a watch of the v2 API, because its events are lost.

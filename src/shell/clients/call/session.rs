@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 use glommio::timer::Timer;
 
-use super::calls::{Calls, Next};
+use super::calls::{Calls, Next, Starved};
 use super::long::{Lifetime, Wakeup};
 use super::responder::ResponseContext;
 use super::results::WorkResult;
@@ -378,7 +378,9 @@ impl Session {
             metrics::add(&calls.front.member.metrics.bodies_refused, 1);
             return calls.reject(id, &status::TOO_MANY_REQUESTS, out);
         };
-        calls.set_state(id, State::Waiting(method, message));
+        if let Some(call) = calls.get(id) {
+            (call.state, call.is_current) = (State::Waiting(method, message), is_current);
+        }
         self.wait(id, &next);
     }
 
@@ -409,7 +411,9 @@ impl Session {
     fn resume(&mut self, id: CallId, is_confirmed: Option<bool>, out: &mut Vec<u8>) {
         match self.calls.take_state(id) {
             Some(State::Waiting(method, message)) => {
-                self.serve(id, method, &message.into_bytes(), is_confirmed == Some(true), out);
+                // Another round would cost the request its turn for memory.
+                let is_current = is_confirmed == Some(true) || self.calls.get(id).is_some_and(|call| call.is_current);
+                self.serve(id, method, &message.into_bytes(), is_current, out);
             }
             Some(State::WaitingText(attempt)) => {
                 let attempt = Attempt { is_confirmed: is_confirmed.or(attempt.is_confirmed), ..attempt };
@@ -799,7 +803,8 @@ impl Session {
     /// Continues long calls, and sends events to watchers.
     pub fn work(&mut self, out: &mut Vec<u8>, slice: &mut Slice) -> Step {
         self.begin_rounds();
-        let mut is_done = self.run_long_calls(out, slice).is_done();
+        let mut is_done = self.resume_starved(out).is_done();
+        is_done &= self.run_long_calls(out, slice).is_done();
         is_done &= self.free_leftovers(slice).is_done();
         is_done &= self.send_events(out, slice).is_done();
         self.begin_rounds();
@@ -813,6 +818,46 @@ impl Session {
         }
         self.calls.count_responses();
         Step::done_if(is_done && self.untried == 0)
+    }
+
+    /// Continues the calls and watchers that wait for memory, as long as it is the connection's turn.
+    fn resume_starved(&mut self, out: &mut Vec<u8>) -> Step {
+        // They have their own time slice, because the turn ends with this step.
+        let (calls, mut slice) = (&mut self.calls, Slice::default());
+        for _ in 0..calls.starved.len() {
+            if !calls.conn.responses.has_turn() {
+                break;
+            }
+            if out.len() >= OUT_HIGH_BYTES || slice.has_elapsed() {
+                return Step::More;
+            }
+            match calls.starved.pop_front().expect("only this loop removes entries") {
+                Starved::Call(id) => calls.wake(id, Wakeup::Turn, out),
+                Starved::Watcher(watcher) => watch::feed(calls, watcher, out),
+            }
+        }
+        Step::Done
+    }
+
+    /// Rejects the requests of an HTTP/2 connection that wait for its client, because other connections wait for their memory.
+    #[cold]
+    pub fn reject_stalled_requests(&mut self, out: &mut Vec<u8>) {
+        let (calls, is_unread) = (&mut self.calls, self.is_unread);
+        let is_stalled = |call: &Call| match (&call.state, &call.text) {
+            (State::Waiting(..) | State::WaitingText(_), _) => is_unread,
+            (_, Some(text)) => !text.is_started,
+            (_, None) => call.inbox_memory.as_ref().is_some_and(|memory| memory.bytes() > 0),
+        };
+        for id in calls.calls_where(is_stalled) {
+            metrics::add(&calls.front.member.metrics.bodies_refused, 1);
+            if calls.get(id).is_some_and(|call| call.text.is_some() && !call.is_json()) {
+                calls.write_text(id, out, |out| out.extend_from_slice(TOO_MANY_BODIES));
+                calls.end_text(id, false, out);
+            } else {
+                calls.reject(id, &status::TOO_MANY_REQUESTS, out);
+            }
+        }
+        calls.conn.requests.share.note_work();
     }
 
     /// Gives the long calls their turns, until the slice is over.
@@ -908,9 +953,10 @@ impl Session {
         let calls = &mut self.calls;
         let now = calls.front.now.get();
         let reading = self.rounds.iter().flat_map(|round| &round.calls).chain(&self.stalled).copied();
+        let starved = calls.starved.iter().filter_map(|one| if let Starved::Call(id) = one { Some(*id) } else { None });
         let waits = |call: &Call| matches!(call.state.lifetime(), Lifetime::Blocked | Lifetime::Endless);
         let waiting = calls.calls_where(|call| call.deadline.is_some() && waits(call));
-        for id in calls.writers.calls().chain(reading).chain(waiting).collect::<Vec<_>>() {
+        for id in calls.writers.calls().chain(reading).chain(starved).chain(waiting).collect::<Vec<_>>() {
             if calls.get(id).is_some_and(|call| call.deadline.is_some_and(|deadline| deadline < now)) {
                 calls.reject(id, &status::DEADLINE_EXCEEDED, out);
             }
@@ -941,7 +987,7 @@ impl Session {
     /// one.
     pub fn schedule_check(&self, transport_limit: u32) {
         let calls = &self.calls;
-        let limit = if calls.len() > calls.endless {
+        let limit = if calls.len() > calls.endless || !calls.starved.is_empty() {
             1
         } else if calls.endless > 0 && self.needs_leader {
             transport_limit.min(self.time_without_leader_left().as_secs() as u32 + 1)

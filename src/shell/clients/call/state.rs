@@ -85,6 +85,8 @@ pub struct Call {
     pub deadline: Option<Instant>,
     /// The client wants an error if the member knows no leader.
     pub needs_leader: bool,
+    /// A ReadIndex has succeeded since the waiting request arrived.
+    pub is_current: bool,
     /// The token that the client has sent.
     pub token: Option<Rc<ShownToken>>,
     /// The user of the token or certificate. Set when the call's permissions are checked.

@@ -126,11 +126,6 @@ impl Connection {
             self.out = std::mem::take(&mut buffers.out);
         }
 
-        if self.entry.conn.requests.share.is_discarded() {
-            let progress = self.reject_input();
-            return Ok(self.follow(front, progress));
-        }
-
         for round in 0..READS_MAX {
             let mut has_ended = false;
             if self.reads {
@@ -145,10 +140,7 @@ impl Connection {
                     }
                     Poll::Ready(Ok(_)) => {}
                     Poll::Ready(Err(error)) => return Err(error),
-                    Poll::Pending if round > 0 => {
-                        self.entry.conn.requests.share.expect_more(&self.waker);
-                        return Ok(Next::Wait);
-                    }
+                    Poll::Pending if round > 0 => return Ok(Next::Wait),
                     Poll::Pending => {
                         if let Some(phase) = self.entry.conn.deadline.overdue() {
                             return Ok(self.time_out(front, phase));
@@ -240,14 +232,6 @@ impl Connection {
         self.follow(front, progress)
     }
 
-    /// Ends a connection whose input was discarded, because other connections need the memory.
-    fn reject_input(&mut self) -> Progress {
-        match &self.http2 {
-            Some(_) => http2::go_away(&mut self.session, &mut self.out),
-            None => http1::reject_body(&self.session, &mut self.input, &mut self.out),
-        }
-    }
-
     /// Sends the output. Returns false if the socket hasn't accepted everything.
     fn send(&mut self, front: &Frontend) -> io::Result<bool> {
         let mut context = Context::from_waker(&self.waker);
@@ -262,10 +246,11 @@ impl Connection {
             }
         }
 
-        front.sent_bytes.set(front.sent_bytes.get() + (self.sent - before) as u64);
+        let sent = self.sent - before;
+        front.sent_bytes.set(front.sent_bytes.get() + sent as u64);
         if is_blocked {
             conn.deadline.enter(Phase::Writing, front.second.get());
-            conn.deadline.sent(self.sent - before);
+            conn.deadline.sent(sent);
             if conn.deadline.overdue().is_some() {
                 return Err(io::ErrorKind::TimedOut.into());
             }
@@ -276,7 +261,8 @@ impl Connection {
             self.out.clear();
             self.sent = 0;
         }
-        conn.responses.set_unsent(self.out.len() - self.sent);
+        conn.responses.settle(sent, self.out.len() - self.sent);
+        conn.requests.share.settle(true);
         Ok(!is_blocked)
     }
 }
@@ -478,7 +464,7 @@ impl Engine {
                     glommio::executor().yield_now().await;
                 }
                 drop(session);
-                entry.conn.requests.share.release();
+                entry.conn.release_memory();
                 if lingers {
                     let _ = transfer::linger(&mut stream).await;
                 }

@@ -6,6 +6,7 @@
 use std::cell::{Cell, RefCell};
 use std::net::IpAddr;
 use std::rc::{Rc, Weak};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use ringd_storage::payload::client::TraceId;
@@ -17,8 +18,10 @@ use crate::shell::clients::call::results::Results;
 use crate::shell::host::notify::Notify;
 use crate::shell::member::signature::{Sender, Signature};
 use crate::shell::memory::limits::MemoryLimits;
+use crate::shell::memory::pool::Share;
 use crate::shell::memory::requests::RequestAccount;
 use crate::shell::memory::responses::ResponseAccount;
+use crate::shell::memory::watches::{self, WatchAccount};
 use crate::shell::net::deadlines::Deadline;
 use crate::shell::net::listen::Audience;
 use crate::shell::net::turns::ClientNetwork;
@@ -31,6 +34,7 @@ pub struct ConnectionHandle {
     pub(crate) results: Results,
     pub(crate) requests: Rc<RequestAccount>,
     pub(crate) responses: Rc<ResponseAccount>,
+    pub(crate) watches: Rc<WatchAccount>,
     /// The connection is in the list of those that wait to create a large response (`LargeSlots` in `large.rs`).
     pub(crate) waits_for_slot: Cell<bool>,
     pub(crate) caller: Caller,
@@ -49,16 +53,20 @@ impl ConnectionHandle {
         slot: u32,
         generation: u32,
         audience: Audience,
-        requests: Rc<RequestAccount>,
-        responses: Rc<ResponseAccount>,
+        memory: &MemoryLimits,
+        network: ClientNetwork,
+        message_bytes_max: usize,
     ) -> Self {
+        let results = Results::new(slot);
+        let share = |pool| Share::new(pool, network, Arc::clone(&results.signal).into());
         Self {
             slot,
             generation,
             audience,
-            results: Results::new(slot),
-            requests,
-            responses,
+            requests: RequestAccount::new(share(&memory.bodies), message_bytes_max),
+            responses: ResponseAccount::new(share(&memory.responses)),
+            watches: WatchAccount::new(&memory.watches, watches::pool_bytes(memory.bodies.bytes_max())),
+            results,
             waits_for_slot: Cell::new(false),
             caller: Caller::default(),
             address: Cell::new(None),
@@ -115,6 +123,13 @@ impl ConnectionHandle {
         self.signature.of(&sender, kept)
     }
 
+    /// Reports that the buffers of the socket are gone. Tasks can keep the accounts alive.
+    pub(super) fn release_memory(&self) {
+        self.requests.count_input(0);
+        self.requests.share.close();
+        self.responses.close();
+    }
+
     /// Makes the connection check again what it waits for.
     pub fn wake(&self) {
         self.results.signal.set();
@@ -132,18 +147,14 @@ pub struct ConnectionTable {
 }
 
 impl ConnectionTable {
-    fn open(
-        &mut self,
-        audience: Audience,
-        requests: Rc<RequestAccount>,
-        responses: Rc<ResponseAccount>,
-    ) -> Rc<ConnectionHandle> {
+    /// `create` gets the slot and the generation.
+    fn open(&mut self, create: impl FnOnce(u32, u32) -> ConnectionHandle) -> Rc<ConnectionHandle> {
         self.next_generation = self.next_generation.wrapping_add(1);
         let slot = self.free.pop().unwrap_or_else(|| {
             self.slots.push(None);
             u32::try_from(self.slots.len() - 1).expect("there are fewer connections than descriptors")
         });
-        let conn = Rc::new(ConnectionHandle::new(slot, self.next_generation, audience, requests, responses));
+        let conn = Rc::new(create(slot, self.next_generation));
         self.slots[slot as usize] = Some(Rc::clone(&conn));
         self.open += 1;
         conn
@@ -202,19 +213,16 @@ impl<'a> TableEntry<'a> {
         network: ClientNetwork,
         message_bytes_max: usize,
     ) -> Self {
-        let requests = RequestAccount::new(&memory.bodies, network, message_bytes_max);
-        let conn = connections.borrow_mut().open(audience, requests, ResponseAccount::new(&memory.responses));
+        let create =
+            |slot, generation| ConnectionHandle::new(slot, generation, audience, memory, network, message_bytes_max);
+        let conn = connections.borrow_mut().open(create);
         Self { connections, conn }
     }
 }
 
 impl Drop for TableEntry<'_> {
     fn drop(&mut self) {
-        // Tasks can keep the accounts alive, but the buffers of the socket are gone.
-        self.conn.requests.share.release();
-        self.conn.responses.set_waiting(0);
-        self.conn.responses.set_unsent(0);
-
+        self.conn.release_memory();
         self.connections.borrow_mut().close(&self.conn);
     }
 }
@@ -236,8 +244,8 @@ mod tests {
         let ended = catch_unwind(AssertUnwindSafe(|| {
             let open = TableEntry::new(&connections, &memory, Audience::Clients, ClientNetwork::default(), 1 << 20);
             first = Some(open.conn.id());
-            assert!(open.conn.requests.share.try_resize(900 << 10));
-            open.conn.responses.set_unsent(2 << 20);
+            open.conn.requests.count_input(900 << 10);
+            open.conn.responses.settle(0, 2 << 20);
             assert_eq!((connections.borrow().len(), memory.bodies.bytes()), (1, 900 << 10));
             assert!(memory.responses.bytes() > 1 << 20);
             // Unlike `panic!`, this prints no message.

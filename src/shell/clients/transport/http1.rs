@@ -15,7 +15,7 @@ use crate::shell::clients::call::session::{Session, Slice};
 use crate::shell::clients::call::state::{Attempt, HttpCall, ResponseFormat, State};
 use crate::shell::clients::service::routes;
 use crate::shell::clients::service::v2::large::LargeResponse;
-use crate::shell::memory::bodies::OUT_HIGH_BYTES;
+use crate::shell::memory::bodies::{FREE_BYTES, OUT_HIGH_BYTES};
 use crate::shell::memory::requests::RequestMemory;
 use crate::shell::memory::reservation::Reservation;
 use crate::shell::net::deadlines::Phase;
@@ -79,7 +79,7 @@ fn take_requests(
 
         if let Some(id) = http.current() {
             let ends_with_client = http.ends_with_client;
-            if calls.conn.requests.share.counted() > 0 {
+            if calls.conn.requests.share.bytes() > 0 {
                 // The input buffer no longer counts towards the memory limit for bodies, only what the call holds.
                 calls.conn.requests.recount();
             }
@@ -172,9 +172,19 @@ fn take_requests(
             }
             ReaderAction::NeedMore { send_continue, total } => {
                 http.owes_continue |= send_continue;
-                if !input.expect_rest(&mut http.reader, &calls.conn.requests.share, total) {
+                let (requests, before) = (&calls.conn.requests, calls.conn.requests.share.bytes());
+                input.remove_framing(&mut http.reader);
+                requests.count_input(input.len());
+                input.prepare_for_rest(requests.share.bytes() < before, total);
+                if requests.share.is_stalled() && requests.share.bytes() > 0 {
                     return reject_body(session, input, out);
                 }
+                if !requests.may_receive() {
+                    // The client isn't to blame for this time.
+                    calls.conn.deadline.serve();
+                    return Progress::Wait { reads: false };
+                }
+
                 if is_closing && !http.reader.is_inside_request(input.unread()) {
                     return Progress::Close;
                 }
@@ -210,14 +220,14 @@ fn awaited(reader: &RequestReader, input: &[u8]) -> Phase {
     }
 }
 
-/// Rejects an incomplete body, because the limit for all bodies is reached.
+/// Rejects an incomplete body, because its client sends nothing while others wait for the memory.
 #[cold]
-pub fn reject_body(session: &Session, input: &mut Input, out: &mut Vec<u8>) -> Progress {
+fn reject_body(session: &Session, input: &mut Input, out: &mut Vec<u8>) -> Progress {
     metrics::add(&session.calls.front.member.metrics.bodies_refused, 1);
     out.extend_from_slice(TOO_MANY_BODIES);
     // The rest of the body is discarded when it arrives.
     *input = Input::default();
-    session.calls.conn.requests.share.release();
+    session.calls.conn.requests.count_input(0);
     Progress::Close
 }
 
@@ -254,12 +264,15 @@ fn take_messages(session: &mut Session, input: &mut Input, out: &mut Vec<u8>) ->
 
         match event {
             WebsocketEvent::NeedMore => {
-                if websocket.memory.try_resize(websocket.parser.held()).is_err() {
+                let requests = &calls.conn.requests;
+                requests.share.note_progress(used);
+                let is_stalled = requests.share.is_stalled() && websocket.parser.held() > FREE_BYTES;
+                if is_stalled || websocket.memory.try_resize(websocket.parser.held()).is_err() {
                     metrics::add(&calls.front.member.metrics.bodies_refused, 1);
                     websocket.parser.put_off(out);
                     return Progress::Close;
                 }
-                return Progress::Wait { reads: true };
+                return Progress::Wait { reads: requests.may_receive() };
             }
             WebsocketEvent::End => return Progress::Close,
             WebsocketEvent::Message(json) if websocket.is_receiving && !json.trim_ascii().is_empty() => {

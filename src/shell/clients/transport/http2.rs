@@ -49,6 +49,8 @@ pub struct Http2State {
     is_early: bool,
     /// A call of the connection has announced that its messages may be compressed.
     has_gzip: bool,
+    /// Further frames wait for room in the pool for requests.
+    is_paused: bool,
     must_close: bool,
 }
 
@@ -62,12 +64,13 @@ pub fn begin(front: &Frontend, out: &mut Vec<u8>) -> (Transport, Http2State) {
         pinged_in: None,
         is_early: false,
         has_gzip: false,
+        is_paused: false,
         must_close: false,
     };
     (Transport::Http2(Box::new(http)), state)
 }
 
-/// Ends a connection whose client is too slow, or whose input was discarded to free memory.
+/// Ends a connection whose client is too slow.
 pub fn go_away(session: &mut Session, out: &mut Vec<u8>) -> Progress {
     if let Transport::Http2(http) = &mut session.calls.transport {
         http.leave(out);
@@ -86,26 +89,32 @@ pub fn step(session: &mut Session, state: &mut Http2State, input: &mut Input, ou
         }
     }
 
-    if session.check_time(is_closing, out) {
+    // While the connection isn't read, nothing shows whether the client is silent.
+    if session.check_time(is_closing, out) && !state.is_paused {
         check_client(session, state, out);
+    }
+    if session.calls.conn.requests.share.is_stalled() {
+        session.reject_stalled_requests(out);
     }
     session.process_results(out);
     let mut slice = Slice::default();
     let has_taken_all = state.must_close || take_frames(session, state, input, out, &mut slice).is_done();
     let is_done = session.work(out, &mut slice).is_done() && has_taken_all;
-    session.schedule_check(seconds_to_ping(front, state));
+    session.schedule_check(if state.is_paused { 1 } else { seconds_to_ping(front, state) });
+    // The calls may have released their requests in this step.
+    let is_done = is_done && !(state.is_paused && session.calls.conn.requests.may_receive());
     if state.must_close || (is_closing && session.calls.len() == 0) {
         return Progress::Close;
     }
 
     let is_early = !front.is_ready();
-    let reads = has_taken_all && (!is_early || input.len() < EARLY_BYTES_MAX);
+    let reads = has_taken_all && !state.is_paused && (!is_early || input.len() < EARLY_BYTES_MAX);
     if !is_done {
         return Progress::Continue { reads };
     }
 
     let phase = match input.len() {
-        _ if is_early => Phase::Served,
+        _ if is_early || state.is_paused => Phase::Served,
         0 if session.calls.len() == 0 => Phase::Idle,
         0 => Phase::Served,
         _ => Phase::Head,
@@ -164,6 +173,10 @@ fn take_frames(
         if slice.is_over() {
             return Step::More;
         }
+        state.is_paused = !session.calls.conn.requests.may_receive();
+        if state.is_paused {
+            return Step::Done;
+        }
 
         let Transport::Http2(http) = &mut session.calls.transport else { return Step::Done };
         let (used, event) = match http.take(input.unread(), second, out) {
@@ -177,6 +190,7 @@ fn take_frames(
 
         if used > 0 {
             (state.received_in, state.pinged_in) = (second, None);
+            session.calls.conn.requests.share.note_progress(used);
         }
         match event {
             Http2Event::NeedMore => {

@@ -55,6 +55,8 @@ pub fn scrape(front: &Frontend) -> Scrape {
         writes_pending_bytes: node.write_bytes_outstanding(),
         bodies_bytes: front.member.memory.bodies.bytes(),
         answers_bytes: front.member.memory.responses.bytes(),
+        watches_bytes: front.member.memory.watches.bytes(),
+        memory_waits: front.member.memory.bodies.waits() + front.member.memory.responses.waits(),
         mailbox_bytes: front.member.memory.events.bytes(),
         process,
         start_seconds,

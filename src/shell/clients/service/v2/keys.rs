@@ -120,10 +120,6 @@ pub fn serve(calls: &mut Calls, call: &HttpCall<'_>, path: &[u8], query: &[u8], 
                 GetResult::Missing(versions) => return calls.read_for_text(call.id, versions),
                 GetResult::TooLarge => {}
             }
-            if front.member.memory.response_bytes_max() < AT_ONCE_BYTES {
-                front.responder.reject_response(out, context);
-                return Next::Served;
-            }
             let body = |node| TreeBody::Get(GetBody::new(node, options, now));
             match LargeResponse::get(calls, path, context, body) {
                 Ok(Some(large)) => large.begin(calls, call.id),
@@ -166,13 +162,12 @@ fn propose(
         return Next::AfterRoom;
     }
 
-    let admission = if old_value_bytes > front.member.memory.response_bytes_max() {
-        front.member.metrics.write_rejected(false, true);
-        Admission::Refused(WriteRejection::Overload)
-    } else {
-        let bytes = write.path.len() + write.value.len() + write.prev_value.map_or(0, <[u8]>::len);
-        calls.admit(bytes, growth_max(&write), |node| SizeChange::of(&write, node.store()))
-    };
+    if !calls.conn.responses.admits(old_value_bytes) {
+        return Next::AfterRoom;
+    }
+
+    let bytes = write.path.len() + write.value.len() + write.prev_value.map_or(0, <[u8]>::len);
+    let admission = calls.admit(bytes, growth_max(&write), |node| SizeChange::of(&write, node.store()));
     let error = match admission {
         Admission::Yes => {
             front.responder.count_received(context);
@@ -180,11 +175,7 @@ fn propose(
             let head = &call.request.head;
             let client = calls.conn.sign(user, head.user_agent, head.trace(), front.log_clients);
             front.member.propose(token, Command::Keys(write), client, now);
-            if old_value_bytes > OUT_HIGH_BYTES {
-                calls.conn.responses.set_unsent(old_value_bytes);
-                return Next::ServedAlone;
-            }
-            return Next::Served;
+            return if old_value_bytes > OUT_HIGH_BYTES { Next::ServedAlone } else { Next::Served };
         }
         Admission::Later => return Next::AfterRoom,
         Admission::Refused(_) if call.is_behind_writes => return Next::AfterWrites,
@@ -230,7 +221,8 @@ fn get(
     match found {
         Ok(found) => {
             let bytes_max = if context.head_only { MEASURED_BYTES_MAX } else { AT_ONCE_BYTES };
-            let bytes_max = bytes_max.min(front.member.memory.response_bytes_max());
+            let bytes_max =
+                if front.member.memory.responses.has_room() { bytes_max } else { bytes_max.min(OUT_HIGH_BYTES) };
             let (index, raft) = (node.store().index(), raft_position(node));
             let (begin, mut unread) = (out.len(), Vec::new());
             let is_served = front.responder.found(out, index, raft, now, context, |out| {

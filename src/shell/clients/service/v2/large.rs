@@ -2,8 +2,8 @@
 //!
 //! 1. The response to a GET shows the store at one moment.
 //! 2. The number of responses to GETs is limited by [`LargeSlots`], the changes that the store keeps for one of them by
-//!    [`CHANGES_BYTES_MAX`], and their size by the limit for all responses (`memory/limits.rs`). At the last limit, all
-//!    but the oldest response fail. The oldest one fails if it lists a directory and alone exceeds that limit.
+//!    [`CHANGES_BYTES_MAX`], and the size of a directory by the limit for all responses.
+//! 3. The head contains the length, so the whole body is buffered. Each part waits for the pool for responses.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -41,9 +41,8 @@ const PIECE_BYTES: usize = 256 << 10;
 /// See [`SLOTS`].
 #[derive(Default)]
 pub struct LargeSlots {
-    /// The numbers of the responses that are being created, oldest first.
-    taken: RefCell<VecDeque<u64>>,
-    next: Cell<u64>,
+    /// Number of responses that are being created.
+    taken: Cell<usize>,
     /// Connections that wait for a slot, each of them once.
     waiting: RefCell<VecDeque<Weak<ConnectionHandle>>>,
 }
@@ -51,34 +50,25 @@ pub struct LargeSlots {
 /// A response that is being created. Dropping this value frees the slot.
 struct LargeSlot {
     slots: &'static LargeSlots,
-    number: u64,
 }
 
 impl LargeSlots {
     /// Takes a slot. If there is none, the connection is notified when one is free.
     fn take(&'static self, conn: &Rc<ConnectionHandle>) -> Option<LargeSlot> {
-        let mut taken = self.taken.borrow_mut();
-        if taken.len() >= SLOTS {
+        if self.taken.get() >= SLOTS {
             if !conn.waits_for_slot.replace(true) {
                 self.waiting.borrow_mut().push_back(Rc::downgrade(conn));
             }
             return None;
         }
-        let number = self.next.replace(self.next.get() + 1);
-        taken.push_back(number);
-        Some(LargeSlot { slots: self, number })
-    }
-}
-
-impl LargeSlot {
-    fn is_oldest(&self) -> bool {
-        self.slots.taken.borrow().front() == Some(&self.number)
+        self.taken.set(self.taken.get() + 1);
+        Some(LargeSlot { slots: self })
     }
 }
 
 impl Drop for LargeSlot {
     fn drop(&mut self) {
-        self.slots.taken.borrow_mut().retain(|number| *number != self.number);
+        self.slots.taken.set(self.slots.taken.get() - 1);
         while let Some(next) = self.slots.waiting.borrow_mut().pop_front() {
             if let Some(conn) = next.upgrade() {
                 conn.waits_for_slot.set(false);
@@ -129,7 +119,7 @@ impl TreeBody {
 
 /// The source of the parts that are still missing.
 enum Source {
-    Tree { slot: LargeSlot, state: FrozenState, body: TreeBody },
+    Tree { _slot: LargeSlot, state: FrozenState, body: TreeBody },
     Event(EventBody),
     Complete,
 }
@@ -145,7 +135,7 @@ pub enum LargeHead {
 
 /// Why a response can't be created.
 enum TooLarge {
-    /// Other responses use the memory, or the store has changed too much.
+    /// The store has changed too much.
     Now,
     /// The response alone exceeds the limit.
     Always,
@@ -167,7 +157,8 @@ pub struct LargeResponse {
 }
 
 impl LargeResponse {
-    /// Starts the response to a GET. `body` creates its body from the node at `path`. Returns `None` if there is no slot.
+    /// Starts the response to a GET. `body` creates its body from the node at `path`. Returns `None` if the request
+    /// has to wait for memory or a slot.
     pub fn get(
         calls: &Calls,
         path: &[u8],
@@ -175,25 +166,30 @@ impl LargeResponse {
         body: impl FnOnce(NodeId) -> TreeBody,
     ) -> Result<Option<Self>, StoreError> {
         let member = &calls.front.member;
+        // Waiting later costs more, because the store keeps its changes for a response that has begun.
+        let mut memory = calls.reserve_response(0);
+        if !memory.grow_to(PIECE_BYTES) {
+            return Ok(None);
+        }
         let Some(slot) = calls.front.large_gets.take(&calls.conn) else { return Ok(None) };
 
         let mut node = member.node.borrow_mut();
         let (found, is_dir) = node.store().lookup(path).map(|found| (found.id(), found.is_dir()))?;
         let head = LargeHead::Get(node.store().index(), raft_position(&node));
         let state = FrozenState { member: Rc::clone(member), id: node.store_mut().freeze(CHANGES_BYTES_MAX) };
-        let source = Source::Tree { slot, state, body: body(found) };
-        Ok(Some(Self::new(calls, source, head, is_dir, context)))
+        let source = Source::Tree { _slot: slot, state, body: body(found) };
+        Ok(Some(Self::new(memory, source, head, is_dir, context)))
     }
 
-    fn new(calls: &Calls, source: Source, head: LargeHead, is_dir: bool, context: ResponseContext) -> Self {
+    fn new(memory: ResponseMemory, source: Source, head: LargeHead, is_dir: bool, context: ResponseContext) -> Self {
         let (is_read, missing, insertion, pieces) = Default::default();
-        Self { source, is_read, missing, insertion, pieces, head, is_dir, context, memory: calls.reserve_response(0) }
+        Self { source, is_read, missing, insertion, pieces, head, is_dir, context, memory }
     }
 
     /// Starts the response to a write.
     pub fn write(calls: &Calls, event: Rc<Event>, no_value: bool, context: ResponseContext) -> Self {
         let source = Source::Event(EventBody::new(Rc::clone(&event), no_value));
-        Self::new(calls, source, LargeHead::Write(event), false, context)
+        Self::new(calls.reserve_response(0), source, LargeHead::Write(event), false, context)
     }
 
     /// Makes this response the state of a call.
@@ -205,6 +201,9 @@ impl LargeResponse {
     /// Creates the next part. When the body is complete, sends the head, and then a piece in each step.
     fn step(mut self: Box<Self>, calls: &mut Calls, id: CallId, out: &mut Vec<u8>) -> Flow {
         let (front, context) = (calls.front, self.context);
+        if !self.is_complete() && !self.memory.grow_to(self.len() + PART_BYTES) {
+            return Flow::WaitForMemory(self);
+        }
         if !self.missing.is_empty() {
             let mut values: Vec<KeyValue> = self.missing.iter().map(|missing| missing.version.clone()).collect();
             if calls.read_values(id, &mut values).is_more() {
@@ -282,14 +281,8 @@ impl LargeResponse {
             (None, Source::Complete) => {}
         }
 
-        if let Source::Tree { slot, .. } = &self.source {
-            let length = self.len();
-            if !slot.is_oldest() && member.memory.response_bytes_max() < length {
-                return Err(TooLarge::Now);
-            }
-            if self.is_dir && member.memory.is_too_large(length as u64) {
-                return Err(TooLarge::Always);
-            }
+        if self.is_dir && member.memory.is_too_large(self.len() as u64) {
+            return Err(TooLarge::Always);
         }
 
         if self.is_read && self.missing.is_empty() && self.insertion.is_none() {

@@ -1,15 +1,13 @@
 //! Watches of the v2 API.
 //!
 //! 1. The store removes a watcher as soon as its call ends.
-//! 2. While too much memory is used for responses (`memory/limits.rs`), watches that start with a large event are
-//!    rejected, and other large events wait in the mailboxes, which share one copy of each event.
+//! 2. Events wait for their client in the mailboxes, which share one copy of each event. A large event is written in parts, so
+//!    a watch never waits for the memory of other clients.
 //! 3. A watch ends without an error when its client loses the permission, because the head of the response was sent
 //!    before. The client gets the error when it repeats the request.
 
 use std::rc::Rc;
-use std::time::Duration;
 
-use glommio::timer::Timer;
 use ringd_storage::ids::EtcdIndex;
 
 use crate::api::v2::keys::render_event;
@@ -21,14 +19,11 @@ use crate::shell::clients::CallId;
 use crate::shell::clients::call::calls::{Calls, Next};
 use crate::shell::clients::call::long::{Flow, Lifetime, LongCall, Wakeup};
 use crate::shell::clients::call::mailbox::Mailbox;
-use crate::shell::clients::call::responder::{ResponseContext, is_large};
+use crate::shell::clients::call::responder::ResponseContext;
 use crate::shell::clients::call::results::FoundValues;
 use crate::shell::clients::call::results::OnDamage;
 use crate::shell::memory::bodies::OUT_HIGH_BYTES;
 use crate::wire::http_response::StreamFraming;
-
-/// How long a large event waits before the limit for responses is checked again.
-const ROOM_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The parameters of a watch besides its path.
 #[derive(Clone, Copy)]
@@ -60,9 +55,11 @@ pub fn begin(
             front.responder.store_error(out, &error, context);
             return Next::Served;
         }
-        Ok(WatchStart::Now(event)) if event.weight() > member.memory.response_bytes_max() => {
-            front.responder.reject_response(out, context);
-            return Next::Served;
+        // Each watch gets its own copy of the values that are on disk.
+        Ok(WatchStart::Now(event))
+            if found.is_none() && !event.is_in_memory() && !calls.conn.responses.admits(event.weight()) =>
+        {
+            return Next::AfterRoom;
         }
         Ok(WatchStart::Now(event)) => {
             let found = found.unwrap_or_default();
@@ -93,7 +90,7 @@ pub fn begin(
     let mailbox = Rc::new(Mailbox::new(id, watcher, grant, node.auth().version(), &member.memory.events));
     let has_event = event.is_some();
     if let Some(event) = event {
-        mailbox.put(event, !stream, u64::MAX);
+        mailbox.put(event, !stream);
     }
 
     calls.conn.results.mailboxes.borrow_mut().insert(mailbox.key(), Rc::clone(&mailbox));
@@ -163,29 +160,16 @@ impl PathWatch {
             return Flow::WaitForRoom(self);
         }
 
-        let event_bytes_max = front.member.memory.response_bytes_max();
-        calls.write_text(id, out, |out| self.write_events(out, OUT_HIGH_BYTES.min(room), event_bytes_max));
+        calls.write_text(id, out, |out| self.write_events(out, OUT_HIGH_BYTES.min(room)));
 
         if self.event.is_none() && self.mailbox.is_empty() {
             return if self.mailbox.is_ended.get() { self.finish(calls, id, out) } else { Flow::Wait(self) };
         }
-        if self.mailbox.next_fits(event_bytes_max) {
-            return Flow::WaitForRoom(self);
-        }
-        if !self.mailbox.has_timer.replace(true) {
-            let (conn, mailbox) = (Rc::clone(&calls.conn), Rc::clone(&self.mailbox));
-            glommio::spawn_local(async move {
-                Timer::new(ROOM_CHECK_INTERVAL).await;
-                mailbox.has_timer.set(false);
-                conn.results.check_mailbox(id);
-            })
-            .detach();
-        }
-        Flow::Wait(self)
+        Flow::WaitForRoom(self)
     }
 
-    /// Appends about `bytes_max` bytes. Stops before an event that is larger than `event_bytes_max`.
-    fn write_events(&mut self, out: &mut Vec<u8>, bytes_max: usize, event_bytes_max: usize) {
+    /// Appends about `bytes_max` bytes.
+    fn write_events(&mut self, out: &mut Vec<u8>, bytes_max: usize) {
         let start = out.len();
         while out.len() - start < bytes_max {
             if let Some(event) = &mut self.event {
@@ -197,13 +181,10 @@ impl PathWatch {
                 continue;
             }
 
-            if !self.mailbox.next_fits(event_bytes_max) {
-                break;
-            }
             match self.mailbox.take() {
                 None => break,
                 Some(_) if self.head_only => {}
-                Some(event) if is_large(&event) => self.event = Some(EventBody::new(event, false)),
+                Some(event) if event.weight() > OUT_HIGH_BYTES => self.event = Some(EventBody::new(event, false)),
                 Some(event) => self.framing.append(out, |out| render_event(out, &event, false)),
             }
         }

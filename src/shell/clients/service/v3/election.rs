@@ -13,7 +13,7 @@ use crate::shell::clients::CallId;
 use crate::shell::clients::call::calls::{CallResult, Calls, Next};
 use crate::shell::clients::call::long::{Flow, Lifetime, LongCall, Wakeup};
 use crate::shell::clients::service::permissions;
-use crate::shell::memory::requests::RequestMemory;
+use crate::shell::memory::watches::WatchMemory;
 
 /// Size of the events that are read for an observer before other watchers continue.
 const PART_BYTES: usize = 32 << 10;
@@ -86,7 +86,7 @@ pub fn observe(calls: &mut Calls, id: CallId, message: &[u8], is_current: bool, 
         return Ok(Next::AfterRound(None));
     }
 
-    let memory = calls.reserve_request(queue::request_bytes(message))?;
+    let memory = calls.reserve_watch(queue::request_bytes(message))?;
     let observer = ElectionObserver { election, search: None, watcher: None, has_leader: false, _memory: memory };
     calls.begin_long_now(id, Box::new(observer), out);
     Ok(Next::Served)
@@ -100,7 +100,7 @@ struct ElectionObserver {
     /// Watches the key of the leader. If there is no leader, it watches all keys of the election.
     watcher: Option<WatcherId>,
     has_leader: bool,
-    _memory: RequestMemory,
+    _memory: WatchMemory,
 }
 
 impl LongCall for ElectionObserver {

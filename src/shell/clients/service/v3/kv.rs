@@ -8,7 +8,7 @@ use ringd_storage::codec;
 use ringd_storage::payload::AlarmKind;
 use ringd_storage::payload::v3::{Op, Txn, Write};
 
-use super::long_read::{RangeRead, TxnRead};
+use super::long_read::{RangeRead, SLICE_BYTES, TxnRead};
 use super::long_response::{Source, respond};
 use crate::api::v3::kv;
 use crate::api::v3::method::Method;
@@ -30,6 +30,8 @@ use crate::shell::memory::requests::KeptMessage;
 
 /// Number of keys that are processed at once, which takes about a tenth of a millisecond.
 pub const KEYS_AT_ONCE: usize = 1000;
+/// A range with more keys is pinned. It is then read twice, but needs no memory for each key.
+const RANGE_KEYS_MAX: usize = 16 * KEYS_AT_ONCE;
 /// Longer transactions are encoded to measure their log entry, which can be twice as long as the message.
 const MEASURED_BYTES_MIN: usize = 1 << 20;
 
@@ -84,11 +86,16 @@ pub fn range(calls: &mut Calls, id: CallId, message: &[u8], is_current: bool, ou
     let node = calls.front.member.node.borrow();
     let response = if request.range.range.is_one() {
         node.mvcc().range(&request.range)?
+    } else if !calls.admits_read(SLICE_BYTES) {
+        return Ok(Next::AfterRoom);
+    } else if let Some(pinned) = node.mvcc().pin_range(&request.range, RANGE_KEYS_MAX)? {
+        pinned
     } else {
         let mut reader = node.mvcc().begin_range(&request.range)?;
         if reader.step(node.mvcc(), KEYS_AT_ONCE)?.is_more() {
             drop(node);
-            calls.begin_long_later(id, Box::new(RangeRead { reader }));
+            let memory = calls.reserve_response(reader.memory());
+            calls.begin_long_later(id, Box::new(RangeRead { reader, memory }));
             return Ok(Next::Served);
         }
         reader.finish(node.mvcc())
@@ -114,6 +121,10 @@ pub fn txn(calls: &mut Calls, id: CallId, message: &[u8], is_current: bool, out:
     let mut node = calls.front.member.node.borrow_mut();
     if !(is_current || node.is_current_alone() || kv::is_serializable_txn(message)?) {
         return Ok(Next::AfterRound(None));
+    }
+
+    if !calls.admits_read(SLICE_BYTES) {
+        return Ok(Next::AfterRoom);
     }
 
     let mut reader = node.mvcc().begin_read_txn();

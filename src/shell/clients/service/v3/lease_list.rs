@@ -3,6 +3,7 @@
 use ringd_storage::ids::LeaseId;
 
 use super::kv::{KEYS_AT_ONCE, origin};
+use super::long_response::PART_BYTES;
 use crate::api::v3::lease;
 use crate::api::v3::method::Method;
 use crate::api::v3::status::Status;
@@ -101,6 +102,10 @@ impl LongCall for LeaseList {
 impl LeaseList {
     /// Adds the next leases, or keys of a lease.
     fn step(mut self: Box<Self>, calls: &mut Calls, id: CallId, out: &mut Vec<u8>) -> Flow {
+        if !self.memory.grow_to(self.parts.len() + PART_BYTES) {
+            return Flow::WaitForMemory(self);
+        }
+
         let node = calls.front.member.node.borrow();
         let rest = match &self.rest {
             LeasesLeft::Leases(start) => {
@@ -129,6 +134,7 @@ impl LeaseList {
         }
         calls.send_parts(id, out, &[], self.parts);
         calls.finish(id, out);
+        calls.count_responses();
         Flow::Done
     }
 

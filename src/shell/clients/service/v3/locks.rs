@@ -25,7 +25,7 @@ use crate::shell::clients::CallId;
 use crate::shell::clients::call::calls::{CallResult, Calls, Next, in_name_of};
 use crate::shell::clients::call::long::{Flow, Lifetime, LongCall, Wakeup};
 use crate::shell::clients::call::writers::WritePurpose;
-use crate::shell::memory::requests::RequestMemory;
+use crate::shell::memory::watches::WatchMemory;
 
 /// The TTL in seconds of the lease for clients without one, as in etcd. It isn't renewed.
 const SESSION_TTL: u64 = 60;
@@ -42,7 +42,7 @@ pub fn enter(calls: &mut Calls, id: CallId, method: Method, message: &[u8]) -> C
     if !admit(calls, id, &write, message.len(), bytes)? {
         return Ok(Next::AfterRoom);
     }
-    let memory = calls.reserve_request(queue::request_bytes(message))?;
+    let memory = calls.reserve_watch(queue::request_bytes(message))?;
 
     let (login, is_json) = calls.get(id).map_or((None, false), |call| (call.login.clone(), call.is_json()));
     if entry.lease == new_lease {
@@ -68,7 +68,7 @@ struct LockWaiter {
     search: Option<QueueSearch>,
     /// Watches the key of the previous waiter.
     watcher: Option<WatcherId>,
-    _memory: RequestMemory,
+    _memory: WatchMemory,
 }
 
 impl LongCall for LockWaiter {

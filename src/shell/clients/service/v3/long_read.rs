@@ -5,12 +5,16 @@ use super::long_response::respond_to_read;
 use crate::api::v3::kv;
 use crate::api::v3::status::{Code, Status};
 use crate::core::step::Step;
-use crate::core::v3::{RangeReader, TxnReader};
+use crate::core::v3::{KeyValue, RangeReader, TxnReader};
 use crate::metrics;
 use crate::shell::clients::CallId;
 use crate::shell::clients::call::calls::Calls;
 use crate::shell::clients::call::long::{Flow, Lifetime, LongCall, Wakeup};
 use crate::shell::memory::requests::KeptMessage;
+use crate::shell::memory::responses::ResponseMemory;
+
+/// The memory of the keys that one slice finds.
+pub const SLICE_BYTES: usize = KEYS_AT_ONCE * size_of::<KeyValue>();
 
 /// The response to a read that would need too much memory, because most values are on disk.
 pub const SORTS_TOO_MUCH: Status = Status::fixed(
@@ -20,6 +24,7 @@ pub const SORTS_TOO_MUCH: Status = Status::fixed(
 
 pub struct RangeRead {
     pub reader: RangeReader,
+    pub memory: ResponseMemory,
 }
 
 impl LongCall for RangeRead {
@@ -54,8 +59,13 @@ impl LongCall for RangeRead {
 
 impl RangeRead {
     fn step(mut self: Box<Self>, calls: &mut Calls, id: CallId, out: &mut Vec<u8>) -> Flow {
+        if !self.memory.grow_to(self.reader.memory() + SLICE_BYTES) {
+            return Flow::WaitForMemory(self);
+        }
+
         let member = &calls.front.member;
         let step = self.reader.step(member.node.borrow().mvcc(), KEYS_AT_ONCE);
+        self.memory.resize(self.reader.memory());
         match step {
             Ok(Step::More) if member.memory.is_too_large(self.reader.copied_bytes() as u64) => {
                 metrics::add(&member.metrics.answers_refused, 1);
@@ -67,7 +77,7 @@ impl RangeRead {
             }
             Ok(Step::Done) => {
                 let response = self.reader.finish(member.node.borrow().mvcc());
-                respond_to_read(calls, id, response, out)
+                respond_to_read(calls, id, response, self.memory, out)
             }
             Err(rejection) => Flow::Reject(self, rejection.into()),
         }
@@ -126,7 +136,8 @@ impl TxnRead {
             }
             Ok(Some(response)) => {
                 self.end(calls);
-                respond_to_read(calls, id, response, out)
+                let memory = calls.reserve_response(0);
+                respond_to_read(calls, id, response, memory, out)
             }
             Err(status) => Flow::Reject(self, status),
         }

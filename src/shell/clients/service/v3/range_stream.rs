@@ -3,11 +3,11 @@
 use std::collections::VecDeque;
 
 use super::kv::{KEYS_AT_ONCE, can_read, origin};
-use super::long_read::SORTS_TOO_MUCH;
+use super::long_read::{SLICE_BYTES, SORTS_TOO_MUCH};
 use super::long_response::{PART_BYTES, send_last_message};
 use crate::api::v3::kv;
 use crate::api::v3::response::{ResponsePieces, range_key_bytes};
-use crate::api::v3::status::{self, Code, Status};
+use crate::api::v3::status::{Code, Status};
 use crate::core::step::Step;
 use crate::core::v3::{KeyValue, RangeReader};
 use crate::metrics;
@@ -31,11 +31,15 @@ pub fn serve(calls: &mut Calls, id: CallId, message: &[u8], is_current: bool) ->
         return Ok(Next::AfterRound(None));
     }
 
+    if !calls.admits_read(SLICE_BYTES) {
+        return Ok(Next::AfterRoom);
+    }
+
     let stream = RangeStream {
         reader: calls.front.member.node.borrow().mvcc().begin_stream(&request.range)?,
         found: VecDeque::new(),
         part: None,
-        sorting_memory: calls.reserve_response(0),
+        memory: calls.reserve_response(0),
         keys_only: request.range.keys_only,
         has_revision: request.range.revision > 0,
         is_complete: false,
@@ -49,9 +53,9 @@ struct RangeStream {
     /// Keys that were read and don't belong to a message yet, at most [`KEYS_AT_ONCE`].
     found: VecDeque<KeyValue>,
     /// The message that is being sent.
-    part: Option<(ResponsePieces, ResponseMemory)>,
-    /// The keys that the reader sorts.
-    sorting_memory: ResponseMemory,
+    part: Option<ResponsePieces>,
+    /// The keys that the reader sorts, and the message, whose values may have been read from the disk.
+    memory: ResponseMemory,
     keys_only: bool,
     /// Whether the request names a revision.
     has_revision: bool,
@@ -94,14 +98,19 @@ impl RangeStream {
         if calls.room(id, out) == 0 {
             return Flow::WaitForRoom(self);
         }
-        if let Some((part, _)) = &mut self.part {
+        if let Some(part) = &mut self.part {
             if calls.send_pieces(id, out, part, PART_BYTES).is_done() {
                 self.part = None;
+                calls.count_responses();
+                self.memory.resize(self.reader.sorting_bytes());
             }
             return Flow::Yield(self);
         }
 
         if self.found.is_empty() && !self.is_complete {
+            if !self.memory.grow_to(self.reader.sorting_bytes() + SLICE_BYTES) {
+                return Flow::WaitForMemory(self);
+            }
             if let Err(status) = self.find_keys(calls) {
                 return Flow::Reject(self, status);
             }
@@ -110,12 +119,9 @@ impl RangeStream {
             }
         }
 
-        let member = &calls.front.member;
         let (count, bytes) = self.next_message();
-        // Many streams whose clients don't read would otherwise keep a part each, regardless of the limit for responses.
-        if bytes > member.memory.response_bytes_max() {
-            metrics::add(&member.metrics.answers_refused, 1);
-            return Flow::Reject(self, status::TOO_MANY_REQUESTS);
+        if !self.memory.grow_to(self.reader.sorting_bytes() + bytes) {
+            return Flow::WaitForMemory(self);
         }
 
         if !self.keys_only && calls.read_values(id, self.found.iter_mut().take(count)).is_more() {
@@ -124,17 +130,15 @@ impl RangeStream {
 
         let kvs: Vec<KeyValue> = self.found.drain(..count).collect();
         if self.is_complete && self.found.is_empty() {
-            self.sorting_memory.resize(0);
-            let response = self.reader.finish(member.node.borrow().mvcc());
+            let response = self.reader.finish(calls.front.member.node.borrow().mvcc());
             let last = ResponsePieces::range_part(kvs, self.keys_only, Some((origin(calls.front), &response)));
-            return send_last_message(calls, id, last, out);
+            return send_last_message(calls, id, last, self.memory, out);
         }
 
         if !kvs.is_empty() {
             let part = ResponsePieces::range_part(kvs, self.keys_only, None);
-            let memory = calls.reserve_response(part.length());
             calls.begin_message(id, out, part.length());
-            self.part = Some((part, memory));
+            self.part = Some(part);
         }
         Flow::Yield(self)
     }
@@ -149,15 +153,11 @@ impl RangeStream {
 
         // Sorted keys stay in memory until the client has read them.
         let bytes = self.reader.sorting_bytes();
-        if bytes > self.sorting_memory.bytes() && bytes > member.memory.response_bytes_max() {
+        if bytes > SLICE_BYTES && member.memory.is_too_large(bytes as u64) {
             metrics::add(&member.metrics.answers_refused, 1);
-            return Err(if member.memory.is_too_large(bytes as u64) {
-                SORTS_TOO_MUCH
-            } else {
-                status::TOO_MANY_REQUESTS
-            });
+            return Err(SORTS_TOO_MUCH);
         }
-        self.sorting_memory.resize(bytes);
+        self.memory.resize(bytes);
         Ok(())
     }
 

@@ -6,6 +6,7 @@
 //!    response to a progress request waits for all watches of the stream.
 //! 4. Between the fragments of a response, nothing else is sent on its stream, because clients append the next
 //!    response. Other streams continue in between.
+//! 5. Large events wait for the pool for responses. The lack of memory ends no watch.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -15,24 +16,26 @@ use super::kv::{KEYS_AT_ONCE, origin};
 use crate::api::v3::status::{self, Status};
 use crate::api::v3::watch::{self, CreateWatch, FRAGMENT_BYTES, WatchCommand, WatchStatus};
 use crate::core::step::Step;
-use crate::core::v3::Event;
+use crate::core::v3::{Event, KeyValue};
 use crate::core::v3::{WatchRead, WatcherId};
 use crate::shell::clients::CallId;
-use crate::shell::clients::call::calls::Calls;
+use crate::shell::clients::call::calls::{Calls, Starved};
 use crate::shell::clients::call::long::Wakeup;
 use crate::shell::clients::call::results::OnDamage;
 use crate::shell::clients::call::state::State;
 use crate::shell::clients::frontend::Frontend;
 use crate::shell::clients::service::permissions;
-use crate::shell::memory::requests::{KeptMessage, RequestMemory};
-use crate::shell::memory::reservation::Reservation;
-use crate::shell::memory::responses::ResponseMemory;
+use crate::shell::memory::requests::KeptMessage;
+use crate::shell::memory::responses::{RESPONSE_FREE_BYTES, ResponseMemory};
+use crate::shell::memory::watches::WatchMemory;
 use crate::wire::http2::byte_queue::ByteQueue;
 
 /// Size of the events that are read for a watcher before other watchers continue.
 const PART_BYTES: usize = 32 << 10;
 /// Size of a watch in memory without its keys.
 const WATCH_BYTES: usize = 256;
+/// The reason why a watch isn't created while the pool for watches is full.
+const TOO_MANY_WATCHES: &str = "etcdserver: too many requests: cancel other watches, or raise --ringd-bodies-bytes, of which watches may take twice";
 
 /// The watches on a stream of `Watch`.
 #[derive(Default)]
@@ -83,20 +86,29 @@ struct PendingEvents {
     revision: Revision,
 }
 
+impl PendingEvents {
+    /// Approximate size of the encoded events.
+    fn bytes(&self) -> usize {
+        let versions = self.events.iter().flat_map(|event| std::iter::once(&event.kv).chain(&event.prev));
+        versions.map(KeyValue::encoded_len).sum()
+    }
+}
+
 struct Watch {
     watcher: WatcherId,
     /// The revision of users and roles with which the client's permission was checked.
     checked_in: AuthRevision,
-    _memory: RequestMemory,
+    _memory: WatchMemory,
     progress_notify: bool,
     /// The events of a revision can be sent in several responses.
     fragment: bool,
     /// The revision of the last event that was read.
     last_revision: Revision,
-    /// Events that wait for values from the disk.
+    /// Events that wait for memory, or for values from the disk.
     pending: Option<Box<PendingEvents>>,
     /// Encoded events of a revision that has more events.
     partial: ByteQueue,
+    /// Counts `partial`, and large events until they are sent.
     partial_memory: ResponseMemory,
     /// The value of [`Frontend::progress_step`] from which a progress notification is due.
     progress_due: u32,
@@ -200,8 +212,10 @@ fn create(calls: &mut Calls, id: CallId, wanted: &CreateWatch<'_>, out: &mut Vec
     }
 
     let bytes = WATCH_BYTES + wanted.request.range.key.len() + wanted.request.range.end.len();
-    let Ok(memory) = calls.reserve_request(bytes) else { return calls.reject(id, &status::TOO_MANY_REQUESTS, out) };
-    let partial_memory = Reservation::empty(&calls.conn.responses);
+    let Ok(memory) = calls.reserve_watch(bytes) else {
+        return send_status(calls, id, &WatchStatus::rejected(TOO_MANY_WATCHES), out);
+    };
+    let partial_memory = calls.reserve_response(0);
 
     let (member, token) = (&front.member, calls.conn.watch_token());
     let begun = member.poison.during(|| member.node.borrow_mut().mvcc_mut().watch(&wanted.request, token));
@@ -293,7 +307,7 @@ pub fn feed(calls: &mut Calls, watcher: WatcherId, out: &mut Vec<u8>) {
     }
 
     let Some(watch) = watches.all.get_mut(&watch_id) else { return };
-    let (fragment, pending) = (watch.fragment, watch.pending.take());
+    let (fragment, pending, partial_bytes) = (watch.fragment, watch.pending.take(), watch.partial.len());
     let part_bytes = if fragment { FRAGMENT_BYTES } else { PART_BYTES };
     let mut pending = pending.unwrap_or_else(|| {
         let (member, mut events) = (&calls.front.member, Vec::new());
@@ -301,6 +315,17 @@ pub fn feed(calls: &mut Calls, watcher: WatcherId, out: &mut Vec<u8>) {
             member.poison.during(|| member.node.borrow_mut().mvcc_mut().read_watch(watcher, part_bytes, &mut events));
         Box::new(PendingEvents { read, events, revision: current_revision(calls.front) })
     });
+
+    let bytes = partial_bytes + pending.bytes();
+    if bytes > RESPONSE_FREE_BYTES
+        && let Some(State::Watching(watches)) = calls.state(id)
+        && let Some(watch) = watches.all.get_mut(&watch_id)
+        && !watch.partial_memory.grow_to(bytes)
+    {
+        watch.pending = Some(pending);
+        return calls.starved.push_back(Starved::Watcher(watcher));
+    }
+
     let versions = pending.events.iter_mut().flat_map(|event| std::iter::once(&mut event.kv).chain(&mut event.prev));
     if calls.read_values_or(OnDamage::Skip("a watch doesn't get this value"), id, versions).is_more() {
         if let Some(State::Watching(watches)) = calls.state(id)
@@ -329,11 +354,8 @@ pub fn feed(calls: &mut Calls, watcher: WatcherId, out: &mut Vec<u8>) {
         WatchRead::MidRevision if !fragment => {
             // The events are encoded now, because encoding all of them together would take long.
             watch.partial.append(|out| watch::push_events(out, &events));
-            let now = watch.partial.len();
-            watch.partial_memory.resize(now);
-            if now > calls.front.member.memory.response_bytes_max() {
-                return calls.reject(id, &status::TOO_MANY_REQUESTS, out);
-            }
+            watch.partial_memory.resize(watch.partial.len());
+            calls.conn.responses.share.note_work();
             return calls.watching.ready.push_back(watcher);
         }
         WatchRead::Compacted(_) | WatchRead::Gone => {
@@ -343,9 +365,9 @@ pub fn feed(calls: &mut Calls, watcher: WatcherId, out: &mut Vec<u8>) {
         }
         WatchRead::CaughtUp | WatchRead::More | WatchRead::MidRevision => {
             watch.progress_due = progress_due;
+            watch.partial_memory.resize(0);
             if !watch.partial.is_empty() {
                 let mut partial = std::mem::take(&mut watch.partial);
-                watch.partial_memory.resize(0);
                 partial.append(|out| watch::push_events(out, &events));
                 events.clear();
                 let mut head = Vec::new();
@@ -368,6 +390,10 @@ pub fn feed(calls: &mut Calls, watcher: WatcherId, out: &mut Vec<u8>) {
 
     if let WatchRead::Compacted(revision) = read {
         send_status(calls, id, &WatchStatus::compacted(watch_id, revision), out);
+    }
+    if bytes > RESPONSE_FREE_BYTES {
+        // The next watcher has to see these bytes in the pool.
+        calls.count_responses();
     }
     if matches!(read, WatchRead::More | WatchRead::MidRevision) {
         calls.watching.ready.push_back(watcher);
