@@ -4,7 +4,7 @@
 //! reported. ringd uses one core, and etcd all of them.
 //!
 //! `cargo bench --bench end_to_end` measures everything. `-- --help` lists the options. `-- --only floor` compares ringd
-//! with a minimal event loop instead of etcd.
+//! with a minimal event loop instead of etcd. `-- --only production` measures mutual TLS, long values and compactions.
 
 #![allow(clippy::disallowed_methods, reason = "a benchmark reads the clock")]
 
@@ -12,6 +12,7 @@ mod floor;
 mod load;
 mod machine;
 mod minimal;
+mod production;
 mod v3;
 
 use std::path::PathBuf;
@@ -25,14 +26,14 @@ use ringd_testkit::bench::servers::{Programs, Server};
 use ringd_testkit::bench::table::{Goal, Table, median, number, ratio, times};
 use ringd_testkit::bench::{self, Error};
 
-/// The size of values in bytes, except in the measurement `v3 list`.
+/// The size of values in bytes, except in the measurement `v3 list` and the part `production`.
 pub const VALUE_SIZE: u64 = 128;
 const CONNECTIONS: [u64; 3] = [1, 64, 256];
 const KEY_SPACES: [u64; 2] = [1, 10_000];
 /// The number of keys with which the part `cold` restarts the servers.
 const COLD_KEYS: u64 = 1_000_000;
 const COLD_KEYS_QUICK: u64 = 50_000;
-const PARTS: [&str; 9] = ["get", "put", "v3", "v3-auth", "floor", "auth", "flushes", "sync", "cold"];
+const PARTS: [&str; 10] = ["get", "put", "v3", "v3-auth", "production", "floor", "auth", "flushes", "sync", "cold"];
 /// Another name of the part `floor`.
 const FLOOR_ALIAS: &str = "constant";
 /// The hidden argument that makes this program the server in [`minimal`], which sends recorded responses.
@@ -148,6 +149,7 @@ impl Bench<'_> {
             "floor" => self.floor(),
             "v3" => self.v3(),
             "v3-auth" => self.v3_auth(),
+            "production" => self.production(),
             "auth" => self.auth(),
             "flushes" => self.flushes(),
             "sync" => self.sync(),

@@ -8,6 +8,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use super::Error;
+use crate::authority::CertificateFiles;
 use crate::server::MemberFlags;
 use crate::{Server, free_port};
 
@@ -27,6 +28,8 @@ pub struct Program {
 struct Member {
     command: Box<dyn Fn() -> Command>,
     client: SocketAddr,
+    /// The port for clients with certificates, if the cluster uses TLS.
+    tls_port: Option<u16>,
     server: Option<Server>,
     log: PathBuf,
 }
@@ -58,6 +61,16 @@ pub fn request(
     Ok((status, body.to_owned()))
 }
 
+/// The flags for mutual TLS. `side` is empty for clients, and `peer-` for members.
+fn tls_flags(certificates: &CertificateFiles, side: &str) -> [String; 4] {
+    [
+        format!("--{side}cert-file={}", certificates.text("good.crt")),
+        format!("--{side}key-file={}", certificates.text("good.key")),
+        format!("--{side}trusted-ca-file={}", certificates.text("ca.crt")),
+        format!("--{side}client-cert-auth"),
+    ]
+}
+
 impl Cluster {
     /// Starts three members with their data in `dir`, and waits for a leader.
     pub fn start(program: &Program, dir: &Path) -> Result<Cluster, Error> {
@@ -68,16 +81,35 @@ impl Cluster {
 
     /// Starts a new cluster with its data in `dir`, without waiting until the members are healthy.
     pub fn launch_new(program: &Program, dir: &Path, members: usize) -> Result<Cluster, Error> {
+        Self::launch_with(program, dir, members, None)
+    }
+
+    /// Like [`Cluster::launch_new`]. With `certificates`, the members use mutual TLS among themselves, and on a second port for
+    /// clients.
+    pub fn launch_with(
+        program: &Program,
+        dir: &Path,
+        members: usize,
+        certificates: Option<&CertificateFiles>,
+    ) -> Result<Cluster, Error> {
         std::fs::create_dir_all(dir)?;
         let ports = || (0..members).map(|_| free_port()).collect::<Vec<u16>>();
         let (clients, peers) = (ports(), ports());
         let url = |port: u16| format!("http://127.0.0.1:{port}");
-        let initial: Vec<String> = peers.iter().enumerate().map(|(n, port)| format!("m{n}={}", url(*port))).collect();
+        let peer_url = |port: u16| if certificates.is_some() { format!("https://127.0.0.1:{port}") } else { url(port) };
+        let initial: Vec<String> =
+            peers.iter().enumerate().map(|(n, port)| format!("m{n}={}", peer_url(*port))).collect();
         let initial = initial.join(",");
         let mut cluster = Cluster { members: Vec::new() };
         for number in 0..members {
-            let (program, data) = (program.clone(), dir.join(format!("m{number}")));
-            let (client, peer, initial) = (url(clients[number]), url(peers[number]), initial.clone());
+            let (mut program, data) = (program.clone(), dir.join(format!("m{number}")));
+            let (client, peer, initial) = (url(clients[number]), peer_url(peers[number]), initial.clone());
+            let tls_port = certificates.map(|_| free_port());
+            if let Some((certificates, port)) = certificates.zip(tls_port) {
+                // If a flag is repeated, both programs use the last one.
+                program.flags.push(format!("--listen-client-urls={client},https://127.0.0.1:{port}"));
+                program.flags.extend(["", "peer-"].into_iter().flat_map(|side| tls_flags(certificates, side)));
+            }
             let log = dir.join(format!("m{number}.log"));
             let command = move || {
                 let flags = MemberFlags {
@@ -92,7 +124,7 @@ impl Cluster {
                 command
             };
             let client = SocketAddr::from(([127, 0, 0, 1], clients[number]));
-            cluster.members.push(Member { command: Box::new(command), client, server: None, log });
+            cluster.members.push(Member { command: Box::new(command), client, tls_port, server: None, log });
         }
         for number in 0..members {
             cluster.launch(number)?;
@@ -123,6 +155,11 @@ impl Cluster {
 
     pub fn client(&self, number: usize) -> SocketAddr {
         self.members[number].client
+    }
+
+    /// The URL for clients with certificates, if the cluster uses TLS.
+    pub fn tls_url(&self, number: usize) -> Option<String> {
+        self.members[number].tls_port.map(|port| format!("https://127.0.0.1:{port}"))
     }
 
     pub fn pid(&self, number: usize) -> Result<u32, Error> {
