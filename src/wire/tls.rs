@@ -4,7 +4,8 @@
 //! record of plaintext, one piece of received bytes, and the records of one [`TlsSession::write`]. After an error, the
 //! outgoing bytes contain the alert for the peer.
 
-use std::io::{ErrorKind, Read as _, Write as _};
+use std::io::{self, ErrorKind, Read as _, Write};
+use std::ops::Range;
 use std::sync::Arc;
 
 use rustls::pki_types::{CertificateDer, ServerName};
@@ -18,6 +19,8 @@ use super::certificate::CertificateRejection;
 /// Received bytes aren't decrypted while this much plaintext is waiting. rustls returns an error if it gets more bytes while
 /// 16 KiB are waiting.
 const PLAIN_HIGH_BYTES: usize = 8 << 10;
+/// [`TlsSession::write`] accepts about this much. An ordinary batch of responses then needs only one system call.
+const RECORDS_BYTES_MAX: usize = 128 << 10;
 /// A larger output buffer is freed when it is empty.
 const KEEP_BYTES: usize = 4 << 10;
 /// The type of the first record of a TLS connection, which is its first byte.
@@ -66,7 +69,8 @@ impl TlsSession {
         ClientConnection::new(config, name).map(|tls| Self::new(tls.into()))
     }
 
-    fn new(tls: Connection) -> Self {
+    fn new(mut tls: Connection) -> Self {
+        tls.set_buffer_limit(Some(RECORDS_BYTES_MAX));
         Self { tls, undecrypted: Vec::new(), outgoing: Vec::new(), sent: 0 }
     }
 
@@ -90,6 +94,30 @@ impl TlsSession {
         }
         self.undecrypted.extend_from_slice(rest);
         Ok(())
+    }
+
+    /// Adds the bytes `received` of `buffer`, and overwrites the start of `buffer` with their plaintext. Returns its length.
+    /// Plaintext that would overwrite received bytes is left for [`TlsSession::read`], which must have returned
+    /// [`TlsRead::NeedMore`] before this call. There is no such plaintext if a whole record fits before `received`.
+    ///
+    /// # Errors
+    /// The same as for [`TlsSession::digest`].
+    pub fn decrypt(&mut self, buffer: &mut [u8], mut received: Range<usize>) -> Result<usize, Error> {
+        debug_assert!(self.undecrypted.is_empty(), "earlier bytes were not read");
+        let general = |error: io::Error| Error::General(error.to_string());
+        let mut filled = 0;
+        while !received.is_empty() {
+            let bytes = self.tls.read_tls(&mut &buffer[received.clone()]).map_err(general)?;
+            received.start += bytes;
+            let end = filled + self.tls.process_new_packets()?.plaintext_bytes_to_read();
+            if bytes == 0 || end > received.start {
+                break;
+            }
+            self.tls.reader().read_exact(&mut buffer[filled..end]).map_err(general)?;
+            filled = end;
+        }
+        self.undecrypted.extend_from_slice(&buffer[received]);
+        Ok(filled)
     }
 
     /// Reads a part of the decrypted data.
@@ -123,7 +151,22 @@ impl TlsSession {
         self.tls.send_close_notify();
     }
 
-    /// The bytes that have to be sent. The caller then calls [`TlsSession::sent`].
+    /// Writes all bytes that have to be sent to `socket`, from the buffers in which they were encrypted.
+    ///
+    /// # Errors
+    /// The error of `socket`. After `WouldBlock`, the next call continues.
+    pub fn send(&mut self, socket: &mut dyn Write) -> io::Result<()> {
+        debug_assert_eq!(self.sent, self.outgoing.len(), "the bytes from `outgoing` were not sent");
+        (self.outgoing, self.sent) = (Vec::new(), 0);
+        while self.tls.wants_write() {
+            if self.tls.write_tls(socket)? == 0 {
+                return Err(ErrorKind::WriteZero.into());
+            }
+        }
+        Ok(())
+    }
+
+    /// A copy of the bytes that have to be sent. The caller then calls [`TlsSession::sent`].
     pub fn outgoing(&mut self) -> &[u8] {
         if self.sent == self.outgoing.len() {
             self.outgoing.clear();
@@ -210,7 +253,7 @@ mod tests {
     use std::time::Duration;
 
     use rustls::CertificateError;
-    use rustls::pki_types::UnixTime;
+    use rustls::pki_types::{PrivatePkcs8KeyDer, UnixTime};
 
     use super::*;
 
@@ -225,6 +268,65 @@ mod tests {
         assert_eq!(session.write(b"response"), 0);
         session.close();
         assert!(!session.outgoing().is_empty());
+    }
+
+    /// A client and a server after their handshake.
+    fn connected() -> (TlsSession, TlsSession) {
+        let rcgen::CertifiedKey { cert, signing_key } =
+            rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+        let (provider, mut roots) = (Arc::new(ringd_trust::provider()), rustls::RootCertStore::empty());
+        roots.add(cert.der().clone()).unwrap();
+        let client = ClientConfig::builder_with_provider(Arc::clone(&provider)).with_safe_default_protocol_versions();
+        let client = client.unwrap().with_root_certificates(roots).with_no_client_auth();
+        let server = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();
+        let key = PrivatePkcs8KeyDer::from(signing_key.serialize_der());
+        let server = server.with_no_client_auth().with_single_cert(vec![cert.der().clone()], key.into()).unwrap();
+
+        let mut client = TlsSession::dial(Arc::new(client), "localhost").unwrap();
+        let mut server = TlsSession::accept(Arc::new(server)).unwrap();
+        while server.is_handshaking() {
+            server.digest(&sent_by(&mut client)).unwrap();
+            client.digest(&sent_by(&mut server)).unwrap();
+        }
+        (client, server)
+    }
+
+    fn sent_by(session: &mut TlsSession) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        session.send(&mut bytes).unwrap();
+        bytes
+    }
+
+    #[test]
+    fn records_are_decrypted_in_buffers_of_any_size() {
+        let plain: Vec<u8> = (0..100_000_u32).map(|at| (at % 251) as u8).collect();
+        for (start, room) in [(0, 100), (0, 5000), (3000, 3000), (0, 64 << 10), (16 << 10, 48 << 10), (16 << 10, 7000)]
+        {
+            let (mut client, mut server) = connected();
+            for part in [&plain[..1], &plain[1..5000], &plain[5000..]] {
+                assert_eq!(client.write(part), part.len());
+            }
+            client.close();
+            let records = sent_by(&mut client);
+
+            let (mut pieces, mut buffer, mut got) = (records.chunks(room), vec![0; start + room], Vec::new());
+            loop {
+                let bytes = match server.read(&mut buffer).unwrap() {
+                    TlsRead::End => break,
+                    TlsRead::Bytes(bytes) => {
+                        assert!(start < 16 << 10, "the plaintext of a whole record has room");
+                        bytes
+                    }
+                    TlsRead::NeedMore => {
+                        let piece = pieces.next().unwrap();
+                        buffer[start..][..piece.len()].copy_from_slice(piece);
+                        server.decrypt(&mut buffer, start..start + piece.len()).unwrap()
+                    }
+                };
+                got.extend_from_slice(&buffer[..bytes]);
+            }
+            assert!(got == plain, "{room} bytes from {start}");
+        }
     }
 
     #[test]

@@ -5,19 +5,19 @@
 //! cost nothing.
 
 use std::future::poll_fn;
-use std::io;
+use std::io::{self, IoSlice};
 use std::net::SocketAddr;
 use std::os::fd::{AsFd, OwnedFd};
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use futures_lite::{AsyncRead, AsyncWrite};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use rustix::net::{
-    AddressFamily, RecvFlags, SendFlags, Shutdown, SocketFlags, SocketType, accept_with, connect, getpeername, ipproto,
-    recv, send, shutdown, socket_with, sockopt,
+    AddressFamily, RecvFlags, SendAncillaryBuffer, SendFlags, Shutdown, SocketFlags, SocketType, accept_with, connect,
+    getpeername, ipproto, recv, send, sendmsg, shutdown, socket_with, sockopt,
 };
 
 use super::transfer::limited;
@@ -111,6 +111,26 @@ impl Socket {
         Poll::Pending
     }
 
+    #[inline]
+    fn poll_send(&self, context: &Context<'_>, send: impl Fn() -> Result<usize, Errno>) -> Poll<io::Result<usize>> {
+        loop {
+            match send() {
+                Ok(sent) => return Poll::Ready(Ok(sent)),
+                Err(Errno::AGAIN) => {
+                    self.readiness.writer.wait(context);
+                    return Poll::Pending;
+                }
+                Err(Errno::INTR) => {}
+                Err(error) => return Poll::Ready(Err(error.into())),
+            }
+        }
+    }
+
+    /// A writer that can send several buffers with one system call. After `WouldBlock`, `waker` is woken when there is room.
+    pub fn writer<'a>(&'a self, waker: &'a Waker) -> impl io::Write + 'a {
+        SocketWriter { socket: self, waker }
+    }
+
     /// Reads the next bytes without removing them from the receive buffer.
     ///
     /// # Errors
@@ -175,6 +195,34 @@ impl Socket {
     }
 }
 
+struct SocketWriter<'a> {
+    socket: &'a Socket,
+    waker: &'a Waker,
+}
+
+impl io::Write for SocketWriter<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.write_vectored(&[IoSlice::new(bytes)])
+    }
+
+    fn write_vectored(&mut self, buffers: &[IoSlice<'_>]) -> io::Result<usize> {
+        let socket = &self.socket.socket;
+        let sent = self.socket.poll_send(&Context::from_waker(self.waker), || match buffers {
+            // This call is cheaper.
+            [bytes] => send(socket, bytes, SendFlags::NOSIGNAL),
+            _ => sendmsg(socket, buffers, &mut SendAncillaryBuffer::default(), SendFlags::NOSIGNAL),
+        });
+        match sent {
+            Poll::Ready(sent) => sent,
+            Poll::Pending => Err(io::ErrorKind::WouldBlock.into()),
+        }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
 impl AsyncRead for Socket {
     #[inline]
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, into: &mut [u8]) -> Poll<io::Result<usize>> {
@@ -185,17 +233,7 @@ impl AsyncRead for Socket {
 impl AsyncWrite for Socket {
     #[inline]
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        loop {
-            match send(&self.socket, bytes, SendFlags::NOSIGNAL) {
-                Ok(sent) => return Poll::Ready(Ok(sent)),
-                Err(Errno::AGAIN) => {
-                    self.readiness.writer.wait(context);
-                    return Poll::Pending;
-                }
-                Err(Errno::INTR) => {}
-                Err(error) => return Poll::Ready(Err(error.into())),
-            }
-        }
+        self.poll_send(context, || send(&self.socket, bytes, SendFlags::NOSIGNAL))
     }
 
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -15,8 +15,8 @@ use futures_lite::{AsyncRead, AsyncWrite};
 use super::socket::{SOCKET_BYTES, Socket};
 use crate::wire::tls::{TlsRead, TlsSession, words};
 
-/// Maximum number of bytes per read from a socket with TLS. About the size of the largest TLS record.
-const RECEIVE_BYTES: usize = 16 << 10;
+/// The most plaintext in a TLS record.
+const RECORD_BYTES: usize = 16 << 10;
 /// Approximate size of a TLS session with its keys and an incomplete record.
 const TLS_SESSION_BYTES: usize = 24 << 10;
 
@@ -54,15 +54,9 @@ impl TlsStream {
 
     /// Sends all pending TLS records.
     fn poll_drain(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        loop {
-            let outgoing = self.session.outgoing();
-            if outgoing.is_empty() {
-                return Poll::Ready(Ok(()));
-            }
-            match ready!(Pin::new(&mut self.socket).poll_write(context, outgoing))? {
-                0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
-                bytes => self.session.sent(bytes),
-            }
+        match self.session.send(&mut self.socket.writer(context.waker())) {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Poll::Pending,
+            sent => Poll::Ready(sent),
         }
     }
 
@@ -74,21 +68,24 @@ impl TlsStream {
                 Ok(TlsRead::NeedMore) => {}
                 Err(error) => return Poll::Ready(Err(self.failed(&error))),
             }
-            // Encrypted data is read into the caller's buffer, so that idle connections need no buffer of their own.
-            let room = into.len().min(RECEIVE_BYTES);
-            let bytes = ready!(Pin::new(&mut self.socket).poll_read(context, &mut into[..room]))?;
+            // Encrypted data is read into the caller's buffer, so that idle connections need no buffer of their own. The
+            // room before it is for the plaintext of a record that has begun in an earlier read.
+            let start = RECORD_BYTES.min(into.len() / 2);
+            let bytes = ready!(Pin::new(&mut self.socket).poll_read(context, &mut into[start..]))?;
             if bytes == 0 {
                 return Poll::Ready(Ok(0));
             }
-            let digested = self.session.digest(&into[..bytes]);
+            let decrypted = self.session.decrypt(into, start..start + bytes);
             // Sends alerts and key updates. If the socket's buffer is full, they are sent with the next write.
             if let Poll::Ready(Err(error)) = self.poll_drain(context)
-                && digested.is_ok()
+                && decrypted.is_ok()
             {
                 return Poll::Ready(Err(error));
             }
-            if let Err(error) = digested {
-                return Poll::Ready(Err(self.failed(&error)));
+            match decrypted {
+                Ok(0) => {}
+                Ok(bytes) => return Poll::Ready(Ok(bytes)),
+                Err(error) => return Poll::Ready(Err(self.failed(&error))),
             }
         }
     }
