@@ -18,6 +18,8 @@ use super::stream::Http2Stream;
 /// Smaller frames don't count as progress for [`Http2Connection::overdue`], so that a client can't keep a response in memory
 /// forever by reading single bytes.
 const TINY_FRAME_BYTES: usize = 256;
+/// Up to this size, [`Http2Connection::send`] doesn't let other streams send between the frames of its data.
+const UNINTERRUPTED_BYTES_MAX: usize = 32 << 10;
 
 impl<T: Default> Http2Connection<T> {
     /// Sends the head of a response. Like [`Self::send`], [`Self::send_parts`] and [`Self::end`], this function returns false if
@@ -43,8 +45,8 @@ impl<T: Default> Http2Connection<T> {
         self.peer_limits.fields_bytes
     }
 
-    /// Sends the data that `fill` appends. Data that doesn't fit into a frame or a window is copied again, which
-    /// [`Http2Connection::writer`] avoids for large responses.
+    /// Sends the data that `fill` appends. Data that is large or doesn't fit into a window is copied again, which
+    /// [`Http2Connection::writer`] avoids.
     pub fn send(&mut self, id: StreamId, out: &mut Vec<u8>, fill: impl FnOnce(&mut Vec<u8>)) -> bool {
         let Some(stream) = self.streams.get_mut(id) else { return false };
         if let Some(pending) = &mut stream.pending {
@@ -54,7 +56,10 @@ impl<T: Default> Http2Connection<T> {
         }
         let start = out.len();
         let length = push_with(out, kind::DATA, 0, id, fill);
-        if length > self.peer_limits.payload || length as i64 > self.peer_limits.window.min(stream.window) {
+        let payload_max = self.peer_limits.payload;
+        if length > payload_max.max(UNINTERRUPTED_BYTES_MAX)
+            || length as i64 > self.peer_limits.window.min(stream.window)
+        {
             let mut parts = ByteQueue::default();
             parts.push(out.split_off(out.len() - length));
             out.truncate(start);
@@ -63,6 +68,10 @@ impl<T: Default> Http2Connection<T> {
             self.peer_limits.window -= length as i64;
             stream.window -= length as i64;
             self.budget.earn();
+            if length > payload_max {
+                split_data(out, start, payload_max);
+                (1..length.div_ceil(payload_max)).for_each(|_| self.budget.earn());
+            }
         }
         true
     }
@@ -246,6 +255,22 @@ fn split_headers(out: &mut Vec<u8>, start: usize, payload_max: usize) {
     }
 }
 
+/// Like [`split_headers`], for a DATA frame without flags. Moves each later part once, to make room for the heads.
+fn split_data(out: &mut Vec<u8>, start: usize, payload_max: usize) {
+    let whole = FrameHead::read(&out[start..]).expect("a frame begins at `start`");
+    let frames = whole.length.div_ceil(payload_max);
+    out.resize(out.len() + (frames - 1) * HEAD_BYTES, 0);
+
+    for number in (0..frames).rev() {
+        let (from, head) = (start + HEAD_BYTES + number * payload_max, start + number * (HEAD_BYTES + payload_max));
+        let length = payload_max.min(whole.length - number * payload_max);
+        if number > 0 {
+            out.copy_within(from..from + length, head + HEAD_BYTES);
+        }
+        out[head..head + HEAD_BYTES].copy_from_slice(&FrameHead { length, ..whole }.bytes());
+    }
+}
+
 fn window<T>(peer_limits: &PeerLimits, stream: &Http2Stream<T>) -> usize {
     usize::try_from(peer_limits.window.min(stream.window)).unwrap_or(0)
 }
@@ -308,5 +333,18 @@ impl<T: Default> DataWriter<'_, T> {
             self.stream.window -= added as i64;
             bytes = &bytes[added..];
         }
+    }
+}
+
+#[test]
+fn a_long_frame_is_split_in_place() {
+    let id = StreamId::new(3);
+    for length in [11, 20, 21, 45] {
+        let data: Vec<u8> = (0..length).collect();
+        let (mut split, mut expected) = (b"before".to_vec(), b"before".to_vec());
+        push(&mut split, kind::DATA, 0, id, &data);
+        split_data(&mut split, b"before".len(), 10);
+        data.chunks(10).for_each(|part| push(&mut expected, kind::DATA, 0, id, part));
+        assert_eq!(split, expected);
     }
 }
