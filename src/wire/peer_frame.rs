@@ -277,6 +277,15 @@ fn end_frame(out: &mut [u8], start: usize) {
     out[start + 4..start + 8].copy_from_slice(&crc.to_le_bytes());
 }
 
+/// Makes room for the rest of a long incomplete frame and for `more` bytes after it, so that its start is moved only once.
+pub fn reserve_for_frame(buffer: &mut BytesMut, more: usize) {
+    let Some(length) = buffer.first_chunk().map(|length| u32::from_le_bytes(*length) as usize) else { return };
+    // The length isn't verified yet, so a frame that is longer than usual gets its memory as it arrives.
+    if length > more && length <= 2 * FRAME_BYTES_TARGET {
+        buffer.reserve((FRAME_HEADER_BYTES + length + more).saturating_sub(buffer.len()));
+    }
+}
+
 /// Removes the next frame from `buffer`. Returns `None` if the frame isn't complete.
 pub fn next_frame(buffer: &mut BytesMut) -> Result<Option<PeerFrame>, FrameError> {
     let Some(header) = buffer.first_chunk::<FRAME_HEADER_BYTES>() else { return Ok(None) };

@@ -14,7 +14,7 @@
 //! - After a failed sync, nothing is appended or synced again. The kernel marks the pages as clean though the disk may not have
 //!   them, so a second fsync would report success.
 //! - Segments are retired in their order, and only when the next segment is published: renamed from a spare to a `.wal` name.
-//! - Frames that are copied into the tail reuse one buffer, so appending small frames usually doesn't allocate memory.
+//! - The buffers of frames are reused, so appending usually doesn't allocate memory.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -425,10 +425,16 @@ impl<M: Medium> Wal<M> {
             self.tail.mark_published(&self.medium);
             self.tail.mark_synced(ticket.tail_offset);
         }
-        // Reuse the memory for the next ticket.
+
+        // Reuse the memory for the next frames and the next ticket.
+        let mut steps = ticket.steps;
+        for step in steps.drain(..) {
+            if let SyncStep::Write { bytes, .. } = step {
+                self.buffer.reuse(bytes);
+            }
+        }
         if self.pending.is_empty() {
-            self.pending = ticket.steps;
-            self.pending.clear();
+            self.pending = steps;
         }
     }
 
@@ -682,15 +688,19 @@ impl<M: Medium> FrameBuilder<'_, M> {
 pub(crate) struct FrameBuffer {
     pub(crate) bytes: Vec<u8>,
     records: u32,
+    /// The buffers of staged frames that were written.
+    unused: Vec<Vec<u8>>,
 }
 
-/// The most memory that the buffer keeps for the next frame.
-const KEPT_BYTES: usize = 256 << 10;
+/// A larger buffer is freed after use. This is enough for a batch of a hundred values of some KiB.
+const KEPT_BYTES: usize = 1 << 20;
+/// One buffer is written while the next one is filled.
+const UNUSED_MAX: usize = 2;
 const INITIAL_BYTES: usize = 16 << 10;
 
 impl FrameBuffer {
     pub(crate) fn new() -> Self {
-        let mut buffer = Self { bytes: Vec::with_capacity(INITIAL_BYTES), records: 0 };
+        let mut buffer = Self { bytes: Vec::with_capacity(INITIAL_BYTES), records: 0, unused: Vec::new() };
         buffer.clear();
         buffer
     }
@@ -740,8 +750,19 @@ impl FrameBuffer {
 
     /// Returns the memory of a sealed frame, for a write after the next frame was begun.
     fn take(&mut self) -> Vec<u8> {
-        let taken = std::mem::take(&mut self.bytes);
+        // Many small frames may wait for one sync, and must not take a large buffer each.
+        if self.bytes.len() < STAGED_BYTES as usize {
+            return self.bytes.clone();
+        }
+        let taken = std::mem::replace(&mut self.bytes, self.unused.pop().unwrap_or_default());
         self.clear();
         taken
+    }
+
+    /// Keeps the memory from [`FrameBuffer::take`] for a later frame.
+    fn reuse(&mut self, bytes: Vec<u8>) {
+        if self.unused.len() < UNUSED_MAX && (STAGED_BYTES as usize..=KEPT_BYTES).contains(&bytes.capacity()) {
+            self.unused.push(bytes);
+        }
     }
 }

@@ -13,7 +13,7 @@ use glommio::timer::Timer;
 use crate::config::REQUEST_BYTES_MAX;
 
 /// Maximum number of bytes per read.
-const READ_BYTES: usize = 64 << 10;
+pub const READ_BYTES: usize = 64 << 10;
 /// Maximum number of bytes that are read and discarded after closing this side. The largest JSON requests have about
 /// this size.
 const LINGER_BYTES_MAX: usize = 2 * REQUEST_BYTES_MAX as usize;

@@ -27,7 +27,7 @@ use crate::shell::net::stream::Stream;
 use crate::shell::net::{peer_secret, transfer};
 use crate::wire::peer_frame::{
     FRAME_HEADER_BYTES, MessageClass, PROTOCOL_VERSION, PeerFrame, addressee, append_pong, append_proof, classify,
-    next_frame, sender,
+    next_frame, reserve_for_frame, sender,
 };
 use crate::wire::peer_handshake::{Handshake, HandshakeVerdict, StreamPurpose, render_verdict};
 use crate::wire::peer_proof::{PROOF_BYTES, ProofContext, ProofSide};
@@ -319,6 +319,7 @@ async fn receive_messages(
         if before > 0 && unfinished.get_or_insert_with(clock::monotonic).elapsed() > FRAME_LIMIT {
             return Err(io::Error::new(io::ErrorKind::TimedOut, "an incomplete frame"));
         }
+        reserve_for_frame(&mut inbox, transfer::READ_BYTES);
         if !receive_or_woken(&incoming.wake, stream, &mut inbox).await? {
             return Ok(());
         }

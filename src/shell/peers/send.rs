@@ -39,7 +39,7 @@ const HANDSHAKE_LIMIT: Duration = Duration::from_secs(5);
 /// Number of different reasons that are logged for a member until it is reached. Each reason is logged once.
 const LOGGED_REASONS_MAX: usize = 8;
 /// Larger send buffers are freed after use.
-const BUFFER_KEEP_BYTES: usize = 1 << 20;
+const BUFFER_KEEP_BYTES: usize = 2 << 20;
 
 /// Pauses between connection attempts, which double each time. The seed varies them between members.
 struct Backoff {
