@@ -19,6 +19,7 @@ use ringd_storage::ids::{AuthRevision, ClusterId, LeaseId, MemberId, RaftIndex, 
 use ringd_storage::mutation::{self, Mutation};
 use ringd_storage::payload::client::without_trace;
 use ringd_storage::payload::{Command, FormatLevel, ItemClass, MemberRecord, Proposal};
+use ringd_storage::snapshot::Chunk;
 
 use super::alarms::Alarms;
 use super::auth::V2Auth;
@@ -40,7 +41,7 @@ use super::repair::Repair;
 use super::replica::handover::Handover;
 use super::replica::{Applying, RaftStatus, Replica, ReplicaStart, VoteFloor};
 use super::v2::{Store, StoreOptions};
-use super::v3::{KeyValue, Mvcc};
+use super::v3::{KeyValue, Mvcc, SharedValues};
 use super::vote_guard::VoteGuard;
 use crate::step::Step;
 
@@ -902,11 +903,25 @@ impl Node {
     /// Appends about `budget_bytes` of the snapshot in progress to `out`. Called between turns until it returns the summary,
     /// with the last slice.
     pub fn capture_step(&mut self, out: &mut Vec<u8>, budget_bytes: usize) -> Option<SnapshotSummary> {
+        self.capture_into(out, None, budget_bytes)
+    }
+
+    /// Like [`Node::capture_step`], but `chunk` shares long versions of keys with the key space instead of copying them.
+    pub fn capture_chunk(&mut self, chunk: &mut Chunk, budget_bytes: usize) -> Option<SnapshotSummary> {
+        self.capture_into(&mut chunk.items, Some(&mut chunk.shared), budget_bytes)
+    }
+
+    fn capture_into(
+        &mut self,
+        out: &mut Vec<u8>,
+        shared: SharedValues<'_>,
+        budget_bytes: usize,
+    ) -> Option<SnapshotSummary> {
         let (store, mvcc) = match self.installer.retired() {
             Some((store, mvcc)) if self.snapshots.reads_retired() => (store, mvcc),
             _ => (&mut self.machine.store, &mut self.machine.mvcc),
         };
-        self.snapshots.slice(store, mvcc, out, budget_bytes)
+        self.snapshots.slice(store, mvcc, out, shared, budget_bytes)
     }
 
     /// Whether [`Node::capture_step`] has more to return.

@@ -23,7 +23,7 @@ mod runs;
 mod values;
 mod writer;
 
-pub use chunks::{Removal, push_item, push_removal};
+pub use chunks::{Chunk, Removal, push_item, push_removal, push_shared};
 pub use copy::copy_file;
 pub use reader::{LayerReader, Merged, SnapshotReader, verify, verify_blocks, verify_state};
 pub use runs::SortedRuns;

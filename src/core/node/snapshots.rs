@@ -14,7 +14,7 @@ use crate::event::{Effects, Notice, ProposalResponse, SnapshotLimit, SnapshotSum
 use crate::machine::Machine;
 use crate::replica::Replica;
 use crate::v2::Store;
-use crate::v3::Mvcc;
+use crate::v3::{Mvcc, SharedValues};
 
 /// Maximum size of the event history in a snapshot. A follower that receives the snapshot may have a small disk.
 const HISTORY_BYTES_MAX: usize = 16 << 20;
@@ -293,12 +293,13 @@ impl Snapshots {
         store: &mut Store,
         mvcc: &mut Mvcc,
         out: &mut Vec<u8>,
+        shared: SharedValues<'_>,
         budget_bytes: usize,
     ) -> Option<SnapshotSummary> {
         let capture = self.capture.as_mut()?;
         out.append(&mut capture.head);
         if store.is_capturing() && store.capture_step(out, budget_bytes).is_more()
-            || mvcc.capture_step(out, budget_bytes).is_more()
+            || mvcc.capture_step_sharing(out, shared, budget_bytes).is_more()
         {
             return None;
         }

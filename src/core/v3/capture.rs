@@ -8,12 +8,13 @@
 //! of the snapshot reads the value from there.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use ringd_storage::codec;
 use ringd_storage::ids::{LeaseId, Revision};
 use ringd_storage::payload::ItemClass;
 use ringd_storage::payload::v3::{KeyRange, LeaseRecord, RevisionsRecord, version_key};
-use ringd_storage::snapshot::{Removal, push_item, push_removal};
+use ringd_storage::snapshot::{Removal, push_item, push_removal, push_shared};
 
 use super::versions::{NONE, Versions};
 use super::{FIRST_REVISION, Mvcc, MvccCapture, MvccCaptureStage};
@@ -24,6 +25,13 @@ use crate::step::Step;
 const VERSION_KEY_BYTES: usize = 15;
 /// Checking a version takes about as long as writing this many bytes.
 const CHECK_COST_BYTES: usize = 64;
+/// Shorter versions are copied, because a reference would save little.
+const SHARED_BYTES_MIN: usize = 256;
+/// Sharing a version takes about as long as writing this many bytes.
+const SHARE_COST_BYTES: usize = 192;
+
+/// The shared values of a [`Chunk`](ringd_storage::snapshot::Chunk), or `None` if all values are copied.
+pub(crate) type SharedValues<'a> = Option<&'a mut Vec<Arc<[u8]>>>;
 
 impl Mvcc {
     /// Starts a complete snapshot of the current state.
@@ -116,6 +124,16 @@ impl Mvcc {
     /// # Panics
     /// No snapshot is being written.
     pub fn capture_step(&mut self, out: &mut Vec<u8>, budget_bytes: usize) -> Step {
+        self.capture_step_sharing(out, None, budget_bytes)
+    }
+
+    /// Like [`Mvcc::capture_step`], but adds long versions to `shared` instead of copying them.
+    pub(crate) fn capture_step_sharing(
+        &mut self,
+        out: &mut Vec<u8>,
+        mut shared: SharedValues<'_>,
+        budget_bytes: usize,
+    ) -> Step {
         let mut limit = out.len().saturating_add(budget_bytes);
         let mut capture = self.capture.take().expect("a capture is running");
         while out.len() < limit {
@@ -139,7 +157,9 @@ impl Mvcc {
                     }
                     None => capture.after_leases(),
                 },
-                MvccCaptureStage::Keys(from, version) => self.capture_keys(&capture, from, version, limit, out),
+                MvccCaptureStage::Keys(from, version) => {
+                    self.capture_keys(&capture, from, version, &mut limit, out, &mut shared)
+                }
                 MvccCaptureStage::Removed(chunk) => match self.unsaved.begun_removed(chunk) {
                     Some(removed) => {
                         out.extend_from_slice(removed);
@@ -152,7 +172,7 @@ impl Mvcc {
                         let version = &self.versions[id];
                         // The slot may be free, or contain a later version.
                         if version.revision > Revision::ZERO && version.revision <= capture.revision {
-                            push_version(&self.versions, id, out);
+                            limit = limit.saturating_sub(push_version(&self.versions, id, out, &mut shared));
                         }
                         limit = limit.saturating_sub(CHECK_COST_BYTES);
                         MvccCaptureStage::Changed(id + 1)
@@ -206,31 +226,31 @@ impl Mvcc {
         }
     }
 
-    /// Writes the versions of the keys from `from` on. For the first key, starts with version `next`.
+    /// Writes the versions of the keys from `from` on. For the first key, starts with version `next`. Work that doesn't
+    /// lengthen `out` lowers the `limit` for its length.
     fn capture_keys(
         &self,
         capture: &MvccCapture,
         from: Vec<u8>,
         mut next: u32,
-        limit: usize,
+        limit: &mut usize,
         out: &mut Vec<u8>,
+        shared: &mut SharedValues<'_>,
     ) -> MvccCaptureStage {
-        let (mut rest, mut looked) = (MvccCaptureStage::Auth, 0);
+        let mut rest = MvccCaptureStage::Auth;
         self.walk(&KeyRange { key: &from, end: b"\0" }, |head| {
             let mut id = if next == NONE { head } else { next };
             next = NONE;
             while id != NONE {
                 let version = &self.versions[id];
-                if out.len() + looked >= limit {
+                if out.len() >= *limit {
                     rest = MvccCaptureStage::Keys(self.versions.key(id).to_vec(), if id == head { NONE } else { id });
                     return false;
                 }
                 let is_forgotten = version.is_deleted() && version.revision < capture.oldest;
-                if version.revision <= capture.revision && !is_forgotten {
-                    push_version(&self.versions, id, out);
-                } else {
-                    looked += CHECK_COST_BYTES;
-                }
+                let is_captured = version.revision <= capture.revision && !is_forgotten;
+                let cost = if is_captured { push_version(&self.versions, id, out, shared) } else { CHECK_COST_BYTES };
+                *limit = limit.saturating_sub(cost);
                 id = if version.revision <= capture.oldest { NONE } else { version.older };
             }
             true
@@ -245,10 +265,22 @@ impl MvccCapture {
     }
 }
 
-fn push_version(versions: &Versions, id: u32, out: &mut Vec<u8>) {
+/// Returns the cost in addition to the appended bytes.
+fn push_version(versions: &Versions, id: u32, out: &mut Vec<u8>, shared: &mut SharedValues<'_>) -> usize {
     let (version, kv) = (&versions[id], versions.message(id));
     let mut key = Vec::with_capacity(kv.key().len() + VERSION_KEY_BYTES);
     key.push(ItemClass::KeyVersion as u8);
     version_key(kv.key(), version.revision, version.sub(), &mut key);
-    push_item(out, &[&key], |out| out.extend_from_slice(kv.stored()));
+
+    match shared {
+        // A reference to a version without its value would keep the value's file open.
+        Some(shared) if kv.stored().len() >= SHARED_BYTES_MIN && kv.is_in_memory() => {
+            push_shared(out, shared, &key, kv.share());
+            SHARE_COST_BYTES
+        }
+        _ => {
+            push_item(out, &[&key], |out| out.extend_from_slice(kv.stored()));
+            0
+        }
+    }
 }

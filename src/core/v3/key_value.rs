@@ -1,13 +1,13 @@
 //! A version of a key, stored as an encoded `KeyValue` message of etcd's API.
 //!
-//! The message is encoded once, when a write is applied or a snapshot is loaded. Responses, events and snapshots copy its
+//! The message is encoded once, when a write is applied or a snapshot is loaded. Responses, events and snapshots share its
 //! bytes. Long values may be in a snapshot file instead of in memory (`placement.rs`). The other fields are always in memory.
 //!
 //! Nodes of the v2 API have another form in memory. Only while a value is read from its file, or requested from another member,
 //! the node is a [`KeyValue`] with the path as its key and the `modifiedIndex` as its revision. The field `version` is 0 for such
 //! a node, and above 0 for each version of a v3 key with a value.
 
-use std::rc::Rc;
+use std::sync::Arc;
 
 use ringd_storage::ids::{EtcdIndex, LeaseId, Revision};
 use ringd_storage::payload::detached::{self, ValueLocation, is_detached, location_of, without_location};
@@ -31,9 +31,9 @@ const fn deletion_len(key: &[u8], revision: Revision) -> usize {
     2 + varint_len(key.len() as u64) + key.len() + varint_len(revision.get())
 }
 
-/// Clones share the same bytes.
+/// Clones share the same bytes, and so does the thread that writes a snapshot.
 #[derive(Clone, PartialEq, Eq)]
-pub struct KeyValue(Rc<[u8]>);
+pub struct KeyValue(Arc<[u8]>);
 
 impl KeyValue {
     /// Encodes a message. `scratch` is a reusable buffer.
@@ -100,7 +100,7 @@ impl KeyValue {
 
     /// An empty placeholder for free slots and for deletions in the table of versions (`versions.rs`).
     pub(super) fn vacant() -> Self {
-        Self(Rc::from([]))
+        Self(Arc::from([]))
     }
 
     /// Validates an encoded message, or a version whose value is in a file ([`detached`]). Returns `None` unless it is exactly
@@ -117,6 +117,11 @@ impl KeyValue {
     /// The bytes that [`KeyValue::read`] accepts.
     pub(super) fn stored(&self) -> &[u8] {
         &self.0
+    }
+
+    /// [`KeyValue::stored`] for another thread.
+    pub(super) fn share(&self) -> Arc<[u8]> {
+        Arc::clone(&self.0)
     }
 
     /// The encoded `mvccpb.KeyValue`.
@@ -181,12 +186,12 @@ impl KeyValue {
     /// Whether two versions share the same bytes in memory.
     #[must_use]
     pub fn is_same(&self, other: &Self) -> bool {
-        Rc::ptr_eq(&self.0, &other.0)
+        Arc::ptr_eq(&self.0, &other.0)
     }
 
     /// Whether clones of this version exist.
     pub(crate) fn is_shared(&self) -> bool {
-        Rc::strong_count(&self.0) > 1
+        Arc::strong_count(&self.0) > 1
     }
 
     /// Appends the message for requests with `keys_only` to `out`. It has no value, and as in etcd 3.7 no lease.

@@ -70,6 +70,7 @@ use ringd_storage::ids::{LeaseId, Revision, Term, UnixNanos};
 use ringd_storage::payload::v3::{KeyRange, LeaseRecord, Write};
 use ringd_storage::payload::v3_auth::By;
 
+pub(crate) use capture::SharedValues;
 pub use check::{check, is_read_only};
 pub use counts::OperationCounts;
 pub use export::{Export, Replaced};

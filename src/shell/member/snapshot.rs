@@ -1,9 +1,9 @@
 //! Creates snapshots and merges their layers.
 //!
-//! The state is captured in slices between turns. A blocking thread sorts the items and writes the file. Items that
-//! don't fit into memory are sorted in a temporary file. The marker, a record that names the snapshot, is appended to
-//! the log after the file has its final name, and older snapshots are removed after the marker is durable. A failed
-//! snapshot loses no data, because the log still contains the entries.
+//! The state is captured in slices between turns, which share long values with the key space. A blocking thread sorts the items
+//! and writes the file. Items that don't fit into memory are sorted in a temporary file. The marker, a record that names the
+//! snapshot, is appended to the log after the file has its final name, and older snapshots are removed after the marker is durable.
+//! A failed snapshot loses no data, because the log still contains the entries.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -18,7 +18,7 @@ use ringd_storage::fs::{FsFile, FsMedium};
 use ringd_storage::medium::Medium as _;
 use ringd_storage::prepare::is_no_space;
 use ringd_storage::snapshot::{
-    Publish, PublishStep, SnapshotError, SnapshotFault, SnapshotMeta, SnapshotReader, SnapshotWriter, SortedRuns,
+    Chunk, Publish, PublishStep, SnapshotError, SnapshotFault, SnapshotMeta, SnapshotReader, SnapshotWriter, SortedRuns,
 };
 
 use super::driver::LocalMember;
@@ -47,8 +47,8 @@ const RUN_DIVISOR: u64 = 128;
 /// The captured items of a snapshot.
 #[derive(Default)]
 struct CapturedItems {
-    chunks: Vec<Vec<u8>>,
-    /// The size of `chunks`.
+    chunks: Vec<Chunk>,
+    /// The size of `chunks` with their shared values, which they keep in memory even after a compaction.
     bytes: u64,
     /// The items that have left the memory. After an error, the snapshot fails, and further items are dropped.
     runs: Option<io::Result<SortedRuns<FsFile>>>,
@@ -58,7 +58,7 @@ impl CapturedItems {
     /// Moves the chunks to the temporary file. Blocks the thread.
     fn spill(self, medium: &FsMedium) -> io::Result<SortedRuns<FsFile>> {
         let mut runs = self.runs.unwrap_or_else(|| SortedRuns::create(medium))?;
-        runs.add(self.chunks).map(|()| runs)
+        runs.add_chunks(self.chunks).map(|()| runs)
     }
 }
 
@@ -191,12 +191,12 @@ async fn capture(member: &Rc<LocalMember>) -> (CapturedItems, SnapshotSummary) {
     let memory_max = member.memory.process.thresholds.full;
     let (mut items, mut slices) = (CapturedItems::default(), 0_usize);
     loop {
-        let mut chunk = Vec::with_capacity(SLICE_BYTES + (SLICE_BYTES >> 2));
+        let mut chunk = Chunk::from(Vec::with_capacity(SLICE_BYTES + (SLICE_BYTES >> 2)));
         let begun = clock::monotonic();
-        let done = member.node.borrow_mut().capture_step(&mut chunk, SLICE_BYTES);
-        chunk.shrink_to_fit();
+        let done = member.node.borrow_mut().capture_chunk(&mut chunk, SLICE_BYTES);
+        chunk.items.shrink_to_fit();
         member.metrics.step(LoopStep::Capture, begun.elapsed());
-        items.bytes += chunk.len() as u64;
+        items.bytes += chunk.bytes() as u64;
         items.chunks.push(chunk);
         if let Some(done) = done {
             return (items, done);
@@ -234,7 +234,7 @@ fn write(
         Publish::from_runs(medium, meta, runs)
     } else {
         let mut writer = SnapshotWriter::new(meta);
-        items.chunks.into_iter().for_each(|chunk| writer.push_chunk(chunk));
+        items.chunks.into_iter().for_each(|chunk| writer.push(chunk));
         writer.into_publish(medium)
     };
     let (mut last, mut synced_in) = (clock::monotonic(), Duration::ZERO);

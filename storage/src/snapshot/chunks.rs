@@ -1,5 +1,7 @@
 //! Chunks: buffers with the items of a snapshot that isn't written yet.
 
+use std::sync::Arc;
+
 use super::{Change, ITEM_HEADER_BYTES};
 use crate::codec;
 use crate::payload::{FormatLevel, ItemClass};
@@ -43,30 +45,76 @@ pub fn push_removal(chunk: &mut Vec<u8>, key_parts: &[&[u8]], what: Removal) {
     chunk[start + 4..start + 8].copy_from_slice(&mark.to_le_bytes());
 }
 
+/// The length of a value in a chunk that marks a shared value. Its position in [`Chunk::shared`] (u32) follows the key.
+const SHARED: u32 = u32::MAX - 2;
+
+/// A chunk whose items can share their values with the key space, so that a snapshot needs no copy of them.
+#[derive(Debug, Default)]
+pub struct Chunk {
+    /// The encoded items.
+    pub items: Vec<u8>,
+    /// The values of the items from [`push_shared`].
+    pub shared: Vec<Arc<[u8]>>,
+}
+
+impl Chunk {
+    /// The size of the items with their shared values.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.items.len() + self.shared.iter().map(|value| value.len()).sum::<usize>()
+    }
+}
+
+impl From<Vec<u8>> for Chunk {
+    fn from(items: Vec<u8>) -> Self {
+        Self { items, shared: Vec::new() }
+    }
+}
+
+/// Appends an item to the two parts of a [`Chunk`], without copying its value.
+///
+/// # Panics
+/// If the key is longer than 4 GiB.
+pub fn push_shared(items: &mut Vec<u8>, shared: &mut Vec<Arc<[u8]>>, key: &[u8], value: Arc<[u8]>) {
+    let (start, position) = (items.len(), u32::try_from(shared.len()).expect("a chunk has few items"));
+    push_item(items, &[key], |out| out.extend_from_slice(&position.to_le_bytes()));
+    items[start + 4..start + 8].copy_from_slice(&SHARED.to_le_bytes());
+    shared.push(value);
+}
+
 /// An item in a chunk.
 #[derive(Clone, Copy)]
 pub(super) struct ChunkItem<'a> {
     pub(super) key: &'a [u8],
     pub(super) change: Change<'a>,
-    /// The whole encoded item.
+    /// The whole encoded item, without a shared value.
     pub(super) bytes: &'a [u8],
 }
 
 impl<'a> ChunkItem<'a> {
-    /// Decodes the item at the start of `rest`.
+    /// Decodes the item at the start of `rest`. `shared` are the shared values of its chunk.
     ///
     /// # Panics
-    /// If [`push_item`] or [`push_removal`] didn't create the bytes.
+    /// If [`push_item`], [`push_shared`] or [`push_removal`] didn't create the bytes.
     #[inline]
-    pub(super) fn first_of(rest: &'a [u8]) -> Self {
+    pub(super) fn first_of(rest: &'a [u8], shared: &'a [Arc<[u8]>]) -> Self {
         let length = |at: usize| u32::from_le_bytes(rest[at..at + 4].try_into().expect("four bytes"));
         let key_end = ITEM_HEADER_BYTES + length(0) as usize;
         let (change, end) = match length(4) {
             REMOVED_KEY => (Change::Removed, key_end),
             REMOVED_PREFIX => (Change::AllRemoved, key_end),
+            SHARED => (Change::Put(&shared[length(key_end) as usize]), key_end + size_of::<u32>()),
             length => (Change::Put(&rest[key_end..][..length as usize]), key_end + length as usize),
         };
         Self { key: &rest[ITEM_HEADER_BYTES..key_end], change, bytes: &rest[..end] }
+    }
+
+    /// Appends the item to a chunk without shared values.
+    pub(super) fn copy_to(&self, chunk: &mut Vec<u8>) {
+        match self.change {
+            Change::Put(value) => push_item(chunk, &[self.key], |out| out.extend_from_slice(value)),
+            Change::Removed | Change::AllRemoved => chunk.extend_from_slice(self.bytes),
+        }
     }
 
     pub(super) const fn is_removal(&self) -> bool {
@@ -100,19 +148,20 @@ struct ItemLocation {
 }
 
 impl ItemLocation {
-    fn key(self, chunks: &[Vec<u8>]) -> &[u8] {
-        &chunks[self.chunk as usize][self.offset + ITEM_HEADER_BYTES..][..self.key_length as usize]
+    fn key(self, chunks: &[Chunk]) -> &[u8] {
+        &chunks[self.chunk as usize].items[self.offset + ITEM_HEADER_BYTES..][..self.key_length as usize]
     }
 
-    fn item(self, chunks: &[Vec<u8>]) -> ChunkItem<'_> {
-        ChunkItem::first_of(&chunks[self.chunk as usize][self.offset..])
+    fn item(self, chunks: &[Chunk]) -> ChunkItem<'_> {
+        let Chunk { items, shared } = &chunks[self.chunk as usize];
+        ChunkItem::first_of(&items[self.offset..], shared)
     }
 }
 
 /// Chunks with the order of their items.
 #[derive(Debug)]
 pub(super) struct SortedChunks {
-    chunks: Vec<Vec<u8>>,
+    chunks: Vec<Chunk>,
     /// Sorted by key.
     locations: Vec<ItemLocation>,
 }
@@ -120,12 +169,12 @@ pub(super) struct SortedChunks {
 impl SortedChunks {
     /// # Panics
     /// If two items have the same key.
-    pub(super) fn new(chunks: Vec<Vec<u8>>, keeps_removals: bool) -> Self {
+    pub(super) fn new(chunks: Vec<Chunk>, keeps_removals: bool) -> Self {
         let mut locations = Vec::new();
-        for (number, bytes) in chunks.iter().enumerate() {
+        for (number, Chunk { items, shared }) in chunks.iter().enumerate() {
             let (chunk, mut offset) = (u32::try_from(number).expect("chunks are large"), 0);
-            while offset < bytes.len() {
-                let item = ChunkItem::first_of(&bytes[offset..]);
+            while offset < items.len() {
+                let item = ChunkItem::first_of(&items[offset..], shared);
                 if keeps_removals || !item.is_removal() {
                     locations.push(ItemLocation { chunk, key_length: item.key.len() as u32, offset });
                 }

@@ -9,7 +9,7 @@ use std::collections::binary_heap::PeekMut;
 use std::io;
 use std::ops::Range;
 
-use super::chunks::{ChunkItem, SortedChunks};
+use super::chunks::{Chunk, ChunkItem, SortedChunks};
 use super::{Change, PUSH_BYTES, snapshot_name};
 use crate::format::{SnapshotMarker, TEMPORARY_SUFFIX};
 use crate::medium::{Medium, StoredFile, read_vec};
@@ -43,12 +43,17 @@ impl<F: StoredFile> SortedRuns<F> {
     /// # Panics
     /// If two items have the same key.
     pub fn add(&mut self, chunks: Vec<Vec<u8>>) -> io::Result<()> {
+        self.add_chunks(chunks.into_iter().map(Chunk::from).collect())
+    }
+
+    /// Like [`SortedRuns::add`], for chunks with shared values.
+    pub fn add_chunks(&mut self, chunks: Vec<Chunk>) -> io::Result<()> {
         let sorted = SortedChunks::new(chunks, true);
         let start = self.runs.last().map_or(0, |run| run.end);
         let (mut end, mut pushed, mut block) = (start, start, vec![0; RUN_HEADER_BYTES]);
         let mut items = sorted.items().peekable();
         while let Some(item) = items.next() {
-            block.extend_from_slice(item.bytes);
+            item.copy_to(&mut block);
             let is_last = items.peek().is_none();
             if block.len() < RUN_BLOCK_BYTES && !is_last {
                 continue;
@@ -125,7 +130,7 @@ struct RunCursor {
 
 impl RunCursor {
     fn item(&self) -> ChunkItem<'_> {
-        ChunkItem::first_of(&self.block[self.at..])
+        ChunkItem::first_of(&self.block[self.at..], &[])
     }
 
     /// Reads the next block if the current block has ended. Returns false at the end of the run.
@@ -175,7 +180,27 @@ impl Eq for RunCursor {}
 mod tests {
     use super::*;
     use crate::fs::FsMedium;
-    use crate::snapshot::push_item;
+    use crate::memory::MemoryMedium;
+    use crate::snapshot::{Removal, push_item, push_removal, push_shared};
+
+    #[test]
+    fn shared_values_are_sorted_and_written_like_copied_ones() {
+        let mut chunk = Chunk::default();
+        push_shared(&mut chunk.items, &mut chunk.shared, b"d", b"first"[..].into());
+        push_item(&mut chunk.items, &[b"b"], |out| out.extend_from_slice(b"copied"));
+        push_removal(&mut chunk.items, &[b"c"], Removal::Key);
+        push_shared(&mut chunk.items, &mut chunk.shared, b"a", b"second"[..].into());
+        let mut runs = SortedRuns::create(&MemoryMedium::new()).unwrap();
+        runs.add_chunks(vec![chunk]).unwrap();
+
+        let mut items = Vec::new();
+        let mut visit = |key: &[u8], change: Change<'_>| {
+            items.push([key, change.parts().1].concat());
+            Ok(())
+        };
+        runs.for_each(&mut visit).unwrap();
+        assert_eq!(items, [&b"asecond"[..], b"bcopied", b"c", b"dfirst"]);
+    }
 
     #[test]
     fn damage_at_any_position_is_reported() {

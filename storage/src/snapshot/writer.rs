@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
-use super::chunks::SortedChunks;
+use super::chunks::{Chunk, SortedChunks};
 use super::output::Output;
 use super::reader::{LayerReader, Merged, SnapshotReader};
 use super::runs::SortedRuns;
@@ -46,7 +46,7 @@ use crate::step::Step;
 #[derive(Debug)]
 pub struct SnapshotWriter {
     meta: SnapshotMeta,
-    chunks: Vec<Vec<u8>>,
+    chunks: Vec<Chunk>,
 }
 
 impl SnapshotWriter {
@@ -58,6 +58,11 @@ impl SnapshotWriter {
 
     /// Adds items that were encoded by [`super::push_item`] and [`super::push_removal`], in any order.
     pub fn push_chunk(&mut self, chunk: Vec<u8>) {
+        self.push(chunk.into());
+    }
+
+    /// Like [`Self::push_chunk`], for a chunk with shared values.
+    pub fn push(&mut self, chunk: Chunk) {
         self.chunks.push(chunk);
     }
 

@@ -34,7 +34,7 @@ use ringd_storage::payload::FormatLevel;
 use ringd_storage::prepare::is_no_space;
 use ringd_storage::recover::{holds_wal, note_empty_start, recover_reading};
 use ringd_storage::snapshot::{
-    LONG_VALUE_BYTES, LayerReader, Merged, Publish, SnapshotError, SnapshotMeta, SnapshotReader, SnapshotStream,
+    Chunk, LONG_VALUE_BYTES, LayerReader, Merged, Publish, SnapshotError, SnapshotMeta, SnapshotReader, SnapshotStream,
     SnapshotWriter, parse_snapshot_name, snapshot_name, verify_blocks,
 };
 use ringd_storage::usage::Usage;
@@ -113,7 +113,7 @@ struct SyncInFlight {
 
 /// The state of a snapshot that this process writes.
 enum OwnSnapshot {
-    Capturing(Vec<Vec<u8>>),
+    Capturing(Vec<Chunk>),
     Publishing(Box<Publish<MemoryMedium>>, SnapshotSummary),
 }
 
@@ -563,8 +563,8 @@ impl MemberProcess {
     pub fn snapshot_step(&mut self, wall: UnixNanos) {
         match self.own_snapshot.take() {
             Some(OwnSnapshot::Capturing(mut chunks)) => {
-                let mut chunk = Vec::new();
-                let done = self.node.capture_step(&mut chunk, SLICE_BYTES);
+                let mut chunk = Chunk::default();
+                let done = self.node.capture_chunk(&mut chunk, SLICE_BYTES);
                 chunks.push(chunk);
                 let Some(summary) = done else {
                     self.own_snapshot = Some(OwnSnapshot::Capturing(chunks));
@@ -578,7 +578,7 @@ impl MemberProcess {
                     SnapshotMeta { identity, marker, etcd_index, voters, learners, items: 0, base, created: wall };
                 let mut writer = SnapshotWriter::new(meta);
                 for chunk in chunks {
-                    writer.push_chunk(chunk);
+                    writer.push(chunk);
                 }
                 let publish = writer.into_publish(self.snap.clone()).with_value_files(self.files.all());
                 self.own_snapshot = Some(OwnSnapshot::Publishing(Box::new(publish), summary));

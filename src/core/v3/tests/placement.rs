@@ -180,6 +180,26 @@ fn values_in_files_need_no_memory() {
 }
 
 #[test]
+fn a_captured_snapshot_has_no_copy_of_long_values() {
+    for is_layer in [false, true] {
+        let mut store = Mvcc::new(5);
+        for key in 0..100_u32 {
+            apply(&mut store, &Write::Put(Put::new(&key.to_be_bytes(), &[7; 4000]))).unwrap();
+        }
+        apply(&mut store, &Write::Put(Put::new(b"short", b"value"))).unwrap();
+
+        let (mut items, mut shared, mut slices) = (Vec::new(), Vec::new(), 0);
+        store.snapshot_begin(is_layer);
+        while store.capture_step_sharing(&mut items, Some(&mut shared), 2000).is_more() {
+            slices += 1;
+        }
+        assert!(items.len() < 10_000 && slices >= 10, "{} bytes in {slices} slices", items.len());
+        assert_eq!(shared.len(), 100);
+        assert!(shared.iter().all(|version| std::sync::Arc::strong_count(version) == 2));
+    }
+}
+
+#[test]
 fn a_hash_reads_each_value_once() {
     const KEYS: u32 = 100;
     let (mut store, mut files) = (Mvcc::new(5), Files::default());
