@@ -60,6 +60,12 @@ pub fn disable_huge_pages() {
     let _ = rustix::thread::disable_transparent_huge_pages(true);
 }
 
+/// Makes the allocator keep free memory for half a minute instead of a second. New values then reuse what a compaction has freed.
+/// Otherwise, the kernel has to clear each page again, which takes longer than anything else in a write of some KiB.
+pub fn reuse_free_memory() {
+    super::raw::keep_free_memory(30_000);
+}
+
 /// The value of `MemTotal` in `/proc/meminfo`.
 fn total_bytes(meminfo: &str) -> Option<u64> {
     let line = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;

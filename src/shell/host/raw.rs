@@ -1,5 +1,5 @@
 //! The `unsafe` code of the shell: a file descriptor that is passed to the executor, the handler for SIGBUS, the scheduling
-//! policy of a thread, the send queue of a socket, and a call of the allocator.
+//! policy of a thread, the send queue of a socket, and calls of the allocator.
 #![allow(unsafe_code, reason = "these calls have no safe interface; each block argues its safety")]
 
 use std::io;
@@ -9,9 +9,18 @@ use glommio::io::BufferedFile;
 // Links the library that contains `mi_collect`.
 use mimalloc as _;
 
-// SAFETY: the declaration matches `mimalloc.h`, and any thread may call the function at any time.
+// SAFETY: the declarations match `mimalloc.h`, and any thread may call the functions at any time. An option is a single word.
 unsafe extern "C" {
     safe fn mi_collect(force: bool);
+    safe fn mi_option_set_default(option: libc::c_int, value: libc::c_long);
+}
+
+/// `mi_option_purge_delay`. Options keep their numbers in all versions of the allocator.
+const PURGE_DELAY: libc::c_int = 15;
+
+/// Sets how long the allocator keeps free memory before it returns it to the kernel, unless `MIMALLOC_PURGE_DELAY` is set.
+pub fn keep_free_memory(milliseconds: u16) {
+    mi_option_set_default(PURGE_DELAY, milliseconds.into());
 }
 
 /// Returns free memory to the kernel. The allocator does that by itself only during later allocations.

@@ -52,6 +52,9 @@ impl MemoryBudget {
     #[must_use]
     pub fn new(config: &Config) -> Self {
         let (total, budget) = Self::of_process(Some(config));
+        if total > SMALL_BYTES {
+            memory::reuse_free_memory();
+        }
         tracing::info!(
             "ringd may use {} MiB of memory, {} MiB of them for keys and values",
             total >> 20,
