@@ -153,6 +153,12 @@ enum FileTaskResult<M: Medium> {
 }
 
 impl<M: Medium> FileJob<M> {
+    /// Lets the job use other handles for the directories of the log and of the snapshots.
+    #[must_use]
+    pub fn with_directories(self, wal: M, snapshots: M) -> Self {
+        Self { wal, snapshots, ..self }
+    }
+
     /// Performs the work. Calls `pace` at regular intervals during long writes.
     pub fn run(self, pace: &mut dyn FnMut()) -> FileJobResult<M> {
         let Self { wal, snapshots, task } = self;
@@ -738,6 +744,12 @@ impl<M: Medium> LogManager<M> {
     #[must_use]
     pub const fn is_ample(&self, bytes: u64) -> bool {
         !self.is_short() && self.usage.snapshots_free / 2 > bytes + self.state_bytes
+    }
+
+    /// Whether removed files of `bytes` may be freed slowly. Not if their space is needed, or if they may contain erased history.
+    #[must_use]
+    pub const fn can_free_slowly(&self, bytes: u64) -> bool {
+        self.is_ample(bytes) && self.erasing.is_none() && self.late_deletion.is_none()
     }
 
     /// Reports that a snapshot from the leader doesn't fit on the disk. The next jobs delete unneeded files, to make room for

@@ -40,7 +40,7 @@ use super::member::archive::Archive;
 use super::member::driver::{self, LocalMember};
 use super::member::log::Disk;
 use super::member::values::ValueFiles;
-use super::member::{compaction, differing, erasure, install, place, quorum, repair, snapshot, sync};
+use super::member::{compaction, differing, erasure, install, place, quorum, release, repair, snapshot, sync};
 use super::memory::budget::MemoryBudget;
 use super::memory::guard;
 use super::memory::limits::MemoryLimits;
@@ -322,6 +322,7 @@ fn spawn_member_tasks(member: &Rc<LocalMember>, identity: Identity, wal_dir: &Fs
     glommio::spawn_local(driver::drive(Rc::clone(member))).detach();
     glommio::spawn_local(sync::sync(Rc::clone(member))).detach();
     glommio::spawn_local(sync::work_on_files(Rc::clone(member))).detach();
+    glommio::spawn_local(release::run(Rc::clone(member))).detach();
     glommio::spawn_local(snapshot::run(Rc::clone(member), identity)).detach();
     glommio::spawn_local(snapshot::merge(Rc::clone(member))).detach();
     glommio::spawn_local(guard::run(Rc::clone(member))).detach();

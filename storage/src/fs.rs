@@ -17,6 +17,7 @@ use rustix::io::{Errno, ReadWriteFlags};
 use crate::medium::{Access, Medium, StoredFile};
 use crate::ownership::{self, Ownership};
 use crate::region::{self, MappedRegion, Region};
+use crate::removed::RemovedFiles;
 
 /// How much of a removed file is freed at a time. Larger parts would delay other writers for longer.
 const RELEASE_BYTES: u64 = 4 << 20;
@@ -32,6 +33,8 @@ const BTRFS: i64 = 0x9123_683e;
 #[derive(Clone, Debug)]
 pub struct FsMedium {
     inner: Arc<OpenDir>,
+    /// See [`FsMedium::keeping_removed`].
+    removed: Option<RemovedFiles>,
 }
 
 #[derive(Debug)]
@@ -52,6 +55,7 @@ impl FsMedium {
         let fd = rustix::fs::openat(CWD, path, flags, Mode::empty())?;
         Ok(Self {
             inner: Arc::new(OpenDir { path: path.to_path_buf(), fd, other: None, rest: None, readers: Arc::default() }),
+            removed: None,
         })
     }
 
@@ -61,6 +65,7 @@ impl FsMedium {
         let (path, fd, other) = (path.clone(), fd.try_clone()?, other.clone());
         Ok(Self {
             inner: Arc::new(OpenDir { path, fd, other, rest: Some(rest), readers: Arc::clone(&self.inner.readers) }),
+            removed: None,
         })
     }
 
@@ -70,7 +75,15 @@ impl FsMedium {
         let (path, fd, rest) = (self.inner.path.clone(), self.inner.fd.try_clone()?, self.inner.rest);
         Ok(Self {
             inner: Arc::new(OpenDir { path, fd, other: Some(other), rest, readers: Arc::clone(&self.inner.readers) }),
+            removed: None,
         })
+    }
+
+    /// The same directory, but large files that are removed stay open in `removed`, so that the caller can free their space in steps.
+    /// `removed` must not be used for another directory.
+    #[must_use]
+    pub fn keeping_removed(&self, removed: &RemovedFiles) -> Self {
+        Self { inner: Arc::clone(&self.inner), removed: Some(removed.clone()) }
     }
 
     pub fn path(&self) -> &Path {
@@ -161,7 +174,16 @@ impl Medium for FsMedium {
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        Ok(rustix::fs::unlinkat(self.dir(), name, AtFlags::empty())?)
+        // A file that can't be opened is freed at once.
+        let flags = OFlags::WRONLY | OFlags::NONBLOCK | OFlags::CLOEXEC | OFlags::NOFOLLOW;
+        let open = || rustix::fs::openat(self.dir(), name, flags, Mode::empty()).ok();
+        let kept = self.removed.as_ref().and_then(|removed| Some((removed, open()?)));
+
+        rustix::fs::unlinkat(self.dir(), name, AtFlags::empty())?;
+        if let Some((removed, file)) = kept {
+            removed.add(file.into(), self.free_bytes().unwrap_or(0));
+        }
+        Ok(())
     }
 
     fn free_bytes(&self) -> io::Result<u64> {
@@ -189,7 +211,8 @@ impl Medium for FsMedium {
     }
 
     fn sync_dir(&self) -> io::Result<()> {
-        Ok(rustix::fs::fsync(self.dir())?)
+        let sync = || Ok(rustix::fs::fsync(self.dir())?);
+        self.removed.as_ref().map_or_else(sync, |removed| removed.sync(sync))
     }
 }
 
@@ -283,12 +306,13 @@ impl FsFile {
 
     /// Frees the space of a file that was removed while it was open. Removing a large file at once would delay other writers,
     /// so it is truncated in parts, and `rest` is called after each of them. Does nothing if the file still has a name, if
-    /// clones of this value exist, or if another reader has called [`StoredFile::hold`]. Space that is left after an error is
-    /// freed when the file is closed.
+    /// clones of this value exist, or if another reader has opened it. Without leases, only readers that have called
+    /// [`StoredFile::hold`] are noticed. Space that is left after an error is freed when the file is closed.
     pub fn release_space(&self, rest: &mut dyn FnMut()) -> io::Result<()> {
         if Arc::strong_count(&self.file) > 1
             || !self.is_removed()
             || flock(&*self.file, FlockOperation::NonBlockingLockExclusive).is_err()
+            || region::is_open_elsewhere(&self.file).unwrap_or(false)
         {
             return Ok(());
         }

@@ -35,6 +35,7 @@ pub mod record;
 pub mod recover;
 pub mod region;
 pub mod remedy;
+pub mod removed;
 pub mod salvage;
 pub mod scan;
 mod segment;

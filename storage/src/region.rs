@@ -148,6 +148,29 @@ pub(crate) fn push_out(file: &File, offset: u64, bytes: u64) -> io::Result<()> {
     }
 }
 
+/// Whether this or another process has opened the file a second time, or has mapped it. The kernel grants a write lease only
+/// otherwise. Fails if the file system has no leases, or if the file belongs to another user.
+pub(crate) fn is_open_elsewhere(file: &File) -> io::Result<bool> {
+    /// From `asm-generic/fcntl.h`.
+    const F_SETSIG: libc::c_int = 10;
+    let control = |command, argument: libc::c_int| {
+        // SAFETY: These commands take a number and don't access memory of this process. `file` keeps the descriptor open.
+        if unsafe { libc::fcntl(file.as_raw_fd(), command, argument) } == 0 {
+            Ok(())
+        } else {
+            Err(io::Error::last_os_error())
+        }
+    };
+
+    // If the file is opened during the lease, the kernel sends a signal. SIGIO would end the process, whereas SIGURG is ignored.
+    control(F_SETSIG, libc::SIGURG)?;
+    match control(libc::F_SETLEASE, libc::F_WRLCK) {
+        Ok(()) => control(libc::F_SETLEASE, libc::F_UNLCK).map(|()| false),
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(true),
+        Err(error) => Err(error),
+    }
+}
+
 /// `struct fiemap` of `linux/fiemap.h`, with space for the result.
 #[repr(C)]
 #[derive(Default)]

@@ -15,6 +15,7 @@ use ringd_storage::fs::{FsFile, FsMedium};
 use ringd_storage::wal::{AppendError, SyncTicket};
 
 use super::archive::Archive;
+use super::release::ReleaseQueue;
 use crate::core::entries::{Append, ReadyNumber};
 use crate::core::log_manager::{Admission, DiskNotice, LogManager, SizeChange};
 use crate::shell::host::ending::die;
@@ -44,6 +45,7 @@ pub struct Disk {
     pub(super) log_worker: WorkerThread,
     /// Creates and deletes files of the log, which can take seconds.
     pub(super) file_worker: WorkerThread,
+    pub(super) releases: ReleaseQueue,
     /// Number of completed syncs.
     pub syncs: Cell<u64>,
     pub(super) syncing_since: Cell<Option<Instant>>,
@@ -65,6 +67,7 @@ impl Disk {
         let disk = Self {
             log_worker: WorkerThread::start("ringd-log")?,
             file_worker: WorkerThread::start("ringd-files")?,
+            releases: ReleaseQueue::default(),
             log: RefCell::new(log),
             directory,
             sync_wanted: Notify::default(),

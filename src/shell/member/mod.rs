@@ -14,6 +14,7 @@ pub mod outboxes;
 pub mod place;
 pub mod poison;
 pub(crate) mod quorum;
+pub mod release;
 pub mod repair;
 pub mod signature;
 pub mod snapshot;

@@ -19,10 +19,12 @@ use futures_lite::future::{or, pending};
 use glommio::timer::Timer;
 use ringd_storage::fs::FsMedium;
 use ringd_storage::prepare::{PACE_BYTES, is_no_space};
+use ringd_storage::removed::RemovedFiles;
 use ringd_storage::wal::{SyncStep, SyncTicket};
 
 use super::driver::LocalMember;
 use super::log::Disk;
+use super::release::FREE_BYTES_MIN;
 use crate::core::event::Input;
 use crate::core::log_manager::LogManager;
 use crate::metrics::nanos;
@@ -145,14 +147,25 @@ pub async fn work_on_files(member: Rc<LocalMember>) {
                 std::thread::sleep(FILL_PAUSE);
             }
         };
+
+        let removed = [(); 2].map(|()| RemovedFiles::new(FREE_BYTES_MIN));
+        let job = if !disk.releases.is_full() && disk.log.borrow().can_free_slowly(0) {
+            job.with_directories(
+                disk.segments().keeping_removed(&removed[0]),
+                disk.snapshots().keeping_removed(&removed[1]),
+            )
+        } else {
+            job
+        };
         let archive = disk.archive.clone();
         let run = move || {
             // The job may delete or overwrite files that are not archived yet.
             archive.inspect(|archive| archive.hold());
-            job.run(&mut pace)
+            (job.run(&mut pace), removed.iter().flat_map(RemovedFiles::take).collect())
         };
 
-        let done = disk.file_worker.run(run).await;
+        let (done, removed) = disk.file_worker.run(run).await;
+        disk.releases.add(removed);
 
         if disk.archive.as_ref().is_some_and(|archive| archive.take_gap()) {
             member.input(Input::SnapshotUnreadable);
