@@ -213,7 +213,7 @@ pub struct Ceilings {
     pub writes_pending: u64,
     /// Large request bodies that are being received.
     pub bodies: u64,
-    /// The log in memory while a snapshot is written or after it has failed.
+    /// The committed log entries in memory.
     pub log: u64,
     /// Large responses that clients haven't read yet.
     pub answers: u64,

@@ -113,6 +113,7 @@ const CRATES: &[(&str, &[&str], &str)] = &[
             "src/core/message.rs",
             "src/core/raft_log.rs",
             "src/core/replica.rs",
+            "src/core/replica/backlog.rs",
             "src/core/replica/blocked.rs",
         ],
         "raft-rs must be easy to replace",

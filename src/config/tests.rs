@@ -77,7 +77,7 @@ fn defaults_are_those_of_etcd() {
     assert_eq!(config.max_snapshots, Some(2));
     assert_eq!(config.limits, Limits::default());
     let ceilings =
-        Ceilings { quota: 2 << 30, writes_pending: 64 << 20, log: 2 << 30, bodies: 256 << 20, answers: 256 << 20 };
+        Ceilings { quota: 2 << 30, writes_pending: 64 << 20, log: 16 << 20, bodies: 256 << 20, answers: 256 << 20 };
     assert_eq!(config.ceilings, ceilings);
     assert_eq!((config.cors.clone(), config.log.level), (Cors::Any, LogLevel::Info));
     assert_eq!(config.check_bootstrap(), Ok(()));

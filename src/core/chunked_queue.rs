@@ -22,10 +22,6 @@ impl<T> ChunkedQueue<T> {
         self.len
     }
 
-    pub(super) const fn is_empty(&self) -> bool {
-        self.len == 0
-    }
-
     pub(super) fn get(&self, position: usize) -> Option<&T> {
         let first = self.chunks.front()?;
         match position.checked_sub(first.len()) {

@@ -259,3 +259,11 @@ impl<M: Medium> LogManager<M> {
         self.take_notices()
     }
 }
+
+impl crate::node::Node {
+    /// Always false, because old entries leave the memory.
+    #[doc(hidden)]
+    pub const fn log_is_full(&self) -> bool {
+        false
+    }
+}

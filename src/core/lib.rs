@@ -23,6 +23,7 @@ pub mod install;
 pub mod log_manager;
 #[cfg(test)]
 mod log_manager_tests;
+pub mod log_reads;
 pub mod logged_members;
 pub mod machine;
 mod member_entry;

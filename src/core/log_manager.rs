@@ -71,7 +71,7 @@ pub enum WriteRejection {
     DiskFull,
     /// The state would exceed its quota.
     OverQuota,
-    /// The writes in progress or the log need too much memory, or the disk is too slow. The client can try again.
+    /// The writes in progress need too much memory, or the disk is too slow. The client can try again.
     Overload,
 }
 
@@ -311,6 +311,8 @@ pub struct LogManager<M: Medium> {
     retention: SnapshotRetention,
     /// The first entry that the retained snapshots need.
     keep_from: RaftIndex,
+    /// The first entry that a follower has yet to get from the segments.
+    first_for_followers: Option<RaftIndex>,
     stage: SnapshotStage,
     /// Whether the snapshot in progress has the name of the newest one, to which a merge could write, too.
     rewrites_newest: bool,
@@ -379,6 +381,7 @@ impl<M: Medium> LogManager<M> {
             snapshots,
             retention: SnapshotRetention::new(policy, newest),
             keep_from: RaftIndex::ZERO,
+            first_for_followers: None,
             stage: SnapshotStage::NotStarted,
             rewrites_newest: false,
             markers: VecDeque::new(),
@@ -671,6 +674,10 @@ impl<M: Medium> LogManager<M> {
     /// Whether a merge runs or is due.
     pub(super) const fn is_merging(&self) -> bool {
         self.retention.is_merging()
+    }
+
+    pub(super) const fn set_first_for_followers(&mut self, first: Option<RaftIndex>) {
+        self.first_for_followers = first;
     }
 
     pub(super) const fn set_awaits_snapshot(&mut self, awaits: bool) {
@@ -977,13 +984,16 @@ impl<M: Medium> LogManager<M> {
         std::mem::take(&mut self.notices)
     }
 
-    /// Removes the segments from the log that no snapshot needs.
+    /// Removes the segments from the log that no snapshot needs. Those that a follower needs stay while the disk has ample
+    /// space, unless the history is being erased.
     fn retire(&mut self) {
         if self.keeps_later_history() {
             return;
         }
         let is_early = mutation::is_on(Mutation::RetireEarly) && self.keep_from > RaftIndex::ZERO;
-        self.retired.extend(self.wal.retire(if is_early { self.applied.next() } else { self.keep_from }));
+        let may_keep = self.erasing.is_none() && self.is_ample(SPARES_MAX as u64 * self.wal.options().segment_bytes);
+        let keep_from = self.first_for_followers.filter(|_| may_keep).unwrap_or(self.keep_from).min(self.keep_from);
+        self.retired.extend(self.wal.retire(if is_early { self.applied.next() } else { keep_from }));
     }
 
     /// Whether [`Self::next_job`] will return a job.
@@ -1205,7 +1215,7 @@ impl<M: Medium> LogManager<M> {
 /// The space for entries from other members, on the disk and in memory.
 pub struct EntrySpace<'a, M: Medium> {
     pub log: &'a mut LogManager<M>,
-    /// Whether the log ([`super::node::Node::log_is_full`]) or the process exceeds its memory limit.
+    /// Whether the process exceeds its memory limit.
     pub memory_is_full: bool,
 }
 

@@ -654,3 +654,29 @@ fn few_forwarded_proposals_wait_and_none_on_a_full_disk() {
     fill(&mut forwarded, &mut member);
     assert!(forwarded.is_empty());
 }
+
+#[test]
+fn segments_stay_for_a_follower_unless_the_history_is_erased() {
+    let first = RaftIndex::new(1);
+    let has_first = |harness: &LogHarness| harness.log.wal().read_entries(first, first).is_some();
+    for is_erased in [false, true] {
+        let mut harness = LogHarness::new(None);
+        harness.log.set_first_for_followers(Some(first));
+        for _ in 0..8 {
+            harness.work();
+            harness.turn(Some(100 << 10));
+            harness.base = None;
+            harness.save();
+        }
+        assert!(has_first(&harness));
+
+        if is_erased {
+            harness.log.set_erasing(true);
+        } else {
+            harness.log.set_first_for_followers(None);
+        }
+        harness.log.check_disk();
+        harness.work();
+        assert!(!has_first(&harness), "erased: {is_erased}");
+    }
+}

@@ -4,11 +4,17 @@ use std::collections::BTreeSet;
 
 use ringd_storage::ids::MemberId;
 use ringd_storage::payload::{Command, Proposal};
-use ringd_storage::record::{Entry as StoredEntry, EntryKind};
+use ringd_storage::record::{Entry as StoredEntry, EntryKind, EntryRef};
 
 use super::entries::{ChangeAction, Entry, EntryType, entry_from_record};
 use super::member_entry::{MemberEntry, update_member};
 use super::membership::Membership;
+
+/// Whether [`LoggedMembers`] needs this entry.
+pub(super) fn affects_members(entry: EntryRef<'_>) -> bool {
+    let command = || Proposal::decode(entry.data).map(|proposal| proposal.command);
+    entry.kind != EntryKind::Normal || matches!(command(), Ok(Command::UpdateMember(_) | Command::Publish(_)))
+}
 
 /// Entries that can't be decoded are skipped: they stop the node when it applies them.
 #[derive(Clone, Debug, Default)]

@@ -714,7 +714,9 @@ impl Node {
             Ok(Proposal { command: Command::Keys(write), .. }) => write.expires_at.is_some_and(|at| at <= last),
             _ => false,
         };
-        self.machine.proposals.queued_data().any(adds_deadline)
+        // Entries that are only in the WAL may do so, too.
+        self.machine.applied < self.replica.last_in_wal_only()
+            || self.machine.proposals.queued_data().any(adds_deadline)
             || self.replica.entries_after(self.machine.applied).iter().any(|entry| adds_deadline(&entry.data))
     }
 
@@ -1204,15 +1206,27 @@ impl Node {
         self.machine.proposals.queued_bytes() + self.replica.handed_over_bytes()
     }
 
-    /// Memory of the log in bytes.
+    /// The size of the log entries in memory.
     pub fn log_memory(&self) -> u64 {
         self.replica.log_memory()
     }
 
-    /// Whether the log exceeds its memory limit while it waits for a snapshot. Clients' writes and entries from the leader must
-    /// be rejected in this case.
-    pub fn log_is_full(&self) -> bool {
-        self.snapshots.log_is_full(&self.replica)
+    /// Whether the log is much longer than it is when a snapshot becomes due, so that snapshots should be written without pauses.
+    pub fn is_log_long(&self) -> bool {
+        self.snapshots.is_log_long(&self.replica)
+    }
+
+    /// Whether this member doesn't serve clients yet, and has applied enough for the next snapshot while one is in progress.
+    pub(super) fn replay_outruns_snapshot(&self) -> bool {
+        !self.is_published && self.snapshots.is_outrun(&self.machine)
+    }
+
+    pub(super) const fn replica(&self) -> &Replica {
+        &self.replica
+    }
+
+    pub(super) const fn replica_mut(&mut self) -> &mut Replica {
+        &mut self.replica
     }
 
     /// Sets the size of the entries that a turn applies. With a small size, tests reach the states in which a member with a long
@@ -1231,7 +1245,7 @@ impl Node {
         self.snapshots.is_merging = is_merging;
     }
 
-    /// Reports whether the process is short of memory. The log is then full at the size at which a snapshot is due.
+    /// Reports whether the process is short of memory.
     pub const fn set_memory_short(&mut self, is_short: bool) {
         self.snapshots.is_memory_short = is_short;
     }

@@ -18,12 +18,13 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+pub(crate) mod backlog;
 mod blocked;
 pub mod handover;
 mod validation;
 
 use raft::eraftpb::{HardState, SnapshotMetadata};
-use raft::{GetEntriesContext, ProgressState, RawNode, SnapshotStatus, StateRole};
+use raft::{GetEntriesContext, Progress, ProgressState, RawNode, SnapshotStatus, StateRole};
 use ringd_storage::format::SnapshotMarker;
 use ringd_storage::ids::{MemberId, RaftIndex, Term};
 use ringd_storage::mix::splitmix;
@@ -139,9 +140,14 @@ pub struct Replica {
     installing: Option<Install>,
     /// The last accepted snapshot between the time when it is durable and the request to load it.
     durable_install: Option<Install>,
-    /// Committed entries that wait for the installation of a snapshot, for an earlier entry that is applied in steps, or for
-    /// the next turn.
+    /// The next committed entries. They wait for the installation of a snapshot, for an earlier entry that is applied in steps, or
+    /// for the next turn. Later ones stay in the log (`replica/backlog.rs`).
     deferred: VecDeque<Entry>,
+    /// The last entry that is in `deferred`, is applied, or is part of an accepted snapshot.
+    queued: u64,
+    /// The last entry that raft-rs has released for applying. It is committed, and durable here.
+    released: u64,
+    failed_reads: Option<backlog::FailedReads>,
     /// On the leader: membership changes, and proposals from members that the leader doesn't know yet, that arrived while
     /// another membership change was not applied yet.
     postponed: VecDeque<PeerMessage>,
@@ -217,6 +223,9 @@ impl Replica {
             installing: None,
             durable_install: None,
             deferred: VecDeque::new(),
+            queued: start.applied.get(),
+            released: start.applied.get(),
+            failed_reads: None,
             postponed: VecDeque::new(),
             transfer_proposals: VecDeque::new(),
             transfer_tick: None,
@@ -283,6 +292,8 @@ impl Replica {
     /// - while it installs a snapshot, or can't apply entries (`replica/blocked.rs`),
     /// - if its votes are restricted and its log doesn't reach the required position,
     /// - before raft has applied all compacted entries, because raft reads the entries after the last applied one,
+    /// - if raft would overlook a membership change that has arrived in this turn, because its search for such changes ends with
+    ///   the stored entries if some of them are only in the WAL,
     /// - as the only voter before its whole log is durable, because it becomes the leader immediately, and raft-rs expects a
     ///   leader's log to be durable.
     #[must_use]
@@ -294,7 +305,10 @@ impl Replica {
             Some(VoteFloor::From { position, .. }) => self.position() >= position,
         };
         let is_only_voter = raft.prs().conf().voters().ids().len() == 1;
+        let overlooks_change = self.raw.store().is_only_in_wal(raft.raft_log.applied + 1)
+            && raft.raft_log.unstable_entries().iter().any(|entry| entry.get_entry_type() != EntryType::EntryNormal);
         reaches_floor
+            && !overlooks_change
             && !self.defers_to_others()
             && self.installing.is_none()
             && raft.snap().is_none()
@@ -459,9 +473,9 @@ impl Replica {
         self.raw.raft.raft_log.commit_to(index.get());
     }
 
-    /// The entries in memory, without those that [`Replica::process_ready`] hasn't returned for the log yet.
-    pub(super) fn stored_entries(&self) -> impl DoubleEndedIterator<Item = &Entry> + Clone {
-        self.raw.store().iter()
+    /// See [`RaftLog::take_member_entries`].
+    pub(super) fn take_member_entries(&mut self) -> Vec<Entry> {
+        self.raw.mut_store().take_member_entries()
     }
 
     /// Starts an election if [`Replica::may_campaign`] permits it.
@@ -612,11 +626,7 @@ impl Replica {
             }
 
             self.report_persisted();
-            if self.deferred.is_empty() {
-                self.deferred = committed.into();
-            } else {
-                self.deferred.extend(committed);
-            }
+            self.release(committed);
 
             if may_apply && self.has_deferred() {
                 may_apply = self.apply_deferred(effects, &mut apply)?;
@@ -635,9 +645,9 @@ impl Replica {
     }
 
     /// Whether there are committed entries that can be applied in the next turn, or after an earlier entry that is applied in
-    /// steps.
+    /// steps. Entries that have to be read from the WAL don't count.
     pub fn has_deferred(&self) -> bool {
-        self.installing.is_none() && !self.deferred.is_empty()
+        self.installing.is_none() && self.has_next_to_apply()
     }
 
     /// Applies deferred entries. Returns whether further entries may be applied.
@@ -648,7 +658,7 @@ impl Replica {
     ) -> Result<bool, String> {
         let (mut last, mut takes_more) = (None, Ok(true));
         while let Ok(true) = takes_more
-            && let Some(entry) = self.deferred.pop_front()
+            && let Some(entry) = self.take_next_to_apply()
         {
             let index = entry.index;
             debug_assert!(index <= self.raw.raft.raft_log.committed, "only committed entries are applied");
@@ -669,6 +679,7 @@ impl Replica {
         let meta = snapshot.get_metadata();
         self.raw.mut_store().restore(meta.index, meta.term, meta.get_conf_state().clone());
         self.deferred.clear();
+        (self.queued, self.released) = (meta.index, meta.index);
         let install = Install { index: RaftIndex::new(meta.index), term: Term::new(meta.term) };
         self.installing = Some(install);
         install
@@ -857,31 +868,45 @@ impl Replica {
     /// need the entries after it. `None` if this node isn't the leader or has no active followers.
     #[must_use]
     pub fn held_by_followers(&self) -> Option<RaftIndex> {
-        let raft = &self.raw.raft;
-        if raft.state != StateRole::Leader {
-            return None;
-        }
-        let others = raft.prs().iter().filter(|(id, _)| **id != raft.id);
-        let held = others.filter_map(|(_, progress)| match progress.state {
-            ProgressState::Snapshot => Some(progress.pending_snapshot.max(progress.matched)),
-            _ => progress.recent_active.then_some(progress.matched),
-        });
-        held.min().map(RaftIndex::new)
+        self.positions_of_followers().min().map(RaftIndex::new)
     }
 
-    /// Memory of the log in bytes.
+    /// See [`Replica::held_by_followers`].
+    fn positions_of_followers(&self) -> impl Iterator<Item = u64> {
+        self.followers().filter_map(|(_, progress)| match progress.state {
+            ProgressState::Snapshot => Some(progress.pending_snapshot.max(progress.matched)),
+            _ => progress.recent_active.then_some(progress.matched),
+        })
+    }
+
+    /// The other members, if this node is the leader.
+    fn followers(&self) -> impl Iterator<Item = (u64, &Progress)> {
+        let raft = &self.raw.raft;
+        let all = self.is_leader().then(|| raft.prs().iter()).into_iter().flatten();
+        all.map(|(id, progress)| (*id, progress)).filter(|(id, _)| *id != raft.id)
+    }
+
+    /// The size of the entries in memory.
     pub fn log_memory(&self) -> u64 {
         self.raw.store().memory()
+    }
+
+    /// The size of all entries since the last compaction.
+    pub(super) fn log_size(&self) -> u64 {
+        self.raw.store().size()
     }
 
     /// The entries after `index`, including those that aren't committed. Empty if some of them are no longer in memory.
     #[must_use]
     pub fn entries_after(&self, index: RaftIndex) -> Vec<Entry> {
+        if index < self.last_in_wal_only() {
+            return Vec::new();
+        }
         let context = GetEntriesContext::empty(false);
         self.raw.raft.raft_log.entries(index.next().get(), None, context).unwrap_or_default()
     }
 
-    /// Removes entries up to `index` from the memory, but at most `limit` entries.
+    /// Removes entries up to `index` from the log, but at most `limit` entries.
     pub fn compact_step(&mut self, index: RaftIndex, limit: u64) -> Step {
         use raft::Storage as _;
         let first = self.raw.store().first_index().expect("the log is in memory");

@@ -75,6 +75,10 @@ impl<M: Medium> MemberCore<'_, M> {
             log.mark_snapshot(marker, SnapshotOrigin::Adopted);
         }
 
+        let tail_bytes = node.config().snapshots.log_bytes;
+        node.replica_mut().trim_log(tail_bytes);
+        log.set_first_for_followers(node.replica().first_for_followers());
+
         log.set_awaits_snapshot(node.is_blocked());
         log.set_compacted_deletion_bytes(node.mvcc().compacted_deletion_bytes());
         let has_changed = log.end_turn(node.queued_bytes(), node.state_bytes(), node.applied());

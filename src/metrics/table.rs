@@ -502,7 +502,7 @@ const TABLE: &[MetricRow] = &[
     ),
     (
         "ringd_log_bytes",
-        "Memory of the entries held for followers and for the next snapshot.",
+        "Size of the log entries in memory. Older entries are read from the disk.",
         Gauge(|_, s| float(s.log_bytes)),
     ),
     (

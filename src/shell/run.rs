@@ -321,6 +321,7 @@ fn log_recovered(member: &LocalMember, config: &Config, begun: Instant) {
 fn spawn_member_tasks(member: &Rc<LocalMember>, identity: Identity, wal_dir: &FsMedium) {
     glommio::spawn_local(driver::drive(Rc::clone(member))).detach();
     glommio::spawn_local(sync::sync(Rc::clone(member))).detach();
+    glommio::spawn_local(sync::read_entries(Rc::clone(member))).detach();
     glommio::spawn_local(sync::work_on_files(Rc::clone(member))).detach();
     glommio::spawn_local(release::run(Rc::clone(member))).detach();
     glommio::spawn_local(snapshot::run(Rc::clone(member), identity)).detach();

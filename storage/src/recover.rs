@@ -13,6 +13,7 @@
 //! - If the disk is full, the log is opened nevertheless. Then appends may return [`AppendError::NoSpace`] until there is a
 //!   spare.
 
+use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 
@@ -20,8 +21,10 @@ use crate::format::{
     FrameHeader, HardState, Identity, PAGE_BYTES, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, SnapshotMarker, TAIL_CUT_NAME,
     TEMPORARY_SUFFIX, align_page, parse_newest_name, parse_segment_name, parse_spare_name,
 };
-use crate::ids::{RaftIndex, Term};
+use crate::ids::{RaftIndex, SegmentSeq, Term};
 use crate::medium::{Access, Medium, StoredFile};
+use crate::outline::Outline;
+use crate::positions::{Positions, Stretch};
 use crate::prepare::{PrepareError, Spare, adopt, is_no_space, prepare_spare};
 use crate::record::{Entry, EntryRef, Record, Records};
 use crate::remedy;
@@ -66,8 +69,10 @@ pub struct Recovered<M: Medium> {
     /// The newest usable snapshot, and its file name. [`recover`] has verified all of its checksums. With [`recover_reading`],
     /// the caller decides what is verified.
     pub snapshot: Option<(SnapshotMeta, String)>,
-    /// All entries after the snapshot.
+    /// The entries after the snapshot. With [`recover_selecting`], only those of the [`Selection`].
     pub entries: Vec<Entry>,
+    /// The terms and sizes of all entries after the snapshot.
+    pub outline: Outline,
     /// The commit index is neither before the snapshot nor after the last entry.
     pub hard_state: HardState,
     /// The torn end that was cut.
@@ -101,6 +106,7 @@ impl<M: Medium> Recovered<M> {
             match record {
                 Record::Entry(entry) => {
                     frame.push_entry(&entry);
+                    self.outline.push(entry.index, entry.term, entry.data.len() + entry.context.len());
                     self.entries.push(entry.into());
                 }
                 Record::HardState(state) => {
@@ -119,6 +125,67 @@ impl<M: Medium> Recovered<M> {
     }
 }
 
+/// The entries that recovery keeps in memory. [`Wal::read_entries`] reads the others.
+#[derive(Clone, Copy, Debug)]
+pub struct Selection {
+    /// The memory for the newest entries. The last one is kept in any case.
+    pub newest_bytes: u64,
+    /// Whether to keep an older entry.
+    pub keeps_older: fn(EntryRef<'_>) -> bool,
+}
+
+impl Selection {
+    const ALL: Self = Self { newest_bytes: u64::MAX, keeps_older: |_| true };
+}
+
+/// The entries of a [`Selection`] in the part of the log that was read so far.
+#[derive(Debug)]
+struct Selected {
+    selection: Selection,
+    older: Vec<Entry>,
+    newest: VecDeque<Entry>,
+    newest_bytes: u64,
+    outline: Outline,
+}
+
+impl Selected {
+    fn new(selection: Selection) -> Self {
+        Self { selection, older: Vec::new(), newest: VecDeque::new(), newest_bytes: 0, outline: Outline::default() }
+    }
+
+    fn memory_of(entry: &Entry) -> u64 {
+        (size_of::<Entry>() + entry.data.len() + entry.context.len()) as u64
+    }
+
+    /// Removes the entries from `from` on.
+    fn truncate(&mut self, from: RaftIndex) {
+        self.outline.truncate(from);
+        while let Some(entry) = self.newest.pop_back_if(|entry| entry.index >= from) {
+            self.newest_bytes -= Self::memory_of(&entry);
+        }
+        while self.older.pop_if(|entry| entry.index >= from).is_some() {}
+    }
+
+    fn push(&mut self, entry: Entry) {
+        self.outline.push(entry.index, entry.term, entry.data.len() + entry.context.len());
+        self.newest_bytes += Self::memory_of(&entry);
+        while self.newest_bytes > self.selection.newest_bytes
+            && let Some(oldest) = self.newest.pop_front()
+        {
+            self.newest_bytes -= Self::memory_of(&oldest);
+            if (self.selection.keeps_older)(oldest.as_ref()) {
+                self.older.push(oldest);
+            }
+        }
+        self.newest.push_back(entry);
+    }
+
+    fn finish(mut self) -> (Vec<Entry>, Outline) {
+        self.older.extend(self.newest);
+        (self.older, self.outline)
+    }
+}
+
 /// Collects the entries after a snapshot, and the state of the log.
 #[derive(Debug, Default)]
 struct Collector {
@@ -129,7 +196,10 @@ struct Collector {
     /// The index of the first entry after `base`, and the number of entries without a gap from there on.
     kept: (RaftIndex, u64),
     /// The entries themselves, if the caller needs them.
-    entries: Option<Vec<Entry>>,
+    entries: Option<Selected>,
+    /// The segment that is being read.
+    segment: SegmentSeq,
+    positions: Positions,
     log: LogState,
     /// The term of the last entry.
     last_term: Term,
@@ -140,6 +210,7 @@ struct Collector {
 impl Visitor for Collector {
     fn segment(&mut self, _path: &str, header: &crate::format::SegmentHeader, _bytes: u64) {
         self.stats.segments += 1;
+        self.segment = header.seq;
         if !std::mem::replace(&mut self.is_before_first, false) {
             return;
         }
@@ -154,13 +225,16 @@ impl Visitor for Collector {
         self.markers.extend(header.snapshot);
     }
 
-    fn frame(&mut self, _offset: u64, frame: &FrameHeader, records: Records<'_>) -> Result<(), Reason> {
+    fn frame(&mut self, offset: u64, frame: &FrameHeader, records: Records<'_>) -> Result<(), Reason> {
         self.stats.frames += 1;
         self.stats.records += u64::from(frame.records);
         self.stats.bytes += frame.total_bytes();
         for record in records {
             match record.map_err(Reason::Record)? {
-                Record::Entry(entry) => self.entry(entry)?,
+                Record::Entry(entry) => {
+                    self.entry(entry)?;
+                    self.positions.add(Stretch { first: entry.index, segment: self.segment, offset }, entry.index);
+                }
                 Record::HardState(state) => {
                     self.log.hard_state = state;
                     self.log.term = self.log.term.max(state.term);
@@ -173,8 +247,8 @@ impl Visitor for Collector {
 }
 
 impl Collector {
-    fn after(base: RaftIndex, entries: Option<Vec<Entry>>) -> Self {
-        Self { base, is_before_first: true, entries, ..Self::default() }
+    fn after(base: RaftIndex, selection: Option<Selection>) -> Self {
+        Self { base, is_before_first: true, entries: selection.map(Selected::new), ..Self::default() }
     }
 
     fn entry(&mut self, entry: EntryRef<'_>) -> Result<(), Reason> {
@@ -193,7 +267,7 @@ impl Collector {
         let before = index.steps_since(first);
         self.kept = (first, if index > self.base { before + 1 } else { before });
         if let Some(entries) = &mut self.entries {
-            entries.truncate(before as usize);
+            entries.truncate(index);
             if index > self.base {
                 entries.push(entry.into());
             }
@@ -204,7 +278,7 @@ impl Collector {
     fn marker(&mut self, marker: SnapshotMarker, replaces_log: bool) -> Result<(), Reason> {
         if replaces_log {
             self.kept = (RaftIndex::ZERO, 0);
-            self.entries.iter_mut().for_each(Vec::clear);
+            self.entries.iter_mut().for_each(|entries| entries.truncate(RaftIndex::ZERO));
             self.log.last = marker.index;
             self.last_term = marker.term;
             self.log.max = self.log.max.max(marker.index);
@@ -258,6 +332,17 @@ pub fn recover_reading<M: Medium>(
     options: WalOptions,
     read: ReadSnapshot<'_>,
 ) -> Result<Recovered<M>, WalkError> {
+    recover_selecting(wal_dir, snap_dir, options, Selection::ALL, read)
+}
+
+/// Like [`recover_reading`], but only some of the entries stay in memory, however long the log is.
+pub fn recover_selecting<M: Medium>(
+    wal_dir: M,
+    snap_dir: &M,
+    options: WalOptions,
+    selection: Selection,
+    read: ReadSnapshot<'_>,
+) -> Result<Recovered<M>, WalkError> {
     options.check();
     let names = walk::names(&wal_dir)?;
     let io = |what, name: &str| {
@@ -275,7 +360,7 @@ pub fn recover_reading<M: Medium>(
     // rename, and lose everything that is appended from here on.
     wal_dir.sync_dir().map_err(io("sync", ""))?;
     let mut passed_over = Vec::new();
-    let (walked, log, snapshot) = read_log(&wal_dir, snap_dir, true, &mut passed_over, read)
+    let (walked, log, snapshot) = read_log(&wal_dir, snap_dir, Some(selection), &mut passed_over, read)
         .map_err(|error| remedy::advise(error, &wal_dir, snap_dir))?;
     let mut stats = log.stats;
     stats.snapshots_passed_over = passed_over.len() as u64;
@@ -311,13 +396,15 @@ pub fn recover_reading<M: Medium>(
         .collect();
     let identity = tail.header.identity;
     let hard_state = log.log.hard_state;
-    let wal = Wal::resume(wal_dir, identity, options, sealed, tail, spares, walked.last, log.log);
+    let wal = Wal::resume(wal_dir, identity, options, sealed, tail, spares, walked.last, (log.log, log.positions));
+    let (entries, outline) = log.entries.map(Selected::finish).unwrap_or_default();
     let must_catch_up = was_marked || cut.is_some();
     Ok(Recovered {
         wal,
         identity,
         snapshot,
-        entries: log.entries.unwrap_or_default(),
+        entries,
+        outline,
         hard_state,
         tail: cut,
         must_catch_up,
@@ -358,7 +445,7 @@ pub struct Inspection {
 pub fn inspect<M: Medium>(wal_dir: &M, snap_dir: &M) -> Result<Inspection, WalkError> {
     let mut passed_over = Vec::new();
     let mut read = |name: &str| snapshot::verify_blocks(snap_dir, name);
-    let (walk, log, snapshot) = read_log(wal_dir, snap_dir, false, &mut passed_over, &mut read)?;
+    let (walk, log, snapshot) = read_log(wal_dir, snap_dir, None, &mut passed_over, &mut read)?;
     let Collector { kept: (_, entries), log, last_term, stats, .. } = log;
     let (entries, last, hard_state) = (entries as usize, log.last, log.hard_state);
     let of_snapshot = snapshot.as_ref().map(|(meta, _)| meta.marker).filter(|marker| marker.index == last);
@@ -371,11 +458,12 @@ pub fn inspect<M: Medium>(wal_dir: &M, snap_dir: &M) -> Result<Inspection, WalkE
 ///
 /// The snapshot only has damaged values if the log doesn't continue an older one that is intact.
 pub fn contents<M: Medium>(wal_dir: &M, snap_dir: &M) -> Result<Contents, WalkError> {
-    let read_with = |read: ReadSnapshot<'_>| read_log(wal_dir, snap_dir, true, &mut Vec::new(), read);
+    let read_with = |read: ReadSnapshot<'_>| read_log(wal_dir, snap_dir, Some(Selection::ALL), &mut Vec::new(), read);
     let (walk, log, snapshot) = read_with(&mut |name| snapshot::verify_state(snap_dir, name))
         .or_else(|_| read_with(&mut |name| snapshot::verify_blocks(snap_dir, name)))?;
     let identity = walk.segments.last().expect("a walk has a tail").header.identity;
-    Ok(Contents { identity, snapshot, entries: log.entries.unwrap_or_default(), hard_state: log.log.hard_state })
+    let (entries, _) = log.entries.map(Selected::finish).unwrap_or_default();
+    Ok(Contents { identity, snapshot, entries, hard_state: log.log.hard_state })
 }
 
 type LogContents = (Walk, Collector, Option<(SnapshotMeta, String)>);
@@ -384,7 +472,7 @@ type LogContents = (Walk, Collector, Option<(SnapshotMeta, String)>);
 fn read_log<M: Medium>(
     wal_dir: &M,
     snap_dir: &M,
-    keeps_entries: bool,
+    selection: Option<Selection>,
     passed_over: &mut Vec<String>,
     read: ReadSnapshot<'_>,
 ) -> Result<LogContents, WalkError> {
@@ -404,10 +492,8 @@ fn read_log<M: Medium>(
                 }
             },
         };
-        let mut log = Collector::after(
-            candidate.as_ref().map_or(RaftIndex::ZERO, |(marker, _)| marker.index),
-            keeps_entries.then(Vec::new),
-        );
+        let mut log =
+            Collector::after(candidate.as_ref().map_or(RaftIndex::ZERO, |(marker, _)| marker.index), selection);
         let walked = walk::walk(wal_dir, &mut log)?;
         let tail = walked.segments.last().expect("a walk has a tail");
         let reject = |log: &Collector, reason| {

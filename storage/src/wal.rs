@@ -28,6 +28,7 @@ use crate::ids::{RaftIndex, SegmentSeq, Term, WalIndex};
 use crate::medium::{Medium, StoredFile};
 use crate::mix::splitmix;
 use crate::mutation::{self, Mutation};
+use crate::positions::{EntryRead, Positions, Stretch};
 use crate::prepare::{PrepareError, Retired, Spare, prepare_spare};
 use crate::record::{self, EntryRef};
 use crate::region::Region;
@@ -159,6 +160,8 @@ pub(crate) struct LogState {
 #[derive(Debug, Default)]
 struct LogChanges {
     first_entry: Option<RaftIndex>,
+    /// The first entry that no later record of the frame replaces.
+    first_kept: Option<RaftIndex>,
     last: Option<RaftIndex>,
     max: RaftIndex,
     term: Term,
@@ -194,6 +197,7 @@ pub struct Wal<M: Medium> {
     spares: VecDeque<Spare<M>>,
     buffer: FrameBuffer,
     log: LogState,
+    positions: Positions,
     appended: WalIndex,
     durable: WalIndex,
     /// The last frame that the current ticket will make durable.
@@ -244,7 +248,7 @@ impl<M: Medium> Wal<M> {
         SyncStep::Publish { medium: medium.clone(), from, to: name }.run()?;
         tail.mark_published(&medium);
         tail.mark_synced(PAGE_BYTES);
-        Ok(Self::resume(medium, identity, options, Vec::new(), tail, Vec::new(), WalIndex::ZERO, LogState::default()))
+        Ok(Self::resume(medium, identity, options, Vec::new(), tail, Vec::new(), WalIndex::ZERO, Default::default()))
     }
 
     /// Continues a recovered log.
@@ -257,7 +261,7 @@ impl<M: Medium> Wal<M> {
         tail: Tail<M>,
         spares: Vec<Spare<M>>,
         appended: WalIndex,
-        log: LogState,
+        (log, positions): (LogState, Positions),
     ) -> Self {
         let retirable = sealed.len();
         Self {
@@ -269,6 +273,7 @@ impl<M: Medium> Wal<M> {
             spares: spares.into(),
             buffer: FrameBuffer::new(),
             log,
+            positions,
             appended,
             durable: appended,
             in_flight: None,
@@ -347,6 +352,9 @@ impl<M: Medium> Wal<M> {
         self.fresh_page = false;
         self.tail.last_crc = crc;
         self.log.apply(changes);
+        if let Some(first) = changes.first_kept {
+            self.positions.add(Stretch { first, segment: self.tail.seq(), offset }, self.log.last);
+        }
         self.tail.max_raft_index = self.log.max;
         self.appended = index;
         debug_assert!(self.durable < index, "a new frame isn't durable");
@@ -453,7 +461,22 @@ impl<M: Medium> Wal<M> {
             self.retirable -= 1;
             retired.push(Retired { name, bytes });
         }
+        self.positions.retire(self.oldest_seq());
         retired
+    }
+
+    fn oldest_seq(&self) -> SegmentSeq {
+        SegmentSeq::new(self.tail.seq().get() - self.sealed.len() as u64)
+    }
+
+    /// Prepares a read of the entries from `first` on, up to `last` at most. These entries must be durable: before that, their
+    /// frames may be staged, and their segment may have the name of a spare. Returns `None` if no segment has the first one.
+    #[must_use]
+    pub fn read_entries(&self, first: RaftIndex, last: RaftIndex) -> Option<EntryRead<M>> {
+        let (stretch, end) = self.positions.find(first)?;
+        let sealed = self.sealed.get(stretch.segment.steps_since(self.oldest_seq()) as usize);
+        let name = sealed.map_or(&self.tail.name, |sealed| &sealed.name).clone();
+        Some(EntryRead { medium: self.medium.clone(), name, stretch, first, last: last.min(end) })
     }
 
     /// Adds a prepared spare.
@@ -633,6 +656,7 @@ impl<M: Medium> FrameBuilder<'_, M> {
         assert!(entry.index > RaftIndex::ZERO && entry.index <= self.last().next(), "a gap in the raft log");
         self.wal.buffer.push(|bytes| record::encode_entry(bytes, entry));
         self.changes.first_entry.get_or_insert(entry.index);
+        self.changes.first_kept = Some(self.changes.first_kept.map_or(entry.index, |first| first.min(entry.index)));
         self.changes.last = Some(entry.index);
         self.changes.max = self.changes.max.max(entry.index);
         self.changes.term = self.changes.term.max(entry.term);
@@ -659,6 +683,7 @@ impl<M: Medium> FrameBuilder<'_, M> {
         assert!(marker.index > RaftIndex::ZERO, "a snapshot of nothing");
         self.wal.buffer.push(|bytes| record::encode_snapshot_marker(bytes, &marker, true));
         self.changes.snapshot = Some(marker);
+        self.changes.first_kept = None;
         self.changes.last = Some(marker.index);
         self.changes.max = self.changes.max.max(marker.index);
         self.changes.term = self.changes.term.max(marker.term);

@@ -11,7 +11,7 @@ fn members_with_little_memory_have_equal_hashes() {
     cluster.stop(2);
     cluster.leader();
     let written = v3_client(&cluster, 0).put_long_values(0..LONG_VALUES, 1);
-    // The stopped member gets most values in a snapshot of the leader, because the log in memory is short.
+    // The stopped member gets most values in a snapshot of the leader, which keeps few entries for it.
     cluster.restart(2);
     cluster.wait_until_served(2);
     let log = cluster.log(2);

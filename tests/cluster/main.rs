@@ -5,6 +5,7 @@
 //! that disconnect members are skipped.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests of real processes measure real time")]
 
+mod backlog;
 mod comparison;
 mod discovery;
 mod dns;

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use ringd_testkit::cluster::Cluster;
 use ringd_testkit::load::{WriteLoad, overload, quantile};
-use ringd_testkit::{Instance, PATIENCE, Server, wait_until};
+use ringd_testkit::{Instance, PATIENCE, Server};
 
 use crate::{TOO_MANY, assert_refused, put, status};
 
@@ -44,7 +44,7 @@ fn writes_above_the_limit_for_pending_bytes_get_status_503() {
 }
 
 #[test]
-fn the_log_stays_within_its_limit_while_snapshots_fail() {
+fn writes_succeed_and_the_log_leaves_the_memory_while_snapshots_fail() {
     const SNAPSHOT_COUNT: u64 = 500;
     let count = SNAPSHOT_COUNT.to_string();
     let instance = Instance::with_flags(&["--snapshot-count", &count, "--ringd-log-bytes", "500000"]);
@@ -60,23 +60,20 @@ fn the_log_stays_within_its_limit_while_snapshots_fail() {
         fs::create_dir(obstacle).expect("a directory");
     }
     let form = format!("value={}", "x".repeat(2000));
-    let refused = (0..2 * SNAPSHOT_COUNT).find_map(|key| {
+    for key in 0..SNAPSHOT_COUNT + 100 {
         let response = put(&mut client, &format!("/k/{key}"), &form);
-        (response.status != 201).then_some((key, response))
-    });
-    let (accepted, response) = refused.expect("writes are refused after a snapshot has failed");
-    assert_refused(&response, 503, TOO_MANY);
-    assert!((SNAPSHOT_COUNT / 2..=SNAPSHOT_COUNT + 10).contains(&accepted), "{accepted}");
-    server.wait_for_log("exceeds --ringd-log-bytes");
-    assert_eq!(status(&mut client, "/v2/keys/k/0?quorum=true"), 200);
-    assert!(instance.metric("ringd_log_bytes") > 500_000.0);
-    assert!(instance.metric("ringd_writes_refused_total{reason=\"overload\"}") >= 1.0);
+        assert_eq!(response.status, 201, "{}", response.text());
+    }
+    server.wait_for_log("snapshot begins");
+    assert!(instance.metric("ringd_log_bytes") <= 500_000.0);
 
+    server.kill();
     for obstacle in &obstacles {
         fs::remove_dir(obstacle).expect("an empty directory");
     }
-    wait_until("writes to be accepted", || put(&mut client, "/again", "value=1").status < 300);
-    assert!(server.stderr().contains("a snapshot has replaced a part of the log"), "{}", server.stderr());
+    let _server = instance.start();
+    assert_eq!(status(&mut instance.connect(), "/v2/keys/k/0?quorum=true"), 200);
+    assert!(instance.metric("ringd_log_bytes") <= 500_000.0);
 }
 
 /// `cargo bench --bench overload` measures a longer overload, with a constant rate of writes.
@@ -84,7 +81,6 @@ fn the_log_stays_within_its_limit_while_snapshots_fail() {
 fn an_overloaded_leader_stays_leader_and_serves_reads_in_bounded_memory() {
     const TIME: Duration = Duration::from_secs(8);
     const RECOVERY_PATIENCE: Duration = Duration::from_secs(60);
-    /// Includes the entries that the leader keeps for slow followers, at most 256 MiB. The rest is for buffers.
     const RESIDENT_MAX: f64 = 768.0 * 1024.0 * 1024.0;
     // With a long election timeout, a busy machine causes no election.
     let flags = ["--election-timeout", "5000", "--snapshot-count", "2000", "--ringd-writes-pending-bytes", "2097152"];

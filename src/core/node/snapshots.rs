@@ -2,7 +2,7 @@
 //! afterwards.
 //!
 //! There is at most one snapshot at a time. An incremental snapshot only contains changes since the one on which it is
-//! based. Entries before a snapshot stay in memory for slow followers, within the limits of [`SnapshotPolicy`].
+//! based. Entries before a snapshot stay in the log for slow followers, within the limits of [`SnapshotPolicy`].
 
 use ringd_storage::format::SnapshotMarker;
 use ringd_storage::ids::RaftIndex;
@@ -18,10 +18,10 @@ use crate::v3::{Mvcc, SharedValues};
 
 /// Maximum size of the event history in a snapshot. A follower that receives the snapshot may have a small disk.
 const HISTORY_BYTES_MAX: usize = 16 << 20;
-/// Maximum size of the entries before a snapshot that remain in memory for slow followers. A follower receives as much in about
+/// Maximum size of the entries before a snapshot that remain in the log for slow followers. A follower receives as much in about
 /// a second.
 const CATCH_UP_BYTES_MAX: u64 = 64 << 20;
-/// Maximum number of entries that a turn removes from memory after a snapshot, which limits the duration of a turn. If
+/// Maximum number of entries that a turn removes from the log after a snapshot, which limits the duration of a turn. If
 /// a turn appends many entries, the maximum is twice their number, so that the log doesn't grow under load.
 const COMPACT_STEP: u64 = 1024;
 /// The keys that compactions have removed since the last snapshot may take this much memory, or [`SnapshotPolicy::bytes`] if
@@ -30,20 +30,20 @@ const REMOVED_BYTES_MIN: u64 = 4 << 20;
 /// The same limit while the process is short of memory.
 const REMOVED_BYTES_SHORT: u64 = 1 << 20;
 
-/// When a node creates snapshots, and how much of the log remains in memory.
+/// When a node creates snapshots, and how much of the log remains.
 #[derive(Clone, Debug)]
 pub struct SnapshotPolicy {
     /// Number of applied entries between two snapshots. Zero means one.
     pub entries: u64,
-    /// Size of the applied entries between two snapshots, for large entries. Limits the size of the log on disk and in memory.
+    /// Size of the applied entries between two snapshots, for large entries. Limits the size of the log.
     pub bytes: u64,
-    /// Number of entries before a snapshot that remain in memory for slow followers (etcd: 5000).
+    /// Number of entries before a snapshot that remain in the log for slow followers (etcd: 5000).
     pub catch_up_entries: u64,
-    /// While the log in memory is not larger than this, it also keeps all entries that active followers lack. Without
+    /// While the log is not larger than this, it also keeps all entries that active followers lack. Without
     /// these entries, a follower that has just received a snapshot would need another one if this node has created one
     /// in the meantime.
     pub lagging_bytes: u64,
-    /// The log accepts no more entries at this size if a snapshot fails or takes too long.
+    /// Maximum size of the committed entries in memory. Older ones are read from the WAL.
     pub log_bytes: u64,
 }
 
@@ -98,7 +98,7 @@ pub(super) struct Snapshots {
     capture: Option<Capture>,
     /// A captured snapshot that is not durable yet.
     in_flight: Option<SnapshotSummary>,
-    /// The entries up to here can be removed from memory.
+    /// The entries up to here can be removed from the log.
     compact_to: Option<RaftIndex>,
     /// The last entry of the log at the end of the last turn.
     log_end: RaftIndex,
@@ -197,7 +197,8 @@ impl Snapshots {
         let is_log_long = new_entries >= self.policy.entries.max(1) || new_bytes >= self.policy.bytes;
         // If the state is larger than the new entries, a full snapshot would mostly repeat the previous one.
         let is_worthwhile = base.is_some() || new_bytes >= machine.bytes().min(self.policy.bytes);
-        let for_memory = self.log_is_full(replica) && can_retry_now;
+        // Values can only leave the memory through a snapshot.
+        let for_memory = can_retry_now && (self.is_memory_short || self.is_log_long(replica));
         // If disk space is short, a failed snapshot that contained the event history is repeated immediately without it.
         let may_fit = |failed| can_retry(failed) || self.has_history;
         let for_space = self.needs_space && self.failed_at.map_or(new_entries > 0, may_fit);
@@ -213,18 +214,18 @@ impl Snapshots {
         (is_due && is_possible && is_idle).then(|| base.map_or(SnapshotKind::Full, SnapshotKind::Incremental))
     }
 
-    /// Whether writes will be rejected or wait if the snapshot that is due doesn't start.
+    /// Whether the snapshot that is due must not wait.
     pub(super) fn is_urgent(&self, replica: &Replica) -> bool {
-        self.needs_space || self.replaces_log || replica.log_memory() > self.log_bytes_max() / 2
+        self.needs_space || self.replaces_log || self.is_log_long(replica)
     }
 
-    /// Requests a snapshot that replaces the whole log in memory. The caller applies no entries until
+    /// Requests a snapshot that replaces the whole log. The caller applies no entries until
     /// [`Self::has_replaced_log`].
     pub(super) const fn replace_log(&mut self) {
         self.replaces_log = true;
     }
 
-    /// Whether the snapshot from [`Self::replace_log`] is durable, and the entries up to `index` have left the memory.
+    /// Whether the snapshot from [`Self::replace_log`] is durable, and the entries up to `index` have left the log.
     pub(super) fn has_replaced_log(&self, index: RaftIndex) -> bool {
         self.base.is_some_and(|base| base.index >= index) && self.compact_to.is_none()
     }
@@ -369,26 +370,24 @@ impl Snapshots {
         self.compact_to = Some(marker.index);
     }
 
-    /// Whether the log in memory exceeds its limit while a snapshot is in progress, has failed, doesn't fit on the disk, or has
-    /// to come from the leader.
-    pub(super) fn log_is_full(&self, replica: &Replica) -> bool {
-        let is_in_progress = self.capture.is_some() || self.in_flight.is_some() || self.is_blocked;
-        (is_in_progress || self.failed_at.is_some() || self.lacks_space())
-            && replica.log_memory() > self.log_bytes_max()
+    /// See [`super::Node::is_log_long`].
+    pub(super) fn is_log_long(&self, replica: &Replica) -> bool {
+        replica.log_size() / 2 > self.policy.bytes
     }
 
-    fn log_bytes_max(&self) -> u64 {
-        let SnapshotPolicy { bytes, log_bytes, .. } = self.policy;
-        if self.is_memory_short { log_bytes.min(bytes) } else { log_bytes }
+    /// Whether the size of the applied entries calls for the next snapshot while one is still in progress.
+    pub(super) const fn is_outrun(&self, machine: &Machine) -> bool {
+        let is_in_progress = self.capture.is_some() || self.in_flight.is_some();
+        is_in_progress && machine.applied_bytes - self.bytes_from >= self.policy.bytes
     }
 
-    /// Removes entries from memory that the last snapshot contains. Entries that active followers lack are kept within
+    /// Removes entries from the log that the last snapshot contains. Entries that active followers lack are kept within
     /// [`SnapshotPolicy::lagging_bytes`].
     pub(super) fn compact_log(&mut self, replica: &mut Replica) {
         let end = replica.last_index();
         let appended = end.get().saturating_sub(std::mem::replace(&mut self.log_end, end).get());
         let Some(covered) = self.compact_to else { return };
-        let keeps_for_followers = replica.log_memory() <= self.policy.lagging_bytes;
+        let keeps_for_followers = replica.log_size() <= self.policy.lagging_bytes;
         let held = replica.held_by_followers().filter(|_| keeps_for_followers);
         let target = held.map_or(covered, |held| held.min(covered));
         if replica.compact_step(target, COMPACT_STEP.max(2 * appended)).is_done() {

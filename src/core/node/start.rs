@@ -8,19 +8,26 @@
 use ringd_storage::ids::{MemberId, Term, UnixNanos};
 use ringd_storage::medium::Medium;
 use ringd_storage::mutation::{self, Mutation};
-use ringd_storage::recover::Recovered;
+use ringd_storage::recover::{Recovered, Selection};
 
 use super::start_phase::StartPhase;
 use super::{Node, NodeStart};
 use crate::entries::entry_from_record;
 use crate::event::{Effects, Notice};
 use crate::install::State;
+use crate::logged_members::affects_members;
 use crate::membership::{BOOTSTRAP_TERM, Membership};
 use crate::raft_log::RaftLog;
 use crate::v2::StoreOptions;
 use crate::vote_guard::VoteRestriction;
 
 impl NodeStart {
+    /// The entries that a recovery has to keep in memory for [`Self::recovered`], with a tail of `tail_bytes`.
+    #[must_use]
+    pub const fn selection(tail_bytes: u64) -> Selection {
+        Selection { newest_bytes: tail_bytes, keeps_older: affects_members }
+    }
+
     /// The start after a recovery. `state` is the content of the snapshot that the recovery has chosen.
     #[must_use]
     pub fn recovered(
@@ -33,8 +40,9 @@ impl NodeStart {
         let marker = base.map(|meta| meta.marker).unwrap_or_default();
         let (voters, learners) = base.map_or((&[][..], &[][..]), |meta| (&meta.voters, &meta.learners));
         let entries = recovered.entries.iter().map(|entry| entry_from_record(entry.as_ref())).collect();
+        let empty = RaftLog::recovered(&recovered.hard_state, voters, learners, marker.index, marker.term, Vec::new());
         Self {
-            log: RaftLog::recovered(&recovered.hard_state, voters, learners, marker.index, marker.term, entries),
+            log: empty.with_outline(recovered.outline.clone(), entries),
             applied: marker.index,
             applied_term: marker.term,
             state,

@@ -2,7 +2,6 @@
 
 use ringd_storage::ids::{MemberId, RaftIndex};
 
-use crate::entries::EntryType;
 use crate::logged_members::LoggedMembers;
 use crate::membership::Membership;
 use crate::replica::Replica;
@@ -22,16 +21,13 @@ impl StartPhase {
     pub(super) fn new(own: MemberId, members: &Membership, replica: &mut Replica) -> Self {
         let logged = LoggedMembers { members: members.clone(), voters: replica.voters().collect() };
         let mut phase = Self { committed: replica.committed(), logged };
-        let log = replica.stored_entries();
-        let last_change = log.clone().rfind(|entry| entry.get_entry_type() != EntryType::EntryNormal);
-        let last_change = last_change.map_or(0, |entry| entry.index);
 
-        for entry in log.take_while(|entry| entry.index <= last_change) {
+        for entry in replica.take_member_entries() {
             if entry.index > phase.committed.get() && !phase.logged.is_only_voter(own) {
                 break;
             }
             phase.committed = phase.committed.max(RaftIndex::new(entry.index));
-            phase.logged.follow(entry);
+            phase.logged.follow(&entry);
         }
 
         replica.commit_to(phase.committed);

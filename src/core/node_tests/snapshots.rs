@@ -44,34 +44,25 @@ fn an_append_that_starts_before_the_commit_index_is_accepted() {
 }
 
 #[test]
-fn the_log_is_full_until_a_failed_snapshot_was_repeated() {
+fn a_failed_snapshot_is_repeated_if_the_log_is_long() {
     let mut cluster = TestCluster::with_leader(1);
     let value = "v".repeat(100 << 10);
     let fill = |cluster: &mut TestCluster, seq| {
         cluster.put(0, seq, "/k", &value, None);
         cluster.run();
     };
-    for seq in 0..12 {
-        assert!(!cluster.nodes[0].log_is_full(), "no snapshot has failed");
-        fill(&mut cluster, seq);
-        if cluster.nodes[0].capturing() {
-            break;
-        }
-    }
-    assert!(cluster.nodes[0].log_memory() > cluster.nodes[0].config().snapshots.log_bytes);
+    (0..21).for_each(|seq| fill(&mut cluster, seq));
+    assert!(cluster.nodes[0].capturing() && cluster.nodes[0].is_log_long());
     let mut bytes = Vec::new();
     while cluster.nodes[0].capture_step(&mut bytes, 1 << 20).is_none() {}
-    assert!(cluster.nodes[0].log_is_full(), "the snapshot is not durable yet");
     cluster.input(0, Input::SnapshotFailed);
     cluster.run();
-    assert!(cluster.nodes[0].log_is_full() && !cluster.nodes[0].capturing(), "the next attempt comes later");
+    assert!(!cluster.nodes[0].capturing(), "the next attempt comes later");
     let ticks = usize::try_from(cluster.nodes[0].config().request_timeout_ticks).unwrap();
     cluster.tick(ticks);
     assert!(cluster.nodes[0].capturing(), "another attempt without new entries");
     cluster.complete_snapshot(0);
-    assert!(!cluster.nodes[0].log_is_full());
-    fill(&mut cluster, 20);
-    assert!(!cluster.nodes[0].log_is_full());
+    assert!(!cluster.nodes[0].is_log_long());
 }
 
 #[test]

@@ -101,7 +101,7 @@ impl Replica {
     /// Adopts the offered snapshot as soon as its last entry is committed and durable here.
     pub(super) fn adopt_snapshot(&mut self, effects: &mut Effects) {
         let log = &self.raw.raft.raft_log;
-        let received = self.deferred.back().map_or(log.applied, |entry| entry.index);
+        let received = self.released;
         let Some(meta) = self.blocking.offered.take_if(|meta| meta.index <= received || self.installing.is_some())
         else {
             return;
@@ -114,6 +114,7 @@ impl Replica {
         }
 
         self.deferred.retain(|entry| entry.index > meta.index);
+        self.queued = self.queued.max(meta.index);
         self.raw.advance_apply_to(meta.index);
         self.change_configuration_to(state);
         self.raw.mut_store().set_snapshot(meta.index, meta.term, state.clone());

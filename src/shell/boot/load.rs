@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use ringd_storage::fs::{FsFile, FsMedium};
 use ringd_storage::medium::Medium as _;
-use ringd_storage::recover::{Recovered, recover_reading};
+use ringd_storage::recover::{Recovered, Selection, recover_selecting};
 use ringd_storage::snapshot::{LONG_VALUE_BYTES, SnapshotError, SnapshotMeta, SnapshotReader};
 use ringd_storage::wal::WalOptions;
 
@@ -71,11 +71,11 @@ impl ItemBatch {
 /// `on_progress` is called after each batch. Also returns the files that contain the long values of the state.
 ///
 /// # Errors
-/// The errors of [`recover_reading`], a snapshot with invalid items, or a process that needs more than `memory_max` bytes.
+/// The errors of [`recover_selecting`], a snapshot with invalid items, or a process that needs more than `memory_max` bytes.
 pub async fn recover(
     wal_dir: FsMedium,
     snap_dir: &FsMedium,
-    options: WalOptions,
+    (options, selection): (WalOptions, Selection),
     (store_options, memory_max): (&StoreOptions, u64),
     on_progress: impl Fn(LoadProgress),
 ) -> Result<(Recovered<FsMedium>, State, LoadedSnapshot), StartError> {
@@ -84,7 +84,7 @@ pub async fn recover(
     // Spawned, because the thread must start before the result is awaited.
     let recovering = glommio::spawn_local(glommio::executor().spawn_blocking(move || {
         let mut read = |name: &str| read(&medium, name, &sender);
-        recover_reading(wal_dir, &medium, options, &mut read)
+        recover_selecting(wal_dir, &medium, options, selection, &mut read)
     }));
 
     let (mut loading, mut files) = (Ok(StateLoader::new(store_options)), None);
@@ -181,6 +181,7 @@ mod tests {
     use ringd_storage::wal::Wal;
 
     use super::*;
+    use crate::core::node::NodeStart;
     use crate::core::v3::ApplyContext;
     use crate::shell::host::executor;
 
@@ -246,8 +247,15 @@ mod tests {
                 }
             });
             let on_progress = |progress| reports.borrow_mut().push(progress);
-            let (recovered, state, _) =
-                recover(wal_dir, &snap_dir, options, (&StoreOptions::default(), u64::MAX), on_progress).await.unwrap();
+            let (recovered, state, _) = recover(
+                wal_dir,
+                &snap_dir,
+                (options, NodeStart::selection(0)),
+                (&StoreOptions::default(), u64::MAX),
+                on_progress,
+            )
+            .await
+            .unwrap();
             other.cancel().await;
             (recovered, state)
         });

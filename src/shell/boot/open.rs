@@ -40,7 +40,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Size of the first segment of a new log. It is filled with zeros before the member can start, and a segment of normal
 /// size would take seconds on a busy disk. Later segments are created in the background.
 const FIRST_SEGMENT_BYTES: u64 = 4 << 20;
-/// Maximum size of the log in memory while it also keeps entries for slow followers. About this much is written while a
+/// Maximum size of the log while it also keeps entries for slow followers. About this much is written while a
 /// follower receives a snapshot of a few gigabytes, and the follower needs these entries next.
 const LAGGING_BYTES_MAX: u64 = 256 << 20;
 
@@ -118,9 +118,10 @@ pub async fn open_node(
         (initial_members, founds) = (first_start.members, Some(first_start.founds));
     }
 
+    let log_options = (options, NodeStart::selection(memory.ceilings.log));
     let loading = (&store_options, memory.process.exhausted);
     let (mut recovered, mut state, mut values) =
-        load::recover(wal_dir.clone(), directory.snap(), options, loading, &on_progress).await?;
+        load::recover(wal_dir.clone(), directory.snap(), log_options, loading, &on_progress).await?;
 
     for reason in &recovered.passed_over {
         tracing::warn!("a snapshot cannot be used, so an older one or the whole log is read: {reason}");
@@ -160,7 +161,7 @@ pub async fn open_node(
             (true, Some(restoring)) => {
                 restoring.begin(directory.snap(), &mut recovered).await?;
                 drop(recovered);
-                let read = load::recover(wal_dir, directory.snap(), options, loading, on_progress);
+                let read = load::recover(wal_dir, directory.snap(), log_options, loading, on_progress);
                 (recovered, state, values) = read.await?;
             }
             (false, _) => {}

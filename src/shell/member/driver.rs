@@ -41,8 +41,6 @@ pub const NO_CLIENT: ClientToken = ClientToken { slot: u32::MAX, generation: 0, 
 
 /// Turns that apply entries and take longer than this are logged, as in etcd.
 const SLOW_APPLY: Duration = Duration::from_millis(100);
-/// Snapshots have precedence over writes when the log in memory exceeds this size, or half of its limit.
-const LONG_LOG_BYTES: u64 = 512 << 20;
 
 /// This member's information about the leader.
 pub struct Leadership {
@@ -269,8 +267,7 @@ impl LocalMember {
         let newly_applied = node.applied().get() - applied_before.get();
         self.memory.note_disarm_count(node.alarms().disarm_count());
         self.memory.update_alarm(node.quota_bytes());
-        self.memory.update_log_state(node.log_is_full(), node.log_memory());
-        self.disk.is_log_long.set(node.log_memory() > LONG_LOG_BYTES.min(self.memory.ceilings().log / 2));
+        self.disk.is_log_long.set(node.is_log_long());
 
         let (applied, erasure) = (node.applied(), node.erasure());
         self.applied.set_erased(erasure.until(), erasure.entry(), erasure.is_pending_on(node.config().id));
@@ -304,8 +301,13 @@ impl LocalMember {
         // After the append, so that other threads find all entries up to `applied` in the log.
         self.applied.set_applied(applied);
 
-        if self.disk.change(|log| self.with_core(log, |core| core.end_turn(&effects))) {
+        let (has_room, has_read) =
+            self.disk.change(|log| self.with_core(log, |core| (core.end_turn(&effects), core.has_log_read())));
+        if has_room {
             self.retry_waiting();
+        }
+        if has_read {
+            self.disk.read_wanted.notify();
         }
         self.disk.request_sync();
         if entries > 0 {

@@ -31,11 +31,12 @@ pub struct Disk {
     pub(super) sync_wanted: Notify,
     pub(super) job_wanted: Notify,
     pub(super) merge_wanted: Notify,
+    pub(super) read_wanted: Notify,
     /// A sync was requested, but not submitted to the executor yet.
     unsubmitted: Cell<bool>,
     /// Writes wait for room, or may have to wait soon, so snapshots are written without pauses.
     pub(super) hurry: Arc<AtomicBool>,
-    /// The log in memory is so long that snapshots have precedence over writes.
+    /// See [`Node::is_log_long`](crate::core::node::Node::is_log_long).
     pub(super) is_log_long: Cell<bool>,
     /// The part of the next spare segment that should be filled already, in thousandths.
     pub(super) spare_due_per_mille: Arc<AtomicU64>,
@@ -46,6 +47,8 @@ pub struct Disk {
     /// Creates and deletes files of the log, which can take seconds.
     pub(super) file_worker: WorkerThread,
     pub(super) releases: ReleaseQueue,
+    /// Reads entries that have left the memory.
+    pub(super) read_worker: WorkerThread,
     /// Number of completed syncs.
     pub syncs: Cell<u64>,
     pub(super) syncing_since: Cell<Option<Instant>>,
@@ -68,11 +71,13 @@ impl Disk {
             log_worker: WorkerThread::start("ringd-log")?,
             file_worker: WorkerThread::start("ringd-files")?,
             releases: ReleaseQueue::default(),
+            read_worker: WorkerThread::start("ringd-entries")?,
             log: RefCell::new(log),
             directory,
             sync_wanted: Notify::default(),
             job_wanted: Notify::default(),
             merge_wanted: Notify::default(),
+            read_wanted: Notify::default(),
             unsubmitted: Cell::new(false),
             hurry: Arc::new(AtomicBool::new(false)),
             is_log_long: Cell::new(false),

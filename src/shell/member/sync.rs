@@ -27,6 +27,7 @@ use super::log::Disk;
 use super::release::FREE_BYTES_MIN;
 use crate::core::event::Input;
 use crate::core::log_manager::LogManager;
+use crate::core::log_reads::UnreadableEntry;
 use crate::metrics::nanos;
 use crate::shell::host::clock;
 use crate::shell::host::ending::die;
@@ -37,11 +38,6 @@ const FILL_PAUSE: Duration = Duration::from_millis(1);
 /// Interval between checks for free space while the disk is full. On file systems where files can share blocks, the
 /// check is always repeated, because a copy of the log can make new blocks necessary at any time.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
-/// While a snapshot lags behind the log, each sync is followed by a pause of this multiple of its duration. The snapshot
-/// then gets most of the disk's time, and bulk writes slow down before the log reaches its memory limit and rejects them.
-const SNAPSHOT_PAUSE_PER_SYNC: u32 = 2;
-/// Upper limit of the pause after a sync, so that a single slow sync doesn't delay further writes for long.
-const SNAPSHOT_PAUSE_MAX: Duration = Duration::from_millis(50);
 /// Longer syncs are logged, as in etcd.
 const SLOW_SYNC: Duration = Duration::from_secs(1);
 
@@ -66,9 +62,6 @@ pub async fn sync(member: Rc<LocalMember>) {
             member.input(Input::Persisted { upto });
             // This turn applies the durable entries and appends the next ones, so that their sync begins immediately.
             member.turn();
-            if disk.is_log_long.get() && disk.log.borrow().is_writing_snapshot() {
-                Timer::new((took * SNAPSHOT_PAUSE_PER_SYNC).min(SNAPSHOT_PAUSE_MAX)).await;
-            }
         }
     }
 }
@@ -120,6 +113,22 @@ async fn perform(member: &LocalMember, mut ticket: SyncTicket<FsMedium>) -> Sync
 fn stop(disk: &Disk, message: &str) -> ! {
     let _ = disk.log.borrow_mut().poison(message);
     die(message)
+}
+
+/// Reads entries that have left the memory, for followers and for applying.
+pub async fn read_entries(member: Rc<LocalMember>) {
+    loop {
+        member.disk.read_wanted.wait().await;
+        let Some(read) = member.change(|core| core.next_log_read()) else { continue };
+
+        let result = member.disk.read_worker.run(move || read.run()).await;
+
+        match member.change(|core| core.log_read_ended(result)) {
+            Ok(()) => {}
+            Err(error @ UnreadableEntry::Applied(..)) => tracing::error!("{error}"),
+            Err(error @ UnreadableEntry::Unapplied(..)) => die(&error.to_string()),
+        }
+    }
 }
 
 /// Performs the jobs of the log manager, one after the other.

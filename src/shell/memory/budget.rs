@@ -94,8 +94,6 @@ impl MemoryBudget {
         };
         Self {
             process: thresholds(total),
-            // While a snapshot is written, each new value is in memory up to three times: in the log, in the key space
-            // and in the captured state. The log's quarter therefore stands for three quarters.
             values: total / VALUES_PART,
             history: share("ringd-history-bytes", history, 8),
             snapshot: (total / 32).max(SNAPSHOT_BYTES_MIN),
@@ -103,7 +101,7 @@ impl MemoryBudget {
                 quota: ceilings.quota,
                 writes_pending: share("ringd-writes-pending-bytes", ceilings.writes_pending, 16),
                 bodies: share("ringd-bodies-bytes", ceilings.bodies, 8),
-                log: share("ringd-log-bytes", ceilings.log, 4),
+                log: share("ringd-log-bytes", ceilings.log, 64),
                 answers: share("ringd-answers-bytes", ceilings.answers, 8),
             },
         }
@@ -145,12 +143,12 @@ mod tests {
     #[test]
     fn limits_fit_the_memory_unless_the_user_has_set_them() {
         let ceilings =
-            Ceilings { quota: 2 << 30, writes_pending: 64 << 20, log: 2 << 30, bodies: 256 << 20, answers: 256 << 20 };
+            Ceilings { quota: 2 << 30, writes_pending: 64 << 20, log: 16 << 20, bodies: 256 << 20, answers: 256 << 20 };
         assert_eq!(MemoryBudget::of(64 << 30, &ceilings, 64 << 20, |_| false).ceilings, ceilings);
         let small = MemoryBudget::of(1 << 30, &ceilings, 64 << 20, |name| name == "ringd-answers-bytes");
         assert_eq!(MemoryBudget::of(64 << 20, &ceilings, 64 << 20, |_| false).history, 8 << 20);
-        let expected = Ceilings { writes_pending: 64 << 20, log: 256 << 20, bodies: 128 << 20, ..ceilings };
+        let expected = Ceilings { writes_pending: 64 << 20, log: 16 << 20, bodies: 128 << 20, ..ceilings };
         assert_eq!((small.ceilings, small.snapshot, small.history), (expected, 32 << 20, 64 << 20));
-        assert!(small.values + 3 * small.ceilings.log <= 1 << 30, "the values and three copies of a full log fit");
+        assert_eq!(MemoryBudget::of(64 << 20, &ceilings, 64 << 20, |_| false).ceilings.log, 1 << 20);
     }
 }

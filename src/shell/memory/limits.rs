@@ -1,4 +1,4 @@
-//! Memory limits: the quota of the key space and its NOSPACE alarm, writes in progress, the log in memory, and
+//! Memory limits: the quota of the key space and its NOSPACE alarm, writes in progress, and
 //! the pools for requests and responses (`pool.rs`).
 //!
 //! 1. The quota is checked before a write is proposed, and only by the member that received the write. All members
@@ -120,7 +120,6 @@ pub struct MemoryLimits {
     disarm_count: Cell<u64>,
     /// Whether `alarm disarm` was applied since the last update of the alarm.
     is_disarmed: Cell<bool>,
-    log_is_full: Cell<bool>,
     pub process: ProcessMemory,
     /// The pool for requests.
     pub bodies: Rc<Pool>,
@@ -148,7 +147,6 @@ impl MemoryLimits {
             over_quota: Cell::new(false),
             disarm_count: Cell::new(0),
             is_disarmed: Cell::new(false),
-            log_is_full: Cell::new(false),
             process: ProcessMemory::new(thresholds),
             watches: Rc::default(),
             events: Rc::default(),
@@ -179,26 +177,9 @@ impl MemoryLimits {
         }
     }
 
-    /// Records after a turn whether the log in memory is full ([`Node::log_is_full`]), and logs changes.
-    pub fn update_log_state(&self, is_full: bool, log_bytes: u64) {
-        if self.log_is_full.replace(is_full) == is_full {
-            return;
-        }
-        let limit = self.ceilings.log;
-        if is_full {
-            tracing::warn!(
-                log_bytes,
-                limit,
-                "the log in memory exceeds --ringd-log-bytes or the free memory; writes are rejected until a snapshot replaces a part of it"
-            );
-        } else {
-            tracing::info!(log_bytes, limit, "a snapshot has replaced a part of the log; writes are accepted again");
-        }
-    }
-
-    /// Whether entries and proposals from other members are rejected, because the log or the process has no more memory.
+    /// Whether entries and proposals from other members are rejected, because the process has no more memory.
     pub const fn rejects_entries(&self) -> bool {
-        self.log_is_full.get() || self.process.is_exhausted.get()
+        self.process.is_exhausted.get()
     }
 
     fn update(&self, store_bytes: u64) -> Option<AlarmChange> {
@@ -238,7 +219,7 @@ impl MemoryLimits {
         }
 
         let is_too_much = under_way > 0 && under_way + cost > self.ceilings.writes_pending;
-        if self.log_is_full.get() || is_too_much || self.process.lacks_room_for(cost) {
+        if is_too_much || self.process.lacks_room_for(cost) {
             Admission::Refused(WriteRejection::Overload)
         } else {
             Admission::Yes

@@ -4,6 +4,7 @@
 mod bolt_rules;
 mod common;
 mod crash_model;
+mod entries;
 mod etcd_files;
 mod formats;
 mod layers;

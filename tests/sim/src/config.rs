@@ -174,13 +174,13 @@ pub struct RunConfig {
     pub snapshot_entries: u64,
     /// The number of files that a snapshot may consist of before they are merged.
     pub layers: usize,
-    /// The number of entries that are kept in memory after a snapshot.
+    /// The number of entries that are kept in the log after a snapshot.
     pub catch_up_entries: u64,
-    /// The maximum size of the entries in memory that the leader keeps for slow followers.
+    /// The maximum size of the entries that the leader keeps for slow followers.
     pub lagging_bytes: u64,
     /// Whether the values of the v3 API stay in the files of snapshots.
     pub values_on_disk: bool,
-    /// The maximum size of the log in memory while a snapshot is being written or has failed.
+    /// The maximum size of the committed entries in memory. Older ones are read from the WAL.
     pub log_bytes: u64,
     /// The number of events that are kept for watchers.
     pub history_events: usize,
@@ -235,6 +235,7 @@ impl RunConfig {
         // entries that a follower may receive in one turn.
         let segment_bytes = if value_bytes < 100 { *rng.pick(&[64 << 10, 256 << 10]) } else { 256 << 10 };
         let max_entries = segment_bytes * 2 / 5 / (value_bytes + 150);
+        let short_tail = *Rng::new(seed, 1012).pick(&[0, 0, 1 << 10, 8 << 10]);
         let min_latency = rng.range(50 * MICRO, 500 * MICRO);
         Self {
             members: if grows { 1 } else { members },
@@ -259,7 +260,7 @@ impl RunConfig {
             // Mostly 0: sending snapshots to slow followers is the more complex case.
             lagging_bytes: *Rng::new(seed, 1001).pick(&[0, 0, 0, 16 << 10, 64 << 10]),
             values_on_disk: Rng::new(seed, 1007).chance(500_000),
-            log_bytes: *Rng::new(seed, 1003).pick(&[u64::MAX, u64::MAX, 2 * segment_bytes]),
+            log_bytes: *Rng::new(seed, 1003).pick(&[u64::MAX, u64::MAX, short_tail]),
             history_events: *rng.pick(&[10, 50, 1000]),
             fault_period: rng.range(20, 60) * SECOND,
             value_bytes,

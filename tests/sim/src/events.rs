@@ -46,6 +46,8 @@ pub enum SimEvent {
     MergeStep(HostId, Incarnation),
     /// The next step of moving values to snapshot files.
     PlaceStep(HostId, Incarnation),
+    /// The disk has read entries that have left the memory.
+    ReadLog(HostId, Incarnation),
     /// The disk has read a value that the node needs.
     ReadValue(HostId, Incarnation, Box<KeyValue>),
     /// The disk has read a value that another member needs.

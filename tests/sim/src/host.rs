@@ -8,7 +8,7 @@
 //! | [`Host::start`] | `src/shell/boot/open.rs` |
 //! | [`MemberProcess::receive`], [`MemberProcess::receive_forwarded`] | `src/shell/member/driver.rs` |
 //! | [`MemberProcess::begin_sync`], [`MemberProcess::sync_step`] | `src/shell/member/sync.rs` |
-//! | [`MemberProcess::do_file_work`] | `src/shell/member/sync.rs` |
+//! | [`MemberProcess::do_file_work`], [`MemberProcess::log_read`] | `src/shell/member/sync.rs` |
 //! | [`MemberProcess::snapshot_step`], [`MemberProcess::merge_step`] | `src/shell/member/snapshot.rs` |
 //! | [`MemberProcess::begin_install`], [`MemberProcess::install_step`] | `src/shell/member/install.rs` |
 //! | [`MemberProcess::place_step`] | `src/shell/member/place.rs` |
@@ -17,7 +17,8 @@ use ringd_core::bootstrap::bootstrap_log;
 use ringd_core::entries::ReadyNumber;
 use ringd_core::event::{Input, Install, SnapshotSummary};
 use ringd_core::install::{State, StateLoader};
-use ringd_core::log_manager::{Admission, EntrySpace, ForwardedProposals, LogManager, SizeChange, WriteRejection};
+use ringd_core::log_manager::{Admission, EntrySpace, ForwardedProposals, LogManager, SizeChange};
+use ringd_core::log_reads::LogRead;
 use ringd_core::membership::Member;
 use ringd_core::message::PeerMessage;
 use ringd_core::node::{ComparisonPolicy, DiskPosition, Node, NodeConfig, NodeStart, SnapshotPolicy};
@@ -32,7 +33,7 @@ use ringd_storage::medium::Medium as _;
 use ringd_storage::memory::{MemoryFile, MemoryMedium};
 use ringd_storage::payload::FormatLevel;
 use ringd_storage::prepare::is_no_space;
-use ringd_storage::recover::{holds_wal, note_empty_start, recover_reading};
+use ringd_storage::recover::{holds_wal, note_empty_start, recover_selecting};
 use ringd_storage::snapshot::{
     Chunk, LONG_VALUE_BYTES, LayerReader, Merged, Publish, SnapshotError, SnapshotMeta, SnapshotReader, SnapshotStream,
     SnapshotWriter, parse_snapshot_name, snapshot_name, verify_blocks,
@@ -62,11 +63,11 @@ pub struct HostConfig {
     pub snapshot_entries: u64,
     /// The number of files that a snapshot may consist of before they are merged.
     pub layers: usize,
-    /// The number of entries that are kept in memory after a snapshot.
+    /// The number of entries that are kept in the log after a snapshot.
     pub catch_up_entries: u64,
-    /// The maximum size of the entries in memory that the leader keeps for slow followers.
+    /// The maximum size of the entries that the leader keeps for slow followers.
     pub lagging_bytes: u64,
-    /// The maximum size of the log in memory while a snapshot is being written or has failed.
+    /// `--ringd-log-bytes`
     pub log_bytes: u64,
     /// The number of events that are kept for watchers.
     pub history_events: usize,
@@ -152,6 +153,8 @@ pub struct MemberProcess {
     /// The result of a read for `files`, until the next step.
     placement_read: Option<ReadResult<MemoryFile>>,
     pub placement_planned: bool,
+    /// The read of entries that is in progress.
+    pub log_read: Option<LogRead<MemoryMedium>>,
     /// See [`HostConfig::lost_values`].
     pub lost_values: Vec<Vec<u8>>,
     /// A snapshot file may be damaged, so all values are read at the next tick.
@@ -211,7 +214,9 @@ impl Host {
         }
         // The server doesn't read long values at its start, so their damage doesn't make a snapshot unusable.
         let mut read = |name: &str| verify_blocks(&snap_dir, name);
-        let mut recovered = recover_reading(wal_dir, &snap_dir, options, &mut read).map_err(|error| match error {
+        let selection = NodeStart::selection(self.config.log_bytes);
+        let recovered = recover_selecting(wal_dir, &snap_dir, options, selection, &mut read);
+        let mut recovered = recovered.map_err(|error| match error {
             WalkError::Io { .. } => later(&error),
             WalkError::Refused(_) | WalkError::Empty(_) => rejected(&error),
         })?;
@@ -295,6 +300,7 @@ impl Host {
             installation: None,
             placement_read: None,
             placement_planned: false,
+            log_read: None,
             lost_values: self.config.lost_values.clone(),
             suspects_damage: false,
             is_published: false,
@@ -449,24 +455,20 @@ impl MemberProcess {
 
     /// Whether a write of this size is accepted. The shell checks the same before it proposes a write.
     pub fn admit(&mut self, bytes: usize, change: SizeChange) -> Admission {
-        if self.node.log_is_full() {
-            Admission::Refused(WriteRejection::Overload)
-        } else {
-            self.log.admit(bytes, || change)
-        }
+        self.log.admit(bytes, || change)
     }
 
     /// Processes a message of another member. Returns `false` if the log has no space for its entries. Then a limited
     /// number of proposals waits, and other messages are dropped.
     pub fn receive(&mut self, message: PeerMessage, wall: UnixNanos) -> bool {
-        let mut space = EntrySpace { log: &mut self.log, memory_is_full: self.node.log_is_full() };
+        let mut space = EntrySpace { log: &mut self.log, memory_is_full: false };
         let message = self.forwarded.arrived(message, &mut space);
         message.map(|message| self.node.handle(Input::Peer(message), wall)).is_some()
     }
 
     /// Passes waiting proposals of other members to the node while the log has space. Returns whether there were any.
     pub fn receive_forwarded(&mut self, wall: UnixNanos) -> bool {
-        let mut space = EntrySpace { log: &mut self.log, memory_is_full: self.node.log_is_full() };
+        let mut space = EntrySpace { log: &mut self.log, memory_is_full: false };
         let mut some = false;
         while let Some(message) = self.forwarded.next(&mut space) {
             self.node.handle(Input::Peer(message), wall);

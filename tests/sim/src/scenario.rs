@@ -185,6 +185,7 @@ impl ScenarioRunner {
         let option = |name, default| option(words, name).map_or(Ok(default), number);
         config.snapshot_entries = option("snapshot", config.snapshot_entries)?;
         config.catch_up_entries = option("catch-up", config.catch_up_entries)?;
+        config.log_bytes = option("log-bytes", config.log_bytes)?;
         config.lagging_bytes = option("lagging", config.lagging_bytes)?;
         config.history_events = option("history", config.history_events as u64)? as usize;
         config.segment_bytes = option("segment", config.segment_bytes)?;

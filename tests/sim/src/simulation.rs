@@ -266,6 +266,7 @@ impl Simulation {
             | SimEvent::SnapshotStep(host, _)
             | SimEvent::MergeStep(host, _)
             | SimEvent::PlaceStep(host, _)
+            | SimEvent::ReadLog(host, _)
             | SimEvent::ReadValue(host, ..)
             | SimEvent::SendValue(host, ..)
             | SimEvent::CheckValues(host, _)
@@ -302,6 +303,7 @@ impl Simulation {
             SimEvent::SnapshotStep(host, incarnation) => self.snapshot_step(host, incarnation),
             SimEvent::MergeStep(host, incarnation) => self.merge_step(host, incarnation),
             SimEvent::PlaceStep(host, incarnation) => self.place_step(host, incarnation),
+            SimEvent::ReadLog(host, incarnation) => self.read_log(host, incarnation),
             SimEvent::ReadValue(host, incarnation, kv) => self.read_needed_value(host, incarnation, *kv),
             SimEvent::SendValue(host, incarnation, requested) => self.send_value(host, incarnation, *requested),
             SimEvent::DeliverValue(from, message) => self.deliver_value(from, *message),

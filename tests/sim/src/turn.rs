@@ -35,6 +35,8 @@ use crate::v3_client::{V3Response, is_v3_client};
 pub(crate) const OBSERVER: u64 = u64::MAX;
 /// Until the faults have ended, the complete states of members are compared only about every 100 applied entries.
 const DIGEST_EVERY: u64 = 100;
+/// The share of slow reads of log entries.
+const SLOW_READ_PPM: u32 = 20_000;
 
 /// Summarizes an event for the checkers.
 pub(crate) fn event_summary(event: &StoreEvent) -> EventSummary {
@@ -199,6 +201,7 @@ impl Simulation {
             }
         }
         self.read_values(host, effects);
+        self.plan_log_read(host);
         if effects.snapshot_begun {
             let Some(process) = &mut self.hosts[at].process else { return };
             process.begin_snapshot();
@@ -352,6 +355,36 @@ impl Simulation {
         self.plan_merge(host);
         if self.hosts[at].process.as_ref().is_some_and(|process| process.files.has_work()) {
             self.plan_placement(host);
+        }
+    }
+
+    fn plan_log_read(&mut self, host: HostId) {
+        let at = usize::from(host);
+        let (incarnation, wall) = (self.hosts[at].incarnation, self.hosts[at].clock(self.now));
+        let Some(process) = self.hosts[at].process.as_mut().filter(|process| process.log_read.is_none()) else {
+            return;
+        };
+        process.log_read = process.core(wall).next_log_read();
+        if process.log_read.is_some() {
+            // Some reads take so long that their segment is recycled, or their entries are replaced.
+            let longest = if self.rng.chance(SLOW_READ_PPM) { 300 * MILLI } else { 2 * MILLI };
+            let takes = self.rng.range(20 * MICRO, longest);
+            self.queue.plan(self.now + takes, SimEvent::ReadLog(host, incarnation));
+        }
+    }
+
+    pub(crate) fn read_log(&mut self, host: HostId, incarnation: u32) {
+        if !self.is_running(host, incarnation) {
+            return;
+        }
+        let at = usize::from(host);
+        let wall = self.hosts[at].clock(self.now);
+        let process = self.hosts[at].process.as_mut().expect("the process is running");
+        let result = process.log_read.take().expect("a read is in progress").run();
+        match process.core(wall).log_read_ended(result) {
+            Ok(()) => self.plan_turn(host),
+            // Logs are only damaged while their hosts are stopped.
+            Err(error) => self.fail(FailureClass::Correctness, format!("host {host}: {error}")),
         }
     }
 

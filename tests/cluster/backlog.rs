@@ -1,0 +1,62 @@
+//! Log entries that have left the memory, and are read from the WAL for followers and after a restart.
+
+use ringd_testkit::cluster::Cluster;
+use ringd_testkit::{flip_bit, tail_segment, wait_until};
+
+use crate::{others, three};
+
+const TAIL_BYTES: f64 = 10_000.0;
+const KEYS: usize = 40;
+
+fn value(key: usize) -> String {
+    format!("value-{key}-{}", "x".repeat(2000))
+}
+
+/// A cluster with a stopped follower that lacks far more entries than the others have in memory. Returns that follower, too.
+fn with_follower_behind() -> (Cluster, usize) {
+    // With a long election timeout, a busy machine causes no election.
+    let mut cluster = three(&[&format!("--ringd-log-bytes={TAIL_BYTES}"), "--election-timeout=5000"]);
+    let leader = cluster.leader();
+    let follower = others(leader)[0];
+    cluster.stop(follower);
+
+    for key in 0..KEYS {
+        let response = cluster.request(leader, "PUT", &format!("/v2/keys/{key}"), &format!("value={}", value(key)));
+        assert_eq!(response.status, 201, "{response:?}");
+    }
+    for member in others(follower) {
+        wait_until("old entries to leave the memory", || cluster.metric(member, "ringd_log_bytes") <= TAIL_BYTES);
+    }
+    (cluster, follower)
+}
+
+#[test]
+fn a_follower_catches_up_from_the_wal_and_replays_its_own() {
+    let (mut cluster, follower) = with_follower_behind();
+    for _ in 0..2 {
+        cluster.restart(follower);
+        cluster.wait_until_served(follower);
+        cluster.wait_until_equal();
+        assert_eq!(cluster.snapshots(follower), 0, "{}", cluster.log(follower));
+        assert!(cluster.metric(follower, "ringd_log_bytes") <= TAIL_BYTES);
+        cluster.stop(follower);
+    }
+}
+
+#[test]
+fn a_follower_gets_a_snapshot_instead_of_a_damaged_entry() {
+    let (mut cluster, follower) = with_follower_behind();
+    for member in others(follower) {
+        let segment = tail_segment(&cluster.nodes[member].data_dir);
+        let bytes = std::fs::read(&segment).expect("a readable segment");
+        let at = memchr::memmem::find(&bytes, value(KEYS / 2).as_bytes()).expect("the log has the value");
+        flip_bit(&segment, at as u64);
+    }
+
+    cluster.restart(follower);
+    cluster.wait_until_served(follower);
+    cluster.wait_until_equal();
+    wait_until("the snapshot to be logged", || cluster.log(follower).contains("read the snapshot from the leader"));
+    let is_reported = |member| cluster.log(member).contains("cannot be read from the write-ahead log");
+    wait_until("the damage to be logged", || others(follower).into_iter().any(is_reported));
+}
