@@ -1,5 +1,9 @@
 //! `/health`, `/livez` and `/readyz`: their queries, and responses in etcd 3.6's words. The caller runs the checks.
 
+/// Explains the alarm NOSPACE if the fixed memory exceeds its quota.
+pub const MEMORY_IS_FULL: &str = "the memory is full; writes that add data are rejected: delete keys and compact their history, \
+    or give the members more memory (--ringd-memory)";
+
 /// The raw query of a health probe. Unknown parameters are ignored.
 #[derive(Clone, Copy, Debug)]
 pub struct ProbeQuery<'a>(pub &'a [u8]);

@@ -64,6 +64,8 @@ pub enum Input<'a> {
     /// A connection to this member was established, and the member has sent the result of [`super::node::Node::standing`] in
     /// the handshake.
     PeerStanding { member: MemberId, standing: Standing },
+    /// This member has announced the result of [`super::node::Node::capacity_for`].
+    PeerCapacity { member: MemberId, bytes: u64 },
     /// The transfer of a snapshot that was offered by a `MsgSnapshot` in [`Effects::messages`] has ended.
     SnapshotSent {
         to: MemberId,

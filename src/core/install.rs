@@ -110,6 +110,12 @@ impl StateLoader {
         Ok(())
     }
 
+    /// The memory of the keys and values that were loaded so far.
+    #[must_use]
+    pub const fn memory(&self) -> u64 {
+        self.store.memory() + self.mvcc.memory()
+    }
+
     /// Returns the state after the last item.
     ///
     /// # Errors
@@ -163,6 +169,11 @@ impl Installer {
             Some((current, loader)) if *current == install => loader.item(key, value).map(|()| true),
             _ => Ok(false),
         }
+    }
+
+    /// The memory of the snapshot that is being loaded.
+    pub(super) fn memory(&self) -> u64 {
+        self.loading.as_ref().map_or(0, |(_, loader)| loader.memory())
     }
 
     /// Returns the state after the last item, like [`StateLoader::finish`]. Returns `None` if `install` is obsolete.

@@ -28,6 +28,7 @@ pub mod logged_members;
 pub mod machine;
 mod member_entry;
 pub mod membership;
+pub mod memory_quota;
 pub mod message;
 pub mod node;
 #[cfg(test)]

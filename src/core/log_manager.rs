@@ -1212,14 +1212,18 @@ impl<M: Medium> LogManager<M> {
     }
 }
 
-/// The space for entries from other members, on the disk and in memory.
+/// The space for entries from other members.
 pub struct EntrySpace<'a, M: Medium> {
     pub log: &'a mut LogManager<M>,
-    /// Whether the process exceeds its memory limit.
+    /// Rejects all entries. The server never sets it, because entries leave the memory when they are in the WAL.
     pub memory_is_full: bool,
 }
 
-impl<M: Medium> EntrySpace<'_, M> {
+impl<'a, M: Medium> EntrySpace<'a, M> {
+    pub const fn new(log: &'a mut LogManager<M>) -> Self {
+        Self { log, memory_is_full: false }
+    }
+
     fn admit(&mut self, bytes: u64, beside_own: bool) -> bool {
         !self.memory_is_full && self.log.admit_entries(bytes, beside_own)
     }

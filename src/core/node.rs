@@ -33,6 +33,7 @@ use super::format_levels::{FormatLevels, level_of_change};
 use super::install::{Installer, State};
 use super::machine::Machine;
 use super::membership::{BOOTSTRAP_TERM, Member, MemberChange, Membership};
+use super::memory_quota::MemoryQuota;
 use super::proposals::Proposals;
 use super::raft_log::RaftLog;
 use super::reads::Reads;
@@ -52,6 +53,7 @@ mod entry_values;
 mod erase;
 mod erasure_stage;
 mod leases;
+mod memory;
 mod own_proposal;
 mod snapshots;
 mod start;
@@ -213,6 +215,7 @@ pub struct Node {
     /// Maximum size of the entries that a turn applies.
     applied_per_turn: usize,
     format_levels: FormatLevels,
+    memory_quota: MemoryQuota,
     reads: Reads,
     reconfig: Reconfig,
     /// Number of ticks since the start.
@@ -286,6 +289,7 @@ impl Node {
             replica,
             machine,
             format_levels: FormatLevels::new(config.id, config.format_level),
+            memory_quota: MemoryQuota::new(config.id),
             reads: Reads::new(config.id, start.now),
             reconfig: Reconfig::default(),
             tick: 0,
@@ -368,11 +372,15 @@ impl Node {
             Input::PeerStanding { member, standing } => {
                 self.removal.record_report(member, &standing, self.tick);
                 self.format_levels.connected(member, standing.format_level);
+                if standing.format_level.is_none_or(|level| level < FormatLevel::LEVEL_5) {
+                    self.memory_quota.announce(member, None);
+                }
                 self.replica.log_ends_at(member, standing.last_index);
                 if let Some(guard) = &mut self.vote_guard {
                     guard.record_report(member, standing);
                 }
             }
+            Input::PeerCapacity { member, bytes } => self.memory_quota.announce(member, Some(bytes)),
             Input::Values { found } => found.iter().for_each(|(_, whole)| self.value_found(whole)),
             Input::ValueDamaged { kv } => self.value_damaged(kv),
             Input::ValueMessage(message) => self.receive_value_message(&message),
@@ -485,6 +493,11 @@ impl Node {
             }
         }
 
+        if let Err(message) = self.update_memory_quota() {
+            effects.fatal = Some(message);
+            return;
+        }
+
         self.request_needed_values(effects);
         self.machine.tell_watchers(effects);
         self.installer.update(self.replica.installing(), effects.install);
@@ -502,7 +515,10 @@ impl Node {
     }
 
     fn may_apply(&self) -> bool {
-        !self.removal.is_outdated && !self.state_differs() && !self.values.awaits_snapshot()
+        !self.removal.is_outdated
+            && !self.state_differs()
+            && !self.values.awaits_snapshot()
+            && !self.awaits_room_for_values()
     }
 
     fn applying(&self) -> Applying {
@@ -523,6 +539,7 @@ impl Node {
 
     fn start_snapshot_if_due(&mut self, effects: &mut Effects) {
         self.snapshots.is_blocked = self.is_blocked();
+        self.note_long_values();
         let due = self.snapshots.due(self.tick, &mut self.machine, &self.replica, &mut effects.answers);
         let can_wait =
             due.is_some() && self.comparison.is_undecided(&self.replica) && !self.snapshots.is_urgent(&self.replica);

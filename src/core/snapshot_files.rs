@@ -216,6 +216,11 @@ impl<M: Medium> SnapshotFiles<M> {
         self.policy
     }
 
+    /// Changes [`PlacementPolicy::memory_max`].
+    pub const fn set_memory_max(&mut self, bytes: u64) {
+        (self.policy.memory_max, self.has_work) = (bytes, true);
+    }
+
     /// The file that a [`ValueLocation`] names.
     #[inline]
     #[must_use]

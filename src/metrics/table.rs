@@ -113,6 +113,14 @@ pub struct Scrape {
     pub quota_bytes: u64,
     /// Whether the NOSPACE alarm is active.
     pub over_quota: bool,
+    /// The memory of the state that can't move to disk.
+    pub fixed_memory_bytes: u64,
+    /// The fixed memory that this member can hold.
+    pub memory_capacity_bytes: u64,
+    /// The fixed memory that a majority of the voters can hold.
+    pub memory_quota_bytes: u64,
+    /// Whether the fixed memory has exceeded its quota.
+    pub memory_full: bool,
     /// Size of the writes in progress.
     pub writes_pending_bytes: u64,
     /// Size of large request bodies that are being received.
@@ -455,7 +463,11 @@ const TABLE: &[MetricRow] = &[
         "Limit of the address space, in bytes.",
         Gauge(|_, s| s.process.virtual_max_bytes),
     ),
-    ("ringd_alarm_nospace", "1 while the key space exceeds its quota, else 0.", Gauge(|_, s| flag(s.over_quota))),
+    (
+        "ringd_alarm_nospace",
+        "1 while the key space exceeds its quota or the memory is full, else 0.",
+        Gauge(|_, s| flag(s.over_quota)),
+    ),
     ("ringd_answers_bytes", "Bytes that are buffered for large responses.", Gauge(|_, s| float(s.answers_bytes))),
     (
         "ringd_answers_refused_total",
@@ -530,6 +542,26 @@ const TABLE: &[MetricRow] = &[
         "ringd_loop_stall_seconds",
         "Duration of each step of the event loop. Other requests wait during a step.",
         Distribution(|m| &m.loop_stall),
+    ),
+    (
+        "ringd_memory_capacity_bytes",
+        "The fixed memory that this member can hold.",
+        Gauge(|_, s| float(s.memory_capacity_bytes)),
+    ),
+    (
+        "ringd_memory_fixed_bytes",
+        "Memory of the data that cannot move to disk: keys, short values, leases and users.",
+        Gauge(|_, s| float(s.fixed_memory_bytes)),
+    ),
+    (
+        "ringd_memory_full",
+        "1 while writes are rejected because the fixed memory has exceeded its quota, else 0.",
+        Gauge(|_, s| flag(s.memory_full)),
+    ),
+    (
+        "ringd_memory_quota_bytes",
+        "The fixed memory that a majority of the voters can hold.",
+        Gauge(|_, s| float(s.memory_quota_bytes)),
     ),
     (
         "ringd_memory_waits_total",

@@ -179,8 +179,8 @@ async fn start_member(config: &Config, services: Services) -> Result<Rc<PeerStre
     };
     let peer_tls = open_tls(&config.peer_tls, &config.listen_peer_urls, TlsPurpose::Members)?;
 
-    let memory = MemoryBudget::new(config);
-    let pre_start = Rc::new(PreStart::new(config.etcd_version.clone(), memory.process.full));
+    let memory = MemoryBudget::new(config, &directory);
+    let pre_start = Rc::new(PreStart::new(config.etcd_version.clone(), memory.size.threshold()));
 
     let listeners = [&client_listeners, &peer_listeners, &monitor_listeners].map(Vec::len);
     let [of_clients, of_peers, of_monitors] = connection_limits(config.connections_max, process::max_fds(), listeners);
@@ -237,7 +237,7 @@ async fn start_member(config: &Config, services: Services) -> Result<Rc<PeerStre
     let values = ValueFiles::new(files);
 
     let disk = Disk::new(log, directory, archive)?;
-    let limits = MemoryLimits::new(memory.ceilings, memory.process);
+    let limits = MemoryLimits::new(memory.ceilings, memory.size);
     let member = LocalMember::new(node, disk, values, limits, config.election_timeout);
     if config.metrics_extensive {
         member.metrics.extend();
@@ -552,7 +552,7 @@ mod tests {
             let directory = DataDir::open(&config.data_dir, None).unwrap();
             let usage = Usage::measure(directory.wal(), directory.snap()).unwrap();
             let tls = TlsContext::open(&config.peer_tls, Vec::new(), TlsPurpose::Members, Rc::default());
-            let memory = MemoryBudget::new(&config);
+            let memory = MemoryBudget::new(&config, &directory);
             let opened = open_node(&config, &Rc::new(tls.unwrap()), |_| (), |_| (), &directory, &usage, &memory).await;
             let opened = opened.unwrap();
             let keep = KeepPolicy { snapshots: 1, layers: 1 };
@@ -560,7 +560,7 @@ mod tests {
             let wal_dir = directory.wal().clone();
             let disk = Disk::new(log, directory, None).unwrap();
             let values = ValueFiles::new(opened.files);
-            let limits = MemoryLimits::new(memory.ceilings, memory.process);
+            let limits = MemoryLimits::new(memory.ceilings, memory.size);
             let member = LocalMember::new(opened.node, disk, values, limits, config.election_timeout);
             spawn_member_tasks(&member, opened.identity, &wal_dir);
             member.turn();

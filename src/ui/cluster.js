@@ -122,7 +122,11 @@ export function summary() {
 	for (const member of connected) {
 		if (last(member).ringd_disk_full) problems.push(`The disk of ${member.name} is full: free some space.`);
 	}
-	if (highest('ringd_alarm_nospace')) {
+	if (highest('ringd_memory_full')) {
+		problems.push(
+			'The memory is full, so writes that add data fail: delete keys and compact, or give the members more memory.'
+		);
+	} else if (highest('ringd_alarm_nospace')) {
 		problems.push('The quota is used up, so writes fail: delete keys and compact, or raise --quota-backend-bytes.');
 	}
 	if (setup.locked.length === 1 && setup.served.length === 2) {

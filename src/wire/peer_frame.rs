@@ -43,6 +43,7 @@ const KIND_STORED: u8 = 5;
 const KIND_PROOF: u8 = 6;
 const KIND_VALUE: u8 = 7;
 const KIND_MEMORY: u8 = 8;
+const KIND_CAPACITY: u8 = 9;
 
 /// Invalid data from another member. The connection has to be closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -80,8 +81,10 @@ pub enum PeerFrame {
     /// A request for a value that is damaged on the sender's disk, or the answer. Members below format level 4 don't
     /// know this frame.
     Value(ValueMessage),
-    /// Whether the memory of the sender is full. Members below format level 4 don't know this frame.
+    /// Whether the memory of the sender is full. Members of format level 4 send this frame, and it has no effect.
     MemoryIsFull(bool),
+    /// The sender's capacity for fixed memory in bytes. Members below format level 5 don't know this frame.
+    Capacity(u64),
     /// The proof that the sender has the shared secret (see [`super::peer_proof`]). `None` means that the proof of the
     /// receiver was wrong.
     Proof(Option<[u8; PROOF_BYTES]>),
@@ -185,6 +188,12 @@ impl Outbox {
     pub fn push_memory_report(&mut self, is_full: bool) {
         self.seal();
         append_flag(&mut self.bytes, KIND_MEMORY, is_full);
+    }
+
+    /// Adds a [`PeerFrame::Capacity`].
+    pub fn push_capacity(&mut self, bytes: u64) {
+        self.seal();
+        append_number(&mut self.bytes, KIND_CAPACITY, bytes);
     }
 
     /// Adds a ping, which the receiver answers with the same number.
@@ -326,6 +335,7 @@ pub fn next_frame(buffer: &mut BytesMut) -> Result<Option<PeerFrame>, FrameError
         KIND_CHUNK => PeerFrame::Chunk(payload),
         KIND_STORED => PeerFrame::Stored(flag("result of a snapshot transfer")?),
         KIND_MEMORY => PeerFrame::MemoryIsFull(flag("report about memory")?),
+        KIND_CAPACITY => PeerFrame::Capacity(number(&payload)?),
         KIND_VALUE => PeerFrame::Value(value_message(payload)?),
         KIND_PROOF if payload.is_empty() => PeerFrame::Proof(None),
         KIND_PROOF => {
@@ -453,6 +463,9 @@ mod tests {
         outbox.push_memory_report(false);
         outbox.take(&mut bytes);
         assert_eq!(read_all(&bytes).unwrap(), [true, false].map(PeerFrame::MemoryIsFull));
+        outbox.push_capacity(1 << 40);
+        outbox.take(&mut bytes);
+        assert_eq!(read_all(&bytes).unwrap(), [PeerFrame::Capacity(1 << 40)]);
     }
 
     #[test]
@@ -520,7 +533,7 @@ mod tests {
         for end in [&[0; 4][..], &[2, 0, 0, 0, 1, b'k'], &[1, 0, 0, 0, 4, b'k'], &[1, 0, 0, 0, 0, b'k', b'v']] {
             assert_eq!(value_frame(end), Err(FrameError::Layout("message about a value")), "{end:?}");
         }
-        assert_eq!(read_all(&frame(9, &[])), Err(FrameError::Layout("unknown kind")));
+        assert_eq!(read_all(&frame(10, &[])), Err(FrameError::Layout("unknown kind")));
         assert_eq!(read_all(&frame(KIND_PROOF, &[0; 31])), Err(FrameError::Layout("proof")));
         assert_eq!(read_all(&frame(KIND_MESSAGES, &[1, 0, 0])), Err(FrameError::Layout("message length")));
         assert_eq!(read_all(&frame(KIND_MESSAGES, &[9, 0, 0, 0, 8])), Err(FrameError::Layout("message length")));

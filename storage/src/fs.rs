@@ -7,7 +7,8 @@ use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 
 use rustix::fs::{
     Advice, AtFlags, CWD, FallocateFlags, FlockOperation, IFlags, Mode, OFlags, fcntl_getfl, fcntl_setfl, flock,
@@ -46,7 +47,66 @@ struct OpenDir {
     /// Called before each read of a file: see [`FsMedium::resting`].
     rest: Option<fn()>,
     /// The files that were opened for reading: see [`Medium::removed_bytes`].
-    readers: Arc<Mutex<Vec<Weak<File>>>>,
+    readers: Arc<Readers>,
+    /// See [`FsMedium::limit_space`].
+    space_limit: OnceLock<Arc<SpaceLimit>>,
+}
+
+type Readers = Mutex<Vec<Weak<File>>>;
+
+/// A limit for the files of several directories together.
+#[derive(Debug)]
+struct SpaceLimit {
+    bytes_max: AtomicU64,
+    directories: Vec<(PathBuf, Arc<Readers>)>,
+}
+
+impl SpaceLimit {
+    fn used_bytes(&self) -> u64 {
+        let of_directory = |(path, readers): &(PathBuf, Arc<Readers>)| {
+            // Files may be renamed or removed in the meantime.
+            let files = std::fs::read_dir(path).into_iter().flatten().filter_map(|entry| entry.ok()?.metadata().ok());
+            files.map(|file| file.len()).sum::<u64>() + removed_bytes(readers)
+        };
+        self.directories.iter().map(of_directory).sum()
+    }
+}
+
+/// The size of the files that are open, but have no name any more.
+fn removed_bytes(readers: &Readers) -> u64 {
+    let readers = readers.lock().unwrap_or_else(std::sync::PoisonError::into_inner).clone();
+    let files = readers.iter().filter_map(|file| file.upgrade()?.metadata().ok());
+    // A file may be open several times.
+    let removed: BTreeMap<_, _> = files.filter(|file| file.nlink() == 0).map(|file| (file.ino(), file.len())).collect();
+    removed.values().sum()
+}
+
+impl FsMedium {
+    /// The size of the file system, if its files are in memory (tmpfs).
+    #[must_use]
+    pub fn tmpfs_bytes(&self) -> Option<u64> {
+        const TMPFS_MAGIC: rustix::fs::FsWord = 0x0102_1994;
+        rustix::fs::fstatfs(self.dir()).ok().filter(|found| found.f_type == TMPFS_MAGIC)?;
+        let found = rustix::fs::fstatvfs(self.dir()).ok()?;
+        // A tmpfs without a limit reports no blocks.
+        Some(if found.f_blocks == 0 { u64::MAX } else { found.f_blocks.saturating_mul(found.f_frsize) })
+    }
+
+    /// Makes [`Medium::free_bytes`] report at most what the files in these directories leave of `bytes_max`. A later call with
+    /// the same directories changes the limit. Returns the size of the files.
+    pub fn limit_space(directories: &[&Self], bytes_max: u64) -> u64 {
+        let Some(first) = directories.first() else { return 0 };
+        let limit = first.inner.space_limit.get_or_init(|| {
+            let all = directories.iter().map(|medium| (medium.inner.path.clone(), Arc::clone(&medium.inner.readers)));
+            Arc::new(SpaceLimit { bytes_max: AtomicU64::new(bytes_max), directories: all.collect() })
+        });
+        for medium in directories {
+            medium.inner.space_limit.get_or_init(|| Arc::clone(limit));
+        }
+
+        limit.bytes_max.store(bytes_max, Ordering::Relaxed);
+        limit.used_bytes()
+    }
 }
 
 impl FsMedium {
@@ -54,7 +114,14 @@ impl FsMedium {
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let fd = rustix::fs::openat(CWD, path, flags, Mode::empty())?;
         Ok(Self {
-            inner: Arc::new(OpenDir { path: path.to_path_buf(), fd, other: None, rest: None, readers: Arc::default() }),
+            inner: Arc::new(OpenDir {
+                space_limit: OnceLock::new(),
+                path: path.to_path_buf(),
+                fd,
+                other: None,
+                rest: None,
+                readers: Arc::default(),
+            }),
             removed: None,
         })
     }
@@ -64,7 +131,14 @@ impl FsMedium {
         let OpenDir { path, fd, other, .. } = &*self.inner;
         let (path, fd, other) = (path.clone(), fd.try_clone()?, other.clone());
         Ok(Self {
-            inner: Arc::new(OpenDir { path, fd, other, rest: Some(rest), readers: Arc::clone(&self.inner.readers) }),
+            inner: Arc::new(OpenDir {
+                space_limit: OnceLock::new(),
+                path,
+                fd,
+                other,
+                rest: Some(rest),
+                readers: Arc::clone(&self.inner.readers),
+            }),
             removed: None,
         })
     }
@@ -74,7 +148,14 @@ impl FsMedium {
     pub fn with(&self, other: Self) -> io::Result<Self> {
         let (path, fd, rest) = (self.inner.path.clone(), self.inner.fd.try_clone()?, self.inner.rest);
         Ok(Self {
-            inner: Arc::new(OpenDir { path, fd, other: Some(other), rest, readers: Arc::clone(&self.inner.readers) }),
+            inner: Arc::new(OpenDir {
+                space_limit: OnceLock::new(),
+                path,
+                fd,
+                other: Some(other),
+                rest,
+                readers: Arc::clone(&self.inner.readers),
+            }),
             removed: None,
         })
     }
@@ -188,16 +269,16 @@ impl Medium for FsMedium {
 
     fn free_bytes(&self) -> io::Result<u64> {
         let found = rustix::fs::fstatvfs(self.dir())?;
-        Ok(found.f_bavail.saturating_mul(found.f_frsize))
+        let permitted = self
+            .inner
+            .space_limit
+            .get()
+            .map_or(u64::MAX, |limit| limit.bytes_max.load(Ordering::Relaxed).saturating_sub(limit.used_bytes()));
+        Ok(found.f_bavail.saturating_mul(found.f_frsize).min(permitted))
     }
 
     fn removed_bytes(&self) -> u64 {
-        let readers = self.readers().clone();
-        let files = readers.iter().filter_map(|file| file.upgrade()?.metadata().ok());
-        // A file may be open several times.
-        let removed: BTreeMap<_, _> =
-            files.filter(|file| file.nlink() == 0).map(|file| (file.ino(), file.len())).collect();
-        removed.values().sum()
+        removed_bytes(&self.inner.readers)
     }
 
     fn shares_disk(&self, other: &Self) -> io::Result<bool> {

@@ -58,7 +58,21 @@ fn bytes_in<M: Medium>(medium: &M) -> io::Result<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fs::FsMedium;
     use crate::memory::MemoryMedium;
+
+    #[test]
+    fn a_limit_for_both_directories_reduces_the_free_space() {
+        let directories = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let [wal, snapshots] = [0, 1].map(|at| FsMedium::open(directories[at].path()).unwrap());
+        std::fs::write(wal.path().join("a"), [0; 300]).unwrap();
+        std::fs::write(snapshots.path().join("b"), [0; 200]).unwrap();
+        for (bytes_max, free) in [(800, 300), (400, 0)] {
+            assert_eq!(FsMedium::limit_space(&[&wal, &snapshots], bytes_max), 500);
+            let usage = Usage::measure(&wal, &snapshots).unwrap();
+            assert_eq!((usage.log_free, usage.snapshots_free), (free, free));
+        }
+    }
 
     #[test]
     fn room_is_the_free_space_and_the_files_of_the_node() {

@@ -203,7 +203,7 @@ fn messages_from_unknown_members_are_refused() {
 }
 
 #[test]
-fn writes_that_add_data_are_rejected_while_another_member_reports_a_full_memory() {
+fn one_member_without_memory_stops_no_writes() {
     let mut cluster = three(&[]);
     let target = Target::of(&cluster);
     // The real member would replace the stream of the test.
@@ -211,16 +211,22 @@ fn writes_that_add_data_are_rejected_while_another_member_reports_a_full_memory(
     wait_until("a write", || cluster.request(0, "PUT", "/v2/keys/old", "value=1").status < 300);
     let (mut outbox, mut report) = (Outbox::default(), Vec::new());
     outbox.push_memory_report(true);
+    outbox.push_capacity(0);
+    outbox.ping(1);
     outbox.take(&mut report);
-    let (mut stream, ..) = target.connect(0, &target.handshake(target.members[2], 0), &report).expect("an answer");
-    let rejected = "the memory is full; writes that add data are rejected";
-    wait_until(rejected, || stream.write_all(&report).is_ok() && cluster.log(0).contains(rejected));
-    assert!(cluster.log(0).contains(&format!("member={}", target.members[2])), "{}", cluster.log(0));
-    stream.write_all(&report).expect("a report");
-    assert_eq!(cluster.request(0, "PUT", "/v2/keys/new", "value=1").status, 503);
-    assert_eq!(cluster.request(0, "DELETE", "/v2/keys/old", "").status, 200);
-    drop(stream);
-    wait_until("the end of the report", || cluster.request(0, "PUT", "/v2/keys/new", "value=1").status < 300);
+    let (mut stream, _, received) =
+        target.connect(0, &target.handshake(target.members[2], 0), &report).expect("an answer");
+
+    // The pong proves that the member has read the frames before the ping.
+    let mut inbox = BytesMut::from(&received[..]);
+    wait_until("the pong", || {
+        let mut bytes = [0; 64];
+        let count = if inbox.len() < FRAME_HEADER_BYTES + 8 { stream.read(&mut bytes).unwrap_or(0) } else { 0 };
+        inbox.extend_from_slice(&bytes[..count]);
+        next_frame(&mut inbox) == Ok(Some(PeerFrame::Pong(1)))
+    });
+    wait_until("a write", || cluster.request(0, "PUT", "/v2/keys/new", "value=1").status < 300);
+    assert_eq!(cluster.metric(0, "ringd_memory_full"), 0.0);
 }
 
 #[test]

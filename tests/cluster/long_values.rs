@@ -1,7 +1,8 @@
 //! Members with `--ringd-memory` that have several times more data than memory.
 
-use ringd_testkit::damage_value;
-use ringd_testkit::v3::{LONG_VALUES, LOW_MEMORY, long_key, long_value};
+use ringd_testkit::cluster::Cluster;
+use ringd_testkit::v3::{LONG_VALUES, LOW_MEMORY, long_key, long_value, put_request};
+use ringd_testkit::{damage_value, wait_until};
 
 use crate::{three, v3_client};
 
@@ -85,4 +86,30 @@ fn a_member_restores_damaged_v2_values_from_another_one() {
         let restored = format!("restored the damaged value of key \"/{}\" at index", long_key(number));
         assert!(log.contains(&restored), "{log}");
     }
+}
+
+#[test]
+fn a_member_that_the_keys_outgrow_ends_and_the_others_continue() {
+    let mut cluster = Cluster::new(3, &[]);
+    let initial = cluster.initial(&[0, 1, 2]);
+    for (member, memory) in ["--ringd-memory=1GiB", "--ringd-memory=1GiB", LOW_MEMORY].into_iter().enumerate() {
+        cluster.spawn(member, &initial, &[memory]);
+    }
+    for member in 0..3 {
+        cluster.wait_until_served(member);
+        wait_until("the capacities", || cluster.metric(member, "ringd_memory_quota_bytes") == f64::from(576 << 20));
+    }
+
+    // The small member has a capacity of 111 MiB, and each key counts four times, for the index of a snapshot.
+    let client = v3_client(&cluster, 0);
+    for number in 0..70 {
+        let request = put_request(&format!("{number:02}{}", "k".repeat(500_000)), "");
+        // The small member may be the leader when it ends.
+        wait_until("a write", || client.call(&request).is_ok());
+    }
+
+    let (code, log) = cluster.wait_for_exit(2);
+    assert_eq!(code, Some(1), "{log}");
+    assert!(log.contains("% of this member's capacity") && log.contains("don't fit into its memory"), "{log}");
+    wait_until("a write", || client.call(&put_request("new", "")).is_ok());
 }

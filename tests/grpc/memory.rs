@@ -9,7 +9,7 @@ use ringd_testkit::v3::{
     LONG_VALUES, LOW_MEMORY, delete_request, long_key, long_value, put_request, range_request, revision, txn_request,
     watch_request,
 };
-use ringd_testkit::{Client, Instance, Server, damage_value, wait_for, wait_until};
+use ringd_testkit::{Client, Instance, Server, damage_value, wait_until};
 use serde_json::{Value, json};
 
 use crate::grpc::GrpcClient;
@@ -297,35 +297,58 @@ fn the_v2_api_has_more_data_than_memory() {
     assert!(used_memory(&server) < MEMORY_BYTES_MAX, "{}", used_memory(&server));
 }
 
+/// Writes long keys from `0` to `1` until one is rejected.
+fn fill_with_keys(instance: &Instance, client: &GrpcClient) {
+    let mut count = 0;
+    wait_until("a full memory", || {
+        while client.call(&put_request(&format!("{count:05}{}", "k".repeat(100_000)), "")).is_ok() {
+            count += 1;
+            assert!(count < 1200, "the keys exceed the capacity");
+        }
+        instance.metric("ringd_memory_full") == 1.0
+    });
+}
+
 #[test]
 fn keys_that_do_not_fit_into_the_memory_are_rejected_until_others_are_deleted() {
-    let (_instance, server, client) = start(&[LOW_MEMORY]);
+    let (instance, server, client) = start(&[LOW_MEMORY]);
     let status = std::fs::read_to_string(format!("/proc/{}/status", server.pid())).expect("the status of the process");
     assert!(!status.contains("THP_enabled:\t1"), "huge pages would waste memory");
-    let put = |number: usize| client.call(&put_request(&format!("{number:05}{}", "k".repeat(100_000)), ""));
-    let mut number = 0;
-    while !server.stderr().contains("the memory is full; writes that add data are rejected") {
-        match put(number) {
-            Ok(_) => number += 1,
-            Err(error) => assert!(error.to_string().contains("too many requests"), "{error}"),
-        }
-        assert!(number < 2600, "the keys exceed 256 MiB");
+    client.put("lease", &"1".repeat(500));
+    fill_with_keys(&instance, &client);
+
+    let rejected = client.call(&put_request("new", "")).expect_err("a rejection");
+    assert_eq!(rejected.message, "etcdserver: mvcc: database space exceeded");
+    let health = instance.request("GET", "/health", "");
+    assert!(health.status == 503 && health.text().contains("ALARM NOSPACE: the memory is full"), "{}", health.text());
+    let status: StatusResponse = client.call_empty(Method::Status, &[]).expect("a status");
+    assert!(status.errors[0].contains("alarm:NOSPACE") && status.errors[1].contains("--ringd-memory"), "{status:?}");
+    assert_eq!(instance.metric("ringd_alarm_nospace"), 1.0);
+
+    // The fixed memory doesn't depend on the history of the process.
+    let fixed_bytes = instance.metric("ringd_memory_fixed_bytes");
+    server.kill();
+    let (_server, client) = (instance.start(), open(&instance));
+    assert_eq!([instance.metric("ringd_memory_fixed_bytes"), instance.metric("ringd_memory_full")], [fixed_bytes, 1.0]);
+
+    // kube-apiserver renews leases, and writes a key before it compacts.
+    client.put("lease", &"2".repeat(500));
+    client.call(&LeaseGrantRequest { ttl: 3600, ..Default::default() }).expect("a lease");
+    client.call(&delete_request("0", "00100")).expect("a full member accepts deletions");
+    let revision = client.put("compact_rev_key", "1");
+    client.call(&CompactionRequest { revision, physical: true }).expect("a compaction");
+    wait_until("the end of the alarm", || instance.request("GET", "/health", "").status == 200);
+    client.put("new", "");
+}
+
+#[test]
+fn values_that_short_entries_copy_start_a_snapshot() {
+    let (instance, _server, client) = start(&[LOW_MEMORY]);
+    client.put("key", &"v".repeat(1 << 20));
+    for _ in 0..18 {
+        client.call(&PutRequest { ignore_value: true, ..put_request("key", "") }).expect("a put");
     }
-    assert_eq!(
-        client.call(&RangeRequest { count_only: true, ..range_request("0", "1") }).expect("a range").count,
-        number as i64
-    );
-    let compact = |header| {
-        let request = CompactionRequest { revision: revision(&header), physical: true };
-        client.call(&request).expect("a compaction");
-    };
-    let deleted = client.call(&delete_request("0", "1")).expect("a full member accepts deletions");
-    compact(deleted.header);
-    // The deletions of the compacted revision still contain the keys.
-    compact(wait_for("one more write", || put(0).ok()).header);
-    for number in 1..3 {
-        wait_until("writes to be accepted", || put(number).is_ok());
-    }
+    wait_until("a snapshot", || instance.metric("ringd_snapshot_time_seconds") > 0.0);
 }
 
 #[test]

@@ -98,8 +98,11 @@ class Member:
         with suppress(OSError):
             (self.group / ("memory.swap.max" if self.is_v2 else "memory.swappiness")).write_text("0")
 
-    def start(self, memory_mib):
+    def limit(self, memory_mib):
         (self.group / ("memory.max" if self.is_v2 else "memory.limit_in_bytes")).write_text(str(memory_mib << 20))
+
+    def start(self, memory_mib):
+        self.limit(memory_mib)
         url, peer_url = f"http://127.0.0.1:{self.port}", f"http://127.0.0.1:{self.peer_port}"
         command = [
             *("sh", "-c", 'echo $$ > "$0" && exec "$@"', self.group / "cgroup.procs", self.test.ringd),
@@ -179,17 +182,12 @@ class Member:
         self.repeat(write, is_enough)
 
     def repeat(self, write, is_enough):
-        def rejections():
-            return sum(member.logged("writes that add data are rejected") for member in self.test.members)
-
-        before = rejections()
-
         def run():
             while not is_enough():
                 try:
                     write(next(self.test.batches))
                 except Rejected as error:
-                    if rejections() > before:
+                    if "database space exceeded" in str(error):
                         return
                     assert "too many requests" in str(error), error
                     time.sleep(0.05)
@@ -355,6 +353,26 @@ def very_long_keys_are_deleted_before_a_full_snapshot(test):
 
 
 @scenario
+def raised_limit_ends_the_alarm(test):
+    (member,) = test.start(1)
+    member.load(40_000, 0)
+    member.limit(2 * test.memory_mib)
+    test.wait_for("a write", lambda: member.call("kv/put", key=encode("new")))
+
+
+@scenario
+def data_on_tmpfs_fills_its_part(test):
+    (member,) = test.start(2)
+    member.stop()
+    member.data = Path(test.cleanup.enter_context(tempfile.TemporaryDirectory(dir="/dev/shm"))) / "data"
+    test.cleanup.callback(member.stop)
+    member.start(2 * test.memory_mib)
+    test.wait_for("the start", member.count)
+    member.load(20, 100_000)
+    assert member.count()[0] > test.memory_mib
+
+
+@scenario
 def backup_and_hash(test):
     (member,) = test.start(1)
     member.load(10, 0)
@@ -504,8 +522,17 @@ def clients_connect_during_the_start(test):
 def fill_unequal_members(test, small_one_leads):
     small, large, _ = test.start(1, 8, 8)
     test.elect(small if small_one_leads else large)
-    large.load(1000, 0)
-    assert small.count() == large.count()
+
+    def is_outgrown():
+        return small.process.poll() is not None
+
+    while not is_outgrown():
+        # Writes fail during the election after the end of a small leader.
+        with suppress(AssertionError):
+            large.load(1000, 0, is_outgrown)
+    assert small.process.poll() == 1
+    assert small.logged("% of this member's capacity") and small.logged("don't fit into its memory")
+    test.wait_for("a write", lambda: large.call("kv/put", key=encode("new")))
     large.call("kv/deleterange", **ALL_KEYS)
     large.expect_free_memory()
 
@@ -524,7 +551,8 @@ def leader_has_less_memory(test):
 def follower_needs_a_snapshot_beside_its_keys(test):
     small, large, _ = test.start(1, 2, 2)
     test.elect(large)
-    large.load(1000, 0)
+    # These keys take four fifths of the small member's capacity.
+    large.load(1000, 0, lambda: large.count()[0] > 400 * (test.memory_mib - 64))
     small.snapshot()
     small.stop()
     for _ in range(8):

@@ -78,6 +78,9 @@ pub fn push_status(
         format!("memberID:{} alarm:{kind} ", alarm.member.get())
     };
     let mut errors: Vec<String> = alarms.iter().map(text).collect();
+    if node.memory_quota().is_full() {
+        errors.push(crate::api::health::MEMORY_IS_FULL.to_owned());
+    }
     if !node.has_leader() {
         errors.push(status::NO_LEADER.message.into_owned());
     }

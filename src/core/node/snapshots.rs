@@ -95,6 +95,12 @@ pub(super) struct Snapshots {
     has_history: bool,
     /// [`Machine::applied_bytes`] when the last snapshot was started or installed.
     bytes_from: u64,
+    /// The memory of long values at the end of the last turn.
+    long_values_bytes: u64,
+    /// The part of `long_values_bytes` that the last snapshot already contains, or less.
+    saved_values_bytes: u64,
+    /// Whether long values exceed their part of the memory, and enough of them are in no snapshot.
+    has_values_to_move: bool,
     capture: Option<Capture>,
     /// A captured snapshot that is not durable yet.
     in_flight: Option<SnapshotSummary>,
@@ -135,6 +141,9 @@ impl Snapshots {
             failed_at: None,
             has_history: false,
             bytes_from: 0,
+            long_values_bytes: 0,
+            saved_values_bytes: 0,
+            has_values_to_move: false,
             capture: None,
             in_flight: None,
             compact_to: None,
@@ -153,6 +162,22 @@ impl Snapshots {
     /// Reports whether a snapshot is needed to free disk space, and which snapshots fit.
     pub(super) const fn set_disk_space(&mut self, needs_snapshot: bool, limit: SnapshotLimit) {
         (self.needs_space, self.limit) = (needs_snapshot, limit);
+    }
+
+    /// Reports the memory of long values. If they exceed their part, a snapshot is due when `new_bytes_max` of them are new.
+    pub(super) fn note_long_values(&mut self, bytes: u64, new_bytes_max: Option<u64>) {
+        self.long_values_bytes = bytes;
+        self.saved_values_bytes = self.saved_values_bytes.min(bytes);
+        self.has_values_to_move = new_bytes_max.is_some_and(|max| bytes - self.saved_values_bytes >= max);
+    }
+
+    pub(super) const fn is_in_progress(&self) -> bool {
+        self.capture.is_some() || self.in_flight.is_some()
+    }
+
+    /// Whether the last snapshot has failed, or the next one doesn't fit on the disk.
+    pub(super) fn is_impossible(&self) -> bool {
+        self.failed_at.is_some() || self.lacks_space()
     }
 
     /// The snapshot that is due and possible, if there is one.
@@ -205,7 +230,9 @@ impl Snapshots {
         // A restart and other members need a readable snapshot.
         let is_unsaved = self.is_base_lost || self.has_restored_values || self.replaces_log && has_news;
         let for_repair = is_unsaved && self.failed_at.is_none_or(can_retry) || is_requested;
-        let is_due = for_follower || is_log_long && is_worthwhile || for_memory || for_space || for_repair;
+        let for_values = self.has_values_to_move && self.failed_at.is_none_or(can_retry);
+        let is_due =
+            for_values || for_follower || is_log_long && is_worthwhile || for_memory || for_space || for_repair;
 
         // A merge may write a file with the name of the base, too.
         let has_name = has_news || must_be_full && !self.is_merging && self.limit != SnapshotLimit::IncrementalOnly;
@@ -216,7 +243,7 @@ impl Snapshots {
 
     /// Whether the snapshot that is due must not wait.
     pub(super) fn is_urgent(&self, replica: &Replica) -> bool {
-        self.needs_space || self.replaces_log || self.is_log_long(replica)
+        self.needs_space || self.has_values_to_move || self.replaces_log || self.is_log_long(replica)
     }
 
     /// Requests a snapshot that replaces the whole log. The caller applies no entries until
@@ -264,6 +291,7 @@ impl Snapshots {
         machine.store.snapshot_begin(if self.has_history { HISTORY_BYTES_MAX } else { 0 }, base.is_some());
         machine.mvcc.snapshot_begin(base.is_some());
         self.bytes_from = machine.applied_bytes;
+        self.saved_values_bytes = self.long_values_bytes;
         let (voters, learners) = replica.configuration();
         let (index, term, etcd_index) = (machine.applied, machine.applied_term, machine.store.index());
         let summary = SnapshotSummary { index, term, voters, learners, etcd_index, base };
@@ -359,6 +387,7 @@ impl Snapshots {
         machine.mvcc.snapshot_failed();
         self.index = machine.applied;
         self.failed_at = Some(tick);
+        self.saved_values_bytes = 0;
     }
 
     /// Reports that a snapshot from the leader has replaced the state.

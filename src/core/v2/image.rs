@@ -19,6 +19,7 @@ use std::rc::Rc;
 
 use ringd_storage::ids::{EtcdIndex, UnixNanos};
 use ringd_storage::payload::detached::ValueLocation;
+use ringd_storage::snapshot::LONG_VALUE_BYTES;
 
 const FLAG_DIR: u8 = 1;
 const FLAG_DEADLINE: u8 = 2;
@@ -229,6 +230,12 @@ impl Image {
     /// The memory that the image doesn't need because its value is in a file.
     pub(super) fn saved_bytes(&self) -> u64 {
         self.in_file().map_or(0, |value| (value.location.length as usize).saturating_sub(PLACED_BYTES) as u64)
+    }
+
+    /// The [`Image::saved_bytes`] after a long value has moved to a file.
+    pub(super) fn movable_bytes(&self) -> u64 {
+        let length = self.value_len();
+        if length < LONG_VALUE_BYTES { 0 } else { length.saturating_sub(PLACED_BYTES) as u64 }
     }
 
     /// The content of the image, with `path` as the whole path.

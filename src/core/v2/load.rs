@@ -100,6 +100,11 @@ impl Store {
 }
 
 impl Loader {
+    /// The memory of the items that were loaded so far.
+    pub(crate) const fn memory(&self) -> u64 {
+        self.store.memory()
+    }
+
     #[must_use]
     pub fn new(options: &StoreOptions) -> Self {
         Self { store: Store::new(options), has_store_record: false, parent: (ROOT, b"/".to_vec()) }

@@ -28,6 +28,16 @@ impl Store {
         self.tree.memory() + self.history.memory() as u64
     }
 
+    /// The memory of the nodes that can't move to snapshot files. It doesn't depend on where the values are.
+    pub const fn fixed_memory(&self) -> u64 {
+        self.tree.fixed_memory()
+    }
+
+    /// The memory of the values of nodes that could be in snapshot files.
+    pub(crate) const fn long_values_memory(&self) -> u64 {
+        self.tree.memory().saturating_sub(self.tree.fixed_memory())
+    }
+
     /// The additional memory that a full snapshot would need.
     pub const fn reserved_memory(&self) -> u64 {
         self.tree.index_bytes

@@ -83,6 +83,8 @@ pub(super) struct Tree {
     bytes: u64,
     /// The part of `bytes` that isn't in memory.
     saved_bytes: u64,
+    /// The part of `bytes` that can move to files.
+    movable_bytes: u64,
     /// The size of the index of a snapshot with all nodes.
     pub(super) index_bytes: u64,
     /// The snapshot files that contain values.
@@ -102,6 +104,7 @@ impl Tree {
             len: 0,
             bytes: 0,
             saved_bytes: 0,
+            movable_bytes: 0,
             index_bytes: 0,
             files: FilesInUse::default(),
             states: FrozenStates::default(),
@@ -131,6 +134,11 @@ impl Tree {
     /// The part of [`Tree::bytes`] that is in memory.
     pub(super) const fn memory(&self) -> u64 {
         self.bytes - self.saved_bytes
+    }
+
+    /// The part of [`Tree::bytes`] that can't move to files.
+    pub(super) const fn fixed_memory(&self) -> u64 {
+        self.bytes - self.movable_bytes
     }
 
     /// Whether values of nodes are in files, instead of in memory.
@@ -226,6 +234,7 @@ impl Tree {
         self.bytes += cost(&image);
         self.index_bytes += index_bytes(&image);
         self.saved_bytes += image.saved_bytes();
+        self.movable_bytes += image.movable_bytes();
         let next = self.nodes[parent].first_child;
         let id = self.nodes.insert(TreeNode { image, parent, first_child, next, prev: NONE });
         if next != NONE {
@@ -251,6 +260,7 @@ impl Tree {
             node.first_child = if image.is_dir() { NONE } else { FILE };
         }
         self.bytes = self.bytes + cost(&image) - cost(&node.image);
+        self.movable_bytes = self.movable_bytes + image.movable_bytes() - node.image.movable_bytes();
         self.saved_bytes = self.saved_bytes + image.saved_bytes() - node.image.saved_bytes();
         std::mem::replace(&mut node.image, image)
     }
@@ -303,6 +313,8 @@ impl Tree {
         assert_eq!(self.bytes, seen[1..].iter().chain(&removed).map(|&id| cost(self.image(id))).sum::<u64>());
         let saved = seen[1..].iter().chain(&removed).map(|&id| self.image(id).saved_bytes());
         assert_eq!(self.saved_bytes, saved.sum::<u64>());
+        let movable = seen[1..].iter().chain(&removed).map(|&id| self.image(id).movable_bytes());
+        assert_eq!(self.movable_bytes, movable.sum::<u64>());
         seen
     }
 }

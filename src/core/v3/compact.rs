@@ -87,7 +87,7 @@ impl Mvcc {
     }
 
     /// Whether compacted versions still occupy memory.
-    pub(super) fn has_versions_to_free(&self) -> bool {
+    pub(crate) fn has_versions_to_free(&self) -> bool {
         self.can_sweep_to(self.compacted)
     }
 

@@ -10,9 +10,12 @@
 use std::sync::Arc;
 
 use ringd_storage::ids::{EtcdIndex, LeaseId, Revision};
-use ringd_storage::payload::detached::{self, ValueLocation, is_detached, location_of, without_location};
+use ringd_storage::payload::detached::{
+    self, LOCATION_BYTES, ValueLocation, is_detached, location_of, without_location,
+};
 use ringd_storage::payload::key_value::key_of;
 use ringd_storage::payload::protobuf::varint_len;
+use ringd_storage::snapshot::LONG_VALUE_BYTES;
 
 pub use ringd_storage::payload::key_value::KeyValueRecord as Parts;
 
@@ -219,6 +222,13 @@ impl KeyValue {
         (self.encoded_len() + ALLOCATION_BYTES) as u64
     }
 
+    /// The memory of the version after a long value has moved to a file.
+    pub(super) fn fixed_memory(&self) -> u64 {
+        let is_short = self.is_in_memory() && self.0.len() < LONG_VALUE_BYTES;
+        let value_bytes = if is_short { 0 } else { self.value_len() };
+        self.weight() - if value_bytes < LONG_VALUE_BYTES { 0 } else { (value_bytes - LOCATION_BYTES) as u64 }
+    }
+
     /// The memory that the version uses now.
     pub(super) fn memory(&self) -> u64 {
         if self.0.is_empty() { 0 } else { (self.0.len() + ALLOCATION_BYTES) as u64 }
@@ -264,6 +274,8 @@ mod tests {
         detached::detach(&parts, ValueLocation::new(1, 5, parts.value), &mut bytes);
         let moved = KeyValue::read(&bytes, &mut Vec::new()).unwrap();
         assert_eq!((moved.key(), moved.value_len(), moved.weight()), (whole.key(), 300, whole.weight()));
+        assert_eq!(moved.fixed_memory(), whole.fixed_memory());
+        assert!(whole.fixed_memory().abs_diff(moved.memory()) < 8);
         assert_eq!(moved.with_value(parts.value), Some(whole));
         assert_eq!(moved.with_value(b"w"), None);
         bytes.extend_from_slice(b"\x2a\x01v");

@@ -29,6 +29,11 @@ pub struct MvccLoader {
 }
 
 impl MvccLoader {
+    /// The memory of the items that were loaded so far.
+    pub(crate) const fn memory(&self) -> u64 {
+        self.store.memory()
+    }
+
     #[must_use]
     pub fn new(hash_seed: u64) -> Self {
         let store = Mvcc::new(hash_seed);

@@ -24,6 +24,11 @@ impl Mvcc {
         self.versions.memory() + self.leases.bytes()
     }
 
+    /// The part of [`Mvcc::memory`] that can't move to snapshot files. It doesn't depend on where the values are.
+    pub const fn fixed_memory(&self) -> u64 {
+        self.versions.fixed_memory() + self.leases.bytes()
+    }
+
     /// The additional memory that the deletion of all keys and a full snapshot after the deletion would need.
     pub fn reserved_memory(&self) -> u64 {
         self.keys() * DELETION_BYTES + 2 * self.versions.index_bytes

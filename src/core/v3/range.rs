@@ -119,7 +119,7 @@ impl RangeReader {
 impl Mvcc {
     /// The version of a key at `revision`, or `None` if the key didn't exist then.
     #[inline]
-    pub(super) fn get(&self, key: &[u8], revision: Revision) -> Option<&KeyValue> {
+    pub(crate) fn get(&self, key: &[u8], revision: Revision) -> Option<&KeyValue> {
         let position = self.index.find(&self.versions, key)?;
         self.versions.visible(self.index.head(position), revision).map(|version| &version.kv)
     }

@@ -69,6 +69,11 @@ impl Version {
         (self.revision, self.sub())
     }
 
+    /// The memory that can't move to a file, without the key that a compacted deletion keeps.
+    fn fixed_memory(&self) -> u64 {
+        if self.is_deleted() { DELETION_BYTES } else { self.kv.fixed_memory() + VERSION_OVERHEAD_BYTES }
+    }
+
     /// Whether this version is a deletion whose previous version was compacted.
     const fn is_compacted_deletion(&self) -> bool {
         self.is_deleted() && self.older == NONE
@@ -100,6 +105,8 @@ pub(super) struct Versions {
     bytes: u64,
     compacted_deletion_bytes: u64,
     memory: u64,
+    /// The sum of [`Version::fixed_memory`].
+    fixed_memory: u64,
     /// The size of the index of a snapshot with all versions that aren't deletions.
     pub(super) index_bytes: u64,
     pub(super) files: FilesInUse,
@@ -121,6 +128,7 @@ impl Versions {
             bytes: 0,
             compacted_deletion_bytes: 0,
             memory: 0,
+            fixed_memory: 0,
             index_bytes: 0,
             files: FilesInUse::default(),
             exports: Rc::default(),
@@ -141,6 +149,11 @@ impl Versions {
     /// The memory of all versions, without the values that are in files.
     pub(super) const fn memory(&self) -> u64 {
         self.memory
+    }
+
+    /// The memory of all versions if all long values are in files.
+    pub(super) const fn fixed_memory(&self) -> u64 {
+        self.fixed_memory + self.compacted_deletion_bytes
     }
 
     /// Whether an export in progress needs the compacted versions.
@@ -183,6 +196,7 @@ impl Versions {
     /// Adds a version without a log entry.
     pub(super) fn insert(&mut self, version: Version) -> u32 {
         self.memory += version.kv.memory() + VERSION_OVERHEAD_BYTES;
+        self.fixed_memory += version.fixed_memory();
         if !version.is_deleted() {
             self.files.add(&version.kv);
             self.index_bytes += index_bytes(&version.kv);
@@ -219,6 +233,7 @@ impl Versions {
         }
         let old = self.all.remove(id, vacant);
         self.memory -= old.kv.memory() + VERSION_OVERHEAD_BYTES;
+        self.fixed_memory -= old.fixed_memory();
         if !old.is_deleted() {
             self.files.remove(&old.kv);
             self.index_bytes -= index_bytes(&old.kv);

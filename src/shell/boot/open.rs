@@ -119,7 +119,7 @@ pub async fn open_node(
     }
 
     let log_options = (options, NodeStart::selection(memory.ceilings.log));
-    let loading = (&store_options, memory.process.exhausted);
+    let loading = (&store_options, memory.size.threshold_at_start());
     let (mut recovered, mut state, mut values) =
         load::recover(wal_dir.clone(), directory.snap(), log_options, loading, &on_progress).await?;
 
@@ -187,7 +187,7 @@ pub async fn open_node(
 
     directory.note_owner(&recovered.identity)?;
 
-    let placement = PlacementPolicy { memory_max: memory.values, value_bytes_min: LONG_VALUE_BYTES };
+    let placement = PlacementPolicy { memory_max: memory.size.capacity().values, value_bytes_min: LONG_VALUE_BYTES };
     let node = build_node(config, &recovered, state, is_restored, &store_options, &budget, memory)
         .map_err(StartError::Config)?;
     Ok(Opened {
@@ -248,6 +248,7 @@ fn build_node(
     };
     let mut node = Node::new(node_config, NodeStart::recovered(recovered, state, store_options.clone(), now))?;
 
+    node.set_memory_capacity(memory.size.capacity());
     let ComparisonSettings { interval, interval_after_compaction, at_start } = config.comparison;
     node.set_comparison_policy(ComparisonPolicy { interval, interval_after_compaction, at_start });
     if config.skip_unreadable_entries {

@@ -3,11 +3,38 @@
 use std::fs::read_to_string;
 use std::path::{Path, PathBuf};
 
+use ringd_storage::fs::FsMedium;
+
 /// The limit of the process's control groups, or the memory of the machine if that is less. `None` if it can't be determined.
 #[must_use]
 pub fn available() -> Option<u64> {
-    let machine = read_to_string("/proc/meminfo").ok().and_then(|text| total_bytes(&text));
-    lowest_limit().map(|(limit, _)| limit).into_iter().chain(machine).min()
+    lowest_limit().map(|(limit, _)| limit).into_iter().chain(of_machine()).min()
+}
+
+/// The [`available`] memory without the part for the directories of a member, whose space is limited to that part.
+///
+/// Files on tmpfs count towards the limit of the control group that writes them. They get half of that limit, so that they run
+/// out of space like a small disk. Without such a limit, only the size of the tmpfs limits them.
+#[must_use]
+pub fn available_beside(directories: [&FsMedium; 2]) -> Option<u64> {
+    let available = available()?;
+    let Some(tmpfs_bytes) = directories.iter().filter_map(|directory| directory.tmpfs_bytes()).max() else {
+        return Some(available);
+    };
+
+    let on_tmpfs: Vec<_> = directories.into_iter().filter(|directory| directory.tmpfs_bytes().is_some()).collect();
+    if of_machine() == Some(available) {
+        FsMedium::limit_space(&on_tmpfs, u64::MAX);
+        return Some(available);
+    }
+
+    let part_bytes = tmpfs_bytes.min(available / 2);
+    let used_bytes = FsMedium::limit_space(&on_tmpfs, part_bytes);
+    Some(available.saturating_sub(part_bytes.max(used_bytes)))
+}
+
+fn of_machine() -> Option<u64> {
+    total_bytes(&read_to_string("/proc/meminfo").ok()?)
 }
 
 /// The lowest memory limit of the process's control groups, and the directory of the group with this limit.
@@ -78,10 +105,11 @@ fn total_bytes(meminfo: &str) -> Option<u64> {
 fn limit_of(line: &str, root: &Path) -> Option<(u64, PathBuf)> {
     let mut fields = line.splitn(3, ':');
     let (_, controllers, path) = (fields.next()?, fields.next()?, fields.next()?);
-    let (root, file) = if controllers.is_empty() {
-        (root.to_path_buf(), "memory.max")
+    // Above `memory.high`, the kernel slows the process down until it is useless.
+    let (root, files): (_, &[&str]) = if controllers.is_empty() {
+        (root.to_path_buf(), &["memory.max", "memory.high"])
     } else if controllers.split(',').any(|controller| controller == "memory") {
-        (root.join("memory"), "memory.limit_in_bytes")
+        (root.join("memory"), &["memory.limit_in_bytes"])
     } else {
         return None;
     };
@@ -89,7 +117,10 @@ fn limit_of(line: &str, root: &Path) -> Option<(u64, PathBuf)> {
     let groups = group.ancestors().take_while(|group| group.starts_with(&root));
     // Groups without a limit have the text `max`, or a number above the size of any memory.
     groups
-        .filter_map(|group| Some((read_to_string(group.join(file)).ok()?.trim().parse().ok()?, group.to_owned())))
+        .flat_map(|group| files.iter().map(move |file| (group, file)))
+        .filter_map(|(group, file)| {
+            Some((read_to_string(group.join(file)).ok()?.trim().parse().ok()?, group.to_owned()))
+        })
         .min()
 }
 
@@ -109,6 +140,8 @@ mod tests {
         write(root.path().join("memory/memory.limit_in_bytes"), "4096\n").unwrap();
         let limit = |line| limit_of(line, root.path());
         assert_eq!(limit("0::/a/b"), Some((1 << 20, root.path().join("a"))));
+        write(root.path().join("a/b/memory.high"), "8192\n").unwrap();
+        assert_eq!(limit("0::/a/b"), Some((8192, root.path().join("a/b"))));
         assert_eq!(limit("0::/../../other"), None);
         assert_eq!(limit("5:cpu,memory:/a"), Some((4096, root.path().join("memory"))));
         assert_eq!((limit("6:cpu:/a"), limit("")), (None, None));

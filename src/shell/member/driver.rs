@@ -25,6 +25,7 @@ use crate::core::event::{
     ClientToken, ComparisonResult, Effects, ErasureTask, Input, Install, LostValueConsequence, Notice,
 };
 use crate::core::log_manager::{Admission, EntrySpace, ForwardedProposals, LogManager, SizeChange};
+use crate::core::memory_quota::MemoryNeed;
 use crate::core::message::PeerMessage;
 use crate::core::node::Node;
 use crate::core::proposals::PROPOSAL_OVERHEAD_BYTES;
@@ -152,9 +153,8 @@ impl LocalMember {
         let now = clock::now();
         let mut node = self.node.borrow_mut();
         let mut forwarded = self.forwarded.borrow_mut();
-        let memory_is_full = self.memory.rejects_entries();
         self.disk.change(|log| {
-            let mut space = EntrySpace { log, memory_is_full };
+            let mut space = EntrySpace::new(log);
             for message in messages.filter_map(|message| forwarded.arrived(message, &mut space)) {
                 self.poison.during(|| node.handle(Input::Peer(message), now));
             }
@@ -169,9 +169,8 @@ impl LocalMember {
         if forwarded.is_empty() {
             return;
         }
-        let memory_is_full = self.memory.rejects_entries();
         self.disk.change(|log| {
-            let mut space = EntrySpace { log, memory_is_full };
+            let mut space = EntrySpace::new(log);
             while let Some(message) = forwarded.next(&mut space) {
                 self.node.borrow_mut().handle(Input::Peer(message), clock::now());
             }
@@ -199,10 +198,14 @@ impl LocalMember {
         bytes: usize,
         growth: u64,
         change: impl Fn(&Node) -> SizeChange,
+        need: impl FnOnce(&Node) -> MemoryNeed,
     ) -> Admission {
         let node = self.node.borrow();
         let cost = (bytes + PROPOSAL_OVERHEAD_BYTES) as u64 + growth;
-        let admission = self.memory.admit(&node, cost, || change(&node) != SizeChange::Grows);
+        let admission = match node.admit_to_memory(|| need(&node)) {
+            Admission::Yes => self.memory.admit(&node, cost, || change(&node) != SizeChange::Grows),
+            scarce => scarce,
+        };
         match admission {
             Admission::Yes => return self.disk.change(|log| log.admit(bytes, || change(&node))),
             Admission::Later => self.memory.wait(slot, generation),
@@ -267,6 +270,7 @@ impl LocalMember {
         let newly_applied = node.applied().get() - applied_before.get();
         self.memory.note_disarm_count(node.alarms().disarm_count());
         self.memory.update_alarm(node.quota_bytes());
+        self.memory.warnings.update(&node);
         self.disk.is_log_long.set(node.is_log_long());
 
         let (applied, erasure) = (node.applied(), node.erasure());

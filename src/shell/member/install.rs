@@ -15,8 +15,8 @@ use ringd_storage::snapshot::{LayerReader, Merged, SnapshotError, snapshot_name}
 use super::driver::LocalMember;
 use crate::core::event::Install;
 use crate::metrics::LoopStep;
+use crate::shell::host::clock;
 use crate::shell::host::ending::{die, restart};
-use crate::shell::host::{clock, memory};
 
 /// Pause between slices when the replaced state is freed.
 const DISCARD_PAUSE: Duration = Duration::from_millis(1);
@@ -61,7 +61,7 @@ async fn load(member: &LocalMember, install: Install, may_restart: bool) -> Resu
         if batch.is_empty() {
             break;
         }
-        if memory::used_above(member.memory.process.thresholds.exhausted).is_some() {
+        if member.node.borrow().memory_with_installed() > member.memory.process.size.get().two_states_bytes() {
             let problem = "the memory can't hold the snapshot from the leader beside the current keys";
             if may_restart {
                 restart(&format!("{problem}; the process restarts and loads only the snapshot"));

@@ -92,7 +92,7 @@ impl Disk {
     }
 
     /// The directory of the log.
-    pub(super) fn segments(&self) -> FsMedium {
+    pub fn segments(&self) -> FsMedium {
         self.directory.wal().clone()
     }
 

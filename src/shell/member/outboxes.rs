@@ -49,8 +49,6 @@ pub struct Peer {
     pub silent: Cell<bool>,
     /// Whether the member has left the cluster, so that its tasks end.
     pub gone: Cell<bool>,
-    /// When the member last reported that its memory is full. `None` after a report of free memory.
-    pub memory_full_at: Cell<Option<Instant>>,
     pub metrics: Rc<PeerMetrics>,
     /// Appends in flight with the time of sending, oldest first.
     timed: RefCell<VecDeque<(RaftIndex, Instant)>>,
@@ -69,7 +67,6 @@ impl Peer {
             outstanding: Cell::default(),
             silent: Cell::default(),
             gone: Cell::default(),
-            memory_full_at: Cell::default(),
             metrics: Rc::new(PeerMetrics::new(id.to_string())),
             timed: RefCell::default(),
         }
@@ -102,6 +99,14 @@ impl Peer {
         self.silent.set(false);
         self.outbox.borrow_mut().clear();
         self.timed.borrow_mut().clear();
+    }
+
+    /// Tells the member the capacity of this member's memory, if it is connected and its version knows the frame.
+    pub fn announce_capacity(&self, node: &Node) {
+        if let Some(bytes) = node.capacity_for(self.id).filter(|_| self.is_connected()) {
+            self.outbox.borrow_mut().push_capacity(bytes);
+            self.wake.notify();
+        }
     }
 
     /// Queues a message. Returns false if the member isn't connected or its queue is full.
@@ -254,21 +259,6 @@ impl Peers {
                 }
             }
         }
-    }
-
-    /// Tells all connected members whether the memory of this member is full.
-    pub fn report_memory(&self, is_full: bool) {
-        for peer in self.book.borrow().values().filter(|peer| peer.is_connected()) {
-            peer.outbox.borrow_mut().push_memory_report(is_full);
-            peer.wake.notify();
-        }
-    }
-
-    /// A member that has reported within `lifetime` that its memory is full.
-    #[must_use]
-    pub fn with_full_memory(&self, lifetime: Duration) -> Option<MemberId> {
-        let is_full = |peer: &&Rc<Peer>| peer.memory_full_at.get().is_some_and(|at| at.elapsed() < lifetime);
-        self.book.borrow().values().find(is_full).map(|peer| peer.id)
     }
 
     /// Calls `report` for each member that could not receive a message since the last call.

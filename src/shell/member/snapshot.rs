@@ -25,8 +25,7 @@ use super::driver::LocalMember;
 use crate::core::event::SnapshotSummary;
 use crate::core::log_manager::LogManager;
 use crate::metrics::{LoopStep, nanos};
-use crate::shell::host::{clock, memory};
-use crate::shell::memory::thresholds::VALUES_PART;
+use crate::shell::host::clock;
 
 /// Size of a slice, which takes much less than 100 µs.
 const SLICE_BYTES: usize = 32 << 10;
@@ -41,8 +40,8 @@ const BLOCK_PAUSE: Duration = Duration::from_micros(500);
 pub(super) const GIVE_BACK_PAUSE: Duration = Duration::from_millis(40);
 /// Interval for checking whether the names of merged layers were removed.
 const REMOVAL_POLL: Duration = Duration::from_millis(5);
-/// Captured items move to the temporary file in parts of at least this fraction of the memory.
-const RUN_DIVISOR: u64 = 128;
+/// Captured items move to the temporary file in parts of at least this fraction of the capacity for fixed memory.
+const RUN_DIVISOR: u64 = 64;
 
 /// The captured items of a snapshot.
 #[derive(Default)]
@@ -173,7 +172,7 @@ async fn give_back(member: &LocalMember, layers: SnapshotReader<FsFile>) {
 
 /// Whether the data is larger than `--ringd-memory`. A new file in the page cache would then only displace values that clients read.
 fn exceeds_memory(member: &LocalMember) -> bool {
-    member.node.borrow().state_bytes() / VALUES_PART > member.values.memory_max
+    member.node.borrow().state_bytes() > member.memory.process.size.get().total()
 }
 
 /// Creates the function that pauses after each block.
@@ -188,7 +187,7 @@ fn pace(hurry: Arc<AtomicBool>) -> impl FnMut() + Send {
 /// Captures the state in slices, between which other tasks run. Pauses limit the share of the event loop, unless the log needs
 /// the snapshot soon.
 async fn capture(member: &Rc<LocalMember>) -> (CapturedItems, SnapshotSummary) {
-    let memory_max = member.memory.process.thresholds.full;
+    let memory_max = member.memory.process.size.get().capacity().fixed;
     let (mut items, mut slices) = (CapturedItems::default(), 0_usize);
     loop {
         let mut chunk = Chunk::from(Vec::with_capacity(SLICE_BYTES + (SLICE_BYTES >> 2)));
@@ -204,8 +203,7 @@ async fn capture(member: &Rc<LocalMember>) -> (CapturedItems, SnapshotSummary) {
         slices += 1;
         let may_pause = slices.is_multiple_of(SLICES_PER_PAUSE);
         // Sorting small items needs almost their size again.
-        let lacks_memory =
-            || items.runs.is_some() || memory::used().is_some_and(|used| used + items.bytes > memory_max);
+        let lacks_memory = || items.runs.is_some() || member.node.borrow().memory() + 2 * items.bytes > memory_max;
         if may_pause && items.bytes >= memory_max / RUN_DIVISOR && lacks_memory() {
             let medium = member.disk.snapshots();
             let runs = glommio::executor().spawn_blocking(move || items.spill(&medium)).await;

@@ -63,7 +63,6 @@ pub struct ValueFiles {
     pub(super) rings: RefCell<BTreeMap<u32, Rc<BufferedFile>>>,
     /// The remaining part of [`SKIPS_AFTER_MISS`].
     skips: Cell<u32>,
-    pub(crate) memory_max: u64,
     pub(super) place_wanted: Notify,
     /// Values that the node needs to apply an entry.
     pub(super) needed: RefCell<Vec<KeyValue>>,
@@ -79,7 +78,6 @@ impl ValueFiles {
     #[must_use]
     pub fn new(files: SnapshotFiles<FsMedium>) -> Rc<Self> {
         Rc::new(Self {
-            memory_max: files.policy().memory_max,
             files: RefCell::new(files),
             rings: RefCell::default(),
             skips: Cell::new(0),

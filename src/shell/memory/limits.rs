@@ -27,18 +27,14 @@ use crate::config::Ceilings;
 use crate::core::log_manager::{Admission, WriteRejection};
 use crate::core::node::Node;
 use crate::shell::host::notify::Notify;
-use crate::shell::memory::thresholds::MemoryThresholds;
+use crate::shell::memory::size::MemorySize;
+use crate::shell::memory::warnings::MemoryWarnings;
 
 /// The alarm ends below this percentage of the quota. The difference prevents that alternating writes and deletions at
 /// the limit change the alarm with each request.
 const CLEAR_PERCENT: u64 = 95;
 /// If users and roles take more than this, the quota limits them, too.
 pub const AUTH_FREE_BYTES: u64 = 16 << 20;
-
-/// Writes with a higher cost ([`MemoryLimits::admit`]) need free memory.
-const LARGE_WRITE_COST: u64 = 4 << 20;
-/// The cost counts a value twice. The entry, the frame of the log, the store and the response together have about six copies.
-const MEMORY_PER_COST: u64 = 3;
 
 /// A change of the alarm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,35 +45,26 @@ enum AlarmChange {
 
 /// The decisions of `guard.rs`, which measures the memory of the process.
 pub struct ProcessMemory {
-    pub thresholds: MemoryThresholds,
-    /// The decision about writes that enlarge the state.
-    pub(super) growth: Cell<Admission>,
-    /// Whether [`MemoryThresholds::short`] is exceeded. Shared with the thread for searches.
+    pub size: Cell<MemorySize>,
+    /// Whether the process has recently exceeded [`MemorySize::threshold`]. Shared with the thread for searches.
     pub is_short: Arc<AtomicBool>,
-    /// Whether [`MemoryThresholds::exhausted`] is exceeded.
-    pub(super) is_exhausted: Cell<bool>,
-    /// The result of [`MemoryThresholds::connection_bytes_max`] for the last measurement.
+    /// The result of [`MemorySize::connection_bytes_max`] for the last measurement.
     pub connection_bytes_max: Cell<Option<u64>>,
-    /// A measurement has exceeded [`MemoryThresholds::evict`].
+    /// A measurement has exceeded [`MemorySize::threshold`].
     pub eviction_due: Notify,
-    /// The distance to [`MemoryThresholds::exhausted`] at the last measurement.
-    pub(super) headroom_bytes: Cell<u64>,
     /// The time of the next measurement.
     pub(super) next_check: Cell<Option<Instant>>,
-    /// Starts the next measurement, for example because another member has reported the state of its memory.
-    pub check_wanted: Notify,
+    /// Starts the next measurement.
+    pub(super) check_wanted: Notify,
 }
 
 impl ProcessMemory {
-    fn new(thresholds: MemoryThresholds) -> Self {
+    fn new(size: MemorySize) -> Self {
         Self {
-            thresholds,
-            growth: Cell::new(Admission::Yes),
+            size: Cell::new(size),
             is_short: Arc::default(),
-            is_exhausted: Cell::new(false),
             connection_bytes_max: Cell::new(None),
             eviction_due: Notify::default(),
-            headroom_bytes: Cell::new(thresholds.exhausted),
             next_check: Cell::new(None),
             check_wanted: Notify::default(),
         }
@@ -92,23 +79,10 @@ impl ProcessMemory {
         }
     }
 
-    /// Whether the copies of a write with this `cost` could exhaust the memory before the next measurement.
-    #[inline]
-    fn lacks_room_for(&self, cost: u64) -> bool {
-        cost > LARGE_WRITE_COST && cost.saturating_mul(MEMORY_PER_COST) > self.headroom_bytes.get()
-    }
-
     /// Whether clients get no further memory.
     #[inline]
     pub fn is_short(&self) -> bool {
         self.is_short.load(Ordering::Relaxed)
-    }
-
-    /// Whether a write is accepted although the memory is full. After the deletion of keys and a compaction of the newest
-    /// revision, only a write creates the revision whose compaction frees these keys.
-    #[cold]
-    fn permits_one_write(&self, node: &Node) -> bool {
-        node.mvcc().keeps_compacted_deletions() && node.write_bytes_outstanding() == 0 && !self.is_exhausted.get()
     }
 }
 
@@ -121,6 +95,7 @@ pub struct MemoryLimits {
     /// Whether `alarm disarm` was applied since the last update of the alarm.
     is_disarmed: Cell<bool>,
     pub process: ProcessMemory,
+    pub warnings: MemoryWarnings,
     /// The pool for requests.
     pub bodies: Rc<Pool>,
     /// The pool for the buffers of responses.
@@ -139,7 +114,7 @@ pub struct MemoryLimits {
 impl MemoryLimits {
     /// Creates the limits without an active alarm.
     #[must_use]
-    pub fn new(ceilings: Ceilings, thresholds: MemoryThresholds) -> Self {
+    pub fn new(ceilings: Ceilings, size: MemorySize) -> Self {
         Self {
             bodies: Pool::new(ceilings.bodies),
             responses: Pool::new(ceilings.answers),
@@ -147,7 +122,8 @@ impl MemoryLimits {
             over_quota: Cell::new(false),
             disarm_count: Cell::new(0),
             is_disarmed: Cell::new(false),
-            process: ProcessMemory::new(thresholds),
+            process: ProcessMemory::new(size),
+            warnings: MemoryWarnings::default(),
             watches: Rc::default(),
             events: Rc::default(),
             might_not_fit: Cell::new(0),
@@ -177,11 +153,6 @@ impl MemoryLimits {
         }
     }
 
-    /// Whether entries and proposals from other members are rejected, because the process has no more memory.
-    pub const fn rejects_entries(&self) -> bool {
-        self.process.is_exhausted.get()
-    }
-
     fn update(&self, store_bytes: u64) -> Option<AlarmChange> {
         let quota = self.ceilings.quota;
         if self.over_quota.get() {
@@ -203,11 +174,6 @@ impl MemoryLimits {
     #[inline]
     #[must_use]
     pub fn admit(&self, node: &Node, cost: u64, keeps_size: impl Fn() -> bool) -> Admission {
-        let growth = self.process.growth.get();
-        if growth != Admission::Yes && !keeps_size() && !self.process.permits_one_write(node) {
-            return growth;
-        }
-
         let under_way = node.write_bytes_outstanding();
         // The other members may accept writes of the same size at the same time.
         let members = node.members().len().max(1) as u64;
@@ -219,11 +185,7 @@ impl MemoryLimits {
         }
 
         let is_too_much = under_way > 0 && under_way + cost > self.ceilings.writes_pending;
-        if is_too_much || self.process.lacks_room_for(cost) {
-            Admission::Refused(WriteRejection::Overload)
-        } else {
-            Admission::Yes
-        }
+        if is_too_much { Admission::Refused(WriteRejection::Overload) } else { Admission::Yes }
     }
 
     /// Checks a write that might exceed the quota. Returns `None` if the quota permits the write.
@@ -293,7 +255,7 @@ mod tests {
 
     fn memory(quota: u64, large: u64) -> MemoryLimits {
         let ceilings = Ceilings { quota, writes_pending: 1, log: large, bodies: large, answers: large };
-        MemoryLimits::new(ceilings, MemoryThresholds::NONE)
+        MemoryLimits::new(ceilings, MemorySize::UNLIMITED)
     }
 
     #[test]
@@ -319,15 +281,6 @@ mod tests {
         };
         assert_eq!(turn(0, 1001), Some(AlarmChange::Raised));
         assert_eq!([turn(1, 1001), turn(1, 990), turn(2, 990)], [None, None, Some(AlarmChange::Cleared)]);
-    }
-
-    #[test]
-    fn only_a_large_write_needs_free_memory() {
-        let process = ProcessMemory::new(MemoryThresholds::NONE);
-        process.headroom_bytes.set(30 << 20);
-        assert_eq!([10 << 20, 11 << 20].map(|cost| process.lacks_room_for(cost)), [false, true]);
-        process.headroom_bytes.set(0);
-        assert!(!process.lacks_room_for(LARGE_WRITE_COST));
     }
 
     #[test]

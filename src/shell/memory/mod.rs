@@ -1,7 +1,8 @@
 //! All decisions about memory: how it is divided, who may take how much, and what happens when the process grows too large.
 //!
-//! [`budget`] divides `--ringd-memory` at the start. [`limits`] and [`bodies`] enforce the parts by counting bytes. Counts miss
-//! the overhead of the allocator and the kernel, so [`guard`] also measures the process.
+//! [`size`] and [`budget`] divide `--ringd-memory`. The core limits the data ([`crate::core::memory_quota`]), and [`limits`] and
+//! [`pool`] enforce the other parts by counting bytes. Counts miss the overhead of the allocator and the kernel, so [`guard`]
+//! also measures the process.
 //!
 //! The memory of clients is counted by [`Reservation`](reservation::Reservation)s in four pools:
 //!
@@ -23,5 +24,6 @@ pub(crate) mod proxy_account;
 pub mod requests;
 pub mod reservation;
 pub mod responses;
-pub mod thresholds;
+pub mod size;
+pub mod warnings;
 pub mod watches;

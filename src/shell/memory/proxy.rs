@@ -1,8 +1,8 @@
 //! The memory limits of a proxy, which are those of a member without data.
 //!
 //! 1. Large requests share a limit, and so do responses that clients haven't read (`memory/bodies.rs`).
-//! 2. While the memory of the process is short, these buffers may not grow, and further connections are rejected.
-//! 3. If the process continues to grow, the largest connections are closed (`memory/eviction.rs`).
+//! 2. Above [`MemorySize::threshold`], these buffers may not grow, further connections are rejected, and the largest connections
+//!    are closed (`memory/eviction.rs`).
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -17,7 +17,7 @@ use crate::shell::host::notify::Notify;
 use crate::shell::memory::bodies::Bodies;
 use crate::shell::memory::budget::MemoryBudget;
 use crate::shell::memory::eviction;
-use crate::shell::memory::thresholds::MemoryThresholds;
+use crate::shell::memory::size::MemorySize;
 use crate::shell::net::socket::SOCKET_BYTES;
 
 /// Number of connections that are accepted even while memory is short.
@@ -60,7 +60,7 @@ impl ProxyMemory {
     pub fn start(budget: &MemoryBudget) -> Rc<Self> {
         let (bodies, responses) = (Bodies::new(budget.ceilings.bodies), Bodies::new(budget.ceilings.answers));
         let memory = Rc::new(Self { bodies, responses, connections: RefCell::default() });
-        glommio::spawn_local(Rc::clone(&memory).guard(budget.process)).detach();
+        glommio::spawn_local(Rc::clone(&memory).guard(budget.size)).detach();
         memory
     }
 
@@ -75,20 +75,20 @@ impl ProxyMemory {
         or(connection.evicted.wait(), serving(&connection)).await;
     }
 
-    async fn guard(self: Rc<Self>, thresholds: MemoryThresholds) {
+    async fn guard(self: Rc<Self>, size: MemorySize) {
         let socket_buffers = SocketBuffers::find();
-        let lowest_threshold = thresholds.short.min(thresholds.evict);
+        let threshold = size.threshold();
         loop {
             let socket_bytes = (self.connections.borrow().len() * SOCKET_BYTES) as u64 + socket_buffers.bytes();
-            let process_bytes = memory::used_above(lowest_threshold.saturating_sub(socket_bytes)).or_else(memory::used);
+            let process_bytes = memory::used_above(threshold.saturating_sub(socket_bytes)).or_else(memory::used);
             let used_bytes = process_bytes.unwrap_or(0) + socket_bytes;
 
-            self.set_short(used_bytes > thresholds.short, used_bytes);
-            if let Some(bytes_max) = thresholds.connection_bytes_max(used_bytes) {
+            self.set_short(used_bytes > threshold, used_bytes);
+            if let Some(bytes_max) = size.connection_bytes_max(used_bytes) {
                 self.evict(bytes_max).await;
             }
 
-            let pause = Duration::from_secs_f64(lowest_threshold.saturating_sub(used_bytes) as f64 / GROWTH_MAX);
+            let pause = Duration::from_secs_f64(threshold.saturating_sub(used_bytes) as f64 / GROWTH_MAX);
             Timer::new(pause.clamp(INTERVAL_MIN, INTERVAL_MAX)).await;
         }
     }

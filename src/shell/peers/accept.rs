@@ -291,12 +291,10 @@ async fn receive_messages(
                     let message = ValueMessage { peer: incoming.from, ..message };
                     streams.member.input(Input::ValueMessage(message));
                 }
-                Ok(Some(PeerFrame::MemoryIsFull(is_full))) => {
-                    if let Some(peer) = streams.member.peers.get(incoming.from) {
-                        peer.memory_full_at.set(is_full.then(clock::monotonic));
-                        streams.member.memory.process.check_wanted.notify();
-                    }
+                Ok(Some(PeerFrame::Capacity(bytes))) => {
+                    streams.member.input(Input::PeerCapacity { member: incoming.from, bytes });
                 }
+                Ok(Some(PeerFrame::MemoryIsFull(_))) => {}
                 Ok(Some(PeerFrame::Ping(number))) => ping = Some(number),
                 Ok(Some(_)) => return Err(io::Error::new(io::ErrorKind::InvalidData, "an unexpected frame")),
                 Err(error) => {

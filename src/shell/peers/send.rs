@@ -79,6 +79,7 @@ pub async fn run(streams: Rc<PeerStreams>, peer: Rc<Peer>) {
             Ok((mut stream, rest)) => {
                 tracing::info!("peer {} became active", peer.id);
                 peer.set_connected(true);
+                peer.announce_capacity(&streams.member.node.borrow());
                 let error = pump(&streams, &peer, &mut stream, BytesMut::from(&rest[..])).await;
                 peer.set_connected(false);
                 streams.member.report_unreachable(peer.id);

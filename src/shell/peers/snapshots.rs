@@ -41,7 +41,7 @@ use crate::core::message::{PeerMessage, is_sound_snapshot, snapshot_members};
 use crate::core::v2::StoreOptions;
 use crate::shell::host::notify::Notify;
 use crate::shell::host::random::random_u64;
-use crate::shell::host::{clock, memory, raw};
+use crate::shell::host::{clock, raw};
 use crate::shell::member::outboxes::Peer;
 use crate::shell::net::stream::Stream;
 use crate::shell::net::transfer;
@@ -62,8 +62,6 @@ const SLOW_START: Duration = Duration::from_secs(30);
 /// Maximum value of counters in a snapshot. No real store reaches it, and the node could not continue to count close to
 /// `u64::MAX`.
 const COUNTER_MAX: u64 = 1 << 60;
-/// Size of the items after which [`check_state`] measures the memory again.
-const MEASURE_EVERY_BYTES: usize = 256 << 10;
 /// Time limit for the receiver's response. The receiver checks a few gigabytes per second.
 const VERDICT_LIMIT: Duration = Duration::from_secs(120);
 /// Pause before a failure is reported to raft, which requests the next attempt immediately.
@@ -310,7 +308,14 @@ async fn store(
         cluster: streams.member.node.borrow().config().cluster,
         members: snapshot_members(&message),
         is_proven,
-        memory_max: streams.member.memory.process.thresholds.full,
+        memory_max: streams
+            .member
+            .memory
+            .process
+            .size
+            .get()
+            .two_states_bytes()
+            .saturating_sub(streams.member.node.borrow().memory()),
     };
     let marker = announced.marker;
 
@@ -422,12 +427,12 @@ enum InvalidSnapshot {
     Item(String),
 }
 
-/// Checks whether the items form a valid state. Long values stay in the file. The check ends early if the process exceeds
+/// Checks whether the items form a valid state. Long values stay in the file. The check ends early if the state exceeds
 /// `memory_max`, because a member with little free memory could otherwise never catch up. Blocks the thread.
 fn check_state(reader: &SnapshotReader<FsFile>, memory_max: u64) -> Result<(), InvalidSnapshot> {
     let hash_seed = random_u64().map_err(|error| InvalidSnapshot::Item(error.to_string()))?;
     let mut loader = StateLoader::new(&StoreOptions { hash_seed, ..StoreOptions::default() });
-    let (mut items, mut unmeasured_bytes) = (reader.items_with_locations(0, LONG_VALUE_BYTES)?, 0);
+    let mut items = reader.items_with_locations(0, LONG_VALUE_BYTES)?;
     while let Some((key, value)) = items.next()? {
         if key.first() == Some(&(ItemClass::Store as u8)) {
             let store: StoreRecord<'_> =
@@ -437,13 +442,9 @@ fn check_state(reader: &SnapshotReader<FsFile>, memory_max: u64) -> Result<(), I
             }
         }
         loader.item(key, value).map_err(InvalidSnapshot::Item)?;
-        unmeasured_bytes += key.len() + value.len();
-        if unmeasured_bytes >= MEASURE_EVERY_BYTES {
-            unmeasured_bytes = 0;
-            if memory::used().is_some_and(|used| used > memory_max) {
-                tracing::warn!("memory is short, so only the checksums of the received snapshot are checked");
-                return Ok(());
-            }
+        if loader.memory() > memory_max {
+            tracing::warn!("memory is short, so only the checksums of the received snapshot are checked");
+            return Ok(());
         }
     }
     loader.finish().map(drop).map_err(InvalidSnapshot::Item)

@@ -18,7 +18,8 @@ use crate::codec;
 use crate::medium::{StoredFile, read_vec};
 
 const MARK: u8 = u8::MAX;
-const LOCATION_BYTES: usize = 20;
+/// The size of an encoded [`ValueLocation`].
+pub const LOCATION_BYTES: usize = 20;
 /// The bytes before an encoded record with one value.
 const HEAD_BYTES: usize = 1 + LOCATION_BYTES;
 

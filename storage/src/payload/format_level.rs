@@ -32,7 +32,8 @@ impl FormatLevel {
     /// with which members replace damaged values, and reports that the memory of a member is full.
     pub const LEVEL_4: Self = Self(4);
     /// Adds [`super::Command::Comparison`], [`super::Command::Erasure`], requests for a snapshot in the responses to heartbeats,
-    /// and snapshots for other members that lack damaged values. A new password for root applies to both APIs if root has the
+    /// snapshots for other members that lack damaged values, and announcements of the capacity of a member's memory.
+    /// A new password for root applies to both APIs if root has the
     /// same hash in both.
     pub const LEVEL_5: Self = Self(5);
     /// The highest level that this version can read.

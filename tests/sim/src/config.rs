@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use ringd_core::memory_quota::MemoryCapacity;
 use ringd_core::node::ComparisonPolicy;
 use ringd_storage::payload::FormatLevel;
 
@@ -203,6 +204,8 @@ pub struct RunConfig {
     pub defragments: bool,
     /// Whether the operator erases the history from time to time.
     pub erases: bool,
+    /// What the memory of each member can hold until the faults end.
+    pub memory: MemoryCapacity,
 }
 
 impl RunConfig {
@@ -277,6 +280,7 @@ impl RunConfig {
             comparisons: draw_comparisons(&mut Rng::new(seed, 1010)),
             defragments: Rng::new(seed, 1011).chance(250_000),
             erases: seed % 16 >= 14,
+            memory: draw_memory(seed),
         }
     }
 
@@ -316,12 +320,22 @@ impl RunConfig {
             comparisons: ComparisonPolicy::default(),
             defragments: false,
             erases: false,
+            memory: MemoryCapacity::UNLIMITED,
         }
     }
 
     pub fn fault_interval(&self, kind: FaultKind) -> Nanos {
         self.fault_intervals[kind.index()]
     }
+}
+
+/// Low seeds have unlimited memory, because the tests rely on the bugs that they find.
+fn draw_memory(seed: u64) -> MemoryCapacity {
+    if seed < 1000 || seed % 16 != 9 {
+        return MemoryCapacity::UNLIMITED;
+    }
+    let mut rng = Rng::new(seed, 1100);
+    MemoryCapacity { fixed: rng.range(2 << 10, 16 << 10), physical: u64::MAX, values: rng.range(4 << 10, 64 << 10) }
 }
 
 fn draw_comparisons(rng: &mut Rng) -> ComparisonPolicy {

@@ -374,6 +374,7 @@ impl Simulation {
         self.healed_at = Some(self.now);
         self.note(0, format_args!("all faults end"));
         self.network.heal();
+        self.enlarge_memory();
         for host in 0..self.hosts.len() {
             self.hosts[host].disk.fill(false);
             let host_faults = &mut self.host_faults[host];

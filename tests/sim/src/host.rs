@@ -20,6 +20,7 @@ use ringd_core::install::{State, StateLoader};
 use ringd_core::log_manager::{Admission, EntrySpace, ForwardedProposals, LogManager, SizeChange};
 use ringd_core::log_reads::LogRead;
 use ringd_core::membership::Member;
+use ringd_core::memory_quota::{MemoryCapacity, MemoryNeed};
 use ringd_core::message::PeerMessage;
 use ringd_core::node::{ComparisonPolicy, DiskPosition, Node, NodeConfig, NodeStart, SnapshotPolicy};
 use ringd_core::retention::KeepPolicy;
@@ -80,6 +81,7 @@ pub struct HostConfig {
     /// See [`Node::set_applied_per_turn`].
     pub applied_per_turn: Option<usize>,
     pub comparisons: ComparisonPolicy,
+    pub memory: MemoryCapacity,
     /// `--ringd-skip-unreadable-entries`
     pub may_skip_entries: bool,
     /// The original bytes of the values that were damaged on the only member. The node never gets them, but the checkers need
@@ -270,6 +272,7 @@ impl Host {
         let start = NodeStart::recovered(&recovered, state, store_options, self.clock(now));
         let mut node = Node::new(config, start).map_err(StartFailure::Refused)?;
         node.set_comparison_policy(self.config.comparisons);
+        node.set_memory_capacity(self.config.memory);
         if let Some(bytes) = self.config.applied_per_turn {
             node.set_applied_per_turn(bytes);
         }
@@ -454,21 +457,25 @@ impl MemberProcess {
     }
 
     /// Whether a write of this size is accepted. The shell checks the same before it proposes a write.
-    pub fn admit(&mut self, bytes: usize, change: SizeChange) -> Admission {
+    pub fn admit(&mut self, bytes: usize, change: SizeChange, need: MemoryNeed) -> Admission {
+        let admission = self.node.admit_to_memory(|| need);
+        if admission != Admission::Yes {
+            return admission;
+        }
         self.log.admit(bytes, || change)
     }
 
     /// Processes a message of another member. Returns `false` if the log has no space for its entries. Then a limited
     /// number of proposals waits, and other messages are dropped.
     pub fn receive(&mut self, message: PeerMessage, wall: UnixNanos) -> bool {
-        let mut space = EntrySpace { log: &mut self.log, memory_is_full: false };
+        let mut space = EntrySpace::new(&mut self.log);
         let message = self.forwarded.arrived(message, &mut space);
         message.map(|message| self.node.handle(Input::Peer(message), wall)).is_some()
     }
 
     /// Passes waiting proposals of other members to the node while the log has space. Returns whether there were any.
     pub fn receive_forwarded(&mut self, wall: UnixNanos) -> bool {
-        let mut space = EntrySpace { log: &mut self.log, memory_is_full: false };
+        let mut space = EntrySpace::new(&mut self.log);
         let mut some = false;
         while let Some(message) = self.forwarded.next(&mut space) {
             self.node.handle(Input::Peer(message), wall);

@@ -9,6 +9,7 @@ use std::time::Duration;
 use ringd_core::event::{ClientToken, Input};
 use ringd_core::log_manager::{Admission, SizeChange};
 use ringd_core::membership::{Member, MemberChange};
+use ringd_core::memory_quota::MemoryNeed;
 use ringd_core::v2::{Event as StoreEvent, PathWatchRequest, WatchStart};
 use ringd_storage::ids::{EtcdIndex, MemberId, UnixNanos};
 use ringd_storage::medium::Medium as _;
@@ -410,7 +411,8 @@ impl ScenarioRunner {
                 };
                 let process = self.sim.hosts[at].process.as_mut().expect("a running process");
                 let effect = SizeChange::of(&write, process.node.store());
-                if process.admit(path.len() + write.value.len(), effect) == Admission::Yes {
+                let need = MemoryNeed::of_v2(&write, process.node.store());
+                if process.admit(path.len() + write.value.len(), effect, need) == Admission::Yes {
                     self.sim.input(host, Input::Propose { token, command: Command::Keys(write) });
                 } else {
                     self.sim.scenario_inbox.replies.insert(token.seq, V2Response::NotDone);

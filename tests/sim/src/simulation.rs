@@ -11,6 +11,7 @@ use std::time::Duration;
 use ringd_core::bootstrap::Decision;
 use ringd_core::event::{Effects, Input};
 use ringd_core::membership::Member;
+use ringd_core::memory_quota::MemoryCapacity;
 use ringd_storage::ids::{ClusterId, MemberId};
 use ringd_storage::payload::FormatLevel;
 
@@ -214,6 +215,7 @@ impl Simulation {
             values_on_disk: self.config.values_on_disk,
             applied_per_turn: self.config.applied_per_turn,
             comparisons: self.config.comparisons,
+            memory: self.config.memory,
             may_skip_entries: false,
             lost_values: Vec::new(),
             log_bytes: self.config.log_bytes,
@@ -483,6 +485,31 @@ impl Simulation {
             standing.format_level.get_or_insert(sender.config.format_level);
             self.input(to, Input::PeerStanding { member, standing });
         }
+        self.announce_capacities();
+    }
+
+    /// Tells each running host the capacities of the others, if their memory is limited.
+    fn announce_capacities(&mut self) {
+        if self.config.memory == MemoryCapacity::UNLIMITED {
+            return;
+        }
+        for (from, to) in (0..self.hosts.len()).flat_map(|from| (0..from).flat_map(move |to| [(from, to), (to, from)]))
+        {
+            let (sender, receiver) = (&self.hosts[from], self.hosts[to].id);
+            if let Some(bytes) = sender.process.as_ref().and_then(|process| process.node.capacity_for(receiver)) {
+                self.input(to as HostId, Input::PeerCapacity { member: sender.id, bytes });
+            }
+        }
+    }
+
+    /// Gives all hosts enough memory for any write.
+    pub(crate) fn enlarge_memory(&mut self) {
+        for host in &mut self.hosts {
+            host.config.memory = MemoryCapacity::UNLIMITED;
+            host.process.iter_mut().for_each(|process| process.node.set_memory_capacity(MemoryCapacity::UNLIMITED));
+        }
+        self.announce_capacities();
+        self.config.memory = MemoryCapacity::UNLIMITED;
     }
 
     /// Whether the host is running and has not been restarted since that incarnation.

@@ -7,6 +7,7 @@
 use ringd_core::auth::{V2AuthRejection, V2AuthResponse};
 use ringd_core::event::{ClientToken, Input};
 use ringd_core::log_manager::{Admission, SizeChange};
+use ringd_core::memory_quota::MemoryNeed;
 use ringd_core::v2::{Event as StoreEvent, PathWatchRequest, StoreErrorCode, WatchStart};
 use ringd_storage::ids::EtcdIndex;
 use ringd_storage::payload::{Command, KeyWrite, WriteMethod};
@@ -269,7 +270,8 @@ impl Simulation {
             V2Request::Auth(_) => SizeChange::Unchanged,
             _ => SizeChange::of(&write, process.node.store()),
         };
-        match process.admit(path.len() + write.value.len(), effect) {
+        let need = MemoryNeed::of_v2(&write, process.node.store());
+        match process.admit(path.len() + write.value.len(), effect, need) {
             Admission::Yes => {
                 self.mark_arrived(number);
                 match &pending.request {

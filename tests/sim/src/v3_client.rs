@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 
 use ringd_core::event::{ClientToken, Input, ProposalFailure, ProposalOutcome};
 use ringd_core::log_manager::{Admission, SizeChange};
+use ringd_core::memory_quota::MemoryNeed;
 use ringd_core::v3::{
     Body, Event as V3Event, KeyValue, LeaseRenewal, Mvcc, NeededValues, RangeReader, Rejection, Response, TxnReader,
     WatchRead, WatchRequest, WatcherId, Woken,
@@ -465,7 +466,8 @@ impl Simulation {
             return;
         };
         let effect = if keys.is_empty() { SizeChange::Shrinks } else { SizeChange::Grows };
-        match process.admit(2 * value.len() + 200, effect) {
+        let need = MemoryNeed::of_v3(&write, process.node.mvcc());
+        match process.admit(2 * value.len() + 200, effect, need) {
             Admission::Yes => {
                 pending.arrived = true;
                 self.input(host, Input::Propose { token, command: Command::V3(write) });

@@ -37,6 +37,16 @@ fn the_history_is_erased_under_faults() {
     }
 }
 
+/// With these seeds, the members have little memory (`RunConfig::memory`).
+#[test]
+fn the_memory_is_full_under_faults() {
+    catch_panics();
+    for seed in [1001, 1017, 1033] {
+        let outcome = run(seed, 0, false);
+        assert!(outcome.failure.is_none(), "ringsim --seed {seed} --trace: {:?}", outcome.failure);
+    }
+}
+
 /// With these seeds, the read of a value ends after a snapshot from the leader has replaced the state.
 #[test]
 fn late_reads_of_values_change_no_result() {

@@ -76,7 +76,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} rejects writes because its quota is full."
-          description: Compact, delete keys, or raise the quota. See compaction.md in the manual.
+          description: Compact, delete keys, or raise the quota. If ringd_memory_full is 1, add memory instead. See compaction.md in the manual.
 
       - alert: RingdDiskFull
         expr: ringd_disk_full == 1

@@ -15,7 +15,7 @@ const V2_HINTS: &[(&[&str], &str)] = &[
     (
         &["database space exceeded"],
         "The keys have reached the quota. Delete keys that aren't needed (`ringctl rm`), or restart the members with a larger \
-         --quota-backend-bytes.",
+         --quota-backend-bytes. If `ringctl top` shows that the memory is full, they need more memory instead.",
     ),
     (&["no space left"], "The disk of the member is full. Free some space outside of its data directory."),
     (&["too many requests"], "The member is overloaded: try again in a moment."),
@@ -114,7 +114,8 @@ const V3_HINTS: &[(&[&str], &str)] = &[
     (
         &["database space exceeded"],
         "The keys have reached the quota. Delete keys that aren't needed (`ringctl del`) and compact the history (`ringctl \
-         compaction REVISION`), or restart the members with a larger --quota-backend-bytes.",
+         compaction REVISION`), or restart the members with a larger --quota-backend-bytes. If `ringctl top` shows that the \
+         memory is full, they need more memory instead.",
     ),
     (
         &["user name is empty"],

@@ -179,6 +179,7 @@ impl Tree {
             self.bytes -= cost(image);
             self.index_bytes -= index_bytes(image);
             self.saved_bytes -= image.saved_bytes();
+            self.movable_bytes -= image.movable_bytes();
             forgotten(image);
             if !self.advance(subtree) {
                 return Step::Done;

@@ -21,6 +21,7 @@ use crate::api::v3::method::Method;
 use crate::api::v3::status::{self, Code, Status};
 use crate::core::event::ClientToken;
 use crate::core::log_manager::{Admission, SizeChange, WriteRejection};
+use crate::core::memory_quota::MemoryNeed;
 use crate::core::node::Node;
 use crate::core::step::Step;
 use crate::core::v3::WatcherId;
@@ -247,8 +248,14 @@ impl Calls {
 
     /// Checks whether a write can be proposed. `growth` is the size that the write may add to the state. Rejected
     /// writes are counted in the metrics.
-    pub fn admit(&self, bytes: usize, growth: u64, change: impl Fn(&Node) -> SizeChange) -> Admission {
-        let admission = self.front.member.admit_write(self.conn.id(), bytes, growth, change);
+    pub fn admit(
+        &self,
+        bytes: usize,
+        growth: u64,
+        change: impl Fn(&Node) -> SizeChange,
+        need: impl FnOnce(&Node) -> MemoryNeed,
+    ) -> Admission {
+        let admission = self.front.member.admit_write(self.conn.id(), bytes, growth, change, need);
         if let Admission::Refused(rejection) = admission {
             let (quota, overload) = (rejection == WriteRejection::OverQuota, rejection == WriteRejection::Overload);
             self.front.member.metrics.write_rejected(quota, overload);
@@ -259,7 +266,7 @@ impl Calls {
     /// Checks whether a change of users and roles can be proposed. `can_grow` tells whether it may need more memory.
     pub fn admit_auth(&self, bytes: usize, can_grow: bool) -> Admission {
         if can_grow && self.front.member.node.borrow().auth_bytes() > AUTH_FREE_BYTES {
-            self.admit(bytes, bytes as u64, |_| SizeChange::Grows)
+            self.admit(bytes, bytes as u64, |_| SizeChange::Grows, |_| MemoryNeed::Adds)
         } else {
             self.admit_administration(bytes)
         }

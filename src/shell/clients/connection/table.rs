@@ -233,13 +233,13 @@ mod tests {
 
     use super::*;
     use crate::config::Ceilings;
-    use crate::shell::memory::thresholds::MemoryThresholds;
+    use crate::shell::memory::size::MemorySize;
 
     #[test]
     fn a_panic_frees_the_slot_and_the_memory_shares() {
         let connections = RefCell::<ConnectionTable>::default();
         let ceilings = Ceilings { quota: 1, writes_pending: 1, log: 1, bodies: 1 << 20, answers: 1 << 20 };
-        let memory = MemoryLimits::new(ceilings, MemoryThresholds::NONE);
+        let memory = MemoryLimits::new(ceilings, MemorySize::UNLIMITED);
         let mut first = None;
         let ended = catch_unwind(AssertUnwindSafe(|| {
             let open = TableEntry::new(&connections, &memory, Audience::Clients, ClientNetwork::default(), 1 << 20);

@@ -36,6 +36,7 @@ pub struct MemberRow {
     pub store_bytes: Option<f64>,
     pub quota_bytes: Option<f64>,
     pub no_space: Option<bool>,
+    pub memory_full: Option<bool>,
     pub disk_full: Option<bool>,
     /// In seconds since 1970. 0 if the member has saved no snapshot since its start.
     pub snapshot_saved_at: Option<f64>,

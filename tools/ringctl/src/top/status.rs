@@ -25,7 +25,10 @@ pub fn describe(members: &[MemberRow], now: f64) -> (Vec<String>, String) {
     }
     let full = reached.iter().filter(|row| row.disk_full == Some(true));
     problems.extend(full.map(|row| format!("The disk of {} is full: free some space.", row.label())));
-    if reached.iter().any(|row| row.no_space == Some(true)) {
+    if reached.iter().any(|row| row.memory_full == Some(true)) {
+        let how = "delete keys and compact, or give the members more memory";
+        problems.push(format!("The memory is full, so writes that add data fail: {how}."));
+    } else if reached.iter().any(|row| row.no_space == Some(true)) {
         let how = "delete keys and compact, or raise --quota-backend-bytes";
         problems.push(format!("The quota is used up, so writes fail: {how}."));
     }
@@ -90,6 +93,13 @@ mod tests {
         assert!(problems[2].contains("at least 2 of 3 members"), "{problems:?}");
         assert!(problems[3].contains("disk of no leader is full") && problems[4].contains("quota"), "{problems:?}");
         assert_eq!(facts, "3 members, tolerates no failure; no snapshot since the start.");
+    }
+
+    #[test]
+    fn a_full_memory_is_not_blamed_on_the_quota() {
+        let full = MemberRow { memory_full: Some(true), no_space: Some(true), ..row("leader") };
+        let (problems, _) = describe(&[full], 0.0);
+        assert!(matches!(&problems[..], [only] if only.starts_with("The memory is full")), "{problems:?}");
     }
 
     #[test]

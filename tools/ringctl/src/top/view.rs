@@ -266,6 +266,7 @@ fn member_row(before: Option<&MemberMetrics>, sample: &MemberSample) -> MemberRo
     row.store_bytes = now.get("etcd_mvcc_db_total_size_in_bytes");
     row.quota_bytes = now.get("etcd_server_quota_backend_bytes");
     row.no_space = is_set("ringd_alarm_nospace");
+    row.memory_full = is_set("ringd_memory_full");
     row.disk_full = is_set("ringd_disk_full");
     row.snapshot_saved_at = now.get("ringd_snapshot_time_seconds");
 

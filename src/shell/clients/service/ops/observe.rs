@@ -51,7 +51,11 @@ pub fn scrape(front: &Frontend) -> Scrape {
         state_differs: node.state_differs(),
         store_bytes: node.quota_bytes(),
         quota_bytes: front.member.memory.ceilings().quota,
-        over_quota: front.member.memory.is_over_quota(),
+        over_quota: front.member.memory.is_over_quota() || node.memory_quota().is_full(),
+        fixed_memory_bytes: node.fixed_memory().total(),
+        memory_capacity_bytes: node.memory_quota().capacity().fixed,
+        memory_quota_bytes: node.memory_quota().limit(),
+        memory_full: node.memory_quota().is_full(),
         writes_pending_bytes: node.write_bytes_outstanding(),
         bodies_bytes: front.member.memory.bodies.bytes(),
         answers_bytes: front.member.memory.responses.bytes(),
@@ -95,7 +99,8 @@ fn mvcc(store: &Mvcc) -> MvccCounts {
     }
 }
 
-/// Whether writes that enlarge the key space are rejected, because it exceeds its quota or the disk of the log is full.
+/// Whether writes that enlarge the key space are rejected, because it exceeds its quota, or the memory or the disk is full.
 pub fn has_no_space(front: &Frontend) -> bool {
-    front.member.memory.is_over_quota() || front.member.disk.is_full()
+    let member = &front.member;
+    member.memory.is_over_quota() || member.node.borrow().memory_quota().is_full() || member.disk.is_full()
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use ringd_storage::payload::AlarmKind;
 
-use crate::api::health::{self, CheckResult, ProbeQuery, render};
+use crate::api::health::{self, CheckResult, MEMORY_IS_FULL, ProbeQuery, render};
 use crate::metrics;
 use crate::shell::clients::call::calls::Next;
 use crate::shell::clients::call::state::HttpCall;
@@ -50,7 +50,9 @@ const CHECKS: &[Check] = &[
 const LINEARIZABLE_READ: &str = "linearizable_read";
 
 fn has_space(front: &Frontend) -> Result<(), &'static str> {
-    if has_no_space(front) {
+    if front.member.node.borrow().memory_quota().is_full() {
+        Err(MEMORY_IS_FULL)
+    } else if has_no_space(front) {
         Err("the key space exceeds its quota, or the log's disk is full")
     } else if front.member.node.borrow().alarms().is_on(AlarmKind::NoSpace) {
         Err("the alarm was raised with the Alarm call")
@@ -91,8 +93,11 @@ fn run(front: &Frontend, probe: Probe, is_selected: impl Fn(&str) -> bool) -> Ve
 pub fn health(front: &Frontend, call: &HttpCall<'_>, query: &[u8], out: &mut Vec<u8>) -> Next {
     let query = ProbeQuery(query);
     let results = run(front, Probe::Health, |name| !query.excludes(name));
-    let alarm = results.iter().find(|(_, result)| result.is_err()).map(|(name, _)| format!("ALARM {name}"));
-    // The words are etcd's.
+    let alarm = results.iter().find(|(_, result)| result.is_err()).map(|(name, result)| match result {
+        Err(why) if why == MEMORY_IS_FULL => format!("ALARM {name}: {why}"),
+        _ => format!("ALARM {name}"),
+    });
+    // The words are etcd's, which has no limit for memory.
     let reason = match call.attempt.is_confirmed {
         _ if front.state_differs() => Some(STATE_DIFFERS),
         _ if alarm.is_some() => alarm.as_deref(),

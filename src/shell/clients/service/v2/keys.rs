@@ -15,6 +15,7 @@ use crate::api::v2::listing::{GetBody, Insertion, ListOptions, MissingValue, ren
 use crate::api::v2::params;
 use crate::core::event::{ProposalFailure, ProposalOutcome};
 use crate::core::log_manager::{Admission, SizeChange, WriteRejection};
+use crate::core::memory_quota::MemoryNeed;
 use crate::core::v2::{Event, Store, growth_max};
 use crate::core::v3::KeyValue;
 use crate::metrics::{self, RequestKind};
@@ -167,7 +168,12 @@ fn propose(
     }
 
     let bytes = write.path.len() + write.value.len() + write.prev_value.map_or(0, <[u8]>::len);
-    let admission = calls.admit(bytes, growth_max(&write), |node| SizeChange::of(&write, node.store()));
+    let admission = calls.admit(
+        bytes,
+        growth_max(&write),
+        |node| SizeChange::of(&write, node.store()),
+        |node| MemoryNeed::of_v2(&write, node.store()),
+    );
     let error = match admission {
         Admission::Yes => {
             front.responder.count_received(context);

@@ -341,7 +341,7 @@ mod tests {
     use crate::config::Ceilings;
     use crate::shell::clients::connection::table::{ConnectionTable, TableEntry};
     use crate::shell::memory::limits::MemoryLimits;
-    use crate::shell::memory::thresholds::MemoryThresholds;
+    use crate::shell::memory::size::MemorySize;
     use crate::shell::net::listen::Audience;
     use crate::shell::net::turns::ClientNetwork;
 
@@ -350,7 +350,7 @@ mod tests {
         let slots: &'static LargeSlots = Box::leak(Box::<LargeSlots>::default());
         let connections = RefCell::<ConnectionTable>::default();
         let ceilings = Ceilings { quota: 1, writes_pending: 1, log: 1, bodies: 1, answers: 1 };
-        let memory = MemoryLimits::new(ceilings, MemoryThresholds::NONE);
+        let memory = MemoryLimits::new(ceilings, MemorySize::UNLIMITED);
         let open = TableEntry::new(&connections, &memory, Audience::Clients, ClientNetwork::default(), 1 << 20);
         let mut taken: Vec<LargeSlot> = (0..SLOTS).filter_map(|_| slots.take(&open.conn)).collect();
         assert_eq!(taken.len(), SLOTS);

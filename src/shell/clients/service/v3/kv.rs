@@ -17,6 +17,7 @@ use crate::api::v3::status::{self, Code, Status};
 use crate::config::REQUEST_BYTES_MAX;
 use crate::core::event::{ProposalFailure, ProposalOutcome};
 use crate::core::log_manager::{Admission, SizeChange, WriteRejection};
+use crate::core::memory_quota::MemoryNeed;
 use crate::core::node::Node;
 use crate::core::v3::auth::AccessRequest;
 use crate::core::v3::{growth_max, is_read_only};
@@ -193,7 +194,7 @@ pub fn admit(
         let growth = growth_max(write) + front.member.node.borrow().mvcc().kept_bytes(write);
         check_alarms(&front.member.node.borrow(), growth > 0)?;
         let change = if growth == 0 { SizeChange::Shrinks } else { SizeChange::Grows };
-        calls.admit(bytes, growth, |_| change)
+        calls.admit(bytes, growth, |_| change, |node| MemoryNeed::of_v3(write, node.mvcc()))
     };
 
     let frees_memory = admission != Admission::Yes && front.member.node.borrow().mvcc().urge_compaction();

@@ -23,7 +23,7 @@ use crate::shell::clients::service::ops::observe::has_no_space;
 /// every key.
 const AT_ONCE_MAX: usize = 4;
 
-/// The alarms that were raised with the `Alarm` call, and NOSPACE if this member exceeds its quota or its disk is full.
+/// The alarms that were raised with the `Alarm` call, and NOSPACE if this member has no space for more data.
 fn alarms(front: &Frontend, node: &Node) -> BTreeSet<AlarmRecord> {
     let own = AlarmRecord { member: node.config().id, kind: AlarmKind::NoSpace };
     node.alarms().iter().chain(has_no_space(front).then_some(own)).collect()
