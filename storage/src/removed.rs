@@ -13,10 +13,10 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use crate::region;
 use crate::step::Step;
 
-/// How much of a file is freed at a time, which delays a sync by about a millisecond.
-pub const STEP_BYTES: u64 = 1 << 20;
+/// How much of a file is freed at a time, which delays a sync by a few milliseconds.
+pub const STEP_BYTES: u64 = 4 << 20;
 /// Smaller files are freed at once.
-const KEPT_BYTES_MIN: u64 = 4 * STEP_BYTES;
+const KEPT_BYTES_MIN: u64 = 2 * STEP_BYTES;
 /// Each file takes a descriptor. Further files are freed at once.
 pub const KEPT_FILES_MAX: usize = 8;
 
@@ -126,7 +126,7 @@ mod tests {
         while file.release_step().unwrap().is_more() {
             lengths.push(length(&file) / STEP_BYTES);
         }
-        assert_eq!((lengths, length(&file)), (vec![3, 2, 1, 0], 0));
+        assert_eq!((lengths, length(&file)), (vec![1, 0], 0));
     }
 
     #[test]

@@ -18,7 +18,7 @@ use crate::shell::host::notify::Notify;
 pub(super) const FREE_BYTES_MIN: u64 = 2 << 30;
 /// The pause after each step, which limits freeing to about 100 MB/s. It is divided by the number of waiting files, so that freeing
 /// keeps up with fast writes.
-const STEP_PAUSE: Duration = Duration::from_millis(8);
+const STEP_PAUSE: Duration = Duration::from_millis(40);
 
 /// The deleted files whose space isn't freed yet, oldest first.
 #[derive(Default)]
