@@ -5,6 +5,7 @@
 use std::io;
 
 use futures_lite::{AsyncRead, AsyncWrite};
+use ringd_storage::ids::ClusterId;
 
 use super::stream::Stream;
 use super::tls::files::TlsContext;
@@ -39,6 +40,31 @@ pub async fn get(tls: &TlsContext, url: &Url, path: &str) -> io::Result<HttpResp
 pub async fn get_on(stream: &mut Stream, url: &Url, path: &str) -> io::Result<HttpResponse> {
     let request = format!("GET {path} HTTP/1.1\r\nHost: {}\r\nConnection: close\r\n\r\n", url.host_port());
     exchange(stream, request.as_bytes()).await
+}
+
+/// Sends a request with a body to a member of `cluster`, on a new connection.
+///
+/// # Errors
+/// See [`get`].
+pub async fn request(
+    tls: &TlsContext,
+    url: &Url,
+    method: &str,
+    path: &str,
+    cluster: ClusterId,
+    body: &[u8],
+) -> io::Result<HttpResponse> {
+    exchange(&mut dial::reach(tls, url).await?, &render_request(url, method, path, cluster, body)).await
+}
+
+/// The bytes that [`request`] sends. They leave the connection open.
+#[must_use]
+pub fn render_request(url: &Url, method: &str, path: &str, cluster: ClusterId, body: &[u8]) -> Vec<u8> {
+    let (host, length) = (url.host_port(), body.len());
+    let head = format!(
+        "{method} {path} HTTP/1.1\r\nHost: {host}\r\nX-Etcd-Cluster-ID: {cluster}\r\nContent-Length: {length}\r\n\r\n"
+    );
+    [head.as_bytes(), body].concat()
 }
 
 /// Reads the head of a response with `parse`, which returns `None` for an incomplete head. Afterwards `bytes` contains
