@@ -1,0 +1,6 @@
+//! Replaces real etcd members by ringd, one at a time, and goes back.
+//!
+//! The tests use the etcd on PATH, or the program in `ETCD_BIN`.
+#![allow(clippy::disallowed_methods, reason = "tests of real processes measure real time")]
+
+mod cluster;
