@@ -17,6 +17,8 @@
 //! Numbers are big-endian. Since etcd 3.5, `meta` has further items (`confState`, `storageVersion`), which a new
 //! cluster doesn't need.
 
+use std::borrow::Cow;
+
 use crate::ids::{AuthRevision, LeaseId, Revision};
 use crate::payload::protobuf::{FieldValue, for_each_field, push_bytes, push_message, push_nested, push_number};
 use crate::payload::v3_auth::{Access, PermissionRecord, RoleRecord, UserRecord};
@@ -117,6 +119,30 @@ pub fn read_lease(id: LeaseId, bytes: &[u8]) -> Option<u64> {
     (found == id.get() as u64 && ttl <= i64::MAX as u64).then_some(ttl)
 }
 
+/// In names from etcd, the last 128 characters of Unicode stand for bytes: this number plus the byte.
+const ESCAPE_BASE: u32 = 0x10_ff00;
+
+fn escaped_byte(character: char) -> Option<u8> {
+    u8::try_from(u32::from(character).checked_sub(ESCAPE_BASE)?).ok().filter(|byte| !byte.is_ascii())
+}
+
+/// The name of a user or role of etcd, which may have any bytes. [`name_to_bytes`] restores them.
+#[must_use]
+pub fn name_from_bytes(bytes: &[u8]) -> Cow<'_, str> {
+    let escape = |&byte: &u8| char::from_u32(ESCAPE_BASE + u32::from(byte)).filter(|_| !byte.is_ascii());
+    match std::str::from_utf8(bytes) {
+        Ok(name) if name.chars().all(|character| escaped_byte(character).is_none()) => name.into(),
+        _ => bytes.iter().map(|byte| escape(byte).unwrap_or(char::from(*byte))).collect(),
+    }
+}
+
+/// The inverse of [`name_from_bytes`].
+#[must_use]
+pub fn name_to_bytes(name: &str) -> Cow<'_, [u8]> {
+    let byte = |character: char| if character.is_ascii() { Some(character as u8) } else { escaped_byte(character) };
+    name.chars().map(byte).collect::<Option<Vec<u8>>>().map_or(name.as_bytes().into(), Cow::Owned)
+}
+
 pub fn push_user(name: &str, user: &UserRecord<'_>, out: &mut Vec<u8>) {
     push_bytes(out, 1, name.as_bytes());
     push_bytes(out, 2, user.password_hash.unwrap_or_default().as_bytes());
@@ -202,6 +228,14 @@ mod tests {
             before = bytes;
         }
         assert_eq!(VersionKey::decode(b"\0\0\0\0\0\0\0\x02_\0\0\0\0\0\0\0\x01x"), None);
+    }
+
+    #[test]
+    fn names_keep_their_bytes() {
+        assert_eq!(name_from_bytes("jürgen".as_bytes()), "jürgen");
+        for bytes in [&b""[..], b"al", b"a\xff\x80", "ü".as_bytes(), "ü\u{10ffff}".as_bytes()] {
+            assert_eq!(name_to_bytes(&name_from_bytes(bytes)), bytes);
+        }
     }
 
     #[test]

@@ -114,6 +114,7 @@ fn permission(object: &mut Object, permission: &PermissionRecord<'_>) {
     let access = match permission.access {
         Access::Read => "read",
         Access::Write => "write",
+        Access::Unknown => "unknown",
         Access::ReadWrite => "readwrite",
     };
     set(object, "access", access);

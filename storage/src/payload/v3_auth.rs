@@ -92,6 +92,8 @@ pub enum Access {
     Read,
     Write,
     ReadWrite,
+    /// A permission that etcd has stored, but ignores. It grants nothing. Only clusters that come from etcd have it.
+    Unknown,
 }
 
 /// A permission of a role for a range of keys.

@@ -118,10 +118,10 @@ struct EffectivePermissions {
 impl EffectivePermissions {
     fn grant(&self, permission: &Permission) {
         let range = KeyRange { key: &permission.key, end: &permission.end };
-        if permission.access != Access::Write {
+        if matches!(permission.access, Access::Read | Access::ReadWrite) {
             self.read.add(&range);
         }
-        if permission.access != Access::Read {
+        if matches!(permission.access, Access::Write | Access::ReadWrite) {
             self.write.add(&range);
         }
     }
@@ -282,6 +282,12 @@ impl AuthStore {
         let has_same_password = self.users.get(claimed.user)?.changed <= claimed.revision;
         let is_just_before = claimed.revision.next() == self.since && has_same_password;
         Some(if is_just_before { By { revision: self.since, ..claimed } } else { claimed })
+    }
+
+    /// The user of a write for etcd, which refuses all auth revisions before the current one.
+    #[must_use]
+    pub fn for_etcd<'a>(&self, by: By<'a>) -> By<'a> {
+        if self.knows(by) { By { revision: self.revision, ..by } } else { by }
     }
 
     fn is_valid(&self, user: &StoredUser, by: By<'_>) -> bool {
