@@ -16,6 +16,7 @@ mod compat;
 pub mod disk_budget;
 pub mod entries;
 pub mod erasure;
+pub mod etcd;
 pub mod event;
 pub mod format_levels;
 pub mod history;

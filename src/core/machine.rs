@@ -412,6 +412,7 @@ impl Machine {
                 self.erasure.finish(*entry, proposal.id.origin, report, &self.members);
                 None
             }
+            Command::Etcd(_) | Command::Takeover => return Err("it belongs to a cluster that comes from etcd".into()),
             // The code above has already raised the level.
             Command::RaiseFormatLevel(_) => None,
         };

@@ -15,6 +15,7 @@ pub mod detached;
 pub mod erasure;
 mod format_level;
 pub mod key_value;
+pub mod origin;
 pub mod protobuf;
 pub mod v3;
 pub mod v3_auth;
@@ -39,8 +40,9 @@ pub struct ProposalId {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Proposal<'a> {
     pub id: ProposalId,
-    /// The wall clock of the member that proposed the command. For a [`v3::Write::LeaseExpire`] it is 0, and for a
-    /// [`Command::Expire`] the latest deadline that may expire. All members apply the command with this time.
+    /// The wall clock of the member that proposed the command. For a [`v3::Write::LeaseExpire`] and for proposals of etcd
+    /// members it is 0, and for a [`Command::Expire`] the latest deadline that may expire.
+    /// All members apply the command with this time.
     pub at: UnixNanos,
     #[serde(borrow)]
     pub command: Command<'a>,
@@ -151,6 +153,10 @@ pub enum Command<'a> {
     Comparison(ComparisonRecord),
     /// A step in the erasure of the history.
     Erasure(erasure::ErasureStep),
+    /// The data of an entry in etcd's log. It may contain a password or a token.
+    Etcd(#[serde(with = "serde_bytes")] &'a [u8]),
+    /// Ends the trial of a cluster that comes from etcd. This is the first entry that etcd can't read.
+    Takeover,
 }
 
 /// See [`Command::Comparison`].
@@ -181,7 +187,7 @@ impl Command<'_> {
             Self::V3(write) | Self::V3By { write, .. } => write.format_level(),
             Self::Alarm { .. } => FormatLevel::LEVEL_2,
             Self::ExpireNodes { .. } => FormatLevel::LEVEL_3,
-            Self::Comparison(_) | Self::Erasure(_) => FormatLevel::LEVEL_5,
+            Self::Comparison(_) | Self::Erasure(_) | Self::Etcd(_) | Self::Takeover => FormatLevel::LEVEL_5,
             Self::RaiseFormatLevel(level) => FormatLevel::LEVEL_3.max(*level),
         }
     }
@@ -401,6 +407,8 @@ pub enum ItemClass {
     FormatLevel = 22,
     /// Empty: [`erasure::ErasureRecord`]. Missing until the history is erased.
     Erasure = 23,
+    /// Empty: [`origin::OriginRecord`]. Missing unless the cluster comes from etcd.
+    Origin = 24,
 }
 
 impl ItemClass {
@@ -411,7 +419,7 @@ impl ItemClass {
             1..=8 => Some(FormatLevel::LEVEL_1),
             9..=14 | 20 | 21 => Some(FormatLevel::LEVEL_2),
             22 => Some(FormatLevel::LEVEL_3),
-            23 => Some(FormatLevel::LEVEL_5),
+            23 | 24 => Some(FormatLevel::LEVEL_5),
             _ => None,
         }
     }

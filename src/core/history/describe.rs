@@ -150,6 +150,8 @@ fn proposal(object: &mut Object, proposal: &Proposal<'_>) {
             put(object, "command", "raise-format-level");
             put(object, "level", level.get());
         }
+        Command::Etcd(_) => put(object, "command", "etcd"),
+        Command::Takeover => put(object, "command", "takeover"),
         Command::V3By { by, write } => {
             let mut author = Map::new();
             describe_v3::by(&mut author, *by);

@@ -34,7 +34,7 @@ impl FormatLevel {
     /// Adds [`super::Command::Comparison`], [`super::Command::Erasure`], requests for a snapshot in the responses to heartbeats,
     /// snapshots for other members that lack damaged values, and announcements of the capacity of a member's memory.
     /// A new password for root applies to both APIs if root has the
-    /// same hash in both.
+    /// same hash in both. Also adds [`super::Command::Etcd`], [`super::Command::Takeover`] and [`super::origin`].
     pub const LEVEL_5: Self = Self(5);
     /// The highest level that this version can read.
     pub const CURRENT: Self = Self::LEVEL_5;

@@ -104,6 +104,7 @@ fn the_numbers_of_enums_are_documented() {
         ItemClass::Alarm,
         ItemClass::FormatLevel,
         ItemClass::Erasure,
+        ItemClass::Origin,
     ];
     assert_eq!(numbers("item_classes"), classes.map(|class| (format!("{class:?}"), class as u8)));
     // The number of the command follows the version byte and three zeros: two numbers of the id, and the time.
@@ -126,6 +127,8 @@ fn the_numbers_of_enums_are_documented() {
         ("ExpireNodes", Command::ExpireNodes { deadlines: vec![(UnixNanos::new(5), 1)] }),
         ("Comparison", Command::Comparison(ComparisonRecord::Begin)),
         ("Erasure", Command::Erasure(ErasureStep::Begin(ErasedUntil::default()))),
+        ("Etcd", Command::Etcd(b"")),
+        ("Takeover", Command::Takeover),
     ];
     let encoded: Vec<(String, u8)> = commands
         .into_iter()

@@ -1,0 +1,11 @@
+//! Replacing etcd member by member.
+//!
+//! In a *trial*, ringd and etcd members form one cluster, and the log contains only entries that etcd can read. The *takeover*
+//! ends the trial.
+
+pub mod change;
+pub mod encode;
+mod fields;
+mod kv;
+pub mod request;
+pub mod wrap;

@@ -1,0 +1,45 @@
+//! The part of the replicated state that only a cluster that comes from etcd has.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+/// The version of an etcd cluster. 0.0 until the cluster has agreed on one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct EtcdVersion {
+    pub major: u32,
+    pub minor: u32,
+}
+
+impl EtcdVersion {
+    pub const V3_4: Self = Self { major: 3, minor: 4 };
+    pub const V3_5: Self = Self { major: 3, minor: 5 };
+    pub const V3_6: Self = Self { major: 3, minor: 6 };
+    pub const V3_7: Self = Self { major: 3, minor: 7 };
+
+    /// Parses a text such as `3.5` or `3.5.21`. The patch level is ignored.
+    #[must_use]
+    pub fn parse(text: &str) -> Option<Self> {
+        let mut numbers = text.split('.').map(|number| number.parse().ok());
+        Some(Self { major: numbers.next()??, minor: numbers.next()?? })
+    }
+}
+
+impl fmt::Display for EtcdVersion {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}.{}", self.major, self.minor)
+    }
+}
+
+/// Records that a cluster comes from etcd.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OriginRecord {
+    /// The last version that etcd has set for the cluster.
+    pub version: EtcdVersion,
+    /// Whether [`super::Command::Takeover`] was applied.
+    pub is_taken_over: bool,
+    /// Whether etcd had keys of the v2 API.
+    pub had_v2_keys: bool,
+    /// Whether etcd required authentication.
+    pub had_auth: bool,
+}
