@@ -2,6 +2,7 @@
 
 use ringd_storage::codec;
 use ringd_storage::ids::MemberId;
+use ringd_storage::payload::origin::OriginRecord;
 use ringd_storage::payload::{FormatLevel, ItemClass, MemberRecord};
 
 use super::alarms::Alarms;
@@ -24,6 +25,8 @@ pub struct State {
     pub auth: V2Auth,
     pub alarms: Alarms,
     pub erasure: Erasure,
+    /// `None` unless the cluster comes from etcd.
+    pub origin: Option<OriginRecord>,
     /// The format level that all members support.
     pub format_level: FormatLevel,
 }
@@ -39,6 +42,7 @@ impl State {
             auth: V2Auth::default(),
             alarms: Alarms::default(),
             erasure: Erasure::default(),
+            origin: None,
             format_level: FormatLevel::LEVEL_1,
         }
     }
@@ -53,6 +57,7 @@ pub struct StateLoader {
     auth: V2Auth,
     alarms: Alarms,
     erasure: Erasure,
+    origin: Option<OriginRecord>,
     format_level: FormatLevel,
 }
 
@@ -66,6 +71,7 @@ impl StateLoader {
             auth: V2Auth::default(),
             alarms: Alarms::default(),
             erasure: Erasure::default(),
+            origin: None,
             format_level: FormatLevel::LEVEL_1,
         }
     }
@@ -104,6 +110,8 @@ impl StateLoader {
             self.alarms.read_item(value)?;
         } else if class == ItemClass::Erasure as u8 {
             self.erasure = Erasure::read_item(value)?;
+        } else if class == ItemClass::Origin as u8 {
+            self.origin = Some(codec::decode(value).map_err(|error| error.to_string())?);
         } else {
             self.auth.read_item(key, value).map_err(|error| error.to_string())?;
         }
@@ -129,6 +137,7 @@ impl StateLoader {
             auth: self.auth,
             alarms: self.alarms,
             erasure: self.erasure,
+            origin: self.origin,
             format_level: self.format_level,
         })
     }

@@ -10,6 +10,7 @@ use ringd_storage::codec;
 use ringd_storage::ids::{MemberId, RaftIndex, Term, UnixNanos};
 use ringd_storage::mutation::{self, Mutation};
 use ringd_storage::payload::erasure::{ErasedUntil, ErasureStep};
+use ringd_storage::payload::origin::OriginRecord;
 use ringd_storage::payload::{Command, ComparisonRecord, FormatLevel, ItemClass, MemberRecord, Proposal, ProposalId};
 use ringd_storage::snapshot::push_item;
 
@@ -43,6 +44,8 @@ pub struct Machine {
     pub auth: V2Auth,
     pub alarms: Alarms,
     pub erasure: Erasure,
+    /// `None` unless the cluster comes from etcd.
+    pub origin: Option<OriginRecord>,
     /// The format level that all members support. It never falls.
     pub format_level: FormatLevel,
     /// The highest format level that this member can read.
@@ -101,6 +104,7 @@ impl Machine {
             auth: state.auth,
             alarms: state.alarms,
             erasure: state.erasure,
+            origin: state.origin,
             format_level: state.format_level,
             readable_level: FormatLevel::CURRENT,
             changed: None,
@@ -134,7 +138,7 @@ impl Machine {
         let mut old_mvcc = std::mem::replace(&mut self.mvcc, state.mvcc);
         self.mvcc.take_over(&mut old_mvcc);
         (self.members, self.auth, self.alarms) = (state.members, state.auth, state.alarms);
-        self.erasure = state.erasure;
+        (self.erasure, self.origin) = (state.erasure, state.origin);
         self.format_level = self.format_level.max(state.format_level);
         (self.applied, self.applied_term) = position;
         // The snapshot contains the unfinished entry.
@@ -480,6 +484,9 @@ impl Machine {
         self.auth.write_items(out);
         self.alarms.write_items(out);
         self.erasure.write_item(out);
+        if let Some(origin) = &self.origin {
+            push_item(out, &[&[ItemClass::Origin as u8]], |out| codec::encode_into(origin, out));
+        }
         if self.format_level >= FormatLevel::LEVEL_3 {
             push_item(out, &[&[ItemClass::FormatLevel as u8]], |out| codec::encode_into(&self.format_level, out));
         }

@@ -19,6 +19,7 @@ use ringd_storage::record::{EntryKind, Record};
 use serde_json::{Map, Value, json};
 
 use super::describe;
+use super::describe_etcd::readable;
 use super::text::instant;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -46,7 +47,7 @@ pub struct EntryContext<'s> {
     /// The raft index of the entry.
     pub raft: u64,
     pub term: u64,
-    /// `None` for raft's own entries and membership changes.
+    /// `None` for raft's own entries, membership changes, and proposals of etcd members.
     pub at: Option<UnixNanos>,
     /// The member that proposed the entry.
     pub member: Option<MemberId>,
@@ -185,8 +186,13 @@ pub fn member_name(id: MemberId, members: &Membership) -> String {
     name.filter(|name| !name.is_empty()).unwrap_or_else(|| id.to_string())
 }
 
+/// Whether an etcd member has made the proposal. etcd records neither the member nor the time.
+fn is_from_etcd(proposal: Option<&Proposal<'_>>) -> bool {
+    proposal.is_some_and(|proposal| proposal.id.origin.get() == 0 && proposal.at == UnixNanos::ZERO)
+}
+
 pub fn entry_context(step: &ReplayedEntry) -> EntryContext<'_> {
-    let (entry, proposal) = (step.entry(), step.proposal());
+    let (entry, proposal) = (step.entry(), step.proposal().map(readable));
     let is_normal = entry.kind == EntryKind::Normal;
     let client = if is_normal { Client::decode(entry.context) } else { None }.unwrap_or_default();
     let by = match &proposal {
@@ -196,8 +202,8 @@ pub fn entry_context(step: &ReplayedEntry) -> EntryContext<'_> {
     EntryContext {
         raft: entry.index.get(),
         term: entry.term.get(),
-        at: step.asked_at(),
-        member: proposal.as_ref().map(|proposal| proposal.id.origin),
+        at: step.asked_at().filter(|_| !is_from_etcd(proposal.as_ref())),
+        member: proposal.as_ref().filter(|proposal| !is_from_etcd(Some(proposal))).map(|proposal| proposal.id.origin),
         user: by,
         client,
         is_committed: step.is_committed,
@@ -207,7 +213,7 @@ pub fn entry_context(step: &ReplayedEntry) -> EntryContext<'_> {
 
 /// The changes of an entry. A refused request also counts as a change.
 pub fn changes(step: &ReplayedEntry) -> Vec<LoggedChange<'_>> {
-    let proposal = step.proposal();
+    let proposal = step.proposal().map(readable);
     let command = proposal.as_ref().map(|proposal| &proposal.command);
     let mut changes = Vec::new();
     for event in step.done.events.iter().filter(|event| event.action != Action::Bookkeeping) {
@@ -221,7 +227,7 @@ pub fn changes(step: &ReplayedEntry) -> Vec<LoggedChange<'_>> {
             is_dir: node.dir,
             removes,
             details: damage(!removes && is_missing(node), prev.is_some_and(is_missing)),
-            ttl: node.expires_at.filter(|_| !removes).map(|end| {
+            ttl: node.expires_at.filter(|_| !removes && !is_from_etcd(proposal.as_ref())).map(|end| {
                 // Whole seconds, rounded up, as etcd reports a TTL.
                 end.nanos_since(event.at).div_ceil(1_000_000_000)
             }),
@@ -377,14 +383,16 @@ fn change_without_key<'s>(
             Write::Compact { .. } => true,
             _ => refused.is_some(),
         },
-        Some(command) => matches!(command, Command::Auth(_) | Command::UpdateMember(_) | Command::Alarm { .. }),
+        Some(command) => {
+            matches!(command, Command::Auth(_) | Command::UpdateMember(_) | Command::Alarm { .. } | Command::Takeover)
+        }
     };
     if !is_shown {
         return None;
     }
 
     let mut details = describe::record(&Record::Entry(step.entry()));
-    for known in ["type", "term", "index", "at", "origin", "seq", "by"] {
+    for known in ["type", "term", "index", "at", "origin", "seq", "by", "format"] {
         details.shift_remove(known);
     }
 

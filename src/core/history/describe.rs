@@ -5,6 +5,7 @@ use ringd_storage::codec::{self, CodecError};
 use ringd_storage::conf_change::{self, ConfChange};
 use ringd_storage::ids::{EtcdIndex, UnixNanos};
 use ringd_storage::payload::erasure::{ErasedUntil, ErasureRecord, ErasureStep};
+use ringd_storage::payload::origin::OriginRecord;
 use ringd_storage::payload::{
     AlarmKind, AlarmRecord, AuthRecord, AuthWrite, Command, ComparisonRecord, EventNode, EventRecord, FormatLevel,
     ItemClass, KeyWrite, MemberRecord, NodeRecord, PermissionRecord, Proposal, RoleRecord, StoreRecord, UserRecord,
@@ -13,8 +14,10 @@ use ringd_storage::payload::{
 use ringd_storage::record::{EntryKind, EntryRef, Record};
 use serde_json::{Map, Value, json};
 
-use super::describe_v3;
 use super::text::{escape, hex, instant, put_bytes};
+use super::{describe_etcd, describe_v3};
+use crate::etcd::change::{ChangeKind, EtcdChange};
+use crate::etcd::wrap::etcd_data;
 
 type Object = Map<String, Value>;
 
@@ -50,11 +53,33 @@ fn entry(object: &mut Object, entry: &EntryRef<'_>) {
     match entry.kind {
         EntryKind::Normal if entry.data.is_empty() => put(object, "command", "empty"),
         EntryKind::Normal => match Proposal::decode(entry.data) {
-            Ok(found) => proposal(object, &found),
+            Ok(found) => proposal(object, &describe_etcd::readable(found)),
             Err(error) => undecodable(object, entry.data, &error.to_string()),
         },
         EntryKind::ConfChange => change(object, entry, conf_change::decode_v1(entry.data)),
         EntryKind::ConfChangeV2 => change(object, entry, conf_change::decode_v2(entry.data)),
+    }
+
+    if let Some(data) = etcd_data(*entry).filter(|_| !entry.data.is_empty()) {
+        correct_for_etcd(object, entry, data);
+    }
+}
+
+/// Corrects the description of a wrapped entry, in which etcd has the bytes `data`.
+fn correct_for_etcd(object: &mut Object, entry: &EntryRef<'_>, data: &[u8]) {
+    put(object, "format", "etcd");
+    if entry.kind != EntryKind::Normal {
+        if let Ok(EtcdChange { kind: ChangeKind::Update, member, .. }) = EtcdChange::decode(data) {
+            put(object, "change", "update");
+            put(object, "peerURLs", member.peer_urls);
+        }
+    } else if Proposal::decode_head(entry.data).is_ok_and(|(id, _)| id.origin.get() == 0) {
+        // etcd records neither the proposer nor the time, from which the TTL of a v2 key follows.
+        object.shift_remove("at");
+        object.shift_remove("origin");
+        if object.contains_key("expiration") {
+            object.shift_remove("ttl");
+        }
     }
 }
 
@@ -150,7 +175,7 @@ fn proposal(object: &mut Object, proposal: &Proposal<'_>) {
             put(object, "command", "raise-format-level");
             put(object, "level", level.get());
         }
-        Command::Etcd(_) => put(object, "command", "etcd"),
+        Command::Etcd(data) => describe_etcd::request(object, data),
         Command::Takeover => put(object, "command", "takeover"),
         Command::V3By { by, write } => {
             let mut author = Map::new();
@@ -316,6 +341,14 @@ pub fn item(key: &[u8], value: &[u8]) -> Object {
             put(&mut object, "of_index", record.entry.get());
             erased_until(&mut object, &record.until);
             put(&mut object, "finished", record.finished.iter().map(|(id, _)| id.to_string()).collect::<Vec<_>>());
+        })
+    } else if class == ItemClass::Origin as u8 {
+        codec::decode(value).map(|record: OriginRecord| {
+            put(&mut object, "type", "origin");
+            put(&mut object, "etcdVersion", record.version.to_string());
+            put(&mut object, "takenOver", record.is_taken_over);
+            put(&mut object, "hadV2Keys", record.had_v2_keys);
+            put(&mut object, "hadAuth", record.had_auth);
         })
     } else if class == ItemClass::Revisions as u8 {
         describe_v3::revisions(&mut object, value)

@@ -5,6 +5,7 @@
 
 pub mod change;
 pub mod describe;
+mod describe_etcd;
 mod describe_v3;
 pub mod entries;
 pub mod kept;
