@@ -3,6 +3,7 @@
 //! The rules and error messages equal those of etcd 3.4 (`tests/conformance/cases/v2_http/z_auth.json`). `src/shell/auth`
 //! verifies passwords, and only their hashes are stored here. A rejected change has no effect on users and roles.
 
+mod etcd;
 mod patterns;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -199,6 +200,8 @@ pub struct V2Auth {
     enabled: bool,
     /// Whether a change has taken [`PREPARE_STEPS`].
     prepared: bool,
+    /// How many of these steps etcd's entries have taken for directories. Not replicated.
+    etcd_directories: usize,
     users: BTreeMap<String, V2User>,
     roles: BTreeMap<String, V2Role>,
     /// Size of all users and roles.
@@ -537,7 +540,7 @@ impl V2Auth {
 
     /// Appends the users and roles to a snapshot, unless there was never a change.
     pub fn write_items(&self, out: &mut Vec<u8>) {
-        if *self == (Self { version: self.version, ..Self::default() }) {
+        if *self == (Self { version: self.version, etcd_directories: self.etcd_directories, ..Self::default() }) {
             return;
         }
         push_item(out, &[&[ItemClass::Auth as u8]], |out| {

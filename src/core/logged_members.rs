@@ -7,6 +7,8 @@ use ringd_storage::payload::{Command, Proposal};
 use ringd_storage::record::{Entry as StoredEntry, EntryKind, EntryRef};
 
 use super::entries::{ChangeAction, Entry, EntryType, entry_from_record};
+use super::etcd::apply::follow_change;
+use super::etcd::change::EtcdChange;
 use super::member_entry::{MemberEntry, update_member};
 use super::membership::Membership;
 
@@ -57,6 +59,10 @@ impl LoggedMembers {
     }
 
     fn follow_change(&mut self, entry: &Entry) {
+        if let Some(change) = EtcdChange::of(entry) {
+            return change.iter().for_each(|change| follow_change(change, self));
+        }
+
         let Ok(entry) = MemberEntry::decode(entry) else { return };
         let (id, is_voter) = (entry.change.member, entry.change.action == ChangeAction::Voter);
         let removes_last_voter = !is_voter && self.voters.iter().all(|voter| *voter == id);

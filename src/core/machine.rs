@@ -11,13 +11,17 @@ use ringd_storage::ids::{MemberId, RaftIndex, Term, UnixNanos};
 use ringd_storage::mutation::{self, Mutation};
 use ringd_storage::payload::erasure::{ErasedUntil, ErasureStep};
 use ringd_storage::payload::origin::OriginRecord;
-use ringd_storage::payload::{Command, ComparisonRecord, FormatLevel, ItemClass, MemberRecord, Proposal, ProposalId};
+use ringd_storage::payload::{
+    Command, ComparisonRecord, FormatLevel, ItemClass, KeyWrite, MemberRecord, Proposal, ProposalId,
+};
 use ringd_storage::snapshot::push_item;
 
 use super::alarms::Alarms;
 use super::auth::V2Auth;
 use super::entries::{ChangeAction, Entry, EntryType, room_for_entry};
 use super::erasure::Erasure;
+use super::etcd::apply::{EtcdRules, Progress, compared_value};
+use super::etcd::change::EtcdChange;
 use super::event::{
     ClientToken, Effects, LostWatcher, Notice, ProposalFailure, ProposalOutcome, ProposalResponse, WatchEvent,
 };
@@ -46,6 +50,7 @@ pub struct Machine {
     pub erasure: Erasure,
     /// `None` unless the cluster comes from etcd.
     pub origin: Option<OriginRecord>,
+    pub etcd: EtcdRules,
     /// The format level that all members support. It never falls.
     pub format_level: FormatLevel,
     /// The highest format level that this member can read.
@@ -79,7 +84,7 @@ struct UnfinishedEntry {
     id: ProposalId,
     position: (RaftIndex, Term),
     log_bytes: u64,
-    /// The entry, if it is a write of the v2 API that waits for [`Machine::compared`].
+    /// The entry, if it is applied again: a write of the v2 API that waits for [`Machine::compared`], or a password from etcd.
     write: Option<Entry>,
     /// Replaces the result for the client, if the response would need a damaged value.
     failure: Option<ProposalFailure>,
@@ -105,6 +110,7 @@ impl Machine {
             alarms: state.alarms,
             erasure: state.erasure,
             origin: state.origin,
+            etcd: EtcdRules::default(),
             format_level: state.format_level,
             readable_level: FormatLevel::CURRENT,
             changed: None,
@@ -199,10 +205,12 @@ impl Machine {
     pub(super) fn continue_without(&mut self, kv: &KeyValue) -> bool {
         let Some(unfinished) = &mut self.unfinished else { return false };
         if let Some(entry) = &unfinished.write {
-            let Ok(Proposal { command: Command::Keys(write), .. }) = Proposal::decode(&entry.data) else {
-                return false;
+            let compared = match Proposal::decode(&entry.data).map(|proposal| proposal.command) {
+                Ok(Command::Keys(write)) => write.prev_value,
+                Ok(Command::Etcd(data)) => compared_value(data),
+                _ => return false,
             };
-            let whole = write.prev_value.and_then(|value| kv.with_value(value));
+            let whole = compared.and_then(|value| kv.with_value(value));
             if whole.is_none() {
                 let text = format!("the comparison has failed, and the value of {} is damaged", kv.name());
                 unfinished.failure = Some(ProposalFailure::DamagedValue(text.into()));
@@ -331,13 +339,10 @@ impl Machine {
         let other_api = root_account::follow_up(&proposal.command, &self.auth, self.mvcc.auth(), self.format_level);
         let outcome = match &proposal.command {
             Command::Keys(write) => {
-                let needed = self.store.needed_for(write);
-                let found = self.compared.take_found(needed.as_ref());
-                if let (None, Some(version)) = (&found, needed) {
-                    self.compared.request(&version);
+                let Ok(found) = self.compared_version(write) else {
                     self.unfinished = Some(UnfinishedEntry::new(proposal.id, entry, Some(entry.clone())));
                     return Ok(());
-                }
+                };
                 let value = found.as_ref().map(|found| found.node_parts().2);
                 Some(ProposalOutcome::V2(self.store.apply_with(write, value, proposal.at, &mut self.fired)))
             }
@@ -375,7 +380,10 @@ impl Machine {
                 Some(ProposalOutcome::Members(verdict))
             }
             Command::V3(write) | Command::V3By { write, .. } => {
-                let by = if let Command::V3By { by, .. } = &proposal.command { Some(*by) } else { None };
+                let mut by = if let Command::V3By { by, .. } = &proposal.command { Some(*by) } else { None };
+                if let (Some(by), Some(origin)) = (&mut by, &self.origin) {
+                    by.revision = by.revision.max(origin.auth_revision);
+                }
                 if self.awaited_lease_entry == Some(proposal.id) {
                     (self.awaited_lease_entry, self.lease_entry_applied) = (None, true);
                 }
@@ -416,7 +424,22 @@ impl Machine {
                 self.erasure.finish(*entry, proposal.id.origin, report, &self.members);
                 None
             }
-            Command::Etcd(_) | Command::Takeover => return Err("it belongs to a cluster that comes from etcd".into()),
+            Command::Etcd(data) => match self.apply_etcd(entry, &proposal, data, effects)? {
+                Progress::Done(outcome) => outcome,
+                Progress::Begun(failure) => {
+                    self.unfinished =
+                        Some(UnfinishedEntry { failure, ..UnfinishedEntry::new(proposal.id, entry, None) });
+                    return Ok(());
+                }
+                Progress::Again => {
+                    self.unfinished = Some(UnfinishedEntry::new(proposal.id, entry, Some(entry.clone())));
+                    return Ok(());
+                }
+            },
+            Command::Takeover => {
+                self.apply_takeover(RaftIndex::new(entry.index));
+                None
+            }
             // The code above has already raised the level.
             Command::RaiseFormatLevel(_) => None,
         };
@@ -426,6 +449,18 @@ impl Machine {
         }
         self.complete(proposal.id, outcome, effects);
         Ok(())
+    }
+
+    /// The version whose value a write of the v2 API compares, if that is in a snapshot file. Fails until the value is read.
+    #[inline]
+    pub(super) fn compared_version(&mut self, write: &KeyWrite<'_>) -> Result<Option<KeyValue>, ()> {
+        let needed = self.store.needed_for(write);
+        let found = self.compared.take_found(needed.as_ref());
+        if let (None, Some(version)) = (&found, needed) {
+            self.compared.request(&version);
+            return Err(());
+        }
+        Ok(found)
     }
 
     /// Gives root's new password to the other API, unless the change has failed.
@@ -499,6 +534,9 @@ impl Machine {
     }
 
     fn apply_conf_change(&mut self, replica: &mut Replica, entry: &Entry, effects: &mut Effects) -> Result<(), String> {
+        if let Some(change) = EtcdChange::of(entry) {
+            return self.apply_etcd_change(&change.map_err(|error| error.to_string())?, entry, replica, effects);
+        }
         let entry = MemberEntry::decode(entry)?;
 
         // Rejected changes don't reach raft's configuration. (etcd passes them to raft with the member ID 0.) raft itself rejects

@@ -281,6 +281,8 @@ impl Node {
         let mut machine = Machine::new(start.state, proposals, (start.applied, start.applied_term));
         machine.readable_level = config.format_level;
         machine.store.start_clock(start.now);
+        machine.etcd.election_timeout = config.heartbeat * config.election_ticks as u32;
+        machine.etcd.learners_max = config.learners_max;
         let (policy, retry_ticks) = (config.snapshots.clone(), config.request_timeout_ticks);
         Ok(Self {
             start: Some(StartPhase::new(config.id, &machine.members, &mut replica)),
@@ -411,6 +413,7 @@ impl Node {
             return;
         }
 
+        self.machine.etcd.now = now;
         self.machine.store.clear_some();
         self.machine.mvcc.compact_some();
         self.machine.resume(effects);

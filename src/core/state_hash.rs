@@ -5,13 +5,18 @@
 //! v2 API, its counters, and the deadlines of leases, which each member sets by its own clock when it restores a backup.
 
 use ringd_storage::codec;
+use ringd_storage::ids::AuthRevision;
 use ringd_storage::mix::splitmix;
 use ringd_storage::payload::ItemClass;
 use ringd_storage::payload::detached::{ValueLocation, ValueRecord, split, values_in};
 use ringd_storage::payload::v3::LeaseRecord;
+use ringd_storage::payload::v3_auth::{AuthRecord, UserRecord};
 use ringd_storage::snapshot::ITEM_HEADER_BYTES;
 
 use super::machine::Machine;
+
+/// Each etcd member raises short TTLs to one and a half of its own election timeout, which is at most 50 seconds.
+const ETCD_RAISED_TTL_MAX: u64 = 75;
 
 /// Iterates over the keys and values that the capture of a whole state has written.
 pub fn items_of(mut rest: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
@@ -55,7 +60,10 @@ impl StateHasher {
         }
 
         let mut scratch = Vec::new();
-        let hashes = items_of(&self.items).filter_map(|(key, item)| hash_item(key, item, &mut scratch));
+        let hashes = items_of(&self.items).filter_map(|(key, item)| {
+            let common = machine.origin.as_ref().and_then(|_| common_part(key[0], item));
+            hash_item(key, common.as_deref().unwrap_or(item), &mut scratch)
+        });
         self.sum = hashes.fold(self.sum, u64::wrapping_add);
         self.items.clear();
         (!has_more).then_some(self.sum)
@@ -65,6 +73,22 @@ impl StateHasher {
         machine.mvcc.capture_end();
         machine.store.capture_end();
     }
+}
+
+/// An item of a cluster from etcd without the fields in which correct members may differ, or `None` if it has none. Each
+/// member of etcd 3.4 has salted the passwords itself, and the auth revisions of changes before the import are unknown.
+fn common_part(class: u8, item: &[u8]) -> Option<Vec<u8>> {
+    let mut common = Vec::new();
+    if class == ItemClass::V3User as u8 {
+        let user = codec::decode(item).ok()?;
+        codec::encode_into(&UserRecord { password_hash: None, changed: AuthRevision::ZERO, ..user }, &mut common);
+    } else if class == ItemClass::V3Auth as u8 {
+        codec::encode_into(&AuthRecord { since: AuthRevision::ZERO, ..codec::decode(item).ok()? }, &mut common);
+    } else if class == ItemClass::Lease as u8 {
+        let lease: LeaseRecord = codec::decode(item).ok()?;
+        codec::encode_into(&LeaseRecord { ttl: lease.ttl.max(ETCD_RAISED_TTL_MAX), ..lease }, &mut common);
+    }
+    (!common.is_empty()).then_some(common)
 }
 
 /// The hash of an item, or `None` if the item isn't compared.

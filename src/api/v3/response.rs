@@ -95,7 +95,8 @@ pub(super) fn push_body(out: &mut Vec<u8>, body: &Body) {
         | Body::LeaseExpire
         | Body::LeaseCheckpoint
         | Body::LeaseRenew { .. }
-        | Body::Auth => {}
+        | Body::Auth
+        | Body::Token(_) => {}
     }
 }
 

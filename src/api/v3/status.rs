@@ -119,6 +119,8 @@ impl From<Rejection> for Status {
             Rejection::LeaseProvided => LEASE_PROVIDED,
             Rejection::DuplicateKey => DUPLICATE_KEY,
             Rejection::TooManyOps => TOO_MANY_OPS,
+            Rejection::NoSpace => NO_SPACE,
+            Rejection::Corrupt => CORRUPT,
             Rejection::EmptyRange => EMPTY_WATCH_RANGE,
             Rejection::Auth(rejection) => rejection.into(),
         }

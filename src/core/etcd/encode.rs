@@ -3,6 +3,7 @@
 //! etcd panics at a request that it doesn't know, on all members and at every start. The translation therefore depends on the
 //! version of the cluster.
 
+use ringd_storage::etcd_schema::name_to_bytes;
 use ringd_storage::ids::UnixNanos;
 use ringd_storage::payload::origin::EtcdVersion;
 use ringd_storage::payload::protobuf::{number_tag, push_bytes, push_message, push_nested, push_number, push_varint};
@@ -139,7 +140,7 @@ fn push_v3(out: &mut Vec<u8>, id: u64, command: &Command<'_>) {
     push_field(out, field::HEADER, |out| {
         push_number(out, 1, id);
         if let Command::V3By { by, .. } = command {
-            push_bytes(out, 2, by.user.as_bytes());
+            push_bytes(out, 2, &name_to_bytes(by.user));
             push_number(out, 3, by.revision.get());
         }
     });
@@ -163,7 +164,7 @@ fn push_write(out: &mut Vec<u8>, write: &Write<'_>) {
         // The proposer has checked the password. etcd's token is this text, followed by the index of the entry.
         Write::Auth(Change::Login { by, token, .. }) => push_field(out, field::LOGIN, |out| {
             let random = u128::from_be_bytes(*token.first_chunk().expect("a digest has 32 bytes"));
-            push_bytes(out, 1, by.user.as_bytes());
+            push_bytes(out, 1, &name_to_bytes(by.user));
             push_bytes(out, 3, format!("{random:032x}").as_bytes());
         }),
         _ => unreachable!("`can_translate` has accepted the write"),

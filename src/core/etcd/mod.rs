@@ -3,6 +3,7 @@
 //! In a *trial*, ringd and etcd members form one cluster, and the log contains only entries that etcd can read. The *takeover*
 //! ends the trial.
 
+pub mod apply;
 pub mod change;
 pub mod encode;
 mod fields;

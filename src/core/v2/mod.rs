@@ -5,7 +5,7 @@
 //! | `ops` | the operations and their checks, and upper bounds for the size that a write adds |
 //! | `tree`, `image` | nodes, and their representation in memory |
 //! | `history`, `watch` | past events and watchers |
-//! | `expiry` | deadlines of keys with a TTL |
+//! | `expiry`, `etcd` | deadlines of keys with a TTL |
 //! | `placement`, `files_in_use` | values in snapshot files |
 //! | `capture`, `load` | writing and reading snapshots |
 //!
@@ -22,6 +22,7 @@
 
 mod capture;
 mod error;
+mod etcd;
 mod event;
 mod expiry;
 mod files_in_use;
@@ -43,6 +44,7 @@ use std::time::Duration;
 use ringd_storage::ids::{EtcdIndex, UnixNanos};
 
 pub use error::{StoreError, StoreErrorCode};
+pub(crate) use etcd::etcd_expiry_seq;
 pub use event::{Action, Event, NodeView};
 pub use image::PATH_BYTES_MAX;
 pub use load::{LoadError, Loader};

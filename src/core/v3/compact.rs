@@ -11,6 +11,7 @@ use ringd_storage::snapshot::Removal;
 
 use super::holds::Hold;
 use super::response::{Body, Rejection, Response};
+use super::versions::NONE;
 use super::{FIRST_REVISION, Mvcc};
 
 /// Number of versions per slice, which takes about half a millisecond.
@@ -124,7 +125,11 @@ impl Mvcc {
                 self.versions.holds.oldest().is_none_or(|held| self.versions[id].revision <= held),
                 "held revisions stay in memory"
             );
-            self.versions.remove_older(id);
+            // etcd can change a key twice in one revision. The log of versions keeps all of the compacted revision.
+            let older = self.versions[id].older;
+            if older != NONE && self.versions[older].revision < self.compacted {
+                self.versions.remove_older(id);
+            }
             self.swept += 1;
             let version = &self.versions[id];
             self.intact = self.intact.max(version.revision);

@@ -45,7 +45,12 @@ fn add(counts: &mut OperationCounts, body: &Body) -> usize {
         }
         Body::LeaseGrant { .. } => &mut counts.leases_granted,
         Body::LeaseRevoke => &mut counts.leases_revoked,
-        Body::Compact | Body::LeaseExpire | Body::LeaseCheckpoint | Body::LeaseRenew { .. } | Body::Auth => return 0,
+        Body::Compact
+        | Body::LeaseExpire
+        | Body::LeaseCheckpoint
+        | Body::LeaseRenew { .. }
+        | Body::Auth
+        | Body::Token(_) => return 0,
     };
     *count += 1;
     1

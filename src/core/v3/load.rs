@@ -108,7 +108,7 @@ impl MvccLoader {
         let revision = parts.mod_revision;
         let is_same_key = self.last != NONE && store.versions.key(self.last) == parts.key;
         let older = if is_same_key { self.last } else { NONE };
-        if older != NONE && store.versions[older].revision >= revision {
+        if older != NONE && (store.versions[older].revision, store.versions[older].sub()) >= (revision, sub) {
             return Err("the versions of the key aren't sorted by revision".to_owned());
         }
         if !is_same_key {

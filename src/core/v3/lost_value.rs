@@ -4,7 +4,6 @@
 //! checksum is a copy of the value, just like bytes from the disk or from another member. Only the order of a different operand
 //! is unknown without the value.
 
-use ringd_storage::codec;
 use ringd_storage::payload::v3::{Compare, Op, Operand, Relation, Txn};
 
 use super::Mvcc;
@@ -50,7 +49,7 @@ impl Mvcc {
             return Some(WithoutValue::NoResponse);
         }
 
-        let txn = codec::decode(bytes).expect("the transaction was encoded when it was interrupted");
+        let txn = Txn::decode_trusted(bytes).expect("the transaction was encoded when it was interrupted");
         let whole = find_in_comparisons(&txn, kv.key(), &|_, operand| kv.with_value(operand))?;
         running.needed.provide([(kv.clone(), whole)]);
         Some(WithoutValue::SameResponse)

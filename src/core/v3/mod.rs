@@ -11,6 +11,7 @@
 //! | `placement`, `files_in_use`, `needed`, `lost_value` | values in snapshot files |
 //! | `lease`, `watch`, `backlog`, `intervals` | leases and watchers |
 //! | `auth`, `coverage` | users, roles and permissions |
+//! | `etcd` | the rules for etcd's entries |
 //! | `counts` | counters of operations for metrics |
 //! | `capture`, `load` | writing and reading snapshots |
 //! | `export`, `hash`, `known_hashes` | snapshot files for etcd, and etcd's hash of the key space |
@@ -35,6 +36,7 @@ mod check;
 mod compact;
 mod counts;
 mod coverage;
+mod etcd;
 mod export;
 mod files_in_use;
 mod hash;
@@ -283,10 +285,15 @@ impl Mvcc {
     /// # Panics
     /// An earlier command is unfinished.
     pub fn apply(&mut self, write: &Write<'_>, context: ApplyContext) -> Option<Result<Response, Rejection>> {
-        assert!(self.unfinished.is_none(), "one command after the other");
         if let Err(rejection) = check(write, usize::MAX) {
             return Some(Err(rejection));
         }
+        self.apply_checked(write, context)
+    }
+
+    #[inline]
+    fn apply_checked(&mut self, write: &Write<'_>, context: ApplyContext) -> Option<Result<Response, Rejection>> {
+        assert!(self.unfinished.is_none(), "one command after the other");
         let mut budget = STEP;
         let revision_before = self.revision;
         let result = self.apply_some(write, context, &mut budget);

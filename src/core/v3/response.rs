@@ -81,6 +81,8 @@ pub enum Body {
     },
     /// Users, roles or the status of authentication have changed.
     Auth,
+    /// A login in etcd's format, which has this token instead of the proposed one.
+    Token(Box<str>),
 }
 
 impl Body {
@@ -135,4 +137,8 @@ pub enum Rejection {
     EmptyRange,
     /// The client has no permission, or a change of users and roles is invalid.
     Auth(AuthStoreRejection),
+    /// An entry in etcd's format has followed the alarm NOSPACE.
+    NoSpace,
+    /// An entry in etcd's format has followed the alarm CORRUPT.
+    Corrupt,
 }

@@ -359,7 +359,7 @@ impl Mvcc {
                 self.continue_deletion(KeyRange { key: &from, end: &end }, deleting, changes, &mut budget)
             }
             UnfinishedCommand::Txn(bytes, mut running) => {
-                let txn = codec::decode(&bytes).expect("this module has encoded the transaction");
+                let txn = Txn::decode_trusted(&bytes).expect("this module has encoded the transaction");
                 budget += decoding_cost(&txn);
                 let result = self.run(&txn, &mut running, &mut budget);
                 if result.is_none() {

@@ -120,7 +120,11 @@ impl Tokens {
         let is_valid = |login: &Rc<Login>| auth.knows(login.by()) && login.use_at(now);
         let login = last.take().map(|(login, _)| login).filter(is_valid).or_else(|| {
             let found = match self {
-                Self::Simple { .. } => auth.login(&digest(&token.text)).map(Rc::clone),
+                Self::Simple { .. } => {
+                    // Logins in etcd's format are known by the text before the number.
+                    let of_etcd = || auth.login(&digest(token.text.split(|byte| *byte == b'.').next()?));
+                    auth.login(&digest(&token.text)).or_else(of_etcd).map(Rc::clone)
+                }
                 Self::Signed(keys) => keys.verify(&token.text, now).and_then(|claims| {
                     let by =
                         auth.signed_login(By { user: &claims.username, revision: AuthRevision::new(claims.revision) })?;

@@ -4,6 +4,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::ids::AuthRevision;
+
 /// The version of an etcd cluster. 0.0 until the cluster has agreed on one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct EtcdVersion {
@@ -42,4 +44,7 @@ pub struct OriginRecord {
     pub had_v2_keys: bool,
     /// Whether etcd required authentication.
     pub had_auth: bool,
+    /// The auth revision at the takeover. etcd doesn't record when passwords have changed, so members know different parts of
+    /// the changes before it. These changes don't affect later entries.
+    pub auth_revision: AuthRevision,
 }

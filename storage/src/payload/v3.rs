@@ -8,6 +8,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use super::FormatLevel;
 use super::v3_auth::Change;
+use crate::codec::{self, CodecError};
 use crate::ids::{LeaseId, Revision, Term, UnixNanos};
 
 /// How deep transactions may be nested, including the outermost one. Clients use two or three levels.
@@ -156,7 +157,15 @@ pub struct Txn<'a> {
     pub failure: Vec<Op<'a>>,
 }
 
-impl Txn<'_> {
+impl<'a> Txn<'a> {
+    /// Decodes a transaction that this process has encoded. One from etcd may exceed [`TXN_DEPTH_MAX`].
+    pub fn decode_trusted(bytes: &'a [u8]) -> Result<Self, CodecError> {
+        let usual = LEVELS_LEFT.replace(usize::MAX);
+        let txn = codec::decode(bytes);
+        LEVELS_LEFT.set(usual);
+        txn
+    }
+
     /// The highest level of the operations. All comparisons, ranges and options have level 2.
     fn format_level(&self) -> FormatLevel {
         let operations = self.success.iter().chain(&self.failure);
@@ -348,25 +357,26 @@ pub fn split_version_key(key: &[u8]) -> Option<(&[u8], Revision)> {
     Some((prefix, Revision::new(u64::from_be_bytes(*revision))))
 }
 
+thread_local! {
+    /// How much deeper the transaction that is being decoded may be nested.
+    static LEVELS_LEFT: Cell<usize> = const { Cell::new(TXN_DEPTH_MAX - 1) };
+}
+
 /// Decodes a transaction within another one, and refuses it if it is nested too deeply.
 fn deserialize_nested<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Txn<'de>, D::Error> {
-    thread_local! {
-        static DEPTH: Cell<usize> = const { Cell::new(1) };
-    }
-    let depth = DEPTH.get();
-    if depth >= TXN_DEPTH_MAX {
+    let left = LEVELS_LEFT.get();
+    if left == 0 {
         return Err(serde::de::Error::custom("transactions are nested too deeply"));
     }
-    DEPTH.set(depth + 1);
+    LEVELS_LEFT.set(left - 1);
     let txn = Txn::deserialize(deserializer);
-    DEPTH.set(depth);
+    LEVELS_LEFT.set(left);
     txn
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::codec;
 
     fn nested(levels: usize) -> Txn<'static> {
         let mut txn = Txn::default();

@@ -8,6 +8,7 @@
 //! 3. A login becomes invalid when the user's password changes, when the user is deleted, and when authentication is enabled
 //!    again.
 
+mod etcd;
 mod logins;
 mod permissions;
 #[cfg(test)]
@@ -297,7 +298,8 @@ impl AuthStore {
     /// The last revision in which any client may have lost a permission or a login.
     #[inline]
     pub fn restricted_in(&self) -> AuthRevision {
-        self.restricted.max(self.since)
+        // With etcd's entries, enabling authentication takes no revision, but must change the result.
+        if self.is_enabled { self.restricted.max(self.since) } else { AuthRevision::ZERO }
     }
 
     /// Whether a client may have lost a permission or its login after `revision`.
@@ -334,25 +336,27 @@ impl AuthStore {
             {
                 return Ok(());
             }
-            let (name, user) = user?;
-            let permissions = self.permissions_of(user);
-            let is_granted = permissions.is_root
-                || match needed {
-                    NeededPermission::AnyUser => true,
-                    NeededPermission::Root => false,
-                    NeededPermission::User(other) => other == name,
-                    NeededPermission::Role(role) => user.roles.contains(role),
-                    NeededPermission::Read(range) => permissions.read.cover(&range),
-                    NeededPermission::Write(range) => permissions.write.cover(&range),
-                    NeededPermission::ReadLease(id) => {
-                        leases.key_set(id).is_none_or(|keys| keys.is_covered_by(&permissions.read))
-                    }
-                    NeededPermission::WriteLease(id) => {
-                        leases.key_set(id).is_none_or(|keys| keys.is_covered_by(&permissions.write))
-                    }
-                };
-            if is_granted { Ok(()) } else { Err(AuthStoreRejection::PermissionDenied) }
+            if self.grants(user?, needed, leases) { Ok(()) } else { Err(AuthStoreRejection::PermissionDenied) }
         })
+    }
+
+    fn grants(&self, (name, user): (&str, &StoredUser), needed: NeededPermission<'_>, leases: &Leases) -> bool {
+        let permissions = self.permissions_of(user);
+        permissions.is_root
+            || match needed {
+                NeededPermission::AnyUser => true,
+                NeededPermission::Root => false,
+                NeededPermission::User(other) => other == name,
+                NeededPermission::Role(role) => user.roles.contains(role),
+                NeededPermission::Read(range) => permissions.read.cover(&range),
+                NeededPermission::Write(range) => permissions.write.cover(&range),
+                NeededPermission::ReadLease(id) => {
+                    leases.key_set(id).is_none_or(|keys| keys.is_covered_by(&permissions.read))
+                }
+                NeededPermission::WriteLease(id) => {
+                    leases.key_set(id).is_none_or(|keys| keys.is_covered_by(&permissions.write))
+                }
+            }
     }
 
     fn permissions_of<'a>(&'a self, user: &'a StoredUser) -> &'a EffectivePermissions {

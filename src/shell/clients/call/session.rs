@@ -687,6 +687,9 @@ impl Session {
             (WritePurpose::Call, ProposalOutcome::V3(Ok(Response { revision, body: Body::Auth }))) => {
                 auth::write_ended(calls, id, revision, out);
             }
+            (WritePurpose::Call, ProposalOutcome::V3(Ok(Response { revision, body: Body::Token(token) }))) => {
+                auth::respond_with_token(calls, id, revision, &token, out);
+            }
 
             (WritePurpose::Call, ProposalOutcome::Alarm(alarm)) => {
                 maintenance::respond_with_alarms(calls, id, alarm, out)

@@ -175,6 +175,10 @@ pub fn write_ended(calls: &mut Calls, id: CallId, revision: Revision, out: &mut 
         Some(WorkResult::Token(token)) => token,
         _ => "",
     };
+    respond_with_token(calls, id, revision, token, out);
+}
+
+pub fn respond_with_token(calls: &mut Calls, id: CallId, revision: Revision, token: &str, out: &mut Vec<u8>) {
     let origin = kv::origin(calls.front);
     calls.respond(id, out, |out| auth::push_token(out, origin, revision, token));
 }

@@ -1,0 +1,81 @@
+//! etcd's rules for users and roles, where they differ from ringd's.
+//!
+//! etcd refuses writes with an older auth revision, so the revision must be exactly that of the etcd members.
+
+use ringd_storage::ids::{AuthRevision, UnixNanos};
+use ringd_storage::payload::v3::KeyRange;
+use ringd_storage::payload::v3_auth::{By, Change, PermissionRecord};
+
+use super::permissions::{self, NeededPermission};
+use super::{AccessRequest, AuthStore, AuthStoreRejection, Permission, ROOT, find_permission, with_key};
+use crate::v3::lease::Leases;
+
+/// etcd's auth revision before the first change.
+const FIRST_REVISION: AuthRevision = AuthRevision::new(1);
+
+impl AuthStore {
+    pub(in crate::v3) fn authorize_as_etcd(
+        &self,
+        by: By<'_>,
+        request: AccessRequest<'_>,
+        leases: &Leases,
+    ) -> Result<(), AuthStoreRejection> {
+        if !self.is_enabled {
+            return Ok(());
+        }
+
+        let user = self.users.get(by.user);
+        let is_root = user.is_some_and(|user| user.roles.contains(ROOT));
+        let is_empty = |lease| leases.key_set(lease).is_none_or(|set| set.keys().is_empty());
+        permissions::check(request, &mut |needed| match needed {
+            NeededPermission::AnyUser => Ok(()),
+            NeededPermission::Root | NeededPermission::WriteLease(_) if is_root => Ok(()),
+            NeededPermission::WriteLease(lease) if is_empty(lease) => Ok(()),
+            _ if by.revision == AuthRevision::ZERO => Err(AuthStoreRejection::UserNameMissing),
+            _ if by.revision < self.revision => Err(AuthStoreRejection::OldRevision),
+            _ if user.is_some_and(|user| self.grants((by.user, user), needed, leases)) => Ok(()),
+            _ => Err(AuthStoreRejection::PermissionDenied),
+        })
+    }
+
+    pub(crate) fn apply_from_etcd(&mut self, change: &Change<'_>, at: UnixNanos) -> Result<(), AuthStoreRejection> {
+        let (before, was_enabled) = (self.revision, self.is_enabled);
+        self.revision = before.max(FIRST_REVISION);
+
+        let result = match *change {
+            Change::GrantPermission { permission: PermissionRecord { key: b"", .. }, .. } => {
+                Err(AuthStoreRejection::InvalidManagement)
+            }
+            Change::GrantPermission { role, permission } if self.is_granted_twice(role, &permission) => {
+                let bytes = self.role_bytes(role);
+                let all = self.roles.get_mut(role).expect("the role has a permission");
+                all.insert(with_key(all, permission.key).end, Permission::from(&permission));
+                self.bytes += self.role_bytes(role) - bytes;
+                self.revision = before.next();
+                self.restrict_holders(role, self.revision);
+                Ok(())
+            }
+            // All permissions for the range are revoked in one revision.
+            Change::RevokePermission { role, key, end } => self.apply(change, at).inspect(|()| {
+                while find_permission(&self.roles[role], key, end).is_some() {
+                    self.revision = before;
+                    self.apply(change, at).expect("the role has the permission");
+                }
+            }),
+            _ => self.apply(change, at),
+        };
+
+        // In etcd, enabling takes no revision.
+        if result.is_err() || self.is_enabled && !was_enabled {
+            self.revision = before;
+            self.since = self.since.min(before);
+        }
+        result
+    }
+
+    /// Whether etcd adds a second permission for a range, because it only looks at the first one with the same key.
+    fn is_granted_twice(&self, role: &str, &PermissionRecord { key, end, .. }: &PermissionRecord<'_>) -> bool {
+        let (all, range) = (self.role(role).unwrap_or_default(), KeyRange { key, end });
+        range.contains(key) && find_permission(all, key, end).is_some_and(|at| at > with_key(all, key).start)
+    }
+}
