@@ -262,6 +262,8 @@ struct SpaceShortage {
     is_state_too_large: bool,
     /// Whether a sync waits for free blocks. This happens if a copy or a snapshot of the file system shares the log's blocks.
     lacks_blocks: bool,
+    /// Whether a sync waits for space in etcd's directory, during a trial.
+    lacks_mirror_space: bool,
 }
 
 /// The removal of erased history from the files. In all stages, reused segments are wiped.
@@ -418,7 +420,8 @@ impl<M: Medium> LogManager<M> {
         let admitted = self.requests.admitted_bytes + own;
         let reserve = self.reserve_bytes();
         let left = self.room_bytes().checked_sub(admitted + self.requests.peer_bytes);
-        let SpaceShortage { is_log_full, is_state_too_large, lacks_blocks, .. } = self.shortage;
+        let SpaceShortage { is_log_full, is_state_too_large, lacks_blocks, lacks_mirror_space, .. } = self.shortage;
+        let lacks_blocks = lacks_blocks || lacks_mirror_space;
         let is_ample = !is_state_too_large && !lacks_blocks && left.is_some_and(|left| left >= reserve);
         let change = if is_ample { SizeChange::Unchanged } else { change() };
         let reserve_kept = if change == SizeChange::Shrinks { reserve / 2 } else { reserve };
@@ -448,6 +451,10 @@ impl<M: Medium> LogManager<M> {
     /// Without this check, a follower that catches up would fail when entries arrive faster than segments are created, or when
     /// its disk is full.
     pub fn admit_entries(&mut self, bytes: u64, beside_own: bool) -> bool {
+        if self.shortage.lacks_mirror_space {
+            return false;
+        }
+
         let peer_bytes = self.requests.peer_bytes + bytes;
         let reserve = self.reserve_bytes();
         // Entries from the leader may use half of the reserve, because they may free space.
@@ -930,7 +937,14 @@ impl<M: Medium> LogManager<M> {
 
     /// Whether clients' writes, or those that enlarge the state, are rejected because of the disk.
     pub const fn is_full(&self) -> bool {
-        self.shortage.is_log_full || self.shortage.is_state_too_large || self.shortage.lacks_blocks
+        let SpaceShortage { is_log_full, is_state_too_large, lacks_blocks, lacks_mirror_space, .. } = self.shortage;
+        is_log_full || is_state_too_large || lacks_blocks || lacks_mirror_space
+    }
+
+    /// Reports whether a sync waits for space in etcd's directory. No entries are accepted in the meantime, because they would
+    /// stay in memory.
+    pub const fn set_mirror_shortage(&mut self, is_short: bool) {
+        self.shortage.lacks_mirror_space = is_short;
     }
 
     /// Reports that a sync waits for free blocks. `reason` is the error, or `None` if the sync continues. Clients' writes are

@@ -32,16 +32,15 @@ pub const LOCK_PREFIX: &str = "pid ";
 /// How much of a lock file is read.
 const LOCK_FILE_BYTES_MAX: u64 = 64;
 /// A reader of the directory locks it for a moment to check whether it is in use, so a node tries several times.
-const LOCK_TRIES: u32 = 3;
-const LOCK_RETRY: Duration = Duration::from_millis(20);
+pub(crate) const LOCK_TRIES: u32 = 3;
+pub(crate) const LOCK_RETRY: Duration = Duration::from_millis(20);
 
 /// A locked data directory.
 #[derive(Debug)]
 pub struct DataDir {
-    member: PathBuf,
     wal: FsMedium,
     snap: FsMedium,
-    _locks: Vec<File>,
+    locks: Vec<File>,
 }
 
 /// The reason why a data directory can't be used.
@@ -153,7 +152,7 @@ pub fn warn_of_access<'a>(directories: impl Iterator<Item = &'a Path>) -> impl I
 }
 
 /// The content of the owner file.
-fn owner_line(owner: &Identity) -> String {
+pub(crate) fn owner_line(owner: &Identity) -> String {
     format!("cluster {} member {}\n", owner.cluster, owner.member)
 }
 
@@ -192,7 +191,18 @@ impl DataDir {
         if foreign::holds_copy(&snap).unwrap_or(false) {
             snap.remove(DATABASE_NAME).map_err(io_error("remove", &snap_path.join(DATABASE_NAME)))?;
         }
-        Ok(Self { wal, snap, member, _locks: locks })
+        Ok(Self { wal, snap, locks })
+    }
+
+    /// Also holds the locks of the directories to which the files will move.
+    pub(crate) fn with_locks(mut self, locks: Vec<File>) -> Self {
+        self.locks.extend(locks);
+        self
+    }
+
+    /// The directory `member`, whatever its name is at the moment.
+    fn member(&self) -> &Path {
+        ownership::parent(self.snap.path())
     }
 
     /// Marks a directory without data as incomplete until [`Self::note_owner`], before a starting member restores data into it.
@@ -255,7 +265,7 @@ impl DataDir {
 
     /// Whether the directory has had a log.
     pub fn has_owner(&self) -> bool {
-        self.member.join(OWNER_NAME).exists()
+        self.member().join(OWNER_NAME).exists()
     }
 
     /// Records the owner of the log, so that a missing log is noticed. The directory is then complete. This blocks.
@@ -265,7 +275,7 @@ impl DataDir {
     }
 
     pub(crate) fn write_owner(&self, owner: &Identity) -> Result<(), DataDirError> {
-        let (path, line) = (self.member.join(OWNER_NAME), owner_line(owner));
+        let (path, line) = (self.member().join(OWNER_NAME), owner_line(owner));
         if std::fs::read_to_string(&path).is_ok_and(|noted| noted == line) {
             return Ok(());
         }
@@ -274,7 +284,7 @@ impl DataDir {
             file.set_len(0)?;
             file.write_all(line.as_bytes())?;
             file.sync_all()?;
-            File::open(&self.member)?.sync_all()
+            File::open(self.member())?.sync_all()
         };
         write().map_err(io_error("write", &path))
     }
@@ -320,7 +330,7 @@ fn open_or_create(path: &Path) -> io::Result<File> {
     }
 }
 
-fn lock(directory: &Path) -> Result<File, DataDirError> {
+pub(crate) fn lock(directory: &Path) -> Result<File, DataDirError> {
     let path = directory.join(LOCK_NAME);
     let mut file = open_or_create(&path).map_err(io_error("open", &path))?;
     let mut tries = 1;

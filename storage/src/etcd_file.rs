@@ -140,6 +140,16 @@ impl<F: StoredFile> EtcdFile<F> {
             return Err(EtcdFault::NoHash);
         }
 
+        Self::of_pages(bolt, digest, may_have_log)
+    }
+
+    /// Opens the database of a member without reading all of it. [`EtcdFile::token`] has no meaning for the result.
+    pub fn read_unhashed(file: F) -> Result<Self, EtcdFault> {
+        let bytes = file.len_bytes()?;
+        Self::of_pages(BoltReader::open(file, bytes)?, [0; 32], true)
+    }
+
+    fn of_pages(bolt: BoltReader<F>, digest: [u8; 32], may_have_log: bool) -> Result<Self, EtcdFault> {
         let mut buckets = BTreeMap::new();
         let mut items = bolt.buckets()?;
         while let Some(item) = items.next()? {

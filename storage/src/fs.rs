@@ -8,7 +8,7 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, RwLockReadGuard, Weak};
 
 use rustix::fs::{
     Advice, AtFlags, CWD, FallocateFlags, FlockOperation, IFlags, Mode, OFlags, fcntl_getfl, fcntl_setfl, flock,
@@ -40,8 +40,7 @@ pub struct FsMedium {
 
 #[derive(Debug)]
 struct OpenDir {
-    path: PathBuf,
-    fd: OwnedFd,
+    location: Arc<Location>,
     /// A directory with additional files: see [`FsMedium::with`].
     other: Option<FsMedium>,
     /// Called before each read of a file: see [`FsMedium::resting`].
@@ -52,18 +51,39 @@ struct OpenDir {
     space_limit: OnceLock<Arc<SpaceLimit>>,
 }
 
+/// The path and the descriptor of the directory that has the files: see [`FsMedium::move_to`].
+#[derive(Debug)]
+struct Location {
+    first: (PathBuf, OwnedFd),
+    moved: OnceLock<(PathBuf, OwnedFd)>,
+    /// Locked for reading while a name is used, and for writing while the files move.
+    names: RwLock<()>,
+}
+
+impl Location {
+    fn current(&self) -> &(PathBuf, OwnedFd) {
+        self.moved.get().unwrap_or(&self.first)
+    }
+}
+
+fn open_directory(path: &Path) -> io::Result<(PathBuf, OwnedFd)> {
+    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
+    Ok((path.to_path_buf(), rustix::fs::openat(CWD, path, flags, Mode::empty())?))
+}
+
 type Readers = Mutex<Vec<Weak<File>>>;
 
 /// A limit for the files of several directories together.
 #[derive(Debug)]
 struct SpaceLimit {
     bytes_max: AtomicU64,
-    directories: Vec<(PathBuf, Arc<Readers>)>,
+    directories: Vec<(Arc<Location>, Arc<Readers>)>,
 }
 
 impl SpaceLimit {
     fn used_bytes(&self) -> u64 {
-        let of_directory = |(path, readers): &(PathBuf, Arc<Readers>)| {
+        let of_directory = |(location, readers): &(Arc<Location>, Arc<Readers>)| {
+            let (path, _) = location.current();
             // Files may be renamed or removed in the meantime.
             let files = std::fs::read_dir(path).into_iter().flatten().filter_map(|entry| entry.ok()?.metadata().ok());
             files.map(|file| file.len()).sum::<u64>() + removed_bytes(readers)
@@ -74,7 +94,7 @@ impl SpaceLimit {
 
 /// The size of the files that are open, but have no name any more.
 fn removed_bytes(readers: &Readers) -> u64 {
-    let readers = readers.lock().unwrap_or_else(std::sync::PoisonError::into_inner).clone();
+    let readers = readers.lock().unwrap_or_else(PoisonError::into_inner).clone();
     let files = readers.iter().filter_map(|file| file.upgrade()?.metadata().ok());
     // A file may be open several times.
     let removed: BTreeMap<_, _> = files.filter(|file| file.nlink() == 0).map(|file| (file.ino(), file.len())).collect();
@@ -97,7 +117,9 @@ impl FsMedium {
     pub fn limit_space(directories: &[&Self], bytes_max: u64) -> u64 {
         let Some(first) = directories.first() else { return 0 };
         let limit = first.inner.space_limit.get_or_init(|| {
-            let all = directories.iter().map(|medium| (medium.inner.path.clone(), Arc::clone(&medium.inner.readers)));
+            let all = directories
+                .iter()
+                .map(|medium| (Arc::clone(&medium.inner.location), Arc::clone(&medium.inner.readers)));
             Arc::new(SpaceLimit { bytes_max: AtomicU64::new(bytes_max), directories: all.collect() })
         });
         for medium in directories {
@@ -111,13 +133,11 @@ impl FsMedium {
 
 impl FsMedium {
     pub fn open(path: &Path) -> io::Result<Self> {
-        let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
-        let fd = rustix::fs::openat(CWD, path, flags, Mode::empty())?;
+        let location = Location { first: open_directory(path)?, moved: OnceLock::new(), names: RwLock::default() };
         Ok(Self {
             inner: Arc::new(OpenDir {
                 space_limit: OnceLock::new(),
-                path: path.to_path_buf(),
-                fd,
+                location: Arc::new(location),
                 other: None,
                 rest: None,
                 readers: Arc::default(),
@@ -128,13 +148,11 @@ impl FsMedium {
 
     /// The same directory for background work: `rest` is called before each read of a file, and may sleep.
     pub fn resting(&self, rest: fn()) -> io::Result<Self> {
-        let OpenDir { path, fd, other, .. } = &*self.inner;
-        let (path, fd, other) = (path.clone(), fd.try_clone()?, other.clone());
+        let (location, other) = (Arc::clone(&self.inner.location), self.inner.other.clone());
         Ok(Self {
             inner: Arc::new(OpenDir {
                 space_limit: OnceLock::new(),
-                path,
-                fd,
+                location,
                 other,
                 rest: Some(rest),
                 readers: Arc::clone(&self.inner.readers),
@@ -146,12 +164,11 @@ impl FsMedium {
     /// The same directory with the files of another one, except for those with equal names. Creating, renaming and removing
     /// files only affects this directory.
     pub fn with(&self, other: Self) -> io::Result<Self> {
-        let (path, fd, rest) = (self.inner.path.clone(), self.inner.fd.try_clone()?, self.inner.rest);
+        let (location, rest) = (Arc::clone(&self.inner.location), self.inner.rest);
         Ok(Self {
             inner: Arc::new(OpenDir {
                 space_limit: OnceLock::new(),
-                path,
-                fd,
+                location,
                 other: Some(other),
                 rest,
                 readers: Arc::clone(&self.inner.readers),
@@ -168,11 +185,28 @@ impl FsMedium {
     }
 
     pub fn path(&self) -> &Path {
-        &self.inner.path
+        &self.inner.location.current().0
     }
 
     fn dir(&self) -> BorrowedFd<'_> {
-        self.inner.fd.as_fd()
+        self.inner.location.current().1.as_fd()
+    }
+
+    /// Calls `move_files`, which moves all files to the directory `path`. If it succeeds, this value and all that were made from it
+    /// refer to that directory. Other threads wait in the meantime if they use a name.
+    pub(crate) fn move_to<E>(
+        &self,
+        path: &Path,
+        move_files: impl FnOnce() -> Result<(), E>,
+    ) -> io::Result<Result<(), E>> {
+        let (location, target) = (&self.inner.location, open_directory(path)?);
+        let _moving = location.names.write().unwrap_or_else(PoisonError::into_inner);
+        Ok(move_files().map(|()| location.moved.set(target).expect("the files move only once")))
+    }
+
+    /// Keeps the files from moving.
+    fn hold_names(&self) -> RwLockReadGuard<'_, ()> {
+        self.inner.location.names.read().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The files that were opened for reading and are still open.
@@ -183,6 +217,7 @@ impl FsMedium {
     }
 
     pub(crate) fn open_flags(&self, name: &str, flags: OFlags) -> io::Result<FsFile> {
+        let _names = self.hold_names();
         let fd = rustix::fs::openat(self.dir(), name, flags | OFlags::CLOEXEC | OFlags::NOFOLLOW, Mode::from(0o600))?;
         let file = Arc::new(File::from(fd));
         if flags == OFlags::RDONLY {
@@ -197,7 +232,7 @@ impl Medium for FsMedium {
     type Region = FsRegion;
 
     fn path_of(&self, name: &str) -> String {
-        let own = self.inner.path.join(name);
+        let own = self.path().join(name);
         match &self.inner.other {
             Some(other) if !own.exists() => other.path_of(name),
             _ => own.display().to_string(),
@@ -205,6 +240,7 @@ impl Medium for FsMedium {
     }
 
     fn list(&self) -> io::Result<Vec<String>> {
+        let _names = self.hold_names();
         let mut names = Vec::new();
         for entry in rustix::fs::Dir::read_from(self.dir())? {
             let entry = entry?;
@@ -251,10 +287,12 @@ impl Medium for FsMedium {
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        let _names = self.hold_names();
         Ok(rustix::fs::renameat(self.dir(), from, self.dir(), to)?)
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
+        let _names = self.hold_names();
         // A file that can't be opened is freed at once.
         let flags = OFlags::WRONLY | OFlags::NONBLOCK | OFlags::CLOEXEC | OFlags::NOFOLLOW;
         let open = || rustix::fs::openat(self.dir(), name, flags, Mode::empty()).ok();
@@ -286,12 +324,14 @@ impl Medium for FsMedium {
     }
 
     fn same_file(&self, one: &str, other: &str) -> io::Result<bool> {
+        let _names = self.hold_names();
         let one = rustix::fs::statat(self.dir(), one, AtFlags::SYMLINK_NOFOLLOW)?;
         let other = rustix::fs::statat(self.dir(), other, AtFlags::SYMLINK_NOFOLLOW)?;
         Ok((one.st_dev, one.st_ino) == (other.st_dev, other.st_ino))
     }
 
     fn sync_dir(&self) -> io::Result<()> {
+        let _names = self.hold_names();
         let sync = || Ok(rustix::fs::fsync(self.dir())?);
         self.removed.as_ref().map_or_else(sync, |removed| removed.sync(sync))
     }

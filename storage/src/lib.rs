@@ -11,6 +11,7 @@ pub mod codec;
 mod compat;
 pub mod conf_change;
 pub mod datadir;
+pub mod etcd;
 pub mod etcd_file;
 pub mod etcd_hash;
 pub mod etcd_import;

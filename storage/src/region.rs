@@ -171,6 +171,15 @@ pub(crate) fn is_open_elsewhere(file: &File) -> io::Result<bool> {
     }
 }
 
+/// Takes a write lock on the whole file without waiting. The lock belongs to the open file description, like those of etcd.
+pub(crate) fn lock_description(file: &File) -> io::Result<()> {
+    let lock =
+        libc::flock { l_type: libc::F_WRLCK as _, l_whence: libc::SEEK_SET as _, l_start: 0, l_len: 0, l_pid: 0 };
+    // SAFETY: The command only reads `lock`, which outlives the call. `file` keeps the descriptor open.
+    let result = unsafe { libc::fcntl(file.as_raw_fd(), libc::F_OFD_SETLK, &raw const lock) };
+    if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+}
+
 /// `struct fiemap` of `linux/fiemap.h`, with space for the result.
 #[repr(C)]
 #[derive(Default)]

@@ -8,5 +8,6 @@ pub mod change;
 pub mod encode;
 mod fields;
 mod kv;
+pub mod mirror;
 pub mod request;
 pub mod wrap;

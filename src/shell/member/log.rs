@@ -15,6 +15,7 @@ use ringd_storage::fs::{FsFile, FsMedium};
 use ringd_storage::wal::{AppendError, SyncTicket};
 
 use super::archive::Archive;
+use super::etcd::mirror::DiskMirror;
 use super::release::ReleaseQueue;
 use crate::core::entries::{Append, ReadyNumber};
 use crate::core::log_manager::{Admission, DiskNotice, LogManager, SizeChange};
@@ -53,6 +54,7 @@ pub struct Disk {
     pub syncs: Cell<u64>,
     pub(super) syncing_since: Cell<Option<Instant>>,
     pub archive: Option<Arc<Archive>>,
+    pub mirror: DiskMirror,
 }
 
 impl std::fmt::Debug for Disk {
@@ -86,6 +88,7 @@ impl Disk {
             syncs: Cell::new(0),
             syncing_since: Cell::default(),
             archive,
+            mirror: DiskMirror::default(),
         };
         disk.job_wanted.notify();
         Ok(disk)
@@ -115,7 +118,7 @@ impl Disk {
         }
         let news = log.take_notices();
         drop(log);
-        news.iter().for_each(log_notice);
+        news.iter().for_each(|notice| log_notice(notice, self.mirror.is_active()));
         response
     }
 
@@ -139,6 +142,7 @@ impl Disk {
     /// # Errors
     /// The log can't be written. The process must end.
     pub fn append(&self, append: &Append) -> Result<(), AppendError> {
+        self.mirror.append(append);
         self.log.borrow_mut().append(append)
     }
 
@@ -193,9 +197,13 @@ impl Disk {
     }
 }
 
-fn log_notice(notice: &DiskNotice) {
+fn log_notice(notice: &DiskNotice, has_mirror: bool) {
     const MIB: u64 = 1 << 20;
     match notice {
+        DiskNotice::NoSpace(reason) if has_mirror => tracing::error!(
+            "{reason}; writes are rejected, and this member stops following its cluster when its own log or etcd's runs out of \
+             space. A trial needs space for the files of both programs"
+        ),
         DiskNotice::NoSpace(reason) => {
             tracing::error!(
                 "{reason}; writes are rejected before the log runs out of space, but reads and deletions work"

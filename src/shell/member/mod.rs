@@ -8,6 +8,7 @@ pub mod compaction;
 pub mod differing;
 pub mod driver;
 pub mod erasure;
+pub mod etcd;
 pub mod install;
 pub mod log;
 pub mod outboxes;

@@ -37,7 +37,7 @@ use crate::shell::host::ending::die;
 const FILL_PAUSE: Duration = Duration::from_millis(1);
 /// Interval between checks for free space while the disk is full. On file systems where files can share blocks, the
 /// check is always repeated, because a copy of the log can make new blocks necessary at any time.
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
+pub(super) const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// Longer syncs are logged, as in etcd.
 const SLOW_SYNC: Duration = Duration::from_secs(1);
 
@@ -49,7 +49,7 @@ pub async fn sync(member: Rc<LocalMember>) {
         while let Some((ticket, upto)) = disk.begin_sync() {
             let begun = clock::monotonic();
             disk.syncing_since.set(Some(begun));
-            let ticket = perform(&member, ticket).await;
+            let ticket = disk.mirror.sync_beside(&member, perform(&member, ticket)).await;
             disk.syncing_since.set(None);
             let took = begun.elapsed();
             member.metrics.sync.observe(nanos(took));

@@ -1,22 +1,21 @@
 //! Compares etcd's database with the log next to it.
 //!
 //! etcd acknowledges a write when the write is in its log, and stores it in the database later. Only the log shows whether a
-//! database has all writes. Each record of the log follows its length, and has a type (field 1) and data (field 3).
+//! database has all writes.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::format::parse_segment_name;
-use crate::payload::protobuf::{FieldValue, for_each_field};
+use crate::etcd::dir::DirError;
+use crate::etcd::snap::parse_pending_name;
+use crate::etcd::wal_reader::{self, WalReader, WalRecord};
+use crate::fs::FsMedium;
+use crate::medium::Medium as _;
+use crate::payload::protobuf::for_each_field;
+use crate::record::EntryKind;
 
-/// The type of a record with a raft entry.
-const ENTRY_RECORD: u64 = 2;
-/// The type of a raft entry that isn't a change of members.
-const NORMAL_ENTRY: u64 = 0;
 /// The field that all requests of the v3 API have, and none of the v2 API.
 const HEADER_FIELD: u32 = 100;
-/// The end of the name of a database that the leader has sent, and that etcd hasn't begun to use.
-const RECEIVED_SUFFIX: &str = ".snap.db";
 
 const REMEDY: &str =
     "Start etcd with this data directory, save a snapshot with `etcdctl snapshot save FILE`, and restore that file";
@@ -44,69 +43,50 @@ pub(super) fn check(path: &Path, applied: u64) -> Result<(), MissingWrites> {
         return Err(MissingWrites::Unknown("the file isn't in etcd's data directory".to_owned()));
     };
 
-    let received = |name: &str| u64::from_str_radix(name.strip_suffix(RECEIVED_SUFFIX)?, 16).ok();
-    if let Some((_, file)) = files(&member.join("snap"), received)?.pop().filter(|(index, _)| *index > applied) {
-        return Err(MissingWrites::Found(file));
+    let snap = member.join("snap");
+    let names = FsMedium::open(&snap).and_then(|snap| snap.list()).map_err(|error| unreadable(&snap, &error))?;
+    if let Some(name) = names.iter().rfind(|name| parse_pending_name(name).is_some_and(|index| index.get() > applied)) {
+        return Err(MissingWrites::Found(snap.join(name)));
     }
 
     let wal = member.join("wal");
-    for ((_, first), file) in files(&wal, parse_segment_name)?.into_iter().rev() {
-        let bytes = std::fs::read(&file).map_err(|error| unreadable(&file, &error))?;
-        match has_write_after(&bytes, applied) {
-            Some(true) => return Err(MissingWrites::Found(file)),
-            Some(false) if first.get() <= applied.saturating_add(1) => return Ok(()),
-            Some(false) => {}
-            None => return Err(MissingWrites::Unknown(format!("{} has an invalid record", file.display()))),
+    let files = wal_reader::list(&wal).map_err(unknown)?;
+    let first = files.iter().rposition(|file| file.first.get() <= applied.saturating_add(1));
+    let files = &files[first.unwrap_or(0)..];
+
+    let mut reader = WalReader::new(files);
+    while let Some(record) = reader.next().map_err(unknown)? {
+        let WalRecord::Entry(entry) = record else { continue };
+        if entry.kind == EntryKind::Normal && entry.index.get() > applied {
+            match (is_write(entry.data), &files[reader.position().file].path) {
+                (Some(true), file) => return Err(MissingWrites::Found(file.clone())),
+                (Some(false), _) => {}
+                (None, file) => return Err(invalid(file)),
+            }
         }
     }
-    Err(MissingWrites::Unknown(format!("{} lacks the entries after {applied}", wal.display())))
+
+    match (reader.position(), first) {
+        (end, _) if end.is_torn => Err(invalid(&files[end.file].path)),
+        (_, None) => Err(MissingWrites::Unknown(format!("{} lacks the entries after {applied}", wal.display()))),
+        (_, Some(_)) => Ok(()),
+    }
 }
 
 fn unreadable(path: &Path, error: &io::Error) -> MissingWrites {
     MissingWrites::Unknown(format!("{}: {error}", path.display()))
 }
 
-/// The files of a directory whose names `parse` accepts, sorted by its result.
-fn files<T: Ord>(directory: &Path, parse: impl Fn(&str) -> Option<T>) -> Result<Vec<(T, PathBuf)>, MissingWrites> {
-    let mut files = Vec::new();
-    for entry in std::fs::read_dir(directory).map_err(|error| unreadable(directory, &error))? {
-        let entry = entry.map_err(|error| unreadable(directory, &error))?;
-        files.extend(entry.file_name().to_str().and_then(&parse).map(|parsed| (parsed, entry.path())));
-    }
-    files.sort_unstable();
-    Ok(files)
+fn invalid(file: &Path) -> MissingWrites {
+    MissingWrites::Unknown(format!("{} has an invalid record", file.display()))
 }
 
-/// Whether a file of the log has a write after entry `applied`. Returns `None` if a record is invalid.
-fn has_write_after(mut bytes: &[u8], applied: u64) -> Option<bool> {
-    // etcd allocates its files in advance, so zeros follow the last record.
-    while let Some((frame, rest)) = bytes.split_first_chunk::<8>().filter(|(frame, _)| **frame != [0; 8]) {
-        // The highest byte has the length of the padding.
-        let length = usize::try_from(u64::from_le_bytes(*frame) & (u64::MAX >> 8)).ok()?;
-        let (record, rest) = rest.split_at_checked(length)?;
-        bytes = rest.get(usize::from(frame[7] & 7)..)?;
-
-        let (kind, _, entry) = parts(record, 3)?;
-        if kind == ENTRY_RECORD {
-            let (kind, index, request) = parts(entry, 4)?;
-            if kind == NORMAL_ENTRY && index > applied && is_write(request)? {
-                return Some(true);
-            }
-        }
+fn unknown(error: DirError) -> MissingWrites {
+    match error {
+        DirError::Io { path, source, .. } => unreadable(&path, &source),
+        DirError::Damaged { path, .. } => invalid(&path),
+        other => MissingWrites::Unknown(other.to_string()),
     }
-    bytes.iter().all(|byte| *byte == 0).then_some(false)
-}
-
-/// The type, the index and the data of a record or an entry. Records have no index.
-fn parts(message: &[u8], data_field: u32) -> Option<(u64, u64, &[u8])> {
-    let (mut kind, mut index, mut data) = (0, 0, &[][..]);
-    for_each_field(message, |field, value| match (field, value) {
-        (1, FieldValue::Number(number)) => kind = number,
-        (3, FieldValue::Number(number)) => index = number,
-        (_, FieldValue::Bytes(bytes)) if field == data_field => data = bytes,
-        _ => {}
-    })?;
-    Some((kind, index, data))
 }
 
 /// Whether a request can change keys or leases of the v3 API (fields 4 to 9), or its users and roles. Before version 3.5,
@@ -123,7 +103,9 @@ fn is_write(request: &[u8]) -> Option<bool> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::payload::protobuf::{push_bytes, push_number};
+    use crate::etcd::wal_format::{CHECKSUM, Frames};
+    use crate::ids::{RaftIndex, Term};
+    use crate::record::EntryRef;
 
     /// Requests with empty fields: 4 and 100, 100 and 1012, and only 4.
     const PUT: &[u8] = &[0x22, 0, 0xa2, 0x06, 0];
@@ -132,21 +114,29 @@ mod tests {
 
     /// A file of the log with entries from index `first` on.
     fn log_file(first: u64, requests: &[&[u8]]) -> Vec<u8> {
-        let mut file = Vec::new();
-        for (index, request) in (first..).zip(requests) {
-            let (mut entry, mut record) = (Vec::new(), Vec::new());
-            push_number(&mut entry, 3, index);
-            push_bytes(&mut entry, 4, request);
-            push_number(&mut record, 1, ENTRY_RECORD);
-            push_bytes(&mut record, 3, &entry);
-
-            let padding = record.len().next_multiple_of(8) - record.len();
-            file.extend((record.len() as u64 | (0x80 | padding as u64) << 56).to_le_bytes());
-            file.extend(record);
-            file.resize(file.len() + padding, 0);
+        let mut frames = Frames::after(0);
+        frames.push_raw(CHECKSUM, &[]);
+        for (index, data) in (first..).map(RaftIndex::new).zip(requests) {
+            frames.push(&WalRecord::Entry(EntryRef {
+                term: Term::new(1),
+                index,
+                kind: EntryKind::Normal,
+                data,
+                context: &[],
+            }));
         }
-        file.resize(file.len() + 64, 0);
-        file
+        [frames.bytes, vec![0; 64]].concat()
+    }
+
+    /// Checks a log with one file. Returns `None` if the result is unknown.
+    fn has_write_after(file: &[u8], applied: u64) -> Option<bool> {
+        let dir = tempfile::tempdir().unwrap();
+        ["wal", "snap"].iter().for_each(|name| std::fs::create_dir(dir.path().join(name)).unwrap());
+        std::fs::write(dir.path().join("wal/0000000000000000-0000000000000000.wal"), file).unwrap();
+        match check(&dir.path().join("snap/db"), applied) {
+            Err(MissingWrites::Unknown(_)) => None,
+            result => Some(result.is_err()),
+        }
     }
 
     #[test]

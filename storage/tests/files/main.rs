@@ -5,6 +5,7 @@ mod bolt_rules;
 mod common;
 mod crash_model;
 mod entries;
+mod etcd_dir;
 mod etcd_files;
 mod formats;
 mod layers;

@@ -6,14 +6,17 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use prost::Message;
-use prost::encoding::decode_varint;
 use ringd_client::{GO_DEPTH_MAX, read_deep_json};
 use ringd_core::v2::{Action, LoadError, Store, StoreOptions};
-use ringd_storage::ids::{EtcdIndex, UnixNanos};
+use ringd_storage::etcd::dir::DirError;
+use ringd_storage::etcd::snap::EtcdSnapshot;
+use ringd_storage::etcd::wal_scan::WalScan;
+use ringd_storage::ids::{EtcdIndex, RaftIndex, UnixNanos};
 use ringd_storage::payload::{EventNode, EventRecord, ItemClass, KeyWrite, NodeRecord, StoreRecord, WriteMethod};
+use ringd_storage::record::{EntryKind, EntryRef};
 use ringd_storage::{codec, foreign};
 use serde_json::Value;
 use time::OffsetDateTime;
@@ -35,30 +38,20 @@ pub enum EtcdDirError {
     Store(String),
     #[error("the store in a snapshot cannot be loaded: {0}")]
     Load(#[from] LoadError),
+    #[error(transparent)]
+    Other(DirError),
 }
 
-/// Kinds of records in the log.
-const ENTRY: i64 = 2;
-const CHECKSUM: i64 = 4;
-
-#[derive(Clone, PartialEq, Eq, Message)]
-struct WalRecord {
-    #[prost(int64, tag = "1")]
-    kind: i64,
-    #[prost(uint32, tag = "2")]
-    checksum: u32,
-    #[prost(bytes = "vec", tag = "3")]
-    data: Vec<u8>,
-}
-
-#[derive(Clone, PartialEq, Eq, Message)]
-struct RaftEntry {
-    #[prost(int32, tag = "1")]
-    kind: i32,
-    #[prost(uint64, tag = "3")]
-    index: u64,
-    #[prost(bytes = "vec", tag = "4")]
-    data: Vec<u8>,
+/// The remedies in the messages of [`DirError`] are for a member that starts, so they are left out.
+impl From<DirError> for EtcdDirError {
+    fn from(error: DirError) -> Self {
+        match error {
+            DirError::Io { path, source, .. } => Self::Io { path: path.display().to_string(), source },
+            DirError::Damaged { path, at, .. } => Self::Damaged { path: path.display().to_string(), at: at as usize },
+            DirError::Gap { found, wanted } => Self::Gap { found: found.get(), wanted: wanted.get() },
+            other => Self::Other(other),
+        }
+    }
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -109,29 +102,6 @@ struct WrappedRequest {
     of_api_2: Option<V2Request>,
 }
 
-/// The contents of a snapshot file.
-#[derive(Clone, PartialEq, Eq, Message)]
-struct SnapshotFile {
-    #[prost(uint32, tag = "1")]
-    checksum: u32,
-    #[prost(bytes = "vec", tag = "2")]
-    data: Vec<u8>,
-}
-
-#[derive(Clone, PartialEq, Eq, Message)]
-struct RaftSnapshot {
-    #[prost(bytes = "vec", tag = "1")]
-    store: Vec<u8>,
-    #[prost(message, optional, tag = "2")]
-    metadata: Option<SnapshotMetadata>,
-}
-
-#[derive(Clone, PartialEq, Eq, Message)]
-struct SnapshotMetadata {
-    #[prost(uint64, tag = "2")]
-    index: u64,
-}
-
 /// The effect of an entry on the store.
 enum EntryEffect {
     /// None, or only on another API.
@@ -140,38 +110,22 @@ enum EntryEffect {
     Keys(Box<V2Request>),
 }
 
-/// The files of a folder by the two numbers in their names. etcd writes each of them with 16 hexadecimal digits.
-fn numbered_files(folder: &Path, extension: &str) -> Result<BTreeMap<(u64, u64), PathBuf>, EtcdDirError> {
-    let failed = |source| EtcdDirError::Io { path: folder.display().to_string(), source };
-    let mut files = BTreeMap::new();
-    for entry in std::fs::read_dir(folder).map_err(failed)? {
-        let path = entry.map_err(failed)?.path();
-        let stem = path.file_stem().and_then(|stem| stem.to_str()).filter(|stem| stem.len() == 33);
-        let Some((first, second)) = stem.and_then(|stem| stem.split_once('-')) else { continue };
-        if path.extension().is_some_and(|found| found == extension)
-            && let (Ok(first), Ok(second)) = (u64::from_str_radix(first, 16), u64::from_str_radix(second, 16))
-        {
-            files.insert((first, second), path);
-        }
-    }
-    Ok(files)
-}
-
 /// Whether etcd has written a `member` folder.
 pub fn is_etcd_dir(member: &Path) -> bool {
     foreign::check_directory(&member.join("wal")).is_err()
 }
 
-fn read_file(path: &Path) -> Result<Vec<u8>, EtcdDirError> {
-    std::fs::read(path).map_err(|source| EtcdDirError::Io { path: path.display().to_string(), source })
-}
-
 /// The store after the directory's last entry. In a cluster of several members, the last entries may not be committed.
 pub fn read(member: &Path) -> Result<Store, EtcdDirError> {
-    let (mut store, covered) = newest_snapshot(&member.join("snap"))?;
-    let mut events = Vec::new();
-    for (_, effect) in entries(&member.join("wal"), covered)? {
-        match effect {
+    let (mut store, covered) = match EtcdSnapshot::read_newest(&member.join("snap"))? {
+        Some(snapshot) => (restore_store(&snapshot.store)?, snapshot.marker.index),
+        None => (Store::new(&StoreOptions::default()), RaftIndex::ZERO),
+    };
+
+    let log = WalScan::read(&member.join("wal"))?;
+    let (mut entries, mut events) = (log.entries(covered), Vec::new());
+    while let Some(EntryRef { kind, data, .. }) = entries.next()? {
+        match effect(kind, data) {
             EntryEffect::None => {}
             // The removal of a member increments the store's index twice.
             EntryEffect::Members(change) => {
@@ -182,21 +136,6 @@ pub fn read(member: &Path) -> Result<Store, EtcdDirError> {
         events.clear();
     }
     Ok(store)
-}
-
-/// The store in the newest intact snapshot, and the raft index of the snapshot's last entry. Without such a snapshot,
-/// an empty store and 0.
-fn newest_snapshot(folder: &Path) -> Result<(Store, u64), EtcdDirError> {
-    for path in numbered_files(folder, "snap")?.into_values().rev() {
-        let file = SnapshotFile::decode(&*read_file(&path)?).unwrap_or_default();
-        if file.data.is_empty() || crc32c::crc32c(&file.data) != file.checksum {
-            continue;
-        }
-        if let Ok(RaftSnapshot { store, metadata }) = RaftSnapshot::decode(&*file.data) {
-            return Ok((restore_store(&store)?, metadata.unwrap_or_default().index));
-        }
-    }
-    Ok((Store::new(&StoreOptions::default()), 0))
 }
 
 /// Converts a store that etcd has saved as JSON.
@@ -255,110 +194,14 @@ fn nanos_since_1970(time: &str) -> Option<UnixNanos> {
     u64::try_from(nanos).ok().filter(|nanos| *nanos > 0).map(UnixNanos::new)
 }
 
-/// The raft indexes and effects of the entries after `covered`, the last index in the snapshot, in order.
-fn entries(folder: &Path, covered: u64) -> Result<Vec<(u64, EntryEffect)>, EtcdDirError> {
-    let files = numbered_files(folder, "wal")?;
-    let (mut entries, mut sum, mut left) = (Vec::<(u64, EntryEffect)>::new(), 0, files.len());
-
-    for path in files.into_values() {
-        left -= 1;
-        let bytes = read_file(&path)?;
-        let mut rest = &bytes[..];
-        while let Some((record, after)) = next_record(rest) {
-            let damaged = || EtcdDirError::Damaged { path: path.display().to_string(), at: bytes.len() - rest.len() };
-            let Ok(record) = WalRecord::decode(record) else {
-                if left == 0 && is_torn(rest) { break } else { return Err(damaged()) }
-            };
-
-            if record.kind == CHECKSUM {
-                // The first remaining file continues the checksum of a removed one.
-                if sum != 0 && sum != record.checksum {
-                    return Err(damaged());
-                }
-                sum = record.checksum;
-            } else {
-                let found = crc32c::crc32c_append(sum, &record.data);
-                if found != record.checksum {
-                    if left == 0 && is_torn(rest) { break } else { return Err(damaged()) }
-                }
-                sum = found;
-            }
-            rest = after;
-
-            if record.kind != ENTRY {
-                continue;
-            }
-            let entry = RaftEntry::decode(&*record.data).map_err(|_| damaged())?;
-            if entry.index > covered {
-                // If an index occurs again, a new leader has replaced the entries from that index on.
-                entries.truncate(entries.partition_point(|(index, _)| *index < entry.index));
-                let wanted = entries.last().map_or(covered, |(index, _)| *index) + 1;
-                if entry.index != wanted {
-                    return Err(EtcdDirError::Gap { found: entry.index, wanted });
-                }
-                entries.push((entry.index, effect(&entry)));
-            }
-        }
-
-        // The checksums at the beginning of later files show whether an earlier one is complete.
-        if left == 0 && !is_torn(rest) {
-            return Err(EtcdDirError::Damaged { path: path.display().to_string(), at: bytes.len() - rest.len() });
-        }
-    }
-    Ok(entries)
-}
-
-/// The length of a record and of the padding after it, from the bytes before the record.
-fn lengths(head: [u8; 8]) -> (usize, usize) {
-    let head = u64::from_le_bytes(head);
-    // The highest bit shows that there is padding. The lowest three bits of the same byte are its length.
-    let padding = if head >> 63 == 1 { (head >> 56) as usize & 7 } else { 0 };
-    ((head & ((1 << 56) - 1)) as usize, padding)
-}
-
-/// The next record of a file, and the bytes after it. Unused space is zero.
-fn next_record(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
-    let (head, rest) = bytes.split_first_chunk::<8>()?;
-    let (length, padding) = lengths(*head);
-    if length == 0 || length + padding > rest.len() {
-        return None;
-    }
-    Some((&rest[..length], &rest[length + padding..]))
-}
-
-/// Whether `rest`, the end of the newest file, contains at most one record that etcd hasn't written completely. A wrong length
-/// could hide later records, so the fields of the record must not contradict the length.
-fn is_torn(rest: &[u8]) -> bool {
-    let Some((head, record)) = rest.split_first_chunk::<8>() else { return true };
-    let (length, padding) = lengths(*head);
-    let after = record.get(length + padding..).unwrap_or_default();
-    after.iter().all(|byte| *byte == 0) && length_by_fields(record).is_none_or(|found| found == length as u64)
-}
-
-/// The length of the record at the beginning of `bytes` according to its fields. `None` if a field is missing.
-fn length_by_fields(bytes: &[u8]) -> Option<u64> {
-    let mut rest = bytes;
-    // The first byte of a field has its number and its type.
-    let mut number = |field: u8| {
-        rest = rest.strip_prefix(&[field])?;
-        decode_varint(&mut rest).ok()
-    };
-    let kind = number(0x08)?;
-    // The checksum.
-    number(0x10)?;
-    // Data is never empty, so a length of 0 wasn't written yet.
-    let data_bytes = if kind == CHECKSUM.cast_unsigned() { 0 } else { number(0x1a).filter(|bytes| *bytes > 0)? };
-    Some(data_bytes.saturating_add((bytes.len() - rest.len()) as u64))
-}
-
-fn effect(entry: &RaftEntry) -> EntryEffect {
-    if entry.kind != 0 {
-        return MemberChangeEntry::decode(&*entry.data).map_or(EntryEffect::None, EntryEffect::Members);
+fn effect(kind: EntryKind, data: &[u8]) -> EntryEffect {
+    if kind != EntryKind::Normal {
+        return MemberChangeEntry::decode(data).map_or(EntryEffect::None, EntryEffect::Members);
     }
     // A request of the v2 API that isn't wrapped is invalid as a wrapped one.
-    let request = match WrappedRequest::decode(&*entry.data) {
+    let request = match WrappedRequest::decode(data) {
         Ok(any) => any.of_api_2,
-        Err(_) => V2Request::decode(&*entry.data).ok(),
+        Err(_) => V2Request::decode(data).ok(),
     };
     request.map_or(EntryEffect::None, |request| EntryEffect::Keys(Box::new(request)))
 }
@@ -405,54 +248,15 @@ fn apply_request(store: &mut Store, request: &V2Request, events: &mut Vec<ringd_
 mod tests {
     use super::*;
 
-    /// An entry as it is in the log. `sum` is the checksum of all data until then.
-    fn logged_entry(index: u64, sum: &mut u32) -> Vec<u8> {
-        let data = RaftEntry { kind: 0, index, data: vec![b'x'; 100] }.encode_to_vec();
-        *sum = crc32c::crc32c_append(*sum, &data);
-        let record = WalRecord { kind: ENTRY, checksum: *sum, data }.encode_to_vec();
-        let padding = record.len().next_multiple_of(8) - record.len();
-        let head = record.len() as u64 | ((0x80 | padding as u64) << 56);
-        [&head.to_le_bytes()[..], &record, &[0; 7][..padding]].concat()
-    }
-
     #[test]
     fn wrapped_and_other_requests_are_distinguished() {
         for method in ["PUT", "POST", "DELETE", "SYNC"] {
             let request = V2Request { method: method.into(), path: b"/1/a".to_vec(), time: 5, ..V2Request::default() };
             let wrapped = WrappedRequest { of_api_2: Some(request.clone()) };
             for data in [request.encode_to_vec(), wrapped.encode_to_vec()] {
-                let found = effect(&RaftEntry { kind: 0, index: 1, data });
+                let found = effect(EntryKind::Normal, &data);
                 assert!(matches!(found, EntryEffect::Keys(found) if *found == request), "{method}");
             }
-        }
-    }
-
-    #[test]
-    fn only_an_incomplete_record_is_the_end_of_the_log() {
-        let folder = tempfile::tempdir().expect("a scratch directory");
-        let path = folder.path().join("0000000000000000-0000000000000000.wal");
-        let count = |bytes: &[u8]| {
-            std::fs::write(&path, bytes).expect("a scratch file");
-            entries(folder.path(), 0).map(|entries| entries.len()).map_err(|error| error.to_string())
-        };
-        let mut sum = 0;
-        let [first, second, third] = [1, 2, 3].map(|index| logged_entry(index, &mut sum));
-        let (last, end) = (first.len() + second.len(), first.len() + second.len() + third.len());
-        // etcd 3 fills the file with zeros in advance. In etcd 2, the file ends after the last write.
-        let whole = [first.as_slice(), &second, &third, &[0; 4096]].concat();
-        assert_eq!((count(&whole), count(&whole[..end])), (Ok(3), Ok(3)));
-        for written in last..end {
-            let mut filled = whole.clone();
-            filled[written..end].fill(0);
-            let padding_only = whole[written..end].iter().all(|byte| *byte == 0);
-            assert_eq!(count(&filled), Ok(if padding_only { 3 } else { 2 }), "{written}");
-            assert_eq!(count(&whole[..written]), Ok(2), "{written}");
-        }
-        for wrong in [0_u64, 1, 1000, 1 << 40] {
-            let mut damaged = whole.clone();
-            damaged[first.len()..first.len() + 8].copy_from_slice(&wrong.to_le_bytes());
-            let error = format!("{} is damaged at byte {}", path.display(), first.len());
-            assert_eq!(count(&damaged), Err(error), "{wrong}");
         }
     }
 }

@@ -1,0 +1,107 @@
+//! Decides which records are also written to etcd's log during a trial, and when the member exchanges its directories.
+//!
+//! Invariants:
+//! 1. An append is reported as persisted only after the batch that follows it is complete. So everything that the member has
+//!    acknowledged is in etcd's log, or etcd can't start any more.
+//! 2. etcd's log gets nothing from the first append that etcd can't read, and nothing after it.
+
+use ringd_storage::format::{HardState, SnapshotMarker};
+use ringd_storage::record::{Entry, EntryRef, Record};
+
+use super::wrap::etcd_data;
+use crate::entries::Append;
+
+/// How many snapshots from etcd are kept although raft hasn't accepted them. Each has a database on the disk. Raft decides in the
+/// turn after the transfer, so the oldest one was rejected.
+const STAGED_MAX: usize = 4;
+
+/// Records for etcd's log, in the order of the fields.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LogWrite {
+    /// A staged snapshot that replaces the log.
+    pub snapshot: Option<SnapshotMarker>,
+    /// Entries in etcd's format. One with a repeated index replaces the end of the log.
+    pub entries: Vec<Entry>,
+    pub hard_state: Option<HardState>,
+}
+
+/// The work on etcd's directory that belongs to one sync of the member's own log.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct MirrorBatch {
+    pub writes: Vec<LogWrite>,
+    /// Whether the exchange follows the writes and the sync.
+    pub exchanges: bool,
+}
+
+/// The records that etcd's log still lacks.
+#[derive(Debug, Default)]
+pub struct Mirror {
+    batch: MirrorBatch,
+    /// Snapshots that exist in etcd's format, the oldest first.
+    staged: Vec<SnapshotMarker>,
+    /// Whether this or an earlier batch has the exchange.
+    has_ended: bool,
+}
+
+impl Mirror {
+    /// Reports that a snapshot from etcd is on the disk in both formats, before the node gets it.
+    pub fn snapshot_staged(&mut self, marker: SnapshotMarker) {
+        self.staged.retain(|staged| *staged != marker);
+        if self.staged.len() == STAGED_MAX {
+            self.staged.remove(0);
+        }
+        self.staged.push(marker);
+    }
+
+    /// Whether a later batch may contain a staged snapshot. Otherwise its files can be removed.
+    #[must_use]
+    pub fn needs_snapshot(&self, marker: SnapshotMarker) -> bool {
+        !self.has_ended && self.staged.contains(&marker)
+            || self.batch.writes.iter().any(|write| write.snapshot == Some(marker))
+    }
+
+    /// Reports an append to the member's own log.
+    pub fn append(&mut self, append: &Append) {
+        if self.has_ended {
+            return;
+        }
+        let Some(write) = self.translate(append) else {
+            (self.has_ended, self.batch.exchanges) = (true, true);
+            return;
+        };
+
+        // Raft ignores a snapshot of committed entries.
+        if let Some(state) = write.hard_state {
+            self.staged.retain(|staged| staged.index > state.commit);
+        }
+
+        match self.batch.writes.last_mut() {
+            Some(last) if write.snapshot.is_none() => {
+                last.entries.extend(write.entries);
+                last.hard_state = write.hard_state.or(last.hard_state);
+            }
+            _ => self.batch.writes.push(write),
+        }
+    }
+
+    /// Returns `None` if etcd can't read a part of the append.
+    fn translate(&self, append: &Append) -> Option<LogWrite> {
+        let mut write = LogWrite::default();
+        for record in append.records() {
+            match record {
+                Record::SnapshotMarker { marker, .. } if self.staged.contains(&marker) => write.snapshot = Some(marker),
+                Record::SnapshotMarker { .. } => return None,
+                Record::Entry(entry) => {
+                    write.entries.push(EntryRef { data: etcd_data(entry)?, context: &[], ..entry }.into())
+                }
+                Record::HardState(state) => write.hard_state = Some(state),
+            }
+        }
+        Some(write)
+    }
+
+    /// The work for all appends so far. Called when a sync of the member's own log begins.
+    pub fn take(&mut self) -> MirrorBatch {
+        std::mem::take(&mut self.batch)
+    }
+}
