@@ -20,6 +20,11 @@ pub fn room_for_entry(entry: &Entry) -> u64 {
     (entry.data.len() + entry.context.len()) as u64 + ENTRY_ROOM_BYTES
 }
 
+/// The term and the index of an entry.
+pub(super) const fn position_of(entry: &Entry) -> (Term, RaftIndex) {
+    (Term::new(entry.term), RaftIndex::new(entry.index))
+}
+
 /// The number of the `Ready` of raft-rs from which an append comes. Appends become durable in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct ReadyNumber(pub u64);

@@ -14,6 +14,7 @@ use ringd_storage::payload::{AlarmRecord, Command, FormatLevel};
 
 use super::auth::{V2AuthRejection, V2AuthResponse};
 use super::entries::{Append, ReadyNumber};
+use super::etcd::trial::{Program, Stage};
 use super::membership::{MemberChange, MemberRejection};
 use super::message::{MessageRejection, MessageType, PeerMessage};
 use super::repair::ValueMessage;
@@ -134,6 +135,12 @@ pub enum Input<'a> {
     LaterHistoryKept { entry: RaftIndex },
     /// The result of [`ErasureTask::Report`].
     ErasureReported { entry: RaftIndex, report: ErasureReport },
+    /// The program of this member has changed. Precedes the first message from etcd. [`Input::PeerStanding`] implies ringd.
+    PeerProgram { member: MemberId, program: Program },
+    /// This etcd member has refused a connection because this member was removed from the cluster.
+    RemovedByEtcd { member: MemberId },
+    /// The hash of this member's keys differs from that of an etcd member.
+    EtcdHashDiffers,
 }
 
 pub enum ProposalOutcome {
@@ -336,6 +343,10 @@ pub enum Notice {
     Erasure { entry: RaftIndex, task: ErasureTask },
     /// The users root of both APIs were one account, but only one of them has got a new password.
     RootsSeparated,
+    /// The result of [`super::node::Node::stage`] has changed.
+    StageChanged(Stage),
+    /// This leader can't update a member, because it sends no snapshots in a trial. Reported once per term.
+    SnapshotWithheld { member: MemberId },
 }
 
 /// The part of the shell in an erasure of the history. Recovery doesn't depend on it.

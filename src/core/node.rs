@@ -24,7 +24,10 @@ use ringd_storage::snapshot::Chunk;
 use super::alarms::Alarms;
 use super::auth::V2Auth;
 use super::cluster_version;
-use super::entries::Append;
+use super::entries::{Append, position_of};
+use super::etcd::encode::can_translate;
+use super::etcd::trial::{Program, Stage, Trial};
+use super::etcd::wrap::is_takeover;
 use super::event::{
     ClientToken, Effects, Input, Install, Notice, ProposalFailure, ProposalOutcome, ProposalResponse, SnapshotSummary,
     Standing,
@@ -40,7 +43,7 @@ use super::reads::Reads;
 use super::reconfig::{OwnRemoval, Reconfig};
 use super::repair::Repair;
 use super::replica::handover::Handover;
-use super::replica::{Applying, RaftStatus, Replica, ReplicaStart, VoteFloor};
+use super::replica::{Applying, LogPosition, RaftStatus, Replica, ReplicaStart, VoteFloor};
 use super::v2::{Store, StoreOptions};
 use super::v3::{KeyValue, Mvcc, SharedValues};
 use super::vote_guard::VoteGuard;
@@ -58,6 +61,7 @@ mod own_proposal;
 mod snapshots;
 mod start;
 mod start_phase;
+mod trial;
 mod values;
 
 pub use comparison::ComparisonPolicy;
@@ -255,6 +259,11 @@ pub struct Node {
     /// The term in which this node became the leader as the only voter, with a completely committed log. In this term,
     /// the node answers reads before the first entry is durable, because a full disk may delay that entry indefinitely.
     complete_in: Option<Term>,
+    trial: Trial,
+    /// The position at which [`Command::Takeover`] was appended. Another leader may have replaced the entry since.
+    takeover: Option<LogPosition>,
+    /// The tick at which the leader has changed in a trial, until the writes from before are answered.
+    trial_leader_since: Option<u64>,
 }
 
 impl Node {
@@ -263,6 +272,7 @@ impl Node {
     /// # Errors
     /// The message of raft-rs if the state is inconsistent.
     pub fn new(config: NodeConfig, start: NodeStart) -> Result<Self, String> {
+        let takeover = start.log.recovered_entries().find(|entry| is_takeover(entry)).map(position_of);
         let mut replica = Replica::new(ReplicaStart {
             id: config.id,
             election_ticks: config.election_ticks,
@@ -284,7 +294,7 @@ impl Node {
         machine.etcd.election_timeout = config.heartbeat * config.election_ticks as u32;
         machine.etcd.learners_max = config.learners_max;
         let (policy, retry_ticks) = (config.snapshots.clone(), config.request_timeout_ticks);
-        Ok(Self {
+        let mut node = Self {
             start: Some(StartPhase::new(config.id, &machine.members, &mut replica)),
             applied_per_turn: APPLIED_PER_TURN,
             snapshots: Snapshots::new(policy, retry_ticks, base, replica.last_index()),
@@ -316,8 +326,14 @@ impl Node {
             comparison: Comparison::default(),
             own_erasure: None,
             complete_in: None,
+            trial: Trial::new(config.election_ticks as u64),
+            takeover,
+            trial_leader_since: None,
             config,
-        })
+        };
+
+        node.update_stage(&mut Vec::new());
+        Ok(node)
     }
 
     /// Processes an input. Its effects are returned by the next [`Node::poll`].
@@ -327,16 +343,19 @@ impl Node {
                 self.tick += 1;
                 self.replica.tick();
                 self.expire_requests();
+                self.expire_dropped_writes();
                 self.tick_clocks();
                 self.expiry_is_due = true;
-                self.propose_lease_changes(now);
-                self.reconfig.promote(&mut self.replica, &self.machine.members);
+                if !self.is_in_trial() {
+                    self.propose_lease_changes(now);
+                    self.reconfig.promote(&mut self.replica, &self.machine.members);
+                }
                 self.comparison.tick(self.config.heartbeat);
                 self.begin_comparison_if_due(now);
             }
             Input::TickDelayed { by } => self.tick_delay = by,
             Input::Peer(message) => {
-                if self.format_levels.accepts(&message, &self.machine, &self.replica) {
+                if self.accepts(&message) {
                     self.replica.step(message);
                 }
             }
@@ -376,12 +395,19 @@ impl Node {
                 self.format_levels.connected(member, standing.format_level);
                 if standing.format_level.is_none_or(|level| level < FormatLevel::LEVEL_5) {
                     self.memory_quota.announce(member, None);
+                } else {
+                    self.set_program(member, Program::Ringd);
                 }
                 self.replica.log_ends_at(member, standing.last_index);
                 if let Some(guard) = &mut self.vote_guard {
                     guard.record_report(member, standing);
                 }
             }
+            Input::PeerProgram { member, program } => self.set_program(member, program),
+            Input::RemovedByEtcd { member } => {
+                self.removal.record_report(member, &Standing { removed_you: true, ..Standing::default() }, self.tick);
+            }
+            Input::EtcdHashDiffers => self.etcd_hash_differs(),
             Input::PeerCapacity { member, bytes } => self.memory_quota.announce(member, Some(bytes)),
             Input::Values { found } => found.iter().for_each(|(_, whole)| self.value_found(whole)),
             Input::ValueDamaged { kv } => self.value_damaged(kv),
@@ -427,18 +453,23 @@ impl Node {
         // forward the proposal, although the new leader may have changed the keys.
         if std::mem::take(&mut self.expiry_is_due) {
             self.propose_expiry(now);
+            if self.is_in_trial() {
+                self.propose_lease_changes(now);
+            }
         }
 
         let mut apply_budget = self.applied_per_turn;
         // Applied entries may permit further proposals and reads, which belong to the same turn.
         loop {
             self.flush_proposals(effects);
+            self.lead_trial(now, effects);
             self.advance_reconfig(effects);
             self.start_read_rounds();
 
             self.replica.set_applying(self.applying());
             let may_apply = self.may_apply() && self.machine.may_apply_more() && apply_budget > 0;
             let context = self.round_context();
+            let earlier = (effects.appends.len(), effects.messages.len());
             let processed = self.replica.process_ready(effects, may_apply, |replica, entry, effects| {
                 apply_budget = apply_budget.saturating_sub(entry.data.len() + ENTRY_COST_BYTES);
                 self.machine.apply(replica, &entry, effects)?;
@@ -448,6 +479,11 @@ impl Node {
                 }
                 Ok(self.machine.may_apply_more() && apply_budget > 0)
             });
+            if self.machine.origin.is_some() {
+                self.update_stage(&mut effects.notices);
+                self.fence(effects, earlier);
+            }
+
             match processed {
                 Ok(read_states) => {
                     for (context, index) in read_states {
@@ -514,12 +550,12 @@ impl Node {
 
     /// Whether this member applies no entries until it gets a damaged value or a snapshot from other members.
     pub const fn is_blocked(&self) -> bool {
-        self.values.is_blocked || self.state_differs()
+        self.values.is_blocked || self.comparison.difference.is_some()
     }
 
     fn may_apply(&self) -> bool {
         !self.removal.is_outdated
-            && !self.state_differs()
+            && self.comparison.difference.is_none()
             && !self.values.awaits_snapshot()
             && !self.awaits_room_for_values()
     }
@@ -571,9 +607,15 @@ impl Node {
     }
 
     /// Proposes a client's command, or rejects it.
-    fn propose(&mut self, token: ClientToken, command: Command<'_>, now: UnixNanos) {
-        let rejection = self.format_rejection(command.format_level()).or_else(|| self.lost_value_rejection(&command));
-        if let Some(failure) = rejection {
+    fn propose(&mut self, token: ClientToken, mut command: Command<'_>, now: UnixNanos) {
+        let rejection = if !self.is_in_trial() {
+            self.format_rejection(command.format_level())
+        } else if self.takes_renewal(token, &command) {
+            return;
+        } else {
+            self.trial_rejection(&command)
+        };
+        if let Some(failure) = rejection.or_else(|| self.lost_value_rejection(&command)) {
             self.machine.proposals.next_is_from(Bytes::new());
             return self.fail(token, failure);
         }
@@ -589,6 +631,11 @@ impl Node {
             if let Command::V3(write) | Command::V3By { write, .. } = &command {
                 self.machine.proposals.next_copies(self.machine.mvcc.kept_bytes(write));
             }
+            if self.is_in_trial()
+                && let Command::V3By { by, .. } = &mut command
+            {
+                *by = self.machine.mvcc.auth().for_etcd(*by);
+            }
             self.machine.proposals.queue(Some(token), command, now, self.tick);
         }
     }
@@ -600,7 +647,10 @@ impl Node {
 
     /// Whether all members can read a command, so that it can be proposed now.
     fn may_write(&self, command: &Command<'_>) -> bool {
-        self.format_levels.may_write(command.format_level(), &self.machine, &self.replica)
+        match self.machine.proposals.etcd_version() {
+            Some(version) => can_translate(command, version),
+            None => self.format_levels.may_write(command.format_level(), &self.machine, &self.replica),
+        }
     }
 
     /// Whether there is a leader that accepts proposals. This isn't the case during a leadership transfer.
@@ -650,7 +700,9 @@ impl Node {
     /// Proposes a client's membership change. Changes of URLs are ordinary commands, because they don't affect raft's
     /// configuration.
     fn change_members(&mut self, token: ClientToken, change: MemberChange, now: UnixNanos) {
-        if let MemberChange::Update { id, peer_urls } = &change {
+        if self.is_in_trial() {
+            self.fail(token, Self::needs_etcd());
+        } else if let MemberChange::Update { id, peer_urls } = &change {
             if let Err(rejection) = self.machine.members.validate(&change) {
                 let outcome = ProposalOutcome::Members(Err(rejection));
                 self.early_effects.answers.push(ProposalResponse { token, outcome });
@@ -722,6 +774,9 @@ impl Node {
                 return;
             }
             (command, at) = (Command::Expire { limit }, last);
+            if !self.may_write(&command) {
+                return;
+            }
         }
         self.expiry = Some(self.own_proposal());
         self.machine.proposals.queue(None, command, at, self.tick);
@@ -741,7 +796,7 @@ impl Node {
     }
 
     fn may_expire(&self) -> bool {
-        self.can_expire && self.replica.is_leader() && !self.replica.is_transferring()
+        self.can_expire && self.replica.is_leader() && !self.replica.is_transferring() && self.stage() != Stage::Differs
     }
 
     fn own_proposal(&self) -> OwnProposal {
@@ -764,6 +819,9 @@ impl Node {
         if self.complete_in == Some(self.replica.term()) && self.machine.applied_term != self.replica.term() {
             // On a full disk, proposals would accumulate behind the first entry of the term.
             return;
+        }
+        if self.is_in_trial() {
+            return self.announce_in_trial(now);
         }
 
         // The format level comes first, so that it has been raised when this member starts to serve clients.
@@ -850,6 +908,8 @@ impl Node {
             && (self.is_up_to_date() || mutation::is_on(Mutation::ServeEarly))
             && self.has_leader()
             && self.machine.members.get(self.config.id).is_some_and(|own| self.is_named(own) && !self.has_moved(own))
+            // An only voter is about to take over, and its clients shouldn't meet the restrictions of a trial.
+            && !(self.is_in_trial() && self.is_only_voter())
             && self.check_state_at_start(now)
         {
             self.is_published = true;
@@ -863,6 +923,9 @@ impl Node {
         self.was_leader = is_leader;
         if leader != self.last_leader {
             self.last_leader = leader;
+            if self.is_in_trial() && self.has_leader() {
+                self.trial_leader_since.get_or_insert(self.tick);
+            }
             effects.notices.push(Notice::LeaderChanged { leader, term });
         }
 
@@ -978,6 +1041,10 @@ impl Node {
         self.replica.installed(install);
         effects.notices.push(Notice::SnapshotInstalled { index: install.index });
         effects.notices.push(Notice::MembershipChanged);
+
+        let mut notices = std::mem::take(&mut effects.notices);
+        self.update_stage(&mut notices);
+        self.early_effects.notices = notices;
         Ok(true)
     }
 
@@ -1239,6 +1306,10 @@ impl Node {
     /// Whether this member doesn't serve clients yet, and has applied enough for the next snapshot while one is in progress.
     pub(super) fn replay_outruns_snapshot(&self) -> bool {
         !self.is_published && self.snapshots.is_outrun(&self.machine)
+    }
+
+    pub(crate) const fn machine(&self) -> &Machine {
+        &self.machine
     }
 
     pub(super) const fn replica(&self) -> &Replica {

@@ -12,10 +12,12 @@ use std::collections::{BTreeSet, VecDeque};
 
 use bytes::{Bytes, BytesMut};
 use ringd_storage::ids::{MemberId, Term, UnixNanos};
+use ringd_storage::payload::origin::EtcdVersion;
 use ringd_storage::payload::v3::Write;
 use ringd_storage::payload::{Command, Proposal, ProposalId};
 
 use super::entries::ENTRY_ROOM_BYTES;
+use super::etcd::encode::translate;
 use super::event::ClientToken;
 use super::v2::growth_max;
 use super::v3;
@@ -77,6 +79,8 @@ pub struct Proposals {
     leader: Option<(MemberId, Term)>,
     /// Number of changes of `leader`.
     leader_changes: u64,
+    /// In a trial: the version of etcd into whose requests the commands are translated.
+    etcd_version: Option<EtcdVersion>,
 }
 
 impl Proposals {
@@ -100,6 +104,7 @@ impl Proposals {
             renewals: VecDeque::new(),
             leader: None,
             leader_changes: 0,
+            etcd_version: None,
         }
     }
 
@@ -123,6 +128,14 @@ impl Proposals {
     /// The sequence number of the next proposal.
     pub fn next_seq(&self) -> u64 {
         self.first_seq + self.window.len() as u64
+    }
+
+    pub(super) const fn etcd_version(&self) -> Option<EtcdVersion> {
+        self.etcd_version
+    }
+
+    pub(super) const fn set_etcd_version(&mut self, version: Option<EtcdVersion>) {
+        self.etcd_version = version;
     }
 
     /// Sets the client that the log entry of the next proposal records.
@@ -171,7 +184,13 @@ impl Proposals {
     /// Adds an entry to the queue. Its data remains in `scratch`.
     fn push(&mut self, proposal: &Proposal<'_>, client: Bytes) {
         self.scratch.clear();
-        proposal.encode_into(&mut self.scratch);
+        match self.etcd_version {
+            Some(version) if !matches!(proposal.command, Command::Takeover) => {
+                self.scratch = translate(proposal, &client, version).expect("the node has checked the command");
+            }
+            _ => proposal.encode_into(&mut self.scratch),
+        }
+
         if self.arena.capacity() < self.scratch.len() {
             self.arena = BytesMut::with_capacity(ARENA_BYTES.max(self.scratch.len()));
         }

@@ -340,6 +340,11 @@ impl RaftLog {
         self.snapshot = Some(snapshot);
     }
 
+    /// The entries that a recovery has kept in memory, oldest first.
+    pub(super) fn recovered_entries(&self) -> impl Iterator<Item = &Entry> {
+        self.member_entries.iter().chain(self.tail.range(0..self.tail.len()))
+    }
+
     /// The entries of a recovered log that may affect the members, oldest first. Only the first call returns all of them.
     pub(super) fn take_member_entries(&mut self) -> Vec<Entry> {
         let last_change = self.changes.last().copied().unwrap_or(0);

@@ -33,6 +33,7 @@ use ringd_storage::mutation::{self, Mutation};
 use super::entries::{
     Append, ChangeAction, ConfChangeEntry, Entry, EntryType, ProposedChange, ReadyNumber, proposed_change, set_change,
 };
+use super::etcd::wrap::is_for_etcd;
 use super::event::{Effects, Install, SnapshotSummary};
 use super::membership::BOOTSTRAP_TERM;
 use super::message::{self, MESSAGE_BYTES_MAX, MessageRejection, MessageType, PeerMessage, Rejections, TERM_LEAP_MAX};
@@ -376,6 +377,11 @@ impl Replica {
     /// The position of the last entry in the log.
     pub fn position(&self) -> LogPosition {
         (Term::new(self.raw.raft.raft_log.last_term()), self.last_index())
+    }
+
+    /// Whether the log has the entry at this position.
+    pub(super) fn has_entry(&self, (term, index): LogPosition) -> bool {
+        self.raw.raft.raft_log.match_term(index.get(), term.get())
     }
 
     /// Processes a message from another member. Drops messages that are outdated or that no correct member sends.
@@ -851,6 +857,8 @@ impl Replica {
             if let Ok(change) = ConfChangeEntry::decode(entry)
                 && change.action == ChangeAction::Voter
                 && change.context.is_empty()
+                // etcd has asked the leader before, and its entries must stay as they are.
+                && !is_for_etcd(entry)
                 && !self.has_caught_up(change.member)
             {
                 set_change(entry, proposed_change(change.member, ChangeAction::Learner, Vec::new()));

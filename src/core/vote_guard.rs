@@ -49,7 +49,8 @@
 //! 1. This member ignores all leaders for two election timeouts after its start. An old leader without a quorum steps down
 //!    within this time, unless its process is paused.
 //! 2. Afterwards, this member ignores leaders below [`VoteGuard::leader_floor`], because a leader whose process was paused
-//!    continues when the pause ends.
+//!    continues when the pause ends. (Known gap: etcd's followers report nothing, so in a trial, the reports that have
+//!    arrived must suffice.)
 //!
 //! This member may have lost a vote, too, and must not vote again in the same term, not even for itself. The candidate of the
 //! lost vote reports its term with the end of its log. Therefore this member begins with the highest reported term and a vote
@@ -118,8 +119,12 @@ impl VoteGuard {
         }
         let quorum = voters.len() / 2 + 1;
         let reports = voters.iter().filter(|voter| **voter != own && self.heard.contains_key(voter)).count();
-        let terms = self.heard.values().filter_map(|report| report.term);
-        (reports + quorum > voters.len()).then(|| terms.fold(furthest.0, Term::max))
+        (reports + quorum > voters.len()).then(|| furthest.0.max(self.highest_term()))
+    }
+
+    /// The highest term that another member has reported.
+    pub(super) fn highest_term(&self) -> Term {
+        self.heard.values().filter_map(|report| report.term).max().unwrap_or_default()
     }
 
     /// The end of the furthest log of any voter or of this member, and the voters in the configuration of the member with that

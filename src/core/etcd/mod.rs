@@ -10,4 +10,5 @@ mod fields;
 mod kv;
 pub mod mirror;
 pub mod request;
+pub mod trial;
 pub mod wrap;

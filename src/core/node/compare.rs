@@ -7,6 +7,7 @@ use ringd_storage::payload::{AlarmKind, AlarmRecord, Command, ComparisonRecord, 
 
 use super::Node;
 use super::comparison::{Comparison, ComparisonPolicy, RoundContext};
+use crate::etcd::trial::Stage;
 use crate::event::{ComparisonResult, Effects, Notice};
 
 /// Size of the items that a turn adds to the hash, which takes about 100 µs.
@@ -19,10 +20,10 @@ impl Node {
         self.comparison.policy = policy;
     }
 
-    /// Whether the state of this member differs from that of the majority. The member must not serve clients.
+    /// Whether the state of this member differs from that of the majority, or from etcd's. The member must not serve clients.
     #[inline]
     pub const fn state_differs(&self) -> bool {
-        self.comparison.difference.is_some()
+        self.comparison.difference.is_some() || matches!(self.stage(), Stage::Differs)
     }
 
     pub(super) fn round_context(&self) -> RoundContext {
@@ -36,7 +37,7 @@ impl Node {
     }
 
     fn can_compare(&self) -> bool {
-        self.format_level() >= FormatLevel::LEVEL_5 && self.machine.members.len() > 1
+        self.format_level() >= FormatLevel::LEVEL_5 && self.machine.members.len() > 1 && !self.is_in_trial()
     }
 
     /// Starts a round if one is due. Called once per tick.

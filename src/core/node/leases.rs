@@ -103,6 +103,10 @@ impl Node {
         }
 
         let due = self.machine.mvcc.due_leases(now);
+        if self.is_in_trial() {
+            return self.revoke_in_trial(&due.over, now);
+        }
+
         let (write, at) = if !due.over.is_empty() {
             // An earlier checkpoint has set the deadlines of these leases to zero. The entry ends leases whose deadline is not
             // after its own time, so with the time zero it spares those that were renewed in between.
@@ -131,5 +135,16 @@ impl Node {
         let proposals = &mut self.machine.proposals;
         self.machine.awaited_lease_entry = Some(ProposalId { origin: proposals.origin(), seq: proposals.next_seq() });
         proposals.queue(None, command, at, self.tick);
+    }
+
+    /// Ends leases as etcd does, with one request of the user root for each. These entries count as one decision.
+    fn revoke_in_trial(&mut self, ids: &[LeaseId], now: UnixNanos) {
+        let by = By { user: "root", revision: self.machine.mvcc.auth().revision() };
+        let proposals = &mut self.machine.proposals;
+        for &id in ids {
+            self.machine.awaited_lease_entry =
+                Some(ProposalId { origin: proposals.origin(), seq: proposals.next_seq() });
+            proposals.queue(None, Command::V3By { by, write: Write::LeaseRevoke { id } }, now, self.tick);
+        }
     }
 }

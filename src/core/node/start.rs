@@ -8,6 +8,8 @@
 use ringd_storage::ids::{MemberId, Term, UnixNanos};
 use ringd_storage::medium::Medium;
 use ringd_storage::mutation::{self, Mutation};
+use ringd_storage::payload::{Command, Proposal};
+use ringd_storage::record::EntryRef;
 use ringd_storage::recover::{Recovered, Selection};
 
 use super::start_phase::StartPhase;
@@ -21,11 +23,16 @@ use crate::raft_log::RaftLog;
 use crate::v2::StoreOptions;
 use crate::vote_guard::VoteRestriction;
 
+/// Whether a node has to know an entry before it applies the entry.
+fn is_needed_at_start(entry: EntryRef<'_>) -> bool {
+    affects_members(entry) || matches!(Proposal::decode(entry.data), Ok(Proposal { command: Command::Takeover, .. }))
+}
+
 impl NodeStart {
     /// The entries that a recovery has to keep in memory for [`Self::recovered`], with a tail of `tail_bytes`.
     #[must_use]
     pub const fn selection(tail_bytes: u64) -> Selection {
-        Selection { newest_bytes: tail_bytes, keeps_older: affects_members }
+        Selection { newest_bytes: tail_bytes, keeps_older: is_needed_at_start }
     }
 
     /// The start after a recovery. `state` is the content of the snapshot that the recovery has chosen.
@@ -114,6 +121,7 @@ impl Node {
             voters.clear();
         }
 
+        let has_etcd_peer = self.has_etcd_peer();
         let Some(guard) = &mut self.vote_guard else { return };
         if self.machine.own_was_applied {
             guard.prove();
@@ -126,7 +134,8 @@ impl Node {
             }
             VoteRestriction::Limited(floor) => {
                 self.replica.set_vote_floor(Some(floor));
-                self.replica.set_leader_floor(guard.leader_floor(own, position, &voters));
+                let floor = guard.leader_floor(own, position, &voters);
+                self.replica.set_leader_floor(floor.or_else(|| has_etcd_peer.then(|| guard.highest_term())));
             }
         }
     }

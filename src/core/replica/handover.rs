@@ -159,6 +159,12 @@ impl Replica {
         self.transfer_tick = Some(self.ticks);
     }
 
+    pub(crate) fn cancel_transfer_to(&mut self, member: MemberId) {
+        if self.raw.raft.lead_transferee == Some(member.get()) {
+            self.raw.raft.abort_leader_transfer();
+        }
+    }
+
     #[must_use]
     pub fn has_other_voters(&self) -> bool {
         let raft = &self.raw.raft;

@@ -13,6 +13,7 @@ use ringd_storage::payload::{MemberRecord, Proposal, ProposalId};
 
 use super::{Replica, VoteFloor};
 use crate::entries::{ConfChangeEntry, Entry, EntryType};
+use crate::etcd::wrap::is_for_etcd;
 use crate::message::{INDEX_MAX, MessageRejection, MessageType, PeerMessage, TERM_LEAP_MAX, is_sound_snapshot};
 
 /// Maximum size of the context of a ReadIndex round, which contains the ID of a member and the number of the round.
@@ -149,6 +150,8 @@ fn validate_entries(message: &PeerMessage) -> Result<(), MessageRejection> {
 fn is_readable(entry: &Entry) -> bool {
     match entry.get_entry_type() {
         EntryType::EntryNormal => entry.data.is_empty() || Proposal::decode(&entry.data).is_ok(),
+        // etcd skips invalid changes when it applies them, so its log may contain any.
+        EntryType::EntryConfChange if is_for_etcd(entry) => true,
         EntryType::EntryConfChange => ConfChangeEntry::decode(entry).is_ok_and(|change| {
             let is_member_valid =
                 change.context.is_empty() || codec::decode::<MemberRecord<'_>>(&change.context).is_ok();
@@ -165,7 +168,7 @@ fn is_readable(entry: &Entry) -> bool {
 fn is_proposal(entry: &Entry) -> bool {
     let is_empty = match entry.get_entry_type() {
         EntryType::EntryNormal => entry.data.is_empty(),
-        _ => entry.context.is_empty(),
+        _ => entry.context.is_empty() && !is_for_etcd(entry),
     };
     !is_empty && is_readable(entry)
 }

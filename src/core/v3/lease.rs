@@ -14,6 +14,8 @@
 //!   which any renewal in between has changed.
 //! - A lease from a snapshot for a migration is held ([`is_held`]): its TTL starts with its first renewal, with the first change
 //!   of any key, or after [`HOLD_MAX`]. If it ended before `ringctl migrate` runs, the cluster would differ from its source.
+//! - In a trial, no entry records a renewal. As in etcd, every lease counts as open, and ends in one step. Only the leader
+//!   has seen the renewals, so all TTLs start again at the takeover.
 //!
 //! Invariants:
 //! 1. The keys of a lease are exactly the keys whose newest version names the lease.
@@ -102,6 +104,9 @@ pub(super) struct Leases {
     held_until: Duration,
     /// If this member leads: the value of `clock` when it began to lead.
     leads_since: Option<Duration>,
+    is_trial: bool,
+    /// The value of `clock` at the end of the trial.
+    taken_over_at: Duration,
     /// The leases in the leader's last entry about leases, until that entry is applied.
     pending: BTreeSet<LeaseId>,
     bytes: u64,
@@ -236,9 +241,19 @@ impl Leases {
         Some(ttl)
     }
 
+    /// Whether the leader may renew a lease in memory.
+    const fn is_open(&self, lease: &LeaseState) -> bool {
+        lease.written.is_open || self.is_trial
+    }
+
+    /// Whether the remaining time of a lease is recorded if the lease isn't renewed for half of its TTL.
+    const fn gets_checkpoint(&self, written: &LeaseRecord) -> bool {
+        written.is_open && written.ttl >= CHECKPOINT_TTL_MIN && !self.is_trial
+    }
+
     /// Whether only an entry can renew a lease.
     pub(super) fn renewal_needs_entry(&self, id: LeaseId) -> bool {
-        self.all.get(&id).is_some_and(|lease| !lease.written.is_open || self.pending.contains(&id))
+        self.all.get(&id).is_some_and(|lease| !self.is_open(lease) || self.pending.contains(&id))
     }
 
     /// See [`super::Mvcc::renew_lease`].
@@ -255,11 +270,12 @@ impl Leases {
 
     /// The end of a lease, as far as this member knows.
     fn end_of(&self, lease: &LeaseState) -> Duration {
-        match self.leads_since {
-            _ if is_held(&lease.written) => lease.end.max(self.held_until + full_ttl(&lease.written)),
-            Some(since) if lease.written.is_open => lease.end.max(since + full_ttl(&lease.written)),
-            _ => lease.end,
-        }
+        let restart = match self.leads_since {
+            _ if is_held(&lease.written) => self.held_until,
+            Some(since) if self.is_open(lease) => since,
+            _ => Duration::ZERO,
+        };
+        lease.end.max(restart.max(self.taken_over_at) + full_ttl(&lease.written))
     }
 
     /// The time at which the leader may end a lease. Includes one tick, because `clock` may be behind when a lease starts.
@@ -270,7 +286,7 @@ impl Leases {
     /// Updates the time of the next check.
     fn reschedule(&mut self, id: LeaseId) {
         let lease = &self.all[&id];
-        let at = if gets_checkpoint(&lease.written) {
+        let at = if self.gets_checkpoint(&lease.written) {
             self.end_of(lease).saturating_sub(full_ttl(&lease.written) / 2)
         } else {
             self.over_at(lease)
@@ -282,9 +298,9 @@ impl Leases {
 
     pub(super) fn view(&self, id: LeaseId) -> Option<LeaseView> {
         let lease = self.all.get(&id)?;
-        let LeaseRecord { ttl, is_open, .. } = lease.written;
+        let ttl = lease.written.ttl;
         let mut left = self.end_of(lease).saturating_sub(self.clock);
-        if is_open && self.leads_since.is_none() {
+        if self.is_open(lease) && self.leads_since.is_none() {
             // The leader may have renewed the lease in memory.
             left = left.max(full_ttl(&lease.written) / 2);
         }
@@ -325,12 +341,12 @@ impl Leases {
             let left = self.end_of(lease).saturating_sub(self.clock);
             // Leases that are over stay in the schedule until an entry ends them.
             if self.over_at(lease) <= self.clock || by_wall_clock && deadline <= wall {
-                if is_open || deadline != UnixNanos::ZERO {
+                if (is_open || deadline != UnixNanos::ZERO) && !self.is_trial {
                     due.checkpoints.push((id, Duration::ZERO));
                 } else {
                     due.over.push(id);
                 }
-            } else if gets_checkpoint(&lease.written) && left <= full_ttl(&lease.written) / 2 && !left.is_zero() {
+            } else if self.gets_checkpoint(&lease.written) && left <= full_ttl(&lease.written) / 2 && !left.is_zero() {
                 due.checkpoints.push((id, left));
             } else {
                 self.reschedule(id);
@@ -357,6 +373,13 @@ impl Leases {
     pub(super) fn lead(&mut self, term: Option<Term>) {
         self.leads_since = term.map(|_| self.clock);
         self.pending.clear();
+    }
+
+    /// See [`super::Mvcc::set_trial`].
+    pub(super) const fn set_trial(&mut self, is_trial: bool) {
+        if std::mem::replace(&mut self.is_trial, is_trial) && !is_trial {
+            self.taken_over_at = self.clock;
+        }
     }
 
     /// See [`super::Mvcc::leases_decided`].
@@ -387,11 +410,6 @@ impl Leases {
 /// The TTL of a lease. Limited, because a damaged snapshot may contain any number.
 fn full_ttl(written: &LeaseRecord) -> Duration {
     Duration::from_secs(written.ttl.min(LEASE_TTL_MAX))
-}
-
-/// Whether the remaining time of a lease is recorded if the lease isn't renewed for half of its TTL.
-const fn gets_checkpoint(written: &LeaseRecord) -> bool {
-    written.is_open && written.ttl >= CHECKPOINT_TTL_MIN
 }
 
 /// Whether a lease comes from a snapshot for a migration, and no entry has renewed it since.

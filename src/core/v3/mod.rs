@@ -378,6 +378,11 @@ impl Mvcc {
         self.leases.due(wall)
     }
 
+    /// Reports whether leases follow the rules of a trial. At its end, all leases get their full TTL again.
+    pub(crate) const fn set_trial(&mut self, is_trial: bool) {
+        self.leases.set_trial(is_trial);
+    }
+
     /// Reports that the entry with the last decisions was applied, or that it was not added to the log.
     pub(crate) fn leases_decided(&mut self) {
         self.leases.decided();

@@ -21,6 +21,7 @@ use super::outboxes::Peers;
 use super::poison::Poison;
 use super::values::ValueFiles;
 use crate::core::cluster_version;
+use crate::core::etcd::trial::Stage;
 use crate::core::event::{
     ClientToken, ComparisonResult, Effects, ErasureTask, Input, Install, LostValueConsequence, Notice,
 };
@@ -441,6 +442,15 @@ impl LocalMember {
                 tracing::warn!("ignored an invalid raft message from peer {from}: {why}");
             }
             Notice::SnapshotStarted { index } => tracing::info!(%index, "snapshot begins"),
+            Notice::StageChanged(stage) => {
+                log_stage(*stage);
+                self.peers.changed.notify();
+                self.outbox.wake_all();
+            }
+            Notice::SnapshotWithheld { member } => tracing::warn!(
+                "member {member} needs a snapshot, which only an etcd leader sends during the trial; start etcd on this \
+                 member again, or start ringd on all members to take over"
+            ),
         }
     }
 
@@ -475,6 +485,22 @@ impl LocalMember {
             }
         };
         metrics::add(&self.metrics.comparisons[kind as usize], 1);
+    }
+}
+
+fn log_stage(stage: Stage) {
+    match stage {
+        Stage::Differs => tracing::error!(
+            stage = stage.name(),
+            "the data of this member differs from etcd's; it keeps voting, but serves no clients and won't take over. Stop \
+             ringd, and start etcd again on this member"
+        ),
+        Stage::TakenOver => tracing::info!(
+            stage = stage.name(),
+            "ringd has taken over from etcd, and the way back is closed; start ringd on all members that still have etcd"
+        ),
+        // A trial begins with the start, except on a member that joins later and applies the old entries.
+        Stage::Ordinary | Stage::Trial => {}
     }
 }
 
