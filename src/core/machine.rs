@@ -10,7 +10,7 @@ use ringd_storage::codec;
 use ringd_storage::ids::{MemberId, RaftIndex, Term, UnixNanos};
 use ringd_storage::mutation::{self, Mutation};
 use ringd_storage::payload::erasure::{ErasedUntil, ErasureStep};
-use ringd_storage::payload::origin::OriginRecord;
+use ringd_storage::payload::origin::{BUMP_KEY, OriginRecord};
 use ringd_storage::payload::{
     Command, ComparisonRecord, FormatLevel, ItemClass, KeyWrite, MemberRecord, Proposal, ProposalId,
 };
@@ -521,6 +521,9 @@ impl Machine {
         self.erasure.write_item(out);
         if let Some(origin) = &self.origin {
             push_item(out, &[&[ItemClass::Origin as u8]], |out| codec::encode_into(origin, out));
+        }
+        if let Some(bump) = &self.mvcc.bump {
+            push_item(out, &[&[ItemClass::Origin as u8], BUMP_KEY], |out| codec::encode_into(bump, out));
         }
         if self.format_level >= FormatLevel::LEVEL_3 {
             push_item(out, &[&[ItemClass::FormatLevel as u8]], |out| codec::encode_into(&self.format_level, out));

@@ -1308,10 +1308,6 @@ impl Node {
         !self.is_published && self.snapshots.is_outrun(&self.machine)
     }
 
-    pub(crate) const fn machine(&self) -> &Machine {
-        &self.machine
-    }
-
     pub(super) const fn replica(&self) -> &Replica {
         &self.replica
     }

@@ -5,10 +5,11 @@
 //! v2 API, its counters, and the deadlines of leases, which each member sets by its own clock when it restores a backup.
 
 use ringd_storage::codec;
-use ringd_storage::ids::AuthRevision;
+use ringd_storage::ids::{AuthRevision, Revision};
 use ringd_storage::mix::splitmix;
 use ringd_storage::payload::ItemClass;
 use ringd_storage::payload::detached::{ValueLocation, ValueRecord, split, values_in};
+use ringd_storage::payload::key_value::KeyValueRecord;
 use ringd_storage::payload::v3::LeaseRecord;
 use ringd_storage::payload::v3_auth::{AuthRecord, UserRecord};
 use ringd_storage::snapshot::ITEM_HEADER_BYTES;
@@ -37,6 +38,8 @@ pub(super) struct StateHasher {
     sum: u64,
     /// Whether the v3 key space has more items.
     has_versions: bool,
+    /// In a cluster from etcd, the compacted revision. Its deletions are omitted, because only some versions of etcd keep them.
+    compacted: Option<Revision>,
     items: Vec<u8>,
 }
 
@@ -47,7 +50,8 @@ impl StateHasher {
         machine.mvcc.capture_begin();
         let mut items = Vec::new();
         machine.auth.write_items(&mut items);
-        Self { sum: splitmix(machine.store.index().get(), 1), has_versions: true, items }
+        let compacted = machine.origin.map(|_| machine.mvcc.compacted());
+        Self { sum: splitmix(machine.store.index().get(), 1), has_versions: true, compacted, items }
     }
 
     /// Processes about `budget_bytes` of the state. Returns the hash after the last slice.
@@ -61,6 +65,9 @@ impl StateHasher {
 
         let mut scratch = Vec::new();
         let hashes = items_of(&self.items).filter_map(|(key, item)| {
+            if self.compacted.is_some_and(|revision| is_deletion_at(revision, key[0], item)) {
+                return None;
+            }
             let common = machine.origin.as_ref().and_then(|_| common_part(key[0], item));
             hash_item(key, common.as_deref().unwrap_or(item), &mut scratch)
         });
@@ -73,6 +80,11 @@ impl StateHasher {
         machine.mvcc.capture_end();
         machine.store.capture_end();
     }
+}
+
+fn is_deletion_at(revision: Revision, class: u8, item: &[u8]) -> bool {
+    let record = || KeyValueRecord::decode(split(class, item)?.1);
+    class == ItemClass::KeyVersion as u8 && record().is_some_and(|kv| kv.version == 0 && kv.mod_revision == revision)
 }
 
 /// An item of a cluster from etcd without the fields in which correct members may differ, or `None` if it has none. Each

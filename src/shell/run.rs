@@ -38,6 +38,7 @@ use super::host::profiler::Profiler;
 use super::host::{clock, executor, process, raw, supervisor};
 use super::member::archive::Archive;
 use super::member::driver::{self, LocalMember};
+use super::member::etcd::checkpoint;
 use super::member::log::Disk;
 use super::member::values::ValueFiles;
 use super::member::{compaction, differing, erasure, install, place, quorum, release, repair, snapshot, sync};
@@ -270,7 +271,9 @@ async fn start_member(config: &Config, services: Services) -> Result<Rc<PeerStre
     let streams = PeerStreams::new(front, Rc::clone(&peer_tls), secret, own_urls);
 
     glommio::spawn_local(tls::files::watch(Rc::clone(&client_tls))).detach();
-    glommio::spawn_local(tls::files::watch(peer_tls)).detach();
+    glommio::spawn_local(tls::files::watch(Rc::clone(&peer_tls))).detach();
+    glommio::spawn_local(checkpoint::run(Rc::clone(&member), peer_tls, identity.cluster, config.snapshot_count))
+        .detach();
     spawn_member_tasks(&member, identity, &wal_dir);
     glommio::spawn_local(install::run(Rc::clone(&member), !config.force_new_cluster)).detach();
     if let Some(keep) = config.auto_compaction {

@@ -1,9 +1,9 @@
-//! Creates the initial state of a new cluster from a file of etcd.
+//! Creates a snapshot from a file of etcd: the initial state of a new cluster, or the state of a member that replaces etcd.
 //!
 //! - Each initial member reads the file itself. Equal files and members result in equal states.
 //! - An item that ringd can't load is an error that names its bucket.
-//! - The history of keys is kept, so that hashes of earlier revisions equal those of etcd. Members and alarms are omitted,
-//!   because they belong to the cluster that has written the file.
+//! - The history of keys is kept, so that hashes of earlier revisions equal those of etcd. A new cluster omits members
+//!   and alarms, because they belong to the cluster that has written the file.
 //! - A large state is sorted in a temporary file, so that the values don't have to fit into memory.
 //! - The snapshot is published before the log refers to it.
 
@@ -12,14 +12,17 @@ use std::io;
 
 use crate::codec;
 use crate::etcd_file::{EtcdFault, EtcdFile};
-use crate::etcd_schema::{VersionKey, bucket, name, read_lease, read_number, read_role, read_user};
+use crate::etcd_schema::{
+    VersionKey, bucket, name, name_from_bytes, read_any_role, read_lease, read_number, read_role, read_user_parts,
+};
 use crate::format::{HardState, Identity, SnapshotMarker};
 use crate::ids::{AuthRevision, EtcdIndex, LeaseId, MemberId, RaftIndex, Revision, UnixNanos};
 use crate::medium::{Medium, StoredFile};
 use crate::members::BOOTSTRAP_TERM;
 use crate::payload::key_value::KeyValueRecord;
+use crate::payload::origin::BUMP_KEY;
 use crate::payload::v3::{LeaseRecord, RevisionsRecord, version_key};
-use crate::payload::v3_auth::AuthRecord;
+use crate::payload::v3_auth::{Access, AuthRecord, UserRecord};
 use crate::payload::{ItemClass, MemberRecord, StoreRecord};
 use crate::recover::WriteError;
 use crate::snapshot::{Publish, SnapshotError, SnapshotMeta, SnapshotWriter, SortedRuns, push_item};
@@ -29,6 +32,8 @@ use crate::wal::Wal;
 const CHUNK_BYTES: usize = 1 << 20;
 /// Size of the items that are sorted in memory at once.
 const RUN_BYTES: usize = 64 << 20;
+/// The same for a member, which may hold its old state at the same time.
+const MEMBER_RUN_BYTES: usize = 16 << 20;
 /// If keys refer to a lease that the file doesn't contain, the lease is created with this TTL in seconds. It is the longest TTL
 /// that etcd allows, so that the keys aren't deleted.
 const LOST_LEASE_SECONDS: u64 = 9_000_000_000;
@@ -105,6 +110,38 @@ pub fn write_state_in_runs<F: StoredFile, M: Medium>(
         created: initial.now,
     };
 
+    let summary = write_items(meta, directory, run_bytes, |import| {
+        import.members(initial.members);
+        import.auth(file)?;
+        import.keys(file, &mut |_| {})
+    })?;
+    Ok((marker, summary))
+}
+
+/// Writes and publishes the snapshot of a member that stays in etcd's cluster. The file provides the keys, leases and users of
+/// the v3 API, and `chunks` all other items. `progress` gets the size of the versions that were read so far.
+pub fn write_member_state<F: StoredFile, M: Medium>(
+    file: &EtcdFile<F>,
+    meta: SnapshotMeta,
+    chunks: impl Iterator<Item = Vec<u8>>,
+    directory: M,
+    progress: &mut dyn FnMut(u64),
+) -> Result<ImportSummary, ImportError> {
+    write_items(meta, directory, MEMBER_RUN_BYTES, |import| {
+        import.is_same_cluster = true;
+        chunks.for_each(&mut *import.push);
+        import.auth(file)?;
+        import.keys(file, progress)
+    })
+}
+
+/// Sorts and publishes the items that `collect` adds.
+fn write_items<M: Medium>(
+    meta: SnapshotMeta,
+    directory: M,
+    run_bytes: usize,
+    collect: impl FnOnce(&mut Import<'_>) -> Result<(), EtcdFault>,
+) -> Result<ImportSummary, ImportError> {
     // After an error of the temporary file, further items are dropped.
     let (mut chunks, mut runs) = (Vec::new(), None::<io::Result<SortedRuns<M::File>>>);
     let add_run = |runs: Option<_>, chunks| {
@@ -118,10 +155,9 @@ pub fn write_state_in_runs<F: StoredFile, M: Medium>(
             runs = Some(add_run(runs.take(), std::mem::take(&mut chunks)));
         }
     };
-    let mut import = Import { chunk: Vec::new(), push: &mut push, summary: ImportSummary::default() };
-    import.members(initial.members);
-    import.auth(file)?;
-    import.keys(file)?;
+    let mut import =
+        Import { chunk: Vec::new(), push: &mut push, summary: ImportSummary::default(), is_same_cluster: false };
+    collect(&mut import)?;
     let (chunk, summary) = (import.chunk, import.summary);
     chunks.push(chunk);
     let publish = if runs.is_some() {
@@ -136,7 +172,7 @@ pub fn write_state_in_runs<F: StoredFile, M: Medium>(
         writer.into_publish(directory)
     };
     publish.run(&mut || {}, &mut |_| {})?;
-    Ok((marker, summary))
+    Ok(summary)
 }
 
 /// Writes the first frame of an empty log, so that the log begins after this snapshot. Returns when the frame is durable.
@@ -157,6 +193,8 @@ struct Import<'w> {
     chunk: Vec<u8>,
     push: &'w mut dyn FnMut(Vec<u8>),
     summary: ImportSummary,
+    /// Whether later entries of etcd must have the same effect on the state as on the file.
+    is_same_cluster: bool,
 }
 
 const fn invalid(bucket: &'static str, why: &'static str) -> EtcdFault {
@@ -194,32 +232,40 @@ impl Import<'_> {
         let (mut users, mut roles) = (0, 0);
         if let Some(mut items) = file.items(bucket::AUTH_USERS)? {
             while let Some(item) = items.next()? {
-                let user = read_user(item.key, revision, item.value)
-                    .ok_or(invalid(bucket::AUTH_USERS, "a user is malformed"))?;
-                std::str::from_utf8(item.key).map_err(|_| invalid(bucket::AUTH_USERS, "a name is not UTF-8"))?;
-                self.item(ItemClass::V3User, item.key, |out| codec::encode_into(&user, out));
+                let (password_hash, roles) =
+                    read_user_parts(item.key, item.value).ok_or(invalid(bucket::AUTH_USERS, "a user is malformed"))?;
+                let roles = roles.iter().map(|role| &**role).collect();
+                let user = UserRecord { password_hash, changed: revision, roles };
+                self.item(ItemClass::V3User, name_from_bytes(item.key).as_bytes(), |out| {
+                    codec::encode_into(&user, out)
+                });
                 users += 1;
             }
         }
 
         if let Some(mut items) = file.items(bucket::AUTH_ROLES)? {
             while let Some(item) = items.next()? {
-                let role = read_role(item.key, item.value).ok_or(invalid(bucket::AUTH_ROLES, "a role is malformed"))?;
-                std::str::from_utf8(item.key).map_err(|_| invalid(bucket::AUTH_ROLES, "a name is not UTF-8"))?;
-                self.item(ItemClass::V3Role, item.key, |out| codec::encode_into(&role, out));
+                let read = if self.is_same_cluster { read_any_role } else { read_role };
+                let mut role = read(item.key, item.value).ok_or(invalid(bucket::AUTH_ROLES, "a role is malformed"))?;
+                for ignored in role.permissions.iter_mut().filter(|one| self.is_same_cluster && one.key.is_empty()) {
+                    ignored.access = Access::Unknown;
+                }
+                self.item(ItemClass::V3Role, name_from_bytes(item.key).as_bytes(), |out| {
+                    codec::encode_into(&role, out)
+                });
                 roles += 1;
             }
         }
 
         self.summary.users = users;
-        if is_enabled || users + roles > 0 {
+        if is_enabled || users + roles > 0 || self.is_same_cluster && revision.get() > 1 {
             let record = AuthRecord { is_enabled, revision, since: revision };
             self.item(ItemClass::V3Auth, &[], |out| codec::encode_into(&record, out));
         }
         Ok(())
     }
 
-    fn keys<F: StoredFile>(&mut self, file: &EtcdFile<F>) -> Result<(), EtcdFault> {
+    fn keys<F: StoredFile>(&mut self, file: &EtcdFile<F>, progress: &mut dyn FnMut(u64)) -> Result<(), EtcdFault> {
         let (finished, scheduled) = compacted(file)?;
         let compacted = finished.max(scheduled);
         // If a compaction was interrupted, it is completed here: clients can't read the versions that it would have removed.
@@ -228,11 +274,15 @@ impl Import<'_> {
         // The keys whose newest version has a lease.
         let mut leased: BTreeMap<Vec<u8>, LeaseId> = BTreeMap::new();
         let (mut last, mut item_key) = (None, Vec::new());
+        let (mut bump, mut read_bytes) = (None, 0);
         let Some(mut items) = file.items(bucket::KEY)? else {
             return Err(invalid(bucket::KEY, "it is missing"));
         };
 
         while let Some(item) = items.next()? {
+            read_bytes += (item.key.len() + item.value.len()) as u64;
+            progress(read_bytes);
+
             let (version, record) = read_version(item.key, item.value)?;
             let at = (version.revision, version.sub);
             if last.replace(at).is_some_and(|last| last >= at) {
@@ -241,6 +291,7 @@ impl Import<'_> {
 
             // An empty item only raises the revision (see `read_version`).
             if record.key.is_empty() {
+                bump = Some(version.revision);
                 continue;
             }
 
@@ -251,7 +302,9 @@ impl Import<'_> {
             }
 
             let is_kept = |kept: &BTreeMap<Vec<u8>, _>| kept.get(record.key) == Some(&at);
-            if version.revision <= compacted && !kept.as_ref().is_none_or(is_kept) {
+            // A watch may start at the compacted revision.
+            let is_watchable = self.is_same_cluster && version.is_deletion && version.revision == compacted;
+            if version.revision <= compacted && !is_watchable && !kept.as_ref().is_none_or(is_kept) {
                 continue;
             }
 
@@ -268,6 +321,10 @@ impl Import<'_> {
             }
         }
 
+        if let Some(bump) = bump.filter(|bump| self.is_same_cluster && *bump <= compacted) {
+            self.item(ItemClass::Origin, BUMP_KEY, |out| codec::encode_into(&bump, out));
+        }
+
         let newest = last.map_or(Revision::ZERO, |(revision, _)| revision);
         let revision = newest.max(compacted).max(Revision::new(1));
         (self.summary.revision, self.summary.compacted) = (revision, compacted);
@@ -278,7 +335,7 @@ impl Import<'_> {
 
     fn leases<F: StoredFile>(&mut self, file: &EtcdFile<F>) -> Result<BTreeSet<LeaseId>, EtcdFault> {
         let mut leases = BTreeSet::new();
-        let is_held = file.value(bucket::META, name::HOLD_LEASES)?.is_some();
+        let is_held = !self.is_same_cluster && file.value(bucket::META, name::HOLD_LEASES)?.is_some();
         let Some(mut items) = file.items(bucket::LEASE)? else { return Ok(leases) };
         while let Some(item) = items.next()? {
             let id = item.key.try_into().map(|id| LeaseId::new(i64::from_be_bytes(id))).ok();
@@ -294,7 +351,9 @@ impl Import<'_> {
 
     /// Adds a lease. The lease starts again with its full TTL, as in etcd, because the time of the last renewal is unknown.
     fn lease(&mut self, id: LeaseId, ttl: u64, is_held: bool) {
-        let deadline = if is_held { UnixNanos::MAX } else { UnixNanos::ZERO };
+        // etcd's entries have the time zero.
+        let granted = UnixNanos::ZERO.plus_seconds(if self.is_same_cluster { ttl } else { 0 });
+        let deadline = if is_held { UnixNanos::MAX } else { granted };
         let record = LeaseRecord { ttl, deadline, is_open: !is_held };
         self.item(ItemClass::Lease, &id.get().to_be_bytes(), |out| codec::encode_into(&record, out));
     }

@@ -1,4 +1,4 @@
-//! The content of etcd's database, from etcd 3.3 to 3.6: the names of the buckets, and their keys and values. Everything that
+//! The content of etcd's database, from etcd 3.3 to 3.7: the names of the buckets, and their keys and values. Everything that
 //! is read is untrusted. Each line below has a bucket and its items in the form `key: value`.
 //!
 //! ```text
@@ -6,7 +6,7 @@
 //! auth             authEnabled: one byte; authRevision: u64
 //! authRoles        name: authpb.Role
 //! authUsers        name: authpb.User
-//! cluster          clusterVersion: text
+//! cluster          clusterVersion: text; downgrade: JSON
 //! key              revision: mvccpb.KeyValue
 //! lease            id: leasepb.Lease
 //! members          id in hex: JSON
@@ -19,9 +19,10 @@
 
 use std::borrow::Cow;
 
-use crate::ids::{AuthRevision, LeaseId, Revision};
+use crate::ids::{AuthRevision, LeaseId, MemberId, Revision};
 use crate::payload::protobuf::{FieldValue, for_each_field, push_bytes, push_message, push_nested, push_number};
 use crate::payload::v3_auth::{Access, PermissionRecord, RoleRecord, UserRecord};
+use crate::payload::{AlarmKind, AlarmRecord};
 
 /// The names of the buckets.
 pub mod bucket {
@@ -42,11 +43,14 @@ pub mod name {
     pub const AUTH_ENABLED: &str = "authEnabled";
     pub const AUTH_REVISION: &str = "authRevision";
     pub const CLUSTER_VERSION: &str = "clusterVersion";
+    pub const CONF_STATE: &str = "confState";
     pub const CONSISTENT_INDEX: &str = "consistent_index";
+    pub const DOWNGRADE: &str = "downgrade";
     pub const FINISHED_COMPACTION: &str = "finishedCompactRev";
     /// Only in the snapshots of `ringctl migrate`: the leases of the new cluster wait for the migration.
     pub const HOLD_LEASES: &str = "ringdHoldLeases";
     pub const SCHEDULED_COMPACTION: &str = "scheduledCompactRev";
+    pub const STORAGE_VERSION: &str = "storageVersion";
     pub const TERM: &str = "term";
 }
 
@@ -101,6 +105,25 @@ pub fn read_number(bytes: &[u8]) -> Option<u64> {
     bytes.try_into().ok().map(u64::from_be_bytes).filter(|number| *number <= i64::MAX as u64)
 }
 
+/// Appends the key of an alarm.
+pub fn push_alarm(alarm: AlarmRecord, out: &mut Vec<u8>) {
+    push_number(out, 1, alarm.member.get());
+    push_number(out, 2, alarm.kind as u64 + 1);
+}
+
+/// Decodes the key of an alarm. The inner value is `None` for a kind that etcd stores, but that has no effect.
+#[must_use]
+pub fn read_alarm(bytes: &[u8]) -> Option<Option<AlarmRecord>> {
+    let (mut member, mut kind) = (MemberId::default(), None);
+    for_each_field(bytes, |field, value| match (field, value) {
+        (1, FieldValue::Number(number)) => member = MemberId::new(number),
+        (2, FieldValue::Number(1)) => kind = Some(AlarmKind::NoSpace),
+        (2, FieldValue::Number(2)) => kind = Some(AlarmKind::Corrupt),
+        _ => {}
+    })?;
+    Some(kind.map(|kind| AlarmRecord { member, kind }))
+}
+
 /// Appends a lease with a TTL in seconds.
 pub fn push_lease(id: LeaseId, ttl: u64, out: &mut Vec<u8>) {
     push_number(out, 1, id.get() as u64);
@@ -144,9 +167,11 @@ pub fn name_to_bytes(name: &str) -> Cow<'_, [u8]> {
 }
 
 pub fn push_user(name: &str, user: &UserRecord<'_>, out: &mut Vec<u8>) {
-    push_bytes(out, 1, name.as_bytes());
+    push_bytes(out, 1, &name_to_bytes(name));
     push_bytes(out, 2, user.password_hash.unwrap_or_default().as_bytes());
-    user.roles.iter().for_each(|role| push_message(out, 3, role.as_bytes()));
+    let mut roles: Vec<_> = user.roles.iter().map(|role| name_to_bytes(role)).collect();
+    roles.sort_unstable();
+    roles.iter().for_each(|role| push_message(out, 3, role));
     // `UserAddOptions`, which has the single field `no_password`. etcd always writes it.
     push_nested(out, 4, 0, |out| push_number(out, 1, user.password_hash.is_none().into()));
 }
@@ -155,27 +180,33 @@ pub fn push_user(name: &str, user: &UserRecord<'_>, out: &mut Vec<u8>) {
 /// name.
 #[must_use]
 pub fn read_user<'a>(name: &[u8], changed: AuthRevision, bytes: &'a [u8]) -> Option<UserRecord<'a>> {
+    let (password_hash, roles) = read_user_parts(name, bytes)?;
+    let borrowed = |role| if let Cow::Borrowed(role) = role { Some(role) } else { None };
+    Some(UserRecord { password_hash, changed, roles: roles.into_iter().map(borrowed).collect::<Option<_>>()? })
+}
+
+/// The password hash of a user and the sorted roles, whose names may have any bytes.
+pub(crate) fn read_user_parts<'a>(name: &[u8], bytes: &'a [u8]) -> Option<(Option<&'a str>, Vec<Cow<'a, str>>)> {
     let (mut found_name, mut password, mut roles) = (&b""[..], &b""[..], Vec::new());
     let mut options = &b""[..];
     for_each_field(bytes, |field, value| match (field, value) {
         (1, FieldValue::Bytes(bytes)) => found_name = bytes,
         (2, FieldValue::Bytes(bytes)) => password = bytes,
         (4, FieldValue::Bytes(bytes)) => options = bytes,
-        (3, FieldValue::Bytes(bytes)) => roles.push(std::str::from_utf8(bytes)),
+        (3, FieldValue::Bytes(bytes)) => roles.push(name_from_bytes(bytes)),
         _ => {}
     })?;
-    let mut roles = roles.into_iter().collect::<Result<Vec<_>, _>>().ok()?;
     roles.sort_unstable();
     roles.dedup();
     // Without `no_password`, the only option, a user with an empty hash is locked until the next change of the password.
     // Clients can store any bytes as a hash.
     let hash = std::str::from_utf8(password).unwrap_or_default();
     let password_hash = Some(hash).filter(|hash| !hash.is_empty() || options.is_empty());
-    (found_name == name).then_some(UserRecord { password_hash, changed, roles })
+    (found_name == name).then_some((password_hash, roles))
 }
 
 pub fn push_role(name: &str, role: &RoleRecord<'_>, out: &mut Vec<u8>) {
-    push_bytes(out, 1, name.as_bytes());
+    push_bytes(out, 1, &name_to_bytes(name));
     for PermissionRecord { access, key, end } in &role.permissions {
         let mut permission = Vec::new();
         push_number(&mut permission, 1, *access as u64);
@@ -188,6 +219,11 @@ pub fn push_role(name: &str, role: &RoleRecord<'_>, out: &mut Vec<u8>) {
 /// Decodes a role. Returns `None` if the role is malformed or has another name.
 #[must_use]
 pub fn read_role<'a>(name: &[u8], bytes: &'a [u8]) -> Option<RoleRecord<'a>> {
+    read_any_role(name, bytes).filter(|role| role.permissions.iter().all(|one| one.access != Access::Unknown))
+}
+
+/// Like [`read_role`], but accepts unknown types of permissions.
+pub(crate) fn read_any_role<'a>(name: &[u8], bytes: &'a [u8]) -> Option<RoleRecord<'a>> {
     let (mut found_name, mut permissions) = (&b""[..], Vec::new());
     for_each_field(bytes, |field, value| match (field, value) {
         (1, FieldValue::Bytes(bytes)) => found_name = bytes,
@@ -209,7 +245,7 @@ fn read_permission(bytes: &[u8]) -> Option<PermissionRecord<'_>> {
         (3, FieldValue::Bytes(bytes)) => end = bytes,
         _ => {}
     })?;
-    Some(PermissionRecord { access: access?, key, end })
+    Some(PermissionRecord { access: access.unwrap_or(Access::Unknown), key, end })
 }
 
 #[cfg(test)]

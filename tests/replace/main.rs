@@ -3,4 +3,5 @@
 //! The tests use the etcd on PATH, or the program in `ETCD_BIN`.
 #![allow(clippy::disallowed_methods, reason = "tests of real processes measure real time")]
 
+mod checkpoints;
 mod cluster;

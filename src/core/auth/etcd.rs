@@ -1,7 +1,7 @@
 //! The users and roles of the v2 API as etcd stores them: as JSON in nodes below `/2`.
 
 use ringd_storage::payload::{KeyWrite, WriteMethod};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::{RolePermissions, V2Auth, V2Role, V2User};
 
@@ -59,6 +59,24 @@ impl V2Auth {
             return Err(unknown());
         }
         Ok(())
+    }
+
+    /// The paths and values of etcd's nodes. A directory has no value, and is followed by its content.
+    pub(crate) fn etcd_nodes(&self) -> Vec<(String, Option<Value>)> {
+        let enabled = self.prepared.then(|| (ENABLED.to_owned(), Some(self.enabled.into())));
+        let users = self.users.iter().map(|(name, V2User { password_hash, roles })| {
+            (format!("{USERS}{name}"), Some(json!({ "user": name, "password": password_hash, "roles": roles })))
+        });
+        let roles = self.roles.iter().map(|(name, V2Role { permissions, .. })| {
+            let patterns = json!({ "read": permissions.read, "write": permissions.write });
+            (format!("{ROLES}{name}"), Some(json!({ "role": name, "permissions": { "kv": patterns } })))
+        });
+
+        let existing = if self.prepared { DIRECTORIES.len() } else { self.etcd_directories };
+        let directories = DIRECTORIES[..existing].iter().map(|&path| (path.to_owned(), None));
+        let mut nodes: Vec<_> = directories.chain(enabled).chain(users).chain(roles).collect();
+        nodes.sort_by(|one, other| one.0.cmp(&other.0));
+        nodes
     }
 
     fn remove_etcd_node(&mut self, path: &str) {

@@ -5,10 +5,14 @@
 
 pub mod apply;
 pub mod change;
+pub mod checkpoint;
 pub mod encode;
 mod fields;
+pub mod hash_check;
+pub mod import;
 mod kv;
 pub mod mirror;
 pub mod request;
+mod store_json;
 pub mod trial;
 pub mod wrap;

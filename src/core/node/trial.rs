@@ -9,6 +9,8 @@ use ringd_storage::payload::v3::Write;
 use super::Node;
 use super::comparison::Difference;
 use crate::entries::position_of;
+use crate::etcd::checkpoint::Checkpoint;
+use crate::etcd::hash_check::Occasion;
 use crate::etcd::trial::{Program, Stage};
 use crate::etcd::wrap::is_takeover;
 use crate::event::{Effects, Notice, ProposalFailure, Standing};
@@ -41,6 +43,16 @@ impl Node {
     /// Whether [`Command::Takeover`] is applied, or is in the log and may have been committed.
     pub fn log_has_takeover(&self) -> bool {
         self.stage() == Stage::TakenOver || self.takeover.is_some_and(|position| self.replica.has_entry(position))
+    }
+
+    #[must_use]
+    pub fn hash_occasion(&self) -> Occasion {
+        Occasion::of(&self.machine)
+    }
+
+    /// Starts a checkpoint after the last applied entry, if that is possible now.
+    pub fn begin_checkpoint(&mut self) -> Option<Checkpoint> {
+        if self.stage() == Stage::Trial { Checkpoint::begin(&mut self.machine) } else { None }
     }
 
     /// Derives the stage from the state. Must follow each change of the state.

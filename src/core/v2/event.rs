@@ -54,7 +54,7 @@ impl Action {
         matches!(self, Self::Delete | Self::CompareAndDelete | Self::Expire)
     }
 
-    pub(super) const fn from_number(number: u8) -> Option<Self> {
+    pub(crate) const fn from_number(number: u8) -> Option<Self> {
         Some(match number {
             1 => Self::Set,
             2 => Self::Create,

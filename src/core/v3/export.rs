@@ -6,7 +6,7 @@
 //!
 //! Invariants:
 //! 1. The file contains the key space at one revision, with its readable history.
-//! 2. The file contains all leases of its keys, and possibly leases that were granted or revoked during the export.
+//! 2. The file contains exactly the leases that existed at the start of the export.
 //! 3. Compacted versions are kept until the export ends. If there are any, no other export starts until then, because
 //!    overlapping exports could keep them forever.
 //! 4. A version with a damaged value becomes a deletion of its key, so that a restored cluster has no wrong value. The size of
@@ -19,7 +19,9 @@ use std::rc::Rc;
 
 use ringd_storage::bolt::Shape;
 use ringd_storage::bolt_writer::BoltWriter;
-use ringd_storage::etcd_schema::{VERSION_KEY_BYTES_MAX, VersionKey, bucket, name, push_lease, push_role, push_user};
+use ringd_storage::etcd_schema::{
+    VERSION_KEY_BYTES_MAX, VersionKey, bucket, name, name_to_bytes, push_lease, push_role, push_user,
+};
 use ringd_storage::ids::{LeaseId, RaftIndex, Revision, Term};
 use ringd_storage::payload::v3::KeyRange;
 use ringd_storage::payload::v3_auth::{RoleRecord, UserRecord};
@@ -27,9 +29,9 @@ use ringd_storage::payload::v3_auth::{RoleRecord, UserRecord};
 use super::Mvcc;
 use super::auth::{AuthStore, Permission};
 use super::key_value::Parts;
-use super::lease::EndedLeases;
+use super::lease::LeaseChanges;
 use super::needed::NeededValues;
-use super::versions::Versions;
+use super::versions::{NONE, Versions};
 use crate::step::Step;
 
 /// Number of versions per slice, which takes a few tenths of a millisecond.
@@ -46,11 +48,33 @@ const CLUSTER_VERSION: &[u8] = b"3.4.0";
 /// The tag of the field `value` in the message `KeyValue`, and the length 0.
 const EMPTY_VALUE: [u8; 2] = [0x2a, 0];
 
+/// The keys and values of a bucket.
+type Items = Vec<(Vec<u8>, Vec<u8>)>;
+
 /// The content of a bucket.
 enum BucketContent {
-    Items(Vec<(Vec<u8>, Vec<u8>)>),
+    Items(Items),
     Versions,
     Leases,
+}
+
+impl BucketContent {
+    fn sorted(mut items: Items) -> Self {
+        items.sort_unstable();
+        Self::Items(items)
+    }
+}
+
+/// The items of a file that describe the cluster, by bucket and in any order.
+#[derive(Default)]
+pub(crate) struct ClusterItems {
+    pub(crate) alarms: Items,
+    pub(crate) cluster: Items,
+    pub(crate) members: Items,
+    pub(crate) removed: Items,
+    pub(crate) meta: Items,
+    /// Whether the file has the deletions of the compacted revision, at which a watch may start.
+    pub(crate) keeps_deletions: bool,
 }
 
 /// The next step of an export.
@@ -86,16 +110,18 @@ pub struct Export {
     compacted: Revision,
     /// Keeps compacted versions ([`super::versions::Versions::exports`]).
     _versions: Rc<()>,
-    /// The list of leases that end during exports, and its length at the start of this export. `None` after the leases
-    /// from this position on were copied to `leases`.
-    ended: Option<(EndedLeases, usize)>,
+    /// The list of changes of leases during exports, and its length at the start of this export. `None` after the changes
+    /// from this position on were undone in `leases`.
+    changes: Option<(LeaseChanges, usize)>,
     /// TTLs of leases in seconds. The identifiers are unsigned, because etcd's files are sorted that way.
     leases: BTreeMap<u64, u64>,
     /// Versions that a compaction has kept, with their revision and their position in the revision.
     unordered: BinaryHeap<Reverse<(Revision, u32, u32)>>,
-    /// The slots of the versions from `unordered`, sorted by revision.
+    /// The slots of the versions from `unordered`, sorted by revision. [`NONE`] stands for [`Mvcc::bump`].
     remaining: Vec<u32>,
-    /// Position of the first version after the revision `compacted` in the log of versions.
+    /// The first revision of which the file has all versions.
+    first_whole: Revision,
+    /// Position of the first version of `first_whole` in the log of versions.
     log_from: u64,
     buckets: Vec<(&'static str, BucketContent)>,
     stage: ExportStage,
@@ -110,7 +136,7 @@ fn word(number: u64) -> Vec<u8> {
 }
 
 fn named(name: &str, value: Vec<u8>) -> (Vec<u8>, Vec<u8>) {
-    (name.as_bytes().to_vec(), value)
+    (name_to_bytes(name).into_owned(), value)
 }
 
 impl Mvcc {
@@ -118,11 +144,19 @@ impl Mvcc {
     /// another export keeps compacted versions. Callers try again later.
     #[must_use]
     pub fn begin_export(&self, applied: RaftIndex, term: Term) -> Option<Export> {
+        let cluster = vec![named(name::CLUSTER_VERSION, CLUSTER_VERSION.to_vec())];
+        let meta = vec![named(name::TERM, word(term.get()))];
+        self.begin_export_with(applied, ClusterItems { cluster, meta, ..ClusterItems::default() })
+    }
+
+    /// Like [`Mvcc::begin_export`], for the database of a member.
+    pub(crate) fn begin_export_with(&self, applied: RaftIndex, items: ClusterItems) -> Option<Export> {
         if self.versions.has_exports() && self.has_versions_to_free() {
             return None;
         }
 
-        let mut meta = vec![named(name::CONSISTENT_INDEX, word(applied.get()))];
+        let mut meta = items.meta;
+        meta.push(named(name::CONSISTENT_INDEX, word(applied.get())));
         if self.compacted > Revision::ZERO {
             let revision = VersionKey { revision: self.compacted, sub: 0, is_deletion: false };
             for name in [name::FINISHED_COMPACTION, name::SCHEDULED_COMPACTION] {
@@ -130,31 +164,32 @@ impl Mvcc {
             }
         }
 
-        meta.push(named(name::TERM, word(term.get())));
         let [auth, roles, users] = auth_buckets(&self.auth);
-        let none = || BucketContent::Items(Vec::new());
         let buckets = vec![
-            (bucket::ALARM, none()),
+            (bucket::ALARM, BucketContent::sorted(items.alarms)),
             (bucket::AUTH, auth),
             (bucket::AUTH_ROLES, roles),
             (bucket::AUTH_USERS, users),
-            (bucket::CLUSTER, BucketContent::Items(vec![named(name::CLUSTER_VERSION, CLUSTER_VERSION.to_vec())])),
+            (bucket::CLUSTER, BucketContent::sorted(items.cluster)),
             (bucket::KEY, BucketContent::Versions),
             (bucket::LEASE, BucketContent::Leases),
-            (bucket::MEMBERS, none()),
-            (bucket::MEMBERS_REMOVED, none()),
-            (bucket::META, BucketContent::Items(meta)),
+            (bucket::MEMBERS, BucketContent::sorted(items.members)),
+            (bucket::MEMBERS_REMOVED, BucketContent::sorted(items.removed)),
+            (bucket::META, BucketContent::sorted(meta)),
         ];
+
+        let first_whole = if items.keeps_deletions { self.compacted } else { self.compacted.next() };
         Some(Export {
             era: self.era,
             revision: self.revision,
             compacted: self.compacted,
             _versions: Rc::clone(&self.versions.exports),
-            ended: Some((Rc::clone(&self.leases.ended), self.leases.ended.borrow().len())),
+            changes: Some((Rc::clone(&self.leases.changes), self.leases.changes.borrow().len())),
             leases: BTreeMap::new(),
             unordered: BinaryHeap::new(),
             remaining: Vec::new(),
-            log_from: self.versions.log_find(self.compacted.next()),
+            first_whole,
+            log_from: self.versions.log_find(first_whole),
             buckets,
             stage: ExportStage::Leases(LeaseId::LEAST),
             cursor: ItemCursor::default(),
@@ -186,7 +221,7 @@ fn auth_buckets(auth: &AuthStore) -> [BucketContent; 3] {
         push_user(name, &UserRecord { password_hash, changed: auth.revision(), roles }, &mut value);
         named(name, value)
     };
-    [switch, auth.roles().map(role).collect(), auth.users().map(user).collect()].map(BucketContent::Items)
+    [switch, auth.roles().map(role).collect(), auth.users().map(user).collect()].map(BucketContent::sorted)
 }
 
 impl Export {
@@ -248,9 +283,12 @@ impl Export {
         self.stage = match leases.next() {
             Some((next, _)) => ExportStage::Leases(next),
             None => {
-                if let Some((ended, first)) = self.ended.take() {
-                    for &(id, ttl) in &ended.borrow()[first..] {
-                        self.leases.entry(id.get().cast_unsigned()).or_insert(ttl);
+                if let Some((changes, first)) = self.changes.take() {
+                    for &(id, before) in changes.borrow()[first..].iter().rev() {
+                        match before {
+                            Some(ttl) => self.leases.insert(id.get().cast_unsigned(), ttl),
+                            None => self.leases.remove(&id.get().cast_unsigned()),
+                        };
                     }
                 }
                 let was_compacted = self.compacted != Revision::ZERO;
@@ -271,12 +309,17 @@ impl Export {
                 return false;
             }
             steps -= 1;
-            if let Some(id) = store.versions.visible_id(head, self.compacted) {
+            if let Some(id) = store.versions.visible_id(head, self.compacted)
+                && store.versions[id].revision < self.first_whole
+            {
                 let version = &store.versions[id];
                 self.unordered.push(Reverse((version.revision, version.sub(), id)));
             }
             true
         });
+        if let (None, Some(bump)) = (&next, store.bump) {
+            self.unordered.push(Reverse((bump, 0, NONE)));
+        }
         self.stage = next.map_or(ExportStage::Order, ExportStage::Keys);
     }
 
@@ -311,12 +354,18 @@ impl Export {
                         Some(behind) => (log_from + behind < store.versions.log_end())
                             .then(|| store.versions.logged(log_from + behind)),
                     };
-                    match nth(*passed).filter(|id| store.versions[*id].revision <= self.revision) {
+                    match nth(*passed).filter(|&id| id == NONE || store.versions[id].revision <= self.revision) {
                         None => None,
+                        Some(NONE) => store.bump.map(|revision| {
+                            *passed += 1;
+                            let key = VersionKey { revision, sub: 0, is_deletion: false };
+                            writer.put(key.encode(&mut [0; VERSION_KEY_BYTES_MAX]), &[], out);
+                            0
+                        }),
                         Some(id) => {
                             let needed = writes.then_some(&mut self.needed);
                             let Some(bytes) = put_version(&store.versions, id, needed, &mut writer, out) else {
-                                for later in (*passed + 1..*passed + AHEAD).map_while(nth) {
+                                for later in (*passed + 1..*passed + AHEAD).map_while(nth).filter(|&id| id != NONE) {
                                     self.needed.request(&store.versions.message(later));
                                 }
                                 break;

@@ -17,6 +17,7 @@ use super::key_value::Parts;
 use super::known_hashes::KeySpaceHash;
 use super::needed::NeededValues;
 use super::response::Rejection;
+use super::versions::NONE;
 
 /// Number of versions per slice, which takes a few tenths of a millisecond.
 const SLICE: usize = if cfg!(test) { 3 } else { 1024 };
@@ -168,11 +169,22 @@ impl HashReader {
             }
             true
         });
+        if let (None, Some(bump)) = (&next, store.bump) {
+            self.has_keys = true;
+            self.remaining.push(Reverse((bump, 0, NONE, true)));
+        }
         self.stage = next.map_or(HashStage::Remaining, HashStage::Keys);
     }
 
-    /// Hashes a version in etcd's format. Returns the cost, or `None` if the value has to be read first.
+    /// Hashes a version in etcd's format. Returns the cost, or `None` if the value has to be read first. [`NONE`] stands for
+    /// [`Mvcc::bump`].
     fn add(&mut self, store: &Mvcc, id: u32) -> Option<usize> {
+        if let (NONE, Some(revision)) = (id, store.bump) {
+            let key = VersionKey { revision, sub: 0, is_deletion: false };
+            self.found.hash = crc32c::crc32c_append(self.found.hash, key.encode(&mut [0; VERSION_KEY_BYTES_MAX]));
+            return Some(1);
+        }
+
         let version = &store.versions[id];
         let kv = self.needed.get(&store.versions.message(id))?;
         let (mut buffer, is_deletion) = ([0; VERSION_KEY_BYTES_MAX], version.is_deleted());

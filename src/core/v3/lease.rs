@@ -54,8 +54,8 @@ pub(super) const LEASE_BYTES: u64 = 160;
 /// Memory of a lease's key in addition to the key's bytes.
 pub(super) const LEASED_KEY_BYTES: u64 = 48;
 
-/// Leases and their TTLs in seconds, in the order in which the leases have ended.
-pub(super) type EndedLeases = Rc<RefCell<Vec<(LeaseId, u64)>>>;
+/// Grants and ends of leases in their order, each with the TTL in seconds that the lease had before.
+pub(super) type LeaseChanges = Rc<RefCell<Vec<(LeaseId, Option<u64>)>>>;
 
 /// A lease as clients see it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -114,8 +114,8 @@ pub(super) struct Leases {
     unsaved: BTreeSet<LeaseId>,
     /// Leases whose changes the last snapshot contains, until the snapshot is durable.
     saving: BTreeSet<LeaseId>,
-    /// Records leases that end while clones of this pointer exist. Each export in progress has a clone.
-    pub(super) ended: EndedLeases,
+    /// Records changes while clones of this pointer exist. Each export in progress has a clone.
+    pub(super) changes: LeaseChanges,
 }
 
 /// The leader's decisions about leases. At most one of the lists has elements, because each list is an entry of its own.
@@ -172,6 +172,7 @@ impl Leases {
         self.all.insert(id, LeaseState { written, end, check_at: end, keys: KeySet::default() });
         self.schedule.insert((end, id));
         self.bytes += LEASE_BYTES;
+        self.record_change(id, None);
     }
 
     /// Removes a lease that has no keys.
@@ -180,11 +181,15 @@ impl Leases {
         assert!(lease.keys.keys().is_empty(), "leases: the keys of a lease are deleted first");
         self.schedule.remove(&(lease.check_at, id));
         self.bytes -= LEASE_BYTES;
-        let mut ended = self.ended.borrow_mut();
-        if Rc::strong_count(&self.ended) > 1 {
-            ended.push((id, lease.written.ttl));
+        self.record_change(id, Some(lease.written.ttl));
+    }
+
+    fn record_change(&self, id: LeaseId, ttl_before: Option<u64>) {
+        let mut changes = self.changes.borrow_mut();
+        if Rc::strong_count(&self.changes) > 1 {
+            changes.push((id, ttl_before));
         } else {
-            ended.clear();
+            changes.clear();
         }
     }
 

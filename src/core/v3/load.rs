@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use ringd_storage::codec;
 use ringd_storage::ids::{LeaseId, Revision};
 use ringd_storage::payload::ItemClass;
+use ringd_storage::payload::origin::BUMP_KEY;
 use ringd_storage::payload::v3::{LeaseRecord, RevisionsRecord, version_key};
 
 use super::Mvcc;
@@ -52,6 +53,9 @@ impl MvccLoader {
             self.lease(rest, value)
         } else if class == ItemClass::KeyVersion as u8 {
             self.version(rest, value)
+        } else if class == ItemClass::Origin as u8 && rest == BUMP_KEY {
+            self.store.bump = codec::decode(value).ok().filter(|bump| *bump <= self.store.compacted);
+            self.store.bump.map(drop).ok_or_else(|| "the bumped revision isn't a compacted one".to_owned())
         } else {
             match self.store.auth.read_item(class, rest, value) {
                 Ok(false) => return Ok(false),

@@ -75,6 +75,7 @@ use ringd_storage::payload::v3_auth::By;
 pub(crate) use capture::SharedValues;
 pub use check::{check, is_read_only};
 pub use counts::OperationCounts;
+pub(crate) use export::ClusterItems;
 pub use export::{Export, Replaced};
 pub use hash::HashReader;
 pub use key_value::{KeyValue, Parts};
@@ -154,6 +155,9 @@ pub struct Mvcc {
     unsaved: UnsavedChanges,
     /// The number of times that a leader's snapshot has replaced the key space. Not part of the replicated state.
     era: u64,
+    /// The revision of the empty version that `etcdutl snapshot restore --bump-revision` has added. etcd never removes this
+    /// version, and includes it in hashes.
+    pub(crate) bump: Option<Revision>,
     /// See [`Mvcc::pin_ranges_above`]. Not part of the replicated state.
     txn_keys_max: usize,
     /// Reused buffer for encoding versions.
@@ -224,6 +228,7 @@ impl Mvcc {
             capture: None,
             unsaved: UnsavedChanges::default(),
             era: 0,
+            bump: None,
             txn_keys_max: usize::MAX,
             scratch: Vec::new(),
             counter: OperationCounter::default(),

@@ -6,6 +6,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::AuthRevision;
 
+/// The key of a second item of [`super::ItemClass::Origin`], with the revision to which etcd's `snapshot restore` has bumped.
+pub const BUMP_KEY: &[u8] = b"bump";
+
 /// The version of an etcd cluster. 0.0 until the cluster has agreed on one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct EtcdVersion {

@@ -103,6 +103,7 @@ change(store, *seed);
             prop_assert_eq!(history(&mut imported), expected);
         }
         prop_assert_eq!(hashes(&mut imported), expected_hashes);
+        prop_assert!(imported.leases(LeaseId::LEAST).eq(leases.iter().copied()));
         prop_assert!(leases.iter().all(|id| imported.lease(*id).is_some_and(|lease| lease.granted_ttl == 10)));
         // After the export, all compacted versions can be freed.
         while store.has_compacted() {

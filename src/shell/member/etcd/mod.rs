@@ -1,3 +1,4 @@
 //! What a member does in addition while it replaces etcd.
 
+pub mod checkpoint;
 pub mod mirror;

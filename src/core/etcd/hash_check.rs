@@ -1,0 +1,155 @@
+//! Decides when a member in a trial compares its keys with those of etcd, and what follows from the result.
+//!
+//! The member asks an etcd member for its newest hash, applies all entries that were committed until then, and computes its own
+//! hash at etcd's revision. The hash covers the keys of the v3 API with their history, and nothing else.
+
+use ringd_storage::ids::{RaftIndex, Revision};
+use serde_json::Value;
+
+use crate::machine::Machine;
+use crate::v3::{HashReader, KeySpaceHash, Mvcc};
+
+/// A single mismatch doesn't count, because etcd's hash isn't atomic with its compactions.
+const MISMATCHES_MIN: usize = 2;
+/// Without keys, etcd's hash includes the versions that a running compaction hasn't removed yet.
+const MISMATCHES_WITHOUT_KEYS: usize = 20;
+
+/// The response of an etcd member to `GET /members/hashkv`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct EtcdHash {
+    pub hash: u32,
+    pub revision: Revision,
+    compacted: Revision,
+}
+
+impl EtcdHash {
+    #[must_use]
+    pub fn parse(json: &[u8]) -> Option<Self> {
+        let json: Value = serde_json::from_slice(json).ok()?;
+        // etcd omits zeros, and has the compacted revision -1 before the first compaction.
+        let number =
+            |value: &Value| if value.is_null() { Some(0) } else { Some(value.as_i64()?.max(0).cast_unsigned()) };
+        Some(Self {
+            hash: number(&json["hash"])?.try_into().ok()?,
+            revision: Revision::new(number(&json["header"]["revision"]).filter(|revision| *revision > 0)?),
+            compacted: Revision::new(number(&json["compact_revision"])?),
+        })
+    }
+
+    /// Starts this member's hash at the same revision, or at its newest one if it lacks that. `None` after a later compaction.
+    #[must_use]
+    pub fn begin_own(&self, mvcc: &Mvcc) -> Option<HashReader> {
+        mvcc.begin_hash(if self.revision < mvcc.revision() { self.revision.get().cast_signed() } else { 0 }).ok()
+    }
+}
+
+/// The state of the member before it asks etcd.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Occasion {
+    /// Changes with a snapshot from the leader, a compaction, and an entry whose effect depends on etcd's patch level.
+    cause: (u64, Revision, RaftIndex),
+    revision: Revision,
+    has_keys: bool,
+}
+
+impl Occasion {
+    pub(crate) fn of(Machine { mvcc, etcd, .. }: &Machine) -> Self {
+        let cause = (mvcc.era(), mvcc.compacted(), etcd.disputed);
+        Self { cause, revision: mvcc.revision(), has_keys: mvcc.keys() > 0 }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// The keys at the time of the [`Occasion`] equal those of etcd, so they may become a checkpoint.
+    Equal,
+    /// The comparison has to be repeated for this reason, with the next etcd member.
+    Undecided(&'static str),
+    Differs,
+}
+
+/// The results of the comparisons since the start.
+#[derive(Debug, Default)]
+pub struct HashCheck {
+    last_equal: Option<Occasion>,
+    /// The number of mismatches since then.
+    mismatches: usize,
+}
+
+impl HashCheck {
+    /// Whether a comparison is needed even without a checkpoint.
+    #[must_use]
+    pub fn is_due(&self, now: Occasion) -> bool {
+        self.mismatches > 0 || self.last_equal.is_none_or(|equal| equal.cause != now.cause)
+    }
+
+    /// Compares two hashes. All `etcd_members` get a turn before the verdict [`Verdict::Differs`], because one of them may be
+    /// damaged itself.
+    pub fn judge(&mut self, occasion: Occasion, etcd: EtcdHash, own: KeySpaceHash, etcd_members: usize) -> Verdict {
+        if own.upto == etcd.revision {
+            if own.compacted != etcd.compacted {
+                return Verdict::Undecided("the compacted revisions differ");
+            }
+            if own.hash == etcd.hash && etcd.revision < occasion.revision {
+                return Verdict::Undecided("etcd has a lower revision");
+            }
+            if own.hash == etcd.hash {
+                *self = Self { last_equal: Some(occasion), mismatches: 0 };
+                return Verdict::Equal;
+            }
+        }
+
+        self.mismatches += 1;
+        let is_reliable = occasion.has_keys || etcd.compacted == Revision::ZERO;
+        let needed = if is_reliable { MISMATCHES_MIN.max(etcd_members) } else { MISMATCHES_WITHOUT_KEYS };
+        if self.mismatches >= needed { Verdict::Differs } else { Verdict::Undecided("the hashes were different") }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const REVISION: Revision = Revision::new(9);
+    const NOW: Occasion = Occasion { cause: (0, Revision::ZERO, RaftIndex::ZERO), revision: REVISION, has_keys: true };
+    const ETCD: EtcdHash = EtcdHash { hash: 7, revision: REVISION, compacted: Revision::ZERO };
+    const OWN: KeySpaceHash = KeySpaceHash { hash: 7, revision: REVISION, upto: REVISION, compacted: Revision::ZERO };
+
+    #[test]
+    fn only_a_response_with_a_revision_is_a_hash() {
+        assert_eq!(EtcdHash::parse(br#"{"header":{"revision":9},"hash":7,"compact_revision":-1}"#), Some(ETCD));
+        for other in ["", "{}", "[]", r#"{"header":{"revision":9},"hash":"7"}"#] {
+            assert_eq!(EtcdHash::parse(other.as_bytes()), None, "{other}");
+        }
+    }
+
+    #[test]
+    fn a_mismatch_counts_when_all_etcd_members_had_their_turn() {
+        for wrong in [KeySpaceHash { hash: 8, ..OWN }, KeySpaceHash { upto: Revision::new(8), ..OWN }] {
+            for (members, needed) in [(1, 2), (2, 2), (4, 4)] {
+                let mut check = HashCheck::default();
+                for (last, verdict) in [(OWN, Verdict::Equal), (wrong, Verdict::Differs)] {
+                    for _ in 1..needed {
+                        assert!(matches!(check.judge(NOW, ETCD, wrong, members), Verdict::Undecided(_)));
+                        assert!(check.is_due(NOW));
+                    }
+                    assert_eq!(check.judge(NOW, ETCD, last, members), verdict);
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn hashes_of_other_moments_decide_nothing() {
+        let mut check = HashCheck::default();
+        let compacted = KeySpaceHash { hash: 8, compacted: REVISION, ..OWN };
+        let later = Occasion { revision: REVISION.next(), ..NOW };
+        for (occasion, own) in [(NOW, compacted), (later, OWN)].repeat(MISMATCHES_WITHOUT_KEYS) {
+            assert!(matches!(check.judge(occasion, ETCD, own, 1), Verdict::Undecided(_)));
+        }
+
+        assert_eq!(check.judge(NOW, ETCD, OWN, 1), Verdict::Equal);
+        assert!(!check.is_due(later));
+        assert!(check.is_due(Occasion { cause: (0, REVISION, RaftIndex::ZERO), ..NOW }));
+    }
+}

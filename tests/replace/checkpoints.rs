@@ -1,0 +1,195 @@
+//! Checkpoints, which rewrite etcd's database during a trial, and the comparison of hashes before them.
+
+use std::path::Path;
+
+use ringd_messages::*;
+use ringd_testkit::v3::{delete_request, put_request, range_request, revision};
+use ringd_testkit::{wait_for, wait_until};
+
+use crate::cluster::Program::{Etcd, Ringd};
+use crate::cluster::{Cluster, Stage};
+
+const SAVED: &str = "saved a checkpoint for etcd at index ";
+/// The member that runs both programs.
+const TRIED: usize = 2;
+
+fn start_cluster() -> Option<Cluster> {
+    let mut cluster = Cluster::new(3, &["--strict-reconfig-check=false", "--bcrypt-cost=4"])?;
+    if cluster.etcd.minor < 6 {
+        cluster.flags.push("--enable-v2=true".to_owned());
+    }
+    cluster.members[TRIED].ringd_flags.push("--snapshot-count=3".to_owned());
+    cluster.bootstrap();
+    Some(cluster)
+}
+
+/// Adds a learner that never starts, and returns its ID.
+fn add_learner(cluster: &Cluster) -> u64 {
+    let peer_urls = vec![format!("https://127.0.0.1:{}", ringd_testkit::free_port())];
+    wait_for("the learner", || {
+        let _ = cluster.try_call(0, &MemberAddRequest { peer_urls: peer_urls.clone(), is_learner: true });
+        cluster.member_list(0).iter().find(|member| member.peer_urls == peer_urls).map(|member| member.id)
+    })
+}
+
+fn remove_member(cluster: &Cluster, id: u64) {
+    wait_until("the removal", || {
+        let _ = cluster.try_method::<HeadOnly>(0, Method::MemberRemove, &MemberRemoveRequest { id });
+        cluster.member_list(0).iter().all(|member| member.id != id)
+    });
+}
+
+/// Changes keys of both APIs, leases, users and roles.
+fn change(cluster: &Cluster, round: i64) {
+    let (name, lease) = (format!("name{round}"), round + 1);
+    cluster.call_once(0, &LeaseGrantRequest { id: lease, ttl: 9000 + round }, "already exists");
+    cluster.call(0, &PutRequest { lease, ..put_request(&name, &"long".repeat(2000)) });
+    cluster.put(TRIED, "short", &name);
+    if round % 4 == 1 {
+        let revision = revision(&cluster.call(0, &delete_request("short", "")).header);
+        cluster.call_once(0, &CompactionRequest { revision, physical: true }, "compacted");
+    }
+
+    if round < 2 {
+        let user = AuthUserAddRequest { name: name.clone(), password: "secret".into(), ..Default::default() };
+        cluster.call_once(0, &user, "already exists");
+        cluster.call_once(0, &AuthRoleAddRequest { name: name.clone() }, "already exists");
+        cluster.call(0, &AuthUserGrantRoleRequest { user: name.clone(), role: name.clone() });
+    }
+
+    if cluster.etcd.minor < 6 {
+        cluster.request(0, "PUT", &format!("/v2/keys/dir/{name}"), "value=%22%5C%0A%C3%BC%3C&ttl=9000");
+        cluster.request(0, "PUT", &format!("/v2/keys/empty/{name}"), "dir=true");
+        cluster.request(0, "PUT", "/v2/keys/_hidden", &format!("value={name}"));
+    }
+    if cluster.etcd.minor < 6 && round < 2 {
+        let role = format!(r#"{{"role":"{name}","permissions":{{"kv":{{"read":["/dir/*"]}}}}}}"#);
+        cluster.request(0, "PUT", &format!("/v2/auth/roles/{name}"), &role);
+        let user = format!(r#"{{"user":"{name}","password":"secret","roles":["{name}"]}}"#);
+        cluster.request(0, "PUT", &format!("/v2/auth/users/{name}"), &user);
+    }
+}
+
+/// Writes until a checkpoint has all earlier entries.
+fn wait_for_checkpoint(cluster: &Cluster) {
+    let wanted = cluster.status(0).raft_index;
+    wait_until("a checkpoint", || {
+        let log = cluster.log(TRIED);
+        let digits = log.rsplit_once(SAVED).and_then(|(_, rest)| rest.split(|c: char| !c.is_ascii_digit()).next());
+        let saved = digits.and_then(|digits| digits.parse().ok()).unwrap_or(0);
+        if saved < wanted && cluster.status(0).raft_index < wanted + 3 {
+            cluster.call(0, &delete_request("missing", ""));
+        }
+        saved >= wanted
+    });
+}
+
+/// The parts of a member's state that etcd's hash omits.
+fn describe(cluster: &Cluster, member: usize) -> String {
+    let keys = cluster.call(member, &RangeRequest { keys_only: true, ..range_request("\0", "\0") }).kvs;
+    let mut leases = cluster.method::<LeaseLeasesResponse>(member, Method::LeaseLeases, &()).leases;
+    leases.sort_by_key(|lease| lease.id);
+    let alarms = cluster.call(member, &AlarmRequest::default()).alarms;
+    let roles = ["name0", "name1"].map(|name| {
+        cluster.method::<AuthUserGetResponse>(member, Method::UserGet, &AuthUserGetRequest { name: name.into() }).roles
+    });
+    let mut text = format!("{}\n{leases:?}\n{alarms:?}\n{roles:?}\n{:?}", keys.len(), cluster.member_list(member));
+
+    if cluster.etcd.minor < 6 {
+        for path in ["keys?recursive=true&sorted=true", "keys/_hidden", "auth/users"] {
+            let response = cluster.request(member, "GET", &format!("/v2/{path}"), "");
+            let body = response.text();
+            assert!(body.contains("name"), "{body}");
+            let timeless: Vec<_> = body.split(',').filter(|field| !field.starts_with("\"ttl\"")).collect();
+            text += &format!("\n{:?} {}", response.header("X-Etcd-Index"), timeless.join(","));
+        }
+    }
+    text
+}
+
+fn assert_equal(cluster: &Cluster) {
+    cluster.wait_until_equal();
+
+    // A write that has timed out may still be applied.
+    let (expected, found) = wait_for("a steady state", || {
+        let (before, found) = (describe(cluster, 0), describe(cluster, TRIED));
+        (before == describe(cluster, 0)).then_some((before, found))
+    });
+    assert_eq!(found, expected);
+}
+
+#[test]
+fn etcd_starts_with_the_same_state_after_ten_checkpoints() {
+    let Some(mut cluster) = start_cluster() else { return };
+    remove_member(&cluster, add_learner(&cluster));
+    change(&cluster, 0);
+
+    // ringd imports a v2 store that etcd has saved, with its events.
+    cluster.members[TRIED].etcd_flags.push("--snapshot-count=5".to_owned());
+    cluster.replace(TRIED, Etcd);
+    cluster.replace(TRIED, Ringd);
+    if cluster.etcd.minor < 6 {
+        let first = |member| cluster.request(member, "GET", "/v2/keys/_hidden?wait=true&waitIndex=1", "").json();
+        assert_eq!(first(TRIED), first(0));
+    }
+
+    let learner = add_learner(&cluster);
+    for round in 1..=10 {
+        change(&cluster, round);
+        wait_for_checkpoint(&cluster);
+    }
+    let alarm = AlarmRequest { action: 1, member_id: cluster.id(0), alarm: AlarmType::NoSpace.into() };
+    cluster.call(0, &alarm);
+    wait_for_checkpoint(&cluster);
+
+    let files = cluster.members[TRIED].data_dir.join("member/snap");
+    wait_until("only the database and one .snap file", || std::fs::read_dir(&files).unwrap().count() == 2);
+    for program in [Ringd, Etcd] {
+        cluster.kill(TRIED);
+        cluster.start(TRIED, program);
+        assert_equal(&cluster);
+    }
+
+    // etcd can change all that ringd has written.
+    cluster.call(0, &AlarmRequest { action: 2, ..alarm });
+    remove_member(&cluster, learner);
+    cluster.call_once(0, &LeaseRevokeRequest { id: 3 }, "not found");
+    change(&cluster, 13);
+    assert_equal(&cluster);
+}
+
+/// Replaces all occurrences of a text in a file, and returns the new content.
+fn replace_in(file: &Path, old: &str, new: &str) -> Vec<u8> {
+    let mut bytes = std::fs::read(file).unwrap();
+    let found: Vec<_> = (0..bytes.len()).filter(|&at| bytes[at..].starts_with(old.as_bytes())).collect();
+    assert!(!found.is_empty(), "{old} is in the file");
+
+    found.into_iter().for_each(|at| bytes[at..at + old.len()].copy_from_slice(new.as_bytes()));
+    std::fs::write(file, &bytes).unwrap();
+    bytes
+}
+
+#[test]
+fn a_member_with_a_different_hash_only_votes_and_keeps_the_database() {
+    let Some(mut cluster) = start_cluster() else { return };
+    cluster.put(TRIED, "key", "the right value");
+    cluster.stop(TRIED);
+    let database = cluster.members[TRIED].data_dir.join("member/snap/db");
+    let damaged = replace_in(&database, "the right value", "the wrong value");
+
+    cluster.spawn(TRIED, Ringd);
+    cluster.wait_for_stage(TRIED, Stage::Differs);
+    cluster.wait_for_log(TRIED, "start etcd again");
+    assert!(cluster.try_call(TRIED, &range_request("key", "")).is_err());
+
+    // The quorum for this write needs ringd.
+    cluster.move_leader(0);
+    cluster.kill(1);
+    cluster.put(0, "later", "kept");
+    cluster.kill(TRIED);
+    assert!(std::fs::read(&database).unwrap() == damaged, "the database was rewritten");
+
+    replace_in(&database, "the wrong value", "the right value");
+    cluster.start(TRIED, Etcd);
+    cluster.wait_until_equal();
+}
