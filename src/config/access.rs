@@ -11,12 +11,12 @@ pub enum KeyHistory {
     Off,
 }
 
-/// The settings for access by clients.
+/// The settings for access by clients. `None` if a flag isn't given, because the default depends on the origin of the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AccessSettings {
     /// `--enable-v2`.
-    pub has_v2: bool,
-    pub key_history: KeyHistory,
+    pub has_v2: Option<bool>,
+    pub key_history: Option<KeyHistory>,
 }
 
 impl SettingValues {
@@ -26,6 +26,9 @@ impl SettingValues {
             "off" => KeyHistory::Off,
             _ => KeyHistory::Readers,
         };
-        AccessSettings { has_v2: self.bool("enable-v2"), key_history }
+        AccessSettings {
+            has_v2: self.is_set("enable-v2").then(|| self.bool("enable-v2")),
+            key_history: self.is_set("ringd-key-history").then_some(key_history),
+        }
     }
 }

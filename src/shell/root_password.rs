@@ -33,6 +33,16 @@ const SHARE_ATTEMPTS: usize = 3;
 
 /// Enables authentication. Must be called when this member's state is current, and before clients are served.
 pub async fn apply(front: &'static Frontend, password: &RootPassword) {
+    if follows_etcd(&front.member.node.borrow()) {
+        if !front.member.node.borrow().mvcc().auth().is_enabled() {
+            die(
+                "cannot use ETCD_ROOT_PASSWORD in a trial: enable auth at an etcd member, or set the variable after the takeover",
+            );
+        }
+        tracing::info!("ignoring ETCD_ROOT_PASSWORD, because etcd has enabled auth");
+        return;
+    }
+
     let stored = hashes(&front.member.node.borrow()).map(|hash| hash.map(str::to_owned));
     let mut known = [None, None];
     for (index, (api, client)) in [("v2", "ringctl"), ("v3", "ETCDCTL_API=3 etcdctl")].into_iter().enumerate() {
@@ -91,6 +101,11 @@ pub async fn apply(front: &'static Frontend, password: &RootPassword) {
     if guest.is_ok_and(|may| may.read.iter().chain(&may.write).any(|patterns| !patterns.is_empty())) {
         tracing::warn!("requests without a password may do what the role guest allows: see `ringctl role get guest`");
     }
+}
+
+/// Whether only etcd members can change users. A single voter is about to take over.
+fn follows_etcd(node: &Node) -> bool {
+    node.is_in_trial() && node.known_voters() != [node.config().id]
 }
 
 /// Whether authentication is enabled in all APIs of the cluster.

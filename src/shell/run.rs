@@ -10,12 +10,11 @@ use std::time::{Duration, Instant};
 
 use futures_lite::future::{or, pending};
 use glommio::timer::Timer;
-use ringd_storage::datadir::{DataDir, warn_of_access};
+use ringd_storage::datadir::warn_of_access;
 use ringd_storage::format::Identity;
 use ringd_storage::fs::FsMedium;
 use ringd_storage::ids::MemberId;
 use ringd_storage::recover::clear_tail_cut;
-use ringd_storage::usage::Usage;
 
 use super::auth::access::AccessControl;
 use super::auth::credentials::Credentials;
@@ -23,8 +22,9 @@ use super::auth::passwords::Passwords;
 use super::auth::tokens::Tokens;
 use super::boot::StartError;
 use super::boot::check;
+use super::boot::etcd::join;
 use super::boot::load::LoadProgress;
-use super::boot::open::{Opened, given_peer_urls, open_node};
+use super::boot::open::{Opened, Resources, given_peer_urls, open_node};
 use super::boot::role::{self, ProcessRole};
 use super::clients::call::deliver;
 use super::clients::connection::engine::Engine;
@@ -60,6 +60,7 @@ use crate::config::url::Url;
 use crate::config::{Config, Timeouts};
 use crate::core::event::Input;
 use crate::core::log_manager::LogManager;
+use crate::core::node::Node;
 use crate::core::retention::KeepPolicy;
 use crate::core::snapshot_files::{descriptors_needed, layers_for};
 use crate::metrics::nanos;
@@ -160,7 +161,7 @@ async fn start_member(config: &Config, services: Services) -> Result<Rc<PeerStre
     let monitor_listeners = open_all(&config.listen_metrics_addresses, config.reuse_port).await?;
 
     supervisor::recovering().await;
-    let directory = DataDir::open(&config.data_dir, config.wal_dir.as_deref())?;
+    let resources = Resources::open(config)?;
     warn_of_access(config.directories().chain(config.archive_dir.as_deref()))
         .for_each(|warning| tracing::warn!("{warning}"));
 
@@ -180,8 +181,8 @@ async fn start_member(config: &Config, services: Services) -> Result<Rc<PeerStre
     };
     let peer_tls = open_tls(&config.peer_tls, &config.listen_peer_urls, TlsPurpose::Members)?;
 
-    let memory = MemoryBudget::new(config, &directory);
-    let pre_start = Rc::new(PreStart::new(config.etcd_version.clone(), memory.size.threshold()));
+    let memory = resources.as_ref().map_or_else(|| MemoryBudget::size_of(config), |known| known.memory.size);
+    let pre_start = Rc::new(PreStart::new(config.etcd_version.clone(), memory.threshold()));
 
     let listeners = [&client_listeners, &peer_listeners, &monitor_listeners].map(Vec::len);
     let [of_clients, of_peers, of_monitors] = connection_limits(config.connections_max, process::max_fds(), listeners);
@@ -214,11 +215,11 @@ async fn start_member(config: &Config, services: Services) -> Result<Rc<PeerStre
     }
 
     let recovery_begun = clock::monotonic();
-    let usage = Usage::measure(directory.wal(), directory.snap())?;
     let on_founding = |cluster| pre_start.set_founding(cluster);
     let on_progress = |progress: LoadProgress| pre_start.set_progress((progress.read, progress.total));
-    let Opened { node, files, wal, snapshot, identity, initial_members, tail_cut_reason } =
-        open_node(config, &peer_tls, on_founding, on_progress, &directory, &usage, &memory).await?;
+    let Opened { node, files, wal, snapshot, identity, initial_members, tail_cut_reason, trial, resources } =
+        open_node(config, &peer_tls, on_founding, on_progress, resources).await?;
+    let Resources { directory, usage, memory, .. } = resources;
     let recovered_in = recovery_begun.elapsed();
 
     // Without a version in the data, the version is logged when the cluster has agreed on one.
@@ -238,6 +239,9 @@ async fn start_member(config: &Config, services: Services) -> Result<Rc<PeerStre
     let values = ValueFiles::new(files);
 
     let disk = Disk::new(log, directory, archive)?;
+    if let Some(files) = trial {
+        disk.mirror.start(files)?;
+    }
     let limits = MemoryLimits::new(memory.ceilings, memory.size);
     let member = LocalMember::new(node, disk, values, limits, config.election_timeout);
     if config.metrics_extensive {
@@ -389,9 +393,9 @@ async fn serve_when_ready(
         }
         wait_for_read_only_service(&front.member).await;
     };
-    or(or(published, serves_reads_only), report_waiting(&front.member, &tail_cut_reason, &peer_urls)).await;
+    or(or(published, serves_reads_only), report_waiting(front, &tail_cut_reason, &peer_urls)).await;
     front.begin_service();
-    glommio::spawn_local(open_api::warn(Rc::clone(&front.member), front.access.settings.has_v2)).detach();
+    glommio::spawn_local(open_api::warn(front)).detach();
     for url in client_urls {
         tracing::info!("serving client requests on {url}");
     }
@@ -411,7 +415,8 @@ async fn wait_for_read_only_service(member: &LocalMember) {
 }
 
 /// Logs why clients are not served yet, whenever the reason changes. Never ends.
-async fn report_waiting(member: &LocalMember, tail_cut_reason: &str, peer_urls: &[Url]) {
+async fn report_waiting(front: &Frontend, tail_cut_reason: &str, peer_urls: &[Url]) {
+    let member = &front.member;
     let (mut logged, mut has_logged_note) = (String::new(), false);
     loop {
         Timer::new(REPORT_WAITING_EVERY).await;
@@ -423,7 +428,9 @@ async fn report_waiting(member: &LocalMember, tail_cut_reason: &str, peer_urls: 
             // While a cluster is being founded, there are no entries that could be missing.
             (node.leader(), node.may_have_forgotten() && !node.is_founding())
         };
-        let why = if leader == MemberId::default() {
+        let why = if let Some(why) = explain_other_founder(front).await {
+            why
+        } else if leader == MemberId::default() {
             quorum::why_nobody_leads(member, peer_urls)
         } else if member.node.borrow().state_differs() {
             format!("the state of this member differs, and leader {leader} has not sent a snapshot yet")
@@ -444,6 +451,16 @@ async fn report_waiting(member: &LocalMember, tail_cut_reason: &str, peer_urls: 
             );
         }
     }
+}
+
+/// Explains the wait of a member that founds a cluster whose other members run etcd.
+async fn explain_other_founder(front: &Frontend) -> Option<String> {
+    let [_, peer_tls] = &front.tls;
+    let is_founding = |node: &Node| node.is_founding() && node.origin().is_none();
+    if !is_founding(&front.member.node.borrow()) {
+        return None;
+    }
+    join::explain_other_founder(peer_tls, front.member.peers.all().iter().flat_map(|peer| peer.urls()).collect()).await
 }
 
 /// Removes the note that the log may lack entries when the node has caught up.
@@ -552,12 +569,10 @@ mod tests {
         let args = [OsString::from("--data-dir"), scratch.path().into()];
         let config = Config::parse(args, [], |_| Err(String::new())).unwrap();
         executor::build().unwrap().run(async {
-            let directory = DataDir::open(&config.data_dir, None).unwrap();
-            let usage = Usage::measure(directory.wal(), directory.snap()).unwrap();
             let tls = TlsContext::open(&config.peer_tls, Vec::new(), TlsPurpose::Members, Rc::default());
-            let memory = MemoryBudget::new(&config, &directory);
-            let opened = open_node(&config, &Rc::new(tls.unwrap()), |_| (), |_| (), &directory, &usage, &memory).await;
-            let opened = opened.unwrap();
+            let resources = Resources::open(&config).unwrap();
+            let opened = open_node(&config, &Rc::new(tls.unwrap()), |_| (), |_| (), resources).await.unwrap();
+            let Resources { directory, usage, memory, .. } = opened.resources;
             let keep = KeepPolicy { snapshots: 1, layers: 1 };
             let log = LogManager::new(opened.wal, (directory.snap().clone(), keep), None, usage);
             let wal_dir = directory.wal().clone();

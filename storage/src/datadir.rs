@@ -402,7 +402,8 @@ impl ReadOnlyDirs {
 }
 
 /// Whether another process holds the lock. To find out, a shared lock is requested, and released at once.
-pub(crate) fn is_locked(path: &Path) -> bool {
+#[must_use]
+pub fn is_locked(path: &Path) -> bool {
     File::open(path).is_ok_and(|file| {
         matches!(flock(&file, FlockOperation::NonBlockingLockShared), Err(rustix::io::Errno::WOULDBLOCK))
     })

@@ -26,10 +26,10 @@ const START_BYTES: usize = 32;
 /// There are files of etcd in the data directory.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{file} was written by etcd. It is data of etcd, not damaged data of ringd, and was left unchanged. ringd can't \
-     use it in place. To move its v3 data, save a snapshot of the running etcd with etcdctl, and start ringd with \
-     another --data-dir and with --ringd-restore-from, which takes the path of the snapshot. To move its v2 keys, start \
-     ringd with another --data-dir, and run `ringctl import --dirs --hidden / --data-dir {}`.",
+    "{file} was written by etcd. It is data of etcd, not damaged data of ringd, and was left unchanged. Until a \
+     takeover, use etcd's tools with it. To continue with this data, start ringd with etcd's flags, in a directory without \
+     files of another member. To copy only its v2 keys, start ringd with another --data-dir, and run \
+     `ringctl import --dirs --hidden / --data-dir {}`.",
     data_dir(file)
 )]
 pub struct EtcdData {

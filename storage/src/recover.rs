@@ -530,11 +530,11 @@ fn read_log<M: Medium>(
 /// Records that the log begins in an empty directory. The member may have had another log before, so it must not vote before it
 /// has caught up with a leader. Must be called before [`Wal::create`]. This blocks.
 pub fn note_empty_start<M: Medium>(wal_dir: &M) -> io::Result<()> {
-    write_note(wal_dir, "it began in an empty directory\n")
+    note_lost_end(wal_dir, "it began in an empty directory\n")
 }
 
 fn note_tail_cut<M: Medium>(wal_dir: &M, cut: &TailCut) -> io::Result<()> {
-    write_note(
+    note_lost_end(
         wal_dir,
         &format!(
             "its end was torn: {} offset {} wal index {} bytes {}\n",
@@ -543,7 +543,8 @@ fn note_tail_cut<M: Medium>(wal_dir: &M, cut: &TailCut) -> io::Result<()> {
     )
 }
 
-fn write_note<M: Medium>(wal_dir: &M, text: &str) -> io::Result<()> {
+/// Records that the log may lack its last entries, for the reason in `text`. This blocks.
+pub fn note_lost_end<M: Medium>(wal_dir: &M, text: &str) -> io::Result<()> {
     // Only the existence of the file matters. A full disk may have no block for the text.
     match wal_dir.create(TAIL_CUT_NAME) {
         Ok(file) => drop(unless_full(file.write_at(text.as_bytes(), 0).and_then(|()| file.sync_data()))?),

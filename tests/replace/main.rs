@@ -5,3 +5,6 @@
 
 mod checkpoints;
 mod cluster;
+mod empty;
+mod protection;
+mod single;

@@ -116,15 +116,15 @@ fn data_of_etcd_is_recognized_and_imported_with_the_printed_command() {
         let has = |suffix: &str| before.iter().any(|(path, ..)| path.to_string_lossy().ends_with(suffix));
         assert!(has("snap/db") && has(".wal") && has(".snap") == has_snapshots, "{before:?}");
 
-        let log = log_of_failed(old.spawn());
         let dir = old.data_dir.display();
         let other = tempfile::tempdir().expect("a scratch directory");
         let mut with_wal_dir = old.command();
         with_wal_dir.arg("--wal-dir").arg(other.path().join("wal"));
         let output = |command: &str| all_text(&shell.run(command, ""));
+        let log = log_of_failed(Server::spawn(with_wal_dir));
+        assert!(log.contains("there is no log of etcd") && log.contains("--wal-dir"), "{log}");
+
         let outputs = [
-            log_of_failed(Server::spawn(with_wal_dir)),
-            output(&format!("ringd --check-config --data-dir {dir}")),
             output(&format!("ringwal verify {dir}")),
             output(&format!("ringwal dump {dir}/member")),
             output(&format!("ringwal stat {dir}/member/wal")),
@@ -132,16 +132,16 @@ fn data_of_etcd_is_recognized_and_imported_with_the_printed_command() {
             output(&format!("ringctl backup --data-dir {dir} --backup-dir copy")),
             output(&format!("ringctl backup --salvage --data-dir {dir} --backup-dir copy")),
         ];
-        for output in outputs.iter().chain([&log]) {
+        for output in &outputs {
             assert!(output.contains("was written by etcd") && output.contains("not damaged data"), "{output}");
             assert!(!output.contains("emove") && !output.contains("damage:"), "{output}");
         }
-        assert_eq!(shell.run(&format!("ringd --check-config --data-dir {dir}"), "").status.code(), Some(1));
+        assert_eq!(shell.run(&format!("ringd --check-config --data-dir {dir}"), "").status.code(), Some(0));
         assert_eq!(files_of(&old.data_dir), before, "no file was changed");
 
         let new = Instance::new();
         let _server = new.start();
-        shell.output(find_command(&commands(&log), "ringctl import"), &new.client_url());
+        shell.output(find_command(&commands(&outputs[0]), "ringctl import"), &new.client_url());
         assert_eq!(count_keys(&new), 20);
     }
 }

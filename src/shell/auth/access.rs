@@ -12,7 +12,7 @@ use super::tokens::Tokens;
 use crate::api::route::Method;
 use crate::api::v2::auth::permission_key;
 use crate::api::v2::keys::KeysRequest;
-use crate::config::access::AccessSettings;
+use crate::config::access::{AccessSettings, KeyHistory};
 use crate::core::auth::KeyAccess;
 use crate::core::node::Node;
 use crate::wire::http_request::RequestHead;
@@ -66,6 +66,21 @@ pub struct AccessControl {
 }
 
 impl AccessControl {
+    /// Whether the v2 API is served. By default, a cluster that comes from etcd has it only if etcd's clients have used it.
+    #[inline]
+    #[must_use]
+    pub fn has_v2(&self, node: &Node) -> bool {
+        self.settings.has_v2.unwrap_or_else(|| node.origin().is_none_or(|origin| origin.had_v2_keys))
+    }
+
+    /// Who may read the history of keys. etcd shows compacted values to nobody, so in a cluster that comes from etcd the default
+    /// is root. Without auth, that includes all clients.
+    #[must_use]
+    pub fn key_history(&self, node: &Node) -> KeyHistory {
+        let default = if node.origin().is_some() { KeyHistory::Root } else { KeyHistory::Readers };
+        self.settings.key_history.unwrap_or(default)
+    }
+
     /// The user that the proofs name in an API.
     #[inline]
     #[must_use]
@@ -98,7 +113,7 @@ impl AccessControl {
     #[must_use]
     pub fn root_apis(&self, node: &Node) -> &'static [Api] {
         match (Api::V2.has_auth(node), Api::V3.has_auth(node)) {
-            (true, true) if self.settings.has_v2 => &[Api::V3, Api::V2],
+            (true, true) if self.has_v2(node) => &[Api::V3, Api::V2],
             (_, true) => &[Api::V3],
             (true, false) => &[Api::V2],
             (false, false) => &[],

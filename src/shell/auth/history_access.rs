@@ -81,9 +81,9 @@ fn grant(access: &AccessControl, node: &Node, v2: &Sender, v3: &Sender, key: &[u
     let reads_range = |range: KeyRange<'_>| node.mvcc().authorize(v3.by(node), AccessRequest::Read(range)).is_ok();
     let reads_v3 = if is_prefix { with_prefix_range(key, reads_range) } else { reads_range(KeyRange::one(key)) };
 
-    let is_for_readers = access.settings.key_history == KeyHistory::Readers;
+    let is_for_readers = access.key_history(node) == KeyHistory::Readers;
     let keys = ApiSet {
-        v2: access.settings.has_v2 && is_path(key) && reads_path && (is_for_readers || clients.v2),
+        v2: access.has_v2(node) && is_path(key) && reads_path && (is_for_readers || clients.v2),
         v3: reads_v3 && (is_for_readers || clients.v3),
     };
     Granted { keys, clients }
@@ -97,10 +97,10 @@ impl HistoryReader {
         proofs: &Proofs<'_>,
         request: &mut HistoryRequest,
     ) -> Result<Self, Obstacle> {
-        if access.settings.key_history == KeyHistory::Off {
+        if access.key_history(node) == KeyHistory::Off {
             return Err(Obstacle::TurnedOff(TURNED_OFF));
         }
-        if !access.settings.has_v2 && !request.apis().v3 {
+        if !access.has_v2(node) && !request.apis().v3 {
             return Err(Obstacle::TurnedOff(NO_V2));
         }
 
@@ -116,7 +116,7 @@ impl HistoryReader {
         let apis = request.apis();
         *apis = ApiSet { v2: apis.v2 && granted.keys.v2, v3: apis.v3 && granted.keys.v3 };
         if *apis == ApiSet::default() {
-            return Err(reader.rejection(access.settings.key_history, proofs));
+            return Err(reader.rejection(access.key_history(node), proofs));
         }
         if let HistoryRequest::Changes { query, .. } = request {
             query.shows_clients = granted.clients;

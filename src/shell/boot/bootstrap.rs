@@ -19,7 +19,8 @@ use ringd_storage::members::KnownMember;
 use ringd_storage::recover::{Recovered, note_empty_start};
 use ringd_storage::remedy;
 
-use super::identity::{ClusterFacts, FirstStart, ask, founding_identity, initial_members};
+use super::etcd::join::ask_cluster;
+use super::identity::{ClusterFacts, FirstStart, founding_identity, initial_members};
 use super::{StartError, peer_urls};
 use crate::config::url::{self, Url};
 use crate::config::{ClusterState, Config};
@@ -60,7 +61,7 @@ pub async fn begin(config: &Config, tls: &Rc<TlsContext>, wal_dir: &FsMedium) ->
         ClusterState::Auto if is_only_member(config) => bootstrap_alone(config)?,
         ClusterState::Auto => decide_by_others(config, tls).await,
     };
-    if first_start.members.len() > 1 && first_start.may_have_forgotten {
+    if first_start.members.len() > 1 && first_start.may_have_forgotten && first_start.etcd.is_none() {
         note_empty_start(wal_dir)?;
     }
     Ok(first_start)
@@ -79,12 +80,23 @@ async fn bootstrap(config: &Config, tls: &Rc<TlsContext>) -> Result<FirstStart, 
             return Err(StartError::Config(already_bootstrapped(config, identity.member, members)));
         }
     }
+
+    // etcd's first entries differ from ringd's, so this member gets them from the leader.
+    let mut answers = responses.iter().filter_map(|(_, response)| response.as_ref().ok());
+    if let Some(facts) = answers.find(|facts| facts.cluster == identity.cluster && facts.etcd.is_some()) {
+        return Ok(joining(identity, facts));
+    }
+
     let may_have_forgotten = conclude(config, identity, &responses).await != Decision::Bootstrap;
-    Ok(FirstStart { identity, members: initial_members(config), founds: true, may_have_forgotten })
+    Ok(FirstStart { identity, members: initial_members(config), founds: true, may_have_forgotten, etcd: None })
+}
+
+fn joining(identity: Identity, facts: &ClusterFacts) -> FirstStart {
+    FirstStart { identity, members: facts.members.clone(), founds: false, may_have_forgotten: true, etcd: facts.etcd }
 }
 
 /// etcd's message, with advice.
-fn already_bootstrapped(config: &Config, own: MemberId, members: &[Member]) -> String {
+pub(super) fn already_bootstrapped(config: &Config, own: MemberId, members: &[Member]) -> String {
     let members: Vec<KnownMember> = members.iter().map(|member| member.record().into()).collect();
     let (own, others): (Vec<_>, Vec<_>) = members.iter().partition(|member| member.id == own);
     let (own, data_dir) = (own[0], config.data_dir.display());
@@ -100,6 +112,13 @@ fn already_bootstrapped(config: &Config, own: MemberId, members: &[Member]) -> S
 }
 
 async fn join(config: &Config, tls: &TlsContext) -> Result<FirstStart, StartError> {
+    let facts = find_cluster(config, tls).await?;
+    let own = peer_urls::match_members(&config.initial_cluster, &facts.members, &config.name).await;
+    Ok(joining(Identity { cluster: facts.cluster, member: own.map_err(StartError::Config)? }, &facts))
+}
+
+/// Asks the other members of `--initial-cluster` until one with data answers.
+pub(super) async fn find_cluster(config: &Config, tls: &TlsContext) -> Result<ClusterFacts, StartError> {
     let urls = other_urls(config);
     if urls.is_empty() {
         return Err(StartError::Config(
@@ -110,13 +129,13 @@ async fn join(config: &Config, tls: &TlsContext) -> Result<FirstStart, StartErro
     }
 
     let mut rounds = 0;
-    let (cluster, members) = 'found: loop {
+    loop {
         for url in &urls {
-            let response = ask(tls, url, ASK_LIMIT).await;
+            let response = ask_cluster(tls, url, ASK_LIMIT).await;
             let response = response
                 .and_then(|facts| if facts.members.is_empty() { Err("it has no data".to_owned()) } else { Ok(facts) });
             match response {
-                Ok(facts) => break 'found (facts.cluster, facts.members),
+                Ok(facts) => return Ok(facts),
                 Err(error) if rounds % ROUNDS_PER_MESSAGE == 0 => {
                     tracing::warn!("could not get cluster response from {url}: {error}; trying again");
                 }
@@ -128,12 +147,7 @@ async fn join(config: &Config, tls: &TlsContext) -> Result<FirstStart, StartErro
         supervisor::waiting().await;
         rounds += 1;
         Timer::new(JOIN_PAUSE).await;
-    };
-
-    let own =
-        peer_urls::match_members(&config.initial_cluster, &members, &config.name).await.map_err(StartError::Config)?;
-    let identity = Identity { cluster, member: own };
-    Ok(FirstStart { identity, members, founds: false, may_have_forgotten: true })
+    }
 }
 
 /// The answers of the other members, by name.
@@ -157,7 +171,7 @@ fn bootstrap_alone(config: &Config) -> io::Result<FirstStart> {
     let founding = founding_identity(config).expect("`peer_urls::check` has found this member in the initial cluster");
     let identity = Identity { cluster: ClusterId::new(random_u64()?.max(1)), ..founding };
     tracing::info!("bootstrapping cluster {}, because --initial-cluster names no other member", identity.cluster);
-    Ok(FirstStart { identity, members: initial_members(config), founds: true, may_have_forgotten: false })
+    Ok(FirstStart { identity, members: initial_members(config), founds: true, may_have_forgotten: false, etcd: None })
 }
 
 /// Asks the other members until it is certain whether to bootstrap a cluster or to join an existing one.
@@ -167,20 +181,18 @@ async fn decide_by_others(config: &Config, tls: &Rc<TlsContext>) -> FirstStart {
     let (mut pause, mut logged) = (PAUSE_MIN, String::new());
 
     loop {
-        let mut responses = ask_others(config, tls, AUTO_ASK_LIMIT).await;
+        let responses = ask_others(config, tls, AUTO_ASK_LIMIT).await;
         let reason = match conclude(config, founding, &responses).await {
             Decision::Bootstrap => {
                 tracing::info!("bootstrapping cluster {}: no other member knows of an existing one", founding.cluster);
                 let members = initial_members(config);
-                return FirstStart { identity: founding, members, founds: true, may_have_forgotten: false };
+                return FirstStart { identity: founding, members, founds: true, may_have_forgotten: false, etcd: None };
             }
             Decision::Join(identity) => {
-                let mut known = responses.iter_mut().filter_map(|(_, response)| response.as_mut().ok());
-                let members =
-                    known.find(|facts| !facts.members.is_empty()).map(|facts| std::mem::take(&mut facts.members));
+                let mut known = responses.iter().filter_map(|(_, response)| response.as_ref().ok());
+                let facts = known.find(|facts| !facts.members.is_empty()).expect("a member has reported its log");
                 tracing::info!("joining the existing cluster {} as member {}", identity.cluster, identity.member);
-                let members = members.unwrap_or_default();
-                return FirstStart { identity, members, founds: false, may_have_forgotten: true };
+                return joining(identity, facts);
             }
             Decision::Wait(reason) => reason,
         };
@@ -209,7 +221,7 @@ async fn ask_others(config: &Config, tls: &Rc<TlsContext>, limit: Duration) -> R
             glommio::spawn_local(async move {
                 let mut response = Err("it has no URL".to_owned());
                 for url in &urls {
-                    response = ask(&tls, url, limit).await.map_err(|error| format!("{url}: {error}"));
+                    response = ask_cluster(&tls, url, limit).await.map_err(|error| format!("{url}: {error}"));
                     if response.is_ok() {
                         break;
                     }

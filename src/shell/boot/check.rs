@@ -8,12 +8,13 @@ use std::path::Path;
 
 use ringd_input::visible;
 use ringd_storage::datadir::{DataDir, examine, warn_of_access};
+use ringd_storage::etcd::exchange;
 use ringd_storage::fs::FsMedium;
 use ringd_storage::recover::holds_wal;
 use ringd_storage::{etcd_file, foreign};
 use rustix::fs::{Access, access};
 
-use super::{peer_urls, role};
+use super::{etcd, peer_urls, role};
 use crate::config::container::PROXY_HAS_NO_USERS;
 use crate::config::flags::{SettingSource, shown_value};
 use crate::config::joining::{Joining, ProxyMode};
@@ -54,6 +55,7 @@ pub fn report(config: &Config, others: Vec<String>) -> (String, bool) {
         let _ = writeln!(text, "  {name:<12} {}", visible(&value));
     }
 
+    let directory_errors = report_directory(config, &mut text);
     let date_errors = report_certificates(config, &mut text);
 
     for notice in &config.notices {
@@ -71,7 +73,7 @@ pub fn report(config: &Config, others: Vec<String>) -> (String, bool) {
         let _ = writeln!(text, "warning: {warning}");
     }
 
-    let problems = [errors, problems(config), date_errors, others].concat();
+    let problems = [errors, problems(config), directory_errors, date_errors, others].concat();
     for problem in &problems {
         let _ = writeln!(text, "error: {problem}");
     }
@@ -82,6 +84,25 @@ pub fn report(config: &Config, others: Vec<String>) -> (String, bool) {
         "the configuration cannot be used\n"
     });
     (text, problems.is_empty())
+}
+
+/// Appends what a start would do with files of etcd to `text`. Returns the errors about the content of the data directory.
+fn report_directory(config: &Config, text: &mut String) -> Vec<String> {
+    if is_exchanging(config) {
+        text.push_str("note: a start completes the exchange of etcd's files for ringd's; the way back is closed\n");
+        return Vec::new();
+    }
+    if etcd::owns_directory(config) {
+        return etcd::report::append(config, text);
+    }
+
+    let unusable = examine(&config.data_dir, config.wal_dir.as_deref()).err();
+    let is_restored_again = config.restore_from.is_some() && DataDir::is_marked_incomplete(&config.data_dir);
+    Vec::from_iter(unusable.filter(|_| !is_restored_again).map(|error| error.to_string()))
+}
+
+fn is_exchanging(config: &Config) -> bool {
+    exchange::is_pending(&config.data_dir, config.wal_dir.as_deref())
 }
 
 /// Appends the dates of all certificates and the warnings about them to `text`. Returns the errors.
@@ -182,9 +203,6 @@ fn problems(config: &Config) -> Vec<String> {
     for dir in config.directories() {
         problems.extend(usable_directory(dir).err());
     }
-    let unusable = examine(&config.data_dir, config.wal_dir.as_deref()).err();
-    let is_restored_again = config.restore_from.is_some() && DataDir::is_marked_incomplete(&config.data_dir);
-    problems.extend(unusable.filter(|_| !is_restored_again).map(|error| error.to_string()));
 
     for settings in [&config.client_tls, &config.peer_tls] {
         problems.extend(tls::files::check(settings).err());
@@ -240,6 +258,10 @@ fn usable_directory(dir: &Path) -> Result<(), String> {
 /// Whether there is a write-ahead log. Returns false after an error. [`usable_directory`] and [`examine`] report the
 /// causes of most errors.
 fn has_log(config: &Config) -> bool {
+    if is_exchanging(config) || etcd::owns_directory(config) {
+        return true;
+    }
+
     let dir = role::wal_dir(config);
     dir.is_dir()
         && foreign::check_directory(&dir).is_ok()

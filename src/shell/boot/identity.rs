@@ -8,6 +8,7 @@ use ringd_storage::format::Identity;
 use ringd_storage::ids::ClusterId;
 use ringd_storage::payload::FormatLevel;
 
+use super::etcd::join::EtcdCluster;
 use crate::api::peer_members;
 use crate::config::Config;
 use crate::config::url::Url;
@@ -26,6 +27,8 @@ pub struct FirstStart {
     pub founds: bool,
     /// Whether this member may have had a log with acknowledged entries or votes, which is lost.
     pub may_have_forgotten: bool,
+    /// Set if this member joins a cluster that runs etcd.
+    pub etcd: Option<EtcdCluster>,
 }
 
 /// The answer of another member.
@@ -36,6 +39,10 @@ pub struct ClusterFacts {
     pub members: Vec<Member>,
     /// Whether there was an election since the cluster was bootstrapped.
     pub had_election: bool,
+    /// Whether the members came without a term, as from etcd and from ringd in a trial.
+    pub lacks_term: bool,
+    /// Only set by [`super::etcd::join::ask_cluster`].
+    pub etcd: Option<EtcdCluster>,
 }
 
 /// The members of `--initial-cluster`.
@@ -84,10 +91,12 @@ pub async fn ask(tls: &TlsContext, url: &Url, limit: Duration) -> Result<Cluster
     let http_client::HttpResponse { raw_head, body, .. } = response.map_err(|error| error.to_string())?;
     let head = parse_response(&raw_head).ok().flatten().ok_or("its answer is not HTTP")?;
     match (head.status, head.cluster) {
-        (503, Some(cluster)) => Ok(ClusterFacts { cluster, members: Vec::new(), had_election: false }),
+        (503, Some(cluster)) => {
+            Ok(ClusterFacts { cluster, members: Vec::new(), had_election: false, lacks_term: false, etcd: None })
+        }
         (200, Some(cluster)) => {
-            let had_election = head.term != Some(BOOTSTRAP_TERM);
-            Ok(ClusterFacts { cluster, members: peer_members::parse(&body)?, had_election })
+            let (had_election, lacks_term) = (head.term != Some(BOOTSTRAP_TERM), head.term.is_none());
+            Ok(ClusterFacts { cluster, members: peer_members::parse(&body)?, had_election, lacks_term, etcd: None })
         }
         (status, _) => Err(format!("it answered with status {status}")),
     }

@@ -5,6 +5,7 @@ pub mod bootstrap;
 pub mod check;
 pub(crate) mod discovery;
 mod discovery_v3;
+pub mod etcd;
 pub mod identity;
 pub mod load;
 pub mod open;
@@ -31,6 +32,10 @@ pub enum StartError {
     Create(#[from] ringd_storage::wal::CreateError),
     #[error("cannot write the first records of the log: {0}")]
     Bootstrap(String),
+    #[error(transparent)]
+    EtcdDir(#[from] ringd_storage::etcd::dir::DirError),
+    #[error("cannot start in place of etcd, whose data is unchanged: {0}")]
+    Import(String),
     #[error("cannot restore from {0}")]
     Restore(String),
     #[error(transparent)]

@@ -7,18 +7,19 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ringd_storage::datadir::DataDir;
+use ringd_storage::etcd::trial_files::TrialFiles;
 use ringd_storage::format::{HardState, Identity, SEGMENT_BYTES, SnapshotMarker, TAIL_CUT_NAME};
 use ringd_storage::fs::FsMedium;
 use ringd_storage::ids::ClusterId;
 use ringd_storage::payload::FormatLevel;
-use ringd_storage::recover::{TORN_END, clear_tail_cut, holds_wal};
+use ringd_storage::recover::{Recovered, TORN_END, clear_tail_cut, holds_wal};
 use ringd_storage::snapshot::LONG_VALUE_BYTES;
 use ringd_storage::usage::Usage;
 use ringd_storage::wal::{Wal, WalOptions};
 
 use super::StartError;
-use super::load::{self, LoadProgress};
-use super::{bootstrap, identity, restart, restore};
+use super::load::{self, LoadProgress, LoadedSnapshot};
+use super::{bootstrap, etcd, identity, restart, restore};
 use crate::config::comparison::ComparisonSettings;
 use crate::config::url::Url;
 use crate::config::{ClusterState, Config, REQUEST_BYTES_MAX};
@@ -39,7 +40,7 @@ use crate::wire::peer_frame::FRAME_BYTES_MAX;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Size of the first segment of a new log. It is filled with zeros before the member can start, and a segment of normal
 /// size would take seconds on a busy disk. Later segments are created in the background.
-const FIRST_SEGMENT_BYTES: u64 = 4 << 20;
+pub(super) const FIRST_SEGMENT_BYTES: u64 = 4 << 20;
 /// Maximum size of the log while it also keeps entries for slow followers. About this much is written while a
 /// follower receives a snapshot of a few gigabytes, and the follower needs these entries next.
 const LAGGING_BYTES_MAX: u64 = 256 << 20;
@@ -62,11 +63,97 @@ pub struct Opened {
     /// Why the end of the log may be missing: the text of the file [`TAIL_CUT_NAME`] in the WAL directory. Empty if
     /// nothing is missing, or if the file is empty.
     pub tail_cut_reason: String,
+    /// etcd's files, if they have to stay valid.
+    pub trial: Option<TrialFiles>,
+    pub resources: Resources,
+}
+
+/// The result of [`load::recover`].
+type Loaded = (Recovered<FsMedium>, State, LoadedSnapshot);
+
+/// The directory with ringd's files, and the limits that follow from its disks and from the memory.
+pub struct Resources {
+    pub directory: DataDir,
+    pub usage: Usage,
+    pub memory: MemoryBudget,
+    disk: DiskBudget,
+    store_options: StoreOptions,
+    pub(super) wal_options: WalOptions,
+}
+
+impl Resources {
+    /// Locks the data directory, and creates it if necessary. `None` if it belongs to etcd, and has to be checked first.
+    ///
+    /// # Errors
+    /// The directory is in use or can't be used.
+    pub fn open(config: &Config) -> Result<Option<Self>, StartError> {
+        if etcd::owns_directory(config) {
+            return Ok(None);
+        }
+        Self::new(config, DataDir::open(&config.data_dir, config.wal_dir.as_deref())?).map(Some)
+    }
+
+    pub(super) fn new(config: &Config, directory: DataDir) -> Result<Self, StartError> {
+        let memory = MemoryBudget::new(config, &directory);
+        let usage = Usage::measure(directory.wal(), directory.snap())?;
+        let disk = DiskBudget::new(&usage, config.limits.body_bytes_max.max(config.v3_limits.request_bytes_max as u64));
+
+        let store_options = StoreOptions {
+            hash_seed: random_u64()?,
+            history_events_max: config.history_events,
+            history_bytes_max: usize::try_from(memory.history.min(disk.history_bytes)).unwrap_or(usize::MAX),
+        };
+        let wal_options =
+            WalOptions { epoch_seed: random_u64()?, segment_bytes: disk.segment_bytes, ..WalOptions::default() };
+        Ok(Self { directory, usage, memory, disk, store_options, wal_options })
+    }
+
+    /// A message if the largest write doesn't fit into a segment.
+    pub(super) fn too_small(&self, config: &Config) -> Option<String> {
+        let write_bytes_max = self.disk.segment_bytes - reserve_bytes(self.disk.segment_bytes);
+        (config.v3_limits.request_bytes_max as u64 > write_bytes_max).then(|| {
+            format!(
+                "--max-request-bytes is {}, but this disk is too small for writes of more than {write_bytes_max} bytes: \
+                 reduce the setting or use a larger disk",
+                config.v3_limits.request_bytes_max
+            )
+        })
+    }
+
+    pub(super) async fn recover(&self, on_progress: impl Fn(LoadProgress)) -> Result<Loaded, StartError> {
+        let log_options = (self.wal_options, NodeStart::selection(self.memory.ceilings.log));
+        let loading = (&self.store_options, self.memory.size.threshold_at_start());
+        load::recover(self.directory.wal().clone(), self.directory.snap(), log_options, loading, on_progress).await
+    }
+
+    /// Creates the node. `is_restored` is set at the first start after `snapshot restore`.
+    pub(super) fn into_opened(
+        self,
+        config: &Config,
+        (recovered, state, values): Loaded,
+        is_restored: bool,
+    ) -> Result<Opened, StartError> {
+        self.directory.note_owner(&recovered.identity)?;
+
+        let placement =
+            PlacementPolicy { memory_max: self.memory.size.capacity().values, value_bytes_min: LONG_VALUE_BYTES };
+        Ok(Opened {
+            node: build_node(config, &recovered, state, is_restored, &self).map_err(StartError::Config)?,
+            files: SnapshotFiles::new(self.directory.snap().clone(), placement, values.as_ref()),
+            wal: recovered.wal,
+            snapshot: recovered.snapshot.map(|(meta, _)| meta.marker),
+            identity: recovered.identity,
+            initial_members: Vec::new(),
+            tail_cut_reason: String::new(),
+            trial: None,
+            resources: self,
+        })
+    }
 }
 
 /// Opens the data directory. While a new member asks the other members about their cluster, `on_founding` gets the
 /// cluster that this member would bootstrap, and `None` afterwards. A member that looks for copies of its data passes its
-/// cluster, too. `on_progress` is called while a snapshot is read.
+/// cluster, too. `on_progress` is called while a snapshot is read. `resources` is the result of [`Resources::open`].
 ///
 /// # Errors
 /// Any file that can't be read, and settings that don't allow a start.
@@ -75,27 +162,10 @@ pub async fn open_node(
     tls: &Rc<TlsContext>,
     on_founding: impl Fn(Option<ClusterId>),
     on_progress: impl Fn(LoadProgress),
-    directory: &DataDir,
-    usage: &Usage,
-    memory: &MemoryBudget,
+    resources: Option<Resources>,
 ) -> Result<Opened, StartError> {
-    let budget = DiskBudget::new(usage, config.limits.body_bytes_max.max(config.v3_limits.request_bytes_max as u64));
-    let write_bytes_max = budget.segment_bytes - reserve_bytes(budget.segment_bytes);
-    let too_small = (config.v3_limits.request_bytes_max as u64 > write_bytes_max).then(|| {
-        format!(
-            "--max-request-bytes is {}, but this disk is too small for writes of more than {write_bytes_max} bytes: reduce \
-             the setting or use a larger disk",
-            config.v3_limits.request_bytes_max
-        )
-    });
-
-    let store_options = StoreOptions {
-        hash_seed: random_u64()?,
-        history_events_max: config.history_events,
-        history_bytes_max: usize::try_from(memory.history.min(budget.history_bytes)).unwrap_or(usize::MAX),
-    };
-    let options =
-        WalOptions { epoch_seed: random_u64()?, segment_bytes: budget.segment_bytes, ..WalOptions::default() };
+    let Some(resources) = resources else { return etcd::start::open_node(config, tls, None, on_progress).await };
+    let (directory, options, too_small) = (&resources.directory, resources.wal_options, resources.too_small(config));
     let wal_dir = directory.wal().clone();
 
     let restoring = restore::open_file(config, directory).await?;
@@ -113,15 +183,17 @@ pub async fn open_node(
         on_founding(founding.map(|identity| identity.cluster));
         let first_start = bootstrap::begin(config, tls, &wal_dir).await?;
         on_founding(None);
+        if first_start.etcd.is_some() {
+            drop(resources);
+            return etcd::start::open_node(config, tls, Some(first_start), on_progress).await;
+        }
+
         let first = WalOptions { segment_bytes: FIRST_SEGMENT_BYTES.min(options.segment_bytes), ..options };
         Wal::create(wal_dir.clone(), first_start.identity, first)?;
         (initial_members, founds) = (first_start.members, Some(first_start.founds));
     }
 
-    let log_options = (options, NodeStart::selection(memory.ceilings.log));
-    let loading = (&store_options, memory.size.threshold_at_start());
-    let (mut recovered, mut state, mut values) =
-        load::recover(wal_dir.clone(), directory.snap(), log_options, loading, &on_progress).await?;
+    let (mut recovered, mut state, mut values) = resources.recover(&on_progress).await?;
 
     for reason in &recovered.passed_over {
         tracing::warn!("a snapshot cannot be used, so an older one or the whole log is read: {reason}");
@@ -161,8 +233,7 @@ pub async fn open_node(
             (true, Some(restoring)) => {
                 restoring.begin(directory.snap(), &mut recovered).await?;
                 drop(recovered);
-                let read = load::recover(wal_dir, directory.snap(), log_options, loading, on_progress);
-                (recovered, state, values) = read.await?;
+                (recovered, state, values) = resources.recover(on_progress).await?;
             }
             (false, _) => {}
         }
@@ -185,20 +256,8 @@ pub async fn open_node(
         }
     }
 
-    directory.note_owner(&recovered.identity)?;
-
-    let placement = PlacementPolicy { memory_max: memory.size.capacity().values, value_bytes_min: LONG_VALUE_BYTES };
-    let node = build_node(config, &recovered, state, is_restored, &store_options, &budget, memory)
-        .map_err(StartError::Config)?;
-    Ok(Opened {
-        node,
-        files: SnapshotFiles::new(directory.snap().clone(), placement, values.as_ref()),
-        wal: recovered.wal,
-        snapshot: recovered.snapshot.map(|(meta, _)| meta.marker),
-        identity: recovered.identity,
-        initial_members,
-        tail_cut_reason,
-    })
+    let opened = resources.into_opened(config, (recovered, state, values), is_restored)?;
+    Ok(Opened { initial_members, tail_cut_reason, ..opened })
 }
 
 /// The value of `--initial-advertise-peer-urls`, if it is set. The default is a local address, which other members can't
@@ -209,15 +268,12 @@ pub fn given_peer_urls(config: &Config) -> &[Url] {
     if is_given { &config.initial_advertise_peer_urls } else { &[] }
 }
 
-/// `is_restored` is set at the first start after `snapshot restore`.
 fn build_node(
     config: &Config,
-    recovered: &ringd_storage::recover::Recovered<FsMedium>,
+    recovered: &Recovered<FsMedium>,
     state: State,
     is_restored: bool,
-    store_options: &StoreOptions,
-    budget: &DiskBudget,
-    memory: &MemoryBudget,
+    Resources { store_options, disk: budget, memory, .. }: &Resources,
 ) -> Result<Node, String> {
     let heartbeat = config.heartbeat_interval.as_millis().max(1);
     let ticks = |duration: Duration| usize::try_from(duration.as_millis().div_ceil(heartbeat)).unwrap_or(usize::MAX);

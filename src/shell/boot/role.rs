@@ -8,8 +8,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use ringd_storage::datadir;
+use ringd_storage::etcd::exchange;
 
-use super::{StartError, discovery, discovery_v3, identity, peer_urls, restore, srv};
+use super::{StartError, discovery, discovery_v3, etcd, identity, peer_urls, restore, srv};
 use crate::api::v2::discovery::{DiscoveryClient, DiscoveryError};
 use crate::config::joining::{Joining, ProxyMode};
 use crate::config::url::{self, Url};
@@ -61,10 +62,17 @@ pub fn log_start(config: &Config) -> Result<(), StartError> {
 /// [`StartError::DataDir`] or `Io` if the data directory can't be used, otherwise [`StartError::Config`] with etcd's
 /// message.
 pub async fn decide(config: &Config) -> Result<ProcessRole, StartError> {
-    restore::discard_interrupted(config)?;
+    if exchange::resume(&config.data_dir, config.wal_dir.as_deref())? {
+        tracing::info!("completed the interrupted exchange of etcd's files for ringd's: the way back is closed");
+    }
+
     // Reports an unusable data directory before a port is opened, and before this member registers with a discovery
     // service.
-    datadir::examine(&config.data_dir, config.wal_dir.as_deref())?;
+    let is_etcds = etcd::owns_directory(config);
+    if !is_etcds {
+        restore::discard_interrupted(config)?;
+        datadir::examine(&config.data_dir, config.wal_dir.as_deref())?;
+    }
 
     let (used, unknown) = previous_use(&config.data_dir)?;
     for name in unknown {
@@ -86,7 +94,7 @@ pub async fn decide(config: &Config) -> Result<ProcessRole, StartError> {
     }
 
     let wal_dir = wal_dir(config);
-    if holds_log(&wal_dir)? {
+    if is_etcds || holds_log(&wal_dir)? {
         if config.joining.discovery.is_some() || config.joining.v3_discovery.is_some() {
             tracing::warn!(
                 "discovery token ignored since a cluster has already been initialized. Valid log found at {:?}",
@@ -244,6 +252,7 @@ fn previous_use(data_dir: &Path) -> Result<(DirectoryUse, Vec<String>), StartErr
                 let text = "invalid datadir. Both member and proxy directories exist.";
                 return Err(StartError::Config(text.to_owned()));
             }
+            ("member.ringd" | "member.etcd", _) => used,
             _ => {
                 unknown.push(name);
                 used

@@ -50,6 +50,12 @@ impl MemoryBudget {
         budget
     }
 
+    /// The memory of a member that has no directory for its files yet.
+    #[must_use]
+    pub fn size_of(config: &Config) -> MemorySize {
+        MemorySize { setting: config.memory, available: memory::available().unwrap_or(UNKNOWN_BYTES) }
+    }
+
     /// Like [`Self::new`], for a proxy. Only the v2 proxy has the flags of a member.
     #[must_use]
     pub fn of_proxy(config: Option<&Config>) -> Self {

@@ -104,7 +104,7 @@ fn offered<'a>(
         Listeners::Peers => conn.is_peer(),
     };
     let is_enabled = match (row.group, &route) {
-        (RouteGroup::V2, _) => front.access.settings.has_v2,
+        (RouteGroup::V2, _) => front.access.has_v2(&front.member.node.borrow()),
         (RouteGroup::Gateway, _) => front.limits.v3.has_gateway,
         (_, Route::Console(_)) => front.console.is_some(),
         (_, Route::Pprof(_)) => front.profiler.is_enabled(),

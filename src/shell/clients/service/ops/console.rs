@@ -99,14 +99,16 @@ pub fn serve(
         }
         (Method::Get, kind @ (ConsolePath::List | ConsolePath::Value)) => match PageRequest::parse(query) {
             Ok(request) if request.is_v3 => return keys(calls, call, &request, out),
-            Ok(_) if !front.access.settings.has_v2 => reject(front, out, 404, "the v2 API is turned off", call.context),
+            Ok(_) if !front.access.has_v2(&front.member.node.borrow()) => {
+                reject(front, out, 404, "the v2 API is turned off", call.context)
+            }
             Ok(request) => return tree(calls, call, request, kind == ConsolePath::Value, out),
             Err(why) => reject(front, out, 400, &why, call.context),
         },
         (Method::Get, ConsolePath::Metrics) => return ask_member(calls, call, console, &Route::Metrics, query, out),
         (Method::Get, ConsolePath::Vars) => return ask_member(calls, call, console, &Route::DebugVars, query, out),
         (Method::Get, ConsolePath::Apis) => {
-            let served: &[u8] = if front.access.settings.has_v2 { &[2, 3] } else { &[3] };
+            let served: &[u8] = if front.access.has_v2(&front.member.node.borrow()) { &[2, 3] } else { &[3] };
             let has_auth = |api: &u8| if *api == 2 { Api::V2 } else { Api::V3 }.has_auth(&front.member.node.borrow());
             let locked: Vec<u8> = served.iter().copied().filter(has_auth).collect();
             let date = front.responder.date(clock::now());

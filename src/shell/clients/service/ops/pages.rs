@@ -41,7 +41,8 @@ pub fn serve(front: &Frontend, call: &HttpCall<'_>, route: &Route<'_>, out: &mut
             });
         }
         Route::PeerMembers => {
-            let head = ResponseHead { raft: Some(raft_position(&node)), ..of_cluster };
+            // etcd sends no term, and a new member recognizes a trial by that.
+            let head = ResponseHead { raft: (!node.is_in_trial()).then(|| raft_position(&node)), ..of_cluster };
             append_response(out, &head, |out| peer_members::render(out, node.members()));
         }
         Route::MembersLeader if method == Method::Get => match node.members().get(node.leader()) {

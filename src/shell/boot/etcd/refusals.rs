@@ -1,0 +1,156 @@
+//! The reasons why ringd doesn't start in place of etcd. Each one names its remedy.
+
+use std::ops::RangeInclusive;
+
+use ringd_storage::payload::origin::EtcdVersion;
+use ringd_storage::usage::Usage;
+
+use super::estimate::{DiskNeed, mib};
+use super::survey::Survey;
+use crate::config::Config;
+use crate::shell::boot::StartError;
+use crate::shell::memory::size::MemorySize;
+
+const VERSIONS: RangeInclusive<EtcdVersion> = EtcdVersion::V3_4..=EtcdVersion::V3_7;
+/// A new or restored cluster has these versions until its leader has reached all members.
+pub const UNDECIDED: [EtcdVersion; 2] = [EtcdVersion { major: 0, minor: 0 }, EtcdVersion { major: 3, minor: 0 }];
+
+/// Whether this member takes over at its start, without a trial.
+pub fn takes_over(config: &Config, survey: &Survey) -> bool {
+    config.force_new_cluster || survey.is_only_voter()
+}
+
+/// All reasons against a start on etcd's directory.
+pub fn of_directory(config: &Config, survey: &Survey, space: &Usage, memory: MemorySize) -> Vec<String> {
+    let is_trial = !takes_over(config, survey);
+    let mut reasons = [of_cluster(survey.version, survey.is_downgrading), of_settings(config, is_trial)].concat();
+
+    if let Some((index, why)) = &survey.unknown_entry {
+        reasons.push(format!(
+            "ringd can't apply entry {index} of etcd's log ({why}): start etcd again, write a key, and stop etcd with SIGTERM, \
+             so that its database contains this entry"
+        ));
+    }
+
+    for DiskNeed { flag, needed, available } in survey.size.disk_needs(space, is_trial) {
+        if needed > available {
+            reasons.push(format!(
+                "ringd needs {} MiB besides etcd's files on the disk of {flag}, which has {} MiB: enlarge the disk, or start \
+                 etcd again, and run `etcdctl compaction` and `etcdctl defrag`",
+                mib(needed),
+                available >> 20
+            ));
+        }
+    }
+
+    reasons.extend(of_memory(survey.size.memory_bytes, memory));
+    reasons
+}
+
+pub fn of_cluster(version: EtcdVersion, is_downgrading: bool) -> Vec<String> {
+    let mut reasons = Vec::new();
+    if !VERSIONS.contains(&version) && !UNDECIDED.contains(&version) {
+        let (oldest, newest) = VERSIONS.into_inner();
+        let remedy = if version < oldest { "upgrade all members of etcd first" } else { "use a newer ringd" };
+        reasons.push(format!(
+            "the cluster has version {version}, and ringd can replace etcd {oldest} to {newest}: {remedy}, or move the data \
+             to a new cluster with `ringctl migrate`"
+        ));
+    }
+
+    if is_downgrading {
+        let text = "a downgrade of etcd is in progress: complete it with etcd, or run `etcdctl downgrade cancel`";
+        reasons.push(text.to_owned());
+    }
+    reasons
+}
+
+/// `is_trial` tells whether other members may run etcd.
+pub fn of_settings(config: &Config, is_trial: bool) -> Vec<String> {
+    let reasons = [
+        (
+            config.restore_from.is_some(),
+            "--ringd-restore-from only works for a new cluster: omit the flag to continue etcd's cluster, or choose another \
+             --data-dir",
+        ),
+        (
+            config.archive_dir.is_some(),
+            "--ringd-archive-dir can't be used yet, because each start on etcd's directory begins a new log: add the flag \
+             after the takeover",
+        ),
+        (
+            is_trial && config.peer_secret_file.is_some(),
+            "etcd doesn't support --ringd-peer-secret-file: add the flag after all members were replaced",
+        ),
+    ];
+    reasons.into_iter().filter(|(applies, _)| *applies).map(|(_, text)| text.to_owned()).collect()
+}
+
+/// Above its capacity, a member would reject writes or end.
+pub fn of_memory(needed_bytes: u64, memory: MemorySize) -> Option<String> {
+    let capacity = memory.capacity().fixed;
+    (needed_bytes > capacity).then(|| {
+        format!(
+            "etcd's keys need at least {} MiB of memory, and this member's capacity is {} MiB: give it more memory \
+             (--ringd-memory, or the limit of its control group), or start etcd again, and run `etcdctl compaction`",
+            mib(needed_bytes),
+            capacity >> 20
+        )
+    })
+}
+
+/// Fails if there is any reason.
+pub fn check(reasons: impl IntoIterator<Item = String>) -> Result<(), StartError> {
+    let reasons = Vec::from_iter(reasons);
+    if reasons.is_empty() { Ok(()) } else { Err(StartError::Import(reasons.join("; also, "))) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::shell::boot::etcd::estimate::DataSize;
+
+    const MIB: u64 = 1 << 20;
+
+    fn reasons(survey: &Survey, space: Usage, memory: u64) -> String {
+        let config = Config::parse([], [], |_| Err(String::new())).unwrap();
+        of_directory(&config, survey, &space, MemorySize { setting: None, available: memory }).join("\n")
+    }
+
+    fn free(bytes: u64) -> Usage {
+        Usage { log: 0, snapshots: 0, log_free: bytes, snapshots_free: bytes, is_shared: true }
+    }
+
+    #[test]
+    fn only_known_and_undecided_versions_are_accepted() {
+        let reason = |version| of_cluster(EtcdVersion::parse(version).unwrap(), false).concat();
+        assert_eq!(["0.0", "3.0", "3.4", "3.5", "3.6", "3.7"].map(reason).concat(), "");
+        assert!(["2.3", "3.3"].map(reason).iter().all(|text| text.contains("upgrade all members")));
+        assert!(["3.8", "3.40", "4.0"].map(reason).iter().all(|text| text.contains("a newer ringd")));
+    }
+
+    #[test]
+    fn each_disk_needs_room() {
+        let size = DataSize { state_bytes: 100 * MIB, entries_bytes: 4 * MIB, ..DataSize::default() };
+        let mut survey = Survey { size, ..Survey::default() };
+        assert_eq!(reasons(&survey, free(420 * MIB), u64::MAX), "");
+        assert!(reasons(&survey, free(419 * MIB), u64::MAX).starts_with("ringd needs 420 MiB"));
+
+        let restarted = Usage { log: 20 * MIB, snapshots: 100 * MIB, ..free(300 * MIB) };
+        assert_eq!(reasons(&survey, restarted, u64::MAX), "", "the files of an earlier start are replaced");
+
+        let separate = Usage { log_free: 19 * MIB, is_shared: false, ..free(400 * MIB) };
+        let text = reasons(&survey, separate, u64::MAX);
+        assert!(text.contains("--wal-dir") && !text.contains("--data-dir"), "{text}");
+
+        survey.logged.voters.insert(survey.own);
+        assert_eq!(reasons(&survey, free(320 * MIB), u64::MAX), "", "a single member writes no checkpoints");
+    }
+
+    #[test]
+    fn the_keys_must_fit_into_the_capacity() {
+        let survey = Survey { size: DataSize { memory_bytes: 600 * MIB, ..DataSize::default() }, ..Survey::default() };
+        assert_eq!(reasons(&survey, free(u64::MAX), 1064 * MIB), "");
+        assert!(reasons(&survey, free(u64::MAX), 1000 * MIB).contains("at least 600 MiB of memory"));
+    }
+}

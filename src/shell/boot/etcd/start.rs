@@ -1,0 +1,204 @@
+//! Creates the node from etcd's data directory.
+//!
+//! 1. The directory is locked, read and checked before anything is written.
+//! 2. etcd can start on it after any error. Only `--force-new-cluster` exchanges the files here, as the last step.
+
+use std::rc::Rc;
+
+use ringd_storage::datadir::DataDir;
+use ringd_storage::etcd::dir::EtcdDir;
+use ringd_storage::etcd::trial_files::TrialFiles;
+use ringd_storage::format::{HardState, Identity, TAIL_CUT_NAME};
+use ringd_storage::fs::FsMedium;
+use ringd_storage::payload::FormatLevel;
+use ringd_storage::payload::origin::OriginRecord;
+use ringd_storage::recover::{Recovered, TORN_END, note_lost_end};
+use ringd_storage::usage::Usage;
+
+use super::estimate::{DataSize, measure_space, mib};
+use super::survey::Survey;
+use super::{copy, join, progress, refusals};
+use crate::config::Config;
+use crate::core::bootstrap::append_alone;
+use crate::shell::boot::identity::FirstStart;
+use crate::shell::boot::load::LoadProgress;
+use crate::shell::boot::open::{Opened, Resources};
+use crate::shell::boot::{StartError, restart, role};
+use crate::shell::memory::budget::MemoryBudget;
+use crate::shell::net::tls::files::TlsContext;
+
+/// Starts on etcd's directory. For a new member, `joining` has the answer of its cluster, and the directory is created.
+///
+/// # Errors
+/// The directory is in use or damaged, or ringd can't replace this member safely.
+pub async fn open_node(
+    config: &Config,
+    tls: &Rc<TlsContext>,
+    joining: Option<FirstStart>,
+    on_progress: impl Fn(LoadProgress),
+) -> Result<Opened, StartError> {
+    joining.iter().try_for_each(|first_start| join::check(config, first_start))?;
+    let (mut etcd, mut survey) = read(config, joining.as_ref().map(|first| first.identity), &on_progress).await?;
+    check(config, tls, &etcd, &survey).await?;
+
+    let (initial_members, cluster) = match joining {
+        Some(first_start) => (first_start.members, first_start.etcd),
+        None => {
+            join::resume(config, tls, &etcd, &survey).await.map(|facts| (facts.members, facts.etcd)).unwrap_or_default()
+        }
+    };
+    survey.version = cluster.map_or(survey.version, |cluster| cluster.version);
+    let takes_over = refusals::takes_over(config, &survey);
+
+    // A member that is alone can't get lost entries from anybody.
+    let tail_cut_reason = lost_end(&etcd).filter(|_| !takes_over);
+    let (directory, files) = etcd.begin_trial()?;
+    tail_cut_reason.iter().try_for_each(|reason| note_lost_end(directory.wal(), reason))?;
+
+    // etcd needs the space if the import has filled the disk.
+    let opened = match build(config, etcd, &survey, directory, on_progress).await {
+        Ok(opened) => opened,
+        Err(error) => {
+            files.abandon().unwrap_or_else(|failure| tracing::warn!("{failure}"));
+            return Err(error);
+        }
+    };
+
+    let trial = enter_stage(config, takes_over, files).await?;
+    Ok(Opened { initial_members, tail_cut_reason: tail_cut_reason.unwrap_or_default(), trial, ..opened })
+}
+
+/// Writes ringd's files into the empty `directory`, and recovers the node from them.
+async fn build(
+    config: &Config,
+    etcd: EtcdDir,
+    survey: &Survey,
+    directory: DataDir,
+    on_progress: impl Fn(LoadProgress),
+) -> Result<Opened, StartError> {
+    let mut resources = Resources::new(config, directory)?;
+    refusals::check(resources.too_small(config))?;
+    import(etcd, survey.size, &resources, &on_progress).await?;
+    resources.usage = Usage::measure(resources.directory.wal(), resources.directory.snap())?;
+
+    let (mut recovered, mut state, values) = resources.recover(&on_progress).await?;
+    if recovered.snapshot.is_none() {
+        state.origin = Some(OriginRecord { version: survey.version, ..OriginRecord::default() });
+        state.format_level = FormatLevel::LEVEL_5;
+    }
+    if config.force_new_cluster {
+        remove_others(survey, &mut recovered)?;
+    }
+
+    let opened = resources.into_opened(config, (recovered, state, values), false)?;
+    refusals::check(refusals::of_memory(opened.node.fixed_memory().total(), opened.resources.memory.size))?;
+    Ok(opened)
+}
+
+/// Locks and reads the directory, after creating it for the member `new`.
+async fn read(
+    config: &Config,
+    new: Option<Identity>,
+    on_progress: impl Fn(LoadProgress),
+) -> Result<(EtcdDir, Survey), StartError> {
+    let (data_dir, wal_dir) = (config.data_dir.clone(), config.wal_dir.clone());
+    let reading = progress::run("checking etcd's files", on_progress, move |progress| {
+        let etcd = match new {
+            Some(identity) => EtcdDir::create(&data_dir, wal_dir.as_deref(), identity)?,
+            None => EtcdDir::open(&data_dir, wal_dir.as_deref())?,
+        };
+        Survey::read(&etcd, progress).map(|survey| (etcd, survey))
+    });
+    reading.await
+}
+
+async fn check(config: &Config, tls: &Rc<TlsContext>, etcd: &EtcdDir, survey: &Survey) -> Result<(), StartError> {
+    let space = measure_space(etcd, &config.data_dir, &role::wal_dir(config))?;
+    refusals::check(refusals::of_directory(config, survey, &space, MemoryBudget::size_of(config)))?;
+
+    restart::check_copy(config, tls, etcd.identity, &survey.logged, |_| ()).await?;
+    if config.force_new_cluster {
+        restart::check_forced_start(config, tls, etcd.identity, &survey.logged).await?;
+    }
+    Ok(())
+}
+
+/// Why the log may lack its last entries. The reason of an earlier start counts until the member has caught up.
+fn lost_end(etcd: &EtcdDir) -> Option<String> {
+    let Some(place) = &etcd.torn_end else {
+        let [wal, _] = etcd.own_directories();
+        return std::fs::read_to_string(wal?.join(TAIL_CUT_NAME)).ok();
+    };
+
+    tracing::warn!("removing an incomplete write from the end of etcd's log, in {place}: {TORN_END}");
+    Some(format!("its end was torn: {place}"))
+}
+
+async fn import(
+    etcd: EtcdDir,
+    size: DataSize,
+    resources: &Resources,
+    on_progress: impl Fn(LoadProgress),
+) -> Result<(), StartError> {
+    let total_bytes = size.state_bytes + size.entries_bytes;
+    tracing::info!(
+        versions = size.versions,
+        entries = size.entries,
+        "importing {} MiB of etcd's data, which takes about {} s",
+        mib(total_bytes),
+        size.seconds()
+    );
+
+    let (wal, snap) = (resources.directory.wal().clone(), resources.directory.snap().clone());
+    let log_options = (resources.wal_options, size.entries_bytes);
+    let copying = progress::run("importing etcd's data", on_progress, move |progress| {
+        progress.set_total(total_bytes);
+        let summary = copy::write_snapshot(&etcd, snap, progress)?;
+        copy::write_log(&etcd, wal, log_options, progress).map(|()| summary)
+    });
+
+    let lost_leases = copying.await?.lost_leases;
+    if lost_leases > 0 {
+        tracing::warn!(
+            "etcd's database lacks {lost_leases} leases to which keys are attached: they were created again with the maximum TTL"
+        );
+    }
+    Ok(())
+}
+
+/// Commits the whole log, and makes this member the only one. etcd's log also has membership changes that etcd has refused, so the
+/// members come from the survey.
+fn remove_others(survey: &Survey, recovered: &mut Recovered<FsMedium>) -> Result<(), StartError> {
+    let Identity { cluster, member } = recovered.identity;
+    let last = recovered.wal.last_raft_index();
+    tracing::warn!("forcing restart of member {member} in cluster {cluster} at commit index {last}");
+
+    let ids = survey.logged.members.iter().map(|member| member.id);
+    let (voters, learners): (Vec<_>, Vec<_>) = ids.partition(|id| survey.logged.voters.contains(id));
+    let state = HardState { commit: last, ..recovered.hard_state };
+    let append = append_alone(member, &voters, &learners, &[], &state).map_err(StartError::Bootstrap)?;
+    recovered.write(append.records()).map_err(|error| StartError::Bootstrap(error.to_string()))
+}
+
+/// Logs the stage. Returns the files for the mirror, unless the log already has entries that etcd can't read.
+async fn enter_stage(
+    config: &Config,
+    takes_over: bool,
+    mut files: TrialFiles,
+) -> Result<Option<TrialFiles>, StartError> {
+    if config.force_new_cluster {
+        for kept in glommio::executor().spawn_blocking(move || files.exchange()).await? {
+            tracing::info!("the way back is closed: etcd's files are kept in {}", kept.display());
+        }
+        return Ok(None);
+    }
+
+    match takes_over {
+        true => tracing::info!("this member is the only voter, so ringd takes over from etcd now"),
+        false => tracing::info!(
+            "this member is in a trial, and the way back is open: until the takeover, etcd can start with {} again",
+            config.data_dir.display()
+        ),
+    }
+    Ok(Some(files))
+}
