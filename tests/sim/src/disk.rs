@@ -24,6 +24,7 @@ use ringd_storage::format::{FrameHeader, SEGMENT_FLAG_ZEROED, SegmentHeader};
 use ringd_storage::medium::Medium;
 use ringd_storage::memory::{MemoryMedium, Surviving};
 use ringd_storage::record::Records;
+use ringd_storage::snapshot::{verify, verify_blocks};
 use ringd_storage::verdict::Reason;
 use ringd_storage::walk::{Visitor, walk};
 
@@ -63,6 +64,8 @@ pub struct SimDisk {
     pub wal: MemoryMedium,
     /// The directory `snap`.
     pub snap: MemoryMedium,
+    /// The snapshots in which [`Self::flip`] has hit a value outside of the blocks.
+    with_flipped_values: Vec<String>,
     /// The size that both directories share. `None` for no limit.
     size: Option<u64>,
     /// Other programs have taken all free space.
@@ -114,7 +117,17 @@ impl SimDisk {
         let written = bytes.iter().rposition(|byte| *byte != 0)? as u64 + 1;
         let from = if in_tail { written.saturating_sub(TAIL_BYTES) } else { 0 };
         let (offset, bit) = (rng.range(from, written), rng.below(8) as u8);
-        medium.flip_bit(name, offset, bit).then(|| format!("{name} offset {offset} bit {bit}"))
+        let text = medium.flip_bit(name, offset, bit).then(|| format!("{name} offset {offset} bit {bit}"))?;
+
+        if in_snapshot && verify_blocks(medium, name).is_ok() && verify(medium, name).is_err() {
+            self.with_flipped_values.push(name.clone());
+        }
+        Some(text)
+    }
+
+    /// Whether a snapshot still exists in which [`Self::flip`] has hit a value.
+    pub fn has_flipped_value(&self) -> bool {
+        files(&self.snap, ".snap").iter().any(|name| self.with_flipped_values.contains(name))
     }
 
     /// Zeroes one sector of the newest segment that has bytes of a frame. Returns where, or `None` if no sector may be

@@ -88,8 +88,10 @@ impl Simulation {
     pub(crate) fn check_log_replay(&mut self, at: usize) -> CheckResult {
         let disk = &self.hosts[at].disk;
         let damaged_values = &self.host_faults[at].damaged_values;
-        let is_about_damaged_value =
-            |text: &str| damaged_values.iter().any(|name| text.contains(&format!("the value of {name} can't be read")));
+        let is_about_damaged_value = |text: &str| {
+            damaged_values.iter().any(|name| text.contains(&format!("the value of {name} can't be read")))
+                || disk.has_flipped_value() && text.contains("can't be read from its snapshot")
+        };
         let ignore_damage = |error: HistoryError| match error {
             // A damaged disk can cause these errors. They are accepted without a check that this disk was damaged.
             HistoryError::Log(_) | HistoryError::Snapshot(_) | HistoryError::NoBeginning(_) => Ok(()),
@@ -181,8 +183,8 @@ mod tests {
         sim
     }
 
-    #[test]
-    fn a_replay_may_only_stop_at_a_value_that_the_simulator_has_damaged() {
+    /// A single member whose log compares a value that is only in a snapshot, and the version with that value.
+    fn with_compared_value() -> (Simulation, ringd_core::v3::KeyValue) {
         let config = RunConfig {
             v2_clients: 0,
             v2_watchers: 0,
@@ -208,12 +210,29 @@ mod tests {
         let compare = Compare { range: KeyRange::one(b"k"), relation: Relation::Less, operand: Operand::Value(b"a") };
         let txn = Txn { compares: vec![compare], success: vec![Op::Put(put)], failure: Vec::new() };
         propose(&mut sim, Command::V3(Write::Txn(txn)));
-        assert!(sim.damage_value(0, version, ValueDamage::WrongBit));
+        (sim, version.clone())
+    }
+
+    #[test]
+    fn a_replay_may_only_stop_at_a_value_that_the_simulator_has_damaged() {
+        let (mut sim, version) = with_compared_value();
+        assert!(sim.damage_value(0, &version, ValueDamage::WrongBit));
         assert_eq!(sim.check_log_replay(0), Ok(()));
 
         sim.host_faults[0].damaged_values.clear();
         let error = sim.check_log_replay(0).expect_err("the damage has no explanation");
         assert!(error.contains(&version.name()), "{error}");
+    }
+
+    #[test]
+    fn a_replay_may_stop_at_a_value_that_a_random_bit_flip_has_hit() {
+        let is_hit = |seed| {
+            let (mut sim, version) = with_compared_value();
+            sim.hosts[0].disk.flip(&mut Rng::new(seed, 0));
+            assert_eq!(sim.check_log_replay(0), Ok(()), "seed {seed}");
+            sim.hosts[0].process.as_ref().expect("the host runs").read(&version).is_none()
+        };
+        assert!((0..200).any(is_hit));
     }
 
     #[test]
