@@ -2,7 +2,7 @@
 
 use ringd_testkit::{Client, Instance, form_head, wait_until};
 
-use crate::watchers::{indexes, open_files, read_until, watch};
+use crate::watchers::{indexes, open_sockets, read_until, watch};
 use crate::{is_skipped_over_http2, put, status};
 
 #[test]
@@ -54,11 +54,11 @@ fn a_client_that_reads_no_responses_is_disconnected() {
     let server = instance.start();
     let mut good = instance.connect();
     assert_eq!(put(&mut good, "/big", &format!("value={}", "x".repeat(1 << 20))).status, 201);
-    let before = open_files(&server);
+    let before = open_sockets(&server);
     let mut slow = instance.connect();
     slow.send("GET /v2/keys/big HTTP/1.1\r\nHost: x\r\n\r\n".repeat(REQUESTS));
-    wait_until("the connection to be accepted", || open_files(&server) > before);
-    wait_until("the connection to be closed", || open_files(&server) <= before);
+    wait_until("the connection to be accepted", || open_sockets(&server) > before);
+    wait_until("the connection to be closed", || open_sockets(&server) <= before);
     let responses = (0..REQUESTS).take_while(|_| slow.try_receive(false).is_ok()).count();
     assert!(responses < REQUESTS, "all responses arrived");
     assert_eq!(status(&mut good, "/v2/keys/big"), 200);

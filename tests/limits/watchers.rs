@@ -10,9 +10,11 @@ use crate::directories::request;
 use crate::is_skipped_over_http2;
 use crate::put;
 
-/// The number of open file descriptors of a server.
-pub fn open_files(server: &Server) -> usize {
-    std::fs::read_dir(format!("/proc/{}/fd", server.pid())).expect("a process").count()
+/// The number of sockets of a server. Files don't count, because the server opens and closes them in the background.
+pub fn open_sockets(server: &Server) -> usize {
+    let links = std::fs::read_dir(format!("/proc/{}/fd", server.pid())).expect("a process").flatten();
+    let targets = links.filter_map(|link| std::fs::read_link(link.path()).ok());
+    targets.filter(|target| target.to_string_lossy().starts_with("socket:")).count()
 }
 
 /// Begins a watch and reads the headers of the response.
@@ -110,20 +112,20 @@ fn all_watchers_get_an_event_and_disconnected_ones_are_removed() {
     let server = instance.start();
     let mut writer = instance.connect();
     put(&mut writer, "/d/a", "value=0");
-    let before = open_files(&server);
+    let before = open_sockets(&server);
     let watch_all = |path| (0..300).map(|_| watch(instance.client_port, path)).collect::<Vec<_>>();
     let (mut connected, disconnected) =
         (watch_all("/d?wait=true&recursive=true"), watch_all("/d/a?wait=true&stream=true"));
-    assert!(open_files(&server) >= before + 600);
+    assert!(open_sockets(&server) >= before + 600);
     drop(disconnected);
-    wait_until("the disconnected watchers to be removed", || open_files(&server) <= before + 300);
+    wait_until("the disconnected watchers to be removed", || open_sockets(&server) <= before + 300);
     put(&mut writer, "/d/a", "value=1");
     for stream in &mut connected {
         let event = read_until(stream, b"\r\n0\r\n\r\n");
         assert_eq!(indexes(&event).len(), 1);
     }
     drop(connected);
-    wait_until("all watchers to be removed", || open_files(&server) <= before);
+    wait_until("all watchers to be removed", || open_sockets(&server) <= before);
 }
 
 #[test]
