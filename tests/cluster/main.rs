@@ -295,6 +295,11 @@ fn a_follower_whose_disk_is_too_small_keeps_running_and_catches_up() {
     let sent = (OVERWRITES + WRITES) * WRITE_BYTES;
     assert!(received < (10 * sent) as f64, "the follower received {received} bytes for {sent} bytes of writes");
     let pid = cluster.nodes[2].server.as_ref().expect("the member is running").pid().to_string();
+    wait_until("deleted segments to be closed", || {
+        let links = std::fs::read_dir(format!("/proc/{pid}/fd")).expect("the member is running").flatten();
+        let mut files = links.filter_map(|link| std::fs::read_link(link.path()).ok());
+        !files.any(|file| disk::text(&file).ends_with(".wal (deleted)"))
+    });
     let grow = ["-t", &pid, "-m", "mount", "-o", &format!("remount,size={}m", 4 * DISK_MIB), &dir];
     disk::run("nsenter", &grow).expect("a larger disk");
     wait_until("the follower to catch up", || index(2) >= leader_index);

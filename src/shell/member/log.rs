@@ -195,6 +195,12 @@ impl Disk {
         *cached = Some((file.clone(), Rc::clone(&handle)));
         Ok(handle)
     }
+
+    /// Closes the handle of [`Self::ring_file`] when the log may have left its segment. A deleted segment keeps its space while it
+    /// is open, and a follower that catches up can begin a new segment in each sync until its disk is full.
+    pub(super) fn close_ring_file(&self) {
+        self.tail_file.take();
+    }
 }
 
 fn log_notice(notice: &DiskNotice, has_mirror: bool) {

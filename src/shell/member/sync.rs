@@ -81,6 +81,7 @@ async fn perform(member: &LocalMember, mut ticket: SyncTicket<FsMedium>) -> Sync
         return ticket;
     }
 
+    disk.close_ring_file();
     let (mut done, mut was_full) = (0, false);
     loop {
         let ended;
