@@ -254,6 +254,8 @@ struct SpaceShortage {
     segment_error: Option<String>,
     /// Whether a snapshot from the leader doesn't fit.
     lacks_snapshot_space: bool,
+    /// Whether the marker of a snapshot waits for space in the log.
+    lacks_marker_space: bool,
     /// Whether files are being deleted to make room for a snapshot from the leader.
     is_freeing_space: bool,
     /// Whether clients' writes are rejected, because the log has no space.
@@ -542,7 +544,7 @@ impl<M: Medium> LogManager<M> {
     }
 
     /// The space for the next snapshot, including the possible growth of the state until it starts.
-    fn snapshot_needs(&self) -> u64 {
+    const fn snapshot_needs(&self) -> u64 {
         self.state_bytes + self.wal.options().segment_bytes
     }
 
@@ -569,6 +571,7 @@ impl<M: Medium> LogManager<M> {
                 self.markers[position].appended = self.append_snapshot_marker(self.markers[position].marker).ok();
             }
         }
+        self.shortage.lacks_marker_space = self.markers.iter().any(|pending| pending.appended.is_none());
     }
 
     /// The next marker from [`Self::mark_snapshot`] that has become durable.
@@ -735,7 +738,10 @@ impl<M: Medium> LogManager<M> {
 
     /// Whether [`Self::next_merge`] will return a snapshot.
     pub const fn has_merge(&self) -> bool {
-        self.retention.has_merge() && !(self.rewrites_newest && matches!(self.stage, SnapshotStage::Writing))
+        let shares_name = self.rewrites_newest && matches!(self.stage, SnapshotStage::Writing);
+        // Side by side, a merge and a snapshot can both run out of space, although either one fits.
+        let shares_space = !matches!(self.stage, SnapshotStage::NotStarted) && self.is_narrow();
+        self.retention.has_merge() && !shares_name && (!shares_space || self.shortage.lacks_marker_space)
     }
 
     /// The name of a snapshot whose layers have to be merged ([`ringd_storage::snapshot::Publish::merging`]).
@@ -1215,7 +1221,7 @@ impl<M: Medium> LogManager<M> {
     }
 
     /// Whether space is short, or the free space is less than twice [`Self::snapshot_needs`].
-    fn is_narrow(&self) -> bool {
+    const fn is_narrow(&self) -> bool {
         self.is_short() || self.usage.snapshots_free < 2 * self.snapshot_needs()
     }
 

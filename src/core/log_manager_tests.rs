@@ -68,6 +68,13 @@ impl LogHarness {
         }
     }
 
+    /// Runs all jobs, but no merge.
+    fn run_jobs(&mut self) {
+        while let Some(job) = self.log.next_job() {
+            let _ = self.log.finish(job.run(&mut || {}));
+        }
+    }
+
     /// Runs all jobs and merges.
     fn work(&mut self) {
         while self.log.has_job() || self.log.has_merge() {
@@ -211,9 +218,7 @@ fn on_a_small_disk_no_snapshot_starts_during_a_merge() {
     let name = loop {
         assert!(member.write(20_000, SizeChange::Unchanged));
         member.save();
-        while let Some(job) = member.log.next_job() {
-            let _ = member.log.finish(job.run(&mut || {}));
-        }
+        member.run_jobs();
         if let Some(name) = member.log.next_merge() {
             break name;
         }
@@ -221,14 +226,34 @@ fn on_a_small_disk_no_snapshot_starts_during_a_merge() {
     assert_eq!(member.room().1, SnapshotLimit::Any, "there is room for any snapshot");
     member.wal.set_capacity(Some(member.wal.used_bytes() + 60_000));
     member.log.retry_allocation();
-    while let Some(job) = member.log.next_job() {
-        let _ = member.log.finish(job.run(&mut || {}));
-    }
+    member.run_jobs();
     assert_eq!(member.room().1, SnapshotLimit::NoSnapshot);
     let layers = SnapshotReader::open(&member.snapshots, &name).expect("the snapshot is readable");
     Publish::merging(member.snapshots.clone(), &layers).run(&mut || {}, &mut |_| {}).expect("the disk has space");
     member.log.merge_ended(true);
     assert_ne!(member.room().1, SnapshotLimit::NoSnapshot);
+}
+
+#[test]
+fn on_a_small_disk_no_merge_starts_during_a_snapshot() {
+    let mut member = LogHarness::new(None);
+    member.state_bytes = 50_000;
+    while !member.log.has_merge() {
+        assert!(member.write(20_000, SizeChange::Unchanged));
+        member.save();
+        member.run_jobs();
+    }
+    member.log.snapshot_begins();
+    assert!(member.log.has_merge(), "there is room for both");
+
+    member.wal.set_capacity(Some(member.wal.used_bytes() + 60_000));
+    member.log.retry_allocation();
+    member.run_jobs();
+    assert_eq!(member.log.next_merge(), None);
+
+    member.log.snapshot_failed();
+    assert_eq!(member.room().1, SnapshotLimit::NoSnapshot, "the merge is next");
+    assert!(member.log.next_merge().is_some());
 }
 
 /// Each power failure during a snapshot may leave a file without a marker.

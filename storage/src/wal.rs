@@ -632,7 +632,7 @@ impl<M: Medium> Wal<M> {
         &self.medium
     }
 
-    pub fn options(&self) -> WalOptions {
+    pub const fn options(&self) -> WalOptions {
         self.options
     }
 }
