@@ -80,6 +80,12 @@ impl Case {
             other => panic!("{} has an unknown need: {other}", self.name),
         })
     }
+
+    /// Whether the case builds a long value by repeating a text.
+    pub fn has_long_value(&self) -> bool {
+        let text = self.content.to_string();
+        text.contains("\"body_repeat\"") || text.contains("\"$repeat\"")
+    }
 }
 
 /// The cases of one file.

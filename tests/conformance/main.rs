@@ -17,8 +17,8 @@ mod steps;
 use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Condvar, Mutex};
 use std::thread;
 use std::time::Instant;
 
@@ -103,19 +103,49 @@ fn run_on_members(kind: &str) {
     let files = GROUPS.iter().filter(|group| group.1 == kind).flat_map(|group| group.2.split(' '));
     let suits_any_server = |case: &Case| case.needs().all(|need| need == "cluster3" || need == "default-cors");
     let cases: Vec<Case> = files.flat_map(|file| cases::load(kind, file)).filter(suits_any_server).collect();
-    let batch = |member| {
+    let batches = |member| {
         let cases = cases.iter().enumerate().filter(|(position, case)| {
             is_member_selected(selection.as_deref(), member, *position) && is_selected(case)
         });
-        let cases = cases.map(|(position, case)| (position * MEMBERS + member, case.clone())).collect();
-        Batch { profile: Profile::Cluster, member, cases }
+        let cases = cases.map(|(position, case)| (position * MEMBERS + member, case.clone()));
+        let (long, short) = cases.partition(|(_, case)| case.has_long_value());
+        [(Profile::Cluster, short), (Profile::PatientCluster, long)].map(|(profile, cases)| Batch {
+            profile,
+            member,
+            cases,
+        })
     };
-    run(&format!("{kind} on members"), kind, (0..MEMBERS).map(batch).collect());
+    run(&format!("{kind} on members"), kind, (0..MEMBERS).flat_map(batches).collect());
+}
+
+/// The permission to run a group. Each group has up to 18 servers, and cases with TTLs of a second fail if these have to wait for a
+/// processor.
+struct GroupPermit;
+
+static RUNNING_GROUPS: Mutex<usize> = Mutex::new(0);
+static GROUP_ENDED: Condvar = Condvar::new();
+
+impl GroupPermit {
+    fn acquire() -> Self {
+        let groups_max = thread::available_parallelism().map_or(1, usize::from) + 1;
+        let running =
+            RUNNING_GROUPS.lock().and_then(|running| GROUP_ENDED.wait_while(running, |running| *running >= groups_max));
+        *running.expect("no thread has panicked with the lock") += 1;
+        Self
+    }
+}
+
+impl Drop for GroupPermit {
+    fn drop(&mut self) {
+        *RUNNING_GROUPS.lock().expect("no thread has panicked with the lock") -= 1;
+        GROUP_ENDED.notify_one();
+    }
 }
 
 /// Runs batches at the same time, and panics with the reports of all cases that failed.
 fn run(group: &str, kind: &str, mut batches: Vec<Batch>) {
     let servers_max = servers_of_a_group(setting("SERVERS").as_deref());
+    let _permit = GroupPermit::acquire();
     let begun = Instant::now();
     batches.retain(|batch| !batch.cases.is_empty());
     let server = setting("SERVER").map_or_else(|| env!("CARGO_BIN_EXE_ringd").into(), PathBuf::from);
@@ -143,7 +173,7 @@ impl Batch {
     fn run(&self, programs: &Programs, servers_max: usize, results: &Mutex<Results>) {
         let servers = match self.profile {
             Profile::Plain => servers_max,
-            Profile::Cors | Profile::Cluster | Profile::Disposable => 1,
+            Profile::Cors | Profile::Cluster | Profile::PatientCluster | Profile::Disposable => 1,
         };
         let next = AtomicUsize::new(0);
         thread::scope(|scope| {
@@ -207,6 +237,7 @@ fn settings_that_select_no_server_are_refused() {
 
 #[test]
 fn some_groups_over_http2_with_tls() {
+    let _permit = GroupPermit::acquire();
     transport::repeat("http2-tls", &["v2_http_sequences", "v3_gateway"]);
 }
 

@@ -43,6 +43,9 @@ pub enum Profile {
     Cors,
     /// Three members.
     Cluster,
+    /// Three members for cases with long values. An unoptimized leader can need more than the default election timeout for such a
+    /// request, and would lose it with its leadership. Other cases depend on the default, which sets the shortest TTL of leases.
+    PatientCluster,
     /// One member for a single case.
     Disposable,
 }
@@ -64,7 +67,7 @@ impl Servers {
     /// Starts the servers of a profile. `member` is the number of the member that receives the requests of the cases.
     pub fn start(programs: &Programs, profile: Profile, member: usize) -> Self {
         let scratch = tempfile::tempdir_in(data_root()).expect("a scratch directory");
-        let names = if profile == Profile::Cluster {
+        let names = if matches!(profile, Profile::Cluster | Profile::PatientCluster) {
             (0..MEMBERS).map(|i| format!("m{i}")).collect()
         } else {
             vec!["default".into()]
@@ -79,6 +82,9 @@ impl Servers {
             }
             if profile == Profile::Cors {
                 command.arg(CORS_FLAG);
+            }
+            if profile == Profile::PatientCluster {
+                command.arg("--election-timeout=10000");
             }
             Server::spawn(command)
         };
