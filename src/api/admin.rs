@@ -4,7 +4,7 @@ use super::go_json::{self, JsonValue};
 use super::json;
 
 /// The value of `etcdcluster` before members have agreed on a version, as in etcd.
-const NOT_DECIDED: &str = "not_decided";
+pub(crate) const NOT_DECIDED: &str = "not_decided";
 
 /// The body of `/version`, without a newline. `cluster` is empty until the members have agreed on a version.
 pub fn render_version(out: &mut Vec<u8>, server: &str, cluster: &str) {

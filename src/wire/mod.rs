@@ -2,6 +2,7 @@
 
 pub mod certificate;
 pub mod cpu_profile;
+pub mod etcd;
 pub mod forward;
 pub mod grpc;
 pub mod grpc_call;

@@ -21,15 +21,15 @@ const UPGRADE: &str = "ringd-raft";
 /// Maximum number of headers. ringd sends at most eleven.
 const HEADERS_MAX: usize = 32;
 /// Maximum number of peer URLs in a handshake. Further ones are ignored.
-const URLS_MAX: usize = 16;
+pub(super) const URLS_MAX: usize = 16;
 /// Maximum number of voters in a handshake. A handshake with more is invalid.
 const VOTERS_MAX: usize = 64;
 
-const CLUSTER: &str = "X-Etcd-Cluster-ID";
-const FROM: &str = "X-Server-From";
-const TO: &str = "X-Raft-To";
-const URLS: &str = "X-PeerURLs";
-const VERSION: &str = "X-Ringd-Protocol";
+pub(super) const CLUSTER: &str = "X-Etcd-Cluster-ID";
+pub(super) const FROM: &str = "X-Server-From";
+pub(super) const TO: &str = "X-Raft-To";
+pub(super) const URLS: &str = "X-PeerURLs";
+pub(super) const VERSION: &str = "X-Ringd-Protocol";
 /// The fields of [`Standing`]: seven numbers (last index, last term, past bootstrap, knows you, removed you, format level or 0,
 /// term), and the IDs of the voters in hexadecimal form with commas, or `-`. Early versions of ringd send only the first five
 /// or six numbers, and ignore the others.
@@ -196,16 +196,16 @@ fn parse_standing(text: &str) -> Option<Standing> {
 }
 
 /// The elements of a header with a list. White space around elements and empty elements are ignored (RFC 9110, section 5.6.1).
-fn list(text: &str) -> impl Iterator<Item = &str> {
+pub(super) fn list(text: &str) -> impl Iterator<Item = &str> {
     text.split(',').map(str::trim).filter(|element| !element.is_empty())
 }
 
-fn find<'a>(headers: &[httparse::Header<'a>], name: &str) -> Option<&'a str> {
+pub(super) fn find<'a>(headers: &[httparse::Header<'a>], name: &str) -> Option<&'a str> {
     let header = headers.iter().find(|header| header.name.eq_ignore_ascii_case(name))?;
     std::str::from_utf8(header.value).ok()
 }
 
-fn hex(text: &str) -> Option<u64> {
+pub(super) fn hex(text: &str) -> Option<u64> {
     u64::from_str_radix(text, 16).ok()
 }
 

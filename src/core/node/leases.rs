@@ -32,6 +32,12 @@ impl Node {
         }
     }
 
+    /// Renews a lease for another member in a trial. A linearizable read must have succeeded since its request.
+    pub fn renew_confirmed_lease(&mut self, id: LeaseId) -> LeaseRenewal {
+        self.update_lease_term();
+        self.machine.mvcc.renew_lease(id)
+    }
+
     /// Queues a proposed renewal if it needs no entry, only the confirmation of this leader by a quorum. Returns false for
     /// other commands and renewals.
     pub(super) fn takes_renewal(&mut self, token: ClientToken, command: &Command<'_>) -> bool {

@@ -8,6 +8,7 @@ use std::time::Instant;
 use super::call::responder::Responder;
 use super::connection::table::ConnectionTable;
 use super::fan_out::FanOut;
+use super::service::etcd::leases::LeaderConnections;
 use super::service::v2::large::LargeSlots;
 use super::service::v3::kv::KEYS_AT_ONCE;
 use crate::api::v3::method::{self, Method};
@@ -82,6 +83,7 @@ pub struct Frontend {
     pub fan_out: FanOut,
     /// Limits the number of large responses to GETs.
     pub large_gets: LargeSlots,
+    pub leader_connections: LeaderConnections,
     is_ready: Cell<bool>,
     is_stopping: Cell<bool>,
 }
@@ -133,6 +135,7 @@ impl Frontend {
             progress_step: Cell::new(0),
             tls: options.tls,
             sent_bytes: Cell::new(0),
+            leader_connections: LeaderConnections::default(),
 
             fan_out: FanOut::default(),
             large_gets: LargeSlots::default(),

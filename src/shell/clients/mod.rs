@@ -18,7 +18,7 @@ pub mod frontend;
 pub mod open_api;
 
 mod service;
-mod transport;
+pub(crate) mod transport;
 
 /// Identifies a request of a connection. For HTTP/2, it is the number of the stream.
 type CallId = crate::wire::http2::frame::StreamId;

@@ -23,6 +23,8 @@ use crate::core::repair::ValueMessage;
 use crate::metrics::{self, PeerMetrics};
 use crate::shell::host::clock;
 use crate::shell::host::notify::Notify;
+use crate::shell::net::stream::Stream;
+use crate::wire::etcd::stream::push_message;
 use crate::wire::peer_frame::{MessageClass, MessageTooLong, Outbox, addressee, classify};
 
 /// A queue of this size is full. The last message may exceed the limit.
@@ -32,12 +34,36 @@ const TIMED_MAX: usize = 1024;
 /// A member counts as healthy for membership changes after it was connected for this time, as in etcd.
 const HEALTHY_AFTER: Duration = Duration::from_secs(5);
 
+/// The state of the link to a member that runs etcd.
+#[derive(Default)]
+pub struct EtcdLink {
+    /// The version of etcd, while the link exists.
+    pub version: RefCell<Option<String>>,
+    /// Messages that wait to be sent, in etcd's encoding.
+    pub queue: RefCell<Vec<u8>>,
+    /// The stream `message` that etcd has requested, until the sending task takes it.
+    pub message_stream: Cell<Option<Stream>>,
+    /// The same for the stream `msgapp`.
+    pub append_stream: Cell<Option<Stream>>,
+}
+
+impl EtcdLink {
+    pub fn clear(&self) {
+        self.version.take();
+        self.queue.take();
+        self.message_stream.take();
+        self.append_stream.take();
+    }
+}
+
 /// Another member, with its addresses and waiting messages.
 pub struct Peer {
     pub id: MemberId,
     urls: RefCell<Vec<Url>>,
     /// Messages that wait to be sent.
     pub outbox: RefCell<Outbox>,
+    /// Replaces `outbox` while the member runs etcd.
+    pub etcd: EtcdLink,
     /// Wakes the sending task: there are messages, or the stream has ended.
     pub wake: Notify,
     /// The time at which the current stream was established.
@@ -62,6 +88,7 @@ impl Peer {
             id,
             urls: RefCell::new(urls),
             outbox: RefCell::default(),
+            etcd: EtcdLink::default(),
             wake: Notify::default(),
             connected: Cell::default(),
             outstanding: Cell::default(),
@@ -92,6 +119,16 @@ impl Peer {
         self.connected.get().is_some()
     }
 
+    /// Whether the member is connected, and runs etcd.
+    pub fn runs_etcd(&self) -> bool {
+        self.etcd.version.borrow().is_some()
+    }
+
+    /// The version of etcd, such as `3.5.30`, if [`Self::runs_etcd`].
+    pub fn etcd_version(&self) -> Option<String> {
+        self.etcd.version.borrow().clone()
+    }
+
     pub fn set_connected(&self, connected: bool) {
         self.connected.set(connected.then(clock::monotonic));
         self.metrics.active.set(connected);
@@ -112,13 +149,19 @@ impl Peer {
     /// Queues a message. Returns false if the member isn't connected or its queue is full.
     fn queue(&self, message: &PeerMessage, now: Instant) -> bool {
         let mut outbox = self.outbox.borrow_mut();
-        let is_accepted = self.is_connected() && outbox.len() < QUEUE_BYTES_MAX;
+        let mut for_etcd = self.etcd.queue.borrow_mut();
+        let is_accepted = self.is_connected() && outbox.len() + for_etcd.len() < QUEUE_BYTES_MAX;
         if !is_accepted {
             metrics::add(&self.metrics.sent_failures, 1);
             self.metrics.latency.borrow_mut().fail += 1;
             return false;
         }
-        if let Err(error @ MessageTooLong(_)) = outbox.push(message) {
+        if self.runs_etcd() {
+            // The node may have created the message before it learned that the member runs etcd.
+            if push_message(&mut for_etcd, message).is_err() {
+                return false;
+            }
+        } else if let Err(error @ MessageTooLong(_)) = outbox.push(message) {
             tracing::warn!(peer = %self.id, "{error}; it is dropped");
             metrics::add(&self.metrics.sent_failures, 1);
             return true;
@@ -177,6 +220,11 @@ impl Peers {
     #[must_use]
     pub fn get(&self, id: MemberId) -> Option<Rc<Peer>> {
         self.book.borrow().get(&id).cloned()
+    }
+
+    /// Whether messages of any other member can arrive. This member pulls those of etcd.
+    pub fn can_receive(&self) -> bool {
+        self.has_incoming.get() || self.book.borrow().values().any(|peer| peer.runs_etcd())
     }
 
     /// Number of connected members, and of all other members.
@@ -252,7 +300,7 @@ impl Peers {
     /// Queues messages about damaged values. Messages that can't be sent are dropped, because requests are repeated.
     pub fn send_values(&self, messages: impl Iterator<Item = ValueMessage>) {
         for message in messages {
-            if let Some(peer) = self.get(message.peer).filter(|peer| peer.is_connected()) {
+            if let Some(peer) = self.get(message.peer).filter(|peer| peer.is_connected() && !peer.runs_etcd()) {
                 let mut outbox = peer.outbox.borrow_mut();
                 if outbox.len() < QUEUE_BYTES_MAX && outbox.push_value(&message).is_ok() {
                     peer.wake.notify();

@@ -31,7 +31,7 @@ pub fn why_nobody_leads(member: &LocalMember, advertised: &[Url]) -> String {
     }
 
     // Responses arrive on the streams that the other members open, so a member that they can't reach hears nothing.
-    let unreached = node.known_members().get(node.config().id).filter(|_| !member.peers.has_incoming.get());
+    let unreached = node.known_members().get(node.config().id).filter(|_| !member.peers.can_receive());
     if let Some(own) = unreached.filter(|_| member.peers.reached().0 > 0) {
         return format!(
             "this member reaches other members, but none of them connects to its peer URL {}. If its address has changed, \

@@ -1,4 +1,4 @@
-//! A simple HTTP client for infrequent requests, with one connection per request.
+//! A simple HTTP client with one request per connection at a time.
 //!
 //! The size of responses is limited. Callers limit the time.
 
@@ -116,6 +116,25 @@ pub async fn exchange<S: AsyncRead + AsyncWrite + Unpin>(stream: &mut S, request
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
     }
+}
+
+/// Like [`exchange`], on the connection in `kept` or on a new one. Leaves the connection in `kept` if it can be used again.
+///
+/// # Errors
+/// See [`get`].
+pub async fn exchange_keeping(
+    tls: &TlsContext,
+    url: &Url,
+    kept: &mut Option<Stream>,
+    request: &[u8],
+) -> io::Result<HttpResponse> {
+    let mut stream = match kept.take() {
+        Some(stream) => stream,
+        None => dial::reach(tls, url).await?,
+    };
+    let response = exchange(&mut stream, request).await?;
+    *kept = response.head.keep_alive.then_some(stream);
+    Ok(response)
 }
 
 fn invalid(error: ResponseError) -> io::Error {

@@ -12,14 +12,16 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
+use ringd_storage::ids::MemberId;
 
 use super::streams::{IncomingStream, PeerStreams, describe_other_protocol, log_foreign_member, receive_or_woken};
-use super::{book, snapshots};
+use super::{book, etcd, snapshots};
 use crate::core::event::{Input, Standing};
 use crate::core::message::PeerMessage;
 use crate::core::repair::ValueMessage;
 use crate::metrics;
 use crate::shell::clients::connection::engine::ServeMember;
+use crate::shell::clients::transport::Opening;
 use crate::shell::host::clock;
 use crate::shell::host::notify::Notify;
 use crate::shell::net::dial::SILENCE_LIMIT;
@@ -42,17 +44,22 @@ const BYTES_BETWEEN_YIELDS: usize = 4 << 20;
 /// Creates the handler for streams that members open at the listeners.
 pub fn server(streams: &Rc<PeerStreams>) -> ServeMember {
     let streams = Rc::clone(streams);
-    Box::new(move |conn, mut stream, handshake, rest| {
+    Box::new(move |conn, mut stream, opening, rest| {
         let streams = Rc::clone(&streams);
-        Box::pin(async move { serve(&streams, &conn.wake, &mut stream, handshake, &rest).await })
+        Box::pin(async move {
+            match opening {
+                Opening::Ringd(handshake) => serve(&streams, &conn.wake, &mut stream, *handshake, &rest).await,
+                Opening::Etcd => etcd::accept::serve(&streams, &conn.wake, stream, rest).await,
+            }
+        })
     })
 }
 
 /// Marks that a snapshot is being received, until this value is dropped.
-struct Receiving<'a>(&'a PeerStreams);
+pub(super) struct Receiving<'a>(&'a PeerStreams);
 
 impl<'a> Receiving<'a> {
-    fn begin(streams: &'a PeerStreams) -> Self {
+    pub(super) fn begin(streams: &'a PeerStreams) -> Self {
         assert!(!streams.receiving.replace(true), "only one snapshot is received at a time");
         streams.rejects_snapshots.set(false);
         Self(streams)
@@ -286,7 +293,7 @@ async fn receive_messages(
             }
             match frame {
                 Ok(None) => break,
-                Ok(Some(PeerFrame::Messages(messages))) => deliver(streams, incoming, messages),
+                Ok(Some(PeerFrame::Messages(messages))) => deliver(streams, incoming.from, messages),
                 Ok(Some(PeerFrame::Value(message))) => {
                     let message = ValueMessage { peer: incoming.from, ..message };
                     streams.member.input(Input::ValueMessage(message));
@@ -340,9 +347,9 @@ async fn receive_messages(
     }
 }
 
-fn deliver(streams: &PeerStreams, incoming: &IncomingStream, messages: Vec<PeerMessage>) {
+pub(super) fn deliver(streams: &PeerStreams, from: MemberId, messages: Vec<PeerMessage>) {
     let own = streams.member.node.borrow().config().id;
-    let peer = streams.member.peers.get(incoming.from);
+    let peer = streams.member.peers.get(from);
     let now = clock::monotonic();
     let accepted = messages.into_iter().filter(|message| {
         let class = classify(message);
@@ -356,7 +363,7 @@ fn deliver(streams: &PeerStreams, incoming: &IncomingStream, messages: Vec<PeerM
             _ => {}
         }
         // A message about a snapshot is only accepted on the stream that transfers its file.
-        addressee(message) == own && sender(message) == incoming.from && !matches!(class, MessageClass::Snapshot { .. })
+        addressee(message) == own && sender(message) == from && !matches!(class, MessageClass::Snapshot { .. })
     });
     streams.member.receive(accepted);
 }

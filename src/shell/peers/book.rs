@@ -91,10 +91,7 @@ fn remove(streams: &PeerStreams, id: MemberId) {
         tracing::info!("removed peer {id}");
         peer.gone.set(true);
         peer.wake.notify();
-        for stream in streams.incoming.borrow().iter().filter(|stream| stream.from == id) {
-            stream.over.set(true);
-            stream.wake.notify();
-        }
+        streams.close_incoming(id);
     }
 }
 
@@ -103,8 +100,9 @@ fn remove(streams: &PeerStreams, id: MemberId) {
 pub fn forget_strangers(streams: &PeerStreams) {
     let has_stream = |id: MemberId| streams.incoming.borrow().iter().any(|stream| stream.from == id);
     let mut unconfirmed = streams.member.peers.all();
-    unconfirmed
-        .retain(|peer| streams.member.node.borrow().known_members().get(peer.id).is_none() && !has_stream(peer.id));
+    unconfirmed.retain(|peer| {
+        streams.member.node.borrow().known_members().get(peer.id).is_none() && !has_stream(peer.id) && !peer.runs_etcd()
+    });
     if streams.front.is_ready() {
         unconfirmed.iter().for_each(|peer| remove(streams, peer.id));
         publish_metrics(streams);
@@ -126,7 +124,7 @@ pub async fn probe(streams: Rc<PeerStreams>) {
         Timer::new(PROBE_PERIOD).await;
         let now = nanos(streams.member.clock.begun.0.elapsed());
         let is_silent = |outstanding: &Cell<u32>| outstanding.replace(outstanding.get() + 1) >= OUTSTANDING_MAX;
-        for peer in streams.member.peers.all().iter().filter(|peer| peer.is_connected()) {
+        for peer in streams.member.peers.all().iter().filter(|peer| peer.is_connected() && !peer.runs_etcd()) {
             if is_silent(&peer.outstanding) {
                 peer.silent.set(true);
             } else {

@@ -2,6 +2,7 @@
 
 pub(crate) mod accept;
 pub mod book;
+mod etcd;
 pub mod send;
 pub mod snapshots;
 pub mod streams;

@@ -15,6 +15,7 @@ use glommio::timer::Timer;
 use ringd_storage::ids::MemberId;
 use ringd_storage::payload::FormatLevel;
 
+use super::etcd;
 use super::streams::{PeerStreams, describe_other_protocol, log_foreign_member};
 use crate::config::url::Url;
 use crate::core::event::{Input, Standing};
@@ -62,6 +63,11 @@ impl Backoff {
 #[error("cluster ID mismatch")]
 struct ClusterMismatch;
 
+/// The response to a handshake isn't one of ringd's.
+#[derive(Debug, thiserror::Error)]
+#[error("it answered with status {0}")]
+struct UnexpectedStatus(u16);
+
 /// Keeps a stream to `peer` open until it is removed from the address book.
 pub async fn run(streams: Rc<PeerStreams>, peer: Rc<Peer>) {
     let seed = streams.member.node.borrow().config().seed ^ peer.id.get();
@@ -70,17 +76,13 @@ pub async fn run(streams: Rc<PeerStreams>, peer: Rc<Peer>) {
 
     while !peer.gone.get() {
         let url = peer.url(number_of_try);
-        let opened = match &url {
-            Some(url) => open(&streams, peer.id, url, StreamPurpose::Messages).await,
+        let ended = match &url {
+            Some(url) => connect(&streams, &peer, url).await,
             None => Err(io::ErrorKind::AddrNotAvailable.into()),
         };
 
-        match opened {
-            Ok((mut stream, rest)) => {
-                tracing::info!("peer {} became active", peer.id);
-                peer.set_connected(true);
-                peer.announce_capacity(&streams.member.node.borrow());
-                let error = pump(&streams, &peer, &mut stream, BytesMut::from(&rest[..])).await;
+        match ended {
+            Ok(error) => {
                 peer.set_connected(false);
                 streams.member.report_unreachable(peer.id);
                 tracing::info!("peer {} became inactive ({error})", peer.id);
@@ -88,6 +90,7 @@ pub async fn run(streams: Rc<PeerStreams>, peer: Rc<Peer>) {
                 logged.clear();
             }
             Err(error) => {
+                etcd::report_gone(&streams, peer.id);
                 number_of_try += 1;
                 let why = error.to_string();
                 let is_logged =
@@ -107,6 +110,27 @@ pub async fn run(streams: Rc<PeerStreams>, peer: Rc<Peer>) {
         };
         or(timeout, peer.wake.wait()).await;
     }
+}
+
+/// Sends messages to the program at `url` until the connection ends. Returns the reason.
+///
+/// # Errors
+/// The reason why there is no connection.
+async fn connect(streams: &Rc<PeerStreams>, peer: &Rc<Peer>, url: &Url) -> io::Result<io::Error> {
+    let may_be_etcd = |error: &io::Error| {
+        error.get_ref().is_some_and(|inner| inner.is::<UnexpectedStatus>())
+            && streams.member.node.borrow().is_in_trial()
+    };
+    let (mut stream, rest) = match open(streams, peer.id, url, StreamPurpose::Messages).await {
+        Err(error) if may_be_etcd(&error) => return etcd::link::run(streams, peer, url).await,
+        opened => opened?,
+    };
+
+    tracing::info!("peer {} became active", peer.id);
+    peer.etcd.clear();
+    peer.set_connected(true);
+    peer.announce_capacity(&streams.member.node.borrow());
+    Ok(pump(streams, peer, &mut stream, BytesMut::from(&rest[..])).await)
 }
 
 /// Opens a stream. Also returns the bytes that followed the response to the handshake.
@@ -205,7 +229,7 @@ pub async fn open(
             None => "its --ringd-peer-secret-file is set, and this member's is not".to_owned(),
         }),
         Some(HandshakeVerdict::Busy) => rejected("it is stopping, or receives another snapshot".to_owned()),
-        None => rejected(format!("it answered with status {}", response.status)),
+        None => Err(io::Error::new(io::ErrorKind::ConnectionRefused, UnexpectedStatus(response.status))),
     }
 }
 

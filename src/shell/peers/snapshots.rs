@@ -224,7 +224,7 @@ fn invalid(error: FrameError) -> io::Error {
 
 /// Maximum size of a snapshot. A snapshot is usually smaller than the state that counts for the quota, but also
 /// contains the history, and the quota of the sender may be somewhat larger.
-const fn bytes_max(quota: u64) -> u64 {
+pub(super) const fn bytes_max(quota: u64) -> u64 {
     quota.saturating_mul(4).saturating_add(1 << 30)
 }
 
@@ -378,7 +378,7 @@ async fn fill(
 }
 
 /// Whether a transfer must end, because it is slow and another member wants to send a snapshot. `received` is in bytes.
-fn must_give_way(is_other_waiting: bool, elapsed: Duration, received: u64) -> bool {
+pub(super) fn must_give_way(is_other_waiting: bool, elapsed: Duration, received: u64) -> bool {
     let due = elapsed.saturating_sub(SLOW_START).as_secs().saturating_mul(BYTES_PER_SECOND_MIN);
     is_other_waiting && received < due
 }

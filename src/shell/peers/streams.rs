@@ -19,6 +19,7 @@ use crate::shell::member::driver::LocalMember;
 use crate::shell::net::stream::Stream;
 use crate::shell::net::tls::files::TlsContext;
 use crate::shell::net::transfer::poll_receive;
+use crate::wire::etcd::http::Refusal;
 use crate::wire::peer_frame::PROTOCOL_VERSION;
 use crate::wire::peer_handshake::HandshakeVerdict;
 use crate::wire::peer_proof::PeerSecret;
@@ -59,6 +60,8 @@ pub struct PeerStreams {
     foreign: RefCell<BTreeSet<ClusterId>>,
     /// The last reason why a stream of a member was rejected.
     rejected: RefCell<BTreeMap<MemberId, HandshakeVerdict>>,
+    /// The same for members that run etcd.
+    refused: RefCell<BTreeMap<MemberId, Refusal>>,
     /// Notified when an unconfirmed member is rejected: one that has no certificate or secret, and is neither in the member
     /// list nor in the address book.
     pub unconfirmed_connected: Notify,
@@ -85,6 +88,7 @@ impl PeerStreams {
             rejects_snapshots: Cell::default(),
             foreign: RefCell::default(),
             rejected: RefCell::default(),
+            refused: RefCell::default(),
             unconfirmed_connected: Notify::default(),
             accepts_unconfirmed: Cell::default(),
         })
@@ -102,16 +106,27 @@ impl PeerStreams {
             && rejected.insert(from, verdict.clone()).as_ref() != Some(verdict)
     }
 
+    /// Like [`Self::record_verdict`], for a request of a member that runs etcd.
+    pub fn record_refusal(&self, from: MemberId, refusal: &Refusal) -> bool {
+        let mut refused = self.refused.borrow_mut();
+        (refused.contains_key(&from) || refused.len() < UNCONFIRMED_MAX)
+            && refused.insert(from, refusal.clone()).as_ref() != Some(refusal)
+    }
+
+    /// Closes the streams that a member has opened.
+    pub fn close_incoming(&self, from: MemberId) {
+        for stream in self.incoming.borrow().iter().filter(|stream| stream.from == from) {
+            stream.over.set(true);
+            stream.wake.notify();
+        }
+    }
+
     /// Registers a stream, and closes older streams of the same member.
     pub fn arrived(&self, from: MemberId) -> Rc<IncomingStream> {
-        let mut incoming = self.incoming.borrow_mut();
-        for older in incoming.iter().filter(|older| older.from == from) {
-            older.over.set(true);
-            older.wake.notify();
-        }
+        self.close_incoming(from);
         let (wake, outstanding, over) = Default::default();
         let stream = Rc::new(IncomingStream { from, wake, outstanding, over });
-        incoming.push(Rc::clone(&stream));
+        self.incoming.borrow_mut().push(Rc::clone(&stream));
         self.member.peers.has_incoming.set(true);
         stream
     }

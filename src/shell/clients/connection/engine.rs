@@ -31,7 +31,7 @@ use crate::shell::clients::call::session::Session;
 use crate::shell::clients::frontend::Frontend;
 use crate::shell::clients::transport::http2::{self, Http2State};
 use crate::shell::clients::transport::state::Transport;
-use crate::shell::clients::transport::{Progress, http1};
+use crate::shell::clients::transport::{Opening, Progress, http1};
 use crate::shell::host::clock;
 use crate::shell::host::ending::die;
 use crate::shell::member::driver::LocalMember;
@@ -44,7 +44,6 @@ use crate::shell::net::stream::Stream;
 use crate::shell::net::transfer;
 use crate::shell::net::turns::ClientNetwork;
 use crate::wire::http_response::REQUEST_TIMEOUT;
-use crate::wire::peer_handshake::Handshake;
 
 /// How long connections are served before other tasks run.
 const ITERATION_MAX: Duration = Duration::from_micros(500);
@@ -66,8 +65,8 @@ const CONNECTION_BYTES: usize = 2 << 10;
 /// While connections are evicted, a connection that ends with more data in its socket is reset.
 const CLOSING_BYTES_MAX: usize = 4 << 10;
 
-/// Serves a connection on which another member has opened a stream. The last argument is the data after the handshake.
-pub type ServeMember = Box<dyn Fn(Rc<ConnectionHandle>, Stream, Handshake, Vec<u8>) -> Serving>;
+/// Serves a connection on which another member has opened a stream. The last argument is the rest of the input.
+pub type ServeMember = Box<dyn Fn(Rc<ConnectionHandle>, Stream, Opening, Vec<u8>) -> Serving>;
 pub type Serving = Pin<Box<dyn Future<Output = io::Result<()>>>>;
 
 /// Buffers that all connections share.
@@ -87,7 +86,7 @@ enum Next {
     Close,
     /// Close the connection without waiting for the client, which has left or must be disconnected.
     Closed,
-    Member(Box<Handshake>),
+    Member(Opening),
 }
 
 /// The part of a connection that only this task uses: its socket, its buffers and its session.
@@ -207,7 +206,7 @@ impl Connection {
                 self.stream.reset_on_close();
                 Next::Closed
             }
-            Progress::MemberStream(handshake) => Next::Member(handshake),
+            Progress::MemberStream(opening) => Next::Member(opening),
             Progress::Http2 => {
                 let (transport, state) = http2::begin(front, &mut self.out);
                 self.session.calls.transport = transport;
@@ -413,7 +412,7 @@ impl Engine {
 
         match next {
             Err(error) => self.fail(*connection, &error),
-            Ok((Next::Member(handshake), _)) => self.pass_to_member(*connection, *handshake),
+            Ok((Next::Member(opening), _)) => self.pass_to_member(*connection, opening),
             // A client that has sent everything may still read the responses.
             Ok((Next::Closed, is_sent)) if is_sent || !connection.is_closing => self.close(*connection, false),
             Ok((Next::Close, true)) => self.close(*connection, true),
@@ -475,9 +474,9 @@ impl Engine {
     }
 
     /// Starts the task for a stream of another member.
-    fn pass_to_member(&self, connection: Connection, handshake: Handshake) {
+    fn pass_to_member(&self, connection: Connection, opening: Opening) {
         let Connection { stream, input, entry, _counted, .. } = connection;
-        let serving = (self.serve_member)(Rc::clone(&entry.conn), stream, handshake, input.unread().to_vec());
+        let serving = (self.serve_member)(Rc::clone(&entry.conn), stream, opening, input.unread().to_vec());
         let front = self.front;
         glommio::spawn_local(async move {
             let (_counted, _entry) = (_counted, entry);

@@ -5,6 +5,7 @@
 //! state is current. A ReadIndex that several calls share is called a round.
 
 pub(crate) mod differing;
+pub(crate) mod etcd;
 pub(crate) mod ops;
 pub(crate) mod permissions;
 pub(crate) mod routes;

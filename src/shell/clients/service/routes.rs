@@ -2,7 +2,7 @@
 
 use super::ops::{console, erase, history, pages, status};
 use super::v2::{admin, keys};
-use super::{differing, permissions};
+use super::{differing, etcd, permissions};
 use crate::api::access::{self, ConsolePath, Listeners, Requirement, RouteAccess, RouteGroup};
 use crate::api::history::error_line;
 use crate::api::route::{Method, MethodVerdict, Route, Routed, route};
@@ -34,6 +34,9 @@ pub fn serve(calls: &mut Calls, call: &HttpCall<'_>, out: &mut Vec<u8>) -> Next 
     let (audience, is_peer) = (calls.conn.audience, calls.conn.is_peer());
     if is_peer && is_handshake(head.path, head.upgrade) {
         return Next::MemberStream;
+    }
+    if is_peer && let Some(next) = etcd::routes::serve(calls, call, out) {
+        return next;
     }
 
     if audience == Audience::Clients
@@ -215,7 +218,7 @@ fn check_permission(
 /// is known, unless the permission depends on the body.
 pub fn body_limit(front: &Frontend, conn: &ConnectionHandle, head: &RequestHead<'_>) -> BodyLimit {
     if conn.audience != Audience::Clients {
-        return BodyLimit::Bytes(0);
+        return if etcd::routes::is_for_raft(front, conn, head) { BodyLimit::Nothing } else { BodyLimit::Bytes(0) };
     }
     if !front.is_ready() || front.responder.cors.check(head, conn.is_secure.get()).is_some() {
         return BodyLimit::Nothing;

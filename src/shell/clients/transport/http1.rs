@@ -5,8 +5,8 @@
 //! 2. All buffers are limited: the input by the limits for requests, and the output by [`OUT_HIGH_BYTES`] plus one
 //!    response.
 
-use super::Progress;
 use super::state::{OpenWebsocket, Transport};
+use super::{Opening, Progress};
 use crate::api::v3::method::Method;
 use crate::metrics;
 use crate::shell::clients::call::calls::Next;
@@ -24,7 +24,7 @@ use crate::shell::net::listen::Audience;
 use crate::wire::http_body::{ReaderAction, RequestReader};
 use crate::wire::http_request::RequestError;
 use crate::wire::http_response::{CONTINUE, TOO_MANY_BODIES};
-use crate::wire::peer_handshake::parse_request;
+use crate::wire::peer_handshake::{is_handshake, parse_request};
 use crate::wire::websocket::{Websocket, WebsocketEvent};
 
 /// Maximum number of a connection's writes in progress. Further requests wait in the input buffer.
@@ -136,6 +136,9 @@ fn take_requests(
                         }
                         session.start_json(id, *call, out);
                     }
+                    Next::MemberStream if !is_handshake(request.head.path, request.head.upgrade) => {
+                        return Progress::MemberStream(Opening::Etcd);
+                    }
                     Next::MemberStream => {
                         let (request, _) = input.unread().split_at(http.reader.served());
                         let Some(handshake) = parse_request(request) else {
@@ -143,7 +146,7 @@ fn take_requests(
                             return Progress::Close;
                         };
                         input.advance(request.len());
-                        return Progress::MemberStream(Box::new(handshake));
+                        return Progress::MemberStream(Opening::Ringd(Box::new(handshake)));
                     }
                     Next::AfterWrites => {
                         http.attempt = Some(attempt);

@@ -11,6 +11,13 @@ pub(crate) mod json;
 pub(crate) mod state;
 pub(crate) mod text;
 
+/// How another member has begun a connection for raft.
+pub enum Opening {
+    Ringd(Box<Handshake>),
+    /// With a request of etcd, which is still in the input.
+    Etcd,
+}
+
 /// How a connection continues after its input was processed.
 pub enum Progress {
     /// The connection continues when a result arrives and, with `reads`, also when more input arrives.
@@ -24,7 +31,7 @@ pub enum Progress {
     /// Reset the connection, because a response is incomplete.
     Reset,
     /// Another member opens a stream, which continues with the rest of the input.
-    MemberStream(Box<Handshake>),
+    MemberStream(Opening),
     /// The client uses HTTP/2.
     Http2,
 }

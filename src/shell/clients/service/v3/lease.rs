@@ -1,6 +1,6 @@
 //! The Lease service. A lease can be renewed through any member.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use ringd_storage::ids::LeaseId;
 use ringd_storage::payload::v3::Write;
@@ -9,14 +9,14 @@ use super::kv::{failure, origin, propose};
 use crate::api::v3::lease;
 use crate::api::v3::method::Method;
 use crate::api::v3::status::{self, Status};
-use crate::core::event::ProposalOutcome;
+use crate::core::event::{ProposalFailure, ProposalOutcome};
 use crate::core::v3::auth::AccessRequest;
 use crate::core::v3::{Body, LeaseRenewal, Rejection};
 use crate::shell::clients::CallId;
 use crate::shell::clients::call::calls::{CallResult, Calls, in_name_of};
 use crate::shell::clients::call::state::State;
 use crate::shell::clients::call::writers::WritePurpose;
-use crate::shell::clients::service::permissions;
+use crate::shell::clients::service::{etcd, permissions};
 use crate::shell::host::random::random_u64;
 
 /// Maximum number of renewals without a result on a stream.
@@ -110,6 +110,9 @@ fn renew(calls: &mut Calls, id: CallId, lease: LeaseId, out: &mut Vec<u8>) {
                 return calls.reject(id, &status::TOO_MANY_REQUESTS, out);
             }
             renewals.in_progress += 1;
+            if etcd::leases::must_ask(calls.front) {
+                return etcd::leases::renew(calls, id, lease, Duration::ZERO);
+            }
             let login = calls.get(id).and_then(|call| call.login.clone());
             let write = in_name_of(login.as_deref(), Write::LeaseRenew { id: lease });
             calls.propose(id, WritePurpose::Renewal(lease), write);
@@ -139,6 +142,12 @@ pub fn renewed(
         },
         ProposalOutcome::V3(Err(Rejection::LeaseNotFound)) => 0,
         ProposalOutcome::V3(Err(rejection)) => return calls.reject(id, &rejection.into(), out),
+        // This member has handed over to etcd, or has only just become the leader.
+        ProposalOutcome::Failed(ProposalFailure::NotProposed)
+            if calls.front.member.node.borrow().is_in_trial() && calls.get(id).is_some() =>
+        {
+            return etcd::leases::renew(calls, id, lease, etcd::leases::RETRY_PAUSE);
+        }
         other => return calls.reject(id, &failure(calls.front, &other, begun), out),
     };
     send_ttl(calls, id, lease, ttl, out);

@@ -1,20 +1,26 @@
 //! `LeaseLeases` and `LeaseTimeToLive`, whose lists are created in parts.
 
+use std::io;
+use std::time::Instant;
+
 use ringd_storage::ids::LeaseId;
 
-use super::kv::{KEYS_AT_ONCE, origin};
+use super::kv::{KEYS_AT_ONCE, origin, timed_out};
 use super::long_response::PART_BYTES;
 use crate::api::v3::lease;
 use crate::api::v3::method::Method;
 use crate::api::v3::status::Status;
+use crate::core::v3::LeaseView;
 use crate::core::v3::auth::AccessRequest;
 use crate::shell::clients::CallId;
 use crate::shell::clients::call::calls::{CallResult, Calls, Next};
 use crate::shell::clients::call::long::{Flow, Lifetime, LongCall, Wakeup};
 use crate::shell::clients::call::state::State;
-use crate::shell::clients::service::permissions;
+use crate::shell::clients::call::task::Task;
+use crate::shell::clients::service::{etcd, permissions};
 use crate::shell::memory::requests::KeptMessage;
 use crate::shell::memory::responses::ResponseMemory;
+use crate::wire::etcd::lease::{LeaseAnswer, LeaseQuery};
 use crate::wire::http2::byte_queue::ByteQueue;
 
 /// `LeaseTimeToLive`.
@@ -24,23 +30,94 @@ pub fn time_to_live(calls: &mut Calls, id: CallId, message: &[u8], is_current: b
         permissions::check(calls, id, AccessRequest::LeaseKeys(lease))?;
     }
 
-    let origin = origin(calls.front);
-    let node = calls.front.member.node.borrow();
-    if !(is_current || node.is_current_alone()) {
+    if !(is_current || calls.is_current_alone()) {
         return Ok(Next::AfterRound(None));
     }
 
-    let mvcc = node.mvcc();
-    let (found, mut parts) = (mvcc.lease(lease), ByteQueue::default());
-    parts.append(|out| lease::push_time_to_live(out, origin, mvcc.revision(), lease, found, []));
-    drop(node);
-    if wants_keys && found.is_some() {
-        let (memory, rest) = (calls.reserve_response(parts.len()), LeasesLeft::Keys(lease, Vec::new()));
-        calls.begin_long_now(id, Box::new(LeaseList { parts, memory, rest, is_current: true }), out);
-    } else {
-        calls.respond(id, out, |out| out.extend_from_slice(parts.first()));
+    let found = calls.front.member.node.borrow().mvcc().lease(lease);
+    if found.is_some() && etcd::leases::must_ask(calls.front) {
+        let task = Task::spawn(calls, id, etcd::leases::ask(calls.front, LeaseQuery::TimeToLive, lease));
+        calls.begin_long(id, Box::new(AskingLeader { task, lease, wants_keys, begun: calls.front.now.get() }));
+    } else if let Some(list) = send_time_to_live(calls, id, lease, found, wants_keys, out) {
+        calls.begin_long_now(id, list, out);
     }
     Ok(Next::Served)
+}
+
+/// Answers `LeaseTimeToLive`, or returns the state in which the call adds the keys.
+fn send_time_to_live(
+    calls: &mut Calls,
+    id: CallId,
+    lease: LeaseId,
+    found: Option<LeaseView>,
+    wants_keys: bool,
+    out: &mut Vec<u8>,
+) -> Option<Box<LeaseList>> {
+    let origin = origin(calls.front);
+    let (revision, mut parts) = (calls.front.member.node.borrow().mvcc().revision(), ByteQueue::default());
+    parts.append(|out| lease::push_time_to_live(out, origin, revision, lease, found, []));
+
+    if wants_keys && found.is_some() {
+        let (memory, rest) = (calls.reserve_response(parts.len()), LeasesLeft::Keys(lease, Vec::new()));
+        return Some(Box::new(LeaseList { parts, memory, rest, is_current: true }));
+    }
+    calls.respond(id, out, |out| out.extend_from_slice(parts.first()));
+    None
+}
+
+/// A call of `LeaseTimeToLive` in a trial, which waits for the remaining time from the leader.
+struct AskingLeader {
+    task: Task<io::Result<Option<LeaseAnswer>>>,
+    lease: LeaseId,
+    wants_keys: bool,
+    begun: Instant,
+}
+
+impl LongCall for AskingLeader {
+    fn lifetime(&self) -> Lifetime {
+        Lifetime::Bounded
+    }
+
+    fn memory(&self) -> usize {
+        0
+    }
+
+    fn resume(self: Box<Self>, calls: &mut Calls, id: CallId, wakeup: Wakeup, out: &mut Vec<u8>) -> Flow {
+        match wakeup {
+            Wakeup::Task => match self.result(calls, id) {
+                Ok(found) => send_time_to_live(calls, id, self.lease, found, self.wants_keys, out)
+                    .map_or(Flow::Done, |list| Flow::Yield(list)),
+                Err(status) => Flow::Reject(self, status),
+            },
+            Wakeup::Interrupt(status) => Flow::Reject(self, status),
+            Wakeup::Turn
+            | Wakeup::Room
+            | Wakeup::Values(_)
+            | Wakeup::Confirmed
+            | Wakeup::Written(..)
+            | Wakeup::Watcher(_)
+            | Wakeup::Mailbox
+            | Wakeup::Permissions => Flow::Wait(self),
+        }
+    }
+
+    fn end(self: Box<Self>, _: &mut Calls) {}
+}
+
+impl AskingLeader {
+    fn result(&self, calls: &mut Calls, id: CallId) -> Result<Option<LeaseView>, Status> {
+        if self.wants_keys {
+            // The lease may have got further keys.
+            permissions::check(calls, id, AccessRequest::LeaseKeys(self.lease))?;
+        }
+        let found = calls.front.member.node.borrow().mvcc().lease(self.lease);
+        match self.task.take_result() {
+            Ok(Some(LeaseAnswer::Remaining(remaining))) => Ok(found.map(|found| LeaseView { remaining, ..found })),
+            Ok(Some(LeaseAnswer::NotFound)) => Ok(None),
+            Ok(None) => Ok(found),
+            Err(_) => Err(timed_out(calls.front, self.begun)),
+        }
+    }
 }
 
 /// `LeaseLeases`. As in etcd, the response contains the leases that this member knows.

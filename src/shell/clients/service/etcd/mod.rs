@@ -1,0 +1,4 @@
+//! What a trial adds to the services: etcd's routes at the peer URLs, and requests about leases to the leader.
+
+pub(crate) mod leases;
+pub(crate) mod routes;
