@@ -4,6 +4,7 @@
 //! the iteration and the input. Add an input that failed to `corpus/`, so that each run tests it first.
 
 mod chunked;
+mod etcd_entries;
 mod form;
 mod http;
 mod http2;

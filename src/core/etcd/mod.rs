@@ -7,6 +7,8 @@ pub mod apply;
 pub mod change;
 pub mod checkpoint;
 pub mod encode;
+#[cfg(test)]
+mod entry_tests;
 mod fields;
 pub mod hash_check;
 pub mod import;
