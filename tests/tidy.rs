@@ -115,6 +115,7 @@ const CRATES: &[(&str, &[&str], &str)] = &[
             "src/core/replica.rs",
             "src/core/replica/backlog.rs",
             "src/core/replica/blocked.rs",
+            "tests/sim/src/etcd/",
         ],
         "raft-rs must be easy to replace",
     ),

@@ -47,9 +47,17 @@ pub enum Mutation {
     WaitForDamagedValue,
     /// References to values stay in snapshot files that a whole state has replaced.
     KeepReplacedFiles,
+    /// A member acknowledges the takeover without exchanging its directories.
+    SkipExchange,
+    /// etcd's log doesn't get the votes of a member in a trial.
+    MirrorNoVote,
+    /// etcd members get the same messages as ringd members.
+    SendAllToEtcd,
+    /// A leader takes over after a handover, although etcd still runs.
+    TakeOverAtHandover,
 }
 
-pub const MUTATIONS: [Mutation; 21] = [
+pub const MUTATIONS: [Mutation; 25] = [
     Mutation::AnswerBeforeSync,
     Mutation::SkipFollowerSync,
     Mutation::DropHardState,
@@ -71,6 +79,10 @@ pub const MUTATIONS: [Mutation; 21] = [
     Mutation::StopAtDamagedValue,
     Mutation::WaitForDamagedValue,
     Mutation::KeepReplacedFiles,
+    Mutation::SkipExchange,
+    Mutation::MirrorNoVote,
+    Mutation::SendAllToEtcd,
+    Mutation::TakeOverAtHandover,
 ];
 
 /// Whether defects can be turned on in this build.

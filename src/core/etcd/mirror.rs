@@ -6,6 +6,8 @@
 //! 2. etcd's log gets nothing from the first append that etcd can't read, and nothing after it.
 
 use ringd_storage::format::{HardState, SnapshotMarker};
+use ringd_storage::ids::MemberId;
+use ringd_storage::mutation::{self, Mutation};
 use ringd_storage::record::{Entry, EntryRef, Record};
 
 use super::wrap::etcd_data;
@@ -66,7 +68,7 @@ impl Mirror {
             return;
         }
         let Some(write) = self.translate(append) else {
-            (self.has_ended, self.batch.exchanges) = (true, true);
+            (self.has_ended, self.batch.exchanges) = (true, !mutation::is_on(Mutation::SkipExchange));
             return;
         };
 
@@ -93,6 +95,9 @@ impl Mirror {
                 Record::SnapshotMarker { .. } => return None,
                 Record::Entry(entry) => {
                     write.entries.push(EntryRef { data: etcd_data(entry)?, context: &[], ..entry }.into())
+                }
+                Record::HardState(state) if mutation::is_on(Mutation::MirrorNoVote) => {
+                    write.hard_state = Some(HardState { vote: MemberId::default(), ..state });
                 }
                 Record::HardState(state) => write.hard_state = Some(state),
             }

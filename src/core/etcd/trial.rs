@@ -10,6 +10,7 @@
 use std::collections::BTreeMap;
 
 use ringd_storage::ids::{MemberId, Term};
+use ringd_storage::mutation::{self, Mutation};
 
 use super::wrap::is_for_etcd;
 use crate::message::{MessageType, PeerMessage};
@@ -174,6 +175,9 @@ impl Trial {
         use MessageType as Kind;
 
         let (program, kind) = (self.program_of(MemberId::new(message.to)), message.get_msg_type());
+        if mutation::is_on(Mutation::SendAllToEtcd) {
+            return true;
+        }
         if !self.stage.is_trial() {
             return program != Program::Etcd;
         }
@@ -223,6 +227,10 @@ impl Trial {
     }
 
     fn is_gone(&self, member: MemberId, tick: u64) -> bool {
+        if mutation::is_on(Mutation::TakeOverAtHandover) && self.predecessor == Some((member, self.leadership.term)) {
+            return true;
+        }
+
         let peer = self.peer(member);
         // Followers send nothing to each other, so only the time as the leader counts.
         let silence = tick - peer.heard_at.max(self.leadership.since);

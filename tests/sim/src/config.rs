@@ -136,6 +136,9 @@ impl FaultKind {
     }
 }
 
+/// From this seed on, clusters begin with etcd members.
+pub const FIRST_TAKEOVER_SEED: u64 = 1_000_000_000_000_000_000;
+
 /// A bit mask of fault kinds, by their index in [`FAULT_KINDS`].
 pub type DisabledFaults = u32;
 
@@ -145,6 +148,8 @@ pub struct RunConfig {
     pub members: u8,
     /// Whether the operator adds two members to the only founder, as soon as the founder has a snapshot.
     pub grows: bool,
+    /// Whether the members run etcd at first.
+    pub replaces_etcd: bool,
     pub v2_clients: u16,
     pub v2_watchers: u16,
     pub v3_clients: u16,
@@ -224,7 +229,8 @@ impl RunConfig {
         }
         let is_enabled = |kind: FaultKind| enabled[kind.index()];
         let members = *rng.pick(&[1, 3, 3, 3, 3, 3, 5, 5]);
-        let grows = members == 3 && Rng::new(seed, 1008).chance(200_000);
+        let replaces_etcd = seed >= FIRST_TAKEOVER_SEED;
+        let grows = !replaces_etcd && members == 3 && Rng::new(seed, 1008).chance(200_000);
         let v2_clients = rng.range(2, 7) as u16;
         let v2_watchers = rng.range(1, 4) as u16;
         let think_time = rng.range(100 * MILLI, 500 * MILLI);
@@ -243,6 +249,7 @@ impl RunConfig {
         Self {
             members: if grows { 1 } else { members },
             grows,
+            replaces_etcd,
             v2_clients,
             v2_watchers,
             v3_clients: Rng::new(seed, 1005).range(0, 5) as u16,
@@ -270,8 +277,11 @@ impl RunConfig {
             segment_bytes,
             auto_bootstrap: Rng::new(seed, 1006).chance(500_000),
             // On limited disks, snapshots must make room for the log from time to time.
-            disk_bytes: *Rng::new(seed, 1004).pick(&[None, Some(10 * segment_bytes), Some(6 * segment_bytes)]),
+            disk_bytes: Rng::new(seed, 1004)
+                .pick(&[None, Some(10 * segment_bytes), Some(6 * segment_bytes)])
+                .filter(|_| !replaces_etcd),
             format_level: match seed % 16 {
+                _ if replaces_etcd => FormatLevel::CURRENT,
                 12 => FormatLevel::LEVEL_1,
                 13 => FormatLevel::LEVEL_2,
                 _ => FormatLevel::CURRENT,
@@ -289,6 +299,7 @@ impl RunConfig {
         Self {
             members,
             grows: false,
+            replaces_etcd: false,
             v2_clients: 0,
             v2_watchers: 0,
             v3_clients: 0,

@@ -91,6 +91,8 @@ pub enum SimEvent {
     DiskFreed(HostId),
     /// The operator checks the cluster.
     Operate,
+    /// The next step of the replacement of etcd.
+    Replace,
 }
 
 /// A snapshot file on its way to another host.
@@ -135,6 +137,10 @@ impl EventQueue {
     pub fn plan(&mut self, at: Nanos, event: SimEvent) {
         self.next_number += 1;
         self.heap.push(Reverse(PlannedEvent { at, number: self.next_number, event }));
+    }
+
+    pub fn retain(&mut self, keeps: impl Fn(&SimEvent) -> bool) {
+        self.heap.retain(|planned| keeps(&planned.0.event));
     }
 
     /// Removes the next event, unless it is planned for later than `until`.

@@ -135,7 +135,7 @@ impl Simulation {
                 }
             }
             FaultKind::Kill | FaultKind::PowerCut => {
-                if self.hosts[at].process.is_some() {
+                if self.hosts[at].process.is_some() || self.runs_etcd(host) {
                     let effects = self.fault_rng(kind).below(60) as u32;
                     self.host_faults[at].crash_after = Some((effects, kind == FaultKind::PowerCut));
                     self.count(kind);
@@ -183,6 +183,9 @@ impl Simulation {
                 }
                 self.count(kind);
             }
+            // The bytes of etcd's files are not simulated.
+            FaultKind::BitFlip | FaultKind::LostWrite | FaultKind::DiskReplaced | FaultKind::DamagedValue
+                if self.replacement.is_some() => {}
             FaultKind::BitFlip | FaultKind::LostWrite | FaultKind::DiskReplaced => self.damage(host, kind),
             FaultKind::DamagedValue => self.damage_running_host(host),
             FaultKind::Membership => {
@@ -358,7 +361,7 @@ impl Simulation {
 
     fn end_process(&mut self, host: HostId, how: &str) {
         let at = usize::from(host);
-        if self.hosts[at].process.take().is_none() {
+        if !self.end_trial_process(host) && self.hosts[at].process.take().is_none() {
             return;
         }
         self.note(host, format_args!("{how}"));

@@ -33,6 +33,7 @@ use ringd_storage::ids::{ClusterId, MemberId, UnixNanos};
 use ringd_storage::medium::Medium as _;
 use ringd_storage::memory::{MemoryFile, MemoryMedium};
 use ringd_storage::payload::FormatLevel;
+use ringd_storage::payload::origin::OriginRecord;
 use ringd_storage::prepare::is_no_space;
 use ringd_storage::recover::{holds_wal, note_empty_start, recover_selecting};
 use ringd_storage::snapshot::{
@@ -60,6 +61,8 @@ const SLICE_ITEMS: usize = 40;
 pub struct HostConfig {
     /// The members of a new cluster. Empty if the host joins an existing one.
     pub initial: Vec<Member>,
+    /// Whether a log without a snapshot begins with etcd's entries.
+    pub is_from_etcd: bool,
     /// `--snapshot-count`
     pub snapshot_entries: u64,
     /// The number of files that a snapshot may consist of before they are merged.
@@ -241,7 +244,9 @@ impl Host {
         let loaded = recovered.snapshot.as_ref().map(|(_, name)| SnapshotReader::open(&snap_dir, name));
         let loaded = loaded.transpose().map_err(|error| rejected(&error))?;
         let state = match &loaded {
-            None => State::empty(&store_options),
+            None => {
+                State { origin: self.config.is_from_etcd.then(OriginRecord::default), ..State::empty(&store_options) }
+            }
             Some(reader) => load(reader, &store_options, placement).map_err(|error| rejected(&error))?,
         };
         let is_fresh = meta.is_none() && recovered.entries.iter().all(|entry| entry.term.get() <= 1);

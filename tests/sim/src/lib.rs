@@ -6,6 +6,7 @@ pub mod check;
 pub mod config;
 pub mod disk;
 mod erasure;
+mod etcd;
 pub mod events;
 pub mod faults;
 pub mod host;

@@ -118,7 +118,10 @@ impl Simulation {
         self.check_vote(&message);
         let Some(to) = self.host_of(MemberId::new(message.to)) else { return };
         self.hash_event(message.to ^ message.index << 8 ^ (message.get_msg_type() as u64) << 40);
-        if let Some(install) = Install::offered_by(&message) {
+        if !self.has_stream(from, to, &message) {
+            return;
+        }
+        if let Some(install) = Install::offered_by(&message).filter(|_| !self.runs_etcd(from)) {
             self.send_snapshot(from, to, install, message);
             return;
         }
@@ -190,6 +193,7 @@ impl Simulation {
     pub(crate) fn deliver(&mut self, from: HostId, message: PeerMessage) {
         let member = MemberId::new(message.to);
         let Some(to) = self.host_of(member) else { return };
+        let Some(message) = self.receive_from_stream(from, to, message) else { return };
         if self.network.is_cut(from, to) || self.hosts[usize::from(to)].process.is_none() {
             self.maybe_report_unreachable(from, member);
             return;

@@ -52,6 +52,10 @@ impl Operator {
 impl Simulation {
     /// Starts to add a member, or to remove the member of the host. Returns `false` if that isn't possible now.
     pub(crate) fn change_members(&mut self, host: HostId, adds: bool) -> bool {
+        if self.replacement.is_some() {
+            return self.change_etcd_members(host, adds);
+        }
+
         let all_undamaged =
             self.host_faults.iter().all(|host_faults| !host_faults.start_rejected && host_faults.damage.is_none());
         if self.operator.task.is_some() || self.data_loss_host.is_some() || !all_undamaged || !self.cluster_is_healthy()

@@ -93,7 +93,7 @@ fn run_phases(sim: &mut Simulation) {
     let deadline = healed_at + RECOVERY_MAX;
     let mut unsettled = None;
     while sim.failure.is_none() {
-        sim.no_new_requests = sim.v2_clients.iter().all(|client| client.healed_writes > 0);
+        sim.no_new_requests = sim.replacement.is_none() && sim.v2_clients.iter().all(|client| client.healed_writes > 0);
         unsettled = sim.why_unsettled();
         if unsettled.is_none() || sim.now >= deadline {
             break;
@@ -128,6 +128,9 @@ impl Simulation {
     pub fn why_unsettled(&self) -> Option<String> {
         if let Some(client) = self.v2_clients.iter().position(|client| client.healed_writes == 0) {
             return Some(format!("v2 client {client} has not completed a write"));
+        }
+        if self.replacement.is_some() {
+            return Some("a member has not taken over".to_owned());
         }
         if let Some(client) = self.v2_clients.iter().position(|client| !client.is_idle()) {
             return Some(format!("v2 client {client} waits for an answer"));

@@ -24,6 +24,7 @@ use crate::check::votes::VoteChecker;
 use crate::config::{FAULT_KINDS, FaultKind, RunConfig};
 use crate::disk::SimDisk;
 use crate::erasure::Secrets;
+use crate::etcd::Replacement;
 use crate::events::{EventQueue, HOUR, HostId, MILLI, Nanos, SECOND, SimEvent};
 use crate::faults::HostFaults;
 use crate::host::{Host, HostConfig, StartFailure};
@@ -92,6 +93,8 @@ pub struct Simulation {
     pub(crate) v2_watchers: Vec<V2Watcher>,
     pub(crate) v3_clients: Vec<V3Client>,
     pub(crate) operator: Operator,
+    /// Set until all members of a cluster from etcd have taken over.
+    pub(crate) replacement: Option<Replacement>,
     pub(crate) secrets: Secrets,
     pub(crate) scenario_inbox: ScenarioInbox,
     pub checkers: Checkers,
@@ -107,8 +110,8 @@ pub struct Simulation {
     pub(crate) scans_values: bool,
     /// Whether a scenario has changed the state of a member, so that comparisons of states may find differences.
     pub(crate) has_diverged: bool,
-    /// A disk was full, a snapshot has failed or the history was erased, so some member may keep fewer events for watchers than
-    /// configured.
+    /// A disk was full, a snapshot has failed, the history was erased or the state was imported, so some member may keep fewer
+    /// events for watchers than configured.
     pub(crate) short_histories: bool,
     /// If set, collects the state of the members by the last entry they had applied.
     pub(crate) recorded_states: Option<BTreeMap<u64, VisibleState>>,
@@ -150,12 +153,13 @@ impl Simulation {
             queue: EventQueue::default(),
             hosts: Vec::new(),
             host_faults: Vec::new(),
-            short_histories: false,
+            short_histories: config.replaces_etcd,
             network: Network::new(seed),
             v2_clients: (0..config.v2_clients).map(|number| V2Client::new(seed, number)).collect(),
             v2_watchers: (0..config.v2_watchers).map(|number| V2Watcher::new(seed, number)).collect(),
             v3_clients: (0..config.v3_clients).map(|number| V3Client::new(seed, number)).collect(),
             operator: Operator::default(),
+            replacement: config.replaces_etcd.then(|| Replacement::new(seed, config.members, config.fault_period)),
             secrets: Secrets::default(),
             scenario_inbox: ScenarioInbox::default(),
             checkers: Checkers::default(),
@@ -179,7 +183,7 @@ impl Simulation {
             config,
         };
         for member in &initial {
-            let config = sim.host_config(initial.clone());
+            let config = sim.host_config(if sim.config.replaces_etcd { Vec::new() } else { initial.clone() });
             sim.add_host(member.id, config, &mut rng);
         }
         for host in 0..sim.hosts.len() {
@@ -197,6 +201,9 @@ impl Simulation {
             sim.queue.plan(SECOND + rng.below(SECOND), SimEvent::V3Client(client, Box::new(V3ClientEvent::Watch)));
         }
         sim.queue.plan(SECOND, SimEvent::Operate);
+        if sim.config.replaces_etcd {
+            sim.queue.plan(SECOND, SimEvent::Replace);
+        }
         for kind in FAULT_KINDS {
             sim.plan_fault(kind);
         }
@@ -222,6 +229,7 @@ impl Simulation {
             history_events: self.config.history_events,
             segment_bytes: self.config.segment_bytes,
             format_level: if initial.is_empty() { FormatLevel::CURRENT } else { self.config.format_level },
+            is_from_etcd: self.replacement.is_some(),
             initial,
         }
     }
@@ -293,6 +301,7 @@ impl Simulation {
             return self.queue.plan(until, event);
         }
         match event {
+            SimEvent::Tick(host, incarnation) if self.runs_etcd(host) => self.tick_etcd(host, incarnation),
             SimEvent::Tick(host, incarnation) => self.tick(host, incarnation),
             SimEvent::Turn(host, incarnation) => {
                 if self.is_running(host, incarnation) {
@@ -344,13 +353,14 @@ impl Simulation {
             }
             SimEvent::DiskFreed(host) => self.hosts[usize::from(host)].disk.fill(false),
             SimEvent::Operate => self.operate(),
+            SimEvent::Replace => self.replacement_step(),
         }
     }
 
     /// Starts the process of the host, unless the process is running or must not be started.
     pub fn start(&mut self, host: HostId) {
         let at = usize::from(host);
-        if self.hosts[at].process.is_some() || self.host_faults[at].must_stay_down() {
+        if self.hosts[at].process.is_some() || self.host_faults[at].must_stay_down() || !self.choose_program(host) {
             return;
         }
         let (mut founds, mut is_proven) = (!self.hosts[at].config.initial.is_empty(), false);

@@ -67,7 +67,7 @@ impl Simulation {
     }
 
     /// Counts down to a planned crash. Returns whether the host has died now.
-    fn crash_if_due(&mut self, host: HostId) -> bool {
+    pub(crate) fn crash_if_due(&mut self, host: HostId) -> bool {
         let host_faults = &mut self.host_faults[usize::from(host)];
         match &mut host_faults.crash_after {
             Some((0, _)) => {
@@ -111,6 +111,7 @@ impl Simulation {
             self.fail(FailureClass::Correctness, format!("host {host} had to stop: {message}"));
             return;
         }
+        self.check_trial_turn(host);
         for message in effects.messages.drain(..) {
             self.send(host, message);
             if self.crash_if_due(host) {
@@ -118,6 +119,7 @@ impl Simulation {
             }
         }
         for append in effects.appends.drain(..) {
+            self.mirror_append(host, &append);
             let Some(process) = &mut self.hosts[at].process else { return };
             if let Err(error) = process.log.append(&append) {
                 self.stop_after_disk_error(host, &error.to_string());
@@ -268,6 +270,9 @@ impl Simulation {
                 self.fail(FailureClass::Correctness, format!("host {host} refuses a message of member {from}: {why}"));
             }
             Notice::Erasure { entry, task } => self.perform_erasure_task(host, *entry, *task),
+            Notice::SnapshotWithheld { .. } => {
+                self.replacement.iter_mut().for_each(|replacement| replacement.has_withheld_snapshot = true);
+            }
             Notice::CanStop => self.queue.plan(self.now, SimEvent::Leave(host, incarnation)),
             Notice::SnapshotInstalled { .. } => {
                 process.serves_clients = process.is_published;
@@ -283,7 +288,10 @@ impl Simulation {
         let at = usize::from(host);
         let Some(process) = &mut self.hosts[at].process else { return false };
         match process.begin_sync(self.now) {
-            Ok(true) => self.plan_sync_step(host),
+            Ok(true) => {
+                self.begin_mirror_sync(host);
+                self.plan_sync_step(host);
+            }
             Ok(false) => {}
             Err(error) => {
                 self.stop_after_disk_error(host, &error);
@@ -327,7 +335,7 @@ impl Simulation {
                 self.stop_after_disk_error(host, &error);
             }
             SyncProgress::Durable(upto) => {
-                if self.crash_if_due(host) {
+                if self.crash_if_due(host) || !self.finish_mirror_sync(host) {
                     return;
                 }
                 let process = self.hosts[at].process.as_mut().expect("the process is running");
@@ -537,8 +545,11 @@ impl Simulation {
         let Some((digest, history)) = state_digests(process) else { return };
         let verdict = self.checkers.states.check_digest(host, applied, digest);
         self.fail_on_error(verdict);
-        let verdict = self.checkers.states.check_history(host, applied, history);
-        self.fail_on_error(verdict);
+        // The events of etcd's entries have the time of the member that applies them.
+        if !self.config.replaces_etcd {
+            let verdict = self.checkers.states.check_history(host, applied, history);
+            self.fail_on_error(verdict);
+        }
     }
 
     /// Translates the outcome of a proposal for the client, and passes its event to the checkers.

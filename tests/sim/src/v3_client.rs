@@ -360,7 +360,7 @@ fn range_results(body: &Body) -> Option<Vec<&[KeyValue]>> {
     }
 }
 
-fn key_change(event: &V3Event) -> (u64, KeyChange) {
+pub(crate) fn key_change(event: &V3Event) -> (u64, KeyChange) {
     let parts = event.kv.parts();
     let value = (!event.deleted).then(|| number_of(parts.value));
     (parts.mod_revision.get(), KeyChange { key: parts.key.to_vec(), value })
@@ -424,6 +424,10 @@ impl Simulation {
     }
 
     fn v3_request_arrives(&mut self, number: u16, seq: u32) {
+        let renewed_by_etcd = match self.v3_clients[usize::from(number)].pending {
+            Some(V3PendingRequest { request: V3Request::Renew(id), .. }) => self.renew_at_etcd(LeaseId::new(id)),
+            _ => None,
+        };
         let client = &mut self.v3_clients[usize::from(number)];
         let Some(pending) = client.pending.as_mut().filter(|_| client.last_seq == seq) else { return };
         if pending.read.is_some() {
@@ -438,7 +442,8 @@ impl Simulation {
             return self.send_v3_response(token, V3Response::NotDone);
         };
         if let V3Request::Renew(id) = request {
-            match process.node.renew_lease(LeaseId::new(id)) {
+            let forwarded = renewed_by_etcd.map(|ttl| LeaseRenewal::Renewed { ttl });
+            match forwarded.unwrap_or_else(|| process.node.renew_lease(LeaseId::new(id))) {
                 LeaseRenewal::Renewed { ttl } => {
                     let response =
                         Response { revision: process.node.mvcc().revision(), body: Body::LeaseRenew { ttl } };

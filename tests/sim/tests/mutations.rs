@@ -1,4 +1,4 @@
-//! Proves that the simulator finds known bugs. Each test run breaks ringd in 21 ways (`storage/src/mutation.rs`), one at a
+//! Proves that the simulator finds known bugs. Each test run breaks ringd in 25 ways (`storage/src/mutation.rs`), one at a
 //! time, and expects that a scenario or one of a limited number of seeds fails.
 //!
 //! For each mutation, more seeds are searched than are currently needed, because changes to ringd also change the run
@@ -10,7 +10,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use ringd_storage::mutation::{CAN_BREAK, MUTATIONS, Mutation, turn_on};
-use ringsim::config::{DisabledFaults, FaultKind};
+use ringsim::config::{DisabledFaults, FIRST_TAKEOVER_SEED, FaultKind};
 use ringsim::run::{catch_panics, fault_names, run, shrink};
 use ringsim::scenario::Scenario;
 
@@ -40,6 +40,9 @@ fn seeds(mutation: Mutation) -> (Range<u64>, DisabledFaults) {
         Mutation::RenewWithoutRound => return (76..376, !(1 << FaultKind::Pause.index())),
         Mutation::SkipFollowerSync => return (106..506, 0),
         Mutation::VoteAfterForgetting => return (114..514, 0),
+        Mutation::SkipExchange | Mutation::MirrorNoVote | Mutation::SendAllToEtcd | Mutation::TakeOverAtHandover => {
+            return (FIRST_TAKEOVER_SEED..FIRST_TAKEOVER_SEED + 200, 0);
+        }
         Mutation::AcceptStaleFrame
         | Mutation::LoseHistoryEvent
         | Mutation::ServeEarly
@@ -104,6 +107,9 @@ fn find(mutation: Mutation) -> Option<String> {
             scenario.run().err().filter(|error| error.contains(VOTE_ERROR))?;
             find_by_seeds(mutation, VOTE_ERROR)
         }
+        Mutation::SkipExchange | Mutation::MirrorNoVote => find_by_seeds(mutation, "etcd's directory lacks"),
+        Mutation::SendAllToEtcd => find_by_seeds(mutation, "etcd can't read"),
+        Mutation::TakeOverAtHandover => find_by_seeds(mutation, "although etcd answers"),
         _ => find_by_seeds(mutation, ""),
     }
 }

@@ -1,6 +1,6 @@
 //! Runs a few fixed seeds. `.ci/run` also tries new seeds with `ringsim`.
 
-use ringsim::config::FAULT_KINDS;
+use ringsim::config::{FAULT_KINDS, FIRST_TAKEOVER_SEED};
 use ringsim::run::{catch_panics, run};
 
 #[test]
@@ -77,9 +77,18 @@ fn rare_states_of_snapshots_and_values_are_handled() {
 }
 
 #[test]
+fn etcd_is_replaced_under_faults() {
+    catch_panics();
+    for seed in FIRST_TAKEOVER_SEED..FIRST_TAKEOVER_SEED + 12 {
+        let outcome = run(seed, 0, false);
+        assert!(outcome.failure.is_none(), "ringsim --seed {seed} --trace: {:?}", outcome.failure);
+    }
+}
+
+#[test]
 fn same_seed_gives_the_same_run() {
     catch_panics();
-    for seed in [3, 4] {
+    for seed in [3, 4, FIRST_TAKEOVER_SEED + 1] {
         // Tracing changes `trace_hash`, but must change nothing else.
         let (first, second, traced) = (run(seed, 0, false), run(seed, 0, false), run(seed, 0, true));
         assert_eq!(first.trace_hash, second.trace_hash, "seed {seed}");

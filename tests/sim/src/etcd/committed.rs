@@ -1,0 +1,101 @@
+//! The entries that any of etcd's directories records as committed.
+//!
+//! The checkers get their effects as if an etcd member had answered a client, so ringd must never lose one of them.
+
+use std::collections::BTreeMap;
+
+use ringd_core::entries::{Entry, EntryType};
+use ringd_core::etcd::wrap::wrap;
+use ringd_core::install::State;
+use ringd_core::replay::Replay;
+use ringd_core::v2::StoreOptions;
+use ringd_storage::conf_change::decode_v1;
+use ringd_storage::ids::MemberId;
+
+use super::requests::ChangeType;
+use crate::check::CheckResult;
+use crate::events::HostId;
+use crate::simulation::Simulation;
+use crate::turn::event_summary;
+use crate::v3_client::key_change;
+
+pub(super) struct CommittedLog {
+    /// In etcd's form, from index 1 on.
+    entries: Vec<Entry>,
+    /// The voters after each membership change.
+    voters: BTreeMap<u64, Vec<u64>>,
+    /// The state after the last entry.
+    pub(super) state: Replay,
+}
+
+fn empty_state() -> Replay {
+    Replay::new(MemberId::new(1), State::empty(&StoreOptions::default()), None).expect("an empty state is valid")
+}
+
+impl CommittedLog {
+    pub(super) fn new() -> Self {
+        Self { entries: Vec::new(), voters: BTreeMap::new(), state: empty_state() }
+    }
+
+    pub(super) fn voters_at(&self, index: u64) -> Vec<u64> {
+        self.voters.range(..=index).next_back().map(|(_, voters)| voters.clone()).unwrap_or_default()
+    }
+
+    pub(super) fn state_at(&self, index: u64) -> Replay {
+        let mut state = empty_state();
+        for entry in &self.entries[..index as usize] {
+            state.apply(&wrap(entry)).expect("the entry was applied before");
+        }
+        state
+    }
+
+    fn follow_change(&mut self, entry: &Entry) {
+        let change = &decode_v1(&entry.data).expect("the simulator has encoded the change").changes[0];
+        let mut voters = self.voters_at(entry.index);
+        if change.kind == ChangeType::Remove as u64 {
+            voters.retain(|id| *id != change.node);
+        } else if change.kind == ChangeType::Add as u64 && !voters.contains(&change.node) {
+            voters.push(change.node);
+        }
+        self.voters.insert(entry.index, voters);
+    }
+}
+
+impl Simulation {
+    /// Must follow each change of the commit index in a directory.
+    pub(super) fn record_commits(&mut self, host: HostId) {
+        let directory = self.trial_host(host).directory.clone();
+        let mut log = directory.log_mut();
+        assert!(log.hard_state.commit <= log.last_index(), "etcd's log lacks committed entries");
+
+        while log.compared < log.hard_state.commit {
+            let verdict = self.record_commit(&log.after(log.compared)[0]);
+            log.compared += 1;
+            self.fail_on_error(
+                verdict.map_err(|what| format!("entry {} in etcd's log of host {host}: {what}", log.compared)),
+            );
+        }
+    }
+
+    fn record_commit(&mut self, entry: &Entry) -> CheckResult {
+        let committed = &mut self.replacement().committed;
+        if let Some(known) = committed.entries.get(entry.index as usize - 1) {
+            let is_equal = (known.term, known.entry_type, &known.data) == (entry.term, entry.entry_type, &entry.data);
+            return if is_equal { Ok(()) } else { Err("another entry with this index is committed".to_owned()) };
+        }
+
+        committed.entries.push(entry.clone());
+        if entry.entry_type == EntryType::EntryConfChange {
+            committed.follow_change(entry);
+        }
+
+        let done = committed.state.apply(&wrap(entry))?;
+        for event in done.events.iter().filter(|event| !event.silent) {
+            self.checkers.events.record(event.index.get(), event_summary(event))?;
+        }
+        let (revisions, changes): (Vec<_>, Vec<_>) = done.changes.iter().map(key_change).unzip();
+        let Some(&revision) = revisions.first() else { return Ok(()) };
+        self.checkers.revisions.record(revision, changes)?;
+        self.checkers.revisions.check_revision(0, revision, true)
+    }
+}
