@@ -140,6 +140,8 @@ pub struct Config {
     pub force_new_cluster: bool,
     /// `--ringd-skip-unreadable-entries`.
     pub skip_unreadable_entries: bool,
+    /// `--ringd-allow-old-etcd`.
+    pub allow_old_etcd: bool,
     pub comparison: ComparisonSettings,
     /// Reject membership changes that would lose the quorum.
     pub strict_reconfig_check: bool,
@@ -504,6 +506,7 @@ impl SettingValues {
             proxy,
             force_new_cluster: self.bool("force-new-cluster"),
             skip_unreadable_entries: self.bool("ringd-skip-unreadable-entries"),
+            allow_old_etcd: self.bool("ringd-allow-old-etcd"),
             comparison: self.comparison(),
             strict_reconfig_check: self.bool("strict-reconfig-check"),
             learners_max: self.uint("max-learners"),

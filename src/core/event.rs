@@ -345,6 +345,8 @@ pub enum Notice {
     RootsSeparated,
     /// The result of [`super::node::Node::stage`] has changed.
     StageChanged(Stage),
+    /// An entry has had an effect in etcd that it can't have in ringd, for this reason.
+    EtcdNotFollowed(String),
     /// This leader can't update a member, because it sends no snapshots in a trial. Reported once per term.
     SnapshotWithheld { member: MemberId },
 }

@@ -171,6 +171,9 @@ impl Cluster {
         if program == Program::Etcd {
             // With this flag, 3.4 has the messages of later versions.
             command.arg("--logger=zap");
+        } else {
+            // Debian's etcd is too old for a trial with auth.
+            command.arg("--ringd-allow-old-etcd");
         }
 
         command.args(&self.flags).args(&member.flags).args(own_flags);

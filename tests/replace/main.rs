@@ -3,8 +3,10 @@
 //! The tests use the etcd on PATH, or the program in `ETCD_BIN`.
 #![allow(clippy::disallowed_methods, reason = "tests of real processes measure real time")]
 
+mod auth;
 mod checkpoints;
 mod cluster;
 mod empty;
 mod protection;
+mod random_logs;
 mod single;

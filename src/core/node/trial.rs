@@ -3,8 +3,8 @@
 
 use ringd_storage::ids::{MemberId, RaftIndex, Term, UnixNanos};
 use ringd_storage::payload::Command;
-use ringd_storage::payload::origin::OriginRecord;
-use ringd_storage::payload::v3::Write;
+use ringd_storage::payload::origin::{EtcdVersion, OriginRecord};
+use ringd_storage::payload::v3::{Op, Txn, Write};
 
 use super::Node;
 use super::comparison::Difference;
@@ -16,6 +16,7 @@ use crate::etcd::wrap::is_takeover;
 use crate::event::{Effects, Notice, ProposalFailure, Standing};
 use crate::membership::{BOOTSTRAP_TERM, Member};
 use crate::message::{MessageType, PeerMessage};
+use crate::v3::Rejection;
 
 impl Node {
     #[inline]
@@ -55,14 +56,22 @@ impl Node {
         if self.stage() == Stage::Trial { Checkpoint::begin(&mut self.machine) } else { None }
     }
 
+    /// Sets `--auth-token-ttl`, which logins in etcd's format don't contain.
+    pub const fn set_token_ttl(&mut self, seconds: u64) {
+        self.machine.etcd.token_ttl = seconds;
+    }
+
     /// Derives the stage from the state. Must follow each change of the state.
     pub(super) fn update_stage(&mut self, notices: &mut Vec<Notice>) {
         let Some(origin) = &self.machine.origin else { return };
         self.machine.proposals.set_etcd_version((!origin.is_taken_over).then_some(origin.version));
         self.machine.mvcc.set_trial(!origin.is_taken_over);
 
+        let differs = self.machine.etcd.differs.is_some();
+        notices.extend(self.machine.etcd.differs.take().map(Notice::EtcdNotFollowed));
         let stage = match self.stage() {
             _ if origin.is_taken_over => Stage::TakenOver,
+            _ if differs => Stage::Differs,
             Stage::Differs => Stage::Differs,
             _ => Stage::Trial,
         };
@@ -203,6 +212,22 @@ impl Node {
             }
             _ => Some(Self::needs_etcd()),
         }
+    }
+
+    /// Checks the revisions of the outermost reads of a transaction. Before 3.7, etcd would apply its writes although a read fails.
+    ///
+    /// # Errors
+    /// The error of a read in either branch.
+    #[inline]
+    pub fn check_reads_in_trial(&self, txn: &Txn<'_>) -> Result<(), Rejection> {
+        if self.origin().is_none_or(|origin| origin.is_taken_over || origin.version >= EtcdVersion::V3_7) {
+            return Ok(());
+        }
+
+        txn.success.iter().chain(&txn.failure).try_for_each(|op| match op {
+            Op::Range(read) => self.machine.mvcc.check_read_as_etcd(read),
+            _ => Ok(()),
+        })
     }
 
     /// The rejection of a request that only etcd can propose in a trial.

@@ -39,10 +39,7 @@ impl Mvcc {
     }
 
     /// Checks the revision of a read in a transaction. Before the first compaction, etcd's oldest revision is -1.
-    ///
-    /// # Errors
-    /// [`Rejection::Compacted`] or [`Rejection::FutureRevision`].
-    pub fn check_read_as_etcd(&self, read: &Range<'_>) -> Result<(), Rejection> {
+    pub(crate) fn check_read_as_etcd(&self, read: &Range<'_>) -> Result<(), Rejection> {
         let oldest = if self.compacted == Revision::ZERO { -1 } else { 0 };
         if read.revision < oldest { Err(Rejection::Compacted) } else { self.check_revision(read, self.revision) }
     }

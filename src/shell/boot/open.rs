@@ -22,6 +22,7 @@ use super::load::{self, LoadProgress, LoadedSnapshot};
 use super::{bootstrap, etcd, identity, restart, restore};
 use crate::config::comparison::ComparisonSettings;
 use crate::config::url::Url;
+use crate::config::v3::TokenSettings;
 use crate::config::{ClusterState, Config, REQUEST_BYTES_MAX};
 use crate::core::disk_budget::{DiskBudget, reserve_bytes};
 use crate::core::install::State;
@@ -307,6 +308,9 @@ fn build_node(
     node.set_memory_capacity(memory.size.capacity());
     let ComparisonSettings { interval, interval_after_compaction, at_start } = config.comparison;
     node.set_comparison_policy(ComparisonPolicy { interval, interval_after_compaction, at_start });
+    if let TokenSettings::Simple { ttl } = config.tokens {
+        node.set_token_ttl(ttl);
+    }
     if config.skip_unreadable_entries {
         node.permit_skipping();
     }

@@ -447,6 +447,7 @@ impl LocalMember {
                 self.peers.changed.notify();
                 self.outbox.wake_all();
             }
+            Notice::EtcdNotFollowed(why) => tracing::error!("{why}"),
             Notice::SnapshotWithheld { member } => tracing::warn!(
                 "member {member} needs a snapshot, which only an etcd leader sends during the trial; start etcd on this \
                  member again, or start ringd on all members to take over"

@@ -3,6 +3,7 @@
 mod copy;
 mod estimate;
 pub mod join;
+mod patch_level;
 mod progress;
 mod refusals;
 pub(super) mod report;

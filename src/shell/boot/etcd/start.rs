@@ -17,7 +17,7 @@ use ringd_storage::usage::Usage;
 
 use super::estimate::{DataSize, measure_space, mib};
 use super::survey::Survey;
-use super::{copy, join, progress, refusals};
+use super::{copy, join, patch_level, progress, refusals};
 use crate::config::Config;
 use crate::core::bootstrap::append_alone;
 use crate::shell::boot::identity::FirstStart;
@@ -115,6 +115,7 @@ async fn read(
 async fn check(config: &Config, tls: &Rc<TlsContext>, etcd: &EtcdDir, survey: &Survey) -> Result<(), StartError> {
     let space = measure_space(etcd, &config.data_dir, &role::wal_dir(config))?;
     refusals::check(refusals::of_directory(config, survey, &space, MemoryBudget::size_of(config)))?;
+    refusals::check(patch_level::refusal(config, tls, etcd.identity.cluster, survey).await)?;
 
     restart::check_copy(config, tls, etcd.identity, &survey.logged, |_| ()).await?;
     if config.force_new_cluster {

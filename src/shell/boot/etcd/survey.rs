@@ -17,6 +17,7 @@ use crate::core::etcd::request::{AuthRequest, Request, decode};
 use crate::core::etcd::wrap::{check, wrap};
 use crate::core::logged_members::LoggedMembers;
 use crate::core::node::NodeStart;
+use crate::core::v2::PATH_BYTES_MAX;
 use crate::shell::boot::StartError;
 
 /// The key of the v2 store that has the version of the cluster.
@@ -104,6 +105,9 @@ impl Survey {
             Request::Auth(AuthRequest::Enable) => self.has_auth = true,
             Request::ClusterVersion(text) => self.set_version(text),
             Request::V2(write) if write.path == VERSION_PATH => self.set_version(&String::from_utf8_lossy(write.value)),
+            Request::V2(write) if write.path.len() > "/1".len() + PATH_BYTES_MAX => {
+                self.unknown_entry.get_or_insert((entry.index, format!("its v2 key exceeds {PATH_BYTES_MAX} bytes")));
+            }
             _ => {}
         }
     }

@@ -111,6 +111,11 @@ pub fn range(calls: &mut Calls, id: CallId, message: &[u8], is_current: bool, ou
 pub fn txn(calls: &mut Calls, id: CallId, message: &[u8], is_current: bool, out: &mut Vec<u8>) -> CallResult {
     let txn = kv::txn(message, calls.front.limits.v3.txn_ops_max)?;
     if !is_read_only(&txn) {
+        // This member may only be behind.
+        match calls.front.member.node.borrow().check_reads_in_trial(&txn) {
+            Err(_) if !is_current => return Ok(Next::AfterRound(None)),
+            verdict => verdict?,
+        }
         return propose(calls, id, WritePurpose::Call, Write::Txn(txn), message.len());
     }
 
