@@ -26,7 +26,7 @@ pub use hot::{HotPrefix, HotPrefixes, SAMPLE_EVERY, SLOTS, merge as merge_hot};
 pub use page::markdown;
 pub use peers::{Latency, PeerMetrics};
 pub use proxy::{DropReason, ProxyMetrics, render_process};
-pub use table::{MvccCounts, ProcessStats, Scrape, StoreCounts, render};
+pub use table::{MvccCounts, ProcessStats, Replacement, Scrape, StoreCounts, render};
 
 /// The `Content-Type` of `/metrics`.
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";

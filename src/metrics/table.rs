@@ -52,6 +52,15 @@ pub struct ProcessStats {
     pub max_fds: u64,
 }
 
+/// How far the replacement of etcd has come.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Replacement {
+    pub stage: &'static str,
+    pub is_way_back_open: bool,
+    /// IDs of the connected members that run etcd.
+    pub etcd_members: Vec<String>,
+}
+
 /// Values from other modules, which are read for each request for `/metrics`.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Scrape {
@@ -65,6 +74,8 @@ pub struct Scrape {
     pub format_level: u32,
     /// The version of etcd whose API ringd implements.
     pub etcd_version: String,
+    /// `None` unless the cluster comes from etcd.
+    pub replacement: Option<Replacement>,
     pub ringd_version: &'static str,
     /// `io_uring` or `epoll`.
     pub ring: &'static str,
@@ -578,6 +589,23 @@ const TABLE: &[MetricRow] = &[
         "ringd_recovery_seconds",
         "Duration of the recovery of the data directory.",
         Gauge(|m, _| get(&m.recovery) / NANOS_PER_SECOND),
+    ),
+    (
+        "ringd_replacement_etcd_members",
+        "In a trial, the IDs of the connected members that run etcd, as the label member.",
+        LabeledGauges(|_, s| {
+            s.replacement.iter().flat_map(|r| &r.etcd_members).flat_map(|id| info("member", id)).collect()
+        }),
+    ),
+    (
+        "ringd_replacement_stage",
+        "In a cluster that comes from etcd, the label stage: trial, differs or taken-over.",
+        LabeledGauges(|_, s| s.replacement.iter().flat_map(|r| info("stage", r.stage)).collect()),
+    ),
+    (
+        "ringd_replacement_way_back_open",
+        "In a cluster that comes from etcd, 1 if etcd can start on the data directory of this member.",
+        LabeledGauges(|_, s| s.replacement.iter().map(|r| (Vec::new(), f64::from(r.is_way_back_open))).collect()),
     ),
     (
         "ringd_request_duration_seconds",

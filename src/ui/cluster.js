@@ -7,7 +7,7 @@ import { duration, pause, plural } from './dom.js';
 const EVERY = 5000;
 const KEPT = 10 * 60 * 1000;
 
-/** Members by ID: `name`, `url`, `isLearner`, `isConnected`, and `samples` with a `time` and metrics by name. */
+/** Members by ID: `name`, `url`, `isLearner`, `isConnected`, `runsEtcd`, and `samples` with a `time` and metrics by name. */
 export const members = new Map();
 export const state = { own: null, problem: 'Connecting to this member…', listeners: new Set() };
 
@@ -22,6 +22,9 @@ function parse(text) {
 	}
 	return metrics;
 }
+
+/** The values of the only label of a metric. */
+const labelValues = entries => (entries ?? []).map(([labels]) => labels.split('"')[1]);
 
 /** The calls of the v3 API that are about keys, as `ringctl top` counts them. */
 const KEY_CALLS = /"(etcdserverpb\.(KV|Lease|Watch)|v3lockpb\.Lock|v3electionpb\.Election)"/;
@@ -87,6 +90,9 @@ async function refresh() {
 		Object.assign(members.get(id), { id, name: name || id, url: clientURLs[0], isLearner: learners.includes(id) });
 	}
 	await Promise.all([...members.values()].map(sample));
+	// etcd has no metrics on its peer URLs.
+	const withEtcd = labelValues(last(members.get(state.own)).ringd_replacement_etcd_members);
+	for (const member of members.values()) member.runsEtcd = !member.isConnected && withEtcd.includes(member.id);
 }
 
 export const last = member => member?.samples.at(-1)?.metrics ?? {};
@@ -97,11 +103,17 @@ const isLearner = member => member.isLearner || last(member).etcd_server_is_lear
 /** The role of a member in the cluster. */
 export function role(member) {
 	const metrics = last(member);
+	if (member.runsEtcd) return 'etcd';
 	if (!member.isConnected) return 'unreachable';
 	if (metrics.etcd_server_is_leader) return 'leader';
 	if (isLearner(member)) return 'learner';
 	return metrics.etcd_server_has_leader ? 'follower' : 'no leader';
 }
+
+const isRunning = member => member.isConnected || member.runsEtcd;
+
+/** The stage of the replacement of etcd, if the cluster comes from etcd. */
+const stage = member => labelValues(last(member).ringd_replacement_stage)[0];
 
 /** The problems of the cluster, each with the way to solve it, and a sentence about its state, as in `ringctl top`. */
 export function summary() {
@@ -110,9 +122,9 @@ export function summary() {
 	const highest = name => Math.max(0, ...connected.map(member => last(member)[name] ?? 0));
 	const voters = all.filter(member => !isLearner(member));
 	const quorum = Math.floor(voters.length / 2) + 1;
-	const spare = voters.filter(member => member.isConnected).length - quorum;
+	const spare = voters.filter(isRunning).length - quorum;
 	const problems = all
-		.filter(member => !member.isConnected)
+		.filter(member => !isRunning(member))
 		.map(({ name }) => `Member ${name} does not answer: start it again, or see its log.`);
 	if (!highest('etcd_server_has_leader')) {
 		problems.push(
@@ -121,6 +133,7 @@ export function summary() {
 	}
 	for (const member of connected) {
 		if (last(member).ringd_disk_full) problems.push(`The disk of ${member.name} is full: free some space.`);
+		if (stage(member) === 'differs') problems.push(`The data of ${member.name} differs from etcd's: start etcd again there.`);
 	}
 	if (highest('ringd_memory_full')) {
 		problems.push(
@@ -134,6 +147,11 @@ export function summary() {
 		problems.push(`Only the v${setup.locked[0]} API has auth, so the ${remedy}.`);
 	}
 	const facts = [`${plural(all.length, 'member')}, tolerates ${spare > 0 ? plural(spare, 'failure') : 'no failure'}`];
+	const own = members.get(state.own);
+	if (stage(own)) {
+		const wayBack = last(own).ringd_replacement_way_back_open ? 'open' : 'closed';
+		facts.push(`${stage(own) === 'taken-over' ? 'taken over from etcd' : 'trial beside etcd'}, the way back is ${wayBack}`);
+	}
 	const quota = highest('etcd_server_quota_backend_bytes');
 	if (quota) {
 		const used = (100 * highest('etcd_mvcc_db_total_size_in_bytes')) / quota;

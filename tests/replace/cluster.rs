@@ -272,6 +272,25 @@ impl Cluster {
     }
 }
 
+/// Makes one call on a new connection.
+pub fn call_at<A: Message + Default>(
+    address: SocketAddr,
+    method: Method,
+    metadata: Metadata<'_>,
+    request: &impl Message,
+    timeout: Duration,
+) -> Result<A, GrpcStatus> {
+    let lost = |error: std::io::Error| GrpcStatus { code: "UNAVAILABLE".into(), message: error.to_string() };
+    let metadata: Vec<_> = metadata.iter().map(|&(name, value)| (name.to_owned(), value.to_owned())).collect();
+
+    let client = GrpcClient::open(&address.to_string()).map_err(lost)?;
+    let call = client.begin(method.path(), &metadata).map_err(lost)?;
+    call.send(&request.encode_to_vec(), true).map_err(lost)?;
+
+    let has_ended = call.wait(timeout, |_| false, |now| now.ended.is_some());
+    if has_ended { call.result() } else { Err(lost(std::io::ErrorKind::TimedOut.into())) }
+}
+
 /// Requests.
 impl Cluster {
     pub fn client(&self, member: usize) -> GrpcClient {
@@ -286,15 +305,7 @@ impl Cluster {
         metadata: Metadata<'_>,
         request: &impl Message,
     ) -> Result<A, GrpcStatus> {
-        let lost = |error: std::io::Error| GrpcStatus { code: "UNAVAILABLE".into(), message: error.to_string() };
-        let metadata: Vec<_> = metadata.iter().map(|&(name, value)| (name.to_owned(), value.to_owned())).collect();
-
-        let client = GrpcClient::open(&self.members[member].client.to_string()).map_err(lost)?;
-        let call = client.begin(method.path(), &metadata).map_err(lost)?;
-        call.send(&request.encode_to_vec(), true).map_err(lost)?;
-
-        let has_ended = call.wait(CALL_TIMEOUT, |_| false, |now| now.ended.is_some());
-        if has_ended { call.result() } else { Err(lost(std::io::ErrorKind::TimedOut.into())) }
+        call_at(self.members[member].client, method, metadata, request, CALL_TIMEOUT)
     }
 
     /// Makes one call of any method on a new connection.
@@ -408,7 +419,7 @@ impl Cluster {
 
     /// The stage of a ringd member. `None` if it doesn't respond.
     pub fn stage(&self, member: usize) -> Option<Stage> {
-        let stages = [(Stage::Trial, "trial"), (Stage::Differs, "differs"), (Stage::TakenOver, "taken_over")];
+        let stages = [(Stage::Trial, "trial"), (Stage::Differs, "differs"), (Stage::TakenOver, "taken-over")];
         let is_current = |name| self.metric(member, &format!("ringd_replacement_stage{{stage=\"{name}\"}}")) == 1.0;
         stages.into_iter().find_map(|(stage, name)| is_current(name).then_some(stage))
     }

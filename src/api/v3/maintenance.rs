@@ -11,6 +11,7 @@ use ringd_storage::payload::{AlarmKind, AlarmRecord};
 
 use super::response::{Origin, encode};
 use super::status::{self, Code, Status};
+use crate::core::etcd::trial::Stage;
 use crate::core::node::Node;
 use crate::core::v3::KeySpaceHash;
 
@@ -109,8 +110,18 @@ pub fn push_status(
         } else {
             DowngradeInfo::default()
         }),
+        ringd_stage: String::new(),
     };
     encode(out, &response);
+}
+
+/// Adds the stage of the replacement of etcd to the response that [`push_status`] has appended.
+pub fn push_stage(out: &mut Vec<u8>, stage: Stage, is_way_back_open: bool) {
+    if stage != Stage::Ordinary {
+        // The text has no comma, because commas separate the columns of `endpoint status`.
+        let ringd_stage = format!("{} (way back {})", stage.name(), if is_way_back_open { "open" } else { "closed" });
+        encode(out, &StatusResponse { ringd_stage, ..StatusResponse::default() });
+    }
 }
 
 /// Reads the revision in a request of `HashKV`.

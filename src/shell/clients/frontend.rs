@@ -157,6 +157,24 @@ impl Frontend {
         self.member.node.borrow().state_differs()
     }
 
+    /// Whether etcd can start on this member's data directory.
+    pub fn is_way_back_open(&self) -> bool {
+        self.member.disk.mirror.is_active()
+    }
+
+    /// The version of etcd that this member reports. In a trial it is that of the etcd members, so that clients use no
+    /// feature that these lack.
+    pub fn reported_version(&self) -> String {
+        let node = self.member.node.borrow();
+        let Some((level, _)) = node.cluster_version().rsplit_once('.').filter(|_| node.is_in_trial()) else {
+            return self.etcd_version.clone();
+        };
+
+        let versions = node.members().iter().filter_map(|member| self.member.peers.get(member.id)?.etcd_version());
+        let patches = versions.filter_map(|version| version.strip_prefix(level)?.strip_prefix('.')?.parse().ok());
+        format!("{level}.{}", patches.min().unwrap_or(0_u32))
+    }
+
     /// Starts to serve clients.
     pub fn begin_service(&self) {
         self.is_ready.set(true);

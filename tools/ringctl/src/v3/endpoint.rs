@@ -60,7 +60,7 @@ async fn call_each<A: prost::Message + Default>(
 }
 
 pub async fn status(call: &AsyncInvocation) -> V3Result {
-    let names = &[
+    let mut names = vec![
         "endpoint",
         "ID",
         "version",
@@ -76,8 +76,12 @@ pub async fn status(call: &AsyncInvocation) -> V3Result {
     let (found, error) = call_each::<StatusResponse>(call, Method::Status, &(), "status").await?;
     let member = |status: &StatusResponse| status.header.as_ref().map_or(0, |header| header.member_id);
 
+    // Other clusters get exactly the output of etcdctl.
+    let has_stages = found.iter().any(|(_, status)| !status.ringd_stage.is_empty());
+    names.extend(has_stages.then_some("stage"));
+
     let row = |(name, status): &(String, StatusResponse)| {
-        vec![
+        let mut row = vec![
             name.clone(),
             format!("{:x}", member(status)),
             status.version.clone(),
@@ -88,7 +92,9 @@ pub async fn status(call: &AsyncInvocation) -> V3Result {
             status.raft_index.to_string(),
             status.raft_applied_index.to_string(),
             status.errors.join(", "),
-        ]
+        ];
+        row.extend(has_stages.then(|| status.ringd_stage.clone()));
+        row
     };
     let rows: Vec<Vec<String>> = found.iter().map(row).collect();
     let json = || {
@@ -98,7 +104,7 @@ pub async fn status(call: &AsyncInvocation) -> V3Result {
         Value::Array(each.collect())
     };
 
-    call.printer.print_rows(names, &rows, &(), json, |out| {
+    call.printer.print_rows(&names, &rows, &(), json, |out| {
         for (name, status) in &found {
             out.header(&status.header);
             out.field("Version", quoted(status.version.as_bytes()));
@@ -109,6 +115,9 @@ pub async fn status(call: &AsyncInvocation) -> V3Result {
             out.field("RaftTerm", status.raft_term);
             out.field("RaftAppliedIndex", status.raft_applied_index);
             out.field("Errors", format!("[{}]", status.errors.join(" ")));
+            if has_stages {
+                out.field("Stage", quoted(status.ringd_stage.as_bytes()));
+            }
             out.field("Endpoint", quoted(name.as_bytes()));
             out.line("");
         }

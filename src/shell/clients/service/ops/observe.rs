@@ -1,9 +1,11 @@
 //! Collects the values for `/metrics` that other modules have. The cost doesn't depend on the number of keys, watchers
 //! and connections.
 
+use crate::core::etcd::trial::{Program, Stage};
+use crate::core::node::Node;
 use crate::core::v2::{Counter, Stats};
 use crate::core::v3::{Mvcc, OperationCounts};
-use crate::metrics::{MvccCounts, Scrape, StoreCounts};
+use crate::metrics::{MvccCounts, Replacement, Scrape, StoreCounts};
 use crate::shell::clients::frontend::Frontend;
 use crate::shell::host::process;
 use crate::shell::net::tls;
@@ -25,7 +27,8 @@ pub fn scrape(front: &Frontend) -> Scrape {
             members.chain(node.members().removed().map(|id| (id.to_string(), false))).collect()
         },
         format_level: node.format_level().get(),
-        etcd_version: front.etcd_version.clone(),
+        etcd_version: front.reported_version(),
+        replacement: replacement(front, &node),
         ringd_version: env!("CARGO_PKG_VERSION"),
         ring: front.services.ring.name(),
         has_leader: node.has_leader(),
@@ -67,6 +70,21 @@ pub fn scrape(front: &Frontend) -> Scrape {
         certificate_expiries: tls::files::expiries([&front.tls[0], &front.tls[1]]),
         log_lines_lost: (front.services.lost_log_lines)(),
     }
+}
+
+fn replacement(front: &Frontend, node: &Node) -> Option<Replacement> {
+    let runs_etcd = |id: &_| node.is_in_trial() && node.program_of(*id) == Program::Etcd;
+    (node.stage() != Stage::Ordinary).then(|| Replacement {
+        stage: node.stage().name(),
+        is_way_back_open: front.is_way_back_open(),
+        etcd_members: node
+            .members()
+            .iter()
+            .map(|member| member.id)
+            .filter(runs_etcd)
+            .map(|id| id.to_string())
+            .collect(),
+    })
 }
 
 fn counts(stats: &Stats) -> StoreCounts {

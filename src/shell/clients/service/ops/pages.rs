@@ -61,7 +61,9 @@ pub fn serve(front: &Frontend, call: &HttpCall<'_>, route: &Route<'_>, out: &mut
             append_response(out, &head, |out| members::render_machines(out, node.members()));
         }
         Route::Version => {
-            append_response(out, &json, |out| admin::render_version(out, &front.etcd_version, node.cluster_version()));
+            append_response(out, &json, |out| {
+                admin::render_version(out, &front.reported_version(), node.cluster_version())
+            });
         }
         Route::Redirect(location) => {
             let mut head = ResponseHead { location: Some(location), ..responder.head(301, context, &date) };

@@ -36,7 +36,8 @@ pub fn status(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) -> CallResult {
     let alarms: Vec<_> = alarms(front, &node).into_iter().collect();
     let quota = front.member.memory.ceilings().quota;
     calls.respond(id, out, |out| {
-        maintenance::push_status(out, origin, &node, &alarms, (&front.etcd_version, quota));
+        maintenance::push_status(out, origin, &node, &alarms, (&front.reported_version(), quota));
+        maintenance::push_stage(out, node.stage(), front.is_way_back_open());
     });
     Ok(Next::Served)
 }
