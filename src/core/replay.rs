@@ -240,6 +240,11 @@ impl Replay {
         snap: M,
     ) -> Result<SnapshotMeta, SnapshotError> {
         let machine = &mut self.machine;
+        // The copy has no etcd members, but keeps the protection of a cluster from etcd.
+        if machine.origin.is_some() {
+            machine.apply_takeover(machine.applied);
+        }
+
         let meta = SnapshotMeta {
             identity,
             marker: SnapshotMarker { index: machine.applied, term: machine.applied_term },
@@ -255,6 +260,9 @@ impl Replay {
         let id = own.id.get().to_be_bytes();
         push_item(&mut piece, &[&[ItemClass::Member as u8], &id], |out| codec::encode_into(&own, out));
         machine.auth.write_items(&mut piece);
+        if let Some(origin) = &machine.origin {
+            push_item(&mut piece, &[&[ItemClass::Origin as u8]], |out| codec::encode_into(origin, out));
+        }
 
         // Files of lower levels can't record that a value is damaged.
         if machine.format_level >= FormatLevel::LEVEL_4 {

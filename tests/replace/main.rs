@@ -4,6 +4,7 @@
 #![allow(clippy::disallowed_methods, reason = "tests of real processes measure real time")]
 
 mod auth;
+mod backup;
 mod checkpoints;
 mod cluster;
 mod empty;

@@ -17,9 +17,6 @@ use super::kv::{push_delete, push_put, push_txn};
 use super::request::field;
 use super::wrap::Stamp;
 
-/// A request without an effect, for [`Command::Etcd`]. It reads the key `\0`.
-pub const NO_EFFECT: &[u8] = b"\x1a\x03\x0a\x01\0";
-
 fn has_v2(version: EtcdVersion) -> bool {
     version < EtcdVersion::V3_6
 }

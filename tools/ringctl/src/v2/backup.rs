@@ -7,6 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use std::{fs, thread};
 
 use indicatif::ProgressBar;
+use ringd_core::etcd::wrap::etcd_data;
 use ringd_core::replay::{HistoryError, LogHistory, PointInTime};
 use ringd_storage::datadir::{DataDir, ReadOnlyDirs};
 use ringd_storage::format::{HardState, Identity, PAGE_BYTES, SEGMENT_BYTES, align_page};
@@ -146,8 +147,12 @@ fn backup(options: &BackupOptions) -> Result<String, NewDirError> {
 
     let target = NewDataDir::create(target, target_wal.as_deref())?;
     let directory = target.directory();
-    let mut source = if at.is_none() && *bump_revision == 0 {
-        BackupSource::Current(read_state(source_wal, source_snap, *damaged)?)
+    let current =
+        (at.is_none() && *bump_revision == 0).then(|| read_state(source_wal, source_snap, *damaged)).transpose()?;
+    // The effect of etcd's entries depends on the members and alarms, which the copy doesn't have.
+    let is_from_etcd = |entry: &Entry| etcd_data(entry.as_ref()).is_some_and(|data| !data.is_empty());
+    let mut source = if let Some(state) = current.filter(|state| !state.entries.iter().any(is_from_etcd)) {
+        BackupSource::Current(state)
     } else {
         let mut state = match damaged {
             true => ReplayedState::salvage(source_wal, source_snap, *at, &target.scratch_path("intact"))?,
