@@ -13,7 +13,8 @@ use ringd_testkit::{Client, wait_for, wait_until};
 use crate::cluster::Program::Ringd;
 use crate::cluster::{Cluster, Stage};
 
-const FLAGS: [&str; 3] = ["--election-timeout=1000", "--bcrypt-cost=4", "--auth-token-ttl=9000"];
+const FLAGS: [&str; 4] =
+    ["--strict-reconfig-check=false", "--election-timeout=1000", "--bcrypt-cost=4", "--auth-token-ttl=9000"];
 
 /// Changes of users go to member 0.
 impl Cluster {
@@ -58,6 +59,18 @@ impl Cluster {
         let response: AuthenticateResponse = self.decide(member, Method::Authenticate, "", &request).expect("a login");
         self.running().into_iter().for_each(|member| self.wait_until_served(member));
         response.token
+    }
+
+    /// Prepares two members. After the takeover, they compare their states every second.
+    pub fn pair() -> Option<Self> {
+        let mut cluster = Self::new(2, &FLAGS)?;
+        if cluster.etcd.minor < 6 {
+            cluster.flags.push("--enable-v2=true".to_owned());
+        }
+        for member in &mut cluster.members {
+            member.ringd_flags.push("--corrupt-check-time=1s".to_owned());
+        }
+        Some(cluster)
     }
 
     /// Waits until ringd members have compared their whole states with success.
@@ -108,7 +121,7 @@ impl Cluster {
 
 #[test]
 fn tokens_are_valid_in_both_programs_and_outlast_the_takeover() {
-    let Some(mut cluster) = Cluster::new(2, &FLAGS) else { return };
+    let Some(mut cluster) = Cluster::pair() else { return };
     cluster.bootstrap();
     cluster.add_al();
     cluster.move_leader(0);
@@ -148,13 +161,10 @@ fn tokens_are_valid_in_both_programs_and_outlast_the_takeover() {
 
 #[test]
 fn signed_tokens_and_users_of_the_v2_api_work_in_a_trial() {
-    let Some(mut cluster) = Cluster::new(2, &FLAGS) else { return };
+    let Some(mut cluster) = Cluster::pair() else { return };
     let key = cluster.scratch.path().join("secret");
     std::fs::write(&key, "secret").expect("a scratch file");
     cluster.flags.push(format!("--auth-token=jwt,sign-method=HS256,ttl=1h,priv-key={}", key.display()));
-    if cluster.etcd.minor < 6 {
-        cluster.flags.push("--enable-v2=true".to_owned());
-    }
     cluster.bootstrap();
     cluster.add_al();
     cluster.move_leader(0);
@@ -182,7 +192,7 @@ fn check_patch_level(cluster: &mut Cluster) {
         cluster.kill(1);
         cluster.log(1).contains("upgrade all members to etcd 3.4.44")
     });
-    cluster.members[1].ringd_flags.clear();
+    cluster.members[1].ringd_flags.pop();
 }
 
 fn check_v2_users(cluster: &Cluster) {

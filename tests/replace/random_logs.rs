@@ -239,13 +239,7 @@ fn list_nodes(directory: &Value, lines: &mut Vec<String>) {
 
 #[test]
 fn random_requests_lead_to_equal_states() {
-    // One ringd member of two can't take over, so the election timeout may be short.
-    let flags =
-        ["--election-timeout=1000", "--bcrypt-cost=4", "--auth-token-ttl=9000", "--strict-reconfig-check=false"];
-    let Some(mut cluster) = Cluster::new(2, &flags) else { return };
-    if cluster.etcd.minor < 6 {
-        cluster.flags.push("--enable-v2=true".to_owned());
-    }
+    let Some(mut cluster) = Cluster::pair() else { return };
     cluster.bootstrap();
     cluster.add_users(&["root", "al"]);
 

@@ -184,6 +184,13 @@ impl AuthStore {
         self.revision
     }
 
+    /// The revision for which the result of a check may be cached. Zero without authentication, because etcd's entries enable
+    /// it without a new revision.
+    #[inline]
+    pub const fn enforced_revision(&self) -> AuthRevision {
+        if self.is_enabled { self.revision } else { AuthRevision::ZERO }
+    }
+
     /// Size of all users and roles, including their overhead. Logins have a limit of their own.
     pub const fn bytes(&self) -> u64 {
         self.bytes
@@ -298,8 +305,7 @@ impl AuthStore {
     /// The last revision in which any client may have lost a permission or a login.
     #[inline]
     pub fn restricted_in(&self) -> AuthRevision {
-        // With etcd's entries, enabling authentication takes no revision, but must change the result.
-        if self.is_enabled { self.restricted.max(self.since) } else { AuthRevision::ZERO }
+        self.restricted.max(self.since).min(self.enforced_revision())
     }
 
     /// Whether a client may have lost a permission or its login after `revision`.

@@ -239,7 +239,7 @@ fn create(calls: &mut Calls, id: CallId, wanted: &CreateWatch<'_>, out: &mut Vec
     };
 
     let &CreateWatch { progress_notify, fragment, .. } = wanted;
-    let checked_in = front.member.node.borrow().mvcc().auth().revision();
+    let checked_in = front.member.node.borrow().mvcc().auth().enforced_revision();
     let progress_due = front.progress_step.get().wrapping_add(front.limits.v3.progress_interval);
     let (last_revision, pending, partial) = (Revision::ZERO, None, ByteQueue::default());
     let watch = Watch {
@@ -436,7 +436,7 @@ pub fn check_next(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) -> Step {
 
 /// Checks whether the client may still see the keys of a watch. Otherwise, cancels the watch.
 fn is_permitted(calls: &mut Calls, watcher: WatcherId, id: CallId, watch_id: i64, out: &mut Vec<u8>) -> bool {
-    let revision = calls.front.member.node.borrow().mvcc().auth().revision();
+    let revision = calls.front.member.node.borrow().mvcc().auth().enforced_revision();
     let Some(State::Watching(watches)) = calls.state(id) else { return false };
     let Some(watch) = watches.all.get_mut(&watch_id) else { return false };
     if std::mem::replace(&mut watch.checked_in, revision) == revision {
