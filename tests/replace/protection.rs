@@ -25,12 +25,18 @@ fn enable_auth(cluster: &mut Cluster) {
     cluster.login = Some(("root", "root"));
 }
 
-fn history(cluster: &Cluster, user: &str) -> HttpResponse {
-    let login = AuthenticateRequest { name: user.into(), password: user.into() };
+fn history(cluster: &Cluster, user: Option<&str>) -> HttpResponse {
     wait_for("the history", || {
-        let AuthenticateResponse { token, .. } = cluster.try_call_with(0, Method::Authenticate, &[], &login).ok()?;
+        let mut header = String::new();
+        if let Some(user) = user {
+            let login = AuthenticateRequest { name: user.into(), password: user.into() };
+            let AuthenticateResponse { token, .. } =
+                cluster.try_call_with(0, Method::Authenticate, &[], &login).ok()?;
+            header = format!("Authorization: {token}\r\n");
+        }
+
         let mut client = Client::connect(cluster.members[0].client, PATIENCE).expect("a connection");
-        client.send(format!("GET /history?key=secret HTTP/1.1\r\nHost: localhost\r\nAuthorization: {token}\r\n\r\n"));
+        client.send(format!("GET /history?key=secret HTTP/1.1\r\nHost: localhost\r\n{header}\r\n"));
         Some(client.receive()).filter(|response| response.status < 500 && response.status != 429)
     })
 }
@@ -55,13 +61,13 @@ fn the_v2_api_stays_off_and_only_root_reads_the_history() {
         cluster.put(0, "secret", "a password");
 
         assert!(!serves_v2(&cluster));
-        assert!(history(&cluster, "root").text().contains("a password"));
-        assert_eq!(history(&cluster, "reader").status, 403);
+        assert!(history(&cluster, Some("root")).text().contains("a password"));
+        assert_eq!(history(&cluster, Some("reader")).status, 403);
     }
 
     restart_with(&mut cluster, &["--enable-v2", "--ringd-key-history=readers"]);
     assert!(serves_v2(&cluster));
-    assert!(history(&cluster, "reader").text().contains("a password"));
+    assert!(history(&cluster, Some("reader")).text().contains("a password"));
 }
 
 #[test]
@@ -77,7 +83,7 @@ fn the_v2_api_stays_on_if_etcd_has_v2_keys() {
         assert_eq!(serves_v2(&cluster), has_keys);
         cluster.request(0, "DELETE", "/v2/keys/key", "");
     }
-    assert_eq!(cluster.request(0, "GET", "/history?key=key", "").status, 200, "without auth, all clients are root");
+    assert_eq!(history(&cluster, None).status, 200, "without auth, all clients are root");
 
     restart_with(&mut cluster, &["--enable-v2=false"]);
     assert!(!serves_v2(&cluster));
