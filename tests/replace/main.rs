@@ -8,6 +8,8 @@ mod backup;
 mod checkpoints;
 mod cluster;
 mod empty;
+mod leases;
+mod peers;
 mod protection;
 mod random_logs;
 mod single;

@@ -1,0 +1,155 @@
+//! etcd's protocol between members: streams, single messages, snapshots, and the requests that are refused.
+
+use std::thread::scope;
+
+use ringd_messages::MemberRemoveRequest;
+use ringd_testkit::v3::put_request;
+use ringd_testkit::{Client, HttpResponse, PATIENCE, wait_until};
+
+use crate::cluster::Program::{Etcd, Ringd};
+use crate::cluster::{Cluster, Stage};
+
+/// etcd keeps 5,000 entries before its last snapshot for slow followers.
+const ENTRIES_FOR_A_SNAPSHOT: usize = 5600;
+const WRITERS: usize = 56;
+
+/// A cluster whose peer URLs have no TLS.
+fn plain_cluster(members: usize, flags: &[&str]) -> Option<Cluster> {
+    let mut cluster = Cluster::new(members, flags)?;
+    cluster.members.iter_mut().for_each(|member| member.peer_url = member.peer_url.replace("https:", "http:"));
+    Some(cluster)
+}
+
+/// Sends a request to a peer URL. `ids` are those of the cluster, the sender and the addressee.
+fn ask(cluster: &Cluster, member: usize, request: &str, ids: [u64; 3], body: &str) -> HttpResponse {
+    let ([id, from, to], length) = (ids, body.len());
+    let address = cluster.members[member].peer_url.trim_start_matches("http://").parse().unwrap();
+    let mut client = Client::connect(address, PATIENCE).unwrap();
+    client.send(format!(
+        "{request} HTTP/1.1\r\nHost: peer\r\nX-Etcd-Cluster-ID: {id:x}\r\nX-Server-From: {from:x}\r\nX-Raft-To: {to:x}\r\n\
+         Content-Length: {length}\r\n\r\n{body}"
+    ));
+    client.receive()
+}
+
+fn cluster_id(cluster: &Cluster) -> u64 {
+    cluster.status(0).header.unwrap().cluster_id
+}
+
+#[test]
+fn a_snapshot_of_etcd_is_installed_in_both_directories() {
+    let Some(mut cluster) = Cluster::new(3, &["--election-timeout=1000", "--strict-reconfig-check=false"]) else {
+        return;
+    };
+    cluster.members.iter_mut().for_each(|member| member.etcd_flags.push("--snapshot-count=200".to_owned()));
+    cluster.bootstrap();
+    cluster.stop(2);
+
+    let long = "x".repeat(1_200_000);
+    cluster.put(0, "in the snapshot", &long);
+    scope(|scope| {
+        for _ in 0..WRITERS {
+            let client = cluster.client(0);
+            let put = move |_| wait_until("a write", || client.call(&put_request("k", "v")).is_ok());
+            scope.spawn(move || (0..ENTRIES_FOR_A_SNAPSHOT / WRITERS).for_each(put));
+        }
+    });
+    // etcd drops the entries in the background, after it has saved its snapshot.
+    for member in [0, 1] {
+        wait_until("etcd to drop the entries", || {
+            let log = cluster.log(member);
+            let mut indexes =
+                log.split("\"compact-index\":").filter_map(|rest| rest.split_once('}')?.0.parse::<u64>().ok());
+            // Since 3.6, it does that at once, and without a log message.
+            cluster.etcd.minor >= 6 || indexes.any(|index| index > 200)
+        });
+    }
+
+    cluster.start(2, Ringd);
+    cluster.wait_for_log(2, "received database snapshot");
+    cluster.put(2, "in both streams", &long[..200_000]);
+    cluster.wait_until_equal();
+    let active = format!("etcd_network_active_peers{{Local=\"{:x}\",Remote=\"{:x}\"}}", cluster.id(0), cluster.id(2));
+    wait_until("etcd to count ringd as active", || cluster.metric(0, &active) == 1.0);
+
+    cluster.kill(2);
+    cluster.start(2, Etcd);
+    cluster.wait_until_equal();
+    assert!(!cluster.log(2).contains("receiving database snapshot"), "etcd's directory lacks the snapshot");
+
+    // A member that was removed while it was stopped learns that from etcd's refusal of its streams.
+    let id = cluster.id(2);
+    cluster.stop(2);
+    cluster.call_once(0, &MemberRemoveRequest { id }, "not found");
+    cluster.spawn(2, Ringd);
+    cluster.wait_for_exit(2);
+    assert!(cluster.log(2).contains("permanently removed"));
+}
+
+#[test]
+fn an_etcd_without_streams_elects_ringd_and_invalid_requests_are_refused() {
+    let Some(mut cluster) = plain_cluster(2, &["--election-timeout=1000", "--strict-reconfig-check=false"]) else {
+        return;
+    };
+    cluster.bootstrap();
+    cluster.replace(1, Ringd);
+
+    let [id, etcd, ringd] = [cluster_id(&cluster), cluster.id(0), cluster.id(1)];
+    let (valid, stream) = ([id, etcd, ringd], format!("GET /raft/stream/message/{etcd:x}"));
+    let version = format!("\"etcdserver\":\"3.{}.0\"", cluster.etcd.minor);
+    for (request, ids, body, status, text) in [
+        (&*stream, [7, etcd, ringd], "", 412, "cluster ID mismatch"),
+        (&stream, [id, etcd, 7], "", 412, "member ID mismatch"),
+        ("POST /raft", [id, 7, ringd], "", 404, "no known member"),
+        ("POST /raft", valid, "\x08\x63", 412, "unknown type"),
+        ("POST /raft/snapshot", valid, "\0\0\0\0\0\0\0\x01\x0b", 412, "its message is damaged"),
+        ("POST /raft/snapshot", valid, "too long", 412, "provide more memory"),
+        ("GET /raft/probing", valid, "", 200, "\"OK\":true"),
+        ("GET /members/hashkv", valid, "{\"revision\":1}", 404, ""),
+        ("GET /version", valid, "", 200, &version),
+    ] {
+        let response = ask(&cluster, 1, request, ids, body);
+        assert!(response.status == status && response.text().contains(text), "{request}: {}", response.text());
+    }
+    assert_eq!(cluster.request(1, "GET", "/raft/probing", "").status, 404, "a client URL has none of these routes");
+
+    // The new member gets the list of members from ringd. It has no streams until it has the log, which ringd can't supply.
+    let new = cluster.add(0);
+    cluster.kill(0);
+    wait_until("ringd to lose the quorum", || cluster.metric(1, "etcd_server_has_leader") == 0.0);
+    wait_until("the new member to follow ringd", || {
+        // etcd ends if it can't reach any member within a short time.
+        cluster.members[new].server.take_if(|server| server.has_exited());
+        if !cluster.running().contains(&new) {
+            cluster.spawn(new, Etcd);
+        }
+        cluster.log(new).contains(&format!("elected leader {ringd:x}"))
+    });
+
+    cluster.start(0, Etcd);
+    cluster.put(new, "k", "v");
+    cluster.wait_until_equal();
+}
+
+#[test]
+fn only_a_trial_accepts_etcds_requests() {
+    let Some(mut cluster) = plain_cluster(1, &["--election-timeout=1000"]) else { return };
+    cluster.bootstrap();
+    cluster.replace(0, Ringd);
+    cluster.wait_for_stage(0, Stage::TakenOver);
+
+    let ids = [cluster_id(&cluster), 7, cluster.id(0)];
+    let requests = ["GET /raft/stream/message/7", "POST /raft", "POST /raft/snapshot"];
+    for request in requests {
+        let response = ask(&cluster, 0, request, ids, "");
+        assert!(response.status == 412 && response.text().contains("start ringd instead of etcd"), "{request}");
+    }
+    assert_eq!(ask(&cluster, 0, "POST /leases", ids, "\x08\x07").status, 503, "404 would end the lease of a client");
+
+    cluster.stop(0);
+    cluster.members[0].data_dir = cluster.scratch.path().join("never etcd");
+    cluster.start(0, Ringd);
+    for request in requests.into_iter().chain(["POST /leases"]) {
+        assert_eq!(ask(&cluster, 0, request, ids, "").text(), "404 page not found\n", "{request}");
+    }
+}
