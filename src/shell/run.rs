@@ -183,6 +183,7 @@ async fn start_member(config: &Config, services: Services) -> Result<Rc<PeerStre
 
     let memory = resources.as_ref().map_or_else(|| MemoryBudget::size_of(config), |known| known.memory.size);
     let pre_start = Rc::new(PreStart::new(config.etcd_version.clone(), memory.threshold()));
+    pre_start.replaces_etcd.set(resources.is_none());
 
     let listeners = [&client_listeners, &peer_listeners, &monitor_listeners].map(Vec::len);
     let [of_clients, of_peers, of_monitors] = connection_limits(config.connections_max, process::max_fds(), listeners);

@@ -45,6 +45,9 @@ pub struct PreStart {
     /// Number of bytes of the snapshot that were read, and its size.
     progress: Cell<Option<(u64, u64)>>,
     etcd_version: String,
+    /// Whether the data directory belongs to etcd. Other members then get no version, with which an etcd leader might raise
+    /// that of the cluster beyond what the replaced etcd supports.
+    pub(crate) replaces_etcd: Cell<bool>,
     /// The limit of each listener before the start, which leaves the memory for the data.
     pub(crate) connections_max: usize,
 }
@@ -54,8 +57,8 @@ impl PreStart {
     #[must_use]
     pub fn new(etcd_version: String, memory_bytes: u64) -> Self {
         let connections_max = (memory_bytes / MEMORY_PER_CONNECTION) as usize;
-        let (engine, founding, progress) = Default::default();
-        Self { engine, opening: Semaphore::new(0), founding, progress, etcd_version, connections_max }
+        let (engine, founding, progress, replaces_etcd) = Default::default();
+        Self { engine, opening: Semaphore::new(0), founding, progress, etcd_version, replaces_etcd, connections_max }
     }
 
     /// The engine, if the node has started.
@@ -197,7 +200,9 @@ impl PreStart {
             (Route::Readyz(_), _) => probe(Err(self.current_step())),
             (Route::Health, _) => (503, health::health(Some("RAFT NO LEADER")).into_bytes()),
             (Route::Version, _) if audience != Audience::Monitors => {
-                append_response(&mut out, &head(200, JSON), |out| admin::render_version(out, &self.etcd_version, ""));
+                let is_withheld = audience == Audience::Members && self.replaces_etcd.get();
+                let version = if is_withheld { admin::NOT_DECIDED } else { &self.etcd_version };
+                append_response(&mut out, &head(200, JSON), |out| admin::render_version(out, version, ""));
                 return Some(out);
             }
             (Route::NotFound, Some(cluster)) if is_from_member => {
@@ -260,6 +265,8 @@ mod tests {
         };
         assert_eq!(over_http2(b"GET").as_deref(), Some(&b"ok\n"[..]));
         assert_eq!(over_http2(b"POST"), None);
+        pre_start.replaces_etcd.set(true);
+        assert!(ask("/version", Audience::Members).is_some_and(|response| !response.contains("3.7.1")));
         pre_start.set_progress((300 << 20, 1200 << 20));
         for path in ["/livez?verbose", "/readyz"] {
             let response = ask(path, Audience::Monitors).expect("an answer");

@@ -114,7 +114,8 @@ impl AskingLeader {
         match self.task.take_result() {
             Ok(Some(LeaseAnswer::Remaining(remaining))) => Ok(found.map(|found| LeaseView { remaining, ..found })),
             Ok(Some(LeaseAnswer::NotFound)) => Ok(None),
-            Ok(None) => Ok(found),
+            // This member has become the leader, or the trial has ended. Both start the TTL again.
+            Ok(None) => Ok(found.map(|found| LeaseView { remaining: found.granted_ttl, ..found })),
             Err(_) => Err(timed_out(calls.front, self.begun)),
         }
     }
