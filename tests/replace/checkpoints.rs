@@ -156,6 +156,18 @@ fn etcd_starts_with_the_same_state_after_ten_checkpoints() {
     cluster.call_once(0, &LeaseRevokeRequest { id: 3 }, "not found");
     change(&cluster, 13);
     assert_equal(&cluster);
+
+    // Members that have imported different files have equal states after the takeover.
+    cluster.move_leader(0);
+    for member in [TRIED, 1, 0] {
+        cluster.members[member].ringd_flags = vec!["--corrupt-check-time=500ms".to_owned()];
+        cluster.replace(member, Ringd);
+    }
+
+    let comparisons = || cluster.log(0).matches("the compared members have equal states").count();
+    let earlier = comparisons();
+    wait_until("a comparison that has begun after the last start", || comparisons() > earlier + 1);
+    assert!(!cluster.log(0).contains(" differ "));
 }
 
 /// Replaces all occurrences of a text in a file, and returns the new content.
