@@ -5,11 +5,16 @@
 
 mod auth;
 mod backup;
+mod checker;
 mod checkpoints;
 mod cluster;
+mod crashes;
 mod empty;
+mod following;
+mod kubernetes;
 mod leases;
 mod peers;
 mod protection;
 mod random_logs;
 mod single;
+mod status;

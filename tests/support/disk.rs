@@ -80,8 +80,8 @@ pub fn lock(image: &SharedImage) -> MutexGuard<'_, DiskImage> {
 }
 
 impl DiskImage {
-    fn new() -> Self {
-        let empty = || vec![0; IMAGE_BYTES];
+    fn new(bytes: usize) -> Self {
+        let empty = || vec![0; bytes];
         Self {
             current: empty(),
             flushed: empty(),
@@ -152,12 +152,12 @@ fn wait_for_flush(image: &SharedImage, pause: impl Fn(Duration)) {
 /// A file system with one file, the image.
 struct ImageFileSystem(SharedImage);
 
-fn attributes(node: INodeNo) -> FileAttr {
+fn attributes(node: INodeNo, image: &SharedImage) -> FileAttr {
     let is_file = node == FILE;
     let time = SystemTime::UNIX_EPOCH;
     FileAttr {
         ino: node,
-        size: if is_file { IMAGE_BYTES as u64 } else { 0 },
+        size: if is_file { lock(image).current.len() as u64 } else { 0 },
         blocks: 0,
         atime: time,
         mtime: time,
@@ -177,14 +177,14 @@ fn attributes(node: INodeNo) -> FileAttr {
 impl Filesystem for ImageFileSystem {
     fn lookup(&self, _: &Request, _: INodeNo, name: &OsStr, reply: ReplyEntry) {
         if name == FILE_NAME {
-            reply.entry(&ATTRIBUTE_TTL, &attributes(FILE), Generation(0));
+            reply.entry(&ATTRIBUTE_TTL, &attributes(FILE, &self.0), Generation(0));
         } else {
             reply.error(Errno::ENOENT);
         }
     }
 
     fn getattr(&self, _: &Request, node: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
-        reply.attr(&ATTRIBUTE_TTL, &attributes(node));
+        reply.attr(&ATTRIBUTE_TTL, &attributes(node, &self.0));
     }
 
     fn open(&self, _: &Request, _: INodeNo, _: OpenFlags, reply: ReplyOpen) {
@@ -204,8 +204,8 @@ impl Filesystem for ImageFileSystem {
         reply: ReplyData,
     ) {
         let image = lock(&self.0);
-        let from = usize::try_from(offset).unwrap_or(IMAGE_BYTES).min(IMAGE_BYTES);
-        let to = (from + size as usize).min(IMAGE_BYTES);
+        let from = usize::try_from(offset).unwrap_or(usize::MAX).min(image.current.len());
+        let to = (from + size as usize).min(image.current.len());
         reply.data(&image.current[from..to]);
     }
 
@@ -222,8 +222,8 @@ impl Filesystem for ImageFileSystem {
         reply: ReplyWrite,
     ) {
         let mut image = lock(&self.0);
-        let at = usize::try_from(offset).unwrap_or(IMAGE_BYTES);
-        if !image.is_valid(handle) || at + data.len() > IMAGE_BYTES {
+        let at = usize::try_from(offset).unwrap_or(image.current.len());
+        if !image.is_valid(handle) || at + data.len() > image.current.len() {
             return reply.error(Errno::EIO);
         }
         image.write(at, data);
@@ -261,6 +261,11 @@ pub struct TestDisk {
 impl TestDisk {
     /// Creates a disk with an empty file system. The error is the reason why this machine doesn't support such disks.
     pub fn new() -> Result<Self, String> {
+        Self::with_size(IMAGE_BYTES)
+    }
+
+    /// Like [`TestDisk::new`]. The disk takes up to twice its size in memory.
+    pub fn with_size(bytes: usize) -> Result<Self, String> {
         if !rustix::process::geteuid().is_root() {
             return Err("needs root".to_owned());
         }
@@ -269,7 +274,7 @@ impl TestDisk {
         for dir in [&image_dir, &mount] {
             std::fs::create_dir(dir).map_err(|error| error.to_string())?;
         }
-        let image = Arc::new(Mutex::new(DiskImage::new()));
+        let image = Arc::new(Mutex::new(DiskImage::new(bytes)));
         let session = fuser::spawn_mount(ImageFileSystem(Arc::clone(&image)), &image_dir, &Config::default())
             .map_err(|error| format!("FUSE: {error}"))?;
         let mut disk = Self { image, image_dir, mount, device: None, session: Some(session), _scratch: scratch };
@@ -318,7 +323,7 @@ impl Drop for TestDisk {
 
 #[test]
 fn the_test_disk_loses_only_unflushed_sectors() {
-    let mut disk = DiskImage::new();
+    let mut disk = DiskImage::new(IMAGE_BYTES);
     disk.write(0, &[1; 2 * SECTOR]);
     disk.flush();
     disk.write(SECTOR, &[2; SECTOR]);
@@ -337,7 +342,7 @@ fn the_test_disk_loses_only_unflushed_sectors() {
 
 #[test]
 fn a_slow_flush_does_not_lock_the_image_while_it_waits() {
-    let image = Arc::new(Mutex::new(DiskImage::new()));
+    let image = Arc::new(Mutex::new(DiskImage::new(IMAGE_BYTES)));
     lock(&image).flush_time = Duration::MAX;
     wait_for_flush(&image, |_| image.try_lock().expect("no other lock").flush_time = Duration::ZERO);
 }

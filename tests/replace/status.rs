@@ -1,0 +1,56 @@
+//! The log, the metrics, `endpoint status` and the console show the stage, and whether the way back is open.
+
+#[path = "../console/browser.rs"]
+#[expect(dead_code, reason = "only the tests of `console` operate the page")]
+mod browser;
+
+use browser::Browser;
+use ringd_testkit::{wait_for, wait_until};
+
+use crate::cluster::Program::Ringd;
+use crate::cluster::{Cluster, Stage};
+
+fn endpoint_status(cluster: &Cluster, member: usize) -> String {
+    let output = cluster.ctl(member, &["endpoint", "status"]);
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8(output.stdout).expect("text")
+}
+
+#[test]
+fn each_stage_is_shown_to_the_operator() {
+    let Some(mut cluster) = Cluster::new(3, &[]) else { return };
+    cluster.bootstrap();
+    let etcd_version = cluster.status(0).version;
+
+    cluster.replace(0, Ringd);
+    cluster.wait_for_stage(0, Stage::Trial);
+    cluster.wait_for_log(0, "way back is open");
+    wait_until("an open way back", || cluster.metric(0, "ringd_replacement_way_back_open") == 1.0);
+    assert!(endpoint_status(&cluster, 0).ends_with(", trial (way back open)\n"));
+    assert!(!endpoint_status(&cluster, 1).contains("way back"));
+
+    // To clients and operators' tools, the member is a healthy etcd of the same version as the others.
+    wait_for("etcd's version", || {
+        Some(cluster.status(0)).filter(|now| now.version == etcd_version && now.errors.is_empty())
+    });
+    wait_until("etcd's version", || cluster.request(0, "GET", "/version", "").json()["etcdserver"] == *etcd_version);
+    assert_eq!(cluster.request(0, "GET", "/version", "").json()["etcdcluster"], format!("3.{}.0", cluster.etcd.minor));
+
+    let mut browser = Browser::start("the console in a trial");
+    if let Some(browser) = &mut browser {
+        browser.open(&format!("http://{}/ui/", cluster.members[0].client));
+        browser.wait_for_text("3 members, tolerates 1 failure; trial beside etcd, the way back is open");
+        browser.wait_for("document.querySelectorAll('td.etcd').length === 2 && !document.querySelector('#status.bad')");
+    }
+
+    cluster.replace(1, Ringd);
+    cluster.replace(2, Ringd);
+    cluster.wait_for_stage(0, Stage::TakenOver);
+    cluster.wait_for_log(0, "way back is closed");
+    wait_until("a closed way back", || cluster.metric(0, "ringd_replacement_way_back_open") == 0.0);
+    assert!(endpoint_status(&cluster, 0).ends_with(", taken-over (way back closed)\n"));
+    assert_eq!(cluster.status(0).version, ringd::config::ETCD_LEVEL);
+    if let Some(browser) = &mut browser {
+        browser.wait_for_text("taken over from etcd, the way back is closed");
+    }
+}
