@@ -6,6 +6,8 @@
 //! with a mark, so that leaders don't raise the version again. Older releases of ringd take the mark for a part of the version,
 //! and end the downgrade when they become leader.
 
+use ringd_storage::payload::origin::EtcdVersion;
+
 /// Marks a version to which the cluster was downgraded. In semantic versioning, a suffix with `+` is build metadata, which
 /// doesn't affect the order of versions.
 const DOWNGRADED: &str = "+downgrade";
@@ -14,6 +16,17 @@ const DOWNGRADED: &str = "+downgrade";
 #[must_use]
 pub fn read(stored: &str) -> (&str, bool) {
     stored.strip_suffix(DOWNGRADED).map_or((stored, false), |version| (version, true))
+}
+
+/// The text of the version of an etcd cluster. It is empty while a new member applies the entries of older versions.
+pub(super) const fn of_etcd(version: EtcdVersion) -> &'static str {
+    match version {
+        EtcdVersion::V3_4 => "3.4.0",
+        EtcdVersion::V3_5 => "3.5.0",
+        EtcdVersion::V3_6 => "3.6.0",
+        EtcdVersion::V3_7 => "3.7.0",
+        _ => "",
+    }
 }
 
 /// The text to store for a downgrade to `version`.

@@ -1178,9 +1178,13 @@ impl Node {
         &self.machine.alarms
     }
 
-    /// The version on which the cluster has agreed, or an empty string before that.
+    /// The version on which the cluster has agreed, or an empty string before that. A cluster that comes from etcd keeps etcd's
+    /// version until a leader sets its own after the takeover.
     pub fn cluster_version(&self) -> &str {
-        cluster_version::read(self.machine.store.cluster_version()).0
+        match (self.machine.store.cluster_version(), self.origin()) {
+            ("", Some(origin)) => cluster_version::of_etcd(origin.version),
+            (stored, _) => cluster_version::read(stored).0,
+        }
     }
 
     /// Whether the cluster was downgraded to [`Node::cluster_version`].
