@@ -32,6 +32,7 @@ mod members;
 mod messages;
 mod snapshots;
 mod start;
+mod trial;
 mod upgrades;
 mod v3;
 
@@ -125,9 +126,13 @@ fn start(config: NodeConfig, disk: &MemberLog, now: UnixNanos) -> Node {
 }
 
 fn start_as(config: NodeConfig, disk: &MemberLog, now: UnixNanos, may_have_forgotten: bool) -> Node {
+    Node::new(config, recovered(disk, now, may_have_forgotten)).unwrap()
+}
+
+fn recovered(disk: &MemberLog, now: UnixNanos, may_have_forgotten: bool) -> NodeStart {
     let entries = disk.entries.iter().map(|entry| entry_from_record(entry.as_ref())).collect();
     let log = RaftLog::recovered(&disk.hard_state, &[], &[], RaftIndex::ZERO, Term::ZERO, entries);
-    let start = NodeStart {
+    NodeStart {
         log,
         applied: RaftIndex::ZERO,
         applied_term: Term::ZERO,
@@ -135,8 +140,7 @@ fn start_as(config: NodeConfig, disk: &MemberLog, now: UnixNanos, may_have_forgo
         store_options: StoreOptions::default(),
         now,
         may_have_forgotten,
-    };
-    Node::new(config, start).unwrap()
+    }
 }
 
 impl TestCluster {

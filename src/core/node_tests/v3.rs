@@ -13,7 +13,7 @@ use crate::v3::{Body, LeaseRenewal, Rejection, Response, WatchRead, WatchRequest
 
 const ALL: KeyRange<'static> = KeyRange { key: b"\0", end: b"\0" };
 
-fn write(cluster: &mut TestCluster, node: usize, seq: u32, write: Write<'_>) -> Result<Response, Rejection> {
+pub(super) fn write(cluster: &mut TestCluster, node: usize, seq: u32, write: Write<'_>) -> Result<Response, Rejection> {
     cluster.input(node, Input::Propose { token: token(seq), command: Command::V3(write) });
     cluster.run();
     let responses = cluster.responses(node);
@@ -23,7 +23,13 @@ fn write(cluster: &mut TestCluster, node: usize, seq: u32, write: Write<'_>) -> 
     result.clone()
 }
 
-fn put(cluster: &mut TestCluster, node: usize, seq: u32, key: &str, lease: i64) -> Result<Response, Rejection> {
+pub(super) fn put(
+    cluster: &mut TestCluster,
+    node: usize,
+    seq: u32,
+    key: &str,
+    lease: i64,
+) -> Result<Response, Rejection> {
     let put = Put { lease: LeaseId::new(lease), ..Put::new(key.as_bytes(), b"v") };
     write(cluster, node, seq, Write::Put(put))
 }
