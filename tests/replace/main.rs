@@ -18,3 +18,4 @@ mod protection;
 mod random_logs;
 mod single;
 mod status;
+mod takeover;
