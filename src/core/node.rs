@@ -11,6 +11,7 @@
 //!    member.
 //! 3. The proposals that wait at the start of a turn are part of one raft message, and therefore of one append.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -262,8 +263,8 @@ pub struct Node {
     trial: Trial,
     /// The position at which [`Command::Takeover`] was appended. Another leader may have replaced the entry since.
     takeover: Option<LogPosition>,
-    /// The tick at which the leader has changed in a trial, until the writes from before are answered.
-    trial_leader_since: Option<u64>,
+    /// The ticks within the last election timeout at which the leader of a trial has changed.
+    leader_changes: BTreeSet<u64>,
 }
 
 impl Node {
@@ -328,7 +329,7 @@ impl Node {
             complete_in: None,
             trial: Trial::new(config.election_ticks as u64),
             takeover,
-            trial_leader_since: None,
+            leader_changes: BTreeSet::new(),
             config,
         };
 
@@ -924,7 +925,7 @@ impl Node {
         if leader != self.last_leader {
             self.last_leader = leader;
             if self.is_in_trial() && self.has_leader() {
-                self.trial_leader_since.get_or_insert(self.tick);
+                self.leader_changes.insert(self.tick);
             }
             effects.notices.push(Notice::LeaderChanged { leader, term });
         }

@@ -254,8 +254,8 @@ impl Node {
     /// Fails the writes that are still unanswered an election timeout after a change of the leader. etcd drops proposals while it
     /// hands over, and their clients would wait for the whole timeout of a request.
     pub(super) fn expire_dropped_writes(&mut self) {
-        let patience = self.config.election_ticks as u64;
-        let Some(changed) = self.trial_leader_since.take_if(|since| self.tick >= *since + patience) else { return };
+        let due = self.tick.checked_sub(self.config.election_ticks as u64);
+        let Some(changed) = due.and_then(|tick| self.leader_changes.take(&tick)) else { return };
 
         let mut late = Vec::new();
         self.machine.proposals.expire(changed + 1, &mut late);
