@@ -264,7 +264,9 @@ fn random_requests_lead_to_equal_states() {
     assert_eq!(client.cluster.decide::<()>(RINGD, Method::Txn, "", &failing).unwrap_err().code, "OUT_OF_RANGE");
     assert_eq!(client.cluster.get(ETCD, "failing"), None);
 
-    let revision = client.cluster.put(ETCD, "compacted", "");
+    // No request deletes this key. If the last revision has deleted all keys, even to put them again, etcd's hash depends on its
+    // patch level.
+    let revision = client.cluster.put(ETCD, "/lasting", "");
     client.as_root(Method::Compact, &CompactionRequest { revision, physical: true });
     client.cluster.method::<()>(ETCD, Method::Txn, &twice);
     client.cluster.enable_auth();
