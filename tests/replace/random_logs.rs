@@ -20,6 +20,9 @@ const RINGD: usize = 1;
 const KEYS: [&str; 5] = ["a", "b", "c", "d", "e"];
 const USERS: [&str; 4] = ["al", "al", "bo", ""];
 const ROLES: [&str; 4] = ["r", "r", "s", "t"];
+/// With more than 12 permissions in a role, the order of those with the same key depends on the version of Go. Repeated requests
+/// can exceed this limit.
+const PERMISSIONS_MAX: usize = 8;
 
 struct RandomClient {
     cluster: Cluster,
@@ -127,7 +130,11 @@ impl RandomClient {
             _ => {
                 // The type 3 doesn't exist.
                 let perm = Some(Permission { perm_type: self.pick(&[0, 1, 2, 2, 3]), key, range_end });
-                self.as_root(Method::RoleGrantPermission, &AuthRoleGrantPermissionRequest { name: role, perm });
+                let request = AuthRoleGetRequest { role: role.clone() };
+                let old = self.cluster.decide::<AuthRoleGetResponse>(ETCD, Method::RoleGet, &self.tokens[0], &request);
+                if old.unwrap_or_default().perm.len() < PERMISSIONS_MAX {
+                    self.as_root(Method::RoleGrantPermission, &AuthRoleGrantPermissionRequest { name: role, perm });
+                }
             }
         }
     }
