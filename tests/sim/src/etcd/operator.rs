@@ -1,7 +1,7 @@
 //! The operator of a replacement, and the faults that are aimed at its steps.
 //!
 //! While faults happen, the operator changes the programs in both directions, without regard to the state of the cluster.
-//! Afterwards the cluster must accept writes with the programs that it has. Only then are the remaining etcd members replaced.
+//! Afterwards a trial must accept writes with the programs that it has. Only then are the remaining etcd members replaced.
 
 use ringd_core::etcd::trial::{Program, Stage};
 use ringd_core::event::Input;
@@ -47,7 +47,7 @@ impl Simulation {
         }
     }
 
-    fn stage_of(&self, host: HostId) -> Option<Stage> {
+    pub(super) fn stage_of(&self, host: HostId) -> Option<Stage> {
         self.hosts[usize::from(host)].process.as_ref().map(|process| process.node.stage())
     }
 
@@ -80,13 +80,16 @@ impl Simulation {
         }
 
         // After a change of the voters, each quorum may have an etcd member that needs a snapshot, which ringd doesn't send.
-        let must_act = self.replacement().has_withheld_snapshot && members.len() != usize::from(self.config.members);
+        let lacks_snapshot =
+            self.replacement().has_withheld_snapshot && members.len() != usize::from(self.config.members);
+        // After the takeover, an etcd member is as good as stopped, and a member with a cut log waits for all others.
+        let is_taken_over = members.iter().any(|host| self.stage_of(*host) == Some(Stage::TakenOver));
 
         // Only ringd serves the simulated clients.
         let with_etcd = self.hosts_with_etcd(members);
         if with_etcd.len() == members.len() {
             self.switch_program(with_etcd[0], Program::Ringd);
-        } else if must_act || self.v2_clients.iter().all(|client| client.healed_writes > 0) {
+        } else if lacks_snapshot || is_taken_over || self.v2_clients.iter().all(|client| client.healed_writes > 0) {
             with_etcd.into_iter().for_each(|host| self.switch_program(host, Program::Ringd));
         }
     }

@@ -3,7 +3,7 @@
 //! ringd exchanges messages with a member only after its node has learned which program that member runs. The real streams drop
 //! a message that etcd can't read. Here, such a message ends the run, because the node must not send it.
 
-use ringd_core::etcd::trial::Program;
+use ringd_core::etcd::trial::{Program, Stage};
 use ringd_core::etcd::wrap::{check, unwrap, wrap};
 use ringd_core::event::Input;
 use ringd_core::message::{MessageType, PeerMessage};
@@ -130,7 +130,8 @@ impl Simulation {
             self.trial_host(to).heard_at[usize::from(from)] = Some(self.now);
         }
         let is_snapshot = message.get_msg_type() == MessageType::MsgSnapshot;
-        (!is_snapshot || !self.trial_host(to).is_exchanged && self.stage_snapshot(to, &message)).then_some(message)
+        (!is_snapshot || self.stage_of(to).is_some_and(Stage::is_trial) && self.stage_snapshot(to, &message))
+            .then_some(message)
     }
 
     /// Stores a snapshot from etcd in both formats. Returns false if the disk is full.
