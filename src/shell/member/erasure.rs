@@ -12,6 +12,7 @@ use futures_lite::future::{or, pending};
 use glommio::timer::Timer;
 use ringd_storage::archive::HELD_NAME;
 use ringd_storage::datadir::ReadOnlyDirs;
+use ringd_storage::etcd::exchange::kept_directories;
 use ringd_storage::fs::FsMedium;
 use ringd_storage::ids::RaftIndex;
 use ringd_storage::payload::erasure::ErasureReport;
@@ -165,7 +166,15 @@ async fn find_copies(member: &LocalMember) -> Vec<String> {
             .filter(|entry| entry.file_name().to_string_lossy().starts_with(differing::STEM))
             .map(|entry| entry.path());
         let stray = own.iter().filter(|_| has_stray_files).map(|own| own.to_path_buf());
-        archive.into_iter().chain(stray).chain(held).chain(inspected).map(|path| absolute(&path)).collect()
+        let of_etcd = kept_directories(wal.path(), snap.path());
+        archive
+            .into_iter()
+            .chain(stray)
+            .chain(held)
+            .chain(inspected)
+            .chain(of_etcd)
+            .map(|path| absolute(&path))
+            .collect()
     };
     member.disk.file_worker.run(find).await
 }

@@ -5,6 +5,7 @@
 //! the next step, so a start can complete an interrupted exchange. The guard stays, because etcd would otherwise take ringd's
 //! snapshots for damaged ones of its own, and rename them.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -17,7 +18,7 @@ use crate::datadir::{LOCK_NAME, owner_line};
 use crate::foreign::DATABASE_NAME;
 use crate::format::{Identity, OWNER_NAME};
 use crate::fs::FsMedium;
-use crate::ownership::create_subdirectory;
+use crate::ownership::{create_subdirectory, parent};
 
 /// The guard while etcd's files are moved away.
 const MOVING_OUT: &str = "0-2.wal";
@@ -51,6 +52,17 @@ pub fn resume(data_dir: &Path, wal_dir: Option<&Path>) -> Result<bool, DirError>
     let layout = Layout::new(data_dir, wal_dir);
     let _locks = layout.lock()?;
     complete(&layout, None).map(|()| true)
+}
+
+/// The directories that still have etcd's files, for a member with these directories of its log and its snapshots.
+#[must_use]
+pub fn kept_directories(wal: &Path, snap: &Path) -> Vec<PathBuf> {
+    let roots = BTreeSet::from([parent(parent(snap)), parent(snap), snap, wal]);
+    let kept_in = |root: &Path| -> Vec<_> {
+        let names = layout::names(root).unwrap_or_default();
+        names.iter().filter(|name| name.starts_with(KEPT_NAME)).map(|name| root.join(name)).collect()
+    };
+    roots.into_iter().flat_map(kept_in).collect()
 }
 
 /// Creates everything that needs space, and then the guard. Returns the directories for etcd's files.
