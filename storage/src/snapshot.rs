@@ -9,6 +9,7 @@
 
 use std::io;
 
+use crate::etcd::temporary::is_temporary;
 use crate::format::{Field, Identity, SnapshotMarker, TEMPORARY_SUFFIX, field, parse_hex_pair};
 use crate::ids::{ClusterId, EtcdIndex, MemberId, RaftIndex, Term, UnixNanos};
 use crate::medium::Medium;
@@ -289,7 +290,10 @@ pub fn remove_before<M: Medium>(medium: &M, index: RaftIndex) -> io::Result<()> 
 pub fn remove_leftovers<M: Medium>(medium: &M) -> io::Result<()> {
     let mut removed = false;
     for name in medium.list()? {
-        if name.strip_suffix(TEMPORARY_SUFFIX).is_some_and(|stem| parse_snapshot_name(stem).is_some()) {
+        if name
+            .strip_suffix(TEMPORARY_SUFFIX)
+            .is_some_and(|stem| parse_snapshot_name(stem).is_some() || is_temporary(stem))
+        {
             medium.remove(&name)?;
             removed = true;
         }

@@ -75,6 +75,7 @@ impl Disk {
             releases: ReleaseQueue::default(),
             read_worker: WorkerThread::start("ringd-entries")?,
             log: RefCell::new(log),
+            mirror: DiskMirror::new(directory.snap().clone()),
             directory,
             sync_wanted: Notify::default(),
             job_wanted: Notify::default(),
@@ -88,7 +89,6 @@ impl Disk {
             syncs: Cell::new(0),
             syncing_since: Cell::default(),
             archive,
-            mirror: DiskMirror::default(),
         };
         disk.job_wanted.notify();
         Ok(disk)

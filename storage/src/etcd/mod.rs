@@ -7,7 +7,7 @@ pub mod exchange;
 mod layout;
 mod locks;
 pub mod snap;
-mod temporary;
+pub(crate) mod temporary;
 pub mod trial_files;
 pub(crate) mod wal_format;
 pub mod wal_reader;

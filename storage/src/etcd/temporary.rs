@@ -74,6 +74,6 @@ pub(super) fn remove_all(directory: &Path) -> Result<(), DirError> {
     names.iter().filter(|name| is_temporary(name)).try_for_each(|name| layout::remove(&directory.join(name)))
 }
 
-pub(super) fn is_temporary(name: &str) -> bool {
+pub(crate) fn is_temporary(name: &str) -> bool {
     name.starts_with(PREFIX)
 }

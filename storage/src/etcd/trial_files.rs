@@ -29,6 +29,11 @@ use crate::snapshot::{parse_snapshot_name, snapshot_name};
 pub struct NewDatabase(TemporaryFile);
 
 impl NewDatabase {
+    /// Creates the file in a directory of snapshots.
+    pub fn create(directory: &Path) -> Result<Self, DirError> {
+        TemporaryFile::create(directory).map(Self)
+    }
+
     /// The file, which is open for reading and writing.
     #[must_use]
     pub const fn file(&self) -> &File {
@@ -104,9 +109,8 @@ impl TrialFiles {
         Ok(())
     }
 
-    pub fn new_database(&mut self) -> Result<NewDatabase, DirError> {
-        self.log()?;
-        TemporaryFile::create(&self.layout.snap.path).map(NewDatabase)
+    pub fn new_database(&self) -> Result<NewDatabase, DirError> {
+        NewDatabase::create(&self.layout.snap.path)
     }
 
     /// Installs a snapshot of this member's state. Returns false if it is obsolete. [`Self::remove_obsolete`] should follow.

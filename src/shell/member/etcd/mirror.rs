@@ -13,6 +13,7 @@ use glommio::timer::Timer;
 use ringd_storage::etcd::dir::DirError;
 use ringd_storage::etcd::snap::EtcdSnapshot;
 use ringd_storage::etcd::trial_files::{NewDatabase, NewSnapshot, TrialFiles};
+use ringd_storage::fs::FsMedium;
 use ringd_storage::ids::RaftIndex;
 
 use crate::core::entries::Append;
@@ -22,12 +23,11 @@ use crate::shell::host::worker::WorkerThread;
 use crate::shell::member::driver::LocalMember;
 use crate::shell::member::sync::RETRY_PAUSE;
 
-const ENDED: &str = "this member no longer has a directory of etcd";
-
 /// The mirror of a member. It does nothing outside a trial.
-#[derive(Default)]
 pub struct DiskMirror {
     active: RefCell<Option<Rc<ActiveMirror>>>,
+    /// The directory of the member's own snapshots.
+    snapshots: FsMedium,
 }
 
 struct ActiveMirror {
@@ -41,6 +41,11 @@ struct ActiveMirror {
 }
 
 impl DiskMirror {
+    #[must_use]
+    pub const fn new(snapshots: FsMedium) -> Self {
+        Self { active: RefCell::new(None), snapshots }
+    }
+
     /// Begins to mirror the log. Must precede the first turn.
     ///
     /// # Errors
@@ -86,9 +91,17 @@ impl DiskMirror {
     /// Creates the file for a checkpoint, or for the database in a snapshot from etcd.
     ///
     /// # Errors
-    /// A message if the disk has failed or the trial has ended.
+    /// A message if the disk has failed.
     pub async fn new_database(&self) -> Result<NewDatabase, String> {
-        self.active().ok_or(ENDED)?.run(TrialFiles::new_database).await.map_err(|error| error.to_string())
+        let created = match self.active() {
+            Some(mirror) => mirror.run(|files| files.new_database()).await,
+            // An etcd leader can replace an uncommitted takeover, and may send a snapshot later.
+            None => {
+                let snapshots = self.snapshots.clone();
+                glommio::executor().spawn_blocking(move || NewDatabase::create(snapshots.path())).await
+            }
+        };
+        created.map_err(|error| error.to_string())
     }
 
     /// Replaces etcd's database and the beginning of its log. Returns false if the checkpoint is obsolete.
@@ -111,12 +124,12 @@ impl DiskMirror {
     /// Keeps a snapshot from etcd, and installs it if raft accepts it. The node must get the snapshot afterwards.
     ///
     /// # Errors
-    /// A message if the disk has failed or the trial has ended.
+    /// A message if the disk has failed.
     pub async fn stage_snapshot(&self, database: NewDatabase, snapshot: EtcdSnapshot) -> Result<(), String> {
         let new = finish(database, snapshot).await?;
         let Some(mirror) = self.active() else {
             discard(new);
-            return Err(ENDED.to_owned());
+            return Ok(());
         };
 
         mirror.core.borrow_mut().snapshot_staged(new.marker());
