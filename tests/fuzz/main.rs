@@ -5,6 +5,7 @@
 
 mod chunked;
 mod etcd_entries;
+mod etcd_files;
 mod etcd_streams;
 mod form;
 mod http;

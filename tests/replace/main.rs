@@ -10,6 +10,7 @@ mod checkpoints;
 mod cluster;
 mod crashes;
 mod empty;
+mod files;
 mod following;
 mod kubernetes;
 mod leases;

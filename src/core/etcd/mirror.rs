@@ -110,3 +110,61 @@ impl Mirror {
         std::mem::take(&mut self.batch)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use ringd_storage::ids::{MemberId, RaftIndex, Term, UnixNanos};
+    use ringd_storage::payload::{Command, Proposal, ProposalId};
+
+    use super::*;
+    use crate::entries::{self, first_append};
+
+    /// An append of one committed entry.
+    fn append(index: u64, command: Command<'_>) -> Append {
+        let (id, mut data) = (ProposalId { origin: MemberId::new(1), seq: index }, Vec::new());
+        Proposal { id, at: UnixNanos::ZERO, command }.encode_into(&mut data);
+        let entry = entries::Entry { index, term: 1, data: data.into(), ..Default::default() };
+        first_append(vec![entry], Term::new(1), RaftIndex::new(index))
+    }
+
+    fn marker(index: u64) -> SnapshotMarker {
+        SnapshotMarker { index: RaftIndex::new(index), term: Term::new(1) }
+    }
+
+    fn snapshot(index: u64) -> Append {
+        Append { replaces_log: Some(marker(index)), ..append(index + 1, Command::Etcd(b"next")) }
+    }
+
+    #[test]
+    fn nothing_is_written_from_the_takeover_on() {
+        let mut mirror = Mirror::default();
+        let commands = [Command::Etcd(b"a"), Command::Etcd(b"b"), Command::Takeover, Command::Etcd(b"c")];
+        (1..).zip(commands).for_each(|(index, command)| mirror.append(&append(index, command)));
+
+        let MirrorBatch { writes, exchanges } = mirror.take();
+        assert!(exchanges && writes.len() == 1);
+        assert_eq!(writes[0].entries.iter().map(|entry| &entry.data[..]).collect::<Vec<_>>(), [b"a", b"b"]);
+        assert_eq!(writes[0].hard_state.unwrap().commit.get(), 2);
+
+        // An etcd leader replaces the takeover.
+        mirror.append(&append(3, Command::Etcd(b"d")));
+        assert_eq!(mirror.take(), MirrorBatch::default());
+    }
+
+    #[test]
+    fn only_staged_snapshots_keep_the_way_back_open() {
+        let mut mirror = Mirror::default();
+        [3, 5, 9].into_iter().for_each(|index| mirror.snapshot_staged(marker(index)));
+        mirror.append(&append(1, Command::Etcd(b"a")));
+        mirror.append(&snapshot(5));
+        assert_eq!([3, 5, 9].map(|index| mirror.needs_snapshot(marker(index))), [false, true, true]);
+
+        let MirrorBatch { writes, exchanges } = mirror.take();
+        assert_eq!(writes.iter().map(|write| write.snapshot).collect::<Vec<_>>(), [None, Some(marker(5))]);
+        assert!(!exchanges && !mirror.needs_snapshot(marker(5)));
+
+        mirror.append(&snapshot(8));
+        assert_eq!(mirror.take(), MirrorBatch { writes: Vec::new(), exchanges: true });
+        assert!(!mirror.needs_snapshot(marker(9)));
+    }
+}

@@ -125,6 +125,9 @@ impl EtcdDir {
         let (snapshot, newest) = choose_snapshot(&mut scan, snap)?;
         let base = snapshot.marker;
         scan.check_after(base.index)?;
+        if !scan.has_rising_terms(base) {
+            return Err(invalid("an entry has an earlier term than the one before it".to_owned()));
+        }
 
         let last = scan.last().filter(|last| last.index > base.index).unwrap_or(base);
         let mut hard_state = scan.hard_state;

@@ -8,7 +8,7 @@ use super::layout;
 use super::wal_format::{fields, marker, push_numbers};
 use crate::format::SnapshotMarker;
 use crate::ids::{MemberId, RaftIndex};
-use crate::payload::protobuf::{self, Malformed, push_bytes, push_message};
+use crate::payload::protobuf::{Malformed, push_bytes, push_message, read};
 use crate::snapshot::parse_snapshot_name;
 
 const PENDING_SUFFIX: &str = ".snap.db";
@@ -47,7 +47,7 @@ impl EtcdSnapshot {
     /// A snapshot without a store. `members` is raft's message `ConfState`.
     pub(super) fn with_members(marker: SnapshotMarker, members: &[u8]) -> Option<Self> {
         let mut snapshot = Self { marker, ..Self::default() };
-        let read = protobuf::read(members, |field, value| {
+        let decoded = read(members, |field, value| {
             match field {
                 1 => snapshot.voters.push(MemberId::new(value.int()?.cast_unsigned())),
                 2 => snapshot.learners.push(MemberId::new(value.int()?.cast_unsigned())),
@@ -56,7 +56,7 @@ impl EtcdSnapshot {
             }
             Ok(())
         });
-        read.ok().map(|()| snapshot)
+        decoded.ok().map(|()| snapshot)
     }
 
     pub(super) fn encode_members(&self) -> Vec<u8> {

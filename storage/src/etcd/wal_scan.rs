@@ -136,6 +136,11 @@ impl WalScan {
         Ok(())
     }
 
+    /// Whether no entry after a snapshot has an earlier term than the one before it.
+    pub(super) fn has_rising_terms(&self, snapshot: SnapshotMarker) -> bool {
+        std::iter::once(snapshot.term).chain(self.runs_after(snapshot.index).iter().map(|run| run.term)).is_sorted()
+    }
+
     /// Reads the entries after `index`, except for those that were replaced.
     #[must_use]
     pub fn entries(&self, index: RaftIndex) -> Entries<'_> {

@@ -55,7 +55,7 @@ fn snapshot(index: u64, term: u64) -> EtcdSnapshot {
     EtcdSnapshot { marker, voters: vec![OWNER.member], learners: vec![MemberId::new(u64::MAX)], store: b"{}".into() }
 }
 
-fn new_snapshot(files: &mut TrialFiles, index: u64, term: u64) -> NewSnapshot {
+fn new_snapshot(files: &TrialFiles, index: u64, term: u64) -> NewSnapshot {
     let new = files.new_database().unwrap();
     new.file().write_all(&database(index)).unwrap();
     new.finish(snapshot(index, term)).unwrap()
@@ -172,6 +172,17 @@ fn a_missing_sector_is_damage_if_a_later_write_proves_a_sync() {
 }
 
 #[test]
+fn a_long_log_continues_in_a_new_file() {
+    let data = tempfile::tempdir().unwrap();
+    let (_own, mut files) = begin(data.path(), None);
+    files.append(&[entry(1, 1, Vec::new()), entry(2, 1, vec![b'x'; 64_000_000])], state(1, 1)).unwrap();
+    append(&mut files, 2..=3, 2, 1);
+
+    assert!(data.path().join("member/wal/0000000000000001-0000000000000003.wal").exists());
+    assert_eq!(indexes_and_terms(&EtcdDir::inspect(data.path(), None).unwrap()), [(1, 1), (2, 2), (3, 2)]);
+}
+
+#[test]
 fn checkpoints_bound_the_directory() {
     let data = tempfile::tempdir().unwrap();
     let (_own, mut files) = begin(data.path(), None);
@@ -199,7 +210,7 @@ fn a_snapshot_from_the_leader_replaces_the_log_in_one_step() {
         append(&mut files, 1..=last, 1, 2);
         checkpoint(&mut files, 2, 1);
 
-        let mut new = new_snapshot(&mut files, 6, 2);
+        let mut new = new_snapshot(&files, 6, 2);
         assert_eq!((read().applied.index.get(), read().last_index.get()), (2, last));
 
         files.install_received(&mut new, state(2, 7)).unwrap();
@@ -318,4 +329,6 @@ fn an_exchange_loses_no_files_of_other_threads_or_of_an_earlier_exchange() {
     assert_eq!(exchange.join().unwrap(), [data.path().join("member.etcd")]);
     assert_eq!((snap.path(), snap.list().unwrap()), (&*data.path().join("member/snap"), vec![name.to_string()]));
     assert_eq!(fs::read(data.path().join("member.etcd.1/snap/db")).unwrap(), b"earlier");
+    let kept = exchange::kept_directories(own.wal().path(), snap.path());
+    assert_eq!(kept, ["member.etcd", "member.etcd.1"].map(|name| data.path().join(name)));
 }
