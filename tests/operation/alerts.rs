@@ -107,7 +107,12 @@ fn a_member_exports_the_metrics_of_the_rules_the_dashboard_and_the_manual() {
         let names = rows.filter_map(|row| row.split([' ', '`']).next());
         names.filter(|name| name.starts_with("ringd_")).map(str::to_owned).collect()
     };
-    assert_eq!(own_names(&text, "# TYPE "), own_names(&read("tools/manual/src/metrics.md"), "| `"));
+    let mut documented = own_names(&read("tools/manual/src/metrics.md"), "| `");
+    // Only a cluster that comes from etcd has these. `tests/replace/status.rs` checks them.
+    for name in ["etcd_members", "stage", "way_back_open"] {
+        assert!(documented.remove(&format!("ringd_replacement_{name}")), "{name}");
+    }
+    assert_eq!(own_names(&text, "# TYPE "), documented);
 }
 
 /// promtool evaluates the rules and the queries as if Prometheus had received the same metrics for an hour.

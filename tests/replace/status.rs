@@ -26,6 +26,8 @@ fn each_stage_is_shown_to_the_operator() {
     cluster.wait_for_stage(0, Stage::Trial);
     cluster.wait_for_log(0, "way back is open");
     wait_until("an open way back", || cluster.metric(0, "ringd_replacement_way_back_open") == 1.0);
+    let etcd_member = format!("ringd_replacement_etcd_members{{member=\"{:x}\"}}", cluster.id(1));
+    wait_until("the etcd member in the metrics", || cluster.metric(0, &etcd_member) == 1.0);
     assert!(endpoint_status(&cluster, 0).ends_with(", trial (way back open)\n"));
     assert!(!endpoint_status(&cluster, 1).contains("way back"));
 
