@@ -41,7 +41,8 @@ kubernetes() {
     HOME=$1/home timeout $limit_seconds micromamba create --quiet --yes --prefix "$1" --override-channels --channel conda-forge \
         --file requirements-kubernetes.txt || return 1
     # The other programs take half a gigabyte.
-    find "$1/bin" -type f ! -name kube-apiserver ! -name kube-controller-manager ! -name kube-scheduler ! -name kubeadm -delete
+    find "$1/bin" -type f ! -name kube-apiserver ! -name kube-controller-manager ! -name kube-scheduler ! -name kubeadm \
+        ! -name kubectl -delete
     rm -r "$1/home"
 }
 

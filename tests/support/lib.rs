@@ -14,6 +14,7 @@ pub mod disk;
 pub mod grpc;
 mod http;
 mod instance;
+pub mod kubernetes;
 pub mod load;
 pub mod net;
 pub mod openssl;
