@@ -70,6 +70,7 @@ const LAYERS: &[(&str, &str, &[&str])] = &[
             "ringd_input",
             "ringd_storage",
             "ringd_trust",
+            "ringd_values",
         ],
     ),
     (
@@ -82,6 +83,7 @@ const LAYERS: &[(&str, &str, &[&str])] = &[
             "ringd_messages",
             "ringd_storage::ids",
             "ringd_storage::payload",
+            "ringd_values",
         ],
     ),
     (
@@ -126,7 +128,11 @@ const CRATES: &[(&str, &[&str], &str)] = &[
     // The tests of `log.rs` check its levels with the real filter.
     ("tracing_subscriber", &["src/logging", "src/config/log.rs"], "only the program configures the log"),
     ("tracing_appender", &["src/logging"], "only the program configures the log"),
-    ("serde_saphyr", &["src/config/file.rs"], "configuration files are parsed in one place"),
+    (
+        "serde_saphyr",
+        &["src/config/file.rs", "src/common/values/tests/", "tests/"],
+        "configuration files are parsed in one place",
+    ),
     ("clap", &["src/config", "benches/", "tools/", "tests/sim/src/main.rs"], "flags are parsed in config"),
     ("pprof", &["src/shell/host/profiler.rs"], "profiles are recorded in one place"),
     (
