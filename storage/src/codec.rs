@@ -46,6 +46,12 @@ pub fn decode_head<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, CodecEr
     Ok(bincode::serde::borrow_decode_from_slice(bytes, CONFIG)?.0)
 }
 
+/// Decodes the `T` at the start of `bytes`, and returns the bytes after it.
+pub(crate) fn decode_first<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<(T, &'a [u8]), CodecError> {
+    let (value, used) = bincode::serde::borrow_decode_from_slice(bytes, CONFIG)?;
+    Ok((value, &bytes[used..]))
+}
+
 /// Decodes a `T` that borrows from `bytes`, and has to consume all of them.
 pub fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, CodecError> {
     let (value, used) = bincode::serde::borrow_decode_from_slice(bytes, CONFIG)?;

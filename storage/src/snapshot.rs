@@ -17,6 +17,7 @@ use crate::payload::FormatLevel;
 
 mod chunks;
 mod copy;
+mod finder;
 mod footer;
 mod output;
 mod reader;
@@ -26,6 +27,7 @@ mod writer;
 
 pub use chunks::{Chunk, Removal, push_item, push_removal, push_shared};
 pub use copy::copy_file;
+pub use finder::ItemFinder;
 pub use reader::{LayerReader, Merged, SnapshotReader, verify, verify_blocks, verify_state};
 pub use runs::SortedRuns;
 pub use values::is_bad_sector;

@@ -151,6 +151,13 @@ impl<F: StoredFile> LayerReader<F> {
         Ok(items)
     }
 
+    /// Reads the first key of a block.
+    pub(super) fn first_key(&self, number: usize) -> Result<Vec<u8>, SnapshotError> {
+        let mut buffer = Vec::new();
+        let first = self.read_block(number, &mut buffer)?.next().flatten();
+        first.map(|(key, ..)| key.to_vec()).ok_or_else(|| self.fault(number, "block"))
+    }
+
     /// Announces that blocks are read from this one on, without the values between them.
     fn expect_blocks(&self, number: usize) {
         if number == 0 {
@@ -168,7 +175,7 @@ impl<F: StoredFile> LayerReader<F> {
         SnapshotError { file: self.path.clone(), offset, fault: SnapshotFault::Layout(what) }
     }
 
-    fn value_error(&self, ValueError { location, fault }: ValueError) -> SnapshotError {
+    pub(super) fn value_error(&self, ValueError { location, fault }: ValueError) -> SnapshotError {
         SnapshotError { file: self.path.clone(), offset: location.offset, fault }
     }
 
@@ -214,7 +221,7 @@ impl<F: StoredFile> LayerReader<F> {
     }
 
     /// Calls `visit` for each item of some blocks. Reads the values outside of the blocks unless `on_damage` is `None`.
-    fn visit_blocks<E: From<SnapshotError>>(
+    pub(super) fn visit_blocks<E: From<SnapshotError>>(
         &self,
         numbers: Range<usize>,
         on_damage: Option<OnDamage>,

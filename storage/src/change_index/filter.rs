@@ -1,0 +1,79 @@
+//! The Bloom filter of a block, with which a search skips the blocks that don't have its keys.
+
+use super::notes::NoteBlock;
+use crate::codec::CodecError;
+use crate::mix::splitmix;
+
+/// With [`BITS_SET`], fewer than one block in a hundred is read in vain for an item.
+const BYTES_PER_ITEM: usize = 2;
+const BITS_SET: u64 = 4;
+/// Only the prefixes up to this number of slashes are items, which limits the size of a filter.
+const DEPTH_MAX: usize = 8;
+
+/// A property that a block may have.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FilterItem(u64);
+
+impl FilterItem {
+    /// The block removes a key or a directory.
+    pub const REMOVAL: Self = Self(0);
+
+    /// The block changes this key.
+    #[must_use]
+    pub fn key(key: &[u8]) -> Self {
+        Self::new(1, key)
+    }
+
+    /// The block changes a key that shares the directories of `prefix`. `None` if the prefix has no slash.
+    #[must_use]
+    pub fn prefix(prefix: &[u8]) -> Option<Self> {
+        directories(prefix).last().map(Self::directory)
+    }
+
+    fn directory(directory: &[u8]) -> Self {
+        Self::new(2, directory)
+    }
+
+    fn new(class: u64, bytes: &[u8]) -> Self {
+        Self(class << 32 | u64::from(crc32c::crc32c(bytes)))
+    }
+
+    /// The offsets and masks of the item's bits in a filter of this length.
+    fn bits(self, filter_bytes: usize) -> impl Iterator<Item = (usize, u8)> {
+        (1..=BITS_SET).map(move |round| {
+            let hash = splitmix(self.0, round);
+            ((((hash >> 32) * filter_bytes as u64) >> 32) as usize, 1 << (hash & 7))
+        })
+    }
+
+    /// Returns false only if the block with this filter doesn't have the property.
+    #[must_use]
+    pub fn may_be_in(self, filter: &[u8]) -> bool {
+        self.bits(filter.len()).all(|(offset, mask)| filter.get(offset).is_some_and(|byte| byte & mask != 0))
+    }
+}
+
+/// The prefixes of a key that end with a slash.
+fn directories(key: &[u8]) -> impl Iterator<Item = &[u8]> {
+    (0..key.len()).filter(|at| key[*at] == b'/').take(DEPTH_MAX).map(|at| &key[..=at])
+}
+
+pub(super) fn build(block: &NoteBlock) -> Result<Vec<u8>, CodecError> {
+    let (mut items, mut last_key, mut has_removal) = (Vec::new(), &b""[..], false);
+    for entry in block.entries() {
+        for note in entry?.notes() {
+            let note = note?;
+            let new_directories = directories(note.key).filter(|directory| !last_key.starts_with(directory));
+            items.extend(new_directories.map(FilterItem::directory));
+            items.push(FilterItem::key(note.key));
+            (last_key, has_removal) = (note.key, has_removal || note.kind.removes());
+        }
+    }
+    items.extend(has_removal.then_some(FilterItem::REMOVAL));
+
+    let mut filter = vec![0; items.len() * BYTES_PER_ITEM];
+    for item in items {
+        item.bits(filter.len()).for_each(|(offset, mask)| filter[offset] |= mask);
+    }
+    Ok(filter)
+}
