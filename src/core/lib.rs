@@ -34,6 +34,7 @@ pub mod message;
 pub mod node;
 #[cfg(test)]
 mod node_tests;
+pub mod notes;
 mod path_index;
 pub mod proposals;
 pub mod raft_log;

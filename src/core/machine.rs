@@ -6,6 +6,7 @@
 //!    clock.
 //! 3. An entry that can't be decoded stops the node, because skipping it would make the states of the members different.
 
+use ringd_storage::change_index::NotedState;
 use ringd_storage::codec;
 use ringd_storage::ids::{MemberId, RaftIndex, Term, UnixNanos};
 use ringd_storage::mutation::{self, Mutation};
@@ -28,6 +29,7 @@ use super::event::{
 use super::install::State;
 use super::member_entry::{MemberEntry, update_member};
 use super::membership::{MemberRejection, Membership};
+use super::notes::NoteTaker;
 use super::proposals::Proposals;
 use super::replica::Replica;
 use super::root_account::{self, OtherApi};
@@ -77,6 +79,8 @@ pub struct Machine {
     unfinished: Option<UnfinishedEntry>,
     /// The stored value that a conditional write of the v2 API has to compare, if the value is in a snapshot file.
     compared: NeededValues,
+    /// `None` unless the member has a change index.
+    pub(super) notes: Option<NoteTaker>,
 }
 
 /// An entry that is applied in steps, or needs values from snapshot files. The entries after it have to wait.
@@ -125,6 +129,7 @@ impl Machine {
             comparison: None,
             unfinished: None,
             compared: NeededValues::default(),
+            notes: None,
         }
     }
 
@@ -149,7 +154,39 @@ impl Machine {
         (self.applied, self.applied_term) = position;
         // The snapshot contains the unfinished entry.
         (self.unfinished, self.compared) = (None, NeededValues::default());
+        if self.notes.is_some() {
+            self.begin_notes();
+        }
         (old, old_mvcc)
+    }
+
+    /// Takes notes from the next entry on.
+    pub(super) fn begin_notes(&mut self) {
+        let state = self.noted_state();
+        let spaces = [&mut self.store.notes, &mut self.mvcc.notes];
+        self.notes.get_or_insert_default().begin_at(state, spaces, &self.members);
+    }
+
+    /// Lets the next entry begin a block of the change index, so that the notes before it can be kept or removed separately.
+    pub(super) fn end_note_block(&mut self) {
+        self.notes.iter_mut().for_each(NoteTaker::end_block);
+    }
+
+    const fn noted_state(&self) -> NotedState {
+        let (index, revision) = (self.store.index(), self.mvcc.revision());
+        NotedState { raft: self.applied, term: self.applied_term, index, revision, at: UnixNanos::ZERO }
+    }
+
+    /// Records that the entry at `position` is completely applied.
+    #[inline]
+    fn end_entry(&mut self, position: (RaftIndex, Term), log_bytes: u64) {
+        (self.applied, self.applied_term) = position;
+        self.applied_bytes += log_bytes;
+
+        let state = self.noted_state();
+        if let Some(notes) = &mut self.notes {
+            notes.end_entry(state, [&mut self.store.notes, &mut self.mvcc.notes], &self.members);
+        }
     }
 
     /// The size of both key spaces with their users and roles.
@@ -241,8 +278,7 @@ impl Machine {
     pub(super) fn skip_unfinished(&mut self) -> Option<ClientToken> {
         let unfinished = self.unfinished.take().expect("an entry is unfinished");
         self.mvcc.skip_unfinished();
-        (self.applied, self.applied_term) = unfinished.position;
-        self.applied_bytes += unfinished.log_bytes;
+        self.end_entry(unfinished.position, unfinished.log_bytes);
         self.proposals.applied(unfinished.id)
     }
 
@@ -274,8 +310,7 @@ impl Machine {
         }
 
         debug_assert_eq!(unfinished.position.0, self.applied.next(), "invariant 1: entries are applied in order");
-        (self.applied, self.applied_term) = unfinished.position;
-        self.applied_bytes += unfinished.log_bytes;
+        self.end_entry(unfinished.position, unfinished.log_bytes);
     }
 
     /// Applies a committed entry. After a long entry, [`Machine::is_unfinished`] is true, and [`Machine::resume`] has to be
@@ -309,9 +344,7 @@ impl Machine {
         })?;
 
         if self.unfinished.is_none() {
-            self.applied = RaftIndex::new(entry.index);
-            self.applied_term = Term::new(entry.term);
-            self.applied_bytes += room_for_entry(entry);
+            self.end_entry((RaftIndex::new(entry.index), Term::new(entry.term)), room_for_entry(entry));
         }
         Ok(())
     }
@@ -334,6 +367,10 @@ impl Machine {
             }
             self.format_level = level;
             effects.notices.push(Notice::FormatLevel(level));
+        }
+
+        if let Some(notes) = &mut self.notes {
+            notes.set_time(proposal.at);
         }
 
         let other_api = root_account::follow_up(&proposal.command, &self.auth, self.mvcc.auth(), self.format_level);
@@ -497,6 +534,7 @@ impl Machine {
             at: until.at.min(at),
         };
         self.erasure.begin(entry, until);
+        self.end_note_block();
         self.mvcc.erase_versions(until.revision);
 
         // With a newer event, a watch from the last erased index fails instead of missing its event.

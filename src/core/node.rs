@@ -38,6 +38,7 @@ use super::install::{Installer, State};
 use super::machine::Machine;
 use super::membership::{BOOTSTRAP_TERM, Member, MemberChange, Membership};
 use super::memory_quota::MemoryQuota;
+use super::notes::{NoteBatch, NoteTaker};
 use super::proposals::Proposals;
 use super::raft_log::RaftLog;
 use super::reads::Reads;
@@ -1133,6 +1134,16 @@ impl Node {
     /// The v3 key space for changes of its watchers, which are not replicated.
     pub const fn mvcc_mut(&mut self) -> &mut Mvcc {
         &mut self.machine.mvcc
+    }
+
+    /// Lets the node take notes for the change index. Must precede the first turn, and [`Node::take_notes`] must follow each turn.
+    pub fn begin_notes(&mut self) {
+        self.machine.begin_notes();
+    }
+
+    /// The notes about the entries that were applied since the last call.
+    pub fn take_notes(&mut self) -> impl Iterator<Item = NoteBatch> {
+        self.machine.notes.iter_mut().flat_map(NoteTaker::take)
     }
 
     /// The size of both key spaces with their users and roles.

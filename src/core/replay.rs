@@ -375,6 +375,11 @@ pub struct ReplayedEntry {
 }
 
 impl ReplayedEntry {
+    /// An entry that was read without a replay, and so without its changes.
+    pub(crate) fn committed(entry: Entry, at: UnixNanos) -> Self {
+        Self { entry, at: Some(at), is_committed: true, done: EntryChanges::default() }
+    }
+
     pub fn entry(&self) -> EntryRef<'_> {
         entry_ref(&self.entry)
     }

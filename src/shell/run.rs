@@ -245,6 +245,7 @@ async fn start_member(config: &Config, services: Services) -> Result<Rc<PeerStre
     }
     let limits = MemoryLimits::new(memory.ceilings, memory.size);
     let member = LocalMember::new(node, disk, values, limits, config.election_timeout);
+    member.index_thread.start(&member.index)?;
     if config.metrics_extensive {
         member.metrics.extend();
     }

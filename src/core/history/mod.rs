@@ -8,6 +8,7 @@ pub mod describe;
 mod describe_etcd;
 mod describe_v3;
 pub mod entries;
+pub mod index;
 pub mod kept;
 pub mod moment;
 pub mod pace;

@@ -290,6 +290,7 @@ impl Snapshots {
         (self.failed_at, self.has_restored_values) = (None, false);
         machine.store.snapshot_begin(if self.has_history { HISTORY_BYTES_MAX } else { 0 }, base.is_some());
         machine.mvcc.snapshot_begin(base.is_some());
+        machine.end_note_block();
         self.bytes_from = machine.applied_bytes;
         self.saved_values_bytes = self.long_values_bytes;
         let (voters, learners) = replica.configuration();

@@ -5,6 +5,7 @@
 use std::convert::Infallible;
 use std::rc::Rc;
 
+use ringd_storage::change_index::{Note, NoteKind};
 use ringd_storage::ids::{EtcdIndex, UnixNanos};
 
 use super::super::v3::KeyValue;
@@ -133,6 +134,21 @@ impl Event {
     #[inline]
     pub fn prev(&self) -> Option<NodeView<'_>> {
         self.prev.as_ref().map(NodeView::of)
+    }
+
+    /// The note for the change index.
+    pub(super) fn note(&self) -> Note<'_> {
+        let (action, is_dir) = (self.action as u8, self.node.is_dir());
+        let kind = if self.action.removes() {
+            NoteKind::RemoveNode { action, is_dir }
+        } else {
+            // Whole seconds, rounded up, as etcd reports a TTL.
+            let ttl = self.node.deadline().map(|deadline| deadline.at.nanos_since(self.at).div_ceil(1_000_000_000));
+            NoteKind::SetNode { action, is_dir, is_refresh: self.silent, ttl }
+        };
+
+        let previous = self.prev.as_ref().filter(|prev| !prev.is_dir()).map_or(0, |prev| prev.modified().get());
+        Note { kind, key: self.key(), number: self.index.get(), previous }
     }
 
     /// Whether the change created a node. The response then has the status 201 instead of 200.

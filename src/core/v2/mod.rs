@@ -53,6 +53,7 @@ pub use stats::{COUNTER_NAMES, COUNTERS, Counter, Stats};
 pub use view::{Children, NodeId, NodeRef};
 pub use watch::{FIRED_MAX, FIRED_PER_WATCHER, Fired, PathWatcherId};
 
+use super::notes::EntryNotes;
 use expiry::ExpiryQueue;
 use history::EventHistory;
 use image::NodeDeadline;
@@ -123,6 +124,7 @@ pub struct Store {
     capture: Option<StoreCapture>,
     /// Reused buffer for building images.
     scratch: Vec<u8>,
+    pub(crate) notes: EntryNotes,
 }
 
 /// A snapshot that is being written.
@@ -163,6 +165,7 @@ impl Store {
             cluster_version: String::new(),
             capture: None,
             scratch: Vec::new(),
+            notes: EntryNotes::default(),
         }
     }
 

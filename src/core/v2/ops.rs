@@ -442,6 +442,9 @@ impl Store {
     fn publish(&mut self, event: &Rc<Event>, fired: &mut Vec<Fired>) {
         self.index = event.index;
         self.history.push(Rc::clone(event));
+        if event.action != Action::Bookkeeping {
+            self.notes.add(|| event.note());
+        }
         if !event.silent {
             self.watchers.notify(event, fired);
         }

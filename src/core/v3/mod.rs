@@ -91,6 +91,7 @@ pub use txn::TxnReader;
 pub use watch::{Event, WatchRead, WatchRequest, WatcherId, Woken};
 pub use write::growth_max;
 
+use super::notes::EntryNotes;
 use super::unsaved::UnsavedChanges;
 use auth::{AccessRequest, AuthStore};
 use counts::OperationCounter;
@@ -162,6 +163,7 @@ pub struct Mvcc {
     txn_keys_max: usize,
     /// Reused buffer for encoding versions.
     scratch: Vec<u8>,
+    pub(crate) notes: EntryNotes,
     counter: OperationCounter,
     hashes: RefCell<KnownHashes>,
     queues: RefCell<Queues>,
@@ -231,6 +233,7 @@ impl Mvcc {
             bump: None,
             txn_keys_max: usize::MAX,
             scratch: Vec::new(),
+            notes: EntryNotes::default(),
             counter: OperationCounter::default(),
             hashes: RefCell::default(),
             queues: RefCell::new(Queues::new(hash_seed)),

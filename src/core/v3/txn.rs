@@ -109,6 +109,9 @@ impl Mvcc {
             };
             running.done += 1;
             if let Some(body) = body.and_then(|body| running.push_response(body)) {
+                if running.changes.count > 0 {
+                    self.notes.set_branches(&running.comparing.outcomes);
+                }
                 self.commit(running.changes);
                 return Some(Ok(self.response_at(running.seen(), body)));
             }

@@ -2,6 +2,7 @@
 //!
 //! All versions of a revision are in the log of versions before the revision becomes visible.
 
+use ringd_storage::change_index::{Note, NoteKind};
 use ringd_storage::codec;
 use ringd_storage::ids::{LeaseId, Term, UnixNanos};
 use ringd_storage::payload::v3::{DeleteRange, KeyRange, LeaseRecord, Op, Put, Txn, Write};
@@ -136,6 +137,13 @@ impl Mvcc {
             lease: if put.ignore_lease { before.lease } else { put.lease },
         };
         let (was_there, old_lease, lease) = (old.is_some(), before.lease, parts.lease);
+        self.notes.add(|| Note {
+            kind: NoteKind::Put { lease, keeps_value: put.ignore_value },
+            key: put.key,
+            number: changes.revision.get(),
+            previous: before.mod_revision.get(),
+        });
+
         // A value that stays in its file isn't read, so the put doesn't depend on the disk.
         let kv = match old.filter(|_| put.ignore_value).and_then(|old| old.kv.location()) {
             Some(location) => KeyValue::in_file(&parts, location),
@@ -175,7 +183,10 @@ impl Mvcc {
         if old.is_deleted() {
             return None;
         }
-        let Parts { key, lease, .. } = old.kv.parts();
+        let Parts { key, lease, mod_revision, .. } = old.kv.parts();
+        let (number, previous) = (changes.revision.get(), mod_revision.get());
+        self.notes.add(|| Note { kind: NoteKind::Delete, key, number, previous });
+
         self.leases.detach(lease, key);
         let id = self.versions.insert_deletion(changes.revision, changes.count, head);
         self.index.set_head(position, id, changes.revision, -1);

@@ -16,6 +16,7 @@ use ringd_storage::ids::{MemberId, RaftIndex, UnixNanos};
 use ringd_storage::payload::Command;
 
 use super::client_outbox::ClientOutbox;
+use super::index::{self, IndexThread};
 use super::log::Disk;
 use super::outboxes::Peers;
 use super::poison::Poison;
@@ -31,6 +32,7 @@ use crate::core::message::PeerMessage;
 use crate::core::node::Node;
 use crate::core::proposals::PROPOSAL_OVERHEAD_BYTES;
 use crate::core::turn::MemberCore;
+use crate::history::index::ChangeIndex;
 use crate::history::progress::LogProgress;
 use crate::metrics::{self, ComparisonKind, LoopStep, Metrics, nanos};
 use crate::shell::host::clock::{self, Anchor};
@@ -106,6 +108,9 @@ pub struct LocalMember {
     pub differed_at: Cell<RaftIndex>,
     /// The applied entries, for other threads.
     pub applied: Arc<LogProgress>,
+    /// The keys that these entries have changed.
+    pub index: Arc<ChangeIndex>,
+    pub index_thread: IndexThread,
     /// The next task in the erasure that this entry has begun.
     pub erasure_task: Cell<Option<(RaftIndex, ErasureTask)>>,
     wake: Notify,
@@ -117,7 +122,7 @@ pub struct LocalMember {
 impl LocalMember {
     #[must_use]
     pub fn new(
-        node: Node,
+        mut node: Node,
         disk: Disk,
         values: Rc<ValueFiles>,
         memory: MemoryLimits,
@@ -126,6 +131,8 @@ impl LocalMember {
         let clock = Anchor::default();
         let since = Cell::new(clock.begun.1);
         Rc::new(Self {
+            index: index::create(&mut node, &disk),
+            index_thread: IndexThread::default(),
             outbox: ClientOutbox::new(&node),
             node: RefCell::new(node),
             poison: Poison::default(),
@@ -304,6 +311,7 @@ impl LocalMember {
         }
 
         // After the append, so that other threads find all entries up to `applied` in the log.
+        self.index_thread.add_notes(&self.index, &mut self.node.borrow_mut(), &self.disk);
         self.applied.set_applied(applied);
 
         let (has_room, has_read) =
@@ -408,7 +416,13 @@ impl LocalMember {
             Notice::TransferringLeadership { to, stalled_ms } => {
                 tracing::warn!(%to, stalled_ms, "the disk stalls; handing leadership over");
             }
-            Notice::SnapshotInstalled { index } => tracing::info!(%index, "installed a snapshot from the leader"),
+            Notice::SnapshotInstalled { index } => {
+                tracing::info!(%index, "installed a snapshot from the leader");
+                // Notes from a state that has differed may be wrong.
+                if self.differed_at.get() > RaftIndex::ZERO {
+                    self.index.discard_before(index.next());
+                }
+            }
             Notice::ValueLost { index, version, consequence } => {
                 let consequence = match consequence {
                     LostValueConsequence::Applied => "the entry was applied without it",

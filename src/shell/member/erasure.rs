@@ -67,6 +67,7 @@ pub async fn run(member: Rc<LocalMember>) {
             }
             Some((entry, ErasureTask::Report)) => {
                 let mut report = std::mem::take(&mut report);
+                report.remaining.extend(erase_index(&member).await);
                 report.remaining.extend(find_copies(&member).await);
                 report.remaining.truncate(REMAINING_MAX);
                 tracing::info!("removed the erased history from the log and the snapshots");
@@ -144,6 +145,12 @@ fn copy_changes(keeping: &Keeping, wal: FsMedium, snap: &FsMedium, is_wanted: &I
             result => return result,
         }
     }
+}
+
+/// Waits until the change index has removed the notes before the erasure, which have keys. Returns its directory if that fails.
+async fn erase_index(member: &LocalMember) -> Option<String> {
+    let index = Arc::clone(&member.index);
+    member.disk.file_worker.run(move || index.write().err().map(|_| absolute(&index.directory()))).await
 }
 
 /// The directories that may still contain the erased history.

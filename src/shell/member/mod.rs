@@ -9,6 +9,7 @@ pub mod differing;
 pub mod driver;
 pub mod erasure;
 pub mod etcd;
+pub mod index;
 pub mod install;
 pub mod log;
 pub mod outboxes;
