@@ -7,6 +7,7 @@
 #![allow(clippy::disallowed_methods, reason = "a benchmark reads the clock")]
 
 mod log;
+mod one_key;
 mod searches;
 
 use std::path::{Path, PathBuf};
@@ -33,6 +34,9 @@ struct Options {
     /// Number of entries in the log
     #[arg(long, default_value_t = 1_200_000)]
     entries: u64,
+    /// Number of entries among which a server searches for one key, or 0 to skip this
+    #[arg(long, default_value_t = 10_000_000)]
+    search_entries: u64,
     /// Number of runs of each command. The median time and the highest memory usage are reported
     #[arg(long, default_value_t = 3)]
     runs: usize,
@@ -105,6 +109,9 @@ fn measure(options: &Options) -> Result<String, Error> {
         ]);
     }
     let mut out = format!("# Reading a log\n\n{}", table.markdown());
+    if options.search_entries > 0 {
+        out.push_str(&one_key::measure(options, &dir.path().join("one-key"))?);
+    }
     if options.pairs > 0 {
         let programs = Programs::find(options.core)?;
         let ringbench = match &options.ringbench {

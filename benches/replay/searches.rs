@@ -14,7 +14,7 @@ use ringd_testkit::{StopOnDrop, connect_from};
 use crate::Options;
 
 const SEARCHES: u8 = 10;
-/// The key was never written, so that each search reads the whole log.
+/// The key was never written, so that each search covers the whole history.
 const SEARCH: &[u8] = b"GET /history?key=/never HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
 
 /// Compares the latency of GETs with and without searches that run all the time. `dir` is a data directory with a long log.
