@@ -5,6 +5,7 @@
 mod advice;
 mod api_choice;
 mod backup;
+mod change_index;
 mod damaged_values;
 mod erase_history;
 mod errors;

@@ -302,7 +302,7 @@ fn constants_in_the_text_are_correct() {
 }
 
 /// Compares the bytes with a golden file, or writes it if `RINGD_WRITE_GOLDEN` is set.
-fn assert_golden(name: &str, bytes: &[u8]) {
+pub fn assert_golden(name: &str, bytes: &[u8]) {
     let path = package_dir().join("testdata").join(name);
     if std::env::var_os("RINGD_WRITE_GOLDEN").is_some() {
         std::fs::create_dir_all(path.parent().unwrap()).unwrap();

@@ -2,6 +2,7 @@
 //! compiled for each binary.
 
 mod bolt_rules;
+mod change_index;
 mod common;
 mod crash_model;
 mod entries;
