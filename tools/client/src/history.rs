@@ -93,6 +93,10 @@ fn read_objects(response: &HttpResponse) -> Result<Vec<Value>, ClientError> {
         (_, Err(_)) => return Err(ClientError::UnexpectedStatus(response.into())),
     };
     match objects.last().and_then(|last| last["error"].as_str()) {
+        Some(error) if error.starts_with("unknown parameter ") => Err(ClientError::Refused(format!(
+            "{error}: this member runs an older version of ringd, which lacks an option of this request. Upgrade it, or ask \
+             another member"
+        ))),
         Some(error) => Err(ClientError::Refused(error.to_owned())),
         None if response.status != 200 => Err(ClientError::UnexpectedStatus(response.into())),
         None => Ok(objects),
