@@ -77,10 +77,12 @@ pub struct FlagSpec {
     pub default: &'static str,
     /// The environment variable that is used if the flag is missing. Empty: none.
     pub variable: &'static str,
+    /// See [`FlagSpec::in_any_order`].
+    pub allows_any_order: bool,
 }
 
 pub const fn flag(names: &'static [&'static str], kind: FlagKind, help: &'static str) -> FlagSpec {
-    FlagSpec { names, kind, help, placeholder: "value", default: "", variable: "" }
+    FlagSpec { names, kind, help, placeholder: "value", default: "", variable: "", allows_any_order: false }
 }
 
 impl FlagSpec {
@@ -90,6 +92,12 @@ impl FlagSpec {
 
     pub const fn with_default(self, default: &'static str) -> FlagSpec {
         FlagSpec { default, ..self }
+    }
+
+    /// In a command line with this flag, [`parse_reordered`] doesn't stop at the argument after a Boolean flag. This is for
+    /// flags that neither etcdctl nor ringctl 0.2.0 has, because no script can rely on their being ignored.
+    pub const fn in_any_order(self) -> FlagSpec {
+        FlagSpec { allows_any_order: true, ..self }
     }
 }
 
@@ -101,6 +109,7 @@ pub const HELP: FlagSpec = FlagSpec {
     placeholder: "",
     default: "",
     variable: "",
+    allows_any_order: false,
 };
 
 /// Why a command line is invalid.
@@ -240,7 +249,8 @@ pub fn flag_name(arg: &str) -> Option<&str> {
 /// after it, are moved to the front. This includes the argument after a Boolean flag, and parsing stops at that
 /// argument, so later flags become arguments. Everything after `--` is an argument, even if it looks like a flag.
 pub fn parse_reordered(flags: &'static [FlagSpec], args: &[Arg]) -> Result<(FlagValues, Vec<Arg>), FlagError> {
-    let (mut first, rest, plain) = split_flags(flags, args, true);
+    let mut known = args.iter().take_while(|arg| &***arg != "--").filter_map(|arg| find(flags, flag_name(arg)?));
+    let (mut first, rest, plain) = split_flags(flags, args, !known.any(|flag| flag.allows_any_order));
     first.extend(rest);
     let (values, mut args) = parse(flags, &first)?;
     args.extend_from_slice(plain.get(1..).unwrap_or_default());

@@ -6,13 +6,18 @@ use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use ringd_client::{Client, ClientError};
+use ringd_cli::decoded::{self, HIDDEN, SECRETS_NOTE};
+use ringd_cli::filters;
+use ringd_client::{Client, ClientError, clean_path};
 use ringd_core::history::text::{escape, short_value};
-use ringd_input::terminal::item;
+use ringd_input::terminal::{self, Layout, item};
 use serde_json::Value;
 
+use crate::decode::ValueDecoder;
 use crate::flags::{FlagKind, FlagSpec, FlagValues, flag};
-use crate::output::{eprintln, print, print_bytes};
+use crate::other_api;
+use crate::output::{eprintln, print, print_bytes, print_diff};
+use crate::terminal::stderr_is_terminal;
 
 /// Maximum number of changes in one response.
 const PAGE_MAX: u64 = 1000;
@@ -28,20 +33,42 @@ const MOMENT: &str = "an index of API 2 (4711), rev:N, raft:N, a UTC time (17:48
 
 pub const LOG_FLAGS: &[FlagSpec] = &[
     flag(&["by"], FlagKind::Text, "show only changes by this user"),
+    flag(
+        &["decode"],
+        FlagKind::Bool,
+        "show the kind, name and field manager of Kubernetes objects instead of their bytes",
+    )
+    .in_any_order(),
+    flag(&["deleted"], FlagKind::Bool, "show only deletions and expiries").in_any_order(),
+    flag(&["exclude"], FlagKind::List, "omit the keys that begin with this prefix; can be repeated").in_any_order(),
     flag(&["follow", "f"], FlagKind::Bool, "continue with new changes until Ctrl-C"),
     flag(&["lines", "n"], FlagKind::Int, "show only this number of the latest changes").with_default("200"),
+    flag(
+        &["patch", "p"],
+        FlagKind::Bool,
+        "like --decode, and show a unified diff of the whole value below each change",
+    )
+    .in_any_order(),
     flag(
         &["prefix"],
         FlagKind::Bool,
         "also show keys below <key> (API 3: keys that begin with <key>). Not needed if <key> ends with a slash",
     ),
+    flag(&["show-secrets"], FlagKind::Bool, "with --patch, also show the data of Kubernetes Secrets").in_any_order(),
     flag(
         &["since"],
         FlagKind::Text,
         "show changes from this moment on: an index of API 2 (4711), rev:N, raft:N, a UTC time (17:48) or an age (2h)",
     ),
     flag(&["until"], FlagKind::Text, "show changes up to this moment, in the formats of --since; not with --follow"),
+    flag(
+        &["namespace"],
+        FlagKind::Text,
+        "like --decode, for the objects of this Kubernetes namespace only. <key> is then optional",
+    ),
 ];
+/// All flags but `--namespace`, which therefore selects the v3 API.
+pub const V2_LOG_FLAGS: &[FlagSpec] = LOG_FLAGS.split_at(LOG_FLAGS.len() - 1).0;
 pub const AT: FlagSpec = flag(
     &["at"],
     FlagKind::Text,
@@ -51,7 +78,7 @@ pub const AT: FlagSpec = flag(
 pub const LOG_DESCRIPTION: &str = "\
 Each line has the index or revision, the time in UTC, the change, and who made it: user, address,
 program, and the member that received the request. If authentication is enabled, only root sees
-users, addresses and programs. The server searches its log, so the command can take seconds.";
+users, addresses and programs. A note at the end says how far back the history reaches.";
 pub const RESTORE_KEY_DESCRIPTION: &str = "\
 The command fails if another client changes the key at the same time. In API 2, the restored key has
 no TTL. In API 3, it keeps its current lease. To restore several keys, see ringctl import.";
@@ -91,9 +118,14 @@ impl HistoryKey<'_> {
 }
 
 /// Prints changes, one per line.
+#[derive(Default)]
 struct ChangePrinter {
     is_json: bool,
     has_key: bool,
+    /// Whether Kubernetes objects appear with their names and field managers.
+    decodes: bool,
+    /// Whether a printed diff has omitted data of a Secret.
+    has_hidden: bool,
     /// The day of the last line.
     day: String,
     /// The raft index of the last printed change, and the number of printed changes that have this index.
@@ -102,10 +134,11 @@ struct ChangePrinter {
 
 impl ChangePrinter {
     fn print<'a>(&mut self, changes: impl Iterator<Item = &'a Value>) {
-        let mut text = String::new();
+        let (mut text, had_hidden) = (String::new(), self.has_hidden);
         for change in changes {
             let raft = change["raft"].as_u64().unwrap_or(0);
             self.last = (raft, if raft == self.last.0 { self.last.1 + 1 } else { 1 });
+            self.has_hidden |= change["secretsHidden"] == true;
             if self.is_json {
                 text += &format!("{change}\n");
                 continue;
@@ -115,9 +148,17 @@ impl ChangePrinter {
                 text += &format!("-- {date} --\n");
                 date.clone_into(&mut self.day);
             }
-            text += &line(change, self.has_key);
+            text += &line(change, self.has_key, self.decodes);
+            if let Some(diff) = change["diff"].as_str() {
+                print(&std::mem::take(&mut text));
+                print_diff(diff);
+            }
         }
         print(&text);
+
+        if self.has_hidden && !had_hidden {
+            eprintln(&format!("note: {SECRETS_NOTE}"));
+        }
     }
 
     /// Prints the changes after the last printed one. `changes` begins with all changes that have its raft index.
@@ -158,6 +199,31 @@ fn limit(wanted: u64) -> Vec<u8> {
     wanted.min(PAGE_MAX).to_string().into_bytes()
 }
 
+/// The parameters for the flags of `log`. Flags that aren't set have none, because older members reject unknown parameters.
+fn log_query(key: &HistoryKey<'_>, is_prefix: bool, flags: &FlagValues) -> Result<HistoryQuery, String> {
+    if flags.is_set("show-secrets") && !flags.is_set("patch") {
+        return Err("--show-secrets needs --patch".to_owned());
+    }
+
+    let mut query = key.query();
+    query.extend(is_prefix.then(|| ("prefix", b"true".to_vec())));
+    for (name, flag) in [("from", "since"), ("to", "until"), ("user", "by")] {
+        query.extend(flags.text(flag).map(|text| (name, text.into())));
+    }
+    for (name, flag) in [("deleted", "deleted"), ("diff", "patch"), ("secrets", "show-secrets")] {
+        query.extend(flags.is_set(flag).then(|| (name, b"true".to_vec())));
+    }
+
+    if let Some(name) = flags.given("namespace") {
+        query.push(("namespace", filters::namespace(name).map_err(|why| format!("--namespace: {why}"))?.into()));
+    }
+    for prefix in flags.list("exclude") {
+        let prefix = filters::excluded_prefix(prefix).map_err(|why| format!("--exclude: {why}"))?;
+        query.push(("exclude", if key.api == "2" { clean_path(prefix.as_bytes()) } else { prefix.into() }));
+    }
+    Ok(query)
+}
+
 /// Prints the changes of a key, the latest one last.
 pub fn log(client: &mut Client, key: &HistoryKey<'_>, flags: &FlagValues, is_json: bool) -> Result<(), HistoryFailure> {
     let count = if flags.has("lines") { flags.int("lines") } else { 200 };
@@ -166,12 +232,10 @@ pub fn log(client: &mut Client, key: &HistoryKey<'_>, flags: &FlagValues, is_jso
         .filter(|count| *count > 0)
         .ok_or_else(|| HistoryFailure::Plain(format!("--lines: expected a positive number, but got {count}")))?;
     let is_prefix = flags.is_set("prefix") || key.key.ends_with(b"/") || key.key.is_empty();
-    let mut query = key.query();
-    query.extend(is_prefix.then(|| ("prefix", b"true".to_vec())));
-    for (name, flag) in [("from", "since"), ("to", "until"), ("user", "by")] {
-        query.extend(flags.text(flag).map(|text| (name, text.into())));
-    }
-    let mut printer = ChangePrinter { is_json, has_key: is_prefix, day: String::new(), last: (0, 0) };
+    let query = log_query(key, is_prefix, flags).map_err(HistoryFailure::Plain)?;
+
+    let decodes = flags.is_set("decode") || flags.is_set("patch") || flags.has("namespace");
+    let mut printer = ChangePrinter { is_json, has_key: is_prefix, decodes, ..ChangePrinter::default() };
     if flags.is_set("follow") {
         if flags.has("until") {
             return Err(HistoryFailure::Plain("--follow and --until exclude each other".to_owned()));
@@ -185,6 +249,13 @@ pub fn log(client: &mut Client, key: &HistoryKey<'_>, flags: &FlagValues, is_jso
     printer.print(changes.iter().rev());
     for note in notes(&last) {
         if is_json { eprintln(&format!("note: {note}")) } else { print(&format!("note: {note}\n")) }
+    }
+
+    if changes.is_empty() && !flags.has("namespace") {
+        other_api::print_if_nothing_found(key.api, "keys", "log ...");
+    } else if !decodes && !is_json && stderr_is_terminal() && changes.iter().any(|change| change["object"].is_string())
+    {
+        eprintln("These are Kubernetes objects: --decode shows their field managers, and -p what has changed.");
     }
     Ok(())
 }
@@ -259,7 +330,7 @@ fn bytes(object: &Value, name: &str) -> Option<Vec<u8>> {
     object[name].as_str().map(|text| text.as_bytes().to_vec()).or_else(decoded)
 }
 
-fn line(change: &Value, has_key: bool) -> String {
+fn line(change: &Value, has_key: bool, decodes: bool) -> String {
     let text = |name: &str| change[name].as_str().unwrap_or_default();
     let number = match (&change["index"], &change["revision"]) {
         (Value::Number(index), _) => index.to_string(),
@@ -273,18 +344,37 @@ fn line(change: &Value, has_key: bool) -> String {
     if has_key {
         words.extend(shown("key").map(|key| key + if change["dir"] == true { "/" } else { "" }));
     }
-    let (before, value) = (bytes(change, "prevValue"), bytes(change, "value"));
-    words.extend(match (before, value) {
-        (Some(before), None) => Some(format!("{} → gone", short_value(&before))),
-        (_, value) => value.filter(|_| text("action") != "refresh").map(|value| short_value(&value)),
-    });
+    words.extend(shown_value(change, decodes));
     words.extend(shown("directory").map(|directory| format!("with {directory}/")));
     words.extend(change["ttl"].as_u64().map(|ttl| format!("ttl {ttl}s")));
     words.extend(change["lease"].as_str().map(|lease| format!("lease {lease}")));
+    words.extend(shown("manager").filter(|_| decodes).map(|manager| format!("manager {manager}")));
     words.extend(author(change));
     words.extend(change["trace"].as_str().map(|trace| format!("trace {trace}")));
     let line = format!("{number:>8}  {time:<12}  {:<8}  {}", text("action"), words.join("  "));
     format!("{}\n", item(line.trim_end()))
+}
+
+/// The new value in a line, or the value that was deleted.
+fn shown_value(change: &Value, decodes: bool) -> Option<String> {
+    let has = |name: &str| ["", "Base64", "Bytes"].iter().any(|suffix| !change[format!("{name}{suffix}")].is_null());
+    let is_gone = has("prevValue") && !has("value");
+    if change["action"] == "refresh" && !is_gone {
+        return None;
+    }
+
+    let value = bytes(change, if is_gone { "prevValue" } else { "value" });
+    let label = match change["object"].as_str() {
+        _ if !decodes => None,
+        Some(object) => Some(object.to_owned()),
+        None if change["secretsHidden"] == true => Some(HIDDEN.to_owned()),
+        None => decoded::label(&bytes(change, "key").unwrap_or_default(), value.as_deref()?),
+    };
+    let text = match label {
+        Some(label) => terminal::escape(&label, Layout::OneLine).into_owned(),
+        None => short_value(&value?),
+    };
+    Some(if is_gone { format!("{text} → gone") } else { text })
 }
 
 /// The client, as far as it is known, and the member that received its request.
@@ -355,12 +445,25 @@ pub fn show(
     flags: &FlagValues,
     is_json: bool,
 ) -> Result<(), HistoryFailure> {
-    let (mut value, object) = past_value(client, key, flags)?;
+    ValueDecoder::check(flags, true).map_err(|why| HistoryFailure::Plain(why.to_owned()))?;
+    let (mut value, mut object) = past_value(client, key, flags)?;
+
+    let mut decoder = ValueDecoder::new(flags);
     if is_json {
+        if let (Some(decoder), Some(fields)) = (&mut decoder, object.as_object_mut()) {
+            decoded::add_fields_and_hide(fields, "decoded", &decoder.decode(key.key, &value));
+        }
         print(&format!("{object}\n"));
     } else {
+        if let Some(decoder) = &mut decoder {
+            value = decoder.text(key.key, &value).into_bytes();
+        }
         value.push(b'\n');
         print_bytes(&value);
+    }
+
+    if let Some(decoder) = decoder {
+        decoder.finish();
     }
     Ok(())
 }
@@ -385,12 +488,12 @@ mod tests {
             "program": "ringctl/0.2.0"
         });
         assert_eq!(
-            line(&deletion, true),
+            line(&deletion, true, false),
             "       7  15:57:02.430  delete    /svc/web\\x201  10.0.0.9:80 → gone  with /svc/  al@10.0.0.8 (ringctl/0.2.0) via \
              infra1\n"
         );
         let put = json!({"revision": 12, "time": "2026-12-17T15:57:02Z", "action": "put", "valueBase64": "/wo="});
-        assert_eq!(line(&put, false), "  rev:12  15:57:02.000  put       \"\\xff\\n\"\n");
+        assert_eq!(line(&put, false, false), "  rev:12  15:57:02.000  put       \"\\xff\\n\"\n");
     }
 
     #[test]

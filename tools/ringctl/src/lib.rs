@@ -7,6 +7,7 @@
 mod choice;
 mod command;
 mod completion;
+mod decode;
 mod endpoints;
 mod erase_history;
 mod flags;

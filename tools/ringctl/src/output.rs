@@ -49,6 +49,11 @@ pub fn print_highlighted(line: &str, color: Color) {
     write(|out| out.colored_line(&[(line, Some(color))]));
 }
 
+/// Prints the hunks of a unified diff.
+pub fn print_diff(diff: &str) {
+    write(|out| ringd_cli::decoded::write_diff(out, diff));
+}
+
 /// If the reader of a pipe has closed it, the program ends successfully, like other filters.
 fn write(write: impl FnOnce(&mut Output<Stdout>) -> io::Result<()>) {
     let mut out = stdout();

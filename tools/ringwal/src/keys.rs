@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io::Write;
 
 use clap::Args;
+use ringd_cli::decoded::{self, SECRETS_NOTE};
 use ringd_core::history::change::{self, ApiVersion, HistoryPosition, put_text};
 use ringd_core::history::entries::{KeyEntry, below, damage_message, path_of};
 use ringd_core::history::text::{escape, seconds};
@@ -15,11 +16,14 @@ use ringd_storage::ids::UnixNanos;
 use ringd_storage::payload::v3::Range;
 use serde_json::{Map, Value};
 
+use crate::changes::author;
 use crate::history::{HistoryReader, TimeSpan};
-use crate::log::author;
 use crate::output::Out;
 use crate::similar::explain_missing_key;
 use crate::{CommandError, DirArgs, ExitStatus, api, point};
+
+/// Stands for a value that can't be read from its snapshot.
+const DAMAGED: &str = "(damaged)";
 
 #[derive(Debug, Args)]
 pub struct AtArgs {
@@ -41,6 +45,18 @@ pub struct AtArgs {
 }
 
 #[derive(Debug, Args)]
+pub struct ShowArgs {
+    #[command(flatten)]
+    key: AtArgs,
+    /// Print a Kubernetes object as YAML, JSON indented, and a binary value in hex
+    #[arg(long)]
+    decode: bool,
+    /// Also print the data of a Kubernetes Secret
+    #[arg(long, requires = "decode")]
+    show_secrets: bool,
+}
+
+#[derive(Debug, Args)]
 pub struct DiffArgs {
     #[command(flatten)]
     common: DirArgs,
@@ -56,6 +72,12 @@ pub struct DiffArgs {
     /// Show old and new values
     #[arg(short, long)]
     patch: bool,
+    /// Show a unified diff below each key, with Kubernetes objects as YAML. Overrides --patch
+    #[arg(long)]
+    decode: bool,
+    /// Also show the data of Kubernetes Secrets in diffs
+    #[arg(long, requires = "decode")]
+    show_secrets: bool,
     /// Compare only keys of this API [default: both]
     #[arg(long, value_parser = api::parser())]
     api: Option<ApiVersion>,
@@ -66,7 +88,8 @@ fn is_directory(machine: &mut Machine, key: &str) -> bool {
     machine.store.lookup(path_of(key)).is_ok_and(|node| node.is_dir())
 }
 
-pub fn show(args: &AtArgs, out: &mut dyn Write) -> Result<ExitStatus, CommandError> {
+pub fn show(shown: &ShowArgs, notes: &mut Vec<String>, out: &mut dyn Write) -> Result<ExitStatus, CommandError> {
+    let args = &shown.key;
     let mut history = HistoryReader::at(&args.common, args.at)?;
     let note = history.note();
     history.check_end()?;
@@ -90,6 +113,7 @@ pub fn show(args: &AtArgs, out: &mut dyn Write) -> Result<ExitStatus, CommandErr
             Err(CommandError::Message(format!("there was no key {key}; {note}; {why}")))
         }
         [only] if only.is_damaged() => Err(CommandError::Message(damage_message(only))),
+        [only] if shown.decode && !only.is_dir() => show_decoded(shown, only, notes, out),
         [only] if args.common.json => Ok(writeln!(out, "{}", Value::Object(only.object()))?),
         [only] => match only.value() {
             Some(value) => Ok(out.write_all(value).and_then(|()| writeln!(out))?),
@@ -98,6 +122,23 @@ pub fn show(args: &AtArgs, out: &mut dyn Write) -> Result<ExitStatus, CommandErr
         _ => Err(CommandError::Message(format!("both APIs had a key {key}: choose one with --api 2 or --api 3"))),
     }
     .map(|()| ExitStatus::Fine)
+}
+
+fn show_decoded(
+    args: &ShowArgs,
+    key: &KeyEntry<'_>,
+    notes: &mut Vec<String>,
+    out: &mut dyn Write,
+) -> Result<(), CommandError> {
+    let value = ringd_values::decode(key.key(), key.value().unwrap_or_default(), decoded::secrets(args.show_secrets));
+    notes.extend(value.has_hidden.then(|| SECRETS_NOTE.to_owned()));
+    if !args.key.common.json {
+        return Ok(writeln!(out, "{}", decoded::value_text(&value))?);
+    }
+
+    let mut object = key.object();
+    decoded::add_fields_and_hide(&mut object, "decoded", &value);
+    Ok(writeln!(out, "{}", Value::Object(object))?)
 }
 
 pub fn ls(args: &AtArgs, notes: &mut Vec<String>, out: &mut dyn Write) -> Result<ExitStatus, CommandError> {
@@ -198,6 +239,10 @@ fn is_unchanged(before: &KeyEntry<'_>, after: &KeyEntry<'_>) -> bool {
     }
 }
 
+fn value_in_diff<'a>(key: &'a KeyEntry<'_>) -> Option<&'a [u8]> {
+    if key.is_damaged() { Some(DAMAGED.as_bytes()) } else { key.value() }
+}
+
 pub fn diff(args: &DiffArgs, notes: &mut Vec<String>, out: &mut Out) -> Result<ExitStatus, CommandError> {
     let (mut from, mut to) =
         (HistoryReader::at(&args.common, Some(args.from))?, HistoryReader::at(&args.common, Some(args.to))?);
@@ -211,6 +256,7 @@ pub fn diff(args: &DiffArgs, notes: &mut Vec<String>, out: &mut Out) -> Result<E
     }
 
     let (mut old, mut new) = (old.iter().peekable(), new.iter().peekable());
+    let mut has_hidden = false;
     loop {
         let order = match (old.peek(), new.peek()) {
             (None, None) => break,
@@ -228,6 +274,12 @@ pub fn diff(args: &DiffArgs, notes: &mut Vec<String>, out: &mut Out) -> Result<E
         };
 
         let node = after.or(before).expect("the key exists at one of the moments");
+        let diff = args.decode.then(|| {
+            let (before, after) = (before.and_then(value_in_diff), after.and_then(value_in_diff));
+            ringd_values::diff(node.key(), before, after, decoded::secrets(args.show_secrets))
+        });
+        has_hidden |= diff.as_ref().is_some_and(|diff| diff.has_hidden);
+
         if args.common.json {
             let mut object = Map::new();
             object.insert("change".to_owned(), word.into());
@@ -235,22 +287,25 @@ pub fn diff(args: &DiffArgs, notes: &mut Vec<String>, out: &mut Out) -> Result<E
             if let (Some(value), Some(_)) = (before.and_then(KeyEntry::value), after) {
                 put_text(&mut object, "prevValue", value);
             }
+            diff.iter().for_each(|diff| decoded::add_fields_and_hide(&mut object, "diff", diff));
             writeln!(out, "{}", Value::Object(object))?;
             continue;
         }
 
         let mut line = format!("{sign} {}", node.name());
-        if args.patch {
+        if args.patch && !args.decode {
             let shown = |node: &KeyEntry<'_>| {
-                let damaged = || node.is_damaged().then(|| "(damaged)".to_owned());
+                let damaged = || node.is_damaged().then(|| DAMAGED.to_owned());
                 node.value().map(|value| escape(value, true)).or_else(damaged)
             };
             let values = [before, after].into_iter().flatten().filter_map(shown).collect::<Vec<_>>();
             line += &format!("  {}", values.join(" → "));
         }
         out.colored_line(&[(line.trim_end(), Some(paint))])?;
+        diff.iter().try_for_each(|diff| decoded::write_diff(out, &diff.text))?;
     }
 
+    notes.extend(has_hidden.then(|| SECRETS_NOTE.to_owned()));
     notes.push(to.note());
     Ok(ExitStatus::Fine)
 }

@@ -4,6 +4,7 @@
 
 mod api;
 use ringd_cli::arguments;
+mod changes;
 mod dump;
 mod history;
 mod keys;
@@ -48,7 +49,7 @@ enum Command {
     /// Show when each key was last changed, and by whom
     Blame(keys::AtArgs),
     /// Print the value of a key, now or in the past
-    Show(keys::AtArgs),
+    Show(keys::ShowArgs),
     /// List the keys of a directory, now or in the past
     Ls(keys::AtArgs),
     /// Compare the keys at two moments: + new, - deleted, ~ changed
@@ -171,7 +172,7 @@ fn run_without_pager(command: &Command, notes: &mut Vec<String>) -> Result<ExitS
     let result = match command {
         Command::Log(args) => log::run(args, notes, out),
         Command::Blame(args) => keys::blame(args, notes, out),
-        Command::Show(args) => keys::show(args, out),
+        Command::Show(args) => keys::show(args, notes, out),
         Command::Ls(args) => keys::ls(args, notes, out),
         Command::Diff(args) => keys::diff(args, notes, out),
         Command::Top(args) => top::run(args, notes, out),

@@ -6,13 +6,13 @@ use std::thread;
 use std::time::Duration;
 
 use clap::Args;
-use ringd_core::history::change::{ApiVersion, EntryContext, HistoryPosition, LoggedChange};
+use ringd_cli::decoded::{self, SECRETS_NOTE};
+use ringd_cli::filters;
+use ringd_core::history::change::{self, ApiVersion, LoggedChange};
 use ringd_core::history::select::KeySelection;
-use ringd_core::history::text::{escape, instant, short_value, shown_value, time_of_day};
-use ringd_core::history::{change, describe};
-use ringd_core::membership::Membership;
 use ringd_input::terminal::Color;
 
+use crate::changes::ChangePrinter;
 use crate::history::{HistoryReader, TimeSpan};
 use crate::output::Out;
 use crate::similar::explain_missing_key;
@@ -41,9 +41,24 @@ pub struct LogArgs {
     /// Show the latest change first. Without --lines, shows only the latest 10000 changes
     #[arg(short, long)]
     reverse: bool,
-    /// Show complete values, and the values before the change
+    /// Show the kind, name and field manager of Kubernetes objects instead of their bytes
+    #[arg(long)]
+    decode: bool,
+    /// Like --decode, and show complete values, the values before the change, and a unified diff
     #[arg(short, long)]
     patch: bool,
+    /// Also show the data of Kubernetes Secrets in diffs
+    #[arg(long, requires = "patch")]
+    show_secrets: bool,
+    /// Show only deletions and expiries
+    #[arg(long)]
+    deleted: bool,
+    /// Omit the keys that begin with this prefix. Can be repeated
+    #[arg(long, value_name = "PREFIX", value_parser = filters::excluded_prefix)]
+    exclude: Vec<String>,
+    /// Like --decode, for the objects of this Kubernetes namespace only
+    #[arg(long, value_name = "NAME", value_parser = filters::namespace)]
+    namespace: Option<String>,
     /// Show only these actions, separated by commas. Keys of the v2 API: set, create, update, compareAndSwap, refresh,
     /// delete, compareAndDelete, expire. Keys of the v3 API: put, delete, expire. Other actions are named as in the output
     #[arg(long, value_delimiter = ',', value_name = "ACTION")]
@@ -59,14 +74,15 @@ pub struct LogArgs {
     api: Option<ApiVersion>,
 }
 
-/// The parts of a line, with their colours.
-type Line = Vec<(String, Option<Color>)>;
-
-struct LineFormat {
-    json: bool,
-    patch: bool,
-    with_key: bool,
-    day: String,
+impl LogArgs {
+    /// Whether a change of a selected key passes the filters.
+    fn shows(&self, change: &LoggedChange<'_>) -> bool {
+        (self.action.is_empty() || self.action.iter().any(|action| *action == change.action))
+            && (self.refused || change.refused.is_none())
+            && (!self.deleted || change.removes)
+            && !self.exclude.iter().any(|prefix| change.key.starts_with(prefix.as_bytes()))
+            && self.namespace.as_ref().is_none_or(|name| ringd_values::is_in_namespace(&change.key, name))
+    }
 }
 
 /// Prints the changes. Keys without changes are explained in `notes`.
@@ -76,11 +92,19 @@ pub fn run(args: &LogArgs, notes: &mut Vec<String>, out: &mut Out) -> Result<Exi
     history.load_current(&mut selection)?;
 
     let json = args.common.json;
-    let mut lines = LineFormat { json, patch: args.patch, with_key: !selection.is_single_key(), day: String::new() };
     // With `--lines` or `--reverse`, past changes are printed when the latest ones are known.
     let mut kept_max = args.number.or(args.reverse.then_some(REVERSED_LINES_MAX));
-    // Kept lines may be dropped or reversed, so each has its own date instead of a heading per day.
-    let is_dated = kept_max.is_some();
+    let mut printer = ChangePrinter {
+        json,
+        patch: args.patch,
+        decodes: args.decode || args.patch || args.namespace.is_some(),
+        secrets: decoded::secrets(args.show_secrets),
+        with_key: !selection.is_single_key(),
+        // Kept lines may be dropped or reversed.
+        is_dated: kept_max.is_some(),
+        ..ChangePrinter::default()
+    };
+    let mut secrets_note = Some(SECRETS_NOTE.to_owned());
     let mut kept = VecDeque::new();
     let (mut left_out, mut idle) = (0u64, 0);
     let mut is_past = true;
@@ -90,9 +114,10 @@ pub fn run(args: &LogArgs, notes: &mut Vec<String>, out: &mut Out) -> Result<Exi
         let next = history.next();
         let Ok(Some(step)) = next else {
             // The changes before damaged data are printed, too.
-            let text = kept.drain(..);
-            let text: Vec<Line> = if args.reverse { text.rev().collect() } else { text.collect() };
-            text.iter().try_for_each(|line| out.colored_line(line))?;
+            while let Some(change) = if args.reverse { kept.pop_back() } else { kept.pop_front() } {
+                printer.print(change, out)?;
+            }
+            notes.extend(secrets_note.take_if(|_| printer.has_hidden));
             next?;
 
             if is_past {
@@ -127,20 +152,19 @@ pub fn run(args: &LogArgs, notes: &mut Vec<String>, out: &mut Out) -> Result<Exi
 
         let cause = change::entry_context(&step);
         for change in change::changes(&step).into_iter().flat_map(|change| selection.filter(change)) {
-            let is_wanted = args.action.is_empty() || args.action.iter().any(|action| *action == change.action);
-            if !is_begun || !is_wanted || change.refused.is_some() && !args.refused {
+            if !is_begun || !args.shows(&change) {
                 continue;
             }
 
-            let line = lines.line(&change, &cause, &history.machine().members, is_dated);
+            let change = printer.prepare(&change, &cause, &history.machine().members);
             let Some(max) = kept_max else {
-                if !is_dated && let Some(heading) = lines.heading(&cause) {
+                if let Some(heading) = printer.heading(&cause) {
                     out.colored_line(&[(heading, Some(Color::Dim))])?;
                 }
-                out.colored_line(&line)?;
+                printer.print(change, out)?;
                 continue;
             };
-            kept.push_back(line);
+            kept.push_back(change);
             if kept.len() > max {
                 kept.pop_front();
                 left_out += 1;
@@ -151,91 +175,4 @@ pub fn run(args: &LogArgs, notes: &mut Vec<String>, out: &mut Out) -> Result<Exi
     history.check_end()?;
     history.print_note(json, notes, out)?;
     Ok(ExitStatus::Fine)
-}
-
-impl LineFormat {
-    /// The heading that precedes the first change of a day.
-    fn heading(&mut self, cause: &EntryContext<'_>) -> Option<String> {
-        self.day = day(cause).filter(|day| !self.json && *day != self.day)?;
-        Some(format!("-- {} --", self.day))
-    }
-
-    fn line(&self, change: &LoggedChange<'_>, cause: &EntryContext<'_>, members: &Membership, is_dated: bool) -> Line {
-        if self.json {
-            return vec![(serde_json::Value::Object(change.object(cause, members)).to_string(), None)];
-        }
-
-        let number = match change.position {
-            HistoryPosition::Index(index) => index.to_string(),
-            HistoryPosition::Revision(revision) => format!("rev:{revision}"),
-            HistoryPosition::Nowhere => "-".to_owned(),
-        };
-        let time = cause.at.map_or_else(String::new, time_of_day);
-        let time = if is_dated { format!("{} {time}", day(cause).unwrap_or_default()) } else { time };
-        let paint = match () {
-            () if change.refused.is_some() => Color::Odd,
-            () if change.removes => Color::Bad,
-            () => Color::Good,
-        };
-        let mut line =
-            vec![(format!("{number:>8}  {time:<12}  "), None), (format!("{:<8}", change.action), Some(paint))];
-
-        let mut words = Vec::new();
-        if self.with_key && !change.key.is_empty() {
-            words.push(escape(&change.key, false) + if change.is_dir { "/" } else { "" });
-        }
-        words.extend(self.values(change));
-        words.extend(change.removed_directory.map(|with| format!("with {}/", escape(with, false))));
-        words.extend(change.ttl.map(|ttl| format!("ttl {ttl}s")));
-        words.extend(change.lease.map(|lease| format!("lease {:016x}", lease.get())));
-        words.extend((!change.details.is_empty()).then(|| describe::line(&change.details)));
-
-        let mut words: Line = words.into_iter().map(|word| (word, None)).collect();
-        if let Some((code, why)) = &change.refused {
-            let code = code.map_or_else(String::new, |code| format!("{code} "));
-            let why = escape(why.as_bytes(), false).replace("\\x20", " ");
-            words.push((format!("refused: {code}{why}"), Some(Color::Odd)));
-        }
-        words.extend(author(cause, members).map(|who| (who, Some(Color::Dim))));
-        words.extend(cause.client.trace.map(|trace| (format!("trace {trace}"), Some(Color::Dim))));
-        if !cause.is_committed {
-            words.push(("(not known to be committed)".to_owned(), None));
-        }
-
-        line.extend(words.into_iter().flat_map(|word| [("  ".to_owned(), None), word]));
-        line
-    }
-
-    fn values(&self, change: &LoggedChange<'_>) -> Option<String> {
-        let shown = |bytes: &[u8]| if self.patch { shown_value(bytes) } else { short_value(bytes) };
-        let (before, value) = (change.before.as_deref().map(shown), change.value.map(shown));
-        match (before, value) {
-            (Some(before), None) if change.removes => Some(format!("{before} → gone")),
-            (Some(before), Some(value)) if self.patch && before != value => Some(format!("{before} → {value}")),
-            (_, value) => value.filter(|_| change.action != "refresh"),
-        }
-    }
-}
-
-fn day(cause: &EntryContext<'_>) -> Option<String> {
-    cause.at.map(|at| instant(at)[..10].to_owned())
-}
-
-/// The user, the address and the program of the client, as far as they are known.
-pub fn client_name(cause: &EntryContext<'_>) -> String {
-    let mut who = escape(cause.user.as_bytes(), false);
-    if let Some(address) = cause.client.address {
-        who += if who.is_empty() { "" } else { "@" };
-        who += &address.to_string();
-    }
-    if !cause.client.program.is_empty() {
-        who += &format!(" ({})", escape(cause.client.program.as_bytes(), false));
-    }
-    who.trim_start().to_owned()
-}
-
-/// The client, and the member that received its request.
-pub fn author(cause: &EntryContext<'_>, members: &Membership) -> Option<String> {
-    let member = change::member_name(cause.member?, members);
-    Some(format!("{} via {member}", client_name(cause)).trim_start().to_owned())
 }

@@ -10,8 +10,8 @@ use ringd_input::terminal;
 use ringd_storage::ids::UnixNanos;
 use serde_json::json;
 
+use crate::changes::client_name;
 use crate::history::{HistoryReader, TimeSpan};
-use crate::log::client_name;
 use crate::{CommandError, DirArgs, ExitStatus};
 
 /// Maximum number of groups that are counted separately. Later ones are counted together.

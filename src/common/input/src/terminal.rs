@@ -140,9 +140,21 @@ impl<W: Write> Output<W> {
     /// # Errors
     /// Those of the target.
     pub fn colored_line(&mut self, parts: &[(impl AsRef<str>, Option<Color>)]) -> io::Result<()> {
+        self.colored(parts, Layout::OneLine)
+    }
+
+    /// Writes a value, which keeps its tabs, and a line break.
+    ///
+    /// # Errors
+    /// Those of the target.
+    pub fn colored_value(&mut self, text: &str, color: Option<Color>) -> io::Result<()> {
+        self.colored(&[(text, color)], Layout::Lines)
+    }
+
+    fn colored(&mut self, parts: &[(impl AsRef<str>, Option<Color>)], layout: Layout) -> io::Result<()> {
         let (mut line, has_colors) = (Vec::new(), self.has_colors());
         for (text, color) in parts {
-            let text = self.shown(text.as_ref().as_bytes(), Layout::OneLine);
+            let text = self.shown(text.as_ref().as_bytes(), layout);
             match color.filter(|_| has_colors && !text.is_empty()) {
                 Some(color) => line.extend([format!("\x1b[{}m", color as u8).as_bytes(), &text, b"\x1b[0m"].concat()),
                 None => line.extend_from_slice(&text),

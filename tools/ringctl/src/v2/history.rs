@@ -5,6 +5,7 @@ use ringd_client::{Client, ClientError, Condition, GetOptions, SetOptions, clean
 use super::keys::{KEY_NOT_FOUND, print_response};
 use crate::command::Invocation;
 use crate::erase_history;
+use crate::flags::flag_name;
 use crate::key_history::{self, HistoryFailure, HistoryKey};
 use crate::output::{self, V2Exit, V2Result};
 
@@ -35,6 +36,11 @@ fn prepare(call: &Invocation) -> Result<(Client, Vec<u8>, bool), V2Exit> {
 }
 
 pub fn log(call: &Invocation) -> V2Result {
+    // Unknown options after the key are arguments, which would be ignored.
+    if call.args.iter().skip(1).any(|arg| flag_name(arg) == Some("namespace")) {
+        return Err(output::usage_error("--namespace needs API 3: set ETCDCTL_API=3"));
+    }
+
     let (mut client, key, is_json) = prepare(call)?;
     let key = HistoryKey { api: "2", key: &key };
     if call.flags.is_set("follow") {

@@ -7,6 +7,7 @@ use ringd_client::{ClientError, Condition, GetOptions, Node, Response, SetOption
 use ringd_input::terminal::item;
 
 use crate::command::Invocation;
+use crate::decode::ValueDecoder;
 use crate::flags::Arg;
 use crate::output::{self, V2Exit, V2Result};
 use crate::{go, other_api};
@@ -135,6 +136,7 @@ pub fn get(call: &Invocation) -> V2Result {
 
 /// Sends the request of `get`.
 pub fn read(call: &Invocation) -> Result<Result<Response, ClientError>, V2Exit> {
+    ValueDecoder::check(&call.flags, call.format() == SIMPLE).map_err(output::usage_error)?;
     let mut client = call.client()?;
     let options =
         GetOptions { recursive: false, sorted: call.flags.is_set("sort"), quorum: call.flags.is_set("quorum") };
@@ -148,7 +150,13 @@ pub fn print_value(call: &Invocation, result: Result<Response, ClientError>) -> 
         output::eprintln(&format!("{}: is a directory", node.key));
         return Err(V2Exit::BadArguments);
     }
-    print_response(&response, call.format());
+
+    if let (Some(mut decoder), Some(node)) = (ValueDecoder::new(&call.flags), &response.node) {
+        output::print(&format!("{}\n", decoder.text(node.key.as_bytes(), node.value.as_bytes())));
+        decoder.finish();
+    } else {
+        print_response(&response, call.format());
+    }
     Ok(())
 }
 

@@ -3,8 +3,9 @@
 use super::{auth, backup, history, import, keys, member, migrate, watch};
 use crate::command::CommandAction::{Blocking, Group};
 use crate::command::{CommandSpec, command};
+use crate::decode::{DECODE, SHOW_SECRETS};
 use crate::flags::{FlagKind, FlagSpec, flag};
-use crate::key_history::{AT, LOG_DESCRIPTION, LOG_FLAGS, RESTORE_KEY_DESCRIPTION};
+use crate::key_history::{AT, LOG_DESCRIPTION, RESTORE_KEY_DESCRIPTION, V2_LOG_FLAGS};
 use crate::{completion, erase_history, top};
 
 const TTL: FlagSpec = flag(&["ttl"], FlagKind::Int, "key time-to-live in seconds").with_default("0");
@@ -26,6 +27,7 @@ pub const GLOBAL_FLAGS: &[FlagSpec] = &[
         placeholder: "simple",
         default: "\"simple\"",
         variable: "",
+        allows_any_order: false,
     },
     flag(&["discovery-srv", "D"], FlagKind::Text, "domain name to query for SRV records describing cluster endpoints")
         .with_variable("ETCDCTL_DISCOVERY_SRV"),
@@ -121,7 +123,12 @@ pub const COMMANDS: &[CommandSpec] = &[
             .with_default("0: any index"),
     ]),
     command("rmdir", "removes the key if it is an empty directory or a key-value pair", "<key>", Blocking(keys::rmdir)),
-    command("get", "retrieve the value of a key", "<key>", Blocking(keys::get)).with_flags(&[SORT, QUORUM]),
+    command("get", "retrieve the value of a key", "<key>", Blocking(keys::get)).with_flags(&[
+        SORT,
+        QUORUM,
+        DECODE,
+        SHOW_SECRETS,
+    ]),
     command("ls", "list the keys in a directory", "[key]", Blocking(keys::ls)).with_flags(&[
         SORT,
         flag(&["recursive", "r"], FlagKind::Bool, "also list the contents of all subdirectories"),
@@ -161,10 +168,13 @@ pub const COMMANDS: &[CommandSpec] = &[
     .with_flags(&[AFTER_INDEX, flag(&["recursive", "r"], FlagKind::Bool, "also watch all keys below <key>")])
     .with_description(EXEC_WATCH_DESCRIPTION),
     command("log", "show the changes of a key, and who made them", "<key>", Blocking(history::log))
-        .with_flags(LOG_FLAGS)
+        .with_flags(V2_LOG_FLAGS)
         .with_description(LOG_DESCRIPTION),
-    command("show", "print the value of a key at an earlier moment", "<key>", Blocking(history::show))
-        .with_flags(&[AT]),
+    command("show", "print the value of a key at an earlier moment", "<key>", Blocking(history::show)).with_flags(&[
+        AT,
+        DECODE,
+        SHOW_SECRETS,
+    ]),
     command("restore", "set a key to its value at an earlier moment", "<key>", Blocking(history::restore))
         .with_flags(&[AT])
         .with_description(RESTORE_KEY_DESCRIPTION),

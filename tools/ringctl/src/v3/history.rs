@@ -60,9 +60,12 @@ fn is_json(call: &AsyncInvocation) -> Result<bool, V3Error> {
 }
 
 pub async fn log(call: &AsyncInvocation) -> V3Result {
-    let (key, is_json) = (key_of(call)?, is_json(call)?);
+    let is_whole_namespace = call.args.is_empty() && call.flags.has("namespace");
+    let key: &[u8] = if is_whole_namespace { b"/registry/" } else { key_of(call)?.as_ref() };
+    let is_json = is_json(call)?;
+
     let mut http = http_client(&call.client().await?);
-    let key = HistoryKey { api: "3", key: key.as_ref() };
+    let key = HistoryKey { api: "3", key };
     if call.flags.is_set("follow") {
         call.exit_on_interrupt()?;
     }

@@ -3,7 +3,7 @@
 use std::io::Read;
 
 use ringd_messages::{
-    CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, HeadOnly, Method, PutRequest, PutResponse,
+    CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, HeadOnly, KeyValue, Method, PutRequest, PutResponse,
     RangeRequest, RangeResponse, RangeStreamResponse, SortOrder, SortTarget, schema,
 };
 use tokio::time::timeout;
@@ -12,6 +12,7 @@ use super::error::{V3Error, V3Exit, V3Result};
 use super::print::{ResponsePrinter, ResponseText};
 use super::rpc::{Backoff, RpcClient, RpcError};
 use crate::command::AsyncInvocation;
+use crate::decode::ValueDecoder;
 use crate::flags::{Arg, FlagValues};
 use crate::go::parse_int;
 use crate::{other_api, output};
@@ -156,6 +157,7 @@ pub async fn get(call: &AsyncInvocation) -> V3Result {
     if call.flags.is_set("print-value-only") && !call.printer.is_simple() {
         return Err(V3Error::arguments("print-value-only is only for `--write-out=simple`"));
     }
+    ValueDecoder::check(&call.flags, call.printer.is_simple()).map_err(V3Error::arguments)?;
     let client = call.client().await?;
     let response: RangeResponse = if call.flags.is_set("stream") {
         range_stream(&client, &request).await?
@@ -206,12 +208,20 @@ async fn receive_range(client: &RpcClient, request: &RangeRequest) -> Result<Ran
 
 /// Prints keys like `get`.
 pub fn print_range(call: &AsyncInvocation, response: &RangeResponse) -> V3Result {
-    call.printer.print(
-        response,
-        &schema::RangeResponse,
-        |out| get_simple(out, call.printer, response),
-        |out| get_fields(out, response),
-    )
+    let mut decoder = ValueDecoder::new(&call.flags).filter(|_| !call.flags.is_set("keys-only"));
+    let simple = |out: &mut ResponseText| {
+        let Some(decoder) = &mut decoder else { return get_simple(out, call.printer, response) };
+        for kv in &response.kvs {
+            let value = decoder.text(&kv.key, &kv.value).into_bytes();
+            call.printer.add_key_value(out, &KeyValue { key: kv.key.clone(), value, ..*kv });
+        }
+    };
+    call.printer.print(response, &schema::RangeResponse, simple, |out| get_fields(out, response))?;
+
+    if let Some(decoder) = decoder {
+        decoder.finish();
+    }
+    Ok(())
 }
 
 pub async fn del(call: &AsyncInvocation) -> V3Result {

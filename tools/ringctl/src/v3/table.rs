@@ -6,6 +6,7 @@ use super::{
 };
 use crate::command::CommandAction::{Async, Blocking, Group};
 use crate::command::{CommandSpec, command};
+use crate::decode::{DECODE, SHOW_SECRETS};
 use crate::flags::{FlagKind, FlagSpec, flag};
 use crate::key_history::{AT, LOG_DESCRIPTION, LOG_FLAGS, RESTORE_KEY_DESCRIPTION};
 use crate::v2::backup;
@@ -252,6 +253,7 @@ pub const COMMANDS: &[CommandSpec] = &[
         )
         .with_default("l"),
         flag(&["count-only"], FlagKind::Bool, "Print only the number of matching keys"),
+        DECODE,
         FROM_KEY,
         flag(&["keys-only"], FlagKind::Bool, "Print the keys without their values"),
         flag(&["limit"], FlagKind::Int, "Print at most this many keys (0: no limit)").with_default("0"),
@@ -265,6 +267,7 @@ pub const COMMANDS: &[CommandSpec] = &[
         PREFIX,
         flag(&["print-value-only"], FlagKind::Bool, "Print only the values; requires the output format simple"),
         flag(&["rev"], FlagKind::Int, "Get the keys as they were at this revision").with_default("0: the newest"),
+        SHOW_SECRETS,
         flag(
             &["sort-by"],
             FlagKind::Text,
@@ -295,7 +298,11 @@ pub const COMMANDS: &[CommandSpec] = &[
     command("log", "Shows the changes of a key, and who made them", "<key>", run!(history::log))
         .with_flags(LOG_FLAGS)
         .with_description(LOG_DESCRIPTION),
-    command("show", "Prints the value of a key at an earlier moment", "<key>", run!(history::show)).with_flags(&[AT]),
+    command("show", "Prints the value of a key at an earlier moment", "<key>", run!(history::show)).with_flags(&[
+        AT,
+        DECODE,
+        SHOW_SECRETS,
+    ]),
     command("restore", "Sets a key to its value at an earlier moment", "<key>", run!(history::restore))
         .with_flags(&[AT])
         .with_description(RESTORE_KEY_DESCRIPTION),

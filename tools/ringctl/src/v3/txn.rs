@@ -128,6 +128,8 @@ fn parse_operation(commands: &'static [CommandSpec], line: &str) -> Result<Reque
     let mut parsed = CommandLine::default();
     parsed.parse(commands, &[], "txn", &words).map_err(|_| invalid())?;
     let kind = match parsed.path.last().map(|command| command.name) {
+        // The results of a transaction aren't decoded, so they wouldn't hide Secrets.
+        Some("get") if parsed.flags.has("decode") || parsed.flags.has("show-secrets") => return Err(invalid()),
         Some("get") => RequestOpKind::RequestRange(keys::get_request(&parsed.flags, &parsed.args)?),
         // Standard input has the transaction, so `put` can't read its value from there.
         Some("put") => RequestOpKind::RequestPut(keys::put_request(&parsed.flags, &parsed.args, || None)?),
