@@ -12,6 +12,7 @@ mod errors;
 mod etcd_files;
 mod history;
 mod key_history;
+mod kubernetes_values;
 mod long_values;
 mod manual;
 mod migration;

@@ -76,3 +76,15 @@ fn values_beyond_the_limits_are_shown_as_stored() {
     assert_eq!(shown(object("v1", "Endpoints", &[bytes(2, "").repeat(200_001)])).format, Format::Binary);
     assert_eq!(shown("[".repeat(100_000) + &"]".repeat(100_000)).format, Format::Text);
 }
+
+#[test]
+fn schemas_in_protobuf_have_their_forms_of_json() {
+    let maximum = [&[9 << 3 | 1][..], &1.5_f64.to_le_bytes()].concat();
+    let items = message(24, &[message(1, &[bytes(5, "string")])]);
+    let schema = message(1, &[message(8, &[bytes(1, "[]")]), maximum, items, message(30, &[int(1, 0)])]);
+    let spec = message(2, &[message(5, &[schema])]);
+
+    let text = shown(object("apiextensions.k8s.io/v1beta1", "CustomResourceDefinition", &[spec])).text;
+    let lines: Vec<&str> = text.lines().skip(5).map(str::trim).collect();
+    assert_eq!(lines, ["default: []", "maximum: 1.5", "items:", "type: string", "additionalProperties: false"]);
+}
