@@ -95,6 +95,25 @@ fn curl_gets_the_same_responses_over_http1_and_http2() {
     }
 }
 
+#[test]
+fn the_history_names_the_certificate_of_a_json_call() {
+    let files = CertificateFiles::new();
+    files.authority.issue(&files.path("ann"), &CertificateOptions { cn: "ann", serial: 40, ..Default::default() });
+    let member = start_member(mutual_flags(&files, "", "good"));
+    let curl = |path: &str, more: &[&str]| {
+        let mut program = Command::new("curl");
+        program.args(["-sS", "--max-time", "60", "--cacert", &files.text("ca.crt"), "--cert", &files.text("ann.crt")]);
+        program.args(["--key", &files.text("ann.key"), &format!("https://127.0.0.1:{}{path}", member.https_port)]);
+        program.args(more).output()
+    };
+    if let Err(why) = curl("/v3/kv/put", &["-d", r#"{"key":"aw=="}"#]) {
+        return ringd_testkit::skip("the_history_names_the_certificate_of_a_json_call", &why.to_string());
+    }
+
+    let history = curl("/history?key=k", &[]).expect("the program runs");
+    assert!(String::from_utf8_lossy(&history.stdout).contains(r#""user":"ann""#), "{history:?}");
+}
+
 /// Runs etcdctl with a client certificate and the v3 API.
 fn etcdctl(files: &CertificateFiles, port: u16, certificate: &str, command: &str) -> std::io::Result<Output> {
     let mut etcdctl = Command::new("etcdctl");

@@ -299,21 +299,19 @@ impl Calls {
     /// Proposes a write of a call.
     pub fn propose(&mut self, call: CallId, purpose: WritePurpose, command: Command<'_>) {
         let token = self.expect_result(call, purpose);
-        let (is_anonymous, trace) = self.get(call).map_or((false, None), |call| (call.is_json(), call.trace()));
-        self.propose_with(token, is_anonymous, trace, command);
+        let trace = self.get(call).and_then(|call| call.trace());
+        self.propose_with(token, trace, command);
     }
 
     /// Proposes a write, and ignores the result.
-    pub fn propose_without_result(&mut self, is_json: bool, command: Command<'_>) {
+    pub fn propose_without_result(&mut self, command: Command<'_>) {
         let number = self.writers.add(None);
-        self.propose_with(self.conn.token(number), is_json, None, command);
+        self.propose_with(self.conn.token(number), None, command);
     }
 
-    /// `is_anonymous` tells that the user in the client certificate doesn't count. See `json.rs`.
-    fn propose_with(&self, token: ClientToken, is_anonymous: bool, trace: Option<TraceId>, command: Command<'_>) {
+    fn propose_with(&self, token: ClientToken, trace: Option<TraceId>, command: Command<'_>) {
         // With `None`, `sign` records the user of the certificate. The user of a token is already in the command.
-        let user = is_anonymous.then_some("");
-        let client = self.conn.sign(user, Some(&self.agent), trace, self.front.log_clients);
+        let client = self.conn.sign(None, Some(&self.agent), trace, self.front.log_clients);
         self.front.member.propose(token, command, client, self.now());
     }
 

@@ -1,8 +1,8 @@
 //! v3 messages as JSON, over HTTP and websockets.
 //!
 //! This module only converts messages. Calls with JSON messages are served by the same functions as gRPC calls. One
-//! rule differs, as in etcd: the user in a client certificate doesn't count, because browsers use a certificate for the
-//! requests of every web page. The client needs a token.
+//! rule differs, as in etcd: the user in a client certificate gets no permissions, because browsers use a certificate for
+//! the requests of every web page. The client needs a token. Without one, the log records the name in the certificate.
 
 use ringd_storage::payload::client::TraceId;
 

@@ -44,14 +44,14 @@ pub fn enter(calls: &mut Calls, id: CallId, method: Method, message: &[u8]) -> C
     }
     let memory = calls.reserve_watch(queue::request_bytes(message))?;
 
-    let (login, is_json) = calls.get(id).map_or((None, false), |call| (call.login.clone(), call.is_json()));
+    let login = calls.get(id).and_then(|call| call.login.clone());
     if entry.lease == new_lease {
         let grant = Write::LeaseGrant { id: new_lease, ttl: SESSION_TTL };
-        calls.propose_without_result(is_json, in_name_of(login.as_deref(), grant));
+        calls.propose_without_result(in_name_of(login.as_deref(), grant));
     }
     calls.propose(id, WritePurpose::Long, in_name_of(login.as_deref(), write));
 
-    let waiter = LockWaiter { entry, login, is_json, position: None, search: None, watcher: None, _memory: memory };
+    let waiter = LockWaiter { entry, login, position: None, search: None, watcher: None, _memory: memory };
     calls.begin_long(id, Box::new(waiter));
     Ok(Next::Served)
 }
@@ -61,7 +61,6 @@ struct LockWaiter {
     entry: LockEntry,
     login: Option<Rc<Login>>,
     /// The request was JSON.
-    is_json: bool,
     /// The position in the queue. `None` until the entry is created.
     position: Option<LockPosition>,
     /// The search for the key of the previous waiter.
@@ -106,7 +105,7 @@ impl LongCall for LockWaiter {
             && calls.front.member.disk.admit(bytes, SizeChange::Shrinks) == Admission::Yes
         {
             let deletion = in_name_of(self.login.as_deref(), self.entry.give_up(position.created));
-            calls.propose_without_result(self.is_json, deletion);
+            calls.propose_without_result(deletion);
         }
     }
 }
