@@ -3,6 +3,7 @@
 //! No `match` here has a wildcard for routes or calls, so a new one doesn't compile without a row. `permissions.md` in the manual
 //! has the same rows, and tests check them with every kind of login.
 
+use super::console::KeyRoute;
 use super::route::{Method, MethodVerdict, Route};
 use super::v3::auth;
 use super::v3::method::Method as Call;
@@ -59,7 +60,7 @@ pub struct RouteAccess {
 /// A path of the web console.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ConsolePath {
-    /// A file for the browser, or a path that doesn't exist.
+    /// A file for the browser, a route of `console.rs`, or a path that doesn't exist.
     File,
     Apis,
     List,
@@ -112,6 +113,11 @@ pub fn of_route(route: &Route<'_>, method: Method) -> RouteAccess {
         Route::DebugVars => (ClientsAndPeers, Etcd, Root),
         Route::Pprof(_) | Route::LocalLog => (Clients, Etcd, Root),
         Route::History | Route::PastKeys => (Clients, Ringd, if reads { Keys } else { Root }),
+        Route::Console(path) if let Some(route) = KeyRoute::of(path) => match route {
+            KeyRoute::Permissions => (Clients, Ringd, Nothing),
+            KeyRoute::Decode | KeyRoute::Diff => (Clients, Ringd, Keys),
+            KeyRoute::Read(_) => (Clients, Ringd, Requirement::Call),
+        },
         Route::Console(path) => match ConsolePath::of(path) {
             ConsolePath::File | ConsolePath::Apis | ConsolePath::Metrics | ConsolePath::Learners => {
                 (Clients, Ringd, Nothing)

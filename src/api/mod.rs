@@ -3,6 +3,7 @@
 pub mod access;
 pub mod admin;
 pub mod browse;
+pub(crate) mod console;
 pub mod erasure;
 pub mod go_json;
 pub mod health;

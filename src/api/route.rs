@@ -111,7 +111,8 @@ impl Route<'_> {
         match (self, method) {
             (Self::Keys(_), _) => u64::MAX,
             (Self::AuthUser(_) | Self::AuthRole(_), Method::Put) => AUTH_BODY_BYTES,
-            (Self::Gateway(Some(_)), Method::Post) => call_bytes_max,
+            (Self::Gateway(Some(_)) | Self::Console(b"/ui/decode" | b"/ui/diff"), Method::Post) => call_bytes_max,
+            (Self::Console(path), Method::Post) if matches!(path.first_chunk(), Some(b"/ui/v3/")) => call_bytes_max,
             (Self::LocalLog | Self::Members | Self::MembersLeader | Self::Member(_), Method::Put | Method::Post) => {
                 SMALL_BODY_BYTES
             }

@@ -3,7 +3,6 @@
 //! Clients are served only after all writes that were acknowledged before the start have been applied again. A stop waits up
 //! to five seconds for the requests in progress.
 
-use std::cell::Cell;
 use std::pin::pin;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -267,7 +266,7 @@ async fn start_member(config: &Config, services: Services) -> Result<Rc<PeerStre
         cors: CorsLayer::new(config),
         services,
         profiler: Profiler::new(config.pprof),
-        console: config.has_console.then(|| Console { peer_tls: Rc::clone(&peer_tls), asking: Cell::new(0) }),
+        console: config.has_console.then(|| Console::new(Rc::clone(&peer_tls))),
         history,
         tls: [Rc::clone(&client_tls), Rc::clone(&peer_tls)],
     };

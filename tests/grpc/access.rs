@@ -186,6 +186,25 @@ fn routes_follow_the_manual_if_both_apis_have_auth() {
 }
 
 #[test]
+fn the_console_learns_the_permissions_of_each_login() {
+    let member = Member::start(&[], &["v2", "v3"]);
+    for (headers, login) in member.logins() {
+        for (api, keys) in ["v2", "v3"].into_iter().flat_map(|api| [(api, "/k/a"), (api, "/k/&prefix=true")]) {
+            let found =
+                get(&member.instance, &format!("/ui/permissions?api={}&key={keys}", &api[1..]), &headers).json();
+            let expected = ["write access", "read access"].map(|access| member.allows((api, access), login));
+            assert_eq!([found["write"] == true, found["history"] == true], expected, "{api} {keys} {login:?}");
+        }
+
+        if !headers.contains("Basic") {
+            let range = json!({"key": STANDARD.encode("/k/a")}).to_string();
+            let response = send(&mut member.instance.connect(), "POST /ui/v3/kv/range", &headers, &range);
+            assert_eq!(response.status == 200, member.allows(("v3", "read access"), login), "{headers}");
+        }
+    }
+}
+
+#[test]
 fn the_manual_has_a_row_for_every_route() {
     /// A new route doesn't compile until it has a number here, and then fails the test until it has a row.
     fn number(route: &Route<'_>) -> Option<usize> {

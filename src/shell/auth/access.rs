@@ -48,6 +48,12 @@ impl PermissionRequest {
         Self { method: Method::Get, recursive, is_watch: false }
     }
 
+    /// Writing a key, and all keys below it if `recursive` is set.
+    #[must_use]
+    pub const fn writing(recursive: bool) -> Self {
+        Self { method: Method::Put, recursive, is_watch: false }
+    }
+
     #[must_use]
     pub const fn of(method: Method, request: &KeysRequest<'_>) -> Self {
         Self { method, recursive: request.is_recursive(), is_watch: matches!(request, KeysRequest::Watch { .. }) }
@@ -134,7 +140,9 @@ impl AccessControl {
         check
     }
 
-    fn allows(&self, node: &Node, sender: &Sender, key: &[u8], request: PermissionRequest) -> bool {
+    /// Whether a sender has a permission in the v2 API, which must have auth.
+    #[must_use]
+    pub fn allows(&self, node: &Node, sender: &Sender, key: &[u8], request: PermissionRequest) -> bool {
         if matches!(sender, Sender::Rejected | Sender::Unknown(_)) {
             return false;
         }

@@ -16,6 +16,7 @@ use crate::config::{LogClients, LogLevel, RingKind, V3Limits};
 use crate::metrics::CallName;
 use crate::shell::auth::access::AccessControl;
 use crate::shell::auth::passwords::Passwords;
+use crate::shell::clients::service::ops::console_keys::Decoder;
 use crate::shell::host::process;
 use crate::shell::host::profiler::Profiler;
 use crate::shell::member::driver::LocalMember;
@@ -33,11 +34,18 @@ pub struct Services {
     pub ring: RingKind,
 }
 
-/// What the web console needs to request the metrics of other members.
+/// What the web console needs to request the metrics of other members, and to decode values.
 pub struct Console {
     pub peer_tls: Rc<TlsContext>,
     /// Number of requests in progress.
     pub asking: Cell<u32>,
+    pub decoder: Decoder,
+}
+
+impl Console {
+    pub fn new(peer_tls: Rc<TlsContext>) -> Self {
+        Self { peer_tls, asking: Cell::new(0), decoder: Decoder::default() }
+    }
 }
 
 /// Limits for a request.

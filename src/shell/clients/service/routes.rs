@@ -4,6 +4,7 @@ use super::ops::{console, erase, history, pages, status};
 use super::v2::{admin, keys};
 use super::{differing, etcd, permissions};
 use crate::api::access::{self, ConsolePath, Listeners, Requirement, RouteAccess, RouteGroup};
+use crate::api::console::KeyRoute;
 use crate::api::history::error_line;
 use crate::api::route::{Method, MethodVerdict, Route, Routed, route};
 use crate::api::v3;
@@ -126,7 +127,7 @@ fn needs_state(route: &Route<'_>, audience: Audience) -> bool {
         Route::Health | Route::Livez(_) | Route::Readyz(_) | Route::Metrics | Route::Version => false,
         Route::PeerMembers | Route::BadTarget | Route::Redirect(_) => false,
         Route::NotFound => audience == Audience::Clients,
-        Route::Console(path) => ConsolePath::of(path) != ConsolePath::File,
+        Route::Console(path) => ConsolePath::of(path) != ConsolePath::File || KeyRoute::of(path).is_some(),
         _ => true,
     }
 }
@@ -154,6 +155,9 @@ fn check_and_serve(
         }
         _ if call.is_behind_writes => Next::AfterWrites,
         _ if let Some(next) = check_permission(calls, call, &route, requires, out) => next,
+        Route::Console(path) if let (Method::Post, Some(KeyRoute::Read(called))) = (method, KeyRoute::of(path)) => {
+            json_call(front, call, called, out)
+        }
         Route::Console(path) if let Some(console) = front.console.as_ref().filter(|_| method != Method::Options) => {
             console::serve(calls, call, console, path, query, out)
         }
@@ -233,6 +237,8 @@ pub fn body_limit(front: &Frontend, conn: &ConnectionHandle, head: &RequestHead<
         _ if bytes_max == 0 => return BodyLimit::Bytes(0),
         // The permission for a v3 call depends on the body.
         Route::Gateway(_) => return BodyLimit::OwnLimit(bytes_max),
+        // The console sends values that such calls have written.
+        Route::Console(_) => return BodyLimit::OwnLimit(bytes_max),
         Route::Keys(_) if !node.auth().is_enabled() => return BodyLimit::Bytes(bytes_max),
         // The body may ask for a recursive operation, but each request needs at least the permission for the key
         // itself.

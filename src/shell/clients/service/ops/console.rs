@@ -3,12 +3,15 @@
 //! | path | response |
 //! |---|---|
 //! | `/ui/`, `/ui/app.js`, … | the files in `src/ui` |
-//! | `/ui/apis` | the APIs that are served, and those of them that have auth |
+//! | `/ui/apis` | the APIs that are served, those of them that have auth, and `noGateway` if that is turned off |
 //! | `/ui/ls` | a page of keys or sizes (`api/browse.rs`) |
 //! | `/ui/value?path=` | the bytes of a v2 key, which the v2 API changes unless they are text |
 //! | `/ui/metrics?member=ID` | `/metrics` of any member, because pages can't ask other hosts. Status 204 if it doesn't answer |
 //! | `/ui/vars?member=ID` | the same for `/debug/vars` |
 //! | `/ui/learners` | the IDs of the learners, because the v2 API lists all members alike |
+//! | `/ui/permissions?key=` | whether the client may write a key, and read its history (`console_keys.rs`) |
+//! | `POST /ui/decode?key=`, `POST /ui/diff?key=` | the value in the body as YAML, or the difference between two values |
+//! | `POST /ui/v3/…` | the calls of the gateway with which the console reads (`api/console.rs`) |
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -16,9 +19,10 @@ use std::time::Duration;
 use ringd_storage::ids::MemberId;
 use ringd_storage::payload::v3::KeyRange;
 
-use super::{pages, status};
+use super::{console_keys, pages, status};
 use crate::api::access::ConsolePath;
 use crate::api::browse::{PageKind, PageRequest, RawValue, TreePage, push_key_page};
+use crate::api::console::KeyRoute;
 use crate::api::route::{Method, Route};
 use crate::api::v2::members;
 use crate::api::v3::status::INVALID_TOKEN;
@@ -85,6 +89,12 @@ pub fn serve(
     query: &[u8],
     out: &mut Vec<u8>,
 ) -> Next {
+    if let (Method::Get, Some(route @ KeyRoute::Permissions))
+    | (Method::Post, Some(route @ (KeyRoute::Decode | KeyRoute::Diff))) = (call.method, KeyRoute::of(path))
+    {
+        return console_keys::serve(calls, call, &console.decoder, route, query, out);
+    }
+
     let front = calls.front;
     let file = FILES.iter().find(|(name, ..)| name.as_bytes() == path);
     match (call.method, ConsolePath::of(path)) {
@@ -113,7 +123,9 @@ pub fn serve(
             let locked: Vec<u8> = served.iter().copied().filter(has_auth).collect();
             let date = front.responder.date(clock::now());
             let head = front.responder.console_head(200, JSON, call.context, &date);
-            append_response_bytes(out, &head, format!(r#"{{"served":{served:?},"locked":{locked:?}}}"#).as_bytes());
+            let gateway = if front.limits.v3.has_gateway { "" } else { r#","noGateway":true"# };
+            let body = format!(r#"{{"served":{served:?},"locked":{locked:?}{gateway}}}"#);
+            append_response_bytes(out, &head, body.as_bytes());
         }
         (Method::Get, ConsolePath::Learners) => {
             let ids: Vec<String> =
@@ -127,7 +139,7 @@ pub fn serve(
     Next::Served
 }
 
-fn reject(front: &Frontend, out: &mut Vec<u8>, status: u16, why: &str, context: ResponseContext) {
+pub(super) fn reject(front: &Frontend, out: &mut Vec<u8>, status: u16, why: &str, context: ResponseContext) {
     let date = front.responder.date(clock::now());
     let head = front.responder.console_head(status, JSON, context, &date);
     append_response(out, &head, |out| members::render_message(out, why));
@@ -269,7 +281,7 @@ mod tests {
 
     #[test]
     fn the_files_are_small_and_load_nothing_from_other_hosts() {
-        assert!(FILES.iter().map(|(.., bytes)| bytes.len()).sum::<usize>() < 84 << 10);
+        assert!(FILES.iter().map(|(.., bytes)| bytes.len()).sum::<usize>() < 120 << 10);
         for (name, _, bytes) in FILES {
             let text = std::str::from_utf8(bytes).expect("text");
             for forbidden in ["innerHTML", "outerHTML", "insertAdjacentHTML", "document.write", "eval(", "https://"] {

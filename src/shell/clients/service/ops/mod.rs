@@ -1,6 +1,7 @@
 //! The services for operators, which belong to neither API: health, metrics, profiles, the history and the console.
 
 pub(crate) mod console;
+pub(crate) mod console_keys;
 pub(crate) mod erase;
 pub(crate) mod history;
 pub(crate) mod observe;
