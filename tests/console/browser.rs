@@ -12,7 +12,12 @@ use ringd_testkit::{PATIENCE, skip};
 use serde_json::{Value, json};
 
 /// Passes the pipes of the standard streams on as descriptors 3 and 4.
-const START: &str = r#"exec chromium "$@" 3<&0 4>&1 </dev/null >/dev/null"#;
+const START: &str = r#"exec "$@" 3<&0 4>&1 </dev/null >/dev/null"#;
+const WITHOUT_NETLINK: &str = include_str!("without_netlink.py");
+/// Sets `leavesFor` from the change of the URL until the page reacts to it. In between, the page still shows the old view.
+const TRACK_VIEWS: &str = "
+    navigation.addEventListener('navigate', event => { if (event.hashChange) window.leavesFor = event.destination.url; });
+    addEventListener('hashchange', event => { if (event.newURL === window.leavesFor) window.leavesFor = null; });";
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const FLAGS: [&str; 10] = [
     "--headless",
@@ -54,13 +59,16 @@ impl Browser {
         }
         let profile = tempfile::tempdir().expect("a profile directory");
         let mut command = Command::new("sh");
-        command.args(["-c", START, "sh"]).args(FLAGS).arg(format!("--user-data-dir={}", profile.path().display()));
+        command.args(["-c", START, "sh"]);
         // The browser is killed, so it doesn't remove its temporary files.
         command.env("TMPDIR", profile.path());
         if std::fs::metadata("/proc/self").is_ok_and(|process| process.uid() == 0) {
-            // Chromium doesn't start as root otherwise.
-            command.arg("--no-sandbox");
+            // Only as root do other tests change the network, and Chromium doesn't start as root with its sandbox.
+            command.args(["python3", "-c", WITHOUT_NETLINK, "chromium", "--no-sandbox"]);
+        } else {
+            command.arg("chromium");
         }
+        command.args(FLAGS).arg(format!("--user-data-dir={}", profile.path().display()));
         // The processes of the browser are one group, so that all of them can be killed.
         command.process_group(0).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
         let mut process = command.spawn().expect("a shell");
@@ -75,6 +83,7 @@ impl Browser {
         for domain in ["Page", "Runtime", "Log", "Network"] {
             browser.call(&format!("{domain}.enable"), json!({}));
         }
+        browser.call("Page.addScriptToEvaluateOnNewDocument", json!({"source": TRACK_VIEWS}));
         // The certificates of tests are self-signed.
         browser.call("Security.setIgnoreCertificateErrors", json!({"ignore": true}));
         // Otherwise the clipboard can't be used.
@@ -142,7 +151,7 @@ impl Browser {
 
     /// Waits until a JavaScript expression is true. Errors count as false, because the page may still be loading.
     pub fn wait_for(&mut self, expression: &str) {
-        let (condition, begun) = (format!("Boolean({expression})"), Instant::now());
+        let (condition, begun) = (format!("!window.leavesFor && Boolean({expression})"), Instant::now());
         while !self.try_evaluate(&condition).is_ok_and(|value| value == true) {
             if begun.elapsed() > self.patience {
                 let text = self.try_evaluate("document.body.innerText");
@@ -161,21 +170,26 @@ impl Browser {
         self.call("Page.navigate", json!({"url": url}));
     }
 
+    /// Loads the page again. Later waits only see the new page.
+    pub fn reload(&mut self) {
+        self.evaluate("window.leavesFor = location.href");
+        self.call("Page.reload", json!({}));
+    }
+
     /// Clicks the last visible link or button with this text or title.
     pub fn click(&mut self, text: &str) {
         let wanted = json!(text);
         let find = format!(
-            "[...document.querySelectorAll('a, button')].findLast((one) => one.checkVisibility() && \
+            "[...document.querySelectorAll('a, button')].findLast((one) => one.checkVisibility() && !one.disabled && \
              (one.innerText.trim() === {wanted} || one.title === {wanted}))"
         );
-        self.wait_for(&find);
-        self.evaluate(&format!("{find}.click()"));
+        // One step, because the page can replace the element at any time.
+        self.wait_for(&format!("({find}.click(), true)"));
     }
 
     /// Selects an element, and replaces its text as a user would.
     pub fn fill(&mut self, selector: &str, text: &str) {
-        self.wait_for(&format!("document.querySelector({})", json!(selector)));
-        self.evaluate(&format!("document.querySelector({}).select()", json!(selector)));
+        self.wait_for(&format!("(document.querySelector({}).select(), true)", json!(selector)));
         self.call("Input.insertText", json!({"text": text}));
     }
 
