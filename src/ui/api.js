@@ -2,9 +2,11 @@
 //
 // Writes fail if the key has changed since it was read. Only empty v2 directories are deleted.
 
-import { fromArray, toBytes, toQuery, toUrl } from './dom.js';
+import { fromArray, toArray, toBytes, toQuery, toUrl } from './dom.js';
 
 const TIMEOUT_MS = 20000;
+/** After this time, a key is shown without the confirmation of a quorum. */
+const QUORUM_MS = 2000;
 const STORED = 'ringd-login';
 
 let login = JSON.parse(sessionStorage.getItem(STORED) ?? 'null');
@@ -13,7 +15,7 @@ let token = null;
 let locked = null;
 
 /** The APIs that this member serves, and those of them that have auth, as of the last `lockedApis`. */
-export const setup = { served: [2, 3], locked: [] };
+export const setup = { served: [2, 3], locked: [], noGateway: false };
 
 export const user = () => login?.user;
 
@@ -79,21 +81,48 @@ export async function request(path, options = {}) {
 	throw refusal;
 }
 
+/** The URL of a v3 call. Without the gateway, the console has its own routes for calls that only read. */
+export const callUrl = path => `${setup.noGateway ? '/ui' : ''}/v3/${path}`;
+
+export const isReadOnly = api => api === 3 && setup.noGateway;
+
 /** Calls the v3 API, by default without a login. */
 async function callAsGuest(path, message = {}, options = {}) {
 	const body = JSON.stringify(message);
-	return (await request(`/v3/${path}`, { method: 'POST', body, ...options })).json();
+	return (await request(callUrl(path), { method: 'POST', body, ...options })).json();
 }
 
 export const call = (path, message, signal) => callAsGuest(path, message, { api: 3, signal });
 
 async function askLocked() {
-	const asked = request('/ui/apis').then(response => response.json());
+	const asked = request('/ui/apis').then(async response => ({ noGateway: false, ...(await response.json()) }));
 	return Object.assign(setup, await asked.catch(() => ({}))).locked;
 }
 
 /** Which APIs require a login now. */
 export const lockedApis = () => (locked = askLocked());
+
+/** Asks a route of the console about a key, and sends the bytes in `values` if there are any. */
+async function ask(route, parameters, values, signal) {
+	const post = values !== undefined && { method: 'POST', body: toArray(values) };
+	return (await request(`/ui/${route}?${toQuery(parameters)}`, { api: parameters.api, signal, ...post })).json();
+}
+
+/** Whether the user may `write` a key or all keys below a prefix, and read their `history`. */
+export async function permissions(api, key, prefix) {
+	const all = { write: true, history: true };
+	const isOpen = !(await (locked ??= askLocked())).includes(api);
+	// If they are unknown, the member still checks each request.
+	const found = isOpen ? all : await ask('permissions', { api, key, prefix }).catch(error => (error.isAboutLogin ? {} : all));
+	return { ...found, write: found.write && !isReadOnly(api) };
+}
+
+/** The `format` of a value, its `text` if it comes from Kubernetes, and `secretsHidden`. */
+export const decode = (parameters, value, signal) => ask('decode', parameters, value, signal);
+
+/** The `diff` of two values, and `secretsHidden`. */
+export const compare = (parameters, before, after) =>
+	ask('diff', { ...parameters, before: before?.length.toString() }, (before ?? '') + after);
 
 /** The members, each with its `id` in hexadecimal. */
 export async function listMembers() {
@@ -184,10 +213,20 @@ export async function sizes(api, path, { signal, progress } = {}) {
 
 const keyUrl = key => `/v2/keys${toUrl(key)}`;
 
+/** Reads a key for display. `isUnconfirmed` tells that it is the copy of this member, because no quorum has answered. */
+export async function readAvailable(api, key, signal) {
+	try {
+		return { found: await read(api, key, api === 3 ? AbortSignal.any([signal, AbortSignal.timeout(QUORUM_MS)]) : signal) };
+	} catch (error) {
+		if (api === 2 || signal.aborted || error.isAboutLogin) throw error;
+		return { found: await read(api, key, signal, true), isUnconfirmed: true };
+	}
+}
+
 /** A key with its value, or null if it doesn't exist. */
-export async function read(api, key, signal) {
+export async function read(api, key, signal, serializable = false) {
 	if (api === 3) {
-		const { kvs: [kv] = [] } = await call('kv/range', { key: btoa(key) }, signal);
+		const { kvs: [kv] = [] } = await call('kv/range', { key: btoa(key), serializable }, signal);
 		return kv ? { ...kv, value: atob(kv.value ?? ''), modified: kv.mod_revision, created: kv.create_revision } : null;
 	}
 	let response;

@@ -1,72 +1,45 @@
-// Shows the difference between two values line by line.
+// Shows the difference between two values. The member compares them, because it can decode Kubernetes objects.
 
-import { el, size, toText, visible } from './dom.js';
+import { compare } from './api.js';
+import { button, el, put, visible } from './dom.js';
 
-/** Maximum number of shown lines. If changes span more lines, all lines between them count as changed. */
-const LINES_MAX = 1000;
-/** Unchanged lines around a change. */
-const CONTEXT = 3;
+/** More is shown on request, because browsers need seconds for a megabyte of text. */
+const SHOWN_CHARACTERS = 64 * 1024;
+const TAGS = { '+': 'ins', '-': 'del', '@': 'span.note', '\\': 'span.note' };
 
-/** The longest common subsequence of two lists, as pairs of positions. */
-function common(one, other) {
-	if (one.length > LINES_MAX || other.length > LINES_MAX) return [];
-	const width = other.length + 1;
-	const lengths = new Uint16Array((one.length + 1) * width);
-	for (let i = one.length - 1; i >= 0; i -= 1) {
-		for (let j = other.length - 1; j >= 0; j -= 1) {
-			lengths[i * width + j] =
-				one[i] === other[j]
-					? lengths[(i + 1) * width + j + 1] + 1
-					: Math.max(lengths[(i + 1) * width + j], lengths[i * width + j + 1]);
+/** The hunks of a unified diff. */
+export function unified(text) {
+	if (!text) return el('p', 'Both are the same.');
+
+	const box = el('pre.diff', { tabindex: 0 });
+	const show = part => {
+		box.replaceChildren();
+		// Consecutive lines of one kind share an element.
+		for (const [run, sign] of part.matchAll(/([^])[^\n]*\n?(?:\1[^\n]*\n?)*/g))
+			box.append(el(TAGS[sign] ?? 'span', visible(run)));
+		if (part !== text) box.append(button('Show all differences', () => show(text)));
+	};
+	show(text.slice(0, SHOWN_CHARACTERS));
+	return box;
+}
+
+export const secretNote = reveal =>
+	el('p.actions', el('span.note', 'The data of this Secret is hidden.'), button('Show the Secret', reveal));
+
+/** The diff that `load` returns, or its error. The argument of `load` tells whether to show the data of Secrets. */
+export async function loadDiff(load) {
+	const box = el('div');
+	const show = async secrets => {
+		try {
+			const found = await load(secrets);
+			put(box, unified(found.diff), found.secretsHidden && secretNote(() => show(true)));
+		} catch (error) {
+			put(box, el('p.problem', `Cannot compare the values: ${error.message}`));
 		}
-	}
-	const pairs = [];
-	for (let [i, j] = [0, 0]; i < one.length && j < other.length;) {
-		if (one[i] === other[j]) pairs.push([i++, j++]);
-		else if (lengths[(i + 1) * width + j] >= lengths[i * width + j + 1]) i += 1;
-		else j += 1;
-	}
-	return pairs;
+	};
+	await show(false);
+	return box;
 }
 
-/** Removed, added and unchanged lines, as pairs of a sign and a text. */
-function compare(one, other) {
-	let begin = 0;
-	while (begin < Math.min(one.length, other.length) && one[begin] === other[begin]) begin += 1;
-	let end = 0;
-	while (end < Math.min(one.length, other.length) - begin && one.at(-1 - end) === other.at(-1 - end)) end += 1;
-	const [left, right] = [one, other].map(lines => lines.slice(begin, lines.length - end));
-	const result = one.slice(0, begin).map(line => [' ', line]);
-	let [i, j] = [0, 0];
-	for (const [x, y] of [...common(left, right), [left.length, right.length]]) {
-		while (i < x) result.push(['−', left[i++]]);
-		while (j < y) result.push(['+', right[j++]]);
-		if (i < left.length) {
-			result.push([' ', left[i++]]);
-			j += 1;
-		}
-	}
-	return [...result, ...one.slice(one.length - end).map(line => [' ', line])];
-}
-
-/** Two values as byte strings. `null` stands for a missing value. */
-export function diff(before, after) {
-	const [one, other] = [before, after].map(value => (value === null ? [] : toText(value)?.split('\n')));
-	if (before === after) return el('p', 'Both are the same.');
-	if (!one || !other) {
-		const shape = value => (value === null ? 'no value' : size(value.length));
-		return el('p', `This is not text: ${shape(before)} (−), ${shape(after)} (+)`);
-	}
-	const lines = compare(one, other);
-	const isNear = at => lines.slice(Math.max(0, at - CONTEXT), at + CONTEXT + 1).some(([sign]) => sign !== ' ');
-	const rows = [];
-	lines.forEach(([sign, line], at) => {
-		if (rows.length > LINES_MAX) return;
-		if (isNear(at))
-			rows.push(
-				el(sign === ' ' ? 'span' : sign === '+' ? 'ins' : 'del', `${sign} `, visible(line.slice(0, 4000)), '\n')
-			);
-		else if (at === 0 || isNear(at - 1)) rows.push(el('span.note', '  …\n'));
-	});
-	return el('pre.diff', { tabindex: 0 }, rows);
-}
+/** Two values of a key as byte strings. `before` is null if the key doesn't exist. */
+export const diff = (api, key, before, after) => loadDiff(secrets => compare({ api, key, secrets }, before, after));

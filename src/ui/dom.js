@@ -23,8 +23,11 @@ function fill(node, name, content) {
 }
 
 /** Replaces the content of an element. */
-export const put = (node, ...children) =>
-	node.replaceChildren(...children.flat(3).filter(child => child || child === 0));
+export function put(node, ...children) {
+	node.replaceChildren();
+	// A call can't have as many arguments as a large value has parts.
+	for (const child of children.flat(3)) if (child || child === 0) node.append(child);
+}
 
 export const button = (label, click, properties = {}) => el('button', { type: 'button', click, ...properties }, label);
 
@@ -89,6 +92,9 @@ const readable = bytes => toText(bytes) ?? bytes.replace(/[^ -~]/g, escapeOf);
 /** A key or a part of it as nodes. */
 export const shown = bytes => visible(readable(bytes), ODD_OR_BREAK);
 
+/** Like `shown`, for lists. A very long key loses its middle, because similar keys usually differ at the end. */
+export const shortened = bytes => visible(readable(bytes).replace(/^([^]{50})[^]{2,}([^]{90})$/u, '$1…$2'), ODD_OR_BREAK);
+
 /** A key as a plain text, for titles. */
 export const plain = bytes => readable(bytes).replace(ODD_OR_BREAK, escapeOf);
 
@@ -120,13 +126,10 @@ export function duration(seconds) {
 	return plural(Math.round(seconds), 'second');
 }
 
-/** A time in the time zone of the browser. */
-export const time = date =>
-	el(
-		'span',
-		{ title: new Date(date).toISOString() },
-		new Date(date).toLocaleString('sv', { dateStyle: 'short', timeStyle: 'medium' })
-	);
+/** All times are in UTC, like those that users enter, and those of ringctl and Kubernetes. */
+export const utc = date => `${new Date(date).toISOString().slice(0, 19).replace('T', ' ')} UTC`;
+
+export const time = date => el('span', { title: `Local time: ${new Date(date).toLocaleString('sv')}` }, utc(date));
 
 export const pause = milliseconds =>
 	new Promise(resolve => {

@@ -30,6 +30,16 @@ function editable(value) {
 	};
 }
 
+/** Why a text isn't JSON, or null if it is. */
+function jsonError(text) {
+	try {
+		JSON.parse(text);
+		return null;
+	} catch (error) {
+		return error.message;
+	}
+}
+
 /** Edits a key, or creates one if `old` is null. */
 export function editor(box, place, old) {
 	const { api, path } = place;
@@ -37,11 +47,27 @@ export function editor(box, place, old) {
 	const area = el('textarea', { name: 'value', spellcheck: 'false', rows: 14 });
 	area.value = form.text;
 	const message = el('div', { role: 'alert' });
+	const wasJson = /^\s*[[{]/.test(form.text) && !jsonError(form.text);
 	let base = old;
+	let confirmed;
+	const warn = (problem, content, label, accept) => {
+		const again = () => {
+			accept();
+			message.closest('form').requestSubmit();
+		};
+		put(message, el('div.conflict', el('p.problem', `Not saved: ${problem}`), content, button(label, again)));
+	};
 	const save = async event => {
 		try {
 			const key = place.key ?? toBytes(event.target.key.value);
 			const value = form.parse(area.value);
+			const mistake = wasJson && value !== confirmed && jsonError(area.value);
+			if (mistake) {
+				warn('the stored value is JSON, but yours is not.', el('p', mistake), 'Store invalid JSON', () => {
+					confirmed = value;
+				});
+				return;
+			}
 			if (await write(api, key, value, base, Number(event.target.ttl?.value))) {
 				if (location.hash === link('keys', { api, path, key })) reload();
 				else go('keys', { api, path, key });
@@ -49,18 +75,10 @@ export function editor(box, place, old) {
 			}
 			const now = await read(api, key);
 			const change = !now ? 'deleted' : base ? 'changed' : 'created';
-			put(
-				message,
-				el(
-					'div.conflict',
-					el('p.problem', `Not saved: someone else has ${change} this key in the meantime.`),
-					now && [el('p', 'Stored value (−) and yours (+):'), diff(now.value ?? '', value)],
-					button('Store my value anyway', () => {
-						base = now;
-						message.closest('form').requestSubmit();
-					})
-				)
-			);
+			const both = now && [el('p', 'Stored value (−) and yours (+):'), await diff(api, key, now.value ?? '', value)];
+			warn(`someone else has ${change} this key in the meantime.`, both, 'Store my value anyway', () => {
+				base = now;
+			});
 		} catch (error) {
 			put(message, el('p.problem', error.message));
 		}

@@ -1,6 +1,6 @@
 // Live changes of both APIs. The connections are open only while this view is visible.
 
-import { Failure, below, lines, request, setup } from './api.js';
+import { Failure, below, callUrl, lines, request, setup } from './api.js';
 import { bars, button, count, el, field, go, linkTo, pause, plain, shown, size, toBytes, toUrl } from './dom.js';
 
 const KEPT = 200;
@@ -14,7 +14,7 @@ export function events(main, parameters, signal) {
 	const table = el(
 		'table.events',
 		{ hidden: true },
-		el('thead', el('tr', ['Time', 'Change', 'Key', 'Value'].map(name => el('th', { scope: 'col' }, name)))),
+		el('thead', el('tr', ['Time (UTC)', 'Change', 'Key', 'Value'].map(name => el('th', { scope: 'col' }, name)))),
 		rows
 	);
 	const busy = el('div', { hidden: true });
@@ -69,13 +69,20 @@ const busiest = (counts, all) =>
 		.slice(0, 20)
 		.map(([prefix, number]) => [prefix, number / all, `${count(number)}/s`]);
 
+/** The start of a value. Those of Kubernetes are unreadable without decoding, and can be Secrets. */
+function preview(key, value) {
+	if (key.startsWith('/registry/secrets/') || /^k8s(\0|:enc:)|"kind"\s*:\s*"Secret"/.test(value))
+		return el('small', `Kubernetes object, ${size(value.length)}`);
+	return [shown(value.slice(0, 100)), value.length > 100 && el('small', ` … ${size(value.length)}`)];
+}
+
 function row({ api, key, action, value }) {
 	return el(
 		'tr',
-		el('td', new Date().toLocaleTimeString('sv')),
+		el('td', new Date().toISOString().slice(11, 19)),
 		el(`td${/delete|expire/.test(action) ? '.gone' : ''}`, action),
 		el('td', linkTo('keys', { api, key }, shown(key))),
-		el('td', value && shown(value.slice(0, 100)), value?.length > 100 && el('small', ` … ${size(value.length)}`))
+		el('td', value && preview(key, value))
 	);
 }
 
@@ -98,7 +105,7 @@ async function connect(api, follow, path, add, signal, status) {
 
 async function followKeys(path, add, signal) {
 	const body = JSON.stringify({ create_request: below(path) });
-	const response = await request('/v3/watch', { api: 3, method: 'POST', body, signal, isStream: true });
+	const response = await request(callUrl('watch'), { api: 3, method: 'POST', body, signal, isStream: true });
 	for await (const { result, error } of lines(response)) {
 		if (error || result.canceled)
 			throw new Failure(0, error?.message ?? result.cancel_reason.replace(/.* desc = /, ''));

@@ -1,7 +1,8 @@
 // The key browser: a list of keys, and the value of one of them.
 
-import { call, list, permittedPrefixes, read, setup, user } from './api.js';
+import { call, decode, isReadOnly, list, permissions, permittedPrefixes, readAvailable, setup, user } from './api.js';
 import { last, members, state } from './cluster.js';
+import { secretNote } from './diff.js';
 import {
 	button,
 	copy,
@@ -14,6 +15,8 @@ import {
 	link,
 	linkTo,
 	plain,
+	put,
+	shortened,
 	shown,
 	size,
 	time,
@@ -64,11 +67,8 @@ export async function keys(main, parameters, signal) {
 		el(key || parameters.new ? 'div.browser.open' : 'div.browser', found, details)
 	);
 	if (parameters.new) editor(details, place, null);
-	else if (key) {
-		show(details, { ...place, key }, signal).catch(error => {
-			if (!signal.aborted) details.lastChild.textContent = error.message;
-		});
-	} else directory(details, place);
+	else if (key) show(details, { ...place, key }, signal);
+	else directory(details, place);
 	await fillList(found, place, key, signal);
 }
 
@@ -140,7 +140,7 @@ async function fillList(box, place, current, signal) {
 			el(
 				dir ? 'a.directory' : 'a',
 				{ href: link('keys', target), 'aria-current': key === current, title: plain(key) },
-				el('span', shown(key.slice(base.length) || key)),
+				el('span', shortened(key.slice(base.length) || key)),
 				!dir && el('small', size(bytes - key.length))
 			)
 		);
@@ -167,83 +167,118 @@ function moveFocus(event) {
 	row.querySelector('a').focus();
 }
 
-/** Actions for all keys of a directory or prefix. */
-function directory(box, place) {
+const readOnlyNote = api =>
+	el(
+		'p.note',
+		isReadOnly(api) ? 'Read-only, because of --enable-grpc-gateway=false.' : 'You may not change this key.'
+	);
+
+/** Actions for all keys of a directory or prefix. New keys and copies can be elsewhere, so they need no permission here. */
+async function directory(box, place) {
 	const { api, path } = place;
 	const isAll = path === '' || path === '/';
-	box.append(
+	const mayWrite = !isAll && (await permissions(api, folder(api, path), true)).write;
+	put(
+		box,
 		el('h2', isAll ? 'All keys' : shown(path)),
 		el('p.note', 'Open a directory, or select a key to see its value.'),
 		el(
 			'p.actions',
-			linkTo('keys', { ...place, new: 1 }, 'New key'),
+			!isReadOnly(api) && linkTo('keys', { ...place, new: 1 }, 'New key'),
 			linkTo('timeline', { key: path, api, prefix: 1 }, 'Earlier changes'),
-			!isAll && button('Copy all…', () => copyAll(place)),
-			!isAll && button('Delete all…', () => deleteAll(place), { class: 'danger' })
-		)
+			!isAll && !isReadOnly(api) && button('Copy all…', () => copyAll(place)),
+			mayWrite && button('Delete all…', () => deleteAll(place), { class: 'danger' })
+		),
+		isReadOnly(api) && readOnlyNote(api)
 	);
 }
 
-async function show(box, place, signal) {
+/** Shows a key at once when its value and the permissions are known, so that no button moves or disappears. */
+async function show(box, place, signal, secrets) {
 	const { api, key } = place;
-	const back = el('a.back', { href: link('keys', { ...place, key: null }) }, '← Back to the list');
-	box.replaceChildren(back, el('h2', shown(key)), el('p.note', 'Loading…'));
-	const found = await read(api, key, signal);
-	if (found?.dir) return location.replace(link('keys', { api, path: `${key}/` }));
-	const changes = linkTo('timeline', { key, api }, 'Earlier changes');
-	if (!found) {
-		box.lastChild.textContent = 'This key does not exist. It may have been deleted or have expired.';
-		return box.append(
+	const head = [
+		el('a.back', { href: link('keys', { ...place, key: null }) }, '← Back to the list'),
+		el('h2', shown(key))
+	];
+	put(box, head, el('p.note', 'Loading…'));
+	try {
+		const [{ found, isUnconfirmed }, { write }] = await Promise.all([readAvailable(api, key, signal), permissions(api, key)]);
+		signal.throwIfAborted();
+		if (found?.dir) return location.replace(link('keys', { api, path: `${key}/` }));
+
+		// A value that can't be decoded may be a Secret.
+		const failed = error => ({ problem: error.message, secretsHidden: !secrets });
+		const decoded = found && api === 3 ? await decode({ api, key, secrets }, found.value, signal).catch(failed) : {};
+		const reveal = () => show(box, place, signal, true);
+		const edit = () => editor(box, place, found);
+		put(
+			box,
+			head,
+			isUnconfirmed && el('p.problem', 'No quorum has answered in time. This is the copy of this member, which may be outdated.'),
+			!found && el('p.note', 'This key does not exist. It may have been deleted or have expired.'),
 			el(
 				'p.actions',
-				changes,
-				button('Create it', () => editor(box, place, null))
-			)
+				write && !decoded.secretsHidden && button(found ? 'Edit' : 'Create it', edit, { class: 'main' }),
+				linkTo('timeline', { key, api }, 'Earlier changes'),
+				write && found && button('Delete…', () => deleteKey(place, found), { class: 'danger' })
+			),
+			found && [contentOf(found.value, key, decoded, reveal), factsOf(api, found, signal)],
+			!write && readOnlyNote(api)
 		);
+	} catch (error) {
+		put(box, head, el('p.note', error.message));
 	}
-	const lifetime = el('span', 'no limit');
-	const fact = (name, value) => el('div', el('dt', name), el('dd', value));
-	const unit = api === 3 ? 'in revision' : 'at index';
-	box.replaceChildren(
-		back,
-		el('h2', shown(key)),
-		el(
-			'p.actions',
-			button('Edit', () => editor(box, place, found), { class: 'main' }),
-			changes,
-			button('Delete…', () => deleteKey(place, found), { class: 'danger' })
-		),
-		valueOf(found.value, plain(key)),
-		el(
-			'dl',
-			fact('Size', size(found.value.length)),
-			fact(`Changed ${unit}`, found.modified),
-			fact(`Created ${unit}`, found.created),
-			found.version && fact('Writes', count(Number(found.version))),
-			fact('Remaining lifetime', lifetime)
-		)
-	);
-	return showLifetime(lifetime, found, signal).catch(() => {});
 }
 
-async function showLifetime(box, { expires, ttl, lease }, signal) {
-	if (expires) box.replaceChildren(duration(ttl), ', until ', time(expires));
-	if (!lease || lease === '0') return;
-	const left = Number((await call('lease/timetolive', { ID: lease }, signal)).TTL ?? 0);
-	box.textContent = `${duration(Math.max(0, left))}, unless the client renews lease ${BigInt(lease).toString(16)}`;
+function contentOf(value, key, decoded, reveal) {
+	if (!decoded.secretsHidden) return valueOf(value, plain(key), decoded);
+	if (decoded.problem)
+		return el('p.actions', `Cannot decode the value: ${decoded.problem}`, button('Show the stored bytes', reveal));
+	return el('div.value', secretNote(reveal), el('pre', { tabindex: 0 }, visible(decoded.text)));
+}
+
+function factsOf(api, found, signal) {
+	const fact = (name, value) => el('div', el('dt', name), el('dd', value));
+	const unit = api === 3 ? 'in revision' : 'at index';
+	return el(
+		'dl',
+		fact('Size', size(found.value.length)),
+		fact(`Changed ${unit}`, found.modified),
+		fact(`Created ${unit}`, found.created),
+		found.version && fact('Writes', count(Number(found.version))),
+		fact('Remaining lifetime', lifetimeOf(found, signal))
+	);
+}
+
+function lifetimeOf({ expires, ttl, lease }, signal) {
+	if (expires) return [duration(ttl), ', until ', time(expires)];
+	if (!lease || lease === '0') return 'no limit';
+
+	const [left, id] = [el('span', 'limited'), BigInt.asUintN(64, BigInt(lease)).toString(16)];
+	// Only a leader knows the time.
+	call('lease/timetolive', { ID: lease }, signal).then(({ TTL = 0 }) => put(left, duration(Math.max(0, TTL))), () => {});
+	return [left, ', unless the client renews lease ', linkTo('leases', { id }, id)];
 }
 
 /** A value with a choice of formats. */
-export function valueOf(value, name) {
+function valueOf(value, name, decoded) {
 	const text = toText(value);
 	const json = text && indent(text);
-	const formats = { ...(text !== null && { Text: text }), ...(json && { JSON: json }), Hex: value };
+	const best = decoded.text && (decoded.format === 'encrypted' ? 'Encrypted' : 'YAML');
+	const formats = {
+		...(best && { [best]: decoded.text }),
+		...(text !== null && { Text: text }),
+		...(json && { JSON: json }),
+		Hex: value
+	};
+	let chosen;
 	const [body, note] = [el('pre', { tabindex: 0 }), el('span.note', { role: 'status' })];
 	const tabs = el('span.choice', { role: 'group', 'aria-label': 'Format' });
 	const choose = (format, isWhole) => {
+		chosen = format;
 		const all = formats[format];
 		const part = isWhole ? all : all.slice(0, format === 'Hex' ? SHOWN_BYTES / 8 : SHOWN_BYTES);
-		body.replaceChildren(...(format === 'Hex' ? [hex(part)] : visible(part)));
+		put(body, format === 'Hex' ? hex(part) : visible(part));
 		if (part.length < all.length)
 			body.append(
 				'\n',
@@ -254,16 +289,16 @@ export function valueOf(value, name) {
 	};
 	tabs.append(...Object.keys(formats).map(format => button(format, () => choose(format))));
 	const copyValue = async () => {
-		await copy(text ?? btoa(value));
-		note.textContent =
-			text === null ? 'Copied in Base64, because the value is not text' : `Copied ${size(value.length)}`;
+		await copy(chosen === 'YAML' ? formats.YAML : (text ?? btoa(value)));
+		if (chosen === 'YAML') put(note, 'Copied as YAML');
+		else put(note, text === null ? 'Copied in Base64, because the value is not text' : `Copied ${size(value.length)}`);
 	};
 	const save = () => {
 		const url = URL.createObjectURL(new Blob([toArray(value)], { type: 'application/octet-stream' }));
 		el('a', { href: url, download: name.replace(/[^\w.-]+/g, '_') || 'value' }).click();
 		setTimeout(() => URL.revokeObjectURL(url), 1000);
 	};
-	choose(text === null ? 'Hex' : json ? 'JSON' : 'Text');
+	choose(best || (text === null ? 'Hex' : json ? 'JSON' : 'Text'));
 	return el('div.value', el('p.actions', tabs, button('Copy', copyValue), button('Download', save), note), body);
 }
 

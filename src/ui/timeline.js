@@ -1,7 +1,7 @@
 // The changes of keys, from the write-ahead log: one row for each key, and a mark for each change.
 
-import { lines, read, request, write } from './api.js';
-import { diff } from './diff.js';
+import { lines, lockedApis, permissions, read, request, write } from './api.js';
+import { diff, loadDiff } from './diff.js';
 import {
 	button,
 	dialog,
@@ -14,12 +14,13 @@ import {
 	plain,
 	plural,
 	put,
+	shortened,
 	shown,
-	size,
 	time,
 	toBytes,
 	toQuery,
-	toUrl
+	toUrl,
+	utc
 } from './dom.js';
 
 const LIMIT = 200;
@@ -36,51 +37,77 @@ const isDeletion = ({ action }) => /delete|expire/i.test(action);
 
 const idOf = change => `${change.api}.${change.index ?? change.revision}.${bytesOf(change, 'key')}`;
 
+/** The results of `/history` or `/history/at`, and the last line. `exclude` has prefixes with spaces between them. */
+async function search(path, { key = '', exclude = '', ...rest }, signal) {
+	const excluded = exclude.split(' ').map(prefix => toQuery({ exclude: prefix }));
+	const query = [`key=${toUrl(key)}`, toQuery(rest), ...excluded].filter(Boolean).join('&');
+	const response = await request(`${path}?${query}`, { api: Number(rest.api) || [2, 3], signal, isStream: true });
+	const found = [];
+	for await (const line of lines(response)) {
+		if (line.error) throw new Error(line.error);
+		if (line.end) return { found, end: line };
+		found.push(line);
+	}
+	throw new Error('The response is incomplete. Try again.');
+}
+
+/** A search in both APIs omits the one in which the user may not read the keys. Returns this API, if any. */
+async function omittedApi({ api, key, prefix, namespace }) {
+	for (const one of api || namespace ? [] : await lockedApis()) {
+		if (!(await permissions(one, key, prefix)).history) return one;
+	}
+	return null;
+}
+
 export async function timeline(main, parameters, signal) {
-	const note = el('p.note', { role: 'status' }, 'Searching the log…');
-	const [result, details] = [el('div'), el('section.details')];
-	main.append(el('h1', 'Timeline'), filters(parameters), note, result, details);
-	const { key = '', api, prefix, change: selected, ...rest } = parameters;
-	const query = toQuery({ api, prefix: prefix || !key, limit: LIMIT, ...rest });
-	const changes = [];
-	let end = {};
+	const note = el('p.note', { role: 'status' }, 'Searching the history…');
+	main.append(el('h1', 'Timeline'), filters(parameters), note);
+
+	const { change: selected, ...rest } = parameters;
+	const query = { limit: LIMIT, ...rest, prefix: Boolean(rest.prefix || !rest.key) };
+	// Times can be pasted as they are shown.
+	for (const name of ['from', 'to']) query[name] &&= query[name].replace(/ UTC$/, '');
+	let changes, end, omitted;
 	try {
-		const response = await request(`/history?key=${toUrl(key)}&${query}`, {
-			api: Number(api) || [2, 3],
-			signal,
-			isStream: true
-		});
-		for await (const line of lines(response)) {
-			if (line.error) throw new Error(line.error);
-			if (line.end) end = line;
-			else note.textContent = `Searching the log… ${changes.push(line)} changes found`;
-		}
+		[{ found: changes, end }, omitted] = await Promise.all([search('/history', query, signal), omittedApi(query)]);
 	} catch (error) {
-		if (!signal.aborted) note.textContent = error.message;
+		note.textContent = error.message;
 		return;
 	}
-	const select = change => {
-		history.replaceState(null, '', link('timeline', { ...parameters, change: idOf(change) }));
-		showChange(details, change, end.hidden);
-	};
 	put(
 		note,
-		changes.length ? `${plural(changes.length, 'change')}. ` : 'No changes were found. ',
-		end.begin?.time && ['The log begins at ', time(end.begin.time), '. '],
+		omitted && el('span.problem', `You have no permission to read this history in the v${omitted} API. `),
+		changes.length ? `${plural(changes.length, 'change')}. ` : !omitted && 'No changes were found. ',
+		end.begin?.time && ['The history reaches back to ', time(end.begin.time), '. '],
 		end.gaps?.length && 'Another member may know more changes, because this one was behind for some time. ',
-		end.next && linkTo('timeline', { ...parameters, continue: end.next }, 'Show older changes')
+		end.next && linkTo('timeline', { ...rest, continue: end.next }, 'Show older changes')
 	);
-	if (!changes.length) return;
-	result.append(...chart(changes, select));
+	if (!changes.length || signal.aborted) return;
+
+	let details = el('p.note', 'Select a mark to see what has changed, and to restore an earlier value.');
+	const marks = new Map();
+	const select = async change => {
+		history.replaceState(null, '', link('timeline', { ...rest, change: idOf(change) }));
+		for (const mark of marks.values()) mark.ariaPressed = mark === marks.get(change) || null;
+
+		// Each selection has its own element, so that a late response can't replace a newer one.
+		const box = el('section.details.change', el('p.note', 'Loading…'));
+		details.remove();
+		details = box;
+		marks.get(change).closest('.row').after(box);
+		await showChange(box, change, end.hidden, rest, signal);
+		box.scrollIntoView({ block: 'nearest' });
+	};
+	main.append(...chart(changes, marks, select), details);
 	const wanted = changes.find(change => idOf(change) === selected);
-	if (wanted) select(wanted);
-	else details.append(el('p.note', 'Select a mark to see what has changed, and to restore an earlier value.'));
+	if (wanted) await select(wanted);
 }
 
 function filters(parameters) {
 	const text = (name, label, placeholder) => field(label, { name, placeholder, value: plain(parameters[name] ?? '') });
+	const flag = (name, label) => el('label.flag', el('input', { type: 'checkbox', name, value: 1, checked: parameters[name] }), label);
 	return el(
-		'form.filters',
+		'form.filters.history',
 		{
 			submit(event) {
 				const values = [...new FormData(event.target)].map(([name, value]) => [name, toBytes(value.trim())]);
@@ -88,20 +115,19 @@ function filters(parameters) {
 			}
 		},
 		text('key', 'Key', 'all keys'),
-		el(
-			'label',
-			el('input', { type: 'checkbox', name: 'prefix', value: 1, checked: parameters.prefix }),
-			' and all below it'
-		),
-		text('from', 'From', '2h, or a time in UTC'),
-		text('to', 'To', 'now'),
+		flag('prefix', ' and all below it'),
+		text('exclude', 'Without prefixes', 'e.g. /registry/leases/'),
+		text('namespace', 'Kubernetes namespace', 'all'),
+		text('from', 'From (UTC)', '2h or 17:48'),
+		text('to', 'To (UTC)', 'now'),
 		text('user', 'User', 'all'),
+		flag('deleted', ' only deletions'),
 		el('button', 'Show')
 	);
 }
 
-/** The rows, with the key that was changed last on top, and a legend. */
-function chart(changes, select) {
+/** The rows, with the key that was changed last on top, and a legend. `buttons` receives the mark of each change. */
+function chart(changes, buttons, select) {
 	const users = [...new Set(changes.map(({ user }) => user ?? ''))].reverse();
 	const color = ({ user }) => `--hue:${40 + ((175 + users.indexOf(user ?? '') * 110) % 280)};`;
 	const moments = changes.map(change => Date.parse(change.time));
@@ -125,9 +151,9 @@ function chart(changes, select) {
 				'a',
 				{ href: link('keys', { api: all[0].api, key }), title: plain(key) },
 				isShared(all[0]) && `${plural(all.length, 'key')}: `,
-				shown(key)
+				shortened(key)
 			),
-			el('div.track', marks.map(mark => markOf(mark, color(mark.changes[0]), select)).reverse())
+			el('div.track', marks.map(mark => markOf(mark, color(mark.changes[0]), buttons, select)).reverse())
 		);
 	};
 	return [
@@ -144,13 +170,11 @@ function chart(changes, select) {
 }
 
 /** A mark, and a line to the next one while the key exists. */
-function markOf({ at, changes, next }, color, select) {
+function markOf({ at, changes, next }, color, buttons, select) {
 	const [newest] = changes;
 	const mark = button(
 		changes.length > 1 ? changes.length : '',
 		() => {
-			document.querySelector('.mark[aria-pressed=true]')?.removeAttribute('aria-pressed');
-			mark.setAttribute('aria-pressed', true);
 			if (changes.length === 1) return select(newest);
 			const choose = change =>
 				button([shown(bytesOf(change, 'key')), ` ${describe(change)}`], () => {
@@ -166,6 +190,7 @@ function markOf({ at, changes, next }, color, select) {
 			title: describe(newest)
 		}
 	);
+	for (const change of changes) buttons.set(change, mark);
 	return [!isDeletion(newest) && el('i.alive', { style: `left:${at * 100}%;width:${(next - at) * 100}%` }), mark];
 }
 
@@ -175,33 +200,48 @@ const verb = ({ action }) =>
 		: ({ create: 'created', expire: 'expired', refresh: 'renewed' }[action] ?? 'written');
 
 const describe = change =>
-	`${verb(change)} ${new Date(change.time).toLocaleString('sv')}${change.user ? ` by ${change.user}` : ''}`;
+	[verb(change), utc(change.time), change.user && `by ${change.user}`, change.manager && `(${plain(toBytes(change.manager))})`]
+		.filter(Boolean)
+		.join(' ');
 
-function showChange(box, change, isHidden) {
+/** The same change with the diff of its whole values. The list has only their first bytes. */
+async function withDiff(change, secrets, signal) {
+	const [key, entry] = [bytesOf(change, 'key'), `raft:${change.raft}`];
+	const { found } = await search('/history', { key, api: change.api, from: entry, to: entry, diff: true, secrets }, signal);
+	const same = found.find(other => idOf(other) === idOf(change));
+	if (same?.diff === undefined) throw new Error('they are no longer in the history.');
+	return same;
+}
+
+async function showChange(box, change, isHidden, filter, signal) {
 	const [key, before, after] = ['key', 'prevValue', 'value'].map(field => bytesOf(change, field));
 	const who = Object.entries({ user: change.user, address: change.client, program: change.program })
 		.filter(([, text]) => text)
 		.map(pair => pair.join(' '))
 		.join(', ');
 	const unknown = isHidden ? 'Log in as root to see who made this change.' : 'It is not known who made this change.';
-	const bytes = Math.max(change.valueBytes ?? 0, change.prevValueBytes ?? 0);
 	const action = (label, isBefore) => button(label, () => restore(key, change, isBefore));
+	const [difference, may] = await Promise.all([
+		!change.dir && (before ?? after) !== null && loadDiff(secrets => withDiff(change, secrets, signal)),
+		permissions(change.api, key)
+	]);
 	put(
 		box,
 		el('h2', shown(key), ` was ${verb(change)}`),
 		el(
 			'p',
+			change.object && [shown(toBytes(change.object)), ', '],
 			time(change.time),
 			`, ${duration(Math.max(1, (Date.now() - Date.parse(change.time)) / 1000))} ago. `,
 			who ? ['By ', shown(toBytes(who)), '.'] : unknown,
+			change.manager && [' Field manager: ', el('b', shown(toBytes(change.manager))), '.'],
 			change.directory && [' The whole directory ', shown(toBytes(change.directory)), ' was deleted.']
 		),
-		!change.dir && diff(before, after),
-		bytes > 256 && el('p.note', `This shows the first 256 bytes of ${size(bytes)}.`),
+		difference,
 		el(
 			'p.actions',
-			after !== null && action('Restore this value…', 0),
-			before !== null && action(isDeletion(change) ? 'Restore the deleted value…' : 'Restore the previous value…', 1),
+			may.write && after !== null && action('Restore this value…', 0),
+			may.write && before !== null && action(isDeletion(change) ? 'Restore the deleted value…' : 'Restore the previous value…', 1),
 			linkTo('keys', { api: change.api, key }, 'Show the key')
 		)
 	);
@@ -214,20 +254,23 @@ async function restore(key, { api, index, revision }, isBefore) {
 	let value = null;
 	let now;
 	dialog('Restore an earlier value', content, 'Restore', async () => {
-		if (value === null) return 'There is no earlier value.';
+		if (value === null) return 'The earlier value has not been read.';
 		if (!(await write(api, key, value, now))) return 'Not restored: the key has changed since you opened this window.';
 		return go('keys', { api, key });
 	});
 	try {
 		const at = api === 3 ? `rev:${revision - isBefore}` : index - isBefore;
-		const response = await request(`/history/at?key=${toUrl(key)}&api=${api}&at=${at}`, { api, isStream: true });
-		for await (const line of lines(response)) {
-			if (line.error) throw new Error(line.error);
-			if (!line.end) value = bytesOf(line, 'value');
-		}
+		const [earlier = {}] = (await search('/history/at', { key, api, at })).found;
 		now = await read(api, key);
+		const bytes = bytesOf(earlier, 'value');
+		if (bytes === null) throw new Error('There is no earlier value.');
+
+		const limit = earlier.lease ? 'lease' : (earlier.expiration || earlier.ttl) && 'TTL';
+		const result = Number(now?.lease) || now?.expires ? 'The key keeps its current one.' : 'The restored key never expires.';
+		content.append(await diff(api, key, now?.value ?? null, bytes));
+		if (limit) content.append(el('p.problem', `This value had a ${limit}, as locks and leader keys do. ${result}`));
 		note.textContent = now ? 'The current value (−) is replaced by the earlier one (+):' : 'The key is created again:';
-		if (value !== null) content.append(diff(now?.value ?? null, value));
+		value = bytes;
 	} catch (error) {
 		note.textContent = error.message;
 	}

@@ -3,7 +3,9 @@
 
 mod browser;
 mod full_data;
+mod objects;
 mod screenshots;
+mod values;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -173,7 +175,7 @@ fn the_login_lasts_as_long_as_the_tab_and_uses_no_cookies() {
     browser.press("Enter");
     browser.click("/secret");
     browser.wait_for_text("of root");
-    browser.call("Page.reload", json!({}));
+    browser.reload();
     browser.wait_for_text("of root");
     assert_eq!(browser.evaluate("document.cookie + Object.keys(localStorage)"), "");
     assert_eq!(browser.call("Network.getCookies", json!({}))["cookies"], json!([]));
@@ -322,7 +324,7 @@ fn an_edit_never_replaces_a_concurrent_change() {
         browser.click("Delete");
         browser.wait_for_text("Not deleted: the key has changed");
         browser.click("Cancel");
-        browser.call("Page.reload", json!({}));
+        browser.reload();
         browser.click("Delete…");
         browser.click("Delete");
         browser.wait_for("location.hash.endsWith('path=/')");

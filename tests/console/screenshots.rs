@@ -13,6 +13,8 @@ use ringd_testkit::Client;
 use serde_json::json;
 
 use crate::browser::Browser;
+use crate::objects::{deployment, secret};
+use crate::values::select_newest;
 use crate::{NARROW, VIEWS, call, console_url, fill, log_in, put, start_cluster};
 
 /// Larger pictures would slow the manual down.
@@ -42,9 +44,15 @@ fn write_as(client: &mut Client, user: &str, pairs: &[(&str, &str)]) {
 /// Fills a cluster with the data and the users of a small shop, and enables auth.
 fn prepare(client: &mut Client) {
     put(client, "/config/shop.json", CONFIG);
+    for name in ["web", "cart"] {
+        put(client, &format!("/registry/deployments/shop/{name}"), &deployment(name, "shop:1.4.1", "helm"));
+    }
     fill(client, "/sessions/", 1200);
+    put(client, "/registry/secrets/shop/db", &secret("hunter2"));
     fill(client, "/orders/2026/", 700);
+    call(client, "kv/deleterange", &json!({"key": STANDARD.encode("/registry/deployments/shop/cart")}));
     fill(client, "/carts/", 400);
+    put(client, "/registry/deployments/shop/web", &deployment("web", "shop:1.4.2", "kubectl-edit"));
     for number in 1..=3 {
         put(client, &format!("/services/web/{number}"), format!("10.0.0.{number}:8080").as_bytes());
         client.request("PUT", &format!("/v2/keys/locks/{number}"), "value=free");
@@ -80,11 +88,18 @@ fn screenshots_are_small() {
     let mut pictures = vec![
         ("overview".to_owned(), "overview".to_owned(), 1000, false),
         ("keys".to_owned(), "keys?api=3&path=/config/&key=/config/shop.json".to_owned(), 1000, false),
-        ("timeline".to_owned(), "timeline?key=/services/&prefix=1".to_owned(), 1000, false),
+        ("timeline".to_owned(), "timeline?key=/registry/&prefix=1".to_owned(), 1000, false),
     ];
     if directory.is_some() {
         for (width, is_dark) in [(1280, false), (1280, true), (NARROW, false), (NARROW, true)] {
             let theme = if is_dark { "dark" } else { "light" };
+            for (name, fragment) in [
+                ("object", "keys?api=3&key=/registry/deployments/shop/web"),
+                ("secret", "keys?api=3&key=/registry/secrets/shop/db"),
+                ("change", "timeline?namespace=shop"),
+            ] {
+                pictures.push((format!("all/{name}-{width}-{theme}"), fragment.to_owned(), width, is_dark));
+            }
             pictures.extend(
                 VIEWS.iter().map(|view| (format!("all/{view}-{width}-{theme}"), (*view).to_owned(), width, is_dark)),
             );
@@ -98,12 +113,14 @@ fn screenshots_are_small() {
         browser.wait_for("!/Loading|Measuring|Searching/.test(document.querySelector('main').innerText)");
         // A chart has no line until its metric was read several times.
         browser.wait_for("document.querySelectorAll('figure').length === document.querySelectorAll('polyline').length");
-        browser.evaluate("document.querySelector('.track .mark.gone')?.click()");
+        if fragment.starts_with("timeline?") {
+            select_newest(&mut browser);
+        }
         // Removes the frame around the focused element.
         browser.evaluate("document.activeElement.blur()");
         let height =
             browser.evaluate("Math.min(innerHeight, document.querySelector('main').getBoundingClientRect().bottom)");
-        let clip = json!({"x": 0, "y": 0, "width": width, "height": height, "scale": 1});
+        let clip = json!({"x": 0, "y": browser.evaluate("scrollY"), "width": width, "height": height, "scale": 1});
         let picture = browser.call("Page.captureScreenshot", json!({"format": "webp", "quality": 70, "clip": clip}));
         let bytes = STANDARD.decode(picture["data"].as_str().expect("a picture")).expect("Base64");
         assert!(bytes.len() < BYTES_MAX, "{name} has {} bytes", bytes.len());

@@ -1,0 +1,239 @@
+//! How the console shows values and their changes, also to readers, without the gateway and without a quorum.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use ringd_testkit::grpc::GrpcClient;
+use ringd_testkit::{Client, Instance, wait_until};
+use serde_json::json;
+
+use crate::browser::Browser;
+use crate::objects::{deployment, secret};
+use crate::{NARROW, add_users, call, console_url, log_in, put};
+
+const WEB: &str = "/registry/deployments/shop/web";
+const DB: &str = "/registry/secrets/shop/db";
+
+/// Selects the newest change in the first row of the timeline, and waits for its details.
+pub fn select_newest(browser: &mut Browser) {
+    browser.wait_for("document.querySelector('.track .mark')");
+    browser.evaluate("[...document.querySelector('.track').querySelectorAll('.mark')].at(-1).click()");
+    // Changes at almost the same time share a mark, which opens a list.
+    browser.evaluate("document.querySelector('.changes button')?.click()");
+    browser.wait_for("document.querySelector('.details h2')");
+}
+
+fn assert_lacks(browser: &mut Browser, texts: &[&str]) {
+    let page = browser.evaluate("document.querySelector('main').innerText").to_string();
+    assert!(!texts.iter().any(|text| page.contains(text)), "one of {texts:?} is in {page}");
+}
+
+/// The steps share a browser, whose start takes longer than they do.
+#[test]
+fn values_and_changes_are_readable() {
+    let Some(mut browser) = Browser::start("values_and_changes_are_readable") else { return };
+    let instance = Instance::with_flags(&["--bcrypt-cost=4"]);
+    let _server = instance.start();
+    browser.call("Emulation.setTimezoneOverride", json!({"timezoneId": "Asia/Tokyo"}));
+    browser.resize(NARROW, false);
+
+    for step in [
+        objects_are_yaml_and_compared_whole,
+        secrets_are_hidden_until_requested,
+        filters_select_changes,
+        long_keys_and_details_are_in_view,
+        invalid_json_and_lost_leases_get_warnings,
+        buttons_and_messages_follow_permissions,
+    ] {
+        step(&mut browser, &mut instance.connect(), &console_url(&instance));
+    }
+    browser.assert_clean(&instance.server_url());
+}
+
+fn objects_are_yaml_and_compared_whole(browser: &mut Browser, client: &mut Client, url: &str) {
+    put(client, WEB, &deployment("web", "shop:1", "helm"));
+    put(client, WEB, &deployment("web", "shop:2", "kubectl-edit"));
+    browser.open(&format!("{url}#/keys?api=3&key={WEB}"));
+    browser.wait_for_text("kind: Deployment");
+    browser.click("Hex");
+    browser.wait_for_text("6b 38 73 00");
+
+    browser.click("Earlier changes");
+    select_newest(browser);
+    browser.wait_for(r"/^-.*image: .?shop:1[^]*^\+.*image: .?shop:2/m.test(document.querySelector('.diff').innerText)");
+    for text in ["Deployment shop/web", "Field manager: kubectl-edit", "The history reaches back to 2"] {
+        browser.wait_for_text(text);
+    }
+
+    // A time that is shown can be entered, whatever the time zone of the browser is.
+    let shown = browser.evaluate("document.querySelector('.axis span').innerText");
+    browser.fill("input[name=from]", shown.as_str().expect("a time"));
+    browser.click("Show");
+    browser.wait_for("location.hash.includes('from=')");
+    browser.wait_for_text("2 changes.");
+}
+
+fn secrets_are_hidden_until_requested(browser: &mut Browser, client: &mut Client, url: &str) {
+    put(client, DB, &secret("hunter1"));
+    put(client, DB, &secret("hunter2"));
+    let reveal = |browser: &mut Browser| {
+        browser.wait_for_text("The data of this Secret is hidden.");
+        assert_lacks(browser, &["hunter", &STANDARD.encode("hunter"), "Hex", "Edit", "the same"]);
+        browser.click("Show the Secret");
+        browser.wait_for_text(&STANDARD.encode("hunter2"));
+    };
+
+    browser.open(&format!("{url}#/keys?api=3&key={DB}"));
+    reveal(browser);
+    browser.click("Earlier changes");
+    select_newest(browser);
+    reveal(browser);
+    browser.click("Restore the previous value…");
+    browser.wait_for("document.querySelector('dialog .diff').innerText.includes('(hidden, changed)')");
+}
+
+fn filters_select_changes(browser: &mut Browser, client: &mut Client, url: &str) {
+    put(client, "/registry/leases/shop/leader", b"1");
+    put(client, "/registry/pods/other/web", b"1");
+    call(client, "kv/deleterange", &json!({"key": STANDARD.encode(WEB)}));
+    browser.open(&format!("{url}#/timeline"));
+    browser.wait_for_text("7 changes.");
+
+    for (name, text, expected) in
+        [("exclude", "/registry/leases/ /registry/secrets/", "4 changes."), ("namespace", "shop", "3 changes.")]
+    {
+        browser.fill(&format!("input[name={name}]"), text);
+        browser.click("Show");
+        browser.wait_for_text(expected);
+    }
+    browser.evaluate("document.querySelector('input[name=deleted]').click()");
+    browser.click("Show");
+    browser.wait_for_text("1 change.");
+}
+
+fn long_keys_and_details_are_in_view(browser: &mut Browser, client: &mut Client, url: &str) {
+    for number in 0..15 {
+        put(client, &format!("/long/{}{number}", "x".repeat(300)), b"1");
+    }
+    for (view, selector) in [("keys?api=3&path=/long/", ".list li span"), ("timeline?key=/long/&prefix=1", ".row > a")]
+    {
+        browser.open(&format!("{url}#/{view}"));
+        browser.wait_for(&format!(
+            "[...document.querySelectorAll('{selector}')].some(name => name.innerText.endsWith('x14') && \
+             name.scrollWidth <= name.clientWidth && name.getBoundingClientRect().right <= innerWidth)"
+        ));
+    }
+
+    select_newest(browser);
+    browser.wait_for(
+        "(box => box.top >= 0 && box.bottom <= innerHeight)(document.querySelector('.diff').getBoundingClientRect())",
+    );
+}
+
+fn invalid_json_and_lost_leases_get_warnings(browser: &mut Browser, client: &mut Client, url: &str) {
+    let (key, value) = (STANDARD.encode("/leader"), STANDARD.encode("[1]"));
+    call(client, "lease/grant", &json!({"ID": 255, "TTL": 3600}));
+    call(client, "kv/put", &json!({"key": key, "value": value, "lease": 255}));
+    browser.open(&format!("{url}#/keys?api=3&key=/leader"));
+    browser.click("Edit");
+    browser.fill("textarea", "[1,");
+    browser.click("Save");
+    browser.wait_for_text("the stored value is JSON, but yours is not");
+    assert_eq!(call(client, "kv/range", &json!({"key": key}))["kvs"][0]["value"], value);
+    browser.click("Store invalid JSON");
+    browser.wait_for("document.querySelector('.value pre').innerText === '[1,'");
+
+    call(client, "kv/deleterange", &json!({"key": key}));
+    browser.click("Earlier changes");
+    select_newest(browser);
+    browser.click("Restore the deleted value…");
+    browser.wait_for_text("This value had a lease, as locks and leader keys do. The restored key never expires.");
+}
+
+fn buttons_and_messages_follow_permissions(browser: &mut Browser, client: &mut Client, url: &str) {
+    call(client, "auth/role/add", &json!({"name": "ann"}));
+    for (name, kind) in [("read", "READ"), ("write", "READWRITE")] {
+        put(client, &format!("/{name}/key"), b"1");
+        let [key, end] = ['/', '0'].map(|last| STANDARD.encode(format!("/{name}{last}")));
+        call(
+            client,
+            "auth/role/grant",
+            &json!({"name": "ann", "perm": {"permType": kind, "key": key, "range_end": end}}),
+        );
+    }
+    call(client, "auth/user/add", &json!({"name": "ann", "password": "ann"}));
+    call(client, "auth/user/grant", &json!({"user": "ann", "role": "ann"}));
+    add_users(client, &["root"], &[]);
+
+    // The v2 API is open, so the search itself succeeds.
+    browser.open(&format!("{url}#/timeline?key={DB}"));
+    log_in(browser, "ann");
+    browser.wait_for_text("You have no permission to read this history in the v3 API.");
+    assert_lacks(browser, &["No changes"]);
+
+    browser.open(&format!("{url}#/keys?api=3&path=/read/"));
+    browser.wait_for_text("Earlier changes");
+    assert_lacks(browser, &["Delete", "Restore"]);
+    browser.click("/read/key");
+    browser.wait_for_text("You may not change this key.");
+    assert_lacks(browser, &["Edit", "Delete"]);
+    browser.click("Earlier changes");
+    select_newest(browser);
+    assert_lacks(browser, &["Restore"]);
+
+    browser.open(&format!("{url}#/keys?api=3&path=/write/"));
+    browser.wait_for_text("Delete all…");
+    browser.click("/write/key");
+    browser.wait_for_text("Edit");
+}
+
+#[test]
+fn values_are_shown_without_the_gateway_and_without_a_quorum() {
+    let Some(mut browser) = Browser::start("values_are_shown_without_the_gateway_and_without_a_quorum") else { return };
+    let scratch = tempfile::tempdir().expect("a scratch directory");
+    let members = ["one", "two"].map(|name| Instance::named(name, scratch.path()));
+    let cluster = format!("--initial-cluster=one={},two={}", members[0].peer_url(), members[1].peer_url());
+    let [first, second] = members.each_ref().map(|member| member.ringd(&[&cluster, "--enable-grpc-gateway=false"]));
+    members[0].wait_until_served(&first);
+    let url = console_url(&members[0]);
+
+    browser.open(&format!("{url}#/events"));
+    browser.wait_for_text("Waiting for changes");
+    wait_until("the watch", || members[0].metric("etcd_debugging_mvcc_watcher_total") == 1.0);
+    let grpc = GrpcClient::open(&format!("127.0.0.1:{}", members[0].client_port)).expect("a connection");
+    grpc.put(DB, "hunter2");
+    grpc.put("/key", "the value");
+    browser.wait_for_text("the value");
+    assert_lacks(&mut browser, &["hunter2"]);
+
+    second.kill();
+    browser.click("/key");
+    for text in ["No quorum has answered", "the value", "Read-only, because of --enable-grpc-gateway=false"] {
+        browser.wait_for_text(text);
+    }
+    assert_lacks(&mut browser, &["Edit", "Delete"]);
+}
+
+#[test]
+fn the_routes_for_values_check_their_requests_and_change_nothing() {
+    let instance = Instance::new();
+    let _server = instance.start();
+    for (target, body, status, expected) in [
+        ("diff?api=3&key=k&before=2", "a\nb\n", 200, r"-a\n+b\n"),
+        ("diff?api=3&key=k&before=0", "", 200, r#""diff":"""#),
+        ("diff?api=3&key=k", "", 200, "+(empty value)"),
+        ("diff?api=3&key=k&before=3", "ab", 400, "must not exceed"),
+        ("decode?api=3&key=k", "k8s:enc:aescbc:v1:key1:x", 200, "encrypted"),
+        ("decode?api=4", "", 400, "invalid parameter api=4"),
+        ("v3/kv/range", r#"{"key":"aw=="}"#, 200, "revision"),
+        ("v3/kv/put", r#"{"key":"aw=="}"#, 404, "not found"),
+        ("v3/kv/txn", "{}", 404, "not found"),
+    ] {
+        let mut client = instance.connect();
+        client.send(format!(
+            "POST /ui/{target} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n{body}",
+            body.len()
+        ));
+        let response = client.receive();
+        assert!(response.status == status && response.text().contains(expected), "{target}: {}", response.text());
+    }
+}
