@@ -16,7 +16,9 @@ use ringd_storage::payload::erasure::ErasedUntil;
 use ringd_storage::payload::v3::KeyRange;
 use ringd_storage::payload::{FormatLevel, ItemClass, MemberRecord, Proposal, ProposalId};
 use ringd_storage::record::{EntryRef, Record};
-use ringd_storage::snapshot::{self, SnapshotError, SnapshotMeta, SnapshotReader, SnapshotWriter, push_item};
+use ringd_storage::snapshot::{
+    self, LayerReader, SnapshotError, SnapshotMeta, SnapshotReader, SnapshotWriter, push_item,
+};
 use ringd_storage::walk::WalkError;
 
 use super::entries::{Entry, EntryType, entry_from_record, entry_ref};
@@ -517,27 +519,12 @@ impl<M: Medium> LogHistory<M> {
     ) -> Result<Self, HistoryError> {
         let oldest = LogReader::open(wal.clone(), RaftIndex::ZERO)?;
         let (first, own) = (first_entry(wal, &oldest)?, oldest.identity());
-        let has_everything = first <= RaftIndex::ZERO.next();
-        let mut start = None;
-        let mut begins = has_everything.then(HistoryStart::default);
-        for (marker, name) in list(&snap)? {
-            // A member skips damaged snapshots when it starts, too.
-            let Ok(reader) = SnapshotReader::open(&snap, &name) else { continue };
-            let meta = reader.meta();
-            let precedes_point = before.is_some_and(|point| HistoryStart::of(meta).lies_before(point));
-            let is_needed = !has_everything && start.is_none();
-            // After a restore, snapshots may belong to the source of this cluster.
-            let is_ours = meta.identity.cluster == own.cluster && marker.index.next() >= first;
-            if is_ours {
-                begins.get_or_insert(HistoryStart::of(meta));
-            }
-            if is_ours && (precedes_point || is_needed) {
-                start = Some(reader);
-            }
-        }
+        let bases = BaseSnapshots::list(&snap, first, own)?;
+        let first_base = bases.oldest()?;
+        let begins = first_base.as_ref().map(|reader| HistoryStart::of(reader.meta()));
+        let start = before.and_then(|point| bases.newest_before(point)).or(first_base);
 
         let (log, replay) = match &start {
-            None if !has_everything => return Err(HistoryError::NoBeginning(snap.path_of(""))),
             None => (oldest, Replay::new(own.member, State::empty(&OPTIONS), None).map_err(HistoryError::State)?),
             Some(reader) => (
                 LogReader::open(wal.clone(), reader.meta().marker.index)?,
@@ -776,6 +763,52 @@ impl<M: Medium> LogHistory<M> {
             None => Ok(()),
         }
     }
+}
+
+/// The snapshots from which a log continues. Opens as few of them as possible, because each may consist of many files.
+struct BaseSnapshots<'m, M> {
+    snap: &'m M,
+    own: Identity,
+    /// The log begins with the first entry of the cluster.
+    has_everything: bool,
+    names: Vec<(SnapshotMarker, String)>,
+}
+
+impl<'m, M: Medium> BaseSnapshots<'m, M> {
+    /// `first` is the first entry of the log.
+    fn list(snap: &'m M, first: RaftIndex, own: Identity) -> Result<Self, HistoryError> {
+        let names = list(snap)?.into_iter().filter(|(marker, _)| marker.index.next() >= first).collect();
+        Ok(Self { snap, own, has_everything: first <= RaftIndex::ZERO.next(), names })
+    }
+
+    /// A member skips damaged snapshots when it starts, too. After a restore, snapshots may belong to the source of this cluster.
+    fn open(&self, name: &str) -> Option<SnapshotReader<M::File>> {
+        SnapshotReader::open(self.snap, name).ok().filter(|reader| reader.meta().identity.cluster == self.own.cluster)
+    }
+
+    /// The snapshot with which the history begins, unless it begins with the cluster.
+    fn oldest(&self) -> Result<Option<SnapshotReader<M::File>>, HistoryError> {
+        if self.has_everything {
+            return Ok(None);
+        }
+        let oldest = self.names.iter().find_map(|(_, name)| self.open(name));
+        oldest.map(Some).ok_or_else(|| HistoryError::NoBeginning(self.snap.path_of("")))
+    }
+
+    /// The newest snapshot that is known to precede a point.
+    fn newest_before(&self, point: PointInTime) -> Option<SnapshotReader<M::File>> {
+        let precedes = |(marker, name): &&(SnapshotMarker, String)| match point {
+            PointInTime::Raft(index) => marker.index < index,
+            _ => LayerReader::open(self.snap, name).is_ok_and(|file| HistoryStart::of(file.meta()).lies_before(point)),
+        };
+        self.names.iter().rev().filter(precedes).find_map(|(_, name)| self.open(name))
+    }
+}
+
+/// Like [`LogHistory::oldest`], but loads no state. `oldest` is at the beginning of the log.
+pub(crate) fn oldest_start<M: Medium>(wal: &M, snap: &M, oldest: &LogReader<M>) -> Result<HistoryStart, HistoryError> {
+    let base = BaseSnapshots::list(snap, first_entry(wal, oldest)?, oldest.identity())?.oldest()?;
+    Ok(base.map(|reader| HistoryStart::of(reader.meta())).unwrap_or_default())
 }
 
 /// The index of the first entry in a log. The log of a restored member, or of one that has joined, starts with a snapshot.

@@ -22,6 +22,9 @@ use super::describe;
 use super::describe_etcd::readable;
 use super::text::instant;
 
+/// The fields that stand for a damaged new and previous value.
+const DAMAGE_MARKS: [&str; 2] = ["valueDamaged", "prevValueDamaged"];
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ApiVersion {
     /// Paths of the v2 API.
@@ -101,6 +104,12 @@ impl<'s> LoggedChange<'s> {
             refused: None,
             details: Map::new(),
         }
+    }
+
+    /// Whether the new or the previous value is missing because it is damaged.
+    #[must_use]
+    pub fn has_damaged_value(&self) -> bool {
+        DAMAGE_MARKS.iter().any(|mark| self.details.contains_key(*mark))
     }
 
     /// All fields as a JSON object.
@@ -285,7 +294,7 @@ pub fn changes(step: &ReplayedEntry) -> Vec<LoggedChange<'_>> {
 
 /// The details of a change whose new or previous value couldn't be read from its snapshot.
 fn damage(is_damaged: bool, was_damaged: bool) -> Map<String, Value> {
-    let marks = [("valueDamaged", is_damaged), ("prevValueDamaged", was_damaged)].into_iter();
+    let marks = DAMAGE_MARKS.into_iter().zip([is_damaged, was_damaged]);
     marks.filter(|(_, is_set)| *is_set).map(|(name, _)| (name.to_owned(), true.into())).collect()
 }
 

@@ -11,7 +11,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use ringd_storage::datadir::ReadOnlyDirs;
-use ringd_storage::format::{HardState, SnapshotMarker, TEMPORARY_SUFFIX, parse_segment_name};
+use ringd_storage::format::{HardState, Identity, SnapshotMarker, TEMPORARY_SUFFIX, parse_segment_name};
 use ringd_storage::fs::FsMedium;
 use ringd_storage::ids::RaftIndex;
 use ringd_storage::medium::Medium as _;
@@ -45,9 +45,8 @@ fn list(snap: &FsMedium) -> io::Result<Vec<(RaftIndex, PathBuf)>> {
     Ok(found)
 }
 
-/// The kept changes before the beginning of `log`, and their beginning. Unreadable ones only shorten the history.
-pub(super) fn before(dirs: &ReadOnlyDirs, log: &LogHistory<FsMedium>) -> Option<(ReadOnlyDirs, HistoryStart)> {
-    let log_start = log.oldest().after;
+/// The kept changes before a log that begins after `log_start`, and their beginning. Unreadable ones only shorten the history.
+pub(super) fn before(dirs: &ReadOnlyDirs, log_start: RaftIndex, own: Identity) -> Option<(ReadOnlyDirs, HistoryStart)> {
     let (_, path) = list(dirs.snap.as_ref()?).ok()?.pop().filter(|(end, _)| *end >= log_start)?;
     let kept = ReadOnlyDirs::find(&path).ok()?;
 
@@ -55,7 +54,7 @@ pub(super) fn before(dirs: &ReadOnlyDirs, log: &LogHistory<FsMedium>) -> Option<
     let (_, oldest) = snapshot::list(snap).ok()?.into_iter().next()?;
     let reader = LayerReader::open(snap, &oldest).ok()?;
     let start = HistoryStart::of(reader.meta());
-    (start.after < log_start && reader.meta().identity == log.identity()).then_some((kept, start))
+    (start.after < log_start && reader.meta().identity == own).then_some((kept, start))
 }
 
 /// Removes the kept changes that the log doesn't continue. Returns whether some remain. Blocks.
