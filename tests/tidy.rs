@@ -31,7 +31,7 @@ const LAYERS: &[(&str, &str, &[&str])] = &[
     ),
     ("shell::member", "src/shell/member/", &["ringd::shell::host", "ringd::shell::memory", "ringd::shell::net"]),
     ("shell::auth", "src/shell/auth/", &["ringd::shell::host", "ringd::shell::net"]),
-    ("shell::searches", "src/shell/searches.rs", &["ringd::shell::host"]),
+    ("shell::searches", "src/shell/searches", &["ringd::shell::host"]),
     (
         "shell::clients",
         "src/shell/clients/",

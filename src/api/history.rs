@@ -1,8 +1,10 @@
 //! Parameters of `/history` and `/history/at`, and the errors of both.
 
 use ringd_storage::ids::UnixNanos;
+use ringd_values::Secrets;
 use serde_json::json;
 
+use super::history_view::HistoryView;
 use super::v2::params::walk_pairs;
 use crate::core::replay::PointInTime;
 use crate::history::moment;
@@ -11,6 +13,10 @@ use crate::history::search::{ApiSet, ChangeCursor, ChangeQuery};
 
 const LIMIT_DEFAULT: usize = 200;
 const LIMIT_MAX: usize = 1000;
+/// Maximum number of excluded prefixes. Each change is compared with all of them.
+const EXCLUDED_MAX: usize = 64;
+/// The prefix in which a namespace is searched if the request has no key.
+const KUBERNETES_PREFIX: &[u8] = b"/registry/";
 
 /// What a client wants to know about keys.
 #[derive(Clone, Debug)]
@@ -56,6 +62,44 @@ struct Parameters {
     follow: bool,
 }
 
+fn wrong_value(name: &str, expected: &str, text: &str) -> String {
+    format!("{name}: expected {expected}, but got {text:?}")
+}
+
+fn parse_text<'v>(name: &str, value: &'v [u8]) -> Result<&'v str, String> {
+    std::str::from_utf8(value).map_err(|_| format!("{name}: the value is not UTF-8"))
+}
+
+fn parse_flag(name: &str, value: &[u8]) -> Result<bool, String> {
+    match parse_text(name, value)? {
+        "true" | "1" => Ok(true),
+        "false" | "0" | "" => Ok(false),
+        text => Err(wrong_value(name, "true or false", text)),
+    }
+}
+
+/// Returns false if the parameter doesn't belong to the view.
+fn set_in_view(view: &mut HistoryView, name: &str, value: &[u8]) -> Result<bool, String> {
+    match name {
+        "deleted" => view.only_removals = parse_flag(name, value)?,
+        "diff" => view.has_diff = parse_flag(name, value)?,
+        "secrets" => view.secrets = if parse_flag(name, value)? { Secrets::Shown } else { Secrets::Hidden },
+        "exclude" if value.is_empty() => return Err(wrong_value(name, "a prefix such as /registry/leases/", "")),
+        "exclude" if view.excluded.len() == EXCLUDED_MAX => {
+            return Err(format!("exclude: at most {EXCLUDED_MAX} prefixes are allowed; use fewer, shorter ones"));
+        }
+        "exclude" => view.excluded.push(value.to_vec()),
+        "namespace" => match parse_text(name, value)? {
+            text if text.is_empty() || text.contains('/') => {
+                return Err(wrong_value(name, "a name such as kube-system", text));
+            }
+            text => view.namespace = Some(text.to_owned()),
+        },
+        _ => return Ok(false),
+    }
+    Ok(true)
+}
+
 impl Parameters {
     fn set(&mut self, name: &[u8], value: &[u8], now: UnixNanos) -> Result<(), String> {
         let name = String::from_utf8_lossy(name);
@@ -64,13 +108,9 @@ impl Parameters {
             return Ok(());
         }
 
-        let text = std::str::from_utf8(value).map_err(|_| format!("{name}: the value is not UTF-8"))?;
-        let wrong = |expected: &str| format!("{name}: expected {expected}, but got {text:?}");
-        let flag = || match text {
-            "true" | "1" => Ok(true),
-            "false" | "0" | "" => Ok(false),
-            _ => Err(wrong("true or false")),
-        };
+        let text = parse_text(&name, value)?;
+        let wrong = |expected: &str| wrong_value(&name, expected, text);
+        let flag = || parse_flag(&name, value);
         let point =
             || moment::parse(text, now).map(Some).map_err(|expected| wrong(expected.trim_start_matches("expected ")));
 
@@ -118,11 +158,28 @@ impl Parameters {
 /// # Errors
 /// A message that names the parameter.
 pub fn parse(query: &[u8], is_past: bool, now: UnixNanos) -> Result<HistoryRequest, String> {
+    parse_with_view(query, is_past, now, None)
+}
+
+/// Like [`parse`], but also accepts the parameters of `view`, and sets them there.
+pub(crate) fn parse_with_view(
+    query: &[u8],
+    is_past: bool,
+    now: UnixNanos,
+    mut view: Option<&mut HistoryView>,
+) -> Result<HistoryRequest, String> {
     let (mut parameters, mut pairs, mut decoded) = (Parameters::default(), Vec::new(), Vec::new());
     let walked = walk_pairs(query, &mut decoded, |name, value| pairs.push((name.to_vec(), value)));
     walked.map_err(|error| String::from_utf8_lossy(&error).into_owned())?;
     for (name, value) in pairs {
-        parameters.set(&name, value.text(&decoded), now)?;
+        let value = value.text(&decoded);
+        if !view.as_mut().map_or(Ok(false), |view| set_in_view(view, &String::from_utf8_lossy(&name), value))? {
+            parameters.set(&name, value, now)?;
+        }
+    }
+
+    if parameters.key.is_none() && view.is_some_and(|view| view.namespace.is_some()) {
+        (parameters.key, parameters.is_prefix) = (Some(KUBERNETES_PREFIX.to_vec()), true);
     }
     if let Some(name) = parameters.unexpected(is_past) {
         let needs_prefix = is_past && matches!(name, "limit" | "continue");

@@ -134,6 +134,7 @@ impl Frontend {
             console: options.console,
             searches: Searches::new(
                 options.history,
+                Arc::clone(&member.index),
                 Arc::clone(&member.applied),
                 Arc::clone(&member.memory.process.is_short),
             ),

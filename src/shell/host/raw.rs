@@ -63,15 +63,14 @@ pub fn die_on_sigbus() -> io::Result<()> {
     unsafe { signal_hook::low_level::register(signal_hook::consts::SIGBUS, handler) }.map(|_| ())
 }
 
-/// Lets the calling thread run only while no other thread needs its processor. Unlike a thread with the lowest priority
-/// (see nice(2)), such a thread doesn't delay others that become ready.
+/// Keeps the calling thread from interrupting others when it wakes up. It still gets its fair share of the processors.
 ///
 /// # Errors
 /// The system doesn't permit the policy.
-pub fn run_when_idle() -> io::Result<()> {
+pub fn run_as_batch() -> io::Result<()> {
     let parameters = libc::sched_param { sched_priority: 0 };
     // SAFETY: the kernel only reads the parameters, which live until the call returns. 0 is the calling thread.
-    match unsafe { libc::sched_setscheduler(0, libc::SCHED_IDLE, &raw const parameters) } {
+    match unsafe { libc::sched_setscheduler(0, libc::SCHED_BATCH, &raw const parameters) } {
         0 => Ok(()),
         _ => Err(io::Error::last_os_error()),
     }

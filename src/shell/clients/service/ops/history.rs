@@ -6,7 +6,8 @@
 
 use std::rc::Rc;
 
-use crate::api::history::{error_line, parse};
+use crate::api::history::{error_line, parse_with_view};
+use crate::api::history_view::HistoryView;
 use crate::api::v3::status::STOPPED;
 use crate::shell::auth::history_access::{HistoryReader, Obstacle};
 use crate::shell::auth::identity::Proofs;
@@ -29,7 +30,8 @@ const LOST_PERMISSION: &str = "the permission to read these keys has ended";
 /// Serves `/history/at` if `is_past` is set, and `/history` otherwise.
 pub fn serve(calls: &mut Calls, call: &HttpCall<'_>, is_past: bool, query: &[u8], out: &mut Vec<u8>) -> Next {
     let (front, head, context) = (calls.front, &call.request.head, call.context);
-    let mut request = match parse(query, is_past, calls.now()) {
+    let mut view = HistoryView::default();
+    let mut request = match parse_with_view(query, is_past, calls.now(), (!is_past).then_some(&mut view)) {
         Ok(request) => request,
         Err(message) => return reject(front, 400, &message, context, out),
     };
@@ -50,7 +52,7 @@ pub fn serve(calls: &mut Calls, call: &HttpCall<'_>, is_past: bool, query: &[u8]
 
     let state_bytes = front.member.node.borrow().memory();
     let name = reader.name(conn.caller.certificate_user().map(|user| &**user), conn.address.get());
-    match front.searches.begin(request, &name, state_bytes) {
+    match front.searches.begin(request, view, &name, state_bytes) {
         Err((status, message)) => reject(front, status, &message, context, out),
         Ok((parts, client)) => {
             let next = NextPart::request(calls, call.id, parts);
