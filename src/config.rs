@@ -162,8 +162,10 @@ pub struct Config {
     pub log_clients: LogClients,
     /// The version of etcd that ringd reports to clients: three numbers.
     pub etcd_version: String,
-    /// Directory that keeps every full log segment and every snapshot.
+    /// Directory that gets a continuous copy of the log and the snapshots.
     pub archive_dir: Option<PathBuf>,
+    /// How far back the archive must reach. `None` keeps all its files.
+    pub archive_retention: Option<Duration>,
     /// If it is set, authentication is enabled before clients are served.
     pub root_password: Option<RootPassword>,
     pub log: LogSettings,
@@ -519,6 +521,7 @@ impl SettingValues {
             access: self.access(),
             strict_permissions: self.bool("ringd-strict-permissions"),
             archive_dir: self.path("ringd-archive-dir"),
+            archive_retention: self.archive_retention()?,
             log_clients: match self.text("ringd-log-clients") {
                 "user" => LogClients::User,
                 "none" => LogClients::None,
@@ -560,6 +563,17 @@ impl SettingValues {
             flaws: self.flaws,
             name,
         })
+    }
+
+    fn archive_retention(&self) -> Result<Option<Duration>, ConfigError> {
+        let retention = Some(self.duration("ringd-archive-retention")).filter(|time| !time.is_zero());
+        // A number without a unit means nanoseconds, and would remove nearly the whole archive.
+        if retention.is_some_and(|time| time < Duration::from_secs(1)) {
+            return Err(invalid(
+                "--ringd-archive-retention is below a second: give a time with a unit, such as 168h, or 0 to keep all files",
+            ));
+        }
+        Ok(retention)
     }
 
     /// The URLs of a flag, and their addresses without duplicates.

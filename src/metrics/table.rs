@@ -114,6 +114,7 @@ pub struct Scrape {
     pub disk_full: bool,
     /// Number of files that are not yet in the archive.
     pub archive_pending: u64,
+    pub archive_age_seconds: f64,
     /// Number of values that are known to be damaged and aren't restored yet.
     pub damaged_values: u64,
     /// Whether the state of this member differs from that of the majority.
@@ -484,6 +485,11 @@ const TABLE: &[MetricRow] = &[
         "ringd_answers_refused_total",
         "Responses that were too large, or that their clients did not read while others waited for memory.",
         Counter(|m, _| get(&m.answers_refused)),
+    ),
+    (
+        "ringd_archive_age_seconds",
+        "Time since --ringd-archive-dir last had the whole log, at most since the start. 0 without an archive.",
+        Gauge(|_, s| s.archive_age_seconds),
     ),
     (
         "ringd_archive_pending",

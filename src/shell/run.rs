@@ -35,7 +35,7 @@ use super::clients::open_api;
 use super::host::ending::{self, die};
 use super::host::profiler::Profiler;
 use super::host::{clock, executor, process, raw, supervisor};
-use super::member::archive::Archive;
+use super::member::archive::{self, Archive};
 use super::member::driver::{self, LocalMember};
 use super::member::etcd::checkpoint;
 use super::member::log::Disk;
@@ -232,7 +232,8 @@ async fn start_member(config: &Config, services: Services) -> Result<Rc<PeerStre
     let snapshots = config.max_snapshots.map_or(usize::MAX, |keep| usize::try_from(keep).unwrap_or(usize::MAX));
     let keep = KeepPolicy { snapshots, layers: layers_for(process::max_fds()) };
     let log = LogManager::new(wal, (directory.snap().clone(), keep), snapshot, usage);
-    let archive = config.archive_dir.as_ref().map(|target| Archive::begin(&directory, target)).transpose()?;
+    let open_archive = |target| Archive::new(directory.wal().path(), directory.snap().path(), target, identity);
+    let archive = config.archive_dir.as_deref().map(open_archive).transpose()?;
     let wal_dir = directory.wal().clone();
     let history =
         HistoryFiles { wal: wal_dir.clone(), snap: directory.snap().clone(), archive: config.archive_dir.clone() };
@@ -281,6 +282,7 @@ async fn start_member(config: &Config, services: Services) -> Result<Rc<PeerStre
         .detach();
     spawn_member_tasks(&member, identity, &wal_dir);
     glommio::spawn_local(install::run(Rc::clone(&member), !config.force_new_cluster)).detach();
+    glommio::spawn_local(archive::run(Rc::clone(&member), config.archive_retention)).detach();
     if let Some(keep) = config.auto_compaction {
         glommio::spawn_local(compaction::run(Rc::clone(&member), keep)).detach();
     }
@@ -506,6 +508,7 @@ async fn stop_cleanly(streams: &PeerStreams, why: &str) {
     while !member.disk.is_clean() {
         Timer::new(STOP_STEP).await;
     }
+    archive::complete(member).await;
     tracing::info!("stopped");
 }
 

@@ -2,12 +2,16 @@
 //!
 //! [`ArchiveQueue`] gives each finished file a second name (a hard link, or a copy if links are impossible) in the subdirectory
 //! `held`, and [`ArchiveCopier`] moves the files from there to the archive. Both block, but only the copier depends on the
-//! archive's disk.
+//! archive's disk. [`ArchiveWriter`] uses the copier, adds the segment that isn't finished yet, and removes expired files.
 //!
 //! - A file in the archive is complete and synced, unless its name ends with [`TEMPORARY_SUFFIX`].
 //! - Hard links share their content, so a member never writes again to a file that has another name
 //!   ([`crate::medium::StoredFile::has_other_names`]).
 //! - Waiting files that only exist in `held` take a limited part of the disk. If they need more, the oldest are removed.
+
+mod expiry;
+pub(crate) mod pieces;
+mod writer;
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -21,12 +25,16 @@ use crate::ids::SegmentSeq;
 use crate::medium::Medium;
 use crate::ownership::create_subdirectory;
 use crate::private;
-use crate::snapshot::{self, parse_snapshot_name};
+use crate::snapshot::{self, LayerReader, parse_snapshot_name};
+
+pub use writer::ArchiveWriter;
 
 /// The most bytes of segments in `held` that the member itself no longer has. The same limit applies to snapshots.
 pub const WAITING_BYTES_MAX: u64 = 1 << 30;
 /// The subdirectory with the files that wait for the archive.
 pub const HELD_NAME: &str = "held";
+/// The file with the ID of an archive, in both of its directories.
+pub const ID_NAME: &str = "archive-id";
 
 /// The WAL or the snapshot directory of a member.
 #[derive(Clone, Debug)]
@@ -68,8 +76,9 @@ fn create_dir(directory: &Path) -> io::Result<()> {
 #[derive(Debug)]
 pub struct ArchiveQueue {
     dirs: [SourceDir; 2],
-    /// Finished files that already got their second name, even if that name was removed after archiving.
-    known: BTreeSet<String>,
+    /// Finished files that already got their second name, even if that name was removed after archiving. With their inode
+    /// numbers, because a merge replaces a snapshot.
+    known: BTreeSet<(String, u64)>,
     /// Removed files that [`Self::scan`] has not reported yet, because a later step failed.
     given_up: Vec<String>,
     bytes_max: u64,
@@ -94,6 +103,11 @@ impl ArchiveQueue {
         Ok(Self { dirs, known: BTreeSet::new(), given_up: Vec::new(), bytes_max })
     }
 
+    /// Makes the next scan add all finished files again, for an archive that may lack them.
+    pub fn forget(&mut self) {
+        self.known.clear();
+    }
+
     /// Adds the files that were finished since the last call. Must be called before the member removes any file. After an
     /// error, the next call continues.
     pub fn scan(&mut self) -> io::Result<Backlog> {
@@ -105,10 +119,16 @@ impl ArchiveQueue {
                 names.pop();
             }
             for name in names {
-                if !self.known.contains(&name) {
-                    link_or_copy(&dir.own.join(&name), &dir.held, &name)?;
+                let source = dir.own.join(&name);
+                let file = match fs::metadata(&source) {
+                    Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+                    found => (name, found?.ino()),
+                };
+                // A merged snapshot has to wait until the layer with its name has left the queue.
+                let is_waiting = || fs::metadata(dir.held.join(&file.0)).is_ok_and(|held| held.ino() == file.1);
+                if self.known.contains(&file) || link_or_copy(&source, &dir.held, &file.0)? || is_waiting() {
+                    present.insert(file);
                 }
-                present.insert(name);
             }
             files += limit(dir, self.bytes_max, &mut self.given_up)?;
         }
@@ -176,16 +196,20 @@ impl ArchiveCopier {
     /// Archives the waiting files, and returns the gap between archived segments, if there is one. Stops before a second gap,
     /// which the next call returns. After an error, the next call continues.
     pub fn copy_queued(&self) -> io::Result<Option<Gap>> {
+        self.copy_from(&self.dirs)
+    }
+
+    fn copy_from(&self, dirs: &[SourceDir]) -> io::Result<Option<Gap>> {
         let mut gap = None;
-        match self.copy_until_second_gap(&mut gap) {
+        match self.copy_until_second_gap(dirs, &mut gap) {
             // The next call wouldn't find the gap again, but it returns the error if the error persists.
             Err(_) if gap.is_some() => Ok(gap),
             result => result.map(|()| gap),
         }
     }
 
-    fn copy_until_second_gap(&self, gap: &mut Option<Gap>) -> io::Result<()> {
-        for dir in &self.dirs {
+    fn copy_until_second_gap(&self, dirs: &[SourceDir], gap: &mut Option<Gap>) -> io::Result<()> {
+        for dir in dirs {
             let names = dir.names(&dir.held)?;
             if names.is_empty() {
                 continue;
@@ -205,6 +229,8 @@ impl ArchiveCopier {
                 if link_or_copy(&source, &target, &name)? {
                     *gap = gap.or(new_gap.map(|(newest, next)| Gap(newest, next)));
                     newest = newest.max(next);
+                } else if !dir.has_segments {
+                    replace_layer(&dir.held, &target, &name)?;
                 }
                 // Also necessary if the archive already had the file: an earlier attempt may have ended before this sync.
                 File::open(&target)?.sync_all()?;
@@ -213,6 +239,24 @@ impl ArchiveCopier {
         }
         Ok(())
     }
+}
+
+/// Replaces an archived layer by the whole state into which the member has merged it. Otherwise each snapshot in the archive would
+/// need all earlier ones, and none could expire.
+fn replace_layer(held: &Path, target: &Path, name: &str) -> io::Result<()> {
+    let open = |directory| FsMedium::open(directory).map(|medium| LayerReader::open(&medium, name).ok());
+    let is_merged = open(target)?.is_some_and(|old| old.meta().base.is_some())
+        && open(held)?.is_some_and(|new| new.meta().base.is_none() && new.verify().is_ok());
+    if !is_merged {
+        return Ok(());
+    }
+
+    let partial = format!("{name}{TEMPORARY_SUFFIX}");
+    remove(&target.join(&partial))?;
+    if link_or_copy(&held.join(name), target, &partial)? {
+        fs::rename(target.join(partial), target.join(name))?;
+    }
+    Ok(())
 }
 
 /// Links a file into a directory, or copies it if links are impossible. Returns false if the directory already has the file, or
@@ -252,7 +296,8 @@ fn copy(source: &Path, target: &Path) -> io::Result<bool> {
         return Ok(false);
     }
 
-    copied?;
+    // On a full disk, the incomplete copy would leave no space for the log.
+    copied.inspect_err(|_| drop(fs::remove_file(&partial)))?;
     fs::rename(&partial, target)?;
     Ok(true)
 }
@@ -338,7 +383,7 @@ mod tests {
         assert_eq!(archived(&target), [1, 2, 3]);
         assert_eq!(member.waiting.scan().unwrap().files, 0, "no file is archived twice");
         // After a restart, the finished files are linked again, and found in the archive.
-        member.waiting.known.clear();
+        member.waiting.forget();
         assert_eq!(member.waiting.scan().unwrap().files, 1);
         assert_eq!((copier.copy_queued().unwrap(), member.waiting.scan().unwrap().files), (None, 0));
     }

@@ -96,6 +96,9 @@ const INCOMPLETE: &str = "a restore or a backup into this directory has not fini
                           same command of ringctl, or the start with --ringd-restore-from. To start without that data, move \
                           the directory away";
 
+const ARCHIVE: &str = "it belongs to an archive. `ringctl backup --data-dir ARCHIVE --backup-dir NEW` creates a data \
+                       directory from it";
+
 fn holder(pid: &Option<u32>) -> String {
     pid.map_or_else(String::new, |pid| format!(" (pid {pid})"))
 }
@@ -117,6 +120,9 @@ pub fn examine(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), DataDirErr
     foreign::check_directory(&member.join("snap"))?;
     if let Some(path) = incomplete::find(data_dir, &wal) {
         return Err(io_error("use", &path)(io::Error::other(INCOMPLETE)));
+    }
+    if wal.join(crate::archive::ID_NAME).exists() {
+        return Err(io_error("use", &wal)(io::Error::other(ARCHIVE)));
     }
 
     let owner = std::fs::read_to_string(member.join(OWNER_NAME)).ok().and_then(|text| parse_owner(&text));

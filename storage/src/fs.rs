@@ -15,6 +15,7 @@ use rustix::fs::{
 };
 use rustix::io::{Errno, ReadWriteFlags};
 
+use crate::archive::pieces;
 use crate::medium::{Access, Medium, StoredFile};
 use crate::ownership::{self, Ownership};
 use crate::region::{self, MappedRegion, Region};
@@ -251,8 +252,9 @@ impl Medium for FsMedium {
                 names.push(name.to_owned());
             }
         }
+        names.extend(pieces::tail_name(&names));
         if let Some(other) = &self.inner.other {
-            names.extend(other.list()?);
+            names.extend(pieces::without_tail(other, other.list()?));
         }
         names.sort();
         names.dedup();
@@ -266,6 +268,9 @@ impl Medium for FsMedium {
         };
         match (self.open_flags(name, flags), &self.inner.other) {
             (Err(error), Some(other)) if error.kind() == io::ErrorKind::NotFound => other.open(name, access),
+            (Err(error), None) if error.kind() == io::ErrorKind::NotFound && access == Access::Read => {
+                pieces::join(self, name)
+            }
             (opened, _) => opened,
         }
     }

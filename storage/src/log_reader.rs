@@ -75,6 +75,11 @@ impl<M: Medium> LogReader<M> {
                 if self.segment.is_recycled().map_err(|error| self.unreadable(error))? {
                     return Err(self.io("read", io::ErrorKind::NotFound.into()));
                 }
+                // In an archive, the sealed segment replaces the pieces that were read so far.
+                self.segment = open(&self.medium, &self.name)?;
+                if self.take_frame(visit)? {
+                    return Ok(Step::More);
+                }
                 return Err(self.rejection(self.offset, Reason::DamagedInSealed { end: header.prev_end }));
             }
             (self.name, self.crc, self.offset) = (name, next.header_crc(), PAGE_BYTES);

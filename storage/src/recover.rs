@@ -504,8 +504,10 @@ fn read_log<M: Medium>(
         if let (Some((marker, name)), Some(meta)) = (&candidate, &meta) {
             let last = log.log.last;
             // A snapshot of this member after the end of the log proves that entries were lost. With `tail-cut`, such a loss is
-            // known, and the member may have got its own old snapshot from another member.
-            if meta.identity == tail.header.identity && marker.index > last && !must_catch_up {
+            // known, and the member may have got its own old snapshot from another member. An archive gets its snapshots
+            // independently of its log.
+            let is_archive = || snap_dir.open(crate::archive::ID_NAME, Access::Read).is_ok();
+            if meta.identity == tail.header.identity && marker.index > last && !must_catch_up && !is_archive() {
                 let reason = Reason::EndsBeforeSnapshot { last, snapshot: marker.index };
                 return Err(reject(&log, reason));
             }

@@ -200,6 +200,7 @@ pub struct Wal<M: Medium> {
     positions: Positions,
     appended: WalIndex,
     durable: WalIndex,
+    synced_end: (SegmentSeq, u64),
     /// The last frame that the current ticket will make durable.
     in_flight: Option<WalIndex>,
     /// The next frame must begin on a new page.
@@ -269,6 +270,7 @@ impl<M: Medium> Wal<M> {
             identity,
             options,
             sealed: sealed.into(),
+            synced_end: (tail.seq(), tail.offset),
             tail,
             spares: spares.into(),
             buffer: FrameBuffer::new(),
@@ -423,6 +425,7 @@ impl<M: Medium> Wal<M> {
         assert_eq!(self.poisoned, None, "a sync finished on a poisoned WAL");
         assert_eq!(self.in_flight.take(), Some(ticket.upto), "a ticket of another sync");
         self.durable = ticket.upto;
+        self.synced_end = (ticket.tail, ticket.tail_offset);
         self.fresh_page = false;
         if ticket.steps.iter().any(|step| matches!(step, SyncStep::Publish { .. })) {
             // Segments that were sealed during the sync have to wait for the next ticket.
@@ -601,6 +604,11 @@ impl<M: Medium> Wal<M> {
     /// The index of the last frame that is known to be on the disk.
     pub fn durable(&self) -> WalIndex {
         self.durable
+    }
+
+    /// The published segment and the offset at which the durable frames end. The bytes before it never change.
+    pub fn synced_end(&self) -> (SegmentSeq, u64) {
+        self.synced_end
     }
 
     /// Whether there is a ticket that was not returned.

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Installs client libraries, Patroni, Kubernetes and etcd 3.5 for the tests into tmp/clients of cargo's target
+# Installs client libraries, Patroni, Kubernetes, rclone and etcd 3.5 for the tests into tmp/clients of cargo's target
 # directory, in exactly the versions of requirements*.txt and package-lock.json. A library is only installed again
 # if its file of versions has changed. A library that can't be installed is left out, and its tests report why they are
 # skipped. npm runs no install scripts, because the tests don't need the only native dependency of node-etcd.
@@ -35,15 +35,21 @@ node_etcd() {
     (cd "$1" && timeout $limit_seconds npm ci --ignore-scripts --no-audit --no-fund --fetch-retries=1)
 }
 
-# micromamba stores its downloads in HOME.
-kubernetes() {
+# FOLDER REQUIREMENTS: installs packages from conda-forge. micromamba stores its downloads in HOME.
+conda() {
     command -v micromamba || { echo "no micromamba"; return 1; }
     HOME=$1/home timeout $limit_seconds micromamba create --quiet --yes --prefix "$1" --override-channels --channel conda-forge \
-        --file requirements-kubernetes.txt || return 1
+        --file "$2" || return 1
+    rm -r "$1/home"
+}
+
+rclone() { conda "$1" requirements-rclone.txt; }
+
+kubernetes() {
+    conda "$1" requirements-kubernetes.txt || return 1
     # The other programs take half a gigabyte.
     find "$1/bin" -type f ! -name kube-apiserver ! -name kube-controller-manager ! -name kube-scheduler ! -name kubeadm \
         ! -name kubectl -delete
-    rm -r "$1/home"
 }
 
 # NAME VERSIONS: installs a library with the function NAME, unless the versions in the file VERSIONS are installed.
@@ -69,4 +75,5 @@ client python_etcd requirements.txt
 client python_etcd3 requirements-etcd3.txt
 client patroni requirements-patroni.txt
 client kubernetes requirements-kubernetes.txt
+client rclone requirements-rclone.txt
 client node_etcd package-lock.json

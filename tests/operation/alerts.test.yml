@@ -194,10 +194,13 @@ tests:
       - {series: 'ringd_damaged_values{job="kv", instance="a"}', values: '1x60'}
       - {series: 'ringd_archive_pending{job="kv", instance="a"}', values: '1x60'}
       - {series: 'ringd_damaged_values{job="kv", instance="b"}', values: '0x39 1 0'}
+      - {series: 'ringd_archive_age_seconds{job="kv", instance="a"}', values: '0+60x60'}
+      - {series: 'ringd_archive_age_seconds{job="kv", instance="b"}', values: '1x39 30 1'}
       - {series: 'ringd_archive_pending{job="kv", instance="b"}', values: '0x39 1 0'}
     promql_expr_test:
       - expr: *firing
         eval_time: 40m
         exp_samples:
           - {labels: '{alertname="RingdDamagedValues", instance="a"}', value: 1}
+          - {labels: '{alertname="RingdArchiveStale", instance="a"}', value: 1}
           - {labels: '{alertname="RingdArchiveBehind", instance="a"}', value: 1}

@@ -4,6 +4,7 @@
 
 mod advice;
 mod api_choice;
+mod archive;
 mod backup;
 mod change_index;
 mod damaged_values;

@@ -34,6 +34,7 @@ const PAGES_AT_ONCE: usize = 8;
 const NOT_RUN: &[(&str, usize)] = &[
     ("builds ringd from a repository", 1),
     ("installs packages", 1),
+    ("needs S3; tests/tools/archive.rs runs it", 1),
     ("needs systemd", 1),
     ("needs systemd and three hosts", 2),
     ("needs systemd; tests/package/systemd.sh runs it, line by line", 1),

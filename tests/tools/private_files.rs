@@ -64,7 +64,9 @@ fn files_of_ringd_ringctl_and_ringwal_are_private() {
             client.request("PUT", "/v2/keys/a", &format!("value={n}"));
         }
         let archived = scratch.path().join("archive/member/snap");
-        wait_until("a snapshot in the archive", || !files_below(&archived).is_empty());
+        wait_until("a snapshot in the archive", || {
+            files_below(&archived).iter().any(|file| file.extension() == Some("snap".as_ref()))
+        });
 
         let endpoint = instance.client_url();
         let run = |program: &Path, api: &str, args: &[&str]| {

@@ -1,73 +1,165 @@
-//! Copies finished log segments and snapshots to the archive (`--ringd-archive-dir`).
+//! Copies the log and the snapshots to the archive (`--ringd-archive-dir`).
 //!
-//! A separate thread writes to the archive, so the node never waits for the archive's disk. Before the node removes a
+//! Separate threads write to the archive, so the node never waits for the archive's disk. Before the node removes a
 //! file, the file gets a second hard link in the data directory until it is archived, or until the waiting files exceed
 //! [`WAITING_BYTES_MAX`].
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
+use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
-use ringd_storage::archive::{ArchiveCopier, ArchiveQueue, Backlog, Gap, WAITING_BYTES_MAX};
-use ringd_storage::datadir::DataDir;
+use futures_lite::future::{or, zip};
+use glommio::timer::Timer;
+use ringd_storage::archive::{ArchiveQueue, ArchiveWriter, Backlog, Gap, WAITING_BYTES_MAX};
+use ringd_storage::format::Identity;
+use ringd_storage::ids::{SegmentSeq, UnixNanos};
 use ringd_storage::snapshot::parse_snapshot_name;
+use time::OffsetDateTime;
 
-/// Interval between checks for finished files.
+use super::driver::LocalMember;
+use crate::metrics::nanos;
+use crate::shell::host::clock;
+use crate::shell::host::worker::WorkerThread;
+
+/// Interval between two copies.
 const PAUSE: Duration = Duration::from_secs(1);
+/// Outdated pieces stay at least for this time: see [`ArchiveWriter::remove_outdated`].
+const OUTDATED_PAUSE: Duration = Duration::from_secs(20);
+/// How often expired files are searched within the retention time. Each search may read a whole snapshot.
+const EXPIRIES_PER_RETENTION: u32 = 24;
+/// How long a stop waits for the archive. Kubernetes kills a process after 30 seconds.
+const STOP_PATIENCE: Duration = Duration::from_secs(20);
 
-/// Niceness of the thread. On a busy processor it gets about a tenth of the time.
+/// Niceness of the thread for snapshots. On a busy processor it gets about a tenth of the time.
 const NICENESS: i32 = 10;
 
-/// The files that wait to be copied to the archive.
-#[derive(Debug)]
+/// Keeps the archive up to date, if there is one. `retention` is `None` if no files expire.
+pub async fn run(member: Rc<LocalMember>, retention: Option<Duration>) {
+    let Some(archive) = &member.disk.archive else { return };
+    let log = async {
+        loop {
+            update_log(&member, archive).await;
+            Timer::new(PAUSE).await;
+        }
+    };
+
+    let snapshots = async {
+        // Without the permission to change its priority, the thread runs at normal priority.
+        let _ = archive.snapshot_worker.run(|| rustix::process::nice(NICENESS)).await;
+        let mut expired_at: Option<Instant> = None;
+        loop {
+            Timer::new(PAUSE).await;
+            update_snapshots(archive).await;
+
+            let is_due = |kept: &Duration| expired_at.is_none_or(|at| at.elapsed() >= *kept / EXPIRIES_PER_RETENTION);
+            if let Some(retention) = retention.filter(is_due) {
+                let own = Arc::clone(archive);
+                if archive.snapshot_worker.run(move || own.expire(retention)).await {
+                    expired_at = Some(clock::monotonic());
+                }
+            }
+        }
+    };
+    zip(log, snapshots).await;
+}
+
+/// Completes the archive of a member that stops, and whose log is durable.
+pub async fn complete(member: &LocalMember) {
+    let Some(archive) = &member.disk.archive else { return };
+    let copied = async { update_log(member, archive).await && update_snapshots(archive).await };
+    let timeout = async {
+        Timer::new(STOP_PATIENCE).await;
+        false
+    };
+    if !or(copied, timeout).await {
+        tracing::error!(
+            "the archive {} is incomplete; keep the data directory, from which the next start completes it",
+            archive.path
+        );
+    }
+}
+
+/// Returns whether the archive has all frames that were durable at the call.
+async fn update_log(member: &LocalMember, archive: &Arc<Archive>) -> bool {
+    let (end, at, own) = (member.disk.log.borrow().wal().synced_end(), clock::monotonic(), Arc::clone(archive));
+    let is_complete = archive.log_worker.run(move || own.copy_log(end)).await;
+    if is_complete {
+        *lock(&archive.complete_at) = at;
+    }
+    is_complete
+}
+
+async fn update_snapshots(archive: &Arc<Archive>) -> bool {
+    let own = Arc::clone(archive);
+    archive.snapshot_worker.run(move || own.copy_snapshots()).await
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The ID for an archive that begins now. It tells operators which of several uploaded archives is the newest.
+fn new_id(identity: Identity) -> String {
+    let now = OffsetDateTime::UNIX_EPOCH + Duration::from_nanos(clock::now().get());
+    let (hour, minute, second, milli) = now.to_hms_milli();
+    format!("{}T{hour:02}{minute:02}{second:02}.{milli:03}Z-{}", now.date(), identity.member)
+}
+
+/// The archive, and the files that wait for it.
 pub struct Archive {
+    writer: ArchiveWriter,
+    identity: Identity,
+    log_worker: WorkerThread,
+    snapshot_worker: WorkerThread,
+    /// The result of the last [`ArchiveWriter::claim`].
+    claimed: Mutex<Option<String>>,
+    /// The archive has all frames that were durable at this time. Before the first copy, it is the time of the start.
+    complete_at: Mutex<Instant>,
+    /// The outdated pieces, and when they were found.
+    outdated: Mutex<(BTreeSet<String>, Instant)>,
     waiting: Mutex<ArchiveQueue>,
     pending: AtomicU64,
     /// See [`Archive::take_gap`].
     lacks_snapshot: AtomicBool,
-    /// The last error of [`Archive::hold`], so that it isn't repeated every second.
+    /// The last error of each kind of work, so that it isn't repeated every second.
     hold_error: Mutex<String>,
-    /// The last error of [`Archive::copy_files`].
-    copy_error: Mutex<String>,
+    log_error: Mutex<String>,
+    snapshot_error: Mutex<String>,
     /// The path of the archive, which log messages contain.
     path: String,
 }
 
 impl Archive {
-    fn new(wal: &Path, snap: &Path, target: &Path) -> io::Result<Self> {
-        Ok(Self {
+    /// `wal` and `snap` are the directories of the member. [`run`] begins to copy them.
+    ///
+    /// # Errors
+    /// The member's own directories can't be used, or the threads can't be created.
+    pub fn new(wal: &Path, snap: &Path, target: &Path, identity: Identity) -> io::Result<Arc<Self>> {
+        Ok(Arc::new(Self {
+            writer: ArchiveWriter::new(wal, snap, target, identity),
+            identity,
+            log_worker: WorkerThread::start("archive-log")?,
+            snapshot_worker: WorkerThread::start("archive")?,
+            claimed: Mutex::default(),
+            complete_at: Mutex::new(clock::monotonic()),
+            outdated: Mutex::new((BTreeSet::new(), clock::monotonic())),
             waiting: Mutex::new(ArchiveQueue::open(wal, snap, WAITING_BYTES_MAX)?),
             pending: AtomicU64::new(0),
             lacks_snapshot: AtomicBool::new(false),
             hold_error: Mutex::default(),
-            copy_error: Mutex::default(),
+            log_error: Mutex::default(),
+            snapshot_error: Mutex::default(),
             path: target.display().to_string(),
-        })
+        }))
     }
 
-    /// Starts the archive thread, which runs until the process ends.
-    ///
-    /// # Errors
-    /// The member's own directories can't be used, or the thread can't be created.
-    pub fn begin(directory: &DataDir, target: &Path) -> io::Result<Arc<Self>> {
-        let (wal, snap) = (directory.wal().path(), directory.snap().path());
-        let archive = Arc::new(Self::new(wal, snap, target)?);
-        let (copier, own) = (ArchiveCopier::new(wal, snap, target), Arc::clone(&archive));
-        let run = move || {
-            // Without the permission to change its priority, the thread runs at normal priority.
-            let _ = rustix::process::nice(NICENESS);
-            loop {
-                own.hold();
-                own.copy_files(&copier);
-                // Updates the number of waiting files.
-                own.hold();
-                std::thread::sleep(PAUSE);
-            }
-        };
-        std::thread::Builder::new().name("archive".to_owned()).spawn(run)?;
-        Ok(archive)
+    /// The time for which the archive may lack writes.
+    pub fn age(&self) -> Duration {
+        lock(&self.complete_at).elapsed()
     }
 
     /// The directory of the archive.
@@ -88,53 +180,99 @@ impl Archive {
 
     /// Preserves all finished files until they are archived. Blocks for the member's own disk, but not for the archive.
     pub fn hold(&self) {
-        match self.waiting.lock().unwrap_or_else(PoisonError::into_inner).scan() {
-            Ok(Backlog { files, given_up }) => {
-                self.pending.store(files, Ordering::Relaxed);
-                if given_up.iter().any(|name| parse_snapshot_name(name).is_some()) {
-                    self.lacks_snapshot.store(true, Ordering::Relaxed);
-                }
-                if !given_up.is_empty() {
-                    tracing::error!(
-                        "the archive {} will lack {}, because the files that wait for it need too much space",
-                        self.path,
-                        given_up.join(", ")
-                    );
-                }
-                self.hold_error.lock().unwrap_or_else(PoisonError::into_inner).clear();
-            }
-            Err(error) => self.log_error(&self.hold_error, &error),
-        }
+        self.try_hold();
     }
 
-    fn copy_files(&self, copier: &ArchiveCopier) {
-        match copier.copy_queued() {
-            Ok(gap) => {
-                if let Some(Gap(newest, next)) = gap {
-                    tracing::error!(
-                        "the archive {} lacks the segments between {newest} and {next}, which were deleted before they were \
-                         copied",
-                        self.path
-                    );
-                }
-                self.copy_error.lock().unwrap_or_else(PoisonError::into_inner).clear();
-            }
-            Err(error) => self.log_error(&self.copy_error, &error),
+    fn try_hold(&self) -> bool {
+        let mut waiting = lock(&self.waiting);
+        let Some(Backlog { files, given_up }) = self.report(&self.hold_error, waiting.scan()) else { return false };
+
+        self.pending.store(files, Ordering::Relaxed);
+        if given_up.iter().any(|name| parse_snapshot_name(name).is_some()) {
+            self.lacks_snapshot.store(true, Ordering::Relaxed);
         }
+        if !given_up.is_empty() {
+            tracing::error!(
+                "the archive {} will lack {}, because the files that wait for it need too much space",
+                self.path,
+                given_up.join(", ")
+            );
+        }
+        true
+    }
+
+    /// Returns whether the archive has the log up to `end`.
+    fn copy_log(&self, end: (SegmentSeq, u64)) -> bool {
+        let mut report_gap = |Gap(newest, next)| {
+            tracing::error!(
+                "the archive {} lacks the segments between {newest} and {next}, which were deleted before they were copied",
+                self.path
+            );
+        };
+        let copied = self.claim().and_then(|()| {
+            // This comes first, because it makes room on a full disk.
+            self.remove_outdated()?;
+            Ok(self.try_hold() && self.writer.copy_log(end, &mut report_gap)?)
+        });
+
+        // Updates the number of waiting files.
+        self.hold();
+        self.report(&self.log_error, copied) == Some(true)
+    }
+
+    fn claim(&self) -> io::Result<()> {
+        let id = self.writer.claim(&new_id(self.identity));
+        let earlier = std::mem::replace(&mut *lock(&self.claimed), id.as_ref().ok().cloned());
+        if earlier != Some(id?) {
+            lock(&self.waiting).forget();
+        }
+        Ok(())
+    }
+
+    fn is_claimed(&self) -> bool {
+        self.writer.id().is_ok_and(|id| id.is_some() && id == *lock(&self.claimed))
+    }
+
+    fn remove_outdated(&self) -> io::Result<()> {
+        let (pieces, found_at) = &mut *lock(&self.outdated);
+        if found_at.elapsed() < OUTDATED_PAUSE {
+            return Ok(());
+        }
+        *found_at = clock::monotonic();
+        self.writer.remove_outdated(pieces)
+    }
+
+    fn copy_snapshots(&self) -> bool {
+        let is_copied = self.is_claimed() && self.report(&self.snapshot_error, self.writer.copy_snapshots()).is_some();
+        self.hold();
+        is_copied
+    }
+
+    /// Returns false if the archive isn't available.
+    fn expire(&self, retention: Duration) -> bool {
+        let is_claimed = self.is_claimed();
+        if is_claimed {
+            let since = UnixNanos::new(clock::now().get().saturating_sub(nanos(retention)));
+            if let Err(error) = self.writer.expire(since) {
+                tracing::error!("cannot remove expired files from the archive {}: {error}", self.path);
+            }
+        }
+        is_claimed
     }
 
     /// Logs an error, unless it equals `last`.
-    fn log_error(&self, last: &Mutex<String>, error: &io::Error) {
-        let text = error.to_string();
-        let mut last = last.lock().unwrap_or_else(PoisonError::into_inner);
-        if *last != text {
+    fn report<T>(&self, last: &Mutex<String>, result: io::Result<T>) -> Option<T> {
+        let text = result.as_ref().err().map(ToString::to_string).unwrap_or_default();
+        let mut last = lock(last);
+        if result.is_err() && *last != text {
             let most = WAITING_BYTES_MAX >> 20;
             tracing::error!(
                 "cannot archive to {}: {text}; up to {most} MiB each of segments and snapshots are kept for it",
                 self.path
             );
-            *last = text;
         }
+        *last = text;
+        result.ok()
     }
 }
 
@@ -143,7 +281,7 @@ mod tests {
     use std::fs::{self, File};
 
     use ringd_storage::format::segment_name;
-    use ringd_storage::ids::{RaftIndex, SegmentSeq};
+    use ringd_storage::ids::{ClusterId, MemberId, RaftIndex};
     use tracing::span::{Attributes, Id, Record};
     use tracing::{Event, Metadata, Subscriber};
 
@@ -179,7 +317,8 @@ mod tests {
         let scratch = tempfile::tempdir().expect("a scratch directory");
         let [wal, snap, target] = ["wal", "snap", "archive"].map(|name| scratch.path().join(name));
         [&wal, &snap].into_iter().for_each(|directory| fs::create_dir(directory).expect("a directory"));
-        let archive = Archive::new(&wal, &snap, &target).expect("an empty queue");
+        let identity = Identity { cluster: ClusterId::new(1), member: MemberId::new(1) };
+        let archive = Archive::new(&wal, &snap, &target, identity).expect("an empty queue");
         for number in [1, 2] {
             File::create(wal.join(segment_name(SegmentSeq::new(number), RaftIndex::new(number)))).expect("a segment");
         }
@@ -187,12 +326,10 @@ mod tests {
         fs::remove_dir_all(&snap).expect("a directory");
         // The archive can't be created, because this is a file.
         File::create(&target).expect("a file");
-        let copier = ArchiveCopier::new(&wal, &snap, &target);
         let logged = Arc::new(AtomicU64::new(0));
         tracing::subscriber::with_default(MessageCounter(Arc::clone(&logged)), || {
             for _ in 0..3 {
-                archive.hold();
-                archive.copy_files(&copier);
+                assert!(!archive.copy_log((SegmentSeq::new(2), 0)) && !archive.copy_snapshots());
             }
         });
         assert_eq!(logged.load(Ordering::Relaxed), 2, "one message for each disk");

@@ -1,6 +1,7 @@
 //! Tests of the files that the storage crate writes. They share one binary, because the generic code of the crate is
 //! compiled for each binary.
 
+mod archive;
 mod bolt_rules;
 mod change_index;
 mod common;

@@ -141,6 +141,14 @@ groups:
           summary: "{{ $labels.instance }} has {{ $value }} damaged values that no other member has supplied."
           description: The log names the keys. Write them again, or restore a backup. See operating.md in the manual.
 
+      - alert: RingdArchiveStale
+        expr: ringd_archive_age_seconds > 10
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The archive of {{ $labels.instance }} is {{ $value | humanizeDuration }} behind."
+          description: Check the member's log, and the speed of the archive's disk. See archive.md in the manual.
+
       - alert: RingdArchiveBehind
         expr: ringd_archive_pending > 0
         for: 30m

@@ -49,6 +49,7 @@ pub fn scrape(front: &Frontend) -> Scrape {
         syncs: front.member.disk.syncs.get(),
         wal_bytes: front.member.disk.appended_bytes(),
         disk_full: front.member.disk.is_full(),
+        archive_age_seconds: front.member.disk.archive.as_ref().map_or(0.0, |archive| archive.age().as_secs_f64()),
         archive_pending: front.member.disk.archive.as_ref().map_or(0, |archive| archive.pending()),
         damaged_values: node.damaged_values() as u64,
         state_differs: node.state_differs(),

@@ -1,0 +1,227 @@
+//! Keeps an archive up to date. Each step begins with the files that it finds, so it continues after a crash, an error, or a
+//! replacement of the archive's disk.
+//!
+//! - Only synced bytes are archived, so a crash of the member never makes its log differ from the archive.
+//! - An archive with another log is never changed. After a restore, it may be the only copy of the earlier data.
+//! - One thread may work on the log and another one on the snapshots, so that a large snapshot doesn't delay the log.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io::{self, Write as _};
+use std::path::{Path, PathBuf};
+
+use super::pieces::{self, Piece};
+use super::{ArchiveCopier, Gap, ID_NAME, create_dir, expiry, remove};
+use crate::datadir::LOCK_NAME;
+use crate::format::{Identity, PAGE_BYTES, SEGMENT_BYTES, SegmentHeader, TEMPORARY_SUFFIX, parse_segment_name};
+use crate::fs::{FsFile, FsMedium};
+use crate::ids::{SegmentSeq, UnixNanos};
+use crate::medium::{Access, Medium as _, read_vec};
+use crate::private;
+
+/// Ends the names of pieces whose segment was lost before it was archived.
+const ABANDONED_SUFFIX: &str = ".abandoned";
+/// The space that pieces leave to the member if the archive is on the disk of its log.
+const FREE_BYTES_MIN: u64 = SEGMENT_BYTES;
+
+/// The archive of a member. All methods block.
+#[derive(Debug)]
+pub struct ArchiveWriter {
+    copier: ArchiveCopier,
+    identity: Identity,
+    wal: PathBuf,
+    snap: PathBuf,
+}
+
+impl ArchiveWriter {
+    /// `wal` and `snap` are the directories of the member.
+    #[must_use]
+    pub fn new(wal: &Path, snap: &Path, target: &Path, identity: Identity) -> Self {
+        let copier = ArchiveCopier::new(wal, snap, target);
+        Self { wal: copier.target.join("wal"), snap: copier.target.join("snap"), copier, identity }
+    }
+
+    /// The ID of the archive, unless one of its directories is new or was emptied.
+    pub fn id(&self) -> io::Result<Option<String>> {
+        let read = |directory: &Path| unless_missing(fs::read_to_string(directory.join(ID_NAME)));
+        let (of_wal, of_snap) = (read(&self.wal)?, read(&self.snap)?);
+        Ok(if of_wal == of_snap { of_wal.map(|id| id.trim_end().to_owned()) } else { None })
+    }
+
+    /// Checks that the archive belongs to this log, or creates it. Returns its ID, which is `new_id` if it had none. The other
+    /// methods may only change the archive with this ID.
+    pub fn claim(&self, new_id: &str) -> io::Result<String> {
+        if self.copier.target.join(LOCK_NAME).exists() {
+            return Err(io::Error::other("it is a data directory: set --ringd-archive-dir to a new directory"));
+        }
+
+        create_dir(&self.wal)?;
+        create_dir(&self.snap)?;
+        if !self.is_continued_by_member()? {
+            return Err(io::Error::other(
+                "it has a log that this member doesn't continue, such as that of another member or from before a restore: \
+                 move its directory `member` to another place, or set --ringd-archive-dir to a new directory",
+            ));
+        }
+
+        if let Some(id) = self.id()? {
+            return Ok(id);
+        }
+        for directory in [&self.wal, &self.snap] {
+            publish(directory, ID_NAME, |file| writeln!(file, "{new_id}"))?;
+        }
+        for parent in self.copier.target.ancestors().take(2) {
+            File::open(parent)?.sync_all()?;
+        }
+        Ok(new_id.to_owned())
+    }
+
+    /// Compares the end of the archive with the member's log. Their IDs aren't enough, because a cluster that is founded again
+    /// with the same settings has the same ones, and so has an older copy of the data directory.
+    fn is_continued_by_member(&self) -> io::Result<bool> {
+        let archive = FsMedium::open(&self.wal)?;
+        let names = archive.list()?;
+        let Some((name, (seq, _))) = names.iter().rev().find_map(|name| Some((name, parse_segment_name(name)?))) else {
+            return Ok(true);
+        };
+        let read = |name: &str, offset| read_vec(&archive.open(name, Access::Read)?, offset, PAGE_BYTES as usize);
+
+        let is_sealed = self.wal.join(name).exists();
+        let pieces = if is_sealed { Vec::new() } else { pieces::needed(&names, name) };
+        let mut samples = Vec::new();
+        if pieces.first().is_none_or(|first| first.from == 0) {
+            let page = read(&pieces.first().map_or_else(|| name.clone(), Piece::name), 0)?;
+            if SegmentHeader::decode(&page).is_ok_and(|(header, _)| header.identity != self.identity) {
+                return Ok(false);
+            }
+            samples.push((0, page));
+        }
+        if let Some(last) = pieces.last() {
+            let offset = (last.to - last.from).saturating_sub(PAGE_BYTES);
+            samples.push((last.from + offset, read(&last.name(), offset)?));
+        }
+
+        let source = &self.copier.dirs[0];
+        let newest = source.names(&source.own)?.last().and_then(|name| parse_segment_name(name));
+        if newest.is_some_and(|(newest, _)| newest < seq || (newest == seq && is_sealed)) {
+            return Ok(false);
+        }
+
+        let Some((path, file)) = self.open_segment(seq)? else { return Ok(true) };
+        for (offset, bytes) in samples {
+            // A file that has lost its name may have become another segment.
+            if read_vec(&file, offset, bytes.len())? != bytes && path.exists() {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Opens a segment that the member has, or that waits for the archive.
+    fn open_segment(&self, seq: SegmentSeq) -> io::Result<Option<(PathBuf, FsFile)>> {
+        let source = &self.copier.dirs[0];
+        for directory in [&source.own, &source.held] {
+            let path = source.names(directory)?.iter().find(|name| is_segment(name, seq)).map(|it| directory.join(it));
+            if let Some(path) = path
+                && let Some(file) = unless_missing(File::open(&path))?
+            {
+                return Ok(Some((path, FsFile::new(file))));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Archives the waiting segments, and the log up to [`crate::wal::Wal::synced_end`], which must have been read before the
+    /// last [`super::ArchiveQueue::scan`]. Returns false if the member has retired that segment in the meantime.
+    pub fn copy_log(&self, (seq, end): (SegmentSeq, u64), report: &mut dyn FnMut(Gap)) -> io::Result<bool> {
+        while let Some(gap) = self.copier.copy_from(&self.copier.dirs[..1])? {
+            report(gap);
+        }
+
+        let source = &self.copier.dirs[0];
+        let sealed = source.names(&self.wal)?.pop();
+        if sealed.as_deref().and_then(parse_segment_name).is_some_and(|(sealed, _)| sealed >= seq) {
+            return Ok(true);
+        }
+        let Some((path, file)) = self.open_segment(seq)? else { return Ok(false) };
+        let segment = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+
+        let archive = FsMedium::open(&self.wal)?;
+        let names = archive.list()?;
+        if let Some(piece) = pieces::next(&names, &segment, end) {
+            let bytes = piece.to - piece.from;
+            if archive.shares_disk(&FsMedium::open(&source.own)?)? && archive.free_bytes()? < bytes + FREE_BYTES_MIN {
+                return Err(io::Error::other(
+                    "the member needs the rest of this disk: use another one for the archive",
+                ));
+            }
+
+            let copied = publish(&self.wal, &piece.name(), |copy| {
+                // `io::copy` could let the copy share blocks to which the log still writes.
+                let is_whole = pieces::copy_range(&file, piece.from..piece.to, copy, 0)? == bytes;
+                if is_whole && path.exists() { Ok(()) } else { Err(io::ErrorKind::NotFound.into()) }
+            });
+            if unless_missing(copied)?.is_none() {
+                return Ok(false);
+            }
+        }
+
+        let is_first_piece = !names.iter().any(|name| name.starts_with(&segment));
+        let newest = sealed.as_deref().and_then(parse_segment_name).map_or(SegmentSeq::ZERO, |(seq, _)| seq);
+        if is_first_piece && newest.next() < seq && names.iter().any(|name| parse_segment_name(name).is_some()) {
+            report(Gap(newest, seq));
+        }
+
+        // Readers would take the pieces of a lost segment for the end of the log.
+        let is_lost = |piece: &Piece| piece.segment < segment && Some(&piece.segment) > sealed.as_ref();
+        for name in names.iter().filter(|name| Piece::parse(name).as_ref().is_some_and(is_lost)) {
+            archive.rename(name, &format!("{name}{ABANDONED_SUFFIX}"))?;
+        }
+        Ok(true)
+    }
+
+    /// Removes the `outdated` pieces, and replaces the set by those that other files include now. The time between two calls lets
+    /// a program that lists the directory find either a piece or its replacement.
+    pub fn remove_outdated(&self, outdated: &mut BTreeSet<String>) -> io::Result<()> {
+        let names = FsMedium::open(&self.wal)?.list()?;
+        let pieces: Vec<_> = names.iter().filter_map(|name| Piece::parse(name)).collect();
+        let segments: BTreeSet<_> = pieces.iter().map(|piece| &piece.segment).collect();
+        let unsealed = segments.into_iter().filter(|segment| !self.wal.join(segment).exists());
+        let needed: Vec<_> = unsealed.flat_map(|segment| pieces::needed(&names, segment)).collect();
+
+        let found = pieces.iter().filter(|piece| !needed.contains(piece)).map(Piece::name).collect();
+        let earlier = std::mem::replace(outdated, found);
+        earlier.intersection(outdated).try_for_each(|name| remove(&self.wal.join(name)))
+    }
+
+    /// Archives the waiting snapshots.
+    pub fn copy_snapshots(&self) -> io::Result<()> {
+        self.copier.copy_from(&self.copier.dirs[1..]).map(drop)
+    }
+
+    /// Removes files that aren't needed to restore the states from `since` on.
+    pub fn expire(&self, since: UnixNanos) -> io::Result<()> {
+        expiry::expire(&FsMedium::open(&self.wal)?, &FsMedium::open(&self.snap)?, since)
+    }
+}
+
+fn is_segment(name: &str, seq: SegmentSeq) -> bool {
+    parse_segment_name(name).is_some_and(|(found, _)| found == seq)
+}
+
+fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+/// Creates a file that gets its name when it is durable. The temporary name is always the same, so crashes leave at most one.
+fn publish(directory: &Path, name: &str, write: impl FnOnce(&mut File) -> io::Result<()>) -> io::Result<()> {
+    let partial = directory.join(format!("next{TEMPORARY_SUFFIX}"));
+    let mut file = private::create(&partial)?;
+    write(&mut file).and_then(|()| file.sync_all()).inspect_err(|_| drop(fs::remove_file(&partial)))?;
+
+    fs::rename(&partial, directory.join(name))?;
+    File::open(directory)?.sync_all()
+}
