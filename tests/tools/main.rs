@@ -8,6 +8,7 @@ mod archive;
 mod backup;
 mod change_index;
 mod damaged_values;
+mod decoded_history;
 mod erase_history;
 mod errors;
 mod etcd_files;

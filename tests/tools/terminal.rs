@@ -95,6 +95,7 @@ fn ringctl_escapes_text_only_for_terminals() {
         r#"role revoke-permission "$H" "$H""#,
         r#"user passwd "$H""#,
         "log --prefix ''",
+        "log --prefix '' -p",
         r#"snapshot status "$H""#,
     ] {
         // `script` never ends the input of a prompt.
