@@ -34,18 +34,17 @@ struct Values {
     after: Option<Vec<u8>>,
     removes: bool,
     /// False for refused requests, and if a value is damaged, which would look like a missing key.
-    has_diff: bool,
+    is_comparable: bool,
 }
 
 impl Values {
     fn of(change: &LoggedChange<'_>) -> Option<Self> {
-        let is_damaged = ["valueDamaged", "prevValueDamaged"].iter().any(|mark| change.details.contains_key(*mark));
         (change.before.is_some() || change.value.is_some()).then(|| Self {
             key: change.key.to_vec(),
             before: change.before.as_deref().map(<[u8]>::to_vec),
             after: change.value.map(<[u8]>::to_vec),
             removes: change.removes,
-            has_diff: change.refused.is_none() && !is_damaged,
+            is_comparable: change.refused.is_none() && !change.has_damaged_value(),
         })
     }
 
@@ -97,8 +96,9 @@ impl ChangePrinter {
 
     pub fn print(&mut self, change: PendingChange, out: &mut Out) -> io::Result<()> {
         let values = change.values.as_ref();
-        let manager = values.and_then(Values::manager);
-        let diff = values.filter(|values| self.patch && values.has_diff).map(|values| {
+        let compared = values.filter(|values| values.is_comparable);
+        let manager = compared.and_then(Values::manager);
+        let diff = compared.filter(|_| self.patch).map(|values| {
             ringd_values::diff(&values.key, values.before.as_deref(), values.after.as_deref(), self.secrets)
         });
 
