@@ -175,14 +175,10 @@ impl StoppedMember {
     }
 
     /// Compares the index with the replay. Returns the actions that it has, and whether it has gaps.
-    fn compare(&self) -> (BTreeSet<String>, bool) {
+    fn compare(&self, replays: &[(KeyFilter<'_>, Vec<(RaftIndex, Value)>)]) -> (BTreeSet<String>, bool) {
         let (mut reader, mut actions, mut has_gaps) = (self.reader(), BTreeSet::new(), false);
-        let keys = KEYS.into_iter().chain(["/t/u"]).map(|key| (key, false, false));
-        let prefixes = [("", true, false), ("", true, true), ("/a", true, false), ("/a/b/", true, true)];
-
-        for (key, is_prefix, only_removals) in keys.chain(prefixes) {
-            let filter = KeyFilter { key: key.as_bytes(), is_prefix, v2: true, v3: true, only_removals };
-            let (replayed, mut done) = (self.replayed(filter), RaftIndex::ZERO);
+        for &(filter, ref replayed) in replays {
+            let (key, mut done) = (filter.key.escape_ascii(), RaftIndex::ZERO);
             while done < ALL_ENTRIES {
                 match reader.span(done.next(), filter) {
                     Span::Missing { last, .. } => (done, has_gaps) = (last, has_gaps || last < ALL_ENTRIES),
@@ -258,7 +254,18 @@ fn the_index_has_the_changes_of_a_replay() {
     server.kill();
 
     let member = StoppedMember::of(&instance);
-    let (actions, has_gaps) = member.compare();
+    let keys = KEYS.into_iter().chain(["/t/u"]).map(|key| (key, false, false));
+    let prefixes = [("", true, false), ("", true, true), ("/a", true, false), ("/a/b/", true, true)];
+    let filters = keys.chain(prefixes).map(|(key, is_prefix, only_removals)| KeyFilter {
+        key: key.as_bytes(),
+        is_prefix,
+        v2: true,
+        v3: true,
+        only_removals,
+    });
+    let replays: Vec<_> = filters.map(|filter| (filter, member.replayed(filter))).collect();
+
+    let (actions, has_gaps) = member.compare(&replays);
     let v2 = ["create", "delete", "expire", "refresh", "set", "update"].map(|action| format!("V2 {action}"));
     let v3 = ["delete", "expire", "put"].map(|action| format!("V3 {action}"));
     assert_eq!((actions, has_gaps), (v2.into_iter().chain(v3).collect(), false));
@@ -273,7 +280,7 @@ fn the_index_has_the_changes_of_a_replay() {
     for first in 0..2 {
         let mut thinned = open(RaftIndex::ZERO);
         after_snapshots.clone().skip(first).step_by(2).for_each(|block| thinned.append(block, 0).expect("a write"));
-        assert!(member.compare().1);
+        assert!(member.compare(&replays).1);
         assert!(member.compare_moments() > 0);
     }
 }
@@ -290,6 +297,7 @@ fn searches_survive_restarts_and_a_damaged_or_deleted_index() {
     for is_damaged in [false, true] {
         write_until_stored(&instance, &format!("/before-{is_damaged}"));
         server.kill();
+        assert!(is_in_files(&instance, "/before-false"), "a restart keeps the index");
         for file in files(&instance).iter().filter(|_| is_damaged) {
             flip_bit(file, file.metadata().expect("a file").len() / 4);
         }
@@ -363,7 +371,13 @@ fn deletions_in_several_steps_have_all_notes_or_none() {
 
     let member = StoppedMember::of(&instance);
     let filter = KeyFilter { key: b"", is_prefix: true, v2: true, v3: true, only_removals: true };
-    let (mut reader, replayed) = (member.reader(), member.replayed(filter));
-    assert!(matches!(reader.span(replayed[0].0, filter), Span::Indexed { changes, .. } if changes.len() == 2000));
-    assert!(matches!(reader.span(replayed[2000].0, filter), Span::Missing { last, .. } if last < ALL_ENTRIES));
+    let (mut reader, mut done, mut deletions, mut gaps) = (member.reader(), RaftIndex::ZERO, 0, 0);
+    loop {
+        match reader.span(done.next(), filter) {
+            Span::Indexed { end, changes, .. } => (done, deletions) = (end.after, deletions + changes.len()),
+            Span::Missing { last: ALL_ENTRIES, .. } => break,
+            Span::Missing { last, .. } => (done, gaps) = (last, gaps + 1),
+        }
+    }
+    assert!(deletions == 2000 && gaps > 0, "{deletions} deletions, {gaps} gaps");
 }
