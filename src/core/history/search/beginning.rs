@@ -6,6 +6,7 @@ use ringd_storage::ids::{RaftIndex, UnixNanos};
 use ringd_storage::log_reader::LogReader;
 use ringd_storage::payload::Proposal;
 use ringd_storage::record::{EntryKind, Record};
+use ringd_storage::snapshot;
 
 use crate::history::kept;
 use crate::replay::{HistoryError, HistoryStart, IsWanted, LogHistory, PointInTime, oldest_start};
@@ -73,16 +74,31 @@ fn open_log_before(
 ) -> Result<LogHistory<FsMedium>, HistoryError> {
     // If there is no directory for snapshots, the directory of the log is used, which contains no snapshots.
     let snap = dirs.snap.as_ref().unwrap_or(&dirs.wal);
-    // The revision of a snapshot is only known after it was loaded.
-    let is_revision = matches!(point, PointInTime::Revision(_));
-    let mut before = if is_revision { PointInTime::Raft(RaftIndex::new(u64::MAX)) } else { point };
+    let open =
+        |before| LogHistory::open_in_background(&dirs.wal, snap.clone(), Some(before), IsWanted::clone(is_wanted));
+    if !matches!(point, PointInTime::Revision(_)) {
+        return open(point);
+    }
+
+    // The first entry of each section. If the directory can't be listed, `open` reports it.
+    let snapshots = snapshot::list(snap).unwrap_or_default();
+    let mut sections = vec![RaftIndex::ZERO];
+    sections.extend(snapshots.iter().map(|(marker, _)| marker.index.next()));
+
+    // The revision of a snapshot is only known after it was loaded. The bisection begins with the newest one, which most requests need.
+    let (mut candidates, mut tried) = (0..sections.len(), sections.len() - 1);
     loop {
-        let history =
-            LogHistory::open_in_background(&dirs.wal, snap.clone(), Some(before), IsWanted::clone(is_wanted))?;
+        let history = open(PointInTime::Raft(sections[tried]))?;
         let start = history.beginnings()[0];
-        if !is_revision || start.knows(point) || start.after <= history.oldest().after {
+        if start.knows(point) || start.after <= history.oldest().after || tried == candidates.start {
+            candidates.start = tried;
+        } else {
+            candidates.end = tried;
+        }
+
+        if candidates == (tried..tried + 1) {
             return Ok(history);
         }
-        before = PointInTime::Raft(start.after);
+        tried = candidates.start.midpoint(candidates.end);
     }
 }
