@@ -28,11 +28,11 @@ const KEYS: [&str; 8] = ["/a", "/a/b", "/a/b/c", "/a/b/d", "/a/e", "/ab", "/f/g"
 const ALL_ENTRIES: RaftIndex = RaftIndex::new(u64::MAX);
 
 /// Each snapshot ends a block.
-fn instance() -> Instance {
+pub fn instance() -> Instance {
     Instance::with_flags(&["--snapshot-count", "40", "--max-snapshots", "0"])
 }
 
-fn directory(instance: &Instance) -> PathBuf {
+pub fn directory(instance: &Instance) -> PathBuf {
     instance.data_dir.join("member/index")
 }
 
@@ -45,7 +45,7 @@ fn is_in_files(instance: &Instance, key: &str) -> bool {
 }
 
 /// Writes a new key until it is in the files of the index, and with it all earlier changes.
-fn write_until_stored(instance: &Instance, key: &str) {
+pub fn write_until_stored(instance: &Instance, key: &str) {
     let mut client = instance.connect();
     wait_until("the index has the key", || {
         (0..10).for_each(|_| drop(client.request("PUT", &format!("/v2/keys{key}"), "value=1")));
@@ -135,14 +135,14 @@ impl RandomWriter {
 }
 
 /// The files of a stopped member.
-struct StoppedMember(ReadOnlyDirs);
+pub struct StoppedMember(pub ReadOnlyDirs);
 
 impl StoppedMember {
-    fn of(instance: &Instance) -> Self {
+    pub fn of(instance: &Instance) -> Self {
         Self(ReadOnlyDirs::find(&instance.data_dir).expect("a data directory"))
     }
 
-    fn snap(&self) -> FsMedium {
+    pub fn snap(&self) -> FsMedium {
         self.0.snap.clone().expect("snapshots")
     }
 
@@ -154,7 +154,7 @@ impl StoppedMember {
         ChangeIndex::new(self.replay().identity(), self.0.wal.clone(), self.snap(), ALL_ENTRIES)
     }
 
-    fn reader(&self) -> IndexReader {
+    pub fn reader(&self) -> IndexReader {
         self.index().reader(&self.0)
     }
 

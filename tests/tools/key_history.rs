@@ -1,9 +1,8 @@
 //! The history of keys over the API: `/history`, `/history/at`, and `log`, `show` and `restore` of `ringctl`.
 
-use std::io::{BufRead as _, BufReader, Read as _};
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::process::{Command, Stdio};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 use base64::Engine as _;
@@ -11,20 +10,20 @@ use base64::engine::general_purpose::STANDARD;
 use ringd_messages::{DeleteRangeRequest, PutRequest};
 use ringd_testkit::cluster::Cluster;
 use ringd_testkit::v3::put_request;
-use ringd_testkit::{Client, HttpResponse, Instance, PATIENCE, StopOnDrop, connect_from, wait_until};
+use ringd_testkit::{Client, HttpResponse, Instance, PATIENCE, connect_from, wait_until};
 use serde_json::{Value, json};
 
 use crate::grpc::GrpcClient;
 use crate::{ProcessGroup, RINGCTL, all_text, ringctl, ringctl_with, text};
 
 /// Sends a GET request for `localhost`, because `/history` refuses unknown host names.
-fn ask(address: SocketAddr, target: &str, headers: &str) -> HttpResponse {
+pub fn ask(address: SocketAddr, target: &str, headers: &str) -> HttpResponse {
     let mut client = Client::connect(address, PATIENCE).expect("a connection");
     client.send(format!("GET {target} HTTP/1.1\r\nHost: localhost\r\n{headers}\r\n"));
     client.receive()
 }
 
-fn address(instance: &Instance) -> SocketAddr {
+pub fn address(instance: &Instance) -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], instance.client_port))
 }
 
@@ -41,11 +40,11 @@ pub fn history(instance: &Instance, target: &str) -> (Vec<Value>, Value) {
     (found, last)
 }
 
-fn strings<'a>(found: &'a [Value], name: &str) -> Vec<&'a str> {
+pub fn strings<'a>(found: &'a [Value], name: &str) -> Vec<&'a str> {
     found.iter().map(|change| change[name].as_str().unwrap_or_default()).collect()
 }
 
-fn grpc(instance: &Instance) -> GrpcClient {
+pub fn grpc(instance: &Instance) -> GrpcClient {
     GrpcClient::open(&format!("127.0.0.1:{}", instance.client_port)).expect("a connection")
 }
 
@@ -168,13 +167,13 @@ fn values_can_have_any_bytes_and_sizes() {
 }
 
 /// Receives lines of a response that doesn't end.
-struct Lines {
+pub struct Lines {
     client: Client,
     pending: Vec<u8>,
 }
 
 impl Lines {
-    fn begin(address: SocketAddr, target: &str, headers: &str) -> Self {
+    pub fn begin(address: SocketAddr, target: &str, headers: &str) -> Self {
         let mut client = Client::connect(address, PATIENCE).expect("a connection");
         client.send(format!("GET {target} HTTP/1.0\r\nHost: localhost\r\n{headers}\r\n"));
         let head = client.receive_head().expect("a response");
@@ -183,7 +182,7 @@ impl Lines {
     }
 
     /// The next line, or `None` at the end of the response.
-    fn next(&mut self) -> Option<Value> {
+    pub fn next(&mut self) -> Option<Value> {
         loop {
             if let Some(end) = self.pending.iter().position(|byte| *byte == b'\n') {
                 let line: Vec<u8> = self.pending.drain(..=end).collect();
@@ -554,6 +553,36 @@ fn a_deleted_key_is_explained_and_restored() {
     }
 }
 
+/// Returns the URL of a proxy that changes `/a` in both APIs before it passes on a request for an earlier value.
+fn proxy_that_changes_the_key(member: SocketAddr) -> String {
+    let pass_requests = move |mut client: TcpStream, mut server: TcpStream| {
+        let mut buffer = [0; 4096];
+        while let Ok(length @ 1..) = client.read(&mut buffer) {
+            if buffer[..length].starts_with(b"GET /history/at") {
+                Client::connect(member, PATIENCE).expect("a connection").request("PUT", "/v2/keys/a", "value=new");
+                let v3 = GrpcClient::open(&member.to_string()).expect("a connection");
+                v3.call(&put_request("/a", "new")).expect("a put");
+            }
+            server.write_all(&buffer[..length]).ok();
+        }
+    };
+
+    let listener = TcpListener::bind(("127.0.0.1", 0)).expect("a port");
+    let url = format!("http://{}", listener.local_addr().expect("an address"));
+    thread::spawn(move || {
+        for client in listener.incoming().flatten() {
+            let server = TcpStream::connect(member).expect("a connection");
+            let [from_client, to_server] = [&client, &server].map(|socket| socket.try_clone().expect("a socket"));
+            thread::spawn(move || pass_requests(from_client, to_server));
+            thread::spawn(move || {
+                std::io::copy(&mut &server, &mut &client).ok();
+                client.shutdown(Shutdown::Both).ok();
+            });
+        }
+    });
+    url
+}
+
 #[test]
 fn restore_never_overwrites_a_newer_change() {
     let instance = Instance::new();
@@ -562,21 +591,9 @@ fn restore_never_overwrites_a_newer_change() {
     v3.call(&put_request("/a", "old")).expect("a put");
     let index = instance.request("PUT", "/v2/keys/a", "value=old").etcd_index().to_string();
     let endpoints = instance.client_url();
-    for (api, at) in [("2", index.as_str()), ("3", "rev:2")] {
-        let is_done = AtomicBool::new(false);
-        let output = thread::scope(|scope| {
-            let _stop = StopOnDrop(&is_done);
-            // The key changes many times while the server searches.
-            scope.spawn(|| {
-                let (mut client, v3) = (instance.connect(), grpc(&instance));
-                while !is_done.load(Ordering::Relaxed) {
-                    client.request("PUT", "/v2/keys/a", "value=new");
-                    v3.call(&put_request("/a", "new")).expect("a put");
-                }
-            });
-            wait_until("the first new value", || instance.request("GET", "/v2/keys/a", "").text().contains("new"));
-            ringctl(api, &["--endpoints", &endpoints, "restore", "/a", "--at", at])
-        });
+    let proxy = proxy_that_changes_the_key(address(&instance));
+    for (api, at, flags) in [("2", index.as_str(), &["--no-sync"][..]), ("3", "rev:2", &[])] {
+        let output = ringctl(api, &[flags, &["--endpoints", &proxy, "restore", "/a", "--at", at]].concat());
         assert!(!output.status.success() && text(&output.stdout).is_empty(), "{output:?}");
         assert!(all_text(&output).contains("/a has changed since it was read"), "{output:?}");
     }

@@ -24,6 +24,7 @@ mod private_files;
 mod recipes;
 mod ringbench;
 mod ringctl;
+mod searches;
 mod terminal;
 mod top;
 mod volumes;
