@@ -61,7 +61,7 @@ pub struct EntryChanges {
 }
 
 /// Reads a value from a snapshot file.
-type ReadValue = Box<dyn Fn(&v3::KeyValue) -> Option<v3::KeyValue>>;
+pub(crate) type ReadValue = Box<dyn Fn(&v3::KeyValue) -> Option<v3::KeyValue>>;
 
 /// Returns false when the reader of a history has left.
 pub type IsWanted = Rc<dyn Fn() -> bool>;
@@ -183,6 +183,17 @@ impl Replay {
                 kv.name()
             )
         })
+    }
+
+    /// Takes the access to the snapshot files, so that values can be read after this state is dropped.
+    pub(crate) fn take_value_reader(&mut self) -> Option<ReadValue> {
+        self.read_value.take()
+    }
+
+    /// The revision that `point` names, if this state still has the v3 keys of that revision. They can be older than the log.
+    pub fn kept_revision(&self, point: PointInTime) -> Option<Revision> {
+        let (PointInTime::Revision(revision), mvcc) = (point, &self.machine.mvcc) else { return None };
+        (mvcc.compacted().max(Revision::new(1))..=mvcc.revision()).contains(&revision).then_some(revision)
     }
 
     /// The value of a node of the v2 API. `None` for a directory.

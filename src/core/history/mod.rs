@@ -17,3 +17,4 @@ pub mod progress;
 pub mod search;
 pub mod select;
 pub mod text;
+pub mod undo;

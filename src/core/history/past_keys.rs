@@ -6,9 +6,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ringd_storage::datadir::ReadOnlyDirs;
 use ringd_storage::fs::FsMedium;
-use ringd_storage::ids::{RaftIndex, UnixNanos};
-use ringd_storage::payload::v3::{KeyRange, Range};
-use serde_json::{Map, Value};
+use ringd_storage::ids::{RaftIndex, Revision, UnixNanos};
+use ringd_storage::payload::v3::KeyRange;
+use serde_json::{Map, Value, json};
 
 use super::change::{ApiVersion, put_text};
 use super::entries::KeyEntry;
@@ -19,7 +19,7 @@ use super::select::with_prefix_range;
 use crate::machine::Machine;
 use crate::replay::{HistoryError, HistoryStart, IsWanted, LogHistory, PointInTime, Replay};
 use crate::v2::NodeRef;
-use crate::v3::{Body, KeyValue};
+use crate::v3::KeyValue;
 
 /// Number of entries between two checks whether the result is still wanted.
 const ENTRIES_PER_CHECK: u32 = 64;
@@ -27,8 +27,8 @@ const ENTRIES_PER_CHECK: u32 = 64;
 /// The last key of a page. Keys are sorted by their bytes, and equal keys by their API.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct KeyCursor {
-    key: Vec<u8>,
-    api: ApiVersion,
+    pub(super) key: Vec<u8>,
+    pub(super) api: ApiVersion,
 }
 
 impl KeyCursor {
@@ -95,12 +95,12 @@ pub fn read_past_keys_after(
     query: &PastKeysQuery,
     is_wanted: &IsWanted,
 ) -> Result<Vec<Vec<u8>>, HistoryError> {
-    let (mut history, _) = state_at(dirs, bounds, query.at, is_wanted)?;
-    let at = position(&current_position(&mut history, UnixNanos::ZERO));
+    let PastState { mut history, apis, revision, at } = PastState::open(dirs, bounds, query, is_wanted)?;
+    let query = &PastKeysQuery { apis, ..query.clone() };
     let replay = history.replay();
     let (mut lines, next) = match &query.page {
-        Some(page) => read_page(replay, query, page),
-        None => (read_key(replay, query)?, None),
+        Some(page) => read_page(replay, revision, query, page),
+        None => (read_key(replay, revision, query)?, None),
     };
     let mut end = Map::from_iter([("end".to_owned(), true.into()), ("at".to_owned(), at)]);
     end.insert("apis".to_owned(), query.apis.numbers().into());
@@ -123,18 +123,69 @@ pub fn locate(
     Ok(current_position(&mut history, time))
 }
 
+/// A state that has the keys of an earlier moment.
+pub(super) struct PastState {
+    pub history: LogHistory<FsMedium>,
+    /// The requested APIs whose keys are known.
+    pub apis: ApiSet,
+    /// The revision at which v3 keys are read.
+    pub revision: Revision,
+    /// The moment, for the last line of a response.
+    pub at: Value,
+}
+
+impl PastState {
+    pub fn open(
+        dirs: &ReadOnlyDirs,
+        bounds: (HistoryStart, RaftIndex),
+        query: &PastKeysQuery,
+        is_wanted: &IsWanted,
+    ) -> Result<Self, HistoryError> {
+        let mut history = open_unless_erased(dirs, bounds.0, query.at, is_wanted)?;
+        match replay_until(&mut history, bounds, query.at, is_wanted) {
+            Ok(_) => {
+                let at = current_position(&mut history, UnixNanos::ZERO);
+                Ok(Self { history, apis: query.apis, revision: at.revision, at: position(&at) })
+            }
+            // The log lacks the moment, but the snapshot after it has all revisions since the last compaction.
+            Err(error @ (HistoryError::Before(_) | HistoryError::Missed(_))) if query.apis.v3 => {
+                let revision = history.replay().kept_revision(query.at).ok_or(error)?;
+                let at = json!({"revision": revision.get()});
+                Ok(Self { history, apis: ApiSet { v2: false, v3: true }, revision, at })
+            }
+            Err(error) => Err(error),
+        }
+    }
+}
+
 /// Opens the history, and replays its entries up to `at`. Also returns the time of the last one.
-fn state_at(
+pub(super) fn state_at(
     dirs: &ReadOnlyDirs,
-    (erased, newest): (HistoryStart, RaftIndex),
+    bounds: (HistoryStart, RaftIndex),
     at: PointInTime,
     is_wanted: &IsWanted,
 ) -> Result<(LogHistory<FsMedium>, UnixNanos), HistoryError> {
-    if !erased.knows(at) {
-        return Err(HistoryError::Before(erased));
-    }
+    let mut history = open_unless_erased(dirs, bounds.0, at, is_wanted)?;
+    let time = replay_until(&mut history, bounds, at, is_wanted)?;
+    Ok((history, time))
+}
 
-    let mut history = open_before(dirs, at, is_wanted)?;
+fn open_unless_erased(
+    dirs: &ReadOnlyDirs,
+    erased: HistoryStart,
+    at: PointInTime,
+    is_wanted: &IsWanted,
+) -> Result<LogHistory<FsMedium>, HistoryError> {
+    if erased.knows(at) { open_before(dirs, at, is_wanted) } else { Err(HistoryError::Before(erased)) }
+}
+
+/// Replays the entries up to `at`, and returns the time of the last one.
+fn replay_until(
+    history: &mut LogHistory<FsMedium>,
+    (erased, newest): (HistoryStart, RaftIndex),
+    at: PointInTime,
+    is_wanted: &IsWanted,
+) -> Result<UnixNanos, HistoryError> {
     let start = history.beginnings()[0];
     if !start.knows(at) {
         return Err(HistoryError::Before(start));
@@ -163,7 +214,7 @@ fn state_at(
         let machine = &history.replay().machine;
         return Err(HistoryError::NotYet(machine.store.index(), machine.mvcc.revision(), machine.applied));
     }
-    Ok((history, time))
+    Ok(time)
 }
 
 fn line(entry: &KeyEntry<'_>, put_value: impl FnOnce(&mut Map<String, Value>, &[u8])) -> Vec<u8> {
@@ -173,7 +224,7 @@ fn line(entry: &KeyEntry<'_>, put_value: impl FnOnce(&mut Map<String, Value>, &[
 }
 
 /// The lines of a single key, with its whole value.
-fn read_key(replay: &Replay, query: &PastKeysQuery) -> Result<Vec<Vec<u8>>, HistoryError> {
+fn read_key(replay: &Replay, revision: Revision, query: &PastKeysQuery) -> Result<Vec<Vec<u8>>, HistoryError> {
     let whole = |object: &mut Map<String, Value>, value: &[u8]| {
         put_text(object, "value", value);
         object.insert("valueBytes".to_owned(), value.len().into());
@@ -186,7 +237,7 @@ fn read_key(replay: &Replay, query: &PastKeysQuery) -> Result<Vec<Vec<u8>>, Hist
         lines.push(line(&KeyEntry::V2(node, node.key(), value), whole));
     }
     if query.apis.v3 && !query.key.is_empty() {
-        for kv in range(replay, KeyRange::one(&query.key), 1) {
+        for kv in range(replay, revision, KeyRange::one(&query.key), 1) {
             let kv = replay.with_value(&kv).map_err(HistoryError::State)?;
             lines.push(line(&KeyEntry::V3(kv), whole));
         }
@@ -195,7 +246,7 @@ fn read_key(replay: &Replay, query: &PastKeysQuery) -> Result<Vec<Vec<u8>>, Hist
 }
 
 /// The node at a v2 path, which may end with a slash.
-fn find_path<'m>(machine: &'m Machine, path: &[u8]) -> Option<NodeRef<'m>> {
+pub(super) fn find_path<'m>(machine: &'m Machine, path: &[u8]) -> Option<NodeRef<'m>> {
     let path: &[u8] = match path.strip_suffix(b"/").unwrap_or(path) {
         b"" => b"/",
         path => path,
@@ -204,16 +255,22 @@ fn find_path<'m>(machine: &'m Machine, path: &[u8]) -> Option<NodeRef<'m>> {
 }
 
 /// v3 keys, whose values may be in files.
-fn range(replay: &Replay, range: KeyRange<'_>, limit: usize) -> Vec<KeyValue> {
-    let request = Range { limit: i64::try_from(limit).unwrap_or(i64::MAX), ..Range::new(range) };
-    let Ok(Body::Range(result)) = replay.machine.mvcc.range(&request).map(|response| response.body) else {
-        return Vec::new();
-    };
-    result.kvs
+fn range(replay: &Replay, revision: Revision, range: KeyRange<'_>, limit: usize) -> Vec<KeyValue> {
+    let mut found = Vec::new();
+    replay.machine.mvcc.visit_at(&range, revision, |kv| {
+        found.push(kv.clone());
+        found.len() < limit
+    });
+    found
 }
 
 /// The lines of a page, and its last key if there are more keys.
-fn read_page(replay: &Replay, query: &PastKeysQuery, page: &PageQuery) -> (Vec<Vec<u8>>, Option<KeyCursor>) {
+fn read_page(
+    replay: &Replay,
+    revision: Revision,
+    query: &PastKeysQuery,
+    page: &PageQuery,
+) -> (Vec<Vec<u8>>, Option<KeyCursor>) {
     // An additional key shows whether there is another page.
     let limit = page.limit + 1;
     let mut found: BTreeMap<KeyCursor, KeyEntry<'_>> = BTreeMap::new();
@@ -242,9 +299,9 @@ fn read_page(replay: &Replay, query: &PastKeysQuery, page: &PageQuery) -> (Vec<V
             // A v3 key follows the equal v2 key.
             Some(KeyCursor { key, api }) if **key >= *all.key => {
                 let next = if *api == ApiVersion::V3 { [key.as_slice(), b"\0"].concat() } else { key.clone() };
-                range(replay, KeyRange { key: &next, end: all.end }, limit)
+                range(replay, revision, KeyRange { key: &next, end: all.end }, limit)
             }
-            _ => range(replay, all, limit),
+            _ => range(replay, revision, all, limit),
         });
         for kv in kvs {
             found.insert(KeyCursor { key: kv.key().to_vec(), api: ApiVersion::V3 }, KeyEntry::V3(kv));

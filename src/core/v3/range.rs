@@ -157,6 +157,11 @@ impl Mvcc {
         })
     }
 
+    /// Passes the keys that a range had at `revision` to `takes` in order, until `takes` returns false.
+    pub(crate) fn visit_at(&self, range: &KeyRange<'_>, revision: Revision, mut takes: impl FnMut(&KeyValue) -> bool) {
+        self.walk(range, |head| self.versions.visible(head, revision).is_none_or(|version| takes(&version.kv)));
+    }
+
     /// Executes a range request at once. Only suitable for small ranges that aren't sorted by value. See [`Mvcc::begin_range`].
     ///
     /// # Errors

@@ -4,6 +4,7 @@
 //! lost that way, reading fails. If the log replaces entries that were already returned, reading continues with the
 //! replacements, so raft indexes can repeat.
 
+use std::cell::Cell;
 use std::path::Path;
 
 use clap::Args;
@@ -13,7 +14,7 @@ use ringd_core::machine::Machine;
 use ringd_core::replay::{HistoryError, HistoryStart, LogHistory, PointInTime, ReplayedEntry};
 use ringd_storage::datadir::ReadOnlyDirs;
 use ringd_storage::fs::FsMedium;
-use ringd_storage::ids::{RaftIndex, UnixNanos};
+use ringd_storage::ids::{RaftIndex, Revision, UnixNanos};
 
 use crate::source::InspectedPath;
 use crate::{CommandError, DirArgs, point};
@@ -70,8 +71,29 @@ impl HistoryReader {
     pub fn at(common: &DirArgs, point: Option<PointInTime>) -> Result<Self, CommandError> {
         let dirs = directories(common)?;
         let history = retry_while_removed(&dirs, |wal, snap| LogHistory::at(wal, snap, point))?;
+        Ok(Self::stopped(dirs, history, point))
+    }
+
+    /// Like [`HistoryReader::at`], but also accepts a revision that precedes the log if the oldest state still has it. The
+    /// state's v3 keys must then be read at the returned revision.
+    pub fn at_or_after(common: &DirArgs, point: Option<PointInTime>) -> Result<(Self, Option<Revision>), CommandError> {
+        let dirs = directories(common)?;
+        let kept = Cell::new(None);
+        let history =
+            retry_while_removed(&dirs, |wal, snap| match (LogHistory::at(wal, snap.clone(), point), point) {
+                (Err(error @ HistoryError::Before(_)), Some(point @ PointInTime::Revision(_))) => {
+                    let mut oldest = LogHistory::open(wal, snap, None)?;
+                    kept.set(Some(oldest.replay().kept_revision(point).ok_or(error)?));
+                    Ok(oldest)
+                }
+                (history, _) => history,
+            })?;
+        Ok((Self::stopped(dirs, history, point), kept.get()))
+    }
+
+    fn stopped(dirs: ReadOnlyDirs, history: LogHistory<FsMedium>, point: Option<PointInTime>) -> Self {
         let span = TimeSpan { since: point, until: point };
-        Ok(Self { dirs, history, span, has_begun: true, holds_back: false, shown: RaftIndex::ZERO, first_at: None })
+        Self { dirs, history, span, has_begun: true, holds_back: false, shown: RaftIndex::ZERO, first_at: None }
     }
 
     /// The next entry, or `None` at the end of the span or of the log.

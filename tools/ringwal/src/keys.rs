@@ -90,17 +90,21 @@ fn is_directory(machine: &mut Machine, key: &str) -> bool {
 
 pub fn show(shown: &ShowArgs, notes: &mut Vec<String>, out: &mut dyn Write) -> Result<ExitStatus, CommandError> {
     let args = &shown.key;
-    let mut history = HistoryReader::at(&args.common, args.at)?;
+    let (mut history, kept) = match args.api {
+        Some(ApiVersion::V2) => (HistoryReader::at(&args.common, args.at)?, None),
+        _ => HistoryReader::at_or_after(&args.common, args.at)?,
+    };
     let note = history.note();
     history.check_end()?;
     let machine = history.machine();
 
     let mut found = Vec::new();
-    if args.api != Some(ApiVersion::V3) {
+    if args.api != Some(ApiVersion::V3) && kept.is_none() {
         found.extend(machine.store.lookup(path_of(&args.key)).ok().map(KeyEntry::of_node));
     }
     if args.api != Some(ApiVersion::V2) {
-        let range = Range::new(ringd_storage::payload::v3::KeyRange::one(args.key.as_bytes()));
+        let revision = kept.map_or(0, |revision| revision.get().cast_signed());
+        let range = Range { revision, ..Range::new(ringd_storage::payload::v3::KeyRange::one(args.key.as_bytes())) };
         if let Ok(Body::Range(result)) = machine.mvcc.range(&range).map(|response| response.body) {
             found.extend(result.kvs.into_iter().map(KeyEntry::V3));
         }

@@ -6,9 +6,11 @@
 
 use std::rc::Rc;
 
-use crate::api::history::{error_line, parse_with_view};
+use crate::api::history::{HistoryRequest, error_line, parse_with_view};
 use crate::api::history_view::HistoryView;
+use crate::api::undo;
 use crate::api::v3::status::STOPPED;
+use crate::history::undo::read_plan;
 use crate::shell::auth::history_access::{HistoryReader, Obstacle};
 use crate::shell::auth::identity::Proofs;
 use crate::shell::clients::CallId;
@@ -20,19 +22,26 @@ use crate::shell::clients::call::task::Task;
 use crate::shell::clients::frontend::Frontend;
 use crate::shell::clients::service::permissions;
 use crate::shell::host::clock;
+use crate::shell::searches::ReadPast;
 use crate::shell::searches::SearchClient;
 use crate::shell::searches::{SearchPart, SearchParts};
 use crate::wire::http_response::StreamFraming;
 use crate::wire::http_response::{JSON, JSON_LINES, ResponseHead, begin_stream};
 
 const LOST_PERMISSION: &str = "the permission to read these keys has ended";
+const NO_QUORUM: &str = "this member can't reach a quorum, which a restore needs: ask another one";
 
 /// Serves `/history/at` if `is_past` is set, and `/history` otherwise.
 pub fn serve(calls: &mut Calls, call: &HttpCall<'_>, is_past: bool, query: &[u8], out: &mut Vec<u8>) -> Next {
     let (front, head, context) = (calls.front, &call.request.head, call.context);
     let mut view = HistoryView::default();
-    let mut request = match parse_with_view(query, is_past, calls.now(), (!is_past).then_some(&mut view)) {
-        Ok(request) => request,
+    let parsed = if is_past && undo::is_requested(query) {
+        undo::parse(query, calls.now()).map(|(request, options)| (request, Some(options)))
+    } else {
+        parse_with_view(query, is_past, calls.now(), (!is_past).then_some(&mut view)).map(|request| (request, None))
+    };
+    let (mut request, undo) = match parsed {
+        Ok(parsed) => parsed,
         Err(message) => return reject(front, 400, &message, context, out),
     };
 
@@ -52,7 +61,21 @@ pub fn serve(calls: &mut Calls, call: &HttpCall<'_>, is_past: bool, query: &[u8]
 
     let state_bytes = front.member.node.borrow().memory();
     let name = reader.name(conn.caller.certificate_user().map(|user| &**user), conn.address.get());
-    match front.searches.begin(request, view, &name, state_bytes) {
+    let begun = match (request, undo) {
+        // A plan has to include all acknowledged writes.
+        (HistoryRequest::PastKeys(query), Some(options)) => match call.attempt.is_confirmed {
+            None if !calls.is_current_alone() => return Next::AfterRound(None),
+            Some(false) => Err((503, NO_QUORUM.to_owned())),
+            None | Some(true) => {
+                let read: ReadPast =
+                    Box::new(move |dirs, bounds, is_wanted| read_plan(dirs, bounds, &query, &options, is_wanted));
+                front.searches.begin_replay(read, &name, state_bytes)
+            }
+        },
+        (request, _) => front.searches.begin(request, view, &name, state_bytes),
+    };
+
+    match begun {
         Err((status, message)) => reject(front, status, &message, context, out),
         Ok((parts, client)) => {
             let next = NextPart::request(calls, call.id, parts);
