@@ -27,6 +27,7 @@ mod ringctl;
 mod searches;
 mod terminal;
 mod top;
+mod undo;
 mod volumes;
 
 use std::ffi::OsStr;

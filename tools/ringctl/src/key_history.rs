@@ -29,7 +29,7 @@ const EARLY_FAILURES_MAX: u32 = 3;
 /// A response fails early if it has an error within this time, or before all past changes have arrived.
 const EARLY: Duration = Duration::from_secs(1);
 
-const MOMENT: &str = "an index of API 2 (4711), rev:N, raft:N, a UTC time (17:48) or an age (2h)";
+pub const MOMENT: &str = "an index of API 2 (4711), rev:N, raft:N, a UTC time (17:48) or an age (2h)";
 
 pub const LOG_FLAGS: &[FlagSpec] = &[
     flag(&["by"], FlagKind::Text, "show only changes by this user"),
@@ -79,9 +79,6 @@ pub const LOG_DESCRIPTION: &str = "\
 Each line has the index or revision, the time in UTC, the change, and who made it: user, address,
 program, and the member that received the request. If authentication is enabled, only root sees
 users, addresses and programs. A note at the end says how far back the history reaches.";
-pub const RESTORE_KEY_DESCRIPTION: &str = "\
-The command fails if another client changes the key at the same time. In API 2, the restored key has
-no TTL. In API 3, it keeps its current lease. To restore several keys, see ringctl import.";
 
 /// Why a command failed.
 pub enum HistoryFailure {
@@ -325,7 +322,7 @@ fn follow(
 }
 
 /// The bytes of the field `name`. If they aren't UTF-8, the server sends them in a field with the suffix `Base64`.
-fn bytes(object: &Value, name: &str) -> Option<Vec<u8>> {
+pub fn bytes(object: &Value, name: &str) -> Option<Vec<u8>> {
     let decoded = || STANDARD.decode(object[format!("{name}Base64")].as_str()?).ok();
     object[name].as_str().map(|text| text.as_bytes().to_vec()).or_else(decoded)
 }

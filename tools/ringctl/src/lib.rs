@@ -24,6 +24,7 @@ mod other_api;
 mod output;
 mod terminal;
 mod top;
+mod undo;
 mod v2;
 mod v3;
 

@@ -8,9 +8,12 @@ use crate::erase_history;
 use crate::flags::flag_name;
 use crate::key_history::{self, HistoryFailure, HistoryKey};
 use crate::output::{self, V2Exit, V2Result};
+use crate::undo::{self, Step};
 
 /// The error codes of the v2 API for a condition that isn't met: key not found, compare failed, key already exists.
 const CONFLICTS: [u32; 3] = [KEY_NOT_FOUND, 101, 105];
+/// The error codes for a directory in the place of a key, and the reverse.
+const WRONG_KINDS: [u32; 2] = [102, 104];
 
 fn exit(failure: &HistoryFailure) -> V2Exit {
     match failure {
@@ -56,8 +59,12 @@ pub fn show(call: &Invocation) -> V2Result {
 }
 
 pub fn restore(call: &Invocation) -> V2Result {
-    let (mut client, path, _) = prepare(call)?;
+    let (mut client, path, is_json) = prepare(call)?;
     let key = HistoryKey { api: "2", key: &path };
+    if undo::has_preview(&call.flags) {
+        return restore_with_preview(call, &mut client, &key, is_json);
+    }
+
     // The current state is read before the history, so that the write fails if the key changes in the meantime.
     let current = match client.get(&path, GetOptions { quorum: true, ..GetOptions::default() }) {
         Ok(response) => response.node,
@@ -68,10 +75,11 @@ pub fn restore(call: &Invocation) -> V2Result {
         Some(node) => Condition { index: node.modified_index, ..Condition::default() },
         None => Condition { exists: Some(false), ..Condition::default() },
     };
-    let (value, _) = key_history::past_value(&mut client, &key, &call.flags).map_err(|failure| exit(&failure))?;
+    let (value, past) = key_history::past_value(&mut client, &key, &call.flags).map_err(|failure| exit(&failure))?;
     match client.set(&path, &value, &SetOptions { condition, ..SetOptions::default() }) {
         Ok(response) => {
             print_response(&response, call.format());
+            undo::warn_if_permanent(&path, &past);
             Ok(())
         }
         Err(ClientError::Api(error)) if CONFLICTS.contains(&error.error_code) => {
@@ -79,6 +87,35 @@ pub fn restore(call: &Invocation) -> V2Result {
             Err(V2Exit::Server)
         }
         Err(error) => Err(output::call_error(&error, V2Exit::Server)),
+    }
+}
+
+fn restore_with_preview(call: &Invocation, client: &mut Client, key: &HistoryKey<'_>, is_json: bool) -> V2Result {
+    // Other commands ignore further arguments, but here one may be a misspelled `--dry-run`.
+    if let Some(further) = call.args.get(1) {
+        return Err(output::usage_error(&format!("restore takes one key, but also got {}", &**further)));
+    }
+
+    let prepared = undo::prepare(client, key, &call.flags, is_json).map_err(|failure| exit(&failure))?;
+    let Some((steps, mut report)) = prepared else { return Ok(()) };
+    for step in &steps {
+        report.record(step, write_step(client, step)).map_err(|error| output::call_error(&error, V2Exit::Server))?;
+    }
+    report.finish().map_err(|why| {
+        output::usage_error(&why);
+        V2Exit::Server
+    })
+}
+
+/// Returns false if the key has changed since the preview.
+fn write_step(client: &mut Client, step: &Step) -> Result<bool, ClientError> {
+    let exists = (step.current == 0).then_some(false);
+    let condition = Condition { index: step.current, exists, ..Condition::default() };
+    let options = SetOptions { condition, ttl: None, dir: step.value.is_none() };
+    let is_conflict = |code| CONFLICTS.contains(&code) || WRONG_KINDS.contains(&code);
+    match client.set(&step.key, step.value.as_deref().unwrap_or_default(), &options) {
+        Err(ClientError::Api(error)) if is_conflict(error.error_code) => Ok(false),
+        written => written.map(|_| true),
     }
 }
 

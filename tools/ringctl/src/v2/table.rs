@@ -5,8 +5,8 @@ use crate::command::CommandAction::{Blocking, Group};
 use crate::command::{CommandSpec, command};
 use crate::decode::{DECODE, SHOW_SECRETS};
 use crate::flags::{FlagKind, FlagSpec, flag};
-use crate::key_history::{AT, LOG_DESCRIPTION, RESTORE_KEY_DESCRIPTION, V2_LOG_FLAGS};
-use crate::{completion, erase_history, top};
+use crate::key_history::{AT, LOG_DESCRIPTION, V2_LOG_FLAGS};
+use crate::{completion, erase_history, top, undo};
 
 const TTL: FlagSpec = flag(&["ttl"], FlagKind::Int, "key time-to-live in seconds").with_default("0");
 const SORT: FlagSpec = flag(&["sort"], FlagKind::Bool, "sort the keys of a directory by name");
@@ -176,8 +176,8 @@ pub const COMMANDS: &[CommandSpec] = &[
         SHOW_SECRETS,
     ]),
     command("restore", "set a key to its value at an earlier moment", "<key>", Blocking(history::restore))
-        .with_flags(&[AT])
-        .with_description(RESTORE_KEY_DESCRIPTION),
+        .with_flags(undo::V2_FLAGS)
+        .with_description(undo::DESCRIPTION),
     command(
         "erase-history",
         "erase the history of all keys before a moment, on all members",

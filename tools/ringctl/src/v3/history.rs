@@ -9,12 +9,13 @@ use ringd_messages::{
 use super::error::{V3Error, V3Exit, V3Result};
 use super::keys::{put_fields, put_simple};
 use super::revisions::compare_revision;
-use super::rpc::RpcClient;
+use super::rpc::{RpcClient, RpcError};
 use crate::command::AsyncInvocation;
 use crate::erase_history;
 use crate::flags::Arg;
 use crate::key_history::{self, HistoryFailure, HistoryKey};
 use crate::output::lines_of;
+use crate::undo::{self, Step};
 use crate::v2::connect::keep_alive;
 
 impl From<HistoryFailure> for V3Error {
@@ -80,6 +81,10 @@ pub async fn show(call: &AsyncInvocation) -> V3Result {
 }
 
 pub async fn restore(call: &AsyncInvocation) -> V3Result {
+    if undo::has_preview(&call.flags) {
+        return restore_with_preview(call).await;
+    }
+
     let key: &[u8] = key_of(call)?.as_ref();
     let client = call.client().await?;
 
@@ -89,17 +94,15 @@ pub async fn restore(call: &AsyncInvocation) -> V3Result {
     let (revision, lease) = current.kvs.first().map_or((0, 0), |kv| (kv.mod_revision, kv.lease));
 
     let wanted = HistoryKey { api: "3", key };
-    let (value, _) = key_history::past_value(&mut http_client(&client), &wanted, &call.flags)?;
+    let (value, past) = key_history::past_value(&mut http_client(&client), &wanted, &call.flags)?;
 
     let put = PutRequest { key: key.to_vec(), value, lease, ..PutRequest::default() };
-    let txn = TxnRequest {
-        compare: vec![compare_revision(key, CompareResult::Equal, revision)],
-        success: vec![RequestOp { request: Some(RequestOpKind::RequestPut(put)) }],
-        failure: Vec::new(),
-    };
-    let response: TxnResponse = client.call(Method::Txn, &txn).await?;
+    let response = put_if_unchanged(&client, put, revision).await?;
     if !response.succeeded {
         return Err(V3Error::general(key_history::conflict(&wanted)));
+    }
+    if lease == 0 {
+        undo::warn_if_permanent(key, &past);
     }
 
     let put = response.responses.into_iter().find_map(|op| match op.response {
@@ -113,6 +116,42 @@ pub async fn restore(call: &AsyncInvocation) -> V3Result {
         |out| put_simple(out, call.printer, &response),
         |out| put_fields(out, &response),
     )
+}
+
+async fn restore_with_preview(call: &AsyncInvocation) -> V3Result {
+    let is_whole_namespace = call.flags.has("namespace") && call.args.is_empty();
+    let key: &[u8] = if is_whole_namespace { b"/registry/" } else { key_of(call)?.as_ref() };
+    let is_json = is_json(call)?;
+    let client = call.client().await?;
+
+    let prepared = undo::prepare(&mut http_client(&client), &HistoryKey { api: "3", key }, &call.flags, is_json)?;
+    let Some((steps, mut report)) = prepared else { return Ok(()) };
+
+    // Kubernetes expects a revision for each object, so each key has its own transaction.
+    for step in &steps {
+        report.record(step, write_step(&client, step).await)?;
+    }
+    report.finish().map_err(V3Error::general)
+}
+
+/// Returns false if the key has changed since the preview, or its lease has ended.
+async fn write_step(client: &RpcClient, step: &Step) -> Result<bool, RpcError> {
+    let (key, value) = (step.key.clone(), step.value.clone().unwrap_or_default());
+    let put = PutRequest { key, value, lease: step.lease, ..PutRequest::default() };
+    match put_if_unchanged(client, put, step.current.cast_signed()).await {
+        Err(error) if error.has_message("lease not found") => Ok(false),
+        response => Ok(response?.succeeded),
+    }
+}
+
+/// Writes a key if its last change has this revision. With 0, the key must not exist.
+async fn put_if_unchanged(client: &RpcClient, put: PutRequest, revision: i64) -> Result<TxnResponse, RpcError> {
+    let txn = TxnRequest {
+        compare: vec![compare_revision(&put.key, CompareResult::Equal, revision)],
+        success: vec![RequestOp { request: Some(RequestOpKind::RequestPut(put)) }],
+        failure: Vec::new(),
+    };
+    client.call(Method::Txn, &txn).await
 }
 
 pub async fn erase(call: &AsyncInvocation) -> V3Result {

@@ -8,7 +8,8 @@ use crate::command::CommandAction::{Async, Blocking, Group};
 use crate::command::{CommandSpec, command};
 use crate::decode::{DECODE, SHOW_SECRETS};
 use crate::flags::{FlagKind, FlagSpec, flag};
-use crate::key_history::{AT, LOG_DESCRIPTION, LOG_FLAGS, RESTORE_KEY_DESCRIPTION};
+use crate::key_history::{AT, LOG_DESCRIPTION, LOG_FLAGS};
+use crate::undo;
 use crate::v2::backup;
 use crate::{completion, erase_history, help, top};
 
@@ -304,8 +305,8 @@ pub const COMMANDS: &[CommandSpec] = &[
         SHOW_SECRETS,
     ]),
     command("restore", "Sets a key to its value at an earlier moment", "<key>", run!(history::restore))
-        .with_flags(&[AT])
-        .with_description(RESTORE_KEY_DESCRIPTION),
+        .with_flags(undo::V3_FLAGS)
+        .with_description(undo::DESCRIPTION),
     command(
         "erase-history",
         "Erases the history of all keys before a moment, on all members",

@@ -1,0 +1,265 @@
+//! `ringctl restore` with a preview, and the plan that the server makes for it.
+
+use std::fs::File;
+use std::io::Write as _;
+use std::process::Stdio;
+
+use ringd_testkit::v3::put_request;
+use ringd_testkit::{Instance, wait_until};
+use serde_json::{Value, json};
+
+use crate::grpc::GrpcClient;
+use crate::key_history::history;
+use crate::{ProcessGroup, RINGCTL, RINGWAL, ToolTest, all_text, is_installed, read, ringctl, ringctl_with};
+
+/// ringctl for one API of a server.
+struct Api<'a>(&'a Instance, &'static str);
+
+impl Api<'_> {
+    fn run(&self, line: &str) -> String {
+        ringctl_with(self.0, self.1, &line.split(' ').collect::<Vec<_>>())
+    }
+
+    fn fail(&self, line: &str) -> String {
+        let line = format!("--endpoints {} {line}", self.0.client_url());
+        let output = ringctl(self.1, &line.split(' ').collect::<Vec<_>>());
+        assert!(!output.status.success(), "{line}: {output:?}");
+        all_text(&output)
+    }
+
+    fn put(&self, key: &str, value: &str) {
+        if self.1 == "2" {
+            assert!(self.0.request("PUT", &format!("/v2/keys{key}"), &format!("value={value}")).status < 300);
+        } else {
+            let client = GrpcClient::open(&format!("127.0.0.1:{}", self.0.client_port)).expect("a connection");
+            client.call(&put_request(key, value)).expect("a put");
+        }
+    }
+
+    fn delete(&self, key: &str) {
+        self.run(&format!("{} {key}", if self.1 == "2" { "rm" } else { "del" }));
+    }
+
+    fn get(&self, key: &str) -> String {
+        self.run(&format!("get {key}")).lines().last().unwrap_or_default().to_owned()
+    }
+
+    fn now(&self) -> String {
+        if self.1 == "2" {
+            return self.0.request("GET", "/v2/keys/", "").etcd_index().to_string();
+        }
+        let response: Value = serde_json::from_str(&self.run("get none -w json")).expect("JSON");
+        format!("rev:{}", response["header"]["revision"])
+    }
+}
+
+#[track_caller]
+fn assert_has(output: &str, expected: &str) {
+    assert!(output.contains(expected), "{expected:?} is missing in:\n{output}");
+}
+
+#[test]
+fn a_prefix_is_restored_after_a_preview() {
+    let test = ToolTest::new();
+    for api in ["2", "3"].map(|api| Api(&test.instance, api)) {
+        ["/a/changed", "/a/d/_gone", "/a/equal", "/a/same", "/ab"].iter().for_each(|key| api.put(key, "old"));
+        let at = api.now();
+        ["/a/changed", "/a/later", "/ab"].iter().for_each(|key| api.put(key, "new"));
+        api.put("/a/equal", "old");
+        api.delete("/a/d/_gone");
+
+        let (restore, before) = (format!("restore --prefix /a/ --at {at}"), api.now());
+        let counts = format!("Preview for --at {at}: 1 to create, 1 to replace. All other keys stay.");
+        let preview = api.run(&format!("{restore} --dry-run --yes"));
+        assert_eq!(preview, format!("replace  /a/changed\ncreate   /a/d/_gone\n{counts}\n"));
+        assert_has(&api.run(&format!("restore /a/changed --at {at} --dry-run -p")), "\n+old\n");
+        assert_has(&api.fail(&restore), "nothing was restored");
+        assert_has(&api.fail(&format!("{restore} --yes --dryrun")), "dryrun");
+        assert_has(&api.fail(&format!("restore --prefix /none --at {at}")), "had no keys with the prefix /none");
+        assert_has(&api.fail("restore --prefix /a/"), "--at is missing");
+        let of_other_api = if api.1 == "2" { "rev:1" } else { "1" };
+        assert_has(&api.fail(&format!("restore --prefix /a/ --at {of_other_api} --yes")), "only API");
+        assert_eq!(api.now(), before);
+
+        assert_has(&api.run(&format!("{restore} --deleted --yes")), "Restored 1 key.");
+        assert_eq!(["/a/d/_gone", "/a/changed"].map(|key| api.get(key)), ["old", "new"]);
+        assert_has(&api.run(&format!("{restore} --yes")), "Restored 1 key.");
+        assert_eq!(["/a/changed", "/a/later", "/ab"].map(|key| api.get(key)), ["old", "new", "new"]);
+        assert_has(&api.run(&restore), "Restored 0 keys.");
+    }
+}
+
+#[test]
+fn changes_after_the_preview_are_kept() {
+    if !is_installed("script", "changes_after_the_preview_are_kept") {
+        return;
+    }
+    let test = ToolTest::new();
+    for api in ["2", "3"].map(|api| Api(&test.instance, api)) {
+        let keys = ["/a/changed", "/a/created", "/a/quiet"];
+        keys.iter().for_each(|key| api.put(key, "old"));
+        let at = api.now();
+        api.put(keys[0], "new");
+        keys[1..].iter().for_each(|key| api.delete(key));
+
+        let (line, screen) = (format!("\"$RINGCTL\" restore --prefix /a/ --at {at}"), test.path(api.1));
+        let env = [("ETCDCTL_API", api.1), ("SHELL", "/bin/sh")];
+        let mut command = test.command("script", &["-qec", &line, "/dev/null"], &env);
+        let mut terminal =
+            ProcessGroup::spawn(command.stdin(Stdio::piped()).stdout(File::create(&screen).expect("a file")));
+        wait_until("the question", || read(&screen).contains("Restore 3 keys? [y/N]"));
+
+        keys[..2].iter().for_each(|key| api.put(key, "concurrent"));
+        terminal.0.stdin.as_mut().expect("a pipe").write_all(b"y\n").expect("a terminal");
+        assert!(!terminal.wait().success());
+        assert_has(&read(&screen), "/a/created has changed since the preview");
+        assert_eq!(keys.map(|key| api.get(key)), ["concurrent", "concurrent", "old"]);
+    }
+}
+
+#[test]
+fn keys_never_lose_their_lease_without_a_warning() {
+    let test = ToolTest::new();
+    let api = Api(&test.instance, "3");
+    let [ended, alive] = ["/l/ended", "/l/alive"].map(|key| {
+        let lease = api.run("lease grant 3600").split(' ').nth(1).expect("an ID").to_owned();
+        api.run(&format!("put --lease {lease} {key} owner"));
+        lease
+    });
+    api.run(&format!("lease revoke {ended}"));
+    api.delete("/l/alive");
+
+    let output = api.run("restore --prefix /l/ --at rev:3 --yes");
+    assert_has(&output, "2 keys had a lease or a TTL, and will be restored only with --leased");
+    assert_eq!(api.run("get --prefix /l/"), "");
+    assert_has(&api.run("restore --prefix /l/ --at rev:3 --yes --leased"), "will never expire: /l/ended\n");
+    assert_has(&api.run(&format!("lease timetolive --keys {alive}")), "/l/alive");
+
+    api.delete("/l/ended");
+    assert_has(&api.run("restore /l/ended --at rev:3"), "OK\nwarning: /l/ended had a lease");
+    assert_eq!(api.run("restore /l/alive --at rev:3"), "OK\n");
+}
+
+#[test]
+fn directories_and_ttls_are_considered() {
+    let test = ToolTest::new();
+    let api = Api(&test.instance, "2");
+    for line in ["mkdir /a/empty", "mkdir --ttl 3600 /a/short", "set --ttl 3600 /a/ttl 1"] {
+        api.run(line);
+    }
+    ["/a/short/k", "/a/key", "/a/dir/k"].iter().for_each(|key| api.put(key, "old"));
+    let at = api.now();
+    api.run("rm -r /a");
+    ["/a/key/k", "/a/dir"].iter().for_each(|key| api.put(key, "new"));
+
+    let output = api.fail(&format!("restore --prefix / --at {at} --yes"));
+    for line in ["blocked  /a/dir/k", "create   /a/empty", "blocked  /a/key", "skip     /a/short/k", "skip     /a/ttl"]
+    {
+        assert_has(&output, line);
+    }
+    assert_eq!(api.run("ls --sort -p /a"), "/a/dir\n/a/empty/\n/a/key/\n");
+    assert_has(&api.run(&format!("restore /a/ttl --at {at}")), "warning: /a/ttl had a TTL");
+}
+
+#[test]
+fn a_namespace_returns_in_the_order_of_its_creation() {
+    let test = ToolTest::new();
+    let api = Api(&test.instance, "3");
+    let keys = ["/registry/namespaces/shop", "/registry/services/specs/shop/a", "/registry/example.com/carts/shop/a"];
+    let others = ["/registry/namespaces/shop2", "/registry/pods/blog/shop"];
+    keys.iter().chain(&others).for_each(|key| api.put(key, "old"));
+    let metadata = json!({"name": "a", "namespace": "shop", "deletionTimestamp": "2026-01-01T00:00:00Z"});
+    api.put(keys[2], &json!({"apiVersion": "example.com/v1", "kind": "Cart", "metadata": metadata}).to_string());
+    api.run("del --prefix /registry/");
+
+    // The option selects the v3 API.
+    let patience = [("ETCDCTL_DIAL_TIMEOUT", "60s"), ("ETCDCTL_COMMAND_TIMEOUT", "60s")];
+    let mut command = test.command(&*RINGCTL, &["restore", "--namespace", "shop", "--at", "rev:7"], &patience);
+    assert_has(&all_text(&command.output().expect("ringctl runs")), "1 key had a deletionTimestamp");
+    assert_has(&api.fail("restore --namespace= --at rev:6 --yes"), "namespace: expected a name");
+    assert_has(&api.run("restore /registry/services/ --namespace shop --at rev:6 --dry-run -w json"), r#""create":1,"#);
+
+    assert_has(&api.run("restore --namespace shop --at rev:6 --yes"), "kube-controller-manager");
+    let restored = api.run("get --prefix /registry/ --keys-only --sort-by CREATE");
+    assert_eq!(restored.split_whitespace().collect::<Vec<_>>(), keys);
+}
+
+#[test]
+fn pages_have_each_key_once_with_its_whole_value() {
+    let test = ToolTest::with_flags(&["--snapshot-count", "5", "--max-snapshots", "0"]);
+    let apis = ["2", "3"].map(|api| Api(&test.instance, api));
+    let put_all = |value: &str| apis.iter().for_each(|api| (0..4).for_each(|n| api.put(&format!("/p/{n}"), value)));
+    let long = "x".repeat(1000);
+    put_all(&long);
+    let raft = history(&test.instance, "/history?key=/p/3&limit=1").0[0]["raft"].take();
+    put_all("new");
+
+    let (mut found, mut next) = (Vec::new(), String::new());
+    loop {
+        let (page, end) =
+            history(&test.instance, &format!("/history/at?undo=true&key=/p/&prefix=true&at=raft:{raft}&limit=3{next}"));
+        assert!(page.len() <= 3 && page.iter().all(|line| line["value"] == long), "{page:?}");
+        found.extend(page.iter().map(|line| json!([line["key"], line["api"]])));
+        let Some(cursor) = end["next"].as_str() else { break };
+        next = format!("&continue={cursor}");
+    }
+    assert_eq!(found, (0..8).map(|n| json!([format!("/p/{}", n / 2), 2 + n % 2])).collect::<Vec<_>>());
+
+    // JSON needs six bytes for each of these, so they exceed a page.
+    let api = &apis[1];
+    (0..5).for_each(|n| api.put(&format!("/q/{n}"), &"\u{1}".repeat(200_000)));
+    let at = api.now();
+    api.run("del --prefix /q/");
+    assert_has(&api.run(&format!("restore --prefix /q/ --at {at} --yes")), "Restored 5 keys.");
+}
+
+#[test]
+fn a_restore_needs_permissions_and_respects_an_erasure() {
+    let test = ToolTest::with_flags(&["--bcrypt-cost", "4", "--ringd-key-history", "readers"]);
+    let api = Api(&test.instance, "3");
+    api.put("/a/k", "old");
+    api.put("/a/k", "new");
+    for line in [
+        "user add root:pw",
+        "user add ann:pw",
+        "role add reader",
+        "role grant-permission reader --prefix read /a/",
+        "user grant-role ann reader",
+        "auth enable",
+    ] {
+        api.run(line);
+    }
+
+    for selection in ["--prefix /", "--namespace shop"] {
+        assert_has(&api.fail(&format!("--user ann:pw restore {selection} --at rev:2 --dry-run")), "no permission");
+    }
+    let restore = "restore --prefix /a/ --at rev:2 --yes";
+    assert_has(&api.fail(&format!("--user ann:pw {restore}")), "The restore has stopped at /a/k");
+
+    api.run("--user root:pw erase-history --before now --yes");
+    assert_has(&api.fail(&format!("--user root:pw {restore}")), "this moment precedes");
+}
+
+#[test]
+fn revisions_before_the_log_are_found_unless_they_are_compacted() {
+    let test = ToolTest::new();
+    let (source, file) = (Api(&test.instance, "3"), test.path("saved").display().to_string());
+    // Long values stay in the snapshot file during a search.
+    let good = "good".repeat(100);
+    ["compacted", &good, "bad"].iter().for_each(|value| source.put("/config", value));
+    source.run("compaction 3");
+    source.run(&format!("snapshot save {file}"));
+
+    let copy = Instance::with_flags(&["--ringd-restore-from", &file]);
+    let _server = copy.start();
+    let api = Api(&copy, "3");
+    assert_eq!(api.run("show /config --at rev:3").trim_end(), good);
+    assert_has(&api.fail("show /config --at rev:2"), "this moment precedes");
+
+    let mut ringwal = test.command(&*RINGWAL, &["show"], &[]);
+    let shown = ringwal.arg(&copy.data_dir).args(["/config", "--at", "rev:3"]).output().expect("ringwal runs");
+    assert_has(&all_text(&shown), &good);
+
+    api.run("restore --prefix / --at rev:3 --yes");
+    assert_eq!(api.get("/config"), good);
+}
