@@ -49,7 +49,7 @@ const CSS: &str = "text/css; charset=utf-8";
 const BYTES: &str = "application/octet-stream";
 
 /// The files of the console with their paths and types.
-const FILES: [(&str, &str, &[u8]); 12] = [
+const FILES: [(&str, &str, &[u8]); 13] = [
     ("/ui/", HTML, include_bytes!("../../../../ui/index.html")),
     ("/ui/style.css", CSS, include_bytes!("../../../../ui/style.css")),
     ("/ui/app.js", JAVASCRIPT, include_bytes!("../../../../ui/app.js")),
@@ -61,6 +61,7 @@ const FILES: [(&str, &str, &[u8]); 12] = [
     ("/ui/events.js", JAVASCRIPT, include_bytes!("../../../../ui/events.js")),
     ("/ui/keys.js", JAVASCRIPT, include_bytes!("../../../../ui/keys.js")),
     ("/ui/overview.js", JAVASCRIPT, include_bytes!("../../../../ui/overview.js")),
+    ("/ui/restore.js", JAVASCRIPT, include_bytes!("../../../../ui/restore.js")),
     ("/ui/timeline.js", JAVASCRIPT, include_bytes!("../../../../ui/timeline.js")),
 ];
 
