@@ -26,6 +26,7 @@ import {
 	visible
 } from './dom.js';
 import { copyAll, deleteAll, deleteKey, editor } from './edit.js';
+import { openRestore } from './restore.js';
 
 const PAGE = 200;
 /** Longer values are shown in part, because browsers need seconds for a megabyte of text. */
@@ -177,7 +178,7 @@ const readOnlyNote = api =>
 async function directory(box, place) {
 	const { api, path } = place;
 	const isAll = path === '' || path === '/';
-	const mayWrite = !isAll && (await permissions(api, folder(api, path), true)).write;
+	const may = isAll ? {} : await permissions(api, folder(api, path), true);
 	put(
 		box,
 		el('h2', isAll ? 'All keys' : shown(path)),
@@ -187,7 +188,8 @@ async function directory(box, place) {
 			!isReadOnly(api) && linkTo('keys', { ...place, new: 1 }, 'New key'),
 			linkTo('timeline', { key: path, api, prefix: 1 }, 'Earlier changes'),
 			!isAll && !isReadOnly(api) && button('Copy all…', () => copyAll(place)),
-			mayWrite && button('Delete all…', () => deleteAll(place), { class: 'danger' })
+			may.write && may.history && button('Restore this prefix…', () => openRestore({ api, key: path, prefix: true })),
+			may.write && button('Delete all…', () => deleteAll(place), { class: 'danger' })
 		),
 		isReadOnly(api) && readOnlyNote(api)
 	);

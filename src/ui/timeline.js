@@ -22,6 +22,8 @@ import {
 	toUrl,
 	utc
 } from './dom.js';
+import { folder, parentOf } from './keys.js';
+import { openRestore } from './restore.js';
 
 const LIMIT = 200;
 /** If a log entry changes more keys, they can share a row. */
@@ -213,6 +215,38 @@ async function withDiff(change, secrets, signal) {
 	return same;
 }
 
+/** The moment after a change, or the one before it. */
+const momentOf = ({ api, index, revision }, isBefore) => (api === 3 ? `rev:${revision - isBefore}` : `${index - isBefore}`);
+
+/** Kubernetes deletes a namespace in many steps. Returns the first one if the change is among them, or else the change. */
+async function firstStep(namespace, change, signal) {
+	const query = { key: `/registry/namespaces/${namespace}`, api: 3, to: momentOf(change, 0), diff: true, limit: 50 };
+	const { found } = await search('/history', query, signal);
+	// The creation of the namespace ends the search, because earlier changes belong to another one with the same name.
+	const first = found.find(step => step.prevValueBytes === undefined || /^\+ {2}deletionTimestamp:/m.test(step.diff));
+	return first?.prevValueBytes ? first : change;
+}
+
+/** Buttons that bring many keys back to their state before a change. */
+async function undoButtons(change, filter, signal) {
+	const [{ api }, changed] = [change, bytesOf(change, 'key')];
+	const directory = bytesOf(change, 'directory') ?? (change.dir ? changed : parentOf(changed));
+	const key = folder(api, (filter.prefix && filter.key) || directory);
+	const namespace = api === 3 && (filter.namespace || /(?<=^Namespace )\S+|(?<= )[^/ ]+(?=\/)/.exec(change.object ?? '')?.[0]);
+	const may = async prefix => Object.values(await permissions(api, prefix, true)).every(Boolean);
+	const openNamespace = async ({ target }) => {
+		target.disabled = true;
+		// If the moment is unknown, the user enters it.
+		const at = await firstStep(namespace, change, signal).then(step => momentOf(step, 1), () => '');
+		target.disabled = false;
+		if (!signal.aborted) openRestore({ api, namespace, at });
+	};
+	return [
+		key && (await may(key)) && button('Restore this prefix…', () => openRestore({ api, key, prefix: true, at: momentOf(change, 1) })),
+		namespace && (await may('/registry/')) && button('Restore the namespace…', openNamespace)
+	];
+}
+
 async function showChange(box, change, isHidden, filter, signal) {
 	const [key, before, after] = ['key', 'prevValue', 'value'].map(field => bytesOf(change, field));
 	const who = Object.entries({ user: change.user, address: change.client, program: change.program })
@@ -221,9 +255,10 @@ async function showChange(box, change, isHidden, filter, signal) {
 		.join(', ');
 	const unknown = isHidden ? 'Log in as root to see who made this change.' : 'It is not known who made this change.';
 	const action = (label, isBefore) => button(label, () => restore(key, change, isBefore));
-	const [difference, may] = await Promise.all([
+	const [difference, may, undo] = await Promise.all([
 		!change.dir && (before ?? after) !== null && loadDiff(secrets => withDiff(change, secrets, signal)),
-		permissions(change.api, key)
+		permissions(change.api, key),
+		undoButtons(change, filter, signal)
 	]);
 	put(
 		box,
@@ -242,13 +277,15 @@ async function showChange(box, change, isHidden, filter, signal) {
 			'p.actions',
 			may.write && after !== null && action('Restore this value…', 0),
 			may.write && before !== null && action(isDeletion(change) ? 'Restore the deleted value…' : 'Restore the previous value…', 1),
+			undo,
 			linkTo('keys', { api: change.api, key }, 'Show the key')
 		)
 	);
 }
 
 /** Writes the value after a change, or the one before it. Fails if the key changes after the comparison is shown. */
-async function restore(key, { api, index, revision }, isBefore) {
+async function restore(key, change, isBefore) {
+	const { api } = change;
 	const content = el('div', el('p', el('code', shown(key))), el('p.note', 'Reading the earlier value…'));
 	const note = content.lastChild;
 	let value = null;
@@ -259,8 +296,7 @@ async function restore(key, { api, index, revision }, isBefore) {
 		return go('keys', { api, key });
 	});
 	try {
-		const at = api === 3 ? `rev:${revision - isBefore}` : index - isBefore;
-		const [earlier = {}] = (await search('/history/at', { key, api, at })).found;
+		const [earlier = {}] = (await search('/history/at', { key, api, at: momentOf(change, isBefore) })).found;
 		now = await read(api, key);
 		const bytes = bytesOf(earlier, 'value');
 		if (bytes === null) throw new Error('There is no earlier value.');

@@ -20,6 +20,12 @@ pub fn deployment(name: &str, image: &str, manager: &str) -> Vec<u8> {
     stored("apps/v1", "Deployment", &[field(1, metadata), field(2, field(3, field(2, field(2, container))))])
 }
 
+/// The Namespace `shop`. Its deletion begins when it gets a `deletionTimestamp`.
+pub fn namespace(is_terminating: bool) -> Vec<u8> {
+    let deletion = if is_terminating { field(9, [8, 1]) } else { Vec::new() };
+    stored("v1", "Namespace", &[field(1, [field(1, "shop"), deletion].concat())])
+}
+
 /// The Secret `shop/db`.
 pub fn secret(password: &str) -> Vec<u8> {
     let metadata = [field(1, "db"), field(3, "shop")].concat();

@@ -7,7 +7,7 @@ use ringd_testkit::{Client, Instance, wait_until};
 use serde_json::json;
 
 use crate::browser::Browser;
-use crate::objects::{deployment, secret};
+use crate::objects::{deployment, namespace, secret};
 use crate::{NARROW, add_users, call, console_url, log_in, put};
 
 const WEB: &str = "/registry/deployments/shop/web";
@@ -40,6 +40,7 @@ fn values_and_changes_are_readable() {
         objects_are_yaml_and_compared_whole,
         secrets_are_hidden_until_requested,
         filters_select_changes,
+        a_namespace_is_restored_from_before_its_deletion,
         long_keys_and_details_are_in_view,
         invalid_json_and_lost_leases_get_warnings,
         buttons_and_messages_follow_permissions,
@@ -108,6 +109,24 @@ fn filters_select_changes(browser: &mut Browser, client: &mut Client, url: &str)
     browser.evaluate("document.querySelector('input[name=deleted]').click()");
     browser.click("Show");
     browser.wait_for_text("1 change.");
+}
+
+fn a_namespace_is_restored_from_before_its_deletion(browser: &mut Browser, client: &mut Client, url: &str) {
+    let key = "/registry/namespaces/shop";
+    put(client, key, &namespace(false));
+    let intact = call(client, "kv/range", &json!({"key": STANDARD.encode(key)}))["header"]["revision"].take();
+    put(client, key, &namespace(true));
+    for key in [DB, key] {
+        call(client, "kv/deleterange", &json!({"key": STANDARD.encode(key)}));
+    }
+
+    for key in [DB, key] {
+        browser.open(&format!("{url}#/timeline?key={key}"));
+        select_newest(browser);
+        browser.click("Restore the namespace…");
+        browser.wait_for(&format!("document.querySelector('dialog [name=at]').value === 'rev:' + {intact}"));
+        assert_eq!(browser.evaluate("document.querySelector('dialog [name=selected]').value"), "shop");
+    }
 }
 
 fn long_keys_and_details_are_in_view(browser: &mut Browser, client: &mut Client, url: &str) {
