@@ -5,6 +5,7 @@ mod browser;
 mod full_data;
 mod objects;
 mod screenshots;
+mod undo;
 mod values;
 
 use std::collections::BTreeMap;
