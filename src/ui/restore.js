@@ -100,7 +100,7 @@ function preview(steps, chosen) {
 	const counts = `${count(created.length)} to create, ${count(chosen.length - created.length)} to replace.`;
 	return [
 		el('p', el('b', counts), ' All other keys stay.'),
-		listOf(steps, step => (!written.has(step) ? 'skip' : step.current ? 'replace' : 'create')),
+		listOf([...blocked, ...chosen, ...skipped], step => (!written.has(step) ? 'skip' : step.current ? 'replace' : 'create')),
 		warning(blocked, 'cannot be restored'),
 		warning(skipped, 'had a lease or a TTL, and will be skipped'),
 		warning(permanent, 'had a lease or a TTL, but will never expire'),
