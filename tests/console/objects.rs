@@ -13,9 +13,10 @@ fn stored(version: &str, kind: &str, fields: &[Vec<u8>]) -> Vec<u8> {
 
 /// A Deployment in the namespace `shop`. Its image comes after the first 256 bytes.
 pub fn deployment(name: &str, image: &str, manager: &str) -> Vec<u8> {
-    let annotation = [field(1, "description"), field(2, "A part of the shop. ".repeat(15).trim_end())].concat();
+    let labels = ["component", "instance", "managed-by", "name", "owner", "part-of", "team"]
+        .map(|label| field(11, [field(1, format!("app.kubernetes.io/{label}")), field(2, "shop")].concat()));
     let managed = [field(1, manager), field(2, "Update"), field(3, "apps/v1")].concat();
-    let metadata = [field(1, name), field(3, "shop"), field(12, annotation), field(17, managed)].concat();
+    let metadata = [field(1, name), field(3, "shop"), labels.concat(), field(17, managed)].concat();
     let container = [field(1, name), field(2, image)].concat();
     stored("apps/v1", "Deployment", &[field(1, metadata), field(2, field(3, field(2, field(2, container))))])
 }

@@ -115,6 +115,7 @@ fn screenshots_are_small() {
         browser.wait_for("document.querySelectorAll('figure').length === document.querySelectorAll('polyline').length");
         if fragment.starts_with("timeline?") {
             select_newest(&mut browser);
+            browser.evaluate("document.querySelector('.axis').scrollIntoView(false)");
         }
         // Removes the frame around the focused element.
         browser.evaluate("document.activeElement.blur()");
