@@ -153,6 +153,8 @@ pub struct Config {
     pub catch_up_entries: u64,
     /// Number of snapshots to keep. `None` means all.
     pub max_snapshots: Option<u64>,
+    /// How far the key history should reach back. Zero keeps only the files that recovery needs.
+    pub history_retention: Duration,
     pub heartbeat_interval: Duration,
     /// At least five heartbeat intervals.
     pub election_timeout: Duration,
@@ -515,6 +517,7 @@ impl SettingValues {
             // 0 means the default, as in etcd.
             snapshot_count: Some(self.uint("snapshot-count")).filter(|&count| count > 0).unwrap_or(100_000),
             catch_up_entries: Some(self.uint("snapshot-catchup-entries")).filter(|&count| count > 0).unwrap_or(5000),
+            history_retention: self.history_retention()?,
             max_snapshots: Some(self.uint("max-snapshots")).filter(|&count| count > 0),
             heartbeat_interval,
             election_timeout,
@@ -587,6 +590,17 @@ impl SettingValues {
             }
         }
         Ok((urls, addresses))
+    }
+
+    fn history_retention(&self) -> Result<Duration, ConfigError> {
+        let time = self.duration("ringd-history-retention");
+        // A number without a unit means nanoseconds, and would remove the history.
+        if !time.is_zero() && time < Duration::from_secs(1) {
+            return Err(invalid(
+                "--ringd-history-retention is below a second: give a time with a unit, such as 24h, or 0",
+            ));
+        }
+        Ok(time)
     }
 
     fn log(&mut self) -> Result<LogSettings, ConfigError> {

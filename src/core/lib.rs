@@ -20,6 +20,7 @@ pub mod etcd;
 pub mod event;
 pub mod format_levels;
 pub mod history;
+mod history_retention;
 pub mod install;
 pub mod log_manager;
 #[cfg(test)]

@@ -12,24 +12,27 @@
 //! 4. A part of the log's space, the reserve, is kept for elections, membership changes and snapshot markers.
 //! 5. If the disk was full at the start, even the reserved space may be missing. Appends then wait for space in their order,
 //!    and no append counts as persisted before all earlier ones.
+//! 6. History files are removed before a write is rejected for lack of a segment.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 use std::{fmt, io};
 
 use ringd_storage::format::SnapshotMarker;
-use ringd_storage::ids::{RaftIndex, WalIndex};
+use ringd_storage::ids::{RaftIndex, SegmentSeq, UnixNanos, WalIndex};
 use ringd_storage::medium::Medium;
 use ringd_storage::mutation::{self, Mutation};
 use ringd_storage::payload::{KeyWrite, WriteMethod};
 use ringd_storage::prepare::{PrepareError, Retired, Spare, discard, prepare_spare};
 use ringd_storage::record::Record;
-use ringd_storage::snapshot::{self, retain};
+use ringd_storage::snapshot::{self, retain_with_history};
 use ringd_storage::usage::Usage;
 use ringd_storage::wal::{AppendError, Checked, Guarded, SPARES_MAX, SyncTicket, Wal};
 
 use super::disk_budget::{reserve_bytes, state_bytes_max};
 use super::entries::{Append, ReadyNumber};
 use super::event::{Input, SnapshotLimit};
+use super::history_retention::{FirstClean, HistoryJob, HistoryLimit, HistoryRetention, HistoryUpdate, is_expired};
 use super::message::{PeerMessage, is_forwarded_proposal, room_for};
 use super::retention::{KeepPolicy, SnapshotRetention};
 use super::v2::Store;
@@ -125,14 +128,25 @@ pub struct FileJob<M: Medium> {
 enum FileTask<M: Medium> {
     /// Create a spare segment of `bytes`, possibly from a segment that is no longer needed. Fails if a new file would leave
     /// less than `leave_bytes` free. With `wipes`, the spare only has zeros.
-    CreateSpare { bytes: u64, recycle: Option<Retired>, leave_bytes: u64, wipes: bool },
+    CreateSpare {
+        bytes: u64,
+        recycle: Option<Retired>,
+        leave_bytes: u64,
+        wipes: bool,
+    },
     /// Delete a segment that is no longer needed.
     DeleteSegment(Retired),
     /// Delete the snapshots up to `newest`, except for the last `keep` and their layers. Also delete later snapshots
-    /// that end before `applied`, because they are obsolete.
-    DeleteSnapshots { keep: usize, newest: SnapshotMarker, applied: RaftIndex },
-    /// Delete the snapshots that end before this entry, because they contain erased history.
-    EraseSnapshots(RaftIndex),
+    /// that end before `applied`, because they are obsolete. Old snapshots from `history_from` on become history files.
+    DeleteSnapshots {
+        keep: usize,
+        newest: SnapshotMarker,
+        applied: RaftIndex,
+        history_from: Option<RaftIndex>,
+    },
+    /// Delete the earlier snapshots and history files, because they contain erased history.
+    EraseSnapshots(FirstClean),
+    UpdateHistory(HistoryJob),
     /// Measure the free space, and check whether the log still owns the blocks of these segments.
     Check(Vec<Guarded<M>>),
 }
@@ -149,6 +163,7 @@ enum FileTaskResult<M: Medium> {
     DeleteSegment(Result<(), PrepareError>),
     DeleteSnapshots(io::Result<Option<snapshot::Kept>>),
     EraseSnapshots(RaftIndex, io::Result<()>),
+    UpdateHistory(io::Result<HistoryUpdate>),
     Check(Vec<Checked>),
 }
 
@@ -168,12 +183,14 @@ impl<M: Medium> FileJob<M> {
                 FileTaskResult::CreateSpare(if wipes { spare.and_then(|spare| spare.wipe(&wal, pace)) } else { spare })
             }
             FileTask::DeleteSegment(retired) => FileTaskResult::DeleteSegment(discard(&wal, &retired)),
-            FileTask::DeleteSnapshots { keep, newest, applied } => {
-                FileTaskResult::DeleteSnapshots(retain(&snapshots, keep, newest, applied))
+            FileTask::DeleteSnapshots { keep, newest, applied, history_from } => {
+                FileTaskResult::DeleteSnapshots(retain_with_history(&snapshots, keep, newest, applied, history_from))
             }
-            FileTask::EraseSnapshots(before) => {
-                FileTaskResult::EraseSnapshots(before, snapshot::remove_before(&snapshots, before))
+            FileTask::EraseSnapshots(clean) => {
+                let erased = clean.erase(&wal, &snapshots).and(snapshot::remove_before(&snapshots, clean.snapshot));
+                FileTaskResult::EraseSnapshots(clean.snapshot, erased)
             }
+            FileTask::UpdateHistory(job) => FileTaskResult::UpdateHistory(job.run(&wal, &snapshots)),
             FileTask::Check(guarded) => FileTaskResult::Check(guarded.into_iter().map(Guarded::check).collect()),
         };
         FileJobResult { result, usage: Usage::measure(&wal, &snapshots) }
@@ -308,11 +325,14 @@ enum LateDeletion {
 /// 3. [`Self::next_job`] now returns a job that creates a spare. The caller runs it, and passes the result to [`Self::finish`].
 /// 4. When a snapshot up to entry 400 and its marker are durable ([`Self::snapshot_stored`]), a job deletes snapshot 120, unless a
 ///    later one is a layer on top of it. Recovery then needs the entries after 250, so the second segment is retired, too.
+///
+/// After [`Self::with_history`], retired segments and old snapshots first become history files.
 pub struct LogManager<M: Medium> {
     wal: Wal<M>,
     /// The directory of the snapshots.
     snapshots: M,
     retention: SnapshotRetention,
+    history: HistoryRetention,
     /// The first entry that the retained snapshots need.
     keep_from: RaftIndex,
     /// The first entry that a follower has yet to get from the segments.
@@ -343,8 +363,10 @@ pub struct LogManager<M: Medium> {
     has_reported_large_entry: bool,
     notices: Vec<DiskNotice>,
     erasing: Option<Erasing>,
-    /// The last erasure of this process has deleted the snapshots that end before this entry.
-    erased_before: RaftIndex,
+    /// The last erasure of this process has deleted the files before these.
+    first_clean: FirstClean,
+    /// The segment that [`Self::seal_for_erasure`] has begun last.
+    after_seal: SegmentSeq,
     late_deletion: Option<LateDeletion>,
     /// Whether a job runs.
     is_busy: bool,
@@ -367,6 +389,7 @@ impl<M: Medium> fmt::Debug for LogManager<M> {
             .field("requests", &self.requests)
             .field("shortage", &self.shortage)
             .field("retention", &self.retention)
+            .field("history_bytes", &self.history.bytes())
             .finish_non_exhaustive()
     }
 }
@@ -384,6 +407,7 @@ impl<M: Medium> LogManager<M> {
             wal,
             snapshots,
             retention: SnapshotRetention::new(policy, newest),
+            history: HistoryRetention::default(),
             keep_from: RaftIndex::ZERO,
             first_for_followers: None,
             stage: SnapshotStage::NotStarted,
@@ -404,11 +428,50 @@ impl<M: Medium> LogManager<M> {
             has_reported_large_entry: false,
             notices: Vec::new(),
             erasing: None,
-            erased_before: RaftIndex::ZERO,
+            first_clean: FirstClean::default(),
+            after_seal: SegmentSeq::ZERO,
             late_deletion: None,
             is_busy: false,
             has_stray_files: false,
         }
+    }
+
+    /// Keeps the key history for `time`, as far as there is space. Zero removes the history files of earlier processes.
+    #[must_use]
+    pub fn with_history(self, time: Duration) -> Self {
+        Self { history: HistoryRetention::new(time), ..self }
+    }
+
+    /// The size of the history files. While there are any, [`Self::check_disk`] should be called regularly, because other
+    /// programs may fill the disk.
+    pub const fn history_bytes(&self) -> u64 {
+        self.history.bytes()
+    }
+
+    /// The size that the history files may have at the moment.
+    pub fn history_bytes_max(&self) -> u64 {
+        self.history.bytes_max(self.history_limit(), &self.usage)
+    }
+
+    fn history_limit(&self) -> HistoryLimit {
+        let limit = HistoryLimit::new(self.wal.options().segment_bytes, self.state_bytes);
+        let SpaceShortage { lacks_snapshot_space, lacks_blocks, lacks_mirror_space, .. } = self.shortage;
+        if lacks_snapshot_space || lacks_blocks || lacks_mirror_space { limit.at_most(0) } else { limit }
+    }
+
+    /// Reports the time, by which the history expires.
+    pub(super) const fn set_time(&mut self, now: UnixNanos) {
+        self.history.set_time(now);
+    }
+
+    /// Reports that the disk had no space for a snapshot or a merge.
+    pub(super) const fn shrink_history(&mut self) {
+        self.history.give_way();
+    }
+
+    fn history_task(&mut self) -> Option<FileTask<M>> {
+        let (log, limit) = ((self.wal.identity(), self.first_clean.segment), self.history_limit());
+        self.history.next_job(&mut self.retired, log, limit, &self.usage).map(FileTask::UpdateHistory)
     }
 
     pub const fn wal(&self) -> &Wal<M> {
@@ -608,6 +671,7 @@ impl<M: Medium> LogManager<M> {
 
         let end = self.wal.seal().ok()?;
         self.erasing = Some(Erasing::Sealed);
+        self.after_seal = self.wal.tail_seq();
         Some(end)
     }
 
@@ -641,7 +705,7 @@ impl<M: Medium> LogManager<M> {
     fn erasing_task(&mut self) -> Option<FileTask<M>> {
         if self.late_deletion == Some(LateDeletion::Due) {
             self.late_deletion = Some(LateDeletion::Running);
-            return Some(FileTask::EraseSnapshots(self.erased_before));
+            return Some(FileTask::EraseSnapshots(self.first_clean));
         }
 
         match self.erasing? {
@@ -651,8 +715,10 @@ impl<M: Medium> LogManager<M> {
                 None
             }
             Erasing::SnapshotsDue(before) if self.retention.cancel_merge() => {
-                self.erased_before = before;
-                Some(FileTask::EraseSnapshots(before))
+                self.first_clean = FirstClean { segment: self.after_seal, snapshot: before };
+                // The job removes these files, too.
+                self.retired.retain(|file| !is_expired(file));
+                Some(FileTask::EraseSnapshots(self.first_clean))
             }
             _ => None,
         }
@@ -724,7 +790,7 @@ impl<M: Medium> LogManager<M> {
         self.markers.iter_mut().filter(replaced).for_each(|own| own.origin = SnapshotOrigin::Whole);
 
         // The transfer may have begun before an erasure. The policy would keep the file like any other old snapshot.
-        if marker.index < self.erased_before {
+        if marker.index < self.first_clean.snapshot {
             self.late_deletion = Some(LateDeletion::Due);
         }
 
@@ -757,7 +823,7 @@ impl<M: Medium> LogManager<M> {
 
     /// Whether unneeded snapshots may still exist.
     pub const fn retains(&self) -> bool {
-        self.retention.is_under_way()
+        self.retention.is_under_way() || self.history.has_unselected_files()
     }
 
     /// Whether the disk has ample space, so that `bytes` of unneeded data can stay for some time.
@@ -769,7 +835,10 @@ impl<M: Medium> LogManager<M> {
     /// Whether removed files of `bytes` may be freed slowly. Not if their space is needed, or if they may contain erased history.
     #[must_use]
     pub const fn can_free_slowly(&self, bytes: u64) -> bool {
-        self.is_ample(bytes) && self.erasing.is_none() && self.late_deletion.is_none()
+        // Otherwise, more history would give way for space that is about to be free.
+        let free_min = HistoryLimit::new(self.wal.options().segment_bytes, self.state_bytes).free_bytes_min();
+        let displaces_history = self.history.bytes() > 0 && self.usage.snapshots_free < free_min;
+        self.is_ample(bytes) && !displaces_history && self.erasing.is_none() && self.late_deletion.is_none()
     }
 
     /// Reports that a snapshot from the leader doesn't fit on the disk. The next jobs delete unneeded files, to make room for
@@ -1026,6 +1095,7 @@ impl<M: Medium> LogManager<M> {
             || self.has_surplus()
             || self.is_check_due
             || self.has_erasing_task()
+            || self.history.is_due(self.history_limit(), &self.usage)
     }
 
     /// The number of spare segments to keep. A follower that needs a snapshot appends almost nothing before it has the snapshot,
@@ -1089,14 +1159,15 @@ impl<M: Medium> LogManager<M> {
     pub fn next_job(&mut self) -> Option<FileJob<M>> {
         // A segment can only be retired after a sync has published its successor, which may have happened since the last call.
         self.retire();
-        let task = if let Some(task) = self.erasing_task() {
+        let task = if let Some(task) = self.erasing_task().or_else(|| self.history_task()) {
             task
         } else if !self.keeps_later_history()
             && let Some((keep, newest)) = self.retention.take_due()
         {
             // While a snapshot is being written, it has no marker yet and must not be mistaken for an obsolete one.
             let applied = if self.stage == SnapshotStage::Writing { RaftIndex::ZERO } else { self.applied };
-            FileTask::DeleteSnapshots { keep, newest, applied }
+            let history_from = (self.history_bytes_max() > 0).then_some(self.first_clean.snapshot);
+            FileTask::DeleteSnapshots { keep, newest, applied, history_from }
         } else if let Some(task) = self.make_room_to_merge() {
             task
         } else if let Some(surplus) = self.has_surplus().then(|| self.wal.take_spare()).flatten() {
@@ -1133,6 +1204,7 @@ impl<M: Medium> LogManager<M> {
             done.result,
             FileTaskResult::CreateSpare(Err(PrepareError::Io { .. }))
                 | FileTaskResult::DeleteSegment(Err(_))
+                | FileTaskResult::UpdateHistory(Err(_))
                 | FileTaskResult::EraseSnapshots(_, Err(_))
         );
         match done.result {
@@ -1151,6 +1223,7 @@ impl<M: Medium> LogManager<M> {
             }
             // The next obsolete segment may have the right size for another attempt.
             FileTaskResult::CreateSpare(Err(_)) if !self.retired.is_empty() => {}
+            FileTaskResult::CreateSpare(Err(PrepareError::NoSpace { .. })) if self.history.give_way() => {}
             FileTaskResult::CreateSpare(Err(error)) => {
                 if !self.retention.keep_newest_only() {
                     self.shortage.segment_error = Some(error.to_string());
@@ -1158,7 +1231,13 @@ impl<M: Medium> LogManager<M> {
                     return !self.shortage.is_log_full;
                 }
             }
+            FileTaskResult::UpdateHistory(result) => {
+                if let Err(error) = self.history.finish(result, &mut self.retired) {
+                    self.notices.push(DiskNotice::DeletionFailed(format!("cannot trim the key history: {error}")));
+                }
+            }
             FileTaskResult::DeleteSnapshots(result) => {
+                self.history.files_changed();
                 let segment_bytes = self.wal.options().segment_bytes;
                 let kept = result.as_ref().ok().and_then(Option::as_ref);
                 self.retention.done(
@@ -1184,6 +1263,7 @@ impl<M: Medium> LogManager<M> {
                 self.shortage.segment_error = None;
             }
             FileTaskResult::EraseSnapshots(before, result) => {
+                self.history.files_changed();
                 if let Err(error) = result {
                     self.notices.push(DiskNotice::DeletionFailed(format!("cannot remove old snapshots: {error}")));
                 }

@@ -823,7 +823,7 @@ pub(crate) fn oldest_start<M: Medium>(wal: &M, snap: &M, oldest: &LogReader<M>) 
 }
 
 /// The index of the first entry in a log. The log of a restored member, or of one that has joined, starts with a snapshot.
-fn first_entry<M: Medium>(wal: &M, oldest: &LogReader<M>) -> Result<RaftIndex, HistoryError> {
+pub(crate) fn first_entry<M: Medium>(wal: &M, oldest: &LogReader<M>) -> Result<RaftIndex, HistoryError> {
     let mut first = None;
     let _ = LogReader::open(wal.clone(), RaftIndex::ZERO)?.read_frame(&mut |record| {
         first.get_or_insert(match record {

@@ -26,6 +26,8 @@ impl<M: Medium> MemberCore<'_, M> {
     /// Tells the node what has happened on the disk, and polls it. After the effects' appends, [`Self::end_turn`] must follow.
     pub fn begin_turn(&mut self, effects: &mut Effects) {
         let Self { node, log, files, now } = self;
+        log.set_time(*now);
+
         while let Some((marker, origin)) = log.take_durable_marker() {
             if origin == SnapshotOrigin::Adopted {
                 node.handle(Input::SnapshotAdopted { index: marker.index }, *now);
@@ -98,6 +100,9 @@ impl<M: Medium> MemberCore<'_, M> {
         if summary.base.is_some() && !lacks_space(error) {
             self.node.handle(Input::SnapshotUnreadable, self.now);
         }
+        if lacks_space(error) {
+            self.log.shrink_history();
+        }
         self.log.snapshot_failed();
         self.node.handle(Input::SnapshotFailed, self.now);
         !lacks_space(error)
@@ -115,7 +120,7 @@ impl<M: Medium> MemberCore<'_, M> {
         self.log.merge_ended(result.is_ok());
         match result {
             Ok(marker) => self.files.written(marker, true),
-            Err(error) if lacks_space(error) => {}
+            Err(error) if lacks_space(error) => self.log.shrink_history(),
             Err(_) => {
                 self.node.handle(Input::SnapshotUnreadable, self.now);
                 return true;

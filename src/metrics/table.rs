@@ -117,6 +117,9 @@ pub struct Scrape {
     pub archive_age_seconds: f64,
     /// Number of values that are known to be damaged and aren't restored yet.
     pub damaged_values: u64,
+    /// The size of the history files.
+    pub history_bytes: u64,
+    pub history_limit_bytes: u64,
     /// Whether the state of this member differs from that of the majority.
     pub state_differs: bool,
     /// Size of all keys and values, as the quota counts them.
@@ -528,6 +531,16 @@ const TABLE: &[MetricRow] = &[
         "ringd_format_level",
         "The format level that all members support. Members of lower levels cannot join.",
         Gauge(|_, s| float(s.format_level.into())),
+    ),
+    (
+        "ringd_history_bytes",
+        "Size of the old log segments and snapshots that are kept for the key history.",
+        Gauge(|_, s| float(s.history_bytes)),
+    ),
+    (
+        "ringd_history_limit_bytes",
+        "Size above which the key history becomes shorter than --ringd-history-retention.",
+        Gauge(|_, s| float(s.history_limit_bytes)),
     ),
     (
         "ringd_log_bytes",

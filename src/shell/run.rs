@@ -231,7 +231,8 @@ async fn start_member(config: &Config, services: Services) -> Result<Rc<PeerStre
 
     let snapshots = config.max_snapshots.map_or(usize::MAX, |keep| usize::try_from(keep).unwrap_or(usize::MAX));
     let keep = KeepPolicy { snapshots, layers: layers_for(process::max_fds()) };
-    let log = LogManager::new(wal, (directory.snap().clone(), keep), snapshot, usage);
+    let log =
+        LogManager::new(wal, (directory.snap().clone(), keep), snapshot, usage).with_history(config.history_retention);
     let open_archive = |target| Archive::new(directory.wal().path(), directory.snap().path(), target, identity);
     let archive = config.archive_dir.as_deref().map(open_archive).transpose()?;
     let wal_dir = directory.wal().clone();

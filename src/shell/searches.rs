@@ -59,7 +59,7 @@ pub struct HistoryFiles {
 impl HistoryFiles {
     fn open(&self) -> io::Result<ReadOnlyDirs> {
         let rest = |medium: &FsMedium| medium.resting(pause_for_others);
-        let own = ReadOnlyDirs { wal: rest(&self.wal)?, snap: Some(rest(&self.snap)?), live: true };
+        let own = ReadOnlyDirs { wal: rest(&self.wal)?, snap: Some(rest(&self.snap)?), live: true }.with_history();
         // An archive that isn't available, or has no files yet, only shortens the history.
         match self.archive.as_deref().map(ReadOnlyDirs::find) {
             Some(Ok(archive)) => own.with(ReadOnlyDirs {

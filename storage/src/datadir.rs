@@ -397,6 +397,12 @@ impl ReadOnlyDirs {
         Ok(Self { wal: FsMedium::open(wal)?, snap, live })
     }
 
+    /// Adds the [history files](crate::history_files).
+    #[must_use]
+    pub fn with_history(self) -> Self {
+        Self { wal: self.wal.with_history(), snap: self.snap.map(|snap| snap.with_history()), live: self.live }
+    }
+
     /// Adds the older files in an archive of the same member.
     pub fn with(self, archive: Self) -> io::Result<Self> {
         let snap = match (self.snap, archive.snap) {

@@ -16,6 +16,7 @@ use rustix::fs::{
 use rustix::io::{Errno, ReadWriteFlags};
 
 use crate::archive::pieces;
+use crate::history_files::{former_name, history_name};
 use crate::medium::{Access, Medium, StoredFile};
 use crate::ownership::{self, Ownership};
 use crate::region::{self, MappedRegion, Region};
@@ -37,6 +38,8 @@ pub struct FsMedium {
     inner: Arc<OpenDir>,
     /// See [`FsMedium::keeping_removed`].
     removed: Option<RemovedFiles>,
+    /// See [`FsMedium::with_history`].
+    shows_history: bool,
 }
 
 #[derive(Debug)]
@@ -144,6 +147,7 @@ impl FsMedium {
                 readers: Arc::default(),
             }),
             removed: None,
+            shows_history: false,
         })
     }
 
@@ -159,6 +163,7 @@ impl FsMedium {
                 readers: Arc::clone(&self.inner.readers),
             }),
             removed: None,
+            shows_history: self.shows_history,
         })
     }
 
@@ -175,6 +180,7 @@ impl FsMedium {
                 readers: Arc::clone(&self.inner.readers),
             }),
             removed: None,
+            shows_history: self.shows_history,
         })
     }
 
@@ -182,7 +188,13 @@ impl FsMedium {
     /// `removed` must not be used for another directory.
     #[must_use]
     pub fn keeping_removed(&self, removed: &RemovedFiles) -> Self {
-        Self { inner: Arc::clone(&self.inner), removed: Some(removed.clone()) }
+        Self { removed: Some(removed.clone()), ..self.clone() }
+    }
+
+    /// The same directory for readers of the key history: [history files](crate::history_files) have their former names.
+    #[must_use]
+    pub fn with_history(&self) -> Self {
+        Self { shows_history: true, ..self.clone() }
     }
 
     pub fn path(&self) -> &Path {
@@ -217,6 +229,30 @@ impl FsMedium {
         readers
     }
 
+    fn stored_names(&self) -> io::Result<Vec<String>> {
+        let mut names = Vec::new();
+        for entry in rustix::fs::Dir::read_from(self.dir())? {
+            let entry = entry?;
+            if let Ok(name) = entry.file_name().to_str()
+                && name != "."
+                && name != ".."
+            {
+                names.push(name.to_owned());
+            }
+        }
+        Ok(names)
+    }
+
+    /// Opens a file of this directory, which may have become a history file.
+    fn open_own(&self, name: &str, flags: OFlags) -> io::Result<FsFile> {
+        match self.open_flags(name, flags) {
+            Err(error) if self.shows_history && error.kind() == io::ErrorKind::NotFound => {
+                self.open_flags(&history_name(name), flags)
+            }
+            opened => opened,
+        }
+    }
+
     pub(crate) fn open_flags(&self, name: &str, flags: OFlags) -> io::Result<FsFile> {
         let _names = self.hold_names();
         let fd = rustix::fs::openat(self.dir(), name, flags | OFlags::CLOEXEC | OFlags::NOFOLLOW, Mode::from(0o600))?;
@@ -234,6 +270,13 @@ impl Medium for FsMedium {
 
     fn path_of(&self, name: &str) -> String {
         let own = self.path().join(name);
+        if self.shows_history && !own.exists() {
+            let renamed = self.path().join(history_name(name));
+            if renamed.exists() {
+                return renamed.display().to_string();
+            }
+        }
+
         match &self.inner.other {
             Some(other) if !own.exists() => other.path_of(name),
             _ => own.display().to_string(),
@@ -242,17 +285,16 @@ impl Medium for FsMedium {
 
     fn list(&self) -> io::Result<Vec<String>> {
         let _names = self.hold_names();
-        let mut names = Vec::new();
-        for entry in rustix::fs::Dir::read_from(self.dir())? {
-            let entry = entry?;
-            if let Ok(name) = entry.file_name().to_str()
-                && name != "."
-                && name != ".."
-            {
-                names.push(name.to_owned());
-            }
+        let mut names = self.stored_names()?;
+        if self.shows_history {
+            // A listing can miss a file that is renamed meanwhile, which would look like a gap in the log. The next one has it.
+            names.extend(self.stored_names()?);
+            names.iter_mut().for_each(|name| name.truncate(former_name(name).unwrap_or(name).len()));
+            names.sort();
+            names.dedup();
         }
         names.extend(pieces::tail_name(&names));
+
         if let Some(other) = &self.inner.other {
             names.extend(pieces::without_tail(other, other.list()?));
         }
@@ -266,7 +308,7 @@ impl Medium for FsMedium {
             Access::Read => OFlags::RDONLY,
             Access::ReadWrite => OFlags::RDWR,
         };
-        match (self.open_flags(name, flags), &self.inner.other) {
+        match (self.open_own(name, flags), &self.inner.other) {
             (Err(error), Some(other)) if error.kind() == io::ErrorKind::NotFound => other.open(name, access),
             (Err(error), None) if error.kind() == io::ErrorKind::NotFound && access == Access::Read => {
                 pieces::join(self, name)

@@ -21,6 +21,7 @@ pub mod etcd_schema;
 pub mod foreign;
 pub mod format;
 pub mod fs;
+pub mod history_files;
 pub mod ids;
 mod incomplete;
 pub mod log_reader;

@@ -13,6 +13,7 @@
 use std::io;
 
 use crate::format::{PAGE_BYTES, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, TEMPORARY_SUFFIX, parse_spare_name, spare_name};
+use crate::history_files::former_name;
 use crate::medium::{Access, Medium, StoredFile};
 
 /// The number of bytes that are written between two calls of `pace`, which may sleep so that syncs of the log aren't delayed.
@@ -150,13 +151,23 @@ pub fn prepare_spare<M: Medium>(
     let number = taken.iter().filter_map(|name| parse_spare_name(name.trim_end_matches(TEMPORARY_SUFFIX))).max();
     let name = spare_name(number.map_or(1, |highest| highest + 1));
     if let Some(retired) = recycle.as_ref().filter(|retired| retired.bytes == segment_bytes) {
-        medium.rename(&retired.name, &name).map_err(|e| io("recycle", &retired.name, e))?;
+        match medium.rename(&retired.name, &name) {
+            // A full XFS can remove a file, but not rename it.
+            Err(error) if is_no_space(&error) => {
+                discard(medium, retired)?;
+                return prepare_spare(medium, segment_bytes, None, pace);
+            }
+            renamed => renamed.map_err(|e| io("recycle", &retired.name, e))?,
+        }
         // Otherwise, the file could have its old name and a new header after a crash.
         medium.sync_dir().map_err(|e| io("sync the directory of", &name, e))?;
         let file = medium.open(&name, Access::ReadWrite).map_err(|e| io("open", &name, e))?;
         // A file with a hard link in the archive must not be overwritten. The archive links files by their segment names, so no
         // link can be added after the rename above.
         if !file.has_other_names() && file.reserve(0, segment_bytes).is_ok_and(|is_reserved| is_reserved) {
+            if former_name(&retired.name).is_some() {
+                load(&file, segment_bytes, pace);
+            }
             return adopt(medium, name, file, segment_bytes, false, true);
         }
         medium.remove(&name).map_err(|e| io("remove", &name, e))?;
@@ -167,6 +178,14 @@ pub fn prepare_spare<M: Medium>(
     let file = lay_out(medium, &name, segment_bytes, pace)?;
     let is_reserved = file.reserve(0, segment_bytes).unwrap_or(false);
     adopt(medium, name, file, segment_bytes, true, is_reserved)
+}
+
+/// Brings an old file back into the page cache. Otherwise, appends would wait for the disk to read the pages that they overwrite.
+fn load<F: StoredFile>(file: &F, bytes: u64, pace: &mut dyn FnMut()) {
+    for offset in (0..bytes).step_by(PACE_BYTES as usize) {
+        file.expect_read(offset, PACE_BYTES);
+        pace();
+    }
 }
 
 /// Maps a complete file as a spare. `zeroed` is set if it only has zeros. `is_reserved` is the result of

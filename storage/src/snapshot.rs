@@ -31,7 +31,9 @@ pub use finder::ItemFinder;
 pub use reader::{LayerReader, Merged, SnapshotReader, verify, verify_blocks, verify_state};
 pub use runs::SortedRuns;
 pub use values::is_bad_sector;
-pub use writer::{Kept, PUBLISH_STEPS, Publish, PublishStep, SnapshotStream, SnapshotWriter, retain};
+pub use writer::{
+    Kept, PUBLISH_STEPS, Publish, PublishStep, SnapshotStream, SnapshotWriter, retain, retain_with_history,
+};
 
 #[doc(hidden)]
 #[allow(deprecated)]

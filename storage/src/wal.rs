@@ -566,6 +566,11 @@ impl<M: Medium> Wal<M> {
         self.spares.len()
     }
 
+    /// The number of the segment that takes the next frame.
+    pub fn tail_seq(&self) -> SegmentSeq {
+        self.tail.seq()
+    }
+
     /// The size of the tail's file.
     pub fn tail_capacity_bytes(&self) -> u64 {
         self.tail.capacity

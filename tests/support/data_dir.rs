@@ -10,8 +10,10 @@ use crate::wait_until;
 /// than 20 bytes. Returns the number of changed files.
 pub fn damage_value(data_dir: &Path, value: &str) -> usize {
     let files = std::fs::read_dir(data_dir.join("member/snap")).expect("a directory with snapshots");
+    // A member reads no values from history files, and may remove them at any time.
+    let is_history = |path: &Path| path.extension().is_some_and(|extension| extension == "history");
     let mut damaged = 0;
-    for path in files.map(|file| file.expect("a file").path()) {
+    for path in files.map(|file| file.expect("a file").path()).filter(|path| !is_history(path)) {
         let mut bytes = std::fs::read(&path).expect("a readable file");
         // The search for a long value would be slow.
         let Some(at) = memchr::memmem::find(&bytes, &value.as_bytes()[..value.len().min(64)]) else { continue };

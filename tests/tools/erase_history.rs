@@ -224,7 +224,7 @@ fn later_changes_in_several_segments_outlast_the_snapshot_of_the_erasure() {
 
 #[test]
 fn the_kept_changes_end_with_the_log_that_continues_them() {
-    let instance = Instance::new();
+    let instance = Instance::with_flags(&["--ringd-history-retention=0"]);
     let (_server, member) = (instance.start(), Endpoint::of(&instance));
     ["one", "two"].iter().for_each(|value| member.write_later(value));
     member.run("3", &["erase-history", "--before=rev:2", "--yes"]);

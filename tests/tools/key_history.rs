@@ -372,7 +372,7 @@ fn an_archive_extends_the_history() {
         &["--snapshot-count=100", "--max-snapshots=1", archive.as_str()],
     ] {
         let has_archive = flags.len() == 3;
-        let instance = Instance::with_flags(flags);
+        let instance = Instance::with_flags(&[flags, &["--ringd-history-retention=0"]].concat());
         let _server = instance.start();
         let index = instance.request("PUT", "/v2/keys/a", "value=first").etcd_index();
         write_until_log_is_cut(&instance);

@@ -78,7 +78,7 @@ pub async fn run(member: Rc<LocalMember>) {
             }
             None => {
                 if has_kept {
-                    let (wal, snap) = (member.disk.segments(), member.disk.snapshots());
+                    let (wal, snap) = (member.disk.segments().with_history(), member.disk.snapshots().with_history());
                     // After an error, the next check tries again.
                     has_kept =
                         member.disk.file_worker.run(move || kept::remove_obsolete(&wal, &snap)).await.unwrap_or(true);
@@ -137,7 +137,7 @@ async fn keep_later_history(member: &LocalMember, end: RaftIndex) -> Result<(), 
 }
 
 fn copy_changes(keeping: &Keeping, wal: FsMedium, snap: &FsMedium, is_wanted: &IsWanted) -> Result<(), HistoryError> {
-    let dirs = ReadOnlyDirs { wal, snap: Some(snap.clone()), live: true };
+    let dirs = ReadOnlyDirs { wal, snap: Some(snap.clone()), live: true }.with_history();
     let mut attempt = 1;
     loop {
         match keeping.run(snap, &|point| open_before(&dirs, point, is_wanted), is_wanted) {

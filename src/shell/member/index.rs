@@ -19,7 +19,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) fn create(node: &mut Node, disk: &Disk) -> Arc<ChangeIndex> {
     node.begin_notes();
     let identity = Identity { cluster: node.config().cluster, member: node.config().id };
-    let index = ChangeIndex::new(identity, disk.segments(), disk.snapshots(), node.applied());
+    let index = ChangeIndex::new(identity, disk.segments().with_history(), disk.snapshots(), node.applied());
     update_rules(&index, node, disk);
     Arc::new(index)
 }

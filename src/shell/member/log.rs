@@ -132,6 +132,16 @@ impl Disk {
         self.log.borrow().is_full()
     }
 
+    /// See [`LogManager::history_bytes`].
+    pub fn history_bytes(&self) -> u64 {
+        self.log.borrow().history_bytes()
+    }
+
+    /// See [`LogManager::history_bytes_max`].
+    pub fn history_bytes_max(&self) -> u64 {
+        self.log.borrow().history_bytes_max()
+    }
+
     /// Total size of all appended frames.
     pub fn appended_bytes(&self) -> u64 {
         self.log.borrow().appended_bytes()

@@ -138,8 +138,9 @@ pub async fn work_on_files(member: Rc<LocalMember>) {
     loop {
         let Some(job) = disk.change(LogManager::next_job) else {
             let (lacks_room, is_guarded) = (disk.log.borrow().lacks_room(), disk.log.borrow().is_guarded());
+            let has_history = disk.log.borrow().history_bytes() > 0;
             let retry = async {
-                if !lacks_room && !is_guarded {
+                if !lacks_room && !is_guarded && !has_history {
                     pending::<()>().await;
                 }
                 Timer::new(RETRY_PAUSE).await;

@@ -13,6 +13,7 @@ use super::{
     SnapshotError, SnapshotFault, SnapshotMeta, TRAILER_BYTES, block_crc, list, snapshot_name, version,
 };
 use crate::format::{SnapshotMarker, TEMPORARY_SUFFIX};
+use crate::history_files;
 use crate::ids::RaftIndex;
 use crate::medium::{Access, Medium, StoredFile};
 use crate::mutation::{self, Mutation};
@@ -639,12 +640,24 @@ pub fn retain<M: Medium>(
     newest: SnapshotMarker,
     passed: RaftIndex,
 ) -> io::Result<Option<Kept>> {
+    retain_with_history(medium, max_snapshots, newest, passed, None)
+}
+
+/// Like [`retain`], but the old snapshots that end with the entry `history_from` or later become [`history_files`].
+pub fn retain_with_history<M: Medium>(
+    medium: &M,
+    max_snapshots: usize,
+    newest: SnapshotMarker,
+    passed: RaftIndex,
+    history_from: Option<RaftIndex>,
+) -> io::Result<Option<Kept>> {
     let (found, later) = list(medium)?.into_iter().partition::<Vec<_>, _>(|(marker, _)| *marker <= newest);
     let surplus = found.len().saturating_sub(max_snapshots.max(1));
     let Some(&(oldest, _)) = found.get(surplus) else { return Ok(None) };
     let mergeable = if max_snapshots == usize::MAX { found[found.len() - 1].0 } else { oldest };
     let mut kept = Kept { oldest, mergeable, layers: 0, bytes: 0, whole_bytes: 0 };
-    let mut unneeded: Vec<_> = later.iter().filter(|(marker, _)| marker.index < passed).map(|(_, name)| name).collect();
+    let mut unneeded: Vec<_> =
+        later.iter().filter(|(marker, _)| marker.index < passed).map(|(_, name)| (name, false)).collect();
     let mut bases = BTreeSet::new();
     // The next file of the mergeable snapshot.
     let mut layer = Some(mergeable);
@@ -652,7 +665,7 @@ pub fn retain<M: Medium>(
     let mut are_bases_known = true;
     for (marker, name) in found.iter().rev() {
         if *marker < oldest && are_bases_known && !bases.contains(marker) {
-            unneeded.push(name);
+            unneeded.push((name, history_from.is_some_and(|from| marker.index >= from)));
             continue;
         }
         let Ok(file) = LayerReader::open(medium, name) else {
@@ -672,7 +685,13 @@ pub fn retain<M: Medium>(
     if !unneeded.is_empty() {
         // A merged file may have replaced a layer. Its name must be durable before the layer's base is removed.
         medium.sync_dir()?;
-        unneeded.into_iter().try_for_each(|name| medium.remove(name))?;
+        for (name, is_history) in unneeded {
+            if is_history {
+                history_files::keep(medium, name)?;
+            } else {
+                medium.remove(name)?;
+            }
+        }
         medium.sync_dir()?;
     }
     Ok(Some(kept))

@@ -17,7 +17,21 @@ const ATTEMPTS: usize = 10;
 
 /// The state at `point`, or the newest state. The member may be running.
 pub fn state_at(wal: &Path, snap: &Path, point: Option<PointInTime>) -> Result<LogHistory<FsMedium>, HistoryError> {
-    read(wal, snap, |wal, snap| LogHistory::at(wal, snap, point))
+    read(wal, snap, |wal, snap| replay_until(wal, &snap, point))
+}
+
+/// Reads history files only for a moment that needs them, so that their length or their damage doesn't affect other moments.
+pub fn replay_until(
+    wal: &FsMedium,
+    snap: &FsMedium,
+    point: Option<PointInTime>,
+) -> Result<LogHistory<FsMedium>, HistoryError> {
+    match LogHistory::at(wal, snap.clone(), point) {
+        Err(HistoryError::Before(_) | HistoryError::Missed(_)) => {
+            LogHistory::at(&wal.with_history(), snap.with_history(), point)
+        }
+        result => result,
+    }
 }
 
 /// The newest state, whose long values stay in the snapshot files, because they may exceed the memory.

@@ -206,7 +206,7 @@ fn directory(path: &Path, wal_dir: Option<&Path>) -> Result<ReadOnlyDirs, Comman
         let why = "is a single file: give the data directory, which has the state that a log begins with";
         return Err(CommandError::Message(format!("{} {why}", path.display())));
     };
-    Ok(dirs)
+    Ok(dirs.with_history())
 }
 
 fn open_history(dirs: &ReadOnlyDirs, since: Option<PointInTime>) -> Result<LogHistory<FsMedium>, CommandError> {

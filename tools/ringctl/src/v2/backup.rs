@@ -661,7 +661,7 @@ fn state_before_damage(
     snap: &FsMedium,
     point: PointInTime,
 ) -> Result<Option<LogHistory<FsMedium>>, HistoryError> {
-    let read = |point| match LogHistory::at(wal, snap.clone(), Some(point)) {
+    let read = |point| match crate::history::replay_until(wal, snap, Some(point)) {
         Err(HistoryError::NotYet(..) | HistoryError::Log(_)) => Ok(None),
         history => history.map(Some),
     };

@@ -52,6 +52,8 @@ pub fn scrape(front: &Frontend) -> Scrape {
         archive_age_seconds: front.member.disk.archive.as_ref().map_or(0.0, |archive| archive.age().as_secs_f64()),
         archive_pending: front.member.disk.archive.as_ref().map_or(0, |archive| archive.pending()),
         damaged_values: node.damaged_values() as u64,
+        history_bytes: front.member.disk.history_bytes(),
+        history_limit_bytes: front.member.disk.history_bytes_max(),
         state_differs: node.state_differs(),
         store_bytes: node.quota_bytes(),
         quota_bytes: front.member.memory.ceilings().quota,
