@@ -20,6 +20,8 @@ use super::log_manager::{
 use super::message::{MessageType, PeerMessage};
 use super::retention::{KeepPolicy, SnapshotRetention};
 
+mod history;
+
 const SEGMENT_BYTES: u64 = 256 << 10;
 /// The size of an item in the state.
 const ITEM_BYTES: usize = 5000;
@@ -31,6 +33,7 @@ struct LogHarness {
     snapshots: MemoryMedium,
     log: LogManager<MemoryMedium>,
     last: RaftIndex,
+    now: UnixNanos,
     state_bytes: usize,
     /// Whether the last snapshot has failed. No further ones are created in this case.
     has_failed: bool,
@@ -58,6 +61,7 @@ impl LogHarness {
             snapshots,
             log,
             last: RaftIndex::ZERO,
+            now: UnixNanos::ZERO,
             state_bytes: 0,
             has_failed: false,
             base: None,
@@ -137,7 +141,7 @@ impl LogHarness {
             learners: Vec::new(),
             items: 0,
             base: base.map(|(marker, _)| marker),
-            created: UnixNanos::ZERO,
+            created: self.now,
         };
         let (mut writer, mut chunk) = (SnapshotWriter::new(meta), Vec::new());
         let items = self.state_bytes.div_ceil(ITEM_BYTES);

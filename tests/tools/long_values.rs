@@ -92,7 +92,7 @@ fn backups_snapshots_and_ringwal_have_all_values() {
 
 #[test]
 fn the_history_of_the_v2_api_has_values_that_are_on_disk() {
-    let instance = Instance::with_flags(&[LOW_MEMORY]);
+    let instance = Instance::with_flags(&[LOW_MEMORY, "--ringd-history-retention=0"]);
     let _server = instance.start();
     let mut client = instance.connect();
     let mut put = |number, round| {

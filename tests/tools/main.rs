@@ -13,6 +13,7 @@ mod erase_history;
 mod errors;
 mod etcd_files;
 mod history;
+mod history_retention;
 mod key_history;
 mod kubernetes_values;
 mod long_values;

@@ -180,6 +180,8 @@ pub struct RunConfig {
     pub snapshot_entries: u64,
     /// The number of files that a snapshot may consist of before they are merged.
     pub layers: usize,
+    /// `--ringd-history-retention`
+    pub history: Option<std::time::Duration>,
     /// The number of entries that are kept in the log after a snapshot.
     pub catch_up_entries: u64,
     /// The maximum size of the entries that the leader keeps for slow followers.
@@ -289,6 +291,8 @@ impl RunConfig {
             applied_per_turn: *Rng::new(seed, 1009).pick(&[None, None, Some(1), Some(8 << 10)]),
             comparisons: draw_comparisons(&mut Rng::new(seed, 1010)),
             defragments: Rng::new(seed, 1011).chance(250_000),
+            history: matches!(seed % 16, 5 | 12 | 14)
+                .then(|| std::time::Duration::from_secs(*Rng::new(seed, 1060).pick(&[1, 5, 3600]))),
             erases: seed % 16 >= 14,
             memory: draw_memory(seed),
         }
@@ -330,6 +334,7 @@ impl RunConfig {
             applied_per_turn: None,
             comparisons: ComparisonPolicy::default(),
             defragments: false,
+            history: None,
             erases: false,
             memory: MemoryCapacity::UNLIMITED,
         }

@@ -21,6 +21,7 @@
 //! other before it votes (see `src/core/vote_guard.rs`).
 
 use ringd_storage::format::{FrameHeader, SEGMENT_FLAG_ZEROED, SegmentHeader};
+use ringd_storage::history_files::former_name;
 use ringd_storage::medium::Medium;
 use ringd_storage::memory::{MemoryMedium, Surviving};
 use ringd_storage::record::Records;
@@ -56,6 +57,19 @@ impl Visitor for FrameRanges {
 fn files(directory: &MemoryMedium, ending: &str) -> Vec<String> {
     let names = directory.list().expect("a directory in memory can be listed");
     names.into_iter().filter(|name| name.ends_with(ending)).collect()
+}
+
+/// A copy of a directory in which the history files have their former names, or the directory itself if it has none.
+pub fn with_history(directory: &MemoryMedium) -> MemoryMedium {
+    if files(directory, ".history").is_empty() {
+        return directory.clone();
+    }
+
+    let copy = MemoryMedium::new();
+    for name in files(directory, "") {
+        copy.put_file(former_name(&name).unwrap_or(&name), directory.contents(&name).expect("the file was listed"));
+    }
+    copy
 }
 
 #[derive(Default)]

@@ -67,6 +67,8 @@ pub struct HostConfig {
     pub snapshot_entries: u64,
     /// The number of files that a snapshot may consist of before they are merged.
     pub layers: usize,
+    /// `--ringd-history-retention`
+    pub history: Option<std::time::Duration>,
     /// The number of entries that are kept in the log after a snapshot.
     pub catch_up_entries: u64,
     /// The maximum size of the entries that the leader keeps for slow followers.
@@ -285,16 +287,21 @@ impl Host {
             node.permit_skipping();
         }
 
+        let mut log = LogManager::new(
+            recovered.wal,
+            (snap_dir.clone(), KeepPolicy { snapshots: SNAPSHOTS_KEPT, layers: self.config.layers }),
+            meta.as_ref().map(|meta| meta.marker),
+            usage,
+        );
+        if let Some(time) = self.config.history {
+            log = log.with_history(time);
+        }
+
         self.incarnation += 1;
         self.process = Some(MemberProcess {
             node,
             identity: recovered.identity,
-            log: LogManager::new(
-                recovered.wal,
-                (snap_dir.clone(), KeepPolicy { snapshots: SNAPSHOTS_KEPT, layers: self.config.layers }),
-                meta.as_ref().map(|meta| meta.marker),
-                usage,
-            ),
+            log,
             files: SnapshotFiles::new(snap_dir.clone(), placement, loaded.as_ref()),
             snap: snap_dir,
             forwarded: ForwardedProposals::default(),

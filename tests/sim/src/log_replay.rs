@@ -16,6 +16,7 @@ use ringd_storage::payload::ItemClass;
 use ringd_storage::payload::v3::{KeyRange, Range};
 
 use crate::check::CheckResult;
+use crate::disk::with_history;
 use crate::host::MemberProcess;
 use crate::simulation::Simulation;
 use crate::turn::{machine_digest, write_mvcc, write_store};
@@ -98,7 +99,7 @@ impl Simulation {
             HistoryError::State(text) if is_about_damaged_value(&text) => Ok(()),
             error => Err(format!("the log of host {at} can't be replayed: {error}")),
         };
-        let mut history = match LogHistory::open(&disk.wal, disk.snap.clone(), None) {
+        let mut history = match LogHistory::open(&with_history(&disk.wal), with_history(&disk.snap), None) {
             Ok(history) => history,
             Err(error) => return ignore_damage(error),
         };

@@ -218,6 +218,7 @@ impl Simulation {
             snapshot_entries: self.config.snapshot_entries,
             catch_up_entries: self.config.catch_up_entries,
             layers: self.config.layers,
+            history: self.config.history,
             lagging_bytes: self.config.lagging_bytes,
             values_on_disk: self.config.values_on_disk,
             applied_per_turn: self.config.applied_per_turn,
