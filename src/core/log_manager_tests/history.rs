@@ -64,12 +64,11 @@ impl LogHarness {
 fn the_history_lasts_for_its_time_and_expires_without_writes() {
     let mut member = LogHarness::with_history(None);
     member.write_for(30);
-    let filled_bytes = member.filled_bytes;
     for _ in 0..30 {
         member.write_for(1);
         assert!((24..30).contains(&member.history_hours()), "{}", member.history_hours());
+        assert!(member.log.wal().has_used_spare(), "expired segments are recycled");
     }
-    assert!(member.filled_bytes - filled_bytes <= 2 * SEGMENT_BYTES, "expired segments are recycled");
 
     member.restart(DAY);
     assert!(member.history_hours() >= 24 && member.log.history_bytes() > 0);
