@@ -1,7 +1,8 @@
 //! The steps of a sync. [`crate::wal::Wal::begin_sync`] returns them, and the caller performs them with io_uring or on a
 //! helper thread.
 //!
-//! - Each step begins after the previous one has succeeded. No step is repeated, except for writes that found the disk full.
+//! - Each step begins after the previous one has succeeded. No step is repeated, except for writes and renames that found the
+//!   disk full.
 //! - A segment is renamed after it and the whole previous segment are synced.
 
 use std::io;
@@ -10,6 +11,10 @@ use std::sync::Arc;
 use crate::format::{newest_name, parse_segment_name};
 use crate::ids::{SegmentSeq, WalIndex};
 use crate::medium::{Medium, StoredFile};
+use crate::prepare::is_no_space;
+
+const WRITE: &str = "write";
+const RENAME: &str = "rename a spare to";
 
 #[derive(Debug)]
 pub enum SyncStep<M: Medium> {
@@ -44,19 +49,26 @@ pub struct SyncError {
     pub source: io::Error,
 }
 
+impl SyncError {
+    /// Whether the step has found the disk full, and may be repeated. This never holds for the sync of a file or directory,
+    /// because a second one could report success although data was lost.
+    #[must_use]
+    pub fn is_repeatable(&self) -> bool {
+        matches!(self.what, WRITE | RENAME) && is_no_space(&self.source)
+    }
+}
+
 impl<M: Medium> SyncStep<M> {
     /// Performs the step, and blocks until it is complete.
     pub fn run(&self) -> Result<(), SyncError> {
-        self.attempt().map_err(|source| self.failed(source))
-    }
-
-    fn attempt(&self) -> io::Result<()> {
+        let failed = |source| self.failed(source);
         match self {
-            Self::Write { file, offset, bytes, .. } => file.write_at(bytes, *offset),
-            Self::SyncData { file, .. } => file.sync_data(),
+            Self::Write { file, offset, bytes, .. } => file.write_at(bytes, *offset).map_err(failed),
+            Self::SyncData { file, .. } => file.sync_data().map_err(failed),
             Self::Publish { medium, from, to } => {
-                medium.rename(from, to)?;
-                medium.sync_dir()?;
+                // The longer name may need another block for the directory.
+                medium.rename(from, to).map_err(|source| SyncError { what: RENAME, ..failed(source) })?;
+                medium.sync_dir().map_err(failed)?;
                 if let Some((seq, _)) = parse_segment_name(to) {
                     note_newest(medium, seq);
                 }
@@ -69,7 +81,7 @@ impl<M: Medium> SyncStep<M> {
     #[must_use]
     pub fn failed(&self, source: io::Error) -> SyncError {
         let (what, file) = match self {
-            Self::Write { path, .. } => ("write", path.to_string()),
+            Self::Write { path, .. } => (WRITE, path.to_string()),
             Self::SyncData { path, .. } => ("sync", path.to_string()),
             Self::Publish { medium, to, .. } => ("publish", medium.path_of(to)),
         };
@@ -116,7 +128,7 @@ impl<M: Medium> SyncTicket<M> {
     }
 
     /// Performs the steps from `first` on, and blocks until they are complete. The error has the number of the failed step.
-    /// Only a [`SyncStep::Write`] that found the disk full may be repeated.
+    /// It may only be repeated if [`SyncError::is_repeatable`] says so.
     pub fn run_from(&self, first: usize) -> Result<(), (usize, SyncError)> {
         let mut steps = self.steps.iter().enumerate().skip(first);
         steps.try_for_each(|(number, step)| step.run().map_err(|error| (number, error)))

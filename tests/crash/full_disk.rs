@@ -4,6 +4,7 @@
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
+use ringd_storage::format::parse_spare_name;
 use ringd_testkit::disk::{run, text, unmount};
 use ringd_testkit::{Instance, Server, skip, wait_for, wait_until};
 use rustix::fs::{FallocateFlags, fallocate};
@@ -159,6 +160,14 @@ fn check_reads(instance: &Instance, server: &Server) {
     assert_eq!((v3.status, &v3.json()["count"]), (200, &"1".into()), "{}", server.stderr());
 }
 
+/// Waits until the server has prepared its next log segment.
+pub fn wait_for_spare(instance: &Instance) {
+    wait_until("a spare segment", || {
+        let mut files = std::fs::read_dir(instance.data_dir.join("member/wal")).expect("a directory").flatten();
+        files.any(|file| parse_spare_name(&file.file_name().to_string_lossy()).is_some())
+    });
+}
+
 fn wait_for_writes(instance: &Instance) {
     wait_until("writes to succeed", || {
         matches!(instance.request("PUT", "/v2/keys/after", "value=1").status, 200 | 201)
@@ -218,6 +227,31 @@ fn a_full_xfs_ends_no_server() {
         Ok(disk) => check_full_disk(&disk, &disk.mount),
         Err(why) => skip("a_full_xfs_ends_no_server", &why),
     }
+}
+
+#[test]
+fn a_directory_that_cannot_grow_ends_no_server() {
+    let disk = match LoopDisk::formatted(&["mkfs.xfs", "-q"], IMAGE_BYTES) {
+        Ok(disk) => disk,
+        Err(why) => return skip("a_directory_that_cannot_grow_ends_no_server", &why),
+    };
+    let instance = Instance::at(&disk.mount.join("data"));
+    let server = instance.start();
+    assert_eq!(instance.request("PUT", "/v2/keys/a", "value=1").status, 201);
+    assert_eq!(instance.request("POST", "/v3/kv/put", r#"{"key":"Yg==","value":"MQ=="}"#).status, 200);
+    wait_for_spare(&instance);
+
+    // Leaves no room for the name of the next segment.
+    let empty = disk.mount.join("empty");
+    File::create(&empty).expect("a file");
+    let filler = fill(&disk);
+    let link = |number| std::fs::hard_link(&empty, instance.data_dir.join(format!("member/wal/other-{number}")));
+    assert!((0..100_000).any(|number| link(number).is_err()), "the directory never filled up");
+
+    write_until_refused(&instance, &server);
+    check_reads(&instance, &server);
+    std::fs::remove_file(&filler).expect("remove");
+    wait_for_writes(&instance);
 }
 
 #[test]

@@ -6,8 +6,8 @@
 //! 2. Entries are reported as durable only after the success of a sync that began after their append.
 //! 3. Any failed write or sync ends the process, because another fsync could report success although data was lost.
 //! 4. At most one job on files is in progress.
-//! 5. As an exception to invariant 3, a write that fails because the disk is full has no effect, and is repeated until there is
-//!    space.
+//! 5. As an exception to invariant 3, a write or rename that fails because the disk is full has no effect, and is repeated until
+//!    there is space.
 
 use std::io;
 use std::rc::Rc;
@@ -18,7 +18,7 @@ use std::time::Duration;
 use futures_lite::future::{or, pending};
 use glommio::timer::Timer;
 use ringd_storage::fs::FsMedium;
-use ringd_storage::prepare::{PACE_BYTES, is_no_space};
+use ringd_storage::prepare::PACE_BYTES;
 use ringd_storage::removed::RemovedFiles;
 use ringd_storage::wal::{SyncStep, SyncTicket};
 
@@ -89,11 +89,13 @@ async fn perform(member: &LocalMember, mut ticket: SyncTicket<FsMedium>) -> Sync
         let reason = match ended {
             Ok(()) => None,
             Err((step, error)) => {
-                if !matches!(ticket.steps()[step], SyncStep::Write { .. }) || !is_no_space(&error.source) {
+                if !error.is_repeatable() {
                     stop(disk, &error.to_string());
                 }
                 done = step;
-                Some(format!("no space to write {}, whose blocks are shared with a copy of the file", error.file))
+                let is_write = matches!(ticket.steps()[step], SyncStep::Write { .. });
+                let cause = if is_write { ", whose blocks are shared with a copy of the file" } else { "" };
+                Some(format!("no space to {} {}{cause}", error.what, error.file))
             }
         };
 
