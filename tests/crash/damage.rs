@@ -1,12 +1,11 @@
 //! Damaged and torn write-ahead logs, and I/O errors.
 
 use std::os::unix::process::ExitStatusExt as _;
-use std::time::Duration;
 
 use ringd_testkit::disk::run;
-use ringd_testkit::{Instance, flip_bit, last_used_byte, skip, tail_segment};
+use ringd_testkit::{Instance, flip_bit, last_used_byte, skip, tail_segment, wait_until};
 
-use crate::full_disk::LoopDisk;
+use crate::full_disk::{LoopDisk, wait_for_spare};
 
 fn put(instance: &Instance, count: u32) {
     let mut client = instance.connect();
@@ -102,12 +101,20 @@ fn a_failed_sync_ends_the_process_without_acknowledging_the_write() {
     let mut server = instance.start();
     let mut client = instance.connect();
     assert_eq!(client.request("PUT", "/v2/keys/before", "value=1").status, 201);
-    // Gives the server time to prepare its spare log segment, so that the next failure is that of a sync.
-    std::thread::sleep(Duration::from_secs(3));
-    // Shortens the device to one megabyte. Writes beyond that fail, and so does the sync of the log.
+
+    // Nothing else may be left to write, so that the next failure is that of a sync.
+    wait_for_spare(&instance);
+    rustix::fs::syncfs(std::fs::File::open(&disk.mount).expect("a directory")).expect("syncfs");
+
+    // Shortens the device to one megabyte. Writes beyond that fail, and so does the sync of the log. A write by the kernel
+    // between the two steps extends the image again, and the device then keeps working.
     let image = std::fs::File::options().write(true).open(&disk.image).expect("the image");
-    image.set_len(1 << 20).expect("truncate");
-    run("losetup", &["--set-capacity", &disk.device]).expect("losetup");
+    wait_until("the device to shrink", || {
+        image.set_len(1 << 20).expect("truncate");
+        run("losetup", &["--set-capacity", &disk.device]).expect("losetup");
+        image.metadata().expect("a size").len() == 1 << 20
+    });
+
     for number in 0..100 {
         match client.try_request("PUT", &format!("/v2/keys/lost{number}"), "value=1") {
             Ok(response) => assert_ne!(response.status, 201, "acknowledged without a disk"),
