@@ -7,8 +7,11 @@
 //!
 //! Only one in [`SAMPLE_EVERY`] requests is counted. Whenever the number of samples reaches [`HALVE_AFTER`], this
 //! number and all counts are halved, so that old requests lose weight.
+//!
+//! Longer prefixes are counted on request, among the keys of the last [`RECENT_KEYS`] samples.
 
 use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, VecDeque};
 
 /// Maximum number of prefixes that are counted at the same time.
 pub const SLOTS: usize = 32;
@@ -17,6 +20,9 @@ pub const SAMPLE_EVERY: u32 = 16;
 const PREFIX_BYTES_MAX: usize = 64;
 /// About four million requests, which take some minutes under load.
 const HALVE_AFTER: u64 = 1 << 18;
+const RECENT_KEYS: usize = 2048;
+/// Longer keys are truncated.
+const RECENT_KEY_BYTES_MAX: usize = 256;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HotPrefix {
@@ -31,6 +37,7 @@ pub struct HotPrefixes {
     requests: Cell<u32>,
     slots: RefCell<Vec<HotPrefix>>,
     samples: Cell<u64>,
+    recent: RefCell<VecDeque<Vec<u8>>>,
 }
 
 impl HotPrefixes {
@@ -41,7 +48,33 @@ impl HotPrefixes {
         self.requests.set(requests.wrapping_add(1));
         if requests.is_multiple_of(SAMPLE_EVERY) {
             self.sample(path);
+            self.remember(path);
         }
+    }
+
+    #[cold]
+    fn remember(&self, path: &[u8]) {
+        let mut recent = self.recent.borrow_mut();
+        let oldest = if recent.len() == RECENT_KEYS { recent.pop_front() } else { None };
+        let mut key = oldest.unwrap_or_default();
+        path[..path.len().min(RECENT_KEY_BYTES_MAX)].clone_into(&mut key);
+        recent.push_back(key);
+    }
+
+    /// The keys and directories directly below `parent`, in descending order of their recent samples. Directories end in `/`.
+    pub fn ranking_below(&self, parent: &[u8]) -> Vec<HotPrefix> {
+        let recent = self.recent.borrow();
+        let mut counts = BTreeMap::new();
+        for key in recent.iter().filter(|key| key.starts_with(parent)) {
+            let end =
+                (parent.len() + 1..key.len()).find(|&index| key[index] == b'/').map_or(key.len(), |index| index + 1);
+            *counts.entry(&key[..end]).or_default() += 1;
+        }
+
+        let mut ranking: Vec<_> =
+            counts.into_iter().map(|(prefix, count)| HotPrefix { prefix: prefix.to_vec(), count }).collect();
+        sort(&mut ranking);
+        ranking
     }
 
     #[cold]
@@ -126,6 +159,20 @@ mod tests {
         see(&hot, "/new", HALVE_AFTER as u32 - 1);
         assert_eq!(hot.ranking()[0].prefix, b"/new");
         assert!(hot.samples() <= HALVE_AFTER);
+    }
+
+    #[test]
+    fn ranks_recent_requests_at_any_depth() {
+        let hot = HotPrefixes::default();
+        see(&hot, "/a/b/forgotten", 5);
+        see(&hot, "/a/b/c/1", RECENT_KEYS as u32 - 3);
+        see(&hot, "/a/b/key", 2);
+        see(&hot, "/other", 1);
+
+        let entry = |prefix: &str, count: usize| HotPrefix { prefix: prefix.into(), count: count as u64 };
+        assert_eq!(hot.ranking_below(b""), [entry("/a/", RECENT_KEYS - 1), entry("/other", 1)]);
+        assert_eq!(hot.ranking_below(b"/a/b/"), [entry("/a/b/c/", RECENT_KEYS - 3), entry("/a/b/key", 2)]);
+        assert_eq!(hot.ranking_below(b"/none/"), []);
     }
 
     #[test]

@@ -8,10 +8,12 @@ import { state, summary, watch } from './cluster.js';
 import { dialog, el, field, fromUrl } from './dom.js';
 import { events } from './events.js';
 import { keys } from './keys.js';
+import { leases } from './leases.js';
 import { overview } from './overview.js';
 import { timeline } from './timeline.js';
+import { users } from './users.js';
 
-const VIEWS = { overview, keys, timeline, events };
+const VIEWS = { overview, keys, timeline, events, leases, users };
 const [main, status, login, theme] = ['main', 'status', 'login', 'theme'].map(id => document.getElementById(id));
 const links = document.querySelectorAll('nav a');
 let stop = new AbortController();

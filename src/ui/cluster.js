@@ -2,7 +2,7 @@
 // history, so charts begin when the page is opened.
 
 import { listMembers, request, setup } from './api.js';
-import { duration, pause, plural } from './dom.js';
+import { pause, plural } from './dom.js';
 
 const EVERY = 5000;
 const KEPT = 10 * 60 * 1000;
@@ -157,10 +157,6 @@ export function summary() {
 		const used = (100 * highest('etcd_mvcc_db_total_size_in_bytes')) / quota;
 		facts.push(`${used > 0 && used < 1 ? 'less than 1' : Math.round(used)} % of the quota used`);
 	}
-	const saved = highest('ringd_snapshot_time_seconds');
-	facts.push(
-		saved ? `last snapshot ${duration(Math.max(1, Date.now() / 1000 - saved))} ago` : 'no snapshot since the start'
-	);
 	return { problems, text: `${facts.join('; ')}.` };
 }
 

@@ -105,6 +105,14 @@ export const bars = rows =>
 		rows.map(([name, part, text]) => el('li', el('span', shown(name)), el('meter', { value: part }), text))
 	);
 
+/** A table with these column titles and rows of cells. */
+export const records = (titles, rows) =>
+	el(
+		'table.records',
+		el('thead', el('tr', ...titles.map(title => el('th', { scope: 'col' }, title)))),
+		el('tbody', ...rows.map(cells => el('tr', ...cells.map(cell => el('td', cell)))))
+	);
+
 /** A number with one decimal below 10. */
 export const count = number => Number(number.toFixed(number < 10 ? 1 : 0)).toLocaleString('en');
 

@@ -7,6 +7,7 @@ mod objects;
 mod screenshots;
 mod undo;
 mod values;
+mod views;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -19,7 +20,7 @@ use ringd_testkit::transport::repeat;
 use ringd_testkit::{Client, HttpResponse, Instance, Server, build_program, free_port, wait_until, without_settings};
 use serde_json::json;
 
-const VIEWS: [&str; 4] = ["overview", "keys", "timeline", "events"];
+const VIEWS: [&str; 6] = ["overview", "keys", "timeline", "events", "leases", "users"];
 /// The width of a small phone.
 const NARROW: u32 = 400;
 
@@ -236,7 +237,8 @@ fn the_overview_has_the_figures_of_top() {
     let output = command.args(["--endpoints", &instance.client_url(), "top", "--once"]).output().expect("ringctl runs");
     let top = String::from_utf8(output.stdout).expect("a text");
     let state = browser.evaluate("document.querySelector('#status').innerText");
-    assert_eq!(top.lines().last(), state.as_str(), "{top}");
+    // The console says nothing about snapshots, which readers take for backups.
+    assert_eq!(top.replace("; no snapshot since the start", "").lines().last(), state.as_str(), "{top}");
     // The cells of `ringctl top` by the titles of their columns.
     let mut lines = top.lines().skip(2).map(|line| line.split("  ").map(str::trim).filter(|cell| !cell.is_empty()));
     let (titles, cells) = (lines.next().expect("titles"), lines.next().expect("a member"));

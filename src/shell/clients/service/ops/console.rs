@@ -49,7 +49,7 @@ const CSS: &str = "text/css; charset=utf-8";
 const BYTES: &str = "application/octet-stream";
 
 /// The files of the console with their paths and types.
-const FILES: [(&str, &str, &[u8]); 13] = [
+const FILES: [(&str, &str, &[u8]); 16] = [
     ("/ui/", HTML, include_bytes!("../../../../ui/index.html")),
     ("/ui/style.css", CSS, include_bytes!("../../../../ui/style.css")),
     ("/ui/app.js", JAVASCRIPT, include_bytes!("../../../../ui/app.js")),
@@ -60,9 +60,12 @@ const FILES: [(&str, &str, &[u8]); 13] = [
     ("/ui/edit.js", JAVASCRIPT, include_bytes!("../../../../ui/edit.js")),
     ("/ui/events.js", JAVASCRIPT, include_bytes!("../../../../ui/events.js")),
     ("/ui/keys.js", JAVASCRIPT, include_bytes!("../../../../ui/keys.js")),
+    ("/ui/leases.js", JAVASCRIPT, include_bytes!("../../../../ui/leases.js")),
     ("/ui/overview.js", JAVASCRIPT, include_bytes!("../../../../ui/overview.js")),
     ("/ui/restore.js", JAVASCRIPT, include_bytes!("../../../../ui/restore.js")),
+    ("/ui/prefixes.js", JAVASCRIPT, include_bytes!("../../../../ui/prefixes.js")),
     ("/ui/timeline.js", JAVASCRIPT, include_bytes!("../../../../ui/timeline.js")),
+    ("/ui/users.js", JAVASCRIPT, include_bytes!("../../../../ui/users.js")),
 ];
 
 /// Time limit for the metrics of another member.
@@ -220,9 +223,9 @@ fn ask_member(
     out: &mut Vec<u8>,
 ) -> Next {
     let front = calls.front;
-    let id: Option<MemberId> = query.strip_prefix(b"member=").and_then(|id| members::parse_id(id).ok());
+    let id: Option<MemberId> = status::parameter(query, "member").and_then(|id| members::parse_id(&id).ok());
     if id == Some(front.member.node.borrow().config().id) {
-        return status::serve(calls, call, route, b"", out).unwrap_or(Next::Served);
+        return status::serve(calls, call, route, query, out).unwrap_or(Next::Served);
     }
 
     let Some(peer) = id.and_then(|id| front.member.peers.get(id)) else {
@@ -242,7 +245,7 @@ fn ask_member(
     console.asking.set(console.asking.get() + 1);
     let (path, content_type) = match route {
         Route::Metrics => ("/metrics".to_owned(), metrics::CONTENT_TYPE),
-        _ => (format!("/debug/vars?{}", status::member_query(front)), vars::CONTENT_TYPE),
+        _ => (format!("/debug/vars?{}", status::member_query(front, query)), vars::CONTENT_TYPE),
     };
 
     let accepts_gzip = gzip::is_accepted(&call.request.head);

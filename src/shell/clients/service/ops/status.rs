@@ -4,6 +4,7 @@ use super::probes::{self, Probe};
 use super::profile;
 use crate::api::admin;
 use crate::api::route::Route;
+use crate::api::v2::params::walk_pairs;
 use crate::api::v2::{members, stats};
 use crate::api::vars;
 use crate::config::LogLevel;
@@ -78,13 +79,30 @@ pub fn serve(
     Some(Next::Served)
 }
 
-/// The query with which a member asks for the variables of another one.
-pub fn member_query(front: &Frontend) -> String {
-    format!("cluster={}", front.responder.cluster_id())
+/// The decoded value of a parameter of `query`.
+pub fn parameter(query: &[u8], wanted: &str) -> Option<Vec<u8>> {
+    let (mut decoded, mut found) = (Vec::new(), None);
+    walk_pairs(query, &mut decoded, |name, value| {
+        if name == wanted.as_bytes() {
+            found = Some(value);
+        }
+    })
+    .ok()?;
+    Some(found?.text(&decoded).to_vec())
+}
+
+/// The query with which a member asks for the variables of another one, for a client that has sent `query`.
+pub fn member_query(front: &Frontend, query: &[u8]) -> String {
+    let mut asked = format!("cluster={}", front.responder.cluster_id());
+    if let Some(parent) = parameter(query, "below") {
+        asked.push_str("&below=");
+        asked.extend(parent.iter().map(|byte| format!("%{byte:02x}")));
+    }
+    asked
 }
 
 /// Appends the body of `/debug/vars`. A peer URL doesn't show the command line, and shows key prefixes only to callers that
-/// could also open the stream of a member.
+/// could also open the stream of a member. With `below=PREFIX`, the prefixes and samples are those below this prefix.
 fn render_vars(calls: &Calls, query: &[u8], out: &mut Vec<u8>) {
     let (front, is_peer) = (calls.front, calls.conn.is_peer());
     let now = process::read(0);
@@ -96,15 +114,25 @@ fn render_vars(calls: &Calls, query: &[u8], out: &mut Vec<u8>) {
     };
 
     let node = front.member.node.borrow();
-    let is_member = !front.access.has_peer_secret && query == member_query(front).as_bytes();
-    // Root of one API may not read the keys of the other.
-    let ranking = |hot: &HotPrefixes, api: Api| {
-        if api.has_auth(&node) || is_peer && !is_member { Vec::new() } else { hot.ranking() }
+    let is_member = !front.access.has_peer_secret && query == member_query(front, query).as_bytes();
+    let parent = parameter(query, "below");
+    let mut sampled = 0;
+    let mut ranking = |hot: &HotPrefixes, api: Api| {
+        // Root of one API may not read the keys of the other.
+        let is_hidden = api.has_auth(&node) || is_peer && !is_member;
+        let mut ranking = match &parent {
+            _ if is_hidden => Vec::new(),
+            Some(parent) => hot.ranking_below(parent),
+            None => hot.ranking(),
+        };
+        sampled += if parent.is_some() { ranking.iter().map(|hot| hot.count).sum() } else { hot.samples() };
+        ranking.truncate(metrics::SLOTS);
+        ranking
     };
     let (v2, v3) = (&front.member.metrics.hot, &front.member.metrics.hot_v3);
     let ranking = metrics::merge_hot(ranking(v2, Api::V2), ranking(v3, Api::V3));
     let hot = vars::HotPrefixVars {
-        sampled: v2.samples() + v3.samples(),
+        sampled,
         sample_every: SAMPLE_EVERY,
         prefixes: ranking.iter().map(|hot| (hot.prefix.as_slice(), hot.count)).collect(),
     };
