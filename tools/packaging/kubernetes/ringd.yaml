@@ -65,7 +65,7 @@ spec:
               podAffinityTerm: {topologyKey: kubernetes.io/hostname, labelSelector: {matchLabels: {app: ringd}}}
       containers:
         - name: ringd
-          image: ringd:0.2.0
+          image: ringd:0.3.0
           args:
             - ringd
             - --name=$(POD)
