@@ -34,10 +34,22 @@ pub enum ArgsError {
     Word(String),
 }
 
+/// An older name has the effect of the flag that it stands for.
+fn has_effect(flag: &Flag) -> bool {
+    match flag.status {
+        FlagStatus::Effective => true,
+        FlagStatus::NoEffect(_) => false,
+        FlagStatus::Renamed(new) => find(new).is_some_and(has_effect),
+    }
+}
+
 /// The clap command for parsing, help and completion. Every flag takes one value.
 #[must_use]
 pub fn command() -> Command {
-    let args = FLAGS.iter().map(|flag| {
+    // clap prints headings in the order of their first flags.
+    let mut flags: Vec<&Flag> = FLAGS.iter().collect();
+    flags.sort_by_key(|flag| !has_effect(flag));
+    let args = flags.into_iter().map(|flag| {
         let default = if flag.default.is_empty() { String::new() } else { format!(" [default: {}]", flag.default) };
         let note = match flag.status {
             FlagStatus::Effective | FlagStatus::Renamed(_) => String::new(),
@@ -46,7 +58,7 @@ pub fn command() -> Command {
         Arg::new(flag.name)
             .long(flag.name)
             .help(format!("{}{note}{default}", flag.description()))
-            .help_heading(flag.group.heading())
+            .help_heading(if has_effect(flag) { flag.group.heading() } else { "Accepted without effect" })
             .action(ArgAction::Set)
             .overrides_with(flag.name)
             .allow_hyphen_values(true)

@@ -695,6 +695,22 @@ fn help_and_version_go_to_stdout() {
 }
 
 #[test]
+fn the_help_ends_with_the_flags_without_effect() {
+    let help = parse(&["--help"], &[]).unwrap_err().to_string();
+    let (start, end) = help.split_once("\nAccepted without effect:\n").expect("the last heading");
+    let lists = |part: &str, name: &str| part.contains(&format!("  --{name} <"));
+
+    for flag in FLAGS {
+        let is_at_end = match flag.status {
+            FlagStatus::Effective => false,
+            FlagStatus::NoEffect(_) => true,
+            FlagStatus::Renamed(new) => lists(end, new),
+        };
+        assert_eq!((lists(start, flag.name), lists(end, flag.name)), (!is_at_end, is_at_end), "{}", flag.name);
+    }
+}
+
+#[test]
 fn the_reported_version_has_three_numbers() {
     assert_eq!(valid(&[]).etcd_version, ETCD_LEVEL);
     assert_eq!(valid(&["--ringd-etcd-version=3.5.30"]).etcd_version, "3.5.30");
