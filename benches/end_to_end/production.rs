@@ -88,7 +88,6 @@ impl Bench<'_> {
         let (ringd, etcd) = (&self.programs.ringd, self.programs.etcd.as_ref());
         let flags = [&ringd.flags[..], &[LARGE_QUOTA.to_owned()]].concat();
         let mut programs = vec![Program { name: "ringd", path: ringd.path.clone(), flags }];
-        // Without the flag for the v2 API, which etcd 3.6 rejects.
         programs.extend(etcd.map(|etcd| Program {
             name: "etcd",
             path: etcd.path.clone(),

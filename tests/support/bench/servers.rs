@@ -47,8 +47,11 @@ pub struct Programs {
     cores: usize,
 }
 
+/// Turns on the v2 API of an etcd that has it. From 3.6 on, etcd rejects the flag.
 fn flags_of(path: &Path) -> Vec<String> {
-    if path.file_name().is_some_and(|n| n == "etcd") { vec!["--enable-v2".to_owned()] } else { Vec::new() }
+    let version = Command::new(path).arg("--version").output().map(|output| output.stdout).unwrap_or_default();
+    let has_v2 = [b"etcd Version: 3.4.", b"etcd Version: 3.5."].iter().any(|line| version.starts_with(*line));
+    if has_v2 { vec!["--enable-v2".to_owned()] } else { Vec::new() }
 }
 
 impl Program {
