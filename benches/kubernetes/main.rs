@@ -1,7 +1,7 @@
 //! Measures how many Kubernetes nodes ringd and etcd can serve, with one member and with three.
 //!
-//! `ringbench kubernetes` sends the requests of three kube-apiservers. For each number of nodes, new clusters of ringd
-//! and etcd are measured one after the other, until a server is too slow.
+//! `ringbench kubernetes` sends the requests of three kube-apiservers. Clients and members use mutual TLS. For each
+//! number of nodes, new clusters of ringd and etcd are measured one after the other, until a server is too slow.
 //!
 //! `cargo bench --bench kubernetes` takes up to an hour, prints Markdown for `RESULTS.md` and draws `kubernetes.svg`.
 //! `-- --nodes 1000,5000 --seconds 10 --members 1` is a short run. `-- --help` lists the options.
@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
 
 use clap::Parser;
+use ringd_testkit::authority::CertificateFiles;
 use ringd_testkit::bench::cluster::{Cluster, Program};
 use ringd_testkit::bench::plot::{self, Axis, Line, Plot};
 use ringd_testkit::bench::servers::{LARGE_QUOTA, Programs};
@@ -67,7 +68,7 @@ fn measure(options: &Options) -> Result<String, Error> {
     let etcd = found.etcd.map(|etcd| Program { name: "etcd", path: etcd.path, flags: vec![LARGE_QUOTA.to_owned()] });
     let mut out = format!(
         "# Kubernetes nodes\n\n`ringbench kubernetes` simulates three kube-apiservers with {} pods on each node, for {} s per row. \
-         The load uses the same cores as the servers.\n",
+         All connections use mutual TLS. The load uses the same cores as the servers.\n",
         options.pods_per_node, options.seconds
     );
     if etcd.is_none() {
@@ -140,9 +141,11 @@ impl Bench<'_> {
     /// Starts a new cluster, and returns the report of ringbench.
     fn run(&self, program: &Program, nodes: u32, finds: bool) -> Result<Value, Error> {
         let dir = tempfile::Builder::new().prefix("kubernetes-").tempdir_in(self.parent)?;
-        let cluster = Cluster::launch_new(program, dir.path(), self.members)?;
+        let certificates = CertificateFiles::new();
+        let cluster = Cluster::launch_with(program, dir.path(), self.members, Some(&certificates))?;
         cluster.wait_until_healthy()?;
-        let targets: Vec<String> = (0..self.members).map(|n| format!("http://{}", cluster.client(n))).collect();
+
+        let targets: Vec<String> = (0..self.members).filter_map(|number| cluster.tls_url(number)).collect();
         let Options { pods_per_node, seconds, find_seconds, .. } = self.options;
         let seconds = if finds { find_seconds } else { seconds };
         let mut command = Command::new(self.ringbench);
@@ -151,6 +154,10 @@ impl Bench<'_> {
         // A compaction and the start of a kube-apiserver belong to each measurement.
         command.args(["--compaction-interval", &format!("{}s", seconds / 2.0), "--restart-apiserver"]);
         command.args(["--server-pid", &cluster.pid(0)?.to_string()]).args(finds.then_some("--find"));
+        for (flag, file) in [("--cacert", "ca.crt"), ("--cert", "good.crt"), ("--key", "good.key")] {
+            command.arg(flag).arg(certificates.path(file));
+        }
+
         let output = command.stdin(Stdio::null()).stderr(Stdio::piped()).output()?;
         if !output.status.success() {
             return Err(format!("{command:?}: {}", String::from_utf8_lossy(&output.stderr).trim()).into());
