@@ -3,9 +3,9 @@
 use std::os::unix::process::ExitStatusExt as _;
 
 use ringd_testkit::disk::run;
-use ringd_testkit::{Instance, flip_bit, last_used_byte, skip, tail_segment, wait_until};
+use ringd_testkit::{Instance, flip_bit, last_used_byte, skip, tail_segment, wait_for_spare_segment, wait_until};
 
-use crate::full_disk::{LoopDisk, wait_for_spare};
+use crate::full_disk::LoopDisk;
 
 fn put(instance: &Instance, count: u32) {
     let mut client = instance.connect();
@@ -103,7 +103,7 @@ fn a_failed_sync_ends_the_process_without_acknowledging_the_write() {
     assert_eq!(client.request("PUT", "/v2/keys/before", "value=1").status, 201);
 
     // Nothing else may be left to write, so that the next failure is that of a sync.
-    wait_for_spare(&instance);
+    wait_for_spare_segment(&instance.data_dir);
     rustix::fs::syncfs(std::fs::File::open(&disk.mount).expect("a directory")).expect("syncfs");
 
     // Shortens the device to one megabyte. Writes beyond that fail, and so does the sync of the log. A write by the kernel

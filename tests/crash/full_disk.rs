@@ -4,9 +4,8 @@
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
-use ringd_storage::format::parse_spare_name;
 use ringd_testkit::disk::{run, text, unmount};
-use ringd_testkit::{Instance, Server, skip, wait_for, wait_until};
+use ringd_testkit::{Instance, Server, skip, wait_for, wait_for_spare_segment, wait_until};
 use rustix::fs::{FallocateFlags, fallocate};
 
 /// A file system on a loop device, removed when dropped.
@@ -160,14 +159,6 @@ fn check_reads(instance: &Instance, server: &Server) {
     assert_eq!((v3.status, &v3.json()["count"]), (200, &"1".into()), "{}", server.stderr());
 }
 
-/// Waits until the server has prepared its next log segment.
-pub fn wait_for_spare(instance: &Instance) {
-    wait_until("a spare segment", || {
-        let mut files = std::fs::read_dir(instance.data_dir.join("member/wal")).expect("a directory").flatten();
-        files.any(|file| parse_spare_name(&file.file_name().to_string_lossy()).is_some())
-    });
-}
-
 fn wait_for_writes(instance: &Instance) {
     wait_until("writes to succeed", || {
         matches!(instance.request("PUT", "/v2/keys/after", "value=1").status, 200 | 201)
@@ -239,7 +230,7 @@ fn a_directory_that_cannot_grow_ends_no_server() {
     let server = instance.start();
     assert_eq!(instance.request("PUT", "/v2/keys/a", "value=1").status, 201);
     assert_eq!(instance.request("POST", "/v3/kv/put", r#"{"key":"Yg==","value":"MQ=="}"#).status, 200);
-    wait_for_spare(&instance);
+    wait_for_spare_segment(&instance.data_dir);
 
     // Leaves no room for the name of the next segment.
     let empty = disk.mount.join("empty");
