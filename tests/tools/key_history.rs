@@ -356,11 +356,15 @@ fn write_until_log_is_cut(instance: &Instance) {
     let before = names();
     let filler = format!("value={}", "x".repeat(512 << 10));
     let mut client = instance.connect();
-    wait_until("the member to delete its first segment", || {
-        assert!((0..20).all(|_| client.request("PUT", "/v2/keys/filler", &filler).status < 300));
+    let is_cut = || {
         let now = names();
         before.iter().any(|name| !name.starts_with("spare") && !now.contains(name))
-    });
+    };
+    // Only their number limits the writes, because they can take minutes on a busy machine.
+    for _ in (0..1000).take_while(|_| !is_cut()) {
+        assert!(client.request("PUT", "/v2/keys/filler", &filler).status < 300);
+    }
+    wait_until("the member to delete its first segment", is_cut);
 }
 
 #[test]
