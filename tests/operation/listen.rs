@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use ringd_testkit::{Instance, Server, build_program, etcd_program, free_port, skip, wait_for, without_settings};
+use ringd_testkit::{Instance, Server, build_program, free_port, skip, wait_for, without_settings};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const LOOPBACKS: [IpAddr; 2] = [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)];
@@ -48,8 +48,7 @@ fn unspecified_addresses_listen_on_ipv4_and_ipv6_as_in_etcd() {
         return skip("unspecified_addresses_listen_on_ipv4_and_ipv6_as_in_etcd", "there is no IPv6");
     }
     let scratch = tempfile::tempdir().expect("a directory");
-    let programs = [Some(env!("CARGO_BIN_EXE_ringd").into()), etcd_program()];
-    for (number, program) in programs.iter().flatten().enumerate() {
+    for (number, program) in crate::ringd_and_etcd().iter().enumerate() {
         for (host, expected) in
             [("0.0.0.0", BOTH), ("[::]", BOTH), ("127.0.0.1", IPV4), ("localhost", IPV4), ("[::1]", IPV6)]
         {
@@ -66,6 +65,9 @@ fn unspecified_addresses_listen_on_ipv4_and_ipv6_as_in_etcd() {
 
 #[test]
 fn without_ipv6_a_server_listens_on_ipv4() {
+    if !ringd_testkit::has_program("python3") {
+        return;
+    }
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/operation/no_ipv6.py");
     let without = |program: &Path| {
         let mut command = Command::new("python3");
@@ -79,8 +81,7 @@ fn without_ipv6_a_server_listens_on_ipv4() {
         }
     }
     let scratch = tempfile::tempdir().expect("a directory");
-    let programs = [Some(env!("CARGO_BIN_EXE_ringd").into()), etcd_program()];
-    for (number, program) in programs.iter().flatten().enumerate() {
+    for (number, program) in crate::ringd_and_etcd().iter().enumerate() {
         for host in ["0.0.0.0", "[::]", "[::1]"] {
             let dir = scratch.path().join(format!("{number}-{host}"));
             let (server, ports) = start(without(program), host, &dir, &[]);

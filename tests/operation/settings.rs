@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
 use ringd::config::flags::{self, FLAGS, FlagGroup, FlagKind, FlagStatus, IGNORED};
@@ -313,8 +313,7 @@ const NAME: &str = "odd";
 /// sets flags or variables of the command. The data directory and the URLs are flags, unless `configure` returns a
 /// function, which receives them as lines of YAML and returns a configuration file.
 fn check_start(configure: impl Fn(&mut Command, &Path) -> Option<fn(&str) -> String>) {
-    let ringd: Option<PathBuf> = Some(env!("CARGO_BIN_EXE_ringd").into());
-    for program in [ringd, etcd_program()].into_iter().flatten() {
+    for program in crate::ringd_and_etcd() {
         let scratch = tempfile::tempdir().expect("a directory");
         let (client, peer) = (free_port(), free_port());
         let lines = [

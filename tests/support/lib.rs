@@ -22,11 +22,10 @@ mod output;
 mod ports;
 mod programs;
 mod server;
+mod skips;
 pub mod transport;
 pub mod v3;
 mod wait;
-
-use std::io::{self, Write};
 
 pub use data_dir::{damage_value, flip_bit, last_used_byte, tail_segment, wait_for_spare_segment};
 pub use http::{Client, HttpResponse, connect_from, form_head};
@@ -35,9 +34,5 @@ pub use output::{metric, snapshot_indexes, snapshots_beyond, without_ring_advice
 pub use ports::free_port;
 pub use programs::{build_program, etcd_program, ringd_program};
 pub use server::{Server, without_settings};
+pub use skips::{has_program, skip};
 pub use wait::{PATIENCE, StopOnDrop, wait_for, wait_until};
-
-/// Reports that a test was skipped. `eprintln!` would be captured by the test harness.
-pub fn skip(test: &str, why: &str) {
-    let _ = writeln!(io::stderr(), "skipped {test}: {why}");
-}

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
-use crate::{free_port, skip};
+use crate::free_port;
 
 /// The difference between the first and the second address of a member.
 const SECOND_ADDRESS_OFFSET: u32 = 100;
@@ -41,7 +41,7 @@ fn is_in_use(address: &str) -> bool {
 }
 
 impl TestNetwork {
-    /// Creates a namespace for each member. Without permission, prints a line and uses loopback.
+    /// Creates a namespace for each member. Without permission or without `ip`, uses loopback.
     pub fn new(members: usize) -> Self {
         static NEXT: AtomicU8 = AtomicU8::new(1);
         let process = std::process::id();
@@ -55,7 +55,6 @@ impl TestNetwork {
             return Self { namespaces: Some(namespaces) };
         }
         drop(namespaces);
-        skip("network namespaces", "they are not permitted here; the cluster runs on loopback ports");
         Self { namespaces: None }
     }
 

@@ -135,7 +135,8 @@ pub fn repeat(transport: &str, tests: &[&str]) {
     let mut program = Command::new(std::env::current_exe().expect("the program of this test"));
     program.env("TEST_TRANSPORT", transport).arg("--exact").args(tests);
     let output = program.output().expect("the program runs");
-    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    // With the prefix, `tests/run` doesn't count these results.
+    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).replace('\n', "\n> ");
     assert!(output.status.success() && text.contains(&format!(" {} passed", tests.len())), "{transport}: {text}");
 }
 

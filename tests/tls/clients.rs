@@ -79,7 +79,10 @@ fn curl_gets_the_same_responses_over_http1_and_http2() {
     let text =
         |output: std::io::Result<Output>| String::from_utf8(output.expect("the program runs").stdout).expect("text");
     if let Err(why) = curl(&["--version"]) {
-        return ringd_testkit::skip("curl_gets_the_same_responses_over_http1_and_http2", &why.to_string());
+        return ringd_testkit::skip(
+            "curl_gets_the_same_responses_over_http1_and_http2",
+            &format!("cannot run curl: {why}"),
+        );
     }
     for (http, version) in [("--http2", "2"), ("--http1.1", "1.1")] {
         let put = text(curl(&[http, "-XPUT", "-dvalue=x", &url("/v2/keys/a")]));
@@ -107,7 +110,10 @@ fn the_history_names_the_certificate_of_a_json_call() {
         program.args(more).output()
     };
     if let Err(why) = curl("/v3/kv/put", &["-d", r#"{"key":"aw=="}"#]) {
-        return ringd_testkit::skip("the_history_names_the_certificate_of_a_json_call", &why.to_string());
+        return ringd_testkit::skip(
+            "the_history_names_the_certificate_of_a_json_call",
+            &format!("cannot run curl: {why}"),
+        );
     }
 
     let history = curl("/history?key=k", &[]).expect("the program runs");
@@ -129,7 +135,7 @@ fn etcdctl_uses_grpc_over_tls() {
     let files = CertificateFiles::new();
     let member = start_member(mutual_flags(&files, "", "good"));
     match etcdctl(&files, member.https_port, "good", "put a b") {
-        Err(why) => return ringd_testkit::skip("etcdctl_uses_grpc_over_tls", &why.to_string()),
+        Err(why) => return ringd_testkit::skip("etcdctl_uses_grpc_over_tls", &format!("cannot run etcdctl: {why}")),
         Ok(output) => assert_eq!(output.stdout, b"OK\n", "{output:?}"),
     }
     assert_eq!(etcdctl(&files, member.https_port, "good", "get a").expect("the program runs").stdout, b"a\nb\n");
@@ -143,7 +149,10 @@ fn the_common_name_of_a_certificate_is_the_user_of_the_v3_api() {
     }
     let member = start_member(mutual_flags(&files, "", "good"));
     if let Err(why) = etcdctl(&files, member.https_port, "root", "user add root --no-password") {
-        return ringd_testkit::skip("the_common_name_of_a_certificate_is_the_user_of_the_v3_api", &why.to_string());
+        return ringd_testkit::skip(
+            "the_common_name_of_a_certificate_is_the_user_of_the_v3_api",
+            &format!("cannot run etcdctl: {why}"),
+        );
     }
     let run = |name: &str, command: &str| {
         let output = etcdctl(&files, member.https_port, name, command).expect("the program runs");
@@ -402,6 +411,9 @@ fn unix_sockets_can_use_tls() {
 
 #[test]
 fn tls_versions_and_common_names_of_clients_can_be_limited() {
+    if !ringd_testkit::has_program("curl") {
+        return;
+    }
     let files = CertificateFiles::new();
     let lists = ["--tls-min-version=TLS1.3", "--client-cert-allowed-cn=somebody, other"].map(str::to_owned);
     let member = start_member([mutual_flags(&files, "", "good"), lists.to_vec()].concat());

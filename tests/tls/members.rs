@@ -51,6 +51,9 @@ fn members_with_valid_certificates_form_a_cluster() {
 
 #[test]
 fn members_with_certificates_of_several_kinds_form_a_cluster() {
+    if !ringd_testkit::has_program("openssl") {
+        return;
+    }
     let files = all_kinds();
     for (instance, _server) in
         &start_cluster(|i| mutual_flags(&files, "peer-", ["self-signed", "authority", "p521"][i]))

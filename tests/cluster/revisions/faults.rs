@@ -41,6 +41,8 @@ impl Fault {
         faults.extend([Self::PauseLeader, Self::PauseFollower, Self::StallFollower]);
         if cluster.net.has_namespaces() {
             faults.extend([Self::IsolateLeader, Self::CutOneDirection, Self::IsolateAll]);
+        } else {
+            ringd_testkit::skip("the faults of the network", "needs network namespaces");
         }
         for last in (1..faults.len()).rev() {
             faults.swap(last, random.index(last + 1));

@@ -4,7 +4,6 @@
 //! For each mutation, more seeds are searched than are currently needed, because changes to ringd also change the run
 //! of each seed. If a bug is found much later than usual, a checker has become weaker.
 
-use std::io::{self, Write};
 use std::ops::Range;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -117,8 +116,7 @@ fn find(mutation: Mutation) -> Option<String> {
 /// Whether this build allows mutations. Otherwise reports that the test is skipped.
 fn can_break(test: &str) -> bool {
     if !CAN_BREAK {
-        // The test harness captures `eprintln`, but not this.
-        let _ = writeln!(io::stderr(), "skipped {test}: optimised builds don't allow mutations");
+        ringd_testkit::skip(test, "optimised builds don't allow mutations");
     }
     CAN_BREAK
 }

@@ -177,6 +177,9 @@ fn for_each_side_and_version(check: impl Fn(VerifiedSide, &'static SupportedProt
 
 #[test]
 fn certificates_of_all_kinds_are_accepted() {
+    if !ringd_testkit::has_program("openssl") {
+        return;
+    }
     let files = TestCertificates::new();
     for_each_side_and_version(|side, version| {
         for (name, recipe) in KINDS {
@@ -192,6 +195,9 @@ fn certificates_of_all_kinds_are_accepted() {
 
 #[test]
 fn invalid_certificates_of_all_kinds_are_rejected() {
+    if !ringd_testkit::has_program("openssl") {
+        return;
+    }
     // The impostors have the same names, but other keys and authorities.
     let (files, impostors) = (TestCertificates::new(), TestCertificates::new());
     files.make("other", &AUTHORITY);
@@ -245,6 +251,9 @@ fn invalid_certificates_of_all_kinds_are_rejected() {
 
 #[test]
 fn a_certificate_with_a_changed_bit_is_rejected() {
+    if !ringd_testkit::has_program("openssl") {
+        return;
+    }
     let files = TestCertificates::new();
     let trust = files.trust("all");
     for (name, _) in KINDS {
@@ -279,6 +288,9 @@ impl TestCertificates {
 
 #[test]
 fn only_authorities_in_the_ca_file_can_sign() {
+    if !ringd_testkit::has_program("openssl") {
+        return;
+    }
     let files = TestCertificates::new();
     for (name, extensions, words) in [
         ("unlimited", &[IS_AUTHORITY][..], "accepted"),
@@ -304,6 +316,9 @@ fn only_authorities_in_the_ca_file_can_sign() {
 
 #[test]
 fn end_entity_certificates_cannot_sign() {
+    if !ringd_testkit::has_program("openssl") {
+        return;
+    }
     let (files, now) = (TestCertificates::new(), UnixTime::now);
     let error = files.client_by("authority", &files.chain("authority"), "root", now);
     assert_eq!(error, "accepted", "it is an authority");
@@ -323,6 +338,9 @@ fn end_entity_certificates_cannot_sign() {
 
 #[test]
 fn short_rsa_keys_are_reported() {
+    if !ringd_testkit::has_program("openssl") {
+        return;
+    }
     let files = TestCertificates::new();
     let short = Recipe { key: &["-algorithm", "RSA", "-pkeyopt", "rsa_keygen_bits:1024"], ..HOLDER };
     files.make("short", &short);

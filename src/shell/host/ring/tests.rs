@@ -421,7 +421,11 @@ proptest! {
             actions.iter().for_each(|action| test.action(*action));
             test.end()
         };
-        let Some(kernel) = MappedRing::open(System::Kernel) else { return Ok(()) };
+        let Some(kernel) = MappedRing::open(System::Kernel) else {
+            static REPORT: std::sync::Once = std::sync::Once::new();
+            REPORT.call_once(|| ringd_testkit::skip("the comparison with the kernel's ring", "needs io_uring"));
+            return Ok(());
+        };
         let expected = outcome(kernel);
         for kind in RingKind::ALL {
             prop_assert_eq!(&outcome(in_process(kind)), &expected);
