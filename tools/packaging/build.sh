@@ -1,9 +1,10 @@
 #!/usr/bin/env bash
 # Builds the programs, and packs them as .deb and .rpm files in TARGET/packages (TARGET: Cargo's target directory).
-# `build.sh image` only builds the program for container images.
+# `build.sh image` only builds the program for container images, and `build.sh programs` only builds all five programs.
 # Needs dpkg-deb and rpmbuild (Debian: the packages dpkg and rpm). If one is missing, its package is left out.
 # PACKAGE_PROFILE is the Cargo profile [default: dist]. dist takes minutes; release reuses what `cargo build --release`
 # has built, and dev the libraries that `cargo test` has built.
+# PACKAGE_DIR replaces TARGET/packages. With PACKAGE_COMPILE=no, the programs of an earlier `build.sh programs` are packed.
 set -euo pipefail
 umask 022
 cd "$(dirname "$0")/../.."
@@ -11,7 +12,7 @@ cd "$(dirname "$0")/../.."
 target=$(mkdir -p "${CARGO_TARGET_DIR:-target}" && cd "${CARGO_TARGET_DIR:-target}" && pwd)
 profile=${PACKAGE_PROFILE:-dist}
 built=$target/${profile/#dev/debug}
-packages=$target/packages
+packages=${PACKAGE_DIR:-$target/packages}
 # The packed files, with their paths below /.
 files=$target/package
 
@@ -21,11 +22,14 @@ if [ "$profile" = dist ]; then export AWS_LC_SYS_CFLAGS=-DMY_ASSEMBLER_IS_TOO_OL
 # The workspace has no examples, but `--examples` enables the features of dev-dependencies, so that Cargo reuses the libraries
 # of the tests.
 if [ "$profile" = dev ]; then build+=(--examples); fi
+if [ "${PACKAGE_COMPILE:-}" = no ]; then build=(true); fi
 if [ "${1:-}" = image ]; then
     # --workspace, so that Cargo reuses the libraries of the other programs.
     exec "${build[@]}" --bin ringd-in-one
 fi
-"${build[@]}" --bin ringd --bin ringctl --bin ringwal --bin ringbench
+build+=(--bin ringd --bin ringctl --bin ringwal --bin ringbench)
+if [ "${1:-}" = programs ]; then exec "${build[@]}" --bin ringd-in-one; fi
+"${build[@]}"
 
 # `put DIRECTORY FILE...` copies the files to DIRECTORY in the package, with the permissions in $mode [default: 644].
 put() { install -D -m "${mode:-644}" -t "$files/$1" "${@:2}"; }
@@ -33,17 +37,19 @@ put() { install -D -m "${mode:-644}" -t "$files/$1" "${@:2}"; }
 # The names of the manual's files, of the other pages for users, and of all files to which the manual and the README
 # link.
 documents() {
-    find README.md CHANGELOG.md LICENSE ARCHITECTURE.md CONTRIBUTING.md benches/{RESULTS.md,*.svg} storage/FORMAT.md \
+    find README.md CHANGELOG.md LICENSE ARCHITECTURE.md CONTRIBUTING.md SECURITY.md benches/{RESULTS.md,*.svg} storage/FORMAT.md \
         tools/manual/{book.toml,src} tools/packaging/container/{README.md,compose.yaml} tools/packaging/{kubernetes,monitoring} \
         tests/{README.md,conformance/README.md,sim/README.md,operation/etcd_metrics.txt,recipes} -type f
 }
+
+# Keeps function names for profiles and backtraces, except in unoptimized programs, where they are a third of the bytes to pack.
+if [ "$profile" = dev ]; then strip=--strip-all; else strip=--strip-debug; fi
 
 rm -rf "$files"
 mkdir -p "$packages" "$files"/usr/{bin,share/man/man1} \
     "$files"/usr/share/{bash-completion/completions,zsh/vendor-completions,fish/vendor_completions.d}
 for program in ringd ringctl ringwal ringbench; do
-    # Keeps function names for profiles and backtraces, but no other debugging information.
-    strip --strip-debug -o "$files/usr/bin/$program" "$built/$program"
+    strip $strip -o "$files/usr/bin/$program" "$built/$program"
     man=(man)
     if [ $program = ringd ]; then man=(--man); fi
     "$built/$program" "${man[@]}" | gzip -9n >"$files/usr/share/man/man1/$program.1.gz"

@@ -4,7 +4,7 @@
 # needs, and empty directories for data.
 # Usage: build.sh [NAME[:TAG]]          name of the image in the archive [default: ringd]
 # Writes TARGET/packages/ringd-image.tar, for `docker load`, `podman load` and `ctr images import`. Equal programs give
-# an equal image: its files have the date of SOURCE_DATE_EPOCH, or else of the last commit.
+# an equal image: its files have the date of SOURCE_DATE_EPOCH, or else of the last commit. PACKAGE_DIR replaces TARGET/packages.
 # Without buildah, `build.sh --context` writes a directory for `docker build DIRECTORY`.
 set -euo pipefail
 if [[ ${1:-} == -h || ${1:-} == --help ]]; then
@@ -18,6 +18,7 @@ target=${CARGO_TARGET_DIR:-target}
 profile=${PACKAGE_PROFILE:-dist}
 built=$target/${profile/#dev/debug}
 context=$target/image
+packages=${PACKAGE_DIR:-$target/packages}
 # The usual ID in images that don't run as root.
 user=65532
 # Directories on which volumes are mounted in images of etcd. A new volume takes the owner and the mode of its
@@ -37,7 +38,7 @@ tools/packaging/build.sh image
 program=$built/ringd-in-one
 epoch=${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct 2>/dev/null || echo 0)}
 rm -rf "$context"
-mkdir -p "$context/files/usr/local/bin" "$context/files/etc" "$target/packages"
+mkdir -p "$context/files/usr/local/bin" "$context/files/etc" "$packages"
 (
     cd "$context/files"
     for dir in "${data[@]}"; do mkdir -p "$dir"; done
@@ -83,7 +84,7 @@ build() {
     buildah --root "$store/root" --runroot "$store/run" --storage-driver vfs "$@"
 }
 image=${1:-ringd}
-archive=$target/packages/ringd-image.tar
+archive=$packages/ringd-image.tar
 build bud --quiet --isolation chroot --timestamp "$epoch" --identity-label=false --tag "$image" "$context" >/dev/null
 rm -f "$archive"
 build push --quiet "$image" "docker-archive:$archive:$image"

@@ -1,0 +1,83 @@
+#!/usr/bin/env bash
+# Builds the files of a release in TARGET/packages/release (TARGET: Cargo's target directory): an archive with the programs, the
+# .deb, the .rpm, the image, the chart and SHA256SUMS. PACKAGE_PROFILE is the Cargo profile, as for build.sh [default: dist].
+set -euo pipefail
+umask 022
+cd "$(dirname "$0")/../.."
+
+fail() {
+    echo "release.sh: $*" >&2
+    exit 1
+}
+
+check_tools() {
+    local pair programs=() packages=()
+    command -v cargo >/dev/null || fail "there is no cargo: install Rust with rustup"
+    for pair in strip:binutils dpkg-deb:dpkg rpmbuild:rpm buildah:buildah ldd:libc-bin tar:tar gzip:gzip sha256sum:coreutils; do
+        if ! command -v "${pair%:*}" >/dev/null; then
+            programs+=("${pair%:*}")
+            packages+=("${pair#*:}")
+        fi
+    done
+    [ ${#programs[@]} -eq 0 ] || fail "not installed: ${programs[*]} (Debian: apt-get install ${packages[*]})"
+}
+
+# check_version FILE KEY VALUE
+check_version() {
+    local file=tools/packaging/kubernetes/$1 found
+    found=$(sed -n "s/^ *$2: //p" "$file")
+    [ "$found" = "$3" ] || fail "ringd has version $version, but $file has '$2: $found': change it to '$2: $3'"
+}
+
+# pack ARCHIVE ARGUMENT...: runs tar so that the archive doesn't depend on the user and the time of the build.
+pack() {
+    tar --create --auto-compress --format=gnu --sort=name --owner=0 --group=0 --numeric-owner --mode=u=rwX,go=rX \
+        --mtime="@$SOURCE_DATE_EPOCH" --file "$@"
+}
+
+# Takes the stripped programs and the documents that build.sh has prepared for the packages.
+pack_programs() {
+    local name suffix=tar.gz
+    name=ringd-$version-linux-$(uname -m)
+    # Unoptimized programs are large, and only tested.
+    if [ "${PACKAGE_PROFILE:-}" = dev ]; then suffix=tar; fi
+    pack "$PACKAGE_DIR/$name.$suffix" --transform "s,^doc/ringd,doc,;s,^,$name/," LICENSE \
+        --directory "$PWD/tools/packaging" ringd.{conf,service,sysusers} \
+        --directory "$target/package/usr/bin" ringd ringctl ringwal ringbench \
+        --directory "$target/package/usr/share" doc/ringd
+}
+
+if [ $# -ne 0 ]; then
+    echo "usage: [PACKAGE_PROFILE=dist|release|dev] tools/packaging/release.sh" >&2
+    exit 64
+fi
+
+check_tools
+version=$(cargo pkgid --package ringd | sed 's/.*[#@]//')
+# Cargo has read this version from Cargo.lock.
+grep -qxF "version = \"$version\"" Cargo.toml ||
+    fail "Cargo.lock has version $version, but Cargo.toml has another: run cargo update --workspace"
+check_version chart/Chart.yaml version "$version"
+check_version chart/Chart.yaml appVersion "$version"
+check_version chart/values.yaml image "ringd:$version"
+check_version ringd.yaml image "ringd:$version"
+
+target=$(mkdir -p "${CARGO_TARGET_DIR:-target}" && cd "${CARGO_TARGET_DIR:-target}" && pwd)
+release=$target/packages/release
+SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct 2>/dev/null || date +%s)}
+# The directory gets its name at the end, so that a failed build leaves nothing that looks like a release.
+export SOURCE_DATE_EPOCH PACKAGE_DIR=$release.partial
+rm -rf "$release" "$PACKAGE_DIR"
+
+PACKAGE_COMPILE=yes tools/packaging/build.sh programs
+PACKAGE_COMPILE=no tools/packaging/build.sh >/dev/null
+PACKAGE_COMPILE=no tools/packaging/container/build.sh "ringd:$version" >/dev/null
+mv "$PACKAGE_DIR/ringd-image.tar" "$PACKAGE_DIR/ringd-image-$version-$(uname -m).tar"
+pack_programs
+# The file name and the layout are those of `helm package`.
+pack "$PACKAGE_DIR/ringd-$version.tgz" --transform 's,^chart,ringd,' --directory tools/packaging/kubernetes chart
+(cd "$PACKAGE_DIR" && sha256sum ringd* >SHA256SUMS)
+
+mv "$PACKAGE_DIR" "$release"
+echo "$release:"
+ls -l "$release"
