@@ -78,6 +78,8 @@ def default_settings(engine):
     """Starts without settings, like in the README and compose.yaml, and restarts with the same volume."""
     first = engine.start("ringd", read_only=True)
     first.wait_until_ready()
+    first.run_readme_example()
+    print("ok the README's example with the image")
     expect(first.request("PUT", "/v2/keys/kept", "value=1")[0], 201, first)
     expect(ring(first), "epoll", first)
     members = json.loads(first.request("GET", "/v2/members")[1])["members"]

@@ -25,7 +25,7 @@ CAPABILITIES = [
     for name in "AUDIT_WRITE CHOWN DAC_OVERRIDE FOWNER FSETID KILL MKNOD NET_BIND_SERVICE NET_RAW SETFCAP SETGID SETPCAP "
     "SETUID SYS_CHROOT".split()
 ]
-NEEDED = {"runc": "runc", "umoci": "umoci", "buildah": "buildah", "ip": "iproute2", "unshare": "util-linux"}
+NEEDED = {"runc": "runc", "umoci": "umoci", "buildah": "buildah", "ip": "iproute2", "unshare": "util-linux", "curl": "curl"}
 
 
 def in_namespaces(main, what):
@@ -287,6 +287,11 @@ class Container:
             self.runc("exec", self.id, *command), stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=PATIENCE
         )
         return done.returncode, done.stdout + done.stderr
+
+    def run_readme_example(self):
+        """Uses the container's ringctl, and this machine's curl because the image has none."""
+        ringctl = self.runc("exec", "--env", "ETCDCTL_API=3", self.id, "ringctl")
+        run("nsenter", f"--net=/run/netns/{self.id}", Path(__file__).with_name("example.sh"), *ringctl)
 
     def signal(self, name):
         run(*self.runc("kill", self.id, name))

@@ -2,7 +2,7 @@
 """Tests the manifest and the chart for Kubernetes. `kubernetes.sh` installs the requirements and runs this script.
 
 The script checks both with the schemas of Kubernetes. Then it runs the pods of the manifest as containers, and tests a
-first start, an update, a lost volume, a crash of all pods and a new member. Usage: kubernetes.py IMAGE_ARCHIVE"""
+first start, an update, a lost volume, a crash of all pods and a new member. Usage: kubernetes.py IMAGE_ARCHIVE [PACKAGED_CHART]"""
 
 import http.client
 import itertools
@@ -20,6 +20,7 @@ import yaml
 from containers import Engine, Image, in_namespaces, wait_for
 
 SOURCES = Path(__file__).resolve().parents[2] / "tools/packaging/kubernetes"
+CHART = SOURCES / "chart"
 NAMESPACE = "default"
 # The oldest and the newest supported version.
 VERSIONS = ["1.27.0", "1.37.0"]
@@ -30,16 +31,16 @@ WRITES = 50
 CLIENT_TIMEOUT = 3
 
 
-def render(values=None, name="ringd"):
-    with helm_python.Chart.load(SOURCES / "chart") as chart:
-        (text,) = chart.render(values or {}, name=name, namespace=NAMESPACE).values()
+def render(values=None, name="ringd", chart=CHART):
+    with helm_python.Chart.load(chart) as loaded:
+        (text,) = loaded.render(values or {}, name=name, namespace=NAMESPACE).values()
     return text.strip() + "\n"
 
 
-def check_files():
+def check_files(chart):
     """Checks that the manifest equals the chart without settings, and that both match the schemas. Returns the objects
     of the manifest."""
-    errors = helm_python.lint(SOURCES / "chart")["errors"]
+    errors = helm_python.lint(chart)["errors"]
     assert not errors, errors
     manifest = (SOURCES / "ringd.yaml").read_text()
     all_settings = {
@@ -49,10 +50,10 @@ def check_files():
         "passwordSecret": "ringd-root",
         "seccompProfile": {"type": "Localhost", "localhostProfile": "ringd.json"},
     }
-    for text, version in itertools.product([manifest, render(all_settings, "other")], VERSIONS):
+    for text, version in itertools.product([manifest, render(all_settings, "other", chart)], VERSIONS):
         for document in yaml.safe_load_all(text):
             kubernetes_validate.validate(document, version, strict=True)
-    assert manifest == render(), "ringd.yaml differs from the chart: run kubernetes.sh --render"
+    assert manifest == render(chart=chart), "ringd.yaml differs from the chart: run kubernetes.sh --render"
     return objects(manifest)
 
 
@@ -205,10 +206,22 @@ class Load:
         wait_for("acknowledged writes", lambda: len(self.acknowledged) >= before + WRITES)
 
 
-def main(scratch, archive):
-    manifest = check_files()
+def readme_example(engine, chart):
+    """Uses one member, because the example doesn't repeat a write that an election interrupts on a busy machine."""
+    single = StatefulSet(engine, objects(render({"replicas": 1}, "example", chart)))
+    single.start(0)
+    single.wait_until_ready([0])
+    single.pods[0].run_readme_example()
+    single.kill([0])
+    print("ok the README's example with the chart")
+
+
+def main(scratch, archive, chart=CHART):
+    manifest = check_files(chart)
     print("the manifest equals the chart, and is valid for Kubernetes", " and ".join(VERSIONS))
     with Engine(Image(archive, scratch), scratch) as engine:
+        readme_example(engine, chart)
+
         cluster = StatefulSet(engine, manifest)
         # The first pods can't find the others yet.
         for ordinal in reversed(cluster.members):
@@ -247,7 +260,7 @@ def main(scratch, archive):
         assert not lost, f"{len(lost)} acknowledged writes are lost: {lost[:5]}"
         print("a crash of all pods lost no write")
 
-        cluster.apply(objects(render({"replicas": 4})))
+        cluster.apply(objects(render({"replicas": 4}, chart=chart)))
         cluster.start(3)
         added = ["ringctl", "member", "add", "ringd-3", "http://ringd-3.ringd-peers.default.svc:2380"]
         wait_for("the fourth member to be added", lambda: cluster.pods[0].execute(*added)[0] == 0)

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Installs Helm's renderer and the schemas of Kubernetes into tmp/kubernetes of cargo's target directory, and runs
-# kubernetes.py. Usage: kubernetes.sh IMAGE_ARCHIVE
+# kubernetes.py. Usage: kubernetes.sh IMAGE_ARCHIVE [PACKAGED_CHART]
 #        kubernetes.sh --render          writes the manifest from the chart
 set -euo pipefail
 cd "$(dirname "$0")/../.."
@@ -11,7 +11,7 @@ into=$(mkdir -p "${CARGO_TARGET_DIR:-target}/tmp" && cd "${CARGO_TARGET_DIR:-tar
 
 if [ "$(cat "$into/installed" 2>/dev/null)" != "${versions[*]}" ]; then
     rm -rf "$into"
-    if ! { python3 -m venv "$into" && timeout $limit_seconds "$into/bin/python" -m pip install --quiet \
+    if ! { python3 -m venv "$into" && timeout $limit_seconds "$into/bin/python" -m pip install --quiet --no-compile \
         --disable-pip-version-check --no-input --retries 1 --timeout 30 --only-binary :all: "${versions[@]}"; }; then
         echo "skipped the test of the manifest: ${versions[*]} cannot be installed"
         exit

@@ -42,6 +42,8 @@ mount -t tmpfs run "$root/run"
 mount -t tmpfs tmp "$root/tmp"
 mkdir "$root/tmp/packages"
 cp "$scratch"/packages/* "$root/tmp/packages/"
+# Otherwise each call of dpkg would update the index of all manual pages.
+rm -f "$root/var/lib/man-db/auto-update"
 
 inside() {
     chroot "$root" env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin LC_ALL=C.UTF-8 DEBIAN_FRONTEND=noninteractive "$@"
@@ -91,6 +93,11 @@ expect() {
     [ "$found" = "$what" ] || fail "$* said '$found', not '$what'"
 }
 
+readme_example() {
+    "$(dirname "$0")/example.sh" chroot "$root" /usr/bin/ringctl || fail "the README's example failed with the $1"
+    echo "ok the README's example with the $1"
+}
+
 install_deb() {
     inside sh -c 'dpkg --force-depends -i /tmp/packages/ringd_*.deb' || fail "dpkg -i failed"
 }
@@ -118,6 +125,7 @@ if inside sh -c 'command -v systemd-analyze' >/dev/null; then
 fi
 
 start
+readme_example .deb
 expect "value" ctl set /kept value
 expect "value" ctl get /kept
 ctl cluster-health | grep -q 'cluster is healthy' || fail "not healthy"
@@ -168,6 +176,7 @@ done
 ! grep -q ringsim <<<"$packed" || fail "the package contains the simulator"
 expect "/etc/ringd/ringd.conf" run_rpm -q --configfiles ringd
 start
+readme_example .rpm
 expect "value" ctl set /kept value
 inside ringbench put --target http://127.0.0.1:2379 --clients 4 --duration 1s >/dev/null || fail "ringbench failed"
 stop
