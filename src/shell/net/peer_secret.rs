@@ -148,7 +148,6 @@ mod tests {
         assert!(read(&file).unwrap_err().ends_with("secret: no such file or directory"));
         let good = "0123456789abcdef";
         assert_eq!(attempt(&format!("{good}\n"), 0o600), Ok(()));
-        assert_eq!(attempt(good, 0o440), Ok(()), "a group can share it");
         for (text, mode, why) in [
             (good, 0o644, "(mode 0644): `chmod 600` it"),
             ("", 0o600, "it is empty"),
@@ -159,5 +158,7 @@ mod tests {
             let error = attempt(text, mode).unwrap_err();
             assert!(error.starts_with("--ringd-peer-secret-file ") && error.contains(why), "{error}");
         }
+        // This case is the last one, because only root could write the file again.
+        assert_eq!(attempt(good, 0o440), Ok(()), "a group can share it");
     }
 }
