@@ -1,14 +1,15 @@
 //! Members whose URLs and certificates have host names. Each process gets its own `/etc/hosts`, and asks no name server.
 
+use std::net::TcpStream;
 use std::process::Command;
 
 use ringd_testkit::authority::{CertificateFiles, CertificateOptions};
-use ringd_testkit::{Instance, Server, build_program, skip, wait_for, wait_until, without_settings};
+use ringd_testkit::{Instance, Server, build_program, free_port, skip, wait_for, wait_until, without_settings};
 
 use crate::members::can_write;
 use crate::mutual_flags;
 
-const HOSTS: &str = "127.0.0.1 localhost a a.etcd b b.etcd\n127.0.0.2 elsewhere\n";
+const HOSTS: &str = "127.0.0.1 localhost a a.etcd b b.etcd\n127.0.0.2 elsewhere\n::1 both\n127.0.0.1 both\n";
 const MOUNT: &str = r#"mount --bind "$0" /etc/hosts && mount --bind "$1" /etc/nsswitch.conf && shift && exec "$@""#;
 
 /// Certificates, and the files that replace those of the resolver.
@@ -29,6 +30,8 @@ impl Site {
 
     fn confine(&self, command: &Command) -> Command {
         let mut confined = without_settings(Command::new("unshare"));
+        // Otherwise, only the first line with a name may count.
+        confined.env("RESOLV_MULTI", "on");
         confined.args(["--map-root-user", "--mount", "sh", "-c", MOUNT]);
         confined.args([self.0.path("hosts"), self.0.path("nsswitch.conf")]);
         confined.arg(command.get_program()).args(command.get_args());
@@ -82,6 +85,33 @@ fn a_wildcard_for_another_domain_is_rejected() {
     let Some(site) = Site::new("a_wildcard_for_another_domain_is_rejected") else { return };
     let [(_a, server), _b] = site.start_pair("*.other");
     server.wait_for_log("does not match any of DNSNames");
+}
+
+#[test]
+fn proxies_listen_on_the_ipv4_address_of_a_name() {
+    let Some(site) = Site::new("proxies_listen_on_the_ipv4_address_of_a_name") else { return };
+    let member = named("a");
+    let _member = member.start();
+
+    for kind in ["gateway", "grpc-proxy"] {
+        let port = free_port();
+        let mut command = Command::new(env!("CARGO_BIN_EXE_ringd"));
+        command.args([kind, "start", &format!("--listen-addr=both:{port}"), "--endpoints", &member.client_url()]);
+        let _proxy = Server::spawn(site.confine(&command));
+        wait_until("a listener on IPv4", || TcpStream::connect(("127.0.0.1", port)).is_ok());
+    }
+}
+
+#[test]
+fn ringbench_tries_all_addresses_of_a_name() {
+    let Some(site) = Site::new("ringbench_tries_all_addresses_of_a_name") else { return };
+    let member = named("a");
+    let _member = member.start();
+
+    let mut command = Command::new(build_program("ringbench"));
+    command.args(["put", "--clients=1", "--target", &format!("http://both:{}", member.client_port)]);
+    let _ringbench = Server::spawn(site.confine(&command));
+    wait_until("a write of ringbench", || member.request("GET", "/v2/keys/ringbench", "").status == 200);
 }
 
 #[test]

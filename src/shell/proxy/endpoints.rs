@@ -65,7 +65,8 @@ pub async fn discover(discovery: &SrvEndpoints) -> Result<Vec<Url>, String> {
 pub async fn resolve(address: &str, what: &str) -> Result<SocketAddr, StartError> {
     let (host, port) =
         split(address).ok_or_else(|| StartError::Config(format!("error parsing endpoint {address:?}")))?;
-    let found = look_up(host.to_owned(), port).await.ok().and_then(|found| found.first().copied());
+    // etcd listens on the IPv4 address of a name such as `localhost`, although the resolver usually lists IPv6 first.
+    let found = look_up(host.to_owned(), port).await.unwrap_or_default().into_iter().min_by_key(SocketAddr::is_ipv6);
     found.ok_or_else(|| StartError::Config(format!("failed to resolve {what} host: {host}")))
 }
 

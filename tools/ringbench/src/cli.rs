@@ -1,7 +1,7 @@
 //! Command-line options.
 
 use std::fmt;
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
 use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
@@ -9,6 +9,7 @@ use std::time::Duration;
 use clap::{Args, Parser, Subcommand};
 
 use crate::results::BenchError;
+use crate::stream::CONNECT_TIMEOUT;
 use crate::v3::V3Operation;
 
 /// By default, Linux has about 28,000 ports for the connections to one server.
@@ -215,11 +216,12 @@ impl TargetUrl {
         self.host.trim_start_matches('[').trim_end_matches(']')
     }
 
-    /// Resolves the host name.
+    /// Resolves the host name. Of several addresses, selects the first one that accepts connections.
     pub fn address(&self) -> Result<SocketAddr, BenchError> {
         let unknown = |reason: String| BenchError::UnknownHost { host: self.host_port(), reason };
         let mut addresses = (self.host(), self.port).to_socket_addrs().map_err(|e| unknown(e.to_string()))?;
-        addresses.next().ok_or_else(|| unknown("the name has no address".into()))
+        let last = addresses.next_back().ok_or_else(|| unknown("the name has no address".into()))?;
+        Ok(addresses.find(|address| TcpStream::connect_timeout(address, CONNECT_TIMEOUT).is_ok()).unwrap_or(last))
     }
 }
 

@@ -13,7 +13,7 @@ use rustls::{ClientConfig, ClientConnection};
 
 use crate::results::BenchError;
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The TLS settings for an https target.
 #[derive(Clone)]
