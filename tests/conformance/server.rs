@@ -77,6 +77,8 @@ impl Servers {
         let start = |instance: &Instance| {
             let mut command = instance.command_of(&programs.server);
             command.args(["--initial-cluster", &cluster.join(",")]);
+            // No response shows the cost of a password hash.
+            command.arg("--bcrypt-cost=4");
             if is_named(&programs.server, "etcd") {
                 command.arg("--enable-v2");
             }
