@@ -64,12 +64,15 @@ check_version ringd.yaml image "ringd:$version"
 
 target=$(mkdir -p "${CARGO_TARGET_DIR:-target}" && cd "${CARGO_TARGET_DIR:-target}" && pwd)
 release=$target/packages/release
-SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct 2>/dev/null || date +%s)}
 # The directory gets its name at the end, so that a failed build leaves nothing that looks like a release.
-export SOURCE_DATE_EPOCH PACKAGE_DIR=$release.partial
+export PACKAGE_DIR=$release.partial
 rm -rf "$release" "$PACKAGE_DIR"
 
+# Cargo runs before the date is set. With another date, it would rebuild the C libraries and all that uses them.
 PACKAGE_COMPILE=yes tools/packaging/build.sh programs
+SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct 2>/dev/null || date +%s)}
+export SOURCE_DATE_EPOCH
+
 PACKAGE_COMPILE=no tools/packaging/build.sh >/dev/null
 PACKAGE_COMPILE=no tools/packaging/container/build.sh "ringd:$version" >/dev/null
 mv "$PACKAGE_DIR/ringd-image.tar" "$PACKAGE_DIR/ringd-image-$version-$(uname -m).tar"
