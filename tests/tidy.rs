@@ -1,5 +1,5 @@
 //! Checks rules that Cargo and Clippy don't know: which modules of a crate may use each other, where `unsafe` is permitted, how
-//! programs print, and whether the files that the documentation names exist.
+//! programs print, whether the files that the documentation names exist, and whether its ratios are correct.
 //!
 //! A small lexer removes comments and literals, and expands `use` trees. The tables below define the rules.
 //! `violations_are_reported` has examples.
@@ -537,6 +537,25 @@ fn documented_tests_exist() {
         }
     }
     assert!(tests > 100, "{tests}");
+}
+
+/// A cell such as `4.4×` is the quotient of the two cells before it, rounded to the digits that it shows.
+#[test]
+fn ratios_follow_from_their_rows() {
+    for name in ["benches/RESULTS.md", "README.md"] {
+        let mut count = 0;
+        for row in fs::read_to_string(root().join(name)).unwrap().lines() {
+            let number = |cell: &str| cell.replace(',', "").parse::<f64>().unwrap_or_else(|_| panic!("{name}: {row}"));
+
+            for cells in row.split('|').map(str::trim).collect::<Vec<_>>().windows(3) {
+                let Some(ratio) = cells[2].strip_suffix('×') else { continue };
+                let digits = ratio.split_once('.').map_or(0, |(_, fraction)| fraction.len());
+                assert_eq!(format!("{:.digits$}", number(cells[0]) / number(cells[1])), ratio, "{name}: {row}");
+                count += 1;
+            }
+        }
+        assert!(count > 0, "{name} has no ratios");
+    }
 }
 
 #[test]
