@@ -4,11 +4,14 @@
 //! For each mutation, more seeds are searched than are currently needed, because changes to ringd also change the run
 //! of each seed. If a bug is found much later than usual, a checker has become weaker.
 
+// Other builds can't turn mutations on (`CAN_BREAK`).
+#![cfg(debug_assertions)]
+
 use std::ops::Range;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use ringd_storage::mutation::{CAN_BREAK, MUTATIONS, Mutation, turn_on};
+use ringd_storage::mutation::{MUTATIONS, Mutation, turn_on};
 use ringsim::config::{DisabledFaults, FIRST_TAKEOVER_SEED, FaultKind};
 use ringsim::run::{catch_panics, fault_names, run, shrink};
 use ringsim::scenario::Scenario;
@@ -113,19 +116,8 @@ fn find(mutation: Mutation) -> Option<String> {
     }
 }
 
-/// Whether this build allows mutations. Otherwise reports that the test is skipped.
-fn can_break(test: &str) -> bool {
-    if !CAN_BREAK {
-        ringd_testkit::skip(test, "optimised builds don't allow mutations");
-    }
-    CAN_BREAK
-}
-
 #[test]
 fn failure_is_shrunk_to_the_faults_it_needs() {
-    if !can_break("failure_is_shrunk_to_the_faults_it_needs") {
-        return;
-    }
     catch_panics();
     turn_on(Some(Mutation::ApplyTwice));
     let outcome = seeds(Mutation::ApplyTwice).0.map(|seed| run(seed, 0, false)).find(|run| run.failure.is_some());
@@ -141,9 +133,6 @@ fn failure_is_shrunk_to_the_faults_it_needs() {
 
 #[test]
 fn all_mutations_are_found() {
-    if !can_break("all_mutations_are_found") {
-        return;
-    }
     catch_panics();
     let next = AtomicUsize::new(0);
     let missed = Mutex::new(Vec::new());
