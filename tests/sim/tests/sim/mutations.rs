@@ -4,9 +4,6 @@
 //! For each mutation, more seeds are searched than are currently needed, because changes to ringd also change the run
 //! of each seed. If a bug is found much later than usual, a checker has become weaker.
 
-// Other builds can't turn mutations on (`CAN_BREAK`).
-#![cfg(debug_assertions)]
-
 use std::ops::Range;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -19,11 +16,11 @@ use ringsim::scenario::Scenario;
 /// How many mutations are tried at once. A mutation affects only the thread that turns it on.
 const THREADS: usize = 2;
 
-const DURABILITY: &str = include_str!("../scenarios/durability.scenario");
-const DAMAGED_DISKS: &str = include_str!("../scenarios/damaged_disks.scenario");
-const DAMAGED_VALUES: &str = include_str!("../scenarios/damaged_values.scenario");
-const GROWN_CLUSTERS: &str = include_str!("../scenarios/grown_clusters.scenario");
-const WATCHES: &str = include_str!("../scenarios/watches.scenario");
+const DURABILITY: &str = include_str!("../../scenarios/durability.scenario");
+const DAMAGED_DISKS: &str = include_str!("../../scenarios/damaged_disks.scenario");
+const DAMAGED_VALUES: &str = include_str!("../../scenarios/damaged_values.scenario");
+const GROWN_CLUSTERS: &str = include_str!("../../scenarios/grown_clusters.scenario");
+const WATCHES: &str = include_str!("../../scenarios/watches.scenario");
 
 /// Part of the message that the checker of votes reports.
 const VOTE_ERROR: &str = " votes ";
