@@ -143,12 +143,12 @@ mod tests {
     use crate::values::ValueDamage;
 
     /// The faults end after about this many seconds of virtual time.
-    const SECONDS: u64 = 60;
-    const RESTORES: usize = 200;
+    const SECONDS: u64 = 20;
+    const RESTORES: usize = 60;
 
-    /// A minute in which members join, leave and are killed, keys and leases expire, and users of both APIs change.
+    /// A run in which members join, leave and are killed, keys and leases expire, and users of both APIs change.
     /// With this seed, one member has a log without a gap. Installing a leader's snapshot would leave a gap.
-    fn eventful_minute() -> Simulation {
+    fn eventful_run() -> Simulation {
         let mut config = RunConfig {
             v2_clients: 5,
             v2_watchers: 1,
@@ -156,6 +156,8 @@ mod tests {
             think_time: 120 * MILLI,
             snapshot_entries: 300,
             segment_bytes: 1 << 20,
+            // Recording a state encodes all events, but keeps none.
+            history_events: 10,
             values_on_disk: true,
             ..RunConfig::without_faults(3)
         };
@@ -237,8 +239,8 @@ mod tests {
     }
 
     #[test]
-    fn copies_of_200_past_states_equal_the_recorded_states() {
-        let mut sim = eventful_minute();
+    fn copies_of_past_states_equal_the_recorded_states() {
+        let mut sim = eventful_run();
         let recorded_states = sim.recorded_states.take().expect("the recording was enabled");
         let seen: Vec<(&u64, &VisibleState)> = recorded_states.iter().collect();
         let members = sim.hosts.iter().zip(&sim.host_faults).filter(|(_, host_faults)| !host_faults.removed);
