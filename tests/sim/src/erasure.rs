@@ -8,6 +8,7 @@ use ringd_storage::payload::erasure::{ErasedUntil, ErasureReport, ErasureStep};
 use ringd_storage::payload::{Command, KeyWrite, WriteMethod};
 
 use crate::events::HostId;
+use crate::marks::Mark;
 use crate::operator::OPERATOR_SLOT;
 use crate::simulation::{FailureClass, Simulation};
 
@@ -111,7 +112,10 @@ impl Simulation {
         let erased =
             self.secrets.deleted.iter().filter(|(_, gone)| erasure.is_some_and(|last| *gone <= last.until().raft));
         let texts: Vec<_> = erased.map(|(number, _)| secret_text(*number)).collect();
-        self.secrets.searches += u64::from(!texts.is_empty());
+        if !texts.is_empty() {
+            self.secrets.searches += 1;
+            self.mark(Mark::Erasure);
+        }
 
         let disk = &self.hosts[at].disk;
         let found = [&disk.wal, &disk.snap].into_iter().find_map(|directory| {

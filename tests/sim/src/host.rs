@@ -357,6 +357,15 @@ impl Host {
         LayerReader::open(&self.disk.snap, name).and_then(|file| file.verify_except_lost()).is_ok()
     }
 
+    /// Whether the member reads values from a snapshot file that has this name, but other bytes.
+    pub(crate) fn reads_other_file(&self, name: &str, bytes: &[u8]) -> bool {
+        let is_read = |process: &MemberProcess| {
+            let locations = process.versions_on_disk().into_iter().filter_map(|kv| kv.location());
+            locations.filter_map(|location| process.files.get(location.file)).any(|open| open.path.ends_with(name))
+        };
+        self.disk.snap.contents(name).is_some_and(|known| known != bytes) && self.process.as_ref().is_some_and(is_read)
+    }
+
     fn store_received(&self, name: &str, bytes: &[u8]) -> std::io::Result<()> {
         use ringd_storage::medium::StoredFile as _;
         let snap = &self.disk.snap;

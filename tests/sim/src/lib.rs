@@ -11,6 +11,8 @@ pub mod events;
 pub mod faults;
 pub mod host;
 mod log_replay;
+#[doc(hidden)]
+pub mod marks;
 pub mod network;
 pub mod operator;
 pub mod rng;

@@ -17,6 +17,7 @@ use ringd_storage::snapshot::{SnapshotError, SnapshotFault};
 
 use crate::config::FaultKind;
 use crate::events::{HostId, MILLI, Nanos, SECOND, SimEvent, SnapshotTransfer};
+use crate::marks::Mark;
 use crate::rng::Rng;
 use crate::simulation::{HOSTS_MAX, Simulation};
 
@@ -143,7 +144,13 @@ impl Simulation {
         let votes = &mut self.checkers.votes;
         let verdict = match message.get_msg_type() {
             MessageType::MsgRequestVote => votes.requests_vote(from, term, (message.log_term, index)),
-            MessageType::MsgRequestVoteResponse if !message.reject => votes.votes(from, term, to),
+            MessageType::MsgRequestVoteResponse if !message.reject => {
+                let verdict = votes.votes(from, term, to);
+                if votes.was_candidate(from, term) {
+                    self.mark(Mark::ForgottenCandidacy);
+                }
+                verdict
+            }
             MessageType::MsgAppendResponse if !message.reject && index > 0 => {
                 votes.acknowledges(from, term, index);
                 Ok(())
@@ -253,10 +260,14 @@ impl Simulation {
         let at = usize::from(to);
         let wall = self.hosts[at].clock(self.now);
         let arrives = !self.network.is_cut(from, to) && self.hosts[at].id == member && self.hosts[at].process.is_some();
+        let replaces_layer = self.hosts[at].reads_other_file(&file_name, &bytes);
         let ok = arrives
             && self.hosts[at].receive_snapshot(&file_name, &bytes, wall).is_ok()
             && self.hosts[at].has_readable_snapshot(&file_name);
         if ok {
+            if replaces_layer {
+                self.mark(Mark::ReplacedLayer);
+            }
             self.checkers.votes.receives_from_leader(message.to, message.term);
             self.input(to, Input::Peer(message));
         }

@@ -4,7 +4,7 @@
 //! Safety is checked all the time. Progress is only required after the faults have ended.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{self, AssertUnwindSafe};
 use std::sync::Once;
 
@@ -13,6 +13,7 @@ use ringd_storage::medium::Medium as _;
 use crate::check::digest;
 use crate::config::{DisabledFaults, FAULT_KINDS, FaultKind, RunConfig};
 use crate::events::{HostId, MILLI, Nanos, SECOND};
+use crate::marks::Mark;
 use crate::simulation::{FailureClass, RunFailure, Simulation};
 
 /// How long recovery may take in virtual time. An election takes 1 to 2 s, the timeout of a write 7 s, and the timeout
@@ -61,11 +62,18 @@ pub fn catch_panics() {
 
 /// Runs one seed without the given kinds of faults.
 pub fn run(seed: u64, disabled: DisabledFaults, traced: bool) -> RunOutcome {
-    run_to_end(Simulation::new(seed, RunConfig::draw(seed, disabled), traced), disabled)
+    run_to_end(&mut Simulation::new(seed, RunConfig::draw(seed, disabled), traced), disabled)
 }
 
-fn run_to_end(mut sim: Simulation, disabled: DisabledFaults) -> RunOutcome {
-    let result = panic::catch_unwind(AssertUnwindSafe(|| run_phases(&mut sim)));
+/// Runs one seed with all its faults. Also returns the states that the run has reached.
+#[doc(hidden)]
+pub fn run_with_marks(seed: u64) -> (RunOutcome, BTreeSet<Mark>) {
+    let mut sim = Simulation::new(seed, RunConfig::draw(seed, 0), false);
+    (run_to_end(&mut sim, 0), sim.marks)
+}
+
+fn run_to_end(sim: &mut Simulation, disabled: DisabledFaults) -> RunOutcome {
+    let result = panic::catch_unwind(AssertUnwindSafe(|| run_phases(sim)));
     if result.is_err() {
         let what = PANIC.with(|last| last.borrow_mut().take()).unwrap_or_default();
         sim.failure = None;
@@ -293,9 +301,8 @@ mod tests {
         Simulation::new(5, RunConfig { v2_clients: 1, ..RunConfig::without_faults(3) }, false)
     }
 
-    fn class(sim: Simulation) -> Option<FailureClass> {
-        catch_panics();
-        run_to_end(sim, 0).failure.map(|failure| failure.class)
+    fn class(mut sim: Simulation) -> Option<FailureClass> {
+        run_to_end(&mut sim, 0).failure.map(|failure| failure.class)
     }
 
     #[test]

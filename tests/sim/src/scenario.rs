@@ -34,8 +34,9 @@ const FILL_UP_VALUE_BYTES: usize = 1000;
 const FILL_UP_WRITES_MAX: u32 = 1000;
 const SEED: u64 = 7;
 /// The states for which `expect` waits.
-const HOST_STATES: [&str; 11] = [
+const HOST_STATES: [&str; 12] = [
     "blocked",
+    "campaigns",
     "corrupt",
     "leads",
     "serves",
@@ -254,8 +255,8 @@ impl ScenarioRunner {
                 self.host_names.insert(word(words, 1)?.to_owned(), host);
                 Ok(())
             }
-            "put" | "delete" | "post" | "refresh" | "get" | "quorum-get" | "v3-put" | "v3-get" | "compact"
-            | "defragment" => {
+            "put" | "delete" | "post" | "refresh" | "get" | "quorum-get" | "v3-put" | "v3-touch" | "v3-get"
+            | "compact" | "defragment" => {
                 let request = self.send(words)?;
                 self.expect_response(request, expected)
             }
@@ -322,6 +323,11 @@ impl ScenarioRunner {
                 self.change_members(MemberChange::Remove(id), expected)
             }
             "expect" => self.expect(words),
+            "reached" => {
+                let (wanted, marks) = (word(words, 1)?, &self.sim.marks);
+                let is_reached = marks.iter().any(|mark| format!("{mark:?}") == wanted);
+                if is_reached { Ok(()) } else { Err(format!("the run has only the marks {marks:?}")) }
+            }
             "damage-value" => self.damage_value(words),
             "diverge" => self.diverge(self.host(word(words, 1)?)?),
             "equal" => self.expect_equal_states(),
@@ -375,7 +381,7 @@ impl ScenarioRunner {
             self.sim.scenario_inbox.replies.insert(token.seq, V2Response::NotDone);
             return Ok(token.seq);
         }
-        if matches!(words[0].as_str(), "v3-put" | "v3-get" | "compact" | "defragment") {
+        if matches!(words[0].as_str(), "v3-put" | "v3-touch" | "v3-get" | "compact" | "defragment") {
             return self.send_v3(host, token, words).map(|()| token.seq);
         }
 
@@ -506,6 +512,8 @@ impl ScenarioRunner {
                     sim.queue.plan(sim.now + MILLI, SimEvent::SyncStep(host, incarnation));
                 }
             }
+            "hold-reads" => _ = sim.held_reads.insert(host),
+            "release-reads" => _ = sim.held_reads.remove(&host),
             "fail-sync" => {
                 sim.host_faults[at].manual_start = true;
                 sim.host_faults[at].sync_fails = true;
@@ -514,6 +522,7 @@ impl ScenarioRunner {
             "free-disk" => sim.hosts[at].disk.fill(false),
             "new-disk" => {
                 sim.hosts[at].disk.replace();
+                sim.checkers.votes.loses_data(sim.hosts[at].id.get());
                 sim.data_loss_host = Some(host);
             }
             "clock" => sim.hosts[at].clock_offset += duration(word(words, 2)?)? as i64,
@@ -577,6 +586,7 @@ fn is_in_state(sim: &Simulation, host: usize, state: &str) -> bool {
     };
     match state {
         "leads" => process.node.is_leader(),
+        "campaigns" => process.node.raft_status().role == "StateCandidate",
         "serves" => process.serves_clients,
         "may-have-forgotten" => process.node.may_have_forgotten(),
         "blocked" => process.node.is_blocked(),

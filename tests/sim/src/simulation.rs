@@ -4,7 +4,7 @@
 //! is determined by the seed, the configuration, and the steps of a scenario. The first violation of a checked property
 //! ends it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Arguments;
 use std::time::Duration;
 
@@ -29,6 +29,7 @@ use crate::events::{EventQueue, HOUR, HostId, MILLI, Nanos, SECOND, SimEvent};
 use crate::faults::HostFaults;
 use crate::host::{Host, HostConfig, StartFailure};
 use crate::log_replay::VisibleState;
+use crate::marks::Mark;
 use crate::network::Network;
 use crate::operator::Operator;
 use crate::rng::Rng;
@@ -100,6 +101,7 @@ pub struct Simulation {
     pub checkers: Checkers,
     /// How often each kind of fault has happened.
     pub counts: [u64; FAULT_KINDS.len()],
+    pub(crate) marks: BTreeSet<Mark>,
     /// When the faults ended.
     pub healed_at: Option<Nanos>,
     /// The host whose member may have forgotten something that it acknowledged, because its disk was damaged or
@@ -110,6 +112,8 @@ pub struct Simulation {
     pub(crate) scans_values: bool,
     /// Whether a scenario has changed the state of a member, so that comparisons of states may find differences.
     pub(crate) has_diverged: bool,
+    /// The hosts on which a scenario delays the reads of values that entries need.
+    pub(crate) held_reads: BTreeSet<HostId>,
     /// A disk was full, a snapshot has failed, the history was erased or the state was imported, so some member may keep fewer
     /// events for watchers than configured.
     pub(crate) short_histories: bool,
@@ -164,10 +168,12 @@ impl Simulation {
             scenario_inbox: ScenarioInbox::default(),
             checkers: Checkers::default(),
             counts: [0; FAULT_KINDS.len()],
+            marks: BTreeSet::new(),
             healed_at: None,
             data_loss_host: None,
             scans_values: false,
             has_diverged: false,
+            held_reads: BTreeSet::new(),
             recorded_states: None,
             failure: None,
             no_new_requests: false,

@@ -16,8 +16,8 @@ use ringd_core::v2::{Event as StoreEvent, Fired, PathWatchRequest, Store, WatchS
 use ringd_core::v3::Mvcc;
 use ringd_storage::ids::EtcdIndex;
 use ringd_storage::memory::MemoryFile;
-use ringd_storage::payload::ItemClass;
 use ringd_storage::payload::detached::{ValueRecord, split};
+use ringd_storage::payload::{FormatLevel, ItemClass};
 use ringd_storage::snapshot::push_item;
 
 use crate::check::digest;
@@ -26,6 +26,7 @@ use crate::config::FaultKind;
 use crate::events::{HostId, MICRO, MILLI, SECOND, SimEvent};
 use crate::host::{MemberProcess, SyncProgress};
 use crate::log_replay::VisibleState;
+use crate::marks::Mark;
 use crate::operator::OPERATOR_SLOT;
 use crate::simulation::{FailureClass, Simulation};
 use crate::v2_client::V2Response;
@@ -231,6 +232,9 @@ impl Simulation {
                 self.fail_on_error(verdict);
             }
             Notice::Published => (process.is_published, process.serves_clients) = (true, true),
+            Notice::FormatLevel(FormatLevel::CURRENT) if self.config.format_level < FormatLevel::CURRENT => {
+                self.mark(Mark::Upgrade);
+            }
             Notice::StateDiffers { index } if !self.host_faults[at].is_diverged => {
                 let what =
                     format!("host {host} finds that its state after entry {index} differs, but nothing has changed it");

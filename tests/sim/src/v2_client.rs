@@ -6,7 +6,7 @@
 
 use ringd_core::auth::{V2AuthRejection, V2AuthResponse};
 use ringd_core::event::{ClientToken, Input};
-use ringd_core::log_manager::{Admission, SizeChange};
+use ringd_core::log_manager::{Admission, SizeChange, WriteRejection};
 use ringd_core::memory_quota::MemoryNeed;
 use ringd_core::v2::{Event as StoreEvent, PathWatchRequest, StoreErrorCode, WatchStart};
 use ringd_storage::ids::EtcdIndex;
@@ -15,6 +15,7 @@ use ringd_storage::payload::{Command, KeyWrite, WriteMethod};
 use crate::check::linear::{RegisterCall, RegisterOp};
 use crate::check::watch::{V2WatchSession, check_cleared};
 use crate::events::{HostId, MICRO, MILLI, Nanos, SECOND, SimEvent};
+use crate::marks::Mark;
 use crate::rng::Rng;
 use crate::simulation::{FailureClass, Simulation};
 use crate::v2_auth::{AuthRegister, AuthRequest};
@@ -271,7 +272,11 @@ impl Simulation {
             _ => SizeChange::of(&write, process.node.store()),
         };
         let need = MemoryNeed::of_v2(&write, process.node.store());
-        match process.admit(path.len() + write.value.len(), effect, need) {
+        let admission = process.admit(path.len() + write.value.len(), effect, need);
+        if admission == Admission::Refused(WriteRejection::OverQuota) {
+            self.mark(Mark::FullMemory);
+        }
+        match admission {
             Admission::Yes => {
                 self.mark_arrived(number);
                 match &pending.request {

@@ -10,7 +10,7 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 use ringd_core::event::{ClientToken, Input, ProposalFailure, ProposalOutcome};
-use ringd_core::log_manager::{Admission, SizeChange};
+use ringd_core::log_manager::{Admission, SizeChange, WriteRejection};
 use ringd_core::memory_quota::MemoryNeed;
 use ringd_core::v3::{
     Body, Event as V3Event, KeyValue, LeaseRenewal, Mvcc, NeededValues, RangeReader, Rejection, Response, TxnReader,
@@ -25,6 +25,7 @@ use ringd_storage::payload::v3::{
 use crate::check::ValueId;
 use crate::check::revisions::{Claim, KeyChange, KeySpan, V3WatchSession};
 use crate::events::{HostId, MICRO, MILLI, Nanos, SECOND, SimEvent};
+use crate::marks::Mark;
 use crate::rng::Rng;
 use crate::simulation::{FailureClass, Simulation};
 use crate::turn::OBSERVER;
@@ -477,7 +478,12 @@ impl Simulation {
                 pending.arrived = true;
                 self.input(host, Input::Propose { token, command: Command::V3(write) });
             }
-            Admission::Refused(_) => self.send_v3_response(token, V3Response::NotDone),
+            Admission::Refused(why) => {
+                if why == WriteRejection::OverQuota {
+                    self.mark(Mark::FullMemory);
+                }
+                self.send_v3_response(token, V3Response::NotDone);
+            }
             Admission::Later => {
                 self.plan_v3_client_event(number, 20 * MILLI, V3ClientEvent::Arrive(seq));
                 self.plan_file_work(host);

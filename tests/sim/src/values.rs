@@ -17,6 +17,7 @@ use ringd_storage::snapshot::LONG_VALUE_BYTES;
 
 use crate::config::FaultKind;
 use crate::events::{HostId, MICRO, MILLI, SimEvent};
+use crate::marks::Mark;
 use crate::simulation::Simulation;
 
 /// Interval for checking whether damaged values were restored.
@@ -74,10 +75,17 @@ impl Simulation {
 
     /// The version that a delayed read can use. A snapshot from the leader may have replaced the state since the read was
     /// planned, and closed the file of `kv`. The result is then the same version of the new state, if there is one.
-    fn still_readable(&self, host: HostId, kv: &KeyValue) -> Option<KeyValue> {
+    fn still_readable(&mut self, host: HostId, kv: &KeyValue) -> Option<KeyValue> {
         let process = self.hosts[usize::from(host)].process.as_ref()?;
-        let is_open = kv.location().is_none_or(|location| process.files.get(location.file).is_some());
-        if is_open { Some(kv.clone()) } else { process.node.version(kv) }
+        if kv.location().is_none_or(|location| process.files.get(location.file).is_some()) {
+            return Some(kv.clone());
+        }
+
+        let (version, has_installed) = (process.node.version(kv), process.node.mvcc().era() > 0);
+        if has_installed {
+            self.mark(Mark::LateRead);
+        }
+        version
     }
 
     /// Reads a value that the node needs to apply an entry.
@@ -85,6 +93,10 @@ impl Simulation {
         if !self.is_running(host, incarnation) {
             return;
         }
+        if self.held_reads.contains(&host) {
+            return self.plan_read(SimEvent::ReadValue(host, incarnation, Box::new(kv)));
+        }
+
         if let Some(whole) = self.still_readable(host, &kv).and_then(|readable| self.read_value(host, &readable)) {
             self.input(host, Input::Values { found: vec![(kv, whole)] });
         }

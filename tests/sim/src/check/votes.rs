@@ -58,6 +58,11 @@ impl VoteChecker {
         Ok(())
     }
 
+    /// Whether a member has requested votes in a term, even if it has forgotten that.
+    pub(crate) fn was_candidate(&self, member: u64, term: u64) -> bool {
+        self.candidate_logs.contains_key(&(member, term))
+    }
+
     /// A member has lost data, and with it the candidacies for which no other member has voted. Such a candidacy has
     /// ended with the process and can't win, so the member may give its vote of that term to another candidate.
     pub fn loses_data(&mut self, member: u64) {

@@ -11,6 +11,7 @@ use super::TrialHost;
 use super::requests::{self, ChangeType};
 use crate::config::FaultKind;
 use crate::events::{HostId, MILLI, Nanos, SECOND, SimEvent};
+use crate::marks::Mark;
 use crate::rng::Rng;
 use crate::simulation::Simulation;
 
@@ -96,6 +97,7 @@ impl Simulation {
 
     fn end_replacement(&mut self) {
         self.note(0, format_args!("all members have taken over"));
+        self.mark(Mark::Takeover);
         self.replacement = None;
         self.hosts.iter_mut().for_each(|host| host.config.is_from_etcd = false);
         self.v2_clients.iter_mut().for_each(|client| client.healed_writes = 0);

@@ -43,6 +43,7 @@ impl ScenarioRunner {
             }
             "defragment" => Input::Defragment { token },
             "compact" => propose(Write::Compact { revision: number(word(words, 2)?)? as i64 }),
+            "v3-touch" => propose(Write::Put(Put { ignore_value: true, ..Put::new(word(words, 2)?.as_bytes(), b"") })),
             _ => {
                 let (key, value) = (word(words, 2)?.as_bytes(), word(words, 3)?.as_bytes());
                 match CONDITIONS.iter().find_map(|(name, wanted)| Some((*wanted, option(words, name)?))) {

@@ -38,6 +38,7 @@ fn wrong_scenarios_fail() {
         ("cluster 3\nisolate l\nquorum-get l /k/1 -> missing", "the answer is"),
         ("cluster 3\ndiverge f\nequal", "the states differ"),
         ("cluster 1\ndamage-value a k", "no snapshot file"),
+        ("cluster 1\nreached LateRead", "only the marks"),
         ("cluster 3\nfly l", "no step"),
         ("cluster 3\nexpect l flying", "no state"),
         ("cluster 3\nexpect l down", "another state"),

@@ -1,0 +1,33 @@
+//! Coverage marks: states that few runs reach.
+//!
+//! A change of the code changes the run of a seed, and the timing of a scenario. So a test that exists for the sake of a state
+//! asserts that its run still has the mark.
+
+use crate::simulation::Simulation;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Mark {
+    /// A cluster that began with an older version has enabled the current format level.
+    Upgrade,
+    /// A member has finished an erasure, and its files were searched for erased values.
+    Erasure,
+    /// A member has refused a write because of the quota for its memory.
+    FullMemory,
+    /// The read of a value has ended after a snapshot from the leader had closed its file.
+    LateRead,
+    /// A candidate has lost its data, and then voted for another member in the same term.
+    ForgottenCandidacy,
+    /// A snapshot from the leader has taken the name of another file, from which the member reads values.
+    ReplacedLayer,
+    /// All members of a cluster from etcd have taken over.
+    Takeover,
+}
+
+impl Simulation {
+    /// Records that the run has reached a state while faults happen. Unlike a note, this doesn't change the trace hash.
+    pub(crate) fn mark(&mut self, mark: Mark) {
+        if self.healed_at.is_none() {
+            self.marks.insert(mark);
+        }
+    }
+}
