@@ -1,0 +1,121 @@
+//! How each mutation is detected. `mutations.rs` checks this, and `search.rs` finds new seeds.
+//!
+//! Scenarios survive changes of the code, and seeds don't. So a mutation only has a seed if that proves a checker of the random
+//! runs, or if scenarios lack the steps.
+
+use ringd_storage::mutation::Mutation;
+use ringsim::config::{DisabledFaults, FIRST_TAKEOVER_SEED, FaultKind};
+use ringsim::run::run;
+use ringsim::scenario::Scenario;
+
+const DAMAGED_DISKS: &str = include_str!("../../scenarios/damaged_disks.scenario");
+const DAMAGED_VALUES: &str = include_str!("../../scenarios/damaged_values.scenario");
+const DURABILITY: &str = include_str!("../../scenarios/durability.scenario");
+const GROWN_CLUSTERS: &str = include_str!("../../scenarios/grown_clusters.scenario");
+const SNAPSHOTS: &str = include_str!("../../scenarios/snapshots.scenario");
+const WATCHES: &str = include_str!("../../scenarios/watches.scenario");
+
+#[derive(Clone, Copy)]
+pub enum Run {
+    /// The text of a file, and the name of a scenario in it.
+    Scenario(&'static str, &'static str),
+    /// Like `Scenario`, but with different numbers of writes in place of the step `fill l 18`.
+    VariedScenario(&'static str, &'static str),
+    Seed(u64, DisabledFaults),
+}
+
+/// A run that fails with a mutation.
+#[derive(Clone, Copy)]
+pub struct Detection {
+    pub run: Run,
+    /// A part of the message, which identifies the checker or the step.
+    pub text: &'static str,
+}
+
+impl Detection {
+    pub fn of(mutation: Mutation) -> Self {
+        let scenario = |file, name, text| Self { run: Run::Scenario(file, name), text };
+        let seed = |seed, text| Self { run: Run::Seed(seed, 0), text };
+
+        match mutation {
+            Mutation::AnswerBeforeSync => seed(2, "showed client"),
+            Mutation::SkipFollowerSync => {
+                scenario(DURABILITY, "leader_acknowledges_after_the_sync_of_a_quorum", "it was answered")
+            }
+            Mutation::DropHardState => seed(2, "after all faults ended"),
+            // A member accepts an old frame only if it begins exactly where the log ends, which depends on the size of the entries.
+            Mutation::AcceptStaleFrame => Self {
+                run: Run::VariedScenario(DURABILITY, "old_frames_of_a_recycled_segment_are_ignored"),
+                text: "refuses its undamaged disk",
+            },
+            Mutation::ReadWithoutRound => seed(5, "is not linearizable"),
+            Mutation::ForgetRefresh => seed(3, "gives another state"),
+            Mutation::LoseHistoryEvent => scenario(WATCHES, "watch_starts_at_the_oldest_event", "the answer is 401"),
+            Mutation::ApplyTwice => seed(2, "has two events"),
+            Mutation::VoteAfterForgetting => {
+                scenario(DAMAGED_DISKS, "member_with_an_empty_disk_elects_no_outdated_leader", " votes in term ")
+            }
+            Mutation::ServeEarly => {
+                scenario(DURABILITY, "restarted_follower_serves_only_when_current", "expect f not serves")
+            }
+            Mutation::NameBeforeSync => seed(5, "refuses its undamaged disk"),
+            Mutation::RetireEarly => {
+                scenario(DURABILITY, "old_frames_of_a_recycled_segment_are_ignored", "refuses its undamaged disk")
+            }
+            Mutation::ForgetRemoval => {
+                scenario(SNAPSHOTS, "deleted_key_stays_deleted_after_merging_layers", "-> missing")
+            }
+            Mutation::ForgetBase => scenario(SNAPSHOTS, "follower_far_behind_receives_a_snapshot", "has not caught up"),
+            Mutation::ExpireLeaseByWallClock => seed(1, "but should last until"),
+            Mutation::RenewWithoutRound => Self {
+                run: Run::Seed(81, !(1 << FaultKind::Pause.index())),
+                text: "a later answer to a client promised",
+            },
+            Mutation::CampaignDuringReplay => {
+                scenario(GROWN_CLUSTERS, "founder_does_not_elect_itself_during_its_replay", "has two events")
+            }
+            Mutation::FreeGuardDuringReplay => scenario(
+                GROWN_CLUSTERS,
+                "founder_with_a_cut_log_does_not_vote_freely_during_its_replay",
+                "expect a may-have-forgotten",
+            ),
+            Mutation::StopAtDamagedValue => {
+                scenario(DAMAGED_VALUES, "single_member_tests_a_damaged_value_for_equality", "had to stop")
+            }
+            Mutation::WaitForDamagedValue => {
+                scenario(DAMAGED_VALUES, "replay_that_needs_a_compacted_value_ends_with_a_snapshot", "expect f blocked")
+            }
+            Mutation::KeepReplacedFiles => scenario(
+                DAMAGED_VALUES,
+                "full_snapshot_frees_the_files_from_before_a_restart",
+                "removed snapshot files",
+            ),
+            Mutation::SkipExchange | Mutation::MirrorNoVote => seed(FIRST_TAKEOVER_SEED, "etcd's directory lacks"),
+            Mutation::SendAllToEtcd => seed(FIRST_TAKEOVER_SEED + 5, "etcd can't read"),
+            Mutation::TakeOverAtHandover => seed(FIRST_TAKEOVER_SEED + 9, "although etcd answers"),
+        }
+    }
+
+    /// Performs the run, and returns the message of its failure if that is the expected one.
+    pub fn failure(self) -> Option<String> {
+        let is_expected = |what: &String| what.contains(self.text);
+        match self.run {
+            Run::Scenario(file, name) => scenario_in(file, name).run().err().filter(is_expected),
+            Run::VariedScenario(file, name) => {
+                let scenario = scenario_in(file, name);
+                (10..40).find_map(|writes| {
+                    let steps = scenario.steps.replace("fill l 18", &format!("fill l {writes}"));
+                    Scenario { steps: &steps, ..scenario }.run().err().filter(is_expected)
+                })
+            }
+            Run::Seed(seed, disabled) => {
+                run(seed, disabled, false).failure.map(|failure| failure.what).filter(is_expected)
+            }
+        }
+    }
+}
+
+fn scenario_in(file: &'static str, name: &str) -> Scenario<'static> {
+    let scenario = Scenario::parse_file(file).into_iter().find(|scenario| scenario.name == name);
+    scenario.unwrap_or_else(|| panic!("there is no scenario {name}"))
+}
