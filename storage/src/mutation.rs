@@ -1,4 +1,4 @@
-//! Deliberate defects, by which the tests prove that the simulator would notice such defects (`tests/sim/tests/mutations.rs`).
+//! Deliberate defects, by which the tests prove that the simulator would notice such defects (`tests/sim/tests/sim/mutations.rs`).
 //!
 //! Only tests turn one on. In optimized builds, which users run, [`is_on`] is always false.
 
