@@ -450,9 +450,7 @@ mod tests {
     #[test]
     fn files_are_copied_to_another_file_system() {
         let mut member = Member::new(WAITING_BYTES_MAX);
-        let Ok(other) = tempfile::tempdir_in("/dev/shm") else {
-            return ringd_testkit::skip("files_are_copied_to_another_file_system", "needs /dev/shm");
-        };
+        let other = tempfile::tempdir_in("/dev/shm").unwrap();
         (1..=3).for_each(|seq| member.write(seq));
         fs::write(member.root.path().join("snap").join("x"), "").unwrap();
         member.waiting.scan().unwrap();

@@ -258,10 +258,7 @@ mod tests {
     fn pages_that_are_not_in_memory_are_replaced_by_zeros() {
         const TMPFS: i64 = 0x0102_1994;
         let file = Arc::new(tempfile::tempfile_in(env!("CARGO_MANIFEST_DIR")).unwrap());
-        if rustix::fs::fstatfs(&*file).unwrap().f_type == TMPFS {
-            let test = "pages_that_are_not_in_memory_are_replaced_by_zeros";
-            return ringd_testkit::skip(test, "files on tmpfs are always in memory");
-        }
+        assert_ne!(rustix::fs::fstatfs(&*file).unwrap().f_type, TMPFS, "this test needs the sources on a disk");
         let page = rustix::param::page_size();
         file.write_all_at(&vec![7; 8 * page], 0).unwrap();
         file.sync_all().unwrap();

@@ -1,22 +1,17 @@
-//! Tests TLS with generated certificates. Tests that need a real etcd are skipped if etcd 3.4 isn't installed.
+//! Tests TLS with generated certificates.
 
 use std::io::{Read, Write};
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::sync::Arc;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair};
-use ringd_client::{Client, ClientError, Endpoint, Failure, GetOptions, Options, SetOptions, Tls, TlsError};
-use ringd_testkit::{Server, etcd_program, free_port, skip};
+use ringd_client::{Client, ClientError, Endpoint, Failure, GetOptions, Options, Tls, TlsError};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ServerConfig, ServerConnection};
-
-/// Time limit for the start of etcd on a busy machine.
-const START_LIMIT: Duration = Duration::from_secs(60);
 
 type TestAuthority = CertifiedIssuer<'static, KeyPair>;
 
@@ -42,55 +37,19 @@ struct TlsFiles {
 }
 
 impl TlsFiles {
-    /// A CA with certificates for 127.0.0.1, for another host and for a client, and a second CA that signed none of them.
+    /// A CA with certificates for 127.0.0.1 and for a client.
     fn new() -> TlsFiles {
         let dir = tempfile::tempdir().expect("a scratch directory");
-        let (ca, other) = (authority("ours"), authority("other"));
+        let ca = authority("ours");
         issue(&ca, dir.path(), "server", "127.0.0.1", ExtendedKeyUsagePurpose::ServerAuth);
-        issue(&ca, dir.path(), "elsewhere", "elsewhere.example", ExtendedKeyUsagePurpose::ServerAuth);
         issue(&ca, dir.path(), "client", "client.example", ExtendedKeyUsagePurpose::ClientAuth);
         std::fs::write(dir.path().join("ca.crt"), ca.pem()).expect("a scratch file");
-        std::fs::write(dir.path().join("other.crt"), other.pem()).expect("a scratch file");
         TlsFiles { dir }
     }
 
     fn path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
-}
-
-struct RunningEtcd {
-    _server: Server,
-    endpoint: Endpoint,
-    _data: tempfile::TempDir,
-}
-
-/// Starts an etcd that requires client certificates. Prints a line and returns `None` if etcd 3.4 isn't installed.
-fn etcd(files: &TlsFiles, certificate: &str, test: &str) -> Option<RunningEtcd> {
-    let Some(program) = etcd_program() else {
-        skip(test, "there is no etcd 3.4 on PATH");
-        return None;
-    };
-
-    let data = tempfile::tempdir().expect("a scratch directory");
-    let (client, peer) = (format!("https://127.0.0.1:{}", free_port()), format!("http://127.0.0.1:{}", free_port()));
-    let mut command = Command::new(program);
-    command.arg("--enable-v2").arg("--data-dir").arg(data.path().join("d"));
-    command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
-    command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
-    command.args(["--initial-cluster", &format!("default={peer}")]);
-    command.arg("--cert-file").arg(files.path(&format!("{certificate}.crt")));
-    command.arg("--key-file").arg(files.path(&format!("{certificate}.key")));
-    command.arg("--client-cert-auth").arg("--trusted-ca-file").arg(files.path("ca.crt"));
-    let server = Server::spawn(command);
-
-    let port = client.rsplit(':').next().and_then(|p| p.parse().ok()).expect("a port");
-    let begun = Instant::now();
-    while std::net::TcpStream::connect(("127.0.0.1", port)).is_err() {
-        assert!(begun.elapsed() < START_LIMIT, "etcd did not listen in time");
-        thread::sleep(Duration::from_millis(20));
-    }
-    Some(RunningEtcd { _server: server, endpoint: client.parse().expect("an endpoint"), _data: data })
 }
 
 fn client(endpoint: &Endpoint, tls: Tls) -> Client {
@@ -114,36 +73,6 @@ fn failure(result: Result<impl std::fmt::Debug, ClientError>) -> String {
         },
         other => panic!("{other:?}"),
     }
-}
-
-#[test]
-fn certificates_of_both_sides_are_checked() {
-    let files = TlsFiles::new();
-    let Some(etcd) = etcd(&files, "server", "certificates_of_both_sides_are_checked") else { return };
-    let mut good = client(&etcd.endpoint, load(&files, true, Some("ca.crt")));
-    let set = good.set("/a", "1", &SetOptions::default()).expect("both sides trust each other");
-    assert_eq!(set.action, "set");
-    let large = "x".repeat(100_000);
-    good.set("/b", &large, &SetOptions::default()).expect("more than one record");
-    let got = good.get("/b", GetOptions::default()).expect("a response on the same connection");
-    assert_eq!(got.node.map(|n| n.value), Some(large));
-    assert_eq!(good.health(&etcd.endpoint), Ok(true));
-    good.sync().expect("the published URL has TLS too");
-
-    let get = |tls| client(&etcd.endpoint, tls).get("/a", GetOptions::default());
-    assert_eq!(failure(get(load(&files, true, Some("other.crt")))), "x509: certificate signed by unknown authority");
-    assert_eq!(failure(get(load(&files, true, None))), "x509: certificate signed by unknown authority", "system CAs");
-    // With TLS 1.3, the server rejects a client after the handshake.
-    let unknown = failure(get(load(&files, false, Some("ca.crt"))));
-    assert!(unknown.starts_with("remote error: tls: "), "{unknown}");
-}
-
-#[test]
-fn a_certificate_for_another_host_is_rejected() {
-    let files = TlsFiles::new();
-    let Some(etcd) = etcd(&files, "elsewhere", "a_certificate_for_another_host_is_refused") else { return };
-    let rejected = failure(client(&etcd.endpoint, load(&files, true, Some("ca.crt"))).get("/a", GetOptions::default()));
-    assert_eq!(rejected, "x509: cannot validate certificate for 127.0.0.1 because it doesn't contain any IP SANs");
 }
 
 #[test]

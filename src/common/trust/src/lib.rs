@@ -19,8 +19,6 @@
 
 mod adapted;
 mod certificate;
-#[cfg(test)]
-mod tests;
 mod words;
 
 use std::sync::Arc;
@@ -36,7 +34,8 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, SignatureScheme};
 use webpki::{EndEntityCert, VerifiedPath};
 
-use adapted::AdaptedCertificate;
+#[doc(hidden)]
+pub use adapted::AdaptedCertificate;
 use certificate::{CertificateUse, may_sign, parse, short_key};
 pub use certificate::{common_name, subject, validity};
 pub use words::{Hosts, rfc3339, words};

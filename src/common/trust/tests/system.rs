@@ -1,10 +1,11 @@
 //! Performs TLS handshakes in memory, with valid and invalid certificates of all kinds. Invalid ones must be rejected
-//! for the expected reason.
+//! for the expected reason. The certificates are made by `openssl`, so this is a system test.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use ringd_testkit::openssl::{AUTHORITY, HOLDER, IS_AUTHORITY, KINDS, LOCAL, Openssl, Recipe};
+use ringd_trust::{AdaptedCertificate, Trust, identity, provider, validity, words};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::danger::ClientCertVerifier as _;
@@ -15,9 +16,6 @@ use rustls::{
     ClientConfig, ClientConnection, Connection, Error, ServerConfig, ServerConnection, SupportedProtocolVersion,
 };
 use tempfile::TempDir;
-
-use super::adapted::AdaptedCertificate;
-use super::{Trust, identity, provider, validity, words};
 
 const UNKNOWN: &str = "x509: certificate signed by unknown authority";
 const NAMELESS: &str = "x509: cannot validate certificate for 127.0.0.1 because it doesn't contain any IP SANs";
@@ -177,9 +175,6 @@ fn for_each_side_and_version(check: impl Fn(VerifiedSide, &'static SupportedProt
 
 #[test]
 fn certificates_of_all_kinds_are_accepted() {
-    if !ringd_testkit::has_program("openssl") {
-        return;
-    }
     let files = TestCertificates::new();
     for_each_side_and_version(|side, version| {
         for (name, recipe) in KINDS {
@@ -195,9 +190,6 @@ fn certificates_of_all_kinds_are_accepted() {
 
 #[test]
 fn invalid_certificates_of_all_kinds_are_rejected() {
-    if !ringd_testkit::has_program("openssl") {
-        return;
-    }
     // The impostors have the same names, but other keys and authorities.
     let (files, impostors) = (TestCertificates::new(), TestCertificates::new());
     files.make("other", &AUTHORITY);
@@ -251,9 +243,6 @@ fn invalid_certificates_of_all_kinds_are_rejected() {
 
 #[test]
 fn a_certificate_with_a_changed_bit_is_rejected() {
-    if !ringd_testkit::has_program("openssl") {
-        return;
-    }
     let files = TestCertificates::new();
     let trust = files.trust("all");
     for (name, _) in KINDS {
@@ -288,9 +277,6 @@ impl TestCertificates {
 
 #[test]
 fn only_authorities_in_the_ca_file_can_sign() {
-    if !ringd_testkit::has_program("openssl") {
-        return;
-    }
     let files = TestCertificates::new();
     for (name, extensions, words) in [
         ("unlimited", &[IS_AUTHORITY][..], "accepted"),
@@ -316,9 +302,6 @@ fn only_authorities_in_the_ca_file_can_sign() {
 
 #[test]
 fn end_entity_certificates_cannot_sign() {
-    if !ringd_testkit::has_program("openssl") {
-        return;
-    }
     let (files, now) = (TestCertificates::new(), UnixTime::now);
     let error = files.client_by("authority", &files.chain("authority"), "root", now);
     assert_eq!(error, "accepted", "it is an authority");
@@ -338,9 +321,6 @@ fn end_entity_certificates_cannot_sign() {
 
 #[test]
 fn short_rsa_keys_are_reported() {
-    if !ringd_testkit::has_program("openssl") {
-        return;
-    }
     let files = TestCertificates::new();
     let short = Recipe { key: &["-algorithm", "RSA", "-pkeyopt", "rsa_keygen_bits:1024"], ..HOLDER };
     files.make("short", &short);
