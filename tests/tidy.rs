@@ -69,7 +69,6 @@ const LAYERS: &[(&str, &str, &[&str])] = &[
             "ringd_failover",
             "ringd_input",
             "ringd_storage",
-            "ringd_testkit::skip",
             "ringd_trust",
             "ringd_values",
         ],

@@ -5,12 +5,13 @@
 #![allow(clippy::disallowed_methods, reason = "a test of real processes measures real time")]
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use ringd_testkit::installed_path;
 use ringd_testkit::transport::{Transport, certificate};
-use ringd_testkit::{Instance, Server, etcd_program, skip};
+use ringd_testkit::{Instance, etcd_program};
 
 /// A script takes about ten seconds on an idle machine.
 const SCRIPT_TIMEOUT: Duration = Duration::from_secs(300);
@@ -59,24 +60,13 @@ const NODE_ETCD3: Library = Library {
     ..NODE_ETCD
 };
 
-/// The folder in which `install.sh` installs the libraries.
-fn installed() -> PathBuf {
-    Path::new(env!("CARGO_TARGET_TMPDIR")).join("clients")
-}
-
 impl Library {
-    /// The script's command line without its arguments. The error says why the library can't be used.
-    fn command(&self) -> Result<Command, String> {
-        let folder = installed().join(self.name);
-        match fs::read_to_string(folder.join("installed")) {
-            Ok(found) if found == self.versions => {}
-            Ok(_) => return Err("other versions are installed; run tests/clients/install.sh".to_owned()),
-            Err(_) => {
-                let log = fs::read_to_string(folder.with_extension("log")).unwrap_or_default();
-                let why = log.lines().last().map(|line| format!(": {line}")).unwrap_or_default();
-                return Err(format!("not installed by tests/clients/install.sh{why}"));
-            }
-        }
+    /// The script's command line without its arguments.
+    fn command(&self) -> Command {
+        let folder = installed_path(self.name);
+        let versions = fs::read_to_string(folder.join("installed")).unwrap_or_default();
+        assert!(versions == self.versions, "other versions of {} are installed: run `.ci/install`", self.name);
+
         let own = folder.join(self.interpreter);
         let mut command = Command::new(if own.exists() { own.as_path() } else { Path::new(self.interpreter) });
         command.env("NODE_PATH", folder.join("node_modules"));
@@ -87,7 +77,7 @@ impl Library {
             command.env_remove(name).env_remove(name.to_uppercase());
         }
         command.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/clients").join(self.script));
-        Ok(command)
+        command
     }
 }
 
@@ -128,68 +118,57 @@ fn run(mut command: Command, instance: &Instance, groups: &[&str]) {
     }
 }
 
-fn test_with(name: &str, library: &Library, start: impl FnOnce(&Instance) -> Option<Server>) {
+fn test_with_ringd(library: &Library) {
     let instance = Instance::new();
-    match (library.command(), start(&instance)) {
-        (Err(why), _) => skip(name, &why),
-        (_, None) => skip(name, "there is no etcd 3.4 on PATH"),
-        (Ok(command), Some(_server)) => run(command, &instance, library.groups),
-    }
+    let _server = instance.start();
+    run(library.command(), &instance, library.groups);
 }
 
-fn test_with_ringd(name: &str, library: &Library) {
-    test_with(name, library, |instance| Some(instance.start()));
-}
-
-fn test_with_etcd(name: &str, library: &Library) {
-    let transport = Transport::selected();
-    if transport.is_http2 && !transport.has_tls {
-        return skip(name, "etcd serves only gRPC over HTTP/2 without TLS");
-    }
-    test_with(name, library, |instance| {
-        let cluster = format!("default={}", instance.peer_url());
-        Some(instance.started(instance.etcd(&etcd_program()?, &["--initial-cluster", &cluster])))
-    });
+fn test_with_etcd(library: &Library) {
+    let instance = Instance::new();
+    let cluster = format!("default={}", instance.peer_url);
+    let _server = instance.started(instance.etcd(&etcd_program(), &["--initial-cluster", &cluster]));
+    run(library.command(), &instance, library.groups);
 }
 
 #[test]
 fn python_etcd_works_with_ringd() {
-    test_with_ringd("python_etcd_works_with_ringd", &PYTHON_ETCD);
+    test_with_ringd(&PYTHON_ETCD);
 }
 
 #[test]
 fn node_etcd_works_with_ringd() {
-    test_with_ringd("node_etcd_works_with_ringd", &NODE_ETCD);
+    test_with_ringd(&NODE_ETCD);
 }
 
 #[test]
 fn python_etcd3_works_with_ringd() {
-    test_with_ringd("python_etcd3_works_with_ringd", &PYTHON_ETCD3);
+    test_with_ringd(&PYTHON_ETCD3);
 }
 
 #[test]
 fn node_etcd3_works_with_ringd() {
-    test_with_ringd("node_etcd3_works_with_ringd", &NODE_ETCD3);
+    test_with_ringd(&NODE_ETCD3);
 }
 
 #[test]
 fn node_etcd3_works_with_etcd() {
-    test_with_etcd("node_etcd3_works_with_etcd", &NODE_ETCD3);
+    test_with_etcd(&NODE_ETCD3);
 }
 
 #[test]
 fn python_etcd3_works_with_etcd() {
-    test_with_etcd("python_etcd3_works_with_etcd", &PYTHON_ETCD3);
+    test_with_etcd(&PYTHON_ETCD3);
 }
 
 #[test]
 fn python_etcd_works_with_etcd() {
-    test_with_etcd("python_etcd_works_with_etcd", &PYTHON_ETCD);
+    test_with_etcd(&PYTHON_ETCD);
 }
 
 #[test]
 fn node_etcd_works_with_etcd() {
-    test_with_etcd("node_etcd_works_with_etcd", &NODE_ETCD);
+    test_with_etcd(&NODE_ETCD);
 }
 
 #[test]

@@ -1,9 +1,7 @@
 //! Log entries that have left the memory, and are read from the WAL for followers and after a restart.
 
-use ringd_testkit::cluster::Cluster;
+use ringd_testkit::cluster::{Cluster, others};
 use ringd_testkit::{flip_bit, tail_segment, wait_until};
-
-use crate::{others, three};
 
 const TAIL_BYTES: f64 = 10_000.0;
 const KEYS: usize = 40;
@@ -14,8 +12,7 @@ fn value(key: usize) -> String {
 
 /// A cluster with a stopped follower that lacks far more entries than the others have in memory. Returns that follower, too.
 fn with_follower_behind() -> (Cluster, usize) {
-    // With a long election timeout, a busy machine causes no election.
-    let mut cluster = three(&[&format!("--ringd-log-bytes={TAIL_BYTES}"), "--election-timeout=5000"]);
+    let mut cluster = Cluster::new(3, &[&format!("--ringd-log-bytes={TAIL_BYTES}")]).started();
     let leader = cluster.leader();
     let follower = others(leader)[0];
     cluster.stop(follower);

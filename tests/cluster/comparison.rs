@@ -9,11 +9,9 @@ use ringd_messages::*;
 use ringd_storage::format::{PAGE_BYTES, frame_crc, frame_header};
 use ringd_storage::fs::FsFile;
 use ringd_storage::scan::{NextFrame, SegmentReader};
-use ringd_testkit::cluster::Cluster;
+use ringd_testkit::cluster::{Cluster, others};
 use ringd_testkit::v3::{LOW_MEMORY, delete_request, put_request, range_request, watch_request};
 use ringd_testkit::{Client, PATIENCE, build_program, tail_segment, wait_until};
-
-use crate::{others, three, v3_client};
 
 const RIGHT: &str = "the value of the majority";
 const WRONG: &str = "the value of one minority";
@@ -27,7 +25,7 @@ fn comparisons(cluster: &Cluster, member: usize, result: &str) -> f64 {
 }
 
 fn value(cluster: &Cluster, member: usize) -> Vec<u8> {
-    v3_client(cluster, member).range("key", "").kvs.remove(0).value
+    cluster.grpc(member).range("key", "").kvs.remove(0).value
 }
 
 /// Runs a program of the workspace, which must succeed, and returns its output.
@@ -59,8 +57,8 @@ fn change_log(data_dir: &Path, wrong: &str) {
 
 /// Three members that have applied a write of [`RIGHT`].
 fn cluster_with_value(flags: &[&str]) -> Cluster {
-    let cluster = three(flags);
-    v3_client(&cluster, 0).put("key", RIGHT);
+    let cluster = Cluster::new(3, flags).with_elections().started();
+    cluster.grpc(0).put("key", RIGHT);
     (0..3).for_each(|member| assert_eq!(value(&cluster, member), RIGHT.as_bytes()));
     cluster
 }
@@ -74,7 +72,7 @@ fn restart_with_value(cluster: &mut Cluster, member: usize, wrong: &str) {
 }
 
 fn compare(cluster: &Cluster, asked: usize) {
-    let client = v3_client(cluster, asked);
+    let client = cluster.grpc(asked);
     let revision = client.put("other", "");
     client.call(&CompactionRequest { revision, physical: false }).expect("a compaction");
 }
@@ -83,23 +81,14 @@ fn id_of(cluster: &Cluster, member: usize) -> String {
     cluster.member_id(member, &cluster.nodes[member].name).expect("a member")
 }
 
-fn move_leader(cluster: &Cluster, to: usize) {
-    let target_id = u64::from_str_radix(&id_of(cluster, to), 16).expect("an ID");
-    v3_client(cluster, cluster.leader()).call(&MoveLeaderRequest { target_id }).expect("a transfer");
-}
-
 fn kept_directories(cluster: &Cluster, member: usize) -> Vec<PathBuf> {
     let files = std::fs::read_dir(cluster.nodes[member].data_dir.join("member")).expect("a directory");
     let files = files.map(|file| file.expect("a file"));
     files.filter(|file| file.file_name().to_string_lossy().starts_with("differing")).map(|file| file.path()).collect()
 }
 
-fn wait_for_log(cluster: &Cluster, member: usize, text: &str) {
-    cluster.nodes[member].server.as_ref().expect("the member runs").wait_for_log(text);
-}
-
 fn assert_refuses_clients(cluster: &Cluster, member: usize) {
-    let client = v3_client(cluster, member);
+    let client = cluster.grpc(member);
     let refusals = [
         client.call(&RangeRequest { serializable: true, ..range_request("key", "") }).map(drop),
         client.call(&put_request("key", "")).map(drop),
@@ -127,15 +116,15 @@ fn assert_refuses_clients(cluster: &Cluster, member: usize) {
 fn cluster_with_refusing_member(leader: usize) -> Cluster {
     let mut cluster = cluster_with_value(&AFTER_COMPACTION);
     restart_with_value(&mut cluster, 0, WRONG);
-    v3_client(&cluster, 0).call_empty::<HeadOnly>(Method::Defragment, &[]).expect("a snapshot to keep");
-    move_leader(&cluster, leader);
+    cluster.grpc(0).call_empty::<HeadOnly>(Method::Defragment, &[]).expect("a snapshot to keep");
+    cluster.move_leader(leader);
     for member in others(0) {
         std::fs::remove_dir(cluster.nodes[member].data_dir.join("member/snap")).expect("an empty directory");
     }
 
-    let (id, client) = (id_of(&cluster, 0), v3_client(&cluster, 0));
+    let (id, client) = (id_of(&cluster, 0), cluster.grpc(0));
     let v3_watch = client.watch(&[], watch_request("key", ""));
-    let mut v2_watch = Client::connect(cluster.nodes[0].client, PATIENCE).expect("a connection");
+    let mut v2_watch = Client::connect(cluster.nodes[0].address(), PATIENCE).expect("a connection");
     v2_watch.begin_get("/v2/keys/key?wait=true");
     let head = v2_watch.receive_head().expect("the watch begins");
 
@@ -143,9 +132,9 @@ fn cluster_with_refusing_member(leader: usize) -> Cluster {
     assert!(v3_watch.status().message.contains(REFUSAL), "{}", v3_watch.status());
     v2_watch.receive_body(&head, |event| assert_eq!(event, b"")).expect("the watch ends");
     assert_refuses_clients(&cluster, 0);
-    wait_for_log(&cluster, 0, "the member serves no clients until");
-    wait_for_log(&cluster, 0, "kept the files of this member");
-    wait_for_log(&cluster, 1, &format!("load a snapshot from the leader: {id}"));
+    cluster.wait_for_log(0, "the member serves no clients until");
+    cluster.wait_for_log(0, "kept the files of this member");
+    cluster.wait_for_log(1, &format!("load a snapshot from the leader: {id}"));
     assert_eq!(comparisons(&cluster, 1, "minority"), 1.0);
     cluster
 }
@@ -188,7 +177,7 @@ fn a_leader_that_differs_hands_over_and_remembers_that_after_a_restart() {
 
     cluster.stop(0);
     cluster.restart(0);
-    wait_for_log(&cluster, 0, "kept the files of this member");
+    cluster.wait_for_log(0, "kept the files of this member");
     assert_recovers(&mut cluster);
 }
 
@@ -200,10 +189,10 @@ fn the_alarm_is_raised_if_no_state_has_a_majority() {
 
     compare(&cluster, 2);
     wait_until("the alarm", || cluster.request(2, "GET", "/health", "").text().contains("ALARM CORRUPT"));
-    let refusal = v3_client(&cluster, 2).call(&put_request("key", "")).expect_err("a refusal");
+    let refusal = cluster.grpc(2).call(&put_request("key", "")).expect_err("a refusal");
     assert_eq!(refusal.message, "etcdserver: corrupt cluster");
     for member in 0..3 {
-        wait_for_log(&cluster, member, "none has a majority");
+        cluster.wait_for_log(member, "none has a majority");
         assert_eq!([comparisons(&cluster, member, "no_majority"), cluster.metric(member, DIFFERENCES)], [1.0, 0.0]);
     }
 }
@@ -216,7 +205,7 @@ fn the_check_at_the_start_repairs_a_member_before_it_serves_clients() {
     cluster.leader();
     cluster.restart(0);
 
-    wait_for_log(&cluster, 0, "ready to serve client requests");
+    cluster.wait_for_log(0, "ready to serve client requests");
     let log = cluster.log(0);
     let (before, _) = log.split_once("ready to serve client requests").expect("the message");
     assert!(before.contains(REFUSAL) && before.contains("installed a snapshot from the leader"), "{log}");
@@ -226,7 +215,7 @@ fn the_check_at_the_start_repairs_a_member_before_it_serves_clients() {
 /// Changes all parts of the state that are compared.
 fn change_everything(cluster: &Cluster, round: usize) {
     let member = round % 3;
-    let client = v3_client(cluster, member);
+    let client = cluster.grpc(member);
     for ttl in [2, 600] {
         let lease = client.call(&LeaseGrantRequest { ttl, id: 0 }).expect("a lease").id;
         client.call(&LeaseKeepAliveRequest { id: lease }).expect("a renewal");
@@ -268,21 +257,21 @@ fn assert_equal(cluster: &Cluster) {
 
 #[test]
 fn healthy_members_never_differ() {
-    let mut cluster = three(&[LOW_MEMORY, "--corrupt-check-time=100ms", "--bcrypt-cost=4"]);
+    let mut cluster = Cluster::new(3, &[LOW_MEMORY, "--corrupt-check-time=100ms"]).with_elections().started();
     (0..6).for_each(|round| change_everything(&cluster, round));
     assert_equal(&cluster);
 
     // The member loads its own snapshot, and then gets one from the leader.
     let follower = others(cluster.leader())[0];
     cluster.kill(follower);
-    v3_client(&cluster, cluster.leader()).put_long_values(0..40, 9);
+    cluster.grpc(cluster.leader()).put_long_values(0..40, 9);
     cluster.restart(follower);
     cluster.wait_until_served(follower);
     (6..9).for_each(|round| change_everything(&cluster, round));
     assert_equal(&cluster);
 
     let file = cluster.scratch.path().join("saved").display().to_string();
-    run("ringctl", &["--endpoints", &format!("http://{}", cluster.nodes[0].client), "snapshot", "save", &file]);
+    run("ringctl", &["--endpoints", &format!("http://{}", cluster.nodes[0].address()), "snapshot", "save", &file]);
     let initial = format!("--initial-cluster={}", cluster.initial(&[0, 1, 2]));
     for member in 0..3 {
         cluster.destroy(member);

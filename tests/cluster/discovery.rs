@@ -7,7 +7,7 @@ use std::process::Command;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use ringd_testkit::{Instance, Server, etcd_program, free_port, skip, wait_until};
+use ringd_testkit::{Instance, Server, etcd_program, free_port, scratch, wait_until};
 use serde_json::{Value, json};
 
 use crate::dns::NameServer;
@@ -21,17 +21,17 @@ struct DiscoveryService {
 impl DiscoveryService {
     fn ringd(scratch: &Path) -> Self {
         let instance = Instance::named("service", scratch);
-        let server = instance.ringd(&["--initial-cluster", &format!("service={}", instance.peer_url())]);
+        let server = instance.ringd(&["--initial-cluster", &format!("service={}", instance.peer_url)]);
         instance.wait_until_served(&server);
         Self { instance, _server: server }
     }
 
-    fn etcd(scratch: &Path) -> Option<Self> {
-        let program = etcd_program()?;
+    fn etcd(scratch: &Path) -> Self {
+        let program = etcd_program();
         let instance = Instance::named("service", scratch);
-        let server = instance.etcd(&program, &["--initial-cluster", &format!("service={}", instance.peer_url())]);
+        let server = instance.etcd(&program, &["--initial-cluster", &format!("service={}", instance.peer_url)]);
         instance.wait_until_served(&server);
-        Some(Self { instance, _server: server })
+        Self { instance, _server: server }
     }
 
     /// Creates a token for a cluster of `size` members.
@@ -102,25 +102,20 @@ fn check_discovery(service: &DiscoveryService, scratch: &Path) {
 
 #[test]
 fn three_members_find_each_other_through_ringd() {
-    let scratch = tempfile::tempdir().expect("a scratch directory");
+    let scratch = scratch();
     check_discovery(&DiscoveryService::ringd(scratch.path()), scratch.path());
 }
 
 #[test]
 fn three_members_find_each_other_through_etcd() {
-    let scratch = tempfile::tempdir().expect("a scratch directory");
-    match DiscoveryService::etcd(scratch.path()) {
-        Some(service) => check_discovery(&service, scratch.path()),
-        None => skip("three_members_find_each_other_through_etcd", "there is no etcd 3.4 on PATH"),
-    }
+    let scratch = scratch();
+    check_discovery(&DiscoveryService::etcd(scratch.path()), scratch.path());
 }
 
 #[test]
 fn two_etcds_find_each_other_through_ringd() {
-    let scratch = tempfile::tempdir().expect("a scratch directory");
-    let Some(program) = etcd_program() else {
-        return skip("two_etcds_find_each_other_through_ringd", "there is no etcd 3.4 on PATH");
-    };
+    let scratch = scratch();
+    let program = etcd_program();
     let service = DiscoveryService::ringd(scratch.path());
     let token = service.token("etcds", "2");
     let instances: Vec<Instance> = ["a", "b"].iter().map(|name| Instance::named(name, scratch.path())).collect();
@@ -137,7 +132,7 @@ fn two_etcds_find_each_other_through_ringd() {
 
 #[test]
 fn invalid_discovery_tokens_end_the_start_with_the_messages_of_etcd() {
-    let scratch = tempfile::tempdir().expect("a scratch directory");
+    let scratch = scratch();
     let service = DiscoveryService::ringd(scratch.path());
     let refused = |name: &str, token: &str, extra: &[&str], text: &str| {
         let instance = Instance::named(name, scratch.path());
@@ -164,13 +159,13 @@ fn invalid_discovery_tokens_end_the_start_with_the_messages_of_etcd() {
 
 #[test]
 fn members_wait_for_a_discovery_service_that_starts_late() {
-    let scratch = tempfile::tempdir().expect("a scratch directory");
+    let scratch = scratch();
     let service = Instance::named("service", scratch.path());
     let member = Instance::named("m", scratch.path());
     let token = format!("{}/v2/keys/late", service.client_url());
     let waiting = member.ringd(&["--discovery", &token]);
     waiting.wait_for_log("discovery: cluster status check: error connecting to");
-    let server = service.ringd(&["--initial-cluster", &format!("service={}", service.peer_url())]);
+    let server = service.ringd(&["--initial-cluster", &format!("service={}", service.peer_url)]);
     wait_until("the service", || {
         let written = service.try_request("PUT", "/v2/keys/late/_config/size", "value=1");
         written.is_some_and(|response| response.status < 300)
@@ -181,7 +176,7 @@ fn members_wait_for_a_discovery_service_that_starts_late() {
 
 #[test]
 fn a_signal_ends_the_wait_for_other_members() {
-    let scratch = tempfile::tempdir().expect("a scratch directory");
+    let scratch = scratch();
     let service = DiscoveryService::ringd(scratch.path());
     let mut waiting = Instance::named("m", scratch.path()).ringd(&["--discovery", &service.token("lonely", "3")]);
     waiting.wait_for_log("found 1 peer(s), waiting for 2 more");
@@ -206,7 +201,7 @@ fn discovery_proxy_receives_the_complete_url() {
         stream.write_all(answer.as_bytes()).expect("an answer");
         String::from_utf8_lossy(&head).into_owned()
     });
-    let scratch = tempfile::tempdir().expect("a scratch directory");
+    let scratch = scratch();
     let flags = ["--discovery", "http://discovery.invalid/v2/keys/tok", "--discovery-proxy", &address.to_string()];
     let log = wait_for_exit(Instance::named("m", scratch.path()).ringd(&flags), 1);
     assert!(log.contains(&format!("using proxy \"http://{address}\"")), "{log}");
@@ -218,7 +213,7 @@ fn discovery_proxy_receives_the_complete_url() {
 
 #[test]
 fn members_find_each_other_by_srv_records() {
-    let scratch = tempfile::tempdir().expect("a scratch directory");
+    let scratch = scratch();
     let instances: Vec<Instance> = ["a", "b", "c"].iter().map(|name| Instance::named(name, scratch.path())).collect();
     let ports: Vec<u16> = instances.iter().map(|instance| instance.peer_port).collect();
     let dns = NameServer::start("_etcd-server-blue._tcp.ring.test", "localhost", &ports);
@@ -252,17 +247,14 @@ const MOUNT_RESOLV_CONF: &str = "mount --bind \"$0\" /etc/resolv.conf && exec \"
 
 #[test]
 fn a_gateway_finds_members_by_srv_records() {
-    let name = "a_gateway_finds_members_by_srv_records";
-    let scratch = tempfile::tempdir().expect("a scratch directory");
+    let scratch = scratch();
     let member = Instance::named("m", scratch.path());
     let server = member.ringd(&[]);
     member.wait_until_served(&server);
     // `/etc/resolv.conf` can't contain a port, so the name server needs port 53 of an address of its own.
     let [high, low] = (std::process::id() as u16).to_be_bytes();
     let address = format!("127.53.{high}.{low}");
-    let Ok(socket) = UdpSocket::bind((&*address, 53)) else {
-        return skip(name, "needs port 53");
-    };
+    let socket = UdpSocket::bind((&*address, 53)).expect("port 53, which needs root");
     let _dns = NameServer::serve(socket, "_etcd-client._tcp.ring.test", "localhost", &[member.client_port]);
     let list = scratch.path().join("resolv.conf");
     std::fs::write(&list, format!("nameserver {address}\n")).expect("a file");
@@ -271,9 +263,6 @@ fn a_gateway_finds_members_by_srv_records() {
         command.args(["--mount", "sh", "-c", MOUNT_RESOLV_CONF]).arg(&list).arg(program);
         command
     };
-    if !confined("true").output().is_ok_and(|tried| tried.status.success()) {
-        return skip(name, "needs permission to mount");
-    }
     let gateway = Instance::named("gateway", scratch.path());
     let mut command = confined(env!("CARGO_BIN_EXE_ringd"));
     let listen = format!("127.0.0.1:{}", gateway.client_port);
@@ -293,7 +282,7 @@ fn a_gateway_finds_members_by_srv_records() {
 
 #[test]
 fn members_find_each_other_through_the_v3_api() {
-    let scratch = tempfile::tempdir().expect("a directory");
+    let scratch = scratch();
     let service = DiscoveryService::ringd(scratch.path());
     let post = |path: &str, body: Value| {
         let response = service.instance.connect().post_json(path, &body.to_string()).expect("a response");

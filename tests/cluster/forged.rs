@@ -19,11 +19,11 @@ use ringd::wire::peer_proof::Nonce;
 use ringd_storage::ids::{ClusterId, MemberId, RaftIndex, Term};
 use ringd_storage::mix::splitmix;
 use ringd_storage::payload::FormatLevel;
-use ringd_testkit::cluster::Cluster;
-use ringd_testkit::{PATIENCE, skip, wait_until};
+use ringd_testkit::cluster::{Cluster, others};
+use ringd_testkit::{PATIENCE, wait_until};
 
+use crate::SOME;
 use crate::load::Load;
-use crate::{SOME, clients, others, three};
 
 /// An id that no member has.
 const STRANGER: MemberId = MemberId::new(0x1234);
@@ -183,8 +183,8 @@ fn assert_all_run(cluster: &Cluster) {
 
 #[test]
 fn messages_from_unknown_members_are_refused() {
-    let cluster = three(&[]);
-    let load = Load::start(clients(&cluster));
+    let cluster = Cluster::new(3, &[]).started();
+    let load = Load::start(cluster.addresses());
     let target = Target::of(&cluster);
     // The member must not connect to the peer URL in the handshake of an unknown sender.
     let own = TcpListener::bind("127.0.0.1:0").expect("a port");
@@ -204,7 +204,7 @@ fn messages_from_unknown_members_are_refused() {
 
 #[test]
 fn one_member_without_memory_stops_no_writes() {
-    let mut cluster = three(&[]);
+    let mut cluster = Cluster::new(3, &[]).started();
     let target = Target::of(&cluster);
     // The real member would replace the stream of the test.
     cluster.stop(2);
@@ -231,8 +231,7 @@ fn one_member_without_memory_stops_no_writes() {
 
 #[test]
 fn a_member_with_another_version_of_the_protocol_is_refused_with_the_remedy() {
-    let mut cluster = Cluster::new(1, &[]);
-    cluster.bootstrap(&[0]);
+    let cluster = Cluster::new(1, &[]).started();
     let target = Target::of(&cluster);
     // The senders differ, because a member logs the same reason only once for each peer.
     for (from, protocol, outdated) in
@@ -254,7 +253,7 @@ fn a_member_with_another_version_of_the_protocol_is_refused_with_the_remedy() {
 /// messages may harm the data, but they must not crash a member or prevent its next start.
 #[test]
 fn forged_messages_crash_no_member() {
-    let mut cluster = three(&[]);
+    let mut cluster = Cluster::new(3, &[]).with_elections().started();
     let target = Target::of(&cluster);
     assert!(send_forged_messages(&cluster, &target, &target.members) > 0);
     assert_all_run(&cluster);
@@ -300,7 +299,7 @@ fn members_with_a_secret_accept_only_members_that_know_it() {
     cluster.kill(2);
     cluster.spawn(2, &initial, &[&ours]);
     cluster.wait_until_served(2);
-    let load = Load::start(clients(&cluster));
+    let load = Load::start(cluster.addresses());
     load.wait_for_writes(SOME);
     let target = Target::of(&cluster);
     let senders = [&target.members[..], &[STRANGER]].concat();
@@ -324,10 +323,7 @@ fn members_with_a_secret_accept_only_members_that_know_it() {
 /// restarted member learns of the new one from the other members.
 #[test]
 fn a_restarted_member_accepts_a_new_one_that_other_members_know() {
-    let mut cluster = Cluster::new(4, &["--strict-reconfig-check=false"]);
-    if !cluster.net.has_namespaces() {
-        return skip("a_restarted_member_accepts_a_new_one_that_other_members_know", "needs namespaces");
-    }
+    let mut cluster = Cluster::new(4, &[]).with_elections().with_network();
     cluster.bootstrap(&[0, 1, 2]);
     let stopped = others(cluster.leader())[0];
     cluster.kill(stopped);

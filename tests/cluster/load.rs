@@ -32,44 +32,60 @@ struct Observations {
 
 /// Running clients of both APIs.
 pub struct Load {
+    v2: V2Load,
+    transactions: Transactions,
+}
+
+impl Load {
+    /// Starts clients at different members.
+    pub fn start(servers: Vec<SocketAddr>) -> Self {
+        Self { transactions: Transactions::start(&servers), v2: V2Load::start(servers) }
+    }
+
+    /// Waits until `count` further writes of the v2 clients are acknowledged.
+    pub fn wait_for_writes(&self, count: u64) {
+        let target = self.v2.acknowledged.load(Ordering::Relaxed) + count;
+        wait_until("writes to be acknowledged", || self.v2.acknowledged.load(Ordering::Relaxed) >= target);
+    }
+
+    /// Stops the clients, and checks their responses.
+    pub fn finish_and_check(self, cluster: &Cluster) {
+        self.v2.finish_and_check(cluster);
+        self.transactions.finish_and_check(cluster);
+    }
+}
+
+/// Running clients of the v2 API.
+pub struct V2Load {
     threads: Vec<JoinHandle<()>>,
     stop: Arc<AtomicBool>,
     acknowledged: Arc<AtomicU64>,
     observations: Arc<Mutex<Observations>>,
     begun: Instant,
-    transactions: Transactions,
 }
 
-impl Load {
-    /// Starts clients at different members. A v2 client continues with the next member after a server error or a
+impl V2Load {
+    /// Starts clients at different members. A client continues with the next member after a server error or a
     /// request without a response.
     pub fn start(servers: Vec<SocketAddr>) -> Self {
         let (stop, acknowledged) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
         let (observations, begun) = (Arc::new(Mutex::new(Observations::default())), Instant::now());
-        let transactions = Transactions::start(&servers);
         let threads = (0..CLIENTS).map(|client| {
             let (stop, acknowledged) = (Arc::clone(&stop), Arc::clone(&acknowledged));
             let (observations, servers) = (Arc::clone(&observations), servers.clone());
             std::thread::spawn(move || run(client, &servers, begun, (&stop, &acknowledged), &observations))
         });
         let threads = threads.collect();
-        Self { threads, stop, acknowledged, observations, begun, transactions }
-    }
-
-    /// Waits until `count` further writes of the v2 clients are acknowledged.
-    pub fn wait_for_writes(&self, count: u64) {
-        let target = self.acknowledged.load(Ordering::Relaxed) + count;
-        wait_until("writes to be acknowledged", || self.acknowledged.load(Ordering::Relaxed) >= target);
+        Self { threads, stop, acknowledged, observations, begun }
     }
 
     /// Stops the clients, waits until all members have the same data, and checks the responses: no acknowledged write
     /// is lost, and the reads and writes of each register are linearizable.
-    pub fn finish_and_check(self, cluster: &Cluster) {
+    pub fn finish_and_check(mut self, cluster: &Cluster) {
         self.stop.store(true, Ordering::Relaxed);
-        for thread in self.threads {
+        for thread in self.threads.drain(..) {
             thread.join().expect("a client");
         }
-        self.transactions.finish_and_check(cluster);
         cluster.wait_until_equal();
         let mut observations = std::mem::take(&mut *self.observations.lock().expect("clients have ended"));
         let member = cluster.leader();
@@ -89,6 +105,13 @@ impl Load {
         let lost: Vec<&String> = created.iter().filter(|key| !stored.contains(key.as_str())).collect();
         assert!(lost.is_empty(), "{} of {} acknowledged writes are lost: {lost:?}", lost.len(), created.len());
         assert!(!created.is_empty(), "no write was acknowledged");
+    }
+}
+
+impl Drop for V2Load {
+    /// The clients of a failed test would slow the other tests down.
+    fn drop(&mut self) {
+        self.stop.store(true, Ordering::Relaxed);
     }
 }
 

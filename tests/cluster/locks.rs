@@ -10,12 +10,12 @@ use std::thread::{scope, sleep};
 use std::time::{Duration, Instant};
 
 use ringd_messages::{LeaseGrantRequest, LeaseKeepAliveRequest};
-use ringd_testkit::cluster::Cluster;
-use ringd_testkit::{Server, build_program, free_port, skip, wait_for, wait_until};
+use ringd_testkit::cluster::{Cluster, others};
+use ringd_testkit::{Server, build_program, free_port, wait_for, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::grpc::GrpcClient;
-use crate::{SIGCONT, SIGSTOP, others, three, v3_client, wait_until_one_leads};
+use crate::{SIGCONT, SIGSTOP};
 
 /// Each lock has a client that holds it and one that waits for it.
 const LOCKS: usize = 6;
@@ -69,7 +69,7 @@ struct LockClient {
 impl LockClient {
     /// Starts a client whose first endpoint is the member `first`.
     fn start(program: &Path, cluster: &Cluster, name: &str, role: &str, first: usize) -> Self {
-        let endpoints = [0, 1, 2].map(|step| cluster.nodes[(first + step) % 3].client.to_string()).join(",");
+        let endpoints = [0, 1, 2].map(|step| cluster.nodes[(first + step) % 3].address().to_string()).join(",");
         let file = |kind: &str| cluster.scratch.path().join(format!("{}-{role}.{kind}", name.replace('/', "-")));
         let (output, errors) = (file("out"), file("err"));
         let mut command = Command::new(program);
@@ -125,13 +125,13 @@ fn play_round(cluster: &mut Cluster, round: usize, fault: LeaderFault, length: D
     let mut holders = start(cluster, "holds", 0);
     wait_until("the locks", || holders.iter().all(LockClient::has_lock));
     let mut waiters = start(cluster, "waits", 1);
-    let client = v3_client(cluster, 0);
+    let client = cluster.grpc(0);
     let (first, end) = (format!("round{round}/"), format!("round{round}0"));
     wait_until("the other clients to wait", || client.range(&first, &end).count == 2 * LOCKS as i64);
     let leader = cluster.leader();
     let begun = Instant::now();
     fault.begin(cluster, leader);
-    wait_until_one_leads(cluster, &others(leader));
+    cluster.wait_until_one_leads(&others(leader));
     let elected = begun.elapsed();
     sleep(length.saturating_sub(elected));
     fault.end(cluster, leader);
@@ -155,10 +155,7 @@ fn play_round(cluster: &mut Cluster, round: usize, fault: LeaderFault, length: D
 }
 
 fn check_locks(fault: LeaderFault) {
-    let mut cluster = three(&[]);
-    if fault == LeaderFault::Disconnect && !cluster.net.has_namespaces() {
-        return skip("locks_keep_their_holders_when_the_leader_is_disconnected", "needs network namespaces");
-    }
+    let mut cluster = Cluster::new(3, &[]).with_elections().with_network().started();
     let rounds = std::env::var("LOCK_ROUNDS").ok().map(|rounds| rounds.parse().expect("a number of rounds"));
     // Both durations are longer than the TTL: a client that only asks the old leader loses its lease, and so the lock.
     let length = if rounds.is_some() { LONG } else { EXPIRY };
@@ -186,20 +183,20 @@ fn locks_keep_their_holders_when_the_leader_is_disconnected() {
 fn lease_renewals_without_a_leader_wait_for_the_next_one() {
     const ID: i64 = 77;
     const TTL: i64 = 20;
-    let mut cluster = three(&[]);
-    v3_client(&cluster, 0).call(&LeaseGrantRequest { ttl: TTL, id: ID }).expect("a lease");
+    let mut cluster = Cluster::new(3, &[]).with_elections().started();
+    cluster.grpc(0).call(&LeaseGrantRequest { ttl: TTL, id: ID }).expect("a lease");
     let renew = |client: &GrpcClient| client.call(&LeaseKeepAliveRequest { id: ID }).expect("a renewal").ttl;
     for fault in [LeaderFault::Pause, LeaderFault::Kill] {
         let leader = cluster.leader();
         // The proxy uses the first endpoint, which is the leader, until the leader doesn't respond.
         let address = format!("127.0.0.1:{}", free_port());
-        let endpoints = [0, 1, 2].map(|step| cluster.nodes[(leader + step) % 3].client.to_string()).join(",");
+        let endpoints = [0, 1, 2].map(|step| cluster.nodes[(leader + step) % 3].address().to_string()).join(",");
         let mut command = Command::new(env!("CARGO_BIN_EXE_ringd"));
         command.args(["grpc-proxy", "start", "--listen-addr", &address, "--endpoints", &endpoints]);
         let proxy = Server::spawn(command);
         proxy.wait_for_log("listening for grpc-proxy client requests on");
         let followers = others(leader);
-        let direct = followers.map(|member| v3_client(&cluster, member));
+        let direct = followers.map(|member| cluster.grpc(member));
         let proxied = GrpcClient::open(&address).expect("a connection");
         assert_eq!(renew(&proxied), TTL);
         // For a tenth of the TTL after a renewal, the proxy answers without the member.

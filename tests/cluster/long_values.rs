@@ -4,26 +4,24 @@ use ringd_testkit::cluster::Cluster;
 use ringd_testkit::v3::{LONG_VALUES, LOW_MEMORY, long_key, long_value, put_request};
 use ringd_testkit::{damage_value, wait_until};
 
-use crate::{three, v3_client};
-
 #[test]
 fn members_with_little_memory_have_equal_hashes() {
-    let mut cluster = three(&[LOW_MEMORY]);
+    let mut cluster = Cluster::new(3, &[LOW_MEMORY]).started();
     cluster.stop(2);
     cluster.leader();
-    let written = v3_client(&cluster, 0).put_long_values(0..LONG_VALUES, 1);
+    let written = cluster.grpc(0).put_long_values(0..LONG_VALUES, 1);
     // The stopped member gets most values in a snapshot of the leader, which keeps few entries for it.
     cluster.restart(2);
     cluster.wait_until_served(2);
     let log = cluster.log(2);
     assert!(log.contains("read the snapshot from the leader"), "{log}");
-    let pid = cluster.nodes[2].server.as_ref().expect("the member runs").pid();
+    let pid = cluster.server(2).pid();
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("the status of the process");
     let peak_kib = status.split("VmHWM:").nth(1).and_then(|rest| rest.split_whitespace().next()?.parse::<u64>().ok());
     assert!(peak_kib.is_some_and(|kib| kib < 150 << 10), "the values of the snapshot were in memory: {peak_kib:?} KiB");
-    let written = v3_client(&cluster, 2).put_long_values(0..20, 2).max(written);
+    let written = cluster.grpc(2).put_long_values(0..20, 2).max(written);
     let hashes = [0, 1, 2].map(|member| {
-        let client = v3_client(&cluster, member);
+        let client = cluster.grpc(member);
         // This read waits until the member has applied all writes.
         let value = client.range(&long_key(LONG_VALUES - 1), "").kvs.remove(0).value;
         assert!(value == long_value(LONG_VALUES - 1, 1).as_bytes(), "m{member} returns another value");
@@ -34,10 +32,10 @@ fn members_with_little_memory_have_equal_hashes() {
 
 #[test]
 fn a_member_restores_a_damaged_value_from_another_one() {
-    let mut cluster = three(&[LOW_MEMORY]);
+    let mut cluster = Cluster::new(3, &[LOW_MEMORY]).started();
     // The writes go through member 2, so that it has applied them, and has some of the values in snapshots, when it
     // stops.
-    v3_client(&cluster, 2).put_long_values(0..LONG_VALUES, 1);
+    cluster.grpc(2).put_long_values(0..LONG_VALUES, 1);
     cluster.stop(2);
     let (number, value) = (0..LONG_VALUES)
         .map(|number| (number, long_value(number, 1)))
@@ -45,7 +43,7 @@ fn a_member_restores_a_damaged_value_from_another_one() {
         .expect("the member has snapshots with values");
     cluster.restart(2);
     cluster.wait_until_served(2);
-    let found = v3_client(&cluster, 2).range(&long_key(number), "").kvs;
+    let found = cluster.grpc(2).range(&long_key(number), "").kvs;
     assert!(found[0].value == value.as_bytes(), "another value");
     let log = cluster.log(2);
     let restored = format!("restored the damaged value of key \"{}\"", long_key(number));
@@ -54,13 +52,13 @@ fn a_member_restores_a_damaged_value_from_another_one() {
     cluster.stop(2);
     cluster.restart(2);
     cluster.wait_until_served(2);
-    assert!(v3_client(&cluster, 2).range(&long_key(number), "").kvs[0].value == value.as_bytes(), "another value");
+    assert!(cluster.grpc(2).range(&long_key(number), "").kvs[0].value == value.as_bytes(), "another value");
 }
 
 #[test]
 fn a_member_restores_damaged_v2_values_from_another_one() {
     const KEYS: usize = 60;
-    let mut cluster = three(&[LOW_MEMORY]);
+    let mut cluster = Cluster::new(3, &[LOW_MEMORY]).started();
     let path = |number| format!("/v2/keys/{}", long_key(number));
     for number in 0..KEYS {
         let value = format!("value={}", long_value(number, 1));
@@ -90,7 +88,7 @@ fn a_member_restores_damaged_v2_values_from_another_one() {
 
 #[test]
 fn a_member_that_the_keys_outgrow_ends_and_the_others_continue() {
-    let mut cluster = Cluster::new(3, &[]);
+    let mut cluster = Cluster::new(3, &[]).with_elections();
     let initial = cluster.initial(&[0, 1, 2]);
     for (member, memory) in ["--ringd-memory=1GiB", "--ringd-memory=1GiB", LOW_MEMORY].into_iter().enumerate() {
         cluster.spawn(member, &initial, &[memory]);
@@ -101,7 +99,7 @@ fn a_member_that_the_keys_outgrow_ends_and_the_others_continue() {
     }
 
     // The small member has a capacity of 111 MiB, and each key counts four times, for the index of a snapshot.
-    let client = v3_client(&cluster, 0);
+    let client = cluster.grpc(0);
     for number in 0..70 {
         let request = put_request(&format!("{number:02}{}", "k".repeat(500_000)), "");
         // The small member may be the leader when it ends.

@@ -23,12 +23,11 @@ mod startup;
 mod transactions;
 mod upgrade;
 
-use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use ringd_testkit::cluster::Cluster;
-use ringd_testkit::grpc::{self, GrpcClient};
-use ringd_testkit::{disk, skip, snapshot_indexes, snapshots_beyond, wait_for, wait_until};
+use ringd_testkit::cluster::{Cluster, others};
+use ringd_testkit::grpc::{self};
+use ringd_testkit::{disk, snapshot_indexes, snapshots_beyond, wait_until};
 
 use load::Load;
 
@@ -37,68 +36,16 @@ const SIGCONT: i32 = 18;
 /// A number of writes after which the cluster evidently works.
 const SOME: u64 = 100;
 
-fn clients(cluster: &Cluster) -> Vec<SocketAddr> {
-    cluster.nodes.iter().map(|node| node.client).collect()
-}
-
-fn three(flags: &[&str]) -> Cluster {
-    let mut cluster = Cluster::new(3, flags);
-    cluster.bootstrap(&[0, 1, 2]);
-    cluster
-}
-
-fn v3_client(cluster: &Cluster, member: usize) -> GrpcClient {
-    GrpcClient::open(&cluster.nodes[member].client.to_string()).expect("a connection")
-}
-
-/// The other two members of a cluster of three.
-fn others(member: usize) -> [usize; 2] {
-    [(member + 1) % 3, (member + 2) % 3]
-}
-
-#[test]
-fn a_killed_leader_is_replaced_and_rejoins() {
-    let mut cluster = three(&[]);
-    let load = Load::start(clients(&cluster));
-    for _ in 0..3 {
-        load.wait_for_writes(SOME);
-        let leader = cluster.leader();
-        cluster.kill(leader);
-        load.wait_for_writes(SOME);
-        cluster.restart(leader);
-        cluster.wait_until_served(leader);
-    }
-    load.finish_and_check(&cluster);
-}
-
-/// Waits until one of these members is the leader.
-fn wait_until_one_leads(cluster: &Cluster, members: &[usize]) -> usize {
-    wait_for("a new leader", || members.iter().copied().find(|&member| cluster.says_it_leads(member)))
-}
-
-#[test]
-fn a_paused_leader_is_replaced_and_follows_when_it_resumes() {
-    let cluster = three(&[]);
-    let load = Load::start(clients(&cluster));
-    load.wait_for_writes(SOME);
-    let leader = cluster.leader();
-    cluster.signal(leader, SIGSTOP);
-    wait_until_one_leads(&cluster, &others(leader));
-    load.wait_for_writes(SOME);
-    // At first, the old leader still considers itself the leader. `load` also checks the responses of this member.
-    cluster.signal(leader, SIGCONT);
-    load.wait_for_writes(SOME);
-    cluster.wait_until_served(leader);
-    load.finish_and_check(&cluster);
-}
-
 #[test]
 fn a_paused_follower_catches_up_with_a_snapshot() {
     // Entries that the leader keeps after a snapshot for slow followers.
-    const KEPT: u64 = 5000;
+    const KEPT: u64 = 500;
     const INTERVAL: u64 = 500;
-    let mut cluster = three(&[&format!("--snapshot-count={INTERVAL}")]);
-    let load = Load::start(clients(&cluster));
+    let mut cluster =
+        Cluster::new(3, &[&format!("--snapshot-count={INTERVAL}"), &format!("--snapshot-catchup-entries={KEPT}")])
+            .with_elections()
+            .started();
+    let load = Load::start(cluster.addresses());
     load.wait_for_writes(SOME);
     let follower = (cluster.leader() + 1) % 3;
     // The follower creates a snapshot, which the leader's snapshot must replace later. After its restart, the follower
@@ -121,7 +68,7 @@ fn a_paused_follower_catches_up_with_a_snapshot() {
     while snapshots_beyond(&cluster.log(leader), follower_index_max + KEPT) < 2 {
         load.wait_for_writes(SOME);
         written += SOME;
-        assert!(written < 20 * KEPT, "the leader keeps the entries: {}", cluster.log(leader));
+        assert!(written < 200 * INTERVAL, "the leader keeps the entries: {}", cluster.log(leader));
     }
     cluster.signal(follower, SIGCONT);
     wait_until("the snapshot to be installed", || cluster.log(follower).contains("read the snapshot from the leader"));
@@ -131,44 +78,9 @@ fn a_paused_follower_catches_up_with_a_snapshot() {
 }
 
 #[test]
-fn a_disconnected_leader_is_replaced_and_follows_when_it_is_reconnected() {
-    let cluster = three(&[]);
-    if !cluster.net.has_namespaces() {
-        return skip(
-            "a_disconnected_leader_is_replaced_and_follows_when_it_is_reconnected",
-            "needs network namespaces",
-        );
-    }
-    let load = Load::start(clients(&cluster));
-    load.wait_for_writes(SOME);
-    let leader = cluster.leader();
-    let others = others(leader);
-    for other in others {
-        cluster.net.disconnect(leader, other);
-        cluster.net.disconnect(other, leader);
-    }
-    wait_until_one_leads(&cluster, &others);
-    let refused = cluster.request(leader, "PUT", "/v2/keys/minority", "value=1");
-    assert_eq!(refused.status, 500, "{refused:?}");
-    assert_eq!(cluster.request(leader, "GET", "/health", "").status, 503);
-    assert_eq!(cluster.request(leader, "GET", "/v2/keys/", "").status, 200, "reads without quorum=true succeed");
-    load.wait_for_writes(SOME);
-    for other in others {
-        cluster.net.reconnect(leader, other);
-        cluster.net.reconnect(other, leader);
-    }
-    load.wait_for_writes(SOME);
-    cluster.wait_until_served(leader);
-    load.finish_and_check(&cluster);
-}
-
-#[test]
 fn a_leader_keeps_leading_when_one_direction_to_a_follower_fails() {
-    let cluster = three(&[]);
-    if !cluster.net.has_namespaces() {
-        return skip("a_leader_keeps_leading_when_one_direction_to_a_follower_fails", "needs network namespaces");
-    }
-    let load = Load::start(clients(&cluster));
+    let cluster = Cluster::new(3, &[]).with_elections().with_network().started();
+    let load = Load::start(cluster.addresses());
     load.wait_for_writes(SOME);
     let leader = cluster.leader();
     let follower = others(leader)[0];
@@ -190,11 +102,8 @@ fn a_leader_keeps_leading_when_one_direction_to_a_follower_fails() {
 
 #[test]
 fn members_without_a_quorum_report_it_and_serve_local_reads() {
-    let cluster = three(&[]);
-    if !cluster.net.has_namespaces() {
-        return skip("members_without_a_quorum_report_it_and_serve_local_reads", "needs network namespaces");
-    }
-    let load = Load::start(clients(&cluster));
+    let cluster = Cluster::new(3, &[]).with_elections().with_network().started();
+    let load = Load::start(cluster.addresses());
     load.wait_for_writes(SOME);
     let has_leader = |member: usize| cluster.metric(member, "etcd_server_has_leader") == 1.0;
     let health = |member: usize| {
@@ -246,10 +155,7 @@ fn a_follower_whose_disk_is_too_small_keeps_running_and_catches_up() {
     const WRITES: usize = 75;
     /// The minimum number of these keys that fit.
     const WRITES_STORED: u64 = 15;
-    let mut cluster = Cluster::new(3, &[]);
-    if !cluster.net.has_namespaces() {
-        return skip("a_follower_whose_disk_is_too_small_keeps_running_and_catches_up", "needs namespaces");
-    }
+    let mut cluster = Cluster::new(3, &[]).with_elections().with_network();
     let dir = cluster.nodes[2].data_dir.clone();
     std::fs::create_dir(&dir).expect("a directory");
     let dir = disk::text(&dir).to_owned();
@@ -259,7 +165,7 @@ fn a_follower_whose_disk_is_too_small_keeps_running_and_catches_up() {
     // The follower is paused during the writes and receives all of them when it resumes. Returns the leader.
     let write_without_follower = |keys: &mut dyn Iterator<Item = String>| {
         cluster.signal(2, SIGSTOP);
-        let leader = wait_until_one_leads(&cluster, &[0, 1]);
+        let leader = cluster.wait_until_one_leads(&[0, 1]);
         for key in keys {
             wait_until("a write without the follower", || {
                 let written = cluster.try_request(leader, "PUT", &format!("/v2/keys/{key}"), &value);
@@ -294,7 +200,7 @@ fn a_follower_whose_disk_is_too_small_keeps_running_and_catches_up() {
     // The leader must not send the same entries again and again.
     let sent = (OVERWRITES + WRITES) * WRITE_BYTES;
     assert!(received < (10 * sent) as f64, "the follower received {received} bytes for {sent} bytes of writes");
-    let pid = cluster.nodes[2].server.as_ref().expect("the member is running").pid().to_string();
+    let pid = cluster.server(2).pid().to_string();
     wait_until("deleted segments to be closed", || {
         let links = std::fs::read_dir(format!("/proc/{pid}/fd")).expect("the member is running").flatten();
         let mut files = links.filter_map(|link| std::fs::read_link(link.path()).ok());
@@ -309,58 +215,14 @@ fn a_follower_whose_disk_is_too_small_keeps_running_and_catches_up() {
 }
 
 #[test]
-fn a_rolling_restart_loses_nothing() {
-    let mut cluster = three(&["--snapshot-count=300"]);
-    let load = Load::start(clients(&cluster));
-    for member in [0, 1, 2, 0] {
-        load.wait_for_writes(SOME);
-        cluster.stop(member);
-        load.wait_for_writes(SOME);
-        cluster.restart(member);
-        cluster.wait_until_served(member);
-    }
-    load.finish_and_check(&cluster);
-}
-
-#[test]
-fn killing_all_members_at_once_loses_nothing() {
-    let mut cluster = three(&["--snapshot-count=300"]);
-    let load = Load::start(clients(&cluster));
-    for _ in 0..2 {
-        load.wait_for_writes(5 * SOME);
-        // `kill` waits for each process. Pausing all of them first stops them at the same moment.
-        cluster.running().into_iter().for_each(|member| cluster.signal(member, SIGSTOP));
-        cluster.running().into_iter().for_each(|member| cluster.kill(member));
-        (0..3).for_each(|member| cluster.restart(member));
-        (0..3).for_each(|member| cluster.wait_until_served(member));
-    }
-    load.finish_and_check(&cluster);
-}
-
-#[test]
 fn a_leader_whose_disk_stalls_transfers_its_leadership() {
     /// Longer than the test takes, and than an election would take.
     const STALL: Duration = Duration::from_secs(30);
-    let disk = match disk::TestDisk::new() {
-        Ok(disk) => disk,
-        Err(why) => return skip("a_leader_whose_disk_stalls_transfers_its_leadership", &why),
-    };
-    let mut cluster = Cluster::new(3, &[]);
+    let disk = disk::TestDisk::new();
+    let mut cluster = Cluster::new(3, &[]).with_elections();
     cluster.nodes[0].data_dir = disk.mount.join("m0");
-    let initial = cluster.initial(&[0, 1, 2]);
-    // The longer election timeout of m1 and m2 makes m0 the likely leader. If m0 isn't elected, all members are
-    // restarted.
-    for tries in 0.. {
-        assert!(tries < 30, "m0 was never elected");
-        cluster.spawn(0, &initial, &[]);
-        wait_for("m0 to start", || cluster.try_request(0, "GET", "/version", ""));
-        [1, 2].into_iter().for_each(|member| cluster.spawn(member, &initial, &["--election-timeout=3000"]));
-        if cluster.leader() == 0 {
-            break;
-        }
-        (0..3).for_each(|member| cluster.kill(member));
-    }
-    cluster.running().into_iter().for_each(|member| cluster.wait_until_served(member));
+    cluster.bootstrap(&[0, 1, 2]);
+    cluster.move_leader(0);
     let write = |number: u64| {
         let written = cluster.try_request(1, "PUT", &format!("/v2/keys/slow/{number}"), "value=1");
         written.filter(|response| matches!(response.status, 200 | 201)).map(|_| Instant::now())

@@ -3,12 +3,11 @@
 use std::time::Duration;
 
 use ringd_messages::*;
-use ringd_testkit::cluster::Cluster;
-use ringd_testkit::{wait_for, wait_until};
+use ringd_testkit::cluster::{Cluster, others};
+use ringd_testkit::wait_until;
 
+use crate::SOME;
 use crate::load::Load;
-use crate::reports::{count, line};
-use crate::{SOME, others, three, v3_client};
 
 const EXISTING: &str = "--initial-cluster-state=existing";
 const REMOVED: &str = "the member has been permanently removed from the cluster";
@@ -27,7 +26,7 @@ fn add_and_start(cluster: &mut Cluster, member: usize) {
 fn a_cluster_grows_from_one_to_five_members_and_shrinks_again() {
     let mut cluster = Cluster::new(5, &["--snapshot-count=300"]);
     cluster.bootstrap(&[0]);
-    let load = Load::start(vec![cluster.nodes[0].client]);
+    let load = Load::start(vec![cluster.nodes[0].address()]);
     load.wait_for_writes(5 * SOME);
     for member in 1..5 {
         add_and_start(&mut cluster, member);
@@ -44,7 +43,7 @@ fn a_cluster_grows_from_one_to_five_members_and_shrinks_again() {
 
 #[test]
 fn a_member_that_was_removed_while_it_was_stopped_exits_at_its_next_start() {
-    let mut cluster = three(&[]);
+    let mut cluster = Cluster::new(3, &[]).started();
     let leader = cluster.leader();
     let stopped = others(leader)[0];
     cluster.kill(stopped);
@@ -56,7 +55,7 @@ fn a_member_that_was_removed_while_it_was_stopped_exits_at_its_next_start() {
 
 #[test]
 fn a_member_without_its_data_refuses_to_bootstrap_its_cluster_again() {
-    let mut cluster = three(&[]);
+    let mut cluster = Cluster::new(3, &[]).with_elections().started();
     let initial = cluster.initial(&[0, 1, 2]);
     let lost = cluster.leader();
     cluster.request(lost, "PUT", "/v2/keys/a", "value=1");
@@ -72,7 +71,7 @@ fn a_member_without_its_data_refuses_to_bootstrap_its_cluster_again() {
 
 #[test]
 fn force_new_cluster_keeps_the_data_of_the_last_member() {
-    let mut cluster = three(&[]);
+    let mut cluster = Cluster::new(3, &[]).started();
     assert_eq!(cluster.request(0, "PUT", "/v2/keys/a", "value=1").status, 201);
     cluster.wait_until_equal();
     (0..3).for_each(|member| cluster.kill(member));
@@ -93,10 +92,9 @@ fn force_new_cluster_keeps_the_data_of_the_last_member() {
 fn a_learner_is_promoted_through_any_member_and_can_lead() {
     let mut cluster = Cluster::new(4, &[]);
     cluster.bootstrap(&[0, 1, 2]);
-    let client = v3_client(&cluster, others(cluster.leader())[0]);
+    let client = cluster.grpc(others(cluster.leader())[0]);
     let add = MemberAddRequest { peer_urls: vec![cluster.nodes[3].peer_url.clone()], is_learner: true };
-    // The cluster refuses new members until the others have been connected for some seconds.
-    let added = wait_for("a learner", || client.call(&add).ok());
+    let added = client.call(&add).expect("a learner");
     let id = added.member.expect("a member").id;
     let promote = || client.call(&MemberPromoteRequest { id }).map_err(|status| status.message);
     let refused = promote().expect_err("the learner has not started");
@@ -104,7 +102,7 @@ fn a_learner_is_promoted_through_any_member_and_can_lead() {
     cluster.spawn(3, &cluster.initial(&[0, 1, 2, 3]), &[EXISTING]);
     cluster.wait_until_served(3);
     let is_learner = || {
-        let status = v3_client(&cluster, 3).call_empty::<StatusResponse>(Method::Status, &[]);
+        let status = cluster.grpc(3).call_empty::<StatusResponse>(Method::Status, &[]);
         status.expect("a status").is_learner
     };
     assert!(is_learner(), "a learner is promoted only on request");
@@ -115,7 +113,7 @@ fn a_learner_is_promoted_through_any_member_and_can_lead() {
     wait_until("the second addition to be refused", || {
         client.call(&add).expect_err("the URL belongs to a member").message == "etcdserver: Peer URLs already exists"
     });
-    let leader = v3_client(&cluster, cluster.leader());
+    let leader = cluster.grpc(cluster.leader());
     leader.call(&MoveLeaderRequest { target_id: id }).expect("a completed transfer");
     assert!(cluster.says_it_leads(3));
     wait_until("the removal", || {
@@ -126,7 +124,7 @@ fn a_learner_is_promoted_through_any_member_and_can_lead() {
 
 #[test]
 fn a_change_that_could_cost_the_quorum_is_refused_with_a_reason() {
-    let mut cluster = three(&[]);
+    let mut cluster = Cluster::new(3, &["--strict-reconfig-check=true"]).with_elections().started();
     let leader = cluster.leader();
     let [stopped, running] = others(leader);
     let [stopped_id, running_id] =
@@ -158,7 +156,7 @@ fn a_change_that_could_cost_the_quorum_is_refused_with_a_reason() {
 
 #[test]
 fn a_member_is_added_while_one_of_five_is_down() {
-    let mut cluster = Cluster::new(6, &[]);
+    let mut cluster = Cluster::new(6, &["--strict-reconfig-check=true"]).with_elections();
     cluster.bootstrap(&[0, 1, 2, 3, 4]);
     cluster.kill(4);
     cluster.add(0, 5);
@@ -174,15 +172,15 @@ fn a_new_member_without_state_existing_is_told_to_set_it() {
     cluster.add(0, 3);
     let initial = cluster.initial(&[0, 1, 2, 3]);
     cluster.spawn(3, &initial, &[]);
-    let warning = line(&cluster, 3, "cluster ID mismatch");
+    let warning = cluster.wait_for_log(3, "cluster ID mismatch");
     let advice = "move its data directory aside, and start it with --initial-cluster-state existing";
     assert!(warning.contains(advice), "{warning}");
-    let warning = line(&cluster, 0, "cluster ID mismatch");
+    let warning = cluster.wait_for_log(0, "cluster ID mismatch");
     let advice = "move its data directory aside, and start it with --initial-cluster-state existing";
     assert!(warning.contains(advice), "{warning}");
     std::thread::sleep(Duration::from_secs(8));
     for member in 0..4 {
-        assert_eq!(count(&cluster, member, "cluster ID mismatch"), 1, "{}", cluster.log(member));
+        assert_eq!(cluster.log(member).matches("cluster ID mismatch").count(), 1, "{}", cluster.log(member));
     }
     // A member that follows the advice joins.
     cluster.destroy(3);

@@ -1,12 +1,11 @@
 //! Users, tokens and permissions, as all members apply them.
 
 use ringd_messages::*;
-use ringd_testkit::cluster::Cluster;
+use ringd_testkit::cluster::{Cluster, others};
 use ringd_testkit::v3::{put_request, range_request, watch_request};
-use ringd_testkit::{Client, PATIENCE, skip, wait_until};
+use ringd_testkit::{Client, PATIENCE, wait_until};
 
 use crate::grpc::GrpcClient;
-use crate::{others, three, v3_client};
 
 // Credentials of `root:pw` and `ann:pw`.
 const ROOT: &str = "Authorization: Basic cm9vdDpwdw==";
@@ -18,7 +17,7 @@ const REVOKE: (&str, &str) = ("PUT /v2/auth/users/ann", r#"{"user":"ann","revoke
 
 /// Sends a request to a member without waiting for the response.
 fn send(cluster: &Cluster, member: usize, credentials: &str, target: &str, body: &str) -> Client {
-    let mut client = Client::connect(cluster.nodes[member].client, PATIENCE).expect("a connection");
+    let mut client = Client::connect(cluster.nodes[member].address(), PATIENCE).expect("a connection");
     let length = body.len();
     client.send(format!("{target} HTTP/1.1\r\nHost: x\r\n{credentials}\r\nContent-Length: {length}\r\n\r\n{body}"));
     client
@@ -48,7 +47,7 @@ fn enable_auth(cluster: &Cluster) {
 
 #[test]
 fn revoking_a_permission_at_one_member_ends_watches_at_all_members() {
-    let cluster = three(&["--ringd-strict-permissions"]);
+    let cluster = Cluster::new(3, &["--ringd-strict-permissions"]).started();
     enable_auth(&cluster);
     send_as_root(&cluster, 0, ("PUT /v2/keys/b/c?value=1", ""));
     let mut watchers: Vec<Client> = (0..3)
@@ -73,10 +72,7 @@ fn revoking_a_permission_at_one_member_ends_watches_at_all_members() {
 /// result, it must check the permission again.
 #[test]
 fn a_linearizable_read_checks_permissions_as_of_its_result() {
-    let cluster = three(&["--election-timeout", "3000"]);
-    if !cluster.net.has_namespaces() {
-        return skip("a_linearizable_read_checks_permissions_as_of_its_result", "needs network namespaces");
-    }
+    let cluster = Cluster::new(3, &[]).with_network().started();
     let leader = cluster.leader();
     enable_auth(&cluster);
     let [away, other] = others(leader);
@@ -102,8 +98,8 @@ fn a_linearizable_read_checks_permissions_as_of_its_result() {
 /// A member that doesn't know a token, user or permission yet waits for the changes that were made before the call.
 #[test]
 fn tokens_and_permissions_are_valid_at_all_members_at_once() {
-    let cluster = three(&[]);
-    let clients: Vec<GrpcClient> = (0..3).map(|member| v3_client(&cluster, member)).collect();
+    let cluster = Cluster::new(3, &[]).started();
+    let clients: Vec<GrpcClient> = (0..3).map(|member| cluster.grpc(member)).collect();
     clients[0].enable_auth(&[("ann", PermissionType::ReadWrite, "a", "b")]);
     let root = clients[1].log_in("root", "root").expect("a token");
     let root = [("token", root.as_str())];

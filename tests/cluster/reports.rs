@@ -3,20 +3,20 @@
 use std::time::{Duration, Instant};
 
 use ringd_messages::{LeaderRequest, LeaderResponse, Method, RangeRequest};
-use ringd_testkit::cluster::Cluster;
+use ringd_testkit::cluster::{Cluster, others};
 use ringd_testkit::v3::{put_request, range_request, watch_request};
-use ringd_testkit::{HttpResponse, wait_for, wait_until};
+use ringd_testkit::{HttpResponse, wait_until};
 use serde_json::Value;
 
 use crate::grpc::{GrpcClient, GrpcStatus};
-use crate::{SIGCONT, SIGSTOP, SOME, others, three, v3_client, wait_until_one_leads};
+use crate::{SIGCONT, SIGSTOP, SOME};
 
 /// Long enough for dozens of attempts to reach a killed member, and for one to reach a paused member.
 const LONG: Duration = Duration::from_secs(8);
 
 #[test]
 fn all_members_accept_writes_and_report_the_same_cluster() {
-    let cluster = three(&[]);
+    let cluster = Cluster::new(3, &[]).started();
     for member in 0..3 {
         let written = cluster.request(member, "PUT", &format!("/v2/keys/{member}"), "value=1");
         assert_eq!(written.status, 201);
@@ -29,18 +29,14 @@ fn all_members_accept_writes_and_report_the_same_cluster() {
     for path in ["/v2/members", "/v2/members/leader", "/v2/machines", "/version"] {
         wait_until(path, || all(path).windows(2).all(|pair| pair[0] == pair[1]));
     }
-    // On a busy machine, the leader may change between the requests.
-    let leader = wait_for("the leader, and no other member, to report two followers", || {
-        let leader = cluster.leader();
-        let stats = |member| cluster.request(member, "GET", "/v2/stats/leader", "");
-        let reported = stats(leader);
-        if reported.status != 200 || others(leader).into_iter().any(|member| stats(member).status != 403) {
-            return None;
-        }
-        let reported = reported.json();
+    let leader = cluster.leader();
+    let stats = |member| cluster.request(member, "GET", "/v2/stats/leader", "");
+    assert_eq!(others(leader).map(|member| stats(member).status), [403; 2]);
+    wait_until("the leader to report successes of both followers", || {
+        let reported = stats(leader).json();
         let followers = reported["followers"].as_object().expect("followers");
         assert_eq!(followers.len(), 2);
-        followers.values().all(|follower| follower["counts"]["success"].as_u64() > Some(0)).then_some(leader)
+        followers.values().all(|follower| follower["counts"]["success"].as_u64() > Some(0))
     });
     let stats = |member: usize| cluster.request(member, "GET", "/v2/stats/self", "").json();
     assert!(stats(leader)["sendAppendRequestCnt"].as_u64() > Some(0));
@@ -59,13 +55,7 @@ fn write(cluster: &Cluster, member: usize, times: u64) {
 
 #[test]
 fn the_leader_reports_latency_and_failures_of_followers() {
-    const TRIES: usize = 5;
-    let checked = (0..TRIES).find_map(|_| check_follower_stats(three(&[])));
-    assert!(checked.is_some(), "the leader changed in each of {TRIES} tries");
-}
-
-/// `None` if the leader changed during the check.
-fn check_follower_stats(mut cluster: Cluster) -> Option<()> {
+    let mut cluster = Cluster::new(3, &[]).started();
     let leader = cluster.leader();
     let number = r"[0-9]+(\.[0-9]+)?(e-?[0-9]+)?";
     // The names and their order are those of etcd 3.4.
@@ -76,16 +66,13 @@ fn check_follower_stats(mut cluster: Cluster) -> Option<()> {
     let pattern = regex::Regex::new(&pattern).expect("a pattern");
     let stats = |cluster: &Cluster| {
         let response = cluster.request(leader, "GET", "/v2/stats/leader", "");
-        if response.status == 403 {
-            return None;
-        }
         let text = response.text();
         assert!(response.status == 200 && pattern.is_match(&text), "{text}");
-        Some(response.json())
+        response.json()
     };
     let count = |stats: &Value, id: &str, name: &str| stats["followers"][id]["counts"][name].as_u64().expect("a count");
     write(&cluster, leader, SOME);
-    let first = stats(&cluster)?;
+    let first = stats(&cluster);
     assert_eq!(first["leader"].as_str(), cluster.member_id(leader, &cluster.nodes[leader].name).as_deref());
     let followers = others(leader);
     let ids = followers.map(|member| cluster.member_id(leader, &cluster.nodes[member].name).expect("an id"));
@@ -101,24 +88,19 @@ fn check_follower_stats(mut cluster: Cluster) -> Option<()> {
     }
     write(&cluster, leader, SOME);
     for id in &ids {
-        wait_for("the acknowledgements of each follower to be counted", || match stats(&cluster) {
-            Some(now) => (count(&now, id, "success") > count(&first, id, "success")).then_some(Some(())),
-            None => Some(None),
-        })?;
+        wait_until("the acknowledgements of each follower to be counted", || {
+            count(&stats(&cluster), id, "success") > count(&first, id, "success")
+        });
     }
-    let before = stats(&cluster)?;
+    let before = stats(&cluster);
     cluster.kill(followers[0]);
-    wait_for("the failures of the killed follower to be counted", || {
+    wait_until("the failures of the killed follower to be counted", || {
         write(&cluster, leader, 10);
-        match stats(&cluster) {
-            Some(now) => (count(&now, &ids[0], "fail") > count(&before, &ids[0], "fail")).then_some(Some(())),
-            None => Some(None),
-        }
-    })?;
-    let after = stats(&cluster)?;
+        count(&stats(&cluster), &ids[0], "fail") > count(&before, &ids[0], "fail")
+    });
+    let after = stats(&cluster);
     assert!(count(&after, &ids[1], "success") > count(&before, &ids[1], "success"), "{before} {after}");
     assert_eq!(count(&after, &ids[1], "fail"), count(&before, &ids[1], "fail"), "{before} {after}");
-    Some(())
 }
 
 fn cause(response: &HttpResponse) -> String {
@@ -140,7 +122,7 @@ fn lose_forwarded_writes(cluster: &mut Cluster, limit: Duration) -> Option<[Stri
         let writes = followers.map(|member| {
             scope.spawn(move || shared.request(member, "PUT", &format!("/v2/keys/lost/{member}"), "value=1"))
         });
-        let next = wait_until_one_leads(shared, &followers);
+        let next = shared.wait_until_one_leads(&followers);
         let elected = begun.elapsed();
         (writes.map(|write| write.join().expect("a client")), next, elected)
     });
@@ -160,31 +142,26 @@ fn a_write_lost_with_its_leader_fails_with_the_messages_of_etcd() {
     /// A new leader mentions the failure of the old one in errors of requests that arrived up to two election timeouts
     /// before the election.
     const LIMIT: Duration = Duration::from_secs(2);
-    let mut cluster = three(&[]);
+    let mut cluster = Cluster::new(3, &[]).with_elections().started();
     let errors = (0..TRIES).find_map(|_| lose_forwarded_writes(&mut cluster, LIMIT));
     let errors = errors.unwrap_or_else(|| panic!("in {TRIES} tries, no election within {LIMIT:?} lost both writes"));
     let plain = "etcdserver: request timed out";
     assert_eq!(errors, [&format!("{plain}, possibly due to previous leader failure"), plain]);
 }
 
-/// Waits until the log of a member has a line with this text, and returns the line.
-pub fn line(cluster: &Cluster, member: usize, text: &str) -> String {
-    wait_for(text, || cluster.log(member).lines().find(|line| line.contains(text)).map(str::to_owned))
-}
-
 /// How often the log of a member contains a text.
-pub fn count(cluster: &Cluster, member: usize, text: &str) -> usize {
+fn count(cluster: &Cluster, member: usize, text: &str) -> usize {
     cluster.log(member).matches(text).count()
 }
 
 #[test]
 fn a_lost_quorum_is_logged_once_with_the_missing_members() {
-    let mut cluster = three(&[]);
+    let mut cluster = Cluster::new(3, &[]).with_elections().started();
     // At its start, the member may have logged that it can't reach the others, because they were still starting.
     let before = count(&cluster, 0, "cannot reach peer");
     cluster.kill(1);
     cluster.kill(2);
-    let warning = line(&cluster, 0, "no leader: ");
+    let warning = cluster.wait_for_log(0, "no leader: ");
     let (m1, m2) = (cluster.nodes[1].peer_url.clone(), cluster.nodes[2].peer_url.clone());
     assert!(warning.contains(" WARN ") && warning.contains("1 of 3 voters are connected, 2 are needed"), "{warning}");
     assert!(warning.contains(&format!("m1 ({m1})")) && warning.contains(&format!("m2 ({m2})")), "{warning}");
@@ -192,17 +169,17 @@ fn a_lost_quorum_is_logged_once_with_the_missing_members() {
     assert_eq!(count(&cluster, 0, "no leader: "), 1, "{}", cluster.log(0));
     assert_eq!(count(&cluster, 0, "cannot reach peer"), before + 2, "{}", cluster.log(0));
     cluster.restart(1);
-    line(&cluster, 0, "there is a quorum again");
+    cluster.wait_for_log(0, "there is a quorum again");
 }
 
 #[test]
 fn a_member_that_accepts_connections_without_answering_is_logged_once() {
     const TEXT: &str = "it accepts connections but doesn't answer";
-    let cluster = three(&[]);
+    let cluster = Cluster::new(3, &[]).with_elections().started();
     let leader = cluster.leader();
     let paused = others(leader)[0];
     cluster.signal(paused, SIGSTOP);
-    let warning = line(&cluster, leader, TEXT);
+    let warning = cluster.wait_for_log(leader, TEXT);
     assert!(warning.contains(&cluster.nodes[paused].peer_url), "{warning}");
     std::thread::sleep(LONG);
     assert_eq!(count(&cluster, leader, TEXT), 1, "{}", cluster.log(leader));
@@ -215,8 +192,8 @@ const NO_LEADER: &str = "UNAVAILABLE etcdserver: no leader";
 
 #[test]
 fn a_member_without_quorum_serves_only_serializable_v3_reads() {
-    let mut cluster = three(&[]);
-    let clients: Vec<GrpcClient> = (0..3).map(|member| v3_client(&cluster, member)).collect();
+    let mut cluster = Cluster::new(3, &[]).with_elections().started();
+    let clients: Vec<GrpcClient> = (0..3).map(|member| cluster.grpc(member)).collect();
     for (member, client) in clients.iter().enumerate() {
         client.put(&format!("key{member}"), "value");
     }
@@ -244,10 +221,10 @@ fn a_member_without_quorum_serves_only_serializable_v3_reads() {
 #[test]
 fn watches_that_require_a_leader_end_after_three_election_timeouts() {
     const ELECTION_TIMEOUT: Duration = Duration::from_secs(4);
-    let mut cluster = three(&[&format!("--election-timeout={}", ELECTION_TIMEOUT.as_millis())]);
-    let client = v3_client(&cluster, 0);
+    let mut cluster = Cluster::new(3, &[&format!("--election-timeout={}", ELECTION_TIMEOUT.as_millis())]).started();
+    let client = cluster.grpc(0);
     let watch = client.watch(&[REQUIRE_LEADER], watch_request("key", ""));
-    let observer = v3_client(&cluster, 0);
+    let observer = cluster.grpc(0);
     let election = LeaderRequest { name: b"election".to_vec() };
     observer.put("election/1", "leader");
     let observed = observer.start(Method::Observe, &[REQUIRE_LEADER], &election, true);

@@ -1,19 +1,14 @@
 //! A cluster of one member: full snapshots on request, and damaged values that no other member can supply.
 
 use ringd_messages::*;
-use ringd_testkit::grpc::GrpcClient;
 use ringd_testkit::v3::{put_request, txn_request};
 use ringd_testkit::{Instance, Server, damage_value};
 
 const SKIP: &str = "--ringd-skip-unreadable-entries";
 
-fn connect(instance: &Instance) -> GrpcClient {
-    GrpcClient::open(&format!("127.0.0.1:{}", instance.client_port)).expect("a connection")
-}
-
 /// Requests a full snapshot. Returns the size of the only snapshot file.
 fn defragment(instance: &Instance) -> u64 {
-    connect(instance).call_empty::<HeadOnly>(Method::Defragment, &[]).expect("a full snapshot");
+    instance.grpc().call_empty::<HeadOnly>(Method::Defragment, &[]).expect("a full snapshot");
 
     let files = std::fs::read_dir(instance.data_dir.join("member/snap")).expect("a directory");
     let files: Vec<_> = files.map(|file| file.expect("a file").path()).collect();
@@ -25,7 +20,7 @@ fn defragment(instance: &Instance) -> u64 {
 fn defrag_leaves_one_snapshot_and_frees_space() {
     let instance = Instance::with_flags(&["--snapshot-count=10"]);
     let server = instance.start();
-    let (client, value) = (connect(&instance), "v".repeat(20_000));
+    let (client, value) = (instance.grpc(), "v".repeat(20_000));
     let revision = (0..50).map(|_| client.put("key", &value)).max().expect("a revision");
     assert!(defragment(&instance) > 1_000_000);
 
@@ -37,7 +32,7 @@ fn defrag_leaves_one_snapshot_and_frees_space() {
     server.kill();
     let _server = instance.start();
     assert!(defragment(&instance) < 100_000);
-    assert!(connect(&instance).range("key", "").kvs[0].value == value.as_bytes());
+    assert!(instance.grpc().range("key", "").kvs[0].value == value.as_bytes());
 }
 
 fn value() -> String {
@@ -48,7 +43,7 @@ fn value() -> String {
 fn member_with_value() -> (Instance, Server) {
     let instance = Instance::new();
     let server = instance.start();
-    connect(&instance).put("key", &value());
+    instance.grpc().put("key", &value());
     defragment(&instance);
     (instance, server)
 }
@@ -66,7 +61,7 @@ fn ordering_txn() -> TxnRequest {
 }
 
 fn assert_works_without_result(instance: &Instance) {
-    let client = connect(instance);
+    let client = instance.grpc();
     client.put("other", "x");
     assert_eq!(client.range("result", "").count, 0);
 }
@@ -78,7 +73,7 @@ fn a_comparison_with_a_damaged_value_fails_and_the_member_restarts() {
     assert_eq!(damage_value(&instance.data_dir, &value()), 1);
 
     let server = instance.start();
-    let refusal = connect(&instance).call(&ordering_txn()).expect_err("the value is damaged");
+    let refusal = instance.grpc().call(&ordering_txn()).expect_err("the value is damaged");
     assert_eq!(refusal.code, "DATA_LOSS", "{refusal}");
     assert_eq!(instance.metric("ringd_damaged_values"), 1.0);
     assert_works_without_result(&instance);
@@ -91,7 +86,7 @@ fn a_comparison_with_a_damaged_value_fails_and_the_member_restarts() {
 #[test]
 fn an_acknowledged_comparison_with_a_damaged_value_is_only_skipped_on_request() {
     let (mut instance, server) = member_with_value();
-    assert!(connect(&instance).call(&ordering_txn()).expect("a transaction").succeeded);
+    assert!(instance.grpc().call(&ordering_txn()).expect("a transaction").succeeded);
     server.kill();
     assert_eq!(damage_value(&instance.data_dir, &value()), 1);
 

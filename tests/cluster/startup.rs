@@ -5,12 +5,12 @@ use std::fmt::Write as _;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use ringd_testkit::cluster::Cluster;
+use ringd_testkit::cluster::{Cluster, others};
 use ringd_testkit::net::TestNetwork;
-use ringd_testkit::{Client, PATIENCE, Server, flip_bit, last_used_byte, skip, tail_segment, wait_for, wait_until};
+use ringd_testkit::{Client, PATIENCE, Server, flip_bit, last_used_byte, scratch, tail_segment, wait_for, wait_until};
 
+use crate::SOME;
 use crate::load::Load;
-use crate::{SOME, clients, others, three};
 
 const AUTO: &str = "--initial-cluster-state=auto";
 
@@ -21,7 +21,7 @@ fn start(cluster: &mut Cluster, member: usize) {
 }
 
 fn three_auto() -> Cluster {
-    let mut cluster = Cluster::new(3, &[AUTO]);
+    let mut cluster = Cluster::new(3, &[AUTO]).with_elections();
     (0..3).for_each(|member| start(&mut cluster, member));
     (0..3).for_each(|member| cluster.wait_until_served(member));
     cluster
@@ -47,7 +47,7 @@ fn auto_members_form_one_cluster_in_any_start_order() {
     for (order, pauses) in
         [([0, 1, 2], [none, none]), ([2, 0, 1], [short, short]), ([1, 2, 0], [short, long]), ([0, 2, 1], [long, none])]
     {
-        let mut cluster = Cluster::new(3, &[AUTO]);
+        let mut cluster = Cluster::new(3, &[AUTO]).with_elections();
         start(&mut cluster, order[0]);
         for (member, pause) in order[1..].iter().zip(pauses) {
             std::thread::sleep(pause);
@@ -64,7 +64,7 @@ fn auto_members_form_one_cluster_in_any_start_order() {
 
 #[test]
 fn auto_members_wait_until_all_have_started() {
-    let mut cluster = Cluster::new(3, &[AUTO]);
+    let mut cluster = Cluster::new(3, &[AUTO]).with_elections();
     start(&mut cluster, 0);
     start(&mut cluster, 1);
     for member in [0, 1] {
@@ -77,7 +77,7 @@ fn auto_members_wait_until_all_have_started() {
         assert_eq!((status("/livez"), status("/readyz"), status("/health"), status("/version")), (200, 503, 503, 200));
     }
     // A request that comes too early waits until the cluster has formed.
-    let address = cluster.nodes[0].client;
+    let address = cluster.nodes[0].address();
     let early =
         std::thread::spawn(move || Client::connect(address, PATIENCE)?.try_request("PUT", "/v2/keys/early", "value=1"));
     std::thread::sleep(Duration::from_millis(200));
@@ -113,7 +113,7 @@ fn an_auto_member_without_its_data_is_restored() {
 
 #[test]
 fn an_auto_member_waits_until_it_is_added() {
-    let mut cluster = Cluster::new(4, &[AUTO]);
+    let mut cluster = Cluster::new(4, &[AUTO]).with_elections();
     let initial = cluster.initial(&[0, 1, 2]);
     (0..3).for_each(|member| cluster.spawn(member, &initial, &[]));
     (0..3).for_each(|member| cluster.wait_until_served(member));
@@ -130,7 +130,7 @@ fn an_auto_member_waits_until_it_is_added() {
 #[test]
 fn auto_members_restart_with_the_same_flags() {
     let mut cluster = three_auto();
-    let load = Load::start(clients(&cluster));
+    let load = Load::start(cluster.addresses());
     for member in 0..3 {
         load.wait_for_writes(SOME);
         cluster.stop(member);
@@ -142,7 +142,7 @@ fn auto_members_restart_with_the_same_flags() {
 
 #[test]
 fn an_auto_member_that_names_no_other_starts_a_new_cluster_after_data_loss() {
-    let mut cluster = Cluster::new(2, &[AUTO]);
+    let mut cluster = Cluster::new(2, &[AUTO]).with_elections();
     let alone = cluster.initial(&[0]);
     cluster.spawn(0, &alone, &[]);
     cluster.wait_until_served(0);
@@ -170,7 +170,7 @@ fn an_auto_member_that_names_no_other_starts_a_new_cluster_after_data_loss() {
 
 #[test]
 fn a_member_without_its_cluster_serves_version_and_health() {
-    let mut cluster = Cluster::new(3, &[]);
+    let mut cluster = Cluster::new(3, &[]).with_elections();
     let initial = cluster.initial(&[0, 1, 2]);
     cluster.spawn(0, &initial, &[]);
     let version = wait_for("the version", || cluster.try_request(0, "GET", "/version", ""));
@@ -186,7 +186,7 @@ fn a_member_without_its_cluster_serves_version_and_health() {
 
 #[test]
 fn peer_urls_may_be_unix_sockets_and_unknown_host_names() {
-    let mut cluster = Cluster::new(3, &[]);
+    let mut cluster = Cluster::new(3, &[]).with_elections();
     for (member, name) in ["m0:1", "m1:1"].into_iter().enumerate() {
         cluster.nodes[member].peer_url = format!("unix://{name}");
     }
@@ -217,10 +217,7 @@ fn write_hosts(cluster: &Cluster, addresses: [Option<IpAddr>; 3]) {
 
 #[test]
 fn host_names_of_members_may_resolve_late_and_change() {
-    let mut cluster = Cluster::new(3, &[]);
-    if !cluster.net.has_namespaces() {
-        return skip("host_names_of_members_may_resolve_late_and_change", "needs namespaces");
-    }
+    let mut cluster = Cluster::new(3, &[]).with_elections().with_network();
     let [m0, m1, m2] = [0, 1, 2].map(|member| Some(cluster.net.address(member)));
     write_hosts(&cluster, [None; 3]);
     let hosts = cluster.scratch.path().join("hosts");
@@ -240,7 +237,7 @@ fn host_names_of_members_may_resolve_late_and_change() {
     }
     write_hosts(&cluster, [m0, m1, None]);
     (0..2).for_each(|member| cluster.wait_until_served(member));
-    let load = Load::start(vec![cluster.nodes[0].client, cluster.nodes[1].client]);
+    let load = Load::start(vec![cluster.nodes[0].address(), cluster.nodes[1].address()]);
     load.wait_for_writes(SOME);
     // The third member knows the others, but they don't know its address, so it has no data.
     assert_ne!(cluster.request(2, "GET", "/health", "").status, 200);
@@ -272,7 +269,7 @@ fn host_names_of_members_may_resolve_late_and_change() {
 
 #[test]
 fn members_with_another_cluster_token_are_refused() {
-    let mut cluster = Cluster::new(3, &[]);
+    let mut cluster = Cluster::new(3, &[]).with_elections();
     let initial = cluster.initial(&[0, 1, 2]);
     cluster.spawn(0, &initial, &[]);
     cluster.spawn(1, &initial, &[]);
@@ -289,7 +286,7 @@ fn members_with_another_cluster_token_are_refused() {
 
 #[test]
 fn a_member_with_a_torn_log_reports_it_while_it_waits_for_others() {
-    let mut cluster = three(&[]);
+    let mut cluster = Cluster::new(3, &[]).with_elections().started();
     cluster.request(0, "PUT", "/v2/keys/a", "value=1");
     cluster.wait_until_equal();
     (0..3).for_each(|member| cluster.kill(member));
@@ -309,10 +306,7 @@ fn a_member_with_a_torn_log_reports_it_while_it_waits_for_others() {
 fn local_cluster_script_starts_and_stops_three_members() {
     // The script uses fixed ports, so it needs a network of its own.
     let net = TestNetwork::new(1);
-    if !net.has_namespaces() {
-        return skip("local_cluster_script_starts_and_stops_three_members", "needs network namespaces");
-    }
-    let scratch = tempfile::tempdir().expect("a scratch directory");
+    let scratch = scratch();
     let mut command = net.command(0, "", concat!(env!("CARGO_MANIFEST_DIR"), "/tools/local-cluster.sh"));
     command.env("RINGD", env!("CARGO_BIN_EXE_ringd")).env("RINGD_LOCAL_DIR", scratch.path());
     let mut script = Server::spawn(command);

@@ -173,7 +173,7 @@ impl Transactions {
         }
         self.lease_holder.join().expect("the lease holder");
         let running: Vec<SocketAddr> =
-            cluster.running().into_iter().map(|member| cluster.nodes[member].client).collect();
+            cluster.running().into_iter().map(|member| cluster.nodes[member].address()).collect();
         let mut client = FailoverClient::new(&running, 0);
         let stored = wait_for("the links", || client.range(LINKS, LINKS_END)).kvs;
         let revisions: BTreeMap<i64, Vec<u8>> =

@@ -10,7 +10,7 @@ use ringd_testkit::cluster::Cluster;
 use ringd_testkit::{wait_for, wait_until};
 
 use crate::load::Load;
-use crate::{SIGCONT, SIGSTOP, SOME, clients, wait_until_one_leads};
+use crate::{SIGCONT, SIGSTOP, SOME};
 
 /// Writes a key by the v3 API. Returns the status and the body, or `None` if there is no response.
 fn put_v3(cluster: &Cluster, member: usize) -> Option<(u16, String)> {
@@ -21,7 +21,7 @@ fn put_v3(cluster: &Cluster, member: usize) -> Option<(u16, String)> {
 /// Checks that no member has exited or logged an error.
 fn assert_all_run(cluster: &Cluster) {
     for member in cluster.running() {
-        let has_exited = cluster.nodes[member].server.as_ref().expect("the member is running").has_exited();
+        let has_exited = cluster.server(member).has_exited();
         let log = cluster.log(member);
         assert!(!has_exited, "m{member} has exited: {log}");
         assert!(!log.contains(" ERROR "), "m{member} has logged an error: {log}");
@@ -38,7 +38,7 @@ fn make_lead(cluster: &Cluster, members: &[usize], load: &Load) {
         }
         let others: Vec<usize> = (0..cluster.nodes.len()).filter(|&member| member != leader).collect();
         cluster.signal(leader, SIGSTOP);
-        wait_until_one_leads(cluster, &others);
+        cluster.wait_until_one_leads(&others);
         cluster.signal(leader, SIGCONT);
         load.wait_for_writes(SOME);
     }
@@ -47,14 +47,14 @@ fn make_lead(cluster: &Cluster, members: &[usize], load: &Load) {
 #[test]
 fn a_rolling_upgrade_loses_no_writes() {
     let old = std::env::var_os("UPGRADE_FROM").map(PathBuf::from);
-    let mut cluster = Cluster::new(3, &["--snapshot-count=300"]);
+    let mut cluster = Cluster::new(3, &["--snapshot-count=300"]).with_elections();
     let new = cluster.nodes[0].program.clone();
     if let Some(old) = &old {
         cluster.nodes.iter_mut().for_each(|node| node.program.clone_from(old));
     }
     cluster.bootstrap(&[0, 1, 2]);
     let has_v3 = put_v3(&cluster, 0).is_some_and(|(status, _)| status == 200);
-    let load = Load::start(clients(&cluster));
+    let load = Load::start(cluster.addresses());
     let level = |cluster: &Cluster| cluster.metric(2, "ringd_format_level");
     let current = f64::from(FormatLevel::CURRENT.get());
     let mut old_level = current;
@@ -93,8 +93,7 @@ fn a_rolling_upgrade_loses_no_writes() {
         let log = wait_for("the old version to exit or to be refused", || {
             let log = cluster.log(2);
             let is_refused = log.contains("protocol version mismatch");
-            (is_refused || cluster.nodes[2].server.as_ref().expect("the member was started").has_exited())
-                .then_some(log)
+            (is_refused || cluster.server(2).has_exited()).then_some(log)
         });
         println!("the old version says: {log}");
     }

@@ -10,6 +10,7 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use ringd_messages::Method;
 use ringd_testkit::grpc::{CallProgress, GrpcCall, GrpcClient, GrpcStatus};
+use ringd_testkit::scratch;
 use serde_json::{Value, json};
 
 use crate::context::{Context, Target};
@@ -110,7 +111,7 @@ pub fn run_case(target: &Target, case: &Value) -> Result<(), String> {
 
 /// Runs a case of `v3_ctl`. The error describes the failure.
 pub fn run_ctl_case(target: &Target, case: &Value) -> Result<(), String> {
-    let tmp = tempfile::tempdir().expect("a scratch directory");
+    let tmp = scratch();
     let mut run = GrpcCaseRun::begin(target, tmp.path())?;
     let leases = run.leases();
     let result = run_v3_commands(run.ctx.clone(), case);

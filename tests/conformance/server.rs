@@ -73,7 +73,7 @@ impl Servers {
             vec!["default".into()]
         };
         let instances: Vec<Instance> = names.iter().map(|name| Instance::named(name, scratch.path())).collect();
-        let cluster: Vec<String> = instances.iter().map(|i| format!("{}={}", i.name, i.peer_url())).collect();
+        let cluster: Vec<String> = instances.iter().map(|i| format!("{}={}", i.name, i.peer_url)).collect();
         let start = |instance: &Instance| {
             let mut command = instance.command_of(&programs.server);
             command.args(["--initial-cluster", &cluster.join(",")]);

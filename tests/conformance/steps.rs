@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use ringd_testkit::{Client, HttpResponse};
+use ringd_testkit::{Client, HttpResponse, scratch};
 use serde_json::{Value, json};
 
 use crate::context::{Context, Target};
@@ -57,7 +57,7 @@ pub fn member_count(host_port: &str) -> Option<usize> {
 /// Runs a case of `v2_http` or `v2_ctl`. The error describes the failure.
 pub fn run_case(target: &Target, case: &Value) -> Result<(), String> {
     let base = current_index(&target.host_port).map_err(|error| format!("  cannot read the index: {error}"))?;
-    let tmp = tempfile::tempdir().expect("a scratch directory");
+    let tmp = scratch();
     let mut run = CaseRun::new(Context { base, ..Context::new(target, tmp.path(), "2") });
     let result = run.run(case);
     run.remove_keys();

@@ -8,7 +8,7 @@ use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use ringd_testkit::{PATIENCE, skip};
+use ringd_testkit::PATIENCE;
 use serde_json::{Value, json};
 
 /// Passes the pipes of the standard streams on as descriptors 3 and 4.
@@ -49,14 +49,8 @@ pub struct Browser {
 }
 
 impl Browser {
-    /// Starts a browser. Without Chromium, reports that `test` is skipped.
-    pub fn start(test: &str) -> Option<Self> {
-        let is_installed =
-            Command::new("chromium").arg("--version").output().is_ok_and(|output| output.status.success());
-        if !is_installed {
-            skip(test, "needs chromium");
-            return None;
-        }
+    pub fn start() -> Self {
+        ringd_testkit::program_in_path("chromium");
         let profile = tempfile::tempdir().expect("a profile directory");
         let mut command = Command::new("sh");
         command.args(["-c", START, "sh"]);
@@ -88,7 +82,7 @@ impl Browser {
         browser.call("Security.setIgnoreCertificateErrors", json!({"ignore": true}));
         // Otherwise the clipboard can't be used.
         browser.call("Emulation.setFocusEmulationEnabled", json!({"enabled": true}));
-        Some(browser)
+        browser
     }
 
     /// Calls a method of the protocol. Panics if it fails.

@@ -7,7 +7,7 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use ringd_testkit::{Instance, skip};
+use ringd_testkit::Instance;
 
 use crate::browser::Browser;
 use crate::{console_url, fill, open_all_views};
@@ -20,14 +20,10 @@ const TREE_KEYS: usize = 6_250;
 
 #[test]
 fn a_million_keys_can_be_browsed_measured_and_searched() {
-    let name = "a_million_keys_can_be_browsed_measured_and_searched";
-    if std::env::var_os("FULL_DATA").is_none() {
-        return skip(name, "needs FULL_DATA=1, because it writes a million keys");
-    }
-    let Some(mut browser) = Browser::start(name) else { return };
+    let mut browser = Browser::start();
     // Searches in a long log take minutes in a debug build.
     browser.patience = Duration::from_secs(1200);
-    let instance = Instance::new();
+    let instance = Instance::new().on_disk();
     let _server = instance.start();
     let begun = Instant::now();
     let report = |what: &str| eprintln!("{:>6.1} s  {what}", begun.elapsed().as_secs_f64());

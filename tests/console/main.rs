@@ -10,12 +10,12 @@ mod values;
 mod views;
 
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::process::Command;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use browser::Browser;
+use ringd_testkit::cluster::Cluster;
 use ringd_testkit::transport::repeat;
 use ringd_testkit::{Client, HttpResponse, Instance, Server, build_program, free_port, wait_until, without_settings};
 use serde_json::json;
@@ -59,13 +59,10 @@ fn fill(client: &mut Client, prefix: &str, count: usize) {
 }
 
 /// Starts a cluster whose members have these names.
-fn start_cluster(names: [&str; 3], scratch: &Path) -> ([Instance; 3], Vec<Server>) {
-    let members = names.map(|name| Instance::named(name, scratch));
-    let initial = members.iter().map(|member| format!("{}={}", member.name, member.peer_url())).collect::<Vec<_>>();
-    let servers: Vec<Server> =
-        members.iter().map(|member| member.ringd(&["--initial-cluster", &initial.join(",")])).collect();
-    members.iter().zip(&servers).for_each(|(member, server)| member.wait_until_served(server));
-    (members, servers)
+fn start_cluster(names: [&str; 3]) -> Cluster {
+    let mut cluster = Cluster::new(3, &[]);
+    cluster.nodes.iter_mut().zip(names).for_each(|(node, name)| name.clone_into(&mut node.name));
+    cluster.started()
 }
 
 /// Adds users of the v3 API and enables auth. The password of each user is its name. Users in `with_root` may do everything.
@@ -104,7 +101,7 @@ fn open_all_views(browser: &mut Browser, url: &str) {
 
 #[test]
 fn an_empty_cluster_has_all_views() {
-    let Some(mut browser) = Browser::start("an_empty_cluster_has_all_views") else { return };
+    let mut browser = Browser::start();
     let instance = Instance::new();
     let _server = instance.start();
     let url = console_url(&instance);
@@ -117,7 +114,7 @@ fn an_empty_cluster_has_all_views() {
 
 #[test]
 fn a_large_prefix_can_be_browsed_and_searched() {
-    let Some(mut browser) = Browser::start("a_large_prefix_can_be_browsed_and_searched") else { return };
+    let mut browser = Browser::start();
     let instance = Instance::new();
     let _server = instance.start();
     let mut client = instance.connect();
@@ -152,7 +149,7 @@ fn a_large_prefix_can_be_browsed_and_searched() {
 
 #[test]
 fn the_login_lasts_as_long_as_the_tab_and_uses_no_cookies() {
-    let Some(mut browser) = Browser::start("the_login_lasts_as_long_as_the_tab_and_uses_no_cookies") else { return };
+    let mut browser = Browser::start();
     let instance = Instance::new();
     let _server = instance.start();
     let mut client = instance.connect();
@@ -188,30 +185,27 @@ fn the_login_lasts_as_long_as_the_tab_and_uses_no_cookies() {
 
 #[test]
 fn a_failed_member_is_named() {
-    let Some(mut browser) = Browser::start("a_failed_member_is_named") else { return };
-    let scratch = tempfile::tempdir().expect("a scratch directory");
-    let (members, servers) = start_cluster(["one", "two", "three"], scratch.path());
-    let url = console_url(&members[0]);
+    let mut browser = Browser::start();
+    let mut cluster = start_cluster(["one", "two", "three"]);
+    cluster.move_leader(0);
+    let url = console_url(&cluster.nodes[0]);
     browser.open(&url);
     browser.wait_for_text("3 members, tolerates 1 failure");
     browser.wait_for("document.querySelectorAll('td.leader').length === 1");
     assert_eq!(browser.evaluate("document.querySelectorAll('td.follower').length"), 2);
-    let mut servers = servers.into_iter();
-    let _first = servers.next();
-    let _second = servers.next();
-    servers.next().expect("three servers").kill();
+    cluster.kill(2);
     browser.wait_for_text("Member three does not answer");
     browser.wait_for_text("3 members, tolerates no failure");
     open_all_views(&mut browser, &url);
-    browser.assert_clean(&members[0].server_url());
+    browser.assert_clean(&cluster.nodes[0].server_url());
 }
 
 #[test]
 fn an_unreachable_learner_is_no_voter() {
-    let Some(mut browser) = Browser::start("an_unreachable_learner_is_no_voter") else { return };
+    let mut browser = Browser::start();
     let (instance, learner) = (Instance::new(), Instance::new());
     let _server = instance.start();
-    let added = json!({"peerURLs": [learner.peer_url()], "isLearner": true});
+    let added = json!({"peerURLs": [learner.peer_url], "isLearner": true});
     call(&mut instance.connect(), "cluster/member/add", &added);
     let url = console_url(&instance);
     browser.open(&url);
@@ -225,7 +219,7 @@ fn an_unreachable_learner_is_no_voter() {
 
 #[test]
 fn the_overview_has_the_figures_of_top() {
-    let Some(mut browser) = Browser::start("the_overview_has_the_figures_of_top") else { return };
+    let mut browser = Browser::start();
     let instance = Instance::new();
     let _server = instance.start();
     let mut client = instance.connect();
@@ -254,7 +248,7 @@ fn the_overview_has_the_figures_of_top() {
 
 #[test]
 fn unusual_values_are_shown_safely_and_copied_completely() {
-    let Some(mut browser) = Browser::start("unusual_values_are_shown_safely_and_copied_completely") else { return };
+    let mut browser = Browser::start();
     let instance = Instance::new();
     let _server = instance.start();
     let mut client = instance.connect();
@@ -299,7 +293,7 @@ fn unusual_values_are_shown_safely_and_copied_completely() {
 
 #[test]
 fn an_edit_never_replaces_a_concurrent_change() {
-    let Some(mut browser) = Browser::start("an_edit_never_replaces_a_concurrent_change") else { return };
+    let mut browser = Browser::start();
     let instance = Instance::new();
     let _server = instance.start();
     let mut client = instance.connect();
@@ -338,7 +332,7 @@ fn an_edit_never_replaces_a_concurrent_change() {
 
 #[test]
 fn prefixes_can_be_copied_and_deleted() {
-    let Some(mut browser) = Browser::start("prefixes_can_be_copied_and_deleted") else { return };
+    let mut browser = Browser::start();
     let instance = Instance::new();
     let _server = instance.start();
     let mut client = instance.connect();
@@ -385,7 +379,7 @@ fn prefixes_can_be_copied_and_deleted() {
 
 #[test]
 fn the_console_works_without_the_v2_api() {
-    let Some(mut browser) = Browser::start("the_console_works_without_the_v2_api") else { return };
+    let mut browser = Browser::start();
     let instance = Instance::with_flags(&["--enable-v2=false", "--cors=self"]);
     let _server = instance.start();
     let mut client = instance.connect();
@@ -457,7 +451,7 @@ fn the_console_has_protective_headers_and_needs_a_known_host_name() {
 
 #[test]
 fn an_earlier_value_can_be_restored() {
-    let Some(mut browser) = Browser::start("an_earlier_value_can_be_restored") else { return };
+    let mut browser = Browser::start();
     let instance = Instance::new();
     let _server = instance.start();
     let mut client = instance.connect();
@@ -493,7 +487,7 @@ fn the_console_works_over_tls() {
 
 #[test]
 fn events_are_shown_as_they_happen() {
-    let Some(mut browser) = Browser::start("events_are_shown_as_they_happen") else { return };
+    let mut browser = Browser::start();
     let instance = Instance::new();
     let _server = instance.start();
     browser.open(&format!("{}#/events?key=/a/", console_url(&instance)));
@@ -519,16 +513,14 @@ fn events_are_shown_as_they_happen() {
 /// restores the key, in the browser and with `ringctl`. The third one sees nothing.
 #[test]
 fn a_deletion_through_a_load_balancer_is_explained_and_undone() {
-    let Some(mut browser) = Browser::start("a_deletion_through_a_load_balancer_is_explained_and_undone") else {
-        return;
-    };
-    let scratch = tempfile::tempdir().expect("a scratch directory");
-    let (members, _servers) = start_cluster(["one", "two", "three"], scratch.path());
+    let mut browser = Browser::start();
+    let cluster = start_cluster(["one", "two", "three"]);
+    let members = &cluster.nodes;
     let mut client = members[0].connect();
     put(&mut client, "/shop/db", b"10.0.0.7:5432");
     add_users(&mut client, &["root", "ann", "bob"], &["eve"]);
     let balancer = format!("127.0.0.1:{}", free_port());
-    let endpoints = members.each_ref().map(|member| member.client_url().replace("http://", "")).join(",");
+    let endpoints = [0, 1, 2].map(|member| members[member].address().to_string()).join(",");
     let mut command = without_settings(Command::new(env!("CARGO_BIN_EXE_ringd")));
     command.args(["gateway", "start", "--listen-addr", &balancer, "--endpoints", &endpoints]);
     let gateway = Server::spawn(command);

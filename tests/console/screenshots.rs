@@ -76,9 +76,9 @@ fn prepare(client: &mut Client) {
 
 #[test]
 fn screenshots_are_small() {
-    let Some(mut browser) = Browser::start("screenshots_are_small") else { return };
-    let scratch = tempfile::tempdir().expect("a scratch directory");
-    let (members, _servers) = start_cluster(["berlin", "paris", "rome"], scratch.path());
+    let mut browser = Browser::start();
+    let cluster = start_cluster(["berlin", "paris", "rome"]);
+    let members = &cluster.nodes;
     prepare(&mut members[0].connect());
     let directory = std::env::var_os("SCREENSHOTS").map(PathBuf::from);
     let url = console_url(&members[0]);

@@ -33,7 +33,7 @@ fn ringctl(instance: &Instance, line: &str) -> String {
 
 #[test]
 fn a_prefix_is_restored_except_for_concurrent_changes() {
-    let Some(mut browser) = Browser::start("a_prefix_is_restored_except_for_concurrent_changes") else { return };
+    let mut browser = Browser::start();
     let instance = Instance::new();
     let _server = instance.start();
     let (mut client, url) = (instance.connect(), console_url(&instance));
@@ -121,10 +121,9 @@ fn wait_until_deleted(kubernetes: &Kubernetes, path: &str) {
 /// ringctl and the browser share a Kubernetes, whose start takes most of the time.
 #[test]
 fn a_deleted_namespace_is_found_and_restored() {
-    const TEST: &str = "a_deleted_namespace_is_found_and_restored";
     let instance = Instance::new();
     let _server = instance.start();
-    let Some(kubernetes) = Kubernetes::start(TEST, &instance.client_url(), &[]) else { return };
+    let kubernetes = Kubernetes::start(&instance.client_url(), &[]);
 
     let controllers = kubernetes.controller_manager(CONTROLLERS);
     create_deployment(&kubernetes, "default");
@@ -145,8 +144,7 @@ fn a_deleted_namespace_is_found_and_restored() {
     wait_until("the objects that ringctl has restored", || objects(&kubernetes, "shop") == before[0]);
     assert_eq!(objects(&kubernetes, "blog"), "");
 
-    let Some(browser) = Browser::start(TEST) else { return };
-    restore_in_browser(browser, &instance);
+    restore_in_browser(Browser::start(), &instance);
 
     // The garbage collector is at work when it has deleted an object without an owner.
     let owner = json!({"apiVersion": "v1", "kind": "Secret", "name": "none", "uid": "none"});

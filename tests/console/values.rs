@@ -2,7 +2,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use ringd_testkit::grpc::GrpcClient;
+use ringd_testkit::cluster::Cluster;
 use ringd_testkit::{Client, Instance, wait_until};
 use serde_json::json;
 
@@ -30,7 +30,7 @@ fn assert_lacks(browser: &mut Browser, texts: &[&str]) {
 /// The steps share a browser, whose start takes longer than they do.
 #[test]
 fn values_and_changes_are_readable() {
-    let Some(mut browser) = Browser::start("values_and_changes_are_readable") else { return };
+    let mut browser = Browser::start();
     let instance = Instance::with_flags(&["--bcrypt-cost=4"]);
     let _server = instance.start();
     browser.call("Emulation.setTimezoneOverride", json!({"timezoneId": "Asia/Tokyo"}));
@@ -207,24 +207,20 @@ fn buttons_and_messages_follow_permissions(browser: &mut Browser, client: &mut C
 
 #[test]
 fn values_are_shown_without_the_gateway_and_without_a_quorum() {
-    let Some(mut browser) = Browser::start("values_are_shown_without_the_gateway_and_without_a_quorum") else { return };
-    let scratch = tempfile::tempdir().expect("a scratch directory");
-    let members = ["one", "two"].map(|name| Instance::named(name, scratch.path()));
-    let cluster = format!("--initial-cluster=one={},two={}", members[0].peer_url(), members[1].peer_url());
-    let [first, second] = members.each_ref().map(|member| member.ringd(&[&cluster, "--enable-grpc-gateway=false"]));
-    members[0].wait_until_served(&first);
-    let url = console_url(&members[0]);
+    let mut browser = Browser::start();
+    let mut cluster = Cluster::new(2, &["--enable-grpc-gateway=false"]).with_elections().started();
+    let url = console_url(&cluster.nodes[0]);
 
     browser.open(&format!("{url}#/events"));
     browser.wait_for_text("Waiting for changes");
-    wait_until("the watch", || members[0].metric("etcd_debugging_mvcc_watcher_total") == 1.0);
-    let grpc = GrpcClient::open(&format!("127.0.0.1:{}", members[0].client_port)).expect("a connection");
+    wait_until("the watch", || cluster.nodes[0].metric("etcd_debugging_mvcc_watcher_total") == 1.0);
+    let grpc = cluster.nodes[0].grpc();
     grpc.put(DB, "hunter2");
     grpc.put("/key", "the value");
     browser.wait_for_text("the value");
     assert_lacks(&mut browser, &["hunter2"]);
 
-    second.kill();
+    cluster.kill(1);
     browser.click("/key");
     for text in ["No quorum has answered", "the value", "Read-only, because of --enable-grpc-gateway=false"] {
         browser.wait_for_text(text);

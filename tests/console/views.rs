@@ -19,9 +19,9 @@ fn wait_for_texts(browser: &mut Browser, selector: &str, texts: &[&str]) {
 
 #[test]
 fn storage_and_activity_zoom_to_any_depth() {
-    let Some(mut browser) = Browser::start("storage_and_activity_zoom_to_any_depth") else { return };
-    let scratch = tempfile::tempdir().expect("a directory");
-    let (members, _servers) = start_cluster(["a", "b", "c"], scratch.path());
+    let mut browser = Browser::start();
+    let cluster = start_cluster(["a", "b", "c"]);
+    let members = &cluster.nodes;
     let mut client = members[0].connect();
     fill(&mut client, "/registry/pods/a & b/web/", 100);
     fill(&mut client, "/registry/leases/", 50);
@@ -48,7 +48,7 @@ fn storage_and_activity_zoom_to_any_depth() {
 
 #[test]
 fn leases_are_listed_with_their_keys() {
-    let Some(mut browser) = Browser::start("leases_are_listed_with_their_keys") else { return };
+    let mut browser = Browser::start();
     let instance = Instance::new();
     let _server = instance.start();
     let mut client = instance.connect();
@@ -77,7 +77,7 @@ fn leases_are_listed_with_their_keys() {
 
 #[test]
 fn root_sees_all_users_and_others_see_themselves() {
-    let Some(mut browser) = Browser::start("root_sees_all_users_and_others_see_themselves") else { return };
+    let mut browser = Browser::start();
     let instance = Instance::new();
     let _server = instance.start();
     let mut client = instance.connect();

@@ -2,10 +2,8 @@
 
 use std::os::unix::process::ExitStatusExt as _;
 
-use ringd_testkit::disk::run;
-use ringd_testkit::{Instance, flip_bit, last_used_byte, skip, tail_segment, wait_for_spare_segment, wait_until};
-
-use crate::full_disk::LoopDisk;
+use ringd_testkit::disk::{TestDisk, lock};
+use ringd_testkit::{Instance, flip_bit, last_used_byte, tail_segment, wait_for_spare_segment};
 
 fn put(instance: &Instance, count: u32) {
     let mut client = instance.connect();
@@ -93,10 +91,7 @@ fn truncating_a_segment_in_use_ends_the_process_with_a_message() {
 
 #[test]
 fn a_failed_sync_ends_the_process_without_acknowledging_the_write() {
-    let disk = match LoopDisk::new(300 << 20) {
-        Ok(disk) => disk,
-        Err(why) => return skip("a_failed_sync_ends_the_process_without_acknowledging_the_write", &why),
-    };
+    let disk = TestDisk::new();
     let instance = Instance::at(&disk.mount.join("data"));
     let mut server = instance.start();
     let mut client = instance.connect();
@@ -106,15 +101,7 @@ fn a_failed_sync_ends_the_process_without_acknowledging_the_write() {
     wait_for_spare_segment(&instance.data_dir);
     rustix::fs::syncfs(std::fs::File::open(&disk.mount).expect("a directory")).expect("syncfs");
 
-    // Shortens the device to one megabyte. Writes beyond that fail, and so does the sync of the log. A write by the kernel
-    // between the two steps extends the image again, and the device then keeps working.
-    let image = std::fs::File::options().write(true).open(&disk.image).expect("the image");
-    wait_until("the device to shrink", || {
-        image.set_len(1 << 20).expect("truncate");
-        run("losetup", &["--set-capacity", &disk.device]).expect("losetup");
-        image.metadata().expect("a size").len() == 1 << 20
-    });
-
+    lock(&disk.image).fails_writes = true;
     for number in 0..100 {
         match client.try_request("PUT", &format!("/v2/keys/lost{number}"), "value=1") {
             Ok(response) => assert_ne!(response.status, 201, "acknowledged without a disk"),
@@ -123,5 +110,8 @@ fn a_failed_sync_ends_the_process_without_acknowledging_the_write() {
     }
     assert_eq!(server.wait_for_exit().code(), Some(1));
     let log = server.stderr();
-    assert!(log.contains("/wal/") && log.contains("cannot sync"), "the message names the file: {log}");
+    assert!(
+        log.contains("/wal/") && log.contains("cannot sync") && log.contains("Input/output error"),
+        "the message names the file and the error: {log}"
+    );
 }

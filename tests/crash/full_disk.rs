@@ -4,57 +4,13 @@
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
-use ringd_testkit::disk::{run, text, unmount};
-use ringd_testkit::{Instance, Server, skip, wait_for, wait_for_spare_segment, wait_until};
+use ringd_testkit::disk::{run, text};
+use ringd_testkit::{Instance, LoopDisk, Server, wait_for, wait_for_spare_segment, wait_until};
 use rustix::fs::{FallocateFlags, fallocate};
-
-/// A file system on a loop device, removed when dropped.
-pub struct LoopDisk {
-    pub device: String,
-    pub mount: PathBuf,
-    /// The file behind the device.
-    pub image: PathBuf,
-    _scratch: tempfile::TempDir,
-}
-
-impl LoopDisk {
-    /// Creates a disk with an empty ext4 file system. The error is the reason why this machine doesn't support such disks.
-    pub fn new(bytes: u64) -> Result<Self, String> {
-        Self::formatted(&["mkfs.ext4", "-q", "-F", "-m", "0"], bytes)
-    }
-
-    /// Creates a disk with the file system that the command `mkfs` creates. The error is the reason why this machine doesn't
-    /// support such disks.
-    pub fn formatted(mkfs: &[&str], bytes: u64) -> Result<Self, String> {
-        if !rustix::process::geteuid().is_root() {
-            return Err("needs root".to_owned());
-        }
-        let scratch = tempfile::tempdir().map_err(|error| error.to_string())?;
-        let (image, mount) = (scratch.path().join("image"), scratch.path().join("mount"));
-        std::fs::create_dir(&mount).map_err(|error| error.to_string())?;
-        File::create(&image).and_then(|file| file.set_len(bytes)).map_err(|error| error.to_string())?;
-        run(mkfs[0], &[&mkfs[1..], &[text(&image)]].concat())?;
-        let device = run("losetup", &["--find", "--show", text(&image)])?;
-        let disk = Self { device, mount, image, _scratch: scratch };
-        // Fails if the kernel doesn't support the file system.
-        run("mount", &[&disk.device, text(&disk.mount)])?;
-        Ok(disk)
-    }
-}
-
-impl Drop for LoopDisk {
-    fn drop(&mut self) {
-        unmount(&self.mount);
-        let _ = run("losetup", &["--detach", &self.device]);
-    }
-}
 
 #[test]
 fn a_full_disk_refuses_writes_and_serves_reads_until_there_is_space() {
-    let disk = match LoopDisk::new(260 << 20) {
-        Ok(disk) => disk,
-        Err(why) => return skip("a_full_disk_refuses_writes_and_serves_reads_until_there_is_space", &why),
-    };
+    let disk = LoopDisk::new(260 << 20);
     let filler = disk.mount.join("filler");
     let file = File::create(&filler).expect("a filler");
     fallocate(&file, FallocateFlags::empty(), 0, 90 << 20).expect("fallocate");
@@ -182,9 +138,12 @@ fn check_full_disk(disk: &LoopDisk, root: &Path) {
     std::fs::remove_file(&filler).expect("remove");
     wait_for_writes(&instance);
 
+    // The copy of a running server's directory could get the log from after a snapshot, and the snapshots from before it.
+    server.kill();
     // On XFS and btrfs, the copy shares blocks with the original, so that overwriting either of them takes space.
     let copy = root.join("copy");
     run("cp", &["-a", "--reflink=auto", text(&instance.data_dir), text(&copy)]).expect("a copy");
+    let server = instance.start();
     let filler = fill(disk);
     let _ = instance.connect().try_request("PUT", "/v2/keys/c", "value=1");
     write_until_refused(&instance, &server);
@@ -206,26 +165,19 @@ fn check_full_disk(disk: &LoopDisk, root: &Path) {
 
 #[test]
 fn a_full_ext4_ends_no_server() {
-    match LoopDisk::new(IMAGE_BYTES) {
-        Ok(disk) => check_full_disk(&disk, &disk.mount),
-        Err(why) => skip("a_full_ext4_ends_no_server", &why),
-    }
+    let disk = LoopDisk::new(IMAGE_BYTES);
+    check_full_disk(&disk, &disk.mount);
 }
 
 #[test]
 fn a_full_xfs_ends_no_server() {
-    match LoopDisk::formatted(&["mkfs.xfs", "-q"], IMAGE_BYTES) {
-        Ok(disk) => check_full_disk(&disk, &disk.mount),
-        Err(why) => skip("a_full_xfs_ends_no_server", &why),
-    }
+    let disk = LoopDisk::formatted(&["mkfs.xfs", "-q"], IMAGE_BYTES);
+    check_full_disk(&disk, &disk.mount);
 }
 
 #[test]
 fn a_directory_that_cannot_grow_ends_no_server() {
-    let disk = match LoopDisk::formatted(&["mkfs.xfs", "-q"], IMAGE_BYTES) {
-        Ok(disk) => disk,
-        Err(why) => return skip("a_directory_that_cannot_grow_ends_no_server", &why),
-    };
+    let disk = LoopDisk::formatted(&["mkfs.xfs", "-q"], IMAGE_BYTES);
     let instance = Instance::at(&disk.mount.join("data"));
     let server = instance.start();
     assert_eq!(instance.request("PUT", "/v2/keys/a", "value=1").status, 201);
@@ -247,27 +199,20 @@ fn a_directory_that_cannot_grow_ends_no_server() {
 
 #[test]
 fn a_full_btrfs_ends_no_server() {
-    match LoopDisk::formatted(&["mkfs.btrfs", "-q"], IMAGE_BYTES) {
-        Ok(disk) => check_full_disk(&disk, &disk.mount),
-        Err(why) => skip("a_full_btrfs_ends_no_server", &why),
-    }
+    let disk = LoopDisk::formatted(&["mkfs.btrfs", "-q"], IMAGE_BYTES);
+    check_full_disk(&disk, &disk.mount);
 }
 
 #[test]
 fn a_full_overlayfs_ends_no_server() {
-    let disk = LoopDisk::formatted(&["mkfs.xfs", "-q"], IMAGE_BYTES).or_else(|_| LoopDisk::new(IMAGE_BYTES));
-    let mounted = disk.and_then(|disk| {
-        let path = |name: &str| disk.mount.join(name);
-        for name in ["lower", "upper", "work", "merged"] {
-            std::fs::create_dir(path(name)).expect("a directory");
-        }
-        let options = ["lower", "upper", "work"].map(|name| format!("{name}dir={}", path(name).display())).join(",");
-        run("mount", &["-t", "overlay", "overlay", "-o", &options, text(&path("merged"))])?;
-        Ok((Overlay(path("merged")), disk))
-    });
-    match mounted {
-        // Tuples drop their fields in order: the overlay is unmounted before its disk.
-        Ok(mounted) => check_full_disk(&mounted.1, &mounted.0.0),
-        Err(why) => skip("a_full_overlayfs_ends_no_server", &why),
+    let disk = LoopDisk::formatted(&["mkfs.xfs", "-q"], IMAGE_BYTES);
+    let path = |name: &str| disk.mount.join(name);
+    for name in ["lower", "upper", "work", "merged"] {
+        std::fs::create_dir(path(name)).expect("a directory");
     }
+    let options = ["lower", "upper", "work"].map(|name| format!("{name}dir={}", path(name).display())).join(",");
+    run("mount", &["-t", "overlay", "overlay", "-o", &options, text(&path("merged"))]).expect("a mount");
+
+    let overlay = Overlay(path("merged"));
+    check_full_disk(&disk, &overlay.0);
 }

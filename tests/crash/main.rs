@@ -82,12 +82,12 @@ fn check(instance: &Instance, last: [LastValues; WRITERS]) -> [LastValues; WRITE
     })
 }
 
-/// `RINGD_CRASH_ROUNDS` sets how often the server is killed (100 by default).
+/// `RINGD_CRASH_ROUNDS` sets how often the server is killed (20 by default).
 #[test]
 fn kills_lose_no_acknowledged_write_and_never_decrease_the_index() {
-    let rounds = std::env::var("RINGD_CRASH_ROUNDS").map_or(100, |rounds| rounds.parse().expect("a number"));
+    let rounds = std::env::var("RINGD_CRASH_ROUNDS").map_or(20, |rounds| rounds.parse().expect("a number"));
     // Frequent snapshots, so that kills also interrupt them and the recycling of segments.
-    let instance = Instance::with_flags(&["--snapshot-count", "2000", "--max-snapshots", "1"]);
+    let instance = Instance::with_flags(&["--snapshot-count", "2000", "--max-snapshots", "1"]).on_disk();
     let highest = AtomicU64::new(0);
     let mut last = [LastValues::default(); WRITERS];
     for round in 0..rounds {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ringd_testkit::disk::{TestDisk, lock};
 use ringd_testkit::v3::{FailoverClient, put_request};
-use ringd_testkit::{Client, Instance, skip};
+use ringd_testkit::{Client, Instance};
 
 use crate::LastValues;
 
@@ -56,10 +56,7 @@ fn read(instance: &Instance, writer: usize) -> Option<u64> {
 
 #[test]
 fn power_cuts_lose_no_acknowledged_writes() {
-    let mut disk = match TestDisk::new() {
-        Ok(disk) => disk,
-        Err(why) => return skip("power_cuts_lose_no_acknowledged_writes", &why),
-    };
+    let mut disk = TestDisk::new();
     let mut state = 0x9e37_79b9_7f4a_7c15_u64;
     let mut random = move |below: usize| {
         // Marsaglia's xorshift64. A fixed seed makes runs comparable.

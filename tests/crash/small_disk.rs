@@ -2,9 +2,7 @@
 
 use std::path::Path;
 
-use ringd_testkit::{Instance, Server, skip, wait_until};
-
-use crate::full_disk::LoopDisk;
+use ringd_testkit::{Instance, LoopDisk, Server, wait_until};
 
 const FREE_BYTES: u64 = 272 << 20;
 const VALUE_BYTES: usize = 400_000;
@@ -66,10 +64,7 @@ fn check_all(instance: &Instance, key_prefix: &str, count: usize) {
 
 #[test]
 fn a_small_disk_takes_any_number_of_overwrites() {
-    let disk = match LoopDisk::new(FREE_BYTES + (48 << 20)) {
-        Ok(disk) => disk,
-        Err(why) => return skip("a_small_disk_takes_any_number_of_overwrites", &why),
-    };
+    let disk = LoopDisk::new(FREE_BYTES + (48 << 20));
     fill(&disk, FREE_BYTES);
     let instance = Instance::at(&disk.mount.join("data"));
     let server = instance.start();
@@ -85,10 +80,7 @@ fn a_small_disk_takes_any_number_of_overwrites() {
 
 #[test]
 fn log_and_snapshots_fit_on_separate_small_disks() {
-    let (log, snapshots) = match (LoopDisk::new(64 << 20), LoopDisk::new(48 << 20)) {
-        (Ok(log), Ok(snapshots)) => (log, snapshots),
-        (Err(why), _) | (_, Err(why)) => return skip("log_and_snapshots_fit_on_separate_small_disks", &why),
-    };
+    let (log, snapshots) = (LoopDisk::new(64 << 20), LoopDisk::new(48 << 20));
     let mut instance = Instance::at(&snapshots.mount.join("data"));
     instance.flags = vec!["--wal-dir".to_owned(), log.mount.join("wal").display().to_string()];
     let server = instance.start();
@@ -101,8 +93,8 @@ fn log_and_snapshots_fit_on_separate_small_disks() {
 
 /// A disk with 4 MB of free space, and the data of a stopped server on it. The log has 250 MB, and there is no
 /// snapshot, because on a disk of this size, a snapshot is due only after 256 MiB of log.
-fn full_disk(key_of: impl Fn(usize) -> String) -> Result<(LoopDisk, Instance), String> {
-    let disk = LoopDisk::new(2400 << 20)?;
+fn full_disk(key_of: impl Fn(usize) -> String) -> (LoopDisk, Instance) {
+    let disk = LoopDisk::new(2400 << 20);
     let instance = Instance::at(&disk.mount.join("data"));
     let server = instance.start();
     let mut client = instance.connect();
@@ -120,15 +112,12 @@ fn full_disk(key_of: impl Fn(usize) -> String) -> Result<(LoopDisk, Instance), S
     }
     // The free space is enough for a snapshot, but not for a segment.
     fill(&disk, 4_000_000);
-    Ok((disk, instance))
+    (disk, instance)
 }
 
 #[test]
 fn a_disk_full_of_log_is_freed_by_the_next_start() {
-    let (_disk, instance) = match full_disk(|number| format!("/{}", number % KEYS)) {
-        Ok(full) => full,
-        Err(why) => return skip("a_disk_full_of_log_is_freed_by_the_next_start", &why),
-    };
+    let (_disk, instance) = full_disk(|number| format!("/{}", number % KEYS));
     let server = instance.start();
     let mut client = instance.connect();
     wait_until("writes to succeed", || client.request("PUT", "/v2/keys/0", &form(0)).status == 200);
@@ -141,10 +130,7 @@ fn a_disk_full_of_log_is_freed_by_the_next_start() {
 
 #[test]
 fn a_disk_full_of_keys_is_freed_by_deleting_them() {
-    let (_disk, instance) = match full_disk(|number| format!("/full/{number}")) {
-        Ok(full) => full,
-        Err(why) => return skip("a_disk_full_of_keys_is_freed_by_deleting_them", &why),
-    };
+    let (_disk, instance) = full_disk(|number| format!("/full/{number}"));
     let server = instance.start();
     let mut client = instance.connect();
     let refused = client.request("PUT", "/v2/keys/more", &form(0));

@@ -121,7 +121,7 @@ impl Member {
     }
 
     fn start_proxy(&self) -> (Instance, Server) {
-        let cluster = format!("--initial-cluster=x={}", self.instance.peer_url());
+        let cluster = format!("--initial-cluster=x={}", self.instance.peer_url);
         let proxy = Instance::with_flags(&["--proxy=on", "--proxy-dial-timeout=30000", &cluster]);
         let server = proxy.spawn();
         server.wait_for_log("v2 proxy started listening");
@@ -391,7 +391,7 @@ fn only_listed_origins_can_read_the_history_and_the_data_of_the_console() {
     {
         let flag = format!("--cors={cors}");
         let member = Member::start(&[&flag], &[]);
-        let cluster = format!("--initial-cluster=x={}", member.instance.peer_url());
+        let cluster = format!("--initial-cluster=x={}", member.instance.peer_url);
         let proxy = Instance::with_flags(&["--proxy=on", "--proxy-dial-timeout=30000", &cluster, &flag]);
         let server = proxy.spawn();
         server.wait_for_log("v2 proxy started listening");

@@ -265,7 +265,7 @@ fn a_root_password_also_applies_to_the_v3_api() {
 
 #[test]
 fn wrong_passwords_wait_in_a_queue_and_delay_no_other_call() {
-    let (instance, _server, client) = start(&[]);
+    let (instance, _server, client) = start(&["--bcrypt-cost=10"]);
     enable_auth(&client);
     let token = log_in(&client, "al");
     let guesser = open(&instance);

@@ -1,16 +1,18 @@
 //! `ringctl` and all proxies at a member that can't serve.
 
 use std::fs::File;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
 use std::sync::LazyLock;
 
 use ringd_messages::WatchCreateRequest;
+use ringd_testkit::cluster::{Cluster, ClusterNode};
 use ringd_testkit::v3::{put_request, watch_request};
 use ringd_testkit::{Client, Instance, PATIENCE, Server, build_program, free_port, wait_for, wait_until};
 
 use crate::proxy::{open, proxy};
 
+const SIGKILL: i32 = 9;
 const SIGSTOP: i32 = 19;
 
 static RINGCTL: LazyLock<PathBuf> = LazyLock::new(|| build_program("ringctl"));
@@ -23,25 +25,15 @@ fn gateway(port: u16, endpoints: &str) -> Server {
     server
 }
 
-/// A member that receives the messages of other members through a relay.
-struct Member {
-    instance: Instance,
-    server: Server,
-    relay: Option<Server>,
-}
-
-fn start_cluster(names: &[&str], scratch: &Path) -> Vec<Member> {
-    let instances: Vec<Instance> = names.iter().map(|name| Instance::named(name, scratch)).collect();
-    let initial: Vec<String> =
-        instances.iter().map(|member| format!("{}={}", member.name, member.peer_url())).collect();
-    let start = |instance: Instance| {
-        let listen = format!("http://127.0.0.1:{}", free_port());
-        let server = instance.ringd(&["--initial-cluster", &initial.join(","), "--listen-peer-urls", &listen]);
-        Member { relay: Some(gateway(instance.peer_port, &listen)), instance, server }
+/// Starts members that receive the messages of other members through relays. Returns the relay of each member, too.
+fn start_with_relays(members: usize) -> (Cluster, Vec<Server>) {
+    let mut cluster = Cluster::new(members, &[]).with_elections();
+    let add_relay = |node: &mut ClusterNode| {
+        let listen = node.listen_peer.insert(format!("http://127.0.0.1:{}", free_port())).clone();
+        gateway(node.peer_port, &listen)
     };
-    let members: Vec<Member> = instances.into_iter().map(start).collect();
-    members.iter().for_each(|member| member.instance.wait_until_served(&member.server));
-    members
+    let relays = cluster.nodes.iter_mut().map(add_relay).collect();
+    (cluster.started(), relays)
 }
 
 /// A command of ringctl with time limits for a busy machine.
@@ -105,23 +97,24 @@ fn health(address: &str, path: &str) -> u16 {
     client.expect("a connection").request("GET", path, "").status
 }
 
-/// Connects all kinds of clients to one of three members, lets `fail` disable that member, and expects that they continue.
-fn clients_leave_a_member(fail: impl FnOnce(&mut Member)) {
-    let scratch = tempfile::tempdir().expect("a scratch directory");
-    let mut members = start_cluster(&["a", "b", "c"], scratch.path());
-    let (index, revision) = write(&members[0].instance, "before");
+/// Connects all kinds of clients to one of three members, lets `fail` disable that member or its relay, and expects that they
+/// continue.
+fn clients_leave_a_member(fail: impl FnOnce(&ClusterNode, &Server)) {
+    let (cluster, relays) = start_with_relays(3);
+    let (scratch, mut members) = (&cluster.scratch, cluster.nodes.iter().zip(&relays).collect::<Vec<_>>());
+    let (index, revision) = write(members[0].0, "before");
 
     // The v2 proxy chooses at random. The other clients begin with the same member.
     let v2_proxy = Instance::named("proxy", scratch.path());
-    let _v2_proxy = v2_proxy.ringd(&["--proxy=on", &format!("--initial-cluster=a={}", members[0].instance.peer_url())]);
+    let _v2_proxy = v2_proxy.ringd(&["--proxy=on", &format!("--initial-cluster=m0={}", members[0].0.peer_url)]);
     let name_at = |client: &mut Client| {
         let response =
             client.try_request("GET", "/v2/stats/self", "").ok().filter(|response| response.status == 200)?;
         response.json()["name"].as_str().map(str::to_owned)
     };
     let name = wait_for("the v2 proxy", || name_at(&mut Client::open(v2_proxy.client_port).ok()?));
-    members.sort_by_key(|member| member.instance.name != name);
-    let instances: Vec<&Instance> = members.iter().map(|member| &member.instance).collect();
+    members.sort_by_key(|(member, _)| member.name != name);
+    let instances: Vec<&Instance> = members.iter().map(|(member, _)| &***member).collect();
     let endpoints = instances.iter().map(|instance| instance.client_url()).collect::<Vec<_>>().join(",");
 
     let gateway_port = free_port();
@@ -142,8 +135,8 @@ fn clients_leave_a_member(fail: impl FnOnce(&mut Member)) {
     ];
     watchers.iter().for_each(|watcher| watcher.wait_for("before"));
 
-    fail(&mut members[0]);
-    write(&members[1].instance, "after");
+    fail(members[0].0, members[0].1);
+    write(members[1].0, "after");
     watchers.iter().for_each(|watcher| watcher.wait_for("after"));
     watch.find_response(|response| response.events.iter().flat_map(|event| &event.kv).any(|kv| kv.value == b"after"));
     assert!(connection.is_closed());
@@ -170,30 +163,26 @@ fn clients_leave_a_member(fail: impl FnOnce(&mut Member)) {
 
 #[test]
 fn clients_and_proxies_leave_an_isolated_member() {
-    clients_leave_a_member(|member| {
-        member.relay = None;
-        wait_until("the loss of the leader", || {
-            member.instance.request("GET", "/health", "").text().contains("NO LEADER")
-        });
+    clients_leave_a_member(|member, relay| {
+        relay.signal(SIGKILL);
+        wait_until("the loss of the leader", || member.request("GET", "/health", "").text().contains("NO LEADER"));
     });
 }
 
 #[test]
 fn clients_and_proxies_leave_a_paused_member() {
-    clients_leave_a_member(|member| member.server.signal(SIGSTOP));
+    clients_leave_a_member(|member, _| member.server.as_ref().expect("the member runs").signal(SIGSTOP));
 }
 
 #[test]
 fn without_a_quorum_local_reads_work_and_snapshots_explain_themselves() {
-    let scratch = tempfile::tempdir().expect("a scratch directory");
-    let mut members = start_cluster(&["a", "b"], scratch.path());
-    write(&members[1].instance, "local");
-    let Member { instance, server, .. } = members.pop().expect("two members");
-    let (own, both) =
-        (instance.client_url(), format!("{},{}", members[0].instance.client_url(), instance.client_url()));
-    let (_proxy, address) = proxy(&[&members[0].instance, &instance], &[]);
-    drop(members);
-    wait_until("the loss of the leader", || instance.request("GET", "/health", "").text().contains("NO LEADER"));
+    let mut cluster = Cluster::new(2, &[]).with_elections().started();
+    write(&cluster.nodes[1], "local");
+    let own = cluster.nodes[1].client_url();
+    let both = format!("{},{own}", cluster.nodes[0].client_url());
+    let (_proxy, address) = proxy(&[&cluster.nodes[0], &cluster.nodes[1]], &[]);
+    cluster.kill(0);
+    wait_until("the loss of the leader", || cluster.request(1, "GET", "/health", "").text().contains("NO LEADER"));
 
     for endpoints in [&own, &both, &address] {
         for args in [&["get", "--consistency=s", "k"][..], &["member", "list"]] {
@@ -204,13 +193,13 @@ fn without_a_quorum_local_reads_work_and_snapshots_explain_themselves() {
     assert_eq!(text(&run("2", &both, &["get", "/k"]).stdout), "local\n");
     assert_eq!(["/health", "/proxy/health", "/proxy/metrics"].map(|path| health(&address, path)), [503, 503, 200]);
 
-    let file = scratch.path().join("snapshot.db").display().to_string();
+    let file = cluster.scratch.path().join("snapshot.db").display().to_string();
     let output = run("3", &both, &["snapshot", "save", &file]);
     assert!(output.status.success() && text(&output.stderr).contains(&format!("{own} has no leader")), "{output:?}");
 
     // After a restart, the member serves no calls.
-    server.kill();
-    let _server = instance.ringd(&[]);
+    cluster.kill(1);
+    cluster.restart(1);
     wait_until("the advice", || {
         let output = ringctl("3", &own, &["--command-timeout=2s", "snapshot", "save", &file]).output();
         let output = output.expect("ringctl runs");

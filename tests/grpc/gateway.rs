@@ -6,8 +6,8 @@ use std::net::TcpStream;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use ringd_testkit::transport::is_skipped_over_http2;
-use ringd_testkit::{Client, Instance, PATIENCE, skip, wait_until};
+use ringd_testkit::transport::translates_to_http2;
+use ringd_testkit::{Client, Instance, PATIENCE, wait_until};
 use serde_json::{Value, json};
 use tungstenite::protocol::{Message, Role, WebSocket};
 
@@ -87,14 +87,12 @@ fn closing_the_connection_cancels_watches_and_waiting_lock_requests() {
 fn the_gateway_works_over_http2_and_can_be_disabled() {
     let (mut instance, server, _direct) = start(&[]);
     let url = instance.client_url() + "/v3/kv/range";
-    let Some(response) = curl(&["-d", READ_A, &url]) else {
-        return skip("the_gateway_works_over_http2_and_can_be_disabled", "there is no curl");
-    };
+    let response = curl(&["-d", READ_A, &url]);
     assert!(response.contains("\"raft_term\"") && response.ends_with("\n2 200"), "{response}");
     server.kill();
     instance.flags.push("--enable-grpc-gateway=false".to_owned());
     let _server = instance.start();
-    let response = curl(&["-d", READ_A, &url]).expect("a response");
+    let response = curl(&["-d", READ_A, &url]);
     assert!(response.starts_with("404 page not found") && response.ends_with("\n2 404"), "{response}");
 }
 
@@ -130,7 +128,7 @@ pub fn receive_json(socket: &mut WebSocket<TcpStream>) -> Value {
 
 #[test]
 fn calls_work_over_websockets() {
-    if is_skipped_over_http2("calls_work_over_websockets") {
+    if translates_to_http2() {
         return;
     }
     let (instance, _server, direct) = start(&[]);
@@ -178,7 +176,7 @@ fn calls_work_over_websockets() {
 /// Browsers open websockets without a CORS preflight request, so the server itself must check the origin.
 #[test]
 fn websockets_from_an_unlisted_origin_are_refused() {
-    if is_skipped_over_http2("websockets_from_an_unlisted_origin_are_refused") {
+    if translates_to_http2() {
         return;
     }
     let (instance, _server, _direct) = start(&["--cors=http://good:80"]);
@@ -191,7 +189,7 @@ fn websockets_from_an_unlisted_origin_are_refused() {
 
 #[test]
 fn headers_set_the_timeout_and_the_token_of_a_call() {
-    if is_skipped_over_http2("headers_set_the_timeout_and_the_token_of_a_call") {
+    if translates_to_http2() {
         return;
     }
     let (instance, _server, direct) = start(&[]);
@@ -230,9 +228,13 @@ fn headers_set_the_timeout_and_the_token_of_a_call() {
         socket.send(READ_A.into()).expect("sent");
         assert_eq!(receive_json(&mut socket)["header"].is_object(), is_accepted, "{headers}");
     }
-    let url = instance.client_url() + "/v3/kv/range";
-    match curl(&["-H", &format!("Grpc-Metadata-Token: {token}"), "-d", READ_A, &url]) {
-        Some(response) => assert!(response.ends_with("\n2 200"), "{response}"),
-        None => skip("headers_set_the_timeout_and_the_token_of_a_call", "there is no curl"),
-    }
+}
+
+#[test]
+fn a_header_sets_the_token_of_a_call_over_http2() {
+    let (instance, _server, direct) = start(&[]);
+    direct.enable_auth(&[]);
+    let header = format!("Grpc-Metadata-Token: {}", direct.log_in("root", "root").expect("a token"));
+    let response = curl(&["-H", &header, "-d", READ_A, &(instance.client_url() + "/v3/kv/range")]);
+    assert!(response.ends_with("\n2 200"), "{response}");
 }

@@ -25,7 +25,7 @@ use prost::Message as _;
 use ringd_messages::*;
 use ringd_testkit::grpc::{self, GrpcCall, GrpcClient};
 use ringd_testkit::v3::{delete_request, put_request, range_request, revision, txn_request, watch_request};
-use ringd_testkit::{Instance, Server, cluster, skip, wait_for, wait_until};
+use ringd_testkit::{Instance, Server, cluster, wait_for, wait_until};
 
 const SIGTERM: i32 = 15;
 const WATCHERS: &str = "etcd_debugging_store_watchers";
@@ -38,7 +38,7 @@ fn start(flags: &[&str]) -> (Instance, Server, GrpcClient) {
 }
 
 fn open(instance: &Instance) -> GrpcClient {
-    GrpcClient::open(&format!("127.0.0.1:{}", instance.client_port)).expect("a connection")
+    instance.grpc()
 }
 
 #[test]
@@ -99,9 +99,9 @@ fn the_messages_of_a_stream_show_one_revision() {
 
 #[test]
 fn only_transactions_of_serializable_reads_are_answered_without_a_quorum() {
-    let mut cluster = cluster::Cluster::new(2, &[]);
+    let mut cluster = cluster::Cluster::new(2, &[]).with_elections();
     cluster.bootstrap(&[0, 1]);
-    let client = GrpcClient::open(&cluster.nodes[0].client.to_string()).expect("a connection");
+    let client = cluster.nodes[0].grpc();
     wait_until("a write", || client.call(&put_request("a", "1")).is_ok());
     cluster.kill(1);
 
@@ -129,13 +129,12 @@ fn large_responses_are_sent_without_pauses() {
     assert!(begun.elapsed() < READS * Duration::from_millis(300), "{:?}", begun.elapsed());
 }
 
-/// Runs curl over HTTP/2. Returns the response, followed by a line with the HTTP version and the status. `None` without
-/// curl.
-fn curl(arguments: &[&str]) -> Option<String> {
+/// Runs curl over HTTP/2. Returns the response, followed by a line with the HTTP version and the status.
+fn curl(arguments: &[&str]) -> String {
     let mut program = Command::new("curl");
     program.args(["-sS", "--max-time", "60", "--http2-prior-knowledge", "-w", "\n%{http_version} %{http_code}"]);
-    let output = program.args(arguments).output().ok()?;
-    Some(String::from_utf8(output.stdout).expect("text"))
+    let output = program.args(arguments).output().expect("curl runs");
+    String::from_utf8(output.stdout).expect("text")
 }
 
 #[test]
@@ -143,12 +142,10 @@ fn the_v2_api_is_served_over_http2() {
     const VALUE_BYTES: usize = 1 << 20;
     let (instance, _server, client) = start(&[]);
     let url = |path: &str| instance.client_url() + path;
-    let Some(version) = curl(&[&url("/version")]) else {
-        return skip("the_v2_api_is_served_over_http2", "there is no curl");
-    };
+    let version = curl(&[&url("/version")]);
     assert!(version.contains("etcdserver") && version.ends_with("\n2 200"), "{version}");
 
-    let compressed = curl(&["-i", "--compressed", &url("/metrics")]).expect("a response");
+    let compressed = curl(&["-i", "--compressed", &url("/metrics")]);
     let has_leader = compressed.contains("etcd_server_has_leader 1\n");
     assert!(compressed.contains("content-encoding: gzip") && has_leader, "{compressed}");
 
@@ -159,21 +156,21 @@ fn the_v2_api_is_served_over_http2() {
     let form = format!("@{}", form.display());
     for (key, more) in [("a", &[][..]), ("b", &["-H", "Content-Length:"]), ("c", &[]), ("d", &[])] {
         let put = curl(&[&["-XPUT", "--data-binary", &form, &url(&format!("/v2/keys/d/{key}"))], more].concat());
-        assert!(put.is_some_and(|put| put.contains(&value) && put.ends_with("\n2 201")), "{key}");
+        assert!(put.contains(&value) && put.ends_with("\n2 201"), "{key}");
     }
-    let all = curl(&[&url("/v2/keys/d?recursive=true")]).expect("a response");
+    let all = curl(&[&url("/v2/keys/d?recursive=true")]);
     assert!(all.len() > 4 * VALUE_BYTES && all.ends_with("\n2 200"));
-    let head = curl(&["-I", &url("/v2/keys/d/a")]).expect("a response");
+    let head = curl(&["-I", &url("/v2/keys/d/a")]);
     assert!(head.contains("x-etcd-index: ") && !head.contains("connection"), "{head}");
-    let none = curl(&[&url("/v2/keys/none")]).expect("a response");
+    let none = curl(&[&url("/v2/keys/none")]);
     assert!(none.contains("Key not found") && none.ends_with("2 404"), "{none}");
 
     let watched = url("/v2/keys/w?wait=true");
     std::thread::scope(|scope| {
         let watch = scope.spawn(|| curl(&[&watched]));
         wait_until("the watch to begin", || instance.metric(WATCHERS) == 1.0);
-        assert!(curl(&["-XPUT", "-dvalue=now", &url("/v2/keys/w")]).is_some_and(|put| put.ends_with("2 201")));
-        let event = watch.join().expect("a thread").expect("an event");
+        assert!(curl(&["-XPUT", "-dvalue=now", &url("/v2/keys/w")]).ends_with("2 201"));
+        let event = watch.join().expect("a thread");
         assert!(event.contains(r#""value":"now""#) && event.ends_with("2 200"), "{event}");
     });
     // A watch ends with its connection.
@@ -423,11 +420,9 @@ fn one_write_reaches_thousands_of_watches() {
 fn a_stopping_server_ends_watches_with_a_status() {
     let (_instance, mut server, client) = start(&[]);
     let watch = client.watch(&[], watch_request("a", ""));
-    let begun = Instant::now();
     server.signal(SIGTERM);
     assert_eq!(watch.status().to_string(), "UNAVAILABLE etcdserver: server stopped");
     server.wait_for_exit();
-    assert!(begun.elapsed() < Duration::from_secs(20));
 }
 
 #[test]

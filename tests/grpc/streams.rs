@@ -11,7 +11,7 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use prost::Message as _;
 use ringd_messages::*;
-use ringd_testkit::transport::is_skipped_over_http2;
+use ringd_testkit::transport::translates_to_http2;
 use ringd_testkit::v3::{delete_request, put_request, range_request, revision, txn_request, watch_request};
 use ringd_testkit::{Instance, PATIENCE};
 use serde_json::{Value, json};
@@ -151,7 +151,7 @@ fn fragments_of_watches_on_one_stream_are_not_mixed() {
 
 #[test]
 fn fragments_of_watches_on_one_websocket_are_not_mixed() {
-    if is_skipped_over_http2("fragments_of_watches_on_one_websocket_are_not_mixed") {
+    if translates_to_http2() {
         return;
     }
     const WATCHES: i64 = 4;
@@ -286,7 +286,7 @@ fn large_requests_that_are_refused_leave_the_connection_open() {
 
 #[test]
 fn max_request_bytes_applies_to_grpc_json_websockets_and_the_v2_api() {
-    if is_skipped_over_http2("max_request_bytes_applies_to_grpc_json_websockets_and_the_v2_api") {
+    if translates_to_http2() {
         return;
     }
     const LIMIT: usize = 20 << 20;

@@ -9,7 +9,7 @@ use ringd_testkit::{Client, HttpResponse, Instance, PATIENCE, connect_from, form
 
 use crate::latency::assert_no_delay;
 use crate::permissions::{ANN, NOBODY, ROOT, WRONG, start_with_users};
-use crate::{FORM, is_skipped_over_http2, proxy_of, put, send, status};
+use crate::{FORM, proxy_of, put, send, status, translates_to_http2};
 
 /// The default limit for the body of a v2 request.
 const BODY_BYTES: usize = 10 << 20;
@@ -70,12 +70,11 @@ fn the_body_of_a_waiting_watch_does_not_count_for_the_memory_limit() {
 
 #[test]
 fn the_body_of_a_request_that_waits_for_a_quorum_counts_for_the_memory_limit() {
-    let mut cluster = Cluster::new(2, &[]);
-    cluster.bootstrap(&[0, 1]);
+    let mut cluster = Cluster::new(2, &[]).started();
     cluster.kill(1);
     let body = "x".repeat(700_000);
     let read = format!("GET /v2/keys/?quorum=true HTTP/1.1\r\nHost: x\r\nContent-Length: 700000\r\n\r\n{body}");
-    let mut client = Client::connect(cluster.nodes[0].client, PATIENCE).expect("a connection");
+    let mut client = Client::connect(cluster.nodes[0].address(), PATIENCE).expect("a connection");
     client.send(&read);
     // An incomplete request counts, too, but with fewer bytes.
     wait_until("the whole request to count", || cluster.metric(0, "ringd_bodies_bytes") >= read.len() as f64);
@@ -117,7 +116,7 @@ fn assert_other_addresses_can_send_bodies(port: u16) {
 
 #[test]
 fn incomplete_bodies_of_one_address_do_not_block_other_addresses() {
-    if is_skipped_over_http2("incomplete_bodies_of_one_address_do_not_block_other_addresses") {
+    if translates_to_http2() {
         return;
     }
     const LIMIT: [&str; 2] = ["--ringd-bodies-bytes", "4000000"];
@@ -246,7 +245,7 @@ fn requests_without_permission_are_refused_before_their_body() {
 
 #[test]
 fn a_content_type_with_thousands_of_parameters_delays_no_other_client() {
-    if is_skipped_over_http2("a_content_type_with_thousands_of_parameters_delays_no_other_client") {
+    if translates_to_http2() {
         return;
     }
     /// Most of the limit for the headers of a request.

@@ -5,7 +5,7 @@
 use ringd_testkit::transport::{self, Transport};
 use ringd_testkit::{Instance, wait_until};
 
-use crate::{FORM, is_skipped_over_http2, proxy_of, send};
+use crate::{FORM, proxy_of, send, translates_to_http2};
 
 /// Runs `scenario` with the port of a member and with that of a proxy, both with these flags.
 fn for_member_and_proxy(flags: &[&str], scenario: impl Fn(u16)) {
@@ -21,7 +21,7 @@ fn for_member_and_proxy(flags: &[&str], scenario: impl Fn(u16)) {
 
 #[test]
 fn requests_with_an_unlisted_host_are_refused() {
-    if is_skipped_over_http2("requests_with_an_unlisted_host_are_refused") {
+    if translates_to_http2() {
         return;
     }
     for_member_and_proxy(&["--host-whitelist", "node.example,127.0.0.1"], |port| {
@@ -46,7 +46,7 @@ fn requests_with_an_unlisted_host_are_refused() {
 
 #[test]
 fn writes_from_an_unlisted_origin_are_refused() {
-    if is_skipped_over_http2("writes_from_an_unlisted_origin_are_refused") {
+    if translates_to_http2() {
         return;
     }
     for_member_and_proxy(&["--cors", "http://good.example:80"], |port| {

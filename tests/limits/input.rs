@@ -7,12 +7,12 @@ use std::time::Duration;
 use ringd_testkit::{Instance, form_head};
 
 use crate::FORM;
-use crate::is_skipped_over_http2;
 use crate::permissions::{ANN, NOBODY, start_with_users};
+use crate::translates_to_http2;
 
 #[test]
 fn malformed_requests_are_refused() {
-    if is_skipped_over_http2("malformed_requests_are_refused") {
+    if translates_to_http2() {
         return;
     }
     let instance = Instance::new();
@@ -97,7 +97,7 @@ fn a_pipelined_read_sees_the_write_before_it() {
 fn pipelined_requests_are_answered_after_the_client_has_closed_its_side() {
     // More input than the server reads at once, and more output than it sends at once.
     const REQUESTS: usize = 3000;
-    if is_skipped_over_http2("pipelined_requests_are_answered_after_the_client_has_closed_its_side") {
+    if translates_to_http2() {
         return;
     }
     let instance = Instance::new();
@@ -113,7 +113,7 @@ fn pipelined_requests_are_answered_after_the_client_has_closed_its_side() {
 
 #[test]
 fn calls_are_answered_after_the_client_has_closed_its_side() {
-    if is_skipped_over_http2("calls_are_answered_after_the_client_has_closed_its_side") {
+    if translates_to_http2() {
         return;
     }
     let instance = Instance::new();
@@ -135,7 +135,7 @@ fn calls_are_answered_after_the_client_has_closed_its_side() {
 
 #[test]
 fn chunked_bodies_and_expect_continue_are_accepted() {
-    if is_skipped_over_http2("chunked_bodies_and_expect_continue_are_accepted") {
+    if translates_to_http2() {
         return;
     }
     let instance = Instance::new();

@@ -18,7 +18,7 @@ mod responses;
 mod timeouts;
 mod watchers;
 
-use ringd_testkit::transport::{Transport, certificate, is_skipped_over_http2};
+use ringd_testkit::transport::{Transport, certificate, translates_to_http2};
 use ringd_testkit::{Client, HttpResponse, Instance, Server};
 
 const FORM: &str = "Content-Type: application/x-www-form-urlencoded";
@@ -32,7 +32,7 @@ fn proxy_of(member: &Instance, flags: &[&str]) -> (Instance, Server) {
     let mut command = proxy.command_of(env!("CARGO_BIN_EXE_ringd").as_ref());
     // On a busy machine, a TLS handshake with the member can take longer than the default of one second.
     command.arg("--proxy-dial-timeout=30000");
-    command.args(["--proxy", "on", "--initial-cluster", &format!("x={}", member.peer_url())]).args(flags);
+    command.args(["--proxy", "on", "--initial-cluster", &format!("x={}", member.peer_url)]).args(flags);
     if Transport::selected().has_tls {
         // A proxy with `--cert-file` doesn't use `--peer-trusted-ca-file` for the client URLs of members. With
         // `--trusted-ca-file`, it would require certificates from its clients.

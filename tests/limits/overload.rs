@@ -5,14 +5,14 @@ use std::time::{Duration, Instant};
 
 use ringd_testkit::cluster::Cluster;
 use ringd_testkit::load::{WriteLoad, overload, quantile};
-use ringd_testkit::{Instance, PATIENCE, Server};
+use ringd_testkit::{Instance, PATIENCE};
 
 use crate::{TOO_MANY, assert_refused, put, status};
 
 #[test]
 fn writes_above_the_limit_for_pending_bytes_get_status_503() {
     // Two of these writes exceed the limit.
-    let instance = Instance::with_flags(&["--ringd-writes-pending-bytes", "600000"]);
+    let instance = Instance::with_flags(&["--ringd-writes-pending-bytes", "600000"]).on_disk();
     let server = instance.start();
     let big = format!("value={}", "x".repeat(400 << 10));
     let begun = Instant::now();
@@ -82,13 +82,11 @@ fn an_overloaded_leader_stays_leader_and_serves_reads_in_bounded_memory() {
     const TIME: Duration = Duration::from_secs(8);
     const RECOVERY_PATIENCE: Duration = Duration::from_secs(60);
     const RESIDENT_MAX: f64 = 768.0 * 1024.0 * 1024.0;
-    // With a long election timeout, a busy machine causes no election.
     let flags = ["--election-timeout", "5000", "--snapshot-count", "2000", "--ringd-writes-pending-bytes", "2097152"];
-    let mut cluster = Cluster::new(3, &flags);
-    cluster.bootstrap(&[0, 1, 2]);
+    let cluster = Cluster::new(3, &flags).on_disk().started();
     let leader = cluster.leader();
-    let members: Vec<_> = cluster.nodes.iter().map(|node| node.client).collect();
-    let pid = cluster.nodes[leader].server.as_ref().map(Server::pid).expect("the leader runs");
+    let members: Vec<_> = cluster.nodes.iter().map(|node| node.address()).collect();
+    let pid = cluster.server(leader).pid();
     // Many clients that send without waiting for responses.
     let load =
         WriteLoad { to: members[leader], connections: 64, value_bytes: 16 << 10, depth: 1000, rate: f64::INFINITY };

@@ -7,6 +7,8 @@ use ringd_testkit::Instance;
 use crate::permissions::{ROOT, start_with_users};
 use crate::send;
 
+/// The default cost.
+const COSTLY_PASSWORDS: &str = "--bcrypt-cost=10";
 /// How many times longer a login may take after abandoned ones than before.
 const SLOWDOWN_MAX: u32 = 40;
 /// Each user name is timed more than `TRIES` times, and up to `TRIES_MAX` times on a busy machine.
@@ -32,7 +34,7 @@ fn log_in(instance: &Instance) -> Duration {
 fn abandoned_logins_do_not_delay_others() {
     // Over TLS, the server closes connections if more than 256 handshakes wait.
     const LOGINS: u32 = 250;
-    let instance = Instance::new();
+    let instance = Instance::with_flags(&[COSTLY_PASSWORDS]);
     let server = instance.start();
     let mut client = instance.connect();
     let mut put = |path: &str, body: &str| client.request("PUT", path, body).status;
@@ -56,7 +58,7 @@ fn abandoned_logins_do_not_delay_others() {
 
 #[test]
 fn refusals_take_as_long_for_unknown_users_as_for_known_ones() {
-    let instance = Instance::new();
+    let instance = Instance::with_flags(&[COSTLY_PASSWORDS]);
     let _server = start_with_users(&instance);
     let refusal = |credentials: &str| {
         let header = format!("Authorization: Basic {credentials}");

@@ -2,7 +2,7 @@
 
 use ringd_testkit::{Client, Instance, Server, wait_until};
 
-use crate::{is_skipped_over_http2, proxy_of, send};
+use crate::{proxy_of, send, translates_to_http2};
 
 // Users with their passwords: `root:pw`, `ann:pw`, `bob:pw`, and `root:no`, which is wrong.
 pub const ROOT: &str = "Authorization: Basic cm9vdDpwdw==";
@@ -77,7 +77,7 @@ const CHANGES: &[[(&str, &str); 2]] = &[
 
 #[test]
 fn watches_end_without_events_when_the_permission_is_revoked() {
-    if is_skipped_over_http2("watches_end_without_events_when_the_permission_is_revoked") {
+    if translates_to_http2() {
         return;
     }
     let instance = Instance::new();

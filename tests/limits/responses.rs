@@ -8,7 +8,7 @@ use ringd_testkit::{HttpResponse, Instance, connect_from, form_head, wait_for, w
 use crate::directories::request;
 use crate::latency::assert_no_delay;
 use crate::watchers::watch;
-use crate::{is_skipped_over_http2, put, status};
+use crate::{put, status, translates_to_http2};
 
 const VALUE_BYTES: usize = 9 << 20;
 /// More than the socket buffers of client and server hold together.
@@ -40,7 +40,7 @@ fn fill_memory_limit<T>(instance: &Instance, begin: impl Fn() -> T) -> Vec<T> {
 
 #[test]
 fn unread_responses_share_a_memory_limit() {
-    if is_skipped_over_http2("unread_responses_share_a_memory_limit") {
+    if translates_to_http2() {
         return;
     }
     let instance = Instance::with_flags(&["--ringd-answers-bytes", &LIMIT_BYTES.to_string()]);
@@ -90,7 +90,7 @@ fn unread_responses_share_a_memory_limit() {
 
 #[test]
 fn unread_responses_of_one_address_do_not_block_other_addresses() {
-    if is_skipped_over_http2("unread_responses_of_one_address_do_not_block_other_addresses") {
+    if translates_to_http2() {
         return;
     }
     let instance = Instance::with_flags(&["--ringd-answers-bytes", &LIMIT_BYTES.to_string()]);
@@ -186,7 +186,7 @@ fn responses_of_any_size_keep_the_order_of_pipelined_requests() {
 
 /// In JSON, the character U+0001 takes six bytes.
 #[test]
-fn values_that_grow_when_escaped_delay_no_other_client() {
+fn values_that_grow_when_escaped_are_sent_completely() {
     const VALUE_BYTES: usize = 600_000;
     let instance = Instance::new();
     let _server = instance.start();
@@ -201,6 +201,15 @@ fn values_that_grow_when_escaped_delay_no_other_client() {
         assert_eq!(length(&reader.request("GET", "/v2/keys/key", ""), "node"), Some(VALUE_BYTES));
     }
     assert_eq!(length(&put("\u{1}"), "prevNode"), Some(VALUE_BYTES));
+}
+
+/// In JSON, the character U+0001 takes six bytes.
+#[test]
+fn values_that_grow_when_escaped_delay_no_other_client() {
+    const VALUE_BYTES: usize = 600_000;
+    let instance = Instance::new();
+    let _server = instance.start();
+    assert_eq!(instance.request("PUT", "/v2/keys/key", &format!("value={}", "\u{1}".repeat(VALUE_BYTES))).status, 201);
     assert_eq!(instance.request("PUT", "/v2/keys/small", "value=1").status, 201);
     let read = |key: &str| instance.request("GET", &format!("/v2/keys/{key}"), "").body.len();
     assert_no_delay(&instance, || assert!(read("key") > 6 * VALUE_BYTES), || assert!(read("small") < VALUE_BYTES));

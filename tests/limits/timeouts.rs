@@ -3,11 +3,11 @@
 use ringd_testkit::{Client, Instance, form_head, wait_until};
 
 use crate::watchers::{indexes, open_sockets, read_until, watch};
-use crate::{is_skipped_over_http2, put, status};
+use crate::{put, status, translates_to_http2};
 
 #[test]
 fn incomplete_requests_get_status_408_after_their_timeout() {
-    if is_skipped_over_http2("incomplete_requests_get_status_408_after_their_timeout") {
+    if translates_to_http2() {
         return;
     }
     let instance = Instance::with_flags(&["--ringd-header-timeout", "1", "--ringd-body-timeout", "1"]);
@@ -29,7 +29,7 @@ fn incomplete_requests_get_status_408_after_their_timeout() {
 
 #[test]
 fn idle_connections_are_closed_unless_they_watch() {
-    if is_skipped_over_http2("idle_connections_are_closed_unless_they_watch") {
+    if translates_to_http2() {
         return;
     }
     // Long enough to send a request on one of the connections in time.
@@ -46,7 +46,7 @@ fn idle_connections_are_closed_unless_they_watch() {
 
 #[test]
 fn a_client_that_reads_no_responses_is_disconnected() {
-    if is_skipped_over_http2("a_client_that_reads_no_responses_is_disconnected") {
+    if translates_to_http2() {
         return;
     }
     const REQUESTS: usize = 40;

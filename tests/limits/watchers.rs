@@ -7,8 +7,8 @@ use std::net::TcpStream;
 use ringd_testkit::{Instance, PATIENCE, Server, wait_until};
 
 use crate::directories::request;
-use crate::is_skipped_over_http2;
 use crate::put;
+use crate::translates_to_http2;
 
 /// The number of sockets of a server. Files don't count, because the server opens and closes them in the background.
 pub fn open_sockets(server: &Server) -> usize {
@@ -57,7 +57,7 @@ fn assert_consecutive(indexes: &[u64]) {
 
 #[test]
 fn a_stream_ends_when_its_client_does_not_read() {
-    if is_skipped_over_http2("a_stream_ends_when_its_client_does_not_read") {
+    if translates_to_http2() {
         return;
     }
     // 52 MB of events, each with the new and the previous value: more than the socket buffers and the server's limit
@@ -130,7 +130,7 @@ fn all_watchers_get_an_event_and_disconnected_ones_are_removed() {
 
 #[test]
 fn a_disconnected_watcher_with_unread_requests_is_removed() {
-    if is_skipped_over_http2("a_disconnected_watcher_with_unread_requests_is_removed") {
+    if translates_to_http2() {
         return;
     }
     let instance = Instance::new();

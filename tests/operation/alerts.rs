@@ -3,13 +3,13 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::io::{ErrorKind, Seek as _, Write as _};
+use std::io::{Seek as _, Write as _};
 use std::path::Path;
 use std::process::Command;
 
 use regex::Regex;
 use ringd_testkit::authority::CertificateFiles;
-use ringd_testkit::{Instance, Server, free_port, skip, wait_until};
+use ringd_testkit::{Instance, Server, free_port, wait_until};
 use serde_json::{Value, json};
 
 use crate::{add_learner, samples};
@@ -21,15 +21,6 @@ const DASHBOARD: &str = "tools/packaging/monitoring/dashboard.json";
 
 fn read(file: &str) -> String {
     fs::read_to_string(Path::new(ROOT).join(file)).expect("a file of the repository")
-}
-
-/// Whether promtool is installed. If not, reports that `test` is skipped.
-fn has_promtool(test: &str) -> bool {
-    let is_missing = Command::new("promtool").arg("--version").output().is_err_and(|e| e.kind() == ErrorKind::NotFound);
-    if is_missing {
-        skip(test, "promtool is not installed");
-    }
-    !is_missing
 }
 
 /// Runs a command of promtool that must succeed.
@@ -71,10 +62,8 @@ fn used_member(files: &CertificateFiles) -> (Instance, Server) {
 
 #[test]
 fn the_alert_rules_pass_their_tests() {
-    if has_promtool("the_alert_rules_pass_their_tests") {
-        promtool(&["check", "rules", RULES]);
-        promtool(&["test", "rules", RULE_TESTS]);
-    }
+    promtool(&["check", "rules", RULES]);
+    promtool(&["test", "rules", RULE_TESTS]);
 }
 
 #[test]
@@ -118,9 +107,6 @@ fn a_member_exports_the_metrics_of_the_rules_the_dashboard_and_the_manual() {
 /// promtool evaluates the rules and the queries as if Prometheus had received the same metrics for an hour.
 #[test]
 fn the_rules_and_the_dashboard_work_with_the_metrics_of_a_member() {
-    if !has_promtool("the_rules_and_the_dashboard_work_with_the_metrics_of_a_member") {
-        return;
-    }
     let files = CertificateFiles::new();
     let (instance, _server) = used_member(&files);
 
@@ -149,9 +135,6 @@ fn the_rules_and_the_dashboard_work_with_the_metrics_of_a_member() {
 
 #[test]
 fn promtool_objects_only_to_names_that_come_from_etcd() {
-    if !has_promtool("promtool_objects_only_to_names_that_come_from_etcd") {
-        return;
-    }
     let files = CertificateFiles::new();
     let (instance, _server) = used_member(&files);
     let mut input = tempfile::tempfile().expect("a scratch file");

@@ -7,7 +7,7 @@ use std::process::Command;
 
 use base64::Engine as _;
 use ringd_testkit::authority::CertificateFiles;
-use ringd_testkit::{Client, Instance, Server, wait_for, without_settings};
+use ringd_testkit::{Client, Instance, Server, scratch, wait_for, without_settings};
 
 use crate::settings::ringd;
 
@@ -19,7 +19,7 @@ fn utf16(text: &str) -> Vec<u8> {
 /// The command line of a member whose settings are variables with Windows line ends.
 fn command(instance: &Instance, variables: &[(&str, &str)]) -> Command {
     let mut command = without_settings(Command::new(env!("CARGO_BIN_EXE_ringd")));
-    let (client, peer) = (instance.client_url() + "\r", instance.peer_url() + "\r");
+    let (client, peer) = (instance.client_url() + "\r", instance.peer_url.clone() + "\r");
     command.env("ETCD_LISTEN_CLIENT_URLS", &client).env("ETCD_ADVERTISE_CLIENT_URLS", &client);
     command.env("ETCD_LISTEN_PEER_URLS", &peer).env("ETCD_INITIAL_ADVERTISE_PEER_URLS", &peer);
     command.env("ETCD_HEARTBEAT_INTERVAL", "50\r").env("ETCD_INITIAL_CLUSTER", "\r");
@@ -78,7 +78,7 @@ fn password_files_may_have_a_byte_order_mark_and_line_ends() {
 
 #[test]
 fn configuration_files_may_be_utf8_or_have_a_byte_order_mark() {
-    let scratch = tempfile::tempdir().expect("a directory");
+    let scratch = scratch();
     let text = "name: a\r\nheartbeat-interval: 70\r\n";
     for bytes in [text.as_bytes().to_vec(), format!("\u{feff}{text}").into_bytes(), utf16(text)] {
         std::fs::write(scratch.path().join("f.yml"), &bytes).expect("a file");
@@ -99,7 +99,7 @@ fn configuration_files_may_be_utf8_or_have_a_byte_order_mark() {
 fn oversized_files_with_a_byte_order_mark_are_refused() {
     let text = format!("name: a\n#{}\nname: b\n", "x".repeat(1 << 20));
     for bytes in [format!("\u{feff}{text}").into_bytes(), utf16(&text)] {
-        let scratch = tempfile::tempdir().expect("a directory");
+        let scratch = scratch();
         std::fs::write(scratch.path().join("f.yml"), bytes).expect("a file");
         let result = ringd(scratch.path(), &["--check-config", "--config-file=f.yml"], &[]);
         let output = result.out + &result.err;
@@ -109,7 +109,7 @@ fn oversized_files_with_a_byte_order_mark_are_refused() {
 
 #[test]
 fn certificates_may_have_a_byte_order_mark_other_line_ends_and_indentation() {
-    let (files, scratch) = (CertificateFiles::new(), tempfile::tempdir().expect("a directory"));
+    let (files, scratch) = (CertificateFiles::new(), scratch());
     let dir = scratch.path();
     let write = |name: &str, change: &dyn Fn(String) -> String| {
         let text = std::fs::read_to_string(files.path(name)).expect("a file");
@@ -135,7 +135,7 @@ fn certificates_may_have_a_byte_order_mark_other_line_ends_and_indentation() {
 
 #[test]
 fn secret_files_with_invisible_characters_are_refused() {
-    let scratch = tempfile::tempdir().expect("a directory");
+    let scratch = scratch();
     let check = |secret: &[u8]| {
         let file: &Path = &scratch.path().join("secret");
         std::fs::write(file, secret).expect("a file");

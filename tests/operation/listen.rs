@@ -1,20 +1,19 @@
 //! The address families on which a server listens, compared with etcd, with and without IPv6, and on Unix sockets.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream};
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use ringd_testkit::{Instance, Server, build_program, free_port, skip, wait_for, without_settings};
+use ringd_testkit::{
+    Instance, Server, build_program, etcd_program, free_port, ringd_program, scratch, wait_for, without_settings,
+};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const LOOPBACKS: [IpAddr; 2] = [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)];
 const BOTH: [bool; 2] = [true, true];
 const IPV4: [bool; 2] = [true, false];
 const IPV6: [bool; 2] = [false, true];
-/// The exit code of `no_ipv6.py` if it can't disable IPv6.
-const UNSUPPORTED: i32 = 77;
-
 /// Whether the port accepts connections over IPv4, and over IPv6.
 fn accepts(port: u16) -> [bool; 2] {
     LOOPBACKS.map(|ip| TcpStream::connect_timeout(&SocketAddr::new(ip, port), CONNECT_TIMEOUT).is_ok())
@@ -44,11 +43,8 @@ fn start(command: Command, host: &str, dir: &Path, flags: &[&str]) -> (Server, O
 
 #[test]
 fn unspecified_addresses_listen_on_ipv4_and_ipv6_as_in_etcd() {
-    if TcpListener::bind((Ipv6Addr::LOCALHOST, 0)).is_err() {
-        return skip("unspecified_addresses_listen_on_ipv4_and_ipv6_as_in_etcd", "there is no IPv6");
-    }
-    let scratch = tempfile::tempdir().expect("a directory");
-    for (number, program) in crate::ringd_and_etcd().iter().enumerate() {
+    let scratch = scratch();
+    for (number, program) in [ringd_program(), etcd_program()].iter().enumerate() {
         for (host, expected) in
             [("0.0.0.0", BOTH), ("[::]", BOTH), ("127.0.0.1", IPV4), ("localhost", IPV4), ("[::1]", IPV6)]
         {
@@ -65,23 +61,14 @@ fn unspecified_addresses_listen_on_ipv4_and_ipv6_as_in_etcd() {
 
 #[test]
 fn without_ipv6_a_server_listens_on_ipv4() {
-    if !ringd_testkit::has_program("python3") {
-        return;
-    }
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/operation/no_ipv6.py");
     let without = |program: &Path| {
         let mut command = Command::new("python3");
         command.arg(script).arg(program);
         command
     };
-    match without(Path::new("true")).status() {
-        Ok(status) if status.code() != Some(UNSUPPORTED) => assert!(status.success(), "{status}"),
-        other => {
-            return skip("without_ipv6_a_server_listens_on_ipv4", &format!("IPv6 can't be disabled: {other:?}"));
-        }
-    }
-    let scratch = tempfile::tempdir().expect("a directory");
-    for (number, program) in crate::ringd_and_etcd().iter().enumerate() {
+    let scratch = scratch();
+    for (number, program) in [ringd_program(), etcd_program()].iter().enumerate() {
         for host in ["0.0.0.0", "[::]", "[::1]"] {
             let dir = scratch.path().join(format!("{number}-{host}"));
             let (server, ports) = start(without(program), host, &dir, &[]);
@@ -96,7 +83,7 @@ fn without_ipv6_a_server_listens_on_ipv4() {
 
 #[test]
 fn clients_reach_a_socket_file_with_an_absolute_path() {
-    let scratch = tempfile::tempdir().expect("a directory");
+    let scratch = scratch();
     let path = scratch.path().join("c.sock").display().to_string();
     let mut instance = Instance::new();
     instance.flags = vec![format!("--listen-client-urls={},unix://{path}", instance.server_url())];

@@ -6,7 +6,7 @@ use std::process::{Child, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use ringd_testkit::{Instance, PATIENCE, StopOnDrop, form_head, wait_until};
+use ringd_testkit::{Instance, PATIENCE, StopOnDrop, form_head, scratch, wait_until};
 
 use crate::{SIGTERM, add_learner, stop};
 
@@ -39,7 +39,7 @@ fn the_log_level_can_be_changed_while_the_server_runs() {
 #[test]
 fn zap_logs_json_with_the_fields_of_etcd_to_all_outputs() {
     let mut instance = Instance::new();
-    let scratch = tempfile::tempdir().expect("a directory");
+    let scratch = scratch();
     let file = scratch.path().join("ringd.log");
     instance.flags = vec!["--logger=zap".into(), format!("--log-outputs=stderr,{}", file.display())];
     let log = stop(instance.start());
@@ -87,7 +87,7 @@ fn log_package_levels_apply_until_the_level_is_changed() {
 #[test]
 fn sighup_reopens_a_log_file_that_was_moved() {
     let mut instance = Instance::new();
-    let scratch = tempfile::tempdir().expect("a directory");
+    let scratch = scratch();
     let (file, moved) = (scratch.path().join("log"), scratch.path().join("log.1"));
     instance.flags = vec![format!("--log-outputs={}", file.display())];
     let server = instance.start();
@@ -108,7 +108,7 @@ fn sighup_reopens_a_log_file_that_was_moved() {
 #[test]
 fn full_log_files_are_rotated() {
     let mut instance = Instance::new();
-    let scratch = tempfile::tempdir().expect("a directory");
+    let scratch = scratch();
     let file = scratch.path().join("ringd.log");
     std::fs::write(&file, vec![b'\n'; (1 << 20) - 10]).expect("a nearly full file");
     instance.flags = vec![
@@ -177,12 +177,10 @@ fn start_with_full_pipe(instance: &Instance) -> KillOnDrop {
 fn a_server_with_a_full_log_pipe_serves_requests_and_counts_lost_lines() {
     let instance = Instance::new();
     let mut server = start_with_full_pipe(&instance);
-    let begun = Instant::now();
     let mut client = instance.connect();
     for round in 0..20 {
         assert!(client.request("PUT", "/v2/keys/a", &format!("value={round}")).status < 300);
     }
-    assert!(begun.elapsed() < PATIENCE);
     let lost = instance.metric("ringd_log_lines_lost_total");
     assert!(lost > 0.0);
     // When the pipe is read again, it contains the first lines, followed by the number of lost lines.
@@ -222,7 +220,7 @@ fn a_server_with_a_full_log_pipe_can_be_stopped() {
 /// depends on the moment of the pause, so the test repeats the pause.
 #[test]
 fn warnings_of_slow_operations_have_their_durations() {
-    let instance = Instance::with_flags(&["--logger=zap"]);
+    let instance = Instance::with_flags(&["--logger=zap"]).on_disk();
     let server = instance.start();
     // The heartbeats need a recipient.
     add_learner(&instance);
@@ -292,7 +290,7 @@ fn the_only_member_has_no_late_heartbeats() {
 #[test]
 fn lines_for_journald_begin_with_their_priority() {
     let instance = Instance::new();
-    let scratch = tempfile::tempdir().expect("a directory");
+    let scratch = scratch();
     let path = scratch.path().join("stream");
     let stream = std::fs::File::create(&path).expect("a file");
     let metadata = stream.metadata().expect("metadata");

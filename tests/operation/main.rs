@@ -62,16 +62,6 @@ fn stop(mut server: Server) -> String {
     server.stderr()
 }
 
-/// ringd, and etcd for comparison if it is installed.
-fn ringd_and_etcd() -> Vec<std::path::PathBuf> {
-    let mut programs = vec![ringd_testkit::ringd_program()];
-    match ringd_testkit::etcd_program() {
-        Some(etcd) => programs.push(etcd),
-        None => ringd_testkit::skip("the comparison with etcd", "there is no etcd 3.4 on PATH"),
-    }
-    programs
-}
-
 #[test]
 fn the_log_of_a_start_has_the_lines_that_programs_wait_for() {
     let instance = Instance::new();

@@ -75,7 +75,7 @@ fn health_checks_respond_as_in_etcd_on_every_port() {
 fn without_a_quorum_livez_succeeds_and_readyz_fails() {
     let (instance, [metrics, _]) = with_metrics_ports();
     let mut command = instance.command();
-    let members = format!("default={},other=http://127.0.0.1:{}", instance.peer_url(), free_port());
+    let members = format!("default={},other=http://127.0.0.1:{}", instance.peer_url, free_port());
     let server = Server::spawn({
         command.args(["--initial-cluster", &members]);
         command

@@ -4,7 +4,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 
-use ringd_testkit::{Instance, Server, skip};
+use ringd_testkit::{Instance, Server};
 
 use crate::stop;
 
@@ -29,15 +29,8 @@ fn without_io_uring(instance: &Instance, error: &str) -> Command {
     wrap("python3", &[wrapper, error], &instance.command())
 }
 
-fn has_python() -> bool {
-    Command::new("python3").arg("--version").output().is_ok_and(|output| output.status.success())
-}
-
 #[test]
 fn without_io_uring_the_server_uses_epoll_and_loses_no_writes() {
-    if !has_python() {
-        return skip("without_io_uring_the_server_uses_epoll_and_loses_no_writes", "no python3");
-    }
     for error in ["EPERM", "ENOSYS"] {
         let instance = Instance::new();
         let server = instance.started(Server::spawn(without_io_uring(&instance, error)));
@@ -62,9 +55,6 @@ fn without_io_uring_the_server_uses_epoll_and_loses_no_writes() {
 
 #[test]
 fn ring_io_uring_ends_the_start_where_io_uring_is_missing() {
-    if !has_python() {
-        return skip("ring_io_uring_ends_the_start_where_io_uring_is_missing", "no python3");
-    }
     let instance = Instance::with_flags(&["--ringd-ring=io_uring"]);
     let mut server = Server::spawn(without_io_uring(&instance, "EPERM"));
     assert_eq!(server.wait_for_exit().code(), Some(1));
@@ -83,9 +73,6 @@ fn ring_epoll_uses_epoll_where_io_uring_exists() {
 /// 64 KiB is the limit of containers in older versions of Docker.
 #[test]
 fn the_server_starts_with_64_kib_of_lockable_memory() {
-    if !rustix::process::geteuid().is_root() {
-        return skip("the_server_starts_with_64_kib_of_lockable_memory", "needs root to become another user");
-    }
     // The other user needs access to the program and its data.
     let scratch = tempfile::Builder::new().tempdir_in("/tmp").expect("a directory");
     std::fs::set_permissions(scratch.path(), std::fs::Permissions::from_mode(0o777)).expect("a directory of this user");
@@ -103,4 +90,12 @@ fn the_server_starts_with_64_kib_of_lockable_memory() {
     let mut client = instance.connect();
     assert_eq!(client.request("PUT", "/v2/keys/a", "value=1").status, 201);
     stop(server);
+}
+
+/// Where io_uring is missing, the unit tests of the rings can't compare them with it.
+#[test]
+fn by_default_the_server_uses_io_uring() {
+    let instance = Instance::new();
+    let _server = instance.start();
+    assert_eq!(instance.metric("ringd_ring{kind=\"io_uring\"}"), 1.0);
 }

@@ -4,6 +4,7 @@ use std::process::Command;
 
 use base64::Engine as _;
 use ringd_storage::payload::FormatLevel;
+use ringd_testkit::cluster::Cluster;
 use ringd_testkit::{Client, HttpResponse, Instance, Server, wait_for, wait_until};
 use serde_json::{Value, json};
 
@@ -122,12 +123,14 @@ fn a_root_password_enables_auth_for_existing_data_at_each_start() {
 
 #[test]
 fn three_members_can_have_the_same_root_password() {
-    let scratch = tempfile::tempdir().expect("a directory");
-    let mut instances = ["a", "b", "c"].map(|name| Instance::named(name, scratch.path()));
-    let cluster = instances.each_ref().map(|instance| format!("{}={}", instance.name, instance.peer_url())).join(",");
-    instances.iter_mut().for_each(|instance| instance.flags = vec![format!("--initial-cluster={cluster}")]);
-    let servers = instances.each_ref().map(|instance| spawn(instance.command(), "s3cret"));
-    for (instance, server) in instances.iter().zip(&servers) {
+    let mut cluster = Cluster::new(3, &[]);
+    for member in 0..3 {
+        let mut command = cluster.command(member, &cluster.initial(&[0, 1, 2]));
+        command.env("ETCD_ROOT_PASSWORD", "s3cret");
+        cluster.spawn_command(member, command);
+    }
+    let (instances, servers) = (&cluster.nodes, [0, 1, 2].map(|member| cluster.server(member)));
+    for (instance, server) in instances.iter().zip(servers) {
         wait_until_ready(instance, server);
         let (guest, root) = statuses(instance, "s3cret");
         assert!(guest == 401 && matches!(root, 200 | 201), "{guest} {root}: {}", server.stderr());
@@ -137,7 +140,7 @@ fn three_members_can_have_the_same_root_password() {
     // Root is one account, whichever member has created it.
     servers[0].wait_for_log(&format!("all members support format level {}", FormatLevel::CURRENT));
     let has_only = |new: &str, old: &str| {
-        for instance in &instances {
+        for instance in instances {
             assert_eq!((accepted(instance, new), accepted(instance, old)), ((true, true), (false, false)));
         }
     };

@@ -7,7 +7,7 @@ use std::process::Command;
 
 use ringd::config::flags::{self, FLAGS, FlagGroup, FlagKind, FlagStatus, IGNORED};
 use ringd_testkit::authority::CertificateFiles;
-use ringd_testkit::{Instance, Server, etcd_program, free_port, skip, wait_for, without_settings};
+use ringd_testkit::{Instance, Server, etcd_program, free_port, scratch, wait_for, without_settings};
 use serde_json::json;
 
 /// The flags in the output of `etcd --help` of version 3.4.23, with their defaults.
@@ -58,7 +58,6 @@ fn etcd_flags(list: &str) -> BTreeMap<&str, &str> {
 fn every_flag_of_etcd_is_supported_or_has_a_reason() {
     let listed = etcd_flags(ETCD_FLAGS);
     assert!(listed.len() >= 80, "{}", listed.len());
-    let scratch = tempfile::tempdir().expect("a directory");
     for (name, default) in &listed {
         let flag = flags::find(name).unwrap_or_else(|| panic!("--{name} is not in the table"));
         assert_eq!(flag.variable(), Some(format!("ETCD_{}", name.to_uppercase().replace('-', "_"))));
@@ -75,12 +74,12 @@ fn every_flag_of_etcd_is_supported_or_has_a_reason() {
     {
         assert!(flags::find(name).is_some(), "{name}");
     }
-    if etcd_program().is_none() {
-        skip("every_flag_of_etcd_is_supported_or_has_a_reason (with etcd)", "there is no etcd 3.4 on PATH");
-    } else {
-        let help = run("etcd", scratch.path(), &["--help"], &[]);
-        assert_eq!(etcd_flags(&(help.out + &help.err)), listed, "tests/operation/etcd-flags.txt");
-    }
+}
+
+#[test]
+fn the_list_of_flags_is_that_of_etcd() {
+    let help = run(etcd_program().to_str().expect("UTF-8"), scratch().path(), &["--help"], &[]);
+    assert_eq!(etcd_flags(&(help.out + &help.err)), etcd_flags(ETCD_FLAGS), "tests/operation/etcd-flags.txt");
 }
 
 /// The error message, without the prefix of log lines, and with the name of the program replaced.
@@ -95,10 +94,7 @@ fn error_message(result: &RunResult) -> String {
 
 #[test]
 fn invalid_settings_get_the_errors_of_etcd() {
-    if etcd_program().is_none() {
-        return skip("invalid_settings_get_the_errors_of_etcd", "there is no etcd 3.4 on PATH");
-    }
-    let scratch = tempfile::tempdir().expect("a directory");
+    let scratch = scratch();
     std::fs::write(scratch.path().join("slow.yml"), "heartbeat-interval: 500\n").expect("a file");
     let none: &[(&str, &str)] = &[];
     for (args, variables) in [
@@ -140,7 +136,7 @@ fn invalid_settings_get_the_errors_of_etcd() {
 #[test]
 fn a_configuration_file_replaces_flags_and_variables() {
     let instance = Instance::new();
-    let scratch = tempfile::tempdir().expect("a directory");
+    let scratch = scratch();
     let file = scratch.path().join("ringd.yml");
     let (client, peer) = (instance.client_port, instance.peer_port);
     let text = format!(
@@ -172,7 +168,7 @@ fn a_configuration_file_replaces_flags_and_variables() {
 
 #[test]
 fn the_sample_file_of_etcd_is_valid() {
-    let scratch = tempfile::tempdir().expect("a directory");
+    let scratch = scratch();
     let sample = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/operation/etcd.conf.yml");
     let result = ringd(scratch.path(), &["--check-config", "--config-file", sample], &[]);
     assert_eq!((result.code, result.err.as_str()), (Some(0), ""), "{}", result.out);
@@ -184,7 +180,7 @@ fn the_sample_file_of_etcd_is_valid() {
 
 #[test]
 fn check_config_finds_errors_of_a_start_and_writes_nothing() {
-    let scratch = tempfile::tempdir().expect("a directory");
+    let scratch = scratch();
     let files = CertificateFiles::new();
     let dir = scratch.path();
     std::fs::write(dir.join("a-file"), "").expect("a file");
@@ -281,7 +277,7 @@ fn listing(dir: &Path) -> Vec<String> {
 
 #[test]
 fn manual_pages_and_completions_list_all_flags() {
-    let scratch = tempfile::tempdir().expect("a directory");
+    let scratch = scratch();
     let page = ringd(scratch.path(), &["--markdown"], &[]).out;
     let stored = include_str!("../../tools/manual/src/settings.md");
     assert!(page == stored, "run `cargo run -- --markdown > tools/manual/src/settings.md`");
@@ -309,42 +305,39 @@ fn manual_pages_and_completions_list_all_flags() {
 /// The name that the settings of the following tests give to the member.
 const NAME: &str = "odd";
 
-/// Checks that ringd, and etcd if it is installed, start with unusual settings and have the name [`NAME`]. `configure`
+/// Checks that a server starts with unusual settings and has the name [`NAME`]. `configure`
 /// sets flags or variables of the command. The data directory and the URLs are flags, unless `configure` returns a
 /// function, which receives them as lines of YAML and returns a configuration file.
-fn check_start(configure: impl Fn(&mut Command, &Path) -> Option<fn(&str) -> String>) {
-    for program in crate::ringd_and_etcd() {
-        let scratch = tempfile::tempdir().expect("a directory");
-        let (client, peer) = (free_port(), free_port());
-        let lines = [
-            ("data-dir", scratch.path().join("data").display().to_string()),
-            ("listen-client-urls", format!("http://127.0.0.1:{client}")),
-            ("advertise-client-urls", format!("http://127.0.0.1:{client}")),
-            ("listen-peer-urls", format!("http://127.0.0.1:{peer}")),
-            ("enable-v2", "true".to_owned()),
-        ];
-        let mut command = without_settings(Command::new(&program));
-        if let Some(file) = configure(&mut command, scratch.path()) {
-            let lines: String = lines.iter().map(|(key, value)| format!("{key}: {value}\n")).collect();
-            let path = scratch.path().join("odd.yml");
-            std::fs::write(&path, file(&lines)).expect("a file");
-            command.arg("--config-file").arg(path);
-        } else {
-            command.args(lines.iter().map(|(key, value)| format!("--{key}={value}")));
-        }
-        let server = Server::spawn(command);
-        let members = wait_for(&format!("{} to serve", program.display()), || {
-            assert!(!server.has_exited(), "{}: {}", program.display(), server.stderr());
-            let response = ringd_testkit::Client::open(client).ok()?.try_request("GET", "/v2/members", "").ok()?;
-            (response.status == 200).then(|| response.json())
-        });
-        assert_eq!(members["members"][0]["name"], NAME, "{}", program.display());
+fn check_start(program: &Path, configure: impl Fn(&mut Command, &Path) -> Option<fn(&str) -> String>) {
+    let scratch = scratch();
+    let (client, peer) = (free_port(), free_port());
+    let lines = [
+        ("data-dir", scratch.path().join("data").display().to_string()),
+        ("listen-client-urls", format!("http://127.0.0.1:{client}")),
+        ("advertise-client-urls", format!("http://127.0.0.1:{client}")),
+        ("listen-peer-urls", format!("http://127.0.0.1:{peer}")),
+        ("enable-v2", "true".to_owned()),
+    ];
+    let mut command = without_settings(Command::new(program));
+    if let Some(file) = configure(&mut command, scratch.path()) {
+        let lines: String = lines.iter().map(|(key, value)| format!("{key}: {value}\n")).collect();
+        let path = scratch.path().join("odd.yml");
+        std::fs::write(&path, file(&lines)).expect("a file");
+        command.arg("--config-file").arg(path);
+    } else {
+        command.args(lines.iter().map(|(key, value)| format!("--{key}={value}")));
     }
+    let server = Server::spawn(command);
+    let members = wait_for(&format!("{} to serve", program.display()), || {
+        assert!(!server.has_exited(), "{}: {}", program.display(), server.stderr());
+        let response = ringd_testkit::Client::open(client).ok()?.try_request("GET", "/v2/members", "").ok()?;
+        (response.status == 200).then(|| response.json())
+    });
+    assert_eq!(members["members"][0]["name"], NAME, "{}", program.display());
 }
 
-#[test]
-fn undocumented_flags_of_etcd_are_accepted() {
-    check_start(|command, _| {
+fn start_with_undocumented_flags(program: &Path) {
+    check_start(program, |command, _| {
         command.args(IGNORED.iter().map(|name| format!("--{name}=1")));
         command.args(["--log-output=stderr", "--quota-backend-bytes=-1", "--unsafe-no-fsync", "--metrics=x", "--name"]);
         command.arg(NAME);
@@ -352,9 +345,8 @@ fn undocumented_flags_of_etcd_are_accepted() {
     });
 }
 
-#[test]
-fn files_with_repeated_keys_and_several_documents_are_accepted() {
-    check_start(|_, _| {
+fn start_with_repeated_keys_and_several_documents(program: &Path) {
+    check_start(program, |_, _| {
         Some(|lines| {
             format!(
                 "name: a\nheartbeat-interval: x\nname: {NAME}\n{lines}heartbeat-interval: 50\n---\nname: b\n[ : ]]\n"
@@ -363,9 +355,8 @@ fn files_with_repeated_keys_and_several_documents_are_accepted() {
     });
 }
 
-#[test]
-fn a_file_needs_no_advertised_urls_and_can_repeat_the_default_cluster() {
-    check_start(|_, _| {
+fn start_with_the_default_cluster_and_no_advertised_urls(program: &Path) {
+    check_start(program, |_, _| {
         Some(|lines| {
             let lines: Vec<&str> = lines.lines().filter(|line| !line.starts_with("advertise")).collect();
             format!("name: {NAME}\ninitial-cluster: default=http://localhost:2380\n{}\n", lines.join("\n"))
@@ -373,9 +364,8 @@ fn a_file_needs_no_advertised_urls_and_can_repeat_the_default_cluster() {
     });
 }
 
-#[test]
-fn a_large_request_limit_and_unused_tls_files_are_accepted() {
-    check_start(|command, _| {
+fn start_with_a_large_request_limit_and_unused_tls_files(program: &Path) {
+    check_start(program, |command, _| {
         command.args(["--name", NAME, "--max-request-bytes=104857600", "--cert-file=none.crt", "--key-file=none.key"]);
         None
     });
@@ -383,7 +373,7 @@ fn a_large_request_limit_and_unused_tls_files_are_accepted() {
 
 #[test]
 fn under_the_name_etcd_the_version_begins_with_the_line_of_etcd() {
-    let scratch = tempfile::tempdir().expect("a directory");
+    let scratch = scratch();
     let link = scratch.path().join("etcd");
     std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_ringd"), &link).expect("a link");
 
@@ -395,9 +385,8 @@ fn under_the_name_etcd_the_version_begins_with_the_line_of_etcd() {
 
 /// systemd doesn't support comments after values: it reads `ETCD_INITIAL_CLUSTER_TOKEN=a # b` as `a # b`, and
 /// `ETCD_WAL_DIR="x" # c` as `x# c`.
-#[test]
-fn variables_with_comments_or_without_values_are_accepted() {
-    check_start(|command, scratch| {
+fn start_with_comments_and_empty_variables(program: &Path) {
+    check_start(program, |command, scratch| {
         command.envs([("ETCD_NAME", NAME), ("ETCD_INITIAL_CLUSTER_TOKEN", "a # b"), ("ETCD_CORS", "")]);
         command.env("ETCD_WAL_DIR", scratch.join("x# c")).env("ETCD_SNAPSHOT", "1");
         None
@@ -432,12 +421,12 @@ fn later_file(settings: &[(&str, String, &str)]) -> String {
 fn all_settings_of_later_versions_of_etcd_start_ringd() {
     let files = CertificateFiles::new();
     for source in ["flags", "variables", "a file"] {
-        let scratch = tempfile::tempdir().expect("a directory");
+        let scratch = scratch();
         let instance = Instance::at(&scratch.path().join("data"));
         let url = || format!("http://127.0.0.1:{}", free_port());
         let mut placeholders = vec![
             ("{client}", instance.client_url()),
-            ("{peer}", instance.peer_url()),
+            ("{peer}", instance.peer_url.clone()),
             ("{http}", url()),
             ("{metrics}", url()),
             ("{dir}", scratch.path().display().to_string()),
@@ -473,4 +462,23 @@ fn all_settings_of_later_versions_of_etcd_start_ringd() {
             }
         }
     }
+}
+
+/// Starts ringd or etcd with each kind of unusual settings.
+fn check_unusual_settings(program: &Path) {
+    start_with_undocumented_flags(program);
+    start_with_repeated_keys_and_several_documents(program);
+    start_with_the_default_cluster_and_no_advertised_urls(program);
+    start_with_a_large_request_limit_and_unused_tls_files(program);
+    start_with_comments_and_empty_variables(program);
+}
+
+#[test]
+fn unusual_settings_are_accepted() {
+    check_unusual_settings(&ringd_testkit::ringd_program());
+}
+
+#[test]
+fn etcd_accepts_the_same_unusual_settings() {
+    check_unusual_settings(&etcd_program());
 }

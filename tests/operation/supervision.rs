@@ -4,7 +4,7 @@ use std::os::unix::net::UnixDatagram;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use ringd_testkit::{Instance, PATIENCE, Server, free_port, skip};
+use ringd_testkit::{Instance, PATIENCE, Server, free_port, scratch};
 
 use crate::{SIGTERM, samples};
 
@@ -13,7 +13,7 @@ const SIGSTOP: i32 = 19;
 
 /// Starts a server with a notification socket, and with a watchdog interval of two seconds if `watchdog` is set.
 fn spawn_supervised(instance: &Instance, watchdog: bool) -> (Server, UnixDatagram, tempfile::TempDir) {
-    let dir = tempfile::tempdir().expect("a directory");
+    let dir = scratch();
     let path = dir.path().join("notify");
     let socket = UnixDatagram::bind(&path).expect("a socket");
     socket.set_read_timeout(Some(PATIENCE)).expect("a timeout");
@@ -69,7 +69,7 @@ fn systemd_is_notified_of_start_watchdog_and_stop() {
 #[test]
 fn a_member_without_its_cluster_is_not_reported_as_ready() {
     let mut instance = Instance::new();
-    let members = format!("default={},other=http://127.0.0.1:{}", instance.peer_url(), free_port());
+    let members = format!("default={},other=http://127.0.0.1:{}", instance.peer_url, free_port());
     instance.flags.push(format!("--initial-cluster={members}"));
     let (server, socket, _dir) = spawn_supervised(&instance, false);
     let before = receive_until(&socket, "STATUS=waiting for the cluster");
@@ -87,9 +87,6 @@ fn the_server_needs_only_its_own_process_in_proc() {
         confined.args(["--mount", "sh", "-c", MOUNT_PROC]).arg(command.get_program()).args(command.get_args());
         confined
     };
-    if !confined(&Command::new("true")).output().is_ok_and(|tried| tried.status.success()) {
-        return skip("the_server_needs_only_its_own_process_in_proc", "needs permission to mount");
-    }
     let mut check = Command::new(env!("CARGO_BIN_EXE_ringd"));
     check.args(["--check-config", "--data-dir", "none"]);
     let output = |mut command: Command| {

@@ -5,9 +5,8 @@ use std::net::{Shutdown, TcpListener, TcpStream};
 use std::path::Path;
 use std::process::Command;
 
-use ringd_testkit::{Instance, PATIENCE, Server, wait_until};
-
-use crate::Upstream;
+use ringd_testkit::cluster::Cluster;
+use ringd_testkit::{Instance, PATIENCE, Server, scratch, wait_until};
 
 /// Starts a gateway at the client port of the instance, and waits until it serves.
 fn gateway(instance: &Instance, endpoints: &str, flags: &[&str]) -> Server {
@@ -21,10 +20,10 @@ fn gateway(instance: &Instance, endpoints: &str, flags: &[&str]) -> Server {
 
 #[test]
 fn connections_are_distributed_to_running_members() {
-    let scratch = tempfile::tempdir().expect("a scratch directory");
-    let mut upstream = Upstream::ringd(&["a", "b"], scratch.path());
+    let scratch = scratch();
+    let mut upstream = Cluster::new(2, &[]).started();
     let instance = Instance::named("gateway", scratch.path());
-    let endpoints: Vec<String> = upstream.instances.iter().map(Instance::client_url).collect();
+    let endpoints: Vec<String> = upstream.nodes.iter().map(|node| node.client_url()).collect();
     let mut server = gateway(&instance, &endpoints.join(","), &["--retry-delay=200ms"]);
     let names = || {
         let mut reported: Vec<String> = (0..2)
@@ -33,7 +32,7 @@ fn connections_are_distributed_to_running_members() {
         reported.sort();
         reported
     };
-    wait_until("connections to both members in turn", || names() == ["a", "b"]);
+    wait_until("connections to both members in turn", || names() == ["m0", "m1"]);
 
     // A value that is larger than the buffers passes in both directions of one connection.
     let big = "x".repeat(3_000_000);
@@ -51,24 +50,25 @@ fn connections_are_distributed_to_running_members() {
     client.read_to_string(&mut reported).expect("an answer and its end");
     assert!(reported.starts_with("HTTP/1.0 200 OK"), "{reported}");
 
-    let endpoint = upstream.instances[0].client_url().replace("http://", "");
+    let endpoint = upstream.nodes[0].client_url().replace("http://", "");
+    upstream.move_leader(1);
     upstream.kill(0);
     // New connections go to the other member.
     for _ in 0..4 {
-        assert_eq!(instance.request("GET", "/v2/stats/self", "").json()["name"], "b");
+        assert_eq!(instance.request("GET", "/v2/stats/self", "").json()["name"], "m1");
     }
     server.wait_for_log(&format!("deactivated endpoint {endpoint}"));
-    let member = upstream.instances[0].ringd(&[]);
-    upstream.instances[0].wait_until_served(&member);
+    upstream.restart(0);
+    upstream.wait_until_served(0);
     server.wait_for_log(&format!("activated {endpoint}"));
-    wait_until("connections to both members", || names() == ["a", "b"]);
+    wait_until("connections to both members", || names() == ["m0", "m1"]);
     server.signal(15);
     server.wait_for_exit();
 }
 
 #[test]
 fn members_that_have_all_failed_are_still_tried() {
-    let scratch = tempfile::tempdir().expect("a scratch directory");
+    let scratch = scratch();
     let members = ["a", "b"].map(|name| Instance::named(name, scratch.path()));
     let instance = Instance::named("gateway", scratch.path());
     let server = gateway(&instance, &members.each_ref().map(Instance::client_url).join(","), &["--retry-delay=1h"]);
@@ -85,7 +85,7 @@ fn members_that_have_all_failed_are_still_tried() {
 fn a_client_that_is_still_sending_receives_the_response() {
     // More than the buffers of the sockets hold.
     const REQUEST_BYTES: usize = 32 << 20;
-    let scratch = tempfile::tempdir().expect("a scratch directory");
+    let scratch = scratch();
     let instance = Instance::named("gateway", scratch.path());
     let member = TcpListener::bind("127.0.0.1:0").expect("a listener");
     let address = member.local_addr().expect("an address").to_string();
@@ -103,7 +103,7 @@ fn a_client_that_is_still_sending_receives_the_response() {
 
 #[test]
 fn without_members_connections_are_closed() {
-    let scratch = tempfile::tempdir().expect("a scratch directory");
+    let scratch = scratch();
     let instance = Instance::named("gateway", scratch.path());
     let _server = gateway(&instance, &format!("127.0.0.1:{}", instance.peer_port), &[]);
     let mut client = TcpStream::connect(("127.0.0.1", instance.client_port)).expect("a connection");

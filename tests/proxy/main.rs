@@ -9,56 +9,10 @@ use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::time::Duration;
 
-use ringd_testkit::{Instance, Server, etcd_program, free_port, skip, wait_for, wait_until};
+use ringd_testkit::{Instance, Server, etcd_program, free_port, scratch, wait_for, wait_until};
 
 use fake::{Behavior, FakeMember};
-
-/// The value of `--initial-cluster` for these members.
-fn initial_cluster(instances: &[Instance]) -> String {
-    let pairs = instances.iter().map(|instance| format!("{}={}", instance.name, instance.peer_url()));
-    pairs.collect::<Vec<_>>().join(",")
-}
-
-/// A running cluster behind a proxy.
-struct Upstream {
-    instances: Vec<Instance>,
-    servers: Vec<Option<Server>>,
-}
-
-impl Upstream {
-    fn prepare(names: &[&str], scratch: &Path) -> (Vec<Instance>, String) {
-        let instances: Vec<Instance> = names.iter().map(|name| Instance::named(name, scratch)).collect();
-        let initial = initial_cluster(&instances);
-        (instances, initial)
-    }
-
-    fn started(instances: Vec<Instance>, servers: Vec<Server>) -> Self {
-        instances.iter().zip(&servers).for_each(|(instance, server)| instance.wait_until_served(server));
-        Self { instances, servers: servers.into_iter().map(Some).collect() }
-    }
-
-    fn ringd(names: &[&str], scratch: &Path) -> Self {
-        let (instances, initial) = Self::prepare(names, scratch);
-        let servers = instances.iter().map(|instance| instance.ringd(&["--initial-cluster", &initial])).collect();
-        Self::started(instances, servers)
-    }
-
-    fn etcd(names: &[&str], scratch: &Path) -> Option<Self> {
-        let program = etcd_program()?;
-        let (instances, initial) = Self::prepare(names, scratch);
-        let servers =
-            instances.iter().map(|instance| instance.etcd(&program, &["--initial-cluster", &initial])).collect();
-        Some(Self::started(instances, servers))
-    }
-
-    fn initial(&self) -> String {
-        initial_cluster(&self.instances)
-    }
-
-    fn kill(&mut self, member: usize) {
-        self.servers[member].take().expect("the member is running").kill();
-    }
-}
+use ringd_testkit::cluster::Cluster;
 
 /// Starts a proxy and waits until it knows its endpoints.
 fn proxy(name: &str, scratch: &Path, initial: &str, flags: &[&str]) -> (Instance, Server) {
@@ -75,18 +29,19 @@ fn endpoints(instance: &Instance) -> Vec<String> {
     reported["endpoints"].as_array().expect("a list").iter().filter_map(|url| url.as_str().map(str::to_owned)).collect()
 }
 
-fn check_requests(upstream: &Upstream, scratch: &Path) {
+fn check_requests(upstream: &Cluster, scratch: &Path) {
     let metrics_port = free_port();
     let metrics_url = format!("http://127.0.0.1:{metrics_port}");
-    let (instance, server) = proxy("proxy", scratch, &upstream.initial(), &["--listen-metrics-urls", &metrics_url]);
+    let (instance, server) =
+        proxy("proxy", scratch, &upstream.initial(&upstream.all()), &["--listen-metrics-urls", &metrics_url]);
     assert!(server.stderr().contains("proxy: this proxy supports v2 API only!"));
     // The proxy of etcd 3.4.23 doesn't open the metrics port either, but logs no warning.
     server.wait_for_log("proxy: ignored --listen-metrics-urls");
     assert!(TcpStream::connect(("127.0.0.1", metrics_port)).is_err());
     assert!(!instance.data_dir.join("member").exists());
     let file = std::fs::read_to_string(instance.data_dir.join("proxy/cluster")).expect("etcd's file");
-    assert_eq!(file, format!("{{\"PeerURLs\":[\"{}\"]}}", upstream.instances[0].peer_url()));
-    assert_eq!(endpoints(&instance), [upstream.instances[0].client_url()]);
+    assert_eq!(file, format!("{{\"PeerURLs\":[\"{}\"]}}", upstream.nodes[0].peer_url));
+    assert_eq!(endpoints(&instance), [upstream.nodes[0].client_url()]);
 
     let created = instance.request("PUT", "/v2/keys/a", "value=1");
     assert_eq!((created.status, created.json()["node"]["value"].as_str()), (201, Some("1")));
@@ -94,7 +49,7 @@ fn check_requests(upstream: &Upstream, scratch: &Path) {
     let origins = created.head.lines().filter(|line| line.starts_with("Access-Control-Allow-Origin:")).count();
     assert_eq!(origins, 1, "{}", created.head);
     assert_eq!(instance.request("GET", "/v2/keys/a?quorum=true", "").json()["node"]["value"], "1");
-    assert_eq!(upstream.instances[0].request("GET", "/v2/keys/a", "").json()["node"]["value"], "1");
+    assert_eq!(upstream.nodes[0].request("GET", "/v2/keys/a", "").json()["node"]["value"], "1");
     assert_eq!(instance.request("PUT", "/v2/keys/a?prevValue=2", "value=3").status, 412);
     assert_eq!(instance.request("GET", "/v2/keys/none", "").status, 404);
     assert_eq!(instance.request("DELETE", "/v2/keys/a", "").status, 200);
@@ -129,15 +84,15 @@ fn check_requests(upstream: &Upstream, scratch: &Path) {
     server.kill();
 }
 
-fn check_watches(upstream: &Upstream, scratch: &Path) {
-    let (instance, server) = proxy("watcher", scratch, &upstream.initial(), &[]);
+fn check_watches(upstream: &Cluster, scratch: &Path) {
+    let (instance, server) = proxy("watcher", scratch, &upstream.initial(&upstream.all()), &[]);
     let watchers = || {
-        let text = String::from_utf8(upstream.instances[0].request("GET", "/metrics", "").body).expect("text");
+        let text = String::from_utf8(upstream.nodes[0].request("GET", "/metrics", "").body).expect("text");
         let line = text.lines().find_map(|line| line.strip_prefix("etcd_debugging_store_watchers "))?;
         line.parse::<u64>().ok()
     };
     let put = |value: u64| {
-        let created = upstream.instances[0].request("PUT", "/v2/keys/w", &format!("value={value}"));
+        let created = upstream.nodes[0].request("PUT", "/v2/keys/w", &format!("value={value}"));
         assert!(created.status < 300, "{created:?}");
     };
     // A watch for one event.
@@ -170,22 +125,22 @@ fn check_watches(upstream: &Upstream, scratch: &Path) {
     server.kill();
 }
 
-fn check_readonly(upstream: &Upstream, scratch: &Path) {
-    let (instance, server) = proxy("readonly", scratch, &upstream.initial(), &["--proxy", "readonly"]);
+fn check_readonly(upstream: &Cluster, scratch: &Path) {
+    let (instance, server) = proxy("readonly", scratch, &upstream.initial(&upstream.all()), &["--proxy", "readonly"]);
     for method in ["PUT", "POST", "DELETE", "OPTIONS", "HEAD"] {
         let refused = instance.connect().request(method, "/v2/keys/ro", "");
         assert_eq!((refused.status, refused.body.len()), (501, 0), "{method}");
     }
     assert_eq!(instance.request("GET", "/v2/keys/?quorum=true", "").status, 200);
     assert_eq!(instance.request("GET", "/v2/config/local/proxy", "").status, 200);
-    assert_eq!(upstream.instances[0].request("GET", "/v2/keys/ro", "").status, 404);
+    assert_eq!(upstream.nodes[0].request("GET", "/v2/keys/ro", "").status, 404);
     server.kill();
 }
 
 #[test]
 fn a_proxy_of_ringd_forwards_requests_and_watches() {
-    let scratch = tempfile::tempdir().expect("a scratch directory");
-    let upstream = Upstream::ringd(&["m"], scratch.path());
+    let scratch = scratch();
+    let upstream = Cluster::new(1, &[]).started();
     check_requests(&upstream, scratch.path());
     check_watches(&upstream, scratch.path());
     check_readonly(&upstream, scratch.path());
@@ -193,10 +148,10 @@ fn a_proxy_of_ringd_forwards_requests_and_watches() {
 
 #[test]
 fn a_proxy_of_etcd_forwards_requests_and_watches() {
-    let scratch = tempfile::tempdir().expect("a scratch directory");
-    let Some(upstream) = Upstream::etcd(&["m"], scratch.path()) else {
-        return skip("a_proxy_of_etcd_forwards_requests_and_watches", "there is no etcd 3.4 on PATH");
-    };
+    let scratch = scratch();
+    let mut upstream = Cluster::new(1, &["--enable-v2"]).with_elections();
+    upstream.nodes[0].program = etcd_program();
+    upstream.bootstrap(&[0]);
     check_requests(&upstream, scratch.path());
     check_watches(&upstream, scratch.path());
     check_readonly(&upstream, scratch.path());
@@ -204,13 +159,11 @@ fn a_proxy_of_etcd_forwards_requests_and_watches() {
 
 #[test]
 fn etcd_can_be_a_proxy_of_ringd() {
-    let scratch = tempfile::tempdir().expect("a scratch directory");
-    let Some(program) = etcd_program() else {
-        return skip("etcd_can_be_a_proxy_of_ringd", "there is no etcd 3.4 on PATH");
-    };
-    let upstream = Upstream::ringd(&["a", "b"], scratch.path());
+    let scratch = scratch();
+    let program = etcd_program();
+    let upstream = Cluster::new(2, &[]).started();
     let instance = Instance::named("etcd", scratch.path());
-    let server = instance.etcd(&program, &["--proxy", "on", "--initial-cluster", &upstream.initial()]);
+    let server = instance.etcd(&program, &["--proxy", "on", "--initial-cluster", &upstream.initial(&upstream.all())]);
     instance.wait_until_served(&server);
     assert_eq!(instance.request("PUT", "/v2/keys/a", "value=1").status, 201);
     assert_eq!(endpoints(&instance).len(), 2);
@@ -224,16 +177,17 @@ fn etcd_can_be_a_proxy_of_ringd() {
 
 #[test]
 fn requests_continue_with_the_next_member_when_one_dies() {
-    let scratch = tempfile::tempdir().expect("a scratch directory");
-    let mut upstream = Upstream::ringd(&["a", "b", "c"], scratch.path());
+    let scratch = scratch();
+    let mut upstream = Cluster::new(3, &[]).started();
     let flags = ["--proxy-failure-wait", "600000"];
-    let (instance, server) = proxy("proxy", scratch.path(), &upstream.initial(), &flags);
+    let (instance, server) = proxy("proxy", scratch.path(), &upstream.initial(&upstream.all()), &flags);
     let mut client = instance.connect();
     assert_eq!(client.request("PUT", "/v2/keys/a", "value=1").status, 201);
     let first = wait_for("an endpoint", || endpoints(&instance).into_iter().next());
-    let member = upstream.instances.iter().position(|instance| instance.client_url() == first).expect("a member");
+    let member = upstream.nodes.iter().position(|instance| instance.client_url() == first).expect("a member");
+    upstream.move_leader((member + 1) % 3);
     upstream.kill(member);
-    // The client keeps its connection. The cluster may need an election.
+    // The client keeps its connection.
     wait_until("a write without the first member", || {
         let response = client.request("PUT", "/v2/keys/a", "value=2");
         response.status < 300
@@ -246,16 +200,16 @@ fn requests_continue_with_the_next_member_when_one_dies() {
 
 #[test]
 fn a_failed_endpoint_is_used_again_after_proxy_failure_wait() {
-    let scratch = tempfile::tempdir().expect("a scratch directory");
-    let mut upstream = Upstream::ringd(&["m"], scratch.path());
+    let scratch = scratch();
+    let mut upstream = Cluster::new(1, &[]).started();
     let flags = ["--proxy-failure-wait", "400"];
-    let (instance, server) = proxy("proxy", scratch.path(), &upstream.initial(), &flags);
+    let (instance, server) = proxy("proxy", scratch.path(), &upstream.initial(&upstream.all()), &flags);
     upstream.kill(0);
     let refused = instance.request("GET", "/v2/keys/", "");
     assert_eq!(refused.status, 502);
     assert_eq!(refused.json()["message"], "httpproxy: unable to get response from 1 endpoint(s)");
-    let member = upstream.instances[0].ringd(&[]);
-    upstream.instances[0].wait_until_served(&member);
+    upstream.restart(0);
+    upstream.wait_until_served(0);
     wait_for("the endpoint to be back", || {
         instance.try_request("GET", "/v2/keys/?quorum=true", "").filter(|response| response.status == 200)
     });
@@ -264,37 +218,35 @@ fn a_failed_endpoint_is_used_again_after_proxy_failure_wait() {
 
 #[test]
 fn a_new_member_becomes_an_endpoint() {
-    let scratch = tempfile::tempdir().expect("a scratch directory");
-    let upstream = Upstream::ringd(&["a"], scratch.path());
+    let scratch = scratch();
+    let mut upstream = Cluster::new(1, &[]).started();
     let flags = ["--proxy-refresh-interval", "200"];
-    let (instance, server) = proxy("proxy", scratch.path(), &upstream.initial(), &flags);
-    let new_member = Instance::named("b", scratch.path());
-    let body = format!("{{\"peerURLs\":[\"{}\"]}}", new_member.peer_url());
-    let added = upstream.instances[0].connect().post_json("/v2/members", &body).expect("a response");
-    assert_eq!(added.status, 201);
-    let initial = format!("{},b={}", upstream.initial(), new_member.peer_url());
-    let joined = new_member.ringd(&["--initial-cluster", &initial, "--initial-cluster-state", "existing"]);
-    new_member.wait_until_served(&joined);
+    let (instance, server) = proxy("proxy", scratch.path(), &upstream.initial(&upstream.all()), &flags);
+    let new = upstream.prepare_node();
+    upstream.add(0, new);
+    upstream.spawn(new, &upstream.initial(&[0, new]), &["--initial-cluster-state=existing"]);
+    upstream.wait_until_served(new);
+    let new_member = &upstream.nodes[new];
     wait_until("both endpoints", || {
         let mut found = endpoints(&instance);
         found.sort();
-        let mut wanted = vec![upstream.instances[0].client_url(), new_member.client_url()];
+        let mut wanted = vec![upstream.nodes[0].client_url(), new_member.client_url()];
         wanted.sort();
         found == wanted
     });
     let file = wait_for("both in the file", || {
         let file = std::fs::read_to_string(instance.data_dir.join("proxy/cluster")).expect("the file");
-        file.contains(&new_member.peer_url()).then_some(file)
+        file.contains(&new_member.peer_url).then_some(file)
     });
-    assert!(file.contains(&upstream.instances[0].peer_url()), "{file}");
+    assert!(file.contains(&upstream.nodes[0].peer_url), "{file}");
     server.wait_for_log("proxy: updated peer urls in cluster file from");
 }
 
 #[test]
 fn a_proxy_starts_from_its_file_while_the_members_are_down() {
-    let scratch = tempfile::tempdir().expect("a scratch directory");
-    let mut upstream = Upstream::ringd(&["m"], scratch.path());
-    let (instance, first) = proxy("proxy", scratch.path(), &upstream.initial(), &[]);
+    let scratch = scratch();
+    let mut upstream = Cluster::new(1, &[]).started();
+    let (instance, first) = proxy("proxy", scratch.path(), &upstream.initial(&upstream.all()), &[]);
     assert_eq!(instance.request("PUT", "/v2/keys/a", "value=1").status, 201);
     first.kill();
     upstream.kill(0);
@@ -307,7 +259,7 @@ fn a_proxy_starts_from_its_file_while_the_members_are_down() {
     assert_eq!(refused.status, 503);
     assert_eq!(refused.body, b"{\"message\":\"httpproxy: zero endpoints currently available\"}");
     assert_eq!(instance.request("GET", "/v2/config/local/proxy", "").body, b"{\"endpoints\":[]}\n");
-    let _member = upstream.instances[0].ringd(&[]);
+    upstream.restart(0);
     wait_for("the member to be found", || {
         instance.try_request("GET", "/v2/keys/a", "").filter(|response| response.status == 200)
     });
@@ -318,7 +270,7 @@ fn a_proxy_starts_from_its_file_while_the_members_are_down() {
 
 #[test]
 fn a_directory_of_a_member_and_a_proxy_is_refused() {
-    let scratch = tempfile::tempdir().expect("a scratch directory");
+    let scratch = scratch();
     let instance = Instance::named("both", scratch.path());
     std::fs::create_dir_all(instance.data_dir.join("member")).expect("a directory");
     std::fs::create_dir_all(instance.data_dir.join("proxy")).expect("a directory");
@@ -329,7 +281,7 @@ fn a_directory_of_a_member_and_a_proxy_is_refused() {
 
 #[test]
 fn a_failed_write_is_not_repeated_but_a_read_is() {
-    let scratch = tempfile::tempdir().expect("a scratch directory");
+    let scratch = scratch();
     // Both members close the connection on every request.
     let other = FakeMember::start(Behavior::Close, &[]);
     let fake = FakeMember::start(Behavior::Close, &[other.url()]);
@@ -349,7 +301,7 @@ fn a_failed_write_is_not_repeated_but_a_read_is() {
 
 #[test]
 fn a_member_without_responses_is_unavailable_after_proxy_read_timeout() {
-    let scratch = tempfile::tempdir().expect("a scratch directory");
+    let scratch = scratch();
     let fake = FakeMember::start(Behavior::NoResponse, &[]);
     let flags = ["--proxy-read-timeout", "300", "--proxy-failure-wait", "600000"];
     let (instance, server) = proxy("proxy", scratch.path(), &format!("x={}", fake.url()), &flags);
@@ -363,7 +315,7 @@ fn a_member_without_responses_is_unavailable_after_proxy_read_timeout() {
 
 #[test]
 fn a_request_whose_body_no_member_reads_fails_after_proxy_write_timeout() {
-    let scratch = tempfile::tempdir().expect("a scratch directory");
+    let scratch = scratch();
     let fake = FakeMember::start(Behavior::ReadNoBody, &[]);
     let flags = ["--proxy-write-timeout", "300"];
     let (instance, server) = proxy("proxy", scratch.path(), &format!("x={}", fake.url()), &flags);
@@ -375,7 +327,7 @@ fn a_request_whose_body_no_member_reads_fails_after_proxy_write_timeout() {
 
 #[test]
 fn an_unreachable_member_is_unavailable_after_proxy_dial_timeout() {
-    let scratch = tempfile::tempdir().expect("a scratch directory");
+    let scratch = scratch();
     // A listener whose queue is full ignores further connection attempts.
     let full = rustix::net::socket(rustix::net::AddressFamily::INET, rustix::net::SocketType::STREAM, None);
     let full = full.expect("a socket");
@@ -404,7 +356,7 @@ fn an_unreachable_member_is_unavailable_after_proxy_dial_timeout() {
 
 #[test]
 fn an_incomplete_response_is_incomplete_for_the_client() {
-    let scratch = tempfile::tempdir().expect("a scratch directory");
+    let scratch = scratch();
     for (name, response) in [
         ("length", &b"HTTP/1.1 200 OK\r\nContent-Length: 100\r\n\r\nonly this"[..]),
         ("chunks", b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nhello\r\n"),
@@ -428,7 +380,7 @@ fn an_incomplete_response_is_incomplete_for_the_client() {
 
 #[test]
 fn the_proxy_refuses_invalid_requests_itself() {
-    let scratch = tempfile::tempdir().expect("a scratch directory");
+    let scratch = scratch();
     let fake = FakeMember::start(Behavior::Close, &[]);
     let flags = ["--ringd-request-body-max", "100", "--ringd-header-timeout", "1", "--ringd-connections-max", "4"];
     let (instance, _server) = proxy("proxy", scratch.path(), &format!("x={}", fake.url()), &flags);
@@ -452,7 +404,7 @@ fn the_proxy_refuses_invalid_requests_itself() {
 
 #[test]
 fn a_disconnected_client_with_unread_requests_is_removed() {
-    let scratch = tempfile::tempdir().expect("a scratch directory");
+    let scratch = scratch();
     let fake = FakeMember::start(Behavior::NoResponse, &[]);
     let flags = ["--ringd-connections-max", "1"];
     let (instance, server) = proxy("proxy", scratch.path(), &format!("x={}", fake.url()), &flags);
@@ -475,9 +427,10 @@ fn a_disconnected_client_with_unread_requests_is_removed() {
 #[test]
 fn large_bodies_share_a_memory_limit() {
     const BODY_BYTES: usize = 700_000;
-    let scratch = tempfile::tempdir().expect("a scratch directory");
-    let upstream = Upstream::ringd(&["m"], scratch.path());
-    let (instance, server) = proxy("proxy", scratch.path(), &upstream.initial(), &["--ringd-bodies-bytes", "1000000"]);
+    let scratch = scratch();
+    let upstream = Cluster::new(1, &[]).started();
+    let (instance, server) =
+        proxy("proxy", scratch.path(), &upstream.initial(&upstream.all()), &["--ringd-bodies-bytes", "1000000"]);
     let form = format!("value={}", "x".repeat(BODY_BYTES));
     let begin = || {
         let mut client = instance.connect();

@@ -10,14 +10,13 @@ use ringd_testkit::grpc::GrpcStatus;
 use ringd_testkit::v3::{put_request, watch_request};
 use ringd_testkit::{Client, wait_for, wait_until};
 
-use crate::cluster::Program::Ringd;
-use crate::cluster::{Cluster, Stage};
+use crate::replacement::Program::Ringd;
+use crate::replacement::{Replacement, Stage};
 
-const FLAGS: [&str; 4] =
-    ["--strict-reconfig-check=false", "--election-timeout=1000", "--bcrypt-cost=4", "--auth-token-ttl=9000"];
+const FLAGS: [&str; 3] = ["--strict-reconfig-check=false", "--election-timeout=1000", "--auth-token-ttl=9000"];
 
 /// Changes of users go to member 0.
-impl Cluster {
+impl Replacement {
     /// Repeats a call until it succeeds or is refused. The token may be empty.
     pub fn decide<A: Message + Default>(
         &self,
@@ -54,23 +53,23 @@ impl Cluster {
 
     /// Logs in, and waits until all members have applied the login.
     pub fn token(&self, member: usize, name: &str, password: &str) -> String {
-        self.wait_until_served(member);
+        self.wait_for_reads(member);
         let request = AuthenticateRequest { name: name.to_owned(), password: password.to_owned() };
         let response: AuthenticateResponse = self.decide(member, Method::Authenticate, "", &request).expect("a login");
-        self.running().into_iter().for_each(|member| self.wait_until_served(member));
+        self.running().into_iter().for_each(|member| self.wait_for_reads(member));
         response.token
     }
 
     /// Prepares two members. After the takeover, they compare their states every second.
-    pub fn pair() -> Option<Self> {
-        let mut cluster = Self::new(2, &FLAGS)?;
+    pub fn pair() -> Self {
+        let mut cluster = Self::new(2, &FLAGS);
         if cluster.etcd.minor < 6 {
             cluster.flags.push("--enable-v2=true".to_owned());
         }
         for member in &mut cluster.members {
             member.ringd_flags.push("--corrupt-check-time=1s".to_owned());
         }
-        Some(cluster)
+        cluster
     }
 
     /// Waits until ringd members have compared their whole states with success.
@@ -103,7 +102,7 @@ impl Cluster {
                 assert_eq!(self.put_with(member, &token, "b"), "PERMISSION_DENIED");
             }
         }
-        self.wait_until_equal();
+        self.wait_for_equal_hashes();
     }
 
     /// The status for a request of the v2 API. `login` is `USER:PASSWORD`.
@@ -112,7 +111,7 @@ impl Cluster {
         let headers =
             format!("Authorization: Basic {login}\r\nContent-Type: application/json\r\nContent-Length: {length}");
         wait_for(request, || {
-            let mut client = Client::open(self.members[member].client.port()).ok()?;
+            let mut client = Client::open(self.nodes[member].address().port()).ok()?;
             client.try_send(format!("{request} HTTP/1.1\r\nHost: localhost\r\n{headers}\r\n\r\n{json}")).ok()?;
             Some(client.try_receive(false).ok()?.status).filter(|status| *status < 500)
         })
@@ -121,14 +120,14 @@ impl Cluster {
 
 #[test]
 fn tokens_are_valid_in_both_programs_and_outlast_the_takeover() {
-    let Some(mut cluster) = Cluster::pair() else { return };
-    cluster.bootstrap();
+    let mut cluster = Replacement::pair();
+    cluster.start_etcd();
     cluster.add_al();
-    cluster.move_leader(0);
+    cluster.hand_over_to(0);
     cluster.replace(1, Ringd);
 
     // As without etcd, auth ends the watches of clients without a user.
-    let client = cluster.client(1);
+    let client = cluster.grpc(1);
     let watch = client.watch(&[], watch_request("a", ""));
     cluster.enable_auth();
     watch.find_response(|response| response.canceled);
@@ -161,13 +160,13 @@ fn tokens_are_valid_in_both_programs_and_outlast_the_takeover() {
 
 #[test]
 fn signed_tokens_and_users_of_the_v2_api_work_in_a_trial() {
-    let Some(mut cluster) = Cluster::pair() else { return };
+    let mut cluster = Replacement::pair();
     let key = cluster.scratch.path().join("secret");
     std::fs::write(&key, "secret").expect("a scratch file");
     cluster.flags.push(format!("--auth-token=jwt,sign-method=HS256,ttl=1h,priv-key={}", key.display()));
-    cluster.bootstrap();
+    cluster.start_etcd();
     cluster.add_al();
-    cluster.move_leader(0);
+    cluster.hand_over_to(0);
     cluster.enable_auth();
     cluster.stop(1);
     check_patch_level(&mut cluster);
@@ -180,14 +179,14 @@ fn signed_tokens_and_users_of_the_v2_api_work_in_a_trial() {
 }
 
 /// An old etcd on member 0 prevents a start of ringd on member 1, unless it answers too late.
-fn check_patch_level(cluster: &mut Cluster) {
-    if !cluster.request(0, "GET", "/version", "").text().contains("\"3.4.2") {
+fn check_patch_level(cluster: &mut Replacement) {
+    if !cluster.insist(0, "GET", "/version", "").text().contains("\"3.4.2") {
         return;
     }
 
     cluster.members[1].ringd_flags.push("--ringd-allow-old-etcd=false".to_owned());
     wait_until("a refusal", || {
-        cluster.spawn(1, Ringd);
+        cluster.launch(1, Ringd);
         wait_until("a decision", || cluster.server(1).has_exited() || cluster.log(1).contains("way back is open"));
         cluster.kill(1);
         cluster.log(1).contains("upgrade all members to etcd 3.4.44")
@@ -195,7 +194,7 @@ fn check_patch_level(cluster: &mut Cluster) {
     cluster.members[1].ringd_flags.pop();
 }
 
-fn check_v2_users(cluster: &Cluster) {
+fn check_v2_users(cluster: &Replacement) {
     for (request, json) in [
         ("PUT /v2/auth/users/root", r#"{"user":"root","password":"root"}"#),
         ("PUT /v2/auth/roles/guest", r#"{"role":"guest","permissions":{"kv":{"read":["/*"]}}}"#),
@@ -209,12 +208,12 @@ fn check_v2_users(cluster: &Cluster) {
         cluster.v2_status(0, "root:root", request, json);
     }
 
-    cluster.wait_until_served(1);
+    cluster.wait_for_reads(1);
     assert!(matches!(cluster.v2_status(1, "bo:bo", "PUT /v2/keys/a?value=1", ""), 200 | 201));
     assert_eq!(cluster.v2_status(1, "bo:bo", "PUT /v2/keys/b?value=1", ""), 401);
-    assert_eq!(cluster.request(1, "PUT", "/v2/keys/a", "value=2").status, 401);
+    assert_eq!(cluster.insist(1, "PUT", "/v2/keys/a", "value=2").status, 401);
 
     // Each change of users takes an index.
-    let node = |member| cluster.request(member, "GET", "/v2/keys/a?quorum=true", "").json();
+    let node = |member| cluster.insist(member, "GET", "/v2/keys/a?quorum=true", "").json();
     wait_until("equal indexes", || node(0) == node(1));
 }

@@ -6,13 +6,13 @@ use ringd_messages::{AlarmAction, AlarmRequest, AlarmType};
 use ringd_testkit::v3::put_request;
 use ringd_testkit::{build_program, wait_until};
 
-use crate::cluster::Program::Ringd;
-use crate::cluster::{Cluster, Stage};
+use crate::replacement::Program::Ringd;
+use crate::replacement::{Replacement, Stage};
 
 #[test]
 fn a_backup_has_the_keys_and_the_protection_of_its_source() {
-    let Some(mut cluster) = Cluster::new(2, &["--election-timeout=1000"]) else { return };
-    cluster.bootstrap();
+    let mut cluster = Replacement::new(2, &["--election-timeout=1000"]);
+    cluster.start_etcd();
     let member_id = cluster.id(0);
     let alarm =
         |action: AlarmAction| AlarmRequest { action: action.into(), member_id, alarm: AlarmType::NoSpace.into() };
@@ -28,21 +28,20 @@ fn a_backup_has_the_keys_and_the_protection_of_its_source() {
 
     cluster.replace(0, Ringd);
     cluster.wait_for_stage(1, Stage::TakenOver);
-    let keys = |cluster: &Cluster| ["refused", "kept"].map(|key| cluster.get(1, key));
+    let keys = |cluster: &Replacement| ["refused", "kept"].map(|key| cluster.get(1, key));
     let expected = keys(&cluster);
     (0..2).for_each(|member| cluster.kill(member));
 
     let copy = cluster.scratch.path().join("copy");
-    let source = std::mem::replace(&mut cluster.members[1].data_dir, copy.clone());
+    let source = std::mem::replace(&mut cluster.nodes[1].data_dir, copy.clone());
     let mut backup = Command::new(build_program("ringctl"));
     backup.env_clear().env("ETCDCTL_API", "2").args(["backup", "--data-dir"]).arg(source).arg("--backup-dir").arg(copy);
     let output = backup.output().expect("ringctl runs");
     assert!(output.status.success(), "{output:?}");
 
-    let member = &mut cluster.members[1];
-    member.ringd_flags.push("--force-new-cluster".to_owned());
-    member.ringd_flags.push(format!("--initial-cluster={}={}", member.name, member.peer_url));
+    let flags = ["--force-new-cluster".to_owned(), format!("--initial-cluster={}", cluster.initial(&[1]))];
+    cluster.members[1].ringd_flags.extend(flags);
     cluster.start(1, Ringd);
     assert_eq!(keys(&cluster), expected);
-    assert_eq!(cluster.request(1, "GET", "/v2/keys/", "").status, 404);
+    assert_eq!(cluster.insist(1, "GET", "/v2/keys/", "").status, 404);
 }

@@ -6,25 +6,25 @@ use ringd_messages::*;
 use ringd_testkit::v3::{delete_request, put_request, range_request, revision};
 use ringd_testkit::{wait_for, wait_until};
 
-use crate::cluster::Program::{Etcd, Ringd};
-use crate::cluster::{Cluster, Stage};
+use crate::replacement::Program::{Etcd, Ringd};
+use crate::replacement::{Replacement, Stage};
 
 const SAVED: &str = "saved a checkpoint for etcd at index ";
 /// The member that runs both programs.
 const TRIED: usize = 2;
 
-fn start_cluster() -> Option<Cluster> {
-    let mut cluster = Cluster::new(3, &["--strict-reconfig-check=false", "--bcrypt-cost=4"])?;
+fn start_cluster() -> Replacement {
+    let mut cluster = Replacement::new(3, &["--strict-reconfig-check=false"]);
     if cluster.etcd.minor < 6 {
         cluster.flags.push("--enable-v2=true".to_owned());
     }
     cluster.members[TRIED].ringd_flags.push("--snapshot-count=3".to_owned());
-    cluster.bootstrap();
-    Some(cluster)
+    cluster.start_etcd();
+    cluster
 }
 
 /// Adds a learner that never starts, and returns its ID.
-fn add_learner(cluster: &Cluster) -> u64 {
+fn add_learner(cluster: &Replacement) -> u64 {
     let peer_urls = vec![format!("https://127.0.0.1:{}", ringd_testkit::free_port())];
     wait_for("the learner", || {
         let _ = cluster.try_call(0, &MemberAddRequest { peer_urls: peer_urls.clone(), is_learner: true });
@@ -32,7 +32,7 @@ fn add_learner(cluster: &Cluster) -> u64 {
     })
 }
 
-fn remove_member(cluster: &Cluster, id: u64) {
+fn remove_member(cluster: &Replacement, id: u64) {
     wait_until("the removal", || {
         let _ = cluster.try_method::<HeadOnly>(0, Method::MemberRemove, &MemberRemoveRequest { id });
         cluster.member_list(0).iter().all(|member| member.id != id)
@@ -40,7 +40,7 @@ fn remove_member(cluster: &Cluster, id: u64) {
 }
 
 /// Changes keys of both APIs, leases, users and roles.
-fn change(cluster: &Cluster, round: i64) {
+fn change(cluster: &Replacement, round: i64) {
     let (name, lease) = (format!("name{round}"), round + 1);
     cluster.call_once(0, &LeaseGrantRequest { id: lease, ttl: 9000 + round }, "already exists");
     cluster.call(0, &PutRequest { lease, ..put_request(&name, &"long".repeat(2000)) });
@@ -58,20 +58,20 @@ fn change(cluster: &Cluster, round: i64) {
     }
 
     if cluster.etcd.minor < 6 {
-        cluster.request(0, "PUT", &format!("/v2/keys/dir/{name}"), "value=%22%5C%0A%C3%BC%3C&ttl=9000");
-        cluster.request(0, "PUT", &format!("/v2/keys/empty/{name}"), "dir=true");
-        cluster.request(0, "PUT", "/v2/keys/_hidden", &format!("value={name}"));
+        cluster.insist(0, "PUT", &format!("/v2/keys/dir/{name}"), "value=%22%5C%0A%C3%BC%3C&ttl=9000");
+        cluster.insist(0, "PUT", &format!("/v2/keys/empty/{name}"), "dir=true");
+        cluster.insist(0, "PUT", "/v2/keys/_hidden", &format!("value={name}"));
     }
     if cluster.etcd.minor < 6 && round < 2 {
         let role = format!(r#"{{"role":"{name}","permissions":{{"kv":{{"read":["/dir/*"]}}}}}}"#);
-        cluster.request(0, "PUT", &format!("/v2/auth/roles/{name}"), &role);
+        cluster.insist(0, "PUT", &format!("/v2/auth/roles/{name}"), &role);
         let user = format!(r#"{{"user":"{name}","password":"secret","roles":["{name}"]}}"#);
-        cluster.request(0, "PUT", &format!("/v2/auth/users/{name}"), &user);
+        cluster.insist(0, "PUT", &format!("/v2/auth/users/{name}"), &user);
     }
 }
 
 /// Writes until a checkpoint has all earlier entries.
-fn wait_for_checkpoint(cluster: &Cluster) {
+fn wait_for_checkpoint(cluster: &Replacement) {
     let wanted = cluster.status(0).raft_index;
     wait_until("a checkpoint", || {
         let log = cluster.log(TRIED);
@@ -85,7 +85,7 @@ fn wait_for_checkpoint(cluster: &Cluster) {
 }
 
 /// The parts of a member's state that etcd's hash omits.
-fn describe(cluster: &Cluster, member: usize) -> String {
+fn describe(cluster: &Replacement, member: usize) -> String {
     let keys = cluster.call(member, &RangeRequest { keys_only: true, ..range_request("\0", "\0") }).kvs;
     let mut leases = cluster.method::<LeaseLeasesResponse>(member, Method::LeaseLeases, &()).leases;
     leases.sort_by_key(|lease| lease.id);
@@ -97,7 +97,7 @@ fn describe(cluster: &Cluster, member: usize) -> String {
 
     if cluster.etcd.minor < 6 {
         for path in ["keys?recursive=true&sorted=true", "keys/_hidden", "auth/users"] {
-            let response = cluster.request(member, "GET", &format!("/v2/{path}"), "");
+            let response = cluster.insist(member, "GET", &format!("/v2/{path}"), "");
             let body = response.text();
             assert!(body.contains("name"), "{body}");
             let timeless: Vec<_> = body.split(',').filter(|field| !field.starts_with("\"ttl\"")).collect();
@@ -107,8 +107,8 @@ fn describe(cluster: &Cluster, member: usize) -> String {
     text
 }
 
-fn assert_equal(cluster: &Cluster) {
-    cluster.wait_until_equal();
+fn assert_equal(cluster: &Replacement) {
+    cluster.wait_for_equal_hashes();
 
     // A write that has timed out may still be applied.
     let (expected, found) = wait_for("a steady state", || {
@@ -120,7 +120,7 @@ fn assert_equal(cluster: &Cluster) {
 
 #[test]
 fn etcd_starts_with_the_same_state_after_ten_checkpoints() {
-    let Some(mut cluster) = start_cluster() else { return };
+    let mut cluster = start_cluster();
     remove_member(&cluster, add_learner(&cluster));
     change(&cluster, 0);
 
@@ -129,7 +129,7 @@ fn etcd_starts_with_the_same_state_after_ten_checkpoints() {
     cluster.replace(TRIED, Etcd);
     cluster.replace(TRIED, Ringd);
     if cluster.etcd.minor < 6 {
-        let first = |member| cluster.request(member, "GET", "/v2/keys/_hidden?wait=true&waitIndex=1", "").json();
+        let first = |member| cluster.insist(member, "GET", "/v2/keys/_hidden?wait=true&waitIndex=1", "").json();
         assert_eq!(first(TRIED), first(0));
     }
 
@@ -142,7 +142,7 @@ fn etcd_starts_with_the_same_state_after_ten_checkpoints() {
     cluster.call(0, &alarm);
     wait_for_checkpoint(&cluster);
 
-    let files = cluster.members[TRIED].data_dir.join("member/snap");
+    let files = cluster.nodes[TRIED].data_dir.join("member/snap");
     wait_until("only the database and one .snap file", || std::fs::read_dir(&files).unwrap().count() == 2);
     for program in [Ringd, Etcd] {
         cluster.kill(TRIED);
@@ -158,7 +158,7 @@ fn etcd_starts_with_the_same_state_after_ten_checkpoints() {
     assert_equal(&cluster);
 
     // Members that have imported different files have equal states after the takeover.
-    cluster.move_leader(0);
+    cluster.hand_over_to(0);
     for member in [TRIED, 1, 0] {
         cluster.members[member].ringd_flags = vec!["--corrupt-check-time=500ms".to_owned()];
         cluster.replace(member, Ringd);
@@ -183,19 +183,19 @@ fn replace_in(file: &Path, old: &str, new: &str) -> Vec<u8> {
 
 #[test]
 fn a_member_with_a_different_hash_only_votes_and_keeps_the_database() {
-    let Some(mut cluster) = start_cluster() else { return };
+    let mut cluster = start_cluster();
     cluster.put(TRIED, "key", "the right value");
     cluster.stop(TRIED);
-    let database = cluster.members[TRIED].data_dir.join("member/snap/db");
+    let database = cluster.nodes[TRIED].data_dir.join("member/snap/db");
     let damaged = replace_in(&database, "the right value", "the wrong value");
 
-    cluster.spawn(TRIED, Ringd);
+    cluster.launch(TRIED, Ringd);
     cluster.wait_for_stage(TRIED, Stage::Differs);
     cluster.wait_for_log(TRIED, "start etcd again");
     assert!(cluster.try_call(TRIED, &range_request("key", "")).is_err());
 
     // The quorum for this write needs ringd.
-    cluster.move_leader(0);
+    cluster.hand_over_to(0);
     cluster.kill(1);
     cluster.put(0, "later", "kept");
     cluster.kill(TRIED);
@@ -203,5 +203,5 @@ fn a_member_with_a_different_hash_only_votes_and_keeps_the_database() {
 
     replace_in(&database, "the wrong value", "the right value");
     cluster.start(TRIED, Etcd);
-    cluster.wait_until_equal();
+    cluster.wait_for_equal_hashes();
 }

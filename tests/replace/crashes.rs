@@ -8,11 +8,11 @@ use ringd_storage::etcd::dir::EtcdDir;
 use ringd_storage::ids::RaftIndex;
 use ringd_testkit::disk::{TestDisk, lock};
 use ringd_testkit::v3::{FailoverClient, put_request, range_request};
-use ringd_testkit::{StopOnDrop, skip, wait_until};
+use ringd_testkit::{StopOnDrop, wait_until};
 
 use crate::checker::workload::Random;
-use crate::cluster::Program::{self, Etcd, Ringd};
-use crate::cluster::{Cluster, Stage};
+use crate::replacement::Program::{self, Etcd, Ringd};
+use crate::replacement::{Replacement, Stage};
 
 const VICTIM: usize = 0;
 const LAST_ETCD: usize = 2;
@@ -27,9 +27,9 @@ enum Fault {
 }
 
 struct Crashes {
-    cluster: Cluster,
-    /// The disk of the victim. Without it, a power cut is only a kill.
-    disk: Option<TestDisk>,
+    cluster: Replacement,
+    /// The disk of the victim.
+    disk: TestDisk,
     random: Random,
     /// The keys whose writes the victim has acknowledged.
     acknowledged: Vec<String>,
@@ -37,9 +37,9 @@ struct Crashes {
 
 impl Crashes {
     /// Writes to the victim, and crashes it right after `before`.
-    fn crash_after(&mut self, fault: Fault, before: impl FnOnce(&mut Cluster)) {
+    fn crash_after(&mut self, fault: Fault, before: impl FnOnce(&mut Replacement)) {
         let (acknowledged, is_done) = (Mutex::new(Vec::new()), AtomicBool::new(false));
-        let mut client = FailoverClient::new(&[self.cluster.members[VICTIM].client], 0);
+        let mut client = FailoverClient::new(&[self.cluster.nodes[VICTIM].address()], 0);
         let round = self.acknowledged.len();
 
         thread::scope(|scope| {
@@ -56,7 +56,7 @@ impl Crashes {
             wait_until("writes", || acknowledged.lock().expect("no panic").len() >= WRITES_BEFORE_CRASH);
             before(&mut self.cluster);
 
-            let disk = self.disk.as_mut().filter(|_| fault == Fault::PowerCut);
+            let disk = (fault == Fault::PowerCut).then_some(&mut self.disk);
             if let Some(disk) = &disk {
                 lock(&disk.image).cut(&mut |below| self.random.index(below));
             }
@@ -84,7 +84,7 @@ impl Crashes {
     /// After the start, the leader would hide the loss of an entry by sending it again.
     fn assert_last_write_is_in_etcds_wal(&self) {
         let key = self.acknowledged.last().expect("a write");
-        let dir = EtcdDir::inspect(&self.cluster.members[VICTIM].data_dir, None).expect("etcd's directory");
+        let dir = EtcdDir::inspect(&self.cluster.nodes[VICTIM].data_dir, None).expect("etcd's directory");
 
         let mut entries = dir.entries(dir.snapshot.as_ref().map_or(RaftIndex::ZERO, |snapshot| snapshot.marker.index));
         while let Some(entry) = entries.next().expect("an entry") {
@@ -96,7 +96,7 @@ impl Crashes {
     }
 
     fn assert_nothing_is_lost(&self) {
-        self.cluster.wait_until_equal();
+        self.cluster.wait_for_equal_hashes();
 
         let found = self.cluster.call(VICTIM, &range_request("key/", "key0")).kvs;
         for key in &self.acknowledged {
@@ -107,15 +107,13 @@ impl Crashes {
 
 #[test]
 fn crashes_at_each_stage_lose_nothing() {
-    let Some(mut cluster) = Cluster::new(3, &["--snapshot-count=1000000"]) else { return };
-    let disk = TestDisk::with_size(DISK_BYTES).inspect_err(|why| skip("the power cuts of a trial", why)).ok();
-    if let Some(disk) = &disk {
-        cluster.members[VICTIM].data_dir = disk.mount.join("data");
-    }
+    let mut cluster = Replacement::new(3, &["--snapshot-count=1000000"]);
+    let disk = TestDisk::with_size(DISK_BYTES);
+    cluster.nodes[VICTIM].data_dir = disk.mount.join("data");
     let mut test = Crashes { cluster, disk, random: Random::new(1), acknowledged: Vec::new() };
-    test.cluster.bootstrap();
+    test.cluster.start_etcd();
     // This only saves the time of elections.
-    test.cluster.move_leader(LAST_ETCD);
+    test.cluster.hand_over_to(LAST_ETCD);
 
     // Beside two etcd members.
     test.crash_and_start(Fault::PowerCut, Ringd);
@@ -131,13 +129,13 @@ fn crashes_at_each_stage_lose_nothing() {
 
     // During the takeover.
     test.crash_after(Fault::PowerCut, |cluster| cluster.stop(LAST_ETCD));
-    test.cluster.spawn(LAST_ETCD, Ringd);
+    test.cluster.launch(LAST_ETCD, Ringd);
     test.cluster.start(VICTIM, Ringd);
     (0..3).for_each(|member| test.cluster.wait_for_stage(member, Stage::TakenOver));
     test.assert_nothing_is_lost();
 
     // After the takeover.
-    test.cluster.move_leader(1);
+    test.cluster.hand_over_to(1);
     for fault in [Fault::PowerCut, Fault::Kill] {
         test.crash_after(fault, |_| {});
         test.cluster.refused(VICTIM, Etcd);

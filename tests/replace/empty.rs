@@ -1,36 +1,34 @@
 //! Members without data that join an etcd cluster.
 
-use crate::cluster::Program::{Etcd, Ringd};
-use crate::cluster::{Cluster, Stage};
+use crate::replacement::Program::{Etcd, Ringd};
+use crate::replacement::{Replacement, Stage};
 
 #[test]
 fn an_added_member_follows_etcd_and_has_a_way_back() {
     // One ringd member of two can't take over, so elections do no harm.
-    let Some(mut cluster) = Cluster::new(1, &["--strict-reconfig-check=false", "--election-timeout=1000"]) else {
-        return;
-    };
-    cluster.bootstrap();
+    let mut cluster = Replacement::new(1, &["--strict-reconfig-check=false", "--election-timeout=1000"]);
+    cluster.start_etcd();
     cluster.put(0, "before", "1");
 
-    let new = cluster.add(0);
+    let new = cluster.add_voter(0);
     cluster.start(new, Ringd);
     cluster.wait_for_log(new, "the way back is open");
     cluster.wait_for_stage(new, Stage::Trial);
     cluster.put(new, "after", "2");
-    cluster.wait_until_equal();
+    cluster.wait_for_equal_hashes();
 
     // etcd wouldn't send the acknowledged entries again.
     cluster.kill(new);
-    let data_dir = cluster.members[new].data_dir.clone();
-    cluster.members[new].data_dir.set_extension("empty");
+    let data_dir = cluster.nodes[new].data_dir.clone();
+    cluster.nodes[new].data_dir.set_extension("empty");
     assert!(cluster.refused(new, Ringd).contains("has already been bootstrapped"));
-    cluster.members[new].data_dir = data_dir;
+    cluster.nodes[new].data_dir = data_dir;
 
     // Both programs continue with the directory that ringd has created.
     for program in [Ringd, Etcd] {
         cluster.start(new, program);
         cluster.put(new, "restarted", "3");
-        cluster.wait_until_equal();
+        cluster.wait_for_equal_hashes();
         cluster.kill(new);
     }
 
@@ -38,23 +36,23 @@ fn an_added_member_follows_etcd_and_has_a_way_back() {
     cluster.stop(0);
     cluster.start(0, Ringd);
     cluster.wait_for_stage(new, Stage::TakenOver);
-    cluster.wait_until_equal();
+    cluster.wait_for_equal_hashes();
     assert_eq!(cluster.get(new, "before").as_deref(), Some("1"));
 }
 
 #[test]
 fn a_member_that_has_started_before_etcd_explains_how_to_join() {
-    let Some(mut cluster) = Cluster::new(2, &["--election-timeout=1000"]) else { return };
-    cluster.spawn(0, Ringd);
+    let mut cluster = Replacement::new(2, &["--election-timeout=1000"]);
+    cluster.launch(0, Ringd);
     cluster.wait_for_log(0, "recovered");
-    cluster.spawn(1, Etcd);
+    cluster.launch(1, Etcd);
     cluster.wait_for_log(0, "move its data directory away, and start it with --initial-cluster-state existing");
 
     cluster.stop(0);
-    cluster.members[0].data_dir.set_extension("new");
-    cluster.members[0].flags.push("--initial-cluster-state=existing".to_owned());
+    cluster.nodes[0].data_dir.set_extension("new");
+    cluster.nodes[0].flags.push("--initial-cluster-state=existing".to_owned());
     cluster.start(0, Ringd);
     cluster.wait_for_stage(0, Stage::Trial);
     cluster.put(0, "key", "value");
-    cluster.wait_until_equal();
+    cluster.wait_for_equal_hashes();
 }

@@ -11,10 +11,10 @@ use ringd_storage::etcd::wal_reader::{self, WalReader};
 use ringd_storage::format::parse_spare_name;
 use ringd_storage::snapshot::parse_snapshot_name;
 use ringd_testkit::v3::put_request;
-use ringd_testkit::{skip, wait_until};
+use ringd_testkit::wait_until;
 
-use crate::cluster::Program::{Etcd, Ringd};
-use crate::cluster::{Cluster, Stage};
+use crate::replacement::Program::{Etcd, Ringd};
+use crate::replacement::{Replacement, Stage};
 
 /// A process with a mount namespace of its own. Its mounts end with the test, even if that is killed.
 struct Mounts {
@@ -24,22 +24,14 @@ struct Mounts {
 }
 
 impl Mounts {
-    /// Runs shell commands in the scratch directory. Without namespaces, reports that the test is skipped.
-    fn new(cluster: &Cluster, commands: &str) -> Option<Self> {
-        let unshare = |commands: &str| {
-            let mut command = Command::new("unshare");
-            command.args(["--map-root-user", "--mount", "sh", "-ec", commands]).current_dir(cluster.scratch.path());
-            command
-        };
-        if !unshare("mount -t tmpfs tmpfs .").output().is_ok_and(|output| output.status.success()) {
-            skip(std::thread::current().name().unwrap_or("a test"), "needs namespaces");
-            return None;
-        }
-
-        let mut command = unshare(&format!("{commands}; echo; exec cat"));
+    /// Runs shell commands in the scratch directory.
+    fn new(cluster: &Replacement, commands: &str) -> Self {
+        let mut command = Command::new("unshare");
+        command.args(["--map-root-user", "--mount", "sh", "-ec", &format!("{commands}; echo; exec cat")]);
+        command.current_dir(cluster.scratch.path());
         let mut holder = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
         holder.stdout.as_mut().unwrap().read_exact(&mut [0]).expect("the mounts succeed");
-        Some(Self { root: format!("/proc/{}/cwd", holder.id()).into(), holder })
+        Self { root: format!("/proc/{}/cwd", holder.id()).into(), holder }
     }
 }
 
@@ -69,7 +61,7 @@ fn tear(wal: &Path) {
 }
 
 /// Starts etcd, which must fail at the guard and leave the log and the snapshots alone.
-fn assert_etcd_refuses(cluster: &mut Cluster, wal: &Path, snap: &Path) {
+fn assert_etcd_refuses(cluster: &mut Replacement, wal: &Path, snap: &Path) {
     let files = || [names(wal), names(snap)].concat().into_iter().filter(|name| name != "db").collect::<Vec<_>>();
     let before = files();
 
@@ -80,12 +72,12 @@ fn assert_etcd_refuses(cluster: &mut Cluster, wal: &Path, snap: &Path) {
 
 #[test]
 fn a_trial_continues_a_torn_log_and_a_pending_database() {
-    let Some(mut cluster) = Cluster::new(3, &["--election-timeout=1000"]) else { return };
-    let data = cluster.members[2].data_dir.clone();
+    let mut cluster = Replacement::new(3, &["--election-timeout=1000"]);
+    let data = cluster.nodes[2].data_dir.clone();
     let (wal, snap) = (cluster.scratch.path().join("wal"), data.join("member/snap"));
-    cluster.members[2].flags.push(format!("--wal-dir={}", wal.display()));
+    cluster.nodes[2].flags.push(format!("--wal-dir={}", wal.display()));
     cluster.members[2].etcd_flags.push("--snapshot-count=3".to_owned());
-    cluster.bootstrap();
+    cluster.start_etcd();
 
     let read = || EtcdDir::inspect(&data, Some(&wal)).unwrap();
     cluster.stop(2);
@@ -107,24 +99,24 @@ fn a_trial_continues_a_torn_log_and_a_pending_database() {
 
     cluster.start(2, Ringd);
     cluster.put(2, "during", "2");
-    cluster.wait_until_equal();
+    cluster.wait_for_equal_hashes();
     let applied = cluster.status(2).raft_applied_index;
     cluster.kill(2);
     assert!(read().last_index.get() >= applied);
 
     cluster.start(2, Etcd);
-    cluster.wait_until_equal();
+    cluster.wait_for_equal_hashes();
     assert_eq!(cluster.get(2, "during").as_deref(), Some("2"));
 }
 
 #[test]
 fn a_member_with_a_full_disk_waits_and_keeps_the_way_back() {
-    let Some(mut cluster) = Cluster::new(3, &["--election-timeout=2000"]) else { return };
+    let mut cluster = Replacement::new(3, &["--election-timeout=2000"]);
     // etcd allocates two files of 64 MB.
-    let Some(mounts) = Mounts::new(&cluster, "mkdir disk; mount -t tmpfs -o size=300m tmpfs disk") else { return };
+    let mounts = Mounts::new(&cluster, "mkdir disk; mount -t tmpfs -o size=300m tmpfs disk");
     let (wal, filler) = (mounts.root.join("disk/wal"), mounts.root.join("disk/filler"));
-    cluster.members[2].flags.push(format!("--wal-dir={}", wal.display()));
-    cluster.bootstrap();
+    cluster.nodes[2].flags.push(format!("--wal-dir={}", wal.display()));
+    cluster.start_etcd();
     cluster.replace(2, Ringd);
     wait_until("room in ringd's own log", || {
         names(&wal.join("member.ringd/wal")).iter().any(|name| parse_spare_name(name).is_some())
@@ -142,29 +134,29 @@ fn a_member_with_a_full_disk_waits_and_keeps_the_way_back() {
         is_full()
     });
     assert!(cluster.try_call(2, &put_request("rejected", "1")).is_err());
-    assert_eq!(EtcdDir::inspect(&cluster.members[2].data_dir, Some(&wal)).unwrap().torn_end, None);
+    assert_eq!(EtcdDir::inspect(&cluster.nodes[2].data_dir, Some(&wal)).unwrap().torn_end, None);
 
     file.set_len(0).unwrap();
     cluster.wait_for_log(2, "there is space for etcd's log again");
     cluster.put(2, "after", "1");
     cluster.kill(2);
     cluster.start(2, Etcd);
-    cluster.wait_until_equal();
+    cluster.wait_for_equal_hashes();
 }
 
 #[test]
 fn the_exchange_works_inside_mount_points_and_can_be_interrupted() {
-    let Some(mut cluster) = Cluster::new(1, &["--election-timeout=1000"]) else { return };
-    cluster.bootstrap();
+    let mut cluster = Replacement::new(1, &["--election-timeout=1000"]);
+    cluster.start_etcd();
     cluster.put(0, "before", "1");
     cluster.stop(0);
 
     let commands = "mkdir wal; mount --bind m0/member m0/member; mount --bind m0/member/wal wal";
-    let Some(mounts) = Mounts::new(&cluster, commands) else { return };
+    let mounts = Mounts::new(&cluster, commands);
     let (member, wal) = (mounts.root.join("m0/member"), mounts.root.join("wal"));
     let snap = member.join("snap");
-    cluster.members[0].data_dir = mounts.root.join("m0");
-    cluster.members[0].flags = vec![format!("--wal-dir={}", wal.display())];
+    cluster.nodes[0].data_dir = mounts.root.join("m0");
+    cluster.nodes[0].flags = vec![format!("--wal-dir={}", wal.display())];
 
     // A directory with the name of one of ringd's files interrupts the exchange after etcd's files have moved.
     let obstacle = wal.join("newest-0000000000000001");
@@ -187,8 +179,8 @@ fn the_exchange_works_inside_mount_points_and_can_be_interrupted() {
     // The kept files are a complete directory of etcd.
     fs::create_dir(member.join("back")).unwrap();
     fs::rename(member.join("member.etcd"), member.join("back/member")).unwrap();
-    cluster.members[0].data_dir = member.join("back");
-    cluster.members[0].flags = vec![format!("--wal-dir={}", wal.join("member.etcd/wal").display())];
+    cluster.nodes[0].data_dir = member.join("back");
+    cluster.nodes[0].flags = vec![format!("--wal-dir={}", wal.join("member.etcd/wal").display())];
     cluster.start(0, Etcd);
     assert_eq!(["before", "after"].map(|key| cluster.get(0, key)), [Some("1".into()), None]);
 }

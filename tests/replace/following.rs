@@ -26,8 +26,8 @@ use crate::checker::logs::{KeptLog, Log};
 use crate::checker::model::Write;
 use crate::checker::watchers::run_long_watch;
 use crate::checker::workload::{ALL_KEYS, Random, Workload};
-use crate::cluster::Program::{self, Etcd, Ringd};
-use crate::cluster::{Cluster, Stage, call_at};
+use crate::replacement::Program::{self, Etcd, Ringd};
+use crate::replacement::{Replacement, Stage, call_at};
 
 const MEMBERS: [usize; 3] = [0, 1, 2];
 /// The first member goes back once.
@@ -59,8 +59,8 @@ struct Load {
 }
 
 impl Load {
-    fn new(cluster: &Cluster) -> Self {
-        let clients = Clients::new(cluster.members.iter().map(|member| member.client).collect());
+    fn new(cluster: &Replacement) -> Self {
+        let clients = Clients::new(cluster.addresses());
         let (calls, is_locked, locks, renewals, watched) = Default::default();
         Self { clients, calls, last_lease: RENEWED_LEASE.into(), is_locked, locks, renewals, watched }
     }
@@ -139,7 +139,7 @@ impl Load {
     }
 
     /// Compacts the revisions that the watch has received.
-    fn compact(&self, cluster: &Cluster, member: usize) {
+    fn compact(&self, cluster: &Replacement, member: usize) {
         let request = CompactionRequest { revision: self.watched.load(SeqCst), physical: false };
         self.clients.history().calls.push(unanswered(Request::Compact(request), Instant::now()));
         cluster.call_once(member, &request, "has been compacted");
@@ -151,8 +151,8 @@ fn unanswered(request: Request, begin: Instant) -> Call {
 }
 
 /// The committed entries in the WAL of a stopped etcd, as ringd stores them.
-fn etcd_log(cluster: &Cluster, member: usize) -> Log {
-    let dir = EtcdDir::inspect(&cluster.members[member].data_dir, None).expect("etcd's directory");
+fn etcd_log(cluster: &Replacement, member: usize) -> Log {
+    let dir = EtcdDir::inspect(&cluster.nodes[member].data_dir, None).expect("etcd's directory");
     let mut entries = dir.entries(dir.snapshot.as_ref().map_or(RaftIndex::ZERO, |snapshot| snapshot.marker.index));
 
     let mut log = Log::default();
@@ -193,11 +193,11 @@ fn longest_pause(history: &History) -> Duration {
 #[test]
 fn three_members_are_replaced_under_load() {
     // Without snapshots, the logs keep all entries for the checker.
-    let Some(mut cluster) = Cluster::new(3, &["--election-timeout=1000", "--snapshot-count=1000000"]) else { return };
-    cluster.bootstrap();
+    let mut cluster = Replacement::new(3, &["--election-timeout=1000", "--snapshot-count=1000000"]);
+    cluster.start_etcd();
     cluster.call_once(0, &LeaseGrantRequest { id: RENEWED_LEASE, ttl: LONG_TTL }, "already exists");
-    cluster.wait_until_equal();
-    let identity = |cluster: &Cluster| {
+    cluster.wait_for_equal_hashes();
+    let identity = |cluster: &Replacement| {
         let cluster_id = cluster.status(0).header.expect("a header").cluster_id;
         (cluster_id, MEMBERS.map(|member| (cluster.id(member), cluster.member_list(member))))
     };
@@ -244,13 +244,13 @@ fn three_members_are_replaced_under_load() {
         wait_until("all events", || reached.iter().chain([&load.watched]).all(|reached| reached.load(SeqCst) >= last));
     });
 
-    cluster.wait_until_equal();
+    cluster.wait_for_equal_hashes();
     assert_eq!(identity(&cluster), identity_before);
     assert_eq!(cluster.call(2, &LeaseTimeToLiveRequest { id: RENEWED_LEASE, keys: true }).keys, [COUNTER.as_bytes()]);
 
     let applied = MEMBERS.map(|member| cluster.status(member).raft_applied_index);
     MEMBERS.into_iter().for_each(|member| cluster.kill(member));
-    let ringd_logs = MEMBERS.map(|member| KeptLog::new(&cluster.members[member].data_dir).read(applied[member]));
+    let ringd_logs = MEMBERS.map(|member| KeptLog::new(&cluster.nodes[member].data_dir).read(applied[member]));
     let logs: Vec<Log> = ringd_logs.into_iter().chain(etcd_logs).collect();
 
     let mut history = std::mem::take(&mut *clients.history());

@@ -7,11 +7,11 @@ use std::process::Command;
 use std::sync::Arc;
 
 use ringd_client::Tls;
-use ringd_testkit::{Client, Server, free_port, skip, wait_for, wait_until};
+use ringd_testkit::{Client, Server, free_port, wait_for, wait_until};
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 
-use crate::cluster::Program::Ringd;
-use crate::cluster::{Cluster, Stage};
+use crate::replacement::Program::Ringd;
+use crate::replacement::{Replacement, Stage};
 
 const LAST_ETCD: usize = 2;
 const TOKEN: &str = "tests-only";
@@ -24,7 +24,7 @@ struct ApiServer {
 }
 
 impl ApiServer {
-    fn start(program: &Path, cluster: &Cluster) -> Self {
+    fn start(program: &Path, cluster: &Replacement) -> Self {
         let (port, tokens) = (free_port(), cluster.scratch.path().join("tokens"));
         std::fs::write(&tokens, format!("{TOKEN},tester,1,system:masters\n")).expect("a scratch file");
         let urls: Vec<&str> = cluster.members.iter().map(|member| &*member.tls_url).collect();
@@ -94,19 +94,16 @@ impl ApiServer {
 
 #[test]
 fn a_kube_apiserver_does_not_list_again() {
-    let program = Path::new(env!("CARGO_TARGET_TMPDIR")).join("clients/kubernetes/bin/kube-apiserver");
-    if !program.exists() {
-        return skip("a_kube_apiserver_does_not_list_again", "not installed by tests/clients/install.sh");
-    }
-    let Some(mut cluster) = Cluster::new(3, &[]) else { return };
-    cluster.bootstrap();
+    let program = ringd_testkit::installed_path("kubernetes/bin/kube-apiserver");
+    let mut cluster = Replacement::new(3, &[]);
+    cluster.start_etcd();
     let api = ApiServer::start(&program, &cluster);
     api.create("before");
     let lists = api.lists();
     assert!(lists.iter().any(|line| line.contains("configmaps")), "{lists:?}");
 
     // After SIGTERM, etcd waits 15 seconds for the watches to end. Only the leader gets that time, because it hands over.
-    cluster.move_leader(LAST_ETCD);
+    cluster.hand_over_to(LAST_ETCD);
     for member in 0..3 {
         match member {
             LAST_ETCD => cluster.stop(member),

@@ -6,27 +6,27 @@ use ringd_messages::{LeaseGrantRequest, LeaseKeepAliveRequest, LeaseTimeToLiveRe
 use ringd_testkit::v3::put_request;
 use ringd_testkit::wait_until;
 
-use crate::cluster::Program::Ringd;
-use crate::cluster::{Cluster, Stage};
+use crate::replacement::Program::Ringd;
+use crate::replacement::{Replacement, Stage};
 
 /// Longer than any run of the test.
 const TTL: i64 = 3600;
 const UNKNOWN: i64 = 99;
 
 /// Grants a lease with a key that is named after it.
-fn grant(cluster: &Cluster, member: usize, id: i64) {
+fn grant(cluster: &Replacement, member: usize, id: i64) {
     cluster.call_once(member, &LeaseGrantRequest { ttl: TTL, id }, "already exists");
     cluster.call(member, &PutRequest { lease: id, ..put_request(&id.to_string(), "") });
 }
 
-fn remaining(cluster: &Cluster, member: usize, id: i64) -> i64 {
+fn remaining(cluster: &Replacement, member: usize, id: i64) -> i64 {
     let found = cluster.call(member, &LeaseTimeToLiveRequest { id, keys: true });
     assert_eq!((found.granted_ttl, found.keys), (TTL, vec![id.to_string().into_bytes()]));
     found.ttl
 }
 
 /// Renews a lease through one member, and checks that all members report the new time.
-fn renew(cluster: &Cluster, member: usize, id: i64) {
+fn renew(cluster: &Replacement, member: usize, id: i64) {
     let begun = Instant::now();
     assert_eq!(cluster.call(member, &LeaseKeepAliveRequest { id }).ttl, TTL);
     for other in cluster.running() {
@@ -39,14 +39,14 @@ fn renew(cluster: &Cluster, member: usize, id: i64) {
 #[test]
 fn leases_are_renewed_at_a_leader_of_either_program() {
     // ringd leads for ten heartbeats.
-    let Some(mut cluster) = Cluster::new(3, &["--heartbeat-interval=300"]) else { return };
-    cluster.bootstrap();
-    cluster.move_leader(0);
+    let mut cluster = Replacement::new(3, &["--heartbeat-interval=300"]);
+    cluster.start_etcd();
+    cluster.hand_over_to(0);
     grant(&cluster, 0, 1);
     cluster.replace(1, Ringd);
     cluster.replace(2, Ringd);
     grant(&cluster, 1, 2);
-    cluster.wait_until_equal();
+    cluster.wait_for_equal_hashes();
 
     wait_until("the leader's time to pass", || (TTL - 600..TTL - 3).contains(&remaining(&cluster, 1, 1)));
     renew(&cluster, 1, 1);
@@ -54,7 +54,7 @@ fn leases_are_renewed_at_a_leader_of_either_program() {
 
     for member in cluster.running() {
         wait_until("a renewal while ringd leads", || {
-            cluster.move_leader(1);
+            cluster.hand_over_to(1);
             let before = cluster.status(1);
             assert_eq!(cluster.call(member, &LeaseKeepAliveRequest { id: 2 }).ttl, TTL);
             let after = cluster.status(1);
@@ -63,7 +63,7 @@ fn leases_are_renewed_at_a_leader_of_either_program() {
     }
     renew(&cluster, 0, 1);
 
-    cluster.move_leader(0);
+    cluster.hand_over_to(0);
     cluster.stop(0);
     for member in [1, 2] {
         assert_eq!(cluster.call(member, &LeaseKeepAliveRequest { id: 1 }).ttl, TTL);

@@ -6,24 +6,24 @@ use ringd_messages::MemberRemoveRequest;
 use ringd_testkit::v3::put_request;
 use ringd_testkit::{Client, HttpResponse, PATIENCE, wait_until};
 
-use crate::cluster::Program::{Etcd, Ringd};
-use crate::cluster::{Cluster, Stage};
+use crate::replacement::Program::{Etcd, Ringd};
+use crate::replacement::{Replacement, Stage};
 
 /// etcd keeps 5,000 entries before its last snapshot for slow followers.
 const ENTRIES_FOR_A_SNAPSHOT: usize = 5600;
 const WRITERS: usize = 56;
 
 /// A cluster whose peer URLs have no TLS.
-fn plain_cluster(members: usize, flags: &[&str]) -> Option<Cluster> {
-    let mut cluster = Cluster::new(members, flags)?;
-    cluster.members.iter_mut().for_each(|member| member.peer_url = member.peer_url.replace("https:", "http:"));
-    Some(cluster)
+fn plain_cluster(members: usize, flags: &[&str]) -> Replacement {
+    let mut cluster = Replacement::new(members, flags);
+    cluster.nodes.iter_mut().for_each(|member| member.peer_url = member.peer_url.replace("https:", "http:"));
+    cluster
 }
 
 /// Sends a request to a peer URL. `ids` are those of the cluster, the sender and the addressee.
-fn ask(cluster: &Cluster, member: usize, request: &str, ids: [u64; 3], body: &str) -> HttpResponse {
+fn ask(cluster: &Replacement, member: usize, request: &str, ids: [u64; 3], body: &str) -> HttpResponse {
     let ([id, from, to], length) = (ids, body.len());
-    let address = cluster.members[member].peer_url.trim_start_matches("http://").parse().unwrap();
+    let address = cluster.nodes[member].peer_url.trim_start_matches("http://").parse().unwrap();
     let mut client = Client::connect(address, PATIENCE).unwrap();
     client.send(format!(
         "{request} HTTP/1.1\r\nHost: peer\r\nX-Etcd-Cluster-ID: {id:x}\r\nX-Server-From: {from:x}\r\nX-Raft-To: {to:x}\r\n\
@@ -32,24 +32,22 @@ fn ask(cluster: &Cluster, member: usize, request: &str, ids: [u64; 3], body: &st
     client.receive()
 }
 
-fn cluster_id(cluster: &Cluster) -> u64 {
+fn cluster_id(cluster: &Replacement) -> u64 {
     cluster.status(0).header.unwrap().cluster_id
 }
 
 #[test]
 fn a_snapshot_of_etcd_is_installed_in_both_directories() {
-    let Some(mut cluster) = Cluster::new(3, &["--election-timeout=1000", "--strict-reconfig-check=false"]) else {
-        return;
-    };
+    let mut cluster = Replacement::new(3, &["--election-timeout=1000", "--strict-reconfig-check=false"]);
     cluster.members.iter_mut().for_each(|member| member.etcd_flags.push("--snapshot-count=200".to_owned()));
-    cluster.bootstrap();
+    cluster.start_etcd();
     cluster.stop(2);
 
     let long = "x".repeat(1_200_000);
     cluster.put(0, "in the snapshot", &long);
     scope(|scope| {
         for _ in 0..WRITERS {
-            let client = cluster.client(0);
+            let client = cluster.grpc(0);
             let put = move |_| wait_until("a write", || client.call(&put_request("k", "v")).is_ok());
             scope.spawn(move || (0..ENTRIES_FOR_A_SNAPSHOT / WRITERS).for_each(put));
         }
@@ -68,30 +66,28 @@ fn a_snapshot_of_etcd_is_installed_in_both_directories() {
     cluster.start(2, Ringd);
     cluster.wait_for_log(2, "received database snapshot");
     cluster.put(2, "in both streams", &long[..200_000]);
-    cluster.wait_until_equal();
+    cluster.wait_for_equal_hashes();
     let active = format!("etcd_network_active_peers{{Local=\"{:x}\",Remote=\"{:x}\"}}", cluster.id(0), cluster.id(2));
     wait_until("etcd to count ringd as active", || cluster.metric(0, &active) == 1.0);
 
     cluster.kill(2);
     cluster.start(2, Etcd);
-    cluster.wait_until_equal();
+    cluster.wait_for_equal_hashes();
     assert!(!cluster.log(2).contains("receiving database snapshot"), "etcd's directory lacks the snapshot");
 
     // A member that was removed while it was stopped learns that from etcd's refusal of its streams.
     let id = cluster.id(2);
     cluster.stop(2);
     cluster.call_once(0, &MemberRemoveRequest { id }, "not found");
-    cluster.spawn(2, Ringd);
+    cluster.launch(2, Ringd);
     cluster.wait_for_exit(2);
     assert!(cluster.log(2).contains("permanently removed"));
 }
 
 #[test]
 fn an_etcd_without_streams_elects_ringd_and_invalid_requests_are_refused() {
-    let Some(mut cluster) = plain_cluster(2, &["--election-timeout=1000", "--strict-reconfig-check=false"]) else {
-        return;
-    };
-    cluster.bootstrap();
+    let mut cluster = plain_cluster(2, &["--election-timeout=1000", "--strict-reconfig-check=false"]);
+    cluster.start_etcd();
     cluster.replace(1, Ringd);
 
     let [id, etcd, ringd] = [cluster_id(&cluster), cluster.id(0), cluster.id(1)];
@@ -111,30 +107,30 @@ fn an_etcd_without_streams_elects_ringd_and_invalid_requests_are_refused() {
         let response = ask(&cluster, 1, request, ids, body);
         assert!(response.status == status && response.text().contains(text), "{request}: {}", response.text());
     }
-    assert_eq!(cluster.request(1, "GET", "/raft/probing", "").status, 404, "a client URL has none of these routes");
+    assert_eq!(cluster.insist(1, "GET", "/raft/probing", "").status, 404, "a client URL has none of these routes");
 
     // The new member gets the list of members from ringd. It has no streams until it has the log, which ringd can't supply.
-    let new = cluster.add(0);
+    let new = cluster.add_voter(0);
     cluster.kill(0);
     wait_until("ringd to lose the quorum", || cluster.metric(1, "etcd_server_has_leader") == 0.0);
     wait_until("the new member to follow ringd", || {
         // etcd ends if it can't reach any member within a short time.
-        cluster.members[new].server.take_if(|server| server.has_exited());
+        cluster.nodes[new].server.take_if(|server| server.has_exited());
         if !cluster.running().contains(&new) {
-            cluster.spawn(new, Etcd);
+            cluster.launch(new, Etcd);
         }
         cluster.log(new).contains(&format!("elected leader {ringd:x}"))
     });
 
     cluster.start(0, Etcd);
     cluster.put(new, "k", "v");
-    cluster.wait_until_equal();
+    cluster.wait_for_equal_hashes();
 }
 
 #[test]
 fn only_a_trial_accepts_etcds_requests() {
-    let Some(mut cluster) = plain_cluster(1, &["--election-timeout=1000"]) else { return };
-    cluster.bootstrap();
+    let mut cluster = plain_cluster(1, &["--election-timeout=1000"]);
+    cluster.start_etcd();
     cluster.replace(0, Ringd);
     cluster.wait_for_stage(0, Stage::TakenOver);
 
@@ -147,7 +143,7 @@ fn only_a_trial_accepts_etcds_requests() {
     assert_eq!(ask(&cluster, 0, "POST /leases", ids, "\x08\x07").status, 503, "404 would end the lease of a client");
 
     cluster.stop(0);
-    cluster.members[0].data_dir = cluster.scratch.path().join("never etcd");
+    cluster.nodes[0].data_dir = cluster.scratch.path().join("never etcd");
     cluster.start(0, Ringd);
     for request in requests.into_iter().chain(["POST /leases"]) {
         assert_eq!(ask(&cluster, 0, request, ids, "").text(), "404 page not found\n", "{request}");

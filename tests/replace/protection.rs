@@ -3,12 +3,12 @@
 use ringd_messages::*;
 use ringd_testkit::{Client, HttpResponse, PATIENCE, wait_for, wait_until};
 
-use crate::cluster::Program::Ringd;
-use crate::cluster::{Cluster, Stage};
+use crate::replacement::Program::Ringd;
+use crate::replacement::{Replacement, Stage};
 use crate::single::single_etcd;
 
 /// Adds root and a user who may read `secret`, with their names as passwords.
-fn enable_auth(cluster: &mut Cluster) {
+fn enable_auth(cluster: &mut Replacement) {
     for name in ["root", "reader"] {
         let user = AuthUserAddRequest { name: name.into(), password: name.into(), ..AuthUserAddRequest::default() };
         cluster.call_once(0, &user, "already exists");
@@ -25,7 +25,7 @@ fn enable_auth(cluster: &mut Cluster) {
     cluster.login = Some(("root", "root"));
 }
 
-fn history(cluster: &Cluster, user: Option<&str>) -> HttpResponse {
+fn history(cluster: &Replacement, user: Option<&str>) -> HttpResponse {
     wait_for("the history", || {
         let mut header = String::new();
         if let Some(user) = user {
@@ -35,25 +35,25 @@ fn history(cluster: &Cluster, user: Option<&str>) -> HttpResponse {
             header = format!("Authorization: {token}\r\n");
         }
 
-        let mut client = Client::connect(cluster.members[0].client, PATIENCE).expect("a connection");
+        let mut client = Client::connect(cluster.nodes[0].address(), PATIENCE).expect("a connection");
         client.send(format!("GET /history?key=secret HTTP/1.1\r\nHost: localhost\r\n{header}\r\n"));
         Some(client.receive()).filter(|response| response.status < 500 && response.status != 429)
     })
 }
 
-fn restart_with(cluster: &mut Cluster, flags: &[&str]) {
+fn restart_with(cluster: &mut Replacement, flags: &[&str]) {
     cluster.members[0].ringd_flags = flags.iter().map(|&flag| flag.to_owned()).collect();
     cluster.replace(0, Ringd);
     cluster.wait_for_stage(0, Stage::TakenOver);
 }
 
-fn serves_v2(cluster: &Cluster) -> bool {
-    cluster.request(0, "GET", "/v2/keys/", "").status != 404
+fn serves_v2(cluster: &Replacement) -> bool {
+    cluster.insist(0, "GET", "/v2/keys/", "").status != 404
 }
 
 #[test]
 fn the_v2_api_stays_off_and_only_root_reads_the_history() {
-    let Some(mut cluster) = single_etcd(&[], false) else { return };
+    let mut cluster = single_etcd(&[], false);
     enable_auth(&mut cluster);
 
     for _ in 0..2 {
@@ -72,16 +72,16 @@ fn the_v2_api_stays_off_and_only_root_reads_the_history() {
 
 #[test]
 fn the_v2_api_stays_on_if_etcd_has_v2_keys() {
-    let Some(mut cluster) = single_etcd(&["--snapshot-count=2"], true) else { return };
+    let mut cluster = single_etcd(&["--snapshot-count=2"], true);
     // etcd 3.6 has no v2 API.
-    let has_keys = cluster.request(0, "PUT", "/v2/keys/key", "value=1").status < 300;
+    let has_keys = cluster.insist(0, "PUT", "/v2/keys/key", "value=1").status < 300;
     assert_eq!(has_keys, cluster.etcd.minor < 6);
 
     // The API doesn't disappear with its last key.
     for _ in 0..2 {
         restart_with(&mut cluster, &[]);
         assert_eq!(serves_v2(&cluster), has_keys);
-        cluster.request(0, "DELETE", "/v2/keys/key", "");
+        cluster.insist(0, "DELETE", "/v2/keys/key", "");
     }
     assert_eq!(history(&cluster, None).status, 200, "without auth, all clients are root");
 

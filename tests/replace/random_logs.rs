@@ -12,8 +12,8 @@ use ringd_testkit::v3::{delete_request, put_request, range_request, txn_request}
 use ringd_testkit::{PATIENCE, wait_until};
 use serde_json::Value;
 
-use crate::cluster::Program::Ringd;
-use crate::cluster::{Cluster, Stage};
+use crate::replacement::Program::Ringd;
+use crate::replacement::{Replacement, Stage};
 
 const ETCD: usize = 0;
 const RINGD: usize = 1;
@@ -25,7 +25,7 @@ const ROLES: [&str; 4] = ["r", "r", "s", "t"];
 const PERMISSIONS_MAX: usize = 8;
 
 struct RandomClient {
-    cluster: Cluster,
+    cluster: Replacement,
     seed: u64,
     drawn: Cell<u64>,
     /// With auth, the tokens of root and of another user.
@@ -145,7 +145,7 @@ impl RandomClient {
         let value =
             self.pick(&["value=1", "value=2", "value=1&ttl=9000", "dir=true&ttl=9000", "refresh=true&ttl=8000"]);
         let option = self.pick(&["", "", "prevExist=true", "prevExist=false", "prevValue=1", "recursive=true"]);
-        self.cluster.request(self.pick(&[ETCD, RINGD]), method, &format!("/v2/keys/{path}?{value}&{option}"), "");
+        self.cluster.insist(self.pick(&[ETCD, RINGD]), method, &format!("/v2/keys/{path}?{value}&{option}"), "");
     }
 
     /// Adds and removes learners that never start. etcd's log also gets the additions that it refuses.
@@ -159,7 +159,7 @@ impl RandomClient {
         for Member { id, .. } in self.cluster.member_list(ETCD).into_iter().filter(|member| member.is_learner) {
             self.as_root(Method::MemberRemove, &MemberRemoveRequest { id });
         }
-        let (id, peer_urls) = (self.cluster.id(ETCD), vec![self.cluster.members[ETCD].peer_url.clone()]);
+        let (id, peer_urls) = (self.cluster.id(ETCD), vec![self.cluster.nodes[ETCD].peer_url.clone()]);
         self.as_root(Method::MemberUpdate, &MemberUpdateRequest { id, peer_urls });
     }
 
@@ -218,7 +218,7 @@ impl RandomClient {
             lines.push(format!("auth revision {}", status.auth_revision));
         }
         if self.has_v2() {
-            let root = cluster.request(member, "GET", "/v2/keys?recursive=true&quorum=true", "").json();
+            let root = cluster.insist(member, "GET", "/v2/keys?recursive=true&quorum=true", "").json();
             list_nodes(&root["node"], &mut lines);
         }
 
@@ -246,14 +246,14 @@ fn list_nodes(directory: &Value, lines: &mut Vec<String>) {
 
 #[test]
 fn random_requests_lead_to_equal_states() {
-    let Some(mut cluster) = Cluster::pair() else { return };
-    cluster.bootstrap();
+    let mut cluster = Replacement::pair();
+    cluster.start_etcd();
     cluster.add_users(&["root", "al"]);
 
     let seed = std::env::var("RANDOM_LOG_SEED").map_or(1, |seed| seed.parse().expect("a number"));
     let mut client = RandomClient { cluster, seed, drawn: Cell::new(1), tokens: Default::default(), has_alarm: false };
     client.send(60);
-    client.cluster.move_leader(ETCD);
+    client.cluster.hand_over_to(ETCD);
     client.cluster.replace(RINGD, Ringd);
     client.change_members();
     client.round();

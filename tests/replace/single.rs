@@ -11,23 +11,23 @@ use ringd_storage::etcd::dir::EtcdDir;
 use ringd_storage::payload::protobuf::{number_in, push_bytes, push_message, push_number, push_varint};
 use ringd_testkit::disk::text;
 use ringd_testkit::v3::{delete_request, put_request, range_request};
-use ringd_testkit::{skip, wait_until};
+use ringd_testkit::wait_until;
 
-use crate::cluster::Program::{Etcd, Ringd};
-use crate::cluster::{Cluster, Stage};
+use crate::replacement::Program::{Etcd, Ringd};
+use crate::replacement::{Replacement, Stage};
 
 const LEASE: i64 = 77;
 
 /// A running etcd without other members, which elects itself quickly.
-pub fn single_etcd(etcd_flags: &[&str], has_v2: bool) -> Option<Cluster> {
-    let mut cluster = Cluster::new(1, &["--heartbeat-interval=10", "--election-timeout=100", "--bcrypt-cost=4"])?;
+pub fn single_etcd(etcd_flags: &[&str], has_v2: bool) -> Replacement {
+    let mut cluster = Replacement::new(1, &["--heartbeat-interval=10", "--election-timeout=100"]);
     let v2 = (has_v2 && cluster.etcd.minor < 6).then_some(&"--enable-v2");
     cluster.members[0].etcd_flags.extend(etcd_flags.iter().chain(v2).map(|&flag| flag.to_owned()));
-    cluster.bootstrap();
-    Some(cluster)
+    cluster.start_etcd();
+    cluster
 }
 
-fn write_keys(cluster: &Cluster) {
+fn write_keys(cluster: &Replacement) {
     cluster.call_once(0, &LeaseGrantRequest { ttl: 3600, id: LEASE }, "already exists");
     cluster.call(0, &PutRequest { lease: LEASE, ..put_request("leased", "x") });
     for number in 0..12 {
@@ -37,7 +37,7 @@ fn write_keys(cluster: &Cluster) {
 }
 
 /// The keys, the hash of their history, and the lease of [`write_keys`].
-fn content(cluster: &Cluster) -> (Vec<KeyValue>, u32, i64, Vec<Vec<u8>>) {
+fn content(cluster: &Replacement) -> (Vec<KeyValue>, u32, i64, Vec<Vec<u8>>) {
     // Entries are applied in order, so no write that has timed out is still pending after this one.
     cluster.call(0, &delete_request("missing", ""));
 
@@ -46,8 +46,8 @@ fn content(cluster: &Cluster) -> (Vec<KeyValue>, u32, i64, Vec<Vec<u8>>) {
     (cluster.call(0, &range_request("\0", "\0")).kvs, hash, lease.granted_ttl, lease.keys)
 }
 
-fn check_config(cluster: &Cluster) -> (bool, String) {
-    let output = cluster.command(0, Ringd).arg("--check-config").output().expect("ringd runs");
+fn check_config(cluster: &mut Replacement) -> (bool, String) {
+    let output = cluster.command_of(0, Ringd).arg("--check-config").output().expect("ringd runs");
     (output.status.success(), String::from_utf8(output.stdout).expect("text"))
 }
 
@@ -64,21 +64,21 @@ fn files_below(directory: &Path) -> Vec<(PathBuf, i64, i64)> {
 }
 
 /// Checks that `--check-config` and a start fail with this reason, and change nothing.
-fn assert_refused(cluster: &mut Cluster, reason: &str) {
-    let before = files_below(&cluster.members[0].data_dir);
+fn assert_refused(cluster: &mut Replacement, reason: &str) {
+    let before = files_below(&cluster.nodes[0].data_dir);
 
     let (is_good, report) = check_config(cluster);
     assert!(!is_good && report.contains(reason), "{reason}: {report}");
     let log = cluster.refused(0, Ringd);
     assert!(log.contains(reason), "{reason}: {log}");
 
-    assert_eq!(files_below(&cluster.members[0].data_dir), before);
+    assert_eq!(files_below(&cluster.nodes[0].data_dir), before);
 }
 
 /// Writes an entry with one request at the end of a short log, performs `test`, and removes the entry. ringd's writer would take
 /// locks, which the child processes of other tests inherit.
-fn with_request(cluster: &mut Cluster, (field, request): (u64, &[u8]), test: impl FnOnce(&mut Cluster)) {
-    let data_dir = &cluster.members[0].data_dir;
+fn with_request(cluster: &mut Replacement, (field, request): (u64, &[u8]), test: impl FnOnce(&mut Replacement)) {
+    let data_dir = &cluster.nodes[0].data_dir;
     let path = data_dir.join("member/wal/0000000000000000-0000000000000000.wal");
     let mut file = File::options().read(true).write(true).open(path).expect("etcd's log");
 
@@ -112,22 +112,23 @@ fn with_request(cluster: &mut Cluster, (field, request): (u64, &[u8]), test: imp
 
 #[test]
 fn a_killed_etcd_is_continued_with_the_writes_that_are_only_in_its_log() {
-    let Some(mut cluster) = single_etcd(&[], true) else { return };
+    let mut cluster = single_etcd(&[], true);
     let has_v2 = cluster.etcd.minor < 6;
-    let v2_keys = |cluster: &Cluster| {
-        has_v2.then(|| cluster.request(0, "GET", "/v2/keys/dir?quorum=true&sorted=true", "").json())
+    let v2_keys = |cluster: &Replacement| {
+        has_v2.then(|| cluster.insist(0, "GET", "/v2/keys/dir?quorum=true&sorted=true", "").json())
     };
-    let identity = |cluster: &Cluster| (cluster.status(0).header.expect("a header").cluster_id, cluster.member_list(0));
+    let identity =
+        |cluster: &Replacement| (cluster.status(0).header.expect("a header").cluster_id, cluster.member_list(0));
 
-    cluster.request(0, "PUT", "/v2/keys/dir/early", "value=1");
+    cluster.insist(0, "PUT", "/v2/keys/dir/early", "value=1");
     write_keys(&cluster);
-    let (data_dir, saved) = (cluster.members[0].data_dir.clone(), cluster.scratch.path().join("db"));
+    let (data_dir, saved) = (cluster.nodes[0].data_dir.clone(), cluster.scratch.path().join("db"));
     cluster.stop(0);
     fs::copy(data_dir.join("member/snap/db"), &saved).expect("a copy");
 
     // These entries don't fit into one frame of ringd's log.
     cluster.start(0, Etcd);
-    cluster.request(0, "PUT", "/v2/keys/dir/late", "value=2");
+    cluster.insist(0, "PUT", "/v2/keys/dir/late", "value=2");
     for key in ["large/1", "large/2", "large/3"] {
         cluster.put(0, key, &"x".repeat(200_000));
     }
@@ -137,7 +138,7 @@ fn a_killed_etcd_is_continued_with_the_writes_that_are_only_in_its_log() {
     cluster.kill(0);
     fs::copy(&saved, data_dir.join("member/snap/db")).expect("a copy");
 
-    let (is_good, report) = check_config(&cluster);
+    let (is_good, report) = check_config(&mut cluster);
     let lines = ["takes over at once", "only in WAL", "about 1 s", "MiB besides etcd's files"];
     assert!(is_good && lines.iter().all(|line| report.contains(line)), "{report}");
 
@@ -156,7 +157,7 @@ fn a_killed_etcd_is_continued_with_the_writes_that_are_only_in_its_log() {
 
 #[test]
 fn an_etcd_without_writes_is_continued() {
-    let Some(mut cluster) = single_etcd(&["--backend-batch-interval=1h"], false) else { return };
+    let mut cluster = single_etcd(&["--backend-batch-interval=1h"], false);
     let members = cluster.member_list(0);
 
     for value in ["first start", "second start"] {
@@ -170,21 +171,17 @@ fn an_etcd_without_writes_is_continued() {
 
 #[test]
 fn a_directory_that_etcd_has_restored_is_continued() {
-    let Some(mut cluster) = single_etcd(&[], false) else { return };
+    let mut cluster = single_etcd(&[], false);
     let tool = cluster.etcd.program.with_file_name(if cluster.etcd.minor < 5 { "etcdctl" } else { "etcdutl" });
-    if !tool.exists() {
-        return skip("a_directory_that_etcd_has_restored_is_continued", "etcd's tools are not installed");
-    }
-
     write_keys(&cluster);
     let (before, snapshot) = (content(&cluster), cluster.scratch.path().join("snapshot"));
     wait_until("a snapshot", || cluster.ctl(0, &["snapshot", "save", text(&snapshot)]).status.success());
     cluster.kill(0);
 
-    cluster.members[0].data_dir.set_extension("restored");
-    let (member, mut restore) = (&cluster.members[0], Command::new(tool));
+    cluster.nodes[0].data_dir.set_extension("restored");
+    let (member, mut restore) = (&cluster.nodes[0], Command::new(tool));
     restore.env_clear().args(["snapshot", "restore", text(&snapshot), "--data-dir", text(&member.data_dir)]);
-    restore.args(["--name", &member.name, "--initial-cluster", &cluster.initial()]);
+    restore.args(["--name", &member.name, "--initial-cluster", &cluster.initial(&[0])]);
     let output = restore.args(["--initial-advertise-peer-urls", &member.peer_url]).output().expect("the tool runs");
     assert!(output.status.success(), "{output:?}");
 
@@ -196,16 +193,16 @@ fn a_directory_that_etcd_has_restored_is_continued() {
 
 #[test]
 fn a_new_cluster_is_forced_after_etcd_has_lost_its_quorum() {
-    let Some(mut cluster) = single_etcd(&["--strict-reconfig-check=false"], false) else { return };
+    let mut cluster = single_etcd(&["--strict-reconfig-check=false"], false);
     write_keys(&cluster);
     let (before, id) = (content(&cluster), cluster.id(0));
 
     // The second member never starts.
     let lost = cluster.prepare_member();
-    let request = MemberAddRequest { peer_urls: vec![cluster.members[lost].peer_url.clone()], is_learner: false };
+    let request = MemberAddRequest { peer_urls: vec![cluster.nodes[lost].peer_url.clone()], is_learner: false };
     wait_until("a second member", || cluster.member_list(0).len() == 2 || cluster.try_call(0, &request).is_ok());
     cluster.kill(0);
-    assert!(check_config(&cluster).1.contains("begins a trial"));
+    assert!(check_config(&mut cluster).1.contains("begins a trial"));
 
     cluster.members[0].ringd_flags.push("--force-new-cluster".to_owned());
     for _ in 0..2 {
@@ -222,15 +219,17 @@ fn a_new_cluster_is_forced_after_etcd_has_lost_its_quorum() {
 
 #[test]
 fn a_refused_start_changes_nothing() {
-    let Some(mut cluster) = single_etcd(&[], false) else { return };
+    let mut cluster = single_etcd(&[], false);
     write_keys(&cluster);
     let before = content(&cluster);
 
     let second = cluster.prepare_member();
-    cluster.members[second].data_dir = cluster.members[0].data_dir.clone();
+    cluster.nodes[second].data_dir = cluster.nodes[0].data_dir.clone();
     assert!(cluster.refused(second, Ringd).contains("is in use by another process"));
     cluster.members.pop();
-    wait_until("a report beside etcd", || check_config(&cluster).1.contains("a member is running with this directory"));
+    wait_until("a report beside etcd", || {
+        check_config(&mut cluster).1.contains("a member is running with this directory")
+    });
     cluster.stop(0);
 
     for (request, reason) in [

@@ -7,10 +7,10 @@ mod browser;
 use browser::Browser;
 use ringd_testkit::{wait_for, wait_until};
 
-use crate::cluster::Program::Ringd;
-use crate::cluster::{Cluster, Stage};
+use crate::replacement::Program::Ringd;
+use crate::replacement::{Replacement, Stage};
 
-fn endpoint_status(cluster: &Cluster, member: usize) -> String {
+fn endpoint_status(cluster: &Replacement, member: usize) -> String {
     let output = cluster.ctl(member, &["endpoint", "status"]);
     assert!(output.status.success(), "{output:?}");
     String::from_utf8(output.stdout).expect("text")
@@ -18,8 +18,8 @@ fn endpoint_status(cluster: &Cluster, member: usize) -> String {
 
 #[test]
 fn each_stage_is_shown_to_the_operator() {
-    let Some(mut cluster) = Cluster::new(3, &[]) else { return };
-    cluster.bootstrap();
+    let mut cluster = Replacement::new(3, &[]);
+    cluster.start_etcd();
     let etcd_version = cluster.status(0).version;
 
     cluster.replace(0, Ringd);
@@ -35,15 +35,13 @@ fn each_stage_is_shown_to_the_operator() {
     wait_for("etcd's version", || {
         Some(cluster.status(0)).filter(|now| now.version == etcd_version && now.errors.is_empty())
     });
-    wait_until("etcd's version", || cluster.request(0, "GET", "/version", "").json()["etcdserver"] == *etcd_version);
-    assert_eq!(cluster.request(0, "GET", "/version", "").json()["etcdcluster"], format!("3.{}.0", cluster.etcd.minor));
+    wait_until("etcd's version", || cluster.insist(0, "GET", "/version", "").json()["etcdserver"] == *etcd_version);
+    assert_eq!(cluster.insist(0, "GET", "/version", "").json()["etcdcluster"], format!("3.{}.0", cluster.etcd.minor));
 
-    let mut browser = Browser::start("the console in a trial");
-    if let Some(browser) = &mut browser {
-        browser.open(&format!("http://{}/ui/", cluster.members[0].client));
-        browser.wait_for_text("3 members, tolerates 1 failure; trial beside etcd, the way back is open");
-        browser.wait_for("document.querySelectorAll('td.etcd').length === 2 && !document.querySelector('#status.bad')");
-    }
+    let mut browser = Browser::start();
+    browser.open(&format!("http://{}/ui/", cluster.nodes[0].address()));
+    browser.wait_for_text("3 members, tolerates 1 failure; trial beside etcd, the way back is open");
+    browser.wait_for("document.querySelectorAll('td.etcd').length === 2 && !document.querySelector('#status.bad')");
 
     cluster.replace(1, Ringd);
     cluster.replace(2, Ringd);
@@ -52,7 +50,5 @@ fn each_stage_is_shown_to_the_operator() {
     wait_until("a closed way back", || cluster.metric(0, "ringd_replacement_way_back_open") == 0.0);
     assert!(endpoint_status(&cluster, 0).ends_with(", taken-over (way back closed)\n"));
     assert_eq!(cluster.status(0).version, ringd::config::ETCD_LEVEL);
-    if let Some(browser) = &mut browser {
-        browser.wait_for_text("taken over from etcd, the way back is closed");
-    }
+    browser.wait_for_text("taken over from etcd, the way back is closed");
 }

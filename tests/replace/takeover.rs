@@ -3,18 +3,18 @@
 use ringd_messages::*;
 use ringd_testkit::wait_until;
 
-use crate::cluster::Program::{Etcd, Ringd};
-use crate::cluster::{Cluster, Stage};
+use crate::replacement::Program::{Etcd, Ringd};
+use crate::replacement::{Replacement, Stage};
 
-fn wait_for_etcd_leader(cluster: &Cluster) {
-    wait_until("etcd to lead", || cluster.members[cluster.leader()].program == Etcd);
+fn wait_for_etcd_leader(cluster: &Replacement) {
+    wait_until("etcd to lead", || cluster.members[cluster.claimed_leader()].program == Etcd);
 }
 
 #[test]
 fn ringd_completes_a_quorum_and_updates_an_etcd_that_is_behind() {
     // One ringd member of three can't take over, whatever the timeout is.
-    let Some(mut cluster) = Cluster::new(3, &["--election-timeout=1000"]) else { return };
-    cluster.bootstrap();
+    let mut cluster = Replacement::new(3, &["--election-timeout=1000"]);
+    cluster.start_etcd();
     cluster.replace(0, Ringd);
     cluster.put(2, "early", "1");
 
@@ -34,20 +34,20 @@ fn ringd_completes_a_quorum_and_updates_an_etcd_that_is_behind() {
 
     assert_eq!(cluster.get(2, "through ringd").as_deref(), Some("2"));
     assert_eq!(cluster.get(2, "through etcd").as_deref(), Some("3"));
-    cluster.wait_until_equal();
+    cluster.wait_for_equal_hashes();
     cluster.wait_for_stage(0, Stage::Trial);
 }
 
 #[test]
 fn the_trial_of_five_members_lasts_until_the_last_etcd_stops() {
-    let Some(mut cluster) = Cluster::new(5, &[]) else { return };
-    cluster.bootstrap();
-    cluster.move_leader(4);
+    let mut cluster = Replacement::new(5, &[]);
+    cluster.start_etcd();
+    cluster.hand_over_to(4);
     for member in 0..3 {
         cluster.replace(member, Ringd);
     }
 
-    cluster.move_leader(0);
+    cluster.hand_over_to(0);
     cluster.put(3, "moved", "1");
     wait_for_etcd_leader(&cluster);
 
@@ -65,28 +65,28 @@ fn the_trial_of_five_members_lasts_until_the_last_etcd_stops() {
     for (key, value) in [("moved", "1"), ("last", "2"), ("after", "3")] {
         assert_eq!(cluster.get(4, key).as_deref(), Some(value));
     }
-    cluster.wait_until_equal();
+    cluster.wait_for_equal_hashes();
 }
 
 #[test]
 fn a_majority_takes_over_a_stopped_cluster_although_it_needs_a_snapshot() {
-    let Some(mut cluster) = Cluster::new(3, &["--election-timeout=1000"]) else { return };
-    cluster.bootstrap();
+    let mut cluster = Replacement::new(3, &["--election-timeout=1000"]);
+    cluster.start_etcd();
     cluster.stop(0);
     cluster.put(1, "missed", "1");
 
     // A stopped etcd has the write in its database, so the log of ringd begins after it.
     cluster.stop(1);
     cluster.kill(2);
-    (0..2).for_each(|member| cluster.spawn(member, Ringd));
+    (0..2).for_each(|member| cluster.launch(member, Ringd));
     (0..2).for_each(|member| cluster.wait_for_stage(member, Stage::TakenOver));
     assert_eq!(cluster.get(0, "missed").as_deref(), Some("1"));
 
     cluster.start(2, Ringd);
-    cluster.wait_until_equal();
+    cluster.wait_for_equal_hashes();
 
     cluster.kill(0);
     cluster.refused(0, Etcd);
     cluster.start(0, Ringd);
-    cluster.wait_until_equal();
+    cluster.wait_for_equal_hashes();
 }

@@ -1,59 +1,139 @@
 //! Clusters of real processes.
 
 use std::net::SocketAddr;
+use std::ops::{Deref, DerefMut};
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::process::Command;
+use std::time::Duration;
 
+use ringd_messages::MoveLeaderRequest;
+use tempfile::TempDir;
+
+use crate::grpc::GrpcClient;
 use crate::net::TestNetwork;
-use crate::server::MemberFlags;
-use crate::{Client, HttpResponse, PATIENCE, Server, free_port, metric, ringd_program, wait_for, wait_until};
+use crate::output::log_end;
+use crate::{
+    Client, HttpResponse, Instance, PATIENCE, Server, metric, ringd_program, scratch, scratch_on_disk, wait_for,
+    wait_until,
+};
 
+/// [`Cluster::try_request`] gives up after this time, because the member may be paused.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+/// No delay on a busy machine is as long. This also raises the shortest lease to 45 s, and the request timeout to 65 s.
+const NO_ELECTIONS: &str = "--election-timeout=30000";
+/// With the check, members can only be added or removed after all have been connected for five seconds.
+const NO_RECONFIG_CHECK: &str = "--strict-reconfig-check=false";
 
+/// An [`Instance`] in a cluster, with its process.
 pub struct ClusterNode {
-    pub name: String,
+    instance: Instance,
     /// The server program: ringd, unless a test sets another one.
     pub program: PathBuf,
-    pub client: SocketAddr,
-    pub peer_url: String,
-    /// The URL on which the node listens for other members, if that isn't `peer_url`.
-    pub listen_peer: Option<String>,
     /// Shell commands that run before the server. File systems that they mount are visible to this node only. Needs
-    /// network namespaces.
+    /// [`Cluster::with_network`].
     pub prelude: String,
-    pub data_dir: PathBuf,
     pub server: Option<Server>,
+    /// The log of the last process that has ended.
+    ended_log: String,
+}
+
+impl Deref for ClusterNode {
+    type Target = Instance;
+
+    fn deref(&self) -> &Instance {
+        &self.instance
+    }
+}
+
+impl DerefMut for ClusterNode {
+    fn deref_mut(&mut self) -> &mut Instance {
+        &mut self.instance
+    }
 }
 
 /// The methods identify members by their position in `nodes`.
+///
+/// By default, a cluster is calm: its members use loopback, have their data in memory, and keep their first leader until that
+/// hands over. A test asks for anything else before the start:
+///
+/// ```no_run
+/// # use ringd_testkit::cluster::Cluster;
+/// let calm = Cluster::new(3, &[]).started();
+/// let for_faults = Cluster::new(3, &[]).with_elections().with_network().on_disk().started();
+/// ```
 pub struct Cluster {
-    pub net: TestNetwork,
     pub nodes: Vec<ClusterNode>,
+    pub net: TestNetwork,
+    /// Flags for all members. They override the defaults, and the flags of a node override them.
     pub flags: Vec<String>,
-    pub scratch: tempfile::TempDir,
+    has_elections: bool,
+    pub scratch: TempDir,
 }
 
+/// Preparation.
 impl Cluster {
     /// Prepares this number of members without starting them.
     pub fn new(members: usize, flags: &[&str]) -> Self {
-        let net = TestNetwork::new(members);
-        let scratch = tempfile::tempdir().expect("a scratch directory");
-        let nodes = (0..members)
-            .map(|member| {
-                let ip = net.address(member);
-                ClusterNode {
-                    name: format!("m{member}"),
-                    program: ringd_program(),
-                    client: SocketAddr::new(ip, free_port()),
-                    peer_url: format!("http://{}", SocketAddr::new(ip, free_port())),
-                    listen_peer: None,
-                    prelude: String::new(),
-                    data_dir: scratch.path().join(format!("m{member}")),
-                    server: None,
-                }
-            })
-            .collect();
-        Self { net, nodes, flags: flags.iter().map(|&flag| flag.to_owned()).collect(), scratch }
+        let flags = flags.iter().map(|&flag| flag.to_owned()).collect();
+        let net = TestNetwork::loopback();
+        Self { nodes: Vec::new(), net, flags, has_elections: false, scratch: scratch() }.with_new_nodes(members)
+    }
+
+    /// Gives the members the default election timeout, so that they replace a failed leader, and notice a lost quorum. On a busy
+    /// machine, they may then hold an election at any time.
+    pub fn with_elections(mut self) -> Self {
+        self.has_elections = true;
+        self
+    }
+
+    /// Gives each member a network namespace, so that members can be disconnected and have mounts of their own. Needs root.
+    pub fn with_network(mut self) -> Self {
+        let members = self.nodes.len();
+        self.net = TestNetwork::new(members);
+        self.with_new_nodes(members)
+    }
+
+    /// Puts the data of the members on a disk.
+    pub fn on_disk(mut self) -> Self {
+        let members = self.nodes.len();
+        self.scratch = scratch_on_disk();
+        self.with_new_nodes(members)
+    }
+
+    fn with_new_nodes(mut self, members: usize) -> Self {
+        assert!(self.running().is_empty(), "the cluster has been started");
+        self.nodes.clear();
+        for _ in 0..members {
+            self.prepare_node();
+        }
+        self
+    }
+
+    /// Prepares a further member, which the cluster doesn't know yet.
+    pub fn prepare_node(&mut self) -> usize {
+        let member = self.nodes.len();
+        let name = format!("m{member}");
+        let instance = Instance::on_host(&name, &self.scratch.path().join(&name), self.net.address(member));
+        let (prelude, server, ended_log) = Default::default();
+        self.nodes.push(ClusterNode { instance, program: ringd_program(), prelude, server, ended_log });
+        member
+    }
+
+    /// Bootstraps a cluster of all members.
+    pub fn started(mut self) -> Self {
+        self.bootstrap(&self.all());
+        self
+    }
+}
+
+/// Processes.
+impl Cluster {
+    pub fn all(&self) -> Vec<usize> {
+        (0..self.nodes.len()).collect()
+    }
+
+    pub fn running(&self) -> Vec<usize> {
+        (0..self.nodes.len()).filter(|&member| self.nodes[member].server.is_some()).collect()
     }
 
     /// The value of `--initial-cluster` for these members.
@@ -63,20 +143,26 @@ impl Cluster {
         pairs.collect::<Vec<_>>().join(",")
     }
 
-    /// Starts a member without waiting until it serves clients.
-    pub fn spawn(&mut self, member: usize, initial: &str, extra: &[&str]) {
+    pub fn command(&self, member: usize, initial: &str) -> Command {
         let node = &self.nodes[member];
-        let flags = MemberFlags {
-            name: &node.name,
-            data_dir: &node.data_dir,
-            client_url: &format!("http://{}", node.client),
-            peer_url: &node.peer_url,
-            listen_peer: node.listen_peer.as_deref(),
-        };
-        let mut command = flags.apply(self.net.command(member, &node.prelude, &node.program));
+        let mut command = node.configure(self.net.command(member, &node.prelude, &node.program));
         // The socket files of unix:// URLs are created in the working directory.
         command.current_dir(self.scratch.path());
-        command.args(["--initial-cluster", initial]).args(&self.flags).args(extra);
+        command.args(["--initial-cluster", initial, NO_RECONFIG_CHECK]);
+        command.args((!self.has_elections).then_some(NO_ELECTIONS)).args(&self.flags).args(&node.flags);
+        command
+    }
+
+    /// Starts a member without waiting until it serves clients.
+    pub fn spawn(&mut self, member: usize, initial: &str, extra: &[&str]) {
+        let mut command = self.command(member, initial);
+        command.args(extra);
+        self.spawn_command(member, command);
+    }
+
+    /// Starts a member with a changed [`Cluster::command`].
+    pub fn spawn_command(&mut self, member: usize, command: Command) {
+        assert!(self.nodes[member].server.is_none(), "m{member} is running");
         self.nodes[member].server = Some(Server::spawn(command));
     }
 
@@ -94,33 +180,86 @@ impl Cluster {
         self.spawn(member, &initial, &[]);
     }
 
-    pub fn running(&self) -> Vec<usize> {
-        (0..self.nodes.len()).filter(|&member| self.nodes[member].server.is_some()).collect()
+    pub fn server(&self, member: usize) -> &Server {
+        self.nodes[member].server.as_ref().expect("the member is running")
     }
 
-    /// The log of a member since its last start.
+    /// Sends a signal by its number.
+    pub fn signal(&self, member: usize, signal: i32) {
+        self.server(member).signal(signal);
+    }
+
+    /// Kills a member (SIGKILL).
+    pub fn kill(&mut self, member: usize) {
+        self.signal(member, 9);
+        self.wait_for_exit(member);
+    }
+
+    /// Kills a member and deletes its data.
+    pub fn destroy(&mut self, member: usize) {
+        self.kill(member);
+        std::fs::remove_dir_all(&self.nodes[member].data_dir).expect("a data directory");
+    }
+
+    /// Stops a member (SIGTERM) and waits until it has exited. A leader hands over first.
+    pub fn stop(&mut self, member: usize) {
+        self.signal(member, 15);
+        self.wait_for_exit(member);
+    }
+
+    /// Waits until a member exits. Returns its exit code and its log.
+    pub fn wait_for_exit(&mut self, member: usize) -> (Option<i32>, String) {
+        let node = &mut self.nodes[member];
+        let mut server = node.server.take().expect("the member is running");
+        let code = server.wait_for_exit().code();
+        node.ended_log = server.stderr();
+        (code, node.ended_log.clone())
+    }
+
+    /// The log of a member's last start.
     pub fn log(&self, member: usize) -> String {
-        self.nodes[member].server.as_ref().map(Server::stderr).unwrap_or_default()
+        let node = &self.nodes[member];
+        node.server.as_ref().map_or_else(|| node.ended_log.clone(), Server::stderr)
+    }
+
+    /// Waits until the log of a member has a line with this text, and returns the line.
+    pub fn wait_for_log(&self, member: usize, text: &str) -> String {
+        wait_for(&format!("{text:?} in the log of m{member}"), || {
+            self.log(member).lines().find(|line| line.contains(text)).map(str::to_owned)
+        })
+    }
+}
+
+/// Requests.
+impl Cluster {
+    /// The client address of each member.
+    pub fn addresses(&self) -> Vec<SocketAddr> {
+        self.nodes.iter().map(|node| node.address()).collect()
+    }
+
+    /// A new gRPC connection to a member.
+    pub fn grpc(&self, member: usize) -> GrpcClient {
+        self.nodes[member].grpc()
     }
 
     /// Sends a request to a member. `None` if there is no response.
     pub fn try_request(&self, member: usize, method: &str, path: &str, form: &str) -> Option<HttpResponse> {
-        Client::connect(self.nodes[member].client, REQUEST_TIMEOUT).ok()?.try_request(method, path, form).ok()
+        Client::connect(self.nodes[member].address(), REQUEST_TIMEOUT).ok()?.try_request(method, path, form).ok()
     }
 
     /// Sends a request to a member. Panics if there is no response.
     pub fn request(&self, member: usize, method: &str, path: &str, form: &str) -> HttpResponse {
-        let response = self.try_request(member, method, path, form);
-        response.unwrap_or_else(|| panic!("{method} {path} of m{member}: no response: {}", self.log(member)))
+        let client = Client::connect(self.nodes[member].address(), PATIENCE);
+        let response = client.and_then(|mut client| client.try_request(method, path, form));
+        response.unwrap_or_else(|error| panic!("{method} {path} of m{member}: no response: {error}"))
     }
 
     /// Sends a POST request with a JSON body to a member. `None` if there is no response.
     pub fn post_json(&self, member: usize, path: &str, body: &str) -> Option<HttpResponse> {
-        Client::connect(self.nodes[member].client, PATIENCE).ok()?.post_json(path, body).ok()
+        Client::connect(self.nodes[member].address(), PATIENCE).ok()?.post_json(path, body).ok()
     }
 
-    /// Adds `member` to the cluster with a request to the member `asked`. Retries, because by default the cluster
-    /// refuses the request until its members have been connected for some seconds.
+    /// Adds `member` to the cluster with a request to the member `asked`.
     pub fn add(&self, asked: usize, member: usize) {
         let body = format!("{{\"peerURLs\":[\"{}\"]}}", self.nodes[member].peer_url);
         wait_until("the member to be added", || {
@@ -138,37 +277,50 @@ impl Cluster {
         });
     }
 
+    /// Makes a member the leader.
+    pub fn move_leader(&self, to: usize) {
+        let id = self.member_id(to, &self.nodes[to].name).expect("a member");
+        let request = MoveLeaderRequest { target_id: u64::from_str_radix(&id, 16).expect("an ID") };
+        wait_until(&format!("m{to} to lead"), || {
+            let leader = self.leader();
+            leader == to || self.grpc(leader).call(&request).is_ok() && self.leader() == to
+        });
+    }
+}
+
+/// The state of the cluster.
+impl Cluster {
     /// The value of a metric of a member, NaN if there is none.
     pub fn metric(&self, member: usize, name: &str) -> f64 {
         self.try_request(member, "GET", "/metrics", "").map_or(f64::NAN, |response| metric(&response.text(), name))
     }
 
+    fn can_read(&self, member: usize) -> bool {
+        self.try_request(member, "GET", "/v2/keys/?quorum=true", "").is_some_and(|response| response.status == 200)
+    }
+
+    /// Waits until a linearizable read succeeds.
     pub fn wait_until_served(&self, member: usize) {
-        let begun = Instant::now();
-        wait_for(&format!("m{member} to serve"), || {
-            let response = self.try_request(member, "GET", "/v2/keys/?quorum=true", "");
-            // Fails before `wait_for` does, to show the logs.
-            if begun.elapsed() > PATIENCE - REQUEST_TIMEOUT {
-                let logs = self.running().into_iter().map(|member| format!("m{member}: {}", self.log(member)));
-                panic!("m{member} does not serve: {response:?}\n{}", logs.collect::<Vec<_>>().join("\n"));
-            }
-            response.filter(|response| response.status == 200)
+        wait_until(&format!("m{member} to serve"), || {
+            assert!(!self.server(member).has_exited(), "m{member} has exited");
+            self.can_read(member)
         });
     }
 
     /// Whether a member considers itself the leader.
     pub fn says_it_leads(&self, member: usize) -> bool {
-        let stats = self.try_request(member, "GET", "/v2/stats/self", "");
-        stats.is_some_and(|response| response.status == 200 && response.json()["state"] == "StateLeader")
+        self.metric(member, "etcd_server_is_leader") == 1.0
+    }
+
+    /// Waits until one of these members considers itself the leader.
+    pub fn wait_until_one_leads(&self, members: &[usize]) -> usize {
+        wait_for("a leader", || members.iter().copied().find(|&member| self.says_it_leads(member)))
     }
 
     /// Waits for a member that considers itself the leader and can read with a quorum.
     pub fn leader(&self) -> usize {
-        let can_read = |member| self.try_request(member, "GET", "/v2/keys/?quorum=true", "");
         wait_for("a leader", || {
-            self.running().into_iter().find(|&member| {
-                self.says_it_leads(member) && can_read(member).is_some_and(|response| response.status == 200)
-            })
+            self.running().into_iter().find(|&member| self.says_it_leads(member) && self.can_read(member))
         })
     }
 
@@ -178,35 +330,6 @@ impl Cluster {
         let files = std::fs::read_dir(&directory).unwrap_or_else(|e| panic!("{}: {e}", directory.display()));
         let name = |file: std::io::Result<std::fs::DirEntry>| file.expect("a file").file_name();
         files.map(name).filter(|name| name.to_string_lossy().ends_with(".snap")).count()
-    }
-
-    /// Kills a member (SIGKILL).
-    pub fn kill(&mut self, member: usize) {
-        self.nodes[member].server.take().expect("the member is running").kill();
-    }
-
-    /// Kills a member and deletes its data.
-    pub fn destroy(&mut self, member: usize) {
-        self.kill(member);
-        std::fs::remove_dir_all(&self.nodes[member].data_dir).expect("a data directory");
-    }
-
-    /// Stops a member (SIGTERM) and waits until it has exited.
-    pub fn stop(&mut self, member: usize) {
-        let mut server = self.nodes[member].server.take().expect("the member is running");
-        server.signal(15);
-        server.wait_for_exit();
-    }
-
-    /// Waits until a member exits by itself. Returns its exit code and its log.
-    pub fn wait_for_exit(&mut self, member: usize) -> (Option<i32>, String) {
-        let mut server = self.nodes[member].server.take().expect("the member is running");
-        (server.wait_for_exit().code(), server.stderr())
-    }
-
-    /// Sends a signal by its number.
-    pub fn signal(&self, member: usize, signal: i32) {
-        self.nodes[member].server.as_ref().expect("the member is running").signal(signal);
     }
 
     /// Waits until all running members have the same v2 keys at the same `X-Etcd-Index`.
@@ -228,4 +351,23 @@ impl Cluster {
         let found = members["members"].as_array()?.iter().find(|member| member["name"] == name)?;
         Some(found["id"].as_str()?.to_owned())
     }
+}
+
+impl Drop for Cluster {
+    /// If the test has failed, prints the logs of ended processes. [`Server`] prints those of the running ones.
+    fn drop(&mut self) {
+        for node in self.nodes.iter().filter(|_| std::thread::panicking()) {
+            if !node.ended_log.is_empty() {
+                eprintln!("the log of an ended process of {} ends with:\n{}", node.name, log_end(&node.ended_log));
+            }
+            if let Some(server) = &node.server {
+                eprintln!("{} runs {} as process {}", node.name, node.program.display(), server.pid());
+            }
+        }
+    }
+}
+
+/// The other two members of a cluster of three.
+pub fn others(member: usize) -> [usize; 2] {
+    [(member + 1) % 3, (member + 2) % 3]
 }

@@ -1,6 +1,6 @@
 //! A disk for tests of power cuts: an ext4 on a loop device, whose backing file this process serves by FUSE. The process
-//! records which sectors were flushed, and can cut the power or make flushes slow. Needs root, /dev/fuse, losetup, mkfs.ext4
-//! and mount.
+//! records which sectors were flushed, and can cut the power, make flushes slow, or fail with EIO.
+//! Needs root, /dev/fuse, losetup, mkfs.ext4 and mount.
 //!
 //! After a power cut, a sector has its flushed content or any version written since. The version of each sector is
 //! chosen independently. Writes and flushes fail from the moment of the cut, so that a server can't acknowledge
@@ -71,6 +71,10 @@ pub struct DiskImage {
     pub flushes: u64,
     /// The duration of each flush. During a flush, all other FUSE requests wait.
     pub flush_time: Duration,
+    /// Whether reads fail with EIO.
+    pub fails_reads: bool,
+    /// Whether writes and flushes fail with EIO.
+    pub fails_writes: bool,
 }
 
 pub type SharedImage = Arc<Mutex<DiskImage>>;
@@ -90,6 +94,8 @@ impl DiskImage {
             generation: 0,
             flushes: 0,
             flush_time: Duration::ZERO,
+            fails_reads: false,
+            fails_writes: false,
         }
     }
 
@@ -130,13 +136,13 @@ impl DiskImage {
 
     fn power_on(&mut self) {
         self.current.copy_from_slice(&self.flushed);
-        self.has_power = true;
+        (self.has_power, self.fails_reads, self.fails_writes) = (true, false, false);
         self.generation += 1;
     }
 
     /// Whether this file handle may write and flush.
     fn is_valid(&self, handle: FileHandle) -> bool {
-        self.has_power && handle.0 == self.generation
+        self.has_power && !self.fails_writes && handle.0 == self.generation
     }
 }
 
@@ -204,6 +210,9 @@ impl Filesystem for ImageFileSystem {
         reply: ReplyData,
     ) {
         let image = lock(&self.0);
+        if image.fails_reads {
+            return reply.error(Errno::EIO);
+        }
         let from = usize::try_from(offset).unwrap_or(usize::MAX).min(image.current.len());
         let to = (from + size as usize).min(image.current.len());
         reply.data(&image.current[from..to]);
@@ -254,45 +263,40 @@ pub struct TestDisk {
     /// Where the file system of the disk is mounted.
     pub mount: PathBuf,
     device: Option<String>,
-    session: Option<BackgroundSession>,
+    _session: BackgroundSession,
     _scratch: tempfile::TempDir,
 }
 
 impl TestDisk {
-    /// Creates a disk with an empty file system. The error is the reason why this machine doesn't support such disks.
-    pub fn new() -> Result<Self, String> {
+    /// Creates a disk with an empty file system.
+    pub fn new() -> Self {
         Self::with_size(IMAGE_BYTES)
     }
 
     /// Like [`TestDisk::new`]. The disk takes up to twice its size in memory.
-    pub fn with_size(bytes: usize) -> Result<Self, String> {
-        if !rustix::process::geteuid().is_root() {
-            return Err("needs root".to_owned());
-        }
-        let scratch = tempfile::tempdir().map_err(|error| error.to_string())?;
+    pub fn with_size(bytes: usize) -> Self {
+        let scratch = crate::scratch();
         let (image_dir, mount) = (scratch.path().join("image"), scratch.path().join("mount"));
         for dir in [&image_dir, &mount] {
-            std::fs::create_dir(dir).map_err(|error| error.to_string())?;
+            std::fs::create_dir(dir).expect("a directory");
         }
+
         let image = Arc::new(Mutex::new(DiskImage::new(bytes)));
-        let session = fuser::spawn_mount(ImageFileSystem(Arc::clone(&image)), &image_dir, &Config::default())
-            .map_err(|error| format!("FUSE: {error}"))?;
-        let mut disk = Self { image, image_dir, mount, device: None, session: Some(session), _scratch: scratch };
-        disk.attach()?;
+        let session = fuser::spawn_mount(ImageFileSystem(Arc::clone(&image)), &image_dir, &Config::default());
+        let _session = session.expect("a FUSE mount, which needs root");
+        let mut disk = Self { image, image_dir, mount, device: None, _session, _scratch: scratch };
+
         // The superblock has two sectors. If a power cut keeps only one of them, a checksum would prevent the next mount.
-        let device = disk.device.as_deref().unwrap_or_default();
-        run("mkfs.ext4", &["-q", "-F", "-m", "0", "-O", "^metadata_csum", device])?;
-        disk.mount()?;
-        Ok(disk)
+        let device = disk.attach();
+        run("mkfs.ext4", &["-q", "-F", "-m", "0", "-O", "^metadata_csum", &device]).expect("a file system");
+        run("mount", &[&device, text(&disk.mount)]).expect("a mount");
+        disk
     }
 
-    fn attach(&mut self) -> Result<(), String> {
-        self.device = Some(run("losetup", &["--find", "--show", text(&self.image_dir.join(FILE_NAME))])?);
-        Ok(())
-    }
-
-    fn mount(&self) -> Result<(), String> {
-        run("mount", &[self.device.as_deref().unwrap_or_default(), text(&self.mount)]).map(drop)
+    /// Returns the path of the loop device.
+    fn attach(&mut self) -> String {
+        let device = run("losetup", &["--find", "--show", text(&self.image_dir.join(FILE_NAME))]);
+        self.device.insert(device.expect("a loop device")).clone()
     }
 
     /// Unmounts the file system and removes the loop device, with or without power.
@@ -304,20 +308,24 @@ impl TestDisk {
         }
     }
 
-    /// Restores the power and mounts the file system, which replays its journal.
+    /// Restores the power, ends all errors, and mounts the file system, which replays its journal.
     pub fn power_on(&mut self) {
         lock(&self.image).power_on();
-        self.attach().expect("losetup");
-        self.mount().expect("the journal is replayed");
+        run("mount", &[&self.attach(), text(&self.mount)]).expect("the journal is replayed");
+    }
+}
+
+impl Default for TestDisk {
+    fn default() -> Self {
+        Self::new()
     }
 }
 
 impl Drop for TestDisk {
     fn drop(&mut self) {
         self.detach();
-        if let Some(session) = self.session.take() {
-            let _ = session.umount_and_join();
-        }
+        // The kernel detaches a loop device in the background, so an ordinary unmount could fail and leave the mount.
+        let _ = run("umount", &["--lazy", text(&self.image_dir)]);
     }
 }
 

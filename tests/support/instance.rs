@@ -1,22 +1,32 @@
-//! Single members and proxies on loopback.
+//! Single members and proxies.
 
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use crate::grpc::GrpcClient;
+use crate::http::REQUEST_TIMEOUT;
 use crate::server::MemberFlags;
 use crate::transport::{self, Transport};
-use crate::{Client, HttpResponse, Server, free_port, metric, ringd_program, wait_until};
+use crate::{Client, HttpResponse, Server, free_port, metric, ringd_program, scratch, scratch_on_disk, wait_until};
+
+/// A hash of the default cost takes as long as a thousand requests.
+const CHEAP_PASSWORDS: &str = "--bcrypt-cost=4";
 
 /// The name, data directory and ports of a member or proxy. It can be started repeatedly on the same data.
 pub struct Instance {
     pub name: String,
     pub data_dir: PathBuf,
+    host: IpAddr,
     /// Where tests connect.
     pub client_port: u16,
     /// Where the server listens. Differs from `client_port` if `TEST_TRANSPORT` selects TLS or HTTP/2.
     server_port: u16,
     pub peer_port: u16,
-    /// Additional flags of [`Instance::command`].
+    pub peer_url: String,
+    /// The URL on which the server listens for other members, if that isn't `peer_url`.
+    pub listen_peer: Option<String>,
+    /// Additional flags of [`Instance::command`]. They override the defaults.
     pub flags: Vec<String>,
     _scratch: Option<tempfile::TempDir>,
 }
@@ -28,9 +38,9 @@ impl Default for Instance {
 }
 
 impl Instance {
-    /// An instance with a temporary data directory.
+    /// An instance on loopback with a temporary data directory, which is in memory if there is room.
     pub fn new() -> Self {
-        let scratch = tempfile::tempdir().expect("a scratch directory");
+        let scratch = scratch();
         let data_dir = scratch.path().join("data");
         Self { _scratch: Some(scratch), ..Self::at(&data_dir) }
     }
@@ -39,14 +49,27 @@ impl Instance {
         Self { flags: flags.iter().map(|&flag| flag.to_owned()).collect(), ..Self::new() }
     }
 
+    /// Puts the temporary data directory on a disk.
+    pub fn on_disk(self) -> Self {
+        let scratch = scratch_on_disk();
+        Self { data_dir: scratch.path().join("data"), _scratch: Some(scratch), ..self }
+    }
+
     pub fn at(data_dir: &Path) -> Self {
-        let client_port = free_port();
+        Self::on_host("default", data_dir, Ipv4Addr::LOCALHOST.into())
+    }
+
+    pub(crate) fn on_host(name: &str, data_dir: &Path, host: IpAddr) -> Self {
+        let (client_port, peer_port) = (free_port(), free_port());
         Self {
-            name: "default".to_owned(),
+            name: name.to_owned(),
             data_dir: data_dir.to_owned(),
+            host,
             client_port,
             server_port: Transport::selected().server_port(client_port),
-            peer_port: free_port(),
+            peer_port,
+            peer_url: format!("http://{host}:{peer_port}"),
+            listen_peer: None,
             flags: Vec::new(),
             _scratch: None,
         }
@@ -57,29 +80,35 @@ impl Instance {
         Self { name: name.to_owned(), ..Self::at(&scratch.join(name)) }
     }
 
+    /// Where tests connect.
+    pub fn address(&self) -> SocketAddr {
+        SocketAddr::new(self.host, self.client_port)
+    }
+
     pub fn client_url(&self) -> String {
-        format!("http://127.0.0.1:{}", self.client_port)
+        format!("http://{}", self.address())
     }
 
     /// The URL on which the server listens for clients.
     pub fn server_url(&self) -> String {
-        format!("{}://127.0.0.1:{}", Transport::selected().scheme(), self.server_port)
-    }
-
-    pub fn peer_url(&self) -> String {
-        format!("http://127.0.0.1:{}", self.peer_port)
+        format!("{}://{}:{}", Transport::selected().scheme(), self.host, self.server_port)
     }
 
     /// The command line of `program`, which is ringd or etcd, without the flags that select its cluster.
     pub fn command_of(&self, program: &Path) -> Command {
+        self.configure(Command::new(program))
+    }
+
+    pub(crate) fn configure(&self, command: Command) -> Command {
         let flags = MemberFlags {
             name: &self.name,
             data_dir: &self.data_dir,
             client_url: &self.server_url(),
-            peer_url: &self.peer_url(),
-            listen_peer: None,
+            peer_url: &self.peer_url,
+            listen_peer: self.listen_peer.as_deref(),
         };
-        let mut command = flags.apply(Command::new(program));
+        let mut command = flags.apply(command);
+        command.arg(CHEAP_PASSWORDS);
         if Transport::selected().has_tls {
             let file = transport::certificate();
             command.arg("--cert-file").arg(file).arg("--key-file").arg(file);
@@ -90,7 +119,7 @@ impl Instance {
     /// The command line of the only member of a cluster.
     pub fn command(&self) -> Command {
         let mut command = self.command_of(&ringd_program());
-        command.args(["--initial-cluster", &format!("{}={}", self.name, self.peer_url())]).args(&self.flags);
+        command.args(["--initial-cluster", &format!("{}={}", self.name, self.peer_url)]).args(&self.flags);
         command
     }
 
@@ -136,12 +165,16 @@ impl Instance {
     }
 
     pub fn connect(&self) -> Client {
-        Client::open(self.client_port).expect("the server accepts connections")
+        Client::connect(self.address(), REQUEST_TIMEOUT).expect("the server accepts connections")
+    }
+
+    pub fn grpc(&self) -> GrpcClient {
+        GrpcClient::open(&self.address().to_string()).expect("the server accepts connections")
     }
 
     /// Sends a request on a new connection. `None` if there is no response.
     pub fn try_request(&self, method: &str, path: &str, form: &str) -> Option<HttpResponse> {
-        Client::open(self.client_port).ok()?.try_request(method, path, form).ok()
+        Client::connect(self.address(), REQUEST_TIMEOUT).ok()?.try_request(method, path, form).ok()
     }
 
     /// Sends a request on a new connection. Panics if there is no response.

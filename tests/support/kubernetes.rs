@@ -2,7 +2,6 @@
 
 use std::io::{Read, Write};
 use std::net::{IpAddr, Ipv4Addr};
-use std::path::PathBuf;
 use std::process::{Command, Output};
 use std::sync::Arc;
 
@@ -11,11 +10,9 @@ use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use serde_json::{Value, json};
 
 use crate::authority::CertificateFiles;
-use crate::programs::{find_in_path, target_tmp_dir};
-use crate::{Client, Server, free_port, skip, wait_for};
+use crate::{Client, Server, free_port, installed_path, wait_for};
 
 const TOKEN: &str = "tests-only";
-const PROGRAMS: [&str; 3] = ["kube-apiserver", "kube-controller-manager", "kubectl"];
 const FLAGS: [&str; 9] = [
     "--bind-address=127.0.0.1",
     "--advertise-address=127.0.0.1",
@@ -38,13 +35,8 @@ pub struct Kubernetes {
 }
 
 impl Kubernetes {
-    /// Starts a kube-apiserver and waits until it is ready. Reports `test` as skipped if a program is missing.
-    pub fn start(test: &str, store_url: &str, flags: &[&str]) -> Option<Self> {
-        if let Some(missing) = PROGRAMS.iter().find(|name| find_program(name).is_none()) {
-            skip(test, &format!("{missing} is not installed by tests/clients/install.sh"));
-            return None;
-        }
-
+    /// Starts a kube-apiserver and waits until it is ready.
+    pub fn start(store_url: &str, flags: &[&str]) -> Self {
         let (port, files) = (free_port(), CertificateFiles::new());
         write_credentials(&files, port);
 
@@ -64,7 +56,7 @@ impl Kubernetes {
         let api = Self { server: Server::spawn(command), port, tls: tls.config().expect("a configuration"), files };
         api.get_text("/readyz");
         api.get_text("/api/v1/namespaces/default");
-        Some(api)
+        api
     }
 
     /// Starts a kube-controller-manager. `controllers` are names with commas between them.
@@ -125,14 +117,9 @@ impl Kubernetes {
     }
 }
 
-fn find_program(name: &str) -> Option<PathBuf> {
-    let installed = target_tmp_dir().join("clients/kubernetes/bin").join(name);
-    if installed.exists() { Some(installed) } else { find_in_path(name) }
-}
-
 /// Without the user's environment and home, a program can't find another cluster.
 fn command(name: &str, files: &CertificateFiles) -> Command {
-    let mut command = Command::new(find_program(name).expect("checked at the start"));
+    let mut command = Command::new(installed_path("kubernetes/bin").join(name));
     // Fewer garbage collections save processor time.
     command.env_clear().env("HOME", files.path("home")).env("GOGC", "400");
     command

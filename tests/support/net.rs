@@ -1,5 +1,5 @@
-//! The network of a test cluster: a network namespace for each member, connected by a bridge, or loopback where
-//! namespaces aren't permitted. The names of namespaces and links contain the id of this process, so that concurrent
+//! The network of a test cluster: a network namespace for each member, connected by a bridge, or loopback.
+//! The names of namespaces and links contain the id of this process, so that concurrent
 //! test runs don't collide.
 
 use std::net::{IpAddr, Ipv4Addr, TcpListener};
@@ -41,7 +41,11 @@ fn is_in_use(address: &str) -> bool {
 }
 
 impl TestNetwork {
-    /// Creates a namespace for each member. Without permission or without `ip`, uses loopback.
+    pub(crate) fn loopback() -> Self {
+        Self { namespaces: None }
+    }
+
+    /// Creates a namespace for each member.
     pub fn new(members: usize) -> Self {
         static NEXT: AtomicU8 = AtomicU8::new(1);
         let process = std::process::id();
@@ -51,16 +55,8 @@ impl TestNetwork {
         let is_free = |subnet: &u8| !is_in_use(&format!("10.214.{subnet}.1"));
         let subnet = (0..=u8::MAX).map(|more| first.wrapping_add(more)).find(is_free).unwrap_or(first);
         let namespaces = Namespaces { prefix: format!("rd{process}-{number}"), subnet, members };
-        if namespaces.create() {
-            return Self { namespaces: Some(namespaces) };
-        }
-        drop(namespaces);
-        Self { namespaces: None }
-    }
-
-    /// Whether members have namespaces, so that they can be disconnected from each other and have mounts of their own.
-    pub fn has_namespaces(&self) -> bool {
-        self.namespaces.is_some()
+        assert!(namespaces.create(), "cannot create network namespaces, which needs root and `ip`");
+        Self { namespaces: Some(namespaces) }
     }
 
     pub fn address(&self, member: usize) -> IpAddr {
@@ -74,7 +70,7 @@ impl TestNetwork {
     /// program sees file systems that the prelude mounts.
     pub fn command(&self, member: usize, prelude: &str, program: impl AsRef<std::ffi::OsStr>) -> Command {
         let Some(namespaces) = &self.namespaces else {
-            assert!(prelude.is_empty(), "a prelude needs namespaces");
+            assert!(prelude.is_empty(), "a prelude needs `with_network`");
             return Command::new(program);
         };
         // `ip netns exec` also creates a mount namespace.
@@ -103,7 +99,7 @@ impl TestNetwork {
 
     /// Gives a member a second address and returns it.
     pub fn add_address(&self, member: usize) -> IpAddr {
-        let namespaces = self.namespaces.as_ref().expect("a second address needs namespaces");
+        let namespaces = self.namespaces.as_ref().expect("a second address needs `with_network`");
         let address = Ipv4Addr::from_bits(namespaces.address(member).to_bits() + SECOND_ADDRESS_OFFSET);
         assert!(ip(&format!("-n {} addr add {address}/24 dev eth0", namespaces.name(member))), "a second address");
         address.into()
@@ -120,7 +116,7 @@ impl TestNetwork {
     }
 
     fn change_route(&self, action: &str, from: usize, to: usize) {
-        let namespaces = self.namespaces.as_ref().expect("disconnecting members needs namespaces");
+        let namespaces = self.namespaces.as_ref().expect("disconnecting members needs `with_network`");
         let (name, address) = (namespaces.name(from), namespaces.address(to));
         assert!(ip(&format!("-n {name} route {action} blackhole {address}/32")), "a blackhole route");
     }

@@ -22,3 +22,10 @@ pub fn metric(text: &str, name: &str) -> f64 {
     let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
     line.and_then(|value| value.trim().parse().ok()).unwrap_or(f64::NAN)
 }
+
+/// The lines of a log that a failed test prints.
+pub(crate) fn log_end(log: &str) -> String {
+    const LINES: usize = 50;
+    let lines: Vec<&str> = log.lines().collect();
+    lines[lines.len().saturating_sub(LINES)..].join("\n")
+}

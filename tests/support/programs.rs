@@ -2,6 +2,9 @@
 
 use std::path::PathBuf;
 use std::process::Command;
+use std::sync::{Mutex, PoisonError};
+
+const REMEDY: &str = "`.ci/install` installs the programs of the system tests and of the soak";
 
 /// The directory `TARGET_DIR/PROFILE` of the running test or benchmark, which is in its folder `deps`.
 fn profile_dir() -> PathBuf {
@@ -25,18 +28,35 @@ pub(crate) fn find_in_path(name: &str) -> Option<PathBuf> {
     std::env::split_paths(&paths).map(|dir| dir.join(name)).find(|file| file.is_file())
 }
 
-/// The etcd on PATH, if it is version 3.4, whose messages and v2 API the tests expect.
-pub fn etcd_program() -> Option<PathBuf> {
-    let etcd = find_in_path("etcd")?;
-    let version = Command::new(&etcd).arg("--version").output().ok()?.stdout;
-    String::from_utf8_lossy(&version).contains("etcd Version: 3.4.").then_some(etcd)
+/// A program of another project. Panics if it isn't on `PATH`.
+pub fn program_in_path(name: &str) -> PathBuf {
+    find_in_path(name).unwrap_or_else(|| panic!("there is no {name} on PATH: {REMEDY}"))
+}
+
+/// A file or folder that `tests/clients/install.sh` installs. Panics if it is missing.
+pub fn installed_path(name: &str) -> PathBuf {
+    let path = target_tmp_dir().join("clients").join(name);
+    assert!(path.exists(), "there is no {}: {REMEDY}", path.display());
+    path
+}
+
+/// The etcd on PATH. Panics unless it is version 3.4, whose messages and v2 API the tests expect.
+pub fn etcd_program() -> PathBuf {
+    let etcd = program_in_path("etcd");
+    let output = Command::new(&etcd).arg("--version").output().expect("etcd runs");
+    let version = String::from_utf8_lossy(&output.stdout);
+    assert!(version.contains("etcd Version: 3.4."), "the tests need etcd 3.4 on PATH, as in Debian 12: {version}");
+    etcd
 }
 
 /// Builds a program of another package of the workspace with the profile of this test or benchmark, and returns its path. Cargo
-/// doesn't do that by itself. `PROGRAMS_ARE_BUILT` in the environment skips the build.
+/// doesn't do that if only some tests are selected.
 pub fn build_program(package: &str) -> PathBuf {
+    static BUILT: Mutex<Vec<String>> = Mutex::new(Vec::new());
+
     let dir = profile_dir();
-    if std::env::var_os("PROGRAMS_ARE_BUILT").is_some() {
+    let mut built_packages = BUILT.lock().unwrap_or_else(PoisonError::into_inner);
+    if built_packages.iter().any(|built| built == package) {
         return dir.join(package);
     }
 
@@ -52,5 +72,6 @@ pub fn build_program(package: &str) -> PathBuf {
 
     let built = cargo.status().unwrap_or_else(|e| panic!("cannot run cargo to build {package}: {e}"));
     assert!(built.success(), "building {package} failed: {built}");
+    built_packages.push(package.to_owned());
     dir.join(package)
 }

@@ -6,7 +6,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::PATIENCE;
+use rustix::process::{Pid, Signal, kill_process};
+
+use crate::output::log_end;
+use crate::{PATIENCE, watchdog};
 
 /// [`Server::stderr`] returns the log once it hasn't grown for this time, or after [`LOG_READS_MAX`] further reads.
 const LOG_PAUSE: Duration = Duration::from_millis(40);
@@ -18,6 +21,10 @@ pub fn without_settings(mut command: Command) -> Command {
         command.env_remove(name);
     }
     command
+}
+
+pub(crate) fn read_log(path: &Path) -> String {
+    String::from_utf8_lossy(&std::fs::read(path).unwrap_or_default()).into_owned()
 }
 
 /// The flags that each member of ringd or etcd needs, except those that select its cluster.
@@ -54,20 +61,26 @@ impl Server {
     pub fn spawn(mut command: Command) -> Self {
         let (stderr, log) = tempfile::NamedTempFile::new().expect("a log file").into_parts();
         let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(stderr).spawn();
-        Self { child: child.expect("the server starts"), log: log.to_path_buf(), _temporary_log: Some(log) }
+        let child = child.unwrap_or_else(|error| panic!("cannot start {}: {error}", command.get_program().display()));
+        Self::watched(child, log.to_path_buf(), Some(log))
     }
 
     /// Starts a process that appends all its output to the file `log`.
     pub fn spawn_with_log(command: &mut Command, log: &Path) -> io::Result<Self> {
         let output = File::options().create(true).append(true).open(log)?;
         let child = command.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output).spawn()?;
-        Ok(Self { child, log: log.to_owned(), _temporary_log: None })
+        Ok(Self::watched(child, log.to_owned(), None))
+    }
+
+    fn watched(child: Child, log: PathBuf, temporary_log: Option<tempfile::TempPath>) -> Self {
+        watchdog::watch(Pid::from_child(&child), &log);
+        Self { child, log, _temporary_log: temporary_log }
     }
 
     /// The log up to now. A thread of the server writes it with a delay, so this waits briefly for the log to stop
     /// growing.
     pub fn stderr(&self) -> String {
-        let read = || std::fs::read_to_string(&self.log).unwrap_or_default();
+        let read = || read_log(&self.log);
         let mut log = read();
         for _ in 0..LOG_READS_MAX {
             if self.has_exited() {
@@ -108,9 +121,7 @@ impl Server {
 
     /// Sends a signal by its number.
     pub fn signal(&self, signal: i32) {
-        let pid = rustix::process::Pid::from_child(&self.child);
-        let signal = rustix::process::Signal::from_named_raw(signal).expect("a signal");
-        rustix::process::kill_process(pid, signal).expect("kill");
+        kill_process(Pid::from_child(&self.child), Signal::from_named_raw(signal).expect("a signal")).expect("kill");
     }
 
     /// Waits until the process exits by itself.
@@ -118,6 +129,7 @@ impl Server {
         let begun = Instant::now();
         loop {
             if let Some(status) = self.child.try_wait().expect("a child") {
+                watchdog::forget(Pid::from_child(&self.child));
                 return status;
             }
             assert!(begun.elapsed() < PATIENCE, "the server doesn't exit: {}", self.stderr());
@@ -129,15 +141,10 @@ impl Server {
 impl Drop for Server {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            let log = self.stderr();
-            let lines: Vec<&str> = log.lines().collect();
-            eprintln!(
-                "the log of process {} ends with:\n{}",
-                self.pid(),
-                lines[lines.len().saturating_sub(50)..].join("\n")
-            );
+            eprintln!("the log of process {} ends with:\n{}", self.pid(), log_end(&self.stderr()));
         }
         let _ = self.child.kill();
         let _ = self.child.wait();
+        watchdog::forget(Pid::from_child(&self.child));
     }
 }

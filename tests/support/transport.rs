@@ -120,14 +120,10 @@ fn speaks_http2(client: &TcpStream, server: &TcpStream) -> io::Result<Option<boo
     }
 }
 
-/// Whether a test must be skipped because `TEST_TRANSPORT` translates its requests to HTTP/2. If so, reports that. Proxies and
-/// websockets need HTTP/1.1, and the translation hides from the server that a client sends or reads slowly.
-pub fn is_skipped_over_http2(test: &str) -> bool {
-    let is_translated = Transport::selected().is_http2;
-    if is_translated {
-        super::skip(test, "needs HTTP/1.1");
-    }
-    is_translated
+/// Whether `TEST_TRANSPORT` translates requests to HTTP/2, so that a test that needs HTTP/1.1 has to return. Proxies and
+/// websockets need it, and the translation hides from the server that a client sends or reads slowly.
+pub fn translates_to_http2() -> bool {
+    Transport::selected().is_http2
 }
 
 /// Runs tests of this program again with another transport.
@@ -135,7 +131,7 @@ pub fn repeat(transport: &str, tests: &[&str]) {
     let mut program = Command::new(std::env::current_exe().expect("the program of this test"));
     program.env("TEST_TRANSPORT", transport).arg("--exact").args(tests);
     let output = program.output().expect("the program runs");
-    // With the prefix, `tests/run` doesn't count these results.
+    // With the prefix, programs that read the output don't count these results.
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).replace('\n', "\n> ");
     assert!(output.status.success() && text.contains(&format!(" {} passed", tests.len())), "{transport}: {text}");
 }

@@ -5,7 +5,7 @@ use std::process::{Command, Output};
 use std::sync::Arc;
 
 use ringd_testkit::authority::{CertificateFiles, CertificateOptions};
-use ringd_testkit::{Instance, Server, build_program, wait_until};
+use ringd_testkit::{Instance, Server, build_program, scratch, wait_until};
 use rustls::SupportedCipherSuite;
 
 use crate::raw::{client_config, connect, connect_unix};
@@ -78,12 +78,6 @@ fn curl_gets_the_same_responses_over_http1_and_http2() {
     };
     let text =
         |output: std::io::Result<Output>| String::from_utf8(output.expect("the program runs").stdout).expect("text");
-    if let Err(why) = curl(&["--version"]) {
-        return ringd_testkit::skip(
-            "curl_gets_the_same_responses_over_http1_and_http2",
-            &format!("cannot run curl: {why}"),
-        );
-    }
     for (http, version) in [("--http2", "2"), ("--http1.1", "1.1")] {
         let put = text(curl(&[http, "-XPUT", "-dvalue=x", &url("/v2/keys/a")]));
         assert!(put.contains(r#""value":"x""#) && put.contains(&format!("\n{version} 20")), "{put}");
@@ -109,12 +103,7 @@ fn the_history_names_the_certificate_of_a_json_call() {
         program.args(["--key", &files.text("ann.key"), &format!("https://127.0.0.1:{}{path}", member.https_port)]);
         program.args(more).output()
     };
-    if let Err(why) = curl("/v3/kv/put", &["-d", r#"{"key":"aw=="}"#]) {
-        return ringd_testkit::skip(
-            "the_history_names_the_certificate_of_a_json_call",
-            &format!("cannot run curl: {why}"),
-        );
-    }
+    curl("/v3/kv/put", &["-d", r#"{"key":"aw=="}"#]).expect("the program runs");
 
     let history = curl("/history?key=k", &[]).expect("the program runs");
     assert!(String::from_utf8_lossy(&history.stdout).contains(r#""user":"ann""#), "{history:?}");
@@ -134,10 +123,7 @@ fn etcdctl(files: &CertificateFiles, port: u16, certificate: &str, command: &str
 fn etcdctl_uses_grpc_over_tls() {
     let files = CertificateFiles::new();
     let member = start_member(mutual_flags(&files, "", "good"));
-    match etcdctl(&files, member.https_port, "good", "put a b") {
-        Err(why) => return ringd_testkit::skip("etcdctl_uses_grpc_over_tls", &format!("cannot run etcdctl: {why}")),
-        Ok(output) => assert_eq!(output.stdout, b"OK\n", "{output:?}"),
-    }
+    assert_eq!(etcdctl(&files, member.https_port, "good", "put a b").expect("the program runs").stdout, b"OK\n");
     assert_eq!(etcdctl(&files, member.https_port, "good", "get a").expect("the program runs").stdout, b"a\nb\n");
 }
 
@@ -148,12 +134,7 @@ fn the_common_name_of_a_certificate_is_the_user_of_the_v3_api() {
         files.authority.issue(&files.path(cn), &CertificateOptions { cn, serial, ..Default::default() });
     }
     let member = start_member(mutual_flags(&files, "", "good"));
-    if let Err(why) = etcdctl(&files, member.https_port, "root", "user add root --no-password") {
-        return ringd_testkit::skip(
-            "the_common_name_of_a_certificate_is_the_user_of_the_v3_api",
-            &format!("cannot run etcdctl: {why}"),
-        );
-    }
+    etcdctl(&files, member.https_port, "root", "user add root --no-password").expect("the program runs");
     let run = |name: &str, command: &str| {
         let output = etcdctl(&files, member.https_port, name, command).expect("the program runs");
         (output.status.success(), String::from_utf8_lossy(&output.stderr).into_owned())
@@ -314,7 +295,7 @@ fn ringctl_sends_no_token_without_tls_to_published_endpoints() {
 #[test]
 fn ringctl_connects_to_unix_sockets() {
     let mut instance = Instance::new();
-    let dir = tempfile::tempdir().expect("a scratch directory");
+    let dir = scratch();
     // The socket is created in the server's working directory.
     instance.flags = vec![format!("--listen-client-urls={},unix://here:1", instance.client_url())];
     let mut command = instance.command();
@@ -364,7 +345,7 @@ fn unix_sockets_can_use_tls() {
     // certificate is valid for this host.
     const URL: &str = "unixs://127.0.0.1:1";
     let files = CertificateFiles::new();
-    let scratch = tempfile::tempdir().expect("a scratch directory");
+    let scratch = scratch();
     let mut instance = Instance::new();
     instance.flags = mutual_flags(&files, "", "good");
     instance.flags.push(format!("--listen-client-urls={},{URL}", instance.client_url()));
@@ -411,9 +392,6 @@ fn unix_sockets_can_use_tls() {
 
 #[test]
 fn tls_versions_and_common_names_of_clients_can_be_limited() {
-    if !ringd_testkit::has_program("curl") {
-        return;
-    }
     let files = CertificateFiles::new();
     let lists = ["--tls-min-version=TLS1.3", "--client-cert-allowed-cn=somebody, other"].map(str::to_owned);
     let member = start_member([mutual_flags(&files, "", "good"), lists.to_vec()].concat());

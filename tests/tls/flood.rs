@@ -17,9 +17,6 @@ const HELLOS: usize = 1500;
 
 #[test]
 fn unfinished_handshakes_of_closed_connections_do_not_delay_others() {
-    if !ringd_testkit::has_program("openssl") {
-        return;
-    }
     let files = all_kinds();
     let (mut instance, https_port) = tls_instance(certificate_flags(&files, "", "rsa-8192"));
     instance.flags.extend(certificate_flags(&files, "peer-", "common"));

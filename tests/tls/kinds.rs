@@ -25,9 +25,6 @@ pub fn all_kinds() -> CertificateFiles {
 }
 
 fn check_that_all_kinds_are_accepted_until_they_are_revoked(program: Option<&Path>) {
-    if !ringd_testkit::has_program("openssl") {
-        return;
-    }
     let files = all_kinds();
     let metrics_port = free_port();
     let flag = format!("--listen-metrics-urls=https://127.0.0.1:{metrics_port}");
@@ -67,18 +64,12 @@ fn certificates_of_all_kinds_are_accepted_until_they_are_revoked() {
 
 #[test]
 fn a_real_etcd_accepts_the_same_certificates() {
-    match ringd_testkit::etcd_program() {
-        Some(etcd) => check_that_all_kinds_are_accepted_until_they_are_revoked(Some(&etcd)),
-        None => ringd_testkit::skip("a_real_etcd_accepts_the_same_certificates", "there is no etcd 3.4 on PATH"),
-    }
+    check_that_all_kinds_are_accepted_until_they_are_revoked(Some(&ringd_testkit::etcd_program()));
 }
 
 #[test]
 fn clients_accept_servers_of_all_kinds_that_name_their_address() {
     const NO_ADDRESS: &str = "x509: cannot validate certificate for 127.0.0.1 because it doesn't contain any IP SANs";
-    if !ringd_testkit::has_program("openssl") {
-        return;
-    }
     let files = all_kinds();
     for (name, recipe) in KINDS {
         let member = start_member(certificate_flags(&files, "", name));
@@ -94,9 +85,6 @@ fn clients_accept_servers_of_all_kinds_that_name_their_address() {
 
 #[test]
 fn only_some_clients_accept_a_host_name_in_the_common_name() {
-    if !ringd_testkit::has_program("openssl") || !ringd_testkit::has_program("curl") {
-        return;
-    }
     let files = all_kinds();
     Openssl(&files.path("")).make("localhost", &Recipe { extensions: &[], ..HOLDER });
     let member = start_member(certificate_flags(&files, "", "localhost"));

@@ -48,10 +48,7 @@ fn https_peer_url(instance: &Instance) -> String {
 
 /// Lets a member listen for other members with HTTPS, and advertise this URL to them.
 fn use_https_for_peers(instance: &mut Instance) {
-    let url = https_peer_url(instance);
-    instance.flags.push(format!("--listen-peer-urls={url}"));
-    instance.flags.push(format!("--initial-advertise-peer-urls={url}"));
-    instance.flags.push(format!("--initial-cluster={}={url}", instance.name));
+    instance.peer_url = https_peer_url(instance);
 }
 
 /// Flags for the certificate of a server. `prefix` is empty for clients, and `peer-` for members.

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use ringd_testkit::{Server, build_program, free_port, wait_until};
+use ringd_testkit::{Server, build_program, free_port, scratch, wait_until};
 
 /// The blocks of shell commands in a section of the manual.
 fn command_blocks(section: &str) -> Vec<String> {
@@ -33,11 +33,8 @@ fn run(commands: &str, dir: &Path) -> String {
 
 #[test]
 fn the_commands_of_the_manual_secure_a_member() {
-    if Command::new("openssl").arg("version").output().is_err() {
-        return ringd_testkit::skip("the_commands_of_the_manual_secure_a_member", "openssl is not installed");
-    }
     build_program("ringctl");
-    let scratch = tempfile::tempdir().expect("a scratch directory");
+    let scratch = scratch();
     let dir = scratch.path();
     // The shell finds this script instead of ringctl.
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/support/patient-ringctl.sh");

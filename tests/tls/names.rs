@@ -4,7 +4,8 @@ use std::net::TcpStream;
 use std::process::Command;
 
 use ringd_testkit::authority::{CertificateFiles, CertificateOptions};
-use ringd_testkit::{Instance, Server, build_program, free_port, skip, wait_for, wait_until, without_settings};
+use ringd_testkit::cluster::Cluster;
+use ringd_testkit::{Instance, Server, build_program, free_port, wait_for, wait_until, without_settings};
 
 use crate::members::can_write;
 use crate::mutual_flags;
@@ -16,16 +17,11 @@ const MOUNT: &str = r#"mount --bind "$0" /etc/hosts && mount --bind "$1" /etc/ns
 struct Site(CertificateFiles);
 
 impl Site {
-    /// Returns `None` if the test has to be skipped.
-    fn new(test: &str) -> Option<Self> {
+    fn new() -> Self {
         let site = Self(CertificateFiles::new());
         std::fs::write(site.0.path("hosts"), HOSTS).expect("a file");
         std::fs::write(site.0.path("nsswitch.conf"), "hosts: files\n").expect("a file");
-        if !site.confine(&Command::new("true")).output().is_ok_and(|tried| tried.status.success()) {
-            skip(test, "needs permission to mount");
-            return None;
-        }
-        Some(site)
+        site
     }
 
     fn confine(&self, command: &Command) -> Command {
@@ -42,27 +38,25 @@ impl Site {
         Server::spawn(self.confine(&instance.command()))
     }
 
-    /// Starts the members `a` and `b`, whose URLs are in the domain `etcd`. `b` connects with a certificate for `name`.
-    fn start_pair(&self, name: &str) -> [(Instance, Server); 2] {
+    /// Starts members on the hosts `a.etcd` and `b.etcd`. The second one connects with a certificate for `name`.
+    fn start_pair(&self, name: &str) -> Cluster {
         for (stem, hosts) in [("wildcard", &["*.etcd"]), ("outgoing", &[name])] {
             self.0.authority.issue(&self.0.path(stem), &CertificateOptions { hosts, ..Default::default() });
         }
 
-        let mut pair = ["a", "b"].map(named);
-        let url = |instance: &Instance| format!("https://{}.etcd:{}", instance.name, instance.peer_port);
-        let cluster = format!("--initial-cluster=a={},b={}", url(&pair[0]), url(&pair[1]));
-        for instance in &mut pair {
-            instance.flags = mutual_flags(&self.0, "peer-", "wildcard");
-            instance.flags.push(format!("--listen-peer-urls=https://127.0.0.1:{}", instance.peer_port));
-            instance.flags.extend([format!("--initial-advertise-peer-urls={}", url(instance)), cluster.clone()]);
+        let mut pair = Cluster::new(2, &[]);
+        pair.flags = mutual_flags(&self.0, "peer-", "wildcard");
+        for (node, host) in pair.nodes.iter_mut().zip(["a", "b"]) {
+            node.peer_url = format!("https://{host}.etcd:{}", node.peer_port);
+            node.listen_peer = Some(format!("https://127.0.0.1:{}", node.peer_port));
         }
-        pair[1].flags.push(format!("--peer-client-cert-file={}", self.0.text("outgoing.crt")));
-        pair[1].flags.push(format!("--peer-client-key-file={}", self.0.text("outgoing.key")));
+        pair.nodes[1].flags.push(format!("--peer-client-cert-file={}", self.0.text("outgoing.crt")));
+        pair.nodes[1].flags.push(format!("--peer-client-key-file={}", self.0.text("outgoing.key")));
 
-        pair.map(|instance| {
-            let server = self.spawn(&instance);
-            (instance, server)
-        })
+        for member in [0, 1] {
+            pair.spawn_command(member, self.confine(&pair.command(member, &pair.initial(&[0, 1]))));
+        }
+        pair
     }
 }
 
@@ -74,22 +68,21 @@ fn named(name: &str) -> Instance {
 
 #[test]
 fn members_with_a_wildcard_certificate_form_a_cluster() {
-    let Some(site) = Site::new("members_with_a_wildcard_certificate_form_a_cluster") else { return };
-    for (instance, _server) in &site.start_pair("*.etcd") {
+    let site = Site::new();
+    for instance in &site.start_pair("*.etcd").nodes {
         wait_until("a write", || can_write(instance));
     }
 }
 
 #[test]
 fn a_wildcard_for_another_domain_is_rejected() {
-    let Some(site) = Site::new("a_wildcard_for_another_domain_is_rejected") else { return };
-    let [(_a, server), _b] = site.start_pair("*.other");
-    server.wait_for_log("does not match any of DNSNames");
+    let site = Site::new();
+    site.start_pair("*.other").wait_for_log(0, "does not match any of DNSNames");
 }
 
 #[test]
 fn proxies_listen_on_the_ipv4_address_of_a_name() {
-    let Some(site) = Site::new("proxies_listen_on_the_ipv4_address_of_a_name") else { return };
+    let site = Site::new();
     let member = named("a");
     let _member = member.start();
 
@@ -104,7 +97,7 @@ fn proxies_listen_on_the_ipv4_address_of_a_name() {
 
 #[test]
 fn ringbench_tries_all_addresses_of_a_name() {
-    let Some(site) = Site::new("ringbench_tries_all_addresses_of_a_name") else { return };
+    let site = Site::new();
     let member = named("a");
     let _member = member.start();
 
@@ -116,7 +109,7 @@ fn ringbench_tries_all_addresses_of_a_name() {
 
 #[test]
 fn short_and_long_names_of_a_host_are_equal() {
-    let Some(site) = Site::new("short_and_long_names_of_a_host_are_equal") else { return };
+    let site = Site::new();
     let (mut first, second) = (named("a"), named("b"));
     let (first_port, second_port) = (first.peer_port, second.peer_port);
     let listed = format!("--initial-cluster=a=http://a.etcd:{first_port}");
@@ -159,7 +152,7 @@ fn short_and_long_names_of_a_host_are_equal() {
          initial-cluster: a=http://a:{first_port},b=http://b:{second_port}\n",
         second.data_dir.display(),
         second.client_url(),
-        second.peer_url()
+        second.peer_url
     );
     std::fs::write(site.0.path("b.yml"), file).expect("a file");
     let mut command = Command::new(env!("CARGO_BIN_EXE_ringd"));

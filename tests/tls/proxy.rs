@@ -98,9 +98,6 @@ fn the_certificate_of_a_proxy_opens_nothing_of_the_v3_api() {
 
 #[test]
 fn proxies_without_a_client_certificate_use_their_peer_certificate() {
-    if !ringd_testkit::has_program("openssl") {
-        return;
-    }
     let files = all_kinds();
     let backend = start_backend(&files);
     let start_proxy = |certificate: &str| {
@@ -201,9 +198,6 @@ fn calls_of_grpc_proxies_have_the_scheme_of_the_connection() {
 
 #[test]
 fn members_find_each_other_with_a_discovery_service_that_uses_https() {
-    if !ringd_testkit::has_program("openssl") {
-        return;
-    }
     let files = CertificateFiles::new();
     let self_signed = Recipe { extensions: &[LOCAL, IS_AUTHORITY], issuer: None, ..HOLDER };
     Openssl(&files.path("")).make("service", &self_signed);

@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use regex::Regex;
-use ringd_client::{ClientError, GetOptions};
+use ringd_client::{ClientError, Failure, GetOptions, SetOptions, Tls};
 use ringd_testkit::authority::CertificateFiles;
 use ringd_testkit::{Instance, Server, wait_until};
 
@@ -88,6 +88,7 @@ impl MutualTlsMember {
             None => instance.spawn(),
             Some(etcd) => {
                 let mut command = instance.command_of(etcd);
+                command.arg(format!("--initial-cluster={}={}", instance.name, instance.peer_url));
                 command.args(&instance.flags).args(["--enable-v2", "--log-outputs=stderr"]);
                 Server::spawn(command)
             }
@@ -132,10 +133,7 @@ fn invalid_certificates_are_refused_with_the_messages_of_etcd() {
 
 #[test]
 fn a_real_etcd_logs_the_same_refusals() {
-    match ringd_testkit::etcd_program() {
-        Some(etcd) => check_refusals(Some(&etcd)),
-        None => ringd_testkit::skip("a_real_etcd_logs_the_same_refusals", "there is no etcd 3.4 on PATH"),
-    }
+    check_refusals(Some(&ringd_testkit::etcd_program()));
 }
 
 #[test]
@@ -170,18 +168,17 @@ fn a_member_logs_why_it_refuses_the_certificate_of_a_member_it_connects_to() {
 fn a_member_with_an_invalid_certificate_can_not_join() {
     let files = CertificateFiles::new();
     for (certificate, line) in [("foreign", FOREIGN), ("other-name", OTHER_NAME)] {
-        let members = start_cluster(|i| {
+        let cluster = start_cluster(|i| {
             let mut flags = mutual_flags(&files, "peer-", ["good", "good", certificate][i]);
             flags.push("--peer-cert-allowed-cn=ringd".to_owned());
             flags
         });
-        for (instance, _) in &members[..2] {
+        for instance in &cluster.nodes[..2] {
             wait_until("a write", || can_write(instance));
         }
-        wait_until(line, || members[..2].iter().any(|(_, server)| normalized(&server.stderr()).contains(line)));
-        let (instance, server) = &members[2];
-        server.wait_for_log("remote error: tls: bad certificate");
-        assert!(!can_write(instance), "{certificate}");
+        wait_until(line, || (0..2).any(|member| normalized(&cluster.log(member)).contains(line)));
+        cluster.wait_for_log(2, "remote error: tls: bad certificate");
+        assert!(!can_write(&cluster.nodes[2]), "{certificate}");
     }
 }
 
@@ -208,4 +205,44 @@ fn clients_refuse_invalid_server_certificates_with_the_messages_of_etcd() {
         let error = result.expect_err("an invalid certificate").to_string();
         assert!(error.contains(reason), "{name}: {error}");
     }
+}
+
+/// The reason why a read from the only endpoint fails.
+fn failure(port: u16, tls: Tls) -> String {
+    match client(port, tls).get("/a", GetOptions::default()) {
+        Err(ClientError::Unavailable(failures)) => match &failures[..] {
+            [Failure::Broken { why, .. }] => why.clone(),
+            other => panic!("{other:?}"),
+        },
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn the_client_and_etcd_check_the_certificates_of_each_other() {
+    let files = CertificateFiles::new();
+    let etcd = MutualTlsMember::start(Some(&ringd_testkit::etcd_program()), &files, &[]);
+    let port = etcd.https_port;
+    let mut good = client(port, tls(&files, Some("good"), "ca.crt"));
+    let large = "x".repeat(100_000);
+    good.set("/a", &large, &SetOptions::default()).expect("more than one record");
+    let got = good.get("/a", GetOptions::default()).expect("a response on the same connection");
+    assert_eq!(got.node.map(|node| node.value), Some(large));
+    assert_eq!(good.health(&format!("https://127.0.0.1:{port}").parse().expect("an endpoint")), Ok(true));
+
+    let unknown = "x509: certificate signed by unknown authority";
+    assert_eq!(failure(port, tls(&files, Some("good"), "other-ca.crt")), unknown);
+    let with_system_authorities = Tls::load(Some(&files.path("good.crt")), Some(&files.path("good.key")), None);
+    assert_eq!(failure(port, with_system_authorities.expect("readable files")), unknown);
+    // With TLS 1.3, the server rejects a client after the handshake.
+    let rejection = failure(port, tls(&files, None, "ca.crt"));
+    assert!(rejection.starts_with("remote error: tls: "), "{rejection}");
+}
+
+#[test]
+fn the_client_rejects_a_certificate_for_another_host() {
+    let files = CertificateFiles::new();
+    let member = start_member(certificate_flags(&files, "", "named"));
+    let expected = "x509: cannot validate certificate for 127.0.0.1 because it doesn't contain any IP SANs";
+    assert_eq!(failure(member.https_port, tls(&files, None, "ca.crt")), expected);
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use ringd_testkit::cluster::Cluster;
 use ringd_testkit::{
-    Instance, Server, StopOnDrop, etcd_program, flip_bit, last_used_byte, skip, tail_segment, wait_until,
+    Instance, Server, StopOnDrop, etcd_program, flip_bit, last_used_byte, scratch, tail_segment, wait_until,
     without_ring_advice,
 };
 
@@ -24,7 +24,7 @@ pub struct Shell {
 
 impl Shell {
     pub fn new() -> Self {
-        let dir = tempfile::tempdir().expect("a scratch directory");
+        let dir = scratch();
         let programs = [
             ("ringctl", Path::new(PATIENT_RINGCTL)),
             ("ringwal", &RINGWAL),
@@ -95,16 +95,11 @@ fn files_of(dir: &Path) -> Vec<(PathBuf, u64, i64, i64)> {
 
 #[test]
 fn data_of_etcd_is_recognized_and_imported_with_the_printed_command() {
-    let Some(etcd) = etcd_program() else {
-        return skip(
-            "data_of_etcd_is_recognized_and_imported_with_the_printed_command",
-            "there is no etcd 3.4 on PATH",
-        );
-    };
+    let etcd = etcd_program();
     let shell = Shell::new();
     for has_snapshots in [false, true] {
         let old = Instance::new();
-        let cluster = format!("default={}", old.peer_url());
+        let cluster = format!("default={}", old.peer_url);
         let snapshot_count = if has_snapshots { "5" } else { "10000" };
         let mut server =
             old.started(old.etcd(&etcd, &["--initial-cluster", &cluster, "--snapshot-count", snapshot_count]));
@@ -117,7 +112,7 @@ fn data_of_etcd_is_recognized_and_imported_with_the_printed_command() {
         assert!(has("snap/db") && has(".wal") && has(".snap") == has_snapshots, "{before:?}");
 
         let dir = old.data_dir.display();
-        let other = tempfile::tempdir().expect("a scratch directory");
+        let other = scratch();
         let mut with_wal_dir = old.command();
         with_wal_dir.arg("--wal-dir").arg(other.path().join("wal"));
         let output = |command: &str| all_text(&shell.run(command, ""));
@@ -149,7 +144,7 @@ fn data_of_etcd_is_recognized_and_imported_with_the_printed_command() {
 #[test]
 fn the_printed_commands_save_the_data_of_a_damaged_single_member() {
     const WRITTEN: u64 = 200;
-    let scratch = tempfile::tempdir().expect("a scratch directory");
+    let scratch = scratch();
     // The printed commands must quote the space.
     let instance = Instance::at(&scratch.path().join("my data"));
     let server = instance.start();
@@ -217,7 +212,7 @@ fn put_keys_through(cluster: &Cluster, member: usize, count: u64) {
 #[test]
 fn the_printed_commands_replace_a_damaged_member() {
     for members in [3, 2] {
-        let mut cluster = Cluster::new(members, &[]);
+        let mut cluster = Cluster::new(members, &["--strict-reconfig-check=true"]).with_elections();
         cluster.bootstrap(&(0..members).collect::<Vec<_>>());
         put_keys_through(&cluster, 0, 50);
         cluster.wait_until_equal();
@@ -246,8 +241,7 @@ fn the_printed_commands_replace_a_damaged_member() {
 
 #[test]
 fn the_printed_commands_replace_a_member_without_data() {
-    let mut cluster = Cluster::new(3, &[]);
-    cluster.bootstrap(&[0, 1, 2]);
+    let mut cluster = Cluster::new(3, &["--strict-reconfig-check=true"]).with_elections().started();
     put_keys_through(&cluster, 0, 10);
     cluster.destroy(0);
     // The new leader has applied all entries, so it knows that member 0 has started before.
@@ -283,14 +277,14 @@ fn a_restored_member_has_the_urls_of_its_start_and_accepts_new_members() {
         (old.nodes[2].data_dir.clone(), &["--force-new-cluster"]),
     ];
     for (data_dir, flags) in starts {
-        let mut new = Cluster::new(2, &[]);
+        let mut new = Cluster::new(2, &["--strict-reconfig-check=true"]).with_elections();
         new.nodes[0].data_dir = data_dir;
         let initial = new.initial(&[0]);
         new.spawn(0, &initial, flags);
         new.wait_until_served(0);
         let members = new.request(0, "GET", "/v2/members", "").json();
         assert_eq!(members["members"][0]["peerURLs"], serde_json::json!([new.nodes[0].peer_url]), "{members}");
-        let endpoint = format!("http://{}", new.nodes[0].client);
+        let endpoint = format!("http://{}", new.nodes[0].address());
         let output = shell.output(&format!("ringctl member add m1 {}", new.nodes[1].peer_url), &endpoint);
         let cluster = variable(&output, "ETCD_INITIAL_CLUSTER");
         // The order depends on the ids.

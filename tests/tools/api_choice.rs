@@ -4,9 +4,9 @@ use std::process::Command;
 
 use ringd_testkit::{Instance, Server, build_program, without_settings};
 
-use crate::etcd_files::installed_etcd;
 use crate::ringctl::at_terminal;
-use crate::{RINGCTL, ToolTest, all_text, is_installed, text};
+use crate::{RINGCTL, ToolTest, all_text, text};
+use ringd_testkit::etcd_program;
 
 const V2: &[(&str, &str)] = &[("ETCDCTL_API", "2")];
 const V3: &[(&str, &str)] = &[("ETCDCTL_API", "3")];
@@ -99,9 +99,6 @@ fn errors_are_those_of_the_api_that_knows_the_command() {
 
 #[test]
 fn hints_at_a_terminal_mention_the_other_api() {
-    if !is_installed("script", "hints_at_a_terminal_mention_the_other_api") {
-        return;
-    }
     let test = ToolTest::new();
     for (line, env, expected) in [
         ("get none", V2, "API 3 has its own keys: ETCDCTL_API=3 ringctl get"),
@@ -208,7 +205,7 @@ fn the_usual_commands_protect_the_keys_of_v3_and_then_of_v2() {
     assert_eq!(succeed(server, "user list", ROOT), "root\n");
     assert_eq!(succeed(server, "-u root:pw user list", &[]), "root\n");
     let members = succeed(server, "member list", ROOT);
-    let update = format!("member update {} {}", members.split(':').next().expect("an ID"), server.peer_url());
+    let update = format!("member update {} {}", members.split(':').next().expect("an ID"), server.peer_url);
     assert_eq!(run(&test, &update).0, Some(1));
     assert!(succeed(server, &update, ROOT).contains("updated in cluster"));
 
@@ -272,7 +269,7 @@ fn check_without_v2(server: &Instance) {
         assert!(succeed(server, line, &[]).contains(expected), "{line}");
     }
     let id = succeed(server, "member list", &[]).split(',').next().expect("an ID").to_owned();
-    assert!(succeed(server, &format!("member update {id} {}", server.peer_url()), &[]).contains("updated in cluster"));
+    assert!(succeed(server, &format!("member update {id} {}", server.peer_url), &[]).contains("updated in cluster"));
     for (line, env) in [("set k v", &[][..]), ("ls", &[]), ("role remove r", &[]), ("get k", V2), ("member list", V2)] {
         let (code, _, errors) = run_at(server, line, env);
         assert!(code != Some(0) && errors.contains("The v2 API is off"), "{line}: {errors}");
@@ -300,10 +297,10 @@ fn commands_work_if_ringd_has_no_v2_api() {
 
 #[test]
 fn commands_work_if_etcd_has_no_v2_api() {
-    let Some(etcd) = installed_etcd("commands_work_if_etcd_has_no_v2_api") else { return };
+    let etcd = etcd_program();
     let instance = Instance::with_flags(&["--enable-v2=false"]);
     let mut command = instance.command_of(&etcd);
-    command.arg(format!("--initial-cluster={}={}", instance.name, instance.peer_url()));
+    command.arg(format!("--initial-cluster={}={}", instance.name, instance.peer_url));
     let _server = instance.started(Server::spawn(command));
     check_without_v2(&instance);
 }

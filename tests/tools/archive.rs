@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use ringd_testkit::{Instance, Server, StopOnDrop, free_port, skip, wait_until};
+use ringd_testkit::{Instance, Server, StopOnDrop, free_port, scratch, wait_until};
 use rustix::process::Signal;
 
 use crate::history::ringwal;
@@ -50,7 +50,7 @@ fn files(directory: &Path) -> Vec<PathBuf> {
 
 #[test]
 fn the_archive_is_complete_after_a_clean_stop_and_belongs_to_one_log() {
-    let scratch = tempfile::tempdir().expect("a scratch directory");
+    let scratch = scratch();
     let archive = scratch.path().join("archive");
     let instance = archiving(&archive, &["--snapshot-count=5"]);
     for start in 1..=2 {
@@ -75,7 +75,7 @@ fn the_archive_is_complete_after_a_clean_stop_and_belongs_to_one_log() {
 
 #[test]
 fn a_lost_archive_ages_and_is_filled_again() {
-    let scratch = tempfile::tempdir().expect("a scratch directory");
+    let scratch = scratch();
     let [archive, first, second, link] = ["archive", "first", "second", "link"].map(|name| scratch.path().join(name));
     let mount = |disk: &Path| {
         std::os::unix::fs::symlink(disk, &link).expect("a link");
@@ -104,7 +104,7 @@ fn a_lost_archive_ages_and_is_filled_again() {
 
 #[test]
 fn old_files_expire() {
-    let scratch = tempfile::tempdir().expect("a scratch directory");
+    let scratch = scratch();
     let archive = scratch.path().join("archive");
     archiving(&archive, &["--ringd-archive-retention=7"]).spawn().wait_for_log("such as 168h");
 
@@ -169,12 +169,9 @@ impl Shell {
 
 #[test]
 fn a_killed_member_is_restored_from_s3() {
-    let bin = Path::new(env!("CARGO_TARGET_TMPDIR")).join("clients/rclone/bin");
-    if !bin.join("rclone").exists() {
-        return skip("a_killed_member_is_restored_from_s3", "rclone is not installed by tests/clients/install.sh");
-    }
+    let bin = ringd_testkit::installed_path("rclone/bin");
     let path = format!("{}:{}:/usr/bin:/bin", bin.display(), RINGCTL.parent().expect("a directory").display());
-    let shell = Shell { dir: tempfile::tempdir().expect("a scratch directory"), path };
+    let shell = Shell { dir: scratch(), path };
     let _s3 = shell.start_s3();
     shell.run(block("cat > ringd-upload"));
     let upload =

@@ -8,7 +8,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use ringd_testkit::{Client, Instance, Server, StopOnDrop, flip_bit, tail_segment, wait_until};
+use ringd_testkit::cluster::Cluster;
+use ringd_testkit::{Client, Instance, Server, StopOnDrop, flip_bit, scratch, tail_segment, wait_until};
 use serde_json::Value;
 
 use crate::history::ringwal;
@@ -60,7 +61,7 @@ fn a_backup_under_load_contains_all_acknowledged_writes() {
     let _server = instance.start();
     let old_ids = ids(&mut instance.connect());
     let (acknowledged, stop) = (AtomicU64::new(0), AtomicBool::new(false));
-    let scratch = tempfile::tempdir().expect("a scratch directory");
+    let scratch = scratch();
     thread::scope(|scope| {
         let _stop = StopOnDrop(&stop);
         scope.spawn(|| {
@@ -111,15 +112,10 @@ fn check_load(target: &Path, least: u64, old_ids: &(String, String)) {
 #[test]
 fn a_second_backup_on_another_disk_shares_old_snapshots_with_the_first() {
     use std::os::unix::fs::MetadataExt as _;
-    const NAME: &str = "a_second_backup_on_another_disk_shares_old_snapshots_with_the_first";
-    let instance = Instance::with_flags(&["--snapshot-count=50"]);
+    let instance = Instance::with_flags(&["--snapshot-count=50"]).on_disk();
     let _server = instance.start();
     let metadata = |path: &Path| std::fs::metadata(path).map(|file| (file.dev(), file.ino(), file.len()));
-    let memory = Path::new("/dev/shm");
-    let scratch = match (metadata(&instance.data_dir), metadata(memory), tempfile::tempdir_in(memory)) {
-        (Ok(data), Ok(memory), Ok(scratch)) if data.0 != memory.0 => scratch,
-        _ => return ringd_testkit::skip(NAME, "/dev/shm is not another file system"),
-    };
+    let scratch = tempfile::tempdir_in("/dev/shm").expect("a directory on another file system");
     let mut client = instance.connect();
     let backups = [0, 1].map(|round| {
         let before = snapshots(&instance.data_dir).len();
@@ -148,19 +144,10 @@ fn a_second_backup_on_another_disk_shares_old_snapshots_with_the_first() {
 #[test]
 fn a_backup_of_one_of_three_members_starts_as_a_cluster_of_one() {
     const KEYS: u64 = 30;
-    let mut instances = [Instance::new(), Instance::new(), Instance::new()];
-    for (i, instance) in instances.iter_mut().enumerate() {
-        instance.name = format!("m{i}");
-    }
-    let cluster = instances.each_ref().map(|instance| format!("{}={}", instance.name, instance.peer_url())).join(",");
-    let _servers = instances.each_ref().map(|instance| instance.ringd(&["--initial-cluster", &cluster]));
-    let scratch = tempfile::tempdir().expect("a scratch directory");
-    for instance in &instances {
+    let cluster = Cluster::new(3, &[]).started();
+    let scratch = scratch();
+    for instance in &cluster.nodes {
         let name = &instance.name;
-        wait_until("the member to serve", || {
-            let response = instance.try_request("GET", "/v2/keys/?quorum=true", "");
-            response.is_some_and(|response| response.status == 200)
-        });
         let mut client = instance.connect();
         for n in 0..KEYS {
             assert_eq!(client.request("PUT", &format!("/v2/keys/{name}/{n}"), "value=1").status, 201);
@@ -183,7 +170,7 @@ fn a_backup_of_one_of_three_members_starts_as_a_cluster_of_one() {
 
 #[test]
 fn a_backup_can_have_its_log_in_another_directory() {
-    let dir = tempfile::tempdir().expect("a scratch directory");
+    let dir = scratch();
     let path = |name: &str| dir.path().join(name).display().to_string();
     let mut instance = Instance::at(&dir.path().join("data"));
     instance.flags = ["--wal-dir", &path("wal"), "--snapshot-count", "50"].map(str::to_owned).to_vec();
@@ -225,7 +212,7 @@ fn a_killed_backup_leaves_no_incomplete_copy() {
     for n in 0..50 {
         assert_eq!(client.request("PUT", &format!("/v2/keys/k{n}"), &value).status, 201);
     }
-    let dir = tempfile::tempdir().expect("a scratch directory");
+    let dir = scratch();
     let target = dir.path().join("copy");
     for milliseconds in (0..60).step_by(3) {
         let mut command = Command::new(&*RINGCTL);
@@ -248,7 +235,7 @@ fn a_killed_backup_leaves_no_incomplete_copy() {
 fn a_backup_refuses_a_directory_that_is_not_empty() {
     let instance = Instance::new();
     let _server = instance.start();
-    let dir = tempfile::tempdir().expect("a scratch directory");
+    let dir = scratch();
     std::fs::write(dir.path().join("mine"), "1").expect("a scratch file");
     let (succeeded, error) = try_backup(&[], &instance.data_dir, dir.path());
     assert!(!succeeded && error.contains("is not empty"), "{error}");
@@ -272,7 +259,7 @@ fn a_backup_of_an_earlier_state_continues_above_all_later_indexes() {
     put("a", "new");
     ringctl_with(&instance, "3", &["put", "k", "new"]);
     let last = put("c", "1");
-    let scratch = tempfile::tempdir().expect("a scratch directory");
+    let scratch = scratch();
     let target = scratch.path().join("earlier");
     assert!(!try_backup(&["--at", &(last + 1).to_string()], &instance.data_dir, &target).0, "a future index");
     let output = backup(&["--at", &earlier], &instance.data_dir, &target);
@@ -312,7 +299,7 @@ fn a_backup_can_bump_the_revision() {
     assert_eq!(instance.request("PUT", "/v2/keys/a", "value=1").status, 201);
     drop(server);
 
-    let scratch = tempfile::tempdir().expect("a scratch directory");
+    let scratch = scratch();
     let target = scratch.path().join("copy");
     for (args, expected) in [
         (&["--bump-revision=1000"][..], "require each other"),
@@ -343,7 +330,7 @@ fn an_earlier_state_can_be_salvaged() {
     let bytes = std::fs::read(&segment).expect("a segment");
     flip_bit(&segment, bytes.windows(7).position(|part| part == b"value 6").expect("the value") as u64);
 
-    let scratch = tempfile::tempdir().expect("a scratch directory");
+    let scratch = scratch();
     let target = scratch.path().join("copy");
     assert!(!try_backup(&["--at=rev:3"], &instance.data_dir, &target).0, "the log is damaged");
     for lost in ["--at=rev:7", "--at=0s"] {
@@ -377,7 +364,7 @@ fn a_state_before_the_newest_snapshot_can_be_salvaged() {
     let bytes = std::fs::read(&segment).expect("a segment");
     flip_bit(&segment, bytes.windows(7).position(|part| part == b"damaged").expect("the value") as u64);
 
-    let scratch = tempfile::tempdir().expect("a scratch directory");
+    let scratch = scratch();
     backup(&["--salvage", "--at", &earlier], &instance.data_dir, scratch.path());
     let (copy, _server) = start_copy(scratch.path());
     assert_eq!(copy.request("GET", "/v2/keys/a", "").json()["node"]["value"], "old");
@@ -388,7 +375,7 @@ fn an_archive_keeps_deleted_segments_and_restores_any_earlier_state() {
     // Large values fill the segments quickly.
     const VALUE_BYTES: usize = 512 << 10;
     const WRITES_MIN: usize = 300;
-    let scratch = tempfile::tempdir().expect("a scratch directory");
+    let scratch = scratch();
     let archive = scratch.path().join("archive");
     // A file has the name of the archive's directory, so archiving fails. Writes must continue.
     std::fs::write(&archive, "").expect("a file");

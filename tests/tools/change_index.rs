@@ -20,7 +20,6 @@ use ringd_testkit::v3::delete_request;
 use ringd_testkit::{Client, Instance, flip_bit, tail_segment, wait_until};
 use serde_json::{Value, json};
 
-use crate::grpc::GrpcClient;
 use crate::key_history::history;
 use crate::{all_text, ringctl};
 
@@ -356,7 +355,7 @@ fn the_index_gives_way_on_a_full_disk_and_ends_with_the_log() {
 fn deletions_in_several_steps_have_all_notes_or_none() {
     let instance = instance();
     let server = instance.start();
-    let v3 = GrpcClient::open(&format!("127.0.0.1:{}", instance.client_port)).expect("a connection");
+    let v3 = instance.grpc();
     v3.put_all(&(0..2000).map(|number| format!("/many/{number}")).collect::<Vec<_>>(), "1");
     v3.call(&delete_request("/many/", "/many0")).expect("a deletion");
     write_until_stored(&instance, "/between");

@@ -5,10 +5,10 @@ use std::process::Command;
 
 use ringd_messages::{PutRequest, RangeRequest, WatchCreateRequest, WatchResponse};
 use ringd_testkit::v3::{put_request, range_request, watch_request};
-use ringd_testkit::{Instance, Server, damage_value, snapshots_beyond};
+use ringd_testkit::{Instance, Server, damage_value, scratch, snapshots_beyond};
 use tempfile::TempDir;
 
-use crate::etcd_files::{etcdctl, installed_etcd};
+use crate::etcd_files::{etcdctl, start_etcd};
 use crate::grpc::GrpcClient;
 use crate::history::ringwal;
 use crate::key_history::history;
@@ -24,7 +24,7 @@ fn value(api: u8, key: &str) -> String {
 }
 
 fn grpc(instance: &Instance) -> GrpcClient {
-    GrpcClient::open(&format!("127.0.0.1:{}", instance.client_port)).expect("a server")
+    instance.grpc()
 }
 
 /// Writes a key of the v2 API. If its previous value is damaged, the response is an error that confirms the write.
@@ -87,7 +87,7 @@ impl Fixture {
         wait_for_snapshot(&original, &server);
         server.kill();
 
-        let dir = tempfile::tempdir().expect("a scratch directory");
+        let dir = scratch();
         let (member, _) = back_up(&original.data_dir, &dir.path().join("member"), &[]);
         for data_dir in [&member.data_dir, &original.data_dir] {
             for value in DAMAGED.iter().flat_map(|key| [value(2, key), value(3, key)]) {
@@ -144,8 +144,9 @@ fn backups_take_damaged_values_from_the_log_if_it_has_them() {
     }
 }
 
-#[test]
-fn saved_snapshots_have_deletions_in_place_of_damaged_values() {
+/// Saves a snapshot of a member with damaged values, and checks the keys of the server that `restore` starts. `restore` gets
+/// the arguments of `snapshot restore`.
+fn check_saved_snapshot(restore: impl FnOnce(&Instance, &[&str]) -> Server) {
     let fixture = Fixture::new();
     let server = fixture.member.start();
     let before = grpc(&fixture.member).put("last", "");
@@ -157,31 +158,34 @@ fn saved_snapshots_have_deletions_in_place_of_damaged_values() {
         assert!(server.stderr().lines().any(is_reported), "{}", server.stderr());
     }
 
-    let restore = |name: &str, run: &dyn Fn(&[&str])| {
-        let restored = Instance::at(&fixture.path(name));
-        let (peer, target) = (restored.peer_url(), restored.data_dir.display().to_string());
-        let cluster = format!("default={peer}");
-        let flags = ["--data-dir", &target, "--initial-cluster", &cluster, "--initial-advertise-peer-urls", &peer];
-        run(&[&["snapshot", "restore", &file], &flags[..]].concat());
-        restored
-    };
-    let check = |restored: &Instance| {
-        let values = |revision| {
-            let found = grpc(restored).call(&RangeRequest { revision, ..range_request("/k/", "/k0") });
-            found.expect("a range").kvs.iter().map(|kv| text(&kv.value)).collect::<Vec<_>>()
-        };
-        assert_eq!(values(before), [value(3, "/k/b"), value(3, "/k/c")]);
-        assert_eq!(values(0), ["again".to_owned(), value(3, "/k/b"), value(3, "/k/c")]);
-    };
-    let restored = restore("ringd", &|args| assert!(ringctl("3", args).status.success()));
-    let _server = restored.start();
-    check(&restored);
+    let restored = Instance::at(&fixture.path("restored"));
+    let (peer, target) = (&restored.peer_url, restored.data_dir.display().to_string());
+    let cluster = format!("default={peer}");
+    let flags = ["--data-dir", &target, "--initial-cluster", &cluster, "--initial-advertise-peer-urls", peer];
+    let _server = restore(&restored, &[&["snapshot", "restore", &file], &flags[..]].concat());
 
-    let Some(etcd) = installed_etcd("saved_snapshots_have_deletions_in_place_of_damaged_values") else { return };
-    let restored = restore("etcd", &|args| drop(etcdctl(&fixture.member, "", args)));
-    let _server =
-        restored.started(restored.etcd(&etcd, &["--initial-cluster", &format!("default={}", restored.peer_url())]));
-    check(&restored);
+    let values = |revision| {
+        let found = restored.grpc().call(&RangeRequest { revision, ..range_request("/k/", "/k0") });
+        found.expect("a range").kvs.iter().map(|kv| text(&kv.value)).collect::<Vec<_>>()
+    };
+    assert_eq!(values(before), [value(3, "/k/b"), value(3, "/k/c")]);
+    assert_eq!(values(0), ["again".to_owned(), value(3, "/k/b"), value(3, "/k/c")]);
+}
+
+#[test]
+fn saved_snapshots_have_deletions_in_place_of_damaged_values() {
+    check_saved_snapshot(|restored, args| {
+        assert!(ringctl("3", args).status.success());
+        restored.start()
+    });
+}
+
+#[test]
+fn etcd_restores_a_snapshot_of_a_member_with_damaged_values() {
+    check_saved_snapshot(|restored, args| {
+        etcdctl(restored, "", args);
+        start_etcd(&ringd_testkit::etcd_program(), restored)
+    });
 }
 
 #[test]

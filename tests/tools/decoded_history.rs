@@ -31,7 +31,7 @@ struct History {
 impl History {
     fn new() -> Self {
         let test = ToolTest::new();
-        let client = GrpcClient::open(&format!("127.0.0.1:{}", test.instance.client_port)).expect("a connection");
+        let client = test.instance.grpc();
         Self { test, client }
     }
 

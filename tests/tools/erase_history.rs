@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use ringd_testkit::cluster::Cluster;
-use ringd_testkit::{Client, HttpResponse, Instance, PATIENCE, wait_until};
+use ringd_testkit::{Client, HttpResponse, Instance, PATIENCE, scratch, wait_until};
 use serde_json::Value;
 
 use crate::{RINGWAL, all_text, ringctl};
@@ -109,9 +109,8 @@ fn kept_directories(data_dir: &Path) -> Vec<PathBuf> {
 
 #[test]
 fn all_members_erase_secrets_and_keep_the_later_history() {
-    let mut cluster = Cluster::new(3, &["--snapshot-count=7", "--max-snapshots=0"]);
-    cluster.bootstrap(&[0, 1, 2]);
-    let members: Vec<_> = cluster.nodes.iter().map(|node| Endpoint(node.client)).collect();
+    let mut cluster = Cluster::new(3, &["--snapshot-count=7", "--max-snapshots=0"]).started();
+    let members: Vec<_> = cluster.nodes.iter().map(|node| Endpoint(node.address())).collect();
     members[0].leak(|| ());
     let moment = format!("rev:{}", members[0].revision());
     members[0].write_later("one");
@@ -137,6 +136,7 @@ fn all_members_erase_secrets_and_keep_the_later_history() {
 
     members[0].write_later("three");
     cluster.wait_until_equal();
+    cluster.move_leader(0);
     cluster.kill(1);
     cluster.restart(1);
     (0..3).for_each(|member| cluster.wait_until_served(member));
@@ -147,7 +147,7 @@ fn all_members_erase_secrets_and_keep_the_later_history() {
     assert!(members[2].logged_values().ends_with(&["one", "one"].map(String::from)));
     members.iter().for_each(|member| member.assert_no_secret());
 
-    let copies = tempfile::tempdir().expect("a scratch directory");
+    let copies = scratch();
     let [data, backup, saved] = [cluster.nodes[1].data_dir.clone(), copies.path().join("b"), copies.path().join("s")]
         .map(|path| path.display().to_string());
     members[1].run("2", &["backup", "--data-dir", &data, "--backup-dir", &backup]);
@@ -237,7 +237,7 @@ fn the_kept_changes_end_with_the_log_that_continues_them() {
 
 #[test]
 fn archives_and_inspected_files_are_reported_and_not_served() {
-    let scratch = tempfile::tempdir().expect("a scratch directory");
+    let scratch = scratch();
     let archive = scratch.path().canonicalize().expect("a directory").join("archive");
     let instance = Instance::with_flags(&[&format!("--ringd-archive-dir={}", archive.display())]);
     let (_server, member) = (instance.start(), Endpoint::of(&instance));

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::thread;
 
-use crate::{PATIENT_RINGCTL, RINGCTL, is_installed, text};
+use crate::{PATIENT_RINGCTL, RINGCTL, text};
 
 /// Starts a server that answers each request with `response`, in which `{EP}` stands for the server's URL. If `response` is
 /// empty, the server closes the connection.
@@ -134,13 +134,8 @@ const ERRORS: &[(&str, &[&str], &str, &str)] = &[
     ),
 ];
 
-#[test]
-fn errors_begin_with_the_text_of_etcdctl_and_add_the_explanation_of_the_server() {
-    let etcdctl =
-        ringd_testkit::etcd_program().map(|etcd| etcd.with_file_name("etcdctl")).filter(|etcdctl| etcdctl.is_file());
-    if etcdctl.is_none() {
-        ringd_testkit::skip("the comparison of errors with etcdctl", "there is no etcdctl 3.4 on PATH");
-    }
+/// Checks the errors of ringctl or etcdctl. Only ringctl has explanations.
+fn check_errors(program: &Path, has_explanations: bool) {
     for (response, command, expected, explanation) in ERRORS {
         let endpoint = start_server(response);
         let expected = match expected.strip_prefix('*') {
@@ -150,28 +145,32 @@ fn errors_begin_with_the_text_of_etcdctl_and_add_the_explanation_of_the_server()
             ),
         };
         let [expected, explanation] = [&expected, *explanation].map(|text| text.replace("{EP}", &endpoint));
-        let error = error_of(Path::new(PATIENT_RINGCTL), &endpoint, command);
-        assert_eq!(error, format!("{expected}{explanation}"), "ringctl after {response:?}");
-        if let Some(etcdctl) = &etcdctl {
-            assert_eq!(error_of(etcdctl, &endpoint, command), expected, "etcdctl after {response:?}");
-        }
+        let expected = if has_explanations { expected + &explanation } else { expected };
+        assert_eq!(error_of(program, &endpoint, command), expected, "after {response:?}");
     }
+}
+
+#[test]
+fn errors_begin_with_the_text_of_etcdctl_and_add_the_explanation_of_the_server() {
+    check_errors(Path::new(PATIENT_RINGCTL), true);
+}
+
+#[test]
+fn the_expected_errors_are_those_of_etcdctl() {
+    check_errors(&ringd_testkit::etcd_program().with_file_name("etcdctl"), false);
 }
 
 /// Runs a command at a terminal, and returns everything that the terminal receives.
 fn at_terminal(endpoint: &str, command: &str) -> String {
     let line = format!("exec {PATIENT_RINGCTL} --no-sync --endpoints {endpoint} {command}");
-    let mut script = Command::new("script");
-    script.args(["-qec", &line, "/dev/null"]).env("RINGCTL_PROGRAM", &*RINGCTL).env("TERM", "xterm");
-    let output = script.env_remove("NO_COLOR").env_remove("ETCDCTL_API").stdin(Stdio::null()).output();
-    text(&output.expect("script runs").stdout)
+    let configure = |shell: &mut Command| {
+        shell.env("RINGCTL_PROGRAM", &*RINGCTL).env_remove("ETCDCTL_API");
+    };
+    ringd_testkit::Terminal::start(&line, 200, configure).finish().1
 }
 
 #[test]
 fn errors_at_a_terminal_escape_control_characters_and_give_advice() {
-    if !is_installed("script", "errors_at_a_terminal_escape_control_characters_and_give_advice") {
-        return;
-    }
     let error = |status: &str, code: u32, message: &str, cause: &str| {
         format!(
             "HTTP/1.1 {status} X\r\n\r\n{{\"errorCode\":{code},\"message\":\"{message}\",\"cause\":\"{cause}\",\"index\":7}}"

@@ -312,7 +312,7 @@ fn logged_differences(data_dir: &Path, args: &[&str]) -> BTreeSet<(String, Strin
 }
 
 fn connect(cluster: &Cluster, member: usize) -> Client {
-    Client::connect(cluster.nodes[member].client, PATIENCE).expect("the member accepts connections")
+    Client::connect(cluster.nodes[member].address(), PATIENCE).expect("the member accepts connections")
 }
 
 /// Writes with both APIs in all ways that the log distinguishes.
@@ -401,8 +401,7 @@ fn compare_totals(data_dir: &Path, v2: &V2Recorder, v3: &V3Recorder) {
 
 #[test]
 fn the_log_of_each_member_has_the_history_that_clients_have_seen() {
-    let mut cluster = Cluster::new(3, &["--snapshot-count", "60"]);
-    cluster.bootstrap(&[0, 1, 2]);
+    let mut cluster = Cluster::new(3, &["--snapshot-count", "60"]).with_elections().started();
     let (mut v2, mut v3) = (V2Recorder::default(), V3Recorder::default());
     write_history(&mut cluster, &mut v2, &mut v3);
     let compare = |cluster: &Cluster, member: usize| {
@@ -426,13 +425,7 @@ fn the_log_of_each_member_has_the_history_that_clients_have_seen() {
 
 #[test]
 fn the_log_has_the_revisions_that_etcdctl_has_seen() {
-    let etcdctl = etcd_program().map(|etcd| etcd.with_file_name("etcdctl")).filter(|program| program.is_file());
-    let Some(etcdctl) = etcdctl else {
-        return ringd_testkit::skip(
-            "the_log_has_the_revisions_that_etcdctl_has_seen",
-            "there is no etcdctl 3.4 on PATH",
-        );
-    };
+    let etcdctl = etcd_program().with_file_name("etcdctl");
     let instance = Instance::new();
     let server = instance.start();
     let run = |args: &[&str]| {
@@ -513,7 +506,7 @@ fn the_log_has_the_traces_of_requests() {
     let trace = |number: u8| format!("{number:02x}f92f3577b34da6a3ce929d0e0e4736");
     let instance = Instance::new();
     let server = instance.start();
-    let grpc = GrpcClient::open(&format!("127.0.0.1:{}", instance.client_port)).expect("a connection");
+    let grpc = instance.grpc();
     for (key, traceparent) in [
         ("grpc-1", format!("00-{}-{PARENT}-01", trace(1))),
         ("grpc-2", format!("00-{}-{PARENT}-00", trace(2))),

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use ringd_testkit::{Instance, wait_until};
+use ringd_testkit::{Instance, scratch, wait_until};
 
 use crate::{RINGWAL, all_text, ringctl, ringctl_with};
 
@@ -43,7 +43,7 @@ fn all_programs_read_the_history_until_it_expires() {
     };
     assert!(show(&data_dir, &["--at=rev:2"]).contains(OLD_VALUE));
 
-    let scratch = tempfile::tempdir().expect("a scratch directory");
+    let scratch = scratch();
     let copy = scratch.path().join("copy").display().to_string();
     let output = ringctl("2", &["backup", "--data-dir", &data_dir, "--backup-dir", &copy, "--at", "rev:2"]);
     assert!(output.status.success() && show(&copy, &[]).contains(OLD_VALUE), "{output:?}");

@@ -10,7 +10,7 @@ use base64::engine::general_purpose::STANDARD;
 use ringd_messages::{DeleteRangeRequest, PutRequest};
 use ringd_testkit::cluster::Cluster;
 use ringd_testkit::v3::put_request;
-use ringd_testkit::{Client, HttpResponse, Instance, PATIENCE, connect_from, wait_until};
+use ringd_testkit::{Client, HttpResponse, Instance, PATIENCE, connect_from, scratch, wait_until};
 use serde_json::{Value, json};
 
 use crate::grpc::GrpcClient;
@@ -45,7 +45,7 @@ pub fn strings<'a>(found: &'a [Value], name: &str) -> Vec<&'a str> {
 }
 
 pub fn grpc(instance: &Instance) -> GrpcClient {
-    GrpcClient::open(&format!("127.0.0.1:{}", instance.client_port)).expect("a connection")
+    instance.grpc()
 }
 
 /// Connects from another loopback address. Without a login, the server takes each client address for another user.
@@ -225,11 +225,11 @@ fn new_changes_are_followed() {
 
 #[test]
 fn a_log_is_followed_beyond_the_loss_of_a_member() {
-    let mut cluster = Cluster::new(3, &[]);
-    cluster.bootstrap(&[0, 1, 2]);
-    let endpoints = cluster.nodes.iter().map(|node| format!("http://{}", node.client)).collect::<Vec<_>>().join(",");
+    let mut cluster = Cluster::new(3, &[]).started();
+    cluster.move_leader(1);
+    let endpoints = cluster.nodes.iter().map(|node| format!("http://{}", node.address())).collect::<Vec<_>>().join(",");
     let write = |cluster: &Cluster, values: std::ops::Range<u32>| {
-        let v3 = GrpcClient::open(&cluster.nodes[1].client.to_string()).expect("a connection");
+        let v3 = cluster.nodes[1].grpc();
         for value in values {
             let written = cluster.request(1, "PUT", "/v2/keys/a", &format!("value={value}"));
             assert!(written.status < 300, "{written:?}");
@@ -259,7 +259,6 @@ fn a_log_is_followed_beyond_the_loss_of_a_member() {
     write(&cluster, 5..10);
     expect(5..10);
     cluster.kill(0);
-    cluster.leader();
     write(&cluster, 10..20);
     expect(10..20);
     write(&cluster, 20..25);
@@ -369,7 +368,7 @@ fn write_until_log_is_cut(instance: &Instance) {
 
 #[test]
 fn an_archive_extends_the_history() {
-    let scratch = tempfile::tempdir().expect("a scratch directory");
+    let scratch = scratch();
     let archive = format!("--ringd-archive-dir={}", scratch.path().join("archive").display());
     for flags in [
         &["--snapshot-count=100", "--max-snapshots=1"][..],
@@ -397,8 +396,7 @@ fn an_archive_extends_the_history() {
 
 #[test]
 fn missing_changes_of_a_member_that_was_behind_are_reported() {
-    let mut cluster = Cluster::new(3, &["--snapshot-count=50", "--max-snapshots=1"]);
-    cluster.bootstrap(&[0, 1, 2]);
+    let mut cluster = Cluster::new(3, &["--snapshot-count=50", "--max-snapshots=1"]).started();
     let write = |cluster: &Cluster, value: u32| cluster.request(0, "PUT", "/v2/keys/a", &format!("value={value}"));
     write(&cluster, 0);
     cluster.wait_until_equal();
@@ -413,7 +411,7 @@ fn missing_changes_of_a_member_that_was_behind_are_reported() {
     write(&cluster, 1001);
     cluster.wait_until_equal();
     let found = |member: usize| {
-        let response = ask(cluster.nodes[member].client, "/history?key=/a&limit=1000&from=1", "");
+        let response = ask(cluster.nodes[member].address(), "/history?key=/a&limit=1000&from=1", "");
         let mut found = lines(&response);
         let end = found.pop().expect("a last line");
         (found, end)

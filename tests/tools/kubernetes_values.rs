@@ -107,10 +107,9 @@ fn difference(api: &Kubernetes, store: &grpc::GrpcClient, key: &str, object: &Va
 fn every_stored_object_equals_the_json_of_the_apiserver() {
     let instance = Instance::new();
     let _server = instance.start();
-    let test = "every_stored_object_equals_the_json_of_the_apiserver";
     let flags = [ENCRYPTION, "--watch-cache=false", "--etcd-compaction-interval=0"];
-    let Some(api) = Kubernetes::start(test, &instance.client_url(), &flags) else { return };
-    let store = grpc::GrpcClient::open(&format!("127.0.0.1:{}", instance.client_port)).unwrap();
+    let api = Kubernetes::start(&instance.client_url(), &flags);
+    let store = instance.grpc();
     let stored = |key: &str| store.range(key, "").kvs.remove(0).value;
 
     let objects: Vec<Value> = serde_saphyr::from_str(OBJECTS).unwrap();

@@ -5,9 +5,8 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use ringd_testkit::v3::{LOW_MEMORY, long_key, long_value};
-use ringd_testkit::{Instance, flip_bit};
+use ringd_testkit::{Instance, flip_bit, scratch};
 
-use crate::grpc::GrpcClient;
 use crate::history::ringwal;
 use crate::key_history::history;
 use crate::{RINGWAL, all_text, ringctl, ringctl_with, text};
@@ -26,19 +25,18 @@ fn snapshots(instance: &Instance) -> Vec<PathBuf> {
 fn backups_snapshots_and_ringwal_have_all_values() {
     let instance = Instance::with_flags(&[LOW_MEMORY]);
     let server = instance.start();
-    let open =
-        |instance: &Instance| GrpcClient::open(&format!("127.0.0.1:{}", instance.client_port)).expect("a server");
+    let open = |instance: &Instance| instance.grpc();
     let client = open(&instance);
     client.put_long_values(0..KEYS, 1);
     let revision = client.put_long_values(0..10, 2);
     let hash = client.hash(revision);
-    let dir = tempfile::tempdir().expect("a scratch directory");
+    let dir = scratch();
     let path = |name: &str| dir.path().join(name).display().to_string();
 
     let mut copies = Vec::new();
     ringctl_with(&instance, "3", &["snapshot", "save", &path("file")]);
     let mut restored = Instance::at(&dir.path().join("restored"));
-    let (peer, cluster) = (restored.peer_url(), format!("default={}", restored.peer_url()));
+    let (peer, cluster) = (restored.peer_url.clone(), format!("default={}", restored.peer_url));
     let target = restored.data_dir.display().to_string();
     let restore = ["snapshot", "restore", &path("file"), "--data-dir", &target, "--initial-cluster", &cluster];
     let output = ringctl("3", &[&restore[..], &["--initial-advertise-peer-urls", &peer]].concat());

@@ -38,7 +38,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::sync::LazyLock;
 
-use ringd_testkit::{Instance, Server, grpc, wait_for};
+use ringd_testkit::{Instance, Server, Terminal, grpc, scratch, wait_for};
 use rustix::process::{Pid, Signal, kill_process_group};
 use tempfile::TempDir;
 
@@ -91,7 +91,7 @@ impl ToolTest {
     fn with_flags(flags: &[&str]) -> Self {
         let instance = Instance::with_flags(flags);
         let server = instance.start();
-        Self { instance, _server: server, dir: tempfile::tempdir().expect("a scratch directory") }
+        Self { instance, _server: server, dir: scratch() }
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -100,10 +100,19 @@ impl ToolTest {
 
     fn command(&self, program: impl AsRef<OsStr>, args: &[&str], env: &[(&str, &str)]) -> Command {
         let mut command = Command::new(program);
-        command.args(args).env("RINGCTL", PATIENT_RINGCTL).env("RINGCTL_PROGRAM", &*RINGCTL);
+        self.configure(command.args(args), env);
+        command
+    }
+
+    /// Runs a line of the shell at a terminal of this width.
+    fn terminal(&self, line: &str, columns: u16, env: &[(&str, &str)]) -> Terminal {
+        Terminal::start(line, columns, |command| self.configure(command, env))
+    }
+
+    fn configure(&self, command: &mut Command, env: &[(&str, &str)]) {
+        command.env("RINGCTL", PATIENT_RINGCTL).env("RINGCTL_PROGRAM", &*RINGCTL);
         command.env("ETCDCTL_ENDPOINTS", self.instance.client_url()).env_remove("ETCDCTL_API");
         command.envs(env.iter().copied()).current_dir(self.dir.path()).stdin(Stdio::null());
-        command
     }
 
     /// Runs ringctl without `ETCDCTL_API`, so it uses the v2 API unless the command or an option exists only in v3.
@@ -159,14 +168,4 @@ impl Drop for ProcessGroup {
         self.signal(Signal::KILL);
         self.0.wait().ok();
     }
-}
-
-/// Whether a program is installed. If not, reports that `test` is skipped.
-fn is_installed(program: &str, test: &str) -> bool {
-    let found = Command::new("sh").args(["-c", &format!("command -v {program}")]).stdout(Stdio::null()).status();
-    let found = found.is_ok_and(|status| status.success());
-    if !found {
-        ringd_testkit::skip(test, &format!("{program} is not installed"));
-    }
-    found
 }

@@ -20,10 +20,10 @@ use std::sync::Mutex;
 use std::time::Instant;
 use std::{fs, iter, panic, thread};
 
-use ringd_testkit::{PATIENCE, build_program, skip, wait_for, wait_until};
+use ringd_testkit::{PATIENCE, build_program, scratch, wait_for, wait_until};
 use rustix::process::Signal;
 
-use crate::{PATIENT_RINGCTL, ProcessGroup, RINGCTL, is_installed, read};
+use crate::{PATIENT_RINGCTL, ProcessGroup, RINGCTL, read};
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 /// The line of the README with which users set up their shell.
@@ -143,7 +143,7 @@ struct PageRun {
 
 impl PageRun {
     fn new(new_namespace: &[&str]) -> Self {
-        let dir = tempfile::tempdir().expect("a scratch directory");
+        let dir = scratch();
         for name in ["tools", "tests"] {
             symlink(Path::new(ROOT).join(name), dir.path().join(name)).expect("a link");
         }
@@ -300,14 +300,7 @@ fn run_page(page: &Path, new_namespace: &[&str]) {
 
 #[test]
 fn all_commands_of_the_manual_work() {
-    let test = "all_commands_of_the_manual_work";
-    let programs = ["unshare", "nsenter", "ip", "curl", "openssl", "etcd", "etcdctl"];
-    if !programs.iter().all(|program| is_installed(program, test)) {
-        return;
-    }
-    let Some(new_namespace) = new_namespace() else {
-        return skip(test, "network namespaces are not permitted here");
-    };
+    let new_namespace = new_namespace().expect("permission for network namespaces");
     for program in ["ringctl", "ringwal", "ringbench"] {
         build_program(program);
     }

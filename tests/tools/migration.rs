@@ -13,13 +13,14 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use ringd_messages::{CompactionRequest, HashKVRequest, LeaseGrantRequest, LeaseTimeToLiveRequest, PutRequest};
 use ringd_testkit::cluster::Cluster;
+use ringd_testkit::etcd_program;
 use ringd_testkit::v3::put_request;
-use ringd_testkit::{Client, HttpResponse, Instance, StopOnDrop, wait_for, wait_until};
+use ringd_testkit::{Client, HttpResponse, Instance, StopOnDrop, scratch, wait_for, wait_until};
 use serde_json::{Value, json};
 
-use crate::etcd_files::{etcd_from, etcdctl, hashes, installed_etcd, other_etcds, write_history};
+use crate::etcd_files::{etcd_from, etcdctl, etcds, hashes, write_history};
 use crate::grpc::GrpcClient;
-use crate::{PATIENT_RINGCTL, ProcessGroup, RINGCTL, all_text, is_installed, read, ringctl, ringctl_with};
+use crate::{PATIENT_RINGCTL, ProcessGroup, RINGCTL, all_text, read, ringctl, ringctl_with};
 
 /// The default number of keys at the start. `MOVED_KEYS` changes it.
 const KEYS: u64 = 5_000;
@@ -220,23 +221,13 @@ fn setting(name: &str, default: u64) -> u64 {
 
 #[test]
 fn migrate_moves_all_writes_from_etcd_to_ringd_and_back() {
-    if let Some(etcd) = installed_etcd("migrate_moves_all_writes_from_etcd_to_ringd_and_back") {
-        check_migration(&etcd);
-    }
-}
-
-#[test]
-fn migrate_moves_all_writes_from_other_versions_of_etcd() {
-    const NAME: &str = "migrate_moves_all_writes_from_other_versions_of_etcd";
-    if is_installed("etcdctl", NAME) {
-        other_etcds(NAME).iter().for_each(|etcd| check_migration(etcd));
-    }
+    etcds().iter().for_each(|etcd| check_migration(etcd));
 }
 
 fn check_migration(etcd: &Path) {
     let keys = setting("MOVED_KEYS", KEYS);
     let time = Duration::from_secs(setting("MOVED_SECONDS", SECONDS));
-    let dir = tempfile::tempdir().expect("a directory");
+    let dir = scratch();
     let path = |name: &str| dir.path().join(name);
     std::fs::create_dir(path("snap")).expect("a directory");
     write_history(keys, &path("snap/db"));
@@ -261,7 +252,7 @@ fn check_migration(etcd: &Path) {
         thread::sleep(time / 4);
 
         let new = Instance::at(&path("new"));
-        let (peer, from, data_dir) = (new.peer_url(), old.client_url(), new.data_dir.display().to_string());
+        let (peer, from, data_dir) = (new.peer_url.clone(), old.client_url(), new.data_dir.display().to_string());
         let args = ["--endpoints", &from, "--user", ROOT, "migrate", "--data-dir", &data_dir];
         let cluster = ["--initial-cluster", &format!("default={peer}"), "--initial-advertise-peer-urls", &peer];
         let output = ringctl("3", &[&args[..], &cluster].concat());
@@ -287,7 +278,7 @@ fn check_migration(etcd: &Path) {
 }
 
 fn open(instance: &Instance) -> GrpcClient {
-    GrpcClient::open(&format!("127.0.0.1:{}", instance.client_port)).expect("a connection")
+    instance.grpc()
 }
 
 /// Starts `ringctl migrate`, which prints to the file `out`.
@@ -305,12 +296,12 @@ fn migrate_compacts_and_compares_under_steady_writes_and_survives_the_loss_of_a_
     let _server = old.start();
     let source = open(&old);
     source.put("first", "1");
-    let mut new = Cluster::new(3, &[]);
+    let mut new = Cluster::new(3, &[]).with_elections();
     let (file, out) = (new.scratch.path().join("file"), new.scratch.path().join("out"));
     ringctl_with(&old, "3", &["migrate", "--save", file.to_str().expect("a path")]);
 
     // The command waits for the new cluster.
-    let endpoints: Vec<String> = new.nodes.iter().map(|node| node.client.to_string()).collect();
+    let endpoints: Vec<String> = new.nodes.iter().map(|node| node.address().to_string()).collect();
     let mut migration = start_migration(&old, &endpoints.join(","), &out);
     let (initial, flag) = (new.initial(&[0, 1, 2]), format!("--ringd-restore-from={}", file.display()));
     (0..3).for_each(|member| new.spawn(member, &initial, &[&flag]));
@@ -364,7 +355,7 @@ fn short_leases_of_the_new_cluster_wait_for_migrate() {
     let old = Instance::new();
     let _server = old.start();
     let source = open(&old);
-    let dir = tempfile::tempdir().expect("a directory");
+    let dir = scratch();
     let file = dir.path().join("file");
     let lease = wait_for("a snapshot that has the lease", || {
         let lease = source.call(&LeaseGrantRequest { ttl: 2, id: 0 }).expect("a lease").id;
@@ -438,9 +429,9 @@ fn migrate_uses_the_login_in_the_url_of_the_new_cluster() {
 
 #[test]
 fn migrate_and_import_move_the_keys_of_the_v2_api() {
-    let Some(etcd) = installed_etcd("migrate_and_import_move_the_keys_of_the_v2_api") else { return };
+    let etcd = etcd_program();
     let old = Instance::new();
-    let cluster = format!("default={}", old.peer_url());
+    let cluster = format!("default={}", old.peer_url);
     let mut server = old.started(old.etcd(&etcd, &["--initial-cluster", &cluster, "--snapshot-count", "20"]));
     let mut client = old.connect();
     let mut write = |method: &str, key: &str, form: &str| {

@@ -12,7 +12,7 @@ const FORCE: &str = "--force-new-cluster";
 const ALL: [usize; 3] = [0, 1, 2];
 
 fn started(members: usize) -> Cluster {
-    let mut cluster = Cluster::new(members, &[]);
+    let mut cluster = Cluster::new(members, &[]).with_elections();
     cluster.bootstrap(&ALL[..members]);
     put(&cluster, 0, "old");
     cluster
@@ -31,11 +31,6 @@ fn assert_has(cluster: &Cluster, member: usize, key: &str) {
     assert_eq!(wait_for("a read", read).status, 200, "{key}");
 }
 
-/// Waits until the log of a member has a line with this text, and returns the line.
-fn line(cluster: &Cluster, member: usize, text: &str) -> String {
-    wait_for(text, || cluster.log(member).lines().find(|line| line.contains(text)).map(str::to_owned))
-}
-
 /// Starts a member that must exit with an error, and returns its log.
 fn rejected(cluster: &mut Cluster, member: usize, initial: &str, flags: &[&str]) -> String {
     cluster.spawn(member, initial, flags);
@@ -46,7 +41,7 @@ fn rejected(cluster: &mut Cluster, member: usize, initial: &str, flags: &[&str])
 
 /// Writes a key of the v3 API, and saves a snapshot.
 fn save_snapshot(shell: &Shell, source: &Cluster, file: &str) {
-    let endpoint = format!("http://{}", source.nodes[0].client);
+    let endpoint = format!("http://{}", source.nodes[0].address());
     shell.output(&format!("export ETCDCTL_API=3; ringctl put {file} 1 && ringctl snapshot save {file}"), &endpoint);
 }
 
@@ -71,7 +66,7 @@ fn change_address(cluster: &mut Cluster, member: usize) -> String {
 fn one_backup_starts_on_only_one_member() {
     let (shell, source) = (Shell::new(), started(1));
     shell.output(&format!("ringctl backup --data-dir {} --backup-dir backup", source.nodes[0].data_dir.display()), "");
-    let mut copies = Cluster::new(3, &[]);
+    let mut copies = Cluster::new(3, &[]).with_elections();
     let initial = copies.initial(&ALL);
     for member in ALL {
         shell.output(&format!("cp -a backup {}", copies.nodes[member].data_dir.display()), "");
@@ -94,7 +89,7 @@ fn one_backup_starts_on_only_one_member() {
 fn a_snapshot_restored_without_flags_starts_one_member_at_the_given_address() {
     let (shell, source) = (Shell::new(), started(1));
     save_snapshot(&shell, &source, "saved");
-    let mut cluster = Cluster::new(3, &[]);
+    let mut cluster = Cluster::new(3, &[]).with_elections();
     restore(&shell, "saved", &cluster.nodes[0].data_dir, "");
     let initial = cluster.initial(&ALL);
     let log = rejected(&mut cluster, 0, &initial, &[]);
@@ -107,7 +102,7 @@ fn a_snapshot_restored_without_flags_starts_one_member_at_the_given_address() {
     cluster.stop(0);
     let old = change_address(&mut cluster, 0);
     cluster.bootstrap(&[0]);
-    let advice = commands(&line(&cluster, 0, "member update"));
+    let advice = commands(&cluster.wait_for_log(0, "member update"));
     assert_eq!(peer_urls(&cluster, 0), serde_json::json!([old]));
     shell.output(&format!("unset ETCDCTL_ENDPOINTS; {}", find_command(&advice, "ETCDCTL_API=3 ringctl")), "");
     assert_eq!(peer_urls(&cluster, 0), serde_json::json!([cluster.nodes[0].peer_url]));
@@ -116,7 +111,7 @@ fn a_snapshot_restored_without_flags_starts_one_member_at_the_given_address() {
 #[test]
 fn members_with_different_snapshots_are_told_to_restore_the_same() {
     let (shell, source) = (Shell::new(), started(1));
-    let mut cluster = Cluster::new(2, &[]);
+    let mut cluster = Cluster::new(2, &[]).with_elections();
     let initial = cluster.initial(&[0, 1]);
     for node in &cluster.nodes {
         let (name, url) = (&node.name, &node.peer_url);
@@ -127,7 +122,7 @@ fn members_with_different_snapshots_are_told_to_restore_the_same() {
 
     (0..2).for_each(|member| cluster.spawn(member, &initial, &[]));
     for member in 0..2 {
-        let warning = line(&cluster, member, "cluster ID mismatch");
+        let warning = cluster.wait_for_log(member, "cluster ID mismatch");
         assert!(warning.contains("was not restored from the same file") && warning.contains("aside"), "{warning}");
     }
 }
@@ -159,11 +154,11 @@ fn a_forced_member_that_returns_does_not_stop_the_majority() {
     cluster.flags = vec!["--election-timeout=2000".to_owned()];
     (1..3).for_each(|member| cluster.restart(member));
     for member in 1..3 {
-        line(&cluster, member, "it is a separate cluster");
+        cluster.wait_for_log(member, "it is a separate cluster");
         assert_has(&cluster, member, "new");
         put(&cluster, member, "newer");
     }
-    let warning = line(&cluster, 0, "it was removed from this cluster");
+    let warning = cluster.wait_for_log(0, "it was removed from this cluster");
     assert!(warning.contains("move its data directory aside") && !warning.contains("delete"), "{warning}");
 }
 
@@ -191,7 +186,7 @@ fn a_member_with_a_new_address_returns_with_the_printed_command() {
     cluster.stop(2);
     let old = change_address(&mut cluster, 2);
     cluster.restart(2);
-    let warning = line(&cluster, 2, "none of them connects");
+    let warning = cluster.wait_for_log(2, "none of them connects");
     assert!(warning.contains(&old), "{warning}");
 
     let (shell, advice) = (Shell::new(), commands(&warning));

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::Command;
 
 use ringd_storage::payload::FormatLevel;
-use ringd_testkit::{Client, Instance};
+use ringd_testkit::{Client, Instance, scratch};
 use serde_json::{Value, json};
 
 use crate::RINGWAL;
@@ -103,7 +103,7 @@ fn ringwal(command: &str, data: &Path) -> Value {
 fn data_of_released_versions_can_be_read_and_extended() {
     // The format level with the versions of the log and of the newest snapshot.
     for (level, wal, snapshot) in [(1, 1, 1), (2, 2, 2), (3, 2, 4), (4, 2, 6)] {
-        let scratch = tempfile::tempdir().expect("a scratch directory");
+        let scratch = scratch();
         let name = format!("storage/testdata/stored/format_level_{level}.tar.gz");
         unpack(&Path::new(env!("CARGO_MANIFEST_DIR")).join(name), scratch.path());
         let answers = std::fs::read(scratch.path().join("answers.json")).expect("recorded responses");

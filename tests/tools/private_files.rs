@@ -4,7 +4,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use ringd_testkit::{Instance, Server, build_program, wait_until};
+use ringd_testkit::{Instance, Server, build_program, scratch, wait_until};
 
 use crate::{RINGCTL, RINGWAL};
 
@@ -39,7 +39,7 @@ fn assert_private(directory: &Path, umask: &str) {
 #[test]
 fn files_of_ringd_ringctl_and_ringwal_are_private() {
     for umask in ["000", "022"] {
-        let scratch = tempfile::tempdir().expect("a scratch directory");
+        let scratch = scratch();
         let at = |name: &str| scratch.path().join(name).display().to_string();
         // The programs replace existing files, which may have other permissions.
         for name in ["all.db", "all.db.part", "plot.svg"] {
@@ -48,7 +48,7 @@ fn files_of_ringd_ringctl_and_ringwal_are_private() {
         }
 
         let mut instance = Instance::at(Path::new(&at("data")));
-        let peer = instance.peer_url().replace("http:", "https:");
+        let peer = instance.peer_url.replace("http:", "https:");
         instance.flags = vec![
             "--peer-auto-tls".to_owned(),
             format!("--listen-peer-urls={peer}"),
@@ -94,7 +94,7 @@ fn files_of_ringd_ringctl_and_ringwal_are_private() {
 fn files_of_ringbench_are_private() {
     let program = build_program("ringbench");
     for umask in ["000", "022"] {
-        let scratch = tempfile::tempdir().expect("a scratch directory");
+        let scratch = scratch();
         let mut command = Command::new(&program);
         command.arg("wal").arg(scratch.path()).arg("--quick");
         let mut running =

@@ -8,13 +8,10 @@ use std::time::Duration;
 use ringd_testkit::wait_until;
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::{PATIENT_RINGCTL, ProcessGroup, ToolTest, is_installed, read, text};
+use crate::{PATIENT_RINGCTL, ProcessGroup, ToolTest, read, text};
 
 #[test]
 fn discovery_lists_only_backends_with_a_heartbeat() {
-    if !is_installed("curl", "discovery_lists_only_backends_with_a_heartbeat") {
-        return;
-    }
     let test = ToolTest::new();
     let (file, list) = (test.path("backends.cfg"), test.path("used.cfg"));
     let null = test.path("null");
@@ -71,9 +68,6 @@ fn discovery_prints_no_incomplete_list() {
 
 #[test]
 fn readers_of_the_output_only_wait_for_the_script() {
-    if !is_installed("curl", "readers_of_the_output_only_wait_for_the_script") {
-        return;
-    }
     let test = ToolTest::new();
     // The scripts sleep for a third of this time.
     let ttl = [("TTL", "6000")];
@@ -139,9 +133,6 @@ fn start_backend(name: &'static str, length: usize) -> (u16, impl FnOnce()) {
 
 #[test]
 fn balance_uses_backends_in_turn_and_skips_dead_ones() {
-    if !is_installed("curl", "balance_uses_backends_in_turn_and_skips_dead_ones") {
-        return;
-    }
     let test = ToolTest::new();
     let turn = test.path("turn");
     let env = [("TURN", turn.to_str().expect("a plain path")), ("PATIENCE", "60")];
@@ -302,9 +293,6 @@ fn a_fencing_token_of_a_v3_lock_prevents_late_writes() {
 }
 
 fn check_fencing_token(lock: &str) {
-    if !is_installed("flock", "the tests of fencing tokens") {
-        return;
-    }
     let test = ToolTest::new();
     let (out, data) = (test.path("out"), test.path("data"));
     let write = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/recipes/fenced_write.sh");

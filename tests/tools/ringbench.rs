@@ -8,7 +8,6 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::ProcessGroup;
-use crate::grpc::GrpcClient;
 
 #[test]
 fn large_values_are_written_and_read_over_tls() {
@@ -58,7 +57,7 @@ fn kubernetes_requests_succeed_and_leave_the_objects_of_all_nodes() {
     assert_eq!(groups.len(), 7);
     assert!(groups.values().all(|group| group["requests"] != 0), "{report}");
     assert!(report["watch_delay_us"]["max"] != 0.0, "{report}");
-    let client = GrpcClient::open(&format!("127.0.0.1:{}", instance.client_port)).expect("a connection");
+    let client = instance.grpc();
     for (directory, objects) in [("leases", 60), ("minions", 60)] {
         let keys = client.range(&format!("/registry/{directory}/"), &format!("/registry/{directory}0"));
         assert_eq!(keys.count, objects, "{directory}");
@@ -74,7 +73,7 @@ fn a_stall_of_the_server_delays_all_requests_of_that_time() {
     let (instance, mut command) = kubernetes();
     let server = instance.start();
     let child = command.stdout(Stdio::piped()).spawn().expect("ringbench runs");
-    let client = GrpcClient::open(&format!("127.0.0.1:{}", instance.client_port)).expect("a connection");
+    let client = instance.grpc();
     wait_until("the first event", || client.range("/registry/events/", "/registry/events0").count > 0);
     server.signal(Signal::STOP.as_raw());
     std::thread::sleep(Duration::from_secs(1));

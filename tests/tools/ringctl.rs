@@ -2,14 +2,14 @@
 
 use std::ffi::OsStr;
 use std::fs::File;
-use std::io::{Read, Write};
+use std::io::Write;
 use std::os::unix::ffi::OsStrExt;
 use std::process::{Command, Output, Stdio};
 
 use ringd_testkit::cluster::Cluster;
 use ringd_testkit::{Instance, wait_until};
 
-use crate::{PATIENT_RINGCTL, ProcessGroup, RINGCTL, ToolTest, all_text, is_installed, read, ringctl, text};
+use crate::{PATIENT_RINGCTL, ProcessGroup, RINGCTL, ToolTest, all_text, read, ringctl, text};
 
 const V3: (&str, &str) = ("ETCDCTL_API", "3");
 const GREEN: &str = "\x1b[32m";
@@ -17,17 +17,11 @@ const RED: &str = "\x1b[31m";
 
 /// Runs ringctl at a terminal, and returns everything that the terminal receives.
 pub fn at_terminal(test: &ToolTest, arguments: &str, env: &[(&str, &str)]) -> String {
-    // The terminal that `script` creates has no size.
-    let line = format!("stty cols 80 rows 24; exec {PATIENT_RINGCTL} {arguments}");
-    let mut command = test.command("script", &["-qec", &line, "/dev/null"], &[("TERM", "xterm")]);
-    text(&command.env_remove("NO_COLOR").envs(env.iter().copied()).output().expect("script runs").stdout)
+    test.terminal(&format!("exec {PATIENT_RINGCTL} {arguments}"), 80, env).finish().1
 }
 
 #[test]
 fn only_terminals_get_colors_progress_bars_and_advice() {
-    if !is_installed("script", "only_terminals_get_colors_progress_bars_and_advice") {
-        return;
-    }
     let test = ToolTest::new();
     assert!(at_terminal(&test, "cluster-health", &[]).contains(&format!("{GREEN}cluster is healthy")));
     for env in [("NO_COLOR", "1"), ("TERM", "dumb")] {
@@ -49,9 +43,6 @@ fn only_terminals_get_colors_progress_bars_and_advice() {
 
 #[test]
 fn errors_include_the_reason_that_the_server_gives() {
-    if !is_installed("script", "errors_include_the_reason_that_the_server_gives") {
-        return;
-    }
     const REASON: &str = "re-configuration failed due to not enough started members";
     let test = ToolTest::new();
     let members = text(&test.ringctl(&["member", "list"]).stdout);
@@ -64,31 +55,19 @@ fn errors_include_the_reason_that_the_server_gives() {
 
 /// Runs a shell command at a terminal, and types `keys` when it asks for a new password. Returns everything that the
 /// terminal receives.
-fn type_password(test: &ToolTest, line: &str, keys: &[u8]) -> String {
-    let mut command = test.command("script", &["-qec", line, "/dev/null"], &[]);
-    let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("script runs");
-    let (mut stdin, mut stdout) = (child.stdin.take().expect("a pipe"), child.stdout.take().expect("a pipe"));
-    let mut output = Vec::new();
-    while !text(&output).contains("New password: ") {
-        let mut byte = [0];
-        stdout.read_exact(&mut byte).expect("a prompt");
-        output.push(byte[0]);
-    }
-    stdin.write_all(keys).expect("a pipe");
-    stdout.read_to_end(&mut output).expect("a pipe");
-    child.wait().expect("the process ends");
-    text(&output)
+fn type_password(test: &ToolTest, line: &str, keys: &str) -> String {
+    let mut terminal = test.terminal(line, 80, &[]);
+    terminal.wait_for("New password: ");
+    terminal.type_keys(keys);
+    terminal.finish().1
 }
 
 #[test]
 fn an_interrupt_at_the_password_prompt_restores_the_terminal() {
-    if !is_installed("script", "an_interrupt_at_the_password_prompt_restores_the_terminal") {
-        return;
-    }
     let test = ToolTest::new();
     // The shell gets the signal, too.
     let line = format!("trap 'echo interrupted' INT; {PATIENT_RINGCTL} user add alice; stty -a");
-    let output = type_password(&test, &line, b"sec\x03");
+    let output = type_password(&test, &line, "sec\x03");
     assert!(output.contains("interrupted") && !output.contains("created"), "{output:?}");
     assert!(output.contains(" echo ") && output.contains("intr = ^C"), "{output:?}");
 }
@@ -99,11 +78,8 @@ fn a_typed_password_does_not_appear() {
     let line = format!("printf 'secret\\n' | {PATIENT_RINGCTL} user add alice");
     let output = test.command("sh", &["-c", &line], &[]).output().expect("sh runs");
     assert_eq!(text(&output.stdout), "New password: \nUser alice created\n");
-    if !is_installed("script", "a_typed_password_does_not_appear") {
-        return;
-    }
     let line = format!("{PATIENT_RINGCTL} user passwd alice");
-    let output = type_password(&test, &line, b"another\n");
+    let output = type_password(&test, &line, "another\n");
     assert!(output.contains("Password updated") && !output.contains("another"), "{output:?}");
 }
 
@@ -177,11 +153,9 @@ fn completion_scripts_are_valid() {
     for shell in ["bash", "zsh", "fish"] {
         let script = test.ringctl(&["completion", shell]);
         assert!(script.status.success() && !script.stdout.is_empty(), "{shell}");
-        if is_installed(shell, &format!("completion_scripts_are_valid ({shell})")) {
-            std::fs::write(test.path(shell), &script.stdout).expect("a scratch file");
-            let output = test.command(shell, &["-n", shell], &[]).output().expect("the shell runs");
-            assert!(output.status.success(), "{shell}: {output:?}");
-        }
+        std::fs::write(test.path(shell), &script.stdout).expect("a scratch file");
+        let output = test.command(shell, &["-n", shell], &[]).output().expect("the shell runs");
+        assert!(output.status.success(), "{shell}: {output:?}");
     }
     assert_eq!(test.ringctl(&["completion", "csh"]).status.code(), Some(1));
 }
@@ -343,9 +317,9 @@ fn keys_and_values_may_contain_any_bytes() {
 #[test]
 fn watches_and_snapshots_of_the_v3_api_continue_with_another_member() {
     const KEYS: usize = 12;
-    let mut cluster = Cluster::new(3, &[]);
-    cluster.bootstrap(&[0, 1, 2]);
-    let endpoints: Vec<String> = cluster.nodes.iter().map(|node| node.client.to_string()).collect();
+    let mut cluster = Cluster::new(3, &[]).started();
+    cluster.move_leader(1);
+    let endpoints: Vec<String> = cluster.nodes.iter().map(|node| node.address().to_string()).collect();
     let out = cluster.scratch.path().join("events");
     let mut watch = Command::new(PATIENT_RINGCTL);
     watch.env("RINGCTL_PROGRAM", &*RINGCTL).env("ETCDCTL_API", "3").stdin(Stdio::null());
@@ -361,7 +335,6 @@ fn watches_and_snapshots_of_the_v3_api_continue_with_another_member() {
 
     // The first endpoint stops responding.
     cluster.kill(0);
-    cluster.leader();
     (1..KEYS).for_each(|n| put(&endpoints.join(","), n));
     wait_until("all events", || read(&out).len() >= events(KEYS).len());
     assert_eq!(read(&out), events(KEYS));

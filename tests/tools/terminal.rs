@@ -7,7 +7,7 @@ use base64::engine::general_purpose::STANDARD;
 use ringd_testkit::wait_until;
 use serde_json::{Value, json};
 
-use crate::{RINGCTL, RINGWAL, ToolTest, is_installed, text};
+use crate::{RINGCTL, RINGWAL, ToolTest, text};
 
 /// Each kind of harmful character, and a line break before the word `forged`.
 const HOSTILE: &str = "a\x1b]0;x\x07\x1b[32m\u{9b}\x7f\r\u{202e}\u{2066}\u{200f}\u{61c}\u{2028}\u{2029}\nforged";
@@ -16,10 +16,9 @@ const V3: (&str, &str) = ("ETCDCTL_API", "3");
 /// Runs a program at a terminal without colours, and returns what the terminal receives. The shell replaces `$H` in the
 /// arguments by [`HOSTILE`].
 fn at_terminal(test: &ToolTest, program: &Path, arguments: &str, env: &[(&str, &str)]) -> String {
-    let line = format!("stty cols 200 rows 200; exec {} {arguments}", program.display());
-    let mut command = test.command("script", &["-qec", &line, "/dev/null"], env);
-    command.envs([("H", HOSTILE), ("NO_COLOR", "1"), ("SHELL", "/bin/sh")]);
-    text(&command.output().expect("script runs").stdout).replace("\r\n", "\n")
+    let line = format!("exec {} {arguments}", program.display());
+    let env = [env, &[("H", HOSTILE), ("NO_COLOR", "1")]].concat();
+    test.terminal(&line, 200, &env).finish().1.replace("\r\n", "\n")
 }
 
 /// Checks that the output has [`HOSTILE`] in a harmless form. Only a value may have several lines.
@@ -60,9 +59,6 @@ fn hostile_server() -> ToolTest {
 
 #[test]
 fn ringctl_escapes_text_only_for_terminals() {
-    if !is_installed("script", "ringctl_escapes_text_only_for_terminals") {
-        return;
-    }
     let test = hostile_server();
     let v2 = |arguments: &str| {
         at_terminal(&test, &RINGCTL, &format!("--timeout 60s --total-timeout 60s {arguments}"), &[("ETCDCTL_API", "2")])
@@ -116,9 +112,6 @@ fn ringctl_escapes_text_only_for_terminals() {
 
 #[test]
 fn urls_of_members_and_hot_prefixes_are_escaped() {
-    if !is_installed("script", "urls_of_members_and_hot_prefixes_are_escaped") {
-        return;
-    }
     let test = ToolTest::with_flags(&["--advertise-client-urls=http://a\u{2066}forged:1"]);
     let mut client = test.instance.connect();
     for arguments in ["member list", "cluster-health", "member list -w table", "top --once --json --no-sync"] {
@@ -135,9 +128,6 @@ fn urls_of_members_and_hot_prefixes_are_escaped() {
 
 #[test]
 fn ringwal_escapes_text_only_for_terminals() {
-    if !is_installed("script", "ringwal_escapes_text_only_for_terminals") {
-        return;
-    }
     let test = hostile_server();
     let dir = test.instance.data_dir.to_str().expect("UTF-8");
     // Without `PATH`, there is no pager that waits for keys.
@@ -169,9 +159,6 @@ fn ringwal_escapes_text_only_for_terminals() {
 
 #[test]
 fn ringd_and_ringbench_escape_their_messages() {
-    if !is_installed("script", "ringd_and_ringbench_escape_their_messages") {
-        return;
-    }
     let test = ToolTest::new();
     let (ringd, ringbench) = (Path::new(env!("CARGO_BIN_EXE_ringd")), ringd_testkit::build_program("ringbench"));
     check("a flag", &at_terminal(&test, ringd, r#""--$H""#, &[]), true);

@@ -1,13 +1,13 @@
 //! `ringctl top`: the table, the JSON, and the view at a terminal.
 
-use std::io::{Read, Write};
+use std::io::Write;
 use std::process::{Output, Stdio};
 
 use ringd_testkit::cluster::Cluster;
 use ringd_testkit::{Instance, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::{PATIENT_RINGCTL, ProcessGroup, ToolTest, is_installed, read, ringctl, ringctl_with, text};
+use crate::{PATIENT_RINGCTL, ProcessGroup, ToolTest, read, ringctl, ringctl_with, text};
 
 fn json(output: &Output) -> serde_json::Value {
     assert!(output.status.success(), "{output:?}");
@@ -103,9 +103,8 @@ fn top_uses_the_endpoint_if_the_advertised_url_is_unreachable() {
 
 #[test]
 fn top_shows_members_that_do_not_respond() {
-    let mut cluster = Cluster::new(3, &[]);
-    cluster.bootstrap(&[0, 1, 2]);
-    let endpoints: Vec<String> = cluster.nodes.iter().map(|node| format!("http://{}", node.client)).collect();
+    let mut cluster = Cluster::new(3, &[]).started();
+    let endpoints: Vec<String> = cluster.nodes.iter().map(|node| format!("http://{}", node.address())).collect();
     let leader = cluster.leader();
     let dead = (leader + 1) % 3;
     cluster.kill(dead);
@@ -129,7 +128,7 @@ fn top_shows_members_that_do_not_respond() {
 #[test]
 fn an_unreachable_learner_is_no_voter() {
     let (test, learner) = (ToolTest::new(), Instance::new());
-    let add = ["member", "add", "new", "--learner", "--peer-urls", &learner.peer_url()];
+    let add = ["member", "add", "new", "--learner", "--peer-urls", &learner.peer_url];
     ringctl_with(&test.instance, "3", &add);
     let members = json(&test.ringctl(&["top", "--once", "--json"]))["members"].take();
     let learners = members.as_array().expect("members").iter().filter(|member| member["role"] == "learner");
@@ -144,34 +143,21 @@ const SHOW_CURSOR: &str = "\x1b[?25h";
 /// everything that the terminal receives, including its settings afterwards.
 fn at_terminal(test: &ToolTest, keys: Option<&str>) -> String {
     let top = format!("sh -c 'echo $$ >top.pid; exec {PATIENT_RINGCTL} top'");
-    let line = format!("stty cols 120 rows 30; timeout --foreground --signal KILL 60 {top}; stty -a; echo the end");
-    let mut command = test.command("script", &["-qec", &line, "/dev/null"], &[("TERM", "xterm")]);
-    let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("script runs");
-    let (mut stdin, mut stdout) = (child.stdin.take().expect("a pipe"), child.stdout.take().expect("a pipe"));
-    let (mut output, mut chunk) = (Vec::new(), [0; 4096]);
+    let mut terminal = test.terminal(&format!("{top}; stty -a; echo the end"), 120, &[]);
     // Instead of spaces, the terminal receives cursor movements, so the test can look only for single words.
-    while !text(&output).contains("hottest") {
-        let read = stdout.read(&mut chunk).expect("a pipe");
-        assert!(read > 0, "the view doesn't appear: {:?}", text(&output));
-        output.extend_from_slice(&chunk[..read]);
-    }
+    terminal.wait_for("hottest");
     match keys {
-        Some(keys) => stdin.write_all(keys.as_bytes()).expect("a pipe"),
+        Some(keys) => terminal.type_keys(keys),
         None => {
             let id = read(&test.path("top.pid")).trim().parse().expect("a process id");
             kill_process(Pid::from_raw(id).expect("a process id"), Signal::TERM).expect("the process runs");
         }
     }
-    stdout.read_to_end(&mut output).expect("a pipe");
-    child.wait().expect("the process ends");
-    text(&output)
+    terminal.finish().1
 }
 
 #[test]
 fn top_restores_the_terminal_after_a_key_or_a_signal() {
-    if !is_installed("script", "top_restores_the_terminal_after_a_key_or_a_signal") {
-        return;
-    }
     let test = ToolTest::new();
     for keys in [Some("q"), Some("\x1b[B\x1b[A\x03"), None] {
         let output = at_terminal(&test, keys);

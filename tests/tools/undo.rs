@@ -1,16 +1,11 @@
 //! `ringctl restore` with a preview, and the plan that the server makes for it.
 
-use std::fs::File;
-use std::io::Write as _;
-use std::process::Stdio;
-
+use ringd_testkit::Instance;
 use ringd_testkit::v3::put_request;
-use ringd_testkit::{Instance, wait_until};
 use serde_json::{Value, json};
 
-use crate::grpc::GrpcClient;
 use crate::key_history::history;
-use crate::{ProcessGroup, RINGCTL, RINGWAL, ToolTest, all_text, is_installed, read, ringctl, ringctl_with};
+use crate::{RINGCTL, RINGWAL, ToolTest, all_text, ringctl, ringctl_with};
 
 /// ringctl for one API of a server.
 struct Api<'a>(&'a Instance, &'static str);
@@ -31,7 +26,7 @@ impl Api<'_> {
         if self.1 == "2" {
             assert!(self.0.request("PUT", &format!("/v2/keys{key}"), &format!("value={value}")).status < 300);
         } else {
-            let client = GrpcClient::open(&format!("127.0.0.1:{}", self.0.client_port)).expect("a connection");
+            let client = self.0.grpc();
             client.call(&put_request(key, value)).expect("a put");
         }
     }
@@ -91,9 +86,6 @@ fn a_prefix_is_restored_after_a_preview() {
 
 #[test]
 fn changes_after_the_preview_are_kept() {
-    if !is_installed("script", "changes_after_the_preview_are_kept") {
-        return;
-    }
     let test = ToolTest::new();
     for api in ["2", "3"].map(|api| Api(&test.instance, api)) {
         let keys = ["/a/changed", "/a/created", "/a/quiet"];
@@ -102,17 +94,15 @@ fn changes_after_the_preview_are_kept() {
         api.put(keys[0], "new");
         keys[1..].iter().for_each(|key| api.delete(key));
 
-        let (line, screen) = (format!("\"$RINGCTL\" restore --prefix /a/ --at {at}"), test.path(api.1));
-        let env = [("ETCDCTL_API", api.1), ("SHELL", "/bin/sh")];
-        let mut command = test.command("script", &["-qec", &line, "/dev/null"], &env);
-        let mut terminal =
-            ProcessGroup::spawn(command.stdin(Stdio::piped()).stdout(File::create(&screen).expect("a file")));
-        wait_until("the question", || read(&screen).contains("Restore 3 keys? [y/N]"));
+        let line = format!("\"$RINGCTL\" restore --prefix /a/ --at {at}");
+        let mut terminal = test.terminal(&line, 200, &[("ETCDCTL_API", api.1)]);
+        terminal.wait_for("Restore 3 keys? [y/N]");
 
         keys[..2].iter().for_each(|key| api.put(key, "concurrent"));
-        terminal.0.stdin.as_mut().expect("a pipe").write_all(b"y\n").expect("a terminal");
-        assert!(!terminal.wait().success());
-        assert_has(&read(&screen), "/a/created has changed since the preview");
+        terminal.type_keys("y\n");
+        let (status, screen) = terminal.finish();
+        assert!(!status.success());
+        assert_has(&screen, "/a/created has changed since the preview");
         assert_eq!(keys.map(|key| api.get(key)), ["concurrent", "concurrent", "old"]);
     }
 }

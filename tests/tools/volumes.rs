@@ -8,7 +8,7 @@ use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use ringd_testkit::{Instance, Server, free_port, skip, wait_until};
+use ringd_testkit::{Instance, Server, free_port, wait_until};
 
 use crate::{PATIENT_RINGCTL, ProcessGroup, RINGCTL, ToolTest, all_text, ringctl_with};
 
@@ -63,16 +63,6 @@ fn assert_belongs_to(directory: &Path, user: u32) {
     }
 }
 
-/// Whether this process can give files to another user. If not, reports that `test` is skipped.
-fn is_root(test: &str) -> bool {
-    let file = tempfile::NamedTempFile::new().expect("a scratch file");
-    let is_root = rustix::process::geteuid().is_root() && chown(file.path(), Some(NOBODY), Some(NOBODY)).is_ok();
-    if !is_root {
-        skip(test, "needs root to act for another user");
-    }
-    is_root
-}
-
 #[test]
 fn a_directory_behind_a_link_is_filled_and_not_replaced() {
     let test = source(&[]);
@@ -101,19 +91,12 @@ fn the_data_and_the_log_can_be_mount_points() {
         let unshare = ["--map-root-user", "--mount", "sh", "-c", MOUNT, "sh"];
         test.command("unshare", &[&unshare, args].concat(), &[("ETCDCTL_API", "3")])
     };
-    if !mounted(&["true"]).output().is_ok_and(|output| output.status.success()) {
-        return skip("the_data_and_the_log_can_be_mount_points", "needs a mount namespace");
-    }
-
     succeed(mounted(&[PATIENT_RINGCTL, "snapshot", "restore", "last.db", "--data-dir=data", "--wal-dir=log"]));
     assert_has_key(&test.path("disk"), &[&format!("--wal-dir={}", test.path("log-disk").display())]);
 }
 
 #[test]
 fn the_files_that_root_writes_belong_to_the_owner_of_the_directory() {
-    if !is_root("the_files_that_root_writes_belong_to_the_owner_of_the_directory") {
-        return;
-    }
     let test = source(&["--snapshot-count=5"]);
     let run = |api, args: &[&str]| succeed(test.command(PATIENT_RINGCTL, args, &[("ETCDCTL_API", api)]));
     for (number, (api, args)) in COMMANDS.into_iter().enumerate() {
@@ -145,9 +128,6 @@ fn the_files_that_root_writes_belong_to_the_owner_of_the_directory() {
 
 #[test]
 fn the_user_of_a_service_needs_no_access_to_the_parent_directory() {
-    if !is_root("the_user_of_a_service_needs_no_access_to_the_parent_directory") {
-        return;
-    }
     let test = source(&[]);
     // The other user needs access to the program and to the sources.
     let scratch = tempfile::tempdir_in("/tmp").expect("a directory");

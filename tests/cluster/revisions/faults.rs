@@ -3,11 +3,11 @@
 use std::thread::sleep;
 use std::time::Duration;
 
-use ringd_testkit::cluster::Cluster;
+use ringd_testkit::cluster::{Cluster, others};
 
 use super::clients::Clients;
 use super::workload::Random;
-use crate::{SIGCONT, SIGSTOP, others, wait_until_one_leads};
+use crate::{SIGCONT, SIGSTOP};
 
 const SIGKILL: i32 = 9;
 const SIGTERM: i32 = 15;
@@ -35,15 +35,11 @@ pub enum Fault {
 }
 
 impl Fault {
-    /// All faults that are possible in this cluster, in random order.
-    pub fn shuffled(cluster: &Cluster, random: &mut Random) -> Vec<Self> {
+    /// All faults in random order.
+    pub fn shuffled(random: &mut Random) -> Vec<Self> {
         let mut faults = vec![Self::KillLeader, Self::KillFollower, Self::KillAll, Self::RestartAny];
         faults.extend([Self::PauseLeader, Self::PauseFollower, Self::StallFollower]);
-        if cluster.net.has_namespaces() {
-            faults.extend([Self::IsolateLeader, Self::CutOneDirection, Self::IsolateAll]);
-        } else {
-            ringd_testkit::skip("the faults of the network", "needs network namespaces");
-        }
+        faults.extend([Self::IsolateLeader, Self::CutOneDirection, Self::IsolateAll]);
         for last in (1..faults.len()).rev() {
             faults.swap(last, random.index(last + 1));
         }
@@ -60,7 +56,7 @@ impl Fault {
             writes();
         };
         let election = |cluster: &Cluster| {
-            wait_until_one_leads(cluster, &others(leader));
+            cluster.wait_until_one_leads(&others(leader));
             writes();
         };
 
@@ -93,7 +89,7 @@ pub fn kill_all(cluster: &mut Cluster) {
 /// Ends members at the same time. Checks that they have run until now, and haven't logged a defect.
 fn end(cluster: &mut Cluster, members: &[usize], signal: i32) {
     for &member in members {
-        let has_exited = cluster.nodes[member].server.as_ref().expect("the member was started").has_exited();
+        let has_exited = cluster.server(member).has_exited();
         assert!(!has_exited, "m{member} has exited: {}", cluster.log(member));
     }
     members.iter().for_each(|&member| cluster.signal(member, signal));

@@ -78,7 +78,6 @@ fn with_many_keys() {
 
 #[test]
 fn with_a_cluster_that_grew_from_one_member() {
-    // By default, a member can only be added after the others have been connected for some seconds.
-    let flags = &["--snapshot-count=150", "--strict-reconfig-check=false"];
+    let flags = &["--snapshot-count=150"];
     run_rounds(Variant { flags, grows: true, has_large_writes: true, ..Variant::default() });
 }

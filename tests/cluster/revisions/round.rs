@@ -17,6 +17,7 @@ use super::logs::{KeptLog, Log};
 use super::relay::Relay;
 use super::watchers::{run_long_watch, run_short_watches};
 use super::workload::{ALL_KEYS, Random, Workload, filler_key};
+use crate::load::V2Load;
 
 const MEMBERS: [usize; 3] = [0, 1, 2];
 const CLIENTS: u64 = 8;
@@ -41,17 +42,22 @@ pub struct Variant {
     pub fillers: usize,
     /// The cluster begins with one member, and grows while the clients run.
     pub grows: bool,
+    /// The data is on a disk, whose syncs take time.
+    pub is_on_disk: bool,
     pub omits_faults: bool,
 }
 
 /// Returns the history and the log of each member.
 pub fn run(variant: Variant, seed: u64) -> (History, Vec<Log>) {
     let mut random = Random::new(seed);
-    let mut cluster = Cluster::new(MEMBERS.len(), variant.flags);
+    let mut cluster = Cluster::new(MEMBERS.len(), variant.flags).with_elections().with_network();
+    if variant.is_on_disk {
+        cluster = cluster.on_disk();
+    }
     let relays = if variant.damages_peer_tls { add_relays(&mut cluster, &mut random) } else { Vec::new() };
     cluster.flags.extend(variant.has_values_on_disk.then(|| LOW_MEMORY.to_owned()));
     let kept: Vec<KeptLog> = cluster.nodes.iter().map(|node| KeptLog::new(&node.data_dir)).collect();
-    let clients = &Clients::new(crate::clients(&cluster));
+    let clients = &Clients::new(cluster.addresses());
     let (has_ended, reached) = (&AtomicBool::new(false), &MEMBERS.map(|_| AtomicI64::new(0)));
     let is_done = || has_ended.load(Ordering::Relaxed);
 
@@ -69,17 +75,19 @@ pub fn run(variant: Variant, seed: u64) -> (History, Vec<Log>) {
             scope.spawn(move || run_long_watch(clients, member, &reached[member], is_done));
         }
 
+        let v2_load = V2Load::start(cluster.addresses());
         with_clients(clients, variant, random.fork(), || {
             clients.wait_for_writes(5 * WRITES);
             if variant.grows {
                 grow(&mut cluster, clients);
             }
-            for fault in Fault::shuffled(&cluster, &mut random).into_iter().filter(|_| !variant.omits_faults) {
+            for fault in Fault::shuffled(&mut random).into_iter().filter(|_| !variant.omits_faults) {
                 println!("{fault:?} at revision {}", clients.latest());
                 relays.iter().for_each(|relay| relay.allow_flips(FLIPS_PER_FAULT));
                 fault.inject(&mut cluster, clients, &mut random);
             }
         });
+        v2_load.finish_and_check(&cluster);
 
         // Without this, a watch that stops delivering events would go unnoticed.
         let last = clients.insist(0, &Request::Put(put_request(ALL_KEYS.0, "last"))).revision;
