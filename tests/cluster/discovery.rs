@@ -10,7 +10,7 @@ use base64::engine::general_purpose::STANDARD;
 use ringd_testkit::{Instance, Server, etcd_program, free_port, scratch, wait_until};
 use serde_json::{Value, json};
 
-use crate::dns::NameServer;
+use super::dns::NameServer;
 
 /// A running discovery service.
 struct DiscoveryService {

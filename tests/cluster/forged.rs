@@ -22,8 +22,8 @@ use ringd_storage::payload::FormatLevel;
 use ringd_testkit::cluster::{Cluster, others};
 use ringd_testkit::{PATIENCE, wait_until};
 
-use crate::SOME;
-use crate::load::Load;
+use super::common::SOME;
+use super::load::Load;
 
 /// An id that no member has.
 const STRANGER: MemberId = MemberId::new(0x1234);

@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 use ringd_testkit::cluster::Cluster;
 use ringd_testkit::{Client, wait_until};
 
-use crate::linear::{self, Operation};
-use crate::transactions::Transactions;
+use super::linear::{self, Operation};
+use super::transactions::Transactions;
 
 const CLIENTS: usize = 6;
 /// Few, so that their operations overlap.

@@ -2,13 +2,13 @@
 
 use ringd_messages::*;
 use ringd_testkit::cluster::{Cluster, others};
+use ringd_testkit::grpc::GrpcClient;
 use ringd_testkit::v3::{put_request, range_request, watch_request};
 use ringd_testkit::{Client, PATIENCE, wait_until};
 
-use crate::grpc::GrpcClient;
-
 // Credentials of `root:pw` and `ann:pw`.
 const ROOT: &str = "Authorization: Basic cm9vdDpwdw==";
+
 const ANN: &str = "Authorization: Basic YW5uOnB3";
 /// A header without meaning, for requests without credentials.
 const GUEST: &str = "X: y";

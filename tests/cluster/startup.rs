@@ -9,8 +9,8 @@ use ringd_testkit::cluster::{Cluster, others};
 use ringd_testkit::net::TestNetwork;
 use ringd_testkit::{Client, PATIENCE, Server, flip_bit, last_used_byte, scratch, tail_segment, wait_for, wait_until};
 
-use crate::SOME;
-use crate::load::Load;
+use super::common::SOME;
+use super::load::Load;
 
 const AUTO: &str = "--initial-cluster-state=auto";
 

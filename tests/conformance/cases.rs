@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use ringd_testkit::transport::Transport;
 use serde_json::Value;
 
-use crate::server::Profile;
+use super::server::Profile;
 
 /// The name of each test function, the folder of its cases, and the files that it runs.
 pub const GROUPS: &[(&str, &str, &str)] = &[

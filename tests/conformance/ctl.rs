@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::context::Context;
-use crate::http::readable;
-use crate::is_named;
-use crate::matching::Mismatch;
+use super::context::Context;
+use super::http::readable;
+use super::is_named;
+use super::matching::Mismatch;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// Time limits for commands of the v2 API, because the client's defaults are too short for a busy machine. They don't

@@ -6,10 +6,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
-use crate::context::Context;
-use crate::http::BackgroundRequest;
-use crate::matching::{CheckResult, Mismatch, check, differ};
-use crate::steps::{check_response, request, seconds, send, text};
+use super::context::Context;
+use super::http::BackgroundRequest;
+use super::matching::{CheckResult, Mismatch, check, differ};
+use super::steps::{check_response, request, seconds, send, text};
 
 /// The time limit for the headers of a stream.
 const STREAM_START: Duration = Duration::from_secs(5);

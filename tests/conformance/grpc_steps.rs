@@ -13,11 +13,11 @@ use ringd_testkit::grpc::{CallProgress, GrpcCall, GrpcClient, GrpcStatus};
 use ringd_testkit::scratch;
 use serde_json::{Value, json};
 
-use crate::context::{Context, Target};
-use crate::gateway::{self, GatewayStream};
-use crate::matching::{CheckResult, Mismatch, check, check_header, differ, short};
-use crate::proto::{self, decode_response, encode_request};
-use crate::steps::{compare, in_parallel, members, run_steps, run_v3_commands, save, seconds, text};
+use super::context::{Context, Target};
+use super::gateway::{self, GatewayStream};
+use super::matching::{CheckResult, Mismatch, check, check_header, differ, short};
+use super::proto::{self, decode_response, encode_request};
+use super::steps::{compare, in_parallel, members, run_steps, run_v3_commands, save, seconds, text};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 /// The default time limit for messages of a stream, in seconds.

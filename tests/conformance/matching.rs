@@ -7,7 +7,7 @@ use base64::engine::general_purpose::STANDARD;
 use regex::Regex;
 use serde_json::{Map, Value};
 
-use crate::context::Context;
+use super::context::Context;
 
 /// The most characters of a text that a report quotes.
 const QUOTE_LIMIT: usize = 600;

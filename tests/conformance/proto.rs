@@ -7,9 +7,9 @@ use ringd_messages::Method;
 use ringd_messages::schema::{FieldKind, FieldSchema, MessageSchema};
 use serde_json::{Map, Value, json};
 
-use crate::context::Context;
-use crate::http::readable;
-use crate::matching::Mismatch;
+use super::context::Context;
+use super::http::readable;
+use super::matching::Mismatch;
 
 static ESCAPE: LazyLock<regex::bytes::Regex> =
     LazyLock::new(|| regex::bytes::Regex::new(r"\\x([0-9a-f]{2})").expect("constant pattern"));

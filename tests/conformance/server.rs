@@ -9,9 +9,9 @@ use ringd_testkit::{Instance, Server, wait_for_spare_segment, wait_until};
 use rustix::fs::{StatVfs, statvfs};
 use tempfile::TempDir;
 
-use crate::context::Target;
-use crate::is_named;
-use crate::steps::{current_index, member_count};
+use super::context::Target;
+use super::is_named;
+use super::steps::{current_index, member_count};
 
 pub const MEMBERS: usize = 3;
 /// Members refuse to add or remove a member until they have been connected for five seconds.

@@ -12,10 +12,10 @@ use base64::engine::general_purpose::STANDARD;
 use ringd_testkit::{Client, HttpResponse, scratch};
 use serde_json::{Value, json};
 
-use crate::context::{Context, Target};
-use crate::ctl::{self, CtlOutput, CtlProcess};
-use crate::http::{BackgroundRequest, Request, connect, readable};
-use crate::matching::{CheckResult, Mismatch, check, differ, short};
+use super::context::{Context, Target};
+use super::ctl::{self, CtlOutput, CtlProcess};
+use super::http::{BackgroundRequest, Request, connect, readable};
+use super::matching::{CheckResult, Mismatch, check, differ, short};
 
 /// Default time limits, in seconds.
 const REQUEST_TIMEOUT: f64 = 15.0;

@@ -12,10 +12,9 @@ use base64::engine::general_purpose::STANDARD;
 use ringd_testkit::Client;
 use serde_json::json;
 
-use crate::browser::Browser;
-use crate::objects::{deployment, secret};
-use crate::values::select_newest;
-use crate::{NARROW, VIEWS, call, console_url, fill, log_in, put, start_cluster};
+use super::browser::Browser;
+use super::common::{NARROW, VIEWS, call, console_url, fill, log_in, put, select_newest, start_cluster};
+use super::objects::{deployment, secret};
 
 /// Larger pictures would slow the manual down.
 const BYTES_MAX: usize = 60_000;

@@ -6,21 +6,12 @@ use ringd_testkit::cluster::Cluster;
 use ringd_testkit::{Client, Instance, wait_until};
 use serde_json::json;
 
-use crate::browser::Browser;
-use crate::objects::{deployment, namespace, secret};
-use crate::{NARROW, add_users, call, console_url, log_in, put};
+use super::browser::Browser;
+use super::common::{NARROW, add_users, call, console_url, log_in, put, select_newest};
+use super::objects::{deployment, namespace, secret};
 
 const WEB: &str = "/registry/deployments/shop/web";
 const DB: &str = "/registry/secrets/shop/db";
-
-/// Selects the newest change in the first row of the timeline, and waits for its details.
-pub fn select_newest(browser: &mut Browser) {
-    browser.wait_for("document.querySelector('.track .mark')");
-    browser.evaluate("[...document.querySelector('.track').querySelectorAll('.mark')].at(-1).click()");
-    // Changes at almost the same time share a mark, which opens a list.
-    browser.evaluate("document.querySelector('.changes button')?.click()");
-    browser.wait_for("document.querySelector('.details h2')");
-}
 
 fn assert_lacks(browser: &mut Browser, texts: &[&str]) {
     let page = browser.evaluate("document.querySelector('main').innerText").to_string();

@@ -5,8 +5,8 @@ use base64::engine::general_purpose::STANDARD;
 use ringd_testkit::Instance;
 use serde_json::json;
 
-use crate::browser::Browser;
-use crate::{add_users, call, console_url, fill, log_in, put, start_cluster};
+use super::browser::Browser;
+use super::common::{add_users, call, console_url, fill, log_in, put, start_cluster};
 
 /// Waits until the elements that `selector` finds have these texts, apart from white space.
 fn wait_for_texts(browser: &mut Browser, selector: &str, texts: &[&str]) {

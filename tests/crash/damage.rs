@@ -1,9 +1,8 @@
-//! Damaged and torn write-ahead logs, and I/O errors.
+//! Damaged and torn write-ahead logs.
 
 use std::os::unix::process::ExitStatusExt as _;
 
-use ringd_testkit::disk::{TestDisk, lock};
-use ringd_testkit::{Instance, flip_bit, last_used_byte, tail_segment, wait_for_spare_segment};
+use ringd_testkit::{Instance, flip_bit, last_used_byte, tail_segment};
 
 fn put(instance: &Instance, count: u32) {
     let mut client = instance.connect();
@@ -87,31 +86,4 @@ fn truncating_a_segment_in_use_ends_the_process_with_a_message() {
     assert_eq!(server.wait_for_exit().signal(), Some(SIGABRT));
     assert!(server.stderr().contains("SIGBUS"), "{}", server.stderr());
     assert_eq!(instance.spawn().wait_for_exit().code(), Some(1), "the truncated segment is refused");
-}
-
-#[test]
-fn a_failed_sync_ends_the_process_without_acknowledging_the_write() {
-    let disk = TestDisk::new();
-    let instance = Instance::at(&disk.mount.join("data"));
-    let mut server = instance.start();
-    let mut client = instance.connect();
-    assert_eq!(client.request("PUT", "/v2/keys/before", "value=1").status, 201);
-
-    // Nothing else may be left to write, so that the next failure is that of a sync.
-    wait_for_spare_segment(&instance.data_dir);
-    rustix::fs::syncfs(std::fs::File::open(&disk.mount).expect("a directory")).expect("syncfs");
-
-    lock(&disk.image).fails_writes = true;
-    for number in 0..100 {
-        match client.try_request("PUT", &format!("/v2/keys/lost{number}"), "value=1") {
-            Ok(response) => assert_ne!(response.status, 201, "acknowledged without a disk"),
-            Err(_) => break,
-        }
-    }
-    assert_eq!(server.wait_for_exit().code(), Some(1));
-    let log = server.stderr();
-    assert!(
-        log.contains("/wal/") && log.contains("cannot sync") && log.contains("Input/output error"),
-        "the message names the file and the error: {log}"
-    );
 }

@@ -1,13 +1,13 @@
-//! Power cuts of a server's disk. Acknowledged writes survive, although the disk loses writes that weren't flushed.
+//! Power cuts and errors of a server's disk. Acknowledged writes survive, although the disk loses writes that weren't flushed.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use ringd_testkit::disk::{TestDisk, lock};
 use ringd_testkit::v3::{FailoverClient, put_request};
-use ringd_testkit::{Client, Instance};
+use ringd_testkit::{Client, Instance, wait_for_spare_segment};
 
-use crate::LastValues;
+use super::common::LastValues;
 
 const CUTS: u64 = 12;
 const WRITERS: usize = 8;
@@ -109,5 +109,32 @@ fn power_cuts_lose_no_acknowledged_writes() {
     let flushes = lock(&disk.image).flushes;
     println!(
         "{CUTS} power cuts, {flushes} flushes, {lost} sectors lost their last version, {acknowledged} writes kept"
+    );
+}
+
+#[test]
+fn a_failed_sync_ends_the_process_without_acknowledging_the_write() {
+    let disk = TestDisk::new();
+    let instance = Instance::at(&disk.mount.join("data"));
+    let mut server = instance.start();
+    let mut client = instance.connect();
+    assert_eq!(client.request("PUT", "/v2/keys/before", "value=1").status, 201);
+
+    // Nothing else may be left to write, so that the next failure is that of a sync.
+    wait_for_spare_segment(&instance.data_dir);
+    rustix::fs::syncfs(std::fs::File::open(&disk.mount).expect("a directory")).expect("syncfs");
+
+    lock(&disk.image).fails_writes = true;
+    for number in 0..100 {
+        match client.try_request("PUT", &format!("/v2/keys/lost{number}"), "value=1") {
+            Ok(response) => assert_ne!(response.status, 201, "acknowledged without a disk"),
+            Err(_) => break,
+        }
+    }
+    assert_eq!(server.wait_for_exit().code(), Some(1));
+    let log = server.stderr();
+    assert!(
+        log.contains("/wal/") && log.contains("cannot sync") && log.contains("Input/output error"),
+        "the message names the file and the error: {log}"
     );
 }

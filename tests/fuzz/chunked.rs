@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 use ringd::wire::http_body::{BodyError, ChunkDecoder, ChunkProgress};
 
-use crate::run;
+use super::run;
 
 /// Small, so that random inputs reach it.
 const BODY_BYTES_MAX: u64 = 4096;

@@ -13,7 +13,7 @@ use ringd_storage::payload::origin::EtcdVersion;
 use ringd_storage::payload::{Command, Proposal, ProposalId};
 use ringd_storage::record::Record;
 
-use crate::{corpus, run};
+use super::{corpus, run};
 
 /// Small and large numbers, a group, empty messages, and the tags of a header and a stamp.
 const WORDS: &[&[u8]] = &[

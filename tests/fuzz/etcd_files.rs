@@ -10,7 +10,7 @@ use ringd_storage::ids::RaftIndex;
 use ringd_storage::payload::protobuf::{push_bytes, push_varint};
 use ringd_storage::record::Entry;
 
-use crate::{Rng, corpus, mutate, run};
+use super::{Rng, corpus, mutate, run};
 
 const WORDS: &[&[u8]] =
     &[&[0; 8], &[0; 512], &[0xff; 9], b"\x08\x02\x10", b"\x1a\x01", b"\x18\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01"];

@@ -13,7 +13,7 @@ use ringd::wire::http_request::{Limits, ParsedHead, parse_head};
 use ringd_storage::ids::{LeaseId, MemberId};
 use ringd_storage::payload::protobuf::Malformed;
 
-use crate::{Rng, run, split};
+use super::{Rng, run, split};
 
 /// Parts of raft messages, and lengths.
 const WORDS: &[&[u8]] = &[

@@ -5,7 +5,7 @@ use ringd::api::v2::error::ErrorCode;
 use ringd::api::v2::keys::{KeysRequest, parse};
 use ringd_storage::ids::UnixNanos;
 
-use crate::run;
+use super::run;
 
 const FORM: &[u8] = b"application/x-www-form-urlencoded";
 const NOW: UnixNanos = UnixNanos::new(1_700_000_000_000_000_000);

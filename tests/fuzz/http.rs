@@ -5,8 +5,8 @@ use proptest::prelude::*;
 use ringd::wire::http_body::{BodyError, ReaderAction, RequestReader};
 use ringd::wire::http_request::{BodyKind, Limits, ParsedHead, RequestError, RequestHead, parse_head};
 
-use crate::chunked::encode;
-use crate::{corpus, run, split};
+use super::chunked::encode;
+use super::{corpus, run, split};
 
 /// Small, so that random inputs reach them.
 pub const LIMITS: Limits = Limits { header_bytes_max: 1024, headers_max: 16, body_bytes_max: 4096 };

@@ -13,7 +13,7 @@ use ringd::wire::http2::frame::{
 use ringd::wire::http2::head::HEADER_LIST_BYTES_MAX;
 use ringd::wire::http2::hpack::{FIELD_EXTRA_BYTES, FieldWriter, HpackDecoder, Repeated, TABLE_BYTES_MAX};
 
-use crate::{run, split};
+use super::{run, split};
 
 /// The server's default limit for the size of a request message.
 const MESSAGE_BYTES_MAX: usize = 2 << 20;

@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use ringd::wire::peer_frame::{FRAME_HEADER_BYTES, FrameError, Outbox, PeerFrame, append_chunk, next_frame};
 use ringd::wire::peer_handshake::{StreamPurpose, parse_request, parse_response, render_request};
 
-use crate::run;
+use super::run;
 
 /// Parts of raft messages in protobuf, and wrong lengths.
 const WORDS: &[&[u8]] = &[

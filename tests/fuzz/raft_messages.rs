@@ -25,7 +25,7 @@ use ringd_storage::payload::{
 };
 use ringd_storage::record::{Entry as StoredEntry, Record};
 
-use crate::{ITERATIONS, Rng, SEED, setting};
+use super::{ITERATIONS, Rng, SEED, setting};
 
 /// The ID of the tested member.
 const OWN: u64 = 1;
@@ -529,7 +529,7 @@ fn members_survive_wrong_raft_messages() {
     for member in 0..(10 * setting("FUZZ_ITERATIONS", ITERATIONS)).div_ceil(STEPS) {
         let mut rng = Rng(seed ^ member.wrapping_mul(0x2545_f491_4f6c_dd1d), 0);
         let mut target = FuzzedMember::new();
-        crate::run_check(&format!("FUZZ_SEED={seed}, member {member}"), b"", || {
+        super::run_check(&format!("FUZZ_SEED={seed}, member {member}"), b"", || {
             for step in 0..STEPS {
                 target.now = UnixNanos::new(target.now.get() + 1_000_000);
                 for request in std::mem::take(&mut target.sent) {

@@ -21,7 +21,7 @@ use ringd_storage::snapshot::{
 use ringd_storage::wal::{Wal, WalOptions};
 use sha2::{Digest, Sha256};
 
-use crate::run;
+use super::run;
 
 /// A header page and one page of frames.
 const SEGMENT_BYTES: u64 = 2 * PAGE_BYTES;

@@ -12,8 +12,8 @@ use ringd_testkit::grpc::GrpcClient;
 use ringd_testkit::{Client, HttpResponse, Instance, Server, wait_until};
 use serde_json::{Value, json};
 
-use crate::permissions::{call_over_grpc, codes, refusal, request, rows};
-use crate::start;
+use super::common::start;
+use super::permissions::{call_over_grpc, codes, refusal, request, rows};
 
 /// The users of each API. In the v3 API, a password is the user's name. In the v2 API, a 2 follows.
 const USERS: [&str; 4] = ["plain", "reader", "writer", "root"];

@@ -3,11 +3,11 @@
 use std::time::{Duration, Instant};
 
 use ringd_messages::*;
+use ringd_testkit::grpc::{GrpcCall, GrpcClient};
 use ringd_testkit::v3::{ApiRequest, delete_request, put_request, range_request, revision, watch_request};
 use ringd_testkit::{Instance, Server, wait_for, wait_until};
 
-use crate::grpc::{GrpcCall, GrpcClient, GrpcStatus};
-use crate::{open, start};
+use super::common::{enable_auth, log_in, start};
 
 const NO_USER: &str = "INVALID_ARGUMENT etcdserver: user name is empty";
 const DENIED: &str = "PERMISSION_DENIED etcdserver: permission denied";
@@ -18,15 +18,6 @@ fn refusal(client: &GrpcClient, token: &str, request: &impl ApiRequest) -> Strin
     let metadata = [("token", token)];
     let metadata = if token.is_empty() { &[][..] } else { &metadata };
     client.call_with(metadata, request).map(drop).expect_err("a refusal").to_string()
-}
-
-fn enable_auth(client: &GrpcClient) {
-    client.enable_auth(&[("al", PermissionType::ReadWrite, "a", "b")]);
-}
-
-/// Returns the token of a user whose password is the name.
-fn log_in(client: &GrpcClient, user: &str) -> String {
-    client.log_in(user, user).expect("a token")
 }
 
 /// The loop over `Method::ALL` also covers methods that are added later.
@@ -141,7 +132,7 @@ fn users_survive_a_restart_and_tokens_are_not_stored() {
     }
     assert!(!log.contains(&token));
     let _server = instance.start();
-    let client = open(&instance);
+    let client = instance.grpc();
     assert_eq!(refusal(&client, "", &range_request("a", "")), NO_USER);
     let token = log_in(&client, "al");
     client.call_with(&[("token", &token)], &range_request("a", "")).expect("a token with the same permission");
@@ -153,7 +144,7 @@ fn users_survive_a_restart_and_tokens_are_not_stored() {
 fn changes_of_users_apply_to_the_next_call_of_a_connection() {
     let (instance, _server, client) = start(&[]);
     enable_auth(&client);
-    let reader = open(&instance);
+    let reader = instance.grpc();
     let root = log_in(&client, "root");
     let root = [("token", root.as_str())];
     let read = |token: &str| reader.call_with(&[("token", token)], &range_request("a", "")).map(drop);
@@ -236,7 +227,7 @@ fn signed_tokens_are_valid_after_a_restart_until_the_password_changes() {
     assert_eq!(denied.to_string(), DENIED);
     server.kill();
     let _server = instance.start();
-    let client = open(&instance);
+    let client = instance.grpc();
     client.call_with(&al, &put_request("a", "2")).expect("a put");
     let password = AuthUserChangePasswordRequest { name: "al".to_owned(), password: "new".to_owned() };
     client.call_with(&[("token", &log_in(&client, "root"))], &password).expect("a password");
@@ -264,33 +255,6 @@ fn a_root_password_also_applies_to_the_v3_api() {
 }
 
 #[test]
-fn wrong_passwords_wait_in_a_queue_and_delay_no_other_call() {
-    let (instance, _server, client) = start(&["--bcrypt-cost=10"]);
-    enable_auth(&client);
-    let token = log_in(&client, "al");
-    let guesser = open(&instance);
-    let guess = |number: u32| {
-        let request = AuthenticateRequest { name: "root".to_owned(), password: number.to_string() };
-        guesser.start(Method::Authenticate, &[], &request, true)
-    };
-    let guesses: Vec<_> = (0..200).map(guess).collect();
-    let begun = Instant::now();
-    for _ in 0..100 {
-        client.call_with(&[("token", &token)], &put_request("a", "1")).expect("a put");
-    }
-    // The server has cached this password, so it needs no verification.
-    log_in(&client, "al");
-    let duration = begun.elapsed();
-    let statuses: Vec<GrpcStatus> = guesses.iter().map(GrpcCall::status).collect();
-    let count = |text: &str| statuses.iter().filter(|status| status.message.contains(text)).count();
-    let (wrong, refused) = (count("authentication failed"), count("too many requests"));
-    assert!(wrong > 0 && refused > 0 && wrong + refused == statuses.len(), "{statuses:?}");
-    assert!(duration < begun.elapsed() / 2 + Duration::from_secs(1), "{duration:?} of {:?}", begun.elapsed());
-    let serializable = RangeRequest { serializable: true, ..range_request("a", "") };
-    client.call_with(&[("token", &token)], &serializable).expect("a response");
-}
-
-#[test]
 fn locks_elections_and_compaction_work_with_auth() {
     let (instance, _server, client) = start(&["--auto-compaction-retention=300ms"]);
     client.enable_auth(&[("al", PermissionType::ReadWrite, "n/", "n0")]);
@@ -310,7 +274,7 @@ fn locks_elections_and_compaction_work_with_auth() {
             client.call_with(&root, &range_request("n/", "n0")).expect("a response").count == count
         });
     };
-    let disconnected = open(&instance);
+    let disconnected = instance.grpc();
     let waiting = begin(&disconnected, Method::Lock, "n");
     wait_for_clients(2);
     drop((waiting, disconnected));

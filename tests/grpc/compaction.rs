@@ -1,12 +1,12 @@
 //! Reads and watches of slow clients during compactions.
 
 use ringd_messages::*;
-use ringd_testkit::Instance;
+use ringd_testkit::grpc::{GrpcCall, GrpcClient};
 use ringd_testkit::v3::{put_request, range_request, watch_request};
+use ringd_testkit::{Instance, wait_until};
 
-use crate::grpc::{GrpcCall, GrpcClient};
-use crate::streams::streamed_keys;
-use crate::{open, start, wait_until};
+use super::common::start;
+use super::streams::streamed_keys;
 
 pub const SIZE: &str = "etcd_mvcc_db_total_size_in_bytes";
 const EVENTS: usize = 300;
@@ -18,7 +18,7 @@ fn compact(client: &GrpcClient, revision: i64) {
 /// Starts a watch whose client doesn't read, writes more events than its connection can take, and compacts them. Returns the
 /// connection, the watch and the last revision.
 pub fn stall_watch(instance: &Instance, client: &GrpcClient) -> (GrpcClient, GrpcCall, i64) {
-    let slow = open(instance);
+    let slow = instance.grpc();
     let watch = slow.watch(&[], watch_request("key", ""));
     slow.stop_reading();
     let last = (0..EVENTS).fold(0, |_, _| client.put("key", &"x".repeat(1000)));
@@ -49,7 +49,7 @@ fn a_stream_of_the_current_state_survives_a_compaction() {
     let (instance, _server, client) = start(&[]);
     let keys: Vec<String> = (0..5000).map(|number| format!("long/{number:06}")).collect();
     client.put_all(&keys, &"v".repeat(300));
-    let reader = open(&instance);
+    let reader = instance.grpc();
     reader.stop_reading();
     let stream = reader.start(Method::RangeStream, &[], &range_request("long/", "long0"), true);
     wait_until("a message to be created", || instance.metric("ringd_answers_bytes") > 0.0);

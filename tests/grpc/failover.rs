@@ -5,16 +5,15 @@ use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
 use std::sync::LazyLock;
 
-use ringd_messages::WatchCreateRequest;
+use ringd_messages::*;
 use ringd_testkit::cluster::{Cluster, ClusterNode};
-use ringd_testkit::v3::{put_request, watch_request};
-use ringd_testkit::{Client, Instance, PATIENCE, Server, build_program, free_port, wait_for, wait_until};
+use ringd_testkit::v3::{put_request, range_request, txn_request, watch_request};
+use ringd_testkit::{Client, Instance, PATIENCE, Server, build_program, cluster, free_port, wait_for, wait_until};
 
-use crate::proxy::{open, proxy};
+use super::common::{open, proxy};
 
 const SIGKILL: i32 = 9;
 const SIGSTOP: i32 = 19;
-
 static RINGCTL: LazyLock<PathBuf> = LazyLock::new(|| build_program("ringctl"));
 
 fn gateway(port: u16, endpoints: &str) -> Server {
@@ -88,7 +87,7 @@ fn write(member: &Instance, value: &str) -> (u64, i64) {
         let response = member.try_request("PUT", "/v2/keys/k", &format!("value={value}"))?;
         (response.status < 300).then(|| response.etcd_index())
     });
-    let client = crate::open(member);
+    let client = member.grpc();
     (index, wait_for("a write of the v3 API", || client.call(&put_request("k", value)).ok()?.header).revision)
 }
 
@@ -206,4 +205,23 @@ fn without_a_quorum_local_reads_work_and_snapshots_explain_themselves() {
         assert!(!output.status.success(), "{output:?}");
         text(&output.stderr).contains("ringctl backup")
     });
+}
+
+#[test]
+fn only_transactions_of_serializable_reads_are_answered_without_a_quorum() {
+    let mut cluster = cluster::Cluster::new(2, &[]).with_elections();
+    cluster.bootstrap(&[0, 1]);
+    let client = cluster.nodes[0].grpc();
+    wait_until("a write", || client.call(&put_request("a", "1")).is_ok());
+    cluster.kill(1);
+
+    let read = |serializable| RequestOpKind::RequestRange(RangeRequest { serializable, ..range_request("a", "") });
+    let response = client.call(&txn_request([read(true), read(true)])).expect("no quorum is needed");
+    assert_eq!(response.responses.len(), 2);
+
+    let in_failure = TxnRequest { failure: txn_request([read(false)]).success, ..txn_request([read(true)]) };
+    let nested = txn_request([RequestOpKind::RequestTxn(txn_request([read(false)]))]);
+    let calls = [txn_request([read(true), read(false)]), in_failure, nested, txn_request([])]
+        .map(|txn| client.start(Method::Txn, &[], &txn, true));
+    assert!(calls.iter().all(|call| call.status().code == "UNAVAILABLE"));
 }

@@ -11,7 +11,7 @@ use ringd_testkit::{Client, Instance, PATIENCE, wait_until};
 use serde_json::{Value, json};
 use tungstenite::protocol::{Message, Role, WebSocket};
 
-use crate::{curl, start};
+use super::common::start;
 
 const WATCHERS: &str = "etcd_debugging_mvcc_watcher_total";
 const READ_A: &str = r#"{"key":"YQ=="}"#;
@@ -81,19 +81,6 @@ fn closing_the_connection_cancels_watches_and_waiting_lock_requests() {
     wait_until("the second client to wait", || direct.range("l/", "l0").count == 2);
     drop(waiting);
     wait_until("the second client to leave the queue", || direct.range("l/", "l0").count == 1);
-}
-
-#[test]
-fn the_gateway_works_over_http2_and_can_be_disabled() {
-    let (mut instance, server, _direct) = start(&[]);
-    let url = instance.client_url() + "/v3/kv/range";
-    let response = curl(&["-d", READ_A, &url]);
-    assert!(response.contains("\"raft_term\"") && response.ends_with("\n2 200"), "{response}");
-    server.kill();
-    instance.flags.push("--enable-grpc-gateway=false".to_owned());
-    let _server = instance.start();
-    let response = curl(&["-d", READ_A, &url]);
-    assert!(response.starts_with("404 page not found") && response.ends_with("\n2 404"), "{response}");
 }
 
 /// Opens a websocket. The error is the head of the response that refuses it.
@@ -228,13 +215,4 @@ fn headers_set_the_timeout_and_the_token_of_a_call() {
         socket.send(READ_A.into()).expect("sent");
         assert_eq!(receive_json(&mut socket)["header"].is_object(), is_accepted, "{headers}");
     }
-}
-
-#[test]
-fn a_header_sets_the_token_of_a_call_over_http2() {
-    let (instance, _server, direct) = start(&[]);
-    direct.enable_auth(&[]);
-    let header = format!("Grpc-Metadata-Token: {}", direct.log_in("root", "root").expect("a token"));
-    let response = curl(&["-H", &header, "-d", READ_A, &(instance.client_url() + "/v3/kv/range")]);
-    assert!(response.ends_with("\n2 200"), "{response}");
 }

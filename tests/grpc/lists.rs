@@ -6,7 +6,7 @@ use ringd_testkit::grpc::{GrpcCall, GrpcClient};
 use ringd_testkit::v3::{delete_request, put_request, watch_request};
 use ringd_testkit::wait_until;
 
-use crate::{open, process_memory, start};
+use super::common::{process_memory, start};
 
 #[test]
 fn changes_of_roles_take_no_memory_for_each_watch() {
@@ -15,7 +15,7 @@ fn changes_of_roles_take_no_memory_for_each_watch() {
     admin.enable_auth(&[("al", PermissionType::Read, "k/", "k0")]);
     let [root, al] = ["root", "al"].map(|user| admin.log_in(user, user).expect("a token"));
     let (root, al) = ([("token", &*root)], [("token", &*al)]);
-    let client = open(&instance);
+    let client = instance.grpc();
     let watches = client.watch(&al, watch_request("k/0", ""));
     for number in 1..WATCHES {
         watches.send_watch(WatchRequestKind::CreateRequest(watch_request(&format!("k/{number}"), "")));

@@ -5,6 +5,7 @@ use std::ops::Range;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use ringd_messages::*;
+use ringd_testkit::grpc::GrpcClient;
 use ringd_testkit::v3::{
     LONG_VALUES, LOW_MEMORY, delete_request, long_key, long_value, put_request, range_request, revision, txn_request,
     watch_request,
@@ -12,9 +13,8 @@ use ringd_testkit::v3::{
 use ringd_testkit::{Client, Instance, Server, damage_value, wait_until};
 use serde_json::{Value, json};
 
-use crate::grpc::GrpcClient;
-use crate::streams::streamed_keys;
-use crate::{open, process_memory, start};
+use super::common::{process_memory, start};
+use super::streams::streamed_keys;
 
 /// Keys that are written a second time.
 const REWRITTEN: Range<usize> = 0..40;
@@ -103,7 +103,7 @@ fn reads_find_all_values_before_and_after_a_compaction_and_a_restart() {
     server.kill();
 
     let server = instance.start();
-    let client = open(&instance);
+    let client = instance.grpc();
     assert_eq!([before, 0].map(|revision| client.hash(revision)), hashes);
     assert_kvs(&client.range(&long_key(0), &long_key(100)).kvs, 0..100, current);
     assert!(used_memory(&server) < MEMORY_BYTES_MAX, "{}", used_memory(&server));
@@ -118,7 +118,7 @@ fn reads_find_all_values_before_and_after_a_compaction_and_a_restart() {
     drop(server);
 
     let _server = instance.start();
-    let client = open(&instance);
+    let client = instance.grpc();
     assert_eq!(client.hash(0), compacted);
     assert_kvs(&client.range(&long_key(0), &long_key(100)).kvs, 0..100, current);
 }
@@ -214,7 +214,7 @@ fn a_single_member_reports_a_damaged_value_and_its_key() {
         .expect("the member has snapshots with values");
 
     let _server = instance.start();
-    let client = open(&instance);
+    let client = instance.grpc();
     let refused = client.call(&range_request(&long_key(number), "")).expect_err("the value is damaged");
     assert_eq!(refused.code, "DATA_LOSS");
     let expected = format!("the value of key \"{}\"", long_key(number));
@@ -328,7 +328,7 @@ fn keys_that_do_not_fit_into_the_memory_are_rejected_until_others_are_deleted() 
     // The fixed memory doesn't depend on the history of the process.
     let fixed_bytes = instance.metric("ringd_memory_fixed_bytes");
     server.kill();
-    let (_server, client) = (instance.start(), open(&instance));
+    let (_server, client) = (instance.start(), instance.grpc());
     assert_eq!([instance.metric("ringd_memory_fixed_bytes"), instance.metric("ringd_memory_full")], [fixed_bytes, 1.0]);
 
     // kube-apiserver renews leases, and writes a key before it compacts.

@@ -10,8 +10,7 @@ use ringd_testkit::v3::{put_request, range_request};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
-use crate::proxy::{open, proxy};
-use crate::start;
+use super::common::{open, proxy, start};
 
 const SECRET: &str = "a secret that members share";
 

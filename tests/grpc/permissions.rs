@@ -9,12 +9,12 @@ use base64::engine::general_purpose::STANDARD;
 use ringd::api::v3::json::calls::named;
 use ringd::api::v3::json::read::read;
 use ringd_messages::*;
+use ringd_testkit::grpc::GrpcClient;
 use ringd_testkit::v3::put_request;
 use ringd_testkit::{Instance, PATIENCE};
 use serde_json::{Value, json};
 
-use crate::grpc::GrpcClient;
-use crate::start;
+use super::common::start;
 
 /// A client without a login, and a user of each kind. Their passwords are their names.
 const USERS: [&str; 6] = ["", "plain", "reader", "writer", "both", "root"];

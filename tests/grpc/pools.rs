@@ -7,7 +7,7 @@ use ringd_messages::*;
 use ringd_testkit::v3::{range_request, txn_request, watch_request};
 use ringd_testkit::wait_until;
 
-use crate::{WATCHERS, open, start};
+use super::common::{WATCHERS, start};
 
 const REQUESTS: &str = "ringd_bodies_bytes";
 const RESPONSES: &str = "ringd_answers_bytes";
@@ -23,7 +23,7 @@ fn all_pools_are_empty_after_the_last_connection_has_closed() {
     let lock = LockRequest { name: name.clone(), lease: 0 };
     writer.start(Method::Lock, &[], &lock, true).result::<LockResponse>().expect("the lock is free");
 
-    let client = open(&instance);
+    let client = instance.grpc();
     let mut calls = vec![client.watch(&[], watch_request(&"w".repeat(100 << 10), ""))];
     let requests_grow = |call| {
         let before = instance.metric(WATCHES);

@@ -1,32 +1,16 @@
 //! `ringd grpc-proxy start` in front of members.
 
 use std::io::Read as _;
-use std::process::Command;
 
 use prost::Message as _;
 use ringd_messages::*;
+use ringd_testkit::grpc::{GrpcCall, GrpcClient};
 use ringd_testkit::v3::{put_request, range_request, txn_request, watch_request};
-use ringd_testkit::{Client, Instance, PATIENCE, Server, free_port, wait_until};
+use ringd_testkit::{Client, Instance, PATIENCE, free_port, wait_until};
 
-use crate::grpc::{GrpcCall, GrpcClient};
-use crate::start;
+use super::common::{open, proxy, start};
 
 pub const WATCHERS: &str = "etcd_debugging_mvcc_watcher_total";
-
-/// Starts a gRPC proxy for these members. Returns the process and the proxy's address.
-pub fn proxy(members: &[&Instance], flags: &[&str]) -> (Server, String) {
-    let address = format!("127.0.0.1:{}", free_port());
-    let endpoints: Vec<String> = members.iter().map(|member| format!("127.0.0.1:{}", member.client_port)).collect();
-    let mut command = Command::new(env!("CARGO_BIN_EXE_ringd"));
-    command.args(["grpc-proxy", "start", "--listen-addr", &address, "--endpoints", &endpoints.join(",")]).args(flags);
-    let server = Server::spawn(command);
-    server.wait_for_log("listening for grpc-proxy client requests on");
-    (server, address)
-}
-
-pub fn open(address: &str) -> GrpcClient {
-    GrpcClient::open(address).expect("a connection")
-}
 
 /// The header `traceparent` of a client with its own trace.
 fn traceparent(client: usize) -> String {
@@ -132,7 +116,7 @@ fn clients_share_a_watch_that_survives_a_restart_of_the_member() {
     drop(direct);
     server.kill();
     let _server = instance.start();
-    let direct = crate::open(&instance);
+    let direct = instance.grpc();
     direct.put("w", "2");
     direct.put("w", "3");
     received(&from_now, &["1", "2", "3"]);

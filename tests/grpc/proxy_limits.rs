@@ -6,12 +6,12 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use prost::Message as _;
 use ringd_messages::*;
+use ringd_testkit::grpc::GrpcCall;
 use ringd_testkit::v3::{range_request, watch_request};
 use ringd_testkit::{Server, wait_until};
 
-use crate::grpc::GrpcCall;
-use crate::proxy::{WATCHERS, open, proxy};
-use crate::{process_memory, start};
+use super::common::{open, process_memory, proxy, start};
+use super::proxy::WATCHERS;
 
 /// Each test requests more than twice as much data.
 const MEMORY_BYTES_MAX: u64 = 200 << 20;

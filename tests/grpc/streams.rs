@@ -11,16 +11,15 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use prost::Message as _;
 use ringd_messages::*;
+use ringd_testkit::grpc::{GrpcCall, GrpcClient};
 use ringd_testkit::transport::translates_to_http2;
 use ringd_testkit::v3::{delete_request, put_request, range_request, revision, txn_request, watch_request};
-use ringd_testkit::{Instance, PATIENCE};
+use ringd_testkit::{Instance, PATIENCE, wait_until};
 use serde_json::{Value, json};
 use tungstenite::protocol::{Message as SocketMessage, WebSocket};
 
-use crate::gateway::{open_websocket, receive_json};
-use crate::grpc::{GrpcCall, GrpcClient};
-use crate::proxy::proxy;
-use crate::{open, start, wait_until};
+use super::common::{proxy, start};
+use super::gateway::{open_websocket, receive_json};
 
 const KEYS: usize = 9000;
 
@@ -144,7 +143,7 @@ fn check_fragments(client: &GrpcClient, direct: &GrpcClient) {
 #[test]
 fn fragments_of_watches_on_one_stream_are_not_mixed() {
     let (instance, _server, direct) = start(&[]);
-    check_fragments(&open(&instance), &direct);
+    check_fragments(&instance.grpc(), &direct);
     let (_proxy, address) = proxy(&[&instance], &[]);
     check_fragments(&GrpcClient::open(&address).expect("a connection"), &direct);
 }
@@ -188,7 +187,7 @@ fn a_large_response_to_a_slow_client_blocks_no_other_stream_of_its_connection() 
     let (instance, _server, direct) = start(&[]);
     put_keys(&direct);
     let (_proxy, address) = proxy(&[&instance], &[]);
-    for client in [open(&instance), GrpcClient::open(&address).expect("a connection")] {
+    for client in [instance.grpc(), GrpcClient::open(&address).expect("a connection")] {
         let request = WatchRequest { request_union: Some(create(1, 0, KEYS, false)) };
         let stream = client.start(Method::Watch, &[], &request, false);
         (2..=3).for_each(|id| stream.send_watch(create(id, 0, KEYS, true)));
@@ -216,7 +215,7 @@ fn thousands_of_calls_wait_until_their_client_reads() {
     const CALLS: usize = 3000;
     let (instance, _server, direct) = start(&[]);
     direct.put("large", &"v".repeat(1_400_000));
-    let client = open(&instance);
+    let client = instance.grpc();
     client.stop_reading();
     let large = client.start(Method::Range, &[], &range_request("large", ""), true);
     let calls: Vec<GrpcCall> =
@@ -380,5 +379,5 @@ fn results_of_cancelled_writes_use_no_memory() {
     }
     client.put("small", "last");
     wait_until("the results to be dropped", || instance.metric("ringd_answers_bytes") == 0.0);
-    assert_eq!(open(&instance).range("large", "").count, 1);
+    assert_eq!(instance.grpc().range("large", "").count, 1);
 }

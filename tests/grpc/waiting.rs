@@ -4,8 +4,8 @@ use ringd_messages::*;
 use ringd_testkit::v3::{delete_request, put_request, range_request, txn_request, watch_request};
 use ringd_testkit::wait_until;
 
-use crate::streams::streamed_keys;
-use crate::{open, process_memory, start};
+use super::common::{process_memory, start};
+use super::streams::streamed_keys;
 
 const SMALL_POOL: &str = "--ringd-answers-bytes=100000";
 const RESPONSES: &str = "ringd_answers_bytes";
@@ -22,7 +22,7 @@ fn large_reads_and_events_arrive_while_an_unread_response_fills_the_pool() {
     client.put("large", &"v".repeat(VALUE_BYTES));
     client.put_all(&keys(KEYS), "v");
     let read = range_request("large", "");
-    let slow = open(&instance);
+    let slow = instance.grpc();
     slow.stop_reading();
     let _unread = slow.start(Method::Range, &[], &read, true);
     wait_until("an unread response", || instance.metric(RESPONSES) > 100_000.0);
@@ -40,7 +40,7 @@ fn large_reads_and_events_arrive_while_an_unread_response_fills_the_pool() {
     assert_eq!(client.call(&replace).expect("a response").prev_kv.map(|kv| kv.value.len()), Some(VALUE_BYTES));
 
     // One revision with many events, for several clients.
-    let watchers = [(); 3].map(|()| open(&instance));
+    let watchers = [(); 3].map(|()| instance.grpc());
     let watches = watchers.each_ref().map(|watcher| watcher.watch(&[], watch_request("k/", "k0")));
     client.call(&delete_request("k/", "k0")).expect("a deletion");
     for watch in watches {
@@ -59,7 +59,7 @@ fn a_transaction_with_many_ranges_and_a_write_keeps_no_keys_in_memory() {
 
     // The references to the keys of these ranges would take 120 MB.
     let inner = RequestOpKind::RequestTxn(txn_request(vec![all.clone(); 50]));
-    let slow = open(&instance);
+    let slow = instance.grpc();
     slow.stop_reading();
     let unread = slow.start(Method::Txn, &[], &txn_request(vec![inner; 50].into_iter().chain([put("x")])), true);
     wait_until("the write", || client.range("x", "").count == 1);
@@ -80,7 +80,7 @@ fn a_transaction_with_many_ranges_and_a_write_keeps_no_keys_in_memory() {
 fn concurrent_large_requests_succeed_with_a_pool_for_less_than_one() {
     let (instance, _server, _client) = start(&["--ringd-bodies-bytes=100000"]);
     let key = "k".repeat(VALUE_BYTES);
-    let clients = [(); 4].map(|()| open(&instance));
+    let clients = [(); 4].map(|()| instance.grpc());
     std::thread::scope(|scope| {
         for client in clients.iter().cycle().take(12) {
             scope.spawn(|| assert_eq!(client.range(&key, "").count, 0));
@@ -99,7 +99,7 @@ fn watches_have_their_own_pool_whose_limit_ends_no_stream() {
     });
     assert!(rejected.expect("the pool has 32 MiB").cancel_reason.contains("--ringd-bodies-bytes"));
 
-    open(&instance).put("a", &"v".repeat(500_000));
+    instance.grpc().put("a", &"v".repeat(500_000));
     watches.find_response(|response| !response.events.is_empty());
     assert_eq!(instance.metric("ringd_bodies_bytes"), 0.0);
 }

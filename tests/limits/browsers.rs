@@ -2,10 +2,10 @@
 //! requests from foreign origins (`--cors`). A proxy must refuse them by itself, because its member may have no such
 //! settings.
 
-use ringd_testkit::transport::{self, Transport};
+use ringd_testkit::transport::{self, Transport, translates_to_http2};
 use ringd_testkit::{Instance, wait_until};
 
-use crate::{FORM, proxy_of, send, translates_to_http2};
+use super::common::{FORM, proxy_of, send};
 
 /// Runs `scenario` with the port of a member and with that of a proxy, both with these flags.
 fn for_member_and_proxy(flags: &[&str], scenario: impl Fn(u16)) {
@@ -69,8 +69,8 @@ fn writes_from_an_unlisted_origin_are_refused() {
 #[test]
 fn proxies_protect_members_with_tls() {
     let tests = [
-        "browsers::writes_from_an_unlisted_origin_are_refused",
-        "bodies::incomplete_bodies_of_one_address_do_not_block_other_addresses",
+        "limits::browsers::writes_from_an_unlisted_origin_are_refused",
+        "limits::bodies::incomplete_bodies_of_one_address_do_not_block_other_addresses",
     ];
     transport::repeat("tls", &tests);
 }

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use ringd_testkit::{Client, Instance, Server, free_port, wait_for, wait_until};
 
-use crate::status;
+use super::common::status;
 
 /// Connects as soon as the server has processed the end of earlier connections.
 fn connect(port: u16) -> Client {

@@ -4,11 +4,11 @@ use std::io::ErrorKind;
 use std::net::Shutdown;
 use std::time::Duration;
 
+use ringd_testkit::transport::translates_to_http2;
 use ringd_testkit::{Instance, form_head};
 
-use crate::FORM;
-use crate::permissions::{ANN, NOBODY, start_with_users};
-use crate::translates_to_http2;
+use super::common::{FORM, start_with_users};
+use super::permissions::{ANN, NOBODY};
 
 #[test]
 fn malformed_requests_are_refused() {

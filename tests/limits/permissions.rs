@@ -1,31 +1,15 @@
 //! Users and permissions of the v2 API. Watches end when their user loses the permission.
 
-use ringd_testkit::{Client, Instance, Server, wait_until};
+use ringd_testkit::transport::translates_to_http2;
+use ringd_testkit::{Client, Instance, wait_until};
 
-use crate::{proxy_of, send, translates_to_http2};
+use super::common::{ROOT, proxy_of, send, start_with_users};
 
-// Users with their passwords: `root:pw`, `ann:pw`, `bob:pw`, and `root:no`, which is wrong.
-pub const ROOT: &str = "Authorization: Basic cm9vdDpwdw==";
 pub const ANN: &str = "Authorization: Basic YW5uOnB3";
 const BOB: &str = "Authorization: Basic Ym9iOnB3";
 pub const WRONG: &str = "Authorization: Basic cm9vdDpubw==";
 /// Another header, for requests without credentials.
 pub const NOBODY: &str = "X: y";
-
-/// Starts a server with auth enabled, the users root and ann, and no permissions for guests.
-pub fn start_with_users(instance: &Instance) -> Server {
-    let server = instance.start();
-    let mut client = instance.connect();
-    let mut put = |path: &str, body: &str| client.request("PUT", path, body).status;
-    assert_eq!(put("/v2/auth/users/root", r#"{"user":"root","password":"pw"}"#), 201);
-    assert_eq!(put("/v2/auth/users/ann", r#"{"user":"ann","password":"pw"}"#), 201);
-    assert_eq!(put("/v2/auth/enable", ""), 200);
-    let body = r#"{"role":"guest","revoke":{"kv":{"read":["/*"],"write":["/*"]}}}"#;
-    let length = format!("Content-Length: {}", body.len());
-    let head = ["PUT /v2/auth/roles/guest HTTP/1.1", "Host: x", ROOT, &length];
-    assert_eq!(send(instance.client_port, &head, body.as_bytes()).status, 200);
-    server
-}
 
 fn root_request((target, body): (&str, &str)) -> String {
     format!("{target} HTTP/1.1\r\nHost: x\r\n{ROOT}\r\nContent-Length: {}\r\n\r\n{body}", body.len())

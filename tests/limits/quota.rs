@@ -2,8 +2,7 @@
 
 use ringd_testkit::{Instance, form_head, metric, wait_until};
 
-use crate::directories::{pipeline, request};
-use crate::{SPACE_EXCEEDED, assert_refused, put, status};
+use super::common::{SPACE_EXCEEDED, assert_refused, pipeline, put, request, status};
 
 const QUOTA_BYTES: usize = 2_000_000;
 const STORED: &str = "etcd_mvcc_db_total_size_in_bytes";

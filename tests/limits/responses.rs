@@ -3,12 +3,11 @@
 use std::io::{Read as _, Write as _};
 use std::time::Duration;
 
+use ringd_testkit::transport::translates_to_http2;
 use ringd_testkit::{HttpResponse, Instance, connect_from, form_head, wait_for, wait_until};
 
-use crate::directories::request;
-use crate::latency::assert_no_delay;
-use crate::watchers::watch;
-use crate::{put, status, translates_to_http2};
+use super::common::{put, request, status};
+use super::watchers::watch;
 
 const VALUE_BYTES: usize = 9 << 20;
 /// More than the socket buffers of client and server hold together.
@@ -201,16 +200,4 @@ fn values_that_grow_when_escaped_are_sent_completely() {
         assert_eq!(length(&reader.request("GET", "/v2/keys/key", ""), "node"), Some(VALUE_BYTES));
     }
     assert_eq!(length(&put("\u{1}"), "prevNode"), Some(VALUE_BYTES));
-}
-
-/// In JSON, the character U+0001 takes six bytes.
-#[test]
-fn values_that_grow_when_escaped_delay_no_other_client() {
-    const VALUE_BYTES: usize = 600_000;
-    let instance = Instance::new();
-    let _server = instance.start();
-    assert_eq!(instance.request("PUT", "/v2/keys/key", &format!("value={}", "\u{1}".repeat(VALUE_BYTES))).status, 201);
-    assert_eq!(instance.request("PUT", "/v2/keys/small", "value=1").status, 201);
-    let read = |key: &str| instance.request("GET", &format!("/v2/keys/{key}"), "").body.len();
-    assert_no_delay(&instance, || assert!(read("key") > 6 * VALUE_BYTES), || assert!(read("small") < VALUE_BYTES));
 }

@@ -1,9 +1,10 @@
 //! Slow and silent clients, and the timeouts that end their connections.
 
+use ringd_testkit::transport::translates_to_http2;
 use ringd_testkit::{Client, Instance, form_head, wait_until};
 
-use crate::watchers::{indexes, open_sockets, read_until, watch};
-use crate::{put, status, translates_to_http2};
+use super::common::{put, status};
+use super::watchers::{indexes, open_sockets, read_until, watch};
 
 #[test]
 fn incomplete_requests_get_status_408_after_their_timeout() {

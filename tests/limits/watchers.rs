@@ -4,11 +4,10 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
+use ringd_testkit::transport::translates_to_http2;
 use ringd_testkit::{Instance, PATIENCE, Server, wait_until};
 
-use crate::directories::request;
-use crate::put;
-use crate::translates_to_http2;
+use super::common::{put, request};
 
 /// The number of sockets of a server. Files don't count, because the server opens and closes them in the background.
 pub fn open_sockets(server: &Server) -> usize {

@@ -9,7 +9,7 @@ use base64::Engine as _;
 use ringd_testkit::authority::CertificateFiles;
 use ringd_testkit::{Client, Instance, Server, scratch, wait_for, without_settings};
 
-use crate::settings::ringd;
+use super::starts::ringd;
 
 /// UTF-16 with a byte order mark, as Notepad and PowerShell write it.
 fn utf16(text: &str) -> Vec<u8> {

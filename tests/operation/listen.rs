@@ -1,19 +1,18 @@
-//! The address families on which a server listens, compared with etcd, with and without IPv6, and on Unix sockets.
+//! The address families on which a server listens, compared with etcd, with and without IPv6.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream};
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use ringd_testkit::{
-    Instance, Server, build_program, etcd_program, free_port, ringd_program, scratch, wait_for, without_settings,
-};
+use ringd_testkit::{Server, etcd_program, free_port, ringd_program, scratch, wait_for, without_settings};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const LOOPBACKS: [IpAddr; 2] = [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)];
 const BOTH: [bool; 2] = [true, true];
 const IPV4: [bool; 2] = [true, false];
 const IPV6: [bool; 2] = [false, true];
+
 /// Whether the port accepts connections over IPv4, and over IPv6.
 fn accepts(port: u16) -> [bool; 2] {
     LOOPBACKS.map(|ip| TcpStream::connect_timeout(&SocketAddr::new(ip, port), CONNECT_TIMEOUT).is_ok())
@@ -78,28 +77,5 @@ fn without_ipv6_a_server_listens_on_ipv4() {
                 None => assert!(host == "[::1]", "{name} at {host}: {}", server.stderr()),
             }
         }
-    }
-}
-
-#[test]
-fn clients_reach_a_socket_file_with_an_absolute_path() {
-    let scratch = scratch();
-    let path = scratch.path().join("c.sock").display().to_string();
-    let mut instance = Instance::new();
-    instance.flags = vec![format!("--listen-client-urls={},unix://{path}", instance.server_url())];
-
-    std::fs::write(&path, "data").expect("a file");
-    let mut rejected = instance.spawn();
-    assert!(!rejected.wait_for_exit().success());
-    rejected.wait_for_log("the file exists and is not a socket");
-    std::fs::rename(&path, scratch.path().join("moved")).expect("the file was kept");
-
-    let _server = instance.start();
-    for url in [format!("unix://{path}"), format!("unix:{path}"), "unix:c.sock".to_owned()] {
-        let mut command = without_settings(Command::new(build_program("ringctl")));
-        command.args(["--dial-timeout=60s", "--command-timeout=60s", "--max-request-bytes=1MiB", "--endpoints", &url]);
-        let output = command.args(["put", "a", "1"]).env("ETCDCTL_API", "3").current_dir(scratch.path()).output();
-        let output = output.expect("ringctl runs");
-        assert_eq!(String::from_utf8_lossy(&output.stdout), "OK\n", "{url}: {output:?}");
     }
 }

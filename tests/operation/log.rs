@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use ringd_testkit::{Instance, PATIENCE, StopOnDrop, form_head, scratch, wait_until};
 
-use crate::{SIGTERM, add_learner, stop};
+use super::common::{SIGTERM, add_learner, stop};
 
 const SIGHUP: i32 = 1;
 const SIGCONT: i32 = 18;

@@ -1,14 +1,15 @@
 //! Flags, variables, configuration files and `--check-config`, compared with a real etcd where one is installed.
 
-use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::Command;
 
 use ringd::config::flags::{self, FLAGS, FlagGroup, FlagKind, FlagStatus, IGNORED};
 use ringd_testkit::authority::CertificateFiles;
-use ringd_testkit::{Instance, Server, etcd_program, free_port, scratch, wait_for, without_settings};
+use ringd_testkit::{Instance, Server, free_port, scratch, without_settings};
 use serde_json::json;
+
+use super::starts::{check_unusual_settings, etcd_flags, ringd, run};
 
 /// The flags in the output of `etcd --help` of version 3.4.23, with their defaults.
 const ETCD_FLAGS: &str = include_str!("etcd-flags.txt");
@@ -24,35 +25,6 @@ const DIFFERENT_DEFAULTS: &[(&str, &str)] = &[
     ("max-concurrent-streams", "the same default, written as a number"),
     ("experimental-corrupt-check-time", "members compare their states by default"),
 ];
-
-/// The exit code and output of a program.
-pub struct RunResult {
-    pub code: Option<i32>,
-    pub out: String,
-    pub err: String,
-}
-
-/// Runs a program in `dir` with these variables, and without other variables of etcd.
-fn run(program: &str, dir: &Path, args: &[&str], variables: &[(&str, &str)]) -> RunResult {
-    let mut command = without_settings(Command::new(program));
-    let output =
-        command.args(args).envs(variables.iter().copied()).current_dir(dir).output().expect("the program starts");
-    let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
-    RunResult { code: output.status.code(), out: text(output.stdout), err: text(output.stderr) }
-}
-
-pub fn ringd(dir: &Path, args: &[&str], variables: &[(&str, &str)]) -> RunResult {
-    run(env!("CARGO_BIN_EXE_ringd"), dir, args, variables)
-}
-
-/// The name and default of each flag in the output of `etcd --help`.
-fn etcd_flags(list: &str) -> BTreeMap<&str, &str> {
-    let lines = list.lines().map(str::trim).filter_map(|line| line.strip_prefix("--"));
-    lines
-        .map(|line| line.split_once(' ').unwrap_or((line, "")))
-        .map(|(name, value)| (name, value.trim_matches('\'')))
-        .collect()
-}
 
 #[test]
 fn every_flag_of_etcd_is_supported_or_has_a_reason() {
@@ -73,63 +45,6 @@ fn every_flag_of_etcd_is_supported_or_has_a_reason() {
         ["enable-grpc-gateway", "unsafe-no-fsync", "experimental-enable-lease-checkpoint-persist", "config-file"]
     {
         assert!(flags::find(name).is_some(), "{name}");
-    }
-}
-
-#[test]
-fn the_list_of_flags_is_that_of_etcd() {
-    let help = run(etcd_program().to_str().expect("UTF-8"), scratch().path(), &["--help"], &[]);
-    assert_eq!(etcd_flags(&(help.out + &help.err)), etcd_flags(ETCD_FLAGS), "tests/operation/etcd-flags.txt");
-}
-
-/// The error message, without the prefix of log lines, and with the name of the program replaced.
-fn error_message(result: &RunResult) -> String {
-    let all = format!("{}\n{}", result.err, result.out);
-    let lines = || all.lines().filter(|line| !line.is_empty() && !line.starts_with("[WARNING]"));
-    let line = lines().find(|line| line.contains(" E | ") || line.contains(" C | ")).or_else(|| lines().next());
-    let line = line.unwrap_or_default();
-    let text = line.split_once(" | ").and_then(|(_, rest)| rest.split_once(": ")).map_or(line, |(_, text)| text);
-    text.replace("etcd --help", "ringd --help")
-}
-
-#[test]
-fn invalid_settings_get_the_errors_of_etcd() {
-    let scratch = scratch();
-    std::fs::write(scratch.path().join("slow.yml"), "heartbeat-interval: 500\n").expect("a file");
-    let none: &[(&str, &str)] = &[];
-    for (args, variables) in [
-        (&["--nope"][..], none),
-        (&["--name"], none),
-        (&["---name=x"], none),
-        (&["extra"], none),
-        (&["--heartbeat-interval", "abc"], none),
-        (&["--enable-v2=maybe"], none),
-        (&["--proxy", "foo"], none),
-        (&["--discovery-fallback", "foo"], none),
-        (&["--initial-cluster-state", "foo"], none),
-        (&["--listen-metrics-urls", "foo"], none),
-        (&["--cors", "foo"], none),
-        (&["--election-timeout", "400"], none),
-        (&["--election-timeout", "60000"], none),
-        (&["--heartbeat-interval", "0"], none),
-        (&["--listen-client-urls", "http://127.0.0.1:1"], none),
-        (&["--listen-peer-urls", "http://foo.bar:1"], none),
-        (&["--initial-advertise-peer-urls", "http://:1"], none),
-        (&["--initial-cluster", "a=http://127.0.0.1:1", "--discovery", "http://127.0.0.1:1/t"], none),
-        (&["--discovery-srv", "example.org", "--discovery", "http://127.0.0.1:1/t"], none),
-        (&["--logger", "zap", "--log-outputs", "default,stdout"], none),
-        (&["--quota-backend-bytes", "many"], none),
-        (&["--snapshot", "5"], none),
-        (&["--config-file", "missing.yml"], none),
-        (&["--config-file", "slow.yml"], none),
-        (&["--name", "x", "--config-file", "slow.yml"], &[("ETCD_NAME", "y")]),
-        (&[], &[("ETCD_CONFIG_FILE", "missing.yml"), ("ETCD_HEARTBEAT_INTERVAL", "abc")]),
-        (&["--name", "x"], &[("ETCD_NAME", "y")]),
-        (&[], &[("ETCD_HEARTBEAT_INTERVAL", "abc")]),
-    ] {
-        let (ours, theirs) = (ringd(scratch.path(), args, variables), run("etcd", scratch.path(), args, variables));
-        assert_eq!(error_message(&ours), error_message(&theirs), "{args:?} {variables:?}");
-        assert_eq!(ours.code, theirs.code, "{args:?} {variables:?}");
     }
 }
 
@@ -302,75 +217,6 @@ fn manual_pages_and_completions_list_all_flags() {
     assert_eq!(ringd(scratch.path(), &["--completion", "csh"], &[]).code, Some(2));
 }
 
-/// The name that the settings of the following tests give to the member.
-const NAME: &str = "odd";
-
-/// Checks that a server starts with unusual settings and has the name [`NAME`]. `configure`
-/// sets flags or variables of the command. The data directory and the URLs are flags, unless `configure` returns a
-/// function, which receives them as lines of YAML and returns a configuration file.
-fn check_start(program: &Path, configure: impl Fn(&mut Command, &Path) -> Option<fn(&str) -> String>) {
-    let scratch = scratch();
-    let (client, peer) = (free_port(), free_port());
-    let lines = [
-        ("data-dir", scratch.path().join("data").display().to_string()),
-        ("listen-client-urls", format!("http://127.0.0.1:{client}")),
-        ("advertise-client-urls", format!("http://127.0.0.1:{client}")),
-        ("listen-peer-urls", format!("http://127.0.0.1:{peer}")),
-        ("enable-v2", "true".to_owned()),
-    ];
-    let mut command = without_settings(Command::new(program));
-    if let Some(file) = configure(&mut command, scratch.path()) {
-        let lines: String = lines.iter().map(|(key, value)| format!("{key}: {value}\n")).collect();
-        let path = scratch.path().join("odd.yml");
-        std::fs::write(&path, file(&lines)).expect("a file");
-        command.arg("--config-file").arg(path);
-    } else {
-        command.args(lines.iter().map(|(key, value)| format!("--{key}={value}")));
-    }
-    let server = Server::spawn(command);
-    let members = wait_for(&format!("{} to serve", program.display()), || {
-        assert!(!server.has_exited(), "{}: {}", program.display(), server.stderr());
-        let response = ringd_testkit::Client::open(client).ok()?.try_request("GET", "/v2/members", "").ok()?;
-        (response.status == 200).then(|| response.json())
-    });
-    assert_eq!(members["members"][0]["name"], NAME, "{}", program.display());
-}
-
-fn start_with_undocumented_flags(program: &Path) {
-    check_start(program, |command, _| {
-        command.args(IGNORED.iter().map(|name| format!("--{name}=1")));
-        command.args(["--log-output=stderr", "--quota-backend-bytes=-1", "--unsafe-no-fsync", "--metrics=x", "--name"]);
-        command.arg(NAME);
-        None
-    });
-}
-
-fn start_with_repeated_keys_and_several_documents(program: &Path) {
-    check_start(program, |_, _| {
-        Some(|lines| {
-            format!(
-                "name: a\nheartbeat-interval: x\nname: {NAME}\n{lines}heartbeat-interval: 50\n---\nname: b\n[ : ]]\n"
-            )
-        })
-    });
-}
-
-fn start_with_the_default_cluster_and_no_advertised_urls(program: &Path) {
-    check_start(program, |_, _| {
-        Some(|lines| {
-            let lines: Vec<&str> = lines.lines().filter(|line| !line.starts_with("advertise")).collect();
-            format!("name: {NAME}\ninitial-cluster: default=http://localhost:2380\n{}\n", lines.join("\n"))
-        })
-    });
-}
-
-fn start_with_a_large_request_limit_and_unused_tls_files(program: &Path) {
-    check_start(program, |command, _| {
-        command.args(["--name", NAME, "--max-request-bytes=104857600", "--cert-file=none.crt", "--key-file=none.key"]);
-        None
-    });
-}
-
 #[test]
 fn under_the_name_etcd_the_version_begins_with_the_line_of_etcd() {
     let scratch = scratch();
@@ -381,16 +227,6 @@ fn under_the_name_etcd_the_version_begins_with_the_line_of_etcd() {
     assert!(own.starts_with("ringd Version: "), "{own}");
     let linked = run(link.to_str().expect("UTF-8"), scratch.path(), &["--version"], &[]).out;
     assert_eq!(linked, format!("etcd Version: {}\n{own}", ringd::config::ETCD_LEVEL));
-}
-
-/// systemd doesn't support comments after values: it reads `ETCD_INITIAL_CLUSTER_TOKEN=a # b` as `a # b`, and
-/// `ETCD_WAL_DIR="x" # c` as `x# c`.
-fn start_with_comments_and_empty_variables(program: &Path) {
-    check_start(program, |command, scratch| {
-        command.envs([("ETCD_NAME", NAME), ("ETCD_INITIAL_CLUSTER_TOKEN", "a # b"), ("ETCD_CORS", "")]);
-        command.env("ETCD_WAL_DIR", scratch.join("x# c")).env("ETCD_SNAPSHOT", "1");
-        None
-    });
 }
 
 /// The name, the value and the key in a configuration file of each flag in [`LATER_FLAGS`] that has a value.
@@ -464,21 +300,7 @@ fn all_settings_of_later_versions_of_etcd_start_ringd() {
     }
 }
 
-/// Starts ringd or etcd with each kind of unusual settings.
-fn check_unusual_settings(program: &Path) {
-    start_with_undocumented_flags(program);
-    start_with_repeated_keys_and_several_documents(program);
-    start_with_the_default_cluster_and_no_advertised_urls(program);
-    start_with_a_large_request_limit_and_unused_tls_files(program);
-    start_with_comments_and_empty_variables(program);
-}
-
 #[test]
 fn unusual_settings_are_accepted() {
     check_unusual_settings(&ringd_testkit::ringd_program());
-}
-
-#[test]
-fn etcd_accepts_the_same_unusual_settings() {
-    check_unusual_settings(&etcd_program());
 }

@@ -1,12 +1,11 @@
-//! Notifications to systemd, and a start with the restricted `/proc` of the systemd unit.
+//! Notifications to systemd.
 
 use std::os::unix::net::UnixDatagram;
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use ringd_testkit::{Instance, PATIENCE, Server, free_port, scratch};
 
-use crate::{SIGTERM, samples};
+use super::common::SIGTERM;
 
 const SIGCONT: i32 = 18;
 const SIGSTOP: i32 = 19;
@@ -75,29 +74,4 @@ fn a_member_without_its_cluster_is_not_reported_as_ready() {
     let before = receive_until(&socket, "STATUS=waiting for the cluster");
     assert!(!before.iter().any(|message| message.contains("READY=1")), "{before:?}");
     drop(server);
-}
-
-/// Mounts `/proc` as systemd does for `ProtectProc=invisible` and `ProcSubset=pid`.
-const MOUNT_PROC: &str = "mount -t proc -o subset=pid,hidepid=invisible proc /proc && exec \"$0\" \"$@\"";
-
-#[test]
-fn the_server_needs_only_its_own_process_in_proc() {
-    let confined = |command: &Command| {
-        let mut confined = Command::new("unshare");
-        confined.args(["--mount", "sh", "-c", MOUNT_PROC]).arg(command.get_program()).args(command.get_args());
-        confined
-    };
-    let mut check = Command::new(env!("CARGO_BIN_EXE_ringd"));
-    check.args(["--check-config", "--data-dir", "none"]);
-    let output = |mut command: Command| {
-        let checked = command.env("RINGD_DEFAULT_HOST", "0.0.0.0").output().expect("ringd starts");
-        String::from_utf8_lossy(&checked.stdout).into_owned()
-    };
-    assert_eq!(output(confined(&check)), output(check), "with the address of this machine");
-    let instance = Instance::new();
-    let server = instance.started(Server::spawn(confined(&instance.command())));
-    let samples = samples(&instance);
-    for name in ["process_resident_memory_bytes", "process_open_fds"] {
-        assert!(samples[name] > 0.0, "{name}: {}", server.stderr());
-    }
 }

@@ -10,8 +10,8 @@ use ringd_testkit::grpc::GrpcStatus;
 use ringd_testkit::v3::{put_request, watch_request};
 use ringd_testkit::{Client, wait_for, wait_until};
 
-use crate::replacement::Program::Ringd;
-use crate::replacement::{Replacement, Stage};
+use super::replacement::Program::Ringd;
+use super::replacement::{Replacement, Stage};
 
 const FLAGS: [&str; 3] = ["--strict-reconfig-check=false", "--election-timeout=1000", "--auth-token-ttl=9000"];
 

@@ -6,8 +6,8 @@ use ringd_messages::{AlarmAction, AlarmRequest, AlarmType};
 use ringd_testkit::v3::put_request;
 use ringd_testkit::{build_program, wait_until};
 
-use crate::replacement::Program::Ringd;
-use crate::replacement::{Replacement, Stage};
+use super::replacement::Program::Ringd;
+use super::replacement::{Replacement, Stage};
 
 #[test]
 fn a_backup_has_the_keys_and_the_protection_of_its_source() {

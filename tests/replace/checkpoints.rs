@@ -6,8 +6,8 @@ use ringd_messages::*;
 use ringd_testkit::v3::{delete_request, put_request, range_request, revision};
 use ringd_testkit::{wait_for, wait_until};
 
-use crate::replacement::Program::{Etcd, Ringd};
-use crate::replacement::{Replacement, Stage};
+use super::replacement::Program::{Etcd, Ringd};
+use super::replacement::{Replacement, Stage};
 
 const SAVED: &str = "saved a checkpoint for etcd at index ";
 /// The member that runs both programs.

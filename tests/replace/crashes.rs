@@ -10,9 +10,9 @@ use ringd_testkit::disk::{TestDisk, lock};
 use ringd_testkit::v3::{FailoverClient, put_request, range_request};
 use ringd_testkit::{StopOnDrop, wait_until};
 
-use crate::checker::workload::Random;
-use crate::replacement::Program::{self, Etcd, Ringd};
-use crate::replacement::{Replacement, Stage};
+use super::replacement::Program::{self, Etcd, Ringd};
+use super::replacement::{Replacement, Stage};
+use crate::cluster::revisions::workload::Random;
 
 const VICTIM: usize = 0;
 const LAST_ETCD: usize = 2;

@@ -1,7 +1,7 @@
 //! Members without data that join an etcd cluster.
 
-use crate::replacement::Program::{Etcd, Ringd};
-use crate::replacement::{Replacement, Stage};
+use super::replacement::Program::{Etcd, Ringd};
+use super::replacement::{Replacement, Stage};
 
 #[test]
 fn an_added_member_follows_etcd_and_has_a_way_back() {

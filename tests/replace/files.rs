@@ -13,8 +13,8 @@ use ringd_storage::snapshot::parse_snapshot_name;
 use ringd_testkit::v3::put_request;
 use ringd_testkit::wait_until;
 
-use crate::replacement::Program::{Etcd, Ringd};
-use crate::replacement::{Replacement, Stage};
+use super::replacement::Program::{Etcd, Ringd};
+use super::replacement::{Replacement, Stage};
 
 /// A process with a mount namespace of its own. Its mounts end with the test, even if that is killed.
 struct Mounts {

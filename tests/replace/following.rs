@@ -1,10 +1,11 @@
 //! Replaces three members while clients write, read, watch, take a lock and renew a lease.
 //!
-//! The [checker](crate::checker) verifies the recorded clients. The other clients check their own results, use keys below
+//! The [checker](crate::cluster::revisions) verifies the recorded clients. The other clients check their own results, use keys below
 //! [`UNRECORDED`] and leases from [`RENEWED_LEASE`] on, and move to the next member with each call.
 
 use std::ops::Range;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering::SeqCst};
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize};
 use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
@@ -18,23 +19,22 @@ use ringd_testkit::grpc::GrpcStatus;
 use ringd_testkit::v3::{ApiRequest, FailoverClient, put_request, watch_request};
 use ringd_testkit::{StopOnDrop, wait_until};
 
-use crate::checker::check::check;
-use crate::checker::clients::Clients;
-use crate::checker::entries::write_of;
-use crate::checker::history::{Call, History, Request};
-use crate::checker::logs::{KeptLog, Log};
-use crate::checker::model::Write;
-use crate::checker::watchers::run_long_watch;
-use crate::checker::workload::{ALL_KEYS, Random, Workload};
-use crate::replacement::Program::{self, Etcd, Ringd};
-use crate::replacement::{Replacement, Stage, call_at};
+use super::replacement::Program::{self, Etcd, Ringd};
+use super::replacement::{Replacement, Stage, call_at};
+use crate::cluster::revisions::check::check;
+use crate::cluster::revisions::clients::Clients;
+use crate::cluster::revisions::entries::write_of;
+use crate::cluster::revisions::history::{Call, History, Request};
+use crate::cluster::revisions::logs::{KeptLog, Log};
+use crate::cluster::revisions::model::Write;
+use crate::cluster::revisions::watchers::run_long_watch;
+use crate::cluster::revisions::workload::{ALL_KEYS, Random, Workload};
 
 const MEMBERS: [usize; 3] = [0, 1, 2];
 /// The first member goes back once.
 const STEPS: [(usize, Program); 5] = [(0, Ringd), (0, Etcd), (0, Ringd), (1, Ringd), (2, Ringd)];
 const RECORDED_CLIENTS: u64 = 4;
 const WRITES_PER_STEP: u64 = 40;
-
 const UNRECORDED: &str = "unrecorded/";
 const COUNTER: &str = "unrecorded/counter";
 const LOCK: &str = "unrecorded/lock";

@@ -6,8 +6,8 @@ use ringd_messages::{LeaseGrantRequest, LeaseKeepAliveRequest, LeaseTimeToLiveRe
 use ringd_testkit::v3::put_request;
 use ringd_testkit::wait_until;
 
-use crate::replacement::Program::Ringd;
-use crate::replacement::{Replacement, Stage};
+use super::replacement::Program::Ringd;
+use super::replacement::{Replacement, Stage};
 
 /// Longer than any run of the test.
 const TTL: i64 = 3600;

@@ -6,8 +6,8 @@ use ringd_messages::MemberRemoveRequest;
 use ringd_testkit::v3::put_request;
 use ringd_testkit::{Client, HttpResponse, PATIENCE, wait_until};
 
-use crate::replacement::Program::{Etcd, Ringd};
-use crate::replacement::{Replacement, Stage};
+use super::replacement::Program::{Etcd, Ringd};
+use super::replacement::{Replacement, Stage};
 
 /// etcd keeps 5,000 entries before its last snapshot for slow followers.
 const ENTRIES_FOR_A_SNAPSHOT: usize = 5600;

@@ -3,9 +3,9 @@
 use ringd_messages::*;
 use ringd_testkit::{Client, HttpResponse, PATIENCE, wait_for, wait_until};
 
-use crate::replacement::Program::Ringd;
-use crate::replacement::{Replacement, Stage};
-use crate::single::single_etcd;
+use super::replacement::Program::Ringd;
+use super::replacement::{Replacement, Stage};
+use super::single::single_etcd;
 
 /// Adds root and a user who may read `secret`, with their names as passwords.
 fn enable_auth(cluster: &mut Replacement) {

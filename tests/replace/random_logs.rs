@@ -12,8 +12,8 @@ use ringd_testkit::v3::{delete_request, put_request, range_request, txn_request}
 use ringd_testkit::{PATIENCE, wait_until};
 use serde_json::Value;
 
-use crate::replacement::Program::Ringd;
-use crate::replacement::{Replacement, Stage};
+use super::replacement::Program::Ringd;
+use super::replacement::{Replacement, Stage};
 
 const ETCD: usize = 0;
 const RINGD: usize = 1;

@@ -13,8 +13,8 @@ use ringd_testkit::disk::text;
 use ringd_testkit::v3::{delete_request, put_request, range_request};
 use ringd_testkit::wait_until;
 
-use crate::replacement::Program::{Etcd, Ringd};
-use crate::replacement::{Replacement, Stage};
+use super::replacement::Program::{Etcd, Ringd};
+use super::replacement::{Replacement, Stage};
 
 const LEASE: i64 = 77;
 

@@ -1,14 +1,10 @@
 //! The log, the metrics, `endpoint status` and the console show the stage, and whether the way back is open.
 
-#[path = "../console/browser.rs"]
-#[expect(dead_code, reason = "only the tests of `console` operate the page")]
-mod browser;
-
-use browser::Browser;
 use ringd_testkit::{wait_for, wait_until};
 
-use crate::replacement::Program::Ringd;
-use crate::replacement::{Replacement, Stage};
+use super::replacement::Program::Ringd;
+use super::replacement::{Replacement, Stage};
+use crate::console::browser::Browser;
 
 fn endpoint_status(cluster: &Replacement, member: usize) -> String {
     let output = cluster.ctl(member, &["endpoint", "status"]);

@@ -3,8 +3,8 @@
 use ringd_messages::*;
 use ringd_testkit::wait_until;
 
-use crate::replacement::Program::{Etcd, Ringd};
-use crate::replacement::{Replacement, Stage};
+use super::replacement::Program::{Etcd, Ringd};
+use super::replacement::{Replacement, Stage};
 
 fn wait_for_etcd_leader(cluster: &Replacement) {
     wait_until("etcd to lead", || cluster.members[cluster.claimed_leader()].program == Etcd);

@@ -8,7 +8,7 @@ use ringd_client::GetOptions;
 use ringd_testkit::authority::CertificateFiles;
 use ringd_testkit::free_port;
 
-use crate::{client, mutual_flags, start_member, tls};
+use super::common::{client, mutual_flags, start_member, tls};
 
 /// GHSA-3wh4-j44w-pg92
 #[test]

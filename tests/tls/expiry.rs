@@ -3,7 +3,7 @@
 use ringd_testkit::authority::{CertificateFiles, CertificateOptions};
 use ringd_testkit::{Instance, metric, wait_until};
 
-use crate::{mutual_flags, start_member};
+use super::common::{mutual_flags, start_member};
 
 /// 2001-01-01, the end of expired certificates.
 const EXPIRED: f64 = 978_307_200.0;

@@ -3,26 +3,20 @@
 use std::path::Path;
 use std::process::Command;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use ringd_client::{GetOptions, SetOptions};
 use ringd_testkit::authority::CertificateFiles;
-use ringd_testkit::openssl::{HOLDER, KINDS, LOCAL, Openssl, Recipe};
-use ringd_testkit::{free_port, wait_until};
+use ringd_testkit::openssl::{HOLDER, IS_AUTHORITY, KINDS, LOCAL, Openssl, Recipe};
+use ringd_testkit::{Instance, Server, free_port, wait_until};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 
-use crate::raw::{client_config, connect};
-use crate::refusals::MutualTlsMember;
-use crate::{certificate_flags, client, client_of, start_member, tls};
-
-/// The files of [`CertificateFiles::new`], and certificates of all [`KINDS`]. `ca.crt` also has the certificates that
-/// are needed to trust all kinds.
-pub fn all_kinds() -> CertificateFiles {
-    let files = CertificateFiles::new();
-    Openssl(&files.path("")).make_all_kinds();
-    let trusted = ["ca.crt", "all.crt"].map(|name| std::fs::read_to_string(files.path(name)).expect("certificates"));
-    std::fs::write(files.path("ca.crt"), trusted.concat()).expect("a scratch file");
-    files
-}
+use super::common::{
+    MutualTlsMember, all_kinds, can_write, certificate_flags, client, client_of, mutual_flags, proxy_flags,
+    start_backend, start_cluster, start_member, tls,
+};
+use super::raw::{client_config, connect, start_connect_proxy};
 
 fn check_that_all_kinds_are_accepted_until_they_are_revoked(program: Option<&Path>) {
     let files = all_kinds();
@@ -97,4 +91,61 @@ fn only_some_clients_accept_a_host_name_in_the_common_name() {
     let error = client_of(&url, tls(&files, None, "ca.crt")).get("/", GetOptions::default()).expect_err("no host name");
     let expected = "x509: certificate relies on legacy Common Name field, use SANs instead";
     assert!(error.to_string().contains(expected), "{error}");
+}
+
+#[test]
+fn members_with_certificates_of_several_kinds_form_a_cluster() {
+    let files = all_kinds();
+    for instance in &start_cluster(|i| mutual_flags(&files, "peer-", ["self-signed", "authority", "p521"][i])).nodes {
+        wait_until("a write", || can_write(instance));
+    }
+}
+
+#[test]
+fn proxies_without_a_client_certificate_use_their_peer_certificate() {
+    let files = all_kinds();
+    let backend = start_backend(&files);
+    let start_proxy = |certificate: &str| {
+        let mut instance = Instance::new();
+        instance.flags = [proxy_flags(&backend), mutual_flags(&files, "peer-", certificate)].concat();
+        (instance.spawn(), instance)
+    };
+    let (proxy, instance) = start_proxy("version-1");
+    instance.wait_until_served(&proxy);
+    assert_eq!(instance.request("PUT", "/v2/keys/b", "value=1").status, 201);
+    let (proxy, _instance) = start_proxy("foreign");
+    proxy.wait_for_log("could not get cluster response from https://");
+    proxy.wait_for_log("remote error: tls: bad certificate");
+}
+
+#[test]
+fn members_find_each_other_with_a_discovery_service_that_uses_https() {
+    let files = CertificateFiles::new();
+    let self_signed = Recipe { extensions: &[LOCAL, IS_AUTHORITY], issuer: None, ..HOLDER };
+    Openssl(&files.path("")).make("service", &self_signed);
+    let service = start_member(certificate_flags(&files, "", "service"));
+    let proxy_flag = format!("--discovery-proxy=http://127.0.0.1:{}", start_connect_proxy());
+    for (token, flags) in [("direct", vec![]), ("proxy", vec![proxy_flag])] {
+        let path = format!("/v2/keys/_etcd/registry/{token}");
+        assert_eq!(service.instance.request("PUT", &format!("{path}/_config/size"), "value=1").status, 201);
+        let instance = Instance::new();
+        let mut command = instance.command_of(env!("CARGO_BIN_EXE_ringd").as_ref());
+        command.arg(format!("--discovery=https://127.0.0.1:{}{path}", service.https_port)).args(flags);
+        // This file replaces the trusted authorities of the system.
+        command.env("SSL_CERT_FILE", files.path("service.crt"));
+        let server = Server::spawn(command);
+        instance.wait_until_served(&server);
+        server.wait_for_log("discovery: found self ");
+    }
+    let cacert = format!("--discovery-cacert={}", files.text("service.crt"));
+    for (token, flag) in [("trusted", cacert.as_str()), ("any", "--discovery-insecure-skip-tls-verify")] {
+        let key = STANDARD.encode(format!("/_etcd/registry/{token}/_config/size"));
+        let put = format!(r#"{{"key":"{key}","value":"{}"}}"#, STANDARD.encode("1"));
+        assert_eq!(service.instance.connect().post_json("/v3/kv/put", &put).expect("a response").status, 200);
+        let endpoints = format!("--discovery-endpoints=127.0.0.1:{}", service.https_port);
+        let instance = Instance::new();
+        let server = instance.ringd(&[&endpoints, &format!("--discovery-token={token}"), flag]);
+        instance.wait_until_served(&server);
+        server.wait_for_log("discovery: 1 of 1 members have registered");
+    }
 }

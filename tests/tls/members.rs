@@ -1,46 +1,16 @@
 //! Members that connect to each other with TLS.
 
-use std::time::Duration;
-
 use ringd_testkit::authority::CertificateFiles;
 use ringd_testkit::cluster::Cluster;
-use ringd_testkit::{Instance, snapshots_beyond, wait_until};
+use ringd_testkit::{snapshots_beyond, wait_until};
 
-use crate::kinds::all_kinds;
-use crate::{mutual_flags, use_https_for_peers};
-
-/// Starts three members with HTTPS peer URLs, without waiting. `flags` returns the flags for the member with the given number.
-pub fn start_cluster(flags: impl Fn(usize) -> Vec<String>) -> Cluster {
-    let mut cluster = Cluster::new(3, &[]);
-    for (member, node) in cluster.nodes.iter_mut().enumerate() {
-        node.flags = flags(member);
-        use_https_for_peers(node);
-    }
-    (0..3).for_each(|member| cluster.spawn(member, &cluster.initial(&[0, 1, 2]), &[]));
-    cluster
-}
-
-/// Whether a member accepts a write. A member that the others refuse doesn't respond.
-pub fn can_write(instance: &Instance) -> bool {
-    let address = ([127, 0, 0, 1], instance.client_port).into();
-    let client = ringd_testkit::Client::connect(address, Duration::from_secs(3));
-    let response = client.and_then(|mut client| client.try_request("PUT", "/v2/keys/a", "value=1"));
-    response.is_ok_and(|response| matches!(response.status, 200 | 201))
-}
+use super::common::{can_write, mutual_flags, start_cluster, use_https_for_peers};
 
 #[test]
 fn members_with_valid_certificates_form_a_cluster() {
     let files = CertificateFiles::new();
     let flags = [mutual_flags(&files, "peer-", "good"), vec!["--peer-cert-allowed-cn=ringd".to_owned()]].concat();
     for instance in &start_cluster(|_| flags.clone()).nodes {
-        wait_until("a write", || can_write(instance));
-    }
-}
-
-#[test]
-fn members_with_certificates_of_several_kinds_form_a_cluster() {
-    let files = all_kinds();
-    for instance in &start_cluster(|i| mutual_flags(&files, "peer-", ["self-signed", "authority", "p521"][i])).nodes {
         wait_until("a write", || can_write(instance));
     }
 }

@@ -7,8 +7,7 @@ use ringd_testkit::authority::{CertificateFiles, CertificateOptions};
 use ringd_testkit::cluster::Cluster;
 use ringd_testkit::{Instance, Server, build_program, free_port, wait_for, wait_until, without_settings};
 
-use crate::members::can_write;
-use crate::mutual_flags;
+use super::common::{can_write, mutual_flags};
 
 const HOSTS: &str = "127.0.0.1 localhost a a.etcd b b.etcd\n127.0.0.2 elsewhere\n::1 both\n127.0.0.1 both\n";
 const MOUNT: &str = r#"mount --bind "$0" /etc/hosts && mount --bind "$1" /etc/nsswitch.conf && shift && exec "$@""#;

@@ -5,36 +5,16 @@ use std::net::TcpListener;
 use std::process::Command;
 use std::sync::Arc;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use ringd::wire::http2::connection::{Http2Connection, Http2Event};
 use ringd::wire::http2::field::HeaderField;
 use ringd_client::{GetOptions, SetOptions};
 use ringd_testkit::authority::{CertificateFiles, CertificateOptions, TestAuthority};
 use ringd_testkit::grpc::GrpcClient;
-use ringd_testkit::openssl::{HOLDER, IS_AUTHORITY, LOCAL, Openssl, Recipe};
 use ringd_testkit::{Instance, Server, free_port, wait_for, wait_until};
 use rustls::{ServerConnection, StreamOwned};
 
-use crate::kinds::all_kinds;
-use crate::raw::{READ_TIMEOUT, client_config, connect, server_config, start_connect_proxy};
-use crate::{
-    TlsMember, certificate_flags, client, https_peer_url, mutual_flags, start_member, tls, tls_instance,
-    use_https_for_peers,
-};
-
-/// Starts a member that requires certificates on its HTTPS ports, and advertises only the HTTPS URL to clients.
-fn start_backend(files: &CertificateFiles) -> TlsMember {
-    let flags = [mutual_flags(files, "", "good"), mutual_flags(files, "peer-", "good")].concat();
-    let (mut instance, https_port) = tls_instance(flags);
-    instance.flags.push(format!("--advertise-client-urls=https://127.0.0.1:{https_port}"));
-    use_https_for_peers(&mut instance);
-    TlsMember { server: instance.start(), instance, https_port }
-}
-
-fn proxy_flags(backend: &TlsMember) -> Vec<String> {
-    vec!["--proxy=on".to_owned(), format!("--initial-cluster=default={}", https_peer_url(&backend.instance))]
-}
+use super::common::{certificate_flags, client, mutual_flags, proxy_flags, start_backend, tls, tls_instance};
+use super::raw::{READ_TIMEOUT, client_config, connect, server_config};
 
 #[test]
 fn proxies_use_tls_with_clients_and_members() {
@@ -94,23 +74,6 @@ fn the_certificate_of_a_proxy_opens_nothing_of_the_v3_api() {
         assert!(matches!(response.status, 400 | 401), "{path}: {} {}", response.status, response.text());
     }
     assert_eq!(proxy.request("DELETE", "/v2/members/1", "").status, 401);
-}
-
-#[test]
-fn proxies_without_a_client_certificate_use_their_peer_certificate() {
-    let files = all_kinds();
-    let backend = start_backend(&files);
-    let start_proxy = |certificate: &str| {
-        let mut instance = Instance::new();
-        instance.flags = [proxy_flags(&backend), mutual_flags(&files, "peer-", certificate)].concat();
-        (instance.spawn(), instance)
-    };
-    let (proxy, instance) = start_proxy("version-1");
-    instance.wait_until_served(&proxy);
-    assert_eq!(instance.request("PUT", "/v2/keys/b", "value=1").status, 201);
-    let (proxy, _instance) = start_proxy("foreign");
-    proxy.wait_for_log("could not get cluster response from https://");
-    proxy.wait_for_log("remote error: tls: bad certificate");
 }
 
 /// Starts `ringd grpc-proxy` with the certificate `name` for connections to members.
@@ -194,36 +157,4 @@ fn calls_of_grpc_proxies_have_the_scheme_of_the_connection() {
         }
     }
     assert_eq!(http.head().get(HeaderField::Scheme), Some(&b"https"[..]));
-}
-
-#[test]
-fn members_find_each_other_with_a_discovery_service_that_uses_https() {
-    let files = CertificateFiles::new();
-    let self_signed = Recipe { extensions: &[LOCAL, IS_AUTHORITY], issuer: None, ..HOLDER };
-    Openssl(&files.path("")).make("service", &self_signed);
-    let service = start_member(certificate_flags(&files, "", "service"));
-    let proxy_flag = format!("--discovery-proxy=http://127.0.0.1:{}", start_connect_proxy());
-    for (token, flags) in [("direct", vec![]), ("proxy", vec![proxy_flag])] {
-        let path = format!("/v2/keys/_etcd/registry/{token}");
-        assert_eq!(service.instance.request("PUT", &format!("{path}/_config/size"), "value=1").status, 201);
-        let instance = Instance::new();
-        let mut command = instance.command_of(env!("CARGO_BIN_EXE_ringd").as_ref());
-        command.arg(format!("--discovery=https://127.0.0.1:{}{path}", service.https_port)).args(flags);
-        // This file replaces the trusted authorities of the system.
-        command.env("SSL_CERT_FILE", files.path("service.crt"));
-        let server = Server::spawn(command);
-        instance.wait_until_served(&server);
-        server.wait_for_log("discovery: found self ");
-    }
-    let cacert = format!("--discovery-cacert={}", files.text("service.crt"));
-    for (token, flag) in [("trusted", cacert.as_str()), ("any", "--discovery-insecure-skip-tls-verify")] {
-        let key = STANDARD.encode(format!("/_etcd/registry/{token}/_config/size"));
-        let put = format!(r#"{{"key":"{key}","value":"{}"}}"#, STANDARD.encode("1"));
-        assert_eq!(service.instance.connect().post_json("/v3/kv/put", &put).expect("a response").status, 200);
-        let endpoints = format!("--discovery-endpoints=127.0.0.1:{}", service.https_port);
-        let instance = Instance::new();
-        let server = instance.ringd(&[&endpoints, &format!("--discovery-token={token}"), flag]);
-        instance.wait_until_served(&server);
-        server.wait_for_log("discovery: 1 of 1 members have registered");
-    }
 }

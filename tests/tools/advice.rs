@@ -15,7 +15,7 @@ use ringd_testkit::{
     without_ring_advice,
 };
 
-use crate::{PATIENT_RINGCTL, RINGCTL, RINGWAL, all_text};
+use super::common::{PATIENT_RINGCTL, RINGCTL, RINGWAL, all_text};
 
 /// A working directory for shell commands that use ringd, ringctl and ringwal.
 pub struct Shell {
@@ -328,7 +328,7 @@ fn read_log_of_running_member() {
         for command in ["dump", "verify", "stat"] {
             let before = written.load(Ordering::Relaxed);
             let output = shell.run(&format!("ringwal {command} '{}' >out", instance.data_dir.display()), "");
-            let text = crate::read(&shell.dir.path().join("out"));
+            let text = super::common::read(&shell.dir.path().join("out"));
             let end = text.lines().rev().take(5).collect::<Vec<_>>().join("\n");
             wait_until("a write", || written.load(Ordering::Relaxed) > before);
             assert!(output.status.success(), "{command}: {}{end}", all_text(&output));

@@ -1,45 +1,14 @@
 //! The choice of the API by `ringctl`, and its hints about the other API.
 
-use std::process::Command;
+use ringd_testkit::build_program;
 
-use ringd_testkit::{Instance, Server, build_program, without_settings};
-
-use crate::ringctl::at_terminal;
-use crate::{RINGCTL, ToolTest, all_text, text};
-use ringd_testkit::etcd_program;
-
-const V2: &[(&str, &str)] = &[("ETCDCTL_API", "2")];
-const V3: &[(&str, &str)] = &[("ETCDCTL_API", "3")];
-const ROOT: &[(&str, &str)] = &[("ETCDCTL_USER", "root:pw")];
-/// The usual commands that enable authentication.
-const RECIPE: [&str; 4] = ["user add root:pw", "role add root", "user grant-role root root", "auth enable"];
-
-/// Time limits for a busy machine. Only commands of the v3 API use them.
-const LIMITS: [(&str, &str); 2] = [("ETCDCTL_COMMAND_TIMEOUT", "60s"), ("ETCDCTL_DIAL_TIMEOUT", "60s")];
+use super::common::{RINGCTL, ToolTest, all_text, text};
+use super::ringctl::at_terminal;
+use super::without_v2::{LIMITS, RECIPE, ROOT, V2, V3, check_without_v2, run_at, succeed};
 
 /// Runs ringctl without `ETCDCTL_API`. Returns the exit code, standard output and standard error.
 fn run(test: &ToolTest, line: &str) -> (Option<i32>, String, String) {
     run_at(&test.instance, line, &[])
-}
-
-fn run_at(instance: &Instance, line: &str, env: &[(&str, &str)]) -> (Option<i32>, String, String) {
-    let mut command = without_settings(Command::new(&*RINGCTL));
-    command.env_remove("ETCDCTL_API").env("ETCDCTL_ENDPOINTS", instance.client_url()).envs(LIMITS);
-    // The time limits of the v2 API are options, which commands that only the v3 API has would reject.
-    let is_for_v3 = |word: &str| ["put", "del", "delete", "grant-role", "version", "--user", "-w"].contains(&word);
-    let has_option = line.split(' ').skip(1).any(|word| word.starts_with('-')) || line.starts_with("--limit");
-    if env != V3 && !line.split(' ').any(is_for_v3) && !has_option {
-        command.args(["--timeout=60s", "--total-timeout=120s"]);
-    }
-    let output = command.envs(env.iter().copied()).args(line.split(' ')).output().expect("ringctl runs");
-    (output.status.code(), text(&output.stdout), text(&output.stderr))
-}
-
-/// Runs a command that must succeed. Returns standard output followed by standard error.
-fn succeed(instance: &Instance, line: &str, env: &[(&str, &str)]) -> String {
-    let (code, output, errors) = run_at(instance, line, env);
-    assert_eq!(code, Some(0), "{line} {env:?}: {output}{errors}");
-    output + &errors
 }
 
 #[test]
@@ -250,37 +219,6 @@ fn scripts_that_select_the_api_are_warned_about_the_other_one() {
     assert!(succeed(server, "auth enable", V3).contains(r#"{"level":"warn","msg":"API 2 (v2) is still open"#));
 }
 
-/// Checks the commands that ringd and etcd support without the v2 API.
-fn check_without_v2(server: &Instance) {
-    succeed(server, "put k v", &[]);
-    let skipping = format!("--endpoints http://127.0.0.1:1,{} get k", server.client_url());
-    for line in ["get k", "--no-sync get k", &skipping] {
-        assert_eq!(succeed(server, line, &[]), "k\nv\n", "{line}");
-    }
-    assert_eq!(succeed(server, "get none", &[]), "");
-    for (line, expected) in [
-        ("member list", ", started, "),
-        ("--no-sync member list", ", started, "),
-        ("cluster-health", "cluster is healthy"),
-        ("endpoint health", "is healthy"),
-        ("top --once", "1 of 1 members reached"),
-        ("migrate http://127.0.0.1:1 --dry-run", "What would be copied: 1 keys"),
-    ] {
-        assert!(succeed(server, line, &[]).contains(expected), "{line}");
-    }
-    let id = succeed(server, "member list", &[]).split(',').next().expect("an ID").to_owned();
-    assert!(succeed(server, &format!("member update {id} {}", server.peer_url), &[]).contains("updated in cluster"));
-    for (line, env) in [("set k v", &[][..]), ("ls", &[]), ("role remove r", &[]), ("get k", V2), ("member list", V2)] {
-        let (code, _, errors) = run_at(server, line, env);
-        assert!(code != Some(0) && errors.contains("The v2 API is off"), "{line}: {errors}");
-    }
-
-    let printed = RECIPE.map(|line| succeed(server, line, &[]));
-    assert_eq!(printed[3], "Authentication Enabled\n");
-    assert!(succeed(server, "-u root:pw cluster-health", &[]).contains("cluster is healthy"));
-    assert!(succeed(server, "top --once", ROOT).contains("1 of 1 members reached"));
-}
-
 #[test]
 fn commands_work_if_ringd_has_no_v2_api() {
     let test = ToolTest::with_flags(&["--enable-v2=false"]);
@@ -293,16 +231,6 @@ fn commands_work_if_ringd_has_no_v2_api() {
         let output = test.command(build_program("ringbench"), &arguments, &[]).output().expect("ringbench runs");
         assert!(!output.status.success() && text(&output.stderr).contains("v2 API is off"), "{output:?}");
     }
-}
-
-#[test]
-fn commands_work_if_etcd_has_no_v2_api() {
-    let etcd = etcd_program();
-    let instance = Instance::with_flags(&["--enable-v2=false"]);
-    let mut command = instance.command_of(&etcd);
-    command.arg(format!("--initial-cluster={}={}", instance.name, instance.peer_url));
-    let _server = instance.started(Server::spawn(command));
-    check_without_v2(&instance);
 }
 
 #[test]

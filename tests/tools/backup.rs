@@ -12,8 +12,7 @@ use ringd_testkit::cluster::Cluster;
 use ringd_testkit::{Client, Instance, Server, StopOnDrop, flip_bit, scratch, tail_segment, wait_until};
 use serde_json::Value;
 
-use crate::history::ringwal;
-use crate::{RINGCTL, all_text, ringctl, ringctl_with, text};
+use super::common::{RINGCTL, all_text, ringctl, ringctl_with, ringwal, text};
 
 fn try_backup(args: &[&str], from: &Path, to: &Path) -> (bool, String) {
     let (from, to) = (from.display().to_string(), to.display().to_string());

@@ -20,8 +20,7 @@ use ringd_testkit::v3::delete_request;
 use ringd_testkit::{Client, Instance, flip_bit, tail_segment, wait_until};
 use serde_json::{Value, json};
 
-use crate::key_history::history;
-use crate::{all_text, ringctl};
+use super::common::{all_text, history, ringctl};
 
 const KEYS: [&str; 8] = ["/a", "/a/b", "/a/b/c", "/a/b/d", "/a/e", "/ab", "/f/g", "/f"];
 const ALL_ENTRIES: RaftIndex = RaftIndex::new(u64::MAX);

@@ -3,12 +3,13 @@
 use std::fs::File;
 use std::process::Output;
 
+use Program::{Ringwal, V2, V3};
 use ringd_messages::{DeleteRangeRequest, PutRequest};
+use ringd_testkit::grpc::GrpcClient;
 use ringd_testkit::wait_until;
 use serde_json::{Value, json};
 
-use crate::grpc::GrpcClient;
-use crate::{PATIENT_RINGCTL, ProcessGroup, RINGCTL, RINGWAL, ToolTest, all_text, read, text};
+use super::common::{PATIENT_RINGCTL, ProcessGroup, RINGCTL, RINGWAL, ToolTest, all_text, read, text};
 
 const CONFIG: &str = "/registry/configmaps/shop/web";
 const SECRET: &str = "/registry/secrets/shop/db";
@@ -21,7 +22,6 @@ enum Program {
     V3,
     Ringwal,
 }
-use Program::{Ringwal, V2, V3};
 
 struct History {
     test: ToolTest,

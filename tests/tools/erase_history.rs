@@ -8,7 +8,7 @@ use ringd_testkit::cluster::Cluster;
 use ringd_testkit::{Client, HttpResponse, Instance, PATIENCE, scratch, wait_until};
 use serde_json::Value;
 
-use crate::{RINGWAL, all_text, ringctl};
+use super::common::{RINGWAL, all_text, ringctl};
 
 /// All secrets contain this text.
 const SECRET: &str = "top-secret";

@@ -14,7 +14,7 @@ use ringd_testkit::{Instance, Server, etcd_program, scratch, without_ring_advice
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
-use crate::{all_text, ringctl, text};
+use super::common::{all_text, ringctl, text};
 
 /// The default number of keys in `etcd_and_ringd_restore_many_keys_from_each_other`. `RESTORED_KEYS` changes it.
 const KEYS: u64 = 100_000;

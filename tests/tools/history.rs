@@ -3,19 +3,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::process::{Command, Output};
+use std::process::Command;
 use std::sync::Mutex;
 use std::thread;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use ringd_testkit::cluster::Cluster;
+use ringd_testkit::grpc::GrpcClient;
 use ringd_testkit::v3::put_request;
 use ringd_testkit::{Client, Instance, PATIENCE, Server, etcd_program, free_port, wait_for, wait_until};
 use serde_json::{Value, json};
 
-use crate::grpc::GrpcClient;
-use crate::{RINGWAL, ringctl, text};
+use super::common::{RINGWAL, ringctl, ringwal, text};
 
 /// A change of a key, as a client received it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -260,13 +260,6 @@ impl V3Recorder {
             assert_eq!(line["last"]["revision"].as_u64(), Some(last.0), "blame {line}");
         }
     }
-}
-
-/// Runs a command of ringwal, which must succeed.
-pub fn ringwal(data_dir: &Path, command: &str, args: &[&str]) -> Output {
-    let output = Command::new(&*RINGWAL).arg(command).arg(data_dir).args(args).output().expect("ringwal runs");
-    assert!(output.status.success(), "{command} {args:?}: {output:?}");
-    output
 }
 
 fn json_lines(data_dir: &Path, command: &str, args: &[&str]) -> Vec<Value> {

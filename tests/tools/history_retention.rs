@@ -4,7 +4,7 @@ use std::process::Command;
 
 use ringd_testkit::{Instance, scratch, wait_until};
 
-use crate::{RINGWAL, all_text, ringctl, ringctl_with};
+use super::common::{RINGWAL, all_text, ringctl, ringctl_with};
 
 const OLD_VALUE: &str = "the-old-value";
 

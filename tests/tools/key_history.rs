@@ -9,36 +9,12 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use ringd_messages::{DeleteRangeRequest, PutRequest};
 use ringd_testkit::cluster::Cluster;
+use ringd_testkit::grpc::GrpcClient;
 use ringd_testkit::v3::put_request;
-use ringd_testkit::{Client, HttpResponse, Instance, PATIENCE, connect_from, scratch, wait_until};
+use ringd_testkit::{Client, Instance, PATIENCE, connect_from, scratch, wait_until};
 use serde_json::{Value, json};
 
-use crate::grpc::GrpcClient;
-use crate::{ProcessGroup, RINGCTL, all_text, ringctl, ringctl_with, text};
-
-/// Sends a GET request for `localhost`, because `/history` refuses unknown host names.
-pub fn ask(address: SocketAddr, target: &str, headers: &str) -> HttpResponse {
-    let mut client = Client::connect(address, PATIENCE).expect("a connection");
-    client.send(format!("GET {target} HTTP/1.1\r\nHost: localhost\r\n{headers}\r\n"));
-    client.receive()
-}
-
-pub fn address(instance: &Instance) -> SocketAddr {
-    SocketAddr::from(([127, 0, 0, 1], instance.client_port))
-}
-
-fn lines(response: &HttpResponse) -> Vec<Value> {
-    assert_eq!(response.status, 200, "{response:?}");
-    response.text().lines().map(|line| serde_json::from_str(line).expect("JSON")).collect()
-}
-
-/// The found objects, and the last line.
-pub fn history(instance: &Instance, target: &str) -> (Vec<Value>, Value) {
-    let mut found = lines(&ask(address(instance), target, ""));
-    let last = found.pop().expect("a last line");
-    assert_eq!(last["end"], true, "{last}");
-    (found, last)
-}
+use super::common::{ProcessGroup, RINGCTL, address, all_text, ask, history, lines, ringctl, ringctl_with, text};
 
 pub fn strings<'a>(found: &'a [Value], name: &str) -> Vec<&'a str> {
     found.iter().map(|change| change[name].as_str().unwrap_or_default()).collect()

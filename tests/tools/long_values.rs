@@ -7,9 +7,7 @@ use std::process::Command;
 use ringd_testkit::v3::{LOW_MEMORY, long_key, long_value};
 use ringd_testkit::{Instance, flip_bit, scratch};
 
-use crate::history::ringwal;
-use crate::key_history::history;
-use crate::{RINGWAL, all_text, ringctl, ringctl_with, text};
+use super::common::{RINGWAL, all_text, history, ringctl, ringctl_with, ringwal, text};
 
 /// Number of keys. Their values exceed [`LOW_MEMORY`].
 const KEYS: usize = 300;

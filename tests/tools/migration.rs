@@ -13,14 +13,13 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use ringd_messages::{CompactionRequest, HashKVRequest, LeaseGrantRequest, LeaseTimeToLiveRequest, PutRequest};
 use ringd_testkit::cluster::Cluster;
-use ringd_testkit::etcd_program;
+use ringd_testkit::grpc::GrpcClient;
 use ringd_testkit::v3::put_request;
-use ringd_testkit::{Client, HttpResponse, Instance, StopOnDrop, scratch, wait_for, wait_until};
+use ringd_testkit::{Client, HttpResponse, Instance, StopOnDrop, etcd_program, scratch, wait_for, wait_until};
 use serde_json::{Value, json};
 
-use crate::etcd_files::{etcd_from, etcdctl, etcds, hashes, write_history};
-use crate::grpc::GrpcClient;
-use crate::{PATIENT_RINGCTL, ProcessGroup, RINGCTL, all_text, read, ringctl, ringctl_with};
+use super::common::{PATIENT_RINGCTL, ProcessGroup, RINGCTL, all_text, read, ringctl, ringctl_with};
+use super::etcd_files::{etcd_from, etcdctl, etcds, hashes, write_history};
 
 /// The default number of keys at the start. `MOVED_KEYS` changes it.
 const KEYS: u64 = 5_000;

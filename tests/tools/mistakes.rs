@@ -6,7 +6,7 @@ use std::path::Path;
 use ringd_testkit::cluster::Cluster;
 use ringd_testkit::{free_port, wait_for, wait_until, without_ring_advice};
 
-use crate::advice::{Shell, commands, find_command};
+use super::advice::{Shell, commands, find_command};
 
 const FORCE: &str = "--force-new-cluster";
 const ALL: [usize; 3] = [0, 1, 2];

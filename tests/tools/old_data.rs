@@ -11,7 +11,7 @@ use ringd_storage::payload::FormatLevel;
 use ringd_testkit::{Client, Instance, scratch};
 use serde_json::{Value, json};
 
-use crate::RINGWAL;
+use super::common::RINGWAL;
 
 /// The login `root:rpw`.
 const ROOT_LOGIN: &str = "Basic cm9vdDpycHc=";

@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 
 use ringd_testkit::{Instance, Server, build_program, scratch, wait_until};
 
-use crate::{RINGCTL, RINGWAL};
+use super::common::{RINGCTL, RINGWAL};
 
 /// The same command with another umask.
 fn with_umask(umask: &str, command: &Command) -> Command {

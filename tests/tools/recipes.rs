@@ -8,7 +8,7 @@ use std::time::Duration;
 use ringd_testkit::wait_until;
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::{PATIENT_RINGCTL, ProcessGroup, ToolTest, read, text};
+use super::common::{PATIENT_RINGCTL, ProcessGroup, ToolTest, read, text};
 
 #[test]
 fn discovery_lists_only_backends_with_a_heartbeat() {

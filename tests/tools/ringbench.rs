@@ -1,13 +1,11 @@
 //! `ringbench` with a server over TLS, and with the load of a Kubernetes cluster.
 
 use std::process::{Command, Stdio};
-use std::time::Duration;
 
 use ringd_testkit::{Instance, build_program, free_port, wait_until};
-use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::ProcessGroup;
+use super::common::{ProcessGroup, kubernetes};
 
 #[test]
 fn large_values_are_written_and_read_over_tls() {
@@ -34,15 +32,6 @@ fn large_values_are_written_and_read_over_tls() {
     wait_until("20 lists", || instance.metric(lists) >= 20.0);
 }
 
-/// A server, and the command that simulates a Kubernetes cluster of 60 nodes with it for three seconds.
-fn kubernetes() -> (Instance, Command) {
-    let instance = Instance::new();
-    let mut command = Command::new(build_program("ringbench"));
-    command.args(["kubernetes", "--nodes=60", "--pods-per-node=2", "--pod-lifetime=10s", "--json"]);
-    command.args(["--warmup=0", "--duration=3s"]).arg(format!("--target={}", instance.server_url()));
-    (instance, command)
-}
-
 #[test]
 fn kubernetes_requests_succeed_and_leave_the_objects_of_all_nodes() {
     let (instance, mut command) = kubernetes();
@@ -66,21 +55,4 @@ fn kubernetes_requests_succeed_and_leave_the_objects_of_all_nodes() {
     let output = command.output().expect("ringbench runs");
     let message = String::from_utf8_lossy(&output.stderr).into_owned();
     assert!(!output.status.success() && message.contains("the test needs a new server without data"), "{message}");
-}
-
-#[test]
-fn a_stall_of_the_server_delays_all_requests_of_that_time() {
-    let (instance, mut command) = kubernetes();
-    let server = instance.start();
-    let child = command.stdout(Stdio::piped()).spawn().expect("ringbench runs");
-    let client = instance.grpc();
-    wait_until("the first event", || client.range("/registry/events/", "/registry/events0").count > 0);
-    server.signal(Signal::STOP.as_raw());
-    std::thread::sleep(Duration::from_secs(1));
-    server.signal(Signal::CONT.as_raw());
-    let output = child.wait_with_output().expect("an output");
-    let report: Value = serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"));
-    // The server was stopped for a third of the measurement. If each client waited for a response before its next
-    // request, only a few requests would be slow.
-    assert!(report["latency_us"]["p90"].as_f64() > Some(100_000.0), "{report}");
 }

@@ -9,7 +9,7 @@ use std::process::{Command, Output, Stdio};
 use ringd_testkit::cluster::Cluster;
 use ringd_testkit::{Instance, wait_until};
 
-use crate::{PATIENT_RINGCTL, ProcessGroup, RINGCTL, ToolTest, all_text, read, ringctl, text};
+use super::common::{PATIENT_RINGCTL, ProcessGroup, RINGCTL, ToolTest, all_text, read, ringctl, text};
 
 const V3: (&str, &str) = ("ETCDCTL_API", "3");
 const GREEN: &str = "\x1b[32m";
@@ -145,19 +145,6 @@ fn import_reads_a_snapshot_of_ringd() {
     let output = to.ringctl(&["import", "--snap", &newest().expect("a snapshot").display().to_string()]);
     assert!(output.status.success(), "{output:?}");
     assert_eq!(text(&to.ringctl(&["get", "/k3"]).stdout), "1\n");
-}
-
-#[test]
-fn completion_scripts_are_valid() {
-    let test = ToolTest::new();
-    for shell in ["bash", "zsh", "fish"] {
-        let script = test.ringctl(&["completion", shell]);
-        assert!(script.status.success() && !script.stdout.is_empty(), "{shell}");
-        std::fs::write(test.path(shell), &script.stdout).expect("a scratch file");
-        let output = test.command(shell, &["-n", shell], &[]).output().expect("the shell runs");
-        assert!(output.status.success(), "{shell}: {output:?}");
-    }
-    assert_eq!(test.ringctl(&["completion", "csh"]).status.code(), Some(1));
 }
 
 #[test]

@@ -1,11 +1,10 @@
 //! Searches for changes: their filters and fields, their cost, and equal results from the change index and from replays.
 
 use std::cell::Cell;
-use std::fs;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::thread;
+use std::{fs, thread};
 
 use ringd::api::history::{HistoryRequest, parse};
 use ringd::core::replay::{IsWanted, PointInTime};
@@ -18,9 +17,9 @@ use ringd_testkit::v3::{delete_request, put_request};
 use ringd_testkit::{Instance, Server, StopOnDrop, wait_until};
 use serde_json::{Map, Value, json};
 
-use crate::change_index::{StoppedMember, directory, instance, write_until_stored};
-use crate::key_history::{Lines, address, ask, grpc, history, strings};
-use crate::ringctl_with;
+use super::change_index::{StoppedMember, directory, instance, write_until_stored};
+use super::common::{address, ask, history, ringctl_with};
+use super::key_history::{Lines, grpc, strings};
 
 /// A Kubernetes object in the namespace `shop`.
 fn object(kind: &str, manager: &str, data: &str) -> String {

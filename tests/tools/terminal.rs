@@ -7,7 +7,7 @@ use base64::engine::general_purpose::STANDARD;
 use ringd_testkit::wait_until;
 use serde_json::{Value, json};
 
-use crate::{RINGCTL, RINGWAL, ToolTest, text};
+use super::common::{RINGCTL, RINGWAL, ToolTest, text};
 
 /// Each kind of harmful character, and a line break before the word `forged`.
 const HOSTILE: &str = "a\x1b]0;x\x07\x1b[32m\u{9b}\x7f\r\u{202e}\u{2066}\u{200f}\u{61c}\u{2028}\u{2029}\nforged";
@@ -105,7 +105,7 @@ fn ringctl_escapes_text_only_for_terminals() {
     let users: Value = serde_json::from_str(&v3("user list -w json")).expect("escaped JSON is JSON");
     assert_eq!(users["users"], json!([HOSTILE]));
     for arguments in [&["user", "list"][..], &["get", "plain", "--print-value-only"]] {
-        let output = test.command(crate::PATIENT_RINGCTL, arguments, &[V3]).output().expect("ringctl runs");
+        let output = test.command(super::common::PATIENT_RINGCTL, arguments, &[V3]).output().expect("ringctl runs");
         assert_eq!(text(&output.stdout), format!("{HOSTILE}\n"));
     }
 }

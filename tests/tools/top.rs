@@ -7,7 +7,7 @@ use ringd_testkit::cluster::Cluster;
 use ringd_testkit::{Instance, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::{PATIENT_RINGCTL, ProcessGroup, ToolTest, read, ringctl, ringctl_with, text};
+use super::common::{PATIENT_RINGCTL, ProcessGroup, ToolTest, read, ringctl, ringctl_with, text};
 
 fn json(output: &Output) -> serde_json::Value {
     assert!(output.status.success(), "{output:?}");

@@ -4,8 +4,7 @@ use ringd_testkit::Instance;
 use ringd_testkit::v3::put_request;
 use serde_json::{Value, json};
 
-use crate::key_history::history;
-use crate::{RINGCTL, RINGWAL, ToolTest, all_text, ringctl, ringctl_with};
+use super::common::{RINGCTL, RINGWAL, ToolTest, all_text, history, ringctl, ringctl_with};
 
 /// ringctl for one API of a server.
 struct Api<'a>(&'a Instance, &'static str);

@@ -10,7 +10,7 @@ use std::process::{Command, Stdio};
 
 use ringd_testkit::{Instance, Server, free_port, wait_until};
 
-use crate::{PATIENT_RINGCTL, ProcessGroup, RINGCTL, ToolTest, all_text, ringctl_with};
+use super::common::{PATIENT_RINGCTL, ProcessGroup, RINGCTL, ToolTest, all_text, ringctl_with};
 
 const NOBODY: u32 = 65_534;
 /// The commands, with their API. The name of the new directory follows.

@@ -1,5 +1,6 @@
 //! Converts log entries to writes of the model.
 
+use prost::{Message, Oneof};
 use ringd_messages::*;
 use ringd_storage::payload::{Command, Proposal, v3 as logged};
 use ringd_storage::record::{Entry, EntryKind};
@@ -8,13 +9,55 @@ use super::history::Request;
 use super::model::Write;
 use super::workload::compare;
 
+/// The part of etcd's entries that concerns keys and leases. The server's decoder isn't used, because it is under test.
+#[derive(Message)]
+struct EtcdEntry {
+    #[prost(oneof = "EtcdWrite", tags = "4, 5, 6, 7, 8, 9")]
+    write: Option<EtcdWrite>,
+}
+
+#[derive(Oneof)]
+enum EtcdWrite {
+    #[prost(message, tag = "4")]
+    Put(PutRequest),
+    #[prost(message, tag = "5")]
+    DeleteRange(DeleteRangeRequest),
+    #[prost(message, tag = "6")]
+    Txn(TxnRequest),
+    #[prost(message, tag = "7")]
+    Compact(CompactionRequest),
+    #[prost(message, tag = "8")]
+    LeaseGrant(LeaseGrantRequest),
+    #[prost(message, tag = "9")]
+    LeaseRevoke(LeaseRevokeRequest),
+}
+
+/// As in etcd, an entry that can't be decoded is a v2 request.
+fn write_of_etcd(data: &[u8]) -> Option<Write> {
+    let request = match EtcdEntry::decode(data).ok()?.write? {
+        EtcdWrite::Put(put) => Request::Put(put),
+        EtcdWrite::DeleteRange(delete) => Request::DeleteRange(delete),
+        EtcdWrite::Txn(txn) => Request::Txn(txn),
+        EtcdWrite::Compact(compaction) => Request::Compact(compaction),
+        EtcdWrite::LeaseGrant(grant) => Request::LeaseGrant(grant),
+        EtcdWrite::LeaseRevoke(revoke) => Request::LeaseRevoke(revoke),
+    };
+    Some(Write::Request { request, at: 0 })
+}
+
 /// Returns `None` for entries without an effect on the v3 key space.
 pub fn write_of(entry: &Entry) -> Option<Write> {
     if entry.kind != EntryKind::Normal || entry.data.is_empty() {
         return None;
     }
     let proposal = Proposal::decode(&entry.data).expect("a proposal");
-    let (Command::V3(write) | Command::V3By { write, .. }) = &proposal.command else { return None };
+    let write = match &proposal.command {
+        Command::Etcd(data) => return write_of_etcd(data),
+        // Only a trial has these entries. The only lease that its clients renew outlives the test.
+        Command::V3(logged::Write::LeaseRenew { .. }) => return None,
+        Command::V3(write) | Command::V3By { write, .. } => write,
+        _ => return None,
+    };
     let at = proposal.at.get();
 
     let request = match write {

@@ -7,7 +7,7 @@ use ringd_testkit::cluster::{Cluster, others};
 
 use super::clients::Clients;
 use super::workload::Random;
-use crate::{SIGCONT, SIGSTOP};
+use crate::cluster::common::{SIGCONT, SIGSTOP};
 
 const SIGKILL: i32 = 9;
 const SIGTERM: i32 = 15;

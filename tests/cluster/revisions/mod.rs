@@ -6,31 +6,30 @@
 //! `REVISIONS_ROUNDS` sets the number of rounds of each variant, and `REVISIONS_SEED` the seed of the first round. A seed
 //! determines the random choices of clients and faults, but not their timing.
 
-mod check;
-mod clients;
-mod entries;
+pub mod check;
+pub mod clients;
+pub mod entries;
 mod faults;
-mod history;
-mod logs;
-mod model;
-mod planted;
+pub mod history;
+pub mod logs;
+pub mod model;
 mod relay;
-mod round;
-mod watchers;
-mod workload;
+pub mod round;
+pub mod watchers;
+pub mod workload;
 
-use round::Variant;
+pub use round::Variant;
 
 fn setting(name: &str) -> u64 {
     let parse = |text: String| text.parse().ok().filter(|&number| number > 0);
     std::env::var(name).map_or(Some(1), parse).unwrap_or_else(|| panic!("{name} must be a number from 1"))
 }
 
-fn first_seed() -> u64 {
+pub fn first_seed() -> u64 {
     setting("REVISIONS_SEED")
 }
 
-fn run_rounds(variant: Variant) {
+pub fn run_rounds(variant: Variant) {
     for seed in (first_seed()..).take(setting("REVISIONS_ROUNDS") as usize) {
         println!("round with REVISIONS_SEED={seed}");
         let (history, logs) = round::run(variant, seed);
@@ -46,38 +45,4 @@ fn run_rounds(variant: Variant) {
         println!("{revisions} revisions, {results} results, {events} events, {snapshots} installed snapshots");
         assert!(events > 0 && replay.model.compacted > 0, "the round had no events or no compaction");
     }
-}
-
-#[test]
-fn with_default_settings() {
-    run_rounds(Variant::default());
-}
-
-#[test]
-fn with_damaged_peer_tls() {
-    // Large values make snapshots long enough to be damaged.
-    let flags = &["--snapshot-count=50", "--snapshot-catchup-entries=5"];
-    run_rounds(Variant { flags, damages_peer_tls: true, has_large_writes: true, ..Variant::default() });
-}
-
-#[test]
-fn with_frequent_snapshots() {
-    run_rounds(Variant { flags: &["--snapshot-count=5", "--snapshot-catchup-entries=5"], ..Variant::default() });
-}
-
-#[test]
-fn with_values_on_disk() {
-    run_rounds(Variant { flags: &["--snapshot-count=10"], has_values_on_disk: true, ..Variant::default() });
-}
-
-#[test]
-fn with_many_keys() {
-    // A member reads 1,000 keys in one slice.
-    run_rounds(Variant { fillers: 2100, ..Variant::default() });
-}
-
-#[test]
-fn with_a_cluster_that_grew_from_one_member() {
-    let flags = &["--snapshot-count=150"];
-    run_rounds(Variant { flags, grows: true, has_large_writes: true, ..Variant::default() });
 }

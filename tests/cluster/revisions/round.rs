@@ -17,7 +17,7 @@ use super::logs::{KeptLog, Log};
 use super::relay::Relay;
 use super::watchers::{run_long_watch, run_short_watches};
 use super::workload::{ALL_KEYS, Random, Workload, filler_key};
-use crate::load::V2Load;
+use crate::cluster::load::V2Load;
 
 const MEMBERS: [usize; 3] = [0, 1, 2];
 const CLIENTS: u64 = 8;

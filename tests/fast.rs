@@ -1,0 +1,136 @@
+//! The tests of `cargo test`: single members and calm clusters. They need no root and no program of another project.
+//!
+//! Public modules are shared with the other tiers, so not all of their items are used here.
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests of real processes measure real time")]
+
+pub mod cluster {
+    pub mod common;
+    pub mod linear;
+    pub mod load;
+    pub mod transactions;
+
+    mod backlog;
+    mod membership;
+    mod reports;
+    mod single;
+}
+
+mod conformance;
+
+mod crash {
+    mod damage;
+    mod snapshot_files;
+}
+
+mod fuzz;
+
+pub mod grpc {
+    pub mod common;
+
+    mod access;
+    mod advisories;
+    mod auth;
+    mod calls;
+    mod compaction;
+    mod gateway;
+    mod lists;
+    mod memory;
+    mod passwords;
+    mod permissions;
+    mod pools;
+    mod proxy;
+    mod proxy_limits;
+    mod streams;
+    mod waiting;
+}
+
+pub mod limits {
+    pub mod common;
+
+    mod bodies;
+    mod browsers;
+    mod connections;
+    mod directories;
+    mod http2;
+    mod input;
+    mod overload;
+    mod permissions;
+    mod quota;
+    mod responses;
+    mod timeouts;
+    mod watchers;
+}
+
+pub mod manual {
+    pub mod pages;
+
+    mod links;
+}
+
+pub mod operation {
+    pub mod common;
+    pub mod monitoring;
+    pub mod starts;
+
+    mod alerts;
+    mod encodings;
+    mod log;
+    mod monitors;
+    mod profiles;
+    mod root_password;
+    mod settings;
+    mod start;
+    mod supervision;
+}
+
+pub mod proxy {
+    pub mod common;
+
+    mod fake;
+    mod gateway;
+    mod v2;
+}
+
+mod tidy;
+
+pub mod tls {
+    pub mod common;
+    pub mod invalid;
+    pub mod raw;
+
+    mod advisories;
+    mod clients;
+    mod expiry;
+    mod listeners;
+    mod members;
+    mod proxy;
+    mod refusals;
+}
+
+pub mod tools {
+    pub mod archiving;
+    pub mod common;
+    pub mod damaged_member;
+    pub mod error_cases;
+    pub mod without_v2;
+
+    mod api_choice;
+    mod archive;
+    mod backup;
+    mod change_index;
+    mod damaged_values;
+    mod decoded_history;
+    mod erase_history;
+    mod errors;
+    mod history_retention;
+    mod key_history;
+    mod long_values;
+    mod old_data;
+    mod private_files;
+    mod ringbench;
+    mod ringctl;
+    mod searches;
+    mod terminal;
+    mod top;
+    mod undo;
+}

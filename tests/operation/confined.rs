@@ -1,0 +1,117 @@
+//! Servers without io_uring, with little lockable memory, or with a restricted `/proc`, as in containers and under systemd.
+
+use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::process::CommandExt as _;
+use std::process::Command;
+
+use ringd_testkit::{Instance, Server};
+
+use super::common::{samples, stop};
+
+/// The id of a user without privileges.
+const NOBODY: u32 = 65534;
+/// Mounts `/proc` as systemd does for `ProtectProc=invisible` and `ProcSubset=pid`.
+const MOUNT_PROC: &str = "mount -t proc -o subset=pid,hidepid=invisible proc /proc && exec \"$0\" \"$@\"";
+
+/// The command line `PROGRAM ARGUMENTS… COMMAND`, for a program that runs the command.
+fn wrap(program: &str, arguments: &[&str], command: &Command) -> Command {
+    let mut outer = Command::new(program);
+    outer.args(arguments).arg(command.get_program()).args(command.get_args());
+    for (name, value) in command.get_envs() {
+        match value {
+            Some(value) => outer.env(name, value),
+            None => outer.env_remove(name),
+        };
+    }
+    outer
+}
+
+fn without_io_uring(instance: &Instance, error: &str) -> Command {
+    let wrapper = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/without-io-uring");
+    wrap("python3", &[wrapper, error], &instance.command())
+}
+
+#[test]
+fn without_io_uring_the_server_uses_epoll_and_loses_no_writes() {
+    for error in ["EPERM", "ENOSYS"] {
+        let instance = Instance::new();
+        let server = instance.started(Server::spawn(without_io_uring(&instance, error)));
+        let mut client = instance.connect();
+        for key in 0..200 {
+            let answer = client.request("PUT", &format!("/v2/keys/{key}"), &format!("value={key}"));
+            assert_eq!(answer.status, 201);
+        }
+        assert_eq!(instance.metric("ringd_ring{kind=\"epoll\"}"), 1.0);
+        let log = server.stderr();
+        assert_eq!(log.matches("no io_uring here (io_uring_setup").count(), 1, "{log}");
+        server.kill();
+        let server = instance.started(Server::spawn(without_io_uring(&instance, error)));
+        let mut client = instance.connect();
+        for key in 0..200 {
+            let answer = client.request("GET", &format!("/v2/keys/{key}"), "");
+            assert_eq!(answer.json()["node"]["value"], key.to_string());
+        }
+        assert!(stop(server).contains("stopped"));
+    }
+}
+
+#[test]
+fn ring_io_uring_ends_the_start_where_io_uring_is_missing() {
+    let instance = Instance::with_flags(&["--ringd-ring=io_uring"]);
+    let mut server = Server::spawn(without_io_uring(&instance, "EPERM"));
+    assert_eq!(server.wait_for_exit().code(), Some(1));
+    let log = server.stderr();
+    assert!(log.contains("cannot set up io_uring") && log.contains("--ringd-ring auto"), "{log}");
+}
+
+/// 64 KiB is the limit of containers in older versions of Docker.
+#[test]
+fn the_server_starts_with_64_kib_of_lockable_memory() {
+    // The other user needs access to the program and its data.
+    let scratch = tempfile::Builder::new().tempdir_in("/tmp").expect("a directory");
+    std::fs::set_permissions(scratch.path(), std::fs::Permissions::from_mode(0o777)).expect("a directory of this user");
+    let program = scratch.path().join("ringd");
+    std::fs::copy(env!("CARGO_BIN_EXE_ringd"), &program).expect("a copy");
+    let instance = Instance::at(&scratch.path().join("data"));
+    let command = instance.command();
+    let mut limited = Command::new("/bin/sh");
+    limited.args(["-c", "ulimit -l 64 && exec \"$0\" \"$@\""]).arg(&program).args(command.get_args());
+    limited.uid(NOBODY).gid(NOBODY);
+    let server = instance.started(Server::spawn(limited));
+    let limits = std::fs::read_to_string(format!("/proc/{}/limits", server.pid())).expect("a process");
+    let locked = limits.lines().find(|line| line.starts_with("Max locked memory")).expect("a limit");
+    assert!(locked.contains(" 65536 "), "{locked}");
+    let mut client = instance.connect();
+    assert_eq!(client.request("PUT", "/v2/keys/a", "value=1").status, 201);
+    stop(server);
+}
+
+/// Where io_uring is missing, the unit tests of the rings can't compare them with it.
+#[test]
+fn by_default_the_server_uses_io_uring() {
+    let instance = Instance::new();
+    let _server = instance.start();
+    assert_eq!(instance.metric("ringd_ring{kind=\"io_uring\"}"), 1.0);
+}
+
+#[test]
+fn the_server_needs_only_its_own_process_in_proc() {
+    let confined = |command: &Command| {
+        let mut confined = Command::new("unshare");
+        confined.args(["--mount", "sh", "-c", MOUNT_PROC]).arg(command.get_program()).args(command.get_args());
+        confined
+    };
+    let mut check = Command::new(env!("CARGO_BIN_EXE_ringd"));
+    check.args(["--check-config", "--data-dir", "none"]);
+    let output = |mut command: Command| {
+        let checked = command.env("RINGD_DEFAULT_HOST", "0.0.0.0").output().expect("ringd starts");
+        String::from_utf8_lossy(&checked.stdout).into_owned()
+    };
+    assert_eq!(output(confined(&check)), output(check), "with the address of this machine");
+    let instance = Instance::new();
+    let server = instance.started(Server::spawn(confined(&instance.command())));
+    let samples = samples(&instance);
+    for name in ["process_resident_memory_bytes", "process_open_fds"] {
+        assert!(samples[name] > 0.0, "{name}: {}", server.stderr());
+    }
+}

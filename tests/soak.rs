@@ -1,0 +1,78 @@
+//! The tests of `.ci/run soak`, which are long or depend on timing. Each module of `soak_parts` belongs to the part of that name.
+//!
+//! Public modules are shared with the other tiers, so not all of their items are used here.
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests of real processes measure real time")]
+
+pub mod clients {
+    pub mod scripts;
+}
+
+pub mod cluster {
+    pub mod common;
+    pub mod linear;
+    pub mod load;
+    pub mod lock_rounds;
+    pub mod revisions;
+    pub mod transactions;
+}
+
+pub mod console {
+    pub mod browser;
+    pub mod common;
+}
+
+pub mod crash {
+    pub mod filling;
+}
+
+pub mod grpc {
+    pub mod common;
+}
+
+pub mod limits {
+    pub mod common;
+}
+
+pub mod replace {
+    pub mod replacement;
+}
+
+pub mod tls {
+    pub mod common;
+    pub mod raw;
+}
+
+pub mod tools {
+    pub mod archiving;
+    pub mod common;
+}
+
+mod soak_parts {
+    mod clusters {
+        mod locks;
+        mod rounds;
+    }
+    mod console;
+    mod disks {
+        mod file_systems;
+        mod members;
+    }
+    mod etcd;
+    mod kubernetes {
+        mod replacement;
+        mod undo;
+        mod values;
+    }
+    mod s3;
+    mod timing {
+        mod calls;
+        mod elections;
+        mod handshakes;
+        mod latency;
+        mod overload;
+        mod passwords;
+        mod ringbench;
+        mod slices;
+    }
+    mod upgrade;
+}

@@ -1,0 +1,69 @@
+//! Full disks with the file systems that the system tests leave out.
+
+use std::fs::File;
+use std::path::PathBuf;
+
+use ringd_testkit::disk::{run, text};
+use ringd_testkit::{Instance, LoopDisk, wait_for_spare_segment, wait_until};
+
+use crate::crash::filling::{check_full_disk, check_reads, fill, wait_for_writes, write_until_refused};
+
+/// The smallest size that mkfs.xfs accepts.
+const IMAGE_BYTES: u64 = 300 << 20;
+
+/// An overlay file system, unmounted when dropped.
+struct Overlay(PathBuf);
+
+impl Drop for Overlay {
+    fn drop(&mut self) {
+        wait_until("unmount", || run("umount", &[text(&self.0)]).is_ok());
+    }
+}
+
+#[test]
+fn a_full_xfs_ends_no_server() {
+    let disk = LoopDisk::formatted(&["mkfs.xfs", "-q"], IMAGE_BYTES);
+    check_full_disk(&disk, &disk.mount);
+}
+
+#[test]
+fn a_directory_that_cannot_grow_ends_no_server() {
+    let disk = LoopDisk::formatted(&["mkfs.xfs", "-q"], IMAGE_BYTES);
+    let instance = Instance::at(&disk.mount.join("data"));
+    let server = instance.start();
+    assert_eq!(instance.request("PUT", "/v2/keys/a", "value=1").status, 201);
+    assert_eq!(instance.request("POST", "/v3/kv/put", r#"{"key":"Yg==","value":"MQ=="}"#).status, 200);
+    wait_for_spare_segment(&instance.data_dir);
+
+    // Leaves no room for the name of the next segment.
+    let empty = disk.mount.join("empty");
+    File::create(&empty).expect("a file");
+    let filler = fill(&disk);
+    let link = |number| std::fs::hard_link(&empty, instance.data_dir.join(format!("member/wal/other-{number}")));
+    assert!((0..100_000).any(|number| link(number).is_err()), "the directory never filled up");
+
+    write_until_refused(&instance, &server);
+    check_reads(&instance, &server);
+    std::fs::remove_file(&filler).expect("remove");
+    wait_for_writes(&instance);
+}
+
+#[test]
+fn a_full_btrfs_ends_no_server() {
+    let disk = LoopDisk::formatted(&["mkfs.btrfs", "-q"], IMAGE_BYTES);
+    check_full_disk(&disk, &disk.mount);
+}
+
+#[test]
+fn a_full_overlayfs_ends_no_server() {
+    let disk = LoopDisk::formatted(&["mkfs.xfs", "-q"], IMAGE_BYTES);
+    let path = |name: &str| disk.mount.join(name);
+    for name in ["lower", "upper", "work", "merged"] {
+        std::fs::create_dir(path(name)).expect("a directory");
+    }
+    let options = ["lower", "upper", "work"].map(|name| format!("{name}dir={}", path(name).display())).join(",");
+    run("mount", &["-t", "overlay", "overlay", "-o", &options, text(&path("merged"))]).expect("a mount");
+
+    let overlay = Overlay(path("merged"));
+    check_full_disk(&disk, &overlay.0);
+}

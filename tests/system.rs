@@ -1,0 +1,135 @@
+//! The system tests of `.ci/run`: faults, real disks and networks, and programs of other projects. They need root, the programs
+//! that `.ci/install` installs, and a machine that does nothing else.
+//!
+//! Public modules are shared with the other tiers, so not all of their items are used here.
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests of real processes measure real time")]
+
+pub mod clients {
+    pub mod scripts;
+
+    mod libraries;
+}
+
+pub mod cluster {
+    pub mod common;
+    pub mod linear;
+    pub mod load;
+    pub mod lock_rounds;
+    pub mod revisions;
+    pub mod transactions;
+
+    mod comparison;
+    mod discovery;
+    mod dns;
+    mod faults;
+    mod forged;
+    mod locks;
+    mod long_values;
+    mod membership_faults;
+    mod outages;
+    mod permissions;
+    mod planted;
+    mod rounds;
+    mod startup;
+}
+
+pub mod console {
+    pub mod browser;
+    pub mod common;
+    pub mod objects;
+
+    mod page;
+    mod screenshots;
+    mod undo;
+    mod values;
+    mod views;
+}
+
+pub mod crash {
+    pub mod filling;
+
+    mod common;
+    mod full_disk;
+    mod kills;
+    mod power;
+    mod small_disk;
+}
+
+pub mod grpc {
+    pub mod common;
+
+    mod curl;
+    mod failover;
+}
+
+pub mod manual {
+    pub mod pages;
+
+    mod commands;
+}
+
+pub mod operation {
+    pub mod common;
+    pub mod monitoring;
+    pub mod starts;
+
+    mod confined;
+    mod etcd;
+    mod listen;
+    mod promtool;
+}
+
+pub mod proxy {
+    pub mod common;
+
+    mod etcd;
+}
+
+pub mod replace {
+    pub mod replacement;
+
+    mod auth;
+    mod backup;
+    mod checkpoints;
+    mod crashes;
+    mod empty;
+    mod files;
+    mod following;
+    mod leases;
+    mod peers;
+    mod protection;
+    mod random_logs;
+    mod single;
+    mod status;
+    mod takeover;
+}
+
+pub mod tls {
+    pub mod common;
+    pub mod invalid;
+    pub mod raw;
+
+    mod etcd;
+    mod kinds;
+    mod manual;
+    mod names;
+    mod programs;
+}
+
+pub mod tools {
+    pub mod common;
+    pub mod damaged_member;
+    pub mod error_cases;
+    pub mod without_v2;
+
+    mod advice;
+    mod completion;
+    mod etcd;
+    mod etcd_files;
+    mod history;
+    mod migration;
+    mod mistakes;
+    mod recipes;
+
+    mod volumes;
+}
