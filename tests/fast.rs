@@ -15,7 +15,11 @@ pub mod cluster {
     mod single;
 }
 
-mod conformance;
+pub mod conformance {
+    pub mod runner;
+
+    mod files;
+}
 
 mod crash {
     mod damage;

@@ -16,6 +16,10 @@ pub mod cluster {
     pub mod transactions;
 }
 
+pub mod conformance {
+    pub mod runner;
+}
+
 pub mod console {
     pub mod browser;
     pub mod common;
@@ -49,6 +53,7 @@ pub mod tools {
 
 mod soak_parts {
     mod clusters {
+        mod conformance;
         mod locks;
         mod rounds;
     }

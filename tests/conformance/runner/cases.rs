@@ -9,36 +9,8 @@ use serde_json::Value;
 
 use super::server::Profile;
 
-/// The name of each test function, the folder of its cases, and the files that it runs.
-pub const GROUPS: &[(&str, &str, &str)] = &[
-    (
-        "v2_http_keys",
-        "v2_http",
-        "index keys_badparams keys_basic keys_cond_delete keys_cond_more keys_cond_put keys_dirs keys_hidden \
-         keys_inorder keys_methods keys_paths",
-    ),
-    ("v2_http_ttl", "v2_http", "keys_ttl"),
-    ("v2_http_watch", "v2_http", "watch watch_history"),
-    ("v2_http_sequences", "v2_http", "sequences"),
-    ("v2_http_service", "v2_http", "cors members misc stats z_auth zz_disposable"),
-    (
-        "v2_ctl",
-        "v2_ctl",
-        "backup connecting execwatch get global help listings ls member mk mkdir rm sequences set update watch z_auth \
-         zz_disposable",
-    ),
-    (
-        "v3_grpc",
-        "v3_grpc",
-        "put range rangestream delete txn compact watch lease race cluster maintenance health lock election z_auth",
-    ),
-    ("v3_gateway", "v3_gateway", "http kv watch lease cluster maintenance lock election z_auth"),
-    (
-        "v3_ctl",
-        "v3_ctl",
-        "del downgrade elect endpoint get global lease lock maintenance member mirror put txn utl watch z_auth",
-    ),
-];
+/// The folders of the cases.
+pub const KINDS: [&str; 5] = ["v2_http", "v2_ctl", "v3_grpc", "v3_gateway", "v3_ctl"];
 
 /// Cases that aren't run if the server has TLS.
 const ONLY_WITHOUT_TLS: [&str; 3] = [
@@ -70,11 +42,16 @@ impl Case {
         !transport.has_tls || !ONLY_WITHOUT_TLS.contains(&&*self.name)
     }
 
+    /// Whether the case can run on a member of a cluster.
+    pub fn suits_a_cluster(&self) -> bool {
+        self.needs().all(|need| need == "cluster3" || need == "default-cors")
+    }
+
     /// The servers that the case needs.
     pub fn profile(&self) -> Profile {
         self.needs().fold(Profile::Plain, |profile, need| match need {
             "cors" => Profile::Cors,
-            "cluster3" => Profile::Cluster,
+            "cluster3" => Profile::Follower,
             "disposable" => Profile::Disposable,
             "single" | "default-cors" | "data-dir" | "documented" => profile,
             other => panic!("{} has an unknown need: {other}", self.name),
@@ -98,6 +75,20 @@ pub fn load(kind: &str, file: &str) -> Vec<Case> {
     cases.iter().map(|case| Case { name: named(case), content: case.clone() }).collect()
 }
 
+/// The names of the files of a kind, without their extension.
+pub fn files(kind: &str) -> Vec<String> {
+    let listing = fs::read_dir(cases_dir().join(kind)).expect("the cases are part of the project");
+    let names = listing.map(|entry| entry.expect("a file").file_name().to_string_lossy().replace(".json", ""));
+    let mut names: Vec<String> = names.collect();
+    names.sort();
+    names
+}
+
+/// The cases of all files of a kind.
+pub fn load_all(kind: &str) -> Vec<Case> {
+    files(kind).iter().flat_map(|file| load(kind, file)).collect()
+}
+
 /// Whether `glob`, in which `*` stands for any text, matches `name`.
 pub fn matches(glob: &str, name: &str) -> bool {
     match glob.split_once('*') {
@@ -108,29 +99,10 @@ pub fn matches(glob: &str, name: &str) -> bool {
     }
 }
 
-fn all_cases() -> Vec<Case> {
-    GROUPS.iter().flat_map(|(_, kind, files)| files.split(' ').flat_map(|file| load(kind, file))).collect()
-}
-
-#[test]
-fn every_case_file_belongs_to_one_group() {
-    for kind in ["v2_http", "v2_ctl", "v3_grpc", "v3_gateway", "v3_ctl"] {
-        let listing = fs::read_dir(cases_dir().join(kind)).expect("the cases are part of the project");
-        let mut present: Vec<String> = listing
-            .map(|e| e.expect("readable directory").file_name().to_string_lossy().trim_end_matches(".json").to_owned())
-            .collect();
-        let mut run: Vec<&str> =
-            GROUPS.iter().filter(|group| group.1 == kind).flat_map(|group| group.2.split(' ')).collect();
-        present.sort();
-        run.sort_unstable();
-        assert_eq!(present, run);
-    }
-}
-
 #[test]
 fn names_are_unique_and_needs_are_known() {
     let mut names = HashSet::new();
-    for case in all_cases() {
+    for case in KINDS.into_iter().flat_map(load_all) {
         case.profile();
         assert!(names.insert(case.name.clone()), "{}", case.name);
     }

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use ringd_testkit::{Client, HttpResponse, scratch};
+use ringd_testkit::{Client, HttpResponse, scratch, wait_until};
 use serde_json::{Value, json};
 
 use super::context::{Context, Target};
@@ -20,8 +20,10 @@ use super::matching::{CheckResult, Mismatch, check, differ, short};
 /// Default time limits, in seconds.
 const REQUEST_TIMEOUT: f64 = 15.0;
 const COMMAND_TIMEOUT: f64 = 70.0;
-/// The time for a command in the background to connect, in seconds.
-const COMMAND_START: f64 = 0.6;
+/// The time for a command in the background to connect on an idle machine, in seconds.
+const COMMAND_START: f64 = 0.1;
+/// See [`wait_until_settled`].
+const QUIET_ROUNDS: usize = 5;
 /// Pause before a step with `within` is repeated.
 const REPEATED_AFTER: Duration = Duration::from_millis(200);
 /// How long a step waits for events that the stream must not send.
@@ -54,13 +56,27 @@ pub fn member_count(host_port: &str) -> Option<usize> {
     list["members"].as_array().map(Vec::len)
 }
 
+/// Waits until a command in the background has sent its requests, and the server has handled them. Nothing shows that directly.
+/// But a command that still has something to send doesn't sleep while the server answers several later requests.
+fn wait_until_settled(command: &CtlProcess, host_port: &str) {
+    let mut quiet_rounds = 0;
+    wait_until("a command to wait", || {
+        let was_waiting = command.is_waiting();
+        let response = Request::new("GET", "/v2/keys/?quorum=true").send_to(host_port, Duration::from_secs(10));
+        quiet_rounds = if was_waiting && response.is_ok() && command.is_waiting() { quiet_rounds + 1 } else { 0 };
+        quiet_rounds == QUIET_ROUNDS
+    });
+}
+
 /// Runs a case of `v2_http` or `v2_ctl`. The error describes the failure.
 pub fn run_case(target: &Target, case: &Value) -> Result<(), String> {
     let base = current_index(&target.host_port).map_err(|error| format!("  cannot read the index: {error}"))?;
     let tmp = scratch();
     let mut run = CaseRun::new(Context { base, ..Context::new(target, tmp.path(), "2") });
     let result = run.run(case);
-    run.remove_keys();
+    if target.always_responds {
+        run.remove_keys();
+    }
     result
 }
 
@@ -146,8 +162,9 @@ impl CaseRun {
             }
             "ctl_start" => {
                 let command = self.command(step)?;
-                self.commands.insert(text(step, "as").to_owned(), command);
                 thread::sleep(seconds(step, "settle", COMMAND_START));
+                wait_until_settled(&command, &self.ctx.target.host_port);
+                self.commands.insert(text(step, "as").to_owned(), command);
                 Ok(())
             }
             "ctl_join" => self.join_command(step),

@@ -132,6 +132,13 @@ impl CtlProcess {
         self.child.try_wait().ok().flatten()
     }
 
+    /// Whether all threads of the client wait for input or for a timer, or it has exited.
+    pub fn is_waiting(&self) -> bool {
+        let threads = std::fs::read_dir(format!("/proc/{}/task", self.child.id())).into_iter().flatten().flatten();
+        let mut states = threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("stat")).ok());
+        states.all(|stat| stat.rsplit_once(") ").is_some_and(|(_, state)| state.starts_with(['S', 'Z'])))
+    }
+
     /// Waits for `time`. With `must_run`, an earlier exit of the client is an error.
     pub fn run_for(&mut self, time: Duration, must_run: bool) -> Result<(), Mismatch> {
         thread::sleep(time);
