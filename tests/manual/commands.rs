@@ -1,34 +1,41 @@
-//! Runs all commands in the README and the manual exactly as they are written, and checks the links.
+//! Runs all commands in the README and the manual exactly as they are written.
 //!
 //! Each page has its own network namespace and directory. At the start of a section (`##`), no program is running and
-//! the shell is the one that the README sets up, but the files of earlier sections exist. A block of `sh` must succeed, or
-//! start a server, which runs until the end of the section. A block of `text` is the expected output of the last commands.
-//! Numbers in it may differ.
+//! there is a new shell, set up as the first page of the manual says, but the files of earlier sections exist. A block of `sh` must
+//! succeed, or start a server, which runs until the end of the section. A block of `text` is the expected output of the last
+//! commands. Numbers in it may differ.
 //!
 //! Comments in the Markdown, which don't appear in the manual, control the test:
 //!
-//! * `<!-- not run: REASON -->`: the test skips the next block. [`NOT_RUN`] lists the permitted reasons.
+//! * `<!-- not run: REASON -->`: the test skips the next block. `links.rs` lists the permitted reasons.
 //! * `<!-- run before: COMMANDS -->`: the test also runs these commands. `stop` ends all programs, and `interrupt` the
 //!   newest one.
 //! * `<!-- run with: n=1 n=2 -->`: the next commands run once with each of these variables, at the same time.
 
-use std::os::unix::fs::{PermissionsExt, symlink};
+use std::fs;
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::Mutex;
 use std::time::Instant;
-use std::{fs, iter, panic, thread};
 
 use ringd_testkit::{PATIENCE, build_program, scratch, wait_for, wait_until};
 use rustix::process::Signal;
 
 use super::pages::{PageStep, ROOT, pages, parse_page};
-use crate::tools::common::{PATIENT_RINGCTL, ProcessGroup, RINGCTL, read};
+use crate::tools::common::{ProcessGroup, read};
 
-/// The line of the README with which users set up their shell.
-const SHELL_SETUP: &str = "export ETCDCTL_API=3\n";
-/// More pages at once would only make each of their commands slower.
-const PAGES_AT_ONCE: usize = 8;
+/// Functions in place of two programs. `cargo build` only links the programs that it names, which are built already, and other
+/// commands of cargo fail. For `curl`, the error status of a response is an error.
+const FUNCTIONS: &str = r#"
+cargo() {
+    [ "$1 $2" = 'build --release' ] || return 1
+    mkdir -p target/release
+    for name in $([ $# = 2 ] && ls .built || echo "$*" | sed 's/^build --release//; s/ --bin / /g'); do
+        ln -sf "$(readlink -e ".built/$name")" "target/release/$name"
+    done
+}
+curl() { command curl --fail --silent --show-error --max-time 60 "$@"; }
+"#;
 /// The output of programs that are ready, but don't end.
 const READY: &[&str] = &[
     "ready to serve client requests",
@@ -43,16 +50,6 @@ const READY: &[&str] = &[
 const HOSTS: &[&str] =
     &["10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.8", "10.0.0.9", "10.0.1.11", "10.0.1.12", "10.0.1.13"];
 
-/// The start of a command line that runs a program in a new network namespace. `None` if that isn't permitted.
-fn new_namespace() -> Option<Vec<&'static str>> {
-    let commands = [vec!["unshare", "--net"], vec!["unshare", "--map-root-user", "--net"]];
-    let works = |command: &Vec<&str>| {
-        let tried = Command::new(command[0]).args(&command[1..]).arg("true").stderr(Stdio::null()).status();
-        tried.is_ok_and(|status| status.success())
-    };
-    commands.into_iter().find(works)
-}
-
 /// The programs, the network and the directory of a page. They are dropped in this order.
 struct PageRun {
     /// With their output files.
@@ -60,39 +57,37 @@ struct PageRun {
     /// A process that keeps the network namespace open.
     network: ProcessGroup,
     dir: tempfile::TempDir,
-    is_root: bool,
     count: usize,
 }
 
 impl PageRun {
-    fn new(new_namespace: &[&str]) -> Self {
+    fn new() -> Self {
         let dir = scratch();
         for name in ["tools", "tests"] {
             symlink(Path::new(ROOT).join(name), dir.path().join(name)).expect("a link");
         }
-        let bin = dir.path().join(".bin");
-        fs::create_dir(&bin).expect("a directory");
-        symlink(PATIENT_RINGCTL, bin.join("ringctl")).expect("a link");
-        // ringd is built already. Other commands of cargo fail.
-        let cargo = format!("#!/bin/sh\n[ \"$*\" = 'run --release' ] && exec '{}'\n", env!("CARGO_BIN_EXE_ringd"));
-        fs::write(bin.join("cargo"), cargo).expect("a script");
-        let executable = <fs::Permissions as PermissionsExt>::from_mode(0o755);
-        fs::set_permissions(bin.join("cargo"), executable).expect("a mode");
-        // With `fail`, an error status of a response is an error of the command.
-        fs::write(dir.path().join(".curlrc"), "fail\nsilent\nshow-error\nmax-time = 60\n").expect("a file");
+        let built = dir.path().join(".built");
+        fs::create_dir(&built).expect("a directory");
+        for name in ["ringd", "ringctl", "ringwal", "ringbench"] {
+            symlink(build_program(name), built.join(name)).expect("a link");
+        }
+
         let addresses = HOSTS.iter().map(|host| format!("ip addr add {host}/32 dev lo; "));
         let commands = format!("ip link set lo up; {} touch up; exec sleep 3600", addresses.collect::<String>());
-        let mut holder = Command::new(new_namespace[0]);
-        holder.args(&new_namespace[1..]).args(["sh", "-ec", &commands]).current_dir(dir.path()).stdin(Stdio::null());
-        let network = ProcessGroup::spawn(&mut holder);
-        wait_until("the network", || dir.path().join("up").exists());
-        let is_root = !new_namespace.contains(&"--map-root-user");
-        Self { dir, network, is_root, running: Vec::new(), count: 0 }
+        let mut holder = Command::new("unshare");
+        holder.args(["--net", "sh", "-ec", &commands]).current_dir(dir.path()).stdin(Stdio::null());
+        let mut network = ProcessGroup::spawn(&mut holder);
+        wait_until("the network", || {
+            assert!(!network.has_exited(), "cannot create a network namespace, which needs root");
+            dir.path().join("up").exists()
+        });
+        Self { dir, network, running: Vec::new(), count: 0 }
     }
 
-    /// Replaces the variables of earlier commands by those that `setup` exports.
-    fn reset_shell(&self, setup: &str) {
-        fs::write(self.dir.path().join(".exported"), setup).expect("a file");
+    /// Forgets the variables of earlier commands, and runs `setup`.
+    fn open_shell(&mut self, setup: &str) {
+        fs::write(self.dir.path().join(".exported"), "").expect("a file");
+        self.run(setup, &[]);
     }
 
     /// Ends all programs like Ctrl-C.
@@ -123,25 +118,17 @@ impl PageRun {
         let file = fs::File::create(&output).expect("a file");
         let mut command = Command::new("nsenter");
         command.args(["--net", "--target", &self.network.0.id().to_string()]);
-        if !self.is_root {
-            command.args(["--user", "--preserve-credentials"]);
-        }
         // Exported variables stay until the end of the section, unless the commands run in several shells.
         let save = if variable.is_none() { "export -p > .exported" } else { "" };
-        let script = format!(". ./.exported\nset -eu\n{commands}\n{save}\n");
+        let script = format!(". ./.exported\nset -eu\n{FUNCTIONS}{commands}\n{save}\n");
         // A test that runs in the background of a shell ignores SIGINT, and so would its children.
         command
             .args(["env", "--default-signal=INT", "sh", "-c", &script])
             .current_dir(self.dir.path())
             .stdin(Stdio::null());
         command.stdout(file.try_clone().expect("a file")).stderr(file);
-        let programs = Path::new(env!("CARGO_BIN_EXE_ringd")).parent().expect("a directory");
-        let path = std::env::var("PATH").unwrap_or_default();
-        command.env("PATH", format!("{}:{}:{path}", self.dir.path().join(".bin").display(), programs.display()));
-        command.env("RINGCTL_PROGRAM", &*RINGCTL).env("RINGD", env!("CARGO_BIN_EXE_ringd"));
-        command.env("CURL_HOME", self.dir.path()).env_remove("ETCDCTL_API");
-        // A busy machine can delay a TLS handshake by more than the default.
-        command.env("ETCDCTL_DIAL_TIMEOUT", "60s");
+        // Only what every shell has.
+        command.env_clear().envs(std::env::vars().filter(|(name, _)| name == "PATH" || name == "HOME"));
         if let Some((name, value)) = variable.and_then(|variable| variable.split_once('=')) {
             command.env(name, value);
         }
@@ -192,22 +179,28 @@ fn without_numbers(text: &str) -> String {
     out
 }
 
-fn run_page(page: &Path, new_namespace: &[&str]) {
-    let (steps, _) = parse_page(&read(page));
-    if !steps.iter().any(|step| matches!(step, PageStep::Run { .. })) {
-        return;
-    }
-    let readme = Path::new(ROOT).join("README.md");
-    assert!(read(&readme).contains(SHELL_SETUP));
-    let setup = if page == readme { "" } else { SHELL_SETUP };
+/// The commands with which the first page of the manual sets up a shell.
+fn shell_setup() -> String {
+    let (steps, _) = parse_page(&read(&Path::new(ROOT).join("tools/manual/src/README.md")));
+    let [PageStep::Run { commands, .. }] = &steps[..] else { panic!("one block of commands: {steps:?}") };
+    commands.clone()
+}
 
-    let mut run = PageRun::new(new_namespace);
-    run.reset_shell(setup);
+fn has_commands(steps: &[PageStep]) -> bool {
+    steps.iter().any(|step| matches!(step, PageStep::Run { .. }))
+}
+
+fn run_page(page: &str, setup: &str) {
+    let (steps, _) = parse_page(&read(&Path::new(ROOT).join(page)));
+    assert!(has_commands(&steps), "{page} has no commands");
+
+    let mut run = PageRun::new();
+    run.open_shell(setup);
     for step in &steps {
         match step {
             PageStep::Section => {
                 run.stop();
-                run.reset_shell(setup);
+                run.open_shell(setup);
             }
             PageStep::Stop => run.stop(),
             PageStep::Interrupt => run.interrupt(),
@@ -222,21 +215,29 @@ fn run_page(page: &Path, new_namespace: &[&str]) {
 }
 
 #[test]
-fn all_commands_of_the_manual_work() {
-    let new_namespace = new_namespace().expect("permission for network namespaces");
-    for program in ["ringctl", "ringwal", "ringbench"] {
-        build_program(program);
-    }
-    let pages = pages();
-    let queue = Mutex::new(pages.iter());
-    let failed_pages = || -> Vec<&PathBuf> {
-        let pages = iter::from_fn(|| queue.lock().expect("no panic with the lock").next());
-        pages.filter(|page| panic::catch_unwind(|| run_page(page, &new_namespace)).is_err()).collect()
-    };
+fn readme() {
+    run_page("README.md", "");
+}
 
-    let failed: Vec<&PathBuf> = thread::scope(|scope| {
-        let workers: Vec<_> = (0..PAGES_AT_ONCE).map(|_| scope.spawn(failed_pages)).collect();
-        workers.into_iter().flat_map(|worker| worker.join().expect("panics are caught")).collect()
-    });
-    assert!(failed.is_empty(), "these pages failed: {failed:?}");
+/// Defines a test for each page of the manual. An underscore stands for a hyphen in the name of the file.
+macro_rules! tests_of_pages {
+    ($($page:ident)*) => {
+        $(#[test]
+        fn $page() {
+            run_page(&format!("tools/manual/src/{}.md", stringify!($page).replace('_', "-")), &shell_setup());
+        })*
+
+        #[test]
+        fn every_page_with_commands_has_a_test() {
+            let pages = pages().into_iter().filter(|page| has_commands(&parse_page(&read(page)).0));
+            let names = pages.map(|page| page.file_stem().expect("a name").to_string_lossy().replace('-', "_"));
+            let names: Vec<String> = names.filter(|name| name != "README").collect();
+            assert_eq!(names, [$(stringify!($page)),*]);
+        }
+    };
+}
+
+tests_of_pages! {
+    archive backups checklist clusters compaction configuration cores etcd history_reference history migrate monitoring
+    operating programs proxies quorum recipes restore secure_cluster tls undo upgrade
 }

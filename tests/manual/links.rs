@@ -11,11 +11,11 @@ use crate::tools::common::read;
 const NOT_RUN: &[(&str, usize)] = &[
     ("builds ringd from a repository", 1),
     ("installs packages", 1),
-    ("needs S3; tests/tools/archive.rs runs it", 1),
+    ("needs S3; tests/soak_parts/s3.rs runs it", 1),
     ("needs systemd", 1),
     ("needs systemd and three hosts", 2),
     ("needs systemd; tests/package/systemd.sh runs it, line by line", 1),
-    ("runs this test", 1),
+    ("runs the tests", 1),
 ];
 
 #[test]
@@ -98,4 +98,15 @@ fn pages_are_split_into_steps() {
         run("e\n", &[]),
     ];
     assert_eq!(parse_page(text), (expected, vec!["no".to_owned()]));
+}
+
+/// Otherwise a page could work only because of a variable that its readers don't have.
+#[test]
+fn hidden_commands_export_no_variables() {
+    for page in pages() {
+        for comment in read(&page).split("<!-- run before:").skip(1) {
+            let (commands, _) = comment.split_once("-->").expect("a comment ends");
+            assert!(!commands.contains("export "), "{}: {commands}", page.display());
+        }
+    }
 }

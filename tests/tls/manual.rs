@@ -17,10 +17,10 @@ fn command_blocks(section: &str) -> Vec<String> {
 fn shell(commands: &str, dir: &Path) -> Command {
     let programs: PathBuf = Path::new(env!("CARGO_BIN_EXE_ringd")).parent().expect("a directory").to_owned();
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let dirs = [dir.join("patient"), programs.clone()].into_iter().chain(std::env::split_paths(&path));
+    let dirs = [programs].into_iter().chain(std::env::split_paths(&path));
     let mut shell = Command::new("sh");
     shell.arg("-euc").arg(commands).current_dir(dir).stdin(Stdio::null());
-    shell.env("RINGCTL_PROGRAM", programs.join("ringctl")).env("ETCDCTL_API", "3");
+    shell.env("ETCDCTL_API", "3");
     shell.env("PATH", std::env::join_paths(dirs).expect("a PATH"));
     shell
 }
@@ -36,10 +36,6 @@ fn the_commands_of_the_manual_secure_a_member() {
     build_program("ringctl");
     let scratch = scratch();
     let dir = scratch.path();
-    // The shell finds this script instead of ringctl.
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/support/patient-ringctl.sh");
-    std::fs::create_dir(dir.join("patient")).expect("a directory");
-    std::os::unix::fs::symlink(script, dir.join("patient/ringctl")).expect("a link");
     let (client_port, peer_port) = (free_port().to_string(), free_port().to_string());
     let blocks = command_blocks("Secure a member");
     let [create_certificates, start_server, use_client, revoke] = &blocks[..] else { panic!("4 blocks: {blocks:?}") };
@@ -50,8 +46,6 @@ fn the_commands_of_the_manual_secure_a_member() {
     let output = run(&with_ports(use_client), dir);
     assert!(output.contains("world"), "{output}");
     run(revoke, dir);
-    // Without the script, ringctl has its short default timeouts, so it soon stops repeating refused requests.
-    std::fs::remove_file(dir.join("patient/ringctl")).expect("the link");
     wait_until("the revocation", || !shell(&with_ports(use_client), dir).output().expect("a shell").status.success());
     server.wait_for_log("transport: certificate serial ");
 }
