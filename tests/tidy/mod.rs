@@ -4,6 +4,8 @@
 //! A small lexer removes comments and literals, and expands `use` trees. The tables below define the rules.
 //! `violations_are_reported` has examples.
 
+mod tiers;
+
 use std::fs;
 use std::path::Path;
 
@@ -645,7 +647,7 @@ fn valid_code_has_no_violations() {
         ("src/main.rs", "use ringd::shell; fn main() { ringd::config::x() }"),
         ("storage/src/region.rs", "fn f() { unsafe { g() } }"),
         ("tools/ringwal/src/main.rs", "use ringd_storage::scan; use std::time::Instant; use clap::Parser;"),
-        ("tests/crash/main.rs", "use ringd::config::Config; use std::fs;"),
+        ("tests/crash/kills.rs", "use ringd::config::Config; use std::fs;"),
     ] {
         assert_eq!(violations(file, &format!("//! Header.\n{code}\n")), [] as [String; 0], "{file}: {code}");
     }
