@@ -1,100 +1,120 @@
-//! A rolling upgrade under load, in which members of both versions lead.
+//! A rolling upgrade from a real build of the last release, under writes, in which members of both versions lead.
 //!
-//! `UPGRADE_FROM` is the path of an older `ringd`, which the members run at first. Without it, they run this version, so the
-//! test is a rolling restart. To test an upgrade: `UPGRADE_FROM=/path/to/ringd cargo test --test cluster upgrade`.
+//! `UPGRADE_FROM` is the path of that release's `ringd`. `.ci/run soak upgrade` builds it.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use ringd_storage::payload::FormatLevel;
 use ringd_testkit::cluster::Cluster;
-use ringd_testkit::{wait_for, wait_until};
+use ringd_testkit::v3::{put_request, revision};
+use ringd_testkit::{Instance, ringd_program, wait_for, wait_until};
 
-use crate::cluster::common::{SIGCONT, SIGSTOP, SOME};
+use crate::cluster::common::SOME;
 use crate::cluster::load::Load;
+use crate::tools::common::{all_text, ringctl, ringctl_with, ringwal, text};
 
-/// Writes a key by the v3 API. Returns the status and the body, or `None` if there is no response.
-fn put_v3(cluster: &Cluster, member: usize) -> Option<(u16, String)> {
-    let response = cluster.post_json(member, "/v3/kv/put", r#"{"key":"YQ==","value":"YQ=="}"#)?;
-    Some((response.status, response.text()))
+/// Each stage of the upgrade writes this key, so its history has changes of both versions.
+const KEY: &str = "/stage";
+
+fn archive(cluster: &Cluster, member: usize) -> PathBuf {
+    cluster.scratch.path().join(format!("archive-{member}"))
 }
 
 /// Checks that no member has exited or logged an error.
 fn assert_all_run(cluster: &Cluster) {
     for member in cluster.running() {
-        let has_exited = cluster.server(member).has_exited();
-        let log = cluster.log(member);
-        assert!(!has_exited, "m{member} has exited: {log}");
-        assert!(!log.contains(" ERROR "), "m{member} has logged an error: {log}");
+        assert!(!cluster.server(member).has_exited(), "m{member} has exited");
+        assert!(!cluster.log(member).contains(" ERROR "), "m{member} has logged an error");
     }
 }
 
-/// Pauses leaders until one of `members` is elected.
-fn make_lead(cluster: &Cluster, members: &[usize], load: &Load) {
-    loop {
-        let leader = cluster.leader();
-        assert_all_run(cluster);
-        if members.contains(&leader) {
-            return load.wait_for_writes(SOME);
-        }
-        let others: Vec<usize> = (0..cluster.nodes.len()).filter(|&member| member != leader).collect();
-        cluster.signal(leader, SIGSTOP);
-        cluster.wait_until_one_leads(&others);
-        cluster.signal(leader, SIGCONT);
-        load.wait_for_writes(SOME);
+/// Writes [`KEY`], and returns the revision and the value.
+fn mark(cluster: &Cluster, member: usize, value: String) -> (i64, String) {
+    let response = wait_for("a write", || cluster.grpc(member).call(&put_request(KEY, &value)).ok());
+    (revision(&response.header), value)
+}
+
+fn check_history(member: &Instance, marks: &[(i64, String)]) {
+    let log = ringctl_with(member, "3", &["log", KEY]);
+    for (revision, value) in marks {
+        assert!(log.contains(&format!("rev:{revision} ")) && log.contains(value), "{}: {value}: {log}", member.name);
+        let shown = ringctl_with(member, "3", &["show", KEY, &format!("--at=rev:{revision}")]);
+        assert_eq!(shown.trim_end(), value, "{}", member.name);
+    }
+}
+
+/// Restores the state after each mark from the archive of a stopped member, and starts a member with it.
+fn check_archive(archive: &Path, marks: &[(i64, String)]) {
+    ringwal(archive, "verify", &[]);
+    for (revision, value) in marks {
+        let restored = Instance::with_flags(&["--force-new-cluster"]);
+        let (from, to) = (archive.display().to_string(), restored.data_dir.display().to_string());
+        let at = format!("rev:{revision}");
+        let output = ringctl("2", &["backup", "--data-dir", &from, "--backup-dir", &to, "--at", &at]);
+        assert!(output.status.success(), "{from} at {at}: {}", all_text(&output));
+
+        let _server = restored.start();
+        assert_eq!(text(&restored.grpc().range(KEY, "").kvs[0].value), *value, "{from} at {at}");
     }
 }
 
 #[test]
-fn a_rolling_upgrade_loses_no_writes() {
-    let old = std::env::var_os("UPGRADE_FROM").map(PathBuf::from);
-    let mut cluster = Cluster::new(3, &["--snapshot-count=300"]).with_elections();
-    let new = cluster.nodes[0].program.clone();
-    if let Some(old) = &old {
-        cluster.nodes.iter_mut().for_each(|node| node.program.clone_from(old));
-    }
-    cluster.bootstrap(&[0, 1, 2]);
-    let has_v3 = put_v3(&cluster, 0).is_some_and(|(status, _)| status == 200);
-    let load = Load::start(cluster.addresses());
-    let level = |cluster: &Cluster| cluster.metric(2, "ringd_format_level");
-    let current = f64::from(FormatLevel::CURRENT.get());
-    let mut old_level = current;
+fn a_rolling_upgrade_keeps_all_writes_the_history_and_the_archives() {
+    let old = PathBuf::from(std::env::var_os("UPGRADE_FROM").expect("UPGRADE_FROM names the last release's ringd"));
+    // Members keep enough entries for each other, because a snapshot from the leader would leave a gap in the history.
+    let flags = ["--snapshot-count=300", "--snapshot-catchup-entries=1000000", "--max-snapshots=1"];
+    let mut cluster = Cluster::new(3, &flags).with_elections().on_disk();
     for member in 0..3 {
-        load.wait_for_writes(SOME);
+        let flag = format!("--ringd-archive-dir={}", archive(&cluster, member).display());
+        cluster.nodes[member].flags.push(flag);
+        cluster.nodes[member].program.clone_from(&old);
+    }
+    let mut cluster = cluster.started();
+
+    let load = Load::start(cluster.addresses());
+    let mut marks = vec![mark(&cluster, 0, "before".to_owned())];
+    load.wait_for_writes(10 * SOME);
+    let level = |cluster: &Cluster| cluster.metric(2, "ringd_format_level");
+    let old_level = level(&cluster);
+
+    for member in 0..3 {
         assert_all_run(&cluster);
-        old_level = level(&cluster);
         cluster.stop(member);
         // Writes that the member must receive after its restart.
+        marks.push(mark(&cluster, (member + 1) % 3, format!("without-{member}")));
         load.wait_for_writes(5 * SOME);
-        cluster.nodes[member].program.clone_from(&new);
+        cluster.nodes[member].program = ringd_program();
         cluster.restart(member);
         cluster.wait_until_served(member);
-        let (upgraded, older): (Vec<usize>, Vec<usize>) = (0..3).partition(|&other| other <= member);
-        for leaders in [&older, &upgraded] {
-            if !leaders.is_empty() {
-                make_lead(&cluster, leaders, &load);
-            }
-            if has_v3 || older.is_empty() {
-                let put = |member| put_v3(&cluster, member).is_some_and(|(status, _)| status == 200);
-                (0..3).for_each(|member| wait_until("a v3 write", || put(member)));
-                continue;
-            }
-            let (status, error) = put_v3(&cluster, member).expect("a response");
-            assert!(status == 503 && error.contains("not capable: member m"), "{status}: {error}");
+
+        // Until the last step, m2 runs the old version.
+        for leader in [2, member] {
+            cluster.move_leader(leader);
+            load.wait_for_writes(SOME);
         }
     }
+    marks.push(mark(&cluster, 0, "after".to_owned()));
+
     load.finish_and_check(&cluster);
-    assert_all_run(&cluster);
+    let current = f64::from(FormatLevel::CURRENT.get());
     wait_until("the current format level", || level(&cluster) == current);
-    if let Some(old) = old.filter(|_| old_level != current) {
-        // After all members are upgraded, none can return to a version with a lower level.
-        cluster.stop(2);
-        cluster.nodes[2].program = old;
-        cluster.restart(2);
-        let log = wait_for("the old version to exit or to be refused", || {
-            let log = cluster.log(2);
-            let is_refused = log.contains("protocol version mismatch");
-            (is_refused || cluster.server(2).has_exited()).then_some(log)
+    cluster.nodes.iter().for_each(|node| check_history(node, &marks));
+    assert_all_run(&cluster);
+
+    for member in 0..3 {
+        cluster.stop(member);
+        check_archive(&archive(&cluster, member), &marks);
+    }
+
+    // A member can only go back to a version that knows its format level.
+    cluster.nodes[2].program = old;
+    (0..3).for_each(|member| cluster.restart(member));
+    if old_level == current {
+        cluster.wait_until_served(2);
+        cluster.wait_until_equal();
+    } else {
+        wait_until("the old version to exit or to be refused", || {
+            cluster.log(2).contains("protocol version mismatch") || cluster.server(2).has_exited()
         });
-        println!("the old version says: {log}");
     }
 }
