@@ -60,6 +60,7 @@ mod soak_parts {
     mod console;
     mod disks {
         mod file_systems;
+        mod io_errors;
         mod members;
     }
     mod etcd;
