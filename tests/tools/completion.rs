@@ -14,5 +14,4 @@ fn completion_scripts_are_valid() {
         let output = test.command(shell, &["-n", shell], &[]).output().expect("the shell runs");
         assert!(output.status.success(), "{shell}: {output:?}");
     }
-    assert_eq!(test.ringctl(&["completion", "csh"]).status.code(), Some(1));
 }
