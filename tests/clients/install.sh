@@ -1,8 +1,10 @@
 #!/usr/bin/env bash
+# install.sh NAME...
+#
 # Installs client libraries, Patroni, Kubernetes, rclone and etcd 3.5 for the tests into tmp/clients of cargo's target
 # directory, in exactly the versions of requirements*.txt and package-lock.json. A library is only installed again
-# if its file of versions has changed. A library that can't be installed is left out, and its tests report why they are
-# skipped. npm runs no install scripts, because the tests don't need the only native dependency of node-etcd.
+# if its file of versions has changed.
+# npm runs no install scripts, because the tests don't need the only native dependency of node-etcd.
 set -euo pipefail
 cd "$(dirname "$0")"
 
@@ -52,6 +54,18 @@ kubernetes() {
         ! -name kubectl -delete
 }
 
+# Unpacks the packages of a newer suite of Debian, from the mirror of this machine. The system's list of packages stays as it is.
+etcd-3.5() {
+    local mirror suite apt=$1/apt
+    local options=(-q -o "Dir::Etc::SourceList=$apt/list" -o Dir::Etc::SourceParts=/dev/null -o "Dir::State::Lists=$apt/lists" -o "Dir::Cache=$apt")
+    mkdir -p "$apt/lists/partial" && apt-get update -q || return 1
+    suite=$(tail -n 1 requirements-etcd-3.5.txt)
+    mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Label: Debian' | sort -u | head -n 1)
+    echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $mirror $suite main" >"$apt/list"
+    (cd "$apt" && apt-get "${options[@]}" update && apt-get "${options[@]}" download "etcd-server/$suite" "etcd-client/$suite") || return 1
+    find "$apt" -name '*.deb' -exec dpkg-deb --extract {} "$apt" ';' && mv "$apt"/usr/bin/* "$1" && rm -r "$apt"
+}
+
 # NAME VERSIONS: installs a library with the function NAME, unless the versions in the file VERSIONS are installed.
 client() {
     local dir=$into/$1
@@ -65,15 +79,19 @@ client() {
         rm "$dir.log"
         echo "$1: installed into $dir"
     else
-        # The tests print the last line of the log.
         rm -rf "$dir"
-        echo "$1: not installed: $(tail -n 1 "$dir.log")"
+        cat "$dir.log"
+        echo "$1: not installed"
+        exit 1
     fi
 }
 
-client python_etcd requirements.txt
-client python_etcd3 requirements-etcd3.txt
-client patroni requirements-patroni.txt
-client kubernetes requirements-kubernetes.txt
-client rclone requirements-rclone.txt
-client node_etcd package-lock.json
+for name in "${@:?name what to install, such as python_etcd}"; do
+    case $name in
+        python_etcd) client "$name" requirements.txt ;;
+        python_etcd3) client "$name" requirements-etcd3.txt ;;
+        node_etcd) client "$name" package-lock.json ;;
+        patroni | kubernetes | rclone | etcd-3.5) client "$name" "requirements-$name.txt" ;;
+        *) echo "there is no $name to install" >&2 && exit 64 ;;
+    esac
+done
