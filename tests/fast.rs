@@ -5,12 +5,9 @@
 
 pub mod cluster {
     pub mod common;
-    pub mod linear;
-    pub mod load;
-    pub mod transactions;
 
     mod backlog;
-    mod membership;
+    mod removal;
     mod reports;
     mod single;
 }

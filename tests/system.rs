@@ -25,7 +25,7 @@ pub mod cluster {
     mod forged;
     mod locks;
     mod long_values;
-    mod membership_faults;
+    mod membership;
     mod outages;
     mod permissions;
     mod planted;
@@ -83,6 +83,7 @@ pub mod proxy {
     pub mod common;
 
     mod etcd;
+    mod joins;
 }
 
 pub mod replace {
@@ -110,6 +111,7 @@ pub mod tls {
     pub mod raw;
 
     mod etcd;
+    mod joins;
     mod kinds;
     mod manual;
     mod names;

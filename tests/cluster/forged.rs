@@ -273,7 +273,7 @@ fn forged_messages_crash_no_member() {
 
 #[test]
 fn members_with_a_secret_accept_only_members_that_know_it() {
-    let mut cluster = Cluster::new(3, &[]);
+    let mut cluster = Cluster::new(3, &[]).with_elections();
     let initial = cluster.initial(&[0, 1, 2]);
     let secret = |name: &str, text: &str| {
         let path = cluster.scratch.path().join(name);

@@ -1,4 +1,4 @@
-//! Proxies for the v2 API, while members fail, join and misbehave.
+//! Proxies for the v2 API, while members fail and misbehave.
 
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
@@ -57,32 +57,6 @@ fn a_failed_endpoint_is_used_again_after_proxy_failure_wait() {
         instance.try_request("GET", "/v2/keys/?quorum=true", "").filter(|response| response.status == 200)
     });
     server.wait_for_log("available, to retest connectivity");
-}
-
-#[test]
-fn a_new_member_becomes_an_endpoint() {
-    let scratch = scratch();
-    let mut upstream = Cluster::new(1, &[]).started();
-    let flags = ["--proxy-refresh-interval", "200"];
-    let (instance, server) = proxy("proxy", scratch.path(), &upstream.initial(&upstream.all()), &flags);
-    let new = upstream.prepare_node();
-    upstream.add(0, new);
-    upstream.spawn(new, &upstream.initial(&[0, new]), &["--initial-cluster-state=existing"]);
-    upstream.wait_until_served(new);
-    let new_member = &upstream.nodes[new];
-    wait_until("both endpoints", || {
-        let mut found = endpoints(&instance);
-        found.sort();
-        let mut wanted = vec![upstream.nodes[0].client_url(), new_member.client_url()];
-        wanted.sort();
-        found == wanted
-    });
-    let file = wait_for("both in the file", || {
-        let file = std::fs::read_to_string(instance.data_dir.join("proxy/cluster")).expect("the file");
-        file.contains(&new_member.peer_url).then_some(file)
-    });
-    assert!(file.contains(&upstream.nodes[0].peer_url), "{file}");
-    server.wait_for_log("proxy: updated peer urls in cluster file from");
 }
 
 #[test]

@@ -79,8 +79,8 @@ impl Cluster {
         Self { nodes: Vec::new(), net, flags, has_elections: false, scratch: scratch() }.with_new_nodes(members)
     }
 
-    /// Gives the members the default election timeout, so that they replace a failed leader, and notice a lost quorum. On a busy
-    /// machine, they may then hold an election at any time.
+    /// Gives the members the default election timeout, so that they replace a failed leader, and notice a lost quorum. Also
+    /// needed to add a member, which ignores leaders for two timeouts. On a busy machine, an election can then happen at any time.
     pub fn with_elections(mut self) -> Self {
         self.has_elections = true;
         self
