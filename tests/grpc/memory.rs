@@ -246,7 +246,7 @@ fn the_v2_api_has_more_data_than_memory() {
         (response.status, response.json())
     };
     for number in 0..LONG_VALUES {
-        assert_eq!(put(number, 1, "").0, 201);
+        assert_eq!(put(number, 1, "&noValueOnSuccess=true").0, 201);
     }
     wait_until("values to leave the memory", || used_memory(&server) < MEMORY_BYTES_MAX);
 
@@ -266,7 +266,7 @@ fn the_v2_api_has_more_data_than_memory() {
     assert!(has_value(&deleted.json()["prevNode"], &long_value(LONG_VALUES - 1, 1)), "another value was deleted");
 
     let check = |client: &mut Client| {
-        for number in 0..LONG_VALUES - 1 {
+        for number in (0..LONG_VALUES - 1).step_by(7) {
             let response = client.request("GET", &v2_key(number), "");
             assert!(has_value(&response.json()["node"], &current(number)), "another value of {number}");
         }

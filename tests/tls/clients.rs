@@ -296,7 +296,7 @@ fn unix_sockets_can_use_tls() {
 /// start of each `ringctl`, and blocks a server's event loop. `.cargo/config.toml` disables this.
 #[test]
 fn programs_get_random_numbers_from_the_system() {
-    let has = |program: &[u8], symbol: &str| program.windows(symbol.len()).any(|part| part == symbol.as_bytes());
+    let has = |program: &[u8], symbol: &str| memchr::memmem::find(program, symbol.as_bytes()).is_some();
     for path in [PathBuf::from(env!("CARGO_BIN_EXE_ringd")), build_program("ringctl")] {
         let program = std::fs::read(&path).expect("a program");
         assert!(has(&program, "_RAND_bytes"), "{} has no symbols", path.display());

@@ -393,7 +393,7 @@ fn an_archive_keeps_deleted_segments_and_restores_any_earlier_state() {
     // Until the server has deleted the first segment.
     while segments(&instance.data_dir).is_superset(&first) || indexes.len() < WRITES_MIN {
         assert!(indexes.len() < 5000, "{:?}", segments(&instance.data_dir));
-        assert!(client.borrow_mut().request("PUT", "/v2/keys/filler", &filler).status < 300);
+        assert!(client.borrow_mut().request("PUT", "/v2/keys/filler?noValueOnSuccess=true", &filler).status < 300);
         let response = client.borrow_mut().request("PUT", "/v2/keys/n", &format!("value={}", indexes.len()));
         indexes.push(response.etcd_index());
     }

@@ -1,7 +1,5 @@
 //! The shells accept the completion scripts of ringctl.
 
-use std::io::Write;
-
 use super::common::ToolTest;
 
 #[test]

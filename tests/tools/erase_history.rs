@@ -211,7 +211,7 @@ fn later_changes_in_several_segments_outlast_the_snapshot_of_the_erasure() {
     ["one", "two"].iter().for_each(|value| member.write_later(value));
     let form = format!("value={}", "x".repeat(1 << 20));
     for _ in 0..70 {
-        assert!(instance.request("PUT", "/v2/keys/large", &form).status < 300);
+        assert!(instance.request("PUT", "/v2/keys/large?noValueOnSuccess=true", &form).status < 300);
     }
     member.write_later("three");
 

@@ -329,15 +329,14 @@ fn write_until_log_is_cut(instance: &Instance) {
         files.filter_map(|file| file.file_name().into_string().ok()).filter(|name| name.ends_with(".wal")).collect()
     };
     let before = names();
-    let filler = format!("value={}", "x".repeat(512 << 10));
-    let mut client = instance.connect();
+    let (client, filler) = (instance.grpc(), "x".repeat(512 << 10));
     let is_cut = || {
         let now = names();
         before.iter().any(|name| !name.starts_with("spare") && !now.contains(name))
     };
     // Only their number limits the writes, because they can take minutes on a busy machine.
     for _ in (0..1000).take_while(|_| !is_cut()) {
-        assert!(client.request("PUT", "/v2/keys/filler", &filler).status < 300);
+        client.put("filler", &filler);
     }
     wait_until("the member to delete its first segment", is_cut);
 }
@@ -377,10 +376,10 @@ fn missing_changes_of_a_member_that_was_behind_are_reported() {
     write(&cluster, 0);
     cluster.wait_until_equal();
     cluster.stop(2);
-    let filler = format!("value={}", "x".repeat(100 << 10));
+    let (client, filler) = (cluster.grpc(0), "x".repeat(100 << 10));
     for value in 1..=1000 {
         write(&cluster, value);
-        cluster.request(0, "PUT", "/v2/keys/filler", &filler);
+        client.put("filler", &filler);
     }
     cluster.restart(2);
     cluster.wait_until_served(2);

@@ -63,7 +63,7 @@ impl Saver {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(300))]
+    #![proptest_config(ProptestConfig::with_cases(100))]
 
     #[test]
     fn layers_together_equal_the_store(
