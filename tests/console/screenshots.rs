@@ -2,7 +2,7 @@
 //! also adds pictures of all views at two widths, in light and dark mode:
 //!
 //! ```sh
-//! SCREENSHOTS=tools/manual/src/console cargo test --test console screenshots
+//! SCREENSHOTS=tools/manual/src/console cargo test --test system screenshots
 //! ```
 
 use std::path::PathBuf;
