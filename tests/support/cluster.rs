@@ -19,8 +19,10 @@ use crate::{
 
 /// [`Cluster::try_request`] gives up after this time, because the member may be paused.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
-/// No delay on a busy machine is as long. This also raises the shortest lease to 45 s, and the request timeout to 65 s.
-const NO_ELECTIONS: &str = "--election-timeout=30000";
+/// No delay on a busy machine is as long. This also raises the shortest lease to 15 s, and the request timeout to 25 s.
+///
+/// A member that starts after the others have elected a leader ignores it for two timeouts, which must be far below [`PATIENCE`].
+const NO_ELECTIONS: &str = "--election-timeout=10000";
 /// With the check, members can only be added or removed after all have been connected for five seconds.
 const NO_RECONFIG_CHECK: &str = "--strict-reconfig-check=false";
 

@@ -531,7 +531,7 @@ fn etcd_compacts_files_whose_last_branch_page_has_few_children() {
 
 #[test]
 fn members_that_restore_different_files_form_no_cluster() {
-    let mut cluster = Cluster::new(3, &[]);
+    let mut cluster = Cluster::new(3, &[]).with_elections();
     let (file, other) = (cluster.scratch.path().join("file"), cluster.scratch.path().join("other"));
     write_history(50, &file);
     write_history(51, &other);

@@ -29,7 +29,7 @@ pub enum Profile {
     Cors,
     /// One member for a single case.
     Disposable,
-    /// Three members without elections. A follower receives the requests. No lease is shorter than 45 s.
+    /// Three members without elections. A follower receives the requests. No lease is shorter than 15 s.
     Follower,
     /// Three members with default settings. The one with this number receives the requests, and the first one leads.
     Member(usize),
