@@ -1,6 +1,5 @@
 //! Members that are removed from a cluster, one at a time or by `--force-new-cluster`.
 
-use ringd_messages::*;
 use ringd_testkit::cluster::{Cluster, others};
 
 const REMOVED: &str = "the member has been permanently removed from the cluster";

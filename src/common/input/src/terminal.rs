@@ -2,7 +2,7 @@
 //!
 //! Keys, values, names and errors come from other people, and can contain commands for a terminal, or characters that change
 //! how the text around them looks. [`escape`] makes them harmless, and [`Output`] calls it for everything that goes to a
-//! terminal. Pipes and files get the bytes as they are. `tests/tidy.rs` rejects other ways to print.
+//! terminal. Pipes and files get the bytes as they are. `tests/tidy` rejects other ways to print.
 
 use std::borrow::Cow;
 use std::fmt::Write as _;
