@@ -329,14 +329,15 @@ fn write_until_log_is_cut(instance: &Instance) {
         files.filter_map(|file| file.file_name().into_string().ok()).filter(|name| name.ends_with(".wal")).collect()
     };
     let before = names();
-    let (client, filler) = (instance.grpc(), "x".repeat(512 << 10));
+    let filler = format!("value={}", "x".repeat(512 << 10));
+    let mut client = instance.connect();
     let is_cut = || {
         let now = names();
         before.iter().any(|name| !name.starts_with("spare") && !now.contains(name))
     };
     // Only their number limits the writes, because they can take minutes on a busy machine.
     for _ in (0..1000).take_while(|_| !is_cut()) {
-        client.put("filler", &filler);
+        assert!(client.request("PUT", "/v2/keys/filler?noValueOnSuccess=true", &filler).status < 300);
     }
     wait_until("the member to delete its first segment", is_cut);
 }
