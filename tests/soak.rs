@@ -2,6 +2,7 @@
 //!
 //! Public modules are shared with the other tiers, so not all of their items are used here.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests of real processes measure real time")]
+#![allow(clippy::new_without_default, reason = "the public modules have no other users")]
 
 pub mod clients {
     pub mod scripts;
