@@ -1045,7 +1045,7 @@ impl Node {
         effects.notices.push(Notice::MembershipChanged);
 
         let mut notices = std::mem::take(&mut effects.notices);
-        self.update_stage(&mut notices);
+        self.update_stage_after_snapshot(&mut notices);
         self.early_effects.notices = notices;
         Ok(true)
     }

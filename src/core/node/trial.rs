@@ -88,6 +88,15 @@ impl Node {
         }
     }
 
+    /// Ends [`Stage::Differs`], which describes the state that a snapshot from the leader has replaced.
+    pub(super) fn update_stage_after_snapshot(&mut self, notices: &mut Vec<Notice>) {
+        if self.stage() == Stage::Differs {
+            self.trial.stage = Stage::Trial;
+            notices.push(Notice::StageChanged(Stage::Trial));
+        }
+        self.update_stage(notices);
+    }
+
     pub(super) fn etcd_hash_differs(&mut self) {
         if self.stage() == Stage::Trial {
             self.trial.stage = Stage::Differs;

@@ -146,7 +146,7 @@ fn a_snapshot_starts_when_it_fits_on_the_disk() {
 }
 
 /// The message with which the leader offers a snapshot to member 3.
-fn offer(done: &SnapshotSummary) -> PeerMessage {
+pub(super) fn offer(done: &SnapshotSummary) -> PeerMessage {
     let mut message = PeerMessage { from: 1, to: 3, term: done.term.get(), ..PeerMessage::default() };
     message.set_msg_type(MessageType::MsgSnapshot);
     let meta = message.mut_snapshot().mut_metadata();
@@ -156,7 +156,7 @@ fn offer(done: &SnapshotSummary) -> PeerMessage {
 }
 
 /// Writes 20 keys, and creates a snapshot.
-fn snapshot(cluster: &mut TestCluster, from: u32) -> (BTreeMap<Vec<u8>, Vec<u8>>, SnapshotSummary) {
+pub(super) fn snapshot(cluster: &mut TestCluster, from: u32) -> (BTreeMap<Vec<u8>, Vec<u8>>, SnapshotSummary) {
     for seq in from..from + 20 {
         cluster.put(0, seq, &format!("/k{seq}"), "v", None);
     }
@@ -168,7 +168,7 @@ fn snapshot(cluster: &mut TestCluster, from: u32) -> (BTreeMap<Vec<u8>, Vec<u8>>
 }
 
 /// Passes an input to a node. Returns the requested installation, and the number of the last append.
-fn turn(node: &mut Node, now: UnixNanos, input: Input<'_>) -> (Option<Install>, Option<ReadyNumber>) {
+pub(super) fn turn(node: &mut Node, now: UnixNanos, input: Input<'_>) -> (Option<Install>, Option<ReadyNumber>) {
     node.handle(input, now);
     let mut effects = Effects::default();
     node.poll(now, &mut effects);

@@ -8,6 +8,7 @@ use ringd_storage::payload::origin::{EtcdVersion, OriginRecord};
 use ringd_storage::payload::v3::Write;
 use ringd_storage::payload::v3_auth::Change;
 
+use super::snapshots::{offer, snapshot, turn};
 use super::v3::{put, write};
 use super::*;
 use crate::etcd::trial::Program::{Etcd, Ringd, Unknown};
@@ -166,6 +167,30 @@ fn a_member_that_differs_needs_a_snapshot_after_the_others_have_taken_over() {
     cluster.tick(3);
     assert_eq!(cluster.stages(), [Stage::TakenOver; 3]);
     assert!(cluster.nodes[2].state_differs() && cluster.nodes[2].is_blocked());
+}
+
+#[test]
+fn a_member_that_differs_needs_no_second_snapshot() {
+    for is_before_takeover in [true, false] {
+        let mut cluster = TestCluster::in_trial(&[Etcd, Ringd, Ringd]);
+        cluster.input(2, Input::EtcdHashDiffers);
+        cluster.isolated = vec![2];
+        let early = is_before_takeover.then(|| snapshot(&mut cluster, 0));
+        cluster.report_programs(&[Ringd, Ringd, Unknown]);
+        cluster.tick(40);
+        assert_eq!(cluster.stages(), [Stage::TakenOver, Stage::TakenOver, Stage::Differs]);
+
+        let (items, done) = early.unwrap_or_else(|| snapshot(&mut cluster, 0));
+        let (node, now) = (&mut cluster.nodes[2], cluster.now);
+        let (_, ready) = turn(node, now, Input::Peer(offer(&done)));
+        let (install, _) = turn(node, now, Input::Persisted { upto: ready.expect("a marker") });
+        let install = install.expect("the marker is durable");
+        assert!(items.iter().all(|(key, value)| node.install_item(install, key, value).unwrap()));
+        assert!(node.install_done(install).unwrap());
+
+        assert!(!node.state_differs());
+        assert_eq!(node.stage(), if is_before_takeover { Stage::Trial } else { Stage::TakenOver });
+    }
 }
 
 #[test]
