@@ -22,7 +22,7 @@ fn assert_lacks(browser: &mut Browser, texts: &[&str]) {
 #[test]
 fn values_and_changes_are_readable() {
     let mut browser = Browser::start();
-    let instance = Instance::with_flags(&["--bcrypt-cost=4"]);
+    let instance = Instance::new();
     let _server = instance.start();
     browser.call("Emulation.setTimezoneOverride", json!({"timezoneId": "Asia/Tokyo"}));
     browser.resize(NARROW, false);

@@ -17,7 +17,7 @@ use super::permissions::{call_over_grpc, codes, refusal, request, rows};
 
 /// The users of each API. In the v3 API, a password is the user's name. In the v2 API, a 2 follows.
 const USERS: [&str; 4] = ["plain", "reader", "writer", "root"];
-const FLAGS: [&str; 2] = ["--bcrypt-cost=4", "--enable-pprof"];
+const FLAGS: [&str; 1] = ["--enable-pprof"];
 
 /// The header line for a password.
 fn basic(user: &str, password: &str) -> String {

@@ -8,7 +8,7 @@ use std::sync::LazyLock;
 use ringd_messages::*;
 use ringd_testkit::cluster::{Cluster, ClusterNode};
 use ringd_testkit::v3::{put_request, range_request, txn_request, watch_request};
-use ringd_testkit::{Client, Instance, PATIENCE, Server, build_program, cluster, free_port, wait_for, wait_until};
+use ringd_testkit::{Client, Instance, PATIENCE, Server, build_program, free_port, wait_for, wait_until};
 
 use super::common::{open, proxy};
 
@@ -209,8 +209,7 @@ fn without_a_quorum_local_reads_work_and_snapshots_explain_themselves() {
 
 #[test]
 fn only_transactions_of_serializable_reads_are_answered_without_a_quorum() {
-    let mut cluster = cluster::Cluster::new(2, &[]).with_elections();
-    cluster.bootstrap(&[0, 1]);
+    let mut cluster = Cluster::new(2, &[]).with_elections().started();
     let client = cluster.nodes[0].grpc();
     wait_until("a write", || client.call(&put_request("a", "1")).is_ok());
     cluster.kill(1);

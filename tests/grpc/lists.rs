@@ -11,7 +11,7 @@ use super::common::{process_memory, start};
 #[test]
 fn changes_of_roles_take_no_memory_for_each_watch() {
     const WATCHES: usize = 20_000;
-    let (instance, server, admin) = start(&["--bcrypt-cost=4"]);
+    let (instance, server, admin) = start(&[]);
     admin.enable_auth(&[("al", PermissionType::Read, "k/", "k0")]);
     let [root, al] = ["root", "al"].map(|user| admin.log_in(user, user).expect("a token"));
     let (root, al) = ([("token", &*root)], [("token", &*al)]);

@@ -34,7 +34,7 @@ fn call(instance: &Instance, path: &str, request: &Value) -> Result<Value, Strin
 
 #[test]
 fn requests_set_a_plain_password_or_a_hash_or_lock_the_user() {
-    let (instance, _server, client) = start(&["--bcrypt-cost=4"]);
+    let (instance, _server, client) = start(&[]);
     let hash = bcrypt::hash("hashed", 4).expect("a hash");
     let (hashed, encoded) = (STANDARD.encode(&hash), STANDARD.encode(format!("{hash}\n")));
     let cases = [
@@ -83,7 +83,7 @@ fn requests_set_a_plain_password_or_a_hash_or_lock_the_user() {
 
 #[test]
 fn an_expensive_hash_delays_no_other_login() {
-    let (instance, _server, client) = start(&["--bcrypt-cost=4"]);
+    let (instance, _server, client) = start(&[]);
     let hash = bcrypt::hash("slow", 4).expect("a hash").replace("$04$", "$17$");
     call(&instance, "user/add", &json!({"name": "slow", "hashedPassword": STANDARD.encode(hash)})).expect("a user");
     client.enable_auth(&[]);
@@ -99,7 +99,7 @@ fn the_claims_of_signed_tokens_count_as_in_etcd() {
     let secret = tempfile::NamedTempFile::new().expect("a file");
     std::fs::write(secret.path(), SECRET).expect("a file");
     let flag = format!("--auth-token=jwt,sign-method=HS256,priv-key={}", secret.path().display());
-    let (instance, _server, direct) = start(&[&flag, "--bcrypt-cost=4"]);
+    let (instance, _server, direct) = start(&[&flag]);
     let (_proxy, address) = proxy(&[&instance], &[]);
     let proxied = open(&address);
     direct.enable_auth(&[]);

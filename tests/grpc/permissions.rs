@@ -156,7 +156,7 @@ pub fn refusal(response: &str) -> Option<&'static str> {
 
 #[test]
 fn every_v3_call_requires_the_permission_in_the_manual() {
-    let (instance, _server, client) = start(&["--bcrypt-cost=4"]);
+    let (instance, _server, client) = start(&[]);
     client.add_user("plain").expect("a user");
     client.enable_auth(&[
         ("reader", PermissionType::Read, "k", "l"),

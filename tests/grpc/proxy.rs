@@ -211,7 +211,7 @@ fn clients_share_a_watch_only_while_their_token_is_valid() {
     let secret = tempfile::NamedTempFile::new().expect("a file");
     std::fs::write(secret.path(), "a secret that members share").expect("a file");
     let flag = format!("--auth-token=jwt,sign-method=HS256,priv-key={},ttl=8s", secret.path().display());
-    let (instance, _server, direct) = start(&[&flag, "--bcrypt-cost=4"]);
+    let (instance, _server, direct) = start(&[&flag]);
     let (_proxy, address) = proxy(&[&instance], &[]);
     direct.call(&LeaseGrantRequest { ttl: 600, id: 7 }).expect("a lease");
     direct.enable_auth(&[("al", PermissionType::Read, "w", "")]);
@@ -247,7 +247,7 @@ fn clients_share_a_watch_only_while_their_token_is_valid() {
 
 #[test]
 fn the_proxy_answers_nothing_that_a_member_would_refuse() {
-    let (instance, _server, direct) = start(&["--bcrypt-cost=4"]);
+    let (instance, _server, direct) = start(&[]);
     let (_proxy, address) = proxy(&[&instance], &["--advertise-client-url", "http://proxy:1"]);
     let (client, renewal) = (open(&address), LeaseKeepAliveRequest { id: 7 });
     direct.call(&LeaseGrantRequest { ttl: 6000, id: 7 }).expect("a lease");

@@ -76,7 +76,7 @@ fn calls_that_take_long_by_design_have_durations_only_with_extensive_metrics() {
         ("UserAdd", "/v3/auth/user/add", r#"{"name":"a","password":"b"}"#),
     ];
     for level in ["basic", "extensive"] {
-        let instance = Instance::with_flags(&["--metrics", level, "--bcrypt-cost=4"]);
+        let instance = Instance::with_flags(&["--metrics", level]);
         let _server = instance.start();
         assert_eq!(instance.request("POST", "/v3/lease/grant", r#"{"ID":1,"TTL":3600}"#).status, 200);
         for (method, path, body) in calls {

@@ -155,10 +155,6 @@ pub fn ask(address: SocketAddr, target: &str, headers: &str) -> HttpResponse {
     client.receive()
 }
 
-pub fn address(instance: &Instance) -> SocketAddr {
-    SocketAddr::from(([127, 0, 0, 1], instance.client_port))
-}
-
 pub fn lines(response: &HttpResponse) -> Vec<Value> {
     assert_eq!(response.status, 200, "{response:?}");
     response.text().lines().map(|line| serde_json::from_str(line).expect("JSON")).collect()
@@ -166,7 +162,7 @@ pub fn lines(response: &HttpResponse) -> Vec<Value> {
 
 /// The found objects, and the last line.
 pub fn history(instance: &Instance, target: &str) -> (Vec<Value>, Value) {
-    let mut found = lines(&ask(address(instance), target, ""));
+    let mut found = lines(&ask(instance.address(), target, ""));
     let last = found.pop().expect("a last line");
     assert_eq!(last["end"], true, "{last}");
     (found, last)

@@ -14,7 +14,7 @@ use ringd_testkit::v3::put_request;
 use ringd_testkit::{Client, Instance, PATIENCE, connect_from, scratch, wait_until};
 use serde_json::{Value, json};
 
-use super::common::{ProcessGroup, RINGCTL, address, all_text, ask, history, lines, ringctl, ringctl_with, text};
+use super::common::{ProcessGroup, RINGCTL, all_text, ask, history, lines, ringctl, ringctl_with, text};
 
 pub fn strings<'a>(found: &'a [Value], name: &str) -> Vec<&'a str> {
     found.iter().map(|change| change[name].as_str().unwrap_or_default()).collect()
@@ -130,7 +130,7 @@ fn values_can_have_any_bytes_and_sizes() {
         ("/history/at?key=a&at=rev:99", "this moment is later than the log"),
         ("/history/at?key=a", "at is missing"),
     ] {
-        let response = ask(address(&instance), target, "");
+        let response = ask(instance.address(), target, "");
         let error = response.json()["error"].as_str().expect("an error").to_owned();
         assert!(response.status == 400 && error.contains(expected), "{target}: {response:?}");
     }
@@ -183,7 +183,7 @@ fn new_changes_are_followed() {
     let instance = Instance::with_flags(&["--snapshot-count=50"]);
     let _server = instance.start();
     instance.request("PUT", "/v2/keys/a", "value=0");
-    let mut follower = Lines::begin(address(&instance), "/history?key=/a&follow=true", "");
+    let mut follower = Lines::begin(instance.address(), "/history?key=/a&follow=true", "");
     assert_eq!(follower.next().expect("a change")["value"], "0");
     assert_eq!(follower.next().expect("the end of the past")["end"], true);
     for value in 1..=200 {
@@ -256,7 +256,7 @@ fn a_log_is_followed_although_the_first_connection_is_lost_early() {
     (0..CHANGES).for_each(write);
     let listener = TcpListener::bind(("127.0.0.1", 0)).expect("a port");
     let endpoint = format!("http://{}", listener.local_addr().expect("an address"));
-    let server = address(&instance);
+    let server = instance.address();
     thread::spawn(move || {
         for (number, client) in listener.incoming().flatten().enumerate() {
             let limit = if number == 0 { FIRST_BYTES } else { u64::MAX };
@@ -290,16 +290,16 @@ fn searches_of_clients_that_have_left_end() {
     let instance = Instance::new();
     let _server = instance.start();
     let target = "/history?key=a&follow=true";
-    let begin = || Lines::begin(address(&instance), target, "");
+    let begin = || Lines::begin(instance.address(), target, "");
     let mut open: Vec<Lines> = (0..8).map(|_| begin()).collect();
     assert!(open.iter_mut().all(|lines| lines.next().is_some()));
-    let refused = ask(address(&instance), target, "");
+    let refused = ask(instance.address(), target, "");
     assert!(refused.status == 429 && refused.text().contains("8 searches"), "{refused:?}");
     let mut other = connect_as_other_user(&instance, [127, 0, 0, 2]);
     other.send("GET /history?key=a HTTP/1.1\r\nHost: localhost\r\n\r\n");
     assert_eq!(other.receive().status, 200);
     drop(open);
-    wait_until("the end of the searches", || ask(address(&instance), "/history?key=a", "").status == 200);
+    wait_until("the end of the searches", || ask(instance.address(), "/history?key=a", "").status == 200);
 }
 
 #[test]
@@ -358,7 +358,7 @@ fn an_archive_extends_the_history() {
         wait_until("the archive", || !has_archive || instance.metric("ringd_archive_pending") == 0.0);
         instance.request("PUT", "/v2/keys/a", "value=last");
         let (found, end) = history(&instance, "/history?key=/a");
-        let past = ask(address(&instance), &format!("/history/at?key=/a&at={index}"), "");
+        let past = ask(instance.address(), &format!("/history/at?key=/a&at={index}"), "");
         if has_archive {
             assert_eq!((strings(&found, "value"), &end["begin"]["raft"]), (vec!["last", "first"], &json!(0)));
             assert_eq!(lines(&past)[0]["value"], "first");
@@ -459,9 +459,9 @@ fn only_permitted_users_see_changes_and_only_root_sees_who_made_them() {
         ("key=/secret", v3_root.clone(), Ok((vec!["4"], true))),
         ("key=/secret", v2_root.clone() + &v3_root, Ok((vec!["4", "2"], true))),
     ] {
-        let response = ask(address(&instance), &format!("/history?{target}"), &headers);
+        let response = ask(instance.address(), &format!("/history?{target}"), &headers);
         let past =
-            ask(address(&instance), &format!("/history/at?{}&at=0s", target.replace("&user=root", "")), &headers);
+            ask(instance.address(), &format!("/history/at?{}&at=0s", target.replace("&user=root", "")), &headers);
         assert_eq!(response.header("www-authenticate"), None);
         match expected {
             Err(status) => {
@@ -480,7 +480,7 @@ fn only_permitted_users_see_changes_and_only_root_sees_who_made_them() {
         }
     }
     // A client with `follow=true` that loses its permission gets no further changes.
-    let mut follower = Lines::begin(address(&instance), "/history?key=/app/a&follow=true", &basic("ann:pw"));
+    let mut follower = Lines::begin(instance.address(), "/history?key=/app/a&follow=true", &basic("ann:pw"));
     (0..2).for_each(|_| drop(follower.next().expect("a line")));
     ringctl_with(&instance, "2", &["--username", "root:pw", "user", "revoke", "ann", "--roles", "reader"]);
     ringctl_with(&instance, "2", &["--username", "root:pw", "set", "/app/a", "secret"]);
@@ -569,7 +569,7 @@ fn restore_never_overwrites_a_newer_change() {
     v3.call(&put_request("/a", "old")).expect("a put");
     let index = instance.request("PUT", "/v2/keys/a", "value=old").etcd_index().to_string();
     let endpoints = instance.client_url();
-    let proxy = proxy_that_changes_the_key(address(&instance));
+    let proxy = proxy_that_changes_the_key(instance.address());
     for (api, at, flags) in [("2", index.as_str(), &["--no-sync"][..]), ("3", "rev:2", &[])] {
         let output = ringctl(api, &[flags, &["--endpoints", &proxy, "restore", "/a", "--at", at]].concat());
         assert!(!output.status.success() && text(&output.stdout).is_empty(), "{output:?}");

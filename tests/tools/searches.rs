@@ -18,7 +18,7 @@ use ringd_testkit::{Instance, Server, StopOnDrop, wait_until};
 use serde_json::{Map, Value, json};
 
 use super::change_index::{StoppedMember, directory, instance, write_until_stored};
-use super::common::{address, ask, history, ringctl_with};
+use super::common::{ask, history, ringctl_with};
 use super::key_history::{Lines, grpc, strings};
 
 /// A Kubernetes object in the namespace `shop`.
@@ -96,7 +96,7 @@ fn parsed(line: impl AsRef<[u8]>) -> Value {
 fn filters_select_deletions_prefixes_and_namespaces() {
     let instance = Instance::new();
     let _server = instance.start();
-    let mut follower = Lines::begin(address(&instance), "/history?namespace=shop&deleted=true&follow=true", "");
+    let mut follower = Lines::begin(instance.address(), "/history?namespace=shop&deleted=true&follow=true", "");
     assert_eq!(follower.next().expect("a line")["end"], true);
 
     let keys @ [namespace, lease, other, pod] =
@@ -125,7 +125,7 @@ fn filters_select_deletions_prefixes_and_namespaces() {
         ("namespace=a/b", "namespace: expected a name"),
         ("namespace=%ff", "namespace: the value is not UTF-8"),
     ] {
-        let response = ask(address(&instance), &format!("/history?key=a&{query}"), "");
+        let response = ask(instance.address(), &format!("/history?key=a&{query}"), "");
         assert!(response.status == 400 && response.text().contains(expected), "{query}: {response:?}");
     }
 
@@ -306,7 +306,7 @@ fn a_follower_changes_between_index_and_replay_at_any_change() {
 fn followers_get_changes_during_searches_and_after_an_erasure() {
     let instance = Instance::new();
     let _server = instance.start();
-    let mut follower = Lines::begin(address(&instance), "/history?key=/a&follow=true", "");
+    let mut follower = Lines::begin(instance.address(), "/history?key=/a&follow=true", "");
     assert_eq!(follower.next().expect("a line")["end"], true);
     let mut expect = |value: &str| {
         instance.request("PUT", "/v2/keys/a", &format!("value={value}"));
@@ -336,7 +336,7 @@ fn followers_get_changes_during_searches_and_after_an_erasure() {
 fn a_follower_that_reads_late_gets_all_changes() {
     let instance = Instance::new();
     let _server = instance.start();
-    let mut follower = Lines::begin(address(&instance), "/history?key=k&prefix=true&follow=true&diff=true", "");
+    let mut follower = Lines::begin(instance.address(), "/history?key=k&prefix=true&follow=true&diff=true", "");
     assert_eq!(follower.next().expect("a line")["end"], true);
 
     let (v3, value) = (grpc(&instance), "x".repeat(100_000));

@@ -204,7 +204,7 @@ fn pages_have_each_key_once_with_its_whole_value() {
 
 #[test]
 fn a_restore_needs_permissions_and_respects_an_erasure() {
-    let test = ToolTest::with_flags(&["--bcrypt-cost", "4", "--ringd-key-history", "readers"]);
+    let test = ToolTest::with_flags(&["--ringd-key-history", "readers"]);
     let api = Api(&test.instance, "3");
     api.put("/a/k", "old");
     api.put("/a/k", "new");
