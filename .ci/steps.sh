@@ -13,7 +13,12 @@ step() {
     printf '<== %s: %d s\n' "$*" $((SECONDS - start))
 }
 
+# The testkit ends a hung test that has a server. This limit ends the others, whose names Cargo has printed by then.
+cargo_test() {
+    timeout --foreground --verbose 40m cargo test --locked "$@"
+}
+
 # two_at_a_time PROGRAM [FILTER]...: runs tests with faults. More of them at once would cause elections that no test expects.
 two_at_a_time() {
-    cargo test --locked --test "$1" -- --test-threads=2 "${@:2}"
+    cargo_test --test "$1" -- --test-threads=2 "${@:2}"
 }
