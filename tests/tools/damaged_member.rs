@@ -3,7 +3,6 @@
 use std::path::{Path, PathBuf};
 
 use ringd_messages::RangeRequest;
-use ringd_testkit::grpc::GrpcClient;
 use ringd_testkit::v3::range_request;
 use ringd_testkit::{Instance, Server, damage_value, scratch, snapshots_beyond};
 use tempfile::TempDir;
@@ -17,10 +16,6 @@ pub const DAMAGED: [&str; 2] = ["/k/a", "/k/d"];
 
 pub fn value(api: u8, key: &str) -> String {
     format!("{api}{key}.").repeat(100)
-}
-
-pub fn grpc(instance: &Instance) -> GrpcClient {
-    instance.grpc()
 }
 
 /// Writes a key of the v2 API. If its previous value is damaged, the response is an error that confirms the write.
@@ -64,7 +59,7 @@ impl Fixture {
         for key in KEYS {
             wait_for_snapshot(&original, &server);
             set(&original, key, &value(2, key));
-            grpc(&original).put(key, &value(3, key));
+            original.grpc().put(key, &value(3, key));
         }
         wait_for_snapshot(&original, &server);
         server.kill();
@@ -88,7 +83,7 @@ impl Fixture {
     pub fn repair(&self) {
         for key in DAMAGED {
             set(&self.member, key, &value(2, key));
-            grpc(&self.member).put(key, &value(3, key));
+            self.member.grpc().put(key, &value(3, key));
         }
     }
 }
@@ -98,8 +93,8 @@ impl Fixture {
 pub fn check_saved_snapshot(restore: impl FnOnce(&Instance, &[&str]) -> Server) {
     let fixture = Fixture::new();
     let server = fixture.member.start();
-    let before = grpc(&fixture.member).put("last", "");
-    grpc(&fixture.member).put("/k/a", "again");
+    let before = fixture.member.grpc().put("last", "");
+    fixture.member.grpc().put("/k/a", "again");
     let file = fixture.path("file").display().to_string();
     ringctl_with(&fixture.member, "3", &["snapshot", "save", &file]);
     for key in DAMAGED {

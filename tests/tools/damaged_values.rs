@@ -7,11 +7,11 @@ use ringd_testkit::Instance;
 use ringd_testkit::v3::{put_request, range_request, watch_request};
 
 use super::common::{RINGWAL, all_text, history, ringctl, ringwal, text};
-use super::damaged_member::{DAMAGED, Fixture, KEYS, back_up, check_saved_snapshot, grpc, set, value};
+use super::damaged_member::{DAMAGED, Fixture, KEYS, back_up, check_saved_snapshot, set, value};
 
 /// Checks that reads of the keys in `damaged` fail, and that the others of [`KEYS`] have their values.
 fn assert_only_damaged(instance: &Instance, damaged: &[&str]) {
-    let client = grpc(instance);
+    let client = instance.grpc();
     for key in KEYS {
         let (v2, v3) = (instance.request("GET", &format!("/v2/keys{key}"), ""), client.call(&range_request(key, "")));
         if damaged.contains(&key) {
@@ -28,7 +28,7 @@ fn backups_name_the_damaged_keys_until_they_are_written_again() {
     let fixture = Fixture::new();
     let _server = fixture.member.start();
     let check = |stage: &str, damaged: &[&str]| {
-        let at = format!("rev:{}", grpc(&fixture.member).put("last", ""));
+        let at = format!("rev:{}", fixture.member.grpc().put("last", ""));
         for (number, flags) in [&[][..], &["--salvage"], &["--at", &at]].into_iter().enumerate() {
             let (copy, output) = back_up(&fixture.member.data_dir, &fixture.path(&format!("{stage}{number}")), flags);
             let warning = "4 keys have damaged values in the source: /k/a, /k/a, /k/d, /k/d. In the backup, reads";
@@ -69,7 +69,7 @@ fn the_history_marks_damaged_values_and_has_all_others() {
     let fixture = Fixture::new();
     let (member, data_dir) = (&fixture.member, &fixture.member.data_dir);
     let _server = member.start();
-    let at = format!("rev:{}", grpc(member).put("last", ""));
+    let at = format!("rev:{}", member.grpc().put("last", ""));
     let failure = |args: &[&str]| {
         let output = Command::new(&*RINGWAL).arg(args[0]).arg(data_dir).args(&args[1..]).output();
         let output = output.expect("ringwal runs");
@@ -132,7 +132,7 @@ fn v2_watches_omit_a_damaged_previous_value() {
 fn v3_watches_treat_damaged_values_as_compacted() {
     let fixture = Fixture::new();
     let _server = fixture.member.start();
-    let client = grpc(&fixture.member);
+    let client = fixture.member.grpc();
     let request = WatchCreateRequest { prev_kv: true, ..watch_request("/k/", "/k0") };
     let watch = client.watch(&[], request.clone());
 

@@ -20,10 +20,6 @@ pub fn strings<'a>(found: &'a [Value], name: &str) -> Vec<&'a str> {
     found.iter().map(|change| change[name].as_str().unwrap_or_default()).collect()
 }
 
-pub fn grpc(instance: &Instance) -> GrpcClient {
-    instance.grpc()
-}
-
 /// Connects from another loopback address. Without a login, the server takes each client address for another user.
 fn connect_as_other_user(instance: &Instance, address: [u8; 4]) -> Client {
     let mut client = instance.connect();
@@ -40,7 +36,7 @@ fn basic(login: &str) -> String {
 fn changes_of_both_apis_are_found() {
     let instance = Instance::new();
     let _server = instance.start();
-    let v3 = grpc(&instance);
+    let v3 = instance.grpc();
     let write = |method: &str, path: &str, form: &str| {
         let response = instance.request(method, path, form);
         assert!(response.status < 300, "{method} {path}: {response:?}");
@@ -110,7 +106,7 @@ fn changes_of_both_apis_are_found() {
 fn values_can_have_any_bytes_and_sizes() {
     let instance = Instance::new();
     let _server = instance.start();
-    let v3 = grpc(&instance);
+    let v3 = instance.grpc();
     let (key, long) = (b"a\0\xff\n".to_vec(), "ü".repeat(1000));
     for value in [b"\xff\x00".to_vec(), b"\"\\\n\x1b[31m</script>".to_vec(), long.clone().into_bytes(), Vec::new()] {
         v3.call(&PutRequest { key: key.clone(), value, ..PutRequest::default() }).expect("a put");
@@ -565,7 +561,7 @@ fn proxy_that_changes_the_key(member: SocketAddr) -> String {
 fn restore_never_overwrites_a_newer_change() {
     let instance = Instance::new();
     let _server = instance.start();
-    let v3 = grpc(&instance);
+    let v3 = instance.grpc();
     v3.call(&put_request("/a", "old")).expect("a put");
     let index = instance.request("PUT", "/v2/keys/a", "value=old").etcd_index().to_string();
     let endpoints = instance.client_url();

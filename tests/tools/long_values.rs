@@ -23,8 +23,7 @@ fn snapshots(instance: &Instance) -> Vec<PathBuf> {
 fn backups_snapshots_and_ringwal_have_all_values() {
     let instance = Instance::with_flags(&[LOW_MEMORY]);
     let server = instance.start();
-    let open = |instance: &Instance| instance.grpc();
-    let client = open(&instance);
+    let client = instance.grpc();
     client.put_long_values(0..KEYS, 1);
     let revision = client.put_long_values(0..10, 2);
     let hash = client.hash(revision);
@@ -51,7 +50,7 @@ fn backups_snapshots_and_ringwal_have_all_values() {
 
     for copy in copies {
         let _server = copy.start();
-        let client = open(&copy);
+        let client = copy.grpc();
         assert_eq!(client.hash(revision), hash, "{}", copy.data_dir.display());
         let value = client.range(&long_key(200), "").kvs.remove(0).value;
         assert!(value == long_value(200, 1).as_bytes(), "another value in {}", copy.data_dir.display());

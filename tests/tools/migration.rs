@@ -276,10 +276,6 @@ fn check_migration(etcd: &Path) {
     });
 }
 
-fn open(instance: &Instance) -> GrpcClient {
-    instance.grpc()
-}
-
 /// Starts `ringctl migrate`, which prints to the file `out`.
 fn start_migration(old: &Instance, new: &str, out: &Path) -> ProcessGroup {
     let file = File::create(out).expect("a scratch file");
@@ -293,7 +289,7 @@ fn start_migration(old: &Instance, new: &str, out: &Path) -> ProcessGroup {
 fn migrate_compacts_and_compares_under_steady_writes_and_survives_the_loss_of_a_member() {
     let old = Instance::new();
     let _server = old.start();
-    let source = open(&old);
+    let source = old.grpc();
     source.put("first", "1");
     let mut new = Cluster::new(3, &[]).with_elections();
     let (file, out) = (new.scratch.path().join("file"), new.scratch.path().join("out"));
@@ -319,7 +315,7 @@ fn migrate_compacts_and_compares_under_steady_writes_and_survives_the_loss_of_a_
     thread::scope(|scope| {
         let _stop = StopOnDrop(&has_stopped);
         for writer in ["a", "b"] {
-            let (client, has_stopped) = (open(&old), &has_stopped);
+            let (client, has_stopped) = (old.grpc(), &has_stopped);
             scope.spawn(move || {
                 while !has_stopped.load(Ordering::SeqCst) {
                     client.put(writer, "1");
@@ -353,7 +349,7 @@ fn migrate_compacts_and_compares_under_steady_writes_and_survives_the_loss_of_a_
 fn short_leases_of_the_new_cluster_wait_for_migrate() {
     let old = Instance::new();
     let _server = old.start();
-    let source = open(&old);
+    let source = old.grpc();
     let dir = scratch();
     let file = dir.path().join("file");
     let lease = wait_for("a snapshot that has the lease", || {
@@ -364,7 +360,7 @@ fn short_leases_of_the_new_cluster_wait_for_migrate() {
     });
     let new = Instance::with_flags(&[&format!("--ringd-restore-from={}", file.display())]);
     let _new_server = new.start();
-    let target = open(&new);
+    let target = new.grpc();
 
     // A longer lease that was granted later ends first.
     let id = target.call(&LeaseGrantRequest { ttl: 3, id: 0 }).expect("a lease").id;

@@ -19,7 +19,7 @@ use serde_json::{Map, Value, json};
 
 use super::change_index::{StoppedMember, directory, instance, write_until_stored};
 use super::common::{ask, history, ringctl_with};
-use super::key_history::{Lines, grpc, strings};
+use super::key_history::{Lines, strings};
 
 /// A Kubernetes object in the namespace `shop`.
 fn object(kind: &str, manager: &str, data: &str) -> String {
@@ -30,7 +30,7 @@ fn object(kind: &str, manager: &str, data: &str) -> String {
 
 /// Changes keys below `/k/` in both APIs, also several with one entry. Returns the changes when they are in the index's files.
 fn write_changes(instance: &Instance) -> Vec<Value> {
-    let (mut v2, v3) = (instance.connect(), grpc(instance));
+    let (mut v2, v3) = (instance.connect(), instance.grpc());
     for number in 0..40 {
         v3.call(&put_request(&format!("/k/{}", number % 7), &number.to_string())).expect("a put");
         assert!(v2.request("PUT", &format!("/v2/keys/k/d/{}", number % 3), &format!("value={number}")).status < 300);
@@ -101,7 +101,7 @@ fn filters_select_deletions_prefixes_and_namespaces() {
 
     let keys @ [namespace, lease, other, pod] =
         ["/registry/namespaces/shop", "/registry/leases/shop/a", "/registry/pods/shop2/shop", "/registry/pods/shop/a"];
-    let v3 = grpc(&instance);
+    let v3 = instance.grpc();
     keys.iter().for_each(|key| drop(v3.call(&put_request(key, "1")).expect("a put")));
     [other, pod].iter().for_each(|key| drop(v3.call(&delete_request(key, "")).expect("a deletion")));
 
@@ -139,7 +139,7 @@ fn filters_select_deletions_prefixes_and_namespaces() {
 fn differences_cover_whole_values_and_hide_secrets() {
     let instance = Instance::new();
     let _server = instance.start();
-    let (v3, secret) = (grpc(&instance), "/registry/secrets/shop/web");
+    let (v3, secret) = (instance.grpc(), "/registry/secrets/shop/web");
     for (manager, word) in [("helm", "b2xk"), ("kubectl-edit", "bmV3")] {
         v3.call(&put_request("/long", &format!("{}{word}\n", "same\n".repeat(100)))).expect("a put");
         v3.call(&put_request(secret, &object("Secret", manager, word))).expect("a put");
@@ -239,7 +239,7 @@ fn only_returned_changes_are_formatted() {
 fn a_replay_returns_changes_whose_values_exceed_its_memory() {
     let instance = Instance::new();
     let server = instance.start();
-    let v3 = grpc(&instance);
+    let v3 = instance.grpc();
     (0..6).for_each(|number| drop(v3.call(&put_request("a", &number.to_string().repeat(100_000))).expect("a put")));
     let (expected, _) = history(&instance, "/history?key=a&limit=4");
     server.kill();
@@ -258,7 +258,7 @@ fn a_replay_loads_only_the_snapshot_that_it_needs() {
 
     let instance = instance();
     let server = instance.start();
-    let v3 = grpc(&instance);
+    let v3 = instance.grpc();
     wait_until("several snapshots", || {
         (0..20).for_each(|_| drop(v3.call(&put_request("a", "1")).expect("a put")));
         snapshots(&instance).len() >= 4
@@ -339,7 +339,7 @@ fn a_follower_that_reads_late_gets_all_changes() {
     let mut follower = Lines::begin(instance.address(), "/history?key=k&prefix=true&follow=true&diff=true", "");
     assert_eq!(follower.next().expect("a line")["end"], true);
 
-    let (v3, value) = (grpc(&instance), "x".repeat(100_000));
+    let (v3, value) = (instance.grpc(), "x".repeat(100_000));
     let keys = Vec::from_iter((0..60).map(|number| format!("k{number}")));
     keys.iter().for_each(|key| drop(v3.call(&put_request(key, &value)).expect("a put")));
 
