@@ -36,7 +36,6 @@ pub mod grpc {
     mod compaction;
     mod gateway;
     mod lists;
-    mod memory;
     mod passwords;
     mod permissions;
     mod pools;
@@ -112,6 +111,7 @@ pub mod tls {
 pub mod tools {
     pub mod archiving;
     pub mod common;
+    pub mod copies;
     pub mod damaged_member;
     pub mod error_cases;
     pub mod without_v2;
@@ -126,7 +126,6 @@ pub mod tools {
     mod errors;
     mod history_retention;
     mod key_history;
-    mod long_values;
     mod old_data;
     mod private_files;
     mod ringbench;

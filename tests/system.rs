@@ -1,5 +1,5 @@
-//! The system tests of `.ci/run`: faults, real disks and networks, and programs of other projects. They need root, the programs
-//! that `.ci/install` installs, and a machine that does nothing else.
+//! The system tests of `.ci/run`: faults, real disks and networks, much data, and programs of other projects. They need root, the
+//! programs that `.ci/install` installs, and a machine that does nothing else.
 //!
 //! Public modules are shared with the other tiers, so not all of their items are used here.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests of real processes measure real time")]
@@ -61,6 +61,7 @@ pub mod grpc {
 
     mod curl;
     mod failover;
+    mod memory;
 }
 
 pub mod manual {
@@ -121,6 +122,7 @@ pub mod tls {
 
 pub mod tools {
     pub mod common;
+    pub mod copies;
     pub mod damaged_member;
     pub mod error_cases;
     pub mod without_v2;
@@ -130,6 +132,8 @@ pub mod tools {
     mod etcd;
     mod etcd_files;
     mod history;
+    mod long_logs;
+    mod long_values;
     mod migration;
     mod mistakes;
     mod recipes;

@@ -3,8 +3,8 @@
 use std::process::Command;
 
 use ringd_messages::*;
-use ringd_testkit::grpc::GrpcClient;
-use ringd_testkit::{Instance, Server, free_port};
+use ringd_testkit::grpc::{GrpcCall, GrpcClient};
+use ringd_testkit::{Instance, PATIENCE, Server, free_port};
 
 pub const WATCHERS: &str = "etcd_debugging_store_watchers";
 
@@ -52,4 +52,12 @@ pub fn enable_auth(client: &GrpcClient) {
 /// Returns the token of a user whose password is the name.
 pub fn log_in(client: &GrpcClient, user: &str) -> String {
     client.log_in(user, user).expect("a token")
+}
+
+/// The keys in all messages of a `RangeStream` that must succeed.
+pub fn streamed_keys(stream: &GrpcCall) -> Vec<KeyValue> {
+    assert_eq!(stream.status().code, "OK");
+    let count = stream.wait(PATIENCE, |_| true, |progress| progress.responses.len());
+    let part = |number| stream.response::<RangeStreamResponse>(number).range_response.expect("a part");
+    (0..count).flat_map(|number| part(number).kvs).collect()
 }

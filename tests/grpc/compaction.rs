@@ -5,8 +5,7 @@ use ringd_testkit::grpc::{GrpcCall, GrpcClient};
 use ringd_testkit::v3::{put_request, range_request, watch_request};
 use ringd_testkit::{Instance, wait_until};
 
-use super::common::start;
-use super::streams::streamed_keys;
+use super::common::{start, streamed_keys};
 
 pub const SIZE: &str = "etcd_mvcc_db_total_size_in_bytes";
 const EVENTS: usize = 300;

@@ -13,8 +13,7 @@ use ringd_testkit::v3::{
 use ringd_testkit::{Client, Instance, Server, damage_value, wait_until};
 use serde_json::{Value, json};
 
-use super::common::{process_memory, start};
-use super::streams::streamed_keys;
+use super::common::{process_memory, start, streamed_keys};
 
 /// Keys that are written a second time.
 const REWRITTEN: Range<usize> = 0..40;

@@ -18,7 +18,7 @@ use ringd_testkit::{Instance, PATIENCE, wait_until};
 use serde_json::{Value, json};
 use tungstenite::protocol::{Message as SocketMessage, WebSocket};
 
-use super::common::{proxy, start};
+use super::common::{proxy, start, streamed_keys};
 use super::gateway::{open_websocket, receive_json};
 
 const KEYS: usize = 9000;
@@ -72,14 +72,6 @@ fn join(fragments: &[Fragment]) -> BTreeMap<i64, Vec<(i64, Vec<u8>)>> {
         incomplete = part.has_more.then_some(part.id);
     }
     watches
-}
-
-/// The keys in all messages of a `RangeStream` that must succeed.
-pub fn streamed_keys(stream: &GrpcCall) -> Vec<KeyValue> {
-    assert_eq!(stream.status().code, "OK");
-    let count = stream.wait(PATIENCE, |_| true, |progress| progress.responses.len());
-    let part = |number| stream.response::<RangeStreamResponse>(number).range_response.expect("a part");
-    (0..count).flat_map(|number| part(number).kvs).collect()
 }
 
 fn put_keys(client: &GrpcClient) {

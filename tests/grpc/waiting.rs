@@ -4,8 +4,7 @@ use ringd_messages::*;
 use ringd_testkit::v3::{delete_request, put_request, range_request, txn_request, watch_request};
 use ringd_testkit::wait_until;
 
-use super::common::{process_memory, start};
-use super::streams::streamed_keys;
+use super::common::{process_memory, start, streamed_keys};
 
 const SMALL_POOL: &str = "--ringd-answers-bytes=100000";
 const RESPONSES: &str = "ringd_answers_bytes";

@@ -1,7 +1,5 @@
-//! `ringctl backup` and `ringctl import` of earlier states, and the archive of the log.
+//! `ringctl backup` and `ringctl import` of earlier states.
 
-use std::cell::RefCell;
-use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -9,31 +7,11 @@ use std::thread;
 use std::time::Duration;
 
 use ringd_testkit::cluster::Cluster;
-use ringd_testkit::{Client, Instance, Server, StopOnDrop, flip_bit, scratch, tail_segment, wait_until};
+use ringd_testkit::{Client, Instance, StopOnDrop, flip_bit, scratch, tail_segment, wait_until};
 use serde_json::Value;
 
 use super::common::{RINGCTL, all_text, ringctl, ringctl_with, ringwal, text};
-
-fn try_backup(args: &[&str], from: &Path, to: &Path) -> (bool, String) {
-    let (from, to) = (from.display().to_string(), to.display().to_string());
-    let output = ringctl("2", &[&["backup", "--data-dir", &from, "--backup-dir", &to], args].concat());
-    (output.status.success(), all_text(&output))
-}
-
-/// Makes a backup and returns what ringctl prints.
-fn backup(args: &[&str], from: &Path, to: &Path) -> String {
-    let (succeeded, output) = try_backup(args, from, to);
-    assert!(succeeded, "{output}");
-    output
-}
-
-/// Starts a new cluster with the data of a backup.
-fn start_copy(data_dir: &Path) -> (Instance, Server) {
-    let mut instance = Instance::at(data_dir);
-    instance.flags = vec!["--force-new-cluster".to_owned()];
-    let server = instance.start();
-    (instance, server)
-}
+use super::copies::{backup, start_copy, try_backup};
 
 /// The ids of the cluster and of its only member.
 fn ids(client: &mut Client) -> (String, String) {
@@ -367,58 +345,6 @@ fn a_state_before_the_newest_snapshot_can_be_salvaged() {
     backup(&["--salvage", "--at", &earlier], &instance.data_dir, scratch.path());
     let (copy, _server) = start_copy(scratch.path());
     assert_eq!(copy.request("GET", "/v2/keys/a", "").json()["node"]["value"], "old");
-}
-
-#[test]
-fn an_archive_keeps_deleted_segments_and_restores_any_earlier_state() {
-    // Large values fill the segments quickly.
-    const VALUE_BYTES: usize = 512 << 10;
-    const WRITES_MIN: usize = 300;
-    let scratch = scratch();
-    let archive = scratch.path().join("archive");
-    // A file has the name of the archive's directory, so archiving fails. Writes must continue.
-    std::fs::write(&archive, "").expect("a file");
-    let archive_flag = format!("--ringd-archive-dir={}", archive.display());
-    let instance = Instance::with_flags(&[&archive_flag, "--snapshot-count=100", "--max-snapshots=1"]);
-    let server = instance.start();
-    let segments = |data_dir: &Path| {
-        let files = std::fs::read_dir(data_dir.join("member/wal")).into_iter().flatten().flatten();
-        let names = files.map(|file| file.file_name().into_string().expect("UTF-8"));
-        names.filter(|name| name.ends_with(".wal")).collect::<BTreeSet<String>>()
-    };
-    let first = segments(&instance.data_dir);
-    let filler = format!("value={}", "x".repeat(VALUE_BYTES));
-    let client = RefCell::new(instance.connect());
-    let mut indexes = Vec::new();
-    // Until the server has deleted the first segment.
-    while segments(&instance.data_dir).is_superset(&first) || indexes.len() < WRITES_MIN {
-        assert!(indexes.len() < 5000, "{:?}", segments(&instance.data_dir));
-        assert!(client.borrow_mut().request("PUT", "/v2/keys/filler?noValueOnSuccess=true", &filler).status < 300);
-        let response = client.borrow_mut().request("PUT", "/v2/keys/n", &format!("value={}", indexes.len()));
-        indexes.push(response.etcd_index());
-    }
-    let pending = || instance.metric("ringd_archive_pending");
-    wait_until("all complete segments to wait", || pending() > segments(&instance.data_dir).len() as f64);
-    server.wait_for_log("cannot archive to ");
-    std::fs::remove_file(&archive).expect("the file");
-    wait_until("an archive without pending segments", || pending() == 0.0);
-    drop(server);
-    assert!(segments(&archive).is_superset(&first), "the archive has the deleted segments");
-    let at = |n: usize| indexes[n].to_string();
-    for n in [0, 7, 40] {
-        assert_eq!(text(&ringwal(&archive, "show", &["/n", "--at", &at(n)]).stdout), format!("{n}\n"));
-    }
-    let changes = ringwal(&archive, "diff", &[&at(0), &at(7)]);
-    assert_eq!(text(&changes.stdout), "~ /n\n", "the value of the filler is the same");
-    for (command, expected) in [("ls", "/filler"), ("blame", "/filler"), ("top", "/n"), ("plot", "writes per")] {
-        assert!(text(&ringwal(&archive, command, &[]).stdout).contains(expected), "{command}");
-    }
-    let history = ringwal(&instance.data_dir, "log", &["/n", "--json", "--archive", &archive.display().to_string()]);
-    assert_eq!(text(&history.stdout).lines().count(), indexes.len(), "no write is missing or repeated");
-    let target = scratch.path().join("copy");
-    backup(&["--at", &at(7)], &archive, &target);
-    let (copy, _server) = start_copy(&target);
-    assert_eq!(copy.request("GET", "/v2/keys/n", "").json()["node"]["value"], "7");
 }
 
 #[test]

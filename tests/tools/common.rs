@@ -176,3 +176,7 @@ pub fn kubernetes() -> (Instance, Command) {
     command.args(["--warmup=0", "--duration=3s"]).arg(format!("--target={}", instance.server_url()));
     (instance, command)
 }
+
+pub fn strings<'a>(found: &'a [Value], name: &str) -> Vec<&'a str> {
+    found.iter().map(|change| change[name].as_str().unwrap_or_default()).collect()
+}

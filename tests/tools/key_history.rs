@@ -11,14 +11,10 @@ use ringd_messages::{DeleteRangeRequest, PutRequest};
 use ringd_testkit::cluster::Cluster;
 use ringd_testkit::grpc::GrpcClient;
 use ringd_testkit::v3::put_request;
-use ringd_testkit::{Client, Instance, PATIENCE, connect_from, scratch, wait_until};
+use ringd_testkit::{Client, Instance, PATIENCE, connect_from, wait_until};
 use serde_json::{Value, json};
 
-use super::common::{ProcessGroup, RINGCTL, all_text, ask, history, lines, ringctl, ringctl_with, text};
-
-pub fn strings<'a>(found: &'a [Value], name: &str) -> Vec<&'a str> {
-    found.iter().map(|change| change[name].as_str().unwrap_or_default()).collect()
-}
+use super::common::{ProcessGroup, RINGCTL, all_text, ask, history, lines, ringctl, ringctl_with, strings, text};
 
 /// Connects from another loopback address. Without a login, the server takes each client address for another user.
 fn connect_as_other_user(instance: &Instance, address: [u8; 4]) -> Client {
@@ -315,88 +311,6 @@ fn searches_of_several_users_run_at_the_same_time() {
         assert_eq!(values, expected, "user {user}");
     };
     thread::scope(|scope| (0..10).for_each(|user| drop(scope.spawn(move || search(user)))));
-}
-
-/// Writes keys until the member has deleted its first segment.
-fn write_until_log_is_cut(instance: &Instance) {
-    let first = instance.data_dir.join("member/wal");
-    let names = || -> Vec<String> {
-        let files = std::fs::read_dir(&first).expect("a directory").flatten();
-        files.filter_map(|file| file.file_name().into_string().ok()).filter(|name| name.ends_with(".wal")).collect()
-    };
-    let before = names();
-    let filler = format!("value={}", "x".repeat(512 << 10));
-    let mut client = instance.connect();
-    let is_cut = || {
-        let now = names();
-        before.iter().any(|name| !name.starts_with("spare") && !now.contains(name))
-    };
-    // Only their number limits the writes, because they can take minutes on a busy machine.
-    for _ in (0..1000).take_while(|_| !is_cut()) {
-        assert!(client.request("PUT", "/v2/keys/filler?noValueOnSuccess=true", &filler).status < 300);
-    }
-    wait_until("the member to delete its first segment", is_cut);
-}
-
-#[test]
-fn an_archive_extends_the_history() {
-    let scratch = scratch();
-    let archive = format!("--ringd-archive-dir={}", scratch.path().join("archive").display());
-    for flags in [
-        &["--snapshot-count=100", "--max-snapshots=1"][..],
-        &["--snapshot-count=100", "--max-snapshots=1", archive.as_str()],
-    ] {
-        let has_archive = flags.len() == 3;
-        let instance = Instance::with_flags(&[flags, &["--ringd-history-retention=0"]].concat());
-        let _server = instance.start();
-        let index = instance.request("PUT", "/v2/keys/a", "value=first").etcd_index();
-        write_until_log_is_cut(&instance);
-        wait_until("the archive", || !has_archive || instance.metric("ringd_archive_pending") == 0.0);
-        instance.request("PUT", "/v2/keys/a", "value=last");
-        let (found, end) = history(&instance, "/history?key=/a");
-        let past = ask(instance.address(), &format!("/history/at?key=/a&at={index}"), "");
-        if has_archive {
-            assert_eq!((strings(&found, "value"), &end["begin"]["raft"]), (vec!["last", "first"], &json!(0)));
-            assert_eq!(lines(&past)[0]["value"], "first");
-        } else {
-            assert_eq!(strings(&found, "value"), ["last"]);
-            assert!(end["begin"]["raft"].as_u64() > Some(0) && end["begin"]["time"].is_string(), "{end}");
-            assert!(past.status == 400 && past.text().contains("precedes the log"), "{past:?}");
-        }
-    }
-}
-
-#[test]
-fn missing_changes_of_a_member_that_was_behind_are_reported() {
-    let mut cluster = Cluster::new(3, &["--snapshot-count=50", "--max-snapshots=1"]).started();
-    let write = |cluster: &Cluster, value: u32| cluster.request(0, "PUT", "/v2/keys/a", &format!("value={value}"));
-    write(&cluster, 0);
-    cluster.wait_until_equal();
-    cluster.stop(2);
-    let (client, filler) = (cluster.grpc(0), "x".repeat(100 << 10));
-    for value in 1..=1000 {
-        write(&cluster, value);
-        client.put("filler", &filler);
-    }
-    cluster.restart(2);
-    cluster.wait_until_served(2);
-    write(&cluster, 1001);
-    cluster.wait_until_equal();
-    let found = |member: usize| {
-        let response = ask(cluster.nodes[member].address(), "/history?key=/a&limit=1000&from=1", "");
-        let mut found = lines(&response);
-        let end = found.pop().expect("a last line");
-        (found, end)
-    };
-    let (changes, end) = found(2);
-    assert_eq!(changes[0]["value"], "1001");
-    assert!(changes.len() < 1000, "the member has received a snapshot: {end}");
-    let has_gap = end["gaps"]
-        .as_array()
-        .is_some_and(|gaps| gaps.iter().any(|gap| gap["until"]["raft"].as_u64() > gap["after"]["raft"].as_u64()));
-    assert!(has_gap || end["begin"]["raft"].as_u64() > Some(0), "{end}");
-    let (changes, _) = found(0);
-    assert_eq!(changes[0]["value"], "1001");
 }
 
 #[test]

@@ -18,8 +18,8 @@ use ringd_testkit::{Instance, Server, StopOnDrop, wait_until};
 use serde_json::{Map, Value, json};
 
 use super::change_index::{StoppedMember, directory, instance, write_until_stored};
-use super::common::{ask, history, ringctl_with};
-use super::key_history::{Lines, strings};
+use super::common::{ask, history, ringctl_with, strings};
+use super::key_history::Lines;
 
 /// A Kubernetes object in the namespace `shop`.
 fn object(kind: &str, manager: &str, data: &str) -> String {
