@@ -2,17 +2,17 @@
 
 use std::path::Path;
 
-use ringd_storage::codec;
-use ringd_storage::conf_change::encode_add;
-use ringd_storage::datadir::DataDir;
-use ringd_storage::format::{HardState, Identity, SEGMENT_BYTES};
-use ringd_storage::fs::FsMedium;
+use ringd_storage::dir::datadir::DataDir;
 use ringd_storage::ids::{ClusterId, MemberId, RaftIndex, Term, UnixNanos};
+use ringd_storage::io::fs::FsMedium;
+use ringd_storage::log::format::{HardState, Identity, SEGMENT_BYTES};
+use ringd_storage::log::prepare::prepare_spare;
+use ringd_storage::log::record::{EntryKind, EntryRef};
+use ringd_storage::log::wal::{AppendError, Wal, WalOptions};
+use ringd_storage::payload::codec;
+use ringd_storage::payload::conf_change::encode_add;
 use ringd_storage::payload::v3::{Put, Write};
 use ringd_storage::payload::{Command, KeyWrite, MemberRecord, Proposal, ProposalId, WriteMethod};
-use ringd_storage::prepare::prepare_spare;
-use ringd_storage::record::{EntryKind, EntryRef};
-use ringd_storage::wal::{AppendError, Wal, WalOptions};
 use ringd_testkit::bench::Error;
 
 const IDENTITY: Identity = Identity { cluster: ClusterId::new(1), member: MemberId::new(2) };
@@ -101,7 +101,7 @@ fn sync(wal: &mut Wal<FsMedium>) -> Result<(), Error> {
 
 fn append(
     wal: &mut Wal<FsMedium>,
-    fill: impl Fn(&mut ringd_storage::wal::FrameBuilder<'_, FsMedium>),
+    fill: impl Fn(&mut ringd_storage::log::wal::FrameBuilder<'_, FsMedium>),
 ) -> Result<(), Error> {
     loop {
         let mut frame = wal.begin();

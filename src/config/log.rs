@@ -367,8 +367,8 @@ mod tests {
         assert_eq!((all, unknown), (Some(LogLevel::Warn), vec!["nope".to_owned()]));
         let debug = |module: &str| (module.to_owned(), LogLevel::Debug);
         assert_eq!(modules, [debug("ringd::shell::member::snapshot"), debug("ringd::shell::member::install")]);
-        let modules = parse_packages("shell::peers=D,ringd_storage::wal=T").unwrap().modules;
-        assert_eq!(modules, [debug("ringd::shell::peers"), debug("ringd_storage::wal")]);
+        let modules = parse_packages("shell::peers=D,ringd_storage::log::wal=T").unwrap().modules;
+        assert_eq!(modules, [debug("ringd::shell::peers"), debug("ringd_storage::log::wal")]);
         for (invalid, why) in [
             ("foo", "oddly structured `pkg=level` option: foo"),
             ("a=b=c", "oddly structured `pkg=level` option: a=b=c"),

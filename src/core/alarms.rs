@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use ringd_storage::codec;
+use ringd_storage::payload::codec;
 use ringd_storage::payload::{AlarmKind, AlarmRecord, ItemClass};
 use ringd_storage::snapshot::push_item;
 

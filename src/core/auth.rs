@@ -8,7 +8,7 @@ mod patterns;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ringd_storage::codec::{self, CodecError};
+use ringd_storage::payload::codec::{self, CodecError};
 use ringd_storage::payload::{
     AuthRecord, AuthWrite, ItemClass, PermissionRecord, RoleChange, RoleRecord, UserChange, UserRecord,
 };

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use ringd_storage::codec;
-use ringd_storage::format::{HardState, Identity};
 use ringd_storage::ids::{ClusterId, MemberId, RaftIndex};
-use ringd_storage::record::{Entry, EntryKind};
+use ringd_storage::log::format::{HardState, Identity};
+use ringd_storage::log::record::{Entry, EntryKind};
+use ringd_storage::payload::codec;
 
 use super::entries::{Append, ChangeAction, ConfChangeEntry, change_entry, entry_from_record, first_append};
 use super::membership::{BOOTSTRAP_TERM, Member};
@@ -165,7 +165,7 @@ pub fn append_alone(
 #[cfg(test)]
 mod tests {
     use ringd_storage::ids::Term;
-    use ringd_storage::record::Record;
+    use ringd_storage::log::record::Record;
 
     use super::*;
 

@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use raft::eraftpb::Entry;
 use ringd_storage::ids::{EtcdIndex, MemberId, RaftIndex, Revision};
-use ringd_storage::medium::Medium;
+use ringd_storage::io::medium::Medium;
 use ringd_storage::payload::v3_auth::By;
 
 use crate::auth::V2Auth;

@@ -3,8 +3,8 @@
 //! The largest permitted state always leaves room for its snapshot layers, the file into which they are merged, and the
 //! required part of the log.
 
-use ringd_storage::format::{PAGE_BYTES, SEGMENT_BYTES, SEGMENT_BYTES_MAX};
-use ringd_storage::usage::Usage;
+use ringd_storage::dir::usage::Usage;
+use ringd_storage::log::format::{PAGE_BYTES, SEGMENT_BYTES, SEGMENT_BYTES_MAX};
 
 use super::message::MESSAGE_BYTES_MAX;
 

@@ -6,10 +6,10 @@ use protobuf::Message as _;
 use raft::eraftpb::{ConfChange, ConfChangeSingle, ConfChangeType, ConfChangeV2, HardState};
 /// raft-rs' types of log entries, for modules that don't depend on raft-rs directly.
 pub use raft::eraftpb::{Entry, EntryType};
-use ringd_storage::format::{HardState as StoredHardState, SnapshotMarker};
 use ringd_storage::ids::{MemberId, RaftIndex, Term};
+use ringd_storage::log::format::{HardState as StoredHardState, SnapshotMarker};
+use ringd_storage::log::record::{EntryKind, EntryRef, Record};
 use ringd_storage::mutation::{self, Mutation};
-use ringd_storage::record::{EntryKind, EntryRef, Record};
 
 /// Maximum overhead of an entry in the WAL, in addition to its data and context.
 pub const ENTRY_ROOM_BYTES: u64 = 64;

@@ -3,9 +3,9 @@
 //! The record is part of snapshots, so a member finishes an erasure even if it was down, restarts, or gets a snapshot instead of
 //! the entry. `node/erase.rs` has the steps of one member.
 
-use ringd_storage::codec;
 use ringd_storage::ids::{MemberId, RaftIndex};
 use ringd_storage::payload::ItemClass;
+use ringd_storage::payload::codec;
 use ringd_storage::payload::erasure::{ErasedUntil, ErasureRecord, ErasureReport};
 use ringd_storage::snapshot::push_item;
 

@@ -7,8 +7,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use ringd_storage::format::SnapshotMarker;
 use ringd_storage::ids::{EtcdIndex, MemberId, RaftIndex, Term};
+use ringd_storage::log::format::SnapshotMarker;
 use ringd_storage::payload::erasure::ErasureReport;
 use ringd_storage::payload::{AlarmRecord, Command, FormatLevel};
 

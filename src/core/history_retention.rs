@@ -1,4 +1,4 @@
-//! Keeps old segments and snapshots as [history files](ringd_storage::history_files), for a time and within a share of the disk.
+//! Keeps old segments and snapshots as [history files](ringd_storage::dir::history_files), for a time and within a share of the disk.
 //!
 //! Recovery never reads these files, so they can go at any time. They leave so much space free that [`super::log_manager`] only
 //! finds the disk short when they are gone.
@@ -7,14 +7,14 @@ use std::collections::VecDeque;
 use std::io;
 use std::time::Duration;
 
-use ringd_storage::format::{Identity, parse_segment_name};
-use ringd_storage::history_files::{self, SegmentFile, SnapshotFile, former_name};
+use ringd_storage::dir::history_files::{self, SegmentFile, SnapshotFile, former_name};
+use ringd_storage::dir::usage::Usage;
 use ringd_storage::ids::{RaftIndex, SegmentSeq, UnixNanos};
-use ringd_storage::log_reader::LogReader;
-use ringd_storage::medium::Medium;
-use ringd_storage::prepare::Retired;
+use ringd_storage::io::medium::Medium;
+use ringd_storage::log::format::{Identity, parse_segment_name};
+use ringd_storage::log::log_reader::LogReader;
+use ringd_storage::log::prepare::Retired;
 use ringd_storage::snapshot::parse_snapshot_name;
-use ringd_storage::usage::Usage;
 
 use self::selection::{Rules, Selection};
 pub(crate) use self::space::HistoryLimit;

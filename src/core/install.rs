@@ -1,7 +1,7 @@
 //! The replicated state, and how a snapshot restores it: a snapshot of this member at startup, or one of the leader later.
 
-use ringd_storage::codec;
 use ringd_storage::ids::MemberId;
+use ringd_storage::payload::codec;
 use ringd_storage::payload::origin::OriginRecord;
 use ringd_storage::payload::{FormatLevel, ItemClass, MemberRecord};
 

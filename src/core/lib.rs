@@ -1,5 +1,5 @@
 //! The logic of a member, without clocks, random sources, sockets and asynchronous code. Files are accessed only through
-//! [`ringd_storage::medium::Medium`], so that the simulator can keep them in memory.
+//! [`ringd_storage::io::medium::Medium`], so that the simulator can keep them in memory.
 //!
 //! [`node::Node`] processes inputs and returns effects ([`event`]). The program around the node, called *shell*, performs the
 //! effects: `src/shell` in the server, and the simulator in tests. A *turn* is one call of [`node::Node::poll`], with the inputs

@@ -18,16 +18,16 @@ use std::collections::VecDeque;
 use std::time::Duration;
 use std::{fmt, io};
 
-use ringd_storage::format::SnapshotMarker;
+use ringd_storage::dir::usage::Usage;
 use ringd_storage::ids::{RaftIndex, SegmentSeq, UnixNanos, WalIndex};
-use ringd_storage::medium::Medium;
+use ringd_storage::io::medium::Medium;
+use ringd_storage::log::format::SnapshotMarker;
+use ringd_storage::log::prepare::{PrepareError, Retired, Spare, discard, prepare_spare};
+use ringd_storage::log::record::Record;
+use ringd_storage::log::wal::{AppendError, Checked, Guarded, SPARES_MAX, SyncTicket, Wal};
 use ringd_storage::mutation::{self, Mutation};
 use ringd_storage::payload::{KeyWrite, WriteMethod};
-use ringd_storage::prepare::{PrepareError, Retired, Spare, discard, prepare_spare};
-use ringd_storage::record::Record;
 use ringd_storage::snapshot::{self, retain_with_history};
-use ringd_storage::usage::Usage;
-use ringd_storage::wal::{AppendError, Checked, Guarded, SPARES_MAX, SyncTicket, Wal};
 
 use super::disk_budget::{reserve_bytes, state_bytes_max};
 use super::entries::{Append, ReadyNumber};

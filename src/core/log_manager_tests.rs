@@ -1,16 +1,16 @@
 //! Tests of the log manager on a small disk in memory. The state consists of items of a fixed size.
 
-use ringd_storage::format::{Identity, SnapshotMarker};
+use ringd_storage::dir::usage::Usage;
 use ringd_storage::ids::{ClusterId, EtcdIndex, MemberId, RaftIndex, Term, UnixNanos};
-use ringd_storage::medium::Medium as _;
-use ringd_storage::memory::MemoryMedium;
-use ringd_storage::prepare::PACE_BYTES;
-use ringd_storage::recover::recover;
+use ringd_storage::io::medium::Medium as _;
+use ringd_storage::io::memory::MemoryMedium;
+use ringd_storage::log::format::{Identity, SnapshotMarker};
+use ringd_storage::log::prepare::PACE_BYTES;
+use ringd_storage::log::recover::recover;
+use ringd_storage::log::wal::{Wal, WalOptions};
 use ringd_storage::snapshot::{
     Publish, Removal, SnapshotMeta, SnapshotReader, SnapshotWriter, push_item, push_removal, snapshot_name,
 };
-use ringd_storage::usage::Usage;
-use ringd_storage::wal::{Wal, WalOptions};
 
 use super::entries::{ChangeAction, Entry, change_entry, first_append};
 use super::event::{Input, SnapshotLimit};

@@ -4,8 +4,8 @@
 //! time, which limits their memory.
 
 use ringd_storage::ids::RaftIndex;
-use ringd_storage::medium::Medium;
-use ringd_storage::positions::EntryRead;
+use ringd_storage::io::medium::Medium;
+use ringd_storage::log::positions::EntryRead;
 
 use super::entries::{Entry, entry_from_record};
 use super::replica::backlog::{NeededEntry, ReadFailure};

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use ringd_storage::ids::MemberId;
+use ringd_storage::log::record::{Entry as StoredEntry, EntryKind, EntryRef};
 use ringd_storage::payload::{Command, Proposal};
-use ringd_storage::record::{Entry as StoredEntry, EntryKind, EntryRef};
 
 use super::entries::{ChangeAction, Entry, EntryType, entry_from_record};
 use super::etcd::apply::follow_change;

@@ -7,9 +7,9 @@
 //! 3. An entry that can't be decoded stops the node, because skipping it would make the states of the members different.
 
 use ringd_storage::change_index::NotedState;
-use ringd_storage::codec;
 use ringd_storage::ids::{MemberId, RaftIndex, Term, UnixNanos};
 use ringd_storage::mutation::{self, Mutation};
+use ringd_storage::payload::codec;
 use ringd_storage::payload::erasure::{ErasedUntil, ErasureStep};
 use ringd_storage::payload::origin::{BUMP_KEY, OriginRecord};
 use ringd_storage::payload::{

@@ -2,7 +2,7 @@
 //!
 //! The effect depends only on the member list, so a start can follow these entries without applying the others.
 
-use ringd_storage::codec;
+use ringd_storage::payload::codec;
 use ringd_storage::payload::{MemberRecord, ProposalId};
 
 use super::entries::{ChangeAction, ConfChangeEntry, Entry};

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringd_storage::ids::MemberId;
-pub use ringd_storage::members::{BOOTSTRAP_TERM, cluster_id, member_id};
 use ringd_storage::payload::MemberRecord;
+pub use ringd_storage::payload::members::{BOOTSTRAP_TERM, cluster_id, member_id};
 
 #[doc(hidden)]
 pub use crate::compat::MemberRefusal;

@@ -15,8 +15,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use ringd_storage::format::SnapshotMarker;
 use ringd_storage::ids::{AuthRevision, ClusterId, LeaseId, MemberId, RaftIndex, Term, UnixNanos};
+use ringd_storage::log::format::SnapshotMarker;
 use ringd_storage::mutation::{self, Mutation};
 use ringd_storage::payload::client::without_trace;
 use ringd_storage::payload::{Command, FormatLevel, ItemClass, MemberRecord, Proposal};

@@ -5,8 +5,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use ringd_storage::format::{HardState, SnapshotMarker};
 use ringd_storage::ids::{ClusterId, EtcdIndex, MemberId, RaftIndex, Term, UnixNanos};
+use ringd_storage::log::format::{HardState, SnapshotMarker};
 use ringd_storage::payload::{
     AuthWrite, Command, FormatLevel, ItemClass, KeyWrite, Proposal, ProposalId, UserChange, WriteMethod,
 };
@@ -25,7 +25,7 @@ use super::message::{MessageType, PeerMessage};
 use super::node::{Node, NodeConfig, NodeStart, SnapshotPolicy};
 use super::raft_log::RaftLog;
 use super::v2::{Loader, StoreOptions};
-use ringd_storage::record::{Entry, Record};
+use ringd_storage::log::record::{Entry, Record};
 
 mod leadership;
 mod members;

@@ -3,8 +3,8 @@
 //! Notes aren't part of the replicated state. An entry has all its notes, or is left out.
 
 use ringd_storage::change_index::{Note, NoteBlock, NotedEntry, NotedState};
-use ringd_storage::codec;
 use ringd_storage::ids::UnixNanos;
+use ringd_storage::payload::codec;
 
 use super::membership::Membership;
 

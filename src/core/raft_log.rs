@@ -14,9 +14,9 @@ use std::collections::BTreeSet;
 
 use raft::eraftpb::{ConfState, EntryType, HardState, Snapshot};
 use raft::{GetEntriesContext, RaftState, Storage, StorageError};
-use ringd_storage::format::HardState as StoredHardState;
 use ringd_storage::ids::{MemberId, RaftIndex, Term};
-use ringd_storage::outline::Outline;
+use ringd_storage::log::format::HardState as StoredHardState;
+use ringd_storage::log::outline::Outline;
 
 use super::chunked_queue::ChunkedQueue;
 use super::entries::{Entry, room_for_entry};

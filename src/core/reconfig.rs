@@ -8,8 +8,8 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use ringd_storage::codec;
 use ringd_storage::ids::{MemberId, Term};
+use ringd_storage::payload::codec;
 use ringd_storage::payload::{MemberRecord, ProposalId};
 
 use super::entries::{ChangeAction, proposed_change};

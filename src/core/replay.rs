@@ -7,19 +7,19 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
-use ringd_storage::codec;
-use ringd_storage::format::{HardState, Identity, SnapshotMarker};
 use ringd_storage::ids::{EtcdIndex, MemberId, RaftIndex, Revision, UnixNanos};
-use ringd_storage::log_reader::LogReader;
-use ringd_storage::medium::{Medium, StoredFile};
+use ringd_storage::io::medium::{Medium, StoredFile};
+use ringd_storage::log::format::{HardState, Identity, SnapshotMarker};
+use ringd_storage::log::log_reader::LogReader;
+use ringd_storage::log::record::{EntryRef, Record};
+use ringd_storage::log::walk::WalkError;
+use ringd_storage::payload::codec;
 use ringd_storage::payload::erasure::ErasedUntil;
 use ringd_storage::payload::v3::KeyRange;
 use ringd_storage::payload::{FormatLevel, ItemClass, MemberRecord, Proposal, ProposalId};
-use ringd_storage::record::{EntryRef, Record};
 use ringd_storage::snapshot::{
     self, LayerReader, SnapshotError, SnapshotMeta, SnapshotReader, SnapshotWriter, push_item,
 };
-use ringd_storage::walk::WalkError;
 
 use super::entries::{Entry, EntryType, entry_from_record, entry_ref};
 use super::event::{ClientToken, Effects, ProposalOutcome};

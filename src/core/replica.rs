@@ -25,8 +25,8 @@ mod validation;
 
 use raft::eraftpb::{HardState, SnapshotMetadata};
 use raft::{GetEntriesContext, Progress, ProgressState, RawNode, SnapshotStatus, StateRole};
-use ringd_storage::format::SnapshotMarker;
 use ringd_storage::ids::{MemberId, RaftIndex, Term};
+use ringd_storage::log::format::SnapshotMarker;
 use ringd_storage::mix::splitmix;
 use ringd_storage::mutation::{self, Mutation};
 

@@ -5,8 +5,8 @@
 //! they are based. Layers are merged when their size exceeds a small multiple of the state or their number exceeds
 //! [`LAYERS_MAX`], if the disk has space for the merge.
 
-use ringd_storage::format::SnapshotMarker;
 use ringd_storage::ids::RaftIndex;
+use ringd_storage::log::format::SnapshotMarker;
 use ringd_storage::snapshot::{Kept, snapshot_name};
 
 /// Layers are merged when their size exceeds this multiple of the state. With this value, each byte is written about twice if

@@ -14,8 +14,8 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use ringd_storage::format::SnapshotMarker;
-use ringd_storage::medium::{Medium, StoredFile};
+use ringd_storage::io::medium::{Medium, StoredFile};
+use ringd_storage::log::format::SnapshotMarker;
 use ringd_storage::mutation::{self, Mutation};
 use ringd_storage::payload::ItemClass;
 use ringd_storage::payload::detached::{ValueLocation, is_detached};

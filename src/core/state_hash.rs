@@ -4,10 +4,10 @@
 //! aren't read, because their checksums are in memory. The hash omits what may differ between correct members: the events of the
 //! v2 API, its counters, and the deadlines of leases, which each member sets by its own clock when it restores a backup.
 
-use ringd_storage::codec;
 use ringd_storage::ids::{AuthRevision, Revision};
 use ringd_storage::mix::splitmix;
 use ringd_storage::payload::ItemClass;
+use ringd_storage::payload::codec;
 use ringd_storage::payload::detached::{ValueLocation, ValueRecord, split, values_in};
 use ringd_storage::payload::key_value::KeyValueRecord;
 use ringd_storage::payload::v3::LeaseRecord;

@@ -3,10 +3,10 @@
 //! The server and the simulator both use this code around each turn, and when work on files has ended, so that neither has
 //! rules of its own for which snapshots count and which files are deleted.
 
-use ringd_storage::format::SnapshotMarker;
 use ringd_storage::ids::{Term, UnixNanos};
-use ringd_storage::medium::Medium;
-use ringd_storage::prepare::is_no_space;
+use ringd_storage::io::medium::Medium;
+use ringd_storage::log::format::SnapshotMarker;
+use ringd_storage::log::prepare::is_no_space;
 use ringd_storage::snapshot::{SnapshotError, SnapshotFault};
 
 use super::event::{Effects, Input, Notice, SnapshotLimit, SnapshotSummary};

@@ -9,11 +9,11 @@ use std::time::{Duration, Instant};
 
 use futures_lite::future::{or, pending};
 use glommio::timer::Timer;
-use ringd_storage::datadir::warn_of_access;
-use ringd_storage::format::Identity;
-use ringd_storage::fs::FsMedium;
+use ringd_storage::dir::datadir::warn_of_access;
 use ringd_storage::ids::MemberId;
-use ringd_storage::recover::clear_tail_cut;
+use ringd_storage::io::fs::FsMedium;
+use ringd_storage::log::format::Identity;
+use ringd_storage::log::recover::clear_tail_cut;
 
 use super::auth::access::AccessControl;
 use super::auth::credentials::Credentials;

@@ -19,9 +19,9 @@ use std::{io, thread};
 
 use futures_channel::mpsc::UnboundedReceiver;
 use futures_lite::StreamExt as _;
-use ringd_storage::datadir::ReadOnlyDirs;
-use ringd_storage::fs::FsMedium;
+use ringd_storage::dir::datadir::ReadOnlyDirs;
 use ringd_storage::ids::RaftIndex;
+use ringd_storage::io::fs::FsMedium;
 
 use crate::api::history::HistoryRequest;
 use crate::api::history_view::HistoryView;

@@ -5,18 +5,72 @@ pub mod writer;
 use std::io;
 
 use crate::archive::{ArchiveCopier, ArchiveQueue, Backlog, Gap};
-use crate::fs::FsFile;
 use crate::ids::WalIndex;
-use crate::log_reader::LogReader;
-use crate::medium::{Medium, StoredFile};
-use crate::memory::MemoryFile;
-use crate::record::Record;
-use crate::scan::{NextFrame, Rest, SegmentReader};
+use crate::io::fs::FsFile;
+use crate::io::medium::{Medium, StoredFile};
+use crate::io::memory::MemoryFile;
+use crate::log::log_reader::LogReader;
+use crate::log::record::Record;
+use crate::log::scan::{NextFrame, Rest, SegmentReader};
+use crate::log::walk::WalkError;
 use crate::snapshot::{SnapshotError, SnapshotStream};
 use crate::step::Step;
-use crate::walk::WalkError;
 
-pub use crate::verdict::Rejection as Refusal;
+pub use crate::log::verdict::Rejection as Refusal;
+
+/// The modules that were in the root of the crate. They stay in the documentation, because `cargo-semver-checks` skips hidden
+/// paths.
+pub mod modules {
+    pub use crate::dir::{datadir, history_files, new_data_dir, ownership, private, removed, usage};
+    pub use crate::io::{fs, medium, memory, region};
+    pub use crate::log::{entry_finder, format, log_reader, outline, positions, prepare, record};
+    pub use crate::log::{recover, remedy, salvage, scan, verdict, wal, walk};
+
+    // A re-export of a module that is hidden itself would be hidden, too.
+    pub mod bolt {
+        pub use crate::etcd::bolt::*;
+    }
+
+    pub mod bolt_reader {
+        pub use crate::etcd::bolt_reader::*;
+    }
+
+    pub mod bolt_writer {
+        pub use crate::etcd::bolt_writer::*;
+    }
+
+    pub mod etcd_file {
+        pub use crate::etcd::file::*;
+    }
+
+    pub mod etcd_hash {
+        pub use crate::etcd::hash::*;
+    }
+
+    pub mod etcd_import {
+        pub use crate::etcd::import::*;
+    }
+
+    pub mod etcd_schema {
+        pub use crate::etcd::schema::*;
+    }
+
+    pub mod foreign {
+        pub use crate::etcd::foreign::*;
+    }
+
+    pub mod codec {
+        pub use crate::payload::codec::*;
+    }
+
+    pub mod conf_change {
+        pub use crate::payload::conf_change::*;
+    }
+
+    pub mod members {
+        pub use crate::payload::members::*;
+    }
+}
 
 #[deprecated = "each format level has its own version of layers"]
 pub const LAYER_VERSION: u32 = 2;

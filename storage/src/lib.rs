@@ -2,57 +2,28 @@
 //! files.
 //!
 //! This crate doesn't depend on raft-rs, HTTP, or an executor. Its caller performs the syncs of the log: see [`wal`].
+//!
+//! Each folder is one subject. Hidden modules are for the crates of this workspace, and may move. Other programs use the
+//! documented paths.
 
 pub mod archive;
-pub mod bolt;
-pub mod bolt_reader;
-pub mod bolt_writer;
 pub mod change_index;
-pub mod codec;
 mod compat;
-pub mod conf_change;
-pub mod datadir;
-pub mod entry_finder;
+#[doc(hidden)]
+pub mod dir;
 pub mod etcd;
-pub mod etcd_file;
-pub mod etcd_hash;
-pub mod etcd_import;
-pub mod etcd_schema;
-pub mod foreign;
-pub mod format;
-pub mod fs;
-pub mod history_files;
 pub mod ids;
-mod incomplete;
-pub mod log_reader;
-pub mod medium;
-pub mod members;
-pub mod memory;
+#[doc(hidden)]
+pub mod io;
+#[doc(hidden)]
+pub mod log;
 pub mod mix;
 pub mod mutation;
-pub mod new_data_dir;
-pub mod outline;
-pub mod ownership;
 pub mod payload;
-pub mod positions;
-pub mod prepare;
-pub mod private;
-pub mod record;
-pub mod recover;
-pub mod region;
-pub mod remedy;
-pub mod removed;
-pub mod salvage;
-pub mod scan;
-mod segment;
 pub mod snapshot;
 pub mod step;
-mod sync;
-pub mod usage;
-pub mod verdict;
-pub mod wal;
-pub mod walk;
 
+pub use compat::modules::*;
 #[doc(hidden)]
 pub use compat::writer;
-pub use record::ENTRY_OVERHEAD_BYTES;
+pub use log::record::ENTRY_OVERHEAD_BYTES;

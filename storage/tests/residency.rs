@@ -6,10 +6,10 @@ mod files {
 }
 
 use files::common::{IDENTITY, append, entry, options, sync};
-use ringd_storage::datadir::DataDir;
-use ringd_storage::format::SEGMENT_BYTES;
-use ringd_storage::prepare::prepare_spare;
-use ringd_storage::wal::Wal;
+use ringd_storage::dir::datadir::DataDir;
+use ringd_storage::log::format::SEGMENT_BYTES;
+use ringd_storage::log::prepare::prepare_spare;
+use ringd_storage::log::wal::Wal;
 
 /// The memory in KiB that the mapped files of this process occupy.
 fn resident_file_kib() -> u64 {

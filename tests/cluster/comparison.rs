@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use ringd_messages::*;
-use ringd_storage::format::{PAGE_BYTES, frame_crc, frame_header};
-use ringd_storage::fs::FsFile;
-use ringd_storage::scan::{NextFrame, SegmentReader};
+use ringd_storage::io::fs::FsFile;
+use ringd_storage::log::format::{PAGE_BYTES, frame_crc, frame_header};
+use ringd_storage::log::scan::{NextFrame, SegmentReader};
 use ringd_testkit::cluster::{Cluster, others};
 use ringd_testkit::v3::{LOW_MEMORY, delete_request, put_request, range_request, watch_request};
 use ringd_testkit::{Client, PATIENCE, build_program, tail_segment, wait_until};

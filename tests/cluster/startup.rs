@@ -95,7 +95,7 @@ fn an_auto_member_without_its_data_is_restored() {
         cluster.destroy(lost);
         start(&mut cluster, lost);
         cluster.wait_until_served(lost);
-        let no_votes = cluster.nodes[lost].data_dir.join("member/wal").join(ringd_storage::format::TAIL_CUT_NAME);
+        let no_votes = cluster.nodes[lost].data_dir.join("member/wal").join(ringd_storage::log::format::TAIL_CUT_NAME);
         wait_until("the member to vote again", || !no_votes.exists());
         cluster.wait_until_equal();
         // While one of the other members is stopped, the cluster needs the restored one for a quorum.

@@ -9,9 +9,9 @@ use ringd::core::install::State;
 use ringd::core::replay::Replay;
 use ringd::core::v2::StoreOptions;
 use ringd_storage::ids::{MemberId, UnixNanos};
+use ringd_storage::log::record::Record;
 use ringd_storage::payload::origin::EtcdVersion;
 use ringd_storage::payload::{Command, Proposal, ProposalId};
-use ringd_storage::record::Record;
 
 use super::{corpus, run};
 

@@ -7,8 +7,8 @@ use ringd_storage::etcd::dir::EtcdDir;
 use ringd_storage::etcd::snap::EtcdSnapshot;
 use ringd_storage::etcd::wal_scan::WalScan;
 use ringd_storage::ids::RaftIndex;
+use ringd_storage::log::record::Entry;
 use ringd_storage::payload::protobuf::{push_bytes, push_varint};
-use ringd_storage::record::Entry;
 
 use super::{Rng, corpus, mutate, run};
 

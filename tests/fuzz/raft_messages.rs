@@ -16,14 +16,14 @@ use ringd::core::message::{MessageType, PeerMessage, is_sound_snapshot};
 use ringd::core::node::{Node, NodeConfig, NodeStart, SnapshotPolicy};
 use ringd::core::raft_log::{RaftLog, conf_state};
 use ringd::core::v2::StoreOptions;
-use ringd_storage::codec;
-use ringd_storage::format::HardState;
 use ringd_storage::ids::{AuthRevision, ClusterId, EtcdIndex, LeaseId, MemberId, RaftIndex, Term, UnixNanos};
+use ringd_storage::log::format::HardState;
+use ringd_storage::log::record::{Entry as StoredEntry, Record};
+use ringd_storage::payload::codec;
 use ringd_storage::payload::{
     AuthWrite, Command, ComparisonRecord, FormatLevel, ItemClass, KeyWrite, MemberRecord, Proposal, ProposalId,
     StoreRecord, UserChange, WriteMethod, v3, v3_auth,
 };
-use ringd_storage::record::{Entry as StoredEntry, Record};
 
 use super::{ITERATIONS, Rng, SEED, setting};
 

@@ -5,20 +5,20 @@ use std::cell::LazyCell;
 
 use ringd::core::install::StateLoader;
 use ringd::core::v2::StoreOptions;
-use ringd_storage::etcd_file::EtcdFile;
-use ringd_storage::etcd_import::{InitialMember, write_state};
-use ringd_storage::format::{FRAME_HEADER_BYTES, Identity, PAGE_BYTES, frame_crc, frame_header};
+use ringd_storage::etcd::file::EtcdFile;
+use ringd_storage::etcd::import::{InitialMember, write_state};
 use ringd_storage::ids::{ClusterId, MemberId, UnixNanos};
-use ringd_storage::medium::{Access, Medium};
-use ringd_storage::memory::MemoryMedium;
+use ringd_storage::io::medium::{Access, Medium};
+use ringd_storage::io::memory::MemoryMedium;
+use ringd_storage::log::format::{FRAME_HEADER_BYTES, Identity, PAGE_BYTES, frame_crc, frame_header};
+use ringd_storage::log::record::Entry;
+use ringd_storage::log::recover::recover;
+use ringd_storage::log::scan::SegmentReader;
+use ringd_storage::log::wal::{Wal, WalOptions};
 use ringd_storage::payload::{MemberRecord, PAYLOAD_VERSION, Proposal};
-use ringd_storage::record::Entry;
-use ringd_storage::recover::recover;
-use ringd_storage::scan::SegmentReader;
 use ringd_storage::snapshot::{
     BLOCK_HEADER_BYTES, SnapshotError, SnapshotReader, TRAILER_BYTES, snapshot_name, verify,
 };
-use ringd_storage::wal::{Wal, WalOptions};
 use sha2::{Digest, Sha256};
 
 use super::run;

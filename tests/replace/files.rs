@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 
 use ringd_storage::etcd::dir::EtcdDir;
 use ringd_storage::etcd::wal_reader::{self, WalReader};
-use ringd_storage::format::parse_spare_name;
+use ringd_storage::log::format::parse_spare_name;
 use ringd_storage::snapshot::parse_snapshot_name;
 use ringd_testkit::v3::put_request;
 use ringd_testkit::wait_until;

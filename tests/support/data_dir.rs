@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use ringd_storage::format::parse_spare_name;
+use ringd_storage::log::format::parse_spare_name;
 
 use crate::wait_until;
 

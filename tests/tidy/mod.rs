@@ -151,7 +151,7 @@ const CRATES: &[(&str, &[&str], &str)] = &[
     ),
     ("sd_notify", &["src/shell/host/supervisor.rs"], "systemd is notified in one place"),
     ("jsonwebtoken", &["src/shell/auth/tokens.rs"], "tokens are signed in one place"),
-    ("bincode", &["storage/src/codec.rs"], "bincode must be easy to replace"),
+    ("bincode", &["storage/src/payload/codec.rs"], "bincode must be easy to replace"),
 ];
 
 /// Code with deterministic results. Except in tests, it may not use the paths in [`IMPURE`]. For the core, Clippy
@@ -172,7 +172,7 @@ const IMPURE: &[(&str, &str)] = &[
 
 /// The files that may contain `unsafe`.
 const UNSAFE: &[&str] = &[
-    "storage/src/region.rs",
+    "storage/src/io/region.rs",
     "src/shell/host/raw.rs",
     "src/shell/host/ring/seam.rs",
     "src/shell/host/ring/calls.rs",
@@ -574,7 +574,11 @@ fn violations_are_reported() {
         ("src/api/v2/keys.rs", "use crate::{core::store, wire::x};", "api may not use ringd::wire::x"),
         ("src/api/v2/keys.rs", "use super::super::super::shell::run;", "api may not use ringd::shell::run"),
         ("src/config.rs", "use ringd_core::node;", "config may not use ringd::core::node"),
-        ("src/api/v2/keys.rs", "use ringd_storage::{ids::Term, wal::Wal};", "api may not use ringd_storage::wal::Wal"),
+        (
+            "src/api/v2/keys.rs",
+            "use ringd_storage::{ids::Term, log::wal::Wal};",
+            "api may not use ringd_storage::log::wal::Wal",
+        ),
         ("src/wire/peer_frame.rs", "fn f(x: crate::api::v2::keys::Y) {}", "wire may not use ringd::api::v2::keys::Y"),
         ("src/shell/net/dial.rs", "use crate::shell::boot::role;", "shell::net may not use ringd::shell::boot::role"),
         (
@@ -605,7 +609,7 @@ fn violations_are_reported() {
         ("src/config.rs", "use crate::shell::host::executor;", "config may not use ringd::shell::host::executor"),
         ("src/core/node.rs", "use glommio::Task;", "only the shell has asynchronous code"),
         ("src/core/node.rs", "async fn f() {}", "only the shell has asynchronous code"),
-        ("storage/src/wal.rs", "fn f() { x.await }", "only the shell has asynchronous code"),
+        ("storage/src/log/wal.rs", "fn f() { x.await }", "only the shell has asynchronous code"),
         ("src/shell/member/driver.rs", "use raft::RawNode;", "raft-rs must be easy to replace"),
         ("src/core/event.rs", "use protobuf::Message;", "only checked bytes"),
         ("src/shell/member/driver.rs", "fn f() { httparse::parse() }", "HTTP is parsed in wire"),
@@ -632,12 +636,12 @@ fn valid_code_has_no_violations() {
         ("src/api/route.rs", "// use crate::wire::x; unsafe\n/* glommio::Task /* nested */ unsafe */"),
         ("src/api/route.rs", "const A: &str = \"unsafe crate::wire::x\"; const B: &str = r#\"unsafe \" todo!()\"#;"),
         ("src/core/replica.rs", "fn f<'a>(x: &'a u8) { g('\\'', '\"', b'u') } use raft::RawNode;"),
-        ("src/core/node.rs", "use ringd_storage::wal::Wal; use super::store::Store; use crate::core::event;"),
+        ("src/core/node.rs", "use ringd_storage::log::wal::Wal; use super::store::Store; use crate::core::event;"),
         ("src/api/v2/tests.rs", "use std::fs;"),
         ("src/api/route.rs", "use hashbrown::HashMap; use std::time::Duration; fn f(now: Instant) {}"),
         (
             "src/shell/member/driver.rs",
-            "use crate::{api, core::node, wire}; use ringd_storage::wal; use glommio::Task;",
+            "use crate::{api, core::node, wire}; use ringd_storage::log::wal; use glommio::Task;",
         ),
         ("src/api/v2/keys.rs", "use crate::core::store; use ringd_storage::ids::EtcdIndex; use super::error::E;"),
         (
@@ -645,8 +649,8 @@ fn valid_code_has_no_violations() {
             "use crate::api::route::strip_authority; use crate::core::event; use protobuf::Message as _;",
         ),
         ("src/main.rs", "use ringd::shell; fn main() { ringd::config::x() }"),
-        ("storage/src/region.rs", "fn f() { unsafe { g() } }"),
-        ("tools/ringwal/src/main.rs", "use ringd_storage::scan; use std::time::Instant; use clap::Parser;"),
+        ("storage/src/io/region.rs", "fn f() { unsafe { g() } }"),
+        ("tools/ringwal/src/main.rs", "use ringd_storage::log::scan; use std::time::Instant; use clap::Parser;"),
         ("tests/crash/kills.rs", "use ringd::config::Config; use std::fs;"),
     ] {
         assert_eq!(violations(file, &format!("//! Header.\n{code}\n")), [] as [String; 0], "{file}: {code}");

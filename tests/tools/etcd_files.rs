@@ -4,9 +4,9 @@
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-use ringd_storage::bolt::Shape;
-use ringd_storage::bolt_writer::BoltWriter;
-use ringd_storage::etcd_schema::{VERSION_KEY_BYTES_MAX, VersionKey, bucket, name, push_lease};
+use ringd_storage::etcd::bolt::Shape;
+use ringd_storage::etcd::bolt_writer::BoltWriter;
+use ringd_storage::etcd::schema::{VERSION_KEY_BYTES_MAX, VersionKey, bucket, name, push_lease};
 use ringd_storage::ids::{LeaseId, Revision};
 use ringd_storage::payload::key_value::KeyValueRecord;
 use ringd_testkit::cluster::Cluster;

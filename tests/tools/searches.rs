@@ -10,7 +10,7 @@ use ringd::api::history::{HistoryRequest, parse};
 use ringd::core::replay::{IsWanted, PointInTime};
 use ringd::history::change::LoggedChange;
 use ringd::history::search::{ChangeSearch, ChangeView, IndexStop, catch_up, open_before, read_section};
-use ringd_storage::datadir::ReadOnlyDirs;
+use ringd_storage::dir::datadir::ReadOnlyDirs;
 use ringd_storage::ids::{RaftIndex, Revision, UnixNanos};
 use ringd_storage::snapshot;
 use ringd_testkit::v3::{delete_request, put_request};

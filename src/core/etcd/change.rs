@@ -3,8 +3,8 @@
 //! The wrapped form is a `ConfChange` as ringd would write it, with etcd's bytes in an additional field. raft and the tools
 //! read the former. The effect on the member list follows from the latter.
 
-use ringd_storage::codec;
 use ringd_storage::ids::MemberId;
+use ringd_storage::payload::codec;
 use ringd_storage::payload::protobuf::{Malformed, push_bytes, push_message, push_number};
 use serde::Deserialize;
 

@@ -1,10 +1,10 @@
 //! Writes the state after one entry in etcd's formats, in slices while the state continues to change. With such a checkpoint,
 //! etcd doesn't need its log up to that entry.
 
+use ringd_storage::etcd::schema::{name, push_alarm};
 use ringd_storage::etcd::snap::EtcdSnapshot;
-use ringd_storage::etcd_schema::{name, push_alarm};
-use ringd_storage::format::SnapshotMarker;
 use ringd_storage::ids::MemberId;
+use ringd_storage::log::format::SnapshotMarker;
 use ringd_storage::payload::origin::EtcdVersion;
 use serde_json::json;
 

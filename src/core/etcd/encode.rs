@@ -3,7 +3,7 @@
 //! etcd panics at a request that it doesn't know, on all members and at every start. The translation therefore depends on the
 //! version of the cluster.
 
-use ringd_storage::etcd_schema::name_to_bytes;
+use ringd_storage::etcd::schema::name_to_bytes;
 use ringd_storage::ids::UnixNanos;
 use ringd_storage::payload::origin::EtcdVersion;
 use ringd_storage::payload::protobuf::{number_tag, push_bytes, push_message, push_nested, push_number, push_varint};

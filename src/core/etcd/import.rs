@@ -6,13 +6,13 @@
 
 use std::fmt::Display;
 
-use ringd_storage::codec;
-use ringd_storage::etcd_file::EtcdFile;
-use ringd_storage::etcd_import::{ImportSummary, write_member_state};
-use ringd_storage::etcd_schema::{bucket, name, read_alarm, read_number};
-use ringd_storage::format::{Identity, SnapshotMarker};
+use ringd_storage::etcd::file::EtcdFile;
+use ringd_storage::etcd::import::{ImportSummary, write_member_state};
+use ringd_storage::etcd::schema::{bucket, name, read_alarm, read_number};
 use ringd_storage::ids::{EtcdIndex, MemberId, RaftIndex, Term, UnixNanos};
-use ringd_storage::medium::{Medium, StoredFile};
+use ringd_storage::io::medium::{Medium, StoredFile};
+use ringd_storage::log::format::{Identity, SnapshotMarker};
+use ringd_storage::payload::codec;
 use ringd_storage::payload::origin::{EtcdVersion, OriginRecord};
 use ringd_storage::payload::{
     EventNode, EventRecord, FormatLevel, ItemClass, KeyWrite, NodeRecord, StoreRecord, WriteMethod,

@@ -5,10 +5,10 @@
 //!    acknowledged is in etcd's log, or etcd can't start any more.
 //! 2. etcd's log gets nothing from the first append that etcd can't read, and nothing after it.
 
-use ringd_storage::format::{HardState, SnapshotMarker};
 use ringd_storage::ids::MemberId;
+use ringd_storage::log::format::{HardState, SnapshotMarker};
+use ringd_storage::log::record::{Entry, EntryRef, Record};
 use ringd_storage::mutation::{self, Mutation};
-use ringd_storage::record::{Entry, EntryRef, Record};
 
 use super::wrap::etcd_data;
 use crate::entries::Append;

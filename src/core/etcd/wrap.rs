@@ -7,10 +7,10 @@
 
 use bytes::Bytes;
 use ringd_storage::ids::{MemberId, UnixNanos};
+use ringd_storage::log::record::{EntryKind, EntryRef};
 use ringd_storage::payload::client::CLIENT_BYTES_MAX;
 use ringd_storage::payload::protobuf::{Malformed, push_bytes, push_number};
 use ringd_storage::payload::{Command, Proposal, ProposalId};
-use ringd_storage::record::{EntryKind, EntryRef};
 
 use super::change::{EtcdChange, original, wrap_change};
 use super::fields::{Message, push_field};

@@ -11,11 +11,11 @@ use crate::v3::Body;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use ringd_storage::ids::{LeaseId, MemberId, UnixNanos};
+use ringd_storage::log::record::{EntryKind, Record};
 use ringd_storage::payload::client::Client;
 use ringd_storage::payload::v3::{Op, Txn, Write};
 use ringd_storage::payload::v3_auth::Change as AuthChange;
 use ringd_storage::payload::{Command, KeyWrite, Proposal, WriteMethod};
-use ringd_storage::record::{EntryKind, Record};
 use serde_json::{Map, Value, json};
 
 use super::describe;

@@ -1,9 +1,10 @@
 //! Describes log records and snapshot items as JSON objects. The text output is made from the same objects. `describe_v3`
 //! has the parts for the v3 API.
 
-use ringd_storage::codec::{self, CodecError};
-use ringd_storage::conf_change::{self, ConfChange};
 use ringd_storage::ids::{EtcdIndex, UnixNanos};
+use ringd_storage::log::record::{EntryKind, EntryRef, Record};
+use ringd_storage::payload::codec::{self, CodecError};
+use ringd_storage::payload::conf_change::{self, ConfChange};
 use ringd_storage::payload::erasure::{ErasedUntil, ErasureRecord, ErasureStep};
 use ringd_storage::payload::origin::OriginRecord;
 use ringd_storage::payload::{
@@ -11,7 +12,6 @@ use ringd_storage::payload::{
     ItemClass, KeyWrite, MemberRecord, NodeRecord, PermissionRecord, Proposal, RoleRecord, StoreRecord, UserRecord,
     WriteMethod,
 };
-use ringd_storage::record::{EntryKind, EntryRef, Record};
 use serde_json::{Map, Value, json};
 
 use super::text::{escape, hex, instant, put_bytes};

@@ -10,16 +10,16 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use ringd_storage::datadir::ReadOnlyDirs;
-use ringd_storage::format::{HardState, Identity, SnapshotMarker, TEMPORARY_SUFFIX, parse_segment_name};
-use ringd_storage::fs::FsMedium;
+use ringd_storage::dir::datadir::ReadOnlyDirs;
+use ringd_storage::dir::ownership::create_subdirectory;
 use ringd_storage::ids::RaftIndex;
-use ringd_storage::medium::Medium as _;
-use ringd_storage::ownership::create_subdirectory;
+use ringd_storage::io::fs::FsMedium;
+use ringd_storage::io::medium::Medium as _;
+use ringd_storage::log::format::{HardState, Identity, SnapshotMarker, TEMPORARY_SUFFIX, parse_segment_name};
+use ringd_storage::log::prepare::prepare_spare;
+use ringd_storage::log::wal::{AppendError, FrameBuilder, Wal, WalOptions};
 use ringd_storage::payload::erasure::ErasedUntil;
-use ringd_storage::prepare::prepare_spare;
 use ringd_storage::snapshot::{self, LayerReader};
-use ringd_storage::wal::{AppendError, FrameBuilder, Wal, WalOptions};
 
 use crate::replay::{HistoryError, HistoryStart, IsWanted, LogHistory, PointInTime};
 

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use ringd_storage::datadir::ReadOnlyDirs;
-use ringd_storage::fs::FsMedium;
+use ringd_storage::dir::datadir::ReadOnlyDirs;
 use ringd_storage::ids::{RaftIndex, Revision, UnixNanos};
+use ringd_storage::io::fs::FsMedium;
 use ringd_storage::payload::v3::KeyRange;
 use serde_json::{Map, Value, json};
 

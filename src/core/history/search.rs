@@ -10,8 +10,8 @@ mod lines;
 mod newest;
 mod section;
 
-use ringd_storage::fs::FsMedium;
 use ringd_storage::ids::{RaftIndex, Revision, UnixNanos};
+use ringd_storage::io::fs::FsMedium;
 use serde_json::{Map, Value, json};
 
 pub use beginning::open_before;

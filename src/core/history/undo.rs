@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use ringd_storage::datadir::ReadOnlyDirs;
+use ringd_storage::dir::datadir::ReadOnlyDirs;
 use ringd_storage::ids::{LeaseId, RaftIndex, Revision};
 use ringd_storage::payload::v3::KeyRange;
 use serde_json::{Map, Value};

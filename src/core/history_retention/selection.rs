@@ -6,11 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use ringd_storage::format::{Identity, SnapshotMarker};
-use ringd_storage::history_files::{SegmentFile, SnapshotFile};
+use ringd_storage::dir::history_files::{SegmentFile, SnapshotFile};
+use ringd_storage::dir::usage::Usage;
 use ringd_storage::ids::UnixNanos;
+use ringd_storage::log::format::{Identity, SnapshotMarker};
 use ringd_storage::snapshot::SnapshotMeta;
-use ringd_storage::usage::Usage;
 
 use super::space::{HistoryLimit, HistorySize};
 

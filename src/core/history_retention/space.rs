@@ -1,6 +1,6 @@
 //! The disk space that history files may take.
 
-use ringd_storage::usage::Usage;
+use ringd_storage::dir::usage::Usage;
 
 /// The history gets the space that would be free without it, divided by this number.
 const SHARES: u64 = 4;

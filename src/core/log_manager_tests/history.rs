@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ringd_storage::history_files::{SegmentFile, SnapshotFile, former_name};
+use ringd_storage::dir::history_files::{SegmentFile, SnapshotFile, former_name};
 
 use super::*;
 

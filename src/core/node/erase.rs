@@ -7,7 +7,7 @@
 use std::rc::Rc;
 
 use ringd_storage::ids::{RaftIndex, UnixNanos};
-use ringd_storage::medium::Medium;
+use ringd_storage::io::medium::Medium;
 use ringd_storage::payload::Command;
 use ringd_storage::payload::erasure::{ErasedUntil, ErasureReport, ErasureStep};
 

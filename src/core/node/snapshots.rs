@@ -4,8 +4,8 @@
 //! There is at most one snapshot at a time. An incremental snapshot only contains changes since the one on which it is
 //! based. Entries before a snapshot stay in the log for slow followers, within the limits of [`SnapshotPolicy`].
 
-use ringd_storage::format::SnapshotMarker;
 use ringd_storage::ids::RaftIndex;
+use ringd_storage::log::format::SnapshotMarker;
 use ringd_storage::payload::ItemClass;
 use ringd_storage::snapshot::{Removal, push_removal};
 

@@ -6,11 +6,11 @@
 //! for all decisions until it has applied these changes.
 
 use ringd_storage::ids::{MemberId, Term, UnixNanos};
-use ringd_storage::medium::Medium;
+use ringd_storage::io::medium::Medium;
+use ringd_storage::log::record::EntryRef;
+use ringd_storage::log::recover::{Recovered, Selection};
 use ringd_storage::mutation::{self, Mutation};
 use ringd_storage::payload::{Command, Proposal};
-use ringd_storage::record::EntryRef;
-use ringd_storage::recover::{Recovered, Selection};
 
 use super::start_phase::StartPhase;
 use super::{Node, NodeStart};

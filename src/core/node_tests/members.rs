@@ -1,6 +1,6 @@
 //! Membership changes.
 
-use ringd_storage::codec;
+use ringd_storage::payload::codec;
 
 use super::*;
 use crate::entries::{ChangeAction, change_entry, first_append};

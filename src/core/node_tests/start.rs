@@ -1,6 +1,6 @@
 //! The start of a member whose cluster has grown from one member.
 
-use ringd_storage::codec;
+use ringd_storage::payload::codec;
 
 use super::*;
 use crate::entries::{ChangeAction, change_entry, first_append};

@@ -169,9 +169,9 @@ impl Replica {
 
 #[cfg(test)]
 mod tests {
-    use ringd_storage::format::HardState;
     use ringd_storage::ids::{MemberId, Term};
-    use ringd_storage::outline::Outline;
+    use ringd_storage::log::format::HardState;
+    use ringd_storage::log::outline::Outline;
 
     use super::*;
     use crate::event::Effects;

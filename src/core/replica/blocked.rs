@@ -7,8 +7,8 @@
 
 use raft::eraftpb::ConfState;
 use raft::{ProgressState, Storage as _};
-use ringd_storage::format::SnapshotMarker;
 use ringd_storage::ids::{MemberId, RaftIndex, Term};
+use ringd_storage::log::format::SnapshotMarker;
 
 use super::{Applying, Replica};
 use crate::entries::{ChangeAction, proposed_change};

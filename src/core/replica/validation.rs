@@ -7,8 +7,8 @@
 //! message from a correct member may be dropped, but is accepted when it is sent again. `shell/peers/accept.rs` has already
 //! verified the sender.
 
-use ringd_storage::codec;
 use ringd_storage::ids::{RaftIndex, Term};
+use ringd_storage::payload::codec;
 use ringd_storage::payload::{MemberRecord, Proposal, ProposalId};
 
 use super::{Replica, VoteFloor};

@@ -7,7 +7,7 @@
 //! An item is `u32 key length | u32 value length | key | value`, little-endian. Keys start with an [`ItemClass`] byte.
 //! The storage crate sorts the items by key, and adds the values that are only in earlier files.
 
-use ringd_storage::codec;
+use ringd_storage::payload::codec;
 use ringd_storage::payload::detached::{Locations, ValueLocation, push_locations};
 use ringd_storage::payload::{EventNode, EventRecord, ItemClass, NodeRecord, StoreRecord};
 use serde::Serialize;

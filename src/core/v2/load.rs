@@ -5,9 +5,9 @@
 
 use std::rc::Rc;
 
-use ringd_storage::codec::{self, CodecError};
 use ringd_storage::ids::EtcdIndex;
 use ringd_storage::mutation::{self, Mutation};
+use ringd_storage::payload::codec::{self, CodecError};
 use ringd_storage::payload::detached::{ValueLocation, split};
 use ringd_storage::payload::{EventNode, EventRecord, ItemClass, NodeRecord, StoreRecord};
 

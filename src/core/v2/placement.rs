@@ -10,8 +10,8 @@
 //! therefore lack some nodes and events whose values are in the old files. These values return to the memory
 //! ([`Store::left_in_files`], [`Store::keep_value`]), so that the old files can be closed.
 
-use ringd_storage::codec;
 use ringd_storage::ids::EtcdIndex;
+use ringd_storage::payload::codec;
 use ringd_storage::payload::detached::split;
 use ringd_storage::payload::{ItemClass, KeyWrite, NodeRecord, WriteMethod};
 

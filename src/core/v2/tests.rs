@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use ringd_storage::codec;
 use ringd_storage::ids::{EtcdIndex, UnixNanos};
+use ringd_storage::payload::codec;
 use ringd_storage::payload::{
     EventNode, EventRecord, FormatLevel, ItemClass, KeyWrite, NodeRecord, StoreRecord, WriteMethod,
 };

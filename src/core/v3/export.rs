@@ -17,9 +17,9 @@ use std::collections::{BTreeMap, BinaryHeap};
 use std::ops::Bound;
 use std::rc::Rc;
 
-use ringd_storage::bolt::Shape;
-use ringd_storage::bolt_writer::BoltWriter;
-use ringd_storage::etcd_schema::{
+use ringd_storage::etcd::bolt::Shape;
+use ringd_storage::etcd::bolt_writer::BoltWriter;
+use ringd_storage::etcd::schema::{
     VERSION_KEY_BYTES_MAX, VersionKey, bucket, name, name_to_bytes, push_lease, push_role, push_user,
 };
 use ringd_storage::ids::{LeaseId, RaftIndex, Revision, Term};

@@ -7,7 +7,7 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-use ringd_storage::etcd_schema::{VERSION_KEY_BYTES_MAX, VersionKey};
+use ringd_storage::etcd::schema::{VERSION_KEY_BYTES_MAX, VersionKey};
 use ringd_storage::ids::Revision;
 use ringd_storage::payload::v3::KeyRange;
 

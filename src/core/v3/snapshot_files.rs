@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use ringd_storage::format::{Identity, SnapshotMarker};
 use ringd_storage::ids::{ClusterId, EtcdIndex, MemberId, RaftIndex, Term, UnixNanos};
-use ringd_storage::memory::{MemoryFile, MemoryMedium};
+use ringd_storage::io::memory::{MemoryFile, MemoryMedium};
+use ringd_storage::log::format::{Identity, SnapshotMarker};
 use ringd_storage::snapshot::{
     LayerReader, Publish, SnapshotMeta, SnapshotReader, SnapshotWriter, retain, snapshot_name,
 };

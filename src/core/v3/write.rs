@@ -3,8 +3,8 @@
 //! All versions of a revision are in the log of versions before the revision becomes visible.
 
 use ringd_storage::change_index::{Note, NoteKind};
-use ringd_storage::codec;
 use ringd_storage::ids::{LeaseId, Term, UnixNanos};
+use ringd_storage::payload::codec;
 use ringd_storage::payload::v3::{DeleteRange, KeyRange, LeaseRecord, Op, Put, Txn, Write};
 
 use super::key_value::{KeyValue, Parts};

@@ -12,12 +12,12 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use glommio::timer::Timer;
-use ringd_storage::format::Identity;
-use ringd_storage::fs::FsMedium;
 use ringd_storage::ids::{ClusterId, MemberId};
-use ringd_storage::members::KnownMember;
-use ringd_storage::recover::{Recovered, note_empty_start};
-use ringd_storage::remedy;
+use ringd_storage::io::fs::FsMedium;
+use ringd_storage::log::format::Identity;
+use ringd_storage::log::recover::{Recovered, note_empty_start};
+use ringd_storage::log::remedy;
+use ringd_storage::payload::members::KnownMember;
 
 use super::etcd::join::ask_cluster;
 use super::identity::{ClusterFacts, FirstStart, founding_identity, initial_members};

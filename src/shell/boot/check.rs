@@ -7,11 +7,11 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 
 use ringd_input::visible;
-use ringd_storage::datadir::{DataDir, examine, warn_of_access};
+use ringd_storage::dir::datadir::{DataDir, examine, warn_of_access};
 use ringd_storage::etcd::exchange;
-use ringd_storage::fs::FsMedium;
-use ringd_storage::recover::holds_wal;
-use ringd_storage::{etcd_file, foreign};
+use ringd_storage::etcd::{file, foreign};
+use ringd_storage::io::fs::FsMedium;
+use ringd_storage::log::recover::holds_wal;
 use rustix::fs::{Access, access};
 
 use super::{etcd, peer_urls, role};
@@ -209,7 +209,7 @@ fn problems(config: &Config) -> Vec<String> {
     }
 
     if let Some(path) = config.restore_from.as_deref().filter(|_| !has_log(config)) {
-        let opened = etcd_file::open(path, etcd_file::is_database(path));
+        let opened = file::open(path, file::is_database(path));
         problems.extend(opened.err().map(|error| format!("cannot restore from {error}")));
     }
     problems.extend(config.peer_secret_file.as_deref().and_then(|path| peer_secret::read(path).err()));

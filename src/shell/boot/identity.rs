@@ -4,8 +4,8 @@
 
 use std::time::Duration;
 
-use ringd_storage::format::Identity;
 use ringd_storage::ids::ClusterId;
+use ringd_storage::log::format::Identity;
 use ringd_storage::payload::FormatLevel;
 
 use super::etcd::join::EtcdCluster;

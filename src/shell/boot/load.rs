@@ -6,11 +6,11 @@
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::Duration;
 
-use ringd_storage::fs::{FsFile, FsMedium};
-use ringd_storage::medium::Medium as _;
-use ringd_storage::recover::{Recovered, Selection, recover_selecting};
+use ringd_storage::io::fs::{FsFile, FsMedium};
+use ringd_storage::io::medium::Medium as _;
+use ringd_storage::log::recover::{Recovered, Selection, recover_selecting};
+use ringd_storage::log::wal::WalOptions;
 use ringd_storage::snapshot::{LONG_VALUE_BYTES, SnapshotError, SnapshotMeta, SnapshotReader};
-use ringd_storage::wal::WalOptions;
 
 use super::{LoadSnapshotError, StartError};
 use crate::core::install::{State, StateLoader};
@@ -174,11 +174,11 @@ mod tests {
     use std::cell::{Cell, RefCell};
     use std::rc::Rc;
 
-    use ringd_storage::format::{Identity, SnapshotMarker};
     use ringd_storage::ids::{ClusterId, EtcdIndex, MemberId, RaftIndex, Term, UnixNanos};
+    use ringd_storage::log::format::{Identity, SnapshotMarker};
+    use ringd_storage::log::wal::Wal;
     use ringd_storage::payload::v3::{Put, Write};
     use ringd_storage::snapshot::SnapshotWriter;
-    use ringd_storage::wal::Wal;
 
     use super::*;
     use crate::core::node::NodeStart;

@@ -25,11 +25,11 @@ pub enum StartError {
     #[error("cannot start the executor, because file descriptors, threads or memory are missing: {0}")]
     Executor(#[from] GlommioError<()>),
     #[error(transparent)]
-    DataDir(#[from] ringd_storage::datadir::DataDirError),
+    DataDir(#[from] ringd_storage::dir::datadir::DataDirError),
     #[error(transparent)]
-    Recover(#[from] ringd_storage::walk::WalkError),
+    Recover(#[from] ringd_storage::log::walk::WalkError),
     #[error(transparent)]
-    Create(#[from] ringd_storage::wal::CreateError),
+    Create(#[from] ringd_storage::log::wal::CreateError),
     #[error("cannot write the first records of the log: {0}")]
     Bootstrap(String),
     #[error(transparent)]

@@ -6,16 +6,16 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use ringd_storage::datadir::DataDir;
+use ringd_storage::dir::datadir::DataDir;
+use ringd_storage::dir::usage::Usage;
 use ringd_storage::etcd::trial_files::TrialFiles;
-use ringd_storage::format::{HardState, Identity, SEGMENT_BYTES, SnapshotMarker, TAIL_CUT_NAME};
-use ringd_storage::fs::FsMedium;
 use ringd_storage::ids::ClusterId;
+use ringd_storage::io::fs::FsMedium;
+use ringd_storage::log::format::{HardState, Identity, SEGMENT_BYTES, SnapshotMarker, TAIL_CUT_NAME};
+use ringd_storage::log::recover::{Recovered, TORN_END, clear_tail_cut, holds_wal};
+use ringd_storage::log::wal::{Wal, WalOptions};
 use ringd_storage::payload::FormatLevel;
-use ringd_storage::recover::{Recovered, TORN_END, clear_tail_cut, holds_wal};
 use ringd_storage::snapshot::LONG_VALUE_BYTES;
-use ringd_storage::usage::Usage;
-use ringd_storage::wal::{Wal, WalOptions};
 
 use super::StartError;
 use super::load::{self, LoadProgress, LoadedSnapshot};

@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
-use ringd_storage::format::Identity;
 use ringd_storage::ids::{ClusterId, MemberId};
-use ringd_storage::remedy::quoted;
+use ringd_storage::log::format::Identity;
+use ringd_storage::log::remedy::quoted;
 
 use super::StartError;
 use super::identity::{ClusterFacts, ask};

@@ -8,11 +8,11 @@
 
 use std::sync::Arc;
 
-use ringd_storage::datadir::{DataDir, DataDirError};
-use ringd_storage::etcd_file::{self, EtcdFault, EtcdFile};
-use ringd_storage::etcd_import::{self, InitialMember};
-use ringd_storage::fs::{FsFile, FsMedium};
-use ringd_storage::recover::Recovered;
+use ringd_storage::dir::datadir::{DataDir, DataDirError};
+use ringd_storage::etcd::file::{self, EtcdFault, EtcdFile};
+use ringd_storage::etcd::import::{self, InitialMember};
+use ringd_storage::io::fs::{FsFile, FsMedium};
+use ringd_storage::log::recover::Recovered;
 
 use super::StartError;
 use super::identity;
@@ -53,7 +53,7 @@ pub async fn open_file(config: &Config, directory: &DataDir) -> Result<Option<Et
         return Err(StartError::Config(text.to_owned()));
     }
     tracing::info!("reading {}", path.display());
-    let read = move || etcd_file::open(&path, etcd_file::is_database(&path));
+    let read = move || file::open(&path, file::is_database(&path));
     let file = glommio::executor().spawn_blocking(read).await.map_err(|error| {
         let hint = match error.fault {
             EtcdFault::NoHash => {
@@ -90,15 +90,11 @@ impl EtcdRestore {
         let members = identity::initial_members(&self.config);
         let written = glommio::executor().spawn_blocking(move || {
             let members: Vec<_> = members.iter().map(|member| member.record()).collect();
-            etcd_import::write_state(
-                &file,
-                &InitialMember { identity, members: &members, now: clock::now() },
-                snapshots,
-            )
+            import::write_state(&file, &InitialMember { identity, members: &members, now: clock::now() }, snapshots)
         });
         let (marker, found) = written.await.map_err(|error| failed(error.to_string()))?;
 
-        etcd_import::begin_log(&mut recovered.wal, marker).map_err(|error| failed(error.to_string()))?;
+        import::begin_log(&mut recovered.wal, marker).map_err(|error| failed(error.to_string()))?;
 
         tracing::info!(
             revision = found.revision.get(),

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use ringd_storage::datadir;
+use ringd_storage::dir::datadir;
 use ringd_storage::etcd::exchange;
 
 use super::{StartError, discovery, discovery_v3, etcd, identity, peer_urls, restore, srv};

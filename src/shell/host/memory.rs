@@ -3,7 +3,7 @@
 use std::fs::read_to_string;
 use std::path::{Path, PathBuf};
 
-use ringd_storage::fs::FsMedium;
+use ringd_storage::io::fs::FsMedium;
 
 /// The limit of the process's control groups, or the memory of the machine if that is less. `None` if it can't be determined.
 #[must_use]

@@ -15,8 +15,8 @@ use std::time::{Duration, Instant};
 use futures_lite::future::{or, zip};
 use glommio::timer::Timer;
 use ringd_storage::archive::{ArchiveQueue, ArchiveWriter, Backlog, Gap, WAITING_BYTES_MAX};
-use ringd_storage::format::Identity;
 use ringd_storage::ids::{SegmentSeq, UnixNanos};
+use ringd_storage::log::format::Identity;
 use ringd_storage::snapshot::parse_snapshot_name;
 use time::OffsetDateTime;
 
@@ -280,8 +280,8 @@ impl Archive {
 mod tests {
     use std::fs::{self, File};
 
-    use ringd_storage::format::segment_name;
     use ringd_storage::ids::{ClusterId, MemberId, RaftIndex};
+    use ringd_storage::log::format::segment_name;
     use tracing::span::{Attributes, Id, Record};
     use tracing::{Event, Metadata, Subscriber};
 

@@ -9,14 +9,14 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use ringd_storage::format::{PAGE_BYTES, TEMPORARY_SUFFIX, parse_segment_name};
-use ringd_storage::fs::{FsFile, FsMedium};
+use ringd_storage::dir::private;
+use ringd_storage::dir::usage::Usage;
 use ringd_storage::ids::RaftIndex;
-use ringd_storage::medium::Medium as _;
-use ringd_storage::private;
-use ringd_storage::scan::{NextFrame, SegmentReader};
+use ringd_storage::io::fs::{FsFile, FsMedium};
+use ringd_storage::io::medium::Medium as _;
+use ringd_storage::log::format::{PAGE_BYTES, TEMPORARY_SUFFIX, parse_segment_name};
+use ringd_storage::log::scan::{NextFrame, SegmentReader};
 use ringd_storage::snapshot::parse_snapshot_name;
-use ringd_storage::usage::Usage;
 
 use super::driver::LocalMember;
 use crate::core::event::Input;

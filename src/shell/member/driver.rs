@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use glommio::timer::Timer;
-use ringd_storage::fs::FsMedium;
 use ringd_storage::ids::{MemberId, RaftIndex, UnixNanos};
+use ringd_storage::io::fs::FsMedium;
 use ringd_storage::payload::Command;
 
 use super::client_outbox::ClientOutbox;

@@ -11,13 +11,13 @@ use std::{fs, io};
 use futures_lite::future::{or, pending};
 use glommio::timer::Timer;
 use ringd_storage::archive::HELD_NAME;
-use ringd_storage::datadir::ReadOnlyDirs;
+use ringd_storage::dir::datadir::ReadOnlyDirs;
+use ringd_storage::dir::usage::Usage;
 use ringd_storage::etcd::exchange::kept_directories;
-use ringd_storage::fs::FsMedium;
 use ringd_storage::ids::RaftIndex;
+use ringd_storage::io::fs::FsMedium;
+use ringd_storage::log::wal::WalOptions;
 use ringd_storage::payload::erasure::ErasureReport;
-use ringd_storage::usage::Usage;
-use ringd_storage::wal::WalOptions;
 
 use super::differing;
 use super::driver::LocalMember;

@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 use std::thread::{self, Thread};
 use std::time::Duration;
 
-use ringd_storage::format::Identity;
+use ringd_storage::log::format::Identity;
 
 use super::log::Disk;
 use crate::core::node::Node;

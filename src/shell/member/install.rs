@@ -8,8 +8,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use glommio::timer::Timer;
-use ringd_storage::format::SnapshotMarker;
-use ringd_storage::fs::FsFile;
+use ringd_storage::io::fs::FsFile;
+use ringd_storage::log::format::SnapshotMarker;
 use ringd_storage::snapshot::{LayerReader, Merged, SnapshotError, snapshot_name};
 
 use super::driver::LocalMember;

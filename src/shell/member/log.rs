@@ -10,9 +10,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Instant;
 
 use glommio::io::BufferedFile;
-use ringd_storage::datadir::DataDir;
-use ringd_storage::fs::{FsFile, FsMedium};
-use ringd_storage::wal::{AppendError, SyncTicket};
+use ringd_storage::dir::datadir::DataDir;
+use ringd_storage::io::fs::{FsFile, FsMedium};
+use ringd_storage::log::wal::{AppendError, SyncTicket};
 
 use super::archive::Archive;
 use super::etcd::mirror::DiskMirror;

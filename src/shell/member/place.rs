@@ -4,7 +4,7 @@
 use std::rc::Rc;
 
 use glommio::timer::Timer;
-use ringd_storage::fs::FsFile;
+use ringd_storage::io::fs::FsFile;
 
 use super::driver::LocalMember;
 use super::snapshot::GIVE_BACK_PAUSE;

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use glommio::timer::Timer;
-use ringd_storage::remedy::quoted;
+use ringd_storage::log::remedy::quoted;
 
 use super::driver::LocalMember;
 use crate::config::url::{self, Url};

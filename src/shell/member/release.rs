@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use glommio::timer::Timer;
-use ringd_storage::removed::{KEPT_FILES_MAX, RemovedFile};
+use ringd_storage::dir::removed::{KEPT_FILES_MAX, RemovedFile};
 
 use super::driver::LocalMember;
 use crate::core::log_manager::LogManager;

@@ -13,10 +13,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use glommio::timer::Timer;
-use ringd_storage::format::{Identity, SnapshotMarker};
-use ringd_storage::fs::{FsFile, FsMedium};
-use ringd_storage::medium::Medium as _;
-use ringd_storage::prepare::is_no_space;
+use ringd_storage::io::fs::{FsFile, FsMedium};
+use ringd_storage::io::medium::Medium as _;
+use ringd_storage::log::format::{Identity, SnapshotMarker};
+use ringd_storage::log::prepare::is_no_space;
 use ringd_storage::snapshot::{
     Chunk, Publish, PublishStep, SnapshotError, SnapshotFault, SnapshotMeta, SnapshotReader, SnapshotWriter, SortedRuns,
 };

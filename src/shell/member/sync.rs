@@ -17,10 +17,10 @@ use std::time::Duration;
 
 use futures_lite::future::{or, pending};
 use glommio::timer::Timer;
-use ringd_storage::fs::FsMedium;
-use ringd_storage::prepare::PACE_BYTES;
-use ringd_storage::removed::RemovedFiles;
-use ringd_storage::wal::{SyncStep, SyncTicket};
+use ringd_storage::dir::removed::RemovedFiles;
+use ringd_storage::io::fs::FsMedium;
+use ringd_storage::log::prepare::PACE_BYTES;
+use ringd_storage::log::wal::{SyncStep, SyncTicket};
 
 use super::driver::LocalMember;
 use super::log::Disk;

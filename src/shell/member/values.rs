@@ -14,8 +14,8 @@ use std::rc::Rc;
 
 use glommio::GlommioError;
 use glommio::io::BufferedFile;
-use ringd_storage::fs::FsMedium;
 use ringd_storage::ids::MemberId;
+use ringd_storage::io::fs::FsMedium;
 use ringd_storage::snapshot::is_bad_sector;
 
 use crate::core::event::Effects;

@@ -3,7 +3,7 @@
 //! The log, writes, requests and responses have limits of their own. On small machines, they are reduced to a share of the
 //! memory, unless the user has set them.
 
-use ringd_storage::datadir::DataDir;
+use ringd_storage::dir::datadir::DataDir;
 
 use crate::config::{Ceilings, Config};
 use crate::shell::host::memory;

@@ -21,13 +21,13 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use glommio::timer::Timer;
-use ringd_storage::codec;
-use ringd_storage::format::{SnapshotMarker, TEMPORARY_SUFFIX};
-use ringd_storage::fs::{FsFile, FsMedium};
 use ringd_storage::ids::{ClusterId, MemberId};
-use ringd_storage::medium::{Medium as _, StoredFile as _};
+use ringd_storage::io::fs::{FsFile, FsMedium};
+use ringd_storage::io::medium::{Medium as _, StoredFile as _};
+use ringd_storage::log::format::{SnapshotMarker, TEMPORARY_SUFFIX};
+use ringd_storage::log::prepare::is_no_space;
+use ringd_storage::payload::codec;
 use ringd_storage::payload::{ItemClass, StoreRecord};
-use ringd_storage::prepare::is_no_space;
 use ringd_storage::snapshot::{
     LONG_VALUE_BYTES, LayerReader, SnapshotError, SnapshotFault, SnapshotReader, SnapshotStream, snapshot_name,
 };
@@ -492,8 +492,8 @@ fn publish(medium: &FsMedium, temporary: &str, announced: &Announcement, receive
 
 #[cfg(test)]
 mod tests {
-    use ringd_storage::format::Identity;
     use ringd_storage::ids::{EtcdIndex, RaftIndex, Term, UnixNanos};
+    use ringd_storage::log::format::Identity;
     use ringd_storage::snapshot::{SnapshotMeta, SnapshotWriter, push_item};
 
     use super::*;

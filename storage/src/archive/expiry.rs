@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::io;
 
-use crate::format::{SnapshotMarker, parse_segment_name};
-use crate::fs::FsMedium;
 use crate::ids::UnixNanos;
-use crate::medium::{Access, Medium as _};
-use crate::scan::SegmentReader;
+use crate::io::fs::FsMedium;
+use crate::io::medium::{Access, Medium as _};
+use crate::log::format::{SnapshotMarker, parse_segment_name};
+use crate::log::scan::SegmentReader;
 use crate::snapshot::{self, LayerReader, snapshot_name};
 
 /// Keeps a snapshot from before `since` and everything after it, so all states since then can be restored.

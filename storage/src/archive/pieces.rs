@@ -10,9 +10,11 @@ use std::os::unix::fs::FileExt as _;
 
 use rustix::fs::{MemfdFlags, OFlags, memfd_create};
 
-use crate::format::{PAGE_BYTES, SEGMENT_BYTES_MAX, SegmentHeader, align_page, parse_hex_pair, parse_segment_name};
-use crate::fs::{FsFile, FsMedium};
-use crate::medium::{Medium as _, read_vec};
+use crate::io::fs::{FsFile, FsMedium};
+use crate::io::medium::{Medium as _, read_vec};
+use crate::log::format::{
+    PAGE_BYTES, SEGMENT_BYTES_MAX, SegmentHeader, align_page, parse_hex_pair, parse_segment_name,
+};
 
 const SUFFIX: &str = ".piece";
 /// After this many small pieces, the next piece includes them. Otherwise a slow writer would fill a segment with hundreds of

@@ -12,12 +12,12 @@ use std::path::{Path, PathBuf};
 
 use super::pieces::{self, Piece};
 use super::{ArchiveCopier, Gap, ID_NAME, create_dir, expiry, remove};
-use crate::datadir::LOCK_NAME;
-use crate::format::{Identity, PAGE_BYTES, SEGMENT_BYTES, SegmentHeader, TEMPORARY_SUFFIX, parse_segment_name};
-use crate::fs::{FsFile, FsMedium};
+use crate::dir::datadir::LOCK_NAME;
+use crate::dir::private;
 use crate::ids::{SegmentSeq, UnixNanos};
-use crate::medium::{Access, Medium as _, read_vec};
-use crate::private;
+use crate::io::fs::{FsFile, FsMedium};
+use crate::io::medium::{Access, Medium as _, read_vec};
+use crate::log::format::{Identity, PAGE_BYTES, SEGMENT_BYTES, SegmentHeader, TEMPORARY_SUFFIX, parse_segment_name};
 
 /// Ends the names of pieces whose segment was lost before it was archived.
 const ABANDONED_SUFFIX: &str = ".abandoned";
@@ -131,7 +131,7 @@ impl ArchiveWriter {
         Ok(None)
     }
 
-    /// Archives the waiting segments, and the log up to [`crate::wal::Wal::synced_end`], which must have been read before the
+    /// Archives the waiting segments, and the log up to [`crate::log::wal::Wal::synced_end`], which must have been read before the
     /// last [`super::ArchiveQueue::scan`]. Returns false if the member has retired that segment in the meantime.
     pub fn copy_log(&self, (seq, end): (SegmentSeq, u64), report: &mut dyn FnMut(Gap)) -> io::Result<bool> {
         while let Some(gap) = self.copier.copy_from(&self.copier.dirs[..1])? {

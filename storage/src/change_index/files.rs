@@ -9,12 +9,12 @@ use serde::{Deserialize, Serialize};
 
 use super::filter;
 use super::notes::{NoteBlock, NotedState};
-use crate::codec;
-use crate::format::Identity;
-use crate::fs::FsMedium;
+use crate::dir::ownership::create_subdirectory;
 use crate::ids::RaftIndex;
-use crate::medium::{Access, Medium as _, StoredFile as _};
-use crate::ownership::create_subdirectory;
+use crate::io::fs::FsMedium;
+use crate::io::medium::{Access, Medium as _, StoredFile as _};
+use crate::log::format::Identity;
+use crate::payload::codec;
 
 /// The name of the directory, beside that of the snapshots.
 pub const DIRECTORY_NAME: &str = "index";

@@ -1,8 +1,8 @@
 //! The Bloom filter of a block, with which a search skips the blocks that don't have its keys.
 
 use super::notes::NoteBlock;
-use crate::codec::CodecError;
 use crate::mix::splitmix;
+use crate::payload::codec::CodecError;
 
 /// With [`BITS_SET`], fewer than one block in a hundred is read in vain for an item.
 const BYTES_PER_ITEM: usize = 2;

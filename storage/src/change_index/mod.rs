@@ -1,6 +1,8 @@
 //! The files of the change index, which says which entries have changed which keys. `FORMAT.md` describes the bytes.
 //!
 //! The index is derived from the log, and has no values. Any part of it may be missing or damaged, so writes aren't synced.
+//!
+//! It may use `io`, `log`, `payload` and `dir`.
 
 mod files;
 mod filter;

@@ -4,8 +4,8 @@ use std::iter;
 
 use serde::{Deserialize, Serialize};
 
-use crate::codec::{self, CodecError};
 use crate::ids::{EtcdIndex, LeaseId, MemberId, RaftIndex, Revision, Term, UnixNanos};
+use crate::payload::codec::{self, CodecError};
 
 /// The position of the state after an entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -10,14 +10,14 @@ use std::io::{self, IoSlice};
 use rustix::fs::OFlags;
 use rustix::io::ReadWriteFlags;
 
-use crate::format::{FrameHeader, HardState, Identity, PAGE_BYTES, SegmentHeader, TEMPORARY_SUFFIX, align_page};
-use crate::fs::{FsFile, FsMedium};
 use crate::ids::{ClusterId, MemberId, RaftIndex, SegmentSeq, Term, WalIndex};
-use crate::medium::{Access, Medium, StoredFile};
-use crate::prepare::{PrepareError, adopt, is_no_space, lay_out};
-use crate::record::{EntryKind, EntryRef, encode_entry};
-use crate::segment::{Tail, header_crc};
-use crate::wal::{FrameBuffer, STAGED_BYTES};
+use crate::io::fs::{FsFile, FsMedium};
+use crate::io::medium::{Access, Medium, StoredFile};
+use crate::log::format::{FrameHeader, HardState, Identity, PAGE_BYTES, SegmentHeader, TEMPORARY_SUFFIX, align_page};
+use crate::log::prepare::{PrepareError, adopt, is_no_space, lay_out};
+use crate::log::record::{EntryKind, EntryRef, encode_entry};
+use crate::log::segment::{Tail, header_crc};
+use crate::log::wal::{FrameBuffer, STAGED_BYTES};
 
 /// Appends groups of records to one file and syncs them.
 pub trait GroupWriter {

@@ -19,14 +19,14 @@ pub use super::wal_scan::Entries;
 use super::wal_scan::WalScan;
 use super::wal_writer::{Tail, WalWriter};
 use super::{exchange, temporary};
-use crate::datadir::{self, DataDir};
-use crate::etcd_file::{EtcdFault, EtcdFile};
-use crate::etcd_schema::{bucket, name, read_number};
-use crate::foreign::{self, DATABASE_NAME};
-use crate::format::{HardState, Identity, OWNER_NAME, SnapshotMarker};
-use crate::fs::FsFile;
+use crate::dir::datadir::{self, DataDir};
+use crate::dir::ownership::{create_subdirectory, parent};
+use crate::etcd::file::{EtcdFault, EtcdFile};
+use crate::etcd::foreign::{self, DATABASE_NAME};
+use crate::etcd::schema::{bucket, name, read_number};
 use crate::ids::{MemberId, RaftIndex, SegmentSeq};
-use crate::ownership::{create_subdirectory, parent};
+use crate::io::fs::FsFile;
+use crate::log::format::{HardState, Identity, OWNER_NAME, SnapshotMarker};
 use crate::snapshot::snapshot_name;
 
 /// Whether the directories have files of etcd, and don't belong to a member of ringd.

@@ -4,9 +4,9 @@ use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::datadir::DataDirError;
+use crate::dir::datadir::DataDirError;
 use crate::ids::RaftIndex;
-use crate::prepare::is_no_space;
+use crate::log::prepare::is_no_space;
 
 const REMEDY: &str = "Keep the directory, and check whether etcd starts with it. If it doesn't, replace the member if its \
                       cluster has others, or restore a backup";

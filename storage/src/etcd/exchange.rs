@@ -14,11 +14,11 @@ use super::error::{DirError, failed, sync_directory};
 use super::layout::{self, KEPT_NAME, Layout, OWN_NAME, Part};
 use super::temporary::{self, TemporaryFile};
 use super::wal_format::{Frames, METADATA};
-use crate::datadir::{LOCK_NAME, owner_line};
-use crate::foreign::DATABASE_NAME;
-use crate::format::{Identity, OWNER_NAME};
-use crate::fs::FsMedium;
-use crate::ownership::{create_subdirectory, parent};
+use crate::dir::datadir::{LOCK_NAME, owner_line};
+use crate::dir::ownership::{create_subdirectory, parent};
+use crate::etcd::foreign::DATABASE_NAME;
+use crate::io::fs::FsMedium;
+use crate::log::format::{Identity, OWNER_NAME};
 
 /// The guard while etcd's files are moved away.
 const MOVING_OUT: &str = "0-2.wal";

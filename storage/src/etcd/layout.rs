@@ -9,10 +9,10 @@ use std::path::{Path, PathBuf};
 
 use super::error::{DirError, failed};
 use super::temporary::TemporaryFile;
-use crate::datadir;
-use crate::fs::FsMedium;
-use crate::medium::Medium as _;
-use crate::ownership::create_subdirectory;
+use crate::dir::datadir;
+use crate::dir::ownership::create_subdirectory;
+use crate::io::fs::FsMedium;
+use crate::io::medium::Medium as _;
 
 /// Has ringd's files during a trial.
 pub(super) const OWN_NAME: &str = "member.ringd";

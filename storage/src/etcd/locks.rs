@@ -7,8 +7,8 @@ use std::path::Path;
 use rustix::fs::{FlockOperation, flock};
 
 use super::error::{DirError, failed};
-use crate::datadir::{LOCK_RETRY, LOCK_TRIES};
-use crate::region;
+use crate::dir::datadir::{LOCK_RETRY, LOCK_TRIES};
+use crate::io::region;
 
 /// Locks a database, as bbolt does.
 pub(super) fn lock_database(file: &File, path: &Path) -> Result<(), DirError> {

@@ -6,8 +6,8 @@ use std::path::Path;
 use super::error::{DirError, failed};
 use super::layout;
 use super::wal_format::{fields, marker, push_numbers};
-use crate::format::SnapshotMarker;
 use crate::ids::{MemberId, RaftIndex};
+use crate::log::format::SnapshotMarker;
 use crate::payload::protobuf::{Malformed, push_bytes, push_message, read};
 use crate::snapshot::parse_snapshot_name;
 

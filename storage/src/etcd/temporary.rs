@@ -8,9 +8,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::error::{DirError, failed};
 use super::layout;
-use crate::format::TEMPORARY_SUFFIX;
-use crate::ownership::{self, Ownership};
-use crate::private::FILE_MODE;
+use crate::dir::ownership::{self, Ownership};
+use crate::dir::private::FILE_MODE;
+use crate::log::format::TEMPORARY_SUFFIX;
 
 /// Since version 3.5, etcd removes files that begin with `tmp` from `snap`.
 const PREFIX: &str = "tmp-ringd-";

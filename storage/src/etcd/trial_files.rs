@@ -15,13 +15,13 @@ use super::snap::{EtcdSnapshot, parse_pending_name, pending_name};
 use super::temporary::TemporaryFile;
 use super::wal_writer::WalWriter;
 use super::{exchange, wal_reader};
-use crate::foreign::DATABASE_NAME;
-use crate::format::{HardState, SnapshotMarker};
-use crate::fs::FsMedium;
+use crate::dir::ownership::parent;
+use crate::dir::removed::KEPT_FILES_MAX;
+use crate::etcd::foreign::DATABASE_NAME;
 use crate::ids::RaftIndex;
-use crate::ownership::parent;
-use crate::record::Entry;
-use crate::removed::KEPT_FILES_MAX;
+use crate::io::fs::FsMedium;
+use crate::log::format::{HardState, SnapshotMarker};
+use crate::log::record::Entry;
 use crate::snapshot::{parse_snapshot_name, snapshot_name};
 
 /// A file for etcd's next database. It is removed when this value is dropped.

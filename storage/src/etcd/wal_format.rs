@@ -1,12 +1,12 @@
 //! The frames and records of etcd's log.
 
 use super::snap::EtcdSnapshot;
-use crate::format::{HardState, Identity, SnapshotMarker};
 use crate::ids::{ClusterId, MemberId, RaftIndex, Term};
+use crate::log::format::{HardState, Identity, SnapshotMarker};
+use crate::log::record::{EntryKind, EntryRef};
 use crate::payload::protobuf::{
     FieldValue, bytes_tag, for_each_field, number_tag, push_bytes, push_message, push_varint, take_varint,
 };
-use crate::record::{EntryKind, EntryRef};
 
 /// The length before each record. Since etcd 3, frames are aligned to it.
 pub(super) const HEAD_BYTES: usize = 8;

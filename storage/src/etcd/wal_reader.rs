@@ -9,10 +9,10 @@ use super::error::{DirError, failed};
 use super::layout;
 pub use super::wal_format::WalRecord;
 use super::wal_format::{CHECKSUM, ENTRY, FIELDS_BYTES_MAX, HARD_STATE, HEAD_BYTES, RecordStart, lengths};
-use crate::format::parse_segment_name;
-use crate::fs::FsFile;
 use crate::ids::{RaftIndex, SegmentSeq};
-use crate::medium::{StoredFile as _, read_vec};
+use crate::io::fs::FsFile;
+use crate::io::medium::{StoredFile as _, read_vec};
+use crate::log::format::parse_segment_name;
 
 /// How much is read at a time.
 const WINDOW_BYTES: u64 = 256 << 10;

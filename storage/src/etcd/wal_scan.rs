@@ -9,9 +9,9 @@ use super::error::DirError;
 use super::snap::EtcdSnapshot;
 use super::wal_format::ENTRY;
 use super::wal_reader::{self, Position, WalFile, WalReader, WalRecord};
-use crate::format::{HardState, Identity, SnapshotMarker};
 use crate::ids::{RaftIndex, Term};
-use crate::record::EntryRef;
+use crate::log::format::{HardState, Identity, SnapshotMarker};
+use crate::log::record::EntryRef;
 
 /// Consecutive entries of one term, without replaced ones between their records.
 #[derive(Clone, Copy, Debug)]

@@ -19,10 +19,10 @@ use super::snap::EtcdSnapshot;
 use super::temporary::TemporaryFile;
 use super::wal_format::{CHECKSUM, Frames, WalRecord};
 use super::wal_reader::{Position, WalFile};
-use crate::format::{HardState, Identity, segment_name};
+use crate::dir::ownership::parent;
 use crate::ids::{RaftIndex, SegmentSeq};
-use crate::ownership::parent;
-use crate::record::Entry;
+use crate::log::format::{HardState, Identity, segment_name};
+use crate::log::record::Entry;
 
 /// The log continues in a new file after this length, as in etcd.
 const FILE_BYTES: u64 = 64_000_000;

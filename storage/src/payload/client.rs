@@ -6,7 +6,7 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::codec;
+use crate::payload::codec;
 
 /// The first byte of a context without a trace. Contexts of unknown versions are ignored.
 pub const CLIENT_VERSION: u8 = 1;

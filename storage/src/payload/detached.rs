@@ -14,8 +14,8 @@ use std::io;
 
 use super::key_value::KeyValueRecord;
 use super::{EventRecord, ItemClass, NodeRecord};
-use crate::codec;
-use crate::medium::{StoredFile, read_vec};
+use crate::io::medium::{StoredFile, read_vec};
+use crate::payload::codec;
 
 const MARK: u8 = u8::MAX;
 /// The size of an encoded [`ValueLocation`].
@@ -233,8 +233,8 @@ pub fn attach(version: &[u8], value: &[u8], out: &mut Vec<u8>) {
 mod tests {
     use super::*;
     use crate::ids::{LeaseId, Revision};
-    use crate::medium::Medium as _;
-    use crate::memory::MemoryMedium;
+    use crate::io::medium::Medium as _;
+    use crate::io::memory::MemoryMedium;
 
     #[test]
     fn the_checksum_of_a_value_does_not_depend_on_its_offset() {

@@ -8,8 +8,8 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use super::FormatLevel;
 use super::v3_auth::Change;
-use crate::codec::{self, CodecError};
 use crate::ids::{LeaseId, Revision, Term, UnixNanos};
+use crate::payload::codec::{self, CodecError};
 
 /// How deep transactions may be nested, including the outermost one. Clients use two or three levels.
 pub const TXN_DEPTH_MAX: usize = 32;

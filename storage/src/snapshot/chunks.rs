@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{Change, ITEM_HEADER_BYTES};
-use crate::codec;
+use crate::payload::codec;
 use crate::payload::{FormatLevel, ItemClass};
 
 /// Appends an item to a chunk, a buffer of unsorted items for [`super::SnapshotWriter::push_chunk`]. The key is the concatenation of

@@ -3,8 +3,8 @@
 use std::io;
 
 use super::values::is_bad_sector;
-use crate::format::PAGE_BYTES;
-use crate::medium::StoredFile;
+use crate::io::medium::StoredFile;
+use crate::log::format::PAGE_BYTES;
 
 /// How many bytes are copied at once.
 const PART_BYTES: u64 = 1 << 20;

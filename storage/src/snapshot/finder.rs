@@ -6,7 +6,7 @@ use std::collections::btree_map::Entry;
 use super::values::{OnDamage, ValueReader};
 use super::{Change, LayerReader, SnapshotError, SnapshotReader};
 use crate::ids::Revision;
-use crate::medium::StoredFile;
+use crate::io::medium::StoredFile;
 use crate::payload::ItemClass;
 use crate::payload::v3::{split_version_key, version_key};
 

@@ -7,7 +7,7 @@ use std::io::{self, BufReader, Read};
 use std::ops::Range;
 
 use super::{BLOCK_BYTES, BLOCK_HEADER_BYTES, INDEX_ENTRY_BYTES, SnapshotFault, SnapshotMeta, level_of_version};
-use crate::medium::StoredFile;
+use crate::io::medium::StoredFile;
 use crate::payload::FormatLevel;
 
 /// The limit for the metadata, which consists of a few numbers and the ids of members.

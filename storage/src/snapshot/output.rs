@@ -3,7 +3,7 @@
 use std::io;
 
 use super::PUSH_BYTES;
-use crate::medium::{StoredFile, UNCACHED_ALIGNMENT};
+use crate::io::medium::{StoredFile, UNCACHED_ALIGNMENT};
 
 /// Size of a write that bypasses the page cache.
 const UNCACHED_BYTES: usize = 256 << 10;
@@ -81,7 +81,7 @@ impl<F: StoredFile> Output<F> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fs::FsFile;
+    use crate::io::fs::FsFile;
 
     #[test]
     fn a_file_has_the_same_bytes_with_and_without_the_page_cache() {

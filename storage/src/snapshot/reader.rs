@@ -14,9 +14,9 @@ use super::{
     SNAPSHOT_VERSION_MAX, SnapshotError, SnapshotFault, SnapshotMeta, TRAILER_BYTES, block_crc, level_of_version,
     snapshot_name,
 };
-use crate::codec;
 use crate::ids::Revision;
-use crate::medium::{Access, Medium, StoredFile, read_vec};
+use crate::io::medium::{Access, Medium, StoredFile, read_vec};
+use crate::payload::codec;
 use crate::payload::detached::{Locations, ValueLocation, ValueRecord, push_locations, split, values_in};
 use crate::payload::key_value::KeyValueRecord;
 use crate::payload::v3::{RevisionsRecord, split_version_key};

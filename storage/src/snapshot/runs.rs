@@ -11,8 +11,8 @@ use std::ops::Range;
 
 use super::chunks::{Chunk, ChunkItem, SortedChunks};
 use super::{Change, PUSH_BYTES, snapshot_name};
-use crate::format::{SnapshotMarker, TEMPORARY_SUFFIX};
-use crate::medium::{Medium, StoredFile, read_vec};
+use crate::io::medium::{Medium, StoredFile, read_vec};
+use crate::log::format::{SnapshotMarker, TEMPORARY_SUFFIX};
 use crate::payload::FormatLevel;
 
 /// A block ends with the item that reaches this size. The merge keeps one block of each run in memory.
@@ -179,8 +179,8 @@ impl Eq for RunCursor {}
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fs::FsMedium;
-    use crate::memory::MemoryMedium;
+    use crate::io::fs::FsMedium;
+    use crate::io::memory::MemoryMedium;
     use crate::snapshot::{Removal, push_item, push_removal, push_shared};
 
     #[test]

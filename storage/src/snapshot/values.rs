@@ -6,7 +6,7 @@ use std::io;
 use rustix::io::Errno;
 
 use super::SnapshotFault;
-use crate::medium::{StoredFile, read_vec};
+use crate::io::medium::{StoredFile, read_vec};
 use crate::payload::detached::{Locations, ValueLocation, ValueRecord, is_detached, push_locations, split, values_in};
 
 /// How many bytes of long values are read at once.

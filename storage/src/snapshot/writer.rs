@@ -12,10 +12,10 @@ use super::{
     BLOCK_BYTES, BLOCK_HEADER_BYTES, Change, IS_OUTSIDE, ITEM_HEADER_BYTES, LONG_VALUE_BYTES, SNAPSHOT_MAGIC,
     SnapshotError, SnapshotFault, SnapshotMeta, TRAILER_BYTES, block_crc, list, snapshot_name, version,
 };
-use crate::format::{SnapshotMarker, TEMPORARY_SUFFIX};
-use crate::history_files;
+use crate::dir::history_files;
 use crate::ids::RaftIndex;
-use crate::medium::{Access, Medium, StoredFile};
+use crate::io::medium::{Access, Medium, StoredFile};
+use crate::log::format::{SnapshotMarker, TEMPORARY_SUFFIX};
 use crate::mutation::{self, Mutation};
 use crate::payload::FormatLevel;
 use crate::payload::detached::{Locations, ValueLocation, ValueRecord, split, values_in};

@@ -5,17 +5,17 @@ use std::fs;
 use std::path::Path;
 
 use ringd_storage::archive::{ArchiveQueue, ArchiveWriter, Gap, WAITING_BYTES_MAX};
-use ringd_storage::datadir::{DataDir, ReadOnlyDirs};
-use ringd_storage::format::{Identity, SnapshotMarker};
-use ringd_storage::fs::FsMedium;
+use ringd_storage::dir::datadir::{DataDir, ReadOnlyDirs};
 use ringd_storage::ids::{EtcdIndex, MemberId, RaftIndex, SegmentSeq, Term, UnixNanos};
-use ringd_storage::log_reader::LogReader;
-use ringd_storage::medium::{Access, Medium, StoredFile};
-use ringd_storage::prepare::prepare_spare;
-use ringd_storage::recover::{inspect, recover};
-use ringd_storage::salvage::salvage;
+use ringd_storage::io::fs::FsMedium;
+use ringd_storage::io::medium::{Access, Medium, StoredFile};
+use ringd_storage::log::format::{Identity, SnapshotMarker};
+use ringd_storage::log::log_reader::LogReader;
+use ringd_storage::log::prepare::prepare_spare;
+use ringd_storage::log::recover::{inspect, recover};
+use ringd_storage::log::salvage::salvage;
+use ringd_storage::log::wal::Wal;
 use ringd_storage::snapshot::{self, SnapshotMeta, SnapshotWriter, push_item, snapshot_name};
-use ringd_storage::wal::Wal;
 
 use crate::common::{IDENTITY, append, entry, options, sync};
 

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use ringd_storage::bolt::Shape;
-use ringd_storage::bolt_writer::BoltWriter;
+use ringd_storage::etcd::bolt::Shape;
+use ringd_storage::etcd::bolt_writer::BoltWriter;
 
 const PAGE: usize = 4096;
 const PAGE_HEAD: usize = 16;

@@ -6,18 +6,18 @@ use std::path::Path;
 use ringd_storage::change_index::{
     BlockReader, FilterItem, IndexFiles, Note, NoteBlock, NoteKind, NotedEntry, NotedState,
 };
-use ringd_storage::codec;
-use ringd_storage::entry_finder::EntryFinder;
-use ringd_storage::format::{Identity, SnapshotMarker};
 use ringd_storage::ids::{EtcdIndex, LeaseId, MemberId, RaftIndex, Revision, Term, UnixNanos};
-use ringd_storage::memory::MemoryMedium;
+use ringd_storage::io::memory::MemoryMedium;
+use ringd_storage::log::entry_finder::EntryFinder;
+use ringd_storage::log::format::{Identity, SnapshotMarker};
+use ringd_storage::log::prepare::prepare_spare;
+use ringd_storage::log::wal::Wal;
 use ringd_storage::mix::splitmix;
 use ringd_storage::payload::ItemClass;
+use ringd_storage::payload::codec;
 use ringd_storage::payload::key_value::KeyValueRecord;
 use ringd_storage::payload::v3::version_key;
-use ringd_storage::prepare::prepare_spare;
 use ringd_storage::snapshot::{ItemFinder, SnapshotMeta, SnapshotReader, SnapshotWriter, push_item, snapshot_name};
-use ringd_storage::wal::Wal;
 
 use crate::common::{IDENTITY, append, entry, options, sync};
 use crate::formats::assert_golden;

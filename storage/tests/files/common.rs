@@ -1,15 +1,15 @@
 //! Shared by the storage tests: entries, snapshots, and functions that append, sync and recover.
 #![allow(dead_code)] // Each test binary uses only a part of it.
 
-use ringd_storage::format::{Identity, SnapshotMarker};
 use ringd_storage::ids::{ClusterId, EtcdIndex, MemberId, RaftIndex, Term, UnixNanos};
-use ringd_storage::medium::Medium;
-use ringd_storage::memory::MemoryMedium;
-use ringd_storage::record::{Entry, EntryKind};
-use ringd_storage::recover::{Recovered, recover};
+use ringd_storage::io::medium::Medium;
+use ringd_storage::io::memory::MemoryMedium;
+use ringd_storage::log::format::{Identity, SnapshotMarker};
+use ringd_storage::log::record::{Entry, EntryKind};
+use ringd_storage::log::recover::{Recovered, recover};
+use ringd_storage::log::wal::{Appended, Wal, WalOptions};
+use ringd_storage::log::walk::WalkError;
 use ringd_storage::snapshot::{SnapshotMeta, SnapshotWriter};
-use ringd_storage::wal::{Appended, Wal, WalOptions};
-use ringd_storage::walk::WalkError;
 
 /// The owner of all logs and snapshots.
 pub const IDENTITY: Identity = Identity { cluster: ClusterId::new(0xc0ffee), member: MemberId::new(0xabcd) };

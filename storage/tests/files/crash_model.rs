@@ -4,17 +4,17 @@
 
 use crate::common::{IDENTITY, SEGMENT_BYTES, entry, options, publish_snapshot};
 use proptest::prelude::*;
-use ringd_storage::format::{FrameHeader, HardState, Identity, SnapshotMarker, align_page};
 use ringd_storage::ids::{MemberId, RaftIndex, Term, WalIndex};
-use ringd_storage::medium::Medium;
-use ringd_storage::memory::{MemoryFile, MemoryMedium, Surviving};
-use ringd_storage::prepare::{Retired, prepare_spare};
-use ringd_storage::record::{Entry, Records};
-use ringd_storage::recover::{Recovered, recover};
+use ringd_storage::io::medium::Medium;
+use ringd_storage::io::memory::{MemoryFile, MemoryMedium, Surviving};
+use ringd_storage::log::format::{FrameHeader, HardState, Identity, SnapshotMarker, align_page};
+use ringd_storage::log::prepare::{Retired, prepare_spare};
+use ringd_storage::log::record::{Entry, Records};
+use ringd_storage::log::recover::{Recovered, recover};
+use ringd_storage::log::verdict::Reason;
+use ringd_storage::log::wal::{AppendError, SyncStep, SyncTicket, Wal, WalOptions};
+use ringd_storage::log::walk::{Visitor, WalkError, walk};
 use ringd_storage::snapshot::retain;
-use ringd_storage::verdict::Reason;
-use ringd_storage::wal::{AppendError, SyncStep, SyncTicket, Wal, WalOptions};
-use ringd_storage::walk::{Visitor, WalkError, walk};
 
 /// A leader that sends snapshots.
 const OTHER: Identity = Identity { cluster: IDENTITY.cluster, member: MemberId::new(77) };
@@ -154,7 +154,7 @@ impl CrashModel {
         self.states.last().unwrap().clone()
     }
 
-    fn did_append(&mut self, result: Result<ringd_storage::wal::Appended, AppendError>, state: State) {
+    fn did_append(&mut self, result: Result<ringd_storage::log::wal::Appended, AppendError>, state: State) {
         match result {
             Ok(appended) => {
                 self.states.push(state);
@@ -386,7 +386,7 @@ struct Frames {
 }
 
 impl Visitor for Frames {
-    fn segment(&mut self, path: &str, _header: &ringd_storage::format::SegmentHeader, _bytes: u64) {
+    fn segment(&mut self, path: &str, _header: &ringd_storage::log::format::SegmentHeader, _bytes: u64) {
         self.segment = path.to_owned();
     }
 

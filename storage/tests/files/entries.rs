@@ -1,14 +1,14 @@
 //! Reads of entries from an open log, and recovery that keeps few entries in memory.
 
-use ringd_storage::format::{PAGE_BYTES, SnapshotMarker, parse_segment_name, segment_header};
 use ringd_storage::ids::{RaftIndex, Term};
-use ringd_storage::medium::Medium as _;
-use ringd_storage::memory::MemoryMedium;
-use ringd_storage::positions::EntryRead;
-use ringd_storage::prepare::prepare_spare;
-use ringd_storage::record::Entry;
-use ringd_storage::recover::{Recovered, Selection, recover_selecting};
-use ringd_storage::wal::{STAGED_BYTES, Wal};
+use ringd_storage::io::medium::Medium as _;
+use ringd_storage::io::memory::MemoryMedium;
+use ringd_storage::log::format::{PAGE_BYTES, SnapshotMarker, parse_segment_name, segment_header};
+use ringd_storage::log::positions::EntryRead;
+use ringd_storage::log::prepare::prepare_spare;
+use ringd_storage::log::record::Entry;
+use ringd_storage::log::recover::{Recovered, Selection, recover_selecting};
+use ringd_storage::log::wal::{STAGED_BYTES, Wal};
 
 use crate::common::{IDENTITY, append, entry, options, sync};
 

@@ -5,18 +5,18 @@ use std::fs;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
-use ringd_storage::bolt::Shape;
-use ringd_storage::bolt_writer::BoltWriter;
-use ringd_storage::datadir::DataDir;
+use ringd_storage::dir::datadir::DataDir;
+use ringd_storage::etcd::bolt::Shape;
+use ringd_storage::etcd::bolt_writer::BoltWriter;
 use ringd_storage::etcd::dir::{DirError, EtcdDir, holds_etcd};
 use ringd_storage::etcd::exchange;
 use ringd_storage::etcd::snap::EtcdSnapshot;
 use ringd_storage::etcd::trial_files::{NewSnapshot, TrialFiles};
-use ringd_storage::format::{HardState, Identity, SnapshotMarker};
 use ringd_storage::ids::{ClusterId, MemberId, RaftIndex, Term};
-use ringd_storage::medium::Medium as _;
-use ringd_storage::record::{Entry, EntryKind};
-use ringd_storage::wal::{Wal, WalOptions};
+use ringd_storage::io::medium::Medium as _;
+use ringd_storage::log::format::{HardState, Identity, SnapshotMarker};
+use ringd_storage::log::record::{Entry, EntryKind};
+use ringd_storage::log::wal::{Wal, WalOptions};
 
 const OWNER: Identity = Identity { cluster: ClusterId::new(7), member: MemberId::new(9) };
 const FIRST_FILE: &str = "member/wal/0000000000000000-0000000000000000.wal";

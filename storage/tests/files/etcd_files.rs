@@ -3,23 +3,23 @@
 use std::collections::BTreeMap;
 
 use proptest::prelude::*;
-use ringd_storage::bolt::Shape;
-use ringd_storage::bolt_reader::BoltReader;
-use ringd_storage::bolt_writer::BoltWriter;
-use ringd_storage::etcd_file::{EtcdFault, EtcdFile};
-use ringd_storage::etcd_import::{
+use ringd_storage::etcd::bolt::Shape;
+use ringd_storage::etcd::bolt_reader::BoltReader;
+use ringd_storage::etcd::bolt_writer::BoltWriter;
+use ringd_storage::etcd::file::{EtcdFault, EtcdFile};
+use ringd_storage::etcd::import::{
     ImportError, ImportSummary, InitialMember, begin_log, write_state, write_state_in_runs,
 };
-use ringd_storage::etcd_schema::{VERSION_KEY_BYTES_MAX, VersionKey, bucket, name, push_lease};
-use ringd_storage::format::{HardState, Identity};
+use ringd_storage::etcd::schema::{VERSION_KEY_BYTES_MAX, VersionKey, bucket, name, push_lease};
 use ringd_storage::ids::{ClusterId, LeaseId, MemberId, RaftIndex, Revision, UnixNanos};
-use ringd_storage::medium::{Access, Medium, StoredFile};
-use ringd_storage::memory::{MemoryFile, MemoryMedium};
+use ringd_storage::io::medium::{Access, Medium, StoredFile};
+use ringd_storage::io::memory::{MemoryFile, MemoryMedium};
+use ringd_storage::log::format::{HardState, Identity};
+use ringd_storage::log::recover::recover;
+use ringd_storage::log::wal::{Wal, WalOptions};
 use ringd_storage::payload::key_value::KeyValueRecord;
 use ringd_storage::payload::{ItemClass, MemberRecord};
-use ringd_storage::recover::recover;
 use ringd_storage::snapshot::{SnapshotError, SnapshotReader, snapshot_name};
-use ringd_storage::wal::{Wal, WalOptions};
 use sha2::{Digest, Sha256};
 
 type Buckets = BTreeMap<Vec<u8>, BTreeMap<Vec<u8>, Vec<u8>>>;

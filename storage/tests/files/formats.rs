@@ -8,12 +8,16 @@ use std::path::{Path, PathBuf};
 
 use crate::common::{IDENTITY, entry, options, recover_memory, sync};
 use proptest::prelude::*;
-use ringd_storage::codec;
-use ringd_storage::format::{self, Field, HardState, SnapshotMarker, frame_header, segment_header};
 use ringd_storage::ids::{AuthRevision, EtcdIndex, LeaseId, MemberId, RaftIndex, Revision, Term, UnixNanos, WalIndex};
-use ringd_storage::medium::{Access, Medium};
-use ringd_storage::memory::MemoryMedium;
+use ringd_storage::io::medium::{Access, Medium};
+use ringd_storage::io::memory::MemoryMedium;
+use ringd_storage::log::format::{self, Field, HardState, SnapshotMarker, frame_header, segment_header};
+use ringd_storage::log::prepare::prepare_spare;
+use ringd_storage::log::record::{self, EntryKind, EntryRef};
+use ringd_storage::log::scan::SegmentReader;
+use ringd_storage::log::wal::Wal;
 use ringd_storage::payload::client::{CLIENT_VERSION, TRACED_CLIENT_VERSION};
+use ringd_storage::payload::codec;
 use ringd_storage::payload::erasure::{ErasedUntil, ErasureStep};
 use ringd_storage::payload::key_value::KeyValueRecord;
 use ringd_storage::payload::{
@@ -21,13 +25,9 @@ use ringd_storage::payload::{
     ItemClass, KeyWrite, MemberRecord, NodeRecord, PermissionRecord, Proposal, ProposalId, RoleChange, RoleRecord,
     StoreRecord, UserChange, UserRecord, WriteMethod, v3, v3_auth,
 };
-use ringd_storage::prepare::prepare_spare;
-use ringd_storage::record::{self, EntryKind, EntryRef};
-use ringd_storage::scan::SegmentReader;
 use ringd_storage::snapshot::{
     self, LayerReader, Removal, SnapshotError, SnapshotMeta, SnapshotReader, SnapshotWriter, push_item, push_removal,
 };
-use ringd_storage::wal::Wal;
 
 fn package_dir() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR"))
@@ -291,11 +291,11 @@ fn constants_in_the_text_are_correct() {
         format!("Frames begin at multiples of {}.", format::FRAME_ALIGN_BYTES),
         format!("the next multiple of {}", format::PAGE_BYTES),
         format!("A {}-byte sector", format::SECTOR_BYTES),
-        format!("  {}", ringd_storage::datadir::LOCK_NAME),
-        format!("`{}<decimal>`", ringd_storage::datadir::LOCK_PREFIX),
-        format!("  {} ", ringd_storage::format::OWNER_NAME),
-        format!("  {} ", ringd_storage::format::TAIL_CUT_NAME),
-        format!("  {} ", ringd_storage::foreign::DATABASE_NAME),
+        format!("  {}", ringd_storage::dir::datadir::LOCK_NAME),
+        format!("`{}<decimal>`", ringd_storage::dir::datadir::LOCK_PREFIX),
+        format!("  {} ", ringd_storage::log::format::OWNER_NAME),
+        format!("  {} ", ringd_storage::log::format::TAIL_CUT_NAME),
+        format!("  {} ", ringd_storage::etcd::foreign::DATABASE_NAME),
     ] {
         assert!(text.contains(&fact), "FORMAT.md does not say {fact:?}");
     }

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 
 use crate::common::IDENTITY;
 use proptest::prelude::*;
-use ringd_storage::format::SnapshotMarker;
-use ringd_storage::fs::FsMedium;
 use ringd_storage::ids::{EtcdIndex, RaftIndex, Term, UnixNanos};
-use ringd_storage::medium::{Access, Medium, StoredFile};
-use ringd_storage::memory::{MemoryMedium, Surviving};
+use ringd_storage::io::fs::FsMedium;
+use ringd_storage::io::medium::{Access, Medium, StoredFile};
+use ringd_storage::io::memory::{MemoryMedium, Surviving};
+use ringd_storage::log::format::SnapshotMarker;
 use ringd_storage::snapshot::{
     self, Kept, PUBLISH_STEPS, Publish, Removal, SnapshotError, SnapshotFault, SnapshotMeta, SnapshotReader,
     SnapshotStream, SnapshotWriter, SortedRuns, push_item, push_removal, retain,

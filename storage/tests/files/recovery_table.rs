@@ -1,16 +1,16 @@
 //! Damages logs in memory in the ways that the recovery table of `FORMAT.md` lists, and in other ways.
 
 use crate::common::{IDENTITY, SEGMENT_BYTES, append, entry, options, publish_snapshot, recover_memory, sync};
-use ringd_storage::format::{HardState, Identity, PAGE_BYTES, SnapshotMarker};
 use ringd_storage::ids::{ClusterId, MemberId, RaftIndex, Term, WalIndex};
-use ringd_storage::medium::Medium;
-use ringd_storage::memory::{MemoryMedium, Surviving};
-use ringd_storage::prepare::{discard, prepare_spare};
-use ringd_storage::recover::{inspect, recover};
-use ringd_storage::salvage::salvage;
-use ringd_storage::verdict::{Reason, Rejection};
-use ringd_storage::wal::Wal;
-use ringd_storage::walk::WalkError;
+use ringd_storage::io::medium::Medium;
+use ringd_storage::io::memory::{MemoryMedium, Surviving};
+use ringd_storage::log::format::{HardState, Identity, PAGE_BYTES, SnapshotMarker};
+use ringd_storage::log::prepare::{discard, prepare_spare};
+use ringd_storage::log::recover::{inspect, recover};
+use ringd_storage::log::salvage::salvage;
+use ringd_storage::log::verdict::{Reason, Rejection};
+use ringd_storage::log::wal::Wal;
+use ringd_storage::log::walk::WalkError;
 
 /// The size of a frame with an entry of `data` bytes, without its padding.
 const fn frame_bytes(data: u64) -> u64 {

@@ -4,18 +4,18 @@ use std::collections::BTreeMap;
 
 use crate::common::{IDENTITY, append, entry, options, sync};
 use proptest::prelude::*;
-use ringd_storage::format::SnapshotMarker;
 use ringd_storage::ids::{EtcdIndex, RaftIndex, Term, UnixNanos};
-use ringd_storage::medium::Medium;
-use ringd_storage::memory::{MemoryMedium, Surviving};
-use ringd_storage::recover::{Recovered, recover};
+use ringd_storage::io::medium::Medium;
+use ringd_storage::io::memory::{MemoryMedium, Surviving};
+use ringd_storage::log::format::SnapshotMarker;
+use ringd_storage::log::recover::{Recovered, recover};
+use ringd_storage::log::verdict::Reason;
+use ringd_storage::log::wal::Wal;
+use ringd_storage::log::walk::WalkError;
 use ringd_storage::snapshot::{
     self, BLOCK_BYTES, LayerReader, PUBLISH_STEPS, PublishStep, SnapshotError, SnapshotFault, SnapshotMeta,
     SnapshotReader, SnapshotWriter, push_item, retain,
 };
-use ringd_storage::verdict::Reason;
-use ringd_storage::wal::Wal;
-use ringd_storage::walk::WalkError;
 
 fn meta(index: u64) -> SnapshotMeta {
     SnapshotMeta {

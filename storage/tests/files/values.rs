@@ -7,11 +7,11 @@ use std::ops::Range;
 
 use crate::layers::{marker, meta, name};
 use proptest::prelude::*;
-use ringd_storage::codec;
-use ringd_storage::fs::{FsFile, FsMedium};
 use ringd_storage::ids::{EtcdIndex, RaftIndex, Revision, UnixNanos};
-use ringd_storage::medium::{Access, Medium};
-use ringd_storage::memory::MemoryMedium;
+use ringd_storage::io::fs::{FsFile, FsMedium};
+use ringd_storage::io::medium::{Access, Medium};
+use ringd_storage::io::memory::MemoryMedium;
+use ringd_storage::payload::codec;
 use ringd_storage::payload::detached::{ValueLocation, ValueRecord, attach, detach, location_of, split};
 use ringd_storage::payload::key_value::KeyValueRecord;
 use ringd_storage::payload::{EventNode, EventRecord, FormatLevel, ItemClass, NodeRecord, v3};

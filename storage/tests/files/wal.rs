@@ -5,19 +5,19 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use crate::common::{IDENTITY, append, entry, options, publish_snapshot, recover_memory, sync};
-use ringd_storage::datadir::DataDir;
-use ringd_storage::format::{
+use ringd_storage::dir::datadir::DataDir;
+use ringd_storage::ids::{MemberId, RaftIndex, Term, WalIndex};
+use ringd_storage::io::medium::Medium;
+use ringd_storage::io::memory::{MemoryMedium, Surviving};
+use ringd_storage::log::format::{
     FRAME_HEADER_BYTES, HardState, PAGE_BYTES, SnapshotMarker, frame_header, parse_segment_name,
 };
-use ringd_storage::ids::{MemberId, RaftIndex, Term, WalIndex};
-use ringd_storage::log_reader::LogReader;
-use ringd_storage::medium::Medium;
-use ringd_storage::memory::{MemoryMedium, Surviving};
-use ringd_storage::prepare::prepare_spare;
-use ringd_storage::recover::recover;
+use ringd_storage::log::log_reader::LogReader;
+use ringd_storage::log::prepare::prepare_spare;
+use ringd_storage::log::recover::recover;
+use ringd_storage::log::wal::{AppendError, SPARES_MAX, STAGED_BYTES, SyncStep, Wal};
+use ringd_storage::log::walk::WalkError;
 use ringd_storage::step::Step;
-use ringd_storage::wal::{AppendError, SPARES_MAX, STAGED_BYTES, SyncStep, Wal};
-use ringd_storage::walk::WalkError;
 
 const SMALL: u64 = 16 << 10;
 
@@ -249,7 +249,7 @@ fn a_torn_end_is_cut_and_overwritten() {
     let again = recover_memory(&disk.crash(&mut |_| 0)).unwrap();
     assert_eq!(again.entries, [entry(1, 1, b"safe"), entry(2, 2, b"new")]);
     assert!(again.tail.is_none() && again.must_catch_up, "until it has caught up");
-    ringd_storage::recover::clear_tail_cut(&disk).unwrap();
+    ringd_storage::log::recover::clear_tail_cut(&disk).unwrap();
     assert!(!recover_memory(&disk.crash(&mut |_| 0)).unwrap().must_catch_up);
 }
 

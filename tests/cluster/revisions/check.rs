@@ -5,7 +5,7 @@ use std::fmt::Debug;
 use std::time::Instant;
 
 use ringd_messages::*;
-use ringd_storage::record::Entry;
+use ringd_storage::log::record::Entry;
 use ringd_testkit::v3::revision;
 
 use super::entries::write_of;

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use ringd_storage::format::parse_segment_name;
-use ringd_storage::fs::FsMedium;
 use ringd_storage::ids::RaftIndex;
-use ringd_storage::log_reader::LogReader;
-use ringd_storage::record::{Entry, Record};
+use ringd_storage::io::fs::FsMedium;
+use ringd_storage::log::format::parse_segment_name;
+use ringd_storage::log::log_reader::LogReader;
+use ringd_storage::log::record::{Entry, Record};
 
 /// Hard links to the segments of a member, which remain when the member removes the segments after a snapshot.
 pub struct KeptLog {

@@ -20,14 +20,14 @@
 //! Until that member has caught up, no other one loses the end of its log. Otherwise each of the two would wait for the
 //! other before it votes (see `src/core/vote_guard.rs`).
 
-use ringd_storage::format::{FrameHeader, SEGMENT_FLAG_ZEROED, SegmentHeader};
-use ringd_storage::history_files::former_name;
-use ringd_storage::medium::Medium;
-use ringd_storage::memory::{MemoryMedium, Surviving};
-use ringd_storage::record::Records;
+use ringd_storage::dir::history_files::former_name;
+use ringd_storage::io::medium::Medium;
+use ringd_storage::io::memory::{MemoryMedium, Surviving};
+use ringd_storage::log::format::{FrameHeader, SEGMENT_FLAG_ZEROED, SegmentHeader};
+use ringd_storage::log::record::Records;
+use ringd_storage::log::verdict::Reason;
+use ringd_storage::log::walk::{Visitor, walk};
 use ringd_storage::snapshot::{verify, verify_blocks};
-use ringd_storage::verdict::Reason;
-use ringd_storage::walk::{Visitor, walk};
 
 use crate::rng::Rng;
 

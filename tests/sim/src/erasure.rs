@@ -3,7 +3,7 @@
 
 use ringd_core::event::{ClientToken, ErasureTask, Input};
 use ringd_storage::ids::RaftIndex;
-use ringd_storage::medium::Medium as _;
+use ringd_storage::io::medium::Medium as _;
 use ringd_storage::payload::erasure::{ErasedUntil, ErasureReport, ErasureStep};
 use ringd_storage::payload::{Command, KeyWrite, WriteMethod};
 

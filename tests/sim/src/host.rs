@@ -28,21 +28,21 @@ use ringd_core::snapshot_files::{PlacementPolicy, ReadResult, SnapshotFiles, Ste
 use ringd_core::turn::MemberCore;
 use ringd_core::v2::{NodeRef, StoreOptions};
 use ringd_core::v3::KeyValue;
-use ringd_storage::format::{HardState, Identity, SnapshotMarker};
+use ringd_storage::dir::usage::Usage;
 use ringd_storage::ids::{ClusterId, MemberId, UnixNanos};
-use ringd_storage::medium::Medium as _;
-use ringd_storage::memory::{MemoryFile, MemoryMedium};
+use ringd_storage::io::medium::Medium as _;
+use ringd_storage::io::memory::{MemoryFile, MemoryMedium};
+use ringd_storage::log::format::{HardState, Identity, SnapshotMarker};
+use ringd_storage::log::prepare::is_no_space;
+use ringd_storage::log::recover::{holds_wal, note_empty_start, recover_selecting};
+use ringd_storage::log::wal::{SyncStep, SyncTicket, Wal, WalOptions};
+use ringd_storage::log::walk::WalkError;
 use ringd_storage::payload::FormatLevel;
 use ringd_storage::payload::origin::OriginRecord;
-use ringd_storage::prepare::is_no_space;
-use ringd_storage::recover::{holds_wal, note_empty_start, recover_selecting};
 use ringd_storage::snapshot::{
     Chunk, LONG_VALUE_BYTES, LayerReader, Merged, Publish, SnapshotError, SnapshotMeta, SnapshotReader, SnapshotStream,
     SnapshotWriter, parse_snapshot_name, snapshot_name, verify_blocks,
 };
-use ringd_storage::usage::Usage;
-use ringd_storage::wal::{SyncStep, SyncTicket, Wal, WalOptions};
-use ringd_storage::walk::WalkError;
 
 use crate::disk::SimDisk;
 use crate::events::{Incarnation, Nanos};
@@ -367,7 +367,7 @@ impl Host {
     }
 
     fn store_received(&self, name: &str, bytes: &[u8]) -> std::io::Result<()> {
-        use ringd_storage::medium::StoredFile as _;
+        use ringd_storage::io::medium::StoredFile as _;
         let snap = &self.disk.snap;
         if snap.contents(name).is_some_and(|known| known == bytes) && self.has_readable_snapshot(name) {
             return snap.sync_dir();

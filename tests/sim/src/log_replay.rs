@@ -11,7 +11,7 @@ use ringd_core::state_hash::items_of;
 use ringd_core::v2::Store;
 use ringd_core::v3::{Body, Mvcc};
 use ringd_storage::ids::{EtcdIndex, Revision};
-use ringd_storage::memory::MemoryFile;
+use ringd_storage::io::memory::MemoryFile;
 use ringd_storage::payload::ItemClass;
 use ringd_storage::payload::v3::{KeyRange, Range};
 
@@ -126,9 +126,9 @@ mod tests {
     use ringd_core::replay::PointInTime;
     use ringd_core::v2::{PathWatchRequest, StoreErrorCode, StoreOptions};
     use ringd_core::v3::Rejection;
-    use ringd_storage::format::Identity;
     use ringd_storage::ids::{ClusterId, MemberId, RaftIndex, UnixNanos};
-    use ringd_storage::memory::MemoryMedium;
+    use ringd_storage::io::memory::MemoryMedium;
+    use ringd_storage::log::format::Identity;
     use ringd_storage::payload::Command;
     use ringd_storage::payload::erasure::{ErasedUntil, ErasureStep};
     use ringd_storage::payload::v3::{Compare, Op, Operand, Put, Relation, Txn, Write};

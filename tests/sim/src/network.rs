@@ -11,8 +11,8 @@ use ringd_core::bootstrap::{ClusterReport, Decision, decide};
 use ringd_core::event::{Input, Install, Standing};
 use ringd_core::membership::BOOTSTRAP_TERM;
 use ringd_core::message::{MessageType, PeerMessage, cut, is_forwarded_proposal, room_for};
-use ringd_storage::format::{Identity, SnapshotMarker};
 use ringd_storage::ids::{MemberId, RaftIndex};
+use ringd_storage::log::format::{Identity, SnapshotMarker};
 use ringd_storage::snapshot::{SnapshotError, SnapshotFault};
 
 use crate::config::FaultKind;

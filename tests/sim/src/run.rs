@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{self, AssertUnwindSafe};
 use std::sync::Once;
 
-use ringd_storage::medium::Medium as _;
+use ringd_storage::io::medium::Medium as _;
 
 use crate::check::digest;
 use crate::config::{DisabledFaults, FAULT_KINDS, FaultKind, RunConfig};

@@ -12,8 +12,8 @@ use ringd_core::membership::{Member, MemberChange};
 use ringd_core::memory_quota::MemoryNeed;
 use ringd_core::v2::{Event as StoreEvent, PathWatchRequest, WatchStart};
 use ringd_storage::ids::{EtcdIndex, MemberId, UnixNanos};
-use ringd_storage::medium::Medium as _;
-use ringd_storage::memory::Surviving;
+use ringd_storage::io::medium::Medium as _;
+use ringd_storage::io::memory::Surviving;
 use ringd_storage::payload::{AlarmKind, Command, KeyWrite, WriteMethod};
 
 use crate::config::RunConfig;

@@ -371,7 +371,7 @@ impl Simulation {
             return;
         }
         let (mut founds, mut is_proven) = (!self.hosts[at].config.initial.is_empty(), false);
-        let is_empty = !ringd_storage::recover::holds_wal(&self.hosts[at].disk.wal).unwrap_or(true);
+        let is_empty = !ringd_storage::log::recover::holds_wal(&self.hosts[at].disk.wal).unwrap_or(true);
         if founds && is_empty && self.config.auto_bootstrap {
             match self.bootstrap_decision(host) {
                 Some(decision) => {
@@ -470,7 +470,7 @@ impl Simulation {
             // This process was killed while it wrote a large batch. Its member would wait forever for a report of the member
             // that has lost its data.
             self.note(host, format_args!("the operator knows that nothing was lost, and removes the file `tail-cut`"));
-            drop(ringd_storage::recover::clear_tail_cut(&self.hosts[at].disk.wal));
+            drop(ringd_storage::log::recover::clear_tail_cut(&self.hosts[at].disk.wal));
             self.kill(host);
             return;
         }

@@ -15,7 +15,7 @@ use ringd_core::state_hash::items_of;
 use ringd_core::v2::{Event as StoreEvent, Fired, PathWatchRequest, Store, WatchStart};
 use ringd_core::v3::Mvcc;
 use ringd_storage::ids::EtcdIndex;
-use ringd_storage::memory::MemoryFile;
+use ringd_storage::io::memory::MemoryFile;
 use ringd_storage::payload::detached::{ValueRecord, split};
 use ringd_storage::payload::{FormatLevel, ItemClass};
 use ringd_storage::snapshot::push_item;
@@ -253,7 +253,7 @@ impl Simulation {
                 self.fail(FailureClass::Correctness, what);
             }
             Notice::TailCutFileObsolete => {
-                if ringd_storage::recover::clear_tail_cut(&self.hosts[at].disk.wal).is_err() {
+                if ringd_storage::log::recover::clear_tail_cut(&self.hosts[at].disk.wal).is_err() {
                     self.stop_after_disk_error(host, "the file `tail-cut` can't be removed");
                     return;
                 }

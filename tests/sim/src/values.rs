@@ -12,7 +12,7 @@ use ringd_core::repair::ValueMessage;
 use ringd_core::v2::Event as StoreEvent;
 use ringd_core::v3::{KeyValue, Response};
 use ringd_storage::ids::MemberId;
-use ringd_storage::medium::{Access, Medium as _};
+use ringd_storage::io::medium::{Access, Medium as _};
 use ringd_storage::snapshot::LONG_VALUE_BYTES;
 
 use crate::config::FaultKind;

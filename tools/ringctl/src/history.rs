@@ -4,9 +4,9 @@ use std::path::Path;
 use std::rc::Rc;
 
 use ringd_core::replay::{HistoryError, LogHistory, PointInTime};
-use ringd_storage::fs::FsMedium;
 use ringd_storage::ids::UnixNanos;
-use ringd_storage::walk::WalkError;
+use ringd_storage::io::fs::FsMedium;
+use ringd_storage::log::walk::WalkError;
 
 pub use point::parse as parse_moment;
 use ringd_cli::point;

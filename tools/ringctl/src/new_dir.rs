@@ -1,13 +1,13 @@
-//! What the commands that create data directories ([`ringd_storage::new_data_dir`]) have in common.
+//! What the commands that create data directories ([`ringd_storage::dir::new_data_dir`]) have in common.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
-use ringd_storage::datadir::DataDirError;
+use ringd_storage::dir::datadir::DataDirError;
 use ringd_storage::ids::Revision;
+use ringd_storage::log::wal::{AppendError, CreateError, SyncError};
+use ringd_storage::log::walk::WalkError;
 use ringd_storage::snapshot::SnapshotError;
-use ringd_storage::wal::{AppendError, CreateError, SyncError};
-use ringd_storage::walk::WalkError;
 
 /// Why a backup or a restore failed.
 #[derive(Debug, thiserror::Error)]

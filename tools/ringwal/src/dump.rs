@@ -3,13 +3,13 @@
 use std::io::{ErrorKind, Write};
 
 use ringd_core::history::describe;
-use ringd_storage::datadir::ReadOnlyDirs;
-use ringd_storage::format::{FrameHeader, PAGE_BYTES, SEGMENT_FLAG_ZEROED};
-use ringd_storage::fs::{FsFile, FsMedium};
+use ringd_storage::dir::datadir::ReadOnlyDirs;
 use ringd_storage::ids::WalIndex;
-use ringd_storage::medium::{Access, Medium};
-use ringd_storage::record::Record;
-use ringd_storage::scan::{NextFrame, OpenError, SegmentReader};
+use ringd_storage::io::fs::{FsFile, FsMedium};
+use ringd_storage::io::medium::{Access, Medium};
+use ringd_storage::log::format::{FrameHeader, PAGE_BYTES, SEGMENT_FLAG_ZEROED};
+use ringd_storage::log::record::Record;
+use ringd_storage::log::scan::{NextFrame, OpenError, SegmentReader};
 use ringd_storage::snapshot::{Change, LayerReader, SnapshotError};
 use serde_json::{Map, Value};
 
@@ -224,11 +224,11 @@ mod tests {
     use std::io;
     use std::os::unix::fs::FileExt as _;
 
-    use ringd_storage::datadir::DataDir;
-    use ringd_storage::format::Identity;
+    use ringd_storage::dir::datadir::DataDir;
     use ringd_storage::ids::{ClusterId, MemberId, RaftIndex, Term};
-    use ringd_storage::record::{Entry, EntryKind};
-    use ringd_storage::wal::{Wal, WalOptions};
+    use ringd_storage::log::format::Identity;
+    use ringd_storage::log::record::{Entry, EntryKind};
+    use ringd_storage::log::wal::{Wal, WalOptions};
 
     use super::*;
 

@@ -12,9 +12,9 @@ use ringd_core::history::select::KeySelection;
 use ringd_core::history::text::seconds;
 use ringd_core::machine::Machine;
 use ringd_core::replay::{HistoryError, HistoryStart, LogHistory, PointInTime, ReplayedEntry};
-use ringd_storage::datadir::ReadOnlyDirs;
-use ringd_storage::fs::FsMedium;
+use ringd_storage::dir::datadir::ReadOnlyDirs;
 use ringd_storage::ids::{RaftIndex, Revision, UnixNanos};
+use ringd_storage::io::fs::FsMedium;
 
 use crate::source::InspectedPath;
 use crate::{CommandError, DirArgs, point};

@@ -10,8 +10,8 @@ use clap::Args;
 use ringd_core::history::change;
 use ringd_core::history::select::KeySelection;
 use ringd_core::history::text::{instant, seconds};
+use ringd_storage::dir::private;
 use ringd_storage::ids::UnixNanos;
-use ringd_storage::private;
 use serde_json::json;
 
 use crate::history::{HistoryReader, TimeSpan};

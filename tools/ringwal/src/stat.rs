@@ -5,12 +5,12 @@ use std::io::{ErrorKind, Write};
 
 use ringd_core::history::text::instant;
 use ringd_input::terminal;
-use ringd_storage::format::PAGE_BYTES;
-use ringd_storage::fs::{FsFile, FsMedium};
-use ringd_storage::medium::{Access, Medium};
+use ringd_storage::io::fs::{FsFile, FsMedium};
+use ringd_storage::io::medium::{Access, Medium};
+use ringd_storage::log::format::PAGE_BYTES;
+use ringd_storage::log::record::{EntryKind, EntryRef, Record};
+use ringd_storage::log::scan::{NextFrame, OpenError, SegmentReader};
 use ringd_storage::payload::{FormatLevel, ItemClass, PayloadError, Proposal};
-use ringd_storage::record::{EntryKind, EntryRef, Record};
-use ringd_storage::scan::{NextFrame, OpenError, SegmentReader};
 use ringd_storage::snapshot::{self, Change, LayerReader, SnapshotError, SnapshotReader, SnapshotStream};
 use serde_json::{Map, Value, json};
 

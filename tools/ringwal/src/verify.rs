@@ -4,18 +4,18 @@ use std::io::{ErrorKind, Write};
 
 use ringd_core::history::text::seconds;
 use ringd_input::terminal::item;
-use ringd_storage::datadir::ReadOnlyDirs;
-use ringd_storage::format::PAGE_BYTES;
-use ringd_storage::fs::FsMedium;
+use ringd_storage::dir::datadir::ReadOnlyDirs;
 use ringd_storage::ids::UnixNanos;
-use ringd_storage::medium::{Access, Medium};
-use ringd_storage::recover::{Inspection, TORN_END, inspect};
-use ringd_storage::remedy::advise;
-use ringd_storage::salvage::salvage;
-use ringd_storage::scan::{NextFrame, SegmentReader};
+use ringd_storage::io::fs::FsMedium;
+use ringd_storage::io::medium::{Access, Medium};
+use ringd_storage::log::format::PAGE_BYTES;
+use ringd_storage::log::recover::{Inspection, TORN_END, inspect};
+use ringd_storage::log::remedy::advise;
+use ringd_storage::log::salvage::salvage;
+use ringd_storage::log::scan::{NextFrame, SegmentReader};
+use ringd_storage::log::verdict::Rejection;
+use ringd_storage::log::walk::WalkError;
 use ringd_storage::snapshot::{self, LayerReader, SnapshotError, SnapshotReader};
-use ringd_storage::verdict::Rejection;
-use ringd_storage::walk::WalkError;
 use serde_json::{Value, json};
 
 use crate::source::{InspectedPath, is_removed};

@@ -6,15 +6,15 @@ use std::io::{BufRead, BufReader, Seek};
 use std::net::{IpAddr, Ipv4Addr};
 use std::process::{Command, Output, Stdio};
 
-use ringd_storage::codec;
-use ringd_storage::conf_change::encode_add;
-use ringd_storage::format::HardState;
 use ringd_storage::ids::{LeaseId, MemberId, RaftIndex, Term, UnixNanos};
+use ringd_storage::log::format::HardState;
+use ringd_storage::log::prepare::prepare_spare;
+use ringd_storage::log::record::{Entry, EntryKind};
 use ringd_storage::payload::client::{Client, TraceId};
+use ringd_storage::payload::codec;
+use ringd_storage::payload::conf_change::encode_add;
 use ringd_storage::payload::v3::{Compare, KeyRange, Op, Operand, Put, Relation, Txn, Write};
 use ringd_storage::payload::{Command as Replicated, KeyWrite, MemberRecord, Proposal, ProposalId, WriteMethod};
-use ringd_storage::prepare::prepare_spare;
-use ringd_storage::record::{Entry, EntryKind};
 use support::{AT, IDENTITY, TestLog, empty_log, json_lines, text, write};
 
 const SECOND: u64 = 1_000_000_000;
@@ -378,7 +378,7 @@ fn log_with_a_number_of_lines_follows_every_change() {
 
 #[test]
 fn log_without_its_snapshot_is_rejected() {
-    use ringd_storage::format::SnapshotMarker;
+    use ringd_storage::log::format::SnapshotMarker;
     let mut log = empty_log();
     let marker = SnapshotMarker { index: RaftIndex::new(40), term: Term::new(1) };
     let mut frame = log.wal.begin();

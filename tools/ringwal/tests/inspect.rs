@@ -6,11 +6,11 @@ use std::io::{BufRead, BufReader, Read};
 use std::os::unix::fs::FileExt;
 use std::process::{Command, Stdio};
 
-use ringd_storage::codec;
-use ringd_storage::format::{HardState, SnapshotMarker};
 use ringd_storage::ids::{EtcdIndex, MemberId, RaftIndex, Term};
+use ringd_storage::log::format::{HardState, SnapshotMarker};
+use ringd_storage::log::record::EntryKind;
+use ringd_storage::payload::codec;
 use ringd_storage::payload::{Command as Replicated, KeyWrite, MemberRecord, NodeRecord, WriteMethod};
-use ringd_storage::record::EntryKind;
 use ringd_storage::snapshot::{SnapshotMeta, SnapshotWriter, push_item};
 use support::{AT, IDENTITY, TestLog, empty_log, entry, json_lines, proposal, ringwal, text, write};
 

@@ -1,6 +1,6 @@
 //! Decides whether etcd applies a write of v3 keys or leases: alarms, permissions, and the reads in transactions.
 
-use ringd_storage::etcd_schema::name_from_bytes;
+use ringd_storage::etcd::schema::name_from_bytes;
 use ringd_storage::ids::AuthRevision;
 use ringd_storage::payload::AlarmKind;
 use ringd_storage::payload::origin::EtcdVersion;

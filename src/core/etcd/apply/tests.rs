@@ -1,6 +1,6 @@
 //! Rules that the tests with real etcd can't reach, because they need a race, a certain version, or a second import.
 
-use ringd_storage::etcd_schema::name_to_bytes;
+use ringd_storage::etcd::schema::name_to_bytes;
 use ringd_storage::ids::{AuthRevision, LeaseId, MemberId, RaftIndex, Revision, UnixNanos};
 use ringd_storage::payload::origin::{EtcdVersion, OriginRecord};
 use ringd_storage::payload::protobuf::push_bytes;

@@ -2,7 +2,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use ringd_storage::etcd_schema::name_from_bytes;
+use ringd_storage::etcd::schema::name_from_bytes;
 use ringd_storage::ids::AuthRevision;
 use ringd_storage::payload::origin::EtcdVersion;
 use ringd_storage::payload::v3_auth::{Access, By, Change, PermissionRecord};

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use ringd_storage::etcd_file::EtcdFile;
-use ringd_storage::etcd_hash::hash_keys;
-use ringd_storage::format::Identity;
+use ringd_storage::etcd::file::EtcdFile;
+use ringd_storage::etcd::hash::hash_keys;
 use ringd_storage::ids::{ClusterId, LeaseId, RaftIndex, Revision, Term, UnixNanos};
-use ringd_storage::medium::{Access, Medium};
-use ringd_storage::memory::{MemoryFile, MemoryMedium};
+use ringd_storage::io::medium::{Access, Medium};
+use ringd_storage::io::memory::{MemoryFile, MemoryMedium};
+use ringd_storage::log::format::Identity;
 use ringd_storage::mix::splitmix;
 use ringd_storage::payload::origin::OriginRecord;
 use ringd_storage::payload::v3::{Put, Write};

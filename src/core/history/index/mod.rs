@@ -20,10 +20,10 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use ringd_storage::change_index::DIRECTORY_NAME;
-use ringd_storage::datadir::ReadOnlyDirs;
-use ringd_storage::format::Identity;
-use ringd_storage::fs::FsMedium;
+use ringd_storage::dir::datadir::ReadOnlyDirs;
 use ringd_storage::ids::RaftIndex;
+use ringd_storage::io::fs::FsMedium;
+use ringd_storage::log::format::Identity;
 
 pub use loaded::LoadedChange;
 pub use reader::{IndexReader, IndexedChange, Span};

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use ringd_storage::change_index::NotedState;
-use ringd_storage::datadir::ReadOnlyDirs;
+use ringd_storage::dir::datadir::ReadOnlyDirs;
 use ringd_storage::ids::{ClusterId, RaftIndex};
 
 use super::blocks::{BlockView, IndexBlock, NotePlace};

@@ -6,11 +6,11 @@ use std::path::Path;
 use std::sync::Arc;
 
 use ringd_storage::change_index::{IndexFiles, NoteBlock, StoredBlock};
-use ringd_storage::entry_finder::EntryFinder;
-use ringd_storage::format::Identity;
-use ringd_storage::fs::FsMedium;
 use ringd_storage::ids::RaftIndex;
-use ringd_storage::medium::Medium as _;
+use ringd_storage::io::fs::FsMedium;
+use ringd_storage::io::medium::Medium as _;
+use ringd_storage::log::entry_finder::EntryFinder;
+use ringd_storage::log::format::Identity;
 
 use super::blocks::IndexBlock;
 use crate::notes::{BLOCK_BYTES, NoteBatch};

@@ -7,12 +7,12 @@ use std::ops::RangeInclusive;
 use std::rc::Rc;
 
 use ringd_storage::change_index::NotedState;
-use ringd_storage::codec;
-use ringd_storage::datadir::ReadOnlyDirs;
-use ringd_storage::entry_finder::EntryFinder;
-use ringd_storage::format::SnapshotMarker;
-use ringd_storage::fs::{FsFile, FsMedium};
+use ringd_storage::dir::datadir::ReadOnlyDirs;
 use ringd_storage::ids::{ClusterId, RaftIndex, Revision, UnixNanos};
+use ringd_storage::io::fs::{FsFile, FsMedium};
+use ringd_storage::log::entry_finder::EntryFinder;
+use ringd_storage::log::format::SnapshotMarker;
+use ringd_storage::payload::codec;
 use ringd_storage::payload::key_value::KeyValueRecord;
 use ringd_storage::payload::v3::{Op, Put, Txn, Write};
 use ringd_storage::payload::{Command, NodeRecord, Proposal};

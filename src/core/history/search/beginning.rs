@@ -1,11 +1,11 @@
 //! Finds the beginning of a history, and the state from which a moment can be replayed.
 
-use ringd_storage::datadir::ReadOnlyDirs;
-use ringd_storage::fs::FsMedium;
+use ringd_storage::dir::datadir::ReadOnlyDirs;
 use ringd_storage::ids::{RaftIndex, UnixNanos};
-use ringd_storage::log_reader::LogReader;
+use ringd_storage::io::fs::FsMedium;
+use ringd_storage::log::log_reader::LogReader;
+use ringd_storage::log::record::{EntryKind, Record};
 use ringd_storage::payload::Proposal;
-use ringd_storage::record::{EntryKind, Record};
 use ringd_storage::snapshot;
 
 use crate::history::kept;

@@ -1,8 +1,8 @@
 //! Returns new changes after a search, from the change index or else from a replay.
 
-use ringd_storage::datadir::ReadOnlyDirs;
-use ringd_storage::fs::FsMedium;
+use ringd_storage::dir::datadir::ReadOnlyDirs;
 use ringd_storage::ids::{RaftIndex, UnixNanos};
+use ringd_storage::io::fs::FsMedium;
 use serde_json::{Map, json};
 
 use super::lines::ChangeLines;

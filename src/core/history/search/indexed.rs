@@ -1,6 +1,6 @@
 //! Continues a search with the change index.
 
-use ringd_storage::datadir::ReadOnlyDirs;
+use ringd_storage::dir::datadir::ReadOnlyDirs;
 use ringd_storage::ids::RaftIndex;
 
 use super::beginning::beginning;

@@ -5,9 +5,9 @@
 
 use std::rc::Rc;
 
-use ringd_storage::datadir::ReadOnlyDirs;
-use ringd_storage::fs::FsMedium;
+use ringd_storage::dir::datadir::ReadOnlyDirs;
 use ringd_storage::ids::RaftIndex;
+use ringd_storage::io::fs::FsMedium;
 
 use super::beginning::{beginning, open_before};
 use super::newest::{NewestChanges, OwnedChange};

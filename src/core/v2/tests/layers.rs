@@ -1,9 +1,9 @@
 //! Snapshot layers of a changing store, compared with the store.
 
 use proptest::prelude::*;
-use ringd_storage::format::{Identity, SnapshotMarker};
 use ringd_storage::ids::{ClusterId, MemberId, RaftIndex, Term};
-use ringd_storage::memory::MemoryMedium;
+use ringd_storage::io::memory::MemoryMedium;
+use ringd_storage::log::format::{Identity, SnapshotMarker};
 use ringd_storage::snapshot::{Removal, SnapshotError, SnapshotMeta, SnapshotReader, SnapshotWriter, push_removal};
 
 use super::histories::{Driver, Step, any_step};

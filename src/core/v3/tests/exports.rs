@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use proptest::prelude::*;
-use ringd_storage::etcd_file::EtcdFile;
-use ringd_storage::etcd_import::{InitialMember, write_state};
-use ringd_storage::format::Identity;
+use ringd_storage::etcd::file::EtcdFile;
+use ringd_storage::etcd::import::{InitialMember, write_state};
 use ringd_storage::ids::{ClusterId, LeaseId, MemberId, RaftIndex, Revision, Term, UnixNanos};
-use ringd_storage::medium::{Access, Medium};
-use ringd_storage::memory::MemoryMedium;
+use ringd_storage::io::medium::{Access, Medium};
+use ringd_storage::io::memory::MemoryMedium;
+use ringd_storage::log::format::Identity;
 use ringd_storage::payload::key_value::KeyValueRecord;
 use ringd_storage::payload::v3::{KeyRange, Put, Range, Write};
 use ringd_storage::payload::v3_auth::{Access as Allowed, Change, PermissionRecord};

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use proptest::prelude::*;
-use ringd_storage::format::{Identity, SnapshotMarker};
 use ringd_storage::ids::{ClusterId, EtcdIndex, MemberId, RaftIndex, Term, UnixNanos};
-use ringd_storage::memory::MemoryMedium;
+use ringd_storage::io::memory::MemoryMedium;
+use ringd_storage::log::format::{Identity, SnapshotMarker};
 use ringd_storage::payload::v3::{Put, Write};
 use ringd_storage::snapshot::{
     Publish, SnapshotError, SnapshotMeta, SnapshotReader, SnapshotWriter, retain, snapshot_name,

@@ -5,12 +5,12 @@
 use std::fmt::Display;
 
 use ringd_storage::etcd::dir::EtcdDir;
-use ringd_storage::etcd_import::{ImportSummary, begin_log};
-use ringd_storage::format::HardState;
-use ringd_storage::fs::FsMedium;
+use ringd_storage::etcd::import::{ImportSummary, begin_log};
 use ringd_storage::ids::RaftIndex;
-use ringd_storage::prepare::prepare_spare;
-use ringd_storage::wal::{AppendError, Wal, WalOptions};
+use ringd_storage::io::fs::FsMedium;
+use ringd_storage::log::format::HardState;
+use ringd_storage::log::prepare::prepare_spare;
+use ringd_storage::log::wal::{AppendError, Wal, WalOptions};
 
 use super::progress::Progress;
 use super::survey::{begin_import, open_database};

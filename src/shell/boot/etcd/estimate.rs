@@ -3,12 +3,12 @@
 use std::io;
 use std::path::Path;
 
+use ringd_storage::dir::usage::Usage;
 use ringd_storage::etcd::dir::EtcdDir;
-use ringd_storage::fs::FsMedium;
+use ringd_storage::io::fs::FsMedium;
 use ringd_storage::payload::detached::LOCATION_BYTES;
 use ringd_storage::payload::key_value::KeyValueRecord;
 use ringd_storage::snapshot::LONG_VALUE_BYTES;
-use ringd_storage::usage::Usage;
 
 /// The memory of a version of a key besides its content.
 const VERSION_MEMORY_BYTES: u64 = 80;

@@ -2,8 +2,8 @@
 
 use std::ops::RangeInclusive;
 
+use ringd_storage::dir::usage::Usage;
 use ringd_storage::payload::origin::EtcdVersion;
-use ringd_storage::usage::Usage;
 
 use super::estimate::{DiskNeed, mib};
 use super::survey::Survey;

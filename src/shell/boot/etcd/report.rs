@@ -2,10 +2,10 @@
 
 use std::fmt::Write as _;
 
-use ringd_storage::datadir::is_locked;
+use ringd_storage::dir::datadir::is_locked;
+use ringd_storage::dir::usage::Usage;
 use ringd_storage::etcd::dir::EtcdDir;
-use ringd_storage::foreign::DATABASE_NAME;
-use ringd_storage::usage::Usage;
+use ringd_storage::etcd::foreign::DATABASE_NAME;
 
 use super::estimate::{DiskNeed, measure_space, mib};
 use super::progress::Progress;

@@ -5,15 +5,15 @@
 
 use std::rc::Rc;
 
-use ringd_storage::datadir::DataDir;
+use ringd_storage::dir::datadir::DataDir;
+use ringd_storage::dir::usage::Usage;
 use ringd_storage::etcd::dir::EtcdDir;
 use ringd_storage::etcd::trial_files::TrialFiles;
-use ringd_storage::format::{HardState, Identity, TAIL_CUT_NAME};
-use ringd_storage::fs::FsMedium;
+use ringd_storage::io::fs::FsMedium;
+use ringd_storage::log::format::{HardState, Identity, TAIL_CUT_NAME};
+use ringd_storage::log::recover::{Recovered, TORN_END, note_lost_end};
 use ringd_storage::payload::FormatLevel;
 use ringd_storage::payload::origin::OriginRecord;
-use ringd_storage::recover::{Recovered, TORN_END, note_lost_end};
-use ringd_storage::usage::Usage;
 
 use super::estimate::{DataSize, measure_space, mib};
 use super::survey::Survey;

@@ -1,13 +1,13 @@
 //! Reads all of etcd's directory without changing it, and collects the facts that decide about a start. All functions block.
 
 use ringd_storage::etcd::dir::{DirError, EtcdDir};
-use ringd_storage::etcd_file::{EtcdFault, EtcdFile};
-use ringd_storage::etcd_schema::bucket;
-use ringd_storage::fs::FsFile;
+use ringd_storage::etcd::file::{EtcdFault, EtcdFile};
+use ringd_storage::etcd::schema::bucket;
 use ringd_storage::ids::{MemberId, RaftIndex};
-use ringd_storage::medium::StoredFile as _;
+use ringd_storage::io::fs::FsFile;
+use ringd_storage::io::medium::StoredFile as _;
+use ringd_storage::log::record::{EntryKind, EntryRef};
 use ringd_storage::payload::origin::EtcdVersion;
-use ringd_storage::record::{EntryKind, EntryRef};
 
 use super::estimate::DataSize;
 use super::progress::Progress;

@@ -13,8 +13,8 @@ use glommio::timer::Timer;
 use ringd_storage::etcd::dir::DirError;
 use ringd_storage::etcd::snap::EtcdSnapshot;
 use ringd_storage::etcd::trial_files::{NewDatabase, NewSnapshot, TrialFiles};
-use ringd_storage::fs::FsMedium;
 use ringd_storage::ids::RaftIndex;
+use ringd_storage::io::fs::FsMedium;
 
 use crate::core::entries::Append;
 use crate::core::etcd::mirror::{LogWrite, Mirror, MirrorBatch};

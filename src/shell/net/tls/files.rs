@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use glommio::timer::Timer;
 use ringd_input::{pem, why_no_pem};
-use ringd_storage::private;
+use ringd_storage::dir::private;
 use ringd_trust::Trust;
 use rustls::client::Resumption;
 use rustls::client::danger::ServerCertVerifier;

@@ -7,14 +7,14 @@ use std::fs::File;
 use std::io::{self, Write as _};
 
 use bytes::BytesMut;
+use ringd_storage::etcd::file::EtcdFile;
 use ringd_storage::etcd::snap::EtcdSnapshot;
 use ringd_storage::etcd::trial_files::NewDatabase;
-use ringd_storage::etcd_file::EtcdFile;
-use ringd_storage::format::Identity;
-use ringd_storage::fs::{FsFile, FsMedium};
 use ringd_storage::ids::MemberId;
-use ringd_storage::medium::Medium as _;
-use ringd_storage::prepare::is_no_space;
+use ringd_storage::io::fs::{FsFile, FsMedium};
+use ringd_storage::io::medium::Medium as _;
+use ringd_storage::log::format::Identity;
+use ringd_storage::log::prepare::is_no_space;
 use ringd_storage::snapshot::snapshot_name;
 
 use super::{Body, admit, invalid};

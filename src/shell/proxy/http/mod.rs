@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use futures_lite::FutureExt as _;
 use glommio::timer::Timer;
-use ringd_storage::private;
+use ringd_storage::dir::private;
 
 use crate::api::peer_members;
 use crate::api::v2::proxy::{self, CLUSTER_FILE_BYTES_MAX};

@@ -9,8 +9,8 @@ use ringd_core::etcd::wrap::wrap;
 use ringd_core::install::State;
 use ringd_core::replay::Replay;
 use ringd_core::v2::StoreOptions;
-use ringd_storage::conf_change::decode_v1;
 use ringd_storage::ids::MemberId;
+use ringd_storage::payload::conf_change::decode_v1;
 
 use super::requests::ChangeType;
 use crate::check::CheckResult;

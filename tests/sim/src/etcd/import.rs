@@ -3,14 +3,14 @@
 use ringd_core::entries::entry_ref;
 use ringd_core::etcd::trial::Program;
 use ringd_core::etcd::wrap::wrap;
-use ringd_storage::codec;
-use ringd_storage::format::{HardState, Identity, SnapshotMarker};
 use ringd_storage::ids::{MemberId, RaftIndex, Term};
-use ringd_storage::memory::MemoryMedium;
+use ringd_storage::io::memory::MemoryMedium;
+use ringd_storage::log::format::{HardState, Identity, SnapshotMarker};
+use ringd_storage::log::prepare::prepare_spare;
+use ringd_storage::log::wal::{FrameBuilder, Wal, WalOptions};
+use ringd_storage::payload::codec;
 use ringd_storage::payload::{FormatLevel, ItemClass};
-use ringd_storage::prepare::prepare_spare;
 use ringd_storage::snapshot::{SnapshotMeta, SnapshotWriter, push_item};
-use ringd_storage::wal::{FrameBuilder, Wal, WalOptions};
 
 use crate::events::HostId;
 use crate::simulation::Simulation;

@@ -6,11 +6,11 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use ringd_storage::ENTRY_OVERHEAD_BYTES;
-use ringd_storage::format::{FRAME_HEADER_BYTES, PAGE_BYTES, align_frame, frame_crc};
-use ringd_storage::fs::{FsFile, FsMedium, FsRegion};
-use ringd_storage::medium::{Access, Medium, StoredFile};
-use ringd_storage::region::Region;
-use ringd_storage::wal::STAGED_BYTES;
+use ringd_storage::io::fs::{FsFile, FsMedium, FsRegion};
+use ringd_storage::io::medium::{Access, Medium, StoredFile};
+use ringd_storage::io::region::Region;
+use ringd_storage::log::format::{FRAME_HEADER_BYTES, PAGE_BYTES, align_frame, frame_crc};
+use ringd_storage::log::wal::STAGED_BYTES;
 use rustix::io::{Errno, ReadWriteFlags};
 
 const PAGE: usize = PAGE_BYTES as usize;

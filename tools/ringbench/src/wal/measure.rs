@@ -6,10 +6,10 @@ use std::os::unix::fs::FileExt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
-use ringd_storage::format::PAGE_BYTES;
-use ringd_storage::fs::FsMedium;
-use ringd_storage::medium::{Medium, StoredFile};
-use ringd_storage::prepare::{PrepareError, lay_out};
+use ringd_storage::io::fs::FsMedium;
+use ringd_storage::io::medium::{Medium, StoredFile};
+use ringd_storage::log::format::PAGE_BYTES;
+use ringd_storage::log::prepare::{PrepareError, lay_out};
 
 use super::append::{AppendMethod, LogAppender, PageBuffer, open_direct};
 

@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use ringd_input::terminal;
-use ringd_storage::fs::FsMedium;
+use ringd_storage::io::fs::FsMedium;
 use signal_hook::consts::{SIGINT, SIGTERM};
 
 use crate::cli::{QUICK_SAMPLES, WalBenchOptions};
@@ -113,7 +113,7 @@ pub fn run(options: &WalBenchOptions) -> Result<(), WalBenchError> {
 /// Returns the size of a file that receives each group twice in each round.
 fn bytes_per_file(samples: usize) -> u64 {
     let round: u64 = GROUPS.iter().map(|g| (g.record_bytes * g.records) as u64 + GROUP_OVERHEAD_BYTES).sum();
-    (2 * samples as u64 * round + FILE_OVERHEAD_BYTES).next_multiple_of(ringd_storage::format::PAGE_BYTES)
+    (2 * samples as u64 * round + FILE_OVERHEAD_BYTES).next_multiple_of(ringd_storage::log::format::PAGE_BYTES)
 }
 
 fn check_directory(dir: &Path, needed_bytes: u64) -> Result<(), WalBenchError> {

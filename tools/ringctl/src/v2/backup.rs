@@ -9,24 +9,26 @@ use std::{fs, thread};
 use indicatif::ProgressBar;
 use ringd_core::etcd::wrap::etcd_data;
 use ringd_core::replay::{HistoryError, LogHistory, PointInTime};
-use ringd_storage::datadir::{DataDir, ReadOnlyDirs};
-use ringd_storage::format::{HardState, Identity, PAGE_BYTES, SEGMENT_BYTES, align_page};
-use ringd_storage::fs::{FsFile, FsMedium};
+use ringd_storage::ENTRY_OVERHEAD_BYTES;
+use ringd_storage::dir::datadir::{DataDir, ReadOnlyDirs};
+use ringd_storage::dir::new_data_dir::NewDataDir;
+use ringd_storage::dir::ownership::Ownership;
 use ringd_storage::ids::{ClusterId, EtcdIndex, MemberId, RaftIndex, Revision, Term, UnixNanos};
-use ringd_storage::medium::Medium as _;
-use ringd_storage::members::{KnownMember, Meaning, Members, REMOVE};
-use ringd_storage::new_data_dir::NewDataDir;
-use ringd_storage::ownership::Ownership;
+use ringd_storage::io::fs::{FsFile, FsMedium};
+use ringd_storage::io::medium::Medium as _;
+use ringd_storage::log::format::{HardState, Identity, PAGE_BYTES, SEGMENT_BYTES, align_page};
+use ringd_storage::log::record::{Entry, EntryKind, EntryRef};
+use ringd_storage::log::remedy::advise;
+use ringd_storage::log::salvage::{Contents, salvage};
+use ringd_storage::log::wal::{AppendError, Wal, WalOptions};
+use ringd_storage::log::{prepare, recover};
 use ringd_storage::payload::detached::{is_detached, values_in};
+use ringd_storage::payload::members::{KnownMember, Meaning, Members, REMOVE};
 use ringd_storage::payload::{Command, ItemClass, MemberRecord, Proposal, ProposalId};
-use ringd_storage::record::{Entry, EntryKind, EntryRef};
-use ringd_storage::remedy::advise;
-use ringd_storage::salvage::{Contents, salvage};
+use ringd_storage::payload::{codec, conf_change};
 use ringd_storage::snapshot::{
     self, Change, LayerReader, Removal, SnapshotMeta, SnapshotReader, SnapshotWriter, push_item, push_removal,
 };
-use ringd_storage::wal::{AppendError, Wal, WalOptions};
-use ringd_storage::{ENTRY_OVERHEAD_BYTES, codec, conf_change, prepare, recover};
 use time::OffsetDateTime;
 
 use super::damage;
@@ -499,7 +501,7 @@ fn write_log(
     Ok(last)
 }
 
-type FsFrameBuilder<'a> = ringd_storage::wal::FrameBuilder<'a, FsMedium>;
+type FsFrameBuilder<'a> = ringd_storage::log::wal::FrameBuilder<'a, FsMedium>;
 
 /// Appends one frame. Adds a segment if the last one is full.
 fn append(wal: &mut Wal<FsMedium>, fill: impl Fn(&mut FsFrameBuilder<'_>)) -> Result<(), NewDirError> {

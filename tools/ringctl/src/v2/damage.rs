@@ -2,7 +2,7 @@
 
 use ringd_core::history::entries::{KeyEntry, below};
 use ringd_core::replay::HistoryError;
-use ringd_storage::datadir::DataDir;
+use ringd_storage::dir::datadir::DataDir;
 
 use crate::history::newest_state_with_files;
 

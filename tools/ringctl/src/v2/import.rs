@@ -13,8 +13,8 @@ use ringd_client::{Client, ClientError, Condition, GO_DEPTH_MAX, GetOptions, Set
 use ringd_core::history::change::ApiVersion;
 use ringd_core::history::entries::{KeyEntry, below, damage_message};
 use ringd_core::v2::Store;
-use ringd_storage::fs::FsMedium;
 use ringd_storage::ids::UnixNanos;
+use ringd_storage::io::fs::FsMedium;
 use ringd_storage::payload::{ItemClass, NodeRecord};
 use ringd_storage::snapshot::{SnapshotError, SnapshotReader};
 use serde_json::Value;
@@ -380,7 +380,7 @@ fn read_ringd_snapshot(path: &Path, items: &mut Vec<ImportedNode>) -> Result<(),
     reader.for_each(|key, value| {
         let Some(path) = key.strip_prefix(&[ItemClass::Node as u8]) else { return Ok(()) };
         let record: NodeRecord<'_> =
-            ringd_storage::codec::decode(value).map_err(|e| SnapshotFileError::Item(e.to_string()))?;
+            ringd_storage::payload::codec::decode(value).map_err(|e| SnapshotFileError::Item(e.to_string()))?;
         if !matches!(path, b"" | b"/") {
             let deadline = record.expires_at.map(seconds_of);
             let (key, value) = (path.to_vec(), record.value.map(|value| value.to_vec()));

@@ -5,14 +5,14 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::path::Path;
 
-use ringd_storage::bolt::Shape;
-use ringd_storage::bolt_writer::BoltWriter;
-use ringd_storage::etcd_file::{self, EtcdFault, EtcdFile};
-use ringd_storage::etcd_hash::hash_keys;
-use ringd_storage::etcd_schema::{VERSION_KEY_BYTES_MAX, VersionKey, bucket, name};
-use ringd_storage::fs::FsFile;
+use ringd_storage::dir::private;
+use ringd_storage::etcd::bolt::Shape;
+use ringd_storage::etcd::bolt_writer::BoltWriter;
+use ringd_storage::etcd::file::{self, EtcdFault, EtcdFile};
+use ringd_storage::etcd::hash::hash_keys;
+use ringd_storage::etcd::schema::{VERSION_KEY_BYTES_MAX, VersionKey, bucket, name};
 use ringd_storage::ids::Revision;
-use ringd_storage::private;
+use ringd_storage::io::fs::FsFile;
 
 use crate::new_dir::bumped;
 
@@ -37,7 +37,7 @@ pub fn copy(original: &EtcdFile<FsFile>, amount: u64, path: &Path) -> Result<Etc
     let write = || -> Result<EtcdFile<FsFile>, EtcdFault> {
         let revision = bumped(hash_keys(original, None)?.revision, amount).map_err(io::Error::other)?;
         write_copy(original, revision, &mut private::create(path)?)?;
-        etcd_file::open(path, true).map_err(|error| error.fault)
+        file::open(path, true).map_err(|error| error.fault)
     };
     write().map_err(|fault| format!("cannot copy the snapshot to {}: {fault}", path.display()))
 }

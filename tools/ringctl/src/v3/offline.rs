@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use ringd_storage::datadir::ReadOnlyDirs;
+use ringd_storage::dir::datadir::ReadOnlyDirs;
 
 use super::error::{V3Error, V3Exit, V3Result};
 use crate::command::AsyncInvocation;

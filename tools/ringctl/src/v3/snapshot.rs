@@ -9,22 +9,22 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use indicatif::ProgressBar;
 use ringd_failover::Health;
 use ringd_messages::{Method, SnapshotResponse, StatusResponse};
-use ringd_storage::bolt_reader::BoltFault;
-use ringd_storage::datadir::{DataDir, DataDirError};
-use ringd_storage::etcd_file::{self, EtcdFault, EtcdFile, EtcdFileError, MissingWrites, Status};
-use ringd_storage::etcd_hash::hash_keys;
-use ringd_storage::etcd_import::{self, ImportSummary, InitialMember};
-use ringd_storage::etcd_schema::{VersionKey, bucket, name};
-use ringd_storage::format::{Identity, PAGE_BYTES};
-use ringd_storage::fs::FsFile;
+use ringd_storage::dir::datadir::{DataDir, DataDirError};
+use ringd_storage::dir::new_data_dir::NewDataDir;
+use ringd_storage::dir::private;
+use ringd_storage::etcd::bolt_reader::BoltFault;
+use ringd_storage::etcd::file::{self, EtcdFault, EtcdFile, EtcdFileError, MissingWrites, Status};
+use ringd_storage::etcd::hash::hash_keys;
+use ringd_storage::etcd::import::{self, ImportSummary, InitialMember};
+use ringd_storage::etcd::schema::{VersionKey, bucket, name};
 use ringd_storage::ids::{Revision, UnixNanos};
-use ringd_storage::members::{cluster_id, member_id};
-use ringd_storage::new_data_dir::NewDataDir;
+use ringd_storage::io::fs::FsFile;
+use ringd_storage::log::format::{Identity, PAGE_BYTES};
+use ringd_storage::log::recover::note_empty_start;
+use ringd_storage::log::wal::{Wal, WalOptions};
 use ringd_storage::payload::MemberRecord;
 use ringd_storage::payload::key_value::KeyValueRecord;
-use ringd_storage::private;
-use ringd_storage::recover::note_empty_start;
-use ringd_storage::wal::{Wal, WalOptions};
+use ringd_storage::payload::members::{cluster_id, member_id};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
@@ -323,7 +323,7 @@ const SEGMENT_BYTES: u64 = 1024 * PAGE_BYTES;
 
 /// Opens a snapshot file. Like in etcdctl, the message for an I/O error begins with `step`, such as `open`.
 fn open_file(step: &str, path: &Path, may_lack_hash: bool) -> Result<EtcdFile<FsFile>, String> {
-    etcd_file::inspect(path, may_lack_hash).map_err(|EtcdFileError { path, fault }| match fault {
+    file::inspect(path, may_lack_hash).map_err(|EtcdFileError { path, fault }| match fault {
         EtcdFault::Io(source) => format!("{step} {path}: {}", ringd_client::plain(&source)),
         EtcdFault::NoHash => "snapshot missing hash but --skip-hash-check=false".to_owned(),
         other => format!("{path}: {other}"),
@@ -489,7 +489,7 @@ impl<'a> Restore<'a> {
         let identity = Identity { cluster: cluster_id(members.iter().map(|member| member.id)), member: own };
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
         let founder = InitialMember { identity, members: &members, now: UnixNanos::new(now as u64) };
-        let written = etcd_import::write_state(file, &founder, directory.snap().clone());
+        let written = import::write_state(file, &founder, directory.snap().clone());
         let (marker, found) = written.map_err(|error| NewDirError::Other(error.to_string()))?;
         if members.len() > 1 {
             note_empty_start(directory.wal()).map_err(|error| NewDirError::Log(error.to_string()))?;
@@ -497,7 +497,7 @@ impl<'a> Restore<'a> {
         let options =
             WalOptions { segment_bytes: SEGMENT_BYTES, epoch_seed: new_dir::random_id()?, ..WalOptions::default() };
         let mut wal = Wal::create(directory.wal().clone(), identity, options)?;
-        etcd_import::begin_log(&mut wal, marker).map_err(|error| NewDirError::Log(error.to_string()))?;
+        import::begin_log(&mut wal, marker).map_err(|error| NewDirError::Log(error.to_string()))?;
         Ok((identity, found))
     }
 }

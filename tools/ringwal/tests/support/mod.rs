@@ -4,13 +4,13 @@
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-use ringd_storage::datadir::DataDir;
-use ringd_storage::format::Identity;
-use ringd_storage::fs::FsMedium;
+use ringd_storage::dir::datadir::DataDir;
 use ringd_storage::ids::{ClusterId, MemberId, RaftIndex, Term, UnixNanos};
+use ringd_storage::io::fs::FsMedium;
+use ringd_storage::log::format::Identity;
+use ringd_storage::log::record::{Entry, EntryKind};
+use ringd_storage::log::wal::{Wal, WalOptions};
 use ringd_storage::payload::{Command as Replicated, KeyWrite, Proposal, ProposalId, WriteMethod};
-use ringd_storage::record::{Entry, EntryKind};
-use ringd_storage::wal::{Wal, WalOptions};
 use serde_json::Value;
 
 pub const IDENTITY: Identity = Identity { cluster: ClusterId::new(0xc0ffee), member: MemberId::new(0xabcd) };

@@ -4,8 +4,8 @@
 
 use std::time::Instant;
 
-use ringd_storage::codec;
 use ringd_storage::payload::AlarmKind;
+use ringd_storage::payload::codec;
 use ringd_storage::payload::v3::{Op, Txn, Write};
 
 use super::long_read::{RangeRead, SLICE_BYTES, TxnRead};

@@ -5,9 +5,9 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::Path;
 
-use ringd_storage::etcd_file::{self, EtcdFault};
-use ringd_storage::etcd_schema::{bucket, name};
-use ringd_storage::private;
+use ringd_storage::dir::private;
+use ringd_storage::etcd::file::{self, EtcdFault};
+use ringd_storage::etcd::schema::{bucket, name};
 use sha2::{Digest as _, Sha256};
 
 use crate::v3::bump::write_with_items;
@@ -39,7 +39,7 @@ pub async fn save_to(client: &RpcClient, path: &Path) -> V3Result {
     snapshot::save_to(client, &received).await?;
 
     let write = || -> Result<(), EtcdFault> {
-        let original = etcd_file::open(&received, false).map_err(|error| error.fault)?;
+        let original = file::open(&received, false).map_err(|error| error.fault)?;
         let mut copy = HashedFile { file: private::create(&partial)?, hash: Sha256::new() };
         write_with_items(&original, &[(bucket::META, name::HOLD_LEASES.as_bytes(), &[1])], &mut copy)?;
         copy.file.write_all(&copy.hash.finalize())?;

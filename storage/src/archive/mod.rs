@@ -1,0 +1,464 @@
+//! Copies finished files (sealed segments and snapshots) to an archive, which has the layout of a data directory.
+//!
+//! [`ArchiveQueue`] gives each finished file a second name (a hard link, or a copy if links are impossible) in the subdirectory
+//! `held`, and [`ArchiveCopier`] moves the files from there to the archive. Both block, but only the copier depends on the
+//! archive's disk. [`ArchiveWriter`] uses the copier, adds the segment that isn't finished yet, and removes expired files.
+//!
+//! - A file in the archive is complete and synced, unless its name ends with [`TEMPORARY_SUFFIX`].
+//! - Hard links share their content, so a member never writes again to a file that has another name
+//!   ([`crate::io::medium::StoredFile::has_other_names`]).
+//! - Waiting files that only exist in `held` take a limited part of the disk. If they need more, the oldest are removed.
+//!
+//! It may use `io`, `log`, `snapshot` and `dir`.
+
+mod expiry;
+pub(crate) mod pieces;
+mod writer;
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::path::{Path, PathBuf};
+
+use crate::dir::ownership::create_subdirectory;
+use crate::dir::private;
+use crate::ids::SegmentSeq;
+use crate::io::fs::{FsFile, FsMedium};
+use crate::io::medium::Medium;
+use crate::log::format::{TEMPORARY_SUFFIX, parse_segment_name};
+use crate::snapshot::{self, LayerReader, parse_snapshot_name};
+
+pub use writer::ArchiveWriter;
+
+/// The most bytes of segments in `held` that the member itself no longer has. The same limit applies to snapshots.
+pub const WAITING_BYTES_MAX: u64 = 1 << 30;
+/// The subdirectory with the files that wait for the archive.
+pub const HELD_NAME: &str = "held";
+/// The file with the ID of an archive, in both of its directories.
+pub const ID_NAME: &str = "archive-id";
+
+/// The WAL or the snapshot directory of a member.
+#[derive(Clone, Debug)]
+struct SourceDir {
+    own: PathBuf,
+    held: PathBuf,
+    has_segments: bool,
+}
+
+impl SourceDir {
+    fn new(own: &Path, has_segments: bool) -> Self {
+        Self { own: own.to_owned(), held: own.join(HELD_NAME), has_segments }
+    }
+
+    /// The names of the finished files in `directory`, the oldest first.
+    fn names(&self, directory: &Path) -> io::Result<Vec<String>> {
+        let is_wanted = |name: &str| {
+            if self.has_segments { parse_segment_name(name).is_some() } else { parse_snapshot_name(name).is_some() }
+        };
+        let mut names = Vec::new();
+        for entry in fs::read_dir(directory)? {
+            names.extend(entry?.file_name().into_string().ok().filter(|name| is_wanted(name)));
+        }
+        names.sort();
+        Ok(names)
+    }
+}
+
+fn source_dirs(wal: &Path, snap: &Path) -> [SourceDir; 2] {
+    // Segments are archived first, so that the archive has the log that belongs to a snapshot.
+    [SourceDir::new(wal, true), SourceDir::new(snap, false)]
+}
+
+fn create_dir(directory: &Path) -> io::Result<()> {
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)
+}
+
+/// Gives each finished file a second name, so that the file still exists when the member removes its own name.
+#[derive(Debug)]
+pub struct ArchiveQueue {
+    dirs: [SourceDir; 2],
+    /// Finished files that already got their second name, even if that name was removed after archiving. With their inode
+    /// numbers, because a merge replaces a snapshot.
+    known: BTreeSet<(String, u64)>,
+    /// Removed files that [`Self::scan`] has not reported yet, because a later step failed.
+    given_up: Vec<String>,
+    bytes_max: u64,
+}
+
+/// The name of [`ArchiveQueue`] in the API of released versions.
+pub type Waiting = ArchiveQueue;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Backlog {
+    /// The number of files that wait.
+    pub files: u64,
+    /// The names of waiting files that were removed to free space, and are missing in the archive.
+    pub given_up: Vec<String>,
+}
+
+impl ArchiveQueue {
+    /// `bytes_max` is usually [`WAITING_BYTES_MAX`].
+    pub fn open(wal: &Path, snap: &Path, bytes_max: u64) -> io::Result<Self> {
+        let dirs = source_dirs(wal, snap);
+        dirs.iter().try_for_each(|dir| create_subdirectory(&dir.held))?;
+        Ok(Self { dirs, known: BTreeSet::new(), given_up: Vec::new(), bytes_max })
+    }
+
+    /// Makes the next scan add all finished files again, for an archive that may lack them.
+    pub fn forget(&mut self) {
+        self.known.clear();
+    }
+
+    /// Adds the files that were finished since the last call. Must be called before the member removes any file. After an
+    /// error, the next call continues.
+    pub fn scan(&mut self) -> io::Result<Backlog> {
+        let (mut files, mut present) = (0, BTreeSet::new());
+        for dir in &self.dirs {
+            let mut names = dir.names(&dir.own)?;
+            if dir.has_segments {
+                // The newest segment is still written to.
+                names.pop();
+            }
+            for name in names {
+                let source = dir.own.join(&name);
+                let file = match fs::metadata(&source) {
+                    Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+                    found => (name, found?.ino()),
+                };
+                // A merged snapshot has to wait until the layer with its name has left the queue.
+                let is_waiting = || fs::metadata(dir.held.join(&file.0)).is_ok_and(|held| held.ino() == file.1);
+                if self.known.contains(&file) || link_or_copy(&source, &dir.held, &file.0)? || is_waiting() {
+                    present.insert(file);
+                }
+            }
+            files += limit(dir, self.bytes_max, &mut self.given_up)?;
+        }
+        self.known = present;
+        Ok(Backlog { files, given_up: std::mem::take(&mut self.given_up) })
+    }
+}
+
+/// Removes the oldest files that the member no longer has, until the rest takes no more than `bytes_max` and no more than the
+/// disk has free. Returns the number of files that are left.
+fn limit(dir: &SourceDir, bytes_max: u64, given_up: &mut Vec<String>) -> io::Result<u64> {
+    let names = dir.names(&dir.held)?;
+    // A file that the member has as well takes no additional space.
+    let additional_bytes = |name: &String| {
+        fs::metadata(dir.held.join(name)).map_or(0, |file| if file.nlink() == 1 { file.len() } else { 0 })
+    };
+    let sizes: Vec<u64> = names.iter().map(additional_bytes).collect();
+    let (mut bytes, mut left) = (sizes.iter().sum::<u64>(), names.len() as u64);
+    if bytes == 0 {
+        return Ok(left);
+    }
+
+    let mut free = FsMedium::open(&dir.held)?.free_bytes()?;
+    for (name, size) in names.into_iter().zip(sizes) {
+        if bytes <= bytes_max.min(free) {
+            break;
+        }
+        if size > 0 {
+            remove(&dir.held.join(&name))?;
+            (bytes, free, left) = (bytes - size, free + size, left - 1);
+            given_up.push(name);
+        }
+    }
+    Ok(left)
+}
+
+fn remove(file: &Path) -> io::Result<()> {
+    match fs::remove_file(file) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
+    }
+}
+
+/// Moves the waiting files to the archive.
+#[derive(Debug)]
+pub struct ArchiveCopier {
+    dirs: [SourceDir; 2],
+    target: PathBuf,
+}
+
+/// The name of [`ArchiveCopier`] in the API of released versions.
+pub type Carrier = ArchiveCopier;
+
+/// Two segments of an archive between which segments are missing, because they were removed before they could be archived.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Gap(pub SegmentSeq, pub SegmentSeq);
+
+impl ArchiveCopier {
+    /// `target` is created when the first file is archived.
+    #[must_use]
+    pub fn new(wal: &Path, snap: &Path, target: &Path) -> Self {
+        Self { dirs: source_dirs(wal, snap), target: target.join("member") }
+    }
+
+    /// Archives the waiting files, and returns the gap between archived segments, if there is one. Stops before a second gap,
+    /// which the next call returns. After an error, the next call continues.
+    pub fn copy_queued(&self) -> io::Result<Option<Gap>> {
+        self.copy_from(&self.dirs)
+    }
+
+    fn copy_from(&self, dirs: &[SourceDir]) -> io::Result<Option<Gap>> {
+        let mut gap = None;
+        match self.copy_until_second_gap(dirs, &mut gap) {
+            // The next call wouldn't find the gap again, but it returns the error if the error persists.
+            Err(_) if gap.is_some() => Ok(gap),
+            result => result.map(|()| gap),
+        }
+    }
+
+    fn copy_until_second_gap(&self, dirs: &[SourceDir], gap: &mut Option<Gap>) -> io::Result<()> {
+        for dir in dirs {
+            let names = dir.names(&dir.held)?;
+            if names.is_empty() {
+                continue;
+            }
+
+            let target = self.target.join(if dir.has_segments { "wal" } else { "snap" });
+            create_dir(&target)?;
+            let seq = |name: &String| parse_segment_name(name).map(|(seq, _)| seq);
+            let mut newest = dir.names(&target)?.last().and_then(seq);
+            for name in names {
+                let next = seq(&name);
+                let new_gap = newest.zip(next).filter(|(newest, next)| *next > newest.next());
+                if gap.is_some() && new_gap.is_some() {
+                    return Ok(());
+                }
+                let source = dir.held.join(&name);
+                if link_or_copy(&source, &target, &name)? {
+                    *gap = gap.or(new_gap.map(|(newest, next)| Gap(newest, next)));
+                    newest = newest.max(next);
+                } else if !dir.has_segments {
+                    replace_layer(&dir.held, &target, &name)?;
+                }
+                // Also necessary if the archive already had the file: an earlier attempt may have ended before this sync.
+                File::open(&target)?.sync_all()?;
+                remove(&source)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Replaces an archived layer by the whole state into which the member has merged it. Otherwise each snapshot in the archive would
+/// need all earlier ones, and none could expire.
+fn replace_layer(held: &Path, target: &Path, name: &str) -> io::Result<()> {
+    let open = |directory| FsMedium::open(directory).map(|medium| LayerReader::open(&medium, name).ok());
+    let is_merged = open(target)?.is_some_and(|old| old.meta().base.is_some())
+        && open(held)?.is_some_and(|new| new.meta().base.is_none() && new.verify().is_ok());
+    if !is_merged {
+        return Ok(());
+    }
+
+    let partial = format!("{name}{TEMPORARY_SUFFIX}");
+    remove(&target.join(&partial))?;
+    if link_or_copy(&held.join(name), target, &partial)? {
+        fs::rename(target.join(partial), target.join(name))?;
+    }
+    Ok(())
+}
+
+/// Links a file into a directory, or copies it if links are impossible. Returns false if the directory already has the file, or
+/// if the source was removed meanwhile.
+fn link_or_copy(source: &Path, directory: &Path, name: &str) -> io::Result<bool> {
+    let target = directory.join(name);
+    if target.exists() {
+        return Ok(false);
+    }
+    match fs::hard_link(source, &target) {
+        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::AlreadyExists) => Ok(false),
+        Err(_) => copy(source, &target),
+        Ok(()) => Ok(true),
+    }
+}
+
+fn copy(source: &Path, target: &Path) -> io::Result<bool> {
+    let mut partial = target.as_os_str().to_owned();
+    partial.push(TEMPORARY_SUFFIX);
+    let partial = PathBuf::from(partial);
+    let is_snapshot = source.file_name().and_then(|name| parse_snapshot_name(name.to_str()?)).is_some();
+    let copied = File::open(source).and_then(|mut from| {
+        let mut to = private::create(&partial)?;
+        match io::copy(&mut from, &mut to) {
+            // A damaged value must not keep this snapshot and all later ones out of the archive.
+            Err(error) if is_snapshot && snapshot::is_bad_sector(&error) => {
+                snapshot::copy_file(&FsFile::new(from), &FsFile::new(private::create(&partial)?))
+            }
+            copied => copied.and_then(|_| to.sync_all()),
+        }
+    });
+
+    // If the source was removed during the copy, the member may have recycled the file for another segment, and the copy may
+    // have parts of both segments.
+    if !source.exists() {
+        drop(fs::remove_file(&partial));
+        return Ok(false);
+    }
+
+    // On a full disk, the incomplete copy would leave no space for the log.
+    copied.inspect_err(|_| drop(fs::remove_file(&partial)))?;
+    fs::rename(&partial, target)?;
+    Ok(true)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ids::RaftIndex;
+    use crate::log::format::segment_name;
+
+    const BYTES: u64 = 1000;
+
+    struct Member {
+        root: tempfile::TempDir,
+        waiting: ArchiveQueue,
+    }
+
+    impl Member {
+        fn new(bytes_max: u64) -> Self {
+            let root = tempfile::tempdir().unwrap();
+            let (wal, snap) = (root.path().join("wal"), root.path().join("snap"));
+            for directory in [&wal, &snap] {
+                fs::create_dir(directory).unwrap();
+            }
+            Self { waiting: ArchiveQueue::open(&wal, &snap, bytes_max).unwrap(), root }
+        }
+
+        fn segment(&self, seq: u64) -> PathBuf {
+            self.root.path().join("wal").join(segment_name(SegmentSeq::new(seq), RaftIndex::new(seq * 10)))
+        }
+
+        fn write(&self, seq: u64) {
+            fs::write(self.segment(seq), vec![seq as u8; BYTES as usize]).unwrap();
+        }
+
+        fn copier(&self, target: &Path) -> ArchiveCopier {
+            ArchiveCopier::new(&self.root.path().join("wal"), &self.root.path().join("snap"), target)
+        }
+    }
+
+    fn archived(target: &Path) -> Vec<u8> {
+        let mut files: Vec<_> =
+            fs::read_dir(target.join("member/wal")).unwrap().map(|file| file.unwrap().path()).collect();
+        files.sort();
+        files.iter().map(|file| fs::read(file).unwrap()[0]).collect()
+    }
+
+    #[test]
+    fn copies_are_private() {
+        use std::os::unix::fs::PermissionsExt;
+        let root = tempfile::tempdir().unwrap();
+        let (source, target) = (root.path().join("source"), root.path().join("target"));
+        fs::write(&source, "keys").unwrap();
+        fs::set_permissions(&source, fs::Permissions::from_mode(0o644)).unwrap();
+        assert!(copy(&source, &target).unwrap());
+        assert_eq!(
+            (fs::read_to_string(&target).unwrap().as_str(), target.metadata().unwrap().mode() & 0o777),
+            ("keys", 0o600)
+        );
+    }
+
+    #[test]
+    fn finished_files_wait_until_they_are_archived() {
+        let mut member = Member::new(WAITING_BYTES_MAX);
+        let target = member.root.path().join("archive");
+        // The archive isn't available: its path is a file.
+        fs::write(&target, "").unwrap();
+        let copier = member.copier(&target);
+        (1..=3).for_each(|seq| member.write(seq));
+        assert_eq!(
+            member.waiting.scan().unwrap(),
+            Backlog { files: 2, given_up: vec![] },
+            "the newest segment is still written to"
+        );
+        assert!(copier.copy_queued().is_err());
+        // The member removes its own names.
+        fs::remove_file(member.segment(1)).unwrap();
+        fs::remove_file(member.segment(2)).unwrap();
+        member.write(4);
+        assert_eq!(member.waiting.scan().unwrap().files, 3);
+        fs::remove_file(&target).unwrap();
+        assert_eq!(copier.copy_queued().unwrap(), None);
+        assert_eq!(archived(&target), [1, 2, 3]);
+        assert_eq!(member.waiting.scan().unwrap().files, 0, "no file is archived twice");
+        // After a restart, the finished files are linked again, and found in the archive.
+        member.waiting.forget();
+        assert_eq!(member.waiting.scan().unwrap().files, 1);
+        assert_eq!((copier.copy_queued().unwrap(), member.waiting.scan().unwrap().files), (None, 0));
+    }
+
+    #[test]
+    fn the_oldest_files_are_given_up_when_too_many_wait() {
+        let mut member = Member::new(2 * BYTES);
+        let target = member.root.path().join("archive");
+        (1..=2).for_each(|seq| member.write(seq));
+        member.waiting.scan().unwrap();
+        member.copier(&target).copy_queued().unwrap();
+        (3..=7).for_each(|seq| member.write(seq));
+        let backlog = member.waiting.scan().unwrap();
+        assert_eq!(backlog, Backlog { files: 5, given_up: vec![] }, "links take no space");
+        (1..=6).for_each(|seq| fs::remove_file(member.segment(seq)).unwrap());
+        let names = |seqs: std::ops::RangeInclusive<u64>| {
+            seqs.map(|seq| member.segment(seq).file_name().unwrap().to_str().unwrap().to_owned()).collect::<Vec<_>>()
+        };
+        let expected = Backlog { files: 2, given_up: names(2..=4) };
+        assert_eq!(member.waiting.scan().unwrap(), expected);
+        let gap = member.copier(&target).copy_queued().unwrap();
+        assert_eq!(gap, Some(Gap(SegmentSeq::new(1), SegmentSeq::new(5))));
+        assert_eq!(archived(&target), [1, 5, 6]);
+    }
+
+    #[test]
+    fn gaps_and_removed_files_are_reported_despite_later_errors() {
+        let mut member = Member::new(BYTES);
+        let target = member.root.path().join("archive");
+        (1..=2).for_each(|seq| member.write(seq));
+        member.waiting.scan().unwrap();
+        member.copier(&target).copy_queued().unwrap();
+        (3..=5).for_each(|seq| member.write(seq));
+        member.waiting.scan().unwrap();
+        (1..=4).for_each(|seq| fs::remove_file(member.segment(seq)).unwrap());
+        // Snapshots can neither wait nor be archived.
+        let held = member.root.path().join("snap/held");
+        fs::remove_dir(&held).unwrap();
+        assert!(member.waiting.scan().is_err());
+        fs::create_dir(&held).unwrap();
+        assert_eq!(member.waiting.scan().unwrap().given_up.len(), 2, "the failed call has removed segments");
+        fs::write(held.join(format!("{:016x}-{:016x}.snap", 1, 1)), "").unwrap();
+        fs::write(target.join("member/snap"), "").unwrap();
+        assert_eq!(member.waiting.scan().unwrap(), Backlog { files: 2, given_up: vec![] });
+        let copier = member.copier(&target);
+        assert_eq!(copier.copy_queued().unwrap(), Some(Gap(SegmentSeq::new(1), SegmentSeq::new(4))));
+        assert!(copier.copy_queued().is_err());
+    }
+
+    #[test]
+    fn each_gap_is_reported() {
+        let mut member = Member::new(WAITING_BYTES_MAX);
+        let target = member.root.path().join("archive");
+        for seq in [1, 3, 5, 6] {
+            member.write(seq);
+        }
+        member.waiting.scan().unwrap();
+        let copier = member.copier(&target);
+        let gap = |from, to| Some(Gap(SegmentSeq::new(from), SegmentSeq::new(to)));
+        assert_eq!([(); 3].map(|()| copier.copy_queued().unwrap()), [gap(1, 3), gap(3, 5), None]);
+        assert_eq!(archived(&target), [1, 3, 5]);
+    }
+
+    #[test]
+    fn files_are_copied_to_another_file_system() {
+        let mut member = Member::new(WAITING_BYTES_MAX);
+        let other = tempfile::tempdir_in("/dev/shm").unwrap();
+        (1..=3).for_each(|seq| member.write(seq));
+        fs::write(member.root.path().join("snap").join("x"), "").unwrap();
+        member.waiting.scan().unwrap();
+        member.copier(other.path()).copy_queued().unwrap();
+        assert_eq!(archived(other.path()), [1, 2]);
+        let links = fs::metadata(member.segment(1)).unwrap().nlink();
+        assert!(links == 1 || other.path().metadata().unwrap().dev() == member.root.path().metadata().unwrap().dev());
+    }
+}

@@ -1,0 +1,631 @@
+//! A [`Medium`] on a directory of a file system. Files are opened relative to the directory's descriptor, so that renaming or
+//! replacing a parent directory can't redirect a write.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io;
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, RwLockReadGuard, Weak};
+
+use rustix::fs::{
+    Advice, AtFlags, CWD, FallocateFlags, FlockOperation, IFlags, Mode, OFlags, fcntl_getfl, fcntl_setfl, flock,
+};
+use rustix::io::{Errno, ReadWriteFlags};
+
+use super::medium::{Access, Medium, StoredFile};
+use super::region::{self, MappedRegion, Region};
+use crate::archive::pieces;
+use crate::dir::history_files::{former_name, history_name};
+use crate::dir::ownership::{self, Ownership};
+use crate::dir::removed::RemovedFiles;
+
+/// How much of a removed file is freed at a time. Larger parts would delay other writers for longer.
+const RELEASE_BYTES: u64 = 4 << 20;
+
+/// `f_type` of ext2, ext3 and ext4.
+const EXT4: i64 = 0xef53;
+/// `f_type` of tmpfs.
+const TMPFS: i64 = 0x0102_1994;
+/// `f_type` of btrfs.
+const BTRFS: i64 = 0x9123_683e;
+
+/// A directory of the file system.
+#[derive(Clone, Debug)]
+pub struct FsMedium {
+    inner: Arc<OpenDir>,
+    /// See [`FsMedium::keeping_removed`].
+    removed: Option<RemovedFiles>,
+    /// See [`FsMedium::with_history`].
+    shows_history: bool,
+}
+
+#[derive(Debug)]
+struct OpenDir {
+    location: Arc<Location>,
+    /// A directory with additional files: see [`FsMedium::with`].
+    other: Option<FsMedium>,
+    /// Called before each read of a file: see [`FsMedium::resting`].
+    rest: Option<fn()>,
+    /// The files that were opened for reading: see [`Medium::removed_bytes`].
+    readers: Arc<Readers>,
+    /// See [`FsMedium::limit_space`].
+    space_limit: OnceLock<Arc<SpaceLimit>>,
+}
+
+/// The path and the descriptor of the directory that has the files: see [`FsMedium::move_to`].
+#[derive(Debug)]
+struct Location {
+    first: (PathBuf, OwnedFd),
+    moved: OnceLock<(PathBuf, OwnedFd)>,
+    /// Locked for reading while a name is used, and for writing while the files move.
+    names: RwLock<()>,
+}
+
+impl Location {
+    fn current(&self) -> &(PathBuf, OwnedFd) {
+        self.moved.get().unwrap_or(&self.first)
+    }
+}
+
+fn open_directory(path: &Path) -> io::Result<(PathBuf, OwnedFd)> {
+    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
+    Ok((path.to_path_buf(), rustix::fs::openat(CWD, path, flags, Mode::empty())?))
+}
+
+type Readers = Mutex<Vec<Weak<File>>>;
+
+/// A limit for the files of several directories together.
+#[derive(Debug)]
+struct SpaceLimit {
+    bytes_max: AtomicU64,
+    directories: Vec<(Arc<Location>, Arc<Readers>)>,
+}
+
+impl SpaceLimit {
+    fn used_bytes(&self) -> u64 {
+        let of_directory = |(location, readers): &(Arc<Location>, Arc<Readers>)| {
+            let (path, _) = location.current();
+            // Files may be renamed or removed in the meantime.
+            let files = std::fs::read_dir(path).into_iter().flatten().filter_map(|entry| entry.ok()?.metadata().ok());
+            files.map(|file| file.len()).sum::<u64>() + removed_bytes(readers)
+        };
+        self.directories.iter().map(of_directory).sum()
+    }
+}
+
+/// The size of the files that are open, but have no name any more.
+fn removed_bytes(readers: &Readers) -> u64 {
+    let readers = readers.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let files = readers.iter().filter_map(|file| file.upgrade()?.metadata().ok());
+    // A file may be open several times.
+    let removed: BTreeMap<_, _> = files.filter(|file| file.nlink() == 0).map(|file| (file.ino(), file.len())).collect();
+    removed.values().sum()
+}
+
+impl FsMedium {
+    /// The size of the file system, if its files are in memory (tmpfs).
+    #[must_use]
+    pub fn tmpfs_bytes(&self) -> Option<u64> {
+        const TMPFS_MAGIC: rustix::fs::FsWord = 0x0102_1994;
+        rustix::fs::fstatfs(self.dir()).ok().filter(|found| found.f_type == TMPFS_MAGIC)?;
+        let found = rustix::fs::fstatvfs(self.dir()).ok()?;
+        // A tmpfs without a limit reports no blocks.
+        Some(if found.f_blocks == 0 { u64::MAX } else { found.f_blocks.saturating_mul(found.f_frsize) })
+    }
+
+    /// Makes [`Medium::free_bytes`] report at most what the files in these directories leave of `bytes_max`. A later call with
+    /// the same directories changes the limit. Returns the size of the files.
+    pub fn limit_space(directories: &[&Self], bytes_max: u64) -> u64 {
+        let Some(first) = directories.first() else { return 0 };
+        let limit = first.inner.space_limit.get_or_init(|| {
+            let all = directories
+                .iter()
+                .map(|medium| (Arc::clone(&medium.inner.location), Arc::clone(&medium.inner.readers)));
+            Arc::new(SpaceLimit { bytes_max: AtomicU64::new(bytes_max), directories: all.collect() })
+        });
+        for medium in directories {
+            medium.inner.space_limit.get_or_init(|| Arc::clone(limit));
+        }
+
+        limit.bytes_max.store(bytes_max, Ordering::Relaxed);
+        limit.used_bytes()
+    }
+}
+
+impl FsMedium {
+    pub fn open(path: &Path) -> io::Result<Self> {
+        let location = Location { first: open_directory(path)?, moved: OnceLock::new(), names: RwLock::default() };
+        Ok(Self {
+            inner: Arc::new(OpenDir {
+                space_limit: OnceLock::new(),
+                location: Arc::new(location),
+                other: None,
+                rest: None,
+                readers: Arc::default(),
+            }),
+            removed: None,
+            shows_history: false,
+        })
+    }
+
+    /// The same directory for background work: `rest` is called before each read of a file, and may sleep.
+    pub fn resting(&self, rest: fn()) -> io::Result<Self> {
+        let (location, other) = (Arc::clone(&self.inner.location), self.inner.other.clone());
+        Ok(Self {
+            inner: Arc::new(OpenDir {
+                space_limit: OnceLock::new(),
+                location,
+                other,
+                rest: Some(rest),
+                readers: Arc::clone(&self.inner.readers),
+            }),
+            removed: None,
+            shows_history: self.shows_history,
+        })
+    }
+
+    /// The same directory with the files of another one, except for those with equal names. Creating, renaming and removing
+    /// files only affects this directory.
+    pub fn with(&self, other: Self) -> io::Result<Self> {
+        let (location, rest) = (Arc::clone(&self.inner.location), self.inner.rest);
+        Ok(Self {
+            inner: Arc::new(OpenDir {
+                space_limit: OnceLock::new(),
+                location,
+                other: Some(other),
+                rest,
+                readers: Arc::clone(&self.inner.readers),
+            }),
+            removed: None,
+            shows_history: self.shows_history,
+        })
+    }
+
+    /// The same directory, but large files that are removed stay open in `removed`, so that the caller can free their space in steps.
+    /// `removed` must not be used for another directory.
+    #[must_use]
+    pub fn keeping_removed(&self, removed: &RemovedFiles) -> Self {
+        Self { removed: Some(removed.clone()), ..self.clone() }
+    }
+
+    /// The same directory for readers of the key history: [history files](crate::dir::history_files) have their former names.
+    #[must_use]
+    pub fn with_history(&self) -> Self {
+        Self { shows_history: true, ..self.clone() }
+    }
+
+    pub fn path(&self) -> &Path {
+        &self.inner.location.current().0
+    }
+
+    fn dir(&self) -> BorrowedFd<'_> {
+        self.inner.location.current().1.as_fd()
+    }
+
+    /// Calls `move_files`, which moves all files to the directory `path`. If it succeeds, this value and all that were made from it
+    /// refer to that directory. Other threads wait in the meantime if they use a name.
+    pub(crate) fn move_to<E>(
+        &self,
+        path: &Path,
+        move_files: impl FnOnce() -> Result<(), E>,
+    ) -> io::Result<Result<(), E>> {
+        let (location, target) = (&self.inner.location, open_directory(path)?);
+        let _moving = location.names.write().unwrap_or_else(PoisonError::into_inner);
+        Ok(move_files().map(|()| location.moved.set(target).expect("the files move only once")))
+    }
+
+    /// Keeps the files from moving.
+    fn hold_names(&self) -> RwLockReadGuard<'_, ()> {
+        self.inner.location.names.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The files that were opened for reading and are still open.
+    fn readers(&self) -> MutexGuard<'_, Vec<Weak<File>>> {
+        let mut readers = self.inner.readers.lock().expect("no holder of this lock panics");
+        readers.retain(|file| file.strong_count() > 0);
+        readers
+    }
+
+    fn stored_names(&self) -> io::Result<Vec<String>> {
+        let mut names = Vec::new();
+        for entry in rustix::fs::Dir::read_from(self.dir())? {
+            let entry = entry?;
+            if let Ok(name) = entry.file_name().to_str()
+                && name != "."
+                && name != ".."
+            {
+                names.push(name.to_owned());
+            }
+        }
+        Ok(names)
+    }
+
+    /// Opens a file of this directory, which may have become a history file.
+    fn open_own(&self, name: &str, flags: OFlags) -> io::Result<FsFile> {
+        match self.open_flags(name, flags) {
+            Err(error) if self.shows_history && error.kind() == io::ErrorKind::NotFound => {
+                self.open_flags(&history_name(name), flags)
+            }
+            opened => opened,
+        }
+    }
+
+    pub(crate) fn open_flags(&self, name: &str, flags: OFlags) -> io::Result<FsFile> {
+        let _names = self.hold_names();
+        let fd = rustix::fs::openat(self.dir(), name, flags | OFlags::CLOEXEC | OFlags::NOFOLLOW, Mode::from(0o600))?;
+        let file = Arc::new(File::from(fd));
+        if flags == OFlags::RDONLY {
+            self.readers().push(Arc::downgrade(&file));
+        }
+        Ok(FsFile { file, rest: self.inner.rest })
+    }
+}
+
+impl Medium for FsMedium {
+    type File = FsFile;
+    type Region = FsRegion;
+
+    fn path_of(&self, name: &str) -> String {
+        let own = self.path().join(name);
+        if self.shows_history && !own.exists() {
+            let renamed = self.path().join(history_name(name));
+            if renamed.exists() {
+                return renamed.display().to_string();
+            }
+        }
+
+        match &self.inner.other {
+            Some(other) if !own.exists() => other.path_of(name),
+            _ => own.display().to_string(),
+        }
+    }
+
+    fn list(&self) -> io::Result<Vec<String>> {
+        let _names = self.hold_names();
+        let mut names = self.stored_names()?;
+        if self.shows_history {
+            // A listing can miss a file that is renamed meanwhile, which would look like a gap in the log. The next one has it.
+            names.extend(self.stored_names()?);
+            names.iter_mut().for_each(|name| name.truncate(former_name(name).unwrap_or(name).len()));
+            names.sort();
+            names.dedup();
+        }
+        names.extend(pieces::tail_name(&names));
+
+        if let Some(other) = &self.inner.other {
+            names.extend(pieces::without_tail(other, other.list()?));
+        }
+        names.sort();
+        names.dedup();
+        Ok(names)
+    }
+
+    fn open(&self, name: &str, access: Access) -> io::Result<FsFile> {
+        let flags = match access {
+            Access::Read => OFlags::RDONLY,
+            Access::ReadWrite => OFlags::RDWR,
+        };
+        match (self.open_own(name, flags), &self.inner.other) {
+            (Err(error), Some(other)) if error.kind() == io::ErrorKind::NotFound => other.open(name, access),
+            (Err(error), None) if error.kind() == io::ErrorKind::NotFound && access == Access::Read => {
+                pieces::join(self, name)
+            }
+            (opened, _) => opened,
+        }
+    }
+
+    fn create(&self, name: &str) -> io::Result<FsFile> {
+        let created = self.open_flags(name, OFlags::RDWR | OFlags::CREATE | OFlags::EXCL)?;
+        ownership::give(&created.file, Ownership::inside(self.dir()));
+        Ok(created)
+    }
+
+    fn map(&self, file: &FsFile, bytes: u64, is_reserved: bool) -> io::Result<FsRegion> {
+        if is_reserved && matches!(file.file_system()?, EXT4 | TMPFS) {
+            return MappedRegion::map(&file.file, bytes).map(FsRegion::Mapped);
+        }
+        if file.len_bytes()? != bytes {
+            return Err(io::ErrorKind::InvalidData.into());
+        }
+        Ok(FsRegion::Written { file: file.clone(), bytes, is_reserved })
+    }
+
+    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        let _names = self.hold_names();
+        Ok(rustix::fs::renameat(self.dir(), from, self.dir(), to)?)
+    }
+
+    fn remove(&self, name: &str) -> io::Result<()> {
+        let _names = self.hold_names();
+        // A file that can't be opened is freed at once.
+        let flags = OFlags::WRONLY | OFlags::NONBLOCK | OFlags::CLOEXEC | OFlags::NOFOLLOW;
+        let open = || rustix::fs::openat(self.dir(), name, flags, Mode::empty()).ok();
+        let kept = self.removed.as_ref().and_then(|removed| Some((removed, open()?)));
+
+        rustix::fs::unlinkat(self.dir(), name, AtFlags::empty())?;
+        if let Some((removed, file)) = kept {
+            removed.add(file.into(), self.free_bytes().unwrap_or(0));
+        }
+        Ok(())
+    }
+
+    fn free_bytes(&self) -> io::Result<u64> {
+        let found = rustix::fs::fstatvfs(self.dir())?;
+        let permitted = self
+            .inner
+            .space_limit
+            .get()
+            .map_or(u64::MAX, |limit| limit.bytes_max.load(Ordering::Relaxed).saturating_sub(limit.used_bytes()));
+        Ok(found.f_bavail.saturating_mul(found.f_frsize).min(permitted))
+    }
+
+    fn removed_bytes(&self) -> u64 {
+        removed_bytes(&self.inner.readers)
+    }
+
+    fn shares_disk(&self, other: &Self) -> io::Result<bool> {
+        Ok(rustix::fs::fstat(self.dir())?.st_dev == rustix::fs::fstat(other.dir())?.st_dev)
+    }
+
+    fn same_file(&self, one: &str, other: &str) -> io::Result<bool> {
+        let _names = self.hold_names();
+        let one = rustix::fs::statat(self.dir(), one, AtFlags::SYMLINK_NOFOLLOW)?;
+        let other = rustix::fs::statat(self.dir(), other, AtFlags::SYMLINK_NOFOLLOW)?;
+        Ok((one.st_dev, one.st_ino) == (other.st_dev, other.st_ino))
+    }
+
+    fn sync_dir(&self) -> io::Result<()> {
+        let _names = self.hold_names();
+        let sync = || Ok(rustix::fs::fsync(self.dir())?);
+        self.removed.as_ref().map_or_else(sync, |removed| removed.sync(sync))
+    }
+}
+
+/// A segment on a file system.
+///
+/// A store to a mapped file ends the process if the file system needs a new block for it and the disk is full. This can't
+/// happen on ext4 and tmpfs, where a file never shares its blocks. On XFS and btrfs, a copy or a snapshot may share them at any
+/// time, and other file systems write each block to a new location. On those file systems, and for a file whose blocks couldn't
+/// be reserved, frames are stored with writes, which return an error instead.
+#[derive(Debug)]
+pub enum FsRegion {
+    /// Frames are copied to the map.
+    Mapped(MappedRegion),
+    /// Frames are written to the file.
+    Written {
+        file: FsFile,
+        /// The length of the file.
+        bytes: u64,
+        /// Whether the file shared no blocks with other files when it was opened ([`StoredFile::reserve`]).
+        is_reserved: bool,
+    },
+}
+
+impl Region for FsRegion {
+    fn len_bytes(&self) -> u64 {
+        match self {
+            Self::Mapped(region) => region.len_bytes(),
+            Self::Written { bytes, .. } => *bytes,
+        }
+    }
+
+    fn store(&mut self, offset: u64, bytes: &[u8]) -> bool {
+        match self {
+            Self::Mapped(region) => region.store(offset, bytes),
+            Self::Written { file, bytes: length, .. } => {
+                assert!(offset + bytes.len() as u64 <= *length, "a store past the end of the file");
+                let written =
+                    rustix::io::pwritev2(&*file.file, &[io::IoSlice::new(bytes)], offset, ReadWriteFlags::NOWAIT);
+                written == Ok(bytes.len())
+            }
+        }
+    }
+
+    fn may_lack_blocks(&self) -> bool {
+        matches!(self, Self::Written { is_reserved: true, .. })
+    }
+
+    fn prefault(&mut self, from: u64, to: u64) -> io::Result<()> {
+        match self {
+            Self::Mapped(region) => region.prefault(from, to),
+            Self::Written { file, bytes: length, .. } => {
+                file.expect_read(from, to.min(*length).saturating_sub(from));
+                Ok(())
+            }
+        }
+    }
+
+    fn release(&mut self, from: u64, to: u64) {
+        if let Self::Mapped(region) = self {
+            region.release(from, to);
+        }
+    }
+}
+
+/// A file of the file system.
+#[derive(Clone, Debug)]
+pub struct FsFile {
+    file: Arc<File>,
+    rest: Option<fn()>,
+}
+
+impl FsFile {
+    /// The `f_type` of the file system.
+    fn file_system(&self) -> io::Result<i64> {
+        Ok(rustix::fs::fstatfs(&*self.file)?.f_type as i64)
+    }
+
+    /// Reads a part of the file if it is in the page cache. Returns false if the disk would have to be read, which would block,
+    /// and also after an error or a short read.
+    #[must_use]
+    pub fn read_cached_at(&self, buffer: &mut [u8], offset: u64) -> bool {
+        let length = buffer.len();
+        let read = rustix::io::preadv2(&*self.file, &mut [io::IoSliceMut::new(buffer)], offset, ReadWriteFlags::NOWAIT);
+        read == Ok(length)
+    }
+
+    #[must_use]
+    pub fn new(file: File) -> Self {
+        Self { file: Arc::new(file), rest: None }
+    }
+
+    /// Frees the space of a file that was removed while it was open. Removing a large file at once would delay other writers,
+    /// so it is truncated in parts, and `rest` is called after each of them. Does nothing if the file still has a name, if
+    /// clones of this value exist, or if another reader has opened it. Without leases, only readers that have called
+    /// [`StoredFile::hold`] are noticed. Space that is left after an error is freed when the file is closed.
+    pub fn release_space(&self, rest: &mut dyn FnMut()) -> io::Result<()> {
+        if Arc::strong_count(&self.file) > 1
+            || !self.is_removed()
+            || flock(&*self.file, FlockOperation::NonBlockingLockExclusive).is_err()
+            || region::is_open_elsewhere(&self.file).unwrap_or(false)
+        {
+            return Ok(());
+        }
+        let writable = File::options().write(true).open(format!("/proc/self/fd/{}", self.file.as_raw_fd()))?;
+        let mut left = writable.metadata()?.len();
+        while left > 0 {
+            left = left.saturating_sub(RELEASE_BYTES);
+            writable.set_len(left)?;
+            rest();
+        }
+        Ok(())
+    }
+}
+
+/// For syncs with io_uring. The [`FsFile`] must exist until they are complete.
+impl AsFd for FsFile {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.file.as_fd()
+    }
+}
+
+impl StoredFile for FsFile {
+    fn len_bytes(&self) -> io::Result<u64> {
+        Ok(self.file.metadata()?.len())
+    }
+
+    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+        if let Some(rest) = self.rest {
+            rest();
+        }
+        let mut filled = 0;
+        while filled < buffer.len() {
+            match FileExt::read_at(&*self.file, &mut buffer[filled..], offset + filled as u64) {
+                Ok(0) => break,
+                Ok(read) => filled += read,
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(filled)
+    }
+
+    fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        self.file.write_all_at(bytes, offset)
+    }
+
+    fn write_uncached_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        let flags = fcntl_getfl(&*self.file)?;
+        if fcntl_setfl(&*self.file, flags | OFlags::DIRECT).is_err() {
+            return self.write_at(bytes, offset);
+        }
+        let written = self.write_at(bytes, offset);
+        fcntl_setfl(&*self.file, flags)?;
+        match written {
+            // The device needs another alignment, or a limit for the file's size has shortened the write.
+            Err(error) if error.kind() == io::ErrorKind::InvalidInput => self.write_at(bytes, offset),
+            written => written,
+        }
+    }
+
+    fn allocate(&self, bytes: u64) -> io::Result<()> {
+        // A signal can interrupt a large allocation.
+        let allocate = || rustix::fs::fallocate(&*self.file, FallocateFlags::empty(), 0, bytes);
+        Ok(rustix::io::retry_on_intr(allocate)?)
+    }
+
+    fn reserve(&self, from: u64, to: u64) -> io::Result<bool> {
+        // `fallocate` rejects an empty range, which remains if the log ends exactly at the end of the file.
+        if from >= to {
+            return Ok(true);
+        }
+
+        let allocate = |flags| {
+            rustix::io::retry_on_intr(|| rustix::fs::fallocate(&*self.file, flags, from, to.saturating_sub(from)))
+        };
+        let file_system = self.file_system()?;
+        if matches!(file_system, EXT4 | TMPFS) {
+            return match allocate(FallocateFlags::empty()) {
+                // ext2 and ext3 can't allocate blocks without writing them, so it is enough that the file has no holes.
+                Err(Errno::OPNOTSUPP) => Ok(rustix::fs::seek(&*self.file, rustix::fs::SeekFrom::Hole(from))? >= to),
+                result => Ok(result.map(|()| true)?),
+            };
+        }
+
+        if file_system == BTRFS && !rustix::fs::ioctl_getflags(&*self.file)?.contains(IFlags::NOCOW) {
+            return Ok(false);
+        }
+
+        let has_own_blocks = || region::has_own_blocks(&self.file, from, to);
+        // A failed query counts as success: if the file system doesn't support it, replacing the file wouldn't help.
+        if has_own_blocks().unwrap_or(true) {
+            return Ok(true);
+        }
+
+        for flags in [FallocateFlags::empty(), FallocateFlags::UNSHARE_RANGE] {
+            match allocate(flags) {
+                Err(Errno::OPNOTSUPP | Errno::INVAL) => {}
+                result => result?,
+            }
+        }
+        has_own_blocks()
+    }
+
+    fn expect_overwrites(&self) {
+        // Only btrfs supports this flag and needs it.
+        if let Ok(flags) = rustix::fs::ioctl_getflags(&*self.file) {
+            let _ = rustix::fs::ioctl_setflags(&*self.file, flags | IFlags::NOCOW);
+        }
+    }
+
+    fn truncate(&self) -> io::Result<()> {
+        self.file.set_len(0)
+    }
+
+    fn push_out(&self, offset: u64, bytes: u64) -> io::Result<()> {
+        region::push_out(&self.file, offset, bytes)
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        self.file.sync_data()
+    }
+
+    fn expect_random_reads(&self) {
+        // An error doesn't matter, because this is only advice.
+        let _ = rustix::fs::fadvise(&*self.file, 0, None, Advice::Random);
+    }
+
+    fn expect_read(&self, offset: u64, bytes: u64) {
+        let _ = rustix::fs::fadvise(&*self.file, offset, std::num::NonZeroU64::new(bytes), Advice::WillNeed);
+    }
+
+    fn hold(&self) {
+        // An error is ignored: if the file system doesn't support locks, `give_back` does nothing.
+        let _ = flock(&*self.file, FlockOperation::NonBlockingLockShared);
+    }
+
+    fn has_other_names(&self) -> bool {
+        self.file.metadata().is_ok_and(|metadata| metadata.nlink() > 1)
+    }
+
+    fn is_removed(&self) -> bool {
+        self.file.metadata().is_ok_and(|metadata| metadata.nlink() == 0)
+    }
+
+    fn forget_cache(&self) {
+        let _ = rustix::fs::fadvise(&*self.file, 0, None, Advice::DontNeed);
+    }
+}

@@ -1,0 +1,144 @@
+//! Traits for a directory and its files, so that the same code runs on a file system ([`crate::io::fs::FsMedium`]) and in tests on
+//! memory that can crash ([`crate::io::memory::MemoryMedium`]).
+//!
+//! - Written bytes are durable after `sync_data` has succeeded, and created, renamed or removed names after `sync_dir`. Before
+//!   that, a crash may keep any part of these changes.
+//! - A rename is atomic: after a crash, the name belongs to the old or to the new file.
+//! - A read returns all earlier writes, including those through a [`Region`] of the same file.
+
+use std::io;
+
+use super::region::Region;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Access {
+    Read,
+    /// Only the holder of the directory's lock may write.
+    ReadWrite,
+}
+
+/// A directory with the files of a log or of snapshots.
+pub trait Medium: Clone + Send + std::fmt::Debug + 'static {
+    type File: StoredFile;
+    /// A file to which frames can be stored without blocking.
+    type Region: Region;
+
+    /// The full path of a file, for messages.
+    fn path_of(&self, name: &str) -> String;
+
+    /// The names in the directory, sorted. Names that aren't UTF-8 are omitted.
+    fn list(&self) -> io::Result<Vec<String>>;
+
+    fn open(&self, name: &str, access: Access) -> io::Result<Self::File>;
+
+    /// Creates an empty file that only its owner can read. Fails if the file exists.
+    fn create(&self, name: &str) -> io::Result<Self::File>;
+
+    /// Prepares a file of exactly `bytes` for [`Region::store`]. `is_reserved` is the result of [`StoredFile::reserve`].
+    fn map(&self, file: &Self::File, bytes: u64, is_reserved: bool) -> io::Result<Self::Region>;
+
+    /// Renames a file. An existing file with the new name is replaced.
+    fn rename(&self, from: &str, to: &str) -> io::Result<()>;
+
+    fn remove(&self, name: &str) -> io::Result<()>;
+
+    /// The free space that this process can use.
+    fn free_bytes(&self) -> io::Result<u64>;
+
+    /// The size of the files that were opened for reading through this value or its clones, and are removed but still open.
+    /// Their space becomes free when they are closed.
+    fn removed_bytes(&self) -> u64 {
+        0
+    }
+
+    /// Whether both directories are on the same file system.
+    fn shares_disk(&self, other: &Self) -> io::Result<bool>;
+
+    /// Whether two names belong to the same file. On a file system without a journal, a crash during a rename can leave both
+    /// names.
+    fn same_file(&self, one: &str, other: &str) -> io::Result<bool>;
+
+    /// Makes all earlier changes of names durable. This needs `fsync`, because on ext4 with a journal, `fdatasync` of a
+    /// directory doesn't wait for a rename. After an error, it must not be repeated.
+    fn sync_dir(&self) -> io::Result<()>;
+}
+
+/// See [`StoredFile::write_uncached_at`].
+pub const UNCACHED_ALIGNMENT: usize = 4 << 10;
+
+/// An open file. Clones share it.
+pub trait StoredFile: Clone + Send + std::fmt::Debug + 'static {
+    fn len_bytes(&self) -> io::Result<u64>;
+
+    /// Reads until `buffer` is full or the file ends. Returns the number of bytes.
+    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize>;
+
+    /// Writes all of `bytes`.
+    fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
+
+    /// Like [`Self::write_at`], but bypasses the page cache if the file system can. That requires multiples of
+    /// [`UNCACHED_ALIGNMENT`] as the address and the length of `bytes`, and as `offset`. No other thread may use the file.
+    fn write_uncached_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        self.write_at(bytes, offset)
+    }
+
+    /// Makes the file at least `bytes` long, with allocated blocks. New bytes are 0. After an error, the file may be
+    /// partly extended.
+    fn allocate(&self, bytes: u64) -> io::Result<()>;
+
+    /// Ensures that `from..to` can be overwritten when the disk is full: allocates missing blocks, and copies blocks that are
+    /// shared with another file. Returns false if this is impossible for the existing file.
+    fn reserve(&self, from: u64, to: u64) -> io::Result<bool> {
+        let _ = from;
+        self.allocate(to).map(|()| true)
+    }
+
+    /// Announces that the file, which is still empty, will be overwritten in place. Copy-on-write file systems then reuse its
+    /// blocks.
+    fn expect_overwrites(&self) {}
+
+    /// Truncates the file to 0 bytes. Must not be called for a mapped file.
+    fn truncate(&self) -> io::Result<()>;
+
+    /// Writes a part of the file to the device, and waits for it. This makes nothing durable. It only shortens the queue that
+    /// the next sync has to wait for.
+    fn push_out(&self, offset: u64, bytes: u64) -> io::Result<()>;
+
+    /// Makes all earlier writes durable. After an error, it must not be repeated, because the kernel has marked the pages as
+    /// clean though the disk may not have them.
+    fn sync_data(&self) -> io::Result<()>;
+
+    /// Announces random reads, so that the kernel doesn't create large folios in the page cache. In a large folio, storing a
+    /// single byte makes the next sync write up to 1 MiB.
+    fn expect_random_reads(&self);
+
+    /// Announces that this part will be read next, so that the kernel can load it in advance.
+    fn expect_read(&self, offset: u64, bytes: u64) {
+        let _ = (offset, bytes);
+    }
+
+    /// Keeps the content available while this file is open, even if the file is removed: see [`crate::io::fs::FsFile::release_space`].
+    fn hold(&self) {}
+
+    /// Whether the file has another name. Then it belongs to an archive or a copy as well, and must not be written to.
+    fn has_other_names(&self) -> bool {
+        false
+    }
+
+    /// Whether the file has no name left. Its space is freed when it is closed.
+    fn is_removed(&self) -> bool {
+        false
+    }
+
+    /// Removes the file from the page cache, so that the next read returns what is on the disk. After a failed sync, the page
+    /// cache has data that never reached the disk.
+    fn forget_cache(&self);
+}
+
+/// Reads `bytes` bytes at `offset`, or less at the end of the file.
+pub(crate) fn read_vec<F: StoredFile>(file: &F, offset: u64, bytes: usize) -> io::Result<Vec<u8>> {
+    let mut buffer = vec![0u8; bytes];
+    let read = file.read_at(&mut buffer, offset)?;
+    buffer.truncate(read);
+    Ok(buffer)
+}

@@ -1,0 +1,21 @@
+//! The write-ahead log: its format, appends and syncs ([`wal`]), readers ([`scan`]), and what a start does with a damaged log
+//! ([`recover`], [`verdict`], [`salvage`]).
+//!
+//! It may use `io`, `payload`, `snapshot`, `archive` and `dir`.
+
+pub mod entry_finder;
+pub mod format;
+pub mod log_reader;
+pub mod outline;
+pub mod positions;
+pub mod prepare;
+pub mod record;
+pub mod recover;
+pub mod remedy;
+pub mod salvage;
+pub mod scan;
+pub(crate) mod segment;
+pub(crate) mod sync;
+pub mod verdict;
+pub mod wal;
+pub mod walk;

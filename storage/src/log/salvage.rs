@@ -1,0 +1,202 @@
+//! Finds the data that can be saved from a damaged directory, without changing it.
+//!
+//! The result is a state that this member once had: a snapshot, or none, and all entries after it from consecutive frames.
+//! Frames after a missing one are only used if a snapshot contains all entries before them, because the missing frame may have
+//! replaced entries.
+
+use super::format::{HardState, Identity, PAGE_BYTES, SnapshotMarker};
+use super::record::{Entry, Record};
+use super::scan::{NextFrame, SegmentReader};
+use super::walk::{self, WalkError};
+use crate::ids::{MemberId, RaftIndex, Term, UnixNanos, WalIndex};
+use crate::io::medium::{Access, Medium};
+use crate::payload::Proposal;
+use crate::payload::members::Members;
+use crate::snapshot::{self, SnapshotMeta, SnapshotReader};
+
+/// The content of a data directory, from which another one can be written.
+#[derive(Debug)]
+pub struct Contents {
+    pub identity: Identity,
+    /// The newest usable snapshot, and its file name.
+    pub snapshot: Option<(SnapshotMeta, String)>,
+    /// All entries after the snapshot.
+    pub entries: Vec<Entry>,
+    pub hard_state: HardState,
+}
+
+/// The result of [`salvage`].
+#[derive(Debug)]
+pub struct Salvage {
+    /// The data that can be saved. All of its entries count as committed.
+    pub contents: Contents,
+    /// The last entry of any valid frame or snapshot.
+    pub known_last: RaftIndex,
+    /// The time at which the last readable entry was proposed, or 0 if it is unknown.
+    pub known_until: UnixNanos,
+    /// The members of the cluster, as far as they can be read.
+    pub members: Members,
+}
+
+impl Salvage {
+    /// The last entry that can be saved.
+    #[must_use]
+    pub fn last(&self) -> RaftIndex {
+        let of_snapshot = self.contents.snapshot.as_ref().map_or(RaftIndex::ZERO, |(meta, _)| meta.marker.index);
+        self.contents.entries.last().map_or(of_snapshot, |entry| entry.index)
+    }
+
+    /// The time of the last proposal that can be saved, or else the time of the snapshot. 0 if it is unknown.
+    #[must_use]
+    pub fn until(&self) -> UnixNanos {
+        let of_snapshot = self.contents.snapshot.as_ref().map_or(UnixNanos::ZERO, |(meta, _)| meta.created);
+        self.contents.entries.iter().rev().map(proposed_at).find(|at| *at != UnixNanos::ZERO).unwrap_or(of_snapshot)
+    }
+}
+
+/// The time of the proposal, or 0 for raft's own entries.
+fn proposed_at(entry: &Entry) -> UnixNanos {
+    Proposal::decode(&entry.data).map_or(UnixNanos::ZERO, |proposal| proposal.at)
+}
+
+/// Entries from consecutive frames.
+#[derive(Debug, Default)]
+struct EntryRun {
+    /// The index before the first entry.
+    before: RaftIndex,
+    entries: Vec<Entry>,
+}
+
+impl EntryRun {
+    fn new(first: RaftIndex) -> Self {
+        Self { before: RaftIndex::new(first.get().saturating_sub(1)), entries: Vec::new() }
+    }
+
+    fn last(&self) -> RaftIndex {
+        self.entries.last().map_or(self.before, |entry| entry.index)
+    }
+
+    fn add(&mut self, record: Record<'_>) {
+        match record {
+            Record::Entry(entry) => {
+                if entry.index <= self.before || entry.index > self.last().next() {
+                    *self = Self::new(entry.index);
+                }
+                let keep = self.entries.partition_point(|kept| kept.index < entry.index);
+                self.entries.truncate(keep);
+                self.entries.push(entry.into());
+            }
+            Record::SnapshotMarker { marker, replaces_log: true } => *self = Self::new(marker.index.next()),
+            Record::SnapshotMarker { .. } | Record::HardState(_) => {}
+        }
+    }
+
+    /// Whether the entries begin directly after a snapshot, or contain its last entry.
+    fn continues(&self, snapshot: SnapshotMarker) -> bool {
+        let at = self.entries.binary_search_by_key(&snapshot.index, |entry| entry.index);
+        self.before == snapshot.index || at.is_ok_and(|at| self.entries[at].term == snapshot.term)
+    }
+}
+
+/// Reads all valid frames that belong to the same member as the first readable segment.
+fn read_runs<M: Medium>(wal_dir: &M) -> Result<(Option<Identity>, Vec<EntryRun>), WalkError> {
+    let names = walk::names(wal_dir)?;
+    let (mut owner, mut runs): (Option<Identity>, Vec<EntryRun>) = (None, Vec::new());
+    // The first WAL index and the `prev_crc` of a segment that continues the last run.
+    let mut follows: Option<(WalIndex, u32)> = None;
+    for name in names.leftovers.iter().chain(&names.segments) {
+        let opened = wal_dir.open(name, Access::Read).ok().and_then(|file| SegmentReader::open(file).ok());
+        let Some(mut reader) = opened else { continue };
+        let header = *reader.header();
+        if *owner.get_or_insert(header.identity) != header.identity {
+            continue;
+        }
+        if follows != Some((header.first_wal_index, header.prev_crc)) {
+            runs.push(EntryRun::new(header.first_raft_index));
+        }
+        let (mut cursor, mut expect, mut crc) = (PAGE_BYTES, header.first_wal_index, reader.header_crc());
+        // An unreadable part of the file ends the segment.
+        while let Ok(next) = reader.next(cursor, expect, crc) {
+            let (at, frame) = match next {
+                NextFrame::Frame(at, frame) => (at, frame),
+                NextFrame::Other(..) | NextFrame::Absent { .. } => {
+                    let Ok(Some((at, frame))) = reader.find(cursor) else { break };
+                    runs.push(EntryRun::new(frame.first_raft_index));
+                    (at, frame)
+                }
+            };
+            let run = runs.last_mut().expect("a segment begins or continues one");
+            let Ok(records) = reader.records(at, &frame) else { break };
+            let is_read = records.into_iter().all(|record| record.map(|record| run.add(record)).is_ok());
+            // After a frame that can't be decoded, a new run begins, because no frame repeats the inverted checksum.
+            (cursor, expect) = (at + frame.total_bytes(), frame.wal_index.next());
+            crc = if is_read { frame.crc } else { !frame.crc };
+        }
+        follows = Some((expect, crc));
+    }
+    Ok((owner, runs))
+}
+
+/// Finds the state with the highest raft index that can be restored from a directory.
+///
+/// # Errors
+/// [`WalkError::Empty`] if there is neither a segment with a valid header nor an undamaged snapshot.
+pub fn salvage<M: Medium>(wal_dir: &M, snap_dir: &M) -> Result<Salvage, WalkError> {
+    let (owner, mut runs) = read_runs(wal_dir)?;
+    let list = |source| WalkError::Io { what: "list", file: snap_dir.path_of(""), source };
+    let named = snapshot::list(snap_dir).map_err(list)?;
+    let is_ours = |meta: &SnapshotMeta| owner.is_none_or(|owner| owner.cluster == meta.identity.cluster);
+    let usable = named.into_iter().filter_map(|(_, name)| Some((snapshot::verify_blocks(snap_dir, &name).ok()?, name)));
+    let snapshots: Vec<(SnapshotMeta, String)> = usable.filter(|(meta, _)| is_ours(meta)).collect();
+    let Some(identity) = owner.or_else(|| snapshots.last().map(|(meta, _)| meta.identity)) else {
+        return Err(WalkError::Empty(wal_dir.path_of("").trim_end_matches('/').to_owned()));
+    };
+
+    // Combines each snapshot with each run. The best state has the latest entry. Among states with the same latest entry, it is
+    // the one with the newest snapshot that has no damaged values, or else with the newest snapshot.
+    let bases = std::iter::once(None).chain(snapshots.iter().map(Some));
+    let (mut best, mut best_reach) = ((None, None), (RaftIndex::ZERO, true, RaftIndex::ZERO));
+    for base in bases {
+        let marker = base.map_or_else(SnapshotMarker::default, |(meta, _)| meta.marker);
+        let is_intact = base.is_none_or(|(_, name)| snapshot::verify_state(snap_dir, name).is_ok());
+        let fitting = runs.iter().enumerate().filter(|(_, run)| run.continues(marker));
+        let fitting = fitting.map(|(at, run)| (run.last(), Some(at)));
+        for (last, run) in fitting.chain([(marker.index, None)]) {
+            if (last, is_intact, marker.index) > best_reach {
+                (best, best_reach) = ((base.cloned(), run), (last, is_intact, marker.index));
+            }
+        }
+    }
+
+    let members = read_members(snap_dir, snapshots.last().map(|(_, name)| name.as_str()), &runs);
+    let last_of = |run: &EntryRun| run.last();
+    let known_last = runs.iter().map(last_of).chain([best_reach.0]).max().unwrap_or_default();
+    let newest = runs.iter().filter_map(|run| run.entries.last()).max_by_key(|entry| entry.index);
+    let known_until = newest.map_or(UnixNanos::ZERO, proposed_at);
+    let (snapshot, run) = best;
+    let mut entries = run.map_or_else(Vec::new, |at| std::mem::take(&mut runs[at].entries));
+    entries.retain(|entry| entry.index > best_reach.2);
+    let of_snapshot = snapshot.as_ref().map_or(Term::ZERO, |(meta, _)| meta.marker.term);
+    let term = entries.last().map_or(of_snapshot, |entry| entry.term);
+    let hard_state = HardState { term, vote: MemberId::default(), commit: best_reach.0 };
+    Ok(Salvage { contents: Contents { identity, snapshot, entries, hard_state }, known_last, known_until, members })
+}
+
+/// The members according to the newest snapshot and all readable entries after it.
+fn read_members<M: Medium>(snap_dir: &M, newest: Option<&str>, runs: &[EntryRun]) -> Members {
+    let mut members = Members::default();
+    if let Some(reader) = newest.and_then(|name| SnapshotReader::open(snap_dir, name).ok()) {
+        // The checksums have just been verified. Items that can't be decoded are ignored.
+        let read = reader.for_each_with_locations(|key, value| {
+            drop(members.restore(key, value));
+            Ok::<(), snapshot::SnapshotError>(())
+        });
+        drop(read);
+        let covered = reader.meta().marker.index;
+        let later = runs.iter().flat_map(|run| &run.entries).filter(|entry| entry.index > covered);
+        later.for_each(|entry| drop(members.apply(entry)));
+    } else {
+        runs.iter().flat_map(|run| &run.entries).for_each(|entry| drop(members.apply(entry)));
+    }
+    members
+}
