@@ -22,7 +22,7 @@ pub mod api {
 
     pub mod auth {
         pub use crate::api::v2::auth::*;
-        use crate::core::auth::V2AuthRejection;
+        use crate::core::v2::auth::V2AuthRejection;
 
         #[deprecated(note = "use `rejection_status`")]
         pub const fn refusal_status(rejection: &V2AuthRejection) -> u16 {
@@ -32,7 +32,7 @@ pub mod api {
 
     pub mod members {
         pub use crate::api::v2::members::*;
-        use crate::core::membership::{MemberChange, MemberRejection};
+        use crate::core::cluster::membership::{MemberChange, MemberRejection};
 
         #[deprecated(note = "use `change_rejected`")]
         pub fn change_refused(change: &MemberChange, rejection: MemberRejection) -> MessageError {
@@ -45,7 +45,7 @@ pub mod api {
         use std::time::Duration;
 
         pub use crate::api::v2::proxy::*;
-        use crate::core::membership::Member;
+        use crate::core::cluster::membership::Member;
 
         /// The client URLs of all members, sorted.
         #[deprecated(note = "use `api::v2::proxy::client_urls`")]
@@ -167,7 +167,7 @@ pub mod api_v3_auth {
 pub mod api_v3_cluster {
     use crate::api::v3::cluster::rejected;
     use crate::api::v3::status::Status;
-    use crate::core::membership::MemberRejection;
+    use crate::core::cluster::membership::MemberRejection;
 
     #[deprecated(note = "use `rejected`")]
     pub fn refused(rejection: MemberRejection) -> Status {

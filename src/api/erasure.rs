@@ -4,9 +4,9 @@ use ringd_storage::ids::{MemberId, UnixNanos};
 use serde_json::{Value, json};
 
 use super::v2::params::walk_pairs;
-use crate::core::erasure::Erasure;
-use crate::core::membership::{Member, Membership};
-use crate::core::replay::PointInTime;
+use crate::core::cluster::membership::{Member, Membership};
+use crate::core::history::replay::PointInTime;
+use crate::core::state::erasure::Erasure;
 use crate::history::moment;
 use crate::history::search::position;
 

@@ -6,7 +6,7 @@ use serde_json::json;
 
 use super::history_view::HistoryView;
 use super::v2::params::walk_pairs;
-use crate::core::replay::PointInTime;
+use crate::core::history::replay::PointInTime;
 use crate::history::moment;
 use crate::history::past_keys::{KeyCursor, PageQuery, PastKeysQuery};
 use crate::history::search::{ApiSet, ChangeCursor, ChangeQuery};

@@ -5,7 +5,7 @@ use ringd_storage::ids::MemberId;
 use serde_json::Value;
 
 use super::json;
-use crate::core::membership::{Member, Membership};
+use crate::core::cluster::membership::{Member, Membership};
 
 pub fn render(out: &mut Vec<u8>, members: &Membership) {
     out.push(b'[');

@@ -5,7 +5,7 @@ use ringd_values::Secrets;
 use serde_json::{Map, Value};
 
 use super::history::{self, HistoryRequest};
-use crate::core::replay::PointInTime;
+use crate::core::history::replay::PointInTime;
 use crate::history::past_keys::PastKeysQuery;
 use crate::history::undo::PlanView;
 

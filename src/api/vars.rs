@@ -2,7 +2,7 @@
 
 use super::json;
 use super::v2::stats::push_id;
-use crate::core::replica::RaftStatus;
+use crate::core::raft::replica::RaftStatus;
 
 pub const CONTENT_TYPE: &str = "application/json; charset=utf-8";
 
@@ -121,7 +121,7 @@ mod tests {
     use ringd_storage::ids::{MemberId, RaftIndex, Term};
 
     use super::*;
-    use crate::core::replica::MemberProgress;
+    use crate::core::raft::replica::MemberProgress;
 
     #[test]
     fn the_body_is_json_with_etcds_fields() {

@@ -7,33 +7,65 @@ use ringd_storage::ids::{EtcdIndex, MemberId, RaftIndex, Revision};
 use ringd_storage::io::medium::Medium;
 use ringd_storage::payload::v3_auth::By;
 
-use crate::auth::V2Auth;
+use crate::cluster::reconfig::OwnRemoval;
+use crate::disk::log_manager::{DiskNotice, LogManager};
 use crate::event::{ClientToken, Effects, SnapshotSummary, Standing};
-use crate::log_manager::{DiskNotice, LogManager};
-use crate::machine::Machine;
+use crate::history::replay::Replay;
 use crate::node::Node;
-use crate::proposals::Proposals;
-use crate::reconfig::OwnRemoval;
-use crate::replay::Replay;
-use crate::replica::{ReadStates, Replica};
+use crate::raft::proposals::Proposals;
+use crate::raft::replica::{ReadStates, Replica};
+use crate::raft::vote_guard::VoteGuard;
+use crate::state::machine::Machine;
 use crate::step::Step;
+use crate::v2::auth::V2Auth;
 use crate::v2::{Fired, NodeRef, PathWatcherId, Store, StoreError};
 use crate::v3::auth::AccessRequest;
 use crate::v3::{Export, KeyValue, Mvcc, RangeReader, Replaced, Response, TxnReader};
-use crate::vote_guard::VoteGuard;
 
 // Re-exports, because variants can't be imported through a type alias. The modules of the types export these names.
-pub use crate::auth::V2AuthRejection as V2AuthRefusal;
+pub use crate::cluster::membership::MemberRejection as MemberRefusal;
+pub use crate::cluster::restart::ForceRejection as ForceRefusal;
+pub use crate::disk::log_manager::WriteRejection as WriteRefusal;
 pub use crate::event::ProposalResponse as ProposalAnswer;
-pub use crate::log_manager::WriteRejection as WriteRefusal;
-pub use crate::membership::MemberRejection as MemberRefusal;
-pub use crate::message::MessageRejection as MessageRefusal;
-pub use crate::message::Rejections as Refusals;
-pub use crate::restart::ForceRejection as ForceRefusal;
+pub use crate::raft::message::MessageRejection as MessageRefusal;
+pub use crate::raft::message::Rejections as Refusals;
+pub use crate::v2::auth::V2AuthRejection as V2AuthRefusal;
 pub use crate::v3::Rejection as Refusal;
 pub use crate::v3::auth::AuthStoreRejection as AuthStoreRefusal;
 
-pub use crate::{repair as restoration, v2 as store};
+pub use crate::{disk::repair as restoration, v2 as store};
+
+/// The modules that were in the root of the crate. They stay in the documentation, because `cargo-semver-checks` skips hidden
+/// paths.
+pub mod modules {
+    pub use crate::cluster::{
+        bootstrap, cluster_version, format_levels, logged_members, membership, reconfig, restart,
+    };
+    pub use crate::disk::{disk_budget, log_manager, repair, retention, snapshot_files};
+    pub use crate::raft::{entries, message, proposals, raft_log, reads, replica, vote_guard};
+    pub use crate::state::{alarms, erasure, install, machine, memory_quota, root_account, state_hash};
+
+    // A re-export of a module that is hidden itself would be hidden, too.
+    pub mod auth {
+        pub use crate::v2::auth::*;
+    }
+
+    pub mod log_reads {
+        pub use crate::node::log_reads::*;
+    }
+
+    pub mod notes {
+        pub use crate::history::notes::*;
+    }
+
+    pub mod replay {
+        pub use crate::history::replay::*;
+    }
+
+    pub mod turn {
+        pub use crate::node::turn::*;
+    }
+}
 
 impl Node {
     #[deprecated = "use `erasure_rejection`"]

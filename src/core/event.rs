@@ -12,14 +12,14 @@ use ringd_storage::log::format::SnapshotMarker;
 use ringd_storage::payload::erasure::ErasureReport;
 use ringd_storage::payload::{AlarmRecord, Command, FormatLevel};
 
-use super::auth::{V2AuthRejection, V2AuthResponse};
-use super::entries::{Append, ReadyNumber};
-use super::etcd::trial::{Program, Stage};
-use super::membership::{MemberChange, MemberRejection};
-use super::message::{MessageRejection, MessageType, PeerMessage};
-use super::repair::ValueMessage;
-use super::v2::{Event, Fired, PathWatcherId, StoreError};
-use super::v3;
+use crate::cluster::membership::{MemberChange, MemberRejection};
+use crate::disk::repair::ValueMessage;
+use crate::etcd::trial::{Program, Stage};
+use crate::raft::entries::{Append, ReadyNumber};
+use crate::raft::message::{MessageRejection, MessageType, PeerMessage};
+use crate::v2::auth::{V2AuthRejection, V2AuthResponse};
+use crate::v2::{Event, Fired, PathWatcherId, StoreError};
+use crate::v3;
 
 #[doc(hidden)]
 pub use crate::compat::ProposalAnswer;
@@ -48,7 +48,7 @@ pub enum SnapshotLimit {
     FullOnly,
 }
 
-/// Everything that can happen to a node. An input only changes the state, and [`super::node::Node::poll`] returns the effects.
+/// Everything that can happen to a node. An input only changes the state, and [`crate::node::Node::poll`] returns the effects.
 #[derive(Debug)]
 pub enum Input<'a> {
     /// One heartbeat interval has passed.
@@ -62,10 +62,10 @@ pub enum Input<'a> {
     /// Messages to this member can't be delivered. If this node is the leader, it determines the position of the follower again
     /// before it sends further entries.
     PeerUnreachable { member: MemberId },
-    /// A connection to this member was established, and the member has sent the result of [`super::node::Node::standing`] in
+    /// A connection to this member was established, and the member has sent the result of [`crate::node::Node::standing`] in
     /// the handshake.
     PeerStanding { member: MemberId, standing: Standing },
-    /// This member has announced the result of [`super::node::Node::capacity_for`].
+    /// This member has announced the result of [`crate::node::Node::capacity_for`].
     PeerCapacity { member: MemberId, bytes: u64 },
     /// The transfer of a snapshot that was offered by a `MsgSnapshot` in [`Effects::messages`] has ended.
     SnapshotSent {
@@ -100,7 +100,7 @@ pub enum Input<'a> {
     /// The snapshot on which the next incremental one would be based can't be read. The node starts a full snapshot as soon as
     /// possible.
     SnapshotUnreadable,
-    /// The snapshot from [`super::node::Node::capture_step`] with this last entry is durable.
+    /// The snapshot from [`crate::node::Node::capture_step`] with this last entry is durable.
     SnapshotStored { index: RaftIndex },
     /// The marker from [`Effects::adopted`] is durable.
     SnapshotAdopted { index: RaftIndex },
@@ -228,7 +228,7 @@ impl ProposalResponse {
 /// The report about its log that a member sends to another member in the handshake of a connection.
 ///
 /// A leader finds out which followers have lost a part of their logs. A member that may have lost acknowledged entries needs
-/// the reports to decide when it may vote ([`super::vote_guard`]).
+/// the reports to decide when it may vote ([`crate::raft::vote_guard`]).
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct Standing {
     /// The last entry of the log. A removed member reports its last applied entry instead, because it can't be elected and
@@ -240,7 +240,7 @@ pub struct Standing {
     pub term: Option<Term>,
     /// Whether the log contains more than the initial entries of a cluster.
     pub past_bootstrap: bool,
-    /// The result of [`super::node::Node::known_voters`]. Empty if the member doesn't know any yet.
+    /// The result of [`crate::node::Node::known_voters`]. Empty if the member doesn't know any yet.
     pub voters: Vec<MemberId>,
     /// Whether the sender knows the name of the receiver, which has therefore run before. If the receiver then has only the
     /// initial log of a cluster, the receiver has lost its disk, and its votes stay restricted.
@@ -257,8 +257,8 @@ pub struct Standing {
 /// snapshot's marker and the hard state. If the process ends before that frame is durable, the next start recovers the old
 /// state, and otherwise the new one.
 ///
-/// The shell reads the file in slices between turns. It passes each item to [`super::node::Node::install_item`] and then calls
-/// [`super::node::Node::install_done`]. Until then, the old state answers reads, and new entries are logged and acknowledged
+/// The shell reads the file in slices between turns. It passes each item to [`crate::node::Node::install_item`] and then calls
+/// [`crate::node::Node::install_done`]. Until then, the old state answers reads, and new entries are logged and acknowledged
 /// but not applied. A newer `Install` replaces one in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Install {
@@ -300,7 +300,7 @@ pub enum Notice {
     /// The cluster knows the current name and client URLs of this member, and this member has applied all entries that
     /// were acknowledged before its start. This member can serve clients.
     Published,
-    /// The cluster version was set. Contains the stored text for [`super::cluster_version::read`].
+    /// The cluster version was set. Contains the stored text for [`crate::cluster::cluster_version::read`].
     ClusterVersion(String),
     /// All members support this format level, and the log records it.
     FormatLevel(FormatLevel),
@@ -343,7 +343,7 @@ pub enum Notice {
     Erasure { entry: RaftIndex, task: ErasureTask },
     /// The users root of both APIs were one account, but only one of them has got a new password.
     RootsSeparated,
-    /// The result of [`super::node::Node::stage`] has changed.
+    /// The result of [`crate::node::Node::stage`] has changed.
     StageChanged(Stage),
     /// An entry has had an effect in etcd that it can't have in ringd, for this reason.
     EtcdNotFollowed(String),
@@ -401,7 +401,7 @@ pub struct SnapshotSummary {
     pub base: Option<SnapshotMarker>,
 }
 
-/// The effects of a turn, as returned by [`super::node::Node::poll`]. The shell performs them in this order:
+/// The effects of a turn, as returned by [`crate::node::Node::poll`]. The shell performs them in this order:
 ///
 /// 1. It sends `messages` immediately, so that the disks of the followers work at the same time as its own (raft thesis,
 ///    section 10.2.1). A `MsgSnapshot` contains no data. The shell sends the snapshot's file from `snap/` and reports
@@ -420,7 +420,7 @@ pub struct Effects {
     /// Linearizable reads that no quorum has confirmed in time.
     pub reads_failed: Vec<ClientToken>,
     pub notices: Vec<Notice>,
-    /// The node has started a snapshot. The shell calls [`super::node::Node::capture_step`] until it returns the summary.
+    /// The node has started a snapshot. The shell calls [`crate::node::Node::capture_step`] until it returns the summary.
     pub snapshot_begun: bool,
     pub install: Option<Install>,
     /// A snapshot that this node has requested from the leader, and whose entries its log contains, too. The log stays as it is,

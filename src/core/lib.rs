@@ -6,57 +6,28 @@
 //! before it.
 //!
 //! [`ringd_storage::mutation`] adds deliberate defects. Only tests turn them on, to check that the simulator notices them.
+//!
+//! Each folder is one subject. Hidden modules are for the crates of this workspace, and may move. Other programs use the
+//! documented paths.
 
-pub mod alarms;
-pub mod auth;
-pub mod bootstrap;
-mod chunked_queue;
-pub mod cluster_version;
+#[doc(hidden)]
+pub mod cluster;
+mod collections;
 mod compat;
-pub mod disk_budget;
-pub mod entries;
-pub mod erasure;
+#[doc(hidden)]
+pub mod disk;
 pub mod etcd;
 pub mod event;
-pub mod format_levels;
 pub mod history;
-mod history_retention;
-pub mod install;
-pub mod log_manager;
-#[cfg(test)]
-mod log_manager_tests;
-pub mod log_reads;
-pub mod logged_members;
-pub mod machine;
-mod member_entry;
-pub mod membership;
-pub mod memory_quota;
-pub mod message;
 pub mod node;
-#[cfg(test)]
-mod node_tests;
-pub mod notes;
-mod path_index;
-pub mod proposals;
-pub mod raft_log;
-pub mod reads;
-pub mod reconfig;
-mod removal_reports;
-pub mod repair;
-pub mod replay;
-pub mod replica;
-pub mod restart;
-pub mod retention;
-pub mod root_account;
-mod slab;
-pub mod snapshot_files;
-pub mod state_hash;
-pub mod turn;
-mod unsaved;
+#[doc(hidden)]
+pub mod raft;
+#[doc(hidden)]
+pub mod state;
 pub mod v2;
 pub mod v3;
-pub mod vote_guard;
 
+pub use compat::modules::*;
 #[doc(hidden)]
 pub use compat::{restoration, store};
 pub use ringd_storage::step;

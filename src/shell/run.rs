@@ -57,11 +57,11 @@ use crate::config::container::{PROXY_HAS_NO_USERS, RootPassword};
 use crate::config::tls::TlsSettings;
 use crate::config::url::Url;
 use crate::config::{Config, Timeouts};
+use crate::core::disk::log_manager::LogManager;
+use crate::core::disk::retention::KeepPolicy;
+use crate::core::disk::snapshot_files::{descriptors_needed, layers_for};
 use crate::core::event::Input;
-use crate::core::log_manager::LogManager;
 use crate::core::node::Node;
-use crate::core::retention::KeepPolicy;
-use crate::core::snapshot_files::{descriptors_needed, layers_for};
 use crate::metrics::nanos;
 
 /// Time limit for connections to end when the process stops. The remaining ones are closed.
@@ -524,8 +524,8 @@ mod tests {
     use ringd_storage::payload::v3::{Put, Write};
 
     use super::*;
+    use crate::core::disk::log_manager::{Admission, SizeChange};
     use crate::core::event::ClientToken;
-    use crate::core::log_manager::{Admission, SizeChange};
 
     /// More threads for blocking work than the executor has.
     const THREADS: usize = 20;

@@ -25,7 +25,7 @@ use ringd_storage::io::fs::FsMedium;
 
 use crate::api::history::HistoryRequest;
 use crate::api::history_view::HistoryView;
-use crate::core::replay::{HistoryError, HistoryStart, IsWanted, PointInTime};
+use crate::core::history::replay::{HistoryError, HistoryStart, IsWanted, PointInTime};
 use crate::history::index::ChangeIndex;
 use crate::history::past_keys::{locate, read_past_keys_after};
 use crate::history::progress::LogProgress;

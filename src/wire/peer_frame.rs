@@ -13,9 +13,9 @@ use ringd_storage::ids::{MemberId, RaftIndex, Revision, Term};
 use ringd_storage::payload::protobuf::{self as proto, Malformed};
 
 use super::peer_proof::PROOF_BYTES;
-use crate::core::entries::EntryType;
-use crate::core::message::{MessageType, PeerMessage};
-use crate::core::repair::ValueMessage;
+use crate::core::disk::repair::ValueMessage;
+use crate::core::raft::entries::EntryType;
+use crate::core::raft::message::{MessageType, PeerMessage};
 
 /// The version of the frames and the handshake. Members with different versions can't connect.
 pub const PROTOCOL_VERSION: u32 = 1;
@@ -412,7 +412,7 @@ fn check_fields(bytes: &[u8], nested: &Nested) -> Result<(), FrameError> {
 
 #[cfg(test)]
 mod tests {
-    use crate::core::entries::Entry;
+    use crate::core::raft::entries::Entry;
 
     use super::*;
 

@@ -8,9 +8,9 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
-use ringd::core::entries::Entry;
 use ringd::core::event::Standing;
-use ringd::core::message::{MessageType, PeerMessage};
+use ringd::core::raft::entries::Entry;
+use ringd::core::raft::message::{MessageType, PeerMessage};
 use ringd::wire::peer_frame::{
     FRAME_HEADER_BYTES, Outbox, PROTOCOL_VERSION, PeerFrame, append_chunk, append_proof, next_frame,
 };

@@ -1,12 +1,12 @@
 //! The entries of etcd's log: wrapping, decoding, translating, describing and applying them.
 
-use ringd::core::entries::{Entry, EntryType, entry_ref};
 use ringd::core::etcd::encode::translate;
 use ringd::core::etcd::request::{AuthRequest, Request, decode};
 use ringd::core::etcd::wrap::{check, is_takeover, unwrap, wrap};
 use ringd::core::history::describe;
-use ringd::core::install::State;
-use ringd::core::replay::Replay;
+use ringd::core::history::replay::Replay;
+use ringd::core::raft::entries::{Entry, EntryType, entry_ref};
+use ringd::core::state::install::State;
 use ringd::core::v2::StoreOptions;
 use ringd_storage::ids::{MemberId, UnixNanos};
 use ringd_storage::log::record::Record;

@@ -2,9 +2,9 @@
 //! messages can be encoded again.
 
 use bytes::BytesMut;
-use ringd::core::entries::Entry;
 use ringd::core::etcd::wrap::unwrap;
-use ringd::core::message::{MessageType, PeerMessage};
+use ringd::core::raft::entries::Entry;
+use ringd::core::raft::message::{MessageType, PeerMessage};
 use ringd::wire::etcd::http::{PullResponse, RaftRequest};
 use ringd::wire::etcd::lease::LeaseQuery;
 use ringd::wire::etcd::message::NotForEtcd;

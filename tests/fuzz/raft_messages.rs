@@ -7,14 +7,14 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use ringd::core::bootstrap::bootstrap_log;
-use ringd::core::entries::{ChangeAction, Entry, EntryType, ReadyNumber, change_entry, entry_from_record};
+use ringd::core::cluster::bootstrap::bootstrap_log;
+use ringd::core::cluster::membership::Member;
 use ringd::core::event::{ClientToken, Effects, Input, Install, Standing};
-use ringd::core::install::{State, StateLoader};
-use ringd::core::membership::Member;
-use ringd::core::message::{MessageType, PeerMessage, is_sound_snapshot};
 use ringd::core::node::{Node, NodeConfig, NodeStart, SnapshotPolicy};
-use ringd::core::raft_log::{RaftLog, conf_state};
+use ringd::core::raft::entries::{ChangeAction, Entry, EntryType, ReadyNumber, change_entry, entry_from_record};
+use ringd::core::raft::message::{MessageType, PeerMessage, is_sound_snapshot};
+use ringd::core::raft::raft_log::{RaftLog, conf_state};
+use ringd::core::state::install::{State, StateLoader};
 use ringd::core::v2::StoreOptions;
 use ringd_storage::ids::{AuthRevision, ClusterId, EtcdIndex, LeaseId, MemberId, RaftIndex, Term, UnixNanos};
 use ringd_storage::log::format::HardState;

@@ -3,7 +3,7 @@
 
 use std::cell::LazyCell;
 
-use ringd::core::install::StateLoader;
+use ringd::core::state::install::StateLoader;
 use ringd::core::v2::StoreOptions;
 use ringd_storage::etcd::file::EtcdFile;
 use ringd_storage::etcd::import::{InitialMember, write_state};

@@ -10,8 +10,8 @@ use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
 use prost::Message;
-use ringd_core::entries::{entry_from_record, entry_ref};
 use ringd_core::etcd::wrap::wrap;
+use ringd_core::raft::entries::{entry_from_record, entry_ref};
 use ringd_messages::*;
 use ringd_storage::etcd::dir::EtcdDir;
 use ringd_storage::ids::RaftIndex;

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use ringd::core::replay::{LogHistory, PointInTime};
+use ringd::core::history::replay::{LogHistory, PointInTime};
 use ringd::history::change::{changes, entry_context};
 use ringd::history::index::{ChangeIndex, IndexReader, KeyFilter, Span};
 use ringd::history::select::KeySelection;

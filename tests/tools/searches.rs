@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::{fs, thread};
 
 use ringd::api::history::{HistoryRequest, parse};
-use ringd::core::replay::{IsWanted, PointInTime};
+use ringd::core::history::replay::{IsWanted, PointInTime};
 use ringd::history::change::LoggedChange;
 use ringd::history::search::{ChangeSearch, ChangeView, IndexStop, catch_up, open_before, read_section};
 use ringd_storage::dir::datadir::ReadOnlyDirs;

@@ -12,7 +12,7 @@ use ringd_storage::payload::{AuthWrite, PermissionRecord, RoleChange, RoleRecord
 
 use crate::api::go_json::{self, JsonValue, WrongType};
 use crate::api::json;
-use crate::core::auth::{RolePermissions, V2Auth, V2AuthRejection, V2AuthResponse};
+use crate::core::v2::auth::{RolePermissions, V2Auth, V2AuthRejection, V2AuthResponse};
 
 /// The text for a request without the needed permissions. The status is 401. For keys, this is the cause of error 110.
 pub const INSUFFICIENT: &str = "Insufficient credentials";

@@ -4,7 +4,7 @@ use ringd_storage::ids::{MemberId, UnixNanos};
 
 use crate::api::go_json::{self, JsonValue};
 use crate::api::json;
-use crate::core::membership::{self, Member, MemberChange, MemberRejection, Membership};
+use crate::core::cluster::membership::{self, Member, MemberChange, MemberRejection, Membership};
 
 const NANOS_PER_SECOND: u64 = 1_000_000_000;
 /// etcd's message for a failure that has no message of its own.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use crate::api::json;
-use crate::core::membership::Member;
+use crate::core::cluster::membership::Member;
 
 /// If no endpoint is available and the refresh interval is at least `LAZY_REFRESH`, the list is refreshed after
 /// `EAGER_REFRESH` instead, as in etcd.

@@ -11,7 +11,7 @@ use super::method::Method;
 use super::response::{Origin, encode};
 use super::status::{self, Code, Status};
 use crate::api::v2::members::new_member;
-use crate::core::membership::{self, MemberChange, MemberRejection, Membership};
+use crate::core::cluster::membership::{self, MemberChange, MemberRejection, Membership};
 
 #[doc(hidden)]
 pub use crate::compat::api_v3_cluster::*;

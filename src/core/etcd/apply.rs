@@ -23,10 +23,10 @@ pub(crate) use v2::compared_value;
 
 use super::change::EtcdChange;
 use super::request::{Header, Request, decode};
-use crate::entries::Entry;
 use crate::event::{Effects, ProposalFailure, ProposalOutcome};
-use crate::install::State;
-use crate::machine::Machine;
+use crate::raft::entries::Entry;
+use crate::state::install::State;
+use crate::state::machine::Machine;
 use crate::v3::ApplyContext;
 use bcrypt::PasswordHasher;
 use v2::V2State;

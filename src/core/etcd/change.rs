@@ -10,8 +10,8 @@ use serde::Deserialize;
 
 use super::fields::Message;
 use super::request::DecodeError;
-use crate::entries::{Entry, EntryType};
-use crate::membership::Member;
+use crate::cluster::membership::Member;
+use crate::raft::entries::{Entry, EntryType};
 
 /// The field of a wrapped change that has etcd's bytes.
 const ORIGINAL: usize = 15;

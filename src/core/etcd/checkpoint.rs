@@ -9,10 +9,10 @@ use ringd_storage::payload::origin::EtcdVersion;
 use serde_json::json;
 
 use super::store_json::StoreWriter;
-use crate::auth::V2Auth;
-use crate::machine::Machine;
-use crate::membership::Membership;
+use crate::cluster::membership::Membership;
+use crate::state::machine::Machine;
 use crate::step::Step;
+use crate::v2::auth::V2Auth;
 use crate::v2::{NodeId, NodeRef, NodeView, StateId, Store};
 use crate::v3::{ClusterItems, Export, Mvcc, NeededValues, Replaced};
 

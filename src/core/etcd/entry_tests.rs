@@ -11,7 +11,7 @@ use super::change::{ChangeKind, EtcdChange};
 use super::encode::{can_translate, translate};
 use super::request::{DecodeError, Header, Request, decode};
 use super::wrap::{is_takeover, unwrap, wrap};
-use crate::entries::{ChangeAction, ConfChangeEntry, Entry, EntryType};
+use crate::raft::entries::{ChangeAction, ConfChangeEntry, Entry, EntryType};
 
 fn proposal(command: Command<'_>) -> Proposal<'_> {
     Proposal { id: ProposalId { origin: MemberId::new(0x1_abcd), seq: 7 }, at: UnixNanos::new(9), command }

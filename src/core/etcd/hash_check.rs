@@ -6,7 +6,7 @@
 use ringd_storage::ids::{RaftIndex, Revision};
 use serde_json::Value;
 
-use crate::machine::Machine;
+use crate::state::machine::Machine;
 use crate::v3::{HashReader, KeySpaceHash, Mvcc};
 
 /// A single mismatch doesn't count, because etcd's hash isn't atomic with its compactions.

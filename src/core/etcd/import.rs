@@ -22,11 +22,11 @@ use serde::{Deserialize, Serialize};
 
 use super::apply::replay_v2;
 use super::store_json::{SavedEvent, SavedNode, SavedStore};
-use crate::entries::Entry;
-use crate::install::State;
-use crate::machine::Machine;
-use crate::membership::{Member, Membership};
-use crate::proposals::Proposals;
+use crate::cluster::membership::{Member, Membership};
+use crate::raft::entries::Entry;
+use crate::raft::proposals::Proposals;
+use crate::state::install::State;
+use crate::state::machine::Machine;
 use crate::v2::{
     Action, COUNTER_NAMES, HISTORY_BYTES_DEFAULT, Loader, PATH_BYTES_MAX, Store, StoreOptions, etcd_expiry_seq,
 };

@@ -11,7 +11,7 @@ use ringd_storage::log::record::{Entry, EntryRef, Record};
 use ringd_storage::mutation::{self, Mutation};
 
 use super::wrap::etcd_data;
-use crate::entries::Append;
+use crate::raft::entries::Append;
 
 /// How many snapshots from etcd are kept although raft hasn't accepted them. Each has a database on the disk. Raft decides in the
 /// turn after the transfer, so the oldest one was rejected.
@@ -117,7 +117,7 @@ mod tests {
     use ringd_storage::payload::{Command, Proposal, ProposalId};
 
     use super::*;
-    use crate::entries::{self, first_append};
+    use crate::raft::entries::{self, first_append};
 
     /// An append of one committed entry.
     fn append(index: u64, command: Command<'_>) -> Append {

@@ -1,7 +1,9 @@
 //! Replacing etcd member by member.
 //!
 //! In a *trial*, ringd and etcd members form one cluster, and the log contains only entries that etcd can read. The *takeover*
-//! ends the trial.
+//! ends the trial. This folder reads, writes and applies the entries, and converts the state in both directions.
+//!
+//! It may use `raft`, `cluster`, `state` and both key spaces.
 
 pub mod apply;
 pub mod change;

@@ -13,7 +13,7 @@ use ringd_storage::ids::{MemberId, Term};
 use ringd_storage::mutation::{self, Mutation};
 
 use super::wrap::is_for_etcd;
-use crate::message::{MessageType, PeerMessage};
+use crate::raft::message::{MessageType, PeerMessage};
 
 /// Number of ticks for which a new leader waits before it hands over. An etcd that has handed over because it stops still
 /// answers for a moment, and its election would leave the cluster without a leader.

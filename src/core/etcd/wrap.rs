@@ -15,7 +15,7 @@ use ringd_storage::payload::{Command, Proposal, ProposalId};
 use super::change::{EtcdChange, original, wrap_change};
 use super::fields::{Message, push_field};
 use super::request::{DecodeError, Envelope, decode, field};
-use crate::entries::{Entry, EntryType, entry_ref};
+use crate::raft::entries::{Entry, EntryType, entry_ref};
 
 /// The version, the ID, the time, the command and the length in a wrapped entry.
 const WRAPPING_BYTES_MAX: usize = 1 + 3 * 9 + 1 + 9;

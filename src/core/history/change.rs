@@ -3,9 +3,9 @@
 
 use std::borrow::Cow;
 
+use crate::cluster::membership::Membership;
 use crate::event::ProposalOutcome;
-use crate::membership::Membership;
-use crate::replay::ReplayedEntry;
+use crate::history::replay::ReplayedEntry;
 use crate::v2::{Action, NodeView};
 use crate::v3::Body;
 use base64::Engine as _;

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use crate::machine::Machine;
+use crate::state::machine::Machine;
 use crate::v2::NodeRef;
 use crate::v3::{Body, KeyValue};
 use ringd_storage::ids::LeaseId;

@@ -21,7 +21,7 @@ use ringd_storage::log::wal::{AppendError, FrameBuilder, Wal, WalOptions};
 use ringd_storage::payload::erasure::ErasedUntil;
 use ringd_storage::snapshot::{self, LayerReader};
 
-use crate::replay::{HistoryError, HistoryStart, IsWanted, LogHistory, PointInTime};
+use crate::history::replay::{HistoryError, HistoryStart, IsWanted, LogHistory, PointInTime};
 
 const PREFIX: &str = "history-";
 /// The copy is synced after this many bytes, because large frames stay in memory until then.

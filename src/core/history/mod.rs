@@ -1,7 +1,9 @@
 //! Finds out who changed a key, and what a key was at an earlier time. The server and `ringwal` use this code.
 //!
-//! [`crate::replay`] reads the states of a member from its snapshots and its log. This module describes the changes, and
-//! selects those that a user asks for.
+//! [`replay`] reads the states of a member from its snapshots and its log. The other modules describe the changes, and
+//! select those that a user asks for.
+//!
+//! It may use `raft`, `cluster`, `state`, both key spaces and `etcd`.
 
 pub mod change;
 pub mod describe;
@@ -11,9 +13,13 @@ pub mod entries;
 pub mod index;
 pub mod kept;
 pub mod moment;
+#[doc(hidden)]
+pub mod notes;
 pub mod pace;
 pub mod past_keys;
 pub mod progress;
+#[doc(hidden)]
+pub mod replay;
 pub mod search;
 pub mod select;
 pub mod text;

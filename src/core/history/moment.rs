@@ -4,7 +4,7 @@ use ringd_storage::ids::{EtcdIndex, RaftIndex, Revision, UnixNanos};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use crate::replay::PointInTime;
+use crate::history::replay::PointInTime;
 
 const NANOS: u64 = 1_000_000_000;
 const UNITS: [(char, u64); 5] = [('s', 1), ('m', 60), ('h', 3600), ('d', 86_400), ('w', 604_800)];

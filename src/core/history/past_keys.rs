@@ -16,8 +16,8 @@ use super::search::{
     ApiSet, RESPONSE_BYTES_MAX, current_position, is_itself, new_object, open_before, position, put_beginning, to_line,
 };
 use super::select::with_prefix_range;
-use crate::machine::Machine;
-use crate::replay::{HistoryError, HistoryStart, IsWanted, LogHistory, PointInTime, Replay};
+use crate::history::replay::{HistoryError, HistoryStart, IsWanted, LogHistory, PointInTime, Replay};
+use crate::state::machine::Machine;
 use crate::v2::NodeRef;
 use crate::v3::KeyValue;
 

@@ -23,7 +23,7 @@ pub use section::read_section;
 use super::change::{ApiVersion, put_base64, put_text};
 use super::select::KeySelection;
 use super::text::instant;
-use crate::replay::{HistoryStart, LogHistory, PointInTime};
+use crate::history::replay::{HistoryStart, LogHistory, PointInTime};
 use lines::ChangeLines;
 
 /// Lines contain only the first bytes of longer values.

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
-use crate::replay::{EntryChanges, Replay, ReplayedEntry};
+use crate::history::replay::{EntryChanges, Replay, ReplayedEntry};
 use ringd_storage::payload::v3::KeyRange;
 
 use super::change::{ApiVersion, LoggedChange};

@@ -15,8 +15,8 @@ use super::change::{ApiVersion, put_text};
 use super::past_keys::{KeyCursor, PastKeysQuery, PastState, find_path, state_at};
 use super::search::{RESPONSE_BYTES_MAX, is_itself, new_object, to_line};
 use super::select::with_prefix_range;
-use crate::machine::Machine;
-use crate::replay::{HistoryError, HistoryStart, IsWanted, PointInTime, ReadValue, Replay};
+use crate::history::replay::{HistoryError, HistoryStart, IsWanted, PointInTime, ReadValue, Replay};
+use crate::state::machine::Machine;
 use crate::v2::NodeRef;
 use crate::v3::KeyValue;
 

@@ -14,9 +14,9 @@ use ringd_storage::payload::ComparisonRecord;
 
 use super::own_proposal::OwnProposal;
 use crate::event::{ComparisonResult, Effects, Notice};
-use crate::machine::Machine;
-use crate::replica::Replica;
-use crate::state_hash::StateHasher;
+use crate::raft::replica::Replica;
+use crate::state::machine::Machine;
+use crate::state::state_hash::StateHasher;
 
 /// Number of slices per second, unless a snapshot or the start waits for the hash. They take a fifth of the event loop's time
 /// at most.

@@ -14,9 +14,9 @@ use ringd_storage::payload::erasure::{ErasedUntil, ErasureReport, ErasureStep};
 use super::Node;
 use super::erasure_stage::{ErasureStage, OwnErasure};
 use super::snapshots::ErasingSnapshot;
-use crate::erasure::Erasure;
+use crate::disk::log_manager::LogManager;
 use crate::event::{ErasureTask, Notice, ProposalFailure};
-use crate::log_manager::LogManager;
+use crate::state::erasure::Erasure;
 
 /// Maximum number of erased entries that a turn removes from memory, which takes less than a millisecond.
 const COMPACT_STEP: u64 = 8192;

@@ -8,8 +8,8 @@ use ringd_storage::ids::MemberId;
 use ringd_storage::payload::FormatLevel;
 
 use super::Node;
-use crate::log_manager::{Admission, WriteRejection};
-use crate::memory_quota::{FixedMemory, MemoryCapacity, MemoryNeed, MemoryQuota};
+use crate::disk::log_manager::{Admission, WriteRejection};
+use crate::state::memory_quota::{FixedMemory, MemoryCapacity, MemoryNeed, MemoryQuota};
 
 /// New long values cause a snapshot when they take this fraction of [`MemoryCapacity::values`].
 const NEW_VALUES_DIVISOR: u64 = 8;

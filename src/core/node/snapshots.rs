@@ -11,8 +11,8 @@ use ringd_storage::snapshot::{Removal, push_removal};
 
 use super::defragmentation::Defragmentation;
 use crate::event::{Effects, Notice, ProposalResponse, SnapshotLimit, SnapshotSummary};
-use crate::machine::Machine;
-use crate::replica::Replica;
+use crate::raft::replica::Replica;
+use crate::state::machine::Machine;
 use crate::v2::Store;
 use crate::v3::{Mvcc, SharedValues};
 

@@ -14,14 +14,14 @@ use ringd_storage::payload::{Command, Proposal};
 
 use super::start_phase::StartPhase;
 use super::{Node, NodeStart};
-use crate::entries::entry_from_record;
+use crate::cluster::logged_members::affects_members;
+use crate::cluster::membership::{BOOTSTRAP_TERM, Membership};
 use crate::event::{Effects, Notice};
-use crate::install::State;
-use crate::logged_members::affects_members;
-use crate::membership::{BOOTSTRAP_TERM, Membership};
-use crate::raft_log::RaftLog;
+use crate::raft::entries::entry_from_record;
+use crate::raft::raft_log::RaftLog;
+use crate::raft::vote_guard::VoteRestriction;
+use crate::state::install::State;
 use crate::v2::StoreOptions;
-use crate::vote_guard::VoteRestriction;
 
 /// Whether a node has to know an entry before it applies the entry.
 fn is_needed_at_start(entry: EntryRef<'_>) -> bool {

@@ -2,9 +2,9 @@
 
 use ringd_storage::ids::{MemberId, RaftIndex};
 
-use crate::logged_members::LoggedMembers;
-use crate::membership::Membership;
-use crate::replica::Replica;
+use crate::cluster::logged_members::LoggedMembers;
+use crate::cluster::membership::Membership;
+use crate::raft::replica::Replica;
 
 pub(super) struct StartPhase {
     /// The phase ends when this entry is applied.

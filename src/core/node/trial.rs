@@ -8,14 +8,14 @@ use ringd_storage::payload::v3::{Op, Txn, Write};
 
 use super::Node;
 use super::comparison::Difference;
-use crate::entries::position_of;
+use crate::cluster::membership::{BOOTSTRAP_TERM, Member};
 use crate::etcd::checkpoint::Checkpoint;
 use crate::etcd::hash_check::Occasion;
 use crate::etcd::trial::{Program, Stage};
 use crate::etcd::wrap::is_takeover;
 use crate::event::{Effects, Notice, ProposalFailure, Standing};
-use crate::membership::{BOOTSTRAP_TERM, Member};
-use crate::message::{MessageType, PeerMessage};
+use crate::raft::entries::position_of;
+use crate::raft::message::{MessageType, PeerMessage};
 use crate::v3::Rejection;
 
 impl Node {

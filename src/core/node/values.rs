@@ -3,7 +3,7 @@
 //! Only comparisons, and reads in transactions that sort by value, need values. If a read fails, the node repeats it, and
 //! requests the value from the other members (`repair.rs`). If that doesn't help either, the first of these cases applies:
 //!
-//! 1. The result doesn't depend on the bytes ([`Machine::continue_without`](crate::machine::Machine::continue_without)).
+//! 1. The result doesn't depend on the bytes ([`Machine::continue_without`](crate::state::machine::Machine::continue_without)).
 //! 2. There are other members. This one is blocked until it gets a snapshot (`replica/blocked.rs`).
 //! 3. The entry is from this run of the process, so no client knows a result, or the operator has permitted to skip entries. The
 //!    entry has no effect. Nothing is answered or applied until a snapshot has recorded that, because a replay of the entry
@@ -18,9 +18,9 @@ use ringd_storage::payload::{Command, FormatLevel};
 
 use super::Node;
 use super::entry_values::{AwaitedValue, SkippedEntry};
+use crate::disk::repair::ValueMessage;
 use crate::event::{Effects, LostValueConsequence, Notice, ProposalFailure, ProposalResponse};
-use crate::machine::Machine;
-use crate::repair::ValueMessage;
+use crate::state::machine::Machine;
 use crate::v3::{KeyValue, orders_by_value};
 
 /// Number of failed reads, one tick apart, after which the node doesn't expect the disk to supply a value. It continues to

@@ -8,9 +8,9 @@ use std::rc::Rc;
 use ringd_storage::change_index::{Note, NoteKind};
 use ringd_storage::ids::{EtcdIndex, UnixNanos};
 
-use super::super::v3::KeyValue;
 use super::files_in_use::version_in_file;
 use super::image::Image;
+use crate::v3::KeyValue;
 
 /// The type of a change. Snapshots contain these numbers (`EventRecord::action`), so existing numbers never change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,8 +6,8 @@ use std::rc::Rc;
 
 use ringd_storage::payload::detached::ValueLocation;
 
-use super::super::v3::KeyValue;
 use super::image::{FileValue, Image};
+use crate::v3::KeyValue;
 
 #[derive(Default)]
 pub(super) struct FilesInUse {

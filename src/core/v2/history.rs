@@ -11,8 +11,8 @@ use std::rc::Rc;
 use ringd_storage::ids::EtcdIndex;
 use ringd_storage::mutation::{self, Mutation};
 
-use super::super::v3::KeyValue;
 use super::event::{Action, Event};
+use crate::v3::KeyValue;
 
 pub(super) struct EventHistory {
     ring: VecDeque<Rc<Event>>,

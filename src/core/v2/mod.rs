@@ -6,11 +6,12 @@
 //! | `tree`, `image` | nodes, and their representation in memory |
 //! | `history`, `watch` | past events and watchers |
 //! | `expiry`, `etcd` | deadlines of keys with a TTL |
+//! | `auth` | users, roles and permissions |
 //! | `placement`, `files_in_use` | values in snapshot files |
 //! | `capture`, `load` | writing and reading snapshots |
 //!
 //! The store reads no clock, uses no randomness and does no I/O. Commands carry their time, and callers advance the clock for
-//! TTLs.
+//! TTLs. It may use the versions of `v3` for values on disk, and `history` for notes.
 //!
 //! Invariants:
 //! 1. Members with the same history limits that apply the same commands in the same order have equal stores: equal
@@ -20,6 +21,8 @@
 //! 3. Finding an existing node takes one hash lookup, regardless of the number of keys.
 //! 4. No function calls itself recursively, and no growing table copies more than a few thousand entries at once.
 
+#[doc(hidden)]
+pub mod auth;
 mod capture;
 mod error;
 mod etcd;
@@ -53,7 +56,7 @@ pub use stats::{COUNTER_NAMES, COUNTERS, Counter, Stats};
 pub use view::{Children, NodeId, NodeRef};
 pub use watch::{FIRED_MAX, FIRED_PER_WATCHER, Fired, PathWatcherId};
 
-use super::notes::EntryNotes;
+use crate::history::notes::EntryNotes;
 use expiry::ExpiryQueue;
 use history::EventHistory;
 use image::NodeDeadline;

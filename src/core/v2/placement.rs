@@ -15,9 +15,9 @@ use ringd_storage::payload::codec;
 use ringd_storage::payload::detached::split;
 use ringd_storage::payload::{ItemClass, KeyWrite, NodeRecord, WriteMethod};
 
-use super::super::v3::KeyValue;
 use super::Store;
 use super::image::{Content, FileValue, Image};
+use crate::v3::KeyValue;
 
 /// Maximum number of slots that one search for values in files visits, which takes less than 100 µs.
 const SLOTS_MAX: u32 = 4096;

@@ -18,11 +18,11 @@ use std::collections::VecDeque;
 
 use ringd_storage::ids::EtcdIndex;
 
-use super::super::path_index::PathIndex;
-use super::super::slab::{ID_LIMIT, Slab};
-use super::super::unsaved::UnsavedChanges;
 use super::files_in_use::FilesInUse;
 use super::image::{Content, Image, ImageParts, WHOLE_PATH_MAX};
+use crate::collections::path_index::PathIndex;
+use crate::collections::slab::{ID_LIMIT, Slab};
+use crate::collections::unsaved::UnsavedChanges;
 use crate::step::Step;
 
 mod frozen;

@@ -5,10 +5,10 @@ use std::borrow::Cow;
 
 use ringd_storage::ids::{EtcdIndex, UnixNanos};
 
-use super::super::v3::KeyValue;
 use super::event::NodeView;
 use super::image::Image;
 use super::tree::{ROOT, Reader};
+use crate::v3::KeyValue;
 
 /// Identifies a node within one frozen state ([`super::Store::frozen`]).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -15,9 +15,9 @@ use std::rc::Rc;
 
 use ringd_storage::ids::EtcdIndex;
 
-use super::super::path_index::PathIndex;
-use super::super::slab::Slab;
 use super::event::Event;
+use crate::collections::path_index::PathIndex;
+use crate::collections::slab::Slab;
 
 const NONE: u32 = u32::MAX;
 

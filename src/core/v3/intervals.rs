@@ -5,7 +5,7 @@
 
 use std::cmp::Ordering;
 
-use super::super::slab::Slab;
+use crate::collections::slab::Slab;
 
 const NONE: u32 = u32::MAX;
 

@@ -2,7 +2,7 @@
 //!
 //! | module | content |
 //! |---|---|
-//! | `check`, `answer` | validation of requests, results and errors |
+//! | `check`, `response` | validation of requests, results and errors |
 //! | `write`, `txn`, `range`, `progress` | execution of commands and reads, also in several steps |
 //! | `pinned` | long ranges that are read while their response is sent |
 //! | `queues` | the keys of locks and elections in the order of their creation |
@@ -17,7 +17,7 @@
 //! | `export`, `hash`, `known_hashes` | snapshot files for etcd, and etcd's hash of the key space |
 //!
 //! The key space has no randomness or I/O, and reads no clock: each command carries its time, and callers report how
-//! much time has passed for the leases.
+//! much time has passed for the leases. It may use `history` for notes.
 //!
 //! Invariants:
 //! 1. Members that apply the same commands in the same order have equal key spaces. They may differ in the compacted versions
@@ -91,8 +91,8 @@ pub use txn::TxnReader;
 pub use watch::{Event, WatchRead, WatchRequest, WatcherId, Woken};
 pub use write::growth_max;
 
-use super::notes::EntryNotes;
-use super::unsaved::UnsavedChanges;
+use crate::collections::unsaved::UnsavedChanges;
+use crate::history::notes::EntryNotes;
 use auth::{AccessRequest, AuthStore};
 use counts::OperationCounter;
 use index::Index;

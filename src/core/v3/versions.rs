@@ -18,10 +18,10 @@ use std::rc::Rc;
 use ringd_storage::ids::Revision;
 use ringd_storage::snapshot::index_bytes_per_item;
 
-use super::super::slab::Slab;
 use super::files_in_use::FilesInUse;
 use super::holds::Holds;
 use super::key_value::KeyValue;
+use crate::collections::slab::Slab;
 use crate::step::Step;
 
 /// The value of links that point to no version.

@@ -15,8 +15,6 @@ use std::rc::Rc;
 use ringd_storage::ids::Revision;
 use ringd_storage::payload::v3::KeyRange;
 
-use super::super::path_index::PathIndex;
-use super::super::slab::Slab;
 use super::backlog::{Backlog, ListedEvents};
 use super::holds::{Hold, Holder};
 use super::index::Index;
@@ -24,6 +22,8 @@ use super::intervals::Intervals;
 use super::key_value::KeyValue;
 use super::response::Rejection;
 use super::versions::{NONE, Version, Versions};
+use crate::collections::path_index::PathIndex;
+use crate::collections::slab::Slab;
 
 /// The maximum number of log entries that one read checks, which takes well under a millisecond.
 const SCANNED_MAX: u64 = if cfg!(test) { 3 } else { 4096 };

@@ -13,8 +13,8 @@ use crate::api::route::Method;
 use crate::api::v2::auth::permission_key;
 use crate::api::v2::keys::KeysRequest;
 use crate::config::access::{AccessSettings, KeyHistory};
-use crate::core::auth::KeyAccess;
 use crate::core::node::Node;
+use crate::core::v2::auth::KeyAccess;
 use crate::wire::http_request::RequestHead;
 
 /// The result of a check.

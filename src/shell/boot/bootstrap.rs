@@ -24,9 +24,9 @@ use super::identity::{ClusterFacts, FirstStart, founding_identity, initial_membe
 use super::{StartError, peer_urls};
 use crate::config::url::{self, Url};
 use crate::config::{ClusterState, Config};
-use crate::core::bootstrap::{ClusterReport, Decision, WaitReason, append_alone, bootstrap_log, decide};
-use crate::core::entries::Append;
-use crate::core::membership::Member;
+use crate::core::cluster::bootstrap::{ClusterReport, Decision, WaitReason, append_alone, bootstrap_log, decide};
+use crate::core::cluster::membership::Member;
+use crate::core::raft::entries::Append;
 use crate::shell::host::random::random_u64;
 use crate::shell::host::{clock, supervisor};
 use crate::shell::net::tls::files::TlsContext;

@@ -12,7 +12,7 @@ use super::etcd::join::EtcdCluster;
 use crate::api::peer_members;
 use crate::config::Config;
 use crate::config::url::Url;
-use crate::core::membership::{self, BOOTSTRAP_TERM, Member};
+use crate::core::cluster::membership::{self, BOOTSTRAP_TERM, Member};
 use crate::shell::net::tls::files::TlsContext;
 use crate::shell::net::{http_client, transfer};
 use crate::wire::peer_handshake::parse_response;

@@ -13,7 +13,7 @@ use ringd_storage::log::wal::WalOptions;
 use ringd_storage::snapshot::{LONG_VALUE_BYTES, SnapshotError, SnapshotMeta, SnapshotReader};
 
 use super::{LoadSnapshotError, StartError};
-use crate::core::install::{State, StateLoader};
+use crate::core::state::install::{State, StateLoader};
 use crate::core::v2::StoreOptions;
 use crate::shell::host::{clock, memory, supervisor};
 

@@ -9,7 +9,7 @@ use ringd_storage::ids::MemberId;
 
 use crate::config::url::{self, Url};
 use crate::config::{ClusterState, Config};
-use crate::core::membership::Member;
+use crate::core::cluster::membership::Member;
 use crate::shell::host::{clock, supervisor};
 use crate::shell::net::resolve;
 

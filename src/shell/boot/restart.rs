@@ -1,5 +1,5 @@
 //! Checks a start with existing data before the log is changed: asks the other members, and explains the decisions of
-//! [`crate::core::restart`].
+//! [`crate::core::cluster::restart`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -13,9 +13,9 @@ use super::StartError;
 use super::identity::{ClusterFacts, ask};
 use crate::config::Config;
 use crate::config::url::Url;
-use crate::core::logged_members::LoggedMembers;
-use crate::core::membership::Member;
-use crate::core::restart::{ForceRejection, MemberLists, check_force, is_single_copy};
+use crate::core::cluster::logged_members::LoggedMembers;
+use crate::core::cluster::membership::Member;
+use crate::core::cluster::restart::{ForceRejection, MemberLists, check_force, is_single_copy};
 use crate::shell::host::supervisor;
 use crate::shell::net::tls::files::TlsContext;
 

@@ -15,8 +15,8 @@ use ringd_storage::payload::{AlarmKind, Command};
 
 use super::driver::{LocalMember, NO_CLIENT};
 use crate::config::v3::AutoCompaction;
+use crate::core::disk::log_manager::{Admission, SizeChange};
 use crate::core::event::Input;
-use crate::core::log_manager::{Admission, SizeChange};
 use crate::core::v3::auth::ROOT;
 use crate::shell::host::clock;
 

@@ -21,17 +21,17 @@ use super::log::Disk;
 use super::outboxes::Peers;
 use super::poison::Poison;
 use super::values::ValueFiles;
-use crate::core::cluster_version;
+use crate::core::cluster::cluster_version;
+use crate::core::disk::log_manager::{Admission, EntrySpace, ForwardedProposals, LogManager, SizeChange};
 use crate::core::etcd::trial::Stage;
 use crate::core::event::{
     ClientToken, ComparisonResult, Effects, ErasureTask, Input, Install, LostValueConsequence, Notice,
 };
-use crate::core::log_manager::{Admission, EntrySpace, ForwardedProposals, LogManager, SizeChange};
-use crate::core::memory_quota::MemoryNeed;
-use crate::core::message::PeerMessage;
 use crate::core::node::Node;
-use crate::core::proposals::PROPOSAL_OVERHEAD_BYTES;
-use crate::core::turn::MemberCore;
+use crate::core::node::turn::MemberCore;
+use crate::core::raft::message::PeerMessage;
+use crate::core::raft::proposals::PROPOSAL_OVERHEAD_BYTES;
+use crate::core::state::memory_quota::MemoryNeed;
 use crate::history::index::ChangeIndex;
 use crate::history::progress::LogProgress;
 use crate::metrics::{self, ComparisonKind, LoopStep, Metrics, nanos};

@@ -22,7 +22,7 @@ use ringd_storage::payload::erasure::ErasureReport;
 use super::differing;
 use super::driver::LocalMember;
 use crate::core::event::{ErasureTask, Input};
-use crate::core::replay::{HistoryError, IsWanted};
+use crate::core::history::replay::{HistoryError, IsWanted};
 use crate::history::kept::{self, Keeping};
 use crate::history::search::open_before;
 use crate::shell::host::memory;

@@ -16,10 +16,10 @@ use std::time::{Duration, Instant};
 use ringd_storage::ids::{MemberId, RaftIndex};
 
 use crate::config::url::Url;
-use crate::core::membership::{Connection, MemberChange, Membership};
-use crate::core::message::PeerMessage;
+use crate::core::cluster::membership::{Connection, MemberChange, Membership};
+use crate::core::disk::repair::ValueMessage;
 use crate::core::node::Node;
-use crate::core::repair::ValueMessage;
+use crate::core::raft::message::PeerMessage;
 use crate::metrics::{self, PeerMetrics};
 use crate::shell::host::clock;
 use crate::shell::host::notify::Notify;

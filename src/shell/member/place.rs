@@ -1,4 +1,4 @@
-//! Performs the steps of [`SnapshotFiles`](crate::core::snapshot_files::SnapshotFiles), which moves values to snapshot files and
+//! Performs the steps of [`SnapshotFiles`](crate::core::disk::snapshot_files::SnapshotFiles), which moves values to snapshot files and
 //! closes the files that are no longer needed.
 
 use std::rc::Rc;
@@ -8,8 +8,8 @@ use ringd_storage::io::fs::FsFile;
 
 use super::driver::LocalMember;
 use super::snapshot::GIVE_BACK_PAUSE;
-use crate::core::log_manager::LogManager;
-use crate::core::snapshot_files::{OpenFile, Step};
+use crate::core::disk::log_manager::LogManager;
+use crate::core::disk::snapshot_files::{OpenFile, Step};
 use crate::metrics::LoopStep;
 use crate::shell::host::clock;
 

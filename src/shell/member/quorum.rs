@@ -9,7 +9,7 @@ use ringd_storage::log::remedy::quoted;
 
 use super::driver::LocalMember;
 use crate::config::url::{self, Url};
-use crate::core::membership::Member;
+use crate::core::cluster::membership::Member;
 use crate::core::node::Node;
 use crate::shell::host::clock;
 

@@ -11,7 +11,7 @@ use glommio::timer::Timer;
 use ringd_storage::dir::removed::{KEPT_FILES_MAX, RemovedFile};
 
 use super::driver::LocalMember;
-use crate::core::log_manager::LogManager;
+use crate::core::disk::log_manager::LogManager;
 use crate::shell::host::notify::Notify;
 
 /// Files are freed at once on a disk with less free space.

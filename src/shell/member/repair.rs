@@ -8,9 +8,9 @@ use glommio::timer::Timer;
 
 use super::driver::LocalMember;
 use super::values::DamagedValue;
+use crate::core::disk::repair::ValueMessage;
 use crate::core::event::Input;
 use crate::core::node::DiskPosition;
-use crate::core::repair::ValueMessage;
 use crate::core::v2::Event;
 use crate::core::v3::KeyValue;
 use crate::shell::host::clock;

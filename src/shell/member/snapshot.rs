@@ -22,8 +22,8 @@ use ringd_storage::snapshot::{
 };
 
 use super::driver::LocalMember;
+use crate::core::disk::log_manager::LogManager;
 use crate::core::event::SnapshotSummary;
-use crate::core::log_manager::LogManager;
 use crate::metrics::{LoopStep, nanos};
 use crate::shell::host::clock;
 

@@ -24,7 +24,7 @@ use std::time::Instant;
 use super::pool::Pool;
 use super::reservation::Total;
 use crate::config::Ceilings;
-use crate::core::log_manager::{Admission, WriteRejection};
+use crate::core::disk::log_manager::{Admission, WriteRejection};
 use crate::core::node::Node;
 use crate::shell::host::notify::Notify;
 use crate::shell::memory::size::MemorySize;
@@ -131,7 +131,7 @@ impl MemoryLimits {
         }
     }
 
-    /// Records [`Alarms::disarm_count`](crate::core::alarms::Alarms::disarm_count) before [`Self::update_alarm`].
+    /// Records [`Alarms::disarm_count`](crate::core::state::alarms::Alarms::disarm_count) before [`Self::update_alarm`].
     pub fn note_disarm_count(&self, count: u64) {
         self.is_disarmed.set(self.disarm_count.replace(count) < count);
     }

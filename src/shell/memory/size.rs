@@ -1,6 +1,6 @@
 //! The memory that the process may use, and what follows from it for the data and for the last defence.
 
-use crate::core::memory_quota::MemoryCapacity;
+use crate::core::state::memory_quota::MemoryCapacity;
 
 /// The memory for the program, its threads and its buffers, whatever the data.
 const BASE_BYTES: u64 = 64 << 20;

@@ -16,9 +16,9 @@ use ringd_storage::ids::MemberId;
 
 use super::streams::{IncomingStream, PeerStreams, describe_other_protocol, log_foreign_member, receive_or_woken};
 use super::{book, etcd, snapshots};
+use crate::core::disk::repair::ValueMessage;
 use crate::core::event::{Input, Standing};
-use crate::core::message::PeerMessage;
-use crate::core::repair::ValueMessage;
+use crate::core::raft::message::PeerMessage;
 use crate::metrics;
 use crate::shell::clients::connection::engine::ServeMember;
 use crate::shell::clients::transport::Opening;

@@ -21,7 +21,7 @@ use ringd_storage::ids::MemberId;
 use super::send;
 use super::streams::{PeerStreams, UNCONFIRMED_MAX};
 use crate::config::url::Url;
-use crate::core::membership::Member;
+use crate::core::cluster::membership::Member;
 use crate::metrics::nanos;
 use crate::shell::boot::identity;
 use crate::shell::member::outboxes::Peer;

@@ -34,10 +34,10 @@ use ringd_storage::snapshot::{
 
 use super::send;
 use super::streams::{PeerStreams, receive_or_woken};
+use crate::core::disk::log_manager::LogManager;
 use crate::core::event::Input;
-use crate::core::install::StateLoader;
-use crate::core::log_manager::LogManager;
-use crate::core::message::{PeerMessage, is_sound_snapshot, snapshot_members};
+use crate::core::raft::message::{PeerMessage, is_sound_snapshot, snapshot_members};
+use crate::core::state::install::StateLoader;
 use crate::core::v2::StoreOptions;
 use crate::shell::host::notify::Notify;
 use crate::shell::host::random::random_u64;

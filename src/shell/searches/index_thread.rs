@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::job::{Job, Task, describe};
 use super::{Sources, THREAD_ENDED};
-use crate::core::replay::HistoryError;
+use crate::core::history::replay::HistoryError;
 use crate::history::search::IndexStop;
 use crate::shell::host::clock;
 use crate::shell::host::pace::pause_for_others;

@@ -7,7 +7,7 @@ use futures_channel::mpsc::{UnboundedSender, unbounded};
 use ringd_storage::ids::RaftIndex;
 
 use super::{ALTERNATIVES, ReadPast, SearchPart, SearchParts};
-use crate::core::replay::{HistoryError, HistoryStart};
+use crate::core::history::replay::{HistoryError, HistoryStart};
 use crate::history::search::{ChangeFollower, ChangeSearch, RESPONSE_BYTES_MAX};
 
 /// Size of the parts in which a response is passed on. The event loop copies each part without yielding.

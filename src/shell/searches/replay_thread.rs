@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 
 use super::job::{Job, Task, describe};
 use super::{ALTERNATIVES, Sources};
-use crate::core::replay::{HistoryError, IsWanted};
+use crate::core::history::replay::{HistoryError, IsWanted};
 use crate::history::search::{catch_up, read_section};
 use crate::shell::host::memory;
 use crate::shell::host::pace::pause_for_others;

@@ -8,9 +8,9 @@ use ringd_storage::payload::protobuf::{
     self as proto, FieldValue, Malformed, NUMBER_FIELD_BYTES_MAX, push_bytes, push_nested, push_number,
 };
 
-use crate::core::entries::{Entry, EntryType};
 use crate::core::etcd::wrap::{unwrap, wrap};
-use crate::core::message::{MessageType, PeerMessage};
+use crate::core::raft::entries::{Entry, EntryType};
+use crate::core::raft::message::{MessageType, PeerMessage};
 
 /// Maximum number of entries in a message. etcd sends up to 1 MiB of entries, each of which has at least four bytes.
 pub const ENTRIES_MAX: usize = 1 << 18;

@@ -11,7 +11,7 @@ use ringd_storage::payload::protobuf::Malformed;
 
 use super::message::{ENTRIES_MAX, NotForEtcd, decode, decode_entry, encode};
 use crate::core::etcd::wrap::wrap;
-use crate::core::message::{MessageType, PeerMessage};
+use crate::core::raft::message::{MessageType, PeerMessage};
 use crate::wire::peer_frame::FRAME_BYTES_MAX;
 
 /// Maximum size of a message. It is the same as between ringd members, which pass the entries on.

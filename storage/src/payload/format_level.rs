@@ -1,7 +1,7 @@
 //! Format levels: which log entries, snapshot items and peer messages a version of ringd can read.
 //!
 //! From level 3 on, each member announces its level when it connects to another one. The log records the highest level that all
-//! members of the cluster have supported at the same time (`src/core/format_levels.rs`). Members write only what that level can
+//! members of the cluster have supported at the same time (`src/core/cluster/format_levels.rs`). Members write only what that level can
 //! read, so that members can be upgraded one at a time.
 //!
 //! To add a command, a field with a new meaning, a snapshot item or a peer message:

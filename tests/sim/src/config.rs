@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use ringd_core::memory_quota::MemoryCapacity;
 use ringd_core::node::ComparisonPolicy;
+use ringd_core::state::memory_quota::MemoryCapacity;
 use ringd_storage::payload::FormatLevel;
 
 use crate::events::{MICRO, MILLI, Nanos, SECOND};

@@ -18,7 +18,7 @@
 //!
 //! Damage and replaced disks affect one member at a time, because raft can lose data that a majority has forgotten.
 //! Until that member has caught up, no other one loses the end of its log. Otherwise each of the two would wait for the
-//! other before it votes (see `src/core/vote_guard.rs`).
+//! other before it votes (see `src/core/raft/vote_guard.rs`).
 
 use ringd_storage::dir::history_files::former_name;
 use ringd_storage::io::medium::Medium;

@@ -6,9 +6,9 @@ use std::cmp::{Ordering, Reverse};
 use std::collections::BinaryHeap;
 use std::rc::Rc;
 
+use ringd_core::disk::repair::ValueMessage;
 use ringd_core::event::Standing;
-use ringd_core::message::PeerMessage;
-use ringd_core::repair::ValueMessage;
+use ringd_core::raft::message::PeerMessage;
 use ringd_core::v3::KeyValue;
 use ringd_storage::ids::MemberId;
 

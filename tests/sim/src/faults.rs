@@ -4,7 +4,7 @@
 //! acknowledged. Members are added and removed one at a time. While a member lacks such data, the only membership
 //! change is its replacement.
 
-use ringd_core::bootstrap::Decision;
+use ringd_core::cluster::bootstrap::Decision;
 use ringd_storage::ids::MemberId;
 use ringd_storage::payload::FormatLevel;
 
@@ -221,7 +221,7 @@ impl Simulation {
     /// Whether the cluster tolerates that a member loses data now.
     ///
     /// All members must serve clients. Until they do, a member with an empty disk may not be distinguishable from one
-    /// of a new cluster (case 2 in `src/core/vote_guard.rs`).
+    /// of a new cluster (case 2 in `src/core/raft/vote_guard.rs`).
     ///
     /// All members must run. A stopped one may lose the end of its log, and then waits for an answer of every other
     /// member, which a member with a refused disk can't give.
@@ -313,7 +313,8 @@ impl Simulation {
         let Some(process) = &self.hosts[usize::from(leader)].process else { return false };
         let status = process.node.raft_status();
         let members = process.node.members().len();
-        let has_all_committed = |progress: &ringd_core::replica::MemberProgress| progress.matched >= status.committed;
+        let has_all_committed =
+            |progress: &ringd_core::raft::replica::MemberProgress| progress.matched >= status.committed;
         status.progress.len() == members
             && status.progress.iter().filter(|progress| has_all_committed(progress)).count() > members / 2
             && status.progress.iter().all(|progress| process.node.is_voter(progress.id))

@@ -13,19 +13,19 @@
 //! | [`MemberProcess::begin_install`], [`MemberProcess::install_step`] | `src/shell/member/install.rs` |
 //! | [`MemberProcess::place_step`] | `src/shell/member/place.rs` |
 
-use ringd_core::bootstrap::bootstrap_log;
-use ringd_core::entries::ReadyNumber;
+use ringd_core::cluster::bootstrap::bootstrap_log;
+use ringd_core::cluster::membership::Member;
+use ringd_core::disk::log_manager::{Admission, EntrySpace, ForwardedProposals, LogManager, SizeChange};
+use ringd_core::disk::retention::KeepPolicy;
+use ringd_core::disk::snapshot_files::{PlacementPolicy, ReadResult, SnapshotFiles, Step};
 use ringd_core::event::{Input, Install, SnapshotSummary};
-use ringd_core::install::{State, StateLoader};
-use ringd_core::log_manager::{Admission, EntrySpace, ForwardedProposals, LogManager, SizeChange};
-use ringd_core::log_reads::LogRead;
-use ringd_core::membership::Member;
-use ringd_core::memory_quota::{MemoryCapacity, MemoryNeed};
-use ringd_core::message::PeerMessage;
+use ringd_core::node::log_reads::LogRead;
+use ringd_core::node::turn::MemberCore;
 use ringd_core::node::{ComparisonPolicy, DiskPosition, Node, NodeConfig, NodeStart, SnapshotPolicy};
-use ringd_core::retention::KeepPolicy;
-use ringd_core::snapshot_files::{PlacementPolicy, ReadResult, SnapshotFiles, Step};
-use ringd_core::turn::MemberCore;
+use ringd_core::raft::entries::ReadyNumber;
+use ringd_core::raft::message::PeerMessage;
+use ringd_core::state::install::{State, StateLoader};
+use ringd_core::state::memory_quota::{MemoryCapacity, MemoryNeed};
 use ringd_core::v2::{NodeRef, StoreOptions};
 use ringd_core::v3::KeyValue;
 use ringd_storage::dir::usage::Usage;
@@ -49,7 +49,7 @@ use crate::events::{Incarnation, Nanos};
 
 /// The number of snapshots that a member keeps. Low, so that old snapshots are deleted often.
 const SNAPSHOTS_KEPT: usize = 2;
-/// The event history gets this fraction of the disk, as in [`ringd_core::disk_budget::DiskBudget`]. The other sizes of
+/// The event history gets this fraction of the disk, as in [`ringd_core::disk::disk_budget::DiskBudget`]. The other sizes of
 /// `DiskBudget` are too large for simulated disks.
 const HISTORIES_PER_DISK: u64 = 16;
 /// The number of bytes that are captured for a snapshot in one step.

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use ringd_core::auth::V2Auth;
-use ringd_core::membership::{Member, Membership};
+use ringd_core::cluster::membership::{Member, Membership};
 #[cfg(test)]
-use ringd_core::replay::Replay;
-use ringd_core::replay::{HistoryError, LogHistory};
-use ringd_core::state_hash::items_of;
+use ringd_core::history::replay::Replay;
+use ringd_core::history::replay::{HistoryError, LogHistory};
+use ringd_core::state::state_hash::items_of;
 use ringd_core::v2::Store;
+use ringd_core::v2::auth::V2Auth;
 use ringd_core::v3::{Body, Mvcc};
 use ringd_storage::ids::{EtcdIndex, Revision};
 use ringd_storage::io::memory::MemoryFile;
@@ -122,8 +122,8 @@ impl Simulation {
 #[cfg(test)]
 mod tests {
     use ringd_core::event::{ClientToken, Input};
-    use ringd_core::install::StateLoader;
-    use ringd_core::replay::PointInTime;
+    use ringd_core::history::replay::PointInTime;
+    use ringd_core::state::install::StateLoader;
     use ringd_core::v2::{PathWatchRequest, StoreErrorCode, StoreOptions};
     use ringd_core::v3::Rejection;
     use ringd_storage::ids::{ClusterId, MemberId, RaftIndex, UnixNanos};

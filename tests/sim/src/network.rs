@@ -7,10 +7,10 @@
 use std::io::ErrorKind;
 use std::rc::Rc;
 
-use ringd_core::bootstrap::{ClusterReport, Decision, decide};
+use ringd_core::cluster::bootstrap::{ClusterReport, Decision, decide};
+use ringd_core::cluster::membership::BOOTSTRAP_TERM;
 use ringd_core::event::{Input, Install, Standing};
-use ringd_core::membership::BOOTSTRAP_TERM;
-use ringd_core::message::{MessageType, PeerMessage, cut, is_forwarded_proposal, room_for};
+use ringd_core::raft::message::{MessageType, PeerMessage, cut, is_forwarded_proposal, room_for};
 use ringd_storage::ids::{MemberId, RaftIndex};
 use ringd_storage::log::format::{Identity, SnapshotMarker};
 use ringd_storage::snapshot::{SnapshotError, SnapshotFault};

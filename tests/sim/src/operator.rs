@@ -4,8 +4,8 @@
 //! If a member has lost its disk, or recovery refuses it, the operator removes the member and adds a new one with an
 //! empty disk on the same host, as the manual says. Processes of other removed members end by themselves.
 
+use ringd_core::cluster::membership::{MemberChange, MemberRejection};
 use ringd_core::event::{ClientToken, Input, ProposalOutcome};
-use ringd_core::membership::{MemberChange, MemberRejection};
 use ringd_storage::ids::MemberId;
 
 use crate::events::{HostId, MILLI, SECOND, SimEvent};
@@ -172,7 +172,11 @@ impl Simulation {
             MembershipStep::Remove(id) => MemberChange::Remove(id),
             MembershipStep::Add(id) => {
                 let added = member(id.get());
-                MemberChange::Add(ringd_core::membership::Member { name: String::new(), client_urls: vec![], ..added })
+                MemberChange::Add(ringd_core::cluster::membership::Member {
+                    name: String::new(),
+                    client_urls: vec![],
+                    ..added
+                })
             }
         };
         if serving.is_empty() {

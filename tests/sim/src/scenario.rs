@@ -6,10 +6,10 @@ mod v3;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use ringd_core::cluster::membership::{Member, MemberChange};
+use ringd_core::disk::log_manager::{Admission, SizeChange};
 use ringd_core::event::{ClientToken, Input};
-use ringd_core::log_manager::{Admission, SizeChange};
-use ringd_core::membership::{Member, MemberChange};
-use ringd_core::memory_quota::MemoryNeed;
+use ringd_core::state::memory_quota::MemoryNeed;
 use ringd_core::v2::{Event as StoreEvent, PathWatchRequest, WatchStart};
 use ringd_storage::ids::{EtcdIndex, MemberId, UnixNanos};
 use ringd_storage::io::medium::Medium as _;

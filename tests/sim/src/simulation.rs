@@ -8,10 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Arguments;
 use std::time::Duration;
 
-use ringd_core::bootstrap::Decision;
+use ringd_core::cluster::bootstrap::Decision;
+use ringd_core::cluster::membership::Member;
 use ringd_core::event::{Effects, Input};
-use ringd_core::membership::Member;
-use ringd_core::memory_quota::MemoryCapacity;
+use ringd_core::state::memory_quota::MemoryCapacity;
 use ringd_storage::ids::{ClusterId, MemberId};
 use ringd_storage::payload::FormatLevel;
 

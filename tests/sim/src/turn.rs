@@ -5,13 +5,13 @@
 
 use std::collections::BTreeMap;
 
+use ringd_core::cluster::membership::Membership;
 use ringd_core::event::{
     ComparisonResult, Input, Notice, ProposalFailure, ProposalOutcome, ProposalResponse, WatchEvent,
 };
-use ringd_core::machine::Machine;
-use ringd_core::membership::Membership;
-use ringd_core::message::MessageRejection;
-use ringd_core::state_hash::items_of;
+use ringd_core::raft::message::MessageRejection;
+use ringd_core::state::machine::Machine;
+use ringd_core::state::state_hash::items_of;
 use ringd_core::v2::{Event as StoreEvent, Fired, PathWatchRequest, Store, WatchStart};
 use ringd_core::v3::Mvcc;
 use ringd_storage::ids::EtcdIndex;

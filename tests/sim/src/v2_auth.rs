@@ -3,7 +3,7 @@
 //! Each user's password, the grant of the role, the role itself, and the switch of authentication are registers whose
 //! linearizability is checked.
 
-use ringd_core::auth::{ROOT, V2Auth, V2AuthRejection, V2AuthResponse};
+use ringd_core::v2::auth::{ROOT, V2Auth, V2AuthRejection, V2AuthResponse};
 use ringd_storage::payload::{AuthWrite, PermissionRecord, RoleChange, RoleRecord, UserChange};
 
 use crate::check::linear::RegisterOp;

@@ -4,10 +4,10 @@
 //! requests as the real server (`src/shell`) does. The keys `/k/<n>` have no TTL and are checked for linearizability,
 //! the keys `/t/<n>` have a TTL, and `/q` receives in-order keys. Every value begins with a unique number.
 
-use ringd_core::auth::{V2AuthRejection, V2AuthResponse};
+use ringd_core::disk::log_manager::{Admission, SizeChange, WriteRejection};
 use ringd_core::event::{ClientToken, Input};
-use ringd_core::log_manager::{Admission, SizeChange, WriteRejection};
-use ringd_core::memory_quota::MemoryNeed;
+use ringd_core::state::memory_quota::MemoryNeed;
+use ringd_core::v2::auth::{V2AuthRejection, V2AuthResponse};
 use ringd_core::v2::{Event as StoreEvent, PathWatchRequest, StoreErrorCode, WatchStart};
 use ringd_storage::ids::EtcdIndex;
 use ringd_storage::payload::{Command, KeyWrite, WriteMethod};

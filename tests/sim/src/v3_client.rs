@@ -9,9 +9,9 @@
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
+use ringd_core::disk::log_manager::{Admission, SizeChange, WriteRejection};
 use ringd_core::event::{ClientToken, Input, ProposalFailure, ProposalOutcome};
-use ringd_core::log_manager::{Admission, SizeChange, WriteRejection};
-use ringd_core::memory_quota::MemoryNeed;
+use ringd_core::state::memory_quota::MemoryNeed;
 use ringd_core::v3::{
     Body, Event as V3Event, KeyValue, LeaseRenewal, Mvcc, NeededValues, RangeReader, Rejection, Response, TxnReader,
     WatchRead, WatchRequest, WatcherId, Woken,

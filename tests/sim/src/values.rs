@@ -7,8 +7,8 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
+use ringd_core::disk::repair::ValueMessage;
 use ringd_core::event::{Effects, Input};
-use ringd_core::repair::ValueMessage;
 use ringd_core::v2::Event as StoreEvent;
 use ringd_core::v3::{KeyValue, Response};
 use ringd_storage::ids::MemberId;

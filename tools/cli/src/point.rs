@@ -3,7 +3,7 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use ringd_core::history::moment;
-use ringd_core::replay::PointInTime;
+use ringd_core::history::replay::PointInTime;
 use ringd_storage::ids::UnixNanos;
 
 /// Like [`moment::parse`], with the time of the system's clock.

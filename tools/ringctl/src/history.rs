@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::rc::Rc;
 
-use ringd_core::replay::{HistoryError, LogHistory, PointInTime};
+use ringd_core::history::replay::{HistoryError, LogHistory, PointInTime};
 use ringd_storage::ids::UnixNanos;
 use ringd_storage::io::fs::FsMedium;
 use ringd_storage::log::walk::WalkError;

@@ -3,10 +3,10 @@
 use std::io;
 
 use ringd_cli::decoded;
+use ringd_core::cluster::membership::Membership;
 use ringd_core::history::change::{EntryContext, HistoryPosition, LoggedChange};
 use ringd_core::history::text::{escape, instant, short_value, shown_value, time_of_day};
 use ringd_core::history::{change, describe};
-use ringd_core::membership::Membership;
 use ringd_input::terminal::{self, Color, Layout};
 use ringd_values::Secrets;
 use serde_json::{Map, Value};

@@ -8,10 +8,10 @@ use std::cell::Cell;
 use std::path::Path;
 
 use clap::Args;
+use ringd_core::history::replay::{HistoryError, HistoryStart, LogHistory, PointInTime, ReplayedEntry};
 use ringd_core::history::select::KeySelection;
 use ringd_core::history::text::seconds;
-use ringd_core::machine::Machine;
-use ringd_core::replay::{HistoryError, HistoryStart, LogHistory, PointInTime, ReplayedEntry};
+use ringd_core::state::machine::Machine;
 use ringd_storage::dir::datadir::ReadOnlyDirs;
 use ringd_storage::ids::{RaftIndex, Revision, UnixNanos};
 use ringd_storage::io::fs::FsMedium;

@@ -15,7 +15,7 @@ use super::super::maintenance::{self, AlarmCall};
 use super::super::method::Method;
 use super::super::{cluster, status};
 use super::{ORIGIN, apply, decoded, header};
-use crate::core::membership::{Member, MemberChange, Membership};
+use crate::core::cluster::membership::{Member, MemberChange, Membership};
 use crate::core::v3::{Body, KeySpaceHash, KeyValue, Mvcc};
 
 fn store_with_leases(ids: &[i64]) -> Mvcc {

@@ -9,7 +9,7 @@ use ringd_storage::payload::v3_auth::By;
 
 use super::{Envelope, Progress};
 use crate::event::{ProposalFailure, ProposalOutcome};
-use crate::machine::Machine;
+use crate::state::machine::Machine;
 use crate::v3::Rejection;
 use crate::v3::auth::AccessRequest;
 

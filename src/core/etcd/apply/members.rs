@@ -3,13 +3,13 @@
 use ringd_storage::ids::UnixNanos;
 use ringd_storage::payload::origin::EtcdVersion;
 
-use crate::entries::{ConfChangeEntry, Entry};
+use crate::cluster::logged_members::LoggedMembers;
+use crate::cluster::membership::{MemberChange, MemberRejection, Membership};
 use crate::etcd::change::{ChangeKind, EtcdChange};
 use crate::event::{Effects, Notice};
-use crate::logged_members::LoggedMembers;
-use crate::machine::Machine;
-use crate::membership::{MemberChange, MemberRejection, Membership};
-use crate::replica::Replica;
+use crate::raft::entries::{ConfChangeEntry, Entry};
+use crate::raft::replica::Replica;
+use crate::state::machine::Machine;
 use crate::v2::Store;
 
 impl Machine {

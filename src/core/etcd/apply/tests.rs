@@ -9,12 +9,12 @@ use ringd_storage::payload::v3_auth::{Access, By, Change, PermissionRecord};
 use ringd_storage::payload::{AlarmKind, AlarmRecord, Command, KeyWrite, Proposal, ProposalId, WriteMethod};
 
 use super::bcrypt::PasswordHasher;
-use crate::entries::Entry;
 use crate::etcd::encode::translate;
 use crate::etcd::fields::push_field;
 use crate::event::{ProposalFailure, ProposalOutcome};
-use crate::install::State;
-use crate::replay::Replay;
+use crate::history::replay::Replay;
+use crate::raft::entries::Entry;
+use crate::state::install::State;
 use crate::v2::{PATH_BYTES_MAX, StoreOptions, etcd_expiry_seq};
 use crate::v3::auth::AuthStoreRejection;
 use crate::v3::{Body, Rejection};

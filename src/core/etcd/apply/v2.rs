@@ -8,11 +8,11 @@ use ringd_storage::payload::{KeyWrite, WriteMethod};
 use serde_json::Value;
 
 use super::Progress;
-use crate::auth::V2Auth;
+use crate::cluster::membership::Membership;
 use crate::etcd::request::{Request, decode};
 use crate::event::{Effects, Notice, ProposalOutcome};
-use crate::machine::Machine;
-use crate::membership::Membership;
+use crate::state::machine::Machine;
+use crate::v2::auth::V2Auth;
 use crate::v2::{Fired, PATH_BYTES_MAX, Store, StoreErrorCode};
 
 /// The parts of the state that etcd has in its v2 store.

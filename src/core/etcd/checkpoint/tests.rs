@@ -15,11 +15,11 @@ use ringd_storage::payload::{AlarmKind, AlarmRecord, FormatLevel, ItemClass, Key
 use ringd_storage::snapshot::{SnapshotError, SnapshotReader};
 
 use super::*;
+use crate::cluster::membership::Member;
 use crate::etcd::import::Import;
-use crate::install::{State, StateLoader};
-use crate::membership::Member;
-use crate::proposals::Proposals;
-use crate::state_hash::{StateHasher, items_of};
+use crate::raft::proposals::Proposals;
+use crate::state::install::{State, StateLoader};
+use crate::state::state_hash::{StateHasher, items_of};
 use crate::v2::{PATH_BYTES_MAX, StoreOptions};
 use crate::v3::ApplyContext;
 use crate::v3::snapshot_files::SnapshotFiles;

@@ -10,7 +10,7 @@ use ringd_storage::change_index::{BlockReader, NoteBlock, NoteKind, NotedState, 
 use ringd_storage::ids::RaftIndex;
 
 use super::selection::BlockTest;
-use crate::membership::{Member, Membership};
+use crate::cluster::membership::{Member, Membership};
 
 /// Number of decoded blocks that a reader keeps. Previous values are usually in the blocks that a search reads next.
 const CACHED_BLOCKS_MAX: usize = 16;

@@ -9,9 +9,9 @@ use ringd_storage::payload::v3::Write;
 use serde_json::Map;
 
 use super::reader::IndexedChange;
+use crate::cluster::membership::Membership;
 use crate::history::change::{EntryContext, HistoryPosition, LoggedChange, entry_context};
-use crate::membership::Membership;
-use crate::replay::ReplayedEntry;
+use crate::history::replay::ReplayedEntry;
 use crate::v2::Action;
 
 /// A change with its entry and its whole values.

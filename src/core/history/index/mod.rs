@@ -1,6 +1,6 @@
 //! The change index, with which a search finds and reads changes without a replay.
 //!
-//! The event loop puts the [notes](crate::notes) of applied entries into a queue, for which it needs no lock. Another thread
+//! The event loop puts the [notes](crate::history::notes) of applied entries into a queue, for which it needs no lock. Another thread
 //! joins them to blocks, and writes these to files. Readers see the files, and the notes that aren't written yet.
 //!
 //! The index only saves time. It may lack any entries, which a search then replays. A start applies the entries after the
@@ -29,7 +29,7 @@ pub use loaded::LoadedChange;
 pub use reader::{IndexReader, IndexedChange, Span};
 pub use selection::KeyFilter;
 
-use crate::notes::NoteBatch;
+use crate::history::notes::NoteBatch;
 use blocks::BlockView;
 use store::IndexStore;
 

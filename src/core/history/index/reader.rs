@@ -11,7 +11,7 @@ use super::loaded::LoadedChange;
 use super::selection::KeyFilter;
 use super::values::{PastNode, ValueFinder};
 use crate::history::change::ApiVersion;
-use crate::replay::{HistoryStart, PointInTime, ReplayedEntry};
+use crate::history::replay::{HistoryStart, PointInTime, ReplayedEntry};
 
 /// Consecutive entries.
 #[derive(Debug)]

@@ -13,7 +13,7 @@ use ringd_storage::log::entry_finder::EntryFinder;
 use ringd_storage::log::format::Identity;
 
 use super::blocks::IndexBlock;
-use crate::notes::{BLOCK_BYTES, NoteBatch};
+use crate::history::notes::{BLOCK_BYTES, NoteBatch};
 
 /// The index has no files on a disk with less free space.
 const FREE_BYTES_MIN: u64 = 64 << 20;

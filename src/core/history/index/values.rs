@@ -20,9 +20,9 @@ use ringd_storage::snapshot::{self, ItemFinder, SnapshotReader};
 
 use super::blocks::{BlockView, DecodedBlock, DecodedNote, NotePlace};
 use super::selection::KeyFilter;
-use crate::entries::entry_from_record;
 use crate::history::describe_etcd::readable;
-use crate::replay::ReplayedEntry;
+use crate::history::replay::ReplayedEntry;
+use crate::raft::entries::entry_from_record;
 
 /// Limit for the keys and values in [`ValueFinder::kept`].
 const KEPT_BYTES_MAX: usize = 1 << 20;

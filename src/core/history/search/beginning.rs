@@ -9,7 +9,7 @@ use ringd_storage::payload::Proposal;
 use ringd_storage::snapshot;
 
 use crate::history::kept;
-use crate::replay::{HistoryError, HistoryStart, IsWanted, LogHistory, PointInTime, oldest_start};
+use crate::history::replay::{HistoryError, HistoryStart, IsWanted, LogHistory, PointInTime, oldest_start};
 
 /// Number of frames in which the time of the first proposal is sought. Entries from etcd have no time.
 const FIRST_FRAMES_MAX: usize = 1000;

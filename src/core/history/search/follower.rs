@@ -8,7 +8,7 @@ use serde_json::{Map, json};
 use super::lines::ChangeLines;
 use super::{ChangeCursor, ENTRIES_PER_CHECK, Gap, IndexStop, current_position, gap_object, open_before, to_line};
 use crate::history::index::{IndexReader, Span};
-use crate::replay::{HistoryError, HistoryStart, IsWanted, LogHistory, PointInTime, ReplayedEntry};
+use crate::history::replay::{HistoryError, HistoryStart, IsWanted, LogHistory, PointInTime, ReplayedEntry};
 
 /// Takes a line, and returns whether there is room for more.
 pub type LineSink<'a> = dyn FnMut(&[u8]) -> bool + 'a;

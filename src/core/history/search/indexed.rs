@@ -6,7 +6,7 @@ use ringd_storage::ids::RaftIndex;
 use super::beginning::beginning;
 use super::{ChangeCursor, ChangeSearch, Progress};
 use crate::history::index::{IndexReader, IndexedChange, Span};
-use crate::replay::PointInTime;
+use crate::history::replay::PointInTime;
 
 /// Number of blocks in which a search with a full response looks for one more change, so that it rarely announces an empty page.
 const LOOKAHEAD_BLOCKS: u32 = 128;

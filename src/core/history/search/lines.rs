@@ -5,11 +5,11 @@ use ringd_storage::payload::client::Client;
 use serde_json::{Map, Value};
 
 use super::{ChangeCursor, ChangeQuery, is_itself, new_object, put_beginning, to_line};
+use crate::cluster::membership::Membership;
 use crate::history::change::{ApiVersion, EntryContext, LoggedChange, changes, entry_context};
 use crate::history::index::{IndexReader, IndexedChange, KeyFilter};
+use crate::history::replay::{Replay, ReplayedEntry};
 use crate::history::select::KeySelection;
-use crate::membership::Membership;
-use crate::replay::{Replay, ReplayedEntry};
 
 /// Filters and fields beyond those of a [`ChangeQuery`]. They may depend on the meaning of keys and values, which the core doesn't know.
 pub trait ChangeView: Send + Sync + std::panic::UnwindSafe + std::panic::RefUnwindSafe {

@@ -7,8 +7,8 @@ use ringd_storage::payload::client::Client;
 
 use super::lines::ChangeLines;
 use super::{ChangeCursor, ChangeSearch};
+use crate::cluster::membership::Membership;
 use crate::history::change::{EntryContext, LoggedChange};
-use crate::membership::Membership;
 
 /// A change that doesn't refer to its entry. The parts that `change` and `context` can only borrow are beside them.
 pub(super) struct OwnedChange {

@@ -12,8 +12,8 @@ use ringd_storage::io::fs::FsMedium;
 use super::beginning::{beginning, open_before};
 use super::newest::{NewestChanges, OwnedChange};
 use super::{ChangeSearch, ENTRIES_PER_CHECK, Gap, Progress, current_position};
-use crate::membership::Membership;
-use crate::replay::{HistoryError, HistoryStart, IsWanted, LogHistory, PointInTime, ReplayedEntry};
+use crate::cluster::membership::Membership;
+use crate::history::replay::{HistoryError, HistoryStart, IsWanted, LogHistory, PointInTime, ReplayedEntry};
 use crate::v2::Action;
 
 /// Limit for the keys and whole values that all searches of a replay keep.

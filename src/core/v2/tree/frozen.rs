@@ -10,7 +10,7 @@ use super::super::image::Image;
 use super::Tree;
 use super::node::{NONE, ROOT, TreeNode};
 use super::states::Saved;
-use crate::slab::ID_LIMIT;
+use crate::collections::slab::ID_LIMIT;
 
 impl Tree {
     /// Freezes the current state until [`Tree::thaw`], or until the replaced nodes exceed `bytes_max`. Returns its number.

@@ -3,7 +3,7 @@
 use ringd_storage::snapshot::index_bytes_per_item;
 
 use super::super::image::Image;
-use crate::slab::ID_LIMIT;
+use crate::collections::slab::ID_LIMIT;
 
 /// The slot of the root directory.
 pub(in super::super) const ROOT: u32 = 0;

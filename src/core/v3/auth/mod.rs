@@ -32,7 +32,7 @@ pub use permissions::AccessRequest;
 
 use super::coverage::KeyRanges;
 use super::lease::Leases;
-use crate::auth::entry_bytes;
+use crate::v2::auth::entry_bytes;
 use logins::Logins;
 use permissions::NeededPermission;
 

@@ -14,8 +14,8 @@ use ringd_storage::log::wal::{AppendError, Wal, WalOptions};
 
 use super::progress::Progress;
 use super::survey::{begin_import, open_database};
-use crate::core::entries::{Entry, entry_from_record, entry_ref, room_for_entry};
 use crate::core::etcd::wrap::wrap;
+use crate::core::raft::entries::{Entry, entry_from_record, entry_ref, room_for_entry};
 use crate::shell::boot::StartError;
 use crate::shell::boot::open::FIRST_SEGMENT_BYTES;
 use crate::shell::host::clock;

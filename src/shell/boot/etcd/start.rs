@@ -19,7 +19,7 @@ use super::estimate::{DataSize, measure_space, mib};
 use super::survey::Survey;
 use super::{copy, join, patch_level, progress, refusals};
 use crate::config::Config;
-use crate::core::bootstrap::append_alone;
+use crate::core::cluster::bootstrap::append_alone;
 use crate::shell::boot::identity::FirstStart;
 use crate::shell::boot::load::LoadProgress;
 use crate::shell::boot::open::{Opened, Resources};

@@ -11,12 +11,12 @@ use ringd_storage::payload::origin::EtcdVersion;
 
 use super::estimate::DataSize;
 use super::progress::Progress;
-use crate::core::entries::{entry_from_record, entry_ref};
+use crate::core::cluster::logged_members::LoggedMembers;
 use crate::core::etcd::import::Import;
 use crate::core::etcd::request::{AuthRequest, Request, decode};
 use crate::core::etcd::wrap::{check, wrap};
-use crate::core::logged_members::LoggedMembers;
 use crate::core::node::NodeStart;
+use crate::core::raft::entries::{entry_from_record, entry_ref};
 use crate::core::v2::PATH_BYTES_MAX;
 use crate::shell::boot::StartError;
 

@@ -10,7 +10,7 @@ use ringd_storage::ids::{ClusterId, EtcdIndex, UnixNanos};
 use crate::api::v2::auth::INSUFFICIENT;
 use crate::api::v2::error::{ApiError, ErrorCode, render_error};
 use crate::api::v3::status::Status;
-use crate::core::membership::MemberChange;
+use crate::core::cluster::membership::MemberChange;
 use crate::core::node::Node;
 use crate::core::v2::{Event, StoreError};
 use crate::metrics::{self, Metrics, RequestKind};

@@ -6,7 +6,7 @@ use std::time::Instant;
 use ringd_storage::ids::LeaseId;
 
 use super::responder::{Form, ResponseContext};
-use crate::core::membership::MemberChange;
+use crate::core::cluster::membership::MemberChange;
 use crate::shell::clients::CallId;
 
 /// The use of the result of a write.

@@ -16,8 +16,8 @@ use ringd_storage::etcd::trial_files::{NewDatabase, NewSnapshot, TrialFiles};
 use ringd_storage::ids::RaftIndex;
 use ringd_storage::io::fs::FsMedium;
 
-use crate::core::entries::Append;
 use crate::core::etcd::mirror::{LogWrite, Mirror, MirrorBatch};
+use crate::core::raft::entries::Append;
 use crate::shell::host::ending::die;
 use crate::shell::host::worker::WorkerThread;
 use crate::shell::member::driver::LocalMember;

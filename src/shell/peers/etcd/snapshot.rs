@@ -18,9 +18,9 @@ use ringd_storage::log::prepare::is_no_space;
 use ringd_storage::snapshot::snapshot_name;
 
 use super::{Body, admit, invalid};
+use crate::core::disk::log_manager::LogManager;
 use crate::core::etcd::import::Import;
-use crate::core::log_manager::LogManager;
-use crate::core::message::{MessageType, PeerMessage, is_sound_snapshot, snapshot_members};
+use crate::core::raft::message::{MessageType, PeerMessage, is_sound_snapshot, snapshot_members};
 use crate::shell::host::{clock, raw};
 use crate::shell::peers::accept::Receiving;
 use crate::shell::peers::snapshots::{bytes_max, must_give_way};

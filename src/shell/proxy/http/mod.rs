@@ -26,7 +26,7 @@ use crate::api::v2::proxy::{self, CLUSTER_FILE_BYTES_MAX};
 use crate::config::Config;
 use crate::config::joining::ProxyMode;
 use crate::config::url::Url;
-use crate::core::membership::Member;
+use crate::core::cluster::membership::Member;
 use crate::metrics::ProxyMetrics;
 use crate::shell::boot::StartError;
 use crate::shell::boot::role;

@@ -4,10 +4,10 @@
 
 use std::collections::BTreeMap;
 
-use ringd_core::entries::{Entry, EntryType};
 use ringd_core::etcd::wrap::wrap;
-use ringd_core::install::State;
-use ringd_core::replay::Replay;
+use ringd_core::history::replay::Replay;
+use ringd_core::raft::entries::{Entry, EntryType};
+use ringd_core::state::install::State;
 use ringd_core::v2::StoreOptions;
 use ringd_storage::ids::MemberId;
 use ringd_storage::payload::conf_change::decode_v1;

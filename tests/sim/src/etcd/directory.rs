@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use raft::eraftpb::{ConfState, HardState, Snapshot};
 use raft::{GetEntriesContext, RaftState, Storage, StorageError};
-use ringd_core::entries::Entry;
+use ringd_core::raft::entries::Entry;
 use ringd_storage::ids::UnixNanos;
 
 use super::requests::{self, ChangeType};

@@ -1,8 +1,8 @@
 //! The start of either program on etcd's directory. ringd rebuilds its own files from it.
 
-use ringd_core::entries::entry_ref;
 use ringd_core::etcd::trial::Program;
 use ringd_core::etcd::wrap::wrap;
+use ringd_core::raft::entries::entry_ref;
 use ringd_storage::ids::{MemberId, RaftIndex, Term};
 use ringd_storage::io::memory::MemoryMedium;
 use ringd_storage::log::format::{HardState, Identity, SnapshotMarker};

@@ -2,8 +2,8 @@
 
 use raft::eraftpb::{ConfChange, ConfChangeType};
 use raft::{RawNode, SnapshotStatus, StateRole};
-use ringd_core::entries::{Entry, EntryType};
-use ringd_core::message::{MessageType, PeerMessage};
+use ringd_core::raft::entries::{Entry, EntryType};
+use ringd_core::raft::message::{MessageType, PeerMessage};
 use ringd_storage::ids::LeaseId;
 use ringd_storage::mix::splitmix;
 

@@ -1,9 +1,9 @@
 //! Performs the batches of a ringd member's [`Mirror`], and checks that the way back is open until the exchange.
 
-use ringd_core::entries::{Append, entry_from_record};
 use ringd_core::etcd::mirror::{LogWrite, Mirror};
 use ringd_core::etcd::trial::Stage;
-use ringd_core::message::{MessageType, PeerMessage};
+use ringd_core::raft::entries::{Append, entry_from_record};
+use ringd_core::raft::message::{MessageType, PeerMessage};
 
 use super::TrialHost;
 use crate::events::{HostId, Nanos, SECOND};

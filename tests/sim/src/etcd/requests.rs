@@ -1,6 +1,6 @@
 //! The entries that etcd members propose, written without ringd's encoder.
 
-use ringd_core::entries::{Entry, EntryType};
+use ringd_core::raft::entries::{Entry, EntryType};
 use ringd_storage::ids::UnixNanos;
 use ringd_storage::payload::protobuf::{number_tag, push_bytes, push_nested, push_number};
 use serde_json::json;

@@ -6,7 +6,7 @@
 use ringd_core::etcd::trial::{Program, Stage};
 use ringd_core::etcd::wrap::{check, unwrap, wrap};
 use ringd_core::event::Input;
-use ringd_core::message::{MessageType, PeerMessage};
+use ringd_core::raft::message::{MessageType, PeerMessage};
 use ringd_storage::io::memory::MemoryMedium;
 use ringd_storage::snapshot::snapshot_name;
 

@@ -8,7 +8,7 @@ mod detections;
 use std::ops::Range;
 use std::process::ExitCode;
 
-use ringd_core::memory_quota::MemoryCapacity;
+use ringd_core::state::memory_quota::MemoryCapacity;
 use ringd_storage::mutation::{CAN_BREAK, MUTATIONS, Mutation, turn_on};
 use ringd_storage::payload::FormatLevel;
 use ringsim::config::{FIRST_TAKEOVER_SEED, RunConfig};

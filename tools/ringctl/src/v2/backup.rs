@@ -8,7 +8,7 @@ use std::{fs, thread};
 
 use indicatif::ProgressBar;
 use ringd_core::etcd::wrap::etcd_data;
-use ringd_core::replay::{HistoryError, LogHistory, PointInTime};
+use ringd_core::history::replay::{HistoryError, LogHistory, PointInTime};
 use ringd_storage::ENTRY_OVERHEAD_BYTES;
 use ringd_storage::dir::datadir::{DataDir, ReadOnlyDirs};
 use ringd_storage::dir::new_data_dir::NewDataDir;

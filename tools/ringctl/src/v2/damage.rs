@@ -1,7 +1,7 @@
 //! The warning about a backup that has damaged values.
 
 use ringd_core::history::entries::{KeyEntry, below};
-use ringd_core::replay::HistoryError;
+use ringd_core::history::replay::HistoryError;
 use ringd_storage::dir::datadir::DataDir;
 
 use crate::history::newest_state_with_files;

@@ -9,7 +9,7 @@ use ringd_storage::payload::{AlarmKind, AlarmRecord, Command};
 use super::kv::origin;
 use crate::api::v3::maintenance::{self, AlarmCall, DowngradeCall};
 use crate::api::v3::status;
-use crate::core::cluster_version;
+use crate::core::cluster::cluster_version;
 use crate::core::event::Input;
 use crate::core::node::Node;
 use crate::shell::clients::CallId;

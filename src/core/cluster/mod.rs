@@ -1,0 +1,14 @@
+//! Who belongs to the cluster, and what its members agree on: the member list and its changes ([`membership`], [`reconfig`]), the
+//! first and later starts ([`bootstrap`], [`restart`]), the cluster version and the format level.
+//!
+//! It may use `raft`, `state` and `etcd`.
+
+pub mod bootstrap;
+pub mod cluster_version;
+pub mod format_levels;
+pub mod logged_members;
+pub(crate) mod member_entry;
+pub mod membership;
+pub mod reconfig;
+mod removal_reports;
+pub mod restart;

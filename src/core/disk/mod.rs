@@ -1,0 +1,13 @@
+//! What stays on the disk: the space for the log and the snapshots ([`log_manager`], [`disk_budget`]), the files that are kept or
+//! deleted ([`retention`]), and the values in snapshot files ([`snapshot_files`], [`repair`]).
+//!
+//! It may use `raft`, both key spaces, `history`, and `node`, to which it passes the places of values.
+
+pub mod disk_budget;
+mod history_retention;
+pub mod log_manager;
+#[cfg(test)]
+mod log_manager_tests;
+pub mod repair;
+pub mod retention;
+pub mod snapshot_files;

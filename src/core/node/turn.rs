@@ -1,0 +1,135 @@
+//! Connects a node with the disk space and the snapshot files of its member.
+//!
+//! The server and the simulator both use this code around each turn, and when work on files has ended, so that neither has
+//! rules of its own for which snapshots count and which files are deleted.
+
+use ringd_storage::ids::{Term, UnixNanos};
+use ringd_storage::io::medium::Medium;
+use ringd_storage::log::format::SnapshotMarker;
+use ringd_storage::log::prepare::is_no_space;
+use ringd_storage::snapshot::{SnapshotError, SnapshotFault};
+
+use super::Node;
+use crate::disk::log_manager::{LogManager, SnapshotOrigin};
+use crate::disk::snapshot_files::{SnapshotFiles, layers_limit};
+use crate::event::{Effects, Input, Notice, SnapshotLimit, SnapshotSummary};
+
+/// The parts of a member, borrowed for one call.
+pub struct MemberCore<'a, M: Medium> {
+    pub node: &'a mut Node,
+    pub log: &'a mut LogManager<M>,
+    pub files: &'a mut SnapshotFiles<M>,
+    pub now: UnixNanos,
+}
+
+impl<M: Medium> MemberCore<'_, M> {
+    /// Tells the node what has happened on the disk, and polls it. After the effects' appends, [`Self::end_turn`] must follow.
+    pub fn begin_turn(&mut self, effects: &mut Effects) {
+        let Self { node, log, files, now } = self;
+        log.set_time(*now);
+
+        while let Some((marker, origin)) = log.take_durable_marker() {
+            if origin == SnapshotOrigin::Adopted {
+                node.handle(Input::SnapshotAdopted { index: marker.index }, *now);
+                continue;
+            }
+            node.handle(Input::SnapshotStored { index: marker.index }, *now);
+            log.snapshot_stored(marker);
+            files.written(marker, origin == SnapshotOrigin::Whole);
+            if node.is_defragmenting() {
+                log.keep_newest_snapshot_only();
+            }
+        }
+
+        if node.is_defragmenting() && !log.retains() {
+            node.handle(Input::OldSnapshotsDeleted, *now);
+        }
+        node.advance_erasure(log, || files.has_replaced(), *now);
+
+        let mut room = log.room();
+        if let Input::DiskSpace { snapshot_limit: limit @ SnapshotLimit::Any, .. } = &mut room
+            && files.layers() >= layers_limit(log.keep_policy().layers)
+        {
+            *limit = if log.is_merging() { SnapshotLimit::NoSnapshot } else { SnapshotLimit::FullOnly };
+        }
+
+        node.handle(room, *now);
+        node.set_merging(log.is_merging());
+        node.poll(*now, effects);
+    }
+
+    /// Tells the disk's managers about a turn. Returns whether requests that wait for space have to be checked again.
+    #[must_use]
+    pub fn end_turn(&mut self, effects: &Effects) -> bool {
+        let Self { node, log, files, .. } = self;
+        for notice in &effects.notices {
+            match *notice {
+                Notice::SnapshotStarted { index } => log.snapshot_begins_at(index),
+                Notice::SnapshotInstalled { index } => {
+                    // The marker is only an upper bound for the snapshots that count, so the highest term includes this one.
+                    log.snapshot_installed(SnapshotMarker { index, term: Term::new(u64::MAX) });
+                    files.installed();
+                }
+                _ => {}
+            }
+        }
+        if let Some(marker) = effects.adopted {
+            log.mark_snapshot(marker, SnapshotOrigin::Adopted);
+        }
+
+        let tail_bytes = node.config().snapshots.log_bytes;
+        node.replica_mut().trim_log(tail_bytes);
+        log.set_first_for_followers(node.replica().first_for_followers());
+
+        log.set_awaits_snapshot(node.is_blocked());
+        log.set_compacted_deletion_bytes(node.mvcc().compacted_deletion_bytes());
+        let has_changed = log.end_turn(node.queued_bytes(), node.state_bytes(), node.applied());
+        log.limit_wait(node.ticks(), node.config().request_timeout_ticks) || has_changed
+    }
+
+    /// Reports that the file of the captured snapshot was published, or why not. A turn must follow. Returns whether the error
+    /// may mean that files are damaged.
+    pub fn snapshot_ended(&mut self, summary: &SnapshotSummary, error: Option<&SnapshotError>) -> bool {
+        let Some(error) = error else {
+            let origin = if summary.base.is_some() { SnapshotOrigin::Layer } else { SnapshotOrigin::Whole };
+            self.log.mark_snapshot(SnapshotMarker { index: summary.index, term: summary.term }, origin);
+            return false;
+        };
+
+        // The file with the earlier layers may be missing.
+        if summary.base.is_some() && !lacks_space(error) {
+            self.node.handle(Input::SnapshotUnreadable, self.now);
+        }
+        if lacks_space(error) {
+            self.log.shrink_history();
+        }
+        self.log.snapshot_failed();
+        self.node.handle(Input::SnapshotFailed, self.now);
+        !lacks_space(error)
+    }
+
+    /// Reports that a snapshot from the leader has its final name.
+    pub fn snapshot_received(&mut self, marker: SnapshotMarker) {
+        self.log.snapshot_received(marker);
+        self.files.received(marker);
+    }
+
+    /// Reports the snapshot whose layers were merged, or the error. A turn must follow. Returns whether the error may mean that
+    /// files are damaged.
+    pub fn merge_ended(&mut self, result: Result<SnapshotMarker, &SnapshotError>) -> bool {
+        self.log.merge_ended(result.is_ok());
+        match result {
+            Ok(marker) => self.files.written(marker, true),
+            Err(error) if lacks_space(error) => self.log.shrink_history(),
+            Err(_) => {
+                self.node.handle(Input::SnapshotUnreadable, self.now);
+                return true;
+            }
+        }
+        false
+    }
+}
+
+fn lacks_space(error: &SnapshotError) -> bool {
+    matches!(&error.fault, SnapshotFault::Io(source) if is_no_space(source))
+}

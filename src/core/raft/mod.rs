@@ -1,0 +1,12 @@
+//! The replicated log: raft-rs and its log in memory ([`replica`], [`raft_log`]), the messages between members, and the
+//! proposals, linearizable reads and votes of this member.
+//!
+//! It may use `cluster`, `etcd` and both key spaces, to check and to encode entries. It applies none of them.
+
+pub mod entries;
+pub mod message;
+pub mod proposals;
+pub mod raft_log;
+pub mod reads;
+pub mod replica;
+pub mod vote_guard;

@@ -1,0 +1,210 @@
+//! Linearizable reads with ReadIndex. In each round, the leader confirms its leadership with a quorum, and reports its commit
+//! index. Reads that wait at the start of a round share the round.
+//!
+//! Invariants:
+//! 1. A read only takes part in a round that starts after its arrival (raft paper, section 8).
+//! 2. At most one round is in progress. A round may be lost with a message or with the leader, and is then repeated after
+//!    [`RETRY_TICKS`]. Each further repetition waits twice as long: only the response to the latest attempt counts, so with a
+//!    fixed delay, a slow round might never complete.
+//! 3. Each read leaves exactly once, either ready or failed.
+
+use std::collections::VecDeque;
+
+use ringd_storage::ids::{MemberId, RaftIndex, UnixNanos};
+
+use crate::event::ClientToken;
+
+/// Number of ticks after which a round without a response is repeated.
+const RETRY_TICKS: u64 = 5;
+
+#[derive(Debug)]
+struct Round<T> {
+    id: u64,
+    started_at: u64,
+    /// Number of ticks after which the round is repeated.
+    patience: u64,
+    reads: Vec<(T, u64)>,
+}
+
+/// The waiting reads of a node, or its waiting lease renewals, which also need a confirmed leader.
+#[derive(Debug)]
+pub struct Reads<T = ClientToken> {
+    /// Part of each round's context, by which the leader distinguishes the rounds of all members.
+    member: MemberId,
+    next_id: u64,
+    /// Reads that are not part of a round yet, with the ticks of their arrival.
+    waiting: Vec<(T, u64)>,
+    round: Option<Round<T>>,
+    /// Reads of completed rounds, which wait until the index is applied.
+    confirmed: VecDeque<(RaftIndex, Vec<(T, u64)>)>,
+}
+
+impl<T> Reads<T> {
+    /// `start` is the current time, with which the numbers of the rounds start. Late responses to rounds from before a restart
+    /// therefore have no effect.
+    #[must_use]
+    pub fn new(member: MemberId, start: UnixNanos) -> Self {
+        let (waiting, round, confirmed) = (Vec::new(), None, VecDeque::new());
+        Self { member, next_id: start.get(), waiting, round, confirmed }
+    }
+
+    /// Adds a read that arrived in this tick. The next round confirms it.
+    pub fn push(&mut self, token: T, tick: u64) {
+        self.waiting.push((token, tick));
+    }
+
+    /// Number of reads that are not part of a round yet.
+    pub const fn waiting(&self) -> usize {
+        self.waiting.len()
+    }
+
+    /// Whether reads are waiting and no round is in progress.
+    pub fn wait_for_a_round(&self) -> bool {
+        self.round.is_none() && !self.waiting.is_empty()
+    }
+
+    /// Starts or repeats a round if one is due, and returns its context.
+    pub fn begin_round(&mut self, tick: u64) -> Option<Vec<u8>> {
+        match &mut self.round {
+            Some(round) if tick.saturating_sub(round.started_at) < round.patience => return None,
+            Some(round) => {
+                // Further reads can take part in the repeated round, because they have arrived before it.
+                round.reads.append(&mut self.waiting);
+                round.started_at = tick;
+                round.patience *= 2;
+            }
+            None if self.waiting.is_empty() => return None,
+            None => {
+                self.round = Some(Round {
+                    id: 0,
+                    started_at: tick,
+                    patience: RETRY_TICKS,
+                    reads: std::mem::take(&mut self.waiting),
+                });
+            }
+        }
+
+        self.next_id += 1;
+        let round = self.round.as_mut().expect("the round was set above");
+        debug_assert!(round.id < self.next_id, "invariant 2: the response to an earlier attempt doesn't count");
+        debug_assert!(
+            self.waiting.is_empty() && !round.reads.is_empty(),
+            "invariant 3: the reads have moved to the round"
+        );
+        round.id = self.next_id;
+        Some([self.member.get().to_le_bytes(), round.id.to_le_bytes()].concat())
+    }
+
+    /// Reports that a round is complete. Its reads are ready when `index` is applied.
+    pub fn confirmed(&mut self, context: &[u8], index: RaftIndex) {
+        let Some((member, id)) = context.split_first_chunk::<8>() else { return };
+        let Ok(id) = <[u8; 8]>::try_from(id).map(u64::from_le_bytes) else { return };
+        let is_own = u64::from_le_bytes(*member) == self.member.get();
+        if is_own && self.round.as_ref().is_some_and(|round| round.id == id) {
+            let round = self.round.take().expect("the round was checked above");
+            self.confirmed.push_back((index, round.reads));
+        }
+    }
+
+    /// Reports that `index` is applied. Moves the reads that are ready now to `ready`.
+    pub fn applied(&mut self, index: RaftIndex, ready: &mut Vec<T>) {
+        while self.confirmed.front().is_some_and(|(needs, _)| *needs <= index) {
+            let (_, reads) = self.confirmed.pop_front().expect("the queue has an element");
+            ready.extend(reads.into_iter().map(|(token, _)| token));
+        }
+    }
+
+    /// Moves the reads that have arrived before `tick` to `failed`.
+    pub fn expire(&mut self, tick: u64, failed: &mut Vec<T>) {
+        let mut remove_late = |reads: &mut Vec<(T, u64)>| {
+            failed.extend(reads.extract_if(.., |(_, arrived)| *arrived < tick).map(|(token, _)| token));
+        };
+        remove_late(&mut self.waiting);
+        if let Some(round) = &mut self.round {
+            remove_late(&mut round.reads);
+            if round.reads.is_empty() {
+                self.round = None;
+            }
+        }
+        for (_, reads) in &mut self.confirmed {
+            remove_late(reads);
+        }
+        self.confirmed.retain(|(_, reads)| !reads.is_empty());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn reads() -> Reads {
+        Reads::new(MemberId::default(), UnixNanos::ZERO)
+    }
+
+    fn token(seq: u32) -> ClientToken {
+        ClientToken { slot: 0, generation: 0, seq }
+    }
+
+    #[test]
+    fn a_read_never_joins_a_round_that_started_before_its_arrival() {
+        let mut reads = reads();
+        reads.push(token(1), 0);
+        let first = reads.begin_round(0).unwrap();
+        reads.push(token(2), 0);
+        assert!(reads.begin_round(0).is_none(), "one round at a time");
+        reads.confirmed(&first, RaftIndex::new(5));
+        let mut ready = Vec::new();
+        reads.applied(RaftIndex::new(4), &mut ready);
+        assert!(ready.is_empty(), "not applied yet");
+        reads.applied(RaftIndex::new(5), &mut ready);
+        assert_eq!(ready, [token(1)]);
+        let second = reads.begin_round(0).unwrap();
+        reads.confirmed(&second, RaftIndex::new(5));
+        reads.applied(RaftIndex::new(5), &mut ready);
+        assert_eq!(ready, [token(1), token(2)]);
+    }
+
+    #[test]
+    fn a_lost_round_is_repeated_and_its_late_response_ignored() {
+        let mut reads = reads();
+        reads.push(token(1), 0);
+        let lost = reads.begin_round(0).unwrap();
+        let again = reads.begin_round(RETRY_TICKS).unwrap();
+        assert_ne!(lost, again);
+        reads.confirmed(&lost, RaftIndex::new(1));
+        let mut ready = Vec::new();
+        reads.applied(RaftIndex::new(9), &mut ready);
+        assert!(ready.is_empty());
+        reads.confirmed(&again, RaftIndex::new(1));
+        reads.applied(RaftIndex::new(9), &mut ready);
+        assert_eq!(ready, [token(1)]);
+    }
+
+    #[test]
+    fn a_read_of_a_completed_round_fails_once_if_the_index_is_not_applied() {
+        let mut reads = reads();
+        reads.push(token(1), 3);
+        let round = reads.begin_round(3).unwrap();
+        reads.confirmed(&round, RaftIndex::new(5));
+        let (mut failed, mut ready) = (Vec::new(), Vec::new());
+        reads.expire(4, &mut failed);
+        assert_eq!(failed, [token(1)]);
+        reads.expire(5, &mut failed);
+        reads.applied(RaftIndex::new(5), &mut ready);
+        assert_eq!((failed.len(), ready.len()), (1, 0));
+    }
+
+    #[test]
+    fn a_read_without_a_quorum_fails_once() {
+        let mut reads = reads();
+        reads.push(token(1), 3);
+        reads.begin_round(3);
+        reads.push(token(2), 8);
+        let mut failed = Vec::new();
+        reads.expire(4, &mut failed);
+        assert_eq!(failed, [token(1)]);
+        reads.expire(9, &mut failed);
+        reads.expire(99, &mut failed);
+        assert_eq!(failed, [token(1), token(2)]);
+    }
+}

@@ -1,0 +1,208 @@
+//! Leadership transfers: before the process stops, at a client's request, and when the disk of the leader stalls.
+//!
+//! A stop request always results in a [`Notice::NotLeading`], even if no other member can lead. A stalled disk only leads to a
+//! transfer if a follower's disk is demonstrably faster.
+//!
+//! raft drops proposals during a transfer. The leader therefore stores the proposals from other members, and passes each of
+//! them to the next leader or proposes it itself, at most once.
+
+use ringd_storage::ids::MemberId;
+
+use super::Replica;
+use crate::event::{ClientToken, Effects, Notice, ProposalFailure, ProposalOutcome, ProposalResponse};
+use crate::raft::message::room_for;
+
+/// A leader transfers its leadership when a sync takes this long. Half of the default election timeout, and ten times as long
+/// as a sync on a healthy disk.
+const DISK_STALL_MS: u64 = 500;
+/// Number of consecutive ticks in which a follower's log must be ahead of this node's durable log. Under overload, or if
+/// members share a disk, all syncs are slow and a follower may be ahead by chance, so a new leader would be no better.
+const QUICKER_TICKS: u32 = 3;
+
+/// A client's request to move the leadership.
+#[derive(Clone, Copy, Debug)]
+struct TransferRequest {
+    token: ClientToken,
+    to: MemberId,
+    /// The tick of the request.
+    since: u64,
+}
+
+#[derive(Debug, Default)]
+pub struct Handover {
+    requested: Option<TransferRequest>,
+    /// The tick of the stop request.
+    stop_since: Option<u64>,
+    /// Duration of the sync in progress, as reported since the last check.
+    stalled_ms: u64,
+    /// Duration of the sync at the last check.
+    last_stalled_ms: u64,
+    /// Number of consecutive checks in which a follower was ahead of this node's disk.
+    quicker_ticks: u32,
+    /// The earliest tick for another transfer because of the disk.
+    next_try: u64,
+}
+
+impl Handover {
+    /// Requests a transfer because the process is about to stop.
+    pub fn stop(&mut self, tick: u64) {
+        self.stop_since = Some(tick);
+    }
+
+    /// Requests a transfer to a specific member. Returns the token of an earlier request that this one replaces.
+    pub fn move_to(&mut self, token: ClientToken, to: MemberId, tick: u64) -> Option<ClientToken> {
+        self.requested.replace(TransferRequest { token, to, since: tick }).map(|request| request.token)
+    }
+
+    /// Reports the duration of the sync in progress.
+    pub fn disk_stalled(&mut self, for_ms: u64) {
+        self.stalled_ms = for_ms;
+    }
+
+    /// Starts transfers and reports their results. If a transfer ends without a new leader, this method starts another one,
+    /// until an election timeout has passed since the stop request or the client's request.
+    pub fn advance(&mut self, replica: &mut Replica, tick: u64, election_ticks: u64, effects: &mut Effects) {
+        self.advance_request(replica, tick, election_ticks, &mut effects.answers);
+        let notices = &mut effects.notices;
+        if let Some(since) = self.stop_since {
+            let is_over = !replica.is_leader() || !replica.has_other_voters();
+            let is_late = tick.saturating_sub(since) > election_ticks;
+            if is_over || is_late {
+                self.stop_since = None;
+                notices.push(Notice::NotLeading);
+            } else if !replica.is_transferring()
+                && let Some(to) = replica.furthest_voter()
+            {
+                replica.transfer_leadership_to(to);
+            }
+        }
+        self.check_disk(replica, tick, election_ticks, notices);
+    }
+
+    fn advance_request(
+        &mut self,
+        replica: &mut Replica,
+        tick: u64,
+        election_ticks: u64,
+        responses: &mut Vec<ProposalResponse>,
+    ) {
+        let Some(TransferRequest { token, to, since }) = self.requested else { return };
+        let outcome = if replica.leader() == to {
+            ProposalOutcome::LeaderMoved
+        } else if tick.saturating_sub(since) >= election_ticks {
+            ProposalOutcome::Failed(ProposalFailure::Timeout)
+        } else {
+            if replica.is_leader() && !replica.is_transferring() {
+                replica.transfer_leadership_to(to);
+            }
+            return;
+        };
+        self.requested = None;
+        responses.push(ProposalResponse { token, outcome });
+    }
+
+    fn check_disk(&mut self, replica: &mut Replica, tick: u64, election_ticks: u64, notices: &mut Vec<Notice>) {
+        let stalled_ms = std::mem::take(&mut self.stalled_ms);
+        if stalled_ms == 0 || !replica.is_leader() {
+            return;
+        }
+        let is_same_sync = std::mem::replace(&mut self.last_stalled_ms, stalled_ms) < stalled_ms;
+        let quicker = replica.quicker_voter();
+        self.quicker_ticks = match quicker {
+            Some(_) if is_same_sync => self.quicker_ticks.saturating_add(1),
+            Some(_) => 1,
+            None => 0,
+        };
+        if stalled_ms >= DISK_STALL_MS
+            && self.quicker_ticks >= QUICKER_TICKS
+            && tick >= self.next_try
+            && !replica.is_transferring()
+            && let Some(to) = quicker
+        {
+            self.next_try = tick + 2 * election_ticks;
+            replica.transfer_leadership_to(to);
+            notices.push(Notice::TransferringLeadership { to, stalled_ms });
+        }
+    }
+}
+
+impl Replica {
+    /// The active voter with the longest log, except for this node. `None` if there is none or this node isn't the leader.
+    pub fn furthest_voter(&self) -> Option<MemberId> {
+        self.furthest_voter_beyond(None)
+    }
+
+    /// Like [`Replica::furthest_voter`], but only if more entries are durable on that voter than on this node.
+    #[must_use]
+    pub fn quicker_voter(&self) -> Option<MemberId> {
+        let raft = &self.raw.raft;
+        self.furthest_voter_beyond(Some(raft.prs().get(raft.id)?.matched))
+    }
+
+    fn furthest_voter_beyond(&self, floor: Option<u64>) -> Option<MemberId> {
+        if !self.is_leader() {
+            return None;
+        }
+        let raft = &self.raw.raft;
+        let voters = raft.prs().conf().voters();
+        let candidates = raft.prs().iter().filter(|(id, progress)| {
+            let is_beyond = floor.is_none_or(|floor| progress.matched > floor);
+            let can_lead = voters.contains(**id) && !self.has_requested_snapshot(**id);
+            **id != raft.id && can_lead && progress.recent_active && is_beyond
+        });
+        let (&furthest, _) = candidates.max_by_key(|(id, progress)| (progress.matched, **id))?;
+        Some(MemberId::new(furthest))
+    }
+
+    pub fn transfer_leadership_to(&mut self, to: MemberId) {
+        self.raw.transfer_leader(to.get());
+        self.transfer_tick = Some(self.ticks);
+    }
+
+    pub(crate) fn cancel_transfer_to(&mut self, member: MemberId) {
+        if self.raw.raft.lead_transferee == Some(member.get()) {
+            self.raw.raft.abort_leader_transfer();
+        }
+    }
+
+    #[must_use]
+    pub fn has_other_voters(&self) -> bool {
+        let raft = &self.raw.raft;
+        raft.prs().conf().voters().ids().iter().any(|id| id != raft.id)
+    }
+
+    pub fn is_transferring(&self) -> bool {
+        self.raw.raft.lead_transferee.is_some()
+    }
+
+    /// Whether proposals from other members have to wait for the end of a transfer. Members that don't know the new leader yet
+    /// continue to send their proposals to this node, for an election timeout at most.
+    pub(super) fn defers_proposals(&self) -> bool {
+        let is_recent =
+            self.transfer_tick.is_some_and(|since| self.ticks.saturating_sub(since) <= self.election_ticks as u64);
+        self.is_transferring() || is_recent && !self.is_leader()
+    }
+
+    /// The space in the log that the deferred proposals need. If the transfer fails, this node appends all of them in one turn.
+    pub fn handed_over_bytes(&self) -> u64 {
+        self.transfer_proposals.iter().map(room_for).sum()
+    }
+
+    /// Passes the deferred proposals to the current leader.
+    pub(super) fn forward_transfer_proposals(&mut self) {
+        let (is_transferring, leader) = (self.is_transferring(), self.raw.raft.leader_id);
+        if is_transferring || leader == 0 && self.defers_proposals() {
+            return;
+        }
+        // Without a leader, the proposals are lost, and the requests of their clients time out.
+        for mut message in std::mem::take(&mut self.transfer_proposals) {
+            if self.is_leader() {
+                self.step(message);
+            } else {
+                // The connection to the leader only carries messages from this member.
+                message.from = self.raw.raft.id;
+                let _ = self.raw.step(message);
+            }
+        }
+    }
+}

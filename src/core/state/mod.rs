@@ -1,0 +1,12 @@
+//! The replicated state as a whole. [`machine`] applies entries to it, and [`install`] loads it from a snapshot. The parts that
+//! belong to neither key space are here, too, and so are its hash and its quota.
+//!
+//! It may use `raft`, `cluster`, both key spaces, `etcd`, and `history` for the notes about applied entries.
+
+pub mod alarms;
+pub mod erasure;
+pub mod install;
+pub mod machine;
+pub mod memory_quota;
+pub mod root_account;
+pub mod state_hash;
