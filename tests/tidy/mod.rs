@@ -4,6 +4,7 @@
 //! A small lexer removes comments and literals, and expands `use` trees. The tables below define the rules.
 //! `violations_are_reported` has examples.
 
+mod folders;
 mod tiers;
 
 use std::fs;
@@ -14,11 +15,6 @@ use std::path::Path;
 /// `ringd::shell`. For all other paths, the entry of `shell` applies.
 const LAYERS: &[(&str, &str, &[&str])] = &[
     ("shell::host", "src/shell/host/", &[]),
-    (
-        "shell::memory",
-        "src/shell/memory/",
-        &["ringd::shell::host", "ringd::shell::net", "ringd::shell::member::driver"],
-    ),
     (
         "shell::memory",
         "src/shell/memory/",

@@ -1,6 +1,6 @@
 //! Containers for millions of elements, which never copy or free many of them at once.
 //!
-//! It uses no other folder.
+//! It may use no other folder.
 
 pub(crate) mod chunked_queue;
 pub(crate) mod path_index;

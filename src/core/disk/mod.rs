@@ -1,7 +1,7 @@
 //! What stays on the disk: the space for the log and the snapshots ([`log_manager`], [`disk_budget`]), the files that are kept or
 //! deleted ([`retention`]), and the values in snapshot files ([`snapshot_files`], [`repair`]).
 //!
-//! It may use `raft`, both key spaces, `history`, and `node`, to which it passes the places of values.
+//! It may use `raft`, `v2`, `v3`, `history::replay`, and `node`, to which it passes the places of values.
 
 pub mod disk_budget;
 mod history_retention;

@@ -3,7 +3,7 @@
 //! In a *trial*, ringd and etcd members form one cluster, and the log contains only entries that etcd can read. The *takeover*
 //! ends the trial. This folder reads, writes and applies the entries, and converts the state in both directions.
 //!
-//! It may use `raft`, `cluster`, `state` and both key spaces.
+//! It may use `raft`, `cluster`, `state`, `v2` and `v3`.
 
 pub mod apply;
 pub mod change;

@@ -3,7 +3,7 @@
 //! [`replay`] reads the states of a member from its snapshots and its log. The other modules describe the changes, and
 //! select those that a user asks for.
 //!
-//! It may use `raft`, `cluster`, `state`, both key spaces and `etcd`.
+//! It may use `raft`, `cluster`, `state`, `v2`, `v3` and `etcd`.
 
 pub mod change;
 pub mod describe;

@@ -4,6 +4,8 @@
 //! The node connects the raft log ([`Replica`]) with the replicated state ([`Machine`]), and decides when proposals, reads,
 //! expiry, leases and snapshots take place.
 //!
+//! It may use `raft`, `cluster`, `state`, `v2`, `v3`, `disk`, `history` and `etcd`.
+//!
 //! Invariants:
 //! 1. The same inputs at the same times lead to the same effects. The node has no clock, no random source and no hash maps with
 //!    a random order.

@@ -1,7 +1,7 @@
 //! The replicated log: raft-rs and its log in memory ([`replica`], [`raft_log`]), the messages between members, and the
 //! proposals, linearizable reads and votes of this member.
 //!
-//! It may use `cluster`, `etcd` and both key spaces, to check and to encode entries. It applies none of them.
+//! It may use `collections`, `cluster::membership`, `etcd`, `v2` and `v3`, to check and to encode entries.
 
 pub mod entries;
 pub mod message;

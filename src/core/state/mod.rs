@@ -1,7 +1,7 @@
 //! The replicated state as a whole. [`machine`] applies entries to it, and [`install`] loads it from a snapshot. The parts that
 //! belong to neither key space are here, too, and so are its hash and its quota.
 //!
-//! It may use `raft`, `cluster`, both key spaces, `etcd`, and `history` for the notes about applied entries.
+//! It may use `raft`, `cluster`, `v2`, `v3`, `etcd` and `history::notes`.
 
 pub mod alarms;
 pub mod erasure;

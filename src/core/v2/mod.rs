@@ -11,7 +11,9 @@
 //! | `capture`, `load` | writing and reading snapshots |
 //!
 //! The store reads no clock, uses no randomness and does no I/O. Commands carry their time, and callers advance the clock for
-//! TTLs. It may use the versions of `v3` for values on disk, and `history` for notes.
+//! TTLs.
+//!
+//! It may use `collections`, `history::notes`, and `v3` for values on disk.
 //!
 //! Invariants:
 //! 1. Members with the same history limits that apply the same commands in the same order have equal stores: equal

@@ -17,7 +17,9 @@
 //! | `export`, `hash`, `known_hashes` | snapshot files for etcd, and etcd's hash of the key space |
 //!
 //! The key space has no randomness or I/O, and reads no clock: each command carries its time, and callers report how
-//! much time has passed for the leases. It may use `history` for notes.
+//! much time has passed for the leases.
+//!
+//! It may use `collections`, `history::notes` and `v2::auth`.
 //!
 //! Invariants:
 //! 1. Members that apply the same commands in the same order have equal key spaces. They may differ in the compacted versions

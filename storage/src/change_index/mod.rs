@@ -2,7 +2,7 @@
 //!
 //! The index is derived from the log, and has no values. Any part of it may be missing or damaged, so writes aren't synced.
 //!
-//! It may use `io`, `log`, `payload` and `dir`.
+//! It may use `io`, `log::format`, `payload` and `dir::ownership`.
 
 mod files;
 mod filter;

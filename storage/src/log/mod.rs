@@ -1,7 +1,7 @@
 //! The write-ahead log: its format, appends and syncs ([`wal`]), readers ([`scan`]), and what a start does with a damaged log
 //! ([`recover`], [`verdict`], [`salvage`]).
 //!
-//! It may use `io`, `payload`, `snapshot`, `archive` and `dir`.
+//! It may use `io`, `payload`, `snapshot`, `archive` and `dir::history_files`.
 
 pub mod entry_finder;
 pub mod format;

@@ -5,7 +5,7 @@
 //! - The position of a variant or field in its type is part of the format: append new ones, and never reorder them.
 //! - A command contains everything that its result depends on, such as the time, so that all members get the same result.
 //!
-//! It may use `io` and `log`, for the places of values and the records of entries.
+//! It may use `io::medium` and `log::record`.
 
 use serde::{Deserialize, Serialize};
 

@@ -7,7 +7,7 @@
 //! - The state of a snapshot never changes. A layer is only replaced by a file that has the same state without a base.
 //! - A base is older than its layer, and exists as long as the layer.
 //!
-//! It may use `io`, `log`, `payload`, `dir` and `etcd`.
+//! It may use `io`, `log::format`, `payload`, `dir::history_files` and `etcd::temporary`.
 
 use std::io;
 
