@@ -10,14 +10,18 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ringd_storage::ids::{MemberId, RaftIndex, Revision};
-use ringd_storage::payload::ComparisonRecord;
+use ringd_storage::payload::{AlarmKind, AlarmRecord, Command, ComparisonRecord, FormatLevel};
 
-use super::own_proposal::OwnProposal;
+use super::shared::{OwnProposal, Shared};
 use crate::event::{ComparisonResult, Effects, Notice};
 use crate::raft::replica::Replica;
 use crate::state::machine::Machine;
 use crate::state::state_hash::StateHasher;
 
+/// Size of the items that a turn adds to the hash, which takes about 100 µs.
+const SLICE_BYTES: usize = 32 << 10;
+/// A round is repeated after this time if a snapshot has kept a member from taking part.
+const REPEAT_AFTER: Duration = Duration::from_secs(60);
 /// Number of slices per second, unless a snapshot or the start waits for the hash. They take a fifth of the event loop's time
 /// at most.
 const SLICES_PER_SECOND: u32 = 2000;
@@ -35,17 +39,17 @@ pub struct ComparisonPolicy {
 
 /// A comparison of the states after one entry.
 #[derive(Debug)]
-pub(super) struct Round {
-    pub(super) index: RaftIndex,
+struct Round {
+    index: RaftIndex,
     /// The tick at which the entry was applied.
-    pub(super) began: u64,
-    pub(super) hasher: Option<StateHasher>,
+    began: u64,
+    hasher: Option<StateHasher>,
     /// This member's result, until it is proposed.
-    pub(super) unreported: Option<ComparisonRecord>,
+    unreported: Option<ComparisonRecord>,
     /// The results of the members. `None` for those that couldn't calculate the hash.
-    pub(super) hashes: BTreeMap<MemberId, Option<u64>>,
+    hashes: BTreeMap<MemberId, Option<u64>>,
     /// The tick until which the results of the others are awaited. `None` before this member has its own one, and after the end.
-    pub(super) deadline: Option<u64>,
+    deadline: Option<u64>,
 }
 
 impl Round {
@@ -60,7 +64,7 @@ impl Round {
         self.hashes.iter().filter(move |(_, other)| other.is_some_and(|other| other != hash)).map(|(id, _)| *id)
     }
 
-    pub(super) fn result(&self, replica: &Replica) -> ComparisonResult {
+    fn result(&self, replica: &Replica) -> ComparisonResult {
         if let Some(hash) = self.majority(replica) {
             let members: Vec<_> = self.differing(hash).collect();
             return if members.is_empty() { ComparisonResult::Equal } else { ComparisonResult::Minority(members) };
@@ -71,7 +75,7 @@ impl Round {
         if voters_differ { ComparisonResult::NoMajority } else { ComparisonResult::Incomplete }
     }
 
-    pub(super) fn set_own_result(&mut self, own: MemberId, hash: Option<u64>) {
+    fn set_own_result(&mut self, own: MemberId, hash: Option<u64>) {
         self.hashes.insert(own, hash);
         self.unreported = Some(ComparisonRecord::Hash { index: self.index, hash });
     }
@@ -79,31 +83,31 @@ impl Round {
 
 /// The progress of a member that differs from the majority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Difference {
+enum Difference {
     KeepingFiles,
     AwaitingSnapshot,
 }
 
-/// The comparisons of one node. `compare.rs` starts and continues them.
+/// The comparisons of one node.
 #[derive(Debug, Default)]
 pub(super) struct Comparison {
     pub(super) policy: ComparisonPolicy,
     /// The last round.
-    pub(super) round: Option<Round>,
+    round: Option<Round>,
     /// The compacted revision when the last round began.
-    pub(super) compacted: Revision,
+    compacted: Revision,
     /// The last proposal of a round by this member, and the last applied entry at that time.
-    pub(super) proposed: Option<(OwnProposal, RaftIndex)>,
+    proposed: Option<(OwnProposal, RaftIndex)>,
     /// The number of slices that may follow before the next tick.
-    pub(super) slices: u32,
+    slices: u32,
     /// Whether a snapshot waits for the hash.
-    pub(super) delays_snapshot: bool,
+    delays_snapshot: bool,
     /// Whether the comparison at the start is done.
-    pub(super) has_checked_start: bool,
-    pub(super) difference: Option<Difference>,
+    has_checked_start: bool,
+    difference: Option<Difference>,
 }
 
-/// What [`Comparison::applied`] has to know about the node.
+/// What a comparison has to know about the node.
 #[derive(Clone, Copy)]
 pub(super) struct RoundContext {
     pub(super) own: MemberId,
@@ -114,18 +118,51 @@ pub(super) struct RoundContext {
     pub(super) is_capturing: bool,
     /// False after `--force-new-cluster`, which makes the state of this member the right one.
     pub(super) has_other_members: bool,
+    pub(super) is_in_trial: bool,
+    /// Whether an entry waits for a value that only other members have.
+    pub(super) lacks_value: bool,
 }
 
 impl Comparison {
-    pub(super) fn is_hashing(&self) -> bool {
+    /// Whether the state of this member differs from that of the majority.
+    pub(super) const fn differs(&self) -> bool {
+        self.difference.is_some()
+    }
+
+    /// Whether the shell still keeps the differing files, so that no snapshot may replace them yet.
+    pub(super) fn is_keeping_files(&self) -> bool {
+        self.difference == Some(Difference::KeepingFiles)
+    }
+
+    /// Records that the state after this entry differs.
+    pub(super) fn set_differs(&mut self, index: RaftIndex, notices: &mut Vec<Notice>) {
+        self.difference = Some(Difference::KeepingFiles);
+        notices.push(Notice::StateDiffers { index });
+    }
+
+    pub(super) fn files_kept(&mut self) {
+        self.difference = self.difference.and(Some(Difference::AwaitingSnapshot));
+    }
+
+    fn is_hashing(&self) -> bool {
         self.round.as_ref().is_some_and(|round| round.hasher.is_some())
     }
 
     /// Whether this member doesn't know yet if its state is right. A snapshot would take the round out of the replay, so that a
     /// restart would forget a difference.
-    pub(super) fn is_undecided(&self, replica: &Replica) -> bool {
+    fn is_undecided(&self, replica: &Replica) -> bool {
         self.is_hashing()
             || self.round.as_ref().is_some_and(|round| round.deadline.is_some() && round.majority(replica).is_none())
+    }
+
+    /// Whether a round has begun since this member has last proposed one.
+    fn has_begun(&self) -> bool {
+        let rounds = self.proposed.zip(self.round.as_ref());
+        rounds.is_some_and(|((_, applied), round)| applied < round.index)
+    }
+
+    const fn awaits_start_check(&self) -> bool {
+        self.policy.at_start && !self.has_checked_start
     }
 
     /// Whether the hash continues in the next turn, without waiting for a tick.
@@ -133,18 +170,91 @@ impl Comparison {
         self.is_hashing() && (self.slices > 0 || self.delays_snapshot || self.awaits_start_check())
     }
 
-    /// Whether a round has begun since this member has last proposed one.
-    pub(super) fn has_begun(&self) -> bool {
-        let rounds = self.proposed.zip(self.round.as_ref());
-        rounds.is_some_and(|((_, applied), round)| applied < round.index)
+    /// Returns whether a snapshot has to wait for this round. `can_wait` tells that one is due, but not urgent.
+    pub(super) fn delay_snapshot(&mut self, can_wait: bool, replica: &Replica) -> bool {
+        self.delays_snapshot = can_wait && self.is_undecided(replica);
+        self.delays_snapshot
     }
 
-    pub(super) const fn awaits_start_check(&self) -> bool {
-        self.policy.at_start && !self.has_checked_start
-    }
-
-    pub(super) fn tick(&mut self, heartbeat: Duration) {
+    /// Permits the next slices of the hash, and starts a round if one is due.
+    pub(super) fn tick(&mut self, shared: &mut Shared, context: RoundContext) {
+        let heartbeat = shared.config.heartbeat;
         self.slices = u32::try_from((heartbeat * SLICES_PER_SECOND).as_secs()).unwrap_or(u32::MAX).max(1);
+
+        let Comparison { policy, round, compacted, .. } = &*self;
+        let ticks = shared.tick - round.as_ref().map_or(0, |round| round.began);
+        let passed = heartbeat.saturating_mul(u32::try_from(ticks).unwrap_or(u32::MAX));
+        let is_running = round.as_ref().is_some_and(|round| round.hasher.is_some() || round.deadline.is_some());
+        let was_busy = round.as_ref().is_some_and(|round| round.hashes.values().any(Option::is_none));
+
+        let after_compaction =
+            policy.interval_after_compaction.filter(|_| shared.machine.mvcc.compacted() > *compacted);
+        let repetition = policy.interval.and(was_busy.then_some(REPEAT_AFTER));
+        let is_due = [policy.interval, after_compaction, repetition].into_iter().flatten().any(|time| passed >= time);
+        if is_due && !is_running && shared.replica.is_leader() {
+            self.propose_round(shared, context);
+        }
+    }
+
+    /// Proposes a round, unless the last such proposal may still be applied.
+    fn propose_round(&mut self, shared: &mut Shared, context: RoundContext) {
+        let is_pending = shared.is_pending(self.proposed.map(|(proposal, _)| proposal)) && !self.has_begun();
+        let is_blocked = context.lacks_value || self.differs();
+        if can_compare(shared, context) && shared.may_propose() && !is_blocked && !is_pending {
+            let proposal = shared.propose(Command::Comparison(ComparisonRecord::Begin));
+            self.proposed = Some((proposal, shared.machine.applied));
+        }
+    }
+
+    /// Whether the comparison at the start is done, or not needed. Starts it if necessary.
+    pub(super) fn check_at_start(&mut self, shared: &mut Shared, context: RoundContext) -> bool {
+        if !self.awaits_start_check() || !can_compare(shared, context) {
+            self.has_checked_start = true;
+        } else if !self.has_begun() {
+            self.propose_round(shared, context);
+        }
+        self.has_checked_start
+    }
+
+    /// Continues the hash of this member, reports it, and ends the round when the others have reported theirs.
+    pub(super) fn advance(&mut self, shared: &mut Shared, context: RoundContext, effects: &mut Effects) {
+        let has_slice = self.has_more_to_do();
+        let Some(round) = &mut self.round else { return };
+        if let Some(hasher) = round.hasher.as_mut().filter(|_| has_slice) {
+            assert!(!context.is_capturing, "a hash and a snapshot never read the key spaces at the same time");
+            self.slices = self.slices.saturating_sub(1);
+            if let Some(hash) = hasher.slice(&mut shared.machine, SLICE_BYTES) {
+                round.hasher = None;
+                round.set_own_result(context.own, Some(hash));
+            }
+        }
+
+        if let Some(record) = round.unreported.take() {
+            // Other members may be several times slower.
+            round.deadline = Some(shared.tick + shared.config.request_timeout_ticks + 3 * (shared.tick - round.began));
+            shared.propose(Command::Comparison(record));
+            self.compare_with_majority(context, &shared.replica, effects);
+        }
+        self.end_round_if_complete(shared, effects);
+    }
+
+    fn end_round_if_complete(&mut self, shared: &mut Shared, effects: &mut Effects) {
+        let has_begun = self.has_begun();
+        let Comparison { round: Some(round), has_checked_start, .. } = self else { return };
+        let has_all = || shared.machine.members.iter().all(|member| round.hashes.contains_key(&member.id));
+        if round.deadline.is_none_or(|deadline| shared.tick < deadline && !has_all()) {
+            return;
+        }
+        round.deadline = None;
+        // As in etcd, members that don't answer don't prevent the start.
+        *has_checked_start |= has_begun;
+
+        let result = round.result(&shared.replica);
+        let alarm = AlarmRecord { member: MemberId::default(), kind: AlarmKind::Corrupt };
+        if result == ComparisonResult::NoMajority && shared.replica.is_leader() {
+            shared.propose(Command::Alarm { alarm, is_on: true });
+        }
+        effects.notices.push(Notice::StatesCompared { index: round.index, result });
     }
 
     /// Ends the hash in progress, because a snapshot can't wait.
@@ -164,7 +274,7 @@ impl Comparison {
         self.difference = None;
     }
 
-    /// Processes the entry that was just applied, if it belongs to a comparison.
+    /// Processes an entry of a comparison that was just applied.
     pub(super) fn applied(
         &mut self,
         (proposer, record): (MemberId, ComparisonRecord),
@@ -172,6 +282,8 @@ impl Comparison {
         (machine, replica): (&mut Machine, &Replica),
         effects: &mut Effects,
     ) {
+        assert!(!self.differs(), "a member that differs applies no entries");
+
         if let ComparisonRecord::Hash { index, hash } = record {
             if let Some(round) = self.round.as_mut().filter(|round| round.index == index)
                 && machine.members.get(proposer).is_some()
@@ -194,7 +306,7 @@ impl Comparison {
     }
 
     /// Compares this member's hash with that of the majority.
-    pub(super) fn compare_with_majority(&mut self, context: RoundContext, replica: &Replica, effects: &mut Effects) {
+    fn compare_with_majority(&mut self, context: RoundContext, replica: &Replica, effects: &mut Effects) {
         let Some(round) = self.round.as_ref().filter(|_| self.difference.is_none()) else { return };
         let (Some(majority), Some(Some(own))) = (round.majority(replica), round.hashes.get(&context.own)) else {
             return;
@@ -202,8 +314,11 @@ impl Comparison {
         if *own == majority {
             self.has_checked_start |= self.has_begun();
         } else if context.has_other_members {
-            self.difference = Some(Difference::KeepingFiles);
-            effects.notices.push(Notice::StateDiffers { index: round.index });
+            self.set_differs(round.index, &mut effects.notices);
         }
     }
+}
+
+fn can_compare(Shared { machine, .. }: &Shared, context: RoundContext) -> bool {
+    machine.format_level >= FormatLevel::LEVEL_5 && machine.members.len() > 1 && !context.is_in_trial
 }

@@ -10,107 +10,159 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use ringd_storage::ids::{LeaseId, UnixNanos};
-use ringd_storage::mutation::{self, Mutation};
+use ringd_storage::ids::{AuthRevision, LeaseId, MemberId, Term, UnixNanos};
 use ringd_storage::payload::v3::Write;
 use ringd_storage::payload::v3_auth::By;
 use ringd_storage::payload::{Command, ProposalId};
 
-use super::{Node, QUEUED_MAX, WaitingRenewal};
+use super::QUEUED_MAX;
+use super::shared::Shared;
+use crate::etcd::trial::Stage;
 use crate::event::{ClientToken, Effects, ProposalOutcome, ProposalResponse};
+use crate::raft::reads::Reads;
 use crate::v3::auth::AccessRequest;
 use crate::v3::{Body, LeaseRenewal, Rejection, Response};
 
-impl Node {
-    /// Renews a lease if this node can do that without other members. Otherwise, the renewal has to be proposed.
-    pub fn renew_lease(&mut self, id: LeaseId) -> LeaseRenewal {
-        self.update_lease_term();
-        if self.is_current_alone() || mutation::is_on(Mutation::RenewWithoutRound) {
-            self.machine.mvcc.renew_lease(id)
-        } else {
-            LeaseRenewal::Propose
-        }
+/// Distinguishes the ReadIndex rounds for lease renewals from those for reads. The numbers of both start with the current time
+/// in nanoseconds, which has this bit from the year 2262 on.
+const RENEWAL_ROUNDS: u64 = 1 << 63;
+
+/// A client's lease renewal that waits until a quorum confirms the leader.
+#[derive(Debug)]
+pub(super) struct WaitingRenewal {
+    pub(super) token: ClientToken,
+    id: LeaseId,
+    /// The user and the auth revision, if auth is enabled.
+    by: Option<(Box<str>, AuthRevision)>,
+}
+
+impl WaitingRenewal {
+    fn by(&self) -> Option<By<'_>> {
+        self.by.as_ref().map(|(user, revision)| By { user, revision: *revision })
     }
 
-    /// Renews a lease for another member in a trial. A linearizable read must have succeeded since its request.
-    pub fn renew_confirmed_lease(&mut self, id: LeaseId) -> LeaseRenewal {
-        self.update_lease_term();
-        self.machine.mvcc.renew_lease(id)
+    pub(super) fn command(&self) -> Command<'_> {
+        let write = Write::LeaseRenew { id: self.id };
+        match self.by() {
+            Some(by) => Command::V3By { by, write },
+            None => Command::V3(write),
+        }
+    }
+}
+
+pub(super) struct Leases {
+    /// The term in which this node manages the leases as the leader.
+    term: Option<Term>,
+    pub(super) renewals: Reads<WaitingRenewal>,
+}
+
+impl Leases {
+    pub(super) fn new(own: MemberId, now: UnixNanos) -> Self {
+        Self { term: None, renewals: Reads::new(own, UnixNanos::new(now.get() | RENEWAL_ROUNDS)) }
+    }
+
+    /// Renews a lease in memory if `is_confirmed` tells that invariant 2 holds.
+    pub(super) fn renew(&mut self, shared: &mut Shared, id: LeaseId, is_confirmed: bool) -> LeaseRenewal {
+        self.update_term(shared);
+        if is_confirmed { shared.machine.mvcc.renew_lease(id) } else { LeaseRenewal::Propose }
     }
 
     /// Queues a proposed renewal if it needs no entry, only the confirmation of this leader by a quorum. Returns false for
     /// other commands and renewals.
-    pub(super) fn takes_renewal(&mut self, token: ClientToken, command: &Command<'_>) -> bool {
+    pub(super) fn takes_renewal(&mut self, shared: &mut Shared, token: ClientToken, command: &Command<'_>) -> bool {
         let (id, by) = match command {
             Command::V3(Write::LeaseRenew { id }) => (*id, None),
             Command::V3By { by, write: Write::LeaseRenew { id } } => (*id, Some((by.user.into(), by.revision))),
             _ => return false,
         };
-        self.update_lease_term();
-        let takes = self.lease_term.is_some()
-            && self.lease_renewals.waiting() < QUEUED_MAX
-            && !self.machine.mvcc.renewal_needs_entry(id);
+        self.update_term(shared);
+        let takes =
+            self.term.is_some() && self.renewals.waiting() < QUEUED_MAX && !shared.machine.mvcc.renewal_needs_entry(id);
         if takes {
-            self.machine.proposals.next_is_from(Bytes::new());
-            self.lease_renewals.push(WaitingRenewal { token, id, by }, self.tick);
+            shared.machine.proposals.next_is_from(Bytes::new());
+            self.renewals.push(WaitingRenewal { token, id, by }, shared.tick);
         }
         takes
     }
 
-    /// Renews the leases whose requests came before the last confirmation of this leader.
-    pub(super) fn renew_confirmed(&mut self, now: UnixNanos, effects: &mut Effects) {
+    /// Renews the leases whose requests came before the last confirmation of this leader. Returns the renewals that have to be
+    /// proposed, because the lease has changed since the request, or this node is no longer the leader.
+    pub(super) fn renew_confirmed(&mut self, shared: &mut Shared, effects: &mut Effects) -> Vec<WaitingRenewal> {
         let mut confirmed = Vec::new();
-        self.lease_renewals.applied(self.machine.applied, &mut confirmed);
+        self.renewals.applied(shared.machine.applied, &mut confirmed);
         if !confirmed.is_empty() {
-            self.update_lease_term();
+            self.update_term(shared);
         }
 
-        for WaitingRenewal { token, id, by } in confirmed {
-            let by = by.as_ref().map(|(user, revision)| By { user, revision: *revision });
-            let write = Write::LeaseRenew { id };
-            let mvcc = &mut self.machine.mvcc;
-            let result = match mvcc.authorize(by, AccessRequest::StrictWrite(&write)).map(|()| mvcc.renew_lease(id)) {
+        let mvcc = &mut shared.machine.mvcc;
+        confirmed.retain(|renewal| {
+            let write = Write::LeaseRenew { id: renewal.id };
+            let authorized = mvcc.authorize(renewal.by(), AccessRequest::StrictWrite(&write));
+            let result = match authorized.map(|()| mvcc.renew_lease(renewal.id)) {
                 Ok(LeaseRenewal::Renewed { ttl }) => {
                     Ok(Response { revision: mvcc.revision(), body: Body::LeaseRenew { ttl } })
                 }
                 Ok(LeaseRenewal::NotFound) => Err(Rejection::LeaseNotFound),
-                Ok(LeaseRenewal::Propose) => {
-                    // The lease has changed since the request, or this node is no longer the leader.
-                    let command = match by {
-                        Some(by) => Command::V3By { by, write },
-                        None => Command::V3(write),
-                    };
-                    self.propose(token, command, now);
-                    continue;
-                }
+                Ok(LeaseRenewal::Propose) => return true,
                 Err(rejection) => Err(rejection),
             };
-            effects.answers.push(ProposalResponse { token, outcome: ProposalOutcome::V3(result) });
-        }
+            effects.answers.push(ProposalResponse { token: renewal.token, outcome: ProposalOutcome::V3(result) });
+            false
+        });
+        confirmed
+    }
+
+    /// Proposes renewals again that were lost with a leader or a connection. Other writes must not be repeated.
+    pub(super) fn repeat_renewals(shared: &mut Shared) {
+        let leader = shared.may_propose().then(|| (shared.replica.leader(), shared.replica.term()));
+        // Long enough for a slow quorum, and several times shorter than the timeout of a request.
+        let patience = 2 * shared.election_ticks();
+        shared.machine.proposals.repeat_renewals(leader, shared.now, shared.tick, patience);
     }
 
     /// Informs the key space when this node starts or ceases to manage the leases.
-    fn update_lease_term(&mut self) {
-        let term = self.replica.term();
-        let lease_term = (self.replica.is_leader() && self.machine.applied_term == term).then_some(term);
-        if self.lease_term != lease_term {
-            self.lease_term = lease_term;
-            self.machine.awaited_lease_entry = None;
-            self.machine.mvcc.lead_leases(lease_term);
+    fn update_term(&mut self, shared: &mut Shared) {
+        let term = (shared.replica.is_leader() && shared.has_applied_in_term()).then(|| shared.replica.term());
+        if self.term != term {
+            self.term = term;
+            shared.machine.awaited_lease_entry = None;
+            shared.machine.mvcc.lead_leases(term);
+        }
+    }
+
+    /// Ends the last decision if its entry is completely applied. Returns whether the next one can follow.
+    pub(super) fn end_decision(&mut self, shared: &mut Shared) -> bool {
+        let has_ended = !shared.machine.is_unfinished() && std::mem::take(&mut shared.machine.lease_entry_applied);
+        if has_ended {
+            shared.machine.mvcc.leases_decided();
+        }
+        has_ended
+    }
+
+    /// Reports that raft has refused the proposals from this sequence number on. An earlier one may still be applied.
+    pub(super) fn refused_from(&mut self, shared: &mut Shared, seq: u64) {
+        if shared.machine.awaited_lease_entry.take_if(|id| id.seq >= seq).is_some() {
+            shared.machine.mvcc.leases_decided();
         }
     }
 
     /// Proposes to end leases, or to record their remaining time, unless such an entry is in progress.
-    pub(super) fn propose_lease_changes(&mut self, now: UnixNanos) {
-        self.update_lease_term();
-        let Some(term) = self.lease_term.filter(|_| self.may_expire()) else { return };
-        if self.machine.awaited_lease_entry.is_some() || self.machine.is_unfinished() {
+    pub(super) fn propose_changes(&mut self, shared: &mut Shared, stage: Stage, may_expire: bool) {
+        self.update_term(shared);
+        let Some(term) = self.term.filter(|_| may_expire) else { return };
+        if shared.machine.awaited_lease_entry.is_some() || shared.machine.is_unfinished() {
             return;
         }
 
-        let due = self.machine.mvcc.due_leases(now);
-        if self.is_in_trial() {
-            return self.revoke_in_trial(&due.over, now);
+        let now = shared.now;
+        let due = shared.machine.mvcc.due_leases(now);
+        if stage.is_trial() {
+            // etcd ends each lease with a request of the user root. These entries count as one decision.
+            let by = By { user: "root", revision: shared.machine.mvcc.auth().revision() };
+            for id in due.over {
+                self.decide(shared, Command::V3By { by, write: Write::LeaseRevoke { id } }, now);
+            }
+            return;
         }
 
         let (write, at) = if !due.over.is_empty() {
@@ -127,30 +179,21 @@ impl Node {
         } else {
             return;
         };
-        let command = Command::V3(write);
-        if !self.may_write(&command) {
-            // The leases continue until the member that can't read the command is upgraded or removed.
-            return self.machine.mvcc.leases_decided();
-        }
 
-        debug_assert!(
-            self.replica.is_leader() && self.machine.applied_term == term,
-            "invariant 1: a current leader decides"
-        );
-        debug_assert!(self.machine.awaited_lease_entry.is_none(), "invariant 3: one decision at a time");
-        let proposals = &mut self.machine.proposals;
-        self.machine.awaited_lease_entry = Some(ProposalId { origin: proposals.origin(), seq: proposals.next_seq() });
-        proposals.queue(None, command, at, self.tick);
+        let command = Command::V3(write);
+        if shared.may_write(&command) {
+            self.decide(shared, command, at);
+        } else {
+            // The leases continue until the member that can't read the command is upgraded or removed.
+            shared.machine.mvcc.leases_decided();
+        }
     }
 
-    /// Ends leases as etcd does, with one request of the user root for each. These entries count as one decision.
-    fn revoke_in_trial(&mut self, ids: &[LeaseId], now: UnixNanos) {
-        let by = By { user: "root", revision: self.machine.mvcc.auth().revision() };
-        let proposals = &mut self.machine.proposals;
-        for &id in ids {
-            self.machine.awaited_lease_entry =
-                Some(ProposalId { origin: proposals.origin(), seq: proposals.next_seq() });
-            proposals.queue(None, Command::V3By { by, write: Write::LeaseRevoke { id } }, now, self.tick);
-        }
+    fn decide(&mut self, shared: &mut Shared, command: Command<'_>, at: UnixNanos) {
+        assert!(shared.replica.is_leader() && shared.has_applied_in_term(), "invariant 1: a current leader decides");
+
+        let proposals = &shared.machine.proposals;
+        shared.machine.awaited_lease_entry = Some(ProposalId { origin: proposals.origin(), seq: proposals.next_seq() });
+        shared.propose_at(command, at);
     }
 }

@@ -64,17 +64,18 @@ impl<M: Medium> MemberCore<'_, M> {
     #[must_use]
     pub fn next_log_read(&self) -> Option<LogRead<M>> {
         let needed = self.needed_entry()?;
-        let read = self.log.wal().read_entries(needed.index, self.node.replica().last_in_wal_only());
+        let read = self.log.wal().read_entries(needed.index, self.node.shared.replica.last_in_wal_only());
         Some(LogRead { needed, read })
     }
 
     fn needed_entry(&self) -> Option<NeededEntry> {
         // Values can only leave the memory through a snapshot, and a replay is faster than snapshots. On a full disk, the snapshot
         // may never end.
-        let awaits_snapshot = self.node.replay_outruns_snapshot()
+        let awaits_snapshot = !self.node.start.is_published()
+            && self.node.snapshots.is_outrun(&self.node.shared.machine)
             && self.node.memory() > self.files.policy().memory_max
             && !self.log.lacks_room();
-        self.node.replica().needed_entry(!awaits_snapshot)
+        self.node.shared.replica.needed_entry(!awaits_snapshot)
     }
 
     /// Reports the result of a read. A turn must follow.
@@ -82,7 +83,7 @@ impl<M: Medium> MemberCore<'_, M> {
     /// # Errors
     /// The entry is still needed, and the disk doesn't supply it.
     pub fn log_read_ended(&mut self, LogReadResult { needed, entries }: LogReadResult) -> Result<(), UnreadableEntry> {
-        let replica = self.node.replica_mut();
+        let replica = &mut self.node.shared.replica;
         let reason = match entries.map(|entries| replica.entries_read(needed, entries)) {
             Ok(true) => return Ok(()),
             Ok(false) => "another entry is in its place".to_owned(),

@@ -1,91 +1,124 @@
-//! The start of a node: the phase in which it applies the entries that were committed before.
+//! The start of a node, until it serves clients and its votes are unrestricted.
 //!
-//! raft's configuration and the member list follow the applied entries, so during this phase they describe the past: a cluster
-//! of three may seem to have one voter. The phase can last for any time, because an entry may wait for a value from another
-//! member. Therefore the node follows the membership changes of the whole log before it applies anything, and uses the result
-//! for all decisions until it has applied these changes.
+//! It begins with the *replay*, in which the node applies the entries that were committed before. raft's configuration and the
+//! member list follow the applied entries, so during the replay they describe the past: a cluster of three may seem to have one
+//! voter. The replay can last for any time, because an entry may wait for a value from another member. Therefore the node follows
+//! the membership changes of the whole log before it applies anything, and uses the result for all decisions until it has applied
+//! these changes.
 
-use ringd_storage::ids::{MemberId, Term, UnixNanos};
-use ringd_storage::io::medium::Medium;
-use ringd_storage::log::record::EntryRef;
-use ringd_storage::log::recover::{Recovered, Selection};
+use ringd_storage::ids::{MemberId, RaftIndex, Term};
 use ringd_storage::mutation::{self, Mutation};
-use ringd_storage::payload::{Command, Proposal};
 
-use super::start_phase::StartPhase;
-use super::{Node, NodeStart};
-use crate::cluster::logged_members::affects_members;
+use super::shared::Shared;
+use crate::cluster::logged_members::LoggedMembers;
 use crate::cluster::membership::{BOOTSTRAP_TERM, Membership};
-use crate::event::{Effects, Notice};
-use crate::raft::entries::entry_from_record;
-use crate::raft::raft_log::RaftLog;
-use crate::raft::vote_guard::VoteRestriction;
-use crate::state::install::State;
-use crate::v2::StoreOptions;
+use crate::event::{ClientToken, Effects, Notice, Standing};
+use crate::raft::reads::Reads;
+use crate::raft::replica::{Replica, VoteFloor};
+use crate::raft::vote_guard::{VoteGuard, VoteRestriction};
 
-/// Whether a node has to know an entry before it applies the entry.
-fn is_needed_at_start(entry: EntryRef<'_>) -> bool {
-    affects_members(entry) || matches!(Proposal::decode(entry.data), Ok(Proposal { command: Command::Takeover, .. }))
+/// The token of the linearizable read that this node sends to itself; see [`StartupRead`].
+const STARTUP_READ: ClientToken = ClientToken { slot: u32::MAX, generation: u32::MAX, seq: u32::MAX };
+
+/// The linearizable read with which a restarted follower finds out whether it can serve clients. Before the restart, the
+/// follower may have shown its clients entries that it has not applied again yet.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum StartupRead {
+    NotStarted,
+    InProgress,
+    Done,
 }
 
-impl NodeStart {
-    /// The entries that a recovery has to keep in memory for [`Self::recovered`], with a tail of `tail_bytes`.
-    #[must_use]
-    pub const fn selection(tail_bytes: u64) -> Selection {
-        Selection { newest_bytes: tail_bytes, keeps_older: is_needed_at_start }
-    }
+/// The part of a recovered log that is known to be committed, and the members after it.
+struct Replay {
+    /// The replay ends when this entry is applied.
+    committed: RaftIndex,
+    /// The members after that entry.
+    logged: LoggedMembers,
+}
 
-    /// The start after a recovery. `state` is the content of the snapshot that the recovery has chosen.
-    #[must_use]
-    pub fn recovered(
-        recovered: &Recovered<impl Medium>,
-        state: State,
-        store_options: StoreOptions,
-        now: UnixNanos,
-    ) -> Self {
-        let base = recovered.snapshot.as_ref().map(|(meta, _)| meta);
-        let marker = base.map(|meta| meta.marker).unwrap_or_default();
-        let (voters, learners) = base.map_or((&[][..], &[][..]), |meta| (&meta.voters, &meta.learners));
-        let entries = recovered.entries.iter().map(|entry| entry_from_record(entry.as_ref())).collect();
-        let empty = RaftLog::recovered(&recovered.hard_state, voters, learners, marker.index, marker.term, Vec::new());
+impl Replay {
+    /// Follows the committed membership changes in the log. `members` are those of the snapshot.
+    ///
+    /// While `own` is the only voter, its disk is the quorum, so the next change is committed even if the log doesn't say so.
+    /// A member is therefore alone only if it is alone at the end of its log.
+    fn new(own: MemberId, members: &Membership, replica: &mut Replica) -> Self {
+        let logged = LoggedMembers { members: members.clone(), voters: replica.voters().collect() };
+        let mut replay = Self { committed: replica.committed(), logged };
+
+        for entry in replica.take_member_entries() {
+            if entry.index > replay.committed.get() && !replay.logged.is_only_voter(own) {
+                break;
+            }
+            replay.committed = replay.committed.max(RaftIndex::new(entry.index));
+            replay.logged.follow(&entry);
+        }
+
+        replica.commit_to(replay.committed);
+        replay
+    }
+}
+
+pub(super) struct Start {
+    /// `None` after the replay.
+    replay: Option<Replay>,
+    /// `None` if the votes of this member aren't restricted.
+    vote_guard: Option<VoteGuard>,
+    /// The term in which this node became the leader as the only voter, with a completely committed log. In this term,
+    /// the node answers reads before the first entry is durable, because a full disk may delay that entry indefinitely.
+    complete_in: Option<Term>,
+    read: StartupRead,
+    /// Whether [`Notice::Published`] was sent.
+    is_published: bool,
+}
+
+impl Start {
+    /// `members` are those of the snapshot.
+    pub(super) fn new(own: MemberId, members: &Membership, may_have_forgotten: bool, replica: &mut Replica) -> Self {
+        let is_restricted = may_have_forgotten && !mutation::is_on(Mutation::VoteAfterForgetting);
+        if is_restricted {
+            replica.set_vote_floor(Some(VoteFloor::NoCandidate));
+        }
+
         Self {
-            log: empty.with_outline(recovered.outline.clone(), entries),
-            applied: marker.index,
-            applied_term: marker.term,
-            state,
-            store_options,
-            now,
-            may_have_forgotten: recovered.must_catch_up,
-        }
-    }
-}
-
-impl Node {
-    /// The start phase, unless the applied entries describe the present.
-    fn replaying(&self) -> Option<&StartPhase> {
-        self.start.as_ref().filter(|start| self.machine.applied < start.committed)
-    }
-
-    /// The members with which this member communicates. After a start, these include members whose entries are in the log but
-    /// not applied yet.
-    pub fn known_members(&self) -> &Membership {
-        self.replaying().map_or(&self.machine.members, |start| &start.logged.members)
-    }
-
-    /// The voters among the [`Node::known_members`].
-    #[must_use]
-    pub fn known_voters(&self) -> Vec<MemberId> {
-        match self.replaying() {
-            Some(start) => start.logged.voters.iter().copied().collect(),
-            None => self.replica.voters().collect(),
+            replay: Some(Replay::new(own, members, replica)),
+            vote_guard: is_restricted.then(VoteGuard::default),
+            complete_in: None,
+            read: StartupRead::NotStarted,
+            is_published: false,
         }
     }
 
-    /// Ends the start phase when its entries are applied. The only voter then elects itself without waiting for a timeout.
-    /// Returns whether it has done so.
-    pub(super) fn end_start(&mut self) -> bool {
-        let is_early = mutation::is_on(Mutation::CampaignDuringReplay) && self.machine.needs_values();
-        if self.start.is_none() || self.replaying().is_some() && !is_early {
+    pub(super) const fn is_replaying(&self) -> bool {
+        self.replay.is_some()
+    }
+
+    /// The members at the end of the replay, unless the applied entries describe the present.
+    fn logged(&self, shared: &Shared) -> Option<&LoggedMembers> {
+        self.replay.as_ref().filter(|replay| shared.machine.applied < replay.committed).map(|replay| &replay.logged)
+    }
+
+    /// See [`Node::known_members`](super::Node::known_members).
+    pub(super) fn known_members<'a>(&'a self, shared: &'a Shared) -> &'a Membership {
+        self.logged(shared).map_or(&shared.machine.members, |logged| &logged.members)
+    }
+
+    pub(super) fn other_members<'a>(&'a self, shared: &'a Shared) -> impl Iterator<Item = MemberId> {
+        self.known_members(shared).iter().map(|member| member.id).filter(|id| *id != shared.config.id)
+    }
+
+    pub(super) fn known_voters(&self, shared: &Shared) -> Vec<MemberId> {
+        match self.logged(shared) {
+            Some(logged) => logged.voters.iter().copied().collect(),
+            None => shared.replica.voters().collect(),
+        }
+    }
+
+    /// Ends the replay when its entries are applied. The only voter then elects itself without waiting for a timeout. Returns
+    /// whether it has done so.
+    pub(super) fn end_replay(&mut self, shared: &mut Shared) -> bool {
+        let is_early = mutation::is_on(Mutation::CampaignDuringReplay) && shared.machine.needs_values();
+        if self.replay.is_none() || self.logged(shared).is_some() && !is_early {
             return false;
         }
         // The file `tail-cut` is removed before the election.
@@ -93,50 +126,128 @@ impl Node {
             return false;
         }
 
-        self.start = None;
-        if !self.is_only_voter() || self.has_leader() || !self.replica.may_campaign() {
+        self.replay = None;
+        if !shared.is_only_voter() || shared.has_leader() || !shared.replica.may_campaign() {
             return false;
         }
-        let is_complete = self.replica.commit_alone();
-        self.replica.campaign();
-        self.complete_in = Some(self.replica.term()).filter(|_| is_complete && self.replica.is_leader());
+
+        let replica = &mut shared.replica;
+        let is_complete = replica.commit_alone();
+        replica.campaign();
+        self.complete_in = Some(replica.term()).filter(|_| is_complete && replica.is_leader());
         true
     }
 
+    /// Whether this node has applied all entries that earlier leaders have acknowledged.
+    pub(super) fn knows_all_acknowledged(&self, shared: &Shared) -> bool {
+        shared.has_applied_in_term() || self.complete_in == Some(shared.replica.term())
+    }
+
+    /// Whether the votes are restricted, or the file that says so still exists.
+    pub(super) const fn has_vote_guard(&self) -> bool {
+        self.vote_guard.is_some()
+    }
+
+    /// Whether this member may still lack entries that it has acknowledged.
+    pub(super) fn may_lack_entries(&self) -> bool {
+        self.vote_guard.as_ref().is_some_and(|guard| !guard.is_free)
+    }
+
+    pub(super) fn is_founding(&self, replica: &Replica) -> bool {
+        self.vote_guard.as_ref().is_some_and(|guard| guard.is_founding(replica.position().0 <= BOOTSTRAP_TERM))
+    }
+
+    pub(super) fn record_report(&mut self, member: MemberId, standing: Standing) {
+        if let Some(guard) = &mut self.vote_guard {
+            guard.record_report(member, standing);
+        }
+    }
+
     /// Restricts the votes of a member that may have lost entries, or ends the restriction.
-    pub(super) fn update_vote_guard(&mut self, effects: &mut Effects) {
-        if self.vote_guard.as_ref().is_none_or(|guard| guard.is_free) {
+    pub(super) fn update_vote_guard(&mut self, shared: &mut Shared, has_etcd_peer: bool, effects: &mut Effects) {
+        if !self.may_lack_entries() {
             return;
         }
 
-        let (own, position) = (self.config.id, self.replica.position());
-        let mut voters = self.known_voters();
+        let (own, position) = (shared.config.id, shared.replica.position());
+        let mut voters = self.known_voters(shared);
         if mutation::is_on(Mutation::FreeGuardDuringReplay) {
-            voters = self.replica.voters().collect();
+            voters = shared.replica.voters().collect();
         }
 
         // An only voter begins each term with an entry. So a later term without one belongs to another member: this member
         // has lost its disk, and has so far received only the entries from the time when it was alone.
-        if voters == [own] && self.replica.term() > position.0 {
+        if voters == [own] && shared.replica.term() > position.0 {
             voters.clear();
         }
 
-        let has_etcd_peer = self.has_etcd_peer();
-        let Some(guard) = &mut self.vote_guard else { return };
-        if self.machine.own_was_applied {
+        let guard = self.vote_guard.as_mut().expect("a member that may lack entries has a guard");
+        if shared.machine.own_was_applied {
             guard.prove();
         }
         match guard.verdict(own, position, position.0 <= BOOTSTRAP_TERM, &voters) {
             VoteRestriction::Free => {
                 guard.is_free = true;
-                self.replica.set_leader_floor(Some(Term::ZERO));
+                shared.replica.set_leader_floor(Some(Term::ZERO));
                 effects.notices.push(Notice::TailCutFileObsolete);
             }
             VoteRestriction::Limited(floor) => {
-                self.replica.set_vote_floor(Some(floor));
+                shared.replica.set_vote_floor(Some(floor));
                 let floor = guard.leader_floor(own, position, &voters);
-                self.replica.set_leader_floor(floor.or_else(|| has_etcd_peer.then(|| guard.highest_term())));
+                shared.replica.set_leader_floor(floor.or_else(|| has_etcd_peer.then(|| guard.highest_term())));
             }
         }
+    }
+
+    pub(super) fn end_vote_guard(&mut self, replica: &mut Replica) {
+        self.vote_guard = None;
+        replica.set_vote_floor(None);
+    }
+
+    /// Starts the [`StartupRead`] of a follower that has applied an entry of this term.
+    pub(super) fn begin_read(&mut self, shared: &Shared, reads: &mut Reads) {
+        if !self.is_published
+            && self.read == StartupRead::NotStarted
+            && shared.has_leader()
+            && !shared.replica.is_leader()
+            && shared.has_applied_in_term()
+        {
+            self.read = StartupRead::InProgress;
+            reads.push(STARTUP_READ, shared.tick);
+        }
+    }
+
+    /// Takes the [`StartupRead`], which belongs to no client, out of the reads that have ended in this turn.
+    pub(super) fn end_read(&mut self, effects: &mut Effects) {
+        let remove = |tokens: &mut Vec<ClientToken>| tokens.extract_if(.., |token| *token == STARTUP_READ).count() > 0;
+        if self.read != StartupRead::InProgress {
+            return;
+        }
+
+        if remove(&mut effects.reads_ready) {
+            self.read = StartupRead::Done;
+        } else if remove(&mut effects.reads_failed) {
+            self.read = StartupRead::NotStarted;
+        }
+    }
+
+    /// Whether this node has applied all entries that were acknowledged before its start. This is proven by an applied proposal
+    /// of its own, by an applied entry of its term as the leader (raft paper, section 8), or by the [`StartupRead`].
+    pub(super) fn is_up_to_date(&self, shared: &Shared) -> bool {
+        shared.replica.is_leader() && shared.has_applied_in_term()
+            || shared.machine.own_was_applied
+            || self.read == StartupRead::Done
+            || mutation::is_on(Mutation::ServeEarly)
+    }
+
+    /// Whether this member serves clients.
+    pub(super) const fn is_published(&self) -> bool {
+        self.is_published
+    }
+
+    pub(super) fn publish(&mut self, effects: &mut Effects) {
+        assert!(!self.is_published, "a member is published once");
+        self.is_published = true;
+        effects.notices.push(Notice::Published);
     }
 }

@@ -1,143 +1,241 @@
-//! A node in a cluster that has come from etcd: its stage, its proposals in a trial, and the effects of the decisions in
-//! `etcd/trial.rs`.
+//! The decisions of a member in a cluster that has come from etcd: its stage, which messages it exchanges with etcd, when it
+//! hands the leadership to etcd, and when it takes over.
+//!
+//! Invariants:
+//! 1. Before `Command::Takeover`, the log has only entries that etcd can read.
+//! 2. A member whose log has that entry neither leads etcd members nor asks for their votes. They would keep a leader in office
+//!    whose entries they never get. Such a member still follows an etcd leader, which then replaces the entry.
+//! 3. Only such a member sends snapshots, and only to ringd, because etcd's directory can't record a snapshot of ringd.
 
-use ringd_storage::ids::{MemberId, RaftIndex, Term, UnixNanos};
+use std::collections::{BTreeMap, BTreeSet};
+
+use ringd_storage::ids::{MemberId, RaftIndex, Term};
+use ringd_storage::mutation::{self, Mutation};
 use ringd_storage::payload::Command;
-use ringd_storage::payload::origin::{EtcdVersion, OriginRecord};
+use ringd_storage::payload::origin::EtcdVersion;
 use ringd_storage::payload::v3::{Op, Txn, Write};
 
-use super::Node;
-use super::comparison::Difference;
-use crate::cluster::membership::{BOOTSTRAP_TERM, Member};
-use crate::etcd::checkpoint::Checkpoint;
-use crate::etcd::hash_check::Occasion;
+use super::comparison::Comparison;
+use super::shared::Shared;
+use super::start::Start;
+use crate::cluster::membership::BOOTSTRAP_TERM;
 use crate::etcd::trial::{Program, Stage};
-use crate::etcd::wrap::is_takeover;
-use crate::event::{Effects, Notice, ProposalFailure, Standing};
+use crate::etcd::wrap::{is_for_etcd, is_takeover};
+use crate::event::{ClientToken, Effects, Notice, ProposalFailure, Standing};
 use crate::raft::entries::position_of;
 use crate::raft::message::{MessageType, PeerMessage};
+use crate::raft::raft_log::RaftLog;
+use crate::raft::replica::{LogPosition, Replica};
+use crate::state::machine::Machine;
 use crate::v3::Rejection;
 
-impl Node {
+/// Number of ticks for which a new leader waits before it hands over. An etcd that has handed over because it stops still
+/// answers for a moment, and its election would leave the cluster without a leader.
+const HANDOVER_DELAY_TICKS: u64 = 10;
+/// Number of election timeouts between two attempts to hand over. An attempt that fails delays writes for one of them.
+const HANDOVER_RETRY_TIMEOUTS: u64 = 3;
+/// Number of election timeouts without a message after which the leader regards a voter as gone.
+const SILENT_TIMEOUTS: u64 = 3;
+/// A member counts as present for this number of ticks after its response to a heartbeat.
+const PRESENT_TICKS: u64 = 3;
+/// Maximum number of peers whose programs are stored, which is above any cluster size.
+const PEERS_MAX: usize = 256;
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Peer {
+    program: Program,
+    /// The tick of the last message.
+    heard_at: u64,
+    /// The tick of the last response of this program to a heartbeat.
+    responded_at: Option<u64>,
+    /// Whether that response has reported [`Stage::Differs`].
+    differs: bool,
+}
+
+impl Peer {
+    fn is_present(self, program: Program, tick: u64) -> bool {
+        self.program == program && self.responded_at.is_some_and(|at| tick <= at + PRESENT_TICKS)
+    }
+}
+
+/// A term in which this member leads.
+#[derive(Clone, Copy, Debug, Default)]
+struct Leadership {
+    term: Term,
+    since: u64,
+    /// The earliest tick for the next attempt to hand over.
+    hand_over_at: u64,
+    has_reported_lag: bool,
+}
+
+/// What a member knows about the trial.
+#[derive(Debug, Default)]
+pub(super) struct Trial {
+    stage: Stage,
+    election_ticks: u64,
+    peers: BTreeMap<MemberId, Peer>,
+    leadership: Leadership,
+    /// The last etcd leader that has handed over to this member, and the term that it has begun by that.
+    predecessor: Option<(MemberId, Term)>,
+    /// The position at which [`Command::Takeover`] was appended. Another leader may have replaced the entry since.
+    takeover: Option<LogPosition>,
+    /// The ticks within the last election timeout at which the leader has changed.
+    leader_changes: BTreeSet<u64>,
+}
+
+impl Trial {
+    /// [`Self::update_stage`] must follow.
+    pub(super) fn new(election_ticks: u64, log: &RaftLog) -> Self {
+        let takeover = log.recovered_entries().find(|entry| is_takeover(entry)).map(position_of);
+        Self { election_ticks, takeover, ..Self::default() }
+    }
+
     #[inline]
-    pub const fn stage(&self) -> Stage {
-        self.trial.stage
-    }
-
-    /// Whether other members may run etcd.
-    #[inline]
-    pub const fn is_in_trial(&self) -> bool {
-        self.trial.stage.is_trial()
-    }
-
-    /// `None` unless the cluster has come from etcd.
-    #[inline]
-    pub const fn origin(&self) -> Option<&OriginRecord> {
-        self.machine.origin.as_ref()
-    }
-
-    #[must_use]
-    pub fn program_of(&self, member: MemberId) -> Program {
-        if member == self.config.id { Program::Ringd } else { self.trial.program_of(member) }
-    }
-
-    /// Whether [`Command::Takeover`] is applied, or is in the log and may have been committed.
-    pub fn log_has_takeover(&self) -> bool {
-        self.stage() == Stage::TakenOver || self.takeover.is_some_and(|position| self.replica.has_entry(position))
-    }
-
-    #[must_use]
-    pub fn hash_occasion(&self) -> Occasion {
-        Occasion::of(&self.machine)
-    }
-
-    /// Starts a checkpoint after the last applied entry, if that is possible now.
-    pub fn begin_checkpoint(&mut self) -> Option<Checkpoint> {
-        if self.stage() == Stage::Trial { Checkpoint::begin(&mut self.machine) } else { None }
-    }
-
-    /// Sets `--auth-token-ttl`, which logins in etcd's format don't contain.
-    pub const fn set_token_ttl(&mut self, seconds: u64) {
-        self.machine.etcd.token_ttl = seconds;
+    pub(super) const fn stage(&self) -> Stage {
+        self.stage
     }
 
     /// Derives the stage from the state. Must follow each change of the state.
-    pub(super) fn update_stage(&mut self, notices: &mut Vec<Notice>) {
-        let Some(origin) = &self.machine.origin else { return };
-        self.machine.proposals.set_etcd_version((!origin.is_taken_over).then_some(origin.version));
-        self.machine.mvcc.set_trial(!origin.is_taken_over);
+    pub(super) fn update_stage(
+        &mut self,
+        machine: &mut Machine,
+        comparison: &mut Comparison,
+        notices: &mut Vec<Notice>,
+    ) {
+        let Some(origin) = &machine.origin else { return };
+        machine.proposals.set_etcd_version((!origin.is_taken_over).then_some(origin.version));
+        machine.mvcc.set_trial(!origin.is_taken_over);
 
-        let differs = self.machine.etcd.differs.is_some();
-        notices.extend(self.machine.etcd.differs.take().map(Notice::EtcdNotFollowed));
-        let stage = match self.stage() {
+        let differs = machine.etcd.differs.is_some();
+        notices.extend(machine.etcd.differs.take().map(Notice::EtcdNotFollowed));
+        let stage = match self.stage {
             _ if origin.is_taken_over => Stage::TakenOver,
             _ if differs => Stage::Differs,
             Stage::Differs => Stage::Differs,
             _ => Stage::Trial,
         };
-        let before = std::mem::replace(&mut self.trial.stage, stage);
+        let before = std::mem::replace(&mut self.stage, stage);
         if before == stage {
             return;
         }
 
+        assert_ne!(before, Stage::TakenOver, "an applied takeover is final");
         notices.push(Notice::StageChanged(stage));
         if before == Stage::Differs {
             // The others have taken over, so etcd can't repair this member, but their snapshot can.
-            self.comparison.difference = Some(Difference::KeepingFiles);
-            notices.push(Notice::StateDiffers { index: self.machine.applied });
+            comparison.set_differs(machine.applied, notices);
         }
     }
 
     /// Ends [`Stage::Differs`], which describes the state that a snapshot from the leader has replaced.
-    pub(super) fn update_stage_after_snapshot(&mut self, notices: &mut Vec<Notice>) {
-        if self.stage() == Stage::Differs {
-            self.trial.stage = Stage::Trial;
-            notices.push(Notice::StageChanged(Stage::Trial));
-        }
-        self.update_stage(notices);
+    pub(super) fn replace_state(&mut self, notices: &mut Vec<Notice>) {
+        self.change_stage(Stage::Differs, Stage::Trial, notices);
     }
 
-    pub(super) fn etcd_hash_differs(&mut self) {
-        if self.stage() == Stage::Trial {
-            self.trial.stage = Stage::Differs;
-            self.early_effects.notices.push(Notice::StageChanged(Stage::Differs));
+    pub(super) fn hash_differs(&mut self, notices: &mut Vec<Notice>) {
+        self.change_stage(Stage::Trial, Stage::Differs, notices);
+    }
+
+    fn change_stage(&mut self, from: Stage, to: Stage, notices: &mut Vec<Notice>) {
+        if self.stage == from {
+            self.stage = to;
+            notices.push(Notice::StageChanged(to));
         }
     }
 
-    pub(super) fn set_program(&mut self, member: MemberId, program: Program) {
-        if self.trial.program_of(member) == Program::Etcd && program != Program::Etcd {
+    /// See [`Node::log_has_takeover`](super::Node::log_has_takeover).
+    pub(super) fn has_takeover(&self, replica: &Replica) -> bool {
+        self.stage == Stage::TakenOver || self.takeover.is_some_and(|position| replica.has_entry(position))
+    }
+
+    fn peer(&self, member: MemberId) -> Peer {
+        self.peers.get(&member).copied().unwrap_or_default()
+    }
+
+    pub(super) fn program_of(&self, member: MemberId) -> Program {
+        self.peer(member).program
+    }
+
+    /// Whether this member is in contact with etcd in a trial.
+    pub(super) fn has_etcd_peer(&self) -> bool {
+        self.stage.is_trial() && self.peers.values().any(|peer| peer.program == Program::Etcd)
+    }
+
+    pub(super) fn set_program(&mut self, replica: &mut Replica, member: MemberId, program: Program) {
+        let known = self.peer(member);
+        if known.program == Program::Etcd && program != Program::Etcd {
             // Writes would wait for an election timeout.
-            self.replica.cancel_transfer_to(member);
+            replica.cancel_transfer_to(member);
         }
-        self.trial.set_program(member, program);
+
+        // The end of etcd's connections may be noticed after ringd has connected.
+        if program == known.program || program == Program::Unknown && known.program == Program::Ringd {
+            return;
+        }
+
+        self.peers.insert(member, Peer { program, heard_at: known.heard_at, ..Peer::default() });
+        if self.peers.len() > PEERS_MAX {
+            let others = self.peers.iter().filter(|(id, _)| **id != member);
+            let oldest = others.min_by_key(|(_, peer)| peer.heard_at).map(|(id, _)| *id);
+            self.peers.retain(|id, _| Some(*id) != oldest);
+        }
     }
 
     /// Whether raft may process a message from another member.
-    pub(super) fn accepts(&mut self, message: &PeerMessage) -> bool {
-        if self.stage() != Stage::Ordinary && !self.trial.receive(message, self.log_has_takeover(), self.tick) {
+    pub(super) fn accepts(&mut self, shared: &mut Shared, start: &mut Start, message: &PeerMessage) -> bool {
+        if self.stage != Stage::Ordinary && !self.receive(message, self.has_takeover(&shared.replica), shared.tick) {
             return false;
         }
-        if self.is_in_trial() {
-            self.inform_vote_guard(message);
+        if self.stage.is_trial() {
+            self.inform_vote_guard(shared, start, message);
             return true;
         }
-        self.format_levels.accepts(message, &self.machine, &self.replica)
+        shared.format_levels.accepts(message, &shared.machine, &shared.replica)
+    }
+
+    /// Takes note of a message, and returns whether raft may process it. `has_takeover` says whether the log has
+    /// `Command::Takeover`.
+    fn receive(&mut self, message: &PeerMessage, has_takeover: bool, tick: u64) -> bool {
+        let (from, kind) = (MemberId::new(message.from), message.get_msg_type());
+        let is_etcd = self.program_of(from) == Program::Etcd;
+        if !self.stage.is_trial() {
+            return !is_etcd;
+        }
+
+        if let Some(peer) = self.peers.get_mut(&from) {
+            peer.heard_at = tick;
+            if kind == MessageType::MsgHeartbeatResponse {
+                (peer.responded_at, peer.differs) = (Some(tick), message.reject);
+            }
+        }
+        if is_etcd && kind == MessageType::MsgTimeoutNow {
+            self.predecessor = Some((from, Term::new(message.term.saturating_add(1))));
+        }
+
+        match kind {
+            // The client of an etcd member would never get the result.
+            MessageType::MsgPropose if has_takeover => !is_etcd,
+            MessageType::MsgPropose => message.entries.iter().all(is_for_etcd),
+            // etcd forwards this request if it has lost the leadership in the meantime.
+            MessageType::MsgTransferLeader => false,
+            _ => true,
+        }
     }
 
     /// etcd sends no [`Standing`], but its requests for votes contain the end of its log. While there is no leader, all voters
     /// send such requests.
-    fn inform_vote_guard(&mut self, message: &PeerMessage) {
+    fn inform_vote_guard(&self, shared: &Shared, start: &mut Start, message: &PeerMessage) {
         let from = MemberId::new(message.from);
         let term = match message.get_msg_type() {
-            _ if self.vote_guard.is_none() || self.program_of(from) != Program::Etcd => return,
+            _ if !start.has_vote_guard() || self.program_of(from) != Program::Etcd => return,
             MessageType::MsgRequestVote => message.term,
             MessageType::MsgRequestPreVote => message.term.saturating_sub(1),
             _ => return,
         };
 
-        let mut voters = self.known_voters();
+        let mut voters = start.known_voters(shared);
         if !voters.contains(&from) {
-            voters = self.trial.reached().chain([self.config.id]).collect();
+            voters = self.peers.keys().copied().chain([shared.config.id]).collect();
         }
         let standing = Standing {
             last_index: RaftIndex::new(message.index),
@@ -147,71 +245,159 @@ impl Node {
             voters,
             ..Standing::default()
         };
-        if let Some(guard) = &mut self.vote_guard {
-            guard.record_report(from, standing);
-        }
-    }
-
-    /// Whether this member is in contact with etcd in a trial.
-    pub(super) fn has_etcd_peer(&self) -> bool {
-        self.is_in_trial() && self.trial.reached().any(|id| self.program_of(id) == Program::Etcd)
+        start.record_report(from, standing);
     }
 
     /// Removes the messages that their recipients must not get. Raft has just added the appends and the messages from these
     /// positions on.
-    pub(super) fn fence(&mut self, effects: &mut Effects, (first_append, first_message): (usize, usize)) {
-        if !self.log_has_takeover() {
+    pub(super) fn fence(
+        &mut self,
+        shared: &mut Shared,
+        effects: &mut Effects,
+        (first_append, first_message): (usize, usize),
+    ) {
+        if !self.has_takeover(&shared.replica) {
             let mut entries = effects.appends[first_append..].iter().flat_map(|append| &append.entries);
             self.takeover = entries.find(|entry| is_takeover(entry)).map(position_of);
         }
 
-        let has_takeover = self.log_has_takeover();
-        let withheld = effects.messages.extract_if(first_message.., |sent| !self.trial.prepare(sent, has_takeover));
+        let has_takeover = self.has_takeover(&shared.replica);
+        let withheld = effects.messages.extract_if(first_message.., |sent| !self.prepare(sent, has_takeover));
         let snapshots = withheld.filter(|message| message.get_msg_type() == MessageType::MsgSnapshot);
         let lagging: Vec<MemberId> = snapshots.map(|message| MemberId::new(message.to)).collect();
 
         for member in lagging {
-            self.replica.snapshot_sent(member, false);
-            if !has_takeover && self.trial.should_report_lag(self.tick) {
+            shared.replica.snapshot_sent(member, false);
+            if !has_takeover && self.should_report_lag(shared.tick) {
                 effects.notices.push(Notice::SnapshotWithheld { member });
             }
         }
     }
 
-    /// Takes over, or hands the leadership to etcd, if either is due. Follows [`Node::flush_proposals`], so that no decision of
-    /// this leader is forwarded to the next one.
-    pub(super) fn lead_trial(&mut self, now: UnixNanos, effects: &mut Effects) {
-        if !self.is_in_trial() || !self.replica.is_leader() || self.log_has_takeover() {
-            return;
+    /// Adapts a message to the program of its recipient, and returns whether it may be sent.
+    fn prepare(&self, message: &mut PeerMessage, has_takeover: bool) -> bool {
+        use MessageType as Kind;
+
+        let (program, kind) = (self.program_of(MemberId::new(message.to)), message.get_msg_type());
+        if mutation::is_on(Mutation::SendAllToEtcd) {
+            return true;
         }
-        self.trial.lead(self.replica.term(), self.tick);
-        if self.replica.is_transferring() {
-            return;
+        if !self.stage.is_trial() {
+            return program != Program::Etcd;
+        }
+
+        if kind == Kind::MsgHeartbeatResponse {
+            // Neither program's raft reads `reject` in this type.
+            (message.reject, message.request_snapshot) = (self.stage == Stage::Differs, 0);
+        }
+        if program == Program::Ringd {
+            return kind != Kind::MsgSnapshot || has_takeover;
+        }
+
+        match kind {
+            Kind::MsgSnapshot => false,
+            Kind::MsgAppend => !has_takeover && message.entries.iter().all(is_for_etcd),
+            Kind::MsgPropose => message.entries.iter().all(is_for_etcd),
+            Kind::MsgHeartbeat
+            | Kind::MsgReadIndexResp
+            | Kind::MsgTimeoutNow
+            | Kind::MsgRequestVote
+            | Kind::MsgRequestPreVote => !has_takeover,
+            _ => true,
+        }
+    }
+
+    /// Proposes the takeover, or hands the leadership to etcd, if either is due. Follows the other proposals of the turn, so that
+    /// no decision of this leader is forwarded to the next one. Returns whether there is a proposal for raft.
+    pub(super) fn lead(&mut self, shared: &mut Shared, is_blocked: bool) -> bool {
+        let (replica, tick) = (&shared.replica, shared.tick);
+        if !self.stage.is_trial() || !replica.is_leader() || self.has_takeover(replica) {
+            return false;
+        }
+
+        if self.leadership.term != replica.term() {
+            let hand_over_at = tick + HANDOVER_DELAY_TICKS;
+            self.leadership = Leadership { term: replica.term(), since: tick, hand_over_at, has_reported_lag: false };
+        }
+        if replica.is_transferring() {
+            return false;
         }
 
         // The takeover can't wait for a commit in this term, because the quorum may need a snapshot for that.
-        let others = || self.replica.voters().filter(|id| *id != self.config.id);
-        if self.trial.is_takeover_due(others(), self.tick) && self.knows_voters() && !self.is_blocked() {
-            self.machine.proposals.queue(None, Command::Takeover, now, self.tick);
-            self.flush_proposals(effects);
-        } else if let Some(to) =
-            self.trial.take_successor(others().filter(|id| self.replica.has_caught_up(*id)), self.tick)
-        {
-            self.replica.transfer_leadership_to(to);
+        let others = || replica.voters().filter(|id| *id != shared.config.id);
+        if self.is_takeover_due(others(), tick) && self.knows_voters(shared) && !is_blocked {
+            assert!(!shared.machine.proposals.has_queued(), "all proposals for etcd precede the takeover");
+            shared.propose(Command::Takeover);
+            return true;
         }
+
+        if let Some(to) = self.take_successor(others().filter(|id| replica.has_caught_up(*id)), tick) {
+            shared.replica.transfer_leadership_to(to);
+        }
+        false
     }
 
     /// Whether this leader has applied the membership changes in its log, or can't commit them.
-    fn knows_voters(&self) -> bool {
-        let is_stuck = self.trial.has_led_for_long(self.tick) && self.machine.applied == self.replica.committed();
-        !self.replica.change_is_pending() || is_stuck
+    fn knows_voters(&self, shared: &Shared) -> bool {
+        let is_stuck = self.has_led_for_long(shared.tick) && shared.has_applied_committed();
+        !shared.replica.change_is_pending() || is_stuck
+    }
+
+    /// Whether this leader should append `Command::Takeover`. `others` are the other voters.
+    fn is_takeover_due(&self, others: impl Iterator<Item = MemberId>, tick: u64) -> bool {
+        let (mut voters, mut supporters) = (1, 1);
+        for id in others {
+            let peer = self.peer(id);
+            voters += 1;
+            if peer.is_present(Program::Ringd, tick) {
+                supporters += usize::from(!peer.differs);
+            } else if !self.is_gone(id, tick) {
+                return false;
+            }
+        }
+        self.stage == Stage::Trial && 2 * supporters > voters
+    }
+
+    fn is_gone(&self, member: MemberId, tick: u64) -> bool {
+        if mutation::is_on(Mutation::TakeOverAtHandover) && self.predecessor == Some((member, self.leadership.term)) {
+            return true;
+        }
+
+        let peer = self.peer(member);
+        // Followers send nothing to each other, so only the time as the leader counts.
+        let silence = tick - peer.heard_at.max(self.leadership.since);
+        let has_stopped = self.predecessor == Some((member, self.leadership.term)) && peer.program == Program::Unknown;
+        silence > if has_stopped { PRESENT_TICKS } else { SILENT_TIMEOUTS * self.election_ticks }
+    }
+
+    /// The etcd member among `candidates` to which this leader should hand over now.
+    fn take_successor(&mut self, candidates: impl Iterator<Item = MemberId>, tick: u64) -> Option<MemberId> {
+        if tick < self.leadership.hand_over_at {
+            return None;
+        }
+
+        // The predecessor comes last, because it may be about to stop.
+        let present = candidates.filter(|id| self.peer(*id).is_present(Program::Etcd, tick));
+        let successor = present.min_by_key(|id| (self.predecessor == Some((*id, self.leadership.term)), *id))?;
+        self.leadership.hand_over_at = tick + HANDOVER_RETRY_TIMEOUTS * self.election_ticks;
+        Some(successor)
+    }
+
+    /// Whether this member has led for longer than a handover takes.
+    const fn has_led_for_long(&self, tick: u64) -> bool {
+        tick > self.leadership.since + HANDOVER_DELAY_TICKS + self.election_ticks
+    }
+
+    /// Whether to tell the operator that a member needs a snapshot. True once per term, if the handover is overdue.
+    const fn should_report_lag(&mut self, tick: u64) -> bool {
+        self.has_led_for_long(tick) && !std::mem::replace(&mut self.leadership.has_reported_lag, true)
     }
 
     /// Why a client's command is rejected in a trial, if it is.
-    pub(super) fn trial_rejection(&self, command: &Command<'_>) -> Option<ProposalFailure> {
+    pub(super) fn rejection(&self, shared: &Shared, command: &Command<'_>) -> Option<ProposalFailure> {
         match command {
-            _ if self.stage() == Stage::Differs => Some(ProposalFailure::NotProposed),
-            _ if self.may_write(command) => None,
+            _ if self.stage == Stage::Differs => Some(ProposalFailure::NotProposed),
+            _ if shared.may_write(command) => None,
             // Only the leader renews leases, in its memory.
             Command::V3(Write::LeaseRenew { .. }) | Command::V3By { write: Write::LeaseRenew { .. }, .. } => {
                 Some(ProposalFailure::NotProposed)
@@ -223,53 +409,37 @@ impl Node {
         }
     }
 
-    /// Checks the revisions of the outermost reads of a transaction. Before 3.7, etcd would apply its writes although a read fails.
-    ///
-    /// # Errors
-    /// The error of a read in either branch.
-    #[inline]
-    pub fn check_reads_in_trial(&self, txn: &Txn<'_>) -> Result<(), Rejection> {
-        if self.origin().is_none_or(|origin| origin.is_taken_over || origin.version >= EtcdVersion::V3_7) {
-            return Ok(());
-        }
-
-        txn.success.iter().chain(&txn.failure).try_for_each(|op| match op {
-            Op::Range(read) => self.machine.mvcc.check_read_as_etcd(read),
-            _ => Ok(()),
-        })
-    }
-
     /// The rejection of a request that only etcd can propose in a trial.
     pub(super) fn needs_etcd() -> ProposalFailure {
         unsupported("send this to an etcd member")
     }
 
-    /// Publishes the name and the client URLs, which is the only announcement that etcd knows. A member that may have lost entries
-    /// needs an entry of its own even if they haven't changed.
-    pub(super) fn announce_in_trial(&mut self, now: UnixNanos) {
-        // The form of the request depends on the cluster version, which older entries may change.
-        let is_current = self.machine.applied_term == self.replica.term() && !self.is_only_voter();
-        let Some(own) = self.machine.members.get(self.config.id).filter(|_| is_current) else { return };
-        let is_restricted = self.vote_guard.as_ref().is_some_and(|guard| !guard.is_free);
+    /// See [`Node::check_reads_in_trial`](super::Node::check_reads_in_trial).
+    #[inline]
+    pub(super) fn check_reads(machine: &Machine, txn: &Txn<'_>) -> Result<(), Rejection> {
+        if machine.origin.is_none_or(|origin| origin.is_taken_over || origin.version >= EtcdVersion::V3_7) {
+            return Ok(());
+        }
 
-        if (is_restricted || !self.is_published && !self.is_named(own)) && !self.is_pending(self.announcements.name) {
-            let announced =
-                Member { name: self.config.name.clone(), client_urls: self.config.client_urls.clone(), ..own.clone() };
-            self.announcements.name = Some(self.own_proposal());
-            self.machine.proposals.queue(None, Command::Publish(announced.record()), now, self.tick);
+        txn.success.iter().chain(&txn.failure).try_for_each(|op| match op {
+            Op::Range(read) => machine.mvcc.check_read_as_etcd(read),
+            _ => Ok(()),
+        })
+    }
+
+    /// Reports that there is a new leader.
+    pub(super) fn leader_changed(&mut self, tick: u64) {
+        if self.stage.is_trial() {
+            self.leader_changes.insert(tick);
         }
     }
 
-    /// Fails the writes that are still unanswered an election timeout after a change of the leader. etcd drops proposals while it
-    /// hands over, and their clients would wait for the whole timeout of a request.
-    pub(super) fn expire_dropped_writes(&mut self) {
-        let due = self.tick.checked_sub(self.config.election_ticks as u64);
-        let Some(changed) = due.and_then(|tick| self.leader_changes.take(&tick)) else { return };
-
-        let mut late = Vec::new();
-        self.machine.proposals.expire(changed + 1, &mut late);
-        for token in late {
-            self.fail(token, ProposalFailure::Timeout);
+    /// Adds to `late` the writes that are still unanswered an election timeout after a change of the leader. etcd drops proposals
+    /// while it hands over, and their clients would wait for the whole timeout of a request.
+    pub(super) fn expire_dropped_writes(&mut self, shared: &mut Shared, late: &mut Vec<ClientToken>) {
+        let due = shared.tick.checked_sub(self.election_ticks);
+        if let Some(changed) = due.and_then(|tick| self.leader_changes.take(&tick)) {
+            shared.machine.proposals.expire(changed + 1, late);
         }
     }
 }

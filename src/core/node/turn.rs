@@ -10,6 +10,7 @@ use ringd_storage::log::prepare::is_no_space;
 use ringd_storage::snapshot::{SnapshotError, SnapshotFault};
 
 use super::Node;
+use super::erasure::{ErasedFiles, OwnErasure};
 use crate::disk::log_manager::{LogManager, SnapshotOrigin};
 use crate::disk::snapshot_files::{SnapshotFiles, layers_limit};
 use crate::event::{Effects, Input, Notice, SnapshotLimit, SnapshotSummary};
@@ -36,15 +37,19 @@ impl<M: Medium> MemberCore<'_, M> {
             node.handle(Input::SnapshotStored { index: marker.index }, *now);
             log.snapshot_stored(marker);
             files.written(marker, origin == SnapshotOrigin::Whole);
-            if node.is_defragmenting() {
+            if node.snapshots.defragmentation.is_stored() {
                 log.keep_newest_snapshot_only();
             }
         }
 
-        if node.is_defragmenting() && !log.retains() {
+        if node.snapshots.defragmentation.is_stored() && !log.retains() {
             node.handle(Input::OldSnapshotsDeleted, *now);
         }
-        node.advance_erasure(log, || files.has_replaced(), *now);
+
+        node.shared.now = *now;
+        let erased = ErasedFiles { log, snapshot: &mut node.snapshots.erasing, has_replaced: &|| files.has_replaced() };
+        let (is_up_to_date, notices) = (node.start.is_published(), &mut node.early_effects.notices);
+        OwnErasure::advance(&mut node.erasure, &mut node.shared, is_up_to_date, erased, notices);
 
         let mut room = log.room();
         if let Input::DiskSpace { snapshot_limit: limit @ SnapshotLimit::Any, .. } = &mut room
@@ -54,7 +59,7 @@ impl<M: Medium> MemberCore<'_, M> {
         }
 
         node.handle(room, *now);
-        node.set_merging(log.is_merging());
+        node.snapshots.is_merging = log.is_merging();
         node.poll(*now, effects);
     }
 
@@ -78,13 +83,13 @@ impl<M: Medium> MemberCore<'_, M> {
         }
 
         let tail_bytes = node.config().snapshots.log_bytes;
-        node.replica_mut().trim_log(tail_bytes);
-        log.set_first_for_followers(node.replica().first_for_followers());
+        node.shared.replica.trim_log(tail_bytes);
+        log.set_first_for_followers(node.shared.replica.first_for_followers());
 
         log.set_awaits_snapshot(node.is_blocked());
         log.set_compacted_deletion_bytes(node.mvcc().compacted_deletion_bytes());
         let has_changed = log.end_turn(node.queued_bytes(), node.state_bytes(), node.applied());
-        log.limit_wait(node.ticks(), node.config().request_timeout_ticks) || has_changed
+        log.limit_wait(node.shared.tick, node.config().request_timeout_ticks) || has_changed
     }
 
     /// Reports that the file of the captured snapshot was published, or why not. A turn must follow. Returns whether the error

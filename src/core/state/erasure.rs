@@ -1,7 +1,7 @@
 //! The replicated record of the erased history, and of the members that have removed it from their files.
 //!
 //! The record is part of snapshots, so a member finishes an erasure even if it was down, restarts, or gets a snapshot instead of
-//! the entry. `node/erase.rs` has the steps of one member.
+//! the entry. `node/erasure.rs` has the steps of one member.
 
 use ringd_storage::ids::{MemberId, RaftIndex};
 use ringd_storage::payload::ItemClass;

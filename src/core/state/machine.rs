@@ -282,6 +282,13 @@ impl Machine {
         self.proposals.applied(unfinished.id)
     }
 
+    /// Frees the next deleted and compacted keys, and continues with the unfinished entry.
+    pub(crate) fn continue_long_work(&mut self, effects: &mut Effects) {
+        self.store.clear_some();
+        self.mvcc.compact_some();
+        self.resume(effects);
+    }
+
     /// Continues with the unfinished entry.
     ///
     /// # Panics

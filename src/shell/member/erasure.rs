@@ -1,4 +1,4 @@
-//! Performs the tasks of the shell in an erasure of the history (`core/node/erase.rs`): keeps the later changes, and looks for
+//! Performs the tasks of the shell in an erasure of the history (`core/node/erasure.rs`): keeps the later changes, and looks for
 //! copies that the member must not delete.
 
 use std::path::Path;

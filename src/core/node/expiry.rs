@@ -1,0 +1,103 @@
+//! The clocks of TTLs and leases, and the leader's proposals that expire keys of the v2 API. At most one of them is in progress.
+
+use std::time::Duration;
+
+use ringd_storage::ids::UnixNanos;
+use ringd_storage::payload::{Command, Proposal};
+
+use super::shared::{OwnProposal, Shared};
+use crate::etcd::trial::Stage;
+
+/// Maximum number of keys that one entry expires. Applying such an entry takes less than a millisecond.
+const EXPIRE_BATCH: usize = 1000;
+/// Maximum number of heartbeat intervals for which leases and TTLs advance per tick. If a tick is later, the process was paused
+/// or overloaded, and clients couldn't renew their leases either.
+const INTERVALS_PER_TICK_MAX: u32 = 3;
+
+pub(super) struct Expiry {
+    /// The last proposal, until an entry that expires keys is applied.
+    proposal: Option<OwnProposal>,
+    /// Whether a tick has passed since the last search for keys to expire.
+    has_ticked: bool,
+    /// See [`Input::TickDelayed`](crate::event::Input::TickDelayed).
+    pub(super) tick_delay: Duration,
+    /// See [`Input::DiskSpace`](crate::event::Input::DiskSpace).
+    pub(super) has_disk_space: bool,
+}
+
+impl Expiry {
+    pub(super) const fn new() -> Self {
+        Self { proposal: None, has_ticked: false, tick_delay: Duration::ZERO, has_disk_space: true }
+    }
+
+    /// Advances the clocks that measure leases and TTLs.
+    pub(super) fn tick(&mut self, shared: &mut Shared) {
+        let interval = shared.config.heartbeat;
+        let passed = interval + std::mem::take(&mut self.tick_delay);
+        let tick_max = interval * INTERVALS_PER_TICK_MAX;
+        shared.machine.mvcc.tick_leases(passed, tick_max);
+        shared.machine.store.tick(passed, tick_max);
+        self.has_ticked = true;
+    }
+
+    /// Whether a tick has passed since the last call.
+    pub(super) fn take_tick(&mut self) -> bool {
+        std::mem::take(&mut self.has_ticked)
+    }
+
+    /// Whether this member may decide that keys and leases have expired.
+    pub(super) fn is_permitted(&self, shared: &Shared, stage: Stage) -> bool {
+        let replica = &shared.replica;
+        self.has_disk_space && replica.is_leader() && !replica.is_transferring() && stage != Stage::Differs
+    }
+
+    /// Proposes the next batch after an entry that has expired keys.
+    pub(super) fn continue_after_entry(&mut self, shared: &mut Shared, stage: Stage) {
+        if std::mem::take(&mut shared.machine.nodes_expired) {
+            self.proposal = None;
+            self.propose(shared, stage);
+        }
+    }
+
+    /// Proposes to expire the keys whose TTL has passed, unless such an entry is in progress.
+    pub(super) fn propose(&mut self, shared: &mut Shared, stage: Stage) {
+        // After a large deletion, the store still has the deadlines of the deleted keys. The search for due keys might only
+        // find deleted ones, and the older command (`Command::Expire`) would clear all of their deadlines in one turn.
+        if !self.is_permitted(shared, stage)
+            || shared.is_pending(self.proposal)
+            || shared.machine.store.counts_removed()
+        {
+            return;
+        }
+        let deadlines = shared.machine.store.due(EXPIRE_BATCH);
+        if deadlines.is_empty() {
+            return;
+        }
+
+        let command = Command::ExpireNodes { deadlines };
+        if shared.may_write(&command) {
+            self.proposal = Some(shared.propose(command));
+            return;
+        }
+
+        // An older command, with which the time of the entry decides which keys expire.
+        let Some((last, limit)) = shared.machine.store.due_by_date(EXPIRE_BATCH) else { return };
+        let command = Command::Expire { limit };
+        if !will_add_deadline(shared, last) && shared.may_write(&command) {
+            self.proposal = Some(shared.propose_at(command, last));
+        }
+    }
+}
+
+/// Whether a proposal that isn't applied yet gives a key a deadline up to `last`. The older command for expiry would remove
+/// such a key instead of one whose TTL has passed. This happens if the clocks of members differ.
+fn will_add_deadline(shared: &Shared, last: UnixNanos) -> bool {
+    let adds_deadline = |data: &[u8]| match Proposal::decode(data) {
+        Ok(Proposal { command: Command::Keys(write), .. }) => write.expires_at.is_some_and(|at| at <= last),
+        _ => false,
+    };
+    // Entries that are only in the WAL may do so, too.
+    shared.machine.applied < shared.replica.last_in_wal_only()
+        || shared.machine.proposals.queued_data().any(adds_deadline)
+        || shared.replica.entries_after(shared.machine.applied).iter().any(|entry| adds_deadline(&entry.data))
+}

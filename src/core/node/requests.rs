@@ -1,0 +1,181 @@
+//! The way of clients' writes, membership changes and linearizable reads into raft, and their timeouts.
+
+use bytes::Bytes;
+use ringd_storage::mutation::{self, Mutation};
+use ringd_storage::payload::client::without_trace;
+use ringd_storage::payload::{Command, FormatLevel, MemberRecord};
+
+use super::shared::Shared;
+use super::trial::Trial;
+use super::{Node, QUEUED_MAX};
+use crate::cluster::format_levels::level_of_change;
+use crate::cluster::membership::MemberChange;
+use crate::event::{ClientToken, Effects, ProposalFailure, ProposalOutcome, ProposalResponse};
+
+impl Node {
+    /// Sets the client that the next proposal records.
+    pub(super) fn set_sender(&mut self, client: Bytes) {
+        let is_readable = self.format_level() >= FormatLevel::LEVEL_4;
+        let shortened = if is_readable { None } else { without_trace(&client) };
+        self.shared.machine.proposals.next_is_from(shortened.map_or(client, Bytes::from));
+    }
+
+    /// Proposes a client's command, or rejects it.
+    pub(super) fn propose(&mut self, token: ClientToken, mut command: Command<'_>) {
+        let (shared, is_in_trial) = (&mut self.shared, self.trial.stage().is_trial());
+        let rejection = if !is_in_trial {
+            shared.format_rejection(command.format_level())
+        } else if self.leases.takes_renewal(shared, token, &command) {
+            return;
+        } else {
+            self.trial.rejection(shared, &command)
+        };
+        if let Some(failure) = rejection.or_else(|| self.values.rejection(shared, &self.start, &command)) {
+            return self.reject(token, failure);
+        }
+        if self.leases.takes_renewal(shared, token, &command) {
+            return;
+        }
+
+        let queue = &shared.machine.proposals;
+        let is_long = queue.queued() >= QUEUED_MAX || queue.queued_bytes() >= shared.config.queued_bytes;
+        if is_long && !shared.may_propose() {
+            return self.reject(token, ProposalFailure::NotProposed);
+        }
+
+        let machine = &mut shared.machine;
+        if let Command::V3(write) | Command::V3By { write, .. } = &command {
+            machine.proposals.next_copies(machine.mvcc.kept_bytes(write));
+        }
+        if is_in_trial && let Command::V3By { by, .. } = &mut command {
+            *by = machine.mvcc.auth().for_etcd(*by);
+        }
+        machine.proposals.queue(Some(token), command, shared.now, shared.tick);
+    }
+
+    /// Fails a write, whose client the next proposal must not record.
+    fn reject(&mut self, token: ClientToken, failure: ProposalFailure) {
+        self.shared.machine.proposals.next_is_from(Bytes::new());
+        self.fail(token, failure);
+    }
+
+    pub(super) fn fail(&mut self, token: ClientToken, failure: ProposalFailure) {
+        self.early_effects.answers.push(ProposalResponse::failed(token, failure));
+    }
+
+    /// Passes the queued proposals to raft.
+    pub(super) fn flush_proposals(&mut self, effects: &mut Effects) {
+        if !self.shared.machine.proposals.has_queued() || !self.shared.may_propose() {
+            return;
+        }
+
+        let from = self.shared.machine.proposals.queued_from();
+        if self.shared.replica.propose(self.shared.machine.proposals.take_queued()).is_err() {
+            let mut rejected = Vec::new();
+            self.shared.machine.proposals.reject_from(from, &mut rejected);
+            self.leases.refused_from(&mut self.shared, from);
+            let responses =
+                rejected.into_iter().map(|token| ProposalResponse::failed(token, ProposalFailure::NotProposed));
+            effects.answers.extend(responses);
+        }
+        debug_assert!(
+            !self.shared.machine.proposals.has_queued(),
+            "invariant 3: one message has all waiting proposals"
+        );
+    }
+
+    /// Proposes a client's membership change. Changes of URLs are ordinary commands, because they don't affect raft's
+    /// configuration.
+    pub(super) fn change_members(&mut self, token: ClientToken, change: MemberChange) {
+        if self.is_in_trial() {
+            self.fail(token, Trial::needs_etcd());
+        } else if let MemberChange::Update { id, peer_urls } = &change {
+            if let Err(rejection) = self.shared.machine.members.validate(&change) {
+                let outcome = ProposalOutcome::Members(Err(rejection));
+                self.early_effects.answers.push(ProposalResponse { token, outcome });
+                return;
+            }
+            let peer_urls = peer_urls.iter().map(String::as_str).collect();
+            let record = MemberRecord { id: *id, name: "", peer_urls, client_urls: Vec::new() };
+            self.propose(token, Command::UpdateMember(record));
+        } else if let Some(failure) = self.shared.format_rejection(level_of_change(&change)) {
+            self.fail(token, failure);
+        } else if !self.reconfig.push(token, change, self.shared.tick) {
+            self.fail(token, ProposalFailure::NotProposed);
+        }
+    }
+
+    pub(super) fn advance_reconfig(&mut self, effects: &mut Effects) {
+        let Shared { config, replica, machine, tick, .. } = &mut self.shared;
+        if machine.proposals.has_queued() {
+            return;
+        }
+
+        // Members below level 4 can only read the limit 1.
+        let has_other_limits = machine.format_level >= FormatLevel::LEVEL_4;
+        let learners_max = if has_other_limits { config.learners_max } else { config.learners_max.min(1) };
+        let rules = (config.strict_reconfig_check, learners_max);
+        self.reconfig.advance(replica, &mut machine.proposals, &machine.members, rules, *tick, &mut effects.answers);
+    }
+
+    /// Starts ReadIndex rounds for waiting lease renewals and reads.
+    pub(super) fn start_read_rounds(&mut self) {
+        if !self.may_read() {
+            return;
+        }
+        if let Some(context) = self.leases.renewals.begin_round(self.shared.tick) {
+            self.shared.replica.read_index(context);
+        }
+        if let Some(context) = self.reads.begin_round(self.shared.tick) {
+            if self.is_current_alone() || mutation::is_on(Mutation::ReadWithoutRound) {
+                self.reads.confirmed(&context, self.shared.machine.applied);
+            } else {
+                self.shared.replica.read_index(context);
+            }
+        }
+    }
+
+    /// Whether a ReadIndex round can start. A leader drops rounds before the first entry of its term is committed, and reads
+    /// can't be answered before that entry is applied.
+    fn may_read(&self) -> bool {
+        self.has_leader() && self.start.knows_all_acknowledged(&self.shared)
+    }
+
+    /// Whether requests wait that raft can take now.
+    pub(super) fn has_requests_for_raft(&self) -> bool {
+        if self.shared.machine.proposals.has_queued() {
+            return self.shared.may_propose();
+        }
+        let has_reads = self.leases.renewals.wait_for_a_round() || self.reads.wait_for_a_round();
+        has_reads && self.may_read() || self.reconfig.is_ready(&self.shared.replica)
+    }
+
+    /// Fails writes and membership changes that have waited for too long.
+    pub(super) fn expire_writes(&mut self) {
+        let (mut late, mut late_renewals) = (Vec::new(), Vec::new());
+        if let Some(oldest) = self.oldest_request_tick() {
+            self.shared.machine.proposals.expire(oldest, &mut late);
+            self.reconfig.expire(oldest, &mut self.early_effects.answers);
+            self.leases.renewals.expire(oldest, &mut late_renewals);
+        }
+        self.trial.expire_dropped_writes(&mut self.shared, &mut late);
+
+        for token in late_renewals.into_iter().map(|renewal| renewal.token).chain(late) {
+            self.fail(token, ProposalFailure::Timeout);
+        }
+    }
+
+    /// Answers the reads whose entries are applied, and fails those that have waited for too long.
+    pub(super) fn end_reads(&mut self, effects: &mut Effects) {
+        self.reads.applied(self.shared.machine.applied, &mut effects.reads_ready);
+        if let Some(oldest) = self.oldest_request_tick() {
+            self.reads.expire(oldest, &mut effects.reads_failed);
+        }
+        self.start.end_read(effects);
+    }
+
+    /// Requests from before this tick have timed out.
+    const fn oldest_request_tick(&self) -> Option<u64> {
+        self.shared.tick.checked_sub(self.shared.config.request_timeout_ticks)
+    }
+}

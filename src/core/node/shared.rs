@@ -1,0 +1,96 @@
+//! What all parts of a node work with: the log, the state, the settings and the time.
+
+use ringd_storage::ids::{MemberId, Term, UnixNanos};
+use ringd_storage::payload::{Command, FormatLevel};
+
+use super::NodeConfig;
+use crate::cluster::format_levels::FormatLevels;
+use crate::etcd::encode::can_translate;
+use crate::event::ProposalFailure;
+use crate::raft::replica::Replica;
+use crate::state::machine::Machine;
+
+pub(super) struct Shared {
+    pub(super) config: NodeConfig,
+    pub(super) replica: Replica,
+    pub(super) machine: Machine,
+    pub(super) format_levels: FormatLevels,
+    /// Number of ticks since the start.
+    pub(super) tick: u64,
+    /// The time of the current input or turn.
+    pub(super) now: UnixNanos,
+}
+
+/// The time of a proposal of this node itself, for which no client waits. The proposal may be lost with its leader, or time out.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct OwnProposal {
+    term: Term,
+    tick: u64,
+}
+
+impl Shared {
+    pub(super) const fn election_ticks(&self) -> u64 {
+        self.config.election_ticks as u64
+    }
+
+    pub(super) fn has_leader(&self) -> bool {
+        self.replica.leader() != MemberId::default()
+    }
+
+    pub(super) fn is_only_voter(&self) -> bool {
+        self.replica.is_only_voter(self.config.id)
+    }
+
+    /// Whether an entry of the current term is applied, and with it all entries of earlier leaders.
+    pub(super) fn has_applied_in_term(&self) -> bool {
+        self.machine.applied_term == self.replica.term()
+    }
+
+    /// Whether all entries are applied that are known to be committed.
+    pub(super) fn has_applied_committed(&self) -> bool {
+        self.machine.applied == self.replica.committed()
+    }
+
+    /// Whether another member can read messages of a format level. A blocked member may not have applied the entry that has
+    /// raised the level of the cluster.
+    pub(super) fn member_reads(&self, member: MemberId, level: FormatLevel) -> bool {
+        let announced = self.format_levels.get(member).unwrap_or(FormatLevel::LEVEL_1);
+        level <= announced.max(self.machine.format_level).min(self.config.format_level)
+    }
+
+    /// Why a request that needs the format level `level` is rejected, if a member may not support that level.
+    pub(super) fn format_rejection(&self, level: FormatLevel) -> Option<ProposalFailure> {
+        self.format_levels.rejection(level, &self.machine, &self.replica)
+    }
+
+    /// Whether all members can read a command, so that it can be proposed now.
+    pub(super) fn may_write(&self, command: &Command<'_>) -> bool {
+        match self.machine.proposals.etcd_version() {
+            Some(version) => can_translate(command, version),
+            None => self.format_levels.may_write(command.format_level(), &self.machine, &self.replica),
+        }
+    }
+
+    /// Whether there is a leader that accepts proposals. This isn't the case during a leadership transfer.
+    pub(super) fn may_propose(&self) -> bool {
+        self.has_leader() && !self.replica.is_transferring()
+    }
+
+    /// Queues a proposal of this node itself.
+    pub(super) fn propose(&mut self, command: Command<'_>) -> OwnProposal {
+        self.propose_at(command, self.now)
+    }
+
+    /// Like [`Self::propose`], for an entry whose time decides about its effect.
+    pub(super) fn propose_at(&mut self, command: Command<'_>, at: UnixNanos) -> OwnProposal {
+        self.machine.proposals.queue(None, command, at, self.tick);
+        OwnProposal { term: self.replica.term(), tick: self.tick }
+    }
+
+    /// Whether a proposal may still be applied.
+    pub(super) fn is_pending(&self, proposal: Option<OwnProposal>) -> bool {
+        proposal.is_some_and(|at| {
+            at.term == self.replica.term() && self.tick.saturating_sub(at.tick) <= self.config.request_timeout_ticks
+        })
+    }
+}
