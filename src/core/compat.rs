@@ -15,7 +15,7 @@ use crate::node::Node;
 use crate::raft::proposals::Proposals;
 use crate::raft::replica::{ReadStates, Replica};
 use crate::raft::vote_guard::VoteGuard;
-use crate::state::machine::Machine;
+use crate::state::machine::{Applied, Machine};
 use crate::step::Step;
 use crate::v2::auth::V2Auth;
 use crate::v2::{Fired, NodeRef, PathWatcherId, Store, StoreError};
@@ -221,6 +221,23 @@ impl V2Auth {
 }
 
 impl Machine {
+    /// Applies a committed entry, and records in the fields of the machine what it was. After a long entry,
+    /// [`Machine::is_unfinished`] is true, and [`Machine::resume`] has to be called before the next entry.
+    ///
+    /// # Errors
+    /// A message for the operator if the entry can't be applied. The node must stop.
+    pub fn apply(&mut self, replica: &mut Replica, entry: &Entry, effects: &mut Effects) -> Result<(), String> {
+        match self.apply_entry(replica, entry, effects)? {
+            Applied::Expiry => self.nodes_expired = true,
+            Applied::MemberChange(id) => self.changed = Some(id),
+            Applied::Proposal(id) => {
+                self.lease_entry_applied |= self.awaited_lease_entry.take_if(|awaited| *awaited == id).is_some();
+            }
+            Applied::Comparison(..) | Applied::Other => {}
+        }
+        Ok(())
+    }
+
     #[deprecated = "use `resume`"]
     pub fn go_on(&mut self, effects: &mut Effects) {
         self.resume(effects);
@@ -297,5 +314,40 @@ impl crate::node::Node {
     #[doc(hidden)]
     pub const fn log_is_full(&self) -> bool {
         false
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ringd_storage::ids::{LeaseId, Term, UnixNanos};
+    use ringd_storage::log::format::HardState;
+    use ringd_storage::payload::v3::Write;
+    use ringd_storage::payload::{Command, Proposal, ProposalId};
+
+    use super::*;
+    use crate::install::State;
+    use crate::raft_log::RaftLog;
+    use crate::replica::ReplicaStart;
+    use crate::v2::StoreOptions;
+
+    #[test]
+    fn the_released_apply_fills_the_released_fields() {
+        let (own, applied, at) = (MemberId::new(1), RaftIndex::ZERO, UnixNanos::ZERO);
+        let log = RaftLog::recovered(&HardState::default(), &[], &[], applied, Term::ZERO, Vec::new());
+        let mut replica = Replica::new(ReplicaStart { id: own, election_ticks: 10, seed: 0, applied, log }).unwrap();
+        let state = State::empty(&StoreOptions::default());
+        let mut machine = Machine::new(state, Proposals::new(own, at), (applied, Term::ZERO));
+        machine.awaited_lease_entry = Some(ProposalId { origin: own, seq: 2 });
+
+        let commands = [Command::Expire { limit: 1 }, Command::V3(Write::LeaseRevoke { id: LeaseId::new(7) })];
+        for (index, command) in (1..).zip(commands) {
+            let mut data = Vec::new();
+            Proposal { id: ProposalId { origin: own, seq: index }, at, command }.encode_into(&mut data);
+            let entry = Entry { index, term: 1, data: data.into(), ..Entry::default() };
+            assert_eq!(machine.apply(&mut replica, &entry, &mut Effects::default()), Ok(()));
+
+            assert_eq!(std::mem::take(&mut machine.nodes_expired), index == 1);
+            assert_eq!((machine.lease_entry_applied, machine.awaited_lease_entry.is_none()), (index == 2, index == 2));
+        }
     }
 }

@@ -69,6 +69,8 @@ impl Default for EtcdRules {
 /// How far an entry is applied.
 pub(crate) enum Progress {
     Done(Option<ProposalOutcome>),
+    /// Like `Done`, for an entry that expires keys of the v2 API.
+    Expired,
     /// The v3 key space needs further steps. A failure replaces the result for the client.
     Begun(Option<ProposalFailure>),
     /// The entry has had no effect yet, and must be applied again.
@@ -96,10 +98,6 @@ impl Machine {
         effects: &mut Effects,
     ) -> Result<Progress, String> {
         let (header, request) = decode(data).map_err(|error| error.to_string())?;
-        if self.awaited_lease_entry == Some(proposal.id) {
-            (self.awaited_lease_entry, self.lease_entry_applied) = (None, true);
-        }
-
         let is_from_etcd = proposal.id.origin.get() == 0;
         let at = if is_from_etcd { self.etcd.now } else { proposal.at };
         let envelope = Envelope {

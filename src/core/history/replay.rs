@@ -138,7 +138,7 @@ impl Replay {
             self.machine.proposals.wait_for(id, TOKEN);
         }
         self.effects.clear();
-        self.machine.apply(&mut self.replica, entry, &mut self.effects)?;
+        self.machine.apply_entry(&mut self.replica, entry, &mut self.effects)?;
         while self.machine.is_unfinished() {
             self.provide_values()?;
             self.machine.resume(&mut self.effects);
@@ -311,7 +311,7 @@ impl Replay {
 }
 
 /// The proposal in an entry, for whose outcome a client may have waited. `None` if there is none, or if the entry can't
-/// be decoded. [`Machine::apply`] rejects such an entry.
+/// be decoded. [`Machine::apply_entry`] rejects such an entry.
 fn waits_for(entry: &Entry) -> Option<ProposalId> {
     match entry.get_entry_type() {
         EntryType::EntryNormal => Proposal::decode_head(&entry.data).ok().map(|(id, _)| id),

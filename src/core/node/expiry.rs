@@ -19,6 +19,8 @@ pub(super) struct Expiry {
     proposal: Option<OwnProposal>,
     /// Whether a tick has passed since the last search for keys to expire.
     has_ticked: bool,
+    /// Whether an entry has expired keys since that search, so that the next batch can follow.
+    has_next_batch: bool,
     /// See [`Input::TickDelayed`](crate::event::Input::TickDelayed).
     pub(super) tick_delay: Duration,
     /// See [`Input::DiskSpace`](crate::event::Input::DiskSpace).
@@ -27,7 +29,13 @@ pub(super) struct Expiry {
 
 impl Expiry {
     pub(super) const fn new() -> Self {
-        Self { proposal: None, has_ticked: false, tick_delay: Duration::ZERO, has_disk_space: true }
+        Self {
+            proposal: None,
+            has_ticked: false,
+            has_next_batch: false,
+            tick_delay: Duration::ZERO,
+            has_disk_space: true,
+        }
     }
 
     /// Advances the clocks that measure leases and TTLs.
@@ -51,10 +59,14 @@ impl Expiry {
         self.has_disk_space && replica.is_leader() && !replica.is_transferring() && stage != Stage::Differs
     }
 
+    /// Reports that an entry has expired keys.
+    pub(super) const fn applied(&mut self) {
+        (self.proposal, self.has_next_batch) = (None, true);
+    }
+
     /// Proposes the next batch after an entry that has expired keys.
     pub(super) fn continue_after_entry(&mut self, shared: &mut Shared, stage: Stage) {
-        if std::mem::take(&mut shared.machine.nodes_expired) {
-            self.proposal = None;
+        if std::mem::take(&mut self.has_next_batch) {
             self.propose(shared, stage);
         }
     }

@@ -54,11 +54,16 @@ pub(super) struct Leases {
     /// The term in which this node manages the leases as the leader.
     term: Option<Term>,
     pub(super) renewals: Reads<WaitingRenewal>,
+    /// The last entry of the decision in progress (invariant 3), until its application begins.
+    awaited: Option<ProposalId>,
+    /// Whether that has begun, and the key space doesn't know about the end of the decision yet.
+    is_ending: bool,
 }
 
 impl Leases {
     pub(super) fn new(own: MemberId, now: UnixNanos) -> Self {
-        Self { term: None, renewals: Reads::new(own, UnixNanos::new(now.get() | RENEWAL_ROUNDS)) }
+        let renewals = Reads::new(own, UnixNanos::new(now.get() | RENEWAL_ROUNDS));
+        Self { term: None, renewals, awaited: None, is_ending: false }
     }
 
     /// Renews a lease in memory if `is_confirmed` tells that invariant 2 holds.
@@ -125,14 +130,20 @@ impl Leases {
         let term = (shared.replica.is_leader() && shared.has_applied_in_term()).then(|| shared.replica.term());
         if self.term != term {
             self.term = term;
-            shared.machine.awaited_lease_entry = None;
+            self.awaited = None;
             shared.machine.mvcc.lead_leases(term);
         }
     }
 
+    /// Reports that the entry of a proposal is applied, or that its first step is.
+    #[inline]
+    pub(super) fn applied(&mut self, id: ProposalId) {
+        self.is_ending |= self.awaited.take_if(|awaited| *awaited == id).is_some();
+    }
+
     /// Ends the last decision if its entry is completely applied. Returns whether the next one can follow.
     pub(super) fn end_decision(&mut self, shared: &mut Shared) -> bool {
-        let has_ended = !shared.machine.is_unfinished() && std::mem::take(&mut shared.machine.lease_entry_applied);
+        let has_ended = !shared.machine.is_unfinished() && std::mem::take(&mut self.is_ending);
         if has_ended {
             shared.machine.mvcc.leases_decided();
         }
@@ -141,7 +152,7 @@ impl Leases {
 
     /// Reports that raft has refused the proposals from this sequence number on. An earlier one may still be applied.
     pub(super) fn refused_from(&mut self, shared: &mut Shared, seq: u64) {
-        if shared.machine.awaited_lease_entry.take_if(|id| id.seq >= seq).is_some() {
+        if self.awaited.take_if(|id| id.seq >= seq).is_some() {
             shared.machine.mvcc.leases_decided();
         }
     }
@@ -150,7 +161,7 @@ impl Leases {
     pub(super) fn propose_changes(&mut self, shared: &mut Shared, stage: Stage, may_expire: bool) {
         self.update_term(shared);
         let Some(term) = self.term.filter(|_| may_expire) else { return };
-        if shared.machine.awaited_lease_entry.is_some() || shared.machine.is_unfinished() {
+        if self.awaited.is_some() || shared.machine.is_unfinished() {
             return;
         }
 
@@ -193,7 +204,7 @@ impl Leases {
         assert!(shared.replica.is_leader() && shared.has_applied_in_term(), "invariant 1: a current leader decides");
 
         let proposals = &shared.machine.proposals;
-        shared.machine.awaited_lease_entry = Some(ProposalId { origin: proposals.origin(), seq: proposals.next_seq() });
+        self.awaited = Some(ProposalId { origin: proposals.origin(), seq: proposals.next_seq() });
         shared.propose_at(command, at);
     }
 }

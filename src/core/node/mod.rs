@@ -27,7 +27,7 @@ use crate::raft::reads::Reads;
 use crate::raft::replica::handover::Handover;
 use crate::raft::replica::{Applying, Replica, ReplicaStart};
 use crate::state::install::Installer;
-use crate::state::machine::Machine;
+use crate::state::machine::{Applied, Machine};
 
 mod access;
 mod announcements;
@@ -354,9 +354,6 @@ impl Node {
             for renewal in self.leases.renew_confirmed(&mut self.shared, effects) {
                 self.propose(renewal.token, renewal.command());
             }
-            if let Some(id) = self.shared.machine.changed.take() {
-                self.reconfig.applied(id);
-            }
             self.start.update_vote_guard(&mut self.shared, self.trial.has_etcd_peer(), effects);
 
             if !self.start.end_replay(&mut self.shared) && !self.has_requests_for_raft() {
@@ -375,9 +372,14 @@ impl Node {
         let Shared { replica, machine, .. } = &mut self.shared;
         let processed = replica.process_ready(effects, may_apply, |replica, entry, effects| {
             *apply_budget = apply_budget.saturating_sub(entry.data.len() + ENTRY_COST_BYTES);
-            machine.apply(replica, &entry, effects)?;
-            if let Some(step) = machine.comparison.take() {
-                self.comparison.applied(step, context, (machine, replica), effects);
+            match machine.apply_entry(replica, &entry, effects)? {
+                Applied::Proposal(id) => self.leases.applied(id),
+                Applied::Expiry => self.expiry.applied(),
+                Applied::MemberChange(id) => self.reconfig.applied(id),
+                Applied::Comparison(proposer, record) => {
+                    self.comparison.applied((proposer, record), context, (machine, replica), effects);
+                }
+                Applied::Other => {}
             }
             Ok(machine.may_apply_more() && *apply_budget > 0 && !self.comparison.differs())
         });

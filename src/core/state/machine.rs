@@ -57,8 +57,6 @@ pub struct Machine {
     pub format_level: FormatLevel,
     /// The highest format level that this member can read.
     pub readable_level: FormatLevel,
-    /// The last membership change of this member's clients that was applied or rejected, until the node takes it.
-    pub changed: Option<ProposalId>,
     /// The last applied entry.
     pub applied: RaftIndex,
     /// The term of that entry.
@@ -66,21 +64,37 @@ pub struct Machine {
     /// The size of all entries that were applied since the start.
     pub applied_bytes: u64,
     pub proposals: Proposals,
-    /// Whether an entry that expires keys was applied, so that further keys may have to expire. Reset by the node.
-    pub nodes_expired: bool,
     /// Whether a proposal that this member has made since its start was applied.
     pub own_was_applied: bool,
-    /// The last entry about leases that this node has proposed as the leader, until it is applied.
-    pub awaited_lease_entry: Option<ProposalId>,
-    /// Whether the entry of `awaited_lease_entry` was applied. Reset by the node.
-    pub lease_entry_applied: bool,
-    /// The proposer and the content of the last applied entry, if it belongs to a comparison of states. Taken by the node.
-    pub(crate) comparison: Option<(MemberId, ComparisonRecord)>,
     unfinished: Option<UnfinishedEntry>,
     /// The stored value that a conditional write of the v2 API has to compare, if the value is in a snapshot file.
     compared: NeededValues,
     /// `None` unless the member has a change index.
     pub(crate) notes: Option<NoteTaker>,
+
+    // Only the released `Machine::apply` in `compat.rs` uses the fields below.
+    /// The last membership change of this member's clients that was applied or rejected.
+    pub changed: Option<ProposalId>,
+    /// Whether an entry that expires keys was applied.
+    pub nodes_expired: bool,
+    /// A proposal that the caller waits for, until it is applied.
+    pub awaited_lease_entry: Option<ProposalId>,
+    /// Whether the entry of `awaited_lease_entry` was applied.
+    pub lease_entry_applied: bool,
+}
+
+/// What an entry was, as far as the node has to react to it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Applied {
+    /// The entry has expired keys of the v2 API, and further ones may be due.
+    Expiry,
+    /// A step in a comparison of the members' states, and its proposer.
+    Comparison(MemberId, ComparisonRecord),
+    /// A membership change of this member's clients, which may have been rejected.
+    MemberChange(ProposalId),
+    /// Any other proposal. It may be unfinished.
+    Proposal(ProposalId),
+    Other,
 }
 
 /// An entry that is applied in steps, or needs values from snapshot files. The entries after it have to wait.
@@ -126,7 +140,6 @@ impl Machine {
             own_was_applied: false,
             awaited_lease_entry: None,
             lease_entry_applied: false,
-            comparison: None,
             unfinished: None,
             compared: NeededValues::default(),
             notes: None,
@@ -325,16 +338,23 @@ impl Machine {
     ///
     /// # Errors
     /// A message for the operator if the entry can't be applied. The node must stop.
-    pub fn apply(&mut self, replica: &mut Replica, entry: &Entry, effects: &mut Effects) -> Result<(), String> {
-        assert_eq!(entry.index, self.applied.next().get(), "entries are applied in order");
+    pub(crate) fn apply_entry(
+        &mut self,
+        replica: &mut Replica,
+        entry: &Entry,
+        effects: &mut Effects,
+    ) -> Result<Applied, String> {
+        assert_eq!(entry.index, self.applied.next().get(), "invariant 1: entries are applied in order");
+        assert!(!self.is_unfinished(), "invariant 1: the previous entry is complete");
+
         let outcome = match entry.get_entry_type() {
-            EntryType::EntryNormal if entry.data.is_empty() => Ok(()),
+            EntryType::EntryNormal if entry.data.is_empty() => Ok(Applied::Other),
             EntryType::EntryNormal => {
                 let first = self.apply_proposal(entry, effects);
                 let repeats =
                     mutation::is_on(Mutation::ApplyTwice) && !self.own_was_applied && !self.members.is_empty();
                 if repeats && !self.is_unfinished() {
-                    first.and_then(|()| self.apply_proposal(entry, effects))
+                    first.and_then(|_| self.apply_proposal(entry, effects))
                 } else {
                     first
                 }
@@ -343,7 +363,7 @@ impl Machine {
                 self.apply_conf_change(replica, entry, effects)
             }
         };
-        outcome.map_err(|error| {
+        let applied = outcome.map_err(|error| {
             format!(
                 "the entry at raft index {} cannot be applied: {error}; look at it with `ringwal dump`",
                 entry.index
@@ -353,7 +373,7 @@ impl Machine {
         if self.unfinished.is_none() {
             self.end_entry((RaftIndex::new(entry.index), Term::new(entry.term)), room_for_entry(entry));
         }
-        Ok(())
+        Ok(applied)
     }
 
     /// Adds to `effects` the events for watchers since the last call.
@@ -362,7 +382,7 @@ impl Machine {
         self.mvcc.take_woken(|woken| effects.watch_events.push(WatchEvent::V3(woken)));
     }
 
-    fn apply_proposal(&mut self, entry: &Entry, effects: &mut Effects) -> Result<(), String> {
+    fn apply_proposal(&mut self, entry: &Entry, effects: &mut Effects) -> Result<Applied, String> {
         let proposal = Proposal::decode(&entry.data).map_err(|error| error.to_string())?;
         let level = proposal.command.format_level();
         if level > self.format_level {
@@ -380,24 +400,25 @@ impl Machine {
             notes.set_time(proposal.at);
         }
 
+        let mut applied = Applied::Proposal(proposal.id);
         let other_api = root_account::follow_up(&proposal.command, &self.auth, self.mvcc.auth(), self.format_level);
         let outcome = match &proposal.command {
             Command::Keys(write) => {
                 let Ok(found) = self.compared_version(write) else {
                     self.unfinished = Some(UnfinishedEntry::new(proposal.id, entry, Some(entry.clone())));
-                    return Ok(());
+                    return Ok(applied);
                 };
                 let value = found.as_ref().map(|found| found.node_parts().2);
                 Some(ProposalOutcome::V2(self.store.apply_with(write, value, proposal.at, &mut self.fired)))
             }
             Command::Expire { limit } => {
                 self.store.expire(proposal.at, *limit, &mut self.fired);
-                self.nodes_expired = true;
+                applied = Applied::Expiry;
                 None
             }
             Command::ExpireNodes { deadlines } => {
                 self.store.expire_named(deadlines, proposal.at, &mut self.fired);
-                self.nodes_expired = true;
+                applied = Applied::Expiry;
                 None
             }
             Command::Publish(record) => {
@@ -411,9 +432,9 @@ impl Machine {
                 Some(ProposalOutcome::ClusterVersion)
             }
             Command::Auth(write) => {
-                let applied = self.auth.apply(write);
-                (0..applied.steps).for_each(|_| self.store.bump(proposal.at));
-                Some(ProposalOutcome::Auth(applied.outcome))
+                let changed = self.auth.apply(write);
+                (0..changed.steps).for_each(|_| self.store.bump(proposal.at));
+                Some(ProposalOutcome::Auth(changed.outcome))
             }
             Command::UpdateMember(record) => {
                 let verdict = update_member(&mut self.members, record);
@@ -428,24 +449,21 @@ impl Machine {
                 if let (Some(by), Some(origin)) = (&mut by, &self.origin) {
                     by.revision = by.revision.max(origin.auth_revision);
                 }
-                if self.awaited_lease_entry == Some(proposal.id) {
-                    (self.awaited_lease_entry, self.lease_entry_applied) = (None, true);
-                }
                 let term = Term::new(entry.term);
                 let is_awaited = self.proposals.is_awaited(proposal.id);
                 let known = self.mvcc.auth().revision();
                 let is_strict = self.format_level >= FormatLevel::LEVEL_3;
                 let request = if is_strict { AccessRequest::StrictWrite(write) } else { AccessRequest::Write(write) };
-                let applied = match self.mvcc.authorize(by, request) {
+                let result = match self.mvcc.authorize(by, request) {
                     Ok(()) => self.mvcc.apply(write, ApplyContext { at: proposal.at, term, is_awaited }),
                     Err(rejection) => Some(Err(rejection)),
                 };
                 if self.mvcc.auth().revision() != known {
                     effects.notices.push(Notice::PermissionsChanged);
                 }
-                let Some(result) = applied else {
+                let Some(result) = result else {
                     self.unfinished = Some(UnfinishedEntry::new(proposal.id, entry, None));
-                    return Ok(());
+                    return Ok(applied);
                 };
                 Some(ProposalOutcome::V3(result))
             }
@@ -457,7 +475,7 @@ impl Machine {
             }
             Command::Alarm { alarm, is_on } => Some(ProposalOutcome::Alarm(self.alarms.set(*alarm, *is_on))),
             Command::Comparison(record) => {
-                self.comparison = Some((proposal.id.origin, *record));
+                applied = Applied::Comparison(proposal.id.origin, *record);
                 None
             }
             Command::Erasure(ErasureStep::Begin(until)) => {
@@ -470,14 +488,18 @@ impl Machine {
             }
             Command::Etcd(data) => match self.apply_etcd(entry, &proposal, data, effects)? {
                 Progress::Done(outcome) => outcome,
+                Progress::Expired => {
+                    applied = Applied::Expiry;
+                    None
+                }
                 Progress::Begun(failure) => {
                     self.unfinished =
                         Some(UnfinishedEntry { failure, ..UnfinishedEntry::new(proposal.id, entry, None) });
-                    return Ok(());
+                    return Ok(applied);
                 }
                 Progress::Again => {
                     self.unfinished = Some(UnfinishedEntry::new(proposal.id, entry, Some(entry.clone())));
-                    return Ok(());
+                    return Ok(applied);
                 }
             },
             Command::Takeover => {
@@ -492,7 +514,7 @@ impl Machine {
             self.share_root_password(&other_api, context, effects);
         }
         self.complete(proposal.id, outcome, effects);
-        Ok(())
+        Ok(applied)
     }
 
     /// The version whose value a write of the v2 API compares, if that is in a snapshot file. Fails until the value is read.
@@ -581,9 +603,15 @@ impl Machine {
         effects.notices.push(Notice::MembershipChanged);
     }
 
-    fn apply_conf_change(&mut self, replica: &mut Replica, entry: &Entry, effects: &mut Effects) -> Result<(), String> {
+    fn apply_conf_change(
+        &mut self,
+        replica: &mut Replica,
+        entry: &Entry,
+        effects: &mut Effects,
+    ) -> Result<Applied, String> {
         if let Some(change) = EtcdChange::of(entry) {
-            return self.apply_etcd_change(&change.map_err(|error| error.to_string())?, entry, replica, effects);
+            self.apply_etcd_change(&change.map_err(|error| error.to_string())?, entry, replica, effects)?;
+            return Ok(Applied::Other);
         }
         let entry = MemberEntry::decode(entry)?;
 
@@ -611,14 +639,10 @@ impl Machine {
             effects.notices.push(Notice::MembershipChanged);
         }
 
-        if let Some(id) = entry.waiter {
-            if id.origin == self.proposals.origin() {
-                self.changed = Some(id);
-            }
-            if let Some(token) = self.proposals.applied(id) {
-                effects.answers.push(ProposalResponse { token, outcome: ProposalOutcome::Members(verdict) });
-            }
+        let Some(id) = entry.waiter else { return Ok(Applied::Other) };
+        if let Some(token) = self.proposals.applied(id) {
+            effects.answers.push(ProposalResponse { token, outcome: ProposalOutcome::Members(verdict) });
         }
-        Ok(())
+        Ok(if id.origin == self.proposals.origin() { Applied::MemberChange(id) } else { Applied::Other })
     }
 }

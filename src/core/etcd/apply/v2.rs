@@ -29,16 +29,19 @@ impl Machine {
     pub(super) fn apply_etcd_v2(&mut self, request: &Request<'_>, at: UnixNanos, effects: &mut Effects) -> Progress {
         let write = if let Request::V2(write) = request { key_write(write) } else { None };
         let Ok(found) = write.map_or(Ok(None), |write| self.compared_version(&write)) else { return Progress::Again };
-        self.nodes_expired |= matches!(request, Request::Sync(_));
 
         let Self { store, auth, members, origin, fired, .. } = self;
         let (origin, notices) = (origin.get_or_insert_default(), &mut effects.notices);
         let value = found.as_ref().map(|found| found.node_parts().2);
         let result = V2State { store, auth, members, origin, fired, notices }.apply(request, value, at);
-        Progress::Done(result.unwrap_or_else(|reason| {
-            self.etcd.differs = Some(reason);
-            None
-        }))
+        match result {
+            Ok(_) if matches!(request, Request::Sync(_)) => Progress::Expired,
+            Ok(outcome) => Progress::Done(outcome),
+            Err(reason) => {
+                self.etcd.differs = Some(reason);
+                Progress::Done(None)
+            }
+        }
     }
 }
 

@@ -146,7 +146,7 @@ fn validate_entries(message: &PeerMessage) -> Result<(), MessageRejection> {
     Ok(())
 }
 
-/// Whether an entry can be decoded. [`crate::state::machine::Machine::apply`] stops the node at other entries.
+/// Whether an entry can be decoded. [`crate::state::machine::Machine::apply_entry`] stops the node at other entries.
 fn is_readable(entry: &Entry) -> bool {
     match entry.get_entry_type() {
         EntryType::EntryNormal => entry.data.is_empty() || Proposal::decode(&entry.data).is_ok(),
