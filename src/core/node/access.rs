@@ -42,7 +42,7 @@ impl Node {
 
     /// Reports whether the process is short of memory.
     pub const fn set_memory_short(&mut self, is_short: bool) {
-        self.snapshots.is_memory_short = is_short;
+        self.snapshots.resources.is_memory_short = is_short;
     }
 
     pub const fn set_comparison_policy(&mut self, policy: ComparisonPolicy) {

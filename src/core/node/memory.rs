@@ -83,7 +83,7 @@ impl Memory {
             Admission::Yes
         } else if snapshots.is_in_progress() {
             Admission::Later
-        } else if snapshots.is_impossible() {
+        } else if snapshots.is_impossible(machine) {
             Admission::Refused(WriteRejection::Overload)
         } else {
             Admission::Yes

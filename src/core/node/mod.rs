@@ -476,11 +476,11 @@ impl Node {
     }
 
     fn start_snapshot_if_due(&mut self, effects: &mut Effects) {
-        self.snapshots.is_blocked = self.is_blocked();
-        let Shared { replica, machine, tick, .. } = &mut self.shared;
-        self.memory.note_long_values(machine, &mut self.snapshots);
-        let due = self.snapshots.due(*tick, machine, replica, &mut effects.answers);
+        let is_blocked = self.is_blocked();
+        self.memory.note_long_values(&self.shared.machine, &mut self.snapshots);
+        let due = self.snapshots.due(&mut self.shared, is_blocked, &mut effects.answers);
 
+        let replica = &self.shared.replica;
         let is_delayed = self.comparison.delay_snapshot(due.is_some() && !self.snapshots.is_urgent(replica), replica);
         if let Some(kind) = due.filter(|_| !is_delayed) {
             self.start_snapshot(kind, effects);

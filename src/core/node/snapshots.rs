@@ -10,6 +10,7 @@ use ringd_storage::payload::ItemClass;
 use ringd_storage::snapshot::{Removal, push_removal};
 
 use super::defragmentation::Defragmentation;
+use super::shared::Shared;
 use crate::event::{Effects, Notice, ProposalResponse, SnapshotLimit, SnapshotSummary};
 use crate::raft::replica::Replica;
 use crate::state::machine::Machine;
@@ -64,14 +65,72 @@ pub(super) enum ErasingSnapshot {
     Stored(RaftIndex),
 }
 
-/// A snapshot while the state is being captured.
-#[derive(Debug)]
-struct Capture {
+/// A snapshot that isn't durable yet.
+#[derive(Clone, Debug)]
+struct Attempt {
     summary: SnapshotSummary,
-    /// The items that don't belong to the key spaces. Part of the first slice.
-    head: Vec<u8>,
-    /// Whether a snapshot from the leader has replaced the captured state in the meantime.
-    is_retired: bool,
+    /// Whether it contains the event history.
+    has_history: bool,
+}
+
+/// The progress of the last snapshot.
+#[derive(Debug)]
+enum Phase {
+    /// It is durable, or there is none.
+    Idle,
+    Capturing {
+        attempt: Attempt,
+        /// The items that don't belong to the key spaces. Part of the first slice.
+        head: Vec<u8>,
+        /// Whether a snapshot from the leader has replaced the captured state in the meantime.
+        is_retired: bool,
+    },
+    /// The shell has all items.
+    Storing(Attempt),
+    Failed {
+        tick: u64,
+        had_history: bool,
+    },
+}
+
+/// Faults of the files that only a new snapshot repairs. They can occur together.
+#[derive(Debug, Default)]
+struct Faults {
+    /// The newest snapshot or one of its layers can't be read, so the next snapshot must be a full one.
+    lost_base: bool,
+    /// Values were restored that are damaged in the newest snapshot.
+    damaged_values: bool,
+    /// The log has a skipped entry, which no member may get.
+    skipped_entry: bool,
+}
+
+/// The disk and the memory, as the shell reports it.
+#[derive(Debug)]
+pub(super) struct Resources {
+    /// See [`crate::event::Input::DiskSpace`].
+    pub(super) needs_space: bool,
+    pub(super) limit: SnapshotLimit,
+    /// Whether layers are being merged.
+    pub(super) is_merging: bool,
+    /// See [`super::Node::set_memory_short`].
+    pub(super) is_memory_short: bool,
+}
+
+/// The memory of long values, which can only leave it through a snapshot.
+#[derive(Debug, Default)]
+struct LongValues {
+    /// At the end of the last turn.
+    bytes: u64,
+    /// The part of `bytes` that the last snapshot already contains, or less.
+    saved_bytes: u64,
+    /// The size of new values that is worth a snapshot. `None` unless long values exceed their part of the memory.
+    new_bytes_max: Option<u64>,
+}
+
+impl LongValues {
+    fn need_snapshot(&self) -> bool {
+        self.new_bytes_max.is_some_and(|max| self.bytes - self.saved_bytes >= max)
+    }
 }
 
 #[derive(Debug)]
@@ -79,45 +138,20 @@ pub(super) struct Snapshots {
     policy: SnapshotPolicy,
     /// Number of ticks between a failure and the next attempt.
     retry_ticks: u64,
+    phase: Phase,
     /// The last entry in the newest snapshot, or the last applied entry at the last failure.
     index: RaftIndex,
     /// The newest snapshot that recovery can use. The key spaces track the changes since this snapshot.
     base: Option<SnapshotMarker>,
-    /// Whether `base` or one of its layers can't be read, so that the next snapshot must be a full one.
-    is_base_lost: bool,
-    /// Whether the changes since `base` were dropped, so that the next snapshot must be a full one.
-    lacks_changes: bool,
-    /// Whether values that are damaged in the last snapshot were restored.
-    has_restored_values: bool,
-    /// The tick of the last failure, until the next snapshot starts.
-    failed_at: Option<u64>,
-    /// Whether the last started snapshot contains the event history.
-    has_history: bool,
     /// [`Machine::applied_bytes`] when the last snapshot was started or installed.
     bytes_from: u64,
-    /// The memory of long values at the end of the last turn.
-    long_values_bytes: u64,
-    /// The part of `long_values_bytes` that the last snapshot already contains, or less.
-    saved_values_bytes: u64,
-    /// Whether long values exceed their part of the memory, and enough of them are in no snapshot.
-    has_values_to_move: bool,
-    capture: Option<Capture>,
-    /// A captured snapshot that is not durable yet.
-    in_flight: Option<SnapshotSummary>,
     /// The entries up to here can be removed from the log.
     compact_to: Option<RaftIndex>,
     /// The last entry of the log at the end of the last turn.
     log_end: RaftIndex,
-    /// See [`crate::event::Input::DiskSpace`].
-    needs_space: bool,
-    limit: SnapshotLimit,
-    /// See [`super::Node::set_memory_short`].
-    pub(super) is_memory_short: bool,
-    /// See [`super::Node::is_blocked`].
-    pub(super) is_blocked: bool,
-    pub(super) is_merging: bool,
-    /// Whether the next snapshot has to start at once, and no member may get the entries before it.
-    replaces_log: bool,
+    faults: Faults,
+    long_values: LongValues,
+    pub(super) resources: Resources,
     pub(super) defragmentation: Defragmentation,
     pub(super) erasing: ErasingSnapshot,
 }
@@ -133,27 +167,20 @@ impl Snapshots {
         Self {
             policy,
             retry_ticks,
+            phase: Phase::Idle,
             index: base.unwrap_or_default().index,
             base,
-            is_base_lost: false,
-            lacks_changes: false,
-            has_restored_values: false,
-            failed_at: None,
-            has_history: false,
             bytes_from: 0,
-            long_values_bytes: 0,
-            saved_values_bytes: 0,
-            has_values_to_move: false,
-            capture: None,
-            in_flight: None,
             compact_to: None,
             log_end,
-            needs_space: false,
-            limit: SnapshotLimit::Any,
-            is_memory_short: false,
-            is_blocked: false,
-            is_merging: false,
-            replaces_log: false,
+            faults: Faults::default(),
+            long_values: LongValues::default(),
+            resources: Resources {
+                needs_space: false,
+                limit: SnapshotLimit::Any,
+                is_merging: false,
+                is_memory_short: false,
+            },
             defragmentation: Defragmentation::default(),
             erasing: ErasingSnapshot::NotNeeded,
         }
@@ -161,95 +188,98 @@ impl Snapshots {
 
     /// Reports whether a snapshot is needed to free disk space, and which snapshots fit.
     pub(super) const fn set_disk_space(&mut self, needs_snapshot: bool, limit: SnapshotLimit) {
-        (self.needs_space, self.limit) = (needs_snapshot, limit);
+        (self.resources.needs_space, self.resources.limit) = (needs_snapshot, limit);
     }
 
     /// Reports the memory of long values. If they exceed their part, a snapshot is due when `new_bytes_max` of them are new.
     pub(super) fn note_long_values(&mut self, bytes: u64, new_bytes_max: Option<u64>) {
-        self.long_values_bytes = bytes;
-        self.saved_values_bytes = self.saved_values_bytes.min(bytes);
-        self.has_values_to_move = new_bytes_max.is_some_and(|max| bytes - self.saved_values_bytes >= max);
+        self.long_values = LongValues { bytes, saved_bytes: self.long_values.saved_bytes.min(bytes), new_bytes_max };
     }
 
     pub(super) const fn is_in_progress(&self) -> bool {
-        self.capture.is_some() || self.in_flight.is_some()
+        matches!(self.phase, Phase::Capturing { .. } | Phase::Storing(_))
     }
 
     /// Whether the last snapshot has failed, or the next one doesn't fit on the disk.
-    pub(super) fn is_impossible(&self) -> bool {
-        self.failed_at.is_some() || self.lacks_space()
+    pub(super) fn is_impossible(&self, machine: &Machine) -> bool {
+        matches!(self.phase, Phase::Failed { .. }) || self.lacks_space(machine)
     }
 
-    /// The snapshot that is due and possible, if there is one.
+    /// The snapshot that is due and possible, if there is one. A blocked member writes none.
     pub(super) fn due(
         &mut self,
-        tick: u64,
-        machine: &mut Machine,
-        replica: &Replica,
+        Shared { replica, machine, tick, .. }: &mut Shared,
+        is_blocked: bool,
         responses: &mut Vec<ProposalResponse>,
     ) -> Option<SnapshotKind> {
-        if self.is_blocked {
+        if is_blocked {
             self.defragmentation
                 .reject("this member waits for a snapshot from the leader; its log names the cause", responses);
             return None;
         }
 
-        if self.limit == SnapshotLimit::IncrementalOnly {
+        let Resources { needs_space, limit, is_merging, is_memory_short } = self.resources;
+        if limit == SnapshotLimit::IncrementalOnly {
             let why = "the disk has no space for a full snapshot; delete and compact keys first, or enlarge the disk";
             self.defragmentation.reject(why, responses);
         }
-
-        let new_entries = machine.applied.steps_since(self.index.min(machine.applied));
-        let new_bytes = machine.applied_bytes - self.bytes_from;
-        let can_retry = |failed: u64| tick.saturating_sub(failed) >= self.retry_ticks;
-        let can_retry_now = self.failed_at.is_some_and(can_retry);
-        let has_news = self.base.is_none_or(|base| base.index < machine.applied);
         // While a full snapshot is impossible, incremental ones continue.
-        let fits_whole = matches!(self.limit, SnapshotLimit::Any | SnapshotLimit::FullOnly);
-        let for_erasure = self.erasing == ErasingSnapshot::Needed && fits_whole && self.failed_at.is_none_or(can_retry);
-        let is_requested = for_erasure || self.defragmentation.is_requested();
-        // An incremental snapshot without new entries would have the same file name as its base and replace it.
-        let must_be_full = self.is_base_lost || is_requested || self.has_restored_values && !has_news;
+        let fits_whole = matches!(limit, SnapshotLimit::Any | SnapshotLimit::FullOnly);
         if fits_whole {
             let usual_bytes = self.policy.bytes.max(REMOVED_BYTES_MIN);
-            machine.mvcc.limit_removals(if self.is_memory_short { REMOVED_BYTES_SHORT } else { usual_bytes });
+            machine.mvcc.limit_removals(if is_memory_short { REMOVED_BYTES_SHORT } else { usual_bytes });
         }
 
-        self.lacks_changes = !machine.mvcc.can_write_layer();
-        let base = self.base.filter(|_| !must_be_full && self.limit != SnapshotLimit::FullOnly && !self.lacks_changes);
+        let is_retry_due = matches!(self.phase, Phase::Failed { tick: at, .. } if *tick - at >= self.retry_ticks);
+        let may_try = is_retry_due || !matches!(self.phase, Phase::Failed { .. });
+        let new_entries = machine.applied.steps_since(self.index.min(machine.applied));
+        let new_bytes = machine.applied_bytes - self.bytes_from;
+        let has_news = self.base.is_none_or(|base| base.index < machine.applied);
 
-        let for_follower = replica.take_snapshot_missed() && (new_entries > 0 || can_retry_now);
+        let for_erasure = self.erasing == ErasingSnapshot::Needed && fits_whole && may_try;
+        let is_requested = for_erasure || self.defragmentation.is_requested();
+        let Faults { lost_base, damaged_values, skipped_entry } = self.faults;
+        // An incremental snapshot without new entries would have the same file name as its base and replace it.
+        let must_be_full = lost_base || is_requested || damaged_values && !has_news;
+        let base =
+            self.base.filter(|_| !must_be_full && limit != SnapshotLimit::FullOnly && machine.mvcc.can_write_layer());
+
+        let for_follower = replica.take_snapshot_missed() && (new_entries > 0 || is_retry_due);
         let is_log_long = new_entries >= self.policy.entries.max(1) || new_bytes >= self.policy.bytes;
         // If the state is larger than the new entries, a full snapshot would mostly repeat the previous one.
-        let is_worthwhile = base.is_some() || new_bytes >= machine.bytes().min(self.policy.bytes);
+        let for_log = is_log_long && (base.is_some() || new_bytes >= machine.bytes().min(self.policy.bytes));
         // Values can only leave the memory through a snapshot.
-        let for_memory = can_retry_now && (self.is_memory_short || self.is_log_long(replica));
+        let for_memory = is_retry_due && (is_memory_short || self.is_log_long(replica))
+            || may_try && self.long_values.need_snapshot();
         // If disk space is short, a failed snapshot that contained the event history is repeated immediately without it.
-        let may_fit = |failed| can_retry(failed) || self.has_history;
-        let for_space = self.needs_space && self.failed_at.map_or(new_entries > 0, may_fit);
+        let for_space = match self.phase {
+            Phase::Failed { had_history, .. } => needs_space && (is_retry_due || had_history),
+            _ => needs_space && new_entries > 0,
+        };
         // A restart and other members need a readable snapshot.
-        let is_unsaved = self.is_base_lost || self.has_restored_values || self.replaces_log && has_news;
-        let for_repair = is_unsaved && self.failed_at.is_none_or(can_retry) || is_requested;
-        let for_values = self.has_values_to_move && self.failed_at.is_none_or(can_retry);
-        let is_due =
-            for_values || for_follower || is_log_long && is_worthwhile || for_memory || for_space || for_repair;
+        let for_repair = may_try && (lost_base || damaged_values || skipped_entry && has_news);
+        let is_due = is_requested || for_follower || for_log || for_memory || for_space || for_repair;
 
         // A merge may write a file with the name of the base, too.
-        let has_name = has_news || must_be_full && !self.is_merging && self.limit != SnapshotLimit::IncrementalOnly;
-        let is_possible = has_name && !self.lacks_space() && replica.installing().is_none() && !machine.is_unfinished();
-        let is_idle = self.capture.is_none() && self.in_flight.is_none();
-        (is_due && is_possible && is_idle).then(|| base.map_or(SnapshotKind::Full, SnapshotKind::Incremental))
+        let has_name = has_news || must_be_full && !is_merging && limit != SnapshotLimit::IncrementalOnly;
+        let is_possible =
+            has_name && !self.lacks_space(machine) && replica.installing().is_none() && !machine.is_unfinished();
+        (is_due && is_possible && !self.is_in_progress())
+            .then(|| base.map_or(SnapshotKind::Full, SnapshotKind::Incremental))
     }
 
     /// Whether the snapshot that is due must not wait.
     pub(super) fn is_urgent(&self, replica: &Replica) -> bool {
-        self.needs_space || self.has_values_to_move || self.replaces_log || self.is_log_long(replica)
+        self.resources.needs_space
+            || self.long_values.need_snapshot()
+            || self.faults.skipped_entry
+            || self.is_log_long(replica)
     }
 
     /// Requests a snapshot that replaces the whole log. The caller applies no entries until
     /// [`Self::has_replaced_log`].
     pub(super) const fn replace_log(&mut self) {
-        self.replaces_log = true;
+        self.faults.skipped_entry = true;
     }
 
     /// Whether the snapshot from [`Self::replace_log`] is durable, and the entries up to `index` have left the log.
@@ -258,10 +288,12 @@ impl Snapshots {
     }
 
     /// Whether the next snapshot doesn't fit on the disk.
-    fn lacks_space(&self) -> bool {
-        match self.limit {
+    fn lacks_space(&self, machine: &Machine) -> bool {
+        match self.resources.limit {
             SnapshotLimit::NoSnapshot => true,
-            SnapshotLimit::IncrementalOnly => self.base.is_none() || self.is_base_lost || self.lacks_changes,
+            SnapshotLimit::IncrementalOnly => {
+                self.base.is_none() || self.faults.lost_base || !machine.mvcc.can_write_layer()
+            }
             SnapshotLimit::Any | SnapshotLimit::FullOnly => false,
         }
     }
@@ -278,7 +310,7 @@ impl Snapshots {
         effects: &mut Effects,
     ) {
         let base = if let SnapshotKind::Incremental(base) = kind { Some(base) } else { None };
-        assert!(self.capture.is_none() && self.in_flight.is_none(), "one snapshot at a time");
+        assert!(!self.is_in_progress(), "one snapshot at a time");
         assert!(base.is_none_or(|base| base.index < machine.applied), "a layer has something to add to its base");
         if kind == SnapshotKind::Full {
             self.defragmentation.started();
@@ -286,35 +318,37 @@ impl Snapshots {
                 self.erasing = ErasingSnapshot::Started;
             }
         }
-        self.has_history = !self.needs_space && self.failed_at.is_none();
-        (self.failed_at, self.has_restored_values) = (None, false);
-        machine.store.snapshot_begin(if self.has_history { HISTORY_BYTES_MAX } else { 0 }, base.is_some());
+
+        let has_history = !self.resources.needs_space && matches!(self.phase, Phase::Idle);
+        machine.store.snapshot_begin(if has_history { HISTORY_BYTES_MAX } else { 0 }, base.is_some());
         machine.mvcc.snapshot_begin(base.is_some());
         machine.end_note_block();
         self.bytes_from = machine.applied_bytes;
-        self.saved_values_bytes = self.long_values_bytes;
+        self.long_values.saved_bytes = self.long_values.bytes;
+        self.faults.damaged_values = false;
+
         let (voters, learners) = replica.configuration();
         let (index, term, etcd_index) = (machine.applied, machine.applied_term, machine.store.index());
         let summary = SnapshotSummary { index, term, voters, learners, etcd_index, base };
-        self.capture = Some(Capture { summary, head: head_items(machine, base.is_some()), is_retired: false });
+        let (attempt, head) = (Attempt { summary, has_history }, head_items(machine, base.is_some()));
+        self.phase = Phase::Capturing { attempt, head, is_retired: false };
         effects.snapshot_begun = true;
         effects.notices.push(Notice::SnapshotStarted { index });
     }
 
     pub(super) const fn is_capturing(&self) -> bool {
-        self.capture.is_some()
+        matches!(self.phase, Phase::Capturing { .. })
     }
 
     /// Whether the captured state was replaced by a snapshot from the leader.
-    pub(super) fn reads_retired(&self) -> bool {
-        self.capture.as_ref().is_some_and(|capture| capture.is_retired)
+    pub(super) const fn reads_retired(&self) -> bool {
+        matches!(self.phase, Phase::Capturing { is_retired: true, .. })
     }
 
     /// Reports that a snapshot from the leader replaces the state. Returns whether the replaced state is still being captured.
     pub(super) fn retire(&mut self) -> bool {
-        let Some(capture) = self.capture.as_mut().filter(|capture| !capture.is_retired) else { return false };
-        capture.is_retired = true;
-        true
+        let Phase::Capturing { is_retired, .. } = &mut self.phase else { return false };
+        !std::mem::replace(is_retired, true)
     }
 
     /// Appends about `budget_bytes` of the captured key spaces to `out`. Returns the summary with the last slice.
@@ -326,22 +360,30 @@ impl Snapshots {
         shared: SharedValues<'_>,
         budget_bytes: usize,
     ) -> Option<SnapshotSummary> {
-        let capture = self.capture.as_mut()?;
-        out.append(&mut capture.head);
+        let Phase::Capturing { attempt, head, .. } = &mut self.phase else { return None };
+        out.append(head);
         if store.is_capturing() && store.capture_step(out, budget_bytes).is_more()
             || mvcc.capture_step_sharing(out, shared, budget_bytes).is_more()
         {
             return None;
         }
-        let summary = self.capture.take()?.summary;
-        self.in_flight = Some(summary.clone());
-        Some(summary)
+
+        let attempt = attempt.clone();
+        self.phase = Phase::Storing(attempt.clone());
+        Some(attempt.summary)
+    }
+
+    fn take_captured(&mut self) -> Attempt {
+        match std::mem::replace(&mut self.phase, Phase::Idle) {
+            Phase::Storing(attempt) => attempt,
+            _ => panic!("only a snapshot that was captured completely can end"),
+        }
     }
 
     /// Reports that the captured snapshot is durable.
     pub(super) fn stored(&mut self, index: RaftIndex, machine: &mut Machine, replica: &mut Replica) {
-        let summary = self.in_flight.take().expect("a stored snapshot was in flight");
-        assert_eq!(summary.index, index, "the stored snapshot is the one in flight");
+        let summary = self.take_captured().summary;
+        assert_eq!(summary.index, index, "the stored snapshot is the captured one");
         self.defragmentation.stored();
         if self.erasing == ErasingSnapshot::Started {
             self.erasing = ErasingSnapshot::Stored(index);
@@ -354,25 +396,25 @@ impl Snapshots {
         self.index = index;
         self.base = Some(SnapshotMarker { index, term: summary.term });
         // Only a full snapshot ends the loss, because an incremental one may be based on the one that can't be read.
-        self.is_base_lost &= summary.base.is_some();
+        self.faults.lost_base &= summary.base.is_some();
         machine.store.snapshot_stored();
         machine.mvcc.snapshot_stored();
         replica.set_snapshot(&summary);
         let catch_up_bytes = CATCH_UP_BYTES_MAX.min(self.policy.lagging_bytes / 4);
         self.compact_to = Some(replica.catch_up_from(index, self.policy.catch_up_entries, catch_up_bytes));
-        if self.replaces_log && index == machine.applied {
-            (self.compact_to, self.replaces_log) = (Some(index), false);
+        if self.faults.skipped_entry && index == machine.applied {
+            (self.compact_to, self.faults.skipped_entry) = (Some(index), false);
         }
     }
 
     /// Reports that the base of the next snapshot can't be read. A full snapshot follows as soon as possible.
     pub(super) const fn lose_base(&mut self) {
-        self.is_base_lost = true;
+        self.faults.lost_base = true;
     }
 
     /// Reports that a value was restored that is damaged in the last snapshot. A new snapshot follows as soon as possible.
     pub(super) const fn value_repaired(&mut self) {
-        self.has_restored_values = true;
+        self.faults.damaged_values = true;
     }
 
     /// Reports that the captured snapshot could not be written. The next snapshot starts after the usual number of
@@ -383,18 +425,20 @@ impl Snapshots {
         if self.erasing == ErasingSnapshot::Started {
             self.erasing = ErasingSnapshot::Needed;
         }
-        self.in_flight = None;
+        self.phase = Phase::Failed { tick, had_history: self.take_captured().has_history };
         machine.store.snapshot_failed();
         machine.mvcc.snapshot_failed();
         self.index = machine.applied;
-        self.failed_at = Some(tick);
-        self.saved_values_bytes = 0;
+        self.long_values.saved_bytes = 0;
     }
 
     /// Reports that a snapshot from the leader has replaced the state.
     pub(super) fn installed(&mut self, marker: SnapshotMarker, applied_bytes: u64) {
         self.index = marker.index;
-        (self.base, self.is_base_lost, self.failed_at) = (Some(marker), false, None);
+        (self.base, self.faults.lost_base) = (Some(marker), false);
+        if let Phase::Failed { .. } = self.phase {
+            self.phase = Phase::Idle;
+        }
         self.bytes_from = applied_bytes;
         // The log still contains the entries of an adopted snapshot.
         self.compact_to = Some(marker.index);
@@ -407,8 +451,7 @@ impl Snapshots {
 
     /// Whether the size of the applied entries calls for the next snapshot while one is still in progress.
     pub(super) const fn is_outrun(&self, machine: &Machine) -> bool {
-        let is_in_progress = self.capture.is_some() || self.in_flight.is_some();
-        is_in_progress && machine.applied_bytes - self.bytes_from >= self.policy.bytes
+        self.is_in_progress() && machine.applied_bytes - self.bytes_from >= self.policy.bytes
     }
 
     /// Removes entries from the log that the last snapshot contains. Entries that active followers lack are kept within

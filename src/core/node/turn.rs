@@ -59,7 +59,7 @@ impl<M: Medium> MemberCore<'_, M> {
         }
 
         node.handle(room, *now);
-        node.snapshots.is_merging = log.is_merging();
+        node.snapshots.resources.is_merging = log.is_merging();
         node.poll(*now, effects);
     }
 
