@@ -14,8 +14,9 @@ use ringd_storage::dir::usage::Usage;
 use ringd_storage::ids::RaftIndex;
 use ringd_storage::io::fs::{FsFile, FsMedium};
 use ringd_storage::io::medium::Medium as _;
-use ringd_storage::log::format::{PAGE_BYTES, TEMPORARY_SUFFIX, parse_segment_name};
-use ringd_storage::log::scan::{NextFrame, SegmentReader};
+use ringd_storage::log::format::{TEMPORARY_SUFFIX, parse_segment_name};
+use ringd_storage::log::frames::Frames;
+use ringd_storage::log::scan::SegmentReader;
 use ringd_storage::snapshot::parse_snapshot_name;
 
 use super::driver::LocalMember;
@@ -106,13 +107,10 @@ fn link_or_copy(source: &Path, target: &Path) -> io::Result<()> {
 /// Copies the frames that are complete now. The member continues to append, so a copy of the whole file could have a gap
 /// between frames, which looks like damage.
 fn copy_tail(source: &Path, target: &Path) -> io::Result<()> {
-    let mut reader = SegmentReader::open(FsFile::new(File::open(source)?)).map_err(io::Error::other)?;
-    let (mut end, mut expected, mut crc) = (PAGE_BYTES, reader.header().first_wal_index, reader.header_crc());
-    while let NextFrame::Frame(offset, frame) = reader.next(end, expected, crc)? {
-        (end, expected, crc) = (offset + frame.total_bytes(), expected.next(), frame.crc);
-    }
+    let mut frames = Frames::new(SegmentReader::open(FsFile::new(File::open(source)?)).map_err(io::Error::other)?);
+    frames.try_for_each(|frame| frame.map(drop))?;
 
-    copy(File::open(source)?, target, end)
+    copy(File::open(source)?, target, frames.offset())
 }
 
 /// Creates a file of the same length, with zeros after the first `bytes_max` bytes.

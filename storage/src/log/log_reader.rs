@@ -3,26 +3,21 @@
 
 use std::io;
 
-use super::format::{Identity, PAGE_BYTES, parse_segment_name};
+use super::format::{Identity, parse_segment_name};
+use super::frames::{Found, Frames};
 use super::record::Record;
-use super::scan::{NextFrame, OpenError, SegmentReader};
+use super::scan::OpenError;
 use super::verdict::{Reason, Rejection};
 use super::walk::{self, WalkError};
 use crate::ids::{RaftIndex, WalIndex};
-use crate::io::medium::{Access, Medium};
+use crate::io::medium::Medium;
 use crate::step::Step;
 
 #[derive(Debug)]
 pub struct LogReader<M: Medium> {
     medium: M,
     name: String,
-    segment: SegmentReader<M::File>,
-    /// The offset at which the next frame should begin.
-    offset: u64,
-    /// The index of the next frame.
-    next: WalIndex,
-    /// The checksum that the next frame has to repeat.
-    crc: u32,
+    frames: Frames<M::File>,
     /// The index of the next entry, for messages.
     raft: RaftIndex,
 }
@@ -35,19 +30,18 @@ impl<M: Medium> LogReader<M> {
         let Some(name) = names.iter().rfind(is_before).or(names.first()) else {
             return Err(WalkError::Empty(medium.path_of("").trim_end_matches('/').to_owned()));
         };
-        let segment = open(&medium, name)?;
-        let (next, crc, raft) =
-            (segment.header().first_wal_index, segment.header_crc(), segment.header().first_raft_index);
-        Ok(Self { name: name.clone(), medium, segment, offset: PAGE_BYTES, next, crc, raft })
+        let frames = open(&medium, name)?;
+        let raft = frames.segment.header().first_raft_index;
+        Ok(Self { name: name.clone(), medium, frames, raft })
     }
 
     pub fn identity(&self) -> Identity {
-        self.segment.header().identity
+        self.frames.segment.header().identity
     }
 
     /// The index after the last entry before the current segment.
     pub fn first_raft_index(&self) -> RaftIndex {
-        self.segment.header().first_raft_index
+        self.frames.segment.header().first_raft_index
     }
 
     /// Calls `visit` for each record of the next frame. Is done if there is no further frame yet.
@@ -63,48 +57,45 @@ impl<M: Medium> LogReader<M> {
             // A frame may have been appended to this segment since the first attempt, but none is appended once the next
             // segment exists. So a second attempt after the search for that segment misses no frame.
             let successor = self.successor()?;
-            self.segment.refresh();
+            self.frames.segment.refresh();
             if self.take_frame(visit)? {
                 return Ok(Step::More);
             }
 
             let Some(name) = successor else { return Ok(Step::Done) };
             let next = open(&self.medium, &name)?;
-            let header = *next.header();
-            if (header.prev_end, header.first_wal_index, header.prev_crc) != (self.offset, self.next, self.crc) {
-                if self.segment.is_recycled().map_err(|error| self.unreadable(error))? {
+            let header = *next.segment.header();
+            if (header.prev_end, header.first_wal_index, header.prev_crc)
+                != (self.frames.offset(), self.frames.wal_index(), self.frames.prev_crc())
+            {
+                if self.frames.segment.is_recycled().map_err(|error| self.unreadable(error))? {
                     return Err(self.io("read", io::ErrorKind::NotFound.into()));
                 }
                 // In an archive, the sealed segment replaces the pieces that were read so far.
-                self.segment = open(&self.medium, &self.name)?;
+                self.frames.segment = open(&self.medium, &self.name)?.segment;
                 if self.take_frame(visit)? {
                     return Ok(Step::More);
                 }
-                return Err(self.rejection(self.offset, Reason::DamagedInSealed { end: header.prev_end }));
+                return Err(self.rejection(self.frames.offset(), Reason::DamagedInSealed { end: header.prev_end }));
             }
-            (self.name, self.crc, self.offset) = (name, next.header_crc(), PAGE_BYTES);
-            self.segment = next;
+            (self.name, self.frames) = (name, next);
         }
     }
 
     /// Checks whether frames are missing where [`LogReader::read_frame`] found no further frame.
     pub fn check_end(&mut self) -> Result<(), WalkError> {
-        let (next, rest) =
-            self.segment.examine_next(self.offset, self.next, self.crc).map_err(|error| self.unreadable(error))?;
-        match (next, rest.voucher.filter(|_| rest.vouches_for(self.next))) {
-            (NextFrame::Other(at, frame), _) => Err(self.rejection(at, Reason::OtherFrame { found: frame.wal_index })),
-            (NextFrame::Absent { torn }, Some((voucher_offset, frame))) => {
-                let reason = Reason::DamagedButVouched { voucher: frame.wal_index, voucher_offset };
-                Err(self.rejection(torn.unwrap_or(self.offset), reason))
+        match self.frames.examine().map_err(|error| self.unreadable(error))? {
+            Found::Other(frame) => {
+                Err(self.rejection(frame.offset, Reason::OtherFrame { found: frame.header.wal_index }))
             }
-            _ => Ok(()),
+            Found::Gap(gap) if let Some(reason) = gap.vouched() => Err(self.rejection(gap.offset, reason)),
+            Found::Gap(_) | Found::Next { .. } => Ok(()),
         }
     }
 
     fn take_frame(&mut self, visit: &mut dyn FnMut(Record<'_>)) -> Result<bool, WalkError> {
-        let found = self.segment.next(self.offset, self.next, self.crc).map_err(|error| self.unreadable(error))?;
-        let NextFrame::Frame(at, frame) = found else { return Ok(false) };
-        let records = match self.segment.records(at, &frame) {
+        let Some(frame) = self.frames.peek().map_err(|error| self.unreadable(error))? else { return Ok(false) };
+        let records = match self.frames.records(&frame) {
             Ok(records) => records,
             Err(error) => return Err(self.unreadable(error)),
         };
@@ -123,16 +114,16 @@ impl<M: Medium> LogReader<M> {
 
         self.raft = raft;
         if let Some(error) = broken {
-            return Err(self.rejection(at, Reason::Record(error)));
+            return Err(self.rejection(frame.offset, Reason::Record(error)));
         }
-        (self.offset, self.next, self.crc) = (at + frame.total_bytes(), self.next.next(), frame.crc);
+        self.frames.pass(&frame);
         Ok(true)
     }
 
     /// The name of the next segment, if it is published. Returns `NotFound` if only later segments exist, because the node has
     /// removed or recycled it.
     fn successor(&self) -> Result<Option<String>, WalkError> {
-        let wanted = self.segment.header().seq.next();
+        let wanted = self.frames.segment.header().seq.next();
         let names = self.medium.list().map_err(|error| self.io("list the directory of", error))?;
         let later = names.into_iter().filter_map(|name| Some((parse_segment_name(&name)?.0, name)));
         match later.filter(|(seq, _)| *seq >= wanted).min() {
@@ -149,18 +140,18 @@ impl<M: Medium> LogReader<M> {
         if error.kind() == io::ErrorKind::NotFound {
             return self.io("read", error);
         }
-        self.rejection(self.offset, Reason::Unreadable(error))
+        self.rejection(self.frames.offset(), Reason::Unreadable(error))
     }
 
     fn rejection(&self, offset: u64, reason: Reason) -> WalkError {
-        Rejection::new(self.medium.path_of(&self.name), offset, self.next, self.raft, reason).into()
+        Rejection::new(self.medium.path_of(&self.name), offset, self.frames.wal_index(), self.raft, reason).into()
     }
 }
 
-fn open<M: Medium>(medium: &M, name: &str) -> Result<SegmentReader<M::File>, WalkError> {
+fn open<M: Medium>(medium: &M, name: &str) -> Result<Frames<M::File>, WalkError> {
     let file = medium.path_of(name);
-    match medium.open(name, Access::Read).map_err(OpenError::from).and_then(SegmentReader::open) {
-        Ok(segment) => Ok(segment),
+    match Frames::open(medium, name) {
+        Ok(frames) => Ok(frames),
         Err(OpenError::Io(source)) => Err(WalkError::Io { what: "open", file, source }),
         Err(OpenError::Header(error)) => {
             Err(Rejection::new(file, 0, WalIndex::ZERO, RaftIndex::ZERO, Reason::Header(error)).into())

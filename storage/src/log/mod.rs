@@ -1,10 +1,11 @@
-//! The write-ahead log: its format, appends and syncs ([`wal`]), readers ([`scan`]), and what a start does with a damaged log
+//! The write-ahead log: its format, appends and syncs ([`wal`]), readers ([`frames`]), and what a start does with a damaged log
 //! ([`recover`], [`verdict`], [`salvage`]).
 //!
 //! It may use `io`, `payload`, `snapshot`, `archive` and `dir::history_files`.
 
 pub mod entry_finder;
 pub mod format;
+pub mod frames;
 pub mod log_reader;
 pub mod outline;
 pub mod positions;

@@ -4,12 +4,12 @@
 //! Frames after a missing one are only used if a snapshot contains all entries before them, because the missing frame may have
 //! replaced entries.
 
-use super::format::{HardState, Identity, PAGE_BYTES, SnapshotMarker};
+use super::format::{HardState, Identity, SnapshotMarker};
+use super::frames::Frames;
 use super::record::{Entry, Record};
-use super::scan::{NextFrame, SegmentReader};
 use super::walk::{self, WalkError};
 use crate::ids::{MemberId, RaftIndex, Term, UnixNanos, WalIndex};
-use crate::io::medium::{Access, Medium};
+use crate::io::medium::Medium;
 use crate::payload::Proposal;
 use crate::payload::members::Members;
 use crate::snapshot::{self, SnapshotMeta, SnapshotReader};
@@ -105,34 +105,32 @@ fn read_runs<M: Medium>(wal_dir: &M) -> Result<(Option<Identity>, Vec<EntryRun>)
     // The first WAL index and the `prev_crc` of a segment that continues the last run.
     let mut follows: Option<(WalIndex, u32)> = None;
     for name in names.leftovers.iter().chain(&names.segments) {
-        let opened = wal_dir.open(name, Access::Read).ok().and_then(|file| SegmentReader::open(file).ok());
-        let Some(mut reader) = opened else { continue };
-        let header = *reader.header();
+        let Ok(mut frames) = Frames::open(wal_dir, name) else { continue };
+        let header = *frames.segment.header();
         if *owner.get_or_insert(header.identity) != header.identity {
             continue;
         }
         if follows != Some((header.first_wal_index, header.prev_crc)) {
             runs.push(EntryRun::new(header.first_raft_index));
         }
-        let (mut cursor, mut expect, mut crc) = (PAGE_BYTES, header.first_wal_index, reader.header_crc());
-        // An unreadable part of the file ends the segment.
-        while let Ok(next) = reader.next(cursor, expect, crc) {
-            let (at, frame) = match next {
-                NextFrame::Frame(at, frame) => (at, frame),
-                NextFrame::Other(..) | NextFrame::Absent { .. } => {
-                    let Ok(Some((at, frame))) = reader.find(cursor) else { break };
-                    runs.push(EntryRun::new(frame.first_raft_index));
-                    (at, frame)
+
+        // An unreadable part of the file ends the segment, and a frame that can't be decoded ends its run.
+        let mut is_intact = true;
+        while let Ok(next) = frames.peek() {
+            let frame = match next.filter(|_| is_intact) {
+                Some(frame) => frame,
+                None => {
+                    let Ok(Some(frame)) = frames.after_damage() else { break };
+                    runs.push(EntryRun::new(frame.header.first_raft_index));
+                    frame
                 }
             };
             let run = runs.last_mut().expect("a segment begins or continues one");
-            let Ok(records) = reader.records(at, &frame) else { break };
-            let is_read = records.into_iter().all(|record| record.map(|record| run.add(record)).is_ok());
-            // After a frame that can't be decoded, a new run begins, because no frame repeats the inverted checksum.
-            (cursor, expect) = (at + frame.total_bytes(), frame.wal_index.next());
-            crc = if is_read { frame.crc } else { !frame.crc };
+            let Ok(mut records) = frames.records(&frame) else { break };
+            is_intact = records.all(|record| record.map(|record| run.add(record)).is_ok());
+            frames.pass(&frame);
         }
-        follows = Some((expect, crc));
+        follows = is_intact.then(|| (frames.wal_index(), frames.prev_crc()));
     }
     Ok((owner, runs))
 }

@@ -10,11 +10,12 @@
 use std::io;
 
 use super::format::{FrameHeader, SegmentHeader, TAIL_CUT_NAME, parse_newest_name, parse_segment_name};
+use super::frames::{Found, Frames};
 use super::record::Records;
-use super::scan::{NextFrame, OpenError, Rest, SegmentReader};
+use super::scan::{OpenError, SegmentReader};
 use super::verdict::{AtCursor, Reason, Rejection, SegmentKind, Verdict, verdict};
 use crate::ids::{RaftIndex, SegmentSeq, WalIndex};
-use crate::io::medium::{Access, Medium};
+use crate::io::medium::{Access, Medium, StoredFile};
 
 /// Receives the content of a log.
 pub trait Visitor {
@@ -127,15 +128,11 @@ pub(crate) fn names<M: Medium>(medium: &M) -> Result<Names, WalkError> {
     Ok(found)
 }
 
-/// The required values of the next frame.
-struct ExpectedFrame {
-    wal_index: WalIndex,
-    /// The checksum that the next frame has to repeat.
-    prev_crc: u32,
+/// The raft indexes in the frames so far.
+struct RaftIndexes {
     /// The index of the next entry, for messages.
-    raft_index: RaftIndex,
-    /// The highest raft index so far.
-    max_raft_index: RaftIndex,
+    next: RaftIndex,
+    max: RaftIndex,
 }
 
 /// Reads the log in `medium`.
@@ -153,40 +150,36 @@ pub fn walk<M: Medium>(medium: &M, visitor: &mut dyn Visitor) -> Result<Walk, Wa
 
     let mut readers = Vec::with_capacity(names.len());
     for name in names {
-        readers.push((open(medium, &name)?, name));
+        readers.push((Frames::new(open(medium, &name)?), name));
     }
-    let first = readers[0].0.header();
-    let mut expected = ExpectedFrame {
-        wal_index: first.first_wal_index,
-        prev_crc: 0,
-        raft_index: first.first_raft_index,
-        max_raft_index: RaftIndex::new(first.first_raft_index.get() - 1),
-    };
     check_chain(medium, &readers)?;
+
+    let first = readers[0].0.segment.header().first_raft_index;
+    let mut raft = RaftIndexes { next: first, max: RaftIndex::new(first.get() - 1) };
     let mut segments = Vec::with_capacity(readers.len());
-    let mut end = None;
-    for at in 0..readers.len() {
-        let sealed_end = readers.get(at + 1).map(|(next, _)| next.header().prev_end);
-        let (reader, name) = &mut readers[at];
-        let path = medium.path_of(name);
-        let found = walk_segment(reader, &path, &mut expected, sealed_end, visitor)?;
+    let mut rest = readers.into_iter().peekable();
+    loop {
+        let (mut frames, name) = rest.next().expect("the last segment is the tail");
+        let sealed_end = rest.peek().map(|(next, _)| next.segment.header().prev_end);
+        let torn = walk_segment(&mut frames, &medium.path_of(&name), &mut raft, sealed_end, visitor)?;
+
+        let header = *frames.segment.header();
         segments.push(WalkedSegment {
-            name: name.clone(),
-            header: *reader.header(),
-            bytes: reader.bytes(),
-            end: found.end.offset,
-            last_crc: expected.prev_crc,
-            max_raft_index: expected.max_raft_index,
-            frames: found.frames,
+            name,
+            header,
+            bytes: frames.segment.bytes(),
+            end: frames.offset(),
+            last_crc: frames.prev_crc(),
+            max_raft_index: raft.max,
+            frames: frames.wal_index().steps_since(header.first_wal_index),
         });
-        if let Some((next, name)) = readers.get(at + 1) {
-            check_successor(&medium.path_of(name), next.header(), &expected)?;
-        } else {
-            end = Some(found.end);
-        }
+
+        let Some((next, name)) = rest.peek() else {
+            let last = WalIndex::new(frames.wal_index().get() - 1);
+            return Ok(Walk { segments, leftovers, last, end: TailEnd { offset: frames.offset(), torn } });
+        };
+        check_successor(&medium.path_of(name), next.segment.header(), &frames)?;
     }
-    let last = WalIndex::new(expected.wal_index.get() - 1);
-    Ok(Walk { segments, leftovers, last, end: end.expect("the last segment is the tail") })
 }
 
 fn rejection(file: String, offset: u64, wal_index: WalIndex, raft_index: RaftIndex, reason: Reason) -> WalkError {
@@ -210,10 +203,10 @@ fn open<M: Medium>(medium: &M, name: &str) -> Result<SegmentReader<M::File>, Wal
 }
 
 /// Checks each header against its file name and the first header.
-fn check_chain<M: Medium>(medium: &M, readers: &[(SegmentReader<M::File>, String)]) -> Result<(), WalkError> {
-    let owner = readers[0].0.header().identity;
-    for (reader, name) in readers {
-        let header = reader.header();
+fn check_chain<M: Medium>(medium: &M, readers: &[(Frames<M::File>, String)]) -> Result<(), WalkError> {
+    let owner = readers[0].0.segment.header().identity;
+    for (frames, name) in readers {
+        let header = frames.segment.header();
         let (seq, raft) = parse_segment_name(name).expect("only segment names were listed");
         let checks = [
             ("sequence", header.seq.get(), seq.get()),
@@ -227,10 +220,10 @@ fn check_chain<M: Medium>(medium: &M, readers: &[(SegmentReader<M::File>, String
 }
 
 /// Checks the header of a segment against the last frame before it.
-fn check_successor(path: &str, header: &SegmentHeader, expected: &ExpectedFrame) -> Result<(), WalkError> {
+fn check_successor(path: &str, header: &SegmentHeader, before: &Frames<impl StoredFile>) -> Result<(), WalkError> {
     let checks = [
-        ("first WAL index", header.first_wal_index.get(), expected.wal_index.get()),
-        ("checksum of the frame before", u64::from(header.prev_crc), u64::from(expected.prev_crc)),
+        ("first WAL index", header.first_wal_index.get(), before.wal_index().get()),
+        ("checksum of the frame before", u64::from(header.prev_crc), u64::from(before.prev_crc())),
     ];
     check_fields(path, header, &checks)
 }
@@ -247,75 +240,55 @@ fn check_fields(path: &str, header: &SegmentHeader, checks: &[(&'static str, u64
     }
 }
 
-struct SegmentEnd {
-    end: TailEnd,
-    frames: u64,
-}
-
-/// Reads the frames of one segment. `sealed_end` is the offset at which they end, or `None` for the tail.
-fn walk_segment<F: crate::io::medium::StoredFile>(
-    reader: &mut SegmentReader<F>,
+/// Reads the frames of one segment. `sealed_end` is the offset at which they end, or `None` for the tail. Returns the incomplete
+/// frames at the end of the tail.
+fn walk_segment(
+    frames: &mut Frames<impl StoredFile>,
     path: &str,
-    expected: &mut ExpectedFrame,
+    raft: &mut RaftIndexes,
     sealed_end: Option<u64>,
     visitor: &mut dyn Visitor,
-) -> Result<SegmentEnd, WalkError> {
+) -> Result<Option<TailCut>, WalkError> {
     let kind = if sealed_end.is_some() { SegmentKind::Sealed } else { SegmentKind::Tail };
-    visitor.segment(path, reader.header(), reader.bytes());
-    expected.prev_crc = reader.header_crc();
-    let mut offset = crate::log::format::PAGE_BYTES;
-    let mut frames = 0;
-    loop {
-        if sealed_end == Some(offset) {
-            return Ok(SegmentEnd { end: TailEnd { offset, torn: None }, frames });
-        }
+    visitor.segment(path, frames.segment.header(), frames.segment.bytes());
 
-        let reject = |expected: &ExpectedFrame, at, reason| {
-            rejection(path.to_owned(), at, expected.wal_index, expected.raft_index, reason)
+    while sealed_end != Some(frames.offset()) {
+        let (offset, wal_index, raft_index) = (frames.offset(), frames.wal_index(), raft.next);
+        let reject = |at, reason| rejection(path.to_owned(), at, wal_index, raft_index, reason);
+        let unreadable = |source| reject(offset, Reason::Unreadable(source));
+
+        let found = frames.examine().map_err(unreadable)?;
+        let (at_cursor, is_vouched) = match found {
+            Found::Next { .. } => (AtCursor::ValidNext, false),
+            Found::Other(_) => (AtCursor::ValidOther, false),
+            Found::Gap(gap) => (AtCursor::ZeroOrTorn, gap.voucher.is_some()),
         };
-        let unreadable = |expected: &ExpectedFrame, source| reject(expected, offset, Reason::Unreadable(source));
-        let (next, rest) =
-            reader.examine_next(offset, expected.wal_index, expected.prev_crc).map_err(|e| unreadable(expected, e))?;
-        let found = match next {
-            NextFrame::Frame(..) => AtCursor::ValidNext,
-            NextFrame::Other(..) => AtCursor::ValidOther,
-            NextFrame::Absent { .. } => AtCursor::ZeroOrTorn,
-        };
-        match (verdict(found, rest.vouches_for(expected.wal_index), kind), next) {
-            (Verdict::Keep, NextFrame::Frame(at, frame)) => {
-                let records = reader.records(at, &frame).map_err(|e| unreadable(expected, e))?;
-                visitor.frame(at, &frame, records).map_err(|reason| reject(expected, at, reason))?;
-                let records = reader.records(at, &frame).map_err(|e| unreadable(expected, e))?;
-                track_raft_index(records, expected);
-                offset = at + frame.total_bytes();
-                expected.wal_index = expected.wal_index.next();
-                expected.prev_crc = frame.crc;
-                frames += 1;
+        match (verdict(at_cursor, is_vouched, kind), found) {
+            (Verdict::Keep, Found::Next { frame, .. }) => {
+                let records = frames.records(&frame).map_err(unreadable)?;
+                visitor.frame(frame.offset, &frame.header, records).map_err(|reason| reject(frame.offset, reason))?;
+                track_raft_index(frames.records(&frame).map_err(unreadable)?, raft);
+                frames.pass(&frame);
             }
-            (Verdict::Refuse, NextFrame::Other(at, frame)) => {
-                return Err(reject(expected, at, Reason::OtherFrame { found: frame.wal_index }));
+            (Verdict::Refuse, Found::Other(frame)) => {
+                return Err(reject(frame.offset, Reason::OtherFrame { found: frame.header.wal_index }));
             }
-            (Verdict::Refuse, absent) => {
-                let at = if let NextFrame::Absent { torn: Some(at) } = absent { at } else { offset };
-                let reason = match (rest.voucher.filter(|_| rest.vouches_for(expected.wal_index)), sealed_end) {
-                    (Some((voucher_offset, frame)), _) => {
-                        Reason::DamagedButVouched { voucher: frame.wal_index, voucher_offset }
-                    }
-                    (None, end) => Reason::DamagedInSealed { end: end.unwrap_or(0) },
-                };
-                return Err(reject(expected, at, reason));
+            (Verdict::Refuse, Found::Gap(gap)) => {
+                let reason = gap.vouched().unwrap_or(Reason::DamagedInSealed { end: sealed_end.unwrap_or(0) });
+                return Err(reject(gap.offset, reason));
             }
-            (Verdict::EndHere, _) => {
-                let torn = torn_part(reader, path, expected.wal_index, offset, next, &rest);
-                return Ok(SegmentEnd { end: TailEnd { offset, torn }, frames });
+            (Verdict::EndHere, Found::Gap(gap)) => {
+                let bytes = gap.nonzero_end.max(offset) - offset;
+                return Ok(gap.is_torn.then(|| TailCut { file: path.to_owned(), offset, wal_index, bytes }));
             }
-            (Verdict::Keep, _) => unreachable!("only a valid next frame is kept"),
+            _ => unreachable!("only the next frame is kept, and only a gap ends the log"),
         }
     }
+    Ok(None)
 }
 
 /// Updates the raft indexes, without checking the records.
-fn track_raft_index(records: Records<'_>, expected: &mut ExpectedFrame) {
+fn track_raft_index(records: Records<'_>, raft: &mut RaftIndexes) {
     use crate::log::record::Record;
     for record in records.flatten() {
         let last = match record {
@@ -323,23 +296,7 @@ fn track_raft_index(records: Records<'_>, expected: &mut ExpectedFrame) {
             Record::SnapshotMarker { marker, replaces_log: true } => marker.index,
             _ => continue,
         };
-        expected.raft_index = RaftIndex::new(last.get().saturating_add(1));
-        expected.max_raft_index = expected.max_raft_index.max(last);
+        raft.next = RaftIndex::new(last.get().saturating_add(1));
+        raft.max = raft.max.max(last);
     }
-}
-
-/// Finds incomplete frames after the end of the log. In a file that was full of zeros, any other byte belongs to an incomplete
-/// frame. In a recycled file, only a frame header with the epoch of this segment does.
-fn torn_part<F: crate::io::medium::StoredFile>(
-    reader: &SegmentReader<F>,
-    path: &str,
-    wal_index: WalIndex,
-    offset: u64,
-    next: NextFrame,
-    rest: &Rest,
-) -> Option<TailCut> {
-    let zeroed = reader.header().flags & crate::log::format::SEGMENT_FLAG_ZEROED != 0;
-    let begun =
-        matches!(next, NextFrame::Absent { torn: Some(_) }) || rest.this_epoch || (zeroed && rest.nonzero_end > offset);
-    begun.then(|| TailCut { file: path.to_owned(), offset, wal_index, bytes: rest.nonzero_end.max(offset) - offset })
 }

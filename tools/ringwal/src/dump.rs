@@ -4,12 +4,10 @@ use std::io::{ErrorKind, Write};
 
 use ringd_core::history::describe;
 use ringd_storage::dir::datadir::ReadOnlyDirs;
-use ringd_storage::ids::WalIndex;
 use ringd_storage::io::fs::{FsFile, FsMedium};
-use ringd_storage::io::medium::{Access, Medium};
-use ringd_storage::log::format::{FrameHeader, PAGE_BYTES, SEGMENT_FLAG_ZEROED};
+use ringd_storage::io::medium::Medium;
+use ringd_storage::log::frames::{Found, Frame, Frames};
 use ringd_storage::log::record::Record;
-use ringd_storage::log::scan::{NextFrame, OpenError, SegmentReader};
 use ringd_storage::snapshot::{Change, LayerReader, SnapshotError};
 use serde_json::{Map, Value};
 
@@ -94,76 +92,66 @@ pub fn run(args: &PathArgs, filter: &Filter, out: &mut dyn Write) -> Result<Exit
 
 fn segment(medium: &FsMedium, name: &str, filter: &Filter, printer: &mut Printer<'_>) -> Result<(), CommandError> {
     let path = medium.path_of(name);
-    let mut reader = match medium.open(name, Access::Read).map_err(OpenError::from).and_then(SegmentReader::open) {
-        Ok(reader) => reader,
+    let mut frames = match Frames::open(medium, name) {
+        Ok(frames) => frames,
         Err(error) if is_retired(&error) => return Ok(()),
         Err(error) => return printer.damage(&path, 0, &error.to_string()),
     };
-    if let Err(length) = reader.header().check_length(reader.bytes()) {
-        printer.damage(&path, reader.bytes(), &length.to_string())?;
+    if let Err(length) = frames.segment.header().check_length(frames.segment.bytes()) {
+        printer.damage(&path, frames.segment.bytes(), &length.to_string())?;
     }
 
-    let (mut cursor, mut crc) = (PAGE_BYTES, reader.header_crc());
-    let mut expect = reader.header().first_wal_index;
-
     loop {
-        let (next, rest) = match reader.examine_next(cursor, expect, crc) {
-            Ok(found) => found,
+        let (cursor, expect) = (frames.offset(), frames.wal_index());
+        let frame = match frames.examine() {
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 return printer.note("retired", &path, cursor, &error.to_string());
             }
             Err(error) => return printer.damage(&path, cursor, &error.to_string()),
-        };
-
-        let (at, frame) = match next {
             // The member has written this frame since the dump began. Printing all further frames could take forever.
-            NextFrame::Frame(..) if rest.has_grown && printer.is_live => return Ok(()),
-            NextFrame::Frame(at, frame) => (at, frame),
-            NextFrame::Other(at, frame) => {
-                let what = format!("WAL index {} where {expect} belongs", frame.wal_index);
-                printer.damage(&path, at, &what)?;
-                (at, frame)
+            Ok(Found::Next { is_new: true, .. }) if printer.is_live => return Ok(()),
+            Ok(Found::Next { frame, .. }) => frame,
+            Ok(Found::Other(frame)) => {
+                let what = format!("WAL index {} where {expect} belongs", frame.header.wal_index);
+                printer.damage(&path, frame.offset, &what)?;
+                frame
             }
-            NextFrame::Absent { torn } => {
-                let zeroed = reader.header().flags & SEGMENT_FLAG_ZEROED != 0;
-                let at = torn.unwrap_or(cursor);
-                if rest.vouches_for(expect) {
+            Ok(Found::Gap(gap)) => {
+                if gap.voucher.is_some() {
                     let what = format!("frame {expect} is damaged although a later frame says that it was synced");
-                    printer.damage(&path, at, &what)?;
-                } else if torn.is_some() || rest.this_epoch || (zeroed && rest.nonzero_end > cursor) {
+                    printer.damage(&path, gap.offset, &what)?;
+                } else if gap.is_torn {
                     let what =
                         format!("frame {expect} is incomplete: the write is still in progress, or was interrupted");
-                    printer.note("torn", &path, at, &what)?;
+                    printer.note("torn", &path, gap.offset, &what)?;
                 }
-                // No valid frame follows in this segment. A search could only find frames that were written since.
-                if rest.voucher.is_none() {
+                // A search could only find frames that were written since.
+                if !gap.has_later_frames {
                     return Ok(());
                 }
-                match reader.find(cursor) {
-                    Ok(Some(found)) => found,
+                match frames.after_damage() {
+                    Ok(Some(frame)) => frame,
                     Ok(None) => return Ok(()),
                     Err(error) => return printer.damage(&path, cursor, &error.to_string()),
                 }
             }
         };
 
-        records(&mut reader, name, &path, at, &frame, filter, printer)?;
-        cursor = at + frame.total_bytes();
-        crc = frame.crc;
-        expect = WalIndex::new(frame.wal_index.get().saturating_add(1));
+        records(&mut frames, name, &path, &frame, filter, printer)?;
+        frames.pass(&frame);
     }
 }
 
 fn records(
-    reader: &mut SegmentReader<FsFile>,
+    frames: &mut Frames<FsFile>,
     name: &str,
     path: &str,
-    at: u64,
-    frame: &FrameHeader,
+    frame: &Frame,
     filter: &Filter,
     printer: &mut Printer<'_>,
 ) -> Result<(), CommandError> {
-    let records = match reader.records(at, frame) {
+    let at = frame.offset;
+    let records = match frames.records(frame) {
         Ok(records) => records,
         Err(error) => return printer.damage(path, at, &error.to_string()),
     };
@@ -171,7 +159,7 @@ fn records(
         match record {
             Ok(record) if filter.wants(&record) => {
                 let mut object = describe::record(&record);
-                object.insert("wal".into(), frame.wal_index.get().into());
+                object.insert("wal".into(), frame.header.wal_index.get().into());
                 object.insert("file".into(), name.into());
                 object.insert("offset".into(), at.into());
                 printer.print(object)?;
@@ -229,6 +217,8 @@ mod tests {
     use ringd_storage::log::format::Identity;
     use ringd_storage::log::record::{Entry, EntryKind};
     use ringd_storage::log::wal::{Wal, WalOptions};
+
+    use ringd_storage::log::format::PAGE_BYTES;
 
     use super::*;
 

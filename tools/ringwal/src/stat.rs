@@ -6,10 +6,9 @@ use std::io::{ErrorKind, Write};
 use ringd_core::history::text::instant;
 use ringd_input::terminal;
 use ringd_storage::io::fs::{FsFile, FsMedium};
-use ringd_storage::io::medium::{Access, Medium};
-use ringd_storage::log::format::PAGE_BYTES;
+use ringd_storage::io::medium::Medium;
+use ringd_storage::log::frames::{Found, Frame, Frames};
 use ringd_storage::log::record::{EntryKind, EntryRef, Record};
-use ringd_storage::log::scan::{NextFrame, OpenError, SegmentReader};
 use ringd_storage::payload::{FormatLevel, ItemClass, PayloadError, Proposal};
 use ringd_storage::snapshot::{self, Change, LayerReader, SnapshotError, SnapshotReader, SnapshotStream};
 use serde_json::{Map, Value, json};
@@ -125,12 +124,12 @@ fn text(object: &Map<String, Value>, out: &mut dyn Write) -> std::io::Result<()>
 }
 
 fn segment(medium: &FsMedium, name: &str, counts: &mut LogCounts) {
-    let opened = medium.open(name, Access::Read).map_err(OpenError::from).and_then(SegmentReader::open);
+    let opened = Frames::open(medium, name);
     if opened.as_ref().is_err_and(is_retired) {
         return;
     }
     counts.segments += 1;
-    let counted = opened.map_err(|error| error.to_string()).and_then(|reader| count(reader, counts));
+    let counted = opened.map_err(|error| error.to_string()).and_then(|frames| count(frames, counts));
     if let Err(error) = counted {
         counts.damaged.push(format!("{}: {error}", medium.path_of(name)));
     }
@@ -145,46 +144,41 @@ fn level_of(entry: &EntryRef<'_>) -> FormatLevel {
     }
 }
 
-fn count(mut reader: SegmentReader<FsFile>, counts: &mut LogCounts) -> Result<(), String> {
-    counts.file_bytes += reader.bytes();
-    counts.version = counts.version.max(Some(reader.header().version()));
-    let length = reader.header().check_length(reader.bytes());
-
-    let (mut cursor, mut crc) = (PAGE_BYTES, reader.header_crc());
-    let mut expect = reader.header().first_wal_index;
+fn count(mut frames: Frames<FsFile>, counts: &mut LogCounts) -> Result<(), String> {
+    let (header, bytes) = (*frames.segment.header(), frames.segment.bytes());
+    counts.file_bytes += bytes;
+    counts.version = counts.version.max(Some(header.version()));
 
     loop {
-        let (next, rest) = match reader.examine_next(cursor, expect, crc) {
+        let expect = frames.wal_index();
+        let frame = match frames.examine() {
             // The running member has removed the segment.
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
-            found => found.map_err(|error| format!("offset {cursor}: {error}"))?,
+            Err(error) => return Err(format!("offset {}: {error}", frames.offset())),
+            Ok(Found::Next { frame, .. }) => frame,
+            Ok(Found::Other(Frame { offset, header })) => {
+                return Err(format!("offset {offset}: WAL index {} where {expect} belongs", header.wal_index));
+            }
+            Ok(Found::Gap(gap)) if gap.voucher.is_some() => {
+                return Err(format!("offset {}: frame {expect} is damaged", gap.offset));
+            }
+            Ok(Found::Gap(_)) => return header.check_length(bytes).map_err(|error| error.to_string()),
         };
-        match next {
-            NextFrame::Frame(at, frame) => {
-                counts.frames += 1;
-                counts.frame_bytes += frame.total_bytes();
-                widen(&mut counts.wal, frame.wal_index.get());
-                for record in reader.records(at, &frame).map_err(|error| format!("offset {at}: {error}"))? {
-                    counts.records += 1;
-                    if let Record::Entry(entry) = record.map_err(|error| format!("offset {at}: {error}"))? {
-                        counts.entries += 1;
-                        widen(&mut counts.raft, entry.index.get());
-                        widen(&mut counts.terms, entry.term.get());
-                        counts.level = counts.level.max(Some(level_of(&entry)));
-                    }
-                }
-                (cursor, crc, expect) = (at + frame.total_bytes(), frame.crc, expect.next());
-            }
-            NextFrame::Other(at, frame) => {
-                return Err(format!("offset {at}: WAL index {} where {expect} belongs", frame.wal_index));
-            }
-            NextFrame::Absent { torn } => {
-                if rest.vouches_for(expect) {
-                    return Err(format!("offset {}: frame {expect} is damaged", torn.unwrap_or(cursor)));
-                }
-                return length.map_err(|error| error.to_string());
+
+        counts.frames += 1;
+        counts.frame_bytes += frame.header.total_bytes();
+        widen(&mut counts.wal, expect.get());
+        let at = frame.offset;
+        for record in frames.records(&frame).map_err(|error| format!("offset {at}: {error}"))? {
+            counts.records += 1;
+            if let Record::Entry(entry) = record.map_err(|error| format!("offset {at}: {error}"))? {
+                counts.entries += 1;
+                widen(&mut counts.raft, entry.index.get());
+                widen(&mut counts.terms, entry.term.get());
+                counts.level = counts.level.max(Some(level_of(&entry)));
             }
         }
+        frames.pass(&frame);
     }
 }
 

@@ -7,12 +7,11 @@ use ringd_input::terminal::item;
 use ringd_storage::dir::datadir::ReadOnlyDirs;
 use ringd_storage::ids::UnixNanos;
 use ringd_storage::io::fs::FsMedium;
-use ringd_storage::io::medium::{Access, Medium};
-use ringd_storage::log::format::PAGE_BYTES;
+use ringd_storage::io::medium::Medium;
+use ringd_storage::log::frames::{Found, Frames};
 use ringd_storage::log::recover::{Inspection, TORN_END, inspect};
 use ringd_storage::log::remedy::advise;
 use ringd_storage::log::salvage::salvage;
-use ringd_storage::log::scan::{NextFrame, SegmentReader};
 use ringd_storage::log::verdict::Rejection;
 use ringd_storage::log::walk::WalkError;
 use ringd_storage::snapshot::{self, LayerReader, SnapshotError, SnapshotReader};
@@ -200,53 +199,46 @@ fn segment(medium: &FsMedium, name: &str, findings: &mut Vec<Finding>, notes: &m
     let remedy = || SEGMENT_REMEDY.to_owned();
     let finding = |offset, verdict: String| Finding { file: file.clone(), offset, verdict, remedy: remedy() };
 
-    let opened = medium.open(name, Access::Read).map_err(|error| error.to_string());
-    let mut reader = match opened.and_then(|file| SegmentReader::open(file).map_err(|error| error.to_string())) {
-        Ok(reader) => reader,
-        Err(error) => return findings.push(finding(0, error)),
+    let mut frames = match Frames::open(medium, name) {
+        Ok(frames) => frames,
+        Err(error) => return findings.push(finding(0, error.to_string())),
     };
-    if let Err(length) = reader.header().check_length(reader.bytes()) {
-        return findings.push(finding(reader.bytes(), format!("refused: {length}")));
+    let (header, bytes) = (*frames.segment.header(), frames.segment.bytes());
+    if let Err(length) = header.check_length(bytes) {
+        return findings.push(finding(bytes, format!("refused: {length}")));
     }
 
-    let (mut cursor, mut crc) = (PAGE_BYTES, reader.header_crc());
-    let mut expect = reader.header().first_wal_index;
-    let mut frames = 0u64;
-
     loop {
-        let (next, rest) = match reader.examine_next(cursor, expect, crc) {
-            Ok(found) => found,
+        let (cursor, expect) = (frames.offset(), frames.wal_index());
+        match frames.examine() {
             Err(error) if error.kind() == ErrorKind::NotFound => return notes.push(error.to_string()),
             Err(error) => return findings.push(finding(cursor, error.to_string())),
-        };
-        match next {
-            NextFrame::Other(at, frame) => {
-                let what = format!("refused: WAL index {} where {expect} belongs", frame.wal_index);
-                return findings.push(finding(at, what));
+            Ok(Found::Other(frame)) => {
+                let what = format!("refused: WAL index {} where {expect} belongs", frame.header.wal_index);
+                return findings.push(finding(frame.offset, what));
             }
-            NextFrame::Frame(at, frame) => {
-                let bad = match reader.records(at, &frame) {
+            Ok(Found::Next { frame, .. }) => {
+                let bad = match frames.records(&frame) {
                     Err(error) => Some(error.to_string()),
                     Ok(mut records) => records.find_map(|record| record.err()).map(|error| error.to_string()),
                 };
                 if let Some(error) = bad {
-                    return findings.push(finding(at, error));
+                    return findings.push(finding(frame.offset, error));
                 }
-                (cursor, crc, expect) = (at + frame.total_bytes(), frame.crc, expect.next());
-                frames += 1;
+                frames.pass(&frame);
             }
-            NextFrame::Absent { torn } => {
-                let at = torn.unwrap_or(cursor);
-                if rest.vouches_for(expect) {
+            Ok(Found::Gap(gap)) => {
+                let at = gap.offset;
+                if gap.voucher.is_some() {
                     let what = format!("refused: frame {expect} is damaged, and a later frame says that it was synced");
                     findings.push(finding(at, what));
-                } else if torn.is_some() || rest.this_epoch {
+                } else if gap.has_header {
                     notes.push(format!(
                         "offset {at}: frame {expect} is incomplete, which is normal at the end of the log"
                     ));
                 }
-                notes.push(format!("{frames} frames up to offset {cursor}; the next would be {expect}"));
-                return;
+                let count = expect.steps_since(header.first_wal_index);
+                return notes.push(format!("{count} frames up to offset {cursor}; the next would be {expect}"));
             }
         }
     }
