@@ -23,8 +23,16 @@ pub use crate::log::verdict::Rejection as Refusal;
 pub mod modules {
     pub use crate::dir::{datadir, history_files, new_data_dir, ownership, private, removed, usage};
     pub use crate::io::{fs, medium, memory, region};
-    pub use crate::log::{entry_finder, format, log_reader, outline, positions, prepare, record};
+    pub use crate::log::{format, log_reader, outline, prepare, record};
     pub use crate::log::{recover, remedy, salvage, scan, verdict, wal, walk};
+
+    pub mod entry_finder {
+        pub use crate::log::finder::EntryFinder;
+    }
+
+    pub mod positions {
+        pub use crate::log::finder::{EntryRead, EntryReadError};
+    }
 
     // A re-export of a module that is hidden itself would be hidden, too.
     pub mod bolt {

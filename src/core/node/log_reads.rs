@@ -5,7 +5,7 @@
 
 use ringd_storage::ids::RaftIndex;
 use ringd_storage::io::medium::Medium;
-use ringd_storage::log::positions::EntryRead;
+use ringd_storage::log::finder::EntryRead;
 
 use super::turn::MemberCore;
 use crate::raft::entries::{Entry, entry_from_record};

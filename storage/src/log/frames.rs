@@ -2,9 +2,11 @@
 
 use std::io;
 
-use super::format::{FrameHeader, PAGE_BYTES, SEGMENT_FLAG_ZEROED};
+use super::format::{
+    FRAME_ALIGN_BYTES, FRAME_HEADER_BYTES, FrameHeader, PAGE_BYTES, SEGMENT_FLAG_ZEROED, align_page, frame_header,
+};
 use super::record::Records;
-use super::scan::{NextFrame, OpenError, SegmentReader};
+use super::scan::{NextFrame, OpenError, Probe, SegmentReader};
 use super::verdict::Reason;
 use crate::ids::WalIndex;
 use crate::io::medium::{Access, Medium, StoredFile};
@@ -133,6 +135,27 @@ impl<F: StoredFile> Frames<F> {
             is_torn: has_header || was_zeroed && rest.nonzero_end > self.offset,
             nonzero_end: rest.nonzero_end,
         }))
+    }
+
+    /// The valid frame at an offset, if there is one.
+    pub(super) fn at(&mut self, offset: u64) -> io::Result<Option<Frame>> {
+        Ok(if let Probe::Frame(header) = self.segment.probe(offset)? { Some(Frame { offset, header }) } else { None })
+    }
+
+    /// Like [`Frames::peek`], but reads only the header, so the frame may be damaged.
+    pub(super) fn peek_unchecked(&mut self) -> Option<Frame> {
+        [self.offset, align_page(self.offset)].into_iter().find_map(|at| self.first_unchecked(at, FRAME_HEADER_BYTES))
+    }
+
+    /// The first frame whose header is in a part of the file. The frame may be damaged.
+    pub(super) fn first_unchecked(&mut self, from: u64, bytes: u64) -> Option<Frame> {
+        let (epoch, end) = (self.segment.header().epoch, self.segment.bytes());
+        let window = self.segment.view(from, bytes as usize).ok()?;
+        let (words, _) = window.get(frame_header::EPOCH.offset..)?.as_chunks();
+        let at = words.iter().position(|word| u64::from_le_bytes(*word) == epoch)? * FRAME_ALIGN_BYTES as usize;
+
+        Some(Frame { offset: from + at as u64, header: FrameHeader::decode(&window[at..])? })
+            .filter(|frame| frame.end() <= end)
     }
 
     /// The first valid frame after damage.

@@ -3,12 +3,12 @@
 //!
 //! It may use `io`, `payload`, `snapshot`, `archive` and `dir::history_files`.
 
-pub mod entry_finder;
+pub mod finder;
 pub mod format;
 pub mod frames;
 pub mod log_reader;
 pub mod outline;
-pub mod positions;
+mod positions;
 pub mod prepare;
 pub mod record;
 pub mod recover;

@@ -78,6 +78,8 @@ pub struct SegmentReader<F: StoredFile> {
     bytes: u64,
     window: Vec<u8>,
     window_at: u64,
+    /// Whether a read fills the whole window, which suits readers of all frames.
+    reads_ahead: bool,
     /// Number of bytes for which a checksum was computed.
     checked_bytes: u64,
 }
@@ -99,7 +101,16 @@ impl<F: StoredFile> SegmentReader<F> {
         let bytes = file.len_bytes()?;
         let page = crate::io::medium::read_vec(&file, 0, PAGE_BYTES as usize)?;
         let (header, header_crc) = SegmentHeader::decode(&page)?;
-        Ok(Self { file, header, header_crc, bytes, window: Vec::new(), window_at: 0, checked_bytes: 0 })
+        Ok(Self {
+            file,
+            header,
+            header_crc,
+            bytes,
+            window: Vec::new(),
+            window_at: 0,
+            reads_ahead: true,
+            checked_bytes: 0,
+        })
     }
 
     pub fn header(&self) -> &SegmentHeader {
@@ -121,13 +132,21 @@ impl<F: StoredFile> SegmentReader<F> {
         self.window.clear();
     }
 
+    /// Reads only the requested bytes from now on.
+    pub(super) fn stop_reading_ahead(&mut self) {
+        self.reads_ahead = false;
+    }
+
     /// Returns `bytes` bytes at `offset`, or less at the end of the file.
-    fn view(&mut self, offset: u64, bytes: usize) -> io::Result<&[u8]> {
+    pub(super) fn view(&mut self, offset: u64, bytes: usize) -> io::Result<&[u8]> {
         let inside = offset >= self.window_at && offset + bytes as u64 <= self.window_at + self.window.len() as u64;
         if !inside {
-            let wanted = bytes.max(WINDOW_BYTES).min(self.bytes.saturating_sub(offset) as usize);
-            // The device reads the next window while this one is processed.
-            self.file.expect_read(offset + wanted as u64, WINDOW_BYTES as u64);
+            let wanted = if self.reads_ahead { bytes.max(WINDOW_BYTES) } else { bytes };
+            let wanted = wanted.min(self.bytes.saturating_sub(offset) as usize);
+            if self.reads_ahead {
+                // The device reads the next window while this one is processed.
+                self.file.expect_read(offset + wanted as u64, WINDOW_BYTES as u64);
+            }
             self.window.resize(wanted, 0);
             let read = self.file.read_at(&mut self.window, offset);
             self.window.truncate(*read.as_ref().unwrap_or(&0));

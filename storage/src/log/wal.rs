@@ -19,12 +19,13 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use super::finder::EntryRead;
 use super::format::{
     FRAME_ALIGN_BYTES, FRAME_HEADER_BYTES, FrameHeader, HardState, Identity, PAGE_BYTES, SEGMENT_BYTES,
     SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, SEGMENT_FLAG_ZEROED, SegmentHeader, SnapshotMarker, align_frame, align_page,
     frame_crc, frame_header, parse_segment_name, put_u32, segment_name,
 };
-use super::positions::{EntryRead, Positions, Stretch};
+use super::positions::{Positions, Stretch};
 use super::prepare::{PrepareError, Retired, Spare, prepare_spare};
 use super::record::{self, EntryRef};
 use super::segment::{Sealed, Tail, TailSpace};

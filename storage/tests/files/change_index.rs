@@ -8,7 +8,7 @@ use ringd_storage::change_index::{
 };
 use ringd_storage::ids::{EtcdIndex, LeaseId, MemberId, RaftIndex, Revision, Term, UnixNanos};
 use ringd_storage::io::memory::MemoryMedium;
-use ringd_storage::log::entry_finder::EntryFinder;
+use ringd_storage::log::finder::EntryFinder;
 use ringd_storage::log::format::{Identity, SnapshotMarker};
 use ringd_storage::log::prepare::prepare_spare;
 use ringd_storage::log::wal::Wal;

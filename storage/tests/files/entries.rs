@@ -3,8 +3,8 @@
 use ringd_storage::ids::{RaftIndex, Term};
 use ringd_storage::io::medium::Medium as _;
 use ringd_storage::io::memory::MemoryMedium;
+use ringd_storage::log::finder::EntryRead;
 use ringd_storage::log::format::{PAGE_BYTES, SnapshotMarker, parse_segment_name, segment_header};
-use ringd_storage::log::positions::EntryRead;
 use ringd_storage::log::prepare::prepare_spare;
 use ringd_storage::log::record::Entry;
 use ringd_storage::log::recover::{Recovered, Selection, recover_selecting};

@@ -9,7 +9,7 @@ use ringd_storage::change_index::{IndexFiles, NoteBlock, StoredBlock};
 use ringd_storage::ids::RaftIndex;
 use ringd_storage::io::fs::FsMedium;
 use ringd_storage::io::medium::Medium as _;
-use ringd_storage::log::entry_finder::EntryFinder;
+use ringd_storage::log::finder::EntryFinder;
 use ringd_storage::log::format::Identity;
 
 use super::blocks::IndexBlock;

@@ -10,7 +10,7 @@ use ringd_storage::change_index::NotedState;
 use ringd_storage::dir::datadir::ReadOnlyDirs;
 use ringd_storage::ids::{ClusterId, RaftIndex, Revision, UnixNanos};
 use ringd_storage::io::fs::{FsFile, FsMedium};
-use ringd_storage::log::entry_finder::EntryFinder;
+use ringd_storage::log::finder::EntryFinder;
 use ringd_storage::log::format::SnapshotMarker;
 use ringd_storage::payload::codec;
 use ringd_storage::payload::key_value::KeyValueRecord;
