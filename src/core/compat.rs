@@ -1,9 +1,13 @@
 //! Paths and names of earlier releases, so that programs that use them still compile.
 
+use std::io;
+use std::path::PathBuf;
 use std::rc::Rc;
 
 use raft::eraftpb::Entry;
+use ringd_storage::dir::kept;
 use ringd_storage::ids::{EtcdIndex, MemberId, RaftIndex, Revision};
+use ringd_storage::io::fs::FsMedium;
 use ringd_storage::io::medium::Medium;
 use ringd_storage::payload::v3_auth::By;
 
@@ -65,6 +69,30 @@ pub mod modules {
     pub mod turn {
         pub use crate::node::turn::*;
     }
+}
+
+// These have moved to the storage. `cargo-semver-checks` doesn't follow re-exports from other crates.
+pub mod pace {
+    /// Pauses in proportion to the work since the last pause.
+    pub fn pause_after_work() {
+        ringd_storage::io::pace::pause_after_work();
+    }
+}
+
+/// The directory that contains the snapshot directory `snap`.
+#[must_use]
+pub fn member_directory(snap: &FsMedium) -> PathBuf {
+    kept::member_directory(snap)
+}
+
+/// Removes the kept changes that the log doesn't continue. Returns whether some remain. Blocks.
+pub fn remove_obsolete(wal: &FsMedium, snap: &FsMedium) -> io::Result<bool> {
+    kept::remove_obsolete(wal, snap)
+}
+
+/// Removes incomplete copies, and the kept changes for whose last entry `stays` returns false. Returns whether some remain. Blocks.
+pub fn remove_unless(snap: &FsMedium, stays: impl Fn(RaftIndex) -> bool) -> io::Result<bool> {
+    kept::remove_unless(snap, stays)
 }
 
 impl Node {

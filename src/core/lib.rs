@@ -1,5 +1,5 @@
-//! The logic of a member, without clocks, random sources, sockets and asynchronous code. Files are accessed only through
-//! [`ringd_storage::io::medium::Medium`], so that the simulator can keep them in memory.
+//! The logic of a member, without clocks, random sources, sockets and asynchronous code. Only the storage accesses files. A
+//! node reaches them through [`ringd_storage::io::medium::Medium`], so that the simulator can keep them in memory.
 //!
 //! [`node::Node`] processes inputs and returns effects ([`event`]). The program around the node, called *shell*, performs the
 //! effects: `src/shell` in the server, and the simulator in tests. A *turn* is one call of [`node::Node::poll`], with the inputs
@@ -9,6 +9,9 @@
 //!
 //! Each folder is one subject. Hidden modules are for the crates of this workspace, and may move. Other programs use the
 //! documented paths.
+
+// No module can make an exception from `clippy.toml`.
+#![forbid(clippy::disallowed_methods, clippy::disallowed_types)]
 
 #[doc(hidden)]
 pub mod cluster;

@@ -15,7 +15,6 @@ pub mod kept;
 pub mod moment;
 #[doc(hidden)]
 pub mod notes;
-pub mod pace;
 pub mod past_keys;
 pub mod progress;
 #[doc(hidden)]
@@ -24,3 +23,5 @@ pub mod search;
 pub mod select;
 pub mod text;
 pub mod undo;
+
+pub use crate::compat::pace;

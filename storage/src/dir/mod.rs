@@ -6,6 +6,7 @@
 pub mod datadir;
 pub mod history_files;
 pub(crate) mod incomplete;
+pub mod kept;
 pub mod new_data_dir;
 pub mod ownership;
 pub mod private;

@@ -6,4 +6,5 @@
 pub mod fs;
 pub mod medium;
 pub mod memory;
+pub mod pace;
 pub mod region;

@@ -3,11 +3,11 @@
 
 use std::path::Path;
 
-use ringd_core::history::pace::pause_after_work;
 use ringd_storage::dir::datadir::ReadOnlyDirs;
 use ringd_storage::etcd::foreign::check_file;
 use ringd_storage::io::fs::{FsFile, FsMedium};
 use ringd_storage::io::medium::{Access, Medium, StoredFile};
+use ringd_storage::io::pace::pause_after_work;
 use ringd_storage::log::format::{parse_segment_name, parse_spare_name};
 use ringd_storage::log::scan::OpenError;
 use ringd_storage::snapshot::{SNAPSHOT_MAGIC, SnapshotError, SnapshotFault, parse_snapshot_name};

@@ -1,5 +1,5 @@
 //! Slows down a program that reads the files of a running member, so that the member can serve its clients.
-#![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "the thread measures only its own work")]
+#![expect(clippy::disallowed_methods, reason = "the thread measures only its own work")]
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
