@@ -12,6 +12,7 @@ use ringd_storage::etcd::schema::{bucket, name, read_alarm, read_number};
 use ringd_storage::ids::{EtcdIndex, MemberId, RaftIndex, Term, UnixNanos};
 use ringd_storage::io::medium::{Medium, StoredFile};
 use ringd_storage::log::format::{Identity, SnapshotMarker};
+use ringd_storage::log::record::EntryRef;
 use ringd_storage::payload::codec;
 use ringd_storage::payload::origin::{EtcdVersion, OriginRecord};
 use ringd_storage::payload::{
@@ -22,8 +23,9 @@ use serde::{Deserialize, Serialize};
 
 use super::apply::replay_v2;
 use super::store_json::{SavedEvent, SavedNode, SavedStore};
+use super::wrap::wrap;
 use crate::cluster::membership::{Member, Membership};
-use crate::raft::entries::Entry;
+use crate::raft::entries::{Entry, entry_from_record};
 use crate::raft::proposals::Proposals;
 use crate::state::install::State;
 use crate::state::machine::Machine;
@@ -88,7 +90,9 @@ impl Import {
             read_items(database, bucket::MEMBERS, |id, json| add_attributes(members, id, json))?;
             read_items(database, bucket::MEMBERS_REMOVED, |id, _| parse_id(id).map(|id| members.restore_removed(id)))?;
         } else if !store.is_empty() {
-            load_store(store, &mut state)?;
+            let saved = parse_store(store)?;
+            load_cluster(&saved, &mut state)?;
+            state.store = load_keys(saved)?;
         } else if snapshot.index > RaftIndex::ZERO {
             let index = snapshot.index;
             return Err(damaged(format_args!("the .snap file for entry {index}, which has the members, is missing")));
@@ -177,6 +181,33 @@ impl Import {
     }
 }
 
+/// Reads only the keys of the v2 API, for `ringctl import`. Whatever else it can't read in etcd's files is left out.
+#[doc(hidden)]
+pub struct V2Keys(State);
+
+impl V2Keys {
+    /// `store` is the JSON of the v2 store, if etcd has saved it.
+    pub fn new(store: Option<&[u8]>) -> Result<Self, String> {
+        let mut state = State::empty(&StoreOptions::default());
+        if let Some(saved) = store.map(parse_store).transpose()? {
+            // The members only decide which of their changes take an index.
+            load_cluster(&saved, &mut state).ok();
+            state.store = load_keys(saved)?;
+        }
+        Ok(Self(state))
+    }
+
+    /// Applies the next entry, which has etcd's form.
+    pub fn replay(&mut self, entry: EntryRef<'_>) {
+        replay_v2(&mut self.0, &wrap(&entry_from_record(entry))).ok();
+    }
+
+    #[must_use]
+    pub fn finish(self) -> Store {
+        self.0.store
+    }
+}
+
 fn damaged(reason: impl Display) -> String {
     format!("etcd's state can't be imported: {reason}; start etcd again, and check this member")
 }
@@ -242,11 +273,12 @@ fn add_attributes(members: &mut Membership, id: &[u8], json: &[u8]) -> Option<()
     Some(())
 }
 
-/// Loads etcd's v2 store, which has the cluster below `/0`, the keys below `/1`, and users and roles below `/2`.
-fn load_store(json: &[u8], state: &mut State) -> Result<(), String> {
-    let saved =
-        SavedStore::parse(json).map_err(|at| damaged(format_args!("its v2 store is malformed at byte {at}")))?;
+fn parse_store(json: &[u8]) -> Result<SavedStore, String> {
+    SavedStore::parse(json).map_err(|at| damaged(format_args!("its v2 store is malformed at byte {at}")))
+}
 
+/// Loads etcd's v2 store without the keys below `/1`: the cluster below `/0`, and users and roles below `/2`.
+fn load_cluster(saved: &SavedStore, state: &mut State) -> Result<(), String> {
     for node in saved.nodes.iter().filter(|node| client_path(node).is_none()) {
         let (path, value) = (node.key.0.as_slice(), node.value.0.as_slice());
         let loaded = match path.split(|&byte| byte == b'/').skip(1).take(5).collect::<Vec<_>>()[..] {
@@ -262,8 +294,6 @@ fn load_store(json: &[u8], state: &mut State) -> Result<(), String> {
         };
         loaded.ok_or_else(|| damaged(format_args!("{} in its v2 store is unknown or malformed", shortened(path))))?;
     }
-
-    state.store = load_keys(saved)?;
     Ok(())
 }
 

@@ -74,7 +74,7 @@ fn read_source(call: &Invocation, key: &str) -> Result<(Vec<ImportedNode>, bool)
             }
             let store = etcd_dir::read(&member);
             let store = store.map_err(|error| output::plain_error(&format!("cannot read {directory}: {error}")))?;
-            return Ok((nodes_below(&store, etcd_dir::KEYS), false));
+            return Ok((all_nodes(&store), false));
         }
 
         let mut history = history::state_at(&member.join("wal"), &member.join("snap"), at)
@@ -84,7 +84,7 @@ fn read_source(call: &Invocation, key: &str) -> Result<(Vec<ImportedNode>, bool)
         if let Some(node) = below(machine, "/", Some(ApiVersion::V2), true).into_iter().find(is_lost) {
             return Err(output::plain_error(&format!("cannot read {directory}: {}", damage_message(&node))));
         }
-        return Ok((nodes_below(&machine.store, ""), false));
+        return Ok((all_nodes(&machine.store), false));
     }
 
     let Some(path) = call.flags.text("snap") else {
@@ -290,14 +290,12 @@ fn now_seconds() -> i64 {
     OffsetDateTime::now_utc().unix_timestamp()
 }
 
-/// The nodes below `root`, with keys relative to it.
-fn nodes_below(store: &Store, root: &str) -> Vec<ImportedNode> {
-    let top = if root.is_empty() { "/" } else { root };
-    let (mut items, mut pending) = (Vec::new(), Vec::from_iter(store.lookup(top.as_bytes()).ok()));
+fn all_nodes(store: &Store) -> Vec<ImportedNode> {
+    let (mut items, mut pending) = (Vec::new(), Vec::from_iter(store.lookup(b"/").ok()));
     while let Some(directory) = pending.pop() {
         for node in directory.children() {
             let deadline = node.expires_at().map(seconds_of);
-            let (key, value) = (node.key()[root.len()..].to_vec(), node.value().map(<[u8]>::to_vec));
+            let (key, value) = (node.key().to_vec(), node.value().map(<[u8]>::to_vec));
             items.push(ImportedNode { key, value, ttl: deadline.map(|at| at - now_seconds()) });
             pending.push(node);
         }
@@ -327,7 +325,7 @@ fn read(path: &Path, bytes: &[u8]) -> Result<(Vec<ImportedNode>, bool), Snapshot
         // Since version 2.0, the store of etcd contains the members next to the keys.
         if items.iter().any(|item| item.key == b"/0/members") {
             items.retain_mut(|item| {
-                let key = item.key.strip_prefix(etcd_dir::KEYS.as_bytes()).filter(|key| key.starts_with(b"/"));
+                let key = item.key.strip_prefix(b"/1").filter(|key| key.starts_with(b"/"));
                 let key = key.map(<[u8]>::to_vec);
                 key.map(|key| item.key = key).is_some()
             });
