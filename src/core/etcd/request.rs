@@ -8,7 +8,8 @@ use ringd_storage::payload::v3::{KeyRange, Write};
 use ringd_storage::payload::{KeyWrite, WriteMethod};
 
 use super::fields::{Message, fields};
-use super::kv::{read_delete, read_put, read_txn};
+use super::kv::LogRules;
+use crate::v3::request::{read_delete, read_put, read_txn};
 
 /// The fields of `InternalRaftRequest`, except for those that change or read users and roles.
 pub(super) mod field {
@@ -196,9 +197,9 @@ pub fn decode(data: &[u8]) -> Result<(Header<'_>, Request<'_>), DecodeError> {
         field::V2 => read_v2(message)?,
         // The numbers read the auth status, a user, all users, all roles, and a role.
         field::RANGE | 1013 | 1102 | 1106 | 1107 | 1202 => Request::Read,
-        field::PUT => Request::Write(Write::Put(read_put(message)?)),
-        field::DELETE => Request::Write(Write::DeleteRange(read_delete(message)?)),
-        field::TXN => Request::Write(Write::Txn(read_txn(message, 0)?)),
+        field::PUT => Request::Write(Write::Put(read_put::<LogRules>(message)?)),
+        field::DELETE => Request::Write(Write::DeleteRange(read_delete::<LogRules>(message)?)),
+        field::TXN => Request::Write(Write::Txn(read_txn::<LogRules>(message, 0, &mut { usize::MAX })?)),
         field::COMPACT => Request::Write(Write::Compact { revision: flat()?.int(1)? }),
         field::LEASE_GRANT => Request::LeaseGrant { ttl: flat()?.int(1)?, id: LeaseId::new(flat()?.int(2)?) },
         field::LEASE_REVOKE => Request::Write(Write::LeaseRevoke { id: LeaseId::new(flat()?.int(1)?) }),

@@ -2,7 +2,7 @@
 //!
 //! | module | content |
 //! |---|---|
-//! | `check`, `response` | validation of requests, results and errors |
+//! | `request`, `check`, `response` | reading and validation of requests, results and errors |
 //! | `write`, `txn`, `range`, `progress` | execution of commands and reads, also in several steps |
 //! | `pinned` | long ranges that are read while their response is sent |
 //! | `queues` | the keys of locks and elections in the order of their creation |
@@ -56,6 +56,8 @@ mod placement;
 mod progress;
 mod queues;
 mod range;
+#[doc(hidden)]
+pub mod request;
 mod response;
 #[cfg(test)]
 pub(super) mod snapshot_files;
