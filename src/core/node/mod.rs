@@ -35,6 +35,8 @@ mod comparison;
 mod config;
 mod defragmentation;
 mod erasure;
+#[doc(hidden)]
+pub mod etcd_check;
 mod expiry;
 mod leases;
 #[doc(hidden)]

@@ -11,9 +11,11 @@ use ringd_storage::payload::v3_auth::Change;
 use super::snapshots::{offer, snapshot, turn};
 use super::v3::{put, write};
 use super::*;
+use crate::etcd::hash_check::{EtcdHash, HashCheck, Verdict};
 use crate::etcd::trial::Program::{Etcd, Ringd, Unknown};
 use crate::etcd::trial::{Program, Stage};
 use crate::etcd::wrap::etcd_data;
+use crate::node::etcd_check::{EtcdCheck, EtcdLog};
 
 const LEASE: LeaseId = LeaseId::new(7);
 
@@ -292,4 +294,24 @@ fn a_member_that_may_have_lost_entries_needs_no_reports_from_etcd() {
         cluster.tick(80);
         assert!(cluster.effects[1].notices.contains(&Notice::TailCutFileObsolete) && cluster.etcd_can_read(0));
     }
+}
+
+#[test]
+fn a_checkpoint_needs_an_equal_hash_of_its_own_comparison() {
+    let mut cluster = TestCluster::in_trial(&[Etcd, Ringd, Ringd]);
+    cluster.hand_over(0, 1);
+    let node = &mut cluster.nodes[1];
+    let own = node.mvcc().begin_hash(0).unwrap().slice(node.mvcc()).unwrap().expect("one slice");
+    let etcd = |hash| EtcdHash::parse(format!(r#"{{"header":{{"revision":{}}},"hash":{hash}}}"#, own.upto).as_bytes());
+    let long = Some(EtcdLog { snapshot_index: RaftIndex::ZERO, bytes: 0, entries_max: 1 });
+
+    let mut earlier = HashCheck::default();
+    for (hash, is_written) in [(Some(own.hash), true), (None, false), (Some(!own.hash), false), (Some(own.hash), true)]
+    {
+        let mut check = EtcdCheck::begin(node, &earlier, long).expect("a checkpoint is due");
+        let verdict = hash.map(|hash| check.judge(&mut earlier, etcd(hash).unwrap(), own, 1));
+        assert_eq!(verdict == Some(Verdict::Equal), is_written);
+        assert_eq!(check.end(node).map(|checkpoint| checkpoint.end(node.store_mut())).is_some(), is_written);
+    }
+    assert!(EtcdCheck::begin(node, &earlier, None).is_none(), "nothing has changed since the equal hash");
 }

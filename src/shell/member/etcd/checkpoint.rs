@@ -1,6 +1,6 @@
 //! Compares the keys with those of etcd during a trial, and writes checkpoints, so that etcd's log stays bounded.
 //!
-//! A checkpoint replaces etcd's database, so it is only written after an equal hash. A failed checkpoint changes nothing.
+//! [`EtcdCheck`] decides when. A failed checkpoint changes nothing.
 
 use std::io::{self, Write as _};
 use std::rc::Rc;
@@ -10,10 +10,11 @@ use glommio::timer::Timer;
 use ringd_storage::etcd::trial_files::NewDatabase;
 use ringd_storage::ids::{ClusterId, Revision};
 
-use crate::core::etcd::checkpoint::{self, Checkpoint};
-use crate::core::etcd::hash_check::{EtcdHash, HashCheck, Occasion, Verdict};
+use crate::core::etcd::checkpoint::Checkpoint;
+use crate::core::etcd::hash_check::{EtcdHash, HashCheck, Verdict};
 use crate::core::etcd::trial::{Program, Stage};
 use crate::core::event::{ClientToken, Input};
+use crate::core::node::etcd_check::{EtcdCheck, EtcdLog};
 use crate::core::v3::{KeySpaceHash, NeededValues, Replaced};
 use crate::shell::host::clock;
 use crate::shell::member::driver::{LocalMember, NO_CLIENT};
@@ -42,7 +43,7 @@ struct Checker {
     member: Rc<LocalMember>,
     tls: Rc<TlsContext>,
     cluster: ClusterId,
-    check: HashCheck,
+    earlier: HashCheck,
     /// The number of failed attempts, which selects the etcd member and its URL.
     failures: usize,
     /// The number of the last linearizable read.
@@ -51,7 +52,7 @@ struct Checker {
 
 /// Runs until the stage `trial` ends.
 pub async fn run(member: Rc<LocalMember>, tls: Rc<TlsContext>, cluster: ClusterId, snapshot_count: u64) {
-    let mut checker = Checker { member, tls, cluster, check: HashCheck::default(), failures: 0, reads: 0 };
+    let mut checker = Checker { member, tls, cluster, earlier: HashCheck::default(), failures: 0, reads: 0 };
     let (mut pause, mut quiet_since) = (PAUSE, clock::monotonic());
 
     while checker.member.node.borrow().stage() == Stage::Trial {
@@ -80,23 +81,19 @@ impl Checker {
     async fn attempt(&mut self, snapshot_count: u64) -> Result<(), String> {
         let member = Rc::clone(&self.member);
         let mirror = &member.disk.mirror;
-        let (occasion, checkpoint) = {
-            let mut node = member.node.borrow_mut();
-            let entries = node.applied().get().saturating_sub(mirror.snapshot_index().get());
-            let is_due = checkpoint::is_due(entries, mirror.log_bytes(), snapshot_count, node.state_bytes());
-            (node.hash_occasion(), (is_due && mirror.is_active()).then(|| node.begin_checkpoint()).flatten())
-        };
-
-        let Some(mut checkpoint) = checkpoint else {
-            return if self.check.is_due(occasion) { self.compare(occasion).await } else { Ok(()) };
+        let log =
+            EtcdLog { snapshot_index: mirror.snapshot_index(), bytes: mirror.log_bytes(), entries_max: snapshot_count };
+        let log = mirror.is_active().then_some(log);
+        let Some(mut check) = EtcdCheck::begin(&mut member.node.borrow_mut(), &self.earlier, log) else {
+            return Ok(());
         };
 
         let begun = clock::monotonic();
+        let compared = self.compare(&mut check).await;
+        let Some(mut checkpoint) = check.end(&mut member.node.borrow_mut()) else { return compared };
+
         let failed = |reason| format!("no checkpoint can be written for etcd: {reason}");
-        let written = match self.compare(occasion).await {
-            Ok(()) => write(&member, &mut checkpoint).await.map_err(failed),
-            Err(reason) => Err(reason),
-        };
+        let written = write(&member, &mut checkpoint).await.map_err(failed);
 
         let bytes = checkpoint.bytes();
         let snapshot = checkpoint.end(member.node.borrow_mut().store_mut());
@@ -109,7 +106,7 @@ impl Checker {
     }
 
     /// Succeeds if the keys equal those of an etcd member.
-    async fn compare(&mut self, occasion: Occasion) -> Result<(), String> {
+    async fn compare(&mut self, check: &mut EtcdCheck) -> Result<(), String> {
         let mut peers = self.member.peers.all();
         peers.retain(|peer| self.member.node.borrow().program_of(peer.id) == Program::Etcd);
         if peers.is_empty() {
@@ -122,7 +119,7 @@ impl Checker {
         self.catch_up(etcd.revision).await.map_err(failed)?;
         let own = own_hash(&self.member, etcd).await.map_err(|reason| failed(&reason))?;
 
-        match self.check.judge(occasion, etcd, own, peers.len()) {
+        match check.judge(&mut self.earlier, etcd, own, peers.len()) {
             Verdict::Equal => {
                 tracing::info!(
                     hash = own.hash,
