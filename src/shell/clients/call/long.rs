@@ -17,18 +17,21 @@ use crate::shell::clients::CallId;
 
 /// The state and the steps of a call.
 pub trait LongCall: Any {
-    fn lifetime(&self) -> Lifetime;
+    fn lifetime(&self) -> Lifetime {
+        Lifetime::Bounded
+    }
 
     /// Approximate memory that counts neither as a request nor as a response, if it can be large.
-    fn memory(&self) -> usize;
+    fn memory(&self) -> usize {
+        0
+    }
 
-    /// Runs the next step. Implementations name all wakeups, including those that they never request, so that the compiler
-    /// reports a new one.
+    /// Runs the next step. A call of the v3 API leaves the wakeups that mean nothing special to it to [`Flow::by_default`].
     fn resume(self: Box<Self>, calls: &mut Calls, id: CallId, wakeup: Wakeup, out: &mut Vec<u8>) -> Flow;
 
     /// Cleans up what a drop can't, such as watchers, or what is too large for one drop ([`Calls::free_later`]). Runs whenever
     /// the call ends, also because its client has left, unless it has returned [`Flow::Done`].
-    fn end(self: Box<Self>, calls: &mut Calls);
+    fn end(self: Box<Self>, _calls: &mut Calls) {}
 }
 
 /// What the end of a call depends on.
@@ -88,6 +91,15 @@ pub enum Flow {
 }
 
 impl Flow {
+    /// How a call of the v3 API usually continues: it takes a turn when it has its values, and fails with an error.
+    pub fn by_default(long: Box<dyn LongCall>, wakeup: Wakeup) -> Self {
+        match wakeup {
+            Wakeup::Values(Ok(())) => Self::Yield(long),
+            Wakeup::Values(Err(status)) | Wakeup::Interrupt(status) => Self::Reject(long, status),
+            _ => Self::Wait(long),
+        }
+    }
+
     /// Yields if the values for the next step are in memory. `values` is the result of [`Calls::provide_values`].
     pub fn after_values(long: Box<dyn LongCall>, values: Step) -> Self {
         match values {

@@ -58,10 +58,6 @@ impl<T: 'static, F: FnOnce(T, &mut Vec<u8>) + 'static> LongCall for PendingRespo
         self.lifetime
     }
 
-    fn memory(&self) -> usize {
-        0
-    }
-
     fn resume(self: Box<Self>, calls: &mut Calls, id: CallId, wakeup: Wakeup, out: &mut Vec<u8>) -> Flow {
         match wakeup {
             Wakeup::Task => {
@@ -70,18 +66,8 @@ impl<T: 'static, F: FnOnce(T, &mut Vec<u8>) + 'static> LongCall for PendingRespo
                 calls.end_text(id, keep_alive, out);
                 Flow::Done
             }
-            // The task doesn't return keys, and ends by itself.
-            Wakeup::Interrupt(_) => Flow::Wait(self),
-            Wakeup::Turn
-            | Wakeup::Room
-            | Wakeup::Values(_)
-            | Wakeup::Confirmed
-            | Wakeup::Written(..)
-            | Wakeup::Watcher(_)
-            | Wakeup::Mailbox
-            | Wakeup::Permissions => Flow::Wait(self),
+            // An interrupt is ignored, because the task doesn't return keys, and ends by itself.
+            _ => Flow::Wait(self),
         }
     }
-
-    fn end(self: Box<Self>, _: &mut Calls) {}
 }

@@ -123,10 +123,6 @@ impl LongCall for HistorySearch {
         Lifetime::Endless
     }
 
-    fn memory(&self) -> usize {
-        0
-    }
-
     fn resume(mut self: Box<Self>, calls: &mut Calls, id: CallId, wakeup: Wakeup, out: &mut Vec<u8>) -> Flow {
         match wakeup {
             Wakeup::Task => self.send_part(calls, id, out),
@@ -140,16 +136,9 @@ impl LongCall for HistorySearch {
             Wakeup::Permissions => self.fail(calls, id, 403, LOST_PERMISSION, out),
             Wakeup::Interrupt(status) if status == STOPPED => self.fail(calls, id, 503, "the server stops", out),
             Wakeup::Interrupt(status) => self.fail(calls, id, 503, &status.message, out),
-            Wakeup::Turn
-            | Wakeup::Values(_)
-            | Wakeup::Confirmed
-            | Wakeup::Written(..)
-            | Wakeup::Watcher(_)
-            | Wakeup::Mailbox => Flow::Wait(self),
+            _ => Flow::Wait(self),
         }
     }
-
-    fn end(self: Box<Self>, _: &mut Calls) {}
 }
 
 impl HistorySearch {

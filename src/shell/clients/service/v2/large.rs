@@ -19,7 +19,7 @@ use crate::core::v2::{Event, NodeId, NodeRef, StateId, StoreError};
 use crate::core::v3::KeyValue;
 use crate::shell::clients::CallId;
 use crate::shell::clients::call::calls::Calls;
-use crate::shell::clients::call::long::{Flow, Lifetime, LongCall, Wakeup};
+use crate::shell::clients::call::long::{Flow, LongCall, Wakeup};
 use crate::shell::clients::call::responder::ResponseContext;
 use crate::shell::clients::connection::table::ConnectionHandle;
 use crate::shell::clients::frontend::Frontend;
@@ -293,14 +293,6 @@ impl LargeResponse {
 }
 
 impl LongCall for LargeResponse {
-    fn lifetime(&self) -> Lifetime {
-        Lifetime::Bounded
-    }
-
-    fn memory(&self) -> usize {
-        0
-    }
-
     fn resume(self: Box<Self>, calls: &mut Calls, id: CallId, wakeup: Wakeup, out: &mut Vec<u8>) -> Flow {
         match wakeup {
             Wakeup::Turn => self.step(calls, id, out),
@@ -315,12 +307,7 @@ impl LongCall for LargeResponse {
                 calls.abort(id, out);
                 Flow::End(self)
             }
-            Wakeup::Confirmed
-            | Wakeup::Written(..)
-            | Wakeup::Watcher(_)
-            | Wakeup::Task
-            | Wakeup::Mailbox
-            | Wakeup::Permissions => Flow::Wait(self),
+            _ => Flow::Wait(self),
         }
     }
 

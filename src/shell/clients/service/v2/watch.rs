@@ -134,12 +134,7 @@ impl LongCall for PathWatch {
         match wakeup {
             Wakeup::Mailbox | Wakeup::Room | Wakeup::Permissions => self.send_events(calls, id, out),
             Wakeup::Interrupt(_) => self.finish(calls, id, out),
-            Wakeup::Turn
-            | Wakeup::Values(_)
-            | Wakeup::Confirmed
-            | Wakeup::Written(..)
-            | Wakeup::Watcher(_)
-            | Wakeup::Task => Flow::Wait(self),
+            _ => Flow::Wait(self),
         }
     }
 

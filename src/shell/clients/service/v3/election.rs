@@ -36,30 +36,12 @@ struct LeaderSearch {
 }
 
 impl LongCall for LeaderSearch {
-    fn lifetime(&self) -> Lifetime {
-        Lifetime::Bounded
-    }
-
-    fn memory(&self) -> usize {
-        0
-    }
-
     fn resume(self: Box<Self>, calls: &mut Calls, id: CallId, wakeup: Wakeup, out: &mut Vec<u8>) -> Flow {
         match wakeup {
             Wakeup::Turn => self.step(calls, id, out),
-            Wakeup::Values(Ok(())) => Flow::Yield(self),
-            Wakeup::Values(Err(status)) | Wakeup::Interrupt(status) => Flow::Reject(self, status),
-            Wakeup::Room
-            | Wakeup::Confirmed
-            | Wakeup::Written(..)
-            | Wakeup::Watcher(_)
-            | Wakeup::Task
-            | Wakeup::Mailbox
-            | Wakeup::Permissions => Flow::Wait(self),
+            other => Flow::by_default(self, other),
         }
     }
-
-    fn end(self: Box<Self>, _: &mut Calls) {}
 }
 
 impl LeaderSearch {
@@ -108,10 +90,6 @@ impl LongCall for ElectionObserver {
         Lifetime::Endless
     }
 
-    fn memory(&self) -> usize {
-        0
-    }
-
     fn resume(self: Box<Self>, calls: &mut Calls, id: CallId, wakeup: Wakeup, out: &mut Vec<u8>) -> Flow {
         match wakeup {
             Wakeup::Turn | Wakeup::Room | Wakeup::Values(Ok(())) => match self.watcher {
@@ -126,8 +104,7 @@ impl LongCall for ElectionObserver {
                 Ok(()) => Flow::Wait(self),
                 Err(status) => Flow::Reject(self, status),
             },
-            Wakeup::Values(Err(status)) | Wakeup::Interrupt(status) => Flow::Reject(self, status),
-            Wakeup::Confirmed | Wakeup::Written(..) | Wakeup::Task | Wakeup::Mailbox => Flow::Wait(self),
+            other => Flow::by_default(self, other),
         }
     }
 

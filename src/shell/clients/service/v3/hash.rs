@@ -7,7 +7,7 @@ use crate::api::v3::{maintenance, status};
 use crate::core::v3::HashReader;
 use crate::shell::clients::CallId;
 use crate::shell::clients::call::calls::{CallResult, Calls, Next};
-use crate::shell::clients::call::long::{Flow, Lifetime, LongCall, Wakeup};
+use crate::shell::clients::call::long::{Flow, LongCall, Wakeup};
 
 pub fn serve(calls: &mut Calls, id: CallId, method: Method, message: &[u8]) -> CallResult {
     let is_kv = method == Method::HashKv;
@@ -28,30 +28,12 @@ struct Hashing {
 }
 
 impl LongCall for Hashing {
-    fn lifetime(&self) -> Lifetime {
-        Lifetime::Bounded
-    }
-
-    fn memory(&self) -> usize {
-        0
-    }
-
     fn resume(self: Box<Self>, calls: &mut Calls, id: CallId, wakeup: Wakeup, out: &mut Vec<u8>) -> Flow {
         match wakeup {
             Wakeup::Turn => self.step(calls, id, out),
-            Wakeup::Values(Ok(())) => Flow::Yield(self),
-            Wakeup::Values(Err(status)) | Wakeup::Interrupt(status) => Flow::Reject(self, status),
-            Wakeup::Room
-            | Wakeup::Confirmed
-            | Wakeup::Written(..)
-            | Wakeup::Watcher(_)
-            | Wakeup::Task
-            | Wakeup::Mailbox
-            | Wakeup::Permissions => Flow::Wait(self),
+            other => Flow::by_default(self, other),
         }
     }
-
-    fn end(self: Box<Self>, _: &mut Calls) {}
 }
 
 impl Hashing {

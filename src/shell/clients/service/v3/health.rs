@@ -48,24 +48,7 @@ impl LongCall for HealthWatch {
         Lifetime::Endless
     }
 
-    fn memory(&self) -> usize {
-        0
-    }
-
     fn resume(self: Box<Self>, _: &mut Calls, _: CallId, wakeup: Wakeup, _: &mut Vec<u8>) -> Flow {
-        match wakeup {
-            Wakeup::Interrupt(status) => Flow::Reject(self, status),
-            Wakeup::Turn
-            | Wakeup::Room
-            | Wakeup::Values(_)
-            | Wakeup::Confirmed
-            | Wakeup::Written(..)
-            | Wakeup::Watcher(_)
-            | Wakeup::Task
-            | Wakeup::Mailbox
-            | Wakeup::Permissions => Flow::Wait(self),
-        }
+        Flow::by_default(self, wakeup)
     }
-
-    fn end(self: Box<Self>, _: &mut Calls) {}
 }

@@ -14,7 +14,7 @@ use crate::core::v3::LeaseView;
 use crate::core::v3::auth::AccessRequest;
 use crate::shell::clients::CallId;
 use crate::shell::clients::call::calls::{CallResult, Calls, Next};
-use crate::shell::clients::call::long::{Flow, Lifetime, LongCall, Wakeup};
+use crate::shell::clients::call::long::{Flow, LongCall, Wakeup};
 use crate::shell::clients::call::state::State;
 use crate::shell::clients::call::task::Task;
 use crate::shell::clients::service::{etcd, permissions};
@@ -74,14 +74,6 @@ struct AskingLeader {
 }
 
 impl LongCall for AskingLeader {
-    fn lifetime(&self) -> Lifetime {
-        Lifetime::Bounded
-    }
-
-    fn memory(&self) -> usize {
-        0
-    }
-
     fn resume(self: Box<Self>, calls: &mut Calls, id: CallId, wakeup: Wakeup, out: &mut Vec<u8>) -> Flow {
         match wakeup {
             Wakeup::Task => match self.result(calls, id) {
@@ -89,19 +81,9 @@ impl LongCall for AskingLeader {
                     .map_or(Flow::Done, |list| Flow::Yield(list)),
                 Err(status) => Flow::Reject(self, status),
             },
-            Wakeup::Interrupt(status) => Flow::Reject(self, status),
-            Wakeup::Turn
-            | Wakeup::Room
-            | Wakeup::Values(_)
-            | Wakeup::Confirmed
-            | Wakeup::Written(..)
-            | Wakeup::Watcher(_)
-            | Wakeup::Mailbox
-            | Wakeup::Permissions => Flow::Wait(self),
+            other => Flow::by_default(self, other),
         }
     }
-
-    fn end(self: Box<Self>, _: &mut Calls) {}
 }
 
 impl AskingLeader {
@@ -151,30 +133,12 @@ enum LeasesLeft {
 }
 
 impl LongCall for LeaseList {
-    fn lifetime(&self) -> Lifetime {
-        Lifetime::Bounded
-    }
-
-    fn memory(&self) -> usize {
-        0
-    }
-
     fn resume(self: Box<Self>, calls: &mut Calls, id: CallId, wakeup: Wakeup, out: &mut Vec<u8>) -> Flow {
         match wakeup {
             Wakeup::Turn => self.step(calls, id, out),
-            Wakeup::Interrupt(status) => Flow::Reject(self, status),
-            Wakeup::Room
-            | Wakeup::Values(_)
-            | Wakeup::Confirmed
-            | Wakeup::Written(..)
-            | Wakeup::Watcher(_)
-            | Wakeup::Task
-            | Wakeup::Mailbox
-            | Wakeup::Permissions => Flow::Wait(self),
+            other => Flow::by_default(self, other),
         }
     }
-
-    fn end(self: Box<Self>, _: &mut Calls) {}
 }
 
 impl LeaseList {

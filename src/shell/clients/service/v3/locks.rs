@@ -75,10 +75,6 @@ impl LongCall for LockWaiter {
         Lifetime::Blocked
     }
 
-    fn memory(&self) -> usize {
-        0
-    }
-
     fn resume(mut self: Box<Self>, calls: &mut Calls, id: CallId, wakeup: Wakeup, out: &mut Vec<u8>) -> Flow {
         match wakeup {
             Wakeup::Written(outcome, begun) => self.entered(calls, id, outcome, begun, out),
@@ -89,8 +85,7 @@ impl LongCall for LockWaiter {
                 self.wait_for_previous(calls, id)
             }
             Wakeup::Confirmed => self.confirmed(calls, id, out),
-            Wakeup::Interrupt(status) => Flow::Reject(self, status),
-            Wakeup::Room | Wakeup::Values(_) | Wakeup::Task | Wakeup::Mailbox | Wakeup::Permissions => Flow::Wait(self),
+            other => Flow::by_default(self, other),
         }
     }
 

@@ -9,7 +9,7 @@ use crate::core::v3::{KeyValue, RangeReader, TxnReader};
 use crate::metrics;
 use crate::shell::clients::CallId;
 use crate::shell::clients::call::calls::Calls;
-use crate::shell::clients::call::long::{Flow, Lifetime, LongCall, Wakeup};
+use crate::shell::clients::call::long::{Flow, LongCall, Wakeup};
 use crate::shell::memory::requests::KeptMessage;
 use crate::shell::memory::responses::ResponseMemory;
 
@@ -28,26 +28,10 @@ pub struct RangeRead {
 }
 
 impl LongCall for RangeRead {
-    fn lifetime(&self) -> Lifetime {
-        Lifetime::Bounded
-    }
-
-    fn memory(&self) -> usize {
-        0
-    }
-
     fn resume(self: Box<Self>, calls: &mut Calls, id: CallId, wakeup: Wakeup, out: &mut Vec<u8>) -> Flow {
         match wakeup {
             Wakeup::Turn => self.step(calls, id, out),
-            Wakeup::Values(Ok(())) => Flow::Yield(self),
-            Wakeup::Values(Err(status)) | Wakeup::Interrupt(status) => Flow::Reject(self, status),
-            Wakeup::Room
-            | Wakeup::Confirmed
-            | Wakeup::Written(..)
-            | Wakeup::Watcher(_)
-            | Wakeup::Task
-            | Wakeup::Mailbox
-            | Wakeup::Permissions => Flow::Wait(self),
+            other => Flow::by_default(self, other),
         }
     }
 
@@ -91,26 +75,10 @@ pub struct TxnRead {
 }
 
 impl LongCall for TxnRead {
-    fn lifetime(&self) -> Lifetime {
-        Lifetime::Bounded
-    }
-
-    fn memory(&self) -> usize {
-        0
-    }
-
     fn resume(self: Box<Self>, calls: &mut Calls, id: CallId, wakeup: Wakeup, out: &mut Vec<u8>) -> Flow {
         match wakeup {
             Wakeup::Turn => self.step(calls, id, out),
-            Wakeup::Values(Ok(())) => Flow::Yield(self),
-            Wakeup::Values(Err(status)) | Wakeup::Interrupt(status) => Flow::Reject(self, status),
-            Wakeup::Room
-            | Wakeup::Confirmed
-            | Wakeup::Written(..)
-            | Wakeup::Watcher(_)
-            | Wakeup::Task
-            | Wakeup::Mailbox
-            | Wakeup::Permissions => Flow::Wait(self),
+            other => Flow::by_default(self, other),
         }
     }
 

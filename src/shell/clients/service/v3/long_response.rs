@@ -12,7 +12,7 @@ use crate::core::v3::Response;
 use crate::metrics;
 use crate::shell::clients::CallId;
 use crate::shell::clients::call::calls::Calls;
-use crate::shell::clients::call::long::{Flow, Lifetime, LongCall, Wakeup};
+use crate::shell::clients::call::long::{Flow, LongCall, Wakeup};
 use crate::shell::memory::responses::ResponseMemory;
 
 /// Longer responses are sent in parts of about this size.
@@ -123,25 +123,10 @@ impl LongResponse {
 struct Measuring(LongResponse);
 
 impl LongCall for Measuring {
-    fn lifetime(&self) -> Lifetime {
-        Lifetime::Bounded
-    }
-
-    fn memory(&self) -> usize {
-        0
-    }
-
     fn resume(self: Box<Self>, calls: &mut Calls, id: CallId, wakeup: Wakeup, out: &mut Vec<u8>) -> Flow {
         match wakeup {
             Wakeup::Turn | Wakeup::Values(Ok(())) => self.step(calls, id, out),
-            Wakeup::Values(Err(status)) | Wakeup::Interrupt(status) => Flow::Reject(self, status),
-            Wakeup::Room
-            | Wakeup::Confirmed
-            | Wakeup::Written(..)
-            | Wakeup::Watcher(_)
-            | Wakeup::Task
-            | Wakeup::Mailbox
-            | Wakeup::Permissions => Flow::Wait(self),
+            other => Flow::by_default(self, other),
         }
     }
 
@@ -195,25 +180,11 @@ struct Sending {
 }
 
 impl LongCall for Sending {
-    fn lifetime(&self) -> Lifetime {
-        Lifetime::Bounded
-    }
-
-    fn memory(&self) -> usize {
-        0
-    }
-
     fn resume(self: Box<Self>, calls: &mut Calls, id: CallId, wakeup: Wakeup, out: &mut Vec<u8>) -> Flow {
         match wakeup {
             Wakeup::Turn | Wakeup::Room | Wakeup::Values(Ok(())) => self.step(calls, id, out),
             Wakeup::Values(Err(status)) => self.fail(calls, id, status, out),
-            Wakeup::Interrupt(status) => Flow::Reject(self, status),
-            Wakeup::Confirmed
-            | Wakeup::Written(..)
-            | Wakeup::Watcher(_)
-            | Wakeup::Task
-            | Wakeup::Mailbox
-            | Wakeup::Permissions => Flow::Wait(self),
+            other => Flow::by_default(self, other),
         }
     }
 

@@ -13,7 +13,7 @@ use crate::core::v3::{KeyValue, RangeReader};
 use crate::metrics;
 use crate::shell::clients::CallId;
 use crate::shell::clients::call::calls::{CallResult, Calls, Next};
-use crate::shell::clients::call::long::{Flow, Lifetime, LongCall, Wakeup};
+use crate::shell::clients::call::long::{Flow, LongCall, Wakeup};
 use crate::shell::memory::responses::ResponseMemory;
 
 /// Maximum size of a message of `RangeStream`, unless a single key is larger. Most clients accept 4 MiB.
@@ -64,25 +64,11 @@ struct RangeStream {
 }
 
 impl LongCall for RangeStream {
-    fn lifetime(&self) -> Lifetime {
-        Lifetime::Bounded
-    }
-
-    fn memory(&self) -> usize {
-        0
-    }
-
     fn resume(self: Box<Self>, calls: &mut Calls, id: CallId, wakeup: Wakeup, out: &mut Vec<u8>) -> Flow {
         match wakeup {
             Wakeup::Turn => self.step(calls, id, out),
-            Wakeup::Room | Wakeup::Values(Ok(())) => Flow::Yield(self),
-            Wakeup::Values(Err(status)) | Wakeup::Interrupt(status) => Flow::Reject(self, status),
-            Wakeup::Confirmed
-            | Wakeup::Written(..)
-            | Wakeup::Watcher(_)
-            | Wakeup::Task
-            | Wakeup::Mailbox
-            | Wakeup::Permissions => Flow::Wait(self),
+            Wakeup::Room => Flow::Yield(self),
+            other => Flow::by_default(self, other),
         }
     }
 

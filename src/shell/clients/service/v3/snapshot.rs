@@ -8,7 +8,7 @@ use crate::api::v3::status;
 use crate::core::v3::Export;
 use crate::shell::clients::CallId;
 use crate::shell::clients::call::calls::{CallResult, Calls, Next};
-use crate::shell::clients::call::long::{Flow, Lifetime, LongCall, Wakeup};
+use crate::shell::clients::call::long::{Flow, LongCall, Wakeup};
 use crate::shell::clients::call::results::OnDamage;
 
 /// Size of the parts of a snapshot, as in etcd.
@@ -42,29 +42,13 @@ struct Exporting {
 }
 
 impl LongCall for Exporting {
-    fn lifetime(&self) -> Lifetime {
-        Lifetime::Bounded
-    }
-
-    fn memory(&self) -> usize {
-        0
-    }
-
     fn resume(self: Box<Self>, calls: &mut Calls, id: CallId, wakeup: Wakeup, out: &mut Vec<u8>) -> Flow {
         match wakeup {
             Wakeup::Turn => self.step(calls, id, out),
-            Wakeup::Room | Wakeup::Values(Ok(())) => Flow::Yield(self),
-            Wakeup::Values(Err(status)) | Wakeup::Interrupt(status) => Flow::Reject(self, status),
-            Wakeup::Confirmed
-            | Wakeup::Written(..)
-            | Wakeup::Watcher(_)
-            | Wakeup::Task
-            | Wakeup::Mailbox
-            | Wakeup::Permissions => Flow::Wait(self),
+            Wakeup::Room => Flow::Yield(self),
+            other => Flow::by_default(self, other),
         }
     }
-
-    fn end(self: Box<Self>, _: &mut Calls) {}
 }
 
 impl Exporting {
