@@ -90,6 +90,8 @@ pub struct LocalMember {
     pub node: RefCell<Node>,
     /// Detects panics in tasks of connections while they changed the node.
     pub poison: Poison,
+    /// How often the state has begun to differ. Each time, the calls in progress end.
+    pub differences: Cell<u64>,
     pub disk: Disk,
     pub peers: Peers,
     pub memory: MemoryLimits,
@@ -136,6 +138,7 @@ impl LocalMember {
             outbox: ClientOutbox::new(&node),
             node: RefCell::new(node),
             poison: Poison::default(),
+            differences: Cell::new(0),
             disk,
             peers: Peers::default(),
             memory,
@@ -441,6 +444,7 @@ impl LocalMember {
                      clients until it has kept its files for inspection and loaded a snapshot from the leader"
                 );
                 metrics::add(&self.metrics.state_differences, 1);
+                self.differences.update(|count| count + 1);
                 self.differed_at.set(*index);
                 self.outbox.wake_all();
                 self.signals.state_differs.notify();

@@ -320,8 +320,8 @@ impl Calls {
         self.front.member.metrics.calls.of(method as usize)
     }
 
-    pub(crate) fn count_end(&self, counted: Option<(Method, Instant)>, code: Code) {
-        if let Some((method, begun)) = counted {
+    pub(crate) fn count_end(&self, open: Option<(Method, Instant)>, code: Code) {
+        if let Some((method, begun)) = open {
             let now = self.front.now.get();
             // Most calls are answered in the iteration in which they arrive.
             let took = if now == begun { Duration::ZERO } else { now.saturating_duration_since(begun) };
@@ -361,7 +361,7 @@ impl Calls {
             let is_new = match &mut call.state {
                 State::Watching(watches) => watches.schedule_check(),
                 // The session checks HTTP requests separately, because they have no login.
-                State::Long(_) => call.counted.is_some() && !std::mem::replace(&mut call.is_unchecked, true),
+                State::Long(_) => call.open.is_some() && !std::mem::replace(&mut call.is_unchecked, true),
                 // Each renewal is checked.
                 State::KeepingAlive(_) => false,
                 State::Served
@@ -387,8 +387,8 @@ impl Calls {
     /// Cleans up after a call that has ended.
     pub fn forget(&mut self, call: Call) {
         self.endless -= usize::from(call.has_no_end());
-        // If the end wasn't counted yet, the client has ended the call.
-        self.count_end(call.counted, Code::Cancelled);
+        // If the response is incomplete, the client has ended the call.
+        self.count_end(call.open, Code::Cancelled);
 
         match call.state {
             State::Watching(watches) => watches.end(self),

@@ -38,7 +38,7 @@ impl Calls {
     /// Answers a call with one message.
     pub fn respond(&mut self, id: CallId, out: &mut Vec<u8>, encode: impl FnOnce(&mut Vec<u8>)) {
         let Some(call) = self.get(id) else { return };
-        let counted = call.counted.take();
+        let open = call.open.take();
         // Releases the memory share of data that the client has sent after the only message of a unary call.
         (call.inbox, call.inbox_memory, call.request_memory) = Default::default();
 
@@ -50,10 +50,10 @@ impl Calls {
                 json.end(responder, out, Ok(()))
             });
         }
-        if let Some((method, _)) = counted {
+        if let Some((method, _)) = open {
             metrics::add(&self.counts(method).sent, 1);
         }
-        self.count_end(counted, Code::Ok);
+        self.count_end(open, Code::Ok);
     }
 
     /// Sends one of several messages.
@@ -150,7 +150,7 @@ impl Calls {
     }
 
     fn count_message(&mut self, id: CallId) {
-        if let Some((method, _)) = self.get(id).and_then(|call| call.counted) {
+        if let Some((method, _)) = self.get(id).and_then(|call| call.open) {
             metrics::add(&self.counts(method).sent, 1);
         }
     }
@@ -167,7 +167,7 @@ impl Calls {
 
     fn end(&mut self, id: CallId, out: &mut Vec<u8>, error: Option<&Status>) {
         let Some(call) = self.get(id) else { return };
-        let counted = call.counted.take();
+        let open = call.open.take();
         if let Some((http, grpc)) = self.take_grpc(id) {
             let call = http.kept(id).map(std::mem::take);
             match error {
@@ -181,7 +181,7 @@ impl Calls {
             let result = error.map_or(Ok(()), Err);
             self.write_json(id, out, true, |json, responder, out| json.end(responder, out, result));
         }
-        self.count_end(counted, error.map_or(Code::Ok, |status| status.code));
+        self.count_end(open, error.map_or(Code::Ok, |status| status.code));
     }
 
     /// Lets `write` write a part of a JSON response.

@@ -149,7 +149,7 @@ pub struct Session {
     needs_leader: bool,
     /// The users and roles with which the permissions of v2 watches and of searches were checked.
     auth_versions: Versions,
-    /// The value of `Metrics::state_differences` when the calls in progress began.
+    /// The value of `LocalMember::differences` when the calls in progress began.
     differences: u64,
 }
 
@@ -157,7 +157,7 @@ impl Session {
     pub fn new(calls: Calls) -> Self {
         Self {
             checked_in: calls.front.second.get(),
-            differences: calls.front.member.metrics.state_differences.get(),
+            differences: calls.front.member.differences.get(),
             calls,
             rounds: VecDeque::new(),
             last_round: 0,
@@ -179,7 +179,7 @@ impl Session {
         let begun = calls.front.now.get();
         metrics::add(&calls.counts(method).started, 1);
         let Some(call) = calls.get(id) else { return };
-        call.counted = Some((method, begun));
+        call.open = Some((method, begun));
         call.state = match method {
             Method::Watch => State::Watching(Box::default()),
             Method::LeaseKeepAlive => State::KeepingAlive(lease::Renewals::default()),
@@ -261,10 +261,9 @@ impl Session {
         }
     }
 
-    /// A v3 call that can receive messages. A call whose response is complete can't, although its stream stays open
-    /// until the client has read the response.
+    /// A v3 call that can receive messages.
     fn open_call(&mut self, id: CallId) -> Option<&mut Call> {
-        self.calls.get(id).filter(|call| call.counted.is_some())
+        self.calls.get(id).filter(|call| call.open.is_some())
     }
 
     /// Starts to decompress the next messages.
@@ -301,7 +300,7 @@ impl Session {
 
     fn receive_message(&mut self, id: CallId, message: &[u8], out: &mut Vec<u8>) {
         let calls = &mut self.calls;
-        if let Some((method, _)) = calls.get(id).and_then(|call| call.counted) {
+        if let Some((method, _)) = calls.get(id).and_then(|call| call.open) {
             metrics::add(&calls.counts(method).received, 1);
         }
         let is_unread = calls.transport.waiting_bytes() > UNREAD_BYTES_MAX;
@@ -568,7 +567,7 @@ impl Session {
     pub fn process_results(&mut self, out: &mut Vec<u8>) {
         let calls = &mut self.calls;
         // A count also ends the calls if a snapshot has repaired the state since the last step.
-        let differences = calls.front.member.metrics.state_differences.get();
+        let differences = calls.front.member.differences.get();
         if std::mem::replace(&mut self.differences, differences) != differences {
             differing::end_calls(calls, out);
         }
@@ -711,7 +710,7 @@ impl Session {
             Some(State::WaitingText(_)) => self.resume(id, Some(is_confirmed), out),
             Some(_) if !is_confirmed => {
                 let front = calls.front;
-                let begun = calls.get(id).and_then(|call| call.counted).map_or(front.now.get(), |(_, begun)| begun);
+                let begun = calls.get(id).and_then(|call| call.open).map_or(front.now.get(), |(_, begun)| begun);
                 calls.reject(id, &kv::timed_out(front, begun), out);
             }
             Some(State::Watching(_)) => watch::confirmed(calls, id, out),

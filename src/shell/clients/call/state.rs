@@ -79,8 +79,9 @@ pub struct Call {
     /// An incomplete message of the client.
     pub inbox: Inbox,
     pub inbox_memory: Option<RequestMemory>,
-    /// The method for the metrics, and when the call began. `None` after the end of the call was counted.
-    pub counted: Option<(Method, Instant)>,
+    /// The method of a v3 call, and when it began, until its response is complete. Its stream stays open until the client has read
+    /// that response.
+    pub open: Option<(Method, Instant)>,
     /// When the client stops waiting for the response.
     pub deadline: Option<Instant>,
     /// The client wants an error if the member knows no leader.

@@ -52,7 +52,7 @@ pub fn end_calls(calls: &mut Calls, out: &mut Vec<u8>) {
     for id in calls.calls_where(|_| true) {
         let Some(call) = calls.get(id) else { continue };
         // Other HTTP requests are checked when they are served again.
-        if matches!(call.state, State::Long(_)) || call.counted.is_some_and(|(method, _)| rejects_call(method)) {
+        if matches!(call.state, State::Long(_)) || call.open.is_some_and(|(method, _)| rejects_call(method)) {
             calls.interrupt(id, &STATE_DIFFERS, out);
         }
     }

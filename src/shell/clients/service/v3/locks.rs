@@ -191,7 +191,7 @@ pub fn write_ended(calls: &mut Calls, id: CallId, begun: Instant, outcome: Propo
         Err(status) => return calls.reject(id, &status, out),
     };
 
-    let is_proclaim = calls.get(id).is_some_and(|call| matches!(call.counted, Some((Method::Proclaim, _))));
+    let is_proclaim = calls.get(id).is_some_and(|call| matches!(call.open, Some((Method::Proclaim, _))));
     if is_proclaim && matches!(response.body, Body::Txn { succeeded: false, .. }) {
         return calls.reject(id, &status::ELECTION_NOT_LEADER, out);
     }
