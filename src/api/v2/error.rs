@@ -1,10 +1,9 @@
 //! Errors of the v2 API, with etcd's codes, texts and HTTP statuses.
 
-use std::time::Duration;
-
 use ringd_storage::ids::EtcdIndex;
 
 use crate::api::json;
+pub use crate::api::timeout::TimedOutRequest;
 use crate::core::v2::{StoreError, StoreErrorCode};
 
 /// The error codes of etcd's v2 API that ringd returns.
@@ -135,39 +134,10 @@ pub fn render_error(out: &mut Vec<u8>, error: &ApiError) {
     out.extend_from_slice(b"}\n");
 }
 
-/// A request that wasn't answered in time, and the facts from which [`TimedOutRequest::error`] derives the reason.
-#[derive(Clone, Copy, Debug)]
-pub struct TimedOutRequest {
-    /// The time since the request arrived.
-    pub age: Duration,
-    /// The time since this member last won an election. `None` if it never did.
-    pub elected: Option<Duration>,
-    pub election_timeout: Duration,
-    /// Whether this member was connected to the leader, or as leader to a quorum, since the request arrived. True if there
-    /// is no leader.
-    pub was_connected: bool,
-}
-
-impl TimedOutRequest {
-    /// The error, with etcd 3.4's words. The previous leader is blamed if this member won an election less than two
-    /// election timeouts after the request arrived. As in etcd, elections that other members won don't count.
-    pub fn error(&self) -> ApiError {
-        let before_election = self.elected.and_then(|elected| self.age.checked_sub(elected));
-        let explanation = if before_election
-            .is_some_and(|before| before > Duration::ZERO && before < self.election_timeout.saturating_mul(2))
-        {
-            ", possibly due to previous leader failure"
-        } else if self.was_connected {
-            ""
-        } else {
-            ", possibly due to connection lost"
-        };
-        ApiError::request(ErrorCode::RaftInternal, format!("etcdserver: request timed out{explanation}"))
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     #[test]

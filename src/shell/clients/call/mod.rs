@@ -2,6 +2,7 @@
 
 pub(crate) mod calls;
 pub mod deliver;
+pub(crate) mod failure;
 pub(crate) mod long;
 pub(crate) mod mailbox;
 pub(crate) mod respond;

@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 use glommio::timer::Timer;
 
 use super::calls::{Calls, Next, Starved};
+use super::failure::timed_out;
 use super::long::{Lifetime, Wakeup};
 use super::responder::ResponseContext;
 use super::results::WorkResult;
@@ -27,7 +28,6 @@ use crate::api::v3::method::{self, Method};
 use crate::api::v3::status::{self, Code, Status};
 use crate::core::event::{Input as NodeInput, ProposalOutcome};
 use crate::core::step::Step;
-use crate::core::v3::{Body, Response};
 use crate::metrics;
 use crate::shell::auth::history_access::{self, Versions};
 use crate::shell::auth::tokens::ShownToken;
@@ -672,34 +672,16 @@ impl Session {
             return;
         };
 
-        let id = writer.call;
-        match (writer.purpose, outcome) {
-            (WritePurpose::Http(form, context), outcome) => {
-                v2::keys::write_ended(calls, id, form, context, outcome, out)
-            }
-            (WritePurpose::Renewal(lease), outcome) => lease::renewed(calls, id, lease, writer.begun, outcome, out),
-            (WritePurpose::Long, outcome) => calls.wake(id, Wakeup::Written(outcome, writer.begun), out),
-            (WritePurpose::Members(change), ProposalOutcome::Members(result)) => {
-                cluster::change_ended(calls, id, &change, result, out)
-            }
-            (WritePurpose::Lock, outcome) => locks::write_ended(calls, id, writer.begun, outcome, out),
-            (WritePurpose::Call, ProposalOutcome::V3(Ok(Response { revision, body: Body::Auth }))) => {
-                auth::write_ended(calls, id, revision, out);
-            }
-            (WritePurpose::Call, ProposalOutcome::V3(Ok(Response { revision, body: Body::Token(token) }))) => {
-                auth::respond_with_token(calls, id, revision, &token, out);
-            }
-
-            (WritePurpose::Call, ProposalOutcome::Alarm(alarm)) => {
-                maintenance::respond_with_alarms(calls, id, alarm, out)
-            }
-            (WritePurpose::Call, ProposalOutcome::ClusterVersion) => maintenance::respond_to_downgrade(calls, id, out),
-            (WritePurpose::Call, ProposalOutcome::LeaderMoved | ProposalOutcome::Defragmented) => {
-                calls.respond(id, out, |_| {})
-            }
-            (WritePurpose::Call | WritePurpose::Members(_), outcome) => {
-                kv::write_ended(calls, id, writer.begun, outcome, out)
-            }
+        let Writer { call: id, begun, purpose } = writer;
+        match purpose {
+            WritePurpose::Keys => kv::write_ended(calls, id, begun, outcome, out),
+            WritePurpose::Auth => auth::write_ended(calls, id, begun, outcome, out),
+            WritePurpose::Maintenance => maintenance::write_ended(calls, id, begun, outcome, out),
+            WritePurpose::Renewal(lease) => lease::renewed(calls, id, lease, begun, outcome, out),
+            WritePurpose::Lock => locks::write_ended(calls, id, begun, outcome, out),
+            WritePurpose::Members(change) => cluster::change_ended(calls, id, &change, begun, outcome, out),
+            WritePurpose::Long => calls.wake(id, Wakeup::Written(outcome, begun), out),
+            WritePurpose::Http(form, context) => v2::keys::write_ended(calls, id, form, context, outcome, out),
         }
     }
 
@@ -711,7 +693,7 @@ impl Session {
             Some(_) if !is_confirmed => {
                 let front = calls.front;
                 let begun = calls.get(id).and_then(|call| call.open).map_or(front.now.get(), |(_, begun)| begun);
-                calls.reject(id, &kv::timed_out(front, begun), out);
+                calls.reject(id, &timed_out(front, begun).status(), out);
             }
             Some(State::Watching(_)) => watch::confirmed(calls, id, out),
             Some(State::KeepingAlive(_)) => lease::confirmed(calls, id, out),

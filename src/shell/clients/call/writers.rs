@@ -9,10 +9,14 @@ use super::responder::{Form, ResponseContext};
 use crate::core::cluster::membership::MemberChange;
 use crate::shell::clients::CallId;
 
-/// The use of the result of a write.
+/// The service that gets the result of a write.
 pub enum WritePurpose {
-    /// The call ends with the result.
-    Call,
+    /// A write of the KV service, or of the Lease service except for renewals.
+    Keys,
+    /// A change of users and roles, or a login.
+    Auth,
+    /// A request of the Maintenance service.
+    Maintenance,
     /// The renewal of this lease.
     Renewal(LeaseId),
     /// `Unlock`, `Proclaim` or `Resign`.
@@ -89,7 +93,7 @@ impl Writers {
 #[test]
 fn results_are_assigned_to_their_writes_in_any_order() {
     let begun = crate::shell::host::clock::monotonic();
-    let writer = |call| Some(Writer { call: CallId::new(call), begun, purpose: WritePurpose::Call });
+    let writer = |call| Some(Writer { call: CallId::new(call), begun, purpose: WritePurpose::Keys });
     for first in [0, u32::MAX - 2] {
         let mut writers = Writers { next: first, ..Writers::default() };
         writers.add(None);

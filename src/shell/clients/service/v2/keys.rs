@@ -2,14 +2,12 @@
 //!
 //! A GET of a small node needs no allocation.
 
-use std::time::Instant;
-
 use ringd_storage::ids::UnixNanos;
 use ringd_storage::payload::{Command, KeyWrite};
 
 use super::{admin, watch};
 use crate::api::route::Method;
-use crate::api::v2::error::{ApiError, ErrorCode, TimedOutRequest};
+use crate::api::v2::error::{ApiError, ErrorCode};
 use crate::api::v2::keys::{KeysRequest, event_status, parse, render_event};
 use crate::api::v2::listing::{GetBody, Insertion, ListOptions, MissingValue, render_get};
 use crate::api::v2::params;
@@ -23,6 +21,7 @@ use crate::shell::auth::access::{PermissionCheck, PermissionGrant, PermissionReq
 use crate::shell::auth::credentials::Sender;
 use crate::shell::clients::CallId;
 use crate::shell::clients::call::calls::{Calls, Next};
+use crate::shell::clients::call::failure::timed_out;
 use crate::shell::clients::call::responder::{AT_ONCE_BYTES, Form, ResponseContext, is_large};
 use crate::shell::clients::call::results::FoundValues;
 use crate::shell::clients::call::state::HttpCall;
@@ -360,18 +359,5 @@ fn old_value_bytes(store: &Store, write: &KeyWrite<'_>) -> usize {
         2 * store.value_bytes(write.path)
     } else {
         store.bytes_in_file(write.path)
-    }
-}
-
-/// Describes why a request without a result has timed out.
-pub fn timed_out(front: &Frontend, begun: Instant) -> TimedOutRequest {
-    let now = clock::monotonic();
-    let age = |since: Instant| now.saturating_duration_since(since);
-    let node = front.member.node.borrow();
-    TimedOutRequest {
-        age: age(begun),
-        elected: front.member.leadership.elected.get().map(age),
-        election_timeout: front.member.leadership.election_timeout,
-        was_connected: front.member.peers.were_reached_since(begun, &node),
     }
 }

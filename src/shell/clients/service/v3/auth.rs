@@ -1,6 +1,8 @@
 //! The Auth service: users, roles and tokens. Passwords are hashed and verified by tasks (`passwords.rs`), after which
 //! the request is served again.
 
+use std::time::Instant;
+
 use ringd_storage::ids::Revision;
 use ringd_storage::payload::v3::Write;
 use ringd_storage::payload::v3_auth::{Access, By, Change, PermissionRecord};
@@ -9,11 +11,14 @@ use super::kv;
 use crate::api::v3::auth::{self, AuthCall};
 use crate::api::v3::method::Method;
 use crate::api::v3::status::{self, Code, Status};
+use crate::core::event::ProposalOutcome;
 use crate::core::v3::auth::{Permission, ROOT, StoredUser};
+use crate::core::v3::{Body, Response};
 use crate::shell::auth::passwords::{PasswordResult, PasswordTask, TokenRequest};
 use crate::shell::auth::tokens::{self, Tokens};
 use crate::shell::clients::CallId;
 use crate::shell::clients::call::calls::{CallResult, Calls, Next};
+use crate::shell::clients::call::failure::failure;
 use crate::shell::clients::call::results::WorkResult;
 use crate::shell::clients::call::writers::WritePurpose;
 use crate::shell::clients::service::permissions;
@@ -61,7 +66,7 @@ pub fn serve(
             return show(calls, id, call, is_current, out);
         }
     };
-    kv::propose(calls, id, WritePurpose::Call, Write::Auth(change), message.len())
+    kv::propose(calls, id, WritePurpose::Auth, Write::Auth(change), message.len())
 }
 
 fn authenticate(
@@ -128,7 +133,7 @@ fn authenticate(
             let token =
                 tokens::random(applied.get()).map_err(|error| Status::new(Code::Internal, error.to_string()))?;
             let login = Change::Login { by, token: tokens::digest(token.as_bytes()), ttl: *ttl };
-            let next = kv::propose(calls, id, WritePurpose::Call, Write::Auth(login), user.len())?;
+            let next = kv::propose(calls, id, WritePurpose::Auth, Write::Auth(login), user.len())?;
             if let (Next::Served, Some(call)) = (&next, calls.get(id)) {
                 call.work = Some(Box::new(WorkResult::Token(token)));
             }
@@ -169,16 +174,22 @@ fn show(calls: &mut Calls, id: CallId, call: AuthCall<'_>, is_current: bool, out
 }
 
 /// Answers a change when it is applied. The response to a login contains the token.
-pub fn write_ended(calls: &mut Calls, id: CallId, revision: Revision, out: &mut Vec<u8>) {
-    let work = calls.get(id).and_then(|call| call.work.take());
-    let token = match work.as_deref() {
-        Some(WorkResult::Token(token)) => token,
-        _ => "",
-    };
-    respond_with_token(calls, id, revision, token, out);
+pub fn write_ended(calls: &mut Calls, id: CallId, begun: Instant, outcome: ProposalOutcome, out: &mut Vec<u8>) {
+    match outcome {
+        ProposalOutcome::V3(Ok(Response { revision, body: Body::Token(token) })) => {
+            respond_with_token(calls, id, revision, &token, out);
+        }
+        ProposalOutcome::V3(Ok(Response { revision, .. })) => {
+            let work = calls.get(id).and_then(|call| call.work.take());
+            let token = if let Some(WorkResult::Token(token)) = work.as_deref() { token } else { "" };
+            respond_with_token(calls, id, revision, token, out);
+        }
+        ProposalOutcome::V3(Err(rejection)) => calls.reject(id, &rejection.into(), out),
+        other => calls.reject(id, &failure(calls.front, &other, begun), out),
+    }
 }
 
-pub fn respond_with_token(calls: &mut Calls, id: CallId, revision: Revision, token: &str, out: &mut Vec<u8>) {
+fn respond_with_token(calls: &mut Calls, id: CallId, revision: Revision, token: &str, out: &mut Vec<u8>) {
     let origin = kv::origin(calls.front);
     calls.respond(id, out, |out| auth::push_token(out, origin, revision, token));
 }

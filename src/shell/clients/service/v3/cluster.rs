@@ -1,10 +1,12 @@
 //! The Cluster service.
 
+use std::time::Instant;
+
 use crate::api::v3::cluster;
 use crate::api::v3::method::Method;
 use crate::api::v3::status::{self, Status};
 use crate::config::url::Url;
-use crate::core::cluster::membership::{MemberChange, MemberRejection};
+use crate::core::cluster::membership::MemberChange;
 use crate::core::event::Input;
 use crate::shell::clients::CallId;
 use crate::shell::clients::call::calls::{CallResult, Calls, Next};
@@ -12,6 +14,8 @@ use crate::shell::clients::call::writers::WritePurpose;
 use crate::shell::clients::frontend::Frontend;
 
 use super::kv::origin;
+use crate::core::event::ProposalOutcome;
+use crate::shell::clients::call::failure::failure;
 
 /// `MemberList`. The response contains the members that this member knows. A linearizable request waits for
 /// `is_current`: a ReadIndex has succeeded since the request arrived. A sole voter needs no wait.
@@ -54,12 +58,14 @@ pub fn change_ended(
     calls: &mut Calls,
     id: CallId,
     change: &MemberChange,
-    result: Result<(), MemberRejection>,
+    begun: Instant,
+    outcome: ProposalOutcome,
     out: &mut Vec<u8>,
 ) {
-    match result {
-        Ok(()) => respond(calls, id, Some(change), out),
-        Err(rejection) => calls.reject(id, &cluster::rejected(rejection), out),
+    match outcome {
+        ProposalOutcome::Members(Ok(())) => respond(calls, id, Some(change), out),
+        ProposalOutcome::Members(Err(rejection)) => calls.reject(id, &cluster::rejected(rejection), out),
+        other => calls.reject(id, &failure(calls.front, &other, begun), out),
     }
 }
 

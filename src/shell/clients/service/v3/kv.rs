@@ -13,20 +13,20 @@ use super::long_response::{Source, respond};
 use crate::api::v3::kv;
 use crate::api::v3::method::Method;
 use crate::api::v3::response::Origin;
-use crate::api::v3::status::{self, Code, Status};
+use crate::api::v3::status::{self, Status};
 use crate::config::REQUEST_BYTES_MAX;
 use crate::core::disk::log_manager::{Admission, SizeChange, WriteRejection};
-use crate::core::event::{ProposalFailure, ProposalOutcome};
+use crate::core::event::ProposalOutcome;
 use crate::core::node::Node;
 use crate::core::state::memory_quota::MemoryNeed;
 use crate::core::v3::auth::AccessRequest;
 use crate::core::v3::{growth_max, is_read_only};
 use crate::shell::clients::CallId;
 use crate::shell::clients::call::calls::{CallResult, Calls, Next, in_name_of};
+use crate::shell::clients::call::failure::failure;
 use crate::shell::clients::call::writers::WritePurpose;
 use crate::shell::clients::frontend::Frontend;
 use crate::shell::clients::service::permissions;
-use crate::shell::clients::service::v2::keys;
 use crate::shell::memory::requests::KeptMessage;
 
 /// Number of keys that are processed at once, which takes about a tenth of a millisecond.
@@ -116,7 +116,7 @@ pub fn txn(calls: &mut Calls, id: CallId, message: &[u8], is_current: bool, out:
             Err(_) if !is_current => return Ok(Next::AfterRound(None)),
             verdict => verdict?,
         }
-        return propose(calls, id, WritePurpose::Call, Write::Txn(txn), message.len());
+        return propose(calls, id, WritePurpose::Keys, Write::Txn(txn), message.len());
     }
 
     permissions::check(calls, id, AccessRequest::ReadTxn(&txn))?;
@@ -152,7 +152,7 @@ pub fn write(calls: &mut Calls, id: CallId, method: Method, message: &[u8]) -> C
         Method::DeleteRange => kv::delete_range(message),
         _ => kv::compact(message),
     };
-    propose(calls, id, WritePurpose::Call, write?, message.len())
+    propose(calls, id, WritePurpose::Keys, write?, message.len())
 }
 
 /// Proposes a write, if it is permitted and there is room for it. `bytes` is the size of its message.
@@ -231,28 +231,4 @@ pub fn write_ended(calls: &mut Calls, id: CallId, begun: Instant, outcome: Propo
         ProposalOutcome::V3(Err(rejection)) => calls.reject(id, &rejection.into(), out),
         other => calls.reject(id, &failure(calls.front, &other, begun), out),
     }
-}
-
-/// The error for a write without a result.
-pub fn failure(front: &Frontend, outcome: &ProposalOutcome, begun: Instant) -> Status {
-    match outcome {
-        ProposalOutcome::Failed(ProposalFailure::NotProposed) => status::NO_LEADER,
-        ProposalOutcome::Failed(ProposalFailure::Unsupported(why)) => {
-            Status::new(Code::Unavailable, why.as_ref().to_owned())
-        }
-        ProposalOutcome::Failed(ProposalFailure::DamagedValue(why)) => {
-            Status::new(Code::DataLoss, why.as_ref().to_owned())
-        }
-        ProposalOutcome::Failed(ProposalFailure::NoSnapshot(why)) => {
-            Status::new(Code::FailedPrecondition, (*why).to_owned())
-        }
-        // Other results than a timeout are impossible, unless another member has forged the token of this write.
-        _ => timed_out(front, begun),
-    }
-}
-
-/// The error for a request without a result that has started at `begun`.
-pub fn timed_out(front: &Frontend, begun: Instant) -> Status {
-    let cause = keys::timed_out(front, begun).error().cause;
-    Status::new(Code::Unavailable, String::from_utf8_lossy(&cause).into_owned())
 }

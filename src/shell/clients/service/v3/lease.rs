@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use ringd_storage::ids::LeaseId;
 use ringd_storage::payload::v3::Write;
 
-use super::kv::{failure, origin, propose};
+use super::kv::{origin, propose};
 use crate::api::v3::lease;
 use crate::api::v3::method::Method;
 use crate::api::v3::status::{self, Status};
@@ -14,6 +14,7 @@ use crate::core::v3::auth::AccessRequest;
 use crate::core::v3::{Body, LeaseRenewal, Rejection};
 use crate::shell::clients::CallId;
 use crate::shell::clients::call::calls::{CallResult, Calls, in_name_of};
+use crate::shell::clients::call::failure::failure;
 use crate::shell::clients::call::state::State;
 use crate::shell::clients::call::writers::WritePurpose;
 use crate::shell::clients::service::{etcd, permissions};
@@ -38,7 +39,7 @@ pub fn write(calls: &mut Calls, id: CallId, method: Method, message: &[u8]) -> C
     } else {
         lease::revoke(message)
     };
-    propose(calls, id, WritePurpose::Call, write?, message.len())
+    propose(calls, id, WritePurpose::Keys, write?, message.len())
 }
 
 /// The renewals on a stream of `LeaseKeepAlive`.

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use ringd_storage::ids::LeaseId;
 
-use super::kv::{KEYS_AT_ONCE, origin, timed_out};
+use super::kv::{KEYS_AT_ONCE, origin};
 use super::long_response::PART_BYTES;
 use crate::api::v3::lease;
 use crate::api::v3::method::Method;
@@ -14,6 +14,7 @@ use crate::core::v3::LeaseView;
 use crate::core::v3::auth::AccessRequest;
 use crate::shell::clients::CallId;
 use crate::shell::clients::call::calls::{CallResult, Calls, Next};
+use crate::shell::clients::call::failure::timed_out;
 use crate::shell::clients::call::long::{Flow, LongCall, Wakeup};
 use crate::shell::clients::call::state::State;
 use crate::shell::clients::call::task::Task;
@@ -98,7 +99,7 @@ impl AskingLeader {
             Ok(Some(LeaseAnswer::NotFound)) => Ok(None),
             // This member has become the leader, or the trial has ended. Both start the TTL again.
             Ok(None) => Ok(found.map(|found| LeaseView { remaining: found.granted_ttl, ..found })),
-            Err(_) => Err(timed_out(calls.front, self.begun)),
+            Err(_) => Err(timed_out(calls.front, self.begun).status()),
         }
     }
 }

@@ -11,7 +11,7 @@ use std::time::Instant;
 use ringd_storage::ids::Revision;
 use ringd_storage::payload::v3::{KeyRange, Write};
 
-use super::kv::{admit, failure, origin, propose, timed_out};
+use super::kv::{admit, origin, propose};
 use super::lease::new_lease_id;
 use super::queue::{self, QueueSearch, all_events, current_version};
 use crate::api::v3::locks::{self, LockEntry, LockPosition};
@@ -23,6 +23,7 @@ use crate::core::v3::auth::Login;
 use crate::core::v3::{Body, Response, WatchRequest, WatcherId};
 use crate::shell::clients::CallId;
 use crate::shell::clients::call::calls::{CallResult, Calls, Next, in_name_of};
+use crate::shell::clients::call::failure::{failure, timed_out};
 use crate::shell::clients::call::long::{Flow, Lifetime, LongCall, Wakeup};
 use crate::shell::clients::call::writers::WritePurpose;
 use crate::shell::memory::watches::WatchMemory;
@@ -125,7 +126,7 @@ impl LockWaiter {
             Some(position) if position.is_first => self.win(calls, id, response.revision, out),
             Some(_) => self.wait_for_previous(calls, id),
             // Impossible, unless another member has forged the token of this write.
-            None => Flow::Reject(self, timed_out(calls.front, begun)),
+            None => Flow::Reject(self, timed_out(calls.front, begun).status()),
         }
     }
 

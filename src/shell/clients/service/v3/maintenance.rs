@@ -3,6 +3,7 @@
 //! Hashes and snapshots are created in parts, by `hash.rs` and `snapshot.rs`.
 
 use std::collections::BTreeSet;
+use std::time::Instant;
 
 use ringd_storage::payload::{AlarmKind, AlarmRecord, Command};
 
@@ -11,9 +12,11 @@ use crate::api::v3::maintenance::{self, AlarmCall, DowngradeCall};
 use crate::api::v3::status;
 use crate::core::cluster::cluster_version;
 use crate::core::event::Input;
+use crate::core::event::ProposalOutcome;
 use crate::core::node::Node;
 use crate::shell::clients::CallId;
 use crate::shell::clients::call::calls::{CallResult, Calls, Next};
+use crate::shell::clients::call::failure::failure;
 use crate::shell::clients::call::long::LongCall;
 use crate::shell::clients::call::writers::WritePurpose;
 use crate::shell::clients::frontend::Frontend;
@@ -64,11 +67,11 @@ pub fn alarm(calls: &mut Calls, id: CallId, message: &[u8], is_current: bool, ou
         }
     };
     let command = Command::Alarm { alarm, is_on };
-    calls.administrate(message.len(), |calls| calls.propose(id, WritePurpose::Call, command))
+    calls.administrate(message.len(), |calls| calls.propose(id, WritePurpose::Maintenance, command))
 }
 
 /// Answers a request of `Alarm`.
-pub fn respond_with_alarms(
+fn respond_with_alarms(
     calls: &mut Calls,
     id: CallId,
     alarms: impl IntoIterator<Item = AlarmRecord>,
@@ -80,7 +83,7 @@ pub fn respond_with_alarms(
 
 /// `Defragment`: a full snapshot that replaces the older ones.
 pub fn defragment(calls: &mut Calls, id: CallId) -> Next {
-    let token = calls.expect_result(id, WritePurpose::Call);
+    let token = calls.expect_result(id, WritePurpose::Maintenance);
     calls.front.member.input(Input::Defragment { token });
     Next::Served
 }
@@ -123,11 +126,11 @@ pub fn downgrade(calls: &mut Calls, id: CallId, message: &[u8], is_current: bool
 
     drop(node);
     let command = Command::ClusterVersion(&version);
-    calls.administrate(message.len(), |calls| calls.propose(id, WritePurpose::Call, command))
+    calls.administrate(message.len(), |calls| calls.propose(id, WritePurpose::Maintenance, command))
 }
 
 /// Answers a request of `Downgrade`.
-pub fn respond_to_downgrade(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) {
+fn respond_to_downgrade(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) {
     let front = calls.front;
     let (origin, node) = (origin(front), front.member.node.borrow());
     let revision = node.mvcc().revision();
@@ -147,7 +150,17 @@ pub fn move_leader(calls: &mut Calls, id: CallId, message: &[u8]) -> CallResult 
     if !is_voter {
         return Err(status::BAD_TRANSFEREE);
     }
-    let token = calls.expect_result(id, WritePurpose::Call);
+    let token = calls.expect_result(id, WritePurpose::Maintenance);
     member.input(Input::MoveLeader { token, to });
     Ok(Next::Served)
+}
+
+/// Answers a request that the node has processed.
+pub fn write_ended(calls: &mut Calls, id: CallId, begun: Instant, outcome: ProposalOutcome, out: &mut Vec<u8>) {
+    match outcome {
+        ProposalOutcome::Alarm(alarm) => respond_with_alarms(calls, id, alarm, out),
+        ProposalOutcome::ClusterVersion => respond_to_downgrade(calls, id, out),
+        ProposalOutcome::LeaderMoved | ProposalOutcome::Defragmented => calls.respond(id, out, |_| {}),
+        other => calls.reject(id, &failure(calls.front, &other, begun), out),
+    }
 }
