@@ -393,7 +393,7 @@ impl Calls {
         match call.state {
             State::Watching(watches) => watches.end(self),
             State::Long(long) => long.end(self),
-            // `Calls::wake` cleans up after the step.
+            // The step cleans up when it ends.
             State::Running(_) => {}
             State::Served
             | State::Receiving(_)

@@ -168,7 +168,7 @@ pub enum State {
     Watching(Box<Watches>),
     KeepingAlive(Renewals),
     Long(Box<dyn LongCall>),
-    /// A long call is in a step, which owns its state.
+    /// A long call or a stream of watches is in a step, which owns its state.
     Running(Lifetime),
 }
 
@@ -192,6 +192,17 @@ impl State {
     /// Whether this is a long call of the type `T`.
     pub fn is<T: LongCall>(&self) -> bool {
         matches!(self, Self::Long(long) if <dyn Any>::is::<T>(&**long))
+    }
+
+    /// Takes the watches of a stream out for a step.
+    pub fn take_watches(&mut self) -> Option<Box<Watches>> {
+        match std::mem::replace(self, Self::Running(Lifetime::Endless)) {
+            Self::Watching(watches) => Some(watches),
+            other => {
+                *self = other;
+                None
+            }
+        }
     }
 
     /// Takes a long call out for a step.

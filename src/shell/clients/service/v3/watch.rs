@@ -66,6 +66,14 @@ impl Watches {
         self.unchecked_from.replace(i64::MIN).is_none()
     }
 
+    fn unused_id(&mut self) -> i64 {
+        while self.all.contains_key(&self.next_id) {
+            self.next_id += 1;
+        }
+        self.next_id += 1;
+        self.next_id - 1
+    }
+
     /// Removes the watchers of a stream that has ended, in parts.
     pub fn end(self, calls: &mut Calls) {
         let mut all = self.all;
@@ -115,297 +123,387 @@ struct Watch {
 }
 
 impl Watch {
-    /// Whether everything that was read from the watcher was also sent.
-    fn has_sent_all(&self) -> bool {
-        self.partial.is_empty() && self.pending.is_none()
+    /// Whether all events up to the newest revision were sent.
+    fn is_current(&self, front: &Frontend) -> bool {
+        self.partial.is_empty()
+            && self.pending.is_none()
+            && front.member.node.borrow().mvcc().is_caught_up(self.watcher)
     }
+}
+
+/// A stream during a step. Like a long call, it owns its state until the step ends, even if the call ends earlier.
+struct WatchStream<'a> {
+    calls: &'a mut Calls,
+    id: CallId,
+    watches: &'a mut Watches,
+    out: &'a mut Vec<u8>,
+}
+
+/// Runs a step of a stream of watches. `None` if the call is something else, or has ended.
+fn step<R>(calls: &mut Calls, id: CallId, out: &mut Vec<u8>, run: impl FnOnce(&mut WatchStream<'_>) -> R) -> Option<R> {
+    let mut watches = calls.state(id)?.take_watches()?;
+    let result = run(&mut WatchStream { calls, id, watches: &mut watches, out });
+    match calls.state(id) {
+        Some(state @ State::Running(_)) => *state = State::Watching(watches),
+        _ => watches.end(calls),
+    }
+    Some(result)
 }
 
 /// Processes a request, or lets it wait behind earlier requests.
 pub fn receive(calls: &mut Calls, id: CallId, message: &[u8], out: &mut Vec<u8>) {
-    let Some(State::Watching(watches)) = calls.state(id) else { return };
-    let is_next = watches.waiting_requests.is_empty() && watches.fragmented.is_none();
-    if is_next && process(calls, id, message, false, out) {
-        return;
-    }
-
-    let Ok(message) = KeptMessage::new(&calls.conn.requests, message) else {
-        return calls.reject(id, &status::TOO_MANY_REQUESTS, out);
-    };
-    if let Some(State::Watching(watches)) = calls.state(id) {
-        watches.waiting_requests.push_back(message);
-    }
-    if is_next {
-        calls.readers.push(id);
-    }
+    step(calls, id, out, |stream| stream.receive(message));
 }
 
 /// Processes the requests that have waited until this member's state was current.
 pub fn confirmed(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) {
-    let Some(State::Watching(watches)) = calls.state(id) else { return };
-    if watches.fragmented.is_some() {
-        // `end_fragments` processes the requests.
-        return;
-    }
-    for message in std::mem::take(&mut watches.waiting_requests) {
-        process(calls, id, &message.into_bytes(), true, out);
+    step(calls, id, out, |stream| stream.process_waiting(true));
+}
+
+/// Sends new events of a watcher, or a part of them. The watcher may also belong to a long call.
+pub fn feed(calls: &mut Calls, watcher: WatcherId, out: &mut Vec<u8>) {
+    let Some(&(id, watch_id)) = calls.watching.all.get(&watcher) else { return };
+    if step(calls, id, out, |stream| stream.feed(watch_id, watcher)).is_none() {
+        calls.wake(id, Wakeup::Watcher(watcher), out);
     }
 }
 
-/// Continues with the watchers and requests that have waited for the last fragment of a response.
-fn end_fragments(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) {
-    let Some(State::Watching(watches)) = calls.state(id) else { return };
-    watches.fragmented = None;
-    let behind = std::mem::take(&mut watches.behind_fragments);
-    let is_unchecked = watches.unchecked_from.is_some();
-    calls.watching.ready.extend(behind);
-    calls.watching.unchecked.extend(is_unchecked.then_some(id));
-    while let Some(State::Watching(watches)) = calls.state(id)
-        && let Some(message) = watches.waiting_requests.pop_front()
-    {
-        if !process(calls, id, &message, false, out) {
-            if let Some(State::Watching(watches)) = calls.state(id) {
-                watches.waiting_requests.push_front(message);
+/// Checks the next watch of a call whose client may have lost a permission, so that idle watches end, too. Is done if the call
+/// has nothing to check now.
+pub fn check_next(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) -> Step {
+    step(calls, id, out, |stream| stream.check_next()).unwrap_or(Step::Done)
+}
+
+/// Answers a progress request when all watches of the stream have sent everything.
+pub fn respond_with_progress(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) {
+    step(calls, id, out, |stream| stream.respond_with_progress());
+}
+
+/// Sends the revision to watches with `progress_notify` that had no response for some time, and schedules the next call.
+pub fn send_progress(calls: &mut Calls, out: &mut Vec<u8>) {
+    let now = calls.front.progress_step.get();
+    let streams = calls.calls_where(|call| matches!(call.state, State::Watching(_)));
+    let steps_to_next =
+        streams.into_iter().filter_map(|id| step(calls, id, out, |stream| stream.send_progress(now))?).min();
+    calls.conn.results.next_progress.set(steps_to_next.map(|steps| now.wrapping_add(steps)));
+}
+
+/// The requests of the client.
+impl WatchStream<'_> {
+    fn receive(&mut self, message: &[u8]) {
+        let is_next = self.watches.waiting_requests.is_empty() && self.watches.fragmented.is_none();
+        if is_next && self.process(message, false) {
+            return;
+        }
+
+        let Ok(message) = KeptMessage::new(&self.calls.conn.requests, message) else {
+            return self.calls.reject(self.id, &status::TOO_MANY_REQUESTS, self.out);
+        };
+        self.watches.waiting_requests.push_back(message);
+        if is_next {
+            self.calls.readers.push(self.id);
+        }
+    }
+
+    /// Processes the waiting requests in their order, unless they wait for the last fragment of a response.
+    fn process_waiting(&mut self, is_current: bool) {
+        while self.watches.fragmented.is_none()
+            && matches!(self.calls.state(self.id), Some(State::Running(_)))
+            && let Some(message) = self.watches.waiting_requests.pop_front()
+        {
+            if !self.process(&message, is_current) {
+                assert!(!is_current, "a current member decides about each request");
+                self.watches.waiting_requests.push_front(message);
+                return self.calls.readers.push(self.id);
             }
-            return calls.readers.push(id);
         }
+    }
+
+    /// Processes a request. Returns false if it would be rejected, but this member may not know the latest permissions.
+    fn process(&mut self, message: &[u8], is_current: bool) -> bool {
+        match watch::parse_request(message) {
+            Ok(Some(WatchCommand::Create(wanted))) => {
+                match permissions::check_new_watch(self.calls, self.id, wanted.request.range) {
+                    Ok(()) => self.create(&wanted),
+                    Err(_) if !(is_current || self.calls.is_current_alone()) => return false,
+                    Err(status) => self.send_status(&WatchStatus::rejected(&status.as_text())),
+                }
+            }
+            Ok(Some(WatchCommand::Cancel(watch_id))) => {
+                if self.remove(watch_id) {
+                    self.send_status(&WatchStatus::canceled(watch_id));
+                }
+            }
+            Ok(Some(WatchCommand::Progress)) => {
+                if !self.watches.all.is_empty() && !std::mem::replace(&mut self.watches.wants_progress, true) {
+                    self.calls.watching.want_progress.push(self.id);
+                }
+            }
+            Ok(None) => {}
+            Err(status) => self.calls.reject(self.id, &status, self.out),
+        }
+        true
+    }
+
+    fn create(&mut self, wanted: &CreateWatch<'_>) {
+        if wanted.request.start_revision < 0 {
+            return self.send_status(&WatchStatus::rejected(&status::COMPACTED.message));
+        }
+        if wanted.id != 0 && self.watches.all.contains_key(&wanted.id) {
+            return self.send_status(&WatchStatus::rejected(watch::DUPLICATE_ID));
+        }
+
+        let bytes = WATCH_BYTES + wanted.request.range.key.len() + wanted.request.range.end.len();
+        let Ok(memory) = self.calls.reserve_watch(bytes) else {
+            return self.send_status(&WatchStatus::rejected(TOO_MANY_WATCHES));
+        };
+
+        let (front, token) = (self.calls.front, self.calls.conn.watch_token());
+        let member = &front.member;
+        let watcher = match member.poison.during(|| member.node.borrow_mut().mvcc_mut().watch(&wanted.request, token)) {
+            Ok(watcher) => watcher,
+            Err(rejection) => return self.send_status(&WatchStatus::rejected(&Status::from(rejection).message)),
+        };
+
+        let watch_id = if wanted.id == 0 { self.watches.unused_id() } else { wanted.id };
+        let progress_due = front.progress_step.get().wrapping_add(front.limits.v3.progress_interval);
+        let watch = Watch {
+            watcher,
+            checked_in: member.node.borrow().mvcc().auth().enforced_revision(),
+            _memory: memory,
+            progress_notify: wanted.progress_notify,
+            fragment: wanted.fragment,
+            last_revision: Revision::ZERO,
+            pending: None,
+            partial: ByteQueue::default(),
+            partial_memory: self.calls.reserve_response(0),
+            progress_due,
+        };
+        self.watches.all.insert(watch_id, watch);
+        self.calls.watching.all.insert(watcher, (self.id, watch_id));
+
+        if wanted.progress_notify {
+            // An earlier watch is due first.
+            self.calls.conn.results.next_progress.update(|next| next.or(Some(progress_due)));
+        }
+        self.send_status(&WatchStatus::created(watch_id));
+        self.calls.watching.ready.push_back(watcher);
+    }
+
+    /// Returns whether the watch existed.
+    fn remove(&mut self, watch_id: i64) -> bool {
+        self.watches.all.remove(&watch_id).map(|watch| self.calls.stop_watching(watch.watcher)).is_some()
+    }
+
+    /// Sends a response without events.
+    fn send_status(&mut self, status: &WatchStatus<'_>) {
+        let front = self.calls.front;
+        let revision = if status.compacted.get() == 0 { current_revision(front) } else { Revision::ZERO };
+        self.calls.send(self.id, self.out, |out| watch::push_response(out, origin(front), revision, status, &[]));
     }
 }
 
-/// Processes a request. Returns false if it would be rejected, but this member may not know the latest permissions.
-fn process(calls: &mut Calls, id: CallId, message: &[u8], is_current: bool, out: &mut Vec<u8>) -> bool {
-    match watch::parse_request(message) {
-        Ok(Some(WatchCommand::Create(wanted))) => match permissions::check_new_watch(calls, id, wanted.request.range) {
-            Ok(()) => create(calls, id, &wanted, out),
-            Err(_) if !(is_current || calls.is_current_alone()) => return false,
-            Err(status) => send_status(calls, id, &WatchStatus::rejected(&status.as_text()), out),
-        },
-        Ok(Some(WatchCommand::Cancel(watch_id))) => {
-            let Some(State::Watching(watches)) = calls.state(id) else { return true };
-            if let Some(watch) = watches.all.remove(&watch_id) {
-                calls.stop_watching(watch.watcher);
-                send_status(calls, id, &WatchStatus::canceled(watch_id), out);
+/// Events.
+impl WatchStream<'_> {
+    fn feed(&mut self, watch_id: i64, watcher: WatcherId) {
+        if self.calls.is_reading(self.id) {
+            return self.watches.behind_reads.push(watcher);
+        }
+        if self.watches.fragmented.is_some_and(|fragmented| fragmented != watcher) {
+            return self.watches.behind_fragments.push(watcher);
+        }
+        // A response that has begun is completed without a check.
+        if self.watches.fragmented.is_none() && !self.is_permitted(watch_id) {
+            return;
+        }
+        if self.calls.room(self.id, self.out) == 0 {
+            self.watches.without_window.push(watcher);
+            return self.calls.continue_with_room(self.id);
+        }
+
+        let Some((pending, bytes)) = self.read_events(watch_id) else { return };
+        let read = pending.read;
+        if !self.send_events(watch_id, pending) {
+            return self.calls.watching.ready.push_back(watcher);
+        }
+
+        if let WatchRead::Compacted(revision) = read {
+            self.send_status(&WatchStatus::compacted(watch_id, revision));
+        }
+        if bytes > RESPONSE_FREE_BYTES {
+            // The next watcher has to see these bytes in the pool.
+            self.calls.count_responses();
+        }
+        if matches!(read, WatchRead::More | WatchRead::MidRevision) {
+            self.calls.watching.ready.push_back(watcher);
+        }
+
+        if read == WatchRead::MidRevision {
+            self.watches.fragmented = Some(watcher);
+        } else if self.watches.fragmented.take().is_some() {
+            self.end_fragments();
+        }
+    }
+
+    /// The next events of a watch with their values, and the size of its response so far. `None` if they have to wait for memory
+    /// or for the disk.
+    fn read_events(&mut self, watch_id: i64) -> Option<(PendingEvents, usize)> {
+        let (watch, front) = (self.watches.all.get_mut(&watch_id)?, self.calls.front);
+        let (watcher, part_bytes) = (watch.watcher, if watch.fragment { FRAGMENT_BYTES } else { PART_BYTES });
+        let mut pending = watch.pending.take().map(|pending| *pending).unwrap_or_else(|| {
+            let (member, mut events) = (&front.member, Vec::new());
+            let read = member
+                .poison
+                .during(|| member.node.borrow_mut().mvcc_mut().read_watch(watcher, part_bytes, &mut events));
+            PendingEvents { read, events, revision: current_revision(front) }
+        });
+
+        let bytes = watch.partial.len() + pending.bytes();
+        if bytes > RESPONSE_FREE_BYTES && !watch.partial_memory.grow_to(bytes) {
+            watch.pending = Some(Box::new(pending));
+            self.calls.starved.push_back(Starved::Watcher(watcher));
+            return None;
+        }
+
+        let versions =
+            pending.events.iter_mut().flat_map(|event| std::iter::once(&mut event.kv).chain(&mut event.prev));
+        if self.calls.read_values_or(OnDamage::Skip("a watch doesn't get this value"), self.id, versions).is_more() {
+            watch.pending = Some(Box::new(pending));
+            self.watches.behind_reads.push(watcher);
+            return None;
+        }
+
+        treat_damage_as_compacted(&mut pending);
+        Some((pending, bytes))
+    }
+
+    /// Returns false if the events only become a part of a later response.
+    fn send_events(
+        &mut self,
+        watch_id: i64,
+        PendingEvents { read, mut events, revision: current }: PendingEvents,
+    ) -> bool {
+        let (front, was_fragment) = (self.calls.front, self.watches.fragmented.is_some());
+        let watch = self.watches.all.get_mut(&watch_id).expect("the events were read in this step");
+        let (origin, fragment) = (origin(front), watch.fragment);
+        if let Some(last) = events.last() {
+            watch.last_revision = last.kv.parts().mod_revision;
+        }
+
+        // Some clients resume after the revision in the header, so it must not be higher than that of the sent events while
+        // the watcher has unread ones. All fragments of a response have the same revision in their headers.
+        let revision = if read == WatchRead::CaughtUp && !was_fragment { current } else { watch.last_revision };
+        match read {
+            WatchRead::MidRevision if !fragment => {
+                // The events are encoded now, because encoding all of them together would take long.
+                watch.partial.append(|out| watch::push_events(out, &events));
+                watch.partial_memory.resize(watch.partial.len());
+                self.calls.conn.responses.share.note_work();
+                return false;
+            }
+            WatchRead::Compacted(_) | WatchRead::Gone => {
+                self.remove(watch_id);
+            }
+            WatchRead::CaughtUp | WatchRead::More | WatchRead::MidRevision => {
+                // The current step doesn't count, so that a watch with regular events gets no progress notifications.
+                watch.progress_due = front.progress_step.get().wrapping_add(front.limits.v3.progress_interval + 1);
+                watch.partial_memory.resize(0);
+                if !watch.partial.is_empty() {
+                    let mut partial = std::mem::take(&mut watch.partial);
+                    partial.append(|out| watch::push_events(out, &events));
+                    events.clear();
+                    let mut head = Vec::new();
+                    watch::push_response(&mut head, origin, revision, &WatchStatus::of(watch_id), &[]);
+                    self.calls.send_parts(self.id, self.out, &head, partial);
+                }
             }
         }
-        Ok(Some(WatchCommand::Progress)) => {
-            if let Some(State::Watching(watches)) = calls.state(id)
-                && !watches.all.is_empty()
-                && !std::mem::replace(&mut watches.wants_progress, true)
-            {
-                calls.watching.want_progress.push(id);
+
+        let is_last = matches!(read, WatchRead::CaughtUp | WatchRead::More);
+        let mut rest = &events[..];
+        // The last fragment is necessary even if it has no events.
+        let mut needs_last = was_fragment && is_last;
+        while !rest.is_empty() || std::mem::take(&mut needs_last) {
+            let (now, later) = rest.split_at(if fragment { watch::fragment(rest, FRAGMENT_BYTES) } else { rest.len() });
+            (rest, needs_last) = (later, false);
+            let status = WatchStatus { fragment: !is_last || !rest.is_empty(), ..WatchStatus::of(watch_id) };
+            self.calls.send(self.id, self.out, |out| watch::push_response(out, origin, revision, &status, now));
+        }
+        true
+    }
+
+    /// Continues with the watchers, checks and requests that have waited for the last fragment of a response.
+    fn end_fragments(&mut self) {
+        self.calls.watching.ready.extend(std::mem::take(&mut self.watches.behind_fragments));
+        self.calls.watching.unchecked.extend(self.watches.unchecked_from.map(|_| self.id));
+        self.process_waiting(false);
+    }
+}
+
+/// Permissions and progress.
+impl WatchStream<'_> {
+    fn check_next(&mut self) -> Step {
+        // `end_fragments` schedules the check again.
+        let (Some(from), None) = (self.watches.unchecked_from, self.watches.fragmented) else { return Step::Done };
+
+        let next = self.watches.all.range(from..).next().map(|(watch_id, _)| *watch_id);
+        self.watches.unchecked_from = next.and_then(|watch_id| watch_id.checked_add(1));
+        let Some(watch_id) = next else { return Step::Done };
+        self.is_permitted(watch_id);
+        Step::More
+    }
+
+    /// Checks whether the client may still see the keys of a watch. Otherwise, cancels the watch.
+    fn is_permitted(&mut self, watch_id: i64) -> bool {
+        let revision = self.calls.front.member.node.borrow().mvcc().auth().enforced_revision();
+        let Some(watch) = self.watches.all.get_mut(&watch_id) else { return false };
+        if std::mem::replace(&mut watch.checked_in, revision) == revision {
+            return true;
+        }
+        let Err(status) = permissions::check_watcher(self.calls, self.id, watch.watcher) else { return true };
+
+        self.remove(watch_id);
+        self.send_status(&WatchStatus { reason: &status.as_text(), ..WatchStatus::canceled(watch_id) });
+        false
+    }
+
+    fn respond_with_progress(&mut self) {
+        if !self.watches.wants_progress {
+            return;
+        }
+
+        let front = self.calls.front;
+        if let Some(behind) = self.watches.all.values().find(|watch| !watch.is_current(front)) {
+            // As in etcd, there is no answer while a watch starts at a later revision, which may never exist.
+            self.watches.wants_progress = !front.member.node.borrow().mvcc().starts_later(behind.watcher);
+            self.calls.watching.want_progress.extend(self.watches.wants_progress.then_some(self.id));
+            return;
+        }
+
+        self.watches.wants_progress = false;
+        self.send_status(&WatchStatus::of(watch::NO_WATCH));
+    }
+
+    /// Sends the notifications that are due in this step of the progress timer. Returns the number of steps until the next one.
+    fn send_progress(&mut self, now: u32) -> Option<u32> {
+        let (front, may_send) = (self.calls.front, self.watches.fragmented.is_none());
+        let (mut due, mut steps_to_next) = (Vec::new(), None);
+        for (watch_id, watch) in self.watches.all.iter_mut().filter(|(_, watch)| watch.progress_notify) {
+            if now.wrapping_sub(watch.progress_due).cast_signed() >= 0 && may_send && watch.is_current(front) {
+                watch.progress_due = now.wrapping_add(front.limits.v3.progress_interval);
+                due.push(*watch_id);
             }
+            let steps = watch.progress_due.wrapping_sub(now).cast_signed().max(1).cast_unsigned();
+            steps_to_next = Some(steps.min(steps_to_next.unwrap_or(steps)));
         }
-        Ok(None) => {}
-        Err(status) => calls.reject(id, &status, out),
+
+        due.into_iter().for_each(|watch_id| self.send_status(&WatchStatus::of(watch_id)));
+        steps_to_next
     }
-    true
-}
-
-fn create(calls: &mut Calls, id: CallId, wanted: &CreateWatch<'_>, out: &mut Vec<u8>) {
-    let front = calls.front;
-    let Some(State::Watching(watches)) = calls.state(id) else { return };
-    if wanted.request.start_revision < 0 {
-        return send_status(calls, id, &WatchStatus::rejected(&status::COMPACTED.message), out);
-    }
-    if wanted.id != 0 && watches.all.contains_key(&wanted.id) {
-        return send_status(calls, id, &WatchStatus::rejected(watch::DUPLICATE_ID), out);
-    }
-
-    let bytes = WATCH_BYTES + wanted.request.range.key.len() + wanted.request.range.end.len();
-    let Ok(memory) = calls.reserve_watch(bytes) else {
-        return send_status(calls, id, &WatchStatus::rejected(TOO_MANY_WATCHES), out);
-    };
-    let partial_memory = calls.reserve_response(0);
-
-    let (member, token) = (&front.member, calls.conn.watch_token());
-    let begun = member.poison.during(|| member.node.borrow_mut().mvcc_mut().watch(&wanted.request, token));
-    let watcher = match begun {
-        Ok(watcher) => watcher,
-        Err(rejection) => {
-            let reason = Status::from(rejection).message;
-            return send_status(calls, id, &WatchStatus::rejected(&reason), out);
-        }
-    };
-
-    let Some(State::Watching(watches)) = calls.state(id) else { return };
-    let watch_id = if wanted.id == 0 {
-        while watches.all.contains_key(&watches.next_id) {
-            watches.next_id += 1;
-        }
-        watches.next_id += 1;
-        watches.next_id - 1
-    } else {
-        wanted.id
-    };
-
-    let &CreateWatch { progress_notify, fragment, .. } = wanted;
-    let checked_in = front.member.node.borrow().mvcc().auth().enforced_revision();
-    let progress_due = front.progress_step.get().wrapping_add(front.limits.v3.progress_interval);
-    let (last_revision, pending, partial) = (Revision::ZERO, None, ByteQueue::default());
-    let watch = Watch {
-        watcher,
-        checked_in,
-        _memory: memory,
-        progress_notify,
-        fragment,
-        last_revision,
-        pending,
-        partial,
-        partial_memory,
-        progress_due,
-    };
-
-    watches.all.insert(watch_id, watch);
-    calls.watching.all.insert(watcher, (id, watch_id));
-    if progress_notify {
-        // An earlier watch is due first.
-        calls.conn.results.next_progress.update(|next| next.or(Some(progress_due)));
-    }
-    send_status(calls, id, &WatchStatus::created(watch_id), out);
-    calls.watching.ready.push_back(watcher);
-}
-
-/// Sends a response without events.
-fn send_status(calls: &mut Calls, id: CallId, status: &WatchStatus<'_>, out: &mut Vec<u8>) {
-    let front = calls.front;
-    let revision = if status.compacted.get() == 0 { current_revision(front) } else { Revision::ZERO };
-    calls.send(id, out, |out| watch::push_response(out, origin(front), revision, status, &[]));
 }
 
 fn current_revision(front: &Frontend) -> Revision {
     front.member.node.borrow().mvcc().revision()
-}
-
-/// Sends new events of a watcher, or a part of them.
-pub fn feed(calls: &mut Calls, watcher: WatcherId, out: &mut Vec<u8>) {
-    let Some(&(id, watch_id)) = calls.watching.all.get(&watcher) else { return };
-    let is_reading = calls.is_reading(id);
-    let Some(State::Watching(watches)) = calls.state(id) else {
-        return calls.wake(id, Wakeup::Watcher(watcher), out);
-    };
-
-    if is_reading {
-        return watches.behind_reads.push(watcher);
-    }
-    let fragmented = watches.fragmented;
-    if fragmented.is_some_and(|fragmented| fragmented != watcher) {
-        return watches.behind_fragments.push(watcher);
-    }
-
-    // A response that has begun is completed without a check.
-    if fragmented.is_none() && !is_permitted(calls, watcher, id, watch_id, out) {
-        return;
-    }
-
-    let has_room = calls.room(id, out) > 0;
-    // The current step doesn't count, so that a watch with regular events gets no progress notifications.
-    let progress_due = calls.front.progress_step.get().wrapping_add(calls.front.limits.v3.progress_interval + 1);
-    let Some(State::Watching(watches)) = calls.state(id) else { return };
-    if !has_room {
-        watches.without_window.push(watcher);
-        return calls.continue_with_room(id);
-    }
-
-    let Some(watch) = watches.all.get_mut(&watch_id) else { return };
-    let (fragment, pending, partial_bytes) = (watch.fragment, watch.pending.take(), watch.partial.len());
-    let part_bytes = if fragment { FRAGMENT_BYTES } else { PART_BYTES };
-    let mut pending = pending.unwrap_or_else(|| {
-        let (member, mut events) = (&calls.front.member, Vec::new());
-        let read =
-            member.poison.during(|| member.node.borrow_mut().mvcc_mut().read_watch(watcher, part_bytes, &mut events));
-        Box::new(PendingEvents { read, events, revision: current_revision(calls.front) })
-    });
-
-    let bytes = partial_bytes + pending.bytes();
-    if bytes > RESPONSE_FREE_BYTES
-        && let Some(State::Watching(watches)) = calls.state(id)
-        && let Some(watch) = watches.all.get_mut(&watch_id)
-        && !watch.partial_memory.grow_to(bytes)
-    {
-        watch.pending = Some(pending);
-        return calls.starved.push_back(Starved::Watcher(watcher));
-    }
-
-    let versions = pending.events.iter_mut().flat_map(|event| std::iter::once(&mut event.kv).chain(&mut event.prev));
-    if calls.read_values_or(OnDamage::Skip("a watch doesn't get this value"), id, versions).is_more() {
-        if let Some(State::Watching(watches)) = calls.state(id)
-            && let Some(watch) = watches.all.get_mut(&watch_id)
-        {
-            watch.pending = Some(pending);
-            watches.behind_reads.push(watcher);
-        }
-        return;
-    }
-
-    treat_damage_as_compacted(&mut pending);
-    let PendingEvents { read, mut events, revision: current } = *pending;
-    let origin = origin(calls.front);
-    let Some(State::Watching(watches)) = calls.state(id) else { return };
-    let Some(watch) = watches.all.get_mut(&watch_id) else { return };
-    if let Some(last) = events.last() {
-        watch.last_revision = last.kv.parts().mod_revision;
-    }
-
-    // Some clients resume after the revision in the header, so it must not be higher than that of the sent events while
-    // the watcher has unread ones. All fragments of a response have the same revision in their headers.
-    let is_current = read == WatchRead::CaughtUp && fragmented.is_none();
-    let revision = if is_current { current } else { watch.last_revision };
-    match read {
-        WatchRead::MidRevision if !fragment => {
-            // The events are encoded now, because encoding all of them together would take long.
-            watch.partial.append(|out| watch::push_events(out, &events));
-            watch.partial_memory.resize(watch.partial.len());
-            calls.conn.responses.share.note_work();
-            return calls.watching.ready.push_back(watcher);
-        }
-        WatchRead::Compacted(_) | WatchRead::Gone => {
-            if let Some(watch) = watches.all.remove(&watch_id) {
-                calls.stop_watching(watch.watcher);
-            }
-        }
-        WatchRead::CaughtUp | WatchRead::More | WatchRead::MidRevision => {
-            watch.progress_due = progress_due;
-            watch.partial_memory.resize(0);
-            if !watch.partial.is_empty() {
-                let mut partial = std::mem::take(&mut watch.partial);
-                partial.append(|out| watch::push_events(out, &events));
-                events.clear();
-                let mut head = Vec::new();
-                watch::push_response(&mut head, origin, revision, &WatchStatus::of(watch_id), &[]);
-                calls.send_parts(id, out, &head, partial);
-            }
-        }
-    }
-
-    let is_last = matches!(read, WatchRead::CaughtUp | WatchRead::More);
-    let mut rest = &events[..];
-    // The last fragment is necessary even if it has no events.
-    let mut needs_last = fragmented.is_some() && is_last;
-    while !rest.is_empty() || std::mem::take(&mut needs_last) {
-        let (now, later) = rest.split_at(if fragment { watch::fragment(rest, FRAGMENT_BYTES) } else { rest.len() });
-        (rest, needs_last) = (later, false);
-        let status = WatchStatus { fragment: !is_last || !rest.is_empty(), ..WatchStatus::of(watch_id) };
-        calls.send(id, out, |out| watch::push_response(out, origin, revision, &status, now));
-    }
-
-    if let WatchRead::Compacted(revision) = read {
-        send_status(calls, id, &WatchStatus::compacted(watch_id, revision), out);
-    }
-    if bytes > RESPONSE_FREE_BYTES {
-        // The next watcher has to see these bytes in the pool.
-        calls.count_responses();
-    }
-    if matches!(read, WatchRead::More | WatchRead::MidRevision) {
-        calls.watching.ready.push_back(watcher);
-    }
-
-    if read != WatchRead::MidRevision {
-        if fragmented.is_some() {
-            end_fragments(calls, id, out);
-        }
-    } else if let Some(State::Watching(watches)) = calls.state(id) {
-        watches.fragmented = Some(watcher);
-    }
 }
 
 /// Handles the values that couldn't be read like compacted ones, from which clients can recover: an event has no `prev_kv`, or
@@ -418,85 +516,4 @@ fn treat_damage_as_compacted(PendingEvents { read, events, .. }: &mut PendingEve
         *read = WatchRead::Compacted(last.kv.parts().mod_revision.next());
         events.clear();
     }
-}
-
-/// Checks the next watch of a call whose client may have lost a permission, so that idle watches end, too. Is done if the call
-/// has nothing to check now.
-pub fn check_next(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) -> Step {
-    let Some(State::Watching(watches)) = calls.state(id) else { return Step::Done };
-    // `end_fragments` schedules the check again.
-    let (Some(from), None) = (watches.unchecked_from, watches.fragmented) else { return Step::Done };
-
-    let next = watches.all.range(from..).next().map(|(watch_id, watch)| (*watch_id, watch.watcher));
-    watches.unchecked_from = next.and_then(|(watch_id, _)| watch_id.checked_add(1));
-    let Some((watch_id, watcher)) = next else { return Step::Done };
-    is_permitted(calls, watcher, id, watch_id, out);
-    Step::More
-}
-
-/// Checks whether the client may still see the keys of a watch. Otherwise, cancels the watch.
-fn is_permitted(calls: &mut Calls, watcher: WatcherId, id: CallId, watch_id: i64, out: &mut Vec<u8>) -> bool {
-    let revision = calls.front.member.node.borrow().mvcc().auth().enforced_revision();
-    let Some(State::Watching(watches)) = calls.state(id) else { return false };
-    let Some(watch) = watches.all.get_mut(&watch_id) else { return false };
-    if std::mem::replace(&mut watch.checked_in, revision) == revision {
-        return true;
-    }
-    let Err(status) = permissions::check_watcher(calls, id, watcher) else { return true };
-    if let Some(State::Watching(watches)) = calls.state(id)
-        && let Some(watch) = watches.all.remove(&watch_id)
-    {
-        calls.stop_watching(watch.watcher);
-    }
-    send_status(calls, id, &WatchStatus { reason: &status.as_text(), ..WatchStatus::canceled(watch_id) }, out);
-    false
-}
-
-/// Answers a progress request when all watches of the stream have sent everything.
-pub fn respond_with_progress(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) {
-    let front = calls.front;
-    let Some(State::Watching(watches)) = calls.state(id) else { return };
-    let node = front.member.node.borrow();
-    let is_current = |watch: &Watch| watch.has_sent_all() && node.mvcc().is_caught_up(watch.watcher);
-    if !watches.wants_progress {
-        return;
-    }
-
-    if let Some(behind) = watches.all.values().find(|watch| !is_current(watch)) {
-        // As in etcd, there is no answer while a watch starts at a later revision, which may never exist.
-        watches.wants_progress = !node.mvcc().starts_later(behind.watcher);
-        if watches.wants_progress {
-            calls.watching.want_progress.push(id);
-        }
-        return;
-    }
-
-    drop(node);
-    watches.wants_progress = false;
-    send_status(calls, id, &WatchStatus::of(watch::NO_WATCH), out);
-}
-
-/// Sends the revision to watches with `progress_notify` that had no response for some time, and schedules the next call.
-pub fn send_progress(calls: &mut Calls, out: &mut Vec<u8>) {
-    let front = calls.front;
-    let (step, mut steps_to_next) = (front.progress_step.get(), None);
-    for id in calls.calls_where(|call| matches!(call.state, State::Watching(_))) {
-        let Some(State::Watching(watches)) = calls.state(id) else { continue };
-        let (node, may_send) = (front.member.node.borrow(), watches.fragmented.is_none());
-        let mut due = Vec::new();
-        for (watch_id, watch) in watches.all.iter_mut().filter(|(_, watch)| watch.progress_notify) {
-            let is_due = step.wrapping_sub(watch.progress_due).cast_signed() >= 0;
-            if is_due && may_send && watch.has_sent_all() && node.mvcc().is_caught_up(watch.watcher) {
-                watch.progress_due = step.wrapping_add(front.limits.v3.progress_interval);
-                due.push(*watch_id);
-            }
-            let steps = watch.progress_due.wrapping_sub(step).cast_signed().max(1).cast_unsigned();
-            steps_to_next = Some(steps.min(steps_to_next.unwrap_or(steps)));
-        }
-        drop(node);
-        for watch_id in due {
-            send_status(calls, id, &WatchStatus::of(watch_id), out);
-        }
-    }
-    calls.conn.results.next_progress.set(steps_to_next.map(|steps| step.wrapping_add(steps)));
 }
