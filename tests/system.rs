@@ -62,6 +62,7 @@ pub mod grpc {
     mod curl;
     mod failover;
     mod memory;
+    mod proxy_pool;
 }
 
 pub mod manual {

@@ -1,8 +1,7 @@
 //! Large request bodies: the memory for them is limited, and a request that will be refused is refused before its body
 //! is received.
 
-use std::io::{Read as _, Write as _};
-use std::time::Duration;
+use std::io::Write as _;
 
 use ringd_testkit::cluster::Cluster;
 use ringd_testkit::transport::translates_to_http2;
@@ -91,53 +90,38 @@ fn limits_for_bodies_apply_to_http2_with_tls() {
     transport::repeat("http2-tls", &tests);
 }
 
-/// Sends incomplete large bodies from one address until the proxy refuses one. Then asserts that the proxy accepts a
-/// complete body from another address.
-fn assert_other_addresses_can_send_bodies(port: u16) {
-    const PART_BYTES: usize = 400_000;
-    const VALUE_BYTES: usize = 1_000_000;
-    let mut incomplete = Vec::new();
-    wait_until("a refusal", || {
-        let mut body = connect_from([127, 0, 0, 2], port).expect("a connection");
-        // A refusal comes at once.
-        body.set_read_timeout(Some(Duration::from_millis(200))).expect("a timeout");
-        body.write_all((form_head("PUT", "/v2/keys/a", VALUE_BYTES) + "value=").as_bytes())
-            .expect("the headers are sent");
-        let _ = body.write_all(&[b'x'; PART_BYTES]);
-        let mut response = [0; "HTTP/1.1 503".len()];
-        let is_refused = body.read_exact(&mut response).is_ok() && response.ends_with(b" 503");
-        incomplete.push(body);
-        is_refused
-    });
-    let mut client = Client::open(port).expect("a connection");
-    let response = put(&mut client, "/b", &format!("value={}", "y".repeat(VALUE_BYTES)));
-    assert_eq!(response.status, 201, "with {} incomplete bodies: {}", incomplete.len(), response.text());
-}
-
 #[test]
 fn incomplete_bodies_of_one_address_do_not_block_other_addresses() {
     if translates_to_http2() {
         return;
     }
     const LIMIT: [&str; 2] = ["--ringd-bodies-bytes", "4000000"];
+    let begin = |port| {
+        let mut body = connect_from([127, 0, 0, 2], port).expect("a connection");
+        let part = form_head("PUT", "/v2/keys/a", 2_000_000) + &"x".repeat(1_500_000);
+        body.write_all(part.as_bytes()).expect("the server reads");
+        body
+    };
+    let complete = format!("value={}", "y".repeat(1_000_000));
+
     let member = Instance::with_flags(&LIMIT);
     let _server = member.start();
     // The last of these bodies exceeds the limit, and none is ever completed.
     let incomplete = [1.0, 2.0, 3.0].map(|count| {
-        let mut body = connect_from([127, 0, 0, 2], member.client_port).expect("a connection");
-        let part = form_head("PUT", "/v2/keys/a", 2_000_000) + &"x".repeat(1_500_000);
-        body.write_all(part.as_bytes()).expect("the member reads");
+        let body = begin(member.client_port);
         wait_until("the body to count", || member.metric("ringd_bodies_bytes") >= count * 1_500_000.0);
         body
     });
-    assert_eq!(member.request("PUT", "/v2/keys/b", &format!("value={}", "y".repeat(1_000_000))).status, 201);
+    assert_eq!(member.request("PUT", "/v2/keys/b", &complete).status, 201);
     assert!(member.metric("ringd_bodies_refused_total") > 0.0);
     drop(incomplete);
 
-    let unlimited = Instance::new();
-    let _server = unlimited.start();
-    let (proxy, _server) = proxy_of(&unlimited, &LIMIT);
-    assert_other_addresses_can_send_bodies(proxy.client_port);
+    let (proxy, server) = proxy_of(&member, &LIMIT);
+    let _incomplete = [proxy.client_port; 3].map(begin);
+    wait_until("an incomplete body to be rejected", || {
+        assert_eq!(proxy.request("PUT", "/v2/keys/b", &complete).status, 200);
+        server.stderr().contains("rejected a large request body")
+    });
 }
 
 #[test]

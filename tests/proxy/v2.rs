@@ -243,12 +243,12 @@ fn a_disconnected_client_with_unread_requests_is_removed() {
 
 #[test]
 fn large_bodies_share_a_memory_limit() {
-    const BODY_BYTES: usize = 700_000;
     let scratch = scratch();
     let upstream = Cluster::new(1, &[]).started();
     let (instance, server) =
         proxy("proxy", scratch.path(), &upstream.initial(&upstream.all()), &["--ringd-bodies-bytes", "1000000"]);
-    let form = format!("value={}", "x".repeat(BODY_BYTES));
+    let form = format!("value={}", "x".repeat(1_500_000));
+    let (most, rest) = form.as_bytes().split_at(form.len() - 10);
     let begin = || {
         let mut client = instance.connect();
         let head = format!(
@@ -257,39 +257,32 @@ fn large_bodies_share_a_memory_limit() {
             form.len()
         );
         client.send(head.as_bytes());
-        let status = client.try_receive(true).expect("a response").status;
-        (client, status)
+        assert_eq!(client.try_receive(true).expect("a response").status, 100);
+        client.send(most);
+        client
     };
-    let (mut first, status) = begin();
-    assert_eq!(status, 100);
-    let (most, rest) = form.as_bytes().split_at(BODY_BYTES - 10);
-    first.send(most);
-    // Only the part of the first body that the proxy has received counts.
-    wait_for("a second body to be refused", || {
-        let (mut second, status) = begin();
-        assert_eq!(status, 100);
-        // The proxy refuses the body before it has received all of it.
-        let _ = second.try_send(form.as_bytes());
-        let refusal = second.try_receive(false).ok().filter(|response| response.status == 503)?;
-        assert!(refusal.text().contains("etcdserver: too many requests"), "{refusal:?}");
-        Some(())
-    });
-    server.wait_for_log("rejected a large request body");
+    let put = || assert_eq!(instance.request("PUT", "/v2/keys/big", &form).status / 100, 2);
+
+    // One body may exceed the limit, and its memory is free when the member has received it.
+    let mut first = begin();
     assert_eq!(instance.request("PUT", "/v2/keys/small", "value=1").status, 201, "small bodies don't count");
     first.send(rest);
-    assert!(first.receive().status < 300);
-    assert_eq!(
-        instance.request("GET", "/v2/keys/big", "").json()["node"]["value"].as_str(),
-        Some(&form["value=".len()..])
-    );
-    // The memory is free after the member has received the body, although the client is still connected.
-    let is_accepted = || instance.try_request("PUT", "/v2/keys/big", &form).is_some_and(|put| put.status == 200);
-    assert!(is_accepted());
-    let (mut third, _) = begin();
-    third.send(most);
-    drop(third);
-    wait_until("the memory of a disconnected client to be free", is_accepted);
+    assert_eq!(first.receive().status, 201);
+    let stored = instance.request("GET", "/v2/keys/big", "").json();
+    assert_eq!(stored["node"]["value"].as_str(), Some(&form["value=".len()..]));
+    put();
+    drop(begin());
+    put();
     assert_eq!(first.request("GET", "/v2/keys/small", "").status, 200);
+
+    // Other bodies wait for one that makes no progress, until that is rejected. It counts only when the proxy has received it.
+    let mut stalled = begin();
+    wait_until("the stalled body to be rejected", || {
+        put();
+        server.stderr().contains("rejected a large request body")
+    });
+    let refusal = stalled.receive();
+    assert!(refusal.status == 503 && refusal.text().contains("etcdserver: too many requests"), "{refusal:?}");
 
     // A chunked body, followed by a pipelined request.
     let parts: String = form.as_bytes().chunks(9973).fold(String::new(), |parts, part| {
@@ -299,14 +292,8 @@ fn large_bodies_share_a_memory_limit() {
         "PUT /v2/keys/parts HTTP/1.1\r\nHost: x\r\nContent-Type: application/x-www-form-urlencoded\r\n\
          Transfer-Encoding: chunked\r\n\r\n{parts}0\r\n\r\nGET /v2/keys/parts HTTP/1.1\r\nHost: x\r\n\r\n"
     );
-    wait_for("a chunked body to be accepted", || {
-        let mut client = instance.connect();
-        // After a refusal, the connection may be closed.
-        client.try_send(both.as_bytes()).ok()?;
-        let created = client.try_receive(false).ok().filter(|response| response.status < 300)?;
-        assert_eq!(created.status, 201);
-        let read = client.receive().json();
-        assert_eq!(read["node"]["value"].as_str(), Some(&form["value=".len()..]));
-        Some(())
-    });
+    let mut client = instance.connect();
+    client.send(both);
+    assert_eq!(client.receive().status, 201);
+    assert_eq!(client.receive().json()["node"]["value"].as_str(), Some(&form["value=".len()..]));
 }

@@ -4,7 +4,7 @@
 //! [`pool`] enforce the other parts by counting bytes. Counts miss the overhead of the allocator and the kernel, so [`guard`]
 //! also measures the process.
 //!
-//! The memory of clients is counted by [`Reservation`](reservation::Reservation)s in four pools:
+//! The memory of a member's clients is counted by [`Reservation`](reservation::Reservation)s in four pools:
 //!
 //! | pool | contents | limit | at the limit | metric |
 //! |---|---|---|---|---|
@@ -12,8 +12,9 @@
 //! | `responses` | the buffers of [`responses`] | `--ringd-answers-bytes` | calls wait ([`pool`]) | `ringd_answers_bytes` |
 //! | `watches` | [`watches`], locks and observers | [`watches::pool_bytes`] | new ones are rejected | `ringd_watches_bytes` |
 //! | `events` | events of the v2 API in mailboxes | for each mailbox | its watch ends | `ringd_watch_waiting_bytes` |
+//!
+//! A [`proxy`] has the same pool for requests.
 
-pub mod bodies;
 pub mod budget;
 pub mod eviction;
 pub mod guard;

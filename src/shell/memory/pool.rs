@@ -4,7 +4,8 @@
 //! 2. Above the limit, connections wait in a line in which client addresses take turns. One of them at a time has the
 //!    *overdraft*, with which it completes one request or response regardless of the limit. Buffers that are half filled
 //!    therefore never wait for each other, and a single buffer may be larger than the pool.
-//! 3. A connection that keeps memory without progress while others wait is *stalled*, and loses this memory (`sweeper.rs`).
+//! 3. A connection that keeps memory without progress while others wait is *stalled*, and loses this memory (`sweeper.rs`,
+//!    `proxy.rs`).
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
@@ -150,6 +151,12 @@ impl Share {
     pub fn resize(&self, now: usize) {
         let before = self.bytes.replace(now);
         self.pool.bytes.set(self.pool.bytes.get() - before as u64 + now as u64);
+    }
+
+    /// Whether the share may have this size, for memory that can't wait. The only buffer of a pool may exceed its limit.
+    pub fn fits(&self, bytes: usize) -> bool {
+        let others = self.pool.bytes() - self.bytes() as u64;
+        !self.pool.is_closed.get() && (others == 0 || others + bytes as u64 <= self.pool.bytes_max)
     }
 
     /// Whether [`Share::take_turn`] would succeed. Otherwise, the connection is woken when it is its turn.

@@ -1,11 +1,15 @@
 //! The memory limits of a proxy, which are those of a member without data.
 //!
-//! 1. Large requests share a limit, and so do responses that clients haven't read (`memory/bodies.rs`).
-//! 2. Above [`MemorySize::threshold`], these buffers may not grow, further connections are rejected, and the largest connections
-//!    are closed (`memory/eviction.rs`).
+//! 1. Incomplete requests wait for their [`Pool`], as in a member. The gRPC proxy has two more pools for memory that can't wait
+//!    (`proxy_account.rs`).
+//! 2. Above [`MemorySize::threshold`], the pools count as full, further connections are rejected, and the largest connections
+//!    are closed (`eviction.rs`).
 
 use std::cell::{Cell, RefCell};
+use std::future::poll_fn;
+use std::pin::pin;
 use std::rc::Rc;
+use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use futures_lite::future::or;
@@ -14,11 +18,13 @@ use slab::Slab;
 
 use crate::shell::host::memory::{self, SocketBuffers};
 use crate::shell::host::notify::Notify;
-use crate::shell::memory::bodies::Bodies;
 use crate::shell::memory::budget::MemoryBudget;
 use crate::shell::memory::eviction;
+use crate::shell::memory::pool::{Pool, Share};
+use crate::shell::memory::requests::RequestAccount;
 use crate::shell::memory::size::MemorySize;
 use crate::shell::net::socket::SOCKET_BYTES;
+use crate::shell::net::turns::ClientNetwork;
 
 /// Number of connections that are accepted even while memory is short.
 const SHORT_OF_MEMORY_MAX: usize = 64;
@@ -31,19 +37,37 @@ const INTERVAL_MAX: Duration = Duration::from_secs(1);
 
 /// The memory limits of a proxy.
 pub struct ProxyMemory {
-    /// The limit for requests.
-    pub bodies: Rc<Bodies>,
-    /// The limit for responses.
-    pub responses: Rc<Bodies>,
+    /// Requests that are being received. The v2 proxy also counts those that it forwards.
+    bodies: Rc<Pool>,
+    /// The complete requests, watches and renewals of the gRPC proxy.
+    pub calls: Rc<Pool>,
+    pub responses: Rc<Pool>,
+    /// The largest message that a client may send.
+    message_bytes_max: usize,
     connections: RefCell<Slab<Rc<ConnectionMemory>>>,
 }
 
 /// The memory of a client's connection.
-#[derive(Default)]
 pub struct ConnectionMemory {
     /// The size of the buffers and calls, without [`CONNECTION_BYTES`].
     pub bytes: Cell<usize>,
+    pub requests: Rc<RequestAccount>,
+    pub whose: ClientNetwork,
+    /// The task of the connection.
+    waker: Waker,
     evicted: Notify,
+}
+
+impl ConnectionMemory {
+    /// Waits until it is the connection's turn to receive data.
+    pub async fn turn(&self) {
+        poll_fn(|_| if self.requests.may_receive() { Poll::Ready(()) } else { Poll::Pending }).await;
+    }
+
+    /// Whether the incomplete requests must be rejected, because they make no progress while others wait for their memory.
+    pub fn is_stalled(&self) -> bool {
+        self.requests.share.is_stalled() && self.requests.share.bytes() > 0
+    }
 }
 
 /// An entry of [`ProxyMemory::connections`], until this value is dropped.
@@ -51,28 +75,58 @@ struct Registration<'a>(&'a ProxyMemory, usize);
 
 impl Drop for Registration<'_> {
     fn drop(&mut self) {
-        self.0.connections.borrow_mut().remove(self.1);
+        self.0.connections.borrow_mut().remove(self.1).requests.share.close();
     }
 }
 
 impl ProxyMemory {
-    /// Creates the limits, and starts the task that measures the process.
-    pub fn start(budget: &MemoryBudget) -> Rc<Self> {
-        let (bodies, responses) = (Bodies::new(budget.ceilings.bodies), Bodies::new(budget.ceilings.answers));
-        let memory = Rc::new(Self { bodies, responses, connections: RefCell::default() });
+    /// Creates the limits, and starts the tasks that measure the process and the progress of requests.
+    pub fn start(budget: &MemoryBudget, message_bytes_max: usize) -> Rc<Self> {
+        let memory = Self::new(budget.ceilings.bodies, budget.ceilings.answers, message_bytes_max);
         glommio::spawn_local(Rc::clone(&memory).guard(budget.size)).detach();
+        glommio::spawn_local(Rc::clone(&memory).find_stalled()).detach();
         memory
     }
 
+    pub fn new(requests_bytes: u64, responses_bytes: u64, message_bytes_max: usize) -> Rc<Self> {
+        let [bodies, calls, responses] = [requests_bytes, requests_bytes, responses_bytes].map(Pool::new);
+        Rc::new(Self { bodies, calls, responses, message_bytes_max, connections: RefCell::default() })
+    }
+
     /// Runs `serving`, which owns a new connection. It is dropped if there isn't enough memory for the connection.
-    pub async fn serve(&self, serving: impl AsyncFnOnce(&ConnectionMemory)) {
+    pub async fn serve(&self, whose: ClientNetwork, serving: impl AsyncFnOnce(&ConnectionMemory)) {
         if self.bodies.is_closed.get() && self.connections.borrow().len() >= SHORT_OF_MEMORY_MAX {
             return;
         }
 
-        let connection = Rc::<ConnectionMemory>::default();
+        let waker = poll_fn(|context| Poll::Ready(context.waker().clone())).await;
+        let requests = RequestAccount::new(Share::new(&self.bodies, whose, waker.clone()), self.message_bytes_max);
+        let connection =
+            Rc::new(ConnectionMemory { bytes: Cell::new(0), requests, whose, waker, evicted: Notify::default() });
         let _registration = Registration(self, self.connections.borrow_mut().insert(Rc::clone(&connection)));
-        or(connection.evicted.wait(), serving(&connection)).await;
+
+        let mut serving = pin!(or(connection.evicted.wait(), serving(&connection)));
+        poll_fn(|context| {
+            let polled = serving.as_mut().poll(context);
+            // Whatever the connection waits for now, the next one gets the memory and the turn that this one no longer needs.
+            connection.requests.share.settle(true);
+            polled
+        })
+        .await;
+    }
+
+    /// Wakes the connections that are stalled.
+    async fn find_stalled(self: Rc<Self>) {
+        for second in (0..=u32::MAX).cycle() {
+            Timer::new(Duration::from_secs(1)).await;
+            // The pool also gets room when the process is no longer short of memory.
+            self.bodies.pass_turn();
+            if self.bodies.has_waiters() {
+                let connections = self.connections.borrow();
+                let stalled = connections.iter().filter(|(_, connection)| connection.requests.share.tick(second));
+                stalled.for_each(|(_, connection)| connection.waker.wake_by_ref());
+            }
+        }
     }
 
     async fn guard(self: Rc<Self>, size: MemorySize) {
@@ -94,11 +148,12 @@ impl ProxyMemory {
     }
 
     fn set_short(&self, is_short: bool, used_bytes: u64) {
+        self.calls.is_closed.set(is_short);
         self.responses.is_closed.set(is_short);
         match (self.bodies.is_closed.replace(is_short), is_short) {
             (false, true) => tracing::warn!(
                 used_bytes,
-                "memory is short; large requests, large responses and further connections are rejected"
+                "memory is short; large requests wait, and large responses and further connections are rejected"
             ),
             (true, false) => tracing::info!(used_bytes, "memory is no longer short"),
             _ => {}
@@ -127,8 +182,7 @@ mod tests {
     #[test]
     fn a_lack_of_memory_closes_the_largest_connection_and_rejects_further_ones() {
         glommio::LocalExecutor::default().run(async {
-            let (bodies, responses) = (Bodies::new(1), Bodies::new(1));
-            let memory = Rc::new(ProxyMemory { bodies, responses, connections: RefCell::default() });
+            let memory = ProxyMemory::new(1, 1, 1);
             let connect = |bytes| {
                 let memory = Rc::clone(&memory);
                 glommio::spawn_local(async move {
@@ -136,7 +190,7 @@ mod tests {
                         connection.bytes.set(bytes);
                         pending::<()>().await;
                     };
-                    memory.serve(serving).await;
+                    memory.serve(ClientNetwork::default(), serving).await;
                 })
             };
             let _small: Vec<_> = (0..SHORT_OF_MEMORY_MAX).map(|_| connect(0)).collect();

@@ -7,12 +7,14 @@ use std::cell::Cell;
 use std::ops::Deref;
 use std::rc::Rc;
 
-use super::bodies::FREE_BYTES;
 #[cfg(doc)]
 use super::pool::Pool;
 use super::pool::{Grant, Share};
 use super::reservation::{Account, LimitedAccount, NoRoom, Reservation};
 
+/// Input buffers up to this size don't count, so that large bodies can't block small requests. If small buffers take too much
+/// memory, `eviction.rs` closes connections.
+pub const FREE_BYTES: usize = 64 << 10;
 /// Minimum limit for the requests of a connection. Waiting doesn't help above this limit, because the rest of each request
 /// arrives between parts of the others.
 const ACCOUNT_BYTES_MIN: usize = 32 << 20;

@@ -6,12 +6,13 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
-use super::bodies::OUT_HIGH_BYTES;
 #[cfg(doc)]
 use super::pool::Pool;
 use super::pool::{Grant, Share};
 use super::reservation::{Account, Reservation};
 
+/// Buffered responses are sent when they reach this size, even if more requests are available.
+pub const OUT_HIGH_BYTES: usize = 64 << 10;
 /// This many bytes of a connection's responses don't count, because each connection has an output buffer of this size
 /// anyway.
 pub const RESPONSE_FREE_BYTES: usize = OUT_HIGH_BYTES;

@@ -5,7 +5,7 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
-use super::bodies::FREE_BYTES;
+use super::requests::FREE_BYTES;
 use super::reservation::{Account, LimitedAccount, NoRoom, Reservation, Total};
 
 /// The limit is at least this, which suffices for 100,000 watches.

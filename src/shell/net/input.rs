@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use crate::shell::memory::bodies::{BudgetShare, room_for_body};
+use crate::shell::memory::requests::{FREE_BYTES, RequestAccount};
 use crate::wire::http_body::RequestReader;
 
 /// Received bytes that were not processed yet.
@@ -93,37 +93,30 @@ impl Input {
         std::mem::replace(self, Self::new(rest)).buffer
     }
 
-    /// Prepares for the rest of an incomplete request, whose expected size is `total`. Returns false if the input
-    /// doesn't fit into the memory limit for request bodies, which all connections of a proxy share (`memory/bodies.rs`).
-    pub fn expect_rest(&mut self, reader: &mut RequestReader, share: &BudgetShare, total: Option<usize>) -> bool {
+    /// Counts an incomplete request in the connection's account, and prepares for its rest. `total` is its expected size.
+    pub fn expect_rest(&mut self, reader: &mut RequestReader, requests: &RequestAccount, total: Option<usize>) {
+        let before = requests.share.bytes();
         self.remove_framing(reader);
-        let before = share.counted();
-        if !share.try_resize(self.len()) {
-            return false;
+        requests.count_input(self.len());
+
+        // The buffer has contained a large request, whose memory no longer counts.
+        if requests.share.bytes() < before && !self.is_shared {
+            *self = Self::new(self.unread().to_vec());
         }
-        self.prepare_for_rest(share.counted() < before, total);
-        true
+        // The announced size may be wrong, so a buffer that counts at most doubles.
+        if let Some(total) = total {
+            self.reserve(total.saturating_sub(self.len()).min(self.len().max(FREE_BYTES)));
+        }
     }
 
     /// Removes the framing of a chunked body.
-    pub fn remove_framing(&mut self, reader: &mut RequestReader) {
+    fn remove_framing(&mut self, reader: &mut RequestReader) {
         let slack = reader.slack();
         if !slack.is_empty() {
             let Range { start, end } = self.unread;
             self.buffer.copy_within(start + slack.end..end, start + slack.start);
             self.unread.end -= slack.len();
             reader.compacted();
-        }
-    }
-
-    /// Sizes the buffer for a request of `total` bytes. `was_larger` tells that it has contained a large request, whose
-    /// memory no longer counts.
-    pub fn prepare_for_rest(&mut self, was_larger: bool, total: Option<usize>) {
-        if was_larger && !self.is_shared {
-            *self = Self::new(self.unread().to_vec());
-        }
-        if let Some(total) = total {
-            self.reserve(room_for_body(total, self.len()));
         }
     }
 
@@ -139,8 +132,10 @@ impl Input {
 
 #[cfg(test)]
 mod tests {
+    use std::task::Waker;
+
     use super::*;
-    use crate::shell::memory::bodies::Bodies;
+    use crate::shell::memory::pool::{Pool, Share};
     use crate::shell::net::turns::ClientNetwork;
     use crate::wire::http_body::ReaderAction;
     use crate::wire::http_request::Limits;
@@ -164,22 +159,22 @@ mod tests {
 
     #[test]
     fn a_large_request_leaves_no_large_buffer_behind() {
-        let (bodies, length) = (Bodies::new(10 << 20), 1 << 20);
-        let share = BudgetShare::new(&bodies, ClientNetwork::default());
+        let (pool, length) = (Pool::new(10 << 20), 1 << 20);
+        let requests = RequestAccount::new(Share::new(&pool, ClientNetwork::default(), Waker::noop().clone()), 0);
         let (mut input, mut reader) = (Input::default(), RequestReader::new());
         input.extend(format!("PUT / HTTP/1.1\r\nHost: x\r\nContent-Length: {length}\r\n\r\n").as_bytes());
         input.extend(&vec![b'a'; length - 1]);
         let action = reader.next(input.unread(), &Limits::default());
         let ReaderAction::NeedMore { total, .. } = action else { panic!("the body is incomplete") };
-        assert!(input.expect_rest(&mut reader, &share, total));
-        assert!(share.counted() >= length);
+        input.expect_rest(&mut reader, &requests, total);
+        assert!(requests.share.bytes() >= length);
         input.extend(b"aGET /");
         assert!(matches!(reader.next(input.unread(), &Limits::default()), ReaderAction::Request(_)));
         input.advance(reader.served());
         assert_eq!(input.unread(), b"GET /");
         assert!(matches!(reader.next(input.unread(), &Limits::default()), ReaderAction::NeedMore { .. }));
-        assert!(input.expect_rest(&mut reader, &share, None));
-        assert_eq!((share.counted(), input.unread()), (0, &b"GET /"[..]));
+        input.expect_rest(&mut reader, &requests, None);
+        assert_eq!((requests.share.bytes(), input.unread()), (0, &b"GET /"[..]));
         assert!(input.buffer.capacity() < 1000);
     }
 }

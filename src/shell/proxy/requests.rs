@@ -2,17 +2,16 @@
 
 use std::future::poll_fn;
 use std::io;
-use std::pin::pin;
-use std::rc::Rc;
+use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use crate::config::Timeouts;
 use crate::shell::host::clock;
-use crate::shell::memory::bodies::{Bodies, BudgetShare};
+use crate::shell::memory::proxy::ConnectionMemory;
+use crate::shell::memory::requests::RequestMemory;
 use crate::shell::net::input::Input;
 use crate::shell::net::stream::Stream;
 use crate::shell::net::transfer::{linger, poll_receive, send_within, within};
-use crate::shell::net::turns::ClientNetwork;
 use crate::wire::http_body::{BodyLimit, HttpRequest, ReaderAction, RequestReader};
 use crate::wire::http_request::{Limits, RequestError, RequestHead};
 use crate::wire::http_response::{CONTINUE, REQUEST_TIMEOUT, TOO_MANY_BODIES};
@@ -28,7 +27,7 @@ pub struct RequestLimits {
 }
 
 /// An HTTP/1 connection to a client.
-pub struct ClientConnection {
+pub struct ClientConnection<'m> {
     pub stream: Stream,
     /// Received data that was not processed yet.
     pub input: Input,
@@ -36,8 +35,7 @@ pub struct ClientConnection {
     pub out: Vec<u8>,
     limits: RequestLimits,
     reader: RequestReader,
-    /// The share of `input` in the limit for request bodies.
-    budget: BudgetShare,
+    memory: &'m ConnectionMemory,
     timeout: ReadTimeout,
 }
 
@@ -50,24 +48,23 @@ pub enum Arrival<T> {
     Http2,
     /// The request is invalid or took too long. The output buffer contains the last response of the connection.
     Rejected,
-    /// Like `Rejected`, because all request bodies together exceed their limit.
+    /// Like `Rejected`, because the body made no progress while others waited for its memory.
     TooManyBodies,
     /// The client has closed its connection, or was idle for too long.
     Gone,
 }
 
-/// A large request in the buffer in which it has arrived, with its share in the limit for request bodies.
+/// A large request in the buffer in which it has arrived, which still counts in the pool for requests.
 pub struct LargeRequest {
     pub buffer: Vec<u8>,
-    _budget: BudgetShare,
+    _memory: RequestMemory,
 }
 
-impl ClientConnection {
-    pub fn new(stream: Stream, limits: RequestLimits, bodies: &Rc<Bodies>) -> Self {
-        let budget = BudgetShare::new(bodies, ClientNetwork::of(stream.address()));
+impl<'m> ClientConnection<'m> {
+    pub fn new(stream: Stream, limits: RequestLimits, memory: &'m ConnectionMemory) -> Self {
         let timeout = ReadTimeout::begin(&limits.timeouts, Awaited::Request);
         let (input, out, reader) = Default::default();
-        Self { stream, input, out, limits, reader, budget, timeout }
+        Self { stream, input, out, limits, reader, memory, timeout }
     }
 
     /// Waits for the next request, and processes it. `body_limit` returns the size limit for the body of a request.
@@ -94,9 +91,7 @@ impl ClientConnection {
                     return Ok(Arrival::Rejected);
                 }
                 ReaderAction::NeedMore { send_continue, total } => {
-                    if !self.input.expect_rest(&mut self.reader, &self.budget, total) {
-                        return Ok(self.reject_body());
-                    }
+                    self.input.expect_rest(&mut self.reader, &self.memory.requests, total);
                     if send_continue {
                         self.out.extend_from_slice(CONTINUE);
                         self.flush().await?;
@@ -124,14 +119,29 @@ impl ClientConnection {
         if awaited != self.timeout.awaited {
             self.timeout = ReadTimeout::begin(&self.limits.timeouts, awaited);
         }
-        let (stream, input) = (&mut self.stream, &mut self.input);
-        let bytes = poll_fn(|context| poll_receive(stream, context, |bytes| input.extend(bytes)));
-        let Some(received) = self.budget.await_more(pin!(within(self.timeout.left(), bytes))).await else {
-            return Ok(Some(self.reject_body()));
-        };
+
+        if !self.memory.requests.may_receive() {
+            let begun = clock::monotonic();
+            self.memory.turn().await;
+            // The client isn't to blame for this time.
+            self.timeout.until = self.timeout.until.map(|until| until + begun.elapsed());
+        }
+
+        let (stream, input, memory) = (&mut self.stream, &mut self.input, self.memory);
+        let bytes = poll_fn(|context| {
+            if memory.is_stalled() {
+                return Poll::Ready(Ok(None));
+            }
+            poll_receive(stream, context, |bytes| input.extend(bytes)).map_ok(Some)
+        });
+        let received = within(self.timeout.left(), bytes).await;
         match received {
-            Ok(0) => Ok(Some(Arrival::Gone)),
-            Ok(_) => Ok(None),
+            Ok(Some(0)) => Ok(Some(Arrival::Gone)),
+            Ok(Some(_)) => Ok(None),
+            Ok(None) => {
+                self.out.extend_from_slice(TOO_MANY_BODIES);
+                Ok(Some(Arrival::TooManyBodies))
+            }
             Err(error) if error.kind() != io::ErrorKind::TimedOut => Err(error),
             Err(_) if awaited == Awaited::Request => Ok(Some(Arrival::Gone)),
             Err(_) => {
@@ -141,14 +151,20 @@ impl ClientConnection {
         }
     }
 
-    fn reject_body<T>(&mut self) -> Arrival<T> {
-        self.out.extend_from_slice(TOO_MANY_BODIES);
-        Arrival::TooManyBodies
+    /// Removes bytes from the input buffer, and from the pool for requests.
+    pub fn discard(&mut self, length: usize) {
+        if self.memory.requests.share.bytes() > 0 {
+            // The next request must not keep the large buffer.
+            drop(self.input.take(length));
+            self.memory.requests.count_input(0);
+        } else {
+            self.input.advance(length);
+        }
     }
 
     /// Removes a request from the input buffer, and returns it in the buffer in which it has arrived.
     pub fn take_large(&mut self, length: usize) -> LargeRequest {
-        LargeRequest { buffer: self.input.take(length), _budget: self.budget.hand_over() }
+        LargeRequest { buffer: self.input.take(length), _memory: RequestMemory::new(&self.memory.requests, length) }
     }
 
     /// Sends the output buffer.
@@ -167,8 +183,7 @@ impl ClientConnection {
     /// # Errors
     /// The error of the stream, or `TimedOut`.
     pub async fn finish(&mut self) -> io::Result<()> {
-        self.input = Input::default();
-        self.budget.release();
+        self.discard(self.input.len());
         self.flush().await?;
         linger(&mut self.stream).await
     }
@@ -213,7 +228,9 @@ mod tests {
     use futures_lite::future::zip;
 
     use super::*;
+    use crate::shell::memory::proxy::ProxyMemory;
     use crate::shell::net::socket::Socket;
+    use crate::shell::net::turns::ClientNetwork;
 
     #[test]
     fn the_idle_time_begins_after_the_last_response() {
@@ -223,16 +240,40 @@ mod tests {
             let stream = Stream::Plain(Socket::adopt(server.into()).expect("a socket"));
             let timeouts = Timeouts { idle: NonZeroU32::new(600), head: None, body: None, write: None };
             let limits = RequestLimits { heads: Limits::default(), timeouts };
-            let mut connection = ClientConnection::new(stream, limits, &Bodies::new(1 << 20));
-            // As if the last response had taken longer than the idle time.
-            connection.timeout.until = Some(clock::monotonic());
-            let next = connection.next(|_| BodyLimit::Nothing, |_, _| ());
-            let ask = async {
-                glommio::timer::sleep(Duration::from_millis(10)).await;
-                client.write_all(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n").expect("sent");
+            let serving = async |memory: &ConnectionMemory| {
+                let mut connection = ClientConnection::new(stream, limits, memory);
+                // As if the last response had taken longer than the idle time.
+                connection.timeout.until = Some(clock::monotonic());
+                let next = connection.next(|_| BodyLimit::Nothing, |_, _| ());
+                let ask = async {
+                    glommio::timer::sleep(Duration::from_millis(10)).await;
+                    client.write_all(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n").expect("sent");
+                };
+                let (arrival, ()) = zip(next, ask).await;
+                assert!(matches!(arrival, Ok(Arrival::Request((), _))));
             };
-            let (arrival, ()) = zip(next, ask).await;
-            assert!(matches!(arrival, Ok(Arrival::Request((), _))));
+            ProxyMemory::new(1 << 20, 1 << 20, 0).serve(ClientNetwork::default(), serving).await;
+        });
+    }
+
+    #[test]
+    fn a_request_that_is_answered_at_once_leaves_no_large_buffer_behind() {
+        glommio::LocalExecutorBuilder::default().make().expect("an executor").run(async {
+            let (_client, server) = UnixStream::pair().expect("sockets");
+            let stream = Stream::Plain(Socket::adopt(server.into()).expect("a socket"));
+            let timeouts = Timeouts { idle: None, head: None, body: None, write: None };
+            let serving = async |memory: &ConnectionMemory| {
+                let mut connection =
+                    ClientConnection::new(stream, RequestLimits { heads: Limits::default(), timeouts }, memory);
+                connection.input.extend(&vec![b'x'; 1 << 20]);
+                connection.input.expect_rest(&mut connection.reader, &memory.requests, None);
+                connection.input.extend(b"GET /");
+
+                connection.discard(1 << 20);
+                assert_eq!((connection.input.unread(), memory.requests.share.bytes()), (&b"GET /"[..], 0));
+                assert!(connection.input.capacity() < 1000);
+            };
+            ProxyMemory::new(1 << 20, 1 << 20, 0).serve(ClientNetwork::default(), serving).await;
         });
     }
 }

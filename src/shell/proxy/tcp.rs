@@ -32,6 +32,7 @@ use crate::shell::net::dial::{CONNECT_LIMIT, connect_socket};
 use crate::shell::net::listen::{ListenProtocol, Listener, open_all};
 use crate::shell::net::socket::Socket;
 use crate::shell::net::transfer::{linger, poll_receive};
+use crate::shell::net::turns::ClientNetwork;
 
 /// Number of file descriptors that are reserved for other purposes than connections.
 const DESCRIPTORS_KEPT: u64 = 64;
@@ -77,7 +78,7 @@ pub async fn start(gateway: &Gateway) -> Result<(), StartError> {
         check: Rc::new(GatewayCheck::new().map_err(StartError::Config)?),
         open: Cell::new(0),
         ended: Notify::default(),
-        memory: ProxyMemory::start(&MemoryBudget::of_proxy(None)),
+        memory: ProxyMemory::start(&MemoryBudget::of_proxy(None), 0),
     });
 
     let sockets = open_all(&[ListenAddress::Tcp(listen)], false).await?;
@@ -108,6 +109,7 @@ async fn accept(proxy: Rc<TcpProxy>, mut listener: Listener) {
         proxy.open.set(proxy.open.get() + 1);
         let proxy = Rc::clone(&proxy);
         glommio::spawn_local(async move {
+            let whose = ClientNetwork::of(client.remote().map(|remote| remote.ip()));
             let serving = async |memory: &ConnectionMemory| {
                 let Some((url, member)) = proxy.connect().await else { return };
                 client.send_at_once();
@@ -117,7 +119,7 @@ async fn accept(proxy: Rc<TcpProxy>, mut listener: Listener) {
                     tracing::debug!(%error, "a connection ended");
                 }
             };
-            proxy.memory.serve(serving).await;
+            proxy.memory.serve(whose, serving).await;
             proxy.open.set(proxy.open.get() - 1);
             proxy.ended.notify();
         })

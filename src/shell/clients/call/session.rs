@@ -41,9 +41,9 @@ use crate::shell::clients::service::v3::{
 use crate::shell::clients::service::{differing, permissions};
 use crate::shell::clients::transport::json::{JsonCall, JsonResponse, read_messages};
 use crate::shell::host::clock;
-use crate::shell::memory::bodies::OUT_HIGH_BYTES;
 use crate::shell::memory::requests::KeptMessage;
 use crate::shell::memory::reservation::Reservation;
+use crate::shell::memory::responses::OUT_HIGH_BYTES;
 use crate::wire::grpc::{Received, read_timeout, unpack};
 use crate::wire::http_body::ReaderAction;
 use crate::wire::http_response::{TOO_MANY_BODIES, TOO_MANY_PASSWORDS};

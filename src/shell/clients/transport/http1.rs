@@ -15,9 +15,10 @@ use crate::shell::clients::call::session::{Session, Slice};
 use crate::shell::clients::call::state::{Attempt, HttpCall, ResponseFormat, State};
 use crate::shell::clients::service::routes;
 use crate::shell::clients::service::v2::large::LargeResponse;
-use crate::shell::memory::bodies::{FREE_BYTES, OUT_HIGH_BYTES};
+use crate::shell::memory::requests::FREE_BYTES;
 use crate::shell::memory::requests::RequestMemory;
 use crate::shell::memory::reservation::Reservation;
+use crate::shell::memory::responses::OUT_HIGH_BYTES;
 use crate::shell::net::deadlines::Phase;
 use crate::shell::net::input::Input;
 use crate::shell::net::listen::Audience;
@@ -175,10 +176,8 @@ fn take_requests(
             }
             ReaderAction::NeedMore { send_continue, total } => {
                 http.owes_continue |= send_continue;
-                let (requests, before) = (&calls.conn.requests, calls.conn.requests.share.bytes());
-                input.remove_framing(&mut http.reader);
-                requests.count_input(input.len());
-                input.prepare_for_rest(requests.share.bytes() < before, total);
+                let requests = &calls.conn.requests;
+                input.expect_rest(&mut http.reader, requests, total);
                 if requests.share.is_stalled() && requests.share.bytes() > 0 {
                     return reject_body(session, input, out);
                 }

@@ -13,7 +13,7 @@ use crate::shell::auth::tokens::ShownToken;
 use crate::shell::clients::call::session::{Session, Slice};
 use crate::shell::clients::call::state::{Attempt, Call, ResponseFormat, State};
 use crate::shell::clients::frontend::Frontend;
-use crate::shell::memory::bodies::OUT_HIGH_BYTES;
+use crate::shell::memory::responses::OUT_HIGH_BYTES;
 use crate::shell::net::deadlines::Phase;
 use crate::shell::net::input::Input;
 use crate::shell::net::listen::Audience;

@@ -14,7 +14,7 @@ use crate::api::v3::method::Method;
 use crate::api::v3::status::{Code, Status};
 use crate::shell::clients::call::responder::{Responder, ResponseContext};
 use crate::shell::host::clock;
-use crate::shell::memory::bodies::OUT_HIGH_BYTES;
+use crate::shell::memory::responses::OUT_HIGH_BYTES;
 use crate::wire::grpc::{PREFIX_BYTES, push_message, read_timeout};
 use crate::wire::grpc_call::Metadata;
 use crate::wire::http_request::RequestHead;

@@ -3,8 +3,8 @@
 use crate::api::v3::method::Method;
 use crate::shell::clients::CallId;
 use crate::shell::clients::call::state::{Attempt, Call};
-use crate::shell::memory::bodies::OUT_HIGH_BYTES;
 use crate::shell::memory::requests::RequestMemory;
+use crate::shell::memory::responses::OUT_HIGH_BYTES;
 use crate::wire::http_body::RequestReader;
 use crate::wire::http2::connection::Http2Connection;
 use crate::wire::http2::frame::ErrorCode;

@@ -1,13 +1,12 @@
 //! Serves a client of the gRPC proxy: passes its calls to members, and their responses to the client.
 //!
 //! 1. A request is received completely before it is sent to a member. While too many requests of a client wait for members,
-//!    its connection isn't read.
+//!    or its incomplete ones wait for memory, its connection isn't read.
 //! 2. While a client doesn't read, its responses wait at the member, and its watches are paused.
 //! 3. All memory for a client is in one of its [`Accounts`].
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::io;
-use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -23,12 +22,13 @@ use crate::api::v3::namespace::Namespace;
 use crate::api::v3::registry::push_list;
 use crate::api::v3::status::{self, Code, Status};
 use crate::api::v3::watch::{WatchCommand, parse_request};
-use crate::shell::memory::bodies::{Bodies, FREE_BYTES};
+use crate::config::commands::GrpcProxy;
+use crate::shell::memory::pool::Pool;
 use crate::shell::memory::proxy::ConnectionMemory;
 use crate::shell::memory::proxy_account::{ProxyAccount, ProxyReservation};
+use crate::shell::memory::requests::{FREE_BYTES, RequestAccount, RequestMemory};
 use crate::shell::net::stream::Stream;
 use crate::shell::net::transfer;
-use crate::shell::net::turns::ClientNetwork;
 use crate::wire::grpc::{self, GrpcCall, GrpcCallError, Inbox, PREFIX_BYTES, Received};
 use crate::wire::grpc_call::{MessageAssembler, Metadata};
 use crate::wire::http2::connection::{Http2Connection, Http2Error, Http2Event};
@@ -68,7 +68,7 @@ pub struct CallState {
     metadata_held: Option<ProxyReservation>,
     inbox: Inbox,
     /// The memory of `inbox`, while it contains an incomplete message.
-    inbox_held: Option<ProxyReservation>,
+    inbox_held: Option<RequestMemory>,
     /// Size of the messages that were sent since the flow-control window of this stream was last open.
     unread: usize,
     state: CallStage,
@@ -95,7 +95,7 @@ enum CallStage {
 /// The memory of a client.
 struct Accounts {
     /// Incomplete requests.
-    incomplete: Rc<ProxyAccount>,
+    incomplete: Rc<RequestAccount>,
     /// Complete requests that no member has received yet.
     queued: Rc<ProxyAccount>,
     /// Watches, renewals and large metadata.
@@ -105,14 +105,12 @@ struct Accounts {
 }
 
 impl Accounts {
-    fn new(shared: &GrpcProxyState, whose: ClientNetwork) -> Self {
-        let (bodies, responses) = (&shared.memory.bodies, &shared.memory.responses);
-        // The capacity of a buffer can be twice its length.
-        let largest_buffer = shared.settings.send_bytes_max.saturating_add(MESSAGE_OVERHEAD_BYTES).saturating_mul(2);
+    fn new(shared: &GrpcProxyState, memory: &ConnectionMemory) -> Self {
+        let (calls, responses, whose) = (&shared.memory.calls, &shared.memory.responses, memory.whose);
         Self {
-            incomplete: ProxyAccount::new(bodies, whose, limit_of(bodies).max(largest_buffer)),
-            queued: ProxyAccount::new(bodies, whose, QUEUED_BYTES_MAX),
-            lasting: ProxyAccount::new(bodies, whose, limit_of(bodies)),
+            incomplete: Rc::clone(&memory.requests),
+            queued: ProxyAccount::new(calls, whose, QUEUED_BYTES_MAX),
+            lasting: ProxyAccount::new(calls, whose, limit_of(calls)),
             responses: ProxyAccount::new(responses, whose, limit_of(responses) / RESPONSES_PART),
         }
     }
@@ -122,8 +120,12 @@ impl Accounts {
     }
 }
 
-fn limit_of(budget: &Bodies) -> usize {
-    usize::try_from(budget.bytes_max()).unwrap_or(usize::MAX)
+pub const fn message_bytes_max(settings: &GrpcProxy) -> usize {
+    settings.send_bytes_max.saturating_add(MESSAGE_OVERHEAD_BYTES)
+}
+
+fn limit_of(pool: &Pool) -> usize {
+    usize::try_from(pool.bytes_max()).unwrap_or(usize::MAX)
 }
 
 fn metadata_bytes(metadata: &Metadata) -> usize {
@@ -157,7 +159,7 @@ impl Drop for EndCallsOnDrop {
 /// Serves a client with HTTP/2 until it leaves. `arrived` contains the data that was already received.
 pub async fn serve(shared: &Rc<GrpcProxyState>, mut stream: Stream, arrived: Vec<u8>, memory: &ConnectionMemory) {
     let streams_max = shared.settings.streams_max;
-    let accounts = Accounts::new(shared, ClientNetwork::of(stream.address()));
+    let accounts = Accounts::new(shared, memory);
     shared.last_client.set(shared.last_client.get() + 1);
     let client = EndCallsOnDrop(Rc::new(GrpcClient {
         number: shared.last_client.get(),
@@ -209,26 +211,30 @@ impl GrpcClient {
             let (streams, waiting_bytes) = self.link.access(|http, _| (http.open_streams(), http.waiting_bytes()));
             memory.bytes.set(self.accounts.bytes() + streams * CALL_BYTES);
             let needs_check = self.accounts.incomplete.bytes() > 0 || waiting_bytes > 0 || !is_processed;
-            if needs_check && is_processed && std::mem::replace(&mut checked_in, self.link.second()) != checked_in {
+            if !is_processed {
+                // The connection waits for a member, not for its client.
+                memory.requests.share.note_work();
+            } else if memory.is_stalled() {
+                self.end_incomplete_calls();
+            }
+            let may_receive = is_processed && memory.requests.may_receive();
+            if needs_check && may_receive && std::mem::replace(&mut checked_in, self.link.second()) != checked_in {
                 self.end_overdue_calls();
             }
 
-            let released = async {
-                if is_processed {
-                    std::future::pending::<()>().await;
+            let unblocked = async {
+                match (is_processed, may_receive) {
+                    (false, _) => self.accounts.queued.released.wait().await,
+                    (true, false) => memory.turn().await,
+                    (true, true) => std::future::pending().await,
                 }
-                self.accounts.queued.released.wait().await;
                 Ok(true)
             };
-            let exchange = or(self.link.exchange(stream, is_processed.then_some(&mut input)), released);
-            let exchange = async { Ok(exchange.await) };
-            let exchange = pin!(transfer::within(needs_check.then_some(CHECK_INTERVAL), exchange));
-            match self.accounts.incomplete.share.await_more(exchange).await {
-                // Another address needs the memory.
-                None => self.end_incomplete_calls(),
-                Some(Ok(Ok(false))) => return Ok(()),
-                Some(Ok(Err(error))) => return Err(error),
-                Some(Ok(Ok(true)) | Err(_)) => {}
+            let exchange = or(self.link.exchange(stream, may_receive.then_some(&mut input)), unblocked);
+            // The time limit only leads to the next check.
+            let exchange = transfer::within(needs_check.then_some(CHECK_INTERVAL), async { Ok(exchange.await) });
+            if !exchange.await.unwrap_or(Ok(true))? {
+                return Ok(());
             }
             glommio::yield_if_needed().await;
         }
@@ -256,6 +262,7 @@ impl GrpcClient {
                 Http2Event::Reset { stream, kept } => self.forget(stream, *kept),
             }
         };
+        self.accounts.incomplete.share.note_progress(at);
         input.drain(..at);
         Ok(is_processed)
     }
@@ -270,7 +277,6 @@ impl GrpcClient {
     }
 
     fn end_incomplete_calls(&self) {
-        self.accounts.incomplete.share.release();
         let incomplete = self.link.access(|http, _| http.streams_where(|kept| kept.inbox_held.is_some()));
         incomplete.into_iter().for_each(|id| self.end(id, Err(status::TOO_MANY_REQUESTS)));
     }
@@ -375,19 +381,18 @@ impl GrpcClient {
     async fn data(self: &Rc<Self>, id: StreamId, mut bytes: &[u8], is_over: bool) {
         let take_inbox = |kept: &mut CallState| (std::mem::take(&mut kept.inbox), kept.inbox_held.take());
         let Some((mut inbox, mut held)) = self.link.access(|http, _| http.kept(id).map(take_inbox)) else { return };
-        let mut held_bytes = inbox.held_bytes();
 
-        let bytes_max = self.shared.settings.send_bytes_max.saturating_add(MESSAGE_OVERHEAD_BYTES);
+        let bytes_max = message_bytes_max(&self.shared.settings);
         loop {
             let processed = match inbox.next(&mut bytes, bytes_max) {
                 Ok(Some(Received::Message(message))) => {
-                    (held, held_bytes) = (None, 0);
+                    held = None;
                     self.message(id, message)
                 }
                 Ok(Some(Received::Packed(packed))) => {
                     let unpacked = glommio::executor().spawn_blocking(move || grpc::unpack(&packed, bytes_max)).await;
                     inbox.resume();
-                    (held, held_bytes) = (None, 0);
+                    held = None;
                     unpacked.and_then(|message| self.message(id, &message[PREFIX_BYTES..]))
                 }
                 Ok(None) => break,
@@ -399,11 +404,8 @@ impl GrpcClient {
         }
 
         let (ended, now) = (inbox.ended(), inbox.held_bytes());
-        if now > held_bytes && !self.accounts.incomplete.permits(now - held_bytes) {
+        if now > 0 && self.accounts.incomplete.try_resize(&mut held, now).is_err() {
             return self.end(id, Err(status::TOO_MANY_REQUESTS));
-        }
-        if now > 0 {
-            held.get_or_insert_with(|| self.accounts.incomplete.reserve(0)).resize(now);
         }
         self.link.access(|http, _| http.kept(id).map(|kept| (kept.inbox, kept.inbox_held) = (inbox, held)));
 

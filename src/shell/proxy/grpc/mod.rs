@@ -32,6 +32,7 @@ use crate::shell::net::headers::DateHeader;
 use crate::shell::net::listen::{Audience, ListenProtocol, Listener, open_all};
 use crate::shell::net::stream::Stream;
 use crate::shell::net::tls::files::{TlsContext, TlsPurpose};
+use crate::shell::net::turns::ClientNetwork;
 use crate::shell::net::{gzip, http_client, tls, transfer};
 use crate::shell::proxy::requests::{Arrival, ClientConnection, RequestLimits};
 use crate::wire::http_body::{BodyLimit, HttpRequest};
@@ -103,7 +104,7 @@ pub async fn start(settings: &GrpcProxy) -> Result<(), StartError> {
         namespace,
         members,
         http_tls,
-        memory: ProxyMemory::start(&MemoryBudget::of_proxy(None)),
+        memory: ProxyMemory::start(&MemoryBudget::of_proxy(None), client::message_bytes_max(settings)),
         date: DateHeader::default(),
         last_client: Cell::new(0),
         clients: Cell::new(0),
@@ -161,6 +162,7 @@ async fn accept(shared: Rc<GrpcProxyState>, mut listener: Listener, audience: Au
         shared.clients.set(shared.clients.get() + 1);
         glommio::spawn_local(async move {
             socket.watch_peer(SILENCE_LIMIT);
+            let whose = ClientNetwork::of(socket.remote().map(|remote| remote.ip()));
             let serving = async |memory: &ConnectionMemory| {
                 if let Some(stream) = tls::handshake::accept(&protocol, socket, TIMEOUTS.idle_limit()).await {
                     stream.send_at_once();
@@ -169,7 +171,7 @@ async fn accept(shared: Rc<GrpcProxyState>, mut listener: Listener, audience: Au
                     }
                 }
             };
-            if std::panic::AssertUnwindSafe(shared.memory.serve(serving)).catch_unwind().await.is_err() {
+            if std::panic::AssertUnwindSafe(shared.memory.serve(whose, serving)).catch_unwind().await.is_err() {
                 tracing::error!("a connection's task panicked; the connection was dropped");
             }
             shared.clients.set(shared.clients.get() - 1);
@@ -211,12 +213,12 @@ async fn serve(
     memory: &ConnectionMemory,
 ) -> io::Result<()> {
     let limits = RequestLimits { heads: Limits::default(), timeouts: TIMEOUTS };
-    let mut connection = ClientConnection::new(stream, limits, &shared.memory.bodies);
+    let mut connection = ClientConnection::new(stream, limits, memory);
     loop {
         let arrival = connection.next(|_| BodyLimit::Nothing, |request, _| TextRequest::new(request)).await?;
         let keep_alive = match arrival {
             Arrival::Request(request, length) => {
-                connection.input.advance(length);
+                connection.discard(length);
                 respond(shared, &request, &mut connection.out).await;
                 request.keep_alive
             }

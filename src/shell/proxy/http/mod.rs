@@ -4,7 +4,7 @@
 //!    of the settings.
 //! 2. The number of client connections is limited by `--ringd-connections-max`, and the number of idle connections per
 //!    member by [`IDLE_MAX`](upstream::IDLE_MAX). At most one read from a member is buffered per client. Large request
-//!    bodies share a limit (`memory/bodies.rs`).
+//!    bodies share a limit (`memory/proxy.rs`).
 //! 3. State is never borrowed across an `await`.
 
 mod serve;
@@ -38,6 +38,7 @@ use crate::shell::net::headers::{CorsLayer, DateHeader};
 use crate::shell::net::listen::{ListenProtocol, Listener, open_all, spoken_at};
 use crate::shell::net::tls::files::{TlsContext, TlsPurpose};
 use crate::shell::net::tls::worker::HandshakeWorker;
+use crate::shell::net::turns::ClientNetwork;
 use crate::shell::net::{http_client, tls, transfer};
 use crate::shell::proxy::failover::Failover;
 use crate::shell::proxy::requests::RequestLimits;
@@ -96,7 +97,7 @@ pub async fn start(config: &Config) -> Result<(), StartError> {
         limits: RequestLimits { heads: config.limits, timeouts: config.timeouts },
         call_bytes_max: config.v3_limits.json_bytes_max() as u64,
         connections_max: usize::try_from(config.connections_max).unwrap_or(usize::MAX),
-        memory: ProxyMemory::start(&MemoryBudget::of_proxy(Some(config))),
+        memory: ProxyMemory::start(&MemoryBudget::of_proxy(Some(config)), 0),
         cors: CorsLayer::new(config),
         date: DateHeader::default(),
         failover: Failover::new(Vec::new(), config.proxy.failure_wait, log_change),
@@ -266,15 +267,16 @@ async fn accept(proxy: Rc<HttpProxy>, mut listener: Listener) {
         let (proxy, protocol) = (Rc::clone(&proxy), listener.protocol.clone());
         proxy.connections.set(open + 1);
         glommio::spawn_local(async move {
-            let serving = async |_: &ConnectionMemory| {
+            let whose = ClientNetwork::of(socket.remote().map(|remote| remote.ip()));
+            let serving = async |memory: &ConnectionMemory| {
                 // Rejected clients receive a plain response, because a TLS handshake would be as expensive as a request.
                 let protocol = if reject { &ListenProtocol::Plain } else { &protocol };
                 let idle_limit = proxy.limits.timeouts.idle_limit();
                 if let Some(stream) = tls::handshake::accept(protocol, socket, idle_limit).await {
-                    serve::serve(&proxy, stream, reject).await;
+                    serve::serve(&proxy, stream, memory, reject).await;
                 }
             };
-            let served = AssertUnwindSafe(proxy.memory.serve(serving)).catch_unwind().await;
+            let served = AssertUnwindSafe(proxy.memory.serve(whose, serving)).catch_unwind().await;
             if served.is_err() {
                 tracing::error!("a connection's task panicked; the connection was dropped");
             }

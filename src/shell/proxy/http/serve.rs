@@ -22,6 +22,7 @@ use crate::config::joining::ProxyMode;
 use crate::config::url::Url;
 use crate::metrics::{self, DropReason};
 use crate::shell::host::clock;
+use crate::shell::memory::proxy::ConnectionMemory;
 use crate::shell::net::gzip;
 use crate::shell::net::headers::CorsChoice;
 use crate::shell::net::stream::Stream;
@@ -80,9 +81,9 @@ enum Sent {
 }
 
 /// Serves a client until one side closes the connection. `reject` is set if there are too many clients.
-pub async fn serve(proxy: &Rc<HttpProxy>, stream: Stream, reject: bool) {
+pub async fn serve(proxy: &Rc<HttpProxy>, stream: Stream, memory: &ConnectionMemory, reject: bool) {
     stream.send_at_once();
-    let mut connection = ClientConnection::new(stream, proxy.limits, &proxy.memory.bodies);
+    let mut connection = ClientConnection::new(stream, proxy.limits, memory);
     let ended = if reject {
         connection.out.extend_from_slice(TOO_MANY_CONNECTIONS);
         connection.finish().await
@@ -97,7 +98,7 @@ pub async fn serve(proxy: &Rc<HttpProxy>, stream: Stream, reject: bool) {
     }
 }
 
-async fn exchange(proxy: &Rc<HttpProxy>, connection: &mut ClientConnection) -> io::Result<()> {
+async fn exchange(proxy: &Rc<HttpProxy>, connection: &mut ClientConnection<'_>) -> io::Result<()> {
     let is_secure = connection.stream.is_secure();
     let address = connection.stream.address().map(|address| address.to_string());
 
@@ -107,13 +108,13 @@ async fn exchange(proxy: &Rc<HttpProxy>, connection: &mut ClientConnection) -> i
             |request: &HttpRequest<'_>, out: &mut Vec<u8>| plan(proxy, out, request, address.as_deref(), is_secure);
         let can_continue = match connection.next(body_limit, plan).await? {
             Arrival::Request(RequestPlan::Responded(can_continue), length) => {
-                connection.input.advance(length);
+                connection.discard(length);
                 can_continue
             }
             Arrival::Request(RequestPlan::Forward(mut request, body), length) => {
                 match body {
                     Some(range) => request.body = Some((connection.take_large(length), range)),
-                    None => connection.input.advance(length),
+                    None => connection.discard(length),
                 }
                 forward(proxy, connection, request).await?
             }
@@ -124,7 +125,7 @@ async fn exchange(proxy: &Rc<HttpProxy>, connection: &mut ClientConnection) -> i
             Arrival::Rejected => false,
             Arrival::TooManyBodies => {
                 proxy.log_rejection(
-                    "rejected a large request body, because all bodies together exceed --ringd-bodies-bytes",
+                    "rejected a large request body, because it made no progress while others waited for --ringd-bodies-bytes",
                 );
                 false
             }
@@ -265,7 +266,7 @@ fn own_error(proxy: &HttpProxy, out: &mut Vec<u8>, head: &ResponseHead<'_>, stat
 /// another request.
 async fn forward(
     proxy: &Rc<HttpProxy>,
-    connection: &mut ClientConnection,
+    connection: &mut ClientConnection<'_>,
     mut request: ForwardedRequest,
 ) -> io::Result<bool> {
     let endpoints = proxy.failover.order();
@@ -330,7 +331,7 @@ async fn forward(
 /// Sends a request to a member and waits for the head of the response.
 async fn ask(
     proxy: &Rc<HttpProxy>,
-    connection: &mut ClientConnection,
+    connection: &mut ClientConnection<'_>,
     request: &ForwardedRequest,
     url: &Rc<Url>,
 ) -> Sent {
@@ -356,7 +357,7 @@ async fn ask(
 /// Returns `None` if the client has closed its connection.
 async fn exchange_head(
     proxy: &Rc<HttpProxy>,
-    connection: &mut ClientConnection,
+    connection: &mut ClientConnection<'_>,
     request: &ForwardedRequest,
     stream: &mut Stream,
 ) -> io::Result<Option<(ParsedHead, Vec<u8>)>> {
@@ -388,7 +389,7 @@ async fn exchange_head(
 /// Passes a response to the client while it arrives. Returns whether the client's connection can be used for another request.
 async fn pass(
     proxy: &Rc<HttpProxy>,
-    connection: &mut ClientConnection,
+    connection: &mut ClientConnection<'_>,
     request: &ForwardedRequest,
     url: &Rc<Url>,
     mut upstream: Upstream,

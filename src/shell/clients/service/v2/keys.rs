@@ -31,7 +31,7 @@ use crate::shell::clients::service::permissions;
 use crate::shell::clients::service::v2::large::{LargeResponse, TreeBody};
 use crate::shell::host::clock;
 use crate::shell::member::client_outbox::raft_position;
-use crate::shell::memory::bodies::OUT_HIGH_BYTES;
+use crate::shell::memory::responses::OUT_HIGH_BYTES;
 use crate::wire::http_response::{HttpDate, MEASURED_BYTES_MAX, ResponseHead};
 
 /// A larger buffer for decoded parameters is freed after use.

@@ -22,7 +22,7 @@ use crate::shell::clients::call::mailbox::Mailbox;
 use crate::shell::clients::call::responder::ResponseContext;
 use crate::shell::clients::call::results::FoundValues;
 use crate::shell::clients::call::results::OnDamage;
-use crate::shell::memory::bodies::OUT_HIGH_BYTES;
+use crate::shell::memory::responses::OUT_HIGH_BYTES;
 use crate::wire::http_response::StreamFraming;
 
 /// The parameters of a watch besides its path.
