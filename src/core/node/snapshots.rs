@@ -373,16 +373,11 @@ impl Snapshots {
         Some(attempt.summary)
     }
 
-    fn take_captured(&mut self) -> Attempt {
-        match std::mem::replace(&mut self.phase, Phase::Idle) {
-            Phase::Storing(attempt) => attempt,
-            _ => panic!("only a snapshot that was captured completely can end"),
-        }
-    }
-
     /// Reports that the captured snapshot is durable.
     pub(super) fn stored(&mut self, index: RaftIndex, machine: &mut Machine, replica: &mut Replica) {
-        let summary = self.take_captured().summary;
+        let Phase::Storing(Attempt { summary, .. }) = std::mem::replace(&mut self.phase, Phase::Idle) else {
+            panic!("only a snapshot that was captured completely can be stored");
+        };
         assert_eq!(summary.index, index, "the stored snapshot is the captured one");
         self.defragmentation.stored();
         if self.erasing == ErasingSnapshot::Started {
@@ -425,7 +420,13 @@ impl Snapshots {
         if self.erasing == ErasingSnapshot::Started {
             self.erasing = ErasingSnapshot::Needed;
         }
-        self.phase = Phase::Failed { tick, had_history: self.take_captured().has_history };
+        let had_history =
+            matches!(&self.phase, Phase::Storing(attempt) | Phase::Capturing { attempt, .. } if attempt.has_history);
+        if self.is_capturing() {
+            machine.store.capture_end();
+            machine.mvcc.capture_end();
+        }
+        self.phase = Phase::Failed { tick, had_history };
         machine.store.snapshot_failed();
         machine.mvcc.snapshot_failed();
         self.index = machine.applied;
