@@ -6,6 +6,7 @@
 use std::rc::Rc;
 
 use ringd_storage::ids::{EtcdIndex, UnixNanos};
+use ringd_storage::payload::origin::EtcdVersion;
 use ringd_storage::payload::{KeyWrite, WriteMethod};
 
 use super::ops::levels;
@@ -17,11 +18,12 @@ pub(crate) const fn etcd_expiry_seq(modified: EtcdIndex, depth: usize) -> u64 {
 }
 
 impl Store {
-    /// Like [`Store::apply_with`], for an entry of etcd.
+    /// Like [`Store::apply_with`], for an entry of an etcd cluster with this version.
     pub(crate) fn apply_from_etcd(
         &mut self,
         write: &KeyWrite<'_>,
         found: Option<&[u8]>,
+        version: EtcdVersion,
         at: UnixNanos,
         fired: &mut Vec<Fired>,
     ) -> Result<Rc<Event>, StoreError> {
@@ -32,8 +34,11 @@ impl Store {
         let directory = self.tree.find(write.path).filter(|id| !is_post && self.tree.is_dir(*id));
         let modified = directory.map_or(self.index.next(), |id| self.tree.image(id).modified());
 
+        // Since 3.5, each update of a directory fails like one with a value.
+        let value = if directory.is_some() && version >= EtcdVersion::V3_5 { b"any" } else { write.value };
+
         self.expiry.set_next_seq(etcd_expiry_seq(modified, depth));
-        let result = self.apply_with(write, found, at, fired);
+        let result = self.apply_with(&KeyWrite { value, ..write.clone() }, found, at, fired);
         self.skip_etcd_expiry_seqs();
         result
     }

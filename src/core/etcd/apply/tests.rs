@@ -186,7 +186,7 @@ fn a_deep_transaction_changes_a_key_twice_in_the_compacted_revision() {
 
 #[test]
 fn deadlines_have_the_numbers_that_an_import_gives_them() {
-    let (mut trial, at) = (Trial::new(EtcdVersion::V3_5), UnixNanos::new(9));
+    let (mut trial, at) = (Trial::new(EtcdVersion::V3_4), UnixNanos::new(9));
     for (method, path, prev_exist) in [
         (WriteMethod::Post, "/", None),
         (WriteMethod::Post, "/a/b", None),

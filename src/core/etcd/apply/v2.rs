@@ -61,7 +61,7 @@ impl V2State<'_> {
                 self.publish(member, json["name"].as_str().unwrap_or_default(), &urls, at);
             }
             Request::V2(write) if let Some(write) = key_write(write) => {
-                let result = self.store.apply_from_etcd(&write, found, at, self.fired);
+                let result = self.store.apply_from_etcd(&write, found, self.origin.version, at, self.fired);
                 if result.as_ref().is_err_and(|error| error.code == StoreErrorCode::InvalidPath) {
                     return Err(format!(
                         "etcd has stored a key of the v2 API with more than {PATH_BYTES_MAX} bytes, which is ringd's limit; \

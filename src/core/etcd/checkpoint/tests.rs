@@ -41,7 +41,7 @@ fn apply(machine: &mut Machine, write: &Write<'_>) {
 fn set(machine: &mut Machine, path: &[u8], value: &[u8]) {
     let expires_at = Some(UnixNanos::new(1_800_000_000_123_456_789));
     let write = KeyWrite { value, dir: value.is_empty(), expires_at, ..KeyWrite::new(WriteMethod::Put, path) };
-    machine.store.apply_from_etcd(&write, None, UnixNanos::ZERO, &mut Vec::new()).unwrap();
+    machine.store.apply_from_etcd(&write, None, EtcdVersion::V3_4, UnixNanos::ZERO, &mut Vec::new()).unwrap();
 }
 
 /// A state whose compacted revision has a deletion.
