@@ -21,6 +21,7 @@ use ringd_storage::dir::removed::RemovedFiles;
 use ringd_storage::io::fs::FsMedium;
 use ringd_storage::log::prepare::PACE_BYTES;
 use ringd_storage::log::wal::{SyncStep, SyncTicket};
+use ringd_storage::snapshot::restore_names;
 
 use super::driver::LocalMember;
 use super::log::Disk;
@@ -170,8 +171,10 @@ pub async fn work_on_files(member: Rc<LocalMember>) {
         } else {
             job
         };
-        let archive = disk.archive.clone();
+        let (archive, snapshots) = (disk.archive.clone(), disk.snapshots());
         let run = move || {
+            // The job reports a disk that fails.
+            let _ = restore_names(&snapshots);
             // The job may delete or overwrite files that are not archived yet.
             archive.inspect(|archive| archive.hold());
             (job.run(&mut pace), removed.iter().flat_map(RemovedFiles::take).collect())

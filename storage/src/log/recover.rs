@@ -359,6 +359,9 @@ pub fn recover_selecting<M: Medium>(
     // If an earlier process was killed between a rename and the sync of the directory, a power failure could still undo the
     // rename, and lose everything that is appended from here on.
     wal_dir.sync_dir().map_err(io("sync", ""))?;
+    let in_snap_dir = |what| move |source| WalkError::Io { what, file: snap_dir.path_of(""), source };
+    snapshot::restore_names(snap_dir).map_err(in_snap_dir("rename snapshots in"))?;
+
     let mut passed_over = Vec::new();
     let (walked, log, snapshot) = read_log(&wal_dir, snap_dir, Some(selection), &mut passed_over, read)
         .map_err(|error| remedy::advise(error, &wal_dir, snap_dir))?;
@@ -379,11 +382,7 @@ pub fn recover_selecting<M: Medium>(
 
     remove_leftovers(&wal_dir, &walked.leftovers).map_err(io("clean up", ""))?;
     note_newest(&wal_dir, walked.segments.last().expect("a walk has a tail").header.seq);
-    snapshot::remove_leftovers(snap_dir).map_err(|source| WalkError::Io {
-        what: "clean up",
-        file: snap_dir.path_of(""),
-        source,
-    })?;
+    snapshot::remove_leftovers(snap_dir).map_err(in_snap_dir("clean up"))?;
 
     let mut spares = adopt_spares(&wal_dir, &options).map_err(io("reuse the spares in", ""))?;
     let tail = open_tail(&wal_dir, &walked, can_write).map_err(io("map", tail_name))?;

@@ -292,6 +292,26 @@ pub fn remove_before<M: Medium>(medium: &M, index: RaftIndex) -> io::Result<()> 
     medium.sync_dir()
 }
 
+/// Gives snapshots their names back. etcd's tools take them for damaged files of etcd, and add `.broken` to their names. The
+/// caller must hold the lock of the directory.
+#[doc(hidden)]
+pub fn restore_names<M: Medium>(medium: &M) -> io::Result<()> {
+    let names = medium.list()?;
+    for broken in &names {
+        let Some(name) = broken.strip_suffix(".broken").filter(|name| parse_snapshot_name(name).is_some()) else {
+            continue;
+        };
+        if LayerReader::open(medium, broken).is_err() {
+            continue;
+        }
+
+        // A snapshot that was written again since then has the same state.
+        if names.iter().any(|other| other == name) { medium.remove(broken) } else { medium.rename(broken, name) }?;
+        medium.sync_dir()?;
+    }
+    Ok(())
+}
+
 /// Removes the temporary files of interrupted publications. The caller must hold the lock of the directory.
 pub fn remove_leftovers<M: Medium>(medium: &M) -> io::Result<()> {
     let mut removed = false;
