@@ -29,7 +29,7 @@ impl<T> Slab<T> {
     }
 
     /// Number of slots in use.
-    pub(crate) fn live(&self) -> usize {
+    pub(crate) const fn live(&self) -> usize {
         self.slots as usize - self.free.len()
     }
 

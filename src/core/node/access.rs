@@ -106,10 +106,11 @@ impl Node {
         self.shared.machine.bytes()
     }
 
-    /// The part of [`Node::state_bytes`] that the quota limits, which deleting and compacting can free.
+    /// The part of [`Node::state_bytes`] that the quota limits, which deleting and compacting can free. It omits what only the
+    /// memory has, so that data which fits the quota in etcd also fits it here.
     #[inline]
     pub const fn quota_bytes(&self) -> u64 {
-        self.shared.machine.bytes() - self.shared.machine.mvcc.compacted_deletion_bytes()
+        self.shared.machine.quota_bytes()
     }
 
     /// The size of the users and roles of both APIs.

@@ -208,6 +208,12 @@ impl Machine {
         self.store.bytes() + self.mvcc.bytes() + self.auth_bytes()
     }
 
+    /// See [`Node::quota_bytes`](crate::node::Node::quota_bytes).
+    #[inline]
+    pub(crate) const fn quota_bytes(&self) -> u64 {
+        self.store.bytes() + self.mvcc.quota_bytes() + self.auth_bytes()
+    }
+
     /// The size of the users and roles of both APIs.
     pub const fn auth_bytes(&self) -> u64 {
         self.auth.bytes() + self.mvcc.auth().bytes()

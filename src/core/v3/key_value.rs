@@ -20,7 +20,7 @@ use ringd_storage::snapshot::LONG_VALUE_BYTES;
 pub use ringd_storage::payload::key_value::KeyValueRecord as Parts;
 
 /// The overhead of the allocator and of the reference counts.
-const ALLOCATION_BYTES: usize = 2 * size_of::<usize>() + 16;
+pub(super) const ALLOCATION_BYTES: usize = 2 * size_of::<usize>() + 16;
 
 /// Maximum size of a node of the v2 API without its path and its value.
 const NODE_HEAD_BYTES: usize = 40;

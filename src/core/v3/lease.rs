@@ -51,6 +51,8 @@ const CLOCK_RATE_DIVISOR: u32 = 1000;
 const HOLD_MAX: Duration = Duration::from_secs(3600);
 /// Memory of a lease, including its position in the schedule and its share of the maps.
 pub(super) const LEASE_BYTES: u64 = 160;
+/// The size of a lease in etcd's database: the header of an element of a page, the ID, and a message.
+const ETCD_LEASE_BYTES: u64 = 16 + 8 + 12;
 /// Memory of a lease's key in addition to the key's bytes.
 pub(super) const LEASED_KEY_BYTES: u64 = 48;
 
@@ -110,6 +112,8 @@ pub(super) struct Leases {
     /// The leases in the leader's last entry about leases, until that entry is applied.
     pending: BTreeSet<LeaseId>,
     bytes: u64,
+    /// The length of `all`, for constant functions.
+    count: u64,
     /// Leases that entries have changed since the last snapshot started.
     unsaved: BTreeSet<LeaseId>,
     /// Leases whose changes the last snapshot contains, until the snapshot is durable.
@@ -130,6 +134,11 @@ pub(crate) struct DueLeases {
 impl Leases {
     pub(super) const fn bytes(&self) -> u64 {
         self.bytes
+    }
+
+    /// The least size of the leases in etcd's database, which doesn't list their keys.
+    pub(super) const fn quota_bytes(&self) -> u64 {
+        self.count * ETCD_LEASE_BYTES
     }
 
     pub(super) fn contains(&self, id: LeaseId) -> bool {
@@ -172,6 +181,7 @@ impl Leases {
         self.all.insert(id, LeaseState { written, end, check_at: end, keys: KeySet::default() });
         self.schedule.insert((end, id));
         self.bytes += LEASE_BYTES;
+        self.count += 1;
         self.record_change(id, None);
     }
 
@@ -181,6 +191,7 @@ impl Leases {
         assert!(lease.keys.keys().is_empty(), "leases: the keys of a lease are deleted first");
         self.schedule.remove(&(lease.check_at, id));
         self.bytes -= LEASE_BYTES;
+        self.count -= 1;
         self.record_change(id, Some(lease.written.ttl));
     }
 

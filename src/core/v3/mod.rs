@@ -276,6 +276,11 @@ impl Mvcc {
         self.versions.bytes() + self.leases.bytes()
     }
 
+    /// What the quota counts of [`Mvcc::bytes`]. It is at most the size in etcd's database.
+    pub(crate) const fn quota_bytes(&self) -> u64 {
+        self.versions.quota_bytes() + self.leases.quota_bytes()
+    }
+
     /// Users, roles and logins.
     #[inline]
     pub const fn auth(&self) -> &AuthStore {

@@ -20,6 +20,7 @@ use ringd_storage::snapshot::index_bytes_per_item;
 
 use super::files_in_use::FilesInUse;
 use super::holds::Holds;
+use super::key_value::ALLOCATION_BYTES;
 use super::key_value::KeyValue;
 use crate::collections::slab::Slab;
 use crate::step::Step;
@@ -31,6 +32,8 @@ const CHUNK: usize = 4096;
 const DELETED: u32 = 1 << 31;
 /// Memory of a version in addition to its [`KeyValue`]: its slot, and its entries in the index and the log.
 pub(super) const VERSION_OVERHEAD_BYTES: u64 = 48;
+/// The size of a version in etcd's database in addition to its message: the header of an element of a page, and the revision.
+const ETCD_OVERHEAD_BYTES: u64 = 16 + 17;
 /// Memory that the deletion of a key allocates: a slot, and an entry in the log.
 pub(super) const DELETION_BYTES: u64 = (size_of::<Version>() + size_of::<u32>()) as u64;
 /// A deletion takes over the bytes of a compacted version if these bytes exceed twice the key by at most this size.
@@ -104,6 +107,8 @@ pub(super) struct Versions {
     end: u64,
     bytes: u64,
     compacted_deletion_bytes: u64,
+    /// The number of the deletions in `compacted_deletion_bytes`.
+    compacted_deletions: u64,
     memory: u64,
     /// The sum of [`Version::fixed_memory`].
     fixed_memory: u64,
@@ -127,6 +132,7 @@ impl Versions {
             end: 0,
             bytes: 0,
             compacted_deletion_bytes: 0,
+            compacted_deletions: 0,
             memory: 0,
             fixed_memory: 0,
             index_bytes: 0,
@@ -166,7 +172,7 @@ impl Versions {
         self.all.slots()
     }
 
-    pub(super) fn len(&self) -> usize {
+    pub(super) const fn len(&self) -> usize {
         self.all.live()
     }
 
@@ -183,7 +189,13 @@ impl Versions {
         if version.is_deleted() { KeyValue::of_deletion(self.key(id), version.revision) } else { version.kv.clone() }
     }
 
-    /// The size of a version for quotas.
+    /// The least size of the versions in etcd's database, without the compacted deletions.
+    pub(super) const fn quota_bytes(&self) -> u64 {
+        let only_in_memory = ALLOCATION_BYTES as u64 + VERSION_OVERHEAD_BYTES - ETCD_OVERHEAD_BYTES;
+        self.bytes - self.compacted_deletion_bytes - (self.len() as u64 - self.compacted_deletions) * only_in_memory
+    }
+
+    /// The size of a version with its value in memory.
     fn weight(&self, id: u32) -> u64 {
         let version = &self.all[id];
         let message = match version.is_deleted() {
@@ -205,6 +217,7 @@ impl Versions {
         self.bytes += self.weight(id);
         if self.all[id].is_compacted_deletion() {
             self.compacted_deletion_bytes += self.weight(id);
+            self.compacted_deletions += 1;
         }
         id
     }
@@ -230,6 +243,7 @@ impl Versions {
         self.bytes -= self.weight(id);
         if self.all[id].is_compacted_deletion() {
             self.compacted_deletion_bytes -= self.weight(id);
+            self.compacted_deletions -= 1;
         }
         let old = self.all.remove(id, vacant);
         self.memory -= old.kv.memory() + VERSION_OVERHEAD_BYTES;
@@ -258,6 +272,7 @@ impl Versions {
         }
         if version.is_deleted() {
             self.compacted_deletion_bytes += self.weight(id);
+            self.compacted_deletions += 1;
         }
     }
 
