@@ -71,17 +71,15 @@ fn the_v2_api_stays_off_and_only_root_reads_the_history() {
 }
 
 #[test]
-fn the_v2_api_stays_on_if_etcd_has_v2_keys() {
+fn forgotten_v2_keys_stay_hidden() {
     let mut cluster = single_etcd(&["--snapshot-count=2"], true);
     // etcd 3.6 has no v2 API.
     let has_keys = cluster.insist(0, "PUT", "/v2/keys/key", "value=1").status < 300;
     assert_eq!(has_keys, cluster.etcd.minor < 6);
 
-    // The API doesn't disappear with its last key.
     for _ in 0..2 {
         restart_with(&mut cluster, &[]);
-        assert_eq!(serves_v2(&cluster), has_keys);
-        cluster.insist(0, "DELETE", "/v2/keys/key", "");
+        assert!(!serves_v2(&cluster));
     }
     assert_eq!(history(&cluster, None).status, 200, "without auth, all clients are root");
 

@@ -143,8 +143,9 @@ impl Machine {
     }
 
     /// Applies [`Command::Takeover`]. The members have imported etcd's state at different indexes. Whatever depends on that
-    /// becomes equal here, because ringd's entries rely on it.
-    pub(crate) fn apply_takeover(&mut self, index: RaftIndex) {
+    /// becomes equal here, because ringd's entries rely on it. `keeps_v2` is set for the entries of 0.3.0, after which v2 keys
+    /// turn on the v2 API.
+    pub(crate) fn apply_takeover(&mut self, index: RaftIndex, keeps_v2: bool) {
         let origin = self.origin.get_or_insert_default();
         if std::mem::replace(&mut origin.is_taken_over, true) {
             return;
@@ -152,7 +153,7 @@ impl Machine {
 
         origin.auth_revision = self.mvcc.auth().revision();
         origin.had_auth = self.auth.is_enabled() || self.mvcc.auth().is_enabled();
-        origin.had_v2_keys = self.store.lookup(b"/").is_ok_and(|root| root.children().next().is_some());
+        origin.had_v2_keys = keeps_v2 && self.store.has_keys();
 
         // These versions have no v2 API, and their members don't agree on its index.
         if origin.version >= EtcdVersion::V3_6 {

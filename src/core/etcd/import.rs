@@ -132,7 +132,7 @@ impl Import {
             cluster_version: version.map(|version| format!("{version}.0")).unwrap_or_default(),
             is_downgrading: self.is_downgrading,
             has_auth: self.has_v3_auth || self.state.auth.is_enabled(),
-            has_v2_keys: self.state.store.lookup(b"/").is_ok_and(|root| root.children().next().is_some()),
+            has_v2_keys: self.state.store.has_keys(),
         }
     }
 

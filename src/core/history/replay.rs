@@ -255,7 +255,7 @@ impl Replay {
         let machine = &mut self.machine;
         // The copy has no etcd members, but keeps the protection of a cluster from etcd.
         if machine.origin.is_some() {
-            machine.apply_takeover(machine.applied);
+            machine.apply_takeover(machine.applied, false);
         }
 
         let meta = SnapshotMeta {

@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ringd_storage::ids::{MemberId, RaftIndex, Term};
 use ringd_storage::mutation::{self, Mutation};
 use ringd_storage::payload::Command;
+use ringd_storage::payload::client::Client;
 use ringd_storage::payload::origin::EtcdVersion;
 use ringd_storage::payload::v3::{Op, Txn, Write};
 
@@ -327,6 +328,9 @@ impl Trial {
         let others = || replica.voters().filter(|id| *id != shared.config.id);
         if self.is_takeover_due(others(), tick) && self.knows_voters(shared) && !is_blocked {
             assert!(!shared.machine.proposals.has_queued(), "all proposals for etcd precede the takeover");
+            let mut client = Vec::new();
+            Client { program: "ringd", ..Client::default() }.encode_into(&mut client);
+            shared.machine.proposals.next_is_from(client.into());
             shared.propose(Command::Takeover);
             return true;
         }

@@ -509,7 +509,7 @@ impl Machine {
                 }
             },
             Command::Takeover => {
-                self.apply_takeover(RaftIndex::new(entry.index));
+                self.apply_takeover(RaftIndex::new(entry.index), entry.context.is_empty());
                 None
             }
             // The code above has already raised the level.

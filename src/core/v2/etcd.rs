@@ -18,6 +18,10 @@ pub(crate) const fn etcd_expiry_seq(modified: EtcdIndex, depth: usize) -> u64 {
 }
 
 impl Store {
+    pub(crate) fn has_keys(&self) -> bool {
+        self.lookup(b"/").is_ok_and(|root| root.children().next().is_some())
+    }
+
     /// Like [`Store::apply_with`], for an entry of an etcd cluster with this version.
     pub(crate) fn apply_from_etcd(
         &mut self,

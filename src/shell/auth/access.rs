@@ -72,11 +72,13 @@ pub struct AccessControl {
 }
 
 impl AccessControl {
-    /// Whether the v2 API is served. By default, a cluster that comes from etcd has it only if etcd's clients have used it.
+    /// Whether the v2 API is served. As in etcd, a cluster that comes from etcd needs the flag, unless 0.3.0 has turned it on.
     #[inline]
     #[must_use]
     pub fn has_v2(&self, node: &Node) -> bool {
-        self.settings.has_v2.unwrap_or_else(|| node.origin().is_none_or(|origin| origin.had_v2_keys))
+        self.settings
+            .has_v2
+            .unwrap_or_else(|| node.origin().is_none_or(|origin| origin.is_taken_over && origin.had_v2_keys))
     }
 
     /// Who may read the history of keys. etcd shows compacted values to nobody, so in a cluster that comes from etcd the default

@@ -43,7 +43,7 @@ pub struct OriginRecord {
     pub version: EtcdVersion,
     /// Whether [`super::Command::Takeover`] was applied.
     pub is_taken_over: bool,
-    /// Whether etcd had keys of the v2 API.
+    /// Whether etcd had keys of the v2 API. Only a takeover by 0.3.0 keeps this, and the API is then on by default.
     pub had_v2_keys: bool,
     /// Whether etcd required authentication.
     pub had_auth: bool,
