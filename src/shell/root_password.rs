@@ -33,10 +33,10 @@ const SHARE_ATTEMPTS: usize = 3;
 
 /// Enables authentication. Must be called when this member's state is current, and before clients are served.
 pub async fn apply(front: &'static Frontend, password: &RootPassword) {
-    if follows_etcd(&front.member.node.borrow()) {
+    if front.member.node.borrow().is_in_trial() {
         if !front.member.node.borrow().mvcc().auth().is_enabled() {
             die(
-                "cannot use ETCD_ROOT_PASSWORD in a trial: enable auth at an etcd member, or set the variable after the takeover",
+                "cannot use ETCD_ROOT_PASSWORD in a trial: run `ringctl auth enable`, or set the variable after the takeover",
             );
         }
         tracing::info!("ignoring ETCD_ROOT_PASSWORD, because etcd has enabled auth");
@@ -101,11 +101,6 @@ pub async fn apply(front: &'static Frontend, password: &RootPassword) {
     if guest.is_ok_and(|may| may.read.iter().chain(&may.write).any(|patterns| !patterns.is_empty())) {
         tracing::warn!("requests without a password may do what the role guest allows: see `ringctl role get guest`");
     }
-}
-
-/// Whether only etcd members can change users. A single voter is about to take over.
-fn follows_etcd(node: &Node) -> bool {
-    node.is_in_trial() && node.known_voters() != [node.config().id]
 }
 
 /// Whether authentication is enabled in all APIs of the cluster.

@@ -16,7 +16,7 @@ use std::time::Duration;
 use ringd_storage::ids::{EtcdIndex, RaftIndex, Term, UnixNanos};
 use ringd_storage::payload::origin::EtcdVersion;
 use ringd_storage::payload::v3::Write;
-use ringd_storage::payload::{AlarmKind, AlarmRecord, Command, Proposal};
+use ringd_storage::payload::{AlarmKind, AlarmRecord, Command, Proposal, ProposalId};
 
 pub(crate) use members::follow_change;
 pub(crate) use v2::compared_value;
@@ -27,6 +27,7 @@ use crate::event::{Effects, ProposalFailure, ProposalOutcome};
 use crate::raft::entries::Entry;
 use crate::state::install::State;
 use crate::state::machine::Machine;
+use crate::v2::auth::V2AuthResponse;
 use crate::v3::ApplyContext;
 use bcrypt::PasswordHasher;
 use v2::V2State;
@@ -49,6 +50,8 @@ pub struct EtcdRules {
     pub(crate) differs: Option<String>,
     /// The hash in progress for the entry with this index.
     hasher: Option<(RaftIndex, Box<PasswordHasher>)>,
+    /// The responses to changes of v2 users and roles, by the last proposal of each change.
+    pub(crate) v2_auth_responses: Vec<(ProposalId, V2AuthResponse)>,
 }
 
 impl Default for EtcdRules {
@@ -62,6 +65,7 @@ impl Default for EtcdRules {
             disputed: RaftIndex::ZERO,
             differs: None,
             hasher: None,
+            v2_auth_responses: Vec::new(),
         }
     }
 }
@@ -137,7 +141,7 @@ impl Machine {
             // Checkpoints only shorten leases, which get their full TTL from a ringd leader.
             Request::Read | Request::LeaseCheckpoint(_) | Request::Downgrade { .. } => Progress::Done(None),
             Request::V2(_) | Request::Sync(_) | Request::ClusterVersion(_) | Request::Attributes { .. } => {
-                self.apply_etcd_v2(&request, at, effects)
+                self.apply_etcd_v2(&request, (proposal.id, at), effects)
             }
         })
     }

@@ -3,6 +3,8 @@
 //! etcd panics at a request that it doesn't know, on all members and at every start. The translation therefore depends on the
 //! version of the cluster.
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use ringd_storage::etcd::schema::name_to_bytes;
 use ringd_storage::ids::UnixNanos;
 use ringd_storage::payload::origin::EtcdVersion;
@@ -17,8 +19,13 @@ use super::kv::{push_delete, push_put, push_txn};
 use super::request::field;
 use super::wrap::Stamp;
 
-fn has_v2(version: EtcdVersion) -> bool {
+pub(crate) fn has_v2(version: EtcdVersion) -> bool {
     version < EtcdVersion::V3_6
+}
+
+/// Whether each member hashes passwords itself. Changes then have the password in place of its hash.
+pub(crate) fn logs_passwords(version: EtcdVersion) -> bool {
+    version < EtcdVersion::V3_5
 }
 
 /// Whether a cluster of this version has a request for `command`.
@@ -33,7 +40,7 @@ pub fn can_translate(command: &Command<'_>, version: EtcdVersion) -> bool {
                 | Write::Compact { .. }
                 | Write::LeaseGrant { .. }
                 | Write::LeaseRevoke { .. }
-                | Write::Auth(Change::Login { .. })
+                | Write::Auth(_)
         ),
         Command::Keys(write) => has_v2(version) && !resembles_attributes(write),
         Command::Expire { .. } => has_v2(version),
@@ -74,7 +81,7 @@ pub fn translate(proposal: &Proposal<'_>, client: &[u8], version: EtcdVersion) -
             let write = KeyWrite { value: value.as_bytes(), ..KeyWrite::new(WriteMethod::Put, path.as_bytes()) };
             push_v2_write(&mut request, id, &write);
         }
-        command => push_v3(&mut request, id, command),
+        command => push_v3(&mut request, id, command, version),
     }
 
     let stamp = Stamp { id: proposal.id, at: proposal.at, client };
@@ -89,6 +96,13 @@ const fn request_id(id: ProposalId) -> u64 {
 
 fn signed_time(time: UnixNanos) -> u64 {
     time.get().min(i64::MAX.cast_unsigned())
+}
+
+/// The content of a [`Command::Etcd`] for a write to any path of etcd's v2 store.
+pub(crate) fn internal_write(write: &KeyWrite<'_>) -> Vec<u8> {
+    let mut request = Vec::new();
+    push_field(&mut request, field::V2, |out| push_v2_write(out, 0, write));
+    request
 }
 
 fn push_v2_head(out: &mut Vec<u8>, id: u64, method: &str, is_dir: bool) {
@@ -121,9 +135,9 @@ fn push_v2_write(out: &mut Vec<u8>, id: u64, write: &KeyWrite<'_>) {
     }
 }
 
-fn push_v3(out: &mut Vec<u8>, id: u64, command: &Command<'_>) {
+fn push_v3(out: &mut Vec<u8>, id: u64, command: &Command<'_>, version: EtcdVersion) {
     match command {
-        Command::V3(write) | Command::V3By { write, .. } => push_write(out, write),
+        Command::V3(write) | Command::V3By { write, .. } => push_write(out, write, version),
         Command::Alarm { alarm, is_on } => push_field(out, field::ALARM, |out| {
             push_number(out, 1, if *is_on { 1 } else { 2 });
             push_number(out, 2, alarm.member.get());
@@ -143,7 +157,7 @@ fn push_v3(out: &mut Vec<u8>, id: u64, command: &Command<'_>) {
     });
 }
 
-fn push_write(out: &mut Vec<u8>, write: &Write<'_>) {
+fn push_write(out: &mut Vec<u8>, write: &Write<'_>, version: EtcdVersion) {
     match write {
         Write::Put(put) => push_put(out, field::PUT as u8, put),
         Write::DeleteRange(delete) => push_delete(out, field::DELETE as u8, delete),
@@ -158,13 +172,59 @@ fn push_write(out: &mut Vec<u8>, write: &Write<'_>) {
         Write::LeaseRevoke { id } => {
             push_field(out, field::LEASE_REVOKE, |out| push_number(out, 1, id.get().cast_unsigned()))
         }
+        Write::Auth(change) => push_auth(out, change, version),
+        _ => unreachable!("`can_translate` has accepted the write"),
+    }
+}
+
+/// The requests are those of the gRPC API.
+fn push_auth(out: &mut Vec<u8>, change: &Change<'_>, version: EtcdVersion) {
+    let push_names = |out: &mut Vec<u8>, names: &[&str]| {
+        (1..).zip(names).for_each(|(field, name)| push_bytes(out, field, &name_to_bytes(name)));
+    };
+    let push_password = |out: &mut Vec<u8>, hash_field, secret: &str| match logs_passwords(version) {
+        true => push_bytes(out, 2, secret.as_bytes()),
+        false => push_bytes(out, hash_field, STANDARD.encode(secret).as_bytes()),
+    };
+    let push_range = |out: &mut Vec<u8>, key, end| {
+        push_bytes(out, 2, key);
+        push_bytes(out, 3, end);
+    };
+
+    match *change {
+        Change::Enable => push_field(out, field::ENABLE_AUTH, |_| {}),
+        Change::Disable => push_field(out, field::DISABLE_AUTH, |_| {}),
+        Change::AddUser { name, password_hash } => push_field(out, field::ADD_USER, |out| {
+            push_names(out, &[name]);
+            password_hash.inspect(|secret| push_password(out, 4, secret));
+            push_field(out, 3, |out| push_number(out, 1, password_hash.is_none().into()));
+        }),
+        Change::DeleteUser { name } => push_field(out, field::DELETE_USER, |out| push_names(out, &[name])),
+        Change::ChangePassword { name, password_hash } => push_field(out, field::CHANGE_PASSWORD, |out| {
+            push_names(out, &[name]);
+            push_password(out, 3, password_hash);
+        }),
+        Change::GrantRole { user, role } => push_field(out, field::GRANT_ROLE, |out| push_names(out, &[user, role])),
+        Change::RevokeRole { user, role } => push_field(out, field::REVOKE_ROLE, |out| push_names(out, &[user, role])),
+        Change::AddRole { name } => push_field(out, field::ADD_ROLE, |out| push_names(out, &[name])),
+        Change::DeleteRole { name } => push_field(out, field::DELETE_ROLE, |out| push_names(out, &[name])),
+        Change::GrantPermission { role, permission } => push_field(out, field::GRANT_PERMISSION, |out| {
+            push_names(out, &[role]);
+            push_field(out, 2, |out| {
+                push_number(out, 1, permission.access as u64);
+                push_range(out, permission.key, permission.end);
+            });
+        }),
+        Change::RevokePermission { role, key, end } => push_field(out, field::REVOKE_PERMISSION, |out| {
+            push_names(out, &[role]);
+            push_range(out, key, end);
+        }),
         // The proposer has checked the password. etcd's token is this text, followed by the index of the entry.
-        Write::Auth(Change::Login { by, token, .. }) => push_field(out, field::LOGIN, |out| {
+        Change::Login { by, token, .. } => push_field(out, field::LOGIN, |out| {
             let random = u128::from_be_bytes(*token.first_chunk().expect("a digest has 32 bytes"));
-            push_bytes(out, 1, &name_to_bytes(by.user));
+            push_names(out, &[by.user]);
             push_bytes(out, 3, format!("{random:032x}").as_bytes());
         }),
-        _ => unreachable!("`can_translate` has accepted the write"),
     }
 }
 

@@ -11,7 +11,7 @@ use super::fields::{Message, fields};
 use super::kv::LogRules;
 use crate::v3::request::{read_delete, read_put, read_txn};
 
-/// The fields of `InternalRaftRequest`, except for those that change or read users and roles.
+/// The fields of `InternalRaftRequest`, except for those that read users and roles.
 pub(super) mod field {
     pub const ID: u32 = 1;
     pub const V2: u32 = 2;
@@ -25,7 +25,18 @@ pub(super) mod field {
     pub const ALARM: u32 = 10;
     pub const LEASE_CHECKPOINT: u32 = 11;
     pub const HEADER: u32 = 100;
+    pub const ENABLE_AUTH: u32 = 1000;
+    pub const DISABLE_AUTH: u32 = 1011;
     pub const LOGIN: u32 = 1012;
+    pub const ADD_USER: u32 = 1100;
+    pub const DELETE_USER: u32 = 1101;
+    pub const CHANGE_PASSWORD: u32 = 1103;
+    pub const GRANT_ROLE: u32 = 1104;
+    pub const REVOKE_ROLE: u32 = 1105;
+    pub const ADD_ROLE: u32 = 1200;
+    pub const DELETE_ROLE: u32 = 1201;
+    pub const GRANT_PERMISSION: u32 = 1203;
+    pub const REVOKE_PERMISSION: u32 = 1204;
     pub const CLUSTER_VERSION: u32 = 1300;
     pub const ATTRIBUTES: u32 = 1301;
     pub const DOWNGRADE: u32 = 1302;
@@ -248,32 +259,34 @@ fn read_auth(number: u32, message: &[u8]) -> Result<AuthRequest<'_>, DecodeError
     let request = Message::<4>::read(message)?;
     let bytes = |field| request.bytes(field);
     Ok(match number {
-        1000 => AuthRequest::Enable,
-        1011 => AuthRequest::Disable,
+        field::ENABLE_AUTH => AuthRequest::Enable,
+        field::DISABLE_AUTH => AuthRequest::Disable,
         field::LOGIN => AuthRequest::Login { name: bytes(1)?, password: bytes(2)?, token: bytes(3)? },
-        1100 => AuthRequest::AddUser {
+        field::ADD_USER => AuthRequest::AddUser {
             name: bytes(1)?,
             password: bytes(2)?,
             no_password: Message::<1>::read(bytes(3)?)?.flag(1)?,
             // etcd 3.4 doesn't know the field with the hash, so it can have any type.
             hashed_password: bytes(4).unwrap_or_default(),
         },
-        1101 => AuthRequest::DeleteUser { name: bytes(1)? },
-        1103 => AuthRequest::ChangePassword {
+        field::DELETE_USER => AuthRequest::DeleteUser { name: bytes(1)? },
+        field::CHANGE_PASSWORD => AuthRequest::ChangePassword {
             name: bytes(1)?,
             password: bytes(2)?,
             hashed_password: bytes(3).unwrap_or_default(),
         },
-        1104 => AuthRequest::GrantRole { user: bytes(1)?, role: bytes(2)? },
-        1105 => AuthRequest::RevokeRole { user: bytes(1)?, role: bytes(2)? },
-        1200 => AuthRequest::AddRole { name: bytes(1)? },
-        1201 => AuthRequest::DeleteRole { name: bytes(1)? },
-        1203 => {
+        field::GRANT_ROLE => AuthRequest::GrantRole { user: bytes(1)?, role: bytes(2)? },
+        field::REVOKE_ROLE => AuthRequest::RevokeRole { user: bytes(1)?, role: bytes(2)? },
+        field::ADD_ROLE => AuthRequest::AddRole { name: bytes(1)? },
+        field::DELETE_ROLE => AuthRequest::DeleteRole { name: bytes(1)? },
+        field::GRANT_PERMISSION => {
             let granted = Message::<3>::read(bytes(2)?)?;
             let permission = (granted.choice(1)?, KeyRange { key: granted.bytes(2)?, end: granted.bytes(3)? });
             AuthRequest::GrantPermission { role: bytes(1)?, permission: request.get(2).map(|_| permission) }
         }
-        1204 => AuthRequest::RevokePermission { role: bytes(1)?, range: KeyRange { key: bytes(2)?, end: bytes(3)? } },
+        field::REVOKE_PERMISSION => {
+            AuthRequest::RevokePermission { role: bytes(1)?, range: KeyRange { key: bytes(2)?, end: bytes(3)? } }
+        }
         _ => return Err(DecodeError::UnknownRequest(number)),
     })
 }

@@ -15,6 +15,7 @@ use crate::cluster::cluster_version;
 use crate::cluster::membership::{BOOTSTRAP_TERM, Membership};
 use crate::disk::log_manager::Admission;
 use crate::etcd::checkpoint::Checkpoint;
+use crate::etcd::encode::logs_passwords;
 use crate::etcd::hash_check::Occasion;
 use crate::etcd::trial::{Program, Stage};
 use crate::event::{ProposalFailure, Standing};
@@ -447,6 +448,13 @@ impl Node {
     /// Whether [`Command::Takeover`] is applied, or is in the log and may have been committed.
     pub fn log_has_takeover(&self) -> bool {
         self.trial.has_takeover(&self.shared.replica)
+    }
+
+    /// Whether a proposal must have the password in place of its hash, because etcd 3.4 accepts no hashes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn logs_passwords(&self) -> bool {
+        self.shared.machine.proposals.etcd_version().is_some_and(logs_passwords)
     }
 
     #[must_use]

@@ -3,13 +3,15 @@
 use bytes::Bytes;
 use ringd_storage::mutation::{self, Mutation};
 use ringd_storage::payload::client::without_trace;
-use ringd_storage::payload::{Command, FormatLevel, MemberRecord};
+use ringd_storage::payload::{AuthWrite, Command, FormatLevel, MemberRecord, ProposalId};
 
 use super::shared::Shared;
 use super::trial::Trial;
 use super::{Node, QUEUED_MAX};
 use crate::cluster::format_levels::level_of_change;
 use crate::cluster::membership::MemberChange;
+use crate::etcd::encode::{has_v2, internal_write};
+use crate::etcd::trial::Stage;
 use crate::event::{ClientToken, Effects, ProposalFailure, ProposalOutcome, ProposalResponse};
 
 impl Node {
@@ -27,6 +29,11 @@ impl Node {
             shared.format_rejection(command.format_level())
         } else if self.leases.takes_renewal(shared, token, &command) {
             return;
+        } else if let Command::Auth(change) = &command
+            && self.trial.stage() == Stage::Trial
+            && shared.machine.proposals.etcd_version().is_some_and(has_v2)
+        {
+            return self.propose_v2_auth_to_etcd(token, change);
         } else {
             self.trial.rejection(shared, &command)
         };
@@ -51,6 +58,26 @@ impl Node {
             *by = machine.mvcc.auth().for_etcd(*by);
         }
         machine.proposals.queue(Some(token), command, shared.now, shared.tick);
+    }
+
+    /// Proposes a change of v2 users or roles as the writes that etcd makes for it.
+    fn propose_v2_auth_to_etcd(&mut self, token: ClientToken, change: &AuthWrite<'_>) {
+        let Shared { machine, now, tick, .. } = &mut self.shared;
+        let (client, mut requests) = (machine.proposals.take_client(), Vec::new());
+        let result = machine.auth.translate(change, |write| requests.push(internal_write(&write)));
+        let (Ok(response), Some(last)) = (&result, requests.pop()) else {
+            return self.early_effects.answers.push(ProposalResponse { token, outcome: ProposalOutcome::Auth(result) });
+        };
+
+        let (proposals, responses) = (&mut machine.proposals, &mut machine.etcd.v2_auth_responses);
+        for request in requests {
+            proposals.next_is_from(client.clone());
+            proposals.queue(None, Command::Etcd(&request), *now, *tick);
+        }
+        responses.retain(|(id, _)| proposals.is_awaited(*id));
+        responses.push((ProposalId { origin: proposals.origin(), seq: proposals.next_seq() }, response.clone()));
+        proposals.next_is_from(client);
+        proposals.queue(Some(token), Command::Etcd(&last), *now, *tick);
     }
 
     /// Fails a write, whose client the next proposal must not record.

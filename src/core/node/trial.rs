@@ -406,10 +406,7 @@ impl Trial {
             Command::V3(Write::LeaseRenew { .. }) | Command::V3By { write: Write::LeaseRenew { .. }, .. } => {
                 Some(ProposalFailure::NotProposed)
             }
-            Command::Erasure(_) | Command::ClusterVersion(_) | Command::Keys(_) => {
-                Some(unsupported("repeat it after the takeover"))
-            }
-            _ => Some(Self::needs_etcd()),
+            _ => Some(unsupported("repeat it after the takeover")),
         }
     }
 

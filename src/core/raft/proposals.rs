@@ -144,6 +144,11 @@ impl Proposals {
         self.client = client;
     }
 
+    /// Removes the client that [`Self::next_is_from`] has set.
+    pub(crate) fn take_client(&mut self) -> Bytes {
+        std::mem::take(&mut self.client)
+    }
+
     /// Sets the size of the existing values that the next proposal copies to new key versions (`ignore_value`).
     #[inline]
     pub const fn next_copies(&mut self, bytes: u64) {

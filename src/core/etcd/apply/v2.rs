@@ -4,13 +4,13 @@
 
 use ringd_storage::ids::{EtcdIndex, MemberId, UnixNanos};
 use ringd_storage::payload::origin::{EtcdVersion, OriginRecord};
-use ringd_storage::payload::{KeyWrite, WriteMethod};
+use ringd_storage::payload::{KeyWrite, ProposalId, WriteMethod};
 use serde_json::Value;
 
 use super::Progress;
 use crate::cluster::membership::Membership;
 use crate::etcd::request::{Request, decode};
-use crate::event::{Effects, Notice, ProposalOutcome};
+use crate::event::{Effects, Notice, ProposalFailure, ProposalOutcome};
 use crate::state::machine::Machine;
 use crate::v2::auth::V2Auth;
 use crate::v2::{Fired, PATH_BYTES_MAX, Store, StoreErrorCode};
@@ -26,16 +26,32 @@ pub(super) struct V2State<'a> {
 }
 
 impl Machine {
-    pub(super) fn apply_etcd_v2(&mut self, request: &Request<'_>, at: UnixNanos, effects: &mut Effects) -> Progress {
+    pub(super) fn apply_etcd_v2(
+        &mut self,
+        request: &Request<'_>,
+        (id, at): (ProposalId, UnixNanos),
+        effects: &mut Effects,
+    ) -> Progress {
         let write = if let Request::V2(write) = request { key_write(write) } else { None };
         let Ok(found) = write.map_or(Ok(None), |write| self.compared_version(&write)) else { return Progress::Again };
 
+        let before = self.store.index();
         let Self { store, auth, members, origin, fired, .. } = self;
         let (origin, notices) = (origin.get_or_insert_default(), &mut effects.notices);
         let value = found.as_ref().map(|found| found.node_parts().2);
         let result = V2State { store, auth, members, origin, fired, notices }.apply(request, value, at);
         match result {
             Ok(_) if matches!(request, Request::Sync(_)) => Progress::Expired,
+            Ok(None) if let Some(at) = self.etcd.v2_auth_responses.iter().position(|(last, _)| *last == id) => {
+                // A write fails if a concurrent change has added or removed its node.
+                let (_, response) = self.etcd.v2_auth_responses.remove(at);
+                let failed = ProposalOutcome::Failed(ProposalFailure::NotProposed);
+                Progress::Done(Some(if self.store.index() > before {
+                    ProposalOutcome::Auth(Ok(response))
+                } else {
+                    failed
+                }))
+            }
             Ok(outcome) => Progress::Done(outcome),
             Err(reason) => {
                 self.etcd.differs = Some(reason);

@@ -1,9 +1,11 @@
 //! The users and roles of the v2 API as etcd stores them: as JSON in nodes below `/2`.
 
-use ringd_storage::payload::{KeyWrite, WriteMethod};
+use std::collections::BTreeMap;
+
+use ringd_storage::payload::{AuthWrite, KeyWrite, WriteMethod};
 use serde_json::{Value, json};
 
-use super::{RolePermissions, V2Auth, V2Role, V2User};
+use super::{RolePermissions, V2Auth, V2AuthRejection, V2AuthResponse, V2Role, V2User};
 
 /// The directories in the order in which etcd creates them. The node [`ENABLED`] follows.
 const DIRECTORIES: [&str; 3] = ["/2", "/2/users", "/2/roles"];
@@ -77,6 +79,43 @@ impl V2Auth {
         let mut nodes: Vec<_> = directories.chain(enabled).chain(users).chain(roles).collect();
         nodes.sort_by(|one, other| one.0.cmp(&other.0));
         nodes
+    }
+
+    /// Passes the writes to `add` by which etcd would make a change, and returns the response for the client. As in etcd, the
+    /// result depends on the state before the proposal.
+    pub(crate) fn translate(
+        &self,
+        change: &AuthWrite<'_>,
+        mut add: impl FnMut(KeyWrite<'_>),
+    ) -> Result<V2AuthResponse, V2AuthRejection> {
+        let mut after = self.clone();
+        let response = after.apply(change).outcome?;
+
+        let mut put = |path: &str, value: Option<&Value>, exists| {
+            let text = value.map(Value::to_string).unwrap_or_default();
+            let write = KeyWrite::new(WriteMethod::Put, path.as_bytes());
+            add(KeyWrite { value: text.as_bytes(), dir: value.is_none(), prev_exist: Some(exists), ..write });
+        };
+        if !self.prepared {
+            DIRECTORIES.iter().for_each(|path| put(path, None, false));
+            put(ENABLED, Some(&false.into()), false);
+        }
+
+        let files = |auth: &Self| -> BTreeMap<_, _> {
+            let nodes = auth.etcd_nodes().into_iter().filter(|(path, _)| path != ENABLED);
+            nodes.filter_map(|(path, value)| Some((path, value?))).collect()
+        };
+        let (old, new) = (files(self), files(&after));
+        for (path, value) in new.iter().filter(|(path, value)| old.get(*path) != Some(value)) {
+            put(path, Some(value), old.contains_key(path));
+        }
+        if after.enabled != self.enabled {
+            put(ENABLED, Some(&after.enabled.into()), true);
+        }
+
+        let removed = old.keys().filter(|path| !new.contains_key(*path));
+        removed.for_each(|path| add(KeyWrite::new(WriteMethod::Delete, path.as_bytes())));
+        Ok(response)
     }
 
     fn remove_etcd_node(&mut self, path: &str) {

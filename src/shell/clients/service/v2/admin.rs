@@ -238,6 +238,15 @@ impl AdminCall<'_> {
 
     fn propose_auth(&mut self, bytes: usize, write: AuthWrite<'_>) -> Next {
         let (front, conn, head) = (self.calls.front, &self.calls.conn, &self.call.request.head);
+        // etcd's entries have the result of a change, which follows from the state of this member.
+        if front.member.node.borrow().is_in_trial() {
+            match self.call.attempt.is_confirmed {
+                None => return Next::AfterRound(None),
+                Some(false) => return self.message(500, INTERNAL, Some(self.responder().cluster_id())),
+                Some(true) => {}
+            }
+        }
+
         let client = {
             let node = front.member.node.borrow();
             let sender = front.access.identify(&node, Api::V2, &Proofs::of_v2_request(&conn.caller, head));

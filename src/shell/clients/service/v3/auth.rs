@@ -25,6 +25,8 @@ use crate::shell::clients::service::permissions;
 
 /// Maximum length of a password.
 const BCRYPT_BYTES_MAX: usize = 72;
+const HASH_BESIDE_OLD_ETCD: Status =
+    Status::fixed(Code::InvalidArgument, "etcdserver: etcd 3.4 accepts no hash; send the password until the takeover");
 
 /// Serves all calls of the service.
 pub fn serve(
@@ -41,7 +43,10 @@ pub fn serve(
         AuthCall::Change(change) => change,
         AuthCall::SetPassword { user, password, is_new } => {
             given_hash = auth::given_hash(method, message)?;
+            let logs_passwords = calls.front.member.node.borrow().logs_passwords();
             let hash = match (&given_hash, work.as_deref()) {
+                (Some(hash), _) if logs_passwords && !hash.is_empty() => return Err(HASH_BESIDE_OLD_ETCD),
+                _ if logs_passwords && password.len() <= BCRYPT_BYTES_MAX => password,
                 (Some(hash), _) | (None, Some(WorkResult::Password(PasswordResult::Hashed(hash)))) => hash,
                 // bcrypt would ignore the rest, so that other passwords with the same beginning would be accepted.
                 (None, None) if password.len() > BCRYPT_BYTES_MAX => {
