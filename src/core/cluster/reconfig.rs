@@ -14,10 +14,11 @@ use ringd_storage::payload::{MemberRecord, ProposalId};
 
 use super::membership::{MemberChange, MemberRejection, Membership};
 use super::removal_reports::RemovalReports;
+use crate::etcd::change::translate_change;
 use crate::event::{ClientToken, Notice, ProposalFailure, ProposalOutcome, ProposalResponse, Standing};
 use crate::raft::entries::{ChangeAction, proposed_change};
 use crate::raft::proposals::Proposals;
-use crate::raft::replica::Replica;
+use crate::raft::replica::{NotProposed, Replica};
 
 /// Maximum number of waiting changes. Further requests fail immediately.
 const WAITING_MAX: usize = 64;
@@ -99,6 +100,8 @@ impl Reconfig {
             let quorum = if strict { members.check_quorum(&change) } else { Ok(()) };
             let verdict = quorum.and_then(|()| members.validate(&change)).and_then(|()| match &change {
                 MemberChange::AddLearner(_) => members.check_learners(learners_max),
+                // All members would reject this entry, but etcd would panic.
+                MemberChange::Remove(id) if replica.is_only_voter(*id) => Err(MemberRejection::NotEnoughStarted),
                 _ => check_promotion(replica, &change),
             });
             if let Err(rejection) = verdict {
@@ -106,26 +109,14 @@ impl Reconfig {
                 continue;
             }
 
-            let (id, action, record) = match &change {
-                // A second member joins as a voter, so the cluster has no quorum until that member has started. etcd does the
-                // same (conformance case `zz_disposable`). In larger clusters a new member starts as a learner.
-                MemberChange::Add(member) if replica.has_other_voters() => {
-                    (member.id, ChangeAction::Learner, Some(member.record()))
-                }
-                MemberChange::Add(member) => (member.id, ChangeAction::Voter, Some(member.record())),
-                MemberChange::AddLearner(member) => {
-                    (member.id, ChangeAction::LastingLearner { max: learners_max }, Some(member.record()))
-                }
-                MemberChange::Promote(id) => (*id, ChangeAction::Voter, None),
-                MemberChange::Remove(id) => (*id, ChangeAction::Remove, Some(bare_record(*id))),
-                MemberChange::Update { .. } => unreachable!("updates don't change raft's configuration"),
-            };
-            let mut context = Vec::new();
-            record.inspect(|record| codec::encode_into(record, &mut context));
+            // Only a trial queues updates, and etcd's format remains valid after the takeover.
             let proposal = proposals.reserve(token, tick);
-            let mut waiter = Vec::new();
-            codec::encode_into(&proposal, &mut waiter);
-            if replica.propose_change(waiter, proposed_change(id, action, context)).is_ok() {
+            let proposed = if proposals.etcd_version().is_some() || matches!(change, MemberChange::Update { .. }) {
+                replica.propose_etcd_change(translate_change(&change, members, proposal))
+            } else {
+                propose(replica, &change, learners_max, proposal)
+            };
+            if proposed.is_ok() {
                 debug_assert!(self.in_flight.is_none(), "invariant 1: one change at a time");
                 self.in_flight = Some(InFlight { id: proposal, term: replica.term(), tick });
             } else if let Some(token) = proposals.applied(proposal) {
@@ -153,6 +144,33 @@ impl Reconfig {
             && replica.leader() != MemberId::default()
             && !replica.change_is_pending()
     }
+}
+
+fn propose(
+    replica: &mut Replica,
+    change: &MemberChange,
+    learners_max: u64,
+    proposal: ProposalId,
+) -> Result<(), NotProposed> {
+    let (id, action, record) = match change {
+        // A second member joins as a voter, so the cluster has no quorum until that member has started. etcd does the
+        // same (conformance case `zz_disposable`). In larger clusters a new member starts as a learner.
+        MemberChange::Add(member) if replica.has_other_voters() => {
+            (member.id, ChangeAction::Learner, Some(member.record()))
+        }
+        MemberChange::Add(member) => (member.id, ChangeAction::Voter, Some(member.record())),
+        MemberChange::AddLearner(member) => {
+            (member.id, ChangeAction::LastingLearner { max: learners_max }, Some(member.record()))
+        }
+        MemberChange::Promote(id) => (*id, ChangeAction::Voter, None),
+        MemberChange::Remove(id) => (*id, ChangeAction::Remove, Some(bare_record(*id))),
+        MemberChange::Update { .. } => unreachable!("updates don't change raft's configuration"),
+    };
+
+    let (mut context, mut waiter) = (Vec::new(), Vec::new());
+    record.inspect(|record| codec::encode_into(record, &mut context));
+    codec::encode_into(&proposal, &mut waiter);
+    replica.propose_change(waiter, proposed_change(id, action, context))
 }
 
 /// Checks that a member to be promoted is a learner and, if this node is the leader, that the learner has caught up. The leader

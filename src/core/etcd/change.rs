@@ -3,14 +3,17 @@
 //! The wrapped form is a `ConfChange` as ringd would write it, with etcd's bytes in an additional field. raft and the tools
 //! read the former. The effect on the member list follows from the latter.
 
-use ringd_storage::ids::MemberId;
-use ringd_storage::payload::codec;
+use ringd_storage::ids::{MemberId, UnixNanos};
 use ringd_storage::payload::protobuf::{Malformed, push_bytes, push_message, push_number};
+use ringd_storage::payload::{ProposalId, codec};
 use serde::Deserialize;
+use serde_json::json;
 
+use super::encode::request_id;
 use super::fields::Message;
 use super::request::DecodeError;
-use crate::cluster::membership::Member;
+use super::wrap::Stamp;
+use crate::cluster::membership::{Member, MemberChange, Membership};
 use crate::raft::entries::{Entry, EntryType};
 
 /// The field of a wrapped change that has etcd's bytes.
@@ -88,6 +91,34 @@ impl EtcdChange {
         };
         Ok(Self { kind, member, is_learner: context.is_learner })
     }
+}
+
+/// The wrapped entry for a client's change, which waits for the proposal `id`.
+pub(crate) fn translate_change(change: &MemberChange, members: &Membership, id: ProposalId) -> Vec<u8> {
+    let (kind, member, mut context) = match change {
+        MemberChange::Add(member) => (0, member.id, json!({ "peerURLs": member.peer_urls })),
+        MemberChange::AddLearner(member) => (3, member.id, json!({ "peerURLs": member.peer_urls, "isLearner": true })),
+        MemberChange::Promote(id) => (0, *id, json!({ "isPromote": true })),
+        MemberChange::Remove(id) => (1, *id, json!({})),
+        // etcd replaces both attributes.
+        MemberChange::Update { id, peer_urls } => {
+            (2, *id, json!({ "peerURLs": peer_urls, "isLearner": members.stays_learner(*id) }))
+        }
+    };
+    context["id"] = member.get().into();
+
+    let mut data = Vec::new();
+    push_number(&mut data, 1, request_id(id));
+    push_number(&mut data, 2, kind);
+    push_number(&mut data, 3, member.get());
+    push_bytes(&mut data, 4, context.to_string().as_bytes());
+    Stamp { id, at: UnixNanos::ZERO, client: &[] }.append_to(&mut data);
+    wrap_change(&data)
+}
+
+/// The proposal of a wrapped change. Its origin is 0 if an etcd member has made it.
+pub(super) fn proposal_of(entry: &Entry) -> ProposalId {
+    Stamp::of(original(&entry.data).unwrap_or_default()).id
 }
 
 /// The wrapped form of etcd's change `data`.

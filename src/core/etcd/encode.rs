@@ -90,7 +90,7 @@ pub fn translate(proposal: &Proposal<'_>, client: &[u8], version: EtcdVersion) -
 }
 
 /// As in etcd, the ID begins with 16 bits of the member's ID, so that no other member waits for the same ID.
-const fn request_id(id: ProposalId) -> u64 {
+pub(super) const fn request_id(id: ProposalId) -> u64 {
     (id.origin.get() << 48) | (id.seq & ((1 << 48) - 1))
 }
 

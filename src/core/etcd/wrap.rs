@@ -30,7 +30,7 @@ pub(super) struct Stamp<'a> {
 
 impl<'a> Stamp<'a> {
     /// The stamp of a request. For the requests of etcd members, the origin and the time are 0.
-    fn of(data: &'a [u8]) -> Self {
+    pub(super) fn of(data: &'a [u8]) -> Self {
         let envelope = Envelope::read(data).unwrap_or_default();
         let stamp = envelope.stamp.and_then(|stamp| Self::read(stamp).ok());
         stamp.filter(|stamp| stamp.client.len() <= CLIENT_BYTES_MAX).unwrap_or(Self {

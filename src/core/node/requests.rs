@@ -6,7 +6,6 @@ use ringd_storage::payload::client::without_trace;
 use ringd_storage::payload::{AuthWrite, Command, FormatLevel, MemberRecord, ProposalId};
 
 use super::shared::Shared;
-use super::trial::Trial;
 use super::{Node, QUEUED_MAX};
 use crate::cluster::format_levels::level_of_change;
 use crate::cluster::membership::MemberChange;
@@ -111,12 +110,10 @@ impl Node {
         );
     }
 
-    /// Proposes a client's membership change. Changes of URLs are ordinary commands, because they don't affect raft's
-    /// configuration.
+    /// Proposes a client's membership change. Outside of a trial, changes of URLs are ordinary commands, because they
+    /// don't affect raft's configuration.
     pub(super) fn change_members(&mut self, token: ClientToken, change: MemberChange) {
-        if self.is_in_trial() {
-            self.fail(token, Trial::needs_etcd());
-        } else if let MemberChange::Update { id, peer_urls } = &change {
+        if let (MemberChange::Update { id, peer_urls }, false) = (&change, self.is_in_trial()) {
             if let Err(rejection) = self.shared.machine.members.validate(&change) {
                 let outcome = ProposalOutcome::Members(Err(rejection));
                 self.early_effects.answers.push(ProposalResponse { token, outcome });
@@ -125,7 +122,9 @@ impl Node {
             let peer_urls = peer_urls.iter().map(String::as_str).collect();
             let record = MemberRecord { id: *id, name: "", peer_urls, client_urls: Vec::new() };
             self.propose(token, Command::UpdateMember(record));
-        } else if let Some(failure) = self.shared.format_rejection(level_of_change(&change)) {
+        } else if let Some(failure) =
+            self.shared.format_rejection(level_of_change(&change)).filter(|_| !self.is_in_trial())
+        {
             self.fail(token, failure);
         } else if !self.reconfig.push(token, change, self.shared.tick) {
             self.fail(token, ProposalFailure::NotProposed);

@@ -41,6 +41,8 @@ const SILENT_TIMEOUTS: u64 = 3;
 const PRESENT_TICKS: u64 = 3;
 /// Maximum number of peers whose programs are stored, which is above any cluster size.
 const PEERS_MAX: usize = 256;
+const UNSUPPORTED: &str =
+    "etcdserver: not capable: ringd doesn't support this request during the trial; repeat it after the takeover";
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Peer {
@@ -406,13 +408,8 @@ impl Trial {
             Command::V3(Write::LeaseRenew { .. }) | Command::V3By { write: Write::LeaseRenew { .. }, .. } => {
                 Some(ProposalFailure::NotProposed)
             }
-            _ => Some(unsupported("repeat it after the takeover")),
+            _ => Some(ProposalFailure::Unsupported(UNSUPPORTED.into())),
         }
-    }
-
-    /// The rejection of a request that only etcd can propose in a trial.
-    pub(super) fn needs_etcd() -> ProposalFailure {
-        unsupported("send this to an etcd member")
     }
 
     /// See [`Node::check_reads_in_trial`](super::Node::check_reads_in_trial).
@@ -443,9 +440,4 @@ impl Trial {
             shared.machine.proposals.expire(changed + 1, late);
         }
     }
-}
-
-fn unsupported(remedy: &str) -> ProposalFailure {
-    let text = format!("etcdserver: not capable: ringd doesn't support this request during the trial; {remedy}");
-    ProposalFailure::Unsupported(text.into())
 }

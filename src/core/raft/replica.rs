@@ -513,6 +513,13 @@ impl Replica {
         self.raw.propose_conf_change(waiter, change.0).map_err(|_| NotProposed)
     }
 
+    /// Like [`Self::propose_change`], for the data of a wrapped entry of etcd.
+    pub(crate) fn propose_etcd_change(&mut self, data: Vec<u8>) -> Result<(), NotProposed> {
+        let entry = Entry { entry_type: EntryType::EntryConfChange, data: data.into(), ..Entry::default() };
+        let (msg_type, from, entries) = (MessageType::MsgPropose, self.raw.raft.id, vec![entry].into());
+        self.raw.raft.step(PeerMessage { msg_type, from, entries, ..PeerMessage::default() }).map_err(|_| NotProposed)
+    }
+
     /// Whether this node is the leader and its log may contain a membership change that is not applied yet. raft-rs
     /// drops other changes in the meantime.
     pub fn change_is_pending(&self) -> bool {

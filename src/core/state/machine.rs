@@ -616,8 +616,9 @@ impl Machine {
         effects: &mut Effects,
     ) -> Result<Applied, String> {
         if let Some(change) = EtcdChange::of(entry) {
-            self.apply_etcd_change(&change.map_err(|error| error.to_string())?, entry, replica, effects)?;
-            return Ok(Applied::Other);
+            let change = change.map_err(|error| error.to_string())?;
+            let (id, verdict) = self.apply_etcd_change(&change, entry, replica, effects)?;
+            return Ok(self.complete_change(id, verdict, effects));
         }
         let entry = MemberEntry::decode(entry)?;
 
@@ -645,10 +646,19 @@ impl Machine {
             effects.notices.push(Notice::MembershipChanged);
         }
 
-        let Some(id) = entry.waiter else { return Ok(Applied::Other) };
+        Ok(entry.waiter.map_or(Applied::Other, |id| self.complete_change(id, verdict, effects)))
+    }
+
+    /// Answers the client that waits for a membership change, if this member has received the request.
+    fn complete_change(
+        &mut self,
+        id: ProposalId,
+        verdict: Result<(), MemberRejection>,
+        effects: &mut Effects,
+    ) -> Applied {
         if let Some(token) = self.proposals.applied(id) {
             effects.answers.push(ProposalResponse { token, outcome: ProposalOutcome::Members(verdict) });
         }
-        Ok(if id.origin == self.proposals.origin() { Applied::MemberChange(id) } else { Applied::Other })
+        if id.origin == self.proposals.origin() { Applied::MemberChange(id) } else { Applied::Other }
     }
 }

@@ -1,11 +1,12 @@
 //! etcd's changes of members. Its log also contains invalid ones, which all members skip.
 
 use ringd_storage::ids::UnixNanos;
+use ringd_storage::payload::ProposalId;
 use ringd_storage::payload::origin::EtcdVersion;
 
 use crate::cluster::logged_members::LoggedMembers;
 use crate::cluster::membership::{MemberChange, MemberRejection, Membership};
-use crate::etcd::change::{ChangeKind, EtcdChange};
+use crate::etcd::change::{ChangeKind, EtcdChange, proposal_of};
 use crate::event::{Effects, Notice};
 use crate::raft::entries::{ConfChangeEntry, Entry};
 use crate::raft::replica::Replica;
@@ -13,25 +14,29 @@ use crate::state::machine::Machine;
 use crate::v2::Store;
 
 impl Machine {
+    /// Returns the proposal of the change, and its result.
     pub(crate) fn apply_etcd_change(
         &mut self,
         change: &EtcdChange,
         entry: &Entry,
         replica: &mut Replica,
         effects: &mut Effects,
-    ) -> Result<(), String> {
+    ) -> Result<(ProposalId, Result<(), MemberRejection>), String> {
         let has_setting = self.origin.get_or_insert_default().version >= EtcdVersion::V3_6;
-        if check(change, &self.members, if has_setting { self.etcd.learners_max } else { 1 }).is_err() {
-            return Ok(());
-        }
-        if change.kind != ChangeKind::Update && replica.apply_conf_change(&ConfChangeEntry::decode(entry)?).is_err() {
-            return Ok(());
+        let mut verdict = check(change, &self.members, if has_setting { self.etcd.learners_max } else { 1 });
+        if verdict.is_ok()
+            && change.kind != ChangeKind::Update
+            && replica.apply_conf_change(&ConfChangeEntry::decode(entry)?).is_err()
+        {
+            verdict = Err(MemberRejection::NotEnoughStarted);
         }
 
-        apply(change, &mut self.members);
-        bump(change, &mut self.store);
-        effects.notices.push(Notice::MembershipChanged);
-        Ok(())
+        if verdict.is_ok() {
+            apply(change, &mut self.members);
+            bump(change, &mut self.store);
+            effects.notices.push(Notice::MembershipChanged);
+        }
+        Ok((proposal_of(entry), verdict))
     }
 }
 

@@ -47,6 +47,8 @@ pub enum Form {
     Auth,
     /// The response depends on the change.
     Members(Box<MemberChange>),
+    /// A promotion that another member has forwarded in a trial.
+    Promotion,
 }
 
 const TOO_LARGE: &str =

@@ -30,7 +30,7 @@ const REQUESTS_MAX: usize = 20_000;
 /// Pause between attempts, as in etcd.
 pub const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// Time limit for all attempts, in addition to two election timeouts. Writes have the same limit.
-const REQUEST_LIMIT: Duration = Duration::from_secs(5);
+pub(super) const REQUEST_LIMIT: Duration = Duration::from_secs(5);
 
 /// The connections for requests about leases.
 pub struct LeaderConnections {
@@ -46,7 +46,7 @@ impl Default for LeaderConnections {
     }
 }
 
-/// Whether this member must ask the leader about leases.
+/// Whether this member must ask the leader about leases and learners.
 pub fn must_ask(front: &Frontend) -> bool {
     let node = front.member.node.borrow();
     node.is_in_trial() && !node.is_leader()

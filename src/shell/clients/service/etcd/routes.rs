@@ -5,6 +5,7 @@
 
 use ringd_storage::payload::origin::EtcdVersion;
 
+use super::promotion;
 use crate::api::admin;
 use crate::api::v3::lease;
 use crate::core::v3::LeaseRenewal;
@@ -28,7 +29,7 @@ pub fn is_for_raft(front: &Frontend, conn: &ConnectionHandle, head: &RequestHead
 
 /// Serves a request at a peer URL. Returns `None` if it isn't one of etcd's.
 #[cold]
-pub fn serve(calls: &Calls, call: &HttpCall<'_>, out: &mut Vec<u8>) -> Option<Next> {
+pub fn serve(calls: &mut Calls, call: &HttpCall<'_>, out: &mut Vec<u8>) -> Option<Next> {
     let (front, head) = (calls.front, &call.request.head);
     if is_for_raft(front, &calls.conn, head) {
         return Some(Next::MemberStream);
@@ -41,8 +42,13 @@ pub fn serve(calls: &Calls, call: &HttpCall<'_>, out: &mut Vec<u8>) -> Option<Ne
     let (status, content_type, body) = match (head.method, head.path) {
         (b"GET", b"/version") if is_in_trial => report_version(front, version),
         (b"GET", b"/downgrade/enabled") if is_in_trial => (200, TEXT, b"false".to_vec()),
-        // With the status 404, etcd would report that the member doesn't exist.
-        (b"POST", path) if path.starts_with(b"/members/promote/") => try_again(),
+        (b"POST", path) if let Some(id) = path.strip_prefix(promotion::PATH.as_bytes()) => {
+            if is_in_trial && is_leader && !front.access.has_peer_secret {
+                return Some(promotion::serve(calls, call, id, out));
+            }
+            // With the status 404, etcd would report that the member doesn't exist.
+            try_again()
+        }
         (b"POST", path) => {
             let query = LeaseQuery::of(path)?;
             match call.attempt.is_confirmed {

@@ -27,6 +27,7 @@ use crate::shell::clients::call::results::FoundValues;
 use crate::shell::clients::call::state::HttpCall;
 use crate::shell::clients::call::writers::WritePurpose;
 use crate::shell::clients::frontend::Frontend;
+use crate::shell::clients::service::etcd::promotion;
 use crate::shell::clients::service::permissions;
 use crate::shell::clients::service::v2::large::{LargeResponse, TreeBody};
 use crate::shell::host::clock;
@@ -290,6 +291,9 @@ pub fn write_ended(
         }
         (Form::Keys { no_value }, outcome) => {
             calls.write_text(id, out, |out| render_outcome(front, out, &outcome, no_value, context));
+        }
+        (Form::Promotion, outcome) => {
+            calls.write_text(id, out, |out| promotion::render_outcome(front, out, &outcome, context));
         }
         (form, outcome) => {
             calls.write_text(id, out, |out| admin::render_outcome(&front.responder, out, &form, &outcome, context));

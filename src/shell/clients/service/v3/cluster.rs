@@ -16,6 +16,7 @@ use crate::shell::clients::frontend::Frontend;
 use super::kv::origin;
 use crate::core::event::ProposalOutcome;
 use crate::shell::clients::call::failure::failure;
+use crate::shell::clients::service::etcd::{leases, promotion};
 
 /// `MemberList`. The response contains the members that this member knows. A linearizable request waits for
 /// `is_current`: a ReadIndex has succeeded since the request arrived. A sole voter needs no wait.
@@ -33,6 +34,11 @@ pub fn change(calls: &mut Calls, id: CallId, method: Method, message: &[u8]) -> 
     let check_url = |url: &str| Url::parse(url).map(|url| url.as_str().to_owned());
     let change = cluster::change(method, message, calls.now(), check_url)?;
     check_quorum(front, &change)?;
+    if let (MemberChange::Promote(learner), true) = (&change, leases::must_ask(front)) {
+        promotion::forward(calls, id, *learner);
+        return Ok(Next::Served);
+    }
+
     calls.administrate(message.len(), |calls| {
         let token = calls.expect_result(id, WritePurpose::Members(Box::new(change.clone())));
         front.member.input(Input::Members { token, change });
