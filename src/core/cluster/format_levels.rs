@@ -86,7 +86,7 @@ impl FormatLevels {
         if self.may_write(level, machine, replica) {
             return None;
         }
-        let text = match self.others(machine).find(|member| !self.supports(member, level)) {
+        let text = match self.others(machine, replica).find(|member| !self.supports(member, level)) {
             Some(member) => {
                 let (name, id) = (&member.name, member.id);
                 let (why, remedy) = match self.get(id) {
@@ -121,12 +121,13 @@ impl FormatLevels {
         // adds none.
         let knows_all_members = machine.applied_term == replica.term()
             || replica.is_leader() && machine.applied.next() >= replica.last_index();
-        knows_all_members && self.others(machine).all(|member| self.supports(member, level))
+        knows_all_members && self.others(machine, replica).all(|member| self.supports(member, level))
     }
 
-    fn others<'m>(&self, machine: &'m Machine) -> impl Iterator<Item = &'m Member> + use<'m> {
+    /// The other members in raft's configuration. A list of members from etcd can have further ones, which get no entries.
+    fn others<'m>(&self, machine: &'m Machine, replica: &'m Replica) -> impl Iterator<Item = &'m Member> + use<'m> {
         let own = self.own_id;
-        machine.members.iter().filter(move |member| member.id != own)
+        machine.members.iter().filter(move |member| member.id != own && replica.knows(member.id.get()))
     }
 
     /// A higher level that all members support, if this node has to record it in the log. The leader records the level. If

@@ -18,7 +18,7 @@ use ringd_storage::payload::origin::EtcdVersion;
 use ringd_storage::payload::v3::Write;
 use ringd_storage::payload::{AlarmKind, AlarmRecord, Command, Proposal, ProposalId};
 
-pub(crate) use members::follow_change;
+pub(crate) use members::{check_change, follow_change};
 pub(crate) use v2::compared_value;
 
 use super::change::EtcdChange;
@@ -175,7 +175,7 @@ pub fn replay_v2(state: &mut State, entry: &Entry) -> Result<(), String> {
     let State { store, auth, members, origin, .. } = state;
     if let Some(change) = EtcdChange::of(entry) {
         let change = change.map_err(|error| error.to_string())?;
-        if members::check(&change, members, 1).is_ok() {
+        if check_change(&change, members, 1).is_ok() {
             members::apply(&change, members);
             members::bump(&change, store);
         }

@@ -42,12 +42,10 @@ pub struct Checkpoint {
 }
 
 impl Checkpoint {
-    /// Starts a checkpoint after the last applied entry. Returns `None` outside of a trial, and if the caller has to try again
-    /// later.
-    pub(crate) fn begin(machine: &mut Machine) -> Option<Self> {
+    /// Starts a checkpoint after the last applied entry, with raft's configuration. Returns `None` outside of a trial, and if the
+    /// caller has to try again later.
+    pub(crate) fn begin(machine: &mut Machine, (voters, learners): (Vec<MemberId>, Vec<MemberId>)) -> Option<Self> {
         let version = machine.origin.filter(|origin| !origin.is_taken_over)?.version;
-        let ids = machine.members.iter().map(|member| member.id);
-        let (learners, voters): (Vec<_>, Vec<_>) = ids.partition(|id| machine.members.stays_learner(*id));
         if machine.is_unfinished() || voters.is_empty() || version < EtcdVersion::V3_4 {
             return None;
         }

@@ -4,6 +4,7 @@
 //! are in a store that etcd saves less often, so the entries in between are applied to that part. Later versions have everything
 //! in the database.
 
+use std::collections::BTreeSet;
 use std::fmt::Display;
 
 use ringd_storage::etcd::file::EtcdFile;
@@ -21,7 +22,8 @@ use ringd_storage::payload::{
 use ringd_storage::snapshot::SnapshotMeta;
 use serde::{Deserialize, Serialize};
 
-use super::apply::replay_v2;
+use super::apply::{check_change, replay_v2};
+use super::change::{ChangeKind, EtcdChange};
 use super::store_json::{SavedEvent, SavedNode, SavedStore};
 use super::wrap::wrap;
 use crate::cluster::membership::{Member, Membership};
@@ -61,6 +63,31 @@ pub struct Import {
     is_current: bool,
     is_downgrading: bool,
     has_v3_auth: bool,
+    /// Raft's voters and learners, if they are known. etcd's bugs leave other members in its list, and learners that it lists
+    /// as voters.
+    configuration: Option<Configuration>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Configuration {
+    voters: BTreeSet<MemberId>,
+    learners: BTreeSet<MemberId>,
+}
+
+impl Configuration {
+    fn follow(&mut self, change: &EtcdChange) {
+        let id = change.member.id;
+        if change.kind != ChangeKind::Update {
+            self.voters.remove(&id);
+            self.learners.remove(&id);
+        }
+        match change.kind {
+            ChangeKind::Add | ChangeKind::Promote => self.voters.extend([id]),
+            ChangeKind::AddLearner => self.learners.extend([id]),
+            ChangeKind::Remove | ChangeKind::Update => {}
+        }
+    }
 }
 
 impl Import {
@@ -84,8 +111,10 @@ impl Import {
             Some(())
         })?;
 
-        let is_current = version >= EtcdVersion::V3_6;
+        let (is_current, mut configuration) = (version >= EtcdVersion::V3_6, None);
         if is_current {
+            configuration =
+                read_value(database, bucket::META, name::CONF_STATE, |json| serde_json::from_slice(json).ok())?;
             let members = &mut state.members;
             read_items(database, bucket::MEMBERS, |id, json| add_attributes(members, id, json))?;
             read_items(database, bucket::MEMBERS_REMOVED, |id, _| parse_id(id).map(|id| members.restore_removed(id)))?;
@@ -99,7 +128,31 @@ impl Import {
         }
 
         let index = snapshot.index.max(RaftIndex::new(index));
-        Ok(Self { state, replayed: snapshot, index, is_current, is_downgrading, has_v3_auth })
+        Ok(Self { state, replayed: snapshot, index, is_current, is_downgrading, has_v3_auth, configuration })
+    }
+
+    /// Sets raft's configuration after the snapshot of [`Import::new`], unless the database has a later one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_configuration(mut self, voters: &[MemberId], learners: &[MemberId]) -> Self {
+        if !voters.is_empty() && (!self.is_current || self.replayed.index == self.index) {
+            let (voters, learners) = (voters.iter().copied().collect(), learners.iter().copied().collect());
+            self.configuration = Some(Configuration { voters, learners });
+        }
+        self
+    }
+
+    /// Raft's voters and learners, sorted.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn configuration(&self) -> (Vec<MemberId>, Vec<MemberId>) {
+        let members = &self.state.members;
+        match self.configuration.as_ref().filter(|known| !known.voters.is_empty()) {
+            Some(Configuration { voters, learners }) => {
+                (voters.iter().copied().collect(), learners.iter().copied().collect())
+            }
+            None => members.iter().map(|member| member.id).partition(|id| !members.stays_learner(*id)),
+        }
     }
 
     /// The last entry that the state contains. etcd 3.4 records none before the first write of the v3 API.
@@ -115,6 +168,11 @@ impl Import {
         }
 
         if !self.is_current {
+            if let (Some(configuration), Some(Ok(change))) = (&mut self.configuration, EtcdChange::of(entry))
+                && check_change(&change, &self.state.members, 1).is_ok()
+            {
+                configuration.follow(&change);
+            }
             replay_v2(&mut self.state, entry).map_err(|error| format!("etcd's entry {index}: {error}"))?;
         }
         self.replayed = SnapshotMarker { index, term: Term::new(entry.term) };
@@ -145,14 +203,12 @@ impl Import {
         directory: M,
         progress: &mut dyn FnMut(u64),
     ) -> Result<(SnapshotMeta, ImportSummary), String> {
-        let overview = self.overview();
+        let (overview, (voters, learners)) = (self.overview(), self.configuration());
         let Self { mut state, replayed: marker, index, .. } = self;
         if marker.index != index {
             return Err(damaged(format_args!("its database has entry {index}, but its log ends at {}", marker.index)));
         }
 
-        let ids = state.members.iter().map(|member| member.id);
-        let (learners, voters): (Vec<_>, Vec<_>) = ids.partition(|id| state.members.stays_learner(*id));
         if voters.is_empty() {
             return Err(damaged("it has no voting member"));
         }

@@ -464,7 +464,8 @@ impl Node {
 
     /// Starts a checkpoint after the last applied entry, if that is possible now.
     pub fn begin_checkpoint(&mut self) -> Option<Checkpoint> {
-        if self.stage() == Stage::Trial { Checkpoint::begin(&mut self.shared.machine) } else { None }
+        let configuration = self.configuration();
+        if self.stage() == Stage::Trial { Checkpoint::begin(&mut self.shared.machine, configuration) } else { None }
     }
 
     /// Checks the revisions of the outermost reads of a transaction. Before 3.7, etcd would apply its writes although a read fails.

@@ -381,7 +381,7 @@ impl Node {
                 Applied::Comparison(proposer, record) => {
                     self.comparison.applied((proposer, record), context, (machine, replica), effects);
                 }
-                Applied::Other => {}
+                Applied::Takeover | Applied::Other => {}
             }
             Ok(machine.may_apply_more() && *apply_budget > 0 && !self.comparison.differs())
         });

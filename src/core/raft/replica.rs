@@ -815,7 +815,7 @@ impl Replica {
     }
 
     /// Whether a member belongs to the configuration after the last applied change.
-    fn knows(&self, member: u64) -> bool {
+    pub(crate) fn knows(&self, member: u64) -> bool {
         self.raw.raft.prs().get(member).is_some()
     }
 

@@ -92,6 +92,7 @@ pub(crate) enum Applied {
     Comparison(MemberId, ComparisonRecord),
     /// A membership change of this member's clients, which may have been rejected.
     MemberChange(ProposalId),
+    Takeover,
     /// Any other proposal. It may be unfinished.
     Proposal(ProposalId),
     Other,
@@ -376,6 +377,10 @@ impl Machine {
             )
         })?;
 
+        if applied == Applied::Takeover {
+            // ringd would promote the learners that etcd lists as voters.
+            replica.configuration().1.into_iter().for_each(|id| self.members.keep_learner(id));
+        }
         if self.unfinished.is_none() {
             self.end_entry((RaftIndex::new(entry.index), Term::new(entry.term)), room_for_entry(entry));
         }
@@ -510,6 +515,7 @@ impl Machine {
             },
             Command::Takeover => {
                 self.apply_takeover(RaftIndex::new(entry.index), entry.context.is_empty());
+                applied = Applied::Takeover;
                 None
             }
             // The code above has already raised the level.

@@ -23,7 +23,7 @@ impl Machine {
         effects: &mut Effects,
     ) -> Result<(ProposalId, Result<(), MemberRejection>), String> {
         let has_setting = self.origin.get_or_insert_default().version >= EtcdVersion::V3_6;
-        let mut verdict = check(change, &self.members, if has_setting { self.etcd.learners_max } else { 1 });
+        let mut verdict = check_change(change, &self.members, if has_setting { self.etcd.learners_max } else { 1 });
         if verdict.is_ok()
             && change.kind != ChangeKind::Update
             && replica.apply_conf_change(&ConfChangeEntry::decode(entry)?).is_err()
@@ -40,7 +40,11 @@ impl Machine {
     }
 }
 
-pub(super) fn check(change: &EtcdChange, members: &Membership, learners_max: u64) -> Result<(), MemberRejection> {
+pub(crate) fn check_change(
+    change: &EtcdChange,
+    members: &Membership,
+    learners_max: u64,
+) -> Result<(), MemberRejection> {
     let member = &change.member;
     match change.kind {
         ChangeKind::Add => members.validate(&MemberChange::Add(member.clone())),
@@ -85,7 +89,7 @@ pub(super) fn bump(change: &EtcdChange, store: &mut Store) {
 
 /// Follows a change without the rest of the state.
 pub(crate) fn follow_change(change: &EtcdChange, logged: &mut LoggedMembers) {
-    let (id, is_valid) = (change.member.id, check(change, &logged.members, 1).is_ok());
+    let (id, is_valid) = (change.member.id, check_change(change, &logged.members, 1).is_ok());
     if is_valid {
         apply(change, &mut logged.members);
     }

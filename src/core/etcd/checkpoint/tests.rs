@@ -82,7 +82,10 @@ fn export(
     machine: &mut Machine,
     mut between: impl FnMut(&mut Machine, &mut NeededValues),
 ) -> (EtcdFile<MemoryFile>, EtcdSnapshot) {
-    let (mut checkpoint, mut bytes, mut step) = (Checkpoint::begin(machine).unwrap(), Vec::new(), Step::More);
+    let configuration =
+        machine.members.iter().map(|member| member.id).partition(|id| !machine.members.stays_learner(*id));
+    let (mut checkpoint, mut bytes, mut step) =
+        (Checkpoint::begin(machine, configuration).unwrap(), Vec::new(), Step::More);
     while step.is_more() {
         between(machine, checkpoint.needed());
         step = checkpoint.step(&machine.store, &machine.mvcc, &mut bytes).unwrap();
@@ -112,6 +115,25 @@ fn summary(machine: &mut Machine) -> (u64, BTreeMap<Vec<u8>, Vec<u8>>) {
     machine.write_head_items(&mut head);
     let hash = std::iter::repeat_with(|| hasher.slice(machine, 1 << 20)).flatten().next().unwrap();
     (hash, items_of(&head).map(|(key, value)| (key.to_vec(), value.to_vec())).collect())
+}
+
+#[test]
+fn the_voters_are_those_of_raft_and_not_of_the_member_list() {
+    for version in [EtcdVersion::V3_4, EtcdVersion::V3_6] {
+        let mut machine = example(version);
+        let ids: Vec<_> = machine.members.iter().map(|member| member.id).collect();
+        let (expected, mut bytes) = ((vec![ids[1]], vec![ids[0]]), Vec::new());
+
+        let mut checkpoint = Checkpoint::begin(&mut machine, expected.clone()).unwrap();
+        while checkpoint.step(&machine.store, &machine.mvcc, &mut bytes).unwrap().is_more() {}
+        let (snapshot, disk) = (checkpoint.end(&mut machine.store), MemoryMedium::new());
+        disk.put_file("db", bytes);
+
+        let database = EtcdFile::read_unhashed(disk.open("db", Access::Read).unwrap()).unwrap();
+        let import = Import::new(&database, &snapshot.store, snapshot.marker).unwrap();
+        assert_eq!(import.configuration() == expected, version == EtcdVersion::V3_6, "only later databases have it");
+        assert_eq!(import.with_configuration(&snapshot.voters, &snapshot.learners).configuration(), expected);
+    }
 }
 
 #[test]

@@ -93,8 +93,8 @@ impl Survey {
         self.version = EtcdVersion::parse(&overview.cluster_version).unwrap_or_default();
         (self.is_downgrading, self.has_auth) = (overview.is_downgrading, overview.has_auth);
 
-        let voters = members.iter().map(|member| member.id).filter(|id| !members.stays_learner(*id)).collect();
-        self.logged = LoggedMembers { members, voters };
+        let (voters, _) = import.configuration();
+        self.logged = LoggedMembers { members, voters: voters.into_iter().collect() };
     }
 
     /// Follows an entry in etcd's form. etcd may have refused a request that ends auth, so that is ignored.
@@ -126,6 +126,9 @@ pub fn open_database(etcd: &EtcdDir) -> Result<Option<EtcdFile<FsFile>>, StartEr
 pub fn begin_import(etcd: &EtcdDir, database: &EtcdFile<FsFile>) -> Result<Import, StartError> {
     let (store, base) = etcd.snapshot.as_ref().map(|found| (&found.store[..], found.marker)).unwrap_or_default();
     let mut import = Import::new(database, store, base).map_err(StartError::Import)?;
+    if let Some(snapshot) = &etcd.snapshot {
+        import = import.with_configuration(&snapshot.voters, &snapshot.learners);
+    }
 
     let mut entries = etcd.entries(base.index);
     while let Some(entry) = entries.next()?.filter(|entry| entry.index <= etcd.applied.index) {

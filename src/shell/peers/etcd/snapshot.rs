@@ -15,12 +15,11 @@ use ringd_storage::io::fs::{FsFile, FsMedium};
 use ringd_storage::io::medium::Medium as _;
 use ringd_storage::log::format::Identity;
 use ringd_storage::log::prepare::is_no_space;
-use ringd_storage::snapshot::snapshot_name;
 
 use super::{Body, admit, invalid};
 use crate::core::disk::log_manager::LogManager;
 use crate::core::etcd::import::Import;
-use crate::core::raft::message::{MessageType, PeerMessage, is_sound_snapshot, snapshot_members};
+use crate::core::raft::message::{MessageType, PeerMessage, is_sound_snapshot};
 use crate::shell::host::{clock, raw};
 use crate::shell::peers::accept::Receiving;
 use crate::shell::peers::snapshots::{bytes_max, must_give_way};
@@ -63,11 +62,11 @@ async fn store(streams: &PeerStreams, from: MemberId, body: &mut Body) -> io::Re
     let received = receive_database(streams, body, inbox, database.file()).await;
 
     let identity = Identity { cluster: member.node.borrow().config().cluster, member: addressee(&message) };
-    let (directory, marker, announced) = (member.disk.snapshots(), snapshot.marker, snapshot_members(&message));
+    let (directory, marker) = (member.disk.snapshots(), snapshot.marker);
     let imported = glommio::executor().spawn_blocking(move || {
         // After an error, this thread deletes the file, which can take long.
         let bytes = received?;
-        let imported = import(&database, &snapshot, &announced, identity, &directory);
+        let imported = import(&database, &snapshot, identity, &directory);
         raw::release_free_memory();
         imported.map(|()| (database, snapshot, bytes))
     });
@@ -159,16 +158,11 @@ async fn receive_database(streams: &PeerStreams, body: &mut Body, mut inbox: Byt
     }
 }
 
-/// Writes ringd's snapshot to `directory`. `announced` contains the sorted voters and learners. Blocks the thread.
-fn import(
-    database: &NewDatabase,
-    snapshot: &EtcdSnapshot,
-    announced: &(Vec<MemberId>, Vec<MemberId>),
-    identity: Identity,
-    directory: &FsMedium,
-) -> io::Result<()> {
+/// Writes ringd's snapshot to `directory`. Blocks the thread.
+fn import(database: &NewDatabase, snapshot: &EtcdSnapshot, identity: Identity, directory: &FsMedium) -> io::Result<()> {
     let file = EtcdFile::read_unhashed(FsFile::new(database.file().try_clone()?)).map_err(invalid)?;
     let import = Import::new(&file, &snapshot.store, snapshot.marker).map_err(invalid)?;
+    let import = import.with_configuration(&snapshot.voters, &snapshot.learners);
     // A leader that has just started can be behind its own database. Its next snapshot is newer.
     if import.index() != snapshot.marker.index {
         return Err(invalid("its database is newer than its message"));
@@ -177,13 +171,5 @@ fn import(
         return Err(invalid("a downgrade of etcd is in progress: complete it, or run `etcdctl downgrade cancel`"));
     }
 
-    let written = import.write(&file, identity, clock::now(), directory.clone(), &mut |_| ());
-    let (mut meta, _) = written.map_err(io::Error::other)?;
-    meta.voters.sort_unstable();
-    meta.learners.sort_unstable();
-    if (meta.voters, meta.learners) != *announced {
-        directory.remove(&snapshot_name(snapshot.marker))?;
-        return Err(invalid("its database has other members than its message"));
-    }
-    Ok(())
+    import.write(&file, identity, clock::now(), directory.clone(), &mut |_| ()).map(drop).map_err(io::Error::other)
 }
