@@ -69,6 +69,12 @@ impl Checkpoint {
         self.database.bytes() + self.snapshot.store.len() as u64
     }
 
+    /// The content of the `.snap` file. It is complete when the first slice has produced output.
+    #[doc(hidden)]
+    pub const fn snapshot(&self) -> &EtcdSnapshot {
+        &self.snapshot
+    }
+
     /// The values that must be provided before the next slice. They must not be damaged.
     pub const fn needed(&mut self) -> &mut NeededValues {
         self.database.needed()

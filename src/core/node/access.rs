@@ -450,6 +450,12 @@ impl Node {
         self.trial.has_takeover(&self.shared.replica)
     }
 
+    /// Whether a snapshot for another member must be a checkpoint in etcd's format.
+    #[doc(hidden)]
+    pub fn sends_checkpoints(&self) -> bool {
+        self.is_in_trial() && !self.log_has_takeover()
+    }
+
     /// Whether a proposal must have the password in place of its hash, because etcd 3.4 accepts no hashes.
     #[doc(hidden)]
     #[must_use]

@@ -5,7 +5,7 @@
 //! 1. Before `Command::Takeover`, the log has only entries that etcd can read.
 //! 2. A member whose log has that entry neither leads etcd members nor asks for their votes. They would keep a leader in office
 //!    whose entries they never get. Such a member still follows an etcd leader, which then replaces the entry.
-//! 3. Only such a member sends snapshots, and only to ringd, because etcd's directory can't record a snapshot of ringd.
+//! 3. Such a member sends its snapshots only to ringd. Other leaders send checkpoints, which etcd's directory can record.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -265,20 +265,21 @@ impl Trial {
         }
 
         let has_takeover = self.has_takeover(&shared.replica);
-        let withheld = effects.messages.extract_if(first_message.., |sent| !self.prepare(sent, has_takeover));
+        let withheld =
+            effects.messages.extract_if(first_message.., |sent| !self.prepare(sent, has_takeover, shared.tick));
         let snapshots = withheld.filter(|message| message.get_msg_type() == MessageType::MsgSnapshot);
         let lagging: Vec<MemberId> = snapshots.map(|message| MemberId::new(message.to)).collect();
 
         for member in lagging {
             shared.replica.snapshot_sent(member, false);
-            if !has_takeover && self.should_report_lag(shared.tick) {
+            if self.stage == Stage::Differs && self.should_report_lag(shared.tick) {
                 effects.notices.push(Notice::SnapshotWithheld { member });
             }
         }
     }
 
     /// Adapts a message to the program of its recipient, and returns whether it may be sent.
-    fn prepare(&self, message: &mut PeerMessage, has_takeover: bool) -> bool {
+    fn prepare(&self, message: &mut PeerMessage, has_takeover: bool, tick: u64) -> bool {
         use MessageType as Kind;
 
         let (program, kind) = (self.program_of(MemberId::new(message.to)), message.get_msg_type());
@@ -293,8 +294,12 @@ impl Trial {
             // Neither program's raft reads `reject` in this type.
             (message.reject, message.request_snapshot) = (self.stage == Stage::Differs, 0);
         }
+        // The snapshot replaces a database, so an etcd that can take the leadership gets the time to send its own.
+        if kind == Kind::MsgSnapshot && !has_takeover {
+            return self.stage == Stage::Trial && self.has_led_for_long(tick);
+        }
         if program == Program::Ringd {
-            return kind != Kind::MsgSnapshot || has_takeover;
+            return true;
         }
 
         match kind {
@@ -376,14 +381,19 @@ impl Trial {
         silence > if has_stopped { PRESENT_TICKS } else { SILENT_TIMEOUTS * self.election_ticks }
     }
 
-    /// The etcd member among `candidates` to which this leader should hand over now.
+    /// The member among `candidates` to which this leader should hand over now: an etcd, or any correct member if this one
+    /// differs.
     fn take_successor(&mut self, candidates: impl Iterator<Item = MemberId>, tick: u64) -> Option<MemberId> {
         if tick < self.leadership.hand_over_at {
             return None;
         }
 
         // The predecessor comes last, because it may be about to stop.
-        let present = candidates.filter(|id| self.peer(*id).is_present(Program::Etcd, tick));
+        let is_better = |peer: Peer| {
+            peer.is_present(Program::Etcd, tick)
+                || self.stage == Stage::Differs && peer.is_present(Program::Ringd, tick) && !peer.differs
+        };
+        let present = candidates.filter(|id| is_better(self.peer(*id)));
         let successor = present.min_by_key(|id| (self.predecessor == Some((*id, self.leadership.term)), *id))?;
         self.leadership.hand_over_at = tick + HANDOVER_RETRY_TIMEOUTS * self.election_ticks;
         Some(successor)

@@ -467,8 +467,8 @@ impl LocalMember {
             }
             Notice::EtcdNotFollowed(why) => tracing::error!("{why}"),
             Notice::SnapshotWithheld { member } => tracing::warn!(
-                "member {member} needs a snapshot, which only an etcd leader sends during the trial; start etcd on this \
-                 member again, or start ringd on all members to take over"
+                "member {member} needs a snapshot, which this member doesn't send, because its data differs from etcd's; \
+                 start etcd on this member again"
             ),
         }
     }

@@ -32,8 +32,8 @@ use ringd_storage::snapshot::{
     LONG_VALUE_BYTES, LayerReader, SnapshotError, SnapshotFault, SnapshotReader, SnapshotStream, snapshot_name,
 };
 
-use super::send;
 use super::streams::{PeerStreams, receive_or_woken};
+use super::{etcd, send};
 use crate::core::disk::log_manager::LogManager;
 use crate::core::event::Input;
 use crate::core::raft::message::{PeerMessage, is_sound_snapshot, snapshot_members};
@@ -114,6 +114,10 @@ async fn send(streams: &Rc<PeerStreams>, message: &PeerMessage) -> io::Result<u6
     let name = snapshot_name(SnapshotMarker { index, term });
     let to = addressee(message);
     let peer = streams.member.peers.get(to).ok_or(io::ErrorKind::NotFound)?;
+    if streams.member.node.borrow().sends_checkpoints() {
+        tracing::info!("start to send database snapshot in etcd's format to member {to}");
+        return etcd::checkpoint::send(streams, &peer, message).await;
+    }
     tracing::info!("start to send database snapshot {name} to member {to}");
 
     let medium = streams.member.disk.snapshots();

@@ -133,6 +133,14 @@ impl Introduction {
         [&self.head("POST /raft HTTP/1.1", &more), message].concat()
     }
 
+    /// The head of the request that sends a snapshot, whose body is chunked.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn post_snapshot(&self, host: &str) -> Vec<u8> {
+        let more = format!("Host: {host}\r\n{URLS}: {}\r\nTransfer-Encoding: chunked", self.peer_urls.join(","));
+        self.head("POST /raft/snapshot HTTP/1.1", &more)
+    }
+
     /// The response that precedes a stream.
     #[must_use]
     pub fn begin_stream(&self) -> Vec<u8> {

@@ -7,7 +7,7 @@
 
 use bytes::{Buf as _, Bytes, BytesMut};
 use ringd_storage::ids::MemberId;
-use ringd_storage::payload::protobuf::Malformed;
+use ringd_storage::payload::protobuf::{Malformed, push_bytes, push_number};
 
 use super::message::{ENTRIES_MAX, NotForEtcd, decode, decode_entry, encode};
 use crate::core::etcd::wrap::wrap;
@@ -58,6 +58,18 @@ pub fn push_message(out: &mut Vec<u8>, message: &PeerMessage) -> Result<(), NotF
     let length = (out.len() - start - NUMBER_BYTES) as u64;
     out[start..][..NUMBER_BYTES].copy_from_slice(&length.to_be_bytes());
     Ok(())
+}
+
+/// Appends the message that precedes the database of a snapshot, with its length. `snapshot` is a `raftpb.Snapshot`.
+#[doc(hidden)]
+pub fn push_snapshot(out: &mut Vec<u8>, message: &PeerMessage, snapshot: &[u8]) {
+    let mut encoded = Vec::new();
+    let numbers = [MessageType::MsgSnapshot as u64, message.to, message.from, message.term];
+    (1..).zip(numbers).for_each(|(field, number)| push_number(&mut encoded, field, number));
+    push_bytes(&mut encoded, 9, snapshot);
+
+    out.extend((encoded.len() as u64).to_be_bytes());
+    out.extend(encoded);
 }
 
 /// Removes a length and that many bytes from `buffer`. Returns `None` if they are incomplete.

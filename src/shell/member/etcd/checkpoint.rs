@@ -15,6 +15,7 @@ use crate::core::etcd::hash_check::{EtcdHash, HashCheck, Verdict};
 use crate::core::etcd::trial::{Program, Stage};
 use crate::core::event::{ClientToken, Input};
 use crate::core::node::etcd_check::{EtcdCheck, EtcdLog};
+use crate::core::step::Step;
 use crate::core::v3::{KeySpaceHash, NeededValues, Replaced};
 use crate::shell::host::clock;
 use crate::shell::member::driver::{LocalMember, NO_CLIENT};
@@ -197,33 +198,39 @@ async fn end_slice(member: &Rc<LocalMember>, needed: &mut NeededValues) -> Resul
     Ok(())
 }
 
+/// Runs the next slices of a checkpoint. Returns a part of its database, which is empty only at the end.
+///
+/// # Errors
+/// The reason why the checkpoint can't be completed.
+pub async fn next_part(member: &Rc<LocalMember>, checkpoint: &mut Checkpoint) -> Result<(Vec<u8>, Step), String> {
+    let mut part = Vec::new();
+    loop {
+        end_slice(member, checkpoint.needed()).await?;
+        let node = member.node.borrow();
+        let step = checkpoint.step(node.store(), node.mvcc(), &mut part);
+        let step = step.map_err(|Replaced| "a snapshot has replaced the state")?;
+        if step.is_done() || part.len() >= PART_BYTES {
+            return Ok((part, step));
+        }
+    }
+}
+
 /// Runs all slices of a checkpoint, and writes its database to a temporary file.
 async fn write(member: &Rc<LocalMember>, checkpoint: &mut Checkpoint) -> Result<NewDatabase, String> {
-    let mut database = member.disk.mirror.new_database().await?;
-    let (mut part, mut written) = (Vec::new(), 0);
-
+    let (mut database, mut written) = (member.disk.mirror.new_database().await?, 0);
     while member.disk.mirror.is_active() {
-        let step = {
-            let node = member.node.borrow();
-            checkpoint
-                .step(node.store(), node.mvcc(), &mut part)
-                .map_err(|Replaced| "a snapshot has replaced the state")?
+        let (part, step) = next_part(member, checkpoint).await?;
+        let left = checkpoint.bytes() - written;
+        written += part.len() as u64;
+
+        let work = move || match append(&database, &part, left) {
+            Ok(()) => Ok(database),
+            Err(error) => Err(format!("{}: {error}", database.path().display())),
         };
-
-        if step.is_done() || part.len() >= PART_BYTES {
-            let (part, left) = (std::mem::take(&mut part), checkpoint.bytes() - written);
-            written += part.len() as u64;
-            let work = move || match append(&database, &part, left) {
-                Ok(()) => Ok(database),
-                Err(error) => Err(format!("{}: {error}", database.path().display())),
-            };
-            database = glommio::executor().spawn_blocking(work).await?;
-        }
-
+        database = glommio::executor().spawn_blocking(work).await?;
         if step.is_done() {
             return Ok(database);
         }
-        end_slice(member, checkpoint.needed()).await?;
     }
     Err("the way back is closed".to_owned())
 }

@@ -63,14 +63,15 @@ async fn serve_requests(streams: &Rc<PeerStreams>, mut stream: Stream, mut recei
                 return Ok(());
             }
             RaftRoute::Message => receive_message(streams, from, &mut body).await.map_err(failed),
-            RaftRoute::Snapshot => snapshot::receive(streams, from, &mut body).await.map_err(failed),
+            RaftRoute::Snapshot => snapshot::receive(streams, &request, &mut body).await.map_err(failed),
         };
 
         let response = match &served {
             Ok(()) => own.success(&text),
             Err(refusal) => {
                 if *refusal != Refusal::Busy && streams.record_refusal(from, refusal) {
-                    tracing::warn!("rejected a request of peer {from}, which runs etcd: {refusal}");
+                    let program = if request.is_from_ringd { "ringd" } else { "etcd" };
+                    tracing::warn!("rejected a request of peer {from}, which runs {program}: {refusal}");
                 }
                 own.refusal(request.route, refusal)
             }
@@ -108,7 +109,7 @@ fn check(streams: &Rc<PeerStreams>, request: &RaftRequest, is_proven: bool) -> R
     };
     let is_for_other = matches!(request.route, RaftRoute::Stream(_)) && request.to != own;
 
-    if request.is_from_ringd {
+    if request.is_from_ringd && request.route != RaftRoute::Snapshot {
         // Its next attempt begins with ringd's handshake.
         Err(Refusal::Busy)
     } else if request.cluster != cluster {

@@ -8,6 +8,7 @@
 //! 3. Late messages of an etcd are dropped while its successor, a ringd, is connected.
 
 pub(super) mod accept;
+pub(super) mod checkpoint;
 pub(super) mod link;
 mod snapshot;
 

@@ -1,4 +1,4 @@
-//! Receives a snapshot from an etcd leader: a message that contains the v2 store, followed by the database.
+//! Receives a snapshot in etcd's format, from either program: a message that contains the v2 store, followed by the database.
 //!
 //! The node gets the message when both forms of the snapshot are durable: the database in etcd's directory, and its import in
 //! ringd's. The mirror installs the database if raft accepts the snapshot.
@@ -24,6 +24,7 @@ use crate::shell::host::{clock, raw};
 use crate::shell::peers::accept::Receiving;
 use crate::shell::peers::snapshots::{bytes_max, must_give_way};
 use crate::shell::peers::streams::PeerStreams;
+use crate::wire::etcd::http::RaftRequest;
 use crate::wire::etcd::message;
 use crate::wire::etcd::stream::take_sized;
 use crate::wire::peer_frame::{addressee, sender};
@@ -37,26 +38,31 @@ const MEMORY_PARTS: u64 = 8;
 ///
 /// # Errors
 /// The reason why the snapshot is rejected. The leader sends it again.
-pub async fn receive(streams: &PeerStreams, from: MemberId, body: &mut Body) -> io::Result<()> {
+pub async fn receive(streams: &PeerStreams, request: &RaftRequest, body: &mut Body) -> io::Result<()> {
     if streams.receiving.get() {
         streams.rejects_snapshots.set(true);
         return Err(io::Error::other("another snapshot is being received"));
     }
     let (_receiving, begun) = (Receiving::begin(streams), clock::monotonic());
 
-    let bytes = store(streams, from, body).await.map_err(|error| {
+    let bytes = store(streams, request, body).await.map_err(|error| {
         if is_no_space(&error) {
             streams.member.disk.change(LogManager::make_room);
         }
         io::Error::other(format!("the snapshot was not received: {error}"))
     })?;
-    tracing::info!(bytes, milliseconds = begun.elapsed().as_millis(), "received database snapshot from member {from}");
+    tracing::info!(
+        bytes,
+        milliseconds = begun.elapsed().as_millis(),
+        "received database snapshot from member {}",
+        request.from
+    );
     Ok(())
 }
 
 /// Returns the size of the database.
-async fn store(streams: &PeerStreams, from: MemberId, body: &mut Body) -> io::Result<u64> {
-    let (member, mut inbox) = (&streams.member, BytesMut::new());
+async fn store(streams: &PeerStreams, request: &RaftRequest, body: &mut Body) -> io::Result<u64> {
+    let (member, from, mut inbox) = (&streams.member, request.from, BytesMut::new());
     let (message, snapshot) = receive_message(streams, from, body, &mut inbox).await?;
     let database = member.disk.mirror.new_database().await.map_err(io::Error::other)?;
     let received = receive_database(streams, body, inbox, database.file()).await;
@@ -74,7 +80,7 @@ async fn store(streams: &PeerStreams, from: MemberId, body: &mut Body) -> io::Re
     member.change(|core| core.snapshot_received(marker));
 
     member.disk.mirror.stage_snapshot(database, snapshot).await.map_err(io::Error::other)?;
-    if admit(streams, from) {
+    if request.is_from_ringd || admit(streams, from) {
         member.receive(std::iter::once(message));
     }
     Ok(bytes)
