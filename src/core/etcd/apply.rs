@@ -13,17 +13,17 @@ mod v2;
 
 use std::time::Duration;
 
-use ringd_storage::ids::{EtcdIndex, RaftIndex, Term, UnixNanos};
+use ringd_storage::ids::{AuthRevision, EtcdIndex, RaftIndex, Term, UnixNanos};
 use ringd_storage::payload::origin::EtcdVersion;
 use ringd_storage::payload::v3::Write;
-use ringd_storage::payload::{AlarmKind, AlarmRecord, Command, Proposal, ProposalId};
+use ringd_storage::payload::{AlarmKind, AlarmRecord, Command, FormatLevel, Proposal, ProposalId};
 
 pub(crate) use members::{check_change, follow_change};
 pub(crate) use v2::compared_value;
 
 use super::change::EtcdChange;
 use super::request::{Header, Request, decode};
-use crate::event::{Effects, ProposalFailure, ProposalOutcome};
+use crate::event::{Effects, Notice, ProposalFailure, ProposalOutcome};
 use crate::raft::entries::Entry;
 use crate::state::install::State;
 use crate::state::machine::Machine;
@@ -164,6 +164,31 @@ impl Machine {
             self.store.continue_above(EtcdIndex::new(index.get() * INDEXES_PER_ENTRY));
         }
         self.store.skip_etcd_expiry_seqs();
+    }
+
+    /// Whether the cluster comes from etcd, and [`Self::apply_alignment`] is still to come.
+    pub(crate) fn awaits_alignment(&self) -> bool {
+        self.origin.is_some() && self.format_level < FormatLevel::LEVEL_6
+    }
+
+    /// Makes the counters equal in which working etcd members differ, for example after a downgrade. This has an entry of its own,
+    /// because 0.3.0 has taken over without it.
+    pub(crate) fn apply_alignment(&mut self, index: RaftIndex, revision: AuthRevision, effects: &mut Effects) {
+        self.mvcc.auth_mut().align(revision);
+        effects.notices.push(Notice::PermissionsChanged);
+
+        let origin = self.origin.get_or_insert_default();
+        origin.auth_revision = self.mvcc.auth().revision();
+        if origin.version < EtcdVersion::V3_6 && !self.store.has_keys() {
+            self.store.continue_above(EtcdIndex::new(index.get() * INDEXES_PER_ENTRY));
+            self.store.skip_etcd_expiry_seqs();
+        }
+
+        // From now on, the quota itself rejects writes, and only while it is exceeded.
+        let of_quota: Vec<_> = self.alarms.iter().filter(|alarm| alarm.kind == AlarmKind::NoSpace).collect();
+        for alarm in of_quota {
+            self.alarms.set(alarm, false);
+        }
     }
 }
 

@@ -1,6 +1,7 @@
 //! Describes wrapped entries of etcd. Their bytes are never shown, because they can contain passwords and tokens.
 
 use ringd_storage::ids::AuthRevision;
+use ringd_storage::payload::origin::decode_alignment;
 use ringd_storage::payload::v3::Write;
 use ringd_storage::payload::v3_auth::{Access, By, Change, PermissionRecord};
 use ringd_storage::payload::{AlarmKind, AlarmRecord, Command, KeyWrite, MemberRecord, Proposal, WriteMethod};
@@ -84,6 +85,10 @@ fn auth_change(request: AuthRequest<'_>) -> Change<'_> {
 pub(super) fn request(object: &mut Map<String, Value>, data: &[u8]) {
     let mut put = |name: &str, value: Value| drop(object.insert(name.to_owned(), value));
     match decode(data).map(|(_, request)| request) {
+        _ if let Some(revision) = decode_alignment(data) => {
+            put("command", "align".into());
+            put("authRevision", revision.get().into());
+        }
         Ok(Request::Sync(time)) => {
             put("command", "expire".into());
             put("until", instant(time).into());

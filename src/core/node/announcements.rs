@@ -1,12 +1,16 @@
 //! The proposals with which a member announces itself. It makes none whose content the cluster knows already, so a restart
 //! without changes adds no entry.
 
-use ringd_storage::payload::Command;
+use ringd_storage::payload::origin::encode_alignment;
+use ringd_storage::payload::v3::Write;
+use ringd_storage::payload::v3_auth::Change;
+use ringd_storage::payload::{Command, FormatLevel};
 
 use super::shared::{OwnProposal, Shared};
 use super::start::Start;
 use crate::cluster::cluster_version;
 use crate::cluster::membership::Member;
+use crate::etcd::request::{AuthRequest, Request, decode};
 use crate::etcd::trial::Stage;
 
 /// The last proposal of each kind.
@@ -36,7 +40,11 @@ impl Announcements {
         if !shared.is_pending(self.format_level)
             && let Some(level) = shared.format_levels.level_to_record(&shared.machine, &shared.replica)
         {
-            self.format_level = Some(shared.propose(Command::raise_format_level(level)));
+            self.format_level = if level >= FormatLevel::LEVEL_6 && shared.machine.awaits_alignment() {
+                propose_alignment(shared)
+            } else {
+                Some(shared.propose(Command::raise_format_level(level)))
+            };
         }
 
         let Some(own) = own_record(shared) else { return };
@@ -90,6 +98,22 @@ impl Announcements {
     pub(super) fn are_applied(shared: &Shared) -> bool {
         own_record(shared).is_some_and(|own| is_named(shared, own) && !has_moved(shared, own))
     }
+}
+
+/// Proposes the leader's auth revision for all members, unless an earlier entry may still change it.
+fn propose_alignment(shared: &mut Shared) -> Option<OwnProposal> {
+    let changes_users = |command: Command<'_>| match command {
+        Command::V3(Write::Auth(change)) | Command::V3By { write: Write::Auth(change), .. } => {
+            !matches!(change, Change::Login { .. })
+        }
+        Command::Etcd(data) => {
+            matches!(decode(data), Ok((_, Request::Auth(request))) if !matches!(request, AuthRequest::Login { .. }))
+        }
+        _ => false,
+    };
+    let alignment = encode_alignment(shared.machine.mvcc.auth().revision());
+    (shared.may_propose() && !shared.may_have_unapplied(changes_users))
+        .then(|| shared.propose(Command::Etcd(&alignment)))
 }
 
 /// The cluster's record of this member.

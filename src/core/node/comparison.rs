@@ -118,7 +118,6 @@ pub(super) struct RoundContext {
     pub(super) is_capturing: bool,
     /// False after `--force-new-cluster`, which makes the state of this member the right one.
     pub(super) has_other_members: bool,
-    pub(super) is_in_trial: bool,
     /// Whether an entry waits for a value that only other members have.
     pub(super) lacks_value: bool,
 }
@@ -200,7 +199,7 @@ impl Comparison {
     fn propose_round(&mut self, shared: &mut Shared, context: RoundContext) {
         let is_pending = shared.is_pending(self.proposed.map(|(proposal, _)| proposal)) && !self.has_begun();
         let is_blocked = context.lacks_value || self.differs();
-        if can_compare(shared, context) && shared.may_propose() && !is_blocked && !is_pending {
+        if can_compare(shared) && shared.may_propose() && !is_blocked && !is_pending {
             let proposal = shared.propose(Command::Comparison(ComparisonRecord::Begin));
             self.proposed = Some((proposal, shared.machine.applied));
         }
@@ -208,7 +207,7 @@ impl Comparison {
 
     /// Whether the comparison at the start is done, or not needed. Starts it if necessary.
     pub(super) fn check_at_start(&mut self, shared: &mut Shared, context: RoundContext) -> bool {
-        if !self.awaits_start_check() || !can_compare(shared, context) {
+        if !self.awaits_start_check() || !can_compare(shared) {
             self.has_checked_start = true;
         } else if !self.has_begun() {
             self.propose_round(shared, context);
@@ -297,7 +296,8 @@ impl Comparison {
         self.cancel_hash(context.own, machine);
         let (index, began) = (machine.applied, context.tick);
         let mut round = Round { index, began, hasher: None, unreported: None, hashes: BTreeMap::new(), deadline: None };
-        if context.is_capturing {
+        // Before the alignment, other members may calculate the hash of format level 5.
+        if context.is_capturing || machine.awaits_alignment() && !context.is_replay {
             round.set_own_result(context.own, None);
         } else if !context.is_replay {
             round.hasher = Some(StateHasher::begin(machine));
@@ -319,6 +319,6 @@ impl Comparison {
     }
 }
 
-fn can_compare(Shared { machine, .. }: &Shared, context: RoundContext) -> bool {
-    machine.format_level >= FormatLevel::LEVEL_5 && machine.members.len() > 1 && !context.is_in_trial
+fn can_compare(Shared { machine, .. }: &Shared) -> bool {
+    machine.format_level >= FormatLevel::LEVEL_5 && machine.members.len() > 1 && !machine.awaits_alignment()
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use ringd_storage::ids::UnixNanos;
-use ringd_storage::payload::{Command, Proposal};
+use ringd_storage::payload::Command;
 
 use super::shared::{OwnProposal, Shared};
 use crate::etcd::trial::Stage;
@@ -104,12 +104,7 @@ impl Expiry {
 /// Whether a proposal that isn't applied yet gives a key a deadline up to `last`. The older command for expiry would remove
 /// such a key instead of one whose TTL has passed. This happens if the clocks of members differ.
 fn will_add_deadline(shared: &Shared, last: UnixNanos) -> bool {
-    let adds_deadline = |data: &[u8]| match Proposal::decode(data) {
-        Ok(Proposal { command: Command::Keys(write), .. }) => write.expires_at.is_some_and(|at| at <= last),
-        _ => false,
-    };
-    // Entries that are only in the WAL may do so, too.
-    shared.machine.applied < shared.replica.last_in_wal_only()
-        || shared.machine.proposals.queued_data().any(adds_deadline)
-        || shared.replica.entries_after(shared.machine.applied).iter().any(|entry| adds_deadline(&entry.data))
+    shared.may_have_unapplied(
+        |command| matches!(command, Command::Keys(write) if write.expires_at.is_some_and(|at| at <= last)),
+    )
 }

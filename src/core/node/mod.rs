@@ -421,7 +421,6 @@ impl Node {
             is_replay: self.start.is_replaying(),
             is_capturing: self.snapshots.is_capturing(),
             has_other_members: self.known_members().len() > 1,
-            is_in_trial: self.is_in_trial(),
             lacks_value: self.values.is_blocked(),
         }
     }

@@ -1,7 +1,7 @@
 //! What all parts of a node work with: the log, the state, the settings and the time.
 
 use ringd_storage::ids::{MemberId, Term, UnixNanos};
-use ringd_storage::payload::{Command, FormatLevel};
+use ringd_storage::payload::{Command, FormatLevel, Proposal};
 
 use super::NodeConfig;
 use crate::cluster::format_levels::FormatLevels;
@@ -49,6 +49,14 @@ impl Shared {
     /// Whether all entries are applied that are known to be committed.
     pub(super) fn has_applied_committed(&self) -> bool {
         self.machine.applied == self.replica.committed()
+    }
+
+    /// Whether a command that is in the log or in the queue, and isn't applied yet, may meet a condition.
+    pub(super) fn may_have_unapplied(&self, condition: impl Fn(Command<'_>) -> bool) -> bool {
+        let meets = |data: &[u8]| Proposal::decode(data).is_ok_and(|proposal| condition(proposal.command));
+        self.machine.applied < self.replica.last_in_wal_only()
+            || self.machine.proposals.queued_data().any(meets)
+            || self.replica.entries_after(self.machine.applied).iter().any(|entry| meets(&entry.data))
     }
 
     /// Whether another member can read messages of a format level. A blocked member may not have applied the entry that has

@@ -11,7 +11,7 @@ use ringd_storage::ids::{MemberId, RaftIndex, Term, UnixNanos};
 use ringd_storage::mutation::{self, Mutation};
 use ringd_storage::payload::codec;
 use ringd_storage::payload::erasure::{ErasedUntil, ErasureStep};
-use ringd_storage::payload::origin::{BUMP_KEY, OriginRecord};
+use ringd_storage::payload::origin::{BUMP_KEY, OriginRecord, decode_alignment};
 use ringd_storage::payload::{
     Command, ComparisonRecord, FormatLevel, ItemClass, KeyWrite, MemberRecord, Proposal, ProposalId,
 };
@@ -395,7 +395,7 @@ impl Machine {
 
     fn apply_proposal(&mut self, entry: &Entry, effects: &mut Effects) -> Result<Applied, String> {
         let proposal = Proposal::decode(&entry.data).map_err(|error| error.to_string())?;
-        let level = proposal.command.format_level();
+        let (level, awaited_alignment) = (proposal.command.format_level(), self.format_level < FormatLevel::LEVEL_6);
         if level > self.format_level {
             if level > self.readable_level {
                 return Err(format!(
@@ -495,6 +495,13 @@ impl Machine {
             }
             Command::Erasure(ErasureStep::Finished { entry, report }) => {
                 self.erasure.finish(*entry, proposal.id.origin, report, &self.members);
+                None
+            }
+            Command::Etcd(data) if let Some(revision) = decode_alignment(data) => {
+                // Two leaders may have proposed one.
+                if awaited_alignment {
+                    self.apply_alignment(RaftIndex::new(entry.index), revision, effects);
+                }
                 None
             }
             Command::Etcd(data) => match self.apply_etcd(entry, &proposal, data, effects)? {

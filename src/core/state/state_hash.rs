@@ -3,6 +3,8 @@
 //! The hash is calculated from the items of a snapshot, so the state can continue to change in the meantime. Values in files
 //! aren't read, because their checksums are in memory. The hash omits what may differ between correct members: the events of the
 //! v2 API, its counters, and the deadlines of leases, which each member sets by its own clock when it restores a backup.
+//!
+//! In a cluster from etcd, it covers only what clients can observe, because working etcd members differ in the rest.
 
 use ringd_storage::ids::{AuthRevision, Revision};
 use ringd_storage::mix::splitmix;
@@ -11,10 +13,11 @@ use ringd_storage::payload::codec;
 use ringd_storage::payload::detached::{ValueLocation, ValueRecord, split, values_in};
 use ringd_storage::payload::key_value::KeyValueRecord;
 use ringd_storage::payload::v3::LeaseRecord;
-use ringd_storage::payload::v3_auth::{AuthRecord, UserRecord};
+use ringd_storage::payload::v3_auth::{AuthRecord, PermissionRecord, RoleRecord, UserRecord};
 use ringd_storage::snapshot::ITEM_HEADER_BYTES;
 
 use super::machine::Machine;
+use crate::v3::auth::access_by_range;
 
 /// Each etcd member raises short TTLs to one and a half of its own election timeout, which is at most 50 seconds.
 const ETCD_RAISED_TTL_MAX: u64 = 75;
@@ -51,7 +54,15 @@ impl StateHasher {
         let mut items = Vec::new();
         machine.auth.write_items(&mut items);
         let compacted = machine.origin.map(|_| machine.mvcc.compacted());
-        Self { sum: splitmix(machine.store.index().get(), 1), has_versions: true, compacted, items }
+        let index = machine.store.index().get();
+        let sum = match compacted {
+            None => splitmix(index, 1),
+            Some(compacted) => {
+                let revisions = splitmix(machine.mvcc.revision().get(), 2) ^ splitmix(compacted.get(), 3);
+                splitmix(if machine.store.has_keys() { index } else { 0 }, 1) ^ revisions
+            }
+        };
+        Self { sum, has_versions: true, compacted, items }
     }
 
     /// Processes about `budget_bytes` of the state. Returns the hash after the last slice.
@@ -65,7 +76,10 @@ impl StateHasher {
 
         let mut scratch = Vec::new();
         let hashes = items_of(&self.items).filter_map(|(key, item)| {
-            if self.compacted.is_some_and(|revision| is_deletion_at(revision, key[0], item)) {
+            if self
+                .compacted
+                .is_some_and(|revision| is_deletion_at(revision, key[0], item) || is_optional(key[0], item))
+            {
                 return None;
             }
             let common = machine.origin.as_ref().and_then(|_| common_part(key[0], item));
@@ -87,15 +101,26 @@ fn is_deletion_at(revision: Revision, class: u8, item: &[u8]) -> bool {
     class == ItemClass::KeyVersion as u8 && record().is_some_and(|kv| kv.version == 0 && kv.mod_revision == revision)
 }
 
+/// Whether a member lacks this item if its auth revision is zero.
+fn is_optional(class: u8, item: &[u8]) -> bool {
+    class == ItemClass::Revisions as u8
+        || class == ItemClass::V3Auth as u8 && codec::decode(item).is_ok_and(|auth: AuthRecord| !auth.is_enabled)
+}
+
 /// An item of a cluster from etcd without the fields in which correct members may differ, or `None` if it has none. Each
-/// member of etcd 3.4 has salted the passwords itself, and the auth revisions of changes before the import are unknown.
+/// member of etcd 3.4 has salted the passwords itself, and the order of permissions depends on the version of Go.
 fn common_part(class: u8, item: &[u8]) -> Option<Vec<u8>> {
     let mut common = Vec::new();
     if class == ItemClass::V3User as u8 {
         let user = codec::decode(item).ok()?;
         codec::encode_into(&UserRecord { password_hash: None, changed: AuthRevision::ZERO, ..user }, &mut common);
     } else if class == ItemClass::V3Auth as u8 {
-        codec::encode_into(&AuthRecord { since: AuthRevision::ZERO, ..codec::decode(item).ok()? }, &mut common);
+        let none = AuthRevision::ZERO;
+        codec::encode_into(&AuthRecord { revision: none, since: none, ..codec::decode(item).ok()? }, &mut common);
+    } else if class == ItemClass::V3Role as u8 {
+        let merged = access_by_range(codec::decode::<RoleRecord<'_>>(item).ok()?.permissions).into_iter();
+        let permissions = merged.map(|((key, end), access)| PermissionRecord { access, key, end }).collect();
+        codec::encode_into(&RoleRecord { permissions }, &mut common);
     } else if class == ItemClass::Lease as u8 {
         let lease: LeaseRecord = codec::decode(item).ok()?;
         codec::encode_into(&LeaseRecord { ttl: lease.ttl.max(ETCD_RAISED_TTL_MAX), ..lease }, &mut common);

@@ -36,8 +36,11 @@ impl FormatLevel {
     /// A new password for root applies to both APIs if root has the
     /// same hash in both. Also adds [`super::Command::Etcd`], [`super::Command::Takeover`] and [`super::origin`].
     pub const LEVEL_5: Self = Self(5);
+    /// Adds the alignment of a cluster that comes from etcd, and another hash for the comparisons of such a cluster.
+    #[doc(hidden)]
+    pub const LEVEL_6: Self = Self(6);
     /// The highest level that this version can read.
-    pub const CURRENT: Self = Self::LEVEL_5;
+    pub const CURRENT: Self = Self::LEVEL_6;
 
     #[must_use]
     pub const fn new(number: u32) -> Self {

@@ -195,6 +195,7 @@ impl Command<'_> {
             Self::V3(write) | Self::V3By { write, .. } => write.format_level(),
             Self::Alarm { .. } => FormatLevel::LEVEL_2,
             Self::ExpireNodes { .. } => FormatLevel::LEVEL_3,
+            Self::Etcd(data) if origin::decode_alignment(data).is_some() => FormatLevel::LEVEL_6,
             Self::Comparison(_) | Self::Erasure(_) | Self::Etcd(_) | Self::Takeover => FormatLevel::LEVEL_5,
             Self::RaiseFormatLevel(level) => FormatLevel::LEVEL_3.max(*level),
         }

@@ -496,7 +496,8 @@ fn golden_versions(format_level: FormatLevel, revision: u64) -> Vec<(Vec<u8>, Ve
 }
 
 /// The format levels with long values, each with the versions of its whole states and layers.
-const LEVELS: [(FormatLevel, [u32; 2]); 2] = [(FormatLevel::LEVEL_4, [5, 6]), (FormatLevel::LEVEL_5, [7, 8])];
+const LEVELS: [(FormatLevel, [u32; 2]); 3] =
+    [(FormatLevel::LEVEL_4, [5, 6]), (FormatLevel::LEVEL_5, [7, 8]), (FormatLevel::LEVEL_6, [9, 10])];
 
 /// A whole state and a layer.
 fn golden_level(level: FormatLevel) -> (MemoryMedium, [String; 2]) {
@@ -533,7 +534,7 @@ fn snapshots_with_long_values_are_written_in_the_versions_of_their_format_level(
 }
 
 #[test]
-fn snapshots_of_versions_5_to_8_are_read() {
+fn snapshots_of_versions_5_to_10_are_read() {
     for (level, [whole, layer]) in LEVELS {
         let (disk, names) = golden_level(level);
         for (name, version) in names.iter().zip([whole, layer]) {

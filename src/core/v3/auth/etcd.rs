@@ -2,12 +2,14 @@
 //!
 //! etcd refuses writes with an older auth revision, so the revision must be exactly that of the etcd members.
 
+use std::collections::BTreeMap;
+
 use ringd_storage::ids::{AuthRevision, UnixNanos};
 use ringd_storage::payload::v3::KeyRange;
-use ringd_storage::payload::v3_auth::{By, Change, PermissionRecord};
+use ringd_storage::payload::v3_auth::{Access, By, Change, PermissionRecord};
 
 use super::permissions::{self, NeededPermission};
-use super::{AccessRequest, AuthStore, AuthStoreRejection, Permission, ROOT, find_permission, with_key};
+use super::{AccessRequest, AuthStore, AuthStoreRejection, Permission, ROOT, find_permission, text_bytes, with_key};
 use crate::v3::lease::Leases;
 
 /// etcd's auth revision before the first change.
@@ -73,9 +75,49 @@ impl AuthStore {
         result
     }
 
+    /// Sets the revision, and merges the permissions that a role has for one range. ringd's entries rely on both being equal on all
+    /// members, and etcd's don't.
+    pub(crate) fn align(&mut self, revision: AuthRevision) {
+        let revision = revision.max(FIRST_REVISION);
+        if revision < self.revision {
+            // These logins would outlast a change of the password.
+            self.logins.clear();
+        }
+        (self.revision, self.since, self.restricted) = (revision, self.since.min(revision), revision);
+        for user in self.users.values_mut() {
+            (user.changed, user.restricted) = (user.changed.min(revision), user.restricted.min(revision));
+        }
+
+        for permissions in self.roles.values_mut() {
+            let mut merged = access_by_range(permissions.iter().map(Permission::record));
+            let mut kept = Vec::new();
+            for record in permissions.iter().map(Permission::record) {
+                match merged.remove(&(record.key, record.end)) {
+                    Some(access) => kept.push(Permission::from(&PermissionRecord { access, ..record })),
+                    None => self.bytes -= text_bytes([record.key.len(), record.end.len()]),
+                }
+            }
+            *permissions = kept;
+        }
+    }
+
     /// Whether etcd adds a second permission for a range, because it only looks at the first one with the same key.
     fn is_granted_twice(&self, role: &str, &PermissionRecord { key, end, .. }: &PermissionRecord<'_>) -> bool {
         let (all, range) = (self.role(role).unwrap_or_default(), KeyRange { key, end });
         range.contains(key) && find_permission(all, key, end).is_some_and(|at| at > with_key(all, key).start)
     }
+}
+
+/// What permissions grant for each range, by its key and its end.
+pub(crate) fn access_by_range<'a>(
+    permissions: impl IntoIterator<Item = PermissionRecord<'a>>,
+) -> BTreeMap<(&'a [u8], &'a [u8]), Access> {
+    let mut merged = BTreeMap::new();
+    for PermissionRecord { access, key, end } in permissions {
+        let known = merged.entry((key, end)).or_insert(access);
+        if access != *known && access != Access::Unknown {
+            *known = if *known == Access::Unknown { access } else { Access::ReadWrite };
+        }
+    }
+    merged
 }

@@ -27,6 +27,7 @@ use ringd_storage::payload::v3_auth::{
 };
 use ringd_storage::snapshot::push_item;
 
+pub(crate) use etcd::access_by_range;
 pub use logins::Login;
 pub use permissions::AccessRequest;
 
