@@ -331,7 +331,10 @@ impl Config {
         } else {
             let path = Path::new(&path);
             let text = read(path).map_err(|error| invalid(&error))?;
+            // etcd reads the same file on the way back.
+            let takeover = variables.remove_entry("RINGD_TAKEOVER");
             values.replace_by_file(path, &text, &variables)?;
+            values.add_variables(takeover.into_iter().collect())?;
         }
 
         values.drop_placeholder_cluster();
@@ -342,6 +345,16 @@ impl Config {
         values.find_flaws();
 
         Ok(Self { root_password: container.root_password, ..values.build(&container.host_name)? })
+    }
+
+    /// The value of a setting, if it is given.
+    pub(crate) fn given(&self, name: &str) -> Option<&str> {
+        self.settings.iter().find(|setting| setting.name == name).map(|setting| setting.value.as_str())
+    }
+
+    /// `--ringd-takeover manual`.
+    pub(crate) fn is_takeover_manual(&self) -> bool {
+        self.given("ringd-takeover") == Some("manual")
     }
 
     /// The peer URLs of this member in `--initial-cluster`, for its first start.

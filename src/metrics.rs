@@ -103,6 +103,8 @@ pub struct Metrics {
     recent: Cell<(u64, u64)>,
     /// Start of the current interval, as time since the start of the process.
     recent_since: Cell<Duration>,
+    /// The names of the checks that prevent the takeover, as of this scrape.
+    pub(crate) failed_checks: RefCell<Vec<&'static str>>,
     /// Number of entries that one turn appended.
     pub batch_entries: Histogram,
     /// Duration of a sync of the write-ahead log.
@@ -191,6 +193,7 @@ impl Default for Metrics {
             longest: Default::default(),
             recent: Cell::default(),
             recent_since: Cell::default(),
+            failed_checks: RefCell::default(),
             batch_entries: Histogram::of_units(&BATCH_BOUNDS),
             sync: Histogram::of_seconds(&FINE_BOUNDS),
             wal_fsync: Histogram::of_seconds(&DISK_BOUNDS),

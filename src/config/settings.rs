@@ -145,8 +145,8 @@ impl SettingValues {
         }
     }
 
-    /// Replaces all values, except those of [`FlagGroup::About`], by those of a configuration file. Adds a notice that
-    /// lists the ignored flags and variables.
+    /// Replaces all values, except those of [`FlagGroup::About`] and `--ringd-takeover`, by those of a configuration file. Adds a
+    /// notice that lists the ignored flags and variables.
     pub(super) fn replace_by_file(
         &mut self,
         path: &Path,
@@ -158,9 +158,11 @@ impl SettingValues {
             "Loading server configuration from {shown:?}. Other configuration command line flags and environment \
              variables will be ignored if provided."
         )));
-        let is_about = |name: &str| flags::find(name).is_some_and(|flag| flag.group == FlagGroup::About);
+        let is_kept = |name: &str| {
+            name == "ringd-takeover" || flags::find(name).is_some_and(|flag| flag.group == FlagGroup::About)
+        };
         let mut ignored: Vec<String> =
-            self.set.keys().filter(|name| !is_about(name)).map(|name| format!("--{name}")).collect();
+            self.set.keys().filter(|name| !is_kept(name)).map(|name| format!("--{name}")).collect();
         ignored.extend(
             variables
                 .iter()
@@ -170,7 +172,7 @@ impl SettingValues {
         if !ignored.is_empty() {
             self.notices.push(StartupNotice::Warn(format!("ignored beside {shown:?}: {}", ignored.join(", "))));
         }
-        self.set.retain(|name, _| is_about(name));
+        self.set.retain(|name, _| is_kept(name));
         let file = file::read(text, &shown).map_err(|error| invalid(&error))?;
         self.notices.extend(file.notices);
         for setting in file.settings {

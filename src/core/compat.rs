@@ -261,7 +261,7 @@ impl Machine {
             Applied::Proposal(id) => {
                 self.lease_entry_applied |= self.awaited_lease_entry.take_if(|awaited| *awaited == id).is_some();
             }
-            Applied::Comparison(..) | Applied::Takeover | Applied::Other => {}
+            Applied::Comparison(..) | Applied::Check(..) | Applied::Takeover | Applied::Other => {}
         }
         Ok(())
     }

@@ -617,6 +617,11 @@ const TABLE: &[MetricRow] = &[
         }),
     ),
     (
+        "ringd_replacement_failed_checks",
+        "In a trial, the checks that prevent the takeover, as the label check. Those named etcd and voters are part of each trial.",
+        LabeledGauges(|m, _| m.failed_checks.borrow().iter().flat_map(|name| info("check", name)).collect()),
+    ),
+    (
         "ringd_replacement_stage",
         "In a cluster that comes from etcd, the label stage: trial, differs or taken-over.",
         LabeledGauges(|_, s| s.replacement.iter().flat_map(|r| info("stage", r.stage)).collect()),

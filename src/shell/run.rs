@@ -37,7 +37,7 @@ use super::host::profiler::Profiler;
 use super::host::{clock, executor, process, raw, supervisor};
 use super::member::archive::{self, Archive};
 use super::member::driver::{self, LocalMember};
-use super::member::etcd::checkpoint;
+use super::member::etcd::{checkpoint, checks};
 use super::member::log::Disk;
 use super::member::values::ValueFiles;
 use super::member::{compaction, differing, erasure, install, place, quorum, release, repair, snapshot, sync};
@@ -62,6 +62,7 @@ use crate::core::disk::retention::KeepPolicy;
 use crate::core::disk::snapshot_files::{descriptors_needed, layers_for};
 use crate::core::event::Input;
 use crate::core::node::Node;
+use crate::core::node::takeover::TakeoverPolicy;
 use crate::metrics::nanos;
 
 /// Time limit for connections to end when the process stops. The remaining ones are closed.
@@ -217,10 +218,16 @@ async fn start_member(config: &Config, services: Services) -> Result<Rc<PeerStre
     let recovery_begun = clock::monotonic();
     let on_founding = |cluster| pre_start.set_founding(cluster);
     let on_progress = |progress: LoadProgress| pre_start.set_progress((progress.read, progress.total));
-    let Opened { node, files, wal, snapshot, identity, initial_members, tail_cut_reason, trial, resources } =
+    let Opened { mut node, files, wal, snapshot, identity, initial_members, tail_cut_reason, trial, resources } =
         open_node(config, &peer_tls, on_founding, on_progress, resources).await?;
     let Resources { directory, usage, memory, .. } = resources;
     let recovered_in = recovery_begun.elapsed();
+    node.set_takeover_policy(TakeoverPolicy {
+        is_manual: config.is_takeover_manual(),
+        quota_bytes: memory.ceilings.quota,
+        serves_v2: config.access.has_v2 == Some(true),
+        is_way_back_open: trial.is_some(),
+    });
 
     // Without a version in the data, the version is logged when the cluster has agreed on one.
     let version = node.cluster_version();
@@ -400,6 +407,7 @@ async fn serve_when_ready(
     or(or(published, serves_reads_only), report_waiting(front, &tail_cut_reason, &peer_urls)).await;
     front.begin_service();
     glommio::spawn_local(open_api::warn(front)).detach();
+    glommio::spawn_local(checks::log(&front.member, front.access.settings.has_v2)).detach();
     for url in client_urls {
         tracing::info!("serving client requests on {url}");
     }

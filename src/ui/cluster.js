@@ -115,6 +115,9 @@ const isRunning = member => member.isConnected || member.runsEtcd;
 /** The stage of the replacement of etcd, if the cluster comes from etcd. */
 const stage = member => labelValues(last(member).ringd_replacement_stage)[0];
 
+/** The checks that fail in each trial, or that the stage reports. */
+const EXPECTED = ['etcd', 'voters', 'hash'];
+
 /** The problems of the cluster, each with the way to solve it, and a sentence about its state, as in `ringctl top`. */
 export function summary() {
 	const all = [...members.values()];
@@ -134,6 +137,8 @@ export function summary() {
 	for (const member of connected) {
 		if (last(member).ringd_disk_full) problems.push(`The disk of ${member.name} is full: free some space.`);
 		if (stage(member) === 'differs') problems.push(`The data of ${member.name} differs from etcd's: start etcd again there.`);
+		const failed = labelValues(last(member).ringd_replacement_failed_checks).filter(name => !EXPECTED.includes(name));
+		if (failed.length) problems.push(`${member.name} can't take over (${failed.join(', ')}): run ringctl takeover --dry-run.`);
 	}
 	if (highest('ringd_memory_full')) {
 		problems.push(

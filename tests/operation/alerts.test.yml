@@ -188,6 +188,17 @@ tests:
         exp_samples:
           - {labels: '{alertname="RingdNoMajorityState", instance="a"}', value: 1}
 
+  - name: a failed check, and members that don't run ringd yet
+    interval: 1m
+    input_series:
+      - {series: 'ringd_replacement_failed_checks{job="kv", instance="a", check="quota"}', values: '1x60'}
+      - {series: 'ringd_replacement_failed_checks{job="kv", instance="b", check="etcd"}', values: '1x60'}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="RingdTakeoverCheckFails", instance="a"}', value: 1}
+
   - name: problems that last, and problems that end by themselves
     interval: 1m
     input_series:

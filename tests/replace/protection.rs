@@ -71,18 +71,23 @@ fn the_v2_api_stays_off_and_only_root_reads_the_history() {
 }
 
 #[test]
-fn forgotten_v2_keys_stay_hidden() {
+fn forgotten_v2_keys_stay_hidden_in_the_trial_and_afterwards() {
     let mut cluster = single_etcd(&["--snapshot-count=2"], true);
     // etcd 3.6 has no v2 API.
     let has_keys = cluster.insist(0, "PUT", "/v2/keys/key", "value=1").status < 300;
     assert_eq!(has_keys, cluster.etcd.minor < 6);
 
-    for _ in 0..2 {
-        restart_with(&mut cluster, &[]);
+    for (mode, stage) in [("manual", Stage::Trial), ("all", Stage::TakenOver), ("all", Stage::TakenOver)] {
+        cluster.members[0].ringd_flags = vec![format!("--ringd-takeover={mode}")];
+        cluster.replace(0, Ringd);
+        cluster.wait_for_stage(0, stage);
         assert!(!serves_v2(&cluster));
+        if has_keys {
+            cluster.wait_for_log(0, "hidden keys of the v2 API: 1");
+        }
     }
     assert_eq!(history(&cluster, None).status, 200, "without auth, all clients are root");
 
-    restart_with(&mut cluster, &["--enable-v2=false"]);
-    assert!(!serves_v2(&cluster));
+    restart_with(&mut cluster, &["--enable-v2"]);
+    assert_eq!(cluster.insist(0, "GET", "/v2/keys/key", "").status == 200, has_keys);
 }

@@ -117,9 +117,18 @@ pub fn push_status(
 
 /// Adds the stage of the replacement of etcd to the response that [`push_status`] has appended.
 pub fn push_stage(out: &mut Vec<u8>, stage: Stage, is_way_back_open: bool) {
+    push_checked_stage(out, stage, is_way_back_open, &[]);
+}
+
+/// Like [`push_stage`], with the names of failed checks.
+pub(crate) fn push_checked_stage(out: &mut Vec<u8>, stage: Stage, is_way_back_open: bool, failed: &[&str]) {
     if stage != Stage::Ordinary {
         // The text has no comma, because commas separate the columns of `endpoint status`.
-        let ringd_stage = format!("{} (way back {})", stage.name(), if is_way_back_open { "open" } else { "closed" });
+        let mut ringd_stage =
+            format!("{} (way back {})", stage.name(), if is_way_back_open { "open" } else { "closed" });
+        if !failed.is_empty() {
+            ringd_stage = format!("{ringd_stage}; failed checks: {}", failed.join(" "));
+        }
         encode(out, &StatusResponse { ringd_stage, ..StatusResponse::default() });
     }
 }

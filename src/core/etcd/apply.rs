@@ -13,6 +13,7 @@ mod v2;
 
 use std::time::Duration;
 
+use ringd_storage::etcd::notes::EtcdRelease;
 use ringd_storage::ids::{AuthRevision, EtcdIndex, RaftIndex, Term, UnixNanos};
 use ringd_storage::payload::origin::EtcdVersion;
 use ringd_storage::payload::v3::Write;
@@ -22,6 +23,7 @@ pub(crate) use members::{check_change, follow_change};
 pub(crate) use v2::compared_value;
 
 use super::change::EtcdChange;
+use super::check_step::CheckStep;
 use super::request::{Header, Request, decode};
 use crate::event::{Effects, Notice, ProposalFailure, ProposalOutcome};
 use crate::raft::entries::Entry;
@@ -44,6 +46,8 @@ pub struct EtcdRules {
     pub(crate) election_timeout: Duration,
     /// `--max-learners`.
     pub(crate) learners_max: u64,
+    /// The lowest release among the etcd members, if it is known.
+    pub(crate) release: Option<EtcdRelease>,
     /// The last entry that some etcd members may have applied differently, so that hashes should be compared.
     pub disputed: RaftIndex,
     /// Why the state can't follow etcd's any more. Taken by the node.
@@ -62,6 +66,7 @@ impl Default for EtcdRules {
             token_ttl: 300,
             election_timeout: Duration::from_secs(1),
             learners_max: 1,
+            release: None,
             disputed: RaftIndex::ZERO,
             differs: None,
             hasher: None,
@@ -75,6 +80,8 @@ pub(crate) enum Progress {
     Done(Option<ProposalOutcome>),
     /// Like `Done`, for an entry that expires keys of the v2 API.
     Expired,
+    /// Like `Done`, for a step in the checks.
+    Check(CheckStep),
     /// The v3 key space needs further steps. A failure replaces the result for the client.
     Begun(Option<ProposalFailure>),
     /// The entry has had no effect yet, and must be applied again.
@@ -138,6 +145,7 @@ impl Machine {
                 self.etcd.differs = Some("a downgrade of etcd has begun, which ringd can't follow".to_owned());
                 Progress::Done(None)
             }
+            Request::Read if !is_from_etcd && let Some(step) = CheckStep::decode(data) => Progress::Check(step),
             // Checkpoints only shorten leases, which get their full TTL from a ringd leader.
             Request::Read | Request::LeaseCheckpoint(_) | Request::Downgrade { .. } => Progress::Done(None),
             Request::V2(_) | Request::Sync(_) | Request::ClusterVersion(_) | Request::Attributes { .. } => {

@@ -24,6 +24,7 @@ use serde::{Deserialize, Serialize};
 
 use super::apply::{check_change, replay_v2};
 use super::change::{ChangeKind, EtcdChange};
+use super::checks::{Facts, Need};
 use super::store_json::{SavedEvent, SavedNode, SavedStore};
 use super::wrap::wrap;
 use crate::cluster::membership::{Member, Membership};
@@ -181,6 +182,22 @@ impl Import {
 
     pub const fn members(&self) -> &Membership {
         &self.state.members
+    }
+
+    /// The facts that don't depend on the member's settings. The quota has only the size of the v2 store, whose keys count as
+    /// hidden.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn facts(&self) -> Facts {
+        let (State { store, auth, members, alarms, .. }, (voters, learners)) = (&self.state, self.configuration());
+        let ids = members.iter().map(|member| member.id);
+        Facts {
+            quota: Need { needed: store.bytes() + auth.bytes(), available: u64::MAX },
+            alarms: alarms.iter().map(|alarm| alarm.kind).collect(),
+            hidden_keys: store.nodes(),
+            stray_members: ids.filter(|id| !voters.contains(id) && !learners.contains(id)).collect(),
+            ..Facts::default()
+        }
     }
 
     #[must_use]

@@ -7,7 +7,10 @@
 
 pub mod apply;
 pub mod change;
+pub(crate) mod check_step;
 pub mod checkpoint;
+#[doc(hidden)]
+pub mod checks;
 pub mod encode;
 #[cfg(test)]
 mod entry_tests;

@@ -8,6 +8,8 @@ use ringd_storage::payload::{AlarmKind, AlarmRecord, Command, KeyWrite, MemberRe
 use serde_json::{Map, Value};
 
 use super::text::{instant, put_bytes};
+use crate::etcd::check_step::CheckStep;
+use crate::etcd::checks::{Check, Checks};
 use crate::etcd::request::{AuthRequest, Request, decode};
 
 /// Replaces etcd's request by the same command of ringd, if there is one. The result lacks all secrets, so it can't be applied.
@@ -114,6 +116,23 @@ pub(super) fn request(object: &mut Map<String, Value>, data: &[u8]) {
             // The values below `/2` contain password hashes.
             if write.path.starts_with(b"/0/") {
                 put_bytes(object, "value", write.value);
+            }
+        }
+        Ok(_) if let Some(step) = CheckStep::decode(data) => {
+            let names = |checks: Checks| checks.iter().map(Check::name).collect();
+            match step {
+                CheckStep::Begin { request: None } => put("command", "begin-checks".into()),
+                CheckStep::Begin { request: Some(forced) } => {
+                    put("command", "request-takeover".into());
+                    put("forced", names(forced));
+                }
+                CheckStep::Report { round, report } => {
+                    put("command", "report-checks".into());
+                    put("round", round.get().into());
+                    put("hash", report.hash.map(|hash| format!("{hash:016x}")).into());
+                    put("failed", names(report.failed));
+                    put("manual", report.is_manual.into());
+                }
             }
         }
         Ok(_) => put("command", "read".into()),

@@ -2,6 +2,8 @@
 
 use std::rc::Rc;
 
+use bytes::Bytes;
+use ringd_storage::etcd::notes::EtcdRelease;
 use ringd_storage::ids::{LeaseId, MemberId, RaftIndex, Term};
 use ringd_storage::mutation::{self, Mutation};
 use ringd_storage::payload::erasure::{ErasedUntil, ErasureStep};
@@ -9,12 +11,14 @@ use ringd_storage::payload::origin::OriginRecord;
 use ringd_storage::payload::v3::Txn;
 use ringd_storage::payload::{Command, FormatLevel};
 
+use super::takeover::{RoundResult, TakeoverPolicy};
 use super::trial::Trial;
 use super::{ComparisonPolicy, Node, NodeConfig, memory};
 use crate::cluster::cluster_version;
 use crate::cluster::membership::{BOOTSTRAP_TERM, Membership};
 use crate::disk::log_manager::Admission;
 use crate::etcd::checkpoint::Checkpoint;
+use crate::etcd::checks::{Checks, Facts, Finding};
 use crate::etcd::encode::logs_passwords;
 use crate::etcd::hash_check::Occasion;
 use crate::etcd::trial::{Program, Stage};
@@ -481,5 +485,54 @@ impl Node {
     #[inline]
     pub fn check_reads_in_trial(&self, txn: &Txn<'_>) -> Result<(), Rejection> {
         Trial::check_reads(&self.shared.machine, txn)
+    }
+}
+
+/// The checks and the takeover.
+#[doc(hidden)]
+impl Node {
+    /// Must precede the first turn.
+    pub const fn set_takeover_policy(&mut self, policy: TakeoverPolicy) {
+        self.takeover.policy = policy;
+    }
+
+    /// The lowest release among the etcd members, when there last were any.
+    pub const fn etcd_release(&self) -> Option<EtcdRelease> {
+        self.shared.machine.etcd.release
+    }
+
+    pub const fn set_etcd_release(&mut self, release: Option<EtcdRelease>) {
+        self.shared.machine.etcd.release = release;
+    }
+
+    #[must_use]
+    pub fn facts(&self) -> Facts {
+        self.takeover.facts(&self.shared, self.stage(), self.memory_need())
+    }
+
+    /// The checks that fail as far as this member knows without a new round. Empty outside of a trial.
+    #[must_use]
+    pub fn findings(&self) -> Vec<Finding> {
+        if self.is_in_trial() { self.takeover.findings(&self.view()) } else { Vec::new() }
+    }
+
+    /// Proposes a round of checks, if that is possible now. With a `request`, the takeover follows if all other checks pass, and
+    /// the entry records `client`.
+    pub fn request_checks(&mut self, request: Option<Checks>, client: Bytes) {
+        if self.is_in_trial() {
+            self.shared.machine.proposals.next_is_from(client);
+            self.takeover.propose_round(&mut self.shared, request);
+            self.shared.machine.proposals.take_client();
+        }
+    }
+
+    pub const fn is_checking(&self) -> bool {
+        self.takeover.is_running()
+    }
+
+    /// The last round of checks that has ended.
+    #[must_use]
+    pub fn check_result(&self) -> Option<RoundResult> {
+        self.takeover.result(&self.view())
     }
 }

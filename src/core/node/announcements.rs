@@ -26,10 +26,13 @@ pub(super) struct Announcements {
 
 impl Announcements {
     /// Makes the proposals that are missing.
-    pub(super) fn propose(&mut self, shared: &mut Shared, start: &Start, stage: Stage) {
+    pub(super) fn propose(&mut self, shared: &mut Shared, start: &Start, stage: Stage, takes_over_soon: bool) {
         // On a full disk, the proposals of an only voter would accumulate behind the first entry of its term.
         let awaits_first_entry = start.knows_all_acknowledged(shared) && !shared.has_applied_in_term();
         if !shared.has_leader() || awaits_first_entry {
+            return;
+        }
+        if takes_over_soon {
             return;
         }
         if stage.is_trial() {
@@ -76,10 +79,9 @@ impl Announcements {
     /// of its own even if they haven't changed.
     fn propose_in_trial(&mut self, shared: &mut Shared, start: &Start) {
         // The form of the request depends on the cluster version, which older entries may change.
-        let is_current = shared.has_applied_in_term() && !shared.is_only_voter();
-        let Some(own) = own_record(shared).filter(|_| is_current) else { return };
+        let Some(own) = own_record(shared).filter(|_| shared.has_applied_in_term()) else { return };
 
-        if start.may_lack_entries() || !start.is_published() && !is_named(shared, own) {
+        if start.may_lack_entries() && !shared.is_only_voter() || !start.is_published() && !is_named(shared, own) {
             self.propose_name(shared);
         }
     }

@@ -50,6 +50,8 @@ struct Round {
     hashes: BTreeMap<MemberId, Option<u64>>,
     /// The tick until which the results of the others are awaited. `None` before this member has its own one, and after the end.
     deadline: Option<u64>,
+    /// Whether the hash is for the checks of a trial, which report and judge it themselves.
+    is_for_checks: bool,
 }
 
 impl Round {
@@ -228,7 +230,7 @@ impl Comparison {
             }
         }
 
-        if let Some(record) = round.unreported.take() {
+        if let Some(record) = round.unreported.take_if(|_| !round.is_for_checks) {
             // Other members may be several times slower.
             round.deadline = Some(shared.tick + shared.config.request_timeout_ticks + 3 * (shared.tick - round.began));
             shared.propose(Command::Comparison(record));
@@ -293,16 +295,30 @@ impl Comparison {
             return;
         }
 
+        self.begin(false, context, machine);
+    }
+
+    /// Begins the hash of the state after the entry that was just applied.
+    pub(super) fn begin(&mut self, is_for_checks: bool, context: RoundContext, machine: &mut Machine) {
         self.cancel_hash(context.own, machine);
-        let (index, began) = (machine.applied, context.tick);
-        let mut round = Round { index, began, hasher: None, unreported: None, hashes: BTreeMap::new(), deadline: None };
+        let (index, began, hashes) = (machine.applied, context.tick, BTreeMap::new());
+        let mut round = Round { index, began, hasher: None, unreported: None, hashes, deadline: None, is_for_checks };
+
         // Before the alignment, other members may calculate the hash of format level 5.
-        if context.is_capturing || machine.awaits_alignment() && !context.is_replay {
+        let abstains = !is_for_checks && machine.awaits_alignment() && !context.is_replay;
+        if is_for_checks && machine.members.len() == 1 {
+            round.set_own_result(context.own, Some(0));
+        } else if context.is_capturing || abstains {
             round.set_own_result(context.own, None);
         } else if !context.is_replay {
             round.hasher = Some(StateHasher::begin(machine));
         }
         (self.round, self.compacted) = (Some(round), machine.mvcc.compacted());
+    }
+
+    /// The hash for the checks, once, when it is complete.
+    pub(super) fn take_hash_for_checks(&mut self) -> Option<ComparisonRecord> {
+        self.round.as_mut().filter(|round| round.is_for_checks)?.unreported.take()
     }
 
     /// Compares this member's hash with that of the majority.

@@ -20,6 +20,7 @@ use ringd_storage::payload::FormatLevel;
 
 use crate::cluster::format_levels::FormatLevels;
 use crate::cluster::reconfig::{OwnRemoval, Reconfig};
+use crate::etcd::checks::Need;
 use crate::etcd::trial::Program;
 use crate::event::{Effects, Input, Notice, ProposalFailure, Standing};
 use crate::raft::proposals::Proposals;
@@ -47,6 +48,8 @@ mod shared;
 mod snapshots;
 mod start;
 mod steps;
+#[doc(hidden)]
+pub mod takeover;
 #[cfg(test)]
 mod tests;
 mod trial;
@@ -67,6 +70,7 @@ pub use snapshots::SnapshotPolicy;
 use snapshots::{SnapshotKind, Snapshots};
 use start::Start;
 pub use steps::DiskPosition;
+use takeover::{Takeover, View};
 use trial::Trial;
 use values::Values;
 
@@ -125,6 +129,7 @@ pub struct Node {
     /// Set while this member removes the erased history from its files.
     erasure: Option<OwnErasure>,
     trial: Trial,
+    takeover: Takeover,
 }
 
 impl Node {
@@ -173,6 +178,7 @@ impl Node {
             comparison,
             erasure: None,
             trial,
+            takeover: Takeover::default(),
         })
     }
 
@@ -266,6 +272,7 @@ impl Node {
         } else {
             self.trial.set_program(replica, member, Program::Ringd);
         }
+        self.takeover.member_connected(*tick);
         replica.log_ends_at(member, standing.last_index);
         self.start.record_report(member, standing);
     }
@@ -293,7 +300,8 @@ impl Node {
         self.comparison.advance(&mut self.shared, context, effects);
 
         // The requests of this node itself.
-        self.announcements.propose(&mut self.shared, &self.start, self.trial.stage());
+        let takes_over_soon = self.takes_over_soon();
+        self.announcements.propose(&mut self.shared, &self.start, self.trial.stage(), takes_over_soon);
         self.start.begin_read(&self.shared, &mut self.reads);
         Leases::repeat_renewals(&mut self.shared);
         self.propose_expiry_if_due();
@@ -336,8 +344,7 @@ impl Node {
         let mut apply_budget = self.applied_per_turn;
         loop {
             self.flush_proposals(effects);
-            let is_blocked = self.is_blocked();
-            if self.trial.lead(&mut self.shared, is_blocked) {
+            if self.advance_trial() {
                 self.flush_proposals(effects);
             }
             self.advance_reconfig(effects);
@@ -357,11 +364,41 @@ impl Node {
                 self.propose(renewal.token, renewal.command());
             }
             self.start.update_vote_guard(&mut self.shared, self.trial.has_etcd_peer(), effects);
+            let has_checked = self.advance_checks();
 
-            if !self.start.end_replay(&mut self.shared) && !self.has_requests_for_raft() {
+            if !self.start.end_replay(&mut self.shared) && !self.has_requests_for_raft() && !has_checked {
                 return Ok(());
             }
         }
+    }
+
+    /// Makes the decisions of a leader in a trial. Returns whether there is a proposal for raft.
+    fn advance_trial(&mut self) -> bool {
+        self.is_in_trial() && {
+            let (memory, is_blocked) = (self.memory_need(), self.is_blocked());
+            self.trial.lead(&mut self.shared, &mut self.takeover, memory, is_blocked)
+        }
+    }
+
+    /// Returns whether a round of checks has ended.
+    fn advance_checks(&mut self) -> bool {
+        self.is_in_trial() && {
+            let memory = self.memory_need();
+            self.takeover.advance(&mut self.shared, (&self.trial, memory), &mut self.comparison)
+        }
+    }
+
+    fn memory_need(&self) -> Need {
+        Need { needed: self.fixed_memory().total(), available: self.memory.quota.capacity().fixed }
+    }
+
+    fn view(&self) -> View<'_> {
+        View { shared: &self.shared, trial: &self.trial, memory: self.memory_need() }
+    }
+
+    /// Whether this member takes over before it serves clients, which then never see the trial.
+    fn takes_over_soon(&self) -> bool {
+        self.is_in_trial() && !self.start.is_published() && self.takeover.is_imminent(&self.view())
     }
 
     /// Takes raft's messages, appends and confirmed reads, and applies entries while `apply_budget` lasts.
@@ -380,6 +417,9 @@ impl Node {
                 Applied::MemberChange(id) => self.reconfig.applied(id),
                 Applied::Comparison(proposer, record) => {
                     self.comparison.applied((proposer, record), context, (machine, replica), effects);
+                }
+                Applied::Check(proposer, step) => {
+                    self.takeover.applied((proposer, step), context, (machine, &self.trial, &mut self.comparison));
                 }
                 Applied::Takeover | Applied::Other => {}
             }
@@ -470,10 +510,9 @@ impl Node {
         self.start.is_up_to_date(&self.shared)
             && self.has_leader()
             && Announcements::are_applied(&self.shared)
-            // An only voter is about to take over, and its clients shouldn't meet the restrictions of a trial.
-            && !(self.is_in_trial() && self.is_only_voter())
+            && !self.takes_over_soon()
             && self.comparison.check_at_start(&mut self.shared, context)
-            && !self.state_differs()
+            && !self.comparison.differs()
     }
 
     fn start_snapshot_if_due(&mut self, effects: &mut Effects) {

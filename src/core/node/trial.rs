@@ -1,5 +1,5 @@
-//! The decisions of a member in a cluster that has come from etcd: its stage, which messages it exchanges with etcd, when it
-//! hands the leadership to etcd, and when it takes over.
+//! The decisions of a member in a cluster that has come from etcd: its stage, which messages it exchanges with etcd, and when
+//! it hands the leadership to etcd. `takeover.rs` decides when the trial ends.
 //!
 //! Invariants:
 //! 1. Before `Command::Takeover`, the log has only entries that etcd can read.
@@ -19,7 +19,9 @@ use ringd_storage::payload::v3::{Op, Txn, Write};
 use super::comparison::Comparison;
 use super::shared::Shared;
 use super::start::Start;
+use super::takeover::{Takeover, View};
 use crate::cluster::membership::BOOTSTRAP_TERM;
+use crate::etcd::checks::Need;
 use crate::etcd::trial::{Program, Stage};
 use crate::etcd::wrap::{is_for_etcd, is_takeover};
 use crate::event::{ClientToken, Effects, Notice, ProposalFailure, Standing};
@@ -35,8 +37,6 @@ use crate::v3::Rejection;
 const HANDOVER_DELAY_TICKS: u64 = 10;
 /// Number of election timeouts between two attempts to hand over. An attempt that fails delays writes for one of them.
 const HANDOVER_RETRY_TIMEOUTS: u64 = 3;
-/// Number of election timeouts without a message after which the leader regards a voter as gone.
-const SILENT_TIMEOUTS: u64 = 3;
 /// A member counts as present for this number of ticks after its response to a heartbeat.
 const PRESENT_TICKS: u64 = 3;
 /// Maximum number of peers whose programs are stored, which is above any cluster size.
@@ -315,11 +315,25 @@ impl Trial {
         }
     }
 
-    /// Proposes the takeover, or hands the leadership to etcd, if either is due. Follows the other proposals of the turn, so that
-    /// no decision of this leader is forwarded to the next one. Returns whether there is a proposal for raft.
-    pub(super) fn lead(&mut self, shared: &mut Shared, is_blocked: bool) -> bool {
+    /// Whether a member runs ringd. Only the leader notices at once when it stops.
+    pub(super) fn runs_ringd(&self, member: MemberId, shared: &Shared) -> bool {
+        let peer = self.peer(member);
+        member == shared.config.id
+            || peer.is_present(Program::Ringd, shared.tick)
+            || peer.program == Program::Ringd && !shared.replica.is_leader()
+    }
+
+    /// Proposes the takeover or its checks, or hands the leadership to etcd, if one of them is due. Follows the other proposals of
+    /// the turn, so that no decision of this leader is forwarded to the next one. Returns whether there is a proposal for raft.
+    pub(super) fn lead(
+        &mut self,
+        shared: &mut Shared,
+        takeover: &mut Takeover,
+        memory: Need,
+        is_blocked: bool,
+    ) -> bool {
         let (replica, tick) = (&shared.replica, shared.tick);
-        if !self.stage.is_trial() || !replica.is_leader() || self.has_takeover(replica) {
+        if !replica.is_leader() || self.has_takeover(replica) {
             return false;
         }
 
@@ -331,54 +345,28 @@ impl Trial {
             return false;
         }
 
-        // The takeover can't wait for a commit in this term, because the quorum may need a snapshot for that.
-        let others = || replica.voters().filter(|id| *id != shared.config.id);
-        if self.is_takeover_due(others(), tick) && self.knows_voters(shared) && !is_blocked {
+        let view = View { shared, trial: self, memory };
+        let is_early = mutation::is_on(Mutation::TakeOverAtHandover)
+            && self.predecessor.is_some_and(|(_, term)| term == replica.term());
+        let may_take_over = self.stage == Stage::Trial && !replica.change_is_pending() && !is_blocked;
+        if may_take_over && (takeover.is_due(&view) || is_early) {
             assert!(!shared.machine.proposals.has_queued(), "all proposals for etcd precede the takeover");
+            // The entries of 0.3.0 have no client.
             let mut client = Vec::new();
             Client { program: "ringd", ..Client::default() }.encode_into(&mut client);
             shared.machine.proposals.next_is_from(client.into());
             shared.propose(Command::Takeover);
             return true;
         }
+        if may_take_over && takeover.wants_round(&view) {
+            return takeover.propose_round(shared, None);
+        }
 
-        if let Some(to) = self.take_successor(others().filter(|id| replica.has_caught_up(*id)), tick) {
+        let others = replica.voters().filter(|id| *id != shared.config.id && replica.has_caught_up(*id));
+        if let Some(to) = self.take_successor(others, tick) {
             shared.replica.transfer_leadership_to(to);
         }
         false
-    }
-
-    /// Whether this leader has applied the membership changes in its log, or can't commit them.
-    fn knows_voters(&self, shared: &Shared) -> bool {
-        let is_stuck = self.has_led_for_long(shared.tick) && shared.has_applied_committed();
-        !shared.replica.change_is_pending() || is_stuck
-    }
-
-    /// Whether this leader should append `Command::Takeover`. `others` are the other voters.
-    fn is_takeover_due(&self, others: impl Iterator<Item = MemberId>, tick: u64) -> bool {
-        let (mut voters, mut supporters) = (1, 1);
-        for id in others {
-            let peer = self.peer(id);
-            voters += 1;
-            if peer.is_present(Program::Ringd, tick) {
-                supporters += usize::from(!peer.differs);
-            } else if !self.is_gone(id, tick) {
-                return false;
-            }
-        }
-        self.stage == Stage::Trial && 2 * supporters > voters
-    }
-
-    fn is_gone(&self, member: MemberId, tick: u64) -> bool {
-        if mutation::is_on(Mutation::TakeOverAtHandover) && self.predecessor == Some((member, self.leadership.term)) {
-            return true;
-        }
-
-        let peer = self.peer(member);
-        // Followers send nothing to each other, so only the time as the leader counts.
-        let silence = tick - peer.heard_at.max(self.leadership.since);
-        let has_stopped = self.predecessor == Some((member, self.leadership.term)) && peer.program == Program::Unknown;
-        silence > if has_stopped { PRESENT_TICKS } else { SILENT_TIMEOUTS * self.election_ticks }
     }
 
     /// The member among `candidates` to which this leader should hand over now: an etcd, or any correct member if this one

@@ -60,6 +60,7 @@ impl<M: Medium> MemberCore<'_, M> {
 
         node.handle(room, *now);
         node.snapshots.resources.is_merging = log.is_merging();
+        node.takeover.is_disk_full = log.is_full();
         node.poll(*now, effects);
     }
 

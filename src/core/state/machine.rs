@@ -25,6 +25,7 @@ use crate::cluster::member_entry::{MemberEntry, update_member};
 use crate::cluster::membership::{MemberRejection, Membership};
 use crate::etcd::apply::{EtcdRules, Progress, compared_value};
 use crate::etcd::change::EtcdChange;
+use crate::etcd::check_step::CheckStep;
 use crate::event::{
     ClientToken, Effects, LostWatcher, Notice, ProposalFailure, ProposalOutcome, ProposalResponse, WatchEvent,
 };
@@ -92,6 +93,8 @@ pub(crate) enum Applied {
     Comparison(MemberId, ComparisonRecord),
     /// A membership change of this member's clients, which may have been rejected.
     MemberChange(ProposalId),
+    /// A step in the checks of a trial, and its proposer.
+    Check(MemberId, CheckStep),
     Takeover,
     /// Any other proposal. It may be unfinished.
     Proposal(ProposalId),
@@ -508,6 +511,10 @@ impl Machine {
                 Progress::Done(outcome) => outcome,
                 Progress::Expired => {
                     applied = Applied::Expiry;
+                    None
+                }
+                Progress::Check(step) => {
+                    applied = Applied::Check(proposal.id.origin, step);
                     None
                 }
                 Progress::Begun(failure) => {

@@ -265,8 +265,7 @@ pub async fn open_node(
 /// use.
 #[must_use]
 pub fn given_peer_urls(config: &Config) -> &[Url] {
-    let is_given = config.settings.iter().any(|setting| setting.name == "initial-advertise-peer-urls");
-    if is_given { &config.initial_advertise_peer_urls } else { &[] }
+    if config.given("initial-advertise-peer-urls").is_some() { &config.initial_advertise_peer_urls } else { &[] }
 }
 
 fn build_node(

@@ -243,6 +243,12 @@ impl LocalMember {
         self.outbox.wake_all();
     }
 
+    /// The time after which a write fails.
+    pub fn request_timeout(&self) -> Duration {
+        let node = self.node.borrow();
+        node.config().heartbeat.saturating_mul(u32::try_from(node.config().request_timeout_ticks).unwrap_or(u32::MAX))
+    }
+
     /// Tells the node that messages to a member can't be sent.
     pub fn report_unreachable(&self, member: MemberId) {
         self.node.borrow_mut().handle(Input::PeerUnreachable { member }, clock::now());

@@ -24,6 +24,8 @@ pub mod import;
 mod layout;
 mod locks;
 #[doc(hidden)]
+pub mod notes;
+#[doc(hidden)]
 pub mod schema;
 pub mod snap;
 pub(crate) mod temporary;

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use super::error::{DirError, failed, sync_directory};
 use super::layout::{self, Layout};
 use super::locks::lock_database;
+use super::notes::TrialNotes;
 use super::snap::{EtcdSnapshot, parse_pending_name, pending_name};
 use super::temporary::TemporaryFile;
 use super::wal_writer::WalWriter;
@@ -96,6 +97,15 @@ impl TrialFiles {
     #[must_use]
     pub const fn log_bytes(&self) -> u64 {
         self.log_bytes
+    }
+
+    /// Changes the notes about the trial. `change` also gets the last entry in the database.
+    #[doc(hidden)]
+    pub fn update_notes(&self, change: impl FnOnce(&mut TrialNotes, RaftIndex)) -> Result<(), DirError> {
+        let old = TrialNotes::read(parent(&self.layout.member));
+        let mut new = old;
+        change(&mut new, self.applied.max(self.snapshot_index));
+        if new == old { Ok(()) } else { new.write(&self.layout.member) }
     }
 
     fn log(&mut self) -> Result<&mut WalWriter, DirError> {

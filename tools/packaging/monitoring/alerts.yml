@@ -141,6 +141,15 @@ groups:
           summary: "{{ $labels.instance }} has {{ $value }} damaged values that no other member has supplied."
           description: The log names the keys. Write them again, or restore a backup. See operating.md in the manual.
 
+      - alert: RingdTakeoverCheckFails
+        # The other two checks fail until all members run ringd.
+        expr: ringd_replacement_failed_checks{check!~"etcd|voters"} > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} fails the check {{ $labels.check }}, so ringd can't take over from etcd."
+          description: Run `ringctl takeover --dry-run` for the remedy. See etcd.md in the manual.
+
       - alert: RingdArchiveStale
         expr: ringd_archive_age_seconds > 10
         for: 5m

@@ -10,8 +10,12 @@ use ringd_storage::payload::detached::LOCATION_BYTES;
 use ringd_storage::payload::key_value::KeyValueRecord;
 use ringd_storage::snapshot::LONG_VALUE_BYTES;
 
+use crate::core::etcd::checks::Need;
+
 /// The memory of a version of a key besides its content.
 const VERSION_MEMORY_BYTES: u64 = 80;
+/// The same for the quota.
+const VERSION_QUOTA_BYTES: u64 = 33;
 /// The size of an item of a snapshot or of an entry in the log besides its content.
 const RECORD_BYTES: u64 = 40;
 /// The JSON of the v2 store is up to this many times as large as its keys in memory.
@@ -34,6 +38,8 @@ pub struct DataSize {
     pub state_bytes: u64,
     /// The memory that the imported snapshot needs at least. Long values stay on disk.
     pub memory_bytes: u64,
+    /// The size that counts for the quota.
+    pub quota_bytes: u64,
     /// The number of entries after the database.
     pub entries: u64,
     pub entries_bytes: u64,
@@ -48,6 +54,7 @@ impl DataSize {
         let on_disk = if value.len() < LONG_VALUE_BYTES { 0 } else { value.len() - LOCATION_BYTES };
 
         self.versions += 1;
+        self.quota_bytes += stored.len() as u64 + VERSION_QUOTA_BYTES;
         self.state_bytes += (key.len() + stored.len()) as u64 + RECORD_BYTES;
         self.memory_bytes += (stored.len() - on_disk) as u64 + VERSION_MEMORY_BYTES;
     }
@@ -70,25 +77,16 @@ impl DataSize {
 
     /// What is needed on the disk of the snapshots, and on that of the log if it is another one. A trial also needs room for the
     /// database of a checkpoint.
-    pub fn disk_needs(&self, space: &Usage, is_trial: bool) -> Vec<DiskNeed> {
+    pub fn disk_needs(&self, space: &Usage, is_trial: bool) -> Vec<(&'static str, Need)> {
         let of_state = (STATE_COPIES + u64::from(is_trial)) * self.state_bytes;
         let of_log = self.entries_bytes + SEGMENTS_BYTES;
 
-        let data = |needed| DiskNeed { flag: "--data-dir", needed, available: space.snapshots_room() };
+        let data = |needed| ("--data-dir", Need { needed, available: space.snapshots_room() });
         match space.is_shared {
             true => vec![data(of_state + of_log)],
-            false => vec![data(of_state), DiskNeed { flag: "--wal-dir", needed: of_log, available: space.log_room() }],
+            false => vec![data(of_state), ("--wal-dir", Need { needed: of_log, available: space.log_room() })],
         }
     }
-}
-
-/// The space on one disk besides etcd's files, in bytes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct DiskNeed {
-    /// The flag with a directory on this disk.
-    pub flag: &'static str,
-    pub needed: u64,
-    pub available: u64,
 }
 
 /// The free space, and the size of ringd's files from an earlier start, which the next start replaces. Blocks.

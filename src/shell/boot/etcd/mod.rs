@@ -3,9 +3,9 @@
 mod copy;
 mod estimate;
 pub mod join;
-mod patch_level;
 mod progress;
 mod refusals;
+pub mod releases;
 pub(super) mod report;
 pub(super) mod start;
 mod survey;

@@ -3,11 +3,12 @@
 use std::ops::RangeInclusive;
 
 use ringd_storage::dir::usage::Usage;
+use ringd_storage::etcd::notes::EtcdRelease;
 use ringd_storage::payload::origin::EtcdVersion;
 
-use super::estimate::{DiskNeed, mib};
 use super::survey::Survey;
 use crate::config::Config;
+use crate::core::etcd::checks::{Check, Facts, Finding, Need};
 use crate::shell::boot::StartError;
 use crate::shell::memory::size::MemorySize;
 
@@ -15,13 +16,42 @@ const VERSIONS: RangeInclusive<EtcdVersion> = EtcdVersion::V3_4..=EtcdVersion::V
 /// A new or restored cluster has these versions until its leader has reached all members.
 pub const UNDECIDED: [EtcdVersion; 2] = [EtcdVersion { major: 0, minor: 0 }, EtcdVersion { major: 3, minor: 0 }];
 
-/// Whether this member takes over at its start, without a trial.
+/// Whether this member takes over at its start, if the checks pass.
 pub fn takes_over(config: &Config, survey: &Survey) -> bool {
-    config.force_new_cluster || survey.is_only_voter()
+    config.force_new_cluster || survey.is_alone() && !config.is_takeover_manual()
 }
 
-/// All reasons against a start on etcd's directory.
-pub fn of_directory(config: &Config, survey: &Survey, space: &Usage, memory: MemorySize) -> Vec<String> {
+/// The facts for the checks, except for the earlier comparisons. `release` is the lowest one among the running etcd members.
+pub fn facts(
+    config: &Config,
+    survey: &Survey,
+    space: &Usage,
+    memory: MemorySize,
+    release: Option<EtcdRelease>,
+) -> Facts {
+    let (size, is_trial) = (survey.size, !takes_over(config, survey));
+    Facts {
+        quota: Need { needed: size.quota_bytes + survey.facts.quota.needed, available: config.ceilings.quota },
+        memory: Need { needed: size.memory_bytes, available: memory.capacity().fixed },
+        disks: size.disk_needs(space, is_trial),
+        hidden_keys: if config.access.has_v2 == Some(true) { 0 } else { survey.facts.hidden_keys },
+        release_with_auth: release.filter(|_| survey.has_auth && is_trial),
+        ..survey.facts.clone()
+    }
+}
+
+/// Whether a failed check prevents the start, and not only the takeover. Without enough memory or disk space, a member would
+/// reject writes or end.
+pub fn prevents_start(config: &Config, finding: &Finding) -> bool {
+    matches!(finding.check, Check::Memory | Check::Disk) || finding.check == Check::PatchLevel && !config.allow_old_etcd
+}
+
+pub fn of_facts(config: &Config, facts: &Facts) -> Vec<String> {
+    facts.findings().iter().filter(|finding| prevents_start(config, finding)).map(ToString::to_string).collect()
+}
+
+/// The reasons against a start on etcd's directory that aren't checks.
+pub fn of_directory(config: &Config, survey: &Survey) -> Vec<String> {
     let is_trial = !takes_over(config, survey);
     let mut reasons = [of_cluster(survey.version, survey.is_downgrading), of_settings(config, is_trial)].concat();
 
@@ -31,19 +61,10 @@ pub fn of_directory(config: &Config, survey: &Survey, space: &Usage, memory: Mem
              so that its database contains this entry"
         ));
     }
-
-    for DiskNeed { flag, needed, available } in survey.size.disk_needs(space, is_trial) {
-        if needed > available {
-            reasons.push(format!(
-                "ringd needs {} MiB besides etcd's files on the disk of {flag}, which has {} MiB: enlarge the disk, or start \
-                 etcd again, and run `etcdctl compaction` and `etcdctl defrag`",
-                mib(needed),
-                available >> 20
-            ));
-        }
+    if config.is_takeover_manual() && is_trial && survey.is_only_voter() && UNDECIDED.contains(&survey.version) {
+        let text = "etcd hasn't set the version of the cluster, which a trial needs: start etcd once, and write a key";
+        reasons.push(text.to_owned());
     }
-
-    reasons.extend(of_memory(survey.size.memory_bytes, memory));
     reasons
 }
 
@@ -69,6 +90,11 @@ pub fn of_cluster(version: EtcdVersion, is_downgrading: bool) -> Vec<String> {
 pub fn of_settings(config: &Config, is_trial: bool) -> Vec<String> {
     let reasons = [
         (
+            config.force_new_cluster && config.is_takeover_manual(),
+            "--force-new-cluster closes the way back, against --ringd-takeover manual: give the flag to etcd first, or remove \
+             that setting",
+        ),
+        (
             config.restore_from.is_some(),
             "--ringd-restore-from only works for a new cluster: omit the flag to continue etcd's cluster, or choose another \
              --data-dir",
@@ -86,19 +112,6 @@ pub fn of_settings(config: &Config, is_trial: bool) -> Vec<String> {
     reasons.into_iter().filter(|(applies, _)| *applies).map(|(_, text)| text.to_owned()).collect()
 }
 
-/// Above its capacity, a member would reject writes or end.
-pub fn of_memory(needed_bytes: u64, memory: MemorySize) -> Option<String> {
-    let capacity = memory.capacity().fixed;
-    (needed_bytes > capacity).then(|| {
-        format!(
-            "etcd's keys need at least {} MiB of memory, and this member's capacity is {} MiB: give it more memory \
-             (--ringd-memory, or the limit of its control group), or start etcd again, and run `etcdctl compaction`",
-            mib(needed_bytes),
-            capacity >> 20
-        )
-    })
-}
-
 /// Fails if there is any reason.
 pub fn check(reasons: impl IntoIterator<Item = String>) -> Result<(), StartError> {
     let reasons = Vec::from_iter(reasons);
@@ -114,7 +127,8 @@ mod tests {
 
     fn reasons(survey: &Survey, space: Usage, memory: u64) -> String {
         let config = Config::parse([], [], |_| Err(String::new())).unwrap();
-        of_directory(&config, survey, &space, MemorySize { setting: None, available: memory }).join("\n")
+        of_facts(&config, &facts(&config, survey, &space, MemorySize { setting: None, available: memory }, None))
+            .join("\n")
     }
 
     fn free(bytes: u64) -> Usage {

@@ -16,14 +16,18 @@ use ringd_storage::payload::FormatLevel;
 use ringd_storage::payload::origin::OriginRecord;
 
 use super::estimate::{DataSize, measure_space, mib};
+use super::releases::{self, Releases};
 use super::survey::Survey;
-use super::{copy, join, patch_level, progress, refusals};
+use super::{copy, join, progress, refusals};
 use crate::config::Config;
 use crate::core::cluster::bootstrap::append_alone;
+use crate::core::event::Input;
+use crate::core::node::Node;
 use crate::shell::boot::identity::FirstStart;
 use crate::shell::boot::load::LoadProgress;
 use crate::shell::boot::open::{Opened, Resources};
 use crate::shell::boot::{StartError, restart, role};
+use crate::shell::host::clock;
 use crate::shell::memory::budget::MemoryBudget;
 use crate::shell::net::tls::files::TlsContext;
 
@@ -39,7 +43,8 @@ pub async fn open_node(
 ) -> Result<Opened, StartError> {
     joining.iter().try_for_each(|first_start| join::check(config, first_start))?;
     let (mut etcd, mut survey) = read(config, joining.as_ref().map(|first| first.identity), &on_progress).await?;
-    check(config, tls, &etcd, &survey).await?;
+    let releases = releases::ask(tls, etcd.identity.cluster, &survey).await;
+    check(config, tls, &etcd, &survey, releases).await?;
 
     let (initial_members, cluster) = match joining {
         Some(first_start) => (first_start.members, first_start.etcd),
@@ -48,15 +53,14 @@ pub async fn open_node(
         }
     };
     survey.version = cluster.map_or(survey.version, |cluster| cluster.version);
-    let takes_over = refusals::takes_over(config, &survey);
 
     // A member that is alone can't get lost entries from anybody.
-    let tail_cut_reason = lost_end(&etcd).filter(|_| !takes_over);
+    let tail_cut_reason = lost_end(&etcd).filter(|_| !config.force_new_cluster && !survey.is_only_voter());
     let (directory, files) = etcd.begin_trial()?;
     tail_cut_reason.iter().try_for_each(|reason| note_lost_end(directory.wal(), reason))?;
 
     // etcd needs the space if the import has filled the disk.
-    let opened = match build(config, etcd, &survey, directory, on_progress).await {
+    let mut opened = match build(config, etcd, &survey, directory, on_progress).await {
         Ok(opened) => opened,
         Err(error) => {
             files.abandon().unwrap_or_else(|failure| tracing::warn!("{failure}"));
@@ -64,7 +68,8 @@ pub async fn open_node(
         }
     };
 
-    let trial = enter_stage(config, takes_over, files).await?;
+    restore_notes(config, &survey, releases, &files, &mut opened.node);
+    let trial = enter_stage(config, refusals::takes_over(config, &survey), files).await?;
     Ok(Opened { initial_members, tail_cut_reason: tail_cut_reason.unwrap_or_default(), trial, ..opened })
 }
 
@@ -91,7 +96,7 @@ async fn build(
     }
 
     let opened = resources.into_opened(config, (recovered, state, values), false)?;
-    refusals::check(refusals::of_memory(opened.node.fixed_memory().total(), opened.resources.memory.size))?;
+    refusals::check(refusals::of_facts(config, &opened.node.facts()))?;
     Ok(opened)
 }
 
@@ -112,16 +117,38 @@ async fn read(
     reading.await
 }
 
-async fn check(config: &Config, tls: &Rc<TlsContext>, etcd: &EtcdDir, survey: &Survey) -> Result<(), StartError> {
+async fn check(
+    config: &Config,
+    tls: &Rc<TlsContext>,
+    etcd: &EtcdDir,
+    survey: &Survey,
+    releases: Releases,
+) -> Result<(), StartError> {
     let space = measure_space(etcd, &config.data_dir, &role::wal_dir(config))?;
-    refusals::check(refusals::of_directory(config, survey, &space, MemoryBudget::size_of(config)))?;
-    refusals::check(patch_level::refusal(config, tls, etcd.identity.cluster, survey).await)?;
+    let facts = refusals::facts(config, survey, &space, MemoryBudget::size_of(config), releases.running);
+    refusals::check([refusals::of_directory(config, survey), refusals::of_facts(config, &facts)].concat())?;
 
     restart::check_copy(config, tls, etcd.identity, &survey.logged, |_| ()).await?;
     if config.force_new_cluster {
         restart::check_forced_start(config, tls, etcd.identity, &survey.logged).await?;
     }
     Ok(())
+}
+
+/// Tells the node what this member has found out before its restart, and updates these notes.
+fn restore_notes(config: &Config, survey: &Survey, releases: Releases, files: &TrialFiles, node: &mut Node) {
+    let updated = files.update_notes(|notes, in_database| {
+        let remembered =
+            [notes.release, releases.remembered].into_iter().flatten().find(|old| old.version >= survey.version);
+        (notes.version, notes.release) = (Some(survey.version), releases.running.or(remembered));
+        node.set_etcd_release(notes.release);
+
+        notes.differs_at.take_if(|index| *index != in_database || config.force_new_cluster);
+        if notes.differs_at.is_some() {
+            node.handle(Input::EtcdHashDiffers, clock::now());
+        }
+    });
+    updated.unwrap_or_else(|error| tracing::warn!("{error}"));
 }
 
 /// Why the log may lack its last entries. The reason of an earlier start counts until the member has caught up.
@@ -195,11 +222,14 @@ async fn enter_stage(
     }
 
     match takes_over {
-        true => tracing::info!("this member is the only voter, so ringd takes over from etcd now"),
+        true => tracing::info!("this member is the only voter, so ringd takes over from etcd if the checks pass"),
         false => tracing::info!(
             "this member is in a trial, and the way back is open: until the takeover, etcd can start with {} again",
             config.data_dir.display()
         ),
+    }
+    if config.is_takeover_manual() {
+        tracing::info!("the trial lasts until `ringctl takeover`, because of --ringd-takeover manual");
     }
     Ok(Some(files))
 }

@@ -12,6 +12,8 @@ use ringd_storage::payload::origin::EtcdVersion;
 use super::estimate::DataSize;
 use super::progress::Progress;
 use crate::core::cluster::logged_members::LoggedMembers;
+use crate::core::cluster::membership::Member;
+use crate::core::etcd::checks::Facts;
 use crate::core::etcd::import::Import;
 use crate::core::etcd::request::{AuthRequest, Request, decode};
 use crate::core::etcd::wrap::{check, wrap};
@@ -35,6 +37,8 @@ pub struct Survey {
     /// The first entry after the database that ringd can't decode, and the reason.
     pub unknown_entry: Option<(RaftIndex, String)>,
     pub size: DataSize,
+    /// See [`Import::facts`].
+    pub facts: Facts,
 }
 
 impl Survey {
@@ -79,6 +83,13 @@ impl Survey {
         self.logged.voters.iter().eq([&self.own])
     }
 
+    /// Whether this is the only voter, and no learner has started.
+    pub fn is_alone(&self) -> bool {
+        let members = &self.logged.members;
+        let is_learner = |member: &Member| members.stays_learner(member.id) && !member.name.is_empty();
+        self.is_only_voter() && !members.iter().any(is_learner)
+    }
+
     fn measure(&mut self, database: &EtcdFile<FsFile>, progress: &Progress) -> Result<(), EtcdFault> {
         let Some(mut items) = database.items(bucket::KEY)? else { return Ok(()) };
         while let Some(item) = items.next()? {
@@ -92,6 +103,7 @@ impl Survey {
         let (overview, members) = (import.overview(), import.members().clone());
         self.version = EtcdVersion::parse(&overview.cluster_version).unwrap_or_default();
         (self.is_downgrading, self.has_auth) = (overview.is_downgrading, overview.has_auth);
+        self.facts = import.facts();
 
         let (voters, _) = import.configuration();
         self.logged = LoggedMembers { members, voters: voters.into_iter().collect() };

@@ -141,6 +141,7 @@ impl Checker {
                     etcd.hash,
                     etcd.revision
                 );
+                self.member.disk.mirror.update_notes(|notes, in_database| notes.differs_at = Some(in_database)).await;
                 self.member.input(Input::EtcdHashDiffers);
                 Err("the keys differ from those of etcd".to_owned())
             }

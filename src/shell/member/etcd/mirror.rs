@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex};
 use futures_lite::future::zip;
 use glommio::timer::Timer;
 use ringd_storage::etcd::dir::DirError;
+use ringd_storage::etcd::notes::TrialNotes;
 use ringd_storage::etcd::snap::EtcdSnapshot;
 use ringd_storage::etcd::trial_files::{NewDatabase, NewSnapshot, TrialFiles};
 use ringd_storage::ids::RaftIndex;
@@ -85,6 +86,15 @@ impl DiskMirror {
     pub fn append(&self, append: &Append) {
         if let Some(mirror) = &*self.active.borrow() {
             mirror.core.borrow_mut().append(append);
+        }
+    }
+
+    /// See [`TrialFiles::update_notes`].
+    pub async fn update_notes(&self, change: impl FnOnce(&mut TrialNotes, RaftIndex) + Send + 'static) {
+        if let Some(mirror) = self.active()
+            && let Err(error) = mirror.run(|files| files.update_notes(change)).await
+        {
+            tracing::warn!("a restart will lack the newest notes about the trial: {error}");
         }
     }
 

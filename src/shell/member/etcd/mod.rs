@@ -1,4 +1,5 @@
 //! What a member does in addition while it replaces etcd.
 
 pub mod checkpoint;
+pub mod checks;
 pub mod mirror;

@@ -4,11 +4,13 @@
 //! fault of ringd could stop the writes of the whole cluster.
 
 use ringd_storage::payload::origin::EtcdVersion;
+use serde_json::Value;
 
 use super::promotion;
 use crate::api::admin;
 use crate::api::v3::lease;
 use crate::core::v3::LeaseRenewal;
+use crate::shell::boot::etcd::releases::KNOWN_RELEASE;
 use crate::shell::clients::call::calls::{Calls, Next};
 use crate::shell::clients::call::state::HttpCall;
 use crate::shell::clients::connection::table::ConnectionHandle;
@@ -78,6 +80,13 @@ fn report_version(front: &Frontend, version: EtcdVersion) -> Page {
 
     let mut body = Vec::new();
     admin::render_version(&mut body, own, &cluster);
+    // The last member to be replaced has no etcd to ask.
+    if let (Some(release), Ok(mut json)) =
+        (front.member.node.borrow().etcd_release(), serde_json::from_slice::<Value>(&body))
+    {
+        json[KNOWN_RELEASE] = release.to_string().into();
+        body = json.to_string().into_bytes();
+    }
     (200, JSON, body)
 }
 

@@ -123,11 +123,7 @@ async fn locate(front: &Frontend, before: Option<PointInTime>) -> Result<ErasedU
 
 /// Proposes the erasure, and waits until it is applied.
 async fn begin(member: &LocalMember, until: ErasedUntil, client: Bytes) -> Result<(), Rejection> {
-    let (applied, timeout) = {
-        let node = member.node.borrow();
-        let ticks = u32::try_from(node.config().request_timeout_ticks).unwrap_or(u32::MAX);
-        (node.applied(), node.config().heartbeat.saturating_mul(ticks))
-    };
+    let (applied, timeout) = (member.node.borrow().applied(), member.request_timeout());
 
     let has_room = |_: &Node| member.disk.admit(WRITE_BYTES, SizeChange::Shrinks) == Admission::Yes;
     if !wait_until(member, timeout, has_room).await {

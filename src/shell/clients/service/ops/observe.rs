@@ -1,6 +1,7 @@
 //! Collects the values for `/metrics` that other modules have. The cost doesn't depend on the number of keys, watchers
 //! and connections.
 
+use crate::core::etcd::checks::{Check, Checks};
 use crate::core::etcd::trial::{Program, Stage};
 use crate::core::node::Node;
 use crate::core::v2::{Counter, Stats};
@@ -12,6 +13,8 @@ use crate::shell::net::tls;
 
 pub fn scrape(front: &Frontend) -> Scrape {
     let node = front.member.node.borrow();
+    front.member.metrics.failed_checks.replace(failed_checks(&node).map(Check::name).collect());
+
     let store = node.store();
     let connections = front.connections.borrow().len() as u64;
     let process = process::read(front.fds_at_start + connections);
@@ -73,6 +76,12 @@ pub fn scrape(front: &Frontend) -> Scrape {
         certificate_expiries: tls::files::expiries([&front.tls[0], &front.tls[1]]),
         log_lines_lost: (front.services.lost_log_lines)(),
     }
+}
+
+/// The checks that prevent the takeover, as far as this member knows.
+pub fn failed_checks(node: &Node) -> impl Iterator<Item = Check> {
+    let failed: Checks = node.findings().iter().map(|finding| finding.check).collect();
+    failed.iter().filter(|check| check.prevents(Checks::default()))
 }
 
 fn replacement(front: &Frontend, node: &Node) -> Option<Replacement> {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use ringd_storage::payload::AlarmKind;
 
 use crate::api::health::{self, CheckResult, MEMORY_IS_FULL, ProbeQuery, render};
+use crate::core::etcd::trial::Stage;
 use crate::metrics;
 use crate::shell::clients::call::calls::Next;
 use crate::shell::clients::call::state::HttpCall;
@@ -99,6 +100,8 @@ pub fn health(front: &Frontend, call: &HttpCall<'_>, query: &[u8], out: &mut Vec
     });
     // The words are etcd's, which has no limit for memory.
     let reason = match call.attempt.is_confirmed {
+        // Liveness probes use this query. In a trial, a restart would only take a vote from the quorum.
+        _ if query.is_serializable() && front.member.node.borrow().stage() == Stage::Differs => None,
         _ if front.state_differs() => Some(STATE_DIFFERS),
         _ if alarm.is_some() => alarm.as_deref(),
         _ if query.is_serializable() => None,

@@ -11,6 +11,7 @@ use super::kv::origin;
 use crate::api::v3::maintenance::{self, AlarmCall, DowngradeCall};
 use crate::api::v3::status;
 use crate::core::cluster::cluster_version;
+use crate::core::etcd::checks::Check;
 use crate::core::event::Input;
 use crate::core::event::ProposalOutcome;
 use crate::core::node::Node;
@@ -20,7 +21,7 @@ use crate::shell::clients::call::failure::failure;
 use crate::shell::clients::call::long::LongCall;
 use crate::shell::clients::call::writers::WritePurpose;
 use crate::shell::clients::frontend::Frontend;
-use crate::shell::clients::service::ops::observe::has_no_space;
+use crate::shell::clients::service::ops::observe::{failed_checks, has_no_space};
 
 /// Maximum number of hashes, and of snapshots, that a connection can create at the same time. Each needs memory for
 /// every key.
@@ -38,9 +39,12 @@ pub fn status(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) -> CallResult {
     let node = front.member.node.borrow();
     let alarms: Vec<_> = alarms(front, &node).into_iter().collect();
     let quota = front.member.memory.ceilings().quota;
+    // The stage `differs` stands for the check `hash`.
+    let failed: Vec<_> =
+        failed_checks(&node).filter(|check| check.is_problem() && *check != Check::Hash).map(Check::name).collect();
     calls.respond(id, out, |out| {
         maintenance::push_status(out, origin, &node, &alarms, (&front.reported_version(), quota));
-        maintenance::push_stage(out, node.stage(), front.is_way_back_open());
+        maintenance::push_checked_stage(out, node.stage(), front.is_way_back_open(), &failed);
     });
     Ok(Next::Served)
 }
