@@ -13,6 +13,7 @@ pub mod json;
 pub mod peer_members;
 pub mod route;
 mod scan;
+pub(crate) mod takeover;
 pub(crate) mod timeout;
 pub mod undo;
 pub mod v2;

@@ -79,7 +79,7 @@ impl Client {
 }
 
 /// The objects in a response. Fails if the server has refused the request.
-fn read_objects(response: &HttpResponse) -> Result<Vec<Value>, ClientError> {
+pub(crate) fn read_objects(response: &HttpResponse) -> Result<Vec<Value>, ClientError> {
     let lines = response.body.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
     let read: Result<Vec<Value>, _> = lines.map(serde_json::from_slice).collect();
     let objects = match (response.status, read) {

@@ -15,6 +15,7 @@ mod error;
 mod history;
 mod http;
 mod members;
+mod takeover;
 mod tls;
 mod types;
 

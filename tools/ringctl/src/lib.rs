@@ -22,6 +22,7 @@ mod new_dir;
 mod open_api;
 mod other_api;
 mod output;
+mod takeover;
 mod terminal;
 mod top;
 mod undo;

@@ -1,14 +1,14 @@
-//! `log`, `show`, `restore` and `erase-history` with the v2 API.
+//! The commands that use ringd's own HTTP routes, with the login of the v2 API.
 
 use ringd_client::{Client, ClientError, Condition, GetOptions, SetOptions, clean_path};
 
 use super::keys::{KEY_NOT_FOUND, print_response};
 use crate::command::Invocation;
-use crate::erase_history;
 use crate::flags::flag_name;
 use crate::key_history::{self, HistoryFailure, HistoryKey};
 use crate::output::{self, V2Exit, V2Result};
 use crate::undo::{self, Step};
+use crate::{erase_history, takeover};
 
 /// The error codes of the v2 API for a condition that isn't met: key not found, compare failed, key already exists.
 const CONFLICTS: [u32; 3] = [KEY_NOT_FOUND, 101, 105];
@@ -125,4 +125,11 @@ pub fn erase(call: &Invocation) -> V2Result {
         erase_history::confirmed_moment(&call.flags, !call.args.is_empty()).map_err(|failure| exit(&failure))?;
     let unfinished = erase_history::run(&mut call.client()?, before, is_json).map_err(|failure| exit(&failure))?;
     unfinished.map_or(Ok(()), |why| Err(output::plain_error(&why)))
+}
+
+pub fn take_over(call: &Invocation) -> V2Result {
+    let is_json = is_json(call)?;
+    let failure =
+        takeover::run(&mut call.client()?, &call.flags, &call.args, is_json).map_err(|failure| exit(&failure))?;
+    failure.map_or(Ok(()), |why| Err(output::plain_error(&why)))
 }

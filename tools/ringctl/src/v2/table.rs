@@ -6,7 +6,7 @@ use crate::command::{CommandSpec, command};
 use crate::decode::{DECODE, SHOW_SECRETS};
 use crate::flags::{FlagKind, FlagSpec, flag};
 use crate::key_history::{AT, LOG_DESCRIPTION, V2_LOG_FLAGS};
-use crate::{completion, erase_history, top, undo};
+use crate::{completion, erase_history, takeover, top, undo};
 
 const TTL: FlagSpec = flag(&["ttl"], FlagKind::Int, "key time-to-live in seconds").with_default("0");
 const SORT: FlagSpec = flag(&["sort"], FlagKind::Bool, "sort the keys of a directory by name");
@@ -186,6 +186,9 @@ pub const COMMANDS: &[CommandSpec] = &[
     )
     .with_flags(erase_history::FLAGS)
     .with_description(erase_history::DESCRIPTION),
+    command("takeover", "end the trial, and close the way back to etcd", "[check...]", Blocking(history::take_over))
+        .with_flags(takeover::FLAGS)
+        .with_description(takeover::DESCRIPTION),
     command("top", "show the load of each member, updated every second", "", Blocking(member::top))
         .with_flags(top::FLAGS)
         .with_globals()

@@ -1,4 +1,4 @@
-//! `log`, `show`, `restore` and `erase-history` with the v3 API.
+//! The commands that use ringd's own HTTP routes, with the login of the v3 API.
 
 use ringd_client::{Client, Options};
 use ringd_messages::{
@@ -11,12 +11,12 @@ use super::keys::{put_fields, put_simple};
 use super::revisions::compare_revision;
 use super::rpc::{RpcClient, RpcError};
 use crate::command::AsyncInvocation;
-use crate::erase_history;
 use crate::flags::Arg;
 use crate::key_history::{self, HistoryFailure, HistoryKey};
 use crate::output::lines_of;
 use crate::undo::{self, Step};
 use crate::v2::connect::keep_alive;
+use crate::{erase_history, takeover};
 
 impl From<HistoryFailure> for V3Error {
     fn from(failure: HistoryFailure) -> Self {
@@ -152,6 +152,12 @@ async fn put_if_unchanged(client: &RpcClient, put: PutRequest, revision: i64) ->
         failure: Vec::new(),
     };
     client.call(Method::Txn, &txn).await
+}
+
+pub async fn take_over(call: &AsyncInvocation) -> V3Result {
+    let is_json = is_json(call)?;
+    let failure = takeover::run(&mut http_client(&call.client().await?), &call.flags, &call.args, is_json)?;
+    failure.map_or(Ok(()), |why| Err(V3Error::general(why)))
 }
 
 pub async fn erase(call: &AsyncInvocation) -> V3Result {

@@ -11,7 +11,7 @@ use crate::flags::{FlagKind, FlagSpec, flag};
 use crate::key_history::{AT, LOG_DESCRIPTION, LOG_FLAGS};
 use crate::undo;
 use crate::v2::backup;
-use crate::{completion, erase_history, help, top};
+use crate::{completion, erase_history, help, takeover, top};
 
 /// A command that is an async function.
 macro_rules! run {
@@ -315,6 +315,9 @@ pub const COMMANDS: &[CommandSpec] = &[
     )
     .with_flags(erase_history::FLAGS)
     .with_description(erase_history::DESCRIPTION),
+    command("takeover", "Ends the trial, and closes the way back to etcd", "[check...]", run!(history::take_over))
+        .with_flags(takeover::FLAGS)
+        .with_description(takeover::DESCRIPTION),
     command("txn", "Runs a transaction that is read from standard input", "", run!(txn::txn))
         .with_flags(&[flag(&["interactive", "i"], FlagKind::Bool, "print a prompt before each block of the input")])
         .with_description(TXN_DESCRIPTION),

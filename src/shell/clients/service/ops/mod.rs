@@ -9,3 +9,4 @@ pub(crate) mod pages;
 pub(crate) mod probes;
 pub(crate) mod profile;
 pub(crate) mod status;
+pub(crate) mod takeover;
