@@ -286,8 +286,7 @@ async fn start_member(config: &Config, services: Services) -> Result<Rc<PeerStre
 
     glommio::spawn_local(tls::files::watch(Rc::clone(&client_tls))).detach();
     glommio::spawn_local(tls::files::watch(Rc::clone(&peer_tls))).detach();
-    glommio::spawn_local(checkpoint::run(Rc::clone(&member), peer_tls, identity.cluster, config.snapshot_count))
-        .detach();
+    glommio::spawn_local(checkpoint::run(Rc::clone(&member), peer_tls, config.snapshot_count)).detach();
     spawn_member_tasks(&member, identity, &wal_dir);
     glommio::spawn_local(install::run(Rc::clone(&member), !config.force_new_cluster)).detach();
     glommio::spawn_local(archive::run(Rc::clone(&member), config.archive_retention)).detach();

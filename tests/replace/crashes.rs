@@ -74,7 +74,7 @@ impl Crashes {
         println!("{fault:?} of {:?}, then {next:?}", self.cluster.members[VICTIM].program);
         self.crash_after(fault, |_| {});
         if self.cluster.members[VICTIM].program == Ringd {
-            self.assert_last_write_is_in_etcds_wal();
+            self.assert_last_write_is_in_etcds_files();
         }
 
         self.cluster.start(VICTIM, next);
@@ -82,7 +82,7 @@ impl Crashes {
     }
 
     /// After the start, the leader would hide the loss of an entry by sending it again.
-    fn assert_last_write_is_in_etcds_wal(&self) {
+    fn assert_last_write_is_in_etcds_files(&self) {
         let key = self.acknowledged.last().expect("a write");
         let dir = EtcdDir::inspect(&self.cluster.nodes[VICTIM].data_dir, None).expect("etcd's directory");
 
@@ -92,7 +92,9 @@ impl Crashes {
                 return;
             }
         }
-        panic!("{key} is not in etcd's WAL");
+        // A slow run has written a checkpoint.
+        let database = std::fs::read(dir.database.as_ref().expect("a database")).expect("etcd's database");
+        assert!(String::from_utf8_lossy(&database).contains(key), "{key} is not in etcd's files");
     }
 
     fn assert_nothing_is_lost(&self) {

@@ -24,7 +24,7 @@ pub(crate) use v2::compared_value;
 
 use super::change::EtcdChange;
 use super::check_step::CheckStep;
-use super::request::{Header, Request, decode};
+use super::request::{AuthRequest, Header, Request, decode};
 use crate::event::{Effects, Notice, ProposalFailure, ProposalOutcome};
 use crate::raft::entries::Entry;
 use crate::state::install::State;
@@ -50,6 +50,10 @@ pub struct EtcdRules {
     pub(crate) release: Option<EtcdRelease>,
     /// The last entry that some etcd members may have applied differently, so that hashes should be compared.
     pub disputed: RaftIndex,
+    /// The last entry that has changed what etcd keeps in its database.
+    pub(crate) changed: RaftIndex,
+    /// Whether each compaction begins `Machine::compaction_hash`.
+    pub(crate) hashes_compactions: bool,
     /// Why the state can't follow etcd's any more. Taken by the node.
     pub(crate) differs: Option<String>,
     /// The hash in progress for the entry with this index.
@@ -68,6 +72,8 @@ impl Default for EtcdRules {
             learners_max: 1,
             release: None,
             disputed: RaftIndex::ZERO,
+            changed: RaftIndex::ZERO,
+            hashes_compactions: false,
             differs: None,
             hasher: None,
             v2_auth_responses: Vec::new(),
@@ -122,6 +128,10 @@ impl Machine {
                 is_awaited: self.proposals.is_awaited(proposal.id),
             },
         };
+
+        if !matches!(request, Request::Read | Request::Sync(_) | Request::Auth(AuthRequest::Login { .. })) {
+            self.etcd.changed = envelope.index;
+        }
 
         Ok(match request {
             Request::Write(write) => self.apply_etcd_write(write, &envelope),

@@ -1,6 +1,8 @@
 //! Writes the state after one entry in etcd's formats, in slices while the state continues to change. With such a checkpoint,
 //! etcd doesn't need its log up to that entry.
 
+use std::time::Duration;
+
 use ringd_storage::etcd::schema::{name, push_alarm};
 use ringd_storage::etcd::snap::EtcdSnapshot;
 use ringd_storage::ids::MemberId;
@@ -29,6 +31,13 @@ const SMALL_STATE_BYTES: u64 = 16 << 20;
 pub const fn is_due(entries: u64, log_bytes: u64, snapshot_count: u64, state_bytes: u64) -> bool {
     let is_long = entries >= snapshot_count || entries > 0 && log_bytes >= LOG_BYTES_MAX;
     is_long && log_bytes >= state_bytes.saturating_sub(SMALL_STATE_BYTES) / STATE_DIVISOR
+}
+
+/// The time for which etcd's database may lack a change. Checkpoints that are due only by this time write less than 1 MiB/s.
+#[doc(hidden)]
+#[must_use]
+pub const fn age_max(state_bytes: u64) -> Duration {
+    Duration::from_secs(20 + (state_bytes >> 20))
 }
 
 /// A checkpoint in progress. It keeps old versions and nodes in memory until [`Checkpoint::end`].

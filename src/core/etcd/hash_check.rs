@@ -2,8 +2,12 @@
 //!
 //! The member asks an etcd member for its newest hash, applies all entries that were committed until then, and computes its own
 //! hash at etcd's revision. The hash covers the keys of the v3 API with their history, and nothing else.
+//!
+//! etcd reads its whole database for that hash, and applies no writes meanwhile. From 3.5.5 on, it also stores a hash with each
+//! compaction, which costs it nothing. The member asks for that of the compaction before the last one: the last one may still be
+//! running, in which case etcd would read its database instead.
 
-use ringd_storage::ids::{RaftIndex, Revision};
+use ringd_storage::ids::{RaftIndex, Revision, UnixNanos};
 use serde_json::Value;
 
 use crate::state::machine::Machine;
@@ -13,6 +17,9 @@ use crate::v3::{HashReader, KeySpaceHash, Mvcc};
 const MISMATCHES_MIN: usize = 2;
 /// Without keys, etcd's hash includes the versions that a running compaction hasn't removed yet.
 const MISMATCHES_WITHOUT_KEYS: usize = 20;
+
+/// An equal hash of a compaction permits checkpoints for this number of seconds, which is twice Kubernetes' interval.
+const STORED_VALID_SECONDS: u64 = 600;
 
 /// The response of an etcd member to `GET /members/hashkv`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,15 +53,15 @@ impl EtcdHash {
 /// The state of the member before it asks etcd.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Occasion {
-    /// Changes with a snapshot from the leader, a compaction, and an entry whose effect depends on etcd's patch level.
-    cause: (u64, Revision, RaftIndex),
+    /// Changes with a snapshot from the leader, and with an entry whose effect depends on etcd's patch level.
+    cause: (u64, RaftIndex),
     revision: Revision,
     has_keys: bool,
 }
 
 impl Occasion {
     pub(crate) fn of(Machine { mvcc, etcd, .. }: &Machine) -> Self {
-        let cause = (mvcc.era(), mvcc.compacted(), etcd.disputed);
+        let cause = (mvcc.era(), etcd.disputed);
         Self { cause, revision: mvcc.revision(), has_keys: mvcc.keys() > 0 }
     }
 }
@@ -74,6 +81,10 @@ pub struct HashCheck {
     last_equal: Option<Occasion>,
     /// The number of mismatches since then.
     mismatches: usize,
+    /// This member's hash of the last compaction.
+    compaction: Option<KeySpaceHash>,
+    /// Until when the equal hash of a compaction counts.
+    stored_until: UnixNanos,
 }
 
 impl HashCheck {
@@ -81,6 +92,35 @@ impl HashCheck {
     #[must_use]
     pub fn is_due(&self, now: Occasion) -> bool {
         self.mismatches > 0 || self.last_equal.is_none_or(|equal| equal.cause != now.cause)
+    }
+
+    /// Takes this member's hash of a new compaction. Returns the one to compare with etcd's.
+    #[doc(hidden)]
+    pub const fn compacted(&mut self, own: KeySpaceHash) -> Option<KeySpaceHash> {
+        self.compaction.replace(own)
+    }
+
+    /// Compares the hashes of a compaction, and returns whether they are equal. Otherwise a full comparison becomes due.
+    #[doc(hidden)]
+    pub fn judge_stored(&mut self, etcd: EtcdHash, own: KeySpaceHash, now: UnixNanos) -> bool {
+        let is_equal = (etcd.hash, etcd.compacted) == (own.hash, own.compacted);
+        if is_equal {
+            self.stored_until = now.plus_seconds(STORED_VALID_SECONDS);
+        } else {
+            (self.last_equal, self.stored_until) = (None, UnixNanos::ZERO);
+        }
+        is_equal
+    }
+
+    pub(crate) fn has_stored_evidence(&self, now: UnixNanos) -> bool {
+        now < self.stored_until
+    }
+
+    /// The number of mismatches since the last equal hash.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn mismatches(&self) -> usize {
+        self.mismatches
     }
 
     /// Compares two hashes. All `etcd_members` get a turn before the verdict [`Verdict::Differs`], because one of them may be
@@ -94,7 +134,7 @@ impl HashCheck {
                 return Verdict::Undecided("etcd has a lower revision");
             }
             if own.hash == etcd.hash {
-                *self = Self { last_equal: Some(occasion), mismatches: 0 };
+                (self.last_equal, self.mismatches) = (Some(occasion), 0);
                 return Verdict::Equal;
             }
         }
@@ -111,7 +151,7 @@ mod tests {
     use super::*;
 
     const REVISION: Revision = Revision::new(9);
-    const NOW: Occasion = Occasion { cause: (0, Revision::ZERO, RaftIndex::ZERO), revision: REVISION, has_keys: true };
+    const NOW: Occasion = Occasion { cause: (0, RaftIndex::ZERO), revision: REVISION, has_keys: true };
     const ETCD: EtcdHash = EtcdHash { hash: 7, revision: REVISION, compacted: Revision::ZERO };
     const OWN: KeySpaceHash = KeySpaceHash { hash: 7, revision: REVISION, upto: REVISION, compacted: Revision::ZERO };
 
@@ -140,6 +180,21 @@ mod tests {
     }
 
     #[test]
+    fn the_hash_of_a_compaction_counts_for_a_while_or_calls_for_a_scan() {
+        let (mut check, now) = (HashCheck::default(), UnixNanos::ZERO);
+        assert_eq!(check.judge(NOW, ETCD, OWN, 1), Verdict::Equal);
+        assert_eq!([OWN, KeySpaceHash { hash: 8, ..OWN }].map(|own| check.compacted(own)), [None, Some(OWN)]);
+
+        assert!(!check.has_stored_evidence(now) && check.judge_stored(ETCD, OWN, now));
+        assert!(
+            check.has_stored_evidence(now) && !check.has_stored_evidence(now.plus_seconds(600)) && !check.is_due(NOW)
+        );
+
+        assert!(!check.judge_stored(ETCD, KeySpaceHash { hash: 8, ..OWN }, now));
+        assert!(!check.has_stored_evidence(now) && check.is_due(NOW));
+    }
+
+    #[test]
     fn hashes_of_other_moments_decide_nothing() {
         let mut check = HashCheck::default();
         let compacted = KeySpaceHash { hash: 8, compacted: REVISION, ..OWN };
@@ -150,6 +205,6 @@ mod tests {
 
         assert_eq!(check.judge(NOW, ETCD, OWN, 1), Verdict::Equal);
         assert!(!check.is_due(later));
-        assert!(check.is_due(Occasion { cause: (0, REVISION, RaftIndex::ZERO), ..NOW }));
+        assert!(check.is_due(Occasion { cause: (1, RaftIndex::ZERO), ..NOW }));
     }
 }

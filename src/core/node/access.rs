@@ -31,7 +31,7 @@ use crate::state::erasure::Erasure;
 use crate::state::memory_quota::{FixedMemory, MemoryCapacity, MemoryNeed, MemoryQuota};
 use crate::v2::Store;
 use crate::v2::auth::V2Auth;
-use crate::v3::{KeyValue, LeaseRenewal, Mvcc, Rejection};
+use crate::v3::{HashReader, KeyValue, LeaseRenewal, Mvcc, Rejection};
 
 /// Settings.
 impl Node {
@@ -465,6 +465,19 @@ impl Node {
     #[must_use]
     pub fn logs_passwords(&self) -> bool {
         self.shared.machine.proposals.etcd_version().is_some_and(logs_passwords)
+    }
+
+    /// The last applied entry that has changed what etcd keeps in its database.
+    #[doc(hidden)]
+    pub const fn last_change_for_etcd(&self) -> RaftIndex {
+        self.shared.machine.etcd.changed
+    }
+
+    /// Takes the unfinished hash that etcd stores with the last compaction. `wants_more` tells whether later compactions begin one.
+    #[doc(hidden)]
+    pub const fn take_compaction_hash(&mut self, wants_more: bool) -> Option<HashReader> {
+        self.shared.machine.etcd.hashes_compactions = wants_more;
+        self.shared.machine.compaction_hash.take()
     }
 
     #[must_use]

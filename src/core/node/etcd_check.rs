@@ -1,10 +1,11 @@
 //! When a member in a trial compares its keys with those of etcd, and when it may write a checkpoint.
 //!
-//! A checkpoint replaces etcd's database. Its state is therefore frozen before the comparison, and written only after an equal hash.
+//! A checkpoint replaces etcd's database. Its state is therefore frozen first, and written only with [`Evidence`].
 
-use ringd_storage::ids::RaftIndex;
+use ringd_storage::ids::{RaftIndex, UnixNanos};
 
 use super::Node;
+use super::takeover::RoundResult;
 use crate::etcd::checkpoint::{self, Checkpoint};
 use crate::etcd::hash_check::{EtcdHash, HashCheck, Occasion, Verdict};
 use crate::v3::KeySpaceHash;
@@ -25,17 +26,52 @@ pub struct EtcdCheck {
     is_equal: bool,
 }
 
+/// What shows that the state is right.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Evidence {
+    /// The hash of all keys, from an etcd member.
+    Scan,
+    /// A round of checks among the ringd members.
+    Round,
+}
+
 impl EtcdCheck {
     /// Begins a comparison if one is due. `log` is `None` if etcd's directory is no longer kept up to date.
     pub fn begin(node: &mut Node, earlier: &HashCheck, log: Option<EtcdLog>) -> Option<Self> {
+        Self::begin_for(node, earlier, log, false)
+    }
+
+    /// Like [`Self::begin`]. With `is_wanted`, a checkpoint is due even if the log is short.
+    #[doc(hidden)]
+    pub fn begin_for(node: &mut Node, earlier: &HashCheck, log: Option<EtcdLog>, is_wanted: bool) -> Option<Self> {
         let is_long = log.is_some_and(|log| {
             let entries = node.applied().steps_since(log.snapshot_index);
-            checkpoint::is_due(entries, log.bytes, log.entries_max, node.state_bytes())
+            is_wanted || checkpoint::is_due(entries, log.bytes, log.entries_max, node.state_bytes())
         });
 
         let occasion = node.hash_occasion();
         let checkpoint = if is_long { node.begin_checkpoint() } else { None };
         (checkpoint.is_some() || earlier.is_due(occasion)).then_some(Self { occasion, checkpoint, is_equal: false })
+    }
+
+    /// The evidence that is still missing and can be obtained. `has_etcd` tells whether an etcd member is connected.
+    #[doc(hidden)]
+    pub fn missing(&mut self, earlier: &HashCheck, has_etcd: bool, now: UnixNanos) -> Option<Evidence> {
+        if !has_etcd {
+            return self.checkpoint.is_some().then_some(Evidence::Round);
+        }
+        self.is_equal = !earlier.is_due(self.occasion) && earlier.has_stored_evidence(now);
+        (!self.is_equal).then_some(Evidence::Scan)
+    }
+
+    /// Judges a round that has begun after this comparison, and returns whether it confirms the state. After an undecided mismatch
+    /// with etcd, that needs all voters, because the others may have the same fault.
+    #[doc(hidden)]
+    pub fn judge_round(&mut self, earlier: &HashCheck, round: &RoundResult, has_etcd: bool) -> bool {
+        let (agreeing, voters) = round.agreement;
+        self.is_equal = !has_etcd && if earlier.mismatches() > 0 { agreeing == voters } else { 2 * agreeing > voters };
+        self.is_equal
     }
 
     /// See [`HashCheck::judge`].

@@ -50,6 +50,8 @@ pub struct HashReader {
     hold: Hold,
     /// Whether [`HashStage::Keys`] has found a key that exists at the requested revision.
     has_keys: bool,
+    /// See [`HashReader::as_if_without_keys`].
+    ignores_keys: bool,
     remaining: BinaryHeap<Reverse<Remaining>>,
     stage: HashStage,
     needed: NeededValues,
@@ -89,6 +91,7 @@ impl Mvcc {
             era: self.era,
             hold: self.versions.holds.hold(self.compacted, Holder::Read),
             has_keys: false,
+            ignores_keys: false,
             // Allocated at once, to avoid copying during growth.
             remaining: BinaryHeap::with_capacity(keys),
             stage,
@@ -98,6 +101,14 @@ impl Mvcc {
 }
 
 impl HashReader {
+    /// Includes all versions that the compaction has kept. Some releases of etcd do so if the revision has deleted all keys, even
+    /// if it has put one again.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn as_if_without_keys(self) -> Self {
+        Self { ignores_keys: true, ..self }
+    }
+
     /// The values that must be provided before the computation can continue.
     pub const fn needed(&mut self) -> &mut NeededValues {
         &mut self.needed
@@ -123,7 +134,8 @@ impl HashReader {
                 }
                 HashStage::Remaining => match self.remaining.peek() {
                     Some(&Reverse((_, _, id, stays))) => {
-                        let cost = if stays || !self.has_keys { self.add(store, id) } else { Some(1) };
+                        let cost =
+                            if stays || !self.has_keys || self.ignores_keys { self.add(store, id) } else { Some(1) };
                         let Some(cost) = cost else { break };
                         self.remaining.pop();
                         steps = steps.saturating_sub(cost);
@@ -133,7 +145,7 @@ impl HashReader {
                 HashStage::Log(at) => {
                     let id = (*at < store.versions.log_end()).then(|| store.versions.logged(*at));
                     let Some(id) = id.filter(|id| store.versions[*id].revision <= self.found.upto) else {
-                        if self.found.compacted == store.compacted {
+                        if self.found.compacted == store.compacted && !self.ignores_keys {
                             store.hashes.borrow_mut().add(self.found);
                         }
                         return Ok(Some(self.found));

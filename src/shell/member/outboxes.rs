@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use ringd_storage::etcd::notes::EtcdRelease;
 use ringd_storage::ids::{MemberId, RaftIndex};
 
 use crate::config::url::Url;
@@ -225,6 +226,11 @@ impl Peers {
     /// Whether messages of any other member can arrive. This member pulls those of etcd.
     pub fn can_receive(&self) -> bool {
         self.has_incoming.get() || self.book.borrow().values().any(|peer| peer.runs_etcd())
+    }
+
+    /// The lowest release among the connected members that run etcd.
+    pub fn lowest_release(&self) -> Option<EtcdRelease> {
+        self.book.borrow().values().filter_map(|peer| EtcdRelease::parse(peer.etcd.version.borrow().as_ref()?)).min()
     }
 
     /// Number of connected members, and of all other members.

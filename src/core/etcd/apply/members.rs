@@ -1,6 +1,6 @@
 //! etcd's changes of members. Its log also contains invalid ones, which all members skip.
 
-use ringd_storage::ids::UnixNanos;
+use ringd_storage::ids::{RaftIndex, UnixNanos};
 use ringd_storage::payload::ProposalId;
 use ringd_storage::payload::origin::EtcdVersion;
 
@@ -34,6 +34,7 @@ impl Machine {
         if verdict.is_ok() {
             apply(change, &mut self.members);
             bump(change, &mut self.store);
+            self.etcd.changed = RaftIndex::new(entry.index);
             effects.notices.push(Notice::MembershipChanged);
         }
         Ok((proposal_of(entry), verdict))

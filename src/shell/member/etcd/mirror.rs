@@ -17,6 +17,7 @@ use ringd_storage::etcd::trial_files::{NewDatabase, NewSnapshot, TrialFiles};
 use ringd_storage::ids::RaftIndex;
 use ringd_storage::io::fs::FsMedium;
 
+use super::checkpoint::Requests;
 use crate::core::etcd::mirror::{LogWrite, Mirror, MirrorBatch};
 use crate::core::raft::entries::Append;
 use crate::shell::host::ending::die;
@@ -29,6 +30,7 @@ pub struct DiskMirror {
     active: RefCell<Option<Rc<ActiveMirror>>>,
     /// The directory of the member's own snapshots.
     snapshots: FsMedium,
+    pub(super) requests: Requests,
 }
 
 struct ActiveMirror {
@@ -43,8 +45,8 @@ struct ActiveMirror {
 
 impl DiskMirror {
     #[must_use]
-    pub const fn new(snapshots: FsMedium) -> Self {
-        Self { active: RefCell::new(None), snapshots }
+    pub fn new(snapshots: FsMedium) -> Self {
+        Self { active: RefCell::new(None), snapshots, requests: Requests::default() }
     }
 
     /// Begins to mirror the log. Must precede the first turn.

@@ -2,4 +2,5 @@
 
 pub mod checkpoint;
 pub mod checks;
+mod comparison;
 pub mod mirror;

@@ -3,6 +3,7 @@
 //! Hashes and snapshots are created in parts, by `hash.rs` and `snapshot.rs`.
 
 use std::collections::BTreeSet;
+use std::rc::Rc;
 use std::time::Instant;
 
 use ringd_storage::payload::{AlarmKind, AlarmRecord, Command};
@@ -12,8 +13,7 @@ use crate::api::v3::maintenance::{self, AlarmCall, DowngradeCall};
 use crate::api::v3::status;
 use crate::core::cluster::cluster_version;
 use crate::core::etcd::checks::Check;
-use crate::core::event::Input;
-use crate::core::event::ProposalOutcome;
+use crate::core::event::{Input, ProposalFailure, ProposalOutcome};
 use crate::core::node::Node;
 use crate::shell::clients::CallId;
 use crate::shell::clients::call::calls::{CallResult, Calls, Next};
@@ -22,6 +22,7 @@ use crate::shell::clients::call::long::LongCall;
 use crate::shell::clients::call::writers::WritePurpose;
 use crate::shell::clients::frontend::Frontend;
 use crate::shell::clients::service::ops::observe::{failed_checks, has_no_space};
+use crate::shell::member::etcd::checkpoint;
 
 /// Maximum number of hashes, and of snapshots, that a connection can create at the same time. Each needs memory for
 /// every key.
@@ -85,10 +86,19 @@ fn respond_with_alarms(
     calls.respond(id, out, |out| maintenance::push_alarms(out, origin, revision, alarms));
 }
 
-/// `Defragment`: a full snapshot that replaces the older ones.
+/// `Defragment`: a full snapshot that replaces the older ones. In a trial, a checkpoint first does the same for etcd's database.
 pub fn defragment(calls: &mut Calls, id: CallId) -> Next {
     let token = calls.expect_result(id, WritePurpose::Maintenance);
-    calls.front.member.input(Input::Defragment { token });
+    let (front, conn) = (calls.front, Rc::downgrade(&calls.conn));
+    glommio::spawn_local(async move {
+        if checkpoint::request(&front.member).await {
+            front.member.input(Input::Defragment { token });
+        } else if let Some(conn) = conn.upgrade() {
+            let why = "etcd's database can't be rewritten now; the log of the member names the cause";
+            conn.results.add_outcome(token.seq, ProposalOutcome::Failed(ProposalFailure::NoSnapshot(why)));
+        }
+    })
+    .detach();
     Next::Served
 }
 

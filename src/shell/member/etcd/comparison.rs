@@ -1,0 +1,234 @@
+//! Gets the evidence that the state of a member in a trial is right: from etcd if one is connected, and otherwise from the other
+//! ringd members.
+
+use std::io;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use futures_lite::future::or;
+use glommio::timer::Timer;
+use ringd_storage::etcd::notes::EtcdRelease;
+use ringd_storage::ids::Revision;
+use ringd_storage::payload::origin::EtcdVersion;
+
+use super::checks::run_round;
+use crate::core::etcd::hash_check::{EtcdHash, HashCheck, Verdict};
+use crate::core::event::{ClientToken, Input};
+use crate::core::node::etcd_check::{EtcdCheck, Evidence};
+use crate::core::v3::{HashReader, KeySpaceHash, NeededValues};
+use crate::shell::host::clock;
+use crate::shell::member::driver::{LocalMember, NO_CLIENT};
+use crate::shell::member::outboxes::Peer;
+use crate::shell::member::repair::read_for_client;
+use crate::shell::net::stream::Stream;
+use crate::shell::net::tls::files::TlsContext;
+use crate::shell::net::{dial, http_client, transfer};
+
+/// The first release that stores the hashes of compactions.
+const STORES_HASHES: EtcdRelease = EtcdRelease::new(EtcdVersion::V3_5, 5);
+/// The time that etcd gets for a stored hash, and that this member gets to reach etcd's revision.
+const TIMEOUT: Duration = Duration::from_secs(15);
+/// The speed of a scan with a cold cache.
+const SCANNED_BYTES_PER_SECOND: u64 = 1 << 20;
+/// Interval for checking whether this member has reached etcd's revision, and whether etcd is still connected.
+const CATCH_UP_POLL: Duration = Duration::from_millis(10);
+const COMPACTED: &str = "its revision was compacted";
+
+pub(super) struct Comparer {
+    member: Rc<LocalMember>,
+    tls: Rc<TlsContext>,
+    pub(super) earlier: HashCheck,
+    /// The number of failed scans, which selects the etcd member and its URL.
+    failures: usize,
+    /// The earliest time for the next scan.
+    next_scan: Instant,
+    /// The number of the last linearizable read.
+    reads: u32,
+}
+
+impl Comparer {
+    pub(super) fn new(member: Rc<LocalMember>, tls: Rc<TlsContext>) -> Self {
+        Self { member, tls, earlier: HashCheck::default(), failures: 0, next_scan: clock::monotonic(), reads: 0 }
+    }
+
+    /// The connected etcd members. The leader comes last, because a scan there delays the writes of all clients.
+    fn etcd_members(&self) -> Vec<Rc<Peer>> {
+        let (mut peers, leader) = (self.member.peers.all(), self.member.node.borrow().leader());
+        peers.retain(|peer| peer.runs_etcd());
+        peers.sort_by_key(|peer| peer.id == leader);
+        peers
+    }
+
+    /// Notes the release of the etcd members, and compares the hash of a compaction if there is a new one.
+    pub(super) async fn follow_etcd(&mut self) {
+        let (member, release) = (Rc::clone(&self.member), self.member.peers.lowest_release());
+        if release.is_some() && release != member.node.borrow().etcd_release() {
+            member.node.borrow_mut().set_etcd_release(release);
+            member.disk.mirror.update_notes(move |notes, _| notes.release = release).await;
+        }
+
+        let reader = member.node.borrow_mut().take_compaction_hash(release >= Some(STORES_HASHES));
+        if let Some(reader) = reader
+            && let Ok(newest) = complete(&member, reader).await
+            && let (Some(own), Some(peer)) = (self.earlier.compacted(newest), self.etcd_members().first())
+            && let Ok(etcd) = transfer::limited(TIMEOUT, self.ask_stored(peer, own.upto)).await
+            && self.earlier.judge_stored(etcd, own, clock::now())
+        {
+            tracing::info!(
+                hash = own.hash,
+                "the compaction at revision {} equals that of etcd member {}",
+                own.upto,
+                peer.id
+            );
+        }
+    }
+
+    /// Succeeds if no evidence is missing afterwards.
+    pub(super) async fn compare(&mut self, check: &mut EtcdCheck) -> Result<(), String> {
+        match check.missing(&self.earlier, !self.etcd_members().is_empty(), clock::now()) {
+            None => Ok(()),
+            // The checkpoint begins again, because it keeps old versions in memory.
+            Some(Evidence::Scan) if clock::monotonic() < self.next_scan => {
+                Err("etcd may still be computing a hash".to_owned())
+            }
+            Some(Evidence::Scan) => self.scan(check).await.inspect_err(|_| self.failures += 1),
+            Some(Evidence::Round) => {
+                let round = run_round(&self.member, None, Bytes::new()).await;
+                let has_etcd = !self.etcd_members().is_empty();
+                let is_confirmed = round.is_some_and(|round| check.judge_round(&self.earlier, &round, has_etcd));
+                is_confirmed
+                    .then_some(())
+                    .ok_or_else(|| "too few voters have confirmed the state of this member".to_owned())
+            }
+        }
+    }
+
+    /// Succeeds if the keys equal those of an etcd member.
+    async fn scan(&mut self, check: &mut EtcdCheck) -> Result<(), String> {
+        // The leader is only asked if there is no other etcd, or a second opinion is needed.
+        let peers = self.etcd_members();
+        let candidates = if self.earlier.mismatches() > 0 { peers.len() } else { (peers.len() - 1).max(1) };
+        let peer = &peers[self.failures % candidates];
+
+        let failed = |reason: &str| format!("the keys can't be compared with etcd member {}: {reason}", peer.id);
+        let etcd = self.ask_newest(peer).await.map_err(|error| failed(&error.to_string()))?;
+        self.catch_up(etcd.revision).await.map_err(failed)?;
+        let own = own_hash(&self.member, etcd).await.map_err(|reason| failed(&reason))?;
+
+        match check.judge(&mut self.earlier, etcd, own, peers.len()) {
+            Verdict::Equal => {
+                tracing::info!(
+                    hash = own.hash,
+                    "the keys equal those of etcd member {} at revision {}",
+                    peer.id,
+                    own.upto
+                );
+                Ok(())
+            }
+            Verdict::Undecided(reason) => Err(failed(reason)),
+            Verdict::Differs => {
+                tracing::error!(
+                    "this member has the hash {} at revision {}, but etcd member {} has {} at revision {}: start etcd again \
+                     on this member, and compare the members with `etcdctl endpoint hashkv --cluster`",
+                    own.hash,
+                    own.upto,
+                    peer.id,
+                    etcd.hash,
+                    etcd.revision
+                );
+                self.member.disk.mirror.update_notes(|notes, in_database| notes.differs_at = Some(in_database)).await;
+                self.member.input(Input::EtcdHashDiffers);
+                Err("the keys differ from those of etcd".to_owned())
+            }
+        }
+    }
+
+    async fn ask_stored(&self, peer: &Peer, compaction: Revision) -> io::Result<EtcdHash> {
+        let (mut stream, request) = self.prepare(peer, &format!(r#"{{"revision":{compaction}}}"#)).await?;
+        exchange(&mut stream, &request).await
+    }
+
+    /// Requests etcd's hash at its newest revision. There is no time limit, because etcd wouldn't stop its scan.
+    async fn ask_newest(&mut self, peer: &Peer) -> io::Result<EtcdHash> {
+        let (mut stream, request) = transfer::limited(TIMEOUT, self.prepare(peer, "{}")).await?;
+        let disconnected = async {
+            while peer.runs_etcd() {
+                Timer::new(CATCH_UP_POLL).await;
+            }
+            Err(io::ErrorKind::NotConnected.into())
+        };
+
+        let begun = clock::monotonic();
+        let hash = or(exchange(&mut stream, &request), disconnected).await;
+        // After a response, etcd gets as much time for its clients. Without one, its scan may still be running.
+        let longest = Duration::from_secs(self.member.node.borrow().state_bytes() / SCANNED_BYTES_PER_SECOND);
+        let has_ended = hash.as_ref().err().is_none_or(|error| error.kind() == io::ErrorKind::InvalidData);
+        self.next_scan = clock::monotonic() + if has_ended { begun.elapsed() } else { longest };
+        hash
+    }
+
+    async fn prepare(&self, peer: &Peer, body: &str) -> io::Result<(Stream, Vec<u8>)> {
+        let url = peer
+            .url(self.failures / self.etcd_members().len().max(1))
+            .ok_or_else(|| io::Error::other("it has no peer URL"))?;
+        let cluster = self.member.node.borrow().config().cluster;
+        let request = http_client::render_request(&url, "GET", "/members/hashkv", cluster, body.as_bytes());
+        Ok((dial::reach(&self.tls, &url).await?, request))
+    }
+
+    /// Waits until this member has etcd's revision, or a linearizable read has shown that it has all of etcd's entries anyway.
+    async fn catch_up(&mut self, revision: Revision) -> Result<(), &'static str> {
+        let (member, begun) = (&self.member, clock::monotonic());
+        let is_behind = || member.node.borrow().mvcc().revision() < revision;
+        if is_behind() {
+            self.reads = self.reads.wrapping_add(1);
+            let token = ClientToken { generation: 1, seq: self.reads, ..NO_CLIENT };
+            member.outbox.own_read.set(Some(token));
+            member.input(Input::LinearRead { token });
+        }
+
+        while is_behind() && member.outbox.own_read.get().is_some() && begun.elapsed() < TIMEOUT {
+            Timer::new(CATCH_UP_POLL).await;
+        }
+        if member.outbox.own_read.take().is_some() && is_behind() { Err("this member is behind") } else { Ok(()) }
+    }
+}
+
+async fn exchange(stream: &mut Stream, request: &[u8]) -> io::Result<EtcdHash> {
+    let response = http_client::exchange(stream, request).await?;
+    let status = response.head.status;
+    let hash = EtcdHash::parse(&response.body).filter(|_| status == 200);
+    hash.ok_or_else(|| {
+        io::Error::new(io::ErrorKind::InvalidData, format!("its response with the status {status} has no hash"))
+    })
+}
+
+/// This member's hash at etcd's revision, by the rules of either kind of etcd's releases.
+async fn own_hash(member: &Rc<LocalMember>, etcd: EtcdHash) -> Result<KeySpaceHash, String> {
+    let begin = || etcd.begin_own(member.node.borrow().mvcc()).ok_or(COMPACTED);
+    let usual = complete(member, begin()?).await?;
+    if usual.hash == etcd.hash {
+        return Ok(usual);
+    }
+    let other = complete(member, begin()?.as_if_without_keys()).await?;
+    Ok(if other.hash == etcd.hash { other } else { usual })
+}
+
+async fn complete(member: &Rc<LocalMember>, mut reader: HashReader) -> Result<KeySpaceHash, String> {
+    loop {
+        let hashed = reader.slice(member.node.borrow().mvcc()).map_err(|_| COMPACTED)?;
+        match hashed {
+            Some(hash) => return Ok(hash),
+            None => end_slice(member, reader.needed()).await?,
+        }
+    }
+}
+
+/// Reads the values for the next slice, and lets other tasks run.
+pub(super) async fn end_slice(member: &Rc<LocalMember>, needed: &mut NeededValues) -> Result<(), String> {
+    let found = read_for_client(Rc::clone(member), needed.take_missing()).await;
+    needed.provide(found.map_err(|damaged| damaged.fault())?);
+    glommio::executor().yield_now().await;
+    Ok(())
+}
