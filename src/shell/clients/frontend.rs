@@ -171,7 +171,7 @@ impl Frontend {
         self.member.disk.mirror.is_active()
     }
 
-    /// The version of etcd that this member reports. In a trial it is that of the etcd members, so that clients use no
+    /// The version of etcd that this member reports. In a trial it is the lowest one of the etcd members, so that clients use no
     /// feature that these lack.
     pub fn reported_version(&self) -> String {
         let node = self.member.node.borrow();
@@ -179,9 +179,8 @@ impl Frontend {
             return self.etcd_version.clone();
         };
 
-        let versions = node.members().iter().filter_map(|member| self.member.peers.get(member.id)?.etcd_version());
-        let patches = versions.filter_map(|version| version.strip_prefix(level)?.strip_prefix('.')?.parse().ok());
-        format!("{level}.{}", patches.min().unwrap_or(0_u32))
+        let release = self.member.peers.lowest_release().or(node.etcd_release());
+        release.map_or_else(|| format!("{level}.0"), |release| release.to_string())
     }
 
     /// Starts to serve clients.

@@ -125,11 +125,6 @@ impl Peer {
         self.etcd.version.borrow().is_some()
     }
 
-    /// The version of etcd, such as `3.5.30`, if [`Self::runs_etcd`].
-    pub fn etcd_version(&self) -> Option<String> {
-        self.etcd.version.borrow().clone()
-    }
-
     pub fn set_connected(&self, connected: bool) {
         self.connected.set(connected.then(clock::monotonic));
         self.metrics.active.set(connected);

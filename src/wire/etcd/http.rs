@@ -10,6 +10,9 @@ use crate::wire::peer_frame::PROTOCOL_VERSION;
 use crate::wire::peer_handshake::{CLUSTER, FROM, TO, URLS, URLS_MAX, VERSION, find, hex, list};
 
 const SERVER_VERSION: &str = "X-Server-Version";
+/// The field in ringd's answer to `/version` with the release of etcd that it knows from earlier.
+#[doc(hidden)]
+pub const KNOWN_RELEASE: &str = "etcdRelease";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RaftRoute {

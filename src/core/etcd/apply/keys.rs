@@ -1,5 +1,6 @@
 //! Decides whether etcd applies a write of v3 keys or leases: alarms, permissions, and the reads in transactions.
 
+use ringd_storage::etcd::notes::EtcdRelease;
 use ringd_storage::etcd::schema::name_from_bytes;
 use ringd_storage::ids::AuthRevision;
 use ringd_storage::payload::AlarmKind;
@@ -76,10 +77,9 @@ impl Machine {
         let needs_space = match write {
             Write::Put(_) | Write::LeaseGrant { .. } => true,
             Write::Txn(txn) if has_put(txn, false) => true,
-            // Nested puts count since 3.5.33, 3.6.14 and 3.7.1.
             Write::Txn(txn) if has_put(txn, true) => {
                 self.etcd.disputed = envelope.index;
-                envelope.version >= EtcdVersion::V3_6
+                self.etcd.release.map_or(envelope.version >= EtcdVersion::V3_6, counts_nested_puts)
             }
             _ => false,
         };
@@ -110,10 +110,26 @@ impl Machine {
     }
 }
 
+/// Whether the alarm NOSPACE rejects a transaction whose only puts are nested.
+fn counts_nested_puts(release: EtcdRelease) -> bool {
+    match release.version {
+        EtcdVersion::V3_5 => release.patch >= 33,
+        EtcdVersion::V3_6 => release.patch >= 14,
+        _ => release >= EtcdRelease::new(EtcdVersion::V3_7, 1),
+    }
+}
+
 fn has_put(txn: &Txn<'_>, includes_nested: bool) -> bool {
     txn.success.iter().chain(&txn.failure).any(|op| match op {
         Op::Put(_) => true,
         Op::Txn(nested) => includes_nested && has_put(nested, true),
         Op::Range(_) | Op::DeleteRange(_) => false,
     })
+}
+
+#[test]
+fn nested_puts_count_from_a_patch_level_on() {
+    let counts = |release| counts_nested_puts(EtcdRelease::parse(release).unwrap());
+    assert_eq!(["3.4.44", "3.5.32", "3.6.13", "3.7.0"].map(counts), [false; 4]);
+    assert_eq!(["3.5.33", "3.6.14", "3.7.1", "3.8.0"].map(counts), [true; 4]);
 }

@@ -10,11 +10,10 @@ use super::survey::Survey;
 use crate::config::url::Url;
 use crate::shell::net::tls::files::TlsContext;
 use crate::shell::net::{http_client, transfer};
+use crate::wire::etcd::http::KNOWN_RELEASE;
 
 /// Time limit for each question. For members that don't answer, the comparison of hashes remains.
 const ASK_LIMIT: Duration = Duration::from_secs(2);
-/// The field in ringd's answer to `/version` with the release that it knows from earlier.
-pub const KNOWN_RELEASE: &str = "etcdRelease";
 
 /// The lowest releases.
 #[derive(Clone, Copy, Debug, Default)]
