@@ -114,7 +114,15 @@ impl Machine {
         data: &[u8],
         effects: &mut Effects,
     ) -> Result<Progress, String> {
-        let (header, request) = decode(data).map_err(|error| error.to_string())?;
+        let (header, request) = match decode(data) {
+            Ok(decoded) => decoded,
+            // etcd needs the vote of this member.
+            Err(error) if self.origin.is_none_or(|origin| !origin.is_taken_over) => {
+                self.etcd.differs = Some(format!("ringd can't apply entry {} of etcd's log: {error}", entry.index));
+                return Ok(Progress::Done(None));
+            }
+            Err(error) => return Err(error.to_string()),
+        };
         let is_from_etcd = proposal.id.origin.get() == 0;
         let at = if is_from_etcd { self.etcd.now } else { proposal.at };
         let envelope = Envelope {
