@@ -10,7 +10,7 @@ use ringd_storage::payload::{AlarmKind, AlarmRecord, Command};
 
 use super::kv::origin;
 use crate::api::v3::maintenance::{self, AlarmCall, DowngradeCall};
-use crate::api::v3::status;
+use crate::api::v3::status::{self, Code, Status};
 use crate::core::cluster::cluster_version;
 use crate::core::etcd::checks::Check;
 use crate::core::event::{Input, ProposalFailure, ProposalOutcome};
@@ -27,6 +27,14 @@ use crate::shell::member::etcd::checkpoint;
 /// Maximum number of hashes, and of snapshots, that a connection can create at the same time. Each needs memory for
 /// every key.
 const AT_ONCE_MAX: usize = 4;
+const DOWNGRADE_IN_TRIAL: Status = Status::fixed(
+    Code::FailedPrecondition,
+    "etcdserver: ringd can't follow a downgrade; start etcd again on all members, and repeat the request",
+);
+const DOWNGRADE_AFTER_TAKEOVER: Status = Status::fixed(
+    Code::FailedPrecondition,
+    "etcdserver: no etcd can start on the files of ringd; to return to etcd, run `snapshot save`, and restore that file with etcdutl",
+);
 
 /// The alarms that were raised with the `Alarm` call, and NOSPACE if this member has no space for more data.
 fn alarms(front: &Frontend, node: &Node) -> BTreeSet<AlarmRecord> {
@@ -117,6 +125,9 @@ pub fn downgrade(calls: &mut Calls, id: CallId, message: &[u8], is_current: bool
 
     let current = node.cluster_version();
     if let DowngradeCall::Validate(target) | DowngradeCall::Enable(target) = &call {
+        if node.origin().is_some() {
+            return Err(if node.is_in_trial() { DOWNGRADE_IN_TRIAL } else { DOWNGRADE_AFTER_TAKEOVER });
+        }
         if current.is_empty() {
             return Err(status::NO_CLUSTER_VERSION);
         }
