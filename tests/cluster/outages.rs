@@ -80,3 +80,17 @@ fn a_member_without_quorum_serves_only_serializable_v3_reads() {
     wait_until("a leader", || client.call(&put_request("key9", "new")).is_ok());
     assert_eq!(other.event_values(1), ["new"]);
 }
+
+#[test]
+fn calls_that_require_a_leader_succeed_during_handovers() {
+    let cluster = Cluster::new(3, &[]).started();
+    let client = cluster.grpc(2);
+    let read = RangeRequest { serializable: true, ..range_request("key", "") };
+
+    std::thread::scope(|scope| {
+        let handovers = scope.spawn(|| (0..20).for_each(|number| cluster.move_leader(number % 2)));
+        while !handovers.is_finished() {
+            client.call_with(&[REQUIRE_LEADER], &read).expect("a leader or its successor");
+        }
+    });
+}

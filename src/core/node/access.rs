@@ -205,6 +205,13 @@ impl Node {
         self.shared.has_leader()
     }
 
+    /// Whether an election is in progress that has begun while there was a leader, as in a handover. A member that has lost
+    /// contact first asks for votes without a new term.
+    #[doc(hidden)]
+    pub fn expects_successor(&self) -> bool {
+        self.term() == self.leader_term.next()
+    }
+
     /// Whether this node can answer linearizable reads without other members: it is the only voter, and has applied all
     /// acknowledged entries.
     #[inline]

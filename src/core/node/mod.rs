@@ -14,7 +14,7 @@
 //!    member.
 //! 3. The proposals that wait at the start of a turn are part of one raft message, and therefore of one append.
 
-use ringd_storage::ids::{MemberId, RaftIndex, UnixNanos};
+use ringd_storage::ids::{MemberId, RaftIndex, Term, UnixNanos};
 use ringd_storage::log::format::SnapshotMarker;
 use ringd_storage::payload::FormatLevel;
 
@@ -113,6 +113,8 @@ pub struct Node {
     was_leader: bool,
     /// The leader at the end of the last turn.
     last_leader: MemberId,
+    /// The term at the end of the last turn with a leader.
+    leader_term: Term,
     start: Start,
     announcements: Announcements,
     reads: Reads,
@@ -163,6 +165,7 @@ impl Node {
             applied_per_turn: APPLIED_PER_TURN,
             was_leader: false,
             last_leader: MemberId::default(),
+            leader_term: Term::ZERO,
             start,
             announcements: Announcements::default(),
             reads: Reads::new(id, now),
@@ -495,6 +498,9 @@ impl Node {
         let (is_leader, leader, term) = (self.is_leader(), self.leader(), self.term());
         if !std::mem::replace(&mut self.was_leader, is_leader) && is_leader {
             effects.notices.push(Notice::BecameLeader { term });
+        }
+        if self.has_leader() {
+            self.leader_term = term;
         }
         if std::mem::replace(&mut self.last_leader, leader) != leader {
             if self.has_leader() {

@@ -193,7 +193,7 @@ impl Session {
             calls.reject(id, &status::STATE_DIFFERS, out);
         } else if needs_leader {
             self.needs_leader |= method::kind(method) != "unary";
-            if !calls.front.member.node.borrow().has_leader() {
+            if calls.front.member.lacks_leader() {
                 calls.reject(id, &status::NO_LEADER, out);
             }
         }
