@@ -12,10 +12,11 @@ use ringd_input::terminal;
 
 use crate::config::commands::{self, ProxyCommand};
 use crate::config::file::FILE_BYTES_MAX;
+use crate::config::log::LogFormat;
 use crate::config::{Config, ConfigError, ETCD_LEVEL, StartupNotice, version_text};
 use crate::logging;
 use crate::shell::auth::tokens::Tokens;
-use crate::shell::boot::check;
+use crate::shell::boot::{check, etcd};
 use crate::shell::clients::frontend::Services;
 use crate::shell::host::{ending, messages, ring};
 use crate::shell::{proxy, run};
@@ -28,7 +29,7 @@ pub fn main() -> ExitCode {
         None => {}
     }
 
-    let config = match Config::parse(std::env::args_os().skip(1), variables(), read_file) {
+    let mut config = match Config::parse(std::env::args_os().skip(1), variables(), read_file) {
         Ok(config) => config,
         // Scripts that call the program `etcd` read the version from etcd's first line.
         Err(ConfigError::Output(text)) if text == version_text() && is_called_etcd() => {
@@ -41,6 +42,13 @@ pub fn main() -> ExitCode {
         let (report, is_good) = check::report(&config, token_error.into_iter().collect());
         let is_printed = write!(terminal::stdout(), "{report}").is_ok();
         return if is_good && is_printed { ExitCode::SUCCESS } else { ExitCode::FAILURE };
+    }
+
+    // Whatever has read etcd's log keeps working.
+    let has_format =
+        ["logger", "log-format"].iter().any(|name| config.given(name).is_some_and(|value| !value.is_empty()));
+    if !has_format && (is_called_etcd() || etcd::has_logged_json(&config)) {
+        config.log.format = LogFormat::Json;
     }
 
     let log = match logging::begin(&config.log) {

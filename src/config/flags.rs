@@ -319,7 +319,7 @@ pub const FLAGS: &[Flag] = &[
     flag("enable-pprof", Bool, "false", Observing, Effective, "Serve CPU profiles at /debug/pprof/profile on client URLs."),
     flag("metrics", Text, "basic", Observing, Effective, "Level of detail of /metrics: 'extensive' adds a finer histogram of the durations of v2 key requests, and the durations of long v3 calls such as Lock. Any other value means 'basic'."),
     flag("listen-metrics-urls", Urls, "", Observing, Effective, "Further URLs that serve only /metrics, /health, /livez and /readyz. URLs with https use the certificate of --cert-file. The v2 proxy ignores this flag."),
-    flag("logger", Choice(&["text", "capnslog", "zap"]), "text", Observing, Effective, "Format of the log: 'text', 'capnslog' (the lines of etcd up to 3.4) or 'zap' (the JSON of etcd)."),
+    flag("logger", Choice(&["text", "capnslog", "zap"]), "text", Observing, Effective, "Format of the log: 'text', 'capnslog' (the lines of etcd up to 3.4) or 'zap' (the JSON of etcd). The default is 'zap' if the program has the name etcd, and on a member that comes from etcd 3.5 or later."),
     flag("log-format", Choice(&["", "json", "console"]), "", Observing, Effective, "Format of the log, as in etcd 3.6: 'json' is the same as --logger zap, and 'console' is the same as --logger text. If the flag isn't given, --logger selects the format."),
     flag("log-outputs", Text, "default", Observing, Effective, "Targets of the log, separated by commas: default (stderr), stderr, stdout, systemd/journal, or files, which are reopened on SIGHUP."),
     flag("log-output", Text, "default", Observing, Effective, "Target of the log if --log-outputs isn't given: 'stdout', or stderr for any other value."),
