@@ -21,6 +21,8 @@ pub enum Mark {
     ReplacedLayer,
     /// All members of a cluster from etcd have taken over.
     Takeover,
+    /// A leader in a trial has sent a checkpoint as its snapshot.
+    SentCheckpoint,
 }
 
 impl Simulation {

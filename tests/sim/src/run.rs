@@ -138,7 +138,11 @@ impl Simulation {
             return Some(format!("v2 client {client} has not completed a write"));
         }
         if self.replacement.is_some() {
-            return Some("a member has not taken over".to_owned());
+            let results = self.hosts.iter().filter_map(|host| host.process.as_ref()?.node.check_result());
+            let findings = results.take(1).flat_map(|result| result.findings);
+            return Some(
+                findings.fold("a member has not taken over".to_owned(), |text, next| format!("{text}; {next}")),
+            );
         }
         if let Some(client) = self.v2_clients.iter().position(|client| !client.is_idle()) {
             return Some(format!("v2 client {client} waits for an answer"));

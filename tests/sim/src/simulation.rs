@@ -397,7 +397,10 @@ impl Simulation {
             self.hosts[at].config.format_level = FormatLevel::CURRENT;
         }
         match self.hosts[at].start(cluster, now, founds, is_proven, seed, random) {
-            Ok(()) => self.after_start(host),
+            Ok(()) => {
+                self.set_takeover_policy(host);
+                self.after_start(host);
+            }
             Err(StartFailure::Later(why)) => {
                 self.note(host, format_args!("can't start now: {why}"));
                 self.queue.plan(now + SECOND, SimEvent::Start(host));

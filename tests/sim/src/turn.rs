@@ -274,9 +274,6 @@ impl Simulation {
                 self.fail(FailureClass::Correctness, format!("host {host} refuses a message of member {from}: {why}"));
             }
             Notice::Erasure { entry, task } => self.perform_erasure_task(host, *entry, *task),
-            Notice::SnapshotWithheld { .. } => {
-                self.replacement.iter_mut().for_each(|replacement| replacement.has_withheld_snapshot = true);
-            }
             Notice::CanStop => self.queue.plan(self.now, SimEvent::Leave(host, incarnation)),
             Notice::SnapshotInstalled { .. } => {
                 process.serves_clients = process.is_published;

@@ -277,6 +277,11 @@ impl Simulation {
             self.mark(Mark::FullMemory);
         }
         match admission {
+            Admission::Yes
+                if matches!(pending.request, V2Request::Auth(_)) && !self.begin_v2_auth_change(host, token) =>
+            {
+                self.send_v2_response(token, V2Response::NotDone);
+            }
             Admission::Yes => {
                 self.mark_arrived(number);
                 match &pending.request {
@@ -339,6 +344,10 @@ impl Simulation {
     }
 
     pub(crate) fn send_v2_response(&mut self, token: ClientToken, response: V2Response) {
+        if matches!(response, V2Response::Auth(_) | V2Response::NotDone) {
+            self.end_v2_auth_change(token);
+        }
+
         let number = token.slot as u16;
         let Some(client) = self.v2_clients.get_mut(usize::from(number)) else {
             self.receive_scenario_response(token, response);

@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use ringd_core::disk::log_manager::{Admission, SizeChange, WriteRejection};
 use ringd_core::event::{ClientToken, Input, ProposalFailure, ProposalOutcome};
 use ringd_core::state::memory_quota::MemoryNeed;
+use ringd_core::v3::auth::AuthStoreRejection;
 use ringd_core::v3::{
     Body, Event as V3Event, KeyValue, LeaseRenewal, Mvcc, NeededValues, RangeReader, Rejection, Response, TxnReader,
     WatchRead, WatchRequest, WatcherId, Woken,
@@ -21,6 +22,7 @@ use ringd_storage::payload::Command;
 use ringd_storage::payload::v3::{
     Compare, DeleteRange, KeyRange, Op, Operand, Put, Range, Relation, SortTarget, Txn, Write,
 };
+use ringd_storage::payload::v3_auth::By;
 
 use crate::check::ValueId;
 use crate::check::revisions::{Claim, KeyChange, KeySpan, V3WatchSession};
@@ -476,7 +478,10 @@ impl Simulation {
         match process.admit(2 * value.len() + 200, effect, need) {
             Admission::Yes => {
                 pending.arrived = true;
-                self.input(host, Input::Propose { token, command: Command::V3(write) });
+                let auth = process.node.mvcc().auth();
+                let by = By { user: "root", revision: auth.revision() };
+                let command = if auth.is_enabled() { Command::V3By { by, write } } else { Command::V3(write) };
+                self.input(host, Input::Propose { token, command });
             }
             Admission::Refused(why) => {
                 if why == WriteRejection::OverQuota {
@@ -554,6 +559,8 @@ impl Simulation {
             Ok(response) => {
                 self.complete(host, response).map_or(V3Response::Unknown, |response| V3Response::Answer(Ok(response)))
             }
+            // etcd's rules refuse a write if users or roles have changed since its proposal.
+            Err(Rejection::Auth(AuthStoreRejection::OldRevision)) => V3Response::NotDone,
             Err(rejection) => V3Response::Answer(Err(rejection)),
         }
     }

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use raft::eraftpb::ConfState;
 use ringd_core::etcd::wrap::wrap;
 use ringd_core::history::replay::Replay;
 use ringd_core::raft::entries::{Entry, EntryType};
@@ -22,8 +23,8 @@ use crate::v3_client::key_change;
 pub(super) struct CommittedLog {
     /// In etcd's form, from index 1 on.
     entries: Vec<Entry>,
-    /// The voters after each membership change.
-    voters: BTreeMap<u64, Vec<u64>>,
+    /// The configuration after each membership change.
+    configurations: BTreeMap<u64, ConfState>,
     /// The state after the last entry.
     pub(super) state: Replay,
 }
@@ -34,11 +35,23 @@ fn empty_state() -> Replay {
 
 impl CommittedLog {
     pub(super) fn new() -> Self {
-        Self { entries: Vec::new(), voters: BTreeMap::new(), state: empty_state() }
+        Self { entries: Vec::new(), configurations: BTreeMap::new(), state: empty_state() }
     }
 
-    pub(super) fn voters_at(&self, index: u64) -> Vec<u64> {
-        self.voters.range(..=index).next_back().map(|(_, voters)| voters.clone()).unwrap_or_default()
+    pub(super) const fn last_index(&self) -> u64 {
+        self.entries.len() as u64
+    }
+
+    pub(super) fn configuration_at(&self, index: u64) -> ConfState {
+        self.configurations
+            .range(..=index)
+            .next_back()
+            .map(|(_, configuration)| configuration.clone())
+            .unwrap_or_default()
+    }
+
+    pub(super) fn auth_revision(&self) -> u64 {
+        self.state.machine.mvcc.auth().revision().get()
     }
 
     pub(super) fn state_at(&self, index: u64) -> Replay {
@@ -51,13 +64,19 @@ impl CommittedLog {
 
     fn follow_change(&mut self, entry: &Entry) {
         let change = &decode_v1(&entry.data).expect("the simulator has encoded the change").changes[0];
-        let mut voters = self.voters_at(entry.index);
+        let is_promotion = String::from_utf8_lossy(&entry.data).contains(r#""isPromote":true"#);
+        let (id, mut new) = (change.node, self.configuration_at(entry.index));
+        let (is_learner, is_voter) = (new.learners.contains(&id), new.voters.contains(&id));
+
         if change.kind == ChangeType::Remove as u64 {
-            voters.retain(|id| *id != change.node);
-        } else if change.kind == ChangeType::Add as u64 && !voters.contains(&change.node) {
-            voters.push(change.node);
+            new.voters.retain(|other| *other != id);
+        } else if is_promotion {
+            new.learners.retain(|other| *other != id);
+            new.voters.extend(is_learner.then_some(id));
+        } else if change.kind != ChangeType::Update as u64 && !is_learner && !is_voter {
+            if change.kind == ChangeType::Add as u64 { new.voters.push(id) } else { new.learners.push(id) }
         }
-        self.voters.insert(entry.index, voters);
+        self.configurations.insert(entry.index, new);
     }
 }
 
@@ -74,6 +93,17 @@ impl Simulation {
             self.fail_on_error(
                 verdict.map_err(|what| format!("entry {} in etcd's log of host {host}: {what}", log.compared)),
             );
+        }
+    }
+
+    /// Records the entries that a ringd member has applied. Its commit index reaches the directory later.
+    pub(super) fn record_applied(&mut self, host: HostId, applied: u64) {
+        for index in self.replacement().committed.last_index() + 1..=applied {
+            let state = self.trial_host(host);
+            let in_directory = || state.directory.log().after(index - 1)[0].clone();
+            let entry = state.after_exchange.get(&index).cloned().unwrap_or_else(in_directory);
+            let verdict = self.record_commit(&entry);
+            self.fail_on_error(verdict.map_err(|what| format!("entry {index} of host {host}: {what}")));
         }
     }
 

@@ -17,8 +17,8 @@ pub(super) struct EtcdLog {
     pub(super) base: (u64, u64),
     /// In etcd's form.
     pub(super) entries: Vec<Entry>,
-    /// The voters after the committed entries. Only valid while etcd runs.
-    pub(super) voters: Vec<u64>,
+    /// The configuration after the committed entries. Only valid while etcd runs.
+    pub(super) configuration: ConfState,
     /// The last entry that was compared with the other directories.
     pub(super) compared: u64,
 }
@@ -61,12 +61,13 @@ pub(super) struct EtcdDirectory(Rc<RefCell<EtcdLog>>);
 
 impl EtcdDirectory {
     /// The directory of a founding member.
-    pub(super) fn founded(members: u8) -> Self {
+    pub(super) fn founded(members: u8, has_auth: bool) -> Self {
         let additions = (1..=members.into()).map(|id| requests::change(ChangeType::Add, id));
         let version = requests::v2("PUT", "/0/version", "3.5.0", UnixNanos::ZERO);
 
         let mut log = EtcdLog::default();
-        for (entry, index) in additions.chain([version]).zip(1..) {
+        let auth = requests::enable_auth().into_iter().filter(|_| has_auth);
+        for (entry, index) in additions.chain([version]).chain(auth).zip(1..) {
             log.append(Entry { index, term: 1, ..entry });
         }
         (log.hard_state.term, log.hard_state.commit) = (1, log.last_index());
@@ -82,7 +83,7 @@ impl EtcdDirectory {
     }
 
     fn conf_state(&self) -> ConfState {
-        ConfState { voters: self.log().voters.clone(), ..ConfState::default() }
+        self.log().configuration.clone()
     }
 }
 

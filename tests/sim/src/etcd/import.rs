@@ -2,6 +2,7 @@
 
 use ringd_core::etcd::trial::Program;
 use ringd_core::etcd::wrap::wrap;
+use ringd_core::node::takeover::TakeoverPolicy;
 use ringd_core::raft::entries::entry_ref;
 use ringd_storage::ids::{MemberId, RaftIndex, Term};
 use ringd_storage::io::memory::MemoryMedium;
@@ -19,6 +20,21 @@ use crate::simulation::Simulation;
 const FRAME_ENTRIES: usize = 16;
 
 impl Simulation {
+    /// Must precede the first turn of a ringd that has just started.
+    pub(crate) fn set_takeover_policy(&mut self, host: HostId) {
+        if self.replacement.is_none() {
+            return;
+        }
+
+        let state = self.trial_host(host);
+        let policy = TakeoverPolicy {
+            is_manual: state.is_manual,
+            is_way_back_open: !state.is_exchanged,
+            ..TakeoverPolicy::default()
+        };
+        self.hosts[usize::from(host)].process.as_mut().expect("ringd runs").node.set_takeover_policy(policy);
+    }
+
     /// Starts etcd, or prepares the start of ringd. Returns whether ringd has to start.
     pub(crate) fn choose_program(&mut self, host: HostId) -> bool {
         if self.replacement.is_none() {
@@ -30,6 +46,7 @@ impl Simulation {
 
         self.close_streams(host);
         self.record_commits(host);
+
         let state = self.trial_host(host);
         if state.is_exchanged {
             // etcd refuses to start, and the operator notices that.
@@ -49,6 +66,7 @@ impl Simulation {
         let log = directory.log();
         self.hosts[at].disk.replace();
         self.host_faults[at].is_diverged = false;
+        self.trial_host(host).after_exchange.clear();
 
         // etcd's database is nearly current, and that of a checkpoint is old.
         let (rng, commit) = (&mut self.replacement().rng, log.hard_state.commit);
@@ -73,7 +91,7 @@ impl Simulation {
     /// Writes etcd's state after an entry as a snapshot of ringd.
     pub(super) fn import_database(&mut self, host: HostId, index: u64, target: MemoryMedium) -> SnapshotMarker {
         let committed = &self.replacement().committed;
-        let (mut machine, voters) = (committed.state_at(index).machine, committed.voters_at(index));
+        let (mut machine, configuration) = (committed.state_at(index).machine, committed.configuration_at(index));
         let (host, marker) =
             (&self.hosts[usize::from(host)], SnapshotMarker { index: machine.applied, term: machine.applied_term });
 
@@ -85,6 +103,10 @@ impl Simulation {
         for id in machine.members.removed() {
             push_item(&mut items, &[&[ItemClass::RemovedMember as u8], &id.get().to_be_bytes()], |_| {});
         }
+        for id in machine.members.learners() {
+            push_item(&mut items, &[&[ItemClass::Learner as u8], &id.get().to_be_bytes()], |_| {});
+        }
+        machine.auth.write_items(&mut items);
         push_item(&mut items, &[&[ItemClass::FormatLevel as u8]], |out| codec::encode_into(&FormatLevel::LEVEL_5, out));
         let origin = machine.origin.expect("an entry of etcd was applied");
         push_item(&mut items, &[&[ItemClass::Origin as u8]], |out| codec::encode_into(&origin, out));
@@ -98,8 +120,8 @@ impl Simulation {
             identity: Identity { cluster: self.cluster, member: host.id },
             marker,
             etcd_index: machine.store.index(),
-            voters: voters.into_iter().map(MemberId::new).collect(),
-            learners: Vec::new(),
+            voters: configuration.voters.into_iter().map(MemberId::new).collect(),
+            learners: configuration.learners.into_iter().map(MemberId::new).collect(),
             items: 0,
             base: None,
             created: host.clock(self.now),

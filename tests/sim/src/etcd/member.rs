@@ -1,6 +1,6 @@
 //! A model of an etcd process: raft-rs without any of ringd's rules, on a disk whose syncs take no time.
 
-use raft::eraftpb::{ConfChange, ConfChangeType};
+use raft::eraftpb::{ConfChange, ConfChangeType, ConfState};
 use raft::{RawNode, SnapshotStatus, StateRole};
 use ringd_core::raft::entries::{Entry, EntryType};
 use ringd_core::raft::message::{MessageType, PeerMessage};
@@ -42,17 +42,36 @@ impl EtcdProcess {
         self.raw.tick();
 
         if self.ticks.is_multiple_of(ELECTION_TICKS as u64) && self.leads() {
-            let voters = self.raw.store().log().voters.clone();
-            voters.into_iter().for_each(|id| self.raw.report_snapshot(id, SnapshotStatus::Finish));
+            let ConfState { voters, learners, .. } = self.raw.store().log().configuration.clone();
+            voters.into_iter().chain(learners).for_each(|id| self.raw.report_snapshot(id, SnapshotStatus::Finish));
         }
     }
 
-    fn set_voters(&mut self, before: &[u64], after: &[u64]) {
-        let added = after.iter().filter(|id| !before.contains(id)).map(|id| (ConfChangeType::AddNode, *id));
-        let removed = before.iter().filter(|id| !after.contains(id)).map(|id| (ConfChangeType::RemoveNode, *id));
-        for (change_type, node_id) in added.chain(removed) {
+    /// Whether this is the leader, and a learner has nearly all of its log.
+    pub(super) fn may_promote(&self, learner: u64) -> bool {
+        let raft = &self.raw.raft;
+        self.leads()
+            && raft.prs().get(learner).is_some_and(|progress| 10 * progress.matched >= 9 * raft.raft_log.last_index())
+    }
+
+    fn reconfigure(&mut self, before: &ConfState, after: &ConfState) {
+        let only_in = |one: &[u64], other: &[u64], kind| -> Vec<_> {
+            one.iter().filter(|id| !other.contains(id)).map(|id| (kind, *id)).collect()
+        };
+        let changes = [
+            only_in(&after.voters, &before.voters, ConfChangeType::AddNode),
+            only_in(&after.learners, &before.learners, ConfChangeType::AddLearnerNode),
+            only_in(&before.voters, &after.voters, ConfChangeType::RemoveNode),
+        ];
+        for (change_type, node_id) in changes.concat() {
             let change = ConfChange { change_type, node_id, ..ConfChange::default() };
             self.raw.apply_conf_change(&change).expect("a voter remains");
+        }
+
+        // etcd ends after its own removal, whereas raft-rs would continue to lead.
+        let raft = &mut self.raw.raft;
+        if raft.state == StateRole::Leader && !after.voters.contains(&raft.id) {
+            raft.become_follower(raft.term, 0);
         }
     }
 }
@@ -62,7 +81,7 @@ impl Simulation {
         let at = usize::from(host);
         let directory = self.trial_host(host).directory.clone();
         let applied = directory.log().hard_state.commit;
-        directory.log_mut().voters = self.replacement().committed.voters_at(applied);
+        directory.log_mut().configuration = self.replacement().committed.configuration_at(applied);
 
         let config = raft::Config {
             id: self.hosts[at].id.get(),
@@ -106,7 +125,8 @@ impl Simulation {
             self.replacement().requests += 1;
             let id = self.replacement().requests;
             let value = value_text(id * 1000 + CLIENT, self.config.value_bytes);
-            self.propose_at_etcd(host, requests::put(id, &format!("/a/{}", id % 7), &value));
+            let revision = self.replacement().committed.auth_revision();
+            self.propose_at_etcd(host, requests::put(id, revision, &format!("/a/{}", id % 7), &value));
         }
     }
 
@@ -123,7 +143,7 @@ impl Simulation {
     /// `etcdctl move-leader` with any member, if this host leads.
     pub(super) fn move_etcd_leader(&mut self, host: HostId) {
         let (own, random) = (self.hosts[usize::from(host)].id.get(), self.replacement().rng.bits() as usize);
-        let mut others = self.trial_host(host).directory.log().voters.clone();
+        let mut others = self.trial_host(host).directory.log().configuration.voters.clone();
         others.retain(|id| *id != own);
 
         if !others.is_empty() && self.etcd_process(host).is_some_and(EtcdProcess::leads) {
@@ -191,7 +211,7 @@ impl Simulation {
         if let Some(state) = ready.hs() {
             directory.log_mut().hard_state = state.clone();
             self.record_commits(host);
-            directory.log_mut().voters = self.replacement().committed.voters_at(state.commit);
+            directory.log_mut().configuration = self.replacement().committed.configuration_at(state.commit);
         }
 
         messages.extend(ready.take_messages().into_iter().chain(ready.take_persisted_messages()));
@@ -202,7 +222,7 @@ impl Simulation {
 
         let committed = &self.replacement().committed;
         for entry in entries.iter().filter(|entry| entry.entry_type == EntryType::EntryConfChange) {
-            etcd.set_voters(&committed.voters_at(entry.index - 1), &committed.voters_at(entry.index));
+            etcd.reconfigure(&committed.configuration_at(entry.index - 1), &committed.configuration_at(entry.index));
         }
         etcd.raw.advance_apply_to(entries.last().map_or(installed, |entry| entry.index));
         self.bound_etcd_log(host, etcd.raw.raft.raft_log.applied);

@@ -2,8 +2,10 @@
 
 use ringd_core::etcd::mirror::{LogWrite, Mirror};
 use ringd_core::etcd::trial::Stage;
+use ringd_core::etcd::wrap::unwrap;
 use ringd_core::raft::entries::{Append, entry_from_record};
 use ringd_core::raft::message::{MessageType, PeerMessage};
+use ringd_storage::log::record::Record;
 
 use super::TrialHost;
 use crate::events::{HostId, Nanos, SECOND};
@@ -19,8 +21,19 @@ impl Simulation {
     }
 
     pub(crate) fn mirror_append(&mut self, host: HostId, append: &Append) {
-        if let Some(state) = self.mirroring(host) {
+        let Some(replacement) = &mut self.replacement else { return };
+        let state = &mut replacement.hosts[usize::from(host)];
+        if !state.is_exchanged {
             state.mirror.append(append);
+        }
+
+        // The mirror also drops the appends between the takeover and the exchange.
+        if state.is_exchanged || state.had_takeover {
+            let entries = append.records().filter_map(|record| match record {
+                Record::Entry(entry) => unwrap(&entry_from_record(entry)),
+                _ => None,
+            });
+            state.after_exchange.extend(entries.map(|entry| (entry.index, entry)));
         }
     }
 
@@ -112,16 +125,28 @@ impl Simulation {
         let at = usize::from(host);
         let (Some(replacement), Some(process)) = (&mut self.replacement, &self.hosts[at].process) else { return };
         let (node, state) = (&process.node, &mut replacement.hosts[at]);
+        state.term_of_ringd = state.term_of_ringd.max(node.term());
         let (applied, has_takeover) = (node.applied().get(), node.log_has_takeover());
         let takes_over = !std::mem::replace(&mut state.had_takeover, has_takeover) && has_takeover && node.is_leader();
 
+        let state = &replacement.hosts[at];
         let mut heard = self.hosts.iter().zip(state.heard_at).filter(|(other, _)| node.is_voter(other.id));
+        let is_expected =
+            |id| node.is_voter(id) || node.members().get(id).is_some_and(|learner| !learner.name.is_empty());
+        let mut expected = self.hosts.iter().zip(&replacement.hosts).filter(|(other, _)| is_expected(other.id));
+        let is_unasked = takes_over && !replacement.has_requested && !(state.is_exchanged && node.is_only_voter());
+
         let wrong = if !state.is_exchanged && applied > state.directory.log().last_index() {
             Some("applies an entry that etcd's directory lacks")
         } else if takes_over && node.stage() == Stage::Differs {
             Some("takes over although its hash differs")
         } else if takes_over && heard.any(|(_, at)| at.is_some_and(|at| self.now < at + SILENCE_MIN)) {
             Some("takes over although etcd answers")
+        } else if is_unasked && expected.clone().any(|(_, other)| other.is_manual) {
+            Some("takes over although a member waits for the operator")
+        } else if takes_over && !replacement.has_forced && expected.any(|(_, other)| other.term_of_ringd < node.term())
+        {
+            Some("takes over although a member is absent")
         } else {
             None
         };

@@ -21,8 +21,13 @@ mod operator;
 mod requests;
 mod streams;
 
+use std::collections::BTreeMap;
+
 use ringd_core::etcd::mirror::{Mirror, MirrorBatch};
 use ringd_core::etcd::trial::Program;
+use ringd_core::event::ClientToken;
+use ringd_core::raft::entries::Entry;
+use ringd_storage::ids::Term;
 
 use crate::events::{HostId, Nanos};
 use crate::rng::Rng;
@@ -43,8 +48,15 @@ pub(crate) struct Replacement {
     next_action_at: Nanos,
     /// The number of requests that etcd members have proposed.
     requests: u64,
-    /// Whether a leader has told the operator that a member needs a snapshot.
-    pub(crate) has_withheld_snapshot: bool,
+    /// Whether members are added as learners.
+    adds_learners: bool,
+    /// When the operator has last requested a change of the members from ringd.
+    changed_members_at: Option<Nanos>,
+    /// Whether the operator has requested the takeover, and whether any such request has overridden missing voters.
+    has_requested: bool,
+    has_forced: bool,
+    /// The client whose change of v2 users has no certain result yet.
+    v2_auth_change: Option<ClientToken>,
 }
 
 /// What a host has in addition to [`crate::host::Host`].
@@ -54,6 +66,12 @@ struct TrialHost {
     wanted: Program,
     directory: EtcdDirectory,
     is_exchanged: bool,
+    /// The entries in etcd's form that ringd has appended since the exchange, by their indexes.
+    after_exchange: BTreeMap<u64, Entry>,
+    /// `--ringd-takeover manual`.
+    is_manual: bool,
+    /// The highest term that ringd has had on this host.
+    term_of_ringd: Term,
     etcd: Option<EtcdProcess>,
     mirror: Mirror,
     /// The work of the sync in progress.
@@ -67,16 +85,25 @@ struct TrialHost {
 impl Replacement {
     pub(crate) fn new(seed: u64, members: u8, fault_period: Nanos) -> Self {
         let mut rng = Rng::new(seed, 50_000);
-        let founder =
-            |_| TrialHost { wanted: Program::Etcd, directory: EtcdDirectory::founded(members), ..TrialHost::default() };
+        let has_auth = rng.chance(500_000);
+        let mut founder = |_| TrialHost {
+            wanted: Program::Etcd,
+            directory: EtcdDirectory::founded(members, has_auth),
+            is_manual: rng.chance(150_000),
+            ..TrialHost::default()
+        };
         Self {
-            hosts: (0..members).map(founder).collect(),
+            hosts: (0..members).map(&mut founder).collect(),
             committed: CommittedLog::new(),
             has_pre_vote: rng.chance(700_000),
             pace: fault_period / rng.range(2, 7) / u64::from(members),
             next_action_at: 0,
             requests: 0,
-            has_withheld_snapshot: false,
+            adds_learners: rng.chance(600_000),
+            changed_members_at: None,
+            has_requested: false,
+            has_forced: false,
+            v2_auth_change: None,
             rng,
         }
     }
@@ -101,6 +128,24 @@ impl Simulation {
             Some(_) => Program::Ringd,
             None if self.runs_etcd(host) => Program::Etcd,
             None => Program::Unknown,
+        }
+    }
+
+    /// Whether a client may send a change of v2 users to a host now. As in etcd, such a change writes a result that follows from
+    /// the state of its member, after a linearizable read. It isn't atomic, so the clients make one at a time.
+    pub(crate) fn begin_v2_auth_change(&mut self, host: HostId, token: ClientToken) -> bool {
+        let Some(replacement) = &mut self.replacement else { return true };
+        let nodes = self.hosts.iter().map(|host| host.process.as_ref().map(|process| &process.node));
+        let applied =
+            nodes.clone().flatten().map(|node| node.applied().get()).chain([replacement.committed.last_index()]).max();
+        let is_current = nodes.clone().nth(host.into()).flatten().map(|node| node.applied().get()) == applied;
+        is_current && *replacement.v2_auth_change.get_or_insert(token) == token
+    }
+
+    /// Reports that the client with this token has a certain result.
+    pub(crate) fn end_v2_auth_change(&mut self, token: ClientToken) {
+        if let Some(replacement) = &mut self.replacement {
+            replacement.v2_auth_change.take_if(|open| *open == token);
         }
     }
 

@@ -3,17 +3,24 @@
 //! While faults happen, the operator changes the programs in both directions, without regard to the state of the cluster.
 //! Afterwards a trial must accept writes with the programs that it has. Only then are the remaining etcd members replaced.
 
+use ringd_core::cluster::membership::{Member, MemberChange};
+use ringd_core::etcd::checks::Check;
 use ringd_core::etcd::trial::{Program, Stage};
-use ringd_core::event::Input;
-use ringd_storage::ids::MemberId;
+use ringd_core::event::{ClientToken, Input};
+use ringd_core::node::Node;
+use ringd_storage::ids::{AuthRevision, MemberId};
+use ringd_storage::payload::Command;
+use ringd_storage::payload::v3::Write;
+use ringd_storage::payload::v3_auth::{Access, By, Change, PermissionRecord};
 
 use super::TrialHost;
 use super::requests::{self, ChangeType};
 use crate::config::FaultKind;
 use crate::events::{HostId, MILLI, Nanos, SECOND, SimEvent};
 use crate::marks::Mark;
+use crate::operator::OPERATOR_SLOT;
 use crate::rng::Rng;
-use crate::simulation::Simulation;
+use crate::simulation::{Simulation, member};
 
 /// The interval in which members connect, and the operator looks at the cluster.
 const STEP: Nanos = 50 * MILLI;
@@ -22,6 +29,10 @@ const AIMED_PPM: u32 = 300_000;
 /// A cluster with this number of founders can lose the last one during the trial. Smaller ones can get `ADDED_MEMBER`.
 const REMOVED_MEMBER: u64 = 5;
 const ADDED_MEMBER: u64 = 50;
+/// A change of the members takes effect within this time, or never.
+const CHANGE_MAX: Nanos = 10 * SECOND;
+/// The operator doesn't read the responses to its requests.
+const IGNORED: ClientToken = ClientToken { slot: OPERATOR_SLOT, generation: 0, seq: 0 };
 
 impl Simulation {
     pub(crate) fn replacement_step(&mut self) {
@@ -34,7 +45,10 @@ impl Simulation {
         }
 
         let members: Vec<HostId> = all.filter(|host| !self.host_faults[usize::from(*host)].removed).collect();
-        if members.iter().all(|host| self.stage_of(*host) == Some(Stage::TakenOver)) {
+        let learner = self.learner();
+        let (now, changed_at) = (self.now, self.replacement().changed_members_at);
+        let is_settled = learner.is_none() && changed_at.is_none_or(|at| now > at + CHANGE_MAX);
+        if is_settled && members.iter().all(|host| self.stage_of(*host) == Some(Stage::TakenOver)) {
             return self.end_replacement();
         }
         self.queue.plan(self.now + STEP, SimEvent::Replace);
@@ -60,14 +74,17 @@ impl Simulation {
         let with_etcd = self.hosts_with_etcd(members);
         let rng = &mut self.replacement().rng;
         let host = *rng.pick(members);
-        match rng.below(100) {
+        match rng.below(130) {
             0..55 if !with_etcd.is_empty() => {
                 let next = *rng.pick(&with_etcd);
                 self.switch_program(next, Program::Ringd);
             }
             55..80 => self.switch_program(host, Program::Etcd),
             80..95 => with_etcd.into_iter().for_each(|host| self.move_etcd_leader(host)),
-            95.. if self.stage_of(host) == Some(Stage::Trial) && !with_etcd.is_empty() && !self.is_paused(host) => {
+            100..110 => self.change_roles(host),
+            110..120 => self.promote_learner(),
+            120..130 => self.request_takeover(host, true),
+            95..100 if self.stage_of(host) == Some(Stage::Trial) && !with_etcd.is_empty() && !self.is_paused(host) => {
                 self.host_faults[usize::from(host)].is_diverged = true;
                 self.input(host, Input::EtcdHashDiffers);
             }
@@ -80,9 +97,8 @@ impl Simulation {
             self.switch_program(host, Program::Etcd);
         }
 
-        // After a change of the voters, each quorum may have an etcd member that needs a snapshot, which ringd doesn't send.
-        let lacks_snapshot =
-            self.replacement().has_withheld_snapshot && members.len() != usize::from(self.config.members);
+        self.promote_learner();
+
         // After the takeover, an etcd member is as good as stopped, and a member with a cut log waits for all others.
         let is_taken_over = members.iter().any(|host| self.stage_of(*host) == Some(Stage::TakenOver));
 
@@ -90,8 +106,72 @@ impl Simulation {
         let with_etcd = self.hosts_with_etcd(members);
         if with_etcd.len() == members.len() {
             self.switch_program(with_etcd[0], Program::Ringd);
-        } else if lacks_snapshot || is_taken_over || self.v2_clients.iter().all(|client| client.healed_writes > 0) {
+        } else if with_etcd.is_empty() {
+            let host = *self.replacement().rng.pick(members);
+            if members.iter().any(|host| self.trial_host(*host).is_manual) {
+                self.request_takeover(host, false);
+            }
+        } else if is_taken_over || self.v2_clients.iter().all(|client| client.healed_writes > 0) {
             with_etcd.into_iter().for_each(|host| self.switch_program(host, Program::Ringd));
+        }
+    }
+
+    /// `ringctl takeover --yes`, if the host runs ringd. With `may_force`, it sometimes has `--force`.
+    fn request_takeover(&mut self, host: HostId, may_force: bool) {
+        if self.is_paused(host) || !self.stage_of(host).is_some_and(Stage::is_trial) {
+            return;
+        }
+
+        let replacement = self.replacement();
+        let is_forced = may_force && replacement.rng.chance(300_000);
+        (replacement.has_requested, replacement.has_forced) = (true, replacement.has_forced || is_forced);
+        let node = &mut self.hosts[usize::from(host)].process.as_mut().expect("ringd runs").node;
+        node.request_checks(Some(is_forced.then_some(Check::Voters).into_iter().collect()), Default::default());
+        self.plan_turn(host);
+    }
+
+    /// Adds a role through etcd, or changes one through ringd.
+    fn change_roles(&mut self, host: HostId) {
+        let replacement = self.replacement();
+        let (name, revision) = (*replacement.rng.pick(&["a", "b"]), replacement.committed.auth_revision());
+        let permission = PermissionRecord {
+            access: Access::Read,
+            key: b"/a",
+            end: replacement.rng.pick(&[b"/b", b"/c"]).as_slice(),
+        };
+        let changes =
+            [Change::AddRole { name }, Change::GrantPermission { role: name, permission }, Change::DeleteRole { name }];
+        let write = Write::Auth(*replacement.rng.pick(&changes));
+
+        if self.is_paused(host) {
+            return;
+        }
+        if self.stage_of(host).is_some() {
+            let by = By { user: "root", revision: AuthRevision::new(revision) };
+            self.input(host, Input::Propose { token: IGNORED, command: Command::V3By { by, write } });
+        } else {
+            self.propose_at_etcd(host, requests::add_role(0, revision, name));
+        }
+    }
+
+    /// The added member, if any member knows it as a learner.
+    fn learner(&self) -> Option<MemberId> {
+        let (added, replacement) = (MemberId::new(ADDED_MEMBER), self.replacement.as_ref()?);
+        let mut nodes = self.hosts.iter().flat_map(|host| &host.process).map(|process| &process.node);
+        let is_in_trial = nodes.clone().all(Node::is_in_trial);
+        let of_etcd = is_in_trial && replacement.committed.state.machine.members.stays_learner(added);
+        (of_etcd || nodes.any(|node| node.members().stays_learner(added))).then_some(added)
+    }
+
+    /// Sends the promotion to the leader, as the other members do.
+    fn promote_learner(&mut self) {
+        let Some(learner) = self.learner() else { return };
+        for host in (0..self.hosts.len() as HostId).filter(|host| !self.is_paused(*host)).collect::<Vec<_>>() {
+            if self.etcd_process(host).is_some_and(|etcd| etcd.may_promote(learner.get())) {
+                self.propose_at_etcd(host, requests::change(ChangeType::Promote, learner.get()));
+            } else if self.hosts[usize::from(host)].process.as_ref().is_some_and(|process| process.node.is_leader()) {
+                self.input(host, Input::Members { token: IGNORED, change: MemberChange::Promote(learner) });
+            }
         }
     }
 
@@ -136,16 +216,32 @@ impl Simulation {
         }
     }
 
-    /// Requests a membership change from etcd. A repeated addition or removal is invalid, but enters the log.
+    /// Requests a membership change from either program. A repeated addition or removal is invalid, but enters etcd's log.
     pub(crate) fn change_etcd_members(&mut self, host: HostId, changes_voters: bool) -> bool {
         let (kind, id) = match u64::from(self.config.members) {
-            _ if !self.runs_etcd(host) || self.is_paused(host) => return false,
+            _ if self.is_paused(host) || !self.runs_etcd(host) && self.stage_of(host) != Some(Stage::Trial) => {
+                return false;
+            }
             REMOVED_MEMBER if changes_voters => (ChangeType::Remove, REMOVED_MEMBER),
+            _ if changes_voters && self.replacement().adds_learners => (ChangeType::AddLearner, ADDED_MEMBER),
             _ if changes_voters => (ChangeType::Add, ADDED_MEMBER),
             _ => (ChangeType::Update, 1),
         };
-        self.note(host, format_args!("the operator requests from etcd: {kind:?} {id:x}"));
-        self.propose_at_etcd(host, requests::change(kind, id));
+        self.note(host, format_args!("the operator requests: {kind:?} {id:x}"));
+        if self.runs_etcd(host) {
+            self.propose_at_etcd(host, requests::change(kind, id));
+            return true;
+        }
+
+        let new = Member { name: String::new(), client_urls: Vec::new(), ..member(id) };
+        let change = match kind {
+            ChangeType::Add => MemberChange::Add(new),
+            ChangeType::AddLearner => MemberChange::AddLearner(new),
+            ChangeType::Remove => MemberChange::Remove(new.id),
+            ChangeType::Promote | ChangeType::Update => MemberChange::Update { id: new.id, peer_urls: new.peer_urls },
+        };
+        self.replacement().changed_members_at = Some(self.now);
+        self.input(host, Input::Members { token: IGNORED, change });
         true
     }
 

@@ -7,10 +7,13 @@ use ringd_core::etcd::trial::{Program, Stage};
 use ringd_core::etcd::wrap::{check, unwrap, wrap};
 use ringd_core::event::Input;
 use ringd_core::raft::message::{MessageType, PeerMessage};
+use ringd_storage::etcd::snap::EtcdSnapshot;
+use ringd_storage::ids::MemberId;
 use ringd_storage::io::memory::MemoryMedium;
 use ringd_storage::snapshot::snapshot_name;
 
-use crate::events::{HostId, Nanos, SECOND, SimEvent};
+use crate::events::{HostId, MILLI, Nanos, SECOND, SimEvent};
+use crate::marks::Mark;
 use crate::simulation::{FailureClass, Simulation};
 
 const STREAM_TIMEOUT: Nanos = 5 * SECOND;
@@ -83,6 +86,12 @@ impl Simulation {
         self.check_way_back(from, message);
 
         let is_snapshot = message.get_msg_type() == MessageType::MsgSnapshot;
+        if is_snapshot
+            && self.hosts[usize::from(from)].process.as_ref().is_some_and(|process| process.node.sends_checkpoints())
+        {
+            self.send_checkpoint(from, to, message.clone());
+            return false;
+        }
         if !self.knows_program(from, to) {
             // The sender has to learn that the transfer of a snapshot has failed.
             return is_snapshot;
@@ -95,6 +104,28 @@ impl Simulation {
             self.fail(FailureClass::Correctness, what);
         }
         true
+    }
+
+    /// Sends a new checkpoint in place of the snapshot that raft offers. It travels like a snapshot of etcd.
+    fn send_checkpoint(&mut self, from: HostId, to: HostId, mut message: PeerMessage) {
+        let host = &mut self.hosts[usize::from(from)];
+        let (node, incarnation) = (&mut host.process.as_mut().expect("ringd sends the message").node, host.incarnation);
+        let snapshot = node.begin_checkpoint().map(|checkpoint| checkpoint.end(node.store_mut()));
+
+        let member = MemberId::new(message.to);
+        let snapshot = snapshot.filter(|_| !self.network.is_cut(from, to) && self.program(to) != Program::Unknown);
+        let arrives = self.arrival(from, to) + self.replacement().rng.range(MILLI, 300 * MILLI);
+        self.queue.plan(arrives + 20 * MILLI, SimEvent::SnapshotSent(from, incarnation, member, snapshot.is_some()));
+        let Some(EtcdSnapshot { marker, voters, learners, .. }) = snapshot else { return };
+
+        self.note(from, format_args!("sends checkpoint {} to host {to}", marker.index));
+        self.mark(Mark::SentCheckpoint);
+        self.record_applied(from, marker.index.get());
+        let metadata = message.mut_snapshot().mut_metadata();
+        (metadata.index, metadata.term) = (marker.index.get(), marker.term.get());
+        metadata.mut_conf_state().voters = voters.iter().map(|id| id.get()).collect();
+        metadata.mut_conf_state().learners = learners.iter().map(|id| id.get()).collect();
+        self.queue.plan(arrives, SimEvent::Deliver(from, Box::new(message)));
     }
 
     /// Handles a message that arrives. Returns it if it is for a node of ringd.

@@ -91,8 +91,8 @@ impl Detection {
                 "removed snapshot files",
             ),
             Mutation::SkipExchange | Mutation::MirrorNoVote => seed(FIRST_TAKEOVER_SEED, "etcd's directory lacks"),
-            Mutation::SendAllToEtcd => seed(FIRST_TAKEOVER_SEED + 5, "etcd can't read"),
-            Mutation::TakeOverAtHandover => seed(FIRST_TAKEOVER_SEED + 9, "although etcd answers"),
+            Mutation::SendAllToEtcd => seed(FIRST_TAKEOVER_SEED + 90, "etcd can't read"),
+            Mutation::TakeOverAtHandover => seed(FIRST_TAKEOVER_SEED + 5, "although etcd answers"),
         }
     }
 

@@ -48,7 +48,8 @@ fn the_memory_is_full_under_faults() {
 
 #[test]
 fn etcd_is_replaced_under_faults() {
-    assert_reached(Mark::Takeover, &[1, 2, 3].map(|offset| FIRST_TAKEOVER_SEED + offset));
+    assert_reached(Mark::Takeover, &[1, 6].map(|offset| FIRST_TAKEOVER_SEED + offset));
+    assert_reached(Mark::SentCheckpoint, &[FIRST_TAKEOVER_SEED]);
 }
 
 #[test]
