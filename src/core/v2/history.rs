@@ -120,8 +120,9 @@ impl EventHistory {
 
     /// Removes all events. The next event may have any index.
     pub(super) fn forget(&mut self) {
-        self.ring.clear();
-        (self.bytes, self.saved_bytes) = (0, 0);
+        while !self.ring.is_empty() {
+            self.remove_oldest();
+        }
     }
 
     /// Upper bound for the memory of the events.

@@ -367,6 +367,18 @@ fn damaged_snapshots_are_rejected() {
     }
 }
 
+#[test]
+fn a_snapshot_in_progress_keeps_its_events_if_the_index_jumps() {
+    let mut store = Store::new(&small_options());
+    apply(&mut store, KeyWrite { path: b"/a", ..PUT }).unwrap();
+    let (index, mut items) = (store.index, Vec::new());
+
+    store.capture_begin(usize::MAX);
+    store.continue_above(EtcdIndex::new(1000));
+    while store.capture_step(&mut items, usize::MAX).is_more() {}
+    assert_eq!(load(&unframe(&items)).index, index);
+}
+
 /// Replaces `old` by a copy to which the writes `later` were applied. Returns the tokens and indexes of the notifications, and
 /// the tokens of ended watchers.
 fn take_over(old: &mut Store, later: &[KeyWrite<'_>]) -> (Vec<(u64, u64)>, Vec<u64>) {
