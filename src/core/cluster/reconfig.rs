@@ -102,6 +102,8 @@ impl Reconfig {
                 MemberChange::AddLearner(_) => members.check_learners(learners_max),
                 // All members would reject this entry, but etcd would panic.
                 MemberChange::Remove(id) if replica.is_only_voter(*id) => Err(MemberRejection::NotEnoughStarted),
+                // etcd checks the progress of a member before its role.
+                MemberChange::Promote(id) if members.unstarted().contains(id) => Err(MemberRejection::NotInSync),
                 _ => check_promotion(replica, &change),
             });
             if let Err(rejection) = verdict {
