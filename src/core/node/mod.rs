@@ -527,7 +527,9 @@ impl Node {
         let due = self.snapshots.due(&mut self.shared, is_blocked, &mut effects.answers);
 
         let replica = &self.shared.replica;
-        let is_delayed = self.comparison.delay_snapshot(due.is_some() && !self.snapshots.is_urgent(replica), replica);
+        let can_wait = due.is_some() && !self.snapshots.is_urgent(replica);
+        let is_delayed = self.comparison.delay_snapshot(can_wait, replica)
+            || can_wait && self.is_in_trial() && self.takeover.awaits_repetition(&self.shared);
         if let Some(kind) = due.filter(|_| !is_delayed) {
             self.start_snapshot(kind, effects);
         }

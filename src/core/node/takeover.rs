@@ -82,6 +82,10 @@ impl Round {
         self.reports(shared).any(|(_, report)| report.is_manual)
     }
 
+    fn was_busy(&self) -> bool {
+        self.reports.values().any(|report| report.hash.is_none())
+    }
+
     /// Names the members by their states, if these differ.
     fn difference(&self, shared: &Shared) -> Option<Finding> {
         let mut groups = BTreeMap::<u64, Vec<&str>>::new();
@@ -194,7 +198,7 @@ impl Takeover {
             request: round.request,
             findings,
             is_manual: self.policy.is_manual || round.is_manual(shared),
-            was_busy: round.reports(shared).any(|(_, report)| report.hash.is_none()),
+            was_busy: round.was_busy(),
             agreement: (count(&|_, report| own_hash.is_some() && report.hash == own_hash), voters),
         })
     }
@@ -204,6 +208,12 @@ impl Takeover {
 impl Takeover {
     pub(super) const fn is_running(&self) -> bool {
         self.running.is_some()
+    }
+
+    /// Whether snapshots should wait, because one has spoiled the last round. Under load, some member may always be writing one.
+    pub(super) fn awaits_repetition(&self, shared: &Shared) -> bool {
+        let is_recent = |round: &Round| shared.tick < round.end + RETRY_FACTOR * shared.election_ticks();
+        self.ended.as_ref().is_some_and(|round| round.was_busy() && is_recent(round))
     }
 
     pub(super) const fn member_connected(&mut self, tick: u64) {

@@ -25,7 +25,9 @@ use crate::wire::http_response::JSON;
 /// Interval for looking at the stage.
 const POLL: Duration = Duration::from_millis(20);
 /// Number of rounds for one request, if members are writing snapshots.
-const ROUNDS_MAX: usize = 3;
+const ROUNDS_MAX: usize = 60;
+/// The time between these rounds.
+const ROUND_PAUSE: Duration = Duration::from_millis(500);
 
 /// Serves a request of root.
 pub fn serve(calls: &mut Calls, call: &HttpCall<'_>, query: &[u8], out: &mut Vec<u8>) -> Next {
@@ -74,6 +76,7 @@ async fn check_and_take_over(
         if !result.as_ref().is_some_and(|result| result.was_busy) {
             break;
         }
+        Timer::new(ROUND_PAUSE).await;
     }
 
     let passes = |result: &RoundResult| !result.findings.iter().any(|finding| finding.check.prevents(forced));
