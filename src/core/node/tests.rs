@@ -189,10 +189,19 @@ impl TestCluster {
 
     /// Delivers messages and completes syncs until the nodes have nothing left to do.
     fn run(&mut self) {
+        self.run_until(|_| false);
+    }
+
+    /// Like [`Cluster::run`], but stops with messages under way once `is_done` holds.
+    fn run_until(&mut self, is_done: impl Fn(&Self) -> bool) {
         loop {
             for node in 0..self.nodes.len() {
                 self.poll(node);
             }
+            if is_done(self) {
+                return;
+            }
+
             let mut has_more = self.nodes.iter().any(Node::has_more_to_do);
             for node in 0..self.nodes.len() {
                 if self.stalled.contains(&node) {

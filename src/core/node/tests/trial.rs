@@ -3,19 +3,23 @@
 //! A node plays the part of etcd if the others are told so, and if it learns no programs itself: it then neither hands over nor
 //! takes over. `tests/replace` has real etcd members.
 
+use bytes::Bytes;
 use ringd_storage::ids::LeaseId;
 use ringd_storage::payload::origin::{EtcdVersion, OriginRecord};
 use ringd_storage::payload::v3::Write;
-use ringd_storage::payload::v3_auth::Change;
+use ringd_storage::payload::v3_auth::{Access, Change, PermissionRecord as V3Permission};
+use ringd_storage::payload::{AlarmKind, AlarmRecord, AuthWrite, PermissionRecord, RoleRecord};
 
 use super::snapshots::{offer, snapshot, turn};
 use super::v3::{put, write};
 use super::*;
+use crate::etcd::checks::{Check, Checks};
 use crate::etcd::hash_check::{EtcdHash, HashCheck, Verdict};
 use crate::etcd::trial::Program::{Etcd, Ringd, Unknown};
 use crate::etcd::trial::{Program, Stage};
 use crate::etcd::wrap::etcd_data;
-use crate::node::etcd_check::{EtcdCheck, EtcdLog};
+use crate::node::etcd_check::{EtcdCheck, EtcdLog, Evidence};
+use crate::node::takeover::TakeoverPolicy;
 
 const LEASE: LeaseId = LeaseId::new(7);
 
@@ -54,6 +58,21 @@ impl TestCluster {
         }
     }
 
+    fn set_policy(&mut self, node: usize, policy: TakeoverPolicy) {
+        self.nodes[node].set_takeover_policy(policy);
+    }
+
+    /// `ringctl takeover` at a node. Returns the checks that prevent it.
+    fn take_over(&mut self, node: usize, forced: &[Check]) -> Vec<Check> {
+        let forced = forced.iter().copied().collect();
+        self.nodes[node].request_checks(Some(forced), Bytes::new());
+        self.tick(80);
+        let findings = self.nodes[node].check_result().expect("a round has ended").findings;
+        let failed: Checks =
+            findings.iter().map(|finding| finding.check).filter(|check| check.prevents(forced)).collect();
+        failed.iter().collect()
+    }
+
     fn hand_over(&mut self, from: usize, to: usize) {
         self.input(from, Input::MoveLeader { token: token(0), to: id(to) });
         self.poll(from);
@@ -86,12 +105,21 @@ fn a_trial_has_only_entries_that_etcd_can_read() {
     assert!(cluster.effects[1].notices.contains(&Notice::Published));
     put(&mut cluster, 1, 1, "a", 0).unwrap();
 
-    let command = Command::V3(Write::Auth(Change::AddRole { name: "r" }));
-    let change = MemberChange::Remove(id(2));
-    for input in [Input::Propose { token: token(2), command }, Input::Members { token: token(3), change }] {
+    write(&mut cluster, 1, 2, Write::Auth(Change::AddRole { name: "r" })).unwrap();
+    let change = MemberChange::Update { id: id(2), peer_urls: vec!["http://moved:2380".to_owned()] };
+    let command = Command::Auth(AuthWrite::CreateRole(RoleRecord {
+        name: "r",
+        permissions: PermissionRecord { read: None, write: None },
+    }));
+    for input in [Input::Members { token: token(3), change }, Input::Propose { token: token(4), command }] {
         cluster.input(1, input);
-        assert!(matches!(cluster.failure(1), ProposalFailure::Unsupported(text) if text.contains("to an etcd member")));
+        cluster.tick(1);
+        let outcome = cluster.responses(1).pop().expect("a response").outcome;
+        assert!(matches!(outcome, ProposalOutcome::Members(Ok(())) | ProposalOutcome::Auth(Ok(_))));
     }
+    let node = &cluster.nodes[0];
+    assert!(node.mvcc().auth().role("r").is_some() && node.auth().role("r").is_ok());
+    assert_eq!(node.members().get(id(2)).unwrap().peer_urls, ["http://moved:2380"]);
 
     cluster.tick(100);
     assert!((0..3).all(|node| cluster.etcd_can_read(node) && cluster.nodes[node].mvcc().keys() == 1));
@@ -111,17 +139,13 @@ fn a_leader_accepts_writes_and_hands_back_to_a_running_etcd() {
 }
 
 #[test]
-fn the_takeover_follows_the_stop_of_the_last_etcd() {
+fn the_takeover_waits_until_the_last_member_runs_ringd() {
     let mut cluster = TestCluster::in_trial(&[Etcd, Ringd, Ringd]);
     cluster.hand_over(0, 1);
     cluster.report_programs(&[Unknown, Ringd, Ringd]);
-    cluster.tick(5);
-    assert_eq!(cluster.stages(), [Stage::Trial, Stage::TakenOver, Stage::TakenOver]);
-    write(&mut cluster, 2, 1, Write::Auth(Change::AddRole { name: "r" })).unwrap();
-
-    cluster.report_programs(&[Etcd, Ringd, Ringd]);
-    cluster.tick(50);
-    assert!(cluster.etcd_can_read(0) && !cluster.nodes[0].has_leader() && cluster.nodes[1].is_leader());
+    cluster.tick(500);
+    put(&mut cluster, 2, 1, "a", 0).unwrap();
+    assert!((0..3).all(|node| cluster.etcd_can_read(node)));
 
     cluster.report_programs(&[Ringd; 3]);
     cluster.tick(5);
@@ -129,15 +153,111 @@ fn the_takeover_follows_the_stop_of_the_last_etcd() {
 }
 
 #[test]
-fn the_takeover_after_a_crash_waits_but_writes_do_not() {
+fn one_manual_member_keeps_the_trial_until_the_operator_asks() {
+    for manual in [0, 2] {
+        let mut cluster = TestCluster::in_trial(&[Etcd, Ringd, Ringd]);
+        cluster.set_policy(manual, TakeoverPolicy { is_manual: true, ..TakeoverPolicy::default() });
+        assert_eq!(cluster.take_over(1, &[Check::Etcd]), [Check::Etcd]);
+
+        cluster.report_programs(&[Ringd; 3]);
+        cluster.tick(10);
+        let entries = cluster.nodes[0].applied();
+        cluster.tick(500);
+        assert_eq!((cluster.stages(), cluster.nodes[0].applied()), (vec![Stage::Trial; 3], entries));
+
+        assert_eq!(cluster.take_over(1, &[]), []);
+        assert_eq!(cluster.stages(), [Stage::TakenOver; 3]);
+    }
+}
+
+#[test]
+fn a_failed_check_of_a_follower_keeps_the_trial_until_it_is_overridden() {
+    let mut cluster = TestCluster::in_trial(&[Etcd, Ringd, Ringd]);
+    put(&mut cluster, 1, 1, "a", 0).unwrap();
+    cluster.set_policy(2, TakeoverPolicy { quota_bytes: 1, ..TakeoverPolicy::default() });
+    cluster.report_programs(&[Ringd; 3]);
+    cluster.tick(50);
+    assert_eq!(cluster.nodes[2].findings().iter().map(|finding| finding.check).collect::<Vec<_>>(), [Check::Quota]);
+
+    assert_eq!(cluster.take_over(1, &[Check::Voters]), [Check::Quota]);
+    assert_eq!(cluster.stages(), [Stage::Trial; 3]);
+    cluster.take_over(1, &[Check::Quota]);
+    assert_eq!(cluster.stages(), [Stage::TakenOver; 3]);
+}
+
+#[test]
+fn different_states_keep_the_trial_also_after_a_restart() {
+    let mut cluster = TestCluster::in_trial(&[Etcd, Ringd, Ringd]);
+    cluster.nodes[2].mvcc_mut().auth_mut().apply_from_etcd(&Change::AddRole { name: "r" }, UnixNanos::ZERO).unwrap();
+    cluster.report_programs(&[Ringd; 3]);
+    cluster.tick(50);
+
+    cluster.restart_in_trial(1, false);
+    cluster.tick(1);
+    assert!(cluster.nodes.iter().all(|node| node.findings().iter().any(|finding| finding.check == Check::States)));
+    assert_eq!(cluster.stages(), [Stage::Trial; 3]);
+}
+
+#[test]
+fn counters_and_orders_in_which_etcd_members_differ_become_equal() {
+    let grant =
+        |access, end| Change::GrantPermission { role: "r", permission: V3Permission { access, key: b"a", end } };
+    let (read, write, other) = (grant(Access::Read, b"b"), grant(Access::Write, b"b"), grant(Access::Read, b"c"));
+    let pasts = [&[other, read, write][..], &[other, write, read, read], &[grant(Access::ReadWrite, b"b"), other]];
+
+    let mut cluster = TestCluster::in_trial(&[Etcd, Ringd, Ringd]);
+    for (node, past) in cluster.nodes.iter_mut().zip(pasts) {
+        for change in [Change::AddRole { name: "r" }].iter().chain(past) {
+            node.mvcc_mut().auth_mut().apply_from_etcd(change, UnixNanos::ZERO).unwrap();
+            node.store_mut().bump(UnixNanos::ZERO);
+        }
+    }
+    let alarm = AlarmRecord { member: id(0), kind: AlarmKind::NoSpace };
+    cluster.input(1, Input::Propose { token: token(1), command: Command::Alarm { alarm, is_on: true } });
+    cluster.tick(1);
+    cluster.report_programs(&[Ringd; 3]);
+    cluster.connect();
+    cluster.tick(10);
+
+    assert_eq!(cluster.stages(), [Stage::TakenOver; 3]);
+    let counters = |node: &Node| (node.mvcc().auth().revision(), node.store().index(), node.auth_bytes());
+    assert!(cluster.nodes.iter().all(|node| counters(node) == counters(&cluster.nodes[0])));
+    assert!(cluster.nodes.iter().all(|node| node.alarms().iter().next().is_none()), "ringd's quota replaces the alarm");
+}
+
+#[test]
+fn snapshots_wait_for_the_repetition_of_a_round_that_one_has_spoiled() {
+    let mut cluster = TestCluster::in_trial(&[Etcd, Ringd, Ringd]);
+    cluster.set_policy(0, TakeoverPolicy { is_manual: true, ..TakeoverPolicy::default() });
+    cluster.report_programs(&[Ringd; 3]);
+    cluster.nodes[1].force_snapshot(&mut cluster.effects[1]);
+    cluster.nodes[0].request_checks(None, Bytes::new());
+    cluster.tick(2);
+    assert!(cluster.nodes[2].check_result().is_some_and(|result| result.was_busy));
+
+    cluster.put(0, 1, "/long", &"x".repeat(1 << 20), None);
+    cluster.tick(2);
+    assert!(!cluster.effects[2].snapshot_begun);
+    cluster.tick(200);
+    assert!(cluster.effects[2].snapshot_begun, "no repetition has followed");
+}
+
+#[test]
+fn only_the_operator_takes_over_without_a_lost_voter() {
     let mut cluster = TestCluster::in_trial(&[Etcd, Ringd, Ringd]);
     cluster.report_programs(&[Unknown, Ringd, Ringd]);
     cluster.tick(35);
-    put(&mut cluster, 1, 1, "a", 0).unwrap();
-    assert_eq!(cluster.stages(), [Stage::Trial; 3]);
+    assert_eq!(cluster.take_over(2, &[]), [Check::Voters]);
+    cluster.take_over(2, &[Check::Voters]);
+    assert_eq!(cluster.stages(), [Stage::Trial, Stage::TakenOver, Stage::TakenOver]);
 
-    cluster.tick(35);
-    assert_eq!(cluster.stages()[1..], [Stage::TakenOver; 2]);
+    cluster.report_programs(&[Etcd, Ringd, Ringd]);
+    cluster.tick(50);
+    assert!(cluster.etcd_can_read(0) && !cluster.nodes[0].has_leader());
+
+    cluster.report_programs(&[Ringd; 3]);
+    cluster.tick(5);
+    assert_eq!(cluster.stages(), [Stage::TakenOver; 3]);
 }
 
 #[test]
@@ -155,6 +275,7 @@ fn a_member_that_differs_votes_but_does_not_count_for_the_takeover() {
         cluster.hand_over(0, 1);
         cluster.report_programs(&[Unknown, Ringd, Ringd]);
         cluster.tick(100);
+        assert_eq!(cluster.take_over(3 - differing, &[Check::Voters, Check::Hash]), [Check::Majority]);
 
         put(&mut cluster, 3 - differing, 1, "a", 0).unwrap();
         assert!(cluster.nodes[differing].state_differs() && cluster.etcd_can_read(1) && cluster.etcd_can_read(2));
@@ -166,7 +287,8 @@ fn a_member_that_differs_needs_a_snapshot_after_the_others_have_taken_over() {
     let mut cluster = TestCluster::in_trial(&[Etcd, Ringd, Ringd]);
     cluster.input(2, Input::EtcdHashDiffers);
     cluster.report_programs(&[Ringd; 3]);
-    cluster.tick(3);
+    assert_eq!(cluster.take_over(1, &[]), [Check::Hash]);
+    cluster.take_over(1, &[Check::Hash]);
     assert_eq!(cluster.stages(), [Stage::TakenOver; 3]);
     assert!(cluster.nodes[2].state_differs() && cluster.nodes[2].is_blocked());
 }
@@ -179,7 +301,7 @@ fn a_member_that_differs_needs_no_second_snapshot() {
         cluster.isolated = vec![2];
         let early = is_before_takeover.then(|| snapshot(&mut cluster, 0));
         cluster.report_programs(&[Ringd, Ringd, Unknown]);
-        cluster.tick(40);
+        cluster.take_over(0, &[Check::Voters]);
         assert_eq!(cluster.stages(), [Stage::TakenOver, Stage::TakenOver, Stage::Differs]);
 
         let (items, done) = early.unwrap_or_else(|| snapshot(&mut cluster, 0));
@@ -202,6 +324,8 @@ fn etcd_replaces_a_takeover_that_only_the_leader_has() {
         cluster.hand_over(0, 1);
         cluster.report_programs(&[Unknown, Ringd, Ringd]);
         cluster.tick(3);
+        cluster.nodes[1].request_checks(Some(Checks::from_iter([Check::Voters])), Bytes::new());
+        cluster.run_until(|cluster| cluster.nodes[1].log_has_takeover());
         cluster.isolated.push(2);
         cluster.tick(1);
         if restarts {
@@ -218,22 +342,25 @@ fn etcd_replaces_a_takeover_that_only_the_leader_has() {
 }
 
 #[test]
-fn snapshots_wait_for_the_takeover_which_does_not_wait_for_them() {
-    let mut cluster = TestCluster::in_trial(&[Etcd, Ringd, Ringd]);
-    cluster.isolated = vec![2];
-    for seq in 0..30 {
-        put(&mut cluster, 1, seq, "a", 0).unwrap();
+fn a_leader_sends_a_checkpoint_unless_it_differs() {
+    for differs in [false, true] {
+        let mut cluster = TestCluster::in_trial(&[Etcd, Ringd, Etcd]);
+        cluster.isolated = vec![2];
+        for seq in 0..30 {
+            put(&mut cluster, 1, seq, "a", 0).unwrap();
+        }
+        cluster.nodes[1].force_snapshot(&mut Effects::default());
+        cluster.complete_snapshot(1);
+        if differs {
+            cluster.input(1, Input::EtcdHashDiffers);
+        }
+
+        cluster.report_programs(&[Unknown, Ringd, Etcd]);
+        cluster.tick(60);
+        assert!(cluster.nodes[1].is_leader() && cluster.nodes[1].sends_checkpoints());
+        let is_withheld = cluster.effects[1].notices.contains(&Notice::SnapshotWithheld { member: id(2) });
+        assert_eq!((cluster.snapshots == 0, is_withheld), (differs, differs));
     }
-    cluster.nodes[1].force_snapshot(&mut Effects::default());
-    cluster.complete_snapshot(1);
-
-    cluster.report_programs(&[Unknown, Ringd, Ringd]);
-    cluster.tick(39);
-    assert!(cluster.effects[1].notices.contains(&Notice::SnapshotWithheld { member: id(2) }));
-    assert_eq!(cluster.snapshots, 0);
-
-    cluster.tick(20);
-    assert!(cluster.nodes[1].log_has_takeover() && cluster.snapshots > 0);
 }
 
 #[test]
@@ -262,8 +389,8 @@ fn leases_get_their_full_ttl_at_the_takeover() {
     write(&mut cluster, 1, 1, Write::LeaseGrant { id: LEASE, ttl: 5 }).unwrap();
     cluster.tick(40);
     cluster.hand_over(0, 1);
-    cluster.isolated = vec![0];
-    cluster.tick(31);
+    cluster.report_programs(&[Ringd; 3]);
+    cluster.tick(2);
     assert_eq!(cluster.nodes[1].stage(), Stage::TakenOver);
 
     cluster.tick(49);
@@ -314,4 +441,32 @@ fn a_checkpoint_needs_an_equal_hash_of_its_own_comparison() {
         assert_eq!(check.end(node).map(|checkpoint| checkpoint.end(node.store_mut())).is_some(), is_written);
     }
     assert!(EtcdCheck::begin(node, &earlier, None).is_none(), "nothing has changed since the equal hash");
+}
+
+#[test]
+fn without_etcd_a_checkpoint_needs_the_state_of_a_majority() {
+    let mut cluster = TestCluster::in_trial(&[Etcd, Ringd, Ringd]);
+    (0..3).for_each(|node| cluster.set_policy(node, TakeoverPolicy { is_manual: true, ..TakeoverPolicy::default() }));
+    cluster.nodes[2].mvcc_mut().auth_mut().apply_from_etcd(&Change::AddRole { name: "r" }, UnixNanos::ZERO).unwrap();
+    cluster.report_programs(&[Ringd; 3]);
+
+    let (earlier, log) = (HashCheck::default(), EtcdLog { snapshot_index: RaftIndex::ZERO, bytes: 0, entries_max: 1 });
+    for (node, has_etcd, is_written) in [(1, false, true), (2, false, false), (1, true, false)] {
+        let mut check = EtcdCheck::begin(&mut cluster.nodes[node], &earlier, Some(log)).expect("a checkpoint is due");
+        assert_eq!(check.missing(&earlier, false, cluster.now), Some(Evidence::Round));
+        cluster.nodes[node].request_checks(None, Bytes::new());
+        cluster.tick(3);
+
+        let node = &mut cluster.nodes[node];
+        check.judge_round(&earlier, &node.check_result().expect("a round has ended"), has_etcd);
+        assert_eq!(check.end(node).map(|checkpoint| checkpoint.end(node.store_mut())).is_some(), is_written);
+    }
+}
+
+#[test]
+fn an_entry_that_ringd_cannot_decode_stops_no_member() {
+    let mut cluster = TestCluster::in_trial(&[Etcd, Ringd, Ringd]);
+    cluster.input(0, Input::Propose { token: token(1), command: Command::Etcd(b"\xfa\x7c\x00") });
+    cluster.tick(2);
+    assert_eq!(cluster.stages(), [Stage::Differs; 3]);
 }
