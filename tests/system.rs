@@ -100,12 +100,14 @@ pub mod replace {
     mod files;
     mod following;
     mod leases;
+    mod manual;
     mod peers;
     mod protection;
     mod random_logs;
     mod single;
     mod status;
     mod takeover;
+    mod tools;
 }
 
 pub mod tls {

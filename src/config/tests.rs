@@ -892,6 +892,13 @@ fn from_file(text: &str) -> Config {
 }
 
 #[test]
+fn the_variable_for_the_takeover_applies_beside_a_configuration_file() {
+    let variables = [("RINGD_TAKEOVER".into(), "manual".into())];
+    let config = Config::parse(["--config-file=f.yml".into()], variables, |_| Ok("name: a\n".to_owned())).unwrap();
+    assert!(config.is_takeover_manual() && !from_file("name: a\n").is_takeover_manual());
+}
+
+#[test]
 fn all_sizes_can_have_units() {
     let has_bytes = |flag: &&flags::Flag| flag.name.ends_with("-bytes") || flag.name.starts_with("ringd-request-");
     for flag in FLAGS.iter().filter(has_bytes).chain(flags::find("ringd-memory")) {

@@ -1,6 +1,4 @@
 //! Users, passwords and tokens during a trial and after the takeover.
-//!
-//! The clusters have two members. One ringd member of two can't take over, so the election timeout may be short.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -15,7 +13,6 @@ use super::replacement::{Replacement, Stage};
 
 const FLAGS: [&str; 3] = ["--strict-reconfig-check=false", "--election-timeout=1000", "--auth-token-ttl=9000"];
 
-/// Changes of users go to member 0.
 impl Replacement {
     /// Repeats a call until it succeeds or is refused. The token may be empty.
     pub fn decide<A: Message + Default>(
@@ -133,21 +130,14 @@ fn tokens_are_valid_in_both_programs_and_outlast_the_takeover() {
     watch.find_response(|response| response.canceled);
     cluster.check_tokens();
 
-    let root = cluster.token(1, "root", "root");
-    let role = AuthRoleAddRequest { name: "s".to_owned() };
-    wait_until("a refusal with the remedy", || {
-        let result = cluster.try_call_with::<()>(1, Method::RoleAdd, &[("token", &root)], &role);
-        result.expect_err("only etcd changes roles").message.contains("etcd member")
-    });
-
     let old = cluster.token(1, "al", "al");
-    cluster.call(0, &AuthUserChangePasswordRequest { name: "al".to_owned(), password: "new".to_owned() });
+    cluster.call(1, &AuthUserChangePasswordRequest { name: "al".to_owned(), password: "new".to_owned() });
     let new = cluster.token(1, "al", "new");
     assert_eq!(cluster.put_with(1, &old, "a"), "UNAUTHENTICATED");
 
     // The token is then older than the auth revision at which member 0 imports the users.
     let watch = client.watch(&[("token", &new)], watch_request("a", ""));
-    cluster.call_once(0, &role, "already exists");
+    cluster.call_once(1, &AuthRoleAddRequest { name: "s".to_owned() }, "already exists");
     cluster.replace(0, Ringd);
     cluster.wait_for_stage(1, Stage::TakenOver);
 
@@ -195,7 +185,7 @@ fn check_patch_level(cluster: &mut Replacement) {
 }
 
 fn check_v2_users(cluster: &Replacement) {
-    for (request, json) in [
+    let changes = [
         ("PUT /v2/auth/users/root", r#"{"user":"root","password":"root"}"#),
         ("PUT /v2/auth/roles/guest", r#"{"role":"guest","permissions":{"kv":{"read":["/*"]}}}"#),
         ("PUT /v2/auth/roles/r", r#"{"role":"r","permissions":{"kv":{"write":["/a"]}}}"#),
@@ -204,8 +194,10 @@ fn check_v2_users(cluster: &Replacement) {
         ("DELETE /v2/auth/roles/s", ""),
         ("DELETE /v2/auth/roles/s", ""),
         ("PUT /v2/auth/enable", ""),
-    ] {
-        cluster.v2_status(0, "root:root", request, json);
+    ];
+    for (number, (request, json)) in changes.into_iter().enumerate() {
+        cluster.wait_for_reads(number % 2);
+        cluster.v2_status(number % 2, "root:root", request, json);
     }
 
     cluster.wait_for_reads(1);

@@ -194,6 +194,13 @@ fn a_member_with_a_different_hash_only_votes_and_keeps_the_database() {
     cluster.wait_for_log(TRIED, "start etcd again");
     assert!(cluster.try_call(TRIED, &range_request("key", "")).is_err());
 
+    // A liveness probe doesn't restart the member, and a restart needs no etcd to know the difference.
+    assert_eq!(cluster.request(TRIED, "GET", "/health?serializable=true", "").status, 200);
+    (0..3).for_each(|member| cluster.kill(member));
+    cluster.launch(TRIED, Ringd);
+    cluster.wait_for_stage(TRIED, Stage::Differs);
+    (0..2).for_each(|member| cluster.launch(member, Etcd));
+
     // The quorum for this write needs ringd.
     cluster.hand_over_to(0);
     cluster.kill(1);
@@ -204,4 +211,52 @@ fn a_member_with_a_different_hash_only_votes_and_keeps_the_database() {
     replace_in(&database, "the wrong value", "the right value");
     cluster.start(TRIED, Etcd);
     cluster.wait_for_equal_hashes();
+}
+
+#[test]
+fn defrag_shrinks_the_database_and_time_keeps_it_recent() {
+    let mut cluster = Replacement::new(1, &["--election-timeout=1000"]);
+    cluster.is_manual = true;
+    cluster.start_etcd();
+    (0..4).for_each(|_| _ = cluster.put(0, "long", &"x".repeat(1 << 20)));
+    cluster.replace(0, Ringd);
+
+    let database = cluster.nodes[0].data_dir.join("member/snap/db");
+    cluster.call(0, &delete_request("long", ""));
+    let revision = cluster.put(0, "short", "1");
+    cluster.call_once(0, &CompactionRequest { revision, physical: true }, "compacted");
+    cluster.method::<()>(0, Method::Defragment, &());
+    assert!(database.metadata().unwrap().len() < 1 << 20);
+
+    cluster.put(0, "short", "the last write");
+    wait_until("a checkpoint", || {
+        String::from_utf8_lossy(&std::fs::read(&database).unwrap()).contains("the last write")
+    });
+}
+
+#[test]
+fn compactions_cause_no_scans_of_etcd() {
+    let mut cluster = Replacement::new(2, &["--election-timeout=1000"]);
+    cluster.start_etcd();
+    cluster.put(0, "key", "value");
+    cluster.replace(1, Ringd);
+    cluster.wait_for_log(1, "the keys equal those of etcd");
+
+    let compact = || {
+        let revision = cluster.put(0, "key", "value");
+        cluster.call_once(0, &CompactionRequest { revision, physical: true }, "compacted");
+    };
+    (0..5).for_each(|_| compact());
+    if cluster.etcd.minor > 4 {
+        wait_until("a comparison of a stored hash", || {
+            compact();
+            cluster.log(1).contains("the compaction at revision")
+        });
+    }
+
+    // Without a stored hash, only a checkpoint needs a scan.
+    cluster.method::<()>(1, Method::Defragment, &());
+    let log = cluster.log(1);
+    let (scans, checkpoints) = (log.matches("the keys equal those of etcd").count(), log.matches(SAVED).count());
+    assert!(scans <= 1 + checkpoints, "{log}");
 }

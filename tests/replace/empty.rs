@@ -1,11 +1,14 @@
 //! Members without data that join an etcd cluster.
 
+use ringd_messages::{MemberAddRequest, MemberRemoveRequest, RangeRequest};
+use ringd_testkit::v3::range_request;
+use ringd_testkit::wait_until;
+
 use super::replacement::Program::{Etcd, Ringd};
 use super::replacement::{Replacement, Stage};
 
 #[test]
 fn an_added_member_follows_etcd_and_has_a_way_back() {
-    // One ringd member of two can't take over, so elections do no harm.
     let mut cluster = Replacement::new(1, &["--strict-reconfig-check=false", "--election-timeout=1000"]);
     cluster.start_etcd();
     cluster.put(0, "before", "1");
@@ -38,6 +41,28 @@ fn an_added_member_follows_etcd_and_has_a_way_back() {
     cluster.wait_for_stage(new, Stage::TakenOver);
     cluster.wait_for_equal_hashes();
     assert_eq!(cluster.get(new, "before").as_deref(), Some("1"));
+}
+
+#[test]
+fn a_learner_follows_etcd_and_can_be_removed_again() {
+    let mut cluster = Replacement::new(1, &["--strict-reconfig-check=false", "--election-timeout=1000"]);
+    cluster.start_etcd();
+    cluster.put(0, "before", "1");
+
+    let new = cluster.prepare_member();
+    let peer_urls = vec![cluster.nodes[new].peer_url.clone()];
+    cluster.call_once(0, &MemberAddRequest { peer_urls, is_learner: true }, "already exists");
+    cluster.nodes[new].flags.push("--initial-cluster-state=existing".to_owned());
+    cluster.launch(new, Ringd);
+
+    cluster.put(0, "after", "2");
+    let read = RangeRequest { serializable: true, ..range_request("a", "z") };
+    wait_until("both keys", || cluster.call(new, &read).count == 2);
+    cluster.wait_for_log(new, "the keys equal those of etcd");
+
+    cluster.call_once(0, &MemberRemoveRequest { id: cluster.id(new) }, "not found");
+    cluster.wait_for_exit(new);
+    cluster.put(0, "alone", "3");
 }
 
 #[test]

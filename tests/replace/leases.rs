@@ -65,6 +65,10 @@ fn leases_are_renewed_at_a_leader_of_either_program() {
 
     cluster.hand_over_to(0);
     cluster.stop(0);
+    renew(&cluster, 1, 1);
+    renew(&cluster, 2, 1);
+
+    cluster.start(0, Ringd);
     for member in [1, 2] {
         assert_eq!(cluster.call(member, &LeaseKeepAliveRequest { id: 1 }).ttl, TTL);
         cluster.wait_for_stage(member, Stage::TakenOver);

@@ -109,7 +109,7 @@ fn an_etcd_without_streams_elects_ringd_and_invalid_requests_are_refused() {
     }
     assert_eq!(cluster.insist(1, "GET", "/raft/probing", "").status, 404, "a client URL has none of these routes");
 
-    // The new member gets the list of members from ringd. It has no streams until it has the log, which ringd can't supply.
+    // The new member gets the list of members from ringd. It has no streams until it has the log or a snapshot.
     let new = cluster.add_voter(0);
     cluster.kill(0);
     wait_until("ringd to lose the quorum", || cluster.metric(1, "etcd_server_has_leader") == 0.0);

@@ -20,9 +20,6 @@ const RINGD: usize = 1;
 const KEYS: [&str; 5] = ["a", "b", "c", "d", "e"];
 const USERS: [&str; 4] = ["al", "al", "bo", ""];
 const ROLES: [&str; 4] = ["r", "r", "s", "t"];
-/// With more than 12 permissions in a role, the order of those with the same key depends on the version of Go. Repeated requests
-/// can exceed this limit.
-const PERMISSIONS_MAX: usize = 8;
 
 struct RandomClient {
     cluster: Replacement,
@@ -85,7 +82,7 @@ impl RandomClient {
     }
 
     fn as_root(&self, method: Method, request: &impl Message) {
-        let _ = self.cluster.decide::<()>(ETCD, method, &self.tokens[0], request);
+        let _ = self.cluster.decide::<()>(self.pick(&[ETCD, RINGD]), method, &self.tokens[0], request);
     }
 
     fn change_keys(&self) {
@@ -113,7 +110,7 @@ impl RandomClient {
     fn change_users(&self) {
         let (user, role, (key, end)) = (self.pick(&USERS).to_owned(), self.pick(&ROLES).to_owned(), self.range());
         let (key, range_end) = (key.into(), end.into());
-        match self.below(16) {
+        match self.below(20) {
             0 => {
                 let options = Some(UserAddOptions { no_password: true });
                 self.as_root(Method::UserAdd, &AuthUserAddRequest { name: user, password: String::new(), options });
@@ -122,7 +119,12 @@ impl RandomClient {
             2..5 => self.as_root(Method::RoleAdd, &AuthRoleAddRequest { name: role }),
             5 => {
                 let token = &self.tokens[self.below(2) as usize];
-                let _ = self.cluster.decide::<()>(ETCD, Method::RoleDelete, token, &AuthRoleDeleteRequest { role });
+                let _ = self.cluster.decide::<()>(
+                    self.pick(&[ETCD, RINGD]),
+                    Method::RoleDelete,
+                    token,
+                    &AuthRoleDeleteRequest { role },
+                );
             }
             6..9 => self.as_root(Method::UserGrantRole, &AuthUserGrantRoleRequest { user, role }),
             9 => self.as_root(Method::UserRevokeRole, &AuthUserRevokeRoleRequest { name: user, role }),
@@ -130,11 +132,7 @@ impl RandomClient {
             _ => {
                 // The type 3 doesn't exist.
                 let perm = Some(Permission { perm_type: self.pick(&[0, 1, 2, 2, 3]), key, range_end });
-                let request = AuthRoleGetRequest { role: role.clone() };
-                let old = self.cluster.decide::<AuthRoleGetResponse>(ETCD, Method::RoleGet, &self.tokens[0], &request);
-                if old.unwrap_or_default().perm.len() < PERMISSIONS_MAX {
-                    self.as_root(Method::RoleGrantPermission, &AuthRoleGrantPermissionRequest { name: role, perm });
-                }
+                self.as_root(Method::RoleGrantPermission, &AuthRoleGrantPermissionRequest { name: role, perm });
             }
         }
     }
@@ -144,8 +142,12 @@ impl RandomClient {
         let method = self.pick(&["PUT", "PUT", "PUT", "POST", "DELETE"]);
         let value =
             self.pick(&["value=1", "value=2", "value=1&ttl=9000", "dir=true&ttl=9000", "refresh=true&ttl=8000"]);
-        let option = self.pick(&["", "", "prevExist=true", "prevExist=false", "prevValue=1", "recursive=true"]);
-        self.cluster.insist(self.pick(&[ETCD, RINGD]), method, &format!("/v2/keys/{path}?{value}&{option}"), "");
+        let options =
+            ["", "", "prevExist=true", "prevExist=true&dir=true", "prevExist=false", "prevValue=1", "recursive=true"];
+        let option = self.pick(&options);
+
+        // etcd 3.5 rejects some of them with status 500.
+        self.cluster.try_request(self.pick(&[ETCD, RINGD]), method, &format!("/v2/keys/{path}?{value}&{option}"), "");
     }
 
     /// Adds and removes learners that never start. etcd's log also gets the additions that it refuses.
@@ -211,18 +213,28 @@ impl RandomClient {
         for role in cluster.method::<AuthRoleListResponse>(member, Method::RoleList, &()).roles {
             let request = AuthRoleGetRequest { role };
             let permissions = cluster.method::<AuthRoleGetResponse>(member, Method::RoleGet, &request).perm;
-            lines.push(format!("role {}: {permissions:?}", request.role));
+            lines.push(format!("role {}", request.role));
+
+            // The order of permissions with the same key, and with it their duplicates, depends on etcd's version of Go.
+            for Permission { perm_type, key, range_end } in permissions {
+                let rights =
+                    [("has", true), ("reads", matches!(perm_type, 0 | 2)), ("writes", matches!(perm_type, 1 | 2))];
+                let granted = rights.into_iter().filter(|(_, is_granted)| *is_granted);
+                lines.extend(granted.map(|(right, _)| format!("role {} {right} {key:?}..{range_end:?}", request.role)));
+            }
         }
         if cluster.etcd.minor > 4 {
             let status: AuthStatusResponse = cluster.method(member, Method::AuthStatus, &());
             lines.push(format!("auth revision {}", status.auth_revision));
         }
         if self.has_v2() {
-            let root = cluster.insist(member, "GET", "/v2/keys?recursive=true&quorum=true", "").json();
-            list_nodes(&root["node"], &mut lines);
+            let root = cluster.insist(member, "GET", "/v2/keys?recursive=true&quorum=true", "");
+            lines.push(format!("v2 index {:?}", root.header("X-Etcd-Index")));
+            list_nodes(&root.json()["node"], &mut lines);
         }
 
         lines.sort();
+        lines.dedup();
         lines
     }
 
@@ -281,11 +293,13 @@ fn random_requests_lead_to_equal_states() {
     client.round();
 
     // One member has applied the requests, and the other one imports their results.
-    let expected = client.state(ETCD);
+    let is_lasting = |line: &String| !line.starts_with("auth revision") && !line.starts_with("v2 index");
+    let lasting = |state: Vec<String>| Vec::from_iter(state.into_iter().filter(is_lasting));
+    let expected = lasting(client.state(ETCD));
     client.cluster.replace(ETCD, Ringd);
     for member in [ETCD, RINGD] {
         client.cluster.wait_for_stage(member, Stage::TakenOver);
-        assert_eq!(client.state(member), expected);
+        assert_eq!(lasting(client.state(member)), expected);
     }
     client.cluster.wait_for_equal_comparison();
 }

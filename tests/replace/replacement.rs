@@ -20,7 +20,7 @@ use ringd_testkit::{
     without_settings,
 };
 
-/// The default election timeout in milliseconds. It is long, so that a stalled etcd causes no takeover.
+/// The default election timeout in milliseconds. It is long, so that a stalled etcd causes no election.
 const ELECTION_TIMEOUT: u32 = 5000;
 /// The time after which a call counts as failed. A member drops requests silently when the leader changes.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -70,8 +70,12 @@ pub struct Replacement {
     cluster: Cluster,
     pub members: Vec<ReplacedMember>,
     pub etcd: &'static InstalledEtcd,
+    /// The program for [`Program::Ringd`].
+    pub ringd: PathBuf,
     /// With auth, the user and the password for the calls of these methods.
     pub login: Option<(&'static str, &'static str)>,
+    /// Whether both programs get `RINGD_TAKEOVER=manual`.
+    pub is_manual: bool,
     /// All members use `ca.crt`, `good.crt` and `good.key`.
     pub certificates: CertificateFiles,
 }
@@ -99,8 +103,15 @@ impl Replacement {
         let timeout = format!("--election-timeout={ELECTION_TIMEOUT}");
         let common = [&timeout, "--strict-reconfig-check=true", "--snapshot-count=10000"];
         let cluster = Cluster::new(0, &[&common, flags].concat()).with_elections();
-        let mut replacement =
-            Self { cluster, members: Vec::new(), etcd: &ETCD, login: None, certificates: CertificateFiles::new() };
+        let mut replacement = Self {
+            cluster,
+            members: Vec::new(),
+            etcd: &ETCD,
+            ringd: ringd_program(),
+            login: None,
+            is_manual: false,
+            certificates: CertificateFiles::new(),
+        };
         for _ in 0..members {
             replacement.prepare_member();
         }
@@ -125,7 +136,7 @@ impl Replacement {
         let own = &self.members[member];
         let (path, own_flags) = match program {
             Program::Etcd => (self.etcd.program.clone(), &own.etcd_flags),
-            Program::Ringd => (ringd_program(), &own.ringd_flags),
+            Program::Ringd => (self.ringd.clone(), &own.ringd_flags),
         };
         self.cluster.nodes[member].program = path;
 
@@ -152,7 +163,7 @@ impl Replacement {
             command.arg("--ringd-allow-old-etcd");
         }
 
-        command.args(own_flags);
+        command.args(own_flags).envs(self.is_manual.then_some(("RINGD_TAKEOVER", "manual")));
         command
     }
 
@@ -293,6 +304,16 @@ impl Replacement {
         Some(String::from_utf8(found.value).expect("text"))
     }
 
+    /// Adds a role whose permissions etcd sorts by an order that depends on its version of Go.
+    pub fn add_role_with_many_permissions(&self) {
+        self.call_once(0, &AuthRoleAddRequest { name: "many".to_owned() }, "already exists");
+        for number in 0..30 {
+            let (key, range_end) = (vec![b'a' + number % 3], vec![b'z', number * 7 % 30]);
+            let perm = Some(Permission { perm_type: PermissionType::Read.into(), key, range_end });
+            self.call(0, &AuthRoleGrantPermissionRequest { name: "many".to_owned(), perm });
+        }
+    }
+
     /// Repeats an HTTP request until it gets a status below 500.
     pub fn insist(&self, member: usize, method: &str, path: &str, form: &str) -> HttpResponse {
         wait_for(&format!("{method} {path} of m{member}"), || {
@@ -308,6 +329,18 @@ impl Replacement {
             command.arg(flag).arg(self.certificates.path(file));
         }
         command.args(["--command-timeout=60s", "--dial-timeout=60s"]).args(args).output().expect("ringctl runs")
+    }
+
+    /// Repeats `ringctl takeover` until it succeeds or fails with this text, because members need a moment to connect.
+    pub fn take_over(&self, member: usize, args: &[&str], expected: Result<&str, &str>) {
+        let (begun, Ok(part) | Err(part)) = (Instant::now(), expected);
+        wait_until(part, || {
+            let output = self.ctl(member, &[&["takeover"], args].concat());
+            let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+            let is_expected = output.status.success() == expected.is_ok() && text.contains(part);
+            assert!(is_expected || begun.elapsed() < PATIENCE, "{expected:?}: {text}");
+            is_expected
+        });
     }
 }
 
@@ -353,7 +386,7 @@ impl Replacement {
         self.wait_until_one_leads(&self.running())
     }
 
-    /// Waits until the member `to` has become the leader. In a trial, a ringd member doesn't stay the leader.
+    /// Waits until the member `to` has become the leader. Beside etcd, a ringd member doesn't stay the leader.
     pub fn hand_over_to(&self, to: usize) {
         let request = MoveLeaderRequest { target_id: self.id(to) };
         wait_until(&format!("m{to} to lead"), || {

@@ -10,7 +10,7 @@ use ringd_messages::*;
 use ringd_storage::etcd::dir::EtcdDir;
 use ringd_storage::payload::protobuf::{number_in, push_bytes, push_message, push_number, push_varint};
 use ringd_testkit::disk::text;
-use ringd_testkit::v3::{delete_request, put_request, range_request};
+use ringd_testkit::v3::{delete_request, put_request, range_request, txn_request};
 use ringd_testkit::wait_until;
 
 use super::replacement::Program::{Etcd, Ringd};
@@ -113,6 +113,7 @@ fn with_request(cluster: &mut Replacement, (field, request): (u64, &[u8]), test:
 #[test]
 fn a_killed_etcd_is_continued_with_the_writes_that_are_only_in_its_log() {
     let mut cluster = single_etcd(&[], true);
+    cluster.members[0].ringd_flags.push("--enable-v2".to_owned());
     let has_v2 = cluster.etcd.minor < 6;
     let v2_keys = |cluster: &Replacement| {
         has_v2.then(|| cluster.insist(0, "GET", "/v2/keys/dir?quorum=true&sorted=true", "").json())
@@ -251,4 +252,22 @@ fn a_refused_start_changes_nothing() {
 
     cluster.start(0, Etcd);
     assert_eq!(content(&cluster), before);
+}
+
+#[test]
+fn short_keys_fit_the_same_quota() {
+    const QUOTA: i64 = 1 << 20;
+    let mut cluster = single_etcd(&["--backend-batch-limit=100"], false);
+    for round in 0.. {
+        if cluster.status(0).db_size > QUOTA * 3 / 4 {
+            break;
+        }
+        let put = |number| RequestOpKind::RequestPut(put_request(&format!("/index/{round:06}/{number:06}"), "1"));
+        cluster.call(0, &txn_request((0..128).map(put)));
+    }
+
+    cluster.flags.push(format!("--quota-backend-bytes={QUOTA}"));
+    cluster.replace(0, Ringd);
+    cluster.wait_for_stage(0, Stage::TakenOver);
+    cluster.put(0, "after", "1");
 }

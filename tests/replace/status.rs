@@ -1,5 +1,6 @@
 //! The log, the metrics, `endpoint status` and the console show the stage, and whether the way back is open.
 
+use ringd_messages::{DowngradeAction, DowngradeRequest, Method};
 use ringd_testkit::{wait_for, wait_until};
 
 use super::replacement::Program::Ringd;
@@ -39,6 +40,15 @@ fn each_stage_is_shown_to_the_operator() {
     browser.wait_for_text("3 members, tolerates 1 failure; trial beside etcd, the way back is open");
     browser.wait_for("document.querySelectorAll('td.etcd').length === 2 && !document.querySelector('#status.bad')");
 
+    // The log has the format that etcd has by default.
+    let is_json = |cluster: &Replacement| cluster.log(0).lines().all(|line| line.starts_with("{\"level\""));
+    assert_eq!(is_json(&cluster), cluster.etcd.minor > 4);
+    let downgrade = |cluster: &Replacement| {
+        let request = DowngradeRequest { action: DowngradeAction::Enable.into(), version: "3.6".to_owned() };
+        cluster.try_method::<()>(0, Method::Downgrade, &request).unwrap_err().message
+    };
+    wait_until("the way back in a trial", || downgrade(&cluster).contains("start etcd again"));
+
     cluster.replace(1, Ringd);
     cluster.replace(2, Ringd);
     cluster.wait_for_stage(0, Stage::TakenOver);
@@ -47,4 +57,8 @@ fn each_stage_is_shown_to_the_operator() {
     assert!(endpoint_status(&cluster, 0).ends_with(", taken-over (way back closed)\n"));
     assert_eq!(cluster.status(0).version, ringd::config::ETCD_LEVEL);
     browser.wait_for_text("taken over from etcd, the way back is closed");
+
+    cluster.replace(0, Ringd);
+    assert_eq!(is_json(&cluster), cluster.etcd.minor > 4);
+    wait_until("the way back after the takeover", || downgrade(&cluster).contains("snapshot save"));
 }

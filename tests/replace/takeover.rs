@@ -1,6 +1,7 @@
 //! Elections in a trial, and the conditions for the takeover.
 
 use ringd_messages::*;
+use ringd_testkit::v3::put_request;
 use ringd_testkit::wait_until;
 
 use super::replacement::Program::{Etcd, Ringd};
@@ -12,16 +13,10 @@ fn wait_for_etcd_leader(cluster: &Replacement) {
 
 #[test]
 fn ringd_completes_a_quorum_and_updates_an_etcd_that_is_behind() {
-    // One ringd member of three can't take over, whatever the timeout is.
     let mut cluster = Replacement::new(3, &["--election-timeout=1000"]);
     cluster.start_etcd();
     cluster.replace(0, Ringd);
     cluster.put(2, "early", "1");
-
-    let removal = MemberRemoveRequest { id: cluster.id(2) };
-    wait_until("the refusal of a membership change", || {
-        cluster.try_call(0, &removal).unwrap_err().message.contains("send this to an etcd member")
-    });
 
     cluster.stop(2);
     cluster.put(0, "through ringd", "2");
@@ -39,7 +34,7 @@ fn ringd_completes_a_quorum_and_updates_an_etcd_that_is_behind() {
 }
 
 #[test]
-fn the_trial_of_five_members_lasts_until_the_last_etcd_stops() {
+fn the_trial_of_five_members_lasts_until_all_run_ringd() {
     let mut cluster = Replacement::new(5, &[]);
     cluster.start_etcd();
     cluster.hand_over_to(4);
@@ -56,20 +51,24 @@ fn the_trial_of_five_members_lasts_until_the_last_etcd_stops() {
     cluster.put(4, "last", "2");
     (0..4).for_each(|member| cluster.wait_for_stage(member, Stage::Trial));
 
+    // The absence of the last etcd changes nothing.
     cluster.stop(4);
-    (0..4).for_each(|member| cluster.wait_for_stage(member, Stage::TakenOver));
-    cluster.put(0, "after", "3");
+    cluster.put(0, "without etcd", "3");
+    cluster.take_over(0, &["--yes"], Err("doesn't answer"));
+    cluster.start(4, Etcd);
+    cluster.wait_for_equal_hashes();
+    cluster.take_over(0, &["--yes", "--force"], Err("runs etcd"));
 
-    cluster.start(4, Ringd);
-    cluster.wait_for_stage(4, Stage::TakenOver);
-    for (key, value) in [("moved", "1"), ("last", "2"), ("after", "3")] {
+    cluster.replace(4, Ringd);
+    (0..5).for_each(|member| cluster.wait_for_stage(member, Stage::TakenOver));
+    for (key, value) in [("moved", "1"), ("last", "2"), ("without etcd", "3")] {
         assert_eq!(cluster.get(4, key).as_deref(), Some(value));
     }
     cluster.wait_for_equal_hashes();
 }
 
 #[test]
-fn a_majority_takes_over_a_stopped_cluster_although_it_needs_a_snapshot() {
+fn the_operator_lets_a_majority_take_over_although_it_needs_a_snapshot() {
     let mut cluster = Replacement::new(3, &["--election-timeout=1000"]);
     cluster.start_etcd();
     cluster.stop(0);
@@ -79,8 +78,11 @@ fn a_majority_takes_over_a_stopped_cluster_although_it_needs_a_snapshot() {
     cluster.stop(1);
     cluster.kill(2);
     (0..2).for_each(|member| cluster.launch(member, Ringd));
-    (0..2).for_each(|member| cluster.wait_for_stage(member, Stage::TakenOver));
     assert_eq!(cluster.get(0, "missed").as_deref(), Some("1"));
+    cluster.wait_for_log(0, "ringd can't take over");
+
+    cluster.take_over(0, &["--yes", "--force"], Ok("the way back is closed"));
+    (0..2).for_each(|member| cluster.wait_for_stage(member, Stage::TakenOver));
 
     cluster.start(2, Ringd);
     cluster.wait_for_equal_hashes();
@@ -89,4 +91,56 @@ fn a_majority_takes_over_a_stopped_cluster_although_it_needs_a_snapshot() {
     cluster.refused(0, Etcd);
     cluster.start(0, Ringd);
     cluster.wait_for_equal_hashes();
+}
+
+#[test]
+fn ringd_sends_a_snapshot_to_an_etcd_that_is_behind_its_import() {
+    let mut cluster = Replacement::new(3, &["--election-timeout=1000"]);
+    cluster.start_etcd();
+    cluster.stop(2);
+    cluster.put(0, "missed", "1");
+    cluster.replace(0, Ringd);
+
+    cluster.put(0, "later", "2");
+    cluster.kill(1);
+    cluster.start(2, Etcd);
+    cluster.put(2, "with two members", "3");
+    cluster.wait_for_equal_hashes();
+}
+
+#[test]
+fn data_above_the_quota_keeps_the_trial_running() {
+    let mut cluster = Replacement::new(2, &["--election-timeout=1000"]);
+    cluster.start_etcd();
+    cluster.put(0, "long", &"x".repeat(1_200_000));
+    cluster.members[1].ringd_flags.push("--quota-backend-bytes=1048576".to_owned());
+    (0..2).for_each(|member| cluster.replace(member, Ringd));
+
+    cluster.wait_for_log(1, "raise --quota-backend-bytes");
+    wait_until("the metric", || cluster.metric(1, "ringd_replacement_failed_checks{check=\"quota\"}") == 1.0);
+    assert!(String::from_utf8_lossy(&cluster.ctl(1, &["endpoint", "status"]).stdout).contains("failed checks: quota"));
+    cluster.take_over(0, &["--yes"], Err("these checks fail: quota"));
+
+    cluster.members[1].ringd_flags.clear();
+    cluster.replace(1, Ringd);
+    (0..2).for_each(|member| cluster.wait_for_stage(member, Stage::TakenOver));
+    cluster.call(1, &put_request("after", "1"));
+}
+
+#[test]
+fn an_alarm_of_etcd_and_long_lists_of_permissions_leave_no_trace() {
+    let mut cluster = Replacement::pair();
+    cluster.start_etcd();
+    cluster.hand_over_to(0);
+    cluster.replace(1, Ringd);
+
+    cluster.add_role_with_many_permissions();
+    cluster.method::<()>(0, Method::AuthDisable, &());
+    let (action, alarm) = (AlarmAction::Activate.into(), AlarmType::NoSpace.into());
+    cluster.call(0, &AlarmRequest { action, member_id: cluster.id(0), alarm });
+
+    cluster.replace(0, Ringd);
+    cluster.wait_for_equal_comparison();
+    cluster.put(0, "after", "1");
+    assert_eq!(cluster.call(1, &AlarmRequest::default()).alarms, []);
 }
