@@ -4,6 +4,7 @@
 
 use std::path::{Path, PathBuf};
 
+use ringd_messages::AlarmRequest;
 use ringd_storage::payload::FormatLevel;
 use ringd_testkit::cluster::Cluster;
 use ringd_testkit::v3::{put_request, revision};
@@ -11,10 +12,15 @@ use ringd_testkit::{Instance, ringd_program, wait_for, wait_until};
 
 use crate::cluster::common::SOME;
 use crate::cluster::load::Load;
+use crate::replace::replacement::{Program, Replacement, Stage};
 use crate::tools::common::{all_text, ringctl, ringctl_with, ringwal, text};
 
 /// Each stage of the upgrade writes this key, so its history has changes of both versions.
 const KEY: &str = "/stage";
+
+fn last_release() -> PathBuf {
+    PathBuf::from(std::env::var_os("UPGRADE_FROM").expect("UPGRADE_FROM names the last release's ringd"))
+}
 
 fn archive(cluster: &Cluster, member: usize) -> PathBuf {
     cluster.scratch.path().join(format!("archive-{member}"))
@@ -60,7 +66,7 @@ fn check_archive(archive: &Path, marks: &[(i64, String)]) {
 
 #[test]
 fn a_rolling_upgrade_keeps_all_writes_the_history_and_the_archives() {
-    let old = PathBuf::from(std::env::var_os("UPGRADE_FROM").expect("UPGRADE_FROM names the last release's ringd"));
+    let old = last_release();
     // Members keep enough entries for each other, because a snapshot from the leader would leave a gap in the history.
     let flags = ["--snapshot-count=300", "--snapshot-catchup-entries=1000000", "--max-snapshots=1"];
     let mut cluster = Cluster::new(3, &flags).with_elections().on_disk();
@@ -117,4 +123,55 @@ fn a_rolling_upgrade_keeps_all_writes_the_history_and_the_archives() {
             cluster.log(2).contains("protocol version mismatch") || cluster.server(2).has_exited()
         });
     }
+}
+
+/// Replaces the first `replaced` of three etcd members by the last release, and then all members by this version.
+fn upgrade_after_etcd(replaced: usize) {
+    let mut cluster = Replacement::new(3, &["--enable-v2=true"]);
+    cluster.members.iter_mut().for_each(|member| member.ringd_flags.push("--corrupt-check-time=1s".to_owned()));
+    cluster.start_etcd();
+    cluster.add_role_with_many_permissions();
+    cluster.insist(0, "PUT", "/v2/keys/old", "value=1");
+
+    cluster.hand_over_to(2);
+    cluster.ringd = last_release();
+    (0..replaced).for_each(|member| cluster.replace(member, Program::Ringd));
+    cluster.wait_for_stage(0, if replaced == 3 { Stage::TakenOver } else { Stage::Trial });
+
+    cluster.ringd = ringd_program();
+    for member in 0..3 {
+        cluster.replace(member, Program::Ringd);
+        cluster.put(member, KEY, "value");
+        // Only the last release begins comparisons while it is a member, and this version reports no hash in them.
+        if replaced == 3 && member < 2 {
+            cluster.hand_over_to(2);
+            wait_for_comparison(&cluster, if member == 0 { "equal" } else { "incomplete" });
+        }
+    }
+
+    (0..3).for_each(|member| cluster.wait_for_stage(member, Stage::TakenOver));
+    let current = f64::from(FormatLevel::CURRENT.get());
+    wait_until("the current format level", || cluster.metric(0, "ringd_format_level") == current);
+    wait_for_comparison(&cluster, "equal");
+
+    assert_eq!(cluster.call(0, &AlarmRequest::default()).alarms, []);
+    assert_eq!(cluster.insist(0, "GET", "/v2/keys/old", "").status, 200);
+    assert_all_run(&cluster);
+}
+
+/// Waits for a comparison with this result that begins after this call.
+fn wait_for_comparison(cluster: &Cluster, result: &str) {
+    let count = || cluster.metric(2, &format!("ringd_state_comparisons_total{{result=\"{result}\"}}"));
+    let earlier = count();
+    wait_until("a comparison", || count() > earlier + 1.0);
+}
+
+#[test]
+fn a_trial_of_the_last_release_is_continued() {
+    upgrade_after_etcd(1);
+}
+
+#[test]
+fn a_cluster_that_the_last_release_has_taken_over_gets_no_alarm() {
+    upgrade_after_etcd(3);
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ringd_testkit::cluster::Cluster;
 use ringd_testkit::transport::{Transport, certificate};
-use ringd_testkit::{free_port, wait_for, wait_until};
+use ringd_testkit::{free_port, ringd_program, wait_for, wait_until};
 
 use super::context::Target;
 use super::is_named;
@@ -33,6 +33,8 @@ pub enum Profile {
     Follower,
     /// Three members with default settings. The one with this number receives the requests, and the first one leads.
     Member(usize),
+    /// Like `Member`, after ringd has replaced the last ones of three etcd members in a trial.
+    Trial { etcd: &'static Path, replaced: usize, member: usize },
 }
 
 pub struct Servers {
@@ -50,13 +52,18 @@ impl Servers {
                 (single, 0)
             }
             Profile::Follower => (Cluster::new(MEMBERS, &[]), 1),
-            Profile::Member(member) => (Cluster::new(MEMBERS, &[DEFAULT_TIMEOUT_FLAG]), member),
+            Profile::Member(member) | Profile::Trial { member, .. } => {
+                (Cluster::new(MEMBERS, &[DEFAULT_TIMEOUT_FLAG]), member)
+            }
         };
         cluster.nodes.iter_mut().for_each(|node| server.clone_into(&mut node.program));
         cluster.flags.push("--strict-reconfig-check=true".to_owned());
         cluster.flags.extend(is_named(server, "etcd").then(|| "--enable-v2".to_owned()));
         cluster.flags.extend((profile == Profile::Cors).then(|| CORS_FLAG.to_owned()));
-        let cluster = cluster.started();
+        let cluster = match profile {
+            Profile::Trial { etcd, replaced, .. } => start_trial(cluster, etcd, replaced),
+            _ => cluster.started(),
+        };
         cluster.move_leader(0);
         if cluster.nodes.len() > 1 {
             wait_until_changeable(&cluster, member);
@@ -86,6 +93,25 @@ impl Servers {
     pub fn has_exited(&self) -> bool {
         self.cluster.all().into_iter().any(|member| self.cluster.server(member).has_exited())
     }
+}
+
+fn start_trial(mut cluster: Cluster, etcd: &Path, replaced: usize) -> Cluster {
+    cluster.nodes.iter_mut().for_each(|node| etcd.clone_into(&mut node.program));
+    cluster.flags.push("--enable-v2".to_owned());
+    let mut cluster = cluster.started();
+
+    for member in MEMBERS - replaced..MEMBERS {
+        wait_until("the version of the cluster", || {
+            let version = cluster.request(member, "GET", "/version", "").json();
+            !matches!(version["etcdcluster"].as_str(), Some("not_decided" | "3.0.0"))
+        });
+        cluster.stop(member);
+        cluster.nodes[member].program = ringd_program();
+        cluster.nodes[member].flags.push("--ringd-takeover=manual".to_owned());
+        cluster.restart(member);
+        cluster.wait_until_served(member);
+    }
+    cluster
 }
 
 /// Members refuse to add or remove a member until they have been connected for five seconds.
