@@ -253,7 +253,10 @@ fn the_manual_has_a_row_for_every_route() {
         number(&route::route(target.as_bytes(), &mut Vec::new()).route)
             .unwrap_or_else(|| panic!("{request} is no route"))
     };
-    assert_eq!(routes().iter().map(of_request).collect::<BTreeSet<_>>(), (0..30).collect());
+    // `Route` has no variant for this path.
+    let (takeover, others): (Vec<_>, Vec<_>) = routes().into_iter().partition(|row| row.0.ends_with(" /takeover"));
+    assert_eq!(takeover.len(), 2);
+    assert_eq!(others.iter().map(of_request).collect::<BTreeSet<_>>(), (0..30).collect());
 }
 
 #[test]

@@ -16,6 +16,14 @@ const RULES: &str = "tools/packaging/monitoring/alerts.yml";
 const RULE_TESTS: &str = "tests/operation/alerts.test.yml";
 const DASHBOARD: &str = "tools/packaging/monitoring/dashboard.json";
 
+/// Only a cluster that comes from etcd has these metrics. `tests/replace` checks them.
+const AFTER_ETCD: [&str; 4] = [
+    "ringd_replacement_etcd_members",
+    "ringd_replacement_failed_checks",
+    "ringd_replacement_stage",
+    "ringd_replacement_way_back_open",
+];
+
 #[test]
 fn every_alert_has_a_test_and_is_in_the_manual() {
     let names = |file| -> BTreeSet<String> {
@@ -36,7 +44,8 @@ fn a_member_exports_the_metrics_of_the_rules_the_dashboard_and_the_manual() {
     let (text, samples) = (instance.metrics(), samples(&instance));
 
     let metric = Regex::new(r"\b(ringd|etcd|grpc_server|process)_\w+").expect("a pattern");
-    let exported: BTreeSet<&str> = samples.keys().filter_map(|series| series.split('{').next()).collect();
+    let mut exported: BTreeSet<&str> = samples.keys().filter_map(|series| series.split('{').next()).collect();
+    exported.extend(AFTER_ETCD);
     for name in metric.find_iter(&(read(RULES) + &read(DASHBOARD))) {
         assert!(exported.contains(name.as_str()), "{} is not exported", name.as_str());
     }
@@ -47,9 +56,8 @@ fn a_member_exports_the_metrics_of_the_rules_the_dashboard_and_the_manual() {
         names.filter(|name| name.starts_with("ringd_")).map(str::to_owned).collect()
     };
     let mut documented = own_names(&read("tools/manual/src/metrics.md"), "| `");
-    // Only a cluster that comes from etcd has these. `tests/replace/status.rs` checks them.
-    for name in ["etcd_members", "stage", "way_back_open"] {
-        assert!(documented.remove(&format!("ringd_replacement_{name}")), "{name}");
+    for name in AFTER_ETCD {
+        assert!(documented.remove(name), "{name}");
     }
     assert_eq!(own_names(&text, "# TYPE "), documented);
 }
