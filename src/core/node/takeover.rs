@@ -22,7 +22,7 @@ use crate::etcd::checks::{Check, Checks, Facts, Finding, Need, Weight};
 use crate::etcd::trial::{Program, Stage};
 use crate::state::machine::Machine;
 
-/// After a round with a failure, the leader waits for this many election timeouts and this many times the round's duration.
+/// After a round with a failure, the leader waits for this many election timeouts and this many times the time of its hash.
 const RETRY_FACTOR: u64 = 10;
 
 /// The settings on which the checks and the takeover depend.
@@ -68,6 +68,8 @@ struct Round {
     awaited: Vec<MemberId>,
     reports: BTreeMap<MemberId, Report>,
     began: u64,
+    /// The number of ticks that this member has needed for its hash.
+    hash_ticks: u64,
     /// The tick of the end, or of the latest end while the round runs. Unknown until this member has its own hash.
     end: u64,
 }
@@ -249,7 +251,8 @@ impl Takeover {
                 let (index, term, began) = (machine.applied, machine.applied_term, context.tick);
                 // The reports of a replayed round are in the log already.
                 let end = if context.is_replay { began } else { u64::MAX };
-                self.running = Some(Round { index, term, request, awaited, reports: BTreeMap::new(), began, end });
+                self.running =
+                    Some(Round { index, term, request, awaited, reports: BTreeMap::new(), began, hash_ticks: 0, end });
                 self.proposed = None;
                 comparison.begin(true, context, machine);
             }
@@ -289,7 +292,8 @@ impl Takeover {
 
             // Other members may be several times slower.
             let round = self.running.as_mut().expect("the round runs");
-            round.end = shared.tick + shared.config.request_timeout_ticks + 3 * (shared.tick - round.began);
+            round.hash_ticks = shared.tick - round.began;
+            round.end = shared.tick + shared.config.request_timeout_ticks + 3 * round.hash_ticks;
         }
         self.end_round_if_complete(shared.tick);
         std::mem::take(&mut self.has_result)
@@ -329,7 +333,7 @@ impl Takeover {
                 let hashes: BTreeSet<_> = round.reports.values().filter_map(|report| report.hash).collect();
                 let has_failed =
                     hashes.len() > 1 || round.reports.values().any(|report| report.failed != Checks::default());
-                let pause = shared.election_ticks() + (round.end - round.began);
+                let pause = shared.election_ticks() + round.hash_ticks;
                 round.end + if has_failed { RETRY_FACTOR * pause } else { pause }
             }
         };
