@@ -88,7 +88,12 @@ fn calls_that_require_a_leader_succeed_during_handovers() {
     let read = RangeRequest { serializable: true, ..range_request("key", "") };
 
     std::thread::scope(|scope| {
-        let handovers = scope.spawn(|| (0..20).for_each(|number| cluster.move_leader(number % 2)));
+        let handovers = scope.spawn(|| {
+            for number in 0..20 {
+                cluster.move_leader(number % 2);
+                cluster.wait_until_served(2);
+            }
+        });
         while !handovers.is_finished() {
             client.call_with(&[REQUIRE_LEADER], &read).expect("a leader or its successor");
         }

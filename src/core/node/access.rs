@@ -209,7 +209,7 @@ impl Node {
     /// contact first asks for votes without a new term.
     #[doc(hidden)]
     pub fn expects_successor(&self) -> bool {
-        self.term() == self.leader_term.next()
+        self.leader_term != Term::ZERO && self.term() == self.leader_term.next()
     }
 
     /// Whether this node can answer linearizable reads without other members: it is the only voter, and has applied all

@@ -247,7 +247,8 @@ impl LocalMember {
     pub fn lacks_leader(&self) -> bool {
         let Leadership { lost, election_timeout, .. } = &self.leadership;
         let node = self.node.borrow();
-        let is_handover = lost.get().is_some_and(|lost| lost.elapsed() < *election_timeout) && node.expects_successor();
+        // `lost` is only set at the end of the turn.
+        let is_handover = lost.get().is_none_or(|lost| lost.elapsed() < *election_timeout) && node.expects_successor();
         !node.has_leader() && !is_handover
     }
 
