@@ -186,6 +186,24 @@ fn a_failed_check_of_a_follower_keeps_the_trial_until_it_is_overridden() {
 }
 
 #[test]
+fn the_wait_for_a_missing_report_does_not_delay_the_next_round() {
+    let mut cluster = TestCluster::in_trial(&[Etcd, Ringd, Ringd]);
+    put(&mut cluster, 1, 1, "a", 0).unwrap();
+    cluster.set_policy(1, TakeoverPolicy { quota_bytes: 1, ..TakeoverPolicy::default() });
+    cluster.report_programs(&[Ringd; 3]);
+    cluster.isolated = vec![2];
+    cluster.nodes[0].request_checks(None, Bytes::new());
+    cluster.tick(80);
+    let findings = cluster.nodes[0].check_result().expect("a round has ended").findings;
+    assert_eq!(findings.iter().map(|finding| finding.check).collect::<Vec<_>>(), [Check::Voters, Check::Quota]);
+
+    cluster.set_policy(1, TakeoverPolicy::default());
+    cluster.isolated.clear();
+    cluster.tick(110);
+    assert_eq!(cluster.stages(), [Stage::TakenOver; 3]);
+}
+
+#[test]
 fn different_states_keep_the_trial_also_after_a_restart() {
     let mut cluster = TestCluster::in_trial(&[Etcd, Ringd, Ringd]);
     cluster.nodes[2].mvcc_mut().auth_mut().apply_from_etcd(&Change::AddRole { name: "r" }, UnixNanos::ZERO).unwrap();
