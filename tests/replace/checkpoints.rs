@@ -8,6 +8,7 @@ use ringd_testkit::{wait_for, wait_until};
 
 use super::replacement::Program::{Etcd, Ringd};
 use super::replacement::{Replacement, Stage};
+use super::tools::run_tools;
 
 const SAVED: &str = "saved a checkpoint for etcd at index ";
 /// The member that runs both programs.
@@ -211,6 +212,18 @@ fn a_member_with_a_different_hash_only_votes_and_keeps_the_database() {
     replace_in(&database, "the wrong value", "the right value");
     cluster.start(TRIED, Etcd);
     cluster.wait_for_equal_hashes();
+}
+
+#[test]
+fn no_tool_of_etcd_keeps_a_member_that_differs_from_starting() {
+    let mut cluster = start_cluster();
+    cluster.put(TRIED, "key", "the right value");
+    cluster.stop(TRIED);
+    replace_in(&cluster.nodes[TRIED].data_dir.join("member/snap/db"), "the right value", "the wrong value");
+
+    cluster.launch(TRIED, Ringd);
+    cluster.wait_for_stage(TRIED, Stage::Differs);
+    run_tools(&mut cluster, TRIED, |cluster| cluster.wait_for_stage(TRIED, Stage::Differs));
 }
 
 #[test]

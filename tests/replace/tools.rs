@@ -9,8 +9,8 @@ use super::replacement::Program::{Etcd, Ringd};
 use super::replacement::Replacement;
 
 /// Runs each command that takes a data directory, whether this version of etcd has it or not, and starts ringd after it.
-fn run_tools(cluster: &mut Replacement) {
-    let (data_dir, copy) = (cluster.nodes[0].data_dir.clone(), cluster.scratch.path().join("copy"));
+pub(super) fn run_tools(cluster: &mut Replacement, member: usize, check: impl Fn(&Replacement)) {
+    let (data_dir, copy) = (cluster.nodes[member].data_dir.clone(), cluster.scratch.path().join("copy"));
     for (tool, api, command) in [
         ("etcdctl", "2", &["backup", "--backup-dir", text(&copy)][..]),
         ("etcdctl", "2", &["backup", "--with-v3", "--backup-dir", text(&copy)]),
@@ -26,16 +26,20 @@ fn run_tools(cluster: &mut Replacement) {
             continue;
         }
 
-        cluster.stop(0);
+        cluster.stop(member);
         let _ = std::fs::remove_dir_all(&copy);
         let mut run = Command::new(program);
         run.env_clear().env("ETCDCTL_API", api).args(command).arg("--data-dir").arg(&data_dir);
         let output = run.output().expect("the tool runs");
 
         println!("{tool} {command:?}: {}", output.status);
-        cluster.start(0, Ringd);
-        assert_eq!(cluster.get(0, "key").as_deref(), Some("value"));
+        cluster.launch(member, Ringd);
+        check(cluster);
     }
+}
+
+fn has_the_key(cluster: &Replacement) {
+    assert_eq!(cluster.get(0, "key").as_deref(), Some("value"));
 }
 
 #[test]
@@ -46,18 +50,18 @@ fn no_command_keeps_a_member_from_starting() {
     cluster.start_etcd();
     cluster.replace(0, Ringd);
     cluster.put(0, "key", "value");
-    run_tools(&mut cluster);
+    run_tools(&mut cluster, 0, has_the_key);
 
     cluster.replace(0, Etcd);
-    assert_eq!(cluster.get(0, "key").as_deref(), Some("value"));
+    has_the_key(&cluster);
 
     cluster.replace(0, Ringd);
     cluster.take_over(0, &["--yes"], Ok("the way back is closed"));
-    run_tools(&mut cluster);
+    run_tools(&mut cluster, 0, has_the_key);
 
     cluster.stop(0);
     cluster.nodes[0].data_dir = cluster.scratch.path().join("never etcd");
     cluster.start(0, Ringd);
     wait_until("a snapshot", || cluster.put(0, "key", "value") > 0 && cluster.snapshots(0) > 0);
-    run_tools(&mut cluster);
+    run_tools(&mut cluster, 0, has_the_key);
 }
