@@ -6,6 +6,7 @@ use ringd_testkit::wait_until;
 
 use super::replacement::Program::{Etcd, Ringd};
 use super::replacement::{Replacement, Stage};
+use crate::console::browser::Browser;
 
 fn wait_for_etcd_leader(cluster: &Replacement) {
     wait_until("etcd to lead", || cluster.members[cluster.claimed_leader()].program == Etcd);
@@ -120,6 +121,10 @@ fn data_above_the_quota_keeps_the_trial_running() {
     wait_until("the metric", || cluster.metric(1, "ringd_replacement_failed_checks{check=\"quota\"}") == 1.0);
     assert!(String::from_utf8_lossy(&cluster.ctl(1, &["endpoint", "status"]).stdout).contains("failed checks: quota"));
     cluster.take_over(0, &["--yes"], Err("these checks fail: quota"));
+
+    let mut browser = Browser::start();
+    browser.open(&format!("http://{}/ui/", cluster.nodes[1].address()));
+    browser.wait_for_text("m1 can't take over (quota): run ringctl takeover --dry-run.");
 
     cluster.members[1].ringd_flags.clear();
     cluster.replace(1, Ringd);
