@@ -29,10 +29,7 @@ impl Announcements {
     pub(super) fn propose(&mut self, shared: &mut Shared, start: &Start, stage: Stage, takes_over_soon: bool) {
         // On a full disk, the proposals of an only voter would accumulate behind the first entry of its term.
         let awaits_first_entry = start.knows_all_acknowledged(shared) && !shared.has_applied_in_term();
-        if !shared.has_leader() || awaits_first_entry {
-            return;
-        }
-        if takes_over_soon {
+        if !shared.has_leader() || awaits_first_entry || takes_over_soon {
             return;
         }
         if stage.is_trial() {
