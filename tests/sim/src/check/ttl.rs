@@ -43,8 +43,9 @@ impl TtlChecker {
         self.promises.entry(key.to_vec()).or_default().push(TtlPromise { index, requested_at, ttl });
     }
 
+    /// A trial reports a time in the future, because an etcd leader always expires keys by their dates.
     pub fn snapshot_loaded(&mut self, now: u64) {
-        self.snapshot_loaded = now;
+        self.snapshot_loaded = self.snapshot_loaded.max(now);
     }
 
     /// The event with this index has expired the key. Fails if that is too early, even if clocks differ by
@@ -98,5 +99,14 @@ mod tests {
         assert!(deadlines.expired(b"/t", 9, 2000, 0).is_err(), "the request had no effect");
         deadlines.promise(b"/t", 8, 300, None);
         assert!(deadlines.expired(b"/t", 9, 9000, 0).is_err(), "the last write has removed the TTL");
+    }
+
+    #[test]
+    fn a_start_does_not_end_the_exception_of_a_trial() {
+        let mut deadlines = TtlChecker::default();
+        deadlines.snapshot_loaded(150);
+        deadlines.snapshot_loaded(90);
+        deadlines.promise(b"/t", 5, 100, Some(900));
+        deadlines.expired(b"/t", 9, 110, 5000).unwrap();
     }
 }
