@@ -79,7 +79,7 @@ pub fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
         Some(rejection) => tracing::info!(
-            "no io_uring here ({rejection}): threads sync the log instead, which is a few percent slower. \
+            "no io_uring here ({rejection}): threads read and write the disk instead, which is a few percent slower. \
              `ringd --print-seccomp` prints a container profile that allows io_uring"
         ),
         None => {}

@@ -28,6 +28,10 @@ pub mod console {
 
 pub mod crash {
     pub mod filling;
+    pub mod freezing;
+    pub mod power_cuts;
+
+    mod common;
 }
 
 pub mod grpc {

@@ -48,6 +48,8 @@ pub mod console {
 
 pub mod crash {
     pub mod filling;
+    pub mod freezing;
+    pub mod power_cuts;
 
     mod common;
     mod full_disk;

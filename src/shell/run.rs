@@ -248,6 +248,7 @@ async fn start_member(config: &Config, services: Services) -> Result<Rc<PeerStre
     let values = ValueFiles::new(files);
 
     let disk = Disk::new(log, directory, archive)?;
+    disk.report_method(services.ring);
     if let Some(files) = trial {
         disk.mirror.start(files)?;
     }

@@ -1,5 +1,6 @@
 //! Paths and names of earlier releases, so that programs that use them still compile.
 
+pub(crate) mod sync;
 pub mod writer;
 
 use std::io;
@@ -79,6 +80,9 @@ pub mod modules {
         pub use crate::payload::members::*;
     }
 }
+
+/// [`writer::MappedWriter`] writes frames of at least this size with a system call. The log treats all frames alike.
+pub const STAGED_BYTES: u64 = 64 << 10;
 
 #[deprecated = "each format level has its own version of layers"]
 pub const LAYER_VERSION: u32 = 2;

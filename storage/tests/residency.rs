@@ -1,5 +1,4 @@
-//! Checks that only a small part of a segment is in memory. This test has its own binary, because it reads counters of the
-//! whole process.
+//! Checks that the log needs no page cache. This test has its own binary, because it reads counters of the whole process.
 
 mod files {
     pub mod common;
@@ -7,33 +6,42 @@ mod files {
 
 use files::common::{IDENTITY, append, entry, options, sync};
 use ringd_storage::dir::datadir::DataDir;
+use ringd_storage::io::fs::FsFile;
 use ringd_storage::log::format::SEGMENT_BYTES;
 use ringd_storage::log::prepare::prepare_spare;
 use ringd_storage::log::wal::Wal;
 
-/// The memory in KiB that the mapped files of this process occupy.
-fn resident_file_kib() -> u64 {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap();
-    let line = status.lines().find(|line| line.starts_with("RssFile:")).unwrap();
-    line.split_whitespace().nth(1).unwrap().parse().unwrap()
+/// The number of system calls with which this process has written.
+fn write_calls() -> u64 {
+    let counters = std::fs::read_to_string("/proc/self/io").unwrap();
+    counters.lines().find_map(|line| line.strip_prefix("syscw: ")).unwrap().parse().unwrap()
 }
 
 #[test]
-fn only_a_small_part_of_the_tail_is_in_memory() {
-    let root = tempfile::tempdir().unwrap();
+fn zeros_and_frames_are_written_in_large_parts_without_the_page_cache() {
+    const BATCHES: u64 = 300;
+    let root = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let data = DataDir::open(root.path(), None).unwrap();
     let mut wal = Wal::create(data.wal().clone(), IDENTITY, options(SEGMENT_BYTES)).unwrap();
+
+    let before = write_calls();
     wal.add_spare(prepare_spare(wal.medium(), SEGMENT_BYTES, None, &mut || {}).unwrap());
-    let before = resident_file_kib();
-    let mut highest = 0;
-    let mut rolled = false;
-    for index in 1..=1600 {
-        // Every fourth frame is too large to be copied, and is written by the sync.
-        let bytes = if index % 4 == 0 { 80 << 10 } else { 48 << 10 };
-        rolled |= append(&mut wal, &[entry(1, index, &vec![7; bytes])]).rolled;
+    assert_eq!(write_calls() - before, SEGMENT_BYTES >> 20);
+
+    let before = write_calls();
+    for batch in 0..BATCHES {
+        append(&mut wal, &[entry(1, 2 * batch + 1, &vec![7; 256 << 10])]);
+        append(&mut wal, &[entry(1, 2 * batch + 2, b"short")]);
         sync(&mut wal);
-        highest = highest.max(resident_file_kib().saturating_sub(before));
     }
-    assert!(rolled, "the test must include a change to the next segment");
-    assert!(highest < 6 << 10, "{highest} KiB of the segments were in memory");
+    assert_eq!(wal.segments(), 2);
+    assert!((BATCHES..=BATCHES + 1).contains(&(write_calls() - before)), "only a new segment can split a batch");
+
+    for name in std::fs::read_dir(data.wal().path()).unwrap() {
+        let path = name.unwrap().path();
+        let file = FsFile::new(std::fs::File::open(&path).unwrap());
+        // An attempt may load its page, and those after it.
+        let mut offsets = (0..4).rev().map(|quarter| quarter * SEGMENT_BYTES / 4);
+        assert!(!offsets.any(|offset| file.read_cached_at(&mut [0], offset)), "{}", path.display());
+    }
 }

@@ -1,7 +1,5 @@
 //! Damaged and torn write-ahead logs.
 
-use std::os::unix::process::ExitStatusExt as _;
-
 use ringd_testkit::{Instance, flip_bit, last_used_byte, tail_segment};
 
 fn put(instance: &Instance, count: u32) {
@@ -74,16 +72,16 @@ fn a_torn_end_of_the_log_is_cut_with_one_warning() {
 }
 
 #[test]
-fn truncating_a_segment_in_use_ends_the_process_with_a_message() {
-    const SIGABRT: i32 = 6;
+fn a_segment_that_was_truncated_while_in_use_is_refused() {
     let instance = Instance::new();
-    let mut server = instance.start();
-    put(&instance, 1);
+    let server = instance.start();
+    put(&instance, 100);
     let file = tail_segment(&instance.data_dir);
     std::fs::File::options().write(true).open(&file).expect("open").set_len(4096).expect("truncate");
-    let lost = instance.try_request("PUT", "/v2/keys/lost", "value=1");
-    assert!(lost.is_none(), "a write was acknowledged without a file: {lost:?}");
-    assert_eq!(server.wait_for_exit().signal(), Some(SIGABRT));
-    assert!(server.stderr().contains("SIGBUS"), "{}", server.stderr());
-    assert_eq!(instance.spawn().wait_for_exit().code(), Some(1), "the truncated segment is refused");
+    instance.try_request("PUT", "/v2/keys/after", "value=1");
+    server.kill();
+
+    let mut refused = instance.spawn();
+    assert_eq!(refused.wait_for_exit().code(), Some(1));
+    assert!(refused.stderr().contains("its end is missing"), "{}", refused.stderr());
 }

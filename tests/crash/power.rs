@@ -1,115 +1,24 @@
-//! Power cuts and errors of a server's disk. Acknowledged writes survive, although the disk loses writes that weren't flushed.
-
-use std::net::{Ipv4Addr, SocketAddr};
-use std::time::Duration;
+//! Power cuts, errors and freezes of a server's disk.
 
 use ringd_testkit::disk::{TestDisk, lock};
-use ringd_testkit::v3::{FailoverClient, put_request};
-use ringd_testkit::{Client, Instance, wait_for_spare_segment};
+use ringd_testkit::{Instance, LoopDisk, wait_for_spare_segment};
 
-use super::common::LastValues;
-
-const CUTS: u64 = 12;
-const WRITERS: usize = 8;
-/// The number of writers that use the v3 API. The rest use the v2 API.
-const V3_WRITERS: usize = 3;
-
-/// Writes increasing numbers until a write fails.
-fn write_until_failure(port: u16, writer: usize, mut last: LastValues) -> LastValues {
-    let Ok(mut client) = Client::open(port) else { return last };
-    loop {
-        last.sent += 1;
-        match client.try_request("PUT", &format!("/v2/keys/power/w{writer}"), &format!("value={}", last.sent)) {
-            Ok(response) if matches!(response.status, 200 | 201) => last.acknowledged = last.sent,
-            Ok(_) | Err(_) => return last,
-        }
-    }
-}
-
-fn v3_client(port: u16) -> FailoverClient {
-    FailoverClient::new(&[SocketAddr::from((Ipv4Addr::LOCALHOST, port))], 0)
-}
-
-/// Like [`write_until_failure`], but with the v3 API.
-fn put_until_failure(port: u16, writer: usize, mut last: LastValues) -> LastValues {
-    let mut client = v3_client(port);
-    loop {
-        last.sent += 1;
-        match client.call(&put_request(&format!("power/w{writer}"), &last.sent.to_string())) {
-            Some(_) => last.acknowledged = last.sent,
-            None => return last,
-        }
-    }
-}
-
-/// The stored value of a writer.
-fn read(instance: &Instance, writer: usize) -> Option<u64> {
-    let text = if writer < V3_WRITERS {
-        let found = v3_client(instance.client_port).range(&format!("power/w{writer}"), "").expect("a response");
-        String::from_utf8(found.kvs.first()?.value.clone()).expect("digits")
-    } else {
-        let response = instance.request("GET", &format!("/v2/keys/power/w{writer}"), "");
-        (response.status == 200).then(|| response.json()["node"]["value"].as_str().expect("a value").to_owned())?
-    };
-    Some(text.parse().expect("a number"))
-}
+use super::freezing::check_frozen;
+use super::power_cuts::{check_flushes, check_power_cuts};
 
 #[test]
 fn power_cuts_lose_no_acknowledged_writes() {
-    let mut disk = TestDisk::new();
-    let mut state = 0x9e37_79b9_7f4a_7c15_u64;
-    let mut random = move |below: usize| {
-        // Marsaglia's xorshift64. A fixed seed makes runs comparable.
-        state ^= state << 13;
-        state ^= state >> 7;
-        state ^= state << 17;
-        (state % below as u64) as usize
-    };
-    // Frequent snapshots, so that power cuts also interrupt them.
-    let mut instance = Instance::at(&disk.mount.join("data"));
-    instance.flags = vec!["--snapshot-count=500".to_owned()];
-    let mut last = [LastValues::default(); WRITERS];
-    let (mut acknowledged, mut lost) = (0, 0);
-    for cut in 0..=CUTS {
-        let server = instance.start();
-        for (writer, last) in last.iter_mut().enumerate().filter(|(_, last)| last.acknowledged > 0) {
-            let value = read(&instance, writer);
-            let value = value.unwrap_or_else(|| panic!("cut {cut}: the value of writer {writer} is lost"));
-            assert!(
-                (last.acknowledged..=last.sent).contains(&value),
-                "cut {cut}: writer {writer} has {value}, acknowledged {}, sent {}",
-                last.acknowledged,
-                last.sent
-            );
-            last.acknowledged = value;
-        }
-        if cut == CUTS {
-            server.kill();
-            break;
-        }
-        let before: u64 = last.iter().map(|last| last.acknowledged).sum();
-        let writers: Vec<_> = (0..WRITERS)
-            .map(|writer| {
-                let (port, last) = (instance.client_port, last[writer]);
-                let write = if writer < V3_WRITERS { put_until_failure } else { write_until_failure };
-                std::thread::spawn(move || write(port, writer, last))
-            })
-            .collect();
-        std::thread::sleep(Duration::from_millis(100 + random(700) as u64));
-        lost += lock(&disk.image).cut(&mut random);
-        for (writer, handle) in writers.into_iter().enumerate() {
-            last[writer] = handle.join().expect("a writer");
-        }
-        server.kill();
-        disk.detach();
-        disk.power_on();
-        acknowledged += last.iter().map(|last| last.acknowledged).sum::<u64>() - before;
-    }
-    assert!(acknowledged > 0, "no write was acknowledged");
-    let flushes = lock(&disk.image).flushes;
-    println!(
-        "{CUTS} power cuts, {flushes} flushes, {lost} sectors lost their last version, {acknowledged} writes kept"
-    );
+    check_power_cuts(TestDisk::new());
+}
+
+#[test]
+fn each_acknowledged_write_follows_one_flush() {
+    check_flushes(TestDisk::new(), &[], "direct I/O");
+}
+
+#[test]
+fn a_frozen_file_system_stops_only_writes() {
+    check_frozen(&LoopDisk::new(300 << 20));
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! A disk for tests of power cuts: an ext4 on a loop device, whose backing file this process serves by FUSE. The process
+//! A disk for tests of power cuts: a file system on a loop device, whose backing file this process serves by FUSE. The process
 //! records which sectors were flushed, and can cut the power, make flushes slow, or fail with EIO.
 //! Needs root, /dev/fuse, losetup, mkfs.ext4 and mount.
 //!
@@ -263,6 +263,7 @@ pub struct TestDisk {
     /// Where the file system of the disk is mounted.
     pub mount: PathBuf,
     device: Option<String>,
+    block_bytes: usize,
     _session: BackgroundSession,
     _scratch: tempfile::TempDir,
 }
@@ -275,6 +276,12 @@ impl TestDisk {
 
     /// Like [`TestDisk::new`]. The disk takes up to twice its size in memory.
     pub fn with_size(bytes: usize) -> Self {
+        // The superblock has two sectors. If a power cut keeps only one of them, a checksum would prevent the next mount.
+        Self::formatted(&["mkfs.ext4", "-q", "-F", "-m", "0", "-O", "^metadata_csum"], bytes, SECTOR)
+    }
+
+    /// Creates a disk with the file system that the command `mkfs` creates. Transfers must be multiples of `block_bytes`.
+    pub fn formatted(mkfs: &[&str], bytes: usize, block_bytes: usize) -> Self {
         let scratch = crate::scratch();
         let (image_dir, mount) = (scratch.path().join("image"), scratch.path().join("mount"));
         for dir in [&image_dir, &mount] {
@@ -284,18 +291,18 @@ impl TestDisk {
         let image = Arc::new(Mutex::new(DiskImage::new(bytes)));
         let session = fuser::spawn_mount(ImageFileSystem(Arc::clone(&image)), &image_dir, &Config::default());
         let _session = session.expect("a FUSE mount, which needs root");
-        let mut disk = Self { image, image_dir, mount, device: None, _session, _scratch: scratch };
+        let mut disk = Self { image, image_dir, mount, device: None, block_bytes, _session, _scratch: scratch };
 
-        // The superblock has two sectors. If a power cut keeps only one of them, a checksum would prevent the next mount.
         let device = disk.attach();
-        run("mkfs.ext4", &["-q", "-F", "-m", "0", "-O", "^metadata_csum", &device]).expect("a file system");
+        run(mkfs[0], &[&mkfs[1..], &[&device]].concat()).expect("a file system");
         run("mount", &[&device, text(&disk.mount)]).expect("a mount");
         disk
     }
 
     /// Returns the path of the loop device.
     fn attach(&mut self) -> String {
-        let device = run("losetup", &["--find", "--show", text(&self.image_dir.join(FILE_NAME))]);
+        let (block_bytes, image) = (self.block_bytes.to_string(), self.image_dir.join(FILE_NAME));
+        let device = run("losetup", &["--find", "--show", "--sector-size", &block_bytes, text(&image)]);
         self.device.insert(device.expect("a loop device")).clone()
     }
 

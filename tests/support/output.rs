@@ -12,9 +12,11 @@ pub fn snapshot_indexes(log: &str) -> impl Iterator<Item = u64> {
     snapshots.filter_map(|rest| rest.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok())
 }
 
-/// The log without the line that only servers on machines without io_uring write, for tests that expect an exact log.
+/// The log without the lines that depend on io_uring and on the file system, for tests that expect an exact log.
 pub fn without_ring_advice(log: &str) -> String {
-    log.split_inclusive('\n').filter(|line| !line.contains("no io_uring here")).collect()
+    log.split_inclusive('\n')
+        .filter(|line| !line.contains("no io_uring here") && !line.contains("the log is written with"))
+        .collect()
 }
 
 /// The value of a metric in the text of `/metrics`, NaN if it isn't there.

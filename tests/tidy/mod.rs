@@ -169,12 +169,14 @@ const IMPURE: &[(&str, &str)] = &[
 /// The files that may contain `unsafe`.
 const UNSAFE: &[&str] = &[
     "storage/src/io/region.rs",
+    "storage/src/io/sys.rs",
     "src/shell/host/raw.rs",
     "src/shell/host/ring/seam.rs",
     "src/shell/host/ring/calls.rs",
     "src/shell/host/ring/kernel.rs",
     "src/shell/host/ring/queues.rs",
     "src/shell/host/ring/tests.rs",
+    "src/shell/host/ring/write.rs",
 ];
 /// The folders with Rust files.
 const FOLDERS: [&str; 5] = ["src", "storage", "tools", "benches", "tests"];
@@ -645,7 +647,7 @@ fn valid_code_has_no_violations() {
             "use crate::api::route::strip_authority; use crate::core::event; use protobuf::Message as _;",
         ),
         ("src/main.rs", "use ringd::shell; fn main() { ringd::config::x() }"),
-        ("storage/src/io/region.rs", "fn f() { unsafe { g() } }"),
+        ("storage/src/io/sys.rs", "fn f() { unsafe { g() } }"),
         ("tools/ringwal/src/main.rs", "use ringd_storage::log::scan; use std::time::Instant; use clap::Parser;"),
         ("tests/crash/kills.rs", "use ringd::config::Config; use std::fs;"),
     ] {

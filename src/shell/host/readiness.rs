@@ -173,6 +173,11 @@ impl Poller {
         Ok(())
     }
 
+    /// Wakes a task that waits for something else than a descriptor.
+    pub fn wake(&self, task: &WaitingTask) {
+        self.has_woken.set(task.wake() || self.has_woken());
+    }
+
     /// Whether a task was woken since the last call of [`Self::forget_woken`].
     pub fn has_woken(&self) -> bool {
         self.has_woken.get()

@@ -328,7 +328,7 @@ impl LocalMember {
             self.metrics.wal_write.observe(nanos(writing.elapsed()));
         }
 
-        // After the append, so that other threads find all entries up to `applied` in the log.
+        // Only durable entries are applied, so other threads find all of them in the files of the log.
         self.index_thread.add_notes(&self.index, &mut self.node.borrow_mut(), &self.disk);
         self.applied.set_applied(applied);
 

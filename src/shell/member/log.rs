@@ -3,25 +3,22 @@
 
 use std::cell::{Cell, RefCell};
 use std::io;
-use std::os::fd::{AsFd, AsRawFd};
-use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Instant;
 
-use glommio::io::BufferedFile;
 use ringd_storage::dir::datadir::DataDir;
-use ringd_storage::io::fs::{FsFile, FsMedium};
+use ringd_storage::io::fs::FsMedium;
 use ringd_storage::log::wal::{AppendError, SyncTicket};
 
 use super::archive::Archive;
 use super::etcd::mirror::DiskMirror;
 use super::release::ReleaseQueue;
+use crate::config::RingKind;
 use crate::core::disk::log_manager::{Admission, DiskNotice, LogManager, SizeChange};
 use crate::core::raft::entries::{Append, ReadyNumber};
 use crate::shell::host::ending::die;
 use crate::shell::host::notify::Notify;
-use crate::shell::host::raw;
 use crate::shell::host::worker::WorkerThread;
 
 /// The write-ahead log, and the state of its syncs and jobs.
@@ -33,17 +30,13 @@ pub struct Disk {
     pub(super) job_wanted: Notify,
     pub(super) merge_wanted: Notify,
     pub(super) read_wanted: Notify,
-    /// A sync was requested, but not submitted to the executor yet.
-    unsubmitted: Cell<bool>,
     /// Writes wait for room, or may have to wait soon, so snapshots are written without pauses.
     pub(super) hurry: Arc<AtomicBool>,
     /// See [`Node::is_log_long`](crate::core::node::Node::is_log_long).
     pub(super) is_log_long: Cell<bool>,
     /// The part of the next spare segment that should be filled already, in thousandths.
     pub(super) spare_due_per_mille: Arc<AtomicU64>,
-    /// The executor's handle for the last segment.
-    tail_file: RefCell<Option<(FsFile, Rc<BufferedFile>)>>,
-    /// Writes, syncs and renames segments. It has no other work, because all writes wait for it.
+    /// Renames segments, and writes them if direct I/O is missing. It has no other work, because all writes wait for it.
     pub(super) log_worker: WorkerThread,
     /// Creates and deletes files of the log, which can take seconds.
     pub(super) file_worker: WorkerThread,
@@ -81,17 +74,27 @@ impl Disk {
             job_wanted: Notify::default(),
             merge_wanted: Notify::default(),
             read_wanted: Notify::default(),
-            unsubmitted: Cell::new(false),
             hurry: Arc::new(AtomicBool::new(false)),
             is_log_long: Cell::new(false),
             spare_due_per_mille: Arc::default(),
-            tail_file: RefCell::default(),
             syncs: Cell::new(0),
             syncing_since: Cell::default(),
             archive,
         };
         disk.job_wanted.notify();
         Ok(disk)
+    }
+
+    /// Logs how the log is written.
+    pub fn report_method(&self, ring: RingKind) {
+        let method = match (self.log.borrow().wal().is_direct(), ring) {
+            (true, RingKind::IoUring) => "direct I/O through io_uring",
+            (true, RingKind::Epoll) => "direct I/O on a thread",
+            (false, _) => {
+                "pwrite and fdatasync on a thread, because its file system has no direct I/O in pages of 4 KiB"
+            }
+        };
+        tracing::info!("the log is written with {method}");
     }
 
     /// The directory of the log.
@@ -161,14 +164,8 @@ impl Disk {
         let log = self.log.borrow();
         let wal = log.wal();
         if wal.appended() > wal.durable() && !wal.sync_in_flight() {
-            self.unsubmitted.set(true);
             self.sync_wanted.notify();
         }
-    }
-
-    /// Whether a sync was requested that the executor hasn't submitted yet. Resets the flag.
-    pub fn sync_awaits_submission(&self) -> bool {
-        self.unsubmitted.take()
     }
 
     /// The size of a segment, except for the first one.
@@ -190,26 +187,6 @@ impl Disk {
     /// Begins the next sync, if there is data to sync.
     pub(super) fn begin_sync(&self) -> Option<(SyncTicket<FsMedium>, ReadyNumber)> {
         self.log.borrow_mut().begin_sync().unwrap_or_else(|error| die(&error.to_string()))
-    }
-
-    /// The executor's handle for a file, which is created once per segment.
-    pub(super) fn ring_file(&self, file: &FsFile) -> io::Result<Rc<BufferedFile>> {
-        let mut cached = self.tail_file.borrow_mut();
-        // The cached file remains open, so its descriptor can't be reused for another file.
-        if let Some((known, handle)) = &*cached
-            && known.as_fd().as_raw_fd() == file.as_fd().as_raw_fd()
-        {
-            return Ok(Rc::clone(handle));
-        }
-        let handle = Rc::new(raw::adopt_file(file.as_fd())?);
-        *cached = Some((file.clone(), Rc::clone(&handle)));
-        Ok(handle)
-    }
-
-    /// Closes the handle of [`Self::ring_file`] when the log may have left its segment. A deleted segment keeps its space while it
-    /// is open, and a follower that catches up can begin a new segment in each sync until its disk is full.
-    pub(super) fn close_ring_file(&self) {
-        self.tail_file.take();
     }
 }
 

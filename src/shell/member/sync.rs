@@ -9,7 +9,6 @@
 //! 5. As an exception to invariant 3, a write or rename that fails because the disk is full has no effect, and is repeated until
 //!    there is space.
 
-use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -20,7 +19,7 @@ use glommio::timer::Timer;
 use ringd_storage::dir::removed::RemovedFiles;
 use ringd_storage::io::fs::FsMedium;
 use ringd_storage::log::prepare::PACE_BYTES;
-use ringd_storage::log::wal::{SyncStep, SyncTicket};
+use ringd_storage::log::sync::{SegmentWrite, SyncError, SyncOperation, SyncTicket};
 use ringd_storage::snapshot::restore_names;
 
 use super::driver::LocalMember;
@@ -30,12 +29,12 @@ use crate::core::disk::log_manager::LogManager;
 use crate::core::event::Input;
 use crate::core::node::log_reads::UnreadableEntry;
 use crate::metrics::nanos;
-use crate::shell::host::clock;
 use crate::shell::host::ending::die;
+use crate::shell::host::{clock, ring};
 
-/// Pause after each 64 KiB while a spare segment is filled faster than necessary. With this pause, filling delays syncs
-/// by at most 10 %.
-const FILL_PAUSE: Duration = Duration::from_millis(1);
+/// Pause after each [`PACE_BYTES`] while a spare segment is filled faster than necessary. With this pause, filling delays
+/// syncs by at most 10 %.
+const FILL_PAUSE: Duration = Duration::from_millis(16);
 /// Interval between checks for free space while the disk is full. On file systems where files can share blocks, the
 /// check is always repeated, because a copy of the log can make new blocks necessary at any time.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -50,7 +49,7 @@ pub async fn sync(member: Rc<LocalMember>) {
         while let Some((ticket, upto)) = disk.begin_sync() {
             let begun = clock::monotonic();
             disk.syncing_since.set(Some(begun));
-            let ticket = disk.mirror.sync_beside(&member, perform(&member, ticket)).await;
+            disk.mirror.sync_beside(&member, perform_all(&member, &ticket)).await;
             disk.syncing_since.set(None);
             let took = begun.elapsed();
             member.metrics.sync.observe(nanos(took));
@@ -67,51 +66,41 @@ pub async fn sync(member: Rc<LocalMember>) {
     }
 }
 
-/// Performs a sync: on the executor if it only consists of one `fdatasync`, and on the log's thread if files have to be
-/// written or renamed.
-async fn perform(member: &LocalMember, mut ticket: SyncTicket<FsMedium>) -> SyncTicket<FsMedium> {
-    let disk = &member.disk;
-    if let [step @ SyncStep::SyncData { file, .. }] = ticket.steps() {
-        let synced = match disk.ring_file(file) {
-            Ok(handle) => handle.fdatasync().await.map_err(io::Error::from),
-            Err(error) => Err(error),
-        };
-        if let Err(error) = synced {
-            stop(disk, &step.failed(error).to_string());
-        }
-        return ticket;
-    }
+/// Performs the operations of a sync, and repeats those that find the disk full.
+async fn perform_all(member: &LocalMember, ticket: &SyncTicket<FsMedium>) {
+    let set_shortage = |reason| {
+        member.disk.change(|log| log.set_block_shortage(reason));
+        member.retry_waiting();
+    };
 
-    disk.close_ring_file();
-    let (mut done, mut was_full) = (0, false);
-    loop {
-        let ended;
-        (ended, ticket) = disk.log_worker.run(move || (ticket.run_from(done), ticket)).await;
-        let reason = match ended {
-            Ok(()) => None,
-            Err((step, error)) => {
-                if !error.is_repeatable() {
-                    stop(disk, &error.to_string());
-                }
-                done = step;
-                let is_write = matches!(ticket.steps()[step], SyncStep::Write { .. });
-                let cause = if is_write { ", whose blocks are shared with a copy of the file" } else { "" };
-                Some(format!("no space to {} {}{cause}", error.what, error.file))
+    let mut was_full = false;
+    for operation in ticket.operations() {
+        while let Err(error) = perform(&member.disk, operation).await {
+            if !error.is_repeatable() {
+                stop(&member.disk, &error.to_string());
             }
-        };
 
-        let is_full = reason.is_some();
-        if is_full != was_full {
-            disk.change(|log| log.set_block_shortage(reason));
-            member.retry_waiting();
+            if !std::mem::replace(&mut was_full, true) {
+                let is_write = matches!(operation, SyncOperation::Write(_));
+                let cause = if is_write { ", whose blocks are shared with a copy of the file" } else { "" };
+                set_shortage(Some(format!("no space to {} {}{cause}", error.what, error.file)));
+            }
+            Timer::new(RETRY_PAUSE).await;
         }
-        if !is_full {
-            return ticket;
-        }
-
-        was_full = true;
-        Timer::new(RETRY_PAUSE).await;
     }
+
+    if was_full {
+        set_shortage(None);
+    }
+}
+
+async fn perform(disk: &Disk, operation: &SyncOperation<FsMedium>) -> Result<(), SyncError> {
+    if let SyncOperation::Write(SegmentWrite { direct: Some(file), pages, offset, .. }) = operation {
+        return ring::write(file, pages, *offset).await.map_err(|source| operation.failed(source));
+    }
+
+    let operation = operation.clone();
+    disk.log_worker.run(move || operation.run()).await
 }
 
 fn stop(disk: &Disk, message: &str) -> ! {

@@ -26,6 +26,7 @@ use crate::dir::private;
 use crate::ids::SegmentSeq;
 use crate::io::fs::{FsFile, FsMedium};
 use crate::io::medium::Medium;
+use crate::io::medium::StoredFile as _;
 use crate::log::format::{TEMPORARY_SUFFIX, parse_segment_name};
 use crate::snapshot::{self, LayerReader, parse_snapshot_name};
 
@@ -281,6 +282,8 @@ fn copy(source: &Path, target: &Path) -> io::Result<bool> {
     let partial = PathBuf::from(partial);
     let is_snapshot = source.file_name().and_then(|name| parse_snapshot_name(name.to_str()?)).is_some();
     let copied = File::open(source).and_then(|mut from| {
+        // The copy isn't checked, so it must not come from pages that were read while the log wrote them.
+        FsFile::new(from.try_clone()?).forget_cache();
         let mut to = private::create(&partial)?;
         match io::copy(&mut from, &mut to) {
             // A damaged value must not keep this snapshot and all later ones out of the archive.

@@ -16,7 +16,7 @@ use crate::dir::datadir::LOCK_NAME;
 use crate::dir::private;
 use crate::ids::{SegmentSeq, UnixNanos};
 use crate::io::fs::{FsFile, FsMedium};
-use crate::io::medium::{Access, Medium as _, read_vec};
+use crate::io::medium::{Access, Medium as _, StoredFile as _, read_vec};
 use crate::log::format::{Identity, PAGE_BYTES, SEGMENT_BYTES, SegmentHeader, TEMPORARY_SUFFIX, parse_segment_name};
 
 /// Ends the names of pieces whose segment was lost before it was archived.
@@ -156,6 +156,7 @@ impl ArchiveWriter {
                 ));
             }
 
+            file.forget_cache_from(piece.from);
             let copied = publish(&self.wal, &piece.name(), |copy| {
                 // `io::copy` could let the copy share blocks to which the log still writes.
                 let is_whole = pieces::copy_range(&file, piece.from..piece.to, copy, 0)? == bytes;

@@ -1,6 +1,6 @@
 //! Two ways to append frames to a single file, for measurements of a disk. ringd doesn't use them.
 //!
-//! - [`MappedWriter`] works like the log: it copies a frame into the mapped file, and syncs with `fdatasync`.
+//! - [`MappedWriter`] copies a frame into the mapped file, and syncs with `fdatasync`.
 //! - [`DirectWriter`] collects whole pages, and writes them with `O_DIRECT` and `RWF_DSYNC`.
 //!
 //! Both write a valid segment. A file must have only one writer, because mapped and direct access don't see each other.
@@ -10,14 +10,18 @@ use std::io::{self, IoSlice};
 use rustix::fs::OFlags;
 use rustix::io::ReadWriteFlags;
 
+use super::STAGED_BYTES;
 use crate::ids::{ClusterId, MemberId, RaftIndex, SegmentSeq, Term, WalIndex};
 use crate::io::fs::{FsFile, FsMedium};
 use crate::io::medium::{Access, Medium, StoredFile};
-use crate::log::format::{FrameHeader, HardState, Identity, PAGE_BYTES, SegmentHeader, TEMPORARY_SUFFIX, align_page};
-use crate::log::prepare::{PrepareError, adopt, is_no_space, lay_out};
+use crate::io::region::{FsRegion, Region};
+use crate::log::format::{
+    FRAME_HEADER_BYTES, FrameHeader, HardState, Identity, PAGE_BYTES, SegmentHeader, TEMPORARY_SUFFIX, align_frame,
+    align_page,
+};
+use crate::log::prepare::{PrepareError, is_no_space, lay_out};
 use crate::log::record::{EntryKind, EntryRef, encode_entry};
-use crate::log::segment::{Tail, header_crc};
-use crate::log::wal::{FrameBuffer, STAGED_BYTES};
+use crate::log::segment::{header_crc, seal_frame};
 
 /// Appends groups of records to one file and syncs them.
 pub trait GroupWriter {
@@ -110,7 +114,7 @@ fn header(epoch: u64, bytes: u64) -> SegmentHeader {
 /// Numbers and seals frames for a writer.
 #[derive(Debug)]
 struct Framer {
-    buffer: FrameBuffer,
+    frame: Vec<u8>,
     epoch: u64,
     appended: WalIndex,
     durable: WalIndex,
@@ -121,27 +125,31 @@ struct Framer {
 impl Framer {
     fn new(epoch: u64, last_crc: u32) -> Self {
         let (appended, durable) = (WalIndex::ZERO, WalIndex::ZERO);
-        Self { buffer: FrameBuffer::new(), epoch, appended, durable, raft: RaftIndex::ZERO, last_crc }
+        Self { frame: Vec::new(), epoch, appended, durable, raft: RaftIndex::ZERO, last_crc }
     }
 
     /// Returns the sealed frame for `offset`, or `None` if it doesn't fit before `capacity`.
     fn seal(&mut self, records: &[&[u8]], offset: u64, capacity: u64) -> Option<&[u8]> {
         assert!(!records.is_empty(), "a group has records");
-        self.buffer.clear();
+        self.frame.resize(FRAME_HEADER_BYTES as usize, 0);
         let first_raft_index = self.raft.next();
         for data in records {
             self.raft = self.raft.next();
             let (term, kind) = (Term::new(1), EntryKind::Normal);
             let entry = EntryRef { term, index: self.raft, kind, data, context: &[] };
-            self.buffer.push(|bytes| encode_entry(bytes, &entry));
+            encode_entry(&mut self.frame, &entry);
         }
 
-        if offset + self.buffer.total_bytes() > capacity {
+        let end = self.frame.len();
+        self.frame.resize(align_frame(end as u64) as usize, 0);
+        if offset + self.frame.len() as u64 > capacity {
             return None;
         }
 
         self.appended = self.appended.next();
-        self.last_crc = self.buffer.seal(
+        self.last_crc = seal_frame(
+            &mut self.frame,
+            end,
             offset,
             FrameHeader {
                 epoch: self.epoch,
@@ -152,10 +160,10 @@ impl Framer {
                 prev_crc: self.last_crc,
                 crc: 0,
                 length: 0,
-                records: 0,
+                records: records.len() as u32,
             },
         );
-        Some(&self.buffer.bytes)
+        Some(&self.frame)
     }
 }
 
@@ -163,9 +171,12 @@ fn full() -> io::Error {
     io::ErrorKind::StorageFull.into()
 }
 
-/// Appends like the log.
+/// Copies frames into the mapped file.
 pub struct MappedWriter {
-    tail: Tail<FsMedium>,
+    file: FsFile,
+    region: FsRegion,
+    /// The end of the last frame.
+    offset: u64,
     framer: Framer,
 }
 
@@ -177,26 +188,23 @@ impl MappedWriter {
     pub fn open(medium: &FsMedium, name: &str, epoch: u64) -> io::Result<Self> {
         let file = medium.open(name, Access::ReadWrite)?;
         let bytes = file.len_bytes()?;
-        let spare = adopt(medium, name.to_owned(), file, bytes, false, true).map_err(io::Error::other)?;
-        let header = header(epoch, bytes);
-        let (tail, unwritten) = Tail::begin(medium, spare, header, RaftIndex::ZERO)?;
-        if unwritten.is_some() {
-            tail.file.write_at(&header.encode(), 0)?;
-        }
-        tail.file.sync_data()?;
-        let framer = Framer::new(epoch, tail.last_crc);
-        Ok(Self { tail, framer })
+        let mut region = medium.map(&file, bytes, true)?;
+        region.prefault(0, bytes)?;
+
+        let page = header(epoch, bytes).encode();
+        file.write_at(&page, 0)?;
+        file.sync_data()?;
+        Ok(Self { file, region, offset: PAGE_BYTES, framer: Framer::new(epoch, header_crc(&page)) })
     }
 
     /// The file, for a caller that syncs it on a ring and then calls [`MappedWriter::mark_synced`].
     pub fn file(&self) -> &FsFile {
-        &self.tail.file
+        &self.file
     }
 
     /// Everything appended so far was synced elsewhere.
     pub fn mark_synced(&mut self) {
         self.framer.durable = self.framer.appended;
-        self.tail.mark_synced(self.tail.offset);
     }
 }
 
@@ -206,27 +214,23 @@ impl GroupWriter for MappedWriter {
     }
 
     fn append(&mut self, records: &[&[u8]]) -> io::Result<u64> {
-        let offset = self.tail.offset;
-        let frame = self.framer.seal(records, offset, self.tail.capacity).ok_or_else(full)?;
+        let frame = self.framer.seal(records, self.offset, self.region.len_bytes()).ok_or_else(full)?;
         let bytes = frame.len() as u64;
-        if bytes >= STAGED_BYTES {
-            self.tail.file.write_at(frame, offset)?;
-            self.tail.skip(offset, bytes);
-        } else if !self.tail.store(offset, frame)? {
-            self.tail.file.write_at(frame, offset)?;
+        if bytes >= STAGED_BYTES || !self.region.store(self.offset, frame) {
+            self.file.write_at(frame, self.offset)?;
         }
-        self.tail.last_crc = self.framer.last_crc;
+        self.offset += bytes;
         Ok(bytes)
     }
 
     fn sync(&mut self) -> io::Result<()> {
-        self.tail.file.sync_data()?;
+        self.file.sync_data()?;
         self.mark_synced();
         Ok(())
     }
 
     fn room_bytes(&self) -> u64 {
-        self.tail.capacity - self.tail.offset
+        self.region.len_bytes() - self.offset
     }
 }
 

@@ -22,6 +22,7 @@ use crate::ids::{ClusterId, MemberId};
 use crate::io::fs::FsMedium;
 use crate::io::medium::{Access, Medium as _};
 use crate::log::format::{Identity, OWNER_NAME};
+use crate::log::format::{parse_segment_name, parse_spare_name};
 use crate::log::remedy::quoted;
 use crate::log::scan::SegmentReader;
 use crate::log::walk;
@@ -169,7 +170,8 @@ fn parse_owner(text: &str) -> Option<Identity> {
 }
 
 impl DataDir {
-    /// Locks the directories, and creates them if necessary. If [`examine`] fails, nothing is changed.
+    /// Locks the directories, and creates them if necessary. If [`examine`] fails, nothing is changed. Waits until the last
+    /// owner of the lock has closed its log, and the disk has completed its writes.
     pub fn open(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Self, DataDirError> {
         examine(data_dir, wal_dir)?;
         Self::open_member(data_dir, data_dir.join("member"), wal_dir)
@@ -194,6 +196,10 @@ impl DataDir {
         }
         let open = |path: &Path| FsMedium::open(path).map_err(io_error("open", path));
         let (wal, snap) = (open(&wal_path)?, open(&snap_path)?);
+        let names = wal.list().map_err(io_error("list", &wal_path))?;
+        let is_written = |name: &&String| parse_segment_name(name).is_some() || parse_spare_name(name).is_some();
+        names.iter().filter(is_written).for_each(|name| wal.wait_for_direct_writes(name));
+
         if foreign::holds_copy(&snap).unwrap_or(false) {
             snap.remove(DATABASE_NAME).map_err(io_error("remove", &snap_path.join(DATABASE_NAME)))?;
         }

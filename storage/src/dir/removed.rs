@@ -10,7 +10,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use crate::io::region;
+use crate::io::sys;
 use crate::step::Step;
 
 /// How much of a file is freed at a time, which delays a sync by a few milliseconds.
@@ -35,7 +35,7 @@ impl RemovedFile {
 
     /// Frees [`STEP_BYTES`]. Is done if nothing is left, or if someone else may still use the file. This blocks.
     pub fn release_step(&mut self) -> io::Result<Step> {
-        if self.file.metadata()?.nlink() > 0 || region::is_open_elsewhere(&self.file).unwrap_or(true) {
+        if self.file.metadata()?.nlink() > 0 || sys::is_open_elsewhere(&self.file).unwrap_or(true) {
             return Ok(Step::Done);
         }
         self.bytes = self.bytes.saturating_sub(STEP_BYTES);

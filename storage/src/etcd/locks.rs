@@ -8,7 +8,7 @@ use rustix::fs::{FlockOperation, flock};
 
 use super::error::{DirError, failed};
 use crate::dir::datadir::{LOCK_RETRY, LOCK_TRIES};
-use crate::io::region;
+use crate::io::sys;
 
 /// Locks a database, as bbolt does.
 pub(super) fn lock_database(file: &File, path: &Path) -> Result<(), DirError> {
@@ -17,7 +17,7 @@ pub(super) fn lock_database(file: &File, path: &Path) -> Result<(), DirError> {
 
 /// Locks a file of the log, which must be open for writing. etcd doesn't start without the lock of the newest file.
 pub(super) fn lock_log(file: &File, path: &Path) -> Result<(), DirError> {
-    lock(path, || region::lock_description(file))
+    lock(path, || sys::lock_description(file))
 }
 
 fn lock(path: &Path, attempt: impl Fn() -> io::Result<()>) -> Result<(), DirError> {

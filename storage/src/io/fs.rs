@@ -15,8 +15,11 @@ use rustix::fs::{
 };
 use rustix::io::{Errno, ReadWriteFlags};
 
-use super::medium::{Access, Medium, StoredFile};
-use super::region::{self, MappedRegion, Region};
+use super::medium::{Access, Medium, StoredFile, UNCACHED_ALIGNMENT};
+use super::pages::PageBuffer;
+pub use super::region::FsRegion;
+use super::region::MappedRegion;
+use super::sys;
 use crate::archive::pieces;
 use crate::dir::history_files::{former_name, history_name};
 use crate::dir::ownership::{self, Ownership};
@@ -217,6 +220,16 @@ impl FsMedium {
         Ok(move_files().map(|()| location.moved.set(target).expect("the files move only once")))
     }
 
+    /// Waits until the descriptions from [`Medium::open_direct`] are closed for a file.
+    ///
+    /// A write through io_uring can outlive a process that is killed, and would then overwrite what the next process has
+    /// written. The kernel keeps the description, and thereby its lock, until that write has ended.
+    pub(crate) fn wait_for_direct_writes(&self, name: &str) {
+        // A file that can't be locked has no direct writes, and its readers report other errors.
+        let _ =
+            self.open_flags(name, OFlags::RDONLY | OFlags::NONBLOCK).and_then(|open| sys::wait_for_unlock(&open.file));
+    }
+
     /// Keeps the files from moving.
     fn hold_names(&self) -> RwLockReadGuard<'_, ()> {
         self.inner.location.names.read().unwrap_or_else(PoisonError::into_inner)
@@ -323,8 +336,19 @@ impl Medium for FsMedium {
         Ok(created)
     }
 
+    fn open_direct(&self, name: &str) -> Option<FsFile> {
+        // `OFlags::DSYNC` has the value of `O_SYNC`, which would also commit the journal for each new modification time.
+        let durable = OFlags::from_bits_retain(libc::O_DSYNC.cast_unsigned());
+        let direct = self.open_flags(name, OFlags::RDWR | OFlags::DIRECT | durable).ok()?;
+        // Only a transfer shows whether the device accepts this alignment.
+        direct.file.read_exact_at(&mut PageBuffer::zeros(UNCACHED_ALIGNMENT), 0).ok()?;
+        // See `wait_for_direct_writes`.
+        sys::lock_description(&direct.file).ok()?;
+        Some(direct)
+    }
+
     fn map(&self, file: &FsFile, bytes: u64, is_reserved: bool) -> io::Result<FsRegion> {
-        if is_reserved && matches!(file.file_system()?, EXT4 | TMPFS) {
+        if is_reserved && !file.may_share_blocks() {
             return MappedRegion::map(&file.file, bytes).map(FsRegion::Mapped);
         }
         if file.len_bytes()? != bytes {
@@ -384,67 +408,6 @@ impl Medium for FsMedium {
     }
 }
 
-/// A segment on a file system.
-///
-/// A store to a mapped file ends the process if the file system needs a new block for it and the disk is full. This can't
-/// happen on ext4 and tmpfs, where a file never shares its blocks. On XFS and btrfs, a copy or a snapshot may share them at any
-/// time, and other file systems write each block to a new location. On those file systems, and for a file whose blocks couldn't
-/// be reserved, frames are stored with writes, which return an error instead.
-#[derive(Debug)]
-pub enum FsRegion {
-    /// Frames are copied to the map.
-    Mapped(MappedRegion),
-    /// Frames are written to the file.
-    Written {
-        file: FsFile,
-        /// The length of the file.
-        bytes: u64,
-        /// Whether the file shared no blocks with other files when it was opened ([`StoredFile::reserve`]).
-        is_reserved: bool,
-    },
-}
-
-impl Region for FsRegion {
-    fn len_bytes(&self) -> u64 {
-        match self {
-            Self::Mapped(region) => region.len_bytes(),
-            Self::Written { bytes, .. } => *bytes,
-        }
-    }
-
-    fn store(&mut self, offset: u64, bytes: &[u8]) -> bool {
-        match self {
-            Self::Mapped(region) => region.store(offset, bytes),
-            Self::Written { file, bytes: length, .. } => {
-                assert!(offset + bytes.len() as u64 <= *length, "a store past the end of the file");
-                let written =
-                    rustix::io::pwritev2(&*file.file, &[io::IoSlice::new(bytes)], offset, ReadWriteFlags::NOWAIT);
-                written == Ok(bytes.len())
-            }
-        }
-    }
-
-    fn may_lack_blocks(&self) -> bool {
-        matches!(self, Self::Written { is_reserved: true, .. })
-    }
-
-    fn prefault(&mut self, from: u64, to: u64) -> io::Result<()> {
-        match self {
-            Self::Mapped(region) => region.prefault(from, to),
-            Self::Written { file, bytes: length, .. } => {
-                file.expect_read(from, to.min(*length).saturating_sub(from));
-                Ok(())
-            }
-        }
-    }
-
-    fn release(&mut self, from: u64, to: u64) {
-        if let Self::Mapped(region) = self {
-            region.release(from, to);
-        }
-    }
-}
-
 /// A file of the file system.
 #[derive(Clone, Debug)]
 pub struct FsFile {
@@ -480,7 +443,7 @@ impl FsFile {
         if Arc::strong_count(&self.file) > 1
             || !self.is_removed()
             || flock(&*self.file, FlockOperation::NonBlockingLockExclusive).is_err()
-            || region::is_open_elsewhere(&self.file).unwrap_or(false)
+            || sys::is_open_elsewhere(&self.file).unwrap_or(false)
         {
             return Ok(());
         }
@@ -495,7 +458,7 @@ impl FsFile {
     }
 }
 
-/// For syncs with io_uring. The [`FsFile`] must exist until they are complete.
+/// For operations of io_uring. The [`FsFile`] must exist until they are complete.
 impl AsFd for FsFile {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.file.as_fd()
@@ -521,6 +484,17 @@ impl StoredFile for FsFile {
             }
         }
         Ok(filled)
+    }
+
+    fn read_mapped_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+        self.rest.inspect(|rest| rest());
+        // Page faults alone would read the disk in smaller parts.
+        self.expect_read(offset, buffer.len() as u64);
+        match sys::read_mapped(&self.file, buffer, offset) {
+            Ok(()) => Ok(buffer.len()),
+            // A read reports the cause, or the end of the file.
+            Err(_) => self.read_at(buffer, offset),
+        }
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
@@ -569,7 +543,7 @@ impl StoredFile for FsFile {
             return Ok(false);
         }
 
-        let has_own_blocks = || region::has_own_blocks(&self.file, from, to);
+        let has_own_blocks = || sys::has_own_blocks(&self.file, from, to);
         // A failed query counts as success: if the file system doesn't support it, replacing the file wouldn't help.
         if has_own_blocks().unwrap_or(true) {
             return Ok(true);
@@ -584,6 +558,10 @@ impl StoredFile for FsFile {
         has_own_blocks()
     }
 
+    fn may_share_blocks(&self) -> bool {
+        !matches!(self.file_system(), Ok(EXT4 | TMPFS))
+    }
+
     fn expect_overwrites(&self) {
         // Only btrfs supports this flag and needs it.
         if let Ok(flags) = rustix::fs::ioctl_getflags(&*self.file) {
@@ -596,7 +574,7 @@ impl StoredFile for FsFile {
     }
 
     fn push_out(&self, offset: u64, bytes: u64) -> io::Result<()> {
-        region::push_out(&self.file, offset, bytes)
+        sys::push_out(&self.file, offset, bytes)
     }
 
     fn sync_data(&self) -> io::Result<()> {
@@ -626,6 +604,12 @@ impl StoredFile for FsFile {
     }
 
     fn forget_cache(&self) {
-        let _ = rustix::fs::fadvise(&*self.file, 0, None, Advice::DontNeed);
+        self.forget_cache_from(0);
+    }
+
+    fn forget_cache_from(&self, offset: u64) {
+        // The kernel would keep a page that begins before the offset.
+        let page_at = offset - offset % rustix::param::page_size() as u64;
+        let _ = rustix::fs::fadvise(&*self.file, page_at, None, Advice::DontNeed);
     }
 }

@@ -4,7 +4,7 @@
 //! - Written bytes are durable after `sync_data` has succeeded, and created, renamed or removed names after `sync_dir`. Before
 //!   that, a crash may keep any part of these changes.
 //! - A rename is atomic: after a crash, the name belongs to the old or to the new file.
-//! - A read returns all earlier writes, including those through a [`Region`] of the same file.
+//! - A read returns all earlier writes.
 
 use std::io;
 
@@ -20,7 +20,7 @@ pub enum Access {
 /// A directory with the files of a log or of snapshots.
 pub trait Medium: Clone + Send + std::fmt::Debug + 'static {
     type File: StoredFile;
-    /// A file to which frames can be stored without blocking.
+    /// The result of [`Medium::map`].
     type Region: Region;
 
     /// The full path of a file, for messages.
@@ -34,7 +34,16 @@ pub trait Medium: Clone + Send + std::fmt::Debug + 'static {
     /// Creates an empty file that only its owner can read. Fails if the file exists.
     fn create(&self, name: &str) -> io::Result<Self::File>;
 
-    /// Prepares a file of exactly `bytes` for [`Region::store`]. `is_reserved` is the result of [`StoredFile::reserve`].
+    /// Opens a file for writes that bypass the page cache, and are durable when they return. They need the alignment of
+    /// [`StoredFile::write_uncached_at`]. Returns `None` if the file system doesn't support them.
+    #[doc(hidden)]
+    fn open_direct(&self, name: &str) -> Option<Self::File> {
+        let _ = name;
+        None
+    }
+
+    /// Prepares a file of exactly `bytes` for [`Region::store`], which the log doesn't use. `is_reserved` is the result of
+    /// [`StoredFile::reserve`].
     fn map(&self, file: &Self::File, bytes: u64, is_reserved: bool) -> io::Result<Self::Region>;
 
     /// Renames a file. An existing file with the new name is replaced.
@@ -73,6 +82,12 @@ pub trait StoredFile: Clone + Send + std::fmt::Debug + 'static {
     /// Reads until `buffer` is full or the file ends. Returns the number of bytes.
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize>;
 
+    /// Like [`Self::read_at`], through a memory map. `buffer` must end within the file.
+    #[doc(hidden)]
+    fn read_mapped_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+        self.read_at(buffer, offset)
+    }
+
     /// Writes all of `bytes`.
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
 
@@ -93,6 +108,13 @@ pub trait StoredFile: Clone + Send + std::fmt::Debug + 'static {
         self.allocate(to).map(|()| true)
     }
 
+    /// Whether a later copy or a snapshot of the file system can share the reserved blocks, so that overwriting them needs free
+    /// space again.
+    #[doc(hidden)]
+    fn may_share_blocks(&self) -> bool {
+        false
+    }
+
     /// Announces that the file, which is still empty, will be overwritten in place. Copy-on-write file systems then reuse its
     /// blocks.
     fn expect_overwrites(&self) {}
@@ -108,8 +130,7 @@ pub trait StoredFile: Clone + Send + std::fmt::Debug + 'static {
     /// clean though the disk may not have them.
     fn sync_data(&self) -> io::Result<()>;
 
-    /// Announces random reads, so that the kernel doesn't create large folios in the page cache. In a large folio, storing a
-    /// single byte makes the next sync write up to 1 MiB.
+    /// Announces random reads, so that the kernel reads only what is requested.
     fn expect_random_reads(&self);
 
     /// Announces that this part will be read next, so that the kernel can load it in advance.
@@ -133,6 +154,14 @@ pub trait StoredFile: Clone + Send + std::fmt::Debug + 'static {
     /// Removes the file from the page cache, so that the next read returns what is on the disk. After a failed sync, the page
     /// cache has data that never reached the disk.
     fn forget_cache(&self);
+
+    /// Like [`Self::forget_cache`], for the file from `offset` on. A page that was read during a direct write may have the old
+    /// content.
+    #[doc(hidden)]
+    fn forget_cache_from(&self, offset: u64) {
+        let _ = offset;
+        self.forget_cache();
+    }
 }
 
 /// Reads `bytes` bytes at `offset`, or less at the end of the file.

@@ -13,7 +13,7 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
 use super::medium::{Access, Medium, StoredFile};
-use super::region::Region;
+pub use super::region::MemoryRegion;
 use crate::log::format::SECTOR_BYTES;
 
 /// A directory. Clones share it.
@@ -477,33 +477,10 @@ impl StoredFile for MemoryFile {
     fn forget_cache(&self) {}
 }
 
-#[derive(Debug)]
-pub struct MemoryRegion {
-    file: MemoryFile,
-    len: u64,
-}
-
-impl Region for MemoryRegion {
-    fn len_bytes(&self) -> u64 {
-        self.len
-    }
-
-    fn store(&mut self, offset: u64, bytes: &[u8]) -> bool {
-        assert!(offset + bytes.len() as u64 <= self.len, "a store past the end of the map");
-        self.file.write_at(bytes, offset).expect("a store inside the file needs no space");
-        true
-    }
-
-    fn prefault(&mut self, _from: u64, _to: u64) -> io::Result<()> {
-        Ok(())
-    }
-
-    fn release(&mut self, _from: u64, _to: u64) {}
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::io::region::Region;
 
     #[test]
     fn a_crash_keeps_synced_data_and_selected_changes() {

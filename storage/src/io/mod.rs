@@ -1,5 +1,5 @@
-//! Access to files: the traits that hide where they are ([`medium`]), a file system with its memory maps ([`fs`], [`region`]),
-//! and a disk in memory that can crash ([`memory`]).
+//! Access to files: the traits that hide where they are ([`medium`]), a file system ([`fs`]), a disk in memory that can crash
+//! ([`memory`]), and buffers for direct writes ([`pages`]).
 //!
 //! It may use `log::format`, and `archive::pieces` and `dir` for the names, the owner and the removal of files.
 
@@ -7,4 +7,6 @@ pub mod fs;
 pub mod medium;
 pub mod memory;
 pub mod pace;
+pub mod pages;
 pub mod region;
+pub(crate) mod sys;

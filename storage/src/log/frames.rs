@@ -139,7 +139,12 @@ impl<F: StoredFile> Frames<F> {
 
     /// The valid frame at an offset, if there is one.
     pub(super) fn at(&mut self, offset: u64) -> io::Result<Option<Frame>> {
-        Ok(if let Probe::Frame(header) = self.segment.probe(offset)? { Some(Frame { offset, header }) } else { None })
+        let mut found = self.segment.probe(offset)?;
+        if !matches!(found, Probe::Frame(_)) {
+            self.segment.reread_from(offset);
+            found = self.segment.probe(offset)?;
+        }
+        Ok(if let Probe::Frame(header) = found { Some(Frame { offset, header }) } else { None })
     }
 
     /// Like [`Frames::peek`], but reads only the header, so the frame may be damaged.

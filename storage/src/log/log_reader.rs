@@ -57,7 +57,6 @@ impl<M: Medium> LogReader<M> {
             // A frame may have been appended to this segment since the first attempt, but none is appended once the next
             // segment exists. So a second attempt after the search for that segment misses no frame.
             let successor = self.successor()?;
-            self.frames.segment.refresh();
             if self.take_frame(visit)? {
                 return Ok(Step::More);
             }

@@ -16,7 +16,7 @@ pub mod remedy;
 pub mod salvage;
 pub mod scan;
 pub(crate) mod segment;
-pub(crate) mod sync;
+pub mod sync;
 pub mod verdict;
 pub mod wal;
 pub mod walk;

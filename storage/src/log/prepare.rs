@@ -1,25 +1,23 @@
 //! Prepares segment files, so that the log can continue in them without delay. Everything here blocks, and must be called on a
 //! helper thread, with at most one call at a time per directory.
 //!
-//! A new file is filled with zeros, because a sync after writing to allocated blocks that were never written takes 2.4 to 2.6
-//! times as long as after overwriting. A recycled file, which was a segment before, keeps its old frames. They are invalid in
+//! A new file is filled with zeros, because the first write to an allocated block also changes the journal of the file system,
+//! which doubles the flushes of the disk. A recycled file, which was a segment before, keeps its old frames. They are invalid in
 //! the new segment, because each frame must repeat the epoch, a random number in the segment's header.
 //!
-//! - Zeros are written in steps of 4 KiB. Larger writes make ext4 use large folios in the page cache, and then storing a single
-//!   byte makes the next sync write up to 1 MiB.
-//! - The zeros are sent to the device in small parts, and synced several times, because the log's own syncs have to wait for the
-//!   device's queue and cache. A whole segment would delay them by a tenth of a second or more.
+//! The zeros bypass the page cache. They are written in parts, and synced several times, because the log's own writes have to
+//! wait for the device's queue and cache. A whole segment would delay them by a tenth of a second or more.
 
 use std::io;
 
 use super::format::{PAGE_BYTES, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, TEMPORARY_SUFFIX, parse_spare_name, spare_name};
-use crate::dir::history_files::former_name;
+use super::segment::SegmentFile;
 use crate::io::medium::{Access, Medium, StoredFile};
+use crate::io::pages::PageBuffer;
 
-/// The number of bytes that are written between two calls of `pace`, which may sleep so that syncs of the log aren't delayed.
-pub const PACE_BYTES: u64 = 64 << 10;
-/// The number of bytes that are sent to the device at a time, which takes it a few milliseconds.
-const PUSH_BYTES: u64 = 1 << 20;
+/// The number of bytes that are written at a time, which takes a device a few milliseconds. `pace` is called after each part,
+/// and may sleep so that syncs of the log aren't delayed.
+pub const PACE_BYTES: u64 = 1 << 20;
 /// The most bytes in the device's cache, which the next sync of any file has to write.
 const CACHED_BYTES: u64 = 4 << 20;
 
@@ -27,8 +25,7 @@ const CACHED_BYTES: u64 = 4 << 20;
 #[derive(Debug)]
 pub struct Spare<M: Medium> {
     pub(crate) name: String,
-    pub(crate) file: M::File,
-    pub(crate) region: M::Region,
+    pub(crate) open: SegmentFile<M::File>,
     pub(crate) bytes: u64,
     /// The file only has zeros.
     pub(crate) zeroed: bool,
@@ -43,7 +40,7 @@ impl<M: Medium> Spare<M> {
     pub fn wipe(mut self, medium: &M, pace: &mut dyn FnMut()) -> Result<Self, PrepareError> {
         if !self.zeroed {
             let failed = |(what, source)| PrepareError::Io { what, file: medium.path_of(&self.name), source };
-            fill(&self.file, self.bytes, pace).map_err(failed)?;
+            fill(&self.open.file, self.bytes, pace).map_err(failed)?;
             self.zeroed = true;
         }
         Ok(self)
@@ -118,17 +115,16 @@ fn fill<F: StoredFile>(file: &F, bytes: u64, pace: &mut dyn FnMut()) -> Result<(
         Err(error) if error.kind() == io::ErrorKind::Unsupported => {}
         result => result.map_err(|e| ("allocate", e))?,
     }
-    let zeros = [0u8; PAGE_BYTES as usize];
-    for offset in (0..bytes).step_by(PAGE_BYTES as usize) {
-        file.write_at(&zeros, offset).map_err(|e| ("fill", e))?;
-        let end = offset + PAGE_BYTES;
-        if end.is_multiple_of(PACE_BYTES) {
-            pace();
-        }
+
+    let zeros = PageBuffer::zeros(PACE_BYTES.min(bytes) as usize);
+    for offset in (0..bytes).step_by(PACE_BYTES as usize) {
+        let end = bytes.min(offset + PACE_BYTES);
+        file.write_uncached_at(&zeros[..(end - offset) as usize], offset).map_err(|e| ("fill", e))?;
         if end.is_multiple_of(CACHED_BYTES) {
             file.sync_data().map_err(|e| ("sync", e))?;
-        } else if end.is_multiple_of(PUSH_BYTES) {
-            file.push_out(end - PUSH_BYTES, PUSH_BYTES).map_err(|e| ("fill", e))?;
+        }
+        if end.is_multiple_of(PACE_BYTES) {
+            pace();
         }
     }
     file.sync_data().map_err(|e| ("sync", e))
@@ -165,10 +161,7 @@ pub fn prepare_spare<M: Medium>(
         // A file with a hard link in the archive must not be overwritten. The archive links files by their segment names, so no
         // link can be added after the rename above.
         if !file.has_other_names() && file.reserve(0, segment_bytes).is_ok_and(|is_reserved| is_reserved) {
-            if former_name(&retired.name).is_some() {
-                load(&file, segment_bytes, pace);
-            }
-            return adopt(medium, name, file, segment_bytes, false, true);
+            return Ok(adopt(medium, name, file, segment_bytes, false, true));
         }
         medium.remove(&name).map_err(|e| io("remove", &name, e))?;
     } else if let Some(retired) = recycle {
@@ -177,18 +170,10 @@ pub fn prepare_spare<M: Medium>(
 
     let file = lay_out(medium, &name, segment_bytes, pace)?;
     let is_reserved = file.reserve(0, segment_bytes).unwrap_or(false);
-    adopt(medium, name, file, segment_bytes, true, is_reserved)
+    Ok(adopt(medium, name, file, segment_bytes, true, is_reserved))
 }
 
-/// Brings an old file back into the page cache. Otherwise, appends would wait for the disk to read the pages that they overwrite.
-fn load<F: StoredFile>(file: &F, bytes: u64, pace: &mut dyn FnMut()) {
-    for offset in (0..bytes).step_by(PACE_BYTES as usize) {
-        file.expect_read(offset, PACE_BYTES);
-        pace();
-    }
-}
-
-/// Maps a complete file as a spare. `zeroed` is set if it only has zeros. `is_reserved` is the result of
+/// Uses a complete file as a spare. `zeroed` is set if it only has zeros. `is_reserved` is the result of
 /// [`StoredFile::reserve`].
 pub(crate) fn adopt<M: Medium>(
     medium: &M,
@@ -197,14 +182,8 @@ pub(crate) fn adopt<M: Medium>(
     bytes: u64,
     zeroed: bool,
     is_reserved: bool,
-) -> Result<Spare<M>, PrepareError> {
-    file.expect_random_reads();
-    let region = medium.map(&file, bytes, is_reserved).map_err(|source| PrepareError::Io {
-        what: "map",
-        file: medium.path_of(&name),
-        source,
-    })?;
-    Ok(Spare { name, file, region, bytes, zeroed })
+) -> Spare<M> {
+    Spare { open: SegmentFile::new(medium, &name, file, is_reserved), name, bytes, zeroed }
 }
 
 /// Deletes the file of a retired segment or spare. Segments must be deleted in the order in which
@@ -224,11 +203,11 @@ mod tests {
     fn a_new_spare_is_full_of_zeros_and_durable() {
         let medium = MemoryMedium::new();
         let mut paces = 0;
-        let spare = prepare_spare(&medium, 256 << 10, None, &mut || paces += 1).unwrap();
-        assert_eq!((spare.name.as_str(), spare.bytes(), spare.zeroed, paces), ("spare-1", 256 << 10, true, 4));
+        let spare = prepare_spare(&medium, 2560 << 10, None, &mut || paces += 1).unwrap();
+        assert_eq!((spare.name.as_str(), spare.bytes(), spare.zeroed, paces), ("spare-1", 2560 << 10, true, 2));
         let disk = medium.crash(&mut |_| 0);
         assert_eq!(disk.list().unwrap(), ["spare-1"]);
-        assert_eq!(disk.contents("spare-1").unwrap(), vec![0; 256 << 10]);
+        assert_eq!(disk.contents("spare-1").unwrap(), vec![0; 2560 << 10]);
         assert_eq!(prepare_spare(&medium, 8192, None, &mut || {}).unwrap().name, "spare-2");
     }
 

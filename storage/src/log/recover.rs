@@ -6,7 +6,7 @@
 //!
 //! - Nothing is changed on the disk before the whole log was read and accepted.
 //! - The newest segment is synced, and removed from the page cache, before it is read: after a failed sync, the page cache has
-//!   data that never reached the disk.
+//!   data that never reached the disk, and a page that was read during a direct write may lack frames.
 //! - A torn end is overwritten with zeros and synced before anything is appended, so that old frames can't reappear.
 //! - A member with a torn end may have lost an acknowledged frame, and must not vote before it has caught up with a leader. The
 //!   file `tail-cut` records this until [`clear_tail_cut`], so that the restriction survives a restart.
@@ -18,22 +18,23 @@ use std::io;
 use std::sync::Arc;
 
 use super::format::{
-    FrameHeader, HardState, Identity, PAGE_BYTES, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, SnapshotMarker, TAIL_CUT_NAME,
+    FrameHeader, HardState, Identity, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, SnapshotMarker, TAIL_CUT_NAME,
     TEMPORARY_SUFFIX, align_page, parse_newest_name, parse_segment_name, parse_spare_name,
 };
 use super::outline::Outline;
 use super::positions::{Positions, Stretch};
-use super::prepare::{PrepareError, Spare, adopt, is_no_space, prepare_spare};
+use super::prepare::{PACE_BYTES, PrepareError, Spare, adopt, is_no_space, prepare_spare};
 use super::record::{Entry, EntryRef, Record, Records};
 use super::remedy;
 use super::salvage::Contents;
-use super::segment::{Sealed, Tail, TailSpace};
+use super::segment::{Sealed, SegmentFile, Tail, TailSpace, page_start};
 use super::sync::{SyncError, note_newest};
 use super::verdict::{Reason, Rejection};
 use super::wal::{AppendError, LogState, SPARES_MAX, Wal, WalOptions};
 use super::walk::{self, TailCut, Visitor, Walk, WalkError};
 use crate::ids::{RaftIndex, SegmentSeq, Term};
 use crate::io::medium::{Access, Medium, StoredFile};
+use crate::io::pages::PageBuffer;
 use crate::snapshot::{self, SnapshotError, SnapshotMeta};
 
 /// The explanation of a torn end in messages. Damage of the last frame looks the same, because no later frame proves that it
@@ -385,7 +386,7 @@ pub fn recover_selecting<M: Medium>(
     snapshot::remove_leftovers(snap_dir).map_err(in_snap_dir("clean up"))?;
 
     let mut spares = adopt_spares(&wal_dir, &options).map_err(io("reuse the spares in", ""))?;
-    let tail = open_tail(&wal_dir, &walked, can_write).map_err(io("map", tail_name))?;
+    let tail = open_tail(&wal_dir, &walked, can_write).map_err(io("open", tail_name))?;
     if spares.is_empty() && tail.room_bytes() < ROOM_LEAST_BYTES.min(options.segment_bytes / 8) {
         spares.extend(make_room(&wal_dir, &options)?);
     }
@@ -572,15 +573,12 @@ fn unless_full<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
-/// Overwrites everything after the end of the log with zeros, in writes of 4 KiB (see [`crate::log::prepare`]), and syncs the file.
+/// Overwrites everything after the end of the log with zeros, and syncs the file.
 fn wipe<F: StoredFile>(file: &F, cut: &TailCut) -> io::Result<()> {
-    let zeros = [0u8; PAGE_BYTES as usize];
     let end = align_page(cut.offset + cut.bytes).min(file.len_bytes()?);
-    let mut at = cut.offset;
-    while at < end {
-        let bytes = (align_page(at + 1) - at).min(end - at);
-        file.write_at(&zeros[..bytes as usize], at)?;
-        at += bytes;
+    let zeros = vec![0; PACE_BYTES.min(end - cut.offset) as usize];
+    for at in (cut.offset..end).step_by(PACE_BYTES as usize) {
+        file.write_at(&zeros[..PACE_BYTES.min(end - at) as usize], at)?;
     }
     file.sync_data()
 }
@@ -631,9 +629,8 @@ fn adopt_spares<M: Medium>(wal_dir: &M, options: &WalOptions) -> io::Result<Vec<
             && !file.has_other_names()
             // In a copy of the directory, files may have holes or share their blocks.
             && file.reserve(0, bytes).is_ok_and(|is_reserved| is_reserved)
-            && let Ok(spare) = adopt(wal_dir, name.clone(), file,bytes, false, true)
         {
-            adopted.push(spare);
+            adopted.push(adopt(wal_dir, name, file, bytes, false, true));
         } else {
             wal_dir.remove(&name)?;
             removed = true;
@@ -674,7 +671,7 @@ fn is_segment<M: Medium>(wal_dir: &M, spare: &str, segments: &[String]) -> io::R
 fn open_tail<M: Medium>(wal_dir: &M, walked: &Walk, can_write: bool) -> io::Result<Tail<M>> {
     let segment = walked.segments.last().expect("a walk has a tail");
     let offset = walked.end.offset;
-    let page_at = offset / PAGE_BYTES * PAGE_BYTES;
+    let page_at = page_start(offset);
     let (file, space) = match unless_full(wal_dir.open(&segment.name, Access::ReadWrite))?.filter(|_| can_write) {
         None => (wal_dir.open(&segment.name, Access::Read)?, TailSpace::Closed),
         Some(file) => {
@@ -682,11 +679,14 @@ fn open_tail<M: Medium>(wal_dir: &M, walked: &Walk, can_write: bool) -> io::Resu
             (file, if is_reserved { TailSpace::Reserved } else { TailSpace::Shared })
         }
     };
-    file.expect_random_reads();
-    let region = wal_dir.map(&file, segment.bytes, space == TailSpace::Reserved)?;
+
+    let mut pages = PageBuffer::zeros((offset - page_at) as usize);
+    if file.read_at(&mut pages, page_at)? < pages.len() {
+        return Err(io::ErrorKind::UnexpectedEof.into());
+    }
+
     Ok(Tail {
-        file,
-        region,
+        open: SegmentFile::new(wal_dir, &segment.name, file, space == TailSpace::Reserved),
         header: segment.header,
         name: segment.name.clone(),
         path: Arc::from(wal_dir.path_of(&segment.name)),
@@ -694,10 +694,9 @@ fn open_tail<M: Medium>(wal_dir: &M, walked: &Walk, can_write: bool) -> io::Resu
         capacity: segment.bytes,
         space,
         offset,
-        synced: offset,
+        written: offset,
+        pages,
         last_crc: segment.last_crc,
         max_raft_index: segment.max_raft_index,
-        present_to: page_at,
-        released_to: page_at,
     })
 }

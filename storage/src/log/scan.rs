@@ -1,7 +1,7 @@
 //! Reads the frames of a segment file, including those after damage. The callers decide how to treat damage.
 //!
-//! Every byte is untrusted: a frame is valid only if its epoch, length and checksum are correct at its offset. The read
-//! buffer has 1 MiB, or the size of a larger frame, and time is linear in the size of the file.
+//! Every byte is untrusted: a frame is valid only if its epoch, length and checksum are correct at its offset. The file is
+//! mapped in windows of 1 MiB, or of the size of a larger frame, and time is linear in the size of the file.
 
 use std::io;
 use std::ops::ControlFlow;
@@ -16,6 +16,8 @@ use crate::io::medium::StoredFile;
 
 /// How much is read at a time.
 const WINDOW_BYTES: usize = 1 << 20;
+/// The first window after the end of the log was reached. Most of a larger one would be read from the disk in vain.
+const END_WINDOW_BYTES: usize = 16 << 10;
 /// The most bytes whose checksums a scan computes, as a multiple of the segment size. In a log, valid frames don't overlap, and
 /// few are torn, so only a manipulated file exceeds this.
 const CHECKS_PER_SEGMENT: u64 = 8;
@@ -78,8 +80,8 @@ pub struct SegmentReader<F: StoredFile> {
     bytes: u64,
     window: Vec<u8>,
     window_at: u64,
-    /// Whether a read fills the whole window, which suits readers of all frames.
-    reads_ahead: bool,
+    /// The size of the next window. Zero if only the requested bytes are read.
+    ahead_bytes: usize,
     /// Number of bytes for which a checksum was computed.
     checked_bytes: u64,
 }
@@ -108,7 +110,7 @@ impl<F: StoredFile> SegmentReader<F> {
             bytes,
             window: Vec::new(),
             window_at: 0,
-            reads_ahead: true,
+            ahead_bytes: WINDOW_BYTES,
             checked_bytes: 0,
         })
     }
@@ -132,23 +134,37 @@ impl<F: StoredFile> SegmentReader<F> {
         self.window.clear();
     }
 
+    /// Makes the next reads from `offset` on return what is on the disk. A page that was read while the log was written can stay
+    /// in the page cache without the new frames.
+    pub(super) fn reread_from(&mut self, offset: u64) {
+        self.file.forget_cache_from(offset);
+        self.window.clear();
+        self.ahead_bytes = self.ahead_bytes.min(END_WINDOW_BYTES);
+    }
+
     /// Reads only the requested bytes from now on.
     pub(super) fn stop_reading_ahead(&mut self) {
-        self.reads_ahead = false;
+        self.ahead_bytes = 0;
     }
 
     /// Returns `bytes` bytes at `offset`, or less at the end of the file.
     pub(super) fn view(&mut self, offset: u64, bytes: usize) -> io::Result<&[u8]> {
         let inside = offset >= self.window_at && offset + bytes as u64 <= self.window_at + self.window.len() as u64;
         if !inside {
-            let wanted = if self.reads_ahead { bytes.max(WINDOW_BYTES) } else { bytes };
-            let wanted = wanted.min(self.bytes.saturating_sub(offset) as usize);
-            if self.reads_ahead {
+            let wanted = bytes.max(self.ahead_bytes).min(self.bytes.saturating_sub(offset) as usize);
+            self.window.resize(wanted, 0);
+            // A map would cost several times as much as the few bytes of a lookup.
+            let read = if self.ahead_bytes == 0 || wanted == 0 {
+                self.file.read_at(&mut self.window, offset)
+            } else {
+                self.file.read_mapped_at(&mut self.window, offset)
+            };
+            if self.ahead_bytes == WINDOW_BYTES {
                 // The device reads the next window while this one is processed.
                 self.file.expect_read(offset + wanted as u64, WINDOW_BYTES as u64);
             }
-            self.window.resize(wanted, 0);
-            let read = self.file.read_at(&mut self.window, offset);
+            self.ahead_bytes = WINDOW_BYTES.min(2 * self.ahead_bytes);
+
             self.window.truncate(*read.as_ref().unwrap_or(&0));
             self.window_at = offset;
             read?;
@@ -185,12 +201,20 @@ impl<F: StoredFile> SegmentReader<F> {
 
     /// Looks for the frame that follows at `cursor`. It must have the WAL index `expect`, and repeat the checksum `prev_crc`.
     pub fn next(&mut self, cursor: u64, expect: WalIndex, prev_crc: u32) -> io::Result<NextFrame> {
+        if let found @ NextFrame::Frame(..) = self.next_in_cache(cursor, expect, prev_crc)? {
+            return Ok(found);
+        }
+        self.reread_from(cursor);
+        self.next_in_cache(cursor, expect, prev_crc)
+    }
+
+    fn next_in_cache(&mut self, cursor: u64, expect: WalIndex, prev_crc: u32) -> io::Result<NextFrame> {
         let follows = |frame: &FrameHeader| frame.wal_index == expect && frame.prev_crc == prev_crc;
         let here = self.probe(cursor)?;
         if let Probe::Frame(frame) = here {
             return Ok(if follows(&frame) { NextFrame::Frame(cursor, frame) } else { NextFrame::Other(cursor, frame) });
         }
-        // The first frame that was appended during a sync begins on the next page.
+        // Up to 0.3.0, the first frame that was appended during a sync began on the next page.
         let page = align_page(cursor);
         let there = if page == cursor { Probe::Nothing } else { self.probe(page)? };
         Ok(match there {
@@ -213,9 +237,15 @@ impl<F: StoredFile> SegmentReader<F> {
     /// # Errors
     /// `NotFound` if the node has retired the segment and uses the file for another segment.
     pub fn examine_next(&mut self, cursor: u64, expect: WalIndex, prev_crc: u32) -> io::Result<(NextFrame, Rest)> {
-        let (mut is_second_try, mut was_absent) = (false, false);
+        let first = self.next_in_cache(cursor, expect, prev_crc)?;
+        if matches!(first, NextFrame::Frame(..)) {
+            return Ok((first, Rest::default()));
+        }
+
+        let (mut is_second_try, mut was_absent) = (false, matches!(first, NextFrame::Absent { .. }));
         loop {
-            let next = self.next(cursor, expect, prev_crc)?;
+            self.reread_from(cursor);
+            let next = self.next_in_cache(cursor, expect, prev_crc)?;
             let is_absent = matches!(next, NextFrame::Absent { .. });
             let rest = if is_absent { self.rest(cursor)? } else { Rest { has_grown: was_absent, ..Rest::default() } };
             let is_suspicious = matches!(next, NextFrame::Other(..)) || rest.voucher.is_some();
@@ -226,7 +256,6 @@ impl<F: StoredFile> SegmentReader<F> {
                 return if self.is_recycled()? { Err(retired()) } else { Ok((next, rest)) };
             }
             (is_second_try, was_absent) = (true, is_absent);
-            self.refresh();
         }
     }
 

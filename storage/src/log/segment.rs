@@ -1,28 +1,23 @@
 //! The segments of an open log: the tail, which takes new frames, and the sealed segments before it.
 //!
-//! - Frames are stored one after the other, and never overwritten. `synced <= offset <= capacity`.
-//! - The kernel may write modified pages to the disk at any time and in any order. After a crash, recovery therefore believes a
-//!   frame after `synced` only if its checksum, epoch, WAL index and `prev_crc` are correct.
+//! - Frames follow each other in memory until a write takes them. `written <= offset <= capacity`.
+//! - A write consists of whole pages, so it repeats the earlier frames of its first page. Their bytes don't change, so they
+//!   survive a crash whichever sectors of the write reach the disk.
+//! - After a crash, recovery believes a frame only if its checksum, epoch, WAL index and `prev_crc` are correct.
 //! - A file is published (gets its `.wal` name) when its header and the whole previous segment are durable. Until then, the tail
 //!   has the name of a spare (a prepared file), whose frames recovery ignores.
-//! - Only the pages around `offset` are in memory: those that are not synced, and about 1 MiB before and after them.
 
-use std::io;
 use std::sync::Arc;
 
-use super::format::{PAGE_BYTES, SegmentHeader, align_page, segment_name};
+use super::format::{
+    FRAME_HEADER_BYTES, FrameHeader, PAGE_BYTES, SegmentHeader, align_frame, frame_crc, frame_header, put_u32,
+    segment_name,
+};
 use super::prepare::Spare;
-use super::sync::SyncStep;
+use super::sync::SegmentWrite;
 use crate::ids::{RaftIndex, SegmentSeq};
-use crate::io::medium::Medium;
-use crate::io::region::Region;
-
-/// The pages up to this distance after the next frame are present in memory. Must exceed the largest frame that is copied.
-const PREFAULT_AHEAD_BYTES: u64 = 1 << 20;
-/// Pages are made present in steps of this size, which limits the delay of a single append.
-const PREFAULT_STEP_BYTES: u64 = 256 << 10;
-/// Synced pages are released in steps of this size, with one system call each.
-const RELEASE_STEP_BYTES: u64 = 1 << 20;
+use crate::io::medium::{Medium, StoredFile};
+use crate::io::pages::PageBuffer;
 
 /// A segment that gets no further frames.
 #[derive(Clone, Debug)]
@@ -45,10 +40,28 @@ pub(crate) enum TailSpace {
     Closed,
 }
 
+/// The file of a spare or of the tail.
+#[derive(Debug)]
+pub(crate) struct SegmentFile<F> {
+    pub file: F,
+    /// See [`Medium::open_direct`].
+    pub direct: Option<F>,
+    /// See [`Wal::guarded`](super::wal::Wal::guarded).
+    pub is_guarded: bool,
+}
+
+impl<F: StoredFile> SegmentFile<F> {
+    /// Prepares a file for the writes of the log. `is_reserved` is the result of [`StoredFile::reserve`]. This blocks.
+    pub fn new(medium: &impl Medium<File = F>, name: &str, file: F, is_reserved: bool) -> Self {
+        // Otherwise, each direct write would have to remove its pages from the cache.
+        file.forget_cache();
+        Self { direct: medium.open_direct(name), is_guarded: is_reserved && file.may_share_blocks(), file }
+    }
+}
+
 /// The segment that takes the next frame.
 pub(crate) struct Tail<M: Medium> {
-    pub file: M::File,
-    pub region: M::Region,
+    pub open: SegmentFile<M::File>,
     pub header: SegmentHeader,
     /// The name after publication.
     pub name: String,
@@ -60,88 +73,94 @@ pub(crate) struct Tail<M: Medium> {
     pub space: TailSpace,
     /// The end of the last frame.
     pub offset: u64,
-    /// The file is synced up to this offset.
-    pub synced: u64,
+    /// Writes have taken the bytes up to this offset.
+    pub written: u64,
+    /// The bytes from the page of `written` to `offset`, and then a frame that is under construction or was discarded.
+    pub pages: PageBuffer,
     /// The checksum of the last frame, or of the header.
     pub last_crc: u32,
     /// The highest raft index in this segment and those before it.
     pub max_raft_index: RaftIndex,
-    /// Pages were loaded into memory up to this offset.
-    pub present_to: u64,
-    /// Pages were released up to this offset.
-    pub released_to: u64,
 }
 
 impl<M: Medium> Tail<M> {
-    /// Makes a spare the tail, and stores the header. If storing would block, returns the step that writes the header instead.
-    pub fn begin(
-        medium: &M,
-        spare: Spare<M>,
-        header: SegmentHeader,
-        max_raft_index: RaftIndex,
-    ) -> io::Result<(Self, Option<SyncStep<M>>)> {
-        let Spare { name, file, mut region, bytes, zeroed: _ } = spare;
-        region.prefault(0, PREFAULT_STEP_BYTES)?;
-        let page = header.encode();
-        let last_crc = header_crc(&page);
-        let path: Arc<str> = medium.path_of(&name).into();
-        let unwritten = (!region.store(0, &page)).then(|| SyncStep::Write {
-            file: file.clone(),
-            path: Arc::clone(&path),
-            offset: 0,
-            bytes: page.to_vec(),
-        });
-        let tail = Self {
-            file,
-            region,
+    /// Makes a spare the tail. Its first write has the header.
+    pub fn begin(medium: &M, spare: Spare<M>, header: SegmentHeader, max_raft_index: RaftIndex) -> Self {
+        let Spare { name, open, bytes, zeroed: _ } = spare;
+        let mut pages = PageBuffer::default();
+        pages.extend_from_slice(&header.encode());
+
+        Self {
+            open,
             name: segment_name(header.seq, header.first_raft_index),
-            path,
+            path: medium.path_of(&name).into(),
             unpublished: Some(name),
             header,
             capacity: bytes,
             space: TailSpace::Reserved,
             offset: PAGE_BYTES,
-            synced: 0,
-            last_crc,
+            written: 0,
+            last_crc: header_crc(&pages),
+            pages,
             max_raft_index,
-            present_to: PREFAULT_STEP_BYTES,
-            released_to: 0,
-        };
-        Ok((tail, unwritten))
+        }
     }
 
     pub fn seq(&self) -> SegmentSeq {
         self.header.seq
     }
 
-    /// Stores a frame of less than [`PREFAULT_AHEAD_BYTES`] at `at`. Returns false if storing would block. Then the next
-    /// sync has to write the frame.
-    pub fn store(&mut self, at: u64, frame: &[u8]) -> io::Result<bool> {
-        let end = at + frame.len() as u64;
-        assert!(at >= self.offset && end <= self.capacity, "a frame outside the free part of the tail");
-        if self.present_to < (end + PREFAULT_AHEAD_BYTES - PREFAULT_STEP_BYTES).min(self.capacity) {
-            // Usually one step. More after `skip`, which doesn't make pages present.
-            let from = self.present_to.max(at);
-            let to = (end + PREFAULT_AHEAD_BYTES).next_multiple_of(PREFAULT_STEP_BYTES);
-            self.region.prefault(from, to)?;
-            self.present_to = to;
-        }
-        self.offset = end;
-        Ok(self.region.store(at, frame))
-    }
-
     /// How many bytes can be appended, even on a full disk.
     pub fn room_bytes(&self) -> u64 {
         match self.space {
-            TailSpace::Reserved => self.capacity - align_page(self.offset).min(self.capacity),
+            TailSpace::Reserved => self.capacity - self.offset,
             TailSpace::Shared | TailSpace::Closed => 0,
         }
     }
 
-    /// Reserves the space of a frame that the next sync will write.
-    pub fn skip(&mut self, at: u64, bytes: u64) {
-        assert!(at >= self.offset && at + bytes <= self.capacity, "a frame outside the free part of the tail");
-        self.offset = at + bytes;
+    /// The position in `pages` at which the complete frames end.
+    pub fn filled(&self) -> usize {
+        (self.offset - page_start(self.written)) as usize
+    }
+
+    /// Begins a frame, whose records the caller appends to `pages`.
+    pub fn begin_frame(&mut self) {
+        // `seal_frame` overwrites what a discarded frame has left in the place of the header.
+        self.pages.resize(self.filled() + FRAME_HEADER_BYTES as usize);
+    }
+
+    /// The frame under construction.
+    pub fn frame(&self) -> &[u8] {
+        &self.pages[self.filled()..]
+    }
+
+    /// Completes the frame under construction. `header` needs no `crc` and `length`.
+    pub fn finish_frame(&mut self, header: FrameHeader) {
+        let (start, length) = (self.filled(), self.frame().len());
+        let bytes = align_frame(length as u64);
+        assert!(self.offset + bytes <= self.capacity, "a frame outside the free part of the tail");
+
+        self.pages.resize(start + bytes as usize);
+        self.last_crc = seal_frame(&mut self.pages[start..], length, self.offset, header);
+        self.offset += bytes;
+    }
+
+    /// The write of all frames since the last one, if there are any. Later frames go to the memory of `next`.
+    pub fn take_write(&mut self, next: &mut PageBuffer) -> Option<SegmentWrite<M::File>> {
+        if self.written == self.offset {
+            return None;
+        }
+
+        let (offset, filled) = (page_start(self.written), self.filled());
+        let mut pages = std::mem::replace(&mut self.pages, std::mem::take(next));
+        self.pages.resize(0);
+        self.pages.extend_from_slice(&pages[page_start(filled as u64) as usize..filled]);
+        self.written = self.offset;
+
+        pages.resize(filled);
+        pages.resize(filled.next_multiple_of(PAGE_BYTES as usize));
+        let (file, direct) = (self.open.file.clone(), self.open.direct.clone());
+        Some(SegmentWrite { file, direct, path: Arc::clone(&self.path), offset, pages: Arc::new(pages) })
     }
 
     /// The file has got its segment name.
@@ -151,20 +170,25 @@ impl<M: Medium> Tail<M> {
         }
     }
 
-    /// The file is synced up to `offset`.
-    pub fn mark_synced(&mut self, offset: u64) {
-        assert!(self.synced <= offset && offset <= self.offset, "synced moves forward, up to what was appended");
-        self.synced = offset;
-        let done = offset / RELEASE_STEP_BYTES * RELEASE_STEP_BYTES;
-        if done > self.released_to {
-            self.region.release(self.released_to, done);
-            self.released_to = done;
-        }
-    }
-
     pub fn into_sealed(self) -> Sealed {
         Sealed { name: self.name, bytes: self.capacity, max_raft_index: self.max_raft_index }
     }
+}
+
+/// The offset of the page that has this offset.
+pub(crate) const fn page_start(offset: u64) -> u64 {
+    offset / PAGE_BYTES * PAGE_BYTES
+}
+
+/// Writes the header of a frame for `offset` of a segment. `frame` has space for the header, records up to `end`, and the padding.
+/// Returns the checksum, which the next frame repeats.
+pub(crate) fn seal_frame(frame: &mut [u8], end: usize, offset: u64, header: FrameHeader) -> u32 {
+    let length = u32::try_from(end - FRAME_HEADER_BYTES as usize).expect("the frame fits into a segment");
+    FrameHeader { length, ..header }.encode_into(frame);
+
+    let crc = frame_crc(header.epoch, offset, frame);
+    put_u32(frame, frame_header::CRC, crc);
+    crc
 }
 
 /// The checksum of an encoded header page.

@@ -1,39 +1,84 @@
-//! The steps of a sync. [`crate::log::wal::Wal::begin_sync`] returns them, and the caller performs them with io_uring or on a
+//! The operations of a sync. [`crate::log::wal::Wal::begin_sync`] returns them, and the caller performs them with io_uring or on a
 //! helper thread.
 //!
-//! - Each step begins after the previous one has succeeded. No step is repeated, except for writes and renames that found the
-//!   disk full.
-//! - A segment is renamed after it and the whole previous segment are synced.
+//! - Each operation begins after the previous one has succeeded. None is repeated, unless it has found the disk full.
+//! - A segment is renamed after its first write and the whole previous segment are durable.
 
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use super::format::{newest_name, parse_segment_name};
 use super::prepare::is_no_space;
+use crate::compat::sync::SyncStep;
 use crate::ids::{SegmentSeq, WalIndex};
 use crate::io::medium::{Medium, StoredFile};
+use crate::io::pages::PageBuffer;
 
-const WRITE: &str = "write";
+pub(crate) const WRITE: &str = "write";
+pub(crate) const SYNC: &str = "sync";
+pub(crate) const PUBLISH: &str = "publish";
 const RENAME: &str = "rename a spare to";
 
-#[derive(Debug)]
-pub enum SyncStep<M: Medium> {
-    /// Write a frame or a segment header that was not stored at once, because it is large or storing it would have blocked.
-    Write {
-        file: M::File,
-        /// The path of the file, for messages.
-        path: Arc<str>,
-        offset: u64,
-        bytes: Vec<u8>,
+#[derive(Clone, Debug)]
+pub enum SyncOperation<M: Medium> {
+    Write(SegmentWrite<M::File>),
+    /// Rename a spare to its segment name, and sync the directory.
+    Publish {
+        medium: M,
+        from: String,
+        to: String,
     },
-    /// Sync a file with `fdatasync`.
-    SyncData {
-        file: M::File,
-        /// The path of the file, for messages.
-        path: Arc<str>,
-    },
-    /// Rename a spare to its segment name, and sync the directory. This blocks, and happens once per segment.
-    Publish { medium: M, from: String, to: String },
+}
+
+impl<M: Medium> SyncOperation<M> {
+    /// Performs the operation, and blocks until it is durable.
+    pub fn run(&self) -> Result<(), SyncError> {
+        match self {
+            Self::Write(write) => write.run(),
+            Self::Publish { medium, from, to } => publish(medium, from, to),
+        }
+    }
+
+    /// The error of an operation that was performed in another way.
+    #[must_use]
+    pub fn failed(&self, source: io::Error) -> SyncError {
+        match self {
+            Self::Write(write) => write.failed(source),
+            Self::Publish { medium, to, .. } => SyncError { what: PUBLISH, file: medium.path_of(to), source },
+        }
+    }
+}
+
+/// A durable write of whole pages.
+#[derive(Clone, Debug)]
+pub struct SegmentWrite<F> {
+    pub file: F,
+    /// The same file from [`Medium::open_direct`].
+    pub direct: Option<F>,
+    /// The path of the file, for messages.
+    pub(crate) path: Arc<str>,
+    pub offset: u64,
+    pub pages: Arc<PageBuffer>,
+}
+
+impl<F: StoredFile> SegmentWrite<F> {
+    pub(crate) fn run(&self) -> Result<(), SyncError> {
+        if let Some(direct) = &self.direct {
+            return direct.write_at(&self.pages, self.offset).map_err(|source| self.failed(source));
+        }
+
+        self.file.write_at(&self.pages, self.offset).map_err(|source| self.error(WRITE, source))?;
+        self.file.sync_data().map_err(|source| self.error(SYNC, source))
+    }
+
+    /// The error of a direct write. Unlike a second sync, a second direct write sends all bytes again, so it can follow a full disk.
+    fn failed(&self, source: io::Error) -> SyncError {
+        self.error(if is_no_space(&source) { WRITE } else { SYNC }, source)
+    }
+
+    fn error(&self, what: &'static str, source: io::Error) -> SyncError {
+        SyncError { what, file: self.path.to_string(), source }
+    }
 }
 
 /// A step of a sync failed. The log must not be used any longer: see [`crate::log::wal`].
@@ -58,35 +103,17 @@ impl SyncError {
     }
 }
 
-impl<M: Medium> SyncStep<M> {
-    /// Performs the step, and blocks until it is complete.
-    pub fn run(&self) -> Result<(), SyncError> {
-        let failed = |source| self.failed(source);
-        match self {
-            Self::Write { file, offset, bytes, .. } => file.write_at(bytes, *offset).map_err(failed),
-            Self::SyncData { file, .. } => file.sync_data().map_err(failed),
-            Self::Publish { medium, from, to } => {
-                // The longer name may need another block for the directory.
-                medium.rename(from, to).map_err(|source| SyncError { what: RENAME, ..failed(source) })?;
-                medium.sync_dir().map_err(failed)?;
-                if let Some((seq, _)) = parse_segment_name(to) {
-                    note_newest(medium, seq);
-                }
-                Ok(())
-            }
-        }
-    }
+/// Performs [`SyncOperation::Publish`].
+pub(crate) fn publish<M: Medium>(medium: &M, from: &str, to: &str) -> Result<(), SyncError> {
+    let failed = |what| move |source| SyncError { what, file: medium.path_of(to), source };
+    // The longer name may need another block for the directory.
+    medium.rename(from, to).map_err(failed(RENAME))?;
+    medium.sync_dir().map_err(failed(PUBLISH))?;
 
-    /// The error of a step that was performed with io_uring.
-    #[must_use]
-    pub fn failed(&self, source: io::Error) -> SyncError {
-        let (what, file) = match self {
-            Self::Write { path, .. } => (WRITE, path.to_string()),
-            Self::SyncData { path, .. } => ("sync", path.to_string()),
-            Self::Publish { medium, to, .. } => ("publish", medium.path_of(to)),
-        };
-        SyncError { what, file, source }
+    if let Some((seq, _)) = parse_segment_name(to) {
+        note_newest(medium, seq);
     }
+    Ok(())
 }
 
 /// Renames or creates the empty file that marks the newest segment. Recovery then notices if that segment gets lost. The file
@@ -108,7 +135,9 @@ pub struct SyncTicket<M: Medium> {
     pub(crate) upto: WalIndex,
     pub(crate) tail: SegmentSeq,
     pub(crate) tail_offset: u64,
-    pub(crate) steps: Vec<SyncStep<M>>,
+    pub(crate) operations: Vec<SyncOperation<M>>,
+    /// The result of [`Self::steps`].
+    pub(crate) steps: OnceLock<Vec<SyncStep<M>>>,
 }
 
 impl<M: Medium> SyncTicket<M> {
@@ -117,20 +146,14 @@ impl<M: Medium> SyncTicket<M> {
         self.upto
     }
 
-    /// The steps in their order.
-    pub fn steps(&self) -> &[SyncStep<M>] {
-        &self.steps
+    /// The operations in their order. Usually there is one write.
+    #[doc(hidden)]
+    pub fn operations(&self) -> &[SyncOperation<M>] {
+        &self.operations
     }
 
-    /// Performs all steps up to the first error, and blocks until they are complete.
+    /// Performs the sync up to the first error, and blocks until it is complete.
     pub fn run(&self) -> Result<(), SyncError> {
-        self.run_from(0).map_err(|(_, error)| error)
-    }
-
-    /// Performs the steps from `first` on, and blocks until they are complete. The error has the number of the failed step.
-    /// It may only be repeated if [`SyncError::is_repeatable`] says so.
-    pub fn run_from(&self, first: usize) -> Result<(), (usize, SyncError)> {
-        let mut steps = self.steps.iter().enumerate().skip(first);
-        steps.try_for_each(|(number, step)| step.run().map_err(|error| (number, error)))
+        self.operations.iter().try_for_each(SyncOperation::run)
     }
 }

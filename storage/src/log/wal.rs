@@ -4,41 +4,44 @@
 //! When the tail is full, a spare (a prepared file) becomes the new tail. A segment is retired when a snapshot contains its
 //! entries.
 //!
-//! No method of [`Wal`] blocks, except [`Wal::create`]. To sync the log, the caller takes a [`SyncTicket`], performs its steps,
-//! and returns it.
+//! No method of [`Wal`] blocks, except [`Wal::create`]. Appended frames stay in memory until the next sync: the caller takes
+//! a [`SyncTicket`], which writes them, and returns it.
 //!
 //! - `durable <= appended`. Only [`Wal::finish_sync`] advances `durable`, and there is at most one ticket at a time.
 //! - After a crash, recovery finds all records of a frame or none of them.
-//! - The first frame that is appended during a sync begins on a new page, because a store into a page under writeback has to
-//!   wait.
 //! - After a failed sync, nothing is appended or synced again. The kernel marks the pages as clean though the disk may not have
 //!   them, so a second fsync would report success.
 //! - Segments are retired in their order, and only when the next segment is published: renamed from a spare to a `.wal` name.
 //! - The buffers of frames are reused, so appending usually doesn't allocate memory.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use super::finder::EntryRead;
 use super::format::{
-    FRAME_ALIGN_BYTES, FRAME_HEADER_BYTES, FrameHeader, HardState, Identity, PAGE_BYTES, SEGMENT_BYTES,
-    SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, SEGMENT_FLAG_ZEROED, SegmentHeader, SnapshotMarker, align_frame, align_page,
-    frame_crc, frame_header, parse_segment_name, put_u32, segment_name,
+    FrameHeader, HardState, Identity, PAGE_BYTES, SEGMENT_BYTES, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN,
+    SEGMENT_FLAG_ZEROED, SegmentHeader, SnapshotMarker, align_frame, parse_segment_name,
 };
 use super::positions::{Positions, Stretch};
 use super::prepare::{PrepareError, Retired, Spare, prepare_spare};
 use super::record::{self, EntryRef};
-use super::segment::{Sealed, Tail, TailSpace};
+use super::segment::{Sealed, Tail, TailSpace, page_start};
+use super::sync::{SyncOperation, publish};
+pub use crate::compat::STAGED_BYTES;
+pub use crate::compat::sync::SyncStep;
 use crate::ids::{RaftIndex, SegmentSeq, Term, WalIndex};
 use crate::io::medium::{Medium, StoredFile};
-use crate::io::region::Region;
-pub use crate::log::sync::{SyncError, SyncStep, SyncTicket};
+use crate::io::pages::PageBuffer;
+pub use crate::log::sync::{SyncError, SyncTicket};
 use crate::mix::splitmix;
 use crate::mutation::{self, Mutation};
 
-/// Frames of at least this size are written by the next sync, on a thread that may block, instead of being copied into the
-/// mapped segment. Copying takes 0.75 µs per KiB, and would delay the caller.
-pub const STAGED_BYTES: u64 = 64 << 10;
+/// Further frames go to another write when this many bytes wait for a sync. Otherwise, the growth of their buffer would take long.
+const WRITE_BYTES: usize = 4 << 20;
+/// A larger buffer is freed after its write. This is enough for a batch of a hundred values of some KiB.
+const KEPT_BYTES: usize = 2 << 20;
+/// No record is longer than this, without the context and the data of an entry.
+const RECORD_BYTES_MAX: usize = 32;
 
 /// How many retired segments are kept as spares if the disk has room: about as many as are filled between two snapshots. They
 /// neither have to be deleted nor to be filled with zeros, both of which delay the log's syncs.
@@ -127,7 +130,7 @@ pub struct Appended {
     pub index: WalIndex,
     /// The size of the frame on disk.
     pub bytes: u64,
-    /// The frame will be written by the next [`SyncTicket`].
+    /// Always true: the frame will be written by the next [`SyncTicket`].
     pub staged: bool,
     /// A spare became the tail.
     pub rolled: bool,
@@ -160,6 +163,7 @@ pub(crate) struct LogState {
 /// the checksum, because it reads fields that the last append has just written.
 #[derive(Debug, Default)]
 struct LogChanges {
+    records: u32,
     first_entry: Option<RaftIndex>,
     /// The first entry that no later record of the frame replaces.
     first_kept: Option<RaftIndex>,
@@ -196,7 +200,8 @@ pub struct Wal<M: Medium> {
     sealed: VecDeque<Sealed>,
     tail: Tail<M>,
     spares: VecDeque<Spare<M>>,
-    buffer: FrameBuffer,
+    /// The memory of the last write. One buffer is written while the other one is filled.
+    unused: PageBuffer,
     log: LogState,
     positions: Positions,
     appended: WalIndex,
@@ -204,11 +209,8 @@ pub struct Wal<M: Medium> {
     synced_end: (SegmentSeq, u64),
     /// The last frame that the current ticket will make durable.
     in_flight: Option<WalIndex>,
-    /// The next frame must begin on a new page.
-    fresh_page: bool,
-    /// The first steps of the next ticket: writes of staged frames, and syncs of segments that were sealed since the last
-    /// ticket.
-    pending: Vec<SyncStep<M>>,
+    /// The writes of the next ticket that come before the one of the tail's last frames.
+    pending: Vec<SyncOperation<M>>,
     /// The segments that the next ticket publishes, with their old and new names.
     publish: Vec<(String, String)>,
     /// How many of the sealed segments have a published successor.
@@ -241,15 +243,12 @@ impl<M: Medium> Wal<M> {
             hard_state: HardState::default(),
             snapshot: None,
         };
-        let name = segment_name(seq, header.first_raft_index);
         let from = spare.name.clone();
-        let (mut tail, unwritten) = Tail::begin(&medium, spare, header, RaftIndex::ZERO)
-            .map_err(|source| SyncError { what: "store into", file: medium.path_of(&from), source })?;
-        unwritten.iter().try_for_each(SyncStep::run)?;
-        SyncStep::<M>::SyncData { file: tail.file.clone(), path: Arc::clone(&tail.path) }.run()?;
-        SyncStep::Publish { medium: medium.clone(), from, to: name }.run()?;
+        let mut tail = Tail::begin(&medium, spare, header, RaftIndex::ZERO);
+        tail.take_write(&mut PageBuffer::default()).expect("a new segment has a header").run()?;
+        publish(&medium, &from, &tail.name)?;
         tail.mark_published(&medium);
-        tail.mark_synced(PAGE_BYTES);
+
         Ok(Self::resume(medium, identity, options, Vec::new(), tail, Vec::new(), WalIndex::ZERO, Default::default()))
     }
 
@@ -274,13 +273,12 @@ impl<M: Medium> Wal<M> {
             synced_end: (tail.seq(), tail.offset),
             tail,
             spares: spares.into(),
-            buffer: FrameBuffer::new(),
+            unused: PageBuffer::default(),
             log,
             positions,
             appended,
             durable: appended,
             in_flight: None,
-            fresh_page: false,
             pending: Vec::new(),
             publish: Vec::new(),
             retirable,
@@ -290,7 +288,10 @@ impl<M: Medium> Wal<M> {
 
     /// Begins a frame. [`FrameBuilder::finish`] appends it. Dropping the builder discards it.
     pub fn begin(&mut self) -> FrameBuilder<'_, M> {
-        self.buffer.clear();
+        if self.tail.filled() >= WRITE_BYTES {
+            self.queue_write();
+        }
+        self.tail.begin_frame();
         FrameBuilder { wal: self, changes: LogChanges::default() }
     }
 
@@ -299,61 +300,40 @@ impl<M: Medium> Wal<M> {
             return Err(AppendError::Poisoned(reason.clone()));
         }
 
-        assert!(!self.buffer.is_empty(), "a frame without records");
-        let bytes = self.buffer.total_bytes();
+        assert!(changes.records > 0, "a frame without records");
+        let bytes = align_frame(self.tail.frame().len() as u64);
         let limit_bytes = self.frame_limit_bytes();
         if bytes > limit_bytes {
             return Err(AppendError::TooLarge { frame_bytes: bytes, limit_bytes });
         }
 
-        let mut offset = self.tail.offset;
-        if self.fresh_page {
-            offset = align_page(offset);
-        }
-        let fits = offset + bytes <= self.tail.capacity && self.tail.space != TailSpace::Closed;
+        let fits = self.tail.offset + bytes <= self.tail.capacity && self.tail.space != TailSpace::Closed;
         let mut rolled = false;
         if !fits || self.tail.space == TailSpace::Shared {
             let spare = self.spares.iter().position(|spare| spare.bytes - PAGE_BYTES >= bytes);
             if let Some(spare) = spare.and_then(|number| self.spares.remove(number)) {
-                self.roll(spare)?;
-                (offset, rolled) = (self.tail.offset, true);
+                let frame = self.tail.frame().to_vec();
+                self.roll(spare);
+                self.tail.pages.extend_from_slice(&frame);
+                rolled = true;
             } else if !fits {
                 return Err(AppendError::NoSpace { wanted_bytes: bytes });
             }
         }
 
-        let index = self.appended.next();
-        let crc = self.buffer.seal(
-            offset,
-            FrameHeader {
-                epoch: self.tail.header.epoch,
-                wal_index: index,
-                first_raft_index: changes.first_entry.unwrap_or_else(|| changes.last.unwrap_or(self.log.last).next()),
-                term: self.log.term.max(changes.term),
-                durable: self.durable,
-                prev_crc: self.tail.last_crc,
-                crc: 0,
-                length: 0,
-                records: 0,
-            },
-        );
-        let stored = if bytes >= STAGED_BYTES {
-            self.tail.skip(offset, bytes);
-            Ok(false)
-        } else {
-            self.tail.store(offset, &self.buffer.bytes)
-        };
-        let staged = match stored {
-            Ok(stored) => !stored,
-            Err(error) => return Err(self.poison(&format!("cannot read or write {}: {error}", self.tail.path))),
-        };
-        if staged {
-            let (file, path) = (self.tail.file.clone(), Arc::clone(&self.tail.path));
-            self.pending.push(SyncStep::Write { file, path, offset, bytes: self.buffer.take() });
-        }
+        let (index, offset) = (self.appended.next(), self.tail.offset);
+        self.tail.finish_frame(FrameHeader {
+            epoch: self.tail.header.epoch,
+            wal_index: index,
+            first_raft_index: changes.first_entry.unwrap_or_else(|| changes.last.unwrap_or(self.log.last).next()),
+            term: self.log.term.max(changes.term),
+            durable: self.durable,
+            prev_crc: self.tail.last_crc,
+            crc: 0,
+            length: 0,
+            records: changes.records,
+        });
 
-        self.fresh_page = false;
-        self.tail.last_crc = crc;
         self.log.apply(changes);
         if let Some(first) = changes.first_kept {
             self.positions.add(Stretch { first, segment: self.tail.seq(), offset }, self.log.last);
@@ -361,12 +341,16 @@ impl<M: Medium> Wal<M> {
         self.tail.max_raft_index = self.log.max;
         self.appended = index;
         debug_assert!(self.durable < index, "a new frame isn't durable");
-        debug_assert!(self.tail.synced <= self.tail.offset && self.tail.offset <= self.tail.capacity);
-        Ok(Appended { index, bytes, staged, rolled })
+        Ok(Appended { index, bytes, staged: true, rolled })
+    }
+
+    /// Adds the write of the tail's new frames to the next ticket.
+    fn queue_write(&mut self) {
+        self.pending.extend(self.tail.take_write(&mut self.unused).map(SyncOperation::Write));
     }
 
     /// Seals the tail, and makes a spare the new tail.
-    fn roll(&mut self, spare: Spare<M>) -> Result<(), AppendError> {
+    fn roll(&mut self, spare: Spare<M>) {
         let seq = self.tail.seq().next();
         let header = SegmentHeader {
             flags: if spare.zeroed { SEGMENT_FLAG_ZEROED } else { 0 },
@@ -381,19 +365,12 @@ impl<M: Medium> Wal<M> {
             hard_state: self.log.hard_state,
             snapshot: self.log.snapshot,
         };
+
+        self.queue_write();
         let from = spare.name.clone();
-        let (tail, unwritten) = match Tail::begin(&self.medium, spare, header, self.log.max) {
-            Ok(begun) => begun,
-            Err(error) => return Err(self.poison(&format!("cannot map {}: {error}", self.medium.path_of(&from)))),
-        };
-        let old = std::mem::replace(&mut self.tail, tail);
-        if old.synced < old.offset {
-            self.pending.push(SyncStep::SyncData { file: old.file.clone(), path: Arc::clone(&old.path) });
-        }
-        self.pending.extend(unwritten);
+        let old = std::mem::replace(&mut self.tail, Tail::begin(&self.medium, spare, header, self.log.max));
         self.publish.push((from, self.tail.name.clone()));
         self.sealed.push_back(old.into_sealed());
-        Ok(())
     }
 
     /// Begins a sync of all appended frames. Returns `None` if they are durable already.
@@ -408,17 +385,19 @@ impl<M: Medium> Wal<M> {
         if self.appended == self.durable {
             return Ok(None);
         }
-        let mut steps = std::mem::take(&mut self.pending);
-        steps.push(SyncStep::SyncData { file: self.tail.file.clone(), path: Arc::clone(&self.tail.path) });
+
+        self.queue_write();
+        let mut operations = std::mem::take(&mut self.pending);
         for (from, to) in self.publish.drain(..) {
-            steps.push(SyncStep::Publish { medium: self.medium.clone(), from, to });
+            operations.push(SyncOperation::Publish { medium: self.medium.clone(), from, to });
         }
+
         self.in_flight = Some(self.appended);
-        self.fresh_page = true;
-        Ok(Some(SyncTicket { upto: self.appended, tail: self.tail.seq(), tail_offset: self.tail.offset, steps }))
+        let (tail, tail_offset) = (self.tail.seq(), self.tail.offset);
+        Ok(Some(SyncTicket { upto: self.appended, tail, tail_offset, operations, steps: OnceLock::new() }))
     }
 
-    /// Marks the frames of a ticket as durable, after all of its steps have succeeded.
+    /// Marks the frames of a ticket as durable, after it has succeeded.
     ///
     /// # Panics
     /// If `ticket` isn't the current one, or if the log is poisoned, because then nothing may be acknowledged.
@@ -427,26 +406,23 @@ impl<M: Medium> Wal<M> {
         assert_eq!(self.in_flight.take(), Some(ticket.upto), "a ticket of another sync");
         self.durable = ticket.upto;
         self.synced_end = (ticket.tail, ticket.tail_offset);
-        self.fresh_page = false;
-        if ticket.steps.iter().any(|step| matches!(step, SyncStep::Publish { .. })) {
+        if matches!(ticket.operations.last(), Some(SyncOperation::Publish { .. })) {
             // Segments that were sealed during the sync have to wait for the next ticket.
             let newer = self.tail.seq().steps_since(ticket.tail) as usize;
             self.retirable = self.sealed.len() - newer;
         }
         if ticket.tail == self.tail.seq() {
             self.tail.mark_published(&self.medium);
-            self.tail.mark_synced(ticket.tail_offset);
         }
 
         // Reuse the memory for the next frames and the next ticket.
-        let mut steps = ticket.steps;
-        for step in steps.drain(..) {
-            if let SyncStep::Write { bytes, .. } = step {
-                self.buffer.reuse(bytes);
-            }
+        let mut operations = ticket.operations;
+        if let Some(SyncOperation::Write(write)) = operations.drain(..).next() {
+            self.unused =
+                Arc::into_inner(write.pages).filter(|pages| pages.capacity() <= KEPT_BYTES).unwrap_or_default();
         }
         if self.pending.is_empty() {
-            self.pending = steps;
+            self.pending = operations;
         }
     }
 
@@ -474,7 +450,7 @@ impl<M: Medium> Wal<M> {
     }
 
     /// Prepares a read of the entries from `first` on, up to `last` at most. These entries must be durable: before that, their
-    /// frames may be staged, and their segment may have the name of a spare. Returns `None` if no segment has the first one.
+    /// frames are only in memory, and their segment may have the name of a spare. Returns `None` if no segment has the first one.
     #[must_use]
     pub fn read_entries(&self, first: RaftIndex, last: RaftIndex) -> Option<EntryRead<M>> {
         let (stretch, end) = self.positions.find(first)?;
@@ -515,7 +491,7 @@ impl<M: Medium> Wal<M> {
             return Err(AppendError::Poisoned(reason.clone()));
         }
         let spare = self.spares.pop_front().ok_or(AppendError::NoSpace { wanted_bytes: self.options.segment_bytes })?;
-        self.roll(spare)?;
+        self.roll(spare);
 
         // Only the sync of a frame publishes a segment.
         let (hard_state, end) = (self.log.hard_state, self.log.max);
@@ -528,17 +504,17 @@ impl<M: Medium> Wal<M> {
     /// blocks stay unshared.
     #[must_use]
     pub fn guarded(&self) -> Vec<Guarded<M>> {
-        let tail = Some(&self.tail).filter(|tail| tail.region.may_lack_blocks() && tail.space != TailSpace::Closed);
+        let tail = Some(&self.tail).filter(|tail| tail.open.is_guarded && tail.space != TailSpace::Closed);
         let tail = tail.map(|tail| Guarded {
             name: tail.name.clone(),
-            file: tail.file.clone(),
-            from: tail.offset / PAGE_BYTES * PAGE_BYTES,
+            file: tail.open.file.clone(),
+            from: page_start(tail.offset),
             to: tail.capacity,
         });
-        let spares = self.spares.iter().filter(|spare| spare.region.may_lack_blocks());
+        let spares = self.spares.iter().filter(|spare| spare.open.is_guarded);
         let spares = spares.map(|spare| Guarded {
             name: spare.name.clone(),
-            file: spare.file.clone(),
+            file: spare.open.file.clone(),
             from: 0,
             to: spare.bytes,
         });
@@ -570,6 +546,12 @@ impl<M: Medium> Wal<M> {
     /// The number of the segment that takes the next frame.
     pub fn tail_seq(&self) -> SegmentSeq {
         self.tail.seq()
+    }
+
+    /// Whether the writes to the tail bypass the page cache.
+    #[doc(hidden)]
+    pub fn is_direct(&self) -> bool {
+        self.tail.open.direct.is_some()
     }
 
     /// The size of the tail's file.
@@ -662,13 +644,20 @@ impl<M: Medium> FrameBuilder<'_, M> {
         self.changes.last.unwrap_or(self.wal.log.last)
     }
 
+    /// Appends the record that `encode` writes. An entry has `entry_bytes` of context and data.
+    #[inline]
+    fn push(&mut self, entry_bytes: usize, encode: impl FnOnce(&mut Vec<u8>)) {
+        self.wal.tail.pages.append_with(RECORD_BYTES_MAX + entry_bytes, encode);
+        self.changes.records += 1;
+    }
+
     /// Adds an entry. As in raft, it replaces the entry with the same index and all entries after that.
     ///
     /// # Panics
     /// If entries are missing between the last entry and this one.
     pub fn push_entry(&mut self, entry: &EntryRef<'_>) {
         assert!(entry.index > RaftIndex::ZERO && entry.index <= self.last().next(), "a gap in the raft log");
-        self.wal.buffer.push(|bytes| record::encode_entry(bytes, entry));
+        self.push(entry.context.len() + entry.data.len(), |bytes| record::encode_entry(bytes, entry));
         self.changes.first_entry.get_or_insert(entry.index);
         self.changes.first_kept = Some(self.changes.first_kept.map_or(entry.index, |first| first.min(entry.index)));
         self.changes.last = Some(entry.index);
@@ -677,7 +666,7 @@ impl<M: Medium> FrameBuilder<'_, M> {
     }
 
     pub fn push_hard_state(&mut self, state: &HardState) {
-        self.wal.buffer.push(|bytes| record::encode_hard_state(bytes, state));
+        self.push(0, |bytes| record::encode_hard_state(bytes, state));
         self.changes.hard_state = Some(*state);
         self.changes.term = self.changes.term.max(state.term);
     }
@@ -688,14 +677,14 @@ impl<M: Medium> FrameBuilder<'_, M> {
     /// If the snapshot contains entries that the log doesn't have.
     pub fn push_snapshot_taken(&mut self, marker: SnapshotMarker) {
         assert!(marker.index > RaftIndex::ZERO && marker.index <= self.last(), "a snapshot ahead of the log");
-        self.wal.buffer.push(|bytes| record::encode_snapshot_marker(bytes, &marker, false));
+        self.push(0, |bytes| record::encode_snapshot_marker(bytes, &marker, false));
         self.changes.snapshot = Some(marker);
     }
 
     /// Records that a snapshot from the leader is published, and replaces the log. The next entry follows the snapshot.
     pub fn push_snapshot_received(&mut self, marker: SnapshotMarker) {
         assert!(marker.index > RaftIndex::ZERO, "a snapshot of nothing");
-        self.wal.buffer.push(|bytes| record::encode_snapshot_marker(bytes, &marker, true));
+        self.push(0, |bytes| record::encode_snapshot_marker(bytes, &marker, true));
         self.changes.snapshot = Some(marker);
         self.changes.first_kept = None;
         self.changes.last = Some(marker.index);
@@ -705,12 +694,12 @@ impl<M: Medium> FrameBuilder<'_, M> {
 
     /// The size of the frame on disk with the records so far. It must not exceed [`Wal::frame_limit_bytes`].
     pub fn bytes(&self) -> u64 {
-        self.wal.buffer.total_bytes()
+        align_frame(self.wal.tail.frame().len() as u64)
     }
 
     /// Whether the frame has no records.
     pub fn is_empty(&self) -> bool {
-        self.wal.buffer.is_empty()
+        self.changes.records == 0
     }
 
     /// Appends the frame to the log.
@@ -719,89 +708,5 @@ impl<M: Medium> FrameBuilder<'_, M> {
     /// If the frame has no records.
     pub fn finish(self) -> Result<Appended, AppendError> {
         self.wal.append(&self.changes)
-    }
-}
-
-/// The bytes of a frame: first space for the header, then the records, and after [`FrameBuffer::seal`] the padding.
-#[derive(Debug)]
-pub(crate) struct FrameBuffer {
-    pub(crate) bytes: Vec<u8>,
-    records: u32,
-    /// The buffers of staged frames that were written.
-    unused: Vec<Vec<u8>>,
-}
-
-/// A larger buffer is freed after use. This is enough for a batch of a hundred values of some KiB.
-const KEPT_BYTES: usize = 1 << 20;
-/// One buffer is written while the next one is filled.
-const UNUSED_MAX: usize = 2;
-const INITIAL_BYTES: usize = 16 << 10;
-
-impl FrameBuffer {
-    pub(crate) fn new() -> Self {
-        let mut buffer = Self { bytes: Vec::with_capacity(INITIAL_BYTES), records: 0, unused: Vec::new() };
-        buffer.clear();
-        buffer
-    }
-
-    #[inline]
-    pub(crate) fn clear(&mut self) {
-        if self.bytes.capacity() > KEPT_BYTES {
-            self.bytes = Vec::with_capacity(INITIAL_BYTES);
-        }
-        // The space for the header may contain an old header, which `seal` overwrites.
-        self.bytes.truncate(FRAME_HEADER_BYTES as usize);
-        if self.bytes.len() < FRAME_HEADER_BYTES as usize {
-            self.bytes.resize(FRAME_HEADER_BYTES as usize, 0);
-        }
-        self.records = 0;
-    }
-
-    /// Appends the record that `encode` writes.
-    #[inline]
-    pub(crate) fn push(&mut self, encode: impl FnOnce(&mut Vec<u8>)) {
-        encode(&mut self.bytes);
-        self.records += 1;
-    }
-
-    fn is_empty(&self) -> bool {
-        self.records == 0
-    }
-
-    /// The size of the frame on disk.
-    pub(crate) fn total_bytes(&self) -> u64 {
-        align_frame(self.bytes.len() as u64)
-    }
-
-    /// Completes a frame that will be stored at `offset` of its segment. `header` needs no `crc`, `length` and `records`.
-    /// Returns the checksum, which the next frame repeats.
-    #[inline]
-    pub(crate) fn seal(&mut self, offset: u64, header: FrameHeader) -> u32 {
-        let length = self.bytes.len() - FRAME_HEADER_BYTES as usize;
-        let padding = self.total_bytes() as usize - self.bytes.len();
-        self.bytes.extend_from_slice(&[0; FRAME_ALIGN_BYTES as usize][..padding]);
-        let length = u32::try_from(length).expect("append checked the frame against the segment size");
-        FrameHeader { length, records: self.records, ..header }.encode_into(&mut self.bytes);
-        let crc = frame_crc(header.epoch, offset, &self.bytes);
-        put_u32(&mut self.bytes, frame_header::CRC, crc);
-        crc
-    }
-
-    /// Returns the memory of a sealed frame, for a write after the next frame was begun.
-    fn take(&mut self) -> Vec<u8> {
-        // Many small frames may wait for one sync, and must not take a large buffer each.
-        if self.bytes.len() < STAGED_BYTES as usize {
-            return self.bytes.clone();
-        }
-        let taken = std::mem::replace(&mut self.bytes, self.unused.pop().unwrap_or_default());
-        self.clear();
-        taken
-    }
-
-    /// Keeps the memory from [`FrameBuffer::take`] for a later frame.
-    fn reuse(&mut self, bytes: Vec<u8>) {
-        if self.unused.len() < UNUSED_MAX && (STAGED_BYTES as usize..=KEPT_BYTES).contains(&bytes.capacity()) {
-            self.unused.push(bytes);
-        }
     }
 }

@@ -3,10 +3,12 @@
 
 use ringd_storage::ids::{ClusterId, EtcdIndex, MemberId, RaftIndex, Term, UnixNanos};
 use ringd_storage::io::medium::Medium;
+use ringd_storage::io::medium::StoredFile as _;
 use ringd_storage::io::memory::MemoryMedium;
 use ringd_storage::log::format::{Identity, SnapshotMarker};
 use ringd_storage::log::record::{Entry, EntryKind};
 use ringd_storage::log::recover::{Recovered, recover};
+use ringd_storage::log::sync::SyncOperation;
 use ringd_storage::log::wal::{Appended, Wal, WalOptions};
 use ringd_storage::log::walk::WalkError;
 use ringd_storage::snapshot::{SnapshotMeta, SnapshotWriter};
@@ -64,4 +66,11 @@ pub fn publish_snapshot(snaps: &MemoryMedium, identity: Identity, marker: Snapsh
         created: UnixNanos::ZERO,
     };
     SnapshotWriter::new(meta).publish(snaps.clone(), &mut || {}).unwrap();
+}
+
+/// Begins a sync whose write doesn't end, so that a crash keeps any of its sectors.
+pub fn begin_write(wal: &mut Wal<MemoryMedium>) {
+    let ticket = wal.begin_sync().unwrap().unwrap();
+    let [SyncOperation::Write(write)] = ticket.operations() else { panic!("{ticket:?}") };
+    write.file.write_at(&write.pages, write.offset).unwrap();
 }

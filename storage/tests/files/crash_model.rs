@@ -5,14 +5,15 @@
 use crate::common::{IDENTITY, SEGMENT_BYTES, entry, options, publish_snapshot};
 use proptest::prelude::*;
 use ringd_storage::ids::{MemberId, RaftIndex, Term, WalIndex};
-use ringd_storage::io::medium::Medium;
-use ringd_storage::io::memory::{MemoryFile, MemoryMedium, Surviving};
+use ringd_storage::io::medium::{Medium, StoredFile};
+use ringd_storage::io::memory::{MemoryMedium, Surviving};
 use ringd_storage::log::format::{FrameHeader, HardState, Identity, SnapshotMarker, align_page};
 use ringd_storage::log::prepare::{Retired, prepare_spare};
 use ringd_storage::log::record::{Entry, Records};
 use ringd_storage::log::recover::{Recovered, recover};
+use ringd_storage::log::sync::SyncOperation;
 use ringd_storage::log::verdict::Reason;
-use ringd_storage::log::wal::{AppendError, SyncStep, SyncTicket, Wal, WalOptions};
+use ringd_storage::log::wal::{AppendError, SyncTicket, Wal, WalOptions};
 use ringd_storage::log::walk::{Visitor, WalkError, walk};
 use ringd_storage::snapshot::retain;
 
@@ -107,8 +108,7 @@ impl State {
 /// A sync in progress.
 struct PendingSync {
     ticket: SyncTicket<MemoryMedium>,
-    /// For each step that syncs a file: the number of the step, the file, and the number of writes that become durable.
-    covered: Vec<(usize, MemoryFile, usize)>,
+    /// The number of complete operations.
     done: usize,
 }
 
@@ -197,19 +197,8 @@ impl CrashModel {
             }
             LogAction::BeginSync => {
                 self.finish_sync();
-                self.pending = self.wal.begin_sync().unwrap().map(|ticket| {
-                    let mut covered = Vec::new();
-                    for (number, step) in ticket.steps().iter().enumerate() {
-                        match step {
-                            SyncStep::Write { .. } => step.run().unwrap(),
-                            SyncStep::SyncData { file, .. } => {
-                                covered.push((number, file.clone(), file.unsynced_writes()));
-                            }
-                            SyncStep::Publish { .. } => {}
-                        }
-                    }
-                    PendingSync { ticket, covered, done: 0 }
-                });
+                self.pending = self.wal.begin_sync().unwrap().map(|ticket| PendingSync { ticket, done: 0 });
+                self.progress(0);
             }
             LogAction::Progress { steps } => self.progress(usize::from(*steps) % 5),
             LogAction::FinishSync => self.finish_sync(),
@@ -300,18 +289,15 @@ impl CrashModel {
 
     fn progress(&mut self, steps: usize) {
         let Some(pending) = &mut self.pending else { return };
-        let until = (pending.done + steps).min(pending.ticket.steps().len());
-        for number in pending.done..until {
-            match &pending.ticket.steps()[number] {
-                SyncStep::Write { .. } => {}
-                SyncStep::SyncData { .. } => {
-                    let (_, file, count) = pending.covered.iter().find(|(step, ..)| *step == number).unwrap();
-                    file.sync_writes(*count);
-                }
-                publish @ SyncStep::Publish { .. } => publish.run().unwrap(),
-            }
-        }
+        let operations = pending.ticket.operations();
+        let until = (pending.done + steps).min(operations.len());
+        operations[pending.done..until].iter().for_each(|operation| operation.run().unwrap());
         pending.done = until;
+
+        // The next write has begun, so a crash keeps any of its sectors.
+        if let Some(SyncOperation::Write(write)) = operations.get(until) {
+            write.file.write_at(&write.pages, write.offset).unwrap();
+        }
     }
 
     fn finish_sync(&mut self) {
@@ -483,7 +469,7 @@ fn random_operations_recycle_segments_and_tear_frames() {
     use proptest::test_runner::TestRunner;
     let mut runner = TestRunner::deterministic();
     let (mut recycled, mut cut_ends, mut segments) = (0, 0, 0);
-    for _ in 0..150 {
+    for _ in 0..400 {
         let actions = proptest::collection::vec(log_action(), 60..80).new_tree(&mut runner).unwrap().current();
         let model = run(&actions, SEGMENT_BYTES).unwrap();
         recycled += model.recycled;

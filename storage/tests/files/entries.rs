@@ -8,7 +8,7 @@ use ringd_storage::log::format::{PAGE_BYTES, SnapshotMarker, parse_segment_name,
 use ringd_storage::log::prepare::prepare_spare;
 use ringd_storage::log::record::Entry;
 use ringd_storage::log::recover::{Recovered, Selection, recover_selecting};
-use ringd_storage::log::wal::{STAGED_BYTES, Wal};
+use ringd_storage::log::wal::Wal;
 
 use crate::common::{IDENTITY, append, entry, options, sync};
 
@@ -93,11 +93,11 @@ fn entries_after_a_snapshot_from_the_leader_are_read() {
 #[test]
 fn a_read_is_short_and_ends_before_frames_that_are_not_written() {
     let mut wal = new_wal(4 << 20, 0);
-    let expected = fill(&mut wal, 1, 1..=40, STAGED_BYTES as usize);
+    let expected = fill(&mut wal, 1, 1..=40, 64 << 10);
     assert_eq!(run(&begin(&wal, 1).unwrap()).unwrap(), expected[..16]);
     assert_eq!(read_from(&recover_few(&wal).wal, 1), expected);
 
-    assert!(append(&mut wal, &[entry(1, 41, &[1; STAGED_BYTES as usize])]).staged);
+    append(&mut wal, &[entry(1, 41, &[1; 64 << 10])]);
     assert_eq!(run(&begin(&wal, 39).unwrap()).unwrap(), expected[38..]);
 }
 

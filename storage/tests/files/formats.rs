@@ -339,7 +339,7 @@ fn golden_wal() -> MemoryMedium {
     wal.finish_sync(ticket);
     let mut frame = wal.begin();
     frame.push_snapshot_taken(MARKER);
-    frame.push_entry(&entry(2, 4, b"rolled into the second segment").as_ref());
+    frame.push_entry(&entry(2, 4, &[0x44; 4100]).as_ref());
     frame.finish().unwrap();
     sync(&mut wal);
     wal.medium().clone()
@@ -351,13 +351,14 @@ fn segments_are_written_in_version_2() {
     let names: Vec<String> = disk.list().unwrap();
     let segments = ["0000000000000001-0000000000000001.wal", "0000000000000002-0000000000000004.wal"];
     assert_eq!(names, [segments[0], segments[1], "newest-0000000000000002"]);
-    assert_golden("segment_v2_first.wal", &disk.contents(&names[0]).unwrap());
-    assert_golden("segment_v2.wal", &disk.contents(&names[1]).unwrap());
+    assert_golden("segment_v2_dense_first.wal", &disk.contents(&names[0]).unwrap());
+    assert_golden("segment_v2_dense.wal", &disk.contents(&names[1]).unwrap());
 }
 
 #[test]
 fn segments_of_versions_1_and_2_are_read() {
-    for version in [1, 2] {
+    // In the first two, the frame that was appended during a sync begins on a new page.
+    for version in ["1", "2", "2_dense"] {
         let golden = |name: &str| read(&package_dir().join(format!("testdata/segment_v{version}{name}.wal")));
         let disk = MemoryMedium::new();
         disk.put_file("0000000000000001-0000000000000001.wal", golden("_first"));

@@ -10,7 +10,10 @@ use ringd_storage::ids::WalIndex;
 use ringd_storage::medium::{Access, Medium, StoredFile};
 use ringd_storage::memory::MemoryMedium;
 use ringd_storage::scan::{Next, SegmentReader};
+use ringd_storage::wal::{SyncStep, Wal};
 use ringd_storage::writer::{DirectWriter, FileState, GroupWriter, MappedWriter, lay_out_state, remove_measured};
+
+use crate::common::{IDENTITY, append, entry, options, recover_memory};
 
 /// The offset, the number of records and the durable mark of each frame.
 fn frames(medium: &FsMedium, name: &str) -> Vec<(u64, u32, u64)> {
@@ -71,4 +74,19 @@ fn writes_in_memory_are_synced_with_the_old_names() {
 
     file.sync_stores(1);
     assert_eq!(file.stores_pending(), 1);
+}
+
+#[test]
+fn a_program_can_perform_the_steps_of_a_sync() {
+    let mut wal = Wal::create(MemoryMedium::new(), IDENTITY, options(16 << 10)).unwrap();
+    append(&mut wal, &[entry(1, 1, b"one")]);
+    let ticket = wal.begin_sync().unwrap().unwrap();
+    let [SyncStep::Write { file, offset, bytes, .. }, SyncStep::SyncData { .. }] = ticket.steps() else {
+        panic!("{ticket:?}");
+    };
+
+    file.write_at(bytes, *offset).unwrap();
+    ticket.run_from(1).unwrap();
+    wal.finish_sync(ticket);
+    assert_eq!(recover_memory(&wal.medium().crash(&mut |_| 0)).unwrap().entries, [entry(1, 1, b"one")]);
 }

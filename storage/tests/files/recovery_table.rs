@@ -1,6 +1,8 @@
 //! Damages logs in memory in the ways that the recovery table of `FORMAT.md` lists, and in other ways.
 
-use crate::common::{IDENTITY, SEGMENT_BYTES, append, entry, options, publish_snapshot, recover_memory, sync};
+use crate::common::{
+    IDENTITY, SEGMENT_BYTES, append, begin_write, entry, options, publish_snapshot, recover_memory, sync,
+};
 use ringd_storage::ids::{ClusterId, MemberId, RaftIndex, Term, WalIndex};
 use ringd_storage::io::medium::Medium;
 use ringd_storage::io::memory::{MemoryMedium, Surviving};
@@ -78,6 +80,7 @@ fn row_2_a_frame_of_another_history_is_rejected() {
     let mut other = Wal::create(MemoryMedium::new(), IDENTITY, options(SEGMENT_BYTES)).unwrap();
     append(&mut other, &[entry(1, 1, &[9; 20])]);
     append(&mut other, &[entry(1, 2, &[9; 20])]);
+    sync(&mut other);
     let bytes = other.medium().contents(&name).unwrap();
     let (from, to) = (offset_of(2) as usize, offset_of(3) as usize);
     patch(&disk, &name, offset_of(2), &bytes[from..to]);
@@ -127,7 +130,8 @@ fn row_5_a_missing_unsynced_frame_ends_the_log() {
     for index in 2..=4 {
         append(&mut wal, &[entry(1, index, &[7; 1500])]);
     }
-    // The kernel may write frames 3 and 4 before frame 2. Frame 3 begins in the sector at 5632.
+    begin_write(&mut wal);
+    // The disk may write frames 3 and 4 before frame 2. Frame 3 begins in the sector at 5632.
     let disk = wal.medium().crash(&mut |what| match what {
         Surviving::Sector { offset, writes, .. } => u32::from(offset >= 5632) * writes,
         Surviving::Name(_) => 1,

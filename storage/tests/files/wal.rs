@@ -3,8 +3,9 @@
 use std::io::ErrorKind;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-use crate::common::{IDENTITY, append, entry, options, publish_snapshot, recover_memory, sync};
+use crate::common::{IDENTITY, append, begin_write, entry, options, publish_snapshot, recover_memory, sync};
 use ringd_storage::dir::datadir::DataDir;
 use ringd_storage::ids::{MemberId, RaftIndex, Term, WalIndex};
 use ringd_storage::io::medium::Medium;
@@ -15,7 +16,8 @@ use ringd_storage::log::format::{
 use ringd_storage::log::log_reader::LogReader;
 use ringd_storage::log::prepare::prepare_spare;
 use ringd_storage::log::recover::recover;
-use ringd_storage::log::wal::{AppendError, SPARES_MAX, STAGED_BYTES, SyncStep, Wal};
+use ringd_storage::log::sync::SyncOperation;
+use ringd_storage::log::wal::{AppendError, SPARES_MAX, Wal};
 use ringd_storage::log::walk::WalkError;
 use ringd_storage::step::Step;
 
@@ -32,6 +34,7 @@ fn synced_entries_are_recovered_and_others_may_be_lost() {
     sync(&mut wal);
     append(&mut wal, &[entry(1, 3, b"three")]);
     assert_eq!((wal.appended(), wal.durable()), (WalIndex::new(2), WalIndex::new(1)));
+    begin_write(&mut wal);
     let lost = recover_memory(&wal.medium().crash(&mut |_| 0)).unwrap();
     assert_eq!(lost.entries, [entry(1, 1, b"one"), entry(1, 2, b"two")]);
     assert_eq!(lost.tail, None, "a log that ends with zeros is not torn");
@@ -135,9 +138,9 @@ fn a_rename_without_a_sync_becomes_durable_at_the_next_start() {
     }
     // The process is killed between the rename of a segment and the sync of the directory.
     let ticket = wal.begin_sync().unwrap().unwrap();
-    for step in ticket.steps() {
+    for step in ticket.operations() {
         match step {
-            SyncStep::Publish { medium, from, to } => medium.rename(from, to).unwrap(),
+            SyncOperation::Publish { medium, from, to } => medium.rename(from, to).unwrap(),
             other => other.run().unwrap(),
         }
     }
@@ -149,23 +152,47 @@ fn a_rename_without_a_sync_becomes_durable_at_the_next_start() {
 }
 
 #[test]
-fn a_frame_during_a_sync_begins_on_a_new_page() {
+fn frames_during_a_sync_share_the_next_write() {
     let mut wal = new_wal(SMALL);
     append(&mut wal, &[entry(1, 1, b"a")]);
     let ticket = wal.begin_sync().unwrap().unwrap();
-    assert!(matches!(ticket.steps(), [SyncStep::SyncData { .. }]));
-    let before = wal.room_bytes();
-    append(&mut wal, &[entry(1, 2, b"b")]);
+    append(&mut wal, &[entry(1, 2, &[7; 5000])]);
     append(&mut wal, &[entry(1, 3, b"c")]);
-    assert_eq!(before - wal.room_bytes(), PAGE_BYTES, "the frames during the sync share a page");
     ticket.run().unwrap();
     wal.finish_sync(ticket);
     assert_eq!(wal.durable(), WalIndex::new(1));
-    sync(&mut wal);
-    let name = wal.medium().list().unwrap().remove(0);
-    let bytes = wal.medium().contents(&name).unwrap();
-    assert_ne!(bytes[2 * PAGE_BYTES as usize..][..8], [0; 8], "the second frame begins on the second page");
+    assert_eq!(recover_memory(&wal.medium().crash(&mut |_| 9)).unwrap().entries.len(), 1);
+
+    let ticket = wal.begin_sync().unwrap().unwrap();
+    let [SyncOperation::Write(write)] = ticket.operations() else { panic!("{ticket:?}") };
+    assert_eq!((write.offset, write.pages.len() as u64), (PAGE_BYTES, 2 * PAGE_BYTES));
+    ticket.run().unwrap();
     assert_eq!(recover_memory(&wal.medium().crash(&mut |_| 0)).unwrap().entries.len(), 3);
+}
+
+#[test]
+fn no_torn_write_damages_the_acknowledged_frames_of_its_first_page() {
+    let acknowledged = [entry(1, 1, &[1; 700]), entry(1, 2, &[2; 900])];
+    let mut wal = new_wal(SMALL);
+    append(&mut wal, &acknowledged[..1]);
+    sync(&mut wal);
+    // After a start, the first page comes from the file.
+    let mut wal = recover_memory(&wal.medium().crash(&mut |_| 0)).unwrap().wal;
+    append(&mut wal, &acknowledged[1..]);
+    sync(&mut wal);
+    append(&mut wal, &[entry(1, 3, &[3; 3000])]);
+    begin_write(&mut wal);
+
+    // The new frame is in the sectors 3 to 9 of the write.
+    for sectors in 0..1_u32 << 11 {
+        let disk = wal.medium().crash(&mut |what| match what {
+            Surviving::Sector { offset, .. } => sectors >> ((offset - PAGE_BYTES) / 512) & 1,
+            Surviving::Name(_) => 1,
+        });
+        let entries = recover_memory(&disk).unwrap().entries;
+        assert_eq!(entries[..2], acknowledged, "{sectors:b}");
+        assert_eq!(entries.len() == 3, sectors >> 3 & 0x7f == 0x7f, "{sectors:b}");
+    }
 }
 
 #[test]
@@ -179,19 +206,28 @@ fn a_second_sync_cannot_begin_before_the_first_has_ended() {
 }
 
 #[test]
-fn large_frames_are_written_by_the_ticket() {
-    let mut wal = new_wal(1 << 20);
-    let big = vec![5u8; STAGED_BYTES as usize];
-    append(&mut wal, &[entry(1, 1, b"small")]);
-    assert!(append(&mut wal, &[entry(1, 2, &big)]).staged);
-    append(&mut wal, &[entry(1, 3, b"after")]);
+fn a_long_batch_is_written_in_parts() {
+    let mut wal = new_wal(16 << 20);
+    let entries: Vec<_> = (1..=9).map(|index| entry(1, index, &vec![index as u8; 1 << 20])).collect();
+    for entry in entries.chunks(1) {
+        append(&mut wal, entry);
+    }
+
     let ticket = wal.begin_sync().unwrap().unwrap();
-    assert!(matches!(ticket.steps(), [SyncStep::Write { .. }, SyncStep::SyncData { .. }]));
+    assert_eq!(ticket.operations().len(), 3);
     ticket.run().unwrap();
-    wal.finish_sync(ticket);
+    assert!(recover_memory(&wal.medium().crash(&mut |_| 0)).unwrap().entries == entries);
+}
+
+#[test]
+fn a_discarded_frame_is_not_written() {
+    let mut wal = new_wal(SMALL);
+    append(&mut wal, &[entry(1, 1, b"kept")]);
+    wal.begin().push_entry(&entry(1, 2, &[9; 500]).as_ref());
+    sync(&mut wal);
+
     let recovered = recover_memory(&wal.medium().crash(&mut |_| 0)).unwrap();
-    assert_eq!(recovered.entries[1].data, big);
-    assert_eq!(recovered.entries.len(), 3);
+    assert_eq!((recovered.entries.len(), recovered.tail), (1, None));
 }
 
 #[test]
@@ -235,6 +271,7 @@ fn a_torn_end_is_cut_and_overwritten() {
     append(&mut wal, &[entry(1, 1, b"safe")]);
     sync(&mut wal);
     append(&mut wal, &[entry(1, 2, &[9; 2000])]);
+    begin_write(&mut wal);
     // Only the first sector of the frame reaches the disk.
     let disk = wal.medium().crash(&mut |what| match what {
         Surviving::Sector { offset: 4096, writes, .. } => writes,
@@ -386,6 +423,7 @@ fn a_torn_end_is_cut_on_a_full_disk() {
     append(&mut wal, &[entry(1, 1, b"one")]);
     sync(&mut wal);
     append(&mut wal, &[entry(1, 2, &[7; 2000])]);
+    begin_write(&mut wal);
     // Only the first sector of the frame reaches the disk.
     let disk = wal.medium().crash(&mut |what| match what {
         Surviving::Sector { offset: 4096, writes, .. } => writes,
@@ -411,6 +449,28 @@ fn small_log(root: &Path) -> (DataDir, PathBuf) {
 }
 
 #[test]
+fn the_next_owner_of_a_directory_waits_for_a_write_of_the_last_one() {
+    let root = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let data = DataDir::open(root.path(), None).unwrap();
+    let mut wal = Wal::create(data.wal().clone(), IDENTITY, options(1 << 20)).unwrap();
+    assert!(wal.is_direct(), "this test needs the build directory on a disk");
+    append(&mut wal, &[entry(1, 1, b"late")]);
+    let ticket = wal.begin_sync().unwrap().unwrap();
+    drop((wal, data));
+
+    std::thread::scope(|scope| {
+        let next = scope.spawn(|| {
+            let data = DataDir::open(root.path(), None).unwrap();
+            recover(data.wal().clone(), data.snap(), options(1 << 20)).unwrap().entries
+        });
+        std::thread::sleep(Duration::from_millis(200));
+        ticket.run().unwrap();
+        drop(ticket);
+        assert_eq!(next.join().unwrap(), [entry(1, 1, b"late")]);
+    });
+}
+
+#[test]
 fn recovery_allocates_the_blocks_of_a_copy_with_holes() {
     let root = tempfile::tempdir().unwrap();
     let (data, segment) = small_log(root.path());
@@ -422,7 +482,7 @@ fn recovery_allocates_the_blocks_of_a_copy_with_holes() {
     assert!(blocks() < 1 << 20, "the zeros became a hole");
     let recovered = recover(data.wal().clone(), data.snap(), options(1 << 20)).unwrap();
     assert_eq!(recovered.entries.len(), 5);
-    assert!(blocks() >= 1 << 20, "a store into a hole could find the disk full");
+    assert!(blocks() >= 1 << 20, "a write into a hole could find the disk full");
 }
 
 #[test]

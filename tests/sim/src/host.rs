@@ -31,11 +31,13 @@ use ringd_core::v3::KeyValue;
 use ringd_storage::dir::usage::Usage;
 use ringd_storage::ids::{ClusterId, MemberId, UnixNanos};
 use ringd_storage::io::medium::Medium as _;
+use ringd_storage::io::medium::StoredFile as _;
 use ringd_storage::io::memory::{MemoryFile, MemoryMedium};
 use ringd_storage::log::format::{HardState, Identity, SnapshotMarker};
 use ringd_storage::log::prepare::is_no_space;
 use ringd_storage::log::recover::{holds_wal, note_empty_start, recover_selecting};
-use ringd_storage::log::wal::{SyncStep, SyncTicket, Wal, WalOptions};
+use ringd_storage::log::sync::SyncOperation;
+use ringd_storage::log::wal::{SyncTicket, Wal, WalOptions};
 use ringd_storage::log::walk::WalkError;
 use ringd_storage::payload::FormatLevel;
 use ringd_storage::payload::origin::OriginRecord;
@@ -110,10 +112,8 @@ pub struct Host {
 
 struct SyncInFlight {
     ticket: SyncTicket<MemoryMedium>,
-    /// The position of the current step in the ticket.
+    /// The position of the current operation in the ticket.
     next: usize,
-    /// The number of unsynced writes to the file of this step when the step began. Only these writes become durable.
-    pending_writes: usize,
     /// The last append that the sync makes durable.
     upto: ReadyNumber,
     since: Nanos,
@@ -512,44 +512,35 @@ impl MemberProcess {
             return Ok(false);
         }
         let Some((ticket, upto)) = self.log.begin_sync().map_err(|error| error.to_string())? else { return Ok(false) };
-        self.sync = Some(SyncInFlight { ticket, next: 0, pending_writes: 0, upto, since: now });
+        self.sync = Some(SyncInFlight { ticket, next: 0, upto, since: now });
         self.begin_step()?;
         Ok(true)
     }
 
-    /// Begins the current step of the sync. A write has its effect at the beginning of its step, and all other steps at their
-    /// end.
+    /// Begins the current operation of the sync. Until a write ends, a crash keeps any of its sectors.
     fn begin_step(&mut self) -> Result<(), String> {
-        let Some(sync) = &mut self.sync else { return Ok(()) };
-        match &sync.ticket.steps()[sync.next] {
-            step @ SyncStep::Write { .. } => step.run().map_err(|error| error.to_string()),
-            SyncStep::SyncData { file, .. } => {
-                sync.pending_writes = file.unsynced_writes();
-                Ok(())
+        let Some(sync) = &self.sync else { return Ok(()) };
+        match &sync.ticket.operations()[sync.next] {
+            operation @ SyncOperation::Write(write) => {
+                write.file.write_at(&write.pages, write.offset).map_err(|error| operation.failed(error).to_string())
             }
-            SyncStep::Publish { .. } => Ok(()),
+            SyncOperation::Publish { .. } => Ok(()),
         }
     }
 
     /// Ends the current step, and begins the next one. If `fails` is set, the disk reports an error.
     pub fn sync_step(&mut self, fails: bool) -> SyncProgress {
         let Some(sync) = &mut self.sync else { return SyncProgress::More };
-        let step = &sync.ticket.steps()[sync.next];
+        let step = &sync.ticket.operations()[sync.next];
         if fails {
             let error = step.failed(std::io::Error::from(std::io::ErrorKind::Other)).to_string();
             return SyncProgress::Failed(self.log.poison(&error).to_string());
         }
-        match step {
-            SyncStep::Write { .. } => {}
-            SyncStep::SyncData { file, .. } => file.sync_writes(sync.pending_writes),
-            publish @ SyncStep::Publish { .. } => {
-                if let Err(error) = publish.run() {
-                    return SyncProgress::Failed(error.to_string());
-                }
-            }
+        if let Err(error) = step.run() {
+            return SyncProgress::Failed(error.to_string());
         }
         sync.next += 1;
-        if sync.next < sync.ticket.steps().len() {
+        if sync.next < sync.ticket.operations().len() {
             return match self.begin_step() {
                 Ok(()) => SyncProgress::More,
                 Err(error) => SyncProgress::Failed(error),

@@ -1,20 +1,22 @@
-//! Full disks with the file systems that the system tests leave out.
+//! Full disks, power cuts and freezes with the file systems that the system tests leave out.
 
 use std::fs::File;
 use std::path::PathBuf;
 
-use ringd_testkit::disk::{run, text};
+use ringd_testkit::disk::{TestDisk, run, text};
 use ringd_testkit::{Instance, LoopDisk, wait_for_spare_segment, wait_until};
 
 use crate::crash::filling::{check_full_disk, check_reads, fill, wait_for_writes, write_until_refused};
+use crate::crash::freezing::check_frozen;
+use crate::crash::power_cuts::{check_flushes, check_power_cuts};
 
 /// The smallest size that mkfs.xfs accepts.
 const IMAGE_BYTES: u64 = 300 << 20;
 
-/// An overlay file system, unmounted when dropped.
-struct Overlay(PathBuf);
+/// A file system that is unmounted when this value is dropped.
+struct Mount(PathBuf);
 
-impl Drop for Overlay {
+impl Drop for Mount {
     fn drop(&mut self) {
         wait_until("unmount", || run("umount", &[text(&self.0)]).is_ok());
     }
@@ -64,6 +66,45 @@ fn a_full_overlayfs_ends_no_server() {
     let options = ["lower", "upper", "work"].map(|name| format!("{name}dir={}", path(name).display())).join(",");
     run("mount", &["-t", "overlay", "overlay", "-o", &options, text(&path("merged"))]).expect("a mount");
 
-    let overlay = Overlay(path("merged"));
+    let overlay = Mount(path("merged"));
     check_full_disk(&disk, &overlay.0);
+}
+
+fn xfs() -> TestDisk {
+    TestDisk::formatted(&["mkfs.xfs", "-q"], IMAGE_BYTES as usize, 512)
+}
+
+fn btrfs() -> TestDisk {
+    TestDisk::formatted(&["mkfs.btrfs", "-q"], IMAGE_BYTES as usize, 512)
+}
+
+/// Direct I/O fails, because the log's pages are shorter than the disk's blocks. Such a loop device needs Linux 6.15.
+#[test]
+fn the_log_needs_no_direct_io() {
+    let disk =
+        TestDisk::formatted(&["mkfs.xfs", "-q", "-b", "size=8192", "-s", "size=8192"], IMAGE_BYTES as usize, 8192);
+    check_flushes(disk, &[], "pwrite and fdatasync");
+}
+
+#[test]
+fn power_cuts_on_xfs_lose_no_acknowledged_writes() {
+    check_power_cuts(xfs());
+}
+
+#[test]
+fn power_cuts_on_btrfs_lose_no_acknowledged_writes() {
+    check_power_cuts(btrfs());
+}
+
+#[test]
+fn each_acknowledged_write_on_xfs_follows_one_flush() {
+    check_flushes(xfs(), &[], "direct I/O");
+    check_flushes(xfs(), &["--ringd-ring=epoll"], "direct I/O on a thread");
+}
+
+#[test]
+fn a_frozen_xfs_or_btrfs_stops_only_writes() {
+    for mkfs in ["mkfs.xfs", "mkfs.btrfs"] {
+        check_frozen(&LoopDisk::formatted(&[mkfs, "-q"], IMAGE_BYTES));
+    }
 }

@@ -228,6 +228,10 @@ mod tests {
         let mut frame = wal.begin();
         frame.push_entry(&entry.as_ref());
         frame.finish().unwrap();
+
+        let ticket = wal.begin_sync().unwrap().unwrap();
+        ticket.run().unwrap();
+        wal.finish_sync(ticket);
     }
 
     /// An output that appends to the log whenever something is printed.

@@ -139,6 +139,7 @@ fn json_has_one_object_per_line_and_keeps_every_byte() {
 fn live_directory_with_an_unfinished_frame_is_undamaged() {
     let mut log = log_with_every_record();
     log.append(&[entry(10, EntryKind::Normal, vec![1; 5000])]);
+    log.sync();
     let file = std::fs::OpenOptions::new().write(true).open(log.segment()).unwrap();
     file.write_all_at(&[0; 512], 8192).unwrap();
     let output = ringwal(&["verify"], log.path());

@@ -4,9 +4,6 @@
 //! The response to a write of the v2 API contains the previous value, which may have to be read from a snapshot file first.
 
 use std::rc::Rc;
-use std::time::Duration;
-
-use glommio::timer::Timer;
 
 use crate::core::event::{ClientToken, LostWatcher, ProposalFailure, ProposalOutcome, ProposalResponse};
 use crate::core::v2::Event;
@@ -20,10 +17,6 @@ use crate::shell::member::repair::read_event;
 pub async fn run(front: &'static Frontend) {
     loop {
         front.member.outbox.due.wait().await;
-        if front.member.disk.sync_awaits_submission() {
-            // Lets the executor submit the sync first, so that the disk works while the responses are sent.
-            Timer::new(Duration::ZERO).await;
-        }
         deliver(front);
     }
 }

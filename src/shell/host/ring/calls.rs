@@ -73,10 +73,10 @@ impl Operation {
         })
     }
 
-    /// Whether the operation syncs a file. A sync overtakes other queued disk operations, because all writes of clients
-    /// wait for syncs of the write-ahead log.
-    pub const fn is_sync(&self) -> bool {
-        self.0.opcode == op::FSYNC
+    /// Whether the operation is a write. It overtakes other queued disk operations, because all writes of clients wait for
+    /// the write of the log.
+    pub const fn is_write(&self) -> bool {
+        self.0.opcode == op::WRITE
     }
 
     /// The file of the operation.
@@ -155,9 +155,9 @@ impl Operation {
 }
 
 impl SystemCall {
-    /// See [`Operation::is_sync`].
-    pub const fn is_sync(&self) -> bool {
-        matches!(self.number, libc::SYS_fsync | libc::SYS_fdatasync)
+    /// See [`Operation::is_write`].
+    pub const fn is_write(&self) -> bool {
+        self.number == libc::SYS_pwrite64
     }
 
     /// Executes the call. Returns its result or `-errno`.

@@ -18,11 +18,12 @@ use std::collections::BTreeSet;
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::rc::Rc;
+use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use crate::config::RingKind;
 use crate::shell::host::clock;
-use crate::shell::host::readiness::{OF_THE_RING, Poller, whole_milliseconds};
+use crate::shell::host::readiness::{OF_THE_RING, Poller, WaitingTask, whole_milliseconds};
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 use rustix::event::Timespec;
@@ -45,6 +46,8 @@ const SQ_ENTRIES_MAX: u32 = 32_768;
 const EVENTS: usize = 256;
 /// Event data of [`DiskBackend::bell`]. Not a valid file descriptor.
 const BELL: u64 = u64::MAX;
+/// Identifies the operation of [`Rings::start_write`], which belongs to no ring.
+const WRITE: OpId = OpId::MAX;
 /// Events that epoll reports and that complete any operation, regardless of the requested events.
 const ALWAYS: EventFlags = EventFlags::ERR.union(EventFlags::HUP).union(EventFlags::RDHUP);
 /// An `io_uring_enter` that neither waits nor submits a timeout with a deadline still calls `epoll_wait` if the last
@@ -128,6 +131,8 @@ pub struct Rings {
     poller: Rc<Poller>,
     events: Vec<Event>,
     disk: DiskBackend,
+    /// The result of [`Self::start_write`], and the task that waits for it.
+    write: (Option<i32>, WaitingTask),
     spin: Spin,
     begun: Instant,
     /// Time of the last `epoll_wait`, relative to `begun`.
@@ -155,6 +160,7 @@ impl Rings {
             poller,
             events: Vec::with_capacity(EVENTS),
             disk,
+            write: Default::default(),
             spin: Spin::new(),
             begun: clock::monotonic(),
             last_poll: Duration::ZERO,
@@ -254,6 +260,23 @@ impl Rings {
             self.set_alarms();
         }
         if taken > 0 { Ok(taken) } else { waited.map(|()| 0) }
+    }
+
+    /// Starts the operation of [`super::write`].
+    ///
+    /// # Errors
+    /// No worker thread exists and none can be created.
+    pub fn start_write(&mut self, operation: &Operation) -> Result<(), Errno> {
+        self.disk.start(WRITE, operation).map_err(|error| error.raw_os_error().unwrap_or(libc::EAGAIN))
+    }
+
+    /// Takes the result of that operation.
+    pub fn poll_write(&mut self, context: &Context<'_>) -> Poll<i32> {
+        let (result, task) = &mut self.write;
+        if result.is_none() {
+            task.wait(context);
+        }
+        result.take().map_or(Poll::Pending, Poll::Ready)
     }
 
     fn ring(&self, fd: RawFd) -> Option<usize> {
@@ -570,8 +593,13 @@ impl Rings {
     fn take_results(&mut self) -> bool {
         let mut has_any = false;
         while let Some((id, result)) = self.disk.result() {
-            self.ops[id].waits_for = WaitsFor::Predecessor;
-            self.finish(id, result);
+            if id == WRITE {
+                self.write.0 = Some(result);
+                self.poller.wake(&self.write.1);
+            } else {
+                self.ops[id].waits_for = WaitsFor::Predecessor;
+                self.finish(id, result);
+            }
             has_any = true;
         }
         has_any

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::os::fd::{AsRawFd as _, BorrowedFd};
 use std::{fmt, io};
 
-use io_uring::squeue::Entry;
+use io_uring::squeue::{Entry, Flags};
 use io_uring::types::{Fd, FsyncFlags};
 use io_uring::{IoUring, Probe, opcode};
 use rustix::thread::sched_yield;
@@ -16,7 +16,7 @@ use rustix::thread::sched_yield;
 use super::abi::{FSYNC_DATASYNC, op};
 use super::calls::{OpId, Operation};
 
-/// Room for one sync of the log, and for reads of values from snapshot files.
+/// Room for one write of the log, and for reads of values from snapshot files.
 const ENTRIES: u32 = 64;
 /// Required operations. Linux 5.6 and later support them.
 const OPERATIONS: [u8; 8] = [
@@ -53,7 +53,7 @@ impl fmt::Display for RingRejection {
 /// An io_uring instance of the kernel.
 pub struct Kernel {
     ring: IoUring,
-    /// Operations that wait for a free ring entry: syncs first, then the others from oldest to newest.
+    /// Operations that wait for a free ring entry: writes first, then the others from oldest to newest.
     queue: VecDeque<Entry>,
     in_progress: u32,
 }
@@ -98,7 +98,7 @@ impl Kernel {
         let entry = entry(operation).user_data(id as u64);
         if self.in_progress < ENTRIES {
             self.submit(&entry);
-        } else if operation.is_sync() {
+        } else if operation.is_write() {
             self.queue.push_front(entry);
         } else {
             self.queue.push_back(entry);
@@ -140,7 +140,10 @@ fn entry(operation: &Operation) -> Entry {
     let (offset, flags) = (submission.offset, submission.op_flags);
     match submission.opcode {
         op::READ | op::READ_FIXED => opcode::Read::new(fd, address as *mut u8, length).offset(offset).build(),
-        op::WRITE | op::WRITE_FIXED => opcode::Write::new(fd, address as *const u8, length).offset(offset).build(),
+        // Without the flag, this thread would try the write first. It could then wait for a journal or a frozen file system.
+        op::WRITE | op::WRITE_FIXED => {
+            opcode::Write::new(fd, address as *const u8, length).offset(offset).build().flags(Flags::ASYNC)
+        }
         op::READV => opcode::Readv::new(fd, address as *const libc::iovec, length).offset(offset).build(),
         op::WRITEV => opcode::Writev::new(fd, address as *const libc::iovec, length).offset(offset).build(),
         op::FSYNC if flags & FSYNC_DATASYNC != 0 => opcode::Fsync::new(fd).flags(FsyncFlags::DATASYNC).build(),

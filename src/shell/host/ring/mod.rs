@@ -19,5 +19,7 @@ pub mod spin;
 #[cfg(test)]
 mod tests;
 mod workers;
+mod write;
 
 pub use disk::choose;
+pub use write::write;

@@ -38,7 +38,7 @@ fn returned(result: Result<c_int, c_int>) -> c_int {
 }
 
 /// Calls `work` with the rings of the current thread, which are created at the first call.
-fn with_rings<T>(work: impl FnOnce(&mut Rings) -> Result<T, c_int>) -> Result<T, c_int> {
+pub(super) fn with_rings<T>(work: impl FnOnce(&mut Rings) -> Result<T, c_int>) -> Result<T, c_int> {
     let number = |error: std::io::Error| error.raw_os_error().unwrap_or(libc::ENOMEM);
     RINGS_HERE
         .try_with(|here| {

@@ -446,7 +446,7 @@ fn completions_beyond_the_queue_are_kept() {
 
 /// Many reads of values must not delay the log, for which all writes wait.
 #[test]
-fn a_sync_precedes_operations_that_wait_for_a_thread() {
+fn a_write_precedes_operations_that_wait_for_a_thread() {
     let dir = tempfile::tempdir().unwrap();
     let paths: Vec<CString> = (0..THREADS_MAX)
         .map(|number| CString::new(dir.path().join(number.to_string()).into_os_string().into_vec()).unwrap())
@@ -465,7 +465,7 @@ fn a_sync_precedes_operations_that_wait_for_a_thread() {
         }]);
     }
     let file = tempfile::tempfile().unwrap();
-    for (opcode, user_data) in [(op::FALLOCATE, 100), (op::FSYNC, 101)] {
+    for (opcode, user_data) in [(op::FALLOCATE, 100), (op::WRITE, 101)] {
         let (fd, address) = (file.as_raw_fd(), 4096);
         ring.submit(&[Submission { opcode, fd, address, user_data, ..Submission::default() }]);
     }

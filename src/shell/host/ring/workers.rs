@@ -12,7 +12,7 @@ use rustix::event::{EventfdFlags, eventfd};
 
 use super::calls::{OpId, SystemCall};
 
-/// Maximum number of threads. At most one syncs the log, and the others read values from snapshot files.
+/// Maximum number of threads. At most one writes the log, and the others read values from snapshot files.
 pub(super) const THREADS_MAX: usize = 8;
 
 #[derive(Debug)]
@@ -66,7 +66,7 @@ impl Workers {
         }
         match self.threads.iter_mut().find(|worker| !worker.is_busy) {
             Some(idle) => idle.start(id, call),
-            None if call.is_sync() => self.queue.push_front((id, call)),
+            None if call.is_write() => self.queue.push_front((id, call)),
             None => self.queue.push_back((id, call)),
         }
         Ok(())
