@@ -14,7 +14,7 @@ use crate::log::log_reader::LogReader;
 use crate::log::record::Record;
 use crate::log::scan::{NextFrame, Rest, SegmentReader};
 use crate::log::walk::WalkError;
-use crate::snapshot::{SnapshotError, SnapshotStream};
+use crate::snapshot::{Publish, SnapshotError, SnapshotStream};
 use crate::step::Step;
 
 pub use crate::log::verdict::Rejection as Refusal;
@@ -110,6 +110,14 @@ impl<F: StoredFile> SnapshotStream<F> {
     #[deprecated = "use `read_piece`"]
     pub fn read(&mut self, out: &mut Vec<u8>) -> Result<bool, SnapshotError> {
         self.read_piece(out).map(Step::is_more)
+    }
+}
+
+impl<M: Medium> Publish<M> {
+    #[deprecated = "the writes always bypass the page cache"]
+    #[must_use]
+    pub fn uncached(self, _is_uncached: bool) -> Self {
+        self
     }
 }
 

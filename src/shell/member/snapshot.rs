@@ -18,7 +18,8 @@ use ringd_storage::io::medium::Medium as _;
 use ringd_storage::log::format::{Identity, SnapshotMarker};
 use ringd_storage::log::prepare::is_no_space;
 use ringd_storage::snapshot::{
-    Chunk, Publish, PublishStep, SnapshotError, SnapshotFault, SnapshotMeta, SnapshotReader, SnapshotWriter, SortedRuns,
+    BLOCK_BYTES, Chunk, PUSH_BYTES, Publish, PublishStep, SnapshotError, SnapshotFault, SnapshotMeta, SnapshotReader,
+    SnapshotWriter, SortedRuns,
 };
 
 use super::driver::LocalMember;
@@ -34,8 +35,10 @@ const SLICES_PER_PAUSE: usize = 8;
 /// Pause between slices, which limits capturing to 250 MB/s. This takes less than a third of the event loop's time, and is
 /// faster than writing.
 const CAPTURE_PAUSE: Duration = Duration::from_millis(1);
-/// Pause after each block, which limits writing to 120 MB/s, so that syncs of the log are not delayed.
-const BLOCK_PAUSE: Duration = Duration::from_micros(500);
+/// The number of blocks in about one write.
+const BLOCKS_PER_PAUSE: u64 = PUSH_BYTES / BLOCK_BYTES as u64;
+/// Pause after these blocks, which limits writing to 120 MB/s, so that syncs of the log are not delayed.
+const WRITE_PAUSE: Duration = Duration::from_millis(8);
 /// Pause between steps of freeing a file, which limits freeing to 100 MB/s. Twice this rate delayed the log.
 pub(super) const GIVE_BACK_PAUSE: Duration = Duration::from_millis(40);
 /// Interval for checking whether the names of merged layers were removed.
@@ -84,10 +87,7 @@ pub async fn run(member: Rc<LocalMember>, identity: Identity) {
         };
         let medium = member.disk.snapshots();
         let (values, mut pace) = (member.values.files.borrow().all(), pace(Arc::clone(&member.disk.hurry)));
-        let is_uncached = exceeds_memory(&member);
-        let written = glommio::executor()
-            .spawn_blocking(move || write(meta, items, medium, values, is_uncached, &mut pace))
-            .await;
+        let written = glommio::executor().spawn_blocking(move || write(meta, items, medium, values, &mut pace)).await;
 
         match &written {
             Ok((name, bytes, synced_in)) => {
@@ -118,12 +118,11 @@ pub async fn merge(member: Rc<LocalMember>) {
 
         let begun = clock::monotonic();
         let medium = member.disk.snapshots();
-        let (mut pace, is_uncached) = (pace(Arc::clone(&member.disk.hurry)), exceeds_memory(&member));
+        let mut pace = pace(Arc::clone(&member.disk.hurry));
         let merged = glommio::executor()
             .spawn_blocking(move || {
                 let layers = SnapshotReader::open(&medium, &name)?;
-                let (file, bytes) =
-                    Publish::merging(medium, &layers).uncached(is_uncached).run(&mut pace, &mut |_| {})?;
+                let (file, bytes) = Publish::merging(medium, &layers).run(&mut pace, &mut |_| {})?;
                 Ok::<_, SnapshotError>((file, bytes, layers))
             })
             .await;
@@ -170,16 +169,13 @@ async fn give_back(member: &LocalMember, layers: SnapshotReader<FsFile>) {
     }
 }
 
-/// Whether the data is larger than `--ringd-memory`. A new file in the page cache would then only displace values that clients read.
-fn exceeds_memory(member: &LocalMember) -> bool {
-    member.node.borrow().state_bytes() > member.memory.process.size.get().total()
-}
-
-/// Creates the function that pauses after each block.
+/// Creates the function that is called after each block.
 fn pace(hurry: Arc<AtomicBool>) -> impl FnMut() + Send {
+    let mut blocks = 0_u64;
     move || {
-        if !hurry.load(Ordering::Relaxed) {
-            std::thread::sleep(BLOCK_PAUSE);
+        blocks += 1;
+        if blocks.is_multiple_of(BLOCKS_PER_PAUSE) && !hurry.load(Ordering::Relaxed) {
+            std::thread::sleep(WRITE_PAUSE);
         }
     }
 }
@@ -223,7 +219,6 @@ fn write(
     items: CapturedItems,
     medium: FsMedium,
     values: BTreeMap<u32, FsFile>,
-    is_uncached: bool,
     pace: &mut dyn FnMut(),
 ) -> Result<(String, u64, Duration), SnapshotError> {
     let publish = if items.runs.is_some() {
@@ -236,7 +231,7 @@ fn write(
         writer.into_publish(medium)
     };
     let (mut last, mut synced_in) = (clock::monotonic(), Duration::ZERO);
-    let (name, bytes) = publish.with_value_files(values).uncached(is_uncached).run(pace, &mut |step| {
+    let (name, bytes) = publish.with_value_files(values).run(pace, &mut |step| {
         let took = std::mem::replace(&mut last, clock::monotonic()).elapsed();
         if step == PublishStep::SyncFile {
             synced_in = took;

@@ -1,46 +1,26 @@
-//! Appends to a snapshot file in such a way that a sync of the log doesn't have to wait for the whole snapshot.
+//! Appends to a snapshot file without the page cache, and in such a way that a sync of the log doesn't have to wait for the whole
+//! snapshot. Filling the cache would cost more processor time than all other work on the file.
 
 use std::io;
 
 use super::PUSH_BYTES;
-use crate::io::medium::{StoredFile, UNCACHED_ALIGNMENT};
+use crate::io::medium::StoredFile;
+use crate::io::pages::PageBuffer;
 
-/// Size of a write that bypasses the page cache.
-const UNCACHED_BYTES: usize = 256 << 10;
+/// The size of a write.
+const PART_BYTES: usize = PUSH_BYTES as usize;
 
 /// A file that is written from its start.
 pub(super) struct Output<F> {
     file: F,
     written: u64,
-    /// Number of bytes that have reached the device.
-    pushed: u64,
-    /// The bytes for the next write that bypasses the page cache. `None` if the page cache is used.
-    uncached: Option<AlignedBuffer>,
-}
-
-/// Up to [`UNCACHED_BYTES`] at an aligned address.
-struct AlignedBuffer {
-    /// Begins with padding, and never exceeds its first capacity.
-    bytes: Vec<u8>,
-    padding: usize,
-}
-
-impl AlignedBuffer {
-    fn new() -> Self {
-        let mut bytes = Vec::<u8>::with_capacity(UNCACHED_ALIGNMENT + UNCACHED_BYTES);
-        let padding = bytes.as_ptr().addr().wrapping_neg() % UNCACHED_ALIGNMENT;
-        bytes.resize(padding, 0);
-        Self { bytes, padding }
-    }
-
-    fn content(&self) -> &[u8] {
-        &self.bytes[self.padding..]
-    }
+    /// The bytes for the next write.
+    part: PageBuffer,
 }
 
 impl<F: StoredFile> Output<F> {
-    pub fn new(file: F, is_uncached: bool) -> Self {
-        Self { file, written: 0, pushed: 0, uncached: is_uncached.then(AlignedBuffer::new) }
+    pub fn new(file: F) -> Self {
+        Self { file, written: 0, part: PageBuffer::default() }
     }
 
     /// The size of the file.
@@ -49,31 +29,25 @@ impl<F: StoredFile> Output<F> {
     }
 
     pub fn append(&mut self, mut piece: &[u8]) -> io::Result<()> {
-        let Some(buffer) = &mut self.uncached else { return self.append_cached(piece) };
-        while let Some((now, later)) = piece.split_at_checked(UNCACHED_BYTES - buffer.content().len()) {
-            buffer.bytes.extend_from_slice(now);
-            self.file.write_uncached_at(buffer.content(), self.written)?;
-            buffer.bytes.truncate(buffer.padding);
-            self.written += UNCACHED_BYTES as u64;
-            self.pushed = self.written;
+        while let Some((now, later)) = piece.split_at_checked(PART_BYTES - self.part.len()) {
+            self.part.extend_from_slice(now);
+            self.file.write_uncached_at(&self.part, self.written)?;
+            // The file system may have used the page cache nevertheless.
+            self.file.push_out(self.written, PUSH_BYTES)?;
+
+            self.part.resize(0);
+            self.written += PUSH_BYTES;
             piece = later;
         }
-        buffer.bytes.extend_from_slice(piece);
+        self.part.extend_from_slice(piece);
         Ok(())
     }
 
     /// Writes the rest, whose length isn't aligned.
     pub fn finish(&mut self) -> io::Result<()> {
-        self.uncached.take().map_or(Ok(()), |buffer| self.append_cached(buffer.content()))
-    }
-
-    fn append_cached(&mut self, piece: &[u8]) -> io::Result<()> {
-        self.file.write_at(piece, self.written)?;
-        self.written += piece.len() as u64;
-        if self.written - self.pushed >= PUSH_BYTES {
-            self.file.push_out(self.pushed, self.written - self.pushed)?;
-            self.pushed = self.written;
-        }
+        let rest = std::mem::take(&mut self.part);
+        self.file.write_at(&rest, self.written)?;
+        self.written += rest.len() as u64;
         Ok(())
     }
 }
@@ -84,12 +58,12 @@ mod tests {
     use crate::io::fs::FsFile;
 
     #[test]
-    fn a_file_has_the_same_bytes_with_and_without_the_page_cache() {
-        let bytes: Vec<u8> = (0..3 * UNCACHED_BYTES + 77).map(|at| (at % 251) as u8).collect();
-        for length in [0, 1, UNCACHED_BYTES - 1, UNCACHED_BYTES, UNCACHED_BYTES + 1, bytes.len()] {
-            for (piece_bytes, is_uncached) in [(1000, false), (1000, true), (UNCACHED_BYTES, true), (1 << 20, true)] {
+    fn a_file_has_the_appended_bytes_whatever_the_pieces() {
+        let bytes: Vec<u8> = (0..3 * PART_BYTES + 77).map(|at| (at % 251) as u8).collect();
+        for length in [0, 1, PART_BYTES - 1, PART_BYTES, PART_BYTES + 1, bytes.len()] {
+            for piece_bytes in [1000, PART_BYTES, 2 * PART_BYTES + 5] {
                 let file = FsFile::new(tempfile::tempfile().unwrap());
-                let mut output = Output::new(file.clone(), is_uncached);
+                let mut output = Output::new(file.clone());
                 bytes[..length].chunks(piece_bytes).for_each(|piece| output.append(piece).unwrap());
                 output.finish().unwrap();
                 let mut read = vec![0; length + 1];

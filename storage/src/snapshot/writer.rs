@@ -149,7 +149,6 @@ pub struct Publish<M: Medium> {
     /// The files with values that aren't in memory, by their numbers.
     value_files: BTreeMap<u32, M::File>,
     file: Option<M::File>,
-    is_uncached: bool,
     bytes: u64,
     /// The number of completed steps.
     done: usize,
@@ -158,17 +157,7 @@ pub struct Publish<M: Medium> {
 impl<M: Medium> Publish<M> {
     fn new(medium: M, meta: SnapshotMeta, source: ItemSource<M::File>) -> Self {
         let value_files = BTreeMap::new();
-        Self {
-            medium,
-            name: meta.file_name(),
-            meta,
-            source,
-            value_files,
-            file: None,
-            is_uncached: false,
-            bytes: 0,
-            done: 0,
-        }
+        Self { medium, name: meta.file_name(), meta, source, value_files, file: None, bytes: 0, done: 0 }
     }
 
     /// Writes a file with the items of `runs`. The result is the same as with a [`SnapshotWriter`] that gets the same chunks.
@@ -185,12 +174,6 @@ impl<M: Medium> Publish<M> {
         Self { value_files, ..self }
     }
 
-    /// Sets whether the writes bypass the page cache, which saves processor time if the page cache can't keep the file anyway.
-    #[must_use]
-    pub fn uncached(self, is_uncached: bool) -> Self {
-        Self { is_uncached, ..self }
-    }
-
     /// Merges all layers of a snapshot into a file with the whole state, which replaces the newest layer. The other files are
     /// removed by [`retain`].
     #[must_use]
@@ -204,7 +187,7 @@ impl<M: Medium> Publish<M> {
         &self.name
     }
 
-    /// Performs all steps. Calls `pace` after each write, and `after` after each step. Returns the name and the size of the
+    /// Performs all steps. Calls `pace` after each block, and `after` after each step. Returns the name and the size of the
     /// file. After an error, the temporary file is removed.
     pub fn run(
         mut self,
@@ -272,7 +255,7 @@ impl<M: Medium> Publish<M> {
     }
 
     fn write(&mut self, pace: &mut dyn FnMut()) -> Result<(), SnapshotError> {
-        let mut output = Output::new(self.file().clone(), self.is_uncached);
+        let mut output = Output::new(self.file().clone());
         // Replacing the source frees the memory of the items at the end of this step.
         let source = std::mem::replace(&mut self.source, ItemSource::Written);
         let mut encoder = SnapshotEncoder::new(self.meta.clone(), source.level());
