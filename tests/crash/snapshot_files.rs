@@ -2,6 +2,8 @@
 
 use std::process::Command;
 
+use ringd_messages::RangeRequest;
+use ringd_testkit::v3::range_request;
 use ringd_testkit::{Instance, Server, snapshot_indexes, wait_until, without_settings};
 
 /// The paths of the snapshot files that the server has open, once for each descriptor.
@@ -42,6 +44,23 @@ fn files_from_before_a_restart_are_closed_after_a_full_snapshot() {
     let listing = instance.request("GET", "/v2/keys/", "").json();
     let nodes = listing["node"]["nodes"].as_array().unwrap();
     assert!(nodes.len() >= 20 && nodes.iter().all(|node| node["value"] == "v".repeat(2000)));
+}
+
+#[test]
+fn replaced_values_are_read_from_snapshots() {
+    let instance = Instance::with_flags(&["--snapshot-count", "10"]);
+    let server = instance.start();
+    let (client, value) = (instance.grpc(), |number: usize| format!("{number:5000}"));
+    let revisions: Vec<_> = (0..30).map(|number| client.put("a", &value(number))).collect();
+    wait_until("values to move to a file", || {
+        open_snapshots(&server).iter().any(|path| !path.contains(".tmp"))
+            && snapshot_indexes(&server.stderr()).count() > 0
+    });
+
+    for (number, revision) in revisions.into_iter().enumerate() {
+        let found = client.call(&RangeRequest { revision, ..range_request("a", "") }).expect("an old version");
+        assert!(found.kvs[0].value == value(number).as_bytes(), "{number}");
+    }
 }
 
 #[test]

@@ -1,7 +1,9 @@
 //! The snapshot files from which a member reads values: their names, references and descriptors.
 //!
-//! Long values stay in the files from which they were loaded, and more values move to files when memory is short. Keys refer to
-//! a file by a number. [`crate::disk::retention`] removes the names of old files, but a file keeps its disk space until it is closed.
+//! Long values stay in the files from which they were loaded. Replaced values move to the next snapshot, and the others
+//! when memory is short. Keys refer to a file by a number.
+//!
+//! [`crate::disk::retention`] removes the names of old files, but a file keeps its disk space until it is closed.
 //!
 //! Invariants:
 //! 1. A file is open while the node refers to a value in it, and is closed soon afterwards.
@@ -14,11 +16,13 @@
 use std::collections::BTreeMap;
 use std::io;
 
+use ringd_storage::ids::Revision;
 use ringd_storage::io::medium::{Medium, StoredFile};
 use ringd_storage::log::format::SnapshotMarker;
 use ringd_storage::mutation::{self, Mutation};
 use ringd_storage::payload::ItemClass;
 use ringd_storage::payload::detached::{ValueLocation, is_detached};
+use ringd_storage::payload::v3::split_version_key;
 use ringd_storage::snapshot::{LayerReader, Merged, SnapshotError, SnapshotFault, SnapshotReader, snapshot_name};
 
 use super::retention::LAYERS_MAX;
@@ -80,12 +84,27 @@ pub struct OpenFile<F> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum LayerState {
     Unplaced,
+    /// Memory wasn't short, so the current values are still there.
+    Cached,
     Placed,
     /// The file couldn't be read. It is tried again after the next snapshot.
     Failed,
 }
 
-type KeyAndItem = (Vec<u8>, Vec<u8>);
+/// An item with a long value.
+struct LongItem {
+    key: Vec<u8>,
+    item: Vec<u8>,
+    /// The position of the same v3 key's next version, if the file has one.
+    next: Option<(Revision, u32)>,
+}
+
+/// The unread part of a file.
+struct Rest<F: StoredFile> {
+    items: Merged<F>,
+    /// The last item that was read, if it has a long value. It waits for its [`LongItem::next`].
+    last: Option<LongItem>,
+}
 
 /// The work in progress.
 enum Stage<F: StoredFile> {
@@ -94,9 +113,11 @@ enum Stage<F: StoredFile> {
     Placing {
         marker: SnapshotMarker,
         number: u32,
-        batch: std::vec::IntoIter<KeyAndItem>,
+        /// The state of the file afterwards.
+        result: LayerState,
+        batch: std::vec::IntoIter<LongItem>,
         /// `None` while a job reads the next batch, and at the end of the file.
-        rest: Option<Box<Merged<F>>>,
+        rest: Option<Box<Rest<F>>>,
     },
     /// Values that only replaced files contain return to the memory.
     Keeping {
@@ -122,7 +143,7 @@ pub struct ReadJob<M: Medium>(Task<M>);
 
 enum Task<M: Medium> {
     Open { medium: M, marker: SnapshotMarker, number: u32, value_bytes_min: usize },
-    Items(Box<Merged<M::File>>),
+    Items(Box<Rest<M::File>>),
     Values(Vec<(M::File, ValueLocation)>),
 }
 
@@ -130,9 +151,9 @@ enum Task<M: Medium> {
 pub struct ReadResult<F: StoredFile>(Result<Found<F>, SnapshotError>);
 
 enum Found<F: StoredFile> {
-    File(OpenFile<F>, Box<Merged<F>>),
+    File(OpenFile<F>, Box<Rest<F>>),
     /// The next items, and the rest of the file if there is one.
-    Items(Vec<KeyAndItem>, Option<Box<Merged<F>>>),
+    Items(Vec<LongItem>, Option<Box<Rest<F>>>),
     Values(Vec<Option<Vec<u8>>>),
 }
 
@@ -152,7 +173,7 @@ impl<M: Medium> ReadJob<M> {
                 LayerReader::open(&medium, &snapshot_name(marker)).and_then(|layer| {
                     let file = OpenFile::new(&layer);
                     let items = SnapshotReader::alone(layer).items_with_locations(number, value_bytes_min)?;
-                    Ok(Found::File(file, Box::new(items)))
+                    Ok(Found::File(file, Box::new(Rest { items, last: None })))
                 })
             }
             Task::Items(items) => read_items(items),
@@ -164,16 +185,28 @@ impl<M: Medium> ReadJob<M> {
 }
 
 /// Reads the next keys with long values.
-fn read_items<F: StoredFile>(mut items: Box<Merged<F>>) -> Result<Found<F>, SnapshotError> {
+fn read_items<F: StoredFile>(mut rest: Box<Rest<F>>) -> Result<Found<F>, SnapshotError> {
     let (mut batch, mut bytes) = (Vec::new(), 0);
     while bytes < BATCH_BYTES {
-        let Some((key, item)) = items.next()? else { return Ok(Found::Items(batch, None)) };
+        let found = rest.items.next()?;
+        if let Some(last) = rest.last.take() {
+            bytes += last.key.len() + last.item.len();
+            batch.push(LongItem { next: found.and_then(|(key, _)| later_position(&last.key, key)), ..last });
+        }
+
+        let Some((key, item)) = found else { return Ok(Found::Items(batch, None)) };
         if is_detached(item) && key.first() != Some(&(ItemClass::Event as u8)) {
-            bytes += key.len() + item.len();
-            batch.push((key.to_vec(), item.to_vec()));
+            rest.last = Some(LongItem { key: key.to_vec(), item: item.to_vec(), next: None });
         }
     }
-    Ok(Found::Items(batch, Some(items)))
+    Ok(Found::Items(batch, Some(rest)))
+}
+
+/// The revision and the number of the change in `later`, if both are keys of items for versions of the same v3 key.
+pub(crate) fn later_position(key: &[u8], later: &[u8]) -> Option<(Revision, u32)> {
+    let ((prefix, _), (later_prefix, revision)) = (split_version_key(key)?, split_version_key(later)?);
+    let is_same_key = prefix.first() == Some(&(ItemClass::KeyVersion as u8)) && prefix == later_prefix;
+    later.last_chunk().filter(|_| is_same_key).map(|sub| (revision, u32::from_be_bytes(*sub)))
 }
 
 pub struct SnapshotFiles<M: Medium> {
@@ -333,10 +366,16 @@ impl<M: Medium> SnapshotFiles<M> {
         let mut replaced = self.open.iter().filter(|(_, open)| open.is_replaced);
         let must_move =
             replaced.any(|(number, _)| node.uses_value_file(*number)) && !mutation::is_on(Mutation::KeepReplacedFiles);
-        let unplaced = self.layers.iter().find(|(_, state)| **state == LayerState::Unplaced);
-        if let Some((&marker, _)) = unplaced.filter(|_| must_move || node.memory() > self.policy.memory_max) {
+        let is_short = node.memory() > self.policy.memory_max;
+        let is_due = |state: LayerState| match state {
+            LayerState::Unplaced => is_short || must_move || node.mvcc().may_have_replaced_values(),
+            LayerState::Cached => is_short,
+            LayerState::Placed | LayerState::Failed => false,
+        };
+        if let Some((&marker, _)) = self.layers.iter().find(|(_, state)| is_due(**state)) {
             let (medium, number) = (self.medium.clone(), self.take_number());
-            self.stage = Stage::Placing { marker, number, batch: Default::default(), rest: None };
+            let result = if is_short { LayerState::Placed } else { LayerState::Cached };
+            self.stage = Stage::Placing { marker, number, result, batch: Default::default(), rest: None };
             let value_bytes_min = self.policy.value_bytes_min;
             return Step::Read(ReadJob(Task::Open { medium, marker, number, value_bytes_min }));
         }
@@ -350,17 +389,24 @@ impl<M: Medium> SnapshotFiles<M> {
     }
 
     fn place_some(&mut self, node: &mut Node) -> Step<M> {
-        let Stage::Placing { marker, number, batch, rest } = &mut self.stage else { unreachable!("called by `step`") };
+        let Stage::Placing { marker, number, result, batch, rest } = &mut self.stage else {
+            unreachable!("called by `step`")
+        };
         if batch.len() > 0 {
             let older = self.open.iter().filter(|(other, open)| *other != number && open.marker <= *marker);
             let older: Vec<u32> = older.map(|(number, _)| *number).collect();
             let frees_memory = node.memory() > self.policy.memory_max / 4 * 3;
-            batch.take(SLICE_ITEMS).for_each(|(key, item)| node.place_value(&key, &item, &older, frees_memory));
+            for LongItem { key, item, next } in batch.take(SLICE_ITEMS) {
+                match next {
+                    Some(_) => node.mvcc_mut().place_before(&item, next, &older, frees_memory),
+                    None => node.place_value(&key, &item, &older, frees_memory),
+                }
+            }
         } else if let Some(rest) = rest.take() {
             return Step::Read(ReadJob(Task::Items(rest)));
         } else {
             self.open[number].file.expect_random_reads();
-            self.layers.insert(*marker, LayerState::Placed);
+            self.layers.insert(*marker, *result);
             self.stage = Stage::Idle;
         }
         Step::Again

@@ -32,6 +32,11 @@ impl FilesInUse {
         }
     }
 
+    /// Whether no version has its value in a file.
+    pub(super) fn is_empty(&self) -> bool {
+        self.versions.is_empty()
+    }
+
     pub(super) fn contains(&mut self, file: u32) -> bool {
         self.shared.retain(KeyValue::is_shared);
         self.versions.contains_key(&file)

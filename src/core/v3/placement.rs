@@ -1,9 +1,9 @@
 //! Moves values between memory and snapshot files.
 //!
-//! After a snapshot is durable, the file contains the same values as the memory. If the values need too much memory,
-//! the caller passes all versions in the file to [`Mvcc::place`], which replaces the values in memory by their locations.
-//! After a merge of snapshot files, locations in the old files are replaced in the same way, because the old files are
-//! deleted.
+//! After a snapshot is durable, the file contains the same values as the memory. The caller passes all versions in the file to
+//! [`Mvcc::place`], which replaces values in memory by their locations: those that a later version in the file has replaced, or
+//! all if memory is short. After a merge of snapshot files, locations in the old files are replaced in the same way, because
+//! the old files are deleted.
 //!
 //! Invariants:
 //! 1. Results don't depend on the location of a value, so members may keep different values in memory.
@@ -34,22 +34,58 @@ impl Mvcc {
         self.keys() * DELETION_BYTES + 2 * self.versions.index_bytes
     }
 
+    /// Whether there are replaced versions, and long values take most of the memory. With shorter values, moving them would cost a
+    /// tenth of the processor time, and free little.
+    pub(crate) fn may_have_replaced_values(&self) -> bool {
+        self.versions.len() as u64 > self.keys() && self.versions.memory() > 2 * self.versions.fixed_memory()
+    }
+
     /// Processes a version in a snapshot file, as returned by `SnapshotReader::items_with_locations`. If the value is in
     /// one of the `older` files, the new location replaces the old one. If the value is in memory, the location replaces
     /// the value only if `frees_memory` is set, and if the next snapshot doesn't have to contain the value.
     pub fn place(&mut self, version: &[u8], older: &[u32], frees_memory: bool) {
+        self.place_before(version, None, older, frees_memory);
+    }
+
+    /// Like [`Self::place`]. `next` is the revision and the number of the change of the key's next version in the file. If there is
+    /// one, the value also leaves the memory without `frees_memory`, unless a watcher or a read in progress still needs it.
+    pub(crate) fn place_before(
+        &mut self,
+        version: &[u8],
+        next: Option<(Revision, u32)>,
+        older: &[u32],
+        frees_memory: bool,
+    ) {
         let Some(kv) = KeyValue::read(version, &mut self.scratch) else { return };
         if kv.is_in_memory() {
             return;
         }
-        let Some(id) = self.version_at(kv.key(), kv.parts().mod_revision) else { return };
+
+        // A search from the newest version would take quadratic time for a key with many versions.
+        let revision = kv.parts().mod_revision;
+        let found = match next {
+            Some(next) => self.version_before(next, revision),
+            None => self.version_at(kv.key(), revision),
+        };
+        let Some(id) = found else { return };
+
+        let is_past = |(replaced_at, _)| self.versions.holds.oldest().is_none_or(|held| replaced_at <= held);
         let is_replaced = match self.versions[id].kv.location() {
             Some(old) => older.contains(&old.file),
-            None => frees_memory && !self.unsaved.contains(id),
+            None => (frees_memory || next.is_some_and(is_past)) && !self.unsaved.contains(id),
         };
         if is_replaced {
             self.versions.replace(id, kv);
         }
+    }
+
+    /// Like [`Self::version_at`], for the key whose later version has the position `next`. When that version leaves the log, the
+    /// earlier ones have been freed.
+    fn version_before(&self, next: (Revision, u32), revision: Revision) -> Option<u32> {
+        let Self { versions, .. } = self;
+        let number = Some(versions.log_number(next)).filter(|number| *number < versions.log_end())?;
+        let later = Some(&versions[versions.logged(number)]).filter(|later| later.position() == next)?;
+        versions.visible_id(later.older, revision).filter(|id| versions[*id].revision == revision)
     }
 
     /// The slot of a key's version with exactly this revision, unless that version is a deletion.
@@ -79,6 +115,10 @@ impl Mvcc {
     #[must_use]
     pub fn versions_on_disk(&self, from: u32, bytes_max: usize) -> (Vec<KeyValue>, Option<u32>) {
         let (mut found, mut bytes) = (Vec::new(), 0);
+        if self.versions.files.is_empty() {
+            return (found, None);
+        }
+
         for id in from..self.versions.slots() {
             if bytes >= bytes_max || id - from == SLOTS_MAX {
                 return (found, Some(id));

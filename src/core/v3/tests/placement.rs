@@ -9,6 +9,7 @@ use super::super::{
     Body, KeyValue, Mvcc, MvccLoader, NeededValues, Rejection, Response, WatchRead, WatchRequest, check,
 };
 use super::model::{CONTEXT, Draw, apply, capture, load, write};
+use crate::disk::snapshot_files::later_position;
 
 /// The snapshot files of a key space.
 #[derive(Default)]
@@ -55,9 +56,14 @@ impl Files {
         store.snapshot_stored();
     }
 
-    /// Points values in older files to the newest file. With `frees_memory`, also moves values from memory to that file.
+    /// Points values in older files to the newest file. Moves replaced values from memory to that file, and with `frees_memory` all.
     fn place(&mut self, store: &mut Mvcc, frees_memory: bool) {
-        self.snapshots.open_newest(|_, value, older| store.place(value, older, frees_memory));
+        let mut items = Vec::new();
+        let older = self.snapshots.open_newest(|key, item, _| items.push((key.to_vec(), item.to_vec())));
+        for (number, (key, item)) in items.iter().enumerate() {
+            let next = items.get(number + 1).and_then(|(later, _)| later_position(key, later));
+            store.place_before(item, next, &older, frees_memory);
+        }
         self.snapshots.open.retain(|number, _| store.uses_file(*number));
     }
 
@@ -177,6 +183,32 @@ fn values_in_files_need_no_memory() {
     drop(response);
     files.place(&mut store, false);
     assert_eq!(files.snapshots.open.len(), 1);
+}
+
+#[test]
+fn replaced_values_leave_the_memory_unless_a_watcher_needs_them() {
+    let (mut store, mut files) = (Mvcc::new(5), Files::default());
+    let put = |store: &mut Mvcc, key: &[u8]| apply(store, &Write::Put(Put::new(key, &[7; 1000]))).unwrap().revision;
+    let first = put(&mut store, b"once");
+    let early = [(); 3].map(|()| put(&mut store, b"hot"));
+    let watch = WatchRequest {
+        range: KeyRange::one(b"hot"),
+        start_revision: 0,
+        no_put: false,
+        no_delete: false,
+        prev_kv: true,
+    };
+    store.watch(&watch, 1).unwrap();
+    let unread = [(); 3].map(|()| put(&mut store, b"hot"));
+
+    assert!(store.may_have_replaced_values());
+    files.save(&mut store);
+    files.place(&mut store, false);
+
+    let is_in_memory = |revision| store.version(b"hot", revision).unwrap().is_in_memory();
+    assert_eq!(early.map(is_in_memory), [false, false, true], "the last one is the prev_kv of an unread event");
+    assert_eq!(unread.map(is_in_memory), [true; 3]);
+    assert!(store.version(b"once", first).unwrap().is_in_memory());
 }
 
 #[test]
