@@ -21,8 +21,8 @@ pub fn check(write: &Write<'_>, ops_max: usize) -> Result<(), Rejection> {
         Write::DeleteRange(delete) => check_key(&delete.range),
         Write::Txn(txn) => {
             check_txn(txn, ops_max, 1)?;
-            touched(&txn.success)?;
-            touched(&txn.failure).map(drop)
+            check_branch(&txn.success)?;
+            check_branch(&txn.failure)
         }
         _ => Ok(()),
     }
@@ -67,6 +67,14 @@ fn check_txn(txn: &Txn<'_>, ops_max: usize, depth: usize) -> Result<(), Rejectio
         // As in etcd, nested transactions share the limit of the outer one.
         Op::Txn(nested) => check_txn(nested, ops_max - longest, depth + 1),
     })
+}
+
+/// Checks that a branch writes no key twice.
+fn check_branch(ops: &[Op<'_>]) -> Result<(), Rejection> {
+    match ops {
+        [] | [Op::Range(_) | Op::Put(_) | Op::DeleteRange(_)] => Ok(()),
+        _ => touched(ops).map(drop),
+    }
 }
 
 /// The keys that the operations of a branch may write, including both branches of nested transactions.

@@ -86,6 +86,34 @@ impl Mvcc {
         self.run(txn, &mut reader.running, &mut keys_max.saturating_add(decoding_cost(txn)))
     }
 
+    /// Executes the transaction with which Kubernetes writes an object: one comparison of a number holds, and one put follows. That
+    /// needs no plan, and is never interrupted. Returns `None` for all other transactions.
+    pub(super) fn put_if_unchanged(
+        &mut self,
+        txn: &Txn<'_>,
+        budget: &mut usize,
+    ) -> Option<Result<Response, Rejection>> {
+        let ([compare], [Op::Put(put)]) = (&txn.compares[..], &txn.success[..]) else { return None };
+        if !compare.range.is_one() || matches!(compare.operand, Operand::Value(_)) {
+            return None;
+        }
+        let current = self.get(compare.range.key, self.revision).map(KeyValue::parts);
+        if !compares(compare, &current.unwrap_or_default()) {
+            return None;
+        }
+
+        Some(self.check_put(put).and_then(|()| {
+            let mut changes = self.begin();
+            let prev = self.put(put, &mut changes)?;
+            changes.pay(budget);
+            self.notes.set_branches(&[true]);
+            self.commit(changes);
+
+            let responses = vec![Response { revision: self.revision, body: Body::Put { prev } }];
+            Ok(self.response_at(self.revision, Body::Txn { succeeded: true, responses }))
+        }))
+    }
+
     /// Continues a transaction. Returns `None` if `budget` is used up before the end, or if a value has to be read first.
     pub(super) fn run(
         &mut self,

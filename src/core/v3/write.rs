@@ -263,6 +263,10 @@ impl Mvcc {
         context: ApplyContext,
         budget: &mut usize,
     ) -> Option<Result<Response, Rejection>> {
+        if let Some(result) = self.put_if_unchanged(txn, budget) {
+            return Some(result);
+        }
+
         let mut running = RunningTxn::new(self.begin(), self.revision, context.is_awaited);
         let result = self.run(txn, &mut running, budget);
         if result.is_none() {
