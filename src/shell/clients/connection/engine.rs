@@ -5,7 +5,7 @@
 //! own exist only for unusual work, such as password checks, closing connections, and streams between members.
 //!
 //! 1. Other tasks run after connections were served for [`ITERATION_MAX`]. The time is checked after every
-//!    [`PER_CHECK`] connections. Queued watch events extend this time to [`CATCH_UP_MAX`].
+//!    [`PER_CHECK`] connections. Queued watch events extend this time: see [`CATCH_UP_MAX`] and [`WatchShare`].
 //! 2. While a socket doesn't accept all output, nothing is read from it, and no responses are created for it.
 //! 3. A panic ends one connection. A panic that may have left the node in an inconsistent state ends the process.
 //! 4. Connections without unprocessed data have no buffers.
@@ -25,6 +25,7 @@ use futures_lite::{AsyncRead as _, AsyncWrite as _, FutureExt as _};
 
 use super::ready;
 use super::table::{ConnectionHandle, TableEntry};
+use super::watch_share::WatchShare;
 use crate::metrics::{self, LoopStep};
 use crate::shell::clients::call::calls::Calls;
 use crate::shell::clients::call::session::Session;
@@ -323,6 +324,7 @@ impl Engine {
     /// Serves connections until the process ends.
     pub async fn run(self: Rc<Self>) {
         let (mut buffers, eviction_due) = (Buffers::default(), &self.front.member.memory.process.eviction_due);
+        let mut share = WatchShare::default();
         loop {
             let must_evict = poll_fn(|context| match eviction_due.poll(context) {
                 Poll::Ready(()) => Poll::Ready(true),
@@ -332,10 +334,11 @@ impl Engine {
                 self.evict().await;
             }
 
+            share.begin_round(self.front.member.disk.appended_bytes());
             let (mut begun, mut cost) = (self.begin_iteration(), 0);
             // Connections that are added meanwhile are served in the next iteration.
             for _ in 0..ready::len() {
-                cost += ready::next().map_or(0, |slot| self.serve(slot, &mut buffers));
+                cost += ready::next().map_or(0, |slot| self.serve(slot, &mut buffers, &mut share));
                 if cost >= PER_CHECK {
                     cost = 0;
                     if begun.elapsed() > ITERATION_MAX {
@@ -386,7 +389,7 @@ impl Engine {
     }
 
     /// Serves the connection in a slot. Returns the cost as described for [`PER_CHECK`].
-    fn serve(&self, slot: u32, buffers: &mut Buffers) -> usize {
+    fn serve(&self, slot: u32, buffers: &mut Buffers, share: &mut WatchShare) -> usize {
         let connection = self.connections.borrow_mut().get_mut(slot as usize).and_then(Option::take);
         // The slot is empty if the connection was closed, or passed to the task for a stream of another member.
         let Some(mut connection) = connection else { return 0 };
@@ -396,11 +399,12 @@ impl Engine {
             let mut length = connection.input.len();
             loop {
                 let next = connection.process(self.front, buffers);
-                length += connection.out.len();
+                let added = connection.out.len();
+                length += added;
                 let next = next.and_then(|next| Ok((next, connection.send(self.front)?)));
                 let has_events =
                     matches!(next, Ok((Next::Continue, true))) && !connection.session.calls.watching.ready.is_empty();
-                if !has_events || self.front.now.get().elapsed() > CATCH_UP_MAX {
+                if !has_events || !share.continues(length, added) && self.front.now.get().elapsed() > CATCH_UP_MAX {
                     return (connection, next, length);
                 }
             }

@@ -6,3 +6,4 @@ pub mod pre_start;
 pub(crate) mod ready;
 pub mod sweeper;
 pub mod table;
+mod watch_share;
