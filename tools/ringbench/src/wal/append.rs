@@ -8,6 +8,7 @@ use std::path::Path;
 use ringd_storage::ENTRY_OVERHEAD_BYTES;
 use ringd_storage::io::fs::{FsFile, FsMedium, FsRegion};
 use ringd_storage::io::medium::{Access, Medium, StoredFile};
+use ringd_storage::io::pages::PageBuffer;
 use ringd_storage::io::region::Region;
 use ringd_storage::log::format::{FRAME_HEADER_BYTES, PAGE_BYTES, align_frame, frame_crc};
 use ringd_storage::log::wal::STAGED_BYTES;
@@ -16,18 +17,18 @@ use rustix::io::{Errno, ReadWriteFlags};
 const PAGE: usize = PAGE_BYTES as usize;
 /// Maximum size of the frames between two syncs, plus the partly filled page that the previous sync has left.
 const BUFFER_BYTES: usize = 1 << 20;
-/// Mapped pages are loaded ahead of the appends in steps of this size, as in the log of ringd.
+/// Mapped pages are loaded ahead of the appends in steps of this size.
 const PREFAULT_BYTES: u64 = 256 << 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AppendMethod {
-    /// Copy to a memory map, then fdatasync. This is what ringd does.
+    /// Copy to a memory map, then fdatasync.
     Mapped,
-    /// Write to the page cache, then fdatasync.
+    /// Write to the page cache, then fdatasync. ringd does this if the file system has no direct I/O.
     Pwrite,
     /// Write whole pages with O_DIRECT, then fdatasync.
     Direct,
-    /// Write whole pages with O_DIRECT and RWF_DSYNC, which makes them durable without a separate sync.
+    /// Write whole pages with O_DIRECT and RWF_DSYNC, which makes them durable without a separate sync. ringd does this.
     DirectDsync,
 }
 
@@ -44,6 +45,11 @@ impl AppendMethod {
         }
     }
 
+    /// The method of ringd on a file system with or without direct I/O.
+    pub fn of_ringd(has_direct_io: bool) -> AppendMethod {
+        if has_direct_io { AppendMethod::DirectDsync } else { AppendMethod::Pwrite }
+    }
+
     /// Whether the method needs a file system with direct I/O.
     pub fn is_direct(self) -> bool {
         matches!(self, AppendMethod::Direct | AppendMethod::DirectDsync)
@@ -52,25 +58,6 @@ impl AppendMethod {
 
 pub fn open_direct(path: &Path) -> io::Result<File> {
     OpenOptions::new().read(true).write(true).custom_flags(rustix::fs::OFlags::DIRECT.bits().cast_signed()).open(path)
-}
-
-/// A buffer that starts at a page boundary, as direct I/O requires.
-pub struct PageBuffer {
-    memory: Vec<u8>,
-    start: usize,
-}
-
-impl PageBuffer {
-    pub fn new(bytes: usize) -> PageBuffer {
-        let memory = vec![0; bytes + PAGE];
-        let start = memory.as_ptr().align_offset(PAGE);
-        PageBuffer { memory, start }
-    }
-
-    /// Returns the aligned bytes. Their address never changes, because `memory` never grows.
-    pub fn bytes(&mut self) -> &mut [u8] {
-        &mut self.memory[self.start..]
-    }
 }
 
 pub struct LogAppender {
@@ -97,12 +84,16 @@ impl LogAppender {
             medium.open(name, Access::ReadWrite)?
         };
         let capacity = file.len_bytes()?;
-        let mut map = None;
-        if method == AppendMethod::Mapped {
+        let mut buffer = PageBuffer::zeros(BUFFER_BYTES);
+
+        // Each method gets the state of the page cache that suits it: none for direct I/O, and small folios for the others.
+        file.forget_cache();
+        if !method.is_direct() {
             file.expect_random_reads();
-            map = Some(medium.map(&file, capacity, true)?);
+            (0..capacity).step_by(BUFFER_BYTES).try_for_each(|at| file.read_at(&mut buffer, at).map(drop))?;
         }
-        let buffer = PageBuffer::new(BUFFER_BYTES);
+
+        let map = (method == AppendMethod::Mapped).then(|| medium.map(&file, capacity, true)).transpose()?;
         // The first page belongs to the header of the segment.
         Ok(LogAppender {
             method,
@@ -127,7 +118,7 @@ impl LogAppender {
             return Err(io::ErrorKind::StorageFull.into());
         }
 
-        let frame = &mut self.buffer.bytes()[self.filled..self.filled + bytes];
+        let frame = &mut self.buffer[self.filled..self.filled + bytes];
         frame.fill(1); // in place of real headers
         let mut at = FRAME_HEADER_BYTES as usize;
         for record in records {
@@ -158,7 +149,7 @@ impl LogAppender {
         // Direct I/O writes whole pages, so a partly filled page is written again by the next sync.
         let (start, end) =
             if self.method.is_direct() { (0, filled.next_multiple_of(PAGE)) } else { (self.synced, filled) };
-        let buffer = self.buffer.bytes();
+        let buffer = &mut *self.buffer;
         buffer[filled..end].fill(0);
         let (unsynced, offset) = (&buffer[start..end], self.page_at + start as u64);
         match self.method {

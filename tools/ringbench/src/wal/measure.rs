@@ -8,10 +8,11 @@ use std::time::Instant;
 
 use ringd_storage::io::fs::FsMedium;
 use ringd_storage::io::medium::{Medium, StoredFile};
+use ringd_storage::io::pages::PageBuffer;
 use ringd_storage::log::format::PAGE_BYTES;
 use ringd_storage::log::prepare::{PrepareError, lay_out};
 
-use super::append::{AppendMethod, LogAppender, PageBuffer, open_direct};
+use super::append::{AppendMethod, LogAppender, open_direct};
 
 pub const FLOOR_FILE_BYTES: u64 = 4 << 20;
 
@@ -135,14 +136,14 @@ impl DiskFloor {
             }
             Err(e) => return Err(failed(e)),
         };
-        let mut page = PageBuffer::new(PAGE_BYTES as usize);
-        page.bytes().fill(0x5a);
+        let mut page = PageBuffer::zeros(PAGE_BYTES as usize);
+        page.fill(0x5a);
         Ok(DiskFloor { file, page, offset: 0, is_direct, samples: Default::default() })
     }
 
     pub fn sample(&mut self, group_index: usize, is_recorded: bool) -> io::Result<()> {
         let start = Instant::now();
-        self.file.write_all_at(&self.page.bytes()[..PAGE_BYTES as usize], self.offset)?;
+        self.file.write_all_at(&self.page, self.offset)?;
         self.file.sync_data()?;
         if is_recorded {
             self.samples[group_index].add_since(start);

@@ -46,10 +46,10 @@ impl Drop for TemporaryDirectory {
 pub fn run(options: &WalBenchOptions) -> Result<(), WalBenchError> {
     let samples = if options.quick { options.samples.min(QUICK_SAMPLES) } else { options.samples };
     let contents: &[InitialContent] = if options.quick { &INITIAL_CONTENTS[..1] } else { &INITIAL_CONTENTS };
-    let methods: &[AppendMethod] = if options.quick { &[AppendMethod::Mapped] } else { &AppendMethod::ALL };
+    let method_count = if options.quick { 1 } else { AppendMethod::ALL.len() };
 
     let file_bytes = bytes_per_file(samples);
-    let needed_bytes = file_bytes * (contents.len() * methods.len()) as u64 + measure::FLOOR_FILE_BYTES;
+    let needed_bytes = file_bytes * (contents.len() * method_count) as u64 + measure::FLOOR_FILE_BYTES;
     check_directory(&options.dir, needed_bytes)?;
 
     let io = |action| move |source| WalBenchError::Io { action, dir: options.dir.display().to_string(), source };
@@ -64,6 +64,7 @@ pub fn run(options: &WalBenchOptions) -> Result<(), WalBenchError> {
 
     let mut progress = Progress::new("files", Instant::now());
     let mut floor = DiskFloor::prepare(&medium)?;
+    let methods: &[_] = if options.quick { &[AppendMethod::of_ringd(floor.is_direct)] } else { &AppendMethod::ALL };
     let mut files = Vec::new();
     let combinations = contents.iter().flat_map(|content| methods.iter().map(move |method| (*content, *method)));
     for (index, (content, method)) in combinations.enumerate() {

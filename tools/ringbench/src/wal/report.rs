@@ -1,6 +1,6 @@
 //! Prints the results as a table or as JSON, with a sentence about the speed that ringd can reach.
 //!
-//! This sentence is about ringd's way of writing: [`AppendMethod::Mapped`] in files with [`InitialContent::ZeroFilled`].
+//! This sentence is about ringd's way of writing: [`AppendMethod::of_ringd`] in files with [`InitialContent::ZeroFilled`].
 
 use std::fmt::Write;
 use std::path::Path;
@@ -73,9 +73,10 @@ impl WalReport<'_> {
 
     /// Returns the results of ringd's way of writing.
     fn find(&self, group: AppendGroup) -> Option<&WalMeasurement> {
-        self.measurements.iter().find(|m| {
-            m.group == group && m.initial_content == InitialContent::ZeroFilled && m.method == AppendMethod::Mapped
-        })
+        let method = AppendMethod::of_ringd(self.floor.is_direct);
+        self.measurements
+            .iter()
+            .find(|m| m.group == group && m.initial_content == InitialContent::ZeroFilled && m.method == method)
     }
 
     fn verdict(&self) -> String {
