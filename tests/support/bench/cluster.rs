@@ -222,3 +222,10 @@ pub fn cpu_time(pid: u32) -> Result<Duration, Error> {
     let ticks: u64 = fields.skip(11).take(2).filter_map(|field| field.parse::<u64>().ok()).sum();
     Ok(Duration::from_secs_f64(ticks as f64 / rustix::param::clock_ticks_per_second() as f64))
 }
+
+/// The number after `label` in a file of `/proc/PID`.
+pub fn process_figure(pid: u32, file: &str, label: &str) -> Result<f64, Error> {
+    let text = std::fs::read_to_string(format!("/proc/{pid}/{file}"))?;
+    let number = text.lines().find_map(|line| line.strip_prefix(label)?.split_ascii_whitespace().next());
+    Ok(number.ok_or_else(|| format!("/proc/{pid}/{file} has no {label}"))?.parse()?)
+}

@@ -67,7 +67,7 @@ pub struct WalBenchOptions {
     /// Number of samples for each combination of append size, write method and kind of file, from 1 to 125
     #[arg(long, default_value_t = 50, value_parser = count(MAX_SAMPLES))]
     pub samples: usize,
-    /// Measure only the way in which ringd writes (mmap and fdatasync in a zero-filled file), with at most 30 samples
+    /// Measure only the way in which ringd writes (O_DIRECT with DSYNC in a zero-filled file), with at most 30 samples
     #[arg(long)]
     pub quick: bool,
     /// Print the results as one JSON object instead of text
@@ -174,7 +174,8 @@ pub struct KubernetesOptions {
     pub restart_apiserver: bool,
     #[command(flatten)]
     pub tls: TlsFiles,
-    /// Process ID of a server on this machine, to measure its CPU time
+    /// Process ID of a server on this machine, to measure its CPU time, and to begin only when it has ended the background work
+    /// for the created objects
     #[arg(long, value_name = "PID")]
     pub server_pid: Option<u32>,
     /// Print the results as one JSON object instead of text

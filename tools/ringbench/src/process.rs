@@ -12,6 +12,20 @@ pub fn cpu_time(pid: u32) -> Option<Duration> {
     cpu_ticks(&stat).map(|ticks| Duration::from_millis(ticks * 1000 / TICKS_PER_SECOND))
 }
 
+/// Waits until the process has hardly used the processor for a second, but at most for a minute.
+pub fn wait_until_idle(pid: u32) {
+    /// Writing a snapshot takes several times as much, even with its pauses.
+    const IDLE_MAX: Duration = Duration::from_millis(20);
+
+    for _ in 0..60 {
+        let before = cpu_time(pid);
+        std::thread::sleep(Duration::from_secs(1));
+        if cpu_time(pid).zip(before).is_none_or(|(after, before)| after.saturating_sub(before) <= IDLE_MAX) {
+            return;
+        }
+    }
+}
+
 /// Adds the fields 14 and 15 of `/proc/PID/stat`.
 fn cpu_ticks(stat: &str) -> Option<u64> {
     // The second field, the program's name, may contain spaces and parentheses.

@@ -208,6 +208,8 @@ impl Cluster<'_> {
         self.apiservers.load(counts, |part| {
             progress.update(std::time::Instant::now(), part, || format!("{nodes} nodes"));
         })?;
+        // The snapshots of the new objects would otherwise decide the p99 of a short measurement.
+        options.server_pid.inspect(|pid| process::wait_until_idle(*pid));
         self.apiservers.watch()?;
         drop(progress);
 
