@@ -1,7 +1,7 @@
 //! Compares ringd with the [minimal server](crate::minimal), which sends responses that were recorded from ringd.
 
 use std::io::{Read, Write};
-use std::net::TcpStream;
+use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 use ringbench::grpc::{GrpcConnection, GrpcEvent};
@@ -47,7 +47,7 @@ impl Bench<'_> {
         let start = |name, [http1, http2]: [Vec<u8>; 2], has_log| {
             let dir = self.dir.join(name);
             minimal::prepare(&dir, &http1, &http2, has_log)?;
-            Server::start_self(&self.programs, MINIMAL_SERVER, dir.display())
+            Server::start_self(Some(self.programs.core), MINIMAL_SERVER, dir.display())
         };
         let reader = start("floor-reads", get_responses, false)?;
         let writer = start("floor-writes", put_responses, true)?;
@@ -106,8 +106,9 @@ fn responses(ringd: &Server) -> Result<[[Vec<u8>; 2]; 2], Error> {
     let mut put_request = range_request.clone();
     push_bytes(&mut put_request, 2, value.as_bytes());
     // The writes come first, so that the reads return recent revisions.
-    let put_responses = [response(ringd, &put)?, call_response(ringd, "/etcdserverpb.KV/Put", &put_request)?];
-    let get_responses = [response(ringd, &get)?, call_response(ringd, "/etcdserverpb.KV/Range", &range_request)?];
+    let put_responses = [response(ringd, &put)?, call_response(ringd.address, "/etcdserverpb.KV/Put", &put_request)?];
+    let get_responses =
+        [response(ringd, &get)?, call_response(ringd.address, "/etcdserverpb.KV/Range", &range_request)?];
     Ok([get_responses, put_responses])
 }
 
@@ -124,8 +125,8 @@ fn response(server: &Server, request: &str) -> Result<Vec<u8>, Error> {
 }
 
 /// Returns the frames of the response to a gRPC call.
-fn call_response(server: &Server, path: &str, message: &[u8]) -> Result<Vec<u8>, Error> {
-    let mut stream = TcpStream::connect(server.address)?;
+pub fn call_response(address: SocketAddr, path: &str, message: &[u8]) -> Result<Vec<u8>, Error> {
+    let mut stream = TcpStream::connect(address)?;
     stream.set_read_timeout(Some(RESPONSE_LIMIT))?;
     let mut connection = GrpcConnection::new(None);
     let mut response = Vec::new();

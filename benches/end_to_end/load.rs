@@ -44,7 +44,7 @@ pub struct Sample {
 /// The results of `ringbench wal`.
 pub struct SyncFigures {
     pub sync_us: f64,
-    /// The sync, and the copy into the mapped file with its page fault.
+    /// The sync, and the encoding of the frame.
     pub with_append_us: f64,
     /// The fastest possible sync of the disk.
     pub floor_us: f64,

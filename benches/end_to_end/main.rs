@@ -60,6 +60,9 @@ struct Options {
     /// Directory for the data of the servers [default: cargo's directory for temporary files]
     #[arg(long)]
     dir: Option<PathBuf>,
+    /// File systems on loop devices on which the part `production` also measures one member. They need root. `none` skips them
+    #[arg(long, value_delimiter = ',', default_value = "ext4,xfs", value_parser = ["ext4", "xfs", "btrfs", "none"])]
+    file_systems: Vec<String>,
     /// Core to which ringd is pinned [default: the last one]
     #[arg(long)]
     core: Option<usize>,
@@ -353,7 +356,7 @@ impl Bench<'_> {
             std::fs::remove_dir_all(&dir)?;
         }
         let title = format!("\n## Restart with {keys} keys of {VALUE_SIZE} B\n\n");
-        Ok(format!("{title}{}{met}\nThe page cache is warm. \"Data\" is the size of all values.\n", table.markdown()))
+        Ok(format!("{title}{}{met}\n\"Data\" is the size of all values.\n", table.markdown()))
     }
 }
 

@@ -8,37 +8,51 @@
 //! - An HTTP/2 request ends with a frame that has the flag `END_STREAM`. Headers aren't decoded.
 //! - Few requests are in progress at a time, so their responses always fit into the send buffer of the socket.
 //!
-//! If there is a log, each request appends a record, and is answered after the next `fdatasync`. Requests that arrive
-//! during a sync share the following one. The server runs until it is killed.
+//! If there is a log, each request is appended to it, and is answered after the next durable write. Requests that arrive
+//! during a write share the following one. With certificates, clients may use mutual TLS. The server runs until it is killed.
 
 use std::convert::Infallible;
-use std::fs::{self, File};
-use std::io::{self, Write};
+use std::fs;
+use std::io::{self, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::os::fd::OwnedFd;
-use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::process::ExitCode;
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, channel};
 use std::{mem, thread};
 
 use ringd::wire::http2::frame::{HEAD_BYTES, PREFACE, WINDOW_DEFAULT, flag, kind};
+use ringd_storage::io::fs::{FsFile, FsMedium};
+use ringd_storage::io::medium::{Access, Medium as _, StoredFile as _};
+use ringd_storage::io::pages::PageBuffer;
+use ringd_storage::log::prepare::lay_out;
+use ringd_testkit::authority::CertificateFiles;
+use ringd_testkit::bench::Error;
 use rustix::buffer::spare_capacity;
 use rustix::event::epoll::{self, CreateFlags, EventData, EventFlags};
 use rustix::event::{EventfdFlags, eventfd};
 use rustix::io::Errno;
 use rustix::net::sockopt;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::server::WebPkiClientVerifier;
+use rustls::{RootCertStore, ServerConfig, ServerConnection};
 use slab::Slab;
 
 // The files in the directory of a server.
 const HTTP1_RESPONSE: &str = "http1";
 const HTTP2_RESPONSE: &str = "http2";
 const LOG: &str = "log";
+const TLS_FILES: [&str; 3] = ["ca.crt", "good.crt", "good.key"];
 
 /// The log starts again at the beginning when it has this size.
 const LOG_BYTES: usize = 32 << 20;
 const PAGE_BYTES: usize = 4096;
-const RECORD_BYTES: usize = 128;
+/// The first byte of a connection with TLS.
+const TLS_HANDSHAKE: u8 = 22;
+/// The window of a connection is enlarged when the client has used this much of it.
+const WINDOW_STEP: u32 = 1 << 30;
 /// Free space in the input buffer before each read.
 const READ_BYTES: usize = 64 << 10;
 const MAX_EVENTS: usize = 256;
@@ -53,13 +67,30 @@ pub fn prepare(dir: &Path, http1_response: &[u8], http2_response: &[u8], has_log
     fs::write(dir.join(HTTP1_RESPONSE), http1_response)?;
     fs::write(dir.join(HTTP2_RESPONSE), http2_response)?;
     if has_log {
-        // As in ringd's log, the blocks are already written, so that a sync doesn't change metadata. Larger writes would
-        // create large folios in the page cache, which a sync writes as a whole.
-        let mut log = File::create(dir.join(LOG))?;
-        (0..LOG_BYTES / PAGE_BYTES).try_for_each(|_| log.write_all(&[0; PAGE_BYTES]))?;
-        log.sync_all()?;
+        lay_out(&FsMedium::open(dir)?, LOG, LOG_BYTES as u64, &mut || {}).map_err(io::Error::other)?;
     }
     Ok(())
+}
+
+/// Lets the server of a directory from [`prepare`] accept TLS.
+pub fn add_certificates(dir: &Path, certificates: &CertificateFiles) -> io::Result<()> {
+    TLS_FILES.iter().try_for_each(|name| fs::copy(certificates.path(name), dir.join(name)).map(drop))
+}
+
+fn tls_config(dir: &Path) -> Result<Option<Arc<ServerConfig>>, Error> {
+    let [authority, certificate, key] = TLS_FILES.map(|name| dir.join(name));
+    if !authority.exists() {
+        return Ok(None);
+    }
+
+    let mut roots = RootCertStore::empty();
+    roots.add(CertificateDer::from_pem_file(authority)?)?;
+    let builder =
+        ServerConfig::builder().with_client_cert_verifier(WebPkiClientVerifier::builder(roots.into()).build()?);
+    let chain = vec![CertificateDer::from_pem_file(certificate)?];
+    let mut config = builder.with_single_cert(chain, PrivateKeyDer::from_pem_file(key)?)?;
+    config.alpn_protocols = vec![b"h2".to_vec()];
+    Ok(Some(Arc::new(config)))
 }
 
 /// `argument` is `PORT:DIRECTORY`, with a directory from [`prepare`].
@@ -69,32 +100,33 @@ pub fn serve(argument: &str) -> ExitCode {
     ExitCode::FAILURE
 }
 
-fn run(argument: &str) -> io::Result<Infallible> {
-    let (port, dir) = argument.split_once(':').ok_or(io::ErrorKind::InvalidInput)?;
+fn run(argument: &str) -> Result<Infallible, Error> {
+    let (port, dir) = argument.split_once(':').ok_or("no port")?;
     let dir = Path::new(dir);
-    let responses = Responses::read(dir)?;
+    let (responses, tls) = (Responses::read(dir)?, tls_config(dir)?);
     let listener = TcpListener::bind(format!("127.0.0.1:{port}"))?;
     // ringd sets the same options. Accepted connections inherit them.
     sockopt::set_tcp_nodelay(&listener, true)?;
     sockopt::set_tcp_congestion(&listener, "reno")?;
     let epoll = epoll::create(CreateFlags::CLOEXEC)?;
     epoll::add(&epoll, &listener, EventData::new_u64(LISTENER), EventFlags::IN)?;
-    let log = match File::options().write(true).open(dir.join(LOG)) {
+    let medium = FsMedium::open(dir)?;
+    let log = match medium.open(LOG, Access::ReadWrite) {
         Ok(file) => {
             let synced = eventfd(0, EventfdFlags::CLOEXEC)?;
             epoll::add(&epoll, &synced, EventData::new_u64(SYNCED), EventFlags::IN | EventFlags::ET)?;
-            let (batches, received) = channel();
-            thread::spawn(move || write_log(&file, &received, &synced));
+            let ((batches, received), direct) = (channel(), medium.open_direct(LOG));
+            thread::spawn(move || write_log(&file, direct.as_ref(), &received, &synced));
             Some(batches)
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-        Err(error) => return Err(error),
+        Err(error) => return Err(error.into()),
     };
 
     let mut connections = Slab::<Connection>::new();
     let mut events = Vec::with_capacity(MAX_EVENTS);
-    // The number of requests for the next sync.
-    let mut gathered = 0;
+    // The requests for the next write, and their number.
+    let (mut batch, mut gathered) = (log.as_ref().map(|_| PageBuffer::default()), 0);
     let mut is_syncing = false;
     loop {
         events.clear();
@@ -117,35 +149,43 @@ fn run(argument: &str) -> io::Result<Infallible> {
                     let index = index as usize;
                     // An earlier event of this turn may have removed the connection.
                     let Some(connection) = connections.get_mut(index) else { continue };
-                    match connection.serve(&responses, log.is_some()) {
+                    match connection.serve(&responses, tls.as_ref(), &mut batch) {
                         Ok(requests) => gathered += requests,
                         Err(_) => drop(connections.remove(index)),
                     }
                 }
             }
         }
-        if let Some(log) = &log
+        if let Some((log, batch)) = log.as_ref().zip(batch.as_mut())
             && gathered > 0
             && !is_syncing
         {
             connections.iter_mut().for_each(|(_, connection)| connection.release());
-            log.send(mem::take(&mut gathered)).map_err(io::Error::other)?;
-            is_syncing = true;
+            log.send(mem::replace(batch, PageBuffer::with_capacity(batch.len())))?;
+            (gathered, is_syncing) = (0, true);
         }
     }
 }
 
-/// Writes and syncs a record for each request. `batches` has the number of requests for each sync.
-fn write_log(log: &File, batches: &Receiver<usize>, synced: &OwnedFd) -> io::Result<()> {
-    let (mut records, mut end) = (Vec::new(), 0);
-    for requests in batches {
-        records.resize(requests * RECORD_BYTES, b'r');
-        if end + records.len() > LOG_BYTES {
+/// Writes each batch like ringd's log, and then signals `synced`.
+fn write_log(
+    file: &FsFile,
+    direct: Option<&FsFile>,
+    batches: &Receiver<PageBuffer>,
+    synced: &OwnedFd,
+) -> io::Result<()> {
+    let mut end = 0;
+    for mut batch in batches {
+        batch.resize(batch.len().max(1).next_multiple_of(PAGE_BYTES));
+        if end + batch.len() > LOG_BYTES {
             end = 0;
         }
-        log.write_all_at(&records, end as u64)?;
-        end += records.len();
-        log.sync_data()?;
+
+        match direct {
+            Some(direct) => direct.write_at(&batch, end as u64)?,
+            None => file.write_at(&batch, end as u64).and_then(|()| file.sync_data())?,
+        }
+        end += batch.len();
         rustix::io::write(synced, &1u64.to_ne_bytes())?;
     }
     Ok(())
@@ -173,6 +213,10 @@ impl Responses {
 
 struct Connection {
     stream: TcpStream,
+    is_new: bool,
+    tls: Option<ServerConnection>,
+    /// The bytes of HTTP/2's window that the client has used since it was enlarged.
+    used_window: u32,
     /// Received bytes that don't form a complete frame.
     input: Vec<u8>,
     speaks_http2: bool,
@@ -184,45 +228,88 @@ struct Connection {
 
 impl Connection {
     fn new(stream: TcpStream) -> Connection {
-        Connection { stream, input: Vec::new(), speaks_http2: false, gathered: Vec::new(), released: Vec::new() }
+        Connection {
+            stream,
+            is_new: true,
+            tls: None,
+            used_window: 0,
+            input: Vec::new(),
+            speaks_http2: false,
+            gathered: Vec::new(),
+            released: Vec::new(),
+        }
     }
 
     /// Reads all requests that have arrived. Sends their responses, or gathers them if there is a log. Returns the number
     /// of requests.
-    fn serve(&mut self, responses: &Responses, has_log: bool) -> io::Result<usize> {
-        let requests = self.receive(responses)?;
-        if !has_log {
+    fn serve(
+        &mut self,
+        responses: &Responses,
+        tls: Option<&Arc<ServerConfig>>,
+        batch: &mut Option<PageBuffer>,
+    ) -> Result<usize, Error> {
+        let mut first = [0];
+        if mem::take(&mut self.is_new) && self.stream.peek(&mut first).is_ok() && first == [TLS_HANDSHAKE] {
+            let mut session = ServerConnection::new(Arc::clone(tls.ok_or("no certificates")?))?;
+            session.set_buffer_limit(None);
+            self.tls = Some(session);
+        }
+
+        let mut requests = 0;
+        loop {
+            let is_drained = if self.tls.is_some() { self.read_tls()? } else { self.read_plain()? };
+            if !self.input.is_empty() {
+                requests += self.respond(responses, batch);
+            }
+            if is_drained {
+                break;
+            }
+        }
+
+        if batch.is_none() {
             self.release();
             self.send()?;
         }
         Ok(requests)
     }
 
-    /// Reads all requests that have arrived, and gathers their responses. Returns the number of requests.
-    fn receive(&mut self, responses: &Responses) -> io::Result<usize> {
-        let mut requests = 0;
-        loop {
-            self.input.reserve(READ_BYTES);
-            let free = self.input.capacity() - self.input.len();
-            match rustix::io::read(&self.stream, spare_capacity(&mut self.input)) {
-                Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
-                Ok(read) => {
-                    requests += self.respond(responses);
-                    if read < free {
-                        return Ok(requests);
-                    }
-                }
-                Err(Errno::AGAIN) => return Ok(requests),
-                Err(error) => return Err(error.into()),
-            }
+    /// Adds to the input. Returns whether the socket has no more bytes.
+    fn read_plain(&mut self) -> io::Result<bool> {
+        self.input.reserve(READ_BYTES);
+        let free = self.input.capacity() - self.input.len();
+        match rustix::io::read(&self.stream, spare_capacity(&mut self.input)) {
+            Ok(0) => Err(io::ErrorKind::UnexpectedEof.into()),
+            Ok(read) => Ok(read < free),
+            Err(Errno::AGAIN) => Ok(true),
+            Err(error) => Err(error.into()),
         }
     }
 
+    /// Like [`Self::read_plain`].
+    fn read_tls(&mut self) -> Result<bool, Error> {
+        // rustls alone would read the socket in parts of 4 KiB.
+        let start = self.input.len();
+        let is_drained = self.read_plain()?;
+        let received = self.input.split_off(start);
+
+        let (session, mut records) = (self.tls.as_mut().expect("the connection has TLS"), &received[..]);
+        while !records.is_empty() && session.read_tls(&mut records)? > 0 {
+            let bytes = session.process_new_packets()?.plaintext_bytes_to_read();
+            session.reader().take(bytes as u64).read_to_end(&mut self.input)?;
+        }
+        while session.wants_write() {
+            session.write_tls(&mut self.stream)?;
+        }
+        Ok(is_drained)
+    }
+
     /// Gathers the responses to all complete requests in the input. Returns their number.
-    fn respond(&mut self, responses: &Responses) -> usize {
+    fn respond(&mut self, responses: &Responses, batch: &mut Option<PageBuffer>) -> usize {
+        let mut append = |request: &[u8]| batch.iter_mut().for_each(|batch| batch.extend_from_slice(request));
         let mut rest = &self.input[..];
         if !self.speaks_http2 {
             let Some(frames) = rest.strip_prefix(PREFACE) else {
+                append(rest);
                 self.gathered.extend_from_slice(&responses.http1);
                 self.input.clear();
                 return 1;
@@ -236,6 +323,15 @@ impl Connection {
         let mut requests = 0;
         while let Some((frame, after)) = split_frame(rest) {
             rest = after;
+            if frame.kind == kind::DATA {
+                append(frame.payload);
+                self.used_window += frame.payload.len() as u32;
+            }
+            if self.used_window >= WINDOW_STEP {
+                let used = mem::take(&mut self.used_window);
+                push_frame(&mut self.gathered, kind::WINDOW_UPDATE, 0, &[0; 4], &used.to_be_bytes());
+            }
+
             match (frame.kind, frame.flags) {
                 (kind::SETTINGS, 0) => push_frame(&mut self.gathered, kind::SETTINGS, flag::ACK, &[0; 4], &[]),
                 (kind::PING, 0) => push_frame(&mut self.gathered, kind::PING, flag::ACK, &[0; 4], frame.payload),
@@ -262,10 +358,17 @@ impl Connection {
 
     /// Sends the released responses.
     fn send(&mut self) -> io::Result<()> {
-        if !self.released.is_empty() {
-            self.stream.write_all(&self.released)?;
-            self.released.clear();
+        match &mut self.tls {
+            _ if self.released.is_empty() => {}
+            None => self.stream.write_all(&self.released)?,
+            Some(session) => {
+                session.writer().write_all(&self.released)?;
+                while session.wants_write() {
+                    session.write_tls(&mut self.stream)?;
+                }
+            }
         }
+        self.released.clear();
         Ok(())
     }
 }

@@ -21,7 +21,11 @@ impl LoopDisk {
 
     /// Creates a disk with the file system that the command `mkfs` creates.
     pub fn formatted(mkfs: &[&str], bytes: u64) -> Self {
-        let scratch = scratch();
+        Self::formatted_in(scratch(), mkfs, bytes)
+    }
+
+    /// Like [`LoopDisk::formatted`], with the image and the mount point in `scratch`.
+    pub fn formatted_in(scratch: tempfile::TempDir, mkfs: &[&str], bytes: u64) -> Self {
         let (image, mount) = (scratch.path().join("image"), scratch.path().join("mount"));
         std::fs::create_dir(&mount).expect("a directory");
         File::create(&image).and_then(|file| file.set_len(bytes)).expect("an image");

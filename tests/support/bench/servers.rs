@@ -140,12 +140,12 @@ impl Server {
         Server::launch(command, port, program.core, log, program.start_limit)
     }
 
-    /// Starts this program as a server on ringd's core, with the arguments `flag` and `PORT:details`.
-    pub fn start_self(programs: &Programs, flag: &str, details: impl Display) -> Result<Server, Error> {
+    /// Starts this program as a server, with the arguments `flag` and `PORT:details`.
+    pub fn start_self(core: Option<usize>, flag: &str, details: impl Display) -> Result<Server, Error> {
         let port = free_port();
         let mut command = Command::new(std::env::current_exe()?);
         command.arg(flag).arg(format!("{port}:{details}"));
-        Server::launch(command, port, Some(programs.core), Path::new("/dev/null"), START_LIMIT)
+        Server::launch(command, port, core, Path::new("/dev/null"), START_LIMIT)
     }
 
     /// The longest stall of ringd's event loop since the start of the process. NaN for etcd.
