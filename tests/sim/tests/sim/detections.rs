@@ -19,8 +19,6 @@ const WATCHES: &str = include_str!("../../scenarios/watches.scenario");
 pub enum Run {
     /// The text of a file, and the name of a scenario in it.
     Scenario(&'static str, &'static str),
-    /// Like `Scenario`, but with different numbers of writes in place of the step `fill l 18`.
-    VariedScenario(&'static str, &'static str),
     Seed(u64, DisabledFaults),
 }
 
@@ -43,11 +41,9 @@ impl Detection {
                 scenario(DURABILITY, "leader_acknowledges_after_the_sync_of_a_quorum", "it was answered")
             }
             Mutation::DropHardState => seed(2, "after all faults ended"),
-            // A member accepts an old frame only if it begins exactly where the log ends, which depends on the size of the entries.
-            Mutation::AcceptStaleFrame => Self {
-                run: Run::VariedScenario(DURABILITY, "old_frames_of_a_recycled_segment_are_ignored"),
-                text: "refuses its undamaged disk",
-            },
+            Mutation::AcceptStaleFrame => {
+                scenario(DURABILITY, "old_frames_of_a_recycled_segment_are_ignored", "not may-have-forgotten")
+            }
             Mutation::ReadWithoutRound => seed(5, "is not linearizable"),
             Mutation::ForgetRefresh => seed(3, "gives another state"),
             Mutation::LoseHistoryEvent => scenario(WATCHES, "watch_starts_at_the_oldest_event", "the answer is 401"),
@@ -101,13 +97,6 @@ impl Detection {
         let is_expected = |what: &String| what.contains(self.text);
         match self.run {
             Run::Scenario(file, name) => scenario_in(file, name).run().err().filter(is_expected),
-            Run::VariedScenario(file, name) => {
-                let scenario = scenario_in(file, name);
-                (10..40).find_map(|writes| {
-                    let steps = scenario.steps.replace("fill l 18", &format!("fill l {writes}"));
-                    Scenario { steps: &steps, ..scenario }.run().err().filter(is_expected)
-                })
-            }
             Run::Seed(seed, disabled) => {
                 run(seed, disabled, false).failure.map(|failure| failure.what).filter(is_expected)
             }

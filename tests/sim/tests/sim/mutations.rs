@@ -26,7 +26,7 @@ fn all_mutations_are_found() {
                 Run::Seed(seed, _) => {
                     format!("{mutation:?}: seed {seed} doesn't fail with {text:?}; {}", search_hint(mutation))
                 }
-                Run::Scenario(_, name) | Run::VariedScenario(_, name) => {
+                Run::Scenario(_, name) => {
                     format!("{mutation:?}: scenario {name} doesn't fail with {text:?}")
                 }
             });
