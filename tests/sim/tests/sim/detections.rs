@@ -36,7 +36,7 @@ impl Detection {
         let seed = |seed, text| Self { run: Run::Seed(seed, 0), text };
 
         match mutation {
-            Mutation::AnswerBeforeSync => seed(2, "showed client"),
+            Mutation::AnswerBeforeSync => seed(15, "showed client"),
             Mutation::SkipFollowerSync => {
                 scenario(DURABILITY, "leader_acknowledges_after_the_sync_of_a_quorum", "it was answered")
             }
@@ -44,7 +44,7 @@ impl Detection {
             Mutation::AcceptStaleFrame => {
                 scenario(DURABILITY, "old_frames_of_a_recycled_segment_are_ignored", "not may-have-forgotten")
             }
-            Mutation::ReadWithoutRound => seed(5, "is not linearizable"),
+            Mutation::ReadWithoutRound => seed(35, "is not linearizable"),
             Mutation::ForgetRefresh => seed(3, "gives another state"),
             Mutation::LoseHistoryEvent => scenario(WATCHES, "watch_starts_at_the_oldest_event", "the answer is 401"),
             Mutation::ApplyTwice => seed(2, "has two events"),
@@ -54,7 +54,7 @@ impl Detection {
             Mutation::ServeEarly => {
                 scenario(DURABILITY, "restarted_follower_serves_only_when_current", "expect f not serves")
             }
-            Mutation::NameBeforeSync => seed(5, "refuses its undamaged disk"),
+            Mutation::NameBeforeSync => seed(12, "refuses its undamaged disk"),
             Mutation::RetireEarly => {
                 scenario(DURABILITY, "old_frames_of_a_recycled_segment_are_ignored", "refuses its undamaged disk")
             }

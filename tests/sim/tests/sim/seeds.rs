@@ -19,7 +19,7 @@ fn assert_reached(mark: Mark, seeds: &[u64]) {
 #[test]
 fn fixed_seeds_succeed_and_have_every_kind_of_fault() {
     let mut counts = [0; FAULT_KINDS.len()];
-    for seed in [1, 2, 7, 8, 12, 129] {
+    for seed in [1, 2, 7, 8, 12, 108] {
         let outcome = run(seed, 0, false);
         assert!(outcome.failure.is_none(), "ringsim --seed {seed} --trace: {:?}", outcome.failure);
         counts.iter_mut().zip(outcome.counts).for_each(|(sum, count)| *sum += count);
@@ -38,7 +38,7 @@ fn members_are_upgraded_under_faults() {
 #[test]
 fn the_history_is_erased_under_faults() {
     // Without and with a retention of the history.
-    assert_reached(Mark::Erasure, &[15, 30]);
+    assert_reached(Mark::Erasure, &[47, 14]);
 }
 
 #[test]
