@@ -30,6 +30,7 @@ pub enum CodecError {
 pub fn encode_into<T: Serialize>(value: &T, out: &mut Vec<u8>) {
     struct Sink<'a>(&'a mut Vec<u8>);
     impl bincode::enc::write::Writer for Sink<'_> {
+        #[inline]
         fn write(&mut self, bytes: &[u8]) -> Result<(), EncodeError> {
             self.0.extend_from_slice(bytes);
             Ok(())

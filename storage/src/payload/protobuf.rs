@@ -113,6 +113,7 @@ pub fn number_in(message: &[u8], wanted: u32) -> Result<i64, Malformed> {
     Ok(found)
 }
 
+#[inline]
 fn varint(bytes: &mut &[u8]) -> Result<u64, Malformed> {
     take_varint(bytes)?.ok_or(Malformed("unexpected EOF"))
 }
