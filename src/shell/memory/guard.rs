@@ -3,7 +3,7 @@
 //! Above [`MemorySize::threshold`], the largest connections are closed (`memory/eviction.rs`), and clients get no further memory.
 //! The measurement never decides about the data, because it includes the history of the allocator.
 //!
-//! The same task follows changes of the control group's limit.
+//! A second task follows changes of the control group's limit.
 
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
@@ -26,14 +26,15 @@ const INTERVAL_MAX: Duration = Duration::from_secs(1);
 const SHORT_FOR: Duration = Duration::from_secs(2);
 /// Minimum time between two releases of free memory, each of which visits all pages of the allocator.
 const RELEASE_EVERY: Duration = Duration::from_secs(1);
-/// Minimum time between two reads of the control group's limit.
+/// Time between two reads of the control group's limit.
 const RESIZE_EVERY: Duration = Duration::from_secs(1);
 
 /// The state of the task.
 struct Guard {
     member: Rc<LocalMember>,
     socket_buffers: SocketBuffers,
-    resized_at: Instant,
+    /// The size with which `socket_buffers` was found. Another control group may have the lowest limit after a change.
+    size: MemorySize,
     released_at: Option<Instant>,
     /// The last time at which the process exceeded the threshold.
     short_at: Option<Instant>,
@@ -41,10 +42,11 @@ struct Guard {
 
 /// Measures the process regularly, and limits its growth.
 pub async fn run(member: Rc<LocalMember>) {
-    let (socket_buffers, resized_at) = (SocketBuffers::find(), clock::monotonic());
-    let mut guard = Guard { member, socket_buffers, resized_at, released_at: None, short_at: None };
+    glommio::spawn_local(follow_limit(Rc::clone(&member))).detach();
+
+    let (socket_buffers, size) = (SocketBuffers::find(), member.memory.process.size.get());
+    let mut guard = Guard { member, socket_buffers, size, released_at: None, short_at: None };
     loop {
-        guard.follow_limit();
         let pause = guard.check();
         guard.member.memory.process.next_check.set(Some(clock::monotonic() + pause));
         let timeout = async {
@@ -54,26 +56,21 @@ pub async fn run(member: Rc<LocalMember>) {
     }
 }
 
-impl Guard {
-    /// Passes a changed limit of the control group to the node and to the other members.
-    fn follow_limit(&mut self) {
-        if self.resized_at.elapsed() < RESIZE_EVERY {
-            return;
-        }
-        self.resized_at = clock::monotonic();
+/// Passes a changed limit of the control group to the node and to the other members.
+async fn follow_limit(member: Rc<LocalMember>) {
+    loop {
+        Timer::new(RESIZE_EVERY).await;
+        // This asks the file system of the data directory, which may hang.
+        let (wal, snap) = (member.disk.segments(), member.disk.snapshots());
+        let available = glommio::executor().spawn_blocking(move || memory::available_beside([&wal, &snap])).await;
 
-        let member = &self.member;
         let before = member.memory.process.size.get();
-        let Some(available) = memory::available_beside([&member.disk.segments(), &member.disk.snapshots()]) else {
-            return;
-        };
-        let size = MemorySize { available, ..before };
+        let size = MemorySize { available: available.unwrap_or(before.available), ..before };
         if size == before {
-            return;
+            continue;
         }
 
         tracing::info!("the limit for memory has changed: ringd may use {} MiB", size.total() >> 20);
-        self.socket_buffers = SocketBuffers::find();
         member.memory.process.size.set(size);
         member.change(|core| {
             core.node.set_memory_capacity(size.capacity());
@@ -81,10 +78,16 @@ impl Guard {
         });
         member.peers.all().iter().for_each(|peer| peer.announce_capacity(&member.node.borrow()));
     }
+}
 
+impl Guard {
     /// Measures the process, and starts an eviction if necessary. Returns the time until the next check.
     fn check(&mut self) -> Duration {
         let size = self.member.memory.process.size.get();
+        if std::mem::replace(&mut self.size, size) != size {
+            self.socket_buffers = SocketBuffers::find();
+        }
+
         let sockets = Poller::here().map_or(0, |poller| poller.watched());
         let socket_bytes = (sockets * SOCKET_BYTES) as u64 + self.socket_buffers.bytes();
         let used_bytes = self.measure(size.threshold().saturating_sub(socket_bytes)) + socket_bytes;
