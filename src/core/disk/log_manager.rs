@@ -967,6 +967,8 @@ impl<M: Medium> LogManager<M> {
         self.append_markers();
         self.requests.peer_bytes = 0;
         self.requests.admitted_bytes = queued_bytes;
+        // A member that proceeds with the log may get no further snapshot. If it needs one, it soon runs out of entries.
+        self.shortage.lacks_snapshot_space &= applied == self.applied;
         (self.state_bytes, self.applied) = (state_bytes, applied);
         if self.stage != SnapshotStage::Writing {
             self.retention.passed(applied);

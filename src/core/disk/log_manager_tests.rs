@@ -462,6 +462,18 @@ fn the_spare_segment_gives_way_to_a_snapshot_from_the_leader() {
 }
 
 #[test]
+fn the_spare_segment_returns_if_the_member_catches_up_without_the_snapshot() {
+    let mut member = LogHarness::new(Some(6 * SEGMENT_BYTES));
+    member.log.make_room();
+    member.work();
+    assert_eq!(member.log.wal().spares_ready(), 0);
+
+    member.turn(Some(1000));
+    member.work();
+    assert_eq!(member.log.wal().spares_ready(), 1);
+}
+
+#[test]
 fn a_received_snapshot_that_was_not_installed_is_deleted() {
     let mut member = LogHarness::new(None);
     member.turn(Some(1000));
