@@ -400,7 +400,7 @@ impl ReadOnlyDirs {
         ours.map_err(|etcd| io::Error::new(io::ErrorKind::InvalidData, etcd))?;
         let snap = if snap.is_dir() { Some(FsMedium::open(&snap)?) } else { None };
         let live = is_locked(&wal.join(LOCK_NAME)) || is_locked(&member.join(LOCK_NAME));
-        Ok(Self { wal: FsMedium::open(wal)?, snap, live })
+        Ok(Self { wal: FsMedium::open_live(wal, live)?, snap, live })
     }
 
     /// Adds the [history files](crate::dir::history_files).

@@ -65,6 +65,8 @@ struct Location {
     moved: OnceLock<(PathBuf, OwnedFd)>,
     /// Locked for reading while a name is used, and for writing while the files move.
     names: RwLock<()>,
+    /// See [`FsMedium::open_live`].
+    is_live: bool,
 }
 
 impl Location {
@@ -140,7 +142,14 @@ impl FsMedium {
 
 impl FsMedium {
     pub fn open(path: &Path) -> io::Result<Self> {
-        let location = Location { first: open_directory(path)?, moved: OnceLock::new(), names: RwLock::default() };
+        Self::open_live(path, false)
+    }
+
+    /// Like [`Self::open`]. `is_live` becomes [`StoredFile::is_live`] of all files.
+    #[doc(hidden)]
+    pub fn open_live(path: &Path, is_live: bool) -> io::Result<Self> {
+        let first = open_directory(path)?;
+        let location = Location { first, moved: OnceLock::new(), names: RwLock::default(), is_live };
         Ok(Self {
             inner: Arc::new(OpenDir {
                 space_limit: OnceLock::new(),
@@ -273,7 +282,7 @@ impl FsMedium {
         if flags == OFlags::RDONLY {
             self.readers().push(Arc::downgrade(&file));
         }
-        Ok(FsFile { file, rest: self.inner.rest })
+        Ok(FsFile { file, rest: self.inner.rest, is_live: self.inner.location.is_live })
     }
 }
 
@@ -413,6 +422,7 @@ impl Medium for FsMedium {
 pub struct FsFile {
     file: Arc<File>,
     rest: Option<fn()>,
+    is_live: bool,
 }
 
 impl FsFile {
@@ -432,7 +442,7 @@ impl FsFile {
 
     #[must_use]
     pub fn new(file: File) -> Self {
-        Self { file: Arc::new(file), rest: None }
+        Self { file: Arc::new(file), rest: None, is_live: false }
     }
 
     /// Frees the space of a file that was removed while it was open. Removing a large file at once would delay other writers,
@@ -556,6 +566,10 @@ impl StoredFile for FsFile {
             }
         }
         has_own_blocks()
+    }
+
+    fn is_live(&self) -> bool {
+        self.is_live
     }
 
     fn may_share_blocks(&self) -> bool {

@@ -88,6 +88,12 @@ pub trait StoredFile: Clone + Send + std::fmt::Debug + 'static {
         self.read_at(buffer, offset)
     }
 
+    /// Whether the file belongs to a member that runs in another process, and may append to it.
+    #[doc(hidden)]
+    fn is_live(&self) -> bool {
+        false
+    }
+
     /// Writes all of `bytes`.
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
 

@@ -84,6 +84,8 @@ pub struct SegmentReader<F: StoredFile> {
     ahead_bytes: usize,
     /// Number of bytes for which a checksum was computed.
     checked_bytes: u64,
+    /// Whether a frame was found where it had been absent.
+    has_grown: bool,
 }
 
 /// The reason why a segment can't be read.
@@ -112,6 +114,7 @@ impl<F: StoredFile> SegmentReader<F> {
             window_at: 0,
             ahead_bytes: WINDOW_BYTES,
             checked_bytes: 0,
+            has_grown: false,
         })
     }
 
@@ -234,6 +237,9 @@ impl<F: StoredFile> SegmentReader<F> {
     /// Like [`SegmentReader::next`], but if there is no valid frame, also examines the rest of the segment. Before damage is
     /// reported, everything is read again: if a node uses the log, it may have appended frames in the meantime.
     ///
+    /// The segment of a running member ends when it has grown for the second time, because the reader might never catch up. By
+    /// then, the reader has seen all frames from before it began.
+    ///
     /// # Errors
     /// `NotFound` if the node has retired the segment and uses the file for another segment.
     pub fn examine_next(&mut self, cursor: u64, expect: WalIndex, prev_crc: u32) -> io::Result<(NextFrame, Rest)> {
@@ -248,6 +254,11 @@ impl<F: StoredFile> SegmentReader<F> {
             let next = self.next_in_cache(cursor, expect, prev_crc)?;
             let is_absent = matches!(next, NextFrame::Absent { .. });
             let rest = if is_absent { self.rest(cursor)? } else { Rest { has_grown: was_absent, ..Rest::default() } };
+            let has_grown = rest.has_grown && matches!(next, NextFrame::Frame(..));
+            if has_grown && std::mem::replace(&mut self.has_grown, true) && self.file.is_live() {
+                return Ok((NextFrame::Absent { torn: None }, Rest::default()));
+            }
+
             let is_suspicious = matches!(next, NextFrame::Other(..)) || rest.voucher.is_some();
             if !is_suspicious {
                 return Ok((next, rest));

@@ -11,6 +11,7 @@ mod etcd_dir;
 mod etcd_files;
 mod formats;
 mod layers;
+mod live;
 mod old_interface;
 mod recovery_table;
 mod snapshots;

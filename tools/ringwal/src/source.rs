@@ -63,7 +63,8 @@ impl InspectedPath {
         if parse_snapshot_name(name).is_some() || name.ends_with(".snap") || ends_like_a_snapshot(&file) {
             Ok(Self::Snapshot(parent, name.to_owned()))
         } else {
-            Ok(Self::Segment(parent, name.to_owned()))
+            let is_live = ReadOnlyDirs::find(parent.path()).is_ok_and(|found| found.live);
+            Ok(Self::Segment(FsMedium::open_live(parent.path(), is_live).map_err(fail)?, name.to_owned()))
         }
     }
 }
