@@ -163,6 +163,13 @@ impl FsMedium {
         })
     }
 
+    /// See [`Self::open_live`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_live(&self) -> bool {
+        self.inner.location.is_live
+    }
+
     /// The same directory for background work: `rest` is called before each read of a file, and may sleep.
     pub fn resting(&self, rest: fn()) -> io::Result<Self> {
         let (location, other) = (Arc::clone(&self.inner.location), self.inner.other.clone());
@@ -282,7 +289,7 @@ impl FsMedium {
         if flags == OFlags::RDONLY {
             self.readers().push(Arc::downgrade(&file));
         }
-        Ok(FsFile { file, rest: self.inner.rest, is_live: self.inner.location.is_live })
+        Ok(FsFile { file, rest: self.inner.rest, is_live: self.is_live() })
     }
 }
 

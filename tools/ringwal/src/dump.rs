@@ -3,7 +3,6 @@
 use std::io::{ErrorKind, Write};
 
 use ringd_core::history::describe;
-use ringd_storage::dir::datadir::ReadOnlyDirs;
 use ringd_storage::io::fs::{FsFile, FsMedium};
 use ringd_storage::io::medium::Medium;
 use ringd_storage::log::frames::{Found, Frame, Frames};
@@ -38,8 +37,6 @@ impl Filter {
 struct Printer<'a> {
     out: &'a mut dyn Write,
     json: bool,
-    /// A member may still write to this log.
-    is_live: bool,
     outcome: ExitStatus,
 }
 
@@ -69,15 +66,11 @@ impl Printer<'_> {
 }
 
 pub fn run(args: &PathArgs, filter: &Filter, out: &mut dyn Write) -> Result<ExitStatus, CommandError> {
-    let mut printer = Printer { out, json: args.json, is_live: false, outcome: ExitStatus::Fine };
+    let mut printer = Printer { out, json: args.json, outcome: ExitStatus::Fine };
     match InspectedPath::find(&args.path, args.wal_dir.as_deref())? {
         InspectedPath::Snapshot(medium, name) => snapshot(&medium, &name, &mut printer)?,
-        InspectedPath::Segment(medium, name) => {
-            printer.is_live = ReadOnlyDirs::find(medium.path()).is_ok_and(|found| found.live);
-            segment(&medium, &name, filter, &mut printer)?;
-        }
+        InspectedPath::Segment(medium, name) => segment(&medium, &name, filter, &mut printer)?,
         InspectedPath::Directory(found) => {
-            printer.is_live = found.live;
             let (segments, _) = segment_files(&found.wal)?;
             if segments.is_empty() {
                 return Err(CommandError::Message(format!("{} holds no WAL segment", found.wal.path().display())));
@@ -109,7 +102,7 @@ fn segment(medium: &FsMedium, name: &str, filter: &Filter, printer: &mut Printer
             }
             Err(error) => return printer.damage(&path, cursor, &error.to_string()),
             // The member has written this frame since the dump began. Printing all further frames could take forever.
-            Ok(Found::Next { is_new: true, .. }) if printer.is_live => return Ok(()),
+            Ok(Found::Next { is_new: true, .. }) if medium.is_live() => return Ok(()),
             Ok(Found::Next { frame, .. }) => frame,
             Ok(Found::Other(frame)) => {
                 let what = format!("WAL index {} where {expect} belongs", frame.header.wal_index);
