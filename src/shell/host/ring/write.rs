@@ -6,7 +6,7 @@ use std::io;
 use std::mem::ManuallyDrop;
 use std::os::fd::{AsFd, AsRawFd as _};
 use std::sync::Arc;
-use std::task::Poll;
+use std::task::Context;
 
 use ringd_storage::io::fs::FsFile;
 use ringd_storage::io::pages::PageBuffer;
@@ -54,7 +54,8 @@ pub async fn write(file: &FsFile, pages: &Arc<PageBuffer>, offset: u64) -> io::R
 async fn perform(operation: Operation) -> io::Result<usize> {
     with_rings(|rings| rings.start_write(&operation)).map_err(io::Error::from_raw_os_error)?;
 
-    let ended = poll_fn(|context| with_rings(|rings| Ok(rings.poll_write(context))).unwrap_or(Poll::Pending));
-    let result = ended.await;
+    // An error would let the caller free the pages while the kernel still reads them.
+    let poll = |context: &mut Context<'_>| with_rings(|rings| Ok(rings.poll_write(context)));
+    let result = poll_fn(|context| poll(context).expect("the rings outlive the tasks of their thread")).await;
     usize::try_from(result).map_err(|_| io::Error::from_raw_os_error(-result))
 }
