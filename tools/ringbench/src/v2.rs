@@ -328,6 +328,8 @@ impl V2Generator<'_> {
                     }
                     if self.schedule.is_none() {
                         self.send(connection, now);
+                        // The response causes a new event. Waiting for it here would starve the other connections.
+                        return EventOutcome::Keep;
                     }
                 }
                 // The server sent more than one response.

@@ -322,7 +322,8 @@ impl<'a> V3Generator<'a> {
         BenchError::ConnectionsClosed { address: self.plan.address, errors: self.measurement.errors.summary() }
     }
 
-    /// Reads everything that a connection has received, and sends the next requests.
+    /// Reads everything that a connection has received, and only then sends the next requests. Otherwise a fast server would keep
+    /// this loop on one connection, and the calls of the others would seem slow.
     fn handle_socket_event(&mut self, index: usize) -> Result<(), BenchError> {
         if self.connections[index].connection.handle_event().is_err() {
             return Err(self.connection_closed());
@@ -333,9 +334,8 @@ impl<'a> V3Generator<'a> {
             let has_more = received.map_err(|_| self.connection_closed())?;
             let now = Instant::now();
             events.into_iter().try_for_each(|event| self.handle_grpc_event(index, event, now))?;
-            self.flush(index)?;
             if !has_more {
-                return Ok(());
+                return self.flush(index);
             }
         }
     }
