@@ -1,5 +1,5 @@
 //! Measures how fast `ringwal` reads a long log, and how much `ringwal` and searches in the key history slow down a
-//! server. The log is in the page cache, so the speed of the disk doesn't matter.
+//! server. Only the first run of a command may read the log from the disk, so its speed doesn't affect the median.
 //!
 //! `cargo bench --bench replay` takes about four minutes and prints Markdown for `RESULTS.md`. `-- --help` lists the
 //! options.
