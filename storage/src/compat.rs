@@ -23,7 +23,7 @@ pub use crate::log::verdict::Rejection as Refusal;
 /// paths.
 pub mod modules {
     pub use crate::dir::{datadir, history_files, new_data_dir, ownership, private, removed, usage};
-    pub use crate::io::{fs, medium, memory, region};
+    pub use crate::io::{fs, medium, memory};
     pub use crate::log::{format, log_reader, outline, prepare, record};
     pub use crate::log::{recover, remedy, salvage, scan, verdict, wal, walk};
 
@@ -33,6 +33,10 @@ pub mod modules {
 
     pub mod positions {
         pub use crate::log::finder::{EntryRead, EntryReadError};
+    }
+
+    pub mod region {
+        pub use crate::io::region::{MappedRegion, Region};
     }
 
     // A re-export of a module that is hidden itself would be hidden, too.
