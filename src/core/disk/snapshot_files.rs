@@ -216,6 +216,8 @@ pub struct SnapshotFiles<M: Medium> {
     next_number: u32,
     /// The files of the newest snapshot. The first one has a whole state.
     layers: BTreeMap<SnapshotMarker, LayerState>,
+    /// The files from the leader that may still be installed, once for each arrival.
+    received: Vec<SnapshotMarker>,
     /// The file of the last snapshot from the leader that the node has started to load.
     installing: Option<u32>,
     stage: Stage<M::File>,
@@ -238,6 +240,7 @@ impl<M: Medium> SnapshotFiles<M> {
             next_number: open.last_key_value().map_or(0, |(number, _)| number + 1),
             layers: open.values().map(|open| (open.marker, LayerState::Placed)).collect(),
             open,
+            received: Vec::new(),
             installing: None,
             stage: Stage::Idle,
             must_keep_values: false,
@@ -300,6 +303,7 @@ impl<M: Medium> SnapshotFiles<M> {
 
     /// Reports a file from the leader. Even if the node doesn't install it, the file replaces a layer with the same name.
     pub(crate) fn received(&mut self, marker: SnapshotMarker) {
+        self.received.push(marker);
         if self.layers.contains_key(&marker) {
             self.written(marker, true);
         }
@@ -307,6 +311,7 @@ impl<M: Medium> SnapshotFiles<M> {
 
     fn replace_up_to(&mut self, whole: SnapshotMarker) {
         self.layers.retain(|marker, _| *marker > whole);
+        self.received.retain(|marker| *marker > whole);
         self.open.values_mut().for_each(|open| open.is_replaced |= open.marker <= whole);
         if !matches!(self.stage, Stage::Placing { marker, .. } if marker > whole) {
             self.stage = Stage::Idle;
@@ -331,6 +336,7 @@ impl<M: Medium> SnapshotFiles<M> {
     pub(crate) fn installed(&mut self) {
         let number = self.installing.take().expect("an installation has begun");
         let marker = self.open[&number].marker;
+        let arrivals = self.received.iter().filter(|received| **received == marker).count();
         self.replace_up_to(marker);
 
         let open = self.open.get_mut(&number).expect("the file is open");
@@ -338,6 +344,11 @@ impl<M: Medium> SnapshotFiles<M> {
         open.file.expect_random_reads();
         self.layers.insert(marker, LayerState::Placed);
         self.has_work = true;
+
+        // A second copy may have taken the name of the file that was loaded.
+        if arrivals > 1 {
+            self.written(marker, true);
+        }
     }
 
     const fn take_number(&mut self) -> u32 {
@@ -468,5 +479,48 @@ impl<M: Medium> SnapshotFiles<M> {
             _ => {}
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ringd_storage::ids::{ClusterId, EtcdIndex, MemberId, RaftIndex, Term, UnixNanos};
+    use ringd_storage::io::memory::MemoryMedium;
+    use ringd_storage::log::format::Identity;
+    use ringd_storage::snapshot::{SnapshotMeta, SnapshotWriter};
+
+    use super::*;
+
+    const MARKER: SnapshotMarker = SnapshotMarker { index: RaftIndex::new(99), term: Term::new(2) };
+
+    fn receive(files: &mut SnapshotFiles<MemoryMedium>) {
+        let meta = SnapshotMeta {
+            identity: Identity { cluster: ClusterId::new(1), member: MemberId::new(2) },
+            marker: MARKER,
+            etcd_index: EtcdIndex::new(99),
+            voters: vec![MemberId::new(2)],
+            learners: Vec::new(),
+            items: 0,
+            base: None,
+            created: UnixNanos::ZERO,
+        };
+        SnapshotWriter::new(meta).publish(files.medium.clone(), &mut || {}).unwrap();
+        files.received(MARKER);
+    }
+
+    #[test]
+    fn a_snapshot_that_arrives_again_during_its_installation_replaces_the_loaded_file() {
+        for arrives_again in [false, true] {
+            let policy = PlacementPolicy { memory_max: u64::MAX, value_bytes_min: 1 };
+            let mut files = SnapshotFiles::new(MemoryMedium::new(), policy, None);
+            receive(&mut files);
+            drop(files.begin_install(LayerReader::open(&files.medium, &snapshot_name(MARKER)).unwrap()));
+
+            if arrives_again {
+                receive(&mut files);
+            }
+            files.installed();
+            assert_eq!(files.has_replaced(), arrives_again);
+        }
     }
 }
