@@ -85,11 +85,40 @@ pub const MUTATIONS: [Mutation; 25] = [
     Mutation::TakeOverAtHandover,
 ];
 
+/// A defect that loses nothing, but costs writes or the quorum.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ProgressMutation {
+    /// The leader keeps no entries for a follower that is receiving a snapshot.
+    DropFollowerEntries,
+    /// Files that wait for the archive count neither as the member's nor as free, and never give way.
+    KeepWaitingFiles,
+    /// The quota for the memory relies on members that are down.
+    CountAbsentMembers,
+}
+
+#[doc(hidden)]
+impl ProgressMutation {
+    pub const ALL: [Self; 3] = [Self::DropFollowerEntries, Self::KeepWaitingFiles, Self::CountAbsentMembers];
+
+    /// Like [`turn_on`].
+    pub fn turn_on(mutation: Option<Self>) {
+        PROGRESS_ON.set(mutation);
+    }
+
+    #[inline(always)]
+    #[must_use]
+    pub fn is_on(self) -> bool {
+        CAN_BREAK && PROGRESS_ON.get() == Some(self)
+    }
+}
+
 /// Whether defects can be turned on in this build.
 pub const CAN_BREAK: bool = cfg!(debug_assertions);
 
 thread_local! {
     static ON: std::cell::Cell<Option<Mutation>> = const { std::cell::Cell::new(None) };
+    static PROGRESS_ON: std::cell::Cell<Option<ProgressMutation>> = const { std::cell::Cell::new(None) };
 }
 
 /// Turns a defect on in this thread, and any other one off.

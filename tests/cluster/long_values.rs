@@ -86,8 +86,8 @@ fn a_member_restores_damaged_v2_values_from_another_one() {
     }
 }
 
-#[test]
-fn a_member_that_the_keys_outgrow_ends_and_the_others_continue() {
+/// The last member has a capacity of 111 MiB.
+fn cluster_with_a_small_member() -> Cluster {
     let mut cluster = Cluster::new(3, &[]).with_elections();
     let initial = cluster.initial(&[0, 1, 2]);
     for (member, memory) in ["--ringd-memory=1GiB", "--ringd-memory=1GiB", LOW_MEMORY].into_iter().enumerate() {
@@ -97,11 +97,35 @@ fn a_member_that_the_keys_outgrow_ends_and_the_others_continue() {
         cluster.wait_until_served(member);
         wait_until("the capacities", || cluster.metric(member, "ringd_memory_quota_bytes") == f64::from(576 << 20));
     }
+    cluster
+}
 
-    // The small member has a capacity of 111 MiB, and each key counts four times, for the index of a snapshot.
+/// Each key counts four times, for the index of a snapshot.
+fn long_key_requests() -> impl Iterator<Item = ringd_messages::PutRequest> {
+    (0..70).map(|number| put_request(&format!("{number:02}{}", "k".repeat(500_000)), ""))
+}
+
+#[test]
+fn the_keys_do_not_outgrow_a_member_that_the_quorum_needs() {
+    let mut cluster = cluster_with_a_small_member();
+    cluster.stop(1);
+    let capacity = cluster.metric(2, "ringd_memory_capacity_bytes");
+    wait_until("the lower quota", || cluster.metric(0, "ringd_memory_quota_bytes") == capacity);
+
     let client = cluster.grpc(0);
-    for number in 0..70 {
-        let request = put_request(&format!("{number:02}{}", "k".repeat(500_000)), "");
+    let mut errors = long_key_requests().filter_map(|request| client.call(&request).err());
+    assert!(errors.any(|error| error.message.contains("database space exceeded")));
+    cluster.wait_until_served(2);
+
+    cluster.restart(1);
+    wait_until("a write", || client.call(&put_request("new", "")).is_ok());
+}
+
+#[test]
+fn a_member_that_the_keys_outgrow_ends_and_the_others_continue() {
+    let mut cluster = cluster_with_a_small_member();
+    let client = cluster.grpc(0);
+    for request in long_key_requests() {
         // The small member may be the leader when it ends.
         wait_until("a write", || client.call(&request).is_ok());
     }

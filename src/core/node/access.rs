@@ -400,6 +400,12 @@ impl Node {
         self.shared.member_reads(member, FormatLevel::LEVEL_5).then_some(self.memory.quota.capacity().fixed)
     }
 
+    /// Reports the members that haven't answered for a few seconds. Called before each tick.
+    #[doc(hidden)]
+    pub fn set_absent(&mut self, members: Vec<MemberId>) {
+        self.memory.quota.set_absent(members);
+    }
+
     /// Checks whether the memory has room for a client's write. `need` is only called if memory is scarce.
     #[inline]
     #[must_use]

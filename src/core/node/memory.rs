@@ -22,11 +22,13 @@ const PROVEN_MARGIN_DIVISOR: u64 = 32;
 
 pub(super) struct Memory {
     pub(super) quota: MemoryQuota,
+    /// The tick since which the state has outgrown this member, while a majority can continue without it.
+    outgrown_since: Option<u64>,
 }
 
 impl Memory {
     pub(super) fn new(own: MemberId) -> Self {
-        Self { quota: MemoryQuota::new(own) }
+        Self { quota: MemoryQuota::new(own), outgrown_since: None }
     }
 
     pub(super) fn set_capacity(&mut self, machine: &Machine, capacity: MemoryCapacity) {
@@ -118,12 +120,20 @@ impl Memory {
     ///
     /// # Errors
     /// A message for the operator if the state doesn't fit into this member. The node must stop.
-    pub(super) fn update_quota(&mut self, Shared { machine, replica, .. }: &Shared) -> Result<(), String> {
+    pub(super) fn update_quota(
+        &mut self,
+        Shared { config, machine, replica, tick, .. }: &Shared,
+    ) -> Result<(), String> {
         let (used, capacity) = (fixed_memory(machine), self.quota.capacity());
-        self.quota.update(|| replica.voters(), used.total());
+        self.quota.update(|| replica.voters(), |voter| replica.lacks_log(voter), used.total());
 
         let is_shrinking = || machine.mvcc.has_versions_to_free() || machine.store.counts_removed();
-        if used.stored > capacity.physical || self.quota.is_outgrown(used.total()) && !is_shrinking() {
+        let is_outgrown = self.quota.is_outgrown(used.total()) && !is_shrinking();
+        self.outgrown_since = is_outgrown.then(|| self.outgrown_since.unwrap_or(*tick));
+        // It takes some seconds to notice that one of the other members has failed.
+        let is_dispensable = self.outgrown_since.is_some_and(|since| tick - since > config.request_timeout_ticks);
+
+        if used.stored > capacity.physical || is_dispensable {
             return Err(format!(
                 "the keys of this member don't fit into its memory: they need {} MiB, and its capacity is {} MiB. Its data \
                  directory stays valid: start the member with more memory (--ringd-memory, or the limit of its control group)",

@@ -847,6 +847,12 @@ impl Replica {
             })
     }
 
+    /// Whether this node is the leader, and sends a snapshot to the member, which can't store new entries in the meantime.
+    pub(crate) fn lacks_log(&self, member: MemberId) -> bool {
+        let receives_snapshot = |progress: &Progress| progress.state == ProgressState::Snapshot;
+        self.is_leader() && self.raw.raft.prs().get(member.get()).is_some_and(receives_snapshot)
+    }
+
     /// A learner that has caught up and for which `may` returns true. `None` if this node isn't the leader.
     #[must_use]
     pub fn caught_up_learner(&self, may: impl Fn(MemberId) -> bool) -> Option<MemberId> {

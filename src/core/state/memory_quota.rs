@@ -7,11 +7,13 @@
 //! 1. Learners and a minority of the voters never lower the quota. Such a member ends when the state outgrows it.
 //! 2. A member that has announced nothing, such as one of an older version, doesn't lower the quota. No member ends in reliance
 //!    on its capacity either.
-//! 3. The quota is checked before a write is proposed, and never rejects a write that frees memory.
+//! 3. Only voters that answer count, as long as they are a quorum. So the state doesn't outgrow a member that the quorum needs.
+//! 4. The quota is checked before a write is proposed, and never rejects a write that frees memory.
 
 use std::collections::BTreeMap;
 
 use ringd_storage::ids::MemberId;
+use ringd_storage::mutation::ProgressMutation;
 use ringd_storage::payload::v3::{Op, Put, Txn, Write};
 use ringd_storage::payload::{KeyWrite, WriteMethod};
 use ringd_storage::snapshot::LONG_VALUE_BYTES;
@@ -122,6 +124,8 @@ pub struct MemoryQuota {
     own_id: MemberId,
     own: MemoryCapacity,
     announced: BTreeMap<MemberId, u64>,
+    /// The members that haven't answered recently.
+    absent: Vec<MemberId>,
     limit: u64,
     /// Like `limit`, if members without an announcement could hold nothing.
     certain_limit: u64,
@@ -131,7 +135,15 @@ pub struct MemoryQuota {
 impl MemoryQuota {
     pub(crate) const fn new(own_id: MemberId) -> Self {
         let own = MemoryCapacity::UNLIMITED;
-        Self { own_id, own, announced: BTreeMap::new(), limit: u64::MAX, certain_limit: 0, is_full: false }
+        Self {
+            own_id,
+            own,
+            announced: BTreeMap::new(),
+            absent: Vec::new(),
+            limit: u64::MAX,
+            certain_limit: 0,
+            is_full: false,
+        }
     }
 
     /// The capacity of this member.
@@ -164,24 +176,40 @@ impl MemoryQuota {
         };
     }
 
-    /// Updates the quota and the alarm after a turn. `used` is the [`FixedMemory::total`].
-    pub(crate) fn update<I: Iterator<Item = MemberId>>(&mut self, voters: impl Fn() -> I, used: u64) {
-        let limit = self.of_majority(&voters, u64::MAX);
-        self.certain_limit = self.of_majority(&voters, 0);
+    pub(crate) fn set_absent(&mut self, members: Vec<MemberId>) {
+        self.absent = members;
+    }
+
+    /// Updates the quota and the alarm after a turn. `used` is the [`FixedMemory::total`]. `is_behind` tells whether a voter is known
+    /// to be too far behind to complete a quorum.
+    pub(crate) fn update<I: Iterator<Item = MemberId>>(
+        &mut self,
+        voters: impl Fn() -> I,
+        is_behind: impl Fn(MemberId) -> bool,
+        used: u64,
+    ) {
+        let quorum = voters().count() / 2 + 1;
+        let is_present = |voter: &MemberId| {
+            !self.absent.contains(voter) && !is_behind(*voter) || ProgressMutation::CountAbsentMembers.is_on()
+        };
+        let present = || voters().filter(is_present);
+
+        let limit = self.held_by(quorum, present, u64::MAX).or_else(|| self.held_by(quorum, &voters, u64::MAX));
+        let limit = limit.unwrap_or(u64::MAX);
+        self.certain_limit = self.held_by(quorum, present, 0).unwrap_or(0);
 
         let stays_full = self.is_full && limit == self.limit && used > limit - limit / CLEAR_DIVISOR;
         (self.limit, self.is_full) = (limit, used > limit || stays_full);
     }
 
-    /// The largest capacity that a majority of the voters has. `unknown` stands for a missing announcement.
-    fn of_majority<I: Iterator<Item = MemberId>>(&self, voters: &impl Fn() -> I, unknown: u64) -> u64 {
+    /// The largest capacity that `count` of the voters have, if there are so many. `unknown` stands for a missing announcement.
+    fn held_by<I: Iterator<Item = MemberId>>(&self, count: usize, voters: impl Fn() -> I, unknown: u64) -> Option<u64> {
         let capacity = |voter| match voter == self.own_id {
             true => self.own.fixed,
             false => self.announced.get(&voter).copied().unwrap_or(unknown),
         };
-        let quorum = voters().count() / 2 + 1;
-        let has_majority = |bytes: &u64| voters().filter(|voter| capacity(*voter) >= *bytes).count() >= quorum;
-        voters().map(capacity).filter(has_majority).max().unwrap_or(unknown)
+        let is_held = |bytes: &u64| voters().filter(|voter| capacity(*voter) >= *bytes).count() >= count;
+        voters().map(capacity).filter(is_held).max()
     }
 
     /// The fixed memory up to which a write is accepted. Zero while the alarm rejects such writes.
@@ -218,7 +246,7 @@ mod tests {
         quota.set_capacity(MemoryCapacity { fixed: own, ..MemoryCapacity::UNLIMITED });
         quota.announce(MemberId::new(9), Some(0));
         (1..).zip(others).for_each(|(id, bytes)| quota.announce(MemberId::new(id), *bytes));
-        quota.update(|| (0..=others.len() as u64).map(MemberId::new), used);
+        quota.update(|| (0..=others.len() as u64).map(MemberId::new), |_| false, used);
         quota
     }
 
@@ -239,12 +267,24 @@ mod tests {
     }
 
     #[test]
+    fn only_members_that_can_complete_a_quorum_count() {
+        let cases: [(&[u64], &[u64], _); 4] =
+            [(&[], &[], (800, true)), (&[1], &[], (80, false)), (&[], &[2], (80, false)), (&[1, 2], &[], (800, false))];
+        for (absent, behind, expected) in cases {
+            let mut quota = quota(80, &[Some(800), Some(800)], 100);
+            quota.set_absent(absent.iter().copied().map(MemberId::new).collect());
+            quota.update(|| (0..3).map(MemberId::new), |voter| behind.contains(&voter.get()), 100);
+            assert_eq!((quota.limit(), quota.is_outgrown(100)), expected, "absent: {absent:?}, behind: {behind:?}");
+        }
+    }
+
+    #[test]
     fn the_alarm_ends_below_the_quota_and_leaves_a_reserve() {
         let mut quota = quota(800, &[], 801);
         let needs = [MemoryNeed::Adds, MemoryNeed::Replaces, MemoryNeed::Exempt];
         assert_eq!(needs.map(|need| quota.limit_for(need)), [0, 900, u64::MAX]);
         let alarms = [761, 760, 800].map(|used| {
-            quota.update(|| std::iter::once(MemberId::new(0)), used);
+            quota.update(|| std::iter::once(MemberId::new(0)), |_| false, used);
             quota.is_full()
         });
         assert_eq!(alarms, [true, false, false]);

@@ -275,6 +275,15 @@ impl Peers {
         self.book.borrow().values().filter(|peer| !peer.is_connected()).map(|peer| peer.id).collect()
     }
 
+    /// The members without a connection, and those that have stopped answering probes.
+    pub fn absent(&self) -> Vec<MemberId> {
+        /// The last of these probes may just have been sent.
+        const UNANSWERED_MIN: u32 = 3;
+
+        let is_absent = |peer: &Peer| !peer.is_connected() || peer.outstanding.get() >= UNANSWERED_MIN;
+        self.book.borrow().values().filter(|peer| is_absent(peer)).map(|peer| peer.id).collect()
+    }
+
     /// Queues the messages of a turn. Members that can't receive them are reported by [`Peers::take_unreachable`].
     pub fn send(&self, messages: &mut Vec<PeerMessage>, counters: &metrics::Metrics) {
         let book = self.book.borrow();
