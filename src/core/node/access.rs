@@ -165,6 +165,12 @@ impl Node {
         self.comparison.differs() || matches!(self.stage(), Stage::Differs)
     }
 
+    /// Whether members differed in the last comparison, and it isn't known which of them are right.
+    #[doc(hidden)]
+    pub fn has_unresolved_difference(&self) -> bool {
+        self.comparison.is_unresolved(&self.shared.replica)
+    }
+
     /// Whether this member applies no entries until it gets a damaged value or a snapshot from other members.
     pub const fn is_blocked(&self) -> bool {
         self.values.is_blocked() || self.comparison.differs()

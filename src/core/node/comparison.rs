@@ -3,8 +3,9 @@
 //! An entry starts a round. Each member calculates the hash of its state after that entry in slices (`state_hash.rs`), and
 //! proposes an entry with the result. So all members see all hashes, and each one judges itself: if a majority of the voters has
 //! another hash, the member applies no further entries, writes no snapshot, and gets the state from the leader
-//! (`replica/blocked.rs`). After a restart, the replay of the round leads to the same verdict. If voters differ and no hash has
-//! a majority, nobody knows which state is right, and the leader raises the alarm CORRUPT.
+//! (`replica/blocked.rs`). After a restart, the replay of the round leads to the same verdict. If no hash can have a majority,
+//! whatever the missing voters would report, nobody knows which state is right, and the leader raises the alarm CORRUPT. It ends the
+//! alarm when the states are equal again.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,8 +21,10 @@ use crate::state::state_hash::StateHasher;
 
 /// Size of the items that a turn adds to the hash, which takes about 100 µs.
 const SLICE_BYTES: usize = 32 << 10;
-/// A round is repeated after this time if a snapshot has kept a member from taking part.
+/// A round is repeated after this time if a snapshot has kept a member from taking part, or if a difference is unresolved.
 const REPEAT_AFTER: Duration = Duration::from_secs(60);
+/// The alarm of a comparison names no member, as in etcd.
+const ALARM: AlarmRecord = AlarmRecord { member: MemberId::new(0), kind: AlarmKind::Corrupt };
 /// Number of slices per second, unless a snapshot or the start waits for the hash. They take a fifth of the event loop's time
 /// at most.
 const SLICES_PER_SECOND: u32 = 2000;
@@ -71,10 +74,16 @@ impl Round {
             let members: Vec<_> = self.differing(hash).collect();
             return if members.is_empty() { ComparisonResult::Equal } else { ComparisonResult::Minority(members) };
         }
-        // A voter that was busy may complete a majority in the next round.
-        let reported: Option<Vec<u64>> = replica.voters().filter_map(|id| self.hashes.get(&id).copied()).collect();
-        let voters_differ = reported.is_some_and(|hashes| hashes.windows(2).any(|pair| pair[0] != pair[1]));
-        if voters_differ { ComparisonResult::NoMajority } else { ComparisonResult::Incomplete }
+        // A voter that was busy or down may complete a majority in the next round.
+        let hashes = || replica.voters().map(|voter| self.hashes.get(&voter).copied().flatten());
+        let may_win = |hash| 2 * hashes().filter(|other| other.is_none() || *other == hash).count() > hashes().count();
+        if hashes().any(may_win) { ComparisonResult::Incomplete } else { ComparisonResult::NoMajority }
+    }
+
+    /// Whether members differ, and it isn't known which of them are right.
+    fn is_unresolved(&self, replica: &Replica) -> bool {
+        let first = self.hashes.values().flatten().next();
+        first.is_some_and(|first| self.differing(*first).next().is_some()) && self.majority(replica).is_none()
     }
 
     fn set_own_result(&mut self, own: MemberId, hash: Option<u64>) {
@@ -107,6 +116,8 @@ pub(super) struct Comparison {
     /// Whether the comparison at the start is done.
     has_checked_start: bool,
     difference: Option<Difference>,
+    /// The tick since which [`ALARM`] is on.
+    alarm_since: Option<u64>,
 }
 
 /// What a comparison has to know about the node.
@@ -143,6 +154,11 @@ impl Comparison {
 
     pub(super) fn files_kept(&mut self) {
         self.difference = self.difference.and(Some(Difference::AwaitingSnapshot));
+    }
+
+    /// Whether members differed in the last round, and it isn't known which of them are right.
+    pub(super) fn is_unresolved(&self, replica: &Replica) -> bool {
+        self.round.as_ref().is_some_and(|round| round.is_unresolved(replica))
     }
 
     fn is_hashing(&self) -> bool {
@@ -182,19 +198,30 @@ impl Comparison {
         let heartbeat = shared.config.heartbeat;
         self.slices = u32::try_from((heartbeat * SLICES_PER_SECOND).as_secs()).unwrap_or(u32::MAX).max(1);
 
-        let Comparison { policy, round, compacted, .. } = &*self;
-        let ticks = shared.tick - round.as_ref().map_or(0, |round| round.began);
-        let passed = heartbeat.saturating_mul(u32::try_from(ticks).unwrap_or(u32::MAX));
+        let has_alarm = shared.machine.alarms.iter().any(|alarm| alarm == ALARM);
+        self.alarm_since = has_alarm.then(|| self.alarm_since.unwrap_or(shared.tick));
+
+        let Comparison { policy, round, compacted, alarm_since, .. } = &*self;
+        let began = round.as_ref().map_or(0, |round| round.began).max(alarm_since.unwrap_or(0));
+        let passed = heartbeat.saturating_mul(u32::try_from(shared.tick - began).unwrap_or(u32::MAX));
         let is_running = round.as_ref().is_some_and(|round| round.hasher.is_some() || round.deadline.is_some());
         let was_busy = round.as_ref().is_some_and(|round| round.hashes.values().any(Option::is_none));
 
         let after_compaction =
             policy.interval_after_compaction.filter(|_| shared.machine.mvcc.compacted() > *compacted);
-        let repetition = policy.interval.and(was_busy.then_some(REPEAT_AFTER));
+        let is_open = was_busy || has_alarm || self.is_unresolved(&shared.replica);
+        let repetition = policy.interval.and(is_open.then_some(REPEAT_AFTER));
         let is_due = [policy.interval, after_compaction, repetition].into_iter().flatten().any(|time| passed >= time);
-        if is_due && !is_running && shared.replica.is_leader() {
-            self.propose_round(shared, context);
+        if !is_due || is_running || !shared.replica.is_leader() {
+            return;
         }
+
+        // In a trial, the alarm is etcd's.
+        if has_alarm && shared.machine.members.len() == 1 && has_own_hash(&shared.machine) {
+            shared.propose(Command::Alarm { alarm: ALARM, is_on: false });
+            self.alarm_since = None;
+        }
+        self.propose_round(shared, context);
     }
 
     /// Proposes a round, unless the last such proposal may still be applied.
@@ -241,7 +268,7 @@ impl Comparison {
 
     fn end_round_if_complete(&mut self, shared: &mut Shared, effects: &mut Effects) {
         let has_begun = self.has_begun();
-        let Comparison { round: Some(round), has_checked_start, .. } = self else { return };
+        let Comparison { round: Some(round), has_checked_start, alarm_since, .. } = self else { return };
         let has_all = || shared.machine.members.iter().all(|member| round.hashes.contains_key(&member.id));
         if round.deadline.is_none_or(|deadline| shared.tick < deadline && !has_all()) {
             return;
@@ -251,9 +278,11 @@ impl Comparison {
         *has_checked_start |= has_begun;
 
         let result = round.result(&shared.replica);
-        let alarm = AlarmRecord { member: MemberId::default(), kind: AlarmKind::Corrupt };
-        if result == ComparisonResult::NoMajority && shared.replica.is_leader() {
-            shared.propose(Command::Alarm { alarm, is_on: true });
+        let are_all_equal = result == ComparisonResult::Equal
+            && shared.machine.members.iter().all(|member| matches!(round.hashes.get(&member.id), Some(Some(_))));
+        let is_on = result == ComparisonResult::NoMajority;
+        if (is_on || are_all_equal && alarm_since.is_some()) && shared.replica.is_leader() {
+            shared.propose(Command::Alarm { alarm: ALARM, is_on });
         }
         effects.notices.push(Notice::StatesCompared { index: round.index, result });
     }
@@ -336,5 +365,10 @@ impl Comparison {
 }
 
 fn can_compare(Shared { machine, .. }: &Shared) -> bool {
-    machine.format_level >= FormatLevel::LEVEL_5 && machine.members.len() > 1 && !machine.awaits_alignment()
+    machine.members.len() > 1 && has_own_hash(machine)
+}
+
+/// Whether all members calculate the same kind of hash.
+fn has_own_hash(machine: &Machine) -> bool {
+    machine.format_level >= FormatLevel::LEVEL_5 && !machine.awaits_alignment()
 }

@@ -513,6 +513,13 @@ impl LocalMember {
                 );
                 ComparisonKind::NoMajority
             }
+            ComparisonResult::Incomplete if self.node.borrow().has_unresolved_difference() => {
+                tracing::error!(
+                    "members differ at raft index {index}, and those that took no part decide which state is right; start them, \
+                     because clients may read wrong data until then. The comparison is repeated"
+                );
+                ComparisonKind::Incomplete
+            }
             ComparisonResult::Incomplete => {
                 tracing::info!("too few members took part in the comparison of their states at raft index {index}");
                 ComparisonKind::Incomplete
