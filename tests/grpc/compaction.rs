@@ -44,6 +44,23 @@ fn a_stalled_watch_makes_no_write_exceed_the_quota() {
 }
 
 #[test]
+fn a_stalled_download_of_a_snapshot_makes_no_write_exceed_the_quota() {
+    let (instance, _server, client) = start(&["--quota-backend-bytes=4000000"]);
+    let value = "x".repeat(100_000);
+    let write_all = || (0..15).fold(0, |_, number| client.put(&format!("key/{number}"), &value));
+    write_all();
+
+    let slow = instance.grpc();
+    slow.stop_reading();
+    let download = slow.start(Method::Snapshot, &[], &(), true);
+    download.response::<SnapshotResponse>(0);
+    (0..4).for_each(|_| compact(&client, write_all()));
+
+    slow.resume_reading().expect("a connection");
+    assert!(download.status().message.contains("the snapshot was cancelled"), "{}", download.status());
+}
+
+#[test]
 fn a_stream_of_the_current_state_survives_a_compaction() {
     let (instance, _server, client) = start(&[]);
     let keys: Vec<String> = (0..5000).map(|number| format!("long/{number:06}")).collect();

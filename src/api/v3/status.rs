@@ -158,6 +158,12 @@ macro_rules! rejections {
     };
 }
 
+pub(crate) const SNAPSHOT_CANCELLED: Status = Status::fixed(
+    Code::Unavailable,
+    "etcdserver: the snapshot was cancelled, because writes need the space of the compacted revisions that it kept: try again with a \
+     faster connection",
+);
+
 rejections! {
     KEY_MISSING = InvalidArgument "etcdserver: key is not provided";
     KEY_NOT_FOUND = InvalidArgument "etcdserver: key not found";

@@ -127,6 +127,11 @@ impl Memory {
         let (used, capacity) = (fixed_memory(machine), self.quota.capacity());
         self.quota.update(|| replica.voters(), |voter| replica.lacks_log(voter), used.total());
 
+        // The writes may arrive through other members.
+        if used.total() > capacity.fixed.min(self.quota.limit()) {
+            machine.mvcc.urge_compaction();
+        }
+
         let is_shrinking = || machine.mvcc.has_versions_to_free() || machine.store.counts_removed();
         let is_outgrown = self.quota.is_outgrown(used.total()) && !is_shrinking();
         self.outgrown_since = is_outgrown.then(|| self.outgrown_since.unwrap_or(*tick));

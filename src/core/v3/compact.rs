@@ -78,13 +78,15 @@ impl Mvcc {
     /// Reports that a write lacks room, so that slow clients keep compacted versions only for a short time. Returns whether
     /// the write should wait, because versions are about to be freed.
     pub fn urge_compaction(&self) -> bool {
-        self.versions.holds.urge();
+        if self.has_versions_to_free() {
+            self.versions.holds.urge();
+        }
         self.will_free_versions()
     }
 
-    /// Whether there are compacted versions that no snapshot or export needs.
+    /// Whether there are compacted versions that no snapshot needs.
     fn will_free_versions(&self) -> bool {
-        self.capture.is_none() && !self.versions.has_exports() && self.has_versions_to_free()
+        self.capture.is_none() && self.has_versions_to_free()
     }
 
     /// Whether compacted versions still occupy memory.

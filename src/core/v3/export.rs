@@ -8,7 +8,7 @@
 //! 1. The file contains the key space at one revision, with its readable history.
 //! 2. The file contains exactly the leases that existed at the start of the export.
 //! 3. Compacted versions are kept until the export ends. If there are any, no other export starts until then, because
-//!    overlapping exports could keep them forever.
+//!    overlapping exports could keep them forever. A client's export is cancelled if writes need their room (`holds.rs`).
 //! 4. A version with a damaged value becomes a deletion of its key, so that a restored cluster has no wrong value. The size of
 //!    the file is known before the damage is found, so the deletion has the size of the version.
 
@@ -28,6 +28,7 @@ use ringd_storage::payload::v3_auth::{RoleRecord, UserRecord};
 
 use super::Mvcc;
 use super::auth::{AuthStore, Permission};
+use super::holds::{Hold, Holder};
 use super::key_value::Parts;
 use super::lease::LeaseChanges;
 use super::needed::NeededValues;
@@ -99,7 +100,8 @@ struct ItemCursor {
     passed: u64,
 }
 
-/// The export can't be completed, because a snapshot from the leader has replaced the key space.
+/// The export can't be completed, because a snapshot from the leader has replaced the key space, or writes needed the room of the
+/// compacted versions that it kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Replaced;
 
@@ -108,8 +110,8 @@ pub struct Export {
     era: u64,
     revision: Revision,
     compacted: Revision,
-    /// Keeps compacted versions ([`super::versions::Versions::exports`]).
-    _versions: Rc<()>,
+    /// Keeps compacted versions.
+    hold: Hold,
     /// The list of changes of leases during exports, and its length at the start of this export. `None` after the changes
     /// from this position on were undone in `leases`.
     changes: Option<(LeaseChanges, usize)>,
@@ -146,12 +148,16 @@ impl Mvcc {
     pub fn begin_export(&self, applied: RaftIndex, term: Term) -> Option<Export> {
         let cluster = vec![named(name::CLUSTER_VERSION, CLUSTER_VERSION.to_vec())];
         let meta = vec![named(name::TERM, word(term.get()))];
-        self.begin_export_with(applied, ClusterItems { cluster, meta, ..ClusterItems::default() })
+        self.begin_export_for(Holder::Download, applied, ClusterItems { cluster, meta, ..ClusterItems::default() })
     }
 
     /// Like [`Mvcc::begin_export`], for the database of a member.
     pub(crate) fn begin_export_with(&self, applied: RaftIndex, items: ClusterItems) -> Option<Export> {
-        if self.versions.has_exports() && self.has_versions_to_free() {
+        self.begin_export_for(Holder::Checkpoint, applied, items)
+    }
+
+    fn begin_export_for(&self, holder: Holder, applied: RaftIndex, items: ClusterItems) -> Option<Export> {
+        if self.versions.holds.has_export() && self.has_versions_to_free() {
             return None;
         }
 
@@ -183,7 +189,7 @@ impl Mvcc {
             era: self.era,
             revision: self.revision,
             compacted: self.compacted,
-            _versions: Rc::clone(&self.versions.exports),
+            hold: self.versions.holds.hold(Revision::ZERO, holder),
             changes: Some((Rc::clone(&self.leases.changes), self.leases.changes.borrow().len())),
             leases: BTreeMap::new(),
             unordered: BinaryHeap::new(),
@@ -235,6 +241,12 @@ impl Export {
         matches!(self.stage, ExportStage::Write)
     }
 
+    /// Whether the export has ended because writes needed the room of the compacted versions that it kept.
+    #[doc(hidden)]
+    pub fn is_cancelled(&self) -> bool {
+        self.hold.has_ended()
+    }
+
     /// The values that must be provided before the export can continue. In place of a damaged value, the caller provides the
     /// version without its value.
     pub const fn needed(&mut self) -> &mut NeededValues {
@@ -246,7 +258,7 @@ impl Export {
     /// # Errors
     /// [`Replaced`].
     pub fn step(&mut self, store: &Mvcc, out: &mut Vec<u8>) -> Result<Step, Replaced> {
-        if self.era != store.era {
+        if self.era != store.era || self.is_cancelled() {
             return Err(Replaced);
         }
 

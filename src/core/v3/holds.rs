@@ -3,8 +3,8 @@
 //!
 //! Invariants:
 //! 1. While a revision is held, its keys and the events of all later revisions stay in memory.
-//! 2. Each hold ends after a limited time, so that a client that doesn't read can't keep memory forever. Its owner fails
-//!    only if the versions are then really freed.
+//! 2. The hold of a client ends after a limited time, at least while writes lack room. A read or a watcher fails only if the
+//!    versions are then really freed.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -15,7 +15,7 @@ use ringd_storage::ids::Revision;
 
 /// The duration of holds that depend on a client, while writes wait for memory.
 const URGENT_TIME_MAX: Duration = Duration::from_secs(1);
-/// The same for [`Holder::Response`]. It is shorter than the time limit of the waiting writes.
+/// The same for [`Holder::Response`] and [`Holder::Download`]. It is shorter than the time limit of the waiting writes.
 const URGENT_RESPONSE_TIME_MAX: Duration = Duration::from_secs(4);
 
 /// The kind of operation that holds a revision.
@@ -29,17 +29,22 @@ pub(super) enum Holder {
     Response,
     /// A watcher with unread events.
     Watcher,
+    /// An export that runs as fast as its client receives the file.
+    Download,
+    /// An export of the member itself.
+    Checkpoint,
 }
 
 impl Holder {
     /// The time after which a hold ends.
     pub(super) const fn time_max(self, is_urgent: bool) -> Duration {
         match self {
-            Self::Response if is_urgent => URGENT_RESPONSE_TIME_MAX,
+            Self::Response | Self::Download if is_urgent => URGENT_RESPONSE_TIME_MAX,
             Self::Read | Self::Response => Duration::from_secs(300),
             Self::Stream | Self::Watcher if is_urgent => URGENT_TIME_MAX,
             Self::Stream => Duration::from_secs(30),
             Self::Watcher => Duration::from_secs(10),
+            Self::Download | Self::Checkpoint => Duration::MAX,
         }
     }
 }
@@ -54,6 +59,12 @@ pub(super) struct Hold {
     number: u64,
     pub(super) revision: Revision,
     pub(super) holder: Holder,
+}
+
+impl Hold {
+    pub(super) fn has_ended(&self) -> bool {
+        !self.table.borrow().contains_key(&(self.revision, self.number))
+    }
 }
 
 impl Drop for Hold {
@@ -90,6 +101,12 @@ impl Holds {
         self.table.borrow().first_key_value().map(|((revision, _), _)| *revision)
     }
 
+    /// Whether an export is in progress. It holds the revision zero, so that no version is freed.
+    pub(super) fn has_export(&self) -> bool {
+        let is_export = |(holder, _): &(Holder, Duration)| matches!(holder, Holder::Download | Holder::Checkpoint);
+        self.table.borrow().range(..(Revision::ZERO.next(), 0)).any(|(_, hold)| is_export(hold))
+    }
+
     /// Lets the next tick use the shorter time limits.
     pub(super) fn urge(&self) {
         self.is_urgent.set(true);
@@ -99,7 +116,7 @@ impl Holds {
     pub(super) fn tick(&mut self, passed: Duration, compacted: Revision) {
         self.now += passed;
         let (now, is_urgent) = (self.now, self.is_urgent.take());
-        let is_over = |_: &_, (holder, since): &mut (Holder, Duration)| now > *since + holder.time_max(is_urgent);
+        let is_over = |_: &_, (holder, since): &mut (Holder, Duration)| now - *since > holder.time_max(is_urgent);
         self.table.borrow_mut().extract_if(..(compacted, 0), is_over).for_each(drop);
     }
 }

@@ -13,7 +13,6 @@
 //!    of the previous version.
 
 use std::collections::VecDeque;
-use std::rc::Rc;
 
 use ringd_storage::ids::Revision;
 use ringd_storage::snapshot::index_bytes_per_item;
@@ -115,8 +114,6 @@ pub(super) struct Versions {
     /// The size of the index of a snapshot with all versions that aren't deletions.
     pub(super) index_bytes: u64,
     pub(super) files: FilesInUse,
-    /// Each export in progress has a clone of this pointer, and no version is freed while clones exist.
-    pub(super) exports: Rc<()>,
     pub(super) holds: Holds,
 }
 
@@ -137,7 +134,6 @@ impl Versions {
             fixed_memory: 0,
             index_bytes: 0,
             files: FilesInUse::default(),
-            exports: Rc::default(),
             holds: Holds::default(),
         }
     }
@@ -160,11 +156,6 @@ impl Versions {
     /// The memory of all versions if all long values are in files.
     pub(super) const fn fixed_memory(&self) -> u64 {
         self.fixed_memory + self.compacted_deletion_bytes
-    }
-
-    /// Whether an export in progress needs the compacted versions.
-    pub(super) fn has_exports(&self) -> bool {
-        Rc::strong_count(&self.exports) > 1
     }
 
     /// Number of slots, some of which may be vacant.

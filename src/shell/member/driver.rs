@@ -296,6 +296,9 @@ impl LocalMember {
         let newly_applied = node.applied().get() - applied_before.get();
         self.memory.note_disarm_count(node.alarms().disarm_count());
         self.memory.update_alarm(node.quota_bytes());
+        if self.memory.is_over_quota() || self.disk.is_full() {
+            node.mvcc().urge_compaction();
+        }
         self.memory.warnings.update(&node);
         self.disk.is_log_long.set(node.is_log_long());
 

@@ -205,6 +205,26 @@ fn compacted_versions_are_kept_during_an_export_and_delay_the_next_one() {
 }
 
 #[test]
+fn a_slow_export_is_cancelled_only_if_writes_need_the_room_of_compacted_versions() {
+    const HOUR: std::time::Duration = std::time::Duration::from_secs(3600);
+    let mut store = Mvcc::new(1);
+    for value in [b"1", b"2", b"3"] {
+        apply(&mut store, &Write::Put(Put::new(b"a", value))).unwrap();
+    }
+    let mut export = begin(&store).unwrap();
+
+    assert!(!store.urge_compaction(), "nothing was compacted");
+    apply(&mut store, &Write::Compact { revision: 4 }).unwrap();
+    store.tick_leases(HOUR, HOUR);
+    assert!(export.step(&store, &mut Vec::new()).is_ok() && !store.has_compacted());
+
+    assert!(store.urge_compaction(), "the write waits");
+    store.tick_leases(HOUR, HOUR);
+    assert!(store.has_compacted() && export.is_cancelled());
+    assert_eq!(export.step(&store, &mut Vec::new()), Err(Replaced));
+}
+
+#[test]
 fn exports_contain_no_leases_that_ended_before() {
     let mut store = Mvcc::new(1);
     for id in [1, 2, 3].map(LeaseId::new) {

@@ -206,8 +206,8 @@ pub fn admit(
     match admission {
         Admission::Yes => Ok(true),
         Admission::Later => Ok(false),
-        // Compacted versions count for the quota, but other clients that still read them must not make this write fail.
-        Admission::Refused(WriteRejection::OverQuota) if frees_memory => Ok(false),
+        // Compacted versions take room, but other clients that still read them must not make this write fail.
+        Admission::Refused(WriteRejection::DiskFull | WriteRejection::OverQuota) if frees_memory => Ok(false),
         Admission::Refused(WriteRejection::DiskFull | WriteRejection::OverQuota) => Err(status::NO_SPACE),
         Admission::Refused(WriteRejection::Overload) => Err(status::TOO_MANY_REQUESTS),
     }

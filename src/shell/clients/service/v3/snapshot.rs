@@ -57,7 +57,8 @@ impl Exporting {
         let node = &calls.front.member.node;
         let was_measured = self.export.is_measured();
         let Ok(step) = self.export.step(node.borrow().mvcc(), &mut self.blob) else {
-            return Flow::Reject(self, status::STATE_REPLACED);
+            let status = if self.export.is_cancelled() { status::SNAPSHOT_CANCELLED } else { status::STATE_REPLACED };
+            return Flow::Reject(self, status);
         };
         if !was_measured {
             self.left = self.export.bytes();
