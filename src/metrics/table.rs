@@ -491,7 +491,7 @@ const TABLE: &[MetricRow] = &[
     ),
     (
         "ringd_archive_age_seconds",
-        "Time since --ringd-archive-dir last had the whole log, at most since the start. 0 without an archive.",
+        "Time since --ringd-archive-dir last had all writes of the cluster, at most since the start. 0 without an archive.",
         Gauge(|_, s| s.archive_age_seconds),
     ),
     (

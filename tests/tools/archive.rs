@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use ringd_testkit::cluster::Cluster;
 use ringd_testkit::{Instance, scratch, wait_until};
 
 use super::archiving::{archiving, files, show, stop};
@@ -68,6 +69,22 @@ fn a_lost_archive_ages_and_is_filled_again() {
     let mut last = age();
     wait_until("a lower age", || std::mem::replace(&mut last, age()) > last);
     wait_until("a complete archive", || has_snapshot() && archived_value(&archive) == "10");
+}
+
+#[test]
+fn the_archive_of_a_member_without_a_quorum_ages() {
+    let mut cluster = Cluster::new(2, &[]);
+    let archive = cluster.scratch.path().join("archive");
+    cluster.nodes[0].flags.push(format!("--ringd-archive-dir={}", archive.display()));
+    let mut cluster = cluster.started();
+    let age = |cluster: &Cluster| cluster.metric(0, "ringd_archive_age_seconds");
+
+    cluster.kill(1);
+    wait_until("an old archive", || age(&cluster) > 4.0);
+
+    cluster.restart(1);
+    let mut last = age(&cluster);
+    wait_until("a lower age", || std::mem::replace(&mut last, age(&cluster)) > last);
 }
 
 #[test]

@@ -21,12 +21,15 @@ use ringd_storage::snapshot::parse_snapshot_name;
 use time::OffsetDateTime;
 
 use super::driver::LocalMember;
+use super::own_read::OwnRead;
 use crate::metrics::nanos;
 use crate::shell::host::clock;
 use crate::shell::host::worker::WorkerThread;
 
 /// Interval between two copies.
 const PAUSE: Duration = Duration::from_secs(1);
+/// Interval for checking whether a linearizable read is ready.
+const READ_POLL: Duration = Duration::from_millis(10);
 /// Outdated pieces stay at least for this time: see [`ArchiveWriter::remove_outdated`].
 const OUTDATED_PAUSE: Duration = Duration::from_secs(20);
 /// How often expired files are searched within the retention time. Each search may read a whole snapshot.
@@ -42,7 +45,11 @@ pub async fn run(member: Rc<LocalMember>, retention: Option<Duration>) {
     let Some(archive) = &member.disk.archive else { return };
     let log = async {
         loop {
-            update_log(&member, archive).await;
+            let begun = clock::monotonic();
+            let is_current = is_current(&member).await;
+            if update_log(&member, archive).await && is_current {
+                *lock(&archive.complete_at) = begun;
+            }
             Timer::new(PAUSE).await;
         }
     };
@@ -83,14 +90,19 @@ pub async fn complete(member: &LocalMember) {
     }
 }
 
+/// Whether the member has all writes that the cluster had acknowledged at the call.
+async fn is_current(member: &LocalMember) -> bool {
+    let (read, begun) = (OwnRead::begin(member), clock::monotonic());
+    while !read.is_ready() && begun.elapsed() < PAUSE {
+        Timer::new(READ_POLL).await;
+    }
+    read.is_ready()
+}
+
 /// Returns whether the archive has all frames that were durable at the call.
 async fn update_log(member: &LocalMember, archive: &Arc<Archive>) -> bool {
-    let (end, at, own) = (member.disk.log.borrow().wal().synced_end(), clock::monotonic(), Arc::clone(archive));
-    let is_complete = archive.log_worker.run(move || own.copy_log(end)).await;
-    if is_complete {
-        *lock(&archive.complete_at) = at;
-    }
-    is_complete
+    let (end, own) = (member.disk.log.borrow().wal().synced_end(), Arc::clone(archive));
+    archive.log_worker.run(move || own.copy_log(end)).await
 }
 
 async fn update_snapshots(archive: &Arc<Archive>) -> bool {
@@ -117,7 +129,7 @@ pub struct Archive {
     snapshot_worker: WorkerThread,
     /// The result of the last [`ArchiveWriter::claim`].
     claimed: Mutex<Option<String>>,
-    /// The archive has all frames that were durable at this time. Before the first copy, it is the time of the start.
+    /// The archive has all writes that were acknowledged before this time. Before the first copy, it is the time of the start.
     complete_at: Mutex<Instant>,
     /// The outdated pieces, and when they were found.
     outdated: Mutex<(BTreeSet<String>, Instant)>,

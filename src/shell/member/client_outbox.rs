@@ -43,8 +43,9 @@ pub struct ClientOutbox {
     pub events_waiting: Cell<usize>,
     /// The headers `X-Raft-Index` and `X-Raft-Term` after the last turn.
     pub raft_position: Cell<(u64, u64)>,
-    /// A linearizable read of the member itself, until it is ready.
-    pub own_read: Cell<Option<ClientToken>>,
+    /// The linearizable reads of the member itself that aren't ready.
+    pub(super) own_reads: RefCell<Vec<ClientToken>>,
+    pub(super) last_own_read: Cell<u32>,
     auth_version: Cell<u64>,
 }
 
@@ -62,7 +63,8 @@ impl ClientOutbox {
             due: Notify::default(),
             events_waiting: Cell::default(),
             raft_position: Cell::new(raft_position(node)),
-            own_read: Cell::default(),
+            own_reads: RefCell::default(),
+            last_own_read: Cell::default(),
             auth_version: Cell::default(),
         }
     }
@@ -84,9 +86,7 @@ impl ClientOutbox {
 
     /// Adds the results of a turn.
     pub fn add(&self, effects: &mut Effects, mut recheck: Vec<(u32, u32)>) {
-        if self.own_read.get().is_some_and(|token| effects.reads_ready.contains(&token)) {
-            self.own_read.set(None);
-        }
+        self.own_reads.borrow_mut().retain(|token| !effects.reads_ready.contains(token));
 
         let mut pending = self.pending.borrow_mut();
         pending.responses.append(&mut effects.answers);

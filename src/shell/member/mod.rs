@@ -13,6 +13,7 @@ pub mod index;
 pub mod install;
 pub mod log;
 pub mod outboxes;
+mod own_read;
 pub mod place;
 pub mod poison;
 pub(crate) mod quorum;

@@ -14,12 +14,13 @@ use ringd_storage::payload::origin::EtcdVersion;
 
 use super::checks::run_round;
 use crate::core::etcd::hash_check::{EtcdHash, HashCheck, Verdict};
-use crate::core::event::{ClientToken, Input};
+use crate::core::event::Input;
 use crate::core::node::etcd_check::{EtcdCheck, Evidence};
 use crate::core::v3::{HashReader, KeySpaceHash, NeededValues};
 use crate::shell::host::clock;
-use crate::shell::member::driver::{LocalMember, NO_CLIENT};
+use crate::shell::member::driver::LocalMember;
 use crate::shell::member::outboxes::Peer;
+use crate::shell::member::own_read::OwnRead;
 use crate::shell::member::repair::read_for_client;
 use crate::shell::net::stream::Stream;
 use crate::shell::net::tls::files::TlsContext;
@@ -43,13 +44,11 @@ pub(super) struct Comparer {
     failures: usize,
     /// The earliest time for the next scan.
     next_scan: Instant,
-    /// The number of the last linearizable read.
-    reads: u32,
 }
 
 impl Comparer {
     pub(super) fn new(member: Rc<LocalMember>, tls: Rc<TlsContext>) -> Self {
-        Self { member, tls, earlier: HashCheck::default(), failures: 0, next_scan: clock::monotonic(), reads: 0 }
+        Self { member, tls, earlier: HashCheck::default(), failures: 0, next_scan: clock::monotonic() }
     }
 
     /// The connected etcd members. The leader comes last, because a scan there delays the writes of all clients.
@@ -178,20 +177,18 @@ impl Comparer {
     }
 
     /// Waits until this member has etcd's revision, or a linearizable read has shown that it has all of etcd's entries anyway.
-    async fn catch_up(&mut self, revision: Revision) -> Result<(), &'static str> {
+    async fn catch_up(&self, revision: Revision) -> Result<(), &'static str> {
         let (member, begun) = (&self.member, clock::monotonic());
         let is_behind = || member.node.borrow().mvcc().revision() < revision;
-        if is_behind() {
-            self.reads = self.reads.wrapping_add(1);
-            let token = ClientToken { generation: 1, seq: self.reads, ..NO_CLIENT };
-            member.outbox.own_read.set(Some(token));
-            member.input(Input::LinearRead { token });
-        }
+        let Some(read) = is_behind().then(|| OwnRead::begin(member)) else { return Ok(()) };
 
-        while is_behind() && member.outbox.own_read.get().is_some() && begun.elapsed() < TIMEOUT {
+        while is_behind() && !read.is_ready() {
+            if begun.elapsed() >= TIMEOUT {
+                return Err("this member is behind");
+            }
             Timer::new(CATCH_UP_POLL).await;
         }
-        if member.outbox.own_read.take().is_some() && is_behind() { Err("this member is behind") } else { Ok(()) }
+        Ok(())
     }
 }
 
