@@ -348,7 +348,8 @@ fn spawn_member_tasks(member: &Rc<LocalMember>, identity: Identity, wal_dir: &Fs
     glommio::spawn_local(repair::serve_node(Rc::clone(member))).detach();
     glommio::spawn_local(place::place(Rc::clone(member))).detach();
     glommio::spawn_local(repair::serve_members(Rc::clone(member))).detach();
-    glommio::spawn_local(repair::check(Rc::clone(member))).detach();
+    glommio::spawn_local(repair::check_values(Rc::clone(member))).detach();
+    glommio::spawn_local(repair::check_blocks(Rc::clone(member))).detach();
     glommio::spawn_local(differing::run(Rc::clone(member))).detach();
     glommio::spawn_local(erasure::run(Rc::clone(member))).detach();
     glommio::spawn_local(remove_tail_cut_note(Rc::clone(member), wal_dir.clone())).detach();

@@ -1,4 +1,4 @@
-//! The snapshot files that a running member keeps open: their disk space and their descriptors.
+//! The snapshot files that a running member keeps open: their disk space, their descriptors and their damage.
 
 use std::process::Command;
 
@@ -44,6 +44,29 @@ fn files_from_before_a_restart_are_closed_after_a_full_snapshot() {
     let listing = instance.request("GET", "/v2/keys/", "").json();
     let nodes = listing["node"]["nodes"].as_array().unwrap();
     assert!(nodes.len() >= 20 && nodes.iter().all(|node| node["value"] == "v".repeat(2000)));
+}
+
+#[test]
+fn a_damaged_or_missing_snapshot_is_written_again_from_memory() {
+    const VALUE: &str = "a-short-value";
+    for is_missing in [false, true] {
+        let instance = Instance::with_flags(&["--ringd-history-retention=0"]);
+        let server = instance.start();
+        instance.grpc().put("key", VALUE);
+        let response = instance.connect().post_json("/v3/maintenance/defragment", "{}").unwrap();
+        assert_eq!(response.status, 200, "{}", response.text());
+
+        let files = std::fs::read_dir(instance.data_dir.join("member/snap")).expect("a directory").flatten();
+        let file = files.map(|file| file.path()).max().expect("a snapshot");
+        let find_value = || memchr::memmem::find(&std::fs::read(&file).ok()?, VALUE.as_bytes());
+        match is_missing {
+            true => std::fs::remove_file(&file).expect("a file"),
+            false => ringd_testkit::flip_bit(&file, find_value().expect("the value") as u64),
+        }
+
+        server.wait_for_log("a snapshot file is damaged or missing");
+        wait_until("an intact snapshot", || find_value().is_some());
+    }
 }
 
 #[test]

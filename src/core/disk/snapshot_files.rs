@@ -26,6 +26,7 @@ use ringd_storage::payload::v3::split_version_key;
 use ringd_storage::snapshot::{LayerReader, Merged, SnapshotError, SnapshotFault, SnapshotReader, snapshot_name};
 
 use super::retention::LAYERS_MAX;
+use super::snapshot_check::{BlockCheck, BlockCheckResult, SnapshotCheck};
 use crate::node::{DiskPosition, Node};
 use crate::v3::KeyValue;
 
@@ -224,6 +225,7 @@ pub struct SnapshotFiles<M: Medium> {
     /// Whether [`Stage::Keeping`] has yet to run for the replaced files.
     must_keep_values: bool,
     has_work: bool,
+    check: SnapshotCheck,
 }
 
 impl<M: Medium> SnapshotFiles<M> {
@@ -245,6 +247,7 @@ impl<M: Medium> SnapshotFiles<M> {
             stage: Stage::Idle,
             must_keep_values: false,
             has_work: true,
+            check: SnapshotCheck::default(),
         }
     }
 
@@ -283,6 +286,24 @@ impl<M: Medium> SnapshotFiles<M> {
     /// Whether the next step may differ from [`Step::Idle`] because of a new file.
     pub const fn has_work(&self) -> bool {
         self.has_work
+    }
+
+    /// The next step of the check of the newest snapshot, which reads about `budget_bytes`. Its result belongs to
+    /// [`MemberCore::check_ended`](crate::node::turn::MemberCore::check_ended).
+    #[doc(hidden)]
+    pub fn next_check(&self, budget_bytes: u64) -> BlockCheck<M> {
+        self.check.next(self.medium.clone(), self.layers.keys().copied(), budget_bytes)
+    }
+
+    /// Whether the check has read some files of the newest snapshot, but not all.
+    #[doc(hidden)]
+    pub const fn is_checking(&self) -> bool {
+        self.check.is_in_pass()
+    }
+
+    /// See [`SnapshotCheck::finish`].
+    pub(crate) fn check_ended(&mut self, result: BlockCheckResult) -> Option<(SnapshotError, bool)> {
+        self.check.finish(result, |marker| self.layers.contains_key(&marker))
     }
 
     /// Reports a file that this member has written: a snapshot, or the result of a merge.

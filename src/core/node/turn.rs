@@ -12,6 +12,7 @@ use ringd_storage::snapshot::{SnapshotError, SnapshotFault};
 use super::Node;
 use super::erasure::{ErasedFiles, OwnErasure};
 use crate::disk::log_manager::{LogManager, SnapshotOrigin};
+use crate::disk::snapshot_check::BlockCheckResult;
 use crate::disk::snapshot_files::{SnapshotFiles, layers_limit};
 use crate::event::{Effects, Input, Notice, SnapshotLimit, SnapshotSummary};
 
@@ -112,6 +113,14 @@ impl<M: Medium> MemberCore<'_, M> {
         self.log.snapshot_failed();
         self.node.handle(Input::SnapshotFailed, self.now);
         !lacks_space(error)
+    }
+
+    /// Reports the result of [`SnapshotFiles::next_check`]. A turn must follow. Returns the error of a damaged file once.
+    #[doc(hidden)]
+    pub fn check_ended(&mut self, result: BlockCheckResult) -> Option<SnapshotError> {
+        let (error, is_new) = self.files.check_ended(result)?;
+        self.node.handle(Input::SnapshotUnreadable, self.now);
+        is_new.then_some(error)
     }
 
     /// Reports that a snapshot from the leader has its final name.

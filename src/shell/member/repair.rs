@@ -1,4 +1,4 @@
-//! Reads values from snapshot files, and reports damaged ones to the node, which decides what follows (`src/core/node/values.rs`).
+//! Reads values and blocks from snapshot files, and reports damage to the node, which decides what follows (`src/core/node/values.rs`).
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -19,11 +19,13 @@ use crate::shell::host::clock;
 const CLIENT_PATIENCE: Duration = Duration::from_secs(5);
 /// Interval for checking whether a value was restored.
 const RESTORED_POLL: Duration = Duration::from_millis(20);
-/// Size of the values that [`check`] reads at once.
+/// Size of the values that [`check_values`] reads at once, and of the blocks that [`check_blocks`] reads.
 const CHECK_BYTES: usize = 1 << 20;
 /// Pause between these reads, which limits them to 1 MiB/s.
 const CHECK_PAUSE: Duration = Duration::from_secs(1);
-/// Pause between these reads while a snapshot file may be damaged.
+/// Pause after [`check_blocks`] has read all files.
+const PASS_PAUSE: Duration = Duration::from_secs(5);
+/// Pause between reads of values while a snapshot file may be damaged.
 const URGENT_CHECK_PAUSE: Duration = Duration::from_millis(20);
 
 /// Reads a value, and tells the node if its knowledge about the value is outdated.
@@ -163,7 +165,7 @@ pub async fn serve_members(member: Rc<LocalMember>) {
 }
 
 /// Reads all values that aren't in memory repeatedly, so that damage is found while other members still have the values.
-pub async fn check(member: Rc<LocalMember>) {
+pub async fn check_values(member: Rc<LocalMember>) {
     let (mut next, mut is_urgent) = (DiskPosition::default(), false);
     loop {
         if !is_urgent && member.values.is_suspicious.take() {
@@ -177,5 +179,23 @@ pub async fn check(member: Rc<LocalMember>) {
         }
         is_urgent &= after.is_some();
         next = after.unwrap_or_default();
+    }
+}
+
+/// Reads the blocks of the newest snapshot repeatedly, so that damage is found while the memory still has their content.
+pub async fn check_blocks(member: Rc<LocalMember>) {
+    loop {
+        let is_in_pass = member.values.files.borrow().is_checking();
+        Timer::new(if is_in_pass { CHECK_PAUSE } else { PASS_PAUSE }).await;
+
+        let check = member.values.files.borrow().next_check(CHECK_BYTES as u64);
+        let result = glommio::executor().spawn_blocking(move || check.run()).await;
+        if let Some(error) = member.change(|core| core.check_ended(result)) {
+            tracing::error!(
+                "a snapshot file is damaged or missing: {error}. The member writes a new snapshot from its memory: don't stop it \
+                 before that is saved, and check the disk"
+            );
+            member.values.is_suspicious.set(true);
+        }
     }
 }

@@ -633,4 +633,10 @@ impl StoredFile for FsFile {
         let page_at = offset - offset % rustix::param::page_size() as u64;
         let _ = rustix::fs::fadvise(&*self.file, page_at, None, Advice::DontNeed);
     }
+
+    fn forget_cached_range(&self, offset: u64, bytes: u64) {
+        let page_bytes = rustix::param::page_size() as u64;
+        let (from, to) = (offset - offset % page_bytes, (offset + bytes).next_multiple_of(page_bytes));
+        let _ = rustix::fs::fadvise(&*self.file, from, std::num::NonZeroU64::new(to - from), Advice::DontNeed);
+    }
 }

@@ -168,6 +168,12 @@ pub trait StoredFile: Clone + Send + std::fmt::Debug + 'static {
         let _ = offset;
         self.forget_cache();
     }
+
+    /// Like [`Self::forget_cache`], for the pages that have a part of this range.
+    #[doc(hidden)]
+    fn forget_cached_range(&self, offset: u64, bytes: u64) {
+        let _ = (offset, bytes);
+    }
 }
 
 /// Reads `bytes` bytes at `offset`, or less at the end of the file.

@@ -282,6 +282,25 @@ impl<F: StoredFile> LayerReader<F> {
         if self.meta.base.is_some() { Change::decode(value) } else { Some(Change::Put(value)) }
     }
 
+    /// Verifies the checksums of the blocks from `first` on, until about `budget_bytes` are read, which it reduces. Returns the next
+    /// block, unless it has reached the end. The blocks and the footer leave the page cache, so that the next check reads the disk.
+    #[doc(hidden)]
+    pub fn verify_some_blocks(&self, first: usize, budget_bytes: &mut u64) -> Result<Option<usize>, SnapshotError> {
+        self.file.expect_random_reads();
+        let mut buffer = Vec::new();
+        for (number, entry) in self.blocks.iter().enumerate().skip(first) {
+            if *budget_bytes == 0 {
+                return Ok(Some(number));
+            }
+            self.read_block(number, &mut buffer)?;
+            self.file.forget_cached_range(entry.offset, entry.length.into());
+            *budget_bytes = budget_bytes.saturating_sub(entry.length.into());
+        }
+
+        self.file.forget_cache_from(self.blocks.last().map_or(0, |last| last.offset));
+        Ok(None)
+    }
+
     /// Verifies the checksums of all blocks and values.
     pub fn verify(&self) -> Result<(), SnapshotError> {
         self.for_each(|_, _| Ok(()))

@@ -541,6 +541,7 @@ impl ScenarioRunner {
             }
             "damage-snapshots" => {
                 sim.hosts[at].disk.damage_snapshots(words.iter().any(|word| word == "newest"));
+                sim.scans_values = true;
                 let damage = DiskDamage { text: "snapshots".to_owned(), must_be_detected: false };
                 sim.host_faults[at].damage = Some(damage);
                 sim.data_loss_host = Some(host);

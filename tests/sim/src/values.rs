@@ -22,6 +22,8 @@ use crate::simulation::Simulation;
 
 /// Interval for checking whether damaged values were restored.
 const CHECK_INTERVAL: u64 = 300 * MILLI;
+/// The size of the blocks that a scan reads.
+const CHECK_BYTES: u64 = 100 << 10;
 
 /// Lasting damage to a value.
 #[derive(Clone, Copy, Debug)]
@@ -163,7 +165,7 @@ impl Simulation {
         self.queue.plan(self.now + CHECK_INTERVAL, SimEvent::CheckValues(host, incarnation));
     }
 
-    /// Reads all values of the host, and reports the damaged ones to its node.
+    /// Reads all values of the host and some blocks of its newest snapshot, and reports the damage to its node.
     pub(crate) fn scan_values(&mut self, host: HostId) {
         let at = usize::from(host);
         let wall = self.hosts[at].clock(self.now);
@@ -171,6 +173,11 @@ impl Simulation {
         process.suspects_damage = false;
         for kv in process.damaged_versions() {
             process.node.handle(Input::ValueDamaged { kv }, wall);
+        }
+
+        let result = process.files.next_check(CHECK_BYTES).run();
+        if let Some(error) = process.core(wall).check_ended(result) {
+            self.note(host, format_args!("finds damage: {error}"));
         }
     }
 
