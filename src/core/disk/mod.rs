@@ -5,6 +5,8 @@
 
 pub mod disk_budget;
 mod history_retention;
+#[doc(hidden)]
+pub mod ledger;
 pub mod log_manager;
 #[cfg(test)]
 mod log_manager_tests;

@@ -23,7 +23,7 @@ pub const KEPT_FILES_MAX: usize = 8;
 /// A file without a name. Dropping it frees the rest of its space at once.
 #[derive(Debug)]
 pub struct RemovedFile {
-    file: File,
+    file: Arc<File>,
     bytes: u64,
 }
 
@@ -70,7 +70,7 @@ impl RemovedFiles {
     }
 
     /// Keeps a file that was just removed from a disk with `free_bytes`, unless it should be freed at once.
-    pub(crate) fn add(&self, file: File, free_bytes: u64) {
+    pub(crate) fn add(&self, file: Arc<File>, free_bytes: u64) {
         let (bytes, mut files) = (file.metadata().map_or(0, |metadata| metadata.len()), self.files());
         let has_room = files.unsynced.len() + files.durable.len() < KEPT_FILES_MAX;
         if has_room && bytes >= KEPT_BYTES_MIN && free_bytes >= self.free_bytes_min.saturating_add(bytes) {

@@ -6,16 +6,17 @@ use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::{FileExt, MetadataExt};
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, RwLockReadGuard, Weak};
 
 use rustix::fs::{
-    Advice, AtFlags, CWD, FallocateFlags, FlockOperation, IFlags, Mode, OFlags, fcntl_getfl, fcntl_setfl, flock,
+    Advice, AtFlags, CWD, FallocateFlags, FileType, FlockOperation, IFlags, Mode, OFlags, fcntl_getfl, fcntl_setfl,
+    flock,
 };
 use rustix::io::{Errno, ReadWriteFlags};
 
-use super::medium::{Access, Medium, StoredFile, UNCACHED_ALIGNMENT};
+use super::medium::{Access, DirEntry, DiskSize, Medium, StoredFile, UNCACHED_ALIGNMENT};
 use super::pages::PageBuffer;
 pub use super::region::FsRegion;
 use super::region::MappedRegion;
@@ -52,7 +53,7 @@ struct OpenDir {
     other: Option<FsMedium>,
     /// Called before each read of a file: see [`FsMedium::resting`].
     rest: Option<fn()>,
-    /// The files that were opened for reading: see [`Medium::removed_bytes`].
+    /// The files that were opened for reading, or are freed in steps: see [`Medium::removed_bytes`].
     readers: Arc<Readers>,
     /// See [`FsMedium::limit_space`].
     space_limit: OnceLock<Arc<SpaceLimit>>,
@@ -78,6 +79,20 @@ impl Location {
 fn open_directory(path: &Path) -> io::Result<(PathBuf, OwnedFd)> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
     Ok((path.to_path_buf(), rustix::fs::openat(CWD, path, flags, Mode::empty())?))
+}
+
+fn names_in(directory: BorrowedFd<'_>) -> io::Result<Vec<String>> {
+    let mut names = Vec::new();
+    for entry in rustix::fs::Dir::read_from(directory)? {
+        let entry = entry?;
+        if let Ok(name) = entry.file_name().to_str()
+            && name != "."
+            && name != ".."
+        {
+            names.push(name.to_owned());
+        }
+    }
+    Ok(names)
 }
 
 type Readers = Mutex<Vec<Weak<File>>>;
@@ -259,17 +274,19 @@ impl FsMedium {
     }
 
     fn stored_names(&self) -> io::Result<Vec<String>> {
-        let mut names = Vec::new();
-        for entry in rustix::fs::Dir::read_from(self.dir())? {
-            let entry = entry?;
-            if let Ok(name) = entry.file_name().to_str()
-                && name != "."
-                && name != ".."
-            {
-                names.push(name.to_owned());
+        names_in(self.dir())
+    }
+
+    /// The full form of a path for [`Medium::entries`].
+    fn resolve(&self, path: &str) -> PathBuf {
+        let mut full = self.path().to_owned();
+        for part in Path::new(path).components() {
+            match (part, full.file_name()) {
+                (Component::ParentDir, Some(_)) => _ = full.pop(),
+                _ => full.push(part),
             }
         }
-        Ok(names)
+        Path::new(".").join(full)
     }
 
     /// Opens a file of this directory, which may have become a history file.
@@ -387,7 +404,9 @@ impl Medium for FsMedium {
 
         rustix::fs::unlinkat(self.dir(), name, AtFlags::empty())?;
         if let Some((removed, file)) = kept {
-            removed.add(file.into(), self.free_bytes().unwrap_or(0));
+            let file = Arc::new(File::from(file));
+            self.readers().push(Arc::downgrade(&file));
+            removed.add(file, self.free_bytes().unwrap_or(0));
         }
         Ok(())
     }
@@ -400,6 +419,35 @@ impl Medium for FsMedium {
             .get()
             .map_or(u64::MAX, |limit| limit.bytes_max.load(Ordering::Relaxed).saturating_sub(limit.used_bytes()));
         Ok(found.f_bavail.saturating_mul(found.f_frsize).min(permitted))
+    }
+
+    fn disk_size(&self) -> io::Result<DiskSize> {
+        let found = rustix::fs::fstatvfs(self.dir())?;
+        Ok(DiskSize { bytes: found.f_blocks.saturating_mul(found.f_frsize), is_memory: self.tmpfs_bytes().is_some() })
+    }
+
+    fn entries(&self, path: &str) -> io::Result<Vec<DirEntry>> {
+        let _names = self.hold_names();
+        let other = if path.is_empty() { None } else { Some(open_directory(&self.resolve(path))?.1) };
+        let directory = other.as_ref().map_or_else(|| self.dir(), AsFd::as_fd);
+
+        let mut entries = Vec::new();
+        for name in names_in(directory)? {
+            let found = match rustix::fs::statat(directory, &name, AtFlags::SYMLINK_NOFOLLOW) {
+                // The file was renamed or removed in the meantime.
+                Err(Errno::NOENT) => continue,
+                found => found?,
+            };
+            let bytes = (!FileType::from_raw_mode(found.st_mode).is_dir()).then(|| found.st_size.cast_unsigned());
+            entries.push(DirEntry { name, bytes, id: Some((found.st_dev, found.st_ino)) });
+        }
+        Ok(entries)
+    }
+
+    fn remove_path(&self, path: &str) -> io::Result<()> {
+        let _names = self.hold_names();
+        let path = self.resolve(path);
+        if path.is_dir() { std::fs::remove_dir_all(path) } else { std::fs::remove_file(path) }
     }
 
     fn removed_bytes(&self) -> u64 {

@@ -17,6 +17,27 @@ pub enum Access {
     ReadWrite,
 }
 
+/// A file or a directory, as [`Medium::entries`] finds it.
+#[doc(hidden)]
+#[derive(Clone, Debug)]
+pub struct DirEntry {
+    pub name: String,
+    /// `None` for a directory.
+    pub bytes: Option<u64>,
+    /// Equal for all names of a file. `None` if files have only one name.
+    pub id: Option<(u64, u64)>,
+}
+
+/// The file system of a directory.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default)]
+pub struct DiskSize {
+    /// Zero if it is unknown or unlimited.
+    pub bytes: u64,
+    /// Whether the files take memory, as on tmpfs.
+    pub is_memory: bool,
+}
+
 /// A directory with the files of a log or of snapshots.
 pub trait Medium: Clone + Send + std::fmt::Debug + 'static {
     type File: StoredFile;
@@ -53,6 +74,29 @@ pub trait Medium: Clone + Send + std::fmt::Debug + 'static {
 
     /// The free space that this process can use.
     fn free_bytes(&self) -> io::Result<u64>;
+
+    #[doc(hidden)]
+    fn disk_size(&self) -> io::Result<DiskSize> {
+        Ok(DiskSize::default())
+    }
+
+    /// The content of the directory at a relative path, which is empty or ends with a slash. `../` leads to the directory that has
+    /// the name of this one, even if that is a symbolic link.
+    #[doc(hidden)]
+    fn entries(&self, path: &str) -> io::Result<Vec<DirEntry>> {
+        let names = if path.is_empty() { self.list()? } else { Vec::new() };
+        let entry = |name: String| {
+            let bytes = self.open(&name, Access::Read).and_then(|file| file.len_bytes()).ok()?;
+            Some(DirEntry { name, bytes: Some(bytes), id: None })
+        };
+        Ok(names.into_iter().filter_map(entry).collect())
+    }
+
+    /// Removes a file, or a directory with its content, at a path like that of [`Self::entries`].
+    #[doc(hidden)]
+    fn remove_path(&self, path: &str) -> io::Result<()> {
+        self.remove(path)
+    }
 
     /// The size of the files that were opened for reading through this value or its clones, and are removed but still open.
     /// Their space becomes free when they are closed.

@@ -3,7 +3,7 @@
 //! - Of the names that were created, renamed or removed since the last `sync_dir`, any subset is changed after a crash.
 //! - Syncs can fail, the disk can be full, single bits can flip, and parts of files can be unreadable.
 //!
-//! As on a file system, a removed file keeps its space while it is open.
+//! As on a file system, a removed file keeps its space while it is open. A name with a slash stands for a file in another directory.
 //!
 //! In contrast to a real disk, the length of a file is durable at once. This crate never relies on a length that isn't synced.
 
@@ -12,7 +12,7 @@ use std::io;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
-use super::medium::{Access, Medium, StoredFile};
+use super::medium::{Access, DirEntry, DiskSize, Medium, StoredFile};
 pub use super::region::MemoryRegion;
 use crate::log::format::SECTOR_BYTES;
 
@@ -99,15 +99,20 @@ impl MemoryMedium {
         }
 
         let faults = Arc::new(Mutex::new(Faults::default()));
-        let survivors: BTreeMap<_, _> = names
-            .into_iter()
-            .map(|(name, inode)| {
-                let inode = lock(&inode);
+        let (own, others): (Vec<_>, Vec<_>) = names.into_iter().partition(|(name, _)| !name.contains('/'));
+        let (mut survivors, mut originals) = (BTreeMap::new(), BTreeMap::new());
+        for (name, original) in own.into_iter().chain(others) {
+            let linked = originals.get(&Arc::as_ptr(&original)).filter(|_| name.contains('/')).cloned();
+            let file = linked.unwrap_or_else(|| {
+                let inode = lock(&original);
                 let file = MemoryFile::holding(inode.surviving_image(&name, survive), &faults);
                 lock(&file.inode).unreadable.clone_from(&inode.unreadable);
-                (name, file)
-            })
-            .collect();
+                file
+            });
+            lock(&file.inode).names += 1;
+            originals.insert(Arc::as_ptr(&original), file.clone());
+            survivors.insert(name, file);
+        }
         let after = Directory { durable: inodes(&survivors), names: survivors, faults, ..Directory::default() };
         Self { dir: Arc::new(Mutex::new(after)) }
     }
@@ -177,6 +182,16 @@ impl MemoryMedium {
         dir.durable.insert(name.to_owned(), Arc::clone(&file.inode));
         dir.link(name, file);
     }
+
+    /// Gives a file a second name in another directory, which is durable at once.
+    #[doc(hidden)]
+    pub fn hard_link(&self, name: &str, path: &str) -> io::Result<()> {
+        let mut dir = lock(&self.dir);
+        let file = dir.names.get(name).cloned().ok_or_else(|| missing(name))?;
+        dir.durable.insert(path.to_owned(), Arc::clone(&file.inode));
+        dir.link(path, file);
+        Ok(())
+    }
 }
 
 fn inodes(names: &BTreeMap<String, MemoryFile>) -> BTreeMap<String, SharedInode> {
@@ -200,7 +215,7 @@ impl Medium for MemoryMedium {
     }
 
     fn list(&self) -> io::Result<Vec<String>> {
-        Ok(lock(&self.dir).names.keys().cloned().collect())
+        Ok(lock(&self.dir).names.keys().filter(|name| !name.contains('/')).cloned().collect())
     }
 
     fn open(&self, name: &str, _access: Access) -> io::Result<MemoryFile> {
@@ -229,6 +244,7 @@ impl Medium for MemoryMedium {
         let mut dir = lock(&self.dir);
         let file = dir.names.remove(from).ok_or_else(|| missing(from))?;
         dir.changes.push(NameChange::Rename(from.to_owned(), to.to_owned(), Arc::clone(&file.inode)));
+        lock(&file.inode).names -= 1;
         dir.link(to, file);
         Ok(())
     }
@@ -246,6 +262,20 @@ impl Medium for MemoryMedium {
         let faults = lock(&dir.faults);
         let free = lock(&faults.space).free_bytes();
         Ok(free)
+    }
+
+    fn disk_size(&self) -> io::Result<DiskSize> {
+        let bytes = lock(&lock(&lock(&self.dir).faults).space).capacity_bytes.unwrap_or(0);
+        Ok(DiskSize { bytes, is_memory: false })
+    }
+
+    fn entries(&self, path: &str) -> io::Result<Vec<DirEntry>> {
+        let entry = |(name, file): (&String, &MemoryFile)| {
+            let name = name.strip_prefix(path).filter(|name| !name.contains('/'))?.to_owned();
+            let id = (0, Arc::as_ptr(&file.inode).addr() as u64);
+            Some(DirEntry { name, bytes: file.len_bytes().ok(), id: Some(id) })
+        };
+        Ok(lock(&self.dir).names.iter().filter_map(entry).collect())
     }
 
     fn removed_bytes(&self) -> u64 {
@@ -278,15 +308,18 @@ impl Medium for MemoryMedium {
 impl Directory {
     /// Gives a name to a file. Another file with this name is removed.
     fn link(&mut self, name: &str, file: MemoryFile) {
+        lock(&file.inode).names += 1;
         if let Some(replaced) = self.names.insert(name.to_owned(), file) {
             self.unlinked(&replaced);
         }
     }
 
     fn unlinked(&mut self, file: &MemoryFile) {
-        lock(&file.inode).is_removed = true;
-        self.removed.retain(|allocation| allocation.strong_count() > 0);
-        self.removed.push(Arc::downgrade(&file.allocation));
+        lock(&file.inode).names -= 1;
+        if file.is_removed() {
+            self.removed.retain(|allocation| allocation.strong_count() > 0);
+            self.removed.push(Arc::downgrade(&file.allocation));
+        }
     }
 }
 
@@ -351,7 +384,7 @@ struct Inode {
     writes: Vec<UnsyncedWrite>,
     /// See [`MemoryMedium::fail_reads`].
     unreadable: Vec<Range<u64>>,
-    is_removed: bool,
+    names: u32,
 }
 
 #[derive(Debug)]
@@ -470,8 +503,12 @@ impl StoredFile for MemoryFile {
 
     fn expect_random_reads(&self) {}
 
+    fn has_other_names(&self) -> bool {
+        lock(&self.inode).names > 1
+    }
+
     fn is_removed(&self) -> bool {
-        lock(&self.inode).is_removed
+        lock(&self.inode).names == 0
     }
 
     fn forget_cache(&self) {}
