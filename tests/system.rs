@@ -126,6 +126,7 @@ pub mod tls {
 }
 
 pub mod tools {
+    pub mod archiving;
     pub mod common;
     pub mod copies;
     pub mod damaged_member;

@@ -4,6 +4,8 @@ use std::path::Path;
 
 use ringd_testkit::{Instance, LoopDisk, Server, wait_until};
 
+use crate::tools::archiving::{show, stop};
+
 const FREE_BYTES: u64 = 272 << 20;
 const VALUE_BYTES: usize = 400_000;
 const KEYS: usize = 5;
@@ -76,6 +78,53 @@ fn a_small_disk_takes_any_number_of_overwrites() {
     let server = instance.start();
     check_all(&instance, "", writes / KEYS);
     server.kill();
+}
+
+fn disk_bytes(instance: &Instance, kind: &str) -> f64 {
+    instance.metric(&format!("ringd_disk_bytes{{kind=\"{kind}\"}}"))
+}
+
+#[test]
+fn a_full_archive_costs_no_write_and_continues_when_it_has_space() {
+    let (disk, archive_disk) = (LoopDisk::new(96 << 20), LoopDisk::new(256 << 20));
+    fill(&archive_disk, 8 << 20);
+    let (mut instance, archive) = (Instance::at(&disk.mount.join("data")), archive_disk.mount.join("archive"));
+    instance.flags.push(format!("--ringd-archive-dir={}", archive.display()));
+    let server = instance.start();
+
+    write_all(&instance, &server, "", 80);
+    server.wait_for_log("the archive will lack");
+    assert!(disk_bytes(&instance, "archive_queue") > 0.0);
+
+    std::fs::remove_file(archive_disk.mount.join("filler")).expect("a filler");
+    instance.request("PUT", "/v2/keys/last", "value=1");
+    wait_until("an empty queue", || instance.metric("ringd_archive_pending") == 0.0);
+    let log = stop(server);
+    assert_eq!(show(&archive, "/last"), "1", "{log}");
+    assert!(show(&archive, "/0") == value(79), "{log}");
+}
+
+#[test]
+fn the_history_and_the_index_give_way_to_another_program() {
+    let disk = LoopDisk::new(160 << 20);
+    let mut instance = Instance::at(&disk.mount.join("data"));
+    instance.flags.push("--snapshot-count=20".into());
+    let server = instance.start();
+    let sizes = || ["history", "index"].map(|kind| disk_bytes(&instance, kind));
+    wait_until("history files and an index", || {
+        write_all(&instance, &server, "", 2);
+        sizes().iter().all(|bytes| *bytes > 0.0)
+    });
+
+    // The member may write a file in the meantime.
+    let file = std::fs::File::create(disk.mount.join("filler")).expect("a filler");
+    wait_until("the files to give way", || {
+        let end = file.metadata().expect("a file").len();
+        let _ = rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), end, free_bytes(&disk.mount) / 4);
+        sizes() == [0.0; 2]
+    });
+    server.wait_for_log("should leave a fifth of the disk free");
+    assert!(disk_bytes(&instance, "log") > 0.0 && disk_bytes(&instance, "snapshots") > 0.0);
 }
 
 #[test]

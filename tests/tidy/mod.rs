@@ -115,6 +115,7 @@ const CRATES: &[(&str, &[&str], &str)] = &[
             "src/core/raft/replica.rs",
             "src/core/raft/replica/backlog.rs",
             "src/core/raft/replica/blocked.rs",
+            "src/core/raft/replica/followers.rs",
             "tests/sim/src/etcd/",
         ],
         "raft-rs must be easy to replace",

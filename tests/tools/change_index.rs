@@ -326,28 +326,22 @@ fn an_erasure_removes_keys_from_the_index() {
 }
 
 #[test]
-fn the_index_gives_way_on_a_full_disk_and_ends_with_the_log() {
-    for is_full in [true, false] {
-        let instance = instance();
-        let server = instance.start();
-        write_until_stored(&instance, "/key");
-        server.kill();
+fn the_index_ends_with_the_log() {
+    let instance = instance();
+    let server = instance.start();
+    write_until_stored(&instance, "/key");
+    server.kill();
 
-        let member = StoppedMember::of(&instance);
-        let index = member.index();
-        index.write().expect("a write");
-        assert!(is_in_files(&instance, "/key"));
+    let member = StoppedMember::of(&instance);
+    let index = member.index();
+    index.write().expect("a write");
+    assert!(is_in_files(&instance, "/key"));
 
-        if is_full {
-            FsMedium::limit_space(&[&member.snap()], 60 << 20);
-        } else {
-            let segment = tail_segment(&instance.data_dir);
-            let later = segment_name(SegmentSeq::new(2), RaftIndex::new(1 << 40));
-            fs::rename(&segment, segment.with_file_name(later)).expect("a new name");
-        }
-        index.write().expect("a write");
-        assert_eq!(files(&instance), [] as [PathBuf; 0]);
-    }
+    let segment = tail_segment(&instance.data_dir);
+    let later = segment_name(SegmentSeq::new(2), RaftIndex::new(1 << 40));
+    fs::rename(&segment, segment.with_file_name(later)).expect("a new name");
+    index.write().expect("a write");
+    assert_eq!(files(&instance), [] as [PathBuf; 0]);
 }
 
 #[test]

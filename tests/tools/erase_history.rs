@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use ringd_testkit::cluster::Cluster;
-use ringd_testkit::{Client, HttpResponse, Instance, PATIENCE, scratch, wait_until};
+use ringd_testkit::{Client, HttpResponse, Instance, PATIENCE, scratch, tail_segment, wait_until};
 use serde_json::Value;
 
 use super::common::{RINGWAL, all_text, ringctl};
@@ -210,14 +210,16 @@ fn later_changes_in_several_segments_outlast_the_snapshot_of_the_erasure() {
     let (_server, member) = (instance.start(), Endpoint::of(&instance));
     ["one", "two"].iter().for_each(|value| member.write_later(value));
     let form = format!("value={}", "x".repeat(1 << 20));
-    for _ in 0..70 {
+    // This reaches the third segment, and fits into the shortest history.
+    for _ in 0..24 {
         assert!(instance.request("PUT", "/v2/keys/large?noValueOnSuccess=true", &form).status < 300);
     }
     member.write_later("three");
+    assert!(tail_segment(&instance.data_dir).to_string_lossy().contains("/0000000000000003-"));
 
     member.run("3", &["erase-history", "--before=rev:2", "--yes"]);
     let mut values = member.logged_values();
-    assert_eq!(values.len(), 74);
+    assert_eq!(values.len(), 28);
     values.retain(|value| !value.starts_with('x'));
     assert_eq!(values, ["three", "three", "two", "two"]);
 }

@@ -68,8 +68,12 @@ pub const fn reserve_bytes(segment_bytes: u64) -> u64 {
 /// them, and for the minimum log.
 #[must_use]
 pub fn state_bytes_max(usage: &Usage, segment_bytes: u64) -> u64 {
-    let log = if usage.is_shared { SEGMENTS_KEPT * segment_bytes } else { 0 };
-    usage.snapshots_room().saturating_sub(log) / 3
+    state_bytes_in(usage.snapshots_room(), usage.is_shared, segment_bytes)
+}
+
+/// Like [`state_bytes_max`], for a disk with room for `bytes` of snapshots. `has_log` is set if the log needs some of it.
+pub(super) const fn state_bytes_in(bytes: u64, has_log: bool, segment_bytes: u64) -> u64 {
+    bytes.saturating_sub(if has_log { SEGMENTS_KEPT * segment_bytes } else { 0 }) / 3
 }
 
 /// The largest power of two up to `bytes`.

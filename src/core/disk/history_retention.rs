@@ -1,14 +1,11 @@
-//! Keeps old segments and snapshots as [history files](ringd_storage::dir::history_files), for a time and within a share of the disk.
-//!
-//! Recovery never reads these files, so they can go at any time. They leave so much space free that [`crate::disk::log_manager`] only
-//! finds the disk short when they are gone.
+//! Keeps old segments and snapshots as [history files](ringd_storage::dir::history_files), for a time and within the allowance of
+//! the [plan](super::plan). Recovery never reads these files, so they can go at any time.
 
 use std::collections::VecDeque;
 use std::io;
 use std::time::Duration;
 
 use ringd_storage::dir::history_files::{self, SegmentFile, SnapshotFile, former_name};
-use ringd_storage::dir::usage::Usage;
 use ringd_storage::ids::{RaftIndex, SegmentSeq, UnixNanos};
 use ringd_storage::io::medium::Medium;
 use ringd_storage::log::format::{Identity, parse_segment_name};
@@ -17,15 +14,48 @@ use ringd_storage::log::prepare::Retired;
 use ringd_storage::snapshot::parse_snapshot_name;
 
 use self::selection::{Rules, Selection};
-pub(crate) use self::space::HistoryLimit;
-use self::space::HistorySize;
+use super::plan::HistoryNeeds;
 use crate::history::replay::first_entry;
 
 mod selection;
-mod space;
 
 /// The pause after a job has failed.
-const RETRY_SECONDS: u64 = 10;
+pub(super) const RETRY_SECONDS: u64 = 10;
+
+/// The bytes of history files.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct HistorySize {
+    pub segments: u64,
+    pub snapshots: u64,
+}
+
+impl HistorySize {
+    const fn total(self) -> u64 {
+        self.segments + self.snapshots
+    }
+}
+
+/// The largest permitted history.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Allowance {
+    parts: HistorySize,
+    pub total: u64,
+}
+
+impl Allowance {
+    /// For segments and snapshots on one disk.
+    pub(super) const fn shared(total: u64) -> Self {
+        Self { parts: HistorySize { segments: total, snapshots: total }, total }
+    }
+
+    pub(super) fn separate(segments: u64, snapshots: u64, total_max: u64) -> Self {
+        Self { parts: HistorySize { segments, snapshots }, total: (segments + snapshots).min(total_max) }
+    }
+
+    pub(super) const fn covers(self, size: HistorySize) -> bool {
+        size.segments <= self.parts.segments && size.snapshots <= self.parts.snapshots && size.total() <= self.total
+    }
+}
 
 /// The first files without erased history.
 #[derive(Clone, Copy, Debug, Default)]
@@ -49,14 +79,9 @@ impl FirstClean {
 #[derive(Debug, Default)]
 pub(crate) struct HistoryRetention {
     time: Duration,
-    now: UnixNanos,
     size: HistorySize,
     /// When the next job is due, even if there is enough space.
     due: Option<UnixNanos>,
-    /// Whether a file didn't fit. With a disk quota, the free space doesn't show this.
-    must_shrink: bool,
-    /// Whether the last job has failed. Nothing waits for the space of the history then.
-    has_failed: bool,
     known: Vec<SnapshotFile>,
 }
 
@@ -66,16 +91,8 @@ impl HistoryRetention {
         Self { time, due: Some(UnixNanos::ZERO), ..Self::default() }
     }
 
-    pub(crate) const fn set_time(&mut self, now: UnixNanos) {
-        self.now = now;
-    }
-
     pub(crate) const fn bytes(&self) -> u64 {
         self.size.total()
-    }
-
-    pub(crate) fn bytes_max(&self, limit: HistoryLimit, usage: &Usage) -> u64 {
-        if self.time.is_zero() { 0 } else { limit.allowance(usage, self.size).total }
     }
 
     /// Reports that snapshots or history files were added or removed.
@@ -90,47 +107,29 @@ impl HistoryRetention {
         matches!(self.due, Some(UnixNanos::ZERO))
     }
 
-    /// Reports that a file didn't fit on the disk. Returns whether the next job frees space.
-    pub(crate) const fn give_way(&mut self) -> bool {
-        self.must_shrink = self.bytes() > 0 && !self.has_failed;
-        self.must_shrink
+    /// What the plan has to know. The segments before `first_clean` contain erased history.
+    pub(crate) fn needs(&self, retired: &VecDeque<Retired>, first_clean: SegmentSeq, now: UnixNanos) -> HistoryNeeds {
+        HistoryNeeds {
+            is_wanted: !self.time.is_zero(),
+            size: self.size,
+            is_due: self.due.is_some_and(|due| due <= now),
+            has_new_segments: retired.iter().any(|file| seq(file).is_some()),
+            must_wait: retired.iter().any(|file| is_expired(file) || seq(file).is_some_and(|seq| seq < first_clean)),
+        }
     }
 
-    pub(crate) fn is_due(&self, limit: HistoryLimit, usage: &Usage) -> bool {
-        let is_too_large = self.bytes() > 0 && !self.has_failed && !limit.allowance(usage, self.size).covers(self.size);
-        is_too_large || self.must_shrink || self.due.is_some_and(|due| due <= self.now)
-    }
-
-    /// The next job, which takes the segments from `first_clean` on out of `retired`. [`Self::finish`] must follow.
-    pub(crate) fn next_job(
+    /// A job that takes the segments out of `retired`, unless there is no allowance. [`Self::finish`] must follow.
+    pub(crate) fn job(
         &mut self,
         retired: &mut VecDeque<Retired>,
-        (own, first_clean): (Identity, SegmentSeq),
-        mut limit: HistoryLimit,
-        usage: &Usage,
-    ) -> Option<HistoryJob> {
-        // Expired and erased segments go first: the former still take space, and the log must lose its segments in order.
-        let seq = |file: &Retired| parse_segment_name(file.name()).map(|(seq, _)| seq);
-        if retired.iter().any(|file| is_expired(file) || seq(file).is_some_and(|seq| seq < first_clean)) {
-            return None;
-        }
-
-        let mut added = VecDeque::new();
-        if self.bytes_max(limit, usage) > 0 {
-            (added, *retired) = retired.drain(..).partition(|file| seq(file).is_some());
-        }
-        if added.is_empty() && !self.is_due(limit, usage) {
-            return None;
-        }
-
-        if std::mem::take(&mut self.must_shrink) {
-            limit = limit.at_most(self.bytes() / 2);
-        }
-        if self.time.is_zero() {
-            limit = limit.at_most(0);
-        }
-        let rules = Rules { own, now: self.now, time: self.time, limit };
-        Some(HistoryJob { added, rules, known: std::mem::take(&mut self.known) })
+        (own, segment_bytes): (Identity, u64),
+        allowance: Allowance,
+        now: UnixNanos,
+    ) -> HistoryJob {
+        let added;
+        (added, *retired) = retired.drain(..).partition(|file| allowance.total > 0 && seq(file).is_some());
+        let rules = Rules { own, now, time: self.time, segment_bytes, allowance };
+        HistoryJob { added, rules, known: std::mem::take(&mut self.known) }
     }
 
     /// Processes the result of a job, and puts the expired segments at the front of `retired`.
@@ -138,15 +137,20 @@ impl HistoryRetention {
         &mut self,
         result: io::Result<HistoryUpdate>,
         retired: &mut VecDeque<Retired>,
+        now: UnixNanos,
     ) -> io::Result<()> {
-        self.has_failed = result.is_err();
-        self.due = Some(self.now.plus_seconds(RETRY_SECONDS));
+        self.due = Some(now.plus_seconds(RETRY_SECONDS));
 
         let HistoryUpdate(selection) = result?;
         (self.size, self.due, self.known) = (selection.size, selection.next_expiry, selection.snapshots);
         selection.expired.into_iter().rev().for_each(|segment| retired.push_front(segment.into_retired()));
         Ok(())
     }
+}
+
+/// The number of a segment. `None` for spares and history files.
+fn seq(file: &Retired) -> Option<SegmentSeq> {
+    parse_segment_name(file.name()).map(|(seq, _)| seq)
 }
 
 /// Whether the file is a segment that the history has given up.
@@ -178,7 +182,7 @@ impl HistoryJob {
         let (segments, snapshots) = (SegmentFile::list(wal)?, SnapshotFile::list(snap, &self.known)?);
         let first = LogReader::open(wal.clone(), RaftIndex::ZERO).ok().and_then(|log| first_entry(wal, &log).ok());
         let is_complete = first == Some(RaftIndex::ZERO.next());
-        let selection = self.rules.select(segments, is_complete, &snapshots, &Usage::measure(wal, snap)?);
+        let selection = self.rules.select(segments, is_complete, &snapshots);
 
         history_files::remove(snap, |name| {
             selection.snapshots.binary_search_by_key(&name, |file| &file.name).is_err()

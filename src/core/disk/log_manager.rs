@@ -1,8 +1,8 @@
-//! The disk space of a member: which writes fit into the log, when segments are created, reused and deleted, when a snapshot
-//! has to free space, and when the layers of incremental snapshots are merged.
+//! The log of a member: which writes fit into it, and their appends.
 //!
-//! The caller runs the blocking work, which consists of syncs and [`FileJob`]s, on another thread, and reports the results.
-//! The server and the simulator use the same code.
+//! The [plan](super::plan) decides about the files around the log. `jobs.rs` tells it what the member needs, and starts its jobs. The
+//! caller runs the blocking work, which consists of syncs and [`FileJob`]s, on another thread, and reports the results. The server
+//! and the simulator use the same code.
 //!
 //! Invariants:
 //! 1. Admitted writes can be appended. Neither clients nor other members can fill the log so far that an append fails.
@@ -12,42 +12,45 @@
 //! 4. A part of the log's space, the reserve, is kept for elections, membership changes and snapshot markers.
 //! 5. If the disk was full at the start, even the reserved space may be missing. Appends then wait for space in their order,
 //!    and no append counts as persisted before all earlier ones.
-//! 6. History files are removed before a write is rejected for lack of a segment.
+//! 6. No write is rejected for lack of a segment while files can give way, or while a recent deletion may still free space.
 
 use std::collections::VecDeque;
+use std::fmt;
 use std::time::Duration;
-use std::{fmt, io};
 
 use ringd_storage::dir::usage::Usage;
-use ringd_storage::ids::{RaftIndex, SegmentSeq, UnixNanos, WalIndex};
+use ringd_storage::ids::{MemberId, RaftIndex, SegmentSeq, UnixNanos, WalIndex};
 use ringd_storage::io::medium::Medium;
 use ringd_storage::log::format::SnapshotMarker;
-use ringd_storage::log::prepare::{PrepareError, Retired, Spare, discard, prepare_spare};
+use ringd_storage::log::prepare::Retired;
 use ringd_storage::log::record::Record;
-use ringd_storage::log::wal::{AppendError, Checked, Guarded, SPARES_MAX, SyncTicket, Wal};
-use ringd_storage::mutation::{self, Mutation};
+use ringd_storage::log::wal::{AppendError, SyncTicket, Wal};
 use ringd_storage::payload::{KeyWrite, WriteMethod};
-use ringd_storage::snapshot::{self, retain_with_history};
 
-use super::disk_budget::{reserve_bytes, state_bytes_max};
-use super::history_retention::{FirstClean, HistoryJob, HistoryLimit, HistoryRetention, HistoryUpdate, is_expired};
+pub use self::file_job::{FileJob, FileJobResult};
+use self::recent::RecentSpace;
+use super::disk_budget::reserve_bytes;
+use super::history_retention::{FirstClean, HistoryRetention};
+use super::ledger::{Ledger, Place};
+use super::plan::{Needs, Plan, Pressure, plan};
 use super::retention::{KeepPolicy, SnapshotRetention};
-use crate::event::{Input, SnapshotLimit};
+use crate::event::Input;
 use crate::raft::entries::{Append, ReadyNumber};
 use crate::raft::message::{PeerMessage, is_forwarded_proposal, room_for};
+use crate::raft::replica::followers::FollowerPosition;
 use crate::step::Step;
 use crate::v2::Store;
 
 #[doc(hidden)]
 pub use crate::compat::WriteRefusal;
 
+mod file_job;
+mod jobs;
+mod recent;
+
 /// Approximate maximum size of a frame. The records of a turn of the event loop are split into several frames if necessary, so
 /// that no frame needs a whole segment.
 const FRAME_BYTES_MAX: u64 = 4 << 20;
-/// The size of the spare that follows a smaller segment, such as the first one. Writes have to wait if they fill that segment
-/// before the spare is ready, and a busy disk needs many seconds for a spare of the usual size. This one has room for the largest
-/// write of the default settings.
-const EARLY_SPARE_BYTES: u64 = 16 << 20;
 /// Approximate maximum by which a log entry exceeds the size of the client's request. The entry also contains the time,
 /// and describes the client.
 const WRITE_OVERHEAD_BYTES: u64 = 256;
@@ -116,105 +119,16 @@ pub enum DiskNotice {
     EntryTooLarge(u64),
 }
 
-/// Work on files for a thread that may block. At most one job runs at a time.
-#[derive(Debug)]
-pub struct FileJob<M: Medium> {
-    wal: M,
-    snapshots: M,
-    task: FileTask<M>,
-}
-
-#[derive(Debug)]
-enum FileTask<M: Medium> {
-    /// Create a spare segment of `bytes`, possibly from a segment that is no longer needed. Fails if a new file would leave
-    /// less than `leave_bytes` free. With `wipes`, the spare only has zeros.
-    CreateSpare {
-        bytes: u64,
-        recycle: Option<Retired>,
-        leave_bytes: u64,
-        wipes: bool,
-    },
-    /// Delete a segment that is no longer needed.
-    DeleteSegment(Retired),
-    /// Delete the snapshots up to `newest`, except for the last `keep` and their layers. Also delete later snapshots
-    /// that end before `applied`, because they are obsolete. Old snapshots from `history_from` on become history files.
-    DeleteSnapshots {
-        keep: usize,
-        newest: SnapshotMarker,
-        applied: RaftIndex,
-        history_from: Option<RaftIndex>,
-    },
-    /// Delete the earlier snapshots and history files, because they contain erased history.
-    EraseSnapshots(FirstClean),
-    UpdateHistory(HistoryJob),
-    /// Measure the free space, and check whether the log still owns the blocks of these segments.
-    Check(Vec<Guarded<M>>),
-}
-
-#[derive(Debug)]
-pub struct FileJobResult<M: Medium> {
-    result: FileTaskResult<M>,
-    usage: io::Result<Usage>,
-}
-
-#[derive(Debug)]
-enum FileTaskResult<M: Medium> {
-    CreateSpare(Result<Spare<M>, PrepareError>),
-    DeleteSegment(Result<(), PrepareError>),
-    DeleteSnapshots(io::Result<Option<snapshot::Kept>>),
-    EraseSnapshots(RaftIndex, io::Result<()>),
-    UpdateHistory(io::Result<HistoryUpdate>),
-    Check(Vec<Checked>),
-}
-
-impl<M: Medium> FileJob<M> {
-    /// Lets the job use other handles for the directories of the log and of the snapshots.
-    #[must_use]
-    pub fn with_directories(self, wal: M, snapshots: M) -> Self {
-        Self { wal, snapshots, ..self }
-    }
-
-    /// Performs the work. Calls `pace` at regular intervals during long writes.
-    pub fn run(self, pace: &mut dyn FnMut()) -> FileJobResult<M> {
-        let Self { wal, snapshots, task } = self;
-        let result = match task {
-            FileTask::CreateSpare { bytes, recycle, leave_bytes, wipes } => {
-                let spare = create_spare(&wal, bytes, recycle, leave_bytes, pace);
-                FileTaskResult::CreateSpare(if wipes { spare.and_then(|spare| spare.wipe(&wal, pace)) } else { spare })
-            }
-            FileTask::DeleteSegment(retired) => FileTaskResult::DeleteSegment(discard(&wal, &retired)),
-            FileTask::DeleteSnapshots { keep, newest, applied, history_from } => {
-                FileTaskResult::DeleteSnapshots(retain_with_history(&snapshots, keep, newest, applied, history_from))
-            }
-            FileTask::EraseSnapshots(clean) => {
-                let erased = clean.erase(&wal, &snapshots).and(snapshot::remove_before(&snapshots, clean.snapshot));
-                FileTaskResult::EraseSnapshots(clean.snapshot, erased)
-            }
-            FileTask::UpdateHistory(job) => FileTaskResult::UpdateHistory(job.run(&wal, &snapshots)),
-            FileTask::Check(guarded) => FileTaskResult::Check(guarded.into_iter().map(Guarded::check).collect()),
-        };
-        FileJobResult { result, usage: Usage::measure(&wal, &snapshots) }
-    }
-}
-
-fn create_spare<M: Medium>(
-    wal: &M,
-    bytes: u64,
-    mut recycle: Option<Retired>,
-    leave_bytes: u64,
-    pace: &mut dyn FnMut(),
-) -> Result<Spare<M>, PrepareError> {
-    if let Some(other_size) = recycle.take_if(|retired| retired.bytes() != bytes) {
-        discard(wal, &other_size)?;
-    }
-    if recycle.is_none() && leave_bytes > 0 {
-        let failed = |source| PrepareError::Io { what: "determine the free space of", file: wal.path_of(""), source };
-        let wanted_bytes = bytes + leave_bytes;
-        if wal.free_bytes().map_err(failed)? < wanted_bytes {
-            return Err(PrepareError::NoSpace { file: wal.path_of(""), wanted_bytes });
-        }
-    }
-    prepare_spare(wal, bytes, recycle, pace)
+/// Files that have given way, for the operator.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum PlanNotice {
+    /// The disk is so full that the history and the index keep only `bytes_max`.
+    DiskCrowded { bytes_max: u64 },
+    /// The files with these names were removed before the archive had them.
+    ArchiveGap(Vec<String>),
+    /// The log no longer has the next entry of a follower, which was behind by `bytes`.
+    FollowerDropped { member: MemberId, bytes: u64, receives_snapshot: bool, lacks_space: bool },
 }
 
 /// The progress of a snapshot that this member creates.
@@ -269,6 +183,14 @@ struct SpaceRequests {
 struct SpaceShortage {
     /// The error of the last attempt to create a segment.
     segment_error: Option<String>,
+    /// Whether that error is a lack of space.
+    lacks_segment_space: bool,
+    /// By place: the files that didn't fit since the last job.
+    failures: [Pressure; 2],
+    /// When files couldn't be removed or measured.
+    failed_at: Option<UnixNanos>,
+    /// Whether [`PlanNotice::DiskCrowded`] still applies.
+    is_crowded: bool,
     /// Whether a snapshot from the leader doesn't fit.
     lacks_snapshot_space: bool,
     /// Whether the marker of a snapshot waits for space in the log.
@@ -335,8 +257,10 @@ pub struct LogManager<M: Medium> {
     history: HistoryRetention,
     /// The first entry that the retained snapshots need.
     keep_from: RaftIndex,
-    /// The first entry that a follower has yet to get from the segments.
-    first_for_followers: Option<RaftIndex>,
+    /// The follower for which the segments reach back furthest.
+    slowest_follower: Option<FollowerPosition>,
+    /// The size of the segments that only followers need.
+    follower_bytes: u64,
     stage: SnapshotStage,
     /// Whether the snapshot in progress has the name of the newest one, to which a merge could write, too.
     rewrites_newest: bool,
@@ -352,8 +276,14 @@ pub struct LogManager<M: Medium> {
     shortage: SpaceShortage,
     /// Segments that no snapshot needs. They are reused or deleted.
     retired: VecDeque<Retired>,
-    usage: Usage,
-    /// Whether to measure the free space again.
+    ledger: Ledger,
+    /// Whether no job has measured the files yet.
+    is_estimate: bool,
+    recent: RecentSpace,
+    /// The plan after the last turn or job.
+    last_plan: Plan,
+    now: UnixNanos,
+    /// Whether to measure the files again.
     is_check_due: bool,
     state_bytes: u64,
     /// The part of `state_bytes` that doesn't count for the limit of the state.
@@ -362,6 +292,7 @@ pub struct LogManager<M: Medium> {
     /// Whether [`DiskNotice::EntryTooLarge`] was sent.
     has_reported_large_entry: bool,
     notices: Vec<DiskNotice>,
+    plan_notices: Vec<PlanNotice>,
     erasing: Option<Erasing>,
     /// The last erasure of this process has deleted the files before these.
     first_clean: FirstClean,
@@ -384,7 +315,7 @@ impl<M: Medium> fmt::Debug for LogManager<M> {
             .field("keep_from", &self.keep_from)
             .field("applied", &self.applied)
             .field("state_bytes", &self.state_bytes)
-            .field("usage", &self.usage)
+            .field("usage", &self.ledger.usage())
             .field("stage", &self.stage)
             .field("requests", &self.requests)
             .field("shortage", &self.shortage)
@@ -403,13 +334,16 @@ impl<M: Medium> LogManager<M> {
         newest: Option<SnapshotMarker>,
         usage: Usage,
     ) -> Self {
+        let ledger = Ledger::estimate(&usage);
         Self {
+            last_plan: plan(&ledger, &Needs { segment_bytes: wal.options().segment_bytes, ..Needs::default() }),
             wal,
             snapshots,
             retention: SnapshotRetention::new(policy, newest),
             history: HistoryRetention::default(),
             keep_from: RaftIndex::ZERO,
-            first_for_followers: None,
+            slowest_follower: None,
+            follower_bytes: 0,
             stage: SnapshotStage::NotStarted,
             rewrites_newest: false,
             markers: VecDeque::new(),
@@ -420,13 +354,17 @@ impl<M: Medium> LogManager<M> {
             requests: SpaceRequests::default(),
             shortage: SpaceShortage::default(),
             retired: VecDeque::new(),
-            usage,
+            ledger,
+            is_estimate: true,
+            recent: RecentSpace::default(),
+            now: UnixNanos::ZERO,
             is_check_due: false,
             state_bytes: 0,
             compacted_deletion_bytes: 0,
             applied: RaftIndex::ZERO,
             has_reported_large_entry: false,
             notices: Vec::new(),
+            plan_notices: Vec::new(),
             erasing: None,
             first_clean: FirstClean::default(),
             after_seal: SegmentSeq::ZERO,
@@ -442,36 +380,47 @@ impl<M: Medium> LogManager<M> {
         Self { history: HistoryRetention::new(time), ..self }
     }
 
-    /// The size of the history files. While there are any, [`Self::check_disk`] should be called regularly, because other
-    /// programs may fill the disk.
+    /// The size of the history files.
     pub const fn history_bytes(&self) -> u64 {
         self.history.bytes()
     }
 
     /// The size that the history files may have at the moment.
     pub fn history_bytes_max(&self) -> u64 {
-        self.history.bytes_max(self.history_limit(), &self.usage)
+        self.plan().history.total
     }
 
-    fn history_limit(&self) -> HistoryLimit {
-        let limit = HistoryLimit::new(self.wal.options().segment_bytes, self.state_bytes);
-        let SpaceShortage { lacks_snapshot_space, lacks_blocks, lacks_mirror_space, .. } = self.shortage;
-        if lacks_snapshot_space || lacks_blocks || lacks_mirror_space { limit.at_most(0) } else { limit }
+    /// The files as of the last job.
+    #[doc(hidden)]
+    pub const fn ledger(&self) -> &Ledger {
+        &self.ledger
     }
 
-    /// Reports the time, by which the history expires.
+    /// The size above which jobs remove the oldest files of the change index.
+    #[doc(hidden)]
+    pub const fn index_bytes_max(&self) -> u64 {
+        self.last_plan.index_bytes_max
+    }
+
+    /// Whether the disk has room for a copy of the log and the state.
+    #[doc(hidden)]
+    pub const fn has_room_for_copy(&self) -> bool {
+        self.last_plan.has_room_for_copy
+    }
+
+    /// Whether an archive may grow on the disk of the log, and on that of the snapshots.
+    #[doc(hidden)]
+    pub const fn has_room_for_archive(&self) -> [bool; 2] {
+        self.last_plan.has_room_for_archive
+    }
+
     pub(crate) const fn set_time(&mut self, now: UnixNanos) {
-        self.history.set_time(now);
+        self.now = now;
     }
 
     /// Reports that the disk had no space for a snapshot or a merge.
-    pub(crate) const fn shrink_history(&mut self) {
-        self.history.give_way();
-    }
-
-    fn history_task(&mut self) -> Option<FileTask<M>> {
-        let (log, limit) = ((self.wal.identity(), self.first_clean.segment), self.history_limit());
-        self.history.next_job(&mut self.retired, log, limit, &self.usage).map(FileTask::UpdateHistory)
+    pub(crate) const fn snapshot_did_not_fit(&mut self) {
+        self.shortage.failures[Place::Snapshots as usize] = Pressure::Blocked;
     }
 
     pub const fn wal(&self) -> &Wal<M> {
@@ -574,41 +523,8 @@ impl<M: Medium> LogManager<M> {
     #[must_use]
     pub fn room(&self) -> Input<'static> {
         let can_expire = self.room_bytes() > self.reserve_bytes() / 4 * 3;
-        Input::DiskSpace { can_expire, needs_snapshot: self.needs_snapshot(), snapshot_limit: self.snapshot_limit() }
-    }
-
-    /// Whether space is short and a snapshot would free some: old segments, or older snapshots of a larger state.
-    fn needs_snapshot(&self) -> bool {
-        let frees_space = self.has_applied_segments() || self.usage.snapshots > self.snapshot_needs();
-        self.is_short() && self.stage == SnapshotStage::NotStarted && !self.retention.keeps_all() && frees_space
-    }
-
-    /// Whether a snapshot of the current state would make old segments obsolete.
-    fn has_applied_segments(&self) -> bool {
-        self.wal.oldest_sealed_end().is_some_and(|end| end <= self.applied)
-    }
-
-    /// Keys with small values need only half as much space in a snapshot as in memory.
-    const fn may_fit_full_snapshot(&self) -> bool {
-        self.usage.snapshots_free >= self.state_bytes / 2
-    }
-
-    /// The kinds of snapshots for which the disk has space.
-    fn snapshot_limit(&self) -> SnapshotLimit {
-        if self.is_narrow() && self.retention.is_merging() {
-            SnapshotLimit::NoSnapshot
-        } else if !self.may_fit_full_snapshot() {
-            SnapshotLimit::IncrementalOnly
-        } else if self.is_narrow() && self.usage.snapshots_free >= self.state_bytes {
-            SnapshotLimit::FullOnly
-        } else {
-            SnapshotLimit::Any
-        }
-    }
-
-    /// The space for the next snapshot, including the possible growth of the state until it starts.
-    const fn snapshot_needs(&self) -> u64 {
-        self.state_bytes + self.wal.options().segment_bytes
+        let Plan { needs_snapshot, snapshot_limit, .. } = self.plan();
+        Input::DiskSpace { can_expire, needs_snapshot, snapshot_limit }
     }
 
     /// Reports that the node has started a snapshot. [`Self::snapshot_stored`] or [`Self::snapshot_failed`] must follow.
@@ -695,44 +611,6 @@ impl<M: Medium> LogManager<M> {
         Step::done_if(!has_segments && self.retired.is_empty() && !self.is_busy)
     }
 
-    /// Whether old segments and snapshots stay, because the changes after the erased ones have yet to be copied from them. If
-    /// space is scarce, there is no such copy.
-    fn keeps_later_history(&self) -> bool {
-        self.erasing == Some(Erasing::Sealed) && !self.is_narrow()
-    }
-
-    /// The next job of an erasure, if there is one.
-    fn erasing_task(&mut self) -> Option<FileTask<M>> {
-        if self.late_deletion == Some(LateDeletion::Due) {
-            self.late_deletion = Some(LateDeletion::Running);
-            return Some(FileTask::EraseSnapshots(self.first_clean));
-        }
-
-        match self.erasing? {
-            Erasing::WipingSpares if self.can_give_up_spare() => {
-                // The usual jobs wipe or delete it.
-                self.retired.extend(self.wal.take_used_spare());
-                None
-            }
-            Erasing::SnapshotsDue(before) if self.retention.cancel_merge() => {
-                self.first_clean = FirstClean { segment: self.after_seal, snapshot: before };
-                // The job removes these files, too.
-                self.retired.retain(|file| !is_expired(file));
-                Some(FileTask::EraseSnapshots(self.first_clean))
-            }
-            _ => None,
-        }
-    }
-
-    fn has_erasing_task(&self) -> bool {
-        match self.erasing {
-            _ if self.late_deletion == Some(LateDeletion::Due) => true,
-            Some(Erasing::WipingSpares) => self.wal.has_used_spare() && self.can_give_up_spare(),
-            Some(Erasing::SnapshotsDue(_)) => !self.retention.is_merging(),
-            _ => false,
-        }
-    }
-
     /// Whether a snapshot with erased history has arrived after the others were deleted, and still exists.
     pub(crate) const fn has_erased_snapshot(&self) -> bool {
         self.late_deletion.is_some()
@@ -752,8 +630,8 @@ impl<M: Medium> LogManager<M> {
         self.retention.is_merging()
     }
 
-    pub(crate) const fn set_first_for_followers(&mut self, first: Option<RaftIndex>) {
-        self.first_for_followers = first;
+    pub(crate) const fn set_slowest_follower(&mut self, follower: Option<FollowerPosition>) {
+        self.slowest_follower = follower;
     }
 
     pub(crate) const fn set_awaits_snapshot(&mut self, awaits: bool) {
@@ -779,7 +657,7 @@ impl<M: Medium> LogManager<M> {
 
     /// Reports that a snapshot from the leader has replaced the state, and that its marker is durable.
     pub fn snapshot_installed(&mut self, marker: SnapshotMarker) {
-        self.retention.saved(marker, self.is_narrow());
+        self.retention.saved(marker, self.is_tight());
     }
 
     /// Reports that a snapshot from the leader is on disk. The snapshot will be installed, unless this member receives
@@ -802,11 +680,15 @@ impl<M: Medium> LogManager<M> {
         self.shortage.segment_error.is_some() || self.shortage.lacks_snapshot_space
     }
 
+    /// See [`Plan::is_scarce`].
+    const fn is_tight(&self) -> bool {
+        self.is_short() || self.last_plan.is_scarce
+    }
+
     /// Whether [`Self::next_merge`] will return a snapshot.
     pub const fn has_merge(&self) -> bool {
         let shares_name = self.rewrites_newest && matches!(self.stage, SnapshotStage::Writing);
-        // Side by side, a merge and a snapshot can both run out of space, although either one fits.
-        let shares_space = !matches!(self.stage, SnapshotStage::NotStarted) && self.is_narrow();
+        let shares_space = !matches!(self.stage, SnapshotStage::NotStarted) && self.is_tight();
         self.retention.has_merge() && !shares_name && (!shares_space || self.shortage.lacks_marker_space)
     }
 
@@ -829,16 +711,13 @@ impl<M: Medium> LogManager<M> {
     /// Whether the disk has ample space, so that `bytes` of unneeded data can stay for some time.
     #[must_use]
     pub const fn is_ample(&self, bytes: u64) -> bool {
-        !self.is_short() && self.usage.snapshots_free / 2 > bytes + self.state_bytes
+        !self.is_short() && bytes < self.last_plan.ample_bytes
     }
 
     /// Whether removed files of `bytes` may be freed slowly. Not if their space is needed, or if they may contain erased history.
     #[must_use]
     pub const fn can_free_slowly(&self, bytes: u64) -> bool {
-        // Otherwise, more history would give way for space that is about to be free.
-        let free_min = HistoryLimit::new(self.wal.options().segment_bytes, self.state_bytes).free_bytes_min();
-        let displaces_history = self.history.bytes() > 0 && self.usage.snapshots_free < free_min;
-        self.is_ample(bytes) && !displaces_history && self.erasing.is_none() && self.late_deletion.is_none()
+        self.is_ample(bytes) && self.last_plan.frees_slowly && self.erasing.is_none() && self.late_deletion.is_none()
     }
 
     /// Reports that a snapshot from the leader doesn't fit on the disk. The next jobs delete unneeded files, to make room for
@@ -974,7 +853,11 @@ impl<M: Medium> LogManager<M> {
             self.retention.passed(applied);
         }
         let was_full = self.is_full();
-        let will_free_space = self.stage != SnapshotStage::NotStarted || self.retention.merges();
+        self.last_plan = self.plan();
+        let will_free_space = self.stage != SnapshotStage::NotStarted
+            || self.retention.merges()
+            || self.shortage.lacks_segment_space
+                && (self.last_plan.can_give_way || self.recent.may_free_space(self.now));
         if let Some(error) =
             self.shortage.segment_error.as_ref().filter(|_| !self.shortage.is_log_full && !will_free_space)
         {
@@ -982,7 +865,7 @@ impl<M: Medium> LogManager<M> {
             self.shortage.is_log_full = true;
         }
 
-        if !self.has_job() {
+        if self.last_plan.job.is_none() {
             self.shortage.is_freeing_space = self.shortage.lacks_snapshot_space;
         }
         self.check_state_size();
@@ -1001,7 +884,7 @@ impl<M: Medium> LogManager<M> {
     }
 
     fn check_state_size(&mut self) {
-        let limit_bytes = state_bytes_max(&self.usage, self.wal.options().segment_bytes);
+        let limit_bytes = self.last_plan.state_bytes_max;
         let state_bytes = self.state_bytes.saturating_sub(self.compacted_deletion_bytes);
         if !self.shortage.is_state_too_large && state_bytes > limit_bytes {
             (self.shortage.is_state_too_large, self.is_check_due) = (true, true);
@@ -1035,7 +918,9 @@ impl<M: Medium> LogManager<M> {
 
     /// Whether space is missing that other programs may free, so that [`Self::retry_allocation`] should be called regularly.
     pub const fn lacks_room(&self) -> bool {
-        self.shortage.segment_error.is_some() || self.shortage.is_state_too_large || !self.may_fit_full_snapshot()
+        self.shortage.segment_error.is_some()
+            || self.shortage.is_state_too_large
+            || !self.last_plan.may_fit_full_snapshot
     }
 
     /// Whether copies of the log's files may share its blocks, so that [`Self::check_disk`] should be called regularly.
@@ -1052,6 +937,12 @@ impl<M: Medium> LogManager<M> {
     pub fn retry_allocation(&mut self) {
         self.shortage.segment_error = None;
         self.is_check_due = true;
+    }
+
+    /// Notices what other programs and threads have done to the disk. Called after a second without jobs.
+    #[doc(hidden)]
+    pub fn poll_disk(&mut self) {
+        if self.lacks_room() { self.retry_allocation() } else { self.check_disk() }
     }
 
     /// Whether a request waits for a spare segment, which should therefore be created without pauses.
@@ -1075,242 +966,10 @@ impl<M: Medium> LogManager<M> {
         std::mem::take(&mut self.notices)
     }
 
-    /// Removes the segments from the log that no snapshot needs. Those that a follower needs stay while the disk has ample
-    /// space, unless the history is being erased.
-    fn retire(&mut self) {
-        if self.keeps_later_history() {
-            return;
-        }
-        let is_early = mutation::is_on(Mutation::RetireEarly) && self.keep_from > RaftIndex::ZERO;
-        let may_keep = self.erasing.is_none() && self.is_ample(SPARES_MAX as u64 * self.wal.options().segment_bytes);
-        let keep_from = self.first_for_followers.filter(|_| may_keep).unwrap_or(self.keep_from).min(self.keep_from);
-        self.retired.extend(self.wal.retire(if is_early { self.applied.next() } else { keep_from }));
-    }
-
-    /// Whether [`Self::next_job`] will return a job.
-    #[must_use]
-    pub fn has_job(&self) -> bool {
-        self.wants_spare()
-            || !self.retired.is_empty()
-            || self.retention.is_due() && !self.keeps_later_history()
-            || self.retention.missing_bytes().is_some()
-            || self.has_surplus()
-            || self.is_check_due
-            || self.has_erasing_task()
-            || self.history.is_due(self.history_limit(), &self.usage)
-    }
-
-    /// The number of spare segments to keep. A follower that needs a snapshot appends almost nothing before it has the snapshot,
-    /// so it gives up all spares if the snapshot doesn't fit, as long as the current segment has room for the marker.
-    fn spares_needed(&self) -> usize {
-        let is_idle = !self.requests.is_spare_urgent && self.waiting.is_empty();
-        let can_do_without = is_idle && self.wal.tail_room_bytes() >= self.reserve_bytes() / 2;
-        if self.shortage.lacks_snapshot_space && can_do_without { 0 } else { self.wal.options().spares }
-    }
-
-    /// Whether to delete spare segments, because space is short.
-    fn has_surplus(&self) -> bool {
-        self.shortage.is_freeing_space && self.wal.spares_ready() > self.spares_needed()
-    }
-
-    fn wants_spare(&self) -> bool {
-        // If requests wait although all usual spares are ready, the next spare would be late, too.
-        let has_all = self.wal.spares_ready() == self.wal.options().spares;
-        let needs_additional = self.requests.is_spare_urgent && has_all && !self.shortage.is_freeing_space;
-        let is_possible = self.shortage.segment_error.is_none() || !self.retired.is_empty();
-        (self.wal.spares_ready() < self.spares_needed() || needs_additional) && is_possible
-    }
-
-    /// The size of the next spare segment.
-    fn spare_bytes(&self) -> u64 {
-        let segment_bytes = self.wal.options().segment_bytes;
-        let is_early = self.wal.tail_capacity_bytes() < EARLY_SPARE_BYTES && self.wal.spares_ready() == 0;
-        if is_early && self.retired.is_empty() { segment_bytes.min(EARLY_SPARE_BYTES) } else { segment_bytes }
-    }
-
-    /// Whether to keep the next obsolete segment as an additional spare.
-    fn keeps_retired(&self) -> bool {
-        let segment_bytes = self.wal.options().segment_bytes;
-        let fits = self.retired.front().is_some_and(|retired| retired.bytes() == segment_bytes);
-        let takes_more =
-            self.wal.spares_ready() < SPARES_MAX && !self.shortage.is_freeing_space && self.erasing.is_none();
-        fits && takes_more && self.is_ample(SPARES_MAX as u64 * segment_bytes)
-    }
-
-    /// The next step towards a merge that waits for space. Deletes obsolete segments if this frees enough space, and also
-    /// spares if the current segment has room for all admitted writes. Otherwise, deletes older snapshots and the segments that
-    /// only these snapshots need.
-    fn make_room_to_merge(&mut self) -> Option<FileTask<M>> {
-        let needed = self.retention.missing_bytes()?;
-        let (wal, free) = (&self.wal, self.usage.snapshots_free);
-        let spares = if self.can_give_up_spare() { wal.spares_ready() } else { 0 };
-        let unneeded_bytes = (self.retired.len() + spares) as u64 * wal.options().segment_bytes;
-        if self.usage.is_shared && free + unneeded_bytes >= needed {
-            let unneeded = self.retired.pop_front().or_else(|| self.wal.take_spare());
-            if let Some(unneeded) = unneeded {
-                return Some(FileTask::DeleteSegment(unneeded));
-            }
-        }
-        if !self.retention.keep_newest_only() {
-            self.retention.has_room(free, true);
-        }
-        Some(FileTask::Check(Vec::new()))
-    }
-
-    /// The next job, if there is one.
-    pub fn next_job(&mut self) -> Option<FileJob<M>> {
-        // A segment can only be retired after a sync has published its successor, which may have happened since the last call.
-        self.retire();
-        let task = if let Some(task) = self.erasing_task().or_else(|| self.history_task()) {
-            task
-        } else if !self.keeps_later_history()
-            && let Some((keep, newest)) = self.retention.take_due()
-        {
-            // While a snapshot is being written, it has no marker yet and must not be mistaken for an obsolete one.
-            let applied = if self.stage == SnapshotStage::Writing { RaftIndex::ZERO } else { self.applied };
-            let history_from = (self.history_bytes_max() > 0).then_some(self.first_clean.snapshot);
-            FileTask::DeleteSnapshots { keep, newest, applied, history_from }
-        } else if let Some(task) = self.make_room_to_merge() {
-            task
-        } else if let Some(surplus) = self.has_surplus().then(|| self.wal.take_spare()).flatten() {
-            FileTask::DeleteSegment(surplus)
-        } else if self.wants_spare() || self.keeps_retired() {
-            let leave_bytes = if self.usage.is_shared { self.leave_bytes() } else { 0 };
-            FileTask::CreateSpare {
-                bytes: self.spare_bytes(),
-                recycle: self.retired.pop_front(),
-                leave_bytes,
-                wipes: self.erasing.is_some(),
-            }
-        } else if let Some(retired) = self.retired.pop_front() {
-            FileTask::DeleteSegment(retired)
-        } else if std::mem::take(&mut self.is_check_due) {
-            FileTask::Check(self.wal.guarded())
-        } else {
-            self.requests.is_spare_urgent = false;
-            return None;
-        };
-        self.is_busy = true;
-        Some(FileJob { wal: self.wal.medium().clone(), snapshots: self.snapshots.clone(), task })
-    }
-
-    /// Processes the result of a job. Returns whether all requests that wait for space must be checked again, and a turn must
-    /// follow.
-    #[must_use]
-    pub fn finish(&mut self, done: FileJobResult<M>) -> bool {
-        if let Ok(usage) = done.usage {
-            self.usage = usage;
-        }
-        self.is_busy = false;
-        self.has_stray_files |= matches!(
-            done.result,
-            FileTaskResult::CreateSpare(Err(PrepareError::Io { .. }))
-                | FileTaskResult::DeleteSegment(Err(_))
-                | FileTaskResult::UpdateHistory(Err(_))
-                | FileTaskResult::EraseSnapshots(_, Err(_))
-        );
-        match done.result {
-            FileTaskResult::CreateSpare(Ok(spare)) => {
-                self.wal.add_spare(spare);
-                self.requests.is_spare_urgent = false;
-                self.shortage.segment_error = None;
-                if std::mem::take(&mut self.shortage.is_log_full) {
-                    self.notices.push(DiskNotice::SpaceAvailable);
-                }
-                return true;
-            }
-            // Only an additional spare was missing.
-            FileTaskResult::CreateSpare(Err(_)) if self.wal.spares_wanted() == 0 => {
-                self.requests.is_spare_urgent = false
-            }
-            // The next obsolete segment may have the right size for another attempt.
-            FileTaskResult::CreateSpare(Err(_)) if !self.retired.is_empty() => {}
-            FileTaskResult::CreateSpare(Err(PrepareError::NoSpace { .. })) if self.history.give_way() => {}
-            FileTaskResult::CreateSpare(Err(error)) => {
-                if !self.retention.keep_newest_only() {
-                    self.shortage.segment_error = Some(error.to_string());
-                    self.retention.request_garbage_check();
-                    return !self.shortage.is_log_full;
-                }
-            }
-            FileTaskResult::UpdateHistory(result) => {
-                if let Err(error) = self.history.finish(result, &mut self.retired) {
-                    self.notices.push(DiskNotice::DeletionFailed(format!("cannot trim the key history: {error}")));
-                }
-            }
-            FileTaskResult::DeleteSnapshots(result) => {
-                self.history.files_changed();
-                let segment_bytes = self.wal.options().segment_bytes;
-                let kept = result.as_ref().ok().and_then(Option::as_ref);
-                self.retention.done(
-                    kept,
-                    self.state_bytes,
-                    segment_bytes,
-                    self.usage.snapshots_free,
-                    self.tolerated_percent(),
-                );
-                match result {
-                    Ok(Some(kept)) => {
-                        self.keep_from = self.keep_from.max(kept.oldest.index.next());
-                        self.retire();
-                    }
-                    Ok(None) => {}
-                    Err(error) => {
-                        self.notices.push(DiskNotice::DeletionFailed(format!("cannot remove old snapshots: {error}")));
-                    }
-                }
-                if self.stage == SnapshotStage::DeletingOld && !self.retention.is_due() {
-                    (self.stage, self.shortage.lacks_snapshot_space) = (SnapshotStage::NotStarted, false);
-                }
-                self.shortage.segment_error = None;
-            }
-            FileTaskResult::EraseSnapshots(before, result) => {
-                self.history.files_changed();
-                if let Err(error) = result {
-                    self.notices.push(DiskNotice::DeletionFailed(format!("cannot remove old snapshots: {error}")));
-                }
-                if self.erasing == Some(Erasing::SnapshotsDue(before)) {
-                    self.erasing = Some(Erasing::SegmentsDue(before));
-                }
-                self.late_deletion.take_if(|deletion| *deletion == LateDeletion::Running);
-                self.keep_from = self.keep_from.max(before.next());
-                self.retention.force_check();
-            }
-            FileTaskResult::DeleteSegment(Err(error)) => {
-                let text = format!("cannot remove a segment that is no longer needed: {error}");
-                self.notices.push(DiskNotice::DeletionFailed(text));
-            }
-            // A merge that had no space may fit now.
-            FileTaskResult::DeleteSegment(Ok(())) if self.shortage.lacks_snapshot_space => self.retention.force_check(),
-            FileTaskResult::DeleteSegment(Ok(())) => {}
-            FileTaskResult::Check(found) => self.retired.extend(self.wal.note_checked(&found)),
-        }
-        self.retention.has_room(self.usage.snapshots_free, false);
-        false
-    }
-
-    /// The space that must remain free after the creation of a segment: enough for the next snapshot of any kind. If there is
-    /// no spare segment and nothing else can free space, only enough for an incremental snapshot, which makes older segments
-    /// obsolete.
-    fn leave_bytes(&self) -> u64 {
-        let can_free_space =
-            self.has_applied_segments() || self.retention.merges() || self.stage != SnapshotStage::NotStarted;
-        if self.wal.spares_ready() > 0 || can_free_space || self.awaits_snapshot {
-            self.snapshot_needs()
-        } else {
-            self.wal.options().segment_bytes.min(self.state_bytes + self.reserve_bytes())
-        }
-    }
-
-    /// Whether space is short, or the free space is less than twice [`Self::snapshot_needs`].
-    const fn is_narrow(&self) -> bool {
-        self.is_short() || self.usage.snapshots_free < 2 * self.snapshot_needs()
-    }
-
-    /// If [`Self::is_narrow`]: the maximum size of incremental layers, as a percentage of the full snapshot below them. Larger
-    /// layers are merged while there is still space for it.
-    fn tolerated_percent(&self) -> Option<u64> {
-        self.is_narrow().then_some(if self.is_short() { 25 } else { 50 })
+    /// Like [`Self::take_notices`].
+    #[doc(hidden)]
+    pub fn take_plan_notices(&mut self) -> Vec<PlanNotice> {
+        std::mem::take(&mut self.plan_notices)
     }
 }
 

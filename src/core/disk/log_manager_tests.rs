@@ -13,12 +13,14 @@ use ringd_storage::snapshot::{
 };
 
 use super::log_manager::{
-    Admission, DiskNotice, EntrySpace, ForwardedProposals, LogManager, SizeChange, SnapshotOrigin, WriteRejection,
+    Admission, DiskNotice, EntrySpace, ForwardedProposals, LogManager, PlanNotice, SizeChange, SnapshotOrigin,
+    WriteRejection,
 };
 use super::retention::{KeepPolicy, SnapshotRetention};
 use crate::event::{Input, SnapshotLimit};
 use crate::raft::entries::{ChangeAction, Entry, change_entry, first_append};
 use crate::raft::message::{MessageType, PeerMessage};
+use crate::raft::replica::followers::FollowerPosition;
 
 mod history;
 
@@ -696,13 +698,17 @@ fn few_forwarded_proposals_wait_and_none_on_a_full_disk() {
     assert!(forwarded.is_empty());
 }
 
+fn follower_at(next: RaftIndex) -> FollowerPosition {
+    FollowerPosition { member: MemberId::new(2), next, receives_snapshot: true, needs_segments: true }
+}
+
 #[test]
 fn segments_stay_for_a_follower_unless_the_history_is_erased() {
     let first = RaftIndex::new(1);
     let has_first = |harness: &LogHarness| harness.log.wal().read_entries(first, first).is_some();
     for is_erased in [false, true] {
         let mut harness = LogHarness::new(None);
-        harness.log.set_first_for_followers(Some(first));
+        harness.log.set_slowest_follower(Some(follower_at(first)));
         for _ in 0..8 {
             harness.work();
             harness.turn(Some(100 << 10));
@@ -714,10 +720,54 @@ fn segments_stay_for_a_follower_unless_the_history_is_erased() {
         if is_erased {
             harness.log.set_erasing(true);
         } else {
-            harness.log.set_first_for_followers(None);
+            harness.log.set_slowest_follower(None);
         }
         harness.log.check_disk();
         harness.work();
         assert!(!has_first(&harness), "erased: {is_erased}");
+    }
+}
+
+#[test]
+fn a_follower_keeps_its_segments_until_it_is_too_slow_or_writes_need_them() {
+    for (segments, lacks_space) in [(None, false), (Some(10), true)] {
+        let mut member = LogHarness::new(segments.map(|segments| segments * SEGMENT_BYTES));
+        member.log.set_slowest_follower(Some(follower_at(RaftIndex::new(1))));
+        let notice = loop {
+            assert_eq!(member.log.wal().first_entry(), RaftIndex::new(1));
+            assert!(member.write(50_000, SizeChange::Grows), "{:?}", member.log);
+            member.base = None;
+            member.save();
+            member.work();
+            let is_about_follower = |notice: &PlanNotice| matches!(notice, PlanNotice::FollowerDropped { .. });
+            if let Some(notice) = member.log.take_plan_notices().into_iter().find(is_about_follower) {
+                break notice;
+            }
+        };
+
+        let PlanNotice::FollowerDropped { bytes, lacks_space: reason, .. } = notice else { unreachable!() };
+        assert_eq!((bytes / SEGMENT_BYTES, reason), (if lacks_space { 6 } else { 17 }, lacks_space));
+        assert!(member.log.wal().first_entry() > RaftIndex::new(1));
+    }
+}
+
+#[test]
+fn a_write_waits_for_the_space_of_a_deleted_file_for_some_seconds() {
+    let mut member = LogHarness::new(Some(2 * SEGMENT_BYTES + 1000));
+    member.wal.put_file("deleted", vec![1; SEGMENT_BYTES as usize]);
+    let _open = member.wal.open("deleted", ringd_storage::io::medium::Access::Read).unwrap();
+    member.wal.remove("deleted").unwrap();
+    member.append_until_rejected(8 << 10);
+
+    for (seconds, admission) in
+        [(100, Admission::Later), (104, Admission::Later), (106, Admission::Refused(WriteRejection::DiskFull))]
+    {
+        member.log.set_time(UnixNanos::ZERO.plus_seconds(seconds));
+        member.log.poll_disk();
+        for _ in 0..2 {
+            member.work();
+            member.turn(None);
+        }
+        assert_eq!(member.log.admit(50_000, || SizeChange::Unchanged), admission, "after {seconds} s");
     }
 }

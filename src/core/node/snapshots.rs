@@ -42,7 +42,7 @@ pub struct SnapshotPolicy {
     pub catch_up_entries: u64,
     /// While the log is not larger than this, it also keeps all entries that active followers lack. Without
     /// these entries, a follower that has just received a snapshot would need another one if this node has created one
-    /// in the meantime.
+    /// in the meantime. The server sets no limit here, because the plan for the disk has one.
     pub lagging_bytes: u64,
     /// Maximum size of the committed entries in memory. Older ones are read from the WAL.
     pub log_bytes: u64,
@@ -147,6 +147,8 @@ pub(super) struct Snapshots {
     bytes_from: u64,
     /// The entries up to here can be removed from the log.
     compact_to: Option<RaftIndex>,
+    /// Whether a follower still needs some of them.
+    is_held: bool,
     /// The last entry of the log at the end of the last turn.
     log_end: RaftIndex,
     faults: Faults,
@@ -172,6 +174,7 @@ impl Snapshots {
             base,
             bytes_from: 0,
             compact_to: None,
+            is_held: false,
             log_end,
             faults: Faults::default(),
             long_values: LongValues::default(),
@@ -284,7 +287,7 @@ impl Snapshots {
 
     /// Whether the snapshot from [`Self::replace_log`] is durable, and the entries up to `index` have left the log.
     pub(super) fn has_replaced_log(&self, index: RaftIndex) -> bool {
-        self.base.is_some_and(|base| base.index >= index) && self.compact_to.is_none()
+        self.base.is_some_and(|base| base.index >= index) && (self.compact_to.is_none() || self.is_held)
     }
 
     /// Whether the next snapshot doesn't fit on the disk.
@@ -395,7 +398,7 @@ impl Snapshots {
         machine.store.snapshot_stored();
         machine.mvcc.snapshot_stored();
         replica.set_snapshot(&summary);
-        let catch_up_bytes = CATCH_UP_BYTES_MAX.min(self.policy.lagging_bytes / 4);
+        let catch_up_bytes = CATCH_UP_BYTES_MAX.min(self.policy.lagging_bytes.min(self.policy.bytes) / 4);
         self.compact_to = Some(replica.catch_up_from(index, self.policy.catch_up_entries, catch_up_bytes));
         if self.faults.skipped_entry && index == machine.applied {
             (self.compact_to, self.faults.skipped_entry) = (Some(index), false);
@@ -447,7 +450,8 @@ impl Snapshots {
 
     /// See [`super::Node::is_log_long`].
     pub(super) fn is_log_long(&self, replica: &Replica) -> bool {
-        replica.log_size() / 2 > self.policy.bytes
+        // No snapshot shortens the log that a follower needs.
+        replica.log_size() / 2 > self.policy.bytes && !self.is_held
     }
 
     /// Whether the size of the applied entries calls for the next snapshot while one is still in progress.
@@ -464,7 +468,9 @@ impl Snapshots {
         let keeps_for_followers = replica.log_size() <= self.policy.lagging_bytes;
         let held = replica.held_by_followers().filter(|_| keeps_for_followers);
         let target = held.map_or(covered, |held| held.min(covered));
-        if replica.compact_step(target, COMPACT_STEP.max(2 * appended)).is_done() {
+        let is_done = replica.compact_step(target, COMPACT_STEP.max(2 * appended)).is_done();
+        self.is_held = target < covered;
+        if is_done && !self.is_held {
             self.compact_to = None;
         }
     }

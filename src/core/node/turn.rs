@@ -86,7 +86,8 @@ impl<M: Medium> MemberCore<'_, M> {
 
         let tail_bytes = node.config().snapshots.log_bytes;
         node.shared.replica.trim_log(tail_bytes);
-        log.set_first_for_followers(node.shared.replica.first_for_followers());
+        node.shared.replica.set_first_in_wal(log.wal().first_entry());
+        log.set_slowest_follower(node.shared.replica.slowest_follower());
 
         log.set_awaits_snapshot(node.is_blocked());
         log.set_compacted_deletion_bytes(node.mvcc().compacted_deletion_bytes());
@@ -108,7 +109,7 @@ impl<M: Medium> MemberCore<'_, M> {
             self.node.handle(Input::SnapshotUnreadable, self.now);
         }
         if lacks_space(error) {
-            self.log.shrink_history();
+            self.log.snapshot_did_not_fit();
         }
         self.log.snapshot_failed();
         self.node.handle(Input::SnapshotFailed, self.now);
@@ -135,7 +136,7 @@ impl<M: Medium> MemberCore<'_, M> {
         self.log.merge_ended(result.is_ok());
         match result {
             Ok(marker) => self.files.written(marker, true),
-            Err(error) if lacks_space(error) => self.log.shrink_history(),
+            Err(error) if lacks_space(error) => self.log.snapshot_did_not_fit(),
             Err(_) => {
                 self.node.handle(Input::SnapshotUnreadable, self.now);
                 return true;

@@ -20,6 +20,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 pub(crate) mod backlog;
 mod blocked;
+pub(crate) mod followers;
 pub mod handover;
 mod validation;
 
@@ -162,6 +163,7 @@ pub struct Replica {
     /// See [`Replica::set_leader_floor`].
     leader_floor: Option<Term>,
     blocking: Blocking,
+    activity: followers::Activity,
     rejected: Rejections,
     seed: u64,
     election_ticks: usize,
@@ -234,6 +236,7 @@ impl Replica {
             vote_floor: None,
             leader_floor: None,
             blocking: Blocking::default(),
+            activity: followers::Activity::default(),
             rejected: Rejections::default(),
             seed: start.seed,
             election_ticks: start.election_ticks,
@@ -390,6 +393,10 @@ impl Replica {
             return self.rejected.keep(MemberId::new(message.from), rejection);
         }
 
+        if matches!(message.get_msg_type(), MessageType::MsgHeartbeatResponse | MessageType::MsgAppendResponse) {
+            self.follower_answered(message.from);
+        }
+
         match message.get_msg_type() {
             MessageType::MsgPropose if self.defers_proposals() => {
                 if self.transfer_proposals.len() < TRANSFER_PROPOSALS_MAX {
@@ -454,6 +461,9 @@ impl Replica {
 
     /// Reports the end of a snapshot transfer.
     pub fn snapshot_sent(&mut self, to: MemberId, ok: bool) {
+        if ok {
+            self.follower_loads(to.get());
+        }
         self.requested_snapshot_sent(to);
         self.raw.report_snapshot(to.get(), if ok { SnapshotStatus::Finish } else { SnapshotStatus::Failure });
     }
@@ -883,21 +893,6 @@ impl Replica {
     #[must_use]
     pub fn catch_up_from(&self, covered: RaftIndex, entries: u64, bytes: u64) -> RaftIndex {
         RaftIndex::new(self.raw.store().catch_up_from(covered.get(), entries, bytes))
-    }
-
-    /// The last entry that all active followers have, or will have after the snapshot that they are receiving. The followers
-    /// need the entries after it. `None` if this node isn't the leader or has no active followers.
-    #[must_use]
-    pub fn held_by_followers(&self) -> Option<RaftIndex> {
-        self.positions_of_followers().min().map(RaftIndex::new)
-    }
-
-    /// See [`Replica::held_by_followers`].
-    fn positions_of_followers(&self) -> impl Iterator<Item = u64> {
-        self.followers().filter_map(|(_, progress)| match progress.state {
-            ProgressState::Snapshot => Some(progress.pending_snapshot.max(progress.matched)),
-            _ => progress.recent_active.then_some(progress.matched),
-        })
     }
 
     /// The other members, if this node is the leader.

@@ -27,6 +27,7 @@ use crate::config::{ClusterState, Config, REQUEST_BYTES_MAX};
 use crate::core::cluster::logged_members::LoggedMembers;
 use crate::core::cluster::membership::Member;
 use crate::core::disk::disk_budget::{DiskBudget, reserve_bytes};
+use crate::core::disk::ledger::Ledger;
 use crate::core::disk::snapshot_files::{PlacementPolicy, SnapshotFiles};
 use crate::core::node::{ComparisonPolicy, Node, NodeConfig, NodeStart, SnapshotPolicy};
 use crate::core::state::install::State;
@@ -42,9 +43,6 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Size of the first segment of a new log. It is filled with zeros before the member can start, and a segment of normal
 /// size would take seconds on a busy disk. Later segments are created in the background.
 pub(super) const FIRST_SEGMENT_BYTES: u64 = 4 << 20;
-/// Maximum size of the log while it also keeps entries for slow followers. About this much is written while a
-/// follower receives a snapshot of a few gigabytes, and the follower needs these entries next.
-const LAGGING_BYTES_MAX: u64 = 256 << 20;
 
 const _: () =
     assert!(REQUEST_BYTES_MAX + (1 << 20) < FRAME_BYTES_MAX as u64 && FRAME_BYTES_MAX as u64 <= SEGMENT_BYTES);
@@ -96,7 +94,7 @@ impl Resources {
 
     pub(super) fn new(config: &Config, directory: DataDir) -> Result<Self, StartError> {
         let memory = MemoryBudget::new(config, &directory);
-        let usage = Usage::measure(directory.wal(), directory.snap())?;
+        let usage = Ledger::measure(directory.wal(), directory.snap())?.usage();
         let disk = DiskBudget::new(&usage, config.limits.body_bytes_max.max(config.v3_limits.request_bytes_max as u64));
 
         let store_options = StoreOptions {
@@ -292,7 +290,7 @@ fn build_node(
             entries: config.snapshot_count,
             bytes: budget.snapshot_bytes.min(memory.snapshot),
             catch_up_entries: config.catch_up_entries,
-            lagging_bytes: LAGGING_BYTES_MAX.min(memory.snapshot),
+            lagging_bytes: u64::MAX,
             log_bytes: memory.ceilings.log,
         },
         queued_bytes: budget.segment_bytes / 2,

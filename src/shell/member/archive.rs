@@ -1,23 +1,22 @@
 //! Copies the log and the snapshots to the archive (`--ringd-archive-dir`).
 //!
 //! Separate threads write to the archive, so the node never waits for the archive's disk. Before the node removes a
-//! file, the file gets a second hard link in the data directory until it is archived, or until the waiting files exceed
-//! [`WAITING_BYTES_MAX`].
+//! file, the file gets a second hard link in the data directory until it is archived, or until the plan for the disk
+//! gives it up. After a gap, the archive continues with the member's own snapshots, which still wait with all their layers.
 
 use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 use std::rc::Rc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use futures_lite::future::{or, zip};
 use glommio::timer::Timer;
-use ringd_storage::archive::{ArchiveQueue, ArchiveWriter, Backlog, Gap, WAITING_BYTES_MAX};
+use ringd_storage::archive::{ArchiveQueue, ArchiveWriter, Gap};
 use ringd_storage::ids::{SegmentSeq, UnixNanos};
 use ringd_storage::log::format::Identity;
-use ringd_storage::snapshot::parse_snapshot_name;
 use time::OffsetDateTime;
 
 use super::driver::LocalMember;
@@ -101,6 +100,7 @@ async fn is_current(member: &LocalMember) -> bool {
 
 /// Returns whether the archive has all frames that were durable at the call.
 async fn update_log(member: &LocalMember, archive: &Arc<Archive>) -> bool {
+    *lock(&archive.has_room) = member.disk.log.borrow().has_room_for_archive();
     let (end, own) = (member.disk.log.borrow().wal().synced_end(), Arc::clone(archive));
     archive.log_worker.run(move || own.copy_log(end)).await
 }
@@ -135,8 +135,8 @@ pub struct Archive {
     outdated: Mutex<(BTreeSet<String>, Instant)>,
     waiting: Mutex<ArchiveQueue>,
     pending: AtomicU64,
-    /// See [`Archive::take_gap`].
-    lacks_snapshot: AtomicBool,
+    /// See [`LogManager::has_room_for_archive`](crate::core::disk::log_manager::LogManager::has_room_for_archive).
+    has_room: Mutex<[bool; 2]>,
     /// The last error of each kind of work, so that it isn't repeated every second.
     hold_error: Mutex<String>,
     log_error: Mutex<String>,
@@ -159,9 +159,9 @@ impl Archive {
             claimed: Mutex::default(),
             complete_at: Mutex::new(clock::monotonic()),
             outdated: Mutex::new((BTreeSet::new(), clock::monotonic())),
-            waiting: Mutex::new(ArchiveQueue::open(wal, snap, WAITING_BYTES_MAX)?),
+            waiting: Mutex::new(ArchiveQueue::open(wal, snap, u64::MAX)?),
             pending: AtomicU64::new(0),
-            lacks_snapshot: AtomicBool::new(false),
+            has_room: Mutex::new([true; 2]),
             hold_error: Mutex::default(),
             log_error: Mutex::default(),
             snapshot_error: Mutex::default(),
@@ -184,33 +184,23 @@ impl Archive {
         self.pending.load(Ordering::Relaxed)
     }
 
-    /// Whether a snapshot was removed before it could be archived, since the last call. Snapshots that are based on it
-    /// can't be read from the archive, so the next one must have the whole state.
-    pub fn take_gap(&self) -> bool {
-        self.lacks_snapshot.swap(false, Ordering::Relaxed)
-    }
-
     /// Preserves all finished files until they are archived. Blocks for the member's own disk, but not for the archive.
     pub fn hold(&self) {
         self.try_hold();
     }
 
     fn try_hold(&self) -> bool {
-        let mut waiting = lock(&self.waiting);
-        let Some(Backlog { files, given_up }) = self.report(&self.hold_error, waiting.scan()) else { return false };
+        let files = self.report(&self.hold_error, lock(&self.waiting).hold());
+        files.inspect(|files| self.pending.store(*files, Ordering::Relaxed)).is_some()
+    }
 
-        self.pending.store(files, Ordering::Relaxed);
-        if given_up.iter().any(|name| parse_snapshot_name(name).is_some()) {
-            self.lacks_snapshot.store(true, Ordering::Relaxed);
+    /// Fails if the archive is on a disk of the member, and would take the space of writes. It could never give that back.
+    fn check_room(&self) -> io::Result<()> {
+        let (shared, has_room) = (self.writer.shared_disks()?, *lock(&self.has_room));
+        if shared.into_iter().zip(has_room).any(|(is_shared, has_room)| is_shared && !has_room) {
+            return Err(io::Error::other("the member needs the rest of this disk: use another one for the archive"));
         }
-        if !given_up.is_empty() {
-            tracing::error!(
-                "the archive {} will lack {}, because the files that wait for it need too much space",
-                self.path,
-                given_up.join(", ")
-            );
-        }
-        true
+        Ok(())
     }
 
     /// Returns whether the archive has the log up to `end`.
@@ -220,10 +210,13 @@ impl Archive {
                 "the archive {} lacks the segments between {newest} and {next}, which were deleted before they were copied",
                 self.path
             );
+            // Without hard links, the files that were given up may be copies of files that the member still has.
+            lock(&self.waiting).forget();
         };
         let copied = self.claim().and_then(|()| {
             // This comes first, because it makes room on a full disk.
             self.remove_outdated()?;
+            self.check_room()?;
             Ok(self.try_hold() && self.writer.copy_log(end, &mut report_gap)?)
         });
 
@@ -255,7 +248,9 @@ impl Archive {
     }
 
     fn copy_snapshots(&self) -> bool {
-        let is_copied = self.is_claimed() && self.report(&self.snapshot_error, self.writer.copy_snapshots()).is_some();
+        // The thread for the log reports a lack of room.
+        let may_copy = self.is_claimed() && self.check_room().is_ok();
+        let is_copied = may_copy && self.report(&self.snapshot_error, self.writer.copy_snapshots()).is_some();
         self.hold();
         is_copied
     }
@@ -277,9 +272,8 @@ impl Archive {
         let text = result.as_ref().err().map(ToString::to_string).unwrap_or_default();
         let mut last = lock(last);
         if result.is_err() && *last != text {
-            let most = WAITING_BYTES_MAX >> 20;
             tracing::error!(
-                "cannot archive to {}: {text}; up to {most} MiB each of segments and snapshots are kept for it",
+                "cannot archive to {}: {text}; files wait for it as far as the member has space",
                 self.path
             );
         }

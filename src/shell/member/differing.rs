@@ -10,7 +10,6 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use ringd_storage::dir::private;
-use ringd_storage::dir::usage::Usage;
 use ringd_storage::ids::RaftIndex;
 use ringd_storage::io::fs::{FsFile, FsMedium};
 use ringd_storage::io::medium::Medium as _;
@@ -29,11 +28,11 @@ pub(super) const STEM: &str = "differing";
 pub async fn run(member: Rc<LocalMember>) {
     loop {
         member.signals.state_differs.wait().await;
-        let (index, state_bytes) = (member.differed_at.get(), member.node.borrow().state_bytes());
+        let (index, has_room) = (member.differed_at.get(), member.disk.log.borrow().has_room_for_copy());
         let (wal, snap) = (member.disk.segments(), member.disk.snapshots());
 
         // Only this thread deletes and recycles files, so none disappears in the meantime.
-        match member.disk.file_worker.run(move || keep(&wal, &snap, index, state_bytes)).await {
+        match member.disk.file_worker.run(move || keep(&wal, &snap, index, has_room)).await {
             Ok(directory) => tracing::warn!(
                 "kept the files of this member in {}; inspect them with ringwal, and move them to another disk to free their space",
                 directory.display()
@@ -45,7 +44,7 @@ pub async fn run(member: Rc<LocalMember>) {
 }
 
 /// Returns the directory with the files, which may be from before a restart. Blocks.
-fn keep(wal: &FsMedium, snap: &FsMedium, index: RaftIndex, state_bytes: u64) -> io::Result<PathBuf> {
+fn keep(wal: &FsMedium, snap: &FsMedium, index: RaftIndex, has_room: bool) -> io::Result<PathBuf> {
     let target = snap.path().with_file_name(format!("{STEM}-{index}"));
     if target.exists() {
         return Ok(target);
@@ -55,7 +54,9 @@ fn keep(wal: &FsMedium, snap: &FsMedium, index: RaftIndex, state_bytes: u64) -> 
     if partial.exists() {
         fs::remove_dir_all(&partial)?;
     }
-    check_space(&Usage::measure(wal, snap)?, state_bytes)?;
+    if !has_room {
+        return Err(io::Error::new(io::ErrorKind::StorageFull, "the disk would lack space for the leader's snapshot"));
+    }
 
     if let Err(error) = fill(wal, snap, &partial).and_then(|()| fs::rename(&partial, &target)) {
         // The member still has all of these files, and needs the space.
@@ -64,17 +65,6 @@ fn keep(wal: &FsMedium, snap: &FsMedium, index: RaftIndex, state_bytes: u64) -> 
     }
     sync_directory(&target.join(".."))?;
     Ok(target)
-}
-
-/// The kept files never free their space. The rest has to hold the leader's snapshot, the next full one, and another log.
-fn check_space(usage: &Usage, state_bytes: u64) -> io::Result<()> {
-    let (free, needed) = (usage.snapshots_free, state_bytes.saturating_mul(2).saturating_add(usage.log));
-    if free >= needed {
-        return Ok(());
-    }
-    let why =
-        format!("the disk would lack space for the leader's snapshot ({free} bytes are free, {needed} are needed)");
-    Err(io::Error::new(io::ErrorKind::StorageFull, why))
 }
 
 fn fill(wal: &FsMedium, snap: &FsMedium, directory: &Path) -> io::Result<()> {
@@ -138,11 +128,11 @@ mod tests {
         });
         let names = || FsMedium::open(scratch.path()).unwrap().list().unwrap();
 
-        let error = keep(&wal, &snap, RaftIndex::new(7), u64::MAX).unwrap_err();
+        let error = keep(&wal, &snap, RaftIndex::new(7), false).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::StorageFull);
         assert_eq!(names(), ["snap", "wal"]);
 
-        keep(&wal, &snap, RaftIndex::new(7), 0).unwrap();
+        keep(&wal, &snap, RaftIndex::new(7), true).unwrap();
         assert_eq!(names(), ["differing-7", "snap", "wal"]);
     }
 }

@@ -218,7 +218,7 @@ impl LocalMember {
             scarce => scarce,
         };
         match admission {
-            Admission::Yes => return self.disk.change(|log| log.admit(bytes, || change(&node))),
+            Admission::Yes => return self.disk.admit_with(bytes, || change(&node)),
             Admission::Later => self.memory.wait(slot, generation),
             Admission::Refused(_) => {}
         }

@@ -13,7 +13,6 @@ use glommio::timer::Timer;
 use ringd_storage::archive::HELD_NAME;
 use ringd_storage::dir::datadir::ReadOnlyDirs;
 use ringd_storage::dir::kept;
-use ringd_storage::dir::usage::Usage;
 use ringd_storage::etcd::exchange::kept_directories;
 use ringd_storage::ids::RaftIndex;
 use ringd_storage::io::fs::FsMedium;
@@ -98,20 +97,23 @@ pub async fn run(member: Rc<LocalMember>) {
 
 /// Copies the changes after the erased ones, up to the entry `end`. Returns the reason if they are lost.
 async fn keep_later_history(member: &LocalMember, end: RaftIndex) -> Result<(), String> {
-    let (erased, state_bytes, state_memory) = {
+    let (erased, state_memory) = {
         let node = member.node.borrow();
         let erased = node.erasure().until();
         // The erasure itself takes an index.
         if node.store().index() <= erased.index.next() && node.mvcc().revision() <= erased.revision {
             return Ok(());
         }
-        (erased, node.state_bytes(), node.memory())
+        (erased, node.memory())
     };
 
     // The copy needs a past state, and its items for the snapshot.
     let needed = memory::used().unwrap_or(0) + 2 * state_memory;
     if memory::available().is_some_and(|total| needed > total / 100 * MEMORY_PERCENT) {
         return Err("there is not enough memory to copy the later changes".to_owned());
+    }
+    if !member.disk.log.borrow().has_room_for_copy() {
+        return Err("there is not enough disk space to copy the later changes".to_owned());
     }
 
     let failed = |error: io::Error| format!("cannot copy the later changes: {error}");
@@ -122,11 +124,6 @@ async fn keep_later_history(member: &LocalMember, end: RaftIndex) -> Result<(), 
     let copy = move || {
         // Without the permission to change its priority, the thread runs at normal priority.
         let _ = rustix::process::nice(NICENESS);
-        // The copy is at most as large as a state and the log, and the member needs as much for its next snapshot and segment.
-        let usage = Usage::measure(&wal, &snap).map_err(failed)?;
-        if usage.snapshots_free < 2 * (state_bytes + options.segment_bytes) + usage.log {
-            return Err("there is not enough disk space to copy the later changes".to_owned());
-        }
 
         let is_wanted: IsWanted = Rc::new(move || !is_memory_short.load(Ordering::Relaxed));
         copy_changes(&Keeping { erased, end, options }, wal, &snap, &is_wanted).map_err(|error| match error {

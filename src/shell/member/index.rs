@@ -12,7 +12,7 @@ use super::log::Disk;
 use crate::core::node::Node;
 use crate::history::index::ChangeIndex;
 
-/// Without new notes, the thread checks the free space and the beginning of the history at this interval.
+/// Without new notes, the thread checks the beginning of the history at this interval.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Creates the index for a node that hasn't had a turn yet.
@@ -27,6 +27,7 @@ pub(super) fn create(node: &mut Node, disk: &Disk) -> Arc<ChangeIndex> {
 fn update_rules(index: &ChangeIndex, node: &Node, disk: &Disk) {
     // In a trial, each start rebuilds the log, and the exchange moves the directories.
     index.set_uses_files(!disk.mirror.is_active());
+    index.set_bytes_max(disk.log.borrow().index_bytes_max());
     index.discard_before(node.erasure().entry());
 }
 

@@ -12,10 +12,12 @@ use ringd_storage::io::fs::FsMedium;
 use ringd_storage::log::wal::{AppendError, SyncTicket};
 
 use super::archive::Archive;
+use super::disk_messages::{log_notice, log_plan_notice};
 use super::etcd::mirror::DiskMirror;
 use super::release::ReleaseQueue;
 use crate::config::RingKind;
-use crate::core::disk::log_manager::{Admission, DiskNotice, LogManager, SizeChange};
+use crate::core::disk::ledger::FileKind;
+use crate::core::disk::log_manager::{Admission, LogManager, SizeChange};
 use crate::core::raft::entries::{Append, ReadyNumber};
 use crate::shell::host::ending::die;
 use crate::shell::host::notify::Notify;
@@ -119,15 +121,34 @@ impl Disk {
         if log.has_merge() {
             self.merge_wanted.notify();
         }
-        let news = log.take_notices();
+        let (news, of_plan) = (log.take_notices(), log.take_plan_notices());
+        let copies_bytes = log.ledger().bytes(FileKind::Copies);
         drop(log);
-        news.iter().for_each(|notice| log_notice(notice, self.mirror.is_active()));
+        news.iter().for_each(|notice| log_notice(notice, self.mirror.is_active(), copies_bytes));
+        of_plan.iter().for_each(log_plan_notice);
         response
     }
 
     /// Checks whether the log has space for a write that needs no check of the quota. See [`LogManager::admit`].
     pub fn admit(&self, bytes: usize, change: SizeChange) -> Admission {
-        self.change(|log| log.admit(bytes, || change))
+        self.admit_with(bytes, || change)
+    }
+
+    /// Like [`Self::admit`], but only calls `change` if space is short.
+    #[inline]
+    pub(super) fn admit_with(&self, bytes: usize, change: impl FnOnce() -> SizeChange) -> Admission {
+        let admission = self.log.borrow_mut().admit(bytes, change);
+        // Only a write that waits changes the plan.
+        if admission == Admission::Later {
+            self.change(|_| ());
+        }
+        admission
+    }
+
+    /// The size of each kind of file, and the free space.
+    pub fn usage(&self) -> (Vec<(&'static str, u64)>, u64) {
+        let log = self.log.borrow();
+        (FileKind::ALL.map(|kind| (kind.name(), log.ledger().bytes(kind))).into(), log.ledger().free_bytes())
     }
 
     /// Whether writes, or at least those that enlarge the key space, are rejected until there is more space.
@@ -187,33 +208,5 @@ impl Disk {
     /// Begins the next sync, if there is data to sync.
     pub(super) fn begin_sync(&self) -> Option<(SyncTicket<FsMedium>, ReadyNumber)> {
         self.log.borrow_mut().begin_sync().unwrap_or_else(|error| die(&error.to_string()))
-    }
-}
-
-fn log_notice(notice: &DiskNotice, has_mirror: bool) {
-    const MIB: u64 = 1 << 20;
-    match notice {
-        DiskNotice::NoSpace(reason) if has_mirror => tracing::error!(
-            "{reason}; writes are rejected, and this member stops following its cluster when its own log or etcd's runs out of \
-             space. A trial needs space for the files of both programs"
-        ),
-        DiskNotice::NoSpace(reason) => {
-            tracing::error!(
-                "{reason}; writes are rejected before the log runs out of space, but reads and deletions work"
-            );
-        }
-        DiskNotice::SpaceAvailable => tracing::info!("there is space for the log again; writes are accepted"),
-        DiskNotice::StateTooLarge { state_bytes, limit_bytes } => tracing::error!(
-            "the key space has {} MiB, but there is only disk space for snapshots of {} MiB; writes that enlarge it are \
-             rejected until keys are deleted or the disk has more space",
-            state_bytes / MIB,
-            limit_bytes / MIB
-        ),
-        DiskNotice::StateFits => tracing::info!("the key space fits the disk again; writes are accepted"),
-        DiskNotice::DeletionFailed(what) => tracing::warn!("{what}"),
-        DiskNotice::EntryTooLarge(bytes) => tracing::error!(
-            "a log entry of {bytes} bytes doesn't fit on this member's disk, so this member can't follow the cluster until \
-             it receives a snapshot without the entry; use a larger disk"
-        ),
     }
 }

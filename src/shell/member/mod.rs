@@ -6,6 +6,7 @@ pub mod archive;
 pub mod client_outbox;
 pub mod compaction;
 pub mod differing;
+mod disk_messages;
 pub mod driver;
 pub mod erasure;
 pub mod etcd;

@@ -41,9 +41,9 @@ pub async fn place(member: Rc<LocalMember>) {
 
 /// Closes a file. The space of a removed file is freed slowly, unless it is needed.
 async fn close(member: &LocalMember, OpenFile { file, path, bytes, .. }: OpenFile<FsFile>) {
-    let is_ample = member.disk.log.borrow().is_ample(bytes);
+    let is_slow = member.disk.log.borrow().can_free_slowly(bytes);
     let freed = glommio::executor().spawn_blocking(move || {
-        let freed = if is_ample { file.release_space(&mut || std::thread::sleep(GIVE_BACK_PAUSE)) } else { Ok(()) };
+        let freed = if is_slow { file.release_space(&mut || std::thread::sleep(GIVE_BACK_PAUSE)) } else { Ok(()) };
         drop(file);
         freed
     });

@@ -14,8 +14,6 @@ use super::driver::LocalMember;
 use crate::core::disk::log_manager::LogManager;
 use crate::shell::host::notify::Notify;
 
-/// Files are freed at once on a disk with less free space.
-pub(super) const FREE_BYTES_MIN: u64 = 2 << 30;
 /// The pause after each step, which limits freeing to about 100 MB/s. It is divided by the number of waiting files, so that freeing
 /// keeps up with fast writes.
 const STEP_PAUSE: Duration = Duration::from_millis(40);

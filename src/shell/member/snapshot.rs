@@ -148,7 +148,7 @@ pub async fn merge(member: Rc<LocalMember>) {
 
         let layers = merged.ok().map(|(_, _, layers)| layers);
         // If space is short, the old layers are freed at once.
-        let layers = layers.filter(|layers| member.disk.log.borrow().is_ample(layers.bytes()));
+        let layers = layers.filter(|layers| member.disk.log.borrow().can_free_slowly(layers.bytes()));
         if let Some(layers) = layers {
             give_back(&member, layers).await;
         }

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures_lite::future::{or, pending};
+use futures_lite::future::or;
 use glommio::timer::Timer;
 use ringd_storage::dir::removed::RemovedFiles;
 use ringd_storage::io::fs::FsMedium;
@@ -24,7 +24,6 @@ use ringd_storage::snapshot::restore_names;
 
 use super::driver::LocalMember;
 use super::log::Disk;
-use super::release::FREE_BYTES_MIN;
 use crate::core::disk::log_manager::LogManager;
 use crate::core::event::Input;
 use crate::core::node::log_reads::UnreadableEntry;
@@ -35,8 +34,7 @@ use crate::shell::host::{clock, ring};
 /// Pause after each [`PACE_BYTES`] while a spare segment is filled faster than necessary. With this pause, filling delays
 /// syncs by at most 10 %.
 const FILL_PAUSE: Duration = Duration::from_millis(16);
-/// Interval between checks for free space while the disk is full. On file systems where files can share blocks, the
-/// check is always repeated, because a copy of the log can make new blocks necessary at any time.
+/// Interval between checks of the disk, and between attempts to write to a full one.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// Longer syncs are logged, as in etcd.
 const SLOW_SYNC: Duration = Duration::from_secs(1);
@@ -129,16 +127,11 @@ pub async fn work_on_files(member: Rc<LocalMember>) {
     let disk = &member.disk;
     loop {
         let Some(job) = disk.change(LogManager::next_job) else {
-            let (lacks_room, is_guarded) = (disk.log.borrow().lacks_room(), disk.log.borrow().is_guarded());
-            let has_history = disk.log.borrow().history_bytes() > 0;
-            let retry = async {
-                if !lacks_room && !is_guarded && !has_history {
-                    pending::<()>().await;
-                }
+            let poll = async {
                 Timer::new(RETRY_PAUSE).await;
-                disk.change(|log| if lacks_room { log.retry_allocation() } else { log.check_disk() });
+                disk.change(LogManager::poll_disk);
             };
-            or(disk.job_wanted.wait(), retry).await;
+            or(disk.job_wanted.wait(), poll).await;
             continue;
         };
 
@@ -151,7 +144,7 @@ pub async fn work_on_files(member: Rc<LocalMember>) {
             }
         };
 
-        let removed = [(); 2].map(|()| RemovedFiles::new(FREE_BYTES_MIN));
+        let removed = [(); 2].map(|()| RemovedFiles::new(0));
         let job = if !disk.releases.is_full() && disk.log.borrow().can_free_slowly(0) {
             job.with_directories(
                 disk.segments().keeping_removed(&removed[0]),
@@ -172,9 +165,6 @@ pub async fn work_on_files(member: Rc<LocalMember>) {
         let (done, removed) = disk.file_worker.run(run).await;
         disk.releases.add(removed);
 
-        if disk.archive.as_ref().is_some_and(|archive| archive.take_gap()) {
-            member.input(Input::SnapshotUnreadable);
-        }
         if disk.change(|log| log.finish(done)) {
             member.retry_waiting();
         }

@@ -7,11 +7,12 @@
 //! - A file in the archive is complete and synced, unless its name ends with [`TEMPORARY_SUFFIX`].
 //! - Hard links share their content, so a member never writes again to a file that has another name
 //!   ([`crate::io::medium::StoredFile::has_other_names`]).
-//! - Waiting files that only exist in `held` take a limited part of the disk. If they need more, the oldest are removed.
+//! - The member may remove waiting files that only exist in `held`. The archive then has a gap.
 //!
 //! It may use `io`, `log`, `snapshot` and `dir`.
 
 mod expiry;
+mod limit;
 pub(crate) mod pieces;
 mod writer;
 
@@ -25,7 +26,6 @@ use crate::dir::ownership::create_subdirectory;
 use crate::dir::private;
 use crate::ids::SegmentSeq;
 use crate::io::fs::{FsFile, FsMedium};
-use crate::io::medium::Medium;
 use crate::io::medium::StoredFile as _;
 use crate::log::format::{TEMPORARY_SUFFIX, parse_segment_name};
 use crate::snapshot::{self, LayerReader, parse_snapshot_name};
@@ -99,7 +99,7 @@ pub struct Backlog {
 }
 
 impl ArchiveQueue {
-    /// `bytes_max` is usually [`WAITING_BYTES_MAX`].
+    /// `bytes_max` is the limit of [`Self::scan`], usually [`WAITING_BYTES_MAX`].
     pub fn open(wal: &Path, snap: &Path, bytes_max: u64) -> io::Result<Self> {
         let dirs = source_dirs(wal, snap);
         dirs.iter().try_for_each(|dir| create_subdirectory(&dir.held))?;
@@ -112,8 +112,14 @@ impl ArchiveQueue {
     }
 
     /// Adds the files that were finished since the last call. Must be called before the member removes any file. After an
-    /// error, the next call continues.
-    pub fn scan(&mut self) -> io::Result<Backlog> {
+    /// error, the next call continues. Returns the number of files that wait.
+    #[doc(hidden)]
+    pub fn hold(&mut self) -> io::Result<u64> {
+        self.hold_with(|dir, _| Ok(dir.names(&dir.held)?.len() as u64))
+    }
+
+    /// `count` returns the number of files that wait in a directory. It may give up some, and adds their names to its argument.
+    fn hold_with(&mut self, count: impl Fn(&SourceDir, &mut Vec<String>) -> io::Result<u64>) -> io::Result<u64> {
         let (mut files, mut present) = (0, BTreeSet::new());
         for dir in &self.dirs {
             let mut names = dir.names(&dir.own)?;
@@ -133,39 +139,11 @@ impl ArchiveQueue {
                     present.insert(file);
                 }
             }
-            files += limit(dir, self.bytes_max, &mut self.given_up)?;
+            files += count(dir, &mut self.given_up)?;
         }
         self.known = present;
-        Ok(Backlog { files, given_up: std::mem::take(&mut self.given_up) })
+        Ok(files)
     }
-}
-
-/// Removes the oldest files that the member no longer has, until the rest takes no more than `bytes_max` and no more than the
-/// disk has free. Returns the number of files that are left.
-fn limit(dir: &SourceDir, bytes_max: u64, given_up: &mut Vec<String>) -> io::Result<u64> {
-    let names = dir.names(&dir.held)?;
-    // A file that the member has as well takes no additional space.
-    let additional_bytes = |name: &String| {
-        fs::metadata(dir.held.join(name)).map_or(0, |file| if file.nlink() == 1 { file.len() } else { 0 })
-    };
-    let sizes: Vec<u64> = names.iter().map(additional_bytes).collect();
-    let (mut bytes, mut left) = (sizes.iter().sum::<u64>(), names.len() as u64);
-    if bytes == 0 {
-        return Ok(left);
-    }
-
-    let mut free = FsMedium::open(&dir.held)?.free_bytes()?;
-    for (name, size) in names.into_iter().zip(sizes) {
-        if bytes <= bytes_max.min(free) {
-            break;
-        }
-        if size > 0 {
-            remove(&dir.held.join(&name))?;
-            (bytes, free, left) = (bytes - size, free + size, left - 1);
-            given_up.push(name);
-        }
-    }
-    Ok(left)
 }
 
 fn remove(file: &Path) -> io::Result<()> {

@@ -17,12 +17,10 @@ use crate::dir::private;
 use crate::ids::{SegmentSeq, UnixNanos};
 use crate::io::fs::{FsFile, FsMedium};
 use crate::io::medium::{Access, Medium as _, StoredFile as _, read_vec};
-use crate::log::format::{Identity, PAGE_BYTES, SEGMENT_BYTES, SegmentHeader, TEMPORARY_SUFFIX, parse_segment_name};
+use crate::log::format::{Identity, PAGE_BYTES, SegmentHeader, TEMPORARY_SUFFIX, parse_segment_name};
 
 /// Ends the names of pieces whose segment was lost before it was archived.
 const ABANDONED_SUFFIX: &str = ".abandoned";
-/// The space that pieces leave to the member if the archive is on the disk of its log.
-const FREE_BYTES_MIN: u64 = SEGMENT_BYTES;
 
 /// The archive of a member. All methods block.
 #[derive(Debug)]
@@ -132,7 +130,7 @@ impl ArchiveWriter {
     }
 
     /// Archives the waiting segments, and the log up to [`crate::log::wal::Wal::synced_end`], which must have been read before the
-    /// last [`super::ArchiveQueue::scan`]. Returns false if the member has retired that segment in the meantime.
+    /// last [`super::ArchiveQueue::hold`]. Returns false if the member has retired that segment in the meantime.
     pub fn copy_log(&self, (seq, end): (SegmentSeq, u64), report: &mut dyn FnMut(Gap)) -> io::Result<bool> {
         while let Some(gap) = self.copier.copy_from(&self.copier.dirs[..1])? {
             report(gap);
@@ -150,12 +148,6 @@ impl ArchiveWriter {
         let names = archive.list()?;
         if let Some(piece) = pieces::next(&names, &segment, end) {
             let bytes = piece.to - piece.from;
-            if archive.shares_disk(&FsMedium::open(&source.own)?)? && archive.free_bytes()? < bytes + FREE_BYTES_MIN {
-                return Err(io::Error::other(
-                    "the member needs the rest of this disk: use another one for the archive",
-                ));
-            }
-
             file.forget_cache_from(piece.from);
             let copied = publish(&self.wal, &piece.name(), |copy| {
                 // `io::copy` could let the copy share blocks to which the log still writes.
@@ -193,6 +185,14 @@ impl ArchiveWriter {
         let found = pieces.iter().filter(|piece| !needed.contains(piece)).map(Piece::name).collect();
         let earlier = std::mem::replace(outdated, found);
         earlier.intersection(outdated).try_for_each(|name| remove(&self.wal.join(name)))
+    }
+
+    /// Whether the archive is on the disk of the member's log, and on that of its snapshots.
+    #[doc(hidden)]
+    pub fn shared_disks(&self) -> io::Result<[bool; 2]> {
+        let archive = FsMedium::open(&self.wal)?;
+        let [wal, snap] = self.copier.dirs.each_ref().map(|dir| archive.shares_disk(&FsMedium::open(&dir.own)?));
+        Ok([wal?, snap?])
     }
 
     /// Archives the waiting snapshots.

@@ -208,6 +208,16 @@ impl IndexFiles {
         Ok(())
     }
 
+    /// Forgets the blocks in the oldest files, if these are gone.
+    #[doc(hidden)]
+    pub fn forget_missing_files(&mut self) {
+        while let Some(&StoredBlock { file, .. }) = self.blocks.first()
+            && !self.directory.join(file_name(file)).exists()
+        {
+            self.blocks.retain(|block| block.file != file);
+        }
+    }
+
     /// Ensures that removed files don't return after a crash.
     pub fn sync_removals(&self) -> io::Result<()> {
         ignore_missing(File::open(&self.directory).and_then(|directory| directory.sync_all()))

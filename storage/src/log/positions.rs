@@ -43,6 +43,11 @@ impl Positions {
         while self.stretches.pop_front_if(|stretch| stretch.segment < oldest).is_some() {}
     }
 
+    /// The first entry, or the next one if there is none.
+    pub fn first(&self) -> RaftIndex {
+        self.stretches.front().map_or(self.last.next(), |stretch| stretch.first)
+    }
+
     /// The stretch that contains an entry, and its last entry.
     pub fn find(&self, index: RaftIndex) -> Option<(Stretch, RaftIndex)> {
         let next = self.stretches.partition_point(|stretch| stretch.first <= index);

@@ -445,6 +445,21 @@ impl<M: Medium> Wal<M> {
         retired
     }
 
+    /// The size of the segments that [`Wal::retire`] would remove.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn retirable_bytes(&self, keep_from: RaftIndex) -> u64 {
+        let retirable = self.sealed.iter().take(self.retirable);
+        retirable.take_while(|segment| segment.max_raft_index < keep_from).map(|segment| segment.bytes).sum()
+    }
+
+    /// The first entry that [`Wal::read_entries`] finds, or the next one if there is none.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn first_entry(&self) -> RaftIndex {
+        self.positions.first()
+    }
+
     fn oldest_seq(&self) -> SegmentSeq {
         SegmentSeq::new(self.tail.seq().get() - self.sealed.len() as u64)
     }

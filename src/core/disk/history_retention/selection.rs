@@ -7,12 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ringd_storage::dir::history_files::{SegmentFile, SnapshotFile};
-use ringd_storage::dir::usage::Usage;
 use ringd_storage::ids::UnixNanos;
 use ringd_storage::log::format::{Identity, SnapshotMarker};
 use ringd_storage::snapshot::SnapshotMeta;
 
-use super::space::{HistoryLimit, HistorySize};
+use super::{Allowance, HistorySize};
 
 /// A start stays if the log since the previous one is this many times as large as the files that it adds.
 const LOG_PER_START: u64 = 2;
@@ -25,7 +24,8 @@ pub(super) struct Rules {
     pub now: UnixNanos,
     /// How far the history should reach back.
     pub time: Duration,
-    pub limit: HistoryLimit,
+    pub segment_bytes: u64,
+    pub allowance: Allowance,
 }
 
 #[derive(Debug)]
@@ -43,14 +43,7 @@ pub(super) struct Selection {
 impl Rules {
     /// Both lists have all files of their directory, sorted by name. `is_complete` is set if the segments for recovery still begin
     /// with the first entry of the cluster, so that they can be replayed without a start.
-    pub(super) fn select(
-        &self,
-        segments: Vec<SegmentFile>,
-        is_complete: bool,
-        files: &[SnapshotFile],
-        usage: &Usage,
-    ) -> Selection {
-        let allowance = self.limit.allowance(usage, history_size(&segments, files));
+    pub(super) fn select(&self, segments: Vec<SegmentFile>, is_complete: bool, files: &[SnapshotFile]) -> Selection {
         let (mut log, mut expired) = split_at_gap(segments);
         let in_history = log.iter().take_while(|segment| segment.is_history).count();
 
@@ -65,7 +58,7 @@ impl Rules {
 
         // Segments go one by one, even if no start precedes the next ones, so that each can be recycled.
         let files_from = |first: usize| snapshots.files_of(starts.iter().filter(|start| start.segment >= first));
-        let is_too_large = |first: &usize| !allowance.covers(history_size(&log[*first..], &files_from(*first)));
+        let is_too_large = |first: &usize| !self.allowance.covers(history_size(&log[*first..], &files_from(*first)));
         let first = first + Vec::from_iter(first..in_history).partition_point(is_too_large);
         let kept = if is_too_large(&first) { Vec::new() } else { files_from(first) };
 
@@ -83,7 +76,7 @@ impl Rules {
 
     /// Removes the starts that aren't worth their space.
     fn thin(&self, starts: &mut Vec<Start<'_>>, snapshots: &Snapshots<'_>, log: &[SegmentFile], is_complete: bool) {
-        let file_bytes_min = self.limit.segment_bytes / FILES_PER_SEGMENT;
+        let file_bytes_min = self.segment_bytes / FILES_PER_SEGMENT;
         let (mut kept, mut previous) = (BTreeSet::new(), is_complete.then_some(0));
 
         starts.retain(|start| {

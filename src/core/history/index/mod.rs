@@ -50,6 +50,7 @@ pub struct ChangeIndex {
     /// Blocks that begin before this entry must not be used or kept.
     first_valid: AtomicU64,
     uses_files: AtomicBool,
+    bytes_max: AtomicU64,
     identity: Identity,
     snap: FsMedium,
     store: Mutex<(IndexStore, Receiver<NoteBatch>)>,
@@ -66,8 +67,9 @@ impl ChangeIndex {
             applied: AtomicU64::new(applied.get()),
             first_valid: AtomicU64::new(0),
             uses_files: AtomicBool::new(true),
+            bytes_max: AtomicU64::new(u64::MAX),
             identity,
-            store: Mutex::new((IndexStore::new(identity, wal, snap.clone(), applied), batches)),
+            store: Mutex::new((IndexStore::new(identity, wal, applied), batches)),
             snap,
         }
     }
@@ -80,6 +82,12 @@ impl ChangeIndex {
     /// Sets whether the index has files. Without them, it only has the newest notes. Doesn't block.
     pub fn set_uses_files(&self, uses_files: bool) {
         self.uses_files.store(uses_files, Ordering::Release);
+    }
+
+    /// Sets the space that the files will keep. Blocks that don't fit into it aren't written. Doesn't block.
+    #[doc(hidden)]
+    pub fn set_bytes_max(&self, bytes: u64) {
+        self.bytes_max.store(bytes, Ordering::Relaxed);
     }
 
     /// Gives up the notes of all entries before `first`. The next write removes their files. Doesn't block.
@@ -103,14 +111,16 @@ impl ChangeIndex {
         is_due
     }
 
-    /// Writes the complete blocks, and removes the files that are obsolete or take too much space. Blocks.
+    /// Writes the complete blocks, and removes the files that are obsolete. Blocks.
     ///
     /// # Errors
     /// A file can't be written or removed. The index remains usable, and the next call tries again.
     pub fn write(&self) -> io::Result<()> {
         self.queued_bytes.store(0, Ordering::Relaxed);
         let (store, _) = &mut *self.updated_store();
-        let result = if self.uses_files.load(Ordering::Acquire) { store.write(&self.directory()) } else { Ok(()) };
+        let bytes_max = self.bytes_max.load(Ordering::Relaxed);
+        let result =
+            if self.uses_files.load(Ordering::Acquire) { store.write(&self.directory(), bytes_max) } else { Ok(()) };
         store.limit_memory();
         result
     }

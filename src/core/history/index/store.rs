@@ -1,4 +1,4 @@
-//! Decides which blocks of the change index are kept, in files and in memory.
+//! The blocks of the change index, in files and in memory. Jobs of the member remove the oldest files if they take too much space.
 
 use std::collections::VecDeque;
 use std::io;
@@ -8,17 +8,12 @@ use std::sync::Arc;
 use ringd_storage::change_index::{IndexFiles, NoteBlock, StoredBlock};
 use ringd_storage::ids::RaftIndex;
 use ringd_storage::io::fs::FsMedium;
-use ringd_storage::io::medium::Medium as _;
 use ringd_storage::log::finder::EntryFinder;
 use ringd_storage::log::format::Identity;
 
 use super::blocks::IndexBlock;
 use crate::history::notes::{BLOCK_BYTES, NoteBatch};
 
-/// The index has no files on a disk with less free space.
-const FREE_BYTES_MIN: u64 = 64 << 20;
-/// The index takes at most the further free space divided by this number.
-const SHARES_OF_FREE_SPACE: u64 = 16;
 /// The index is shortened by whole files, so it has at least this many when it is full.
 const FILES_MIN: u64 = 8;
 const FILE_BYTES_MAX: u64 = 8 << 20;
@@ -28,7 +23,6 @@ const UNWRITTEN_BYTES_MAX: usize = 512 << 10;
 pub(super) struct IndexStore {
     identity: Identity,
     wal: FsMedium,
-    snap: FsMedium,
     /// `None` before the first use, and after an error.
     files: Option<IndexFiles>,
     /// Later blocks in the files are from an earlier run, or incomplete.
@@ -41,9 +35,9 @@ pub(super) struct IndexStore {
 }
 
 impl IndexStore {
-    pub(super) fn new(identity: Identity, wal: FsMedium, snap: FsMedium, applied: RaftIndex) -> Self {
+    pub(super) fn new(identity: Identity, wal: FsMedium, applied: RaftIndex) -> Self {
         let (first_valid, unwritten) = (RaftIndex::ZERO, VecDeque::new());
-        Self { identity, wal, snap, files: None, last_written: applied, first_valid, unwritten, is_open: false }
+        Self { identity, wal, files: None, last_written: applied, first_valid, unwritten, is_open: false }
     }
 
     pub(super) fn add(&mut self, NoteBatch { block, ends_block }: NoteBatch) {
@@ -91,13 +85,12 @@ impl IndexStore {
         }
     }
 
-    pub(super) fn write(&mut self, directory: &Path) -> io::Result<()> {
+    pub(super) fn write(&mut self, directory: &Path, bytes_max: u64) -> io::Result<()> {
         let mut files = self.take_files(directory)?;
         let complete = self.unwritten.len().saturating_sub(self.is_open.into());
         if complete > 0 || !files.blocks().is_empty() {
-            let bytes_max = bytes_max(self.snap.free_bytes()?, files.bytes());
             let new_bytes: u64 = self.unwritten.iter().take(complete).map(|block| block.entries.len() as u64).sum();
-            self.trim(&mut files, bytes_max.saturating_sub(new_bytes))?;
+            self.trim(&mut files)?;
 
             for _ in 0..if new_bytes <= bytes_max { complete } else { 0 } {
                 files.append(&self.unwritten[0], (bytes_max / FILES_MIN).min(FILE_BYTES_MAX))?;
@@ -109,15 +102,16 @@ impl IndexStore {
         Ok(())
     }
 
-    /// Removes the files that are invalid, precede the log, or exceed `bytes_max`.
-    fn trim(&self, files: &mut IndexFiles, bytes_max: u64) -> io::Result<()> {
+    /// Removes the files that are invalid, or precede the log.
+    fn trim(&self, files: &mut IndexFiles) -> io::Result<()> {
+        files.forget_missing_files();
         while files.oldest_file().is_some_and(|(after, _)| after.next() < self.first_valid) {
             files.remove_oldest_file()?;
             files.sync_removals()?;
         }
 
         let first_in_log = EntryFinder::new(self.wal.clone())?.first().unwrap_or_default();
-        while files.oldest_file().is_some_and(|(_, last)| last < first_in_log || files.bytes() > bytes_max) {
+        while files.oldest_file().is_some_and(|(_, last)| last < first_in_log) {
             files.remove_oldest_file()?;
         }
         Ok(())
@@ -130,9 +124,4 @@ impl IndexStore {
             bytes -= weight(&dropped);
         }
     }
-}
-
-/// The limit for an index that has `used` bytes now.
-const fn bytes_max(free: u64, used: u64) -> u64 {
-    if free < FREE_BYTES_MIN { 0 } else { (free - FREE_BYTES_MIN).saturating_add(used) / SHARES_OF_FREE_SPACE }
 }

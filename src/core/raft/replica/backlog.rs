@@ -132,13 +132,6 @@ impl Replica {
         }
     }
 
-    /// The first entry that an active follower has yet to get from the WAL.
-    pub(crate) fn first_for_followers(&self) -> Option<RaftIndex> {
-        let log = self.raw.store();
-        let needed = self.positions_of_followers().map(|held| held + 1);
-        needed.filter(|index| log.is_only_in_wal(*index)).min().map(RaftIndex::new)
-    }
-
     /// Takes note of the entries that raft-rs has released for applying. They may be placeholders; see [`crate::raft::raft_log`].
     pub(super) fn release(&mut self, committed: Vec<Entry>) {
         let (Some(first), Some(last)) = (committed.first(), committed.last()) else { return };

@@ -1,0 +1,95 @@
+//! The followers for which a leader keeps old entries.
+//!
+//! A follower counts while it answers, and while the leader still has its next entry. The plan for the disk limits how far that may
+//! be behind ([`crate::disk::log_manager`]). raft-rs' own flag for activity doesn't suit, because it is cleared once per election
+//! timeout, and the entries would be gone before the next response.
+
+use std::collections::BTreeMap;
+
+use raft::ProgressState;
+use ringd_storage::ids::{MemberId, RaftIndex};
+use ringd_storage::mutation::ProgressMutation;
+
+use super::Replica;
+
+/// A member that has received a snapshot counts for this many ticks without an answer, because it may restart to load the snapshot.
+const LOADING_TICKS: u64 = 600;
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct FollowerPosition {
+    pub member: MemberId,
+    /// The first entry that the follower needs, after the snapshot that it may be receiving.
+    pub next: RaftIndex,
+    pub receives_snapshot: bool,
+    /// False if the follower will probably get its entries from the leader's memory.
+    pub needs_segments: bool,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Activity {
+    /// The last tick at which each follower counts.
+    until: BTreeMap<u64, u64>,
+    first_in_wal: RaftIndex,
+}
+
+impl Replica {
+    /// Reports a response of a follower.
+    pub(super) fn follower_answered(&mut self, member: u64) {
+        self.count_follower(member, self.election_ticks as u64);
+    }
+
+    /// Reports that a follower has stored a snapshot.
+    pub(super) fn follower_loads(&mut self, member: u64) {
+        self.count_follower(member, LOADING_TICKS);
+    }
+
+    fn count_follower(&mut self, member: u64, ticks: u64) {
+        if self.knows(member) {
+            let until = self.activity.until.entry(member).or_default();
+            *until = (self.ticks + ticks).max(*until);
+        }
+    }
+
+    pub(crate) const fn set_first_in_wal(&mut self, first: RaftIndex) {
+        self.activity.first_in_wal = first;
+    }
+
+    /// The last entry that all active followers have, or will have after the snapshot that they are receiving. The followers
+    /// need the entries after it. `None` if this node isn't the leader or has no active followers.
+    #[must_use]
+    pub fn held_by_followers(&self) -> Option<RaftIndex> {
+        let is_in_memory = |next: RaftIndex| !self.raw.store().is_only_in_wal(next.get());
+        let nexts = self.active_followers().map(|follower| follower.next);
+        let next = nexts.filter(|next| *next >= self.activity.first_in_wal || is_in_memory(*next)).min()?;
+        Some(RaftIndex::new(next.get() - 1))
+    }
+
+    /// The active follower that needs the oldest entry of the WAL.
+    pub(crate) fn slowest_follower(&self) -> Option<FollowerPosition> {
+        let followers = self.active_followers().filter(|follower| follower.next >= self.activity.first_in_wal);
+        followers.min_by_key(|follower| (follower.next, follower.member))
+    }
+
+    /// The followers that count, and whose next entries aren't compacted.
+    fn active_followers(&self) -> impl Iterator<Item = FollowerPosition> {
+        let log = self.raw.store();
+        self.followers().filter_map(move |(id, progress)| {
+            let last = match progress.state {
+                ProgressState::Replicate => progress.matched,
+                // After a snapshot, `matched` is outdated until the follower has answered.
+                ProgressState::Probe => progress.matched.max(progress.next_idx.saturating_sub(1)),
+                ProgressState::Snapshot => progress.matched.max(progress.pending_snapshot),
+            };
+            let receives_snapshot = progress.state == ProgressState::Snapshot;
+            let is_active = receives_snapshot || self.activity.until.get(&id).is_some_and(|until| self.ticks <= *until);
+
+            let counts = is_active && last >= log.base_index() && !ProgressMutation::DropFollowerEntries.is_on();
+            counts.then(|| FollowerPosition {
+                member: MemberId::new(id),
+                next: RaftIndex::new(last + 1),
+                receives_snapshot,
+                needs_segments: receives_snapshot || log.is_only_in_wal(last + 1),
+            })
+        })
+    }
+}
