@@ -105,6 +105,9 @@ pub struct Metrics {
     recent_since: Cell<Duration>,
     /// The names of the checks that prevent the takeover, as of this scrape.
     pub(crate) failed_checks: RefCell<Vec<&'static str>>,
+    /// The size of each kind of file, as of this scrape.
+    pub(crate) disk_bytes: RefCell<Vec<(&'static str, u64)>>,
+    pub(crate) disk_free_bytes: Cell<u64>,
     /// Number of entries that one turn appended.
     pub batch_entries: Histogram,
     /// Duration of a sync of the write-ahead log.
@@ -194,6 +197,8 @@ impl Default for Metrics {
             recent: Cell::default(),
             recent_since: Cell::default(),
             failed_checks: RefCell::default(),
+            disk_bytes: RefCell::default(),
+            disk_free_bytes: Cell::default(),
             batch_entries: Histogram::of_units(&BATCH_BOUNDS),
             sync: Histogram::of_seconds(&FINE_BOUNDS),
             wal_fsync: Histogram::of_seconds(&DISK_BOUNDS),

@@ -526,6 +526,19 @@ const TABLE: &[MetricRow] = &[
         "Values that are known to be damaged and are not restored yet.",
         Gauge(|_, s| float(s.damaged_values)),
     ),
+    (
+        "ringd_disk_bytes",
+        "Size of the files of this member, by kind: log, snapshots, history, kept_changes, index, archive_queue, copies or deleting.",
+        LabeledGauges(|m, _| {
+            let value = |(kind, bytes): &(&str, u64)| (vec![("kind", (*kind).to_owned())], float(*bytes));
+            m.disk_bytes.borrow().iter().map(value).collect()
+        }),
+    ),
+    (
+        "ringd_disk_free_bytes",
+        "Free space on the disk of the log or of the snapshots, whichever has less.",
+        Gauge(|m, _| float(m.disk_free_bytes.get())),
+    ),
     ("ringd_disk_full", "1 while the disk is too full for writes, else 0.", Gauge(|_, s| flag(s.disk_full))),
     (
         "ringd_format_level",

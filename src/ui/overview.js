@@ -1,6 +1,7 @@
 // The first view: members, charts, and what uses the storage.
 
 import { last, latest, members, quantile, rate, requestRate, role, state } from './cluster.js';
+import { disk } from './disk.js';
 import { count, duration, el, size, svg } from './dom.js';
 import { prefixes } from './prefixes.js';
 
@@ -19,6 +20,7 @@ export function overview(main, parameters, signal) {
 	state.listeners.add(update);
 	signal.addEventListener('abort', () => state.listeners.delete(update));
 	prefixes(main, parameters.below, signal);
+	disk(main, signal);
 }
 
 /** Columns with an explanation, and a function of the metrics, the last two samples and the newest log entry. */

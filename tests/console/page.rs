@@ -163,6 +163,7 @@ fn the_overview_has_the_figures_of_top() {
     }
     browser.wait_for_text("/jobs");
     assert!(top.contains("\n/jobs  "), "{top}");
+    browser.wait_for("/Log\\s+[\\d.]+ MiB[^]* are free/.test(document.querySelector('.disk').innerText)");
     browser.assert_clean(&instance.server_url());
 }
 

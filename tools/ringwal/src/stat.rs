@@ -3,6 +3,7 @@
 
 use std::io::{ErrorKind, Write};
 
+use ringd_core::disk::ledger::{FileKind, Ledger};
 use ringd_core::history::text::instant;
 use ringd_input::terminal;
 use ringd_storage::io::fs::{FsFile, FsMedium};
@@ -67,6 +68,7 @@ pub fn run(args: &PathArgs, out: &mut dyn Write) -> Result<ExitStatus, CommandEr
                 if let Some((_, newest)) = listed.last() {
                     object.extend(layers(snap, newest).map(|value| ("newestSnapshot".to_owned(), value)));
                 }
+                object.extend(disk_bytes(&found.wal, snap).map(|value| ("diskBytes".to_owned(), value)));
             }
         }
     }
@@ -180,6 +182,13 @@ fn count(mut frames: Frames<FsFile>, counts: &mut LogCounts) -> Result<(), Strin
         }
         frames.pass(&frame);
     }
+}
+
+/// The size of each kind of file. Only the running member knows the files that it has deleted.
+fn disk_bytes(wal: &FsMedium, snap: &FsMedium) -> Option<Value> {
+    let ledger = Ledger::measure(wal, snap).ok()?;
+    let kinds = FileKind::ALL.into_iter().filter(|kind| *kind != FileKind::Deleting);
+    Some(Value::Object(kinds.map(|kind| (kind.name().to_owned(), ledger.bytes(kind).into())).collect()))
 }
 
 /// The size of the snapshot `name` with all its layers, and how many of these bytes newer layers have made obsolete.

@@ -282,6 +282,8 @@ fn stat_counts_segments_frames_and_entries() {
     }
     assert_eq!((stat["raftIndex"][1].as_u64(), stat["terms"][0].as_u64()), (Some(9), Some(2)));
     assert_eq!((stat["snapshots"][0]["items"].as_u64(), stat["live"].as_bool()), (Some(2), Some(true)));
+    let has_files = ["log", "snapshots", "history"].map(|kind| stat["diskBytes"][kind].as_u64().map(|bytes| bytes > 0));
+    assert_eq!(has_files, [Some(true), Some(true), Some(false)], "{stat}");
     let words = text(&ringwal(&["stat"], log.path()));
     assert!(words.contains("raftIndex") && words.contains("1 to 9"), "{words}");
 }

@@ -49,13 +49,14 @@ const CSS: &str = "text/css; charset=utf-8";
 const BYTES: &str = "application/octet-stream";
 
 /// The files of the console with their paths and types.
-const FILES: [(&str, &str, &[u8]); 16] = [
+const FILES: [(&str, &str, &[u8]); 17] = [
     ("/ui/", HTML, include_bytes!("../../../../ui/index.html")),
     ("/ui/style.css", CSS, include_bytes!("../../../../ui/style.css")),
     ("/ui/app.js", JAVASCRIPT, include_bytes!("../../../../ui/app.js")),
     ("/ui/api.js", JAVASCRIPT, include_bytes!("../../../../ui/api.js")),
     ("/ui/cluster.js", JAVASCRIPT, include_bytes!("../../../../ui/cluster.js")),
     ("/ui/diff.js", JAVASCRIPT, include_bytes!("../../../../ui/diff.js")),
+    ("/ui/disk.js", JAVASCRIPT, include_bytes!("../../../../ui/disk.js")),
     ("/ui/dom.js", JAVASCRIPT, include_bytes!("../../../../ui/dom.js")),
     ("/ui/edit.js", JAVASCRIPT, include_bytes!("../../../../ui/edit.js")),
     ("/ui/events.js", JAVASCRIPT, include_bytes!("../../../../ui/events.js")),

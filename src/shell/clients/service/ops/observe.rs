@@ -14,6 +14,9 @@ use crate::shell::net::tls;
 pub fn scrape(front: &Frontend) -> Scrape {
     let node = front.member.node.borrow();
     front.member.metrics.failed_checks.replace(failed_checks(&node).map(Check::name).collect());
+    let (disk_bytes, disk_free_bytes) = front.member.disk.usage();
+    front.member.metrics.disk_bytes.replace(disk_bytes);
+    front.member.metrics.disk_free_bytes.set(disk_free_bytes);
 
     let store = node.store();
     let connections = front.connections.borrow().len() as u64;
