@@ -444,13 +444,15 @@ impl Replica {
         if raft.state != StateRole::Leader || member.get() == raft.id {
             return;
         }
+        let first = raft.raft_log.first_index();
         let Some(progress) = raft.mut_prs().get_mut(member.get()) else { return };
         if progress.state == ProgressState::Snapshot || last.get() >= progress.matched {
             return;
         }
         progress.matched = 0;
         progress.become_probe();
-        progress.next_idx = last.get() + 1;
+        // Only the answer to this append may cause a snapshot, because the report can be outdated.
+        progress.next_idx = first.max(last.get() + 1);
         raft.send_append(member.get());
     }
 

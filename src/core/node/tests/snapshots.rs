@@ -44,6 +44,24 @@ fn an_append_that_starts_before_the_commit_index_is_accepted() {
 }
 
 #[test]
+fn an_outdated_report_of_a_short_log_causes_no_snapshot() {
+    let mut cluster = TestCluster::with_leader(3);
+    let outdated = cluster.nodes[1].standing(MemberId::new(1));
+    for seq in 0..100 {
+        cluster.put(0, seq, "/k", "v", None);
+    }
+    cluster.run();
+    let (_, done) = capture(&mut cluster.nodes[0]);
+    cluster.input(0, Input::SnapshotStored { index: done.index });
+    cluster.tick(1);
+
+    cluster.input(0, Input::PeerStanding { member: MemberId::new(2), standing: outdated });
+    cluster.put(0, 100, "/k", "last", None);
+    cluster.tick(2);
+    assert_eq!((cluster.snapshots, cluster.value(1, "/k").as_deref()), (0, Some("last")));
+}
+
+#[test]
 fn a_failed_snapshot_is_repeated_if_the_log_is_long() {
     let mut cluster = TestCluster::with_leader(1);
     let value = "v".repeat(100 << 10);
