@@ -139,6 +139,11 @@ impl FaultKind {
 /// From this seed on, clusters begin with etcd members.
 pub const FIRST_TAKEOVER_SEED: u64 = 1_000_000_000_000_000_000;
 
+/// Lower seeds have unlimited memory, fast transfers, no archives and no index, because the tests rely on the bugs that they find.
+pub(crate) const FIRST_VARIED_SEED: u64 = 1000;
+/// Enough for the state of any run, but unlike [`MemoryCapacity::UNLIMITED`], members announce it.
+const AMPLE_MEMORY: MemoryCapacity = MemoryCapacity { fixed: 1 << 30, ..MemoryCapacity::UNLIMITED };
+
 /// A bit mask of fault kinds, by their index in [`FAULT_KINDS`].
 pub type DisabledFaults = u32;
 
@@ -269,8 +274,7 @@ impl RunConfig {
             snapshot_entries: rng.range(20, 400.min(max_entries)),
             layers: *Rng::new(seed, 1002).pick(&[1, 2, 5]),
             catch_up_entries: rng.range(1, 150.min(max_entries / 2)),
-            // Mostly 0: sending snapshots to slow followers is the more complex case.
-            lagging_bytes: *Rng::new(seed, 1001).pick(&[0, 0, 0, 16 << 10, 64 << 10]),
+            lagging_bytes: draw_lagging_bytes(seed),
             values_on_disk: Rng::new(seed, 1007).chance(500_000),
             log_bytes: *Rng::new(seed, 1003).pick(&[u64::MAX, u64::MAX, short_tail]),
             history_events: *rng.pick(&[10, 50, 1000]),
@@ -343,15 +347,38 @@ impl RunConfig {
     pub fn fault_interval(&self, kind: FaultKind) -> Nanos {
         self.fault_intervals[kind.index()]
     }
+
+    /// The longest time for the transfer of a snapshot. Slow transfers need a leader that keeps the entries after the snapshot.
+    pub(crate) const fn transfer_time_max(&self) -> Nanos {
+        if self.lagging_bytes == u64::MAX { 8 * SECOND } else { 300 * MILLI }
+    }
+
+    /// The memory of the first host, if the state may outgrow it.
+    pub(crate) fn small_memory(&self, seed: u64) -> Option<MemoryCapacity> {
+        let fixed = Rng::new(seed, 1101).range(2 << 10, 16 << 10);
+        (self.memory == AMPLE_MEMORY).then_some(MemoryCapacity { fixed, ..AMPLE_MEMORY })
+    }
 }
 
-/// Low seeds have unlimited memory, because the tests rely on the bugs that they find.
+/// The server has no limit. With a low one, followers need more snapshots, which is the more complex case.
+fn draw_lagging_bytes(seed: u64) -> u64 {
+    let mut rng = Rng::new(seed, 1001);
+    let limit = *rng.pick(&[0, 0, 0, 16 << 10, 64 << 10]);
+    if (FIRST_VARIED_SEED..FIRST_TAKEOVER_SEED).contains(&seed) && rng.chance(500_000) { u64::MAX } else { limit }
+}
+
 fn draw_memory(seed: u64) -> MemoryCapacity {
-    if seed < 1000 || seed % 16 != 9 {
-        return MemoryCapacity::UNLIMITED;
-    }
     let mut rng = Rng::new(seed, 1100);
-    MemoryCapacity { fixed: rng.range(2 << 10, 16 << 10), physical: u64::MAX, values: rng.range(4 << 10, 64 << 10) }
+    match seed % 16 {
+        _ if seed < FIRST_VARIED_SEED => MemoryCapacity::UNLIMITED,
+        9 => MemoryCapacity {
+            fixed: rng.range(2 << 10, 16 << 10),
+            physical: u64::MAX,
+            values: rng.range(4 << 10, 64 << 10),
+        },
+        10 if seed < FIRST_TAKEOVER_SEED => AMPLE_MEMORY,
+        _ => MemoryCapacity::UNLIMITED,
+    }
 }
 
 fn draw_comparisons(rng: &mut Rng) -> ComparisonPolicy {

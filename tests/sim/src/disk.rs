@@ -203,6 +203,11 @@ impl SimDisk {
         self.join();
     }
 
+    /// Whether the member can have less than `bytes` at the moment.
+    pub(crate) fn is_smaller_than(&self, bytes: u64) -> bool {
+        self.is_full || self.size.is_some_and(|size| size < bytes)
+    }
+
     /// Makes both directories share the space of one disk.
     fn join(&self) {
         self.snap.share_disk(&self.wal);

@@ -39,7 +39,7 @@ pub enum SimEvent {
     SyncStep(HostId, Incarnation),
     /// A piece of the host's background work on log files ends.
     FileWork(HostId, Incarnation),
-    /// The host checks whether its full disk has room again.
+    /// The host measures its disk.
     CheckDisk(HostId, Incarnation),
     SnapshotStep(HostId, Incarnation),
     /// The next step of merging snapshot layers.

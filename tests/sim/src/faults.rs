@@ -149,11 +149,13 @@ impl Simulation {
             }
             FaultKind::StuckSync => {
                 self.host_faults[at].stuck_until = until;
+                self.note_standstill(host, until);
                 self.count(kind);
             }
             FaultKind::SyncError => self.host_faults[at].sync_fails = true,
             FaultKind::NoSpace => {
                 self.hosts[at].disk.fill(true);
+                self.note_disk_size(host);
                 self.short_histories = true;
                 self.note(host, format_args!("disk is full"));
                 self.queue.plan(until, SimEvent::DiskFreed(host));
@@ -174,6 +176,7 @@ impl Simulation {
                 let at = usize::from(host);
                 let duration = self.fault_rng(kind).range(SECOND, 12 * SECOND);
                 self.host_faults[at].paused_until = self.now + duration;
+                self.note_standstill(host, self.now + duration);
                 self.note(host, format_args!("is paused for {} ms", duration / MILLI));
                 if self.fault_rng(kind).chance(LATE_NETWORK_PPM) {
                     // The process continues before its network works again, so it can't learn from other members that it was

@@ -15,6 +15,7 @@
 
 use ringd_core::cluster::bootstrap::bootstrap_log;
 use ringd_core::cluster::membership::Member;
+use ringd_core::disk::ledger::Ledger;
 use ringd_core::disk::log_manager::{Admission, EntrySpace, ForwardedProposals, LogManager, SizeChange};
 use ringd_core::disk::retention::KeepPolicy;
 use ringd_core::disk::snapshot_files::{PlacementPolicy, ReadResult, SnapshotFiles, Step};
@@ -28,7 +29,6 @@ use ringd_core::state::install::{State, StateLoader};
 use ringd_core::state::memory_quota::{MemoryCapacity, MemoryNeed};
 use ringd_core::v2::{NodeRef, StoreOptions};
 use ringd_core::v3::KeyValue;
-use ringd_storage::dir::usage::Usage;
 use ringd_storage::ids::{ClusterId, MemberId, UnixNanos};
 use ringd_storage::io::medium::Medium as _;
 use ringd_storage::io::medium::StoredFile as _;
@@ -148,7 +148,7 @@ pub struct MemberProcess {
     sync: Option<SyncInFlight>,
     /// Background work on log files is running.
     pub file_work_running: bool,
-    /// The disk has no room, and another check is planned.
+    /// The next check of the disk is planned.
     pub disk_check_planned: bool,
     /// A snapshot of this process has failed.
     pub snapshot_failed: bool,
@@ -210,7 +210,7 @@ impl Host {
         let later = |error: &dyn std::fmt::Display| StartFailure::Later(error.to_string());
         let options = WalOptions { segment_bytes: self.config.segment_bytes, spares: 1, epoch_seed: random };
         let (wal_dir, snap_dir) = (self.disk.wal.clone(), self.disk.snap.clone());
-        let usage = Usage::measure(&wal_dir, &snap_dir).map_err(|error| later(&error))?;
+        let usage = Ledger::measure(&wal_dir, &snap_dir).map_err(|error| later(&error))?.usage();
         let is_new = !holds_wal(&wal_dir).map_err(|error| later(&error))?;
         if is_new {
             if self.config.initial.len() != 1 && !is_proven {

@@ -208,6 +208,7 @@ impl Simulation {
         if matches!(message.get_msg_type(), MessageType::MsgAppend | MessageType::MsgSnapshot) {
             self.checkers.votes.receives_from_leader(message.to, message.term);
         }
+        self.note_answer(from, &message);
         let bytes = room_for(&message);
         let host = &mut self.hosts[usize::from(to)];
         let wall = host.clock(self.now);
@@ -236,10 +237,11 @@ impl Simulation {
         let break_ppm = self.config.snapshot_break_ppm;
         let breaks = self.healed_at.is_none() && self.fault_rng(FaultKind::SnapshotBreak).chance(break_ppm);
         self.note(from, format_args!("sends snapshot {} to host {to} (breaks off: {breaks})", marker.index));
+        self.check_transfer(to, message.term, marker.index);
         match file {
             Ok((file_name, bytes)) if !breaks && !self.network.is_cut(from, to) => {
                 // The file is sent on its own stream, which takes longer.
-                let arrives = self.arrival(from, to) + self.network.rng.range(MILLI, 300 * MILLI);
+                let arrives = self.arrival(from, to) + self.network.rng.range(MILLI, self.config.transfer_time_max());
                 let transfer =
                     SnapshotTransfer { from: (from, incarnation), message, file_name, bytes: Rc::new(bytes) };
                 self.queue.plan(arrives, SimEvent::DeliverSnapshot(to, Box::new(transfer)));
@@ -268,6 +270,7 @@ impl Simulation {
             if replaces_layer {
                 self.mark(Mark::ReplacedLayer);
             }
+            self.transfer_arrived(to, message.term, RaftIndex::new(message.get_snapshot().get_metadata().index));
             self.checkers.votes.receives_from_leader(message.to, message.term);
             self.input(to, Input::Peer(message));
         }

@@ -1,7 +1,7 @@
 //! Runs one seed: a period with faults, then a period in which the cluster must recover, then the final checks. Also
 //! shrinks failures to the faults that they need.
 //!
-//! Safety is checked all the time. Progress is only required after the faults have ended.
+//! Safety is checked all the time, and so is the progress that `progress.rs` describes.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};

@@ -32,8 +32,10 @@ use crate::log_replay::VisibleState;
 use crate::marks::Mark;
 use crate::network::Network;
 use crate::operator::Operator;
+use crate::progress::Progress;
 use crate::rng::Rng;
 use crate::scenario::ScenarioInbox;
+use crate::side_files::SideFiles;
 use crate::v2_client::{V2Client, V2Watcher};
 use crate::v3_client::{V3Client, V3ClientEvent};
 
@@ -52,7 +54,7 @@ const BOOTSTRAP_RESPONSE_TTL: Nanos = 100 * MILLI;
 pub enum FailureClass {
     /// A checked property was violated.
     Correctness,
-    /// The cluster did not recover in time after the faults had ended.
+    /// A member made no progress although it could, or the cluster did not recover in time after the faults had ended.
     Liveness,
     /// ringd or the simulator panicked.
     Crash,
@@ -97,6 +99,8 @@ pub struct Simulation {
     /// Set until all members of a cluster from etcd have taken over.
     pub(crate) replacement: Option<Replacement>,
     pub(crate) secrets: Secrets,
+    pub(crate) side_files: SideFiles,
+    pub(crate) progress: Progress,
     pub(crate) scenario_inbox: ScenarioInbox,
     pub checkers: Checkers,
     /// How often each kind of fault has happened.
@@ -165,6 +169,8 @@ impl Simulation {
             operator: Operator::default(),
             replacement: config.replaces_etcd.then(|| Replacement::new(seed, config.members, config.fault_period)),
             secrets: Secrets::default(),
+            side_files: SideFiles::draw(seed, &config),
+            progress: Progress::default(),
             scenario_inbox: ScenarioInbox::default(),
             checkers: Checkers::default(),
             counts: [0; FAULT_KINDS.len()],
@@ -191,6 +197,9 @@ impl Simulation {
         for member in &initial {
             let config = sim.host_config(if sim.config.replaces_etcd { Vec::new() } else { initial.clone() });
             sim.add_host(member.id, config, &mut rng);
+        }
+        if let Some(memory) = sim.config.small_memory(seed) {
+            sim.hosts[0].config.memory = memory;
         }
         for host in 0..sim.hosts.len() {
             let at = rng.below(200 * MILLI);
@@ -489,6 +498,8 @@ impl Simulation {
         }
         if self.config.format_level < FormatLevel::CURRENT {
             self.exchange_format_levels(host);
+        } else {
+            self.announce_capacities();
         }
         self.turn(host);
         self.plan_file_work(host);
@@ -605,7 +616,11 @@ impl Simulation {
         if must_scan {
             self.scan_values(host);
         }
-        self.input(host, Input::Tick);
+        if self.is_running(host, incarnation) {
+            self.write_side_files(host);
+            self.observe_progress(host);
+            self.input(host, Input::Tick);
+        }
     }
 
     /// Ends the run. Later failures are ignored.

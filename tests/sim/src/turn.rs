@@ -109,6 +109,9 @@ impl Simulation {
         let verdict = self.checkers.states.check_positions(host, incarnation, positions);
         self.fail_on_error(verdict);
         if let Some(message) = effects.fatal.take() {
+            if self.hosts[at].config.memory != self.config.memory && message.contains("--ringd-memory") {
+                return self.end_outgrown_host(host);
+            }
             self.fail(FailureClass::Correctness, format!("host {host} had to stop: {message}"));
             return;
         }
@@ -357,7 +360,7 @@ impl Simulation {
             process.file_work_running = true;
             let takes = self.rng.range(MILLI, 30 * MILLI);
             self.queue.plan(self.now + takes, SimEvent::FileWork(host, incarnation));
-        } else if process.log.lacks_room() && !process.disk_check_planned {
+        } else if !process.disk_check_planned {
             process.disk_check_planned = true;
             self.queue.plan(self.now + SECOND, SimEvent::CheckDisk(host, incarnation));
         }
@@ -435,6 +438,7 @@ impl Simulation {
         }
         let at = usize::from(host);
         let wall = self.hosts[at].clock(self.now);
+        self.queue_for_archive(host);
         let process = self.hosts[at].process.as_mut().expect("the process is running");
         process.merge_planned = false;
         let merged = process.merge_step(wall);
@@ -450,7 +454,7 @@ impl Simulation {
         if self.is_running(host, incarnation) {
             let process = self.hosts[usize::from(host)].process.as_mut().expect("the process is running");
             process.disk_check_planned = false;
-            process.log.retry_allocation();
+            process.log.poll_disk();
             self.plan_file_work(host);
         }
     }
@@ -461,10 +465,13 @@ impl Simulation {
         }
         let at = usize::from(host);
         let wall = self.hosts[at].clock(self.now);
+        self.queue_for_archive(host);
         let process = self.hosts[at].process.as_mut().expect("the process is running");
         process.do_file_work();
         process.file_work_running = false;
-        if process.receive_forwarded(wall) || process.log.lacks_room() {
+        let needs_turn = process.receive_forwarded(wall) || process.log.lacks_room();
+        self.take_plan_notices(host);
+        if needs_turn {
             self.plan_turn(host);
         }
         if !self.crash_if_due(host) {

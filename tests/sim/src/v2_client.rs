@@ -4,7 +4,7 @@
 //! requests as the real server (`src/shell`) does. The keys `/k/<n>` have no TTL and are checked for linearizability,
 //! the keys `/t/<n>` have a TTL, and `/q` receives in-order keys. Every value begins with a unique number.
 
-use ringd_core::disk::log_manager::{Admission, SizeChange, WriteRejection};
+use ringd_core::disk::log_manager::{Admission, SizeChange};
 use ringd_core::event::{ClientToken, Input};
 use ringd_core::state::memory_quota::MemoryNeed;
 use ringd_core::v2::auth::{V2AuthRejection, V2AuthResponse};
@@ -15,7 +15,6 @@ use ringd_storage::payload::{Command, KeyWrite, WriteMethod};
 use crate::check::linear::{RegisterCall, RegisterOp};
 use crate::check::watch::{V2WatchSession, check_cleared};
 use crate::events::{HostId, MICRO, MILLI, Nanos, SECOND, SimEvent};
-use crate::marks::Mark;
 use crate::rng::Rng;
 use crate::simulation::{FailureClass, Simulation};
 use crate::v2_auth::{AuthRegister, AuthRequest};
@@ -273,8 +272,8 @@ impl Simulation {
         };
         let need = MemoryNeed::of_v2(&write, process.node.store());
         let admission = process.admit(path.len() + write.value.len(), effect, need);
-        if admission == Admission::Refused(WriteRejection::OverQuota) {
-            self.mark(Mark::FullMemory);
+        if let Admission::Refused(why) = admission {
+            self.note_refusal(host, why);
         }
         match admission {
             Admission::Yes

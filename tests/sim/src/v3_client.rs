@@ -9,7 +9,7 @@
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
-use ringd_core::disk::log_manager::{Admission, SizeChange, WriteRejection};
+use ringd_core::disk::log_manager::{Admission, SizeChange};
 use ringd_core::event::{ClientToken, Input, ProposalFailure, ProposalOutcome};
 use ringd_core::state::memory_quota::MemoryNeed;
 use ringd_core::v3::auth::AuthStoreRejection;
@@ -27,7 +27,6 @@ use ringd_storage::payload::v3_auth::By;
 use crate::check::ValueId;
 use crate::check::revisions::{Claim, KeyChange, KeySpan, V3WatchSession};
 use crate::events::{HostId, MICRO, MILLI, Nanos, SECOND, SimEvent};
-use crate::marks::Mark;
 use crate::rng::Rng;
 use crate::simulation::{FailureClass, Simulation};
 use crate::turn::OBSERVER;
@@ -484,9 +483,7 @@ impl Simulation {
                 self.input(host, Input::Propose { token, command });
             }
             Admission::Refused(why) => {
-                if why == WriteRejection::OverQuota {
-                    self.mark(Mark::FullMemory);
-                }
+                self.note_refusal(host, why);
                 self.send_v3_response(token, V3Response::NotDone);
             }
             Admission::Later => {

@@ -3,7 +3,7 @@
 //! Scenarios survive changes of the code, and seeds don't. So a mutation only has a seed if that proves a checker of the random
 //! runs, or if scenarios lack the steps.
 
-use ringd_storage::mutation::Mutation;
+use ringd_storage::mutation::{Mutation, ProgressMutation};
 use ringsim::config::{DisabledFaults, FIRST_TAKEOVER_SEED, FaultKind};
 use ringsim::run::run;
 use ringsim::scenario::Scenario;
@@ -36,7 +36,7 @@ impl Detection {
         let seed = |seed, text| Self { run: Run::Seed(seed, 0), text };
 
         match mutation {
-            Mutation::AnswerBeforeSync => seed(15, "showed client"),
+            Mutation::AnswerBeforeSync => seed(20, "showed client"),
             Mutation::SkipFollowerSync => {
                 scenario(DURABILITY, "leader_acknowledges_after_the_sync_of_a_quorum", "it was answered")
             }
@@ -44,7 +44,7 @@ impl Detection {
             Mutation::AcceptStaleFrame => {
                 scenario(DURABILITY, "old_frames_of_a_recycled_segment_are_ignored", "not may-have-forgotten")
             }
-            Mutation::ReadWithoutRound => seed(35, "is not linearizable"),
+            Mutation::ReadWithoutRound => seed(11, "is not linearizable"),
             Mutation::ForgetRefresh => seed(3, "gives another state"),
             Mutation::LoseHistoryEvent => scenario(WATCHES, "watch_starts_at_the_oldest_event", "the answer is 401"),
             Mutation::ApplyTwice => seed(2, "has two events"),
@@ -54,7 +54,7 @@ impl Detection {
             Mutation::ServeEarly => {
                 scenario(DURABILITY, "restarted_follower_serves_only_when_current", "expect f not serves")
             }
-            Mutation::NameBeforeSync => seed(12, "refuses its undamaged disk"),
+            Mutation::NameBeforeSync => seed(10, "refuses its undamaged disk"),
             Mutation::RetireEarly => {
                 scenario(DURABILITY, "old_frames_of_a_recycled_segment_are_ignored", "refuses its undamaged disk")
             }
@@ -87,9 +87,18 @@ impl Detection {
                 "removed snapshot files",
             ),
             Mutation::SkipExchange | Mutation::MirrorNoVote => seed(FIRST_TAKEOVER_SEED, "etcd's directory lacks"),
-            Mutation::SendAllToEtcd => seed(FIRST_TAKEOVER_SEED + 90, "etcd can't read"),
+            Mutation::SendAllToEtcd => seed(FIRST_TAKEOVER_SEED + 39, "etcd can't read"),
             Mutation::TakeOverAtHandover => seed(FIRST_TAKEOVER_SEED + 5, "although etcd answers"),
         }
+    }
+
+    pub fn of_progress(mutation: ProgressMutation) -> Self {
+        let (seed, text) = match mutation {
+            ProgressMutation::DropFollowerEntries => (1005, "needs a second snapshot"),
+            ProgressMutation::KeepWaitingFiles => (1006, "refuses a write for lack of space"),
+            ProgressMutation::CountAbsentMembers => (1258, "although the quorum needs it"),
+        };
+        Self { run: Run::Seed(seed, 0), text }
     }
 
     /// Performs the run, and returns the message of its failure if that is the expected one.

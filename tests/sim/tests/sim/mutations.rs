@@ -1,11 +1,13 @@
 //! Proves that the simulator finds known bugs. Breaks ringd in each way that `storage/src/mutation.rs` offers, one at a time.
 
-use ringd_storage::mutation::{MUTATIONS, Mutation, turn_on};
+use std::fmt::Debug;
+
+use ringd_storage::mutation::{MUTATIONS, Mutation, ProgressMutation, turn_on};
 use ringsim::run::{fault_names, run, shrink};
 
 use crate::detections::{Detection, Run};
 
-fn search_hint(mutation: Mutation) -> String {
+fn search_hint(mutation: impl Debug) -> String {
     format!(
         "search for a new seed with `cargo test -p ringsim --test search {mutation:?}`, and store it in detections.rs"
     )
@@ -33,6 +35,16 @@ fn all_mutations_are_found() {
         }
     }
     assert!(missed.is_empty(), "{}", missed.join("\n"));
+}
+
+#[test]
+fn all_losses_of_progress_are_found() {
+    for mutation in ProgressMutation::ALL {
+        ProgressMutation::turn_on(Some(mutation));
+        let failure = Detection::of_progress(mutation).failure();
+        ProgressMutation::turn_on(None);
+        assert!(failure.is_some(), "{mutation:?} isn't found; {}", search_hint(mutation));
+    }
 }
 
 #[test]

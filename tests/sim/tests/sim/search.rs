@@ -9,7 +9,7 @@ use std::ops::Range;
 use std::process::ExitCode;
 
 use ringd_core::state::memory_quota::MemoryCapacity;
-use ringd_storage::mutation::{CAN_BREAK, MUTATIONS, Mutation, turn_on};
+use ringd_storage::mutation::{CAN_BREAK, MUTATIONS, Mutation, ProgressMutation, turn_on};
 use ringd_storage::payload::FormatLevel;
 use ringsim::config::{FIRST_TAKEOVER_SEED, RunConfig};
 use ringsim::marks::Mark;
@@ -75,6 +75,20 @@ fn find_mutation(mutation: Mutation) -> Option<String> {
     })
 }
 
+/// Like [`find_mutation`].
+fn find_loss_of_progress(mutation: ProgressMutation) -> Option<String> {
+    let is_possible = |config: RunConfig| match mutation {
+        ProgressMutation::DropFollowerEntries => config.lagging_bytes == u64::MAX,
+        ProgressMutation::KeepWaitingFiles => config.disk_bytes.is_some(),
+        ProgressMutation::CountAbsentMembers => config.memory != MemoryCapacity::UNLIMITED,
+    };
+    let text = Detection::of_progress(mutation).text;
+    (1000..3000).filter(|seed| is_possible(RunConfig::draw(*seed, 0))).find_map(|seed| {
+        let what = Detection { run: Run::Seed(seed, 0), text }.failure()?;
+        Some(format!("seed {seed}: {what:.120}"))
+    })
+}
+
 fn find_mark((mark, seeds, is_possible): MarkSearch) -> Option<String> {
     let mut seeds = seeds.filter(|seed| is_possible(&RunConfig::draw(*seed, 0)));
     seeds.find(|seed| run_with_marks(*seed).1.contains(&mark)).map(|seed| format!("seed {seed}"))
@@ -102,6 +116,11 @@ fn main() -> ExitCode {
         search(format!("{mutation:?}"), &|| find_mutation(mutation));
     }
     turn_on(None);
+    for mutation in ProgressMutation::ALL {
+        ProgressMutation::turn_on(Some(mutation));
+        search(format!("{mutation:?}"), &|| find_loss_of_progress(mutation));
+    }
+    ProgressMutation::turn_on(None);
     for mark in MARK_SEARCHES {
         search(format!("{:?}", mark.0), &|| find_mark(mark.clone()));
     }

@@ -19,7 +19,7 @@ fn assert_reached(mark: Mark, seeds: &[u64]) {
 #[test]
 fn fixed_seeds_succeed_and_have_every_kind_of_fault() {
     let mut counts = [0; FAULT_KINDS.len()];
-    for seed in [1, 2, 7, 8, 12, 108] {
+    for seed in [1, 2, 5, 7, 8, 12, 108] {
         let outcome = run(seed, 0, false);
         assert!(outcome.failure.is_none(), "ringsim --seed {seed} --trace: {:?}", outcome.failure);
         counts.iter_mut().zip(outcome.counts).for_each(|(sum, count)| *sum += count);
