@@ -68,6 +68,7 @@ mod soak_parts {
         mod io_errors;
         mod members;
     }
+    mod endurance;
     mod etcd;
     mod kubernetes {
         mod replacement;
