@@ -135,6 +135,10 @@ async fn send(streams: &Rc<PeerStreams>, message: &PeerMessage) -> io::Result<u6
     transfer::limited(STALL_LIMIT, transfer::send(&mut stream, &bytes)).await?;
 
     send_chunks(snapshot, bytes, async |chunk| {
+        // The receiver would ignore the snapshot, and the new leader's would have to wait for it.
+        if streams.member.node.borrow().term().get() != message.term {
+            return Err(io::Error::other("there was an election, and the new leader sends its own"));
+        }
         transfer::limited(STALL_LIMIT, transfer::send(&mut stream, chunk)).await
     })
     .await?;
