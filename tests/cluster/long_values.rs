@@ -7,8 +7,7 @@ use ringd_testkit::{damage_value, wait_until};
 #[test]
 fn members_with_little_memory_have_equal_hashes() {
     let mut cluster = Cluster::new(3, &[LOW_MEMORY]).started();
-    cluster.stop(2);
-    cluster.leader();
+    cluster.stop_and_forget(2);
     let written = cluster.grpc(0).put_long_values(0..LONG_VALUES, 1);
     // The stopped member gets most values in a snapshot of the leader, which keeps few entries for it.
     cluster.restart(2);

@@ -209,6 +209,14 @@ impl Cluster {
         self.wait_for_exit(member);
     }
 
+    /// Stops a member of a new cluster, and moves the leadership to a member that has never heard from it. Otherwise the leader would
+    /// keep its entries for an election timeout.
+    pub fn stop_and_forget(&mut self, member: usize) {
+        self.stop(member);
+        let successor = self.leader();
+        self.move_leader(self.running().into_iter().find(|other| *other != successor).expect("a third member"));
+    }
+
     /// Waits until a member exits. Returns its exit code and its log.
     pub fn wait_for_exit(&mut self, member: usize) -> (Option<i32>, String) {
         let node = &mut self.nodes[member];

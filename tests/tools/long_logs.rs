@@ -66,7 +66,7 @@ fn missing_changes_of_a_member_that_was_behind_are_reported() {
     let write = |cluster: &Cluster, value: u32| cluster.request(0, "PUT", "/v2/keys/a", &format!("value={value}"));
     write(&cluster, 0);
     cluster.wait_until_equal();
-    cluster.stop(2);
+    cluster.stop_and_forget(2);
     let (client, filler) = (cluster.grpc(0), "x".repeat(100 << 10));
     for value in 1..=1000 {
         write(&cluster, value);

@@ -82,17 +82,17 @@ fn watches_that_require_a_leader_end_after_three_election_timeouts() {
 #[test]
 fn a_former_leader_ends_the_transfer_of_its_snapshot() {
     let mut cluster = Cluster::new(3, &["--snapshot-count=100", "--snapshot-catchup-entries=1"]).started();
-    cluster.move_leader(0);
-    cluster.stop(2);
+    cluster.stop_and_forget(2);
+    let first = cluster.leader();
     // The transfer of these values takes more than three seconds.
     let (client, value) = (cluster.grpc(0), "x".repeat(1 << 20));
     (0..220).for_each(|number| _ = client.put(&number.to_string(), &value));
-    cluster.wait_for_log(0, "saved snapshot at index 2");
+    cluster.wait_for_log(first, "saved snapshot at index 2");
 
     cluster.restart(2);
-    cluster.wait_for_log(0, "start to send database snapshot");
-    cluster.move_leader(1);
-    cluster.wait_for_log(0, "the new leader sends its own");
+    cluster.wait_for_log(first, "start to send database snapshot");
+    cluster.move_leader(1 - first);
+    cluster.wait_for_log(first, "the new leader sends its own");
     cluster.wait_until_served(2);
     assert_eq!(cluster.log(2).matches("received database snapshot").count(), 1, "{}", cluster.log(2));
 }
