@@ -36,10 +36,10 @@ fn storage_and_activity_zoom_to_any_depth() {
     browser.click("/registry");
     wait_for_texts(&mut browser, ".map b", &["pods/", "leases/", "old/"]);
     browser.evaluate("document.querySelector('.map a').click()");
-    wait_for_texts(&mut browser, ".bars li", &["a & b/ 100 %"]);
+    wait_for_texts(&mut browser, ".columns .bars li", &["a & b/ 100 %"]);
     browser.click("a & b/");
     wait_for_texts(&mut browser, ".map b", &["web/"]);
-    wait_for_texts(&mut browser, ".bars li:first-child span", &["busy"]);
+    wait_for_texts(&mut browser, ".columns .bars li:first-child span", &["busy"]);
     browser.wait_for_text("100 keys with");
 
     browser.click("/registry/");
