@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use ringd_core::disk::log_manager::{Admission, SizeChange};
 use ringd_core::event::{ClientToken, Input, ProposalFailure, ProposalOutcome};
-use ringd_core::state::memory_quota::MemoryNeed;
+use ringd_core::state::memory_quota::{MemoryCapacity, MemoryNeed};
 use ringd_core::v3::auth::AuthStoreRejection;
 use ringd_core::v3::{
     Body, Event as V3Event, KeyValue, LeaseRenewal, Mvcc, NeededValues, RangeReader, Rejection, Response, TxnReader,
@@ -28,7 +28,7 @@ use crate::check::ValueId;
 use crate::check::revisions::{Claim, KeyChange, KeySpan, V3WatchSession};
 use crate::events::{HostId, MICRO, MILLI, Nanos, SECOND, SimEvent};
 use crate::rng::Rng;
-use crate::simulation::{FailureClass, Simulation};
+use crate::simulation::{FailureClass, Simulation, TICK};
 use crate::turn::OBSERVER;
 use crate::v2_client::{number_of, value_text};
 
@@ -41,6 +41,8 @@ const PAIRS: u64 = 5;
 const WATCH_BYTES: usize = 200;
 /// A watcher is up to date if its unread events have waited at most this long.
 const WATCH_DELAY_MAX: Nanos = 5 * SECOND;
+/// The same for watchers and streams on a host whose writes may lack memory.
+const URGENT_DELAY_MAX: Nanos = SECOND - TICK;
 
 pub enum V3ClientEvent {
     /// Starts the next request.
@@ -516,7 +518,7 @@ impl Simulation {
     /// Processes the next slice of a read.
     fn continue_v3_read(&mut self, number: u16) {
         let client = &mut self.v3_clients[usize::from(number)];
-        let Some(V3PendingRequest { request: V3Request::Read(span, revision, _), host, read, .. }) =
+        let Some(V3PendingRequest { request: V3Request::Read(span, revision, _), host, read, begun, .. }) =
             &mut client.pending
         else {
             return;
@@ -525,6 +527,7 @@ impl Simulation {
         let (host, state) = (*host, &mut self.hosts[usize::from(*host)]);
         let Some(process) = state.process.as_mut().filter(|_| state.incarnation == token.generation) else { return };
 
+        let may_be_cut = state.config.memory != MemoryCapacity::UNLIMITED && self.now - *begun > URGENT_DELAY_MAX;
         let keys_max = 1 + client.rng.below(4) as usize;
         let reply = match Reader::slice(read, process.node.mvcc_mut(), range_for(span, *revision), keys_max) {
             Ok(Some(response)) => self.v3_response(host, Ok(response)),
@@ -540,7 +543,7 @@ impl Simulation {
             }
             // A stream can't start again after a snapshot, so the server tells the client to do that.
             Err(Rejection::Compacted)
-                if process.node.mvcc().era() != era
+                if (process.node.mvcc().era() != era || may_be_cut)
                     && matches!(read, Some(SlicedRead { reader: Reader::Stream(..), .. })) =>
             {
                 V3Response::NotDone
@@ -748,6 +751,8 @@ impl Simulation {
     }
 
     fn continue_v3_watch(&mut self, number: u16, host: HostId, watcher: WatcherId) {
+        let is_unlimited = self.hosts[usize::from(host)].config.memory == MemoryCapacity::UNLIMITED;
+        let delay_max = if is_unlimited { WATCH_DELAY_MAX } else { URGENT_DELAY_MAX };
         let Some(process) = &mut self.hosts[usize::from(host)].process else { return };
         let client = &mut self.v3_clients[usize::from(number)];
         let (mut events, mut read) = (Vec::new(), WatchRead::MidRevision);
@@ -773,7 +778,7 @@ impl Simulation {
                     let what = format!("a watcher at {next} ended because of a compaction at {revision}");
                     return self.fail(FailureClass::Correctness, what);
                 }
-                if client.current_at.is_some_and(|(since, then)| then == era && self.now - since <= WATCH_DELAY_MAX) {
+                if client.current_at.is_some_and(|(since, then)| then == era && self.now - since <= delay_max) {
                     let what = format!("a compaction at {revision} ended a watcher at {next} that was up to date");
                     return self.fail(FailureClass::Correctness, what);
                 }
