@@ -25,7 +25,8 @@ fn each_file_counts_once_for_its_kind() {
         ("member.etcd/snap/db".to_owned(), FileKind::Copies),
         ("member/differing-9/member/wal/log".to_owned(), FileKind::Copies),
     ];
-    for (name, _) in &files {
+    let foreign = ["member/history-old/notes", "member/index/notes.index", "member/wal/held/notes"];
+    for name in files.iter().map(|(name, _)| name.as_str()).chain(foreign) {
         fs::create_dir_all(path(name).parent().expect("a file operation")).expect("a file operation");
         fs::write(path(name), [1; 8192]).expect("a file operation");
     }

@@ -7,10 +7,12 @@ use std::io;
 use std::path::Path;
 
 use ringd_storage::archive::HELD_NAME;
-use ringd_storage::change_index::DIRECTORY_NAME;
+use ringd_storage::change_index::{self, DIRECTORY_NAME};
 use ringd_storage::dir::history_files::former_name;
+use ringd_storage::dir::kept;
 use ringd_storage::dir::usage::Usage;
 use ringd_storage::etcd::foreign::DATABASE_NAME;
+use ringd_storage::ids::RaftIndex;
 use ringd_storage::io::medium::{DirEntry, DiskSize, Medium};
 use ringd_storage::log::format::parse_segment_name;
 use ringd_storage::mutation::ProgressMutation;
@@ -63,6 +65,15 @@ impl FileKind {
             Self::Deleting => "deleting",
         }
     }
+
+    /// The raft index in the name of a file that gives way. `None` if the name isn't one of ringd's, so the file is somebody else's.
+    fn index_in(self, name: &str) -> Option<RaftIndex> {
+        match self {
+            Self::Index => change_index::parse_file_name(name),
+            Self::KeptChanges => kept::parse_name(name),
+            _ => parse_segment_name(name).map(|(_, first)| first).or_else(|| Some(parse_snapshot_name(name)?.index)),
+        }
+    }
 }
 
 /// One of the two directories of a member, which may be on different disks.
@@ -89,19 +100,6 @@ pub(crate) struct LedgerFile {
 impl LedgerFile {
     pub(crate) fn name(&self) -> &str {
         self.path.rsplit('/').next().unwrap_or_default()
-    }
-
-    /// The raft index in the name, by which files of one kind are sorted.
-    fn index(&self) -> Option<u64> {
-        let name = self.name();
-        match self.kind {
-            FileKind::Index => u64::from_str_radix(name.split_once('.')?.0, 16).ok(),
-            FileKind::KeptChanges => name.split_once('-')?.1.parse().ok(),
-            _ => {
-                let of_segment = parse_segment_name(name).map(|(_, first)| first);
-                Some(of_segment.or_else(|| Some(parse_snapshot_name(name)?.index))?.get())
-            }
-        }
     }
 }
 
@@ -213,7 +211,7 @@ impl Ledger {
     pub(crate) fn oldest(&self, kind: FileKind, place: Place, bytes_max: u64) -> Vec<LedgerFile> {
         let is_meant = |file: &&LedgerFile| file.kind == kind && (self.is_shared || file.place == place);
         let mut files: Vec<_> = self.files.iter().filter(is_meant).cloned().collect();
-        files.sort_by_key(|file| file.index().unwrap_or(u64::MAX));
+        files.sort_by_key(|file| kind.index_in(file.name()));
 
         let mut left = self.disk(place).bytes(kind);
         files.retain(|file| {
@@ -262,19 +260,21 @@ impl<M: Medium> Listing<'_, M> {
             self.add(FileKind::History, place, "", &own[place as usize], |entry| former_name(&entry.name).is_some());
         }
 
-        self.add(FileKind::KeptChanges, snapshots, "../", &beside, |entry| entry.name.starts_with("history-"));
-        let index = format!("../{DIRECTORY_NAME}/");
-        self.add(FileKind::Index, snapshots, &index, &self.entries(snapshots, &index), |_| true);
-
-        let held = format!("{HELD_NAME}/");
+        self.add_own(FileKind::KeptChanges, snapshots, "../");
+        self.add_own(FileKind::Index, snapshots, &format!("../{DIRECTORY_NAME}/"));
         for place in Place::BOTH.into_iter().filter(|_| !ProgressMutation::KeepWaitingFiles.is_on()) {
-            self.add(FileKind::Waiting, place, &held, &self.entries(place, &held), |_| true);
+            self.add_own(FileKind::Waiting, place, &format!("{HELD_NAME}/"));
         }
         Ok(())
     }
 
     fn entries(&self, place: Place, directory: &str) -> Vec<DirEntry> {
         self.media[place as usize].entries(directory).unwrap_or_default()
+    }
+
+    /// Adds the files of a kind that gives way.
+    fn add_own(&mut self, kind: FileKind, place: Place, directory: &str) {
+        self.add(kind, place, directory, &self.entries(place, directory), |entry| kind.index_in(&entry.name).is_some());
     }
 
     /// Adds those `entries` of `directory` that are of the kind, and take space that doesn't count yet.

@@ -67,6 +67,14 @@ fn file_name(file: RaftIndex) -> String {
     format!("{:016x}{SUFFIX}", file.get())
 }
 
+/// The number in the name of a file of the index. `None` for other names.
+#[doc(hidden)]
+#[must_use]
+pub fn parse_file_name(name: &str) -> Option<RaftIndex> {
+    let file = RaftIndex::new(u64::from_str_radix(name.strip_suffix(SUFFIX)?, 16).ok()?);
+    (name == file_name(file)).then_some(file)
+}
+
 fn with_checksum(part: &[u8]) -> Vec<u8> {
     [&crc32fast::hash(part).to_le_bytes(), part].concat()
 }
@@ -119,9 +127,9 @@ impl IndexFiles {
 
     /// Adds the usable blocks of a file. Returns their end, if there are any.
     fn find_blocks(&mut self, file: &File, (name, length): (&str, u64), last: RaftIndex) -> Option<u64> {
-        let number = RaftIndex::new(u64::from_str_radix(name.strip_suffix(SUFFIX)?, 16).ok()?);
+        let number = parse_file_name(name)?;
         let mut header = vec![0; self.header.len()];
-        file.read_exact_at(&mut header, 0).ok().filter(|()| header == self.header && name == file_name(number))?;
+        file.read_exact_at(&mut header, 0).ok().filter(|()| header == self.header)?;
 
         let mut end = None;
         loop {

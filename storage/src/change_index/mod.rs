@@ -8,6 +8,8 @@ mod files;
 mod filter;
 mod notes;
 
+#[doc(hidden)]
+pub use files::parse_file_name;
 pub use files::{BlockReader, DIRECTORY_NAME, IndexFiles, StoredBlock};
 pub use filter::FilterItem;
 pub use notes::{Note, NoteBlock, NoteKind, NotedEntry, NotedState};

@@ -26,13 +26,20 @@ pub fn member_directory(snap: &FsMedium) -> PathBuf {
     snap.path().with_file_name(".")
 }
 
+/// The last entry of the kept changes in a directory with this name. `None` for other names.
+#[doc(hidden)]
+#[must_use]
+pub fn parse_name(name: &str) -> Option<RaftIndex> {
+    name.strip_prefix(PREFIX)?.parse().ok().map(RaftIndex::new)
+}
+
 /// The directories with kept changes beside the snapshot directory `snap`, with their last entries, the oldest first.
 pub fn list(snap: &FsMedium) -> io::Result<Vec<(RaftIndex, PathBuf)>> {
     let mut found = Vec::new();
     for entry in fs::read_dir(member_directory(snap))? {
         let name = entry?.file_name();
-        let end = name.to_str().and_then(|name| name.strip_prefix(PREFIX)?.parse().ok());
-        found.extend(end.map(|end| (RaftIndex::new(end), snap.path().with_file_name(name))));
+        let end = name.to_str().and_then(parse_name);
+        found.extend(end.map(|end| (end, snap.path().with_file_name(name))));
     }
     found.sort();
     Ok(found)

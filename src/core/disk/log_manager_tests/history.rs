@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use ringd_storage::dir::history_files::{SegmentFile, SnapshotFile, former_name};
+use ringd_storage::io::medium::Access;
 
 use super::*;
 
@@ -160,4 +161,24 @@ fn a_start_removes_history_files_that_are_unusable_or_unwanted() {
     assert_eq!(member.history_files(), [""; 0]);
     member.write_for(5);
     assert_eq!(member.history_files(), [""; 0]);
+}
+
+#[test]
+fn files_that_give_way_have_the_names_of_ringd() {
+    let own = ["../history-7", "../index/0000000000000001.index", "held/0000000000000001-0000000000000002.snap"];
+    let foreign = ["../history-old", "../index/notes.index", "held/notes"];
+    let mut member = LogHarness::with_history(Some(DISK_BYTES));
+    for path in own.into_iter().chain(foreign) {
+        member.snapshots.put_file(path, vec![1; 3 * SEGMENT_BYTES as usize]);
+    }
+
+    // Another program also takes the space that the first files leave.
+    for filler in ["../first", "../second"] {
+        member.wal.put_file(filler, vec![1; member.wal.free_bytes().unwrap() as usize]);
+        member.log.check_disk();
+        member.work();
+    }
+
+    let exists = |path| member.snapshots.open(path, Access::Read).is_ok();
+    assert_eq!((own.map(exists), foreign.map(exists)), ([false; 3], [true; 3]));
 }
