@@ -125,6 +125,8 @@ pub enum DiskNotice {
 pub enum PlanNotice {
     /// The disk is so full that the history and the index keep only `bytes_max`.
     DiskCrowded { bytes_max: u64 },
+    /// The changes that an erasure had kept were removed.
+    KeptChangesRemoved,
     /// The files with these names were removed before the archive had them.
     ArchiveGap(Vec<String>),
     /// The log no longer has the next entry of a follower, which was behind by `bytes`.

@@ -47,6 +47,9 @@ pub(super) fn log_plan_notice(notice: &PlanNotice) {
              than --ringd-history-retention; free some space, or use a larger disk",
             bytes_max / MIB
         ),
+        PlanNotice::KeptChangesRemoved => tracing::warn!(
+            "the key history has reached its share of the disk, so it no longer has the changes that the last erasure kept"
+        ),
         PlanNotice::ArchiveGap(names) => tracing::error!(
             "the archive will lack {}, because the files that wait for it need too much space; it continues with a later snapshot",
             names.join(", ")

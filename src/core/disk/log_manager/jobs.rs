@@ -285,6 +285,9 @@ impl<M: Medium> LogManager<M> {
                 let waiting = removed.iter().filter(|file| file.kind == FileKind::Waiting);
                 let names: Vec<_> = waiting.map(|file| file.name().to_owned()).collect();
                 self.plan_notices.extend((!names.is_empty()).then_some(PlanNotice::ArchiveGap(names)));
+                let had_kept_changes = removed.iter().any(|file| file.kind == FileKind::KeptChanges);
+                self.plan_notices.extend(had_kept_changes.then_some(PlanNotice::KeptChangesRemoved));
+
                 self.shortage.segment_error = None;
                 if let Err(error) = result {
                     self.shortage.failed_at = Some(self.now);

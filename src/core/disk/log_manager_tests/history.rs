@@ -181,4 +181,5 @@ fn files_that_give_way_have_the_names_of_ringd() {
 
     let exists = |path| member.snapshots.open(path, Access::Read).is_ok();
     assert_eq!((own.map(exists), foreign.map(exists)), ([false; 3], [true; 3]));
+    assert!(member.log.take_plan_notices().contains(&PlanNotice::KeptChangesRemoved));
 }
