@@ -161,7 +161,7 @@ pub(crate) struct Plan {
     pub layers_percent_max: Option<u64>,
     pub history: Allowance,
     pub index_bytes_max: u64,
-    /// Whether the history and the index are short, because other programs have filled the disk.
+    /// Whether the history is shorter than wanted, because other programs have filled the disk.
     pub is_crowded: bool,
     /// Whether the disks are far from being crowded.
     pub is_roomy: bool,
@@ -257,7 +257,7 @@ pub(crate) fn plan(ledger: &Ledger, needs: &Needs) -> Plan {
         layers_percent_max: is_tight.then_some(if is_short { 25 } else { 50 }),
         history,
         index_bytes_max,
-        is_crowded: of_log.is_crowded || of_snapshots.is_crowded,
+        is_crowded: needs.history.is_wanted && (of_log.is_crowded || of_snapshots.is_crowded),
         is_roomy: [log_disk, disk].iter().all(|disk| disk.free >= free_bytes_wanted(disk) / 2 * 3 + 4 * segment_bytes),
         frees_space: giving_way.is_some(),
         can_give_way: of_log.used > 0 && !needs.has_failed,

@@ -119,6 +119,9 @@ fn the_history_leaves_space_for_writes_and_for_other_programs() {
         let plan = case.plan();
         assert_eq!((plan.history.total / MIB, plan.is_crowded), (mib, is_crowded), "{case:?}");
         assert!(!(plan.is_crowded && plan.is_roomy), "each job would repeat the warning: {case:?}");
+
+        let without_history = Needs { history: HistoryNeeds::default(), ..case.needs() };
+        assert!(!super::plan(&case.ledger(true), &without_history).is_crowded, "{case:?}");
     }
 }
 
