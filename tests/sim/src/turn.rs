@@ -28,7 +28,7 @@ use crate::host::{MemberProcess, SyncProgress};
 use crate::log_replay::VisibleState;
 use crate::marks::Mark;
 use crate::operator::OPERATOR_SLOT;
-use crate::simulation::{FailureClass, Simulation};
+use crate::simulation::{FailureClass, Simulation, TICK};
 use crate::v2_client::V2Response;
 use crate::v3_client::{V3Response, is_v3_client};
 
@@ -486,7 +486,16 @@ impl Simulation {
         let at = usize::from(host);
         let wall = self.hosts[at].clock(self.now);
         let process = self.hosts[at].process.as_mut().expect("the process is running");
+        let had_failed = std::mem::take(&mut process.snapshot_failed);
         process.snapshot_step(wall);
+        let has_failed = process.snapshot_failed;
+        process.snapshot_failed |= had_failed;
+        if has_failed {
+            // The node repeats a failed snapshot after this pause.
+            let pause = process.node.config().request_timeout_ticks * TICK;
+            self.note_standstill(host, self.now + pause);
+        }
+
         if self.crash_if_due(host) {
             return;
         }
