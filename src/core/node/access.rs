@@ -25,6 +25,7 @@ use crate::etcd::trial::{Program, Stage};
 use crate::event::{ProposalFailure, Standing};
 use crate::history::notes::{NoteBatch, NoteTaker};
 use crate::raft::entries::Append;
+use crate::raft::message::PeerMessage;
 use crate::raft::replica::RaftStatus;
 use crate::state::alarms::Alarms;
 use crate::state::erasure::Erasure;
@@ -121,6 +122,13 @@ impl Node {
     /// The size of the users and roles of both APIs.
     pub const fn auth_bytes(&self) -> u64 {
         self.shared.machine.auth_bytes()
+    }
+
+    /// Whether the transfer for this `MsgSnapshot` still counts. Otherwise the receiver would ignore the snapshot, and the end of the
+    /// transfer must not be reported: if this node leads again, it would take that for the end of its next transfer.
+    #[doc(hidden)]
+    pub fn awaits_transfer(&self, offer: &PeerMessage) -> bool {
+        self.term().get() == offer.term
     }
 
     /// Lets the node take notes for the change index. Must precede the first turn, and [`Node::take_notes`] must follow each turn.

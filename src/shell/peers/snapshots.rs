@@ -91,7 +91,9 @@ pub async fn send_all(streams: Rc<PeerStreams>) {
                         Timer::new(RETRY_PAUSE).await;
                     }
                 }
-                streams.member.input(Input::SnapshotSent { to, ok: sent.is_ok() });
+                if streams.member.node.borrow().awaits_transfer(&message) {
+                    streams.member.input(Input::SnapshotSent { to, ok: sent.is_ok() });
+                }
             })
             .detach();
         }
@@ -135,8 +137,8 @@ async fn send(streams: &Rc<PeerStreams>, message: &PeerMessage) -> io::Result<u6
     transfer::limited(STALL_LIMIT, transfer::send(&mut stream, &bytes)).await?;
 
     send_chunks(snapshot, bytes, async |chunk| {
-        // The receiver would ignore the snapshot, and the new leader's would have to wait for it.
-        if streams.member.node.borrow().term().get() != message.term {
+        // The new leader's snapshot would have to wait for this one.
+        if !streams.member.node.borrow().awaits_transfer(message) {
             return Err(io::Error::other("there was an election, and the new leader sends its own"));
         }
         transfer::limited(STALL_LIMIT, transfer::send(&mut stream, chunk)).await

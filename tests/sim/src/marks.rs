@@ -19,6 +19,8 @@ pub enum Mark {
     ForgottenCandidacy,
     /// A snapshot from the leader has taken the name of another file, from which the member reads values.
     ReplacedLayer,
+    /// A snapshot from an earlier term has arrived while its sender leads again.
+    OutdatedTransfer,
     /// All members of a cluster from etcd have taken over.
     Takeover,
     /// A leader in a trial has sent a checkpoint as its snapshot.

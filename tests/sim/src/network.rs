@@ -262,6 +262,12 @@ impl Simulation {
         let at = usize::from(to);
         let wall = self.hosts[at].clock(self.now);
         let arrives = !self.network.is_cut(from, to) && self.hosts[at].id == member && self.hosts[at].process.is_some();
+        let sender = self.hosts[usize::from(from)].process.as_ref();
+        let is_awaited = sender.is_some_and(|sender| sender.node.awaits_transfer(&message));
+        if !is_awaited && sender.is_some_and(|sender| sender.node.is_leader()) {
+            self.mark(Mark::OutdatedTransfer);
+        }
+
         let replaces_layer = self.hosts[at].reads_other_file(&file_name, &bytes);
         let ok = arrives
             && self.hosts[at].receive_snapshot(&file_name, &bytes, wall).is_ok()
@@ -275,7 +281,9 @@ impl Simulation {
             self.input(to, Input::Peer(message));
         }
         let noticed_at = self.now + self.network.rng.range(MILLI, 20 * MILLI);
-        self.queue.plan(noticed_at, SimEvent::SnapshotSent(from, incarnation, member, ok));
+        if is_awaited {
+            self.queue.plan(noticed_at, SimEvent::SnapshotSent(from, incarnation, member, ok));
+        }
     }
 
     /// Connects two hosts. Both learn the state of the other's log.

@@ -22,10 +22,11 @@ const TAKEOVER_SEEDS: Range<u64> = FIRST_TAKEOVER_SEED..FIRST_TAKEOVER_SEED + 20
 /// A mark, the seeds that are searched for it, and the condition without which a run can't reach it.
 type MarkSearch = (Mark, Range<u64>, fn(&RunConfig) -> bool);
 
-const MARK_SEARCHES: [MarkSearch; 5] = [
+const MARK_SEARCHES: [MarkSearch; 6] = [
     (Mark::Upgrade, 1..1000, |config| config.format_level < FormatLevel::CURRENT),
     (Mark::Erasure, 1..1000, |config| config.erases),
     (Mark::FullMemory, 1..3000, |config| config.memory != MemoryCapacity::UNLIMITED),
+    (Mark::OutdatedTransfer, 1..3000, |config| config.lagging_bytes == u64::MAX),
     (Mark::Takeover, TAKEOVER_SEEDS, |config| config.replaces_etcd),
     (Mark::SentCheckpoint, TAKEOVER_SEEDS, |config| config.replaces_etcd),
 ];

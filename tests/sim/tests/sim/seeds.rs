@@ -53,6 +53,11 @@ fn etcd_is_replaced_under_faults() {
 }
 
 #[test]
+fn a_transfer_outlives_the_term_of_a_leader_that_is_elected_again() {
+    assert_reached(Mark::OutdatedTransfer, &[202_612_301_110_002_155]);
+}
+
+#[test]
 fn same_seed_gives_the_same_run() {
     let hashes = [1, 8, FIRST_TAKEOVER_SEED + 1].map(|seed| {
         // Tracing changes `trace_hash`, but must change nothing else.
