@@ -5,8 +5,6 @@ use serde_json::Value;
 use super::reader::is_unknown;
 use super::{MAGIC, contains};
 
-/// Annotations that repeat the data.
-const COPIES: [&str; 2] = ["kubectl.kubernetes.io/last-applied-configuration", "openshift.io/token-secret.value"];
 /// The field with the kind in protobuf, and the number of bytes at the start of a value that contain it.
 const KIND_FIELD: &str = "\x12\x06Secret";
 const HEAD_BYTES: usize = 24;
@@ -38,27 +36,22 @@ pub(crate) fn without_data(secret: &Value, previous: Option<&Value>) -> Option<V
             ("apiVersion" | "kind" | "type" | "immutable", _) => {}
             ("metadata", metadata) => {
                 let annotations = previous.map(|previous| &previous["annotations"]);
+                // Many tools keep a copy of the applied object in an annotation, some of them encoded.
                 if let Some(value) = metadata.get_mut("annotations") {
-                    hide_fields(value, annotations, is_copy);
+                    hide_fields(value, annotations, |_| true);
                 }
-                hide_fields(metadata, previous, |name, _| is_unknown(name));
+                hide_fields(metadata, previous, is_unknown);
             }
-            ("data" | "stringData", data) => hide_fields(data, previous, |_, _| true),
+            ("data" | "stringData", data) => hide_fields(data, previous, |_| true),
             (_, other) => hide(other, previous),
         }
     }
     (!has_tags(&secret)).then_some(secret)
 }
 
-/// Other tools than kubectl also keep the applied object in an annotation.
-fn is_copy(name: &str, value: &Value) -> bool {
-    COPIES.contains(&name)
-        || value.as_str().is_none_or(|text| text.contains("\"data\"") || text.contains("\"stringData\""))
-}
-
-fn hide_fields(object: &mut Value, previous: Option<&Value>, is_data: fn(&str, &Value) -> bool) {
+fn hide_fields(object: &mut Value, previous: Option<&Value>, is_data: fn(&str) -> bool) {
     let Some(fields) = object.as_object_mut() else { return hide(object, previous) };
-    for (name, value) in fields.iter_mut().filter(|(name, value)| is_data(name, value)) {
+    for (name, value) in fields.iter_mut().filter(|(name, _)| is_data(name)) {
         hide(value, previous.and_then(|previous| previous.get(name)));
     }
 }

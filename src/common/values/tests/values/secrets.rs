@@ -28,6 +28,12 @@ fn data_is_hidden_until_it_is_requested() {
 }
 
 #[test]
+fn annotations_may_be_encoded_copies() {
+    let json = br#"{"kind":"Secret","apiVersion":"v1","metadata":{"annotations":{"applied":"H4sIenp6"}}}"#;
+    assert!(decode(SECRET_KEY, json, Secrets::Hidden).text.contains("applied: (hidden)"));
+}
+
+#[test]
 fn a_diff_names_the_data_that_has_changed() {
     let text = diff(SECRET_KEY, Some(&secret("old")), Some(&secret(PASSWORD)), Secrets::Hidden).text;
     assert!(text.contains("-  password: (hidden)\n+  password: (hidden, changed)\n   user: (hidden)\n"), "{text}");
