@@ -7,8 +7,8 @@ use ringd_testkit::{Client, Instance, wait_until};
 use serde_json::json;
 
 use super::browser::Browser;
-use super::common::{NARROW, add_users, call, console_url, log_in, put, select_newest};
-use super::objects::{deployment, namespace, secret};
+use super::common::{NARROW, add_users, call, console_url, log_in, put, select, select_newest};
+use crate::tools::common::ringctl_with;
 
 const WEB: &str = "/registry/deployments/shop/web";
 const DB: &str = "/registry/secrets/shop/db";
@@ -241,5 +241,31 @@ fn the_routes_for_values_check_their_requests_and_change_nothing() {
         ));
         let response = client.receive();
         assert!(response.status == status && response.text().contains(expected), "{target}: {}", response.text());
+    }
+}
+
+#[test]
+fn a_v2_user_can_list_the_directory_of_a_permission() {
+    let instance = Instance::new();
+    let _server = instance.start();
+    instance.request("PUT", "/v2/keys/svc/web", "value=1");
+    for line in [
+        "user add root:root",
+        "user add ann:ann",
+        "role add svc",
+        "role grant svc --path /svc/* --read",
+        "user grant ann --roles svc",
+        "auth enable",
+        "--username root:root role remove guest",
+    ] {
+        ringctl_with(&instance, "2", &line.split(' ').collect::<Vec<_>>());
+    }
+
+    for (path, status) in [("/svc/", 200), ("/svc", 200), ("/", 401)] {
+        let mut client = instance.connect();
+        client.send(format!(
+            "GET /ui/ls?api=2&path={path} HTTP/1.1\r\nHost: localhost\r\nAuthorization: Basic YW5uOmFubg==\r\n\r\n"
+        ));
+        assert_eq!(client.receive().status, status, "{path}");
     }
 }

@@ -156,7 +156,14 @@ fn tree(calls: &mut Calls, call: &HttpCall<'_>, request: PageRequest, is_value: 
     if front.member.node.borrow().auth().is_enabled() {
         let access = PermissionRequest::reading(request.kind != PageKind::Children);
         let head = &call.request.head;
-        let check = front.access.to_key(&front.member.node.borrow(), &calls.conn.caller, head, &request.path, access);
+        let check =
+            |path: &[u8]| front.access.to_key(&front.member.node.borrow(), &calls.conn.caller, head, path, access);
+
+        // The permission `/svc/*` covers the directory `/svc/`, but not the path `/svc`.
+        let check = match check(&request.path) {
+            PermissionCheck::Denied if !is_value => check(&[&request.path[..], b"/"].concat()),
+            check => check,
+        };
         match check {
             PermissionCheck::Granted(_) => {}
             PermissionCheck::Denied => {
