@@ -111,8 +111,11 @@ impl Parameters {
         let text = parse_text(&name, value)?;
         let wrong = |expected: &str| wrong_value(&name, expected, text);
         let flag = || parse_flag(&name, value);
-        let point =
-            || moment::parse(text, now).map(Some).map_err(|expected| wrong(expected.trim_start_matches("expected ")));
+        let point = |parse: fn(&str, UnixNanos) -> Result<PointInTime, String>| {
+            parse(text, now)
+                .map(Some)
+                .map_err(|why| why.strip_prefix("expected ").map_or(format!("{name}: {why}"), wrong))
+        };
 
         match &*name {
             "api" => {
@@ -121,9 +124,9 @@ impl Parameters {
             }
             "prefix" => self.is_prefix = flag()?,
             "follow" => self.follow = flag()?,
-            "from" => self.from = point()?,
-            "to" => self.to = point()?,
-            "at" => self.at = point()?,
+            "from" => self.from = point(moment::parse)?,
+            "to" => self.to = point(moment::parse_end)?,
+            "at" => self.at = point(moment::parse)?,
             "user" => self.user = Some(text.to_owned()),
             "limit" => {
                 let limit = text.parse::<usize>().ok().filter(|limit| (1..=LIMIT_MAX).contains(limit));

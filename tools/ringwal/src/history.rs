@@ -31,7 +31,7 @@ pub struct TimeSpan {
     #[arg(long, value_name = "MOMENT", value_parser = point::parse, allow_hyphen_values = true)]
     pub since: Option<PointInTime>,
     /// End at this moment, in the same formats [default: the end of the log]
-    #[arg(long, value_name = "MOMENT", value_parser = point::parse, allow_hyphen_values = true)]
+    #[arg(long, value_name = "MOMENT", value_parser = point::parse_end, allow_hyphen_values = true)]
     pub until: Option<PointInTime>,
 }
 
