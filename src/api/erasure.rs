@@ -1,6 +1,7 @@
-//! The parameter and the response of `DELETE /history`.
+//! The parameters and the response of `DELETE /history`.
 
 use ringd_storage::ids::{MemberId, UnixNanos};
+use ringd_storage::payload::erasure::ErasedUntil;
 use serde_json::{Value, json};
 
 use super::v2::params::walk_pairs;
@@ -22,29 +23,53 @@ const OUT_OF_REACH: [&str; 3] = [
 /// # Errors
 /// A message that names the parameter.
 pub fn parse(query: &[u8], now: UnixNanos) -> Result<Option<PointInTime>, String> {
+    match parse_request(query, now)? {
+        ErasureRequest { before, is_dry_run: false } => Ok(before),
+        ErasureRequest { is_dry_run: true, .. } => Err("unknown parameter \"dry-run\"".to_owned()),
+    }
+}
+
+pub(crate) struct ErasureRequest {
+    /// See [`parse`].
+    pub before: Option<PointInTime>,
+    /// The client only wants to know which state `before` means.
+    pub is_dry_run: bool,
+}
+
+pub(crate) fn parse_request(query: &[u8], now: UnixNanos) -> Result<ErasureRequest, String> {
     let (mut pairs, mut decoded) = (Vec::new(), Vec::new());
     let walked = walk_pairs(query, &mut decoded, |name, value| pairs.push((name.to_vec(), value)));
     walked.map_err(|error| String::from_utf8_lossy(&error).into_owned())?;
 
-    let mut before = None;
+    let (mut before, mut is_dry_run) = (None, false);
     for (name, value) in pairs {
-        if name != b"before" {
-            let name = String::from_utf8_lossy(&name);
-            return Err(format!(
-                "unknown parameter {name:?}: the history of all keys is erased, and only `before` limits it"
-            ));
-        }
-        if before.replace(String::from_utf8_lossy(value.text(&decoded)).into_owned()).is_some() {
-            return Err("before is given twice".to_owned());
+        let value = String::from_utf8_lossy(value.text(&decoded)).into_owned();
+        match &*String::from_utf8_lossy(&name) {
+            "dry-run" if value == "true" => is_dry_run = true,
+            "dry-run" => return Err(format!("dry-run: expected true, but got {value:?}")),
+            "before" if before.is_some() => return Err("before is given twice".to_owned()),
+            "before" => before = Some(value),
+            name => {
+                return Err(format!(
+                    "unknown parameter {name:?}: the history of all keys is erased, and only `before` limits it"
+                ));
+            }
         }
     }
 
-    match before.ok_or("before is missing: give a moment, or now")?.as_str() {
-        "now" => Ok(None),
-        text => moment::parse(text, now)
-            .map(Some)
-            .map_err(|expected| format!("before: {expected}, or now, but got {text:?}")),
-    }
+    let before = match before.ok_or("before is missing: give a moment, or now")?.as_str() {
+        "now" => None,
+        text => Some(moment::parse(text, now).map_err(|why| match why.starts_with("expected ") {
+            true => format!("before: {why}, or now, but got {text:?}"),
+            false => format!("before: {why}"),
+        })?),
+    };
+    Ok(ErasureRequest { before, is_dry_run })
+}
+
+/// The body of the response to a dry run.
+pub(crate) fn render_dry_run(until: ErasedUntil) -> Vec<u8> {
+    format!("{}\n", json!({"before": position(&until.into())})).into_bytes()
 }
 
 /// The body of the response: the erased history, and the state of each member.
@@ -86,6 +111,7 @@ mod tests {
             ("", "before is missing"),
             ("before=", "before: expected an index"),
             ("before=yesterday", "or now, but got \"yesterday\""),
+            ("before=2000-01-01", "before: 2000-01-01 00:00:00 UTC is in the future"),
             ("before=1&before=now", "before is given twice"),
             ("before=now&key=/a", "unknown parameter \"key\""),
         ] {

@@ -261,7 +261,7 @@ fn archives_and_inspected_files_are_reported_and_not_served() {
 #[test]
 fn wrong_requests_erase_nothing() {
     let instance = Instance::new();
-    let (_server, member) = (instance.start(), Endpoint::of(&instance));
+    let (server, member) = (instance.start(), Endpoint::of(&instance));
     member.write_later("one");
     for (query, expected) in [
         ("", "before is missing"),
@@ -284,4 +284,5 @@ fn wrong_requests_erase_nothing() {
     erase("reader:pw").expect_err("a refusal");
     assert!(member.run("3", &["--user=root:pw", "log", "/later"]).contains("one"));
     erase("root:pw").expect("a report");
+    server.wait_for_log("the user \"root\" at 127.0.0.1 erases the history");
 }

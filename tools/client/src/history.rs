@@ -50,6 +50,18 @@ impl Client {
         report.ok_or_else(|| ClientError::UnexpectedStatus((&response).into()))
     }
 
+    /// The position of the state up to which [`Client::erase_history`] would erase. Erases nothing.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`] contains the message of the server.
+    #[doc(hidden)]
+    pub fn preview_erasure(&mut self, before: &str) -> Result<Value, ClientError> {
+        let target = format!("/history?{}", encode_form(&[("before", before.into()), ("dry-run", b"true".to_vec())]));
+        let response = self.call(&ApiCall { method: "DELETE", waits: true, ..ApiCall::get(&target) })?;
+        let position = read_objects(&response)?.pop().map(|mut report| report["before"].take());
+        position.filter(Value::is_object).ok_or_else(|| ClientError::UnexpectedStatus((&response).into()))
+    }
+
     /// Sends a request to `/history`. `query` must contain `follow=true` to receive new changes. Passes each object of
     /// the chunked response to `found` as soon as it arrives. Returns when the server ends the response, or when
     /// `found` returns false.

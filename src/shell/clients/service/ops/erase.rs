@@ -11,7 +11,7 @@ use ringd_storage::payload::Command;
 use ringd_storage::payload::erasure::{ErasedUntil, ErasureStep};
 
 use crate::api::access::Requirement;
-use crate::api::erasure::{parse, render};
+use crate::api::erasure::{ErasureRequest, parse_request, render, render_dry_run};
 use crate::api::history::error_line;
 use crate::core::disk::log_manager::{Admission, SizeChange};
 use crate::core::history::replay::{HistoryStart, PointInTime};
@@ -45,8 +45,8 @@ pub fn serve(calls: &mut Calls, call: &HttpCall<'_>, query: &[u8], out: &mut Vec
         front.responder.page(out, status, JSON, &error_line(message), call.context);
         Next::Served
     };
-    let before = match parse(query, calls.now()) {
-        Ok(before) => before,
+    let request = match parse_request(query, calls.now()) {
+        Ok(request) => request,
         Err(message) => return reject(400, &message),
     };
 
@@ -65,8 +65,12 @@ pub fn serve(calls: &mut Calls, call: &HttpCall<'_>, query: &[u8], out: &mut Vec
     let root = if let PermissionCheck::Granted(root) = &check { root.user() } else { None };
     let client = calls.conn.sign(root, head.user_agent, head.trace(), front.log_clients);
 
+    // The entry that names the client is erased with the log, so the line in the member's log has to do that.
+    let user = root.map_or_else(|| "a client".to_owned(), |user| format!("the user {user:?}"));
+    let author = calls.conn.address.get().map_or_else(|| user.clone(), |address| format!("{user} at {address}"));
+
     let context = call.context;
-    calls.respond_after(call, Lifetime::Bounded, erase(front, before, client), move |result, out| {
+    calls.respond_after(call, Lifetime::Bounded, erase(front, request, author, client), move |result, out| {
         let (status, body) = result.map_or_else(|(status, message)| (status, error_line(&message)), |body| (200, body));
         front.responder.page(out, status, JSON, &body, context);
     });
@@ -74,16 +78,20 @@ pub fn serve(calls: &mut Calls, call: &HttpCall<'_>, query: &[u8], out: &mut Vec
 }
 
 /// Returns the body of the response.
-async fn erase(front: &Frontend, before: Option<PointInTime>, client: Bytes) -> Result<Vec<u8>, Rejection> {
+async fn erase(front: &Frontend, request: ErasureRequest, author: String, client: Bytes) -> Result<Vec<u8>, Rejection> {
     let member = &*front.member;
-    let until = locate(front, before).await?;
+    let until = locate(front, request.before).await?;
+    if request.is_dry_run {
+        return Ok(render_dry_run(until));
+    }
+
     let is_under_way = {
         let node = member.node.borrow();
         let erasure = node.erasure();
         erasure.until().raft >= until.raft && node.members().iter().any(|other| erasure.is_pending_on(other.id))
     };
     if !is_under_way {
-        tracing::warn!("a client erases the history up to raft index {}", until.raft);
+        tracing::warn!("{author} erases the history up to raft index {}", until.raft);
         begin(member, until, client).await?;
     }
 
