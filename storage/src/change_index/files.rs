@@ -14,13 +14,15 @@ use crate::ids::RaftIndex;
 use crate::io::fs::FsMedium;
 use crate::io::medium::{Access, Medium as _, StoredFile as _};
 use crate::log::format::Identity;
-use crate::payload::codec;
+use crate::payload::{FormatLevel, codec};
 
 /// The name of the directory, beside that of the snapshots.
 pub const DIRECTORY_NAME: &str = "index";
 const SUFFIX: &str = ".index";
 const MAGIC: &[u8] = b"RINGDIDX";
-const VERSION: u32 = 1;
+const FIRST_VERSION: u32 = 1;
+/// Its filters also have the names of directories. It needs format level 6.
+const NAMES_VERSION: u32 = 2;
 /// The size of the checksum before each part of a block.
 const CRC_BYTES: usize = 4;
 /// The size of a block's head with its checksum and padding.
@@ -42,12 +44,18 @@ pub struct StoredBlock {
     /// The number in the name of the file.
     file: RaftIndex,
     offset: u64,
+    version: u32,
 }
 
 impl StoredBlock {
     /// The states before the first entry and after the last one.
     pub const fn bounds(&self) -> (NotedState, NotedState) {
         (self.head.start, self.head.end)
+    }
+
+    #[doc(hidden)]
+    pub const fn has_directory_names(&self) -> bool {
+        self.version >= NAMES_VERSION
     }
 
     const fn filter_offset(&self) -> u64 {
@@ -96,19 +104,18 @@ fn ignore_missing<T: Default>(result: io::Result<T>) -> io::Result<T> {
 #[derive(Debug)]
 pub struct IndexFiles {
     directory: PathBuf,
-    /// The beginning of each file.
-    header: Vec<u8>,
-    /// Sorted, and without overlaps.
+    identity: Identity,
+    /// The version of new files.
+    version: u32,
+    /// Sorted, and without overlaps. The blocks that fill a gap can lie between those of another file.
     blocks: Vec<StoredBlock>,
 }
 
 impl IndexFiles {
     /// Finds the blocks that end at or before the entry `last`. Removes all other blocks, those after a damaged head, and
-    /// the files of other members and versions. The directory doesn't have to exist.
+    /// the files of other members and of unknown versions. The directory doesn't have to exist.
     pub fn open(directory: &Path, identity: Identity, last: RaftIndex) -> io::Result<Self> {
-        let (cluster, member) = (identity.cluster.get().to_le_bytes(), identity.member.get().to_le_bytes());
-        let header = [MAGIC, &VERSION.to_le_bytes(), &cluster, &member].concat();
-        let mut files = Self { directory: directory.to_owned(), header, blocks: Vec::new() };
+        let mut files = Self { directory: directory.to_owned(), identity, version: FIRST_VERSION, blocks: Vec::new() };
 
         let names = ignore_missing(FsMedium::open(directory).and_then(|medium| medium.list()))?;
         for name in names.iter().filter(|name| name.ends_with(SUFFIX)) {
@@ -125,24 +132,44 @@ impl IndexFiles {
         Ok(files)
     }
 
+    /// Lets new blocks have the newest format that this level permits.
+    #[doc(hidden)]
+    pub fn set_format_level(&mut self, level: FormatLevel) {
+        self.version = if level >= FormatLevel::LEVEL_6 { NAMES_VERSION } else { FIRST_VERSION };
+    }
+
+    /// The beginning of a file.
+    fn header(&self, version: u32) -> Vec<u8> {
+        let Identity { cluster, member } = self.identity;
+        [MAGIC, &version.to_le_bytes(), &cluster.get().to_le_bytes(), &member.get().to_le_bytes()].concat()
+    }
+
+    /// Where a block belongs among the others. `None` if it overlaps one of them.
+    fn place_of(&self, start: RaftIndex, end: RaftIndex) -> Option<usize> {
+        let place = self.blocks.partition_point(|block| block.head.end.raft <= start);
+        (start < end && self.blocks.get(place).is_none_or(|next| end <= next.head.start.raft)).then_some(place)
+    }
+
     /// Adds the usable blocks of a file. Returns their end, if there are any.
     fn find_blocks(&mut self, file: &File, (name, length): (&str, u64), last: RaftIndex) -> Option<u64> {
         let number = parse_file_name(name)?;
-        let mut header = vec![0; self.header.len()];
-        file.read_exact_at(&mut header, 0).ok().filter(|()| header == self.header)?;
+        let mut header = self.header(FIRST_VERSION);
+        file.read_exact_at(&mut header, 0).ok()?;
+        let version = (FIRST_VERSION..=NAMES_VERSION).find(|version| header == self.header(*version))?;
 
-        let mut end = None;
+        let (mut end, mut first_place) = (None, 0);
         loop {
             let offset = end.unwrap_or(header.len() as u64);
             let head = read_part(file, offset, HEAD_BYTES).and_then(|head| codec::decode_head::<BlockHead>(&head).ok());
             let Some(head) = head else { return end };
 
-            let block = StoredBlock { head, file: number, offset };
-            let is_in_order = (self.last()..head.end.raft).contains(&head.start.raft);
-            if !is_in_order || head.end.raft > last || block.end_offset() > length {
-                return end;
-            }
-            self.blocks.push(block);
+            let block = StoredBlock { head, file: number, offset, version };
+            let is_whole = head.end.raft <= last && block.end_offset() <= length;
+            let place = self.place_of(head.start.raft, head.end.raft).filter(|place| is_whole && *place >= first_place);
+            let Some(place) = place else { return end };
+
+            self.blocks.insert(place, block);
+            first_place = place + 1;
             end = Some(block.end_offset());
         }
     }
@@ -162,9 +189,10 @@ impl IndexFiles {
         self.blocks.iter().map(|block| block.end_offset() - block.offset).sum()
     }
 
-    /// Appends a block that is later than all others. It begins a new file if the newest one has reached `file_bytes`.
+    /// Adds a block that overlaps no other one. It continues the file of the previous block, unless that has reached `file_bytes`.
     pub fn append(&mut self, block: &NoteBlock, file_bytes: u64) -> io::Result<()> {
-        let filter = with_checksum(&filter::build(block).map_err(io::Error::other)?);
+        let place = self.place_of(block.start.raft, block.end.raft).ok_or(io::ErrorKind::InvalidInput)?;
+        let filter = with_checksum(&filter::build(block, self.version >= NAMES_VERSION).map_err(io::Error::other)?);
         let mut encoded = Vec::new();
         codec::encode_into(block, &mut encoded);
         let body = with_checksum(&encoded);
@@ -180,16 +208,25 @@ impl IndexFiles {
         codec::encode_into(&head, &mut encoded);
         encoded.resize(HEAD_BYTES as usize - CRC_BYTES, 0);
 
-        let stored = match self.blocks.last().filter(|last| last.end_offset() < file_bytes) {
-            Some(last) => StoredBlock { head, file: last.file, offset: last.end_offset() },
-            None => {
+        let (earlier, later) = self.blocks.split_at(place);
+        let ends_file = |last: &&StoredBlock| later.iter().all(|block| block.file != last.file);
+        let stored = match earlier.last().filter(ends_file) {
+            Some(last) if last.version == self.version && last.end_offset() < file_bytes => {
+                StoredBlock { head, offset: last.end_offset(), ..*last }
+            }
+            _ => {
                 self.create_file(block.start.raft)?;
-                StoredBlock { head, file: block.start.raft, offset: self.header.len() as u64 }
+                StoredBlock {
+                    head,
+                    file: block.start.raft,
+                    offset: self.header(self.version).len() as u64,
+                    version: self.version,
+                }
             }
         };
         let file = FsMedium::open(&self.directory)?.open(&file_name(stored.file), Access::ReadWrite)?;
         file.write_at(&[with_checksum(&encoded), filter, body].concat(), stored.offset)?;
-        self.blocks.push(stored);
+        self.blocks.insert(place, stored);
         Ok(())
     }
 
@@ -198,13 +235,13 @@ impl IndexFiles {
         if self.directory.parent().is_some_and(Path::is_dir) {
             create_subdirectory(&self.directory)?;
         }
-        FsMedium::open(&self.directory)?.create(&file_name(number))?.write_at(&self.header, 0)
+        FsMedium::open(&self.directory)?.create(&file_name(number))?.write_at(&self.header(self.version), 0)
     }
 
     /// The entry before the oldest file, and the last entry in it.
     pub fn oldest_file(&self) -> Option<(RaftIndex, RaftIndex)> {
         let first = self.blocks.first()?;
-        let last = self.blocks.iter().take_while(|block| block.file == first.file).last()?;
+        let last = self.blocks.iter().rfind(|block| block.file == first.file)?;
         Some((first.head.start.raft, last.head.end.raft))
     }
 

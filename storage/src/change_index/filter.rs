@@ -1,5 +1,7 @@
 //! The Bloom filter of a block, with which a search skips the blocks that don't have its keys.
 
+use std::collections::BTreeSet;
+
 use super::notes::NoteBlock;
 use crate::mix::splitmix;
 use crate::payload::codec::CodecError;
@@ -30,6 +32,14 @@ impl FilterItem {
         directories(prefix).last().map(Self::directory)
     }
 
+    /// The block changes a key that has this name between two slashes. Only in blocks for which
+    /// [`StoredBlock::has_directory_names`](super::StoredBlock::has_directory_names) is true.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn directory_name(name: &[u8]) -> Self {
+        Self::new(3, name)
+    }
+
     fn directory(directory: &[u8]) -> Self {
         Self::new(2, directory)
     }
@@ -58,17 +68,22 @@ fn directories(key: &[u8]) -> impl Iterator<Item = &[u8]> {
     (0..key.len()).filter(|at| key[*at] == b'/').take(DEPTH_MAX).map(|at| &key[..=at])
 }
 
-pub(super) fn build(block: &NoteBlock) -> Result<Vec<u8>, CodecError> {
+pub(super) fn build(block: &NoteBlock, has_names: bool) -> Result<Vec<u8>, CodecError> {
     let (mut items, mut last_key, mut has_removal) = (Vec::new(), &b""[..], false);
+    let mut names = BTreeSet::new();
     for entry in block.entries() {
         for note in entry?.notes() {
             let note = note?;
             let new_directories = directories(note.key).filter(|directory| !last_key.starts_with(directory));
-            items.extend(new_directories.map(FilterItem::directory));
+            for directory in new_directories {
+                items.push(FilterItem::directory(directory));
+                names.extend(directory.rsplit(|byte| *byte == b'/').nth(1).filter(|_| has_names));
+            }
             items.push(FilterItem::key(note.key));
             (last_key, has_removal) = (note.key, has_removal || note.kind.removes());
         }
     }
+    items.extend(names.into_iter().map(FilterItem::directory_name));
     items.extend(has_removal.then_some(FilterItem::REMOVAL));
 
     let mut filter = vec![0; items.len() * BYTES_PER_ITEM];

@@ -13,10 +13,10 @@ use ringd_storage::log::format::{Identity, SnapshotMarker};
 use ringd_storage::log::prepare::prepare_spare;
 use ringd_storage::log::wal::Wal;
 use ringd_storage::mix::splitmix;
-use ringd_storage::payload::ItemClass;
 use ringd_storage::payload::codec;
 use ringd_storage::payload::key_value::KeyValueRecord;
 use ringd_storage::payload::v3::version_key;
+use ringd_storage::payload::{FormatLevel, ItemClass};
 use ringd_storage::snapshot::{ItemFinder, SnapshotMeta, SnapshotReader, SnapshotWriter, push_item, snapshot_name};
 
 use crate::common::{IDENTITY, append, entry, options, sync};
@@ -73,6 +73,36 @@ fn the_index_equals_its_golden_file() {
     let directory = two_blocks();
     assert_golden("changes_v1.index", &fs::read(directory.path().join(FIRST_FILE)).unwrap());
     assert_eq!(read(directory.path()), [block(0), block(4)]);
+}
+
+#[test]
+fn format_level_6_begins_a_file_with_the_names_of_directories() {
+    let directory = two_blocks();
+    let mut files = open(directory.path(), u64::MAX);
+    files.set_format_level(FormatLevel::LEVEL_6);
+    files.append(&block(8), u64::MAX).unwrap();
+    assert_golden("changes_v2.index", &fs::read(directory.path().join("0000000000000008.index")).unwrap());
+
+    let filter = BlockReader::new(directory.path().to_owned()).filter(&files.blocks()[2]).unwrap();
+    assert_eq!(
+        [&b"dir"[..], b"9", b"key"].map(|name| FilterItem::directory_name(name).may_be_in(&filter)),
+        [true, true, false]
+    );
+    assert_eq!(read(directory.path()), [block(0), block(4), block(8)]);
+    let files = open(directory.path(), u64::MAX);
+    assert_eq!(Vec::from_iter(files.blocks().iter().map(|block| block.has_directory_names())), [false, false, true]);
+}
+
+#[test]
+fn blocks_fill_the_gaps_between_others() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut files = open(directory.path(), 0);
+    [4, 16, 0, 8, 12, 20].into_iter().for_each(|after| files.append(&block(after), u64::MAX).unwrap());
+    assert!(files.append(&block(6), u64::MAX).is_err());
+    assert_eq!(read(directory.path()), [0, 4, 8, 12, 16, 20].map(block));
+
+    files.remove_oldest_file().unwrap();
+    assert_eq!(files.oldest_file(), Some((RaftIndex::new(4), RaftIndex::new(24))));
 }
 
 #[test]
