@@ -360,6 +360,7 @@ fn spawn_client_tasks(front: &'static Frontend, timeouts: Timeouts) {
     glommio::spawn_local(deliver::fan_out(front)).detach();
     glommio::spawn_local(sweeper::run(front, timeouts)).detach();
     glommio::spawn_local(sweeper::time_progress(front)).detach();
+    glommio::spawn_local(front.searches.fill_gaps(|| front.member.node.borrow().memory())).detach();
 }
 
 fn spawn_peer_tasks(streams: &Rc<PeerStreams>) {

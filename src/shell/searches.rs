@@ -1,6 +1,6 @@
 //! Searches in the history of keys, on two threads that pause while the member is busy.
 //!
-//! 1. One thread reads the change index, in short turns. It passes a job that needs a past state to the other thread, which
+//! 1. One thread reads the change index, in short turns. It passes a job that needs a past state or missing blocks to the other thread, which
 //!    replays the log and passes the job back. So a replay delays only other replays.
 //! 2. A search ends when its client has left, and a client that reads slowly delays no one else.
 
@@ -15,10 +15,12 @@ use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::mpsc::{Sender, channel};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 use std::{io, thread};
 
 use futures_channel::mpsc::UnboundedReceiver;
 use futures_lite::StreamExt as _;
+use glommio::timer::Timer;
 use ringd_storage::dir::datadir::ReadOnlyDirs;
 use ringd_storage::ids::RaftIndex;
 use ringd_storage::io::fs::FsMedium;
@@ -41,6 +43,11 @@ const SEARCHES_MAX: usize = 64;
 const SEARCHES_PER_USER_MAX: usize = 8;
 /// The advice for a search that fails for lack of memory.
 const ALTERNATIVES: &str = "ask another member, or read a copy of the data with `ringwal log`";
+/// Interval between two checks for gaps in the change index, and the pause after a replay for them has failed.
+const GAP_CHECK: Duration = Duration::from_secs(1);
+const GAP_PAUSE: Duration = Duration::from_secs(60);
+/// The name under which that replay waits for its turn.
+const FILLER: &str = "the change index";
 const THREAD_ENDED: &str = "a thread for searches has ended: restart this member";
 
 /// The end of the erased history, and the last applied entry.
@@ -229,11 +236,35 @@ impl Searches {
             Ok(Vec::new())
         });
 
-        let (mut parts, _client) = self.begin_replay(read, user, state_bytes)?;
-        if let Some(SearchPart::Failed(status, message)) = parts.next().await {
-            return Err((status, message));
-        }
+        self.wait_for(read, user, state_bytes).await?;
         found.get().copied().ok_or_else(|| (500, "the search has ended without a result".to_owned()))
+    }
+
+    /// Fills the gaps of the change index, one section at a time, in turns with the replays of clients. Never ends.
+    pub async fn fill_gaps(&self, state_bytes: impl Fn() -> u64) {
+        loop {
+            if !self.sources.index.has_gap() {
+                Timer::new(GAP_CHECK).await;
+                continue;
+            }
+
+            let index = Arc::clone(&self.sources.index);
+            let read: ReadPast =
+                Box::new(move |dirs, _, is_wanted| index.fill_gap(dirs, is_wanted).map(|()| Vec::new()));
+            if let Err((_, why)) = self.wait_for(read, FILLER, state_bytes()).await {
+                tracing::debug!("cannot fill a gap in the change index: {why}");
+                Timer::new(GAP_PAUSE).await;
+            }
+        }
+    }
+
+    /// Runs a replay that has no lines.
+    async fn wait_for(&self, read: ReadPast, user: &str, state_bytes: u64) -> Result<(), (u16, String)> {
+        let (mut parts, _client) = self.begin_replay(read, user, state_bytes)?;
+        match parts.next().await {
+            Some(SearchPart::Failed(status, message)) => Err((status, message)),
+            _ => Ok(()),
+        }
     }
 
     fn begin_task(

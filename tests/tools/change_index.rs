@@ -345,7 +345,7 @@ fn the_index_ends_with_the_log() {
 }
 
 #[test]
-fn deletions_in_several_steps_have_all_notes_or_none() {
+fn a_replay_notes_the_entries_that_the_member_has_left_out() {
     let instance = instance();
     let server = instance.start();
     let v3 = instance.grpc();
@@ -359,17 +359,44 @@ fn deletions_in_several_steps_have_all_notes_or_none() {
     }
     v3.call(&delete_request("/long/", "/long0")).expect("a deletion");
     write_until_stored(&instance, "/last");
-    server.kill();
 
-    let member = StoppedMember::of(&instance);
+    // Each key is in the files once for its put, and once for its deletion.
+    let count = |bytes: Vec<u8>| memchr::memmem::find_iter(&bytes, "/long/9x").count();
+    wait_until("the gap is filled", || files(&instance).iter().flat_map(fs::read).map(count).sum::<usize>() == 2);
+    write_until_stored(&instance, "/afterwards");
+    server.kill();
+    assert_eq!(deletions_and_gaps(&instance), (2010, 0));
+}
+
+#[test]
+fn a_deleted_index_is_made_again_without_a_search() {
+    let instance = instance();
+    let server = instance.start();
+    let v3 = instance.grpc();
+    for number in 0..100 {
+        v3.put(&format!("/key/{number}"), "1");
+        v3.call(&delete_request(&format!("/key/{number}"), "")).expect("a deletion");
+    }
+    write_until_stored(&instance, "/before");
+    server.kill();
+    fs::remove_dir_all(directory(&instance)).expect("the index exists");
+
+    let server = instance.start();
+    wait_until("the oldest section is back", || is_in_files(&instance, "/key/0"));
+    write_until_stored(&instance, "/afterwards");
+    server.kill();
+    assert_eq!(deletions_and_gaps(&instance), (100, 0));
+}
+
+/// Counts the removals in the index of a stopped member, and the gaps before its last block.
+fn deletions_and_gaps(instance: &Instance) -> (usize, usize) {
     let filter = KeyFilter { key: b"", is_prefix: true, v2: true, v3: true, only_removals: true };
-    let (mut reader, mut done, mut deletions, mut gaps) = (member.reader(), RaftIndex::ZERO, 0, 0);
+    let (mut reader, mut done, mut deletions, mut gaps) = (StoppedMember::of(instance).reader(), RaftIndex::ZERO, 0, 0);
     loop {
         match reader.span(done.next(), filter) {
             Span::Indexed { end, changes, .. } => (done, deletions) = (end.after, deletions + changes.len()),
-            Span::Missing { last: ALL_ENTRIES, .. } => break,
+            Span::Missing { last: ALL_ENTRIES, .. } => return (deletions, gaps),
             Span::Missing { last, .. } => (done, gaps) = (last, gaps + 1),
         }
     }
-    assert!(deletions == 2000 && gaps > 0, "{deletions} deletions, {gaps} gaps");
 }

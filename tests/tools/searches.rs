@@ -235,8 +235,53 @@ fn only_returned_changes_are_formatted() {
     }
 }
 
+/// Counts the keys that a search has to look at to find those of the namespace `shop`.
+struct NamespaceView(Arc<AtomicUsize>);
+
+impl ChangeView for NamespaceView {
+    fn only_removals(&self) -> bool {
+        false
+    }
+
+    fn selects(&self, key: &[u8]) -> bool {
+        self.0.fetch_add(1, Ordering::Relaxed);
+        key.starts_with(b"/registry/pods/shop/")
+    }
+
+    fn describe(&self, _: &LoggedChange<'_>, _: &mut Map<String, Value>) {}
+
+    fn namespace(&self) -> Option<&str> {
+        Some("shop")
+    }
+}
+
 #[test]
-fn a_replay_returns_changes_whose_values_exceed_its_memory() {
+fn a_filter_by_namespace_skips_the_blocks_of_other_namespaces() {
+    let instance = Instance::new();
+    let server = instance.start();
+    let v3 = instance.grpc();
+    v3.put("/registry/pods/shop/web", "1");
+    v3.put_all(&Vec::from_iter((0..20_000).map(|number| format!("/registry/pods/blog/{number:0100}"))), "1");
+    let member = StoppedMember::of(&instance);
+    wait_until("the index has the keys", || {
+        std::fs::read_dir(directory(&instance))
+            .into_iter()
+            .flatten()
+            .flatten()
+            .flat_map(|file| file.metadata())
+            .any(|file| file.len() > 2 << 20)
+    });
+    server.kill();
+
+    let (seen, mut reader) = (Arc::default(), member.reader());
+    let mut search = search("key=/registry/&prefix=true").with_view(NamespaceView(Arc::clone(&seen)));
+    assert_eq!(search.read_index(&member.0, &mut reader, RaftIndex::new(150), &|| true), IndexStop::Done);
+    assert_eq!(search.take_lines().len(), 1);
+    assert!(seen.load(Ordering::Relaxed) < 2000, "{seen:?} keys");
+}
+
+#[test]
+fn searches_share_a_replay() {
     let instance = Instance::new();
     let server = instance.start();
     let v3 = instance.grpc();
@@ -244,7 +289,6 @@ fn a_replay_returns_changes_whose_values_exceed_its_memory() {
     let (expected, _) = history(&instance, "/history?key=a&limit=4");
     server.kill();
 
-    // The searches share the memory, so each has room for the values of one change.
     let mut searches = Vec::from_iter((0..64).map(|_| search("key=a&limit=4")));
     let (dirs, newest) = (StoppedMember::of(&instance).0, entry_of(&expected[0]));
     read_section(&dirs, newest, &mut Vec::from_iter(&mut searches), &always()).expect("a section");

@@ -293,7 +293,7 @@ pub fn changes(step: &ReplayedEntry) -> Vec<LoggedChange<'_>> {
 }
 
 /// The details of a change whose new or previous value couldn't be read from its snapshot.
-fn damage(is_damaged: bool, was_damaged: bool) -> Map<String, Value> {
+pub(super) fn damage(is_damaged: bool, was_damaged: bool) -> Map<String, Value> {
     let marks = DAMAGE_MARKS.into_iter().zip([is_damaged, was_damaged]);
     marks.filter(|(_, is_set)| *is_set).map(|(name, _)| (name.to_owned(), true.into())).collect()
 }

@@ -10,13 +10,14 @@ use crate::cluster::membership::Membership;
 
 /// A block ends with the entry that reaches this size. A search decodes a whole block to find one change.
 pub(crate) const BLOCK_BYTES: usize = 32 << 10;
-/// An entry with more notes is left out. This is a deletion of about 50,000 keys.
+/// The event loop leaves an entry with more notes out, and a replay notes it later. This is a deletion of about 50,000 keys.
 const ENTRY_BYTES_MAX: usize = 4 << 20;
 
 /// The notes of a key space about the entry that is being applied.
 #[derive(Debug, Default)]
 pub(crate) struct EntryNotes {
-    is_on: bool,
+    /// Zero while no notes are taken.
+    bytes_max: usize,
     notes: Vec<u8>,
     branches: Vec<u8>,
 }
@@ -24,21 +25,20 @@ pub(crate) struct EntryNotes {
 impl EntryNotes {
     #[inline]
     pub(crate) fn add<'k>(&mut self, note: impl FnOnce() -> Note<'k>) {
-        if self.is_on && self.notes.len() <= ENTRY_BYTES_MAX {
+        if self.notes.len() < self.bytes_max {
             codec::encode_into(&note(), &mut self.notes);
         }
     }
 
     /// Notes the results of the comparisons in a transaction. Read-only transactions have no notes, and don't call this.
     pub(crate) fn set_branches(&mut self, outcomes: &[bool]) {
-        if self.is_on {
+        if self.bytes_max > 0 {
             self.branches.extend(outcomes.iter().map(|held| u8::from(*held)));
         }
     }
 
     /// Prepares for the next entry.
     fn reset(&mut self) {
-        self.is_on = true;
         self.branches.clear();
         self.notes.clear();
         self.notes.shrink_to(BLOCK_BYTES);
@@ -60,15 +60,23 @@ pub(crate) struct NoteTaker {
     finished: Vec<NoteBatch>,
     /// The time of the last proposal that had one.
     at: UnixNanos,
+    is_unlimited: bool,
 }
 
 impl NoteTaker {
+    pub(crate) fn unlimited() -> Self {
+        Self { is_unlimited: true, ..Self::default() }
+    }
+
     /// Continues at a state that didn't result from the noted entries.
     pub(crate) fn begin_at(&mut self, state: NotedState, spaces: [&mut EntryNotes; 2], members: &Membership) {
         self.end_block();
         (self.open.start, self.open.end, self.at) = (state, state, state.at);
         self.update_names(members);
-        spaces.into_iter().for_each(EntryNotes::reset);
+        for space in spaces {
+            space.bytes_max = if self.is_unlimited { usize::MAX } else { ENTRY_BYTES_MAX };
+            space.reset();
+        }
     }
 
     #[inline]
@@ -82,7 +90,7 @@ impl NoteTaker {
     pub(crate) fn end_entry(&mut self, state: NotedState, [v2, v3]: [&mut EntryNotes; 2], members: &Membership) {
         debug_assert!(v2.notes.is_empty() || v3.notes.is_empty(), "an entry changes the keys of one API");
         let state = NotedState { at: self.at, ..state };
-        if v2.notes.len().max(v3.notes.len()) > ENTRY_BYTES_MAX {
+        if v2.notes.len().max(v3.notes.len()) >= v3.bytes_max {
             return self.begin_at(state, [v2, v3], members);
         }
 

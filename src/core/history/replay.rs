@@ -528,6 +528,39 @@ impl<M: Medium> LogHistory<M> {
         before: Option<PointInTime>,
         is_wanted: Option<IsWanted>,
     ) -> Result<Self, HistoryError> {
+        let Some(PointInTime::Revision(revision)) = before else { return Self::open_at(wal, snap, before, is_wanted) };
+
+        // The first entry of each section. If the directory can't be listed, `open_at` reports it.
+        let snapshots = snapshot::list(&snap).unwrap_or_default();
+        let mut sections = vec![RaftIndex::ZERO];
+        sections.extend(snapshots.iter().map(|(marker, _)| marker.index.next()));
+
+        // The revision of a snapshot is only known after it was loaded. The bisection begins with the newest one, which most
+        // requests need.
+        let (mut candidates, mut tried) = (0..sections.len(), sections.len() - 1);
+        loop {
+            let history =
+                Self::open_at(wal, snap.clone(), Some(PointInTime::Raft(sections[tried])), is_wanted.clone())?;
+            let start = history.beginnings[0];
+            if start.revision < revision || start.after <= history.oldest.after || tried == candidates.start {
+                candidates.start = tried;
+            } else {
+                candidates.end = tried;
+            }
+
+            if candidates == (tried..tried + 1) {
+                return Ok(history);
+            }
+            tried = candidates.start.midpoint(candidates.end);
+        }
+    }
+
+    fn open_at(
+        wal: &M,
+        snap: M,
+        before: Option<PointInTime>,
+        is_wanted: Option<IsWanted>,
+    ) -> Result<Self, HistoryError> {
         let oldest = LogReader::open(wal.clone(), RaftIndex::ZERO)?;
         let (first, own) = (first_entry(wal, &oldest)?, oldest.identity());
         let bases = BaseSnapshots::list(&snap, first, own)?;
@@ -761,7 +794,11 @@ impl<M: Medium> LogHistory<M> {
         let mut readable = later.filter_map(|(_, name)| SnapshotReader::open(&self.snap, &name).ok());
         let reader = readable.next().ok_or_else(|| HistoryError::NoBeginning(self.snap.path_of("")))?;
         let beginning = HistoryStart::of(reader.meta());
-        self.replay = load(self.replay.own, &reader, self.is_wanted.as_ref())?;
+        let loaded = load(self.replay.own, &reader, self.is_wanted.as_ref())?;
+        if let Some(notes) = std::mem::replace(&mut self.replay, loaded).machine.notes {
+            self.replay.machine.notes = Some(notes);
+            self.replay.machine.begin_notes();
+        }
         self.value_files = reader.value_files();
         self.commit = self.commit.max(self.replay.machine.applied);
         let beginning = HistoryStart { revision: self.replay.machine.mvcc.revision(), ..beginning };

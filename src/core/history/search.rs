@@ -1,13 +1,12 @@
 //! Searches the history of a running member, beginning with the newest changes.
 //!
-//! A search reads the change index, and replays the log only where the index lacks something. Both ways give the same lines and
-//! positions, so a search can change between them at any point.
+//! A search reads only blocks of the change index. Where the stored index lacks something, a replay makes the blocks first.
 
 mod beginning;
+mod compat;
 mod follower;
 mod indexed;
 mod lines;
-mod newest;
 mod section;
 
 use ringd_storage::ids::{RaftIndex, Revision, UnixNanos};
@@ -15,13 +14,14 @@ use ringd_storage::io::fs::FsMedium;
 use serde_json::{Map, Value, json};
 
 pub use beginning::open_before;
+pub(crate) use beginning::{beginning, open_with_dirs};
 pub use follower::{ChangeFollower, LineSink, catch_up};
 pub use indexed::IndexStop;
 pub use lines::ChangeView;
 pub use section::read_section;
 
 use super::change::{ApiVersion, put_base64, put_text};
-use super::select::KeySelection;
+use super::index::Gap;
 use super::text::instant;
 use crate::history::replay::{HistoryStart, LogHistory, PointInTime};
 use lines::ChangeLines;
@@ -30,8 +30,8 @@ use lines::ChangeLines;
 const VALUE_BYTES_MAX: usize = 256;
 /// Approximate limit for the size of a response. Only long keys or values reach it.
 pub const RESPONSE_BYTES_MAX: usize = 2 << 20;
-/// Number of entries between two checks whether a search is still wanted.
-const ENTRIES_PER_CHECK: u32 = 64;
+/// A response ends after its view has dropped this number of changes, so that the client sees progress.
+const DROPPED_MAX: usize = 20_000;
 
 /// A selection of APIs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -97,7 +97,7 @@ impl std::fmt::Display for ChangeCursor {
 #[derive(Clone, Debug)]
 pub struct ChangeQuery {
     pub key: Vec<u8>,
-    /// See [`KeySelection::one`].
+    /// See [`KeySelection::one`](super::select::KeySelection::one).
     pub is_prefix: bool,
     pub apis: ApiSet,
     pub from: Option<PointInTime>,
@@ -109,13 +109,6 @@ pub struct ChangeQuery {
     pub cursor: Option<ChangeCursor>,
     /// The APIs for whose changes the client may see users, addresses, programs and traces.
     pub shows_clients: ApiSet,
-}
-
-/// Entries that a member doesn't have, because it has received a snapshot instead.
-#[derive(Clone, Copy, Debug)]
-struct Gap {
-    after: HistoryStart,
-    until: HistoryStart,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -138,6 +131,8 @@ pub struct ChangeSearch {
     /// The number and the size of the changes that may still be returned.
     changes_left: usize,
     bytes_left: usize,
+    /// See [`ChangeView::keeps`].
+    dropped: usize,
     /// The number of blocks of the index that were read since the response is full.
     lookahead: u32,
     gaps: Vec<Gap>,
@@ -156,11 +151,12 @@ impl ChangeSearch {
             found: Vec::new(),
             changes_left: query.limit,
             bytes_left: RESPONSE_BYTES_MAX,
+            dropped: 0,
             lookahead: 0,
             gaps: Vec::new(),
             oldest: None,
             erased: HistoryStart::default(),
-            lines: ChangeLines { selection: KeySelection::one(&query.key, query.is_prefix), query, view: None },
+            lines: ChangeLines { query, view: None },
         }
     }
 
@@ -191,7 +187,7 @@ impl ChangeSearch {
     }
 
     const fn is_full(&self) -> bool {
-        self.changes_left == 0 || self.bytes_left == 0
+        self.changes_left == 0 || self.bytes_left == 0 || self.dropped >= DROPPED_MAX
     }
 
     /// The state before the first change that may be shown.
@@ -247,15 +243,20 @@ impl ChangeSearch {
         std::mem::take(&mut self.found)
     }
 
+    /// Where the search for older changes continues, if there may be any.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn next_page(&self) -> Option<ChangeCursor> {
+        self.cursor.filter(|_| self.progress != Progress::AtBeginning)
+    }
+
     /// The last line of the response, after [`ChangeSearch::take_lines`].
     #[must_use]
     pub fn summary(&self) -> Vec<u8> {
         let mut object = Map::new();
         object.insert("end".to_owned(), true.into());
         object.insert("begin".to_owned(), position(&self.begin()));
-        if self.progress != Progress::AtBeginning {
-            object.extend(self.cursor.map(|next| ("next".to_owned(), next.to_string().into())));
-        }
+        object.extend(self.next_page().map(|next| ("next".to_owned(), next.to_string().into())));
         if !self.gaps.is_empty() {
             object.insert("gaps".to_owned(), self.gaps.iter().map(gap_object).collect());
         }

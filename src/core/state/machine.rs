@@ -187,6 +187,12 @@ impl Machine {
         self.notes.get_or_insert_default().begin_at(state, spaces, &self.members);
     }
 
+    /// Like [`Machine::begin_notes`], but leaves no entry out.
+    pub(crate) fn begin_all_notes(&mut self) {
+        self.notes = Some(NoteTaker::unlimited());
+        self.begin_notes();
+    }
+
     /// Lets the next entry begin a block of the change index, so that the notes before it can be kept or removed separately.
     pub(crate) fn end_note_block(&mut self) {
         self.notes.iter_mut().for_each(NoteTaker::end_block);

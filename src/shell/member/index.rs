@@ -28,6 +28,7 @@ fn update_rules(index: &ChangeIndex, node: &Node, disk: &Disk) {
     // In a trial, each start rebuilds the log, and the exchange moves the directories.
     index.set_uses_files(!disk.mirror.is_active());
     index.set_bytes_max(disk.log.borrow().index_bytes_max());
+    index.set_format_level(node.format_level());
     index.discard_before(node.erasure().entry());
 }
 

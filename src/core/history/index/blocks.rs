@@ -125,7 +125,9 @@ impl BlockView {
     /// Returns false if the filter of the block proves that it has no selected note.
     pub(super) fn may_match(&mut self, block: usize, test: &BlockTest) -> bool {
         match &self.all[block] {
-            IndexBlock::Stored(stored) => self.files.filter(stored).is_none_or(|filter| test.passes(&filter)),
+            IndexBlock::Stored(stored) => {
+                self.files.filter(stored).is_none_or(|filter| test.passes(&filter, stored.has_directory_names()))
+            }
             IndexBlock::InMemory(_) => true,
         }
     }

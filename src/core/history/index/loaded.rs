@@ -6,11 +6,10 @@ use ringd_storage::change_index::NoteKind;
 use ringd_storage::ids::LeaseId;
 use ringd_storage::payload::Command;
 use ringd_storage::payload::v3::Write;
-use serde_json::Map;
 
 use super::reader::IndexedChange;
 use crate::cluster::membership::Membership;
-use crate::history::change::{EntryContext, HistoryPosition, LoggedChange, entry_context};
+use crate::history::change::{EntryContext, HistoryPosition, LoggedChange, damage, entry_context};
 use crate::history::replay::ReplayedEntry;
 use crate::v2::Action;
 
@@ -25,6 +24,8 @@ pub struct LoadedChange {
     pub(super) entry: Rc<ReplayedEntry>,
     pub(super) value: Option<Rc<[u8]>>,
     pub(super) before: Option<Rc<[u8]>>,
+    /// Whether the value and the previous value are missing because they are damaged.
+    pub(super) damage: [bool; 2],
 }
 
 impl LoadedChange {
@@ -50,7 +51,7 @@ impl LoadedChange {
             lease,
             removed_directory: self.directory.as_deref(),
             refused: None,
-            details: Map::new(),
+            details: damage(self.damage[0], self.damage[1]),
         }
     }
 

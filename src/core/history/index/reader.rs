@@ -3,8 +3,7 @@
 use std::rc::Rc;
 
 use ringd_storage::change_index::NotedState;
-use ringd_storage::dir::datadir::ReadOnlyDirs;
-use ringd_storage::ids::{ClusterId, RaftIndex};
+use ringd_storage::ids::RaftIndex;
 
 use super::blocks::{BlockView, IndexBlock, NotePlace};
 use super::loaded::LoadedChange;
@@ -68,27 +67,33 @@ pub struct IndexReader {
 }
 
 impl IndexReader {
-    pub(super) fn new(blocks: BlockView, dirs: ReadOnlyDirs, cluster: ClusterId, applied: RaftIndex) -> Self {
-        Self { blocks, values: ValueFinder::new(dirs, cluster), applied }
+    pub(super) const fn new(blocks: BlockView, values: ValueFinder, applied: RaftIndex) -> Self {
+        Self { blocks, values, applied }
     }
 
     /// The block or the gap that contains an entry.
     pub fn span(&mut self, entry: RaftIndex, filter: KeyFilter<'_>) -> Span {
+        self.span_in(entry, filter, None)
+    }
+
+    /// Like [`IndexReader::span`], but may leave out the changes outside of a Kubernetes namespace.
+    pub(crate) fn span_in(&mut self, entry: RaftIndex, filter: KeyFilter<'_>, namespace: Option<&str>) -> Span {
         let block = self.blocks.all.partition_point(|block| block.bounds().1.raft < entry);
         let after = self.blocks.last_before(block);
         match self.blocks.all.get(block).map(IndexBlock::bounds) {
             None => Span::Missing { after, last: RaftIndex::new(u64::MAX) },
             Some((start, _)) if entry <= start.raft => Span::Missing { after, last: start.raft },
-            Some((start, end)) => match self.select(block, filter) {
+            Some((start, end)) => match self.select(block, filter, namespace) {
                 Some(changes) => Span::Indexed { start: position(start), end: position(end), changes },
                 None => Span::Missing { after: start.raft, last: end.raft },
             },
         }
     }
 
-    fn select(&mut self, number: usize, filter: KeyFilter<'_>) -> Option<Vec<IndexedChange>> {
-        let mut changes = Vec::new();
-        if !self.blocks.may_match(number, &filter.block_test()) {
+    fn select(&mut self, number: usize, filter: KeyFilter<'_>, namespace: Option<&str>) -> Option<Vec<IndexedChange>> {
+        let (mut changes, (start, end)) = (Vec::new(), self.blocks.all[number].bounds());
+        let has_api = filter.v2 && start.index != end.index || filter.v3 && start.revision != end.revision;
+        if !has_api || !self.blocks.may_match(number, &filter.block_test().within(namespace)) {
             return Some(changes);
         }
 
@@ -150,15 +155,18 @@ impl IndexReader {
             Some(PastNode::Value { modified }) => modified,
             _ => note.previous,
         };
-        let before = match previous {
-            0 => None,
-            _ => Some(self.values.value_before(&mut self.blocks, change.place, &change.key, previous)?),
-        };
+        // The outer `None` means that there is no such value, and the inner one that it wasn't found.
+        let before =
+            (previous != 0).then(|| self.values.value_before(&mut self.blocks, change.place, &change.key, previous));
         let value = match note.kind {
             kind if kind.removes() || kind.is_dir() => None,
             kind if kind.keeps_value() => before.clone(),
-            _ => Some(self.values.written_value(&block, note)?),
+            _ => Some(Some(self.values.written_value(&block, note)?)),
         };
+        let damage = [&value, &before].map(|value| matches!(value, Some(None)));
+        if damage.contains(&true) && !self.values.is_final() {
+            return None;
+        }
 
         Some(LoadedChange {
             found: change.clone(),
@@ -167,8 +175,9 @@ impl IndexReader {
             directory: change.implied.map(|_| block.key(note).to_vec()),
             members: Rc::clone(&block.members),
             entry,
-            value,
-            before,
+            value: value.flatten(),
+            before: before.flatten(),
+            damage,
         })
     }
 }

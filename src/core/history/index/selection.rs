@@ -52,7 +52,7 @@ impl<'k> KeyFilter<'k> {
             directories.extend(slashes.by_ref().take(DEPTH_MAX).map(|slash| FilterItem::key(&path[..slash])));
             directories.extend(slashes.next().map(|_| FilterItem::REMOVAL));
         }
-        BlockTest { keys: keys.into_iter().collect(), directories, only_removals: self.only_removals }
+        BlockTest { keys: keys.into_iter().collect(), directories, only_removals: self.only_removals, namespace: None }
     }
 }
 
@@ -63,12 +63,27 @@ pub(super) struct BlockTest {
     /// A block that removes a directory above the selected path has one of these items.
     directories: Vec<FilterItem>,
     only_removals: bool,
+    /// A block with changes in the selected namespace has one of these items.
+    namespace: Option<[FilterItem; 2]>,
 }
 
 impl BlockTest {
-    pub(super) fn passes(&self, filter: &[u8]) -> bool {
+    /// Objects have their namespace as one of their directories, and the Namespace itself has it as its name.
+    pub(super) fn within(self, namespace: Option<&str>) -> Self {
+        let items = |name: &str| {
+            [
+                FilterItem::directory_name(name.as_bytes()),
+                FilterItem::key(format!("/registry/namespaces/{name}").as_bytes()),
+            ]
+        };
+        Self { namespace: namespace.map(items), ..self }
+    }
+
+    /// `has_names` says whether the filter has the names of directories.
+    pub(super) fn passes(&self, filter: &[u8], has_names: bool) -> bool {
         let has_any = |items: &[FilterItem]| items.iter().any(|item| item.may_be_in(filter));
-        let has_key = self.keys.as_deref().is_none_or(has_any);
+        let has_namespace = !has_names || self.namespace.is_none_or(|items| has_any(&items));
+        let has_key = has_namespace && self.keys.as_deref().is_none_or(has_any);
         match FilterItem::REMOVAL.may_be_in(filter) {
             true => has_key || has_any(&self.directories),
             false => has_key && !self.only_removals,

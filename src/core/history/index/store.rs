@@ -1,6 +1,6 @@
 //! The blocks of the change index, in files and in memory. Jobs of the member remove the oldest files if they take too much space.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -10,6 +10,7 @@ use ringd_storage::ids::RaftIndex;
 use ringd_storage::io::fs::FsMedium;
 use ringd_storage::log::finder::EntryFinder;
 use ringd_storage::log::format::Identity;
+use ringd_storage::payload::FormatLevel;
 
 use super::blocks::IndexBlock;
 use crate::history::notes::{BLOCK_BYTES, NoteBatch};
@@ -21,6 +22,7 @@ const FILE_BYTES_MAX: u64 = 8 << 20;
 const UNWRITTEN_BYTES_MAX: usize = 512 << 10;
 
 pub(super) struct IndexStore {
+    pub(super) format_level: FormatLevel,
     identity: Identity,
     wal: FsMedium,
     /// `None` before the first use, and after an error.
@@ -32,12 +34,24 @@ pub(super) struct IndexStore {
     unwritten: VecDeque<Arc<NoteBlock>>,
     /// The last block of `unwritten` takes further entries.
     is_open: bool,
+    /// The last entries of gaps that a replay hasn't filled, or can't fill.
+    given_up: BTreeSet<RaftIndex>,
 }
 
 impl IndexStore {
     pub(super) fn new(identity: Identity, wal: FsMedium, applied: RaftIndex) -> Self {
         let (first_valid, unwritten) = (RaftIndex::ZERO, VecDeque::new());
-        Self { identity, wal, files: None, last_written: applied, first_valid, unwritten, is_open: false }
+        Self {
+            format_level: FormatLevel::LEVEL_5,
+            identity,
+            wal,
+            files: None,
+            last_written: applied,
+            first_valid,
+            unwritten,
+            is_open: false,
+            given_up: BTreeSet::new(),
+        }
     }
 
     pub(super) fn add(&mut self, NoteBatch { block, ends_block }: NoteBatch) {
@@ -87,17 +101,70 @@ impl IndexStore {
 
     pub(super) fn write(&mut self, directory: &Path, bytes_max: u64) -> io::Result<()> {
         let mut files = self.take_files(directory)?;
+        files.set_format_level(self.format_level);
         let complete = self.unwritten.len().saturating_sub(self.is_open.into());
         if complete > 0 || !files.blocks().is_empty() {
             let new_bytes: u64 = self.unwritten.iter().take(complete).map(|block| block.entries.len() as u64).sum();
             self.trim(&mut files)?;
 
             for _ in 0..if new_bytes <= bytes_max { complete } else { 0 } {
-                files.append(&self.unwritten[0], (bytes_max / FILES_MIN).min(FILE_BYTES_MAX))?;
+                files.append(&self.unwritten[0], file_bytes(bytes_max))?;
                 self.last_written = files.last();
                 self.unwritten.pop_front();
             }
         }
+        self.files = Some(files);
+        Ok(())
+    }
+
+    /// The last entry of the newest gap in the files that is worth a replay.
+    pub(super) fn next_gap(&mut self, bytes_max: u64) -> Option<RaftIndex> {
+        let stored = self.files.as_ref().filter(|files| has_room_to_fill(files, bytes_max))?.blocks();
+        let first_unwritten =
+            self.unwritten.front().map(|block| block.start).filter(|start| start.raft <= self.last_written);
+
+        for number in (0..=stored.len()).rev() {
+            let Some(end) = stored.get(number).map(|block| block.bounds().0).or(first_unwritten) else { continue };
+            let after = stored[..number].last().map_or(RaftIndex::ZERO, |block| block.bounds().1.raft);
+            if end.raft <= after || end.raft < self.first_valid || self.given_up.contains(&end.raft) {
+                continue;
+            }
+
+            // The log lacks the entry if it begins later, or if the member has received a snapshot instead.
+            if EntryFinder::new(self.wal.clone()).ok()?.find(end.raft, end.term).is_some() {
+                return Some(end.raft);
+            }
+            self.given_up.insert(end.raft);
+        }
+        None
+    }
+
+    pub(super) fn give_up_gap(&mut self, last: RaftIndex) {
+        self.given_up.insert(last);
+    }
+
+    /// Writes the entries of a block that the files lack.
+    pub(super) fn fill(&mut self, block: &NoteBlock, bytes_max: u64) -> io::Result<()> {
+        let Some(mut files) = self.files.take_if(|files| has_room_to_fill(files, bytes_max)) else { return Ok(()) };
+
+        let is_missing = |entry: RaftIndex| {
+            let next = files.blocks().partition_point(|stored| stored.bounds().1.raft < entry);
+            (self.first_valid..=self.last_written).contains(&entry)
+                && files.blocks().get(next).is_none_or(|stored| entry <= stored.bounds().0.raft)
+        };
+        let (mut parts, mut start) = (Vec::<NoteBlock>::new(), block.start);
+        for entry in block.entries() {
+            let entry = entry.map_err(io::Error::other)?;
+            if is_missing(entry.state.raft) {
+                if parts.last().is_none_or(|part| part.end != start) {
+                    parts.push(NoteBlock { start, end: start, names: block.names.clone(), entries: Vec::new() });
+                }
+                parts.last_mut().expect("a part was added").push(&entry);
+            }
+            start = entry.state;
+        }
+
+        parts.iter().try_for_each(|part| files.append(part, file_bytes(bytes_max)))?;
         self.files = Some(files);
         Ok(())
     }
@@ -124,4 +191,13 @@ impl IndexStore {
             bytes -= weight(&dropped);
         }
     }
+}
+
+fn file_bytes(bytes_max: u64) -> u64 {
+    (bytes_max / FILES_MIN).min(FILE_BYTES_MAX)
+}
+
+/// An index that was shortened for lack of space is far above this limit, so its removed files aren't made again and again.
+fn has_room_to_fill(files: &IndexFiles, bytes_max: u64) -> bool {
+    files.bytes() < bytes_max / 2
 }

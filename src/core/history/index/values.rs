@@ -50,6 +50,8 @@ pub(super) struct ValueFinder {
     /// The entries that were used last: usually that of a change, and that of its previous value.
     last_entries: [Option<Rc<ReplayedEntry>>; 2],
     snapshots: Option<Vec<(SnapshotMarker, String)>>,
+    /// In a section, the snapshots from which it was replayed. Others may be damaged.
+    bases: Option<Vec<RaftIndex>>,
     last_snapshot: Option<(RaftIndex, ItemFinder<FsFile>)>,
     /// Without it, each refresh of a key would follow all earlier refreshes back to the value.
     kept: BTreeMap<Vec<u8>, KeptValue>,
@@ -59,7 +61,16 @@ pub(super) struct ValueFinder {
 impl ValueFinder {
     pub(super) fn new(dirs: ReadOnlyDirs, cluster: ClusterId) -> Self {
         let (entries, last_entries, snapshots, last_snapshot, kept) = Default::default();
-        Self { dirs, cluster, entries, last_entries, snapshots, last_snapshot, kept, kept_bytes: 0 }
+        Self { dirs, cluster, entries, last_entries, snapshots, bases: None, last_snapshot, kept, kept_bytes: 0 }
+    }
+
+    pub(super) fn of_section(dirs: ReadOnlyDirs, cluster: ClusterId, bases: Vec<RaftIndex>) -> Self {
+        Self { bases: Some(bases), ..Self::new(dirs, cluster) }
+    }
+
+    /// Whether a value that isn't found counts as damaged.
+    pub(super) const fn is_final(&self) -> bool {
+        self.bases.is_some()
     }
 
     /// The entry with a proposal that has led to a state.
@@ -202,7 +213,8 @@ impl ValueFinder {
         if self.snapshots.is_none() {
             self.snapshots = snapshot::list(self.dirs.snap.as_ref()?).ok();
         }
-        self.snapshots.as_ref()?.iter().rfind(|(marker, _)| marker.index < entry)
+        let is_base = |marker: &SnapshotMarker| self.bases.as_ref().is_none_or(|bases| bases.contains(&marker.index));
+        self.snapshots.as_ref()?.iter().rfind(|(marker, _)| marker.index < entry && is_base(marker))
     }
 
     fn open_snapshot(&mut self, entry: RaftIndex) -> Option<&mut ItemFinder<FsFile>> {

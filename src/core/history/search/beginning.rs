@@ -1,12 +1,11 @@
 //! Finds the beginning of a history, and the state from which a moment can be replayed.
 
 use ringd_storage::dir::datadir::ReadOnlyDirs;
-use ringd_storage::ids::{RaftIndex, UnixNanos};
+use ringd_storage::ids::{RaftIndex, Revision, UnixNanos};
 use ringd_storage::io::fs::FsMedium;
 use ringd_storage::log::log_reader::LogReader;
 use ringd_storage::log::record::{EntryKind, Record};
 use ringd_storage::payload::Proposal;
-use ringd_storage::snapshot;
 
 use crate::history::kept;
 use crate::history::replay::{HistoryError, HistoryStart, IsWanted, LogHistory, PointInTime, oldest_start};
@@ -15,7 +14,7 @@ use crate::history::replay::{HistoryError, HistoryStart, IsWanted, LogHistory, P
 const FIRST_FRAMES_MAX: usize = 1000;
 
 /// The beginning of the whole history, with its time if that is known. Loads no state.
-pub(super) fn beginning(dirs: &ReadOnlyDirs) -> Result<HistoryStart, HistoryError> {
+pub(crate) fn beginning(dirs: &ReadOnlyDirs) -> Result<HistoryStart, HistoryError> {
     let mut log = LogReader::open(dirs.wal.clone(), RaftIndex::ZERO)?;
     let mut start = oldest_start(&dirs.wal, dirs.snap.as_ref().unwrap_or(&dirs.wal), &log)?;
     if let Some((_, kept)) = kept::before(dirs, start.after, log.identity()) {
@@ -55,15 +54,24 @@ pub fn open_before(
     point: PointInTime,
     is_wanted: &IsWanted,
 ) -> Result<LogHistory<FsMedium>, HistoryError> {
+    Ok(open_with_dirs(dirs, point, is_wanted)?.0)
+}
+
+/// Like [`open_before`], but also returns the directories that the history reads.
+pub(crate) fn open_with_dirs(
+    dirs: &ReadOnlyDirs,
+    point: PointInTime,
+    is_wanted: &IsWanted,
+) -> Result<(LogHistory<FsMedium>, ReadOnlyDirs), HistoryError> {
     let history = open_log_before(dirs, point, is_wanted)?;
     let start = history.beginnings()[0];
     let is_earlier = !start.knows(point) || point == PointInTime::Raft(start.after);
     match is_earlier.then(|| kept::before(dirs, history.oldest().after, history.identity())).flatten() {
         Some((kept, _)) => {
             drop(history);
-            open_log_before(&kept, point, is_wanted)
+            Ok((open_log_before(&kept, point, is_wanted)?, kept))
         }
-        None => Ok(history),
+        None => Ok((history, dirs.clone())),
     }
 }
 
@@ -74,31 +82,11 @@ fn open_log_before(
 ) -> Result<LogHistory<FsMedium>, HistoryError> {
     // If there is no directory for snapshots, the directory of the log is used, which contains no snapshots.
     let snap = dirs.snap.as_ref().unwrap_or(&dirs.wal);
-    let open =
-        |before| LogHistory::open_in_background(&dirs.wal, snap.clone(), Some(before), IsWanted::clone(is_wanted));
-    if !matches!(point, PointInTime::Revision(_)) {
-        return open(point);
-    }
 
-    // The first entry of each section. If the directory can't be listed, `open` reports it.
-    let snapshots = snapshot::list(snap).unwrap_or_default();
-    let mut sections = vec![RaftIndex::ZERO];
-    sections.extend(snapshots.iter().map(|(marker, _)| marker.index.next()));
-
-    // The revision of a snapshot is only known after it was loaded. The bisection begins with the newest one, which most requests need.
-    let (mut candidates, mut tried) = (0..sections.len(), sections.len() - 1);
-    loop {
-        let history = open(PointInTime::Raft(sections[tried]))?;
-        let start = history.beginnings()[0];
-        if start.knows(point) || start.after <= history.oldest().after || tried == candidates.start {
-            candidates.start = tried;
-        } else {
-            candidates.end = tried;
-        }
-
-        if candidates == (tried..tried + 1) {
-            return Ok(history);
-        }
-        tried = candidates.start.midpoint(candidates.end);
-    }
+    // A snapshot that has the revision itself is early enough, because only its v3 keys matter.
+    let before = match point {
+        PointInTime::Revision(revision) => PointInTime::Revision(Revision::new(revision.get().saturating_add(1))),
+        point => point,
+    };
+    LogHistory::open_in_background(&dirs.wal, snap.clone(), Some(before), IsWanted::clone(is_wanted))
 }

@@ -1,32 +1,33 @@
-//! Returns new changes after a search, from the change index or else from a replay.
+//! Returns new changes after a search.
 
 use ringd_storage::dir::datadir::ReadOnlyDirs;
-use ringd_storage::ids::{RaftIndex, UnixNanos};
-use ringd_storage::io::fs::FsMedium;
+use ringd_storage::ids::RaftIndex;
+use ringd_storage::snapshot;
 use serde_json::{Map, json};
 
 use super::lines::ChangeLines;
-use super::{ChangeCursor, ENTRIES_PER_CHECK, Gap, IndexStop, current_position, gap_object, open_before, to_line};
-use crate::history::index::{IndexReader, Span};
-use crate::history::replay::{HistoryError, HistoryStart, IsWanted, LogHistory, PointInTime, ReplayedEntry};
+use super::{ChangeCursor, IndexStop, gap_object, to_line};
+use crate::history::index::{Gap, IndexReader, Section, Span};
+use crate::history::replay::{HistoryError, HistoryStart, IsWanted, PointInTime};
+use crate::history::select::KeySelection;
 
 /// Takes a line, and returns whether there is room for more.
 pub type LineSink<'a> = dyn FnMut(&[u8]) -> bool + 'a;
 
 /// Follows the log after a search, and returns new changes, the oldest one first.
 pub struct ChangeFollower {
-    lines: ChangeLines,
+    pub(super) lines: ChangeLines,
     /// All changes before this position were returned.
-    next: ChangeCursor,
+    pub(super) next: ChangeCursor,
     /// The last known state before `next`, with which a gap would begin.
-    known: HistoryStart,
-    /// The last entry that the current replay has applied.
-    replayed: RaftIndex,
+    pub(super) known: HistoryStart,
+    /// Only for [`ChangeFollower::read`]: the last entry that it has got, and the selected v2 key after it.
+    pub(super) replayed: Option<(RaftIndex, KeySelection)>,
 }
 
 impl ChangeFollower {
     pub(super) const fn new(lines: ChangeLines, shown: RaftIndex, known: HistoryStart) -> Self {
-        Self { lines, next: ChangeCursor::after(shown), known, replayed: RaftIndex::ZERO }
+        Self { lines, next: ChangeCursor::after(shown), known, replayed: None }
     }
 
     /// The last entry whose changes were returned.
@@ -40,7 +41,7 @@ impl ChangeFollower {
     }
 
     /// Records that no changes up to this state remain to be returned.
-    const fn pass(&mut self, state: HistoryStart) {
+    pub(super) const fn pass(&mut self, state: HistoryStart) {
         if state.after.get() > self.shown().get() {
             self.next = ChangeCursor::after(state.after);
         }
@@ -58,24 +59,29 @@ impl ChangeFollower {
         may_continue: &dyn Fn() -> bool,
         found: &mut LineSink<'_>,
     ) -> IndexStop {
+        self.read_blocks(reader, newest, may_continue, found).err().unwrap_or(IndexStop::Done)
+    }
+
+    fn read_blocks(
+        &mut self,
+        reader: &mut IndexReader,
+        newest: RaftIndex,
+        may_continue: &dyn Fn() -> bool,
+        found: &mut LineSink<'_>,
+    ) -> Result<(), IndexStop> {
         while self.shown() < newest {
-            let Span::Indexed { start, end, changes } = reader.span(self.next.raft, self.lines.key_filter()) else {
-                return IndexStop::NeedsReplay;
+            let Span::Indexed { start, end, changes } = self.lines.span(reader, self.next.raft) else {
+                return Err(IndexStop::NeedsReplay);
             };
             self.pass(start);
 
             let wanted = self.next..ChangeCursor::after(newest);
             for (at, change) in self.lines.select_indexed(changes).iter().filter(|(at, _)| wanted.contains(at)) {
-                let has_room = match self.lines.has_user(reader, change) {
-                    Some(true) => self.lines.load_line(reader, change).map(|line| found(&line)),
-                    Some(false) => Some(true),
-                    None => None,
-                };
-                let Some(has_room) = has_room else { return IndexStop::NeedsReplay };
-
+                let line =
+                    if self.lines.has_user(reader, change)? { self.lines.load_line(reader, change)? } else { None };
                 self.next = at.next();
-                if !has_room || !may_continue() {
-                    return IndexStop::Interrupted;
+                if !line.is_none_or(|line| found(&line)) || !may_continue() {
+                    return Err(IndexStop::Interrupted);
                 }
             }
 
@@ -85,73 +91,28 @@ impl ChangeFollower {
                 self.next = wanted.end
             }
             if self.shown() < newest && !may_continue() {
-                return IndexStop::Interrupted;
+                return Err(IndexStop::Interrupted);
             }
         }
-        IndexStop::Done
+        Ok(())
     }
 
-    /// Prepares for reading from `history`, beginning at its current state.
-    ///
-    /// # Errors
-    /// A value can't be read.
-    pub fn begin(&mut self, history: &mut LogHistory<FsMedium>) -> Result<(), HistoryError> {
-        let state = current_position(history, UnixNanos::ZERO);
-        if state.after <= self.shown() {
-            self.pass(state);
-        }
-        self.replayed = state.after;
-        self.lines.selection.load_current(history.replay()).map_err(HistoryError::State)
-    }
-
-    /// Calls `found` with the lines for an entry.
-    ///
-    /// # Errors
-    /// A value can't be read.
-    pub fn read(
-        &mut self,
-        history: &mut LogHistory<FsMedium>,
-        step: &mut ReplayedEntry,
-        found: &mut dyn FnMut(&[u8]),
-    ) -> Result<(), HistoryError> {
-        let mut unlimited = |line: &[u8]| {
-            found(line);
-            true
-        };
-        self.read_entry(history, step, &mut unlimited).map(drop)
-    }
-
-    /// Returns false if `found` has no more room. The follower must then leave this replay.
-    fn read_entry(
-        &mut self,
-        history: &mut LogHistory<FsMedium>,
-        step: &mut ReplayedEntry,
-        found: &mut LineSink<'_>,
-    ) -> Result<bool, HistoryError> {
-        self.report_gap(history, found);
-        if step.index() > self.replayed.next() {
-            self.lines.selection.load_current(history.replay()).map_err(HistoryError::State)?;
-        }
-        self.replayed = step.index();
-
-        let (replay, first) = (history.replay(), self.next);
-        if let Some((context, changes)) = self.lines.select_replayed(replay, step) {
-            for (at, change) in changes.iter().filter(|(at, _)| *at >= first) {
-                self.next = at.next();
-                if !found(&self.lines.line(change, context, &replay.machine.members)) {
-                    return Ok(false);
-                }
+    fn read_replayed(&mut self, section: &Section, found: &mut LineSink<'_>) -> Result<(), IndexStop> {
+        let (mut reader, mut gaps) = (section.reader(), section.gaps.iter().peekable());
+        self.continue_at(section.start, found);
+        for block in &section.blocks {
+            while let Some(gap) = gaps.next_if(|gap| gap.until.after <= block.start.raft) {
+                self.continue_at(gap.until, found);
             }
+            self.read_blocks(&mut reader, block.end.raft, &|| true, found)?;
         }
-
-        self.pass(current_position(history, step.asked_at().unwrap_or(self.known.at)));
-        Ok(true)
+        gaps.for_each(|gap| self.continue_at(gap.until, found));
+        Ok(())
     }
 
-    /// Reports the changes that the follower misses because the replay has continued with a later snapshot.
-    fn report_gap(&mut self, history: &LogHistory<FsMedium>, found: &mut LineSink<'_>) {
-        let Some(&until) = history.beginnings().last().filter(|until| until.after > self.shown()) else { return };
-        if (until.index, until.revision) != (self.known.index, self.known.revision) {
+    /// Moves to the state of a snapshot, and reports the changes that the follower misses by that.
+    pub(super) fn continue_at(&mut self, until: HistoryStart, found: &mut LineSink<'_>) {
+        if until.after > self.shown() && (until.index, until.revision) != (self.known.index, self.known.revision) {
             let gaps = json!([gap_object(&Gap { after: self.known, until })]);
             found(&to_line(Map::from_iter([("gaps".to_owned(), gaps)])));
         }
@@ -169,30 +130,23 @@ pub fn catch_up(
     followers: &mut [(&mut ChangeFollower, impl FnMut(&[u8]) -> bool)],
     is_wanted: &IsWanted,
 ) -> Result<(), HistoryError> {
-    let Some(first) = followers.iter().map(|(follower, _)| follower.next.raft).min() else { return Ok(()) };
-    let mut history = open_before(dirs, PointInTime::Raft(first), is_wanted)?;
-    followers.iter_mut().try_for_each(|(follower, _)| follower.begin(&mut history))?;
+    let (mut reading, mut last_first) = (Vec::from_iter(followers), None);
+    while let Some(first) = reading.iter().map(|(follower, _)| follower.next.raft).min()
+        && first <= newest
+        && last_first.replace(first) != Some(first)
+    {
+        let snapshots = dirs.snap.as_ref().and_then(|snap| snapshot::list(snap).ok()).unwrap_or_default();
+        let end = snapshots.iter().map(|(marker, _)| marker.index).find(|end| *end >= first).unwrap_or(newest);
+        let section = Section::replay(dirs, PointInTime::Raft(first), (PointInTime::Raft(end), newest), is_wanted)?;
 
-    let (mut reading, mut count) = (Vec::from_iter(followers), 0_u32);
-    while !reading.is_empty() {
-        count += 1;
-        if count.is_multiple_of(ENTRIES_PER_CHECK) && !is_wanted() {
-            return Err(HistoryError::Unwanted);
-        }
-
-        let mut step = match history.next(Some(PointInTime::Raft(newest))) {
-            Ok(Some(step)) => step,
-            Ok(None) | Err(HistoryError::Missed(_)) => break,
-            Err(error) => return Err(error),
-        };
         for number in (0..reading.len()).rev() {
             let (follower, found) = &mut *reading[number];
-            if !follower.read_entry(&mut history, &mut step, found)? {
-                reading.swap_remove(number);
+            match follower.read_replayed(&section, found) {
+                Ok(()) => {}
+                Err(IndexStop::Interrupted) => _ = reading.swap_remove(number),
+                Err(stop) => return Err(section.error(stop)),
             }
         }
     }
-
-    reading.into_iter().for_each(|(follower, found)| follower.report_gap(&history, found));
     Ok(())
 }

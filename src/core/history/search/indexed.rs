@@ -1,4 +1,4 @@
-//! Continues a search with the change index.
+//! Continues a search with blocks of the change index.
 
 use ringd_storage::dir::datadir::ReadOnlyDirs;
 use ringd_storage::ids::RaftIndex;
@@ -65,7 +65,7 @@ impl ChangeSearch {
         }
 
         while !self.is_complete() {
-            let Span::Indexed { start, changes, .. } = reader.span(last, self.lines.key_filter()) else {
+            let Span::Indexed { start, changes, .. } = self.lines.span(reader, last) else {
                 return Err(IndexStop::NeedsReplay);
             };
             self.read_changes(reader, changes, may_continue)?;
@@ -83,7 +83,7 @@ impl ChangeSearch {
     }
 
     /// Adds the changes of a block to the response. Reads values only for those that it has room for.
-    fn read_changes(
+    pub(super) fn read_changes(
         &mut self,
         reader: &mut IndexReader,
         changes: Vec<IndexedChange>,
@@ -94,14 +94,16 @@ impl ChangeSearch {
                 continue;
             }
 
-            if !self.lines.has_user(reader, &change).ok_or(IndexStop::NeedsReplay)? {
+            if !self.lines.has_user(reader, &change)? {
                 self.continue_before(at);
             } else if self.is_full() {
                 self.progress = Progress::Full;
                 break;
-            } else {
-                let line = self.lines.load_line(reader, &change).ok_or(IndexStop::NeedsReplay)?;
+            } else if let Some(line) = self.lines.load_line(reader, &change)? {
                 self.add_line(at, line);
+            } else {
+                self.dropped += 1;
+                self.continue_before(at);
             }
 
             if !may_continue() {

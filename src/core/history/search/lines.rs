@@ -1,17 +1,15 @@
-//! Decides which changes a response contains, and formats them. Changes from the index and from a replay both pass through here.
+//! Decides which changes a response contains, and formats them.
 
 use ringd_storage::ids::RaftIndex;
 use ringd_storage::payload::client::Client;
 use serde_json::{Map, Value};
 
-use super::{ChangeCursor, ChangeQuery, is_itself, new_object, put_beginning, to_line};
+use super::{ChangeCursor, ChangeQuery, IndexStop, is_itself, new_object, put_beginning, to_line};
 use crate::cluster::membership::Membership;
-use crate::history::change::{ApiVersion, EntryContext, LoggedChange, changes, entry_context};
-use crate::history::index::{IndexReader, IndexedChange, KeyFilter};
-use crate::history::replay::{Replay, ReplayedEntry};
-use crate::history::select::KeySelection;
+use crate::history::change::{ApiVersion, EntryContext, LoggedChange, entry_context};
+use crate::history::index::{IndexReader, IndexedChange, KeyFilter, Span};
 
-/// Filters and fields beyond those of a [`ChangeQuery`]. They may depend on the meaning of keys and values, which the core doesn't know.
+/// Filters and fields beyond those of a [`ChangeQuery`].
 pub trait ChangeView: Send + Sync + std::panic::UnwindSafe + std::panic::RefUnwindSafe {
     /// Whether only deletions and expirations are selected.
     fn only_removals(&self) -> bool;
@@ -21,13 +19,23 @@ pub trait ChangeView: Send + Sync + std::panic::UnwindSafe + std::panic::RefUnwi
 
     /// Completes the line for a change. `change` has the whole values.
     fn describe(&self, change: &LoggedChange<'_>, line: &mut Map<String, Value>);
+
+    /// Whether a selected change is returned, for filters that need its values.
+    #[doc(hidden)]
+    fn keeps(&self, _change: &LoggedChange<'_>) -> bool {
+        true
+    }
+
+    /// The Kubernetes namespace, if [`ChangeView::selects`] accepts only its keys. A search then skips most blocks.
+    #[doc(hidden)]
+    fn namespace(&self) -> Option<&str> {
+        None
+    }
 }
 
 pub(super) struct ChangeLines {
     pub query: ChangeQuery,
     pub view: Option<Box<dyn ChangeView>>,
-    /// The keys of the query, for replays.
-    pub selection: KeySelection,
 }
 
 impl ChangeLines {
@@ -35,13 +43,15 @@ impl ChangeLines {
         self.view.as_ref().is_some_and(|view| view.only_removals())
     }
 
-    /// The keys of the query, for the index.
-    pub fn key_filter(&self) -> KeyFilter<'_> {
+    /// The block or the gap that contains an entry, with the changes of the query's keys.
+    pub fn span(&self, reader: &mut IndexReader, entry: RaftIndex) -> Span {
         let ChangeQuery { key, is_prefix, apis, .. } = &self.query;
-        KeyFilter { key, is_prefix: *is_prefix, v2: apis.v2, v3: apis.v3, only_removals: self.only_removals() }
+        let filter =
+            KeyFilter { key, is_prefix: *is_prefix, v2: apis.v2, v3: apis.v3, only_removals: self.only_removals() };
+        reader.span_in(entry, filter, self.view.as_ref().and_then(|view| view.namespace()))
     }
 
-    fn selects(&self, api: ApiVersion, key: &[u8], is_dir: bool, removes: bool) -> bool {
+    pub fn selects(&self, api: ApiVersion, key: &[u8], is_dir: bool, removes: bool) -> bool {
         // `/a/` selects the directory `/a`, but not a key `/a` with a value.
         let is_namesake = api == ApiVersion::V2 && !is_dir && is_itself(&self.query.key, key);
         self.query.apis.has(api)
@@ -64,55 +74,18 @@ impl ChangeLines {
             .collect()
     }
 
-    /// Whether a change is by the selected user. `None` if only a replay can tell.
-    pub fn has_user(&self, reader: &mut IndexReader, change: &IndexedChange) -> Option<bool> {
-        let Some(user) = &self.query.user else { return Some(true) };
-        reader.entry(change).map(|entry| entry_context(&entry).user == user)
+    /// Whether a change is by the selected user.
+    pub fn has_user(&self, reader: &mut IndexReader, change: &IndexedChange) -> Result<bool, IndexStop> {
+        let Some(user) = &self.query.user else { return Ok(true) };
+        reader.entry(change).map(|entry| entry_context(&entry).user == user).ok_or(IndexStop::NeedsReplay)
     }
 
-    /// The line for a change. `None` if only a replay can find its values.
-    pub fn load_line(&self, reader: &mut IndexReader, change: &IndexedChange) -> Option<Vec<u8>> {
-        reader.load(change).map(|loaded| self.line(&loaded.change(), loaded.context(), loaded.members()))
-    }
-
-    /// The selected changes of an entry, with their positions. Must be called for each entry of a replay.
-    pub fn select_replayed<'s>(
-        &mut self,
-        replay: &Replay,
-        step: &'s mut ReplayedEntry,
-    ) -> Option<(EntryContext<'s>, Vec<(ChangeCursor, LoggedChange<'s>)>)> {
-        if !self.selection.may_match(step) {
-            return None;
-        }
-        self.read_values(replay, step);
-
-        let (context, mut selected) = (entry_context(step), Vec::new());
-        for change in changes(step) {
-            for change in self.selection.filter(change) {
-                let selects = |api| self.selects(api, &change.key, change.is_dir, change.removes);
-                if change.refused.is_none() && change.api.is_some_and(selects) {
-                    selected.push((ChangeCursor { raft: step.index(), number: selected.len() }, change));
-                }
-            }
-        }
-        self.query.user.as_ref().is_none_or(|user| user == context.user).then_some((context, selected))
-    }
-
-    /// Reads the values that are in snapshots. A change is also shown if a value is damaged.
-    fn read_values(&self, replay: &Replay, step: &mut ReplayedEntry) {
-        for event in step.done.changes.iter_mut().filter(|event| self.selection.has_v3_key(event.kv.key())) {
-            for kv in std::iter::once(&mut event.kv).chain(&mut event.prev) {
-                if let Ok(whole) = replay.with_value(kv) {
-                    *kv = whole;
-                }
-            }
-        }
-
-        for event in &mut step.done.events {
-            if let Ok(whole) = event.complete(|version| replay.with_value(version)) {
-                *event = whole;
-            }
-        }
+    /// The line for a change, or `None` if the view drops it.
+    pub fn load_line(&self, reader: &mut IndexReader, change: &IndexedChange) -> Result<Option<Vec<u8>>, IndexStop> {
+        let loaded = reader.load(change).ok_or(IndexStop::NeedsReplay)?;
+        let change = loaded.change();
+        let is_kept = self.view.as_ref().is_none_or(|view| view.keeps(&change));
+        Ok(is_kept.then(|| self.line(&change, loaded.context(), loaded.members())))
     }
 
     /// Formats a selected change.
