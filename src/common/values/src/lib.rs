@@ -12,6 +12,8 @@ mod yaml;
 use content::Content;
 pub use kubernetes::keys::is_in_namespace;
 pub use kubernetes::metadata::{field_manager, summary};
+#[doc(hidden)]
+pub use kubernetes::undo;
 
 /// Indentation can multiply the size of a value. If YAML or JSON would be longer, the value is shown as it is stored.
 const INDENTED_BYTES_MAX: usize = 8 << 20;

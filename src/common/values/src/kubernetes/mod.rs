@@ -1,12 +1,17 @@
 //! Reads what a kube-apiserver stores: built-in kinds in protobuf, custom resources in JSON, and encrypted values.
 
+pub(crate) mod declared;
+mod edit;
 mod forms;
 pub(crate) mod keys;
 pub(crate) mod metadata;
 mod reader;
 pub(crate) mod secret;
 mod table;
+pub mod undo;
 mod wire;
+
+use std::slice::EscapeAscii;
 
 use serde_json::{Map, Value};
 
@@ -34,13 +39,18 @@ pub(crate) fn read(value: &[u8], part: Part) -> Option<Value> {
     }
 }
 
+/// Any JSON, within the limits for objects.
+pub(crate) fn json(value: &[u8]) -> Option<Value> {
+    Reader::default().json(value)
+}
+
 fn read_json(value: &[u8]) -> Option<Value> {
     // Most other values need no parsing.
     if !value.trim_ascii_start().starts_with(b"{") || !contains(value, "\"apiVersion\"") {
         return None;
     }
 
-    let object = Reader::default().json(value)?;
+    let object = json(value)?;
     (object["apiVersion"].is_string() && object["kind"].is_string()).then_some(object)
 }
 
@@ -60,14 +70,38 @@ fn read_protobuf(envelope: &[u8], part: Part) -> Option<Value> {
     Some(object.into())
 }
 
-/// Describes a value that begins with `k8s:enc:PROVIDER:VERSION:KEY:`.
+/// Describes an encrypted value.
 pub(crate) fn encryption_label(value: &[u8]) -> Option<String> {
-    let mut parts = value.strip_prefix(b"k8s:enc:")?.splitn(4, |&byte| byte == b':');
-    let mut name = || parts.next().filter(|name| name.len() <= NAME_BYTES_MAX).map(<[u8]>::escape_ascii);
-    let (provider, version, key) = (name()?, name()?, name()?);
-
-    let bytes = parts.next()?.len();
+    let Encryption { provider, version, key, prefix } = Encryption::of(value)?;
+    let bytes = value.len() - prefix.len();
     Some(format!("(encrypted by Kubernetes with {provider} {version}, key {key}, {bytes} bytes)\n"))
+}
+
+/// The parts of `k8s:enc:PROVIDER:VERSION:KEY:`, with which an encrypted value begins.
+struct Encryption<'a> {
+    provider: EscapeAscii<'a>,
+    version: EscapeAscii<'a>,
+    key: EscapeAscii<'a>,
+    prefix: &'a [u8],
+}
+
+impl<'a> Encryption<'a> {
+    fn of(value: &'a [u8]) -> Option<Self> {
+        let mut parts = value.strip_prefix(b"k8s:enc:")?.splitn(4, |&byte| byte == b':');
+        let mut name = || parts.next().filter(|name| name.len() <= NAME_BYTES_MAX).map(<[u8]>::escape_ascii);
+        let (provider, version, key) = (name()?, name()?, name()?);
+        Some(Self { provider, version, key, prefix: &value[..value.len() - parts.next()?.len()] })
+    }
+}
+
+/// The items of a list, or none for any other value.
+fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
+}
+
+/// The content of a string, or nothing for any other value.
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
 }
 
 fn contains(bytes: &[u8], text: &str) -> bool {

@@ -1,4 +1,4 @@
-//! Splits a protobuf message into fields. Each function returns `None` for damaged input.
+//! Splits a protobuf message into fields, and writes fields. Each function that reads returns `None` for damaged input.
 
 /// The data of a field, whose meaning depends on the field's type.
 #[derive(Clone, Copy)]
@@ -47,4 +47,23 @@ pub(super) fn numbered<const N: usize>(mut message: &[u8]) -> Option<[Option<&[u
         }
     }
     Some(fields)
+}
+
+pub(super) fn put_bytes(out: &mut Vec<u8>, number: u32, bytes: &[u8]) {
+    put_varint(out, u64::from(number) << 3 | 2);
+    put_varint(out, bytes.len() as u64);
+    out.extend_from_slice(bytes);
+}
+
+pub(super) fn put_number(out: &mut Vec<u8>, number: u32, value: u64) {
+    put_varint(out, u64::from(number) << 3);
+    put_varint(out, value);
+}
+
+fn put_varint(out: &mut Vec<u8>, mut number: u64) {
+    while number >= 0x80 {
+        out.push(number.to_le_bytes()[0] | 0x80);
+        number >>= 7;
+    }
+    out.push(number.to_le_bytes()[0]);
 }
