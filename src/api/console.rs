@@ -1,11 +1,12 @@
 //! The routes with which the web console shows a key: its permissions, its decoded value, and differences between values.
 
 use ringd_values::{Format, Secrets};
-use serde_json::json;
+use serde_json::{Map, Value, json};
 
 use super::v2::params::walk_pairs;
 use super::v3::json::calls;
 use super::v3::method::Method as Call;
+use crate::history::diffs::put_diffs;
 
 /// A path of the console beside those of [`ConsolePath`](super::access::ConsolePath).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,7 +79,10 @@ impl KeyRequest {
     pub fn diff(&self, body: &[u8]) -> Result<String, &'static str> {
         let values = body.split_at_checked(self.before_bytes.unwrap_or(0));
         let (before, after) = values.ok_or("the parameter before must not exceed the length of the body")?;
-        let diff = ringd_values::diff(&self.key, self.before_bytes.and(Some(before)), Some(after), self.secrets);
-        Ok(json!({"format": diff.format.name(), "diff": diff.text, "secretsHidden": diff.has_hidden}).to_string())
+        let mut fields = Map::new();
+        let diff = put_diffs(&mut fields, &self.key, [self.before_bytes.and(Some(before)), Some(after)], self.secrets);
+        fields.insert("format".to_owned(), diff.format.name().into());
+        fields.insert("secretsHidden".to_owned(), diff.has_hidden.into());
+        Ok(Value::Object(fields).to_string())
     }
 }

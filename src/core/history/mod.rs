@@ -9,6 +9,8 @@ pub mod change;
 pub mod describe;
 mod describe_etcd;
 mod describe_v3;
+#[doc(hidden)]
+pub mod diffs;
 pub mod entries;
 pub mod index;
 pub mod kept;

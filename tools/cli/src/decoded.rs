@@ -17,6 +17,13 @@ pub const fn secrets(are_shown: bool) -> Secrets {
     if are_shown { Secrets::Shown } else { Secrets::Hidden }
 }
 
+/// The difference between two values. With `is_complete`, it includes what kubectl hides.
+#[doc(hidden)]
+#[must_use]
+pub fn diff(key: &[u8], [before, after]: [Option<&[u8]>; 2], secrets: Secrets, is_complete: bool) -> Decoded {
+    (if is_complete { ringd_values::diff } else { ringd_values::short_diff })(key, before, after, secrets)
+}
+
 /// What a list of changes shows instead of the bytes of a Kubernetes object. `None` for other values.
 #[must_use]
 pub fn label(key: &[u8], value: &[u8]) -> Option<String> {

@@ -72,6 +72,7 @@ pub struct ChangePrinter {
     /// Whether Kubernetes objects appear with their names and field managers.
     pub decodes: bool,
     pub secrets: Secrets,
+    pub shows_managed_fields: bool,
     pub with_key: bool,
     /// Whether each line has its date, instead of a heading per day.
     pub is_dated: bool,
@@ -99,7 +100,8 @@ impl ChangePrinter {
         let compared = values.filter(|values| values.is_comparable);
         let manager = compared.and_then(Values::manager);
         let diff = compared.filter(|_| self.patch).map(|values| {
-            ringd_values::diff(&values.key, values.before.as_deref(), values.after.as_deref(), self.secrets)
+            let compared = [values.before.as_deref(), values.after.as_deref()];
+            decoded::diff(&values.key, compared, self.secrets, self.json || self.shows_managed_fields)
         });
 
         match change.line {

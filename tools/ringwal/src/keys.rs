@@ -78,6 +78,9 @@ pub struct DiffArgs {
     /// Also show the data of Kubernetes Secrets in diffs
     #[arg(long, requires = "decode")]
     show_secrets: bool,
+    /// Also compare managedFields and the last-applied copy of Kubernetes objects
+    #[arg(long, requires = "decode")]
+    show_managed_fields: bool,
     /// Compare only keys of this API [default: both]
     #[arg(long, value_parser = api::parser())]
     api: Option<ApiVersion>,
@@ -279,8 +282,9 @@ pub fn diff(args: &DiffArgs, notes: &mut Vec<String>, out: &mut Out) -> Result<E
 
         let node = after.or(before).expect("the key exists at one of the moments");
         let diff = args.decode.then(|| {
-            let (before, after) = (before.and_then(value_in_diff), after.and_then(value_in_diff));
-            ringd_values::diff(node.key(), before, after, decoded::secrets(args.show_secrets))
+            let compared = [before.and_then(value_in_diff), after.and_then(value_in_diff)];
+            let is_complete = args.common.json || args.show_managed_fields;
+            decoded::diff(node.key(), compared, decoded::secrets(args.show_secrets), is_complete)
         });
         has_hidden |= diff.as_ref().is_some_and(|diff| diff.has_hidden);
 

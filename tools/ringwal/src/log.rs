@@ -50,6 +50,9 @@ pub struct LogArgs {
     /// Also show the data of Kubernetes Secrets in diffs
     #[arg(long, requires = "patch")]
     show_secrets: bool,
+    /// Also compare managedFields and the last-applied copy of Kubernetes objects
+    #[arg(long, requires = "patch")]
+    show_managed_fields: bool,
     /// Show only deletions and expiries
     #[arg(long)]
     deleted: bool,
@@ -99,6 +102,7 @@ pub fn run(args: &LogArgs, notes: &mut Vec<String>, out: &mut Out) -> Result<Exi
         patch: args.patch,
         decodes: args.decode || args.patch || args.namespace.is_some(),
         secrets: decoded::secrets(args.show_secrets),
+        shows_managed_fields: args.show_managed_fields,
         with_key: !selection.is_single_key(),
         // Kept lines may be dropped or reversed.
         is_dated: kept_max.is_some(),

@@ -2,6 +2,7 @@
 
 use serde_json::Value;
 
+use crate::kubernetes::declared::remove_managed_fields;
 use crate::kubernetes::{self, Part, secret};
 use crate::{Decoded, Format, json, plain, yaml};
 
@@ -14,6 +15,15 @@ pub(crate) struct Content<'a> {
 impl<'a> Content<'a> {
     pub fn read(bytes: &'a [u8]) -> Self {
         Self { bytes, object: kubernetes::read(bytes, Part::Whole) }
+    }
+
+    pub fn without_managed_fields(mut self) -> Self {
+        self.object.iter_mut().for_each(remove_managed_fields);
+        self
+    }
+
+    pub fn is_same_object(&self, other: &Self) -> bool {
+        self.object.is_some() && self.object == other.object
     }
 
     pub fn is_secret(&self, key: &[u8]) -> bool {

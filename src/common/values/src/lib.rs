@@ -4,12 +4,15 @@
 
 mod content;
 mod hunks;
+mod intent;
 mod json;
 mod kubernetes;
 mod plain;
 mod yaml;
 
 use content::Content;
+#[doc(hidden)]
+pub use intent::{Intent, intent, is_routine_key};
 pub use kubernetes::keys::is_in_namespace;
 pub use kubernetes::metadata::{field_manager, summary};
 #[doc(hidden)]
@@ -17,6 +20,8 @@ pub use kubernetes::undo;
 
 /// Indentation can multiply the size of a value. If YAML or JSON would be longer, the value is shown as it is stored.
 const INDENTED_BYTES_MAX: usize = 8 << 20;
+
+const ONLY_MANAGED_FIELDS: &str = "\\ No change outside of managedFields and the last-applied copy\n";
 
 /// Whether the data of Kubernetes Secrets appears in a result.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -74,7 +79,29 @@ pub fn decode(key: &[u8], value: &[u8], secrets: Secrets) -> Decoded {
 /// The text is empty only if the values are equal. The format is that of the last value.
 #[must_use]
 pub fn diff(key: &[u8], before: Option<&[u8]>, after: Option<&[u8]>, secrets: Secrets) -> Decoded {
-    let (old, new) = (before.map(Content::read), after.map(Content::read));
+    compare(key, [before, after], secrets, Content::read)
+}
+
+/// Like [`diff`], but without `managedFields` and the last-applied copy of Kubernetes objects.
+#[doc(hidden)]
+#[must_use]
+pub fn short_diff(key: &[u8], before: Option<&[u8]>, after: Option<&[u8]>, secrets: Secrets) -> Decoded {
+    let read = |value| Content::read(value).without_managed_fields();
+    match before.map(read).zip(after.map(read)) {
+        Some((old, new)) if before != after && old.is_same_object(&new) => {
+            Decoded { format: Format::Kubernetes, text: ONLY_MANAGED_FIELDS.to_owned(), has_hidden: false }
+        }
+        _ => compare(key, [before, after], secrets, read),
+    }
+}
+
+fn compare<'a>(
+    key: &[u8],
+    [before, after]: [Option<&'a [u8]>; 2],
+    secrets: Secrets,
+    read: impl Fn(&'a [u8]) -> Content<'a>,
+) -> Decoded {
+    let (old, new) = (before.map(&read), after.map(&read));
     let hides = secrets == Secrets::Hidden && old.iter().chain(&new).any(|content| content.is_secret(key));
     let show = |content: &Content<'_>, previous| if hides { content.hide(previous) } else { content.show() };
     let (old, new) = (old.as_ref().map(|old| show(old, None)), new.as_ref().map(|new| show(new, old.as_ref())));

@@ -4,11 +4,12 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
 use proptest::test_runner::RngSeed;
-use ringd_values::{Format, field_manager, summary};
+use ringd_values::undo::{CurrentKeys, PastKeys, Rules, Scope, Verdict, has_deletion_begun};
+use ringd_values::{Format, field_manager, intent, summary};
 use serde_json::{Value, json};
 
 use crate::diffs::{hunks, patch};
-use crate::{deployment, secret, shown};
+use crate::{SECRET_KEY, deployment, secret, shown};
 
 /// Strings of parts that mean something in YAML.
 fn strings() -> impl Strategy<Value = String> + Clone {
@@ -25,6 +26,49 @@ fn trees() -> impl Strategy<Value = Value> {
             vec((strings(), inner), 0..4).prop_map(Value::from_iter)
         ]
     })
+}
+
+const RESOURCES: [&str; 6] = ["jobs", "namespaces", "persistentvolumeclaims", "pods", "services/specs", "a.example/b"];
+
+/// Objects whose known fields have any type.
+fn shapes() -> impl Strategy<Value = Value> {
+    let names = "deletionTimestamp finalizers ownerReferences annotations generation phase volumeName ports name";
+    let names = select(Vec::from_iter(names.split(' ')));
+    let leaves = select(vec![json!(null), json!(true), json!(i64::MAX), json!("Terminating")]);
+    let part = leaves.prop_recursive(3, 20, 4, move |inner| {
+        prop_oneof![
+            1 => vec(inner.clone(), 0..3).prop_map(Value::from),
+            4 => vec((names.clone(), inner), 0..5).prop_map(Value::from_iter)
+        ]
+    });
+    (part.clone(), part.clone(), part).prop_map(|(metadata, spec, status)| {
+        json!({"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": spec, "status": status})
+    })
+}
+
+/// A store without other objects.
+struct NoKeys;
+
+impl CurrentKeys for NoKeys {
+    fn get(&self, _: &[u8]) -> Option<Vec<u8>> {
+        None
+    }
+
+    fn visit(&self, _: &[u8], _: &mut dyn FnMut(&[u8], &[u8]) -> bool) {}
+}
+
+impl PastKeys for NoKeys {
+    fn get(&self, _: &[u8]) -> Option<Vec<u8>> {
+        None
+    }
+
+    fn is_selected(&self, _: &[u8]) -> bool {
+        false
+    }
+
+    fn finished_job(&self, _: &[u8]) -> Option<Vec<u8>> {
+        None
+    }
 }
 
 #[test]
@@ -52,9 +96,28 @@ proptest! {
                     format => assert_eq!((format, decoded.text.lines().count()), (Format::Binary, value.len().div_ceil(16))),
                 }
                 assert_eq!(hunks(&intact, &value).is_empty(), intact == value);
+                assert!(!intent(SECRET_KEY, Some(&intact), Some(&value)).text.contains('→'));
+                for (past, current) in [(&value, None), (&value, Some(&intact)), (&intact, Some(&value))] {
+                    let rules = Rules::new(&NoKeys, &NoKeys, Scope::All);
+                    if let Some(Verdict::Write { value, .. }) = rules.judge(SECRET_KEY, past, current.map(Vec::as_slice)) {
+                        assert!(!has_deletion_begun(&value));
+                    }
+                }
                 let names = [summary(&value), field_manager(Some(&intact), &value)];
                 assert!(!names.iter().flatten().any(|name| name.contains(char::is_control)));
             }
+        }
+    }
+
+    #[test]
+    fn objects_of_any_shape_are_judged(resource in select(RESOURCES.to_vec()), old in shapes(), new in shapes()) {
+        let key = format!("/registry/{resource}/shop/web");
+        let [old, new] = [old, new].map(|object| object.to_string().into_bytes());
+        prop_assert!(!intent(key.as_bytes(), Some(&old), Some(&new)).text.is_empty());
+
+        for current in [None, Some(&*new)] {
+            let verdict = Rules::new(&NoKeys, &NoKeys, Scope::All).judge(key.as_bytes(), &old, current);
+            assert!(!matches!(verdict, Some(Verdict::Write { value, .. }) if has_deletion_begun(&value)));
         }
     }
 
