@@ -82,6 +82,12 @@ fn parse_flag(name: &str, value: &[u8]) -> Result<bool, String> {
 fn set_in_view(view: &mut HistoryView, name: &str, value: &[u8]) -> Result<bool, String> {
     match name {
         "deleted" => view.only_removals = parse_flag(name, value)?,
+        "deletion-starts" => view.only_deletion_starts = parse_flag(name, value)?,
+        "feed" if value == b"all" => (view.has_intents, view.folds) = (true, false),
+        "feed" => {
+            view.folds = parse_flag(name, value)?;
+            view.has_intents = view.folds;
+        }
         "diff" => view.has_diff = parse_flag(name, value)?,
         "secrets" => view.secrets = if parse_flag(name, value)? { Secrets::Shown } else { Secrets::Hidden },
         "exclude" if value.is_empty() => return Err(wrong_value(name, "a prefix such as /registry/leases/", "")),

@@ -1,20 +1,27 @@
 //! The filters of `/history`, and the fields that describe values: differences, Kubernetes objects and their field managers.
 
-use ringd_values::{Secrets, decode, diff, field_manager, is_in_namespace, summary};
+use ringd_values::{Secrets, decode, field_manager, intent, is_in_namespace, is_routine_key, summary};
 use serde_json::{Map, Value};
 
 use crate::history::change::LoggedChange;
+use crate::history::diffs::put_diffs;
 use crate::history::search::ChangeView;
+use crate::history::undo::DeletionStarts;
 
 /// The fields with stored bytes of values.
 const VALUE_FIELDS: [&str; 4] = ["value", "valueBase64", "prevValue", "prevValueBase64"];
 
-/// The parameters `deleted`, `exclude`, `namespace`, `diff` and `secrets`.
+/// The parameters `deleted`, `deletion-starts`, `exclude`, `namespace`, `feed`, `diff` and `secrets`.
 #[derive(Clone, Debug, Default)]
 pub struct HistoryView {
     pub only_removals: bool,
+    pub only_deletion_starts: bool,
     pub excluded: Vec<Vec<u8>>,
     pub namespace: Option<String>,
+    /// Each line says what its change has done.
+    pub has_intents: bool,
+    /// Routine changes are left out.
+    pub folds: bool,
     pub has_diff: bool,
     pub secrets: Secrets,
 }
@@ -25,12 +32,30 @@ impl ChangeView for HistoryView {
     }
 
     fn selects(&self, key: &[u8]) -> bool {
-        !self.excluded.iter().any(|prefix| key.starts_with(prefix))
-            && self.namespace.as_ref().is_none_or(|name| is_in_namespace(key, name))
+        let is_excluded =
+            self.excluded.iter().any(|prefix| key.starts_with(prefix)) || self.folds && is_routine_key(key);
+        !is_excluded && self.namespace.as_ref().is_none_or(|name| is_in_namespace(key, name))
+    }
+
+    fn namespace(&self) -> Option<&str> {
+        self.namespace.as_deref()
+    }
+
+    fn keeps(&self, change: &LoggedChange<'_>) -> bool {
+        let is_routine = || {
+            !change.has_damaged_value()
+                && !change.is_dir
+                && intent(&change.key, change.before.as_deref(), change.value).is_routine
+        };
+        let is_renewal = change.action == "refresh";
+        (!self.only_deletion_starts || DeletionStarts.keeps(change)) && !(self.folds && (is_renewal || is_routine()))
     }
 
     fn describe(&self, change: &LoggedChange<'_>, line: &mut Map<String, Value>) {
         let (before, after) = (change.before.as_deref(), change.value);
+        if self.has_intents {
+            line.insert("intent".to_owned(), intent_of(change).into());
+        }
         let Some(last) = after.or(before) else { return };
         let mut put = |name: &str, text: Option<String>| line.extend(text.map(|text| (name.to_owned(), text.into())));
 
@@ -43,14 +68,27 @@ impl ChangeView for HistoryView {
         }
 
         let decoded = match is_whole {
-            true => diff(&change.key, before, after, self.secrets),
+            true => put_diffs(line, &change.key, [before, after], self.secrets),
             false => decode(&change.key, last, self.secrets),
         };
-        put("format", Some(decoded.format.name().to_owned()));
-        put("diff", is_whole.then_some(decoded.text));
+        line.insert("format".to_owned(), decoded.format.name().into());
         if decoded.has_hidden {
             line.retain(|name, _| !VALUE_FIELDS.contains(&name.as_str()));
             line.insert("secretsHidden".to_owned(), true.into());
         }
     }
+}
+
+fn intent_of(change: &LoggedChange<'_>) -> String {
+    let verb = match &*change.action {
+        "expire" => "expired",
+        "refresh" => "renewed",
+        _ if change.removes => "deleted",
+        _ if change.is_dir || change.has_damaged_value() => "written",
+        _ => "",
+    };
+
+    // The last step of the deletion of an object has its own word.
+    let has_values = verb.is_empty() || verb == "deleted" && change.before.is_some();
+    if has_values { intent(&change.key, change.before.as_deref(), change.value).text } else { verb.to_owned() }
 }

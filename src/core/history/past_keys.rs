@@ -63,6 +63,27 @@ pub struct PastKeysQuery {
     pub page: Option<PageQuery>,
 }
 
+impl PastKeysQuery {
+    /// Checks that the moment names one state of the keys. The keys of one API can have many states while the counter of the other
+    /// API stays the same.
+    ///
+    /// # Errors
+    /// A message with the notation to use.
+    #[doc(hidden)]
+    pub fn check_moment(&self) -> Result<(), String> {
+        match self.at {
+            PointInTime::Index(index) if self.apis.v3 => Err(format!(
+                "at: {index} is an index, which only API 2 has. For a revision of API 3, write rev:{index}"
+            )),
+            PointInTime::Revision(_) if self.apis.v2 => {
+                Err("at: only API 3 has revisions. Select it (ETCDCTL_API=3, or api=3), or give an index or a time"
+                    .to_owned())
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
 /// A page of keys.
 #[derive(Clone, Debug)]
 pub struct PageQuery {
@@ -143,8 +164,8 @@ impl PastState {
     ) -> Result<Self, HistoryError> {
         let mut history = open_unless_erased(dirs, bounds.0, query.at, is_wanted)?;
         match replay_until(&mut history, bounds, query.at, is_wanted) {
-            Ok(_) => {
-                let at = current_position(&mut history, UnixNanos::ZERO);
+            Ok(time) => {
+                let at = current_position(&mut history, time);
                 Ok(Self { history, apis: query.apis, revision: at.revision, at: position(&at) })
             }
             // The log lacks the moment, but the snapshot after it has all revisions since the last compaction.

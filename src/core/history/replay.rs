@@ -61,7 +61,7 @@ pub struct EntryChanges {
 }
 
 /// Reads a value from a snapshot file.
-pub(crate) type ReadValue = Box<dyn Fn(&v3::KeyValue) -> Option<v3::KeyValue>>;
+pub(crate) type ReadValue = Rc<dyn Fn(&v3::KeyValue) -> Option<v3::KeyValue>>;
 
 /// Returns false when the reader of a history has left.
 pub type IsWanted = Rc<dyn Fn() -> bool>;
@@ -185,9 +185,9 @@ impl Replay {
         })
     }
 
-    /// Takes the access to the snapshot files, so that values can be read after this state is dropped.
-    pub(crate) fn take_value_reader(&mut self) -> Option<ReadValue> {
-        self.read_value.take()
+    /// The access to the snapshot files, with which values can be read after this state is dropped.
+    pub(crate) fn value_reader(&self) -> Option<ReadValue> {
+        self.read_value.clone()
     }
 
     /// The revision that `point` names, if this state still has the v3 keys of that revision. They can be older than the log.
@@ -906,7 +906,7 @@ fn load<F: StoredFile>(
     let state = loader.finish().map_err(HistoryError::State)?;
     let mut replay = Replay::new(own, state, Some(reader.meta())).map_err(HistoryError::State)?;
     let files = reader.value_files();
-    replay.read_value = Some(Box::new(move |kv| {
+    replay.read_value = Some(Rc::new(move |kv| {
         let location = kv.location()?;
         kv.with_value(&location.read(files.get(&location.file)?).ok()?)
     }));
