@@ -108,6 +108,8 @@ pub struct Metrics {
     /// The size of each kind of file, as of this scrape.
     pub(crate) disk_bytes: RefCell<Vec<(&'static str, u64)>>,
     pub(crate) disk_free_bytes: Cell<u64>,
+    /// If there is an archive, the time up to which it can restore, in seconds since 1970, or zero.
+    pub(crate) archive_until: Cell<Option<u64>>,
     /// Number of entries that one turn appended.
     pub batch_entries: Histogram,
     /// Duration of a sync of the write-ahead log.
@@ -198,6 +200,7 @@ impl Default for Metrics {
             recent_since: Cell::default(),
             failed_checks: RefCell::default(),
             disk_bytes: RefCell::default(),
+            archive_until: Cell::default(),
             disk_free_bytes: Cell::default(),
             batch_entries: Histogram::of_units(&BATCH_BOUNDS),
             sync: Histogram::of_seconds(&FINE_BOUNDS),

@@ -495,9 +495,19 @@ const TABLE: &[MetricRow] = &[
         Gauge(|_, s| s.archive_age_seconds),
     ),
     (
+        "ringd_archive_enabled",
+        "1 if this member has --ringd-archive-dir, else 0.",
+        Gauge(|m, _| flag(m.archive_until.get().is_some())),
+    ),
+    (
         "ringd_archive_pending",
         "Log segments and snapshots that are not in --ringd-archive-dir yet.",
         Gauge(|_, s| float(s.archive_pending)),
+    ),
+    (
+        "ringd_archive_restorable_timestamp_seconds",
+        "Unix time up to which --ringd-archive-dir can restore all writes. 0 until it has been complete once since the start.",
+        Gauge(|m, _| float(m.archive_until.get().unwrap_or(0))),
     ),
     ("ringd_batch_entries", "Raft entries that were appended to the log together.", Distribution(|m| &m.batch_entries)),
     ("ringd_bodies_bytes", "Bytes of large request bodies being received.", Gauge(|_, s| float(s.bodies_bytes))),

@@ -6,6 +6,7 @@ use ringd_messages::{
     DowngradeResponse, HashKVRequest, HashKVResponse, HashResponse, MoveLeaderRequest, SnapshotResponse,
     StatusResponse,
 };
+use ringd_storage::ids::UnixNanos;
 use ringd_storage::ids::{MemberId, Revision};
 use ringd_storage::payload::{AlarmKind, AlarmRecord};
 
@@ -14,6 +15,7 @@ use super::status::{self, Code, Status};
 use crate::core::etcd::trial::Stage;
 use crate::core::node::Node;
 use crate::core::v3::KeySpaceHash;
+use crate::history::moment::describe_time;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AlarmCall {
@@ -131,6 +133,13 @@ pub(crate) fn push_checked_stage(out: &mut Vec<u8>, stage: Stage, is_way_back_op
         }
         encode(out, &StatusResponse { ringd_stage, ..StatusResponse::default() });
     }
+}
+
+/// Adds up to when the archive can restore to the response that [`push_status`] has appended.
+pub(crate) fn push_archive(out: &mut Vec<u8>, restores_until: Option<UnixNanos>, now: UnixNanos) {
+    let until = restores_until.map(|time| format!("restores up to {}", describe_time(time, now)));
+    let text = until.unwrap_or_else(|| "not complete since the start".to_owned());
+    prost::encoding::string::encode(ringd_messages::STATUS_ARCHIVE_TAG, &text, out);
 }
 
 /// Reads the revision in a request of `HashKV`.

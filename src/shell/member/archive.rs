@@ -44,10 +44,14 @@ pub async fn run(member: Rc<LocalMember>, retention: Option<Duration>) {
     let Some(archive) = &member.disk.archive else { return };
     let log = async {
         loop {
-            let begun = clock::monotonic();
+            let (begun, time) = (clock::monotonic(), clock::now());
             let is_current = is_current(&member).await;
             if update_log(&member, archive).await && is_current {
                 *lock(&archive.complete_at) = begun;
+                // A snapshot that still waits may be the only one from which the log can be replayed.
+                if archive.pending() == 0 {
+                    *lock(&archive.restores_until) = Some(time);
+                }
             }
             Timer::new(PAUSE).await;
         }
@@ -131,6 +135,7 @@ pub struct Archive {
     claimed: Mutex<Option<String>>,
     /// The archive has all writes that were acknowledged before this time. Before the first copy, it is the time of the start.
     complete_at: Mutex<Instant>,
+    restores_until: Mutex<Option<UnixNanos>>,
     /// The outdated pieces, and when they were found.
     outdated: Mutex<(BTreeSet<String>, Instant)>,
     waiting: Mutex<ArchiveQueue>,
@@ -158,6 +163,7 @@ impl Archive {
             snapshot_worker: WorkerThread::start("archive")?,
             claimed: Mutex::default(),
             complete_at: Mutex::new(clock::monotonic()),
+            restores_until: Mutex::default(),
             outdated: Mutex::new((BTreeSet::new(), clock::monotonic())),
             waiting: Mutex::new(ArchiveQueue::open(wal, snap, u64::MAX)?),
             pending: AtomicU64::new(0),
@@ -172,6 +178,11 @@ impl Archive {
     /// The time for which the archive may lack writes.
     pub fn age(&self) -> Duration {
         lock(&self.complete_at).elapsed()
+    }
+
+    /// The archive can restore all writes before this time. `None` if it hasn't been complete since the start.
+    pub fn restores_until(&self) -> Option<UnixNanos> {
+        *lock(&self.restores_until)
     }
 
     /// The directory of the archive.
@@ -230,6 +241,7 @@ impl Archive {
         let earlier = std::mem::replace(&mut *lock(&self.claimed), id.as_ref().ok().cloned());
         if earlier != Some(id?) {
             lock(&self.waiting).forget();
+            lock(&self.restores_until).take();
         }
         Ok(())
     }

@@ -28,3 +28,7 @@ pub use method::{CODES, Method};
 mod generated {
     include!(concat!(env!("OUT_DIR"), "/messages.rs"));
 }
+
+/// The number of a string field of ringd after those of [`StatusResponse`], which says up to when the archive can restore.
+#[doc(hidden)]
+pub const STATUS_ARCHIVE_TAG: u32 = 1001;

@@ -2,8 +2,12 @@
 
 use std::time::{Duration, Instant};
 
+use bytes::{Buf, BufMut};
+use prost::DecodeError;
+use prost::encoding::{DecodeContext, WireType, string};
 use ringd_messages::{
-    HashKVRequest, HashKVResponse, MemberListResponse, Method, RangeRequest, RangeResponse, StatusResponse, schema,
+    HashKVRequest, HashKVResponse, MemberListResponse, Method, RangeRequest, RangeResponse, STATUS_ARCHIVE_TAG,
+    StatusResponse, schema,
 };
 use serde_json::{Value, json};
 use tokio::task::spawn_local;
@@ -59,6 +63,41 @@ async fn call_each<A: prost::Message + Default>(
     Ok((responses, last))
 }
 
+/// A response with the field about the archive, which its released type can't have.
+#[derive(Debug, Default)]
+struct MemberStatus {
+    status: StatusResponse,
+    archive: String,
+}
+
+impl prost::Message for MemberStatus {
+    fn encode_raw(&self, out: &mut impl BufMut) {
+        self.status.encode_raw(out);
+        string::encode(STATUS_ARCHIVE_TAG, &self.archive, out);
+    }
+
+    fn merge_field(
+        &mut self,
+        tag: u32,
+        wire: WireType,
+        bytes: &mut impl Buf,
+        context: DecodeContext,
+    ) -> Result<(), DecodeError> {
+        match tag {
+            STATUS_ARCHIVE_TAG => string::merge(wire, &mut self.archive, bytes, context),
+            _ => self.status.merge_field(tag, wire, bytes, context),
+        }
+    }
+
+    fn encoded_len(&self) -> usize {
+        self.status.encoded_len() + string::encoded_len(STATUS_ARCHIVE_TAG, &self.archive)
+    }
+
+    fn clear(&mut self) {
+        *self = Self::default();
+    }
+}
+
 pub async fn status(call: &AsyncInvocation) -> V3Result {
     let mut names = vec![
         "endpoint",
@@ -73,14 +112,15 @@ pub async fn status(call: &AsyncInvocation) -> V3Result {
         "errors",
     ];
 
-    let (found, error) = call_each::<StatusResponse>(call, Method::Status, &(), "status").await?;
+    let (found, error) = call_each::<MemberStatus>(call, Method::Status, &(), "status").await?;
     let member = |status: &StatusResponse| status.header.as_ref().map_or(0, |header| header.member_id);
 
     // Other clusters get exactly the output of etcdctl.
-    let has_stages = found.iter().any(|(_, status)| !status.ringd_stage.is_empty());
-    names.extend(has_stages.then_some("stage"));
+    let has_stages = found.iter().any(|(_, member)| !member.status.ringd_stage.is_empty());
+    let has_archives = found.iter().any(|(_, member)| !member.archive.is_empty());
+    names.extend(has_stages.then_some("stage").into_iter().chain(has_archives.then_some("archive")));
 
-    let row = |(name, status): &(String, StatusResponse)| {
+    let row = |(name, MemberStatus { status, archive }): &(String, MemberStatus)| {
         let mut row = vec![
             name.clone(),
             format!("{:x}", member(status)),
@@ -94,18 +134,23 @@ pub async fn status(call: &AsyncInvocation) -> V3Result {
             status.errors.join(", "),
         ];
         row.extend(has_stages.then(|| status.ringd_stage.clone()));
+        row.extend(has_archives.then(|| archive.clone()));
         row
     };
     let rows: Vec<Vec<String>> = found.iter().map(row).collect();
     let json = || {
-        let each = found
-            .iter()
-            .map(|(name, status)| json!({ "Endpoint": name, "Status": object(&schema::StatusResponse, status) }));
+        let each = found.iter().map(|(name, MemberStatus { status, archive })| {
+            let mut fields = json!({ "Endpoint": name, "Status": object(&schema::StatusResponse, status) });
+            if !archive.is_empty() {
+                fields["Archive"] = archive.as_str().into();
+            }
+            fields
+        });
         Value::Array(each.collect())
     };
 
     call.printer.print_rows(&names, &rows, &(), json, |out| {
-        for (name, status) in &found {
+        for (name, MemberStatus { status, archive }) in &found {
             out.header(&status.header);
             out.field("Version", quoted(status.version.as_bytes()));
             out.field("DBSize", status.db_size);
@@ -117,6 +162,9 @@ pub async fn status(call: &AsyncInvocation) -> V3Result {
             out.field("Errors", format!("[{}]", status.errors.join(" ")));
             if has_stages {
                 out.field("Stage", quoted(status.ringd_stage.as_bytes()));
+            }
+            if has_archives {
+                out.field("Archive", quoted(archive.as_bytes()));
             }
             out.field("Endpoint", quoted(name.as_bytes()));
             out.line("");

@@ -17,6 +17,8 @@ pub fn scrape(front: &Frontend) -> Scrape {
     let (disk_bytes, disk_free_bytes) = front.member.disk.usage();
     front.member.metrics.disk_bytes.replace(disk_bytes);
     front.member.metrics.disk_free_bytes.set(disk_free_bytes);
+    let restores_until = front.member.disk.archive.as_ref().map(|archive| archive.restores_until().unwrap_or_default());
+    front.member.metrics.archive_until.set(restores_until.map(|time| time.get() / 1_000_000_000));
 
     let store = node.store();
     let connections = front.connections.borrow().len() as u64;

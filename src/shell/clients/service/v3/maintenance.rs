@@ -22,6 +22,7 @@ use crate::shell::clients::call::long::LongCall;
 use crate::shell::clients::call::writers::WritePurpose;
 use crate::shell::clients::frontend::Frontend;
 use crate::shell::clients::service::ops::observe::{failed_checks, has_no_space};
+use crate::shell::host::clock;
 use crate::shell::member::etcd::checkpoint;
 
 /// Maximum number of hashes, and of snapshots, that a connection can create at the same time. Each needs memory for
@@ -54,6 +55,9 @@ pub fn status(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) -> CallResult {
     calls.respond(id, out, |out| {
         maintenance::push_status(out, origin, &node, &alarms, (&front.reported_version(), quota));
         maintenance::push_checked_stage(out, node.stage(), front.is_way_back_open(), &failed);
+        if let Some(archive) = &front.member.disk.archive {
+            maintenance::push_archive(out, archive.restores_until(), clock::now());
+        }
     });
     Ok(Next::Served)
 }
