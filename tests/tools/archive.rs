@@ -7,7 +7,7 @@ use ringd_testkit::cluster::Cluster;
 use ringd_testkit::{Instance, scratch, wait_until};
 
 use super::archiving::{archiving, files, show, stop};
-use super::common::{ringctl, ringwal};
+use super::common::{all_text, history, ringctl, ringctl_with, ringwal};
 
 fn put(instance: &Instance, value: &str) {
     assert!(instance.request("PUT", "/v2/keys/n", &format!("value={value}")).status < 300);
@@ -40,6 +40,26 @@ fn the_archive_is_complete_after_a_clean_stop_and_belongs_to_one_log() {
 
     Instance::at(&archive).spawn().wait_for_log("it belongs to an archive");
     assert_eq!((files(&archive.join("member/wal")), archived_value(&archive).as_str()), (before, "2.20"));
+}
+
+#[test]
+fn the_status_and_a_backup_say_up_to_when_the_archive_reaches() {
+    let directory = scratch();
+    let archive = directory.path().join("archive");
+    let instance = archiving(&archive, &[]);
+    let server = instance.start();
+    put(&instance, "last");
+    let written =
+        history(&instance, "/history?key=/&prefix=true").0[0]["time"].as_str().expect("a time")[11..19].to_owned();
+
+    wait_until("the archive is complete", || instance.metric("ringd_archive_restorable_timestamp_seconds") > 0.0);
+    let status = ringctl_with(&instance, "3", &["endpoint", "status"]);
+    assert!(status.contains(", restores up to ") && status.ends_with(" ago)\n"), "{status}");
+    stop(server);
+
+    let [archive, target] = [archive, directory.path().join("restored")].map(|path| path.display().to_string());
+    let output = all_text(&ringctl("2", &["backup", "--data-dir", &archive, "--backup-dir", &target, "--at", "now"]));
+    assert!(output.contains(&format!("{written} UTC (")) && output.contains("before the time of --at"), "{output}");
 }
 
 #[test]

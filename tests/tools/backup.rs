@@ -365,7 +365,12 @@ fn import_restores_keys_of_the_v3_api_with_their_leases() {
     run(&["lease", "revoke", &lease]);
     run(&["put", "app/newer", "4"]);
     run(&["put", "other", "2"]);
-    let import = |args: &[&str]| run(&[&["import", "--data-dir", &data_dir, "--at", "rev:6"], args].concat());
+    let import = |args: &[&str]| {
+        let output = run(&[&["import", "--data-dir", &data_dir, "--at", "rev:6"], args].concat());
+        let (age, rest): (Vec<_>, _) = output.split_inclusive('\n').partition(|line| line.ends_with(" ago)\n"));
+        assert!(age[0].starts_with("the last write in this state is from "), "{output}");
+        rest.concat()
+    };
     let values = || run(&["get", "", "--prefix"]).replace('\n', " ");
 
     assert_eq!(import(&["app/a"]), "finished importing 1 keys; 0 already had this state, 0 deleted\n");

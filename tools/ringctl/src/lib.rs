@@ -4,6 +4,7 @@
 //!
 //! `ETCDCTL_API` selects the API. Without it, the module `choice` does.
 
+mod age;
 mod choice;
 mod command;
 mod completion;

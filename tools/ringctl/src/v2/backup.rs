@@ -36,7 +36,7 @@ use crate::command::Invocation;
 use crate::flags::{FlagKind, FlagSpec, flag};
 use crate::new_dir::{NewDirError, bumped, path_error, random_id};
 use crate::output::{self, V2Exit, V2Result};
-use crate::{history, terminal};
+use crate::{age, history, terminal};
 
 pub const FLAGS: &[FlagSpec] = &[
     flag(&["data-dir"], FlagKind::Text, "Path to the data directory of ringd"),
@@ -191,8 +191,9 @@ fn backup(options: &BackupOptions) -> Result<String, NewDirError> {
     if let Some(warning) = warning {
         log(&warning);
     }
+    age::of_state(source_wal, written.last, *at).iter().for_each(|line| log(line));
     Ok(format!(
-        "backed up {} up to raft index {}: member {} of the new cluster {}; start it with --force-new-cluster{lost}",
+        "backed up {} up to raft index {}: member {} of the new cluster {}{lost}",
         source_wal.parent().unwrap_or(source_wal).display(),
         written.last,
         written.identity.member,

@@ -23,6 +23,7 @@ use time::format_description::well_known::Rfc3339;
 
 use super::etcd_dir;
 use super::keys::KEY_NOT_FOUND;
+use crate::age;
 use crate::command::Invocation;
 use crate::output::{self, V2Exit, V2Result, list_names};
 use crate::{history, terminal};
@@ -84,6 +85,7 @@ fn read_source(call: &Invocation, key: &str) -> Result<(Vec<ImportedNode>, bool)
         if let Some(node) = below(machine, "/", Some(ApiVersion::V2), true).into_iter().find(is_lost) {
             return Err(output::plain_error(&format!("cannot read {directory}: {}", damage_message(&node))));
         }
+        age::of_state(&member.join("wal"), machine.applied, at).iter().for_each(output::eprintln);
         return Ok((all_nodes(&machine.store), false));
     }
 

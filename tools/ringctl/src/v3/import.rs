@@ -17,6 +17,7 @@ use super::error::{V3Error, V3Exit, V3Result};
 use super::keys::key_range;
 use super::mirror::{OPS_MAX, next_page, transactions};
 use super::rpc::RpcClient;
+use crate::age;
 use crate::command::AsyncInvocation;
 use crate::{history, output};
 
@@ -101,6 +102,8 @@ fn past_keys(directory: &str, at: Option<&str>, key: &[u8], end: &[u8]) -> Resul
     let mut history =
         history::state_at(&member.join("wal"), &member.join("snap"), at).map_err(|error| unreadable(&error))?;
     let replay = history.replay();
+    age::of_state(&member.join("wal"), replay.machine.applied, at).iter().for_each(output::eprintln);
+
     let mvcc = &replay.machine.mvcc;
     let found = match mvcc.range(&Range::new(KeyRange { key, end })).map(|response| response.body) {
         Ok(Body::Range(found)) => found.kvs,
