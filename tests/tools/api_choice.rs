@@ -155,6 +155,31 @@ fn get_prints_the_v3_key_if_v2_has_none() {
 }
 
 #[test]
+fn commands_about_the_history_use_the_api_of_the_moment_or_the_key() {
+    let test = ToolTest::new();
+    for line in ["set /both v2", "put /both first", "put /both second", "put /only first", "put /gone v3", "del /gone"]
+    {
+        assert_eq!(run(&test, line).0, Some(0), "{line}");
+    }
+    for line in ["set /earlier v2", "rm /earlier", "put /earlier v3"] {
+        assert_eq!(run(&test, line).0, Some(0), "{line}");
+    }
+
+    for (line, expected) in [
+        ("restore /both --at rev:2", "OK\n"),
+        ("get /both", "v2\n"),
+        ("get /both --print-value-only", "first\n"),
+        ("show /both --at now", "v2\n"),
+        ("show /only --at now", "first\n"),
+        ("restore /gone", "OK\n"),
+        ("restore /earlier", "v2\n"),
+    ] {
+        assert_eq!(run(&test, line).1, expected, "{line}");
+    }
+    assert!(run(&test, "log /only").1.contains("rev:4"));
+}
+
+#[test]
 fn the_usual_commands_protect_the_keys_of_v3_and_then_of_v2() {
     let test = ToolTest::new();
     let server = &test.instance;

@@ -435,7 +435,8 @@ fn a_deleted_key_is_explained_and_restored() {
         let moment = format!("raft:{}", put["raft"]);
         assert_eq!(run(api, "ann:pw", &["show", "/svc/db", "--at", &moment]), "10.0.0.7:5432\n");
         let output = run(api, "ann:pw", &["restore", "/svc/db", "--at", &moment]);
-        assert_eq!(output, if api == "2" { "10.0.0.7:5432\n" } else { "OK\n" });
+        let expected = if api == "2" { "10.0.0.7:5432\nState at index " } else { "OK\nState at rev:" };
+        assert!(output.starts_with(expected), "{output}");
         let value = run(api, "root:pw", &["get", "/svc/db"]);
         assert!(value.ends_with("10.0.0.7:5432\n"), "{value}");
     }
@@ -506,5 +507,5 @@ fn restore_never_overwrites_a_newer_change() {
     thread::spawn(move || broken.incoming().for_each(drop));
     let log = ringctl("2", &["--no-sync", "--endpoints", &both, "log", "/a", "-n", "1"]);
     assert!(log.status.success() && text(&log.stdout).contains("note: the log begins with the cluster"), "{log:?}");
-    assert_eq!(ringctl_with(&instance, "3", &["restore", "/a", "--at", "rev:2"]), "OK\n");
+    assert!(ringctl_with(&instance, "3", &["restore", "/a", "--at", "rev:2"]).starts_with("OK\nState at rev:2, "));
 }

@@ -4,6 +4,7 @@ use ringd_testkit::Instance;
 use ringd_testkit::v3::put_request;
 use serde_json::{Value, json};
 
+use super::archiving::{archiving, stop};
 use super::common::{RINGCTL, RINGWAL, ToolTest, all_text, history, ringctl, ringctl_with};
 
 /// ringctl for one API of a server.
@@ -65,7 +66,13 @@ fn a_prefix_is_restored_after_a_preview() {
         let (restore, before) = (format!("restore --prefix /a/ --at {at}"), api.now());
         let counts = format!("Preview for --at {at}: 1 to create, 1 to replace. All other keys stay.");
         let preview = api.run(&format!("{restore} --dry-run --yes"));
-        assert_eq!(preview, format!("replace  /a/changed\ncreate   /a/d/_gone\n{counts}\n"));
+        let state = format!("State at {}{at}, ", if api.1 == "2" { "index " } else { "" });
+        assert!(
+            preview.starts_with(&format!("replace  /a/changed\ncreate   /a/d/_gone\n{counts}\n{state}")),
+            "{preview}"
+        );
+        assert!(preview.ends_with(" ago)\n"), "{preview}");
+        assert_has(&api.run(&format!("{restore} --dry-run --exclude /a/d/")), "0 to create, 1 to replace");
         assert_has(&api.run(&format!("restore /a/changed --at {at} --dry-run -p")), "\n+old\n");
         assert_has(&api.fail(&restore), "nothing was restored");
         assert_has(&api.fail(&format!("{restore} --yes --dryrun")), "dryrun");
@@ -80,6 +87,75 @@ fn a_prefix_is_restored_after_a_preview() {
         assert_has(&api.run(&format!("{restore} --yes")), "Restored 1 key.");
         assert_eq!(["/a/changed", "/a/later", "/ab"].map(|key| api.get(key)), ["old", "new", "new"]);
         assert_has(&api.run(&restore), "Restored 0 keys.");
+    }
+}
+
+#[test]
+fn without_a_moment_the_last_deletion_is_undone() {
+    let test = ToolTest::new();
+    for api in ["2", "3"].map(|api| Api(&test.instance, api)) {
+        api.put("/a/k", "first");
+        assert_has(&api.fail("restore /a/k"), "the history has no deletion of /a/k");
+        api.delete("/a/k");
+        api.put("/a/k", "last");
+        assert_has(&api.fail("restore /a/k"), "/a/k exists again");
+
+        api.run(if api.1 == "2" { "rm -r /a" } else { "del --prefix /a/" });
+        assert_has(&api.fail("restore /a/k --at="), "--at is missing");
+        assert_has(&api.run("restore /a/k"), "before the last deletion");
+        assert_eq!(api.get("/a/k"), "last");
+    }
+}
+
+#[test]
+fn a_time_in_the_future_changes_nothing() {
+    let test = ToolTest::new();
+    let api = Api(&test.instance, "3");
+    ["old", "new"].iter().for_each(|value| api.put("/k", value));
+
+    for line in ["restore --prefix / --yes --at", "show /k --at", "log /k --since", "erase-history --yes --before"] {
+        assert_has(&api.fail(&format!("{line} 2400-01-01T12:00+02:00")), "2400-01-01 10:00:00 UTC is in the future");
+    }
+    assert_has(&api.run("log /k --since 1h30m --until 2400-01-01"), "old");
+}
+
+#[test]
+fn an_erasure_shows_its_moment_before_it_asks() {
+    let test = ToolTest::new();
+    let api = Api(&test.instance, "3");
+    ["first", "second", "third"].iter().for_each(|value| api.put("/k", value));
+
+    for (answer, is_erased) in [("n\n", false), ("y\n", true)] {
+        let mut terminal = test.terminal("\"$RINGCTL\" erase-history --before rev:3", 400, &[]);
+        terminal.wait_for("ALL keys up to rev:3, ");
+        terminal.wait_for("Erase it? [y/N]");
+        terminal.type_keys(answer);
+        assert_eq!(terminal.finish().0.success(), is_erased);
+
+        let log = api.run("log /k");
+        assert!(log.contains("third") && log.contains("first") != is_erased, "{log}");
+    }
+}
+
+#[test]
+fn keys_of_both_apis_return_from_an_archive() {
+    let test = ToolTest::new();
+    let archive = test.path("archive");
+    let source = archiving(&archive, &[]);
+    let server = source.start();
+    for api in ["2", "3"].map(|api| Api(&source, api)) {
+        ["/a/changed", "/a/gone", "/a/same"].iter().for_each(|key| api.put(key, "old"));
+    }
+    stop(server);
+
+    for api in ["2", "3"].map(|api| Api(&test.instance, api)) {
+        api.put("/a/changed", "new");
+        api.put("/a/same", "old");
+        let restore = format!("restore --prefix /a/ --at now --data-dir {}", archive.display());
+        assert_has(&api.fail(&restore), "replace  /a/changed\ncreate   /a/gone\nPreview");
+        assert_has(&api.run(&format!("{restore} --yes")), "warning: the log ends at ");
+        assert_eq!(["/a/changed", "/a/gone"].map(|key| api.get(key)), ["old", "old"]);
+        assert_has(&api.fail("restore /a/gone --at now --data-dir /none"), "--data-dir: cannot read \"/none\"");
     }
 }
 
@@ -125,8 +201,9 @@ fn keys_never_lose_their_lease_without_a_warning() {
     assert_has(&api.run(&format!("lease timetolive --keys {alive}")), "/l/alive");
 
     api.delete("/l/ended");
-    assert_has(&api.run("restore /l/ended --at rev:3"), "OK\nwarning: /l/ended had a lease");
-    assert_eq!(api.run("restore /l/alive --at rev:3"), "OK\n");
+    assert_has(&api.run("restore /l/ended --at rev:3"), "ago)\nwarning: /l/ended had a lease");
+    let output = api.run("restore /l/alive --at rev:3");
+    assert!(output.starts_with("OK\nState at rev:3") && !output.contains("warning"), "{output}");
 }
 
 #[test]
@@ -147,6 +224,7 @@ fn directories_and_ttls_are_considered() {
         assert_has(&output, line);
     }
     assert_eq!(api.run("ls --sort -p /a"), "/a/dir\n/a/empty/\n/a/key/\n");
+    assert_has(&api.fail(&format!("restore /a/ttl --at {at} --yaml")), "also got --yaml");
     assert_has(&api.run(&format!("restore /a/ttl --at {at}")), "warning: /a/ttl had a TTL");
 }
 
@@ -165,10 +243,10 @@ fn a_namespace_returns_in_the_order_of_its_creation() {
     let patience = [("ETCDCTL_DIAL_TIMEOUT", "60s"), ("ETCDCTL_COMMAND_TIMEOUT", "60s")];
     let mut command = test.command(&*RINGCTL, &["restore", "--namespace", "shop", "--at", "rev:7"], &patience);
     assert_has(&all_text(&command.output().expect("ringctl runs")), "1 key had a deletionTimestamp");
-    assert_has(&api.fail("restore --namespace= --at rev:6 --yes"), "namespace: expected a name");
+    assert_has(&api.fail("restore --namespace= --at rev:6 --yes"), "namespace: expected the name");
     assert_has(&api.run("restore /registry/services/ --namespace shop --at rev:6 --dry-run -w json"), r#""create":1,"#);
 
-    assert_has(&api.run("restore --namespace shop --at rev:6 --yes"), "kube-controller-manager");
+    assert_has(&api.run("restore --namespace shop --at rev:6 --yes"), "Restored 3 keys.");
     let restored = api.run("get --prefix /registry/ --keys-only --sort-by CREATE");
     assert_eq!(restored.split_whitespace().collect::<Vec<_>>(), keys);
 }

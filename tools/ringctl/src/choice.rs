@@ -1,28 +1,29 @@
 //! Chooses the API for a command if `ETCDCTL_API` isn't set. The manual states these rules in `programs.md`:
 //!
-//! 1. A command or an option that only one API has selects that API.
+//! 1. A command or an option that only one API has selects that API, and so does a moment `rev:N`.
 //! 2. An endpoint of the form `HOST:PORT` selects v3, and so does a server whose v2 API is off or can't be used.
-//! 3. `get` prints the v3 key if v2 has no such key.
+//! 3. `get` prints the v3 key if v2 has no such key. `log`, `show` and `restore` use v3 if only v3 has or had the key.
 //! 4. `user`, `role` and `auth` use v3 if only v3 has keys, users or roles.
 //! 5. A command that needs a login uses v3 if only the variables of v3 have one.
 //! 6. Everything else uses v2, because scripts for v2 don't set the variable.
 //!
 //! The request for the list of members, which precedes each command of the v2 API, also tells whether that API is on.
 
-use ringd_client::{Client, ClientError, Failure, GetOptions};
+use ringd_client::{Client, ClientError, Failure, GetOptions, clean_path};
 
 use crate::command::{Apis, CommandSpec, Invocation, find};
 use crate::flags::{self, Arg, FlagError};
 use crate::input::{self, list_items};
+use crate::key_history::{HistoryKey, has_changes};
 use crate::output::{V2Exit, V2Result, eprintln};
 use crate::terminal::stderr_is_terminal;
-use crate::v2::keys::{self, KEY_NOT_FOUND};
+use crate::v2::keys::{self, is_missing_key};
 use crate::v2::{self, Request};
 use crate::v3::line::{CommandLine, LineError};
 use crate::v3::{self, probe};
 
-/// The error code of the v2 API for a path below a key that has a value.
-const NOT_A_DIRECTORY: u32 = 104;
+/// The options that have a moment as their value.
+const MOMENT_FLAGS: [&str; 3] = ["at", "since", "until"];
 /// The roles that the v2 API creates by itself.
 const BUILT_IN_ROLES: [&str; 2] = ["root", "guest"];
 
@@ -100,7 +101,10 @@ fn run_shared(
 ) -> Result<Outcome, V2Exit> {
     let name = line.path[0].name;
     let listed = line.flags.shown("endpoints").or_else(|| call.listed_endpoints());
-    if name == "endpoint" || listed.as_deref().is_some_and(has_host_and_port) {
+    let moments = || MOMENT_FLAGS.iter().filter_map(|flag| line.flags.given(flag));
+    let has_index = moments().any(|moment| moment.parse::<u64>().is_ok());
+    let has_revision = moments().any(|moment| moment.starts_with("rev:"));
+    if name == "endpoint" || has_revision || listed.as_deref().is_some_and(has_host_and_port) {
         call.copy_to_v3(None, &mut line.flags);
         return Ok(Outcome::V3(line));
     }
@@ -134,6 +138,9 @@ fn run_shared(
         Ok(()) if name == "member" && line.path[1].name != "list" && lacks_only_v2_login => {
             connection.client.is_auth_enabled() == Ok(true) || probe::has_auth(call.apis, &line.flags) == Some(true)
         }
+        Ok(()) if matches!(name, "log" | "show" | "restore") && !has_index => {
+            is_key_of_v3(call, &mut connection.client, &line, lacks_only_v2_login)
+        }
         Ok(()) => false,
     };
     if is_for_v3 {
@@ -163,6 +170,21 @@ fn run_shared(
     Ok(Outcome::Ended(printed))
 }
 
+/// Whether only the v3 API has the key of a command about the history, or has had it. The cheap questions come first.
+fn is_key_of_v3(call: &Invocation, client: &mut Client, line: &CommandLine, lacks_only_v2_login: bool) -> bool {
+    let all_keys = line.flags.is_set("feed").then_some(&b""[..]);
+    let Some(key) = line.args.first().map(AsRef::as_ref).or(all_keys) else { return false };
+    let (path, is_prefix) = (clean_path(key), line.flags.is_set("prefix") || key.is_empty() || key.ends_with(b"/"));
+
+    let is_missing = match client.get(&path, GetOptions::default()) {
+        Ok(response) => path == b"/" && response.node.is_none_or(|root| root.nodes.is_empty()),
+        Err(error) => is_missing_key(&error) || error.is_v2_off() || error.is_about_login() && lacks_only_v2_login,
+    };
+    is_missing
+        && probe::has_or_had_key(call.apis, &line.flags, key, is_prefix)
+        && !has_changes(client, &HistoryKey { api: "2", key: &path }, is_prefix)
+}
+
 /// Whether a list of endpoints has one of the form `HOST:PORT`, which the v2 API can't use. It can use a host name alone.
 fn has_host_and_port(list: &str) -> bool {
     list_items(list).unwrap_or_default().iter().any(|name| name.contains(':') && !name.contains("://"))
@@ -185,10 +207,6 @@ fn may_reach_only_v3(error: &ClientError, has_own_endpoints: bool) -> bool {
     let ClientError::Unavailable(failures) = error else { return false };
     let may_be_tls = |failure: &Failure| matches!(failure, Failure::Broken { .. } | Failure::Lost { .. });
     has_own_endpoints && error.is_connection_error() || has_v3_certificates() && failures.iter().any(may_be_tls)
-}
-
-fn is_missing_key(error: &ClientError) -> bool {
-    matches!(error, ClientError::Api(error) if matches!(error.error_code, KEY_NOT_FOUND | NOT_A_DIRECTORY))
 }
 
 /// Whether the root directory of the v2 API has keys.

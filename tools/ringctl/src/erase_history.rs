@@ -5,15 +5,16 @@ use serde_json::Value;
 
 use crate::flags::{FlagKind, FlagSpec, FlagValues, flag};
 use crate::key_history::HistoryFailure;
-use crate::output::println;
+use crate::output::{eprintln, println};
+use crate::{input, moment};
 
 pub const FLAGS: &[FlagSpec] = &[
     flag(
         &["before"],
         FlagKind::Text,
-        "the moment (required): now, an index of API 2 (4711), rev:N, raft:N, a UTC time (17:48) or an age (2h)",
+        "the moment (required): now, an index of API 2 (4711), rev:N, raft:N, a time (17:48 in UTC, 19:48+02:00) or an age (1h30m)",
     ),
-    flag(&["yes"], FlagKind::Bool, "confirm that the history is erased for good (required)"),
+    flag(&["yes"], FlagKind::Bool, "erase the history for good, without showing the moment and asking first"),
 ];
 
 pub const DESCRIPTION: &str = "\
@@ -24,31 +25,57 @@ that lacks the memory or the disk space to copy the later changes loses them, to
 root, waits for the members, and lists the copies that it can't reach, such as archives and backups.";
 
 /// Checks the flags, and returns the moment. `has_arguments` is set if the command has any.
-pub fn confirmed_moment(flags: &FlagValues, has_arguments: bool) -> Result<&str, HistoryFailure> {
+pub fn moment(flags: &FlagValues, has_arguments: bool) -> Result<&str, HistoryFailure> {
     if has_arguments {
         return Err(HistoryFailure::Plain("the command takes no key: it erases the history of all keys".to_owned()));
     }
     let missing =
         || HistoryFailure::Plain("--before is missing: give a moment, such as now, rev:4711 or 2h".to_owned());
-    let before = flags.given("before").filter(|before| !before.is_empty()).ok_or_else(missing)?;
-    if flags.is_set("yes") {
-        return Ok(before);
+    flags.given("before").filter(|before| !before.is_empty()).ok_or_else(missing)
+}
+
+/// Shows which state `before` means, and asks. Returns that state in a notation that doesn't depend on the current time.
+fn confirm(client: &mut Client, before: &str) -> Result<String, HistoryFailure> {
+    let position = client.preview_erasure(before)?;
+    let effect = format!(
+        "The command erases the history of ALL keys up to {} on all members, and compacts the v3 keys up to there. This can't \
+         be undone. A member that lacks the memory or the disk space to copy the later changes loses them, too",
+        describe(&position)
+    );
+
+    let fixed = format!("raft:{}", position["raft"]);
+    match input::confirm(&format!("{effect}. Erase it?")) {
+        Some(true) => Ok(fixed),
+        Some(false) => Err(HistoryFailure::Plain("nothing was erased".to_owned())),
+        None => Err(HistoryFailure::Plain(format!(
+            "nothing was erased. {effect}. To continue, repeat the command with --before {fixed} --yes"
+        ))),
     }
-    Err(HistoryFailure::Plain(format!(
-        "nothing was erased. The command erases the history of ALL keys before {before} on all members, and compacts the v3 keys \
-         up to there. This can't be undone. A member that lacks the memory or the disk space to copy the later changes loses them, \
-         too. Add --yes to continue"
-    )))
 }
 
 /// Erases the history, and prints the report. Returns an error message if a reachable member hasn't finished.
-pub fn run(client: &mut Client, before: &str, is_json: bool) -> Result<Option<String>, HistoryFailure> {
-    let report = client.erase_history(before)?;
-    let lines = if is_json { vec![report.to_string()] } else { lines(&report) };
-    lines.iter().for_each(|line| println(line));
+pub fn run(
+    client: &mut Client,
+    before: &str,
+    flags: &FlagValues,
+    is_json: bool,
+) -> Result<Option<String>, HistoryFailure> {
+    let before = if flags.is_set("yes") { before.to_owned() } else { confirm(client, before)? };
+    let report = client.erase_history(&before)?;
+    if is_json {
+        println(&report.to_string());
+    } else {
+        lines(&report).iter().for_each(|line| println(line));
+        eprintln(&format!("The history now begins after {}.", describe(&report["before"])));
+    }
 
     let is_unfinished = list(&report["members"]).any(|member| member["state"] == "erasing");
     Ok(is_unfinished.then(|| "not all members have finished; their logs name the cause".to_owned()))
+}
+
+/// An erasure covers both APIs, so the moment has the number of the one that is in use.
+fn describe(position: &Value) -> String {
+    moment::describe(position, if position["revision"].as_u64() > Some(1) { "3" } else { "2" })
 }
 
 fn list(array: &Value) -> impl Iterator<Item = &Value> {

@@ -4,7 +4,7 @@
 //! passwords are used as they are: new ones are rejected if they contain invisible characters, and a failed login
 //! reports a probable mistake in them.
 
-use std::io::{self, Read};
+use std::io::{self, IsTerminal as _, Read};
 
 use ringd_input::{Flaw, bare, decode, flaw, terminal};
 use rustix::process::{Signal, kill_current_process_group};
@@ -125,6 +125,14 @@ pub fn password(prompt: &str) -> Result<String, V2Exit> {
 pub fn line() -> Result<String, String> {
     let bytes = line_bytes(None).map_err(|error| error.to_string())?;
     text_of_line(bytes.unwrap_or_default())
+}
+
+/// Asks a question that has the answer yes or no. `None` if standard input isn't a terminal.
+pub fn confirm(question: &str) -> Option<bool> {
+    io::stdin().is_terminal().then(|| {
+        output::eprintln(&format!("{question} [y/N]"));
+        line().is_ok_and(|answer| matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"))
+    })
 }
 
 /// The bytes of the next line of standard input, or `None` if `interrupt` is among them.

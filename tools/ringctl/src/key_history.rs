@@ -1,4 +1,4 @@
-//! `log`, `show` and `restore`: search for changes in the history of keys, which a server keeps. The output has the format of
+//! `log` and `show`: search for changes in the history of keys, which a server keeps. The output has the format of
 //! `ringwal`.
 
 use std::thread;
@@ -15,9 +15,9 @@ use serde_json::Value;
 
 use crate::decode::ValueDecoder;
 use crate::flags::{FlagKind, FlagSpec, FlagValues, flag};
-use crate::other_api;
 use crate::output::{eprintln, print, print_bytes, print_diff};
 use crate::terminal::stderr_is_terminal;
+use crate::{moment, other_api};
 
 /// Maximum number of changes in one response.
 const PAGE_MAX: u64 = 1000;
@@ -29,7 +29,8 @@ const EARLY_FAILURES_MAX: u32 = 3;
 /// A response fails early if it has an error within this time, or before all past changes have arrived.
 const EARLY: Duration = Duration::from_secs(1);
 
-pub const MOMENT: &str = "an index of API 2 (4711), rev:N, raft:N, a UTC time (17:48) or an age (2h)";
+pub const MOMENT: &str =
+    "an index of API 2 (4711), rev:N, raft:N, a time (17:48 in UTC, 19:48+02:00) or an age (1h30m)";
 
 pub const LOG_FLAGS: &[FlagSpec] = &[
     flag(&["by"], FlagKind::Text, "show only changes by this user"),
@@ -41,6 +42,12 @@ pub const LOG_FLAGS: &[FlagSpec] = &[
     .in_any_order(),
     flag(&["deleted"], FlagKind::Bool, "show only deletions and expiries").in_any_order(),
     flag(&["exclude"], FlagKind::List, "omit the keys that begin with this prefix; can be repeated").in_any_order(),
+    flag(
+        &["feed"],
+        FlagKind::Bool,
+        "say what each change has done, and leave out status updates, leases and events; <key> is then optional",
+    )
+    .in_any_order(),
     flag(&["follow", "f"], FlagKind::Bool, "continue with new changes until Ctrl-C"),
     flag(&["lines", "n"], FlagKind::Int, "show only this number of the latest changes").with_default("200"),
     flag(
@@ -54,11 +61,17 @@ pub const LOG_FLAGS: &[FlagSpec] = &[
         FlagKind::Bool,
         "also show keys below <key> (API 3: keys that begin with <key>). Not needed if <key> ends with a slash",
     ),
+    flag(
+        &["show-managed-fields"],
+        FlagKind::Bool,
+        "with --patch, also compare managedFields and the last-applied copy",
+    )
+    .in_any_order(),
     flag(&["show-secrets"], FlagKind::Bool, "with --patch, also show the data of Kubernetes Secrets").in_any_order(),
     flag(
         &["since"],
         FlagKind::Text,
-        "show changes from this moment on: an index of API 2 (4711), rev:N, raft:N, a UTC time (17:48) or an age (2h)",
+        "show changes from this moment on: an index of API 2 (4711), rev:N, raft:N, a time (17:48 in UTC, 19:48+02:00) or an age (1h30m)",
     ),
     flag(&["until"], FlagKind::Text, "show changes up to this moment, in the formats of --since; not with --follow"),
     flag(
@@ -72,7 +85,7 @@ pub const V2_LOG_FLAGS: &[FlagSpec] = LOG_FLAGS.split_at(LOG_FLAGS.len() - 1).0;
 pub const AT: FlagSpec = flag(
     &["at"],
     FlagKind::Text,
-    "the moment (required): an index of API 2 (4711), rev:N, raft:N, a UTC time (17:48) or an age (2h)",
+    "the moment (required): an index of API 2 (4711), rev:N, raft:N, a time (17:48 in UTC, 19:48+02:00) or an age (1h30m)",
 );
 
 pub const LOG_DESCRIPTION: &str = "\
@@ -94,7 +107,7 @@ impl From<ClientError> for HistoryFailure {
 }
 
 /// The parameters of a request.
-type HistoryQuery = Vec<(&'static str, Vec<u8>)>;
+pub type HistoryQuery = Vec<(&'static str, Vec<u8>)>;
 
 /// A key of one of the APIs.
 pub struct HistoryKey<'a> {
@@ -105,11 +118,11 @@ pub struct HistoryKey<'a> {
 }
 
 impl HistoryKey<'_> {
-    fn query(&self) -> HistoryQuery {
+    pub fn query(&self) -> HistoryQuery {
         vec![("api", self.api.into()), ("key", self.key.to_vec())]
     }
 
-    fn name(&self) -> String {
+    pub fn name(&self) -> String {
         escape(self.key, false)
     }
 }
@@ -121,6 +134,8 @@ struct ChangePrinter {
     has_key: bool,
     /// Whether Kubernetes objects appear with their names and field managers.
     decodes: bool,
+    is_feed: bool,
+    shows_managed_fields: bool,
     /// Whether a printed diff has omitted data of a Secret.
     has_hidden: bool,
     /// The day of the last line.
@@ -145,8 +160,9 @@ impl ChangePrinter {
                 text += &format!("-- {date} --\n");
                 date.clone_into(&mut self.day);
             }
-            text += &line(change, self.has_key, self.decodes);
-            if let Some(diff) = change["diff"].as_str() {
+            text += &if self.is_feed { feed_line(change) } else { line(change, self.has_key, self.decodes) };
+            let short = change["shortDiff"].as_str().filter(|_| !self.shows_managed_fields);
+            if let Some(diff) = short.or(change["diff"].as_str()) {
                 print(&std::mem::take(&mut text));
                 print_diff(diff);
             }
@@ -167,6 +183,13 @@ impl ChangePrinter {
             is_repeated
         }));
     }
+}
+
+/// Whether the history has a change of the key. False if the member doesn't say.
+pub fn has_changes(client: &mut Client, key: &HistoryKey<'_>, is_prefix: bool) -> bool {
+    let mut query = key.query();
+    query.push(("prefix", is_prefix.to_string().into()));
+    latest(client, &query, 1).is_ok_and(|(changes, _)| !changes.is_empty())
 }
 
 /// The changes of a response, and its last line.
@@ -192,14 +215,24 @@ fn add_older(
     Ok((changes, last))
 }
 
+/// The latest changes, the newest one first.
+pub fn latest(client: &mut Client, query: &HistoryQuery, wanted: u64) -> Result<HistoryPage, ClientError> {
+    let mut first = query.clone();
+    first.push(("limit", limit(wanted)));
+    let first = client.history("/history", &first)?;
+    add_older(client, query, first, wanted)
+}
+
 fn limit(wanted: u64) -> Vec<u8> {
     wanted.min(PAGE_MAX).to_string().into_bytes()
 }
 
 /// The parameters for the flags of `log`. Flags that aren't set have none, because older members reject unknown parameters.
 fn log_query(key: &HistoryKey<'_>, is_prefix: bool, flags: &FlagValues) -> Result<HistoryQuery, String> {
-    if flags.is_set("show-secrets") && !flags.is_set("patch") {
-        return Err("--show-secrets needs --patch".to_owned());
+    if let Some(option) = ["show-secrets", "show-managed-fields"].iter().find(|option| flags.is_set(option))
+        && !flags.is_set("patch")
+    {
+        return Err(format!("--{option} needs --patch"));
     }
 
     let mut query = key.query();
@@ -207,7 +240,7 @@ fn log_query(key: &HistoryKey<'_>, is_prefix: bool, flags: &FlagValues) -> Resul
     for (name, flag) in [("from", "since"), ("to", "until"), ("user", "by")] {
         query.extend(flags.text(flag).map(|text| (name, text.into())));
     }
-    for (name, flag) in [("deleted", "deleted"), ("diff", "patch"), ("secrets", "show-secrets")] {
+    for (name, flag) in [("deleted", "deleted"), ("diff", "patch"), ("feed", "feed"), ("secrets", "show-secrets")] {
         query.extend(flags.is_set(flag).then(|| (name, b"true".to_vec())));
     }
 
@@ -231,18 +264,23 @@ pub fn log(client: &mut Client, key: &HistoryKey<'_>, flags: &FlagValues, is_jso
     let is_prefix = flags.is_set("prefix") || key.key.ends_with(b"/") || key.key.is_empty();
     let query = log_query(key, is_prefix, flags).map_err(HistoryFailure::Plain)?;
 
-    let decodes = flags.is_set("decode") || flags.is_set("patch") || flags.has("namespace");
-    let mut printer = ChangePrinter { is_json, has_key: is_prefix, decodes, ..ChangePrinter::default() };
+    let (is_feed, shows_managed_fields) = (flags.is_set("feed"), flags.is_set("show-managed-fields"));
+    let decodes = is_feed || flags.is_set("decode") || flags.is_set("patch") || flags.has("namespace");
+    let mut printer = ChangePrinter {
+        is_json,
+        has_key: is_prefix,
+        decodes,
+        is_feed,
+        shows_managed_fields,
+        ..ChangePrinter::default()
+    };
     if flags.is_set("follow") {
         if flags.has("until") {
             return Err(HistoryFailure::Plain("--follow and --until exclude each other".to_owned()));
         }
         return follow(client, query, wanted, &mut printer);
     }
-    let mut first = query.clone();
-    first.push(("limit", limit(wanted)));
-    let first = client.history("/history", &first)?;
-    let (changes, last) = add_older(client, &query, first, wanted)?;
+    let (changes, last) = latest(client, &query, wanted)?;
     printer.print(changes.iter().rev());
     for note in notes(&last) {
         if is_json { eprintln(&format!("note: {note}")) } else { print(&format!("note: {note}\n")) }
@@ -252,7 +290,7 @@ pub fn log(client: &mut Client, key: &HistoryKey<'_>, flags: &FlagValues, is_jso
         other_api::print_if_nothing_found(key.api, "keys", "log ...");
     } else if !decodes && !is_json && stderr_is_terminal() && changes.iter().any(|change| change["object"].is_string())
     {
-        eprintln("These are Kubernetes objects: --decode shows their field managers, and -p what has changed.");
+        eprintln("These are Kubernetes objects: --feed says who has changed what, and -p shows the differences.");
     }
     Ok(())
 }
@@ -327,12 +365,29 @@ pub fn bytes(object: &Value, name: &str) -> Option<Vec<u8>> {
     object[name].as_str().map(|text| text.as_bytes().to_vec()).or_else(decoded)
 }
 
-fn line(change: &Value, has_key: bool, decodes: bool) -> String {
-    let text = |name: &str| change[name].as_str().unwrap_or_default();
-    let number = match (&change["index"], &change["revision"]) {
+/// The moment of a change, as `--at` accepts it.
+fn number(change: &Value) -> String {
+    match (&change["index"], &change["revision"]) {
         (Value::Number(index), _) => index.to_string(),
         (_, revision) => format!("rev:{revision}"),
-    };
+    }
+}
+
+/// As in `07:20:51 Deployment shop/web kubectl-set image 1.4 → 1.5  (rev:397)`.
+fn feed_line(change: &Value) -> String {
+    let text = |name: &str| Some(terminal::escape(change[name].as_str()?, Layout::OneLine).into_owned());
+    let time = change["time"].as_str().and_then(|time| time.get(11..19)).map(str::to_owned);
+    let key = bytes(change, "key").map(|key| escape(&key, false));
+
+    // The user of all objects is the kube-apiserver.
+    let author = text(if change["object"].is_string() { "manager" } else { "user" });
+    let words: Vec<String> = [time, text("object").or(key), author, text("intent")].into_iter().flatten().collect();
+    format!("{}\n", item(&format!("{}  ({})", words.join(" "), number(change))))
+}
+
+fn line(change: &Value, has_key: bool, decodes: bool) -> String {
+    let text = |name: &str| change[name].as_str().unwrap_or_default();
+    let number = number(change);
     let time = text("time").get(11..).unwrap_or_default().trim_end_matches('Z');
     let (seconds, fraction) = time.split_once('.').unwrap_or((time, ""));
     let time = format!("{seconds}.{:0<3}", fraction.get(..3).unwrap_or(fraction));
@@ -417,20 +472,19 @@ fn notes(last: &Value) -> Vec<String> {
     notes
 }
 
-/// The value of a key at the moment `--at`, and the server's JSON object about the key.
+/// The value of a key at a moment, the server's JSON object about the key, and the position of the moment.
 pub fn past_value(
     client: &mut Client,
     key: &HistoryKey<'_>,
-    flags: &FlagValues,
-) -> Result<(Vec<u8>, Value), HistoryFailure> {
+    at: &str,
+) -> Result<(Vec<u8>, Value, Value), HistoryFailure> {
     let plain = HistoryFailure::Plain;
-    let at = flags.text("at").ok_or_else(|| plain(format!("--at is missing: {MOMENT}")))?;
     let mut query = key.query();
     query.push(("at", at.into()));
-    let (mut found, _) = client.history("/history/at", &query)?;
+    let (mut found, mut end) = client.history("/history/at", &query)?;
     let object = found.pop().ok_or_else(|| plain(format!("there was no key {} at {at}", key.name())))?;
     match bytes(&object, "value") {
-        Some(value) => Ok((value, object)),
+        Some(value) => Ok((value, object, end["at"].take())),
         None => Err(plain(format!("{} was a directory at {at}", key.name()))),
     }
 }
@@ -443,7 +497,12 @@ pub fn show(
     is_json: bool,
 ) -> Result<(), HistoryFailure> {
     ValueDecoder::check(flags, true).map_err(|why| HistoryFailure::Plain(why.to_owned()))?;
-    let (mut value, mut object) = past_value(client, key, flags)?;
+    let at = flags.text("at").ok_or_else(|| HistoryFailure::Plain(format!("--at is missing: {MOMENT}")))?;
+    let (mut value, mut object, position) = past_value(client, key, at)?;
+    // Scripts get only the value, even if they read both outputs.
+    if stderr_is_terminal() {
+        eprintln(&format!("State at {}", moment::describe(&position, key.api)));
+    }
 
     let mut decoder = ValueDecoder::new(flags);
     if is_json {

@@ -19,6 +19,7 @@ mod history;
 mod input;
 mod key_history;
 use ringd_cli::man;
+mod moment;
 mod new_dir;
 mod open_api;
 mod other_api;

@@ -1,14 +1,12 @@
 //! `takeover`: shows the checks of a trial, and closes the way back to etcd.
 
-use std::io::{self, IsTerminal as _};
-
 use ringd_client::Client;
 use serde_json::Value;
 
 use crate::flags::{Arg, FlagKind, FlagSpec, FlagValues, flag};
 use crate::input;
 use crate::key_history::HistoryFailure;
-use crate::output::{eprintln, println};
+use crate::output::println;
 
 pub const FLAGS: &[FlagSpec] = &[
     flag(&["dry-run"], FlagKind::Bool, "only show the checks"),
@@ -82,14 +80,8 @@ fn print(report: &Value) {
 fn confirm(flags: &FlagValues) -> Result<(), HistoryFailure> {
     const EFFECT: &str = "After the takeover, etcd can't start on any member. This can't be undone";
 
-    if flags.is_set("yes") {
+    if flags.is_set("yes") || input::confirm(&format!("{EFFECT}. Take over?")) == Some(true) {
         return Ok(());
-    }
-    if io::stdin().is_terminal() {
-        eprintln(&format!("{EFFECT}. Take over? [y/N]"));
-        if input::line().is_ok_and(|answer| matches!(answer.trim().to_lowercase().as_str(), "y" | "yes")) {
-            return Ok(());
-        }
     }
     Err(HistoryFailure::Plain(format!("the trial continues. {EFFECT}. Add --yes to continue")))
 }

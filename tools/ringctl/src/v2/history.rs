@@ -1,13 +1,14 @@
 //! The commands that use ringd's own HTTP routes, with the login of the v2 API.
 
-use ringd_client::{Client, ClientError, Condition, GetOptions, SetOptions, clean_path};
+use ringd_client::{Client, ClientError, Condition, GetOptions, Node, Response, SetOptions, clean_path};
 
+use super::cluster::V2Cluster;
 use super::keys::{KEY_NOT_FOUND, print_response};
 use crate::command::Invocation;
 use crate::flags::flag_name;
 use crate::key_history::{self, HistoryFailure, HistoryKey};
 use crate::output::{self, V2Exit, V2Result};
-use crate::undo::{self, Step};
+use crate::undo::{self, Plan, Source, Step};
 use crate::{erase_history, takeover};
 
 /// The error codes of the v2 API for a condition that isn't met: key not found, compare failed, key already exists.
@@ -35,7 +36,8 @@ fn is_json(call: &Invocation) -> Result<bool, V2Exit> {
 fn prepare(call: &Invocation) -> Result<(Client, Vec<u8>, bool), V2Exit> {
     let is_json = is_json(call)?;
     let client = call.client()?;
-    Ok((client, clean_path(call.key()?.as_ref()), is_json))
+    let is_whole_feed = call.args.is_empty() && call.flags.is_set("feed");
+    Ok((client, if is_whole_feed { b"/".to_vec() } else { clean_path(call.key()?.as_ref()) }, is_json))
 }
 
 pub fn log(call: &Invocation) -> V2Result {
@@ -61,42 +63,54 @@ pub fn show(call: &Invocation) -> V2Result {
 pub fn restore(call: &Invocation) -> V2Result {
     let (mut client, path, is_json) = prepare(call)?;
     let key = HistoryKey { api: "2", key: &path };
-    if undo::has_preview(&call.flags) {
-        return restore_with_preview(call, &mut client, &key, is_json);
-    }
 
-    // The current state is read before the history, so that the write fails if the key changes in the meantime.
-    let current = match client.get(&path, GetOptions { quorum: true, ..GetOptions::default() }) {
-        Ok(response) => response.node,
-        Err(ClientError::Api(error)) if error.error_code == KEY_NOT_FOUND => None,
-        Err(error) => return Err(output::call_error(&error, V2Exit::Server)),
-    };
-    let condition = match &current {
-        Some(node) => Condition { index: node.modified_index, ..Condition::default() },
-        None => Condition { exists: Some(false), ..Condition::default() },
-    };
-    let (value, past) = key_history::past_value(&mut client, &key, &call.flags).map_err(|failure| exit(&failure))?;
-    match client.set(&path, &value, &SetOptions { condition, ..SetOptions::default() }) {
-        Ok(response) => {
-            print_response(&response, call.format());
-            undo::warn_if_permanent(&path, &past);
-            Ok(())
-        }
-        Err(ClientError::Api(error)) if CONFLICTS.contains(&error.error_code) => {
-            output::usage_error(&key_history::conflict(&key));
-            Err(V2Exit::Server)
-        }
-        Err(error) => Err(output::call_error(&error, V2Exit::Server)),
-    }
-}
-
-fn restore_with_preview(call: &Invocation, client: &mut Client, key: &HistoryKey<'_>, is_json: bool) -> V2Result {
-    // Other commands ignore further arguments, but here one may be a misspelled `--dry-run`.
-    if let Some(further) = call.args.get(1) {
+    // Other commands ignore further arguments, but here one may be a misspelled `--dry-run` or `--at`, or `--yaml`.
+    let is_strict = undo::has_preview(&call.flags) || !call.flags.has("at");
+    let is_of_v3 = |name| undo::V3_FLAGS.iter().any(|flag| flag.names.contains(&name));
+    if let Some(further) = call.args.iter().skip(1).find(|arg| is_strict || flag_name(arg).is_some_and(is_of_v3)) {
         return Err(output::usage_error(&format!("restore takes one key, but also got {}", &**further)));
     }
 
-    let prepared = undo::prepare(client, key, &call.flags, is_json).map_err(|failure| exit(&failure))?;
+    if !undo::has_preview(&call.flags) {
+        return restore_at_once(call, &mut client, &key);
+    }
+
+    let cluster = V2Cluster::new(client.sibling());
+    let source = match call.flags.given("data-dir") {
+        Some(archive) => Source::archive(archive, &cluster),
+        None => Ok(Source::Member(&mut client)),
+    };
+    let plan = source.and_then(|source| Plan::read(source, &key, &call.flags)).map_err(|failure| exit(&failure))?;
+    restore_with_preview(call, &mut client, plan, is_json)
+}
+
+fn restore_at_once(call: &Invocation, client: &mut Client, key: &HistoryKey<'_>) -> V2Result {
+    let failed = |why: &str| {
+        output::usage_error(why);
+        V2Exit::Server
+    };
+    let node = match client.get(key.key, GetOptions { quorum: true, ..GetOptions::default() }) {
+        Ok(response) => response.node.unwrap_or_default(),
+        Err(ClientError::Api(error)) if error.error_code == KEY_NOT_FOUND => Node::default(),
+        Err(error) => return Err(output::call_error(&error, V2Exit::Server)),
+    };
+    let seen = Step::unchanged(key.key, node.value.into(), node.modified_index, 0);
+
+    let plan = Plan::read(Source::Member(client), key, &call.flags).map_err(|failure| exit(&failure))?;
+    let step = undo::single_step(plan, key, seen).map_err(|why| failed(&why))?;
+    match set(client, &step) {
+        Ok(response) => print_response(&response, call.format()),
+        Err(ClientError::Api(error)) if CONFLICTS.contains(&error.error_code) => {
+            return Err(failed(&key_history::conflict(key)));
+        }
+        Err(error) => return Err(output::call_error(&error, V2Exit::Server)),
+    }
+    undo::print_notes(&step, key.api);
+    Ok(())
+}
+
+fn restore_with_preview(call: &Invocation, client: &mut Client, plan: Plan, is_json: bool) -> V2Result {
+    let prepared = undo::prepare(plan, &call.flags, is_json).map_err(|failure| exit(&failure))?;
     let Some((steps, mut report)) = prepared else { return Ok(()) };
     for step in &steps {
         report.record(step, write_step(client, step)).map_err(|error| output::call_error(&error, V2Exit::Server))?;
@@ -109,21 +123,25 @@ fn restore_with_preview(call: &Invocation, client: &mut Client, key: &HistoryKey
 
 /// Returns false if the key has changed since the preview.
 fn write_step(client: &mut Client, step: &Step) -> Result<bool, ClientError> {
-    let exists = (step.current == 0).then_some(false);
-    let condition = Condition { index: step.current, exists, ..Condition::default() };
-    let options = SetOptions { condition, ttl: None, dir: step.value.is_none() };
     let is_conflict = |code| CONFLICTS.contains(&code) || WRONG_KINDS.contains(&code);
-    match client.set(&step.key, step.value.as_deref().unwrap_or_default(), &options) {
+    match set(client, step) {
         Err(ClientError::Api(error)) if is_conflict(error.error_code) => Ok(false),
         written => written.map(|_| true),
     }
 }
 
+fn set(client: &mut Client, step: &Step) -> Result<Response, ClientError> {
+    let exists = (step.current == 0).then_some(false);
+    let condition = Condition { index: step.current, exists, ..Condition::default() };
+    let options = SetOptions { condition, ttl: None, dir: step.value.is_none() };
+    client.set(&step.key, step.value.as_deref().unwrap_or_default(), &options)
+}
+
 pub fn erase(call: &Invocation) -> V2Result {
     let is_json = is_json(call)?;
-    let before =
-        erase_history::confirmed_moment(&call.flags, !call.args.is_empty()).map_err(|failure| exit(&failure))?;
-    let unfinished = erase_history::run(&mut call.client()?, before, is_json).map_err(|failure| exit(&failure))?;
+    let before = erase_history::moment(&call.flags, !call.args.is_empty()).map_err(|failure| exit(&failure))?;
+    let unfinished =
+        erase_history::run(&mut call.client()?, before, &call.flags, is_json).map_err(|failure| exit(&failure))?;
     unfinished.map_or(Ok(()), |why| Err(output::plain_error(&why)))
 }
 

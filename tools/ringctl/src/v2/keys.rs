@@ -134,6 +134,12 @@ pub fn get(call: &Invocation) -> V2Result {
     printed
 }
 
+pub fn is_missing_key(error: &ClientError) -> bool {
+    /// The error code for a path below a key that has a value.
+    const NOT_A_DIRECTORY: u32 = 104;
+    matches!(error, ClientError::Api(error) if matches!(error.error_code, KEY_NOT_FOUND | NOT_A_DIRECTORY))
+}
+
 /// Sends the request of `get`.
 pub fn read(call: &Invocation) -> Result<Result<Response, ClientError>, V2Exit> {
     ValueDecoder::check(&call.flags, call.format() == SIMPLE).map_err(output::usage_error)?;

@@ -2,6 +2,7 @@
 
 mod auth;
 pub mod backup;
+mod cluster;
 pub mod connect;
 mod damage;
 mod etcd_dir;

@@ -6,6 +6,7 @@ use ringd_messages::{
     ResponseOpKind, TxnRequest, TxnResponse, schema,
 };
 
+use super::cluster::with_cluster;
 use super::error::{V3Error, V3Exit, V3Result};
 use super::keys::{put_fields, put_simple};
 use super::revisions::compare_revision;
@@ -14,7 +15,7 @@ use crate::command::AsyncInvocation;
 use crate::flags::Arg;
 use crate::key_history::{self, HistoryFailure, HistoryKey};
 use crate::output::lines_of;
-use crate::undo::{self, Step};
+use crate::undo::{self, Plan, Source, Step};
 use crate::v2::connect::keep_alive;
 use crate::{erase_history, takeover};
 
@@ -36,7 +37,7 @@ impl From<HistoryFailure> for V3Error {
 }
 
 /// A client for HTTP requests with the same login. These requests block the runtime, which has nothing else to do.
-fn http_client(client: &RpcClient) -> Client {
+pub(super) fn http_client(client: &RpcClient) -> Client {
     let settings = client.settings();
     let endpoints = settings.endpoints.iter().map(|endpoint| endpoint.url.clone()).collect();
     let options =
@@ -61,8 +62,11 @@ fn is_json(call: &AsyncInvocation) -> Result<bool, V3Error> {
 }
 
 pub async fn log(call: &AsyncInvocation) -> V3Result {
-    let is_whole_namespace = call.args.is_empty() && call.flags.has("namespace");
-    let key: &[u8] = if is_whole_namespace { b"/registry/" } else { key_of(call)?.as_ref() };
+    let key: &[u8] = match call.args.is_empty() {
+        true if call.flags.has("namespace") => b"/registry/",
+        true if call.flags.is_set("feed") => b"",
+        _ => key_of(call)?.as_ref(),
+    };
     let is_json = is_json(call)?;
 
     let mut http = http_client(&call.client().await?);
@@ -81,29 +85,40 @@ pub async fn show(call: &AsyncInvocation) -> V3Result {
 }
 
 pub async fn restore(call: &AsyncInvocation) -> V3Result {
-    if undo::has_preview(&call.flags) {
-        return restore_with_preview(call).await;
+    let is_whole_namespace = call.flags.has("namespace") && call.args.is_empty();
+    let key: &[u8] = if is_whole_namespace { b"/registry/" } else { key_of(call)?.as_ref() };
+    let (key, flags) = (HistoryKey { api: "3", key }, &call.flags);
+    if !undo::has_preview(flags) {
+        return restore_at_once(call, &key).await;
     }
 
-    let key: &[u8] = key_of(call)?.as_ref();
+    let (is_json, client) = (is_json(call)?, call.client().await?);
+    let plan = match flags.given("data-dir") {
+        Some(archive) => with_cluster(&client, |cluster| Plan::read(Source::archive(archive, cluster)?, &key, flags))?,
+        None => Plan::read(Source::Member(&mut http_client(&client)), &key, flags),
+    }?;
+
+    // Kubernetes expects a revision for each object, so each key has its own transaction.
+    let Some((steps, mut report)) = undo::prepare(plan, flags, is_json)? else { return Ok(()) };
+    for step in &steps {
+        report.record(step, write_step(&client, step).await)?;
+    }
+    report.finish().map_err(V3Error::general)
+}
+
+async fn restore_at_once(call: &AsyncInvocation, key: &HistoryKey<'_>) -> V3Result {
     let client = call.client().await?;
+    let request = RangeRequest { key: key.key.to_vec(), ..RangeRequest::default() };
+    let kv = client.call::<RangeResponse>(Method::Range, &request).await?.kvs.pop().unwrap_or_default();
+    let seen = Step::unchanged(key.key, kv.value, kv.mod_revision.cast_unsigned(), kv.lease);
 
-    // The current state is read before the history, so that the write fails if the key changes in the meantime.
-    let request = RangeRequest { key: key.to_vec(), ..RangeRequest::default() };
-    let current: RangeResponse = client.call(Method::Range, &request).await?;
-    let (revision, lease) = current.kvs.first().map_or((0, 0), |kv| (kv.mod_revision, kv.lease));
-
-    let wanted = HistoryKey { api: "3", key };
-    let (value, past) = key_history::past_value(&mut http_client(&client), &wanted, &call.flags)?;
-
-    let put = PutRequest { key: key.to_vec(), value, lease, ..PutRequest::default() };
-    let response = put_if_unchanged(&client, put, revision).await?;
+    let plan = Plan::read(Source::Member(&mut http_client(&client)), key, &call.flags)?;
+    let step = undo::single_step(plan, key, seen).map_err(V3Error::general)?;
+    let response = put_if_unchanged(&client, &step).await?;
     if !response.succeeded {
-        return Err(V3Error::general(key_history::conflict(&wanted)));
+        return Err(V3Error::general(key_history::conflict(key)));
     }
-    if lease == 0 {
-        undo::warn_if_permanent(key, &past);
-    }
+    undo::print_notes(&step, key.api);
 
     let put = response.responses.into_iter().find_map(|op| match op.response {
         Some(ResponseOpKind::ResponsePut(put)) => Some(put),
@@ -118,36 +133,20 @@ pub async fn restore(call: &AsyncInvocation) -> V3Result {
     )
 }
 
-async fn restore_with_preview(call: &AsyncInvocation) -> V3Result {
-    let is_whole_namespace = call.flags.has("namespace") && call.args.is_empty();
-    let key: &[u8] = if is_whole_namespace { b"/registry/" } else { key_of(call)?.as_ref() };
-    let is_json = is_json(call)?;
-    let client = call.client().await?;
-
-    let prepared = undo::prepare(&mut http_client(&client), &HistoryKey { api: "3", key }, &call.flags, is_json)?;
-    let Some((steps, mut report)) = prepared else { return Ok(()) };
-
-    // Kubernetes expects a revision for each object, so each key has its own transaction.
-    for step in &steps {
-        report.record(step, write_step(&client, step).await)?;
-    }
-    report.finish().map_err(V3Error::general)
-}
-
 /// Returns false if the key has changed since the preview, or its lease has ended.
 async fn write_step(client: &RpcClient, step: &Step) -> Result<bool, RpcError> {
-    let (key, value) = (step.key.clone(), step.value.clone().unwrap_or_default());
-    let put = PutRequest { key, value, lease: step.lease, ..PutRequest::default() };
-    match put_if_unchanged(client, put, step.current.cast_signed()).await {
+    match put_if_unchanged(client, step).await {
         Err(error) if error.has_message("lease not found") => Ok(false),
         response => Ok(response?.succeeded),
     }
 }
 
-/// Writes a key if its last change has this revision. With 0, the key must not exist.
-async fn put_if_unchanged(client: &RpcClient, put: PutRequest, revision: i64) -> Result<TxnResponse, RpcError> {
+/// Writes a key if it is still as the plan has seen it.
+async fn put_if_unchanged(client: &RpcClient, step: &Step) -> Result<TxnResponse, RpcError> {
+    let (key, value) = (step.key.clone(), step.value.clone().unwrap_or_default());
+    let put = PutRequest { key, value, lease: step.lease, ..PutRequest::default() };
     let txn = TxnRequest {
-        compare: vec![compare_revision(&put.key, CompareResult::Equal, revision)],
+        compare: vec![compare_revision(&put.key, CompareResult::Equal, step.current.cast_signed())],
         success: vec![RequestOp { request: Some(RequestOpKind::RequestPut(put)) }],
         failure: Vec::new(),
     };
@@ -161,7 +160,7 @@ pub async fn take_over(call: &AsyncInvocation) -> V3Result {
 }
 
 pub async fn erase(call: &AsyncInvocation) -> V3Result {
-    let (before, is_json) = (erase_history::confirmed_moment(&call.flags, !call.args.is_empty())?, is_json(call)?);
-    let unfinished = erase_history::run(&mut http_client(&call.client().await?), before, is_json)?;
+    let (before, is_json) = (erase_history::moment(&call.flags, !call.args.is_empty())?, is_json(call)?);
+    let unfinished = erase_history::run(&mut http_client(&call.client().await?), before, &call.flags, is_json)?;
     unfinished.map_or(Ok(()), |why| Err(V3Error::general(why)))
 }

@@ -2,6 +2,7 @@
 
 mod bump;
 mod check;
+mod cluster;
 mod connect;
 mod downgrade;
 mod endpoint;

@@ -1,17 +1,20 @@
 //! Asks the v3 API during a command of the v2 API. The server may have no v3 API, so each call has one attempt. Nothing asks for
 //! a password.
 
+use ringd_core::history::select::with_prefix_range;
 use ringd_messages::{
     AuthRoleListResponse, AuthStatusResponse, AuthUserListResponse, Method, RangeRequest, RangeResponse,
 };
 
 use super::connect::{block_on, fill_from_environment};
+use super::history::http_client;
 use super::keys::{OPEN_END, get_request, print_range};
 use super::line::CommandLine;
 use super::print::ResponsePrinter;
 use super::rpc::{RpcClient, RpcError};
 use crate::command::{Apis, AsyncInvocation};
 use crate::flags::{Arg, FlagValues};
+use crate::key_history::{HistoryKey, has_changes};
 
 /// Errors of a server that has authentication enabled.
 const ABOUT_LOGIN: [&str; 5] =
@@ -66,6 +69,24 @@ pub fn has_auth(apis: &'static Apis, flags: &FlagValues) -> Option<bool> {
         }
     });
     response?.map_or_else(|error| is_about_login(&error).then_some(true), Some)
+}
+
+/// Whether the v3 API has the key, or a change of it in the history.
+pub fn has_or_had_key(apis: &'static Apis, flags: &FlagValues, key: &[u8], is_prefix: bool) -> bool {
+    let Some((_, client)) = prepare(apis, flags.clone(), Vec::new()) else { return false };
+    let (first, range_end) = match is_prefix {
+        true => with_prefix_range(key, |range| (range.key.to_vec(), range.end.to_vec())),
+        false => (key.to_vec(), Vec::new()),
+    };
+    let first = RangeRequest { key: first, range_end, limit: 1, keys_only: true, ..RangeRequest::default() };
+
+    let response = block_on(async {
+        // The v3 API may need no login.
+        let _ = client.log_in_once().await;
+        client.call_once::<RangeResponse>(Method::Range, &first).await
+    });
+    let Ok(Ok(response)) = response else { return false };
+    !response.kvs.is_empty() || has_changes(&mut http_client(&client), &HistoryKey { api: "3", key }, is_prefix)
 }
 
 /// Runs the `get` in `line`, but prints nothing unless it finds a key. Returns whether it has.

@@ -1,0 +1,37 @@
+//! `restore --yaml`: prints earlier objects for `kubectl apply`, so that the kube-apiserver checks them.
+
+use ringd_values::undo::{Manifest, manifest};
+
+use super::{Step, keys};
+use crate::key_history::HistoryFailure;
+use crate::output::{eprintln, list_names, print};
+
+/// Fails after the output if objects are missing in it.
+pub(super) fn print_all(steps: &[Step], shows_secrets: bool) -> Result<(), HistoryFailure> {
+    let mut steps = Vec::from_iter(steps.iter().filter(|step| step.is_written()));
+    // The kube-apiserver accepts nothing in a namespace before the Namespace.
+    steps.sort_by_key(|step| (!step.key.starts_with(b"/registry/namespaces/"), step.order));
+    if steps.is_empty() {
+        eprintln("No object differs from that state.");
+    }
+
+    let (mut secrets, mut unreadable) = (Vec::new(), Vec::new());
+    for step in steps {
+        match manifest(&step.key, step.value.as_deref().unwrap_or_default()) {
+            Manifest::Yaml { is_secret: true, .. } if !shows_secrets => secrets.push(step.name()),
+            Manifest::Yaml { text, .. } => print(&format!("---\n{text}")),
+            Manifest::Generated => {
+                eprintln(&format!("note: {} is left out, because Kubernetes creates it", step.name()))
+            }
+            Manifest::Unreadable => unreadable.push(step.name()),
+        }
+    }
+
+    let missing =
+        [(secrets, "Secrets need --show-secrets"), (unreadable, "encrypted values and other keys have no YAML")];
+    let missing = missing.iter().filter(|(names, _)| !names.is_empty());
+    let reasons = missing
+        .map(|(names, why)| format!("{} left out, because {why}: {}", keys(names.len()), list_names(names.iter())));
+    let message = reasons.collect::<Vec<_>>().join(". ");
+    if message.is_empty() { Ok(()) } else { Err(HistoryFailure::Plain(message)) }
+}

@@ -1,0 +1,125 @@
+//! `restore`, for both APIs. Every restore begins with a `plan`, which comes from one of the `sources`. This module decides what
+//! happens with it, and the commands of each API write its steps.
+
+mod manifests;
+mod plan;
+mod report;
+mod sources;
+mod step;
+
+pub use plan::Plan;
+pub use report::Report;
+pub use sources::{Cluster, Source};
+pub use step::Step;
+
+use crate::flags::{FlagKind, FlagSpec, FlagValues, flag};
+use crate::input;
+use crate::key_history::{HistoryFailure, HistoryKey, conflict};
+use crate::output::eprintln;
+
+const fn switch(names: &'static [&'static str], help: &'static str) -> FlagSpec {
+    flag(names, FlagKind::Bool, help).in_any_order()
+}
+
+/// The flags of both APIs come first. The others select the v3 API.
+pub const V3_FLAGS: &[FlagSpec] = &[
+    flag(
+        &["at"],
+        FlagKind::Text,
+        "the moment: an index of API 2 (4711), rev:N, raft:N, a time (17:48 in UTC, 19:48+02:00) or an age (1h30m)",
+    )
+    .with_default("before the last deletion"),
+    flag(&["data-dir"], FlagKind::Text, "read the earlier state from this archive or data directory").in_any_order(),
+    switch(&["deleted"], "restore only keys that don't exist now"),
+    switch(&["dry-run"], "only show the preview"),
+    flag(&["exclude"], FlagKind::List, "omit the keys that begin with this prefix; can be repeated").in_any_order(),
+    switch(&["leased"], "also restore keys that had a lease or a TTL"),
+    switch(&["patch", "p"], "show how existing values change in the preview"),
+    switch(&["prefix"], "also restore keys below <key> (API 3: keys that begin with <key>)"),
+    switch(&["yes"], "don't ask for a confirmation after the preview"),
+    switch(&["exact"], "write the earlier bytes of Kubernetes objects, also of those that would be skipped or blocked"),
+    flag(&["namespace"], FlagKind::Text, "restore this Kubernetes namespace and its objects; <key> is optional")
+        .in_any_order(),
+    switch(&["show-managed-fields"], "with --patch, also compare managedFields and the last-applied copy"),
+    switch(&["show-secrets"], "with --yaml, also print Secrets"),
+    switch(&["yaml"], "write nothing, and print the Kubernetes objects for kubectl apply"),
+];
+pub const V2_FLAGS: &[FlagSpec] = V3_FLAGS.split_at(9).0;
+
+pub const DESCRIPTION: &str = "\
+Without --at, the command undoes the last deletion of the key or namespace. With no other option, it
+restores one key at once. Otherwise it shows a preview and asks first. It deletes nothing, and fails
+for keys that another client changes at the same time. In API 2, restored keys have no TTL. In API 3,
+existing keys keep their current lease. Kubernetes objects are skipped if a controller creates them
+again, and blocked if they would harm the cluster.";
+
+/// Whether the command shows a preview, instead of restoring one key at once.
+pub fn has_preview(flags: &FlagValues) -> bool {
+    let switches = ["deleted", "dry-run", "exact", "leased", "patch", "yaml"];
+    selects_many(flags) || flags.has("data-dir") || switches.iter().any(|name| flags.is_set(name))
+}
+
+fn selects_many(flags: &FlagValues) -> bool {
+    flags.is_set("prefix") || flags.has("namespace")
+}
+
+/// The step of a restore without a preview. `seen` is the key as it was before the plan was made, which can take
+/// long. Nobody has seen a later change, so that isn't overwritten.
+pub fn single_step(plan: Plan, key: &HistoryKey<'_>, seen: Step) -> Result<Step, String> {
+    let name = key.name();
+    match plan.steps.into_iter().next() {
+        None if plan.undoes_deletion => {
+            Err(format!("{name} exists again. To set it to the value before its deletion, add --at {}", plan.moment))
+        }
+        None if seen.current > 0 => Ok(seen),
+        None => Err(conflict(key)),
+        Some(step) => match (&step.reason, &step.obstacle) {
+            (Some(reason), _) => Err(format!("{name} was not restored: {reason}. --exact writes it anyway")),
+            (_, Some(obstacle)) => Err(format!("{name} was not restored: {obstacle}")),
+            _ if step.value.is_none() => Err(format!("{name} was a directory: add --prefix --at {}", plan.moment)),
+            _ if step.current != seen.current => Err(conflict(key)),
+            // Without a preview, the user doesn't learn that the key would end with its earlier lease.
+            _ if step.current == 0 => Ok(Step { lease: 0, ..step }),
+            _ => Ok(step),
+        },
+    }
+}
+
+/// Prints what the preview would have said about a key that was restored without one.
+pub fn print_notes(step: &Step, api: &str) {
+    let name = step.name();
+    step.notes.iter().for_each(|note| eprintln(&format!("note: {name}: {note}")));
+    if step.was_leased && step.lease == 0 {
+        let what = if api == "2" { "a TTL" } else { "a lease" };
+        eprintln(&format!("warning: {name} had {what}, but now never expires: delete it when its owner is gone"));
+    }
+}
+
+/// Shows the preview, and asks for a confirmation. Returns the keys to write in their order, or `None` if nothing is to be written.
+pub fn prepare(plan: Plan, flags: &FlagValues, is_json: bool) -> Result<Option<(Vec<Step>, Report)>, HistoryFailure> {
+    if flags.is_set("yaml") {
+        return manifests::print_all(&plan.steps, flags.is_set("show-secrets")).map(|()| None);
+    }
+
+    plan.print(is_json);
+    if flags.is_set("dry-run") {
+        return Ok(None);
+    }
+
+    let total = plan.steps.iter().filter(|step| step.is_written()).count();
+    let repetition = if plan.undoes_deletion { String::new() } else { format!("--at {} ", plan.moment) };
+    if total > 0 && !flags.is_set("yes") && input::confirm(&format!("Restore {}?", keys(total))) != Some(true) {
+        let remedy = format!("To restore these keys, repeat the command with {repetition}--yes");
+        return Err(HistoryFailure::Plain(format!("nothing was restored. {remedy}")));
+    }
+
+    let Plan { mut steps, moment, .. } = plan;
+    let blocked = steps.iter().filter(|step| step.action() == "blocked").count();
+    steps.retain(Step::is_written);
+    steps.sort_by_key(|step| step.order);
+    Ok(Some((steps, Report::new(total, blocked, moment, is_json))))
+}
+
+fn keys(count: usize) -> String {
+    format!("{count} {}", if count == 1 { "key" } else { "keys" })
+}

@@ -1,0 +1,144 @@
+//! Where a plan comes from. A member makes it from its history. For an archive, this program runs the same code.
+
+use std::path::Path;
+use std::rc::Rc;
+
+use ringd_cli::point;
+use ringd_client::{Client, ClientError};
+use ringd_core::history::past_keys::{KeyCursor, PageQuery, PastKeysQuery};
+use ringd_core::history::replay::{HistoryError, HistoryStart, IsWanted};
+use ringd_core::history::search::{ApiSet, ChangeQuery, ChangeSearch, read_section};
+use ringd_core::history::undo::{DeletionStarts, PastPage, Present};
+use ringd_storage::dir::datadir::ReadOnlyDirs;
+use ringd_storage::ids::RaftIndex;
+use serde_json::Value;
+
+use super::plan::PlanRequest;
+use crate::age;
+use crate::key_history::{self, HistoryFailure, HistoryKey};
+use crate::output::eprintln;
+
+const ALL_ENTRIES: RaftIndex = RaftIndex::new(u64::MAX - 1);
+
+/// The current keys, as a client reads them.
+pub trait Cluster: Present {
+    /// The first read that has failed. Its key has looked missing, so the plan must not be used.
+    fn failure(&self) -> Option<ClientError>;
+}
+
+pub enum Source<'a> {
+    Member(&'a mut Client),
+    Archive(ReadOnlyDirs, &'a dyn Cluster),
+}
+
+impl<'a> Source<'a> {
+    pub fn archive(path: &str, cluster: &'a dyn Cluster) -> Result<Self, HistoryFailure> {
+        let dirs = ReadOnlyDirs::find(Path::new(path)).map_err(|error| {
+            HistoryFailure::Plain(format!(
+                "--data-dir: cannot read {path:?} as an archive or a data directory: {error}"
+            ))
+        })?;
+        Ok(Self::Archive(dirs.with_history(), cluster))
+    }
+
+    /// The lines of a page, and its last line.
+    pub(super) fn page(
+        &mut self,
+        request: &PlanRequest<'_>,
+        at: &str,
+        next: Option<&str>,
+    ) -> Result<(Vec<Value>, Value), HistoryFailure> {
+        let PlanRequest { key, is_prefix, options } = request;
+        match self {
+            Self::Member(client) => {
+                let mut query = key.query();
+                query.extend([("undo", "true".into()), ("at", at.into())]);
+                query.extend(next.map(|next| ("continue", next.into())));
+                query.extend(options.namespace.clone().map(|name| ("namespace", name.into())));
+                query.extend(options.excluded.iter().map(|prefix| ("exclude", prefix.clone())));
+
+                // Older members reject the parameters that they don't know.
+                let switches = [
+                    ("prefix", *is_prefix),
+                    ("deleted", options.only_deleted),
+                    ("deletion", options.undoes_deletion),
+                    ("diff", options.has_diffs),
+                    ("exact", options.is_exact),
+                ];
+                query.extend(switches.iter().filter(|(_, is_set)| *is_set).map(|(name, _)| (*name, "true".into())));
+                Ok(client.history("/history/at", &query)?)
+            }
+            Self::Archive(dirs, cluster) => {
+                let at = point::parse(at).map_err(|why| HistoryFailure::Plain(format!("--at: {why}")))?;
+                let page = is_prefix.then(|| PageQuery { limit: usize::MAX, after: next.and_then(KeyCursor::parse) });
+                let query = PastKeysQuery { key: key.key.to_vec(), apis: apis(key), at, page };
+                query.check_moment().map_err(HistoryFailure::Plain)?;
+
+                let bounds = (HistoryStart::default(), ALL_ENTRIES);
+                let past = PastPage::read(dirs, bounds, &query, options, &always()).map_err(unreadable)?;
+                let (lines, end) = past.compare(*cluster, &always()).map_err(unreadable)?;
+                match cluster.failure() {
+                    Some(error) => Err(error.into()),
+                    None => Ok((lines.into_iter().map(Value::from).collect(), end.into())),
+                }
+            }
+        }
+    }
+
+    /// The change with which the last deletion of a key began.
+    pub(super) fn last_deletion(&mut self, key: &HistoryKey<'_>) -> Result<Option<Value>, HistoryFailure> {
+        match self {
+            Self::Member(client) => {
+                let mut query = key.query();
+                query.push(("deletion-starts", "true".into()));
+                Ok(key_history::latest(client, &query, 1)?.0.pop())
+            }
+            Self::Archive(dirs, _) => {
+                let (apis, key) = (apis(key), key.key.to_vec());
+                let (from, to, user, cursor, shows_clients) = Default::default();
+                let mut query =
+                    ChangeQuery { key, is_prefix: false, apis, from, to, user, limit: 1, cursor, shows_clients };
+                loop {
+                    let mut search = ChangeSearch::new(query.clone()).with_view(DeletionStarts);
+                    while !search.is_complete() {
+                        read_section(dirs, ALL_ENTRIES, &mut [&mut search], &always()).map_err(unreadable)?;
+                    }
+
+                    let found = search.take_lines().pop().and_then(|line| serde_json::from_slice(&line).ok());
+                    query.cursor = search.next_page();
+                    if found.is_some() || query.cursor.is_none() {
+                        return Ok(found);
+                    }
+                }
+            }
+        }
+    }
+
+    /// The error of `show` for a single key that isn't in a plan, which says if it was a directory.
+    pub(super) fn explain_missing_key(&mut self, request: &PlanRequest<'_>, at: &str) -> Option<HistoryFailure> {
+        match self {
+            Self::Member(client) if !request.is_prefix => key_history::past_value(client, request.key, at).err(),
+            _ => None,
+        }
+    }
+
+    pub(super) fn warn_if_it_ends_before(&self, at: &str) {
+        if let Self::Archive(dirs, _) = self
+            && let Some(warning) = age::warning_about_end(&dirs.wal, point::parse(at).ok())
+        {
+            eprintln(&format!("warning: {warning}"));
+        }
+    }
+}
+
+fn apis(key: &HistoryKey<'_>) -> ApiSet {
+    ApiSet { v2: key.api == "2", v3: key.api == "3" }
+}
+
+fn always() -> IsWanted {
+    Rc::new(|| true)
+}
+
+fn unreadable(error: HistoryError) -> HistoryFailure {
+    HistoryFailure::Plain(format!("--data-dir: {error}"))
+}

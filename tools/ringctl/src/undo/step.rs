@@ -1,0 +1,102 @@
+//! A key in a plan, and its line in the preview.
+
+use ringd_core::history::text::escape;
+use ringd_input::terminal::{self, Layout};
+use serde_json::{Value, json};
+
+use crate::key_history::bytes;
+use crate::output::{print_diff, println};
+
+#[derive(Default)]
+pub struct Step {
+    pub key: Vec<u8>,
+    /// `None` for an empty directory of the v2 API.
+    pub value: Option<Vec<u8>>,
+    /// The revision or index that the key must still have, or 0 if it must not exist.
+    pub current: u64,
+    /// The lease of the restored key, or 0.
+    pub lease: i64,
+    /// The rank of a Kubernetes object, and the revision or index of the key's creation.
+    pub(super) order: (u64, u64),
+    pub(super) was_leased: bool,
+    pub(super) was_terminating: bool,
+    /// The key is left out because it had a lease or a TTL.
+    pub(super) is_skipped: bool,
+    /// Why a Kubernetes object is left out.
+    pub(super) reason: Option<String>,
+    pub(super) obstacle: Option<String>,
+    pub(super) notes: Vec<String>,
+    pub(super) object: Option<String>,
+    pub(super) diff: Option<String>,
+    pub(super) short_diff: Option<String>,
+}
+
+impl Step {
+    /// A step that writes the current value of a key again.
+    pub fn unchanged(key: &[u8], value: Vec<u8>, current: u64, lease: i64) -> Self {
+        Self { key: key.to_vec(), value: Some(value), current, lease, ..Self::default() }
+    }
+
+    pub(super) fn new(line: &Value, skips_leased: bool) -> Option<Self> {
+        let text = |name: &str| line[name].as_str().map(str::to_owned);
+        let step = Self { key: bytes(line, "key")?, object: text("object"), reason: text("reason"), ..Self::default() };
+        if step.reason.is_some() {
+            return Some(step);
+        }
+
+        Some(Self {
+            value: bytes(line, "value"),
+            current: line["current"].as_u64()?,
+            lease: u64::from_str_radix(line["newLease"].as_str().unwrap_or("0"), 16).ok()?.cast_signed(),
+            order: (line["rank"].as_u64().unwrap_or(0), line["created"].as_u64()?),
+            was_leased: line["leased"] == true,
+            was_terminating: line["terminating"] == true,
+            is_skipped: skips_leased && line["leased"] == true,
+            obstacle: text("obstacle"),
+            notes: serde_json::from_value(line["notes"].clone()).unwrap_or_default(),
+            diff: text("diff"),
+            short_diff: text("shortDiff"),
+            ..step
+        })
+    }
+
+    pub(super) fn name(&self) -> String {
+        escape(&self.key, false)
+    }
+
+    pub(super) const fn action(&self) -> &'static str {
+        match self {
+            Self { is_skipped: true, .. } | Self { reason: Some(_), .. } => "skip",
+            Self { obstacle: Some(_), .. } => "blocked",
+            Self { current: 0, .. } => "create",
+            _ => "replace",
+        }
+    }
+
+    pub(super) const fn is_written(&self) -> bool {
+        !self.is_skipped && self.reason.is_none() && self.obstacle.is_none()
+    }
+
+    pub(super) fn print_json(&self) {
+        let Self { object, reason, obstacle, notes, diff, .. } = self;
+        let line = json!({
+            "action": self.action(), "key": self.name(), "object": object, "leased": self.was_leased,
+            "terminating": self.was_terminating, "obstacle": obstacle, "diff": diff, "reason": reason, "notes": notes
+        });
+        println(&line.to_string());
+    }
+
+    pub(super) fn print(&self, shows_managed_fields: bool) {
+        let leased = self.was_leased.then_some("had a lease or a TTL");
+        let notes = [self.object.as_deref(), leased, self.reason.as_deref(), self.obstacle.as_deref()];
+        let notes: Vec<&str> = notes.into_iter().flatten().chain(self.notes.iter().map(String::as_str)).collect();
+        let notes = notes.join("; ");
+        println(
+            format!("{:<7}  {}  {}", self.action(), self.name(), terminal::escape(&notes, Layout::OneLine)).trim_end(),
+        );
+
+        if let Some(diff) = self.short_diff.as_ref().filter(|_| !shows_managed_fields).or(self.diff.as_ref()) {
+            print_diff(diff);
+        }
+    }
+}
