@@ -126,6 +126,7 @@ pub mod tools {
     mod errors;
     mod history_retention;
     mod key_history;
+    mod kubernetes_undo;
     mod ledger;
     mod old_data;
     mod private_files;

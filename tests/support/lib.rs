@@ -23,6 +23,7 @@ pub mod openssl;
 mod output;
 mod ports;
 mod programs;
+pub mod recording;
 mod scratch;
 mod server;
 mod terminal;
