@@ -37,7 +37,6 @@ pub mod cluster {
 pub mod console {
     pub mod browser;
     pub mod common;
-    pub mod objects;
 
     mod page;
     mod screenshots;

@@ -32,7 +32,9 @@ export async function loadDiff(load) {
 	const show = async secrets => {
 		try {
 			const found = await load(secrets);
-			put(box, unified(found.diff), found.secretsHidden && secretNote(() => show(true)));
+			const note = found.secretsHidden && secretNote(() => show(true));
+			const all = button('Show managedFields', () => put(box, unified(found.diff), note), { class: 'quiet' });
+			put(box, unified(found.shortDiff ?? found.diff), found.shortDiff && all, note);
 		} catch (error) {
 			put(box, el('p.problem', `Cannot compare the values: ${error.message}`));
 		}

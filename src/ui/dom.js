@@ -26,7 +26,7 @@ function fill(node, name, content) {
 export function put(node, ...children) {
 	node.replaceChildren();
 	// A call can't have as many arguments as a large value has parts.
-	for (const child of children.flat(3)) if (child || child === 0) node.append(child);
+	for (const child of children.flat(Infinity)) if (child || child === 0) node.append(child);
 }
 
 export const button = (label, click, properties = {}) => el('button', { type: 'button', click, ...properties }, label);
@@ -138,6 +138,8 @@ export function duration(seconds) {
 export const utc = date => `${new Date(date).toISOString().slice(0, 19).replace('T', ' ')} UTC`;
 
 export const time = date => el('span', { title: `Local time: ${new Date(date).toLocaleString('sv')}` }, utc(date));
+
+export const ago = date => `${duration(Math.max(1, (Date.now() - new Date(date)) / 1000))} ago`;
 
 export const pause = milliseconds =>
 	new Promise(resolve => {

@@ -69,10 +69,15 @@ const busiest = (counts, all) =>
 		.slice(0, 20)
 		.map(([prefix, number]) => [prefix, number / all, `${count(number)}/s`]);
 
+/** The kind at the start of an object in protobuf, or in the JSON of a custom resource. */
+const KIND = /^k8s\0\n[^]\n[^][\w./-]+\x12[^](\w+)|^\{"apiVersion":"[^"]+",.*?"kind":"(\w+)"/;
+
 /** The start of a value. Those of Kubernetes are unreadable without decoding, and can be Secrets. */
 function preview(key, value) {
-	if (key.startsWith('/registry/secrets/') || /^k8s(\0|:enc:)|"kind"\s*:\s*"Secret"/.test(value))
-		return el('small', `Kubernetes object, ${size(value.length)}`);
+	const kind = KIND.exec(value)?.slice(1).join('');
+	const name = key.replace(/^\/[^/]+\/(services\/|[^/]*\.[^/]*\/)?[^/]+\//, '');
+	if (kind || key.startsWith('/registry/secrets/') || /^k8s(\0|:enc:)|"kind"\s*:\s*"Secret"/.test(value))
+		return [kind ?? (value.startsWith('k8s:enc:') ? 'Encrypted object' : 'Object'), ' ', shown(name)];
 	return [shown(value.slice(0, 100)), value.length > 100 && el('small', ` … ${size(value.length)}`)];
 }
 

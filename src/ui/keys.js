@@ -1,6 +1,7 @@
 // The key browser: a list of keys, and the value of one of them.
 
-import { call, decode, isReadOnly, list, permissions, permittedPrefixes, readAvailable, setup, user } from './api.js';
+import { alternatives } from './access.js';
+import { call, decode, isReadOnly, list, permissions, readAvailable, setup } from './api.js';
 import { last, members, state } from './cluster.js';
 import { secretNote } from './diff.js';
 import {
@@ -123,13 +124,8 @@ async function fillList(box, place, current, signal) {
 		page = await list(api, path, { find, from, limit: PAGE, signal, progress });
 	} catch (error) {
 		if (signal.aborted) return;
-		note.textContent = error.code === 100 ? 'There is no such directory.' : error.message;
-		if (api === 2 || !error.isAboutLogin || !user()) return;
-		const prefixes = await permittedPrefixes();
-		note.append(
-			prefixes.length ? '. You may read: ' : '. You may not read any keys.',
-			...prefixes.flatMap(prefix => [linkTo('keys', { api, path: prefix }, shown(prefix)), ' '])
-		);
+		if (error.isAboutLogin) put(note, await alternatives(api, prefix => link('keys', { api, path: prefix })));
+		else put(note, error.code === 100 ? 'There is no such directory.' : error.message);
 		return;
 	}
 	const base = folder(api, path);
@@ -188,7 +184,7 @@ async function directory(box, place) {
 			!isReadOnly(api) && linkTo('keys', { ...place, new: 1 }, 'New key'),
 			linkTo('timeline', { key: path, api, prefix: 1 }, 'Earlier changes'),
 			!isAll && !isReadOnly(api) && button('Copy all…', () => copyAll(place)),
-			may.write && may.history && button('Restore this prefix…', () => openRestore({ api, key: path, prefix: true })),
+			may.write && may.history && button('Restore this prefix…', () => openRestore(api, { Prefix: { name: path } })),
 			may.write && button('Delete all…', () => deleteAll(place), { class: 'danger' })
 		),
 		isReadOnly(api) && readOnlyNote(api)
@@ -213,6 +209,8 @@ async function show(box, place, signal, secrets) {
 		const decoded = found && api === 3 ? await decode({ api, key, secrets }, found.value, signal).catch(failed) : {};
 		const reveal = () => show(box, place, signal, true);
 		const edit = () => editor(box, place, found);
+		// Nobody should change an object behind the back of Kubernetes.
+		const isObject = Boolean(decoded.text);
 		put(
 			box,
 			head,
@@ -220,8 +218,9 @@ async function show(box, place, signal, secrets) {
 			!found && el('p.note', 'This key does not exist. It may have been deleted or have expired.'),
 			el(
 				'p.actions',
-				write && !decoded.secretsHidden && button(found ? 'Edit' : 'Create it', edit, { class: 'main' }),
-				linkTo('timeline', { key, api }, 'Earlier changes'),
+				write && !isObject && !decoded.secretsHidden && button(found ? 'Edit' : 'Create it', edit, { class: 'main' }),
+				el(isObject ? 'a.main' : 'a', { href: link('timeline', { key, api }) }, 'Earlier changes'),
+				write && isObject && !decoded.secretsHidden && button('Edit the bytes', edit),
 				write && found && button('Delete…', () => deleteKey(place, found), { class: 'danger' })
 			),
 			found && [contentOf(found.value, key, decoded, reveal), factsOf(api, found, signal)],

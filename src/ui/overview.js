@@ -1,5 +1,6 @@
 // The first view: members, charts, and what uses the storage.
 
+import { archive } from './archive.js';
 import { last, latest, members, quantile, rate, requestRate, role, state } from './cluster.js';
 import { disk } from './disk.js';
 import { count, duration, el, size, svg } from './dom.js';
@@ -10,7 +11,9 @@ const SYNC = 'ringd_sync_duration_seconds';
 export function overview(main, parameters, signal) {
 	const table = el('div.wide');
 	const charts = el('div.charts');
-	main.append(el('h1', 'Overview'), table, el('h2', 'This member, since you opened this page'), charts);
+	main.append(el('h1', 'Overview'), table);
+	archive(main, signal);
+	main.append(el('h2', 'This member, since you opened this page'), charts);
 	const update = () => {
 		table.replaceChildren(memberTable());
 		const own = members.get(state.own);

@@ -1,6 +1,7 @@
 // Storage and activity below a prefix. A click on a longer prefix zooms in.
 
-import { request, setup, sizes } from './api.js';
+import { alternatives } from './access.js';
+import { list, request, setup, sizes } from './api.js';
 import { last, members, state } from './cluster.js';
 import { button, count, el, linkTo, plain, plural, put, shown, size, toBytes, toUrl } from './dom.js';
 
@@ -14,18 +15,27 @@ const AREAS = 24;
 /** Prefixes with a smaller part of the storage belong to the rest. */
 const AREA_MIN = 0.01;
 
-/** @type {(below: string, ...content: unknown[]) => HTMLElement} */
-const zoom = (below, ...content) => el('a', { href: `#/overview?below=${toUrl(below)}` }, ...content);
+/** @type {(below: string) => string} */
+const urlOf = below => `#/overview?below=${toUrl(below)}`;
 
-/** @type {(main: HTMLElement, below: string | undefined, signal: AbortSignal) => void} */
-export function prefixes(main, below, signal) {
-	const parent = below ?? '';
+/** @type {(below: string, ...content: unknown[]) => HTMLElement} */
+const zoom = (below, ...content) => el('a', { href: urlOf(below) }, ...content);
+
+/** @type {(main: HTMLElement, below: string | undefined, signal: AbortSignal) => Promise<void>} */
+export async function prefixes(main, below, signal) {
+	const box = el(below === undefined ? 'div' : 'div.zoomed', el('p.note', 'Measuring…'));
+	main.append(box);
+	const usedApi = last(members.get(state.own)).ringd_store_nodes > 0 ? 2 : 3;
+	const parent = below ?? (await commonPrefix(usedApi, signal));
+	if (signal.aborted) return;
+
 	const parts = parent.match(/\/?[^/]*\/|[^/]+/g) ?? [];
 	const parents = parts.map((part, index) => zoom(parts.slice(0, index + 1).join(''), shown(part)));
-	const apis = setup.served.filter(api => api === 3 || /^(\/|$)/.test(parent)).reverse();
+	const served = setup.served.filter(api => api === 3 || /^(\/|$)/.test(parent)).reverse();
+	const apis = below === undefined && parent ? [usedApi] : served;
 	const active = el('div');
-	const box = el(
-		below === undefined ? 'div' : 'div.zoomed',
+	put(
+		box,
 		parent && el('nav.path', { 'aria-label': 'Prefix' }, zoom('', 'All keys'), parents),
 		el(
 			'div.columns',
@@ -33,13 +43,30 @@ export function prefixes(main, below, signal) {
 			el('section', el('h2', 'Most active prefixes'), active)
 		)
 	);
-	main.append(box);
 	if (below !== undefined) box.scrollIntoView();
 
 	const update = () => showActive(active, parent, signal);
 	update();
 	state.listeners.add(update);
 	signal.addEventListener('abort', () => state.listeners.delete(update));
+}
+
+/**
+ * The directory that has all keys, such as `/registry/`.
+ * @type {(api: number, signal: AbortSignal) => Promise<string>}
+ */
+async function commonPrefix(api, signal) {
+	const own = last(members.get(state.own));
+	const options = { limit: 3, signal };
+	let path = '';
+	while (api === 3 || !own.etcd_debugging_mvcc_keys_total) {
+		const { entries } = await list(api, path || (api === 2 ? '/' : ''), options).catch(() => ({ entries: [] }));
+		// Kubernetes keeps this one key beside its prefix.
+		const [only, other] = entries.filter(({ name }) => path || name !== 'compact_rev_key');
+		if (other || !only?.dir) break;
+		path = api === 2 ? `${path || '/'}${only.name}/` : path + only.name;
+	}
+	return path;
 }
 
 /** @type {(box: HTMLElement, parent: string, signal: AbortSignal) => Promise<void>} */
@@ -75,9 +102,10 @@ function storage(api, parent, signal) {
 	/** @param {Group[]} groups */
 	const show = groups => put(box, diagram(api, path, groups));
 	const measure = () =>
-		sizes(api, path, { signal, progress: show }).catch(error => {
+		sizes(api, path, { signal, progress: show }).catch(async error => {
 			// The v2 API has no such directory.
 			if ([100, 104].includes(error.code)) show([]);
+			else if (error.isAboutLogin) put(box, el('p.note', await alternatives(api, urlOf)));
 			else put(box, el('p.note', `Not available: ${error.message}`));
 		});
 

@@ -1,7 +1,7 @@
-// Restores a prefix or a Kubernetes namespace after a preview. Keys that change in the meantime aren't overwritten.
+// Restores a key, a prefix or a Kubernetes namespace after a preview. Keys that change in the meantime aren't overwritten.
 
 import { Failure, call, lines, request, write } from './api.js';
-import { count, dialog, el, field, plain, plural, put, shown, toBytes, toQuery, toUrl } from './dom.js';
+import { ago, button, count, dialog, el, field, plain, plural, put, shown, time, toBytes, toQuery, toUrl } from './dom.js';
 import { unified } from './diff.js';
 
 /**
@@ -19,24 +19,28 @@ import { unified } from './diff.js';
  * @property {string} [obstacle]
  * @property {string} [object]
  * @property {string} [diff]
+ * @property {string} [shortDiff]
+ * @property {string} [reason] Why a Kubernetes object is skipped.
+ * @property {string[]} [notes]
+ * @property {number} [rank] Objects are written in this order.
  */
+
+/** @typedef {{ steps: Step[], at: { revision: number, index: number, time?: string } }} Plan */
 
 const LISTED_MAX = 500;
 const PLAN_BYTES_MAX = 64 << 20;
-const CONTROLLERS =
-	'Stop all instances of kube-controller-manager before the restore, and start them afterwards. ' +
-	'A running one remembers deleted owners, and may delete restored objects again.';
 
 /** @type {(line: Record<string, string>, name: string) => string} */
 const bytesOf = (line, name) => (name in line ? toBytes(line[name]) : atob(line[`${name}Base64`] ?? ''));
 
-/** @type {(api: number, query: string, at: string, signal: AbortSignal) => Promise<Step[]>} */
+/** @type {(api: number, query: string, at: string, signal: AbortSignal) => Promise<Plan>} */
 async function readPlan(api, query, at, signal) {
 	const steps = [];
 	let [page, compared, bytes] = [toQuery({ at }), 0, 0];
+	let end;
 	while (page) {
 		const path = `/history/at?undo=true&diff=true&api=${api}&${query}&${page}`;
-		let end;
+		end = undefined;
 		for await (const line of lines(await request(path, { api, signal, isStream: true }))) {
 			if (line.error) throw new Error(line.error);
 			if (line.end) end = line;
@@ -46,12 +50,13 @@ async function readPlan(api, query, at, signal) {
 
 		if (!end) throw new Error('The response is incomplete. Try again.');
 		if (bytes > PLAN_BYTES_MAX) throw new Error('This is too much data for a browser. Use ringctl restore.');
+		for (const line of end.skipped) steps.push({ ...line, key: bytesOf(line, 'key') });
 		compared += end.compared;
 		page = end.next && toQuery({ at: end.moment, continue: end.next });
 	}
 
 	if (!compared) throw new Error('There were no such keys at this moment. The timeline shows when they existed.');
-	return steps;
+	return { steps, at: end.at };
 }
 
 /**
@@ -76,9 +81,10 @@ async function writeStep({ api, key, value, current, dir, newLease = '0' }) {
 /** @type {(steps: Step[], action: (step: Step) => string) => unknown[]} */
 function listOf(steps, action) {
 	const items = steps.slice(0, LISTED_MAX).map(step => {
-		const note = step.obstacle ?? (step.leased && 'had a lease or a TTL');
-		const name = [el('code', shown(step.key)), note && el('small', ` ${note}`)];
-		const content = step.diff ? el('details', el('summary', name), unified(step.diff)) : el('span', name);
+		const notes = [step.obstacle, step.reason, step.leased && 'had a lease or a TTL', ...(step.notes ?? [])].filter(Boolean);
+		const name = [el('code', shown(step.key)), notes.length > 0 && el('small', ' ', shown(toBytes(notes.join('; '))))];
+		const diff = step.diff && unified(step.shortDiff ?? step.diff);
+		const content = diff ? el('details', { open: steps.length === 1 }, el('summary', name), diff) : el('span', name);
 		return el('li', el('b', action(step)), content);
 	});
 	const more = steps.length - items.length;
@@ -88,8 +94,8 @@ function listOf(steps, action) {
 /** @type {(steps: Step[], text: string) => unknown} */
 const warning = (steps, text) => steps.length > 0 && el('p.warning', `${plural(steps.length, 'key')} ${text}.`);
 
-/** @type {(steps: Step[], chosen: Step[]) => unknown[]} */
-function preview(steps, chosen) {
+/** @type {(api: number, plan: Plan, chosen: Step[]) => unknown[]} */
+function preview(api, { steps, at }, chosen) {
 	const written = new Set(chosen);
 	const created = chosen.filter(step => !step.current);
 	const blocked = steps.filter(step => step.obstacle);
@@ -97,15 +103,17 @@ function preview(steps, chosen) {
 	const permanent = chosen.filter(step => step.leased && !step.newLease);
 	const terminating = chosen.filter(step => step.terminating);
 
+	const state = [api === 3 ? `rev:${at.revision}` : `index ${at.index}`, at.time && [', ', time(at.time), ` (${ago(at.time)})`]];
 	const counts = `${count(created.length)} to create, ${count(chosen.length - created.length)} to replace.`;
+	/** @param {Step} step */
+	const action = step => (step.obstacle ? 'blocked' : !written.has(step) ? 'skip' : step.current ? 'replace' : 'create');
 	return [
-		el('p', el('b', counts), ' All other keys stay.'),
-		listOf([...blocked, ...chosen, ...skipped], step => (!written.has(step) ? 'skip' : step.current ? 'replace' : 'create')),
-		warning(blocked, 'cannot be restored'),
-		warning(skipped, 'had a lease or a TTL, and will be skipped'),
+		el('p', 'State at ', state, ': ', el('b', counts), ' All other keys stay.'),
+		listOf([...blocked, ...chosen, ...skipped], action),
+		warning(blocked, 'cannot be restored. Options such as --yaml belong to ringctl restore'),
+		warning(skipped.filter(step => step.leased), 'had a lease or a TTL, and will be skipped'),
 		warning(permanent, 'had a lease or a TTL, but will never expire'),
-		warning(terminating, 'had a deletionTimestamp, and will be deleted again unless you choose an earlier moment'),
-		created.some(step => step.object || step.key.startsWith('/registry/')) && el('p.warning', CONTROLLERS)
+		warning(terminating, 'had a deletionTimestamp, so other objects may have been gone at this moment')
 	];
 }
 
@@ -114,8 +122,7 @@ async function writeAll(steps, status, signal) {
 	const changed = [];
 	let restored = 0;
 	try {
-		// In the order of their creation, a Namespace precedes its objects, and an owner its dependents.
-		for (const step of steps.sort((one, other) => one.created - other.created)) {
+		for (const step of steps.sort((one, other) => (one.rank ?? 0) - (other.rank ?? 0) || one.created - other.created)) {
 			signal.throwIfAborted();
 			put(status, el('p', `Restoring… ${count(restored)} of ${count(steps.length)}`));
 			if (await writeStep(step)) restored += 1;
@@ -127,24 +134,23 @@ async function writeAll(steps, status, signal) {
 	}
 }
 
-/** @type {(name: string, label: string) => Element} */
-const checkbox = (name, label) => el('label', el('input', { type: 'checkbox', name }), ` ${label}`);
+/** @type {(name: string, label: string, checked?: boolean) => HTMLElement} */
+const checkbox = (name, label, checked) => el('label', el('input', { type: 'checkbox', name, checked }), ` ${label}`);
 
 /**
- * Opens the dialog. `at` is the moment whose state returns.
- * @param {{api: number, key?: string, prefix?: boolean, namespace?: string, at?: string | number}} selection
+ * Opens the dialog. `scopes` has a choice for `Key`, `Prefix` or `Namespace`, each with the moment whose state returns. The first
+ * one is selected.
+ * @param {number} api
+ * @param {Record<string, { name: string, at?: string }>} scopes
+ * @param {boolean} [isDeletion] Keys that exist stay as they are.
  */
-export function openRestore({ api, key = '', prefix, namespace, at = '' }) {
-	const what = namespace !== undefined ? 'Namespace' : prefix ? 'Prefix' : 'Key';
+export function openRestore(api, scopes, isDeletion) {
+	let [scope] = Object.keys(scopes);
 	const notations = `an age (10m), a UTC time (17:48) or ${api === 3 ? 'rev:N' : 'an index'}`;
-	const fields = el(
-		'fieldset.restore',
-		{ input: forgetPreview },
-		field(what, { name: 'selected', value: namespace ?? plain(key), required: !prefix }),
-		field(`As it was at: ${notations}`, { name: 'at', value: at, required: true }),
-		checkbox('deleted', 'Only deleted keys'),
-		checkbox('leased', 'Also keys that had a lease or a TTL')
-	);
+	const fields = el('fieldset.restore', { input: forgetPreview });
+	/** @param {string} name */
+	const choice = name =>
+		button(name, () => choose(name), { 'aria-pressed': String(name === scope) });
 	const status = el('div', { role: 'status' });
 	const closed = new AbortController();
 	/** @type {Step[]} The keys that the next click writes. */
@@ -157,17 +163,39 @@ export function openRestore({ api, key = '', prefix, namespace, at = '' }) {
 		put(accept, 'Preview');
 	}
 
-	/** @param {HTMLFormElement} form */
-	async function showPreview({ selected, at: moment, deleted, leased }) {
-		// The field shows bytes that aren't text as escapes.
-		const name = toUrl(selected.value === plain(key) ? key : toBytes(selected.value));
-		const selection = namespace !== undefined ? `namespace=${name}` : `key=${name}&prefix=${Boolean(prefix)}`;
-		put(status, el('p.note', 'Comparing…'));
-		const plan = readPlan(api, `${selection}&deleted=${deleted.checked}`, toBytes(moment.value.trim()), closed.signal);
-		const steps = await plan.finally(() => put(status));
+	/** @param {string} name */
+	function choose(name) {
+		scope = name;
+		const { name: selected, at = '' } = scopes[scope];
+		put(
+			fields,
+			Object.keys(scopes).length > 1 && el('div.choice', { role: 'group', 'aria-label': 'Scope' }, Object.keys(scopes).map(choice)),
+			field(scope, { name: 'selected', value: plain(selected), required: scope !== 'Prefix' }),
+			field(`As it was at: ${notations}`, { name: 'at', value: at, required: true }),
+			scope !== 'Key' && [
+				checkbox('deleted', 'Only deleted keys', isDeletion),
+				checkbox('leased', 'Also keys that had a lease or a TTL')
+			]
+		);
+		forgetPreview();
+		if (at) accept.click();
+	}
 
-		chosen = steps.filter(step => !step.obstacle && (leased.checked || !step.leased));
-		put(status, preview(steps, chosen));
+	/** @param {HTMLFormElement} form */
+	async function showPreview(form) {
+		// A form also remembers the fields that it once had.
+		const [selected, moment, deleted, leased] = form.querySelectorAll('input');
+
+		// The field shows bytes that aren't text as escapes.
+		const given = scopes[scope].name;
+		const name = toUrl(selected.value === plain(given) ? given : toBytes(selected.value));
+		const selection = scope === 'Namespace' ? `namespace=${name}` : `key=${name}&prefix=${scope === 'Prefix'}`;
+		put(status, el('p.note', 'Comparing…'));
+		const query = `${selection}&deletion=${Boolean(deleted?.checked)}`;
+		const plan = await readPlan(api, query, toBytes(moment.value.trim()), closed.signal).finally(() => put(status));
+
+		chosen = plan.steps.filter(step => !step.obstacle && !step.reason && (!step.leased || (leased?.checked ?? true)));
+		put(status, preview(api, plan, chosen));
 		if (chosen.length) put(accept, `Restore ${plural(chosen.length, 'key')}`);
 		// A repeated Enter must not confirm a preview that no one has read.
 		cancel.focus();
@@ -190,11 +218,11 @@ export function openRestore({ api, key = '', prefix, namespace, at = '' }) {
 		return new Text();
 	}
 
-	const box = dialog(`Restore a ${what.toLowerCase()}`, [fields, status], 'Preview', submit);
+	const box = dialog('Restore an earlier state', [fields, status], 'Preview', submit);
 	const [accept, cancel] = box.querySelectorAll('.actions button');
 	box.addEventListener('close', () => {
 		closed.abort();
 		if (hasWritten) dispatchEvent(new Event('hashchange'));
 	});
-	if (at) accept.click();
+	choose(scope);
 }

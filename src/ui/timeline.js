@@ -1,41 +1,21 @@
-// The changes of keys, from the write-ahead log: one row for each key, and a mark for each change.
+// The changes of keys, from the write-ahead log: one line for each change of intent, the newest first.
 
-import { lines, lockedApis, permissions, read, request, write } from './api.js';
-import { diff, loadDiff } from './diff.js';
-import {
-	button,
-	dialog,
-	duration,
-	el,
-	field,
-	go,
-	link,
-	linkTo,
-	plain,
-	plural,
-	put,
-	shortened,
-	shown,
-	time,
-	toBytes,
-	toQuery,
-	toUrl,
-	utc
-} from './dom.js';
+import { alternatives } from './access.js';
+import { lines, lockedApis, permissions, request } from './api.js';
+import { loadDiff } from './diff.js';
+import { ago, button, el, field, go, link, linkTo, plain, plural, put, shortened, shown, time, toBytes, toQuery, toUrl, utc } from './dom.js';
 import { folder, parentOf } from './keys.js';
 import { openRestore } from './restore.js';
 
 const LIMIT = 200;
-/** If a log entry changes more keys, they can share a row. */
+/** If a log entry changes more keys, they share a line. */
 const KEYS_MAX = 5;
-/** Changes that are closer than this part of the width share one mark. */
-const NEAR = 0.015;
 
 /** A field of a change as bytes, or null if the change doesn't have it. */
 const bytesOf = (change, field) =>
 	`${field}Base64` in change ? atob(change[`${field}Base64`]) : field in change ? toBytes(change[field]) : null;
 
-const isDeletion = ({ action }) => /delete|expire/i.test(action);
+const isDeletion = ({ intent }) => /^(deleted|expired|removed)$/.test(intent);
 
 const idOf = change => `${change.api}.${change.index ?? change.revision}.${bytesOf(change, 'key')}`;
 
@@ -65,45 +45,57 @@ export async function timeline(main, parameters, signal) {
 	const note = el('p.note', { role: 'status' }, 'Searching the history…');
 	main.append(el('h1', 'Timeline'), filters(parameters), note);
 
-	const { change: selected, ...rest } = parameters;
-	const query = { limit: LIMIT, ...rest, prefix: Boolean(rest.prefix || !rest.key) };
-	// Times can be pasted as they are shown.
-	for (const name of ['from', 'to']) query[name] &&= query[name].replace(/ UTC$/, '');
+	const { change: selected, all, ...rest } = parameters;
+	const query = { limit: LIMIT, ...rest, prefix: Boolean(rest.prefix || !rest.key), feed: all ? 'all' : true };
+	// The removal of an object with finalizers is routine, because its deletion has begun earlier.
+	if (rest.deleted && !all) Object.assign(query, { deleted: null, 'deletion-starts': true });
 	let changes, end, omitted;
 	try {
 		[{ found: changes, end }, omitted] = await Promise.all([search('/history', query, signal), omittedApi(query)]);
 	} catch (error) {
-		note.textContent = error.message;
+		put(note, error.message, error.isAboutLogin && ['. ', await ownPrefixes()]);
+		return;
+	}
+	// A key such as that of a Pod has only routine changes.
+	if (!changes.length && !all && !query.prefix && !omitted && !signal.aborted) {
+		location.replace(link('timeline', { ...parameters, all: 1 }));
 		return;
 	}
 	put(
 		note,
-		omitted && el('span.problem', `You have no permission to read this history in the v${omitted} API. `),
+		omitted && (rest.key || omitted === 2 ? `You have no permission to read this history in the v${omitted} API. ` : await ownPrefixes()),
 		changes.length ? `${plural(changes.length, 'change')}. ` : !omitted && 'No changes were found. ',
 		end.begin?.time && ['The history reaches back to ', time(end.begin.time), '. '],
-		end.gaps?.length && 'Another member may know more changes, because this one was behind for some time. ',
-		end.next && linkTo('timeline', { ...rest, continue: end.next }, 'Show older changes')
+		end.gaps?.length > 0 && 'Another member may know more changes, because this one was behind for some time. ',
+		end.next && linkTo('timeline', { ...rest, all, continue: end.next }, 'Show older changes')
 	);
-	if (!changes.length || signal.aborted) return;
+	if (signal.aborted) return;
 
-	let details = el('p.note', 'Select a mark to see what has changed, and to restore an earlier value.');
-	const marks = new Map();
+	let details;
+	const buttons = new Map();
 	const select = async change => {
-		history.replaceState(null, '', link('timeline', { ...rest, change: idOf(change) }));
-		for (const mark of marks.values()) mark.ariaPressed = mark === marks.get(change) || null;
+		history.replaceState(null, '', link('timeline', { ...rest, all, change: idOf(change) }));
+		for (const [other, line] of buttons) line.ariaExpanded = other === change;
 
 		// Each selection has its own element, so that a late response can't replace a newer one.
 		const box = el('section.details.change', el('p.note', 'Loading…'));
-		details.remove();
+		details?.remove();
 		details = box;
-		marks.get(change).closest('.row').after(box);
+		buttons.get(change).after(box);
+		buttons.get(change).closest('details')?.setAttribute('open', '');
 		await showChange(box, change, end.hidden, rest, signal);
 		box.scrollIntoView({ block: 'nearest' });
 	};
-	main.append(...chart(changes, marks, select), details);
+	const lineOf = change => {
+		buttons.set(change, button(words(change), () => select(change), { class: 'line', 'aria-expanded': 'false' }));
+		return buttons.get(change);
+	};
+	main.append(el('div.feed', feed(changes, lineOf)));
 	const wanted = changes.find(change => idOf(change) === selected);
 	if (wanted) await select(wanted);
 }
+
+const ownPrefixes = () => alternatives(3, key => link('timeline', { api: 3, key, prefix: 1 }));
 
 function filters(parameters) {
 	const text = (name, label, placeholder) => field(label, { name, placeholder, value: plain(parameters[name] ?? '') });
@@ -124,87 +116,32 @@ function filters(parameters) {
 		text('to', 'To (UTC)', 'now'),
 		text('user', 'User', 'all'),
 		flag('deleted', ' only deletions'),
+		flag('all', ' also status updates, leases and events'),
 		el('button', 'Show')
 	);
 }
 
-/** The rows, with the key that was changed last on top, and a legend. `buttons` receives the mark of each change. */
-function chart(changes, buttons, select) {
-	const users = [...new Set(changes.map(({ user }) => user ?? ''))].reverse();
-	const color = ({ user }) => `--hue:${40 + ((175 + users.indexOf(user ?? '') * 110) % 280)};`;
-	const moments = changes.map(change => Date.parse(change.time));
-	const [begin, end] = [Math.min(...moments), Math.max(...moments)];
-	const keyOf = change => `${change.api} ${bytesOf(change, 'key')}`;
-	const [keys, entries] = [keyOf, ({ raft }) => raft].map(property => Map.groupBy(changes, property));
-	// Keys that only a large transaction or deletion has changed share a row.
-	const isShared = change => entries.get(change.raft).length > KEYS_MAX && keys.get(keyOf(change)).length === 1;
-	const rows = Map.groupBy(changes, change => (isShared(change) ? change.raft : keyOf(change)));
-	const rowOf = all => {
-		const marks = [];
-		for (const change of all) {
-			const at = end > begin ? (Date.parse(change.time) - begin) / (end - begin) : 0.5;
-			if (marks.at(-1)?.at - at < NEAR) marks.at(-1).changes.push(change);
-			else marks.push({ at, changes: [change], next: marks.at(-1)?.at ?? 1 });
-		}
-		const key = bytesOf(all[0], 'key');
-		return el(
-			'div.row',
-			el(
-				'a',
-				{ href: link('keys', { api: all[0].api, key }), title: plain(key) },
-				isShared(all[0]) && `${plural(all.length, 'key')}: `,
-				shortened(key)
-			),
-			el('div.track', marks.map(mark => markOf(mark, color(mark.changes[0]), buttons, select)).reverse())
-		);
+/** The lines below the heading of each day. */
+function feed(changes, lineOf) {
+	const entry = all => {
+		if (all.length <= KEYS_MAX) return all.map(lineOf);
+		const intent = `and ${plural(all.length - 1, 'other key')} ${all.every(isDeletion) ? 'deleted' : 'changed'}`;
+		return el('details', el('summary.line', words({ ...all[0], intent })), all.map(lineOf));
 	};
-	return [
-		el('div', [...rows.values()].map(rowOf), el('div.axis', time(begin), end > begin && time(end))),
-		el(
-			'p.legend',
-			users.map(
-				user =>
-					(user || users.length > 1) && el('span', el('i.mark', { style: color({ user }) }), user || 'unknown user')
-			),
-			changes.some(isDeletion) && el('span', el('i.mark.gone'), 'deleted or expired')
-		)
-	];
+	const days = Map.groupBy(changes, change => change.time?.slice(0, 10));
+	return [...days].map(([day, all]) => [
+		day && el('h3', `${day} (UTC)`),
+		[...Map.groupBy(all, ({ raft }) => raft).values()].flatMap(entry)
+	]);
 }
 
-/** A mark, and a line to the next one while the key exists. */
-function markOf({ at, changes, next }, color, buttons, select) {
-	const [newest] = changes;
-	const mark = button(
-		changes.length > 1 ? changes.length : '',
-		() => {
-			if (changes.length === 1) return select(newest);
-			const choose = change =>
-				button([shown(bytesOf(change, 'key')), ` ${describe(change)}`], () => {
-					box.close();
-					select(change);
-				});
-			const box = dialog('Select a change', el('div.changes', changes.map(choose)));
-			return undefined;
-		},
-		{
-			class: isDeletion(newest) ? 'mark gone' : 'mark',
-			style: `${color}left:${at * 100}%`,
-			title: describe(newest)
-		}
-	);
-	for (const change of changes) buttons.set(change, mark);
-	return [!isDeletion(newest) && el('i.alive', { style: `left:${at * 100}%;width:${(next - at) * 100}%` }), mark];
-}
-
-const verb = ({ action }) =>
-	/delete/i.test(action)
-		? 'deleted'
-		: ({ create: 'created', expire: 'expired', refresh: 'renewed' }[action] ?? 'written');
-
-const describe = change =>
-	[verb(change), utc(change.time), change.user && `by ${change.user}`, change.manager && `(${plain(toBytes(change.manager))})`]
-		.filter(Boolean)
-		.join(' ');
+/** The time, the object, its author, and what has changed. The user of all objects is the kube-apiserver. */
+const words = change => [
+	el('time', { title: change.time && utc(change.time) }, change.time?.slice(11, 19)),
+	el('b', { title: plain(bytesOf(change, 'key')) }, shortened(change.object ? toBytes(change.object) : bytesOf(change, 'key'))),
+	el('small', shown(toBytes((change.object ? change.manager : change.user) ?? ''))),
+	el(isDeletion(change) ? 'span.gone' : 'span', shown(toBytes(change.intent)))
+];
 
 /** The same change with the diff of its whole values. The list has only their first bytes. */
 async function withDiff(change, secrets, signal) {
@@ -220,54 +157,52 @@ const momentOf = ({ api, index, revision }, isBefore) => (api === 3 ? `rev:${rev
 
 /** Kubernetes deletes a namespace in many steps. Returns the first one if the change is among them, or else the change. */
 async function firstStep(namespace, change, signal) {
-	const query = { key: `/registry/namespaces/${namespace}`, api: 3, to: momentOf(change, 0), diff: true, limit: 50 };
-	const { found } = await search('/history', query, signal);
-	// The creation of the namespace ends the search, because earlier changes belong to another one with the same name.
-	const first = found.find(step => step.prevValueBytes === undefined || /^\+ {2}deletionTimestamp:/m.test(step.diff));
-	return first?.prevValueBytes ? first : change;
+	const query = { key: `/registry/namespaces/${namespace}`, api: 3, to: momentOf(change, 0), feed: true, limit: 1 };
+	const [latest] = (await search('/history', query, signal)).found;
+	return latest && isDeletion(latest) ? latest : change;
 }
 
-/** Buttons that bring many keys back to their state before a change. */
-async function undoButtons(change, filter, signal) {
-	const [{ api }, changed] = [change, bytesOf(change, 'key')];
-	const directory = bytesOf(change, 'directory') ?? (change.dir ? changed : parentOf(changed));
-	const key = folder(api, (filter.prefix && filter.key) || directory);
+/** What the user may bring back to its state before a change: the key, its prefix, and its namespace. */
+async function scopesOf(change, filter, signal) {
+	const [{ api }, key, at] = [change, bytesOf(change, 'key'), momentOf(change, 1)];
+	const directory = bytesOf(change, 'directory') ?? (change.dir ? key : parentOf(key));
+	const prefix = folder(api, (filter.prefix && filter.key) || directory);
 	const namespace = api === 3 && (filter.namespace || /(?<=^Namespace )\S+|(?<= )[^/ ]+(?=\/)/.exec(change.object ?? '')?.[0]);
-	const may = async prefix => Object.values(await permissions(api, prefix, true)).every(Boolean);
-	const openNamespace = async ({ target }) => {
-		target.disabled = true;
-		// If the moment is unknown, the user enters it.
-		const at = await firstStep(namespace, change, signal).then(step => momentOf(step, 1), () => '');
-		target.disabled = false;
-		if (!signal.aborted) openRestore({ api, namespace, at });
-	};
-	return [
-		key && (await may(key)) && button('Restore this prefix…', () => openRestore({ api, key, prefix: true, at: momentOf(change, 1) })),
-		namespace && (await may('/registry/')) && button('Restore the namespace…', openNamespace)
-	];
+	const may = async (name, isPrefix) => Object.values(await permissions(api, name, isPrefix)).every(Boolean);
+
+	const scopes = {};
+	if (!change.dir && change.prevValueBytes !== undefined && (await may(key))) scopes.Key = { name: key, at };
+	if (prefix && (await may(prefix, true))) scopes.Prefix = { name: prefix, at };
+	if (!namespace || !(await may('/registry/', true))) return scopes;
+
+	// If the moment is unknown, the user enters it.
+	const first = await firstStep(namespace, change, signal).catch(() => null);
+	const whole = { Namespace: { name: namespace, at: first ? momentOf(first, 1) : '' } };
+	return first?.object?.startsWith('Namespace ') && isDeletion(first) ? { ...whole, ...scopes } : { ...scopes, ...whole };
 }
 
 async function showChange(box, change, isHidden, filter, signal) {
-	const [key, before, after] = ['key', 'prevValue', 'value'].map(field => bytesOf(change, field));
+	const [{ api }, key] = [change, bytesOf(change, 'key')];
+	const [hasOld, hasNew] = [change.prevValueBytes, change.valueBytes].map(bytes => bytes !== undefined);
 	const who = Object.entries({ user: change.user, address: change.client, program: change.program })
 		.filter(([, text]) => text)
 		.map(pair => pair.join(' '))
 		.join(', ');
 	const unknown = isHidden ? 'Log in as root to see who made this change.' : 'It is not known who made this change.';
-	const action = (label, isBefore) => button(label, () => restore(key, change, isBefore));
-	const [difference, may, undo] = await Promise.all([
-		!change.dir && (before ?? after) !== null && loadDiff(secrets => withDiff(change, secrets, signal)),
-		permissions(change.api, key),
-		undoButtons(change, filter, signal)
+	const [difference, may, scopes] = await Promise.all([
+		(hasOld || hasNew) && loadDiff(secrets => withDiff(change, secrets, signal)),
+		permissions(api, key),
+		hasOld || isDeletion(change) ? scopesOf(change, filter, signal) : {}
 	]);
+	const goBack = () => openRestore(api, { Key: { name: key, at: momentOf(change, 0) } });
 	put(
 		box,
-		el('h2', shown(key), ` was ${verb(change)}`),
+		el('h2', shown(key), ` was ${isDeletion(change) ? 'deleted' : 'written'}`),
 		el(
 			'p',
-			change.object && [shown(toBytes(change.object)), ', '],
-			time(change.time),
-			`, ${duration(Math.max(1, (Date.now() - Date.parse(change.time)) / 1000))} ago. `,
+			`${api === 3 ? '' : 'Index '}${momentOf(change, 0)}`,
+			change.time && [', ', time(change.time), ` (${ago(change.time)})`],
+			'. ',
 			who ? ['By ', shown(toBytes(who)), '.'] : unknown,
 			change.manager && [' Field manager: ', el('b', shown(toBytes(change.manager))), '.'],
 			change.directory && [' The whole directory ', shown(toBytes(change.directory)), ' was deleted.']
@@ -275,39 +210,9 @@ async function showChange(box, change, isHidden, filter, signal) {
 		difference,
 		el(
 			'p.actions',
-			may.write && after !== null && action('Restore this value…', 0),
-			may.write && before !== null && action(isDeletion(change) ? 'Restore the deleted value…' : 'Restore the previous value…', 1),
-			undo,
-			linkTo('keys', { api: change.api, key }, 'Show the key')
+			Object.keys(scopes).length > 0 && button('Undo…', () => openRestore(api, scopes, isDeletion(change)), { class: 'main' }),
+			may.write && hasNew && !isDeletion(change) && button('Go back to this value…', goBack),
+			linkTo('keys', { api, key }, 'Show the key')
 		)
 	);
-}
-
-/** Writes the value after a change, or the one before it. Fails if the key changes after the comparison is shown. */
-async function restore(key, change, isBefore) {
-	const { api } = change;
-	const content = el('div', el('p', el('code', shown(key))), el('p.note', 'Reading the earlier value…'));
-	const note = content.lastChild;
-	let value = null;
-	let now;
-	dialog('Restore an earlier value', content, 'Restore', async () => {
-		if (value === null) return 'The earlier value has not been read.';
-		if (!(await write(api, key, value, now))) return 'Not restored: the key has changed since you opened this window.';
-		return go('keys', { api, key });
-	});
-	try {
-		const [earlier = {}] = (await search('/history/at', { key, api, at: momentOf(change, isBefore) })).found;
-		now = await read(api, key);
-		const bytes = bytesOf(earlier, 'value');
-		if (bytes === null) throw new Error('There is no earlier value.');
-
-		const limit = earlier.lease ? 'lease' : (earlier.expiration || earlier.ttl) && 'TTL';
-		const result = Number(now?.lease) || now?.expires ? 'The key keeps its current one.' : 'The restored key never expires.';
-		content.append(await diff(api, key, now?.value ?? null, bytes));
-		if (limit) content.append(el('p.problem', `This value had a ${limit}, as locks and leader keys do. ${result}`));
-		note.textContent = now ? 'The current value (−) is replaced by the earlier one (+):' : 'The key is created again:';
-		value = bytes;
-	} catch (error) {
-		note.textContent = error.message;
-	}
 }

@@ -85,13 +85,38 @@ pub fn open_all_views(browser: &mut Browser, url: &str) {
     }
 }
 
-/// Selects the newest change in the first row of the timeline, and waits for its details.
+/// Selects the newest change in the timeline, and waits for its details.
 pub fn select_newest(browser: &mut Browser) {
-    browser.wait_for("document.querySelector('.track .mark')");
-    browser.evaluate("[...document.querySelector('.track').querySelectorAll('.mark')].at(-1).click()");
-    // Changes at almost the same time share a mark, which opens a list.
-    browser.evaluate("document.querySelector('.changes button')?.click()");
+    select(browser, "");
+}
+
+/// Selects the newest change whose line has this text, and waits for its details.
+pub fn select(browser: &mut Browser, text: &str) {
+    let lines = "[...document.querySelectorAll('button.line')]";
+    browser.wait_for(&format!("({lines}.find(line => line.textContent.includes({})).click(), true)", json!(text)));
     browser.wait_for("document.querySelector('.details h2')");
+}
+
+/// Takes a picture of the window, and checks its size. Only `SCREENSHOTS=DIR` saves it.
+pub fn save_picture(browser: &mut Browser, name: &str) {
+    /// Larger pictures would slow the manual down. Those in `all/` aren't part of it.
+    const BYTES_MAX: usize = 60_000;
+
+    // Removes the frame around the focused element.
+    browser.evaluate("document.activeElement.blur()");
+    let bottom = "document.querySelector('dialog') ? innerHeight : document.querySelector('main').getBoundingClientRect().bottom";
+    let [top, width, height] =
+        ["scrollY", "innerWidth", &format!("Math.min(innerHeight, {bottom})")].map(|text| browser.evaluate(text));
+    let clip = json!({"x": 0, "y": top, "width": width, "height": height, "scale": 1});
+    let picture = browser.call("Page.captureScreenshot", json!({"format": "webp", "quality": 70, "clip": clip}));
+
+    let bytes = STANDARD.decode(picture["data"].as_str().expect("a picture")).expect("Base64");
+    assert!(bytes.len() < BYTES_MAX || name.starts_with("all/"), "{name} has {} bytes", bytes.len());
+    if let Some(directory) = std::env::var_os("SCREENSHOTS") {
+        let file = PathBuf::from(directory).join(format!("{name}.webp"));
+        std::fs::create_dir_all(file.parent().expect("a directory")).expect("a directory");
+        std::fs::write(file, bytes).expect("the picture is written");
+    }
 }
 
 pub fn ringctl(instance: &Instance, line: &str) -> String {

@@ -11,6 +11,7 @@ use serde_json::json;
 
 use super::browser::Browser;
 use super::common::{add_users, call, console_url, fill, log_in, open_all_views, put, start_cluster};
+use super::common::{select, select_newest};
 
 /// Sends a request with these header lines.
 fn send(instance: &Instance, request: &str, headers: &str) -> HttpResponse {
@@ -288,13 +289,13 @@ fn prefixes_can_be_copied_and_deleted() {
     browser.wait_for_text("This deletes 0 keys");
     browser.click("Delete all");
     browser.wait_for("!document.querySelector('dialog')");
-    // The deletions of one transaction share a mark on the timeline. A click lists them, and the back button closes the list.
+    // The deletions of one transaction share a line in the timeline. A click lists them.
     browser.open(&format!("{url}#/timeline?api=3&key=/from/&prefix=1"));
-    browser.wait_for_text("200 keys: /from/a/");
-    browser.evaluate("document.querySelector('.track .mark.gone').click()");
-    browser.wait_for("document.querySelectorAll('dialog .changes button').length === 200");
-    browser.evaluate("history.back()");
-    browser.wait_for("!document.querySelector('dialog') && !location.hash.startsWith('#/timeline')");
+    browser.wait_for_text("and 199 other keys deleted");
+    browser.evaluate("document.querySelector('summary').click()");
+    browser.wait_for(
+        "[...document.querySelectorAll('button.line')].filter(line => line.checkVisibility()).length === 200",
+    );
     browser.assert_clean(&instance.server_url());
 }
 
@@ -382,19 +383,14 @@ fn an_earlier_value_can_be_restored() {
     client.request("PUT", "/v2/keys/restored", "value=earlier");
     client.request("PUT", "/v2/keys/restored", "value=later");
     let url = console_url(&instance);
-    for (api, mark, action, value) in [
-        (3, "deleted", "Restore the deleted value…", long.as_str()),
-        (2, "written", "Restore the previous value…", "earlier"),
-    ] {
+    for (api, verb, value) in [(3, "deleted", long.as_str()), (2, "written", "earlier")] {
         browser.open(&format!("{url}#/timeline?key=/restored&api={api}"));
-        browser.wait_for("document.querySelector('.track .mark')");
-        browser.evaluate("[...document.querySelectorAll('.track .mark')].at(-1).click()");
-        // Changes at almost the same time share a mark on the timeline. Then the click has opened a list of these changes.
-        browser.evaluate("document.querySelector('.changes button')?.click()");
-        browser.wait_for(&format!("document.querySelector('.details h2')?.innerText.endsWith('was {mark}')"));
-        browser.click(action);
-        browser.wait_for("document.querySelector('dialog .diff')");
-        browser.click("Restore");
+        select_newest(&mut browser);
+        browser.wait_for(&format!("document.querySelector('.details h2')?.innerText.endsWith('was {verb}')"));
+        browser.click("Undo…");
+        browser.click("Restore 1 key");
+        browser.wait_for_text("Restored 1 key.");
+        browser.open(&format!("{url}#/keys?key=/restored&api={api}"));
         browser.wait_for(&format!("document.querySelector('.value pre')?.innerText === {}", json!(value)));
     }
     browser.assert_clean(&instance.server_url());
@@ -470,16 +466,15 @@ fn a_deletion_through_a_load_balancer_is_explained_and_undone() {
     let timeline = format!("{origin}/ui/#/timeline?key=/shop/&prefix=1");
     browser.open(&timeline);
     log_in(&mut browser, "ann");
-    browser.wait_for("document.querySelector('.track .mark.gone')");
-    browser.evaluate("document.querySelector('.track .mark.gone').click()");
-    browser.evaluate("document.querySelector('.changes button')?.click()");
+    select(&mut browser, "deleted");
     browser.wait_for_text("/shop/db was deleted");
     for text in ["second", "user bob", "address 127.0.0.1", &version, "10.0.0.7:5432"] {
         browser.wait_for_text(text);
     }
-    browser.click("Restore the deleted value…");
-    browser.wait_for_text("The key is created again");
-    browser.click("Restore");
+    browser.click("Undo…");
+    browser.click("Restore 1 key");
+    browser.wait_for_text("Restored 1 key.");
+    browser.open(&format!("{origin}/ui/#/keys?api=3&key=/shop/db"));
     browser.wait_for("document.querySelector('.value pre')?.innerText === '10.0.0.7:5432'");
     browser.wait_for_text("3 members, tolerates 1 failure");
     browser.assert_clean(&origin);
@@ -491,7 +486,8 @@ fn a_deletion_through_a_load_balancer_is_explained_and_undone() {
     assert!(deletion.contains("bob@127.0.0.1") && deletion.contains(&version), "{log}");
     let revision = deletion.split_whitespace().next().and_then(|text| text.strip_prefix("rev:")).expect("a revision");
     let before = format!("rev:{}", revision.parse::<u64>().expect("a number") - 1);
-    assert_eq!(ringctl("ann", &["restore", "/shop/db", "--at", &before]), (true, "OK\n".to_owned()));
+    let (is_restored, output) = ringctl("ann", &["restore", "/shop/db", "--at", &before]);
+    assert!(is_restored && output.starts_with(&format!("OK\nState at {before}")), "{output}");
     assert_eq!(ringctl("ann", &["get", "/shop/db"]), (true, "/shop/db\n10.0.0.7:5432\n".to_owned()));
 
     // Without permission.

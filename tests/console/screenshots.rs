@@ -1,23 +1,20 @@
-//! Takes the screenshots of the manual from a running cluster, and checks their size. Only `SCREENSHOTS=DIR` saves them. It
+//! Takes the screenshots of the manual from a running cluster, and checks their size. That of the timeline comes from
+//! `tests/soak_parts/kubernetes/recording.rs`. Only `SCREENSHOTS=DIR` saves them. It
 //! also adds pictures of all views at two widths, in light and dark mode:
 //!
 //! ```sh
 //! SCREENSHOTS=tools/manual/src/console cargo test --test system screenshots
 //! ```
 
-use std::path::PathBuf;
-
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use ringd_testkit::Client;
+use ringd_testkit::recording::Recording;
+use ringd_testkit::{Client, Instance};
 use serde_json::json;
 
 use super::browser::Browser;
-use super::common::{NARROW, VIEWS, call, console_url, fill, log_in, put, select_newest, start_cluster};
-use super::objects::{deployment, secret};
+use super::common::{NARROW, VIEWS, call, console_url, fill, log_in, put, save_picture, select, start_cluster};
 
-/// Larger pictures would slow the manual down.
-const BYTES_MAX: usize = 60_000;
 const CONFIG: &[u8] = br#"{"replicas":3,"image":"shop:1.4.2","limits":{"cpu":"500m","memory":"256Mi"}}"#;
 
 /// Logs a user in, and writes keys with this login. An empty value deletes the key.
@@ -41,17 +38,13 @@ fn write_as(client: &mut Client, user: &str, pairs: &[(&str, &str)]) {
 }
 
 /// Fills a cluster with the data and the users of a small shop, and enables auth.
-fn prepare(client: &mut Client) {
+fn prepare(member: &Instance) {
+    let client = &mut member.connect();
     put(client, "/config/shop.json", CONFIG);
-    for name in ["web", "cart"] {
-        put(client, &format!("/registry/deployments/shop/{name}"), &deployment(name, "shop:1.4.1", "helm"));
-    }
     fill(client, "/sessions/", 1200);
-    put(client, "/registry/secrets/shop/db", &secret("hunter2"));
     fill(client, "/orders/2026/", 700);
-    call(client, "kv/deleterange", &json!({"key": STANDARD.encode("/registry/deployments/shop/cart")}));
     fill(client, "/carts/", 400);
-    put(client, "/registry/deployments/shop/web", &deployment("web", "shop:1.4.2", "kubectl-edit"));
+    Recording::load().play(&member.grpc(), "changed");
     for number in 1..=3 {
         put(client, &format!("/services/web/{number}"), format!("10.0.0.{number}:8080").as_bytes());
         client.request("PUT", &format!("/v2/keys/locks/{number}"), "value=free");
@@ -78,8 +71,7 @@ fn screenshots_are_small() {
     let mut browser = Browser::start();
     let cluster = start_cluster(["berlin", "paris", "rome"]);
     let members = &cluster.nodes;
-    prepare(&mut members[0].connect());
-    let directory = std::env::var_os("SCREENSHOTS").map(PathBuf::from);
+    prepare(&members[0]);
     let url = console_url(&members[0]);
     browser.resize(1280, false);
     browser.open(&url);
@@ -87,15 +79,15 @@ fn screenshots_are_small() {
     let mut pictures = vec![
         ("overview".to_owned(), "overview".to_owned(), 1000, false),
         ("keys".to_owned(), "keys?api=3&path=/config/&key=/config/shop.json".to_owned(), 1000, false),
-        ("timeline".to_owned(), "timeline?key=/registry/&prefix=1".to_owned(), 1000, false),
     ];
-    if directory.is_some() {
+    if std::env::var_os("SCREENSHOTS").is_some() {
         for (width, is_dark) in [(1280, false), (1280, true), (NARROW, false), (NARROW, true)] {
             let theme = if is_dark { "dark" } else { "light" };
             for (name, fragment) in [
                 ("object", "keys?api=3&key=/registry/deployments/shop/web"),
                 ("secret", "keys?api=3&key=/registry/secrets/shop/db"),
                 ("change", "timeline?namespace=shop"),
+                ("undo", "timeline?key=/registry/&prefix=1"),
             ] {
                 pictures.push((format!("all/{name}-{width}-{theme}"), fragment.to_owned(), width, is_dark));
             }
@@ -112,22 +104,16 @@ fn screenshots_are_small() {
         browser.wait_for("!/Loading|Measuring|Searching/.test(document.querySelector('main').innerText)");
         // A chart has no line until its metric was read several times.
         browser.wait_for("document.querySelectorAll('figure').length === document.querySelectorAll('polyline').length");
+        browser.evaluate("scrollTo(0, 0)");
         if fragment.starts_with("timeline?") {
-            select_newest(&mut browser);
-            browser.evaluate("document.querySelector('.axis').scrollIntoView(false)");
+            select(&mut browser, "image 1.4 → 1.5");
         }
-        // Removes the frame around the focused element.
-        browser.evaluate("document.activeElement.blur()");
-        let height =
-            browser.evaluate("Math.min(innerHeight, document.querySelector('main').getBoundingClientRect().bottom)");
-        let clip = json!({"x": 0, "y": browser.evaluate("scrollY"), "width": width, "height": height, "scale": 1});
-        let picture = browser.call("Page.captureScreenshot", json!({"format": "webp", "quality": 70, "clip": clip}));
-        let bytes = STANDARD.decode(picture["data"].as_str().expect("a picture")).expect("Base64");
-        assert!(bytes.len() < BYTES_MAX, "{name} has {} bytes", bytes.len());
-        if let Some(directory) = &directory {
-            let file = directory.join(format!("{name}.webp"));
-            std::fs::create_dir_all(file.parent().expect("a directory")).expect("a directory");
-            std::fs::write(file, bytes).expect("the picture is written");
+        if name.contains("undo") {
+            browser.click("Undo…");
+            browser.wait_for_text("1 to replace");
+            browser.click("Namespace");
+            browser.wait_for_text("creates it again");
         }
+        save_picture(&mut browser, &name);
     }
 }

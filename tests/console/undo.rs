@@ -1,4 +1,4 @@
-//! Restores with a preview in the browser, and the way back from a deleted namespace of a real Kubernetes.
+//! Restores with a preview in the browser.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -52,7 +52,9 @@ fn a_prefix_is_restored_except_for_concurrent_changes() {
     instance.request("DELETE", "/v2/keys/b?recursive=true", "");
     browser.open(&format!("{url}#/timeline?api=2&key=/b/key"));
     select_newest(&mut browser);
-    browser.click("Restore this prefix…");
+    browser.click("Undo…");
+    browser.wait_for_text("1 to create");
+    browser.click("Prefix");
     browser.click("Restore 2 keys");
     browser.wait_for_text("Restored 2 keys.");
     let nodes = instance.request("GET", "/v2/keys/b?sorted=true", "").json()["node"]["nodes"].take();

@@ -3,6 +3,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use ringd_testkit::cluster::Cluster;
+use ringd_testkit::recording::{Change, Recording};
 use ringd_testkit::{Client, Instance, wait_until};
 use serde_json::json;
 
@@ -27,51 +28,77 @@ fn values_and_changes_are_readable() {
     browser.call("Emulation.setTimezoneOverride", json!({"timezoneId": "Asia/Tokyo"}));
     browser.resize(NARROW, false);
 
+    let (mut recording, grpc, url) = (Recording::load(), instance.grpc(), console_url(&instance));
+    recording.play(&grpc, "changed");
+    for step in [objects_are_yaml_and_compared_whole, secrets_are_hidden_until_requested, filters_select_changes] {
+        step(&mut browser, &mut instance.connect(), &url);
+    }
+
+    let intact = grpc.put("/before", "");
+    recording.play(&grpc, "deleted");
+    a_namespace_is_restored_from_before_its_deletion(&mut browser, &url, intact);
+
     for step in [
-        objects_are_yaml_and_compared_whole,
-        secrets_are_hidden_until_requested,
-        filters_select_changes,
-        a_namespace_is_restored_from_before_its_deletion,
         long_keys_and_details_are_in_view,
         invalid_json_and_lost_leases_get_warnings,
         buttons_and_messages_follow_permissions,
     ] {
-        step(&mut browser, &mut instance.connect(), &console_url(&instance));
+        step(&mut browser, &mut instance.connect(), &url);
     }
     browser.assert_clean(&instance.server_url());
+
+    // The browser logs the rejected requests of this step.
+    a_limited_user_is_led_to_the_permitted_keys(&mut browser, &url);
 }
 
-fn objects_are_yaml_and_compared_whole(browser: &mut Browser, client: &mut Client, url: &str) {
-    put(client, WEB, &deployment("web", "shop:1", "helm"));
-    put(client, WEB, &deployment("web", "shop:2", "kubectl-edit"));
+fn a_limited_user_is_led_to_the_permitted_keys(browser: &mut Browser, url: &str) {
+    for view in ["overview", "keys?api=3", "timeline"] {
+        browser.open(&format!("{url}#/{view}"));
+        browser.wait_for(&format!(
+            "document.querySelector('h1').innerText.toLowerCase() === '{}'",
+            view.replace("?api=3", "")
+        ));
+        browser.wait_for_text("You may read: /read/ /write/");
+        assert_lacks(browser, &["denied"]);
+    }
+}
+
+fn objects_are_yaml_and_compared_whole(browser: &mut Browser, _: &mut Client, url: &str) {
+    browser.open(&format!("{url}#/overview"));
+    for text in ["deployments/", "No member that answers has an archive"] {
+        browser.wait_for_text(text);
+    }
+
     browser.open(&format!("{url}#/keys?api=3&key={WEB}"));
     browser.wait_for_text("kind: Deployment");
+    assert_eq!(browser.evaluate("document.querySelector('.details .main').innerText"), "Earlier changes");
     browser.click("Hex");
     browser.wait_for_text("6b 38 73 00");
 
     browser.click("Earlier changes");
-    select_newest(browser);
-    browser.wait_for(r"/^-.*image: .?shop:1[^]*^\+.*image: .?shop:2/m.test(document.querySelector('.diff').innerText)");
-    for text in ["Deployment shop/web", "Field manager: kubectl-edit", "The history reaches back to 2"] {
+    select(browser, "image 1.4 → 1.5");
+    browser.wait_for(r"/^-.*image: shop:1.4[^]*^\+.*image: shop:1.5/m.test(document.querySelector('.diff').innerText)");
+    for text in ["Deployment shop/web", "Field manager: kubectl-set", "The history reaches back to 2"] {
         browser.wait_for_text(text);
     }
+    assert_lacks(browser, &["f:image"]);
+    browser.click("Show managedFields");
+    browser.wait_for_text("f:image");
 
     // A time that is shown can be entered, whatever the time zone of the browser is.
-    let shown = browser.evaluate("document.querySelector('.axis span').innerText");
+    let shown = browser.evaluate("document.querySelector('[role=status] span').innerText");
     browser.fill("input[name=from]", shown.as_str().expect("a time"));
     browser.click("Show");
     browser.wait_for("location.hash.includes('from=')");
-    browser.wait_for_text("2 changes.");
+    browser.wait_for_text("4 changes.");
 }
 
-fn secrets_are_hidden_until_requested(browser: &mut Browser, client: &mut Client, url: &str) {
-    put(client, DB, &secret("hunter1"));
-    put(client, DB, &secret("hunter2"));
+fn secrets_are_hidden_until_requested(browser: &mut Browser, _: &mut Client, url: &str) {
     let reveal = |browser: &mut Browser| {
         browser.wait_for_text("The data of this Secret is hidden.");
         assert_lacks(browser, &["hunter", &STANDARD.encode("hunter"), "Hex", "Edit", "the same"]);
         browser.click("Show the Secret");
-        browser.wait_for_text(&STANDARD.encode("hunter2"));
+        browser.wait_for_text(&STANDARD.encode("hunter3"));
     };
 
     browser.open(&format!("{url}#/keys?api=3&key={DB}"));
@@ -79,53 +106,58 @@ fn secrets_are_hidden_until_requested(browser: &mut Browser, client: &mut Client
     browser.click("Earlier changes");
     select_newest(browser);
     reveal(browser);
-    browser.click("Restore the previous value…");
+    browser.click("Undo…");
     browser.wait_for("document.querySelector('dialog .diff').innerText.includes('(hidden, changed)')");
 }
 
 fn filters_select_changes(browser: &mut Browser, client: &mut Client, url: &str) {
     put(client, "/registry/leases/shop/leader", b"1");
     put(client, "/registry/pods/other/web", b"1");
-    call(client, "kv/deleterange", &json!({"key": STANDARD.encode(WEB)}));
     browser.open(&format!("{url}#/timeline"));
-    browser.wait_for_text("7 changes.");
+    browser.wait_for_text("19 changes.");
 
     for (name, text, expected) in
-        [("exclude", "/registry/leases/ /registry/secrets/", "4 changes."), ("namespace", "shop", "3 changes.")]
+        [("exclude", "/registry/deployments/ /registry/secrets/", "13 changes."), ("namespace", "shop", "10 changes.")]
     {
         browser.fill(&format!("input[name={name}]"), text);
         browser.click("Show");
         browser.wait_for_text(expected);
     }
-    browser.evaluate("document.querySelector('input[name=deleted]').click()");
-    browser.click("Show");
-    browser.wait_for_text("1 change.");
+    for (name, expected) in [("all", "status updated"), ("all", "10 changes."), ("deleted", "1 change.")] {
+        browser.evaluate(&format!("document.querySelector('input[name={name}]').click()"));
+        browser.click("Show");
+        browser.wait_for_text(expected);
+    }
+
+    // A key with only routine changes shows them.
+    browser.open(&format!("{url}#/timeline?key=/registry/leases/shop/leader"));
+    browser.wait_for_text("created 1");
 }
 
-fn a_namespace_is_restored_from_before_its_deletion(browser: &mut Browser, client: &mut Client, url: &str) {
-    let key = "/registry/namespaces/shop";
-    put(client, key, &namespace(false));
-    let intact = call(client, "kv/range", &json!({"key": STANDARD.encode(key)}))["header"]["revision"].take();
-    put(client, key, &namespace(true));
-    for key in [DB, key] {
-        call(client, "kv/deleterange", &json!({"key": STANDARD.encode(key)}));
-    }
-
-    for key in [DB, key] {
+fn a_namespace_is_restored_from_before_its_deletion(browser: &mut Browser, url: &str, intact: i64) {
+    for key in [DB, "/registry/namespaces/shop"] {
         browser.open(&format!("{url}#/timeline?key={key}"));
         select_newest(browser);
-        browser.click("Restore the namespace…");
-        browser.wait_for(&format!("document.querySelector('dialog [name=at]').value === 'rev:' + {intact}"));
+        browser.click("Undo…");
+        browser.wait_for(&format!("document.querySelector('dialog [name=at]').value === 'rev:{intact}'"));
         assert_eq!(browser.evaluate("document.querySelector('dialog [name=selected]').value"), "shop");
     }
+
+    // The buttons need no scrolling, however long the preview is.
+    browser.wait_for_text("Deployment web creates it again");
+    browser.wait_for(
+        "(dialog => dialog.querySelector('.main').getBoundingClientRect().bottom <= dialog.getBoundingClientRect().bottom)\
+         (document.querySelector('dialog'))",
+    );
+    browser.click("Restore 9 keys");
+    browser.wait_for_text("Restored 9 keys.");
 }
 
 fn long_keys_and_details_are_in_view(browser: &mut Browser, client: &mut Client, url: &str) {
     for number in 0..15 {
         put(client, &format!("/long/{}{number}", "x".repeat(300)), b"1");
     }
-    for (view, selector) in [("keys?api=3&path=/long/", ".list li span"), ("timeline?key=/long/&prefix=1", ".row > a")]
-    {
+    for (view, selector) in [("keys?api=3&path=/long/", ".list li span"), ("timeline?key=/long/&prefix=1", ".line b")] {
         browser.open(&format!("{url}#/{view}"));
         browser.wait_for(&format!(
             "[...document.querySelectorAll('{selector}')].some(name => name.innerText.endsWith('x14') && \
@@ -155,8 +187,9 @@ fn invalid_json_and_lost_leases_get_warnings(browser: &mut Browser, client: &mut
     call(client, "kv/deleterange", &json!({"key": key}));
     browser.click("Earlier changes");
     select_newest(browser);
-    browser.click("Restore the deleted value…");
-    browser.wait_for_text("This value had a lease, as locks and leader keys do. The restored key never expires.");
+    call(client, "lease/revoke", &json!({"ID": 255}));
+    browser.click("Undo…");
+    browser.wait_for_text("1 key had a lease or a TTL, but will never expire.");
 }
 
 fn buttons_and_messages_follow_permissions(browser: &mut Browser, client: &mut Client, url: &str) {
@@ -188,7 +221,7 @@ fn buttons_and_messages_follow_permissions(browser: &mut Browser, client: &mut C
     assert_lacks(browser, &["Edit", "Delete"]);
     browser.click("Earlier changes");
     select_newest(browser);
-    assert_lacks(browser, &["Restore"]);
+    assert_lacks(browser, &["Undo", "Go back"]);
 
     browser.open(&format!("{url}#/keys?api=3&path=/write/"));
     browser.wait_for_text("Delete all…");
@@ -207,8 +240,13 @@ fn values_are_shown_without_the_gateway_and_without_a_quorum() {
     wait_until("the watch", || cluster.nodes[0].metric("etcd_debugging_mvcc_watcher_total") == 1.0);
     let grpc = cluster.nodes[0].grpc();
     grpc.put(DB, "hunter2");
+    let mut recording = Recording::load();
+    recording.0.retain(|change| !matches!(change, Change::Put(key, _) if key != WEB && !key.ends_with("/orders")));
+    recording.play(&grpc, "installed");
     grpc.put("/key", "the value");
     browser.wait_for_text("the value");
+    browser.wait_for_text("Deployment shop/web");
+    browser.wait_for_text("Database shop/orders");
     assert_lacks(&mut browser, &["hunter2"]);
 
     cluster.kill(1);

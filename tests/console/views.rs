@@ -47,6 +47,20 @@ fn storage_and_activity_zoom_to_any_depth() {
 }
 
 #[test]
+fn the_overview_says_up_to_when_the_archive_can_restore() {
+    let (mut browser, directory) = (Browser::start(), ringd_testkit::scratch());
+    let instance =
+        Instance::with_flags(&[&format!("--ringd-archive-dir={}", directory.path().join("archive").display())]);
+    let _server = instance.start();
+
+    browser.open(&console_url(&instance));
+    browser.wait_for(
+        r"/The archive of default can restore up to 2\S+ \S+ UTC \(\d+ \w+ ago\)/.test(document.body.innerText)",
+    );
+    browser.assert_clean(&instance.server_url());
+}
+
+#[test]
 fn leases_are_listed_with_their_keys() {
     let mut browser = Browser::start();
     let instance = Instance::new();

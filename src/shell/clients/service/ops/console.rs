@@ -49,11 +49,13 @@ const CSS: &str = "text/css; charset=utf-8";
 const BYTES: &str = "application/octet-stream";
 
 /// The files of the console with their paths and types.
-const FILES: [(&str, &str, &[u8]); 17] = [
+const FILES: [(&str, &str, &[u8]); 19] = [
     ("/ui/", HTML, include_bytes!("../../../../ui/index.html")),
     ("/ui/style.css", CSS, include_bytes!("../../../../ui/style.css")),
+    ("/ui/access.js", JAVASCRIPT, include_bytes!("../../../../ui/access.js")),
     ("/ui/app.js", JAVASCRIPT, include_bytes!("../../../../ui/app.js")),
     ("/ui/api.js", JAVASCRIPT, include_bytes!("../../../../ui/api.js")),
+    ("/ui/archive.js", JAVASCRIPT, include_bytes!("../../../../ui/archive.js")),
     ("/ui/cluster.js", JAVASCRIPT, include_bytes!("../../../../ui/cluster.js")),
     ("/ui/diff.js", JAVASCRIPT, include_bytes!("../../../../ui/diff.js")),
     ("/ui/disk.js", JAVASCRIPT, include_bytes!("../../../../ui/disk.js")),
