@@ -71,7 +71,9 @@ mod soak_parts {
     mod endurance;
     mod etcd;
     mod kubernetes {
+        mod recording;
         mod replacement;
+        mod shop;
         mod undo;
         mod values;
     }

@@ -1,126 +1,211 @@
-//! A namespace of a real Kubernetes is deleted, and restored with ringctl and in the console.
+//! Deletions in a real Kubernetes are undone while its controllers run.
 
-use ringd_testkit::kubernetes::Kubernetes;
-use ringd_testkit::{Instance, wait_until};
-use serde_json::{Value, json};
+use ringd_testkit::{Instance, scratch, wait_until};
+use serde_json::json;
 
+use super::shop::{Shop, revision, run, try_run};
 use crate::console::browser::Browser;
-use crate::console::common::{console_url, ringctl, select_newest};
+use crate::console::common::{console_url, select};
 
-const CONTROLLERS: &str = "namespace,deployment,replicaset,garbagecollector";
-/// ringctl restores the first one, and the browser the second one.
-const NAMESPACES: [&str; 2] = ["shop", "blog"];
-/// The Deployment whose image changes.
-const WEB: &str = "/registry/deployments/default/web";
+const DECLARED: &str = "deployments,services,secrets,persistentvolumeclaims,jobs,databases";
 
-fn create(kubernetes: &Kubernetes, path: &str, object: &Value) {
-    let (status, body) = kubernetes.try_request("POST", path, &object.to_string()).expect("a response");
-    assert_eq!(status, 201, "{path}: {body}");
+/// A line for each declared object. UIDs tell restored objects from those that somebody has created again.
+fn objects(shop: &Shop, namespace: &str) -> String {
+    let format = r#"--output=jsonpath={range .items[*]}{.kind} {.metadata.uid} {.spec} {.data}{"\n"}{end}"#;
+    shop.kubernetes.kubectl(&["get", DECLARED, "--namespace", namespace, format])
 }
 
-fn create_deployment(kubernetes: &Kubernetes, namespace: &str) {
-    // The deletion of a namespace waits for the grace period.
-    let pod = json!({"containers": [{"name": "web", "image": "web:1"}], "terminationGracePeriodSeconds": 0});
-    let template = json!({"metadata": {"labels": {"app": "web"}}, "spec": pod});
-    let spec = json!({"selector": {"matchLabels": {"app": "web"}}, "template": template});
-    let path = format!("/apis/apps/v1/namespaces/{namespace}/deployments");
-    create(kubernetes, &path, &json!({"metadata": {"name": "web"}, "spec": spec}));
-}
-
-fn create_namespace(kubernetes: &Kubernetes, name: &str) {
-    create(kubernetes, "/api/v1/namespaces", &json!({"metadata": {"name": name}}));
-    let secret = json!({"metadata": {"name": "db"}, "stringData": {"password": "hunter2"}});
-    create(kubernetes, &format!("/api/v1/namespaces/{name}/secrets"), &secret);
-    let service = json!({"metadata": {"name": "web"}, "spec": {"ports": [{"port": 80}]}});
-    create(kubernetes, &format!("/api/v1/namespaces/{name}/services"), &service);
-    create_deployment(kubernetes, name);
-}
-
-/// A line for each object. UIDs tell restored objects from those that a controller has created again.
-fn objects(kubernetes: &Kubernetes, namespace: &str) -> String {
-    let format = r#"--output=jsonpath={range .items[*]}{.kind} {.metadata.uid} {.data}{"\n"}{end}"#;
-    kubernetes.kubectl(&["get", "deployments,replicasets,pods,services,secrets", "--namespace", namespace, format])
-}
-
-fn wait_until_deleted(kubernetes: &Kubernetes, path: &str) {
-    wait_until(&format!("the deletion of {path}"), || {
-        matches!(kubernetes.try_request("GET", path, ""), Some((404, _)))
-    });
-}
-
-/// ringctl and the browser share a Kubernetes, whose start takes most of the time.
-#[test]
-fn a_deleted_namespace_is_found_and_restored() {
-    let instance = Instance::new();
-    let _server = instance.start();
-    let kubernetes = Kubernetes::start(&instance.client_url(), &[]);
-
-    let controllers = kubernetes.controller_manager(CONTROLLERS);
-    create_deployment(&kubernetes, "default");
-    NAMESPACES.iter().for_each(|name| create_namespace(&kubernetes, name));
-    let before = NAMESPACES.map(|name| {
-        wait_until("a Pod", || kubernetes.get(&format!("/api/v1/namespaces/{name}/pods"))["items"][0].is_object());
-        objects(&kubernetes, name)
-    });
-    assert!(before.iter().all(|objects| objects.lines().count() == 5), "{before:?}");
-
-    kubernetes.kubectl(&["delete", "namespace", "--wait=false", NAMESPACES[0], NAMESPACES[1]]);
-    NAMESPACES.iter().for_each(|name| wait_until_deleted(&kubernetes, &format!("/api/v1/namespaces/{name}")));
-    // The manual asks for this stop. It also makes the new image the last change of its Deployment.
-    drop(controllers);
-    kubernetes.kubectl(&["set", "image", "deployment/web", "web=web:2"]);
-
-    restore_with_ringctl(&instance);
-    wait_until("the objects that ringctl has restored", || objects(&kubernetes, "shop") == before[0]);
-    assert_eq!(objects(&kubernetes, "blog"), "");
-
-    restore_in_browser(Browser::start(), &instance);
-
-    // The garbage collector is at work when it has deleted an object without an owner.
+/// Waits until the garbage collector has seen all earlier writes, and then lists all kinds.
+fn assert_settled(shop: &Shop, namespace: &str) {
     let owner = json!({"apiVersion": "v1", "kind": "Secret", "name": "none", "uid": "none"});
     let orphan = json!({"metadata": {"name": "orphan", "ownerReferences": [owner]}});
-    create(&kubernetes, "/api/v1/namespaces/shop/configmaps", &orphan);
-    let _controllers = kubernetes.controller_manager(CONTROLLERS);
-    wait_until_deleted(&kubernetes, "/api/v1/namespaces/shop/configmaps/orphan");
+    let path = format!("/api/v1/namespaces/{namespace}/configmaps");
+    wait_until("the namespace accepts objects", || {
+        matches!(shop.kubernetes.try_request("POST", &path, &orphan.to_string()), Some((201, _)))
+    });
+    shop.wait_until_deleted(&format!("{path}/orphan"));
 
-    assert_eq!(NAMESPACES.map(|name| objects(&kubernetes, name)), before);
-    for name in NAMESPACES {
-        assert_eq!(kubernetes.get(&format!("/api/v1/namespaces/{name}"))["status"]["phase"], "Active");
+    shop.wait_for_rollout(namespace);
+    shop.kubectl(&format!(
+        "get --all-namespaces {DECLARED},pods,replicasets,configmaps,serviceaccounts,endpointslices"
+    ));
+}
+
+/// The steps share a Kubernetes, whose start takes most of the time.
+#[test]
+fn deletions_are_undone_while_the_controllers_run() {
+    let store = Instance::new();
+    let _server = store.start();
+    let shop = Shop::start(&store, &[]);
+
+    for step in [
+        a_namespace_returns,
+        a_claim_gets_its_volume_back,
+        a_deployment_returns_and_is_rolled_back,
+        a_taken_address_is_replaced,
+        a_deletion_that_hangs_is_stopped,
+        a_new_installation_keeps_its_volume,
+        the_console_restores_a_namespace,
+    ] {
+        step(&shop, &store);
     }
-    assert_eq!(kubernetes.kubectl(&["get", "deployment/web", "--output=jsonpath={..image}"]), "web:2");
 }
 
-fn restore_with_ringctl(instance: &Instance) {
-    let log = ringctl(instance, &format!("log -p {WEB}"));
-    let has_line = |sign, end| log.lines().any(|line| line.starts_with(sign) && line.ends_with(end));
-    assert!(has_line('-', "image: web:1") && has_line('+', "image: web:2") && log.contains("kubectl-set"), "{log}");
-    let deletions = ringctl(instance, "log /registry/ --deleted --namespace shop");
-    assert!(deletions.contains("/registry/namespaces/shop") && !deletions.contains("/blog"), "{deletions}");
+fn a_namespace_returns(shop: &Shop, store: &Instance) {
+    shop.install("shop", "pv-1");
+    shop.finish_job("shop");
+    let before = objects(shop, "shop");
+    shop.delete_namespace("shop");
+    wait_until("the volume is released", || shop.volume_phase("pv-1") == "Released");
 
-    let log = ringctl(instance, "log -p /registry/namespaces/shop -w json");
-    let first = log.lines().find(|line| line.contains("+  deletionTimestamp:")).expect("the deletion");
-    let revision = serde_json::from_str::<Value>(first).expect("JSON")["revision"].as_u64().expect("a revision");
-    let too_late = ringctl(instance, &format!("restore --namespace shop --at rev:{revision} --dry-run -w json"));
-    assert!(too_late.contains(r#""terminating":true"#), "{too_late}");
+    let output = run(store, "restore --namespace shop --yes");
+    assert!(
+        output.contains("before the last deletion") && output.contains("Deployment web creates it again"),
+        "{output}"
+    );
+    let debug = shop.kubernetes.get("/api/v1/namespaces/shop/pods/debug");
+    assert!(debug["status"]["podIP"].is_null() && debug["spec"]["nodeName"].is_null(), "{debug}");
 
-    let output = ringctl(instance, &format!("restore --namespace shop --at rev:{} --yes", revision - 1));
-    assert!(output.contains("Deployment shop/web") && output.ends_with("Restored 6 keys.\n"), "{output}");
+    assert_settled(shop, "shop");
+    shop.wait_until_bound("pv-1");
+    assert_eq!(objects(shop, "shop"), before);
+    assert_eq!(shop.kubectl("get pods --namespace shop --selector job-name=migrate --output name"), "");
+    shop.kubernetes.get("/api/v1/namespaces/shop/configmaps/kube-root-ca.crt");
 }
 
-fn restore_in_browser(mut browser: Browser, instance: &Instance) {
-    let url = console_url(instance);
-    browser.open(&format!("{url}#/timeline?key={WEB}"));
-    select_newest(&mut browser);
-    browser
-        .wait_for("[...document.querySelectorAll('.diff ins')].some(line => line.innerText.includes('image: web:2'))");
-    browser.wait_for_text("Field manager: kubectl-set");
+fn a_claim_gets_its_volume_back(shop: &Shop, store: &Instance) {
+    let before = objects(shop, "shop");
+    shop.kubectl("delete --namespace shop persistentvolumeclaim data");
+    wait_until("the volume is released", || shop.volume_phase("pv-1") == "Released");
 
-    browser.open(&format!("{url}#/timeline?deleted=1&namespace=blog"));
-    browser.wait_for("document.querySelector('.row a[title=\"/registry/namespaces/blog\"]')");
-    select_newest(&mut browser);
-    browser.click("Restore the namespace…");
-    browser.wait_for_text("Stop all instances of kube-controller-manager");
-    browser.click("Restore 6 keys");
-    browser.wait_for_text("Restored 6 keys.");
-    browser.assert_clean(&instance.server_url());
+    run(store, "restore /registry/persistentvolumeclaims/shop/data");
+    shop.wait_until_bound("pv-1");
+    assert_settled(shop, "shop");
+    assert_eq!(objects(shop, "shop"), before);
+}
+
+fn a_deployment_returns_and_is_rolled_back(shop: &Shop, store: &Instance) {
+    let (before, key) = (objects(shop, "shop"), "/registry/deployments/shop/web");
+    for cascade in ["background", "foreground"] {
+        shop.kubectl(&format!("delete --namespace shop deployment web --cascade={cascade}"));
+        run(store, &format!("restore {key}"));
+        assert_settled(shop, "shop");
+        assert_eq!(objects(shop, "shop"), before);
+    }
+
+    let at = revision(store);
+    for option in ["", " --yaml"] {
+        shop.kubectl("set image --namespace shop deployment/web web=shop:bad");
+        shop.wait_for_rollout("shop");
+        let (has_succeeded, printed, all) = try_run(store, &format!("restore {key} --at rev:{at}{option}"));
+        assert!(has_succeeded, "{all}");
+        if !option.is_empty() {
+            shop.kubernetes.apply(&printed);
+        }
+        wait_until("the earlier image", || objects(shop, "shop") == before);
+        shop.wait_for_rollout("shop");
+    }
+}
+
+fn a_taken_address_is_replaced(shop: &Shop, store: &Instance) {
+    let (path, key) = ("/api/v1/namespaces/shop/services/web", "/registry/services/specs/shop/web");
+    let address = shop.kubernetes.get(path)["spec"]["clusterIP"].as_str().expect("an address").to_owned();
+    shop.kubectl("delete --namespace shop service web");
+    shop.kubectl(&format!("create service clusterip other --tcp=80 --clusterip={address}"));
+
+    let (has_succeeded, _, all) = try_run(store, &format!("restore {key}"));
+    assert!(!has_succeeded && all.contains(&format!("another Service has the cluster IP {address}")), "{all}");
+    shop.kubernetes.apply(&try_run(store, &format!("restore {key} --yaml")).1);
+    assert_ne!(shop.kubernetes.get(path)["spec"]["clusterIP"], address);
+}
+
+fn a_deletion_that_hangs_is_stopped(shop: &Shop, store: &Instance) {
+    shop.kubectl(r#"patch --namespace shop secret db -p {"metadata":{"finalizers":["shop.example/hold"]}}"#);
+    let before = objects(shop, "shop");
+    shop.kubectl("delete namespace shop --wait=false");
+    wait_until("only the Secret is left", || {
+        let conditions = shop.kubernetes.get("/api/v1/namespaces/shop")["status"]["conditions"].to_string();
+        conditions.contains("remaining: secrets. has 1 resource instances\"")
+    });
+
+    run(store, "restore --namespace shop --yes");
+    assert_settled(shop, "shop");
+    shop.wait_until_bound("pv-1");
+    assert_eq!(objects(shop, "shop"), before);
+    assert!(shop.kubernetes.get("/api/v1/namespaces/shop/secrets/db")["metadata"]["deletionTimestamp"].is_null());
+    shop.kubectl(r#"patch --namespace shop secret db --type=merge -p {"metadata":{"finalizers":null}}"#);
+}
+
+fn a_new_installation_keeps_its_volume(shop: &Shop, store: &Instance) {
+    shop.kubectl("create secret generic by-hand --namespace shop --from-literal=token=1");
+    let at = revision(store);
+    shop.delete_namespace("shop");
+    shop.install("shop", "pv-2");
+    let installed = objects(shop, "shop");
+
+    for moment in [String::new(), format!(" --at rev:{at}")] {
+        let (has_succeeded, _, all) = try_run(store, &format!("restore --namespace shop --yes{moment}"));
+        assert!(!has_succeeded && all.contains("blocked  /registry/persistentvolumeclaims/shop/data"), "{all}");
+        assert_settled(shop, "shop");
+        shop.kubectl("delete secret by-hand --namespace shop");
+        assert_eq!((objects(shop, "shop"), shop.volume_phase("pv-2")), (installed.clone(), json!("Bound")));
+    }
+}
+
+fn the_console_restores_a_namespace(shop: &Shop, store: &Instance) {
+    shop.install("blog", "pv-3");
+    let before = objects(shop, "blog");
+    shop.delete_namespace("blog");
+
+    let mut browser = Browser::start();
+    browser.open(&format!("{}#/timeline?deleted=1&namespace=blog", console_url(store)));
+    select(&mut browser, "Secret blog/db");
+    browser.click("Undo…");
+    browser.click("Restore 9 keys");
+    browser.wait_for_text("Restored 9 keys.");
+    browser.assert_clean(&store.server_url());
+
+    assert_settled(shop, "blog");
+    shop.wait_until_bound("pv-3");
+    assert_eq!(objects(shop, "blog"), before);
+}
+
+#[test]
+fn a_secret_returns_only_with_its_encryption_key() {
+    let (store, directory) = (Instance::new(), scratch());
+    let _server = store.start();
+    let start = |names: &[&str]| {
+        let keys = Vec::from_iter(names.iter().map(|name| json!({"name": name, "secret": format!("{name:A<43}=")})));
+        let resources = json!([{"resources": ["secrets"], "providers": [{"aescbc": {"keys": keys}}]}]);
+        let config = json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "EncryptionConfiguration", "resources": resources});
+        let path = directory.path().join("encryption.json");
+        std::fs::write(&path, config.to_string()).expect("a scratch file");
+        Shop::start(&store, &[&format!("--encryption-provider-config={}", path.display())])
+    };
+    let (restore, list) = ("restore /registry/secrets/default/db", "get secrets --all-namespaces --output name");
+
+    let shop = start(&["key1"]);
+    for name in ["db", "other"] {
+        shop.kubectl(&format!("create secret generic {name} --from-literal=password=hunter2"));
+    }
+    shop.kubectl("delete secret db");
+    run(&store, restore);
+    shop.kubernetes.get("/api/v1/namespaces/default/secrets/db");
+    shop.kubectl("delete secret db");
+    drop(shop);
+
+    let shop = start(&["key2", "key1"]);
+    shop.kubectl("label secret other rewritten=true");
+    drop(shop);
+
+    let shop = start(&["key2"]);
+    let (has_succeeded, _, all) = try_run(&store, restore);
+    assert!(!has_succeeded && all.contains("aescbc key key1"), "{all}");
+    assert_eq!(shop.kubectl(list), "secret/other\n");
+    drop(shop);
+
+    // This is the remedy that the message names.
+    let shop = start(&["key2", "key1"]);
+    run(&store, &format!("{restore} --exact --yes"));
+    wait_until("both Secrets are listed", || shop.kubectl(list) == "secret/db\nsecret/other\n");
 }
