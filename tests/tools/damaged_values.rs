@@ -103,6 +103,16 @@ fn the_history_marks_damaged_values_and_has_all_others() {
 }
 
 #[test]
+fn a_damaged_key_that_is_deleted_with_its_directory_is_in_the_history() {
+    let fixture = Fixture::new();
+    let _server = fixture.member.start();
+    assert_eq!(fixture.member.request("DELETE", "/v2/keys/k?recursive=true", "").status, 200);
+
+    let (changes, _) = history(&fixture.member, "/history?key=/k/a&api=2&limit=1");
+    assert!(changes[0]["directory"] == "/k" && changes[0]["prevValueDamaged"] == true, "{changes:?}");
+}
+
+#[test]
 fn v2_watches_omit_a_damaged_previous_value() {
     let fixture = Fixture::new();
     let member = &fixture.member;

@@ -103,7 +103,9 @@ impl IndexReader {
             let (key, is_dir, implied) = if filter.selects(kind, key) {
                 (key, kind.is_dir(), None)
             } else if filter.loses_directory(kind, key) {
-                match self.values.node_before(&mut self.blocks, place, filter.path())? {
+                // No version has this number, so the deletion is shown with a damaged value.
+                let damaged = self.values.is_final().then_some(PastNode::Value { modified: u64::MAX });
+                match self.values.node_before(&mut self.blocks, place, filter.path()).or(damaged)? {
                     PastNode::Absent => continue,
                     node => (filter.path(), node == PastNode::Directory, Some(node)),
                 }
