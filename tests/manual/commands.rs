@@ -3,7 +3,7 @@
 //! Each page has its own network namespace and directory. At the start of a section (`##`), no program is running and
 //! there is a new shell, set up as the first page of the manual says, but the files of earlier sections exist. A block of `sh` must
 //! succeed, or start a server, which runs until the end of the section. A block of `text` is the expected output of the last
-//! commands. Numbers in it may differ.
+//! commands. Numbers and ages in it may differ.
 //!
 //! Comments in the Markdown, which don't appear in the manual, control the test:
 //!
@@ -167,7 +167,7 @@ impl PageRun {
     }
 }
 
-/// Replaces each number by a zero, and removes indentation, which depends on the width of numbers.
+/// Replaces each number by a zero, and removes what depends on numbers: indentation, and the unit of an age.
 fn without_numbers(text: &str) -> String {
     let mut out = String::new();
     for c in text.lines().flat_map(|line| line.trim().chars().chain(['\n'])) {
@@ -176,7 +176,7 @@ fn without_numbers(text: &str) -> String {
             out.push(c);
         }
     }
-    out
+    ["second", "seconds", "minutes"].iter().fold(out, |out, unit| out.replace(&format!("(0 {unit} ago)"), "(0 ago)"))
 }
 
 /// The commands with which the first page of the manual sets up a shell.
