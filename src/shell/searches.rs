@@ -1,7 +1,7 @@
 //! Searches in the history of keys, on two threads that pause while the member is busy.
 //!
-//! 1. One thread reads the change index, in short turns. It passes a job that needs a past state or missing blocks to the other thread, which
-//!    replays the log and passes the job back. So a replay delays only other replays.
+//! 1. One thread reads the change index, in short turns. It passes a job that needs a past state or missing blocks to the other
+//!    thread, which replays the log and passes the job back. So a replay delays only other replays.
 //! 2. A search ends when its client has left, and a client that reads slowly delays no one else.
 
 mod index_thread;

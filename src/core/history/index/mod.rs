@@ -4,8 +4,8 @@
 //! joins them to blocks, and writes these to files. Readers see the files, and the notes that aren't written yet.
 //!
 //! The index only saves time. It may lack any entries, whose blocks a replay then makes: in the background for the files, or
-//! for the search that needs them. A start applies the entries after the snapshot again,
-//! so it keeps only the blocks up to the snapshot, and a stop has nothing to write.
+//! for the search that needs them. A start applies the entries after the snapshot again, so it keeps only the blocks up to the
+//! snapshot, and a stop has nothing to write.
 
 mod blocks;
 mod loaded;
