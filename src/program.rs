@@ -9,6 +9,7 @@ use std::process::ExitCode;
 use std::sync::atomic::Ordering;
 
 use ringd_input::terminal;
+use ringd_storage::io::fallback;
 
 use crate::config::commands::{self, ProxyCommand};
 use crate::config::file::FILE_BYTES_MAX;
@@ -56,7 +57,7 @@ pub fn main() -> ExitCode {
         Err(error) => return exit_with(&ConfigError::Invalid(format!("{error}\n"))),
     };
     let _flushed = logging::FlushOnDrop;
-    ending::flush_log_with(logging::flush);
+    connect_log();
 
     for notice in &config.notices {
         match notice {
@@ -78,10 +79,7 @@ pub fn main() -> ExitCode {
             );
             return ExitCode::FAILURE;
         }
-        Some(rejection) => tracing::info!(
-            "no io_uring here ({rejection}): threads read and write the disk instead, which is a few percent slower. \
-             `ringd --print-seccomp` prints a container profile that allows io_uring"
-        ),
+        Some(rejection) => ring::warn_of_threads(rejection),
         None => {}
     }
 
@@ -101,7 +99,7 @@ fn run_command(command: &ProxyCommand) -> ExitCode {
         return exit_with(&ConfigError::Invalid(format!("{error}\n")));
     }
     let _flushed = logging::FlushOnDrop;
-    ending::flush_log_with(logging::flush);
+    connect_log();
     ring::choose(None);
     match proxy::run(command) {
         Ok(()) => ExitCode::SUCCESS,
@@ -110,6 +108,12 @@ fn run_command(command: &ProxyCommand) -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+/// Gives the log to the code that can't depend on it.
+fn connect_log() {
+    ending::flush_log_with(logging::flush);
+    fallback::log_with(|warning| tracing::warn!("{warning}"));
 }
 
 /// Whether the program was started under a name such as `etcd` or `etcd-3.7`.

@@ -23,6 +23,7 @@ use futures_lite::StreamExt as _;
 use glommio::timer::Timer;
 use ringd_storage::dir::datadir::ReadOnlyDirs;
 use ringd_storage::ids::RaftIndex;
+use ringd_storage::io::fallback;
 use ringd_storage::io::fs::FsMedium;
 
 use crate::api::history::HistoryRequest;
@@ -157,8 +158,9 @@ fn start_threads(sources: &Arc<Sources>) -> io::Result<Arc<Sender<Job>>> {
 
 fn spawn(name: &str, run: impl FnOnce() + Send + 'static) -> io::Result<()> {
     let started = thread::Builder::new().name(name.to_owned()).spawn(|| {
-        // A sandbox may forbid this call. The thread still pauses.
-        let _ = raw::run_as_batch();
+        if let Err(error) = raw::run_as_batch() {
+            fallback::warn("cannot use SCHED_BATCH", error, "searches in the history can delay other requests");
+        }
         run();
     });
     started.map(drop)

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use glommio::{GlommioError, LocalExecutor, LocalExecutorBuilder, Placement, PoolPlacement};
+use ringd_storage::io::fallback;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// How long timers and completed I/O may wait while a task runs. glommio's default of 100 ms would increase all tail
@@ -36,5 +37,7 @@ pub fn build() -> Result<LocalExecutor, GlommioError<()>> {
 /// Raises the limit for open file descriptors to the hard limit, because each connection needs one.
 fn raise_descriptor_limit() {
     let limit = getrlimit(Resource::Nofile);
-    let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, maximum: limit.maximum });
+    if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, maximum: limit.maximum }) {
+        fallback::warn("cannot raise the limit for open files", error, "fewer clients can connect. Raise `ulimit -n`");
+    }
 }

@@ -3,6 +3,7 @@
 use std::fs::read_to_string;
 use std::path::{Path, PathBuf};
 
+use ringd_storage::io::fallback;
 use ringd_storage::io::fs::FsMedium;
 
 /// The limit of the process's control groups, or the memory of the machine if that is less. `None` if it can't be determined.
@@ -66,7 +67,9 @@ impl SocketBuffers {
 /// The memory of this process without the pages of files, which the kernel can free at any time.
 #[must_use]
 pub fn used() -> Option<u64> {
-    let statm = read_to_string("/proc/self/statm").ok()?;
+    let effect = "ringd doesn't notice when it runs out of memory, and lacks the metrics of its process. Mount /proc";
+    let warn = |error: &std::io::Error| fallback::warn("cannot read /proc/self/statm", error, effect);
+    let statm = read_to_string("/proc/self/statm").inspect_err(warn).ok()?;
     let mut pages = statm.split(' ').skip(1).map(str::parse::<u64>);
     let (resident, of_files) = (pages.next()?.ok()?, pages.next()?.ok()?);
     Some(resident.saturating_sub(of_files) * rustix::param::page_size() as u64)
@@ -83,8 +86,9 @@ pub fn used_above(limit_bytes: u64) -> Option<u64> {
 
 /// Makes the kernel use only small pages for this process.
 pub fn disable_huge_pages() {
-    // A sandbox may forbid the call, which only costs memory.
-    let _ = rustix::thread::disable_transparent_huge_pages(true);
+    if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
+        fallback::warn("cannot disable huge pages", error, "ringd takes up to 50 MiB more memory");
+    }
 }
 
 /// Makes the allocator keep free memory for half a minute instead of a second. New values then reuse what a compaction has freed.

@@ -89,14 +89,14 @@ impl Disk {
 
     /// Logs how the log is written.
     pub fn report_method(&self, ring: RingKind) {
-        let method = match (self.log.borrow().wal().is_direct(), ring) {
-            (true, RingKind::IoUring) => "direct I/O through io_uring",
-            (true, RingKind::Epoll) => "direct I/O on a thread",
-            (false, _) => {
-                "pwrite and fdatasync on a thread, because its file system has no direct I/O in pages of 4 KiB"
-            }
-        };
-        tracing::info!("the log is written with {method}");
+        match (self.log.borrow().wal().is_direct(), ring) {
+            (true, RingKind::IoUring) => tracing::info!("the log is written with direct I/O through io_uring"),
+            (true, RingKind::Epoll) => tracing::info!("the log is written with direct I/O on a thread"),
+            (false, _) => tracing::warn!(
+                "the log is written with pwrite and fdatasync on a thread, because its file system has no direct I/O in pages \
+                 of 4 KiB"
+            ),
+        }
     }
 
     /// The directory of the log.

@@ -20,7 +20,7 @@ use super::medium::{Access, DirEntry, DiskSize, Medium, StoredFile, UNCACHED_ALI
 use super::pages::PageBuffer;
 pub use super::region::FsRegion;
 use super::region::MappedRegion;
-use super::sys;
+use super::{fallback, sys};
 use crate::archive::pieces;
 use crate::dir::history_files::{former_name, history_name};
 use crate::dir::ownership::{self, Ownership};
@@ -610,7 +610,10 @@ impl StoredFile for FsFile {
 
         let has_own_blocks = || sys::has_own_blocks(&self.file, from, to);
         // A failed query counts as success: if the file system doesn't support it, replacing the file wouldn't help.
-        if has_own_blocks().unwrap_or(true) {
+        let warn = |error: &io::Error| {
+            fallback::warn("cannot query the blocks of a file", error, "the log may lack space when the disk is full");
+        };
+        if has_own_blocks().inspect_err(warn).unwrap_or(true) {
             return Ok(true);
         }
 

@@ -1,8 +1,9 @@
 //! Access to files: the traits that hide where they are ([`medium`]), a file system ([`fs`]), a disk in memory that can crash
-//! ([`memory`]), and buffers for direct writes ([`pages`]).
+//! ([`memory`]), buffers for direct writes ([`pages`]), and warnings about what the system lacks ([`fallback`]).
 //!
 //! It may use `log::format`, and `archive::pieces` and `dir` for the names, the owner and the removal of files.
 
+pub mod fallback;
 pub mod fs;
 pub mod medium;
 pub mod memory;

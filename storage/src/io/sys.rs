@@ -7,6 +7,8 @@ use std::os::fd::AsRawFd;
 
 use memmap2::{Advice, MmapOptions};
 
+use super::fallback;
+
 /// Fills `buffer` from a read-only map of the file.
 ///
 /// The bytes are copied, because the file may change between the check of a checksum and the use of the bytes.
@@ -34,7 +36,10 @@ pub(crate) fn push_out(file: &File, offset: u64, bytes: u64) -> io::Result<()> {
         return Ok(());
     }
     match io::Error::last_os_error() {
-        error if matches!(error.raw_os_error(), Some(libc::ENOSYS | libc::EOPNOTSUPP | libc::EINVAL)) => Ok(()),
+        error if matches!(error.raw_os_error(), Some(libc::ENOSYS | libc::EOPNOTSUPP | libc::EINVAL)) => {
+            fallback::warn("no sync_file_range here", error, "large files are flushed at once, which delays writes");
+            Ok(())
+        }
         error => Err(error),
     }
 }
@@ -58,7 +63,14 @@ pub(crate) fn is_open_elsewhere(file: &File) -> io::Result<bool> {
     match control(libc::F_SETLEASE, libc::F_WRLCK) {
         Ok(()) => control(libc::F_SETLEASE, libc::F_UNLCK).map(|()| false),
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(true),
-        Err(error) => Err(error),
+        Err(error) => {
+            fallback::warn(
+                "cannot take a lease on a file",
+                &error,
+                "large files are freed at once, which delays writes",
+            );
+            Err(error)
+        }
     }
 }
 

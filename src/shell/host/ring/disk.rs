@@ -1,8 +1,11 @@
 //! Disk operations: executed by the kernel's io_uring, or by a thread pool if io_uring is not permitted or not wanted.
 
+use std::fmt::Display;
 use std::io;
 use std::os::fd::BorrowedFd;
 use std::sync::OnceLock;
+
+use ringd_storage::io::fallback;
 
 use crate::config::RingKind;
 
@@ -26,6 +29,13 @@ pub fn choose(requested: Option<RingKind>) -> &'static (RingKind, Option<RingRej
     })
 }
 
+/// Logs once that io_uring can't be used.
+pub fn warn_of_threads(cause: impl Display) {
+    let effect = "threads read and write the disk instead, which is a few percent slower. `ringd --print-seccomp` prints a \
+                  container profile that allows io_uring, and `--ringd-ring epoll` avoids this warning";
+    fallback::warn("no io_uring here", cause, effect);
+}
+
 /// The implementation in use.
 pub enum DiskBackend {
     Kernel(Box<Kernel>),
@@ -39,7 +49,7 @@ impl DiskBackend {
     /// The process has no free file descriptor.
     pub fn new(kind: RingKind) -> io::Result<Self> {
         if kind == RingKind::IoUring
-            && let Ok(kernel) = Kernel::open()
+            && let Ok(kernel) = Kernel::open().inspect_err(|error| warn_of_threads(error))
         {
             return Ok(Self::Kernel(Box::new(kernel)));
         }

@@ -26,6 +26,7 @@ use crate::shell::host::clock;
 use crate::shell::host::readiness::{OF_THE_RING, Poller, WaitingTask, whole_milliseconds};
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
+use ringd_storage::io::fallback;
 use rustix::event::Timespec;
 use rustix::event::epoll::{self, Event, EventData, EventFlags};
 use slab::Slab;
@@ -704,7 +705,11 @@ impl Rings {
                 continue;
             }
             if ring.alarm.is_none() {
-                ring.alarm = Alarm::start(ring.queues.memory().clone(), self.begun).ok();
+                ring.alarm = Alarm::start(ring.queues.memory().clone(), self.begun)
+                    .inspect_err(|error| {
+                        fallback::warn("cannot start the thread for timers", error, "long tasks delay others")
+                    })
+                    .ok();
             }
             // Without an alarm thread, the timeout is posted when the ring is entered.
             let Some(alarm) = &ring.alarm else { continue };

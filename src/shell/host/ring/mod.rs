@@ -21,5 +21,5 @@ mod tests;
 mod workers;
 mod write;
 
-pub use disk::choose;
+pub use disk::{choose, warn_of_threads};
 pub use write::write;
