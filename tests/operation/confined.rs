@@ -13,6 +13,16 @@ const NOBODY: u32 = 65534;
 /// Mounts `/proc` as systemd does for `ProtectProc=invisible` and `ProcSubset=pid`.
 const MOUNT_PROC: &str = "mount -t proc -o subset=pid,hidepid=invisible proc /proc && exec \"$0\" \"$@\"";
 
+/// Runs the command in a mount namespace, after a script that ends with `exec "$0" "$@"`.
+fn with_mounts(script: &str, command: &Command) -> Command {
+    wrap("unshare", &["--mount", "sh", "-c", script], command)
+}
+
+/// The warnings of a log that contain a text.
+fn warnings(log: &str, text: &str) -> usize {
+    log.lines().filter(|line| line.contains("WARN") && line.contains(text)).count()
+}
+
 /// The command line `PROGRAM ARGUMENTS… COMMAND`, for a program that runs the command.
 fn wrap(program: &str, arguments: &[&str], command: &Command) -> Command {
     let mut outer = Command::new(program);
@@ -43,7 +53,7 @@ fn without_io_uring_the_server_uses_epoll_and_loses_no_writes() {
         }
         assert_eq!(instance.metric("ringd_ring{kind=\"epoll\"}"), 1.0);
         let log = server.stderr();
-        assert_eq!(log.matches("no io_uring here (io_uring_setup").count(), 1, "{log}");
+        assert_eq!(warnings(&log, "no io_uring here (io_uring_setup"), 1, "{log}");
         server.kill();
         let server = instance.started(Server::spawn(without_io_uring(&instance, error)));
         let mut client = instance.connect();
@@ -96,11 +106,7 @@ fn by_default_the_server_uses_io_uring() {
 
 #[test]
 fn the_server_needs_only_its_own_process_in_proc() {
-    let confined = |command: &Command| {
-        let mut confined = Command::new("unshare");
-        confined.args(["--mount", "sh", "-c", MOUNT_PROC]).arg(command.get_program()).args(command.get_args());
-        confined
-    };
+    let confined = |command: &Command| with_mounts(MOUNT_PROC, command);
     let mut check = Command::new(env!("CARGO_BIN_EXE_ringd"));
     check.args(["--check-config", "--data-dir", "none"]);
     let output = |mut command: Command| {
@@ -114,4 +120,30 @@ fn the_server_needs_only_its_own_process_in_proc() {
     for name in ["process_resident_memory_bytes", "process_open_fds"] {
         assert!(samples[name] > 0.0, "{name}: {}", server.stderr());
     }
+}
+
+/// The memory that a member has logged at its start, in MiB.
+fn memory_mib(log: &str) -> u64 {
+    let (_, rest) = log.split_once("ringd may use ").unwrap_or_else(|| panic!("{log}"));
+    rest.split(' ').next().and_then(|number| number.parse().ok()).unwrap_or_else(|| panic!("{log}"))
+}
+
+#[test]
+fn the_memory_is_known_without_proc_and_hidden_limits_cause_one_warning() {
+    let log_with = |script: &str| {
+        let instance = Instance::new();
+        let script = format!("mount -t tmpfs none /sys/fs/cgroup && {script}");
+        let server = instance.started(Server::spawn(with_mounts(&script, &instance.command())));
+        assert_eq!(instance.request("PUT", "/v2/keys/a", "value=1").status, 201);
+        stop(server)
+    };
+
+    let plain = log_with("exec \"$0\" \"$@\"");
+    let (in_unit, without_proc) = (log_with(MOUNT_PROC), log_with("mount -t tmpfs none /proc && exec \"$0\" \"$@\""));
+
+    for log in [&plain, &in_unit, &without_proc] {
+        assert_eq!(memory_mib(log), memory_mib(&plain), "{log}");
+        assert_eq!(warnings(log, "cannot read the limits of the control group"), 1, "{log}");
+    }
+    assert_eq!(warnings(&in_unit, "/proc/self/statm"), 0, "{in_unit}");
 }

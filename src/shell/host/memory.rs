@@ -1,10 +1,14 @@
 //! The memory that this process can use.
 
 use std::fs::read_to_string;
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use ringd_storage::io::fallback;
 use ringd_storage::io::fs::FsMedium;
+
+const GROUPS: &str = "/sys/fs/cgroup";
+const OWN_GROUPS: &str = "/proc/self/cgroup";
 
 /// The limit of the process's control groups, or the memory of the machine if that is less. `None` if it can't be determined.
 #[must_use]
@@ -34,14 +38,26 @@ pub fn available_beside(directories: [&FsMedium; 2]) -> Option<u64> {
     Some(available.saturating_sub(part_bytes.max(used_bytes)))
 }
 
+/// Warns if a limit may exist that [`available`] can't see.
+pub fn warn_of_hidden_limits() {
+    let has_groups = || std::fs::read_dir(GROUPS)?.next().unwrap_or_else(|| Err(ErrorKind::NotFound.into()));
+    if let Err(error) = read_to_string(OWN_GROUPS).and_then(|_| has_groups()) {
+        let effect =
+            "ringd assumes that it has the whole machine. Mount /proc and /sys/fs/cgroup, or set --ringd-memory";
+        fallback::warn("cannot read the limits of the control group", error, effect);
+    }
+}
+
+/// systemd can hide `/proc/meminfo`. In containers of LXC, only that file shows their limit.
 fn of_machine() -> Option<u64> {
-    total_bytes(&read_to_string("/proc/meminfo").ok()?)
+    let shown = read_to_string("/proc/meminfo").ok().and_then(|meminfo| total_bytes(&meminfo));
+    super::raw::machine_bytes().ok().into_iter().chain(shown).min()
 }
 
 /// The lowest memory limit of the process's control groups, and the directory of the group with this limit.
 fn lowest_limit() -> Option<(u64, PathBuf)> {
-    let groups = read_to_string("/proc/self/cgroup").ok()?;
-    groups.lines().filter_map(|line| limit_of(line, Path::new("/sys/fs/cgroup"))).min()
+    let groups = read_to_string(OWN_GROUPS).ok()?;
+    groups.lines().filter_map(|line| limit_of(line, Path::new(GROUPS))).min()
 }
 
 /// The kernel's buffers for sockets, which count towards the limit of a control group of version 2.
@@ -68,7 +84,7 @@ impl SocketBuffers {
 #[must_use]
 pub fn used() -> Option<u64> {
     let effect = "ringd doesn't notice when it runs out of memory, and lacks the metrics of its process. Mount /proc";
-    let warn = |error: &std::io::Error| fallback::warn("cannot read /proc/self/statm", error, effect);
+    let warn = |error: &io::Error| fallback::warn("cannot read /proc/self/statm", error, effect);
     let statm = read_to_string("/proc/self/statm").inspect_err(warn).ok()?;
     let mut pages = statm.split(' ').skip(1).map(str::parse::<u64>);
     let (resident, of_files) = (pages.next()?.ok()?, pages.next()?.ok()?);

@@ -1,5 +1,5 @@
 //! The `unsafe` code of the shell: a file descriptor that is passed to the executor, the handler for SIGBUS, the scheduling
-//! policy of a thread, the send queue of a socket, and calls of the allocator.
+//! policy of a thread, the send queue of a socket, the size of the memory, and calls of the allocator.
 #![allow(unsafe_code, reason = "these calls have no safe interface; each block argues its safety")]
 
 use std::io;
@@ -45,6 +45,21 @@ pub fn send_queue_bytes(socket: BorrowedFd<'_>) -> usize {
     // SAFETY: this request writes one `int`, which lives until the call returns. After an error, the value stays 0.
     unsafe { libc::ioctl(socket.as_raw_fd(), libc::TIOCOUTQ, &raw mut bytes) };
     usize::try_from(bytes).unwrap_or(0)
+}
+
+/// The memory of the machine in bytes.
+///
+/// # Errors
+/// A sandbox forbids the call. `rustix::system::sysinfo` would not report that.
+pub fn machine_bytes() -> io::Result<u64> {
+    let mut found = std::mem::MaybeUninit::<libc::sysinfo>::zeroed();
+    // SAFETY: the kernel writes one `sysinfo`, which lives until the call returns.
+    if unsafe { libc::sysinfo(found.as_mut_ptr()) } != 0 {
+        return Err(io::Error::last_os_error());
+    }
+    // SAFETY: all fields are numbers, and the memory began as zeros.
+    let found = unsafe { found.assume_init() };
+    Ok(found.totalram.saturating_mul(found.mem_unit.into()))
 }
 
 /// Makes SIGBUS end the process with a message. The kernel sends SIGBUS when a mapped file was truncated or can't be

@@ -4,12 +4,13 @@
 //! memory, unless the user has set them.
 
 use ringd_storage::dir::datadir::DataDir;
+use ringd_storage::io::fallback;
 
 use crate::config::{Ceilings, Config};
 use crate::shell::host::memory;
 use crate::shell::memory::size::MemorySize;
 
-/// The assumed memory on systems without `/proc`, where it can't be determined.
+/// The assumed memory in a sandbox that hides it.
 const UNKNOWN_BYTES: u64 = 8 << 30;
 /// Up to this amount of memory, the process uses no huge pages. The allocator's partly used huge pages take about 50 MiB.
 const SMALL_BYTES: u64 = 2 << 30;
@@ -64,6 +65,16 @@ impl MemoryBudget {
 
     fn of_process(config: Option<&Config>, available: Option<u64>) -> Self {
         let setting = config.and_then(|config| config.memory);
+        match (setting, available) {
+            (Some(_), _) => {}
+            (None, Some(_)) => memory::warn_of_hidden_limits(),
+            (None, None) => fallback::warn(
+                "cannot determine the size of the memory",
+                "sysinfo is forbidden, and /proc/meminfo is hidden",
+                &format!("ringd assumes {} GiB. Set --ringd-memory", UNKNOWN_BYTES >> 30),
+            ),
+        }
+
         let size = MemorySize { setting, available: available.unwrap_or(UNKNOWN_BYTES) };
         if size.total() <= SMALL_BYTES {
             memory::disable_huge_pages();
