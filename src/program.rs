@@ -23,6 +23,8 @@ use crate::shell::host::{ending, messages, ring};
 use crate::shell::{proxy, run};
 
 pub fn main() -> ExitCode {
+    ending::restore_name();
+
     let args: Vec<String> = std::env::args_os().skip(1).map(|arg| arg.to_string_lossy().into_owned()).collect();
     match commands::read(&args) {
         Some(Ok(command)) => return run_command(&command),

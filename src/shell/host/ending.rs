@@ -2,8 +2,11 @@
 //!
 //! The first signal requests a clean stop, and the second one ends the process immediately.
 
+use std::ffi::{CString, OsStr};
 use std::io;
+use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::process::CommandExt as _;
+use std::path::Path;
 use std::process::Command;
 use std::sync::OnceLock;
 
@@ -31,13 +34,29 @@ pub fn die(message: &str) -> ! {
 }
 
 /// Logs a warning, and runs the program again with the same process ID and arguments. For the data directory and for clients,
-/// this has the effect of a crash and a restart.
+/// this has the effect of a crash and a restart. The version stays the same, even if an upgrade has replaced the file.
 pub fn restart(message: &str) -> ! {
     tracing::warn!("{message}");
     flush_log();
-    let (Ok(error) | Err(error)) =
-        std::env::current_exe().map(|program| Command::new(program).args(std::env::args_os().skip(1)).exec());
+
+    // The name selects the program in the image, and the format of the log.
+    let name = std::env::args_os().next().unwrap_or_default();
+    let run = |program: &OsStr| Command::new(program).arg0(&name).args(std::env::args_os().skip(1)).exec();
+    let mut error = run(OsStr::new("/proc/self/exe"));
+    if error.kind() == io::ErrorKind::NotFound {
+        error = run(&name);
+    }
     die(&format!("cannot restart the process: {error}; start ringd again"))
+}
+
+/// Gives the process its name back after a [`restart`], for `ps` and `pidof`. The kernel has named it after `/proc/self/exe`.
+pub fn restore_name() {
+    let program = std::env::args_os().next().unwrap_or_default();
+    if rustix::thread::name().is_ok_and(|name| name.as_bytes() == b"exe")
+        && let Some(Ok(name)) = Path::new(&program).file_name().map(|name| CString::new(name.as_bytes()))
+    {
+        let _ = rustix::thread::set_name(&name);
+    }
 }
 
 /// Returns a future that completes with the number of the first signal.
@@ -73,4 +92,40 @@ pub fn end_by(signal: i32) -> ! {
         let _ = signal_hook::low_level::emulate_default_handler(signal);
     }
     std::process::exit(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The program of the tests runs this test twice more: to remove its own file and restart, and to say how it is called then.
+    #[test]
+    fn a_process_restarts_under_its_name_after_its_file_was_removed() {
+        const LINK: &str = "RESTARTED_PROGRAM";
+        if let Some(link) = std::env::var_os(LINK) {
+            if std::fs::remove_file(link).is_ok() {
+                restart("the file is gone");
+            }
+            // Threads inherit the name of the process, but the threads of tests get their own.
+            rustix::thread::set_name(c"exe").unwrap();
+            restore_name();
+            println!("called {:?}, named {:?}", std::env::args().next().unwrap(), rustix::thread::name().unwrap());
+            return;
+        }
+
+        let program = std::env::current_exe().unwrap();
+        let directory = tempfile::tempdir_in(program.parent().unwrap()).unwrap();
+        let link = directory.path().join("ringd");
+        std::fs::hard_link(program, &link).unwrap();
+
+        let mut command = Command::new(&link);
+        let output = command
+            .arg0("bin/etcd")
+            .args(["--nocapture", "restarts_under_its_name"])
+            .env(LINK, &link)
+            .output()
+            .unwrap();
+
+        assert!(String::from_utf8_lossy(&output.stdout).contains(r#"called "bin/etcd", named "etcd""#), "{output:?}");
+    }
 }
