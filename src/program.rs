@@ -17,7 +17,7 @@ use crate::config::log::LogFormat;
 use crate::config::{Config, ConfigError, ETCD_LEVEL, StartupNotice, version_text};
 use crate::logging;
 use crate::shell::auth::tokens::Tokens;
-use crate::shell::boot::{check, etcd};
+use crate::shell::boot::{check, directory, etcd};
 use crate::shell::clients::frontend::Services;
 use crate::shell::host::{ending, messages, ring};
 use crate::shell::{proxy, run};
@@ -89,7 +89,10 @@ pub fn main() -> ExitCode {
     match run::run(&config, Services { set_log_level, lost_log_lines, ring: *ring }) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            tracing::error!("{error}");
+            match config.directories().find_map(|path| directory::check(path).err()?.remedy()) {
+                Some(remedy) => tracing::error!("{error}. {remedy}"),
+                None => tracing::error!("{error}"),
+            }
             ExitCode::FAILURE
         }
     }

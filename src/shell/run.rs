@@ -20,11 +20,11 @@ use super::auth::credentials::Credentials;
 use super::auth::passwords::Passwords;
 use super::auth::tokens::Tokens;
 use super::boot::StartError;
-use super::boot::check;
 use super::boot::etcd::join;
 use super::boot::load::LoadProgress;
 use super::boot::open::{Opened, Resources, given_peer_urls, open_node};
 use super::boot::role::{self, ProcessRole};
+use super::boot::{check, directory};
 use super::clients::call::deliver;
 use super::clients::connection::engine::Engine;
 use super::clients::connection::listener::ConnectionLimits;
@@ -240,6 +240,9 @@ async fn start_member(config: &Config, services: Services) -> Result<Rc<PeerStre
     let keep = KeepPolicy { snapshots, layers: layers_for(process::max_fds()) };
     let log =
         LogManager::new(wal, (directory.snap().clone(), keep), snapshot, usage).with_history(config.history_retention);
+    if let Some(Err(unusable)) = config.archive_dir.as_deref().map(directory::check) {
+        tracing::warn!("the archive can't be written: {unusable}");
+    }
     let open_archive = |target| Archive::new(directory.wal().path(), directory.snap().path(), target, identity);
     let archive = config.archive_dir.as_deref().map(open_archive).transpose()?;
     let wal_dir = directory.wal().clone();

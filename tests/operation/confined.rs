@@ -147,3 +147,25 @@ fn the_memory_is_known_without_proc_and_hidden_limits_cause_one_warning() {
     }
     assert_eq!(warnings(&in_unit, "/proc/self/statm"), 0, "{in_unit}");
 }
+
+#[test]
+fn a_read_only_directory_is_reported_with_the_line_for_the_unit() {
+    let disk = tempfile::tempdir().expect("a directory");
+    let path = disk.path().display();
+    let script = format!("mount --bind -o ro {path} {path} && exec \"$0\" \"$@\"");
+    let line = format!("`ReadWritePaths={path}`");
+
+    let wal_dir = format!("--wal-dir={path}/wal");
+    for instance in [Instance::at(&disk.path().join("data")), Instance::with_flags(&[&wal_dir])] {
+        let mut server = Server::spawn(with_mounts(&script, &instance.command()));
+        assert_eq!(server.wait_for_exit().code(), Some(1));
+        assert!(server.stderr().contains(&line), "{}", server.stderr());
+
+        let checked = with_mounts(&script, instance.command().arg("--check-config")).output().expect("ringd starts");
+        assert!(String::from_utf8_lossy(&checked.stdout).contains(&line), "{checked:?}");
+    }
+
+    let instance = Instance::with_flags(&[&format!("--ringd-archive-dir={path}/archive")]);
+    let server = instance.started(Server::spawn(with_mounts(&script, &instance.command())));
+    assert_eq!(warnings(&stop(server), &line), 1);
+}

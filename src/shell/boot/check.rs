@@ -3,7 +3,7 @@
 //! Where possible, it uses the same functions as the start. Blocks the thread.
 
 use std::fmt::Write as _;
-use std::io::{self, ErrorKind};
+use std::io;
 use std::path::Path;
 
 use ringd_input::visible;
@@ -14,7 +14,7 @@ use ringd_storage::io::fs::FsMedium;
 use ringd_storage::log::recover::holds_wal;
 use rustix::fs::{Access, access};
 
-use super::{etcd, peer_urls, role};
+use super::{directory, etcd, peer_urls, role};
 use crate::config::container::PROXY_HAS_NO_USERS;
 use crate::config::flags::{SettingSource, shown_value};
 use crate::config::joining::{Joining, ProxyMode};
@@ -201,7 +201,7 @@ fn problems(config: &Config) -> Vec<String> {
     }
 
     for dir in config.directories() {
-        problems.extend(usable_directory(dir).err());
+        problems.extend(directory::check(dir).err().map(|error| error.to_string()));
     }
 
     for settings in [&config.client_tls, &config.peer_tls] {
@@ -233,29 +233,7 @@ fn problems(config: &Config) -> Vec<String> {
     problems
 }
 
-/// Checks whether the process can use the directory, or create it.
-fn usable_directory(dir: &Path) -> Result<(), String> {
-    let mut at = dir;
-    loop {
-        let here = if at.as_os_str().is_empty() { Path::new(".") } else { at };
-        let fail =
-            |error: &io::Error| format!("cannot use directory {}: {}: {}", dir.display(), here.display(), why(error));
-        match std::fs::metadata(here) {
-            Ok(found) if !found.is_dir() => return Err(fail(&io::Error::from(ErrorKind::NotADirectory))),
-            Ok(_) => {
-                let wanted = Access::READ_OK | Access::WRITE_OK | Access::EXEC_OK;
-                return access(here, wanted).map_err(|error| fail(&io::Error::from(error)));
-            }
-            Err(error) if error.kind() == ErrorKind::NotFound => match at.parent() {
-                Some(parent) => at = parent,
-                None => return Err(fail(&error)),
-            },
-            Err(error) => return Err(fail(&error)),
-        }
-    }
-}
-
-/// Whether there is a write-ahead log. Returns false after an error. [`usable_directory`] and [`examine`] report the
+/// Whether there is a write-ahead log. Returns false after an error. [`directory::check`] and [`examine`] report the
 /// causes of most errors.
 fn has_log(config: &Config) -> bool {
     if is_exchanging(config) || etcd::owns_directory(config) {

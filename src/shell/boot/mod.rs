@@ -3,6 +3,7 @@
 
 pub mod bootstrap;
 pub mod check;
+pub(crate) mod directory;
 pub(crate) mod discovery;
 mod discovery_v3;
 pub mod etcd;
