@@ -12,11 +12,10 @@ pub fn snapshot_indexes(log: &str) -> impl Iterator<Item = u64> {
     snapshots.filter_map(|rest| rest.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok())
 }
 
-/// The log without the lines that depend on io_uring and on the file system, for tests that expect an exact log.
+/// The log without the lines that depend on io_uring, control groups and the file system, for tests that expect an exact log.
 pub fn without_ring_advice(log: &str) -> String {
-    log.split_inclusive('\n')
-        .filter(|line| !line.contains("no io_uring here") && !line.contains("the log is written with"))
-        .collect()
+    let topics = ["no io_uring here", "the log is written with", "the limits of the control group"];
+    log.split_inclusive('\n').filter(|line| !topics.iter().any(|topic| line.contains(topic))).collect()
 }
 
 /// The value of a metric in the text of `/metrics`, NaN if it isn't there.
