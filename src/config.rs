@@ -574,7 +574,7 @@ impl SettingValues {
             spin_before_park: Duration::from_micros(self.uint("ringd-spin-before-park-us")),
             ring: RingKind::ALL.into_iter().find(|kind| kind.name() == self.text("ringd-ring")),
             settings: self.settings(),
-            check_only: self.bool("check-config"),
+            check_only: self.bool("check-config") || self.is_set("check-process"),
             notices: self.notices,
             flaws: self.flaws,
             name,

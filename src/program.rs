@@ -1,6 +1,7 @@
 //! The main function of `ringd`: reads the settings, starts logging, and runs a member or a proxy.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::io::{Read as _, Write as _};
 use std::os::unix::ffi::OsStrExt as _;
@@ -17,6 +18,7 @@ use crate::config::log::LogFormat;
 use crate::config::{Config, ConfigError, ETCD_LEVEL, StartupNotice, version_text};
 use crate::logging;
 use crate::shell::auth::tokens::Tokens;
+use crate::shell::boot::other_process::OtherProcess;
 use crate::shell::boot::{check, directory, etcd};
 use crate::shell::clients::frontend::Services;
 use crate::shell::host::{ending, messages, ring};
@@ -40,11 +42,11 @@ pub fn main() -> ExitCode {
         }
         Err(error) => return exit_with(&error),
     };
+    if let Some(pid) = config.given("check-process") {
+        return check_process(pid).unwrap_or_else(|error| exit_with(&error));
+    }
     if config.check_only {
-        let token_error = Tokens::new(&config.tokens).err().map(|error| error.to_string());
-        let (report, is_good) = check::report(&config, token_error.into_iter().collect());
-        let is_printed = write!(terminal::stdout(), "{report}").is_ok();
-        return if is_good && is_printed { ExitCode::SUCCESS } else { ExitCode::FAILURE };
+        return print_check(&config, None);
     }
 
     // Whatever has read etcd's log keeps working.
@@ -96,6 +98,26 @@ pub fn main() -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+/// Runs `--check-config`. `problem` is one that the caller has found.
+fn print_check(config: &Config, problem: Option<String>) -> ExitCode {
+    let token_error = Tokens::new(&config.tokens).err().map(|error| error.to_string());
+    let (report, is_good) = check::report(config, token_error.into_iter().chain(problem).collect());
+    let is_printed = write!(terminal::stdout(), "{report}").is_ok();
+    if is_good && is_printed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+/// Runs `--check-process`.
+fn check_process(pid: &str) -> Result<ExitCode, ConfigError> {
+    let process = OtherProcess::imitate(pid).map_err(|error| ConfigError::Invalid(error + "\n"))?;
+
+    let args = process.args.iter().cloned().chain(std::env::args_os().skip(1));
+    let own = variables().filter(|(name, _)| name == "HOSTNAME" || name.as_bytes().starts_with(b"RINGD_"));
+    let variables: BTreeMap<_, _> = process.variables.iter().cloned().chain(own).collect();
+    let config = Config::parse(args, variables, read_file)?;
+
+    Ok(print_check(&config, process.problem(&config)))
 }
 
 /// Runs `ringd gateway` or `ringd grpc-proxy`.

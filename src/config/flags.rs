@@ -422,6 +422,7 @@ pub const FLAGS: &[Flag] = &[
 
     flag("config-file", Exact, "", About, Effective, "YAML file with settings. If this flag is given, other flags and variables are ignored, except for --check-config and the variables for containers (RINGD_DEFAULT_HOST, ETCD_ROOT_PASSWORD, ETCD_ROOT_PASSWORD_FILE)."),
     flag("check-config", Bool, "false", About, Effective, "Check the settings, the files that they name and the dates of certificates, print the result, and exit with 0 or 1. Nothing is started or written."),
+    flag("check-process", Uint, "0", About, Effective, "Like --check-config, but with the flags, the variables, the user and the working directory of the running etcd or ringd that has this process ID. Further flags and RINGD_* variables are added."),
     flag("man", Bool, "false", About, Effective, "Print the manual page in roff format."),
     flag("markdown", Bool, "false", About, Effective, "Print all settings in Markdown format."),
     flag("completion", Choice(&["", "bash", "zsh", "fish"]), "", About, Effective, "Print the completion script for a shell: bash, zsh or fish."),

@@ -169,3 +169,48 @@ fn a_read_only_directory_is_reported_with_the_line_for_the_unit() {
     let server = instance.started(Server::spawn(with_mounts(&script, &instance.command())));
     assert_eq!(warnings(&stop(server), &line), 1);
 }
+
+fn check_process(pid: impl ToString) -> (bool, String) {
+    let mut check = Command::new(env!("CARGO_BIN_EXE_ringd"));
+    check.args(["--check-process", &pid.to_string()]).env("RINGD_TAKEOVER", "manual").env("ETCD_MAX_LEARNERS", "7");
+    let output = check.output().expect("ringd starts");
+    (output.status.success(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
+}
+
+#[test]
+fn a_process_is_checked_with_its_settings_and_its_user() {
+    let scratch = tempfile::Builder::new().tempdir_in("/tmp").expect("a directory");
+    std::fs::set_permissions(scratch.path(), std::fs::Permissions::from_mode(0o777)).expect("a directory of this user");
+    let (program, data) = (scratch.path().join("etcd"), scratch.path().join("data"));
+    std::fs::copy(env!("CARGO_BIN_EXE_ringd"), &program).expect("a copy");
+    let instance = Instance::at(&data);
+    let mut command = Command::new("/bin/sh");
+    command.args(["-c", "exec \"$0\" \"$@\" --wal-dir log"]).arg(&program).args(instance.command().get_args());
+    command.env("ETCD_QUOTA_BACKEND_BYTES", "12345678").current_dir(scratch.path()).uid(NOBODY).gid(NOBODY);
+    let server = instance.started(Server::spawn(command));
+
+    let (is_good, report) = check_process(server.pid());
+    assert!(is_good && report.contains("has been started before") && !report.contains("learners"), "{report}");
+    for setting in ["--quota-backend-bytes=12345678  (variable)", "--wal-dir=log  (flag)", "--ringd-takeover=manual"] {
+        assert!(report.contains(setting), "{report}");
+    }
+
+    std::os::unix::fs::chown(&data, Some(0), Some(0)).expect("root");
+    let (is_good, report) = check_process(server.pid());
+    assert!(!is_good && report.contains("permission denied. Give "), "{report}");
+}
+
+#[test]
+fn a_check_of_the_wrong_process_or_directory_fails() {
+    let disk = tempfile::tempdir().expect("a directory");
+    let script = format!("mount -t tmpfs none {} && exec \"$0\" \"$@\"", disk.path().display());
+    let instance = Instance::at(disk.path());
+    let server = instance.started(Server::spawn(with_mounts(&script, &instance.command())));
+
+    for (pid, message) in
+        [(server.pid(), "as in a container"), (0, "there is no process 0"), (std::process::id(), "not etcd or ringd")]
+    {
+        let (is_good, report) = check_process(pid);
+        assert!(!is_good && report.contains(message), "{report}");
+    }
+}

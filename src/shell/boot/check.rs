@@ -39,7 +39,7 @@ pub fn flaws(config: &Config) -> (Vec<String>, Vec<String>) {
 #[must_use]
 pub fn report(config: &Config, others: Vec<String>) -> (String, bool) {
     let mut text = String::from("settings given:\n");
-    for setting in config.settings.iter().filter(|setting| setting.name != "check-config") {
+    for setting in config.settings.iter().filter(|setting| !setting.name.starts_with("check-")) {
         let source = match setting.source {
             SettingSource::Flag => "flag".to_owned(),
             SettingSource::Variable => "variable".to_owned(),
@@ -53,6 +53,13 @@ pub fn report(config: &Config, others: Vec<String>) -> (String, bool) {
     text.push_str("would be used:\n");
     for (name, value) in facts(config) {
         let _ = writeln!(text, "  {name:<12} {}", visible(&value));
+    }
+
+    if config.given("data-dir").is_none() && !has_log(config) {
+        text.push_str(
+            "note: a start would create a new member. To check a running etcd with its own settings, run \
+             `ringd --check-process PID` as root\n",
+        );
     }
 
     let directory_errors = report_directory(config, &mut text);

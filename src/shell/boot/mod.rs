@@ -10,6 +10,7 @@ pub mod etcd;
 pub mod identity;
 pub mod load;
 pub mod open;
+pub(crate) mod other_process;
 mod peer_urls;
 mod restart;
 mod restore;
