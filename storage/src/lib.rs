@@ -6,6 +6,9 @@
 //! Each folder is one subject. Hidden modules are for the crates of this workspace, and may move. Other programs use the
 //! documented paths.
 
+#[cfg(not(target_pointer_width = "64"))]
+compile_error!("ringd needs a 64-bit system, because it passes file offsets in registers and maps files into memory");
+
 pub mod archive;
 pub mod change_index;
 mod compat;
