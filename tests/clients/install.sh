@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # install.sh NAME...
 #
-# Installs client libraries, Patroni, Kubernetes, rclone and etcd 3.5 for the tests into tmp/clients of cargo's target
-# directory, in exactly the versions of requirements*.txt and package-lock.json. A library is only installed again
-# if its file of versions has changed.
+# Installs client libraries, Patroni, Kubernetes, Helm, rclone, etcd 3.5, cross compilers, qemu and guests for the tests into
+# tmp/clients of cargo's target directory, in the versions of requirements*.txt and package-lock.json. A library is only installed
+# again if its file of versions has changed.
 # npm runs no install scripts, because the tests don't need the only native dependency of node-etcd.
 set -euo pipefail
 cd "$(dirname "$0")"
@@ -46,6 +46,45 @@ conda() {
 }
 
 rclone() { conda "$1" requirements-rclone.txt; }
+
+helm() { conda "$1" requirements-helm.txt; }
+
+kubelet() {
+    conda "$1" requirements-kubelet.txt || return 1
+    find "$1/bin" -type f ! -name kubelet ! -name kubeadm -delete
+}
+
+glibc() { conda "$1" requirements-glibc.txt; }
+
+zig() { python "$1" requirements-zig.txt; }
+
+# FOLDER REQUIREMENTS SUITE OPTION...: installs packages of Debian with their dependencies into FOLDER.
+debian() {
+    timeout $((3 * limit_seconds)) mmdebstrap --include="$(grep -v '^#' "$2" | xargs)" "${@:4}" "$3" "$1"
+}
+
+qemu() { debian "$1" requirements-qemu.txt bookworm --variant=extract; }
+
+# Its security updates have ended, and mirrors remove them.
+debian-11() { debian "$1" requirements-debian-11.txt bullseye --variant=apt --aptopt='APT::Default-Release "bullseye"'; }
+
+debian-12() { debian "$1" requirements-debian-12.txt bookworm --variant=apt; }
+
+# Only unpacks, because the scripts of the packages can't run on another processor.
+debian-arm64() {
+    debian "$1" requirements-debian-arm64.txt trixie --variant=extract --architectures=arm64 || return 1
+    ln -s usr/{bin,lib,sbin} "$1"
+    depmod --basedir "$1" "$(ls "$1/lib/modules")"
+}
+
+# Writes a program `rustc` that runs the unpacked compiler.
+rust() {
+    debian "$1" requirements-rust.txt bookworm --variant=extract --architectures=amd64,arm64 || return 1
+    # The unpacked C library doesn't match this machine's loader, so only the others may be on the search path.
+    mkdir "$1/libraries" && cp -L "$1"/usr/lib/x86_64-linux-gnu/lib{rustc_driver,LLVM.so,z3,edit,xml2,icu}* "$1/libraries" || return 1
+    printf '#!/bin/sh\nLD_LIBRARY_PATH="%s/libraries" exec "%s/usr/bin/rustc" --sysroot "%s/usr" "$@"\n' "$1" "$1" "$1" >"$1/rustc"
+    chmod +x "$1/rustc"
+}
 
 kubernetes() {
     conda "$1" requirements-kubernetes.txt || return 1
@@ -91,7 +130,9 @@ for name in "${@:?name what to install, such as python_etcd}"; do
         python_etcd) client "$name" requirements.txt ;;
         python_etcd3) client "$name" requirements-etcd3.txt ;;
         node_etcd) client "$name" package-lock.json ;;
-        patroni | kubernetes | rclone | etcd-3.5) client "$name" "requirements-$name.txt" ;;
+        patroni | kubernetes | rclone | etcd-3.5 | helm | kubelet | glibc | zig | rust | qemu | debian-*)
+            client "$name" "requirements-$name.txt"
+            ;;
         *) echo "there is no $name to install" >&2 && exit 64 ;;
     esac
 done
