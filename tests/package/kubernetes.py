@@ -1,9 +1,11 @@
 #!/usr/bin/env python3
 """Tests the manifest and the chart for Kubernetes. `kubernetes.sh` installs the requirements and runs this script.
 
-The script checks both with the schemas of Kubernetes. Then it runs the pods of the manifest as containers, and tests a
-first start, an update, a lost volume, a crash of all pods and a new member. Usage: kubernetes.py IMAGE_ARCHIVE [PACKAGED_CHART]"""
+The script checks both with Helm and the schemas of Kubernetes. Then it runs the pods of the chart as containers, and tests a first
+start, an update, a lost volume, a crash of all pods, a pod without the secret, a new member and a copy of the cluster.
+Usage: kubernetes.py IMAGE_ARCHIVE [PACKAGED_CHART]"""
 
+import base64
 import http.client
 import itertools
 import json
@@ -14,16 +16,17 @@ import time
 from pathlib import Path
 
 import grpc
-import helm_python
 import kubernetes_validate
 import yaml
-from containers import Engine, Image, in_namespaces, wait_for
+from containers import Engine, Image, in_namespaces, run, wait_for
 
 SOURCES = Path(__file__).resolve().parents[2] / "tools/packaging/kubernetes"
 CHART = SOURCES / "chart"
 NAMESPACE = "default"
 # The oldest and the newest supported version.
 VERSIONS = ["1.27.0", "1.37.0"]
+# A published secret would protect nothing.
+OF_MANIFEST = {"peerSecret": "none"}
 WRITERS = 3
 # The number of acknowledged writes before the next step of an update.
 WRITES = 50
@@ -31,30 +34,38 @@ WRITES = 50
 CLIENT_TIMEOUT = 3
 
 
-def render(values=None, name="ringd", chart=CHART):
-    with helm_python.Chart.load(chart) as loaded:
-        (text,) = loaded.render(values or {}, name=name, namespace=NAMESPACE).values()
-    return text.strip() + "\n"
+def render(values=None, name="ringd", chart=CHART, options=()):
+    text = run("helm", "template", name, chart, "--namespace", NAMESPACE, "--values", "-", *options, input=json.dumps(values or {}))
+    return re.sub(r"^# Source: .*\n", "", text, flags=re.M).removeprefix("---\n").strip() + "\n"
 
 
 def check_files(chart):
-    """Checks that the manifest equals the chart without settings, and that both match the schemas. Returns the objects
-    of the manifest."""
-    errors = helm_python.lint(chart)["errors"]
-    assert not errors, errors
+    """Checks that the manifest equals the chart, that both match the schemas, and that both protect the peer port."""
+    run("helm", "lint", "--strict", chart)
     manifest = (SOURCES / "ringd.yaml").read_text()
     all_settings = {
         "replicas": 5,
         "storageClass": "fast",
         "args": ["--quota-backend-bytes=4294967296"],
         "passwordSecret": "ringd-root",
+        "passwordKey": "etcd-root-password",
+        "peerSecret": "ringd-members",
+        "networkPolicy": False,
+        "restoreClaim": "ringd-restore",
         "seccompProfile": {"type": "Localhost", "localhostProfile": "ringd.json"},
     }
-    for text, version in itertools.product([manifest, render(all_settings, "other", chart)], VERSIONS):
+    for text, version in itertools.product([manifest, render(chart=chart), render(all_settings, "true", chart)], VERSIONS):
         for document in yaml.safe_load_all(text):
             kubernetes_validate.validate(document, version, strict=True)
-    assert manifest == render(chart=chart), "ringd.yaml differs from the chart: run kubernetes.sh --render"
-    return objects(manifest)
+    assert manifest == render(OF_MANIFEST, chart=chart), "ringd.yaml differs from the chart: run kubernetes.sh --render"
+
+    # Values of a release that had neither setting.
+    upgraded = render({"peerSecret": None, "networkPolicy": None}, chart=chart, options=["--is-upgrade"])
+    assert upgraded == manifest, "after an upgrade that adds a secret, the first new pod would be alone"
+    for text in [manifest, render(chart=chart)]:
+        rules = objects(text)["NetworkPolicy", "ringd"]["spec"]["ingress"]
+        (rule,) = (rule for rule in rules if any(port["port"] <= 2380 <= port.get("endPort", port["port"]) for port in rule["ports"]))
+        assert rule["from"] == [{"podSelector": {"matchLabels": {"app": "ringd"}}}], rule
 
 
 def objects(text):
@@ -79,6 +90,8 @@ class StatefulSet:
     def __init__(self, engine, manifest):
         self.engine = engine
         self.volumes, self.pods, self.serving = {}, {}, {}
+        # The directories of the volumes that all pods share, by their names in the pod.
+        self.shared = {}
         self.apply(manifest)
 
     def apply(self, manifest):
@@ -91,6 +104,15 @@ class StatefulSet:
         peers = manifest["Service", self.spec["serviceName"]]["spec"]
         assert peers["clusterIP"] == "None" and peers["publishNotReadyAddresses"], "pods that are not ready need names"
         assert self.spec["podManagementPolicy"] == "Parallel", "the first pod waits for the second one"
+
+        # Like Helm in a cluster, this keeps an existing secret.
+        for volume in self.template.get("volumes", []):
+            if "secret" in volume and volume["name"] not in self.shared:
+                self.shared[volume["name"]] = directory = self.engine.volume("/nowhere", volume["name"])
+                for key, value in manifest["Secret", volume["secret"]["secretName"]]["data"].items():
+                    (directory / key).write_bytes(base64.b64decode(value))
+                    os.chown(directory / key, 0, self.template["securityContext"]["fsGroup"])
+                    (directory / key).chmod(volume["secret"]["defaultMode"])
 
     def new_volume(self, ordinal):
         """Creates an empty volume with the group of the manifest."""
@@ -106,12 +128,12 @@ class StatefulSet:
         name = f"{self.own_name}-{ordinal}"
         fields = {"metadata.name": name, "metadata.namespace": NAMESPACE}
         env = {entry["name"]: fields[entry["valueFrom"]["fieldRef"]["fieldPath"]] for entry in self.container["env"]}
-        (mount,) = self.container["volumeMounts"]
+        volumes = self.shared | {"data": self.volumes[ordinal]}
         self.pods[ordinal] = self.engine.start(
             name,
             [re.sub(r"\$\((\w+)\)", lambda found: env[found[1]], word) for word in self.container["args"]],
             env=env,
-            volumes={mount["mountPath"]: self.volumes[ordinal]},
+            volumes={mount["mountPath"]: volumes[mount["name"]] for mount in self.container["volumeMounts"]},
             names=[f"{name}.{self.spec['serviceName']}.{NAMESPACE}.svc"],
             user=self.template["securityContext"]["runAsUser"],
             group=self.template["securityContext"]["runAsGroup"],
@@ -216,13 +238,44 @@ def readme_example(engine, chart):
     print("ok the README's example with the chart")
 
 
+def copy_cluster(engine, chart, source):
+    """Follows the steps for another chart's cluster: a snapshot on a claim, and `ringctl migrate` for the later writes."""
+    endpoint = f"--endpoints=http://{source.address}:2379"
+    claim = engine.volume("/var/lib/ringd", "restore")
+
+    def ringctl(*words):
+        job = engine.start("job", ["ringctl", *words], env={"ETCDCTL_API": "3"}, volumes={"/restore": claim})
+        assert job.wait() == 0, job.log_text()
+        job.remove()
+        return job.log_text()
+
+    ringctl(endpoint, "put", "early", "1")
+    ringctl(endpoint, "migrate", "--save", "/restore/snapshot.db")
+    ringctl(endpoint, "put", "late", "2")
+
+    copy = StatefulSet(engine, objects(render({"restoreClaim": "ringd-restore"}, "copy", chart)))
+    copy.shared["restore"] = claim
+    for ordinal in copy.members:
+        copy.start(ordinal)
+    copy.wait_until_ready(copy.members)
+    ringctl(endpoint, "migrate", "--once", f"http://{copy.pods[0].address}:2379")
+
+    # The file is outdated by now.
+    copy.kill([1])
+    copy.new_volume(1)
+    copy.start(1)
+    copy.wait_until_ready([1])
+    assert ringctl(f"--endpoints=http://{copy.pods[1].address}:2379", "get", "", "--prefix").split() == ["early", "1", "late", "2"]
+    print("a new cluster started with the data of another one")
+
+
 def main(scratch, archive, chart=CHART):
-    manifest = check_files(chart)
+    check_files(chart)
     print("the manifest equals the chart, and is valid for Kubernetes", " and ".join(VERSIONS))
     with Engine(Image(archive, scratch), scratch) as engine:
         readme_example(engine, chart)
 
-        cluster = StatefulSet(engine, manifest)
+        cluster = StatefulSet(engine, objects(render(chart=chart)))
         # The first pods can't find the others yet.
         for ordinal in reversed(cluster.members):
             cluster.start(ordinal)
@@ -260,6 +313,17 @@ def main(scratch, archive, chart=CHART):
         assert not lost, f"{len(lost)} acknowledged writes are lost: {lost[:5]}"
         print("a crash of all pods lost no write")
 
+        cluster.stop(2)
+        stranger = StatefulSet(engine, objects(render(OF_MANIFEST, chart=chart)))
+        stranger.volumes[2] = cluster.volumes[2]
+        stranger.start(2)
+        wait_for("a rejection", lambda: "--ringd-peer-secret-file" in cluster.pods[0].log_text())
+        assert not stranger.passes(2, "readinessProbe")
+        stranger.kill([2])
+        cluster.start(2)
+        cluster.wait_until_ready([2])
+        print("a pod without the secret is no member")
+
         cluster.apply(objects(render({"replicas": 4}, chart=chart)))
         cluster.start(3)
         added = ["ringctl", "member", "add", "ringd-3", "http://ringd-3.ringd-peers.default.svc:2380"]
@@ -268,6 +332,8 @@ def main(scratch, archive, chart=CHART):
         lost = check(cluster.stored(3, quorum=False))
         assert not lost, f"the fourth member lacks {len(lost)} writes: {lost[:5]}"
         print("a fourth member joined")
+
+        copy_cluster(engine, chart, cluster.pods[0])
 
 
 if __name__ == "__main__":

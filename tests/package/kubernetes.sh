@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# Installs Helm's renderer and the schemas of Kubernetes into tmp/kubernetes of cargo's target directory, and runs
+# Installs Helm and the schemas of Kubernetes into cargo's target directory, and runs
 # kubernetes.py. Usage: kubernetes.sh IMAGE_ARCHIVE [PACKAGED_CHART]
 #        kubernetes.sh --render          writes the manifest from the chart
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
-versions=(kubernetes-validate==1.37.0 helm-python-sdk==0.2.2 grpcio==1.86.1)
+versions=(kubernetes-validate==1.37.0 grpcio==1.86.1)
 limit_seconds=300
 into=$(mkdir -p "${CARGO_TARGET_DIR:-target}/tmp" && cd "${CARGO_TARGET_DIR:-target}/tmp" && pwd)/kubernetes
 
@@ -18,10 +18,12 @@ if [ "$(cat "$into/installed" 2>/dev/null)" != "${versions[*]}" ]; then
     fi
     echo "${versions[*]}" >"$into/installed"
 fi
+tests/clients/install.sh helm >&2
+export PATH=$into/../clients/helm/bin:$PATH
 export PYTHONDONTWRITEBYTECODE=1
 if [ "${1:-}" = --render ]; then
     cd tests/package
-    "$into/bin/python" -c 'import kubernetes; print(kubernetes.render(), end="")' >../../tools/packaging/kubernetes/ringd.yaml
+    "$into/bin/python" -c 'import kubernetes; print(kubernetes.render(kubernetes.OF_MANIFEST), end="")' >../../tools/packaging/kubernetes/ringd.yaml
 else
     "$into/bin/python" tests/package/kubernetes.py "$@"
 fi

@@ -1,11 +1,34 @@
+# Only members may connect to the peer port. All other ports stay open.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: "ringd"
+  labels: {app: "ringd"}
+spec:
+  podSelector: {matchLabels: {app: "ringd"}}
+  policyTypes: [Ingress]
+  ingress:
+    - ports: [{port: 2380}]
+      from: [{podSelector: {matchLabels: {app: "ringd"}}}]
+    - ports: [{port: 2379}, {port: 2381, endPort: 65535}]
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: "ringd"
+  labels: {app: "ringd"}
+spec:
+  maxUnavailable: 1
+  selector: {matchLabels: {app: "ringd"}}
+---
 # The address for clients. Connections go to members that are ready.
 apiVersion: v1
 kind: Service
 metadata:
-  name: ringd
-  labels: {app: ringd}
+  name: "ringd"
+  labels: {app: "ringd"}
 spec:
-  selector: {app: ringd}
+  selector: {app: "ringd"}
   ports:
     - {name: client, port: 2379}
 ---
@@ -14,38 +37,29 @@ apiVersion: v1
 kind: Service
 metadata:
   name: ringd-peers
-  labels: {app: ringd}
+  labels: {app: "ringd"}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
-  selector: {app: ringd}
+  selector: {app: "ringd"}
   ports:
     - {name: client, port: 2379}
     - {name: peer, port: 2380}
 ---
-apiVersion: policy/v1
-kind: PodDisruptionBudget
-metadata:
-  name: ringd
-  labels: {app: ringd}
-spec:
-  maxUnavailable: 1
-  selector: {matchLabels: {app: ringd}}
----
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: ringd
-  labels: {app: ringd}
+  name: "ringd"
+  labels: {app: "ringd"}
 spec:
   serviceName: ringd-peers
   replicas: 3
   # A member becomes ready when a majority of the members runs, so all must start at the same time.
   podManagementPolicy: Parallel
-  selector: {matchLabels: {app: ringd}}
+  selector: {matchLabels: {app: "ringd"}}
   template:
     metadata:
-      labels: {app: ringd}
+      labels: {app: "ringd"}
     spec:
       automountServiceAccountToken: false
       # Otherwise, Kubernetes sets variables such as RINGD_PORT for the services, and ringd warns of unknown settings.
@@ -62,7 +76,7 @@ spec:
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:
             - weight: 100
-              podAffinityTerm: {topologyKey: kubernetes.io/hostname, labelSelector: {matchLabels: {app: ringd}}}
+              podAffinityTerm: {topologyKey: kubernetes.io/hostname, labelSelector: {matchLabels: {app: "ringd"}}}
       containers:
         - name: ringd
           image: ringd:0.3.0
@@ -107,7 +121,7 @@ spec:
   volumeClaimTemplates:
     - metadata:
         name: data
-        labels: {app: ringd}
+        labels: {app: "ringd"}
       spec:
         accessModes: [ReadWriteOnce]
         resources: {requests: {storage: 10Gi}}

@@ -9,7 +9,15 @@ resources:
   requests: {cpu: 250m, memory: 512Mi}
 # Additional flags of ringd, such as --quota-backend-bytes=4294967296.
 args: []
-# Name of a Secret whose key `password` has the password of root. If it is set, clients must authenticate.
+# Name of a Secret with the password of root, and its key. If it is set, clients must authenticate.
 passwordSecret: ""
+passwordKey: password
+# The secret with which members recognize each other. `auto` creates one at the installation, `none` uses none, and any other value
+# is the name of a Secret with the key `secret`.
+peerSecret: auto
+# Whether to create a NetworkPolicy that closes the peer port for other pods, and opens the other ports for all.
+networkPolicy: true
+# Name of a PersistentVolumeClaim with the file snapshot.db, with whose data a new cluster starts.
+restoreClaim: ""
 # The seccomp profile. Members are faster with io_uring, which needs another profile. See the README.
 seccompProfile: {type: RuntimeDefault}
