@@ -10,6 +10,7 @@ fn main() {
     println!("cargo:rerun-if-env-changed=RUSTC_LINKER");
 
     for function in WRAPPED {
-        println!("cargo:rustc-link-arg=-Wl,--wrap={function}");
+        // zig, which links the programs of a release, knows only this spelling.
+        println!("cargo:rustc-link-arg=-Wl,-wrap,{function}");
     }
 }

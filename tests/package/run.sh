@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Installs, runs, upgrades, removes and purges the .deb, and then the .rpm if rpm is installed. dpkg and rpm run in an
-# overlay of this machine's file system, so the machine doesn't change. systemd.sh also tests the service with systemd.
+# overlay of this machine's file system, so the machine doesn't change. service.py tests the service with systemd.
 # Needs root, dpkg, and permission to mount. Usage: run.sh DIRECTORY_WITH_THE_PACKAGES
 set -euo pipefail
 
@@ -18,11 +18,11 @@ if [ "${1:-}" != --inside ]; then
         command -v $program >/dev/null || skip "there is no $program"
     done
     packages=$(cd "$1" && pwd)
-    ls "$packages"/ringd_*.deb "$packages"/ringd-*.rpm >/dev/null
+    ls "$packages"/ringd_*_"$(dpkg --print-architecture)".deb "$packages"/ringd-*."$(uname -m)".rpm >/dev/null
     scratch=$(mktemp -d)
     trap 'rm -rf "$scratch"' EXIT
     mkdir "$scratch/store" "$scratch/root" "$scratch/packages"
-    cp "$packages"/ringd_*.deb "$packages"/ringd-*.rpm "$scratch/packages/"
+    cp "$packages"/ringd_*_"$(dpkg --print-architecture)".deb "$packages"/ringd-*."$(uname -m)".rpm "$scratch/packages/"
     # All mounts and processes end with these namespaces.
     unshare --mount --net --pid --fork --kill-child true 2>/dev/null || skip "namespaces are not permitted here"
     unshare --mount --net --pid --fork --kill-child "$0" --inside "$scratch"

@@ -4,6 +4,8 @@
 # Needs dpkg-deb and rpmbuild (Debian: the packages dpkg and rpm). If one is missing, its package is left out.
 # PACKAGE_PROFILE is the Cargo profile [default: dist]. dist takes minutes; release reuses what `cargo build --release`
 # has built, and dev the libraries that `cargo test` has built.
+# PACKAGE_ARCH (x86_64 or aarch64) builds for this processor and glibc 2.28 with cargo-zigbuild, as release.sh does. Without it,
+# the programs need the glibc of this machine.
 # PACKAGE_DIR replaces TARGET/packages. With PACKAGE_COMPILE=no, the programs of an earlier `build.sh programs` are packed.
 set -euo pipefail
 umask 022
@@ -11,17 +13,24 @@ cd "$(dirname "$0")/../.."
 
 target=$(mkdir -p "${CARGO_TARGET_DIR:-target}" && cd "${CARGO_TARGET_DIR:-target}" && pwd)
 profile=${PACKAGE_PROFILE:-dist}
-built=$target/${profile/#dev/debug}
+arch=${PACKAGE_ARCH:-$(uname -m)}
+built=$target/${PACKAGE_ARCH:+$arch-unknown-linux-gnu/}${profile/#dev/debug}
+# These programs can run here, to print their manual pages.
+native=$target/${PACKAGE_ARCH:+$(uname -m)-unknown-linux-gnu/}${profile/#dev/debug}
 packages=${PACKAGE_DIR:-$target/packages}
 # The packed files, with their paths below /.
 files=$target/package
 
-build=(cargo build --profile "$profile" --workspace --locked)
+build=(cargo build)
+if [ -n "${PACKAGE_ARCH:-}" ]; then
+    build=(cargo zigbuild --target "$(uname -m)-unknown-linux-gnu.2.28" --target "$arch-unknown-linux-gnu.2.28")
+fi
+build+=(--profile "$profile" --workspace --locked)
 # Leaves out AES code for AVX-512, which is a tenth of each program's size and doesn't speed up messages of a few kB.
 if [ "$profile" = dist ]; then export AWS_LC_SYS_CFLAGS=-DMY_ASSEMBLER_IS_TOO_OLD_FOR_512AVX; fi
 # The workspace has no examples, but `--examples` enables the features of dev-dependencies, so that Cargo reuses the libraries
 # of the tests.
-if [ "$profile" = dev ]; then build+=(--examples); fi
+if [ "$profile${PACKAGE_ARCH:-}" = dev ]; then build+=(--examples); fi
 if [ "${PACKAGE_COMPILE:-}" = no ]; then build=(true); fi
 if [ "${1:-}" = image ]; then
     # --workspace, so that Cargo reuses the libraries of the other programs.
@@ -49,23 +58,24 @@ rm -rf "$files"
 mkdir -p "$packages" "$files"/usr/{bin,share/man/man1} \
     "$files"/usr/share/{bash-completion/completions,zsh/vendor-completions,fish/vendor_completions.d}
 for program in ringd ringctl ringwal ringbench; do
-    strip $strip -o "$files/usr/bin/$program" "$built/$program"
+    "${PACKAGE_ARCH:+$arch-linux-gnu-}strip" $strip -o "$files/usr/bin/$program" "$built/$program"
     man=(man)
     if [ $program = ringd ]; then man=(--man); fi
-    "$built/$program" "${man[@]}" | gzip -9n >"$files/usr/share/man/man1/$program.1.gz"
+    "$native/$program" "${man[@]}" | gzip -9n >"$files/usr/share/man/man1/$program.1.gz"
 done
 for program in ringd ringctl; do
     completion=(completion)
     if [ $program = ringd ]; then completion=(--completion); fi
-    "$built/$program" "${completion[@]}" bash >"$files/usr/share/bash-completion/completions/$program"
-    "$built/$program" "${completion[@]}" zsh >"$files/usr/share/zsh/vendor-completions/_$program"
-    "$built/$program" "${completion[@]}" fish >"$files/usr/share/fish/vendor_completions.d/$program.fish"
+    "$native/$program" "${completion[@]}" bash >"$files/usr/share/bash-completion/completions/$program"
+    "$native/$program" "${completion[@]}" zsh >"$files/usr/share/zsh/vendor-completions/_$program"
+    "$native/$program" "${completion[@]}" fish >"$files/usr/share/fish/vendor_completions.d/$program.fish"
 done
 # The settings can include a password.
 mode=600 put etc/ringd tools/packaging/ringd.conf
 put usr/lib/systemd/system tools/packaging/ringd.service
 install -D -m 644 tools/packaging/ringd.sysusers "$files/usr/lib/sysusers.d/ringd.conf"
 install -D -m 644 tools/packaging/ringd.tmpfiles "$files/usr/lib/tmpfiles.d/ringd.conf"
+mode=755 put usr/lib/ringd tools/packaging/list-services
 put usr/share/ringd/monitoring tools/packaging/monitoring/*
 documents | while read -r file; do
     if [ -x "$file" ]; then mode=755; else mode=644; fi
@@ -73,6 +83,9 @@ documents | while read -r file; do
 done
 
 version=$(cargo pkgid --package ringd | sed 's/.*[#@]//')
+glibc=$(readelf --version-info "$files"/usr/bin/* | sed -n 's/.*Name: GLIBC_\([0-9.]*\) .*/\1/p' | sort --version-sort | tail -n 1)
+# zig links the code for unwinding into the programs.
+if [ -n "${PACKAGE_ARCH:-}" ]; then libgcc=; else libgcc='libgcc-s1, '; fi
 # Files are dated no later than the last commit, so that equal programs give equal packages.
 SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct 2>/dev/null || date +%s)}
 export SOURCE_DATE_EPOCH
@@ -89,7 +102,8 @@ if command -v dpkg-deb >/dev/null; then
     put DEBIAN tools/packaging/deb/{conffiles,templates}
     {
         cat tools/packaging/deb/control
-        printf 'Version: %s-1\nArchitecture: %s\n' "$version" "$(dpkg --print-architecture)"
+        printf 'Version: %s-1\nDepends: libc6 (>= %s), %spasswd\n' "$version" "$glibc" "$libgcc"
+        printf 'Architecture: %s\n' "$(sed 's/x86_64/amd64/;s/aarch64/arm64/' <<<"$arch")"
         printf 'Installed-Size: %s\n' "$(du -sk --apparent-size --exclude DEBIAN "$files" | cut -f 1)"
     } >"$files/DEBIAN/control"
     dpkg-deb --root-owner-group -Z$deb --build "$files" "$packages"
@@ -101,6 +115,7 @@ if command -v rpmbuild >/dev/null; then
     rpmbuild --quiet -bb tools/packaging/rpm/ringd.spec --define "_topdir $target/rpmbuild" --define "_rpmdir $packages" \
         --define "_rpmfilename %%{NAME}-%%{VERSION}-%%{RELEASE}.%%{ARCH}.rpm" --define "_binary_payload $rpm" \
         --define "_buildhost localhost" --define "use_source_date_epoch_as_buildtime 1" \
-        --define "clamp_mtime_to_source_date_epoch 1" --define "ringd_version $version" --define "ringd_files $files"
+        --define "clamp_mtime_to_source_date_epoch 1" --define "ringd_version $version" --define "ringd_files $files" \
+        --define "ringd_glibc $glibc" --target "$arch"
 fi
 ls -l "$packages"

@@ -1,9 +1,12 @@
 #!/usr/bin/env bash
-# Builds the files of a release in TARGET/packages/release (TARGET: Cargo's target directory): an archive with the programs, the
-# .deb, the .rpm, the image, the chart and SHA256SUMS. PACKAGE_PROFILE is the Cargo profile, as for build.sh [default: dist].
+# Builds the files of a release in TARGET/packages/release (TARGET: Cargo's target directory): for x86-64 and for ARM64 an archive
+# with the programs, a .deb, an .rpm and an image, and also one image for both, the chart and SHA256SUMS. Runs on either processor.
+# PACKAGE_PROFILE is the Cargo profile, as for build.sh [default: dist].
 set -euo pipefail
 umask 022
 cd "$(dirname "$0")/../.."
+
+processors=(x86_64 aarch64)
 
 fail() {
     echo "release.sh: $*" >&2
@@ -11,9 +14,16 @@ fail() {
 }
 
 check_tools() {
-    local pair programs=() packages=()
+    local pair arch programs=() packages=()
     command -v cargo >/dev/null || fail "there is no cargo: install Rust with rustup"
-    for pair in strip:binutils dpkg-deb:dpkg rpmbuild:rpm buildah:buildah ldd:libc-bin tar:tar gzip:gzip sha256sum:coreutils; do
+    command -v cargo-zigbuild >/dev/null || fail "there is no cargo-zigbuild: pip install -r tests/clients/requirements-zig.txt"
+    for arch in "${processors[@]}"; do
+        [ -d "$("${RUSTC:-rustc}" --print target-libdir --target "$arch-unknown-linux-gnu")" ] ||
+            fail "Rust has no standard library for $arch: rustup target add $arch-unknown-linux-gnu"
+    done
+
+    for pair in readelf:binutils x86_64-linux-gnu-strip:binutils-x86-64-linux-gnu aarch64-linux-gnu-strip:binutils-aarch64-linux-gnu \
+        dpkg-deb:dpkg rpmbuild:rpm buildah:buildah mmdebstrap:mmdebstrap tar:tar gzip:gzip sha256sum:coreutils; do
         if ! command -v "${pair%:*}" >/dev/null; then
             programs+=("${pair%:*}")
             packages+=("${pair#*:}")
@@ -38,7 +48,7 @@ pack() {
 # Takes the stripped programs and the documents that build.sh has prepared for the packages.
 pack_programs() {
     local name suffix=tar.gz
-    name=ringd-$version-linux-$(uname -m)
+    name=ringd-$version-linux-$PACKAGE_ARCH
     # Unoptimized programs are large, and only tested.
     if [ "${PACKAGE_PROFILE:-}" = dev ]; then suffix=tar; fi
     pack "$PACKAGE_DIR/$name.$suffix" --transform "s,^doc/ringd,doc,;s,^,$name/," LICENSE \
@@ -46,6 +56,22 @@ pack_programs() {
         --directory "$target/package/usr/bin" ringd ringctl ringwal ringbench \
         --directory "$target/package/usr/share" doc/ringd
 }
+
+# Docker's archives have only one processor, so the image for both is an OCI archive. It has only the tag, because containerd
+# would import a name without a registry, and then fail to run the image.
+join_images() (
+    store=$(mktemp -d)
+    trap 'rm -rf "$store"' EXIT
+    buildah=(buildah --root "$store/root" --runroot "$store/run" --storage-driver vfs)
+
+    "${buildah[@]}" manifest create both >/dev/null
+    for arch in "${processors[@]}"; do
+        image=$("${buildah[@]}" pull --quiet --arch "$(sed 's/x86_64/amd64/;s/aarch64/arm64/' <<<"$arch")" \
+            "docker-archive:$PACKAGE_DIR/ringd-image-$version-$arch.tar")
+        "${buildah[@]}" manifest add both "containers-storage:$image" >/dev/null
+    done
+    "${buildah[@]}" manifest push --quiet --all --format oci both "oci-archive:$PACKAGE_DIR/ringd-image-$version.oci.tar:$version"
+)
 
 if [ $# -ne 0 ]; then
     echo "usage: [PACKAGE_PROFILE=dist|release|dev] tools/packaging/release.sh" >&2
@@ -69,14 +95,20 @@ export PACKAGE_DIR=$release.partial
 rm -rf "$release" "$PACKAGE_DIR"
 
 # Cargo runs before the date is set. With another date, it would rebuild the C libraries and all that uses them.
-PACKAGE_COMPILE=yes tools/packaging/build.sh programs
+# This also builds for this machine's processor.
+if [ "$(uname -m)" = aarch64 ]; then other=x86_64; else other=aarch64; fi
+PACKAGE_ARCH=$other PACKAGE_COMPILE=yes tools/packaging/build.sh programs
 SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct 2>/dev/null || date +%s)}
 export SOURCE_DATE_EPOCH
 
-PACKAGE_COMPILE=no tools/packaging/build.sh >/dev/null
-PACKAGE_COMPILE=no tools/packaging/container/build.sh "ringd:$version" >/dev/null
-mv "$PACKAGE_DIR/ringd-image.tar" "$PACKAGE_DIR/ringd-image-$version-$(uname -m).tar"
-pack_programs
+export PACKAGE_ARCH PACKAGE_COMPILE=no
+for PACKAGE_ARCH in "${processors[@]}"; do
+    tools/packaging/build.sh >/dev/null
+    pack_programs
+    tools/packaging/container/build.sh "ringd:$version" >/dev/null
+    mv "$PACKAGE_DIR/ringd-image.tar" "$PACKAGE_DIR/ringd-image-$version-$PACKAGE_ARCH.tar"
+done
+join_images
 # The file name and the layout are those of `helm package`.
 pack "$PACKAGE_DIR/ringd-$version.tgz" --transform 's,^chart,ringd,' --directory tools/packaging/kubernetes chart
 (cd "$PACKAGE_DIR" && sha256sum ringd* >SHA256SUMS)

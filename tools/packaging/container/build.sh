@@ -5,6 +5,7 @@
 # Usage: build.sh [NAME[:TAG]]          name of the image in the archive [default: ringd]
 # Writes TARGET/packages/ringd-image.tar, for `docker load`, `podman load` and `ctr images import`. Equal programs give
 # an equal image: its files have the date of SOURCE_DATE_EPOCH, or else of the last commit. PACKAGE_DIR replaces TARGET/packages.
+# With PACKAGE_ARCH, as for ../build.sh, the libraries are those of Debian 12, which mmdebstrap downloads.
 # Without buildah, `build.sh --context` writes a directory for `docker build DIRECTORY`.
 set -euo pipefail
 if [[ ${1:-} == -h || ${1:-} == --help ]]; then
@@ -16,7 +17,10 @@ cd "$here/../../.."
 
 target=${CARGO_TARGET_DIR:-target}
 profile=${PACKAGE_PROFILE:-dist}
-built=$target/${profile/#dev/debug}
+arch=${PACKAGE_ARCH:-$(uname -m)}
+platform=$(sed 's/x86_64/amd64/;s/aarch64/arm64/' <<<"$arch")
+built=$target/${PACKAGE_ARCH:+$arch-unknown-linux-gnu/}${profile/#dev/debug}
+native=$target/${PACKAGE_ARCH:+$(uname -m)-unknown-linux-gnu/}${profile/#dev/debug}
 context=$target/image
 packages=${PACKAGE_DIR:-$target/packages}
 # The usual ID in images that don't run as root.
@@ -43,12 +47,24 @@ mkdir -p "$context/files/usr/local/bin" "$context/files/etc" "$packages"
     cd "$context/files"
     for dir in "${data[@]}"; do mkdir -p "$dir"; done
 )
-strip -o "$context/files/usr/local/bin/ringd" "$program"
+"${PACKAGE_ARCH:+$arch-linux-gnu-}strip" -o "$context/files/usr/local/bin/ringd" "$program"
 for name in ringctl ringwal etcd etcdctl etcdutl; do ln -s ringd "$context/files/usr/local/bin/$name"; done
 # The dynamic loader and the libraries, in the directories where the program looks for them.
-ldd "$program" | grep -o '/[^ ]*\.so[^ ]*' | sort -u | while read -r library; do
-    install -D -m 755 "$library" "$context/files$library"
-done
+if [ -n "${PACKAGE_ARCH:-}" ]; then
+    mmdebstrap --quiet --variant=extract --architectures="$platform" --include=libc6 bookworm "$context/debian.tar"
+    mkdir "$context/debian"
+    tar --extract --file "$context/debian.tar" --directory "$context/debian" ./lib
+    loader=$(readelf --program-headers "$program" | sed -n 's/.*interpreter: \(.*\)]/\1/p')
+    install -D -m 755 "$context/debian/lib/$arch-linux-gnu/${loader##*/}" "$context/files$loader"
+    readelf --dynamic "$program" | sed -n 's/.*(NEEDED).*\[\(lib.*\)]/\1/p' | while read -r library; do
+        install -D -m 755 -t "$context/files/lib/$arch-linux-gnu" "$context/debian/lib/$arch-linux-gnu/$library"
+    done
+    rm -r "$context"/debian*
+else
+    ldd "$program" | grep -o '/[^ ]*\.so[^ ]*' | sort -u | while read -r library; do
+        install -D -m 755 "$library" "$context/files$library"
+    done
+fi
 echo 'hosts: files dns' >"$context/files/etc/nsswitch.conf"
 printf 'root:x:0:0:root:/:/none\nringd:x:%s:%s:ringd:/var/lib/ringd:/none\n' $user $user >"$context/files/etc/passwd"
 printf 'root:x:0:\nringd:x:%s:\n' $user >"$context/files/etc/group"
@@ -69,7 +85,7 @@ rm -rf "$context/files" "$context"/*names
 {
     cat "$here/Containerfile"
     # Podman uses this profile with `--seccomp-policy=image`.
-    printf "LABEL io.containers.seccomp.profile='%s'\n" "$("$program" --print-seccomp | tr -d ' \n')"
+    printf "LABEL io.containers.seccomp.profile='%s'\n" "$("$native/ringd-in-one" --print-seccomp | tr -d ' \n')"
 } >"$context/Containerfile"
 cp "$context/Containerfile" "$context/Dockerfile"
 if [ "${1:-}" = --context ]; then
@@ -85,7 +101,8 @@ build() {
 }
 image=${1:-ringd}
 archive=$packages/ringd-image.tar
-build bud --quiet --isolation chroot --timestamp "$epoch" --identity-label=false --tag "$image" "$context" >/dev/null
+build bud --quiet --isolation chroot --timestamp "$epoch" --identity-label=false --platform "linux/$platform" --tag "$image" \
+    "$context" >/dev/null
 rm -f "$archive"
 build push --quiet "$image" "docker-archive:$archive:$image"
 ls -l "$archive"
