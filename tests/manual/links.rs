@@ -14,6 +14,7 @@ const NOT_RUN: &[(&str, usize)] = &[
     ("needs S3; tests/soak_parts/s3.rs runs it", 1),
     ("needs systemd", 1),
     ("needs systemd and three hosts", 2),
+    ("needs systemd; tests/package/runbook.py runs it", 5),
     ("needs systemd; tests/package/systemd.sh runs it, line by line", 1),
     ("runs the tests", 1),
 ];
