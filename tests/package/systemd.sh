@@ -1,79 +1,25 @@
 #!/usr/bin/env bash
-# Tests the service with a real systemd. debootstrap creates a Debian system, which user-mode Linux boots from an ext4
-# image. In it, the script runs the commands of the manual's section "One host" (service.md), and then tests restarts,
-# crashes, hangs, limits, TLS, an upgrade, a removal and a purge. It takes some minutes, so CI doesn't run it. Needs
-# root, debootstrap, linux.uml (Debian: user-mode-linux), mkfs.ext4 and a Debian mirror. Usage: systemd.sh
-# DIRECTORY_WITH_THE_DEB [DIRECTORY_OF_A_DEBIAN_MADE_EARLIER]
+# Runs the commands of the manual's section "One host" (service.md), and then tests restarts, crashes, hangs, limits, TLS, an
+# upgrade, a removal and a purge. It changes the machine, so service.py runs it in a guest, beside the .deb and the two pages.
 set -euo pipefail
 
 # The time limit of each wait, in seconds. It includes the 30 s of the watchdog and the 10 s of RestartSec.
 patience=120
-mirror=${DEBIAN_MIRROR:-http://deb.debian.org/debian}
-packages_inside=systemd,systemd-sysv,dbus,debconf,kmod,iproute2,procps,curl,openssl,sudo,ca-certificates
-
-skip() {
-    echo "skipped the test with systemd: $*"
-    exit 0
-}
 
 fail() {
     echo "systemd test: $*" >&2
     exit 1
 }
 
-# ---- outside: creates and boots the system
-
-if [ "${1:-}" != --inside ]; then
-    [ "$(id -u)" -eq 0 ] || skip "it needs root"
-    for program in linux.uml debootstrap mkfs.ext4; do
-        PATH=$PATH:/usr/sbin:/sbin command -v $program >/dev/null || skip "there is no $program"
-    done
-    PATH=$PATH:/usr/sbin:/sbin
-    packages=$(cd "$1" && pwd)
-    ls "$packages"/ringd_*.deb >/dev/null
-    here=$(cd "$(dirname "$0")" && pwd)
-    scratch=$(mktemp -d)
-    trap 'rm -rf "$scratch"' EXIT
-    root=$scratch/root
-    if [ -n "${2:-}" ]; then
-        cp -a "$2" "$root"
-    else
-        debootstrap --variant=minbase --include=$packages_inside bookworm "$root" "$mirror" >"$scratch/debootstrap.log" 2>&1 ||
-            { tail -n 20 "$scratch/debootstrap.log"; skip "debootstrap failed"; }
-    fi
-    mkdir -p "$root/srv/ringd/target/packages"
-    cp "$packages"/ringd_*.deb "$root/srv/ringd/target/packages/"
-    cp "$here/systemd.sh" "$here"/../../tools/manual/src/{service,tls}.md "$root/srv/ringd/"
-    # The manual opens the settings in an editor. The test doesn't change them.
-    printf '#!/bin/sh\ntest -w "$1"\n' >"$root/usr/bin/editor"
-    chmod 755 "$root/usr/bin/editor"
-    cat >"$root/etc/systemd/system/ringd-test.service" <<'UNIT'
-[Unit]
-After=multi-user.target
-[Service]
-Type=oneshot
-ExecStart=/bin/bash /srv/ringd/systemd.sh --inside
-ExecStopPost=/bin/systemctl --no-block poweroff
-StandardOutput=tty
-StandardError=tty
-TTYPath=/dev/console
-Environment=HOME=/root
-UNIT
-    mkdir -p "$root/etc/systemd/system/default.target.wants"
-    ln -sf ../ringd-test.service "$root/etc/systemd/system/default.target.wants/ringd-test.service"
-    ln -sf /lib/systemd/system/multi-user.target "$root/etc/systemd/system/default.target"
-    mkfs.ext4 -q -d "$root" "$scratch/image" 3G
-    rm -rf "$root"
-    TMPDIR=$scratch timeout --foreground 900 linux.uml ubd0="$scratch/image" root=/dev/ubda rw mem=2G init=/sbin/init quiet \
-        systemd.show_status=false con=null con0=null,fd:1 </dev/null 2>&1 | tr -d '\r' | tee "$scratch/console" || true
-    grep -q '^all tests with systemd passed' "$scratch/console" || fail "the tests did not finish"
-    exit 0
-fi
-
-# ---- inside: tests the service
+[ -e /srv/service.md ] || fail "run service.py instead"
 
 trap 'code=$?; [ $code -eq 0 ] || { echo "systemd test failed ($code) at line $LINENO"; journalctl -u ringd --no-pager | tail -n 40; }' EXIT
-cd /srv/ringd
+cd /srv
+mkdir -p target/packages
+cp ringd_*.deb target/packages/
+# The manual opens the settings in an editor. The test doesn't change them.
+printf '#!/bin/sh\ntest -w "$1"\n' >/usr/bin/editor
+chmod 755 /usr/bin/editor
 
 ok() {
     echo "ok: $*"
