@@ -4,12 +4,14 @@
 Usage: service.py RELEASE debian-11|debian-12"""
 
 import re
+import signal
 import sys
 import tempfile
 from pathlib import Path
 
 from guests import ROOT, Guest, only, wait_for
 
+DROP_IN = "/etc/systemd/system/ringd.service.d/test.conf"
 # Uses the log, snapshots, the archive, the history, both APIs and the profiler.
 WORK = """export ETCDCTL_API=3 ETCDCTL_COMMAND_TIMEOUT=10m
 curl -fsS -o /dev/null -X PUT "http://127.0.0.1:2379/v2/keys/load/[1-300]?value=$(printf %02000d 0)" >/dev/null
@@ -29,7 +31,7 @@ FALLBACKS = {
 
 def restart_with(guest, lines):
     """Restarts the service with further lines in its unit."""
-    guest.write("/etc/systemd/system/ringd.service.d/test.conf", f"[Service]\n{lines}\n")
+    guest.write(DROP_IN, f"[Service]\n{lines}\n")
     guest.run("systemctl daemon-reload && systemctl restart ringd")
 
 
@@ -65,6 +67,10 @@ def works_on_its_own_disk_within_the_filter(guest):
 
     # Without an error number, a rejected call ends the process.
     guest.run("chown -R ringd: /mnt")
+    guest.write(DROP_IN, "[Service]\nSystemCallErrorNumber=\nRestart=no\nSystemCallFilter=~sysinfo\n")
+    assert guest.attempt("systemctl daemon-reload && systemctl restart ringd")[0] != 0
+    assert guest.show("ringd", "ExecMainStatus") == str(signal.SIGSYS.value)
+
     restart_with(guest, "SystemCallErrorNumber=\nRestart=no")
     guest.run(WORK)
     wait_for("a snapshot in the archive", lambda: guest.run("find /var/tmp/archive -name '*.snap'"))
@@ -74,7 +80,7 @@ def works_on_its_own_disk_within_the_filter(guest):
 
 
 def names_the_line_for_a_stricter_unit(guest):
-    guest.write("/etc/systemd/system/ringd.service.d/test.conf", "[Service]\nProtectSystem=strict\n")
+    guest.write(DROP_IN, "[Service]\nProtectSystem=strict\n")
     assert guest.attempt("systemctl daemon-reload && systemctl start ringd")[0] != 0
     line = re.findall(r"add `(.*?)` to \[Service]", guest.run("journalctl --sync && journalctl --unit ringd"))[-1]
     restart_with(guest, f"ProtectSystem=strict\n{line}")
