@@ -40,6 +40,9 @@ done
 for program in ringwal ringbench; do
     ./$program --version >/dev/null || fail "$program doesn't run"
 done
+if [ "${PACKAGE_PROFILE:-}" != dev ]; then
+    [ "$(readelf --wide --symbols ringd | grep -c 'ringd.*shell')" -gt 0 ] || fail "ringd has no function names for profiles"
+fi
 
 ip link set lo up
 ./ringd >ringd.log 2>&1 &

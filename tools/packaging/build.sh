@@ -24,6 +24,8 @@ files=$target/package
 build=(cargo build)
 if [ -n "${PACKAGE_ARCH:-}" ]; then
     build=(cargo zigbuild --target "$(uname -m)-unknown-linux-gnu.2.28" --target "$arch-unknown-linux-gnu.2.28")
+    # When Cargo asks it to leave out debug information, zig also removes the function names. dist inherits this setting.
+    export CARGO_PROFILE_RELEASE_STRIP=none
 fi
 build+=(--profile "$profile" --workspace --locked)
 # Leaves out AES code for AVX-512, which is a tenth of each program's size and doesn't speed up messages of a few kB.
