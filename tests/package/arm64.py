@@ -9,6 +9,7 @@ import shlex
 import subprocess
 import sys
 import tempfile
+import time
 from pathlib import Path
 
 from guests import CLIENTS, ROOT, Guest, only, qemu, run, wait_for
@@ -28,6 +29,7 @@ REQUESTS = {
     "roles": ("/v2/auth/roles", None, None),
 }
 WRITES_PER_CUT = 300
+ELECTION_SECONDS = 5
 EQUAL = 'ringd_state_comparisons_total{result="equal"}'
 
 
@@ -89,7 +91,8 @@ class Member:
         self.url, peer = f"http://127.0.0.{number}:2379", f"http://127.0.0.{number}:2380"
         self.log = scratch / f"{number}.log"
         self.command = [*command, f"--name=m{number}", f"--data-dir={scratch}/{number}", "--heartbeat-interval=500"]
-        self.command += ["--election-timeout=5000", "--snapshot-count=50", "--snapshot-catchup-entries=1", "--corrupt-check-time=1s"]
+        self.command += [f"--election-timeout={ELECTION_SECONDS * 1000}", "--corrupt-check-time=1s"]
+        self.command += ["--snapshot-count=50", "--snapshot-catchup-entries=1"]
         self.command += [f"--{name}-urls={self.url}" for name in ["listen-client", "advertise-client"]]
         self.command += [f"--{name}-urls={peer}" for name in ["listen-peer", "initial-advertise-peer"]]
         self.command += ["--initial-cluster=" + ",".join(f"m{other}=http://127.0.0.{other}:2380" for other in (1, 2, 3))]
@@ -128,6 +131,8 @@ def exchanges_snapshots(programs, scratch):
 
         receiver.process.kill()
         receiver.process.wait()
+        # For one election timeout, the leader would keep its log for the member, which then needs no snapshot.
+        time.sleep(3 * ELECTION_SECONDS)
         lease = ringctl([sender], "lease", "grant", "3600").split()[1]
         ringctl([sender], "role", "add", lease)
         for size in range(40):
