@@ -320,9 +320,8 @@ struct SnapshotEncoder {
     block_items: u32,
     /// The length of the block's first key.
     first_key: usize,
-    /// In parts of about [`BLOCK_BYTES`], so that growth copies little.
+    /// The entry of each block. With long keys, they take much memory, so there is no buffer that grows and has spare capacity.
     index: Vec<Vec<u8>>,
-    blocks: u64,
     offset: u64,
     level: FormatLevel,
     /// Long values that were not passed to `out` yet. They precede the current block.
@@ -342,7 +341,6 @@ impl SnapshotEncoder {
             block_items: 0,
             first_key: 0,
             index: Vec::new(),
-            blocks: 0,
             offset: 0,
             level,
             values: Vec::new(),
@@ -468,21 +466,11 @@ impl SnapshotEncoder {
         let crc = block_crc(self.offset, block);
         block[..4].copy_from_slice(&crc.to_le_bytes());
         out(block)?;
-        if self.index.last().is_none_or(|part| part.len() >= BLOCK_BYTES) {
-            if let Some(last) = self.index.last_mut() {
-                last.shrink_to_fit();
-            }
-            self.index.push(Vec::new());
-        }
 
-        let index = self.index.last_mut().expect("a part was added");
-        index.extend_from_slice(&self.offset.to_le_bytes());
-        for word in [length, self.block_items.to_le_bytes(), length_word(self.first_key)] {
-            index.extend_from_slice(&word);
-        }
-        index.extend_from_slice(&block[BLOCK_HEADER_BYTES + ITEM_HEADER_BYTES..][..self.first_key]);
+        let first_key = &block[BLOCK_HEADER_BYTES + ITEM_HEADER_BYTES..][..self.first_key];
+        let words = [length, self.block_items.to_le_bytes(), length_word(self.first_key)];
+        self.index.push([&self.offset.to_le_bytes(), words.as_flattened(), first_key].concat());
         self.offset += block.len() as u64;
-        self.blocks += 1;
         self.meta.items += u64::from(std::mem::take(&mut self.block_items));
         Ok(())
     }
@@ -493,16 +481,16 @@ impl SnapshotEncoder {
             self.end_block(out)?;
         }
         let (mut footer, mut hasher, mut written) = (Vec::new(), crc32fast::Hasher::new(), 0);
-        self.meta.encode_into(self.blocks, &mut footer);
+        self.meta.encode_into(self.index.len() as u64, &mut footer);
 
-        for part in std::mem::take(&mut self.index) {
+        for entry in std::mem::take(&mut self.index) {
             if footer.len() >= BLOCK_BYTES {
                 out(&footer)?;
                 hasher.update(&footer);
                 written += footer.len() as u64;
                 footer.clear();
             }
-            footer.extend_from_slice(&part);
+            footer.extend_from_slice(&entry);
         }
 
         let length = written + footer.len() as u64;
