@@ -7,10 +7,8 @@ const BASE_BYTES: u64 = 64 << 20;
 /// Share of the memory above [`BASE_BYTES`] for [`MemoryCapacity::fixed`], in percent. The rest is for the reserve of the quota,
 /// new values, clients and the allocator.
 const FIXED_PERCENT: u64 = 60;
-/// Share of the memory for [`MemoryCapacity::physical`], in percent, before [`PROGRAM_BYTES`] are subtracted.
+/// Share of the memory above [`BASE_BYTES`] for [`MemoryCapacity::physical`], in percent. The rest is for the allocator.
 const PHYSICAL_PERCENT: u64 = 80;
-/// The memory of an idle process without data.
-const PROGRAM_BYTES: u64 = 16 << 20;
 /// Share of the memory for [`MemoryCapacity::values`], in percent.
 const VALUES_PERCENT: u64 = 25;
 /// Share of the memory for [`MemorySize::threshold`], in percent. The rest is for the kernel, the program's code, and the growth
@@ -57,7 +55,7 @@ impl MemorySize {
 
     #[must_use]
     pub fn capacity(self) -> MemoryCapacity {
-        let physical = percent(self.physical(), PHYSICAL_PERCENT).saturating_sub(PROGRAM_BYTES);
+        let physical = percent(self.physical().saturating_sub(BASE_BYTES), PHYSICAL_PERCENT);
         MemoryCapacity {
             fixed: fixed_bytes(self.usable()),
             physical: physical.max(self.physical() / 2),
@@ -122,6 +120,15 @@ mod tests {
         assert_eq!([capacity(None, 1064 * MIB), capacity(Some(1064 * MIB), 8000 * MIB)], [600, 600]);
         assert_eq!([capacity(Some(64 * MIB), 8000 * MIB), capacity(Some(64 * MIB), 164 * MIB)], [111, 60]);
         assert_eq!(capacity(None, 64 * MIB), 16);
+    }
+
+    #[test]
+    fn a_member_ends_while_its_buffers_still_fit() {
+        for available in [256 * MIB, 1024 * MIB, 65536 * MIB] {
+            let MemoryCapacity { fixed, physical, .. } = MemorySize { setting: None, available }.capacity();
+            assert!(physical + physical / 8 + BASE_BYTES <= available, "{available}");
+            assert!(physical > fixed + fixed / 8, "{available}: the reserve of the quota doesn't fit");
+        }
     }
 
     #[test]
