@@ -113,6 +113,11 @@ pub fn reuse_free_memory() {
     super::raw::keep_free_memory(30_000);
 }
 
+/// Makes the allocator return free memory almost at once. Within a second, snapshots free more than a small process has to spare.
+pub fn return_free_memory() {
+    super::raw::keep_free_memory(10);
+}
+
 /// The value of `MemTotal` in `/proc/meminfo`.
 fn total_bytes(meminfo: &str) -> Option<u64> {
     let line = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;

@@ -12,7 +12,8 @@ use crate::shell::memory::size::MemorySize;
 
 /// The assumed memory in a sandbox that hides it.
 const UNKNOWN_BYTES: u64 = 8 << 30;
-/// Up to this amount of memory, the process uses no huge pages. The allocator's partly used huge pages take about 50 MiB.
+/// Up to this amount of memory, the process uses no huge pages, and a member keeps no free memory. The allocator's partly used
+/// huge pages take about 50 MiB.
 const SMALL_BYTES: u64 = 2 << 30;
 /// Lower bound for [`MemoryBudget::snapshot`]. Other limits can cause an earlier snapshot.
 const SNAPSHOT_BYTES_MIN: u64 = 4 << 20;
@@ -33,12 +34,14 @@ pub struct MemoryBudget {
 }
 
 impl MemoryBudget {
-    /// The budget of a member. Also disables huge pages for the process if the memory is small.
+    /// The budget of a member. Also configures the allocator for the size of the memory.
     #[must_use]
     pub fn new(config: &Config, directory: &DataDir) -> Self {
         let budget = Self::of_process(Some(config), memory::available_beside([directory.wal(), directory.snap()]));
         if budget.size.total() > SMALL_BYTES {
             memory::reuse_free_memory();
+        } else {
+            memory::return_free_memory();
         }
 
         let capacity = budget.size.capacity();
