@@ -18,6 +18,7 @@ pub mod joining;
 pub mod log;
 mod page;
 mod settings;
+mod summary;
 #[cfg(test)]
 mod tests;
 pub mod tls;
@@ -299,6 +300,9 @@ impl Config {
         })?;
         let mut values = SettingValues::new(&args);
 
+        if values.bool("help") && args.wants_summary {
+            return Err(ConfigError::Output(summary::text()));
+        }
         if values.bool("help") {
             return Err(ConfigError::Output(go_flags::command().render_long_help().to_string()));
         }

@@ -40,7 +40,7 @@ impl ConfigError {
 pub(super) fn usage(text: &str) -> ConfigError {
     ConfigError::Usage(format!(
         "{text}\nUsage:\n\n  ringd [flags]\n    Start a ringd server.\n\n  ringd --version\n    Show the version of ringd.\n\n  \
-         ringd -h | --help\n    Show all flags.\n\n  ringd gateway\n    Forward TCP connections to members.\n\n  \
+         ringd -h | --help\n    Show the main flags, or all flags.\n\n  ringd gateway\n    Forward TCP connections to members.\n\n  \
          ringd grpc-proxy\n    Forward calls of the v3 API to members.\n"
     ))
 }

@@ -279,7 +279,7 @@ pub const FLAGS: &[Flag] = &[
     flag("max-learners", Uint, "1", Clustering, Effective, "Maximum number of learners that wait for `member promote`. The member that receives `member add --learner` applies its own limit, so use the same one on all members."),
     flag("auto-compaction-retention", Text, "0", Clustering, Effective, "History of the v3 API to keep: a number of hours, a duration such as 30m, or a number of revisions (see --auto-compaction-mode). 0 keeps the whole history until a client compacts it."),
     flag("auto-compaction-mode", Choice(&["periodic", "revision", ""]), "periodic", Clustering, Effective, "Unit of --auto-compaction-retention: 'periodic' is a time, 'revision' is a number of revisions."),
-    flag("enable-v2", Bool, "true", Clustering, Effective, "Serve the v2 API. If false, its routes get status 404, and its keys are kept but not shown. After replacing etcd, the default is false unless etcd had v2 keys."),
+    flag("enable-v2", Bool, "true", Clustering, Effective, "Serve the v2 API. If false, its routes get status 404, and its keys are kept but not shown. In a cluster that comes from etcd, the default is false."),
     flag("v2-deprecation", Choice(&["not-yet", "write-only", "write-only-skip-check", "write-only-drop-data", "gone"]), "not-yet", Clustering, NoEffect("ringd keeps the v2 API and its data"), "Phase of the removal of the v2 API from etcd: not-yet, write-only, write-only-skip-check, write-only-drop-data or gone."),
     flag("next-cluster-version-compatible", Bool, "false", Clustering, NoEffect("a downgrade only changes the version that the cluster reports"), "Let etcd 3.4 join a cluster of version 3.5 and use its data, for a downgrade."),
     flag("enable-grpc-gateway", Bool, "true", Clustering, Effective, "Accept calls of the v3 API as JSON over HTTP/1.1."),
@@ -406,7 +406,7 @@ pub const FLAGS: &[Flag] = &[
     flag("ringd-body-timeout", Uint, "300", Ringd, Effective, "Number of seconds in which the body of a request must arrive. 0 means no limit."),
     flag("ringd-write-timeout", Uint, "60", Ringd, Effective, "Number of seconds after which a client is disconnected that reads nothing of its response, or less than 8 KiB per second. 0 means no limit."),
     flag("ringd-memory", Text, "auto", Ringd, Effective, "Size of the memory that ringd may use, at least 64MiB, or 'auto' for the memory of the machine or its control group. If keys and values need too much of this memory, long values are read from disk."),
-    flag("ringd-history-retention", Duration, "24h", Ringd, Effective, "Time for which the key history is kept, within a quarter of the free disk space. 0 keeps only the log that --max-snapshots needs."),
+    flag("ringd-history-retention", Duration, "24h", Ringd, Effective, "Time for which the key history is kept, as far as the disk has room for it. 0 keeps only the log that --max-snapshots needs."),
     flag("ringd-history-events", Uint, "1000", Ringd, Effective, "Number of v2 events that are kept for v2 watches that start in the past."),
     flag("ringd-history-bytes", Size, "67108864", Ringd, Effective, "Maximum size of the v2 events that --ringd-history-events keeps. The newest event is always kept. The default is at most 1/8 of --ringd-memory."),
     flag("ringd-writes-pending-bytes", Size, "67108864", Ringd, Effective, "Maximum size of all writes that are in progress. Above this size, new writes get status 503. The default is at most 1/16 of --ringd-memory."),
@@ -420,15 +420,15 @@ pub const FLAGS: &[Flag] = &[
     flag("ringd-ring", Choice(&["auto", "io_uring", "epoll"]), "auto", Ringd, Effective, "How ringd executes disk operations: with 'io_uring', with threads ('epoll'), or with io_uring if the kernel allows it ('auto')."),
     flag("ringd-coop-taskrun", Bool, "true", Ringd, NoEffect("ringd uses io_uring only for disk operations"), "Notification mode of io_uring."),
 
-    flag("config-file", Exact, "", About, Effective, "YAML file with settings. If this flag is given, other flags and variables are ignored, except for --check-config and the variables for containers (RINGD_DEFAULT_HOST, ETCD_ROOT_PASSWORD, ETCD_ROOT_PASSWORD_FILE)."),
+    flag("config-file", Exact, "", About, Effective, "YAML file with settings. If this flag is given, other flags and variables are ignored, except for --check-config, RINGD_TAKEOVER and the variables for containers (RINGD_DEFAULT_HOST, ETCD_ROOT_PASSWORD, ETCD_ROOT_PASSWORD_FILE)."),
     flag("check-config", Bool, "false", About, Effective, "Check the settings, the files that they name and the dates of certificates, print the result, and exit with 0 or 1. Nothing is started or written."),
-    flag("check-process", Uint, "0", About, Effective, "Like --check-config, but with the flags, the variables, the user and the working directory of the running etcd or ringd that has this process ID. Further flags and RINGD_* variables are added."),
+    flag("check-process", Uint, "0", About, Effective, "Like --check-config, but with the flags, the variables, the user and the working directory of the running etcd or ringd that has this process ID. Further flags and RINGD_* variables are added. The check needs root or that user. It has the paths and the memory limit of this shell, so it fails if the process has its data directory at another path."),
     flag("man", Bool, "false", About, Effective, "Print the manual page in roff format."),
     flag("markdown", Bool, "false", About, Effective, "Print all settings in Markdown format."),
     flag("completion", Choice(&["", "bash", "zsh", "fish"]), "", About, Effective, "Print the completion script for a shell: bash, zsh or fish."),
     flag("print-seccomp", Bool, "false", About, Effective, "Print a seccomp profile for containers that allows io_uring."),
     flag("version", Bool, "false", About, Effective, "Print the version."),
-    flag("help", Bool, "false", About, Effective, "Print this help."),
+    flag("help", Bool, "false", About, Effective, "Print all flags. -h prints only the main ones."),
 ];
 
 #[test]

@@ -16,6 +16,8 @@ pub struct ParsedArgs {
     matches: clap::ArgMatches,
     /// Names of [`IGNORED`] flags that were given.
     pub ignored: Vec<&'static str>,
+    /// Whether the help was requested as `-h`.
+    pub(super) wants_summary: bool,
 }
 
 impl ParsedArgs {
@@ -87,7 +89,7 @@ pub fn command() -> Command {
 
 /// Parses a command line without the program's name.
 pub fn parse(args: Vec<String>) -> Result<ParsedArgs, ArgsError> {
-    let (words, ignored) = normalize(args)?;
+    let Normalized { words, ignored, wants_summary } = normalize(args)?;
     // clap accepts these words, because each one is `--NAME=VALUE` with a known name.
     let matches = command().try_get_matches_from(words).map_err(|error| ArgsError::Flag(error.to_string()))?;
     for flag in FLAGS {
@@ -99,16 +101,24 @@ pub fn parse(args: Vec<String>) -> Result<ParsedArgs, ArgsError> {
             })
         })?;
     }
-    Ok(ParsedArgs { matches, ignored })
+    Ok(ParsedArgs { matches, ignored, wants_summary })
 }
 
-/// Converts all forms of flags to `--NAME=VALUE`. Also returns the [`IGNORED`] flags.
-fn normalize(args: Vec<String>) -> Result<(Vec<String>, Vec<&'static str>), ArgsError> {
-    let (mut words, mut ignored) = (Vec::with_capacity(args.len()), Vec::new());
+#[derive(Default)]
+struct Normalized {
+    /// Each word is `--NAME=VALUE`.
+    words: Vec<String>,
+    ignored: Vec<&'static str>,
+    wants_summary: bool,
+}
+
+/// Converts all forms of flags to one, and leaves out the [`IGNORED`] flags.
+fn normalize(args: Vec<String>) -> Result<Normalized, ArgsError> {
+    let mut line = Normalized::default();
     let mut args = args.into_iter();
     while let Some(arg) = args.next() {
         if arg == "--" {
-            return args.next().map_or(Ok((words, ignored)), |word| Err(ArgsError::Word(word)));
+            return args.next().map_or(Ok(line), |word| Err(ArgsError::Word(word)));
         }
 
         let Some(body) = arg.strip_prefix('-').filter(|body| !body.is_empty()) else {
@@ -120,9 +130,10 @@ fn normalize(args: Vec<String>) -> Result<(Vec<String>, Vec<&'static str>), Args
         }
 
         let (name, value) = body.split_once('=').map_or((body, None), |(name, value)| (name, Some(value.to_owned())));
+        line.wants_summary |= name == "h";
         let name = if name == "h" { "help" } else { name };
         if let Some(known) = IGNORED.iter().find(|known| **known == name) {
-            ignored.push(*known);
+            line.ignored.push(*known);
             continue;
         }
 
@@ -134,9 +145,9 @@ fn normalize(args: Vec<String>) -> Result<(Vec<String>, Vec<&'static str>), Args
             None if flag.kind == FlagKind::Bool => "true".to_owned(),
             None => args.next().ok_or_else(|| ArgsError::Flag(format!("flag needs an argument: -{name}")))?,
         };
-        words.push(format!("--{name}={}", trim(flag.kind, &value)));
+        line.words.push(format!("--{name}={}", trim(flag.kind, &value)));
     }
-    Ok((words, ignored))
+    Ok(line)
 }
 
 /// Removes white space and quotes that an editor, a shell or a container tool has added around a value. [`FlagKind::Exact`]

@@ -681,7 +681,7 @@ fn bootstrap_needs_the_name_and_urls_of_the_member() {
 
 #[test]
 fn help_and_version_go_to_stdout() {
-    for args in [["--help"], ["-h"], ["--help=true"], ["-help"]] {
+    for args in [["--help"], ["--help=true"], ["-help"]] {
         let error = parse(&args, &[("ETCD_NAME", "x")]).unwrap_err();
         assert_eq!((error.exit_code(), error.is_for_stdout()), (0, true));
         let text = error.to_string();
@@ -692,6 +692,21 @@ fn help_and_version_go_to_stdout() {
     }
     assert_eq!(parse(&["--version"], &[]), Err(ConfigError::Output(version_text())));
     assert_eq!(valid(&["--version=false"]).name, "default");
+}
+
+#[test]
+fn the_summary_fits_a_screen() {
+    let error = parse(&["-h"], &[]).unwrap_err();
+    assert_eq!((error.exit_code(), error.is_for_stdout()), (0, true));
+
+    let text = error.to_string();
+    assert!(text.lines().count() <= 60 && text.lines().all(|line| line.len() <= 100), "{text}");
+    assert!(text.contains("length of the key history [24h]\n") && text.contains("`ringd --help`"), "{text}");
+    for word in text.split([' ', ',', '`', '.', '\n']).filter_map(|word| word.strip_prefix("--")) {
+        assert!(FLAGS.iter().any(|flag| flag.name == word && flag.status == FlagStatus::Effective), "{word}");
+    }
+
+    assert_eq!(valid(&["--name", "-h"]).name, "-h");
 }
 
 #[test]
