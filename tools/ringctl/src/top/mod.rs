@@ -30,6 +30,23 @@ pub const FLAGS: &[FlagSpec] = &[
     flag(&["json"], FlagKind::Bool, "with --once: print a JSON object instead of a table"),
 ];
 
+pub const DESCRIPTION: &str = "\
+The display has the role, requests, sync times, watchers, memory and more of each member, the key
+prefixes with the most requests, and problems, for both APIs. Press q or Ctrl-C to exit, up and down
+to select a member. With API 3 or --no-sync, members are queried at --endpoints before the URLs that
+they publish. Prefixes are a sample of one in 16 requests. With auth, they need root, and those of an API
+with auth aren't shown.
+
+The fields of --json, which are null if they are unknown:
+  leader, raftIndex, etcdIndex, revision   ID of the leader, and the highest values of all members
+  opsPerSecond    requests to keys of both APIs, for all members together
+  members[]       id, name, clientURLs[], reachable, error, role (leader, follower, learner, no leader),
+                  raftTerm, raftIndex, appliedIndex, behind (entries), etcdIndex, revision, opsPerSecond,
+                  batchEntries (mean), syncP50Seconds, syncP99Seconds, watchers, connections,
+                  cpu (1: one processor), writesPending, residentBytes, storeBytes, quotaBytes, noSpace, diskFull
+  hotPrefixes[]   prefix, share (0 to 1); at most ten, the largest first
+  problems[]      sentences for people";
+
 /// Time between two queries. Rates and percentiles are for this period.
 const PERIOD: Duration = Duration::from_secs(1);
 /// How long to wait for a key before checking for signals and new results.

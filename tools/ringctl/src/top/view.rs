@@ -1,5 +1,5 @@
-//! Calculates rates, percentiles and shares from two queries, and formats them as a table and as JSON. `programs.md` in
-//! the manual describes the JSON. Unknown values are `-` in the table and `null` in JSON, never zero.
+//! Calculates rates, percentiles and shares from two queries, and formats them as a table and as JSON. [`super::DESCRIPTION`]
+//! describes the JSON. Unknown values are `-` in the table and `null` in JSON, never zero.
 
 use std::collections::BTreeMap;
 use std::time::{SystemTime, UNIX_EPOCH};

@@ -40,7 +40,7 @@ pub enum LineError {
 
 /// Parses the command line `args`.
 pub fn parse(apis: &'static Apis, args: &[Arg]) -> Result<Request, LineError> {
-    let program = || help::program(&apis.v2);
+    let program = || help::program(apis, &apis.v2);
     let (globals, rest) = flags::parse(apis.v2.globals, args).map_err(|error| {
         let usage = format!("Incorrect Usage. {error}\n\n{}", program());
         LineError::Flag { error, usage, command: None }

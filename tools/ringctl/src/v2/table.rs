@@ -91,12 +91,6 @@ $ ringctl --endpoints <old> migrate <new> --reverse    # after clients switched 
 The command fails if the target cluster has keys that the source has not had since the command
 started. --prune deletes them.";
 
-const TOP_DESCRIPTION: &str = "\
-The display has the role, requests, sync times, watchers, memory and more of each member, the key
-prefixes with the most requests, and problems, for both APIs. Press q or Ctrl-C to exit, up and down
-to select a member. Global options such as --endpoints can also follow the command.
-With --no-sync, members are queried at the given endpoints first, then at the URLs that they publish.";
-
 const AUTH_DESCRIPTION: &str = "\
 The command only affects one API, because each has its own users and its own setting. Without
 ETCDCTL_API, this is API 3 if only that API has keys or users, or if API 2 is off.";
@@ -106,36 +100,39 @@ The user exists only in one API. Without ETCDCTL_API, this is API 3 if only that
 users, or if API 2 is off.";
 
 pub const COMMANDS: &[CommandSpec] = &[
-    command("backup", "copy a data directory of ringd", "", Blocking(backup::run)).with_flags(backup::FLAGS),
-    command("cluster-health", "check the health of the etcd cluster", "", Blocking(member::health))
-        .with_flags(&[flag(&["forever", "f"], FlagKind::Bool, "check the health every 10 seconds until Ctrl-C")]),
-    command("mk", "create a key with a value; fails if the key exists", "<key> <value>", Blocking(keys::mk))
+    command("backup", "Copies a data directory of ringd", "", Blocking(backup::run)).with_flags(backup::FLAGS),
+    command("cluster-health", "Checks the health of all members", "", Blocking(member::health)).with_flags(&[flag(
+        &["forever", "f"],
+        FlagKind::Bool,
+        "check the health every 10 seconds until Ctrl-C",
+    )]),
+    command("mk", "Creates a key with a value; fails if the key exists", "<key> <value>", Blocking(keys::mk))
         .with_flags(&[
             flag(&["in-order"], FlagKind::Bool, "create a key with a generated, ascending name in the directory <key>"),
             TTL,
         ]),
-    command("mkdir", "make a new directory", "<key>", Blocking(keys::mkdir)).with_flags(&[TTL]),
-    command("rm", "remove a key or a directory", "<key>", Blocking(keys::rm)).with_flags(&[
+    command("mkdir", "Creates a directory; fails if it exists", "<key>", Blocking(keys::mkdir)).with_flags(&[TTL]),
+    command("rm", "Removes a key or a directory", "<key>", Blocking(keys::rm)).with_flags(&[
         flag(&["dir"], FlagKind::Bool, "removes the key if it is an empty directory or a key-value pair"),
         flag(&["recursive", "r"], FlagKind::Bool, "removes the key, and if it is a directory, all keys below it"),
         flag(&["with-value"], FlagKind::Text, "remove the key only if it has this value"),
         flag(&["with-index"], FlagKind::Uint, "remove the key only if its last change has this index")
             .with_default("0: any index"),
     ]),
-    command("rmdir", "removes the key if it is an empty directory or a key-value pair", "<key>", Blocking(keys::rmdir)),
-    command("get", "retrieve the value of a key", "<key>", Blocking(keys::get)).with_flags(&[
+    command("rmdir", "Removes an empty directory or a key", "<key>", Blocking(keys::rmdir)),
+    command("get", "Prints the value of a key", "<key>", Blocking(keys::get)).with_flags(&[
         SORT,
         QUORUM,
         DECODE,
         SHOW_SECRETS,
     ]),
-    command("ls", "list the keys in a directory", "[key]", Blocking(keys::ls)).with_flags(&[
+    command("ls", "Lists the keys in a directory", "[key]", Blocking(keys::ls)).with_flags(&[
         SORT,
         flag(&["recursive", "r"], FlagKind::Bool, "also list the contents of all subdirectories"),
         flag(&["p"], FlagKind::Bool, "append slash (/) to directories"),
         QUORUM,
     ]),
-    command("set", "set the value of a key", "<key> <value>", Blocking(keys::set))
+    command("set", "Sets the value of a key", "<key> <value>", Blocking(keys::set))
         .with_flags(&[
             TTL,
             flag(&["swap-with-value"], FlagKind::Text, "set the key only if it has this value"),
@@ -145,60 +142,64 @@ pub const COMMANDS: &[CommandSpec] = &[
         .with_description(SET_DESCRIPTION),
     command(
         "setdir",
-        "create a directory, or replace a key-value pair by one; fails if the directory exists",
+        "Creates a directory, or replaces a key by one; fails if the directory exists",
         "<key>",
         Blocking(keys::setdir),
     )
     .with_flags(&[TTL]),
-    command("update", "update an existing key with a given value", "<key> <value>", Blocking(keys::update))
+    command("update", "Sets the value of an existing key", "<key> <value>", Blocking(keys::update)).with_flags(&[TTL]),
+    command("updatedir", "Sets the TTL of an existing directory", "<key>", Blocking(keys::updatedir))
         .with_flags(&[TTL]),
-    command("updatedir", "update the TTL of an existing directory", "<key>", Blocking(keys::updatedir))
-        .with_flags(&[TTL]),
-    command("watch", "watch a key for changes", "<key>", Blocking(watch::watch)).with_flags(&[
+    command("watch", "Prints changes of a key as they happen", "<key>", Blocking(watch::watch)).with_flags(&[
         flag(&["forever", "f"], FlagKind::Bool, "continue after the first change, until Ctrl-C"),
         AFTER_INDEX,
         flag(&["recursive", "r"], FlagKind::Bool, "also watch all keys below <key>"),
     ]),
     command(
         "exec-watch",
-        "watch a key for changes and exec an executable",
+        "Runs a command for each change of a key",
         "<key> <command> [args...]",
         Blocking(watch::exec_watch),
     )
     .with_flags(&[AFTER_INDEX, flag(&["recursive", "r"], FlagKind::Bool, "also watch all keys below <key>")])
     .with_description(EXEC_WATCH_DESCRIPTION),
-    command("log", "show the changes of a key, and who made them", "<key>", Blocking(history::log))
+    command("log", "Shows the changes of a key, and who made them", "<key>", Blocking(history::log))
         .with_flags(V2_LOG_FLAGS)
         .with_description(LOG_DESCRIPTION),
-    command("show", "print the value of a key at an earlier moment", "<key>", Blocking(history::show)).with_flags(&[
+    command("show", "Prints the value of a key at an earlier moment", "<key>", Blocking(history::show)).with_flags(&[
         AT,
         DECODE,
         SHOW_SECRETS,
     ]),
-    command("restore", "set a key to its value at an earlier moment", "<key>", Blocking(history::restore))
-        .with_flags(undo::V2_FLAGS)
-        .with_description(undo::DESCRIPTION),
+    command(
+        "restore",
+        "Sets a key, a prefix or a Kubernetes namespace to an earlier state",
+        "<key>",
+        Blocking(history::restore),
+    )
+    .with_flags(undo::V2_FLAGS)
+    .with_description(undo::DESCRIPTION),
     command(
         "erase-history",
-        "erase the history of all keys before a moment, on all members",
+        "Erases the history of all keys up to a moment, on all members",
         "",
         Blocking(history::erase),
     )
     .with_flags(erase_history::FLAGS)
     .with_description(erase_history::DESCRIPTION),
-    command("takeover", "end the trial, and close the way back to etcd", "[check...]", Blocking(history::take_over))
+    command("takeover", "Ends the trial, and closes the way back to etcd", "[check...]", Blocking(history::take_over))
         .with_flags(takeover::FLAGS)
         .with_description(takeover::DESCRIPTION),
-    command("top", "show the load of each member, updated every second", "", Blocking(member::top))
+    command("top", "Shows the load of each member, updated every second", "", Blocking(member::top))
         .with_flags(top::FLAGS)
         .with_globals()
-        .with_description(TOP_DESCRIPTION),
-    command("endpoint", "check the health of endpoints, like the command of API 3", "", Group(ENDPOINT)),
-    command("member", "list, add, update and remove members", "", Group(MEMBER)),
-    command("user", "manage the users of API 2, and their roles", "", Group(USER)),
-    command("role", "manage the roles of API 2, and their permissions", "", Group(ROLE)),
-    command("auth", "enable or disable authentication", "", Group(AUTH)),
-    command("import", "import keys from a snapshot or data directory", "[key]", Blocking(import::run))
+        .with_description(crate::top::DESCRIPTION),
+    command("endpoint", "Prints the health of each endpoint, and in API 3 its status or hash", "", Group(ENDPOINT)),
+    command("member", "Lists, adds, updates and removes members, and in API 3 promotes learners", "", Group(MEMBER)),
+    command("user", "Manages users and their roles, separately for each API", "", Group(USER)),
+    command("role", "Manages roles and their permissions, separately for each API", "", Group(ROLE)),
+    command("auth", "Enables or disables authentication, separately for each API", "", Group(AUTH)),
+    command("import", "Writes keys from a snapshot or a data directory to the cluster", "[key]", Blocking(import::run))
         .with_flags(&[
             flag(&["snap"], FlagKind::Text, "Path to the snapshot file"),
             flag(&["data-dir"], FlagKind::Text, "Path to a data directory of ringd or etcd, instead of --snap"),
@@ -218,31 +219,36 @@ pub const COMMANDS: &[CommandSpec] = &[
             flag(&["c"], FlagKind::Int, "Number of concurrent clients to import the data").with_default("10"),
         ])
         .with_description(IMPORT_DESCRIPTION),
-    command("migrate", "copy all keys to a new cluster, and keep both equal", "<new endpoint>", Blocking(migrate::run))
-        .with_flags(&[
-            flag(&["once"], FlagKind::Bool, "exit as soon as both clusters are equal"),
-            flag(&["reverse"], FlagKind::Bool, "copy from the new cluster to the old one"),
-            flag(&["prune"], FlagKind::Bool, "delete keys that only the target cluster has"),
-            flag(
-                &["hidden"],
-                FlagKind::List,
-                "also copy the hidden node (name that begins with _) at this path; may be repeated",
-            ),
-            flag(&["dry-run"], FlagKind::Bool, "only print what would be copied, and what would not"),
-        ])
-        .with_description(MIGRATE_DESCRIPTION),
+    command(
+        "migrate",
+        "Copies all keys to a new cluster, and keeps both equal",
+        "<new endpoint>",
+        Blocking(migrate::run),
+    )
+    .with_flags(&[
+        flag(&["once"], FlagKind::Bool, "exit as soon as both clusters are equal"),
+        flag(&["reverse"], FlagKind::Bool, "copy from the new cluster to the old one"),
+        flag(&["prune"], FlagKind::Bool, "delete keys that only the target cluster has"),
+        flag(
+            &["hidden"],
+            FlagKind::List,
+            "also copy the hidden node (name that begins with _) at this path; may be repeated",
+        ),
+        flag(&["dry-run"], FlagKind::Bool, "only print what would be copied, and what would not"),
+    ])
+    .with_description(MIGRATE_DESCRIPTION),
     command(
         "completion",
-        "print a shell script that completes commands and flags",
+        "Prints a shell script that completes commands and flags",
         "<shell>",
         Blocking(completion::print_script),
     )
     .with_description(completion::DESCRIPTION),
-    command("man", "print the manual page", "", Blocking(completion::print_manual)),
+    command("man", "Prints the manual page", "", Blocking(completion::print_manual)),
 ];
 
 const ENDPOINT: &[CommandSpec] =
-    &[command("health", "check the health of each given endpoint", "", Blocking(member::endpoint_health)).with_flags(
+    &[command("health", "Checks the health of each given endpoint", "", Blocking(member::endpoint_health)).with_flags(
         &[flag(
             &["endpoints"],
             FlagKind::Text,
@@ -251,23 +257,22 @@ const ENDPOINT: &[CommandSpec] =
     )];
 
 const MEMBER: &[CommandSpec] = &[
-    command("list", "enumerate existing cluster members", "", Blocking(member::list)),
-    command("add", "add a new member to the etcd cluster", "<name> <peerURL>", Blocking(member::add)),
-    command("remove", "remove an existing member from the etcd cluster", "<memberID>", Blocking(member::remove)),
-    command("update", "change the peer URLs of a member", "<memberID> <peerURLs>", Blocking(member::update)),
+    command("list", "Lists all members of the cluster", "", Blocking(member::list)),
+    command("add", "Adds a member to the cluster", "<name> <peerURL>", Blocking(member::add)),
+    command("remove", "Removes a member from the cluster", "<memberID>", Blocking(member::remove)),
+    command("update", "Changes the peer URLs of a member", "<memberID> <peerURLs>", Blocking(member::update)),
 ];
 
 const ROLES: FlagSpec = flag(&["roles"], FlagKind::List, "A role to grant or revoke; may be repeated");
 
 const USER: &[CommandSpec] = &[
-    command("add", "add a new user for the etcd cluster", "<user>", Blocking(auth::user_add))
-        .with_description(USER_ADD_DESCRIPTION),
-    command("get", "print the roles of a user", "<user>", Blocking(auth::user_get)),
-    command("list", "list all current users", "", Blocking(auth::user_list)),
-    command("remove", "remove a user for the etcd cluster", "<user>", Blocking(auth::user_remove)),
-    command("grant", "grant roles to an etcd user", "<user>", Blocking(auth::user_grant)).with_flags(&[ROLES]),
-    command("revoke", "revoke roles for an etcd user", "<user>", Blocking(auth::user_revoke)).with_flags(&[ROLES]),
-    command("passwd", "change password for a user", "<user>", Blocking(auth::user_passwd)),
+    command("add", "Adds a new user", "<user>", Blocking(auth::user_add)).with_description(USER_ADD_DESCRIPTION),
+    command("get", "Prints the roles of a user", "<user>", Blocking(auth::user_get)),
+    command("list", "Lists all users", "", Blocking(auth::user_list)),
+    command("remove", "Removes a user", "<user>", Blocking(auth::user_remove)),
+    command("grant", "Grants roles to a user", "<user>", Blocking(auth::user_grant)).with_flags(&[ROLES]),
+    command("revoke", "Revokes roles from a user", "<user>", Blocking(auth::user_revoke)).with_flags(&[ROLES]),
+    command("passwd", "Changes the password of a user", "<user>", Blocking(auth::user_passwd)),
 ];
 
 const PERMISSIONS: &[FlagSpec] = &[
@@ -278,17 +283,17 @@ const PERMISSIONS: &[FlagSpec] = &[
 ];
 
 const ROLE: &[CommandSpec] = &[
-    command("add", "add a new role for the etcd cluster", "<role>", Blocking(auth::role_add)),
-    command("get", "print the permissions of a role", "<role>", Blocking(auth::role_get)),
-    command("list", "list all roles", "", Blocking(auth::role_list)),
-    command("remove", "remove a role from the etcd cluster", "<role>", Blocking(auth::role_remove)),
-    command("grant", "permit a role to read or write the keys at a path", "<role>", Blocking(auth::role_grant))
+    command("add", "Adds a new role", "<role>", Blocking(auth::role_add)),
+    command("get", "Prints the permissions of a role", "<role>", Blocking(auth::role_get)),
+    command("list", "Lists all roles", "", Blocking(auth::role_list)),
+    command("remove", "Removes a role", "<role>", Blocking(auth::role_remove)),
+    command("grant", "Permits a role to read or write the keys at a path", "<role>", Blocking(auth::role_grant))
         .with_flags(PERMISSIONS),
-    command("revoke", "revoke a role's permission for the keys at a path", "<role>", Blocking(auth::role_revoke))
+    command("revoke", "Revokes a role's permission for the keys at a path", "<role>", Blocking(auth::role_revoke))
         .with_flags(PERMISSIONS),
 ];
 
 const AUTH: &[CommandSpec] = &[
-    command("enable", "enable authentication", "", Blocking(auth::enable)).with_description(AUTH_DESCRIPTION),
-    command("disable", "disable authentication", "", Blocking(auth::disable)).with_description(AUTH_DESCRIPTION),
+    command("enable", "Enables authentication", "", Blocking(auth::enable)).with_description(AUTH_DESCRIPTION),
+    command("disable", "Disables authentication", "", Blocking(auth::disable)).with_description(AUTH_DESCRIPTION),
 ];

@@ -59,7 +59,7 @@ pub fn run(apis: &'static Apis, args: &[Arg]) -> u8 {
         return V3Exit::Error.code();
     }
     let Some((command, parents)) = line.path.split_last() else {
-        print(&help::program(&apis.v3));
+        print(&help::program(apis, &apis.v3));
         return 0;
     };
     let parents: Vec<&str> = parents.iter().map(|command| command.name).collect();

@@ -167,9 +167,9 @@ other client may write to the target cluster. An interrupted command can be star
 has expired in the target cluster. Later changes of users and roles are not copied.";
 
 const DEFRAG_DESCRIPTION: &str = "\
-A running member of ringd writes a full snapshot and deletes the older ones, and with them the older
-history of keys. This fails if the disk has no space for the snapshot. With --data-dir, the command
-only checks the directory.";
+A member of ringd writes a full snapshot and deletes the older ones, except for those that the key
+history needs. It serves clients meanwhile. This fails if the disk has no space for the snapshot. In a
+trial, the member also updates etcd's database. With --data-dir, the command only checks the directory.";
 
 const IMPORT_DESCRIPTION: &str = "\
 The command only writes keys that differ in the cluster. If the lease of a key has ended, the lease
@@ -218,11 +218,6 @@ const ELECT_DESCRIPTION: &str = "\
 A candidate leads until Ctrl-C, or while its command runs. The command gets the environment
 variables ETCD_LOCK_KEY and ETCD_LOCK_REV, and is stopped if the leadership is lost. With -l, each
 leader is printed.";
-
-const TOP_DESCRIPTION: &str = "\
-The display has the role, requests, sync times, watchers, memory and more of each member, the key
-prefixes with the most requests, and problems, for both APIs. Press q or Ctrl-C to exit, up and down
-to select a member.";
 
 const SNAPSHOT_DESCRIPTION: &str = "\
 If there are several endpoints, the first one that answers is used. The file appears when it is
@@ -304,17 +299,17 @@ pub const COMMANDS: &[CommandSpec] = &[
         DECODE,
         SHOW_SECRETS,
     ]),
-    command("restore", "Sets a key to its value at an earlier moment", "<key>", run!(history::restore))
-        .with_flags(undo::V3_FLAGS)
-        .with_description(undo::DESCRIPTION),
     command(
-        "erase-history",
-        "Erases the history of all keys before a moment, on all members",
-        "",
-        run!(history::erase),
+        "restore",
+        "Sets a key, a prefix or a Kubernetes namespace to an earlier state",
+        "<key>",
+        run!(history::restore),
     )
-    .with_flags(erase_history::FLAGS)
-    .with_description(erase_history::DESCRIPTION),
+    .with_flags(undo::V3_FLAGS)
+    .with_description(undo::DESCRIPTION),
+    command("erase-history", "Erases the history of all keys up to a moment, on all members", "", run!(history::erase))
+        .with_flags(erase_history::FLAGS)
+        .with_description(erase_history::DESCRIPTION),
     command("takeover", "Ends the trial, and closes the way back to etcd", "[check...]", run!(history::take_over))
         .with_flags(takeover::FLAGS)
         .with_description(takeover::DESCRIPTION),
@@ -355,7 +350,11 @@ pub const COMMANDS: &[CommandSpec] = &[
         flag(&["ttl"], FlagKind::Int, LEASE_TTL).with_default("60"),
     ])
     .with_description(ELECT_DESCRIPTION),
-    command("compaction", "Discards the history of all keys before a revision", "<revision>", run!(keys::compaction))
+    command("compaction", "Frees the quota of the versions before a revision", "<revision>", run!(keys::compaction))
+        .with_description(
+            "Reads and watches of earlier revisions then fail. The key history of ringd still has these versions:\n\
+             erase-history removes them.",
+        )
         .with_flags(&[flag(&["physical"], FlagKind::Bool, "wait until all old revisions have been removed")]),
     command("member", "Lists, adds, updates, promotes and removes members", "", Group(MEMBER)),
     command("endpoint", "Prints the health, status or hash of each endpoint", "", Group(ENDPOINT))
@@ -363,7 +362,7 @@ pub const COMMANDS: &[CommandSpec] = &[
     command("alarm", "Lists and clears alarms, such as NOSPACE", "", Group(ALARM)),
     command(
         "defrag",
-        "Frees unused disk space of etcd at each endpoint; has no effect on ringd",
+        "Frees disk space at each endpoint now; ringd also does that by itself",
         "",
         run!(maintenance::defrag),
     )
@@ -382,9 +381,9 @@ pub const COMMANDS: &[CommandSpec] = &[
     command("snapshot", "Saves, restores and inspects snapshot files", "", Group(SNAPSHOT)),
     HASHKV,
     BACKUP,
-    command("user", "Manages the users of API 3, and their roles", "", Group(USER)),
-    command("role", "Manages the roles of API 3, and their permissions", "", Group(ROLE)),
-    command("auth", "Enables, disables or shows the authentication of API 3", "", Group(AUTH)),
+    command("user", "Manages users and their roles, separately for each API", "", Group(USER)),
+    command("role", "Manages roles and their permissions, separately for each API", "", Group(ROLE)),
+    command("auth", "Enables, disables or shows authentication, separately for each API", "", Group(AUTH)),
     command("check", "Measures the performance or memory usage of a cluster with test writes", "", Group(CHECK)),
     command(
         "make-mirror",
@@ -467,7 +466,7 @@ pub const COMMANDS: &[CommandSpec] = &[
     .with_description(IMPORT_DESCRIPTION),
     command("top", "Shows the load of each member, updated every second", "", run!(maintenance::top))
         .with_flags(top::FLAGS)
-        .with_description(TOP_DESCRIPTION),
+        .with_description(crate::top::DESCRIPTION),
     command("version", "Prints the version", "", Blocking(help::print_version)),
     command("options", "Prints the global options", "", Blocking(help::print_options)),
     COMPLETION,
@@ -655,8 +654,7 @@ pub const ETCDUTL: &[CommandSpec] = &[
         "",
         run!(offline::etcdutl_defrag),
     )
-    .with_flags(&[flag(&["data-dir"], FlagKind::Text, "Required. A data directory that no server uses")])
-    .with_description(DEFRAG_DESCRIPTION),
+    .with_flags(&[flag(&["data-dir"], FlagKind::Text, "Required. A data directory that no server uses")]),
     HASHKV,
     command(
         "migrate",
