@@ -7,6 +7,9 @@
 #   RINGCTL     the path of ringctl
 #   TURN        the file with the number of earlier requests of this client
 #   PATIENCE    the time after which the next backend is tried, in seconds (2)
+#
+# Each client counts its own turns. A request that timed out may have been executed, so send only requests that can be
+# repeated.
 set -eu
 : "${RINGCTL:=ringctl}" "${TURN:=${TMPDIR:-.}/balance.$1.turn}" "${PATIENCE:=2}"
 export ETCDCTL_API=2

@@ -8,6 +8,8 @@
 #
 # Setting:
 #   RINGCTL    the path of ringctl
+#
+# A barrier can be used once, and counts workers that die after their arrival.
 set -eu
 : "${RINGCTL:=ringctl}"
 # The variable is not exported, because the command may use the other API.

@@ -9,6 +9,8 @@
 #   RINGCTL              the path of ringctl
 #   ETCDCTL_ENDPOINTS    one client URL
 #   TTL                  the time after which a backend that has died is removed, in seconds (6)
+#
+# A service that dies stays in the list until its TTL ends, so use health checks in the proxy, too.
 set -eu
 : "${RINGCTL:=ringctl}" "${ETCDCTL_ENDPOINTS:=http://127.0.0.1:2379}" "${TTL:=6}"
 # The variable is not exported, because the command may use the other API.

@@ -8,6 +8,9 @@
 # stops COMMAND first, and the next candidate follows immediately. Settings:
 #   RINGCTL    the path of ringctl
 #   TTL        the time after which a leader that has died is replaced, in seconds (9)
+#
+# A leader that was paused, or whose script was killed without its command, may continue beside its successor: use
+# LEADER_TERM as a fencing token.
 set -u
 : "${RINGCTL:=ringctl}" "${TTL:=9}"
 # The variable is not exported, because the command may use the other API.

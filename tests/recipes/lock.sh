@@ -7,6 +7,9 @@
 # lock is lost, COMMAND is stopped. Settings:
 #   RINGCTL    the path of ringctl
 #   TTL        the time after which the lock of a holder that has died is free, in seconds (9)
+#
+# Waiting clients aren't served in order. The command of a holder that was paused for longer than the TTL can continue
+# for a third of the TTL: fenced_write.sh rejects its writes as soon as a later holder has written.
 set -u
 : "${RINGCTL:=ringctl}" "${TTL:=9}"
 # The variable is not exported, because the command may use the other API.

@@ -8,6 +8,9 @@
 # Settings:
 #   RINGCTL    the path of ringctl
 #   KEEP       the time for which messages are kept, in seconds (600)
+#
+# A subscriber that falls behind by more than the history (1000 events of the whole store) ends with error 401, and must
+# list the topic again.
 set -eu
 : "${RINGCTL:=ringctl}" "${KEEP:=600}"
 export ETCDCTL_API=2

@@ -6,6 +6,8 @@
 #
 # Setting:
 #   RINGCTL    the path of ringctl
+#
+# A consumer that dies after it took an item loses the item.
 set -eu
 : "${RINGCTL:=ringctl}"
 export ETCDCTL_API=2

@@ -9,6 +9,8 @@
 # stops COMMAND first, and the next candidate follows immediately. Settings:
 #   RINGCTL    the path of ringctl
 #   TTL        the time after which a leader that has died is replaced, in seconds (9)
+#
+# A leader that was paused may continue beside its successor: write with v3_fenced_put.sh.
 set -u
 : "${RINGCTL:=ringctl}" "${TTL:=9}"
 export ETCDCTL_API=3
