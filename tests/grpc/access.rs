@@ -13,7 +13,7 @@ use ringd_testkit::{Client, HttpResponse, Instance, Server, wait_until};
 use serde_json::{Value, json};
 
 use super::common::start;
-use super::permissions::{call_over_grpc, codes, refusal, request, rows};
+use super::permissions::{call_over_grpc, calls, codes, json_route, refusal, request, rows};
 
 /// The users of each API. In the v3 API, a password is the user's name. In the v2 API, a 2 follows.
 const USERS: [&str; 4] = ["plain", "reader", "writer", "root"];
@@ -133,7 +133,7 @@ impl Member {
 /// The requests in the table of routes, each with its API and requirement.
 fn routes() -> Vec<(String, String, String)> {
     let mut routes = Vec::new();
-    for row in rows().iter().filter(|row| row.len() == 3) {
+    for row in rows("Routes") {
         for request in codes(&row[0]) {
             let request =
                 request.replace("/KEY", "KEY").replace("KEY", "/k/a").replace("ID", "1").replace("NAME", "none");
@@ -269,8 +269,8 @@ fn calls_that_affect_both_apis_need_root_of_v2_if_only_that_has_auth() {
     let root = member.grpc.log_in("root", "root2").expect("a token for root of the v2 API");
     let other = format!("Basic {}", STANDARD.encode("reader:reader2"));
 
-    for row in rows().iter().filter(|row| row.len() == 4) {
-        let (name, is_shared) = (&row[0], row[2] == "root of either API");
+    for (name, requires) in &calls() {
+        let is_shared = requires == "root of either API";
         if name.contains("Observe") {
             // Without a leader of the election, the call has no response.
             continue;
@@ -284,7 +284,7 @@ fn calls_that_affect_both_apis_need_root_of_v2_if_only_that_has_auth() {
         }
         if is_shared {
             let (method, request) = request(name, "");
-            let path = codes(&row[1]).next().expect("a route");
+            let path = json_route(method).expect("a route");
             let response = send(&mut member.instance.connect(), &format!("POST {path}"), "", &request.to_string());
             assert_eq!(refusal(&response.text()), Some("user name is empty"), "{name} in JSON");
 

@@ -35,12 +35,38 @@ fn is_allowed(requires: &str, user: &str) -> bool {
     users.contains(&user)
 }
 
-/// The cells of all table rows whose first cell begins with a backquote.
-pub fn rows() -> Vec<Vec<String>> {
+/// The paths of the JSON gateway below `/v3/`. `RangeStream` and the health service have none.
+const JSON_ROUTES: &str = "kv/range kv/put kv/deleterange kv/txn kv/compaction watch lease/grant lease/revoke lease/keepalive \
+    lease/timetolive lease/leases cluster/member/list cluster/member/add cluster/member/remove cluster/member/update \
+    cluster/member/promote maintenance/status maintenance/alarm maintenance/defragment maintenance/hash maintenance/hashkv \
+    maintenance/snapshot maintenance/downgrade maintenance/transfer-leadership lock/lock lock/unlock election/campaign \
+    election/proclaim election/leader election/observe election/resign auth/authenticate auth/status auth/enable auth/disable \
+    auth/user/get auth/user/list auth/user/add auth/user/delete auth/user/changepw auth/user/grant auth/user/revoke auth/role/get \
+    auth/role/list auth/role/add auth/role/delete auth/role/grant auth/role/revoke";
+
+/// The cells of the table in a section of the page, without its head.
+pub fn rows(section: &str) -> Vec<Vec<String>> {
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("tools/manual/src/permissions.md");
     let text = std::fs::read_to_string(page).expect("the manual");
-    let rows = text.lines().filter(|line| line.starts_with("| `"));
+    let (_, text) = text.split_once(&format!("\n## {section}\n")).expect("the section");
+
+    let is_row = |line: &&str| line.starts_with('|');
+    let rows = text.lines().skip_while(|line| !is_row(line)).take_while(is_row).skip(2);
     rows.map(|line| line.trim_matches('|').split('|').map(|cell| cell.trim().to_owned()).collect()).collect()
+}
+
+/// Each call in the table of the v3 API, with its requirement.
+pub fn calls() -> Vec<(String, String)> {
+    let mut calls = Vec::new();
+    for row in rows("The v3 API") {
+        calls.extend(row[1].split(", ").map(|name| (name.to_owned(), row[0].clone())));
+    }
+    calls
+}
+
+pub fn json_route(method: Method) -> Option<String> {
+    let path = JSON_ROUTES.split(' ').find(|path| named(path.as_bytes()).expect("a route of the gateway") == method);
+    path.map(|path| format!("/v3/{path}"))
 }
 
 /// The texts between backquotes in a cell.
@@ -171,9 +197,10 @@ fn every_v3_call_requires_the_permission_in_the_manual() {
     assert!(refusal(&call_over_grpc(&client, method, &tokens[5], &campaign)).is_none());
 
     let (mut checked, mut failures) = (Vec::new(), Vec::new());
-    for row in rows().iter().filter(|row| row.len() == 4) {
-        let [name, route, requires, _] = &row[..] else { unreachable!("it has four cells") };
-        for route in [None, codes(route).next()].into_iter().take(1 + codes(route).count()) {
+    for (name, requires) in &calls() {
+        let route = json_route(request(name, "").0);
+        assert_eq!(route.is_none(), name.contains("RangeStream") || name.contains("grpc.health"), "{name}");
+        for route in [None].into_iter().chain(route.as_ref().map(Some)) {
             for (at, user) in USERS.iter().enumerate() {
                 if name.contains("Lease") || name.contains("`lease`") {
                     // An earlier request may have revoked the lease.
@@ -189,8 +216,6 @@ fn every_v3_call_requires_the_permission_in_the_manual() {
                 let response = match route {
                     None => call_over_grpc(&client, method, &tokens[at], &request),
                     Some(route) => {
-                        let path = route.strip_prefix("/v3/").expect("a route of the gateway");
-                        assert_eq!(named(path.as_bytes()), Some(method), "{route}");
                         call_over_http(&instance, &format!("POST {route}"), &tokens[at], &request.to_string())
                     }
                 };

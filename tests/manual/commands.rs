@@ -8,9 +8,9 @@
 //! Comments in the Markdown, which don't appear in the manual, control the test:
 //!
 //! * `<!-- not run: REASON -->`: the test skips the next block. `links.rs` lists the permitted reasons.
-//! * `<!-- run before: COMMANDS -->`: the test also runs these commands. `stop` ends all programs, and `interrupt` the
+//! * `<!-- run before: COMMANDS -->`: the test also runs these commands, which can use [`SETUP_FUNCTIONS`]. `stop` ends all programs, and `interrupt` the
 //!   newest one.
-//! * `<!-- run with: n=1 n=2 -->`: the next commands run once with each of these variables, at the same time.
+//! * `<!-- run on: infra1 infra2 -->`: the next commands run at the same time for each of these hosts, with `$name` and `$ip`.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -21,7 +21,7 @@ use std::time::Instant;
 use ringd_testkit::{PATIENCE, build_program, scratch, wait_for, wait_until};
 use rustix::process::Signal;
 
-use super::pages::{PageStep, ROOT, pages, parse_page};
+use super::pages::{HOSTS, PageStep, ROOT, pages, parse_page};
 use crate::tools::common::{ProcessGroup, read};
 
 /// Functions in place of two programs. `cargo build` only links the programs that it names, which are built already, and other
@@ -36,6 +36,23 @@ cargo() {
 }
 curl() { command curl --fail --silent --show-error --max-time 60 "$@"; }
 "#;
+/// Functions for the hidden commands. `member PROGRAM FLAG...` starts a member on a host. `wait_for_etcd ADDRESS` waits until etcd has
+/// stored the version of its cluster.
+const SETUP_FUNCTIONS: &str = r#"
+member() {
+    "$@" --name $name --data-dir $name.etcd --listen-client-urls http://$ip:2379 --advertise-client-urls http://$ip:2379 \
+        --listen-peer-urls http://$ip:2380 --initial-advertise-peer-urls http://$ip:2380 \
+        --initial-cluster ${cluster:-$name=http://$ip:2380}
+}
+member_of_three() {
+    cluster=infra1=http://10.0.1.10:2380,infra2=http://10.0.1.11:2380,infra3=http://10.0.1.12:2380
+    member ringd
+}
+wait_for_etcd() {
+    etcdctl --endpoints $1:2379 --command-timeout 60s put /message hello
+    until curl http://$1:2379/version | grep -q 'cluster":"3.[4-9]'; do sleep 0.2; done
+}
+"#;
 /// The output of programs that are ready, but don't end.
 const READY: &[&str] = &[
     "ready to serve client requests",
@@ -46,9 +63,6 @@ const READY: &[&str] = &[
     // `ringctl migrate` continues to copy changes.
     "equal at ",
 ];
-/// The hosts in the examples. Each namespace has all of these addresses.
-const HOSTS: &[&str] =
-    &["10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.8", "10.0.0.9", "10.0.1.11", "10.0.1.12", "10.0.1.13"];
 
 /// The programs, the network and the directory of a page. They are dropped in this order.
 struct PageRun {
@@ -72,7 +86,7 @@ impl PageRun {
             symlink(build_program(name), built.join(name)).expect("a link");
         }
 
-        let addresses = HOSTS.iter().map(|host| format!("ip addr add {host}/32 dev lo; "));
+        let addresses = HOSTS.iter().map(|(_, ip)| format!("ip addr add {ip}/32 dev lo; "));
         let commands = format!("ip link set lo up; {} touch up; exec sleep 3600", addresses.collect::<String>());
         let mut holder = Command::new("unshare");
         holder.args(["--net", "sh", "-ec", &commands]).current_dir(dir.path()).stdin(Stdio::null());
@@ -112,15 +126,15 @@ impl PageRun {
     }
 
     /// Starts commands, and returns the file with their output.
-    fn start(&mut self, commands: &str, variable: Option<&str>) -> (ProcessGroup, PathBuf) {
+    fn start(&mut self, commands: &str, host: Option<&str>) -> (ProcessGroup, PathBuf) {
         self.count += 1;
         let output = self.dir.path().join(format!(".output-{}", self.count));
         let file = fs::File::create(&output).expect("a file");
         let mut command = Command::new("nsenter");
         command.args(["--net", "--target", &self.network.0.id().to_string()]);
         // Exported variables stay until the end of the section, unless the commands run in several shells.
-        let save = if variable.is_none() { "export -p > .exported" } else { "" };
-        let script = format!(". ./.exported\nset -eu\n{FUNCTIONS}{commands}\n{save}\n");
+        let save = if host.is_none() { "export -p > .exported" } else { "" };
+        let script = format!(". ./.exported\nset -eu\n{FUNCTIONS}{SETUP_FUNCTIONS}{commands}\n{save}\n");
         // A test that runs in the background of a shell ignores SIGINT, and so would its children.
         command
             .args(["env", "--default-signal=INT", "sh", "-c", &script])
@@ -129,19 +143,20 @@ impl PageRun {
         command.stdout(file.try_clone().expect("a file")).stderr(file);
         // Only what every shell has.
         command.env_clear().envs(std::env::vars().filter(|(name, _)| name == "PATH" || name == "HOME"));
-        if let Some((name, value)) = variable.and_then(|variable| variable.split_once('=')) {
-            command.env(name, value);
+        if let Some(host) = host {
+            let (name, ip) = HOSTS.iter().find(|(name, _)| *name == host).expect("a host of the examples");
+            command.env("name", name).env("ip", ip);
         }
         (ProcessGroup::spawn(&mut command), output)
     }
 
     /// Runs commands until they succeed or are ready.
-    fn run(&mut self, commands: &str, variables: &[String]) {
+    fn run(&mut self, commands: &str, hosts: &[String]) {
         let begun = Instant::now();
-        let started: Vec<_> = if variables.is_empty() {
+        let started: Vec<_> = if hosts.is_empty() {
             vec![self.start(commands, None)]
         } else {
-            variables.iter().map(|variable| self.start(commands, Some(variable))).collect()
+            hosts.iter().map(|host| self.start(commands, Some(host))).collect()
         };
         for (mut program, output) in started {
             wait_for("commands of the manual", || {
@@ -204,7 +219,7 @@ fn run_page(page: &str, setup: &str) {
             }
             PageStep::Stop => run.stop(),
             PageStep::Interrupt => run.interrupt(),
-            PageStep::Run { commands, variables } => run.run(commands, variables),
+            PageStep::Run { commands, hosts } => run.run(commands, hosts),
             PageStep::Output(expected) => {
                 let output = read(&run.running.last().expect("a block of text follows commands").1);
                 assert_eq!(without_numbers(&output), without_numbers(expected), "{output}");
@@ -238,6 +253,6 @@ macro_rules! tests_of_pages {
 }
 
 tests_of_pages! {
-    archive backups checklist clusters compaction configuration cores etcd history_reference history migrate monitoring
+    archive backups checklist clusters compaction configuration etcd history_reference history learners migrate monitoring
     operating programs proxies quorum recipes restore secure_cluster tls undo upgrade
 }

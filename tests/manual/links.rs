@@ -4,16 +4,17 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use super::pages::{PageStep, ROOT, pages, parse_page};
+use regex::Regex;
+
+use super::pages::{HOSTS, PageStep, ROOT, pages, parse_page};
 use crate::tools::common::read;
 
 /// Reasons to skip blocks, with the number of blocks.
 const NOT_RUN: &[(&str, usize)] = &[
     ("builds ringd from a repository", 1),
     ("installs packages", 1),
-    ("needs S3; tests/soak_parts/s3.rs runs it", 1),
+    ("needs S3; tests/soak_parts/s3.rs runs it", 2),
     ("needs systemd", 1),
-    ("needs systemd and three hosts", 2),
     ("needs systemd; tests/package/runbook.py runs it", 5),
     ("needs systemd; tests/package/systemd.sh runs it, line by line", 1),
     ("runs the tests", 1),
@@ -84,16 +85,16 @@ fn packages_contain_all_files_to_which_the_manual_links() {
 
 #[test]
 fn pages_are_split_into_steps() {
-    let text = "## A\n<!-- not run: no -->\n```sh\nx\n```\n<!-- run before:\na\nb\n-->\n<!-- run with: n=1 n=2 -->\n\
-                ```sh\nc $n\n```\n```text\nhi\n```\n```yaml\n## d\n```\n<!-- run before: stop -->\n```sh\ne\n```\n";
-    let run = |commands: &str, variables: &[&str]| PageStep::Run {
+    let text = "## A\n<!-- not run: no -->\n```sh\nx\n```\n<!-- run before:\na\nb\n-->\n<!-- run on: x y -->\n\
+                ```sh\nc $ip\n```\n```text\nhi\n```\n```yaml\n## d\n```\n<!-- run before: stop -->\n```sh\ne\n```\n";
+    let run = |commands: &str, hosts: &[&str]| PageStep::Run {
         commands: commands.to_owned(),
-        variables: variables.iter().map(|&variable| variable.to_owned()).collect(),
+        hosts: hosts.iter().map(|&host| host.to_owned()).collect(),
     };
     let expected = vec![
         PageStep::Section,
         run("a\nb", &[]),
-        run("c $n\n", &["n=1", "n=2"]),
+        run("c $ip\n", &["x", "y"]),
         PageStep::Output("hi\n".to_owned()),
         PageStep::Stop,
         run("e\n", &[]),
@@ -108,6 +109,16 @@ fn hidden_commands_export_no_variables() {
         for comment in read(&page).split("<!-- run before:").skip(1) {
             let (commands, _) = comment.split_once("-->").expect("a comment ends");
             assert!(!commands.contains("export "), "{}: {commands}", page.display());
+        }
+    }
+}
+
+#[test]
+fn examples_use_the_same_hosts() {
+    let address = Regex::new(r"\b10(\.\d+){3}\b").expect("a pattern");
+    for page in pages() {
+        for found in address.find_iter(&read(&page)) {
+            assert!(HOSTS.iter().any(|(_, ip)| *ip == found.as_str()), "{}: {}", page.display(), found.as_str());
         }
     }
 }

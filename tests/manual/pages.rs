@@ -4,14 +4,22 @@ use std::path::{Path, PathBuf};
 use std::{fs, panic};
 
 pub const ROOT: &str = env!("CARGO_MANIFEST_DIR");
+/// The hosts in the examples, with their addresses.
+pub const HOSTS: &[(&str, &str)] = &[
+    ("infra1", "10.0.1.10"),
+    ("infra2", "10.0.1.11"),
+    ("infra3", "10.0.1.12"),
+    ("infra4", "10.0.1.13"),
+    ("standby", "10.0.2.10"),
+];
 
 #[derive(Debug, PartialEq)]
 pub enum PageStep {
     Section,
     Run {
         commands: String,
-        /// The variables of `run with`.
-        variables: Vec<String>,
+        /// The hosts of `run on`.
+        hosts: Vec<String>,
     },
     /// The expected output of the last commands.
     Output(String),
@@ -32,7 +40,7 @@ pub fn pages() -> Vec<PathBuf> {
 /// The steps of a page, and the reasons for skipped blocks.
 pub fn parse_page(text: &str) -> (Vec<PageStep>, Vec<String>) {
     let (mut steps, mut skipped) = (Vec::new(), Vec::new());
-    let (mut variables, mut reason) = (Vec::new(), None);
+    let (mut hosts, mut reason) = (Vec::new(), None);
     let mut rest = text;
     while !rest.is_empty() {
         let (line, after) = rest.split_once('\n').unwrap_or((rest, ""));
@@ -43,12 +51,12 @@ pub fn parse_page(text: &str) -> (Vec<PageStep>, Vec<String>) {
             rest = &rest[rest.len() - after.strip_prefix('\n').unwrap_or(after).len()..];
             match comment.trim().split_once(':').expect("a comment with a colon") {
                 ("not run", why) => reason = Some(why.trim().to_owned()),
-                ("run with", values) => variables = values.split_whitespace().map(str::to_owned).collect(),
+                ("run on", values) => hosts = values.split_whitespace().map(str::to_owned).collect(),
                 ("run before", " stop") => steps.push(PageStep::Stop),
                 ("run before", " interrupt") => steps.push(PageStep::Interrupt),
                 ("run before", commands) => {
-                    let variables = std::mem::take(&mut variables);
-                    steps.push(PageStep::Run { commands: commands.trim().to_owned(), variables });
+                    let hosts = std::mem::take(&mut hosts);
+                    steps.push(PageStep::Run { commands: commands.trim().to_owned(), hosts });
                 }
                 other => panic!("an unknown comment: {other:?}"),
             }
@@ -60,8 +68,8 @@ pub fn parse_page(text: &str) -> (Vec<PageStep>, Vec<String>) {
             match (line.trim_start(), reason.take()) {
                 ("```sh", Some(why)) => skipped.push(why),
                 ("```sh", None) => {
-                    let variables = std::mem::take(&mut variables);
-                    steps.push(PageStep::Run { commands: block.to_owned(), variables });
+                    let hosts = std::mem::take(&mut hosts);
+                    steps.push(PageStep::Run { commands: block.to_owned(), hosts });
                 }
                 ("```text", _) => steps.push(PageStep::Output(block.to_owned())),
                 _ => {}

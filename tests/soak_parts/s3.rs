@@ -1,4 +1,4 @@
-//! The manual's recipe for an archive in S3, with rclone as the client and as the server.
+//! The manual's recipes for an archive in S3, with rclone as the client and as the server.
 
 use std::net::TcpStream;
 use std::process::{Command, Output, Stdio};
@@ -26,6 +26,12 @@ struct Shell {
 }
 
 impl Shell {
+    fn new() -> Self {
+        let bin = ringd_testkit::installed_path("rclone/bin");
+        let path = format!("{}:{}:/usr/bin:/bin", bin.display(), RINGCTL.parent().expect("a directory").display());
+        Self { dir: scratch(), path }
+    }
+
     fn command(&self, script: &str) -> Command {
         let mut command = Command::new("sh");
         command.env_clear().env("PATH", &self.path).env("HOME", self.dir.path());
@@ -58,9 +64,7 @@ impl Shell {
 
 #[test]
 fn a_killed_member_is_restored_from_s3() {
-    let bin = ringd_testkit::installed_path("rclone/bin");
-    let path = format!("{}:{}:/usr/bin:/bin", bin.display(), RINGCTL.parent().expect("a directory").display());
-    let shell = Shell { dir: scratch(), path };
+    let shell = Shell::new();
     let _s3 = shell.start_s3();
     shell.run(block("cat > ringd-upload"));
     let upload =
@@ -117,4 +121,33 @@ fn a_killed_member_is_restored_from_s3() {
     stop(server);
     assert!(upload("snapshots"));
     assert_eq!((files(&bucket).len(), files(&uploaded)), (2, before));
+}
+
+#[test]
+fn an_encrypted_upload_is_restored_only_with_its_password() {
+    const SECRET: &str = "value-that-the-provider-must-not-see";
+    let shell = Shell::new();
+    let _s3 = shell.start_s3();
+    shell.run(block("cat > ringd-upload"));
+    shell.run(block(" crypt "));
+
+    let instance = archiving(&shell.dir.path().join("archive"), &[]);
+    let server = instance.start();
+    assert_eq!(instance.request("PUT", "/v2/keys/secret", &format!("value={SECRET}")).status, 201);
+    stop(server);
+    shell.run("for part in log snapshots; do ./ringd-upload $part archive encrypted:infra1; done");
+
+    // grep exits with 1 if it finds nothing, and with 2 after an error.
+    let finds = |script: &str| shell.try_run(script).status.code();
+    let in_contents = ["archive", "s3"].map(|dir| finds(&format!("grep -rq {SECRET} {dir}")));
+    let in_names = ["archive", "s3"].map(|dir| finds(&format!("find {dir} | grep -q member")));
+    assert_eq!((in_contents, in_names), ([Some(0), Some(1)], [Some(0), Some(1)]));
+
+    let download = block("downloaded").replace("s3:backups/infra1", "encrypted:infra1");
+    shell.run(&download);
+    assert_eq!(show(&shell.dir.path().join("restored.etcd"), "/secret"), SECRET);
+
+    shell.run("rm -r downloaded restored.etcd");
+    shell.run(block(" crypt "));
+    assert!(!shell.try_run(&download).status.success(), "the command above has made another password");
 }

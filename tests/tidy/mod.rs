@@ -521,7 +521,7 @@ fn pages_name_existing_files() {
 /// The pages list tests as `` `FILE`: `TEST`, `TEST` ``.
 #[test]
 fn documented_tests_exist() {
-    let pages = ["tests/README.md", "tools/manual/src/compatibility.md"];
+    let pages = ["tests/README.md", "SECURITY.md"];
     let page = pages.map(|page| fs::read_to_string(root().join(page)).unwrap()).concat();
     let (mut source, mut tests) = (None, 0);
     for part in page.split('`').collect::<Vec<_>>().chunks_exact(2) {
