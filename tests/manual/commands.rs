@@ -134,7 +134,8 @@ impl PageRun {
         command.args(["--net", "--target", &self.network.0.id().to_string()]);
         // Exported variables stay until the end of the section, unless the commands run in several shells.
         let save = if host.is_none() { "export -p > .exported" } else { "" };
-        let script = format!(". ./.exported\nset -eu\n{FUNCTIONS}{SETUP_FUNCTIONS}{commands}\n{save}\n");
+        // `set -e` ignores a failure before `&&`, so the status is checked.
+        let script = format!(". ./.exported\nset -eu\n{FUNCTIONS}{SETUP_FUNCTIONS}{commands}\n[ $? = 0 ]\n{save}\n");
         // A test that runs in the background of a shell ignores SIGINT, and so would its children.
         command
             .args(["env", "--default-signal=INT", "sh", "-c", &script])
