@@ -235,6 +235,22 @@ fn readme() {
     run_page("README.md", "");
 }
 
+/// With an empty file of settings, the next block would found a cluster at the address of the new member.
+#[test]
+fn a_failed_member_add_leaves_no_settings() {
+    let texts: Vec<String> = pages().iter().map(|page| read(page)).collect();
+    let additions: Vec<&str> =
+        texts.iter().flat_map(|text| text.lines()).filter(|line| line.contains("> join.env")).collect();
+    assert!(!additions.is_empty());
+
+    // No member runs in the network of the test.
+    let mut run = PageRun::new();
+    run.open_shell(&shell_setup());
+    for addition in additions {
+        run.run(&format!("{addition} || true\n[ ! -e join.env ]"), &[]);
+    }
+}
+
 /// Defines a test for each page of the manual. An underscore stands for a hyphen in the name of the file.
 macro_rules! tests_of_pages {
     ($($page:ident)*) => {
