@@ -55,6 +55,7 @@ pub mod crash {
     mod kills;
     mod power;
     mod small_disk;
+    mod syncs;
 }
 
 pub mod grpc {

@@ -115,8 +115,8 @@ fn run(argument: &str) -> Result<Infallible, Error> {
         Ok(file) => {
             let synced = eventfd(0, EventfdFlags::CLOEXEC)?;
             epoll::add(&epoll, &synced, EventData::new_u64(SYNCED), EventFlags::IN | EventFlags::ET)?;
-            let ((batches, received), direct) = (channel(), medium.open_direct(LOG));
-            thread::spawn(move || write_log(&file, direct.as_ref(), &received, &synced));
+            let ((batches, received), file) = (channel(), medium.open_direct(LOG).unwrap_or(file));
+            thread::spawn(move || write_log(&file, &received, &synced));
             Some(batches)
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
@@ -168,12 +168,7 @@ fn run(argument: &str) -> Result<Infallible, Error> {
 }
 
 /// Writes each batch like ringd's log, and then signals `synced`.
-fn write_log(
-    file: &FsFile,
-    direct: Option<&FsFile>,
-    batches: &Receiver<PageBuffer>,
-    synced: &OwnedFd,
-) -> io::Result<()> {
+fn write_log(file: &FsFile, batches: &Receiver<PageBuffer>, synced: &OwnedFd) -> io::Result<()> {
     let mut end = 0;
     for mut batch in batches {
         batch.resize(batch.len().max(1).next_multiple_of(PAGE_BYTES));
@@ -181,10 +176,8 @@ fn write_log(
             end = 0;
         }
 
-        match direct {
-            Some(direct) => direct.write_at(&batch, end as u64)?,
-            None => file.write_at(&batch, end as u64).and_then(|()| file.sync_data())?,
-        }
+        file.write_at(&batch, end as u64)?;
+        file.sync_data()?;
         end += batch.len();
         rustix::io::write(synced, &1u64.to_ne_bytes())?;
     }

@@ -4,11 +4,21 @@ use ringd_testkit::disk::{TestDisk, lock};
 use ringd_testkit::{Instance, LoopDisk, wait_for_spare_segment};
 
 use super::freezing::check_frozen;
-use super::power_cuts::{check_flushes, check_power_cuts};
+use super::power_cuts::{btrfs, check_flushes, check_power_cuts, check_power_cuts_after, snapshot_subvolume};
 
 #[test]
 fn power_cuts_lose_no_acknowledged_writes() {
     check_power_cuts(TestDisk::new());
+}
+
+#[test]
+fn power_cuts_without_a_write_cache_lose_no_acknowledged_writes() {
+    check_power_cuts_after(TestDisk::new().without_cache(), 4, |_| {});
+}
+
+#[test]
+fn power_cuts_after_snapshots_of_btrfs_lose_no_acknowledged_writes() {
+    check_power_cuts_after(btrfs().without_cache(), 4, snapshot_subvolume);
 }
 
 #[test]

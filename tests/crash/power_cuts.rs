@@ -1,15 +1,18 @@
 //! Cuts the power of a server's disk, which loses writes that weren't flushed, and checks that acknowledged writes survive.
 
 use std::net::{Ipv4Addr, SocketAddr};
+use std::path::Path;
 use std::time::Duration;
 
-use ringd_testkit::disk::{TestDisk, lock};
+use ringd_testkit::disk::{TestDisk, lock, run, text};
 use ringd_testkit::v3::{FailoverClient, put_request};
 use ringd_testkit::{Client, Instance, wait_for_spare_segment};
 
 use super::common::LastValues;
 
 const CUTS: u64 = 12;
+/// The smallest size that mkfs.xfs accepts.
+pub const IMAGE_BYTES: u64 = 300 << 20;
 const WRITERS: usize = 8;
 /// The number of writers that use the v3 API. The rest use the v2 API.
 const V3_WRITERS: usize = 3;
@@ -55,7 +58,12 @@ fn read(instance: &Instance, writer: usize) -> Option<u64> {
 }
 
 /// Cuts the power of a server under load, several times.
-pub fn check_power_cuts(mut disk: TestDisk) {
+pub fn check_power_cuts(disk: TestDisk) {
+    check_power_cuts_after(disk, CUTS, |_| {});
+}
+
+/// Like [`check_power_cuts`]. Before each cut, `maintain` gets the mount point, while the clients write.
+pub fn check_power_cuts_after(mut disk: TestDisk, cuts: u64, maintain: impl Fn(&Path)) {
     let mut state = 0x9e37_79b9_7f4a_7c15_u64;
     let mut random = move |below: usize| {
         // Marsaglia's xorshift64. A fixed seed makes runs comparable.
@@ -69,7 +77,7 @@ pub fn check_power_cuts(mut disk: TestDisk) {
     instance.flags = vec!["--snapshot-count=500".to_owned()];
     let mut last = [LastValues::default(); WRITERS];
     let (mut acknowledged, mut lost) = (0, 0);
-    for cut in 0..=CUTS {
+    for cut in 0..=cuts {
         let server = instance.start();
         for (writer, last) in last.iter_mut().enumerate().filter(|(_, last)| last.acknowledged > 0) {
             let value = read(&instance, writer);
@@ -82,7 +90,7 @@ pub fn check_power_cuts(mut disk: TestDisk) {
             );
             last.acknowledged = value;
         }
-        if cut == CUTS {
+        if cut == cuts {
             server.kill();
             break;
         }
@@ -94,7 +102,9 @@ pub fn check_power_cuts(mut disk: TestDisk) {
                 std::thread::spawn(move || write(port, writer, last))
             })
             .collect();
-        std::thread::sleep(Duration::from_millis(100 + random(700) as u64));
+        std::thread::sleep(Duration::from_millis(100 + random(350) as u64));
+        maintain(&disk.mount);
+        std::thread::sleep(Duration::from_millis(20 + random(350) as u64));
         lost += lock(&disk.image).cut(&mut random);
         for (writer, handle) in writers.into_iter().enumerate() {
             last[writer] = handle.join().expect("a writer");
@@ -107,8 +117,21 @@ pub fn check_power_cuts(mut disk: TestDisk) {
     assert!(acknowledged > 0, "no write was acknowledged");
     let flushes = lock(&disk.image).flushes;
     println!(
-        "{CUTS} power cuts, {flushes} flushes, {lost} sectors lost their last version, {acknowledged} writes kept"
+        "{cuts} power cuts, {flushes} flushes, {lost} sectors lost their last version, {acknowledged} writes kept"
     );
+}
+
+pub fn btrfs() -> TestDisk {
+    TestDisk::formatted(&["mkfs.btrfs", "-q"], IMAGE_BYTES as usize, 512)
+}
+
+/// Replaces the snapshot of a mounted btrfs. The next write to each block of the log then goes to a new place.
+pub fn snapshot_subvolume(mount: &Path) {
+    let snapshot = mount.join("snapshot");
+    if snapshot.exists() {
+        run("btrfs", &["subvolume", "delete", text(&snapshot)]).expect("the deletion of a snapshot");
+    }
+    run("btrfs", &["subvolume", "snapshot", "-r", text(mount), text(&snapshot)]).expect("a snapshot");
 }
 
 /// Checks that each acknowledgement follows a flush, and that a write needs no second one. A loop device turns FUA into a flush.

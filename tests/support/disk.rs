@@ -3,7 +3,7 @@
 //! Needs root, /dev/fuse, losetup, mkfs.ext4 and mount.
 //!
 //! After a power cut, a sector has its flushed content or any version written since. The version of each sector is
-//! chosen independently. Writes and flushes fail from the moment of the cut, so that a server can't acknowledge
+//! chosen independently. A disk without a write cache loses no sector, but gets no flushes. Writes and flushes fail from the moment of the cut, so that a server can't acknowledge
 //! anything afterwards.
 
 use std::collections::BTreeMap;
@@ -65,6 +65,7 @@ pub struct DiskImage {
     /// The versions of each sector since the last flush, by sector number.
     unflushed: BTreeMap<usize, Vec<[u8; SECTOR]>>,
     has_power: bool,
+    has_cache: bool,
     /// The number of restarts after power cuts. A file handle from before the last restart is invalid: a process may
     /// keep the old mount alive, and its file system must not write to the disk after the restart.
     generation: u64,
@@ -91,6 +92,7 @@ impl DiskImage {
             flushed: empty(),
             unflushed: BTreeMap::new(),
             has_power: true,
+            has_cache: true,
             generation: 0,
             flushes: 0,
             flush_time: Duration::ZERO,
@@ -101,6 +103,10 @@ impl DiskImage {
 
     fn write(&mut self, at: usize, data: &[u8]) {
         self.current[at..at + data.len()].copy_from_slice(data);
+        if !self.has_cache {
+            return self.flushed[at..at + data.len()].copy_from_slice(data);
+        }
+
         for sector in at / SECTOR..(at + data.len()).div_ceil(SECTOR) {
             let version = self.current[sector * SECTOR..][..SECTOR].try_into().expect("a sector");
             self.unflushed.entry(sector).or_default().push(version);
@@ -303,13 +309,36 @@ impl TestDisk {
     fn attach(&mut self) -> String {
         let (block_bytes, image) = (self.block_bytes.to_string(), self.image_dir.join(FILE_NAME));
         let device = run("losetup", &["--find", "--show", "--sector-size", &block_bytes, text(&image)]);
-        self.device.insert(device.expect("a loop device")).clone()
+        let device = self.device.insert(device.expect("a loop device")).clone();
+        self.announce_cache(lock(&self.image).has_cache);
+        device
+    }
+
+    /// Removes the write cache, which disks in servers lack or protect. The kernel then completes some writes in another way.
+    #[must_use]
+    pub fn without_cache(mut self) -> Self {
+        self.detach();
+        let mut image = lock(&self.image);
+        image.flush();
+        image.has_cache = false;
+        drop(image);
+
+        self.power_on();
+        self
+    }
+
+    /// Tells the kernel whether the loop device has a write cache. The setting outlives the use of the device.
+    fn announce_cache(&self, has_cache: bool) {
+        let Some(name) = self.device.as_ref().and_then(|device| device.rsplit('/').next()) else { return };
+        let mode = if has_cache { "write back" } else { "write through" };
+        std::fs::write(format!("/sys/block/{name}/queue/write_cache"), mode).expect("a setting of the loop device");
     }
 
     /// Unmounts the file system and removes the loop device, with or without power.
     pub fn detach(&mut self) {
         lock(&self.image).flush_time = Duration::ZERO;
         unmount(&self.mount);
+        self.announce_cache(true);
         if let Some(device) = self.device.take() {
             let _ = run("losetup", &["--detach", &device]);
         }

@@ -12,6 +12,7 @@ pub mod bench;
 pub mod cluster;
 mod data_dir;
 pub mod disk;
+mod fuse;
 pub mod grpc;
 mod http;
 mod instance;
@@ -33,6 +34,7 @@ mod wait;
 mod watchdog;
 
 pub use data_dir::{damage_value, flip_bit, last_used_byte, tail_segment, wait_for_spare_segment};
+pub use fuse::FuseDisk;
 pub use http::{Client, HttpResponse, connect_from, form_head};
 pub use instance::Instance;
 pub use loop_disk::LoopDisk;

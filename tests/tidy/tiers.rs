@@ -8,11 +8,12 @@ const TIERS: [&str; 3] = ["tests/fast.rs", "tests/system.rs", "tests/soak.rs"];
 /// These have their own `Cargo.toml`.
 const CRATES: [&str; 2] = ["tests/sim/", "tests/support/"];
 /// Items of the testkit that are only for the system tests and the soak.
-const NOT_FAST: [&str; 8] = [
+const NOT_FAST: [&str; 9] = [
     "with_elections",
     "with_network",
     "TestDisk",
     "LoopDisk",
+    "FuseDisk",
     "etcd_program",
     "program_in_path",
     "installed_path",

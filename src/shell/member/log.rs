@@ -38,7 +38,7 @@ pub struct Disk {
     pub(super) is_log_long: Cell<bool>,
     /// The part of the next spare segment that should be filled already, in thousandths.
     pub(super) spare_due_per_mille: Arc<AtomicU64>,
-    /// Renames segments, and writes them if direct I/O is missing. It has no other work, because all writes wait for it.
+    /// Renames segments, and writes them if direct I/O is missing or io_uring cancels a write. It has no other work, because all writes wait for it.
     pub(super) log_worker: WorkerThread,
     /// Creates and deletes files of the log, which can take seconds.
     pub(super) file_worker: WorkerThread,

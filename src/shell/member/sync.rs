@@ -93,8 +93,10 @@ async fn perform_all(member: &LocalMember, ticket: &SyncTicket<FsMedium>) {
 }
 
 async fn perform(disk: &Disk, operation: &SyncOperation<FsMedium>) -> Result<(), SyncError> {
-    if let SyncOperation::Write(SegmentWrite { direct: Some(file), pages, offset, .. }) = operation {
-        return ring::write(file, pages, *offset).await.map_err(|source| operation.failed(source));
+    if let SyncOperation::Write(SegmentWrite { direct: Some(file), pages, offset, .. }) = operation
+        && let Some(result) = ring::write_and_sync(file, pages, *offset).await
+    {
+        return result.map_err(|source| operation.failed(source));
     }
 
     let operation = operation.clone();

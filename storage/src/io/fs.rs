@@ -370,9 +370,7 @@ impl Medium for FsMedium {
     }
 
     fn open_direct(&self, name: &str) -> Option<FsFile> {
-        // `OFlags::DSYNC` has the value of `O_SYNC`, which would also commit the journal for each new modification time.
-        let durable = OFlags::from_bits_retain(libc::O_DSYNC.cast_unsigned());
-        let direct = self.open_flags(name, OFlags::RDWR | OFlags::DIRECT | durable).ok()?;
+        let direct = self.open_flags(name, OFlags::RDWR | OFlags::DIRECT).ok()?;
         // Only a transfer shows whether the device accepts this alignment.
         direct.file.read_exact_at(&mut PageBuffer::zeros(UNCACHED_ALIGNMENT), 0).ok()?;
         // See `wait_for_direct_writes`.

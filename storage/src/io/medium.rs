@@ -55,8 +55,8 @@ pub trait Medium: Clone + Send + std::fmt::Debug + 'static {
     /// Creates an empty file that only its owner can read. Fails if the file exists.
     fn create(&self, name: &str) -> io::Result<Self::File>;
 
-    /// Opens a file for writes that bypass the page cache, and are durable when they return. They need the alignment of
-    /// [`StoredFile::write_uncached_at`]. Returns `None` if the file system doesn't support them.
+    /// Opens a file for writes that bypass the page cache. They need the alignment of [`StoredFile::write_uncached_at`], and a
+    /// sync like all writes. Returns `None` if the file system doesn't support them.
     #[doc(hidden)]
     fn open_direct(&self, name: &str) -> Option<Self::File> {
         let _ = name;

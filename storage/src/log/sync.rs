@@ -49,7 +49,10 @@ impl<M: Medium> SyncOperation<M> {
     }
 }
 
-/// A durable write of whole pages.
+/// A write of whole pages, and the `fdatasync` after it.
+///
+/// `O_DSYNC` can't replace that call: btrfs may complete such a write without the metadata that locates its blocks, and FUSE
+/// without any sync.
 #[derive(Clone, Debug)]
 pub struct SegmentWrite<F> {
     pub file: F,
@@ -64,14 +67,16 @@ pub struct SegmentWrite<F> {
 impl<F: StoredFile> SegmentWrite<F> {
     pub(crate) fn run(&self) -> Result<(), SyncError> {
         if let Some(direct) = &self.direct {
-            return direct.write_at(&self.pages, self.offset).map_err(|source| self.failed(source));
+            let written = direct.write_at(&self.pages, self.offset);
+            return written.and_then(|()| direct.sync_data()).map_err(|source| self.failed(source));
         }
 
         self.file.write_at(&self.pages, self.offset).map_err(|source| self.error(WRITE, source))?;
         self.file.sync_data().map_err(|source| self.error(SYNC, source))
     }
 
-    /// The error of a direct write. Unlike a second sync, a second direct write sends all bytes again, so it can follow a full disk.
+    /// The error of a direct write or of its sync. Unlike a second sync alone, a second direct write sends all bytes again, so both
+    /// can be repeated after a full disk.
     fn failed(&self, source: io::Error) -> SyncError {
         self.error(if is_no_space(&source) { WRITE } else { SYNC }, source)
     }

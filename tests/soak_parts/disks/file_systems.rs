@@ -1,17 +1,14 @@
 //! Full disks, power cuts and freezes with the file systems that the system tests leave out.
 
 use std::fs::File;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use ringd_testkit::disk::{TestDisk, run, text};
 use ringd_testkit::{Instance, LoopDisk, wait_for_spare_segment, wait_until};
 
 use crate::crash::filling::{check_full_disk, check_reads, fill, wait_for_writes, write_until_refused};
 use crate::crash::freezing::check_frozen;
-use crate::crash::power_cuts::{check_flushes, check_power_cuts};
-
-/// The smallest size that mkfs.xfs accepts.
-const IMAGE_BYTES: u64 = 300 << 20;
+use crate::crash::power_cuts::{IMAGE_BYTES, btrfs, check_flushes, check_power_cuts, check_power_cuts_after};
 
 /// A file system that is unmounted when this value is dropped.
 struct Mount(PathBuf);
@@ -74,10 +71,6 @@ fn xfs() -> TestDisk {
     TestDisk::formatted(&["mkfs.xfs", "-q"], IMAGE_BYTES as usize, 512)
 }
 
-fn btrfs() -> TestDisk {
-    TestDisk::formatted(&["mkfs.btrfs", "-q"], IMAGE_BYTES as usize, 512)
-}
-
 /// Direct I/O fails, because the log's pages are shorter than the disk's blocks. Such a loop device needs Linux 6.15.
 #[test]
 fn the_log_needs_no_direct_io() {
@@ -89,11 +82,28 @@ fn the_log_needs_no_direct_io() {
 #[test]
 fn power_cuts_on_xfs_lose_no_acknowledged_writes() {
     check_power_cuts(xfs());
+    check_power_cuts(xfs().without_cache());
 }
 
 #[test]
 fn power_cuts_on_btrfs_lose_no_acknowledged_writes() {
     check_power_cuts(btrfs());
+    check_power_cuts(btrfs().without_cache());
+}
+
+/// A scrub makes block groups read-only, so that writes to the log go to new places.
+#[test]
+fn power_cuts_after_scrubs_of_btrfs_lose_no_acknowledged_writes() {
+    let scrub = |mount: &Path| _ = run("btrfs", &["scrub", "start", "-B", text(mount)]).expect("a scrub");
+    check_power_cuts_after(btrfs().without_cache(), 6, scrub);
+}
+
+/// With compression, btrfs never overwrites the log's blocks.
+#[test]
+fn power_cuts_on_btrfs_with_compression_lose_no_acknowledged_writes() {
+    let disk = btrfs().without_cache();
+    run("btrfs", &["property", "set", text(&disk.mount), "compression", "zstd"]).expect("a property");
+    check_power_cuts(disk);
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Translates io_uring operations to system calls.
 //!
-//! Only [`SystemCall::run`] is expected to block, and only for operations whose execution is [`Execution::Blocks`] or
-//! [`Execution::ReadyOrBlocks`].
+//! Only [`DurableWrite::run`] and [`SystemCall::run`] are expected to block, the latter only for operations whose execution is
+//! [`Execution::Blocks`] or [`Execution::ReadyOrBlocks`].
 #![allow(unsafe_code, reason = "operations name their buffers by address; each block argues its safety")]
 
 use std::ffi::c_long;
@@ -32,6 +32,13 @@ pub struct Operation(Submission);
 pub struct SystemCall {
     number: c_long,
     arguments: [usize; 6],
+}
+
+/// A write, and the `fdatasync` that follows if all bytes were written. Together they have one result.
+#[derive(Clone, Copy, Debug)]
+pub struct DurableWrite {
+    pub write: Operation,
+    pub sync: Operation,
 }
 
 /// How an operation is executed.
@@ -71,12 +78,6 @@ impl Operation {
             op::CLOSE => Execution::Quick,
             _ => return None,
         })
-    }
-
-    /// Whether the operation is a write. It overtakes other queued disk operations, because all writes of clients wait for
-    /// the write of the log.
-    pub const fn is_write(&self) -> bool {
-        self.0.opcode == op::WRITE
     }
 
     /// The file of the operation.
@@ -154,12 +155,41 @@ impl Operation {
     }
 }
 
-impl SystemCall {
-    /// See [`Operation::is_write`].
-    pub const fn is_write(&self) -> bool {
-        self.number == libc::SYS_pwrite64
+impl DurableWrite {
+    /// Identifies the result. At most one such write is in progress.
+    pub const ID: OpId = OpId::MAX;
+
+    pub fn new(write: Operation) -> Self {
+        let sync = Submission { opcode: op::FSYNC, fd: write.0.fd, op_flags: FSYNC_DATASYNC, ..Submission::default() };
+        Self { write, sync: Operation(sync) }
     }
 
+    fn is_complete(&self, written: i32) -> bool {
+        u32::try_from(written) == Ok(self.write.0.length)
+    }
+
+    /// Combines the results of both operations: zero if the bytes are durable, or else `-errno`. After a short write, it is
+    /// `-ECANCELED`, like that of a sync that hasn't run.
+    pub fn result(&self, written: i32, synced: i32) -> i32 {
+        let has_sync_failed = synced < 0 && synced != -libc::ECANCELED;
+        if self.is_complete(written) || has_sync_failed {
+            synced
+        } else if written < 0 {
+            written
+        } else {
+            -libc::ECANCELED
+        }
+    }
+
+    /// Executes both calls, and returns their [`Self::result`].
+    pub fn run(&self) -> i32 {
+        let written = self.write.call(false).run();
+        let synced = if self.is_complete(written) { self.sync.call(false).run() } else { -libc::ECANCELED };
+        self.result(written, synced)
+    }
+}
+
+impl SystemCall {
     /// Executes the call. Returns its result or `-errno`.
     pub fn run(&self) -> i32 {
         let [a, b, c, d, e, f] = self.arguments;

@@ -9,9 +9,9 @@ use ringd_storage::io::fallback;
 
 use crate::config::RingKind;
 
-use super::calls::{OpId, Operation};
+use super::calls::{DurableWrite, OpId, Operation};
 use super::kernel::{Kernel, RingRejection};
-use super::workers::Workers;
+use super::workers::{Job, Workers};
 
 static CHOSEN: OnceLock<(RingKind, Option<RingRejection>)> = OnceLock::new();
 
@@ -74,7 +74,18 @@ impl DiskBackend {
                 kernel.start(id, operation);
                 Ok(())
             }
-            Self::Threads(workers) => workers.start(id, operation.call(false)),
+            Self::Threads(workers) => workers.start(Job::Call(id, operation.call(false))),
+        }
+    }
+
+    /// Like [`Self::start`]. The result has the identifier [`DurableWrite::ID`].
+    pub fn start_write(&mut self, write: &DurableWrite) -> io::Result<()> {
+        match self {
+            Self::Kernel(kernel) => {
+                kernel.start_write(write);
+                Ok(())
+            }
+            Self::Threads(workers) => workers.start(Job::Write(*write)),
         }
     }
 

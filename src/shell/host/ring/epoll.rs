@@ -36,7 +36,7 @@ use super::abi::{
     SETUP_IOPOLL, SQE_LINK, SetupParams, op,
 };
 use super::alarm::Alarm;
-use super::calls::{Execution, OpId, Operation, WOULD_BLOCK};
+use super::calls::{DurableWrite, Execution, OpId, Operation, WOULD_BLOCK};
 use super::disk::DiskBackend;
 use super::queues::Queues;
 use super::spin::Spin;
@@ -47,8 +47,6 @@ const SQ_ENTRIES_MAX: u32 = 32_768;
 const EVENTS: usize = 256;
 /// Event data of [`DiskBackend::bell`]. Not a valid file descriptor.
 const BELL: u64 = u64::MAX;
-/// Identifies the operation of [`Rings::start_write`], which belongs to no ring.
-const WRITE: OpId = OpId::MAX;
 /// Events that epoll reports and that complete any operation, regardless of the requested events.
 const ALWAYS: EventFlags = EventFlags::ERR.union(EventFlags::HUP).union(EventFlags::RDHUP);
 /// An `io_uring_enter` that neither waits nor submits a timeout with a deadline still calls `epoll_wait` if the last
@@ -263,15 +261,15 @@ impl Rings {
         if taken > 0 { Ok(taken) } else { waited.map(|()| 0) }
     }
 
-    /// Starts the operation of [`super::write`].
+    /// Starts the work of [`super::write_and_sync`], which belongs to no ring.
     ///
     /// # Errors
     /// No worker thread exists and none can be created.
-    pub fn start_write(&mut self, operation: &Operation) -> Result<(), Errno> {
-        self.disk.start(WRITE, operation).map_err(|error| error.raw_os_error().unwrap_or(libc::EAGAIN))
+    pub fn start_write(&mut self, write: &DurableWrite) -> Result<(), Errno> {
+        self.disk.start_write(write).map_err(|error| error.raw_os_error().unwrap_or(libc::EAGAIN))
     }
 
-    /// Takes the result of that operation.
+    /// Takes the result of that work.
     pub fn poll_write(&mut self, context: &Context<'_>) -> Poll<i32> {
         let (result, task) = &mut self.write;
         if result.is_none() {
@@ -594,7 +592,7 @@ impl Rings {
     fn take_results(&mut self) -> bool {
         let mut has_any = false;
         while let Some((id, result)) = self.disk.result() {
-            if id == WRITE {
+            if id == DurableWrite::ID {
                 self.write.0 = Some(result);
                 self.poller.wake(&self.write.1);
             } else {

@@ -14,10 +14,15 @@ use io_uring::{IoUring, Probe, opcode};
 use rustix::thread::sched_yield;
 
 use super::abi::{FSYNC_DATASYNC, op};
-use super::calls::{OpId, Operation};
+use super::calls::{DurableWrite, OpId, Operation};
 
-/// Room for one write of the log, and for reads of values from snapshot files.
+/// Room for one write of the log with its sync, and for reads of values from snapshot files.
 const ENTRIES: u32 = 64;
+/// Other operations leave two entries free, because all writes of clients wait for the log.
+const OTHERS_MAX: u32 = ENTRIES - 2;
+/// Identify the two operations of a [`DurableWrite`].
+const WRITE: u64 = u64::MAX;
+const SYNC: u64 = u64::MAX - 1;
 /// Required operations. Linux 5.6 and later support them.
 const OPERATIONS: [u8; 8] = [
     opcode::Readv::CODE,
@@ -53,9 +58,12 @@ impl fmt::Display for RingRejection {
 /// An io_uring instance of the kernel.
 pub struct Kernel {
     ring: IoUring,
-    /// Operations that wait for a free ring entry: writes first, then the others from oldest to newest.
+    /// Operations that wait for a free ring entry, from oldest to newest.
     queue: VecDeque<Entry>,
+    /// The number of operations in the ring, without those of `write`.
     in_progress: u32,
+    /// The write in progress, and the result of the first of its operations that has completed.
+    write: Option<(DurableWrite, Option<i32>)>,
 }
 
 impl Kernel {
@@ -64,7 +72,7 @@ impl Kernel {
     /// # Errors
     /// The error of `io_uring_setup`.
     pub fn open() -> io::Result<Self> {
-        Ok(Self { ring: IoUring::new(ENTRIES)?, queue: VecDeque::new(), in_progress: 0 })
+        Ok(Self { ring: IoUring::new(ENTRIES)?, queue: VecDeque::new(), in_progress: 0, write: None })
     }
 
     /// Checks that io_uring works, with a temporary instance.
@@ -95,22 +103,33 @@ impl Kernel {
 
     /// Starts an operation as soon as the ring has a free entry.
     pub fn start(&mut self, id: OpId, operation: &Operation) {
-        let entry = entry(operation).user_data(id as u64);
-        if self.in_progress < ENTRIES {
-            self.submit(&entry);
-        } else if operation.is_write() {
-            self.queue.push_front(entry);
-        } else {
-            self.queue.push_back(entry);
+        self.queue.push_back(entry(operation).user_data(id as u64));
+        self.start_queued();
+    }
+
+    fn start_queued(&mut self) {
+        if self.in_progress < OTHERS_MAX
+            && let Some(entry) = self.queue.pop_front()
+        {
+            self.in_progress += 1;
+            self.submit(&[entry]);
         }
     }
 
-    fn submit(&mut self, entry: &Entry) {
+    /// Starts a write, to which its sync is linked.
+    pub fn start_write(&mut self, write: &DurableWrite) {
+        assert!(self.write.replace((*write, None)).is_none(), "one write at a time");
+        self.submit(&[entry(&write.write).flags(Flags::IO_LINK).user_data(WRITE), entry(&write.sync).user_data(SYNC)]);
+    }
+
+    fn submit(&mut self, entries: &[Entry]) {
         // SAFETY: `Operation::new` guarantees that the buffers are valid until the operation completes.
-        unsafe { self.ring.submission().push(entry) }.expect("the ring has an entry for each operation in progress");
-        self.in_progress += 1;
-        while let Err(error) = self.ring.submit() {
-            // A signal, or a lack of kernel memory. The entry stays in the queue, so the call is repeated.
+        let pushed = unsafe { self.ring.submission().push_multiple(entries) };
+        pushed.expect("the ring has an entry for each operation in progress");
+
+        while !self.ring.submission().is_empty() {
+            let Err(error) = self.ring.submit() else { continue };
+            // A signal, or a lack of kernel memory. The entries stay in the queue, so the call is repeated.
             let is_temporary = matches!(error.raw_os_error(), Some(libc::EINTR | libc::EAGAIN | libc::EBUSY));
             assert!(is_temporary, "io_uring rejects operations that it has accepted before: {error}");
             sched_yield();
@@ -119,16 +138,27 @@ impl Kernel {
 
     /// Takes the identifier and the result of a completed operation.
     pub fn result(&mut self) -> Option<(OpId, i32)> {
-        if self.in_progress == 0 {
-            return None;
+        while self.in_progress > 0 || self.write.is_some() {
+            let completion = self.ring.completion().next()?;
+            let (id, result) = (completion.user_data(), completion.result());
+            if id != WRITE && id != SYNC {
+                self.in_progress -= 1;
+                self.start_queued();
+                #[allow(clippy::cast_possible_truncation, reason = "`start` converted an `OpId`")]
+                return Some((id as OpId, result));
+            }
+
+            match self.write.take().expect("the completion belongs to a write") {
+                (write, None) => self.write = Some((write, Some(result))),
+                (write, Some(written)) if id == SYNC => return Some((DurableWrite::ID, write.result(written, result))),
+                // The sync has ended first, so it didn't cover the write.
+                (write, Some(synced)) => {
+                    let synced = if synced < 0 { synced } else { -libc::ECANCELED };
+                    return Some((DurableWrite::ID, write.result(result, synced)));
+                }
+            }
         }
-        let completion = self.ring.completion().next()?;
-        self.in_progress -= 1;
-        if let Some(next) = self.queue.pop_front() {
-            self.submit(&next);
-        }
-        #[allow(clippy::cast_possible_truncation, reason = "`start` converted an `OpId`")]
-        Some((completion.user_data() as OpId, completion.result()))
+        None
     }
 }
 

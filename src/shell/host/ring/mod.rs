@@ -22,4 +22,4 @@ mod workers;
 mod write;
 
 pub use disk::{choose, warn_of_threads};
-pub use write::write;
+pub use write::write_and_sync;

@@ -20,6 +20,8 @@ use rustix::fs::{FileType, Mode};
 use rustix::mm::{MapFlags, ProtFlags, mmap, munmap};
 
 use super::abi::{Completion, ENTER_GETEVENTS, SQE_LINK, SUBMISSIONS_AT, SetupParams, Submission, Timespec, op};
+use super::calls::{DurableWrite, OpId, Operation};
+use super::disk::DiskBackend;
 use super::epoll::Rings;
 use super::workers::THREADS_MAX;
 
@@ -444,6 +446,45 @@ fn completions_beyond_the_queue_are_kept() {
     assert_eq!(found, (0..u64::from(total)).collect::<Vec<_>>());
 }
 
+fn operation(submission: Submission) -> Operation {
+    // SAFETY: the tests keep their buffers until they have all results.
+    unsafe { Operation::new(submission) }
+}
+
+fn write_of(bytes: &[u8], fd: RawFd) -> DurableWrite {
+    let (address, length) = (bytes.as_ptr() as u64, bytes.len() as u32);
+    DurableWrite::new(operation(Submission { opcode: op::WRITE, fd, address, length, ..Submission::default() }))
+}
+
+fn next_result(disk: &mut DiskBackend) -> (OpId, i32) {
+    let begun = clock::monotonic();
+    loop {
+        if let Some(result) = disk.result() {
+            return result;
+        }
+        assert!(begun.elapsed() < Duration::from_secs(60), "no operation has ended");
+        std::thread::sleep(Duration::from_millis(1));
+    }
+}
+
+#[test]
+fn a_write_and_its_sync_have_one_result() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let read_only = std::fs::File::open(file.path()).unwrap();
+    // This device accepts writes, but no syncs.
+    let null = std::fs::File::options().write(true).open("/dev/null").unwrap();
+    for kind in RingKind::ALL {
+        let mut disk = DiskBackend::new(kind).unwrap();
+        for (fd, result) in
+            [(file.as_raw_fd(), 0), (read_only.as_raw_fd(), -libc::EBADF), (null.as_raw_fd(), -libc::EINVAL)]
+        {
+            disk.start_write(&write_of(b"bytes", fd)).unwrap();
+            assert_eq!(next_result(&mut disk), (DurableWrite::ID, result), "{kind:?}");
+        }
+        assert_eq!((disk.result(), std::fs::read(file.path()).unwrap()), (None, b"bytes".to_vec()));
+    }
+}
+
 /// Many reads of values must not delay the log, for which all writes wait.
 #[test]
 fn a_write_precedes_operations_that_wait_for_a_thread() {
@@ -451,31 +492,22 @@ fn a_write_precedes_operations_that_wait_for_a_thread() {
     let paths: Vec<CString> = (0..THREADS_MAX)
         .map(|number| CString::new(dir.path().join(number.to_string()).into_os_string().into_vec()).unwrap())
         .collect();
-    let mut ring = in_process(RingKind::Epoll);
+    let mut disk = DiskBackend::new(RingKind::Epoll).unwrap();
     // Opening a pipe blocks a thread until the other end is opened.
-    for (path, user_data) in paths.iter().zip(0..) {
+    for (id, path) in paths.iter().enumerate() {
         rustix::fs::mknodat(rustix::fs::CWD, path, FileType::Fifo, Mode::RWXU, 0).unwrap();
-        let address = path.as_ptr() as u64;
-        ring.submit(&[Submission {
-            opcode: op::OPENAT,
-            fd: libc::AT_FDCWD,
-            address,
-            user_data,
-            ..Submission::default()
-        }]);
+        let (fd, address) = (libc::AT_FDCWD, path.as_ptr() as u64);
+        disk.start(id, &operation(Submission { opcode: op::OPENAT, fd, address, ..Submission::default() })).unwrap();
     }
+
     let file = tempfile::tempfile().unwrap();
-    for (opcode, user_data) in [(op::FALLOCATE, 100), (op::WRITE, 101)] {
-        let (fd, address) = (file.as_raw_fd(), 4096);
-        ring.submit(&[Submission { opcode, fd, address, user_data, ..Submission::default() }]);
-    }
+    let allocate = Submission { opcode: op::FALLOCATE, fd: file.as_raw_fd(), address: 4096, ..Submission::default() };
+    disk.start(100, &operation(allocate)).unwrap();
+    disk.start_write(&write_of(b"bytes", file.as_raw_fd())).unwrap();
+
     let open = |path: &CString| std::fs::File::options().write(true).open(OsStr::from_bytes(path.as_bytes())).unwrap();
     drop(open(&paths[0]));
-    let mut found = Vec::new();
-    while found.len() < 3 {
-        found.extend(ring.reap(1).into_iter().map(|completion| completion.user_data));
-    }
-    assert_eq!(found, [0, 101, 100]);
+    assert_eq!([(); 3].map(|()| next_result(&mut disk).0), [0, DurableWrite::ID, 100]);
     paths[1..].iter().for_each(|path| drop(open(path)));
 }
 

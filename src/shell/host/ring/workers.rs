@@ -10,14 +10,30 @@ use std::thread;
 
 use rustix::event::{EventfdFlags, eventfd};
 
-use super::calls::{OpId, SystemCall};
+use super::calls::{DurableWrite, OpId, SystemCall};
 
 /// Maximum number of threads. At most one writes the log, and the others read values from snapshot files.
 pub(super) const THREADS_MAX: usize = 8;
 
+#[derive(Clone, Copy, Debug)]
+pub enum Job {
+    Call(OpId, SystemCall),
+    /// It overtakes queued calls, because all writes of clients wait for the log.
+    Write(DurableWrite),
+}
+
+impl Job {
+    fn run(&self) -> (OpId, i32) {
+        match self {
+            Self::Call(id, call) => (*id, call.run()),
+            Self::Write(write) => (DurableWrite::ID, write.run()),
+        }
+    }
+}
+
 #[derive(Debug)]
 struct DiskThread {
-    jobs: Sender<(OpId, SystemCall)>,
+    jobs: Sender<Job>,
     is_busy: bool,
 }
 
@@ -32,7 +48,7 @@ struct Bell {
 #[derive(Debug)]
 pub struct Workers {
     threads: Vec<DiskThread>,
-    queue: VecDeque<(OpId, SystemCall)>,
+    queue: VecDeque<Job>,
     sender: Sender<(usize, OpId, i32)>,
     results: Receiver<(usize, OpId, i32)>,
     bell: Arc<Bell>,
@@ -55,29 +71,30 @@ impl Workers {
         self.bell.eventfd.as_fd()
     }
 
-    /// Executes a call on one of the threads.
+    /// Executes a job on one of the threads.
     ///
     /// # Errors
     /// There is no thread, and none can be created.
-    pub fn start(&mut self, id: OpId, call: SystemCall) -> io::Result<()> {
+    pub fn start(&mut self, job: Job) -> io::Result<()> {
         if self.threads.iter().all(|worker| worker.is_busy) && self.threads.len() < THREADS_MAX {
-            // If no further thread can be created, the existing ones execute the call later.
+            // If no further thread can be created, the existing ones execute the job later.
             self.add_thread().or_else(|error| if self.threads.is_empty() { Err(error) } else { Ok(()) })?;
         }
         match self.threads.iter_mut().find(|worker| !worker.is_busy) {
-            Some(idle) => idle.start(id, call),
-            None if call.is_write() => self.queue.push_front((id, call)),
-            None => self.queue.push_back((id, call)),
+            Some(idle) => idle.start(job),
+            None if matches!(job, Job::Write(_)) => self.queue.push_front(job),
+            None => self.queue.push_back(job),
         }
         Ok(())
     }
 
     fn add_thread(&mut self) -> io::Result<()> {
         let (number, sender, bell) = (self.threads.len(), self.sender.clone(), Arc::clone(&self.bell));
-        let (jobs, receiver) = channel::<(OpId, SystemCall)>();
+        let (jobs, receiver) = channel::<Job>();
         thread::Builder::new().name("ring-worker".to_owned()).spawn(move || {
-            for (id, call) in receiver {
-                if sender.send((number, id, call.run())).is_err() {
+            for job in receiver {
+                let (id, result) = job.run();
+                if sender.send((number, id, result)).is_err() {
                     return;
                 }
                 if bell.is_wanted.load(Ordering::SeqCst) {
@@ -90,12 +107,12 @@ impl Workers {
         Ok(())
     }
 
-    /// Takes the identifier and the result of a completed call.
+    /// Takes the identifier and the result of a completed job.
     pub fn result(&mut self) -> Option<(OpId, i32)> {
         let (number, id, result) = self.results.try_recv().ok()?;
         self.threads[number].is_busy = false;
-        if let Some((next, call)) = self.queue.pop_front() {
-            self.threads[number].start(next, call);
+        if let Some(next) = self.queue.pop_front() {
+            self.threads[number].start(next);
         }
         Some((id, result))
     }
@@ -107,8 +124,8 @@ impl Workers {
 }
 
 impl DiskThread {
-    fn start(&mut self, id: OpId, call: SystemCall) {
+    fn start(&mut self, job: Job) {
         self.is_busy = true;
-        self.jobs.send((id, call)).expect("the thread runs as long as its sender exists");
+        self.jobs.send(job).expect("the thread runs as long as its sender exists");
     }
 }
