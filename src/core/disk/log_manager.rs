@@ -28,6 +28,9 @@ use ringd_storage::log::wal::{AppendError, SyncTicket, Wal};
 use ringd_storage::payload::{KeyWrite, WriteMethod};
 
 pub use self::file_job::{FileJob, FileJobResult};
+#[doc(hidden)]
+pub use self::filling::FillSchedule;
+use self::filling::SyncStatistics;
 use self::recent::RecentSpace;
 use super::disk_budget::reserve_bytes;
 use super::history_retention::{FirstClean, HistoryRetention};
@@ -45,6 +48,7 @@ use crate::v2::Store;
 pub use crate::compat::WriteRefusal;
 
 mod file_job;
+mod filling;
 mod jobs;
 mod recent;
 
@@ -175,7 +179,7 @@ struct SpaceRequests {
     awaited_since: Option<u64>,
     /// Whether they have waited so long that clients' writes are rejected instead.
     is_overdue: bool,
-    /// Whether a request waits for a spare segment. The segment is then created without pauses, and an additional one if all
+    /// Whether a request waits for a spare segment. The segment is then created without zeros, and an additional one if all
     /// usual ones are ready.
     is_spare_urgent: bool,
 }
@@ -244,7 +248,7 @@ enum LateDeletion {
 /// second one stays, because recovery needs the entries after 120 if the newer snapshot is damaged.
 ///
 /// 1. [`Self::admit`] accepts a client's write if it fits into the tail or into the spare, besides the writes that were admitted
-///    before and the reserve. Otherwise the write waits, and the next spare is created without pauses.
+///    before and the reserve. Otherwise the write waits, and the next spare is created without zeros.
 /// 2. [`Self::append`] writes the entries of a turn. The first frame that doesn't fit seals the tail, and the spare becomes the tail.
 /// 3. [`Self::next_job`] now returns a job that creates a spare. The caller runs it, and passes the result to [`Self::finish`].
 /// 4. When a snapshot up to entry 400 and its marker are durable ([`Self::snapshot_stored`]), a job deletes snapshot 120, unless a
@@ -272,6 +276,7 @@ pub struct LogManager<M: Medium> {
     /// The last append with [`Append::must_sync`] that was written completely.
     appended: ReadyNumber,
     appended_bytes: u64,
+    syncs: SyncStatistics,
     /// Appends that wait for space, each with the number of its records that are already in the log.
     waiting: VecDeque<(Append, usize)>,
     requests: SpaceRequests,
@@ -352,6 +357,7 @@ impl<M: Medium> LogManager<M> {
             awaits_snapshot: false,
             appended: ReadyNumber(0),
             appended_bytes: 0,
+            syncs: SyncStatistics::default(),
             waiting: VecDeque::new(),
             requests: SpaceRequests::default(),
             shortage: SpaceShortage::default(),
@@ -819,12 +825,20 @@ impl<M: Medium> LogManager<M> {
         if self.wal.sync_in_flight() {
             return Ok(None);
         }
-        Ok(self.wal.begin_sync()?.map(|ticket| (ticket, self.appended)))
+        let Some(ticket) = self.wal.begin_sync()? else { return Ok(None) };
+        self.syncs.sync_begins(self.appended_bytes);
+        Ok(Some((ticket, self.appended)))
     }
 
     /// Reports that a sync has succeeded.
     pub fn finish_sync(&mut self, ticket: SyncTicket<M>) {
         self.wal.finish_sync(ticket);
+    }
+
+    /// Reports the duration of the sync that has just succeeded.
+    #[doc(hidden)]
+    pub fn sync_took(&mut self, time: Duration) {
+        self.syncs.sync_took(time);
     }
 
     /// Reports that a write or a sync has failed. Nothing is appended or synced afterwards.
@@ -947,7 +961,7 @@ impl<M: Medium> LogManager<M> {
         if self.lacks_room() { self.retry_allocation() } else { self.check_disk() }
     }
 
-    /// Whether a request waits for a spare segment, which should therefore be created without pauses.
+    /// Whether a request waits for a spare segment, which should therefore be created at once.
     pub const fn is_spare_urgent(&self) -> bool {
         self.requests.is_spare_urgent
     }
@@ -961,6 +975,13 @@ impl<M: Medium> LogManager<M> {
             0 => self.wal.tail_used_per_mille() * 4 / 3,
             _ => 0,
         }
+    }
+
+    /// How the job that creates a spare segment proceeds at the moment.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn fill_schedule(&self) -> FillSchedule {
+        FillSchedule { due_per_mille: self.spare_due_per_mille(), lacks_bandwidth: self.syncs.lacks_bandwidth() }
     }
 
     /// The notices since the last call.

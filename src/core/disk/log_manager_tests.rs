@@ -1,5 +1,7 @@
 //! Tests of the log manager on a small disk in memory. The state consists of items of a fixed size.
 
+use std::time::Duration;
+
 use ringd_storage::dir::usage::Usage;
 use ringd_storage::ids::{ClusterId, EtcdIndex, MemberId, RaftIndex, Term, UnixNanos};
 use ringd_storage::io::medium::Medium as _;
@@ -195,16 +197,10 @@ impl LogHarness {
     }
 }
 
-/// On a busy disk, writes timed out while they waited for the zeros of a whole segment.
 #[test]
 fn the_segment_after_a_small_first_one_is_small_too() {
     const MIB: u64 = 1 << 20;
-    let mut member = LogHarness::new(None);
-    let (wal, snapshots) = (MemoryMedium::new(), member.snapshots.clone());
-    Wal::create(wal.clone(), IDENTITY, WalOptions { segment_bytes: 4 * MIB, ..WalOptions::default() }).unwrap();
-    let log = recover(wal.clone(), &snapshots, WalOptions::default()).unwrap().wal;
-    let usage = Usage::measure(&wal, &snapshots).unwrap();
-    member.log = LogManager::new(log, (snapshots, KeepPolicy { snapshots: 2, layers: 10 }), None, usage);
+    let mut member = with_first_segment(4 * MIB);
 
     assert_eq!(member.log.admit(10 << 20, || SizeChange::Grows), Admission::Later);
     member.work();
@@ -522,6 +518,48 @@ fn an_old_snapshot_that_arrives_during_or_after_an_erasure_is_deleted() {
     }
 }
 
+/// A member without a spare, whose next segments have 64 MiB.
+fn with_first_segment(bytes: u64) -> LogHarness {
+    let mut member = LogHarness::new(None);
+    let (wal, snapshots) = (MemoryMedium::new(), member.snapshots.clone());
+    Wal::create(wal.clone(), IDENTITY, WalOptions { segment_bytes: bytes, ..WalOptions::default() }).unwrap();
+    let log = recover(wal.clone(), &snapshots, WalOptions::default()).unwrap().wal;
+    let usage = Usage::measure(&wal, &snapshots).unwrap();
+    member.log = LogManager::new(log, (snapshots, KeepPolicy { snapshots: 2, layers: 10 }), None, usage);
+    member
+}
+
+#[test]
+fn zeros_keep_pace_with_the_log_and_end_before_the_spare_is_needed() {
+    let (mut member, mut pauses) = (with_first_segment(4 << 20), Vec::new());
+    while member.log.admit_entries(8 << 10, false) && pauses.last() != Some(&[None; 2]) {
+        let pause = |millis| member.log.fill_schedule().pause(200, Duration::from_millis(millis));
+        pauses.push([3, 120].map(|millis| pause(millis).map(|pause| pause.as_millis())));
+        member.turn(Some(8 << 10));
+    }
+    pauses.dedup();
+    assert_eq!(pauses, [[Some(16), Some(100)], [Some(0), Some(100)], [None; 2]]);
+}
+
+#[test]
+fn a_log_that_lacks_bandwidth_or_room_gets_no_zeros() {
+    let mut member = with_first_segment(64 << 20);
+    let has_zeros = |member: &LogHarness| member.log.fill_schedule().pause(0, Duration::ZERO).is_some();
+
+    // The disk has a latency of 4 ms.
+    for (syncs, bytes, millis, expected) in
+        [(1, 100, 4, true), (30, 400 << 10, 15, true), (20, 400 << 10, 30, false), (20, 100, 30, true)]
+    {
+        for _ in 0..syncs {
+            member.turn(Some(bytes));
+            member.log.sync_took(Duration::from_millis(millis));
+        }
+        assert_eq!(has_zeros(&member), expected, "{bytes} bytes in {millis} ms");
+    }
+    assert_eq!(member.log.admit(50 << 20, || SizeChange::Grows), Admission::Later);
+    assert!(!has_zeros(&member));
+}
+
 #[test]
 fn entries_from_the_leader_wait_for_a_spare_segment() {
     const ENTRY_BYTES: usize = 8 << 10;
@@ -530,7 +568,7 @@ fn entries_from_the_leader_wait_for_a_spare_segment() {
     assert!(member.append_until_rejected(ENTRY_BYTES) > 0);
     assert_eq!(member.append_until_rejected(ENTRY_BYTES), 0);
     assert_eq!(member.log.spare_due_per_mille(), 1000);
-    assert!(member.log.is_spare_urgent(), "the next spare is created without pauses");
+    assert!(member.log.is_spare_urgent(), "the next spare is created at once");
     assert!(member.log.admit_entries(64, false), "small entries still fit");
     member.turn(None);
     member.work();

@@ -3,8 +3,8 @@
 
 use std::cell::{Cell, RefCell};
 use std::io;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use ringd_storage::dir::datadir::DataDir;
@@ -17,7 +17,7 @@ use super::etcd::mirror::DiskMirror;
 use super::release::ReleaseQueue;
 use crate::config::RingKind;
 use crate::core::disk::ledger::FileKind;
-use crate::core::disk::log_manager::{Admission, LogManager, SizeChange};
+use crate::core::disk::log_manager::{Admission, FillSchedule, LogManager, SizeChange};
 use crate::core::raft::entries::{Append, ReadyNumber};
 use crate::shell::host::ending::die;
 use crate::shell::host::notify::Notify;
@@ -36,8 +36,8 @@ pub struct Disk {
     pub(super) hurry: Arc<AtomicBool>,
     /// See [`Node::is_log_long`](crate::core::node::Node::is_log_long).
     pub(super) is_log_long: Cell<bool>,
-    /// The part of the next spare segment that should be filled already, in thousandths.
-    pub(super) spare_due_per_mille: Arc<AtomicU64>,
+    /// For the thread that fills the next spare segment.
+    pub(super) fill_schedule: Arc<Mutex<FillSchedule>>,
     /// Renames segments, and writes them if direct I/O is missing or io_uring cancels a write. It has no other work, because all writes wait for it.
     pub(super) log_worker: WorkerThread,
     /// Creates and deletes files of the log, which can take seconds.
@@ -78,7 +78,7 @@ impl Disk {
             read_wanted: Notify::default(),
             hurry: Arc::new(AtomicBool::new(false)),
             is_log_long: Cell::new(false),
-            spare_due_per_mille: Arc::default(),
+            fill_schedule: Arc::default(),
             syncs: Cell::new(0),
             syncing_since: Cell::default(),
             archive,
@@ -114,7 +114,7 @@ impl Disk {
         let mut log = self.log.borrow_mut();
         let response = change(&mut log);
         self.hurry.store(log.is_spare_urgent() || self.is_log_long.get(), Ordering::Relaxed);
-        self.spare_due_per_mille.store(log.spare_due_per_mille(), Ordering::Relaxed);
+        *self.fill_schedule.lock().expect("no holder of this lock panics") = log.fill_schedule();
         if log.has_job() {
             self.job_wanted.notify();
         }

@@ -9,31 +9,27 @@
 //! 5. As an exception to invariant 3, a write or rename that fails because the disk is full has no effect, and is repeated until
 //!    there is space.
 
+use std::ops::ControlFlow;
 use std::rc::Rc;
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
 use futures_lite::future::or;
 use glommio::timer::Timer;
 use ringd_storage::dir::removed::RemovedFiles;
 use ringd_storage::io::fs::FsMedium;
-use ringd_storage::log::prepare::PACE_BYTES;
 use ringd_storage::log::sync::{SegmentWrite, SyncError, SyncOperation, SyncTicket};
 use ringd_storage::snapshot::restore_names;
 
 use super::driver::LocalMember;
 use super::log::Disk;
-use crate::core::disk::log_manager::LogManager;
+use crate::core::disk::log_manager::{FillSchedule, LogManager};
 use crate::core::event::Input;
 use crate::core::node::log_reads::UnreadableEntry;
 use crate::metrics::nanos;
 use crate::shell::host::ending::die;
 use crate::shell::host::{clock, ring};
 
-/// Pause after each [`PACE_BYTES`] while a spare segment is filled faster than necessary. With this pause, filling delays
-/// syncs by at most 10 %.
-const FILL_PAUSE: Duration = Duration::from_millis(16);
 /// Interval between checks of the disk, and between attempts to write to a full one.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// Longer syncs are logged, as in etcd.
@@ -56,6 +52,7 @@ pub async fn sync(member: Rc<LocalMember>) {
                 tracing::warn!(?took, "expected-duration" = ?SLOW_SYNC, "slow fdatasync");
             }
             disk.log.borrow_mut().finish_sync(ticket);
+            disk.log.borrow_mut().sync_took(took);
             disk.syncs.set(disk.syncs.get() + 1);
             member.input(Input::Persisted { upto });
             // This turn applies the durable entries and appends the next ones, so that their sync begins immediately.
@@ -124,6 +121,20 @@ pub async fn read_entries(member: Rc<LocalMember>) {
     }
 }
 
+/// Lets the thread that fills a spare segment pause or stop, as the schedule demands at that moment.
+fn fill_control(schedule: Arc<Mutex<FillSchedule>>) -> impl FnMut(u64) -> ControlFlow<()> {
+    let mut writes_since: Option<Instant> = None;
+    move |filled_per_mille| {
+        let schedule = *schedule.lock().expect("no holder of this lock panics");
+        let write_time = writes_since.map_or(Duration::ZERO, |since| since.elapsed());
+        let Some(pause) = schedule.pause(filled_per_mille, write_time) else { return ControlFlow::Break(()) };
+
+        std::thread::sleep(pause);
+        writes_since = Some(clock::monotonic());
+        ControlFlow::Continue(())
+    }
+}
+
 /// Performs the jobs of the log manager, one after the other.
 pub async fn work_on_files(member: Rc<LocalMember>) {
     let disk = &member.disk;
@@ -137,15 +148,7 @@ pub async fn work_on_files(member: Rc<LocalMember>) {
             continue;
         };
 
-        let due = Arc::clone(&disk.spare_due_per_mille);
-        let (mut written, segment_bytes) = (0, disk.segment_bytes());
-        let mut pace = move || {
-            written += PACE_BYTES;
-            if written * 1000 / segment_bytes >= due.load(Ordering::Relaxed) {
-                std::thread::sleep(FILL_PAUSE);
-            }
-        };
-
+        let mut control = fill_control(Arc::clone(&disk.fill_schedule));
         let removed = [(); 2].map(|()| RemovedFiles::new(0));
         let job = if !disk.releases.is_full() && disk.log.borrow().can_free_slowly(0) {
             job.with_directories(
@@ -161,7 +164,7 @@ pub async fn work_on_files(member: Rc<LocalMember>) {
             let _ = restore_names(&snapshots);
             // The job may delete or overwrite files that are not archived yet.
             archive.inspect(|archive| archive.hold());
-            (job.run(&mut pace), removed.iter().flat_map(RemovedFiles::take).collect())
+            (job.run_with(&mut control), removed.iter().flat_map(RemovedFiles::take).collect())
         };
 
         let (done, removed) = disk.file_worker.run(run).await;

@@ -2,13 +2,15 @@
 //! helper thread, with at most one call at a time per directory.
 //!
 //! A new file is filled with zeros, because the first write to an allocated block also changes the journal of the file system,
-//! which doubles the flushes of the disk. A recycled file, which was a segment before, keeps its old frames. They are invalid in
+//! which doubles the flushes of the disk. The caller may end the filling early: blocks that are only allocated read as zeros,
+//! too. A recycled file, which was a segment before, keeps its old frames. They are invalid in
 //! the new segment, because each frame must repeat the epoch, a random number in the segment's header.
 //!
 //! The zeros bypass the page cache. They are written in parts, and synced several times, because the log's own writes have to
 //! wait for the device's queue and cache. A whole segment would delay them by a tenth of a second or more.
 
 use std::io;
+use std::ops::ControlFlow;
 
 use super::format::{PAGE_BYTES, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, TEMPORARY_SUFFIX, parse_spare_name, spare_name};
 use super::segment::SegmentFile;
@@ -20,6 +22,23 @@ use crate::io::pages::PageBuffer;
 pub const PACE_BYTES: u64 = 1 << 20;
 /// The most bytes in the device's cache, which the next sync of any file has to write.
 const CACHED_BYTES: u64 = 4 << 20;
+
+/// Called before the first zeros and after each [`PACE_BYTES`], with the filled part of the file in thousandths. It may sleep. After
+/// `Break`, the rest of the file is only allocated, if the file system can do that.
+#[doc(hidden)]
+pub type FillControl<'a> = &'a mut dyn FnMut(u64) -> ControlFlow<()>;
+
+/// A [`FillControl`] that fills the whole file, and calls `pace` after each [`PACE_BYTES`].
+#[doc(hidden)]
+pub fn fill_all(pace: &mut dyn FnMut()) -> impl FnMut(u64) -> ControlFlow<()> {
+    let mut has_begun = false;
+    move |_| {
+        if std::mem::replace(&mut has_begun, true) {
+            pace();
+        }
+        ControlFlow::Continue(())
+    }
+}
 
 /// A prepared file with the name `spare-<n>`, which can become the next segment of the log.
 #[derive(Debug)]
@@ -40,7 +59,7 @@ impl<M: Medium> Spare<M> {
     pub fn wipe(mut self, medium: &M, pace: &mut dyn FnMut()) -> Result<Self, PrepareError> {
         if !self.zeroed {
             let failed = |(what, source)| PrepareError::Io { what, file: medium.path_of(&self.name), source };
-            fill(&self.open.file, self.bytes, pace).map_err(failed)?;
+            fill(&self.open.file, self.bytes, &mut fill_all(pace)).map_err(failed)?;
             self.zeroed = true;
         }
         Ok(self)
@@ -83,6 +102,15 @@ pub fn is_no_space(error: &io::Error) -> bool {
 
 /// Creates a file of `bytes` zeros, which is durable. Calls `pace` after each [`PACE_BYTES`].
 pub fn lay_out<M: Medium>(medium: &M, name: &str, bytes: u64, pace: &mut dyn FnMut()) -> Result<M::File, PrepareError> {
+    create_zeroed(medium, name, bytes, &mut fill_all(pace))
+}
+
+fn create_zeroed<M: Medium>(
+    medium: &M,
+    name: &str,
+    bytes: u64,
+    control: FillControl<'_>,
+) -> Result<M::File, PrepareError> {
     let temporary = format!("{name}{TEMPORARY_SUFFIX}");
     let failed = |what, source: io::Error| {
         let file = medium.path_of(&temporary);
@@ -94,7 +122,7 @@ pub fn lay_out<M: Medium>(medium: &M, name: &str, bytes: u64, pace: &mut dyn FnM
     };
     let file = medium.create(&temporary).map_err(|e| failed("create", e))?;
     file.expect_overwrites();
-    let filled = fill(&file, bytes, pace).map_err(|(what, e)| failed(what, e));
+    let filled = fill(&file, bytes, control).map_err(|(what, e)| failed(what, e));
     let named = filled.and_then(|()| {
         medium.rename(&temporary, name).map_err(|e| failed("rename", e))?;
         medium.sync_dir().map_err(|e| failed("sync the directory of", e))
@@ -109,22 +137,27 @@ pub fn lay_out<M: Medium>(medium: &M, name: &str, bytes: u64, pace: &mut dyn FnM
     Ok(file)
 }
 
-fn fill<F: StoredFile>(file: &F, bytes: u64, pace: &mut dyn FnMut()) -> Result<(), (&'static str, io::Error)> {
-    match file.allocate(bytes) {
+fn fill<F: StoredFile>(file: &F, bytes: u64, control: FillControl<'_>) -> Result<(), (&'static str, io::Error)> {
+    let is_allocated = match file.allocate(bytes) {
         // Without support for this, writing zeros allocates the blocks.
-        Err(error) if error.kind() == io::ErrorKind::Unsupported => {}
-        result => result.map_err(|e| ("allocate", e))?,
-    }
+        Err(error) if error.kind() == io::ErrorKind::Unsupported => false,
+        result => result.map(|()| true).map_err(|e| ("allocate", e))?,
+    };
 
     let zeros = PageBuffer::zeros(PACE_BYTES.min(bytes) as usize);
+    let mut flow = control(0);
     for offset in (0..bytes).step_by(PACE_BYTES as usize) {
+        if flow.is_break() && is_allocated {
+            break;
+        }
+
         let end = bytes.min(offset + PACE_BYTES);
         file.write_uncached_at(&zeros[..(end - offset) as usize], offset).map_err(|e| ("fill", e))?;
         if end.is_multiple_of(CACHED_BYTES) {
             file.sync_data().map_err(|e| ("sync", e))?;
         }
         if end.is_multiple_of(PACE_BYTES) {
-            pace();
+            flow = control(end * 1000 / bytes);
         }
     }
     file.sync_data().map_err(|e| ("sync", e))
@@ -140,6 +173,17 @@ pub fn prepare_spare<M: Medium>(
     recycle: Option<Retired>,
     pace: &mut dyn FnMut(),
 ) -> Result<Spare<M>, PrepareError> {
+    prepare_spare_with(medium, segment_bytes, recycle, &mut fill_all(pace))
+}
+
+/// Like [`prepare_spare`], but a new file may be filled only in part.
+#[doc(hidden)]
+pub fn prepare_spare_with<M: Medium>(
+    medium: &M,
+    segment_bytes: u64,
+    recycle: Option<Retired>,
+    control: FillControl<'_>,
+) -> Result<Spare<M>, PrepareError> {
     assert!(segment_bytes.is_multiple_of(PAGE_BYTES), "segments are whole pages");
     assert!((SEGMENT_BYTES_MIN..=SEGMENT_BYTES_MAX).contains(&segment_bytes), "segment size out of range");
     let io = |what, name: &str, source| PrepareError::Io { what, file: medium.path_of(name), source };
@@ -151,7 +195,7 @@ pub fn prepare_spare<M: Medium>(
             // A full XFS can remove a file, but not rename it.
             Err(error) if is_no_space(&error) => {
                 discard(medium, retired)?;
-                return prepare_spare(medium, segment_bytes, None, pace);
+                return prepare_spare_with(medium, segment_bytes, None, control);
             }
             renamed => renamed.map_err(|e| io("recycle", &retired.name, e))?,
         }
@@ -168,7 +212,7 @@ pub fn prepare_spare<M: Medium>(
         discard(medium, &retired)?;
     }
 
-    let file = lay_out(medium, &name, segment_bytes, pace)?;
+    let file = create_zeroed(medium, &name, segment_bytes, control)?;
     let is_reserved = file.reserve(0, segment_bytes).unwrap_or(false);
     Ok(adopt(medium, name, file, segment_bytes, true, is_reserved))
 }
@@ -209,6 +253,20 @@ mod tests {
         assert_eq!(disk.list().unwrap(), ["spare-1"]);
         assert_eq!(disk.contents("spare-1").unwrap(), vec![0; 2560 << 10]);
         assert_eq!(prepare_spare(&medium, 8192, None, &mut || {}).unwrap().name, "spare-2");
+    }
+
+    #[test]
+    fn a_spare_whose_filling_has_ended_early_is_complete_and_durable() {
+        for calls in [vec![0], vec![0, 250, 500]] {
+            let (medium, mut seen) = (MemoryMedium::new(), Vec::new());
+            let mut control = |per_mille| {
+                seen.push(per_mille);
+                if seen == calls { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            };
+            assert!(prepare_spare_with(&medium, 4 << 20, None, &mut control).unwrap().zeroed);
+            assert_eq!(seen, calls);
+            assert!(medium.crash(&mut |_| 0).contents("spare-1") == Some(vec![0; 4 << 20]));
+        }
     }
 
     #[test]

@@ -13,6 +13,8 @@
 //! | [`MemberProcess::begin_install`], [`MemberProcess::install_step`] | `src/shell/member/install.rs` |
 //! | [`MemberProcess::place_step`] | `src/shell/member/place.rs` |
 
+use std::ops::ControlFlow;
+
 use ringd_core::cluster::bootstrap::bootstrap_log;
 use ringd_core::cluster::membership::Member;
 use ringd_core::disk::ledger::Ledger;
@@ -565,7 +567,8 @@ impl MemberProcess {
 
     pub fn do_file_work(&mut self) {
         if let Some(job) = self.log.next_job() {
-            let done = job.run(&mut || {});
+            let is_late = self.log.fill_schedule().pause(0, std::time::Duration::ZERO).is_none();
+            let done = job.run_with(&mut |_| if is_late { ControlFlow::Break(()) } else { ControlFlow::Continue(()) });
             // The result, whether waiting clients can try again, isn't needed, because simulated clients repeat their requests.
             let _ = self.log.finish(done);
         }

@@ -5,7 +5,7 @@ use std::io;
 use ringd_storage::ids::RaftIndex;
 use ringd_storage::io::medium::Medium;
 use ringd_storage::log::format::SnapshotMarker;
-use ringd_storage::log::prepare::{PrepareError, Retired, Spare, discard, prepare_spare};
+use ringd_storage::log::prepare::{FillControl, PrepareError, Retired, Spare, discard, fill_all, prepare_spare_with};
 use ringd_storage::log::wal::{Checked, Guarded};
 use ringd_storage::snapshot::{self, retain_with_history};
 
@@ -76,11 +76,19 @@ impl<M: Medium> FileJob<M> {
 
     /// Performs the work. Calls `pace` at regular intervals during long writes.
     pub fn run(self, pace: &mut dyn FnMut()) -> FileJobResult<M> {
+        self.run_with(&mut fill_all(pace))
+    }
+
+    /// Like [`Self::run`], but `control` may end the filling of a new segment.
+    #[doc(hidden)]
+    pub fn run_with(self, control: FillControl<'_>) -> FileJobResult<M> {
         let Self { wal, snapshots, task } = self;
         let result = match task {
             FileTask::CreateSpare { bytes, recycle, leave_bytes, wipes } => {
-                let spare = create_spare(&wal, bytes, recycle, leave_bytes, pace);
-                FileTaskResult::CreateSpare(if wipes { spare.and_then(|spare| spare.wipe(&wal, pace)) } else { spare })
+                let spare = create_spare(&wal, bytes, recycle, leave_bytes, control);
+                // An erasure can't leave out any zeros.
+                let wipe = |spare: Spare<M>| spare.wipe(&wal, &mut || _ = control(1000));
+                FileTaskResult::CreateSpare(if wipes { spare.and_then(wipe) } else { spare })
             }
             FileTask::DeleteSegment(retired) => FileTaskResult::DeleteSegment(discard(&wal, &retired)),
             FileTask::DeleteSnapshots { keep, newest, applied, history_from } => {
@@ -120,7 +128,7 @@ fn create_spare<M: Medium>(
     bytes: u64,
     mut recycle: Option<Retired>,
     leave_bytes: u64,
-    pace: &mut dyn FnMut(),
+    control: FillControl<'_>,
 ) -> Result<Spare<M>, PrepareError> {
     if let Some(other_size) = recycle.take_if(|retired| retired.bytes() != bytes) {
         discard(wal, &other_size)?;
@@ -132,5 +140,5 @@ fn create_spare<M: Medium>(
             return Err(PrepareError::NoSpace { file: wal.path_of(""), wanted_bytes });
         }
     }
-    prepare_spare(wal, bytes, recycle, pace)
+    prepare_spare_with(wal, bytes, recycle, control)
 }

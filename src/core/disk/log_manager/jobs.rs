@@ -17,9 +17,8 @@ use crate::disk::history_retention::{FirstClean, RETRY_SECONDS, is_expired};
 use crate::disk::ledger::{FileKind, Ledger, Place};
 use crate::disk::plan::{Job, LogNeeds, Needs, Plan, Pressure, SnapshotNeeds, plan};
 
-/// The size of the spare that follows a smaller segment, such as the first one. Writes have to wait if they fill that segment
-/// before the spare is ready, and a busy disk needs many seconds for a spare of the usual size. This one has room for the largest
-/// write of the default settings.
+/// The size of the spare that follows a smaller segment, such as the first one. A spare of the usual size would mostly lack
+/// its zeros when that segment is full. This one has room for the largest write of the default settings.
 const EARLY_SPARE_BYTES: u64 = 16 << 20;
 
 /// The needs.
