@@ -1,5 +1,9 @@
 //! Damaged and torn write-ahead logs.
 
+use std::fs::{self, File};
+use std::path::Path;
+
+use ringd_testkit::cluster::Cluster;
 use ringd_testkit::{Instance, flip_bit, last_used_byte, tail_segment};
 
 fn put(instance: &Instance, count: u32) {
@@ -84,4 +88,43 @@ fn a_segment_that_was_truncated_while_in_use_is_refused() {
     let mut refused = instance.spawn();
     assert_eq!(refused.wait_for_exit().code(), Some(1));
     assert!(refused.stderr().contains("its end is missing"), "{}", refused.stderr());
+}
+
+fn truncate(segment: &Path) {
+    File::options().write(true).open(segment).and_then(|file| file.set_len(4096)).expect("a segment");
+}
+
+#[test]
+fn a_single_member_whose_segment_is_lost_rejects_writes_and_serves_its_data() {
+    let remove: fn(&Path) = |segment| fs::remove_file(segment).expect("a segment");
+    let replace = |segment: &Path| {
+        let copy = segment.with_extension("copy");
+        fs::copy(segment, &copy).and_then(|_| fs::rename(&copy, segment)).expect("a segment");
+    };
+    for (what, damage) in [("removed", remove), ("replaced", replace), ("truncated", truncate)] {
+        let instance = Instance::new();
+        let server = instance.start();
+        put(&instance, 3);
+        let segment = tail_segment(&instance.data_dir);
+        damage(&segment);
+
+        server.wait_for_log(&format!("{} was {what}", segment.display()));
+        assert!(instance.request("PUT", "/v2/keys/later", "value=v").status >= 500, "{what}");
+        assert_eq!(instance.request("GET", "/v2/keys/k2?quorum=true", "").status, 200, "{what}");
+
+        let mut save = std::process::Command::new(ringd_testkit::build_program("ringctl"));
+        save.env("ETCDCTL_API", "3").args(["--endpoints", &instance.client_url(), "snapshot", "save"]);
+        let output = save.arg(instance.data_dir.join("saved.db")).output().expect("ringctl runs");
+        assert!(output.status.success(), "{what}: {output:?}");
+    }
+}
+
+#[test]
+fn a_member_of_a_cluster_whose_segment_is_lost_ends() {
+    let mut cluster = Cluster::new(3, &[]).started();
+    let follower = (cluster.leader() + 1) % 3;
+    truncate(&tail_segment(&cluster.nodes[follower].data_dir));
+
+    let (code, log) = cluster.wait_for_exit(follower);
+    assert!(code == Some(1) && log.contains(".wal was truncated") && log.contains("replace this member"), "{log}");
 }

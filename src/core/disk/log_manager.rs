@@ -22,6 +22,7 @@ use ringd_storage::dir::usage::Usage;
 use ringd_storage::ids::{MemberId, RaftIndex, SegmentSeq, UnixNanos, WalIndex};
 use ringd_storage::io::medium::Medium;
 use ringd_storage::log::format::SnapshotMarker;
+use ringd_storage::log::live::LiveSegment;
 use ringd_storage::log::prepare::Retired;
 use ringd_storage::log::record::Record;
 use ringd_storage::log::wal::{AppendError, SyncTicket, Wal};
@@ -123,7 +124,7 @@ pub enum DiskNotice {
     EntryTooLarge(u64),
 }
 
-/// Files that have given way, for the operator.
+/// Files that have given way or are lost, for the operator.
 #[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PlanNotice {
@@ -135,6 +136,8 @@ pub enum PlanNotice {
     ArchiveGap(Vec<String>),
     /// The log no longer has the next entry of a follower, which was behind by `bytes`.
     FollowerDropped { member: MemberId, bytes: u64, receives_snapshot: bool, lacks_space: bool },
+    /// Another program has damaged the segment to which the log writes. Contains the description.
+    SegmentLost(String),
 }
 
 /// The progress of a snapshot that this member creates.
@@ -310,6 +313,9 @@ pub struct LogManager<M: Medium> {
     is_busy: bool,
     /// Whether a file that is no longer needed may still exist, because a job has failed.
     has_stray_files: bool,
+    /// The tail when the last job began.
+    last_tail: Option<LiveSegment<M::File>>,
+    has_lost_segment: bool,
 }
 
 impl<M: Medium> fmt::Debug for LogManager<M> {
@@ -379,6 +385,8 @@ impl<M: Medium> LogManager<M> {
             late_deletion: None,
             is_busy: false,
             has_stray_files: false,
+            last_tail: None,
+            has_lost_segment: false,
         }
     }
 
@@ -443,11 +451,11 @@ impl<M: Medium> LogManager<M> {
         let reserve = self.reserve_bytes();
         let left = self.room_bytes().checked_sub(admitted + self.requests.peer_bytes);
         let SpaceShortage { is_log_full, is_state_too_large, lacks_blocks, lacks_mirror_space, .. } = self.shortage;
-        let lacks_blocks = lacks_blocks || lacks_mirror_space;
-        let is_ample = !is_state_too_large && !lacks_blocks && left.is_some_and(|left| left >= reserve);
+        let cannot_store = lacks_blocks || lacks_mirror_space || self.has_lost_segment;
+        let is_ample = !is_state_too_large && !cannot_store && left.is_some_and(|left| left >= reserve);
         let change = if is_ample { SizeChange::Unchanged } else { change() };
         let reserve_kept = if change == SizeChange::Shrinks { reserve / 2 } else { reserve };
-        if lacks_blocks || is_state_too_large && change == SizeChange::Grows {
+        if cannot_store || is_state_too_large && change == SizeChange::Grows {
             Admission::Refused(WriteRejection::DiskFull)
         } else if left.is_some_and(|left| left >= reserve_kept) {
             debug_assert!(
@@ -914,7 +922,12 @@ impl<M: Medium> LogManager<M> {
     /// Whether clients' writes, or those that enlarge the state, are rejected because of the disk.
     pub const fn is_full(&self) -> bool {
         let SpaceShortage { is_log_full, is_state_too_large, lacks_blocks, lacks_mirror_space, .. } = self.shortage;
-        is_log_full || is_state_too_large || lacks_blocks || lacks_mirror_space
+        is_log_full || is_state_too_large || lacks_blocks || lacks_mirror_space || self.has_lost_segment
+    }
+
+    /// Whether there was a [`PlanNotice::SegmentLost`]. Clients' writes are rejected from then on.
+    pub(crate) const fn has_lost_segment(&self) -> bool {
+        self.has_lost_segment
     }
 
     /// Reports whether a sync waits for space in etcd's directory. No entries are accepted in the meantime, because they would

@@ -63,6 +63,12 @@ impl<M: Medium> MemberCore<'_, M> {
         node.snapshots.resources.is_merging = log.is_merging();
         node.takeover.is_disk_full = log.is_full();
         node.poll(*now, effects);
+
+        // The only voter keeps running, because its memory has the only complete copy of the data.
+        if log.has_lost_segment() && !node.shared.is_only_voter() {
+            let message = "the log lacks entries that this member has acknowledged: replace this member";
+            effects.fatal.get_or_insert_with(|| message.to_owned());
+        }
     }
 
     /// Tells the disk's managers about a turn. Returns whether requests that wait for space have to be checked again.

@@ -47,6 +47,10 @@ pub(super) fn log_plan_notice(notice: &PlanNotice) {
              than --ringd-history-retention; free some space, or use a larger disk",
             bytes_max / MIB
         ),
+        PlanNotice::SegmentLost(what) => tracing::error!(
+            "{what} while this member was writing its log to it, so a restart would lack acknowledged writes. A member of a \
+             cluster ends. A single member rejects writes: save its data before you stop it, for example with `ringctl snapshot save`"
+        ),
         PlanNotice::KeptChangesRemoved => tracing::warn!(
             "the key history has reached its share of the disk, so it no longer has the changes that the last erasure kept"
         ),

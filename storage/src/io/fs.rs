@@ -669,6 +669,10 @@ impl StoredFile for FsFile {
         self.file.metadata().is_ok_and(|metadata| metadata.nlink() > 1)
     }
 
+    fn id(&self) -> Option<(u64, u64)> {
+        self.file.metadata().ok().map(|metadata| (metadata.dev(), metadata.ino()))
+    }
+
     fn is_removed(&self) -> bool {
         self.file.metadata().is_ok_and(|metadata| metadata.nlink() == 0)
     }

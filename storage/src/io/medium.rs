@@ -196,6 +196,12 @@ pub trait StoredFile: Clone + Send + std::fmt::Debug + 'static {
         false
     }
 
+    /// See [`DirEntry::id`].
+    #[doc(hidden)]
+    fn id(&self) -> Option<(u64, u64)> {
+        None
+    }
+
     /// Whether the file has no name left. Its space is freed when it is closed.
     fn is_removed(&self) -> bool {
         false

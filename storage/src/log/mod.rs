@@ -6,6 +6,8 @@
 pub mod finder;
 pub mod format;
 pub mod frames;
+#[doc(hidden)]
+pub mod live;
 pub mod log_reader;
 pub mod outline;
 mod positions;

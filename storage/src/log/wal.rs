@@ -22,6 +22,7 @@ use super::format::{
     FrameHeader, HardState, Identity, PAGE_BYTES, SEGMENT_BYTES, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN,
     SEGMENT_FLAG_ZEROED, SegmentHeader, SnapshotMarker, align_frame, parse_segment_name,
 };
+use super::live::LiveSegment;
 use super::positions::{Positions, Stretch};
 use super::prepare::{PrepareError, Retired, Spare, prepare_spare};
 use super::record::{self, EntryRef};
@@ -547,6 +548,14 @@ impl<M: Medium> Wal<M> {
         let (lost, kept): (Vec<_>, Vec<_>) = self.spares.drain(..).partition(is_lost);
         self.spares = kept.into();
         lost.into_iter().map(|Spare { name, bytes, .. }| Retired { name, bytes }).collect()
+    }
+
+    /// The tail, as soon as it has its name.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn live_segment(&self) -> Option<LiveSegment<M::File>> {
+        let Tail { name, open, capacity, unpublished, .. } = &self.tail;
+        unpublished.is_none().then(|| LiveSegment { name: name.clone(), file: open.file.clone(), bytes: *capacity })
     }
 
     /// How many spares are missing. The caller subtracts those that are being prepared.

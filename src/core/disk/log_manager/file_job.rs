@@ -5,6 +5,7 @@ use std::io;
 use ringd_storage::ids::RaftIndex;
 use ringd_storage::io::medium::Medium;
 use ringd_storage::log::format::SnapshotMarker;
+use ringd_storage::log::live::LiveSegment;
 use ringd_storage::log::prepare::{FillControl, PrepareError, Retired, Spare, discard, fill_all, prepare_spare_with};
 use ringd_storage::log::wal::{Checked, Guarded};
 use ringd_storage::snapshot::{self, retain_with_history};
@@ -18,6 +19,8 @@ pub struct FileJob<M: Medium> {
     pub(super) wal: M,
     pub(super) snapshots: M,
     pub(super) task: FileTask<M>,
+    /// The segments to which the log has written since the last job began.
+    pub(super) live: [Option<LiveSegment<M::File>>; 2],
 }
 
 #[derive(Debug)]
@@ -53,6 +56,8 @@ pub(super) enum FileTask<M: Medium> {
 pub struct FileJobResult<M: Medium> {
     pub(super) result: FileTaskResult<M>,
     pub(super) ledger: io::Result<Ledger>,
+    /// See [`LiveSegment::damage`].
+    pub(super) damage: Option<String>,
 }
 
 #[derive(Debug)]
@@ -82,7 +87,10 @@ impl<M: Medium> FileJob<M> {
     /// Like [`Self::run`], but `control` may end the filling of a new segment.
     #[doc(hidden)]
     pub fn run_with(self, control: FillControl<'_>) -> FileJobResult<M> {
-        let Self { wal, snapshots, task } = self;
+        let Self { wal, snapshots, task, live } = self;
+        // The task may remove the older one of these segments.
+        let damage = live.into_iter().flatten().find_map(|segment| segment.damage(&wal));
+
         let result = match task {
             FileTask::CreateSpare { bytes, recycle, leave_bytes, wipes } => {
                 let spare = create_spare(&wal, bytes, recycle, leave_bytes, control);
@@ -102,7 +110,7 @@ impl<M: Medium> FileJob<M> {
             FileTask::Remove(files) => remove([&wal, &snapshots], files),
             FileTask::Check(guarded) => FileTaskResult::Check(guarded.into_iter().map(Guarded::check).collect()),
         };
-        FileJobResult { result, ledger: Ledger::measure(&wal, &snapshots) }
+        FileJobResult { result, ledger: Ledger::measure(&wal, &snapshots), damage }
     }
 }
 

@@ -146,7 +146,10 @@ impl<M: Medium> LogManager<M> {
         };
         let task = self.begin(job, &plan);
         self.is_busy = true;
-        Some(FileJob { wal: self.wal.medium().clone(), snapshots: self.snapshots.clone(), task })
+
+        let tail = self.wal.live_segment();
+        let live = [std::mem::replace(&mut self.last_tail, tail.clone()), tail];
+        Some(FileJob { wal: self.wal.medium().clone(), snapshots: self.snapshots.clone(), task, live })
     }
 
     fn begin(&mut self, job: Job, plan: &Plan) -> FileTask<M> {
@@ -240,11 +243,15 @@ impl<M: Medium> LogManager<M> {
     /// Processes the result of a job. Returns whether all requests that wait for space must be checked again, and a turn must
     /// follow.
     #[must_use]
-    pub fn finish(&mut self, FileJobResult { result, ledger }: FileJobResult<M>) -> bool {
+    pub fn finish(&mut self, FileJobResult { result, ledger, damage }: FileJobResult<M>) -> bool {
         (self.is_busy, self.is_estimate) = (false, false);
         self.measured(ledger);
 
-        let has_changed = self.process(result);
+        let mut has_changed = self.process(result);
+        if let Some(damage) = damage.filter(|_| !self.has_lost_segment) {
+            (self.has_lost_segment, has_changed) = (true, true);
+            self.plan_notices.push(PlanNotice::SegmentLost(damage));
+        }
         self.retention.has_room(self.snapshots_free(), false);
         self.last_plan = self.plan();
         has_changed
