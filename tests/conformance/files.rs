@@ -52,6 +52,13 @@ fn some_files_on_a_follower() {
     run(cases.into_iter().flatten().filter(Case::suits_a_cluster).collect(), |_| Profile::Follower);
 }
 
+/// Features may add fields to responses.
+#[test]
+fn the_gateway_with_optional_features() {
+    let cases = cases::load_all("v3_gateway").into_iter().filter(|case| case.profile() == Profile::Plain);
+    run(cases.collect(), |_| Profile::Featured);
+}
+
 #[test]
 fn some_files_over_http2_with_tls() {
     let gateway = cases::files("v3_gateway").into_iter().map(|file| format!("conformance::files::v3_gateway::{file}"));

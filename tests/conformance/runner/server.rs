@@ -17,6 +17,17 @@ pub const MEMBERS: usize = 3;
 const CORS_FLAG: &str = "--cors=http://a.example:8080,http://b.example:8080";
 /// The default, with which the cases were recorded. It sets the shortest TTL of leases.
 const DEFAULT_TIMEOUT_FLAG: &str = "--election-timeout=1000";
+/// The features that are off by default, except for the archive and those that need other requests, such as TLS. The intervals are so
+/// long that no entry changes the revisions of a case.
+const FEATURE_FLAGS: [&str; 7] = [
+    "--ringd-archive-retention=1h",
+    "--ringd-strict-permissions",
+    "--auto-compaction-retention=1h",
+    "--corrupt-check-time=1h",
+    "--enable-pprof",
+    "--metrics=extensive",
+    "--log-level=debug",
+];
 /// A new server writes a few entries of its own. It is ready when its index hasn't changed for this time.
 const INDEX_PAUSE: Duration = Duration::from_millis(200);
 
@@ -27,6 +38,8 @@ pub enum Profile {
     Plain,
     /// One member with a list of allowed origins.
     Cors,
+    /// One member with the features that are off by default.
+    Featured,
     /// One member for a single case.
     Disposable,
     /// Three members without elections. A follower receives the requests. No lease is shorter than 15 s.
@@ -46,7 +59,7 @@ impl Servers {
     /// `server` and `ctl` are the programs under test.
     pub fn start(server: &Path, ctl: &Path, profile: Profile) -> Self {
         let (mut cluster, member) = match profile {
-            Profile::Plain | Profile::Cors | Profile::Disposable => {
+            Profile::Plain | Profile::Cors | Profile::Featured | Profile::Disposable => {
                 let mut single = Cluster::new(1, &[DEFAULT_TIMEOUT_FLAG]);
                 single.nodes[0].name = "default".to_owned();
                 (single, 0)
@@ -60,6 +73,10 @@ impl Servers {
         cluster.flags.push("--strict-reconfig-check=true".to_owned());
         cluster.flags.extend(is_named(server, "etcd").then(|| "--enable-v2".to_owned()));
         cluster.flags.extend((profile == Profile::Cors).then(|| CORS_FLAG.to_owned()));
+        if profile == Profile::Featured {
+            cluster.flags.push(format!("--ringd-archive-dir={}", cluster.scratch.path().join("archive").display()));
+            cluster.flags.extend(FEATURE_FLAGS.map(str::to_owned));
+        }
         let cluster = match profile {
             Profile::Trial { etcd, replaced, .. } => start_trial(cluster, etcd, replaced),
             _ => cluster.started(),

@@ -101,6 +101,18 @@ fn errors_name_the_field_and_its_type() {
 }
 
 #[test]
+fn fields_outside_of_the_schema_are_left_out() {
+    // Field 1001 with a string, `more`, field 1002 with a number, and `count`.
+    let bytes = b"\xca\x3e\x03abc\x18\x01\xd0\x3e\x07\x20\x02";
+    for cut in 0..bytes.len() {
+        let (mut writer, mut out) = (JsonWriter::new(&RangeResponse, bytes.len()), Vec::new());
+        let used = writer.write_part(&bytes[..cut], &mut out).unwrap();
+        writer.write_part(&bytes[used..], &mut out).unwrap();
+        assert_eq!((writer.is_done(), &out[..]), (true, &br#"{"more":true,"count":"2"}"#[..]), "{cut}");
+    }
+}
+
+#[test]
 fn nested_transactions_round_trip() {
     let json = r#"{"compare":[{"target":"CREATE","key":"YQ==","create_revision":"7","range_end":"YXg="}],"success":[{"request_put":{"key":"YQ==","value":"MQ=="}},{"request_txn":{"failure":[{"request_range":{}}]}}]}"#;
     assert_eq!(round_trip(&TxnRequest, json).as_deref(), Ok(json));

@@ -1,7 +1,8 @@
 //! Converts a protobuf message to JSON while it arrives.
 //!
 //! The JSON text doesn't depend on how the bytes are split into parts. Between two parts only the nesting is stored:
-//! `bytes` values are written as they arrive, and numbers and strings when they are complete.
+//! `bytes` values are written as they arrive, and numbers and strings when they are complete. Fields that the schema
+//! lacks are left out, as in etcd's gateway.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -101,8 +102,9 @@ impl JsonWriter {
 
                     let length =
                         if start.wire_type == 2 { usize::try_from(start.value).unwrap_or(usize::MAX) } else { 0 };
-                    let field = message.numbered(start.number).ok_or(WRONG_TYPE)?;
-                    let can_be_split = matches!(field.kind, FieldKind::Bytes | FieldKind::Message(_));
+                    let field = message.numbered(start.number);
+                    let can_be_split =
+                        field.is_some_and(|field| matches!(field.kind, FieldKind::Bytes | FieldKind::Message(_)));
                     let value = &bytes[used + start.bytes..];
                     if !can_be_split && value.len() < length {
                         return Ok(used);
@@ -111,6 +113,10 @@ impl JsonWriter {
                     let left = bytes_left.checked_sub(start.bytes).and_then(|left| left.checked_sub(length));
                     *bytes_left = left.ok_or(WRONG_TYPE)?;
                     used += start.bytes;
+                    let Some(field) = field else {
+                        used += length;
+                        continue;
+                    };
                     push_name(out, field, list, is_empty);
 
                     match (field.kind, start.wire_type) {

@@ -178,7 +178,10 @@ impl JsonResponse {
                 continue;
             };
 
-            start += writer.write_part(&self.pending[start..], &mut self.text).map_err(|_| Incomplete)?;
+            start += writer.write_part(&self.pending[start..], &mut self.text).map_err(|error| {
+                tracing::error!("a response can't be converted to JSON, which is a bug in ringd: {}", error.0);
+                Incomplete
+            })?;
             let is_complete = writer.is_done();
             if is_complete {
                 self.writer = None;
