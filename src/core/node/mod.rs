@@ -221,7 +221,12 @@ impl Node {
             Input::PeerUnreachable { member } => shared.replica.unreachable(member),
             Input::PeerStanding { member, standing } => self.connected(member, standing),
             Input::PeerCapacity { member, bytes } => self.memory.quota.announce(member, Some(bytes)),
-            Input::PeerProgram { member, program } => self.trial.set_program(&mut shared.replica, member, program),
+            Input::PeerProgram { member, program } => {
+                if program == Program::Etcd {
+                    self.memory.quota.announce(member, None);
+                }
+                self.trial.set_program(&mut shared.replica, member, program);
+            }
             Input::RemovedByEtcd { member } => {
                 self.removal.record_report(member, &Standing { removed_you: true, ..Standing::default() }, shared.tick);
             }

@@ -126,6 +126,19 @@ fn a_trial_has_only_entries_that_etcd_can_read() {
 }
 
 #[test]
+fn a_member_that_returns_to_etcd_no_longer_limits_the_memory() {
+    let mut cluster = TestCluster::in_trial(&[Etcd, Ringd, Ringd]);
+    cluster.input(1, Input::PeerCapacity { member: id(2), bytes: 1000 });
+    cluster.nodes[1].set_absent(vec![id(0)]);
+    cluster.tick(1);
+    assert_eq!(cluster.nodes[1].memory.quota.limit(), 1000);
+
+    cluster.input(1, Input::PeerProgram { member: id(2), program: Etcd });
+    cluster.tick(1);
+    assert_eq!(cluster.nodes[1].memory.quota.limit(), u64::MAX);
+}
+
+#[test]
 fn a_leader_accepts_writes_and_hands_back_to_a_running_etcd() {
     let mut cluster = TestCluster::in_trial(&[Etcd, Ringd, Ringd]);
     cluster.hand_over(0, 1);
