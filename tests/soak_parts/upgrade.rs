@@ -142,26 +142,26 @@ fn upgrade_after_etcd(replaced: usize) {
     for member in 0..3 {
         cluster.replace(member, Program::Ringd);
         cluster.put(member, KEY, "value");
-        // Only the last release begins comparisons while it is a member, and this version reports no hash in them.
+        // The last release leads a comparison with this version.
         if replaced == 3 && member < 2 {
             cluster.hand_over_to(2);
-            wait_for_comparison(&cluster, if member == 0 { "equal" } else { "incomplete" });
+            wait_for_comparison(&cluster);
         }
     }
 
     (0..3).for_each(|member| cluster.wait_for_stage(member, Stage::TakenOver));
     let current = f64::from(FormatLevel::CURRENT.get());
     wait_until("the current format level", || cluster.metric(0, "ringd_format_level") == current);
-    wait_for_comparison(&cluster, "equal");
+    wait_for_comparison(&cluster);
 
     assert_eq!(cluster.call(0, &AlarmRequest::default()).alarms, []);
     assert_eq!(cluster.insist(0, "GET", "/v2/keys/old", "").status, 200);
     assert_all_run(&cluster);
 }
 
-/// Waits for a comparison with this result that begins after this call.
-fn wait_for_comparison(cluster: &Cluster, result: &str) {
-    let count = || cluster.metric(2, &format!("ringd_state_comparisons_total{{result=\"{result}\"}}"));
+/// Waits for a comparison that begins after this call, and finds equal states.
+fn wait_for_comparison(cluster: &Cluster) {
+    let count = || cluster.metric(2, r#"ringd_state_comparisons_total{result="equal"}"#);
     let earlier = count();
     wait_until("a comparison", || count() > earlier + 1.0);
 }
