@@ -96,6 +96,8 @@ pub struct RaftLog {
     snapshot: Option<Snapshot>,
     /// Whether a follower needed a snapshot, and there was none that was recent enough and had the follower as a member.
     snapshot_missed: Cell<bool>,
+    /// The members that get no snapshot at the moment.
+    withheld_from: Vec<u64>,
 }
 
 impl RaftLog {
@@ -129,6 +131,7 @@ impl RaftLog {
             unreadable: 0,
             snapshot: None,
             snapshot_missed: Cell::new(false),
+            withheld_from: Vec::new(),
         };
         log.append(&entries);
         log
@@ -327,6 +330,14 @@ impl RaftLog {
         self.snapshot_missed.take()
     }
 
+    pub(super) fn withhold_snapshot(&mut self, members: Vec<u64>) {
+        self.withheld_from = members;
+    }
+
+    pub(super) fn is_snapshot_withheld(&self, member: u64) -> bool {
+        self.withheld_from.contains(&member)
+    }
+
     /// Sets the newest snapshot on disk. Ignores snapshots that are not newer than the current one.
     pub fn set_snapshot(&mut self, index: u64, term: u64, conf_state: ConfState) {
         if self.snapshot.as_ref().is_some_and(|known| known.get_metadata().index >= index) {
@@ -429,6 +440,10 @@ impl Storage for RaftLog {
     }
 
     fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<Snapshot> {
+        if self.is_snapshot_withheld(to) {
+            return Err(raft::Error::Store(StorageError::SnapshotTemporarilyUnavailable));
+        }
+
         // A member rejects snapshots from before it joined, because they don't include the member.
         let knows = |snapshot: &Snapshot| {
             let members = snapshot.get_metadata().get_conf_state();

@@ -22,6 +22,7 @@ pub(crate) mod backlog;
 mod blocked;
 pub(crate) mod followers;
 pub mod handover;
+mod transfers;
 mod validation;
 
 use raft::eraftpb::{HardState, SnapshotMetadata};
@@ -164,6 +165,7 @@ pub struct Replica {
     leader_floor: Option<Term>,
     blocking: Blocking,
     activity: followers::Activity,
+    transfer_pauses: transfers::Pauses,
     rejected: Rejections,
     seed: u64,
     election_ticks: usize,
@@ -237,6 +239,7 @@ impl Replica {
             leader_floor: None,
             blocking: Blocking::default(),
             activity: followers::Activity::default(),
+            transfer_pauses: BTreeMap::new(),
             rejected: Rejections::default(),
             seed: start.seed,
             election_ticks: start.election_ticks,
@@ -250,6 +253,7 @@ impl Replica {
     /// Reports that one heartbeat interval has passed.
     pub fn tick(&mut self) {
         self.ticks += 1;
+        self.withhold_snapshot();
         if self.waits_for_disks() {
             return;
         }
@@ -466,6 +470,7 @@ impl Replica {
         if ok {
             self.follower_loads(to.get());
         }
+        self.note_transfer(to, ok);
         self.requested_snapshot_sent(to);
         self.raw.report_snapshot(to.get(), if ok { SnapshotStatus::Finish } else { SnapshotStatus::Failure });
     }
@@ -859,10 +864,15 @@ impl Replica {
             })
     }
 
-    /// Whether this node is the leader, and sends a snapshot to the member, which can't store new entries in the meantime.
+    /// Whether this node is the leader, and has yet to send a snapshot to the member, which can't store new entries in the meantime.
     pub(crate) fn lacks_log(&self, member: MemberId) -> bool {
-        let receives_snapshot = |progress: &Progress| progress.state == ProgressState::Snapshot;
-        self.is_leader() && self.raw.raft.prs().get(member.get()).is_some_and(receives_snapshot)
+        let is_paused = self.raw.store().is_snapshot_withheld(member.get());
+        let awaits_snapshot = |progress: &Progress| match progress.state {
+            ProgressState::Snapshot => true,
+            ProgressState::Probe => is_paused,
+            ProgressState::Replicate => false,
+        };
+        self.is_leader() && self.raw.raft.prs().get(member.get()).is_some_and(awaits_snapshot)
     }
 
     /// A learner that has caught up and for which `may` returns true. `None` if this node isn't the leader.

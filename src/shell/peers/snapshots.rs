@@ -64,8 +64,6 @@ const SLOW_START: Duration = Duration::from_secs(30);
 const COUNTER_MAX: u64 = 1 << 60;
 /// Time limit for the receiver's response. The receiver checks a few gigabytes per second.
 const VERDICT_LIMIT: Duration = Duration::from_secs(120);
-/// Pause before a failure is reported to raft, which requests the next attempt immediately.
-const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// Sends the snapshots that raft requests.
 pub async fn send_all(streams: Rc<PeerStreams>) {
@@ -88,7 +86,6 @@ pub async fn send_all(streams: Rc<PeerStreams>) {
                             streams.member.values.is_suspicious.set(true);
                             streams.member.input(Input::SnapshotUnreadable);
                         }
-                        Timer::new(RETRY_PAUSE).await;
                     }
                 }
                 if streams.member.node.borrow().awaits_transfer(&message) {

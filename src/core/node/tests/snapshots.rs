@@ -254,3 +254,34 @@ fn an_incremental_snapshot_needs_new_entries() {
     assert_eq!(node.applied(), done.index);
     assert!(!effects.snapshot_begun, "no entries after the snapshot from the leader");
 }
+
+/// A cluster whose leader has begun to send a snapshot to node 2. The transfer doesn't end by itself.
+pub(super) fn with_transfer() -> (TestCluster, SnapshotSummary) {
+    let mut cluster = TestCluster::with_leader(3);
+    cluster.isolated = vec![2];
+    cluster.tick(25);
+    let (_, done) = snapshot(&mut cluster, 0);
+
+    cluster.isolated.clear();
+    cluster.tick(3);
+    assert_eq!(cluster.snapshots, 1);
+    (cluster, done)
+}
+
+#[test]
+fn the_pause_after_a_failed_transfer_grows_until_one_succeeds() {
+    let (mut cluster, _) = with_transfer();
+    let mut ticks_until_next = |ok| {
+        let earlier = cluster.snapshots;
+        cluster.input(0, Input::SnapshotSent { to: MemberId::new(3), ok });
+        (1..1000).find(|_| {
+            cluster.tick(1);
+            cluster.snapshots > earlier
+        })
+    };
+    assert_eq!([false; 7].map(&mut ticks_until_next), [5, 10, 20, 40, 80, 160, 160].map(Some));
+
+    // The follower hasn't got the snapshot after all.
+    assert!(ticks_until_next(true).is_some());
+    assert_eq!(ticks_until_next(false), Some(5));
+}
