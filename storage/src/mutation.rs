@@ -95,11 +95,14 @@ pub enum ProgressMutation {
     KeepWaitingFiles,
     /// The quota for the memory relies on members that are down.
     CountAbsentMembers,
+    /// A brief stall of the leader's disk moves the leadership while a follower catches up.
+    HandOverDuringCatchUp,
 }
 
 #[doc(hidden)]
 impl ProgressMutation {
-    pub const ALL: [Self; 3] = [Self::DropFollowerEntries, Self::KeepWaitingFiles, Self::CountAbsentMembers];
+    pub const ALL: [Self; 4] =
+        [Self::DropFollowerEntries, Self::KeepWaitingFiles, Self::CountAbsentMembers, Self::HandOverDuringCatchUp];
 
     /// Like [`turn_on`].
     pub fn turn_on(mutation: Option<Self>) {

@@ -12,6 +12,7 @@ use super::snapshots::SnapshotPolicy;
 use crate::cluster::logged_members::affects_members;
 use crate::raft::entries::entry_from_record;
 use crate::raft::raft_log::RaftLog;
+use crate::raft::replica::handover::StallLimits;
 use crate::state::install::State;
 use crate::v2::StoreOptions;
 
@@ -103,6 +104,18 @@ impl NodeStart {
             store_options,
             now,
             may_have_forgotten: recovered.must_catch_up,
+        }
+    }
+}
+
+impl NodeConfig {
+    /// Half of the election timeout, and during a catch-up half of the time after which requests fail.
+    pub(super) fn stall_limits(&self) -> StallLimits {
+        let half_ms = |ticks: u64| (self.heartbeat.as_millis() as u64).saturating_mul(ticks) / 2;
+        StallLimits {
+            usual_ms: half_ms(self.election_ticks as u64),
+            catch_up_ms: half_ms(self.request_timeout_ticks),
+            catch_up_entries: self.snapshots.catch_up_entries,
         }
     }
 }

@@ -159,6 +159,7 @@ impl Node {
         let snapshots =
             Snapshots::new(config.snapshots.clone(), config.request_timeout_ticks, base, replica.last_index());
         let format_levels = FormatLevels::new(id, config.format_level);
+        let handover = Handover::new(config.stall_limits());
         Ok(Self {
             shared: Shared { config, replica, machine, format_levels, tick: 0, now },
             early_effects: Effects::default(),
@@ -171,7 +172,7 @@ impl Node {
             reads: Reads::new(id, now),
             reconfig: Reconfig::default(),
             removal: OwnRemoval::default(),
-            handover: Handover::default(),
+            handover,
             expiry: Expiry::new(),
             leases: Leases::new(id, now),
             snapshots,

@@ -100,6 +100,36 @@ fn a_leader_with_a_stalled_disk_transfers_its_leadership() {
 }
 
 #[test]
+fn a_stall_counts_from_half_of_the_election_timeout_on() {
+    let mut cluster = TestCluster::new(3);
+    let patient = NodeConfig { heartbeat: Duration::from_millis(500), ..config(1) };
+    cluster.nodes[0] = start(patient, &cluster.disks[0], cluster.now);
+    cluster.run();
+    cluster.input(0, Input::Campaign);
+    cluster.tick(3);
+
+    cluster.stalled = vec![0];
+    cluster.put(0, 1, "/a", "1", None);
+    cluster.run();
+    stall(&mut cluster, 100..=2400);
+    assert!(cluster.nodes[0].is_leader());
+    stall(&mut cluster, 2500..=2600);
+    assert!(!cluster.nodes[0].is_leader());
+}
+
+#[test]
+fn a_leader_that_sends_a_snapshot_stays_until_a_stall_endangers_requests() {
+    let (mut cluster, _) = super::snapshots::with_transfer();
+    cluster.stalled = vec![0];
+    cluster.put(0, 100, "/a", "1", None);
+    cluster.run();
+    stall(&mut cluster, 100..=3400);
+    assert!(cluster.nodes[0].is_leader());
+    stall(&mut cluster, 3500..=3600);
+    assert!(!cluster.nodes[0].is_leader());
+}
+
+#[test]
 fn a_leader_stays_if_the_disks_of_its_followers_stall_too() {
     let mut cluster = TestCluster::with_leader(3);
     cluster.tick(3);

@@ -70,6 +70,13 @@ impl Replica {
         followers.min_by_key(|follower| (follower.next, follower.member))
     }
 
+    /// Whether an active follower receives a snapshot, needs entries from the WAL, or lacks more than `entries` committed ones.
+    pub(super) fn has_follower_behind(&self, entries: u64) -> bool {
+        let committed = self.raw.raft.raft_log.committed;
+        self.active_followers()
+            .any(|follower| follower.needs_segments || follower.next.get().saturating_add(entries) <= committed)
+    }
+
     /// The followers that count, and whose next entries aren't compacted.
     fn active_followers(&self) -> impl Iterator<Item = FollowerPosition> {
         let log = self.raw.store();

@@ -1,20 +1,21 @@
 //! Leadership transfers: before the process stops, at a client's request, and when the disk of the leader stalls.
 //!
 //! A stop request always results in a [`Notice::NotLeading`], even if no other member can lead. A stalled disk only leads to a
-//! transfer if a follower's disk is demonstrably faster.
+//! transfer if a follower's disk is demonstrably faster. While a follower catches up, the stall must also endanger requests, because
+//! the next leader would begin again with a snapshot of its own.
 //!
 //! raft drops proposals during a transfer. The leader therefore stores the proposals from other members, and passes each of
 //! them to the next leader or proposes it itself, at most once.
 
 use ringd_storage::ids::MemberId;
+use ringd_storage::mutation::ProgressMutation;
 
 use super::Replica;
 use crate::event::{ClientToken, Effects, Notice, ProposalFailure, ProposalOutcome, ProposalResponse};
 use crate::raft::message::room_for;
 
-/// A leader transfers its leadership when a sync takes this long. Half of the default election timeout, and ten times as long
-/// as a sync on a healthy disk.
-const DISK_STALL_MS: u64 = 500;
+/// No shorter sync counts as stalled, whatever the timeouts are. This is ten times as long as a sync on a healthy disk.
+const DISK_STALL_MS_MIN: u64 = 500;
 /// Number of consecutive ticks in which a follower's log must be ahead of this node's durable log. Under overload, or if
 /// members share a disk, all syncs are slow and a follower may be ahead by chance, so a new leader would be no better.
 const QUICKER_TICKS: u32 = 3;
@@ -28,8 +29,19 @@ struct TransferRequest {
     since: u64,
 }
 
+/// How long a sync may take before the leader hands over.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct StallLimits {
+    pub usual_ms: u64,
+    /// The limit while a follower catches up.
+    pub catch_up_ms: u64,
+    /// Other members may lack the entries of a follower that is further behind than this.
+    pub catch_up_entries: u64,
+}
+
 #[derive(Debug, Default)]
 pub struct Handover {
+    limits: StallLimits,
     requested: Option<TransferRequest>,
     /// The tick of the stop request.
     stop_since: Option<u64>,
@@ -44,6 +56,10 @@ pub struct Handover {
 }
 
 impl Handover {
+    pub(crate) fn new(limits: StallLimits) -> Self {
+        Self { limits, ..Self::default() }
+    }
+
     /// Requests a transfer because the process is about to stop.
     pub fn stop(&mut self, tick: u64) {
         self.stop_since = Some(tick);
@@ -113,7 +129,12 @@ impl Handover {
             Some(_) => 1,
             None => 0,
         };
-        if stalled_ms >= DISK_STALL_MS
+
+        let StallLimits { usual_ms, catch_up_ms, catch_up_entries } = self.limits;
+        let is_catching_up =
+            replica.has_follower_behind(catch_up_entries) && !ProgressMutation::HandOverDuringCatchUp.is_on();
+        let limit_ms = if is_catching_up { catch_up_ms } else { usual_ms };
+        if stalled_ms >= limit_ms.max(DISK_STALL_MS_MIN)
             && self.quicker_ticks >= QUICKER_TICKS
             && tick >= self.next_try
             && !replica.is_transferring()
