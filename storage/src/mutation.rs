@@ -97,12 +97,19 @@ pub enum ProgressMutation {
     CountAbsentMembers,
     /// A brief stall of the leader's disk moves the leadership while a follower catches up.
     HandOverDuringCatchUp,
+    /// The leader writes snapshots during a transfer, and always keeps the space for a further one free.
+    ReserveTwoSnapshots,
 }
 
 #[doc(hidden)]
 impl ProgressMutation {
-    pub const ALL: [Self; 4] =
-        [Self::DropFollowerEntries, Self::KeepWaitingFiles, Self::CountAbsentMembers, Self::HandOverDuringCatchUp];
+    pub const ALL: [Self; 5] = [
+        Self::DropFollowerEntries,
+        Self::KeepWaitingFiles,
+        Self::CountAbsentMembers,
+        Self::HandOverDuringCatchUp,
+        Self::ReserveTwoSnapshots,
+    ];
 
     /// Like [`turn_on`].
     pub fn turn_on(mutation: Option<Self>) {

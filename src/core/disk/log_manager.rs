@@ -35,7 +35,7 @@ use self::filling::SyncStatistics;
 use self::recent::RecentSpace;
 use super::disk_budget::reserve_bytes;
 use super::history_retention::{FirstClean, HistoryRetention};
-use super::ledger::{Ledger, Place};
+use super::ledger::{FileKind, Ledger, Place};
 use super::plan::{Needs, Plan, Pressure, plan};
 use super::retention::{KeepPolicy, SnapshotRetention};
 use crate::event::Input;
@@ -273,6 +273,10 @@ pub struct LogManager<M: Medium> {
     stage: SnapshotStage,
     /// Whether the snapshot in progress has the name of the newest one, to which a merge could write, too.
     rewrites_newest: bool,
+    /// The size of the snapshot files when the last snapshot began, if that is a full one.
+    replaced_bytes: Option<u64>,
+    /// Whether a follower receives a snapshot.
+    sends_snapshot: bool,
     markers: VecDeque<PendingMarker>,
     /// Whether the node applies no entries until it gets a snapshot from the leader.
     awaits_snapshot: bool,
@@ -359,6 +363,8 @@ impl<M: Medium> LogManager<M> {
             follower_bytes: 0,
             stage: SnapshotStage::NotStarted,
             rewrites_newest: false,
+            replaced_bytes: None,
+            sends_snapshot: false,
             markers: VecDeque::new(),
             awaits_snapshot: false,
             appended: ReadyNumber(0),
@@ -545,12 +551,13 @@ impl<M: Medium> LogManager<M> {
 
     /// Reports that the node has started a snapshot. [`Self::snapshot_stored`] or [`Self::snapshot_failed`] must follow.
     pub fn snapshot_begins(&mut self) {
-        self.stage = SnapshotStage::Writing;
+        (self.stage, self.replaced_bytes) = (SnapshotStage::Writing, None);
     }
 
     /// Like [`Self::snapshot_begins`], for a snapshot that ends with this entry.
-    pub(crate) fn snapshot_begins_at(&mut self, index: RaftIndex) {
+    pub(crate) fn snapshot_begins_at(&mut self, index: RaftIndex, is_full: bool) {
         self.snapshot_begins();
+        self.replaced_bytes = is_full.then(|| self.ledger.bytes(FileKind::Snapshots));
         self.rewrites_newest = self.retention.newest().is_some_and(|newest| newest.index == index);
     }
 
@@ -648,6 +655,15 @@ impl<M: Medium> LogManager<M> {
 
     pub(crate) const fn set_slowest_follower(&mut self, follower: Option<FollowerPosition>) {
         self.slowest_follower = follower;
+    }
+
+    pub(crate) const fn set_sends_snapshot(&mut self, sends: bool) {
+        self.sends_snapshot = sends;
+    }
+
+    /// See [`Plan::defers_snapshot`].
+    pub(crate) const fn defers_snapshot(&self) -> bool {
+        self.last_plan.defers_snapshot
     }
 
     pub(crate) const fn set_awaits_snapshot(&mut self, awaits: bool) {

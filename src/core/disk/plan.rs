@@ -9,9 +9,14 @@
 //! 4. log entries that only a follower needs.
 //!
 //! Each of them may use the space that the later ones leave. Writes are rejected only when all are gone. Copies never give way.
+//!
+//! The smallest permitted disk has three times the size of the state: for a snapshot, for its successor, and for the log. While a
+//! follower catches up, the log needs all of its part. So the space for the successor is reserved only once ([`snapshot_reserve`]),
+//! and the successor waits while a transfer keeps the old file open ([`Plan::defers_snapshot`]).
 
 use ringd_storage::archive::WAITING_BYTES_MAX;
 use ringd_storage::log::wal::SPARES_MAX;
+use ringd_storage::mutation::ProgressMutation;
 
 use super::disk_budget::{reserve_bytes, state_bytes_in};
 use super::history_retention::{Allowance, HistorySize};
@@ -38,6 +43,9 @@ const SEGMENTS_MIN: u64 = 2;
 /// receives the state before as much is written.
 const FOLLOWER_STATES: u64 = 4;
 const FOLLOWER_SEGMENTS: u64 = 16;
+/// A snapshot is only deferred while the log can still grow by the state divided by this number. The writes need that space until the
+/// snapshot is complete.
+const DEFERRAL_SHARES: u64 = 4;
 /// Removed files are freed at once on a disk with less free space.
 const SLOW_FREE_BYTES_MIN: u64 = 2 << 30;
 
@@ -97,6 +105,10 @@ pub(crate) struct LogNeeds {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct SnapshotNeeds {
     pub is_in_progress: bool,
+    /// If a full snapshot is in progress: the size of the snapshot files when it began.
+    pub replaced_bytes: Option<u64>,
+    /// Whether a follower receives a snapshot.
+    pub is_sent: bool,
     pub awaits_leader: bool,
     pub keeps_all: bool,
     pub is_deletion_due: bool,
@@ -152,6 +164,9 @@ pub(crate) struct Plan {
     pub snapshot_limit: SnapshotLimit,
     /// Whether space is short, and a snapshot would free some: old segments, or older snapshots of a larger state.
     pub needs_snapshot: bool,
+    /// Whether the length of the log causes no snapshot at the moment. Such a snapshot would take the space of a further copy of the
+    /// state and free nothing, because a transfer keeps both the old snapshot and the log.
+    pub defers_snapshot: bool,
     pub may_fit_full_snapshot: bool,
     /// Whether the free space is less than that of two snapshots. Only one snapshot stays then, and snapshots and merges take turns,
     /// because both could run out of space side by side. The same applies while [`Needs::is_short`].
@@ -247,11 +262,16 @@ pub(crate) fn plan(ledger: &Ledger, needs: &Needs) -> Plan {
     let has_garbage = disk.bytes(FileKind::Snapshots) + disk.bytes(FileKind::Deleting) > snapshot_bytes(needs);
     let frees_files = needs.log.has_applied_segments || has_garbage;
 
+    let without_follower = disk.free.saturating_add(disk.bytes(FileKind::Deleting) + needs.log.follower_bytes);
+    let can_wait = without_follower >= snapshot_bytes(needs) + state_bytes / DEFERRAL_SHARES;
+    let is_sent = snapshots.is_sent && !ProgressMutation::ReserveTwoSnapshots.is_on();
+
     Plan {
         job: next_job(ledger, needs, history, giving_way),
         state_bytes_max: state_bytes_in(disk.capacity().max(needs.recent_capacity), ledger.is_shared(), segment_bytes),
         snapshot_limit,
         needs_snapshot: is_short && !snapshots.is_in_progress && !snapshots.keeps_all && frees_files,
+        defers_snapshot: is_sent && is_scarce && ledger.is_shared() && can_wait,
         may_fit_full_snapshot,
         is_scarce,
         layers_percent_max: is_tight.then_some(if is_short { 25 } else { 50 }),
@@ -274,6 +294,20 @@ const fn snapshot_bytes(needs: &Needs) -> u64 {
     needs.state_bytes + needs.segment_bytes
 }
 
+/// The part of the state for which the next snapshot still needs free space.
+///
+/// A full snapshot in progress only needs space for its rest, and then frees the older files for its successor. Otherwise, the files
+/// that are being deleted count as free.
+fn snapshot_reserve(ledger: &Ledger, needs: &Needs) -> u64 {
+    let disk = ledger.disk(Place::Snapshots);
+    let provided = match needs.snapshots.replaced_bytes {
+        _ if ProgressMutation::ReserveTwoSnapshots.is_on() => 0,
+        Some(replaced) => disk.bytes(FileKind::Snapshots).saturating_sub(replaced),
+        None => disk.bytes(FileKind::Deleting),
+    };
+    needs.state_bytes.saturating_sub(provided)
+}
+
 fn limits(place: Place, ledger: &Ledger, needs: &Needs) -> Limits {
     let (disk, demand, segment) = (ledger.disk(place), Demand::on(place, ledger, needs), needs.segment_bytes);
     let beside_history = disk.bytes(FileKind::KeptChanges) + disk.bytes(FileKind::Index);
@@ -281,7 +315,7 @@ fn limits(place: Place, ledger: &Ledger, needs: &Needs) -> Limits {
     let unclaimed = disk.free.saturating_add(demand.retired + disk.bytes(FileKind::History) + beside_history);
 
     // Followers and the archive only leave the space for the next segment and the next snapshot.
-    let (least, for_writes) = (SEGMENTS_MIN * segment, demand.state + 2 * segment);
+    let (least, for_writes) = (SEGMENTS_MIN * segment, demand.state.min(snapshot_reserve(ledger, needs)) + 2 * segment);
     let room_with = |bytes: u64| unclaimed.saturating_add(bytes).saturating_sub(for_writes).max(least);
     let mut followers_max = room_with(waiting + demand.followers).min(follower_bytes_max(needs));
     let mut waiting_max = room_with(waiting).min(WAITING_BYTES_MAX * if ledger.is_shared() { 2 } else { 1 });
@@ -373,7 +407,7 @@ fn next_job(ledger: &Ledger, needs: &Needs, allowance: Allowance, giving_way: Op
     } else if log.has_surplus_spare {
         Job::DeleteSpare
     } else if log.wants_spare || log.may_keep_retired && has_room_for_spares(ledger, needs) {
-        Job::CreateSpare { leave_bytes: if ledger.is_shared() { leave_bytes(needs) } else { 0 } }
+        Job::CreateSpare { leave_bytes: if ledger.is_shared() { leave_bytes(ledger, needs) } else { 0 } }
     } else if log.retired_files > 0 {
         Job::DeleteRetired
     } else if needs.is_check_due {
@@ -392,11 +426,17 @@ fn has_room_for_spares(ledger: &Ledger, needs: &Needs) -> bool {
 
 /// The space that must remain free after the creation of a segment: enough for the next snapshot of any kind. If there is no spare
 /// and nothing else can free space, only enough for an incremental snapshot, which makes older segments obsolete.
-fn leave_bytes(needs: &Needs) -> u64 {
+fn leave_bytes(ledger: &Ledger, needs: &Needs) -> u64 {
     let Needs { log, snapshots, segment_bytes, state_bytes, .. } = *needs;
+    let for_snapshot = snapshot_reserve(ledger, needs) + segment_bytes;
+    // The job would count the bytes twice that the snapshot has written since the last measurement.
+    if snapshots.replaced_bytes.is_some() && ledger.free_bytes() >= for_snapshot + segment_bytes {
+        return segment_bytes;
+    }
+
     let can_free_space = log.has_applied_segments || snapshots.is_merging || snapshots.is_in_progress;
     if log.has_spare || can_free_space || snapshots.awaits_leader {
-        snapshot_bytes(needs)
+        for_snapshot
     } else {
         segment_bytes.min(state_bytes + reserve_bytes(segment_bytes))
     }

@@ -131,6 +131,16 @@ impl Node {
         self.term().get() == offer.term
     }
 
+    /// The reason why the rest of this transfer would be useless. It would also keep the snapshot's files, and delay the next one.
+    #[doc(hidden)]
+    pub fn transfer_obstacle(&self, offer: &PeerMessage) -> Option<&'static str> {
+        if !self.awaits_transfer(offer) {
+            Some("there was an election, and the new leader sends its own")
+        } else {
+            self.shared.replica.has_dropped(offer.to).then_some("the log no longer has the entries after it")
+        }
+    }
+
     /// Lets the node take notes for the change index. Must precede the first turn, and [`Node::take_notes`] must follow each turn.
     pub fn begin_notes(&mut self) {
         self.shared.machine.begin_notes();

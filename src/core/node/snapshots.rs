@@ -112,6 +112,8 @@ pub(super) struct Resources {
     pub(super) limit: SnapshotLimit,
     /// Whether layers are being merged.
     pub(super) is_merging: bool,
+    /// Whether the length of the log causes no snapshot at the moment.
+    pub(super) is_deferred: bool,
     /// See [`super::Node::set_memory_short`].
     pub(super) is_memory_short: bool,
 }
@@ -182,6 +184,7 @@ impl Snapshots {
                 needs_space: false,
                 limit: SnapshotLimit::Any,
                 is_merging: false,
+                is_deferred: false,
                 is_memory_short: false,
             },
             defragmentation: Defragmentation::default(),
@@ -203,6 +206,10 @@ impl Snapshots {
         matches!(self.phase, Phase::Capturing { .. } | Phase::Storing(_))
     }
 
+    pub(super) const fn is_full_in_progress(&self) -> bool {
+        matches!(&self.phase, Phase::Capturing { attempt, .. } | Phase::Storing(attempt) if attempt.summary.base.is_none())
+    }
+
     /// Whether the last snapshot has failed, or the next one doesn't fit on the disk.
     pub(super) fn is_impossible(&self, machine: &Machine) -> bool {
         matches!(self.phase, Phase::Failed { .. }) || self.lacks_space(machine)
@@ -221,7 +228,7 @@ impl Snapshots {
             return None;
         }
 
-        let Resources { needs_space, limit, is_merging, is_memory_short } = self.resources;
+        let Resources { needs_space, limit, is_merging, is_deferred, is_memory_short } = self.resources;
         if limit == SnapshotLimit::IncrementalOnly {
             let why = "the disk has no space for a full snapshot; delete and compact keys first, or enlarge the disk";
             self.defragmentation.reject(why, responses);
@@ -250,7 +257,8 @@ impl Snapshots {
         let for_follower = replica.take_snapshot_missed() && (new_entries > 0 || is_retry_due);
         let is_log_long = new_entries >= self.policy.entries.max(1) || new_bytes >= self.policy.bytes;
         // If the state is larger than the new entries, a full snapshot would mostly repeat the previous one.
-        let for_log = is_log_long && (base.is_some() || new_bytes >= machine.bytes().min(self.policy.bytes));
+        let for_log =
+            is_log_long && !is_deferred && (base.is_some() || new_bytes >= machine.bytes().min(self.policy.bytes));
         // Values can only leave the memory through a snapshot.
         let for_memory = is_retry_due && (is_memory_short || self.is_log_long(replica))
             || may_try && self.long_values.need_snapshot();

@@ -61,6 +61,7 @@ impl<M: Medium> MemberCore<'_, M> {
 
         node.handle(room, *now);
         node.snapshots.resources.is_merging = log.is_merging();
+        node.snapshots.resources.is_deferred = log.defers_snapshot();
         node.takeover.is_disk_full = log.is_full();
         node.poll(*now, effects);
 
@@ -77,7 +78,9 @@ impl<M: Medium> MemberCore<'_, M> {
         let Self { node, log, files, .. } = self;
         for notice in &effects.notices {
             match *notice {
-                Notice::SnapshotStarted { index } => log.snapshot_begins_at(index),
+                Notice::SnapshotStarted { index } => {
+                    log.snapshot_begins_at(index, node.snapshots.is_full_in_progress())
+                }
                 Notice::SnapshotInstalled { index } => {
                     // The marker is only an upper bound for the snapshots that count, so the highest term includes this one.
                     log.snapshot_installed(SnapshotMarker { index, term: Term::new(u64::MAX) });
@@ -94,6 +97,7 @@ impl<M: Medium> MemberCore<'_, M> {
         node.shared.replica.trim_log(tail_bytes);
         node.shared.replica.set_first_in_wal(log.wal().first_entry());
         log.set_slowest_follower(node.shared.replica.slowest_follower());
+        log.set_sends_snapshot(node.shared.replica.sends_snapshot());
 
         log.set_awaits_snapshot(node.is_blocked());
         log.set_compacted_deletion_bytes(node.mvcc().compacted_deletion_bytes());

@@ -134,9 +134,8 @@ async fn send(streams: &Rc<PeerStreams>, message: &PeerMessage) -> io::Result<u6
     transfer::limited(STALL_LIMIT, transfer::send(&mut stream, &bytes)).await?;
 
     send_chunks(snapshot, bytes, async |chunk| {
-        // The new leader's snapshot would have to wait for this one.
-        if !streams.member.node.borrow().awaits_transfer(message) {
-            return Err(io::Error::other("there was an election, and the new leader sends its own"));
+        if let Some(obstacle) = streams.member.node.borrow().transfer_obstacle(message) {
+            return Err(io::Error::other(obstacle));
         }
         transfer::limited(STALL_LIMIT, transfer::send(&mut stream, chunk)).await
     })

@@ -38,6 +38,8 @@ impl<M: Medium> LogManager<M> {
             log: self.log_needs(),
             snapshots: SnapshotNeeds {
                 is_in_progress: self.stage != SnapshotStage::NotStarted,
+                replaced_bytes: self.replaced_bytes.filter(|_| self.stage != SnapshotStage::NotStarted),
+                is_sent: self.sends_snapshot,
                 awaits_leader: self.awaits_snapshot,
                 keeps_all: self.retention.keeps_all(),
                 is_deletion_due: self.retention.is_due() && !self.keeps_later_history(),

@@ -147,3 +147,55 @@ fn nothing_waits_for_files_that_cannot_be_removed() {
     let plan = plan(&case.ledger(true), &Needs { has_failed: true, ..case.needs() });
     assert_eq!((plan.job, plan.can_give_way), (None, false));
 }
+
+/// A leader with a state of 1,200 MiB on a disk of the documented size. `files` are all of its files.
+fn catch_up(files: &[(FileKind, u64)], followers: u64, snapshots: SnapshotNeeds) -> Plan {
+    const SIZE: u64 = 3 * 1200 + 256;
+    let file =
+        |&(kind, mib): &(FileKind, u64)| LedgerFile { kind, place: Place::Log, path: String::new(), bytes: mib * MIB };
+    let mut disk = Disk::default();
+    disk.size = DiskSize { bytes: SIZE * MIB, is_memory: false };
+    disk.free = (SIZE - files.iter().map(|(_, mib)| mib).sum::<u64>()) * MIB;
+
+    let log = LogNeeds {
+        follower_bytes: followers * MIB,
+        wants_spare: true,
+        has_applied_segments: true,
+        ..LogNeeds::default()
+    };
+    let needs = Needs { segment_bytes: 64 * MIB, state_bytes: 1200 * MIB, log, snapshots, ..Needs::default() };
+    plan(&Ledger::new(files.iter().map(file).collect(), [disk; 2], true), &needs)
+}
+
+#[test]
+fn a_snapshot_waits_for_a_transfer_while_it_would_still_fit_later() {
+    let sent = SnapshotNeeds { is_sent: true, ..SnapshotNeeds::default() };
+    assert!(catch_up(&[(Snapshots, 1200), (Log, 1000)], 0, sent).defers_snapshot);
+    assert!(!catch_up(&[(Snapshots, 1200), (Log, 1000)], 0, SnapshotNeeds::default()).defers_snapshot);
+    assert!(!catch_up(&[(Snapshots, 1200), (Log, 1100)], 0, sent).defers_snapshot);
+
+    // The transfer keeps a replaced snapshot, which is freed if the follower is dropped.
+    let plan = catch_up(&[(Snapshots, 1200), (Deleting, 1200), (Log, 1200)], 1000, sent);
+    assert_eq!((plan.defers_snapshot, plan.frees_space), (true, false));
+    assert!(catch_up(&[(Snapshots, 1200), (Deleting, 1200), (Log, 1400)], 1000, sent).frees_space);
+}
+
+#[test]
+fn a_full_snapshot_takes_no_space_from_a_follower_that_catches_up() {
+    let full = SnapshotNeeds { is_in_progress: true, replaced_bytes: Some(1200 * MIB), ..SnapshotNeeds::default() };
+    let spare = |mib| Some(Job::CreateSpare { leave_bytes: mib * MIB });
+    for written in [0, 600, 1200] {
+        assert_eq!(catch_up(&[(Snapshots, 1200 + written), (Log, 1200)], 1000, full).job, spare(64), "{written}");
+    }
+    assert_eq!(
+        catch_up(&[(Snapshots, 1200), (Deleting, 900), (Log, 1200)], 1000, SnapshotNeeds::default()).job,
+        spare(364)
+    );
+
+    // The rest of the snapshot still comes first.
+    assert_eq!(catch_up(&[(Snapshots, 1800), (Log, 1400)], 0, full).job, spare(664));
+    assert_eq!(
+        catch_up(&[(Snapshots, 1800), (Log, 1400)], 1000, full).job,
+        Some(Job::DropFollower { lacks_space: true })
+    );
+}

@@ -285,3 +285,15 @@ fn the_pause_after_a_failed_transfer_grows_until_one_succeeds() {
     assert!(ticks_until_next(true).is_some());
     assert_eq!(ticks_until_next(false), Some(5));
 }
+
+#[test]
+fn a_transfer_is_given_up_when_the_entries_after_it_are_gone() {
+    let (mut cluster, done) = with_transfer();
+    snapshot(&mut cluster, 20);
+    assert_eq!(cluster.nodes[0].transfer_obstacle(&offer(&done)), None);
+
+    // This exceeds the limit for the entries of followers.
+    cluster.put(0, 100, "/large", &"v".repeat(20_000), None);
+    snapshot(&mut cluster, 40);
+    assert_eq!(cluster.nodes[0].transfer_obstacle(&offer(&done)), Some("the log no longer has the entries after it"));
+}

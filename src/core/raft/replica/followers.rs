@@ -58,9 +58,7 @@ impl Replica {
     /// need the entries after it. `None` if this node isn't the leader or has no active followers.
     #[must_use]
     pub fn held_by_followers(&self) -> Option<RaftIndex> {
-        let is_in_memory = |next: RaftIndex| !self.raw.store().is_only_in_wal(next.get());
-        let nexts = self.active_followers().map(|follower| follower.next);
-        let next = nexts.filter(|next| *next >= self.activity.first_in_wal || is_in_memory(*next)).min()?;
+        let next = self.active_followers().map(|follower| follower.next).filter(|next| self.can_send(*next)).min()?;
         Some(RaftIndex::new(next.get() - 1))
     }
 
@@ -68,6 +66,24 @@ impl Replica {
     pub(crate) fn slowest_follower(&self) -> Option<FollowerPosition> {
         let followers = self.active_followers().filter(|follower| follower.next >= self.activity.first_in_wal);
         followers.min_by_key(|follower| (follower.next, follower.member))
+    }
+
+    /// Whether a follower receives a snapshot that it can continue from the log.
+    pub(crate) fn sends_snapshot(&self) -> bool {
+        self.active_followers().any(|follower| follower.receives_snapshot && self.can_send(follower.next))
+    }
+
+    /// Whether the member receives a snapshot, but the log no longer has the entries after it.
+    pub(crate) fn has_dropped(&self, member: u64) -> bool {
+        let progress = self.raw.raft.prs().get(member).filter(|progress| progress.state == ProgressState::Snapshot);
+        progress
+            .is_some_and(|progress| !self.can_send(RaftIndex::new(progress.matched.max(progress.pending_snapshot) + 1)))
+    }
+
+    /// Whether the memory or the WAL has the entries from `next` on.
+    fn can_send(&self, next: RaftIndex) -> bool {
+        let log = self.raw.store();
+        next.get() > log.base_index() && (next >= self.activity.first_in_wal || !log.is_only_in_wal(next.get()))
     }
 
     /// Whether an active follower receives a snapshot, needs entries from the WAL, or lacks more than `entries` committed ones.
