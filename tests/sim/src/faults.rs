@@ -369,6 +369,7 @@ impl Simulation {
             return;
         }
         self.note(host, format_args!("{how}"));
+        self.note_disturbance();
         self.host_faults[at].crash_after = None;
         self.break_connections(host);
         let down = self.rng.range(50 * MILLI, 4 * SECOND);

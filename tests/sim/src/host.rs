@@ -50,9 +50,12 @@ use ringd_storage::snapshot::{
 
 use crate::disk::SimDisk;
 use crate::events::{Incarnation, Nanos};
+use crate::transfers::OutgoingSnapshot;
 
 /// The number of snapshots that a member keeps. Low, so that old snapshots are deleted often.
 const SNAPSHOTS_KEPT: usize = 2;
+/// The log causes a snapshot at this length, as in the server.
+const SEGMENTS_PER_SNAPSHOT: u64 = 4;
 /// The event history gets this fraction of the disk, as in [`ringd_core::disk::disk_budget::DiskBudget`]. The other sizes of
 /// `DiskBudget` are too large for simulated disks.
 const HISTORIES_PER_DISK: u64 = 16;
@@ -158,6 +161,7 @@ pub struct MemberProcess {
     merge: Option<(Box<Publish<MemoryMedium>>, SnapshotMarker)>,
     pub merge_planned: bool,
     installation: Option<SnapshotInstall>,
+    pub(crate) transfers: Vec<OutgoingSnapshot>,
     pub files: SnapshotFiles<MemoryMedium>,
     /// The result of a read for `files`, until the next step.
     placement_read: Option<ReadResult<MemoryFile>>,
@@ -266,7 +270,7 @@ impl Host {
             request_timeout_ticks: 70,
             snapshots: SnapshotPolicy {
                 entries: self.config.snapshot_entries,
-                bytes: u64::MAX,
+                bytes: SEGMENTS_PER_SNAPSHOT * self.config.segment_bytes,
                 catch_up_entries: self.config.catch_up_entries,
                 lagging_bytes: self.config.lagging_bytes,
                 log_bytes: self.config.log_bytes,
@@ -315,6 +319,7 @@ impl Host {
             merge: None,
             merge_planned: false,
             installation: None,
+            transfers: Vec::new(),
             placement_read: None,
             placement_planned: false,
             log_read: None,
@@ -333,13 +338,18 @@ impl Host {
 
     /// Reads a snapshot to send it to the member `to`. Fails if the snapshot was removed or is damaged.
     pub fn read_snapshot(&self, marker: SnapshotMarker, to: MemberId) -> Result<(String, Vec<u8>), SnapshotError> {
+        Ok((snapshot_name(marker), read_to_end(self.open_snapshot(marker, to)?)?))
+    }
+
+    /// Like [`Self::read_snapshot`], but the files stay open until the stream is dropped.
+    pub(crate) fn open_snapshot(
+        &self,
+        marker: SnapshotMarker,
+        to: MemberId,
+    ) -> Result<SnapshotStream<MemoryFile>, SnapshotError> {
         let may_lack_values = self.process.as_ref().is_some_and(|process| process.node.may_send_without_values(to));
         let open = if may_lack_values { SnapshotStream::with_lost_values } else { SnapshotStream::new };
-
-        let (name, mut bytes) = (snapshot_name(marker), Vec::new());
-        let mut stream = open(&SnapshotReader::open(&self.disk.snap, &name)?)?;
-        while stream.read_piece(&mut bytes)?.is_more() {}
-        Ok((name, bytes))
+        open(&SnapshotReader::open(&self.disk.snap, &snapshot_name(marker))?)
     }
 
     /// Stores a snapshot that another member has sent. The file gets its final name when its content is durable.
@@ -387,6 +397,12 @@ impl Host {
         snap.rename(&temporary, name)?;
         snap.sync_dir()
     }
+}
+
+pub(crate) fn read_to_end(mut stream: SnapshotStream<MemoryFile>) -> Result<Vec<u8>, SnapshotError> {
+    let mut bytes = Vec::new();
+    while stream.read_piece(&mut bytes)?.is_more() {}
+    Ok(bytes)
 }
 
 /// Loads a snapshot, whose long values stay in its files.

@@ -21,6 +21,7 @@ pub mod run;
 pub mod scenario;
 mod side_files;
 pub mod simulation;
+mod transfers;
 pub mod turn;
 pub mod v2_auth;
 pub mod v2_client;

@@ -21,6 +21,8 @@ pub enum Mark {
     ReplacedLayer,
     /// A snapshot from an earlier term has arrived while its sender leads again.
     OutdatedTransfer,
+    /// A leader has given up a transfer, because its log no longer has the entries after the snapshot.
+    AbandonedTransfer,
     /// All members of a cluster from etcd have taken over.
     Takeover,
     /// A leader in a trial has sent a checkpoint as its snapshot.

@@ -4,19 +4,15 @@
 //! lost message doesn't affect the following ones. Forwarded proposals are never duplicated: streams don't duplicate,
 //! and members don't send them again.
 
-use std::io::ErrorKind;
-use std::rc::Rc;
-
 use ringd_core::cluster::bootstrap::{ClusterReport, Decision, decide};
 use ringd_core::cluster::membership::BOOTSTRAP_TERM;
 use ringd_core::event::{Input, Install, Standing};
 use ringd_core::raft::message::{MessageType, PeerMessage, cut, is_forwarded_proposal, room_for};
 use ringd_storage::ids::{MemberId, RaftIndex};
-use ringd_storage::log::format::{Identity, SnapshotMarker};
-use ringd_storage::snapshot::{SnapshotError, SnapshotFault};
+use ringd_storage::log::format::Identity;
 
 use crate::config::FaultKind;
-use crate::events::{HostId, MILLI, Nanos, SECOND, SimEvent, SnapshotTransfer};
+use crate::events::{HostId, MILLI, Nanos, SimEvent};
 use crate::marks::Mark;
 use crate::rng::Rng;
 use crate::simulation::{HOSTS_MAX, Simulation};
@@ -37,12 +33,19 @@ struct LinkState {
 pub struct Network {
     links: [[LinkState; HOSTS_MAX]; HOSTS_MAX],
     cuts: u32,
-    rng: Rng,
+    pub(crate) rng: Rng,
+    /// The duration of each transfer of a snapshot, if a scenario has chosen one.
+    pub(crate) transfer_time: Option<Nanos>,
 }
 
 impl Network {
     pub fn new(seed: u64) -> Self {
-        Self { links: [[LinkState::default(); HOSTS_MAX]; HOSTS_MAX], cuts: 0, rng: Rng::new(seed, 3) }
+        Self {
+            links: [[LinkState::default(); HOSTS_MAX]; HOSTS_MAX],
+            cuts: 0,
+            rng: Rng::new(seed, 3),
+            transfer_time: None,
+        }
     }
 
     fn link(&mut self, from: HostId, to: HostId) -> &mut LinkState {
@@ -83,11 +86,6 @@ impl Network {
     pub fn reorder(&mut self, host: HostId, until: Nanos) {
         self.links[usize::from(host)].iter_mut().for_each(|link| link.reordered_until = until);
     }
-}
-
-/// Whether a snapshot file can't be read. A missing file doesn't count, because a newer snapshot may have replaced it.
-fn is_damage(error: &SnapshotError) -> bool {
-    !matches!(&error.fault, SnapshotFault::Io(source) if source.kind() == ErrorKind::NotFound)
 }
 
 impl Simulation {
@@ -217,72 +215,6 @@ impl Simulation {
         } else {
             self.note(to, format_args!("log has no room for {bytes} bytes of entries"));
             self.plan_file_work(to);
-        }
-    }
-
-    fn send_snapshot(&mut self, from: HostId, to: HostId, install: Install, message: PeerMessage) {
-        let at = usize::from(from);
-        let incarnation = self.hosts[at].incarnation;
-        let member = MemberId::new(message.to);
-        let marker = SnapshotMarker { index: install.index, term: install.term };
-        let file = self.hosts[at].read_snapshot(marker, member);
-        let wall = self.hosts[at].clock(self.now);
-        if file.as_ref().is_err_and(is_damage)
-            && let Some(process) = &mut self.hosts[at].process
-        {
-            process.suspects_damage = true;
-            process.node.handle(Input::SnapshotUnreadable, wall);
-        }
-
-        let break_ppm = self.config.snapshot_break_ppm;
-        let breaks = self.healed_at.is_none() && self.fault_rng(FaultKind::SnapshotBreak).chance(break_ppm);
-        self.note(from, format_args!("sends snapshot {} to host {to} (breaks off: {breaks})", marker.index));
-        self.check_transfer(to, message.term, marker.index);
-        match file {
-            Ok((file_name, bytes)) if !breaks && !self.network.is_cut(from, to) => {
-                // The file is sent on its own stream, which takes longer.
-                let arrives = self.arrival(from, to) + self.network.rng.range(MILLI, self.config.transfer_time_max());
-                let transfer =
-                    SnapshotTransfer { from: (from, incarnation), message, file_name, bytes: Rc::new(bytes) };
-                self.queue.plan(arrives, SimEvent::DeliverSnapshot(to, Box::new(transfer)));
-            }
-            _ => {
-                if breaks {
-                    self.count(FaultKind::SnapshotBreak);
-                }
-                let notices = self.now + self.network.rng.range(MILLI, SECOND);
-                self.queue.plan(notices, SimEvent::SnapshotSent(from, incarnation, member, false));
-            }
-        }
-    }
-
-    pub(crate) fn deliver_snapshot(&mut self, to: HostId, transfer: SnapshotTransfer) {
-        let SnapshotTransfer { from: (from, incarnation), message, file_name, bytes } = transfer;
-        let member = MemberId::new(message.to);
-        let at = usize::from(to);
-        let wall = self.hosts[at].clock(self.now);
-        let arrives = !self.network.is_cut(from, to) && self.hosts[at].id == member && self.hosts[at].process.is_some();
-        let sender = self.hosts[usize::from(from)].process.as_ref();
-        let is_awaited = sender.is_some_and(|sender| sender.node.awaits_transfer(&message));
-        if !is_awaited && sender.is_some_and(|sender| sender.node.is_leader()) {
-            self.mark(Mark::OutdatedTransfer);
-        }
-
-        let replaces_layer = self.hosts[at].reads_other_file(&file_name, &bytes);
-        let ok = arrives
-            && self.hosts[at].receive_snapshot(&file_name, &bytes, wall).is_ok()
-            && self.hosts[at].has_readable_snapshot(&file_name);
-        if ok {
-            if replaces_layer {
-                self.mark(Mark::ReplacedLayer);
-            }
-            self.transfer_arrived(to, message.term, RaftIndex::new(message.get_snapshot().get_metadata().index));
-            self.checkers.votes.receives_from_leader(message.to, message.term);
-            self.input(to, Input::Peer(message));
-        }
-        let noticed_at = self.now + self.network.rng.range(MILLI, 20 * MILLI);
-        if is_awaited {
-            self.queue.plan(noticed_at, SimEvent::SnapshotSent(from, incarnation, member, ok));
         }
     }
 

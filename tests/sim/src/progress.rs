@@ -2,7 +2,8 @@
 //!
 //! 1. No write is refused for lack of space, if the disk has the size that the manual asks for.
 //! 2. No member ends itself, unless a majority runs without it.
-//! 3. A member that has received a snapshot catches up from the log, unless the leader has said why it can't.
+//! 3. A member catches up with one snapshot, unless a fault interferes, or the writes are faster than the transfer.
+//! 4. That takes little longer than the transfer.
 
 use ringd_core::disk::log_manager::{PlanNotice, WriteRejection};
 use ringd_core::raft::message::{MessageType, PeerMessage};
@@ -15,14 +16,25 @@ use crate::simulation::{FailureClass, HOSTS_MAX, Simulation};
 /// The manual asks for a disk with space for this many copies of the state, and for [`DISK_SEGMENTS`].
 const DISK_STATES: u64 = 3;
 const DISK_SEGMENTS: u64 = 4;
+/// The manual's limit for the log of a slow follower.
+const FOLLOWER_STATES: u64 = 4;
+const FOLLOWER_SEGMENTS: u64 = 16;
 /// How long a member may need to notice that a full disk has space again, and to use it.
 const SPACE_DELAY: Nanos = 5 * SECOND;
 /// A leader waits a little longer than this for a silent member that has received a snapshot.
-const CATCH_UP_TIME: Nanos = 50 * SECOND;
+const LOADING_TIME: Nanos = 50 * SECOND;
+/// How long a member may need to catch up, in addition to the transfer.
+const CATCH_UP_TIME: Nanos = 10 * SECOND;
+/// A shorter stall of a disk explains neither a second snapshot nor a delay.
+const LONG_STALL: Nanos = 3 * SECOND;
+/// How long an election may take after its cause.
+const ELECTION_TIME: Nanos = 3 * SECOND;
 
 #[derive(Default)]
 pub(crate) struct Progress {
     hosts: [HostProgress; HOSTS_MAX],
+    /// When there last was a fault that can cause an election.
+    disturbed_at: Nanos,
 }
 
 #[derive(Default)]
@@ -43,6 +55,10 @@ struct Transfer {
     has_arrived: bool,
     /// The last entry that the receiver has acknowledged since.
     acknowledged: u64,
+    /// Since when nothing has kept the receiver from catching up. `None` after it has caught up.
+    unhindered_since: Option<Nanos>,
+    /// The leader's commit index at the receiver's last tick.
+    goal: RaftIndex,
 }
 
 impl Simulation {
@@ -64,6 +80,57 @@ impl Simulation {
             self.permit_snapshot(host);
         }
         self.note_disk_size(host);
+        self.note_disturbances();
+        self.check_catch_up_time(host);
+    }
+
+    fn note_disturbances(&mut self) {
+        let hosts = 0..self.hosts.len() as HostId;
+        let is_disturbed = |host: HostId| {
+            let faults = &self.host_faults[usize::from(host)];
+            let Some(process) = &self.hosts[usize::from(host)].process else { return !faults.removed };
+            let is_stalled = process.sync_duration(self.now).is_some_and(|lasts| lasts >= LONG_STALL);
+            let is_cut_off = hosts.clone().any(|other| self.network.is_cut(host, other));
+            let may_be_full = self.now < self.progress.hosts[usize::from(host)].may_be_full_until;
+            is_stalled
+                || is_cut_off
+                || may_be_full
+                || self.is_paused(host)
+                || faults.removed
+                || process.node.is_blocked()
+        };
+
+        if hosts.clone().any(is_disturbed) {
+            self.note_disturbance();
+        } else if self.healed_at.is_none() && self.config.loss_ppm + self.config.delay_ppm > 0 {
+            // Single messages can decide about an election, but hardly delay a member.
+            self.progress.disturbed_at = self.now;
+        }
+    }
+
+    /// Reports a fault that can cause an election, and can delay a member that catches up.
+    pub(crate) fn note_disturbance(&mut self) {
+        self.progress.disturbed_at = self.now;
+        let transfers = self.progress.hosts.iter_mut().filter_map(|host| host.transfer.as_mut());
+        transfers.filter_map(|transfer| transfer.unhindered_since.as_mut()).for_each(|since| *since = self.now);
+    }
+
+    /// Check 4.
+    fn check_catch_up_time(&mut self, host: HostId) {
+        let node_of =
+            |host: HostId| &self.hosts[usize::from(host)].process.as_ref().expect("the process is running").node;
+        let (applied, committed) = (node_of(host).applied(), self.leader().map(|leader| node_of(leader).committed()));
+        let (receiver, limit) = (self.hosts[usize::from(host)].incarnation, self.transfer_time_max() + CATCH_UP_TIME);
+        let transfer = self.progress.hosts[usize::from(host)].transfer.as_mut();
+        let Some(transfer) = transfer.filter(|transfer| transfer.receiver == receiver) else { return };
+
+        if applied >= transfer.goal {
+            transfer.unhindered_since = None;
+        }
+        transfer.goal = committed.unwrap_or(transfer.goal);
+        if transfer.unhindered_since.is_some_and(|since| self.now > since + limit) {
+            self.fail(FailureClass::Liveness, format!("host {host} hasn't caught up after {} s", limit / SECOND));
+        }
     }
 
     /// Permits refusals for a while, if the disk is too small at the moment.
@@ -124,27 +191,41 @@ impl Simulation {
 
     /// Check 3, when a leader begins to send a snapshot.
     pub(crate) fn check_transfer(&mut self, to: HostId, term: u64, index: RaftIndex) {
-        let at = usize::from(to);
-        let (receiver, begun) = (self.hosts[at].incarnation, self.now);
-        let earlier = self.progress.hosts[at].transfer.replace(Transfer {
+        let (at, now) = (usize::from(to), self.now);
+        let receiver = self.hosts[at].incarnation;
+        let earlier = self.progress.hosts[at].transfer.take().filter(|earlier| {
+            earlier.receiver == receiver
+                && now < earlier.begun + LOADING_TIME
+                && !self.explains_transfer(earlier, term, index)
+        });
+
+        // A handover may have been under way when the transfer began.
+        let is_overtaken = |earlier: &Transfer| earlier.term < term && now < earlier.begun + ELECTION_TIME;
+        if let Some(earlier) = earlier.as_ref().filter(|earlier| !is_overtaken(earlier)) {
+            let what = format!("host {to} was sent snapshot {}, but needs a second snapshot", earlier.index);
+            self.fail(FailureClass::Liveness, what);
+        }
+
+        self.progress.hosts[at].transfer = Some(Transfer {
             term,
             index,
             receiver,
-            begun,
+            begun: now,
             has_arrived: false,
             acknowledged: 0,
+            unhindered_since: earlier.and_then(|earlier| earlier.unhindered_since).or(Some(now)),
+            goal: index,
         });
-        let Some(earlier) = earlier.filter(|earlier| earlier.has_arrived && earlier.index < index) else { return };
+    }
 
+    /// Whether there is a reason for a further transfer, with this term and snapshot.
+    fn explains_transfer(&self, earlier: &Transfer, term: u64, index: RaftIndex) -> bool {
         // Erasures and damaged values are resolved by snapshots. The server has no limit of its own for the followers' entries.
         let may_need_snapshots = self.config.erases || self.scans_values || self.config.lagging_bytes < u64::MAX;
-        if (earlier.term, earlier.receiver) == (term, receiver)
-            && begun < earlier.begun + CATCH_UP_TIME
-            && !may_need_snapshots
-        {
-            let what = format!("host {to} has received snapshot {}, but needs a second snapshot", earlier.index);
-            self.fail(FailureClass::Liveness, what);
-        }
+        let is_after_fault = earlier.term != term && earlier.begun < self.progress.disturbed_at + ELECTION_TIME;
+        // An outdated answer of the receiver makes raft repeat a snapshot.
+        let is_repeated = earlier.has_arrived && (earlier.term, earlier.index) == (term, index);
+        may_need_snapshots || is_after_fault || is_repeated
     }
 
     pub(crate) fn transfer_arrived(&mut self, to: HostId, term: u64, index: RaftIndex) {
@@ -170,17 +251,35 @@ impl Simulation {
     /// Handles what the host's plan for its disk has told the operator.
     pub(crate) fn take_plan_notices(&mut self, host: HostId) {
         let Some(process) = &mut self.hosts[usize::from(host)].process else { return };
-        for notice in process.log.take_plan_notices() {
+        let notices = process.log.take_plan_notices();
+        // The plan has just retired one further segment.
+        let log_bytes = (process.log.wal().segments() as u64 + 1) * self.config.segment_bytes;
+        let state_bytes = process.node.state_bytes();
+
+        for notice in notices {
             self.note(host, format_args!("{notice:?}"));
-            if let PlanNotice::FollowerDropped { member, .. } = notice
-                && let Some(follower) = self.host_of(member)
-            {
+            let PlanNotice::FollowerDropped { member, .. } = notice else { continue };
+
+            self.note_disk_size(host);
+            let may_be_full = self.now < self.progress.hosts[usize::from(host)].may_be_full_until;
+            let is_outrun = log_bytes > self.promised_log_bytes(state_bytes);
+            if let Some(follower) = self.host_of(member).filter(|_| may_be_full || is_outrun) {
                 self.permit_snapshot(follower);
             }
         }
     }
 
-    fn permit_snapshot(&mut self, host: HostId) {
+    /// The log that a leader must be able to keep for a follower. On the smallest disk, the manual asks for a transfer that is twice as
+    /// fast as the writes, so they reach half of the state.
+    fn promised_log_bytes(&self, state_bytes: u64) -> u64 {
+        let segment_bytes = self.config.segment_bytes;
+        let beside_log = DISK_STATES * state_bytes - state_bytes / 2 + (DISK_SEGMENTS - 1) * segment_bytes;
+        let room = self.config.disk_bytes.map_or(u64::MAX, |bytes| bytes.saturating_sub(beside_log));
+        room.min(FOLLOWER_STATES * state_bytes + FOLLOWER_SEGMENTS * segment_bytes)
+    }
+
+    /// Reports a reason for which the host may need a further snapshot.
+    pub(crate) fn permit_snapshot(&mut self, host: HostId) {
         self.progress.hosts[usize::from(host)].transfer = None;
     }
 }

@@ -29,6 +29,8 @@ const SCENARIO_SLOT: u32 = u32::MAX - 1;
 const FIRST_WATCH_TOKEN: u64 = 1 << 60;
 /// A step that waits fails after this much virtual time.
 const WAIT_MAX: Nanos = 30 * SECOND;
+/// How long a write of `overwrite` may wait for room in the log.
+const ROOM_WAIT_MAX: Nanos = SECOND;
 const FILL_UP_VALUE_BYTES: usize = 1000;
 /// `fill-up` fails after this many writes. A segment has room for 250 of them.
 const FILL_UP_WRITES_MAX: u32 = 1000;
@@ -183,12 +185,14 @@ impl ScenarioRunner {
             return Err(format!("a scenario begins with 1 to {HOSTS_MAX} hosts"));
         }
         let mut config = RunConfig::without_faults(members as u8);
-        let compare_every = option(words, "compare");
+        let (compare_every, transfer_time) = (option(words, "compare"), option(words, "transfer"));
+        config.disk_bytes = option(words, "disk").map(number).transpose()?;
         let option = |name, default| option(words, name).map_or(Ok(default), number);
         config.snapshot_entries = option("snapshot", config.snapshot_entries)?;
         config.catch_up_entries = option("catch-up", config.catch_up_entries)?;
         config.log_bytes = option("log-bytes", config.log_bytes)?;
-        config.lagging_bytes = option("lagging", config.lagging_bytes)?;
+        config.lagging_bytes =
+            option("lagging", if transfer_time.is_some() { u64::MAX } else { config.lagging_bytes })?;
         config.history_events = option("history", config.history_events as u64)? as usize;
         config.segment_bytes = option("segment", config.segment_bytes)?;
         config.auto_bootstrap = words.iter().any(|word| word == "auto");
@@ -201,6 +205,7 @@ impl ScenarioRunner {
             burst: Vec::new(),
             watches: BTreeMap::new(),
         };
+        runner.sim.network.transfer_time = transfer_time.map(duration).transpose()?;
         if words[0] == "cluster" {
             runner.settle()?;
             let leader = runner.host("leader")?;
@@ -276,6 +281,7 @@ impl ScenarioRunner {
                 let request = self.put(word(words, 1)?, &format!("/fill/{}", at % 10), &format!("f{at}"))?;
                 self.expect_response(request, None)
             }),
+            "overwrite" => self.overwrite(words),
             "fill-up" => {
                 let value = "f".repeat(FILL_UP_VALUE_BYTES);
                 for _ in 0..FILL_UP_WRITES_MAX {
@@ -353,6 +359,32 @@ impl ScenarioRunner {
                 self.change_host(host, words)
             }
         }
+    }
+
+    /// Writes keys in turn. Like a client of the server, a write may wait for a moment until the log has room.
+    fn overwrite(&mut self, words: &[String]) -> Result<(), String> {
+        let [keys, bytes, times] = ["keys", "bytes", "times"].map(|name| number(option(words, name).unwrap_or("1")));
+        let [every, stall] = ["every", "stall"].map(|name| duration(option(words, name).unwrap_or("0s")));
+        let (keys, value, every, stall) = (keys?.max(1), "o".repeat(bytes? as usize), every?, stall?);
+
+        for at in 0..times? {
+            let (begun, host) = (self.sim.now, self.host(word(words, 1)?)?);
+            let stuck_until = &mut self.sim.host_faults[usize::from(host)].stuck_until;
+            *stuck_until = (begun + stall).max(*stuck_until);
+
+            let key = format!("/overwritten/{}", at % keys);
+            let mut request = self.put(word(words, 1)?, &key, &value)?;
+            while self.response(request).is_some_and(|response| response == "not-done")
+                && self.sim.now < begun + ROOM_WAIT_MAX
+            {
+                self.sim.plan_file_work(host);
+                self.sim.run_until(self.sim.now + 10 * MILLI);
+                request = self.put(word(words, 1)?, &key, &value)?;
+            }
+            self.expect_response(request, None).map_err(|why| format!("write {at}: {why}"))?;
+            self.sim.run_until(begun + every);
+        }
+        Ok(())
     }
 
     fn next_token(&mut self) -> ClientToken {

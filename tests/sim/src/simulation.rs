@@ -618,6 +618,7 @@ impl Simulation {
         }
         if self.is_running(host, incarnation) {
             self.write_side_files(host);
+            self.advance_transfers(host);
             self.observe_progress(host);
             self.input(host, Input::Tick);
         }

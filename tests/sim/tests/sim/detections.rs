@@ -54,7 +54,7 @@ impl Detection {
             Mutation::ServeEarly => {
                 scenario(DURABILITY, "restarted_follower_serves_only_when_current", "expect f not serves")
             }
-            Mutation::NameBeforeSync => seed(10, "refuses its undamaged disk"),
+            Mutation::NameBeforeSync => seed(5, "refuses its undamaged disk"),
             Mutation::RetireEarly => {
                 scenario(DURABILITY, "old_frames_of_a_recycled_segment_are_ignored", "refuses its undamaged disk")
             }
@@ -93,10 +93,17 @@ impl Detection {
     }
 
     pub fn of_progress(mutation: ProgressMutation) -> Self {
+        let second_snapshot = |name| Self { run: Run::Scenario(SNAPSHOTS, name), text: "needs a second snapshot" };
         let (seed, text) = match mutation {
             ProgressMutation::DropFollowerEntries => (1005, "needs a second snapshot"),
             ProgressMutation::KeepWaitingFiles => (1006, "refuses a write for lack of space"),
-            ProgressMutation::CountAbsentMembers => (1258, "although the quorum needs it"),
+            ProgressMutation::CountAbsentMembers => (1402, "although the quorum needs it"),
+            ProgressMutation::HandOverDuringCatchUp => {
+                return second_snapshot("follower_catches_up_with_one_snapshot_although_the_disk_of_the_leader_stalls");
+            }
+            ProgressMutation::ReserveTwoSnapshots => {
+                return second_snapshot("follower_catches_up_with_one_snapshot_on_the_smallest_disk");
+            }
         };
         Self { run: Run::Seed(seed, 0), text }
     }

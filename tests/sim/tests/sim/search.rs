@@ -78,12 +78,16 @@ fn find_mutation(mutation: Mutation) -> Option<String> {
 
 /// Like [`find_mutation`].
 fn find_loss_of_progress(mutation: ProgressMutation) -> Option<String> {
-    let is_possible = |config: RunConfig| match mutation {
-        ProgressMutation::DropFollowerEntries => config.lagging_bytes == u64::MAX,
-        ProgressMutation::KeepWaitingFiles => config.disk_bytes.is_some(),
-        ProgressMutation::CountAbsentMembers => config.memory != MemoryCapacity::UNLIMITED,
+    let stored = Detection::of_progress(mutation);
+    let is_possible: fn(RunConfig) -> bool = match mutation {
+        ProgressMutation::DropFollowerEntries => |config| config.lagging_bytes == u64::MAX,
+        ProgressMutation::KeepWaitingFiles => |config| config.disk_bytes.is_some(),
+        ProgressMutation::CountAbsentMembers => |config| config.memory != MemoryCapacity::UNLIMITED,
+        ProgressMutation::HandOverDuringCatchUp | ProgressMutation::ReserveTwoSnapshots => {
+            return stored.failure().map(|_| "its scenario".to_owned());
+        }
     };
-    let text = Detection::of_progress(mutation).text;
+    let text = stored.text;
     (1000..3000).filter(|seed| is_possible(RunConfig::draw(*seed, 0))).find_map(|seed| {
         let what = Detection { run: Run::Seed(seed, 0), text }.failure()?;
         Some(format!("seed {seed}: {what:.120}"))
