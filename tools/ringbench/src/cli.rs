@@ -55,6 +55,10 @@ pub enum Command {
     /// 1.1 GB at most. The "floor" is the minimum time of a durable write: 4 KiB with O_DIRECT (if the file system
     /// supports it) and fdatasync. All other times are those of appends with several record sizes, numbers of records
     /// per sync, and write methods, to files that are zero-filled, recycled or only allocated.
+    ///
+    /// The output ends with a forecast for a single member, as `ringbench put` would measure it with 1 client, and with
+    /// 256 clients and values of 1 KiB. A verdict says whether the disk is good enough for ringd and for etcd: 99 % of
+    /// their syncs must take less than 10 ms, and the disk must write 20 MB/s.
     Wal(WalBenchOptions),
     /// Print the manual page in roff format
     Man,
@@ -67,7 +71,7 @@ pub struct WalBenchOptions {
     /// Number of samples for each combination of append size, write method and kind of file, from 1 to 125
     #[arg(long, default_value_t = 50, value_parser = count(MAX_SAMPLES))]
     pub samples: usize,
-    /// Measure only the way in which ringd writes (O_DIRECT with DSYNC in a zero-filled file), with at most 30 samples
+    /// Limit the table to the way in which ringd writes (O_DIRECT and fdatasync in a zero-filled file), and to 30 samples
     #[arg(long)]
     pub quick: bool,
     /// Print the results as one JSON object instead of text

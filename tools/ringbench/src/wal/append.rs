@@ -26,9 +26,9 @@ pub enum AppendMethod {
     Mapped,
     /// Write to the page cache, then fdatasync. ringd does this if the file system has no direct I/O.
     Pwrite,
-    /// Write whole pages with O_DIRECT, then fdatasync.
+    /// Write whole pages with O_DIRECT, then fdatasync. ringd does this.
     Direct,
-    /// Write whole pages with O_DIRECT and RWF_DSYNC, which makes them durable without a separate sync. ringd does this.
+    /// Write whole pages with O_DIRECT and RWF_DSYNC, without a separate sync. Some file systems don't make them durable.
     DirectDsync,
 }
 
@@ -47,7 +47,7 @@ impl AppendMethod {
 
     /// The method of ringd on a file system with or without direct I/O.
     pub fn of_ringd(has_direct_io: bool) -> AppendMethod {
-        if has_direct_io { AppendMethod::DirectDsync } else { AppendMethod::Pwrite }
+        if has_direct_io { AppendMethod::Direct } else { AppendMethod::Pwrite }
     }
 
     /// Whether the method needs a file system with direct I/O.
@@ -106,6 +106,16 @@ impl LogAppender {
             synced: 0,
             capacity,
         })
+    }
+
+    /// Whether the file has room for the frames of any further sync.
+    pub fn has_room(&self) -> bool {
+        self.page_at + BUFFER_BYTES as u64 <= self.capacity
+    }
+
+    /// Continues at the beginning of the file.
+    pub fn rewind(&mut self) {
+        (self.page_at, self.filled, self.synced) = (PAGE_BYTES, 0, 0);
     }
 
     /// Appends a frame with an entry for each record. Only [`AppendMethod::Mapped`] writes to the file before the sync.

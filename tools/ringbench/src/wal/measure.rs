@@ -71,7 +71,7 @@ pub enum InitialContent {
     Allocated,
 }
 
-fn create_file(medium: &FsMedium, name: &str, bytes: u64, content: InitialContent) -> Result<(), PrepareError> {
+pub fn create_file(medium: &FsMedium, name: &str, bytes: u64, content: InitialContent) -> Result<(), PrepareError> {
     let result = match content {
         InitialContent::ZeroFilled => return lay_out(medium, name, bytes, &mut || {}).map(drop),
         InitialContent::Recycled => {
@@ -93,12 +93,17 @@ fn create_file(medium: &FsMedium, name: &str, bytes: u64, content: InitialConten
 pub struct Samples(Vec<u64>);
 
 impl Samples {
-    fn add_since(&mut self, start: Instant) {
+    pub fn add_since(&mut self, start: Instant) {
         self.0.push(u64::try_from(start.elapsed().as_nanos()).unwrap_or(u64::MAX));
     }
 
     pub fn merged<'a>(parts: impl IntoIterator<Item = &'a Samples>) -> Samples {
         Samples(parts.into_iter().flat_map(|part| &part.0).copied().collect())
+    }
+
+    /// Returns the mean in microseconds, or 0 without samples.
+    pub fn mean_us(&self) -> f64 {
+        self.0.iter().sum::<u64>() as f64 / 1000.0 / self.0.len().max(1) as f64
     }
 
     /// Returns the quantile (0 to 1) in microseconds, or 0 without samples.

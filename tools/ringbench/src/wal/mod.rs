@@ -3,17 +3,20 @@
 //! There is one file for each combination of initial content and append method. A *group* is a set of records that are
 //! appended together and then synced. Each round measures one group in all files in turn, so that a change in the
 //! disk's speed affects all of them. The results are compared with the *floor*, the time of the smallest durable write.
+//! The verdict rests on a separate measurement, in `sustained.rs`.
 
 mod append;
 mod measure;
 mod report;
+mod sustained;
+mod verdict;
 
 use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use ringd_input::terminal;
 use ringd_storage::io::fs::FsMedium;
@@ -24,11 +27,15 @@ use crate::output;
 use crate::progress::Progress;
 use append::AppendMethod;
 use measure::{DiskFloor, GROUPS, INITIAL_CONTENTS, InitialContent, MeasuredFile, WalBenchError, WalMeasurement};
+use sustained::{SUSTAINED_BYTES, Sustained};
 
 /// Space for the frame headers and the padding of a group.
 const GROUP_OVERHEAD_BYTES: u64 = 16 * 1024;
 /// Space for the segment header, and for rounding up to whole pages.
 const FILE_OVERHEAD_BYTES: u64 = 1 << 20;
+
+/// Each sustained load lasts this long for each sample of the table.
+const SUSTAINED_PER_SAMPLE: Duration = Duration::from_millis(50);
 
 /// A directory that is removed when this value is dropped.
 struct TemporaryDirectory {
@@ -49,7 +56,8 @@ pub fn run(options: &WalBenchOptions) -> Result<(), WalBenchError> {
     let method_count = if options.quick { 1 } else { AppendMethod::ALL.len() };
 
     let file_bytes = bytes_per_file(samples);
-    let needed_bytes = file_bytes * (contents.len() * method_count) as u64 + measure::FLOOR_FILE_BYTES;
+    let needed_bytes =
+        (file_bytes * (contents.len() * method_count) as u64).max(SUSTAINED_BYTES) + measure::FLOOR_FILE_BYTES;
     check_directory(&options.dir, needed_bytes)?;
 
     let io = |action| move |source| WalBenchError::Io { action, dir: options.dir.display().to_string(), source };
@@ -64,7 +72,11 @@ pub fn run(options: &WalBenchOptions) -> Result<(), WalBenchError> {
 
     let mut progress = Progress::new("files", Instant::now());
     let mut floor = DiskFloor::prepare(&medium)?;
-    let methods: &[_] = if options.quick { &[AppendMethod::of_ringd(floor.is_direct)] } else { &AppendMethod::ALL };
+    let own_method = AppendMethod::of_ringd(floor.is_direct);
+    progress.update(Instant::now(), 0.0, || "sustained writes".to_owned());
+    let sustained = Sustained::measure(&medium, own_method, SUSTAINED_PER_SAMPLE * samples as u32, &stop)?;
+
+    let methods: &[_] = if options.quick { &[own_method] } else { &AppendMethod::ALL };
     let mut files = Vec::new();
     let combinations = contents.iter().flat_map(|content| methods.iter().map(move |method| (*content, *method)));
     for (index, (content, method)) in combinations.enumerate() {
@@ -102,7 +114,13 @@ pub fn run(options: &WalBenchOptions) -> Result<(), WalBenchError> {
 
     drop(progress);
     let measurements: Vec<WalMeasurement> = files.into_iter().flat_map(MeasuredFile::measurements).collect();
-    let report = report::WalReport { dir: &options.dir, rounds: samples, floor: &floor, measurements: &measurements };
+    let report = report::WalReport {
+        dir: &options.dir,
+        rounds: samples,
+        floor: &floor,
+        measurements: &measurements,
+        sustained: &sustained,
+    };
     if options.json {
         output::print(&format!("{}\n", report.json()));
     } else {

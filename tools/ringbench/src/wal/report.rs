@@ -1,6 +1,4 @@
-//! Prints the results as a table or as JSON, with a sentence about the speed that ringd can reach.
-//!
-//! This sentence is about ringd's way of writing: [`AppendMethod::of_ringd`] in files with [`InitialContent::ZeroFilled`].
+//! Prints the results as a table or as JSON, and the verdict at the end.
 
 use std::fmt::Write;
 use std::path::Path;
@@ -9,18 +7,15 @@ use serde_json::{Value, json};
 
 use super::append::AppendMethod;
 use super::measure::{AppendGroup, DiskFloor, GROUPS, InitialContent, Samples, WalMeasurement};
-
-/// If the floor (the time of the smallest durable write) is below this, the report warns that the disk only writes to a
-/// volatile cache.
-const MIN_PLAUSIBLE_MICROS: f64 = 8.0;
-/// A 99th percentile above this multiple of the median causes a warning.
-const UNSTEADY_FACTOR: f64 = 10.0;
+use super::sustained::Sustained;
+use super::verdict::Verdict;
 
 pub struct WalReport<'a> {
     pub dir: &'a Path,
     pub rounds: usize,
     pub floor: &'a DiskFloor,
     pub measurements: &'a [WalMeasurement],
+    pub sustained: &'a Sustained,
 }
 
 fn content_name(content: InitialContent) -> &'static str {
@@ -71,36 +66,15 @@ impl WalReport<'_> {
         p50(&measurement.sync) / self.floor_p50(measurement)
     }
 
-    /// Returns the results of ringd's way of writing.
-    fn find(&self, group: AppendGroup) -> Option<&WalMeasurement> {
-        let method = AppendMethod::of_ringd(self.floor.is_direct);
-        self.measurements
-            .iter()
-            .find(|m| m.group == group && m.initial_content == InitialContent::ZeroFilled && m.method == method)
+    /// Returns the results of a small write in ringd's way.
+    fn single(&self) -> &WalMeasurement {
+        let wanted = (GROUPS[0], InitialContent::ZeroFilled, AppendMethod::of_ringd(self.floor.is_direct));
+        let found = self.measurements.iter().find(|m| (m.group, m.initial_content, m.method) == wanted);
+        found.expect("ringd's way is always measured")
     }
 
-    fn verdict(&self) -> String {
-        let (Some(single), Some(many)) = (self.find(GROUPS[0]), self.find(GROUPS[3])) else {
-            return "Nothing was measured.".into();
-        };
-        let single_p50 = p50(&single.append_and_sync);
-        let single_p99 = p99(&single.append_and_sync);
-        let single_rate = 1e6 / single_p50.max(f64::MIN_POSITIVE);
-        let group_rate = 1e6 * many.group.records as f64 / p50(&many.append_and_sync).max(f64::MIN_POSITIVE);
-        let mut text = format!(
-            "On this disk, a single small write takes {single_p50:.0} µs ({single_rate:.0}/s one after the other), and 1 % of \
-             these writes take more than {single_p99:.0} µs. {} clients can write about {group_rate:.0}/s of 1 KiB. The single \
-             write takes {:.2} times as long as the floor",
-            many.group.records,
-            self.ratio_to_floor(single)
-        );
-        if self.floor_p50(single) < MIN_PLAUSIBLE_MICROS {
-            text.push_str(". No disk is this fast, so written data will be lost in a power failure");
-        } else if single_p99 > UNSTEADY_FACTOR * single_p50 {
-            text.push_str(". Some syncs are much slower, probably because another program uses this disk");
-        }
-        text.push('.');
-        text
+    fn verdict(&self) -> Verdict {
+        Verdict::new(self.sustained, self.floor_p50(self.single()), self.ratio_to_floor(self.single()))
     }
 
     /// Returns one object with `floor`, `rows` and `summary`. All times are in microseconds.
@@ -119,7 +93,7 @@ impl WalReport<'_> {
             })
         };
         let rows: Vec<Value> = self.measurements.iter().map(row).collect();
-        let single = self.find(GROUPS[0]);
+        let (single, verdict) = (self.single(), self.verdict());
         let floor = Samples::merged(&self.floor.samples);
         json!({
             "dir": self.dir.display().to_string(),
@@ -131,12 +105,16 @@ impl WalReport<'_> {
             },
             "rows": rows,
             "summary": {
-                "append_and_sync_p50_us": single.map(|m| p50(&m.append_and_sync)),
-                "append_and_sync_ratio": single.map(|m| self.ratio_to_floor(m)),
-                "sync_p50_us": single.map(|m| p50(&m.sync)),
-                "floor_p50_us": single.map(|m| self.floor_p50(m)),
-                "ratio": single.map(|m| self.sync_ratio_to_floor(m)),
-                "verdict": self.verdict(),
+                "append_and_sync_p50_us": p50(&single.append_and_sync),
+                "append_and_sync_ratio": self.ratio_to_floor(single),
+                "sync_p50_us": p50(&single.sync),
+                "floor_p50_us": self.floor_p50(single),
+                "ratio": self.sync_ratio_to_floor(single),
+                "verdict": verdict.paragraphs().join(" "),
+                "good_for_ringd": verdict.suits_ringd(),
+                "good_for_etcd": verdict.suits_etcd(),
+                "one_client_writes_per_second": verdict.single_rate(),
+                "many_clients_writes_per_second": verdict.batched_rate(),
             },
         })
     }
@@ -162,7 +140,7 @@ impl WalReport<'_> {
                 line(row([&group, content, m.method.name(), &p50, &p99, &ratio, &sync_ratio]));
             }
         }
-        line(format!("\n{}", self.verdict()));
+        line(format!("\n{}", self.verdict().paragraphs().join("\n")));
         out
     }
 }
