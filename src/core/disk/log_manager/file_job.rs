@@ -6,7 +6,9 @@ use ringd_storage::ids::RaftIndex;
 use ringd_storage::io::medium::Medium;
 use ringd_storage::log::format::SnapshotMarker;
 use ringd_storage::log::live::LiveSegment;
-use ringd_storage::log::prepare::{FillControl, PrepareError, Retired, Spare, discard, fill_all, prepare_spare_with};
+use ringd_storage::log::prepare::{
+    FillControl, PACE_BYTES, PrepareError, Retired, Spare, discard, fill_all, prepare_spare_with,
+};
 use ringd_storage::log::wal::{Checked, Guarded};
 use ringd_storage::snapshot::{self, retain_with_history};
 
@@ -94,9 +96,11 @@ impl<M: Medium> FileJob<M> {
         let result = match task {
             FileTask::CreateSpare { bytes, recycle, leave_bytes, wipes } => {
                 let spare = create_spare(&wal, bytes, recycle, leave_bytes, control);
-                // An erasure can't leave out any zeros.
-                let wipe = |spare: Spare<M>| spare.wipe(&wal, &mut || _ = control(1000));
-                FileTaskResult::CreateSpare(if wipes { spare.and_then(wipe) } else { spare })
+                FileTaskResult::CreateSpare(if wipes {
+                    spare.and_then(|spare| wipe(&wal, spare, control))
+                } else {
+                    spare
+                })
             }
             FileTask::DeleteSegment(retired) => FileTaskResult::DeleteSegment(discard(&wal, &retired)),
             FileTask::DeleteSnapshots { keep, newest, applied, history_from } => {
@@ -129,6 +133,15 @@ fn remove<M: Medium>(media: [&M; 2], mut files: Vec<LedgerFile>) -> FileTaskResu
         }
     });
     FileTaskResult::Remove(files, result)
+}
+
+/// An erasure can't leave out any zeros, so `control` only sets the pace.
+fn wipe<M: Medium>(wal: &M, spare: Spare<M>, control: FillControl<'_>) -> Result<Spare<M>, PrepareError> {
+    let (mut wiped, bytes) = (0, spare.bytes());
+    spare.wipe(wal, &mut || {
+        wiped += PACE_BYTES;
+        let _ = control(wiped * 1000 / bytes);
+    })
 }
 
 fn create_spare<M: Medium>(
