@@ -25,9 +25,10 @@ fn check_writes(disk: &FuseDisk, directories: &[&Path], mut write: impl FnMut(u6
 fn check_files(disk: &FuseDisk) {
     assert_eq!(disk.names_before_sync(), [""; 0]);
 
-    // The lock only names a process, and the change index may lack any entries.
+    // The lock only names a process, and the change index may lack any entries. A stop may interrupt the work on a temporary
+    // file, which the next start removes.
     let mut files = disk.unsynced_files();
-    files.retain(|file| !file.ends_with("LOCK") && file.extension() != Some("index".as_ref()));
+    files.retain(|file| !file.ends_with("LOCK") && !file.extension().is_some_and(|end| end == "index" || end == "tmp"));
     assert!(files.is_empty(), "written after their last sync: {files:?}");
 }
 
