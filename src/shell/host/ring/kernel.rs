@@ -64,6 +64,8 @@ pub struct Kernel {
     in_progress: u32,
     /// The write in progress, and the result of the first of its operations that has completed.
     write: Option<(DurableWrite, Option<i32>)>,
+    /// Whether the kernel has taken both operations of `write` in one call. A link doesn't span calls.
+    is_linked: bool,
 }
 
 impl Kernel {
@@ -72,7 +74,7 @@ impl Kernel {
     /// # Errors
     /// The error of `io_uring_setup`.
     pub fn open() -> io::Result<Self> {
-        Ok(Self { ring: IoUring::new(ENTRIES)?, queue: VecDeque::new(), in_progress: 0, write: None })
+        Ok(Self { ring: IoUring::new(ENTRIES)?, queue: VecDeque::new(), in_progress: 0, write: None, is_linked: false })
     }
 
     /// Checks that io_uring works, with a temporary instance.
@@ -119,21 +121,26 @@ impl Kernel {
     /// Starts a write, to which its sync is linked.
     pub fn start_write(&mut self, write: &DurableWrite) {
         assert!(self.write.replace((*write, None)).is_none(), "one write at a time");
-        self.submit(&[entry(&write.write).flags(Flags::IO_LINK).user_data(WRITE), entry(&write.sync).user_data(SYNC)]);
+        self.is_linked = self
+            .submit(&[entry(&write.write).flags(Flags::IO_LINK).user_data(WRITE), entry(&write.sync).user_data(SYNC)]);
     }
 
-    fn submit(&mut self, entries: &[Entry]) {
+    /// Returns whether the kernel has taken all entries in one call. It may take fewer if it lacks memory.
+    fn submit(&mut self, entries: &[Entry]) -> bool {
         // SAFETY: `Operation::new` guarantees that the buffers are valid until the operation completes.
         let pushed = unsafe { self.ring.submission().push_multiple(entries) };
         pushed.expect("the ring has an entry for each operation in progress");
 
+        let mut is_whole = true;
         while !self.ring.submission().is_empty() {
+            is_whole &= self.ring.submission().len() == entries.len();
             let Err(error) = self.ring.submit() else { continue };
             // A signal, or a lack of kernel memory. The entries stay in the queue, so the call is repeated.
             let is_temporary = matches!(error.raw_os_error(), Some(libc::EINTR | libc::EAGAIN | libc::EBUSY));
             assert!(is_temporary, "io_uring rejects operations that it has accepted before: {error}");
             sched_yield();
         }
+        is_whole
     }
 
     /// Takes the identifier and the result of a completed operation.
@@ -150,11 +157,12 @@ impl Kernel {
 
             match self.write.take().expect("the completion belongs to a write") {
                 (write, None) => self.write = Some((write, Some(result))),
-                (write, Some(written)) if id == SYNC => return Some((DurableWrite::ID, write.result(written, result))),
-                // The sync has ended first, so it didn't cover the write.
-                (write, Some(synced)) => {
-                    let synced = if synced < 0 { synced } else { -libc::ECANCELED };
-                    return Some((DurableWrite::ID, write.result(result, synced)));
+                (write, Some(first)) => {
+                    let (written, synced) = if id == SYNC { (first, result) } else { (result, first) };
+                    // A sync that may have begun before the end of the write proves nothing.
+                    let covers_write = id == SYNC && self.is_linked;
+                    let synced = if covers_write || synced < 0 { synced } else { -libc::ECANCELED };
+                    return Some((DurableWrite::ID, write.result(written, synced)));
                 }
             }
         }
