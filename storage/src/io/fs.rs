@@ -584,6 +584,11 @@ impl StoredFile for FsFile {
         Ok(rustix::io::retry_on_intr(allocate)?)
     }
 
+    fn zero_range(&self, from: u64, to: u64) -> io::Result<()> {
+        let zero = || rustix::fs::fallocate(&*self.file, FallocateFlags::ZERO_RANGE, from, to - from);
+        Ok(rustix::io::retry_on_intr(zero)?)
+    }
+
     fn reserve(&self, from: u64, to: u64) -> io::Result<bool> {
         // `fallocate` rejects an empty range, which remains if the log ends exactly at the end of the file.
         if from >= to {

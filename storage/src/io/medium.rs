@@ -151,6 +151,14 @@ pub trait StoredFile: Clone + Send + std::fmt::Debug + 'static {
     /// partly extended.
     fn allocate(&self, bytes: u64) -> io::Result<()>;
 
+    /// Makes `from..to` read as zeros without writing the blocks, which stay allocated. Needs a sync like a write. Many file systems
+    /// can't do this.
+    #[doc(hidden)]
+    fn zero_range(&self, from: u64, to: u64) -> io::Result<()> {
+        let _ = (from, to);
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
     /// Ensures that `from..to` can be overwritten when the disk is full: allocates missing blocks, and copies blocks that are
     /// shared with another file. Returns false if this is impossible for the existing file.
     fn reserve(&self, from: u64, to: u64) -> io::Result<bool> {

@@ -482,6 +482,10 @@ impl StoredFile for MemoryFile {
         self.grow(&mut lock(&self.inode), bytes as usize)
     }
 
+    fn zero_range(&self, from: u64, to: u64) -> io::Result<()> {
+        self.write_at(&vec![0; (to - from) as usize], from)
+    }
+
     fn truncate(&self) -> io::Result<()> {
         let mut inode = lock(&self.inode);
         lock(&self.allocation.faults).give_space(inode.cached.len() as u64);

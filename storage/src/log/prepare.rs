@@ -24,7 +24,7 @@ pub const PACE_BYTES: u64 = 1 << 20;
 const CACHED_BYTES: u64 = 4 << 20;
 
 /// Called before the first zeros and after each [`PACE_BYTES`], with the filled part of the file in thousandths. It may sleep. After
-/// `Break`, the rest of the file is only allocated, if the file system can do that.
+/// `Break`, no further zeros are written, if the file system can supply them.
 #[doc(hidden)]
 pub type FillControl<'a> = &'a mut dyn FnMut(u64) -> ControlFlow<()>;
 
@@ -56,10 +56,16 @@ impl<M: Medium> Spare<M> {
     }
 
     /// Overwrites the frames of earlier segments with zeros, and syncs the file. Calls `pace` after each [`PACE_BYTES`].
-    pub fn wipe(mut self, medium: &M, pace: &mut dyn FnMut()) -> Result<Self, PrepareError> {
+    pub fn wipe(self, medium: &M, pace: &mut dyn FnMut()) -> Result<Self, PrepareError> {
+        self.wipe_with(medium, &mut fill_all(pace))
+    }
+
+    /// Like [`Self::wipe`], but the file system may be left to supply a part of the zeros.
+    #[doc(hidden)]
+    pub fn wipe_with(mut self, medium: &M, control: FillControl<'_>) -> Result<Self, PrepareError> {
         if !self.zeroed {
             let failed = |(what, source)| PrepareError::Io { what, file: medium.path_of(&self.name), source };
-            fill(&self.open.file, self.bytes, &mut fill_all(pace)).map_err(failed)?;
+            fill(&self.open.file, self.bytes, control).map_err(failed)?;
             self.zeroed = true;
         }
         Ok(self)
@@ -138,16 +144,17 @@ fn create_zeroed<M: Medium>(
 }
 
 fn fill<F: StoredFile>(file: &F, bytes: u64, control: FillControl<'_>) -> Result<(), (&'static str, io::Error)> {
-    let is_allocated = match file.allocate(bytes) {
+    let is_new = file.len_bytes().map_err(|e| ("measure", e))? == 0;
+    let has_zeros = match file.allocate(bytes) {
         // Without support for this, writing zeros allocates the blocks.
         Err(error) if error.kind() == io::ErrorKind::Unsupported => false,
-        result => result.map(|()| true).map_err(|e| ("allocate", e))?,
+        result => result.map(|()| is_new).map_err(|e| ("allocate", e))?,
     };
 
     let zeros = PageBuffer::zeros(PACE_BYTES.min(bytes) as usize);
     let mut flow = control(0);
     for offset in (0..bytes).step_by(PACE_BYTES as usize) {
-        if flow.is_break() && is_allocated {
+        if flow.is_break() && (has_zeros || file.zero_range(offset, bytes).is_ok()) {
             break;
         }
 
@@ -241,6 +248,7 @@ pub fn discard<M: Medium>(medium: &M, retired: &Retired) -> Result<(), PrepareEr
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::io::fs::FsMedium;
     use crate::io::memory::MemoryMedium;
 
     #[test]
@@ -266,6 +274,40 @@ mod tests {
             assert!(prepare_spare_with(&medium, 4 << 20, None, &mut control).unwrap().zeroed);
             assert_eq!(seen, calls);
             assert!(medium.crash(&mut |_| 0).contents("spare-1") == Some(vec![0; 4 << 20]));
+        }
+    }
+
+    /// Wipes a used spare, and ends the writing after its first MiB. Returns the number of MiB that were written.
+    fn wipe_late<M: Medium>(medium: &M) -> usize {
+        let file = medium.create("spare-1").unwrap();
+        file.write_at(&vec![7; 4 << 20], 0).unwrap();
+        file.sync_data().unwrap();
+        medium.sync_dir().unwrap();
+
+        let mut written = 0;
+        let mut control = |per_mille| {
+            written += usize::from(per_mille > 0);
+            if per_mille > 0 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        };
+        let used = adopt(medium, "spare-1".to_owned(), file, 4 << 20, false, true);
+        assert!(used.wipe_with(medium, &mut control).unwrap().zeroed);
+        written
+    }
+
+    #[test]
+    fn a_late_wipe_writes_no_further_zeros_and_leaves_no_old_frames() {
+        let medium = MemoryMedium::new();
+        assert_eq!(wipe_late(&medium), 1);
+        assert!(medium.crash(&mut |_| 0).contents("spare-1") == Some(vec![0; 4 << 20]));
+    }
+
+    #[test]
+    fn a_late_wipe_leaves_no_old_frames_on_real_file_systems() {
+        // tmpfs can't zero a range.
+        for parent in [std::env::temp_dir(), "/dev/shm".into()] {
+            let directory = tempfile::tempdir_in(parent).unwrap();
+            wipe_late(&FsMedium::open(directory.path()).unwrap());
+            assert!(std::fs::read(directory.path().join("spare-1")).unwrap() == vec![0; 4 << 20]);
         }
     }
 

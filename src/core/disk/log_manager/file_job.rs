@@ -6,9 +6,7 @@ use ringd_storage::ids::RaftIndex;
 use ringd_storage::io::medium::Medium;
 use ringd_storage::log::format::SnapshotMarker;
 use ringd_storage::log::live::LiveSegment;
-use ringd_storage::log::prepare::{
-    FillControl, PACE_BYTES, PrepareError, Retired, Spare, discard, fill_all, prepare_spare_with,
-};
+use ringd_storage::log::prepare::{FillControl, PrepareError, Retired, Spare, discard, fill_all, prepare_spare_with};
 use ringd_storage::log::wal::{Checked, Guarded};
 use ringd_storage::snapshot::{self, retain_with_history};
 
@@ -97,7 +95,7 @@ impl<M: Medium> FileJob<M> {
             FileTask::CreateSpare { bytes, recycle, leave_bytes, wipes } => {
                 let spare = create_spare(&wal, bytes, recycle, leave_bytes, control);
                 FileTaskResult::CreateSpare(if wipes {
-                    spare.and_then(|spare| wipe(&wal, spare, control))
+                    spare.and_then(|spare| spare.wipe_with(&wal, control))
                 } else {
                     spare
                 })
@@ -133,15 +131,6 @@ fn remove<M: Medium>(media: [&M; 2], mut files: Vec<LedgerFile>) -> FileTaskResu
         }
     });
     FileTaskResult::Remove(files, result)
-}
-
-/// An erasure can't leave out any zeros, so `control` only sets the pace.
-fn wipe<M: Medium>(wal: &M, spare: Spare<M>, control: FillControl<'_>) -> Result<Spare<M>, PrepareError> {
-    let (mut wiped, bytes) = (0, spare.bytes());
-    spare.wipe(wal, &mut || {
-        wiped += PACE_BYTES;
-        let _ = control(wiped * 1000 / bytes);
-    })
 }
 
 fn create_spare<M: Medium>(
