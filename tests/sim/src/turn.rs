@@ -326,6 +326,7 @@ impl Simulation {
         let fails = std::mem::take(&mut self.host_faults[at].sync_fails);
         let wall = self.hosts[at].clock(self.now);
         let process = self.hosts[at].process.as_mut().expect("the process is running");
+        let took = std::time::Duration::from_nanos(process.sync_duration(self.now).unwrap_or_default());
         match process.sync_step(fails) {
             SyncProgress::More => {
                 if !self.crash_if_due(host) {
@@ -339,6 +340,7 @@ impl Simulation {
                 self.stop_after_disk_error(host, &error);
             }
             SyncProgress::Durable(upto) => {
+                process.log.sync_took(took);
                 if self.crash_if_due(host) || !self.finish_mirror_sync(host) {
                     return;
                 }
