@@ -99,16 +99,19 @@ pub enum ProgressMutation {
     HandOverDuringCatchUp,
     /// The leader writes snapshots during a transfer, and always keeps the space for a further one free.
     ReserveTwoSnapshots,
+    /// A follower discards each snapshot that it has received, so the leader repeats the transfer.
+    DiscardSnapshot,
 }
 
 #[doc(hidden)]
 impl ProgressMutation {
-    pub const ALL: [Self; 5] = [
+    pub const ALL: [Self; 6] = [
         Self::DropFollowerEntries,
         Self::KeepWaitingFiles,
         Self::CountAbsentMembers,
         Self::HandOverDuringCatchUp,
         Self::ReserveTwoSnapshots,
+        Self::DiscardSnapshot,
     ];
 
     /// Like [`turn_on`].

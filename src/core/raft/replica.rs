@@ -30,7 +30,7 @@ use raft::{GetEntriesContext, Progress, ProgressState, RawNode, SnapshotStatus, 
 use ringd_storage::ids::{MemberId, RaftIndex, Term};
 use ringd_storage::log::format::SnapshotMarker;
 use ringd_storage::mix::splitmix;
-use ringd_storage::mutation::{self, Mutation};
+use ringd_storage::mutation::{self, Mutation, ProgressMutation};
 
 use super::entries::{
     Append, ChangeAction, ConfChangeEntry, Entry, EntryType, ProposedChange, ReadyNumber, proposed_change, set_change,
@@ -423,6 +423,7 @@ impl Replica {
             MessageType::MsgPropose => self.reject_early_promotions(&mut message),
             MessageType::MsgAppend => message::skip(&mut message, self.raw.raft.raft_log.committed),
             MessageType::MsgHeartbeatResponse => self.respond_to_snapshot_request(&message),
+            MessageType::MsgSnapshot if ProgressMutation::DiscardSnapshot.is_on() => return,
             MessageType::MsgSnapshot => self.note_offered_snapshot(&message),
             MessageType::MsgAppendResponse if message.reject && message.term == self.raw.raft.term => {
                 self.log_ends_at(MemberId::new(message.from), RaftIndex::new(message.reject_hint));

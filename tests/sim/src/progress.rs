@@ -193,19 +193,20 @@ impl Simulation {
     pub(crate) fn check_transfer(&mut self, to: HostId, term: u64, index: RaftIndex) {
         let (at, now) = (usize::from(to), self.now);
         let receiver = self.hosts[at].incarnation;
-        let earlier = self.progress.hosts[at].transfer.take().filter(|earlier| {
-            earlier.receiver == receiver
-                && now < earlier.begun + LOADING_TIME
-                && !self.explains_transfer(earlier, term, index)
-        });
+        let earlier = self.progress.hosts[at].transfer.take().filter(|earlier| earlier.receiver == receiver);
+        let unexplained = earlier
+            .as_ref()
+            .filter(|earlier| now < earlier.begun + LOADING_TIME && !self.explains_transfer(earlier, term, index));
 
         // A handover may have been under way when the transfer began.
         let is_overtaken = |earlier: &Transfer| earlier.term < term && now < earlier.begun + ELECTION_TIME;
-        if let Some(earlier) = earlier.as_ref().filter(|earlier| !is_overtaken(earlier)) {
+        if let Some(earlier) = unexplained.filter(|earlier| !is_overtaken(earlier)) {
             let what = format!("host {to} was sent snapshot {}, but needs a second snapshot", earlier.index);
             self.fail(FailureClass::Liveness, what);
         }
 
+        // A repetition of the same snapshot gets no further time, or it could go on forever.
+        let continued = unexplained.or(earlier.as_ref().filter(|earlier| earlier.index == index));
         self.progress.hosts[at].transfer = Some(Transfer {
             term,
             index,
@@ -213,7 +214,7 @@ impl Simulation {
             begun: now,
             has_arrived: false,
             acknowledged: 0,
-            unhindered_since: earlier.and_then(|earlier| earlier.unhindered_since).or(Some(now)),
+            unhindered_since: continued.and_then(|earlier| earlier.unhindered_since).or(Some(now)),
             goal: index,
         });
     }

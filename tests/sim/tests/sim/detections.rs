@@ -104,6 +104,10 @@ impl Detection {
             ProgressMutation::ReserveTwoSnapshots => {
                 return second_snapshot("follower_catches_up_with_one_snapshot_on_the_smallest_disk");
             }
+            ProgressMutation::DiscardSnapshot => {
+                let run = Run::Scenario(SNAPSHOTS, "follower_far_behind_receives_a_snapshot");
+                return Self { run, text: "hasn't caught up after" };
+            }
         };
         Self { run: Run::Seed(seed, 0), text }
     }

@@ -83,7 +83,9 @@ fn find_loss_of_progress(mutation: ProgressMutation) -> Option<String> {
         ProgressMutation::DropFollowerEntries => |config| config.lagging_bytes == u64::MAX,
         ProgressMutation::KeepWaitingFiles => |config| config.disk_bytes.is_some(),
         ProgressMutation::CountAbsentMembers => |config| config.memory != MemoryCapacity::UNLIMITED,
-        ProgressMutation::HandOverDuringCatchUp | ProgressMutation::ReserveTwoSnapshots => {
+        ProgressMutation::HandOverDuringCatchUp
+        | ProgressMutation::ReserveTwoSnapshots
+        | ProgressMutation::DiscardSnapshot => {
             return stored.failure().map(|_| "its scenario".to_owned());
         }
     };
