@@ -10,9 +10,10 @@ use ringd_storage::log::prepare::prepare_spare;
 use ringd_storage::log::record::{EntryKind, EntryRef};
 use ringd_storage::log::wal::{AppendError, Wal, WalOptions};
 use ringd_storage::payload::codec;
+use ringd_storage::payload::command::{Command, Proposal};
 use ringd_storage::payload::conf_change::encode_add;
 use ringd_storage::payload::v3::{Put, Write};
-use ringd_storage::payload::{Command, KeyWrite, MemberRecord, Proposal, ProposalId, WriteMethod};
+use ringd_storage::payload::{KeyWrite, MemberRecord, ProposalId, WriteMethod};
 use ringd_testkit::bench::Error;
 
 const IDENTITY: Identity = Identity { cluster: ClusterId::new(1), member: MemberId::new(2) };

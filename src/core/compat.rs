@@ -6,15 +6,19 @@ use std::rc::Rc;
 
 use raft::eraftpb::Entry;
 use ringd_storage::dir::kept;
-use ringd_storage::ids::{EtcdIndex, MemberId, RaftIndex, Revision};
+use ringd_storage::ids::{EtcdIndex, MemberId, RaftIndex, Revision, UnixNanos};
 use ringd_storage::io::fs::FsMedium;
 use ringd_storage::io::medium::Medium;
+use ringd_storage::log::record::EntryKind;
+use ringd_storage::payload::origin::EtcdVersion;
 use ringd_storage::payload::v3_auth::By;
+use ringd_storage::payload::{Command, Proposal};
 
 use crate::cluster::reconfig::OwnRemoval;
 use crate::disk::log_manager::{DiskNotice, LogManager};
+use crate::etcd::encode;
 use crate::event::{ClientToken, Effects, SnapshotSummary, Standing};
-use crate::history::replay::Replay;
+use crate::history::replay::{Replay, ReplayedEntry};
 use crate::node::Node;
 use crate::raft::proposals::Proposals;
 use crate::raft::replica::{ReadStates, Replica};
@@ -93,6 +97,27 @@ pub fn remove_obsolete(wal: &FsMedium, snap: &FsMedium) -> io::Result<bool> {
 /// Removes incomplete copies, and the kept changes for whose last entry `stays` returns false. Returns whether some remain. Blocks.
 pub fn remove_unless(snap: &FsMedium, stays: impl Fn(RaftIndex) -> bool) -> io::Result<bool> {
     kept::remove_unless(snap, stays)
+}
+
+/// Whether a cluster of this version has a request for `command`.
+#[must_use]
+pub fn can_translate(command: &Command<'_>, version: EtcdVersion) -> bool {
+    encode::has_request(&command.clone().into(), version)
+}
+
+/// The data of the wrapped entry for a proposal. `client` must also be the context of that entry. `None` unless
+/// [`can_translate`] is true.
+#[must_use]
+pub fn translate(proposal: &Proposal<'_>, client: &[u8], version: EtcdVersion) -> Option<Vec<u8>> {
+    encode::encode_proposal(&proposal.clone().into(), client, version)
+}
+
+impl ReplayedEntry {
+    /// The proposal in the entry. `None` for raft's own entries, membership changes, and commands that [`Command`] lacks.
+    pub fn proposal(&self) -> Option<Proposal<'_>> {
+        let entry = self.entry();
+        if entry.kind == EntryKind::Normal { Proposal::decode(entry.data).ok() } else { None }
+    }
 }
 
 impl Node {
@@ -255,7 +280,7 @@ impl Machine {
     /// # Errors
     /// A message for the operator if the entry can't be applied. The node must stop.
     pub fn apply(&mut self, replica: &mut Replica, entry: &Entry, effects: &mut Effects) -> Result<(), String> {
-        match self.apply_entry(replica, entry, effects)? {
+        match effects.as_current(|effects| self.apply_entry(replica, entry, effects))? {
             Applied::Expiry => self.nodes_expired = true,
             Applied::MemberChange(id) => self.changed = Some(id),
             Applied::Proposal(id) => {
@@ -278,6 +303,11 @@ impl Machine {
 }
 
 impl Proposals {
+    /// Queues a command. `token` is `None` for proposals of the node itself, whose result no client needs.
+    pub fn queue(&mut self, token: Option<ClientToken>, command: Command<'_>, at: UnixNanos, tick: u64) {
+        self.enqueue(token, command.into(), at, tick);
+    }
+
     #[deprecated = "use `reject_from`"]
     pub fn refuse_from(&mut self, from_seq: u64, refused: &mut Vec<ClientToken>) {
         self.reject_from(from_seq, refused);
@@ -347,10 +377,10 @@ impl crate::node::Node {
 
 #[cfg(test)]
 mod tests {
-    use ringd_storage::ids::{LeaseId, Term, UnixNanos};
+    use ringd_storage::ids::{LeaseId, Term};
     use ringd_storage::log::format::HardState;
+    use ringd_storage::payload::ProposalId;
     use ringd_storage::payload::v3::Write;
-    use ringd_storage::payload::{Command, Proposal, ProposalId};
 
     use super::*;
     use crate::install::State;

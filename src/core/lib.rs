@@ -1,8 +1,8 @@
 //! The logic of a member, without clocks, random sources, sockets and asynchronous code. Only the storage accesses files. A
 //! node reaches them through [`ringd_storage::io::medium::Medium`], so that the simulator can keep them in memory.
 //!
-//! [`node::Node`] processes inputs and returns effects ([`event`]). The program around the node, called *shell*, performs the
-//! effects: `src/shell` in the server, and the simulator in tests. A *turn* is one call of [`node::Node::poll`], with the inputs
+//! [`node::Node`] processes an [`input`] and returns [`effects`]. The program around the node, called *shell*, performs the
+//! effects: `src/shell` in the server, and the simulator in tests. A *turn* is one call of [`node::Node::poll_effects`], with the inputs
 //! before it.
 //!
 //! [`ringd_storage::mutation`] adds deliberate defects. Only tests turn them on, to check that the simulator notices them.
@@ -19,9 +19,13 @@ mod collections;
 mod compat;
 #[doc(hidden)]
 pub mod disk;
+#[doc(hidden)]
+pub mod effects;
 pub mod etcd;
 pub mod event;
 pub mod history;
+#[doc(hidden)]
+pub mod input;
 pub mod node;
 #[doc(hidden)]
 pub mod raft;

@@ -7,14 +7,15 @@
 use std::time::Duration;
 
 use glommio::timer::Timer;
+use ringd_storage::payload::FormatLevel;
+use ringd_storage::payload::command::Command;
 use ringd_storage::payload::v3::Write;
-use ringd_storage::payload::{Command, FormatLevel};
 
 use super::auth::credentials::BCRYPT_COST;
 use super::clients::frontend::Frontend;
 use crate::config::container::RootPassword;
 use crate::core::disk::log_manager::{Admission, SizeChange};
-use crate::core::event::Input;
+use crate::core::input::Input;
 use crate::core::node::Node;
 use crate::core::state::root_account;
 use crate::core::v2::auth::GUEST;

@@ -60,7 +60,7 @@ use crate::config::{Config, Timeouts};
 use crate::core::disk::log_manager::LogManager;
 use crate::core::disk::retention::KeepPolicy;
 use crate::core::disk::snapshot_files::{descriptors_needed, layers_for};
-use crate::core::event::Input;
+use crate::core::input::Input;
 use crate::core::node::Node;
 use crate::core::node::takeover::TakeoverPolicy;
 use crate::metrics::nanos;
@@ -533,7 +533,7 @@ mod tests {
     use std::sync::{Arc, Mutex};
 
     use bytes::Bytes;
-    use ringd_storage::payload::Command;
+    use ringd_storage::payload::command::Command;
     use ringd_storage::payload::v3::{Put, Write};
 
     use super::*;

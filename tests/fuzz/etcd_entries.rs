@@ -1,6 +1,6 @@
 //! The entries of etcd's log: wrapping, decoding, translating, describing and applying them.
 
-use ringd::core::etcd::encode::translate;
+use ringd::core::etcd::encode::encode_proposal;
 use ringd::core::etcd::request::{AuthRequest, Request, decode};
 use ringd::core::etcd::wrap::{check, is_takeover, unwrap, wrap};
 use ringd::core::history::describe;
@@ -10,8 +10,9 @@ use ringd::core::state::install::State;
 use ringd::core::v2::StoreOptions;
 use ringd_storage::ids::{MemberId, UnixNanos};
 use ringd_storage::log::record::Record;
+use ringd_storage::payload::ProposalId;
+use ringd_storage::payload::command::{Command, Proposal};
 use ringd_storage::payload::origin::EtcdVersion;
-use ringd_storage::payload::{Command, Proposal, ProposalId};
 
 use super::{corpus, run};
 
@@ -56,7 +57,7 @@ fn decoded_writes_are_translated_without_a_change() {
         let id = ProposalId { origin: MemberId::new(rng.next()), seq: rng.next() };
         let proposal = Proposal { id, at: UnixNanos::new(rng.next()), command: Command::V3(write.clone()) };
 
-        let data = translate(&proposal, b"", EtcdVersion::V3_5).unwrap();
+        let data = encode_proposal(&proposal, b"", EtcdVersion::V3_5).unwrap();
         let sent = unwrap(&entry(EntryType::EntryNormal, &data)).unwrap();
         assert_eq!(decode(&sent.data).unwrap().1, Request::Write(write));
         assert_eq!(wrap(&sent).data, data);

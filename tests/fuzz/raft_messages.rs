@@ -9,7 +9,9 @@ use std::time::Duration;
 
 use ringd::core::cluster::bootstrap::bootstrap_log;
 use ringd::core::cluster::membership::Member;
-use ringd::core::event::{ClientToken, Effects, Input, Install, Standing};
+use ringd::core::effects::Effects;
+use ringd::core::event::{ClientToken, Install, Standing};
+use ringd::core::input::Input;
 use ringd::core::node::{Node, NodeConfig, NodeStart, SnapshotPolicy};
 use ringd::core::raft::entries::{ChangeAction, Entry, EntryType, ReadyNumber, change_entry, entry_from_record};
 use ringd::core::raft::message::{MessageType, PeerMessage, is_sound_snapshot};
@@ -20,9 +22,11 @@ use ringd_storage::ids::{AuthRevision, ClusterId, EtcdIndex, LeaseId, MemberId, 
 use ringd_storage::log::format::HardState;
 use ringd_storage::log::record::{Entry as StoredEntry, Record};
 use ringd_storage::payload::codec;
+use ringd_storage::payload::command::{Command, Proposal};
+use ringd_storage::payload::item_class::ItemClass;
 use ringd_storage::payload::{
-    AuthWrite, Command, ComparisonRecord, FormatLevel, ItemClass, KeyWrite, MemberRecord, Proposal, ProposalId,
-    StoreRecord, UserChange, WriteMethod, v3, v3_auth,
+    AuthWrite, ComparisonRecord, FormatLevel, KeyWrite, MemberRecord, ProposalId, StoreRecord, UserChange, WriteMethod,
+    v3, v3_auth,
 };
 
 use super::{ITERATIONS, Rng, SEED, setting};
@@ -152,7 +156,7 @@ impl FuzzedMember {
     }
 
     fn input(&mut self, input: Input<'_>) {
-        self.node.handle(input, self.now);
+        self.node.handle_input(input, self.now);
     }
 
     fn poll(&mut self) {
@@ -160,7 +164,7 @@ impl FuzzedMember {
         // Without a readable snapshot, the member always writes a full one.
         self.input(Input::SnapshotUnreadable);
         let before = self.node.applied().get().max(FIRST_ENTRIES);
-        self.node.poll(self.now, &mut effects);
+        self.node.poll_effects(self.now, &mut effects);
         self.applied += self.node.applied().get().saturating_sub(before);
         assert_eq!(effects.fatal, None, "the member can't apply an entry of its log");
         for append in &effects.appends {

@@ -15,7 +15,8 @@ use ringd_storage::log::record::Entry;
 use ringd_storage::log::recover::recover;
 use ringd_storage::log::scan::SegmentReader;
 use ringd_storage::log::wal::{Wal, WalOptions};
-use ringd_storage::payload::{MemberRecord, PAYLOAD_VERSION, Proposal};
+use ringd_storage::payload::command::Proposal;
+use ringd_storage::payload::{MemberRecord, PAYLOAD_VERSION};
 use ringd_storage::snapshot::{
     BLOCK_HEADER_BYTES, SnapshotError, SnapshotReader, TRAILER_BYTES, snapshot_name, verify,
 };

@@ -78,7 +78,7 @@ fn folders_use_only_what_they_may() {
 
 #[test]
 fn forbidden_and_former_paths_are_found() {
-    let code = "use crate::{event::Input, cluster::{membership, reconfig}, raft::reads};\nuse crate::replica::Replica;";
+    let code = "use crate::{input::Input, cluster::{membership, reconfig}, raft::reads};\nuse crate::replica::Replica;";
     let expected = [(1, "cluster::reconfig".to_owned()), (2, "replica::Replica".to_owned())];
     assert_eq!(forbidden("src/core/", "raft", &paths_in(code)), expected);
     assert_eq!(former(&paths_in("use ringd_storage::{ids::Term, log::wal, wal::Wal};")), [(1, "wal::Wal".to_owned())]);

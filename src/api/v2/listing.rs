@@ -480,7 +480,8 @@ mod tests {
 
     use proptest::prelude::*;
     use ringd_storage::payload::detached::{ValueLocation, ValueRecord, push_locations};
-    use ringd_storage::payload::{ItemClass, KeyWrite, NodeRecord, WriteMethod};
+    use ringd_storage::payload::item_class::ItemClass;
+    use ringd_storage::payload::{KeyWrite, NodeRecord, WriteMethod};
     use serde_json::Value;
 
     use super::*;

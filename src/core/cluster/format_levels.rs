@@ -10,7 +10,8 @@
 use std::collections::BTreeMap;
 
 use ringd_storage::ids::MemberId;
-use ringd_storage::payload::{FormatLevel, Proposal};
+use ringd_storage::payload::FormatLevel;
+use ringd_storage::payload::command::Proposal;
 
 use super::membership::{Member, MemberChange};
 use crate::event::ProposalFailure;

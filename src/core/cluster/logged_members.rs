@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use ringd_storage::ids::MemberId;
 use ringd_storage::log::record::{Entry as StoredEntry, EntryKind, EntryRef};
-use ringd_storage::payload::{Command, Proposal};
+use ringd_storage::payload::command::{Command, Proposal};
 
 use super::member_entry::{MemberEntry, update_member};
 use super::membership::Membership;

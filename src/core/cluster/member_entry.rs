@@ -66,7 +66,7 @@ impl MemberEntry {
     }
 }
 
-/// Applies a [`Command::UpdateMember`](ringd_storage::payload::Command::UpdateMember).
+/// Applies a [`Command::UpdateMember`](ringd_storage::payload::command::Command::UpdateMember).
 pub(crate) fn update_member(members: &mut Membership, record: &MemberRecord<'_>) -> Result<(), MemberRejection> {
     let peer_urls = record.peer_urls.iter().map(|&url| url.to_owned()).collect();
     members.validate(&MemberChange::Update { id: record.id, peer_urls })?;

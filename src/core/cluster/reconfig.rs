@@ -14,8 +14,9 @@ use ringd_storage::payload::{MemberRecord, ProposalId};
 
 use super::membership::{MemberChange, MemberRejection, Membership};
 use super::removal_reports::RemovalReports;
+use crate::effects::Notice;
 use crate::etcd::change::translate_change;
-use crate::event::{ClientToken, Notice, ProposalFailure, ProposalOutcome, ProposalResponse, Standing};
+use crate::event::{ClientToken, ProposalFailure, ProposalOutcome, ProposalResponse, Standing};
 use crate::raft::entries::{ChangeAction, proposed_change};
 use crate::raft::proposals::Proposals;
 use crate::raft::replica::{NotProposed, Replica};
@@ -260,7 +261,7 @@ impl OwnRemoval {
 
     /// Sends the notices that are due at `tick`. `is_removed` is set if this member has applied the removal. `voters` are the
     /// other voters in the configuration that this member knows.
-    pub fn advance(
+    pub(crate) fn poll(
         &mut self,
         is_removed: bool,
         (tick, election_ticks): (u64, u64),
@@ -294,7 +295,7 @@ mod tests {
 
     fn advance(removal: &mut OwnRemoval, is_removed: bool, tick: u64) -> Vec<Notice> {
         let mut notices = Vec::new();
-        removal.advance(is_removed, (tick, 10), (2..=5).map(MemberId::new), &mut notices);
+        removal.poll(is_removed, (tick, 10), (2..=5).map(MemberId::new), &mut notices);
         notices
     }
 

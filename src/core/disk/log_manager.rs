@@ -38,7 +38,7 @@ use super::history_retention::{FirstClean, HistoryRetention};
 use super::ledger::{FileKind, Ledger, Place};
 use super::plan::{Needs, Plan, Pressure, plan};
 use super::retention::{KeepPolicy, SnapshotRetention};
-use crate::event::Input;
+use crate::input::Input;
 use crate::raft::entries::{Append, ReadyNumber};
 use crate::raft::message::{PeerMessage, is_forwarded_proposal, room_for};
 use crate::raft::replica::followers::FollowerPosition;
@@ -156,7 +156,7 @@ pub(crate) enum SnapshotOrigin {
     Whole,
     /// This member has written a layer.
     Layer,
-    /// See [`crate::event::Effects::adopted`].
+    /// See [`crate::effects::Effects::adopted`].
     Adopted,
 }
 
@@ -543,7 +543,8 @@ impl<M: Medium> LogManager<M> {
     /// The input for the node at the start of a turn. Expiry may use more of the reserve than clients' writes, because it frees
     /// space, but less than clients' deletions.
     #[must_use]
-    pub fn room(&self) -> Input<'static> {
+    #[doc(hidden)]
+    pub fn disk_space(&self) -> Input<'static> {
         let can_expire = self.room_bytes() > self.reserve_bytes() / 4 * 3;
         let Plan { needs_snapshot, snapshot_limit, .. } = self.plan();
         Input::DiskSpace { can_expire, needs_snapshot, snapshot_limit }

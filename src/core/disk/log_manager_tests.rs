@@ -19,7 +19,8 @@ use super::log_manager::{
     WriteRejection,
 };
 use super::retention::{KeepPolicy, SnapshotRetention};
-use crate::event::{Input, SnapshotLimit};
+use crate::event::SnapshotLimit;
+use crate::input::Input;
 use crate::raft::entries::{ChangeAction, Entry, change_entry, first_append};
 use crate::raft::message::{MessageType, PeerMessage};
 use crate::raft::replica::followers::FollowerPosition;
@@ -100,7 +101,9 @@ impl LogHarness {
 
     /// Whether a snapshot is needed to free space, and which snapshots fit.
     fn room(&self) -> (bool, SnapshotLimit) {
-        let Input::DiskSpace { needs_snapshot, snapshot_limit, .. } = self.log.room() else { panic!("another input") };
+        let Input::DiskSpace { needs_snapshot, snapshot_limit, .. } = self.log.disk_space() else {
+            panic!("another input")
+        };
         (needs_snapshot, snapshot_limit)
     }
 

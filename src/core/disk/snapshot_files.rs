@@ -20,8 +20,8 @@ use ringd_storage::ids::Revision;
 use ringd_storage::io::medium::{Medium, StoredFile};
 use ringd_storage::log::format::SnapshotMarker;
 use ringd_storage::mutation::{self, Mutation};
-use ringd_storage::payload::ItemClass;
 use ringd_storage::payload::detached::{ValueLocation, is_detached};
+use ringd_storage::payload::item_class::ItemClass;
 use ringd_storage::payload::v3::split_version_key;
 use ringd_storage::snapshot::{LayerReader, Merged, SnapshotError, SnapshotFault, SnapshotReader, snapshot_name};
 

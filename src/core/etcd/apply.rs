@@ -15,9 +15,10 @@ use std::time::Duration;
 
 use ringd_storage::etcd::notes::EtcdRelease;
 use ringd_storage::ids::{AuthRevision, EtcdIndex, RaftIndex, Term, UnixNanos};
+use ringd_storage::payload::command::{Command, Proposal};
 use ringd_storage::payload::origin::EtcdVersion;
 use ringd_storage::payload::v3::Write;
-use ringd_storage::payload::{AlarmKind, AlarmRecord, Command, FormatLevel, Proposal, ProposalId};
+use ringd_storage::payload::{AlarmKind, AlarmRecord, FormatLevel, ProposalId};
 
 pub(crate) use members::{check_change, follow_change};
 pub(crate) use v2::compared_value;
@@ -25,7 +26,8 @@ pub(crate) use v2::compared_value;
 use super::change::EtcdChange;
 use super::check_step::CheckStep;
 use super::request::{AuthRequest, Header, Request, decode};
-use crate::event::{Effects, Notice, ProposalFailure, ProposalOutcome};
+use crate::effects::{Effects, Notice};
+use crate::event::{ProposalFailure, ProposalOutcome};
 use crate::raft::entries::Entry;
 use crate::state::install::State;
 use crate::state::machine::Machine;

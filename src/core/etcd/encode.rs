@@ -7,17 +7,19 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use ringd_storage::etcd::schema::name_to_bytes;
 use ringd_storage::ids::UnixNanos;
+use ringd_storage::payload::command::{Command, Proposal};
 use ringd_storage::payload::origin::EtcdVersion;
 use ringd_storage::payload::protobuf::{number_tag, push_bytes, push_message, push_nested, push_number, push_varint};
 use ringd_storage::payload::v3::Write;
 use ringd_storage::payload::v3_auth::Change;
-use ringd_storage::payload::{AlarmKind, Command, KeyWrite, MemberRecord, Proposal, ProposalId, WriteMethod};
+use ringd_storage::payload::{AlarmKind, KeyWrite, MemberRecord, ProposalId, WriteMethod};
 use serde_json::json;
 
 use super::fields::push_field;
 use super::kv::{push_delete, push_put, push_txn};
 use super::request::field;
 use super::wrap::Stamp;
+pub use crate::compat::{can_translate, translate};
 
 pub(crate) fn has_v2(version: EtcdVersion) -> bool {
     version < EtcdVersion::V3_6
@@ -29,8 +31,7 @@ pub(crate) fn logs_passwords(version: EtcdVersion) -> bool {
 }
 
 /// Whether a cluster of this version has a request for `command`.
-#[must_use]
-pub fn can_translate(command: &Command<'_>, version: EtcdVersion) -> bool {
+pub(crate) fn has_request(command: &Command<'_>, version: EtcdVersion) -> bool {
     match command {
         Command::V3(write) | Command::V3By { write, .. } => matches!(
             write,
@@ -45,7 +46,15 @@ pub fn can_translate(command: &Command<'_>, version: EtcdVersion) -> bool {
         Command::Keys(write) => has_v2(version) && !resembles_attributes(write),
         Command::Expire { .. } => has_v2(version),
         Command::Alarm { .. } | Command::Publish(_) | Command::Etcd(_) => true,
-        _ => false,
+        Command::ClusterVersion(_)
+        | Command::Auth(_)
+        | Command::UpdateMember(_)
+        | Command::RaiseFormatLevel(_)
+        | Command::ExpireNodes { .. }
+        | Command::Comparison(_)
+        | Command::Erasure(_)
+        | Command::Takeover
+        | Command::Align(_) => false,
     }
 }
 
@@ -56,12 +65,13 @@ fn resembles_attributes(write: &KeyWrite<'_>) -> bool {
 }
 
 /// The data of the wrapped entry for a proposal. `client` must also be the context of that entry. `None` unless
-/// [`can_translate`] is true.
+/// [`has_request`] is true.
 ///
 /// In `proposal`, [`Command::Etcd`] has a request without a header.
+#[doc(hidden)]
 #[must_use]
-pub fn translate(proposal: &Proposal<'_>, client: &[u8], version: EtcdVersion) -> Option<Vec<u8>> {
-    if !can_translate(&proposal.command, version) {
+pub fn encode_proposal(proposal: &Proposal<'_>, client: &[u8], version: EtcdVersion) -> Option<Vec<u8>> {
+    if !has_request(&proposal.command, version) {
         return None;
     }
 
@@ -145,7 +155,7 @@ fn push_v3(out: &mut Vec<u8>, id: u64, command: &Command<'_>, version: EtcdVersi
         }),
         Command::Publish(record) => push_attributes(out, record),
         Command::Etcd(request) => out.extend_from_slice(request),
-        _ => unreachable!("`can_translate` has accepted the command"),
+        _ => unreachable!("`has_request` has accepted the command"),
     }
 
     push_field(out, field::HEADER, |out| {
@@ -173,7 +183,7 @@ fn push_write(out: &mut Vec<u8>, write: &Write<'_>, version: EtcdVersion) {
             push_field(out, field::LEASE_REVOKE, |out| push_number(out, 1, id.get().cast_unsigned()))
         }
         Write::Auth(change) => push_auth(out, change, version),
-        _ => unreachable!("`can_translate` has accepted the write"),
+        _ => unreachable!("`has_request` has accepted the write"),
     }
 }
 

@@ -1,14 +1,15 @@
 //! Tests of wrapping, decoding and translating. `tests/replace` checks that etcd agrees.
 
 use ringd_storage::ids::{AuthRevision, EtcdIndex, MemberId, UnixNanos};
+use ringd_storage::payload::command::{Command, Proposal};
 use ringd_storage::payload::origin::EtcdVersion;
 use ringd_storage::payload::protobuf::push_message;
 use ringd_storage::payload::v3::{Operand, Put, Relation, Write};
 use ringd_storage::payload::v3_auth::By;
-use ringd_storage::payload::{Command, KeyWrite, MemberRecord, Proposal, ProposalId, WriteMethod};
+use ringd_storage::payload::{KeyWrite, MemberRecord, ProposalId, WriteMethod};
 
 use super::change::{ChangeKind, EtcdChange};
-use super::encode::{can_translate, translate};
+use super::encode::{encode_proposal, has_request};
 use super::request::{DecodeError, Header, Request, decode};
 use super::wrap::{is_takeover, unwrap, wrap};
 use crate::raft::entries::{ChangeAction, ConfChangeEntry, Entry, EntryType};
@@ -19,7 +20,7 @@ fn proposal(command: Command<'_>) -> Proposal<'_> {
 
 /// The bytes that etcd gets for a command.
 fn sent(command: Command<'_>, version: EtcdVersion) -> Vec<u8> {
-    let data = translate(&proposal(command), b"client", version).unwrap().into();
+    let data = encode_proposal(&proposal(command), b"client", version).unwrap().into();
     let own = Entry { data, context: "client".into(), ..Entry::default() };
     let sent = unwrap(&own).unwrap();
     assert_eq!(wrap(&sent), own, "a member that gets the entry from etcd has the same bytes");
@@ -62,9 +63,9 @@ fn v2_writes_keep_their_fields() {
 #[test]
 fn etcd_gets_no_request_at_which_it_panics() {
     let put = |path| Command::Keys(KeyWrite::new(WriteMethod::Put, path));
-    assert!(!can_translate(&put(b"/a"), EtcdVersion::V3_6));
-    assert!(!can_translate(&put(b"/0/members/1/attributes"), EtcdVersion::V3_5));
-    assert!(!can_translate(&Command::Expire { limit: 1 }, EtcdVersion::V3_6));
+    assert!(!has_request(&put(b"/a"), EtcdVersion::V3_6));
+    assert!(!has_request(&put(b"/0/members/1/attributes"), EtcdVersion::V3_5));
+    assert!(!has_request(&Command::Expire { limit: 1 }, EtcdVersion::V3_6));
 
     let (member, name, client_urls) = (MemberId::new(10), "a", vec!["http://a"]);
     let publish =
@@ -80,7 +81,7 @@ fn the_takeover_has_no_form_for_etcd() {
     let id = ProposalId { origin: MemberId::new(u64::MAX), seq: u64::MAX };
     Proposal { id, at: UnixNanos::new(u64::MAX), command: Command::Takeover }.encode_into(&mut data);
     let entry = Entry { data: data.into(), ..Entry::default() };
-    assert!(is_takeover(&entry) && unwrap(&entry).is_none() && !can_translate(&Command::Takeover, EtcdVersion::V3_5));
+    assert!(is_takeover(&entry) && unwrap(&entry).is_none() && !has_request(&Command::Takeover, EtcdVersion::V3_5));
 }
 
 #[test]

@@ -15,10 +15,9 @@ use ringd_storage::io::medium::{Medium, StoredFile};
 use ringd_storage::log::format::{Identity, SnapshotMarker};
 use ringd_storage::log::record::EntryRef;
 use ringd_storage::payload::codec;
+use ringd_storage::payload::item_class::ItemClass;
 use ringd_storage::payload::origin::{EtcdVersion, OriginRecord};
-use ringd_storage::payload::{
-    EventNode, EventRecord, FormatLevel, ItemClass, KeyWrite, NodeRecord, StoreRecord, WriteMethod,
-};
+use ringd_storage::payload::{EventNode, EventRecord, FormatLevel, KeyWrite, NodeRecord, StoreRecord, WriteMethod};
 use ringd_storage::snapshot::SnapshotMeta;
 use serde::{Deserialize, Serialize};
 

@@ -114,7 +114,8 @@ impl Mirror {
 #[cfg(test)]
 mod tests {
     use ringd_storage::ids::{MemberId, RaftIndex, Term, UnixNanos};
-    use ringd_storage::payload::{Command, Proposal, ProposalId};
+    use ringd_storage::payload::ProposalId;
+    use ringd_storage::payload::command::{Command, Proposal};
 
     use super::*;
     use crate::raft::entries::{self, first_append};

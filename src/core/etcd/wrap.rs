@@ -8,10 +8,10 @@
 use bytes::Bytes;
 use ringd_storage::ids::{MemberId, UnixNanos};
 use ringd_storage::log::record::{EntryKind, EntryRef};
+use ringd_storage::payload::ProposalId;
 use ringd_storage::payload::client::CLIENT_BYTES_MAX;
-use ringd_storage::payload::origin::decode_alignment;
+use ringd_storage::payload::command::{Command, Proposal};
 use ringd_storage::payload::protobuf::{Malformed, push_bytes, push_number};
-use ringd_storage::payload::{Command, Proposal, ProposalId};
 
 use super::change::{EtcdChange, original, wrap_change};
 use super::fields::{Message, push_field};
@@ -97,7 +97,7 @@ pub fn etcd_data(entry: EntryRef<'_>) -> Option<&[u8]> {
     match entry.kind {
         EntryKind::Normal if entry.data.is_empty() => Some(entry.data),
         EntryKind::Normal => match Proposal::decode(entry.data).ok()?.command {
-            Command::Etcd(data) if decode_alignment(data).is_none() => Some(data),
+            Command::Etcd(data) => Some(data),
             _ => None,
         },
         EntryKind::ConfChange | EntryKind::ConfChangeV2 => original(entry.data),

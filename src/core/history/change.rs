@@ -13,9 +13,10 @@ use base64::engine::general_purpose::STANDARD;
 use ringd_storage::ids::{LeaseId, MemberId, UnixNanos};
 use ringd_storage::log::record::{EntryKind, Record};
 use ringd_storage::payload::client::Client;
+use ringd_storage::payload::command::{Command, Proposal};
 use ringd_storage::payload::v3::{Op, Txn, Write};
 use ringd_storage::payload::v3_auth::Change as AuthChange;
-use ringd_storage::payload::{Command, KeyWrite, Proposal, WriteMethod};
+use ringd_storage::payload::{KeyWrite, WriteMethod};
 use serde_json::{Map, Value, json};
 
 use super::describe;
@@ -201,7 +202,7 @@ fn is_from_etcd(proposal: Option<&Proposal<'_>>) -> bool {
 }
 
 pub fn entry_context(step: &ReplayedEntry) -> EntryContext<'_> {
-    let (entry, proposal) = (step.entry(), step.proposal().map(readable));
+    let (entry, proposal) = (step.entry(), step.decode_proposal().map(readable));
     let is_normal = entry.kind == EntryKind::Normal;
     let client = if is_normal { Client::decode(entry.context) } else { None }.unwrap_or_default();
     let by = match &proposal {
@@ -222,7 +223,7 @@ pub fn entry_context(step: &ReplayedEntry) -> EntryContext<'_> {
 
 /// The changes of an entry. A refused request also counts as a change.
 pub fn changes(step: &ReplayedEntry) -> Vec<LoggedChange<'_>> {
-    let proposal = step.proposal().map(readable);
+    let proposal = step.decode_proposal().map(readable);
     let command = proposal.as_ref().map(|proposal| &proposal.command);
     let mut changes = Vec::new();
     for event in step.done.events.iter().filter(|event| event.action != Action::Bookkeeping) {

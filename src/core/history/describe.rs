@@ -4,13 +4,14 @@
 use ringd_storage::ids::{EtcdIndex, UnixNanos};
 use ringd_storage::log::record::{EntryKind, EntryRef, Record};
 use ringd_storage::payload::codec::{self, CodecError};
+use ringd_storage::payload::command::{Command, Proposal};
 use ringd_storage::payload::conf_change::{self, ConfChange};
 use ringd_storage::payload::erasure::{ErasedUntil, ErasureRecord, ErasureStep};
+use ringd_storage::payload::item_class::ItemClass;
 use ringd_storage::payload::origin::OriginRecord;
 use ringd_storage::payload::{
-    AlarmKind, AlarmRecord, AuthRecord, AuthWrite, Command, ComparisonRecord, EventNode, EventRecord, FormatLevel,
-    ItemClass, KeyWrite, MemberRecord, NodeRecord, PermissionRecord, Proposal, RoleRecord, StoreRecord, UserRecord,
-    WriteMethod,
+    AlarmKind, AlarmRecord, AuthRecord, AuthWrite, ComparisonRecord, EventNode, EventRecord, FormatLevel, KeyWrite,
+    MemberRecord, NodeRecord, PermissionRecord, RoleRecord, StoreRecord, UserRecord, WriteMethod,
 };
 use serde_json::{Map, Value, json};
 
@@ -176,6 +177,10 @@ fn proposal(object: &mut Object, proposal: &Proposal<'_>) {
             put(object, "level", level.get());
         }
         Command::Etcd(data) => describe_etcd::request(object, data),
+        Command::Align(revision) => {
+            put(object, "command", "align");
+            put(object, "authRevision", revision.get());
+        }
         Command::Takeover => put(object, "command", "takeover"),
         Command::V3By { by, write } => {
             let mut author = Map::new();

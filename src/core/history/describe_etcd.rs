@@ -1,10 +1,10 @@
 //! Describes wrapped entries of etcd. Their bytes are never shown, because they can contain passwords and tokens.
 
 use ringd_storage::ids::AuthRevision;
-use ringd_storage::payload::origin::decode_alignment;
+use ringd_storage::payload::command::{Command, Proposal};
 use ringd_storage::payload::v3::Write;
 use ringd_storage::payload::v3_auth::{Access, By, Change, PermissionRecord};
-use ringd_storage::payload::{AlarmKind, AlarmRecord, Command, KeyWrite, MemberRecord, Proposal, WriteMethod};
+use ringd_storage::payload::{AlarmKind, AlarmRecord, KeyWrite, MemberRecord, WriteMethod};
 use serde_json::{Map, Value};
 
 use super::text::{instant, put_bytes};
@@ -87,10 +87,6 @@ fn auth_change(request: AuthRequest<'_>) -> Change<'_> {
 pub(super) fn request(object: &mut Map<String, Value>, data: &[u8]) {
     let mut put = |name: &str, value: Value| drop(object.insert(name.to_owned(), value));
     match decode(data).map(|(_, request)| request) {
-        _ if let Some(revision) = decode_alignment(data) => {
-            put("command", "align".into());
-            put("authRevision", revision.get().into());
-        }
         Ok(Request::Sync(time)) => {
             put("command", "expire".into());
             put("until", instant(time).into());

@@ -1,8 +1,8 @@
 //! Describes log records and snapshot items of the v3 API as JSON objects.
 
 use ringd_storage::ids::{LeaseId, UnixNanos};
-use ringd_storage::payload::ItemClass;
 use ringd_storage::payload::codec::{self, CodecError};
+use ringd_storage::payload::item_class::ItemClass;
 use ringd_storage::payload::key_value::KeyValueRecord;
 use ringd_storage::payload::v3::{
     Compare, DeleteRange, KeyRange, LeaseRecord, Op, Operand, Put, Range, Relation, RevisionsRecord, Txn, Write,

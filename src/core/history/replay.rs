@@ -14,14 +14,17 @@ use ringd_storage::log::log_reader::LogReader;
 use ringd_storage::log::record::{EntryRef, Record};
 use ringd_storage::log::walk::WalkError;
 use ringd_storage::payload::codec;
+use ringd_storage::payload::command::Proposal;
 use ringd_storage::payload::erasure::ErasedUntil;
+use ringd_storage::payload::item_class::ItemClass;
 use ringd_storage::payload::v3::KeyRange;
-use ringd_storage::payload::{FormatLevel, ItemClass, MemberRecord, Proposal, ProposalId};
+use ringd_storage::payload::{FormatLevel, MemberRecord, ProposalId};
 use ringd_storage::snapshot::{
     self, LayerReader, SnapshotError, SnapshotMeta, SnapshotReader, SnapshotWriter, push_item,
 };
 
-use crate::event::{ClientToken, Effects, ProposalOutcome};
+use crate::effects::Effects;
+use crate::event::{ClientToken, ProposalOutcome};
 use crate::raft::entries::{Entry, EntryType, entry_from_record, entry_ref};
 use crate::raft::proposals::Proposals;
 use crate::raft::raft_log::RaftLog;
@@ -141,7 +144,7 @@ impl Replay {
         self.machine.apply_entry(&mut self.replica, entry, &mut self.effects)?;
         while self.machine.is_unfinished() {
             self.provide_values()?;
-            self.machine.resume(&mut self.effects);
+            self.machine.resume_entry(&mut self.effects);
         }
         let outcome = self.effects.answers.pop().map(|response| response.outcome);
         let mut changes = EntryChanges { outcome, ..EntryChanges::default() };
@@ -402,7 +405,8 @@ impl ReplayedEntry {
     }
 
     /// The proposal in the entry. `None` for raft's own entries and membership changes.
-    pub fn proposal(&self) -> Option<Proposal<'_>> {
+    #[doc(hidden)]
+    pub fn decode_proposal(&self) -> Option<Proposal<'_>> {
         if is_normal(&self.entry) { Proposal::decode(&self.entry.data).ok() } else { None }
     }
 

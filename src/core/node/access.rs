@@ -6,10 +6,11 @@ use bytes::Bytes;
 use ringd_storage::etcd::notes::EtcdRelease;
 use ringd_storage::ids::{LeaseId, MemberId, RaftIndex, Term};
 use ringd_storage::mutation::{self, Mutation};
+use ringd_storage::payload::FormatLevel;
+use ringd_storage::payload::command::Command;
 use ringd_storage::payload::erasure::{ErasedUntil, ErasureStep};
 use ringd_storage::payload::origin::OriginRecord;
 use ringd_storage::payload::v3::Txn;
-use ringd_storage::payload::{Command, FormatLevel};
 
 use super::takeover::{RoundResult, TakeoverPolicy};
 use super::trial::Trial;
@@ -417,7 +418,7 @@ impl Node {
         &self.memory.quota
     }
 
-    /// The capacity for the [`Input::PeerCapacity`](crate::event::Input::PeerCapacity) of another member, if that member can read
+    /// The capacity for the [`Input::PeerCapacity`](crate::input::Input::PeerCapacity) of another member, if that member can read
     /// it.
     #[must_use]
     pub fn capacity_for(&self, member: MemberId) -> Option<u64> {

@@ -1,10 +1,10 @@
 //! The proposals with which a member announces itself. It makes none whose content the cluster knows already, so a restart
 //! without changes adds no entry.
 
-use ringd_storage::payload::origin::encode_alignment;
+use ringd_storage::payload::FormatLevel;
+use ringd_storage::payload::command::Command;
 use ringd_storage::payload::v3::Write;
 use ringd_storage::payload::v3_auth::Change;
-use ringd_storage::payload::{Command, FormatLevel};
 
 use super::shared::{OwnProposal, Shared};
 use super::start::Start;
@@ -110,9 +110,8 @@ fn propose_alignment(shared: &mut Shared) -> Option<OwnProposal> {
         }
         _ => false,
     };
-    let alignment = encode_alignment(shared.machine.mvcc.auth().revision());
-    (shared.may_propose() && !shared.may_have_unapplied(changes_users))
-        .then(|| shared.propose(Command::Etcd(&alignment)))
+    let alignment = Command::Align(shared.machine.mvcc.auth().revision());
+    (shared.may_propose() && !shared.may_have_unapplied(changes_users)).then(|| shared.propose(alignment))
 }
 
 /// The cluster's record of this member.

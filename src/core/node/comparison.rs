@@ -11,10 +11,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ringd_storage::ids::{MemberId, RaftIndex, Revision};
-use ringd_storage::payload::{AlarmKind, AlarmRecord, Command, ComparisonRecord, FormatLevel};
+use ringd_storage::payload::command::Command;
+use ringd_storage::payload::{AlarmKind, AlarmRecord, ComparisonRecord, FormatLevel};
 
 use super::shared::{OwnProposal, Shared};
-use crate::event::{ComparisonResult, Effects, Notice};
+use crate::effects::{Effects, Notice};
+use crate::event::ComparisonResult;
 use crate::raft::replica::Replica;
 use crate::state::machine::Machine;
 use crate::state::state_hash::StateHasher;

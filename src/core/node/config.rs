@@ -6,7 +6,8 @@ use ringd_storage::ids::{ClusterId, MemberId, RaftIndex, Term, UnixNanos};
 use ringd_storage::io::medium::Medium;
 use ringd_storage::log::record::EntryRef;
 use ringd_storage::log::recover::{Recovered, Selection};
-use ringd_storage::payload::{Command, FormatLevel, Proposal};
+use ringd_storage::payload::FormatLevel;
+use ringd_storage::payload::command::{Command, Proposal};
 
 use super::snapshots::SnapshotPolicy;
 use crate::cluster::logged_members::affects_members;
@@ -30,7 +31,7 @@ pub struct NodeConfig {
     pub replace_peer_urls: bool,
     /// The election timeout as a number of heartbeat intervals.
     pub election_ticks: usize,
-    /// The heartbeat interval, which is the time between two [`Input::Tick`](crate::event::Input::Tick).
+    /// The heartbeat interval, which is the time between two [`Input::Tick`](crate::input::Input::Tick).
     pub heartbeat: Duration,
     /// Number of heartbeat intervals after which writes and linearizable reads fail (etcd: 5 s + 2 election timeouts).
     pub request_timeout_ticks: u64,
@@ -67,7 +68,7 @@ pub struct NodeStart {
     pub now: UnixNanos,
     /// Whether this member may have lost acknowledged entries, because the tail of its log was damaged, or because its
     /// directory was empty and the cluster may have existed before. Its votes are then restricted until
-    /// [`Input::TailCutFileRemoved`](crate::event::Input::TailCutFileRemoved).
+    /// [`Input::TailCutFileRemoved`](crate::input::Input::TailCutFileRemoved).
     pub may_have_forgotten: bool,
 }
 

@@ -1,4 +1,4 @@
-//! The clients that have requested a full snapshot ([`Input::Defragment`](crate::event::Input::Defragment)).
+//! The clients that have requested a full snapshot ([`Input::Defragment`](crate::input::Input::Defragment)).
 //!
 //! A request is answered by a snapshot that has started after it, when the older snapshots are deleted.
 

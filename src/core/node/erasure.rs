@@ -6,13 +6,14 @@
 
 use ringd_storage::ids::RaftIndex;
 use ringd_storage::io::medium::Medium;
-use ringd_storage::payload::Command;
+use ringd_storage::payload::command::Command;
 use ringd_storage::payload::erasure::{ErasureReport, ErasureStep};
 
 use super::shared::{OwnProposal, Shared};
 use super::snapshots::ErasingSnapshot;
 use crate::disk::log_manager::LogManager;
-use crate::event::{ErasureTask, Notice};
+use crate::effects::Notice;
+use crate::event::ErasureTask;
 
 /// Maximum number of erased entries that a turn removes from memory, which takes less than a millisecond.
 const COMPACT_STEP: u64 = 8192;

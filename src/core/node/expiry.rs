@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use ringd_storage::ids::UnixNanos;
-use ringd_storage::payload::Command;
+use ringd_storage::payload::command::Command;
 
 use super::shared::{OwnProposal, Shared};
 use crate::etcd::trial::Stage;
@@ -21,9 +21,9 @@ pub(super) struct Expiry {
     has_ticked: bool,
     /// Whether an entry has expired keys since that search, so that the next batch can follow.
     has_next_batch: bool,
-    /// See [`Input::TickDelayed`](crate::event::Input::TickDelayed).
+    /// See [`Input::TickDelayed`](crate::input::Input::TickDelayed).
     pub(super) tick_delay: Duration,
-    /// See [`Input::DiskSpace`](crate::event::Input::DiskSpace).
+    /// See [`Input::DiskSpace`](crate::input::Input::DiskSpace).
     pub(super) has_disk_space: bool,
 }
 

@@ -11,14 +11,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ringd_storage::ids::{AuthRevision, LeaseId, MemberId, Term, UnixNanos};
+use ringd_storage::payload::ProposalId;
+use ringd_storage::payload::command::Command;
 use ringd_storage::payload::v3::Write;
 use ringd_storage::payload::v3_auth::By;
-use ringd_storage::payload::{Command, ProposalId};
 
 use super::QUEUED_MAX;
 use super::shared::Shared;
+use crate::effects::Effects;
 use crate::etcd::trial::Stage;
-use crate::event::{ClientToken, Effects, ProposalOutcome, ProposalResponse};
+use crate::event::{ClientToken, ProposalOutcome, ProposalResponse};
 use crate::raft::reads::Reads;
 use crate::v3::auth::AccessRequest;
 use crate::v3::{Body, LeaseRenewal, Rejection, Response};

@@ -1,4 +1,4 @@
-//! A member of the cluster, as a state machine: the shell passes inputs to [`Node::handle`], and [`Node::poll`] returns the
+//! A member of the cluster, as a state machine: the shell passes inputs to [`Node::handle_input`], and [`Node::poll_effects`] returns the
 //! effects.
 //!
 //! The node connects the raft log ([`Replica`]) with the replicated state ([`Machine`]) and with its *parts*, such as the start, the
@@ -20,9 +20,11 @@ use ringd_storage::payload::FormatLevel;
 
 use crate::cluster::format_levels::FormatLevels;
 use crate::cluster::reconfig::{OwnRemoval, Reconfig};
+use crate::effects::{Effects, Notice};
 use crate::etcd::checks::Need;
 use crate::etcd::trial::Program;
-use crate::event::{Effects, Input, Notice, ProposalFailure, Standing};
+use crate::event::{ProposalFailure, Standing};
+use crate::input::Input;
 use crate::raft::proposals::Proposals;
 use crate::raft::reads::Reads;
 use crate::raft::replica::handover::Handover;
@@ -33,6 +35,7 @@ use crate::state::machine::{Applied, Machine};
 mod access;
 mod announcements;
 mod comparison;
+pub(crate) mod compat;
 mod config;
 mod defragmentation;
 mod erasure;
@@ -87,7 +90,7 @@ const QUEUED_MAX: usize = 16_384;
 /// # Example
 ///
 /// A client writes a key at the leader of three members, whose log ends with entry 7. Each row is a turn: the shell passes the
-/// input to [`Node::handle`], calls [`Node::poll`], and performs the effects.
+/// input to [`Node::handle_input`], calls [`Node::poll_effects`], and performs the effects.
 ///
 /// ```text
 /// input                            effects                         durable here  committed  applied
@@ -105,7 +108,7 @@ const QUEUED_MAX: usize = 16_384;
 /// other entry, finds the token by the identifier of the proposal when it applies the entry, and responds itself.
 pub struct Node {
     shared: Shared,
-    /// Effects of inputs, which the next [`Node::poll`] returns.
+    /// Effects of inputs, which the next [`Node::poll_effects`] returns.
     early_effects: Effects,
     /// Maximum size of the entries that a turn applies.
     applied_per_turn: usize,
@@ -186,8 +189,9 @@ impl Node {
         })
     }
 
-    /// Processes an input. Its effects are returned by the next [`Node::poll`].
-    pub fn handle(&mut self, input: Input<'_>, now: UnixNanos) {
+    /// Processes an input. Its effects are returned by the next [`Node::poll_effects`].
+    #[doc(hidden)]
+    pub fn handle_input(&mut self, input: Input<'_>, now: UnixNanos) {
         self.shared.now = now;
         let (shared, effects) = (&mut self.shared, &mut self.early_effects);
         match input {
@@ -287,7 +291,8 @@ impl Node {
     }
 
     /// Processes everything that is due, and adds the effects that the shell has to perform.
-    pub fn poll(&mut self, now: UnixNanos, effects: &mut Effects) {
+    #[doc(hidden)]
+    pub fn poll_effects(&mut self, now: UnixNanos, effects: &mut Effects) {
         (self.shared.now, self.shared.machine.etcd.now) = (now, now);
         effects.answers.append(&mut self.early_effects.answers);
         effects.lost_watchers.append(&mut self.early_effects.lost_watchers);
@@ -320,7 +325,7 @@ impl Node {
         // The consequences of the applied entries.
         self.memory.update_quota(&self.shared)?;
         self.values.request_needed(&mut self.shared.machine, effects);
-        self.shared.machine.tell_watchers(effects);
+        self.shared.machine.notify_watchers(effects);
         self.installer.update(self.shared.replica.installing(), effects.install);
         self.end_reads(effects);
         self.advance_handover(effects);
@@ -418,7 +423,7 @@ impl Node {
         let earlier = (effects.appends.len(), effects.messages.len());
 
         let Shared { replica, machine, .. } = &mut self.shared;
-        let processed = replica.process_ready(effects, may_apply, |replica, entry, effects| {
+        let processed = replica.drain_ready(effects, may_apply, |replica, entry, effects| {
             *apply_budget = apply_budget.saturating_sub(entry.data.len() + ENTRY_COST_BYTES);
             match machine.apply_entry(replica, &entry, effects)? {
                 Applied::Proposal(id) => self.leases.applied(id),
@@ -476,7 +481,7 @@ impl Node {
 
     fn advance_handover(&mut self, effects: &mut Effects) {
         let election_ticks = self.shared.election_ticks();
-        self.handover.advance(&mut self.shared.replica, self.shared.tick, election_ticks, effects);
+        self.handover.poll(&mut self.shared.replica, self.shared.tick, election_ticks, effects);
     }
 
     fn check_removal(&mut self, effects: &mut Effects) {
@@ -489,7 +494,7 @@ impl Node {
         }
 
         let others = self.shared.replica.voters().filter(|voter| *voter != own);
-        self.removal.advance(is_removed, now, others, &mut effects.notices);
+        self.removal.poll(is_removed, now, others, &mut effects.notices);
     }
 
     /// Reports changes since the last turn.
@@ -541,21 +546,13 @@ impl Node {
         }
     }
 
-    /// Starts a full snapshot.
-    ///
-    /// # Panics
-    /// Another snapshot is in progress.
-    pub fn force_snapshot(&mut self, effects: &mut Effects) {
-        self.start_snapshot(SnapshotKind::Full, effects);
-    }
-
     fn start_snapshot(&mut self, kind: SnapshotKind, effects: &mut Effects) {
         let Shared { config, replica, machine, .. } = &mut self.shared;
         self.comparison.cancel_hash(config.id, machine);
         self.snapshots.start(kind, machine, replica, effects);
     }
 
-    /// Whether [`Node::poll`] has work without further inputs: entries to apply, or memory to free. The caller should let other
+    /// Whether [`Node::poll_effects`] has work without further inputs: entries to apply, or memory to free. The caller should let other
     /// tasks run in between.
     #[must_use]
     pub fn has_more_to_do(&self) -> bool {

@@ -3,15 +3,17 @@
 use bytes::Bytes;
 use ringd_storage::mutation::{self, Mutation};
 use ringd_storage::payload::client::without_trace;
-use ringd_storage::payload::{AuthWrite, Command, FormatLevel, MemberRecord, ProposalId};
+use ringd_storage::payload::command::Command;
+use ringd_storage::payload::{AuthWrite, FormatLevel, MemberRecord, ProposalId};
 
 use super::shared::Shared;
 use super::{Node, QUEUED_MAX};
 use crate::cluster::format_levels::level_of_change;
 use crate::cluster::membership::MemberChange;
+use crate::effects::Effects;
 use crate::etcd::encode::{has_v2, internal_write};
 use crate::etcd::trial::Stage;
-use crate::event::{ClientToken, Effects, ProposalFailure, ProposalOutcome, ProposalResponse};
+use crate::event::{ClientToken, ProposalFailure, ProposalOutcome, ProposalResponse};
 
 impl Node {
     /// Sets the client that the next proposal records.
@@ -56,7 +58,7 @@ impl Node {
         if is_in_trial && let Command::V3By { by, .. } = &mut command {
             *by = machine.mvcc.auth().for_etcd(*by);
         }
-        machine.proposals.queue(Some(token), command, shared.now, shared.tick);
+        machine.proposals.enqueue(Some(token), command, shared.now, shared.tick);
     }
 
     /// Proposes a change of v2 users or roles as the writes that etcd makes for it.
@@ -71,12 +73,12 @@ impl Node {
         let (proposals, responses) = (&mut machine.proposals, &mut machine.etcd.v2_auth_responses);
         for request in requests {
             proposals.next_is_from(client.clone());
-            proposals.queue(None, Command::Etcd(&request), *now, *tick);
+            proposals.enqueue(None, Command::Etcd(&request), *now, *tick);
         }
         responses.retain(|(id, _)| proposals.is_awaited(*id));
         responses.push((ProposalId { origin: proposals.origin(), seq: proposals.next_seq() }, response.clone()));
         proposals.next_is_from(client);
-        proposals.queue(Some(token), Command::Etcd(&last), *now, *tick);
+        proposals.enqueue(Some(token), Command::Etcd(&last), *now, *tick);
     }
 
     /// Fails a write, whose client the next proposal must not record.

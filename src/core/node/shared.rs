@@ -1,11 +1,12 @@
 //! What all parts of a node work with: the log, the state, the settings and the time.
 
 use ringd_storage::ids::{MemberId, Term, UnixNanos};
-use ringd_storage::payload::{Command, FormatLevel, Proposal};
+use ringd_storage::payload::FormatLevel;
+use ringd_storage::payload::command::{Command, Proposal};
 
 use super::NodeConfig;
 use crate::cluster::format_levels::FormatLevels;
-use crate::etcd::encode::can_translate;
+use crate::etcd::encode::has_request;
 use crate::event::ProposalFailure;
 use crate::raft::replica::Replica;
 use crate::state::machine::Machine;
@@ -74,7 +75,7 @@ impl Shared {
     /// Whether all members can read a command, so that it can be proposed now.
     pub(super) fn may_write(&self, command: &Command<'_>) -> bool {
         match self.machine.proposals.etcd_version() {
-            Some(version) => can_translate(command, version),
+            Some(version) => has_request(command, version),
             None => self.format_levels.may_write(command.format_level(), &self.machine, &self.replica),
         }
     }
@@ -91,7 +92,7 @@ impl Shared {
 
     /// Like [`Self::propose`], for an entry whose time decides about its effect.
     pub(super) fn propose_at(&mut self, command: Command<'_>, at: UnixNanos) -> OwnProposal {
-        self.machine.proposals.queue(None, command, at, self.tick);
+        self.machine.proposals.enqueue(None, command, at, self.tick);
         OwnProposal { term: self.replica.term(), tick: self.tick }
     }
 

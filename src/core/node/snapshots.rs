@@ -6,12 +6,13 @@
 
 use ringd_storage::ids::RaftIndex;
 use ringd_storage::log::format::SnapshotMarker;
-use ringd_storage::payload::ItemClass;
+use ringd_storage::payload::item_class::ItemClass;
 use ringd_storage::snapshot::{Removal, push_removal};
 
 use super::defragmentation::Defragmentation;
 use super::shared::Shared;
-use crate::event::{Effects, Notice, ProposalResponse, SnapshotLimit, SnapshotSummary};
+use crate::effects::{Effects, Notice};
+use crate::event::{ProposalResponse, SnapshotLimit, SnapshotSummary};
 use crate::raft::replica::Replica;
 use crate::state::machine::Machine;
 use crate::v2::Store;
@@ -107,7 +108,7 @@ struct Faults {
 /// The disk and the memory, as the shell reports it.
 #[derive(Debug)]
 pub(super) struct Resources {
-    /// See [`crate::event::Input::DiskSpace`].
+    /// See [`crate::input::Input::DiskSpace`].
     pub(super) needs_space: bool,
     pub(super) limit: SnapshotLimit,
     /// Whether layers are being merged.

@@ -2,11 +2,12 @@
 //! leader, and moving values to their files.
 
 use ringd_storage::log::format::SnapshotMarker;
-use ringd_storage::payload::ItemClass;
+use ringd_storage::payload::item_class::ItemClass;
 use ringd_storage::snapshot::Chunk;
 
 use super::Node;
-use crate::event::{Install, Notice, SnapshotSummary};
+use crate::effects::Notice;
+use crate::event::{Install, SnapshotSummary};
 use crate::step::Step;
 use crate::v3::{KeyValue, SharedValues};
 
@@ -53,7 +54,7 @@ impl Node {
         self.snapshots.is_capturing()
     }
 
-    /// Loads the next item of a snapshot that [`Effects::install`](crate::event::Effects::install) has requested. The items must
+    /// Loads the next item of a snapshot that [`Effects::install`](crate::effects::Effects::install) has requested. The items must
     /// be passed in the order of the file. Returns false if a newer snapshot has replaced this one, so that the file is no longer
     /// needed.
     ///
@@ -63,7 +64,7 @@ impl Node {
         self.installer.item(install, key, value)
     }
 
-    /// Replaces the state after the last item of a snapshot. Must be followed by [`Node::poll`], which notifies the watchers
+    /// Replaces the state after the last item of a snapshot. Must be followed by [`Node::poll_effects`], which notifies the watchers
     /// and applies the entries that were committed in the meantime. Returns false as [`Node::install_item`] does.
     ///
     /// # Errors

@@ -11,7 +11,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringd_storage::ids::{MemberId, RaftIndex, Term};
-use ringd_storage::payload::{Command, ComparisonRecord, FormatLevel};
+use ringd_storage::payload::command::Command;
+use ringd_storage::payload::{ComparisonRecord, FormatLevel};
 
 use super::comparison::{Comparison, RoundContext};
 use super::shared::{OwnProposal, Shared};

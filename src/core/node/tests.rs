@@ -7,17 +7,19 @@ use std::time::Duration;
 
 use ringd_storage::ids::{ClusterId, EtcdIndex, MemberId, RaftIndex, Term, UnixNanos};
 use ringd_storage::log::format::{HardState, SnapshotMarker};
-use ringd_storage::payload::{
-    AuthWrite, Command, FormatLevel, ItemClass, KeyWrite, Proposal, ProposalId, UserChange, WriteMethod,
-};
+use ringd_storage::payload::command::{Command, Proposal};
+use ringd_storage::payload::item_class::ItemClass;
+use ringd_storage::payload::{AuthWrite, FormatLevel, KeyWrite, ProposalId, UserChange, WriteMethod};
 
 use crate::cluster::bootstrap::{append_alone, bootstrap_log};
 use crate::cluster::cluster_version;
 use crate::cluster::membership::{Member, MemberChange, MemberRejection};
+use crate::effects::{Effects, Notice};
 use crate::event::{
-    ClientToken, Effects, Input, Notice, ProposalFailure, ProposalOutcome, ProposalResponse, SnapshotLimit,
-    SnapshotSummary, Standing,
+    ClientToken, ProposalFailure, ProposalOutcome, ProposalResponse, SnapshotLimit, SnapshotSummary, Standing,
 };
+use crate::input::Input;
+use crate::node::snapshots::SnapshotKind;
 use crate::node::{Node, NodeConfig, NodeStart, SnapshotPolicy};
 use crate::raft::entries::{Append, Entry as RaftEntry, ReadyNumber, entry_from_record};
 use crate::raft::message::{MessageType, PeerMessage};
@@ -174,12 +176,12 @@ impl TestCluster {
     }
 
     fn input(&mut self, node: usize, input: Input<'_>) {
-        self.nodes[node].handle(input, self.now);
+        self.nodes[node].handle_input(input, self.now);
     }
 
     fn poll(&mut self, node: usize) {
         let effects = &mut self.effects[node];
-        self.nodes[node].poll(self.now, effects);
+        self.nodes[node].poll_effects(self.now, effects);
         assert_eq!(effects.fatal, None);
         for append in effects.appends.drain(..) {
             self.disks[node].append(&append);
@@ -327,7 +329,7 @@ fn the_proposals_of_a_turn_are_one_append_and_answered_in_order() {
     for seq in 0..50 {
         cluster.put(0, seq, &format!("/k{seq}"), "v", None);
     }
-    cluster.nodes[0].poll(cluster.now, &mut cluster.effects[0]);
+    cluster.nodes[0].poll_effects(cluster.now, &mut cluster.effects[0]);
     let appends: Vec<Append> = cluster.effects[0].appends.drain(..).collect();
     assert_eq!(appends.iter().map(Append::entry_count).collect::<Vec<_>>(), [50]);
     cluster.disks[0].append(&appends[0]);
@@ -563,7 +565,7 @@ fn a_restart_restores_the_state_from_the_log() {
     let mut turns = 0;
     while turns == 0 || from_log.has_more_to_do() {
         let before = from_log.applied();
-        from_log.poll(cluster.now, &mut Effects::default());
+        from_log.poll_effects(cluster.now, &mut Effects::default());
         assert!(from_log.applied().steps_since(before) <= 32, "the duration of a turn is limited");
         turns += 1;
     }
@@ -581,7 +583,7 @@ fn a_restarted_member_serves_clients_after_it_has_applied_all_acknowledged_write
     let mut again = start(config(1), &cluster.disks[0], cluster.now);
     let mut effects = Effects::default();
     assert!(again.committed() < cluster.nodes[0].committed(), "the write is not known to be committed");
-    (0..3).for_each(|_| again.poll(cluster.now, &mut effects));
+    (0..3).for_each(|_| again.poll_effects(cluster.now, &mut effects));
     assert!(!effects.notices.contains(&Notice::Published), "published too early");
     assert!(again.store().get(b"/a").is_ok(), "the disk of the only voter is the quorum");
     assert!(
@@ -589,8 +591,8 @@ fn a_restarted_member_serves_clients_after_it_has_applied_all_acknowledged_write
         "an only voter answers reads before the first entry of its term is durable, because the disk may be full"
     );
     let upto = effects.appends.last().expect("the new term's entry").ready;
-    again.handle(Input::Persisted { upto }, cluster.now);
-    again.poll(cluster.now, &mut effects);
+    again.handle_input(Input::Persisted { upto }, cluster.now);
+    again.poll_effects(cluster.now, &mut effects);
     assert!(effects.notices.contains(&Notice::Published));
 }
 
@@ -621,7 +623,7 @@ fn a_follower_restarted_within_a_term_asks_the_leader_before_it_serves_clients()
 
 /// Creates a full snapshot of a node. Returns its items, sorted by key.
 fn capture(node: &mut Node) -> (BTreeMap<Vec<u8>, Vec<u8>>, SnapshotSummary) {
-    node.force_snapshot(&mut Effects::default());
+    node.start_snapshot(SnapshotKind::Full, &mut Effects::default());
     read_snapshot(node)
 }
 
@@ -736,7 +738,7 @@ fn auth_changes_are_replicated_and_survive_a_restart() {
         cluster.disks[0].append(&append);
     }
     let mut again = start(config(1), &cluster.disks[0], cluster.now);
-    again.poll(cluster.now, &mut Effects::default());
+    again.poll_effects(cluster.now, &mut Effects::default());
     assert!(again.auth().is_enabled());
     assert_eq!(again.auth(), cluster.nodes[0].auth());
     let (items, _) = capture(&mut again);
@@ -760,10 +762,10 @@ fn a_forced_new_cluster_keeps_the_data_and_removes_other_members() {
     disk.append(&append);
     let mut alone = start(config(3), &disk, cluster.now);
     let mut effects = Effects::default();
-    alone.poll(cluster.now, &mut effects);
+    alone.poll_effects(cluster.now, &mut effects);
     assert!(alone.is_only_voter() && alone.members().len() == 1);
-    alone.handle(Input::Campaign, cluster.now);
-    alone.poll(cluster.now, &mut effects);
+    alone.handle_input(Input::Campaign, cluster.now);
+    alone.poll_effects(cluster.now, &mut effects);
     assert!(alone.is_leader());
     assert_eq!(alone.store().get(b"/a").unwrap().value(), Some(&b"1"[..]));
     assert_eq!(alone.members().removed().collect::<Vec<_>>(), [MemberId::new(1), MemberId::new(2)]);

@@ -11,8 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ringd_storage::ids::{MemberId, RaftIndex, Term};
 use ringd_storage::mutation::{self, Mutation};
-use ringd_storage::payload::Command;
 use ringd_storage::payload::client::Client;
+use ringd_storage::payload::command::Command;
 use ringd_storage::payload::origin::EtcdVersion;
 use ringd_storage::payload::v3::{Op, Txn, Write};
 
@@ -21,10 +21,11 @@ use super::shared::Shared;
 use super::start::Start;
 use super::takeover::{Takeover, View};
 use crate::cluster::membership::BOOTSTRAP_TERM;
+use crate::effects::{Effects, Notice};
 use crate::etcd::checks::Need;
 use crate::etcd::trial::{Program, Stage};
 use crate::etcd::wrap::{is_for_etcd, is_takeover};
-use crate::event::{ClientToken, Effects, Notice, ProposalFailure, Standing};
+use crate::event::{ClientToken, ProposalFailure, Standing};
 use crate::raft::entries::position_of;
 use crate::raft::message::{MessageType, PeerMessage};
 use crate::raft::raft_log::RaftLog;

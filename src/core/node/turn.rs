@@ -14,7 +14,9 @@ use super::erasure::{ErasedFiles, OwnErasure};
 use crate::disk::log_manager::{LogManager, SnapshotOrigin};
 use crate::disk::snapshot_check::BlockCheckResult;
 use crate::disk::snapshot_files::{SnapshotFiles, layers_limit};
-use crate::event::{Effects, Input, Notice, SnapshotLimit, SnapshotSummary};
+use crate::effects::{Effects, Notice};
+use crate::event::{SnapshotLimit, SnapshotSummary};
+use crate::input::Input;
 
 /// The parts of a member, borrowed for one call.
 pub struct MemberCore<'a, M: Medium> {
@@ -25,17 +27,18 @@ pub struct MemberCore<'a, M: Medium> {
 }
 
 impl<M: Medium> MemberCore<'_, M> {
-    /// Tells the node what has happened on the disk, and polls it. After the effects' appends, [`Self::end_turn`] must follow.
-    pub fn begin_turn(&mut self, effects: &mut Effects) {
+    /// Tells the node what has happened on the disk, and polls it. After the effects' appends, [`Self::finish_turn`] must follow.
+    #[doc(hidden)]
+    pub fn start_turn(&mut self, effects: &mut Effects) {
         let Self { node, log, files, now } = self;
         log.set_time(*now);
 
         while let Some((marker, origin)) = log.take_durable_marker() {
             if origin == SnapshotOrigin::Adopted {
-                node.handle(Input::SnapshotAdopted { index: marker.index }, *now);
+                node.handle_input(Input::SnapshotAdopted { index: marker.index }, *now);
                 continue;
             }
-            node.handle(Input::SnapshotStored { index: marker.index }, *now);
+            node.handle_input(Input::SnapshotStored { index: marker.index }, *now);
             log.snapshot_stored(marker);
             files.written(marker, origin == SnapshotOrigin::Whole);
             if node.snapshots.defragmentation.is_stored() {
@@ -44,7 +47,7 @@ impl<M: Medium> MemberCore<'_, M> {
         }
 
         if node.snapshots.defragmentation.is_stored() && !log.retains() {
-            node.handle(Input::OldSnapshotsDeleted, *now);
+            node.handle_input(Input::OldSnapshotsDeleted, *now);
         }
 
         node.shared.now = *now;
@@ -52,18 +55,18 @@ impl<M: Medium> MemberCore<'_, M> {
         let (is_up_to_date, notices) = (node.start.is_published(), &mut node.early_effects.notices);
         OwnErasure::advance(&mut node.erasure, &mut node.shared, is_up_to_date, erased, notices);
 
-        let mut room = log.room();
+        let mut room = log.disk_space();
         if let Input::DiskSpace { snapshot_limit: limit @ SnapshotLimit::Any, .. } = &mut room
             && files.layers() >= layers_limit(log.keep_policy().layers)
         {
             *limit = if log.is_merging() { SnapshotLimit::NoSnapshot } else { SnapshotLimit::FullOnly };
         }
 
-        node.handle(room, *now);
+        node.handle_input(room, *now);
         node.snapshots.resources.is_merging = log.is_merging();
         node.snapshots.resources.is_deferred = log.defers_snapshot();
         node.takeover.is_disk_full = log.is_full();
-        node.poll(*now, effects);
+        node.poll_effects(*now, effects);
 
         // The only voter keeps running, because its memory has the only complete copy of the data.
         if log.has_lost_segment() && !node.shared.is_only_voter() {
@@ -74,7 +77,8 @@ impl<M: Medium> MemberCore<'_, M> {
 
     /// Tells the disk's managers about a turn. Returns whether requests that wait for space have to be checked again.
     #[must_use]
-    pub fn end_turn(&mut self, effects: &Effects) -> bool {
+    #[doc(hidden)]
+    pub fn finish_turn(&mut self, effects: &Effects) -> bool {
         let Self { node, log, files, .. } = self;
         for notice in &effects.notices {
             match *notice {
@@ -116,13 +120,13 @@ impl<M: Medium> MemberCore<'_, M> {
 
         // The file with the earlier layers may be missing.
         if summary.base.is_some() && !lacks_space(error) {
-            self.node.handle(Input::SnapshotUnreadable, self.now);
+            self.node.handle_input(Input::SnapshotUnreadable, self.now);
         }
         if lacks_space(error) {
             self.log.snapshot_did_not_fit();
         }
         self.log.snapshot_failed();
-        self.node.handle(Input::SnapshotFailed, self.now);
+        self.node.handle_input(Input::SnapshotFailed, self.now);
         !lacks_space(error)
     }
 
@@ -130,7 +134,7 @@ impl<M: Medium> MemberCore<'_, M> {
     #[doc(hidden)]
     pub fn check_ended(&mut self, result: BlockCheckResult) -> Option<SnapshotError> {
         let (error, is_new) = self.files.check_ended(result)?;
-        self.node.handle(Input::SnapshotUnreadable, self.now);
+        self.node.handle_input(Input::SnapshotUnreadable, self.now);
         is_new.then_some(error)
     }
 
@@ -148,7 +152,7 @@ impl<M: Medium> MemberCore<'_, M> {
             Ok(marker) => self.files.written(marker, true),
             Err(error) if lacks_space(error) => self.log.snapshot_did_not_fit(),
             Err(_) => {
-                self.node.handle(Input::SnapshotUnreadable, self.now);
+                self.node.handle_input(Input::SnapshotUnreadable, self.now);
                 return true;
             }
         }

@@ -13,14 +13,16 @@
 use bytes::Bytes;
 use ringd_storage::ids::{EtcdIndex, MemberId, RaftIndex};
 use ringd_storage::mutation::{self, Mutation};
+use ringd_storage::payload::FormatLevel;
+use ringd_storage::payload::command::Command;
 use ringd_storage::payload::v3::Write;
-use ringd_storage::payload::{Command, FormatLevel};
 
 use super::shared::Shared;
 use super::snapshots::Snapshots;
 use super::start::Start;
 use crate::disk::repair::{Repair, ValueMessage};
-use crate::event::{ClientToken, Effects, LostValueConsequence, Notice, ProposalFailure, ProposalResponse};
+use crate::effects::{Effects, Notice};
+use crate::event::{ClientToken, LostValueConsequence, ProposalFailure, ProposalResponse};
 use crate::state::machine::Machine;
 use crate::v3::{KeyValue, orders_by_value};
 

@@ -12,12 +12,13 @@ use std::collections::{BTreeSet, VecDeque};
 
 use bytes::{Bytes, BytesMut};
 use ringd_storage::ids::{MemberId, Term, UnixNanos};
+use ringd_storage::payload::ProposalId;
+use ringd_storage::payload::command::{Command, Proposal};
 use ringd_storage::payload::origin::EtcdVersion;
 use ringd_storage::payload::v3::Write;
-use ringd_storage::payload::{Command, Proposal, ProposalId};
 
 use super::entries::ENTRY_ROOM_BYTES;
-use crate::etcd::encode::translate;
+use crate::etcd::encode::encode_proposal;
 use crate::event::ClientToken;
 use crate::v2::growth_max;
 use crate::v3;
@@ -156,7 +157,7 @@ impl Proposals {
     }
 
     /// Queues a command. `token` is `None` for proposals of the node itself, whose result no client needs.
-    pub fn queue(&mut self, token: Option<ClientToken>, command: Command<'_>, at: UnixNanos, tick: u64) {
+    pub(crate) fn enqueue(&mut self, token: Option<ClientToken>, command: Command<'_>, at: UnixNanos, tick: u64) {
         let id = ProposalId { origin: self.origin, seq: self.next_seq() };
         let growth = match &command {
             Command::Keys(write) => growth_max(write),
@@ -191,7 +192,7 @@ impl Proposals {
         self.scratch.clear();
         match self.etcd_version {
             Some(version) if !matches!(proposal.command, Command::Takeover) => {
-                self.scratch = translate(proposal, &client, version).expect("the node has checked the command");
+                self.scratch = encode_proposal(proposal, &client, version).expect("the node has checked the command");
             }
             _ => proposal.encode_into(&mut self.scratch),
         }
@@ -390,7 +391,7 @@ mod tests {
     fn filled(count: u32) -> Proposals {
         let mut proposals = Proposals::new(MemberId::new(1), UnixNanos::new(1000));
         for seq in 0..count {
-            proposals.queue(Some(token(seq)), Command::Expire { limit: 1 }, UnixNanos::ZERO, u64::from(seq));
+            proposals.enqueue(Some(token(seq)), Command::Expire { limit: 1 }, UnixNanos::ZERO, u64::from(seq));
         }
         proposals
     }
@@ -418,8 +419,8 @@ mod tests {
         proposals.take_queued();
         let (from, bytes) = (proposals.queued_from(), proposals.bytes());
         assert!(bytes > 2 * PROPOSAL_OVERHEAD_BYTES as u64);
-        proposals.queue(Some(token(7)), Command::Expire { limit: 1 }, UnixNanos::ZERO, 0);
-        proposals.queue(None, Command::Expire { limit: 1 }, UnixNanos::ZERO, 0);
+        proposals.enqueue(Some(token(7)), Command::Expire { limit: 1 }, UnixNanos::ZERO, 0);
+        proposals.enqueue(None, Command::Expire { limit: 1 }, UnixNanos::ZERO, 0);
         proposals.take_queued();
         let mut rejected = Vec::new();
         proposals.reject_from(from, &mut rejected);
@@ -443,7 +444,7 @@ mod tests {
     #[test]
     fn an_expired_proposal_that_is_still_queued_is_never_sent() {
         let mut proposals = filled(3);
-        proposals.queue(None, Command::Expire { limit: 1 }, UnixNanos::ZERO, 0);
+        proposals.enqueue(None, Command::Expire { limit: 1 }, UnixNanos::ZERO, 0);
         proposals.expire(2, &mut Vec::new());
         let left: Vec<ProposalId> = proposals.queued_data().map(|data| Proposal::decode(data).unwrap().id).collect();
         assert_eq!(left, [id(2), id(3)]);
@@ -455,11 +456,11 @@ mod tests {
     fn a_rejected_renewal_is_not_repeated() {
         let mut proposals = filled(0);
         let renew = || Command::V3(Write::LeaseRenew { id: LeaseId::new(7) });
-        proposals.queue(Some(token(0)), renew(), UnixNanos::ZERO, 0);
+        proposals.enqueue(Some(token(0)), renew(), UnixNanos::ZERO, 0);
         let from = proposals.queued_from();
         proposals.take_queued();
         proposals.reject_from(from, &mut Vec::new());
-        proposals.queue(Some(token(1)), Command::Expire { limit: 1 }, UnixNanos::ZERO, 0);
+        proposals.enqueue(Some(token(1)), Command::Expire { limit: 1 }, UnixNanos::ZERO, 0);
         proposals.take_queued();
         proposals.repeat_renewals(Some((MemberId::new(2), Term::new(1))), UnixNanos::ZERO, 100, 1);
         assert!(!proposals.has_queued(), "another proposal has the number of the renewal");
@@ -472,7 +473,7 @@ mod tests {
         let reserved = proposals.reserve(token(5), 1);
         assert_eq!(reserved, id(1));
         let from = proposals.queued_from();
-        proposals.queue(Some(token(6)), Command::Expire { limit: 1 }, UnixNanos::ZERO, 1);
+        proposals.enqueue(Some(token(6)), Command::Expire { limit: 1 }, UnixNanos::ZERO, 1);
         proposals.take_queued();
         let mut rejected = Vec::new();
         proposals.reject_from(from, &mut rejected);
@@ -515,7 +516,7 @@ mod tests {
         let mut proposals = filled(1);
         for seq in 1..3 {
             let renew = Command::V3(Write::LeaseRenew { id: LeaseId::new(7) });
-            proposals.queue(Some(token(seq)), renew, UnixNanos::ZERO, 0);
+            proposals.enqueue(Some(token(seq)), renew, UnixNanos::ZERO, 0);
         }
         assert_eq!(repeat(&mut proposals, leader(2, 1), 1).len(), 3, "each is sent once");
         assert_eq!(repeat(&mut proposals, leader(2, 1), PATIENCE), []);
@@ -539,7 +540,7 @@ mod tests {
     fn the_client_is_recorded_for_one_proposal_only() {
         let mut proposals = filled(0);
         proposals.next_is_from(Bytes::from_static(b"me"));
-        (0..2).for_each(|_| proposals.queue(None, Command::Expire { limit: 1 }, UnixNanos::ZERO, 0));
+        (0..2).for_each(|_| proposals.enqueue(None, Command::Expire { limit: 1 }, UnixNanos::ZERO, 0));
         let contexts: Vec<Bytes> = proposals.take_queued().map(|(_, context)| context).collect();
         assert_eq!(contexts, [&b"me"[..], b""]);
     }

@@ -38,8 +38,9 @@ use super::entries::{
 use super::message::{self, MESSAGE_BYTES_MAX, MessageRejection, MessageType, PeerMessage, Rejections, TERM_LEAP_MAX};
 use super::raft_log::{RaftLog, conf_state};
 use crate::cluster::membership::BOOTSTRAP_TERM;
+use crate::effects::Effects;
 use crate::etcd::wrap::is_for_etcd;
-use crate::event::{Effects, Install, SnapshotSummary};
+use crate::event::{Install, SnapshotSummary};
 use crate::step::Step;
 
 /// Maximum number of unacknowledged append messages per follower. They cover a round trip at full rate.
@@ -544,7 +545,7 @@ impl Replica {
         self.raw.raft.has_pending_conf()
     }
 
-    /// Starts a ReadIndex round. [`Replica::process_ready`] returns its context, unless a message is lost. The caller then starts
+    /// Starts a ReadIndex round. [`Replica::drain_ready`] returns its context, unless a message is lost. The caller then starts
     /// another round.
     pub fn read_index(&mut self, context: Vec<u8>) {
         self.raw.read_index(context);
@@ -600,7 +601,7 @@ impl Replica {
     ///
     /// # Errors
     /// The error of `apply`. The node must stop, or apply no further entries.
-    pub fn process_ready(
+    pub(crate) fn drain_ready(
         &mut self,
         effects: &mut Effects,
         mut may_apply: bool,

@@ -5,7 +5,8 @@
 use std::collections::BTreeSet;
 
 use ringd_storage::payload::codec;
-use ringd_storage::payload::{AlarmKind, AlarmRecord, ItemClass};
+use ringd_storage::payload::item_class::ItemClass;
+use ringd_storage::payload::{AlarmKind, AlarmRecord};
 use ringd_storage::snapshot::push_item;
 
 #[derive(Clone, Debug, Default)]

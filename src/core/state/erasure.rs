@@ -4,9 +4,9 @@
 //! the entry. `node/erasure.rs` has the steps of one member.
 
 use ringd_storage::ids::{MemberId, RaftIndex};
-use ringd_storage::payload::ItemClass;
 use ringd_storage::payload::codec;
 use ringd_storage::payload::erasure::{ErasedUntil, ErasureRecord, ErasureReport};
+use ringd_storage::payload::item_class::ItemClass;
 use ringd_storage::snapshot::push_item;
 
 use crate::cluster::membership::Membership;

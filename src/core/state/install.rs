@@ -2,8 +2,9 @@
 
 use ringd_storage::ids::MemberId;
 use ringd_storage::payload::codec;
+use ringd_storage::payload::item_class::ItemClass;
 use ringd_storage::payload::origin::OriginRecord;
-use ringd_storage::payload::{FormatLevel, ItemClass, MemberRecord};
+use ringd_storage::payload::{FormatLevel, MemberRecord};
 
 use super::alarms::Alarms;
 use super::erasure::Erasure;

@@ -10,11 +10,11 @@ use ringd_storage::change_index::NotedState;
 use ringd_storage::ids::{MemberId, RaftIndex, Term, UnixNanos};
 use ringd_storage::mutation::{self, Mutation};
 use ringd_storage::payload::codec;
+use ringd_storage::payload::command::{Command, Proposal};
 use ringd_storage::payload::erasure::{ErasedUntil, ErasureStep};
-use ringd_storage::payload::origin::{BUMP_KEY, OriginRecord, decode_alignment};
-use ringd_storage::payload::{
-    Command, ComparisonRecord, FormatLevel, ItemClass, KeyWrite, MemberRecord, Proposal, ProposalId,
-};
+use ringd_storage::payload::item_class::ItemClass;
+use ringd_storage::payload::origin::{BUMP_KEY, OriginRecord};
+use ringd_storage::payload::{ComparisonRecord, FormatLevel, KeyWrite, MemberRecord, ProposalId};
 use ringd_storage::snapshot::push_item;
 
 use super::alarms::Alarms;
@@ -23,12 +23,11 @@ use super::install::State;
 use super::root_account::{self, OtherApi};
 use crate::cluster::member_entry::{MemberEntry, update_member};
 use crate::cluster::membership::{MemberRejection, Membership};
+use crate::effects::{Effects, Notice};
 use crate::etcd::apply::{EtcdRules, Progress, compared_value};
 use crate::etcd::change::EtcdChange;
 use crate::etcd::check_step::CheckStep;
-use crate::event::{
-    ClientToken, Effects, LostWatcher, Notice, ProposalFailure, ProposalOutcome, ProposalResponse, WatchEvent,
-};
+use crate::event::{ClientToken, LostWatcher, ProposalFailure, ProposalOutcome, ProposalResponse, WatchEvent};
 use crate::history::notes::NoteTaker;
 use crate::raft::entries::{ChangeAction, Entry, EntryType, room_for_entry};
 use crate::raft::proposals::Proposals;
@@ -232,7 +231,7 @@ impl Machine {
         self.auth.bytes() + self.mvcc.auth().bytes()
     }
 
-    /// Whether an entry is being applied in steps; see [`Machine::resume`].
+    /// Whether an entry is being applied in steps; see [`Machine::resume_entry`].
     pub const fn is_unfinished(&self) -> bool {
         self.unfinished.is_some()
     }
@@ -318,14 +317,14 @@ impl Machine {
     pub(crate) fn continue_long_work(&mut self, effects: &mut Effects) {
         self.store.clear_some();
         self.mvcc.compact_some();
-        self.resume(effects);
+        self.resume_entry(effects);
     }
 
     /// Continues with the unfinished entry.
     ///
     /// # Panics
     /// Never, because the entry was decoded before.
-    pub fn resume(&mut self, effects: &mut Effects) {
+    pub(crate) fn resume_entry(&mut self, effects: &mut Effects) {
         if self.needs_values() {
             return;
         }
@@ -352,7 +351,7 @@ impl Machine {
         self.end_entry(unfinished.position, unfinished.log_bytes);
     }
 
-    /// Applies a committed entry. After a long entry, [`Machine::is_unfinished`] is true, and [`Machine::resume`] has to be
+    /// Applies a committed entry. After a long entry, [`Machine::is_unfinished`] is true, and [`Machine::resume_entry`] has to be
     /// called before the next entry.
     ///
     /// # Errors
@@ -400,7 +399,7 @@ impl Machine {
     }
 
     /// Adds to `effects` the events for watchers since the last call.
-    pub fn tell_watchers(&mut self, effects: &mut Effects) {
+    pub(crate) fn notify_watchers(&mut self, effects: &mut Effects) {
         effects.watch_events.extend(self.fired.drain(..).map(WatchEvent::V2));
         self.mvcc.take_woken(|woken| effects.watch_events.push(WatchEvent::V3(woken)));
     }
@@ -509,10 +508,10 @@ impl Machine {
                 self.erasure.finish(*entry, proposal.id.origin, report, &self.members);
                 None
             }
-            Command::Etcd(data) if let Some(revision) = decode_alignment(data) => {
+            Command::Align(revision) => {
                 // Two leaders may have proposed one.
                 if awaited_alignment {
-                    self.apply_alignment(RaftIndex::new(entry.index), revision, effects);
+                    self.apply_alignment(RaftIndex::new(entry.index), *revision, effects);
                 }
                 None
             }

@@ -7,9 +7,10 @@
 //! 1. Below format level 5, other members would apply the entry to one API.
 //! 2. Anybody can change passwords in an API without authentication, which must not open an API that has authentication.
 
+use ringd_storage::payload::command::Command;
 use ringd_storage::payload::v3::Write;
 use ringd_storage::payload::v3_auth::Change;
-use ringd_storage::payload::{AuthWrite, Command, FormatLevel, UserChange};
+use ringd_storage::payload::{AuthWrite, FormatLevel, UserChange};
 
 use crate::v2::auth::{ROOT, V2Auth};
 use crate::v3::auth::{AuthStore, StoredUser};

@@ -8,9 +8,9 @@
 
 use ringd_storage::ids::{AuthRevision, Revision};
 use ringd_storage::mix::splitmix;
-use ringd_storage::payload::ItemClass;
 use ringd_storage::payload::codec;
 use ringd_storage::payload::detached::{ValueLocation, ValueRecord, split, values_in};
+use ringd_storage::payload::item_class::ItemClass;
 use ringd_storage::payload::key_value::KeyValueRecord;
 use ringd_storage::payload::v3::LeaseRecord;
 use ringd_storage::payload::v3_auth::{AuthRecord, PermissionRecord, RoleRecord, UserRecord};

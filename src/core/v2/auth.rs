@@ -9,9 +9,8 @@ mod patterns;
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringd_storage::payload::codec::{self, CodecError};
-use ringd_storage::payload::{
-    AuthRecord, AuthWrite, ItemClass, PermissionRecord, RoleChange, RoleRecord, UserChange, UserRecord,
-};
+use ringd_storage::payload::item_class::ItemClass;
+use ringd_storage::payload::{AuthRecord, AuthWrite, PermissionRecord, RoleChange, RoleRecord, UserChange, UserRecord};
 use ringd_storage::snapshot::push_item;
 
 use patterns::PatternIndex;

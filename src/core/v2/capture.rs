@@ -9,7 +9,8 @@
 
 use ringd_storage::payload::codec;
 use ringd_storage::payload::detached::{Locations, ValueLocation, push_locations};
-use ringd_storage::payload::{EventNode, EventRecord, ItemClass, NodeRecord, StoreRecord};
+use ringd_storage::payload::item_class::ItemClass;
+use ringd_storage::payload::{EventNode, EventRecord, NodeRecord, StoreRecord};
 use serde::Serialize;
 
 use super::event::{Event, NodeView};

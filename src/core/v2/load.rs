@@ -9,7 +9,8 @@ use ringd_storage::ids::EtcdIndex;
 use ringd_storage::mutation::{self, Mutation};
 use ringd_storage::payload::codec::{self, CodecError};
 use ringd_storage::payload::detached::{ValueLocation, split};
-use ringd_storage::payload::{EventNode, EventRecord, ItemClass, NodeRecord, StoreRecord};
+use ringd_storage::payload::item_class::ItemClass;
+use ringd_storage::payload::{EventNode, EventRecord, NodeRecord, StoreRecord};
 
 use super::event::{Action, Event};
 use super::files_in_use::FilesInUse;

@@ -13,7 +13,8 @@
 use ringd_storage::ids::EtcdIndex;
 use ringd_storage::payload::codec;
 use ringd_storage::payload::detached::split;
-use ringd_storage::payload::{ItemClass, KeyWrite, NodeRecord, WriteMethod};
+use ringd_storage::payload::item_class::ItemClass;
+use ringd_storage::payload::{KeyWrite, NodeRecord, WriteMethod};
 
 use super::Store;
 use super::image::{Content, FileValue, Image};

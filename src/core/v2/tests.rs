@@ -6,9 +6,8 @@ use std::rc::Rc;
 
 use ringd_storage::ids::{EtcdIndex, UnixNanos};
 use ringd_storage::payload::codec;
-use ringd_storage::payload::{
-    EventNode, EventRecord, FormatLevel, ItemClass, KeyWrite, NodeRecord, StoreRecord, WriteMethod,
-};
+use ringd_storage::payload::item_class::ItemClass;
+use ringd_storage::payload::{EventNode, EventRecord, FormatLevel, KeyWrite, NodeRecord, StoreRecord, WriteMethod};
 
 use super::*;
 

@@ -11,8 +11,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ringd_storage::ids::{LeaseId, Revision};
-use ringd_storage::payload::ItemClass;
 use ringd_storage::payload::codec;
+use ringd_storage::payload::item_class::ItemClass;
 use ringd_storage::payload::v3::{KeyRange, LeaseRecord, RevisionsRecord, version_key};
 use ringd_storage::snapshot::{Removal, push_item, push_removal, push_shared};
 

@@ -5,7 +5,7 @@
 //! there.
 
 use ringd_storage::ids::Revision;
-use ringd_storage::payload::ItemClass;
+use ringd_storage::payload::item_class::ItemClass;
 use ringd_storage::payload::v3::versions_prefix;
 use ringd_storage::snapshot::Removal;
 

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use ringd_storage::ids::{LeaseId, Revision};
-use ringd_storage::payload::ItemClass;
 use ringd_storage::payload::codec;
+use ringd_storage::payload::item_class::ItemClass;
 use ringd_storage::payload::origin::BUMP_KEY;
 use ringd_storage::payload::v3::{LeaseRecord, RevisionsRecord, version_key};
 

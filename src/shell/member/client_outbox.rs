@@ -4,7 +4,8 @@
 
 use std::cell::{Cell, RefCell};
 
-use crate::core::event::{ClientToken, Effects, LostWatcher, ProposalResponse, WatchEvent};
+use crate::core::effects::Effects;
+use crate::core::event::{ClientToken, LostWatcher, ProposalResponse, WatchEvent};
 use crate::core::node::Node;
 use crate::shell::host::notify::Notify;
 

@@ -9,14 +9,15 @@ use std::time::Duration;
 
 use glommio::timer::Timer;
 use ringd_storage::ids::Revision;
+use ringd_storage::payload::AlarmKind;
+use ringd_storage::payload::command::Command;
 use ringd_storage::payload::v3::Write;
 use ringd_storage::payload::v3_auth::By;
-use ringd_storage::payload::{AlarmKind, Command};
 
 use super::driver::{LocalMember, NO_CLIENT};
 use crate::config::v3::AutoCompaction;
 use crate::core::disk::log_manager::{Admission, SizeChange};
-use crate::core::event::Input;
+use crate::core::input::Input;
 use crate::core::v3::auth::ROOT;
 use crate::shell::host::clock;
 

@@ -19,7 +19,7 @@ use ringd_storage::log::scan::SegmentReader;
 use ringd_storage::snapshot::parse_snapshot_name;
 
 use super::driver::LocalMember;
-use crate::core::event::Input;
+use crate::core::input::Input;
 
 /// The beginning of the names of all directories with kept files, including incomplete ones.
 pub(super) const STEM: &str = "differing";

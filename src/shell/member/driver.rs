@@ -13,7 +13,7 @@ use bytes::Bytes;
 use glommio::timer::Timer;
 use ringd_storage::ids::{MemberId, RaftIndex, UnixNanos};
 use ringd_storage::io::fs::FsMedium;
-use ringd_storage::payload::Command;
+use ringd_storage::payload::command::Command;
 
 use super::client_outbox::ClientOutbox;
 use super::index::{self, IndexThread};
@@ -23,10 +23,10 @@ use super::poison::Poison;
 use super::values::ValueFiles;
 use crate::core::cluster::cluster_version;
 use crate::core::disk::log_manager::{Admission, EntrySpace, ForwardedProposals, LogManager, SizeChange};
+use crate::core::effects::{Effects, Notice};
 use crate::core::etcd::trial::Stage;
-use crate::core::event::{
-    ClientToken, ComparisonResult, Effects, ErasureTask, Input, Install, LostValueConsequence, Notice,
-};
+use crate::core::event::{ClientToken, ComparisonResult, ErasureTask, Install, LostValueConsequence};
+use crate::core::input::Input;
 use crate::core::node::Node;
 use crate::core::node::turn::MemberCore;
 use crate::core::raft::message::PeerMessage;
@@ -167,7 +167,7 @@ impl LocalMember {
         self.disk.change(|log| {
             let mut space = EntrySpace::new(log);
             for message in messages.filter_map(|message| forwarded.arrived(message, &mut space)) {
-                self.poison.during(|| node.handle(Input::Peer(message), now));
+                self.poison.during(|| node.handle_input(Input::Peer(message), now));
             }
         });
         drop(node);
@@ -183,7 +183,7 @@ impl LocalMember {
         self.disk.change(|log| {
             let mut space = EntrySpace::new(log);
             while let Some(message) = forwarded.next(&mut space) {
-                self.node.borrow_mut().handle(Input::Peer(message), clock::now());
+                self.node.borrow_mut().handle_input(Input::Peer(message), clock::now());
             }
         });
     }
@@ -195,7 +195,7 @@ impl LocalMember {
 
     /// Like [`Self::input`], for an input that has arrived at `now`.
     pub fn input_at(&self, input: Input<'_>, now: UnixNanos) {
-        self.poison.during(|| self.node.borrow_mut().handle(input, now));
+        self.poison.during(|| self.node.borrow_mut().handle_input(input, now));
         self.wake.notify();
     }
 
@@ -230,8 +230,8 @@ impl LocalMember {
     pub fn propose(&self, token: ClientToken, command: Command<'_>, client: Bytes, now: UnixNanos) {
         self.poison.during(|| {
             let mut node = self.node.borrow_mut();
-            node.handle(Input::Sender { client }, now);
-            node.handle(Input::Propose { token, command }, now);
+            node.handle_input(Input::Sender { client }, now);
+            node.handle_input(Input::Propose { token, command }, now);
         });
         self.wake.notify();
     }
@@ -260,7 +260,7 @@ impl LocalMember {
 
     /// Tells the node that messages to a member can't be sent.
     pub fn report_unreachable(&self, member: MemberId) {
-        self.node.borrow_mut().handle(Input::PeerUnreachable { member }, clock::now());
+        self.node.borrow_mut().handle_input(Input::PeerUnreachable { member }, clock::now());
     }
 
     fn with_core<T>(&self, log: &mut LogManager<FsMedium>, work: impl FnOnce(&mut MemberCore<'_, FsMedium>) -> T) -> T {
@@ -289,7 +289,7 @@ impl LocalMember {
         let applied_before = self.node.borrow().applied();
         self.with_core(&mut self.disk.log.borrow_mut(), |core| {
             core.node.store_mut().set_owed(self.outbox.events());
-            core.begin_turn(&mut effects);
+            core.start_turn(&mut effects);
         });
 
         let node = self.node.borrow();
@@ -336,7 +336,7 @@ impl LocalMember {
         self.applied.set_applied(applied);
 
         let (has_room, has_read) =
-            self.disk.change(|log| self.with_core(log, |core| (core.end_turn(&effects), core.has_log_read())));
+            self.disk.change(|log| self.with_core(log, |core| (core.finish_turn(&effects), core.has_log_read())));
         if has_room {
             self.retry_waiting();
         }
@@ -585,10 +585,10 @@ pub async fn tick(member: Rc<LocalMember>, interval: Duration) {
         member.clock.tick();
         if let Some(since) = member.disk.syncing_since() {
             let for_ms = u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX);
-            member.node.borrow_mut().handle(Input::DiskStalled { for_ms }, clock::now());
+            member.node.borrow_mut().handle_input(Input::DiskStalled { for_ms }, clock::now());
         }
         if !late.is_zero() {
-            member.node.borrow_mut().handle(Input::TickDelayed { by: late }, clock::now());
+            member.node.borrow_mut().handle_input(Input::TickDelayed { by: late }, clock::now());
         }
         if member.values.files.borrow().has_replaced() {
             member.values.place_wanted.notify();

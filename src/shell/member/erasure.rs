@@ -21,8 +21,9 @@ use ringd_storage::payload::erasure::ErasureReport;
 
 use super::differing;
 use super::driver::LocalMember;
-use crate::core::event::{ErasureTask, Input};
+use crate::core::event::ErasureTask;
 use crate::core::history::replay::{HistoryError, IsWanted};
+use crate::core::input::Input;
 use crate::history::kept::Keeping;
 use crate::history::search::open_before;
 use crate::shell::host::memory;

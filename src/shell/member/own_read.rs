@@ -1,7 +1,8 @@
 //! Linearizable reads of the member itself, which show that it has applied all writes that were acknowledged before.
 
 use super::driver::{LocalMember, NO_CLIENT};
-use crate::core::event::{ClientToken, Input};
+use crate::core::event::ClientToken;
+use crate::core::input::Input;
 
 pub(super) struct OwnRead<'a> {
     member: &'a LocalMember,

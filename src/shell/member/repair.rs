@@ -9,7 +9,7 @@ use glommio::timer::Timer;
 use super::driver::LocalMember;
 use super::values::DamagedValue;
 use crate::core::disk::repair::ValueMessage;
-use crate::core::event::Input;
+use crate::core::input::Input;
 use crate::core::node::DiskPosition;
 use crate::core::v2::Event;
 use crate::core::v3::KeyValue;

@@ -24,7 +24,7 @@ use ringd_storage::snapshot::restore_names;
 use super::driver::LocalMember;
 use super::log::Disk;
 use crate::core::disk::log_manager::{FillSchedule, LogManager};
-use crate::core::event::Input;
+use crate::core::input::Input;
 use crate::core::node::log_reads::UnreadableEntry;
 use crate::metrics::nanos;
 use crate::shell::host::ending::die;

@@ -19,7 +19,7 @@ use ringd_storage::io::fs::FsMedium;
 use ringd_storage::snapshot::is_bad_sector;
 
 use crate::core::disk::snapshot_files::SnapshotFiles;
-use crate::core::event::Effects;
+use crate::core::effects::Effects;
 use crate::core::v2::Event;
 use crate::core::v3::KeyValue;
 use crate::shell::host::notify::Notify;

@@ -26,8 +26,9 @@ use ringd_storage::io::fs::{FsFile, FsMedium};
 use ringd_storage::io::medium::{Medium as _, StoredFile as _};
 use ringd_storage::log::format::{SnapshotMarker, TEMPORARY_SUFFIX};
 use ringd_storage::log::prepare::is_no_space;
+use ringd_storage::payload::StoreRecord;
 use ringd_storage::payload::codec;
-use ringd_storage::payload::{ItemClass, StoreRecord};
+use ringd_storage::payload::item_class::ItemClass;
 use ringd_storage::snapshot::{
     LONG_VALUE_BYTES, LayerReader, SnapshotError, SnapshotFault, SnapshotReader, SnapshotStream, snapshot_name,
 };
@@ -35,7 +36,7 @@ use ringd_storage::snapshot::{
 use super::streams::{PeerStreams, receive_or_woken};
 use super::{etcd, send};
 use crate::core::disk::log_manager::LogManager;
-use crate::core::event::Input;
+use crate::core::input::Input;
 use crate::core::raft::message::{PeerMessage, is_sound_snapshot, snapshot_members};
 use crate::core::state::install::StateLoader;
 use crate::core::v2::StoreOptions;

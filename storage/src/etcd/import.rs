@@ -20,12 +20,13 @@ use crate::log::format::{HardState, Identity, SnapshotMarker};
 use crate::log::recover::WriteError;
 use crate::log::wal::Wal;
 use crate::payload::codec;
+use crate::payload::item_class::ItemClass;
 use crate::payload::key_value::KeyValueRecord;
 use crate::payload::members::BOOTSTRAP_TERM;
 use crate::payload::origin::BUMP_KEY;
 use crate::payload::v3::{LeaseRecord, RevisionsRecord, version_key};
 use crate::payload::v3_auth::{Access, AuthRecord, UserRecord};
-use crate::payload::{ItemClass, MemberRecord, StoreRecord};
+use crate::payload::{MemberRecord, StoreRecord};
 use crate::snapshot::{Publish, SnapshotError, SnapshotMeta, SnapshotWriter, SortedRuns, push_item};
 
 /// Items are passed to the writer in chunks of about this size.

@@ -10,7 +10,7 @@ use super::record::{Entry, Record};
 use super::walk::{self, WalkError};
 use crate::ids::{MemberId, RaftIndex, Term, UnixNanos, WalIndex};
 use crate::io::medium::Medium;
-use crate::payload::Proposal;
+use crate::payload::command::Proposal;
 use crate::payload::members::Members;
 use crate::snapshot::{self, SnapshotMeta, SnapshotReader};
 

@@ -12,8 +12,9 @@
 
 use std::io;
 
+use super::item_class::ItemClass;
 use super::key_value::KeyValueRecord;
-use super::{EventRecord, ItemClass, NodeRecord};
+use super::{EventRecord, NodeRecord};
 use crate::io::medium::{StoredFile, read_vec};
 use crate::payload::codec;
 

@@ -5,15 +5,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use sha1::{Digest, Sha1};
 
+use super::MemberRecord;
 use super::codec;
-use super::conf_change::{self, ConfChange};
-use super::{Command, ItemClass, MemberRecord, Proposal};
+use super::command::{self, Command, Proposal};
+pub use super::compat::Meaning;
+use super::item_class::ItemClass;
 use crate::ids::{ClusterId, MemberId, Term};
-use crate::log::record::{Entry, EntryKind};
+use crate::log::record::Entry;
 
 /// The term of the entries with which a cluster begins. Entries of elected leaders have higher terms.
 pub const BOOTSTRAP_TERM: Term = Term::new(1);
-/// The [`conf_change::Change::kind`] of a removal.
+/// The [`super::conf_change::Change::kind`] of a removal.
 pub const REMOVE: u64 = 1;
 
 /// The id of an initial member: the first 8 bytes of the SHA-1 hash of its sorted peer URLs and the cluster token.
@@ -80,30 +82,6 @@ impl KnownMember {
     }
 }
 
-/// The decoded data of an entry.
-#[derive(Debug)]
-pub enum Meaning<'a> {
-    /// The entry belongs to raft, and has no data.
-    Nothing,
-    Proposal(Proposal<'a>),
-    Change(ConfChange<'a>),
-}
-
-impl<'a> Meaning<'a> {
-    /// Decodes an entry. The error is a text for the user.
-    pub fn of(entry: &'a Entry) -> Result<Self, String> {
-        let change = match entry.kind {
-            EntryKind::Normal if entry.data.is_empty() => return Ok(Self::Nothing),
-            EntryKind::Normal => {
-                return Proposal::decode(&entry.data).map(Self::Proposal).map_err(|error| error.to_string());
-            }
-            EntryKind::ConfChange => conf_change::decode_v1(&entry.data),
-            EntryKind::ConfChangeV2 => conf_change::decode_v2(&entry.data),
-        };
-        change.map(Self::Change).ok_or_else(|| "a malformed membership change".to_owned())
-    }
-}
-
 /// The members after the entries that were applied so far.
 #[derive(Clone, Debug, Default)]
 pub struct Members {
@@ -129,8 +107,8 @@ impl Members {
 
     /// Applies an entry, even if it isn't committed. The error is a text for the user.
     pub fn apply(&mut self, entry: &Entry) -> Result<(), String> {
-        match Meaning::of(entry)? {
-            Meaning::Change(change) => {
+        match command::Meaning::of(entry)? {
+            command::Meaning::Change(change) => {
                 for removed in change.changes.iter().filter(|change| change.kind == REMOVE) {
                     let id = MemberId::new(removed.node);
                     self.known.remove(&id);
@@ -144,18 +122,18 @@ impl Members {
                     }
                 }
             }
-            Meaning::Proposal(Proposal { command: Command::Publish(record), .. }) => {
+            command::Meaning::Proposal(Proposal { command: Command::Publish(record), .. }) => {
                 if let Some(known) = self.known.get_mut(&record.id) {
                     let peer_urls = std::mem::take(&mut known.peer_urls);
                     *known = KnownMember { peer_urls, ..record.into() };
                 }
             }
-            Meaning::Proposal(Proposal { command: Command::UpdateMember(record), .. }) => {
+            command::Meaning::Proposal(Proposal { command: Command::UpdateMember(record), .. }) => {
                 if let Some(known) = self.known.get_mut(&record.id) {
                     known.peer_urls = KnownMember::from(record).peer_urls;
                 }
             }
-            Meaning::Proposal(_) | Meaning::Nothing => {}
+            command::Meaning::Proposal(_) | command::Meaning::Nothing => {}
         }
         Ok(())
     }
@@ -175,6 +153,7 @@ impl Members {
 mod tests {
     use super::*;
     use crate::ids::RaftIndex;
+    use crate::log::record::EntryKind;
     use crate::payload::protobuf::{push_message, push_number};
 
     #[test]

@@ -16,10 +16,15 @@ pub mod client;
 #[doc(hidden)]
 pub mod codec;
 #[doc(hidden)]
+pub mod command;
+mod compat;
+#[doc(hidden)]
 pub mod conf_change;
 pub mod detached;
 pub mod erasure;
 mod format_level;
+#[doc(hidden)]
+pub mod item_class;
 pub mod key_value;
 #[doc(hidden)]
 pub mod members;
@@ -28,6 +33,7 @@ pub mod protobuf;
 pub mod v3;
 pub mod v3_auth;
 
+pub use compat::{Command, ItemClass, Proposal};
 pub use format_level::FormatLevel;
 
 /// The first byte of payloads of the format levels 1 and 2 (see [`FormatLevel`]).
@@ -42,61 +48,6 @@ pub struct ProposalId {
     pub origin: MemberId,
     /// Unique for each origin, even after a restart.
     pub seq: u64,
-}
-
-/// The data of a log entry of kind normal. Raft's own entries have no data.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Proposal<'a> {
-    pub id: ProposalId,
-    /// The wall clock of the member that proposed the command. For a [`v3::Write::LeaseExpire`] and for proposals of etcd
-    /// members it is 0, and for a [`Command::Expire`] the latest deadline that may expire.
-    /// All members apply the command with this time.
-    pub at: UnixNanos,
-    #[serde(borrow)]
-    pub command: Command<'a>,
-}
-
-impl<'a> Proposal<'a> {
-    /// Appends the version byte and the encoded proposal to `out`.
-    pub fn encode_into(&self, out: &mut Vec<u8>) {
-        out.push(version_byte(self.command.format_level()));
-        codec::encode_into(self, out);
-    }
-
-    pub fn decode(bytes: &'a [u8]) -> Result<Self, PayloadError> {
-        let proposal: Self = codec::decode(split_version(bytes)?)?;
-        match proposal.command {
-            // Writers derive the version byte from the command, so only a damaged or forged payload gets here. This
-            // version of ringd couldn't apply the command.
-            Command::RaiseFormatLevel(level) if level > FormatLevel::CURRENT => {
-                Err(PayloadError::Version { version: u8::try_from(level.get()).unwrap_or(u8::MAX) })
-            }
-            _ => Ok(proposal),
-        }
-    }
-
-    /// Decodes the id and the time only, which is much faster than [`Proposal::decode`].
-    pub fn decode_head(bytes: &[u8]) -> Result<(ProposalId, UnixNanos), PayloadError> {
-        Ok(codec::decode_head(split_version(bytes)?)?)
-    }
-}
-
-fn version_byte(level: FormatLevel) -> u8 {
-    if level < FormatLevel::LEVEL_3 { PAYLOAD_VERSION } else { u8::try_from(level.get()).expect("levels are few") }
-}
-
-/// Checks the version byte of a payload, and returns the bytes after it.
-fn split_version(bytes: &[u8]) -> Result<&[u8], PayloadError> {
-    match bytes.split_first() {
-        Some((&PAYLOAD_VERSION, rest)) => Ok(rest),
-        Some((&version, rest))
-            if (FormatLevel::LEVEL_3..=FormatLevel::CURRENT).contains(&FormatLevel::new(version.into())) =>
-        {
-            Ok(rest)
-        }
-        Some((&version, _)) => Err(PayloadError::Version { version }),
-        None => Err(PayloadError::Empty),
-    }
 }
 
 /// The reason why a payload can't be decoded.
@@ -114,59 +65,6 @@ pub enum PayloadError {
     Codec(#[from] CodecError),
 }
 
-/// A replicated change of the state.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Command<'a> {
-    /// A write to the v2 key space.
-    #[serde(borrow)]
-    Keys(KeyWrite<'a>),
-    /// Removes the v2 nodes whose deadlines are not later than the proposal's time.
-    Expire {
-        /// The most nodes that one entry removes, which limits the time to apply it. The leader proposes further entries.
-        limit: u32,
-    },
-    /// Publishes the name and the client URLs of a member.
-    Publish(#[serde(borrow)] MemberRecord<'a>),
-    /// Sets the version of the API that all members support.
-    ClusterVersion(&'a str),
-    /// A change of the users and roles of the v2 API.
-    Auth(#[serde(borrow)] AuthWrite<'a>),
-    /// Changes the peer URLs of a member. The record's name and client URLs are ignored.
-    UpdateMember(#[serde(borrow)] MemberRecord<'a>),
-    /// A write of the v3 API, without a user.
-    V3(#[serde(borrow)] v3::Write<'a>),
-    /// Raises or clears an alarm of the v3 API.
-    Alarm {
-        alarm: AlarmRecord,
-        /// Whether the alarm is raised.
-        is_on: bool,
-    },
-    /// A write of the v3 API by an authenticated user.
-    V3By {
-        #[serde(borrow)]
-        by: v3_auth::By<'a>,
-        #[serde(borrow)]
-        write: v3::Write<'a>,
-    },
-    /// Records that all members support this format level. From then on, members write what this level can read, and older
-    /// members can't join.
-    RaiseFormatLevel(FormatLevel),
-    /// Removes v2 nodes whose TTLs have passed, as the leader has measured with its monotonic clock.
-    ExpireNodes {
-        /// The deadline and the [`NodeRecord::expiry_seq`] of each node. A refresh changes the pair, so a node that was
-        /// refreshed in the meantime isn't removed.
-        deadlines: Vec<(UnixNanos, u64)>,
-    },
-    /// A step in a comparison of the members' states. It doesn't change the state.
-    Comparison(ComparisonRecord),
-    /// A step in the erasure of the history.
-    Erasure(erasure::ErasureStep),
-    /// The data of an entry in etcd's log. It may contain a password or a token.
-    Etcd(#[serde(with = "serde_bytes")] &'a [u8]),
-    /// Ends the trial of a cluster that comes from etcd. This is the first entry that etcd can't read.
-    Takeover,
-}
-
 /// See [`Command::Comparison`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ComparisonRecord {
@@ -179,40 +77,6 @@ pub enum ComparisonRecord {
         /// `None` if a snapshot has kept the member from calculating the hash.
         hash: Option<u64>,
     },
-}
-
-impl Command<'_> {
-    /// The lowest format level that can read this command with all its fields.
-    #[must_use]
-    pub fn format_level(&self) -> FormatLevel {
-        match self {
-            Self::Keys(_)
-            | Self::Expire { .. }
-            | Self::Publish(_)
-            | Self::ClusterVersion(_)
-            | Self::Auth(_)
-            | Self::UpdateMember(_) => FormatLevel::LEVEL_1,
-            Self::V3(write) | Self::V3By { write, .. } => write.format_level(),
-            Self::Alarm { .. } => FormatLevel::LEVEL_2,
-            Self::ExpireNodes { .. } => FormatLevel::LEVEL_3,
-            Self::Etcd(data) if origin::decode_alignment(data).is_some() => FormatLevel::LEVEL_6,
-            Self::Comparison(_) | Self::Erasure(_) | Self::Etcd(_) | Self::Takeover => FormatLevel::LEVEL_5,
-            Self::RaiseFormatLevel(level) => FormatLevel::LEVEL_3.max(*level),
-        }
-    }
-
-    /// The command that records that all members support `level`. It has no other effect.
-    ///
-    /// An applied command proves that all members can read its level. Level 2 is therefore recorded by a command that members
-    /// of that level know: one that clears an alarm that doesn't exist.
-    #[must_use]
-    pub const fn raise_format_level(level: FormatLevel) -> Self {
-        if level.get() <= FormatLevel::LEVEL_2.get() {
-            Self::Alarm { alarm: AlarmRecord { member: MemberId::new(0), kind: AlarmKind::Corrupt }, is_on: false }
-        } else {
-            Self::RaiseFormatLevel(level)
-        }
-    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -375,65 +239,6 @@ pub struct MemberRecord<'a> {
     pub client_urls: Vec<&'a str>,
 }
 
-/// The first byte of a snapshot item's key, and thereby the order of items. The description of each class has the
-/// form "rest of the key: value". Ids are 8 bytes, big-endian.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[repr(u8)]
-pub enum ItemClass {
-    /// Empty: [`StoreRecord`].
-    Store = 1,
-    /// Member id: [`MemberRecord`].
-    Member = 2,
-    /// Path: [`NodeRecord`].
-    Node = 3,
-    /// Position in the history, 8 bytes big-endian: [`EventRecord`].
-    Event = 4,
-    /// Id of a member that was removed: empty. The id can't be used again.
-    RemovedMember = 5,
-    /// Empty: [`AuthRecord`]. Missing until the first auth write.
-    Auth = 6,
-    /// Name: [`UserRecord`].
-    User = 7,
-    /// Name: [`RoleRecord`].
-    Role = 8,
-    /// Empty: [`v3::RevisionsRecord`]. This class and the next two are missing until the first write of the v3 API.
-    Revisions = 9,
-    /// Lease id: [`v3::LeaseRecord`].
-    Lease = 10,
-    /// [`v3::version_key`]: an encoded [`key_value::KeyValueRecord`].
-    KeyVersion = 11,
-    /// Empty: [`v3_auth::AuthRecord`]. This class and the next two are missing until the first change of v3 users and roles.
-    V3Auth = 12,
-    /// Name: [`v3_auth::UserRecord`].
-    V3User = 13,
-    /// Name: [`v3_auth::RoleRecord`].
-    V3Role = 14,
-    /// Id of a member that stays a learner until a client asks for its promotion: empty.
-    Learner = 20,
-    /// Member id, and the number of the alarm's kind: [`AlarmRecord`].
-    Alarm = 21,
-    /// Empty: [`FormatLevel`]. Missing below level 3.
-    FormatLevel = 22,
-    /// Empty: [`erasure::ErasureRecord`]. Missing until the history is erased.
-    Erasure = 23,
-    /// Empty: [`origin::OriginRecord`]. Missing unless the cluster comes from etcd.
-    Origin = 24,
-}
-
-impl ItemClass {
-    /// The lowest format level that can read items of this class. `None` for unknown classes of newer versions.
-    #[must_use]
-    pub const fn format_level(class: u8) -> Option<FormatLevel> {
-        match class {
-            1..=8 => Some(FormatLevel::LEVEL_1),
-            9..=14 | 20 | 21 => Some(FormatLevel::LEVEL_2),
-            22 => Some(FormatLevel::LEVEL_3),
-            23 | 24 => Some(FormatLevel::LEVEL_5),
-            _ => None,
-        }
-    }
-}
-
 /// The state of the v2 store, except for its nodes and events.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoreRecord<'a> {
@@ -492,38 +297,4 @@ pub struct EventNode<'a> {
     pub created: EtcdIndex,
     pub modified: EtcdIndex,
     pub expires_at: Option<UnixNanos>,
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_proposal_is_decoded_as_encoded() {
-        let proposal = Proposal {
-            id: ProposalId { origin: MemberId::new(7), seq: 9 },
-            at: UnixNanos::new(1_700_000_000_000_000_000),
-            command: Command::Keys(KeyWrite {
-                method: WriteMethod::Put,
-                path: b"/a",
-                value: b"\xff1",
-                dir: false,
-                recursive: false,
-                refresh: false,
-                prev_exist: Some(true),
-                prev_value: Some(b"x"),
-                prev_index: EtcdIndex::new(4),
-                expires_at: None,
-            }),
-        };
-        let mut bytes = Vec::new();
-        proposal.encode_into(&mut bytes);
-        assert_eq!(Proposal::decode(&bytes).unwrap(), proposal);
-        assert_eq!(Proposal::decode_head(&bytes).unwrap(), (proposal.id, proposal.at));
-        for cut in 0..bytes.len() {
-            assert!(Proposal::decode(&bytes[..cut]).is_err(), "a prefix of {cut} bytes must not decode");
-        }
-        bytes.push(0);
-        assert!(matches!(Proposal::decode(&bytes), Err(PayloadError::Codec(CodecError::TrailingBytes { left: 1 }))));
-    }
 }

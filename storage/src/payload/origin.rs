@@ -9,22 +9,6 @@ use crate::ids::AuthRevision;
 /// The key of a second item of [`super::ItemClass::Origin`], with the revision to which etcd's `snapshot restore` has bumped.
 pub const BUMP_KEY: &[u8] = b"bump";
 
-/// Begins the [`super::Command::Etcd`] of an alignment. No request of etcd begins with a zero.
-const ALIGNMENT: &[u8] = b"\0align";
-
-/// The content of the entry that raises a cluster from etcd to format level 6, and sets the auth revision of all members.
-#[doc(hidden)]
-#[must_use]
-pub fn encode_alignment(revision: AuthRevision) -> Vec<u8> {
-    [ALIGNMENT, &revision.get().to_le_bytes()].concat()
-}
-
-#[doc(hidden)]
-#[must_use]
-pub fn decode_alignment(data: &[u8]) -> Option<AuthRevision> {
-    Some(AuthRevision::new(u64::from_le_bytes(data.strip_prefix(ALIGNMENT)?.try_into().ok()?)))
-}
-
 /// The version of an etcd cluster. 0.0 until the cluster has agreed on one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct EtcdVersion {

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use super::{Change, ITEM_HEADER_BYTES};
+use crate::payload::FormatLevel;
 use crate::payload::codec;
-use crate::payload::{FormatLevel, ItemClass};
+use crate::payload::item_class::ItemClass;
 
 /// Appends an item to a chunk, a buffer of unsorted items for [`super::SnapshotWriter::push_chunk`]. The key is the concatenation of
 /// `key_parts`, and `value` appends the value.

@@ -7,7 +7,7 @@ use super::values::{OnDamage, ValueReader};
 use super::{Change, LayerReader, SnapshotError, SnapshotReader};
 use crate::ids::Revision;
 use crate::io::medium::StoredFile;
-use crate::payload::ItemClass;
+use crate::payload::item_class::ItemClass;
 use crate::payload::v3::{split_version_key, version_key};
 
 /// What a file says about a key. See [`Change`].

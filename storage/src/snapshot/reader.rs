@@ -16,11 +16,12 @@ use super::{
 };
 use crate::ids::Revision;
 use crate::io::medium::{Access, Medium, StoredFile, read_vec};
+use crate::payload::FormatLevel;
 use crate::payload::codec;
 use crate::payload::detached::{Locations, ValueLocation, ValueRecord, push_locations, split, values_in};
+use crate::payload::item_class::ItemClass;
 use crate::payload::key_value::KeyValueRecord;
 use crate::payload::v3::{RevisionsRecord, split_version_key};
-use crate::payload::{FormatLevel, ItemClass};
 
 /// Number of blocks that the device reads ahead if the values between them aren't read.
 const BLOCKS_AHEAD: usize = 16;

@@ -13,10 +13,11 @@ use ringd_storage::log::format::{Identity, SnapshotMarker};
 use ringd_storage::log::prepare::prepare_spare;
 use ringd_storage::log::wal::Wal;
 use ringd_storage::mix::splitmix;
+use ringd_storage::payload::FormatLevel;
 use ringd_storage::payload::codec;
+use ringd_storage::payload::item_class::ItemClass;
 use ringd_storage::payload::key_value::KeyValueRecord;
 use ringd_storage::payload::v3::version_key;
-use ringd_storage::payload::{FormatLevel, ItemClass};
 use ringd_storage::snapshot::{ItemFinder, SnapshotMeta, SnapshotReader, SnapshotWriter, push_item, snapshot_name};
 
 use crate::common::{IDENTITY, append, entry, options, sync};

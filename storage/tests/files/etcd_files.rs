@@ -17,8 +17,9 @@ use ringd_storage::io::memory::{MemoryFile, MemoryMedium};
 use ringd_storage::log::format::{HardState, Identity};
 use ringd_storage::log::recover::recover;
 use ringd_storage::log::wal::{Wal, WalOptions};
+use ringd_storage::payload::MemberRecord;
+use ringd_storage::payload::item_class::ItemClass;
 use ringd_storage::payload::key_value::KeyValueRecord;
-use ringd_storage::payload::{ItemClass, MemberRecord};
 use ringd_storage::snapshot::{SnapshotError, SnapshotReader, snapshot_name};
 use sha2::{Digest, Sha256};
 

@@ -18,12 +18,14 @@ use ringd_storage::log::scan::SegmentReader;
 use ringd_storage::log::wal::Wal;
 use ringd_storage::payload::client::{CLIENT_VERSION, TRACED_CLIENT_VERSION};
 use ringd_storage::payload::codec;
+use ringd_storage::payload::command::{Command, Proposal};
 use ringd_storage::payload::erasure::{ErasedUntil, ErasureStep};
+use ringd_storage::payload::item_class::ItemClass;
 use ringd_storage::payload::key_value::KeyValueRecord;
 use ringd_storage::payload::{
-    AlarmKind, AlarmRecord, AuthRecord, AuthWrite, Command, ComparisonRecord, EventNode, EventRecord, FormatLevel,
-    ItemClass, KeyWrite, MemberRecord, NodeRecord, PermissionRecord, Proposal, ProposalId, RoleChange, RoleRecord,
-    StoreRecord, UserChange, UserRecord, WriteMethod, v3, v3_auth,
+    AlarmKind, AlarmRecord, AuthRecord, AuthWrite, ComparisonRecord, EventNode, EventRecord, FormatLevel, KeyWrite,
+    MemberRecord, NodeRecord, PermissionRecord, ProposalId, RoleChange, RoleRecord, StoreRecord, UserChange,
+    UserRecord, WriteMethod, v3, v3_auth,
 };
 use ringd_storage::snapshot::{
     self, LayerReader, Removal, SnapshotError, SnapshotMeta, SnapshotReader, SnapshotWriter, push_item, push_removal,
@@ -137,7 +139,9 @@ fn the_numbers_of_enums_are_documented() {
             let mut bytes = Vec::new();
             let level = command.format_level();
             let version = if level < FormatLevel::LEVEL_3 { 1 } else { level.get() as u8 };
-            Proposal { id, at: UnixNanos::ZERO, command }.encode_into(&mut bytes);
+            let proposal = Proposal { id, at: UnixNanos::ZERO, command };
+            proposal.encode_into(&mut bytes);
+            assert_eq!(Proposal::decode(&bytes).unwrap(), proposal);
             assert_eq!(bytes[..4], [version, 0, 0, 0]);
             (name.to_owned(), bytes[4])
         })

@@ -13,8 +13,9 @@ use ringd_storage::io::medium::{Access, Medium};
 use ringd_storage::io::memory::MemoryMedium;
 use ringd_storage::payload::codec;
 use ringd_storage::payload::detached::{ValueLocation, ValueRecord, attach, detach, location_of, split};
+use ringd_storage::payload::item_class::ItemClass;
 use ringd_storage::payload::key_value::KeyValueRecord;
-use ringd_storage::payload::{EventNode, EventRecord, FormatLevel, ItemClass, NodeRecord, v3};
+use ringd_storage::payload::{EventNode, EventRecord, FormatLevel, NodeRecord, v3};
 use ringd_storage::snapshot::{
     self, BLOCK_BYTES, BLOCK_HEADER_BYTES, BLOCK_HEADER_FIELDS, LONG_VALUE_BYTES, LayerReader, Publish, Removal,
     SnapshotError, SnapshotFault, SnapshotReader, SnapshotStream, SnapshotWriter, push_item, push_removal, retain,

@@ -3,7 +3,8 @@
 use prost::{Message, Oneof};
 use ringd_messages::*;
 use ringd_storage::log::record::{Entry, EntryKind};
-use ringd_storage::payload::{Command, Proposal, v3 as logged};
+use ringd_storage::payload::command::{Command, Proposal};
+use ringd_storage::payload::v3 as logged;
 
 use super::history::Request;
 use super::model::Write;

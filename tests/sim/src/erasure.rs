@@ -1,11 +1,13 @@
 //! A client writes secrets and deletes them, and the operator erases the history up to each deletion, a little later. When a
 //! member has finished, none of its files may contain an erased secret.
 
-use ringd_core::event::{ClientToken, ErasureTask, Input};
+use ringd_core::event::{ClientToken, ErasureTask};
+use ringd_core::input::Input;
 use ringd_storage::ids::RaftIndex;
 use ringd_storage::io::medium::Medium as _;
+use ringd_storage::payload::command::Command;
 use ringd_storage::payload::erasure::{ErasedUntil, ErasureReport, ErasureStep};
-use ringd_storage::payload::{Command, KeyWrite, WriteMethod};
+use ringd_storage::payload::{KeyWrite, WriteMethod};
 
 use crate::events::HostId;
 use crate::marks::Mark;
@@ -67,7 +69,7 @@ impl Simulation {
                 let value = secret_text(secrets.number).repeat(if secrets.number.is_multiple_of(2) { 20 } else { 1 });
                 let path = format!("/secret{}", secrets.number);
                 let write = KeyWrite { value: value.as_bytes(), ..KeyWrite::new(WriteMethod::Put, path.as_bytes()) };
-                self.input(host, Input::Propose { token: TOKEN, command: Command::Keys(write) });
+                self.give_input(host, Input::Propose { token: TOKEN, command: Command::Keys(write) });
             }
             SecretStage::Written(written) if !exists && now.raft > written => {
                 secrets.deleted.push((secrets.number, now.raft));
@@ -75,12 +77,15 @@ impl Simulation {
             }
             SecretStage::Written(_) => {
                 let command = Command::Keys(KeyWrite::new(WriteMethod::Delete, path.as_bytes()));
-                self.input(host, Input::Propose { token: TOKEN, command });
+                self.give_input(host, Input::Propose { token: TOKEN, command });
             }
             SecretStage::Deleted(until) => {
                 (secrets.stage, self.short_histories) = (SecretStage::Unwritten, true);
                 self.note(host, format_args!("the operator erases the history up to entry {}", until.raft));
-                self.input(host, Input::Propose { token: TOKEN, command: Command::Erasure(ErasureStep::Begin(until)) });
+                self.give_input(
+                    host,
+                    Input::Propose { token: TOKEN, command: Command::Erasure(ErasureStep::Begin(until)) },
+                );
             }
         }
     }
@@ -98,7 +103,7 @@ impl Simulation {
             ErasureTask::Report => Input::ErasureReported { entry, report: ErasureReport::default() },
         };
         if let Some(process) = &mut self.hosts[at].process {
-            process.node.handle(input, wall);
+            process.node.handle_input(input, wall);
         }
     }
 

@@ -21,7 +21,8 @@ use ringd_core::disk::ledger::Ledger;
 use ringd_core::disk::log_manager::{Admission, EntrySpace, ForwardedProposals, LogManager, SizeChange};
 use ringd_core::disk::retention::KeepPolicy;
 use ringd_core::disk::snapshot_files::{PlacementPolicy, ReadResult, SnapshotFiles, Step};
-use ringd_core::event::{Input, Install, SnapshotSummary};
+use ringd_core::event::{Install, SnapshotSummary};
+use ringd_core::input::Input;
 use ringd_core::node::log_reads::LogRead;
 use ringd_core::node::turn::MemberCore;
 use ringd_core::node::{ComparisonPolicy, DiskPosition, Node, NodeConfig, NodeStart, SnapshotPolicy};
@@ -509,7 +510,7 @@ impl MemberProcess {
     pub fn receive(&mut self, message: PeerMessage, wall: UnixNanos) -> bool {
         let mut space = EntrySpace::new(&mut self.log);
         let message = self.forwarded.arrived(message, &mut space);
-        message.map(|message| self.node.handle(Input::Peer(message), wall)).is_some()
+        message.map(|message| self.node.handle_input(Input::Peer(message), wall)).is_some()
     }
 
     /// Passes waiting proposals of other members to the node while the log has space. Returns whether there were any.
@@ -517,7 +518,7 @@ impl MemberProcess {
         let mut space = EntrySpace::new(&mut self.log);
         let mut some = false;
         while let Some(message) = self.forwarded.next(&mut space) {
-            self.node.handle(Input::Peer(message), wall);
+            self.node.handle_input(Input::Peer(message), wall);
             some = true;
         }
         some

@@ -3,6 +3,7 @@
 //! Start reading in `simulation.rs`. `README.md` lists the simulated faults and the checked properties.
 
 pub mod check;
+mod compat;
 pub mod config;
 pub mod disk;
 mod erasure;

@@ -12,7 +12,7 @@ use ringd_core::v2::auth::V2Auth;
 use ringd_core::v3::{Body, Mvcc};
 use ringd_storage::ids::{EtcdIndex, Revision};
 use ringd_storage::io::memory::MemoryFile;
-use ringd_storage::payload::ItemClass;
+use ringd_storage::payload::item_class::ItemClass;
 use ringd_storage::payload::v3::{KeyRange, Range};
 
 use crate::check::CheckResult;
@@ -121,15 +121,16 @@ impl Simulation {
 
 #[cfg(test)]
 mod tests {
-    use ringd_core::event::{ClientToken, Input};
+    use ringd_core::event::ClientToken;
     use ringd_core::history::replay::PointInTime;
+    use ringd_core::input::Input;
     use ringd_core::state::install::StateLoader;
     use ringd_core::v2::{PathWatchRequest, StoreErrorCode, StoreOptions};
     use ringd_core::v3::Rejection;
     use ringd_storage::ids::{ClusterId, MemberId, RaftIndex, UnixNanos};
     use ringd_storage::io::memory::MemoryMedium;
     use ringd_storage::log::format::Identity;
-    use ringd_storage::payload::Command;
+    use ringd_storage::payload::command::Command;
     use ringd_storage::payload::erasure::{ErasedUntil, ErasureStep};
     use ringd_storage::payload::v3::{Compare, Op, Operand, Put, Relation, Txn, Write};
     use ringd_storage::payload::v3_auth::Change;
@@ -176,7 +177,7 @@ mod tests {
             };
             let token = ClientToken { slot: 0, generation: u32::MAX, seq: 0 };
             if let Some(leader) = sim.leader() {
-                sim.input(leader, Input::Propose { token, command: Command::V3(Write::Auth(change)) });
+                sim.give_input(leader, Input::Propose { token, command: Command::V3(Write::Auth(change)) });
             }
         }
         sim.heal();
@@ -199,7 +200,7 @@ mod tests {
         sim.run_until(3 * SECOND);
         let propose = |sim: &mut Simulation, command| {
             let token = ClientToken { slot: OPERATOR_SLOT, generation: 0, seq: 0 };
-            sim.input(0, Input::Propose { token, command });
+            sim.give_input(0, Input::Propose { token, command });
             sim.run_until(sim.now + 3 * SECOND);
         };
         let put = Put::new(b"k", &[b'm'; 600]);
@@ -259,7 +260,7 @@ mod tests {
         let mut times = Vec::new();
         let mut full_history = LogHistory::open(&disk.wal, disk.snap.clone(), None).expect("a log");
         while let Some(step) = full_history.next(None).expect("the log is undamaged") {
-            times.extend(step.proposal().map(|proposal| (step.entry().index.get(), proposal.at)));
+            times.extend(step.decode_proposal().map(|proposal| (step.entry().index.get(), proposal.at)));
         }
         let candidates = &seen[seen.partition_point(|(applied, _)| **applied <= first)..];
         assert!(candidates.len() > 4 * RESTORES, "{} states are known of {}", candidates.len(), seen.len());

@@ -6,7 +6,8 @@
 
 use ringd_core::cluster::bootstrap::{ClusterReport, Decision, decide};
 use ringd_core::cluster::membership::BOOTSTRAP_TERM;
-use ringd_core::event::{Input, Install, Standing};
+use ringd_core::event::{Install, Standing};
+use ringd_core::input::Input;
 use ringd_core::raft::message::{MessageType, PeerMessage, cut, is_forwarded_proposal, room_for};
 use ringd_storage::ids::{MemberId, RaftIndex};
 use ringd_storage::log::format::Identity;
@@ -245,7 +246,7 @@ impl Simulation {
             let end = format_args!("term {last_term}, index {last_index}, with voters {voters:?}");
             self.note(host, format_args!("learns that the log of {member} ends at {end}"));
         }
-        self.input(host, Input::PeerStanding { member, standing });
+        self.give_input(host, Input::PeerStanding { member, standing });
     }
 
     /// Whether a reachable member knows that this founding member has run before. Then its empty disk means that it has

@@ -5,7 +5,8 @@
 //! empty disk on the same host, as the manual says. Processes of other removed members end by themselves.
 
 use ringd_core::cluster::membership::{MemberChange, MemberRejection};
-use ringd_core::event::{ClientToken, Input, ProposalOutcome};
+use ringd_core::event::{ClientToken, ProposalOutcome};
+use ringd_core::input::Input;
 use ringd_storage::ids::MemberId;
 
 use crate::events::{HostId, MILLI, SECOND, SimEvent};
@@ -134,7 +135,10 @@ impl Simulation {
             let host = *self.rng.pick(&serving);
             self.note(host, format_args!("the operator requests a full snapshot"));
             // No task has a request with the number 0, so the answer is ignored.
-            self.input(host, Input::Defragment { token: ClientToken { slot: OPERATOR_SLOT, generation: 0, seq: 0 } });
+            self.give_input(
+                host,
+                Input::Defragment { token: ClientToken { slot: OPERATOR_SLOT, generation: 0, seq: 0 } },
+            );
         }
     }
 
@@ -197,7 +201,7 @@ impl Simulation {
         task.sent_at = Some(now);
         self.operator.requests += 1;
         let token = ClientToken { slot: OPERATOR_SLOT, generation: 0, seq: self.operator.requests };
-        self.input(via, Input::Members { token, change });
+        self.give_input(via, Input::Members { token, change });
     }
 
     /// Handles the answer to a request of the operator.

@@ -8,13 +8,15 @@ use std::time::Duration;
 
 use ringd_core::cluster::membership::{Member, MemberChange};
 use ringd_core::disk::log_manager::{Admission, SizeChange};
-use ringd_core::event::{ClientToken, Input};
+use ringd_core::event::ClientToken;
+use ringd_core::input::Input;
 use ringd_core::state::memory_quota::MemoryNeed;
 use ringd_core::v2::{Event as StoreEvent, PathWatchRequest, WatchStart};
 use ringd_storage::ids::{EtcdIndex, MemberId, UnixNanos};
 use ringd_storage::io::medium::Medium as _;
 use ringd_storage::io::memory::Surviving;
-use ringd_storage::payload::{AlarmKind, Command, KeyWrite, WriteMethod};
+use ringd_storage::payload::command::Command;
+use ringd_storage::payload::{AlarmKind, KeyWrite, WriteMethod};
 
 use crate::config::RunConfig;
 use crate::events::{HostId, MILLI, Nanos, SECOND, SimEvent};
@@ -394,7 +396,7 @@ impl ScenarioRunner {
 
     fn change_members(&mut self, change: MemberChange, expected: Option<&str>) -> Result<(), String> {
         let (token, leader) = (self.next_token(), self.host("leader")?);
-        self.sim.input(leader, Input::Members { token, change });
+        self.sim.give_input(leader, Input::Members { token, change });
         self.expect_response(token.seq, expected)
     }
 
@@ -424,7 +426,7 @@ impl ScenarioRunner {
                 if method == "get" {
                     self.sim.respond_to_v2_read(host, token);
                 } else {
-                    self.sim.input(host, Input::LinearRead { token });
+                    self.sim.give_input(host, Input::LinearRead { token });
                 }
             }
             method => {
@@ -451,7 +453,7 @@ impl ScenarioRunner {
                 let effect = SizeChange::of(&write, process.node.store());
                 let need = MemoryNeed::of_v2(&write, process.node.store());
                 if process.admit(path.len() + write.value.len(), effect, need) == Admission::Yes {
-                    self.sim.input(host, Input::Propose { token, command: Command::Keys(write) });
+                    self.sim.give_input(host, Input::Propose { token, command: Command::Keys(write) });
                 } else {
                     self.sim.scenario_inbox.replies.insert(token.seq, V2Response::NotDone);
                 }

@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use ringd_core::cluster::bootstrap::Decision;
 use ringd_core::cluster::membership::Member;
-use ringd_core::event::{Effects, Input};
+use ringd_core::effects::Effects;
+use ringd_core::input::Input;
 use ringd_core::state::memory_quota::MemoryCapacity;
 use ringd_storage::ids::{ClusterId, MemberId};
 use ringd_storage::payload::FormatLevel;
@@ -340,12 +341,12 @@ impl Simulation {
             SimEvent::DeliverSnapshot(to, transfer) => self.deliver_snapshot(to, *transfer),
             SimEvent::SnapshotSent(host, incarnation, to, ok) => {
                 if self.is_running(host, incarnation) {
-                    self.input(host, Input::SnapshotSent { to, ok });
+                    self.give_input(host, Input::SnapshotSent { to, ok });
                 }
             }
             SimEvent::Unreachable(host, incarnation, member) => {
                 if self.is_running(host, incarnation) {
-                    self.input(host, Input::PeerUnreachable { member });
+                    self.give_input(host, Input::PeerUnreachable { member });
                 }
             }
             SimEvent::Handshake(from, to) => self.handshake(from, to),
@@ -514,7 +515,7 @@ impl Simulation {
             let Some(process) = &sender.process else { continue };
             let (member, mut standing) = (sender.id, process.node.standing(receiver));
             standing.format_level.get_or_insert(sender.config.format_level);
-            self.input(to, Input::PeerStanding { member, standing });
+            self.give_input(to, Input::PeerStanding { member, standing });
         }
         self.announce_capacities();
     }
@@ -528,7 +529,7 @@ impl Simulation {
         {
             let (sender, receiver) = (&self.hosts[from], self.hosts[to].id);
             if let Some(bytes) = sender.process.as_ref().and_then(|process| process.node.capacity_for(receiver)) {
-                self.input(to as HostId, Input::PeerCapacity { member: sender.id, bytes });
+                self.give_input(to as HostId, Input::PeerCapacity { member: sender.id, bytes });
             }
         }
     }
@@ -551,11 +552,11 @@ impl Simulation {
 
     /// Gives the node an input and plans the turn that performs the resulting effects. Without a `max_turn_delay`, the
     /// turn runs at once.
-    pub fn input(&mut self, host: HostId, input: Input<'_>) {
+    pub(crate) fn give_input(&mut self, host: HostId, input: Input<'_>) {
         let at = usize::from(host);
         let wall = self.hosts[at].clock(self.now);
         let Some(process) = &mut self.hosts[at].process else { return };
-        process.node.handle(input, wall);
+        process.node.handle_input(input, wall);
         self.plan_turn(host);
     }
 
@@ -586,7 +587,7 @@ impl Simulation {
         let late = self.now.saturating_sub(self.host_faults[at].last_tick + interval);
         // The monotonic clock of a virtual machine may have been paused, too. Then the node doesn't learn of the delay.
         if late > 0 && self.host_faults[at].ticks > 0 && self.fault_rng(FaultKind::Pause).chance(500_000) {
-            self.input(host, Input::TickDelayed { by: Duration::from_nanos(late) });
+            self.give_input(host, Input::TickDelayed { by: Duration::from_nanos(late) });
             if !self.is_running(host, incarnation) {
                 return;
             }
@@ -594,7 +595,7 @@ impl Simulation {
         self.host_faults[at].last_tick = self.now;
         let process = self.hosts[at].process.as_ref().expect("the process is running");
         if let Some(lasts) = process.sync_duration(self.now).filter(|lasts| *lasts >= TICK) {
-            self.input(host, Input::DiskStalled { for_ms: lasts / MILLI });
+            self.give_input(host, Input::DiskStalled { for_ms: lasts / MILLI });
         }
         if !self.is_running(host, incarnation) {
             return;
@@ -620,7 +621,7 @@ impl Simulation {
             self.write_side_files(host);
             self.advance_transfers(host);
             self.observe_progress(host);
-            self.input(host, Input::Tick);
+            self.give_input(host, Input::Tick);
         }
     }
 

@@ -6,7 +6,8 @@
 use std::io::ErrorKind;
 use std::rc::Rc;
 
-use ringd_core::event::{Input, Install};
+use ringd_core::event::Install;
+use ringd_core::input::Input;
 use ringd_core::raft::message::PeerMessage;
 use ringd_storage::ids::{MemberId, RaftIndex};
 use ringd_storage::io::memory::MemoryFile;
@@ -108,7 +109,7 @@ impl Simulation {
         let wall = host.clock(self.now);
         if let Some(process) = host.process.as_mut().filter(|_| error.as_ref().is_some_and(is_damage)) {
             process.suspects_damage = true;
-            process.node.handle(Input::SnapshotUnreadable, wall);
+            process.node.handle_input(Input::SnapshotUnreadable, wall);
         }
 
         self.permit_snapshot(to);
@@ -153,6 +154,6 @@ impl Simulation {
         }
         self.transfer_arrived(to, message.term, RaftIndex::new(message.get_snapshot().get_metadata().index));
         self.checkers.votes.receives_from_leader(message.to, message.term);
-        self.input(to, Input::Peer(message));
+        self.give_input(to, Input::Peer(message));
     }
 }

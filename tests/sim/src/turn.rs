@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 
 use ringd_core::cluster::membership::Membership;
-use ringd_core::event::{
-    ComparisonResult, Input, Notice, ProposalFailure, ProposalOutcome, ProposalResponse, WatchEvent,
-};
+use ringd_core::effects::Notice;
+use ringd_core::event::{ComparisonResult, ProposalFailure, ProposalOutcome, ProposalResponse, WatchEvent};
+use ringd_core::input::Input;
 use ringd_core::raft::message::MessageRejection;
 use ringd_core::state::machine::Machine;
 use ringd_core::state::state_hash::items_of;
@@ -16,8 +16,9 @@ use ringd_core::v2::{Event as StoreEvent, Fired, PathWatchRequest, Store, WatchS
 use ringd_core::v3::Mvcc;
 use ringd_storage::ids::EtcdIndex;
 use ringd_storage::io::memory::MemoryFile;
+use ringd_storage::payload::FormatLevel;
 use ringd_storage::payload::detached::{ValueRecord, split};
-use ringd_storage::payload::{FormatLevel, ItemClass};
+use ringd_storage::payload::item_class::ItemClass;
 use ringd_storage::snapshot::push_item;
 
 use crate::check::digest;
@@ -92,17 +93,17 @@ impl Simulation {
         self.effects = effects;
     }
 
-    fn run_turn(&mut self, host: HostId, effects: &mut ringd_core::event::Effects) {
+    fn run_turn(&mut self, host: HostId, effects: &mut ringd_core::effects::Effects) {
         let at = usize::from(host);
         let wall = self.hosts[at].clock(self.now);
         let incarnation = self.hosts[at].incarnation;
         let Some(process) = &mut self.hosts[at].process else { return };
         process.turn_planned = false;
         process.receive_forwarded(wall);
-        let room = process.log.room();
+        let room = process.log.disk_space();
         self.short_histories |=
             process.snapshot_failed || matches!(room, Input::DiskSpace { needs_snapshot: true, .. });
-        process.core(wall).begin_turn(effects);
+        process.core(wall).start_turn(effects);
         let positions =
             [process.node.applied().get(), process.node.committed().get(), process.node.store().index().get()];
         self.hash_event(positions[0] ^ positions[2] << 20 ^ u64::from(host) << 60);
@@ -135,7 +136,7 @@ impl Simulation {
         }
         if let Some(process) = &mut self.hosts[at].process {
             // The result, whether waiting clients can try again, isn't needed, because simulated clients repeat their requests.
-            let _ = process.core(wall).end_turn(effects);
+            let _ = process.core(wall).finish_turn(effects);
         }
         if let Some(install) = effects.install {
             self.note(host, format_args!("installs the snapshot of entry {}", install.index));
@@ -245,7 +246,7 @@ impl Simulation {
             }
             Notice::StateDiffers { .. } => {
                 process.serves_clients = false;
-                process.node.handle(Input::FilesKept, wall);
+                process.node.handle_input(Input::FilesKept, wall);
                 self.break_watches(host);
             }
             Notice::StatesCompared {
@@ -264,7 +265,7 @@ impl Simulation {
                     self.queue.plan(self.now, SimEvent::CheckValues(host, incarnation));
                 }
                 if let Some(process) = &mut self.hosts[at].process {
-                    process.node.handle(Input::TailCutFileRemoved, wall);
+                    process.node.handle_input(Input::TailCutFileRemoved, wall);
                 }
             }
             Notice::Removed => {
@@ -345,7 +346,7 @@ impl Simulation {
                     return;
                 }
                 let process = self.hosts[at].process.as_mut().expect("the process is running");
-                process.node.handle(Input::Persisted { upto }, wall);
+                process.node.handle_input(Input::Persisted { upto }, wall);
                 // This turn applies the durable entries, and appends the next batch, whose sync starts at once.
                 self.turn(host);
                 self.plan_file_work(host);

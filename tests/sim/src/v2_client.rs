@@ -5,12 +5,14 @@
 //! the keys `/t/<n>` have a TTL, and `/q` receives in-order keys. Every value begins with a unique number.
 
 use ringd_core::disk::log_manager::{Admission, SizeChange};
-use ringd_core::event::{ClientToken, Input};
+use ringd_core::event::ClientToken;
+use ringd_core::input::Input;
 use ringd_core::state::memory_quota::MemoryNeed;
 use ringd_core::v2::auth::{V2AuthRejection, V2AuthResponse};
 use ringd_core::v2::{Event as StoreEvent, PathWatchRequest, StoreErrorCode, WatchStart};
 use ringd_storage::ids::EtcdIndex;
-use ringd_storage::payload::{Command, KeyWrite, WriteMethod};
+use ringd_storage::payload::command::Command;
+use ringd_storage::payload::{KeyWrite, WriteMethod};
 
 use crate::check::linear::{RegisterCall, RegisterOp};
 use crate::check::watch::{V2WatchSession, check_cleared};
@@ -233,7 +235,7 @@ impl Simulation {
         match &pending.request {
             V2Request::QuorumRead(_) | V2Request::AuthRead(_) => {
                 self.mark_arrived(number);
-                self.input(host, Input::LinearRead { token });
+                self.give_input(host, Input::LinearRead { token });
                 return;
             }
             V2Request::LocalRead(_) => {
@@ -286,9 +288,9 @@ impl Simulation {
                 match &pending.request {
                     V2Request::Auth(change) => {
                         let text = String::from_utf8_lossy(&value);
-                        self.input(host, Input::Propose { token, command: Command::Auth(change.write(&text)) });
+                        self.give_input(host, Input::Propose { token, command: Command::Auth(change.write(&text)) });
                     }
-                    _ => self.input(host, Input::Propose { token, command: Command::Keys(write) }),
+                    _ => self.give_input(host, Input::Propose { token, command: Command::Keys(write) }),
                 }
             }
             Admission::Refused(_) => self.send_v2_response(token, V2Response::NotDone),

@@ -10,7 +10,8 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 use ringd_core::disk::log_manager::{Admission, SizeChange};
-use ringd_core::event::{ClientToken, Input, ProposalFailure, ProposalOutcome};
+use ringd_core::event::{ClientToken, ProposalFailure, ProposalOutcome};
+use ringd_core::input::Input;
 use ringd_core::state::memory_quota::{MemoryCapacity, MemoryNeed};
 use ringd_core::v3::auth::AuthStoreRejection;
 use ringd_core::v3::{
@@ -18,7 +19,7 @@ use ringd_core::v3::{
     WatchRead, WatchRequest, WatcherId, Woken,
 };
 use ringd_storage::ids::LeaseId;
-use ringd_storage::payload::Command;
+use ringd_storage::payload::command::Command;
 use ringd_storage::payload::v3::{
     Compare, DeleteRange, KeyRange, Op, Operand, Put, Range, Relation, SortTarget, Txn, Write,
 };
@@ -468,7 +469,7 @@ impl Simulation {
             let V3Request::Read(_, _, linear) = request else { return };
             pending.arrived = true;
             if linear {
-                self.input(host, Input::LinearRead { token });
+                self.give_input(host, Input::LinearRead { token });
             } else {
                 self.respond_to_v3_read(host, token);
             }
@@ -482,7 +483,7 @@ impl Simulation {
                 let auth = process.node.mvcc().auth();
                 let by = By { user: "root", revision: auth.revision() };
                 let command = if auth.is_enabled() { Command::V3By { by, write } } else { Command::V3(write) };
-                self.input(host, Input::Propose { token, command });
+                self.give_input(host, Input::Propose { token, command });
             }
             Admission::Refused(why) => {
                 self.note_refusal(host, why);

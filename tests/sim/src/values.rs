@@ -8,7 +8,8 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use ringd_core::disk::repair::ValueMessage;
-use ringd_core::event::{Effects, Input};
+use ringd_core::effects::Effects;
+use ringd_core::input::Input;
 use ringd_core::v2::Event as StoreEvent;
 use ringd_core::v3::{KeyValue, Response};
 use ringd_storage::ids::MemberId;
@@ -69,7 +70,7 @@ impl Simulation {
             // The caller may be performing the effects of a turn, which the next turn must not overtake.
             let at = usize::from(host);
             let (wall, incarnation) = (self.hosts[at].clock(self.now), self.hosts[at].incarnation);
-            self.hosts[at].process.as_mut()?.node.handle(Input::ValueDamaged { kv: kv.clone() }, wall);
+            self.hosts[at].process.as_mut()?.node.handle_input(Input::ValueDamaged { kv: kv.clone() }, wall);
             self.queue.plan(self.now, SimEvent::Turn(host, incarnation));
         }
         read
@@ -100,7 +101,7 @@ impl Simulation {
         }
 
         if let Some(whole) = self.still_readable(host, &kv).and_then(|readable| self.read_value(host, &readable)) {
-            self.input(host, Input::Values { found: vec![(kv, whole)] });
+            self.give_input(host, Input::Values { found: vec![(kv, whole)] });
         }
     }
 
@@ -129,7 +130,7 @@ impl Simulation {
         let Some(to) = self.host_of(message.peer) else { return };
         if !self.network.is_cut(from, to) {
             let peer = self.hosts[usize::from(from)].id;
-            self.input(to, Input::ValueMessage(ValueMessage { peer, ..message }));
+            self.give_input(to, Input::ValueMessage(ValueMessage { peer, ..message }));
         }
     }
 
@@ -172,7 +173,7 @@ impl Simulation {
         let Some(process) = &mut self.hosts[at].process else { return };
         process.suspects_damage = false;
         for kv in process.damaged_versions() {
-            process.node.handle(Input::ValueDamaged { kv }, wall);
+            process.node.handle_input(Input::ValueDamaged { kv }, wall);
         }
 
         let result = process.files.next_check(CHECK_BYTES).run();

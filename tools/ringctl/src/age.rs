@@ -9,7 +9,7 @@ use ringd_storage::ids::{RaftIndex, UnixNanos};
 use ringd_storage::io::fs::FsMedium;
 use ringd_storage::log::log_reader::LogReader;
 use ringd_storage::log::record::{EntryKind, Record};
-use ringd_storage::payload::{Command, Proposal};
+use ringd_storage::payload::command::{Command, Proposal};
 
 /// The last write is sought in this number of segments.
 const SEGMENTS_MAX: usize = 2;
@@ -70,7 +70,10 @@ impl LastTimes {
         let Ok(Proposal { at, command, .. }) = Proposal::decode(proposal) else { return };
         let time = Some(at).filter(|at| *at != UnixNanos::ZERO);
         self.any = time.or(self.any);
-        if matches!(command, Command::Keys(_) | Command::V3(_) | Command::V3By { .. } | Command::Etcd(_)) {
+        if matches!(
+            command,
+            Command::Keys(_) | Command::V3(_) | Command::V3By { .. } | Command::Etcd(_) | Command::Align(_)
+        ) {
             self.write = time.or(self.write);
         }
     }

@@ -10,7 +10,9 @@ use ringd_storage::io::fs::{FsFile, FsMedium};
 use ringd_storage::io::medium::Medium;
 use ringd_storage::log::frames::{Found, Frame, Frames};
 use ringd_storage::log::record::{EntryKind, EntryRef, Record};
-use ringd_storage::payload::{FormatLevel, ItemClass, PayloadError, Proposal};
+use ringd_storage::payload::command::Proposal;
+use ringd_storage::payload::item_class::ItemClass;
+use ringd_storage::payload::{FormatLevel, PayloadError};
 use ringd_storage::snapshot::{self, Change, LayerReader, SnapshotError, SnapshotReader, SnapshotStream};
 use serde_json::{Map, Value, json};
 

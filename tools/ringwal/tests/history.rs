@@ -12,9 +12,10 @@ use ringd_storage::log::prepare::prepare_spare;
 use ringd_storage::log::record::{Entry, EntryKind};
 use ringd_storage::payload::client::{Client, TraceId};
 use ringd_storage::payload::codec;
+use ringd_storage::payload::command::{Command as Replicated, Proposal};
 use ringd_storage::payload::conf_change::encode_add;
 use ringd_storage::payload::v3::{Compare, KeyRange, Op, Operand, Put, Relation, Txn, Write};
-use ringd_storage::payload::{Command as Replicated, KeyWrite, MemberRecord, Proposal, ProposalId, WriteMethod};
+use ringd_storage::payload::{KeyWrite, MemberRecord, ProposalId, WriteMethod};
 use support::{AT, IDENTITY, TestLog, empty_log, json_lines, text, write};
 
 const SECOND: u64 = 1_000_000_000;

@@ -10,7 +10,8 @@ use ringd_storage::ids::{EtcdIndex, MemberId, RaftIndex, Term};
 use ringd_storage::log::format::{HardState, SnapshotMarker};
 use ringd_storage::log::record::EntryKind;
 use ringd_storage::payload::codec;
-use ringd_storage::payload::{Command as Replicated, KeyWrite, MemberRecord, NodeRecord, WriteMethod};
+use ringd_storage::payload::command::Command as Replicated;
+use ringd_storage::payload::{KeyWrite, MemberRecord, NodeRecord, WriteMethod};
 use ringd_storage::snapshot::{SnapshotMeta, SnapshotWriter, push_item};
 use support::{AT, IDENTITY, TestLog, empty_log, entry, json_lines, proposal, ringwal, text, write};
 

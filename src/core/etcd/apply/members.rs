@@ -6,8 +6,8 @@ use ringd_storage::payload::origin::EtcdVersion;
 
 use crate::cluster::logged_members::LoggedMembers;
 use crate::cluster::membership::{MemberChange, MemberRejection, Membership};
+use crate::effects::{Effects, Notice};
 use crate::etcd::change::{ChangeKind, EtcdChange, proposal_of};
-use crate::event::{Effects, Notice};
 use crate::raft::entries::{ConfChangeEntry, Entry};
 use crate::raft::replica::Replica;
 use crate::state::machine::Machine;

@@ -2,14 +2,15 @@
 
 use ringd_storage::etcd::schema::name_to_bytes;
 use ringd_storage::ids::{AuthRevision, LeaseId, MemberId, RaftIndex, Revision, UnixNanos};
+use ringd_storage::payload::command::{Command, Proposal};
 use ringd_storage::payload::origin::{EtcdVersion, OriginRecord};
 use ringd_storage::payload::protobuf::push_bytes;
 use ringd_storage::payload::v3::{DeleteRange, KeyRange, Op, Put, Range, TXN_DEPTH_MAX, Txn, Write};
 use ringd_storage::payload::v3_auth::{Access, By, Change, PermissionRecord};
-use ringd_storage::payload::{AlarmKind, AlarmRecord, Command, KeyWrite, Proposal, ProposalId, WriteMethod};
+use ringd_storage::payload::{AlarmKind, AlarmRecord, KeyWrite, ProposalId, WriteMethod};
 
 use super::bcrypt::PasswordHasher;
-use crate::etcd::encode::translate;
+use crate::etcd::encode::encode_proposal;
 use crate::etcd::fields::push_field;
 use crate::event::{ProposalFailure, ProposalOutcome};
 use crate::history::replay::Replay;
@@ -35,7 +36,7 @@ impl Trial {
         let index = self.0.machine.applied.next().get();
         let proposal =
             Proposal { id: ProposalId { origin: MemberId::new(1), seq: index }, at: UnixNanos::new(1), command };
-        let data = translate(&proposal, b"", self.0.machine.origin.unwrap().version).unwrap();
+        let data = encode_proposal(&proposal, b"", self.0.machine.origin.unwrap().version).unwrap();
         self.0.apply(&Entry { index, term: 1, data: data.into(), ..Entry::default() }).unwrap().outcome
     }
 

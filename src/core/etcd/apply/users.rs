@@ -10,8 +10,9 @@ use sha2::{Digest as _, Sha256};
 
 use super::bcrypt::{PASSWORD_BYTES_MAX, PasswordHasher};
 use super::{Envelope, Progress};
+use crate::effects::{Effects, Notice};
 use crate::etcd::request::AuthRequest;
-use crate::event::{Effects, Notice, ProposalOutcome};
+use crate::event::ProposalOutcome;
 use crate::state::machine::Machine;
 use crate::v3::auth::{AccessRequest, AuthStoreRejection, StoredUser};
 use crate::v3::{Body, Rejection, Response};

@@ -9,9 +9,10 @@ use ringd_storage::io::medium::{Access, Medium};
 use ringd_storage::io::memory::{MemoryFile, MemoryMedium};
 use ringd_storage::log::format::Identity;
 use ringd_storage::mix::splitmix;
+use ringd_storage::payload::item_class::ItemClass;
 use ringd_storage::payload::origin::OriginRecord;
 use ringd_storage::payload::v3::{Put, Write};
-use ringd_storage::payload::{AlarmKind, AlarmRecord, FormatLevel, ItemClass, KeyWrite, WriteMethod};
+use ringd_storage::payload::{AlarmKind, AlarmRecord, FormatLevel, KeyWrite, WriteMethod};
 use ringd_storage::snapshot::{SnapshotError, SnapshotReader};
 
 use super::*;

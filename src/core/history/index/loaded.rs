@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use ringd_storage::change_index::NoteKind;
 use ringd_storage::ids::LeaseId;
-use ringd_storage::payload::Command;
+use ringd_storage::payload::command::Command;
 use ringd_storage::payload::v3::Write;
 
 use super::reader::IndexedChange;
@@ -67,7 +67,7 @@ impl LoadedChange {
     fn action(&self) -> &'static str {
         match self.kind {
             NoteKind::Put { .. } => "put",
-            NoteKind::Delete => match self.entry.proposal().map(|proposal| proposal.command) {
+            NoteKind::Delete => match self.entry.decode_proposal().map(|proposal| proposal.command) {
                 Some(Command::V3(Write::LeaseExpire { .. })) => "expire",
                 _ => "delete",
             },

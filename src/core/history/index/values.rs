@@ -12,10 +12,11 @@ use ringd_storage::ids::{ClusterId, RaftIndex, Revision, UnixNanos};
 use ringd_storage::io::fs::{FsFile, FsMedium};
 use ringd_storage::log::finder::EntryFinder;
 use ringd_storage::log::format::SnapshotMarker;
+use ringd_storage::payload::NodeRecord;
 use ringd_storage::payload::codec;
+use ringd_storage::payload::command::{Command, Proposal};
 use ringd_storage::payload::key_value::KeyValueRecord;
 use ringd_storage::payload::v3::{Op, Put, Txn, Write};
-use ringd_storage::payload::{Command, NodeRecord, Proposal};
 use ringd_storage::snapshot::{self, ItemFinder, SnapshotReader};
 
 use super::blocks::{BlockView, DecodedBlock, DecodedNote, NotePlace};
@@ -101,7 +102,7 @@ impl ValueFinder {
     /// The value that the entry of a note contains.
     pub(super) fn written_value(&mut self, block: &DecodedBlock, note: &DecodedNote) -> Option<Rc<[u8]>> {
         let entry = self.entry(note.state)?;
-        let write = match readable(entry.proposal()?).command {
+        let write = match readable(entry.decode_proposal()?).command {
             Command::Keys(write) if note.kind.is_v2() => return Some(write.value.into()),
             Command::V3(write) | Command::V3By { write, .. } => write,
             _ => return None,

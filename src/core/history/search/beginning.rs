@@ -5,7 +5,7 @@ use ringd_storage::ids::{RaftIndex, Revision, UnixNanos};
 use ringd_storage::io::fs::FsMedium;
 use ringd_storage::log::log_reader::LogReader;
 use ringd_storage::log::record::{EntryKind, Record};
-use ringd_storage::payload::Proposal;
+use ringd_storage::payload::command::Proposal;
 
 use crate::history::kept;
 use crate::history::replay::{HistoryError, HistoryStart, IsWanted, LogHistory, PointInTime, oldest_start};

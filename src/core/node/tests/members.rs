@@ -304,14 +304,14 @@ fn an_only_voter_sends_no_messages_before_its_new_term_is_durable() {
     disk.append(&first_append(vec![learner], Term::new(1), index));
     let mut node = start(config(1), &disk, now);
     let mut effects = Effects::default();
-    node.poll(now, &mut effects);
-    node.handle(Input::Campaign, now);
-    node.poll(now, &mut effects);
+    node.poll_effects(now, &mut effects);
+    node.handle_input(Input::Campaign, now);
+    node.poll_effects(now, &mut effects);
     assert!(node.is_leader() && node.configuration().1 == [MemberId::new(2)]);
     let upto = effects.appends.last().expect("the new term").ready;
     assert!(effects.messages.is_empty(), "a crash could undo the term: {:?}", effects.messages);
-    node.handle(Input::Persisted { upto }, now);
-    node.poll(now, &mut effects);
+    node.handle_input(Input::Persisted { upto }, now);
+    node.poll_effects(now, &mut effects);
     let to_learner = |message: &PeerMessage| message.get_msg_type() == MessageType::MsgAppend && message.to == 2;
     assert!(effects.messages.iter().any(to_learner));
 }
@@ -326,24 +326,24 @@ fn a_member_that_may_have_lost_entries_ignores_leaders_after_its_start() {
         let voters = (1..=3).map(MemberId::new).collect();
         let (last_term, term) = (Term::new(5), Some(Term::new(5)));
         let standing = Standing { last_term, term, past_bootstrap: true, voters, ..Standing::default() };
-        node.handle(Input::PeerStanding { member, standing }, now);
+        node.handle_input(Input::PeerStanding { member, standing }, now);
     }
     // The reports raise the term of this member.
     for _ in 0..2 {
         let mut effects = Effects::default();
-        node.poll(now, &mut effects);
+        node.poll_effects(now, &mut effects);
         if let Some(append) = effects.appends.last() {
-            node.handle(Input::Persisted { upto: append.ready }, now);
+            node.handle_input(Input::Persisted { upto: append.ready }, now);
         }
     }
     let mut answers_leader = || {
         let mut message = PeerMessage { from: 1, to: 3, term: 5, ..PeerMessage::default() };
         message.set_msg_type(MessageType::MsgHeartbeat);
-        node.handle(Input::Peer(message), now);
+        node.handle_input(Input::Peer(message), now);
         let mut effects = Effects::default();
-        node.poll(now, &mut effects);
+        node.poll_effects(now, &mut effects);
         let answered = !effects.appends.is_empty() || effects.messages.iter().any(|message| message.to == 1);
-        node.handle(Input::Tick, now);
+        node.handle_input(Input::Tick, now);
         answered
     };
     let ticks = (0..100).take_while(|_| !answers_leader()).count();
@@ -360,19 +360,19 @@ fn a_lost_vote_is_not_repeated() {
     let end = node.standing(MemberId::new(1));
     for (member, term) in [(1, 6), (2, 5)] {
         let standing = Standing { term: Some(Term::new(term)), past_bootstrap: true, ..end.clone() };
-        node.handle(Input::PeerStanding { member: MemberId::new(member), standing }, now);
+        node.handle_input(Input::PeerStanding { member: MemberId::new(member), standing }, now);
     }
     let mut effects = Effects::default();
-    node.poll(now, &mut effects);
+    node.poll_effects(now, &mut effects);
     let mut request = PeerMessage { from: 2, to: 3, term: 6, index: end.last_index.get(), ..PeerMessage::default() };
     request.set_msg_type(MessageType::MsgRequestVote);
     request.log_term = end.last_term.get();
-    node.handle(Input::Peer(request), now);
+    node.handle_input(Input::Peer(request), now);
     for _ in 0..30 {
-        node.handle(Input::Tick, now);
-        node.poll(now, &mut effects);
+        node.handle_input(Input::Tick, now);
+        node.poll_effects(now, &mut effects);
         if let Some(append) = effects.appends.last() {
-            node.handle(Input::Persisted { upto: append.ready }, now);
+            node.handle_input(Input::Persisted { upto: append.ready }, now);
         }
     }
     let grants =

@@ -187,9 +187,9 @@ pub(super) fn snapshot(cluster: &mut TestCluster, from: u32) -> (BTreeMap<Vec<u8
 
 /// Passes an input to a node. Returns the requested installation, and the number of the last append.
 pub(super) fn turn(node: &mut Node, now: UnixNanos, input: Input<'_>) -> (Option<Install>, Option<ReadyNumber>) {
-    node.handle(input, now);
+    node.handle_input(input, now);
     let mut effects = Effects::default();
-    node.poll(now, &mut effects);
+    node.poll_effects(now, &mut effects);
     assert_eq!(effects.fatal, None);
     (effects.install, effects.appends.last().map(|append| append.ready))
 }
@@ -248,9 +248,12 @@ fn an_incremental_snapshot_needs_new_entries() {
         assert!(node.install_item(install, key, value).unwrap());
     }
     assert!(node.install_done(install).unwrap());
-    node.handle(Input::DiskSpace { can_expire: true, needs_snapshot: true, snapshot_limit: SnapshotLimit::Any }, now);
+    node.handle_input(
+        Input::DiskSpace { can_expire: true, needs_snapshot: true, snapshot_limit: SnapshotLimit::Any },
+        now,
+    );
     let mut effects = Effects::default();
-    node.poll(now, &mut effects);
+    node.poll_effects(now, &mut effects);
     assert_eq!(node.applied(), done.index);
     assert!(!effects.snapshot_begun, "no entries after the snapshot from the leader");
 }

@@ -31,15 +31,15 @@ fn run_alone(disk: &MemberLog, may_have_forgotten: bool) -> (Node, Vec<Notice>) 
     node.set_applied_per_turn(1);
     let mut effects = Effects::default();
     for _ in 0..100 {
-        node.poll(NOW, &mut effects);
+        node.poll_effects(NOW, &mut effects);
         if effects.notices.contains(&Notice::TailCutFileObsolete) {
-            node.handle(Input::TailCutFileRemoved, NOW);
+            node.handle_input(Input::TailCutFileRemoved, NOW);
         }
         if let Some(append) = effects.appends.pop() {
-            node.handle(Input::Persisted { upto: append.ready }, NOW);
+            node.handle_input(Input::Persisted { upto: append.ready }, NOW);
         }
         effects.appends.clear();
-        node.handle(Input::Tick, NOW);
+        node.handle_input(Input::Tick, NOW);
     }
     (node, effects.notices)
 }
@@ -90,6 +90,6 @@ fn the_only_voter_lifts_the_restriction_and_elects_itself() {
     assert!(!node.may_have_forgotten() && node.is_current_alone());
 
     let mut node = start(config(1), &MemberLog::of_founder(), NOW);
-    node.poll(NOW, &mut Effects::default());
+    node.poll_effects(NOW, &mut Effects::default());
     assert!(node.is_leader(), "no election timeout has to pass");
 }

@@ -261,7 +261,7 @@ fn snapshots_wait_for_the_repetition_of_a_round_that_one_has_spoiled() {
     let mut cluster = TestCluster::in_trial(&[Etcd, Ringd, Ringd]);
     cluster.set_policy(0, TakeoverPolicy { is_manual: true, ..TakeoverPolicy::default() });
     cluster.report_programs(&[Ringd; 3]);
-    cluster.nodes[1].force_snapshot(&mut cluster.effects[1]);
+    cluster.nodes[1].start_snapshot(SnapshotKind::Full, &mut cluster.effects[1]);
     cluster.nodes[0].request_checks(None, Bytes::new());
     cluster.tick(2);
     assert!(cluster.nodes[2].check_result().is_some_and(|result| result.was_busy));
@@ -380,7 +380,7 @@ fn a_leader_sends_a_checkpoint_unless_it_differs() {
         for seq in 0..30 {
             put(&mut cluster, 1, seq, "a", 0).unwrap();
         }
-        cluster.nodes[1].force_snapshot(&mut Effects::default());
+        cluster.nodes[1].start_snapshot(SnapshotKind::Full, &mut Effects::default());
         cluster.complete_snapshot(1);
         if differs {
             cluster.input(1, Input::EtcdHashDiffers);

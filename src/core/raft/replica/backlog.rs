@@ -167,7 +167,7 @@ mod tests {
     use ringd_storage::log::outline::Outline;
 
     use super::*;
-    use crate::event::Effects;
+    use crate::effects::Effects;
     use crate::raft::raft_log::RaftLog;
     use crate::raft::replica::ReplicaStart;
 
@@ -197,7 +197,7 @@ mod tests {
             applied.push(entry.index);
             Ok(true)
         };
-        replica.process_ready(&mut Effects::default(), true, record).unwrap();
+        replica.drain_ready(&mut Effects::default(), true, record).unwrap();
         applied
     }
 

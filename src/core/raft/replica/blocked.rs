@@ -11,7 +11,8 @@ use ringd_storage::ids::{MemberId, RaftIndex, Term};
 use ringd_storage::log::format::SnapshotMarker;
 
 use super::{Applying, Replica};
-use crate::event::{Effects, Install};
+use crate::effects::Effects;
+use crate::event::Install;
 use crate::raft::entries::{ChangeAction, proposed_change};
 use crate::raft::message::{MessageType, PeerMessage};
 

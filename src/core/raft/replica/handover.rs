@@ -11,7 +11,8 @@ use ringd_storage::ids::MemberId;
 use ringd_storage::mutation::ProgressMutation;
 
 use super::Replica;
-use crate::event::{ClientToken, Effects, Notice, ProposalFailure, ProposalOutcome, ProposalResponse};
+use crate::effects::{Effects, Notice};
+use crate::event::{ClientToken, ProposalFailure, ProposalOutcome, ProposalResponse};
 use crate::raft::message::room_for;
 
 /// No shorter sync counts as stalled, whatever the timeouts are. This is ten times as long as a sync on a healthy disk.
@@ -77,7 +78,7 @@ impl Handover {
 
     /// Starts transfers and reports their results. If a transfer ends without a new leader, this method starts another one,
     /// until an election timeout has passed since the stop request or the client's request.
-    pub fn advance(&mut self, replica: &mut Replica, tick: u64, election_ticks: u64, effects: &mut Effects) {
+    pub(crate) fn poll(&mut self, replica: &mut Replica, tick: u64, election_ticks: u64, effects: &mut Effects) {
         self.advance_request(replica, tick, election_ticks, &mut effects.answers);
         let notices = &mut effects.notices;
         if let Some(since) = self.stop_since {

@@ -9,7 +9,8 @@
 
 use ringd_storage::ids::{RaftIndex, Term};
 use ringd_storage::payload::codec;
-use ringd_storage::payload::{MemberRecord, Proposal, ProposalId};
+use ringd_storage::payload::command::Proposal;
+use ringd_storage::payload::{MemberRecord, ProposalId};
 
 use super::{Replica, VoteFloor};
 use crate::etcd::wrap::is_for_etcd;

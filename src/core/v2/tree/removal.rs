@@ -5,7 +5,7 @@
 //! deadlines, and then the slots are freed, as soon as no frozen state can read them. Links and images stay unchanged until
 //! then.
 
-use ringd_storage::payload::ItemClass;
+use ringd_storage::payload::item_class::ItemClass;
 use ringd_storage::snapshot::Removal;
 
 use super::super::image::Image;

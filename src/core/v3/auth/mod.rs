@@ -19,8 +19,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use ringd_storage::ids::{AuthRevision, UnixNanos};
-use ringd_storage::payload::ItemClass;
 use ringd_storage::payload::codec;
+use ringd_storage::payload::item_class::ItemClass;
 use ringd_storage::payload::v3::KeyRange;
 use ringd_storage::payload::v3_auth::{
     Access, AuthRecord, By, Change, PermissionRecord, RoleRecord, TokenDigest, UserRecord,

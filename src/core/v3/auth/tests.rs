@@ -1,7 +1,7 @@
 //! Tests of permissions. The rules are those of etcd, but stricter where etcd is too permissive.
 
 use ringd_storage::ids::{LeaseId, Term, UnixNanos};
-use ringd_storage::payload::ItemClass;
+use ringd_storage::payload::item_class::ItemClass;
 use ringd_storage::payload::v3::{Compare, DeleteRange, KeyRange, Op, Operand, Put, Range, Relation, Txn, Write};
 use ringd_storage::payload::v3_auth::{Access, By, Change, PermissionRecord};
 use ringd_storage::snapshot::{Removal, push_removal};

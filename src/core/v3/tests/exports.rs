@@ -9,10 +9,11 @@ use ringd_storage::ids::{ClusterId, LeaseId, MemberId, RaftIndex, Revision, Term
 use ringd_storage::io::medium::{Access, Medium};
 use ringd_storage::io::memory::MemoryMedium;
 use ringd_storage::log::format::Identity;
+use ringd_storage::payload::MemberRecord;
+use ringd_storage::payload::item_class::ItemClass;
 use ringd_storage::payload::key_value::KeyValueRecord;
 use ringd_storage::payload::v3::{KeyRange, Put, Range, Write};
 use ringd_storage::payload::v3_auth::{Access as Allowed, Change, PermissionRecord};
-use ringd_storage::payload::{ItemClass, MemberRecord};
 use ringd_storage::snapshot::{SnapshotError, SnapshotReader, snapshot_name};
 
 use super::super::auth::Permission;

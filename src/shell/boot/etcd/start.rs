@@ -21,7 +21,7 @@ use super::survey::Survey;
 use super::{copy, join, progress, refusals};
 use crate::config::Config;
 use crate::core::cluster::bootstrap::append_alone;
-use crate::core::event::Input;
+use crate::core::input::Input;
 use crate::core::node::Node;
 use crate::shell::boot::identity::FirstStart;
 use crate::shell::boot::load::LoadProgress;
@@ -145,7 +145,7 @@ fn restore_notes(config: &Config, survey: &Survey, releases: Releases, files: &T
 
         notes.differs_at.take_if(|index| *index != in_database || config.force_new_cluster);
         if notes.differs_at.is_some() {
-            node.handle(Input::EtcdHashDiffers, clock::now());
+            node.handle_input(Input::EtcdHashDiffers, clock::now());
         }
     });
     updated.unwrap_or_else(|error| tracing::warn!("{error}"));

@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 use ringd_storage::ids::{AuthRevision, UnixNanos};
-use ringd_storage::payload::Command;
 use ringd_storage::payload::client::TraceId;
+use ringd_storage::payload::command::Command;
 use ringd_storage::payload::v3::Write;
 
 use super::results::{FoundValues, WorkResult};

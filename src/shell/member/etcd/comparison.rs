@@ -14,7 +14,7 @@ use ringd_storage::payload::origin::EtcdVersion;
 
 use super::checks::run_round;
 use crate::core::etcd::hash_check::{EtcdHash, HashCheck, Verdict};
-use crate::core::event::Input;
+use crate::core::input::Input;
 use crate::core::node::etcd_check::{EtcdCheck, Evidence};
 use crate::core::v3::{HashReader, KeySpaceHash, NeededValues};
 use crate::shell::host::clock;

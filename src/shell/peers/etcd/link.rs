@@ -13,7 +13,7 @@ use glommio::timer::Timer;
 
 use super::{Body, STALL_LIMIT, admit, deliver, introduction, invalid};
 use crate::config::url::Url;
-use crate::core::event::Input;
+use crate::core::input::Input;
 use crate::metrics;
 use crate::shell::member::outboxes::Peer;
 use crate::shell::net::stream::Stream;

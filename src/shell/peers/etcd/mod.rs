@@ -20,7 +20,7 @@ use ringd_storage::ids::MemberId;
 
 use super::streams::PeerStreams;
 use crate::core::etcd::trial::Program;
-use crate::core::event::Input;
+use crate::core::input::Input;
 use crate::core::raft::message::{MESSAGE_BYTES_MAX, PeerMessage, cut, room_for};
 use crate::shell::net::stream::Stream;
 use crate::shell::net::transfer;

@@ -9,8 +9,9 @@ use ringd_storage::io::memory::MemoryMedium;
 use ringd_storage::log::format::{HardState, Identity, SnapshotMarker};
 use ringd_storage::log::prepare::prepare_spare;
 use ringd_storage::log::wal::{FrameBuilder, Wal, WalOptions};
+use ringd_storage::payload::FormatLevel;
 use ringd_storage::payload::codec;
-use ringd_storage::payload::{FormatLevel, ItemClass};
+use ringd_storage::payload::item_class::ItemClass;
 use ringd_storage::snapshot::{SnapshotMeta, SnapshotWriter, push_item};
 
 use crate::events::HostId;

@@ -6,10 +6,11 @@
 use ringd_core::cluster::membership::{Member, MemberChange};
 use ringd_core::etcd::checks::Check;
 use ringd_core::etcd::trial::{Program, Stage};
-use ringd_core::event::{ClientToken, Input};
+use ringd_core::event::ClientToken;
+use ringd_core::input::Input;
 use ringd_core::node::Node;
 use ringd_storage::ids::{AuthRevision, MemberId};
-use ringd_storage::payload::Command;
+use ringd_storage::payload::command::Command;
 use ringd_storage::payload::v3::Write;
 use ringd_storage::payload::v3_auth::{Access, By, Change, PermissionRecord};
 
@@ -86,7 +87,7 @@ impl Simulation {
             120..130 => self.request_takeover(host, true),
             95..100 if self.stage_of(host) == Some(Stage::Trial) && !with_etcd.is_empty() && !self.is_paused(host) => {
                 self.host_faults[usize::from(host)].is_diverged = true;
-                self.input(host, Input::EtcdHashDiffers);
+                self.give_input(host, Input::EtcdHashDiffers);
             }
             _ => {}
         }
@@ -148,7 +149,7 @@ impl Simulation {
         }
         if self.stage_of(host).is_some() {
             let by = By { user: "root", revision: AuthRevision::new(revision) };
-            self.input(host, Input::Propose { token: IGNORED, command: Command::V3By { by, write } });
+            self.give_input(host, Input::Propose { token: IGNORED, command: Command::V3By { by, write } });
         } else {
             self.propose_at_etcd(host, requests::add_role(0, revision, name));
         }
@@ -170,7 +171,7 @@ impl Simulation {
             if self.etcd_process(host).is_some_and(|etcd| etcd.may_promote(learner.get())) {
                 self.propose_at_etcd(host, requests::change(ChangeType::Promote, learner.get()));
             } else if self.hosts[usize::from(host)].process.as_ref().is_some_and(|process| process.node.is_leader()) {
-                self.input(host, Input::Members { token: IGNORED, change: MemberChange::Promote(learner) });
+                self.give_input(host, Input::Members { token: IGNORED, change: MemberChange::Promote(learner) });
             }
         }
     }
@@ -241,7 +242,7 @@ impl Simulation {
             ChangeType::Promote | ChangeType::Update => MemberChange::Update { id: new.id, peer_urls: new.peer_urls },
         };
         self.replacement().changed_members_at = Some(self.now);
-        self.input(host, Input::Members { token: IGNORED, change });
+        self.give_input(host, Input::Members { token: IGNORED, change });
         true
     }
 

@@ -5,7 +5,7 @@
 
 use ringd_core::etcd::trial::{Program, Stage};
 use ringd_core::etcd::wrap::{check, unwrap, wrap};
-use ringd_core::event::Input;
+use ringd_core::input::Input;
 use ringd_core::raft::message::{MessageType, PeerMessage};
 use ringd_storage::etcd::snap::EtcdSnapshot;
 use ringd_storage::ids::MemberId;
@@ -48,7 +48,7 @@ impl Simulation {
             }
             None => return,
         };
-        self.input(host, input);
+        self.give_input(host, input);
     }
 
     /// Drops everything that is on its way from or to a host, before the host starts with either program.

@@ -2,9 +2,10 @@
 
 use std::cmp::Ordering;
 
-use ringd_core::event::{ClientToken, Input, ProposalFailure, ProposalOutcome};
+use ringd_core::event::{ClientToken, ProposalFailure, ProposalOutcome};
+use ringd_core::input::Input;
 use ringd_core::v3::{Body, Response};
-use ringd_storage::payload::Command;
+use ringd_storage::payload::command::Command;
 use ringd_storage::payload::v3::{KeyRange, Put, Range, Write};
 
 use super::{SCENARIO_SLOT, ScenarioRunner, number, option, text, word};
@@ -52,7 +53,7 @@ impl ScenarioRunner {
                 }
             }
         };
-        self.sim.input(host, input);
+        self.sim.give_input(host, input);
         Ok(())
     }
 

@@ -22,9 +22,11 @@ use ringd_storage::log::remedy::advise;
 use ringd_storage::log::salvage::{Contents, salvage};
 use ringd_storage::log::wal::{AppendError, Wal, WalOptions};
 use ringd_storage::log::{prepare, recover};
+use ringd_storage::payload::command::{Command, Meaning, Proposal};
 use ringd_storage::payload::detached::{is_detached, values_in};
-use ringd_storage::payload::members::{KnownMember, Meaning, Members, REMOVE};
-use ringd_storage::payload::{Command, ItemClass, MemberRecord, Proposal, ProposalId};
+use ringd_storage::payload::item_class::ItemClass;
+use ringd_storage::payload::members::{KnownMember, Members, REMOVE};
+use ringd_storage::payload::{MemberRecord, ProposalId};
 use ringd_storage::payload::{codec, conf_change};
 use ringd_storage::snapshot::{
     self, Change, LayerReader, Removal, SnapshotMeta, SnapshotReader, SnapshotWriter, push_item, push_removal,

@@ -10,7 +10,8 @@ use ringd_storage::io::fs::FsMedium;
 use ringd_storage::log::format::Identity;
 use ringd_storage::log::record::{Entry, EntryKind};
 use ringd_storage::log::wal::{Wal, WalOptions};
-use ringd_storage::payload::{Command as Replicated, KeyWrite, Proposal, ProposalId, WriteMethod};
+use ringd_storage::payload::command::{Command as Replicated, Proposal};
+use ringd_storage::payload::{KeyWrite, ProposalId, WriteMethod};
 use serde_json::Value;
 
 pub const IDENTITY: Identity = Identity { cluster: ClusterId::new(0xc0ffee), member: MemberId::new(0xabcd) };

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use glommio::timer::Timer;
 use ringd_storage::ids::{MemberId, RaftIndex};
-use ringd_storage::payload::Command;
+use ringd_storage::payload::command::Command;
 use ringd_storage::payload::erasure::{ErasedUntil, ErasureStep};
 
 use crate::api::access::Requirement;

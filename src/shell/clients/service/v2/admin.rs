@@ -1,6 +1,7 @@
 //! Users, roles, changes of members, and the log level in the v2 API.
 
-use ringd_storage::payload::{AuthWrite, Command};
+use ringd_storage::payload::AuthWrite;
+use ringd_storage::payload::command::Command;
 
 use crate::api::route::{Method, MethodVerdict, Route};
 use crate::api::v2::auth::{self, INSUFFICIENT, INVALID_PATH};
@@ -8,7 +9,8 @@ use crate::api::v2::members::{self, INTERNAL, MessageError};
 use crate::config::url::Url;
 use crate::core::cluster::membership::{MemberChange, MemberRejection};
 use crate::core::disk::log_manager::{Admission, WriteRejection};
-use crate::core::event::{ClientToken, Input, ProposalFailure, ProposalOutcome};
+use crate::core::event::{ClientToken, ProposalFailure, ProposalOutcome};
+use crate::core::input::Input;
 use crate::core::v2::auth::V2AuthRejection;
 use crate::shell::auth::credentials::Api;
 use crate::shell::auth::identity::Proofs;

@@ -3,7 +3,8 @@
 //! A GET of a small node needs no allocation.
 
 use ringd_storage::ids::UnixNanos;
-use ringd_storage::payload::{Command, KeyWrite};
+use ringd_storage::payload::KeyWrite;
+use ringd_storage::payload::command::Command;
 
 use super::{admin, watch};
 use crate::api::route::Method;

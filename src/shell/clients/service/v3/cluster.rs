@@ -7,7 +7,7 @@ use crate::api::v3::method::Method;
 use crate::api::v3::status::{self, Status};
 use crate::config::url::Url;
 use crate::core::cluster::membership::MemberChange;
-use crate::core::event::Input;
+use crate::core::input::Input;
 use crate::shell::clients::CallId;
 use crate::shell::clients::call::calls::{CallResult, Calls, Next};
 use crate::shell::clients::call::writers::WritePurpose;

@@ -6,14 +6,16 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Instant;
 
-use ringd_storage::payload::{AlarmKind, AlarmRecord, Command};
+use ringd_storage::payload::command::Command;
+use ringd_storage::payload::{AlarmKind, AlarmRecord};
 
 use super::kv::origin;
 use crate::api::v3::maintenance::{self, AlarmCall, DowngradeCall};
 use crate::api::v3::status::{self, Code, Status};
 use crate::core::cluster::cluster_version;
 use crate::core::etcd::checks::Check;
-use crate::core::event::{Input, ProposalFailure, ProposalOutcome};
+use crate::core::event::{ProposalFailure, ProposalOutcome};
+use crate::core::input::Input;
 use crate::core::node::Node;
 use crate::shell::clients::CallId;
 use crate::shell::clients::call::calls::{CallResult, Calls, Next};

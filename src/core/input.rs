@@ -1,0 +1,117 @@
+//! What the shell tells a node.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use ringd_storage::ids::{MemberId, RaftIndex};
+use ringd_storage::payload::command::Command;
+use ringd_storage::payload::erasure::ErasureReport;
+
+use crate::cluster::membership::MemberChange;
+use crate::disk::repair::ValueMessage;
+use crate::etcd::trial::Program;
+use crate::event::{ClientToken, SnapshotLimit, Standing};
+use crate::raft::entries::ReadyNumber;
+use crate::raft::message::PeerMessage;
+use crate::v3;
+#[cfg(doc)]
+use crate::{
+    effects::{Effects, Notice},
+    event::ErasureTask,
+    event::ProposalResponse,
+};
+
+/// Everything that can happen to a node. An input only changes the state, and [`crate::node::Node::poll_effects`] returns the effects.
+#[derive(Debug)]
+pub enum Input<'a> {
+    /// One heartbeat interval has passed.
+    Tick,
+    /// The time between the previous and the next [`Input::Tick`] exceeds the heartbeat interval by this duration, as measured
+    /// by the monotonic clock. The node needs it to measure leases and TTLs.
+    TickDelayed { by: Duration },
+    /// A message from another member. Before a `MsgSnapshot` is passed to the node, the snapshot file must be verified,
+    /// durable, and present in `snap/` under its final name.
+    Peer(PeerMessage),
+    /// Messages to this member can't be delivered. If this node is the leader, it determines the position of the follower again
+    /// before it sends further entries.
+    PeerUnreachable { member: MemberId },
+    /// A connection to this member was established, and the member has sent the result of [`crate::node::Node::standing`] in
+    /// the handshake.
+    PeerStanding { member: MemberId, standing: Standing },
+    /// This member has announced the result of [`crate::node::Node::capacity_for`].
+    PeerCapacity { member: MemberId, bytes: u64 },
+    /// The transfer of a snapshot that was offered by a `MsgSnapshot` in [`Effects::messages`] has ended.
+    SnapshotSent {
+        to: MemberId,
+        /// Whether the follower has stored the file durably and has received the message.
+        ok: bool,
+    },
+    /// The process is about to stop, so the node transfers its leadership to the voter with the longest log. The node reports
+    /// the end with [`Notice::NotLeading`].
+    TransferLeadership,
+    /// A client requests that another voter becomes the leader. The request fails if that voter isn't the leader within
+    /// an election timeout.
+    MoveLeader { token: ClientToken, to: MemberId },
+    /// A sync of the log has not completed for this time. Reported about once per heartbeat interval. A leader with a slow disk
+    /// transfers its leadership if a follower has a faster one.
+    DiskStalled { for_ms: u64 },
+    /// The file `tail-cut` was removed durably, as requested by [`Notice::TailCutFileObsolete`]. The file marks a member that
+    /// may have lost acknowledged entries. Without the file, the votes of this member aren't restricted.
+    TailCutFileRemoved,
+    /// The client that the log entry of the next [`Input::Propose`] records, in the format of
+    /// `ringd_storage::payload::client`. Empty if no client is recorded. Has no effect on the result of the proposal.
+    Sender { client: Bytes },
+    /// A client's write. Each write receives one [`ProposalResponse`].
+    Propose { token: ClientToken, command: Command<'a> },
+    /// A client's membership change. Each change receives one [`ProposalResponse`].
+    Members { token: ClientToken, change: MemberChange },
+    /// A linearizable read. The token is returned in [`Effects::reads_ready`] when the local state is recent enough, or in
+    /// [`Effects::reads_failed`].
+    LinearRead { token: ClientToken },
+    /// All appends up to this number are durable.
+    Persisted { upto: ReadyNumber },
+    /// The snapshot on which the next incremental one would be based can't be read. The node starts a full snapshot as soon as
+    /// possible.
+    SnapshotUnreadable,
+    /// The snapshot from [`crate::node::Node::capture_step`] with this last entry is durable.
+    SnapshotStored { index: RaftIndex },
+    /// The marker from [`Effects::adopted`] is durable.
+    SnapshotAdopted { index: RaftIndex },
+    /// A client requests a full snapshot that replaces all older ones. Each request receives one [`ProposalResponse`].
+    Defragment { token: ClientToken },
+    /// The snapshots before the one of [`Input::Defragment`] were deleted.
+    OldSnapshotsDeleted,
+    /// The files of this member were kept for inspection, as far as possible, after [`Notice::StateDiffers`].
+    FilesKept,
+    /// The snapshot couldn't be written. The log keeps its entries, and the node starts another snapshot later.
+    SnapshotFailed,
+    /// The state of the disk that contains the log and the snapshots.
+    DiskSpace {
+        /// Whether the log has space for entries that expire keys and leases. The remaining space is reserved for
+        /// clients' deletions, elections and membership changes. Also false for a short time while a new segment is
+        /// prepared, when clients' writes have to wait, too.
+        can_expire: bool,
+        /// Whether space will soon run out and a snapshot would free some. The node starts one with a minimum of history.
+        needs_snapshot: bool,
+        snapshot_limit: SnapshotLimit,
+    },
+    /// Key versions that were read from their files, such as those in [`Effects::needed_values`]. Each pair contains the
+    /// requested version, and the same version with its value.
+    Values { found: Vec<(v3::KeyValue, v3::KeyValue)> },
+    /// The value of this key version can't be read from its snapshot file. The node requests the value from other members.
+    ValueDamaged { kv: v3::KeyValue },
+    /// A message from another member about a damaged value.
+    ValueMessage(ValueMessage),
+    /// Start an election immediately instead of waiting for a timeout. The only voter of a cluster does that by itself.
+    Campaign,
+    /// [`ErasureTask::KeepLaterHistory`] has ended, with or without success.
+    LaterHistoryKept { entry: RaftIndex },
+    /// The result of [`ErasureTask::Report`].
+    ErasureReported { entry: RaftIndex, report: ErasureReport },
+    /// The program of this member has changed. Precedes the first message from etcd. [`Input::PeerStanding`] implies ringd.
+    PeerProgram { member: MemberId, program: Program },
+    /// This etcd member has refused a connection because this member was removed from the cluster.
+    RemovedByEtcd { member: MemberId },
+    /// The hash of this member's keys differs from that of an etcd member.
+    EtcdHashDiffers,
+}
