@@ -3,12 +3,14 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use ringd_storage::etcd::notes::EtcdRelease;
 use ringd_storage::ids::{MemberId, RaftIndex};
 use ringd_storage::payload::command::Command;
 use ringd_storage::payload::erasure::ErasureReport;
 
 use crate::cluster::membership::MemberChange;
 use crate::disk::repair::ValueMessage;
+use crate::etcd::checks::Checks;
 use crate::etcd::trial::Program;
 use crate::event::{ClientToken, SnapshotLimit, Standing};
 use crate::raft::entries::ReadyNumber;
@@ -40,6 +42,8 @@ pub enum Input<'a> {
     PeerStanding { member: MemberId, standing: Standing },
     /// This member has announced the result of [`crate::node::Node::capacity_for`].
     PeerCapacity { member: MemberId, bytes: u64 },
+    /// These members haven't answered for a few seconds. Precedes each [`Input::Tick`].
+    PeersAbsent { members: Vec<MemberId> },
     /// The transfer of a snapshot that was offered by a `MsgSnapshot` in [`Effects::messages`] has ended.
     SnapshotSent {
         to: MemberId,
@@ -114,4 +118,9 @@ pub enum Input<'a> {
     RemovedByEtcd { member: MemberId },
     /// The hash of this member's keys differs from that of an etcd member.
     EtcdHashDiffers,
+    /// The lowest release among the etcd members, when there last were any.
+    EtcdRelease(Option<EtcdRelease>),
+    /// Proposes a round of checks, if that is possible now. With a `request`, the takeover follows if all other checks pass, and
+    /// the entry records `client`.
+    RunChecks { request: Option<Checks>, client: Bytes },
 }

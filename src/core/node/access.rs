@@ -2,7 +2,6 @@
 
 use std::rc::Rc;
 
-use bytes::Bytes;
 use ringd_storage::etcd::notes::EtcdRelease;
 use ringd_storage::ids::{LeaseId, MemberId, RaftIndex, Term};
 use ringd_storage::mutation::{self, Mutation};
@@ -19,7 +18,7 @@ use crate::cluster::cluster_version;
 use crate::cluster::membership::{BOOTSTRAP_TERM, Membership};
 use crate::disk::log_manager::Admission;
 use crate::etcd::checkpoint::Checkpoint;
-use crate::etcd::checks::{Checks, Facts, Finding};
+use crate::etcd::checks::{Facts, Finding};
 use crate::etcd::encode::logs_passwords;
 use crate::etcd::hash_check::Occasion;
 use crate::etcd::trial::{Program, Stage};
@@ -425,12 +424,6 @@ impl Node {
         self.shared.member_reads(member, FormatLevel::LEVEL_5).then_some(self.memory.quota.capacity().fixed)
     }
 
-    /// Reports the members that haven't answered for a few seconds. Called before each tick.
-    #[doc(hidden)]
-    pub fn set_absent(&mut self, members: Vec<MemberId>) {
-        self.memory.quota.set_absent(members);
-    }
-
     /// Checks whether the memory has room for a client's write. `need` is only called if memory is scarce.
     #[inline]
     #[must_use]
@@ -552,10 +545,6 @@ impl Node {
         self.shared.machine.etcd.release
     }
 
-    pub const fn set_etcd_release(&mut self, release: Option<EtcdRelease>) {
-        self.shared.machine.etcd.release = release;
-    }
-
     #[must_use]
     pub fn facts(&self) -> Facts {
         self.takeover.facts(&self.shared, self.stage(), self.memory_need())
@@ -565,16 +554,6 @@ impl Node {
     #[must_use]
     pub fn findings(&self) -> Vec<Finding> {
         if self.is_in_trial() { self.takeover.findings(&self.view()) } else { Vec::new() }
-    }
-
-    /// Proposes a round of checks, if that is possible now. With a `request`, the takeover follows if all other checks pass, and
-    /// the entry records `client`.
-    pub fn request_checks(&mut self, request: Option<Checks>, client: Bytes) {
-        if self.is_in_trial() {
-            self.shared.machine.proposals.next_is_from(client);
-            self.takeover.propose_round(&mut self.shared, request);
-            self.shared.machine.proposals.take_client();
-        }
     }
 
     pub const fn is_checking(&self) -> bool {

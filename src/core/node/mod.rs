@@ -226,6 +226,7 @@ impl Node {
             Input::PeerUnreachable { member } => shared.replica.unreachable(member),
             Input::PeerStanding { member, standing } => self.connected(member, standing),
             Input::PeerCapacity { member, bytes } => self.memory.quota.announce(member, Some(bytes)),
+            Input::PeersAbsent { members } => self.memory.quota.set_absent(members),
             Input::PeerProgram { member, program } => {
                 if program == Program::Etcd {
                     self.memory.quota.announce(member, None);
@@ -236,6 +237,8 @@ impl Node {
                 self.removal.record_report(member, &Standing { removed_you: true, ..Standing::default() }, shared.tick);
             }
             Input::EtcdHashDiffers => self.trial.hash_differs(&mut effects.notices),
+            Input::EtcdRelease(release) => shared.machine.etcd.release = release,
+            Input::RunChecks { request, client } => self.run_checks(request, client),
 
             Input::SnapshotStored { index } => self.snapshots.stored(index, &mut shared.machine, &mut shared.replica),
             Input::SnapshotFailed => self.snapshots.failed(shared.tick, &mut shared.machine, &mut effects.answers),

@@ -11,6 +11,7 @@ use super::{Node, QUEUED_MAX};
 use crate::cluster::format_levels::level_of_change;
 use crate::cluster::membership::MemberChange;
 use crate::effects::Effects;
+use crate::etcd::checks::Checks;
 use crate::etcd::encode::{has_v2, internal_write};
 use crate::etcd::trial::Stage;
 use crate::event::{ClientToken, ProposalFailure, ProposalOutcome, ProposalResponse};
@@ -110,6 +111,14 @@ impl Node {
             !self.shared.machine.proposals.has_queued(),
             "invariant 3: one message has all waiting proposals"
         );
+    }
+
+    pub(super) fn run_checks(&mut self, request: Option<Checks>, client: Bytes) {
+        if self.is_in_trial() {
+            self.shared.machine.proposals.next_is_from(client);
+            self.takeover.propose_round(&mut self.shared, request);
+            self.shared.machine.proposals.take_client();
+        }
     }
 
     /// Proposes a client's membership change. Outside of a trial, changes of URLs are ordinary commands, because they

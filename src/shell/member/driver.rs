@@ -593,7 +593,7 @@ pub async fn tick(member: Rc<LocalMember>, interval: Duration) {
         if member.values.files.borrow().has_replaced() {
             member.values.place_wanted.notify();
         }
-        member.node.borrow_mut().set_absent(member.peers.absent());
+        member.input(Input::PeersAbsent { members: member.peers.absent() });
         member.input(Input::Tick);
     }
 }

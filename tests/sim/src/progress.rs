@@ -6,6 +6,7 @@
 //! 4. That takes little longer than the transfer.
 
 use ringd_core::disk::log_manager::{PlanNotice, WriteRejection};
+use ringd_core::input::Input;
 use ringd_core::raft::message::{MessageType, PeerMessage};
 use ringd_storage::ids::{MemberId, RaftIndex};
 
@@ -72,8 +73,9 @@ impl Simulation {
         let absent = (0..self.hosts.len() as HostId).filter(is_absent);
         let absent: Vec<_> = absent.map(|other| self.hosts[usize::from(other)].id).collect();
 
+        let wall = self.hosts[at].clock(self.now);
         let node = &mut self.hosts[at].process.as_mut().expect("the process is running").node;
-        node.set_absent(absent.clone());
+        node.handle_input(Input::PeersAbsent { members: absent.clone() }, wall);
         self.progress.hosts[at].absent = absent;
 
         if node.is_blocked() {

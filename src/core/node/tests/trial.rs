@@ -65,7 +65,7 @@ impl TestCluster {
     /// `ringctl takeover` at a node. Returns the checks that prevent it.
     fn take_over(&mut self, node: usize, forced: &[Check]) -> Vec<Check> {
         let forced = forced.iter().copied().collect();
-        self.nodes[node].request_checks(Some(forced), Bytes::new());
+        self.input(node, Input::RunChecks { request: Some(forced), client: Bytes::new() });
         self.tick(80);
         let findings = self.nodes[node].check_result().expect("a round has ended").findings;
         let failed: Checks =
@@ -129,7 +129,7 @@ fn a_trial_has_only_entries_that_etcd_can_read() {
 fn a_member_that_returns_to_etcd_no_longer_limits_the_memory() {
     let mut cluster = TestCluster::in_trial(&[Etcd, Ringd, Ringd]);
     cluster.input(1, Input::PeerCapacity { member: id(2), bytes: 1000 });
-    cluster.nodes[1].set_absent(vec![id(0)]);
+    cluster.input(1, Input::PeersAbsent { members: vec![id(0)] });
     cluster.tick(1);
     assert_eq!(cluster.nodes[1].memory.quota.limit(), 1000);
 
@@ -205,7 +205,7 @@ fn the_wait_for_a_missing_report_does_not_delay_the_next_round() {
     cluster.set_policy(1, TakeoverPolicy { quota_bytes: 1, ..TakeoverPolicy::default() });
     cluster.report_programs(&[Ringd; 3]);
     cluster.isolated = vec![2];
-    cluster.nodes[0].request_checks(None, Bytes::new());
+    cluster.input(0, Input::RunChecks { request: None, client: Bytes::new() });
     cluster.tick(80);
     let findings = cluster.nodes[0].check_result().expect("a round has ended").findings;
     assert_eq!(findings.iter().map(|finding| finding.check).collect::<Vec<_>>(), [Check::Voters, Check::Quota]);
@@ -262,7 +262,7 @@ fn snapshots_wait_for_the_repetition_of_a_round_that_one_has_spoiled() {
     cluster.set_policy(0, TakeoverPolicy { is_manual: true, ..TakeoverPolicy::default() });
     cluster.report_programs(&[Ringd; 3]);
     cluster.nodes[1].start_snapshot(SnapshotKind::Full, &mut cluster.effects[1]);
-    cluster.nodes[0].request_checks(None, Bytes::new());
+    cluster.input(0, Input::RunChecks { request: None, client: Bytes::new() });
     cluster.tick(2);
     assert!(cluster.nodes[2].check_result().is_some_and(|result| result.was_busy));
 
@@ -355,7 +355,7 @@ fn etcd_replaces_a_takeover_that_only_the_leader_has() {
         cluster.hand_over(0, 1);
         cluster.report_programs(&[Unknown, Ringd, Ringd]);
         cluster.tick(3);
-        cluster.nodes[1].request_checks(Some(Checks::from_iter([Check::Voters])), Bytes::new());
+        cluster.input(1, Input::RunChecks { request: Some(Checks::from_iter([Check::Voters])), client: Bytes::new() });
         cluster.run_until(|cluster| cluster.nodes[1].log_has_takeover());
         cluster.isolated.push(2);
         cluster.tick(1);
@@ -485,7 +485,7 @@ fn without_etcd_a_checkpoint_needs_the_state_of_a_majority() {
     for (node, has_etcd, is_written) in [(1, false, true), (2, false, false), (1, true, false)] {
         let mut check = EtcdCheck::begin(&mut cluster.nodes[node], &earlier, Some(log)).expect("a checkpoint is due");
         assert_eq!(check.missing(&earlier, false, cluster.now), Some(Evidence::Round));
-        cluster.nodes[node].request_checks(None, Bytes::new());
+        cluster.input(node, Input::RunChecks { request: None, client: Bytes::new() });
         cluster.tick(3);
 
         let node = &mut cluster.nodes[node];

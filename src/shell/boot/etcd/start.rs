@@ -141,7 +141,7 @@ fn restore_notes(config: &Config, survey: &Survey, releases: Releases, files: &T
         let remembered =
             [notes.release, releases.remembered].into_iter().flatten().find(|old| old.version >= survey.version);
         (notes.version, notes.release) = (Some(survey.version), releases.running.or(remembered));
-        node.set_etcd_release(notes.release);
+        node.handle_input(Input::EtcdRelease(notes.release), clock::now());
 
         notes.differs_at.take_if(|index| *index != in_database || config.force_new_cluster);
         if notes.differs_at.is_some() {

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use glommio::timer::Timer;
 
 use crate::core::etcd::checks::{Check, Checks, Weight};
+use crate::core::input::Input;
 use crate::core::node::takeover::RoundResult;
 use crate::shell::host::clock;
 use crate::shell::member::driver::LocalMember;
@@ -33,7 +34,7 @@ pub async fn run_round(member: &LocalMember, request: Option<Checks>, client: By
         } else if waits_since.elapsed() > member.request_timeout() {
             break;
         }
-        member.change(|core| core.node.request_checks(request, client.clone()));
+        member.input(Input::RunChecks { request, client: client.clone() });
         Timer::new(POLL).await;
     }
     None

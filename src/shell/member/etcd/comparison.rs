@@ -63,7 +63,7 @@ impl Comparer {
     pub(super) async fn follow_etcd(&mut self) {
         let (member, release) = (Rc::clone(&self.member), self.member.peers.lowest_release());
         if release.is_some() && release != member.node.borrow().etcd_release() {
-            member.node.borrow_mut().set_etcd_release(release);
+            member.input(Input::EtcdRelease(release));
             member.disk.mirror.update_notes(move |notes, _| notes.release = release).await;
         }
 

@@ -126,9 +126,8 @@ impl Simulation {
         let replacement = self.replacement();
         let is_forced = may_force && replacement.rng.chance(300_000);
         (replacement.has_requested, replacement.has_forced) = (true, replacement.has_forced || is_forced);
-        let node = &mut self.hosts[usize::from(host)].process.as_mut().expect("ringd runs").node;
-        node.request_checks(Some(is_forced.then_some(Check::Voters).into_iter().collect()), Default::default());
-        self.plan_turn(host);
+        let request = Some(is_forced.then_some(Check::Voters).into_iter().collect());
+        self.give_input(host, Input::RunChecks { request, client: Default::default() });
     }
 
     /// Adds a role through etcd, or changes one through ringd.
