@@ -4,11 +4,13 @@
 //! has the same rows, and tests check them with every kind of login.
 
 use super::console::KeyRoute;
-use super::route::{Method, MethodVerdict, Route};
+use super::router::{Method, MethodVerdict, Route};
 use super::v3::auth;
 use super::v3::method::Method as Call;
 use super::v3::status::Status;
 use crate::core::v3::auth::AccessRequest;
+
+pub use super::compat::of_route;
 
 /// What a client needs for a request.
 #[derive(Clone, Copy, Debug)]
@@ -88,8 +90,7 @@ impl ConsolePath {
 
 /// The row for an HTTP request.
 #[inline]
-#[must_use]
-pub fn of_route(route: &Route<'_>, method: Method) -> RouteAccess {
+pub(crate) fn for_route(route: &Route<'_>, method: Method) -> RouteAccess {
     use Listeners::{All, Clients, ClientsAndPeers, Peers};
     use Requirement::{Keys, Nothing, Root, V2Root};
     use RouteGroup::{Etcd, Gateway, Ringd, V2};
@@ -113,6 +114,8 @@ pub fn of_route(route: &Route<'_>, method: Method) -> RouteAccess {
         Route::DebugVars => (ClientsAndPeers, Etcd, Root),
         Route::Pprof(_) | Route::LocalLog => (Clients, Etcd, Root),
         Route::History | Route::PastKeys => (Clients, Ringd, if reads { Keys } else { Root }),
+        // The service answers every method itself, so the preflight request of a web page fails.
+        Route::Takeover => return RouteAccess { listeners: Clients, group: Ringd, requires: Root },
         Route::Console(path) if let Some(route) = KeyRoute::of(path) => match route {
             KeyRoute::Permissions => (Clients, Ringd, Nothing),
             KeyRoute::Decode | KeyRoute::Diff => (Clients, Ringd, Keys),

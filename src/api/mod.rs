@@ -3,6 +3,7 @@
 pub mod access;
 pub mod admin;
 pub mod browse;
+mod compat;
 pub(crate) mod console;
 pub mod erasure;
 pub mod go_json;
@@ -11,7 +12,8 @@ pub mod history;
 pub(crate) mod history_view;
 pub mod json;
 pub mod peer_members;
-pub mod route;
+#[doc(hidden)]
+pub mod router;
 mod scan;
 pub(crate) mod takeover;
 pub(crate) mod timeout;
@@ -19,6 +21,8 @@ pub mod undo;
 pub mod v2;
 pub mod v3;
 pub mod vars;
+
+pub use compat::route;
 
 #[doc(hidden)]
 pub use crate::compat::api::*;

@@ -2,15 +2,10 @@
 
 use serde_json::{Value, json};
 
-use super::access::{Listeners, Requirement, RouteAccess, RouteGroup};
 use super::v2::params::walk_pairs;
 use crate::core::etcd::checks::{Check, Checks, Weight};
 use crate::core::etcd::trial::Stage;
 use crate::core::node::takeover::RoundResult;
-
-pub(crate) const PATH: &[u8] = b"/takeover";
-pub(crate) const ACCESS: RouteAccess =
-    RouteAccess { listeners: Listeners::Clients, group: RouteGroup::Ringd, requires: Requirement::Root };
 
 /// Parses the query, in which each parameter `force` names a check.
 pub(crate) fn parse_forced(query: &[u8]) -> Result<Checks, String> {

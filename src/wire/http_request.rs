@@ -28,7 +28,7 @@ use std::mem::MaybeUninit;
 use ringd_storage::payload::client::TraceId;
 
 use super::trace_context::read_trace_id;
-use crate::api::route::strip_authority;
+use crate::api::router::strip_authority;
 
 /// Maximum of [`Limits::headers_max`]. The parser needs 4 KiB of stack for this number of headers.
 pub const HEADERS_CAPACITY: usize = 128;

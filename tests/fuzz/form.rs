@@ -1,6 +1,6 @@
 //! Compares the router and the parser of forms with simple parsers. An input is a request target, a line feed, and a body.
 
-use ringd::api::route::{Method, Route, Routed, route};
+use ringd::api::router::{Method, Route, Routed, route};
 use ringd::api::v2::error::ErrorCode;
 use ringd::api::v2::keys::{KeysRequest, parse};
 use ringd_storage::ids::UnixNanos;

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use ringd::api::access::ConsolePath;
-use ringd::api::route::{self, Route};
+use ringd::api::router::{self, Route};
 use ringd_messages::*;
 use ringd_testkit::grpc::GrpcClient;
 use ringd_testkit::{Client, HttpResponse, Instance, Server, wait_until};
@@ -241,6 +241,7 @@ fn the_manual_has_a_row_for_every_route() {
                 ConsolePath::Vars => 28,
                 ConsolePath::Learners => 29,
             },
+            Route::Takeover => 30,
             // Calls have their own table, and the others aren't routes of a client URL.
             Route::Gateway(_) | Route::PeerMembers | Route::Redirect(_) | Route::NotFound | Route::BadTarget => {
                 return None;
@@ -250,13 +251,10 @@ fn the_manual_has_a_row_for_every_route() {
 
     let of_request = |(request, ..): &(String, String, String)| {
         let target = request.split_once(' ').expect("a method and a target").1;
-        number(&route::route(target.as_bytes(), &mut Vec::new()).route)
+        number(&router::route(target.as_bytes(), &mut Vec::new()).route)
             .unwrap_or_else(|| panic!("{request} is no route"))
     };
-    // `Route` has no variant for this path.
-    let (takeover, others): (Vec<_>, Vec<_>) = routes().into_iter().partition(|row| row.0.ends_with(" /takeover"));
-    assert_eq!(takeover.len(), 2);
-    assert_eq!(others.iter().map(of_request).collect::<BTreeSet<_>>(), (0..30).collect());
+    assert_eq!(routes().iter().map(of_request).collect::<BTreeSet<_>>(), (0..31).collect());
 }
 
 #[test]

@@ -89,7 +89,7 @@ const LAYERS: &[(&str, &str, &[&str])] = &[
         "src/wire/",
         &[
             "ringd::core",
-            "ringd::api::route::strip_authority",
+            "ringd::api::router::strip_authority",
             "ringd::api::v3::status",
             "ringd_storage::ids",
             "ringd_storage::payload",
@@ -613,9 +613,9 @@ fn violations_are_reported() {
         ("src/core/event.rs", "use protobuf::Message;", "only checked bytes"),
         ("src/shell/member/driver.rs", "fn f() { httparse::parse() }", "HTTP is parsed in wire"),
         ("src/core/command.rs", "fn f() { bincode::decode() }", "bincode must be easy to replace"),
-        ("src/api/route.rs", "use std::collections::{BTreeMap, hash_map};", "order is random"),
-        ("src/api/route.rs", "use std::time::{Duration, Instant};", "time comes in"),
-        ("src/api/route.rs", "fn f() { rand::random::<u8>() }", "randomness comes in"),
+        ("src/api/router.rs", "use std::collections::{BTreeMap, hash_map};", "order is random"),
+        ("src/api/router.rs", "use std::time::{Duration, Instant};", "time comes in"),
+        ("src/api/router.rs", "fn f() { rand::random::<u8>() }", "randomness comes in"),
         ("src/wire/x.rs", "use std::fs;\nfn f() { fs::read() }", "access files"),
         ("src/shell/member/driver.rs", "fn f() { unsafe { g() } }", "unsafe outside"),
         ("tools/ringwal/src/main.rs", "unsafe impl Send for X {}", "unsafe outside"),
@@ -632,12 +632,12 @@ fn violations_are_reported() {
 #[test]
 fn valid_code_has_no_violations() {
     for (file, code) in [
-        ("src/api/route.rs", "// use crate::wire::x; unsafe\n/* glommio::Task /* nested */ unsafe */"),
-        ("src/api/route.rs", "const A: &str = \"unsafe crate::wire::x\"; const B: &str = r#\"unsafe \" todo!()\"#;"),
+        ("src/api/router.rs", "// use crate::wire::x; unsafe\n/* glommio::Task /* nested */ unsafe */"),
+        ("src/api/router.rs", "const A: &str = \"unsafe crate::wire::x\"; const B: &str = r#\"unsafe \" todo!()\"#;"),
         ("src/core/raft/replica.rs", "fn f<'a>(x: &'a u8) { g('\\'', '\"', b'u') } use raft::RawNode;"),
         ("src/core/node/mod.rs", "use ringd_storage::log::wal::Wal; use super::store::Store; use crate::core::event;"),
         ("src/api/v2/tests.rs", "use std::fs;"),
-        ("src/api/route.rs", "use hashbrown::HashMap; use std::time::Duration; fn f(now: Instant) {}"),
+        ("src/api/router.rs", "use hashbrown::HashMap; use std::time::Duration; fn f(now: Instant) {}"),
         (
             "src/shell/member/driver.rs",
             "use crate::{api, core::node, wire}; use ringd_storage::log::wal; use glommio::Task;",
@@ -645,7 +645,7 @@ fn valid_code_has_no_violations() {
         ("src/api/v2/keys.rs", "use crate::core::store; use ringd_storage::ids::EtcdIndex; use super::error::E;"),
         (
             "src/wire/peer_frame.rs",
-            "use crate::api::route::strip_authority; use crate::core::event; use protobuf::Message as _;",
+            "use crate::api::router::strip_authority; use crate::core::event; use protobuf::Message as _;",
         ),
         ("src/main.rs", "use ringd::shell; fn main() { ringd::config::x() }"),
         ("storage/src/io/sys.rs", "fn f() { unsafe { g() } }"),

@@ -6,7 +6,7 @@ use ringd_storage::payload::{KeyWrite, WriteMethod};
 use super::error::{ApiError, ErrorCode};
 use super::params::{self, ParamText};
 use crate::api::json;
-use crate::api::route::Method;
+use crate::api::router::Method;
 use crate::core::v2::{Event, NodeView};
 
 /// A valid request to `/v2/keys`.
@@ -137,7 +137,7 @@ fn invalid(code: ErrorCode, name: &str) -> ApiError {
 
 /// Parses a request to the key space.
 ///
-/// `path` is the key of [`crate::api::route::Route::Keys`], and `query` the raw query. `body` is only read for PUT and POST. A TTL
+/// `path` is the key of [`crate::api::router::Route::Keys`], and `query` the raw query. `body` is only read for PUT and POST. A TTL
 /// is counted from `now`. `decoded` is a reusable buffer from which the request may borrow.
 ///
 /// HEAD and methods that keys don't allow are read as GET.

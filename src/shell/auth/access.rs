@@ -9,7 +9,7 @@ use std::rc::Rc;
 use super::credentials::{Api, Caller, Credentials, Sender, VerifyPlan};
 use super::identity::{Proofs, identify};
 use super::tokens::Tokens;
-use crate::api::route::Method;
+use crate::api::router::Method;
 use crate::api::v2::auth::permission_key;
 use crate::api::v2::keys::KeysRequest;
 use crate::config::access::{AccessSettings, KeyHistory};

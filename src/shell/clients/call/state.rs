@@ -9,7 +9,7 @@ use ringd_storage::payload::client::TraceId;
 use super::long::{Lifetime, LongCall};
 use super::responder::ResponseContext;
 use super::results::WorkResult;
-use crate::api::route;
+use crate::api::router;
 use crate::api::v3::method::Method;
 use crate::core::v3::KeyValue;
 use crate::core::v3::auth::Login;
@@ -41,7 +41,7 @@ pub struct Attempt {
 pub struct HttpCall<'a> {
     pub id: CallId,
     pub request: &'a HttpRequest<'a>,
-    pub method: route::Method,
+    pub method: router::Method,
     pub context: ResponseContext,
     pub attempt: Attempt,
     /// Earlier writes of the same connection were not answered yet. Only further writes can be served.
@@ -57,13 +57,13 @@ impl<'a> HttpCall<'a> {
         attempt: Attempt,
     ) -> Self {
         let head = &request.head;
-        let method = route::Method::from_bytes(head.method);
+        let method = router::Method::from_bytes(head.method);
         // As in etcd, only the API for clients has CORS headers.
         let is_api = conn.audience == Audience::Clients;
         let context = ResponseContext {
             http_minor: head.http_minor,
             keep_alive: request.keep_alive,
-            head_only: method == route::Method::Head,
+            head_only: method == router::Method::Head,
             cors: if is_api { front.responder.cors.choose(head.origin) } else { CorsChoice::NONE },
             kind: None,
             begun: attempt.begun,

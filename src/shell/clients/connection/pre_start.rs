@@ -13,7 +13,7 @@ use glommio::sync::Semaphore;
 use ringd_storage::ids::ClusterId;
 
 use super::engine::Engine;
-use crate::api::route::{Method, Route, Routed, route};
+use crate::api::router::{Method, Route, Routed, route};
 use crate::api::{admin, health};
 use crate::shell::host::clock;
 use crate::shell::net::headers::DateHeader;

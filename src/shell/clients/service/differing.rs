@@ -3,7 +3,7 @@
 //! New requests are checked where they begin: in `routes.rs` and in `Session::start_call`. Monitoring continues to work.
 
 use crate::api::access::ConsolePath;
-use crate::api::route::Route;
+use crate::api::router::Route;
 use crate::api::v2::error::{ApiError, ErrorCode};
 use crate::api::v2::members;
 use crate::api::v3::method::Method;
@@ -27,7 +27,7 @@ pub fn rejects_route(route: &Route<'_>) -> bool {
             false
         }
         Route::Version | Route::StatsSelf | Route::StatsLeader | Route::LocalLog | Route::PeerMembers => false,
-        Route::Gateway(_) | Route::Redirect(_) | Route::NotFound | Route::BadTarget => false,
+        Route::Gateway(_) | Route::Takeover | Route::Redirect(_) | Route::NotFound | Route::BadTarget => false,
         _ => true,
     }
 }

@@ -6,9 +6,9 @@ use super::{differing, etcd, permissions};
 use crate::api::access::{self, ConsolePath, Listeners, Requirement, RouteAccess, RouteGroup};
 use crate::api::console::KeyRoute;
 use crate::api::history::error_line;
-use crate::api::route::{Method, MethodVerdict, Route, Routed, route};
+use crate::api::router::{Method, MethodVerdict, Route, Routed, route};
+use crate::api::v3;
 use crate::api::v3::status::{Code, NO_SUCH_PATH, Status};
-use crate::api::{self, v3};
 use crate::config::url::Url;
 use crate::shell::auth::access::{PermissionCheck, PermissionRequest};
 use crate::shell::auth::identity::Proofs;
@@ -99,9 +99,7 @@ fn offered<'a>(
 ) -> (Route<'a>, RouteAccess) {
     let method = Method::from_bytes(head.method);
     let route = if conn.is_peer() && head.path == b"/members" { Route::PeerMembers } else { route };
-    // `Route` is a released type, so this path has no variant.
-    let is_takeover = route == Route::NotFound && head.path == api::takeover::PATH;
-    let row = if is_takeover { api::takeover::ACCESS } else { access::of_route(&route, method) };
+    let row = access::for_route(&route, method);
 
     let is_listening = match row.listeners {
         Listeners::All => true,
@@ -119,7 +117,7 @@ fn offered<'a>(
     if is_listening && is_enabled {
         (route, row)
     } else {
-        (Route::NotFound, access::of_route(&Route::NotFound, method))
+        (Route::NotFound, access::for_route(&Route::NotFound, method))
     }
 }
 
@@ -174,7 +172,7 @@ fn check_and_serve(
         }
         Route::Gateway(Some(called)) if method == Method::Post => json_call(front, call, called, out),
         Route::Gateway(Some(called)) if key(head).is_some() => websocket(call, called, out),
-        Route::NotFound if matches!(requires, Requirement::Root) => takeover::serve(calls, call, query, out),
+        Route::Takeover => takeover::serve(calls, call, query, out),
         Route::History if method == Method::Delete => erase::serve(calls, call, query, out),
         Route::History | Route::PastKeys if method == Method::Get => {
             history::serve(calls, call, route == Route::PastKeys, query, out)

@@ -16,7 +16,7 @@ use futures_lite::future::or;
 
 use super::upstream::{self, HttpProxy, Received, Upstream};
 use crate::api::access::{self, RouteGroup};
-use crate::api::route::{Method, Route, route};
+use crate::api::router::{Method, Route, route};
 use crate::api::v2::proxy::render_endpoints;
 use crate::config::joining::ProxyMode;
 use crate::config::url::Url;
@@ -165,7 +165,7 @@ fn plan(
 ) -> RequestPlan {
     let head = &request.head;
     let date = proxy.date.at(clock::now());
-    let group = access::of_route(&route(head.target, &mut Vec::new()).route, Method::from_bytes(head.method)).group;
+    let group = access::for_route(&route(head.target, &mut Vec::new()).route, Method::from_bytes(head.method)).group;
     // `/` is the console only for browsers, and status 404 of etcd otherwise. Neither response has any data.
     let is_private = group == RouteGroup::Ringd && head.path != b"/";
     let cors = if is_private { proxy.cors.choose_listed(head.origin) } else { proxy.cors.choose(head.origin) };

@@ -23,7 +23,7 @@ use super::{console_keys, pages, status};
 use crate::api::access::ConsolePath;
 use crate::api::browse::{PageKind, PageRequest, RawValue, TreePage, push_key_page};
 use crate::api::console::KeyRoute;
-use crate::api::route::{Method, Route};
+use crate::api::router::{Method, Route};
 use crate::api::v2::members;
 use crate::api::v3::status::INVALID_TOKEN;
 use crate::api::vars;

@@ -2,7 +2,7 @@
 
 use ringd_storage::ids::RaftIndex;
 
-use crate::api::route::{Method, MethodVerdict, Route};
+use crate::api::router::{Method, MethodVerdict, Route};
 use crate::api::v2::members;
 use crate::api::{admin, peer_members};
 use crate::shell::clients::call::state::HttpCall;

@@ -3,7 +3,7 @@
 use super::probes::{self, Probe};
 use super::profile;
 use crate::api::admin;
-use crate::api::route::Route;
+use crate::api::router::Route;
 use crate::api::v2::params::walk_pairs;
 use crate::api::v2::{members, stats};
 use crate::api::vars;

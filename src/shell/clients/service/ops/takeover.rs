@@ -7,7 +7,7 @@ use glommio::timer::Timer;
 
 use crate::api::access::Requirement;
 use crate::api::history::error_line;
-use crate::api::route::Method;
+use crate::api::router::Method;
 use crate::api::takeover::{parse_forced, render};
 use crate::core::etcd::checks::{Check, Checks};
 use crate::core::etcd::trial::Stage;

@@ -3,7 +3,7 @@
 use ringd_storage::payload::AuthWrite;
 use ringd_storage::payload::command::Command;
 
-use crate::api::route::{Method, MethodVerdict, Route};
+use crate::api::router::{Method, MethodVerdict, Route};
 use crate::api::v2::auth::{self, INSUFFICIENT, INVALID_PATH};
 use crate::api::v2::members::{self, INTERNAL, MessageError};
 use crate::config::url::Url;

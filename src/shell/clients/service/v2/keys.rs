@@ -7,7 +7,7 @@ use ringd_storage::payload::KeyWrite;
 use ringd_storage::payload::command::Command;
 
 use super::{admin, watch};
-use crate::api::route::Method;
+use crate::api::router::Method;
 use crate::api::v2::error::{ApiError, ErrorCode};
 use crate::api::v2::keys::{KeysRequest, event_status, parse, render_event};
 use crate::api::v2::listing::{GetBody, Insertion, ListOptions, MissingValue, render_get};

@@ -74,6 +74,8 @@ pub enum Route<'a> {
     PastKeys,
     /// `/config/local/log`: sets the log level of this member.
     LocalLog,
+    /// `/takeover`: runs the checks of a trial, or ends the trial.
+    Takeover,
     /// 301 with this `Location`, whatever the method.
     Redirect(Vec<u8>),
     /// 404 with the text `404 page not found\n`.
@@ -99,9 +101,9 @@ pub enum MethodVerdict {
 }
 
 /// The body limit for changes of the log level or of members, whose usual bodies have tens of bytes.
-const SMALL_BODY_BYTES: u64 = 4 << 10;
+pub(super) const SMALL_BODY_BYTES: u64 = 4 << 10;
 /// Enough for a role with a thousand patterns, or a user with as many roles.
-const AUTH_BODY_BYTES: u64 = 64 << 10;
+pub(super) const AUTH_BODY_BYTES: u64 = 64 << 10;
 
 impl Route<'_> {
     /// The longest request body that the endpoint takes. Keys only have the server's limit for all HTTP/1.1 bodies, and calls
@@ -155,6 +157,7 @@ impl Route<'_> {
             | Self::Pprof(_)
             | Self::Redirect(_)
             | Self::Console(_)
+            | Self::Takeover
             | Self::NotFound
             | Self::BadTarget => {
                 return MethodVerdict::Allowed;
@@ -318,6 +321,7 @@ fn endpoint<'a>(path: &'a [u8], query: &[u8]) -> Route<'a> {
         b"/history" => Route::History,
         b"/history/at" => Route::PastKeys,
         b"/config/local/log" => Route::LocalLog,
+        b"/takeover" => Route::Takeover,
         b"/" | b"/ui" => Route::Console(path),
         _ => {
             if let Some(id) = path.strip_prefix(b"/v2/members/") {
