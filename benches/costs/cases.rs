@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ringd_messages::*;
+use ringd_messages::v3::*;
 use ringd_testkit::bench::Error;
 use ringd_testkit::grpc::GrpcCall;
 use ringd_testkit::v3::{ApiRequest, delete_request, put_request, range_request, txn_request, watch_request};

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use prost::Message;
-use ringd_messages::{Method, PermissionType};
+use ringd_messages::v3::{Method, PermissionType};
 use ringd_testkit::bench::Error;
 use ringd_testkit::bench::servers::Server;
 use ringd_testkit::grpc::{GrpcCall, GrpcClient};

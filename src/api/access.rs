@@ -5,12 +5,12 @@
 
 use super::console::KeyRoute;
 use super::router::{Method, MethodVerdict, Route};
-use super::v3::auth;
-use super::v3::method::Method as Call;
+use super::v3::rpc::Method as Call;
 use super::v3::status::Status;
+use super::v3::{auth, maintenance};
 use crate::core::v3::auth::AccessRequest;
 
-pub use super::compat::of_route;
+pub use super::compat::{of_call, of_route};
 
 /// What a client needs for a request.
 #[derive(Clone, Copy, Debug)]
@@ -24,7 +24,7 @@ pub enum Requirement<'a> {
     V3(AccessRequest<'a>),
     /// Root of an API that has auth, if either has. The request affects both APIs.
     Root,
-    /// The request is a call of the v3 API: see [`of_call`].
+    /// The request is a call of the v3 API: see [`for_call`].
     Call,
 }
 
@@ -138,27 +138,69 @@ pub(crate) fn for_route(route: &Route<'_>, method: Method) -> RouteAccess {
     RouteAccess { listeners, group, requires }
 }
 
-/// What a call of the v3 API requires: the rule of etcd ([`auth::needs`]), extended to calls that also affect the v2 API.
+/// What a call of the v3 API requires before its service handles it: the rule of etcd 3.6, extended to calls that also affect the v2
+/// API. Calls with keys or leases are checked again by their service, which knows the affected keys.
 ///
 /// # Errors
 /// The message is malformed.
-pub fn of_call(call: Call, message: &[u8]) -> Result<Requirement<'_>, Status> {
-    let is_shared = matches!(
-        call,
+pub(crate) fn for_call(call: Call, message: &[u8]) -> Result<Requirement<'_>, Status> {
+    use Requirement::{Keys, Nothing, Root, V3};
+
+    Ok(match call {
+        Call::Range | Call::RangeStream | Call::Put | Call::DeleteRange | Call::Txn | Call::Watch => Keys,
+        // Clients ask whether they need a login.
+        Call::Authenticate | Call::AuthStatus => Nothing,
+        // Health probes come from load balancers, which have no users.
+        Call::HealthCheck | Call::HealthWatch => Nothing,
+        Call::LeaseGrant
+        | Call::LeaseRevoke
+        | Call::LeaseKeepAlive
+        | Call::LeaseTimeToLive
+        | Call::LeaseLeases
+        | Call::MemberList
+        | Call::Status
+        | Call::Lock
+        | Call::Unlock
+        | Call::Campaign
+        | Call::Proclaim
+        | Call::Leader
+        | Call::Observe
+        | Call::Resign => V3(AccessRequest::AnyUser),
+        Call::Alarm if !maintenance::changes_alarms(message)? => V3(AccessRequest::AnyUser),
+        Call::UserGet => V3(AccessRequest::User(auth::parse_name(message)?)),
+        Call::RoleGet => V3(AccessRequest::Role(auth::parse_name(message)?)),
+        Call::Compact
+        | Call::Hash
+        | Call::HashKv
+        | Call::Snapshot
+        | Call::AuthDisable
+        | Call::UserAdd
+        | Call::UserList
+        | Call::UserDelete
+        | Call::UserChangePassword
+        | Call::UserGrantRole
+        | Call::UserRevokeRole
+        | Call::RoleAdd
+        | Call::RoleList
+        | Call::RoleDelete
+        | Call::RoleGrantPermission
+        | Call::RoleRevokePermission => V3(AccessRequest::Root),
         Call::MemberAdd
-            | Call::MemberRemove
-            | Call::MemberUpdate
-            | Call::MemberPromote
-            | Call::MoveLeader
-            | Call::Downgrade
-            | Call::Alarm
-            | Call::Defragment
-            | Call::AuthEnable
-    );
-    Ok(match auth::needs(call, message)? {
-        None => Requirement::Keys,
-        Some(AccessRequest::Public) => Requirement::Nothing,
-        Some(AccessRequest::Root) if is_shared => Requirement::Root,
-        Some(request) => Requirement::V3(request),
+        | Call::MemberRemove
+        | Call::MemberUpdate
+        | Call::MemberPromote
+        | Call::MoveLeader
+        | Call::Downgrade
+        | Call::Alarm
+        | Call::Defragment
+        | Call::AuthEnable => Root,
     })
+}
+
+#[test]
+fn listing_alarms_needs_a_login_and_changing_them_needs_root() {
+    // The first field of the request is its action.
+    assert!(matches!(for_call(Call::Alarm, b""), Ok(Requirement::V3(AccessRequest::AnyUser))));
+    assert!(matches!(for_call(Call::Alarm, b"\x08\x01"), Ok(Requirement::Root)));
+    assert!(matches!(for_call(Call::Alarm, b"\x08\x02"), Ok(Requirement::Root)));
 }

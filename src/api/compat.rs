@@ -1,8 +1,9 @@
 //! The released routes, which can't grow, and the functions that take them. Their successor in `router.rs` describes the variants.
 
-use super::access::{self, RouteAccess};
+use super::access::{self, Requirement, RouteAccess};
 use super::router::{self, AUTH_BODY_BYTES, Method, MethodVerdict, SMALL_BODY_BYTES};
 use super::v3::method::Method as Call;
+use super::v3::status::Status;
 
 /// Maps the method and target of a request to an endpoint.
 pub mod route {
@@ -66,7 +67,7 @@ macro_rules! convert_routes {
             fn from_current(route: router::Route<'a>) -> Self {
                 match route {
                     $(router::Route::$variant $(($value))? => Self::$variant $(($value))?,)*
-                    router::Route::Gateway(call) => Self::Gateway(call),
+                    router::Route::Gateway(call) => Self::Gateway(call.and_then(|call| Call::at(call.path()))),
                     _ => Self::NotFound,
                 }
             }
@@ -74,7 +75,7 @@ macro_rules! convert_routes {
             fn to_current(&self) -> router::Route<'a> {
                 match self.clone() {
                     $(Self::$variant $(($value))? => router::Route::$variant $(($value))?,)*
-                    Self::Gateway(call) => router::Route::Gateway(call),
+                    Self::Gateway(call) => router::Route::Gateway(call.map(Into::into)),
                 }
             }
         }
@@ -116,4 +117,9 @@ impl Route<'_> {
 #[must_use]
 pub fn of_route(route: &Route<'_>, method: Method) -> RouteAccess {
     access::for_route(&route.to_current(), method)
+}
+
+/// What a call of the v3 API requires. Fails if the message is malformed.
+pub fn of_call(call: Call, message: &[u8]) -> Result<Requirement<'_>, Status> {
+    access::for_call(call.into(), message)
 }

@@ -5,7 +5,7 @@ use serde_json::{Map, Value, json};
 
 use super::v2::params::walk_pairs;
 use super::v3::json::calls;
-use super::v3::method::Method as Call;
+use super::v3::rpc::Method as Call;
 use crate::history::diffs::put_diffs;
 
 /// A path of the console beside those of [`ConsolePath`](super::access::ConsolePath).
@@ -27,7 +27,7 @@ impl KeyRoute {
             _ => match path.strip_prefix(b"/ui/v3/")? {
                 name @ (b"kv/range" | b"watch" | b"cluster/member/list" | b"lease/leases" | b"lease/timetolive")
                 | name @ (b"auth/authenticate" | b"auth/user/list" | b"auth/user/get")
-                | name @ (b"auth/role/list" | b"auth/role/get") => calls::named(name).map(Self::Read),
+                | name @ (b"auth/role/list" | b"auth/role/get") => calls::method_at(name).map(Self::Read),
                 _ => None,
             },
         }

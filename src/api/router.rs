@@ -2,7 +2,7 @@
 
 use super::v2::params::decode_percent;
 use super::v3::json::calls;
-use super::v3::method::Method as Call;
+use super::v3::rpc::Method as Call;
 
 /// A request method. Methods that no endpoint distinguishes are `Other`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -299,7 +299,7 @@ fn endpoint<'a>(path: &'a [u8], query: &[u8]) -> Route<'a> {
         };
     }
     if let Some(name) = path.strip_prefix(b"/v3/").or_else(|| path.strip_prefix(b"/v3beta/")) {
-        return Route::Gateway(calls::named(name));
+        return Route::Gateway(calls::method_at(name));
     }
     match path {
         b"/v2/members" | b"/v2/members/" => Route::Members,

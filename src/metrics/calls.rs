@@ -4,7 +4,7 @@
 use std::cell::{Cell, OnceCell};
 use std::time::Duration;
 
-use ringd_messages::CODES;
+use ringd_messages::v3::CODES;
 
 use super::cells::{Histogram, LabeledValue, add, doubling, get, nanos};
 

@@ -5,7 +5,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use ringd_messages::*;
+use ringd_messages::v3::*;
 use ringd_storage::io::fs::FsFile;
 use ringd_storage::log::format::{PAGE_BYTES, frame_crc, frame_header};
 use ringd_storage::log::scan::{NextFrame, SegmentReader};

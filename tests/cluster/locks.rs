@@ -4,7 +4,7 @@ use std::process::Command;
 use std::thread::{scope, sleep};
 use std::time::Duration;
 
-use ringd_messages::{LeaseGrantRequest, LeaseKeepAliveRequest};
+use ringd_messages::v3::{LeaseGrantRequest, LeaseKeepAliveRequest};
 use ringd_testkit::cluster::{Cluster, others};
 use ringd_testkit::grpc::GrpcClient;
 use ringd_testkit::{Server, free_port};

@@ -100,7 +100,7 @@ fn cluster_with_a_small_member() -> Cluster {
 }
 
 /// Each key counts four times, for the index of a snapshot.
-fn long_key_requests() -> impl Iterator<Item = ringd_messages::PutRequest> {
+fn long_key_requests() -> impl Iterator<Item = ringd_messages::v3::PutRequest> {
     (0..70).map(|number| put_request(&format!("{number:02}{}", "k".repeat(500_000)), ""))
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ringd_messages::*;
+use ringd_messages::v3::*;
 use ringd_testkit::cluster::{Cluster, others};
 use ringd_testkit::{wait_for, wait_until};
 

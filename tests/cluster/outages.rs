@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ringd_messages::RangeRequest;
+use ringd_messages::v3::RangeRequest;
 use ringd_testkit::cluster::{Cluster, others};
 use ringd_testkit::grpc::{GrpcClient, GrpcStatus};
 use ringd_testkit::v3::{put_request, range_request, watch_request};

@@ -1,6 +1,6 @@
 //! Users, tokens and permissions, as all members apply them.
 
-use ringd_messages::*;
+use ringd_messages::v3::*;
 use ringd_testkit::cluster::{Cluster, others};
 use ringd_testkit::grpc::GrpcClient;
 use ringd_testkit::v3::{put_request, range_request, watch_request};
@@ -106,7 +106,7 @@ fn tokens_and_permissions_are_valid_at_all_members_at_once() {
     for round in 0..9 {
         let [first, second, third] = [0, 1, 2].map(|step| &clients[(round + step) % 3]);
         let user = format!("user{round}");
-        let add = AuthUserAddRequest { name: user.clone(), password: "pw".to_owned(), options: None };
+        let add = AuthUserAddRequest { name: user.clone(), password: "pw".to_owned(), ..Default::default() };
         first.call_with(&root, &add).expect("a user");
         let token = second.log_in(&user, "pw").expect("a token");
         let token = [("token", token.as_str())];

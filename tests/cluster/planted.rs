@@ -1,6 +1,6 @@
 //! Plants defects in the history of a real cluster, which the checks must find.
 
-use ringd_messages::*;
+use ringd_messages::v3::*;
 use ringd_testkit::grpc::GrpcStatus;
 use ringd_testkit::v3::revision;
 

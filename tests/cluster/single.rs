@@ -1,6 +1,6 @@
 //! A cluster of one member: full snapshots on request, and damaged values that no other member can supply.
 
-use ringd_messages::*;
+use ringd_messages::v3::*;
 use ringd_testkit::v3::{put_request, txn_request};
 use ringd_testkit::{Instance, Server, damage_value};
 

@@ -11,7 +11,7 @@ use std::thread::{JoinHandle, sleep, spawn};
 use std::time::{Duration, Instant};
 
 use prost::Message;
-use ringd_messages::*;
+use ringd_messages::v3::*;
 use ringd_testkit::cluster::Cluster;
 use ringd_testkit::v3::{FailoverClient, put_request, txn_request, watch_request};
 use ringd_testkit::{wait_for, wait_until};

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use ringd_messages::RangeRequest;
+use ringd_messages::v3::RangeRequest;
 use ringd_testkit::v3::range_request;
 use ringd_testkit::{Instance, Server, snapshot_indexes, wait_until, without_settings};
 

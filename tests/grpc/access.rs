@@ -7,7 +7,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use ringd::api::access::ConsolePath;
 use ringd::api::router::{self, Route};
-use ringd_messages::*;
+use ringd_messages::v3::*;
 use ringd_testkit::grpc::GrpcClient;
 use ringd_testkit::{Client, HttpResponse, Instance, Server, wait_until};
 use serde_json::{Value, json};

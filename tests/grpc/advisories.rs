@@ -1,6 +1,6 @@
 //! Security advisories of etcd: clients attempt the actions that an affected etcd permits.
 
-use ringd_messages::*;
+use ringd_messages::v3::*;
 use ringd_testkit::grpc::GrpcClient;
 use ringd_testkit::v3::{put_request, range_request, txn_request, watch_request};
 use ringd_testkit::{Instance, Server};

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use ringd_messages::*;
+use ringd_messages::v3::*;
 use ringd_testkit::grpc::{GrpcCall, GrpcClient};
 use ringd_testkit::v3::{ApiRequest, delete_request, put_request, range_request, revision, watch_request};
 use ringd_testkit::{Instance, Server, wait_for, wait_until};
@@ -177,14 +177,14 @@ fn changes_of_users_apply_to_the_next_call_of_a_connection() {
     reads_fail(&token, DENIED);
     grant("root");
     reads_succeed(&token);
-    let password = AuthUserChangePasswordRequest { name: user(), password: "new".to_owned() };
+    let password = AuthUserChangePasswordRequest { name: user(), password: "new".to_owned(), ..Default::default() };
     client.call_with(&root, &password).expect("a password");
     reads_fail(&token, INVALID_TOKEN);
     let token = client.log_in("al", "new").expect("a token");
     reads_succeed(&token);
     client.call_with(&root, &AuthUserDeleteRequest { name: user() }).expect("the user is deleted");
     reads_fail(&token, INVALID_TOKEN);
-    let add = AuthUserAddRequest { name: user(), password: "new".to_owned(), options: None };
+    let add = AuthUserAddRequest { name: user(), password: "new".to_owned(), ..Default::default() };
     client.call_with(&root, &add).expect("a user");
     reads_fail(&token, INVALID_TOKEN);
     grant("root");
@@ -229,7 +229,8 @@ fn signed_tokens_are_valid_after_a_restart_until_the_password_changes() {
     let _server = instance.start();
     let client = instance.grpc();
     client.call_with(&al, &put_request("a", "2")).expect("a put");
-    let password = AuthUserChangePasswordRequest { name: "al".to_owned(), password: "new".to_owned() };
+    let password =
+        AuthUserChangePasswordRequest { name: "al".to_owned(), password: "new".to_owned(), ..Default::default() };
     client.call_with(&[("token", &log_in(&client, "root"))], &password).expect("a password");
     let invalid = client.call_with(&al, &put_request("a", "3")).expect_err("the password has changed");
     assert_eq!(invalid.to_string(), INVALID_TOKEN);

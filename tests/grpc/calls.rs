@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use prost::Message as _;
-use ringd_messages::*;
+use ringd_messages::v3::*;
 use ringd_testkit::grpc::{GrpcCall, GrpcClient};
 use ringd_testkit::v3::{delete_request, put_request, range_request, revision, txn_request, watch_request};
 use ringd_testkit::{wait_for, wait_until};

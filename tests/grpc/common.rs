@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use ringd_messages::*;
+use ringd_messages::v3::*;
 use ringd_testkit::grpc::{GrpcCall, GrpcClient};
 use ringd_testkit::{Instance, PATIENCE, Server, free_port};
 

@@ -1,6 +1,6 @@
 //! Reads and watches of slow clients during compactions.
 
-use ringd_messages::*;
+use ringd_messages::v3::*;
 use ringd_testkit::grpc::{GrpcCall, GrpcClient};
 use ringd_testkit::v3::{put_request, range_request, watch_request};
 use ringd_testkit::{Instance, wait_until};

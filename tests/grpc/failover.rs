@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
 use std::sync::LazyLock;
 
-use ringd_messages::*;
+use ringd_messages::v3::*;
 use ringd_testkit::cluster::{Cluster, ClusterNode};
 use ringd_testkit::v3::{put_request, range_request, txn_request, watch_request};
 use ringd_testkit::{Client, Instance, PATIENCE, Server, build_program, free_port, wait_for, wait_until};

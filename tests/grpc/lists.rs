@@ -1,7 +1,7 @@
 //! Long lists that clients can grow: watches during changes of roles, and the queues of locks and elections. `benches/costs`
 //! measures their processor time.
 
-use ringd_messages::*;
+use ringd_messages::v3::*;
 use ringd_testkit::grpc::{GrpcCall, GrpcClient};
 use ringd_testkit::v3::{delete_request, put_request, watch_request};
 use ringd_testkit::wait_until;

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use ringd_messages::*;
+use ringd_messages::v3::*;
 use ringd_testkit::grpc::GrpcClient;
 use ringd_testkit::v3::{
     LONG_VALUES, LOW_MEMORY, delete_request, long_key, long_value, put_request, range_request, revision, txn_request,

@@ -4,7 +4,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
-use ringd_messages::*;
+use ringd_messages::v3::*;
 use ringd_testkit::Instance;
 use ringd_testkit::v3::{put_request, range_request};
 use serde_json::{Value, json};

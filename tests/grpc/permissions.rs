@@ -6,9 +6,9 @@ use std::path::Path;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use ringd::api::v3::json::calls::named;
+use ringd::api::v3::json::calls::method_at;
 use ringd::api::v3::json::read::read;
-use ringd_messages::*;
+use ringd_messages::v3::*;
 use ringd_testkit::grpc::GrpcClient;
 use ringd_testkit::v3::put_request;
 use ringd_testkit::{Instance, PATIENCE};
@@ -65,7 +65,8 @@ pub fn calls() -> Vec<(String, String)> {
 }
 
 pub fn json_route(method: Method) -> Option<String> {
-    let path = JSON_ROUTES.split(' ').find(|path| named(path.as_bytes()).expect("a route of the gateway") == method);
+    let path =
+        JSON_ROUTES.split(' ').find(|path| method_at(path.as_bytes()).expect("a route of the gateway") == method);
     path.map(|path| format!("/v3/{path}"))
 }
 

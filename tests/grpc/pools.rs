@@ -3,7 +3,7 @@
 use std::io::Write as _;
 use std::net::TcpStream;
 
-use ringd_messages::*;
+use ringd_messages::v3::*;
 use ringd_testkit::v3::{range_request, txn_request, watch_request};
 use ringd_testkit::wait_until;
 

@@ -3,7 +3,7 @@
 use std::io::Read as _;
 
 use prost::Message as _;
-use ringd_messages::*;
+use ringd_messages::v3::*;
 use ringd_testkit::grpc::{GrpcCall, GrpcClient};
 use ringd_testkit::v3::{put_request, range_request, txn_request, watch_request};
 use ringd_testkit::{Client, Instance, PATIENCE, free_port, wait_until};

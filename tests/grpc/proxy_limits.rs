@@ -5,7 +5,7 @@ use std::io::Write as _;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use prost::Message as _;
-use ringd_messages::*;
+use ringd_messages::v3::*;
 use ringd_testkit::grpc::GrpcCall;
 use ringd_testkit::v3::{range_request, watch_request};
 use ringd_testkit::{Server, wait_until};

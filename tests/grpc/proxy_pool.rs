@@ -1,6 +1,6 @@
 //! `ringd grpc-proxy` with a full pool for requests, which has 256 MiB.
 
-use ringd_messages::Method;
+use ringd_messages::v3::Method;
 use ringd_testkit::grpc::GrpcCall;
 
 use super::common::{open, proxy, start};

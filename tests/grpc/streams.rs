@@ -10,7 +10,7 @@ use base64::engine::general_purpose::STANDARD;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use prost::Message as _;
-use ringd_messages::*;
+use ringd_messages::v3::*;
 use ringd_testkit::grpc::{GrpcCall, GrpcClient};
 use ringd_testkit::transport::translates_to_http2;
 use ringd_testkit::v3::{delete_request, put_request, range_request, revision, txn_request, watch_request};

@@ -1,6 +1,6 @@
 //! Full pools of memory make calls wait, and no call fails because of another client.
 
-use ringd_messages::*;
+use ringd_messages::v3::*;
 use ringd_testkit::v3::{delete_request, put_request, range_request, txn_request, watch_request};
 use ringd_testkit::wait_until;
 

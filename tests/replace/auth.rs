@@ -3,7 +3,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use prost::Message;
-use ringd_messages::*;
+use ringd_messages::v3::*;
 use ringd_testkit::grpc::GrpcStatus;
 use ringd_testkit::v3::{put_request, watch_request};
 use ringd_testkit::{Client, wait_for, wait_until};
@@ -36,7 +36,7 @@ impl Replacement {
     /// Adds users whose passwords are their names, and gives root its role.
     pub fn add_users(&self, names: &[&str]) {
         for &name in names {
-            let user = AuthUserAddRequest { name: name.to_owned(), password: name.to_owned(), options: None };
+            let user = AuthUserAddRequest { name: name.to_owned(), password: name.to_owned(), ..Default::default() };
             self.call_once(0, &user, "already exists");
         }
         self.call(0, &AuthUserGrantRoleRequest { user: "root".to_owned(), role: "root".to_owned() });
@@ -131,7 +131,10 @@ fn tokens_are_valid_in_both_programs_and_outlast_the_takeover() {
     cluster.check_tokens();
 
     let old = cluster.token(1, "al", "al");
-    cluster.call(1, &AuthUserChangePasswordRequest { name: "al".to_owned(), password: "new".to_owned() });
+    cluster.call(
+        1,
+        &AuthUserChangePasswordRequest { name: "al".to_owned(), password: "new".to_owned(), ..Default::default() },
+    );
     let new = cluster.token(1, "al", "new");
     assert_eq!(cluster.put_with(1, &old, "a"), "UNAUTHENTICATED");
 

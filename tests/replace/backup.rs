@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use ringd_messages::{AlarmAction, AlarmRequest, AlarmType};
+use ringd_messages::v3::{AlarmAction, AlarmRequest, AlarmType};
 use ringd_testkit::v3::put_request;
 use ringd_testkit::{build_program, wait_until};
 

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use ringd_messages::*;
+use ringd_messages::v3::*;
 use ringd_testkit::v3::{delete_request, put_request, range_request, revision};
 use ringd_testkit::{wait_for, wait_until};
 

@@ -1,6 +1,6 @@
 //! Members without data that join an etcd cluster.
 
-use ringd_messages::{MemberAddRequest, MemberRemoveRequest, RangeRequest};
+use ringd_messages::v3::{MemberAddRequest, MemberRemoveRequest, RangeRequest};
 use ringd_testkit::v3::range_request;
 use ringd_testkit::wait_until;
 

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use prost::Message;
 use ringd_core::etcd::wrap::wrap;
 use ringd_core::raft::entries::{entry_from_record, entry_ref};
-use ringd_messages::*;
+use ringd_messages::v3::*;
 use ringd_storage::etcd::dir::EtcdDir;
 use ringd_storage::ids::RaftIndex;
 use ringd_testkit::grpc::GrpcStatus;

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use ringd_messages::{LeaseGrantRequest, LeaseKeepAliveRequest, LeaseTimeToLiveRequest, PutRequest};
+use ringd_messages::v3::{LeaseGrantRequest, LeaseKeepAliveRequest, LeaseTimeToLiveRequest, PutRequest};
 use ringd_testkit::v3::put_request;
 use ringd_testkit::wait_until;
 

@@ -1,6 +1,6 @@
 //! Trials in which all members run ringd, and `ringctl takeover`.
 
-use ringd_messages::*;
+use ringd_messages::v3::*;
 use ringd_testkit::v3::{put_request, range_request};
 use ringd_testkit::wait_until;
 
@@ -23,7 +23,7 @@ fn change(cluster: &Replacement, member: usize, round: i64) {
     cluster.call_once(member, &LeaseGrantRequest { id: lease, ttl: 9000 + round }, "already exists");
     cluster.call(member, &PutRequest { lease, ..put_request(&name, "value") });
 
-    let user = AuthUserAddRequest { name: name.clone(), password: name.clone(), options: None };
+    let user = AuthUserAddRequest { name: name.clone(), password: name.clone(), ..Default::default() };
     let perm = Permission { perm_type: PermissionType::Read.into(), key: name.clone().into(), range_end: Vec::new() };
     cluster.call_once(member, &user, "already exists");
     cluster.call_once(member, &AuthRoleAddRequest { name: name.clone() }, "already exists");

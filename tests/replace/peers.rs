@@ -2,7 +2,7 @@
 
 use std::thread::scope;
 
-use ringd_messages::MemberRemoveRequest;
+use ringd_messages::v3::MemberRemoveRequest;
 use ringd_testkit::v3::put_request;
 use ringd_testkit::{Client, HttpResponse, PATIENCE, wait_until};
 

@@ -1,6 +1,6 @@
 //! A cluster that comes from etcd shows its clients no more than etcd did, unless flags say otherwise.
 
-use ringd_messages::*;
+use ringd_messages::v3::*;
 use ringd_testkit::{Client, HttpResponse, PATIENCE, wait_for, wait_until};
 
 use super::replacement::Program::Ringd;

@@ -6,7 +6,7 @@ use std::cell::Cell;
 use std::time::Instant;
 
 use prost::Message;
-use ringd_messages::*;
+use ringd_messages::v3::*;
 use ringd_storage::mix::splitmix;
 use ringd_testkit::v3::{delete_request, put_request, range_request, txn_request};
 use ringd_testkit::{PATIENCE, wait_until};
@@ -113,7 +113,10 @@ impl RandomClient {
         match self.below(20) {
             0 => {
                 let options = Some(UserAddOptions { no_password: true });
-                self.as_root(Method::UserAdd, &AuthUserAddRequest { name: user, password: String::new(), options });
+                self.as_root(
+                    Method::UserAdd,
+                    &AuthUserAddRequest { name: user, password: String::new(), options, ..Default::default() },
+                );
             }
             1 => self.as_root(Method::UserDelete, &AuthUserDeleteRequest { name: "bo".to_owned() }),
             2..5 => self.as_root(Method::RoleAdd, &AuthRoleAddRequest { name: role }),

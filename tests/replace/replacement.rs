@@ -10,7 +10,7 @@ use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 use prost::Message;
-use ringd_messages::*;
+use ringd_messages::v3::*;
 use ringd_testkit::authority::CertificateFiles;
 use ringd_testkit::cluster::Cluster;
 use ringd_testkit::grpc::{GrpcClient, GrpcStatus};

@@ -6,7 +6,7 @@ use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use ringd_messages::*;
+use ringd_messages::v3::*;
 use ringd_storage::etcd::dir::EtcdDir;
 use ringd_storage::payload::protobuf::{number_in, push_bytes, push_message, push_number, push_varint};
 use ringd_testkit::disk::text;

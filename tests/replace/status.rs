@@ -1,6 +1,6 @@
 //! The log, the metrics, `endpoint status` and the console show the stage, and whether the way back is open.
 
-use ringd_messages::{DowngradeAction, DowngradeRequest, Method};
+use ringd_messages::v3::{DowngradeAction, DowngradeRequest, Method};
 use ringd_testkit::{wait_for, wait_until};
 
 use super::replacement::Program::Ringd;

@@ -1,6 +1,6 @@
 //! Elections in a trial, and the conditions for the takeover.
 
-use ringd_messages::*;
+use ringd_messages::v3::*;
 use ringd_testkit::v3::put_request;
 use ringd_testkit::wait_until;
 

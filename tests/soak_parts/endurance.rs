@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
-use ringd_messages::*;
+use ringd_messages::v3::*;
 use ringd_testkit::cluster::Cluster;
 use ringd_testkit::grpc::GrpcClient;
 use ringd_testkit::load::resident;

@@ -4,7 +4,7 @@
 
 use std::path::{Path, PathBuf};
 
-use ringd_messages::AlarmRequest;
+use ringd_messages::v3::AlarmRequest;
 use ringd_storage::payload::FormatLevel;
 use ringd_testkit::cluster::Cluster;
 use ringd_testkit::v3::{put_request, revision};

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
-use ringd_messages::MoveLeaderRequest;
+use ringd_messages::v3::MoveLeaderRequest;
 use tempfile::TempDir;
 
 use crate::grpc::GrpcClient;

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use ringd_messages::{LeaseGrantRequest, PutRequest};
+use ringd_messages::v3::{LeaseGrantRequest, PutRequest};
 
 use crate::grpc::GrpcClient;
 use crate::v3::{delete_request, revision};

@@ -5,7 +5,7 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use prost::Message;
-use ringd_messages::*;
+use ringd_messages::v3::*;
 
 use crate::PATIENCE;
 use crate::grpc::{CallProgress, GrpcCall, GrpcClient, GrpcStatus};
@@ -213,7 +213,7 @@ impl GrpcClient {
 
     /// Adds a user whose password is the name.
     pub fn add_user(&self, name: &str) -> Result<HeadOnly, GrpcStatus> {
-        self.call(&AuthUserAddRequest { name: name.to_owned(), password: name.to_owned(), options: None })
+        self.call(&AuthUserAddRequest { name: name.to_owned(), password: name.to_owned(), ..Default::default() })
     }
 }
 

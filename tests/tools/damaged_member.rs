@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use ringd_messages::RangeRequest;
+use ringd_messages::v3::RangeRequest;
 use ringd_testkit::v3::range_request;
 use ringd_testkit::{Instance, Server, damage_value, scratch, snapshots_beyond};
 use tempfile::TempDir;

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use ringd_messages::{PutRequest, WatchCreateRequest, WatchResponse};
+use ringd_messages::v3::{PutRequest, WatchCreateRequest, WatchResponse};
 use ringd_testkit::Instance;
 use ringd_testkit::v3::{put_request, range_request, watch_request};
 

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::process::Output;
 
 use Program::{Ringwal, V2, V3};
-use ringd_messages::{DeleteRangeRequest, PutRequest};
+use ringd_messages::v3::{DeleteRangeRequest, PutRequest};
 use ringd_testkit::grpc::GrpcClient;
 use ringd_testkit::wait_until;
 use serde_json::{Value, json};

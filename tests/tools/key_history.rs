@@ -7,7 +7,7 @@ use std::thread;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use ringd_messages::{DeleteRangeRequest, PutRequest};
+use ringd_messages::v3::{DeleteRangeRequest, PutRequest};
 use ringd_testkit::cluster::Cluster;
 use ringd_testkit::grpc::GrpcClient;
 use ringd_testkit::v3::put_request;

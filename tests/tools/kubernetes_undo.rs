@@ -1,6 +1,6 @@
 //! Restores and the feed for the objects that a real Kubernetes has written.
 
-use ringd_messages::PutRequest;
+use ringd_messages::v3::PutRequest;
 use ringd_testkit::grpc::GrpcClient;
 use ringd_testkit::recording::{Change, Recording};
 use ringd_testkit::v3::delete_request;

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use ringd_messages::{CompactionRequest, HashKVRequest, LeaseGrantRequest, LeaseTimeToLiveRequest, PutRequest};
+use ringd_messages::v3::{CompactionRequest, HashKVRequest, LeaseGrantRequest, LeaseTimeToLiveRequest, PutRequest};
 use ringd_testkit::cluster::Cluster;
 use ringd_testkit::grpc::GrpcClient;
 use ringd_testkit::v3::put_request;

@@ -1,5 +1,4 @@
-//! Messages of the Auth service, and the permissions that the calls of all services need. `core/v3/auth/permissions.rs` checks
-//! them.
+//! Messages of the Auth service.
 
 use base64::Engine as _;
 use base64::alphabet::STANDARD;
@@ -7,12 +6,13 @@ use base64::engine::{GeneralPurpose, GeneralPurposeConfig};
 use ringd_storage::ids::{AuthRevision, Revision};
 use ringd_storage::payload::v3_auth::{Access, Change, PermissionRecord};
 
-use super::method::Method;
 use super::proto::{push_bytes, push_message, push_nested, push_number, read};
 use super::response::Origin;
+use super::rpc::Method;
 use super::status::{self, Code, Status};
-use crate::core::v3::auth::{AccessRequest, Permission};
+use crate::core::v3::auth::Permission;
 
+pub use super::compat::{given_hash, needs, parse_request, with_etcd_code};
 #[doc(hidden)]
 pub use crate::compat::api_v3_auth::*;
 
@@ -25,7 +25,7 @@ const BASE64: GeneralPurpose =
 pub enum AuthCall<'a> {
     /// Exchange a plain password for a token.
     Authenticate { user: &'a str, password: &'a str },
-    /// Set a user's password, which is given in plain text unless the request has a [`given_hash`]. `is_new` creates the user.
+    /// Set a user's password, which is given in plain text unless the request has a [hash](parse_hash). `is_new` creates the user.
     SetPassword { user: &'a str, password: &'a str, is_new: bool },
     /// Any other change of users and roles.
     Change(Change<'a>),
@@ -80,7 +80,7 @@ impl<'a> RequestFields<'a> {
 ///
 /// # Errors
 /// The message is malformed or incomplete, or the method belongs to another service.
-pub fn parse_request(method: Method, message: &[u8]) -> Result<AuthCall<'_>, Status> {
+pub(crate) fn parse_call(method: Method, message: &[u8]) -> Result<AuthCall<'_>, Status> {
     let fields = RequestFields::read(message)?;
     let change = match method {
         Method::Authenticate => return Ok(AuthCall::Authenticate { user: fields.text(1)?, password: fields.text(2)? }),
@@ -128,7 +128,7 @@ pub fn parse_request(method: Method, message: &[u8]) -> Result<AuthCall<'_>, Sta
 ///
 /// # Errors
 /// The message is malformed, or `hashedPassword` isn't base64.
-pub fn given_hash(method: Method, message: &[u8]) -> Result<Option<String>, Status> {
+pub(crate) fn parse_hash(method: Method, message: &[u8]) -> Result<Option<String>, Status> {
     let (fields, is_new) = (RequestFields::read(message)?, method == Method::UserAdd);
     let encoded = fields.text(if is_new { 4 } else { 3 })?;
     if !fields.bytes(2).is_empty() || (is_new && encoded.is_empty()) {
@@ -160,80 +160,13 @@ fn permission_of(message: &[u8]) -> Result<PermissionRecord<'_>, Status> {
     Ok(PermissionRecord { access, key: fields.bytes(2), end: fields.bytes(3) })
 }
 
-/// The permission that a call needs before its service handles it, as in etcd 3.6. `None` if only the keys in the request
-/// decide. Calls with keys or leases are checked again by their service, which knows the affected keys.
-///
-/// # Errors
-/// The message is malformed.
-pub fn needs(method: Method, message: &[u8]) -> Result<Option<AccessRequest<'_>>, Status> {
-    Ok(Some(match method {
-        Method::Range | Method::RangeStream | Method::Put | Method::DeleteRange | Method::Txn | Method::Watch => {
-            return Ok(None);
-        }
-        // Clients ask whether they need a login.
-        Method::Authenticate | Method::AuthStatus => AccessRequest::Public,
-        Method::LeaseGrant
-        | Method::LeaseRevoke
-        | Method::LeaseKeepAlive
-        | Method::LeaseTimeToLive
-        | Method::LeaseLeases
-        | Method::MemberList
-        | Method::Status
-        | Method::Lock
-        | Method::Unlock
-        | Method::Campaign
-        | Method::Proclaim
-        | Method::Leader
-        | Method::Observe
-        | Method::Resign => AccessRequest::AnyUser,
-        // Health probes come from load balancers, which have no users.
-        Method::HealthCheck | Method::HealthWatch => AccessRequest::Public,
-        Method::Alarm if !changes_alarms(message)? => AccessRequest::AnyUser,
-        Method::Alarm
-        | Method::Compact
-        | Method::MemberAdd
-        | Method::MemberRemove
-        | Method::MemberUpdate
-        | Method::MemberPromote
-        | Method::Defragment
-        | Method::Hash
-        | Method::HashKv
-        | Method::Snapshot
-        | Method::MoveLeader
-        | Method::Downgrade => AccessRequest::Root,
-        Method::UserGet => AccessRequest::User(RequestFields::read(message)?.text(1)?),
-        Method::RoleGet => AccessRequest::Role(RequestFields::read(message)?.text(1)?),
-        Method::AuthEnable
-        | Method::AuthDisable
-        | Method::UserAdd
-        | Method::UserList
-        | Method::UserDelete
-        | Method::UserChangePassword
-        | Method::UserGrantRole
-        | Method::UserRevokeRole
-        | Method::RoleAdd
-        | Method::RoleList
-        | Method::RoleDelete
-        | Method::RoleGrantPermission
-        | Method::RoleRevokePermission => AccessRequest::Root,
-    }))
-}
-
-/// Whether an `AlarmRequest` does more than list alarms.
-fn changes_alarms(message: &[u8]) -> Result<bool, Status> {
-    let mut action = 0;
-    read::<Status>(message, |field, value| {
-        if field == 1 {
-            action = value.choice()?;
-        }
-        Ok(())
-    })?;
-    Ok(action != 0)
+/// Reads the name in a request of `UserGet` or `RoleGet`.
+pub(crate) fn parse_name(message: &[u8]) -> Result<&str, Status> {
+    RequestFields::read(message)?.text(1)
 }
 
 /// The status with the code that etcd uses for a missing permission in this call.
-#[must_use]
-pub fn with_etcd_code(method: Method, status: Status) -> Status {
+pub(crate) fn etcd_status(method: Method, status: Status) -> Status {
     if !status.is_about_rights() {
         return status;
     }
@@ -293,7 +226,7 @@ mod tests {
     use prost::Message;
 
     use super::*;
-    use ringd_messages as pb;
+    use ringd_messages::v3 as pb;
 
     #[test]
     fn requests_of_the_protobuf_library_are_read() {
@@ -301,31 +234,24 @@ mod tests {
             name: "u".to_owned(),
             password: "p".to_owned(),
             options: Some(pb::UserAddOptions { no_password }),
+            ..Default::default()
         };
         assert_eq!(
-            parse_request(Method::UserAdd, &user(false).encode_to_vec()),
+            parse_call(Method::UserAdd, &user(false).encode_to_vec()),
             Ok(AuthCall::SetPassword { user: "u", password: "p", is_new: true })
         );
         let change = Change::AddUser { name: "u", password_hash: None };
-        assert_eq!(parse_request(Method::UserAdd, &user(true).encode_to_vec()), Ok(AuthCall::Change(change)));
+        assert_eq!(parse_call(Method::UserAdd, &user(true).encode_to_vec()), Ok(AuthCall::Change(change)));
         let granted = |perm| pb::AuthRoleGrantPermissionRequest { name: "r".to_owned(), perm }.encode_to_vec();
         let perm = |perm_type| Some(pb::Permission { perm_type, key: b"a".to_vec(), range_end: b"b".to_vec() });
         let permission = PermissionRecord { access: Access::ReadWrite, key: b"a", end: b"b" };
         let change = Change::GrantPermission { role: "r", permission };
-        assert_eq!(parse_request(Method::RoleGrantPermission, &granted(perm(2))), Ok(AuthCall::Change(change)));
-        assert_eq!(parse_request(Method::RoleGrantPermission, &granted(None)), Err(status::PERMISSION_MISSING));
-        assert!(parse_request(Method::RoleGrantPermission, &granted(perm(3))).is_err());
+        assert_eq!(parse_call(Method::RoleGrantPermission, &granted(perm(2))), Ok(AuthCall::Change(change)));
+        assert_eq!(parse_call(Method::RoleGrantPermission, &granted(None)), Err(status::PERMISSION_MISSING));
+        assert!(parse_call(Method::RoleGrantPermission, &granted(perm(3))).is_err());
         let without_key = pb::Permission { perm_type: 0, key: Vec::new(), range_end: b"\0".to_vec() };
         let granted = granted(Some(without_key));
-        assert_eq!(parse_request(Method::RoleGrantPermission, &granted), Err(status::INVALID_AUTH_MANAGEMENT));
-        assert!(parse_request(Method::RoleAdd, b"\x0a\x01\xff").is_err(), "names are text");
-    }
-
-    #[test]
-    fn listing_alarms_needs_a_login_and_changing_them_needs_root() {
-        let alarm = |action| pb::AlarmRequest { action, member_id: 7, alarm: 1 }.encode_to_vec();
-        assert!(matches!(needs(Method::Alarm, &alarm(0)), Ok(Some(AccessRequest::AnyUser))));
-        assert!(matches!(needs(Method::Alarm, &alarm(1)), Ok(Some(AccessRequest::Root))));
-        assert!(matches!(needs(Method::Alarm, &alarm(2)), Ok(Some(AccessRequest::Root))));
+        assert_eq!(parse_call(Method::RoleGrantPermission, &granted), Err(status::INVALID_AUTH_MANAGEMENT));
+        assert!(parse_call(Method::RoleAdd, b"\x0a\x01\xff").is_err(), "names are text");
     }
 }

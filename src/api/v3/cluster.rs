@@ -1,18 +1,19 @@
 //! Messages of the Cluster service.
 
 use prost::Message;
-use ringd_messages::{
+use ringd_messages::v3::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberPromoteRequest,
     MemberRemoveRequest, MemberUpdateRequest,
 };
 use ringd_storage::ids::{MemberId, Revision, UnixNanos};
 
-use super::method::Method;
 use super::response::{Origin, encode};
+use super::rpc::Method;
 use super::status::{self, Code, Status};
 use crate::api::v2::members::new_member;
 use crate::core::cluster::membership::{self, MemberChange, MemberRejection, Membership};
 
+pub use super::compat::change;
 #[doc(hidden)]
 pub use crate::compat::api_v3_cluster::*;
 
@@ -29,7 +30,7 @@ pub fn is_linearizable(message: &[u8]) -> Result<bool, Status> {
 ///
 /// # Panics
 /// `method` is none of these four.
-pub fn change(
+pub(crate) fn parse_change(
     method: Method,
     message: &[u8],
     now: UnixNanos,

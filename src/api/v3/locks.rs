@@ -8,12 +8,13 @@ use ringd_storage::payload::v3::{
     Compare, DeleteRange, KeyRange, Op, Operand, Put, Range, Relation, SortOrder, SortTarget, Txn, Write,
 };
 
-use super::method::Method;
 use super::proto::{Malformed, push_bytes, push_message, push_nested, push_number, read};
 use super::response::Origin;
+use super::rpc::Method;
 use super::status::{self, Code, Status};
 use crate::core::v3::{Body, KeyValue, Rejection, Response};
 
+pub use super::compat::write;
 #[doc(hidden)]
 pub use crate::compat::api_v3_locks::*;
 
@@ -78,7 +79,7 @@ impl LockEntry {
     ///
     /// # Errors
     /// The message is malformed.
-    pub fn wanted(method: Method, message: &[u8], fresh: LeaseId) -> Result<Self, Status> {
+    pub(crate) fn parse(method: Method, message: &[u8], fresh: LeaseId) -> Result<Self, Status> {
         let (mut name, mut lease, mut value) = (&b""[..], LeaseId::NONE, &b""[..]);
         read::<Status>(message, |field, got| {
             match field {
@@ -186,7 +187,7 @@ pub fn election(message: &[u8]) -> Result<LockQueue, Status> {
 ///
 /// # Errors
 /// The message is malformed, or has no key or leader.
-pub fn write(method: Method, message: &[u8]) -> Result<Write<'_>, Status> {
+pub(crate) fn parse_write(method: Method, message: &[u8]) -> Result<Write<'_>, Status> {
     let (mut first, mut value) = (None, &b""[..]);
     read::<Status>(message, |field, got| {
         match field {

@@ -1,7 +1,7 @@
 //! Messages of the Maintenance service.
 
 use prost::Message;
-use ringd_messages::{
+use ringd_messages::v3::{
     AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DowngradeAction, DowngradeInfo, DowngradeRequest,
     DowngradeResponse, HashKVRequest, HashKVResponse, HashResponse, MoveLeaderRequest, SnapshotResponse,
     StatusResponse,
@@ -10,6 +10,7 @@ use ringd_storage::ids::UnixNanos;
 use ringd_storage::ids::{MemberId, Revision};
 use ringd_storage::payload::{AlarmKind, AlarmRecord};
 
+use super::proto::read;
 use super::response::{Origin, encode};
 use super::status::{self, Code, Status};
 use crate::core::etcd::trial::Stage;
@@ -47,6 +48,18 @@ pub fn alarm(message: &[u8]) -> Result<AlarmCall, Status> {
         (AlarmAction::Deactivate, None) => AlarmCall::Nothing,
         (action, Some(kind)) => AlarmCall::Set { alarm: set(kind), is_on: action == AlarmAction::Activate },
     })
+}
+
+/// Whether an `AlarmRequest` does more than list alarms.
+pub(crate) fn changes_alarms(message: &[u8]) -> Result<bool, Status> {
+    let mut action = 0;
+    read::<Status>(message, |field, value| {
+        if field == 1 {
+            action = value.choice()?;
+        }
+        Ok(())
+    })?;
+    Ok(action != 0)
 }
 
 const fn shown(alarm: AlarmRecord) -> AlarmMember {

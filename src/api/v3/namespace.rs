@@ -6,9 +6,9 @@
 
 use ringd_storage::payload::v3::TXN_DEPTH_MAX;
 
-use super::json::schema::{self, FieldKind, FieldSchema, MessageSchema};
-use super::method::Method;
 use super::proto::{FieldValue, Malformed, push_sized, push_varint, read};
+use super::rpc::Method;
+use super::rpc::schema::{self, FieldKind, FieldSchema, MessageSchema};
 
 /// Maximum number of messages inside each other. Responses to the deepest transactions that members accept have as many: a
 /// `TxnResponse` and a `ResponseOp` for each transaction, a range and a key-value pair.
@@ -42,8 +42,7 @@ impl Namespace {
     }
 
     /// Whether the messages of a call have keys to change. The keys in the permissions of roles get no prefix.
-    #[must_use]
-    pub fn is_for(method: Method) -> bool {
+    pub(crate) fn applies_to(method: Method) -> bool {
         const SERVICES: [&str; 4] = ["etcdserverpb.KV", "etcdserverpb.Watch", "v3lockpb.Lock", "v3electionpb.Election"];
         method == Method::LeaseTimeToLive || SERVICES.contains(&method.names().0)
     }
@@ -180,10 +179,10 @@ mod tests {
                 r#"{"compare":[{"key":"bnMvYQ==","value":"YQ=="}],"success":[{"request_txn":{"failure":[{"request_delete_range":{"key":"bnMvYQ=="}}]}}]}"#,
             ),
         ] {
-            assert!(Namespace::is_for(method));
+            assert!(Namespace::applies_to(method));
             assert_eq!(rewritten(KeyChange::AddPrefix, method.messages().0, json), expected);
         }
-        assert!(!Namespace::is_for(Method::RoleGrantPermission) && !Namespace::is_for(Method::LeaseGrant));
+        assert!(!Namespace::applies_to(Method::RoleGrantPermission) && !Namespace::applies_to(Method::LeaseGrant));
     }
 
     #[test]

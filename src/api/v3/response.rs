@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::vec::IntoIter;
 
 use prost::Message;
-use ringd_messages::ResponseHeader;
+use ringd_messages::v3::ResponseHeader;
 use ringd_storage::ids::{ClusterId, MemberId, Revision, Term};
 
 use super::proto::{

@@ -369,8 +369,8 @@ impl<'a> WatchUpdate<'a> {
 mod tests {
     use super::*;
     use crate::api::v3::json::read::read as read_json;
-    use crate::api::v3::json::schema::{MessageSchema, WatchRequest, WatchResponse};
     use crate::api::v3::json::write::JsonWriter;
+    use crate::api::v3::rpc::schema::{MessageSchema, WatchRequest, WatchResponse};
 
     fn bytes(message: &'static MessageSchema, json: &str) -> Vec<u8> {
         let mut out = Vec::new();

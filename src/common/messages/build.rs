@@ -1,11 +1,14 @@
 //! Generates Rust code from `proto/*.proto`: `messages.rs` (which includes the types of all packages), `schema.rs` (the
-//! fields of each message as data) and `methods.rs` (the list for the enum `Method`).
+//! fields of each message as data) and `methods.rs` (the list for the enum `Method`). The folder `compat` gets the same files for the
+//! released items, which `compat.txt` lists.
 
+use std::collections::BTreeMap;
 use std::error::Error;
 use std::fmt::Write as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::{env, fs};
 
+use protox::prost_reflect::prost_types::{EnumDescriptorProto, FileDescriptorSet};
 use protox::prost_reflect::{Cardinality, DescriptorPool, Kind};
 
 const FILES: [&str; 4] = ["rpc.proto", "lock.proto", "election.proto", "health.proto"];
@@ -22,9 +25,6 @@ const RENAMED: [(&str, &str); 7] = [
     ("NOSPACE", "NO_SPACE"),
 ];
 
-/// A field that only the schema has. Programs construct the released Rust types with all their fields.
-const ONLY_IN_SCHEMA: &str = "hashedPassword";
-
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed=proto");
     let out = PathBuf::from(env::var_os("OUT_DIR").ok_or("cargo sets OUT_DIR")?);
@@ -32,14 +32,60 @@ fn main() -> Result<(), Box<dyn Error>> {
     let pool = DescriptorPool::from_file_descriptor_set(files.clone())?;
     fs::write(out.join("schema.rs"), schema(&pool)?)?;
     fs::write(out.join("methods.rs"), methods(&pool)?)?;
+    write_messages(files.clone(), &out)?;
 
+    let out = out.join("compat");
+    fs::create_dir_all(&out)?;
+    keep_released(&mut files);
+    let pool = DescriptorPool::from_file_descriptor_set(files.clone())?;
+    let names: Vec<_> = pool.all_messages().map(|message| message.name().to_owned()).collect();
+    fs::write(out.join("schema.rs"), format!("pub use crate::v3::schema::{{{}}};", names.join(", ")))?;
+    fs::write(out.join("methods.rs"), methods(&pool)?)?;
+    write_messages(files, &out)
+}
+
+/// Removes everything that `compat.txt` doesn't list.
+fn keep_released(files: &mut FileDescriptorSet) {
+    let rows = include_str!("compat.txt").lines().filter(|line| !line.starts_with('#'));
+    let released: BTreeMap<&str, &str> = rows.map(|row| row.split_once(' ').unwrap_or((row, ""))).collect();
+    let has_part =
+        |item: &str, part: &str| released.get(item).is_some_and(|parts| parts.split(' ').any(|listed| listed == part));
+    let keep_enums = |enums: &mut Vec<EnumDescriptorProto>, prefix: &str| {
+        enums.retain_mut(|kind| {
+            let name = format!("{prefix}{}", kind.name());
+            kind.value.retain(|value| has_part(&name, &value.number().to_string()));
+            !kind.value.is_empty()
+        });
+    };
+
+    for file in &mut files.file {
+        // Comments are attached to positions, which change.
+        file.source_code_info = None;
+        keep_enums(&mut file.enum_type, "");
+
+        file.message_type.retain(|message| released.contains_key(message.name()));
+        for message in &mut file.message_type {
+            let name = message.name().to_owned();
+            message.field.retain(|field| has_part(&name, &field.number().to_string()));
+            keep_enums(&mut message.enum_type, &format!("{name}."));
+            message.nested_type.clear();
+        }
+
+        file.service.retain_mut(|service| {
+            let name = service.name().to_owned();
+            service.method.retain(|method| has_part(&name, method.name()));
+            !service.method.is_empty()
+        });
+    }
+}
+
+fn write_messages(mut files: FileDescriptorSet, out: &Path) -> Result<(), Box<dyn Error>> {
     let rename = |name: &mut Option<String>| {
         if let Some((_, new)) = RENAMED.iter().find(|(old, _)| name.as_deref() == Some(old)) {
             *name = Some((*new).to_owned());
         }
     };
     for message in files.file.iter_mut().flat_map(|file| &mut file.message_type) {
-        message.field.retain(|field| field.name() != ONLY_IN_SCHEMA);
         message.field.iter_mut().for_each(|field| rename(&mut field.name));
         message.enum_type.iter_mut().flat_map(|kind| &mut kind.value).for_each(|value| rename(&mut value.name));
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::time::Instant;
 
-use ringd_messages::*;
+use ringd_messages::v3::*;
 use ringd_storage::log::record::Entry;
 use ringd_testkit::v3::revision;
 

@@ -7,7 +7,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use prost::Message;
-use ringd_messages::*;
+use ringd_messages::v3::*;
 use ringd_testkit::grpc::{GrpcClient, GrpcStatus};
 use ringd_testkit::v3::{put_request, revision};
 use ringd_testkit::{PATIENCE, wait_for, wait_until};

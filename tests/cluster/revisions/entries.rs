@@ -1,7 +1,7 @@
 //! Converts log entries to writes of the model.
 
 use prost::{Message, Oneof};
-use ringd_messages::*;
+use ringd_messages::v3::*;
 use ringd_storage::log::record::{Entry, EntryKind};
 use ringd_storage::payload::command::{Command, Proposal};
 use ringd_storage::payload::v3 as logged;

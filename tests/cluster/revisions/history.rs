@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use prost::Message;
-use ringd_messages::*;
+use ringd_messages::v3::*;
 use ringd_testkit::grpc::GrpcStatus;
 
 #[derive(Clone, Debug, PartialEq)]

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-use ringd_messages::*;
+use ringd_messages::v3::*;
 
 use super::history::{Body, Request, Response};
 

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::thread::{self, sleep};
 use std::time::Duration;
 
-use ringd_messages::*;
+use ringd_messages::v3::*;
 use ringd_testkit::cluster::Cluster;
 use ringd_testkit::v3::{LOW_MEMORY, put_request, txn_request};
 use ringd_testkit::{StopOnDrop, wait_for, wait_until};

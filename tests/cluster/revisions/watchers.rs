@@ -5,7 +5,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use prost::Message;
-use ringd_messages::*;
+use ringd_messages::v3::*;
 use ringd_testkit::v3::{revision, watch_request};
 
 use super::clients::Clients;

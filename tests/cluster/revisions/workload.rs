@@ -1,6 +1,6 @@
 //! Random requests for ten keys. Each value is written only once.
 
-use ringd_messages::*;
+use ringd_messages::v3::*;
 use ringd_storage::mix::splitmix;
 use ringd_testkit::v3::{delete_request, put_request, range_request, txn_request};
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use ringd_messages::Method;
+use ringd_messages::v3::Method;
 use ringd_testkit::grpc::{CallProgress, GrpcCall, GrpcClient, GrpcStatus};
 use ringd_testkit::scratch;
 use serde_json::{Value, json};

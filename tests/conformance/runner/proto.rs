@@ -3,8 +3,8 @@
 
 use std::sync::LazyLock;
 
-use ringd_messages::Method;
-use ringd_messages::schema::{FieldKind, FieldSchema, MessageSchema};
+use ringd_messages::v3::Method;
+use ringd_messages::v3::schema::{FieldKind, FieldSchema, MessageSchema};
 use serde_json::{Map, Value, json};
 
 use super::context::Context;
@@ -163,7 +163,7 @@ fn decode(message: &MessageSchema, mut bytes: &[u8]) -> Option<Value> {
 
 #[test]
 fn encodes_and_decodes_messages() {
-    use ringd_messages::schema::{PutRequest, TxnRequest};
+    use ringd_messages::v3::schema::{PutRequest, TxnRequest};
     let ctx = Context::example();
     let request = json!({"compare": [{"target": "MOD", "key": "{P}", "mod_revision": 300}],
         "success": [{"request_put": {"key": {"$bytes": "a\\xff"}, "value": {"$repeat": ["x", 3]}, "lease": -1}}],

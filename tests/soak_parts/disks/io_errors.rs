@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::path::Path;
 
-use ringd_messages::{HeadOnly, Method};
+use ringd_messages::v3::{HeadOnly, Method};
 use ringd_testkit::cluster::Cluster;
 use ringd_testkit::disk::{TestDisk, lock};
 use ringd_testkit::v3::range_request;

@@ -7,7 +7,7 @@
 use std::thread::sleep;
 use std::time::Duration;
 
-use ringd_messages::{WatchCreateRequest, WatchResponse};
+use ringd_messages::v3::{WatchCreateRequest, WatchResponse};
 use ringd_testkit::Instance;
 use ringd_testkit::recording::{self, Change};
 use ringd_testkit::v3::watch_request;

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use ringd_messages::*;
+use ringd_messages::v3::*;
 use ringd_testkit::grpc::{GrpcCall, GrpcStatus};
 use ringd_testkit::v3::{put_request, range_request};
 

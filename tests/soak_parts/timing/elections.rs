@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use ringd_messages::{LeaderRequest, LeaderResponse, Method};
+use ringd_messages::v3::{LeaderRequest, LeaderResponse, Method};
 use ringd_testkit::HttpResponse;
 use ringd_testkit::cluster::{Cluster, others};
 use ringd_testkit::v3::watch_request;

@@ -1,15 +1,17 @@
 //! The paths of the JSON gateway and the form of its errors.
 
 use crate::api::json::{push_string, push_u64};
-use crate::api::v3::method::Method;
+use crate::api::v3::rpc::Method;
 use crate::api::v3::status::{Code, Status};
 
+pub use crate::api::v3::compat::named;
 #[doc(hidden)]
 pub use crate::compat::api_v3_json_calls::*;
 
 /// The method for a path, which is given without `/v3/`.
+#[doc(hidden)]
 #[must_use]
-pub fn named(path: &[u8]) -> Option<Method> {
+pub fn method_at(path: &[u8]) -> Option<Method> {
     Some(match path {
         b"kv/range" => Method::Range,
         // As in etcd, the gateway knows these paths, but always responds with `Not Found`.

@@ -8,4 +8,4 @@ pub mod write;
 #[cfg(test)]
 mod tests;
 
-pub use ringd_messages::schema;
+pub use super::compat::schema;

@@ -13,8 +13,8 @@ use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Unexpected, Visitor};
 
 use super::number::{whole_number, with_plain_numbers};
-use super::schema::{FieldKind, FieldSchema, MessageSchema};
 use crate::api::v3::proto::{push_sized, push_varint};
+use crate::api::v3::rpc::schema::{FieldKind, FieldSchema, MessageSchema};
 
 /// Like etcd's gateway, ignores the unused bits of the last character, and accepts missing padding.
 const BASE64_OPTIONS: GeneralPurposeConfig = GeneralPurposeConfig::new()

@@ -4,8 +4,8 @@ use proptest::prelude::*;
 
 use super::calls;
 use super::read::read;
-use super::schema::{MessageSchema, RangeRequest, RangeResponse, TxnRequest};
 use super::write::JsonWriter;
+use crate::api::v3::rpc::schema::{MessageSchema, RangeRequest, RangeResponse, TxnRequest};
 use crate::api::v3::status::{NO_LEADER, Status};
 
 fn to_json(message: &'static MessageSchema, bytes: &[u8]) -> String {

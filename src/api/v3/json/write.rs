@@ -7,9 +7,9 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
-use super::schema::{FieldKind, FieldSchema, MessageSchema};
 use crate::api::json::{push_i64, push_string, push_u64};
 use crate::api::v3::proto::{Malformed, take_varint};
+use crate::api::v3::rpc::schema::{FieldKind, FieldSchema, MessageSchema};
 
 const WRONG_TYPE: Malformed = Malformed("a field that doesn't match the schema or the length of its message");
 

@@ -4,7 +4,7 @@ mod services;
 
 use proptest::prelude::*;
 use prost::Message;
-use ringd_messages::{self as pb, KeyValue, ResponseHeader};
+use ringd_messages::v3::{self as pb, KeyValue, ResponseHeader};
 use ringd_storage::ids::{ClusterId, LeaseId, MemberId, Revision, Term, UnixNanos};
 use ringd_storage::payload::v3::{
     Compare, DeleteRange, KeyRange, Op, Operand, Put, Range, Relation, SortOrder, SortTarget, Txn, Write,

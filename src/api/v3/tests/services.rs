@@ -1,7 +1,7 @@
 //! The Lock, Election, Cluster and Maintenance services, checked against the messages of the protobuf library.
 
 use prost::Message;
-use ringd_messages::{
+use ringd_messages::v3::{
     AlarmRequest, AlarmResponse, CampaignRequest, CampaignResponse, HashKVResponse, LeaderKey, LeaderRequest,
     LeaderResponse, LockRequest, LockResponse, MemberAddRequest, MemberAddResponse, MemberListResponse,
     MemberPromoteRequest, MemberUpdateRequest, ProclaimRequest, ResignRequest, UnlockRequest,
@@ -12,7 +12,7 @@ use ringd_storage::payload::{AlarmKind, AlarmRecord};
 
 use super::super::locks::{self, LockEntry, LockQueue};
 use super::super::maintenance::{self, AlarmCall};
-use super::super::method::Method;
+use super::super::rpc::Method;
 use super::super::{cluster, status};
 use super::{ORIGIN, apply, decoded, header};
 use crate::core::cluster::membership::{Member, MemberChange, Membership};
@@ -32,7 +32,7 @@ fn read_one(store: &Mvcc, query: &Range<'_>) -> Option<KeyValue> {
 }
 
 fn entry(method: Method, message: &impl Message) -> LockEntry {
-    LockEntry::wanted(method, &message.encode_to_vec(), LeaseId::new(99)).unwrap()
+    LockEntry::parse(method, &message.encode_to_vec(), LeaseId::new(99)).unwrap()
 }
 
 #[test]
@@ -59,9 +59,12 @@ fn locks_are_granted_in_the_order_of_the_requests() {
     assert_eq!(decoded::<LockResponse>(&out), LockResponse { header: header(4), key: b"n/-1a".to_vec() });
 
     let unlock = UnlockRequest { key: second.key.clone() }.encode_to_vec();
-    apply(&mut store, &locks::write(Method::Unlock, &unlock).unwrap());
+    apply(&mut store, &locks::parse_write(Method::Unlock, &unlock).unwrap());
     assert_eq!(read_one(&store, &Range::new(KeyRange::one(&second.key))), None);
-    assert_eq!(locks::write(Method::Unlock, b"").unwrap_err().to_string(), "Unknown: etcdserver: key is not provided");
+    assert_eq!(
+        locks::parse_write(Method::Unlock, b"").unwrap_err().to_string(),
+        "Unknown: etcdserver: key is not provided"
+    );
 }
 
 #[test]
@@ -85,7 +88,7 @@ fn candidates_proclaim_their_values() {
         |rev| ProclaimRequest { leader: Some(LeaderKey { rev, ..leader.clone() }), value: b"three".to_vec() };
     for (rev, expected) in [(2, true), (3, false)] {
         let message = proclaim(rev).encode_to_vec();
-        let done = apply(&mut store, &locks::write(Method::Proclaim, &message).unwrap());
+        let done = apply(&mut store, &locks::parse_write(Method::Proclaim, &message).unwrap());
         assert!(matches!(done.body, Body::Txn { succeeded, .. } if succeeded == expected));
     }
     let election: LockQueue = locks::election(&LeaderRequest { name: b"e".to_vec() }.encode_to_vec()).unwrap();
@@ -94,15 +97,15 @@ fn candidates_proclaim_their_values() {
     let response = decoded::<LeaderResponse>(&out);
     assert_eq!((response.header, response.kv.map(|kv| kv.value)), (header(4), Some(b"three".to_vec())));
     let resign = ResignRequest { leader: Some(leader) }.encode_to_vec();
-    apply(&mut store, &locks::write(Method::Resign, &resign).unwrap());
+    apply(&mut store, &locks::parse_write(Method::Resign, &resign).unwrap());
     assert_eq!(read_one(&store, &election.first()), None);
-    assert_eq!(locks::write(Method::Resign, b""), Err(status::LEADER_MISSING));
+    assert_eq!(locks::parse_write(Method::Resign, b""), Err(status::LEADER_MISSING));
 }
 
 #[test]
 fn member_changes_are_read_and_the_list_is_written() {
     let check = |url: &str| if url.starts_with("http") { Ok(url.to_owned()) } else { Err("no URL".to_owned()) };
-    let read = |method, message: Vec<u8>| cluster::change(method, &message, UnixNanos::new(1), check);
+    let read = |method, message: Vec<u8>| cluster::parse_change(method, &message, UnixNanos::new(1), check);
     let urls = || vec!["http://b:1".to_owned(), "http://a:1".to_owned()];
     let add = |is_learner| MemberAddRequest { peer_urls: urls(), is_learner }.encode_to_vec();
     let Ok(MemberChange::Add(member)) = read(Method::MemberAdd, add(false)) else { panic!("a member") };

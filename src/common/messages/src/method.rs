@@ -1,7 +1,5 @@
 //! The gRPC methods of etcd's v3 API, and gRPC's status codes.
 
-use crate::schema::{self, MessageSchema};
-
 /// Go's names of gRPC's status codes. The index is the code.
 pub const CODES: [&str; 17] = [
     "OK",
@@ -23,6 +21,7 @@ pub const CODES: [&str; 17] = [
     "Unauthenticated",
 ];
 
+/// Defines the enum `Method`, next to a module `schema`.
 macro_rules! methods {
     ($($service:literal {
         $($method:ident { $name:literal, $request:ident, $response:ident, is_client_streaming: $is_streaming:literal })*
@@ -62,7 +61,7 @@ macro_rules! methods {
             }
 
             /// The types of the request and of the response.
-            pub const fn messages(self) -> (&'static MessageSchema, &'static MessageSchema) {
+            pub const fn messages(self) -> (&'static schema::MessageSchema, &'static schema::MessageSchema) {
                 match self {
                     $($(Self::$method => (&schema::$request, &schema::$response),)*)*
                 }
@@ -78,14 +77,4 @@ macro_rules! methods {
     };
 }
 
-include!(concat!(env!("OUT_DIR"), "/methods.rs"));
-
-#[test]
-fn paths_name_methods() {
-    for method in Method::ALL {
-        let (service, name) = method.names();
-        assert_eq!(method.path(), format!("/{service}/{name}"));
-        assert_eq!(Method::at(method.path()), Some(*method));
-    }
-    assert_eq!(Method::ALL.len(), 51);
-}
+pub(crate) use methods;

@@ -17,7 +17,7 @@ use ringd_storage::payload::v3::Write;
 use super::results::{FoundValues, WorkResult};
 use super::state::{Call, ResponseFormat, State};
 use super::writers::{WritePurpose, Writer, Writers};
-use crate::api::v3::method::Method;
+use crate::api::v3::rpc::Method;
 use crate::api::v3::status::{self, Code, Status};
 use crate::core::disk::log_manager::{Admission, SizeChange, WriteRejection};
 use crate::core::event::ClientToken;

@@ -9,7 +9,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use super::mailbox::Mailboxes;
-use crate::api::v3::method::Method;
+use crate::api::v3::rpc::Method;
 use crate::api::v3::status::Status;
 use crate::core::event::ProposalOutcome;
 use crate::core::v2::{Event, PathWatcherId};

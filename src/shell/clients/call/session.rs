@@ -23,8 +23,8 @@ use super::responder::ResponseContext;
 use super::results::WorkResult;
 use super::state::{Attempt, Call, HttpCall, ResponseFormat, State};
 use super::writers::{WritePurpose, Writer};
-use crate::api::v3::auth::with_etcd_code;
-use crate::api::v3::method::{self, Method};
+use crate::api::v3::auth::etcd_status;
+use crate::api::v3::rpc::{self, Method};
 use crate::api::v3::status::{self, Code, Status};
 use crate::core::event::ProposalOutcome;
 use crate::core::input::Input as NodeInput;
@@ -193,7 +193,7 @@ impl Session {
         if calls.front.state_differs() && differing::rejects_call(method) {
             calls.reject(id, &status::STATE_DIFFERS, out);
         } else if needs_leader {
-            self.needs_leader |= method::kind(method) != "unary";
+            self.needs_leader |= rpc::kind(method) != "unary";
             if calls.front.member.lacks_leader() {
                 calls.reject(id, &status::NO_LEADER, out);
             }
@@ -370,7 +370,7 @@ impl Session {
             Err(status) if status.is_about_rights() && !(is_current || calls.is_current_alone()) => {
                 Next::AfterRound(None)
             }
-            Err(status) => return calls.reject(id, &with_etcd_code(method, status), out),
+            Err(status) => return calls.reject(id, &etcd_status(method, status), out),
             Ok(next) => next,
         };
 
@@ -514,7 +514,7 @@ impl Session {
         let timeout = metadata.timeout.and_then(|text| read_timeout(&text));
         let deadline = timeout.and_then(|timeout| calls.front.now.get().checked_add(timeout));
         let format = JsonResponse::new(method, body.is_some().then_some(context), trace);
-        let is_stream = method::kind(method) != "unary";
+        let is_stream = rpc::kind(method) != "unary";
         metrics::add(&calls.front.member.metrics.client_versions.of(None, is_stream), 1);
         let call = calls.start(id, ResponseFormat::Json(Box::new(format)), State::Served);
         (call.token, call.deadline, call.needs_leader) = (token, deadline, metadata.needs_leader);

@@ -10,7 +10,7 @@ use super::long::{Lifetime, LongCall};
 use super::responder::ResponseContext;
 use super::results::WorkResult;
 use crate::api::router;
-use crate::api::v3::method::Method;
+use crate::api::v3::rpc::Method;
 use crate::core::v3::KeyValue;
 use crate::core::v3::auth::Login;
 use crate::shell::auth::tokens::ShownToken;

@@ -6,7 +6,7 @@ use crate::api::access::ConsolePath;
 use crate::api::router::Route;
 use crate::api::v2::error::{ApiError, ErrorCode};
 use crate::api::v2::members;
-use crate::api::v3::method::Method;
+use crate::api::v3::rpc::Method;
 use crate::api::v3::status::STATE_DIFFERS;
 use crate::shell::clients::call::calls::Calls;
 use crate::shell::clients::call::responder::ResponseContext;

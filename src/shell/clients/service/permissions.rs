@@ -10,7 +10,7 @@ use base64::engine::general_purpose::STANDARD;
 use ringd_storage::payload::v3::KeyRange;
 
 use crate::api::access::{self, Requirement};
-use crate::api::v3::method::Method;
+use crate::api::v3::rpc::Method;
 use crate::api::v3::status::{self, Status};
 use crate::core::v3::WatcherId;
 use crate::core::v3::auth::{AccessRequest, Login};
@@ -53,7 +53,7 @@ pub fn check_call(calls: &mut Calls, id: CallId, method: Method, message: &[u8])
         return Ok(None);
     }
 
-    match access::of_call(method, message)? {
+    match access::for_call(method, message)? {
         Requirement::Nothing => {}
         Requirement::Keys => identify(calls, id)?,
         Requirement::V3(request) => {

@@ -166,7 +166,7 @@ fn check_and_serve(
             Next::Close
         }
         // As in etcd, RangeStream isn't available in JSON.
-        Route::Gateway(Some(v3::method::Method::RangeStream)) if method != Method::Options => {
+        Route::Gateway(Some(v3::rpc::Method::RangeStream)) if method != Method::Options => {
             json::reject(&front.responder, out, &NO_SUCH_PATH, call.context);
             Next::Served
         }
@@ -260,7 +260,7 @@ fn reject_headers(front: &Frontend, call: &HttpCall<'_>, rejection: &HeaderRejec
 }
 
 /// Starts a call of the v3 API with a JSON body.
-fn json_call(front: &Frontend, call: &HttpCall<'_>, method: v3::method::Method, out: &mut Vec<u8>) -> Next {
+fn json_call(front: &Frontend, call: &HttpCall<'_>, method: v3::rpc::Method, out: &mut Vec<u8>) -> Next {
     let (request, context) = (call.request, call.context);
     let error = match request.body.map(|body| (body, json::metadata(&request.head))) {
         Ok((body, Ok(metadata))) => {
@@ -284,7 +284,7 @@ fn json_call(front: &Frontend, call: &HttpCall<'_>, method: v3::method::Method, 
 }
 
 /// Opens a websocket for a call of the v3 API.
-fn websocket(call: &HttpCall<'_>, method: v3::method::Method, out: &mut Vec<u8>) -> Next {
+fn websocket(call: &HttpCall<'_>, method: v3::rpc::Method, out: &mut Vec<u8>) -> Next {
     let head = &call.request.head;
     let token = token_among_protocols(head);
     push_agreement(out, key(head).expect("the route requires a key"), token.map(|_| TOKEN_PROTOCOL));

@@ -7,7 +7,7 @@
 
 use super::state::{OpenWebsocket, Transport};
 use super::{Opening, Progress};
-use crate::api::v3::method::Method;
+use crate::api::v3::rpc::Method;
 use crate::metrics;
 use crate::shell::clients::call::calls::Next;
 use crate::shell::clients::call::long::Lifetime;

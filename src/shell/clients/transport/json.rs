@@ -8,9 +8,9 @@ use ringd_storage::payload::client::TraceId;
 
 use crate::api::v3::json::calls::{http_status, push_rejection, push_stream_rejection};
 use crate::api::v3::json::read::read;
-use crate::api::v3::json::schema::MessageSchema;
 use crate::api::v3::json::write::JsonWriter;
-use crate::api::v3::method::Method;
+use crate::api::v3::rpc::Method;
+use crate::api::v3::rpc::schema::MessageSchema;
 use crate::api::v3::status::{Code, Status};
 use crate::shell::clients::call::responder::{Responder, ResponseContext};
 use crate::shell::host::clock;

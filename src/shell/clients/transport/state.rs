@@ -1,6 +1,6 @@
 //! The protocol of a connection, which stores its calls. The methods hide the differences between HTTP/1 and HTTP/2.
 
-use crate::api::v3::method::Method;
+use crate::api::v3::rpc::Method;
 use crate::shell::clients::CallId;
 use crate::shell::clients::call::state::{Attempt, Call};
 use crate::shell::memory::requests::RequestMemory;

@@ -17,9 +17,9 @@ use super::link::{ClientHandle, Http2Link};
 use super::members::{MemberCall, ResponseHandler, WINDOW};
 use super::state::GrpcProxyState;
 use super::watches::WatchGroup;
-use crate::api::v3::method::{Method, of_proxy};
 use crate::api::v3::namespace::Namespace;
 use crate::api::v3::registry::push_list;
+use crate::api::v3::rpc::{Method, of_proxy};
 use crate::api::v3::status::{self, Code, Status};
 use crate::api::v3::watch::{WatchCommand, parse_request};
 use crate::config::commands::GrpcProxy;
@@ -562,7 +562,7 @@ impl GrpcClient {
 
     /// Sends a request to a member.
     fn pass(self: &Rc<Self>, id: StreamId, method: Method, metadata: Metadata, message: &[u8]) -> Result<(), Status> {
-        let namespace = (*self.shared.namespace).as_ref().filter(|_| Namespace::is_for(method));
+        let namespace = (*self.shared.namespace).as_ref().filter(|_| Namespace::applies_to(method));
         let mut inside = Vec::new();
         match namespace {
             Some(namespace) => namespace.enter(method.messages().0, message, &mut inside)?,

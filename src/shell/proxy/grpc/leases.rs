@@ -16,8 +16,8 @@ use glommio::timer::Timer;
 
 use super::link::ClientHandle;
 use super::members::{MEMBER_TIMEOUT, MemberCall, MemberConnections, ResponseHandler};
-use crate::api::v3::method::Method;
 use crate::api::v3::proto::{number_in, push_number};
+use crate::api::v3::rpc::Method;
 use crate::api::v3::status::{self, Code, Status};
 use crate::shell::host::clock;
 use crate::shell::memory::proxy_account::ProxyReservation;

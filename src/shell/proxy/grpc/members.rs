@@ -17,8 +17,8 @@ use glommio::sync::Semaphore;
 use ringd_failover::Health;
 
 use super::link::Http2Link;
-use crate::api::v3::method::Method;
 use crate::api::v3::proto::{push_bytes, push_number};
+use crate::api::v3::rpc::Method;
 use crate::api::v3::status::{Code, Status};
 use crate::config::url::Url;
 use crate::shell::host::clock;

@@ -17,9 +17,9 @@ use glommio::timer::Timer;
 
 use super::link::ClientHandle;
 use super::members::{MEMBER_LEFT, MemberCall, MemberConnections, ResponseHandler};
-use crate::api::v3::json::schema::{WatchRequest, WatchResponse};
-use crate::api::v3::method::Method;
 use crate::api::v3::namespace::Namespace;
+use crate::api::v3::rpc::Method;
+use crate::api::v3::rpc::schema::{WatchRequest, WatchResponse};
 use crate::api::v3::status::{COMPACTED, Code, Status};
 use crate::api::v3::watch::{
     DUPLICATE_ID, FRAGMENT_BYTES, NO_WATCH, WatchCommand, WatchUpdate, parse_request, push_cancel, push_create,

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use indicatif::ProgressBar;
-use ringd_messages::{
+use ringd_messages::v3::{
     CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, HeadOnly, Method, PutRequest, PutResponse,
     RangeRequest, RangeResponse,
 };

@@ -8,7 +8,7 @@ use ringd_client::ClientError;
 use ringd_core::history::change::ApiVersion;
 use ringd_core::history::select::prefix_end;
 use ringd_core::history::undo::{CurrentKey, Present};
-use ringd_messages::{LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, Method, RangeRequest, RangeResponse};
+use ringd_messages::v3::{LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, Method, RangeRequest, RangeResponse};
 use ringd_storage::ids::LeaseId;
 use ringd_values::undo::CurrentKeys;
 use tokio::runtime::{Builder, Runtime};

@@ -1,6 +1,6 @@
 //! `downgrade`: lowers the version that a cluster reports, so that members of the previous version of etcd can join it.
 
-use ringd_messages::{DowngradeAction, DowngradeRequest, DowngradeResponse, Method, schema};
+use ringd_messages::v3::{DowngradeAction, DowngradeRequest, DowngradeResponse, Method, schema};
 
 use super::error::{V3Error, V3Result};
 use crate::command::AsyncInvocation;

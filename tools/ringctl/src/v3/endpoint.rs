@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 use bytes::{Buf, BufMut};
 use prost::DecodeError;
 use prost::encoding::{DecodeContext, WireType, string};
-use ringd_messages::{
-    HashKVRequest, HashKVResponse, MemberListResponse, Method, RangeRequest, RangeResponse, STATUS_ARCHIVE_TAG,
-    StatusResponse, schema,
+use ringd_messages::STATUS_ARCHIVE_TAG;
+use ringd_messages::v3::{
+    HashKVRequest, HashKVResponse, MemberListResponse, Method, RangeRequest, RangeResponse, StatusResponse, schema,
 };
 use serde_json::{Value, json};
 use tokio::task::spawn_local;

@@ -1,7 +1,7 @@
 //! The commands that use ringd's own HTTP routes, with the login of the v3 API.
 
 use ringd_client::{Client, Options};
-use ringd_messages::{
+use ringd_messages::v3::{
     CompareResult, Method, PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp, RequestOpKind,
     ResponseOpKind, TxnRequest, TxnResponse, schema,
 };

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use ringd_core::v3::Body;
-use ringd_messages::{
+use ringd_messages::v3::{
     DeleteRangeRequest, LeaseGrantRequest, LeaseGrantResponse, Method, PutRequest, RangeRequest, RequestOpKind,
     TxnResponse,
 };

@@ -4,7 +4,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use prost::Message;
 use prost::encoding::{WireType, decode_key, decode_varint};
-use ringd_messages::schema::{self, FieldKind, MessageSchema};
+use ringd_messages::v3::schema::{self, FieldKind, MessageSchema};
 use serde_json::{Map, Value, json};
 
 /// Converts `message` to a JSON object.
@@ -62,7 +62,7 @@ fn go_oneof(name: &str, fields: Map<String, Value>) -> Value {
 
 #[cfg(test)]
 mod tests {
-    use ringd_messages::{
+    use ringd_messages::v3::{
         DeleteRangeResponse, KeyValue, RangeResponse, ResponseHeader, ResponseOp, ResponseOpKind, TxnResponse,
     };
 

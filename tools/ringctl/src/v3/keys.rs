@@ -2,7 +2,7 @@
 
 use std::io::Read;
 
-use ringd_messages::{
+use ringd_messages::v3::{
     CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, HeadOnly, KeyValue, Method, PutRequest, PutResponse,
     RangeRequest, RangeResponse, RangeStreamResponse, SortOrder, SortTarget, schema,
 };

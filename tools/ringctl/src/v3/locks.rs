@@ -6,7 +6,7 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::process::Stdio;
 
-use ringd_messages::{
+use ringd_messages::v3::{
     Compare, CompareResult, CompareTarget, CompareTargetUnion, EventType, KeyValue, LeaderRequest, LeaderResponse,
     Method, PutRequest, RangeRequest, RangeResponse, RequestOp, RequestOpKind, ResponseOpKind, SortOrder, SortTarget,
     TxnRequest, TxnResponse, WatchCreateRequest,

@@ -1,6 +1,6 @@
 //! `top`, `alarm`, `defrag` and `move-leader`.
 
-use ringd_messages::{
+use ringd_messages::v3::{
     AlarmAction, AlarmRequest, AlarmResponse, AlarmType, HeadOnly, Method, MoveLeaderRequest, StatusResponse, schema,
 };
 

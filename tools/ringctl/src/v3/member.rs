@@ -1,6 +1,6 @@
 //! `member`: lists, adds, updates, promotes and removes members.
 
-use ringd_messages::{
+use ringd_messages::v3::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberPromoteRequest,
     MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest, MemberUpdateResponse,
     Method, ResponseHeader, schema,

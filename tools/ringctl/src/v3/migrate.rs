@@ -16,7 +16,7 @@ mod save;
 
 use std::path::Path;
 
-use ringd_messages::{
+use ringd_messages::v3::{
     AlarmAction, AlarmRequest, AlarmResponse, AlarmType, AuthRoleListResponse, AuthUserListResponse, HashKVRequest,
     HashKVResponse, LeaseLeasesResponse, MemberListResponse, Method, RangeRequest, RangeResponse,
 };

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use ringd_messages::{
+use ringd_messages::v3::{
     DeleteRangeRequest, EventType, KeyValue, Method, PutRequest, RangeRequest, RangeResponse, RequestOp, RequestOpKind,
     TxnRequest, TxnResponse, WatchCreateRequest,
 };
@@ -113,7 +113,7 @@ impl Mirror {
                 return Err(V3Error::general(why));
             }
 
-            let revision = |event: &ringd_messages::Event| event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
+            let revision = |event: &ringd_messages::v3::Event| event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
             for changes in response.events.chunk_by(|one, next| revision(one) == revision(next)) {
                 let kvs = changes.iter().filter_map(|event| event.kv.as_ref().map(|kv| (event.kind, kv)));
                 let ops = kvs.map(|(kind, kv)| match EventType::try_from(kind) {

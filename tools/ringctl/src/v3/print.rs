@@ -6,8 +6,8 @@ use std::fmt::Display;
 
 use prost::Message;
 use ringd_input::terminal::item;
-use ringd_messages::schema::MessageSchema;
-use ringd_messages::{KeyValue, ResponseHeader};
+use ringd_messages::v3::schema::MessageSchema;
+use ringd_messages::v3::{KeyValue, ResponseHeader};
 use serde_json::Value;
 
 use super::error::{V3Error, V3Exit, V3Result};

@@ -2,7 +2,7 @@
 //! a password.
 
 use ringd_core::history::select::with_prefix_range;
-use ringd_messages::{
+use ringd_messages::v3::{
     AuthRoleListResponse, AuthStatusResponse, AuthUserListResponse, Method, RangeRequest, RangeResponse,
 };
 

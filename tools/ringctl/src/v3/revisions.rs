@@ -9,7 +9,7 @@
 
 use std::collections::BTreeSet;
 
-use ringd_messages::{
+use ringd_messages::v3::{
     Compare, CompareResult, CompareTarget, CompareTargetUnion, DeleteRangeRequest, Event, EventType, PutRequest,
     RangeRequest, RequestOp, RequestOpKind, TxnRequest,
 };
@@ -189,7 +189,7 @@ fn transaction_of(mut ops: Vec<RequestOpKind>) -> TxnRequest {
 mod tests {
     use std::collections::BTreeMap;
 
-    use ringd_messages::KeyValue;
+    use ringd_messages::v3::KeyValue;
 
     use super::*;
 

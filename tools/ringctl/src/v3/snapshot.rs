@@ -8,7 +8,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use indicatif::ProgressBar;
 use ringd_failover::Health;
-use ringd_messages::{Method, SnapshotResponse, StatusResponse};
+use ringd_messages::v3::{Method, SnapshotResponse, StatusResponse};
 use ringd_storage::dir::datadir::{DataDir, DataDirError};
 use ringd_storage::dir::new_data_dir::NewDataDir;
 use ringd_storage::dir::private;

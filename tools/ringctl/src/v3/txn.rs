@@ -5,7 +5,7 @@ use std::ffi::OsString;
 use std::io::BufRead;
 use std::os::unix::ffi::OsStringExt;
 
-use ringd_messages::{
+use ringd_messages::v3::{
     Compare, CompareResult, CompareTarget, CompareTargetUnion, Method, RequestOp, RequestOpKind, ResponseOpKind,
     TxnRequest, TxnResponse, schema,
 };

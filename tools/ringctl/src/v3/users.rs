@@ -1,6 +1,6 @@
 //! `user`, `role` and `auth`.
 
-use ringd_messages::{
+use ringd_messages::v3::{
     AuthRoleAddRequest, AuthRoleDeleteRequest, AuthRoleGetRequest, AuthRoleGetResponse, AuthRoleGrantPermissionRequest,
     AuthRoleListResponse, AuthRoleRevokePermissionRequest, AuthStatusResponse, AuthUserAddRequest,
     AuthUserChangePasswordRequest, AuthUserDeleteRequest, AuthUserGetRequest, AuthUserGetResponse,
@@ -77,7 +77,7 @@ pub async fn user_add(call: &AsyncInvocation) -> V3Result {
     check_new("the user name", name)?;
     check_new("the password", &password)?;
     let options = Some(UserAddOptions { no_password });
-    let request = AuthUserAddRequest { name: name.to_owned(), password, options };
+    let request = AuthUserAddRequest { name: name.to_owned(), password, options, ..Default::default() };
     change(call, Method::UserAdd, &request, format!("User {name} created")).await?;
     other_api::print_unchanged("3", "user add");
     Ok(())
@@ -143,7 +143,7 @@ pub async fn user_passwd(call: &AsyncInvocation) -> V3Result {
     let name = call.only_argument("user passwd command requires user name as its argument")?.to_string();
     let password = new_password(call, &name)?;
     check_new("the password", &password)?;
-    let request = AuthUserChangePasswordRequest { name, password };
+    let request = AuthUserChangePasswordRequest { name, password, ..Default::default() };
     change(call, Method::UserChangePassword, &request, "Password updated").await?;
     other_api::print_unchanged("3", "user passwd");
     Ok(())

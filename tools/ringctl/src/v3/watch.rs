@@ -7,7 +7,7 @@ use std::os::unix::ffi::OsStringExt;
 use std::process::{ExitStatus, Stdio};
 use std::rc::Rc;
 
-use ringd_messages::{Event, EventType, WatchCreateRequest, WatchResponse, schema};
+use ringd_messages::v3::{Event, EventType, WatchCreateRequest, WatchResponse, schema};
 use serde_json::{Value, json};
 use tokio::process::Command;
 use tokio::sync::{mpsc, watch};

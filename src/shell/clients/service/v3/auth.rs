@@ -9,7 +9,7 @@ use ringd_storage::payload::v3_auth::{Access, By, Change, PermissionRecord};
 
 use super::kv;
 use crate::api::v3::auth::{self, AuthCall};
-use crate::api::v3::method::Method;
+use crate::api::v3::rpc::Method;
 use crate::api::v3::status::{self, Code, Status};
 use crate::core::event::ProposalOutcome;
 use crate::core::v3::auth::{Permission, ROOT, StoredUser};
@@ -39,10 +39,10 @@ pub fn serve(
 ) -> CallResult {
     let work = calls.get(id).and_then(|call| call.work.take());
     let given_hash;
-    let change = match auth::parse_request(method, message)? {
+    let change = match auth::parse_call(method, message)? {
         AuthCall::Change(change) => change,
         AuthCall::SetPassword { user, password, is_new } => {
-            given_hash = auth::given_hash(method, message)?;
+            given_hash = auth::parse_hash(method, message)?;
             let logs_passwords = calls.front.member.node.borrow().logs_passwords();
             let hash = match (&given_hash, work.as_deref()) {
                 (Some(hash), _) if logs_passwords && !hash.is_empty() => return Err(HASH_BESIDE_OLD_ETCD),

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use crate::api::v3::cluster;
-use crate::api::v3::method::Method;
+use crate::api::v3::rpc::Method;
 use crate::api::v3::status::{self, Status};
 use crate::config::url::Url;
 use crate::core::cluster::membership::MemberChange;
@@ -32,7 +32,7 @@ pub fn list(calls: &mut Calls, id: CallId, message: &[u8], is_current: bool, out
 pub fn change(calls: &mut Calls, id: CallId, method: Method, message: &[u8]) -> CallResult {
     let front = calls.front;
     let check_url = |url: &str| Url::parse(url).map(|url| url.as_str().to_owned());
-    let change = cluster::change(method, message, calls.now(), check_url)?;
+    let change = cluster::parse_change(method, message, calls.now(), check_url)?;
     check_quorum(front, &change)?;
     if let (MemberChange::Promote(learner), true) = (&change, leases::must_ask(front)) {
         promotion::forward(calls, id, *learner);

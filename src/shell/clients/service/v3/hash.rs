@@ -2,7 +2,7 @@
 
 use super::kv::origin;
 use super::maintenance::are_too_many;
-use crate::api::v3::method::Method;
+use crate::api::v3::rpc::Method;
 use crate::api::v3::{maintenance, status};
 use crate::core::v3::HashReader;
 use crate::shell::clients::CallId;

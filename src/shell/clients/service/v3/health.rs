@@ -3,8 +3,8 @@
 //! As in etcd, the status is that of the whole server (the service without a name), and it is SERVING as soon as
 //! clients are served, also while there is no leader. `/readyz` checks more.
 
-use crate::api::v3::method::Method;
 use crate::api::v3::proto::{push_number, read};
+use crate::api::v3::rpc::Method;
 use crate::api::v3::status::{Code, Status};
 use crate::shell::clients::CallId;
 use crate::shell::clients::call::calls::{CallResult, Calls, Next};

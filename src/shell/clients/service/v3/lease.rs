@@ -7,7 +7,7 @@ use ringd_storage::payload::v3::Write;
 
 use super::kv::{origin, propose};
 use crate::api::v3::lease;
-use crate::api::v3::method::Method;
+use crate::api::v3::rpc::Method;
 use crate::api::v3::status::{self, Status};
 use crate::core::event::{ProposalFailure, ProposalOutcome};
 use crate::core::v3::auth::AccessRequest;

@@ -8,7 +8,7 @@ use ringd_storage::ids::LeaseId;
 use super::kv::{KEYS_AT_ONCE, origin};
 use super::long_response::PART_BYTES;
 use crate::api::v3::lease;
-use crate::api::v3::method::Method;
+use crate::api::v3::rpc::Method;
 use crate::api::v3::status::Status;
 use crate::core::v3::LeaseView;
 use crate::core::v3::auth::AccessRequest;

@@ -15,7 +15,7 @@ use super::kv::{admit, origin, propose};
 use super::lease::new_lease_id;
 use super::queue::{self, QueueSearch, all_events, current_version};
 use crate::api::v3::locks::{self, LockEntry, LockPosition};
-use crate::api::v3::method::Method;
+use crate::api::v3::rpc::Method;
 use crate::api::v3::status::{self, Status};
 use crate::core::disk::log_manager::{Admission, SizeChange};
 use crate::core::event::ProposalOutcome;
@@ -36,7 +36,7 @@ const DELETION_BYTES: usize = 512;
 /// `Lock` and `Campaign`.
 pub fn enter(calls: &mut Calls, id: CallId, method: Method, message: &[u8]) -> CallResult {
     let new_lease = new_lease_id()?;
-    let entry = LockEntry::wanted(method, message, new_lease)?;
+    let entry = LockEntry::parse(method, message, new_lease)?;
     let write = entry.take();
     // The transaction contains the key and the prefix several times.
     let bytes = 8 * message.len() + 512;
@@ -182,7 +182,7 @@ impl LockWaiter {
 
 /// `Unlock`, `Proclaim` and `Resign`.
 pub fn write(calls: &mut Calls, id: CallId, method: Method, message: &[u8]) -> CallResult {
-    propose(calls, id, WritePurpose::Lock, locks::write(method, message)?, message.len())
+    propose(calls, id, WritePurpose::Lock, locks::parse_write(method, message)?, message.len())
 }
 
 /// Responds with the result of [`write()`].

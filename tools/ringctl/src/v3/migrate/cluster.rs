@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use ringd_messages::{LeaseLeasesResponse, Method, RangeRequest, RangeResponse};
+use ringd_messages::v3::{LeaseLeasesResponse, Method, RangeRequest, RangeResponse};
 
 use crate::output;
 use crate::v3::error::V3Error;

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use ringd_messages::{CompactionRequest, HashKVRequest, HashKVResponse, HeadOnly, Method};
+use ringd_messages::v3::{CompactionRequest, HashKVRequest, HashKVResponse, HeadOnly, Method};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::cluster::{Cluster, Progress, START_AGAIN, is_compacted, wrong_revision};

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use ringd_messages::{Method, RangeResponse, TxnRequest, TxnResponse, WatchCreateRequest};
+use ringd_messages::v3::{Method, RangeResponse, TxnRequest, TxnResponse, WatchCreateRequest};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;

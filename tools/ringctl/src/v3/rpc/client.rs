@@ -14,7 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::Message;
 use ringd_failover::Health;
-use ringd_messages::{AuthenticateRequest, AuthenticateResponse, Method, ResponseHeader};
+use ringd_messages::v3::{AuthenticateRequest, AuthenticateResponse, Method, ResponseHeader};
 use tokio::time::{sleep, timeout};
 
 use super::channel::{GrpcStream, decode};

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use http::HeaderMap;
 use ringd_failover::{Health, NO_LEADER};
-use ringd_messages::CODES;
+use ringd_messages::v3::CODES;
 
 const OK: &str = "0";
 const UNKNOWN: usize = 2;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use prost::Message as _;
 use ringd_failover::{CHECK_INTERVAL, CHECK_LIMIT, ChoiceLimits, Health, Roster};
-use ringd_messages::{Method, RangeRequest};
+use ringd_messages::v3::{Method, RangeRequest};
 use tokio::task::{JoinSet, spawn_local};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ringd_messages::{
+use ringd_messages::v3::{
     HeadOnly, LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseRevokeRequest,
     Method,
 };

@@ -1,7 +1,7 @@
 //! A watch that continues after a connection is lost. Every event is received once and in order. Only an error of the
 //! server, such as a compacted revision, ends the watch.
 
-use ringd_messages::{Method, WatchCreateRequest, WatchRequest, WatchRequestKind, WatchResponse};
+use ringd_messages::v3::{Method, WatchCreateRequest, WatchRequest, WatchRequestKind, WatchResponse};
 use tokio::sync::watch::Receiver;
 
 use super::channel::GrpcStream;

@@ -54,12 +54,3 @@ fn is_camel_case(name: &str, camel: &str) -> bool {
     }
     letters.next().is_none()
 }
-
-#[allow(non_upper_case_globals, reason = "each static has the name of its message")]
-mod messages {
-    use super::{FieldKind, FieldSchema, MessageSchema};
-
-    include!(concat!(env!("OUT_DIR"), "/schema.rs"));
-}
-
-pub use messages::*;

@@ -1,6 +1,6 @@
 //! Finds the call that a request's path names. Errors have grpc-go's words.
 
-pub use ringd_messages::Method;
+pub use ringd_messages::v3::{Method, schema};
 
 use super::status::{Code, Status};
 
@@ -39,7 +39,7 @@ pub fn of_proxy(path: &[u8]) -> Result<Method, Status> {
 }
 
 #[cold]
-fn unknown(path: &[u8]) -> Status {
+pub(super) fn unknown(path: &[u8]) -> Status {
     let path = String::from_utf8_lossy(path);
     let Some((service, name)) = path.strip_prefix('/').unwrap_or(&path).rsplit_once('/') else {
         return Status::new(Code::ResourceExhausted, format!("malformed method name: {path:?}"));
