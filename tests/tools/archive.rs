@@ -55,6 +55,11 @@ fn the_status_and_a_backup_say_up_to_when_the_archive_reaches() {
     wait_until("the archive is complete", || instance.metric("ringd_archive_restorable_timestamp_seconds") > 0.0);
     let status = ringctl_with(&instance, "3", &["endpoint", "status"]);
     assert!(status.contains(", restores up to ") && status.ends_with(" ago)\n"), "{status}");
+
+    let json = ringctl_with(&instance, "3", &["endpoint", "status", "-w", "json"]);
+    assert!(json.contains(r#"},"Archive":"restores up to "#) && !json.contains("ringdArchive"), "{json}");
+    let gateway = instance.connect().request("POST", "/v3/maintenance/status", "{}").text();
+    assert!(gateway.contains("raftIndex") && !gateway.contains("restores"), "{gateway}");
     stop(server);
 
     let [archive, target] = [archive, directory.path().join("restored")].map(|path| path.display().to_string());

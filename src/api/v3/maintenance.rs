@@ -125,7 +125,7 @@ pub fn push_status(
         } else {
             DowngradeInfo::default()
         }),
-        ringd_stage: String::new(),
+        ..StatusResponse::default()
     };
     encode(out, &response);
 }
@@ -151,8 +151,8 @@ pub(crate) fn push_checked_stage(out: &mut Vec<u8>, stage: Stage, is_way_back_op
 /// Adds up to when the archive can restore to the response that [`push_status`] has appended.
 pub(crate) fn push_archive(out: &mut Vec<u8>, restores_until: Option<UnixNanos>, now: UnixNanos) {
     let until = restores_until.map(|time| format!("restores up to {}", describe_time(time, now)));
-    let text = until.unwrap_or_else(|| "not complete since the start".to_owned());
-    prost::encoding::string::encode(ringd_messages::STATUS_ARCHIVE_TAG, &text, out);
+    let ringd_archive = until.unwrap_or_else(|| "not complete since the start".to_owned());
+    encode(out, &StatusResponse { ringd_archive, ..StatusResponse::default() });
 }
 
 /// Reads the revision in a request of `HashKV`.

@@ -9,7 +9,3 @@ pub mod v3;
 
 pub use compat::*;
 pub use method::CODES;
-
-/// The number of a string field of ringd after those of [`StatusResponse`], which says up to when the archive can restore.
-#[doc(hidden)]
-pub const STATUS_ARCHIVE_TAG: u32 = 1001;

@@ -2,10 +2,6 @@
 
 use std::time::{Duration, Instant};
 
-use bytes::{Buf, BufMut};
-use prost::DecodeError;
-use prost::encoding::{DecodeContext, WireType, string};
-use ringd_messages::STATUS_ARCHIVE_TAG;
 use ringd_messages::v3::{
     HashKVRequest, HashKVResponse, MemberListResponse, Method, RangeRequest, RangeResponse, StatusResponse, schema,
 };
@@ -63,41 +59,6 @@ async fn call_each<A: prost::Message + Default>(
     Ok((responses, last))
 }
 
-/// A response with the field about the archive, which its released type can't have.
-#[derive(Debug, Default)]
-struct MemberStatus {
-    status: StatusResponse,
-    archive: String,
-}
-
-impl prost::Message for MemberStatus {
-    fn encode_raw(&self, out: &mut impl BufMut) {
-        self.status.encode_raw(out);
-        string::encode(STATUS_ARCHIVE_TAG, &self.archive, out);
-    }
-
-    fn merge_field(
-        &mut self,
-        tag: u32,
-        wire: WireType,
-        bytes: &mut impl Buf,
-        context: DecodeContext,
-    ) -> Result<(), DecodeError> {
-        match tag {
-            STATUS_ARCHIVE_TAG => string::merge(wire, &mut self.archive, bytes, context),
-            _ => self.status.merge_field(tag, wire, bytes, context),
-        }
-    }
-
-    fn encoded_len(&self) -> usize {
-        self.status.encoded_len() + string::encoded_len(STATUS_ARCHIVE_TAG, &self.archive)
-    }
-
-    fn clear(&mut self) {
-        *self = Self::default();
-    }
-}
-
 pub async fn status(call: &AsyncInvocation) -> V3Result {
     let mut names = vec![
         "endpoint",
@@ -112,15 +73,15 @@ pub async fn status(call: &AsyncInvocation) -> V3Result {
         "errors",
     ];
 
-    let (found, error) = call_each::<MemberStatus>(call, Method::Status, &(), "status").await?;
+    let (found, error) = call_each::<StatusResponse>(call, Method::Status, &(), "status").await?;
     let member = |status: &StatusResponse| status.header.as_ref().map_or(0, |header| header.member_id);
 
     // Other clusters get exactly the output of etcdctl.
-    let has_stages = found.iter().any(|(_, member)| !member.status.ringd_stage.is_empty());
-    let has_archives = found.iter().any(|(_, member)| !member.archive.is_empty());
+    let has_stages = found.iter().any(|(_, status)| !status.ringd_stage.is_empty());
+    let has_archives = found.iter().any(|(_, status)| !status.ringd_archive.is_empty());
     names.extend(has_stages.then_some("stage").into_iter().chain(has_archives.then_some("archive")));
 
-    let row = |(name, MemberStatus { status, archive }): &(String, MemberStatus)| {
+    let row = |(name, status): &(String, StatusResponse)| {
         let mut row = vec![
             name.clone(),
             format!("{:x}", member(status)),
@@ -134,15 +95,17 @@ pub async fn status(call: &AsyncInvocation) -> V3Result {
             status.errors.join(", "),
         ];
         row.extend(has_stages.then(|| status.ringd_stage.clone()));
-        row.extend(has_archives.then(|| archive.clone()));
+        row.extend(has_archives.then(|| status.ringd_archive.clone()));
         row
     };
     let rows: Vec<Vec<String>> = found.iter().map(row).collect();
     let json = || {
-        let each = found.iter().map(|(name, MemberStatus { status, archive })| {
-            let mut fields = json!({ "Endpoint": name, "Status": object(&schema::StatusResponse, status) });
-            if !archive.is_empty() {
-                fields["Archive"] = archive.as_str().into();
+        let each = found.iter().map(|(name, status)| {
+            let mut status = object(&schema::StatusResponse, status);
+            let archive = status.shift_remove("ringdArchive");
+            let mut fields = json!({ "Endpoint": name, "Status": status });
+            if let Some(archive) = archive {
+                fields["Archive"] = archive;
             }
             fields
         });
@@ -150,7 +113,7 @@ pub async fn status(call: &AsyncInvocation) -> V3Result {
     };
 
     call.printer.print_rows(&names, &rows, &(), json, |out| {
-        for (name, MemberStatus { status, archive }) in &found {
+        for (name, status) in &found {
             out.header(&status.header);
             out.field("Version", quoted(status.version.as_bytes()));
             out.field("DBSize", status.db_size);
@@ -164,7 +127,7 @@ pub async fn status(call: &AsyncInvocation) -> V3Result {
                 out.field("Stage", quoted(status.ringd_stage.as_bytes()));
             }
             if has_archives {
-                out.field("Archive", quoted(archive.as_bytes()));
+                out.field("Archive", quoted(status.ringd_archive.as_bytes()));
             }
             out.field("Endpoint", quoted(name.as_bytes()));
             out.line("");

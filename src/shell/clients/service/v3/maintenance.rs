@@ -54,10 +54,14 @@ pub fn status(calls: &mut Calls, id: CallId, out: &mut Vec<u8>) -> CallResult {
     // The stage `differs` stands for the check `hash`.
     let failed: Vec<_> =
         failed_checks(&node).filter(|check| check.is_problem() && *check != Check::Hash).map(Check::name).collect();
+    // Unlike decoders of protobuf, strict decoders of JSON reject a field that etcd doesn't have.
+    let is_json = calls.get(id).is_some_and(|call| call.is_json());
+    let archive = front.member.disk.archive.as_ref().filter(|_| !is_json);
+
     calls.respond(id, out, |out| {
         maintenance::push_status(out, origin, &node, &alarms, (&front.reported_version(), quota));
         maintenance::push_checked_stage(out, node.stage(), front.is_way_back_open(), &failed);
-        if let Some(archive) = &front.member.disk.archive {
+        if let Some(archive) = archive {
             maintenance::push_archive(out, archive.restores_until(), clock::now());
         }
     });
