@@ -1,21 +1,11 @@
 //! Finds the call that a request's path names. Errors have grpc-go's words.
 
-pub use ringd_messages::v3::{Method, schema};
+pub use ringd_messages::v3::{CallKind, Method, schema};
 
 use super::status::{Code, Status};
 
 /// The service for health probes, which only members have.
 pub const HEALTH: &str = "grpc.health.v1.Health";
-
-/// The kind of a method in metrics: `unary`, `bidi_stream` or `server_stream`.
-#[must_use]
-pub const fn kind(method: Method) -> &'static str {
-    match method {
-        _ if method.is_client_streaming() => "bidi_stream",
-        Method::RangeStream | Method::Snapshot | Method::Observe | Method::HealthWatch => "server_stream",
-        _ => "unary",
-    }
-}
 
 /// The call with a path.
 ///

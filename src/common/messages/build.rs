@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::{env, fs};
 
 use protox::prost_reflect::prost_types::{EnumDescriptorProto, FileDescriptorSet};
-use protox::prost_reflect::{Cardinality, DescriptorPool, Kind};
+use protox::prost_reflect::{Cardinality, DescriptorPool, Kind, MethodDescriptor};
 
 const FILES: [&str; 4] = ["rpc.proto", "lock.proto", "election.proto", "health.proto"];
 
@@ -32,6 +32,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let pool = DescriptorPool::from_file_descriptor_set(files.clone())?;
     fs::write(out.join("schema.rs"), schema(&pool)?)?;
     fs::write(out.join("methods.rs"), methods(&pool)?)?;
+    fs::write(out.join("kinds.rs"), kind_assertions(&pool)?)?;
     write_messages(files.clone(), &out)?;
 
     let out = out.join("compat");
@@ -139,7 +140,7 @@ fn methods(pool: &DescriptorPool) -> Result<String, Box<dyn Error>> {
         writeln!(out, "{:?} {{", service.full_name())?;
         for method in service.methods() {
             let name = method.name();
-            let variant = if service.name() == "Health" { format!("Health{name}") } else { name.replace("KV", "Kv") };
+            let variant = variant_of(&method);
             let (request, response) = (method.input(), method.output());
             let (request, response, is_streaming) = (request.name(), response.name(), method.is_client_streaming());
             writeln!(out, "{variant} {{ {name:?}, {request}, {response}, is_client_streaming: {is_streaming} }}")?;
@@ -147,4 +148,26 @@ fn methods(pool: &DescriptorPool) -> Result<String, Box<dyn Error>> {
         writeln!(out, "}}")?;
     }
     Ok(out + "}\n")
+}
+
+/// The name of a method in the enum `Method`.
+fn variant_of(method: &MethodDescriptor) -> String {
+    let name = method.name();
+    if method.parent_service().name() == "Health" { format!("Health{name}") } else { name.replace("KV", "Kv") }
+}
+
+/// A constant assertion about `Method::kind` for each method.
+fn kind_assertions(pool: &DescriptorPool) -> Result<String, Box<dyn Error>> {
+    let mut out = String::new();
+    for service in pool.services() {
+        for method in service.methods() {
+            let kinds = match (method.is_client_streaming(), method.is_server_streaming()) {
+                (true, _) => "CallKind::Bidirectional",
+                (false, true) => "CallKind::Download | CallKind::Subscription",
+                (false, false) => "CallKind::Unary",
+            };
+            writeln!(out, "const _: () = assert!(matches!(Method::{}.kind(), {kinds}));", variant_of(&method))?;
+        }
+    }
+    Ok(out)
 }

@@ -11,7 +11,7 @@ use super::fan_out::FanOut;
 use super::service::etcd::leases::LeaderConnections;
 use super::service::v2::large::LargeSlots;
 use super::service::v3::kv::KEYS_AT_ONCE;
-use crate::api::v3::rpc::{self, Method};
+use crate::api::v3::rpc::Method;
 use crate::config::{LogClients, LogLevel, RingKind, V3Limits};
 use crate::metrics::CallName;
 use crate::shell::auth::access::AccessControl;
@@ -117,7 +117,7 @@ impl Frontend {
     pub fn new(member: Rc<LocalMember>, options: FrontendOptions) -> &'static Self {
         member.metrics.calls.begin(Method::ALL.iter().map(|method| {
             let (service, name) = method.names();
-            CallName { service, method: name, kind: rpc::kind(*method) }
+            CallName { service, method: name, kind: method.kind().label() }
         }));
         member.node.borrow_mut().mvcc_mut().pin_ranges_above(KEYS_AT_ONCE);
         let cluster = member.node.borrow().config().cluster;

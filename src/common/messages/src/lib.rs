@@ -4,6 +4,7 @@
 mod compat;
 mod fields;
 mod method;
+mod properties;
 #[doc(hidden)]
 pub mod v3;
 

@@ -21,6 +21,7 @@ pub use generated::{grpc::health::v1::*, v3electionpb::*, v3lockpb::*};
 
 pub use crate::method::CODES;
 use crate::method::methods;
+pub use crate::properties::{CallKind, Retry};
 
 #[allow(clippy::all, reason = "generated code")]
 mod generated {

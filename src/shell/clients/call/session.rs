@@ -24,8 +24,8 @@ use super::results::WorkResult;
 use super::state::{Attempt, Call, HttpCall, ResponseFormat, State};
 use super::writers::{WritePurpose, Writer};
 use crate::api::v3::auth::etcd_status;
-use crate::api::v3::rpc::{self, Method};
-use crate::api::v3::status::{self, Code, Status};
+use crate::api::v3::rpc::{CallKind, Method};
+use crate::api::v3::status::{self, Status};
 use crate::core::event::ProposalOutcome;
 use crate::core::input::Input as NodeInput;
 use crate::core::step::Step;
@@ -193,7 +193,7 @@ impl Session {
         if calls.front.state_differs() && differing::rejects_call(method) {
             calls.reject(id, &status::STATE_DIFFERS, out);
         } else if needs_leader {
-            self.needs_leader |= rpc::kind(method) != "unary";
+            self.needs_leader |= method.kind() != CallKind::Unary;
             if calls.front.member.lacks_leader() {
                 calls.reject(id, &status::NO_LEADER, out);
             }
@@ -360,8 +360,24 @@ impl Session {
                 cluster::change(calls, id, method, message)
             }
             Method::HealthCheck | Method::HealthWatch => health::serve(calls, id, method, message, out),
-            _ if method.names().0 == "etcdserverpb.Auth" => auth::serve(calls, id, method, message, is_current, out),
-            _ => Err(Status::new(Code::Unimplemented, format!("ringd does not serve {} yet", method.names().1))),
+            Method::AuthEnable
+            | Method::AuthDisable
+            | Method::AuthStatus
+            | Method::Authenticate
+            | Method::UserAdd
+            | Method::UserGet
+            | Method::UserList
+            | Method::UserDelete
+            | Method::UserChangePassword
+            | Method::UserGrantRole
+            | Method::UserRevokeRole
+            | Method::RoleAdd
+            | Method::RoleGet
+            | Method::RoleList
+            | Method::RoleDelete
+            | Method::RoleGrantPermission
+            | Method::RoleRevokePermission => auth::serve(calls, id, method, message, is_current, out),
+            Method::Watch | Method::LeaseKeepAlive => unreachable!("`start_call` gives these calls their own states"),
         };
 
         let next = match next {
@@ -514,7 +530,7 @@ impl Session {
         let timeout = metadata.timeout.and_then(|text| read_timeout(&text));
         let deadline = timeout.and_then(|timeout| calls.front.now.get().checked_add(timeout));
         let format = JsonResponse::new(method, body.is_some().then_some(context), trace);
-        let is_stream = rpc::kind(method) != "unary";
+        let is_stream = method.kind() != CallKind::Unary;
         metrics::add(&calls.front.member.metrics.client_versions.of(None, is_stream), 1);
         let call = calls.start(id, ResponseFormat::Json(Box::new(format)), State::Served);
         (call.token, call.deadline, call.needs_leader) = (token, deadline, metadata.needs_leader);

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use super::Progress;
 use super::state::Transport;
 use super::text::TextStream;
-use crate::api::v3::rpc::{self, Method};
+use crate::api::v3::rpc::{self, CallKind, Method};
 use crate::core::step::Step;
 use crate::metrics;
 use crate::shell::auth::tokens::ShownToken;
@@ -242,7 +242,7 @@ fn begin_stream(session: &mut Session, state: &mut Http2State, id: StreamId, is_
             }
             if let Ok(method) = method {
                 let (generation, grpc, token) = (head.generation(), grpc.clone(), token.clone());
-                let (version, is_stream) = (head.get(HeaderField::ClientVersion), rpc::kind(method) != "unary");
+                let (version, is_stream) = (head.get(HeaderField::ClientVersion), method.kind() != CallKind::Unary);
                 let count = calls.front.member.metrics.client_versions.of(version, is_stream);
                 metrics::add(&count, 1);
                 state.last_head = Some(CallHead { generation, grpc, method, token, count });

@@ -9,8 +9,8 @@ use ringd_storage::payload::client::TraceId;
 use crate::api::v3::json::calls::{http_status, push_rejection, push_stream_rejection};
 use crate::api::v3::json::read::read;
 use crate::api::v3::json::write::JsonWriter;
-use crate::api::v3::rpc::Method;
 use crate::api::v3::rpc::schema::MessageSchema;
+use crate::api::v3::rpc::{CallKind, Method};
 use crate::api::v3::status::{Code, Status};
 use crate::shell::clients::call::responder::{Responder, ResponseContext};
 use crate::shell::host::clock;
@@ -124,7 +124,7 @@ pub struct JsonResponse {
 impl JsonResponse {
     /// `context` is `None` for a websocket.
     pub fn new(method: Method, context: Option<ResponseContext>, trace: Option<TraceId>) -> Self {
-        let is_stream = method.is_client_streaming() || matches!(method, Method::Snapshot | Method::Observe);
+        let is_stream = method.kind() != CallKind::Unary;
         let form = match context {
             Some(context) => JsonForm::Http { context, framing: None },
             None => JsonForm::Websocket { is_inside: false },

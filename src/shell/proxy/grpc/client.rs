@@ -19,7 +19,7 @@ use super::state::GrpcProxyState;
 use super::watches::WatchGroup;
 use crate::api::v3::namespace::Namespace;
 use crate::api::v3::registry::push_list;
-use crate::api::v3::rpc::{Method, of_proxy};
+use crate::api::v3::rpc::{CallKind, Method, of_proxy};
 use crate::api::v3::status::{self, Code, Status};
 use crate::api::v3::watch::{WatchCommand, parse_request};
 use crate::config::commands::GrpcProxy;
@@ -729,7 +729,7 @@ impl ResponseForwarder {
         let (client, window) = (&self.client, WINDOW as usize);
         let length = bytes.first_chunk::<PREFIX_BYTES>().map(|[_, length @ ..]| u32::from_be_bytes(*length) as usize);
         let length = length.unwrap_or(window);
-        let is_stream = matches!(self.method, Method::RangeStream | Method::Snapshot);
+        let is_stream = self.method.kind() == CallKind::Download;
         let needed = match self.gathered {
             Some(_) if !is_stream => length,
             _ if is_stream => window,

@@ -14,7 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::Message;
 use ringd_failover::Health;
-use ringd_messages::v3::{AuthenticateRequest, AuthenticateResponse, Method, ResponseHeader};
+use ringd_messages::v3::{AuthenticateRequest, AuthenticateResponse, Method, ResponseHeader, Retry};
 use tokio::time::{sleep, timeout};
 
 use super::channel::{GrpcStream, decode};
@@ -37,20 +37,6 @@ pub struct RpcClient(Rc<SharedClient>);
 struct SharedClient {
     members: Rc<Members>,
     token: RefCell<Option<String>>,
-}
-
-/// Whether a call can be repeated, because it only reads data or renews a lease.
-fn can_repeat(method: Method) -> bool {
-    use Method as M;
-    let of_keys = matches!(method, M::Range | M::LeaseKeepAlive | M::LeaseTimeToLive | M::LeaseLeases);
-    let of_users = matches!(method, M::UserGet | M::UserList | M::RoleGet | M::RoleList);
-    of_keys || of_users || matches!(method, M::MemberList | M::Status | M::Hash | M::HashKv)
-}
-
-/// Whether a call never succeeds at a member without a leader.
-fn needs_leader(method: Method) -> bool {
-    use Method as M;
-    matches!(method, M::Put | M::DeleteRange | M::Compact | M::LeaseGrant | M::LeaseRevoke)
 }
 
 /// The revision in the header of an answer.
@@ -148,7 +134,7 @@ impl RpcClient {
 
     /// Sends a call with one answer.
     pub async fn call<A: Message + Default>(&self, method: Method, request: &impl Message) -> Result<A, RpcError> {
-        self.call_with(method, request, can_repeat(method)).await
+        self.call_with(method, request, method.retry() == Retry::Always).await
     }
 
     /// Like [`RpcClient::call`], but fails as soon as no endpoint can be reached, or one has failed.
@@ -249,7 +235,8 @@ impl RpcClient {
         // leader, calls that may work without one get their chance.
         let members = &self.0.members;
         let metadata = |connection: &Connection| {
-            let is_wanted = members.has_choice() && (members.is_serving(connection) || needs_leader(method));
+            let is_wanted =
+                members.has_choice() && (members.is_serving(connection) || method.retry() == Retry::IfNoLeader);
             if is_wanted { NEEDS_LEADER } else { &[] }
         };
         let begun = self.begin(method, metadata, can_move).await;
