@@ -7,12 +7,14 @@
 mod calls;
 mod cells;
 mod clients;
+mod compat;
 mod health;
 mod hot;
 mod page;
 mod peers;
 mod proxy;
-mod table;
+pub(crate) mod scrape;
+pub(crate) mod table;
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::Rc;
@@ -21,12 +23,13 @@ use std::time::Duration;
 pub use calls::{CallCounts, CallMetrics, CallName};
 pub use cells::{Histogram, add, doubling, nanos};
 pub use clients::ClientVersions;
+pub use compat::{Scrape, render};
 pub use health::HealthChecks;
 pub use hot::{HotPrefix, HotPrefixes, SAMPLE_EVERY, SLOTS, merge as merge_hot};
 pub use page::markdown;
 pub use peers::{Latency, PeerMetrics};
 pub use proxy::{DropReason, ProxyMetrics, render_process};
-pub use table::{MvccCounts, ProcessStats, Replacement, Scrape, StoreCounts, render};
+pub use scrape::{MvccCounts, ProcessStats, Replacement, StoreCounts};
 
 /// The `Content-Type` of `/metrics`.
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -103,13 +106,6 @@ pub struct Metrics {
     recent: Cell<(u64, u64)>,
     /// Start of the current interval, as time since the start of the process.
     recent_since: Cell<Duration>,
-    /// The names of the checks that prevent the takeover, as of this scrape.
-    pub(crate) failed_checks: RefCell<Vec<&'static str>>,
-    /// The size of each kind of file, as of this scrape.
-    pub(crate) disk_bytes: RefCell<Vec<(&'static str, u64)>>,
-    pub(crate) disk_free_bytes: Cell<u64>,
-    /// If there is an archive, the time up to which it can restore, in seconds since 1970, or zero.
-    pub(crate) archive_until: Cell<Option<u64>>,
     /// Number of entries that one turn appended.
     pub batch_entries: Histogram,
     /// Duration of a sync of the write-ahead log.
@@ -198,10 +194,6 @@ impl Default for Metrics {
             longest: Default::default(),
             recent: Cell::default(),
             recent_since: Cell::default(),
-            failed_checks: RefCell::default(),
-            disk_bytes: RefCell::default(),
-            archive_until: Cell::default(),
-            disk_free_bytes: Cell::default(),
             batch_entries: Histogram::of_units(&BATCH_BOUNDS),
             sync: Histogram::of_seconds(&FINE_BOUNDS),
             wal_fsync: Histogram::of_seconds(&DISK_BOUNDS),

@@ -8,7 +8,8 @@ use prometheus::proto::{Metric, MetricFamily, MetricType};
 use prometheus::{Encoder, TextEncoder};
 
 use super::cells::float;
-use super::table::{ProcessStats, counter, gauge, histogram};
+use super::scrape::ProcessStats;
+use super::table::{counter, gauge, histogram};
 use super::{HTTP_BOUNDS, Histogram, nanos};
 
 /// Label values of methods. The last one stands for all other methods, so that clients can't create an unlimited number

@@ -1,5 +1,7 @@
 //! Checks the text of `/metrics`, and that it has everything that etcd's dashboards and alerts need.
 
+use super::scrape::Scrape;
+use super::table::render;
 use super::*;
 
 fn text(metrics: &Metrics, scrape: &Scrape) -> String {

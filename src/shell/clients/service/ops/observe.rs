@@ -6,19 +6,15 @@ use crate::core::etcd::trial::{Program, Stage};
 use crate::core::node::Node;
 use crate::core::v2::{Counter, Stats};
 use crate::core::v3::{Mvcc, OperationCounts};
-use crate::metrics::{MvccCounts, Replacement, Scrape, StoreCounts};
+use crate::metrics::scrape::{MvccCounts, Replacement, Scrape, StoreCounts};
 use crate::shell::clients::frontend::Frontend;
 use crate::shell::host::process;
 use crate::shell::net::tls;
 
 pub fn scrape(front: &Frontend) -> Scrape {
     let node = front.member.node.borrow();
-    front.member.metrics.failed_checks.replace(failed_checks(&node).map(Check::name).collect());
     let (disk_bytes, disk_free_bytes) = front.member.disk.usage();
-    front.member.metrics.disk_bytes.replace(disk_bytes);
-    front.member.metrics.disk_free_bytes.set(disk_free_bytes);
     let restores_until = front.member.disk.archive.as_ref().map(|archive| archive.restores_until().unwrap_or_default());
-    front.member.metrics.archive_until.set(restores_until.map(|time| time.get() / 1_000_000_000));
 
     let store = node.store();
     let connections = front.connections.borrow().len() as u64;
@@ -37,6 +33,7 @@ pub fn scrape(front: &Frontend) -> Scrape {
         format_level: node.format_level().get(),
         etcd_version: front.reported_version(),
         replacement: replacement(front, &node),
+        failed_checks: failed_checks(&node).map(Check::name).collect(),
         ringd_version: env!("CARGO_PKG_VERSION"),
         ring: front.services.ring.name(),
         has_leader: node.has_leader(),
@@ -57,6 +54,9 @@ pub fn scrape(front: &Frontend) -> Scrape {
         syncs: front.member.disk.syncs.get(),
         wal_bytes: front.member.disk.appended_bytes(),
         disk_full: front.member.disk.is_full(),
+        disk_bytes,
+        disk_free_bytes,
+        archive_until: restores_until.map(|time| time.get() / 1_000_000_000),
         archive_age_seconds: front.member.disk.archive.as_ref().map_or(0.0, |archive| archive.age().as_secs_f64()),
         archive_pending: front.member.disk.archive.as_ref().map_or(0, |archive| archive.pending()),
         damaged_values: node.damaged_values() as u64,

@@ -67,7 +67,7 @@ pub fn serve(
         Route::Metrics => {
             let head = ResponseHead { content_type: metrics::CONTENT_TYPE, ..head };
             let mut text = Vec::new();
-            metrics::render(&mut text, &front.member.metrics, &observe::scrape(front));
+            metrics::table::render(&mut text, &front.member.metrics, &observe::scrape(front));
             gzip::append_text(out, &head, gzip::is_accepted(&call.request.head), &text);
         }
         Route::DebugVars => {
